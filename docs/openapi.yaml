@@ -296,6 +296,7 @@ paths:
       {$ref: "#/components/parameters/End"}, {$ref: "#/components/parameters/Since"},
       {$ref: "#/components/parameters/QueryTags"}, {$ref: "#/components/parameters/QueryLimits"},
       {name: by, in: query, description: The label or field that identifies a run. Detected by default., schema: {type: string}},
+      {name: format, in: query, description: "`prometheus` returns counts as text.", schema: {enum: [json, prometheus], default: json}},
       {name: limit, in: query, description: Maximum runs., schema: {type: integer, minimum: 1, maximum: 10000, default: 1000}}]
     get: {operationId: listRuns, summary: List runs and how they ended, tags: [Analysis], x-access: read,
       responses: {"200": {$ref: "#/components/responses/RunList"}, default: {$ref: "#/components/responses/Error"}}}
@@ -1006,7 +1007,7 @@ components:
                     type: array
                     items:
                       type: object
-                      properties: {kind: {enum: [error, killed, silent, nan, follow_up]}, worker: {type: string},
+                      properties: {kind: {enum: [error, unexplained, killed, silent, nan, follow_up]}, worker: {type: string},
                         time: {type: string, format: date-time}, message: {type: string}, text: {type: string}, recovered: {type: boolean}}
                   workers:
                     type: array
@@ -1183,7 +1184,10 @@ components:
     Run:
       type: object
       properties: {id: {type: string}, by: {type: string}, service: {type: string},
-        status: {enum: [running, succeeded, failed, diverged, stalled, stopped, unknown]}, cause: {type: string},
+        status: {enum: [running, succeeded, failed, diverged, stalled, cancelled, stopped, unknown]}, cause: {type: string},
+        category: {enum: [out_of_memory, hardware, network, code, data, time_limit, preempted, unknown, null]}, signature: {type: string},
+        duration_seconds: {type: [number, "null"]}, loss: {type: [number, "null"]}, settings: {$ref: "#/components/schemas/Labels"},
+        files: {$ref: "#/components/schemas/Strings"},
         first: {type: string, format: date-time}, last: {type: string, format: date-time}, lines: {type: integer},
         errors: {type: integer}, restarts: {type: integer}, ranks: {type: integer}, query: {type: string}, context_query: {type: string}}
     ComparedSide:
@@ -1197,7 +1201,7 @@ components:
     Difference:
       type: object
       properties:
-        change: {enum: [new, more, less, gone, changed]}
+        change: {enum: [new, began, more, less, gone, changed]}
         lines: {type: integer}
         baseline_lines: {type: integer}
         query: {type: string, description: "Returns the selection's lines from `start` to `end`, or the baseline's if they are gone."}

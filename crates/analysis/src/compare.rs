@@ -18,7 +18,7 @@ use futures::future::try_join_all;
 use serde::Serialize;
 use skald_logql::{Expr, LogExpr};
 use skald_model::time::SECOND;
-use skald_model::{Cancellation, Error, Labels, Result, SummarySpec, TimeRange};
+use skald_model::{Cancellation, Direction, Error, Labels, LogEntry, Result, SummarySpec, TimeRange};
 use skald_patterns::{Extent, Summary, mine};
 
 use crate::distinctive::find_free_text;
@@ -95,6 +95,8 @@ pub struct Span {
 pub enum Change {
     /// Only the selection has the lines.
     New,
+    /// They are errors that began during the baseline, and go on in the selection.
+    Began,
     /// They are more frequent in the selection.
     More,
     /// They are less frequent in the selection.
@@ -186,6 +188,8 @@ struct Side {
     ranges: Vec<TimeRange>,
     /// One summary for each range and level.
     groups: Vec<(Labels, Summary)>,
+    /// The first entries, if the sides have different queries.
+    head: Vec<LogEntry>,
 }
 
 /// Compares `selection` with `baseline`, which is one query in disjoint ranges, oldest first. Returns at most
@@ -206,6 +210,13 @@ pub async fn report(
     let spec = SummarySpec { group_by: vec![LEVEL.to_owned()], shapes: true, step: 0, sample: true };
     let scans = [selection].into_iter().chain(baseline).map(|part| analyzer.summarize(part, spec.clone()));
     let mut parts = try_join_all(scans.collect::<Vec<_>>()).await?;
+    let mut heads = Vec::new();
+    if let Some(other) = baseline.first().filter(|other| other.query != selection.query) {
+        for run in [selection, other] {
+            heads.push(analyzer.entries(run, Direction::Forward, settings::HEAD_LINES).await?);
+        }
+    }
+
     let (selection, baseline) = (selection.clone(), baseline.to_vec());
     let build = move |cancellation: &Cancellation| {
         let mut scan_warnings: Vec<_> = parts.iter().flat_map(warnings).collect();
@@ -215,7 +226,7 @@ pub async fn report(
         let mut spare_bytes = parts.iter().map(|part| mining_bytes(&part.groups) / 2).sum::<usize>();
         // `parts` keeps the memory reservations.
         let mut groups = parts.iter_mut().map(|part| std::mem::take(&mut part.groups));
-        let sides = [
+        let mut sides = [
             Side::new(&selection.query, vec![selection.range], groups.next().unwrap_or_default())?,
             Side::new(
                 &baseline.first().unwrap_or(&selection).query,
@@ -223,6 +234,9 @@ pub async fn report(
                 groups.flatten().collect(),
             )?,
         ];
+        for (side, head) in sides.iter_mut().zip(heads) {
+            side.head = head;
+        }
         // Each part is a query with its own memory limit, so they share the charge.
         let count = parts.len();
         let reserve = &mut |bytes: usize| {
@@ -319,7 +333,7 @@ impl Side {
         let Expr::Log(log) = skald_logql::parse(query)? else {
             return Err(Error::invalid("expected a log query, got a metric query"));
         };
-        Ok(Self { query: query.to_owned(), log, ranges, groups })
+        Ok(Self { query: query.to_owned(), log, ranges, groups, head: Vec::new() })
     }
 
     fn summaries(&self) -> impl Iterator<Item = &Summary> {

@@ -6,20 +6,17 @@
 
 mod axes;
 mod downsample;
-mod extract;
-mod survey;
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use serde::Serialize;
+use skald_diagnosis::metrics::{MAX_NAME_BYTES, PROGRESS, Survey, push_name};
 use skald_model::{Cancellation, Direction, EntryLabels, Labels, LogEntry, Result, SummarySpec, rfc3339};
 
 pub use self::axes::Axis;
-use self::axes::Tracks;
+use self::axes::{BAR, Tracks};
 pub use self::downsample::{Point, Value};
-use self::extract::{MAX_NAME_BYTES, PROGRESS, push_name};
-use self::survey::Survey;
 use crate::patterns::mine_groups;
 use crate::{Analyzer, Selection};
 
@@ -97,7 +94,11 @@ pub async fn report(
         let is_exact = wanted != LOSS || (field.is_some() && survey.fields.contains_key(LOSS));
         let name = survey.loss().filter(|_| !is_exact).unwrap_or(wanted);
         let is_in_line = name != PROGRESS && survey.fields.get(name).is_some_and(|stats| !stats.is_label);
-        let lines = if is_in_line { run.with_stages(&line_filter(name)) } else { run.clone() };
+        let lines = if is_in_line {
+            run.with_stages(&line_filter(name, survey.fields.contains_key(PROGRESS)))
+        } else {
+            run.clone()
+        };
         let tracks = Tracks::new(name.to_owned(), &axes);
         let (tracks, rest) = scan(analyzer, lines, tracks, MAX_SCAN_BYTES / runs.len()).await?;
         if let Some(rest) = rest {
@@ -145,9 +146,11 @@ async fn survey(analyzer: &Analyzer, run: &Selection, warnings: &mut Vec<String>
     analyzer.compute(build).await
 }
 
-/// Returns line filters that pass every line in which the extractor finds the field `name`.
-fn line_filter(name: &str) -> String {
-    name.split('_').map(|word| format!(r#"|~ "(?i){word}""#)).collect::<Vec<_>>().join(" ")
+/// Returns line filters that pass every line in which the extractor finds the field `name`, and optionally the
+/// progress bars, which may have its step.
+fn line_filter(name: &str, with_bars: bool) -> String {
+    let bars = if with_bars { format!("|{}", regex::escape(BAR)) } else { String::new() };
+    name.split('_').map(|word| format!("|~ `(?i){word}{bars}`")).collect::<Vec<_>>().join(" ")
 }
 
 /// Adds the entries of `lines` to `tracks`. Also returns the unread entries if they exceed `max_bytes`.

@@ -28,7 +28,6 @@ mod memory;
 pub mod patterns;
 pub mod runs;
 pub mod search;
-mod timestamp;
 
 pub use analyzer::{Analyzer, Selection, Summaries};
-pub use timestamp::Rfc3339;
+pub use skald_diagnosis::Rfc3339;

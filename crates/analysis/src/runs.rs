@@ -1,167 +1,45 @@
-//! Runs of batch and training jobs: which ones there are, how each ended, and which rank failed first.
+//! Runs of batch and training jobs: which ones there are, and how each ended.
 //!
-//! `discovery` finds the runs with two summaries. For each run, `evidence` then reads a bounded number of
-//! lines. The remaining steps are pure: `workers` attributes lines to ranks, `events` classifies them, and
-//! `diagnosis` draws the conclusions, with the help of `failure` and `heartbeats`.
+//! `discovery` finds the runs with two summaries. For each run, `reader` then reads a bounded number of lines, from
+//! which [`skald_diagnosis`] draws the conclusions.
 
-mod diagnosis;
+mod candidate;
 mod discovery;
-mod events;
-mod evidence;
-mod failure;
-mod heartbeats;
-#[cfg(test)]
-mod tests;
-mod workers;
+mod reader;
+
+use std::collections::BTreeMap;
+use std::fmt::Write as _;
 
 use futures::StreamExt as _;
-use serde::Serialize;
-use skald_model::{Cancellation, Result, Timestamp};
+use skald_diagnosis::identify::Accounting;
+use skald_diagnosis::{Run, RunList, RunReport};
+use skald_logql::syntax::quote;
+use skald_model::{Cancellation, Direction, Result, Timestamp};
 
-use self::discovery::{Candidate, Discovery, Wanted};
-use self::evidence::Depth;
-use crate::{Analyzer, Rfc3339, Selection};
+use self::candidate::{Candidate, FILENAME};
+use self::discovery::{Discovery, Wanted};
+use self::reader::{Depth, Reader};
+use crate::{Analyzer, Selection};
 
-/// The number of runs in a list that are diagnosed. Each takes a few small queries.
-const MAX_DIAGNOSED_RUNS: usize = 200;
-/// The same limit for a selection that is too large to read. Its blocks are large, so a diagnosis takes more requests.
-const MAX_DIAGNOSED_RUNS_OF_LARGE_SELECTION: usize = 20;
-const MAX_CONCURRENT_DIAGNOSES: usize = 4;
+/// In a selection that is too large to read, a list diagnoses runs until they have this many lines together.
+const MAX_DIAGNOSED_LINES: u64 = 5_000_000;
+/// It diagnoses this many however large they are.
+const MIN_DIAGNOSED_RUNS: usize = 20;
+const MAX_CONCURRENT_DIAGNOSES: usize = 8;
+/// The number of the latest rows of `sacct` that are read.
+const ACCOUNTING_ROWS: usize = 50_000;
 /// A listed run has two queries, one of them with spare capacity, and its ID.
 const QUERY_COPIES: usize = 4;
+/// The estimated memory of a setting.
+const SETTING_BYTES: usize = 128;
 
-/// The response of `/api/v1/runs`.
-#[derive(Debug, Serialize)]
-pub struct RunList {
-    /// The labels and fields by which the selection can be grouped into runs.
-    pub keys: Vec<String>,
-    /// The number of runs, including those beyond the limit.
-    pub total_runs: usize,
-    /// The runs, most recently active first.
-    pub runs: Vec<Run>,
-    /// Reasons why the result is incomplete.
-    pub warnings: Vec<String>,
-}
-
-/// The response of `/api/v1/runs/diagnosis`.
-#[derive(Debug, Serialize)]
-pub struct RunReport {
-    /// The run, as in a list.
-    #[serde(flatten)]
-    pub run: Run,
-    /// What went wrong: the cause first, then its consequences.
-    pub findings: Vec<Finding>,
-    /// The ranks or pods, in order.
-    pub workers: Vec<Worker>,
-    /// Reasons why the result is incomplete.
-    pub warnings: Vec<String>,
-}
-
-/// One run.
-#[derive(Debug, Serialize)]
-pub struct Run {
-    /// The value of `by`.
-    pub id: String,
-    /// The label or field that identifies the run.
-    pub by: String,
-    /// The service that logged most of its lines, or empty.
-    pub service: String,
-    /// How it ended.
-    pub status: Status,
-    /// The first finding in one line, or empty.
-    pub cause: String,
-    /// The time of its oldest line in the range.
-    pub first: Rfc3339,
-    /// The time of its newest line in the range.
-    pub last: Rfc3339,
-    /// The number of lines.
-    pub lines: u64,
-    /// The number of error lines.
-    pub errors: u64,
-    /// The number of restarts. Ranks that restart together count once.
-    pub restarts: usize,
-    /// The number of ranks, or of pods if the lines have no rank. 0 if they have neither.
-    pub ranks: usize,
-    /// The LogQL query for its lines between `first` and `last`.
-    pub query: String,
-    /// Like `query`, but includes lines of the same processes that do not name a run, such as tracebacks.
-    pub context_query: String,
-}
-
-/// The state of a run at the end of the time range.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Status {
-    /// It logged recently.
-    Running,
-    /// It logged that it has completed.
-    Succeeded,
-    /// It did not recover from an error.
-    Failed,
-    /// Its latest loss is NaN or infinite.
-    Diverged,
-    /// A rank went silent before the others, or all only repeat a heartbeat, and none has failed.
-    Stalled,
-    /// It no longer logs, and no line says why.
-    Stopped,
-    /// It was not diagnosed, because the list is too long or its diagnosis failed.
-    Unknown,
-}
-
-/// Something that went wrong in a run.
-#[derive(Clone, Debug, Serialize)]
-pub struct Finding {
-    /// What happened.
-    pub kind: FindingKind,
-    /// The [name](Worker::name) of the worker, or empty if it is unknown.
-    pub worker: String,
-    /// The time of the error, or of the last line of a silent worker.
-    pub time: Rfc3339,
-    /// A description in one line.
-    pub message: String,
-    /// The whole error with its traceback, or the last lines of a worker that logged no error.
-    pub text: String,
-    /// Whether the run went on afterward.
-    pub recovered: bool,
-}
-
-/// The kind of a [`Finding`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
-#[serde(rename_all = "snake_case")]
-pub enum FindingKind {
-    /// An exception, an error line or an exit code.
-    Error,
-    /// A signal ended the process.
-    Killed,
-    /// A worker stopped logging without an error, apart from a heartbeat.
-    Silent,
-    /// The first loss that is NaN or infinite.
-    Nan,
-    /// An error that came after the cause, usually as its consequence.
-    FollowUp,
-}
-
-/// A rank of a run, or a pod whose lines have no rank.
-#[derive(Debug, Serialize)]
-pub struct Worker {
-    /// For example `rank 3`, `trainer-1`, or `rank 3 on trainer-1` if several pods have a rank 3.
-    pub name: String,
-    /// The pod or host of its newest line, or empty.
-    pub host: String,
-    /// The kind of its first finding from which the run did not recover.
-    pub state: Option<FindingKind>,
-    /// The last training step that it logged, if that is among the lines read.
-    pub step: Option<u64>,
-    /// The time of its newest line. `None` if only the launcher mentions the worker.
-    pub last: Option<Rfc3339>,
-    /// The number of lines.
-    pub lines: u64,
-    /// The number of error lines.
-    pub errors: u64,
-    /// The LogQL query for its lines.
-    pub query: String,
-    /// The LogQL query for the lines of the other workers, as a baseline for a comparison.
-    pub others_query: String,
+/// What the diagnoses of one request share.
+struct Inquiry<'a> {
+    analyzer: &'a Analyzer,
+    selection: &'a Selection,
+    runs: &'a [Candidate],
+    accounting: Accounting,
+    now: Timestamp,
 }
 
 /// Lists the `limit` most recently active runs of `selection`. `by` is the label or field that identifies a
@@ -178,40 +56,43 @@ pub async fn list(
 ) -> Result<RunList> {
     let Discovery { keys, runs: candidates, total_runs, is_from_labels, mut warnings } =
         discovery::run(analyzer, selection, by, Wanted::Newest(limit)).await?;
-    let mut max_diagnosed = MAX_DIAGNOSED_RUNS;
-    if is_from_labels {
-        max_diagnosed = MAX_DIAGNOSED_RUNS_OF_LARGE_SELECTION;
-        warnings.push("the selection is too large to read, so only runs with a stream label are listed, and errors are counted \
-             only for those with a status; narrow the query or the time range to find the others".to_owned());
-    }
-
     let listed = &candidates[..candidates.len().min(limit)];
-    for candidate in listed {
-        analyzer.memory.charge(size_of::<Run>() + QUERY_COPIES * candidate.query(selection).len())?;
-    }
+    let (diagnosed, deferred) =
+        listed.split_at(if is_from_labels { affordable_runs(listed) } else { listed.len() });
 
-    let (newest, older) = listed.split_at(listed.len().min(max_diagnosed));
-    let reports: Vec<_> =
-        newest.iter().map(|run| report(analyzer, selection, run, &candidates, Depth::List, now)).collect();
-    let mut reports = futures::stream::iter(reports).buffered(MAX_CONCURRENT_DIAGNOSES);
+    let inquiry = Inquiry::new(analyzer, selection, &candidates, now).await?;
+    let mut reports = futures::stream::iter(0..diagnosed.len())
+        .map(|index| Box::pin(inquiry.report(&diagnosed[index], Depth::List)))
+        .buffered(MAX_CONCURRENT_DIAGNOSES);
     let mut runs = Vec::new();
-    for candidate in newest {
-        match reports.next().await {
+    for candidate in listed {
+        let run = match reports.next().await {
             Some(Ok(report)) => {
-                runs.push(report.run);
                 warnings.extend(report.warnings);
+                report.run
             }
             Some(Err(error)) => {
-                runs.push(undiagnosed(candidate, selection));
                 warnings.push(format!("some runs could not be diagnosed: {}", error.message));
+                candidate.to_run(selection)
             }
-            None => break,
-        }
+            None => candidate.to_run(selection),
+        };
+        analyzer.memory.charge(
+            size_of::<Run>()
+                + QUERY_COPIES * run.context_query.len()
+                + SETTING_BYTES * run.facts.settings.len(),
+        )?;
+        runs.push(run);
     }
-    runs.extend(older.iter().map(|candidate| undiagnosed(candidate, selection)));
-    if !older.is_empty() {
+
+    if is_from_labels {
+        warnings.push("the selection is too large to read, so only runs with a stream label are listed; narrow the query or \
+             the time range to find the others".to_owned());
+    }
+    if !deferred.is_empty() {
         warnings.push(format!(
-            "only the latest {max_diagnosed} runs have a status; open an older run to diagnose it"
+            "the runs are large, so only the latest {} were diagnosed in advance",
+            diagnosed.len()
         ));
     }
     if total_runs > limit {
@@ -222,6 +103,15 @@ pub async fn list(
     warnings.sort();
     warnings.dedup();
     Ok(RunList { keys, total_runs, runs, warnings })
+}
+
+fn affordable_runs(runs: &[Candidate]) -> usize {
+    let mut lines = 0;
+    let within_budget = runs.iter().take_while(|run| {
+        lines += run.extent.lines;
+        lines <= MAX_DIAGNOSED_LINES
+    });
+    within_budget.count().max(MIN_DIAGNOSED_RUNS).min(runs.len())
 }
 
 /// Diagnoses the run `id`, or returns `None` if `selection` has no such run. See [`list`] for `by`.
@@ -236,94 +126,99 @@ pub async fn diagnose(
     now: Timestamp,
 ) -> Result<Option<RunReport>> {
     let Discovery { runs, warnings, .. } = discovery::run(analyzer, selection, by, Wanted::Id(id)).await?;
-    let Some(run) = runs.iter().find(|run| run.id == id) else { return Ok(None) };
-    let mut report = report(analyzer, selection, run, &runs, Depth::Full, now).await?;
+    let Some(run) = runs.iter().filter(|run| run.has_name(id)).min_by_key(|run| run.id != id) else {
+        return Ok(None);
+    };
+
+    let inquiry = Inquiry::new(analyzer, selection, &runs, now).await?;
+    let mut report = Box::pin(inquiry.report(run, Depth::Full)).await?;
     report.warnings.extend(warnings);
     report.warnings.sort();
     report.warnings.dedup();
     Ok(Some(report))
 }
 
-async fn report(
-    analyzer: &Analyzer,
-    selection: &Selection,
-    candidate: &Candidate,
-    all: &[Candidate],
-    depth: Depth,
-    now: Timestamp,
-) -> Result<RunReport> {
-    let scope = candidate.scope(selection, all);
-    let now = now.min(selection.range.end);
-    let (evidence, diagnosis) = Box::pin(evidence::examine(analyzer, candidate, &scope, depth, now)).await?;
-    let mut extent = candidate.extent;
-    diagnosis.workers.values().for_each(|stats| extent.merge(stats.extent));
-    let run = Run {
-        status: diagnosis.status,
-        cause: diagnosis.findings.first().map(Finding::summary).unwrap_or_default(),
-        first: Rfc3339(extent.first),
-        last: Rfc3339(extent.last),
-        lines: evidence.line_count,
-        errors: diagnosis.workers.values().map(|stats| stats.errors).sum(),
-        restarts: diagnosis.restarts,
-        ranks: diagnosis.workers.keys().filter(|id| id.is_known()).count(),
-        query: scope.query.clone(),
-        context_query: scope.context.query.clone(),
-        ..undiagnosed(candidate, selection)
-    };
-
-    let memory = analyzer.memory.clone();
-    let build = move |cancellation: &Cancellation| {
-        let mut workers = Vec::new();
-        // A list shows no workers, and their queries take time that is quadratic in their number.
-        for (id, stats) in diagnosis.workers.iter().filter(|(id, _)| depth == Depth::Full && id.is_known()) {
-            cancellation.check()?;
-            let name = id.to_string();
-            let finding =
-                diagnosis.findings.iter().find(|finding| finding.worker == name && !finding.recovered);
-            let state = finding.map(|finding| finding.kind);
-            let (query, others_query) = evidence.worker_queries(&run.context_query, &diagnosis.workers, id);
-            memory.charge(query.capacity() + others_query.capacity())?;
-            workers.push(Worker {
-                name,
-                host: stats.host.clone(),
-                state,
-                step: stats.step,
-                last: (stats.extent.lines > 0).then_some(Rfc3339(stats.extent.last)),
-                lines: stats.extent.lines,
-                errors: stats.errors,
-                query,
-                others_query,
-            });
-        }
-        Ok(RunReport { run, findings: diagnosis.findings, workers, warnings: evidence.warnings })
-    };
-    analyzer.compute(build).await
-}
-
-fn undiagnosed(candidate: &Candidate, selection: &Selection) -> Run {
-    let query = candidate.query(selection);
-    Run {
-        id: candidate.id.clone(),
-        by: candidate.key.clone(),
-        service: candidate.service().to_owned(),
-        status: Status::Unknown,
-        cause: String::new(),
-        first: Rfc3339(candidate.extent.first),
-        last: Rfc3339(candidate.extent.last),
-        lines: candidate.extent.lines,
-        errors: candidate.errors,
-        restarts: 0,
-        ranks: 0,
-        context_query: query.clone(),
-        query,
+/// Counts the runs of `list` by service, status and category, in the text format of Prometheus.
+pub fn to_prometheus(list: &RunList) -> String {
+    let mut counts = BTreeMap::<_, usize>::new();
+    for run in &list.runs {
+        *counts.entry((&run.service, run.status, run.category)).or_default() += 1;
     }
+
+    let mut text =
+        "# HELP skald_runs Runs with lines in the time range.\n# TYPE skald_runs gauge\n".to_owned();
+    for ((service, status, category), count) in counts {
+        let service = service.replace('\\', r"\\").replace('"', "\\\"").replace('\n', r"\n");
+        let category = category.map(|category| category.to_string()).unwrap_or_default();
+        // Writing to a `String` cannot fail.
+        let _ = writeln!(
+            text,
+            r#"skald_runs{{service="{service}",status="{status}",category="{category}"}} {count}"#
+        );
+    }
+    text
 }
 
-impl Finding {
-    fn summary(&self) -> String {
-        let Self { worker, message, recovered, .. } = self;
-        let (lead, separator) =
-            (if *recovered { "recovered from " } else { "" }, if worker.is_empty() { "" } else { ": " });
-        format!("{lead}{worker}{separator}{message}")
+impl<'a> Inquiry<'a> {
+    async fn new(
+        analyzer: &'a Analyzer,
+        selection: &'a Selection,
+        runs: &'a [Candidate],
+        now: Timestamp,
+    ) -> Result<Self> {
+        let mut accounting = Accounting::default();
+        if runs.iter().any(|run| run.job_id().is_some()) {
+            let files = Selection {
+                query: format!("{{{FILENAME}=~{}}}", quote(".*sacct[^/]*")),
+                range: selection.range,
+            };
+            let rows = analyzer.entries(&files, Direction::Backward, ACCOUNTING_ROWS).await?;
+            let parse = move |_: &Cancellation| {
+                rows.iter().rev().for_each(|row| accounting.add(&String::from_utf8_lossy(&row.line)));
+                Ok(accounting)
+            };
+            accounting = analyzer.compute(parse).await?;
+        }
+        Ok(Self { analyzer, selection, runs, accounting, now: now.min(selection.range.end) })
+    }
+
+    async fn report(&self, candidate: &Candidate, depth: Depth) -> Result<RunReport> {
+        let scope = candidate.scope(self.selection, self.runs);
+        let verdict = candidate.job_id().and_then(|id| self.accounting.line(id, candidate.extent.last));
+        let reader = Reader { analyzer: self.analyzer, run: candidate, scope: &scope, depth, now: self.now };
+        let (collected, diagnosis) = reader.examine(verdict).await?;
+
+        let named = candidate.to_run(self.selection);
+        let memory = self.analyzer.memory.clone();
+        let build = move |cancellation: &Cancellation| {
+            let examined = diagnosis.to_run(&collected.evidence);
+            let run = Run {
+                id: named.id,
+                by: named.by,
+                service: named.service,
+                files: named.files,
+                first: named.first.min(examined.first),
+                last: named.last.max(examined.last),
+                lines: collected.line_count,
+                query: scope.query,
+                context_query: scope.context.query,
+                ..examined
+            };
+
+            // A list shows no workers, and their queries take time that is quadratic in their number.
+            let mut workers = Vec::new();
+            if depth == Depth::Full {
+                for (id, mut worker) in diagnosis.to_workers() {
+                    cancellation.check()?;
+                    let queries = collected.worker_queries(&run.context_query, &diagnosis.workers, id);
+                    memory.charge(queries.own.capacity() + queries.others.capacity())?;
+                    worker.query = queries.own;
+                    worker.others_query = queries.others;
+                    workers.push(worker);
+                }
+            }
+            Ok(RunReport { run, findings: diagnosis.findings, workers, warnings: collected.warnings })
+        };
+        self.analyzer.compute(build).await
     }
 }

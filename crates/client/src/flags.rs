@@ -8,13 +8,15 @@ use skald_model::time::TimeRange;
 
 use crate::time;
 
+const DEFAULT_SINCE: Since = Since::Duration(60 * skald_model::time::MINUTE);
+
 /// Flags that select a time range.
 #[derive(Clone, Debug, clap::Args)]
 #[command(next_help_heading = "Time range")]
 pub struct TimeFlags {
-    /// Lookback from --to (15m, 6h, 7d), or a start time (yesterday, 14:30)
-    #[arg(long, value_name = "DURATION|TIME", default_value = "1h")]
-    pub(crate) since: Since,
+    /// Lookback from --to (15m, 6h, 7d), or a start time (yesterday, 14:30) [default: 1h]
+    #[arg(long, value_name = "DURATION|TIME")]
+    pub(crate) since: Option<Since>,
     /// Start time, inclusive: 2026-03-01, 14:30, RFC 3339, now-1h, or a Unix timestamp; replaces --since
     #[arg(long, value_name = "TIME", conflicts_with = "since")]
     pub(crate) from: Option<String>,
@@ -32,7 +34,12 @@ impl TimeFlags {
         let end = self.to.as_deref().map_or(Ok(now), |text| time::parse_flag("--to", text, now))?;
         let start = match &self.from {
             Some(text) => time::parse_flag("--from", text, now)?,
-            None => self.since.resolve(end, now).map_err(|error| anyhow::anyhow!("--since: {error}"))?,
+            None => self
+                .since
+                .as_ref()
+                .unwrap_or(&DEFAULT_SINCE)
+                .resolve(end, now)
+                .map_err(|error| anyhow::anyhow!("--since: {error}"))?,
         };
         anyhow::ensure!(
             start < end,
@@ -104,11 +111,7 @@ mod tests {
     const NOW: i64 = 1_700_000_000_000_000_000;
 
     fn range(from: Option<&str>, to: Option<&str>) -> anyhow::Result<TimeRange> {
-        let times = TimeFlags {
-            since: Since::Duration(3_600_000_000_000),
-            from: from.map(Into::into),
-            to: to.map(Into::into),
-        };
+        let times = TimeFlags { since: None, from: from.map(Into::into), to: to.map(Into::into) };
         times.range(NOW)
     }
 

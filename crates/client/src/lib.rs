@@ -32,6 +32,7 @@ mod connection;
 mod context;
 mod cost;
 mod explain;
+mod files;
 mod flags;
 mod http;
 mod import;
@@ -88,7 +89,7 @@ pub enum Command {
     Compare(compare::Args),
     /// Show stored bytes by service and pattern, and the rules that would save them.
     Cost(cost::Args),
-    /// List training runs and how they ended, or explain why one failed.
+    /// Show how jobs ended and why, from log files or from the server.
     Runs(runs::Args),
     /// Push log lines from stdin or files.
     Push(push::Args),

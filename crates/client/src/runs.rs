@@ -1,165 +1,220 @@
-//! `skald runs`: lists runs, or prints the diagnosis of one.
+//! `skald runs`: lists runs, or prints the diagnosis of one, from files or from the server.
 
-use std::io::{self, Write};
+mod local;
+mod print;
 
-use anyhow::{Context as _, Result};
-use serde::Deserialize;
+use std::io::Write as _;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, Result, bail};
+use serde::de::{DeserializeOwned, IntoDeserializer as _};
+use serde::{Deserialize, Serialize};
+use skald_diagnosis::{Category, Run, RunList, RunReport, Status};
+use skald_model::TimeRange;
+use skald_model::time::DAY;
 
 use crate::connection::Connection;
+use crate::files::walk::STDIN;
 use crate::flags::TimeFlags;
-use crate::metric::Align::{Left, Right};
-use crate::metric::write_table;
-use crate::patterns::fetch;
-use crate::reporter::format_count;
 use crate::session::Session;
-use crate::time::{self, Zone};
+use crate::time::Zone;
+
+/// Without a start, the time range grows by these steps while it has at most [`MAX_DEFAULT_BYTES`].
+const DEFAULT_DAYS: [i64; 4] = [1, 7, 30, 20 * 365];
+const MAX_DEFAULT_BYTES: u64 = 4 << 30;
 
 /// Arguments of `skald runs`.
 #[derive(Clone, Debug, clap::Args)]
+#[command(mut_arg("since", |arg| arg.help("Lookback from --to (6h, 7d), or a start time [default: as far as 4 GB of logs reach]")))]
 pub struct Args {
-    /// The ID of a run to diagnose; without it, lists all runs
+    /// Log files and directories to read without a server, or the ID of a run on the server [default: list the server's runs]
+    #[arg(value_name = "PATH|RUN")]
+    targets: Vec<PathBuf>,
+    /// Explain this run
+    #[arg(long, value_name = "RUN")]
     run: Option<String>,
-    /// The logs in which to look for runs
-    #[arg(long, value_name = "LOGQL", default_value = r#"{service_name=~".+"}"#)]
-    query: String,
-    /// The label or field that identifies a run [default: detected]
-    #[arg(long, value_name = "NAME")]
-    by: Option<String>,
-    /// Print the server's response
+    /// List only runs with a status: failed, diverged, stalled, cancelled, running, stopped, succeeded
+    #[arg(long, value_delimiter = ',', value_parser = parse_variant::<Status>)]
+    status: Vec<Status>,
+    #[arg(long, value_delimiter = ',', value_parser = parse_variant::<Category>)]
+    #[arg(
+        help = "List only failures of a category: out_of_memory, hardware, network, code, data, time_limit, preempted, unknown"
+    )]
+    category: Vec<Category>,
+    /// Print one row per cause, with its runs
+    #[arg(long, conflicts_with = "json")]
+    causes: bool,
+    /// Print the result as the HTTP API does
     #[arg(long)]
     json: bool,
     /// Print times in UTC
     #[arg(long)]
     utc: bool,
+    /// The logs of the server in which to look for runs
+    #[arg(long, value_name = "LOGQL", default_value = r#"{service_name=~".+"}"#)]
+    query: String,
+    /// The label or field that identifies a run on the server [default: detected]
+    #[arg(long, value_name = "NAME")]
+    by: Option<String>,
+    /// Maximum number of runs to request from the server
+    #[arg(short = 'n', long, value_name = "N", default_value_t = 1000)]
+    limit: usize,
     #[command(flatten)]
     times: TimeFlags,
     #[command(flatten)]
     pub(crate) connection: Connection,
 }
 
-/// A list of runs, or the diagnosis of one.
-#[derive(Default, Deserialize)]
-#[serde(default)]
-struct Response {
-    runs: Vec<Run>,
-    status: String,
-    findings: Vec<Finding>,
-    workers: Vec<Worker>,
+#[derive(Serialize)]
+#[serde(untagged)]
+enum Answer {
+    List(RunList),
+    Diagnosis(Box<RunReport>),
 }
 
-#[derive(Deserialize)]
-struct Run {
-    id: String,
-    status: String,
-    cause: String,
-    first: String,
-    last: String,
-    errors: u64,
-    restarts: u64,
-    ranks: u64,
-}
-
-#[derive(Deserialize)]
-struct Finding {
-    kind: String,
-    worker: String,
-    time: String,
-    message: String,
-    text: String,
-    recovered: bool,
-}
-
-#[derive(Deserialize)]
-struct Worker {
-    name: String,
-    state: Option<String>,
-    step: Option<u64>,
-    last: Option<String>,
-    lines: u64,
-    errors: u64,
+fn parse_variant<T: DeserializeOwned>(text: &str) -> Result<T, serde::de::value::Error> {
+    T::deserialize(text.replace(['-', ' '], "_").into_deserializer())
 }
 
 pub(crate) async fn run(args: &Args, mut session: Session) -> Result<()> {
-    let mut parameters = args.times.to_parameters(session.now)?.to_vec();
-    parameters.push(("query", args.query.clone()));
-    parameters.extend(args.by.clone().map(|by| ("by", by)));
-    parameters.extend(args.run.clone().map(|run| ("run", run)));
-    let path = if args.run.is_some() { "/api/v1/runs/diagnosis" } else { "/api/v1/runs" };
-    let Some(response) = fetch::<Response>(&mut session, path, &parameters, args.json).await? else {
-        return session.out.flush().context("failed to write");
-    };
-    let zone = if args.utc { Zone::Utc } else { Zone::Local };
-    let format_time =
-        |text: &str| time::parse(text, 0).map(|at| time::format_millis(at, zone)).unwrap_or_default();
-    if let Some(id) = &args.run {
-        write_diagnosis(&mut session.out, id, &response, &format_time)?;
-    } else if response.runs.is_empty() {
-        session.reporter.info("no runs in this time range; try a longer --since, or --by");
-    } else {
-        let row = |run: &Run| {
-            let [ranks, errors, restarts] = [run.ranks, run.errors, run.restarts].map(format_count);
-            let (first, last) = (format_time(&run.first), format_time(&run.last));
-            [
-                printable(&run.id),
-                run.status.clone(),
-                first,
-                last,
-                ranks,
-                errors,
-                restarts,
-                printable(&run.cause),
-            ]
-        };
-        let rows: Vec<_> = response.runs.iter().map(row).collect();
-        let header = ["RUN", "STATUS", "FIRST", "LAST", "RANKS", "ERRORS", "RESTARTS", "CAUSE"];
-        write_table(&mut session.out, header, &rows, [Left, Left, Left, Left, Right, Right, Right, Left])?;
-    }
-    session.out.flush().context("failed to write")
-}
-
-fn write_diagnosis(
-    out: &mut impl Write,
-    id: &str,
-    response: &Response,
-    format_time: &dyn Fn(&str) -> String,
-) -> io::Result<()> {
-    writeln!(out, "{id}: {}", response.status)?;
-    for finding in &response.findings {
-        let is_follow_up = finding.kind == "follow_up";
-        let lead = if finding.recovered {
-            "\nRecovered from"
-        } else if is_follow_up {
-            "Then"
-        } else {
-            "\nCause:"
-        };
-        let worker = if finding.worker.is_empty() { String::new() } else { format!("{}: ", finding.worker) };
-        let summary = printable(&format!("{worker}{}", finding.message));
-        writeln!(out, "{lead} {summary} ({})", format_time(&finding.time))?;
-        if !is_follow_up {
-            finding.text.lines().try_for_each(|line| writeln!(out, "    {}", printable(line)))?;
+    let mut answer = match &args.targets[..] {
+        [] => request(args, &session, args.run.as_deref()).await?,
+        [name] if !is_path(name) => {
+            let name = name.to_string_lossy();
+            request(args, &session, Some(&name)).await.with_context(|| {
+                format!("there is no file {name}, so it was taken for a run on the server")
+            })?
         }
-    }
-    if response.workers.is_empty() {
-        return Ok(());
-    }
-    let row = |worker: &Worker| {
-        [
-            printable(&worker.name),
-            worker.state.as_deref().unwrap_or("-").replace('_', "-"),
-            worker.step.map_or_else(|| "-".to_owned(), |step| step.to_string()),
-            worker.last.as_deref().map_or_else(|| "-".to_owned(), format_time),
-            format_count(worker.lines),
-            format_count(worker.errors),
-        ]
+        _ => read_files(args, &session).await?,
     };
-    let rows: Vec<_> = response.workers.iter().map(row).collect();
-    writeln!(out)?;
-    let header = ["WORKER", "STATE", "STEP", "LAST", "LINES", "ERRORS"];
-    write_table(out, header, &rows, [Left, Left, Right, Left, Right, Right])
+
+    let warnings = match &mut answer {
+        Answer::List(list) => {
+            list.runs.retain(|run| args.selects(run));
+            &list.warnings
+        }
+        Answer::Diagnosis(report) => &report.warnings,
+    };
+    warnings.iter().for_each(|warning| session.reporter.warn(&format!("warning: {warning}")));
+
+    let out = &mut session.out;
+    let zone = if args.utc { Zone::Utc } else { Zone::Local };
+    match &answer {
+        _ if args.json => writeln!(out, "{}", serde_json::to_string(&answer)?)?,
+        Answer::Diagnosis(report) => print::diagnosis(out, report, zone)?,
+        Answer::List(list) if list.runs.is_empty() => {}
+        Answer::List(list) if args.causes => print::causes(out, &list.runs)?,
+        Answer::List(list) => print::list(out, &list.runs, zone)?,
+    }
+    out.flush().context("failed to write")?;
+
+    if let Answer::List(list) = &answer {
+        session.reporter.info(&print::totals(&list.runs));
+    }
+    Ok(())
 }
 
-/// Keeps log text from controlling the terminal.
-fn printable(text: &str) -> String {
-    text.replace(char::is_control, " ")
+fn is_path(target: &Path) -> bool {
+    target.exists()
+        || target == Path::new(STDIN)
+        || target.starts_with(".")
+        || target.to_string_lossy().ends_with('/')
+}
+
+impl Args {
+    fn selects(&self, run: &Run) -> bool {
+        (self.status.is_empty() || self.status.contains(&run.status))
+            && (self.category.is_empty()
+                || run.category.is_some_and(|category| self.category.contains(&category)))
+    }
+
+    fn has_start(&self) -> bool {
+        self.times.since.is_some() || self.times.from.is_some()
+    }
+}
+
+async fn read_files(args: &Args, session: &Session) -> Result<Answer> {
+    let paths = args.targets.clone();
+    let wanted = args.run.clone();
+    let now = session.now;
+    #[expect(clippy::disallowed_methods, reason = "the command has no other work, and must react to Ctrl-C")]
+    let reading = tokio::task::spawn_blocking(move || local::diagnose(&paths, wanted.as_deref(), now));
+    let local::Reports { mut reports, warnings } = reading.await??;
+
+    let range = args.times.range(now)?;
+    reports.retain(|RunReport { run, .. }| {
+        (!args.has_start() || run.last.0 >= range.start)
+            && (args.times.to.is_none() || run.first.0 < range.end)
+    });
+    if let Some(name) = &args.run
+        && reports.is_empty()
+    {
+        bail!("these files have no run {name:?}");
+    }
+
+    // Scripts get a list however many runs there are.
+    let wants_list = args.json || args.causes || !args.status.is_empty() || !args.category.is_empty();
+    if reports.len() == 1 && (args.run.is_some() || !wants_list) {
+        return Ok(Answer::Diagnosis(Box::new(RunReport { warnings, ..reports.remove(0) })));
+    }
+    let runs: Vec<_> = reports.into_iter().map(|report| report.run).collect();
+    Ok(Answer::List(RunList { keys: vec![local::KEY.to_owned()], total_runs: runs.len(), runs, warnings }))
+}
+
+async fn request(args: &Args, session: &Session, run: Option<&str>) -> Result<Answer> {
+    let mut range = args.times.range(session.now)?;
+    if !args.has_start() {
+        range = widen(args, session, range).await;
+    }
+    let mut parameters = selection(args, range);
+    parameters.extend(args.by.clone().map(|by| ("by", by)));
+
+    if let Some(run) = run {
+        parameters.push(("run", run.to_owned()));
+        return get(session, "/api/v1/runs/diagnosis", &parameters).await.map(Answer::Diagnosis);
+    }
+    parameters.push(("limit", args.limit.to_string()));
+    get(session, "/api/v1/runs", &parameters).await.map(Answer::List)
+}
+
+/// Returns the longest time range that is quick to search and that the server permits.
+async fn widen(args: &Args, session: &Session, mut range: TimeRange) -> TimeRange {
+    #[derive(Deserialize)]
+    struct Stats {
+        bytes: u64,
+    }
+
+    for days in DEFAULT_DAYS {
+        let wider = TimeRange::new((range.end - days * DAY).max(0), range.end);
+        let parameters = selection(args, wider);
+        let stats = session
+            .client
+            .get_with_headers(
+                "/loki/api/v1/index/stats",
+                &parameters,
+                http::HeaderMap::new(),
+                crate::http::RetryMode::Never,
+            )
+            .await;
+        if stats.as_ref().is_err_and(|error| error.status().is_none()) {
+            break;
+        }
+        let stats = stats.ok().and_then(|body| serde_json::from_slice::<Stats>(&body).ok());
+        if stats.is_none_or(|stats| stats.bytes > MAX_DEFAULT_BYTES) {
+            let start = crate::time::format_minutes(range.start, Zone::Local);
+            session.reporter.info(&format!("searching from {start}; pass --since for older runs"));
+            break;
+        }
+        range = wider;
+    }
+    range
+}
+
+fn selection(args: &Args, range: TimeRange) -> Vec<(&'static str, String)> {
+    vec![("query", args.query.clone()), ("start", range.start.to_string()), ("end", range.end.to_string())]
+}
+
+async fn get<T: DeserializeOwned>(session: &Session, path: &str, parameters: &[(&str, String)]) -> Result<T> {
+    let body = session.client.get(path, parameters).await?;
+    serde_json::from_slice(&body).with_context(|| format!("unexpected response from {path}"))
 }

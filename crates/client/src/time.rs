@@ -122,6 +122,32 @@ impl InputZone {
     }
 }
 
+/// Supplies the year to the timestamps of a file that lack one.
+#[derive(Debug, Default)]
+pub(crate) struct YearHint {
+    /// Only an upper bound, because copying a file changes it.
+    modified_at: Option<Timestamp>,
+    /// The latest timestamp that had a year.
+    dated: Option<Timestamp>,
+}
+
+impl YearHint {
+    pub(crate) fn new(modified_at: Option<Timestamp>) -> Self {
+        Self { modified_at, dated: None }
+    }
+
+    /// Resolves the timestamp of the next line, to the year that is closest to that of the lines before it.
+    pub(crate) fn resolve(&mut self, time: LineTime, zone: InputZone, now: Timestamp) -> Option<Timestamp> {
+        const HALF_YEAR: i64 = 182 * skald_model::time::DAY;
+        let bound = self.dated.map_or(Timestamp::MAX, |dated| dated.saturating_add(HALF_YEAR));
+        let timestamp = zone.resolve(time, bound.min(self.modified_at.unwrap_or(now)))?;
+        if time.has_year() {
+            self.dated = Some(timestamp);
+        }
+        Some(timestamp)
+    }
+}
+
 impl FromStr for InputZone {
     type Err = &'static str;
 

@@ -53,6 +53,11 @@ impl LineTime {
         Self { year: Some(utc.year()), month: utc.month(), day: utc.day(), time: utc.time(), offset: Some(0) }
     }
 
+    /// Returns `true` if the text has a year. Those of glog and syslog have none.
+    pub fn has_year(&self) -> bool {
+        self.year.is_some()
+    }
+
     /// Returns `true` if the text determines its time zone.
     pub fn has_zone(&self) -> bool {
         self.offset.is_some()

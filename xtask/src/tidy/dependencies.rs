@@ -11,13 +11,14 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("config", &["gotext"]),
     ("formats", &["model"]),
     ("patterns", &["model"]),
+    ("diagnosis", &["model", "formats", "patterns"]),
     ("logql", &["model", "gotext", "patterns"]),
     ("runtime", &["model"]),
     ("rpc", &["model", "config", "runtime"]),
     ("storage", &["model", "config", "runtime"]),
     ("removal", &["model", "config", "logql", "rpc", "storage", "cluster", "runtime"]),
     ("cluster", &["model", "config", "runtime", "rpc"]),
-    ("analysis", &["model", "config", "logql", "patterns", "rpc", "runtime"]),
+    ("analysis", &["model", "config", "diagnosis", "logql", "patterns", "rpc", "runtime"]),
     ("http", &["model"]),
     ("auth", &["model", "config", "http", "logql", "rpc", "runtime"]),
     ("api", &["model", "config", "analysis", "auth", "formats", "http", "logql", "rpc", "runtime"]),
@@ -47,7 +48,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "runtime",
         ],
     ),
-    ("client", &["model", "config", "formats", "logql", "push", "runtime"]),
+    ("client", &["model", "config", "diagnosis", "formats", "logql", "push", "runtime"]),
 ];
 
 /// Packages that may depend on any crate, and that no other crate may depend on.

@@ -3,29 +3,14 @@
 //! Whether an axis suits a run is known only after reading all of it, so a curve is built on each candidate.
 
 use rustc_hash::FxHashMap;
+use skald_diagnosis::metrics::{Extractor, Field, Number, PROGRESS, find_epoch, find_step};
 use skald_model::time::SECOND;
 use skald_model::{EntryLabels, Timestamp};
 
 use super::downsample::{Downsampler, Observation};
-use super::extract::{Extractor, Field, Number, PROGRESS};
 
-/// The names of step counters, best first. A name may have a prefix, as in `trainer_global_step`.
-const STEP_NAMES: &[&str] = &[
-    "global_step",
-    "global_steps",
-    "step",
-    "step_num",
-    "iteration",
-    "iter",
-    "num_updates",
-    "timesteps",
-    "steps",
-    "it",
-    "batch",
-    "batch_idx",
-    PROGRESS,
-];
-const EPOCH_NAMES: &[&str] = &["epoch", "epoch_num"];
+/// Every tqdm bar with a total has this text.
+pub(super) const BAR: &str = "%|";
 /// The maximum number of ranks whose values are numbered separately.
 const MAX_RANKS: u64 = 65_536;
 
@@ -54,6 +39,7 @@ pub(super) struct Tracks {
     /// The newest value.
     pub(super) last: Option<f64>,
     pub(super) steps: StepCounter,
+    bars: Bars,
     start: Option<Timestamp>,
     counts_by_rank: FxHashMap<Option<u64>, u64>,
 }
@@ -79,6 +65,14 @@ pub(super) struct StepCounter {
     period: Option<(f64, f64)>,
     /// Whether an epoch began without a restart before the first one, so that early positions may be wrong.
     has_continued: bool,
+}
+
+/// Gives a step to values that are printed below a progress bar, as those of Hugging Face's `Trainer` are.
+#[derive(Debug, Default)]
+struct Bars {
+    latest: Option<Number>,
+    /// The latest state of a bar that had not ended. An evaluation has its own bar, which ends before its results.
+    enclosing: Option<Number>,
 }
 
 impl Axis {
@@ -110,6 +104,7 @@ impl Tracks {
             values: 0,
             last: None,
             steps: StepCounter::default(),
+            bars: Bars::default(),
             start: None,
             counts_by_rank: FxHashMap::default(),
         }
@@ -117,16 +112,25 @@ impl Tracks {
 
     /// Adds the values of an entry. Entries must be added oldest first.
     pub(super) fn add(&mut self, timestamp: Timestamp, line: &[u8], labels: &EntryLabels) {
+        let has_bar = memchr::memmem::find(line, BAR.as_bytes()).is_some();
         self.extractor.extract(line, labels, |fields| {
             let get = |name: &str| fields.iter().find(|field| field.name == name).map(|f| f.number.value);
-            let Some(y) = get(&self.field) else { return };
+            let Some(y) = get(&self.field) else {
+                if has_bar {
+                    self.bars.add(fields);
+                }
+                return;
+            };
             self.values += 1;
             self.last = Some(y);
             let start = *self.start.get_or_insert(timestamp);
-            let epoch = find_counter(fields, EPOCH_NAMES).map(|field| field.number.value);
+            let epoch = find_epoch(fields).map(|field| field.number.value);
             for track in &mut self.tracks {
                 let x = match &track.axis {
-                    Axis::Step => find_counter(fields, STEP_NAMES).map(|step| self.steps.count(step, epoch)),
+                    Axis::Step => match find_step(fields) {
+                        Some(step) => Some(self.steps.count(step, epoch)),
+                        None => self.bars.step(self.field.starts_with("eval")),
+                    },
                     Axis::Epoch => epoch,
                     Axis::Time => Some(timestamp.saturating_sub(start) as f64 / SECOND as f64),
                     Axis::Index => {
@@ -165,6 +169,24 @@ impl Tracks {
     }
 }
 
+impl Bars {
+    fn add(&mut self, fields: &[Field]) {
+        let Some(bar) = fields.iter().find(|field| field.name == PROGRESS) else { return };
+        let previous = self.latest.replace(bar.number);
+        if previous.is_some_and(|previous| {
+            previous.total != bar.number.total && previous.total > Some(previous.value)
+        }) {
+            self.enclosing = previous;
+        }
+    }
+
+    fn step(&self, is_evaluation: bool) -> Option<f64> {
+        let latest = self.latest?;
+        let is_own_bar = is_evaluation && latest.total == Some(latest.value);
+        Some(if is_own_bar { self.enclosing.unwrap_or(latest) } else { latest }.value)
+    }
+}
+
 impl StepCounter {
     pub(super) fn is_cumulative(&self) -> bool {
         self.period.is_some()
@@ -194,26 +216,6 @@ impl StepCounter {
     }
 }
 
-/// Returns `true` if `name` counts progress or identifies a process, rather than measuring something.
-pub(super) fn is_counter(name: &str) -> bool {
-    STEP_NAMES.iter().chain(EPOCH_NAMES).chain(&["rank", "pid", "ts", "timestamp"]).any(|n| has_name(name, n))
-}
-
-fn find_counter<'a>(fields: &'a [Field], names: &[&str]) -> Option<&'a Field> {
-    let mut candidates =
-        names.iter().flat_map(|name| fields.iter().filter(move |field| has_name(&field.name, name)));
-    // A fractional `step` is a duration.
-    candidates.find(|field| field.number.value.fract() == 0.0 || names == EPOCH_NAMES)
-}
-
-/// Returns `true` if `name` is `counter`, possibly with a prefix that does not make it a rate or a setting.
-fn has_name(name: &str, counter: &str) -> bool {
-    let Some(prefix) = name.strip_suffix(counter) else { return false };
-    let is_other = |word| ["per", "max", "best", "warmup", "accumulation", "accum", "total"].contains(&word);
-    prefix.is_empty()
-        || (prefix.ends_with('_') && (counter == "timesteps" || !prefix.split('_').any(is_other)))
-}
-
 #[cfg(test)]
 mod tests {
     use skald_model::Labels;
@@ -237,6 +239,17 @@ mod tests {
             points.iter().map(|point| format!("{}:{}", point.x, point.y.0)).collect::<Vec<_>>().join(" "),
             is_spread,
         )
+    }
+
+    #[test]
+    fn takes_a_missing_step_from_the_preceding_bar() {
+        let lines = [
+            " 3%|#| 9/300 [00:01<00:30]\r 3%|#| 10/300 [00:01<00:30]",
+            "{'loss': 3}",
+            " 7%|#| 20/300 [",
+            "{'loss': 2}",
+        ];
+        assert_eq!(curve(Axis::Step, &lines), ("10:3 20:2".to_owned(), true));
     }
 
     #[test]

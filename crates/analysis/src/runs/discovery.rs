@@ -1,36 +1,29 @@
-//! Finds the runs of a selection, and builds the queries for their lines.
+//! Finds the runs of a selection.
 
 mod labels;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
+use skald_diagnosis::identify::{Content, RunFile, short_names};
 use skald_logql::syntax::quote;
-use skald_model::time::SECOND;
-use skald_model::{Labels, Result, SummarySpec, TimeRange};
+use skald_model::{Labels, Result, SummarySpec};
 use skald_patterns::{Extent, Summary};
 
-use super::events::Level;
+use super::candidate::{Candidate, FILENAME, PROCESS_KEYS, Process, RANK, SERVICE, Source, run_file};
 use crate::patterns::LEVEL;
 use crate::{Analyzer, Selection};
 
 /// Keys that name a run, as a label, as structured metadata or in the line. Earlier ones take precedence.
 const ID_KEYS: [&str; 4] = ["run_id", "mlflow_run_id", "run_name", "experiment_id"];
-/// Labels that stand in for a run ID.
-const FALLBACK_KEYS: [&str; 6] = ["job_id", "job_name", "k8s_job_name", "job", "pod", SERVICE];
-/// The number of leading [`FALLBACK_KEYS`] that only jobs have, and services do not.
-const JOB_KEYS: usize = 3;
-const SERVICE: &str = "service_name";
-/// Labels that tell processes apart. The service comes first.
-const PROCESS_KEYS: [&str; 6] = [SERVICE, "job", "pod", "k8s_pod_name", "host", "instance"];
-/// The selector with which the web UI and the command line select all streams.
-const MATCH_ALL: &str = r#"{service_name=~".+"}"#;
-/// A run with at most this many lines per process and rank only announces its ID.
-const MAX_ANNOUNCEMENTS: u64 = 2;
-/// How long after a run's last line an error can belong to it. PyTorch's collectives time out after 30 minutes.
-pub(super) const MAX_ERROR_DELAY: i64 = 35 * 60 * SECOND;
-/// The maximum number of alternatives in a generated matcher.
-const MAX_MATCHER_VALUES: usize = 256;
+/// Labels by which schedulers name a job.
+const JOB_KEYS: [&str; 4] = ["job_id", "job_name", "k8s_job_name", FILENAME];
+/// Labels that services have too.
+const FALLBACK_KEYS: [&str; 3] = ["job", "pod", SERVICE];
+/// The label `job` of `skald push`.
+const PUSHED_JOB: &str = "skald-push";
+/// A job is known by the IDs in its lines if at least one line in this many has one.
+const MAX_LINES_PER_ID: u64 = 4;
 
 /// The runs that a discovery must return. It may return others too.
 #[derive(Clone, Copy)]
@@ -50,41 +43,21 @@ pub(super) struct Discovery {
     pub(super) warnings: Vec<String>,
 }
 
-/// The lines that have one value of a key.
-#[derive(Debug, Default)]
-pub(super) struct Candidate {
-    pub(super) key: String,
-    pub(super) id: String,
-    pub(super) extent: Extent,
-    pub(super) errors: u64,
-    source: Source,
-    /// Whether the key describes whole streams, as opposed to single lines.
-    is_label: bool,
-    /// By the values of [`PROCESS_KEYS`].
-    processes: BTreeMap<[String; PROCESS_KEYS.len()], Extent>,
-    ranks: BTreeSet<String>,
-    /// Whether the ID is known to be a label of all streams of the run, so that it can select them.
-    selects_streams: bool,
+/// Lines with the same labels.
+struct Group<'a> {
+    labels: &'a Labels,
+    file: Option<RunFile>,
+    extent: Extent,
 }
 
-/// Where lines have a key. Each source covers the ones before it.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-enum Source {
-    /// A label or structured metadata.
-    #[default]
-    Stored,
-    /// A top-level field of a JSON line.
-    Json,
-    /// Anywhere in the line: logfmt, nested JSON, a Python dict, or any of them behind a prefix.
-    Text,
-}
-
-/// The lines of a run.
-pub(super) struct Scope {
-    /// Selects the lines that count as the run's.
-    pub(super) query: String,
-    /// Those lines, and the ones that its processes logged meanwhile without naming a run.
-    pub(super) context: Selection,
+/// Why lines count as a run, from the best reason to the worst. A process is named for the best that it has.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Reason {
+    IdLabel,
+    Scheduler,
+    IdInLines,
+    /// Most such files, jobs and pods are services. They count only if they have ranks or there is nothing better.
+    Fallback,
 }
 
 pub(super) async fn run(
@@ -93,16 +66,10 @@ pub(super) async fn run(
     by: Option<&str>,
     wanted: Wanted<'_>,
 ) -> Result<Discovery> {
-    let custom = by.filter(|by| !ID_KEYS.contains(by) && !FALLBACK_KEYS.contains(by));
-    let id_keys: Vec<_> = custom.into_iter().chain(ID_KEYS).collect();
-    let keys: Vec<_> = id_keys.iter().chain(&FALLBACK_KEYS).map(|key| (*key).to_owned()).collect();
-
     let labels =
         analyzer.frontend.label_names(analyzer.metadata_request(selection.range, Vec::new())).await?;
-    let run_labels: Vec<&str> =
-        by.map_or_else(|| [&ID_KEYS[..], &FALLBACK_KEYS[..JOB_KEYS]].concat(), |by| vec![by]);
-    let run_labels: Vec<&str> =
-        run_labels.into_iter().filter(|key| labels.iter().any(|label| label == key)).collect();
+    let mut run_labels = by.map_or_else(|| [ID_KEYS, JOB_KEYS].concat(), |by| vec![by]);
+    run_labels.retain(|key| labels.iter().any(|label| label == key));
     if !run_labels.is_empty() && labels::is_too_large(analyzer, selection).await {
         let labeled = labels::discover(analyzer, selection, &run_labels, wanted).await?;
         if !labeled.runs.is_empty() {
@@ -110,203 +77,215 @@ pub(super) async fn run(
         }
     }
 
-    let spec = |extra: Vec<String>| {
-        let names = PROCESS_KEYS.into_iter().chain(["rank", LEVEL]).map(str::to_owned);
-        let names: BTreeSet<_> = names.chain(keys.iter().cloned()).chain(extra).collect();
-        SummarySpec { group_by: names.into_iter().collect(), ..SummarySpec::default() }
-    };
+    let known = [&ID_KEYS[..], &JOB_KEYS, &FALLBACK_KEYS].concat();
+    let custom = by.filter(|by| !known.contains(by));
+    let id_keys: Vec<_> = custom.into_iter().chain(ID_KEYS).collect();
+    let keys: Vec<_> = custom.into_iter().chain(known).map(str::to_owned).collect();
+
     // The line filter lets the indexes skip the services that never name a run.
     let mut stages = format!("|= {}", id_keys.iter().map(|key| quote(key)).collect::<Vec<_>>().join(" or "));
-    let mut fields = Vec::new();
+    let mut keys_and_fields = keys.clone();
     for source in [Source::Json, Source::Text] {
         for key in &id_keys {
             stages += &source.parser(key, &source.label(key));
-            fields.push(source.label(key));
+            keys_and_fields.push(source.label(key));
         }
     }
     let named = selection.with_stages(&stages);
     let (stored, parsed) = futures::try_join!(
-        analyzer.summarize(selection, spec(Vec::new())),
-        analyzer.summarize(&named, spec(fields)),
+        analyzer.summarize(selection, spec(&keys)),
+        analyzer.summarize(&named, spec(&keys_and_fields))
     )?;
+
     let by = by.map(str::to_owned);
+    let wants_any = matches!(wanted, Wanted::Id(_));
     let build = move |_: &_| {
-        let groups = keys.iter().map(|key| {
-            let is_label = labels.contains(key) || FALLBACK_KEYS.contains(&key.as_str());
-            (key.clone(), group(key, is_label, &stored.groups, &parsed.groups))
-        });
-        let groups: Vec<_> = groups.filter(|(_, runs)| !runs.is_empty()).collect();
-        let keys = groups.iter().map(|(key, _)| key.clone()).collect();
-        let mut runs = match by {
-            Some(by) => groups.into_iter().filter(|(key, _)| *key == by).flat_map(|(_, runs)| runs).collect(),
-            None => choose(groups),
-        };
-        runs.sort_by_key(|run| Reverse(run.extent.last));
-        Ok(Discovery {
-            keys,
-            total_runs: runs.len(),
-            runs,
-            is_from_labels: false,
-            warnings: [&stored.warnings[..], &parsed.warnings[..]].concat(),
-        })
+        let mut runs = candidates(&keys, &labels, &groups(&stored.groups), &groups(&parsed.groups));
+        let keys = keys.into_iter().filter(|key| runs.iter().any(|run| run.key == *key)).collect();
+        match by {
+            Some(by) => runs.retain(|run| run.key == by),
+            None if wants_any => {}
+            None => runs = choose(runs, &labels),
+        }
+        if !wants_any {
+            runs.sort_by_key(|run| Reverse(run.extent.last));
+        }
+        let warnings = [&stored.warnings[..], &parsed.warnings[..]].concat();
+        Ok(Discovery { keys, total_runs: runs.len(), runs, is_from_labels: false, warnings })
     };
     analyzer.compute(build).await
 }
 
-/// Adds `matcher` to the selector with which `query` starts.
-fn add_matcher(query: &str, matcher: &str) -> String {
-    let rest = query.split_once('{').map_or(query, |(_, rest)| rest).trim_start();
-    let separator = if rest.starts_with('}') { "" } else { ", " };
-    format!("{{{matcher}{separator}{rest}")
+fn spec(keys: &[String]) -> SummarySpec {
+    let names: BTreeSet<_> =
+        keys.iter().map(String::as_str).chain(PROCESS_KEYS).chain([RANK, LEVEL]).collect();
+    SummarySpec { group_by: names.into_iter().map(str::to_owned).collect(), ..SummarySpec::default() }
 }
 
-/// Returns one candidate per value of `key`.
-fn group(
-    key: &str,
-    is_label: bool,
-    stored: &[(Labels, Summary)],
-    parsed: &[(Labels, Summary)],
+fn groups(summaries: &[(Labels, Summary)]) -> Vec<Group<'_>> {
+    summaries
+        .iter()
+        .map(|(labels, summary)| Group { labels, file: run_file(labels), extent: summary.extent })
+        .collect()
+}
+
+/// Returns one candidate for each value of each of `keys`. `labels` are the names of the tenant's stream labels.
+fn candidates(
+    keys: &[String],
+    labels: &[String],
+    stored: &[Group<'_>],
+    parsed: &[Group<'_>],
 ) -> Vec<Candidate> {
-    let mut runs = BTreeMap::<String, Candidate>::new();
-    let mut add = |id: &str, source: Source, labels: &Labels, extent: Extent| {
-        let run = runs.entry(id.to_owned()).or_insert_with(|| Candidate {
-            key: key.to_owned(),
-            id: id.to_owned(),
-            ..Candidate::default()
-        });
-        run.source = run.source.max(source);
-        run.is_label = is_label && run.source == Source::Stored;
-        run.extent.merge(extent);
-        run.errors += if Level::new(labels.get(LEVEL)).is_error() { extent.lines } else { 0 };
-        let process = PROCESS_KEYS.map(|name| labels.get(name).unwrap_or_default().to_owned());
-        run.processes.entry(process).or_default().merge(extent);
-        run.ranks.extend(labels.get("rank").map(str::to_owned));
-    };
-    for (labels, summary) in stored {
-        if let Some(id) = labels.get(key) {
-            add(id, Source::Stored, labels, summary.extent);
+    let mut all = Vec::new();
+    for key in keys {
+        let mut runs = BTreeMap::new();
+        for group in stored {
+            if let Some(id) = stored_id(key, group.labels, group.file.as_ref()) {
+                runs.entry(id).or_insert_with(|| Candidate::new(key, id)).add(
+                    group.labels,
+                    group.file.as_ref(),
+                    group.extent,
+                );
+            }
+        }
+
+        let fields = [Source::Json, Source::Text].map(|source| (source, source.label(key)));
+        for group in parsed
+            .iter()
+            .filter(|group| group.labels.get(key).is_none() && group.file.as_ref().is_none_or(is_log))
+        {
+            let found = fields.iter().find_map(|(source, name)| Some((group.labels.get(name)?, *source)));
+            if let Some((id, source)) = found.filter(|(id, _)| !["null", "None"].contains(id)) {
+                let run = runs.entry(id).or_insert_with(|| Candidate::new(key, id));
+                run.source = run.source.max(source);
+                run.add(group.labels, group.file.as_ref(), group.extent);
+            }
+        }
+
+        let is_label =
+            labels.contains(key) || JOB_KEYS.iter().chain(&FALLBACK_KEYS).any(|known| known == key);
+        for mut run in runs.into_values() {
+            run.is_label = is_label && run.source == Source::Stored;
+            all.push(run);
         }
     }
-    let fields = [Source::Json, Source::Text].map(|source| (source, source.label(key)));
-    for (labels, summary) in parsed.iter().filter(|(labels, _)| labels.get(key).is_none()) {
-        let found = fields.iter().find_map(|(source, name)| Some((labels.get(name)?, *source)));
-        if let Some((id, source)) = found.filter(|(id, _)| !["null", "None"].contains(id)) {
-            add(id, source, labels, summary.extent);
-        }
-    }
-    runs.into_values().collect()
+
+    // A `filename` in structured metadata is that of source code.
+    all.retain(|run| run.key != FILENAME || labels.contains(&run.key));
+    add_sibling_files(&mut all);
+    shorten_paths(&mut all);
+    all
 }
 
-/// Names the runs of each process by the best key that it has. Most jobs and pods are not runs, so they count only
-/// if they have ranks or there is nothing better.
-fn choose(groups: Vec<(String, Vec<Candidate>)>) -> Vec<Candidate> {
-    let (mut chosen, mut claimed) = (Vec::new(), BTreeSet::new());
-    for (key, mut runs) in groups {
-        let takes_all = ID_KEYS.contains(&key.as_str()) || (chosen.is_empty() && key != SERVICE);
-        runs.retain(|run| {
-            (takes_all || !run.ranks.is_empty())
-                && !run.processes.keys().any(|process| claimed.contains(process))
-        });
-        claimed.extend(runs.iter().flat_map(|run| run.processes.keys().cloned()));
-        chosen.append(&mut runs);
+fn stored_id<'a>(key: &str, labels: &'a Labels, file: Option<&'a RunFile>) -> Option<&'a str> {
+    if key == FILENAME { Some(&file.filter(|file| is_log(file))?.run) } else { labels.get(key) }
+}
+
+fn is_log(file: &RunFile) -> bool {
+    Content::from_path(&file.source.file) == Content::Log
+}
+
+/// The standard error of a process belongs to its run, even if only the standard output has the ID.
+fn add_sibling_files(runs: &mut [Candidate]) {
+    let (by_path, others): (Vec<_>, Vec<_>) = runs.iter_mut().partition(|run| run.key == FILENAME);
+    let by_path: BTreeMap<_, _> = by_path.iter().map(|run| (&run.id, &run.files)).collect();
+    for run in others.into_iter().filter(|run| !run.is_label) {
+        for files in run.processes.keys().filter_map(|process| by_path.get(&process.path)) {
+            run.files.extend((*files).clone());
+        }
+    }
+}
+
+fn shorten_paths(runs: &mut [Candidate]) {
+    let paths: Vec<_> = runs.iter().filter(|run| run.key == FILENAME).map(|run| run.id.as_str()).collect();
+    let names: Vec<_> = short_names(&paths).into_iter().map(str::to_owned).collect();
+    for (run, name) in runs.iter_mut().filter(|run| run.key == FILENAME).zip(names) {
+        run.id = name;
+    }
+}
+
+/// Keeps the candidates by which each process is best named. They are in the order of their keys.
+fn choose(candidates: Vec<Candidate>, labels: &[String]) -> Vec<Candidate> {
+    let neighbors = Neighbors::new(&candidates);
+    let reasons: Vec<_> = candidates.iter().map(|run| neighbors.reason(run, labels)).collect();
+    let mut ranked: Vec<_> =
+        reasons.into_iter().zip(candidates).filter_map(|(reason, run)| Some((reason?, run))).collect();
+    ranked.sort_by_key(|(reason, _)| *reason);
+    let has_better = ranked.first().is_some_and(|(reason, _)| *reason < Reason::Fallback);
+
+    let mut chosen = Vec::new();
+    let mut keys = BTreeMap::<Process, String>::new();
+    for (reason, run) in ranked {
+        let is_run =
+            reason < Reason::Fallback || !run.ranks.is_empty() || (!has_better && run.key != SERVICE);
+        let is_free = run.processes.keys().all(|process| keys.get(process).is_none_or(|key| *key == run.key));
+        if is_run && is_free {
+            keys.extend(run.processes.keys().map(|process| (process.clone(), run.key.clone())));
+            chosen.push(run);
+        }
     }
     chosen
 }
 
-impl Source {
-    /// Returns a name for the extracted value of `key` that does not collide with the stored one.
-    fn label(self, key: &str) -> String {
-        format!("{key}_from_{}", if self == Self::Json { "json" } else { "text" })
-    }
-
-    /// Returns the stages that extract `key` into `label`, with a leading space.
-    fn parser(self, key: &str, label: &str) -> String {
-        match self {
-            Self::Stored => String::new(),
-            Self::Json => format!(" | json {label}=\"{key}\" | drop __error__, __error_details__"),
-            Self::Text => format!(r#" | regexp `\b{key}["']?[=:] *["']?(?P<{label}>\w(?:[\w.:+/@-]*\w)?)`"#),
-        }
-    }
+/// What the other candidates say about the processes of one.
+#[derive(Default)]
+struct Neighbors<'a> {
+    /// The number of lines of each process that have an ID.
+    named_lines: BTreeMap<&'a Process, u64>,
+    /// By the labels that their files share.
+    folders: BTreeMap<&'a [String], Folder>,
 }
 
-impl Candidate {
-    /// Returns the service with the most lines.
-    pub(super) fn service(&self) -> &str {
-        let mut lines = BTreeMap::<&str, u64>::new();
-        for (process, extent) in &self.processes {
-            *lines.entry(&process[0]).or_default() += extent.lines;
-        }
-        lines.into_iter().max_by_key(|(_, lines)| *lines).map_or("", |(service, _)| service)
-    }
+#[derive(Clone, Copy, Default)]
+struct Folder {
+    runs: usize,
+    /// Whether one of them is evidently a job.
+    has_jobs: bool,
+}
 
-    /// Returns the query for the lines that name this run.
-    pub(super) fn query(&self, selection: &Selection) -> String {
-        if self.selects_streams {
-            return add_matcher(&self.narrow(&selection.query), &format!("{}={}", self.key, quote(&self.id)));
-        }
-        let parser = self.source.parser(&self.key, &self.key);
-        format!("{}{parser} | {}={}", self.narrow(&selection.query), self.key, quote(&self.id))
-    }
-
-    /// Returns the lines of this run. `all` are the runs with which it may share processes.
-    ///
-    /// Tracebacks rarely name their run, and some programs log the ID only once. Lines without an ID therefore
-    /// belong to the run that their process was working on, unless it worked on several at once.
-    pub(super) fn scope(&self, selection: &Selection, all: &[Self]) -> Scope {
-        let (query, Extent { lines, first, last }) = (self.query(selection), self.extent);
-        let range = TimeRange::new(first, last.saturating_add(1));
-        let strict = Scope { context: Selection { query: query.clone(), range }, query };
-        let service = self.service();
-        let own: Vec<_> = self.processes.keys().filter(|process| process[0] == service).collect();
-        if self.is_label || own.len() > MAX_MATCHER_VALUES {
-            return strict;
-        }
-        let others = all.iter().filter(|other| other.key == self.key && other.id != self.id);
-        let shared = others.flat_map(|other| own.iter().filter_map(|process| other.processes.get(*process)));
-        let next = shared.filter(|other| other.last >= first).map(|other| other.first).min();
-        let mut end = next.unwrap_or(selection.range.end);
-        if end <= last {
-            return strict;
-        }
-        let mut unnamed = format!("{}=\"\"", self.key);
-        for (index, name) in PROCESS_KEYS.iter().enumerate() {
-            let values: BTreeSet<_> = own.iter().map(|process| process[index].as_str()).collect();
-            if values.iter().any(|value| !value.is_empty()) {
-                unnamed += &format!(" and {}", matcher(name, &values, false));
+impl<'a> Neighbors<'a> {
+    fn new(candidates: &'a [Candidate]) -> Self {
+        let mut neighbors = Self::default();
+        for run in candidates {
+            for (process, extent) in &run.processes {
+                let folder = neighbors.folders.entry(&process.labels).or_default();
+                if ID_KEYS.contains(&run.key.as_str()) {
+                    *neighbors.named_lines.entry(process).or_default() += extent.lines;
+                    folder.has_jobs = true;
+                } else if run.key == FILENAME {
+                    folder.runs += 1;
+                    folder.has_jobs |= run.files.values().any(|file| file.is_scheduled);
+                }
             }
         }
-        let context = format!("{} or ({unnamed})", strict.query);
-        let is_announced = lines <= MAX_ANNOUNCEMENTS * own.len().max(self.ranks.len()) as u64;
-        if !is_announced {
-            end = end.min(last.saturating_add(MAX_ERROR_DELAY));
-        }
-        Scope {
-            query: if is_announced { context.clone() } else { strict.query },
-            context: Selection { query: context, range: TimeRange::new(first, end) },
-        }
+        neighbors
     }
 
-    /// Restricts the selector of `query` to the run's services, so that no other stream is read.
-    fn narrow(&self, query: &str) -> String {
-        let services: BTreeSet<_> = self.processes.keys().map(|process| process[0].as_str()).collect();
-        let matcher = matcher(SERVICE, &services, false);
-        let is_useful =
-            !services.contains("") && services.len() <= MAX_MATCHER_VALUES && !query.contains(&matcher);
-        let Some(rest) = query.strip_prefix('{').filter(|_| is_useful) else { return query.to_owned() };
-        match query.strip_prefix(MATCH_ALL).or_else(|| rest.trim_start().strip_prefix('}')) {
-            Some(stages) => format!("{{{matcher}}}{stages}"),
-            None => format!("{{{matcher}, {rest}"),
+    fn reason(&self, run: &Candidate, labels: &[String]) -> Option<Reason> {
+        let key = run.key.as_str();
+        if ID_KEYS.contains(&key) {
+            return Some(if run.is_label { Reason::IdLabel } else { Reason::IdInLines });
+        }
+        if key == FILENAME && run.files.values().any(|file| file.is_scheduled) {
+            return Some(Reason::Scheduler);
+        }
+
+        let named_lines: u64 = run.processes.keys().filter_map(|process| self.named_lines.get(process)).sum();
+        if !JOB_KEYS.contains(&key)
+            || !labels.contains(&run.key)
+            || named_lines * MAX_LINES_PER_ID >= run.extent.lines
+        {
+            return Some(Reason::Fallback);
+        }
+        let process = run.processes.keys().next()?;
+        if key != FILENAME || process.labels.iter().any(|value| value == PUSHED_JOB) {
+            return Some(Reason::Scheduler);
+        }
+        match self.folders[&process.labels[..]] {
+            // The labels name a single file better than its path.
+            Folder { runs: 1, .. } => None,
+            Folder { has_jobs: true, .. } => Some(Reason::Scheduler),
+            Folder { .. } => Some(Reason::Fallback),
         }
     }
-}
-
-/// Returns a LogQL matcher for any of `values`, or for none of them.
-pub(super) fn matcher(name: &str, values: &BTreeSet<impl AsRef<str> + Ord>, is_negated: bool) -> String {
-    if let (Some(value), 1) = (values.first(), values.len()) {
-        return format!("{name}{}{}", if is_negated { "!=" } else { "=" }, quote(value.as_ref()));
-    }
-    // Hyphens need no escape outside a class, and most pod names have some.
-    let escaped = values.iter().map(|value| regex::escape(value.as_ref()).replace("\\-", "-"));
-    let pattern = escaped.collect::<Vec<_>>().join("|");
-    format!("{name}{}{}", if is_negated { "!~" } else { "=~" }, quote(&pattern))
 }

@@ -6,13 +6,11 @@
 //!
 //! A problem with one input is reported, and does not affect the others.
 
-mod decode;
 mod parser;
 mod reader;
 #[cfg(test)]
 mod tests;
 mod timestamps;
-mod walk;
 
 use std::fmt::Write as _;
 use std::fs::File;
@@ -32,6 +30,7 @@ use tokio::sync::mpsc;
 use super::entry::{InputEntry, InputFormat};
 use super::limits::{ServerLimits, is_import_forbidden};
 use super::signals::ReadMode;
+use crate::files::walk;
 use crate::http::Client;
 use crate::reporter::{Reporter, format_count, format_quantity};
 use crate::time::InputZone;

@@ -241,6 +241,71 @@ fn counts_container_restarts() {
 }
 
 #[test]
+fn a_folder_has_the_same_runs_on_disk_and_on_the_server() {
+    let crash = TRACEBACK.join("\n");
+    let steps = (0..3000).map(|step| format!("step={step} loss=2\n")).collect::<Vec<_>>().concat();
+    let files = [
+        ("fit-41.err", crash.clone()),
+        ("fit-41.out", format!("batch_size=8 run_name=same\n{steps}")),
+        ("slurm-42_1.out", steps.clone()),
+        ("sacct.txt", "JobID|State\n42_1|TIMEOUT".to_owned()),
+        ("old.log", format!("2020-03-01 10:00:00 run_name=same\n{steps}KeyboardInterrupt")),
+        ("fit.py", "raise KeyError".to_owned()),
+        ("dag_id=d/run_id=r/task_id=a/attempt=1.log", crash.clone()),
+        ("dag_id=d/run_id=r/task_id=a/attempt=2.log", "Marking task as SUCCESS".to_owned()),
+        ("dag_id=d/run_id=r/task_id=b/attempt=1.log", crash),
+    ];
+    let folder = tempfile::tempdir().unwrap();
+    for (name, text) in files {
+        let path = folder.path().join(name);
+        std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+        std::fs::write(path, text).unwrap();
+    }
+    let stdout = |arguments: &[&str]| {
+        let output = run(arguments);
+        assert!(output.status.success(), "{output:?}");
+        String::from_utf8(output.stdout).unwrap()
+    };
+
+    let (_dir, server) = Server::start_temp(&[]);
+    let address = format!("--addr=http://{}", server.address());
+    let folder = folder.path().to_str().unwrap();
+    stdout(&["push", &address, "--timestamps=line", folder]);
+    for source in [folder, &address] {
+        let list: Value = serde_json::from_str(&stdout(&["runs", "--json", source])).unwrap();
+        let mut runs = columns(
+            list["runs"].as_array().unwrap(),
+            &["id", "status", "category", "lines", "loss", "cause"],
+        );
+        runs.sort();
+        let expected = [
+            "42_1 failed time_limit 3000 2.0 sacct: job 42_1 has the state TIMEOUT",
+            "fit-41 failed code 3004 2.0 RuntimeError: bad batch",
+            "old cancelled null 3002 2.0 KeyboardInterrupt",
+            "r failed code 7 null b: RuntimeError: bad batch",
+        ];
+        assert_eq!(runs, expected, "{source}");
+        assert_contains(&stdout(&["runs", source, "--run=41", "--json"]), &["t.py", r#""batch_size":"8""#]);
+        assert_contains(&stdout(&["runs", source, "--causes", "--category=code"]), &["2  failed  code"]);
+    }
+
+    assert_contains(&stdout(&["runs", &format!("{folder}/fit-41.out")]), &["Cause: RuntimeError"]);
+    assert_eq!(server.count_lines(&server.diagnosis("r")["workers"][0]["query"]), 4);
+    let counts = server.get(&url("/api/v1/runs", &[("query", ALL), ("format", "prometheus")])).1;
+    assert_contains(&counts, &[r#"skald_runs{service="skald-push",status="failed",category="code"} 2"#]);
+}
+
+#[test]
+fn every_listed_run_has_a_status() {
+    let (_dir, server) = Server::start_temp(&[]);
+    for job in 0..210 {
+        let labels = json!({ "app": "t", "job_name": format!("j{job}"), "pod": format!("j{job}-0") });
+        server.push_lines(&labels, now() - 60 * SECOND, SECOND, ["step 9/9"]);
+    }
+    assert_eq!(columns(&server.runs(&[]), &["status"]), ["succeeded"; 210]);
+}
+
+#[test]
 fn names_bad_parameters() {
     let (_dir, server) = Server::start_temp(&[]);
     assert!(server.runs(&[]).is_empty());

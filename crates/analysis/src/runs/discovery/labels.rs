@@ -1,15 +1,17 @@
 //! Finds the runs of a selection that is too large to read, from the labels of its streams.
 
+use std::borrow::Cow;
 use std::cmp::Reverse;
 
 use rustc_hash::FxHashMap;
 use skald_logql::syntax::quote;
-use skald_model::{Result, TimeRange, Timestamp};
-use skald_patterns::{Extent, Summary};
+use skald_model::{Labels, Result, TimeRange, Timestamp};
+use skald_patterns::Extent;
 use skald_rpc::frontend::{QueryData, QueryResponse, VolumeQuery};
 use skald_rpc::tasks::StreamStats;
 
-use super::{Candidate, Discovery, ID_KEYS, SERVICE, Wanted, add_matcher, group};
+use super::{Discovery, PUSHED_JOB, Wanted, is_log, shorten_paths};
+use crate::runs::candidate::{Candidate, FILENAME, SERVICE, add_matcher, run_file};
 use crate::{Analyzer, Selection};
 
 /// Reading more than this takes a querier most of the default query timeout.
@@ -20,7 +22,7 @@ const MAX_SCANNED_BLOCKS: u64 = 512;
 /// The streams of a run. It is much smaller than a [`Candidate`], and a month can have 100,000 runs.
 struct LabeledRun<'a> {
     key: &'a str,
-    id: &'a str,
+    id: Cow<'a, str>,
     last: Timestamp,
     streams: Vec<&'a StreamStats>,
 }
@@ -62,67 +64,75 @@ pub(super) async fn discover(
     keys: &[&str],
     wanted: Wanted<'_>,
 ) -> Result<Discovery> {
-    let (condition, limit) = match wanted {
-        Wanted::Newest(limit) => ("!=\"\"".to_owned(), limit.max(1)),
-        Wanted::Id(id) => (format!("={}", quote(id)), keys.len()),
-    };
     let range = selection.range;
-    let selectors =
-        keys.iter().map(|key| add_matcher(&selection.query, &format!("{key}{condition}"))).collect();
+    let selectors = keys.iter().map(|key| add_matcher(&selection.query, &condition(key, wanted))).collect();
     let streams = analyzer.frontend.series(analyzer.metadata_request(range, selectors)).await?;
 
     let keys: Vec<String> = keys.iter().map(|key| (*key).to_owned()).collect();
+    let limit = if let Wanted::Newest(limit) = wanted { limit.max(1) } else { usize::MAX };
+    let id = if let Wanted::Id(id) = wanted { Some(id.to_owned()) } else { None };
     let build = move |_: &_| {
         let all = group_streams(&streams, &keys);
-        let runs = all.iter().take(limit).filter_map(|run| run.to_candidate(range)).collect();
+        let runs = all.iter().take(limit).map(|run| run.to_candidate(range));
+        let mut runs: Vec<_> = runs.filter(|run| id.as_ref().is_none_or(|id| run.has_name(id))).collect();
+        shorten_paths(&mut runs);
         Ok(Discovery { total_runs: all.len(), keys, runs, is_from_labels: true, warnings: Vec::new() })
     };
     analyzer.compute(build).await
+}
+
+/// Returns matchers for the streams in which `key` may identify a wanted run.
+fn condition(key: &str, wanted: Wanted<'_>) -> String {
+    match wanted {
+        _ if key == FILENAME => format!(r#"pod="", {key}!="""#),
+        Wanted::Newest(_) => format!(r#"{key}!="""#),
+        Wanted::Id(id) => format!("{key}={}", quote(id)),
+    }
+}
+
+fn run_id<'a>(key: &str, labels: &'a Labels) -> Option<Cow<'a, str>> {
+    if key != FILENAME {
+        return labels.get(key).map(Cow::Borrowed);
+    }
+    let file = run_file(labels).filter(is_log)?;
+    (file.is_scheduled || labels.get("job") == Some(PUSHED_JOB)).then_some(file.run.into())
 }
 
 /// Groups the streams by the first of `keys` that each has. Returns the most recently active run first.
 fn group_streams<'a>(streams: &'a [StreamStats], keys: &'a [String]) -> Vec<LabeledRun<'a>> {
     let mut runs = FxHashMap::default();
     for stream in streams {
-        let Some((key, id)) = keys.iter().find_map(|key| Some((key, stream.labels.get(key)?))) else {
+        let Some((key, id)) = keys.iter().find_map(|key| Some((key, run_id(key, &stream.labels)?))) else {
             continue;
         };
-        let run =
-            runs.entry((key, id)).or_insert(LabeledRun { key, id, last: stream.max_ts, streams: Vec::new() });
+        let run = runs.entry((key, id.clone())).or_insert(LabeledRun {
+            key,
+            id,
+            last: stream.max_ts,
+            streams: Vec::new(),
+        });
         run.last = run.last.max(stream.max_ts);
         run.streams.push(stream);
     }
 
     let mut runs: Vec<_> = runs.into_values().collect();
-    // Most jobs are not runs, so they count only if they have ranks or there is nothing better.
-    if runs.iter().any(LabeledRun::has_id) {
-        runs.retain(|run| run.has_id() || run.has_ranks());
-    }
-    runs.sort_unstable_by_key(|run| (Reverse(run.last), run.key, run.id));
+    runs.sort_unstable_by(|a, b| (Reverse(a.last), a.key, &a.id).cmp(&(Reverse(b.last), b.key, &b.id)));
     runs
 }
 
 impl LabeledRun<'_> {
-    fn has_id(&self) -> bool {
-        ID_KEYS.contains(&self.key)
-    }
-
-    fn has_ranks(&self) -> bool {
-        self.streams.iter().any(|stream| stream.labels.get("rank").is_some())
-    }
-
-    fn to_candidate(&self, range: TimeRange) -> Option<Candidate> {
-        let mut summaries = Vec::new();
+    fn to_candidate(&self, range: TimeRange) -> Candidate {
+        let mut run = Candidate::new(self.key, &self.id);
+        run.is_label = true;
+        run.selects_streams = true;
         for stream in &self.streams {
             let extent = Extent {
                 lines: stream.entries,
                 first: stream.min_ts.max(range.start),
                 last: stream.max_ts.min(range.end - 1),
             };
-            summaries.push((stream.labels.clone(), Summary { extent, ..Summary::default() }));
+            run.add(&stream.labels, run_file(&stream.labels).as_ref(), extent);
         }
-
-        let run = group(self.key, true, &summaries, &[]).pop()?;
-        Some(Candidate { selects_streams: true, ..run })
+        run
     }
 }

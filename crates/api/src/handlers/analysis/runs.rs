@@ -1,5 +1,7 @@
 //! The runs endpoints.
 
+use axum::http::header::CONTENT_TYPE;
+use axum::response::IntoResponse as _;
 use skald_analysis::runs;
 use skald_http::error::{ApiError, HandlerResult, invalid};
 use skald_model::label_text::is_sanitized_name;
@@ -17,8 +19,19 @@ pub(crate) async fn list(state: QueryState, request: RequestContext) -> HandlerR
     let request = AnalysisRequest::new(&state, &request)?;
     let selection = request.selection().await?;
     let (by, limit) = (key(&request)?, request.count("limit", DEFAULT_LIMIT, 1..=MAX_LIMIT)?);
-    let list = runs::list(&request.analyzer, &selection, by, limit, request.now);
-    request.responder().json(list.await?).await
+    let is_scrape = match request.params.first("format") {
+        "" | "json" => false,
+        "prometheus" => true,
+        other => return Err(invalid("format", format!("expected json or prometheus, got {other:?}"))),
+    };
+
+    let list = runs::list(&request.analyzer, &selection, by, limit, request.now).await?;
+    if is_scrape {
+        return Ok(
+            ([(CONTENT_TYPE, "text/plain; version=0.0.4")], runs::to_prometheus(&list)).into_response()
+        );
+    }
+    request.responder().json(list).await
 }
 
 /// `GET` and `POST /api/v1/runs/diagnosis`

@@ -8,7 +8,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::InputFlags;
 use super::reader::{Event, Source};
 use super::timestamps::{MAX_LIVE_OFFSET, Settings, Stamper, TimestampMode};
-use super::walk::Problem;
+use crate::files::walk::Problem;
 use crate::push::entry::{self, InputEntry, InputFormat};
 use crate::push::extent::Extent;
 use crate::push::limits::ServerLimits;

@@ -13,8 +13,8 @@ use skald_model::Timestamp;
 use skald_model::time::SECOND;
 use tokio::sync::mpsc;
 
-use super::decode::decode;
-use super::walk::{Problem, STDIN};
+use crate::files::decode::decode;
+use crate::files::walk::{Problem, STDIN};
 
 const CHUNK_BYTES: usize = 64 << 10;
 /// The polling interval for a standard stream that another process made non-blocking.

@@ -14,7 +14,7 @@ use skald_model::Timestamp;
 use skald_model::time::SECOND;
 
 use crate::push::limits::ServerLimits;
-use crate::time::InputZone;
+use crate::time::{InputZone, YearHint};
 
 /// The size of the sample. A training log can have megabytes of setup output before its first timestamp.
 const MAX_SAMPLE_BYTES: usize = 8 << 20;
@@ -53,8 +53,7 @@ pub(super) struct Settings {
 #[derive(Debug)]
 pub(super) struct Stamper {
     settings: Settings,
-    /// The modification time of the file, which determines the year of timestamps that have none.
-    modified_at: Option<Timestamp>,
+    year: YearHint,
     state: State,
     ties: TieBreaker,
     /// Whether a line had a timestamp with more than millisecond precision.
@@ -87,6 +86,7 @@ struct Sample {
 /// The timestamp found in a line.
 #[derive(Clone, Copy, Debug)]
 struct OwnTime {
+    written: LineTime,
     timestamp: Timestamp,
     is_in_range: bool,
     is_zone_known: bool,
@@ -97,7 +97,7 @@ impl Stamper {
         let (ties, clock) = Default::default();
         Self {
             settings,
-            modified_at: None,
+            year: YearHint::default(),
             state: State::Arrival,
             ties,
             has_fine_timestamps: false,
@@ -108,7 +108,7 @@ impl Stamper {
 
     /// Starts the next source. Ties are broken across sources only if they share a stream.
     pub(super) fn start(&mut self, modified_at: Option<Timestamp>, is_new_stream: bool) {
-        self.modified_at = modified_at;
+        self.year = YearHint::new(modified_at);
         if self.settings.mode != TimestampMode::Now {
             self.state = State::Sampling(Sample::default());
         }
@@ -142,7 +142,15 @@ impl Stamper {
     /// Decides which timestamps the source gets, unless that is decided, and releases the sample.
     pub(super) fn end_sample(&mut self, is_live: bool, now: Timestamp, out: &mut Vec<(Timestamp, String)>) {
         let State::Sampling(sample) = &mut self.state else { return };
-        let lines = std::mem::take(&mut sample.lines);
+        let mut lines = std::mem::take(&mut sample.lines);
+        // The first year may have come after timestamps that lack one.
+        if let Some(dated) = lines.iter().filter_map(|(_, own)| *own).find(|own| own.written.has_year()) {
+            self.resolve(dated.written, now);
+            for (_, own) in &mut lines {
+                *own = own.and_then(|own| self.resolve(own.written, now));
+            }
+        }
+
         let times = || lines.iter().filter_map(|(_, own)| *own);
         let first = times().find(|own| own.is_in_range).map(|own| own.timestamp);
         let is_mostly_in_range = 2 * times().filter(|own| own.is_in_range).count() >= times().count();
@@ -159,10 +167,11 @@ impl Stamper {
         out.extend(lines.into_iter().map(|(text, own)| (self.assign(own, now), text)));
     }
 
-    fn resolve(&self, time: LineTime, now: Timestamp) -> Option<OwnTime> {
+    fn resolve(&mut self, time: LineTime, now: Timestamp) -> Option<OwnTime> {
         let Settings { mode, zone, limits, .. } = self.settings;
-        let timestamp = zone.unwrap_or(InputZone::Local).resolve(time, self.modified_at.unwrap_or(now))?;
+        let timestamp = self.year.resolve(time, zone.unwrap_or(InputZone::Local), now)?;
         Some(OwnTime {
+            written: time,
             timestamp,
             is_in_range: mode == TimestampMode::Line || limits.time_range(now).contains(timestamp),
             is_zone_known: time.has_zone() || zone.is_some(),
@@ -272,6 +281,23 @@ mod tests {
         let own = [0, 0, MILLISECOND, MILLISECOND + 1000, 2 * MILLISECOND, SECOND];
         let offsets = own.map(|time| stamp_live(&mut live, line(RECENT + time), NOW) - RECENT - time);
         assert_eq!(offsets, [70, 71, 70, 0, 0, 70]);
+    }
+
+    #[test]
+    fn takes_a_missing_year_from_neighboring_lines() {
+        let mut stamper = stamper(TimestampMode::Line);
+        stamper.settings.zone = "UTC".parse().ok();
+        let mut out = Vec::new();
+        for text in [
+            "W1231 10:00:00.000000 7 a.py:1] a",
+            "2022-12-31 11:00:00 b",
+            "E0120 10:00:00.000000 7 a.py:1] c",
+        ] {
+            stamper.push(Line { text: text.to_owned(), is_continuation: false }, NOW, &mut out);
+        }
+        stamper.end_sample(false, NOW, &mut out);
+        let years: Vec<_> = out.iter().map(|(time, _)| rfc3339::format(*time)[..4].to_owned()).collect();
+        assert_eq!(years, ["2022", "2022", "2023"]);
     }
 
     #[test]

@@ -6,51 +6,70 @@ use std::fmt;
 use skald_model::Timestamp;
 use skald_patterns::Extent;
 
-use super::events::{Line, rank_offset};
-use super::failure::MAX_CLOCK_SKEW;
+use crate::Line;
+use crate::pattern::Pattern;
+use crate::timeline::MAX_CLOCK_SKEW;
+
+/// A regular expression whose group `rank` is the rank in a launcher's prefix or in a field, or else a local rank.
+pub const RANK_PATTERN: &str = concat!(
+    r"(?s)^(?:(?: *\S+: )?(?:\[default\d+\]:)?\[(?i:default|rank)[: ]*",
+    r#"|.*?\b(?:(?:global_|world_)?rank["']: ?["']?|rank=)|.*?\blocal_rank["']: ?["']?)(?P<rank>\d+)"#,
+);
+static RANK: Pattern = Pattern::new(RANK_PATTERN);
+/// A local and a global rank, in nested prefixes or in torchrun's failure report.
+static RANK_PAIR: Pattern = Pattern::new(r"^\[[a-z_]+\d+\]:\[rank\d+\]|^ +rank +: \d+ \(local_rank: \d+");
 
 /// The process that wrote a line, as the line and its labels state it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Origin {
+pub struct Origin {
     /// The pod or host, or empty.
-    pub(super) host: String,
+    pub host: String,
     /// The global rank, or the rank within the host.
-    pub(super) rank: Option<u32>,
+    pub rank: Option<u32>,
 }
 
 /// The exact extent of a non-empty group of a run's lines.
 #[derive(Debug)]
-pub(super) struct Activity {
-    pub(super) origin: Origin,
+pub struct Activity {
+    /// The process that wrote them.
+    pub origin: Origin,
     /// The service, the name of the container, and the task.
-    pub(super) container: String,
+    pub container: String,
     /// Changes when the container restarts. `None` for Kubernetes events.
-    pub(super) instance: Option<String>,
-    pub(super) extent: Extent,
-    pub(super) errors: u64,
+    pub instance: Option<String>,
+    /// The number and time span of the lines.
+    pub extent: Extent,
+    /// The number of error lines.
+    pub errors: u64,
 }
 
 /// A worker. The default stands for the launcher and for lines that cannot be attributed.
-#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct WorkerId {
-    pub(super) rank: Option<u32>,
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct WorkerId {
+    /// The global rank, if it is known.
+    pub rank: Option<u32>,
     /// Empty if the rank identifies the worker.
-    pub(super) host: String,
+    pub host: String,
 }
 
+/// What a worker logged.
 #[derive(Debug, Default)]
-pub(super) struct WorkerStats {
-    pub(super) extent: Extent,
-    pub(super) errors: u64,
-    pub(super) step: Option<u64>,
+pub struct WorkerStats {
+    /// The number and time span of the lines.
+    pub extent: Extent,
+    /// The number of error lines.
+    pub errors: u64,
+    /// Its last training step among the lines that were read.
+    pub step: Option<u64>,
     /// The host of its newest line.
-    pub(super) host: String,
-    pub(super) origins: BTreeSet<Origin>,
+    pub host: String,
+    /// How its lines name it.
+    pub origins: BTreeSet<Origin>,
 }
 
 /// Maps origins to workers.
 #[derive(Default)]
-pub(super) struct Roster {
+pub(crate) struct Roster {
     /// The global rank of each host's first process. torchrun prefixes lines with the local rank.
     offsets: BTreeMap<String, u32>,
     /// The ranks of each host.
@@ -60,9 +79,8 @@ pub(super) struct Roster {
 }
 
 impl Roster {
-    pub(super) fn new(activities: &[Activity], lines: &[Line]) -> Self {
-        let offsets =
-            lines.iter().filter_map(|line| Some((line.origin.host.clone(), rank_offset(&line.text)?)));
+    pub(crate) fn new(activities: &[Activity], lines: &[Line]) -> Self {
+        let offsets = lines.iter().filter_map(|line| Some((line.origin.host.clone(), rank_offset(line)?)));
         let mut roster = Self { offsets: offsets.collect(), ..Self::default() };
         let mut extents = BTreeMap::<u32, BTreeMap<&str, Extent>>::new();
         for Activity { origin, extent, .. } in activities {
@@ -77,7 +95,7 @@ impl Roster {
         roster
     }
 
-    pub(super) fn resolve(&self, origin: &Origin) -> WorkerId {
+    pub(crate) fn resolve(&self, origin: &Origin) -> WorkerId {
         let ranks = self.hosts.get(&origin.host).filter(|_| self.hosts.len() > 1);
         // With one pod per rank, every line of the pod is the rank's.
         let is_dedicated = ranks.is_some_and(|ranks| ranks.len() <= 1);
@@ -92,7 +110,7 @@ impl Roster {
         }
     }
 
-    pub(super) fn stats(&self, activities: &[Activity]) -> BTreeMap<WorkerId, WorkerStats> {
+    pub(crate) fn stats(&self, activities: &[Activity]) -> BTreeMap<WorkerId, WorkerStats> {
         let mut workers = BTreeMap::<_, WorkerStats>::new();
         for Activity { origin, extent, errors, .. } in activities {
             let stats = workers.entry(self.resolve(origin)).or_default();
@@ -107,7 +125,7 @@ impl Roster {
     }
 
     /// Returns the times at which a new container replaced an earlier one, for the rank that restarted most often.
-    pub(super) fn restarts(&self, activities: &[Activity]) -> Vec<Timestamp> {
+    pub(crate) fn restarts(&self, activities: &[Activity]) -> Vec<Timestamp> {
         let mut containers = BTreeMap::<_, BTreeMap<_, Extent>>::new();
         for Activity { origin, container, instance, extent, .. } in activities {
             let Some(instance) = instance else { continue };
@@ -144,8 +162,48 @@ fn successors(mut extents: Vec<Extent>, min_gap: i64) -> Vec<Timestamp> {
     starts
 }
 
+/// Returns the rank that [`RANK_PATTERN`] finds in `text`.
+pub fn parse_rank(text: &str) -> Option<u32> {
+    RANK.capture(text)?.parse().ok()
+}
+
+/// Returns the difference between global and local ranks, if `line` has both ranks of a process. Without a host, the
+/// lines may be from several.
+fn rank_offset(line: &Line) -> Option<u32> {
+    if line.origin.host.is_empty() {
+        return None;
+    }
+    let pair = &line.text[RANK_PAIR.find(&line.text)?];
+    let mut ranks = pair.split(|c: char| !c.is_ascii_digit()).filter_map(|rank| rank.parse::<u32>().ok());
+    Some(ranks.next()?.abs_diff(ranks.next()?))
+}
+
+impl Activity {
+    /// Returns an empty group for the lines of the process of `line`, which does not run in a container.
+    pub fn for_line(line: &Line) -> Self {
+        Self {
+            origin: line.origin.clone(),
+            container: line.source.task.clone(),
+            instance: Some(String::new()),
+            extent: Extent::default(),
+            errors: 0,
+        }
+    }
+
+    /// Counts `line`.
+    pub fn add(&mut self, line: &Line) {
+        self.extent.add(line.time);
+        self.errors += u64::from(line.level.is_error());
+    }
+}
+
 impl WorkerId {
-    pub(super) fn is_known(&self) -> bool {
+    pub(crate) fn for_rank(rank: u32) -> Self {
+        Self { rank: Some(rank), host: String::new() }
+    }
+
+    /// Returns `false` for the launcher, and for lines that cannot be attributed.
+    pub fn is_known(&self) -> bool {
         self.rank.is_some() || !self.host.is_empty()
     }
 }

@@ -8,9 +8,9 @@ use skald_formats::compression::{Compression, Decoder, MAX_LAYERS, is_binary};
 const SAMPLE_BYTES: usize = 4096;
 
 /// The text of an input.
-pub(super) struct Decoded<'a> {
-    pub(super) text: Box<dyn Read + 'a>,
-    pub(super) is_compressed: bool,
+pub(crate) struct Decoded<'a> {
+    pub(crate) text: Box<dyn Read + 'a>,
+    pub(crate) is_compressed: bool,
 }
 
 /// Decompresses `input` as needed. Of a corrupt stream, the reader yields the intact part and then an error.
@@ -19,7 +19,7 @@ pub(super) struct Decoded<'a> {
 ///
 /// # Errors
 /// Fails if the input is an unsupported archive or is binary.
-pub(super) fn decode<'a>(mut input: Box<dyn Read + 'a>, is_pipe: bool) -> io::Result<Decoded<'a>> {
+pub(crate) fn decode<'a>(mut input: Box<dyn Read + 'a>, is_pipe: bool) -> io::Result<Decoded<'a>> {
     let unsupported = |message: String| Err(io::Error::new(ErrorKind::InvalidData, message));
     for layer in 0..=MAX_LAYERS {
         let is_raw_pipe = is_pipe && layer == 0;

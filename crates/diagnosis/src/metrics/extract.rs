@@ -16,12 +16,12 @@ use std::sync::LazyLock;
 use regex::bytes::Regex;
 use skald_model::EntryLabels;
 
-use super::axes::is_counter;
+use super::is_counter;
 
 /// The name of a fraction that has none in the line, such as the `450/1000` of a progress bar.
-pub(super) const PROGRESS: &str = "progress";
+pub const PROGRESS: &str = "progress";
 /// The maximum length of a name.
-pub(super) const MAX_NAME_BYTES: usize = 128;
+pub const MAX_NAME_BYTES: usize = 128;
 /// The maximum number of fields in one record.
 const MAX_FIELDS: usize = 256;
 /// The bytes that separate the pairs of a list.
@@ -45,24 +45,27 @@ static SPLIT_FIELD: LazyLock<Regex> = LazyLock::new(|| {
 
 /// A number in a line.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(super) struct Number {
-    pub(super) value: f64,
+pub struct Number {
+    /// Durations are in seconds.
+    pub value: f64,
     /// The denominator, if the number is written as a fraction such as `3/10`.
-    pub(super) total: Option<f64>,
+    pub total: Option<f64>,
 }
 
 /// A named number.
 #[derive(Debug)]
-pub(super) struct Field {
-    pub(super) name: String,
-    pub(super) number: Number,
+pub struct Field {
+    /// Lowercase words, joined by `_`.
+    pub name: String,
+    /// The value.
+    pub number: Number,
     /// Whether the field or its prefix comes from structured metadata or an extracted label, and not from the line.
-    pub(super) is_label: bool,
+    pub is_label: bool,
 }
 
 /// Extracts fields. It reuses its buffers, so it does not allocate for each line.
 #[derive(Debug, Default)]
-pub(super) struct Extractor {
+pub struct Extractor {
     text: Vec<u8>,
     /// The first `len` are the fields of the current record.
     fields: Vec<Field>,
@@ -80,7 +83,7 @@ pub(super) struct Extractor {
 impl Extractor {
     /// Calls `visit` with the fields of each record of an entry. Each redraw of a progress bar is a record. If a
     /// name occurs twice, the first number counts.
-    pub(super) fn extract(&mut self, line: &[u8], labels: &EntryLabels, mut visit: impl FnMut(&[Field])) {
+    pub fn extract(&mut self, line: &[u8], labels: &EntryLabels, mut visit: impl FnMut(&[Field])) {
         let mut text = std::mem::take(&mut self.text);
         remove_escapes(line, &mut text);
         // Only the last record has the labels, so that they count once.
@@ -234,7 +237,7 @@ impl Extractor {
 }
 
 /// Appends the lowercase words of `key`, joined by `_`.
-pub(super) fn push_name(name: &mut String, key: &[u8]) {
+pub fn push_name(name: &mut String, key: &[u8]) {
     let words = key.split(|byte| !byte.is_ascii_alphanumeric()).filter(|word| !word.is_empty());
     for (index, word) in words.enumerate() {
         name.extend((index > 0).then_some('_'));

@@ -1,16 +1,11 @@
 //! Tests of the diagnosis, on recorded and on invented runs.
 
-use std::collections::BTreeMap;
-
 use proptest::prelude::*;
 use skald_model::time::SECOND;
-use skald_patterns::Extent;
 
-use super::diagnosis::{Diagnosis, diagnose};
-use super::events::{Level, Line, parse_rank};
-use super::heartbeats::Heartbeats;
-use super::workers::{Activity, Origin};
-use super::{Finding, FindingKind, Status};
+mod jobs;
+
+use crate::{Diagnosis, Evidence, Finding, FindingKind, Level, Line, Origin, Status, parse_rank};
 
 const NCCL_TIMEOUT: &str = "[E1226 ProcessGroupNCCL.cpp:616] Watchdog caught collective operation timeout: \
                             WorkNCCL(SeqNum=91, OpType=ALLREDUCE) ran for 600011 milliseconds before timing out.";
@@ -27,7 +22,13 @@ impl Log {
         let level =
             level.into_iter().find(|(name, _)| text.contains(name)).map_or(Level::Unknown, |pair| pair.1);
         let origin = Origin { host: host.to_owned(), rank: parse_rank(text) };
-        self.0.push(Line { time: (seconds * SECOND as f64) as i64, origin, level, text: text.to_owned() });
+        self.0.push(Line {
+            time: (seconds * SECOND as f64) as i64,
+            origin,
+            level,
+            text: text.to_owned(),
+            ..Line::default()
+        });
         self
     }
 
@@ -70,17 +71,8 @@ impl Log {
 
     fn diagnose_after(&mut self, seconds: i64) -> Diagnosis {
         self.0.sort_by_key(|line| line.time);
-        let mut extents = BTreeMap::<_, Extent>::new();
-        self.0.iter().for_each(|line| extents.entry(line.origin.clone()).or_default().add(line.time));
-        let activities = extents.into_iter().map(|(origin, extent)| Activity {
-            origin,
-            container: String::new(),
-            instance: Some(String::new()),
-            extent,
-            errors: 0,
-        });
         let now = self.0.last().map_or(0, |line| line.time) + seconds * SECOND;
-        diagnose(&activities.collect::<Vec<_>>(), &self.0, &Heartbeats::new(&self.0), now)
+        Evidence::from_lines(self.0.clone()).diagnose(now)
     }
 
     /// Asserts the status an hour after the last line, and how the cause begins.
@@ -114,8 +106,8 @@ fn hyperparameters_are_not_ranks() {
 #[test]
 fn a_quoted_exception_is_not_a_failure() {
     for (line, level, status) in [
-        ("INFO done, skipped 3 samples (ValueError: bad)", Level::Harmless, Status::Stopped),
-        ("done, skipped 3 samples (ValueError: bad)", Level::Error, Status::Stopped),
+        ("INFO read, skipped 3 samples (ValueError: bad)", Level::Harmless, Status::Stopped),
+        ("read, skipped 3 samples (ValueError: bad)", Level::Error, Status::Stopped),
         ("Training completed, skipped 3 samples (ValueError: bad)", Level::Error, Status::Succeeded),
         ("ERROR no samples left (ValueError: bad)", Level::Error, Status::Failed),
         ("loading samples (ValueError: bad) failed", Level::Error, Status::Failed),
@@ -443,7 +435,7 @@ fn explains_a_program_that_did_not_start() {
     for (text, cause) in [
         ("/bin/bash: line 1: torchrun: command not found\nJob finished", "/bin/bash: line 1: torchrun"),
         ("python: can't open file 't.py': [Errno 2] No such file or directory", "python: can't open file"),
-        ("python3: can't open file 't.py': [Errno 2] No such file or directory", "can't open file"),
+        ("python3: can't open file 't.py': [Errno 2] No such file or directory", "python3: can't open file"),
         ("/usr/bin/python3: No module named train", "/usr/bin/python3: No module"),
         ("sh: 1: ./train: not found", "sh: 1: ./train"),
         ("bash: ./train: Permission denied", "bash: ./train"),
@@ -462,8 +454,8 @@ fn explains_a_program_that_did_not_start() {
 #[test]
 fn explains_uncaught_errors_of_julia_and_r() {
     for (text, cause) in [
-        ("ERROR: LoadError: bad size\nStacktrace:\n [1] top-level scope", "ERROR: LoadError: bad size"),
-        ("ERROR: MethodError: no f\nClosest candidates are:\nStacktrace:\n [1] g()", "ERROR: MethodError"),
+        ("ERROR: LoadError: bad size\nStacktrace:\n [1] top-level scope", "LoadError: bad size"),
+        ("ERROR: MethodError: no f\nClosest candidates are:\nStacktrace:\n [1] g()", "MethodError"),
         ("Error in fit(x) : bad label\nExecution halted", "Error in fit(x) : bad label"),
         (
             "Error in fit(x) :\n  bad label\nCalls: main -> fit\nExecution halted",
@@ -476,7 +468,10 @@ fn explains_uncaught_errors_of_julia_and_r() {
             for row in rows {
                 log.rank(9.0, 0, row);
             }
-            assert_eq!(log.expect(Status::Failed, &format!("rank 0: {cause}")).findings[0].text, text);
+            assert_eq!(
+                log.expect(Status::Failed, &format!("rank 0: {cause}")).findings[0].text,
+                text.trim_start_matches("ERROR: ")
+            );
         }
     }
     // R's `try` prints the error and goes on.
@@ -587,7 +582,7 @@ fn rank_0_speaks_for_ranks_that_log_no_progress() {
         log.rank(0.0, rank, "starting");
     }
     log.steps(&[0], 1..200).raise(20.0, &[1], "OSError: retrying").expect(Status::Stopped, "recovered");
-    log.rank(800.0, 0, NCCL_TIMEOUT).expect(Status::Failed, "rank 0: [E1226");
+    log.rank(800.0, 0, NCCL_TIMEOUT).expect(Status::Failed, "rank 0: Watchdog");
     log.rank(800.0, 1, NCCL_TIMEOUT)
         .rank(800.0, 2, NCCL_TIMEOUT)
         .expect(Status::Failed, "rank 3: went silent");
@@ -699,7 +694,7 @@ fn new_pod_supersedes_the_failure_once_it_makes_progress() {
     log.line(1.0, "job-a", "step=1")
         .line(2.0, "job-a", "ERROR CUDA out of memory")
         .line(30.0, "job-b", "starting");
-    log.expect(Status::Failed, "job-a: ERROR CUDA out of memory");
+    log.expect(Status::Failed, "job-a: CUDA out of memory");
     log.line(31.0, "job-b", "step=1").line(32.0, "job-b", "Training completed");
     assert_eq!(log.expect(Status::Succeeded, "recovered from job-a").restarts, 1);
 }

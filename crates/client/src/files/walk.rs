@@ -6,31 +6,31 @@ use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 /// The path that stands for standard input.
-pub(super) const STDIN: &str = "-";
+pub(crate) const STDIN: &str = "-";
 
 /// The result of a walk.
 #[derive(Debug, Default)]
-pub(super) struct Listing {
+pub(crate) struct Listing {
     /// In reading order.
-    pub(super) files: Vec<PathBuf>,
+    pub(crate) files: Vec<PathBuf>,
     /// The combined size of `files`, if all are regular files.
-    pub(super) total_bytes: Option<u64>,
-    pub(super) skipped: Vec<Problem>,
+    pub(crate) total_bytes: Option<u64>,
+    pub(crate) skipped: Vec<Problem>,
 }
 
 /// Something to tell the user about an input.
 #[derive(Debug)]
-pub(super) struct Problem {
-    pub(super) message: String,
+pub(crate) struct Problem {
+    pub(crate) message: String,
     /// Whether the input has data that was not pushed.
-    pub(super) is_loss: bool,
+    pub(crate) is_loss: bool,
 }
 
 /// Lists `paths` in order, and the contents of each directory recursively and sorted by name.
 ///
 /// Each file is listed once. Symbolic links within a directory are followed last, so that a file is listed
 /// under its own name rather than as `latest.log`. Special files are read only if they are in `paths`.
-pub(super) fn list(paths: &[PathBuf]) -> Listing {
+pub(crate) fn list(paths: &[PathBuf]) -> Listing {
     let mut listing = Listing { total_bytes: Some(0), ..Listing::default() };
     let mut visited = HashSet::new();
     for root in paths {

@@ -5,39 +5,52 @@ use std::collections::BTreeMap;
 
 use skald_model::EntryLabels;
 
-use super::axes::is_counter;
 use super::extract::{EVALUATIONS, Extractor};
+use super::is_counter;
 
 /// The maximum number of names that a survey tracks.
 const MAX_NAMES: usize = 20_000;
 
 /// The fields of some lines of a run.
 #[derive(Debug, Default)]
-pub(super) struct Survey {
+pub struct Survey {
     extractor: Extractor,
-    pub(super) fields: BTreeMap<String, FieldStats>,
+    /// By name.
+    pub fields: BTreeMap<String, FieldStats>,
 }
 
+/// How a field occurs in the lines of a [`Survey`].
 #[derive(Debug)]
-pub(super) struct FieldStats {
-    pub(super) count: u64,
+pub struct FieldStats {
+    /// The number of values.
+    pub count: u64,
     /// Whether an entry has the field only as a label, so that a line filter would miss it.
-    pub(super) is_label: bool,
+    pub is_label: bool,
     first_value: f64,
-    pub(super) varies: bool,
+    pub(crate) last_value: f64,
+    /// Whether the values differ.
+    pub varies: bool,
 }
 
 impl Survey {
-    pub(super) fn add(&mut self, line: &[u8], labels: &EntryLabels) {
+    /// Adds an entry.
+    pub fn add(&mut self, line: &[u8], labels: &EntryLabels) {
         self.extractor.extract(line, labels, |fields| {
             for field in fields {
                 let (value, is_label) = (field.number.value, field.is_label);
                 if let Some(stats) = self.fields.get_mut(&field.name) {
                     stats.count += 1;
+                    stats.last_value = value;
                     stats.is_label |= is_label;
                     stats.varies |= value.to_bits() != stats.first_value.to_bits();
                 } else if self.fields.len() < MAX_NAMES {
-                    let stats = FieldStats { count: 1, is_label, first_value: value, varies: false };
+                    let stats = FieldStats {
+                        count: 1,
+                        is_label,
+                        first_value: value,
+                        last_value: value,
+                        varies: false,
+                    };
                     self.fields.insert(field.name.clone(), stats);
                 }
             }
@@ -45,7 +58,7 @@ impl Survey {
     }
 
     /// Returns the field that is most likely the training loss.
-    pub(super) fn loss(&self) -> Option<&str> {
+    pub fn loss(&self) -> Option<&str> {
         let losses = self.fields.iter().filter(|(name, _)| {
             name.split('_').any(|word| word.ends_with("loss"))
                 && !has_word(name, &["scale", "scaler", "weight", "coef"])
@@ -62,7 +75,7 @@ impl Survey {
     }
 
     /// Returns the most frequent field, preferring measures of quality, and avoiding counters and constants.
-    pub(super) fn most_frequent(&self) -> Option<&str> {
+    pub fn most_frequent(&self) -> Option<&str> {
         let fields = self.fields.iter();
         let best = fields.min_by_key(|(name, stats)| {
             let is_quality = has_word(name, &["accuracy", "acc", "reward", "perplexity", "ppl", "score"]);

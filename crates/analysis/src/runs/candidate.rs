@@ -1,0 +1,259 @@
+//! A run before its diagnosis, and the queries for its lines.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use skald_diagnosis::identify::{self, RunFile};
+use skald_diagnosis::{Level, Rfc3339, Run};
+use skald_logql::syntax::quote;
+use skald_model::time::SECOND;
+use skald_model::{Labels, TimeRange};
+use skald_patterns::Extent;
+
+use crate::Selection;
+use crate::patterns::LEVEL;
+
+pub(super) const FILENAME: &str = "filename";
+pub(super) const RANK: &str = "rank";
+pub(super) const SERVICE: &str = "service_name";
+/// Labels that tell processes apart. The service comes first.
+pub(super) const PROCESS_KEYS: [&str; 6] = [SERVICE, "job", "pod", "k8s_pod_name", "host", "instance"];
+/// The selector with which the web UI and the command line select all streams.
+const MATCH_ALL: &str = r#"{service_name=~".+"}"#;
+/// A run with at most this many lines per process and rank only announces its ID.
+const MAX_ANNOUNCEMENTS: u64 = 2;
+/// How long after a run's last line an error can belong to it. PyTorch's collectives time out after 30 minutes.
+const MAX_ERROR_DELAY: i64 = 35 * 60 * SECOND;
+/// The maximum number of alternatives in a generated matcher.
+const MAX_MATCHER_VALUES: usize = 256;
+
+/// The lines that have one value of a key.
+#[derive(Debug, Default)]
+pub(super) struct Candidate {
+    pub(super) key: String,
+    pub(super) id: String,
+    pub(super) extent: Extent,
+    errors: u64,
+    pub(super) source: Source,
+    /// Whether the key describes whole streams, as opposed to single lines.
+    pub(super) is_label: bool,
+    /// Whether the ID is known to be a label of all streams of the run, so that it can select them.
+    pub(super) selects_streams: bool,
+    pub(super) processes: BTreeMap<Process, Extent>,
+    pub(super) ranks: BTreeSet<String>,
+    /// The files of its processes, by path.
+    pub(super) files: BTreeMap<String, RunFile>,
+}
+
+/// What writes the lines of one run at a time.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Process {
+    /// The values of [`PROCESS_KEYS`].
+    pub(super) labels: [String; PROCESS_KEYS.len()],
+    /// See [`RunFile::run`]. Empty for lines that are not from a file.
+    pub(super) path: String,
+}
+
+/// Where lines have a key. Each source covers the ones before it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Source {
+    /// A label or structured metadata.
+    #[default]
+    Stored,
+    /// A top-level field of a JSON line.
+    Json,
+    /// Anywhere in the line: logfmt, nested JSON, a Python dict, or any of them behind a prefix.
+    Text,
+}
+
+/// The lines of a run.
+pub(super) struct Scope {
+    /// Selects the lines that count as the run's.
+    pub(super) query: String,
+    /// Those lines, and the ones that its processes logged meanwhile without naming a run.
+    pub(super) context: Selection,
+}
+
+/// Identifies the file of a stream. That of a container says nothing that the labels of its pod do not.
+pub(super) fn run_file(labels: &Labels) -> Option<RunFile> {
+    let path = labels.get(FILENAME)?;
+    let is_container = ["/var/log/pods/", "/containers/"].iter().any(|directory| path.contains(directory));
+    if is_container {
+        return None;
+    }
+    let has_pod = labels.get("pod").or(labels.get("k8s_pod_name")).is_some();
+    Some(RunFile::new(path)).filter(|file| file.is_scheduled || !has_pod)
+}
+
+impl Source {
+    /// Returns a name for the extracted value of `key` that does not collide with the stored one.
+    pub(super) fn label(self, key: &str) -> String {
+        format!("{key}_from_{}", if self == Self::Json { "json" } else { "text" })
+    }
+
+    /// Returns the stages that extract `key` into `label`, with a leading space.
+    pub(super) fn parser(self, key: &str, label: &str) -> String {
+        match self {
+            Self::Stored => String::new(),
+            Self::Json => format!(" | json {label}=\"{key}\" | drop __error__, __error_details__"),
+            Self::Text => format!(r#" | regexp `\b{key}["']?[=:] *["']?(?P<{label}>\w(?:[\w.:+/@-]*\w)?)`"#),
+        }
+    }
+}
+
+impl Candidate {
+    pub(super) fn new(key: &str, id: &str) -> Self {
+        Self { key: key.to_owned(), id: id.to_owned(), ..Self::default() }
+    }
+
+    /// Adds a group of lines.
+    pub(super) fn add(&mut self, labels: &Labels, file: Option<&RunFile>, extent: Extent) {
+        self.extent.merge(extent);
+        self.errors += if Level::new(labels.get(LEVEL)).is_error() { extent.lines } else { 0 };
+        self.ranks.extend(labels.get(RANK).map(str::to_owned));
+
+        let process = Process {
+            labels: PROCESS_KEYS.map(|name| labels.get(name).unwrap_or_default().to_owned()),
+            path: file.map(|file| file.run.clone()).unwrap_or_default(),
+        };
+        self.processes.entry(process).or_default().merge(extent);
+        if let Some(file) = file.filter(|file| !self.files.contains_key(&file.source.file)) {
+            self.files.insert(file.source.file.clone(), file.clone());
+        }
+    }
+
+    /// Returns Slurm's ID of the job, if the run is one.
+    pub(super) fn job_id(&self) -> Option<&str> {
+        let mut ids = self.files.values().filter_map(|file| file.job_id.as_deref());
+        let only = ids.next().filter(|first| ids.all(|id| id == *first));
+        if self.key == "job_id" { Some(&self.id) } else { only }
+    }
+
+    pub(super) fn has_name(&self, name: &str) -> bool {
+        let is_path =
+            self.key == FILENAME && self.files.values().any(|file| identify::has_name(&file.run, name));
+        self.id == name || is_path || (self.key == FILENAME && self.job_id() == Some(name))
+    }
+
+    /// Returns the run without a diagnosis.
+    pub(super) fn to_run(&self, selection: &Selection) -> Run {
+        let query = self.query(selection);
+        Run {
+            id: self.id.clone(),
+            by: self.key.clone(),
+            service: self.service().to_owned(),
+            first: Rfc3339(self.extent.first),
+            last: Rfc3339(self.extent.last),
+            lines: self.extent.lines,
+            errors: self.errors,
+            files: if self.key == FILENAME { self.files.keys().cloned().collect() } else { Vec::new() },
+            context_query: query.clone(),
+            query,
+            ..Run::default()
+        }
+    }
+
+    /// Returns a matcher for the files. A workflow can have thousands, but in one directory.
+    fn file_matcher(&self) -> String {
+        let paths: BTreeSet<_> = self.files.keys().collect();
+        if paths.len() > 2
+            && let Some((directory, _)) = paths.first().and_then(|first| first.split_once("/task_id="))
+            && paths.iter().all(|path| path.starts_with(directory))
+        {
+            return format!("{FILENAME}=~{}", quote(&format!("{}/.+", regex::escape(directory))));
+        }
+        matcher(FILENAME, &paths, false)
+    }
+
+    /// Returns the service with the most lines.
+    pub(super) fn service(&self) -> &str {
+        let mut lines = BTreeMap::<&str, u64>::new();
+        for (process, extent) in &self.processes {
+            *lines.entry(&process.labels[0]).or_default() += extent.lines;
+        }
+        lines.into_iter().max_by_key(|(_, lines)| *lines).map_or("", |(service, _)| service)
+    }
+
+    /// Returns the query for the lines that name this run.
+    pub(super) fn query(&self, selection: &Selection) -> String {
+        if self.key == FILENAME {
+            return add_matcher(&self.narrow(&selection.query), &self.file_matcher());
+        }
+        if self.selects_streams {
+            return add_matcher(&self.narrow(&selection.query), &format!("{}={}", self.key, quote(&self.id)));
+        }
+        let parser = self.source.parser(&self.key, &self.key);
+        format!("{}{parser} | {}={}", self.narrow(&selection.query), self.key, quote(&self.id))
+    }
+
+    /// Returns the lines of this run. `all` are the runs with which it may share processes.
+    ///
+    /// Tracebacks rarely name their run, and some programs log the ID only once. Lines without an ID therefore
+    /// belong to the run that their process was working on, unless it worked on several at once.
+    pub(super) fn scope(&self, selection: &Selection, all: &[Self]) -> Scope {
+        let (query, Extent { lines, first, last }) = (self.query(selection), self.extent);
+        let range = TimeRange::new(first, last.saturating_add(1));
+        let strict = Scope { context: Selection { query: query.clone(), range }, query };
+        let service = self.service();
+        let own: Vec<_> = self.processes.keys().filter(|process| process.labels[0] == service).collect();
+        if self.is_label || own.len() > MAX_MATCHER_VALUES {
+            return strict;
+        }
+        let others = all.iter().filter(|other| other.key == self.key && other.id != self.id);
+        let shared = others.flat_map(|other| own.iter().filter_map(|process| other.processes.get(*process)));
+        let next = shared.filter(|other| other.last >= first).map(|other| other.first).min();
+        let mut end = next.unwrap_or(selection.range.end);
+        if end <= last {
+            return strict;
+        }
+        let mut unnamed = format!("{}=\"\"", self.key);
+        for (index, name) in PROCESS_KEYS.iter().enumerate() {
+            let values: BTreeSet<_> = own.iter().map(|process| process.labels[index].as_str()).collect();
+            if values.iter().any(|value| !value.is_empty()) {
+                unnamed += &format!(" and {}", matcher(name, &values, false));
+            }
+        }
+        if own.iter().all(|process| !process.path.is_empty()) {
+            unnamed += &format!(" and {}", self.file_matcher());
+        }
+        let context = format!("{} or ({unnamed})", strict.query);
+        let is_announced = lines <= MAX_ANNOUNCEMENTS * own.len().max(self.ranks.len()) as u64;
+        if !is_announced {
+            end = end.min(last.saturating_add(MAX_ERROR_DELAY));
+        }
+        Scope {
+            query: if is_announced { context.clone() } else { strict.query },
+            context: Selection { query: context, range: TimeRange::new(first, end) },
+        }
+    }
+
+    /// Restricts the selector of `query` to the run's services, so that no other stream is read.
+    fn narrow(&self, query: &str) -> String {
+        let services: BTreeSet<_> = self.processes.keys().map(|process| process.labels[0].as_str()).collect();
+        let matcher = matcher(SERVICE, &services, false);
+        let is_useful =
+            !services.contains("") && services.len() <= MAX_MATCHER_VALUES && !query.contains(&matcher);
+        let Some(rest) = query.strip_prefix('{').filter(|_| is_useful) else { return query.to_owned() };
+        match query.strip_prefix(MATCH_ALL).or_else(|| rest.trim_start().strip_prefix('}')) {
+            Some(stages) => format!("{{{matcher}}}{stages}"),
+            None => format!("{{{matcher}, {rest}"),
+        }
+    }
+}
+
+/// Returns a LogQL matcher for any of `values`, or for none of them.
+pub(super) fn matcher(name: &str, values: &BTreeSet<impl AsRef<str> + Ord>, is_negated: bool) -> String {
+    if let (Some(value), 1) = (values.first(), values.len()) {
+        return format!("{name}{}{}", if is_negated { "!=" } else { "=" }, quote(value.as_ref()));
+    }
+    // Hyphens need no escape outside a class, and most pod names have some.
+    let escaped = values.iter().map(|value| regex::escape(value.as_ref()).replace("\\-", "-"));
+    let pattern = escaped.collect::<Vec<_>>().join("|");
+    format!("{name}{}{}", if is_negated { "!~" } else { "=~" }, quote(&pattern))
+}
+
+/// Adds `matcher` to the selector with which `query` starts.
+pub(super) fn add_matcher(query: &str, matcher: &str) -> String {
+    let rest = query.split_once('{').map_or(query, |(_, rest)| rest).trim_start();
+    let separator = if rest.starts_with('}') { "" } else { ", " };
+    format!("{{{matcher}{separator}{rest}")
+}

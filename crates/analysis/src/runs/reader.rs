@@ -1,0 +1,256 @@
+//! Reads what the diagnosis of a run needs: exact counts, and a bounded number of lines.
+
+mod collected;
+
+use skald_diagnosis::{Category, Diagnosis, Facts, Heartbeats, Line, NAN_PATTERN, Status, has_nan};
+use skald_logql::syntax::quote;
+use skald_model::time::SECOND;
+use skald_model::{Direction, Result, TimeRange, Timestamp};
+
+use self::collected::Collected;
+use super::candidate::{Candidate, Scope};
+use crate::patterns::LEVEL;
+use crate::{Analyzer, Selection};
+
+/// A run or a source with fewer lines is read whole, which takes one query.
+const WHOLE_LINES: usize = 1200;
+/// The number of lines that are read from the end of each source of a longer run.
+const TAIL_LINES: usize = 500;
+/// The same if its failure began before those.
+const LONG_TAIL_LINES: usize = 5000;
+/// The number of its latest error lines that are read.
+const ERROR_LINES: usize = 2000;
+/// The number of sources whose ends are read, latest first, and the number whose first lines are.
+const MAX_SOURCES: usize = 256;
+const MAX_HEADS: usize = 2;
+/// The number of workers whose last lines are read separately, and the number of those lines.
+const MAX_QUIET_WORKERS: usize = 4;
+const WORKER_LINES: usize = 200;
+
+/// How much is read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Depth {
+    /// Enough for the status and the cause.
+    List,
+    /// Also the whole traceback of the cause, and a NaN loss anywhere in the run.
+    Full,
+}
+
+pub(super) struct Reader<'a> {
+    pub(super) analyzer: &'a Analyzer,
+    pub(super) run: &'a Candidate,
+    pub(super) scope: &'a Scope,
+    pub(super) depth: Depth,
+    pub(super) now: Timestamp,
+}
+
+/// A query for more lines.
+struct Read {
+    selection: Selection,
+    direction: Direction,
+    limit: usize,
+}
+
+impl Reader<'_> {
+    /// Collects the evidence of the run and diagnoses it. `verdict` is its state in the scheduler's accounting.
+    pub(super) async fn examine(&self, verdict: Option<Line>) -> Result<(Collected, Diagnosis)> {
+        let mut collected = self.count_and_read_tail().await?;
+        collected.evidence.lines.extend(verdict);
+        if collected.is_complete {
+            return self.diagnose(collected, Vec::new()).await;
+        }
+
+        self.read_heads(&mut collected).await?;
+        let reads = self.first_reads(&mut collected);
+        let (collected, diagnosis) = self.diagnose(collected, reads).await?;
+
+        let mut reads = self.reads_of_workers(&collected, &diagnosis);
+        match diagnosis.status {
+            Status::Running => reads.extend(self.reads_behind_heartbeats(&collected, &diagnosis)),
+            Status::Failed => reads.extend(self.read_before_cause(&collected, &diagnosis)),
+            _ => {}
+        }
+        if reads.is_empty() {
+            return Ok((collected, diagnosis));
+        }
+        self.diagnose(collected, reads).await
+    }
+
+    async fn count_and_read_tail(&self) -> Result<Collected> {
+        let context = &self.scope.context;
+        let limit = tail_length(self.run.extent.lines);
+        let mut tail = self.analyzer.entries(context, Direction::Backward, limit).await?;
+        tail.reverse();
+
+        let only_named = (self.scope.query != context.query).then(|| self.run.key.clone());
+        let mut collected = Collected::new(only_named, &tail);
+        collected.is_complete = tail.len() < limit;
+        let summaries = if collected.is_complete {
+            None
+        } else {
+            Some(
+                self.analyzer
+                    .summarize(&context.with_stages(&collected.rank_parser), collected.spec())
+                    .await?,
+            )
+        };
+
+        let add = move |_: &_| {
+            match summaries {
+                Some(summaries) => collected.count_summaries(summaries),
+                None => collected.count_entries(&tail),
+            }
+            collected.add(&tail);
+            Ok(collected)
+        };
+        self.analyzer.compute(add).await
+    }
+
+    async fn read_heads(&self, collected: &mut Collected) -> Result<()> {
+        let mut sources = collected.sources();
+        sources.retain(|source| tail_length(source.extent.lines) == TAIL_LINES);
+        for source in sources.iter().take(MAX_HEADS) {
+            let selection = self.scope.context.with_stages(&source.filter);
+            let entries = self.analyzer.entries(&selection, Direction::Forward, Facts::HEAD_LINES).await?;
+            collected.add_head(&entries);
+        }
+        Ok(())
+    }
+
+    /// Plans to read the end of each source, the errors, and the first NaN.
+    fn first_reads(&self, collected: &mut Collected) -> Vec<Read> {
+        let context = &self.scope.context;
+        let mut reads = Vec::new();
+        let sources = collected.sources();
+        for source in sources.iter().take(MAX_SOURCES) {
+            let selection = context.with_stages(&source.filter);
+            let limit = tail_length(source.extent.lines);
+            if sources.len() > 1 && source.extent.first < collected.tail_start {
+                reads.push(Read::last(limit, selection));
+            }
+        }
+        if sources.len() > MAX_SOURCES {
+            collected
+                .warnings
+                .push(format!("only the latest {MAX_SOURCES} files or tasks of a run were examined"));
+        }
+
+        let errors: u64 = collected.evidence.activities.iter().map(|activity| activity.errors).sum();
+        if errors > collected.evidence.lines.iter().filter(|line| line.level.is_error()).count() as u64 {
+            reads.push(Read::last(
+                ERROR_LINES,
+                context.with_stages(&format!(r#"| {LEVEL}=~"error|critical|fatal""#)),
+            ));
+        }
+        if self.depth == Depth::Full && errors > ERROR_LINES as u64 {
+            collected
+                .warnings
+                .push(format!("only the latest {ERROR_LINES} of {errors} error lines were examined"));
+        }
+
+        if self.depth == Depth::Full || collected.evidence.lines.iter().any(|line| has_nan(&line.text)) {
+            reads.push(Read::first(WORKER_LINES, context.with_stages(&format!("|~ `{NAN_PATTERN}`"))));
+        }
+        reads
+    }
+
+    /// Plans to read the last lines of the workers that stopped before the tail, and those around the cause.
+    fn reads_of_workers(&self, collected: &Collected, diagnosis: &Diagnosis) -> Vec<Read> {
+        let context = &self.scope.context;
+        let workers = &diagnosis.workers;
+        let mut ends: Vec<_> = workers.iter().map(|(id, stats)| (stats.extent.last, id)).collect();
+        ends.retain(|(last, _)| (context.range.start..collected.tail_start).contains(last));
+        ends.sort();
+        ends.truncate(MAX_QUIET_WORKERS);
+
+        if let Some(cause) = diagnosis.findings.first()
+            && self.depth == Depth::Full
+        {
+            let culprit = workers.keys().find(|id| id.to_string() == cause.worker);
+            ends.extend(culprit.map(|id| (cause.time.0.saturating_add(SECOND), id)));
+        }
+
+        let reads = ends.into_iter().map(|(last, id)| {
+            let query = collected.worker_queries(&context.query, workers, id).own;
+            let range = TimeRange::new(context.range.start, context.range.end.min(last.saturating_add(1)));
+            Read::last(WORKER_LINES, Selection { query, range })
+        });
+        reads.collect()
+    }
+
+    /// Heartbeats displace the last steps from the tail.
+    fn reads_behind_heartbeats(&self, collected: &Collected, diagnosis: &Diagnosis) -> Vec<Read> {
+        let heartbeats = &collected.evidence.heartbeats;
+        if heartbeats.is_empty() {
+            return Vec::new();
+        }
+        let filters: Vec<_> = heartbeats.patterns().map(|pattern| format!("!~ {}", quote(pattern))).collect();
+        let work = self.scope.context.with_stages(&filters.join(" "));
+
+        let mut reads = vec![Read::last(TAIL_LINES, work.clone())];
+        for (id, stats) in &diagnosis.workers {
+            if heartbeats.origins.iter().any(|origin| stats.origins.contains(origin)) {
+                let query = collected.worker_queries(&work.query, &diagnosis.workers, id).own;
+                reads.push(Read::last(WORKER_LINES, Selection { query, range: work.range }));
+            }
+        }
+        reads
+    }
+
+    /// The tracebacks of many ranks, or the stack of a JVM, can displace the first error from the tail.
+    fn read_before_cause(&self, collected: &Collected, diagnosis: &Diagnosis) -> Option<Read> {
+        let lines = &collected.evidence.lines;
+        let cause = diagnosis.findings.first()?;
+        let source = &lines.iter().find(|line| line.time == cause.time.0)?.source;
+        let mut before_tail = lines.iter().rev().filter(|line| line.source == *source).skip(TAIL_LINES);
+
+        let may_be_displaced = match diagnosis.category? {
+            Category::TimeLimit | Category::Preempted => false,
+            Category::Unknown => true,
+            _ => before_tail.any(|line| line.level.is_error()),
+        };
+        may_be_displaced.then(|| {
+            Read::last(LONG_TAIL_LINES, self.scope.context.with_stages(&collected::source_filter(source)))
+        })
+    }
+
+    async fn diagnose(&self, mut collected: Collected, reads: Vec<Read>) -> Result<(Collected, Diagnosis)> {
+        for Read { selection, direction, limit } in reads {
+            let mut entries = self.analyzer.entries(&selection, direction, limit).await?;
+            if direction == Direction::Backward {
+                entries.reverse();
+            }
+            let add = move |_: &_| {
+                collected.add(&entries);
+                Ok(collected)
+            };
+            collected = self.analyzer.compute(add).await?;
+        }
+
+        let now = self.now;
+        let work = move |_: &_| {
+            let evidence = &mut collected.evidence;
+            evidence.lines.sort_by_key(|line| line.time);
+            if evidence.heartbeats.is_empty() {
+                evidence.heartbeats = Heartbeats::new(&evidence.lines);
+            }
+            let diagnosis = evidence.diagnose(now);
+            Ok((collected, diagnosis))
+        };
+        self.analyzer.compute(work).await
+    }
+}
+
+fn tail_length(lines: u64) -> usize {
+    if lines < WHOLE_LINES as u64 { WHOLE_LINES } else { TAIL_LINES }
+}
+
+impl Read {
+    fn first(limit: usize, selection: Selection) -> Self {
+        Self { selection, direction: Direction::Forward, limit }
+    }
+
+    fn last(limit: usize, selection: Selection) -> Self {
+        Self { selection, direction: Direction::Backward, limit }
+    }
+}

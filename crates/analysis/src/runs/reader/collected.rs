@@ -1,0 +1,297 @@
+//! Converts the entries and summaries of a run into evidence, and workers back into queries.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use rustc_hash::{FxHashMap, FxHashSet};
+use skald_diagnosis::{
+    Activity, Evidence, Level, Line, Origin, RANK_PATTERN, Source, WorkerId, WorkerStats, parse_rank,
+};
+use skald_logql::syntax::quote;
+use skald_model::digest::EntryHash;
+use skald_model::{EntryLabels, Labels, LogEntry, StreamId, SummarySpec, Timestamp};
+use skald_patterns::Extent;
+
+use crate::Summaries;
+use crate::patterns::LEVEL;
+use crate::runs::candidate::{FILENAME, RANK, SERVICE, matcher, run_file};
+
+const HOST_KEYS: [&str; 4] = ["pod", "k8s_pod_name", "host", "instance"];
+/// Takes the place of the host if a run has several tasks.
+const TASK: &str = "task_id";
+/// Labels that change when a container restarts, apart from [`FILENAME`].
+const INSTANCE_KEYS: [&str; 2] = ["container_id", "k8s_container_restart_count"];
+/// The size of the lines beyond which further reads are discarded.
+const MAX_BYTES: usize = 16 << 20;
+
+/// What has been read of a run.
+#[derive(Default)]
+pub(crate) struct Collected {
+    pub(crate) evidence: Evidence,
+    /// The number of lines that count as the run's.
+    pub(crate) line_count: u64,
+    pub(crate) warnings: Vec<String>,
+    /// Whether all lines were read.
+    pub(super) is_complete: bool,
+    /// The time from which they were.
+    pub(super) tail_start: Timestamp,
+    /// The stage that extracts ranks from lines. Without one, a summary reads no lines.
+    pub(super) rank_parser: String,
+    /// If set, only the lines with this label count.
+    only_named: Option<String>,
+    host_key: &'static str,
+    sources: BTreeMap<Arc<Source>, Extent>,
+    /// The files of the workers that only paths tell apart.
+    files: BTreeMap<Origin, BTreeSet<String>>,
+    seen: FxHashSet<(Timestamp, StreamId, EntryHash)>,
+    bytes: usize,
+}
+
+pub(super) struct SourceLines {
+    /// The stage that selects them.
+    pub(super) filter: String,
+    pub(super) extent: Extent,
+}
+
+pub(crate) struct WorkerQueries {
+    pub(crate) own: String,
+    pub(crate) others: String,
+}
+
+/// Lines with the same labels and rank.
+struct Group {
+    labels: Labels,
+    parsed_rank: Option<u32>,
+    extent: Extent,
+}
+
+impl Collected {
+    /// `tail` are the last entries of the run, oldest first.
+    pub(super) fn new(only_named: Option<String>, tail: &[LogEntry]) -> Self {
+        let has_ranks = tail.iter().any(|entry| parsed_rank(entry).is_some());
+        Self {
+            only_named,
+            tail_start: tail.first().map_or(0, |entry| entry.timestamp),
+            rank_parser: if has_ranks { format!(" | regexp `{RANK_PATTERN}`") } else { String::new() },
+            ..Self::default()
+        }
+    }
+
+    /// Returns the summary that [`Self::count_summaries`] needs.
+    pub(super) fn spec(&self) -> SummarySpec {
+        let names: BTreeSet<_> = self.label_names().collect();
+        SummarySpec { group_by: names.into_iter().map(str::to_owned).collect(), ..SummarySpec::default() }
+    }
+
+    fn label_names(&self) -> impl Iterator<Item = &str> {
+        let names = [RANK, LEVEL, TASK, FILENAME, SERVICE, "container", "stream"];
+        names.into_iter().chain(HOST_KEYS).chain(INSTANCE_KEYS).chain(self.only_named.as_deref())
+    }
+
+    fn project(&self, labels: &EntryLabels) -> Labels {
+        Labels::from_pairs(self.label_names().filter_map(|name| Some((name, label(labels, name)?))))
+    }
+
+    pub(super) fn count_summaries(&mut self, summaries: Summaries) {
+        self.warnings.extend(summaries.warnings);
+        let groups = summaries.groups.into_iter();
+        self.count(
+            &groups
+                .map(|(labels, summary)| Group { labels, parsed_rank: None, extent: summary.extent })
+                .collect::<Vec<_>>(),
+        );
+    }
+
+    pub(super) fn count_entries(&mut self, entries: &[LogEntry]) {
+        let mut groups = FxHashMap::default();
+        for entry in entries {
+            let parsed_rank = if self.rank_parser.is_empty() { None } else { parsed_rank(entry) };
+            let group = groups.entry((&*entry.labels, parsed_rank));
+            group
+                .or_insert_with(|| Group {
+                    labels: self.project(&entry.labels),
+                    parsed_rank,
+                    extent: Extent::default(),
+                })
+                .extent
+                .add(entry.timestamp);
+        }
+        self.count(&groups.into_values().collect::<Vec<_>>());
+    }
+
+    fn count(&mut self, groups: &[Group]) {
+        let tasks: BTreeSet<_> =
+            groups.iter().map(|group| self.blank_line(&group.labels).source.task.clone()).collect();
+        let host_key =
+            HOST_KEYS.into_iter().find(|key| groups.iter().any(|group| group.labels.get(key).is_some()));
+        self.host_key = if tasks.len() > 1 { TASK } else { host_key.unwrap_or(HOST_KEYS[0]) };
+
+        for Group { labels, parsed_rank, extent } in groups {
+            let Line { mut origin, source, level, .. } = self.blank_line(labels);
+            let is_named_by_path = (origin.rank.is_some() && labels.get(RANK).is_none())
+                || (self.host_key == TASK && labels.get(TASK).is_none());
+            origin.rank = origin.rank.or(*parsed_rank);
+            if is_named_by_path {
+                self.files.entry(origin.clone()).or_default().insert(source.file.clone());
+            }
+            self.sources.entry(source.clone()).or_default().merge(*extent);
+
+            let is_counted = self.only_named.as_ref().is_none_or(|key| labels.get(key).is_some());
+            self.line_count += if is_counted { extent.lines } else { 0 };
+            if is_counted || level.is_error() {
+                let [service, container] =
+                    [SERVICE, "container"].map(|name| labels.get(name).unwrap_or_default());
+                self.evidence.activities.push(Activity {
+                    origin,
+                    container: [service, container, &source.task].join("/"),
+                    instance: if source.file.is_empty() { container_instance(labels) } else { None },
+                    extent: *extent,
+                    errors: if level.is_error() { extent.lines } else { 0 },
+                });
+            }
+        }
+    }
+
+    /// Returns what the lines with `labels` have in common.
+    fn blank_line(&self, labels: &Labels) -> Line {
+        let file = run_file(labels).unwrap_or_default();
+        let mut source = file.source;
+        if source.task.is_empty() {
+            labels.get(TASK).unwrap_or_default().clone_into(&mut source.task);
+        }
+
+        let host =
+            if self.host_key == TASK { &source.task } else { labels.get(self.host_key).unwrap_or_default() };
+        let origin = Origin {
+            host: host.to_owned(),
+            rank: labels.get(RANK).and_then(|rank| rank.parse().ok()).or(file.rank),
+        };
+        Line { origin, source: Arc::new(source), level: Level::new(labels.get(LEVEL)), ..Line::default() }
+    }
+
+    /// Adds those of `entries`, which are oldest first, that are new.
+    pub(super) fn add(&mut self, entries: &[LogEntry]) {
+        if self.bytes > MAX_BYTES {
+            self.warnings.push(format!("only {} MiB of the lines of a run were examined", MAX_BYTES >> 20));
+            return;
+        }
+        let mut blanks = FxHashMap::default();
+        for entry in entries {
+            if !self.seen.insert((entry.timestamp, entry.stream, entry.identity)) {
+                continue;
+            }
+            let blank =
+                blanks.entry(&*entry.labels).or_insert_with(|| self.blank_line(&self.project(&entry.labels)));
+            let mut line = Line { time: entry.timestamp, text: Line::decode(&entry.line), ..blank.clone() };
+            line.origin.rank = line.origin.rank.or_else(|| parse_rank(&line.text));
+            self.bytes += size_of::<Line>() + line.text.len();
+            self.evidence.lines.push(line);
+        }
+    }
+
+    /// Adds the first entries of one source.
+    pub(super) fn add_head(&mut self, entries: &[LogEntry]) {
+        let Some(first) = entries.first() else { return };
+        let blank = self.blank_line(&self.project(&first.labels));
+        let lines = entries.iter().map(|entry| Line {
+            time: entry.timestamp,
+            text: Line::decode(&entry.line),
+            ..blank.clone()
+        });
+        self.evidence.head.extend(lines);
+    }
+
+    /// Returns the sources, most recently active first.
+    pub(super) fn sources(&self) -> Vec<SourceLines> {
+        let mut sources: Vec<_> = self
+            .sources
+            .iter()
+            .map(|(source, extent)| SourceLines { filter: source_filter(source), extent: *extent })
+            .collect();
+        sources.sort_by_key(|source| Reverse(source.extent.last));
+        sources
+    }
+
+    /// Returns `query` narrowed to the lines of the worker `id`, and to those of the other workers.
+    pub(crate) fn worker_queries(
+        &self,
+        query: &str,
+        workers: &BTreeMap<WorkerId, WorkerStats>,
+        id: &WorkerId,
+    ) -> WorkerQueries {
+        let own: Vec<_> = workers.get(id).into_iter().flat_map(|stats| &stats.origins).collect();
+        let others: Vec<_> =
+            workers.iter().filter(|(other, _)| *other != id).flat_map(|(_, stats)| &stats.origins).collect();
+
+        let files: BTreeSet<_> = own.iter().filter_map(|origin| self.files.get(origin)).flatten().collect();
+        if !files.is_empty() {
+            return WorkerQueries::by_label(query, FILENAME, &files);
+        }
+
+        let parsed = &format!("{query}{}", self.rank_parser);
+        let mut ranks: BTreeSet<_> = own.iter().map(|origin| rank_value(origin.rank)).collect();
+        ranks.extend(id.rank.map(|rank| rank.to_string()));
+        if !others.iter().any(|origin| ranks.contains(&rank_value(origin.rank))) {
+            let own = WorkerQueries::by_label(parsed, RANK, &ranks).own;
+            // The launcher is none of the others.
+            ranks.insert(String::new());
+            return WorkerQueries { own, ..WorkerQueries::by_label(parsed, RANK, &ranks) };
+        }
+
+        let hosts: BTreeSet<_> = own.iter().map(|origin| &origin.host).collect();
+        if !others.iter().any(|origin| hosts.contains(&origin.host)) {
+            return WorkerQueries::by_label(query, self.host_key, &hosts);
+        }
+        let by_host = WorkerQueries::by_label(parsed, self.host_key, &hosts);
+        WorkerQueries {
+            own: format!("{} | {}", by_host.own, matcher(RANK, &ranks, false)),
+            others: format!("{} or {}", by_host.others, matcher(RANK, &ranks, true)),
+        }
+    }
+}
+
+impl WorkerQueries {
+    fn by_label(query: &str, name: &str, values: &BTreeSet<impl AsRef<str> + Ord>) -> Self {
+        Self {
+            own: format!("{query} | {}", matcher(name, values, false)),
+            others: format!("{query} | {}", matcher(name, values, true)),
+        }
+    }
+}
+
+/// Returns the stage that selects the lines of `source`, which may be empty.
+pub(super) fn source_filter(source: &Source) -> String {
+    let label =
+        [(FILENAME, &source.file), (TASK, &source.task)].into_iter().find(|(_, value)| !value.is_empty());
+    label.map(|(name, value)| format!("| {name}={}", quote(value))).unwrap_or_default()
+}
+
+/// See [`Activity::instance`].
+fn container_instance(labels: &Labels) -> Option<String> {
+    if labels.get("stream") == Some("events") {
+        return None;
+    }
+    // The kubelet names a log file after the container's restart count.
+    let stem = labels.get(FILENAME).and_then(|path| path.rsplit('/').next()?.strip_suffix(".log"));
+    let restarts = stem.filter(|stem| stem.parse::<u32>().is_ok());
+    Some(
+        [labels.get(INSTANCE_KEYS[0]), labels.get(INSTANCE_KEYS[1]), restarts]
+            .map(Option::unwrap_or_default)
+            .join("/"),
+    )
+}
+
+fn rank_value(rank: Option<u32>) -> String {
+    rank.map(|rank| rank.to_string()).unwrap_or_default()
+}
+
+/// Returns the rank in the line of an entry that has none as a label.
+fn parsed_rank(entry: &LogEntry) -> Option<u32> {
+    let rank = parse_rank(str::from_utf8(&entry.line).ok()?)?;
+    label(&entry.labels, RANK).is_none().then_some(rank)
+}
+
+fn label<'a>(labels: &'a EntryLabels, name: &str) -> Option<&'a str> {
+    [&labels.stream, &labels.structured_metadata, &labels.parsed].into_iter().find_map(|set| set.get(name))
+}

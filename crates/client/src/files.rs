@@ -1,0 +1,4 @@
+//! Finds and opens the log files that are named on the command line.
+
+pub(crate) mod decode;
+pub(crate) mod walk;

@@ -1,0 +1,153 @@
+//! Prints runs as text.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::io::{self, Write};
+
+use skald_diagnosis::{FindingKind, Run, RunReport, Status, Worker};
+
+use crate::metric::Align::{Left, Right};
+use crate::metric::write_table;
+use crate::reporter::{format_count, format_quantity};
+use crate::time::{Zone, format_millis, format_minutes};
+
+/// The number of runs that are named for each cause.
+const EXAMPLE_RUNS: usize = 3;
+/// A longer traceback loses its middle.
+const MAX_TEXT_LINES: usize = 40;
+
+pub(super) fn list(out: &mut impl Write, runs: &[Run], zone: Zone) -> io::Result<()> {
+    let rows = runs.iter().map(|run| {
+        [
+            printable(&run.id),
+            run.status.to_string(),
+            or_dash(run.category),
+            format_minutes(run.last.0, zone),
+            or_dash(run.facts.duration_seconds.map(format_duration)),
+            or_dash(run.facts.loss.map(format_loss)),
+            printable(&run.cause),
+        ]
+    });
+    let header = ["RUN", "STATUS", "CATEGORY", "LAST LINE", "DURATION", "LOSS", "CAUSE"];
+    write_table(out, header, &rows.collect::<Vec<_>>(), [Left, Left, Left, Left, Right, Right, Left])
+}
+
+pub(super) fn causes(out: &mut impl Write, runs: &[Run]) -> io::Result<()> {
+    let mut groups = BTreeMap::<_, Vec<&str>>::new();
+    for run in runs.iter().filter(|run| !run.signature.is_empty()) {
+        groups.entry((run.status, run.category, &run.signature)).or_default().push(&run.id);
+    }
+    let mut groups: Vec<_> = groups.into_iter().collect();
+    groups.sort_by_key(|(_, ids)| Reverse(ids.len()));
+
+    let mut rows = Vec::new();
+    for ((status, category, signature), mut ids) in groups {
+        let count = format_count(ids.len() as u64);
+        if ids.len() > EXAMPLE_RUNS {
+            ids.truncate(EXAMPLE_RUNS);
+            ids.push("…");
+        }
+        rows.push([
+            count,
+            status.to_string(),
+            or_dash(category),
+            printable(&format!("{signature}  ({})", ids.join(", "))),
+        ]);
+    }
+    write_table(out, ["RUNS", "STATUS", "CATEGORY", "CAUSE"], &rows, [Right, Left, Left, Left])
+}
+
+/// Returns a line such as `3 runs: 1 failed, 2 succeeded`.
+pub(super) fn totals(runs: &[Run]) -> String {
+    if runs.is_empty() {
+        return "no runs found".to_owned();
+    }
+    let mut counts = BTreeMap::<Status, u64>::new();
+    runs.iter().for_each(|run| *counts.entry(run.status).or_default() += 1);
+    let counts: Vec<_> =
+        counts.iter().map(|(status, count)| format!("{} {status}", format_count(*count))).collect();
+    format!(
+        "{}: {}; add --run RUN to explain one",
+        format_quantity(runs.len() as u64, "run", "runs"),
+        counts.join(", ")
+    )
+}
+
+pub(super) fn diagnosis(out: &mut impl Write, report: &RunReport, zone: Zone) -> io::Result<()> {
+    let run = &report.run;
+    let category = run.category.map(|category| format!(" ({category})")).unwrap_or_default();
+    writeln!(out, "{}: {}{category}", printable(&run.id), run.status)?;
+    if run.status == Status::Stopped {
+        writeln!(out, "The log ends, and no line says whether the run completed or failed.")?;
+    }
+
+    for (index, finding) in report.findings.iter().enumerate() {
+        let lead = match finding.kind {
+            _ if finding.recovered => "\nIt",
+            FindingKind::FollowUp => "Then",
+            _ if index > 0 => "\nAlso",
+            FindingKind::Unexplained => "\nCause unknown:",
+            _ => "\nCause:",
+        };
+        writeln!(out, "{lead} {} ({})", printable(&finding.summary()), format_millis(finding.time.0, zone))?;
+        if finding.kind != FindingKind::FollowUp && finding.text.trim() != finding.message {
+            write_text(out, &finding.text)?;
+        }
+    }
+
+    if report.workers.len() > 1 {
+        writeln!(out)?;
+        write_workers(out, &report.workers, zone)?;
+    }
+    Ok(())
+}
+
+fn write_text(out: &mut impl Write, text: &str) -> io::Result<()> {
+    let mut lines: Vec<_> = text.lines().map(printable).collect();
+    if lines.len() > MAX_TEXT_LINES + 1 {
+        let middle = MAX_TEXT_LINES / 2..lines.len() - MAX_TEXT_LINES / 2;
+        let note = format!("… {} more lines (--json has all)", middle.len());
+        lines.splice(middle, [note]);
+    }
+    lines.iter().try_for_each(|line| writeln!(out, "    {line}"))
+}
+
+fn write_workers(out: &mut impl Write, workers: &[Worker], zone: Zone) -> io::Result<()> {
+    let rows = workers.iter().map(|worker| {
+        [
+            printable(&worker.name),
+            or_dash(worker.state).replace('_', "-"),
+            or_dash(worker.step),
+            or_dash(worker.last.map(|last| format_millis(last.0, zone))),
+            format_count(worker.lines),
+            format_count(worker.errors),
+        ]
+    });
+    let header = ["WORKER", "STATE", "STEP", "LAST", "LINES", "ERRORS"];
+    write_table(out, header, &rows.collect::<Vec<_>>(), [Left, Left, Right, Left, Right, Right])
+}
+
+fn format_duration(seconds: f64) -> String {
+    match seconds.round() as u64 {
+        seconds @ ..60 => format!("{seconds}s"),
+        seconds @ ..3600 => format!("{}m{:02}s", seconds / 60, seconds % 60),
+        seconds => format!("{}h{:02}m", seconds / 3600, seconds / 60 % 60),
+    }
+}
+
+fn format_loss(loss: f64) -> String {
+    if loss == 0.0 || (1e-3..1e3).contains(&loss.abs()) {
+        format!("{loss:.4}")
+    } else {
+        format!("{loss:.2e}")
+    }
+}
+
+fn or_dash(value: Option<impl ToString>) -> String {
+    value.map_or_else(|| "-".to_owned(), |value| value.to_string())
+}
+
+/// Keeps log text from controlling the terminal.
+fn printable(text: &str) -> String {
+    text.replace(char::is_control, " ")
+}

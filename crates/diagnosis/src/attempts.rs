@@ -1,0 +1,230 @@
+//! Splits a run into tasks, and those into attempts. A task ends as its last attempt does, and a run as its worst task.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use skald_model::Timestamp;
+
+use crate::event::{Claim, Event, Kind, Severity, Verdict};
+use crate::outcome::{self, Circumstances, Outcome};
+use crate::pattern::Pattern;
+use crate::recovery::Faults;
+use crate::report::signature;
+use crate::timeline::{MAX_SHUTDOWN_TIME, Timeline};
+use crate::workers::Roster;
+use crate::{Diagnosis, Evidence, Finding, Status, WorkerId, WorkerStats};
+
+const MAX_FINDINGS: usize = 64;
+
+static TASK_ID: Pattern = Pattern::new(r"task_id=([\w.-]*\w)");
+
+/// What the tasks of a run share.
+struct Context<'a> {
+    evidence: &'a Evidence,
+    workers: &'a BTreeMap<WorkerId, WorkerStats>,
+    /// The times at which containers were replaced.
+    replacements: &'a [Timestamp],
+    has_several_tasks: bool,
+    now: Timestamp,
+}
+
+pub(crate) fn diagnose(
+    evidence: &Evidence,
+    roster: &Roster,
+    events: Vec<Event<'_>>,
+    now: Timestamp,
+) -> Diagnosis {
+    let mut workers = roster.stats(&evidence.activities);
+    for event in &events {
+        if event.fault().is_some() {
+            // Not every crash has a level, and only the launcher may mention a worker.
+            let stats = workers.entry(event.worker.clone()).or_default();
+            stats.errors = stats.errors.max(u64::from(
+                event.is_at_least(Severity::Caught) && !event.is_exit() && stats.extent.lines > 0,
+            ));
+        } else if let Some((stats, step)) = workers.get_mut(&event.worker).zip(event.step()) {
+            stats.step = Some(step);
+        }
+    }
+
+    let tasks = split_tasks(events);
+    let replacements = roster.restarts(&evidence.activities);
+    let context = Context {
+        evidence,
+        workers: &workers,
+        replacements: &replacements,
+        has_several_tasks: tasks.len() > 1,
+        now,
+    };
+    let mut restarts = replacements.len();
+    let mut outcomes = Vec::new();
+    for events in &tasks {
+        let starts = context.attempt_starts(events);
+        restarts = restarts.max(starts.len() - 1);
+        outcomes.push(context.task_outcome(events, &starts));
+    }
+
+    outcomes.sort_by_key(|outcome| (outcome.status, outcome.findings.first().map(|finding| finding.time)));
+    let status = outcomes.first().map_or(Status::Stopped, |outcome| outcome.status);
+    let category = outcomes.first().and_then(Outcome::category);
+    let findings = outcomes.into_iter().flat_map(|outcome| outcome.findings).take(MAX_FINDINGS).collect();
+    Diagnosis { status, category, findings, workers, restarts }
+}
+
+/// Returns the events of each task in the order of its attempts. If the source names no task, the next verdict does.
+fn split_tasks(events: Vec<Event<'_>>) -> Vec<Vec<Event<'_>>> {
+    let mut named = events.iter().rev().find_map(task_of_verdict).unwrap_or_default();
+    let mut tasks = BTreeMap::<&str, Vec<Event<'_>>>::new();
+    for event in events.into_iter().rev() {
+        named = task_of_verdict(&event).unwrap_or(named);
+        let own = event.line.source.task.as_str();
+        tasks.entry(if own.is_empty() { named } else { own }).or_default().push(event);
+    }
+
+    let mut tasks: Vec<_> = tasks.into_values().collect();
+    for events in &mut tasks {
+        events.reverse();
+        events.sort_by_key(|event| event.line.source.attempt);
+        for (index, event) in events.iter_mut().enumerate() {
+            event.index = index;
+        }
+    }
+    if tasks.is_empty() {
+        tasks.push(Vec::new());
+    }
+    tasks
+}
+
+fn task_of_verdict<'a>(event: &Event<'a>) -> Option<&'a str> {
+    if matches!(event.kind, Kind::Verdict(_)) { TASK_ID.capture(&event.line.text) } else { None }
+}
+
+impl Context<'_> {
+    /// Returns the index of the first event of each attempt.
+    fn attempt_starts(&self, events: &[Event<'_>]) -> Vec<usize> {
+        let restarts = [
+            announced_starts(events),
+            relaunches(events),
+            appended_runs(events),
+            self.new_containers(events),
+        ];
+        // Each way may find the same restart, at a different line.
+        let latest = restarts.iter().flatten().max().copied();
+        let mut starts = restarts.into_iter().max_by_key(Vec::len).unwrap_or_default();
+        starts.pop();
+        starts.extend(latest);
+        starts.insert(0, 0);
+        starts
+    }
+
+    /// A new container supersedes a failure only once it makes progress.
+    fn new_containers(&self, events: &[Event<'_>]) -> Vec<usize> {
+        let last_work = events.iter().rfind(|event| {
+            event.progress.is_some()
+                || matches!(
+                    event.kind,
+                    Kind::Completion(Claim::Sentence | Claim::Framework) | Kind::Verdict(Verdict::Succeeded)
+                )
+        });
+        let Some(last_work) = last_work else { return Vec::new() };
+
+        let starts =
+            self.replacements.iter().map(|time| events.partition_point(|event| event.time() < *time));
+        let mut starts: Vec<_> = starts.filter(|start| (1..=last_work.index).contains(start)).collect();
+        starts.dedup();
+        starts
+    }
+
+    /// Returns the outcome of the last attempt, with the cause of the one before.
+    fn task_outcome(&self, events: &[Event<'_>], starts: &[usize]) -> Outcome {
+        let [.., previous, last] = *starts else { return self.attempt_outcome(events) };
+
+        let mut outcome = self.attempt_outcome(&events[last..]);
+        let before = self.attempt_outcome(&events[previous..last]);
+        if before.status == Status::Failed {
+            let cause = before.findings.into_iter().next();
+            outcome.findings.extend(cause.map(|cause| Finding { recovered: true, ..cause }));
+        }
+        outcome
+    }
+
+    fn attempt_outcome(&self, events: &[Event<'_>]) -> Outcome {
+        let timeline = Timeline::new(events);
+        let since = events.first().filter(|first| first.index > 0).map_or(Timestamp::MIN, Event::time);
+        let workers = self.workers.iter().filter(|(worker, stats)| {
+            if self.has_several_tasks {
+                timeline.workers.contains_key(worker)
+            } else {
+                worker.rank.is_some() || stats.extent.last >= since
+            }
+        });
+        let circumstances = Circumstances {
+            workers: workers.collect(),
+            heartbeats: &self.evidence.heartbeats,
+            now: self.now,
+        };
+        outcome::decide(&timeline, &circumstances)
+    }
+}
+
+/// Returns where a new attempt has its own file, or says that it starts.
+fn announced_starts(events: &[Event<'_>]) -> Vec<usize> {
+    let mut starts = Vec::new();
+    let mut started_sources = BTreeSet::new();
+    let mut attempt = events.first().map_or(0, |first| first.line.source.attempt);
+    for event in events {
+        let is_repeated = event.kind == Kind::Start && started_sources.contains(&event.source);
+        if is_repeated || event.line.source.attempt > attempt {
+            starts.push(event.index);
+        }
+        if matches!(event.kind, Kind::Start | Kind::Verdict(_)) {
+            started_sources.insert(event.source);
+        }
+        attempt = event.line.source.attempt;
+    }
+    starts
+}
+
+/// Returns where a program that crashed writes its first line again. `nohup` appends all runs to one file.
+fn appended_runs(events: &[Event<'_>]) -> Vec<usize> {
+    let is_one_file = events
+        .iter()
+        .all(|event| event.source == events[0].source && event.line.source.file.contains("nohup"));
+    let Some(first) = events.iter().find(|event| event.is_routine() && is_one_file) else {
+        return Vec::new();
+    };
+    let opening = signature(&first.text);
+
+    let mut starts = Vec::new();
+    let mut has_crashed = false;
+    for event in events {
+        has_crashed |= event.is_at_least(Severity::Fatal);
+        if has_crashed && event.index > first.index && signature(&event.text) == opening {
+            starts.push(event.index);
+            has_crashed = false;
+        }
+    }
+    starts
+}
+
+/// Returns where work resumed after an exit or a requeue.
+fn relaunches(events: &[Event<'_>]) -> Vec<usize> {
+    let is_requeue = |event: &Event<'_>| event.kind == Kind::Verdict(Verdict::Ended);
+    // A position in one file does not divide another.
+    let has_one_source = events.iter().all(|event| event.source == events[0].source);
+    if !has_one_source || !events.iter().any(|event| event.is_exit() || is_requeue(event)) {
+        return Vec::new();
+    }
+
+    let timeline = Timeline::new(events);
+    let mut ends = Faults::new(&timeline, false).overtaken;
+    ends.retain(|fault| fault.is_exit());
+    ends.extend(events.iter().filter(|event| is_requeue(event) && outcome::is_resumed(&timeline, event)));
+    ends.sort_by_key(|end| end.index);
+
+    // Ranks that exit together count once.
+    let failures = ends.chunk_by(|a, b| {
+        b.time().saturating_sub(a.time()) < MAX_SHUTDOWN_TIME
+            && events[a.index..b.index].iter().all(|event| event.progress.is_none())
+    });
+    failures.filter_map(|ends| Some(ends.last()?.index + 1)).collect()
+}

@@ -1,0 +1,344 @@
+//! Stage 5: ranks the faults of a failed attempt by what they explain.
+//!
+//! When one rank fails, the others fail too, and often more loudly. Time alone does not identify the cause: clocks
+//! differ between hosts, and a rank that is killed or hangs logs nothing.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::event::{Event, Kind, Role, Severity};
+use crate::recovery::Faults;
+use crate::timeline::{MAX_CLOCK_SKEW, MAX_SHUTDOWN_LINES, Timeline};
+use crate::{Category, Finding, FindingKind, WorkerId, extract, silence};
+
+const MAX_FOLLOW_UPS: usize = 32;
+/// Errors with at most this many routine lines between them are one burst.
+const MAX_BURST_GAP: usize = 3;
+/// The number of lines that are shown beside a cause without a traceback.
+const CONTEXT_LINES: usize = 8;
+
+/// The faults that may have caused a failure.
+pub(crate) struct Suspects<'s, 'a> {
+    timeline: &'s Timeline<'a>,
+    workers: &'s [&'s WorkerId],
+    /// In order.
+    faults: Vec<&'a Event<'a>>,
+    overtaken: &'s [&'a Event<'a>],
+    /// The fault that describes each worker best.
+    by_worker: BTreeMap<&'a WorkerId, &'a Event<'a>>,
+    /// The first event that shows the failure.
+    end: &'a Event<'a>,
+}
+
+enum Cause<'a> {
+    Error(&'a Event<'a>),
+    Silence(Vec<WorkerId>),
+    /// The event shows that the run failed, but not why.
+    Unexplained(&'a Event<'a>),
+}
+
+impl<'s, 'a> Suspects<'s, 'a> {
+    pub(crate) fn new(
+        timeline: &'s Timeline<'a>,
+        all: &'s Faults<'a>,
+        workers: &'s [&'s WorkerId],
+        end: &'a Event<'a>,
+    ) -> Self {
+        // What a worker says after it has lost a peer is a consequence.
+        let mut bereft = BTreeSet::new();
+        let mut faults = all.standing.clone();
+        faults.retain(|fault| {
+            let is_consequence = bereft.contains(&fault.worker);
+            if fault.has_role(Role::Peer) && fault.is_at_least(Severity::Caught) && fault.worker.is_known() {
+                bereft.insert(&fault.worker);
+            }
+            !is_consequence
+        });
+
+        let mut by_worker = BTreeMap::new();
+        for fault in &faults {
+            let best = by_worker.entry(&fault.worker).or_insert(*fault);
+            *best = std::cmp::min_by_key(*best, *fault, |fault| vagueness(fault));
+        }
+        Self { timeline, workers, faults, overtaken: &all.overtaken, by_worker, end }
+    }
+
+    /// Returns the cause, then its consequences.
+    pub(crate) fn explain(&self) -> Vec<Finding> {
+        let cause = self.cause();
+        let mut findings = self.describe(&cause);
+
+        let mut follow_ups: Vec<_> = self.by_worker.values().copied().collect();
+        follow_ups.retain(|fault| {
+            let is_cause = matches!(cause, Cause::Error(event) | Cause::Unexplained(event) if event.index == fault.index);
+            !is_cause && findings.iter().all(|finding| finding.worker != fault.worker.to_string())
+        });
+        follow_ups.sort_by_key(|fault| fault.index);
+        findings.extend(
+            follow_ups.iter().take(MAX_FOLLOW_UPS).map(|fault| fault.to_finding(FindingKind::FollowUp)),
+        );
+        findings
+    }
+
+    /// Applies the rules of `docs/runs.md` in order. The first that matches names the cause.
+    fn cause(&self) -> Cause<'a> {
+        self.hardware_fault()
+            .or_else(|| self.ranks_that_fell_behind())
+            .or_else(|| self.own_crash().map(Cause::Error))
+            .or_else(|| self.what_peers_waited_for())
+            .or_else(|| self.message_before_the_end())
+            .unwrap_or_else(|| self.least_vague())
+    }
+
+    fn hardware_fault(&self) -> Option<Cause<'a>> {
+        let mut faults = self.faults.iter().copied();
+        faults.find(|fault| fault.category() == Category::Hardware).map(Cause::Error)
+    }
+
+    /// A worker that made progress without the silent ones did not need them. Their silence explains its error only if
+    /// that is a timeout, or if several workers have one.
+    fn ranks_that_fell_behind(&self) -> Option<Cause<'a>> {
+        let crashes = self.by_worker.values().filter(|fault| is_crash(fault)).count();
+        let is_independent = self.own_crash().is_some_and(|crash| {
+            !crash.worker.is_known()
+                || crash.category().is_local()
+                || (crashes == 1 && !silence::is_timeout(crash))
+        });
+        let behind = self.lagging();
+        (!behind.is_empty() && !is_independent).then_some(Cause::Silence(behind))
+    }
+
+    /// Returns the exception or the signal with which the failure began.
+    fn own_crash(&self) -> Option<&'a Event<'a>> {
+        let crashes: Vec<_> = self.faults.iter().copied().filter(|fault| is_crash(fault)).collect();
+        let uncaught = crashes.iter().position(|crash| crash.is_at_least(Severity::Fatal));
+        let killed = self.first(Role::Killed);
+
+        // Of exceptions that may have been handled, the last before the end is the least likely to have been.
+        let position =
+            uncaught.or_else(|| crashes.iter().rposition(|crash| !crash.follows(self.end))).unwrap_or(0);
+        let Some(crash) = crashes.get(..=position).and_then(|crashes| self.start_of_burst(crashes)) else {
+            return killed;
+        };
+
+        // A launcher notices a killed process only after its peers did.
+        let is_killed_first = killed.is_some_and(|killed| {
+            let is_other_rank = crash.worker.is_known()
+                && killed.worker.is_known()
+                && self.by_worker[&killed.worker].index == killed.index;
+            let is_timed = crash.line.source.file.is_empty();
+            crash.follows(killed)
+                || (is_other_rank && is_timed && killed.time().saturating_sub(crash.time()) < MAX_CLOCK_SKEW)
+                || (uncaught.is_none() && self.timeline.distance(crash, killed) > MAX_SHUTDOWN_LINES)
+        });
+        if is_killed_first { killed } else { Some(crash) }
+    }
+
+    /// Returns the first fault of the burst with which `faults` end. Each worker has its own lines in between.
+    fn start_of_burst(&self, faults: &[&'a Event<'a>]) -> Option<&'a Event<'a>> {
+        let (&(mut first), earlier) = faults.split_last()?;
+        for fault in earlier.iter().rev() {
+            let is_last_of_rank = fault.worker.is_known() && fault.worker != first.worker;
+            let is_adjacent = first.follows(fault) && self.timeline.distance(fault, first) <= MAX_BURST_GAP;
+            // An exception that ended a program explains more than one that the program logged.
+            let is_weaker = first.is_at_least(Severity::Fatal)
+                && !(fault.is_at_least(Severity::Crash) && fault.text.contains('\n'));
+            if (is_last_of_rank || is_adjacent) && !is_weaker {
+                first = fault;
+            }
+        }
+        Some(first)
+    }
+
+    /// If ranks fail in a collective, the cause is the one that did something else.
+    fn what_peers_waited_for(&self) -> Option<Cause<'a>> {
+        let disconnect = self.first(Role::LostConnection);
+        let peer = self.first(Role::Peer).or(disconnect)?;
+
+        let mut others: Vec<_> =
+            self.by_worker.values().copied().filter(|fault| fault.worker.is_known()).collect();
+        others.sort_by_key(|fault| fault.index);
+        let is_collective = peer.has_role(Role::Peer);
+        if let Some(error) = others.iter().find(|fault| {
+            fault.has_role(Role::Specific) || (is_collective && fault.has_role(Role::LostConnection))
+        }) {
+            return Some(Cause::Error(error));
+        }
+        let is_attributed = peer.worker.is_known() && peer.line.source.file.is_empty();
+        if is_attributed && let Some(exit) = others.iter().find(|fault| fault.has_role(Role::Exit)) {
+            return Some(Cause::Unexplained(exit));
+        }
+
+        let quiet = self.workers.iter().copied().filter(|worker| self.is_quiet(worker)).cloned().collect();
+        let awaited = silence::awaited(self.timeline, self.workers, quiet, &self.faults);
+        Some(if awaited.is_empty() { Cause::Error(peer) } else { Cause::Silence(awaited) })
+    }
+
+    /// A program that exits without an exception usually says why just before.
+    fn message_before_the_end(&self) -> Option<Cause<'a>> {
+        // Buffered output can put steps between an uncaught exception and its exit.
+        let uncaught = self
+            .overtaken
+            .iter()
+            .copied()
+            .rfind(|fault| is_crash(fault) && fault.is_at_least(Severity::Fatal));
+        if uncaught.is_some() && self.end.is_exit() {
+            return uncaught.map(Cause::Error);
+        }
+        if let Some(signal) = self.first(Role::Terminated).filter(|signal| !signal.follows(self.end)) {
+            return Some(Cause::Error(signal));
+        }
+
+        let is_near = |event: &Event<'_>, max_lines| {
+            !event.follows(self.end) && self.timeline.distance(event, self.end) <= max_lines
+        };
+        let errors: Vec<_> = self
+            .faults
+            .iter()
+            .copied()
+            .filter(|fault| fault.has_role(Role::Specific) && is_near(fault, MAX_SHUTDOWN_LINES))
+            .collect();
+        let error = self.start_of_burst(&errors);
+        let complaint = self.timeline.events.iter().rfind(|event| {
+            event.kind == Kind::Complaint
+                && is_near(event, MAX_BURST_GAP)
+                && !silence::is_warning(event)
+                && extract::role(&event.text) != Role::Wrapper
+        });
+        let is_error_near = errors.last().is_some_and(|last| is_near(last, CONTEXT_LINES));
+        if is_error_near { error } else { complaint.or(error) }.map(Cause::Error)
+    }
+
+    fn least_vague(&self) -> Cause<'a> {
+        let exit = self.first(Role::Exit);
+        // A wrapper's exception names the command, and may quote its output.
+        let exception = self.faults.iter().copied().find(|fault| {
+            fault.has_role(Role::Wrapper)
+                && fault.headline.is_some()
+                && fault.text.starts_with("Traceback")
+                && exit.is_none_or(|exit| exit.follows(fault))
+        });
+        Cause::Unexplained(exception.or(exit).unwrap_or(self.end))
+    }
+
+    fn describe(&self, cause: &Cause<'a>) -> Vec<Finding> {
+        match cause {
+            Cause::Silence(workers) => {
+                let mut findings = silence::findings(self.timeline, workers);
+                if let Some((finding, peer)) =
+                    findings.first_mut().zip(self.first(Role::Peer).or(self.first(Role::LostConnection)))
+                {
+                    finding.message +=
+                        &format!("; then {}", peer.to_finding(FindingKind::FollowUp).summary());
+                }
+                findings
+            }
+            Cause::Unexplained(event) => vec![self.with_last_lines(event, FindingKind::Unexplained)],
+            Cause::Error(event) if event.has_role(Role::Killed) => {
+                vec![self.with_last_lines(event, FindingKind::Killed)]
+            }
+            Cause::Error(event) => {
+                let worker = self.owner(event);
+                let finding = Finding {
+                    worker: worker.to_string(),
+                    text: self.text_up_to_end(event),
+                    ..event.to_finding(FindingKind::Error)
+                };
+                [vec![finding], silence::findings(self.timeline, &self.bystanders(&worker))].concat()
+            }
+        }
+    }
+
+    /// Returns the text of `error`. Without a traceback, the next lines up to the exit often have the details.
+    fn text_up_to_end(&self, error: &Event<'_>) -> String {
+        let mut texts = vec![error.text.as_str()];
+        if !error.text.contains("File \"") {
+            let later =
+                self.timeline.events.iter().filter(|line| line.follows(error) && line.worker == error.worker);
+            let details = later.take_while(|line| {
+                line.progress.is_none() && !line.is_exit() && !line.text.starts_with("Traceback")
+            });
+            texts.extend(details.take(CONTEXT_LINES).map(|line| line.text.as_str()));
+        }
+        texts.join("\n")
+    }
+
+    /// Returns the worker of `error`. If its line names none, the launcher or a silence tells.
+    fn owner(&self, error: &Event<'_>) -> WorkerId {
+        if error.worker.is_known() || !error.has_role(Role::Specific) {
+            return error.worker.clone();
+        }
+        // A task of srun is often a whole launcher, or the only process.
+        let exit = self
+            .faults
+            .iter()
+            .find(|fault| fault.is_exit() && fault.worker.is_known() && !fault.text.starts_with("srun"));
+        exit.map(|exit| exit.worker.clone()).or_else(|| self.lagging().into_iter().next()).unwrap_or_default()
+    }
+
+    /// Returns the workers other than `culprit` whose silence is suspicious: those that fell behind, or the only one
+    /// without an error, which may have died before the others noticed.
+    fn bystanders(&self, culprit: &WorkerId) -> Vec<WorkerId> {
+        let mut silent = self.lagging();
+        let spared: Vec<_> =
+            self.workers.iter().copied().filter(|worker| !self.by_worker.contains_key(worker)).collect();
+        if let [only] = spared[..]
+            && silent.is_empty()
+            && self.workers.len() >= 3
+            && self.first(Role::Peer).is_none()
+            && self.timeline.step(only).is_some()
+            && !crate::completion::has_completed(self.timeline, only)
+        {
+            silent.push(only.clone());
+        }
+        silent.retain(|worker| worker != culprit);
+        silent
+    }
+
+    /// Describes an event that does not say why its process ended, with the lines that may.
+    fn with_last_lines(&self, event: &Event<'_>, kind: FindingKind) -> Finding {
+        // Unless the launcher prefixes its output, a worker's last words name no rank.
+        let is_prefixed = self.timeline.step(&event.worker).is_some();
+        let lines = self.timeline.events.iter().rev().filter(|line| {
+            line.is_routine()
+                && !line.follows(event)
+                && (line.worker == event.worker || (!is_prefixed && !line.worker.is_known()))
+        });
+        let lines: Vec<_> = lines.take(CONTEXT_LINES).collect();
+
+        let mut finding = event.to_finding(kind);
+        if let Some(last) = lines.first().filter(|last| last.progress.is_none())
+            && kind == FindingKind::Unexplained
+        {
+            finding.message += &format!("; its last line: {}", last.message());
+        }
+        let texts: Vec<_> =
+            lines.iter().rev().map(|line| line.text.as_str()).chain([event.text.as_str()]).collect();
+        finding.text = texts.join("\n");
+        finding
+    }
+
+    fn lagging(&self) -> Vec<WorkerId> {
+        let mut workers = silence::lagging(self.timeline);
+        workers.retain(|worker| self.is_quiet(worker));
+        workers
+    }
+
+    fn is_quiet(&self, worker: &WorkerId) -> bool {
+        self.by_worker.get(worker).is_none_or(|fault| fault.has_role(Role::Terminated))
+    }
+
+    fn first(&self, role: Role) -> Option<&'a Event<'a>> {
+        self.faults.iter().copied().filter(|fault| fault.has_role(role)).min_by_key(|fault| vagueness(fault))
+    }
+}
+
+fn is_crash(fault: &Event<'_>) -> bool {
+    fault.has_role(Role::Specific) && fault.is_at_least(Severity::Caught)
+}
+
+/// Orders faults by how little they say about why a worker ended.
+fn vagueness(fault: &Event<'_>) -> impl Ord + use<> {
+    let role = fault.fault().map(|fault| fault.role);
+    let explains = fault.is_at_least(Severity::Caught) && role <= Some(Role::Peer);
+    (!explains, role)
+}

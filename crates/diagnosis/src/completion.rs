@@ -1,0 +1,177 @@
+//! Decides from the wording of a run without a failure whether it did all its work.
+
+use std::collections::BTreeMap;
+
+use crate::WorkerId;
+use crate::event::{Claim, Event};
+use crate::extract::progress::{Counter, Progress, Unit};
+use crate::report::signature;
+use crate::timeline::{MAX_CLOCK_SKEW, Timeline, Trail, after};
+
+/// The number of lines, such as results, that may follow closing words or a full bar.
+const MAX_EPILOGUE_LINES: usize = 12;
+/// The same after a single word, or if the main loop did not reach its end.
+const MAX_LAST_LINES: usize = 4;
+
+/// `is_live` says that more lines may be on their way, so that the last ones need not be the end.
+pub(crate) fn is_complete(timeline: &Timeline<'_>, is_live: bool) -> bool {
+    let counter = outermost_counter(timeline);
+    timeline.workers.values().any(|trail| says_so(timeline, trail))
+        || counter.is_some_and(|counter| reached_last_step(timeline, counter, is_live))
+        || timeline.sources.values().any(|trail| has_an_ending(timeline, trail, counter, is_live))
+}
+
+fn reached_last_step(timeline: &Timeline<'_>, counter: Counter, is_live: bool) -> bool {
+    let is_at_end = counter.total == Some(counter.position)
+        || (!is_live
+            && counter.total == counter.position.checked_add(1)
+            && starts_at_zero(timeline, counter));
+    counter.unit >= Unit::Step && is_at_end && !is_in_inner_loop(timeline, is_live)
+}
+
+/// Returns `true` if a source ends as that of a finished program does. `counter` is that of the main loop.
+fn has_an_ending(
+    timeline: &Timeline<'_>,
+    trail: &Trail<'_>,
+    counter: Option<Counter>,
+    is_live: bool,
+) -> bool {
+    let is_unfinished = counter.is_some_and(is_early);
+    let closes_within = |claim, max_lines| has_closing_words(timeline, trail, claim, max_lines);
+    if is_live || is_unfinished {
+        let is_unique = trail.completion(Claim::Closing).is_some_and(|words| !recurs(timeline, words));
+        return is_unique
+            && !(is_live && is_unfinished)
+            && closes_within(Claim::Closing, if is_live { 0 } else { MAX_LAST_LINES });
+    }
+    closes_within(Claim::Closing, MAX_EPILOGUE_LINES)
+        || closes_within(Claim::Word, MAX_LAST_LINES)
+        || (counter.is_none_or(|counter| counter.total.is_some()) && ends_with_full_bar(trail))
+}
+
+/// Returns `true` if a worker logged its completion, and training did not go on afterward.
+fn says_so<'a>(timeline: &Timeline<'a>, trail: &Trail<'a>) -> bool {
+    let Some(done) = trail.completion(Claim::Sentence) else { return false };
+    let scope = if done.worker.rank.is_some() { timeline.process(done) } else { timeline.source(done) };
+    let last = after(&scope.progress, done).last().and_then(|event| event.progress.as_ref());
+    let has_begun_more = last.is_some_and(|progress| progress.is_training() && progress.is_short_of_total());
+
+    // An init container exits before the others log.
+    let is_prelude = done.text.contains("exit_code=0")
+        && scope.routine.last().is_some_and(|last| last.time().saturating_sub(done.time()) > MAX_CLOCK_SKEW);
+    !scope.trains_after(done) && !has_begun_more && !is_prelude && overtakers(timeline, trail).is_empty()
+}
+
+/// Returns `true` if `worker` has completed its own work, even if others have more to do. A completion that workers
+/// log and then train on is only that of a stage.
+pub(crate) fn has_completed(timeline: &Timeline<'_>, worker: &WorkerId) -> bool {
+    let Some(trail) = timeline.workers.get(worker) else { return false };
+    trail.completion(Claim::Sentence).is_some()
+        && !overtakers(timeline, trail).iter().any(|other| resumes(trail) || resumes(other))
+}
+
+fn resumes(trail: &Trail<'_>) -> bool {
+    trail.completion(Claim::Sentence).is_some_and(|done| trail.trains_after(done))
+}
+
+/// Returns the workers that went to a later step than that of `trail` after its completion.
+fn overtakers<'t, 'a>(timeline: &'t Timeline<'a>, trail: &Trail<'_>) -> Vec<&'t Trail<'a>> {
+    let Some((done, last)) = trail.completion(Claim::Sentence).zip(trail.progress.last()) else {
+        return Vec::new();
+    };
+    let is_further = |event: &&Event<'_>| {
+        event.time().saturating_sub(done.time()) > MAX_CLOCK_SKEW && event.step() > last.step()
+    };
+    timeline
+        .workers
+        .values()
+        .filter(|other| other.trains_after(done) && other.progress.last().is_some_and(is_further))
+        .collect()
+}
+
+/// Returns the latest state of the loop that contains all others.
+fn outermost_counter(timeline: &Timeline<'_>) -> Option<Counter> {
+    let mut latest = BTreeMap::<_, Counter>::new();
+    let mut has_wrapped = false;
+    for counter in counters(timeline) {
+        // Of bars, the longest is the main one.
+        let length = if counter.unit == Unit::Item { counter.total } else { None };
+        let previous = latest.insert((counter.total.is_some(), counter.unit, length), counter);
+        has_wrapped |= counter.unit == Unit::Step
+            && previous.is_some_and(|previous| previous.position > 2 * counter.position.min(u64::MAX / 2));
+    }
+
+    // If steps or a bar restart in each epoch, their total is not that of the run.
+    let outermost = *latest.values().next_back()?;
+    let is_per_epoch = outermost.unit < Unit::Step || (outermost.unit == Unit::Step && has_wrapped);
+    match latest.get(&(false, Unit::Epoch, None)) {
+        Some(epoch) if is_per_epoch => Some(*epoch),
+        _ => Some(outermost),
+    }
+}
+
+fn counters(timeline: &Timeline<'_>) -> impl Iterator<Item = Counter> {
+    timeline.events.iter().filter_map(|event| event.progress.as_ref()).flat_map(|progress| {
+        progress
+            .counters
+            .iter()
+            .copied()
+            .filter(|counter| !progress.is_evaluation || counter.unit >= Unit::Epoch)
+    })
+}
+
+/// A loop is logged at intervals, which need not include its end.
+fn is_early(counter: Counter) -> bool {
+    counter.total.is_some_and(|total| counter.position < total - total.div_ceil(20))
+}
+
+fn starts_at_zero(timeline: &Timeline<'_>, counter: Counter) -> bool {
+    // The start of a long loop may not have been read, and it is unlikely to break off just before its end.
+    const LONG_LOOP: u64 = 99;
+    let first = Counter { position: 0, ..counter };
+    counter.position >= LONG_LOOP || (counter != first && counters(timeline).any(|other| other == first))
+}
+
+/// Returns `true` if the log ends within the last epoch.
+fn is_in_inner_loop(timeline: &Timeline<'_>, is_live: bool) -> bool {
+    let mut last_lines =
+        timeline.sources.values().filter_map(|trail| trail.routine.last()?.progress.as_ref());
+    last_lines.any(|progress| {
+        progress.counters.iter().copied().any(is_early) || (is_live && progress.is_short_of_total())
+    })
+}
+
+fn has_closing_words(
+    timeline: &Timeline<'_>,
+    trail: &Trail<'_>,
+    claim: Claim,
+    max_later_lines: usize,
+) -> bool {
+    let Some(words) = trail.completion(claim) else { return false };
+    let later = after(&trail.routine, words);
+    let has_begun_more =
+        later.iter().any(|line| line.progress.as_ref().is_some_and(Progress::is_short_of_total))
+            || later.last().is_some_and(|last| last.text.ends_with("..."));
+    later.is_empty()
+        || (later.len() <= max_later_lines
+            && !has_begun_more
+            && !trail.advances_after(words)
+            && !recurs(timeline, words))
+}
+
+/// Returns `true` if the program went on after such `words` before, so that they may end just one iteration.
+fn recurs(timeline: &Timeline<'_>, words: &Event<'_>) -> bool {
+    let wording = signature(&words.text);
+    let earlier = timeline.events.iter().filter(|event| event.kind == words.kind && words.follows(event));
+    earlier
+        .filter(|event| timeline.distance(event, words) > MAX_LAST_LINES)
+        .filter(|event| signature(&event.text) == wording)
+        .count()
+        > 1
+}
+
+fn ends_with_full_bar(trail: &Trail<'_>) -> bool {
+    trail.progress.last().is_some_and(|bar| {
+        bar.text.contains("100%|") && after(&trail.routine, bar).len() <= MAX_EPILOGUE_LINES
+    })
+}

@@ -1,0 +1,62 @@
+//! Finds a loss that is not finite.
+
+use std::collections::BTreeMap;
+
+use crate::event::{Event, Kind};
+use crate::pattern::Pattern;
+use crate::timeline::MAX_CLOCK_SKEW;
+use crate::{Finding, FindingKind};
+
+/// A regular expression for a loss that is not finite. Hugging Face logs it as 0 with a gradient norm of NaN.
+pub const NAN_PATTERN: &str = concat!(
+    r#"(?i)loss["']?(?: is| became)?[ =:]+(?:tensor\(|["'])?-?(?:nan|inf|infinity)\b|\b(?:nan|non-finite) loss"#,
+    r#"|\bloss["']?[ =:]+["']?0(?:\.0+)?["', ].*grad_norm["']?[ =:]+["']?nan"#,
+);
+static NAN: Pattern = Pattern::new(NAN_PATTERN);
+/// Programs initialize their best loss with infinity.
+static BEST_LOSS: Pattern = Pattern::new(r"(?i)(?:best|min)[a-z_ ]{0,12}loss");
+static ABOUT_NAN: Pattern = Pattern::new(r"(?i)\b(?:nan|finite|inf)\b");
+
+/// Returns `true` if `text` has a loss that is not finite.
+pub fn has_nan(text: &str) -> bool {
+    NAN.is_match(text) && !BEST_LOSS.is_match(text)
+}
+
+/// Returns `true` if `finding` is an error that a loss of NaN explains.
+pub(crate) fn is_about_nan(finding: &Finding) -> bool {
+    ABOUT_NAN.is_match(&finding.message)
+}
+
+/// Returns the first loss that is not finite. If the run ends with such losses, it is the first of those.
+pub(crate) fn first_nan(events: &[Event<'_>]) -> Option<Finding> {
+    // For each worker, the first NaN that no finite loss follows.
+    let mut lasting = BTreeMap::new();
+    for event in events {
+        if event.kind == Kind::Nan {
+            lasting.entry(&event.worker).or_insert(event);
+        } else if event.is_routine()
+            && event.progress.as_ref().is_some_and(|progress| progress.has_loss)
+            && !event.text.contains("train_loss  ")
+        {
+            lasting.remove(&event.worker);
+        }
+    }
+    let recovered = lasting.is_empty();
+    let mut nans: Vec<_> = lasting.into_values().collect();
+    if recovered {
+        nans.extend(events.iter().filter(|event| event.kind == Kind::Nan));
+    }
+
+    // Gradients spread a NaN to all ranks within one step, which can be shorter than the clock skew.
+    let earliest = nans.iter().map(|event| event.time()).min()?;
+    nans.retain(|event| event.time().saturating_sub(earliest) <= MAX_CLOCK_SKEW);
+    let first = nans.into_iter().min_by_key(|event| (event.step().unwrap_or(u64::MAX), event.time()))?;
+
+    let value = if first.text.to_lowercase().contains("nan") { "NaN" } else { "infinite" };
+    let lead = if recovered { "a loss that was" } else { "the loss became" };
+    Some(Finding {
+        message: format!("{lead} {value}: {}", first.message()),
+        recovered,
+        ..first.to_finding(FindingKind::Nan)
+    })
+}

@@ -1,0 +1,122 @@
+//! The input of a diagnosis.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use skald_model::Timestamp;
+
+use crate::workers::Roster;
+use crate::{Activity, Diagnosis, Heartbeats, Origin, attempts, extract, normalize};
+
+/// The length beyond which a line loses its middle.
+const MAX_LINE_BYTES: usize = 32 << 10;
+
+/// What is known about a run.
+#[derive(Debug, Default)]
+pub struct Evidence {
+    /// Counts that cover all lines of the run.
+    pub activities: Vec<Activity>,
+    /// Some of the lines, sorted by time. They must include the last ones of each source.
+    pub lines: Vec<Line>,
+    /// The first lines of the sources whose start is not in `lines`. They count only for the [`Facts`](crate::Facts),
+    /// because a gap after their steps would look like silence.
+    pub head: Vec<Line>,
+    /// If there are any, `lines` must also include the last other lines of the run and of each of their origins.
+    pub heartbeats: Heartbeats,
+}
+
+/// An entry of a run.
+#[derive(Clone, Debug, Default)]
+pub struct Line {
+    /// When the line was written or, if that is unknown, read.
+    pub time: Timestamp,
+    /// The process that wrote it.
+    pub origin: Origin,
+    /// Where it was written to.
+    pub source: Arc<Source>,
+    /// The detected level.
+    pub level: Level,
+    /// The text, which may have several lines.
+    pub text: String,
+}
+
+/// Lines whose order is known.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Source {
+    /// The task of a workflow, or empty.
+    pub task: String,
+    /// The number of the attempt, if each has its own file. Otherwise 0.
+    pub attempt: u32,
+    /// The file, whose lines may have the time at which it was read. Empty for all lines that got their timestamps
+    /// as they were written, such as those of containers.
+    pub file: String,
+}
+
+/// The level of a line.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Level {
+    /// The line has none.
+    #[default]
+    Unknown,
+    /// A warning or less.
+    Harmless,
+    /// An error.
+    Error,
+    /// Critical or fatal.
+    Fatal,
+}
+
+impl Evidence {
+    /// Returns the evidence of a run that has only `lines`, and no containers that restart.
+    pub fn from_lines(mut lines: Vec<Line>) -> Self {
+        lines.sort_by_key(|line| line.time);
+
+        let mut activities = BTreeMap::new();
+        for line in &lines {
+            activities.entry(&line.origin).or_insert_with(|| Activity::for_line(line)).add(line);
+        }
+        Self {
+            activities: activities.into_values().collect(),
+            heartbeats: Heartbeats::new(&lines),
+            lines,
+            head: Vec::new(),
+        }
+    }
+
+    /// Diagnoses the run as of `now`.
+    pub fn diagnose(&self, now: Timestamp) -> Diagnosis {
+        let roster = Roster::new(&self.activities, &self.lines);
+        let rows = normalize::rows(&self.lines);
+        let events = extract::events(rows, &roster);
+        attempts::diagnose(self, &roster, events, now)
+    }
+}
+
+impl Line {
+    /// Returns the text of a stored line. A long one loses its middle, because a traceback ends with its exception.
+    pub fn decode(line: &[u8]) -> String {
+        if line.len() <= MAX_LINE_BYTES {
+            return String::from_utf8_lossy(line).into_owned();
+        }
+        let head = String::from_utf8_lossy(&line[..MAX_LINE_BYTES / 2]);
+        let tail = String::from_utf8_lossy(&line[line.len() - MAX_LINE_BYTES / 2..]);
+        format!("{head} … {tail}")
+    }
+}
+
+impl Level {
+    /// Converts a value of `detected_level`.
+    pub fn new(name: Option<&str>) -> Self {
+        match name {
+            None | Some("unknown") => Self::Unknown,
+            Some("error") => Self::Error,
+            Some("critical" | "fatal") => Self::Fatal,
+            Some(_) => Self::Harmless,
+        }
+    }
+
+    /// Returns `true` for an error or worse.
+    pub fn is_error(self) -> bool {
+        matches!(self, Self::Error | Self::Fatal)
+    }
+}

@@ -1,0 +1,223 @@
+//! Stage 3: turns rows into events.
+
+mod exits;
+pub(crate) mod progress;
+mod traces;
+
+use rustc_hash::FxHashMap;
+
+use self::exits::ExitReader;
+use self::progress::Progress;
+use self::traces::{Announcement, Offer, Trace};
+use crate::event::{Claim, Event, Fault, Kind, Role, Severity, Verdict};
+use crate::messages::{Meaning, Meanings};
+use crate::normalize::{self, Row};
+use crate::workers::Roster;
+use crate::{Level, Line, Origin, has_nan};
+
+/// In the order of precedence.
+const VERDICTS: [(Meaning, Verdict); 6] = [
+    (Meaning::Ended, Verdict::Ended),
+    (Meaning::Succeeded, Verdict::Succeeded),
+    (Meaning::Cancelled, Verdict::Cancelled),
+    (Meaning::Failed, Verdict::Failed),
+    (Meaning::Paused, Verdict::Paused),
+    (Meaning::ScriptCompleted, Verdict::ScriptCompleted),
+];
+
+/// What the previous rows of one process mean for its next row.
+#[derive(Default)]
+struct Process {
+    trace: Option<Trace>,
+    announcement: Announcement,
+}
+
+/// Returns the events of `rows`, in order.
+pub(crate) fn events<'a>(rows: Vec<Row<'a>>, roster: &Roster) -> Vec<Event<'a>> {
+    let mut events = Vec::with_capacity(rows.len());
+    let mut sources = FxHashMap::default();
+    let mut processes = FxHashMap::<_, Process>::default();
+    let mut exits = ExitReader::default();
+
+    for row in rows {
+        let line = row.line;
+        let next_source = sources.len();
+        let source = *sources.entry(&*line.source).or_insert(next_source);
+        let process = processes.entry((source, &line.origin.host, row.rank, row.process)).or_default();
+
+        let meanings = Meanings::for_row(&row.text);
+        let exit = exits.read(&row.text, meanings);
+        let progress = Progress::parse(&row.text, meanings);
+        let kind = exit.as_ref().map_or_else(
+            || classify(&row, meanings, progress.as_ref()),
+            |exit| Some(Kind::Fault(exit.fault)),
+        );
+
+        let stands_alone = exit.is_some() || matches!(kind, Some(Kind::Verdict(_) | Kind::Start));
+        if !stands_alone && process.extend_trace(&row, meanings, &mut events) {
+            continue;
+        }
+        let Some(kind) = kind else { continue };
+        if !stands_alone {
+            process.begin(&row, meanings, kind, &mut events);
+        }
+
+        let origin = Origin { host: line.origin.host.clone(), rank: row.rank };
+        events.push(Event {
+            index: events.len(),
+            line,
+            source,
+            worker: exit
+                .as_ref()
+                .map_or_else(|| roster.resolve(&origin), |exit| exit.worker(&origin, roster)),
+            kind,
+            progress: if matches!(kind, Kind::Fault(_) | Kind::Verdict(_)) { None } else { progress },
+            text: row.text,
+            headline: exit.map(|exit| exit.headline),
+        });
+    }
+
+    processes.values_mut().for_each(|process| process.end_trace(&mut events));
+    events
+}
+
+impl Process {
+    /// Returns `true` if `row` has become a part of the open traceback.
+    fn extend_trace(&mut self, row: &Row<'_>, meanings: Meanings, events: &mut [Event<'_>]) -> bool {
+        let Some(trace) = &mut self.trace else { return false };
+        let offer = trace.offer(row, meanings);
+        if offer == Offer::Ended {
+            self.end_trace(events);
+        }
+        offer == Offer::Taken
+    }
+
+    /// Notes that `row` begins the next event.
+    fn begin(&mut self, row: &Row<'_>, meanings: Meanings, kind: Kind, events: &mut [Event<'_>]) {
+        let is_trace = meanings.has_any(&[Meaning::TraceHeader, Meaning::Frame, Meaning::Exception]);
+        let is_free = self.trace.as_ref().is_none_or(|trace| !trace.is_traceback());
+        if is_trace || (is_free && matches!(kind, Kind::Fault(_))) {
+            self.end_trace(events);
+            self.trace = Some(Trace::new(events.len(), row, meanings, self.announcement));
+        }
+        self.announcement = if is_trace { Announcement::None } else { Announcement::new(row, meanings) };
+    }
+
+    fn end_trace(&mut self, events: &mut [Event<'_>]) {
+        if let Some(trace) = self.trace.take() {
+            trace.finish(events);
+        }
+    }
+}
+
+/// Returns what a row is on its own, or `None` for noise.
+fn classify(row: &Row<'_>, meanings: Meanings, progress: Option<&Progress>) -> Option<Kind> {
+    if let Some((_, verdict)) = VERDICTS.iter().find(|(meaning, _)| meanings.has(*meaning)) {
+        return Some(Kind::Verdict(*verdict));
+    }
+    if meanings.has(Meaning::Started) {
+        return Some(Kind::Start);
+    }
+    if meanings.has(Meaning::Noise) {
+        return None;
+    }
+    if meanings.has_any(&[Meaning::Frame, Meaning::DiscardsNext]) {
+        return Some(Kind::Ordinary);
+    }
+
+    let severity = severity(row, meanings);
+    Some(if severity <= Some(Severity::Error) && has_nan(&row.text) {
+        Kind::Nan
+    } else if let Some(severity) = severity {
+        Kind::Fault(Fault { severity, role: role(&row.text) })
+    } else if let Some(claim) = claim(&row.text, meanings, progress) {
+        Kind::Completion(claim)
+    } else if meanings.has_any(&[Meaning::Complaint, Meaning::Crash]) && progress.is_none() {
+        Kind::Complaint
+    } else {
+        Kind::Ordinary
+    })
+}
+
+fn severity(row: &Row<'_>, meanings: Meanings) -> Option<Severity> {
+    if meanings.has_any(&[Meaning::Fatal, Meaning::Interrupted]) {
+        return Some(Severity::Fatal);
+    }
+    if meanings.has_any(&[Meaning::TraceHeader, Meaning::Exception, Meaning::Terminated]) {
+        return Some(Severity::Crash);
+    }
+    if meanings.has(Meaning::CarriesOn) {
+        return None;
+    }
+    if row.level == Level::Fatal || (meanings.has(Meaning::Crash) && row.level != Level::Harmless) {
+        return Some(Severity::Crash);
+    }
+
+    // A line can get its level from an exception that it only quotes.
+    let is_error_level = row.level == Level::Error
+        && (row.has_header
+            || meanings.has(Meaning::Complaint)
+            || !Meanings::details(&row.text).has(Meaning::Quotation));
+    (is_error_level || meanings.has(Meaning::Error)).then_some(Severity::Error)
+}
+
+/// Returns what the error `message` explains.
+pub(crate) fn role(message: &str) -> Role {
+    let meanings = Meanings::for_row(message);
+    let details = Meanings::details(message);
+    if meanings.has(Meaning::Interrupted) {
+        Role::Interrupted
+    } else if meanings.has(Meaning::Terminated) {
+        Role::Terminated
+    } else if meanings.has(Meaning::TraceHeader) || details.has(Meaning::Wrapper) {
+        Role::Wrapper
+    } else if details.has(Meaning::Peer) && !crate::messages::category(message).is_local() {
+        Role::Peer
+    } else if details.has(Meaning::LostConnection) {
+        Role::LostConnection
+    } else {
+        Role::Specific
+    }
+}
+
+fn claim(text: &str, meanings: Meanings, progress: Option<&Progress>) -> Option<Claim> {
+    if meanings.has(Meaning::FrameworkDone) {
+        return Some(Claim::Framework);
+    }
+    let claim = if meanings.has(Meaning::Done) {
+        Claim::Sentence
+    } else if meanings.has(Meaning::Closing) && progress.is_none_or(|progress| progress.counters.is_empty()) {
+        Claim::Closing
+    } else if meanings.has(Meaning::StageDone) && progress.is_none() && !meanings.has(Meaning::Complaint) {
+        Claim::Word
+    } else {
+        return None;
+    };
+
+    let is_short = progress.is_some_and(Progress::is_short_of_total)
+        && !text.to_ascii_lowercase().contains("early stop");
+    let is_partial = is_short || Meanings::details(text).has(Meaning::Partial);
+    (!is_partial).then_some(claim)
+}
+
+/// Returns `true` if a diagnosis or a curve would miss `text`: it has training progress, or says how a run ended.
+pub fn is_evidence(text: &str) -> bool {
+    let lines = [Line { text: text.to_owned(), ..Line::default() }];
+    events(normalize::rows(&lines), &Roster::default()).iter().any(|event| {
+        event.progress.is_some()
+            || event.is_at_least(Severity::Caught)
+            || matches!(
+                event.kind,
+                Kind::Nan | Kind::Verdict(_) | Kind::Completion(Claim::Sentence | Claim::Framework)
+            )
+    })
+}
+
+/// Returns `true` if `text` is a part of a traceback other than its exception, or only reports another error.
+pub fn is_stack_frame(text: &str) -> bool {
+    let lines = [Line { text: text.to_owned(), ..Line::default() }];
+    normalize::rows(&lines).iter().all(|row| {
+        Meanings::for_row(&row.text).has_any(&[Meaning::Frame, Meaning::TraceHeader])
+            || row.text.starts_with("    ")
+    })
+}

@@ -1,0 +1,121 @@
+//! Reads the reports of launchers that a process has ended.
+
+use crate::event::{Fault, Role, Severity};
+use crate::messages::{self, Meaning, Meanings};
+use crate::pattern::Pattern;
+use crate::workers::Roster;
+use crate::{Category, Origin, WorkerId};
+
+const SIGINT: i32 = 2;
+const SIGABRT: i32 = 6;
+const SIGKILL: i32 = 9;
+const SIGTERM: i32 = 15;
+const SIGNALS: [(i32, &str); 9] = [
+    (1, "SIGHUP"),
+    (SIGINT, "SIGINT"),
+    (4, "SIGILL"),
+    (SIGABRT, "SIGABRT"),
+    (7, "SIGBUS"),
+    (8, "SIGFPE"),
+    (SIGKILL, "SIGKILL"),
+    (11, "SIGSEGV"),
+    (SIGTERM, "SIGTERM"),
+];
+
+static CODE: Pattern = Pattern::new(r"(?i)^.*(?:code|status|\brc)[ =:]+(-?\d{1,9})");
+static SIGNAL: Pattern = Pattern::new(r"signal (\w+)|: (Killed|Out Of Memory|Terminated)");
+static RANK: Pattern = Pattern::new(r"(?:[Pp]rocess|rank|task) (\d+)[ :]");
+static LOCAL_RANK: Pattern = Pattern::new(r"local_rank: (\d+)");
+/// The row of torchrun's report that precedes the exit code.
+static REPORTED_RANK: Pattern = Pattern::new(r"^ +rank +: (\d+) \(local_rank");
+
+/// Remembers what a launcher has said before an exit.
+#[derive(Default)]
+pub(super) struct ExitReader {
+    reported_rank: Option<u32>,
+    /// Whether the launcher has resorted to SIGKILL.
+    is_forcing: bool,
+}
+
+pub(super) struct Exit {
+    pub(super) fault: Fault,
+    pub(super) headline: String,
+    rank: Option<u32>,
+    local_rank: Option<u32>,
+}
+
+impl ExitReader {
+    /// Returns the exit that the next row reports.
+    pub(super) fn read(&mut self, text: &str, meanings: Meanings) -> Option<Exit> {
+        self.reported_rank = number(&REPORTED_RANK, text).or(self.reported_rank);
+        self.is_forcing |= text.starts_with("Unable to shutdown process");
+        if !meanings.has(Meaning::Exit) {
+            return None;
+        }
+
+        let code = number(&CODE, text);
+        let signal = signal(code, text);
+        let role = match signal {
+            Some(SIGINT) => Role::Interrupted,
+            Some(SIGTERM) => Role::Terminated,
+            Some(SIGKILL) if self.is_forcing => Role::Terminated,
+            // A process aborts itself, after it has said why.
+            None | Some(SIGABRT) => Role::Exit,
+            Some(_) => Role::Killed,
+        };
+        Some(Exit {
+            fault: Fault { severity: Severity::Fatal, role },
+            headline: signal.map_or_else(
+                || format!("exited with code {}", code.unwrap_or(1)),
+                |signal| describe(signal, text),
+            ),
+            rank: number(&RANK, text).or(self.reported_rank.take()),
+            local_rank: number(&LOCAL_RANK, text),
+        })
+    }
+}
+
+impl Exit {
+    /// Returns the worker that has ended. `origin` wrote the report.
+    pub(super) fn worker(&self, origin: &Origin, roster: &Roster) -> WorkerId {
+        let reporter = roster.resolve(origin);
+        let rank = if reporter.is_known() { self.rank } else { self.rank.or(self.local_rank) };
+        if rank.is_none() {
+            return reporter;
+        }
+        roster.resolve(&Origin { rank, host: origin.host.clone() })
+    }
+}
+
+fn number<T: std::str::FromStr>(pattern: &Pattern, text: &str) -> Option<T> {
+    pattern.capture(text)?.parse().ok()
+}
+
+fn signal(code: Option<i32>, text: &str) -> Option<i32> {
+    match code {
+        // Shells and container runtimes report a signal as 128 plus its number, and Python negates it.
+        Some(code @ 129..=159) => Some(code - 128),
+        Some(code @ ..0) => Some(-code),
+        Some(_) => None,
+        None => match SIGNAL.capture(text)? {
+            "Killed" | "Out Of Memory" => Some(SIGKILL),
+            "Terminated" => Some(SIGTERM),
+            name => SIGNALS
+                .iter()
+                .find(|(_, known)| *known == name)
+                .map(|(number, _)| *number)
+                .or(name.parse().ok()),
+        },
+    }
+}
+
+fn describe(signal: i32, text: &str) -> String {
+    match SIGNALS.iter().find(|(number, _)| *number == signal) {
+        Some((SIGKILL, _)) if messages::category(text) == Category::OutOfMemory => {
+            "killed because it ran out of memory (OOMKilled)".to_owned()
+        }
+        Some((SIGKILL, _)) => "killed by SIGKILL (signal 9), which often means out of memory".to_owned(),
+        Some((_, name)) => format!("ended by {name} (signal {signal})"),
+        None => format!("ended by signal {signal}"),
+    }
+}

@@ -1,0 +1,129 @@
+//! Reads how far a loop has come.
+
+use std::hash::{BuildHasher as _, Hasher as _};
+
+use rustc_hash::{FxBuildHasher, FxHasher};
+
+use crate::messages::{Meaning, Meanings};
+use crate::pattern::Pattern;
+
+/// A counter with its optional total, a fraction with its unit, a loss, or the fraction of a bar.
+static MARK: Pattern = Pattern::new(concat!(
+    r#"(?i)(?:best.|\b|_)(?:step|iter|iteration|epoch|batch|fold|round|trial|episode)["']?[ =:\[(#]+["']?"#,
+    r"\d+(?:,\d\d\d)*(?:(?: */ *| of | out of )\d+(?:,\d\d\d)*)?",
+    r"|\d+(?:/| of | out of )\d+ (?:epoch|step|iteration|fold|round|trial)s",
+    r#"|loss["']?[ =:\[]+["'-]?\d"#,
+    r"|\d%\|[^|]*\|(?: *\d+/\d+ )?|\[ *\d+/ *\d+\]|^ *\d+/\d+ (?:\[|━)",
+));
+
+static EVALUATION: Pattern = Pattern::new(r"(?i)\b(?:eval|val|test|predict)");
+
+/// What a line says about the progress of a loop.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Progress {
+    /// A hash of the words before the first number. They recur in every iteration.
+    pub(crate) label: u64,
+    pub(crate) step: Option<u64>,
+    pub(crate) counters: Vec<Counter>,
+    pub(crate) has_loss: bool,
+    pub(crate) is_evaluation: bool,
+    /// A hash of what changes when the loop advances.
+    state: u64,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(crate) struct Counter {
+    pub(crate) unit: Unit,
+    pub(crate) position: u64,
+    pub(crate) total: Option<u64>,
+}
+
+/// What is counted, from the innermost loop to the outermost.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(crate) enum Unit {
+    /// A bar or a bare fraction.
+    Item,
+    Batch,
+    Step,
+    Epoch,
+    /// A fold, round or trial.
+    Repetition,
+}
+
+impl Progress {
+    pub(crate) fn parse(text: &str, meanings: Meanings) -> Option<Self> {
+        if meanings.has_any(&[Meaning::Preparation, Meaning::Frame, Meaning::Noise]) {
+            return None;
+        }
+        let mut marks = MARK.find_all(text).peekable();
+        let lead = &text[..marks.peek()?.end];
+        let mut progress =
+            Self { label: label(lead), is_evaluation: EVALUATION.is_match(lead), ..Self::default() };
+
+        for mark in marks {
+            let mark = text[mark].to_ascii_lowercase();
+            if mark.starts_with("loss") {
+                progress.has_loss = true;
+            } else if !mark.starts_with("best") {
+                progress.counters.extend(Counter::parse(&mark));
+            }
+        }
+
+        let position = |unit| Some(progress.counters.iter().find(|counter| counter.unit == unit)?.position);
+        progress.step = position(Unit::Step);
+        // A bar is redrawn with a later time even if it has not moved.
+        let is_counted =
+            position(Unit::Item).is_some() || (!progress.has_loss && !progress.counters.is_empty());
+        progress.state = if is_counted {
+            FxBuildHasher.hash_one(&progress.counters)
+        } else {
+            FxBuildHasher.hash_one(text)
+        };
+        Some(progress)
+    }
+
+    /// Returns `true` if this is from a later iteration than `previous`, which has the same label.
+    pub(crate) fn advances(&self, previous: &Self) -> bool {
+        match self.step.zip(previous.step) {
+            Some((step, previous)) => step > previous,
+            None => self.state != previous.state,
+        }
+    }
+
+    /// Returns `true` unless the line could as well count files or samples.
+    pub(crate) fn is_training(&self) -> bool {
+        !self.is_evaluation
+            && (self.has_loss || self.counters.iter().any(|counter| counter.unit >= Unit::Step))
+    }
+
+    pub(crate) fn is_short_of_total(&self) -> bool {
+        self.counters.iter().any(|counter| counter.total > Some(counter.position))
+    }
+}
+
+impl Counter {
+    fn parse(mark: &str) -> Option<Self> {
+        let mark = mark.rsplit('|').next()?;
+        let unit = match mark.trim_start_matches(|c: char| !c.is_ascii_alphabetic()) {
+            "" => Unit::Item,
+            words if words.contains("step") || words.contains("iter") => Unit::Step,
+            words if words.contains("epoch") || words.contains("episode") => Unit::Epoch,
+            words if words.contains("batch") => Unit::Batch,
+            _ => Unit::Repetition,
+        };
+        let digits = mark.replace(',', "");
+        let mut numbers =
+            digits.split(|c: char| !c.is_ascii_digit()).filter_map(|number| number.parse().ok());
+        Some(Self { unit, position: numbers.next()?, total: numbers.next() })
+    }
+}
+
+fn label(text: &str) -> u64 {
+    let mut hasher = FxHasher::default();
+    for word in text.as_bytes().split(|byte| !byte.is_ascii_alphanumeric()) {
+        if !word.is_empty() && word.iter().all(u8::is_ascii_alphabetic) {
+            hasher.write(word);
+        }
+    }
+    hasher.finish()
+}

@@ -1,0 +1,97 @@
+//! Finds the lines that workers only repeat. They show that a process exists, but not that it makes progress.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::pattern::Pattern;
+use crate::{Line, Origin};
+
+/// These two bound the size of [`Heartbeats::patterns`].
+const MAX_PATTERNS: usize = 8;
+const MAX_LINE_BYTES: usize = 400;
+/// The maximum length of [`Heartbeats::origins`]. Each takes a query.
+const MAX_ORIGINS: usize = 4;
+
+static NUMBER: Pattern = Pattern::new("[0-9]+");
+/// Numbers that say when or where a line was written.
+static INCIDENTAL: Pattern = Pattern::new(concat!(
+    r"(?:\d{4}[-/]\d\d[-/]\d\d[T ]|\b[IW]\d{4} )?\d+:\d\d:\d\d(?:[.,]\d+)?",
+    r#"|(?i:rank|default|\b(?:pid|ts|timestamp|uptime))["']?[ =:]*["']?[\d.]+"#,
+));
+static HEARTBEAT: Pattern = Pattern::new(r"(?i)heart.?beat|alive\b");
+/// Numbers that count work.
+static COUNTER: Pattern =
+    Pattern::new(r#"(?i)(?:step|iter|iteration|epoch|batch)(?:e?s)?["']?[ =:\[]+["']?[\d.]+|\d+/\d+"#);
+
+/// The lines that the processes of a run are repeating at its end.
+#[derive(Debug, Default)]
+pub struct Heartbeats {
+    /// The processes with the most repetitions.
+    pub origins: Vec<Origin>,
+    patterns: BTreeSet<String>,
+}
+
+impl Heartbeats {
+    /// Finds the heartbeats in `lines`, which must be sorted by time.
+    pub fn new(lines: &[Line]) -> Self {
+        let mut by_origin = BTreeMap::<_, Vec<_>>::new();
+        for line in lines.iter().rev() {
+            by_origin.entry(&line.origin).or_default().push(line);
+        }
+        let repeated = by_origin.into_iter().filter_map(|(origin, lines)| {
+            let mut patterns = lines.into_iter().map_while(pattern);
+            let last = patterns.next()?;
+            let repetitions = patterns.take_while(|pattern| *pattern == last).count();
+            (repetitions > 0).then_some((Reverse(repetitions), origin, last))
+        });
+        let mut heartbeats = Self::default();
+        for (_, origin, pattern) in repeated.collect::<BTreeSet<_>>() {
+            if heartbeats.origins.len() < MAX_ORIGINS {
+                heartbeats.origins.push(origin.clone());
+            }
+            if heartbeats.patterns.len() < MAX_PATTERNS {
+                heartbeats.patterns.insert(pattern);
+            }
+        }
+        heartbeats
+    }
+
+    /// Returns `true` if no process repeats itself.
+    pub fn is_empty(&self) -> bool {
+        self.patterns.is_empty()
+    }
+
+    pub(crate) fn contains(&self, line: &Line) -> bool {
+        pattern(line).is_some_and(|pattern| self.patterns.contains(&pattern))
+    }
+
+    /// Returns regular expressions for the heartbeats.
+    pub fn patterns(&self) -> impl Iterator<Item = &str> {
+        self.patterns.iter().map(String::as_str)
+    }
+}
+
+/// Returns a regular expression for the lines that say the same as `line`, at any time and on any rank. Any other number
+/// may count work, unless the line calls itself a heartbeat.
+fn pattern(line: &Line) -> Option<String> {
+    let text = line.text.as_str();
+    if text.len() > MAX_LINE_BYTES || text.trim().is_empty() {
+        return None;
+    }
+    let incidental: Vec<_> = INCIDENTAL.find_all(text).collect();
+    let counters: Vec<_> = COUNTER.find_all(text).collect();
+    let is_heartbeat = HEARTBEAT.is_match(text);
+
+    let mut pattern = "^".to_owned();
+    let mut end = 0;
+    for number in NUMBER.find_all(text) {
+        let is_incidental = incidental.iter().any(|span| span.contains(&number.start));
+        let is_counter = counters.iter().any(|span| span.contains(&number.start));
+        if is_incidental || (is_heartbeat && !is_counter) {
+            pattern += &regex::escape(&text[end..number.start]);
+            pattern += "[0-9]+";
+            end = number.end;
+        }
+    }
+    Some(format!("{pattern}{}$", regex::escape(&text[end..])))
+}

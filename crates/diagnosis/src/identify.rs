@@ -1,0 +1,305 @@
+//! Stage 1: finds the run to which a file belongs, from its path.
+//!
+//! The server applies this to the label `filename` when it is queried, so runs are the same whichever program sent
+//! the files.
+
+use std::collections::BTreeMap;
+
+use crate::Source;
+use crate::pattern::Pattern;
+
+/// Words by which the files and directories of one run differ.
+const STREAM_WORDS: [&str; 10] =
+    ["out", "err", "outs", "errs", "output", "error", "outputs", "errors", "stdout", "stderr"];
+const SEPARATORS: [char; 3] = ['.', '_', '-'];
+/// Names that say nothing without their directory.
+const COMMON_NAMES: [&str; 9] = ["nohup", "slurm", "log", "logs", "train", "job", "run", "main", "files"];
+
+static ROTATION: Pattern =
+    Pattern::new(r"(\.(?:log|out|err))\.\d\d?(?:\.(?:gz|zst|bz2|zip|lz4))?$|\.(?:gz|zst|bz2|zip|lz4)$");
+/// PBS and Grid Engine put the job ID into the extension.
+static EXTENSION: Pattern =
+    Pattern::new(r"(?i)(?:\.(?:log|txt|jsonl|(?:std)?(?:out|err)|o|e))+$|(\.)[oe](\d[\d.-]*)$");
+static RANK: Pattern = Pattern::new(r"(?i)(?:^|[._-])rank[._-]?(\d{1,6})$");
+/// Slurm's `%j` or `%A_%a`, beside a job name or a node name.
+static JOB_ID: Pattern = Pattern::new(
+    r"^slurm[._-](\d+(?:_\d+)?)(?:\.|$)|(?:^|[._-])(\d{4,}_\d+)$|^.*?(?:^|[._-])(\d{4,})$|(?:^|[._-])(\d{5,}(?:_\d+)?)[._-]|(?:^|[._-])(\d+(?:_\d+)?)$",
+);
+static DATE: Pattern = Pattern::new(r"^\d{4}-\d\d-\d\dT");
+/// Code and data that lie beside logs, and the logs of Airflow itself and of W&B.
+static NO_JOB_LOG: Pattern = Pattern::new(concat!(
+    r"(?i)\.(?:py|pyc|ipynb|sh|bash|sbatch|slurm|job|r|c|h|cpp|cu|js|md|rst|tex|html|svg|xml|json|ya?ml|toml|cfg|ini|lock|csv|tsv",
+    r"|pt|pth|ckpt|bin|safetensors|npy|npz|pkl|h5|parquet|png|jpe?g|pdf|wandb)$",
+    r"|(?:^|/)(?:\.[^/.][^/]*|readme[^/]*|license|makefile|dockerfile|requirements[^/]*\.txt|debug(?:-\w+)?\.log|events\.out\.tfevents[^/]*)$",
+    r"|(?:^|/)(?:\.git|site-packages|dag_processor|dag_processor_manager|scheduler/(?:latest|[\d-]+))/",
+));
+
+/// What a file holds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Content {
+    /// The output of a job, as far as its name tells.
+    Log,
+    /// The output of Slurm's `sacct`.
+    Accounting,
+    /// Anything else, such as a script or a checkpoint.
+    Other,
+}
+
+/// The place of a log file in its run.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct RunFile {
+    /// A path that all files of the run have in common, such as `logs/train-4711`. See [`short_names`].
+    pub run: String,
+    /// Slurm's ID of the job, such as `4711` or `4711_3`, if the name has such a number.
+    pub job_id: Option<String>,
+    /// Whether the path is one that a scheduler chooses, and so certainly that of a run.
+    pub is_scheduled: bool,
+    /// The rank that wrote the file, if each has its own.
+    pub rank: Option<u32>,
+    /// The file with its task and attempt.
+    pub source: Source,
+}
+
+impl Content {
+    /// Tells from `path` what the file holds.
+    pub fn from_path(path: &str) -> Self {
+        let name = path.rsplit('/').next().unwrap_or(path);
+        if name.contains("sacct") {
+            Self::Accounting
+        } else if NO_JOB_LOG.is_match(path) {
+            Self::Other
+        } else {
+            Self::Log
+        }
+    }
+}
+
+impl RunFile {
+    /// Identifies the file at `path`, whose separator is `/`.
+    pub fn new(path: &str) -> Self {
+        let plain = ROTATION.replace_all(path, "$1");
+        let parts: Vec<&str> = plain.split('/').collect();
+
+        let mut file =
+            Self::airflow(&parts).or_else(|| Self::torchrun(&parts)).unwrap_or_else(|| Self::named(&parts));
+        path.clone_into(&mut file.source.file);
+        file
+    }
+
+    /// `dag_id=D/run_id=R/task_id=T/[map_index=I/]attempt=N.log`, and before Airflow 2.3, `D/T/DATE/N.log`.
+    fn airflow(parts: &[&str]) -> Option<Self> {
+        let (name, directories) = parts.split_last()?;
+        let attempt = name.trim_start_matches("attempt=").split_once(".log")?.0.parse().ok()?;
+        let task_file = |root: &[&str], dag: &str, run: &str, task: String| Self {
+            run: [root, &[dag, run]].concat().join("/"),
+            is_scheduled: true,
+            source: Source { task, attempt, file: String::new() },
+            ..Self::default()
+        };
+
+        if let [root @ .., dag, task, date] = directories
+            && DATE.is_match(date)
+        {
+            return Some(task_file(root, dag, date, (*task).to_owned()));
+        }
+
+        let value = |key: &str| directories.iter().find_map(|part| part.strip_prefix(key));
+        let root = &directories[..directories.iter().position(|part| part.starts_with("dag_id="))?];
+        let task = value("task_id=")?;
+        let task = value("map_index=").map_or_else(|| task.to_owned(), |index| format!("{task}[{index}]"));
+        Some(task_file(root, value("dag_id=")?, value("run_id=")?, task))
+    }
+
+    /// `RUN/attempt_N/RANK/stderr.log`, from `torchrun --log-dir`.
+    fn torchrun(parts: &[&str]) -> Option<Self> {
+        let [run @ .., attempt, rank, _] = parts else { return None };
+        let attempt = attempt.strip_prefix("attempt_")?.parse().ok()?;
+        Some(Self {
+            run: run.join("/"),
+            job_id: None,
+            is_scheduled: true,
+            rank: Some(rank.parse().ok()?),
+            source: Source { attempt, ..Source::default() },
+        })
+    }
+
+    /// Files belong together if their paths differ only in the stream or the rank.
+    fn named(parts: &[&str]) -> Self {
+        let Some((name, directories)) = parts.split_last() else { return Self::default() };
+        let stem = without_stream_words(&EXTENSION.replace_all(name, "$1$2"));
+        let rank = RANK.capture(&stem).and_then(|rank| rank.parse().ok());
+        let stem = RANK.replace_all(&stem, "");
+
+        let job_id = JOB_ID.capture(&stem);
+        let is_default_name = job_id.is_some_and(|id| stem.starts_with("slurm") && stem.get(6..) == Some(id));
+        let is_output = name.rsplit('.').next().is_some_and(is_stream_word);
+
+        let mut run = directories.to_vec();
+        if !stem.is_empty() {
+            run.pop_if(|directory| {
+                is_stream_word(
+                    directory
+                        .trim_start_matches("slurm")
+                        .trim_start_matches("logs")
+                        .trim_start_matches(['_', '-']),
+                )
+            });
+            run.push(if is_default_name { &stem[6..] } else { &stem });
+        }
+        Self {
+            run: if run.iter().all(|part| part.is_empty()) { (*name).to_owned() } else { run.join("/") },
+            job_id: job_id.map(str::to_owned),
+            is_scheduled: is_default_name || (is_output && job_id.is_some()),
+            rank,
+            source: Source::default(),
+        }
+    }
+}
+
+fn is_stream_word(word: &str) -> bool {
+    STREAM_WORDS.iter().any(|known| known.eq_ignore_ascii_case(word))
+}
+
+fn without_stream_words(name: &str) -> String {
+    let is_boundary = |c: char| !c.is_alphabetic();
+    let mut kept = String::new();
+    for part in name.split_inclusive(is_boundary) {
+        let word = part.trim_end_matches(is_boundary);
+        kept += if is_stream_word(word) { part[word.len()..].trim_matches(SEPARATORS) } else { part };
+    }
+    kept.trim_matches(SEPARATORS).to_owned()
+}
+
+/// Returns a name for each of the distinct [`RunFile::run`] paths: its shortest end that tells it from the others.
+pub fn short_names<'a>(runs: &[&'a str]) -> Vec<&'a str> {
+    let mut counts = BTreeMap::<&str, usize>::new();
+    for end in runs.iter().flat_map(|run| ends(run)) {
+        *counts.entry(end).or_default() += 1;
+    }
+    runs.iter()
+        .map(|run| ends(run).find(|end| counts[end] == 1 && !needs_parent(end)).unwrap_or(run))
+        .collect()
+}
+
+/// Returns `true` if `name` is an end of the [`RunFile::run`] path `run`.
+pub fn has_name(run: &str, name: &str) -> bool {
+    ends(run).any(|end| end == name)
+}
+
+/// Returns the last component of `path`, then the last two, and so on.
+fn ends(path: &str) -> impl Iterator<Item = &str> {
+    path.rmatch_indices('/').map(|(slash, _)| &path[slash + 1..]).chain([path])
+}
+
+fn needs_parent(name: &str) -> bool {
+    let is_dag_run = DATE.is_match(name.rsplit("__").next().unwrap_or(name));
+    !name.contains('/') && (is_dag_run || COMMON_NAMES.contains(&name))
+}
+
+/// The states of Slurm jobs, from the output of `sacct`.
+#[derive(Debug, Default)]
+pub struct Accounting {
+    /// The position of the job ID among the fields of a row.
+    id_column: usize,
+    states: BTreeMap<String, String>,
+}
+
+impl Accounting {
+    /// Adds the next row, which may be aligned or delimited. A later state of a job replaces an earlier one.
+    pub fn add(&mut self, row: &str) {
+        const STATES: [&str; 12] = [
+            "COMPLETED",
+            "FAILED",
+            "CANCELLED",
+            "TIMEOUT",
+            "DEADLINE",
+            "OUT_OF_MEMORY",
+            "NODE_FAIL",
+            "BOOT_FAIL",
+            "PREEMPTED",
+            "RUNNING",
+            "PENDING",
+            "REQUEUED",
+        ];
+        let fields: Vec<&str> = if row.contains('|') {
+            row.split('|').collect()
+        } else {
+            row.split([' ', '\t', ',']).filter(|field| !field.is_empty()).collect()
+        };
+        if let Some(column) = fields.iter().position(|field| field.starts_with("JobID")) {
+            self.id_column = column;
+            return;
+        }
+
+        // A narrow column ends in `+`, and a wide one may continue with `by UID`.
+        let mut words = fields.iter().rev().filter_map(|field| field.split([' ', '+']).next());
+        let state =
+            words.find_map(|word| STATES.iter().find(|state| word.len() >= 6 && state.starts_with(word)));
+        let Some((id, state)) = fields.get(self.id_column).zip(state) else { return };
+
+        // A job whose step ran out of memory is only `FAILED`.
+        let job = id.split('.').next().unwrap_or(id);
+        let explains_job =
+            *state == "OUT_OF_MEMORY" && self.states.get(job).is_some_and(|state| state == "FAILED");
+        if job == *id || explains_job {
+            self.states.insert(job.to_owned(), (*state).to_owned());
+        }
+    }
+
+    /// Returns the state of a job as a line to append to its [`Evidence`](crate::Evidence).
+    pub fn line(&self, job_id: &str, time: skald_model::Timestamp) -> Option<crate::Line> {
+        let text = format!("sacct: job {job_id} has the state {}", self.states.get(job_id)?);
+        let source = Source { file: "sacct".to_owned(), ..Source::default() };
+        Some(crate::Line { time, source: source.into(), text, ..crate::Line::default() })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn groups_the_files_of_a_job() {
+        for (paths, run, job_id) in [
+            ("l/slurm-101.out l/slurm-101.err l/slurm-101.out.gz", "l/101", Some("101")),
+            ("l/slurm-7_12.out", "l/7_12", Some("7_12")),
+            ("l/out/fit-4711.out l/err/fit-4711.err", "l/fit-4711", Some("4711")),
+            ("l/output_4711.txt l/error_4711.txt l/4711err.log", "l/4711", Some("4711")),
+            ("l/resnet_50_471100.out", "l/resnet_50_471100", Some("471100")),
+            ("l/471100_3-fit.out", "l/471100_3-fit", Some("471100_3")),
+            ("l/fit.o4711 l/fit.e4711", "l/fit.4711", Some("4711")),
+            ("l/fit.log l/fit.log.1 l/fit_rank3.log", "l/fit", None),
+            ("l/a/stdout l/a/error.err l/a/rank0.log l/a/attempt_1/3/stderr.log", "l/a", None),
+            (
+                "l/dag_id=d/run_id=r/task_id=t/attempt=1.log l/dag_id=d/run_id=r/task_id=u/map_index=2/attempt=3.log",
+                "l/d/r",
+                None,
+            ),
+            ("l/d/t/2021-10-09T00:00:00/2.log", "l/d/2021-10-09T00:00:00", None),
+        ] {
+            for file in paths.split(' ').map(RunFile::new) {
+                assert_eq!((file.run.as_str(), file.job_id.as_deref()), (run, job_id), "{file:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn names_are_short_but_distinct() {
+        let runs = ["/l/a/101", "/l/b/101", "/l/b/102", "/l/c/nohup", "/l/d/manual__2025-01-01T00:00"];
+        assert_eq!(short_names(&runs), ["a/101", "b/101", "102", "c/nohup", "d/manual__2025-01-01T00:00"]);
+    }
+
+    #[test]
+    fn reads_the_formats_of_sacct() {
+        for (output, state) in [
+            ("JobID JobName State\n--- --- ---\n7 fit OUT_OF_ME+ 0:125", "OUT_OF_MEMORY"),
+            ("JobName|JobID|State\nmy fit|7|CANCELLED by 1000", "CANCELLED"),
+            ("7|RUNNING\n7|TIMEOUT\n7.batch|CANCELLED\n7.extern|COMPLETED", "TIMEOUT"),
+            ("7 FAILED\n7.0 OUT_OF_ME+\n77 COMPLETED", "OUT_OF_MEMORY"),
+        ] {
+            let mut accounting = Accounting::default();
+            output.lines().for_each(|row| accounting.add(row));
+            assert_eq!(accounting.states["7"], state);
+        }
+    }
+}

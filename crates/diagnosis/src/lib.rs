@@ -1,0 +1,56 @@
+//! Reads the logs of a batch job: how it ended and why, its [`metrics`] and its [`settings`].
+//!
+//! The diagnosis has five stages, one module each:
+//!
+//! 1. [`identify`] finds the run to which a file belongs.
+//! 2. `normalize` splits lines into rows, and removes colors and prefixes.
+//! 3. `extract` turns rows into events: errors, progress and verdicts. What each framework prints is in `messages.txt`.
+//! 4. `outcome` decides how the run ended. It asks `recovery` which errors the run survived.
+//! 5. `cause` ranks the remaining errors. It asks `silence` which ranks stopped without one.
+//!
+//! The crate does no I/O. The server feeds it stored entries, and `skald runs PATH` feeds it files.
+//!
+//! # Example
+//! ```
+//! use skald_diagnosis::{Category, Evidence, Line, Status};
+//!
+//! let texts = ["step=1 loss=2.3", "torch.OutOfMemoryError: CUDA out of memory"];
+//! let lines = texts.map(|text| Line { text: text.to_owned(), ..Line::default() });
+//! let diagnosis = Evidence::from_lines(lines.into()).diagnose(0);
+//! assert_eq!(diagnosis.status, Status::Failed);
+//! assert_eq!(diagnosis.category, Some(Category::OutOfMemory));
+//! ```
+
+mod attempts;
+mod cause;
+mod completion;
+mod divergence;
+mod event;
+mod evidence;
+mod extract;
+mod facts;
+mod heartbeats;
+pub mod identify;
+mod messages;
+pub mod metrics;
+mod normalize;
+mod outcome;
+mod pattern;
+mod recovery;
+mod report;
+pub mod settings;
+mod silence;
+#[cfg(test)]
+mod tests;
+mod timeline;
+mod workers;
+
+pub use divergence::{NAN_PATTERN, has_nan};
+pub use evidence::{Evidence, Level, Line, Source};
+pub use extract::{is_evidence, is_stack_frame};
+pub use facts::Facts;
+pub use heartbeats::Heartbeats;
+pub use report::{
+    Category, Diagnosis, Finding, FindingKind, Rfc3339, Run, RunList, RunReport, Status, Worker,
+};
+pub use workers::{Activity, Origin, RANK_PATTERN, WorkerId, WorkerStats, parse_rank};

@@ -1,0 +1,302 @@
+//! Stage 2: splits lines into rows, and finds the text that a program wrote behind what others put before it.
+
+use std::borrow::Cow;
+use std::collections::BTreeSet;
+use std::hash::{Hash as _, Hasher as _};
+
+use rustc_hash::FxHasher;
+use serde_json::{Map, Value};
+
+use crate::pattern::Pattern;
+use crate::{Level, Line, parse_rank};
+
+const TRACEBACK: &str = "Traceback (most recent call last)";
+/// A longer row loses its middle.
+const MAX_ROW_BYTES: usize = 1200;
+const MAX_LEARNED_PREFIXES: usize = 8;
+
+static COLOR: Pattern = Pattern::new(r"\x1b\[[0-9;?]*[A-Za-z]|\x08+");
+/// The end of a tqdm bar. It writes no line feed, so any message can follow.
+static BAR_END: Pattern = Pattern::new(r"\[[\d:]+(?:<[\d:?]+)?, +[\d.?]+ ?[\w ]*/ ?\w+(?:, [^\]]*)?\]");
+/// Messages that another process or stream may append to an unfinished line.
+static INTERJECTION: Pattern = Pattern::new(
+    r"(?:Original )?Traceback \(most recent call last\)|slurmstepd[\w.-]*: |srun: |\*\*\* (?:JOB|STEP) \d",
+);
+/// What launchers put before the lines of a process: `[rank3]:`, `[1,3]<stdout>:`, `(Worker pid=7)`, `node0:`, `3:`.
+static PROCESS_PREFIX: Pattern = Pattern::new(
+    r"^(?:\[[a-z_]+\d+\]: ?|\[[\d,]+\]<std...>:|\([^)]*pid=\d+[^)]*\)(?: |$)|[a-z][a-z0-9.-]*\d:(?: |$)| {0,3}\d+:(?: |$))",
+);
+/// What loggers put before a message: times, levels, logger names and source locations, in any order.
+static HEADER: Pattern = Pattern::new(concat!(
+    r"^(?: *(?:",
+    r"\[?[IWEF]\d{3,4} [\d:.]+ [^\]]*\]",
+    r"|\[[^\]<]*(?:\d\d:\d\d:\d\d|\.(?:py|cpp|cc):\d)[^\]<]*\]|\[[A-Za-z_.-]+ *\]|\{+[\w.-]+:\d+\}+",
+    r"|(?:\d+[-/]\d\d(?:[-/]\d+)?[T ])?\d\d:\d\d:\d\d(?:[.,]\d+)?(?:Z|[+-]\d\d:?\d\d)?",
+    r"|(?:[\w.]+ +[-|] +)?(?:DEBUG|INFO|WARNING|WARN|ERROR|CRITICAL|FATAL)\b(?::[a-z_][\w.]*:| +[-|] +[\w.:<>]+ [-|]\B)?",
+    r")(?: +[-|]\B|:| >>)?)+ ?",
+));
+static LEVEL_NAME: Pattern =
+    Pattern::new(r"\b(?:DEBUG|INFO|WARNING|WARN|ERROR|CRITICAL|FATAL|[IWEF]\d{3,4})\b|\[[WE] ");
+
+/// One line as a terminal would show it.
+#[derive(Clone, Debug)]
+pub(crate) struct Row<'a> {
+    pub(crate) line: &'a Line,
+    pub(crate) rank: Option<u32>,
+    /// A hash of the launchers' prefixes. It tells the processes of one source apart.
+    pub(crate) process: u64,
+    /// The innermost level.
+    pub(crate) level: Level,
+    /// Whether a logger wrote or relayed the row.
+    pub(crate) has_header: bool,
+    /// The text without prefixes. It keeps its indentation, and is not blank.
+    pub(crate) text: String,
+}
+
+/// Returns the rows of `lines`, in order.
+pub(crate) fn rows(lines: &[Line]) -> Vec<Row<'_>> {
+    let mut rows = Vec::with_capacity(lines.len());
+    for line in lines {
+        let unpacked = unpack_json(&line.text);
+        let text = without_colors(unpacked.as_deref().unwrap_or(&line.text));
+        for (index, piece) in text.lines().flat_map(split_bars).enumerate() {
+            let mut row = Row {
+                line,
+                rank: line.origin.rank,
+                process: 0,
+                level: line.level,
+                has_header: unpacked.is_some(),
+                text: piece.trim_end().to_owned(),
+            };
+            if index > 0 {
+                row.rank = row.rank.or_else(|| parse_rank(piece));
+                row.level = Level::Unknown;
+            }
+            row.strip_prefixes();
+            // The prefix of a merged entry may be only on its first row.
+            if index > 0 && row.process == 0 && row.rank == line.origin.rank {
+                row.process = rows.last().map_or(0, |previous: &Row<'_>| previous.process);
+            }
+            rows.push(row);
+        }
+    }
+
+    strip_learned_prefixes(&mut rows);
+
+    let mut split = Vec::with_capacity(rows.len());
+    for mut row in rows {
+        let interjection = row.split_off_interjection();
+        split.push(row);
+        split.extend(interjection);
+    }
+    split.retain(|row| !row.text.trim().is_empty());
+    split.iter_mut().for_each(Row::shorten);
+    split
+}
+
+pub(crate) fn without_colors(text: &str) -> Cow<'_, str> {
+    match memchr::memchr2(0x1b, 0x08, text.as_bytes()) {
+        Some(_) => COLOR.replace_all(text, "").into(),
+        None => text.into(),
+    }
+}
+
+/// Splits the redraws of a progress bar and the messages between them. Of consecutive redraws, it keeps the first and
+/// the last, which show that the bar advanced.
+fn split_bars(text: &str) -> Vec<&str> {
+    let mut pieces = Vec::new();
+    let mut redraws = 0;
+    for state in text.split('\r') {
+        let end = BAR_END.find(state).map_or(0, |bar| bar.end);
+        let (bar, message) = state.split_at(end);
+        if !bar.is_empty() {
+            redraws += 1;
+            if redraws > 2 {
+                pieces.pop();
+            }
+            pieces.push(bar);
+        }
+        if !message.trim().is_empty() {
+            redraws = 0;
+            pieces.push(message);
+        }
+    }
+    pieces
+}
+
+/// Removes the prefixes of unknown wrappers. What precedes both the header and the frames of a traceback is one.
+fn strip_learned_prefixes(rows: &mut [Row<'_>]) {
+    let before_headers = prefixes_before(rows, TRACEBACK);
+    if before_headers.is_empty() {
+        return;
+    }
+    let before_frames = prefixes_before(rows, "File \"");
+    let mut prefixes: Vec<_> =
+        before_headers.intersection(&before_frames).take(MAX_LEARNED_PREFIXES).collect();
+    prefixes.sort_by_key(|prefix| std::cmp::Reverse(prefix.len()));
+
+    for row in rows {
+        if let Some(rest) = prefixes.iter().find_map(|prefix| strip_ignoring_digits(&row.text, prefix)) {
+            row.text = rest.strip_prefix(' ').unwrap_or(rest).to_owned();
+            row.strip_prefixes();
+        }
+    }
+}
+
+/// Returns the texts that precede `marker` in a row, without their digits.
+fn prefixes_before(rows: &[Row<'_>], marker: &str) -> BTreeSet<String> {
+    let finder = memchr::memmem::Finder::new(marker);
+    let prefixes =
+        rows.iter().filter_map(|row| Some(row.text[..finder.find(row.text.as_bytes())?].trim_end()));
+    // Tracebacks that run into each other put their own words there.
+    let prefixes = prefixes.filter(|prefix| !prefix.is_empty() && !prefix.contains("Error"));
+    prefixes.map(|prefix| prefix.replace(|c: char| c.is_ascii_digit(), "")).collect()
+}
+
+fn strip_ignoring_digits<'t>(text: &'t str, prefix: &str) -> Option<&'t str> {
+    let is_digit = |c: char| c.is_ascii_digit();
+    let rest = prefix.chars().try_fold(text, |rest, c| rest.trim_start_matches(is_digit).strip_prefix(c))?;
+    Some(rest.trim_start_matches(is_digit))
+}
+
+impl Row<'_> {
+    /// Removes the prefixes of launchers and loggers, however they are nested.
+    fn strip_prefixes(&mut self) {
+        let mut rest = self.text.as_str();
+        loop {
+            if let Some(prefix) = PROCESS_PREFIX.find(rest)
+                && !rest.starts_with("python")
+            {
+                let mut hasher = FxHasher::default();
+                (self.process, rest[..prefix.end].trim()).hash(&mut hasher);
+                self.process = hasher.finish();
+                rest = &rest[prefix.end..];
+            } else if let Some(header) = HEADER.find(rest) {
+                self.level = innermost_level(&rest[..header.end]).unwrap_or(self.level);
+                self.has_header = true;
+                rest = &rest[header.end..];
+            } else {
+                break;
+            }
+        }
+        let prefix_bytes = self.text.len() - rest.len();
+        self.text.drain(..prefix_bytes);
+    }
+
+    fn split_off_interjection(&mut self) -> Option<Self> {
+        let start = INTERJECTION.find(&self.text).filter(|found| found.start > 0)?.start;
+        let text = self.text.split_off(start);
+        let level = std::mem::take(&mut self.level);
+        Some(Self { text, level, ..*self })
+    }
+
+    fn shorten(&mut self) {
+        if self.text.len() > MAX_ROW_BYTES {
+            let boundary =
+                |from: usize| (from..).find(|offset| self.text.is_char_boundary(*offset)).unwrap_or(from);
+            let middle = boundary(MAX_ROW_BYTES * 2 / 3)..boundary(self.text.len() - MAX_ROW_BYTES / 4);
+            self.text.replace_range(middle, " … ");
+        }
+    }
+}
+
+fn innermost_level(header: &str) -> Option<Level> {
+    let name = &header[LEVEL_NAME.find_all(header).last()?];
+    Some(match name.trim_start_matches('[').chars().next()? {
+        'E' => Level::Error,
+        'C' | 'F' => Level::Fatal,
+        _ => Level::Harmless,
+    })
+}
+
+/// Returns a JSON record as a plain logger would write it: its message and measurements, then its exception.
+fn unpack_json(text: &str) -> Option<String> {
+    if !text.starts_with("{\"") && !text.starts_with("{ \"") {
+        return None;
+    }
+    let record: Map<String, Value> = serde_json::from_str(text).ok()?;
+    let strings =
+        |keys: &[&str]| keys.iter().filter_map(|key| record.get(*key)?.as_str()).collect::<Vec<_>>();
+
+    let mut message = strings(&["msg", "message", "event", "log", "error", "err"]).join(": ");
+    let mut stack: Vec<String> = strings(&["exc_info", "exception", "traceback", "stack_trace"])
+        .into_iter()
+        .map(str::to_owned)
+        .collect();
+    let chain = record.get("error_detail").or(record.get("exception")).and_then(Value::as_array);
+    stack.extend(chain.map(|chain| format_chain(chain)));
+    if message.is_empty() && stack.is_empty() {
+        return record.contains_key("event").then(String::new);
+    }
+
+    push_measurements(&record, &mut message);
+    Some(format!("{message}\n{}", stack.join("\n")))
+}
+
+fn push_measurements(record: &Map<String, Value>, message: &mut String) {
+    const WORDS: [&str; 7] = ["step", "iter", "epoch", "loss", "grad_norm", "world_size", "final_state"];
+    for (key, value) in record {
+        if let Value::Object(nested) = value {
+            push_measurements(nested, message);
+        } else if WORDS.iter().any(|word| key.contains(word)) {
+            *message += &format!(" {key}={value}");
+        }
+    }
+}
+
+/// Formats the exceptions of structlog, which Airflow 3 uses. The outermost comes first.
+fn format_chain(chain: &[Value]) -> String {
+    let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
+    let mut tracebacks = Vec::new();
+    for exception in chain.iter().rev() {
+        let mut rows = vec![format!("{TRACEBACK}:")];
+        for frame in exception["frames"].as_array().into_iter().flatten() {
+            rows.push(format!(
+                "  File {}, line {}, in {}",
+                frame["filename"],
+                frame["lineno"],
+                text(&frame["name"])
+            ));
+        }
+        rows.push(format!("{}: {}", text(&exception["exc_type"]), text(&exception["exc_value"])));
+        tracebacks.push(rows.join("\n"));
+    }
+    tracebacks.join("\nThe above exception was the direct cause of the following exception:\n")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn texts(text: &str) -> Vec<String> {
+        let lines = [Line { text: text.to_owned(), ..Line::default() }];
+        rows(&lines).into_iter().map(|row| row.text).collect()
+    }
+
+    #[test]
+    fn strips_nested_prefixes_and_keeps_indentation() {
+        for prefix in [
+            "[2026-01-05T10:00:00.000+0000] {subprocess.py:93} INFO - ",
+            "[2026-01-05, 10:00:00 UTC] {pod.py:9} INFO - [base] [rank3]: ",
+            "\x1b[36m(Worker pid=7, ip=192.0.2.7)\x1b[0m ERROR 01-05 10:00:00 [core.py:12] ",
+            " 3: 2026-01-05 10:00:00,123 - fit.data - WARNING - ",
+        ] {
+            assert_eq!(texts(&format!("{prefix}  go()")), ["  go()"]);
+        }
+    }
+
+    #[test]
+    fn learns_a_prefix_from_a_traceback() {
+        let text = format!("<9> app | {TRACEBACK}:\n<10> app |   File \"t.py\"\n<11> app | KeyError: 3");
+        assert_eq!(texts(&text)[1..], ["  File \"t.py\"", "KeyError: 3"]);
+    }
+
+    #[test]
+    fn separates_a_message_from_a_bar() {
+        let bar = |count: u32| format!("{count}it [00:01, 7.00it/s]");
+        assert_eq!(
+            texts(&format!("\r{}\r{}\r{}Killed", bar(1), bar(2), bar(3))),
+            [bar(1), bar(3), "Killed".to_owned()]
+        );
+    }
+}

@@ -1,0 +1,223 @@
+//! Stage 4: decides how an attempt ended, from the strongest evidence that it has.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use skald_model::Timestamp;
+
+use crate::cause::Suspects;
+use crate::event::{Claim, Event, Kind, Role, Severity, Verdict};
+use crate::recovery::Faults;
+use crate::timeline::{MAX_SHUTDOWN_LINES, Timeline, after};
+use crate::{
+    Category, Finding, FindingKind, Heartbeats, Status, WorkerId, WorkerStats, completion, divergence,
+    messages, silence,
+};
+
+const MAX_SURVIVED_CRASHES: usize = 8;
+
+/// What the outcome of an attempt depends on, apart from its events.
+pub(crate) struct Circumstances<'a> {
+    /// The workers that took part.
+    pub(crate) workers: BTreeMap<&'a WorkerId, &'a WorkerStats>,
+    pub(crate) heartbeats: &'a Heartbeats,
+    pub(crate) now: Timestamp,
+}
+
+pub(crate) struct Outcome {
+    pub(crate) status: Status,
+    /// The cause first.
+    pub(crate) findings: Vec<Finding>,
+}
+
+struct Attempt<'a> {
+    timeline: &'a Timeline<'a>,
+    circumstances: &'a Circumstances<'a>,
+    faults: Faults<'a>,
+    /// Whether there are recent lines.
+    is_running: bool,
+    /// Whether those were read as they were written, so that more may follow.
+    is_live: bool,
+}
+
+/// Applies the rules of `docs/runs.md` in order.
+pub(crate) fn decide<'a>(timeline: &'a Timeline<'a>, circumstances: &'a Circumstances<'a>) -> Outcome {
+    let is_running = silence::is_running(circumstances);
+    let is_live =
+        is_running && !crate::facts::was_loaded_at_once(timeline.events.iter().map(|event| event.line));
+    let attempt =
+        Attempt { timeline, circumstances, faults: Faults::new(timeline, is_live), is_running, is_live };
+
+    let mut outcome =
+        attempt.by_verdict().or_else(|| attempt.by_faults()).unwrap_or_else(|| attempt.by_wording());
+
+    outcome.add_divergence(timeline);
+    outcome.findings.extend(attempt.survived_crashes(outcome.status));
+    outcome
+}
+
+impl<'a> Attempt<'a> {
+    fn by_verdict(&self) -> Option<Outcome> {
+        let (verdict, event) = self.verdict()?;
+        let has_crashed = self.faults.decisive.iter().any(|fault| fault.is_at_least(Severity::Fatal));
+        match verdict {
+            Verdict::ScriptCompleted | Verdict::Paused if has_crashed => None,
+            Verdict::ScriptCompleted | Verdict::Succeeded => Some(Outcome::new(Status::Succeeded)),
+            Verdict::Paused if completion::is_complete(self.timeline, true) => None,
+            Verdict::Paused => Some(Outcome::new(Status::Running)),
+            Verdict::Failed => Some(self.by_faults().unwrap_or_else(|| self.failure(event))),
+            Verdict::Cancelled => Some(self.stopped_by(event, Status::Cancelled)),
+            Verdict::Ended => Some(self.stopped_by(event, Status::Failed)),
+        }
+    }
+
+    /// Returns the most informative verdict since the last success.
+    fn verdict(&self) -> Option<(Verdict, &'a Event<'a>)> {
+        let mut best = None;
+        for event in self.timeline.events {
+            if let Kind::Verdict(verdict) = event.kind
+                && !is_resumed(self.timeline, event)
+                && (verdict == Verdict::Succeeded || best.is_none_or(|(best, _)| verdict > best))
+            {
+                best = Some((verdict, event));
+            }
+        }
+        best
+    }
+
+    fn by_faults(&self) -> Option<Outcome> {
+        let decisive = &self.faults.decisive;
+        let last = decisive.last()?;
+        let interrupt = decisive.iter().find(|fault| {
+            fault.has_role(Role::Interrupted) && self.timeline.distance(fault, last) <= MAX_SHUTDOWN_LINES
+        });
+        if let Some(interrupt) = interrupt {
+            return Some(self.stopped_by(interrupt, Status::Cancelled));
+        }
+        Some(self.failure(decisive.iter().find(|fault| fault.is_at_least(Severity::Fatal)).unwrap_or(last)))
+    }
+
+    /// A job that hangs after a crash is cancelled or runs into its time limit, but it failed of the crash.
+    fn stopped_by(&self, stop: &'a Event<'a>, status: Status) -> Outcome {
+        let explains_crashes = messages::category(&stop.text).is_local();
+        let crash = self.faults.decisive.iter().find(|fault| {
+            let is_crash = fault.is_at_least(Severity::Fatal)
+                || fault.has_role(Role::Peer)
+                || fault.category().is_local();
+            let is_stop = fault.has_role(Role::Interrupted) || fault.has_role(Role::Terminated);
+            is_crash && !is_stop && self.precedes_stop(fault, stop)
+        });
+
+        match crash {
+            Some(crash) if !explains_crashes => {
+                let mut outcome = self.failure(crash);
+                outcome.findings.push(stop.to_finding(FindingKind::FollowUp));
+                outcome
+            }
+            _ => Outcome { status, findings: vec![stop.to_finding(FindingKind::Killed)] },
+        }
+    }
+
+    /// Returns `true` if `fault` came shortly before `stop`, and before the signal that `stop` sent.
+    fn precedes_stop(&self, fault: &Event<'_>, stop: &Event<'_>) -> bool {
+        let mut signals = self
+            .faults
+            .standing
+            .iter()
+            .filter(|other| other.has_role(Role::Interrupted) || other.has_role(Role::Terminated));
+        // The end of any process breaks the connections to it, and they may be logged first.
+        let is_disconnect = fault.has_role(Role::LostConnection)
+            || (fault.has_role(Role::Peer) && !silence::is_timeout(fault));
+        !fault.follows(stop)
+            && !is_disconnect
+            && self.timeline.distance(fault, stop) <= MAX_SHUTDOWN_LINES
+            && !self.timeline.source(fault).advances_after(fault)
+            && !signals.any(|signal| fault.follows(signal))
+    }
+
+    /// `end` is the first event that shows the failure.
+    fn failure(&self, end: &'a Event<'a>) -> Outcome {
+        let workers: Vec<_> =
+            self.circumstances.workers.keys().copied().filter(|worker| worker.is_known()).collect();
+        Outcome {
+            status: Status::Failed,
+            findings: Suspects::new(self.timeline, &self.faults, &workers, end).explain(),
+        }
+    }
+
+    fn by_wording(&self) -> Outcome {
+        let is_complete = completion::is_complete(self.timeline, self.is_live);
+        let findings =
+            if is_complete { Vec::new() } else { silence::stalls(self.timeline, self.circumstances) };
+        let status = if is_complete {
+            Status::Succeeded
+        } else if !findings.is_empty() {
+            Status::Stalled
+        } else if self.is_running {
+            Status::Running
+        } else {
+            Status::Stopped
+        };
+        Outcome { status, findings }
+    }
+
+    /// Returns the distinct exceptions that the attempt survived, latest first.
+    fn survived_crashes(&self, status: Status) -> Vec<Finding> {
+        let mut crashes = self.faults.overtaken.clone();
+        if !matches!(status, Status::Failed | Status::Cancelled) {
+            crashes.extend(&self.faults.standing);
+        }
+        crashes.reverse();
+
+        let mut seen = BTreeSet::new();
+        crashes.retain(|crash| {
+            crash.is_at_least(Severity::Caught)
+                && crash.has_role(Role::Specific)
+                && seen.insert(crash.message())
+        });
+        let findings =
+            crashes.iter().take(MAX_SURVIVED_CRASHES).map(|crash| crash.to_finding(FindingKind::Error));
+        findings.map(|finding| Finding { recovered: true, ..finding }).collect()
+    }
+}
+
+/// Returns `true` if the job ran again after `verdict`. One that is being stopped may still log a few steps.
+pub(crate) fn is_resumed(timeline: &Timeline<'_>, verdict: &Event<'_>) -> bool {
+    let source = timeline.source(verdict);
+    let is_stop = matches!(verdict.kind, Kind::Verdict(Verdict::Cancelled | Verdict::Ended));
+    let goes_far = after(&source.routine, verdict).len() > MAX_SHUTDOWN_LINES
+        || source.completes_after(verdict, Claim::Sentence);
+    // In a file, the verdict has the time of the line before it.
+    let goes_long = after(&source.progress, verdict).first().is_some_and(|next| source.outlasts(next));
+    source.advances_after(verdict) && (!is_stop || goes_far || goes_long)
+}
+
+impl Outcome {
+    fn new(status: Status) -> Self {
+        Self { status, findings: Vec::new() }
+    }
+
+    fn add_divergence(&mut self, timeline: &Timeline<'_>) {
+        let Some(nan) = divergence::first_nan(timeline.events) else { return };
+        let has_ended = matches!(self.status, Status::Failed | Status::Cancelled);
+        if nan.recovered || (has_ended && !self.findings.first().is_some_and(divergence::is_about_nan)) {
+            self.findings.push(nan);
+            return;
+        }
+        if !has_ended {
+            self.status = Status::Diverged;
+        }
+        self.findings.insert(0, nan);
+    }
+
+    pub(crate) fn category(&self) -> Option<Category> {
+        if self.status != Status::Failed {
+            return None;
+        }
+        let cause = self.findings.first()?;
+        Some(if cause.kind == FindingKind::Unexplained {
+            Category::Unknown
+        } else {
+            messages::category(&cause.message)
+        })
+    }
+}

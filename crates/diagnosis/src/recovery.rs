@@ -1,0 +1,143 @@
+//! Decides which faults a run survived.
+//!
+//! A fault is *overtaken* if the work went on after it, and is then not the cause of a later failure. It is *excused*
+//! if it is no reason to say that the run failed, although it may be the cause if something else says so.
+
+use std::collections::BTreeSet;
+
+use crate::Category;
+use crate::event::{Claim, Event, Role, Severity};
+use crate::report::signature;
+use crate::timeline::{MAX_CLOCK_SKEW, MAX_SHUTDOWN_LINES, MAX_SHUTDOWN_TIME, Timeline, Trail, after};
+
+/// The number of lines that a program or its wrapper script may add after its last error.
+const MAX_LAST_WORDS: usize = 2;
+
+/// The faults of an attempt, each list in order.
+pub(crate) struct Faults<'a> {
+    pub(crate) overtaken: Vec<&'a Event<'a>>,
+    /// All others.
+    pub(crate) standing: Vec<&'a Event<'a>>,
+    /// The standing faults that are not excused.
+    pub(crate) decisive: Vec<&'a Event<'a>>,
+}
+
+impl<'a> Faults<'a> {
+    /// `is_live` says that more lines may be on their way.
+    pub(crate) fn new(timeline: &Timeline<'a>, is_live: bool) -> Self {
+        let (mut overtaken, mut standing): (Vec<_>, Vec<_>) =
+            timeline.faults().partition(|fault| is_overtaken(timeline, fault));
+
+        // Often only rank 0 logs progress. If nothing has gone wrong since, it speaks for the others at once.
+        if standing.last().is_some_and(|last| timeline.source(last).trains_after(last)) {
+            overtaken.extend(standing.extract_if(.., |fault| {
+                timeline.process(fault).progress.is_empty() && timeline.source(fault).trains_after(fault)
+            }));
+            overtaken.sort_by_key(|fault| fault.index);
+        }
+
+        let survived: BTreeSet<String> = overtaken.iter().map(|fault| signature(&fault.message())).collect();
+        let mut decisive = standing.clone();
+        decisive.retain(|fault| {
+            let is_habitual =
+                !fault.is_at_least(Severity::Fatal) && survived.contains(&signature(&fault.message()));
+            !is_habitual && !is_excused(timeline, fault, is_live)
+        });
+        Self { overtaken, standing, decisive }
+    }
+}
+
+fn is_overtaken<'a>(timeline: &Timeline<'a>, fault: &'a Event<'a>) -> bool {
+    let own = timeline.process(fault);
+    let source = timeline.source(fault);
+    let is_spoken_for = own.progress.is_empty() && source.trains_after(fault) && source.outlasts(fault);
+    if fault.is_at_least(Severity::Fatal) {
+        // After a crash, a script may go on to commands with bars of their own.
+        return own.trains_after(fault) || is_spoken_for;
+    }
+
+    // Another file counts only if its timestamps are real.
+    let goes_on_elsewhere = timeline
+        .other_sources(fault)
+        .any(|other| has_real_times(other) && other.advances_after(fault) && other.outlasts(fault));
+    own.advances_after(fault) || is_spoken_for || (goes_on_elsewhere && own.progress.is_empty())
+}
+
+/// The lines of a file that was loaded afterward all have about the same time.
+fn has_real_times(source: &Trail<'_>) -> bool {
+    let ends = source.routine.first().zip(source.routine.last());
+    ends.is_some_and(|(first, last)| last.time().saturating_sub(first.time()) > MAX_CLOCK_SKEW)
+}
+
+fn is_excused<'a>(timeline: &Timeline<'a>, fault: &'a Event<'a>, is_live: bool) -> bool {
+    if timeline.process(fault).completes_after(fault, Claim::Framework) && !fault.is_exit() {
+        return true;
+    }
+    if fault.is_at_least(Severity::Fatal) {
+        return false;
+    }
+    if logs_on(timeline, fault) {
+        return true;
+    }
+
+    let is_completed = timeline.source(fault).completes_after(fault, Claim::Sentence)
+        || timeline.other_sources(fault).any(|other| other.completion(Claim::Sentence).is_some());
+    if fault.is_at_least(Severity::Crash) {
+        return is_teardown(timeline, fault) || completes_credibly(timeline, fault);
+    }
+    if fault.is_at_least(Severity::Caught) {
+        return is_completed || is_teardown(timeline, fault);
+    }
+    is_completed || !is_last_word(timeline, fault, is_live)
+}
+
+/// Returns `true` if the process wrote more after `fault` than a dying one would.
+fn logs_on<'a>(timeline: &Timeline<'a>, fault: &'a Event<'a>) -> bool {
+    let later = after(&timeline.process(fault).routine, fault);
+    let is_late = later
+        .iter()
+        .rev()
+        .nth(MAX_LAST_WORDS)
+        .is_some_and(|line| line.time().saturating_sub(fault.time()) >= MAX_SHUTDOWN_TIME);
+    later.len() > MAX_SHUTDOWN_LINES || (is_late && timeline.last_progress().is_none())
+}
+
+/// Returns `true` for a connection that broke because the run had completed.
+fn is_teardown(timeline: &Timeline<'_>, fault: &Event<'_>) -> bool {
+    let source = timeline.source(fault);
+    let is_after_completion = source
+        .completion(Claim::Sentence)
+        .is_some_and(|done| fault.follows(done) && !source.advances_after(done));
+    is_after_completion && (fault.has_role(Role::Terminated) || fault.category() == Category::Network)
+}
+
+/// Returns `true` if a completion follows `fault`, and is not just what a wrapper script prints after any crash.
+fn completes_credibly<'a>(timeline: &Timeline<'a>, fault: &'a Event<'a>) -> bool {
+    let source = timeline.source(fault);
+    let Some(done) = source.completion(Claim::Sentence).filter(|done| done.follows(fault)) else {
+        return false;
+    };
+    if fault.category().is_local() {
+        return false;
+    }
+
+    let has_witness = timeline.process(fault).completes_after(fault, Claim::Sentence)
+        && timeline.workers.iter().any(|(worker, trail)| {
+            worker.rank.is_some() && !trail.has_crashed && trail.completes_after(fault, Claim::Sentence)
+        });
+    has_witness || done.text.contains("success") || !after(&source.progress, fault).is_empty()
+}
+
+/// Returns `true` if nothing shows that the run did anything after the error line `fault`.
+fn is_last_word<'a>(timeline: &Timeline<'a>, fault: &'a Event<'a>, is_live: bool) -> bool {
+    let own = timeline.process(fault);
+    let max_lines = if is_live { 0 } else { MAX_LAST_WORDS };
+    let works_elsewhere = timeline
+        .other_sources(fault)
+        .any(|other| other.advanced.is_some() || other.routine.len() > MAX_SHUTDOWN_LINES);
+
+    after(&own.routine, fault).len() <= max_lines
+        && after(&own.progress, fault).is_empty()
+        && timeline.source(fault).completion(Claim::Sentence).is_none_or(|done| own.advances_after(done))
+        && !works_elsewhere
+}

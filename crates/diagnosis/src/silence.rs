@@ -1,0 +1,293 @@
+//! Finds the workers that stopped without an error.
+
+use std::collections::BTreeSet;
+
+use skald_model::Timestamp;
+use skald_model::time::{MINUTE, SECOND};
+use skald_patterns::Extent;
+
+use crate::completion::has_completed;
+use crate::event::{Event, Role, Severity};
+use crate::outcome::Circumstances;
+use crate::pattern::Pattern;
+use crate::timeline::{MAX_CLOCK_SKEW, MAX_SHUTDOWN_TIME, Timeline, Trail};
+use crate::{Finding, FindingKind, Rfc3339, WorkerId};
+
+/// A run has stopped if it logs nothing for this long, and for [`MAX_QUIET_INTERVALS`] of its usual intervals.
+const MAX_QUIET_TIME: i64 = 5 * MINUTE;
+const MAX_QUIET_INTERVALS: u32 = 3;
+/// A whole run hangs if it logs only heartbeats for this long. Checkpoints and evaluations also pause all ranks, so
+/// this is the time after which PyTorch's collectives give up.
+const MAX_PAUSE: i64 = 30 * MINUTE;
+/// The lines of one worker can arrive this much later than those of another.
+const MAX_INGESTION_DELAY: i64 = 30 * SECOND;
+const MAX_SILENT_WORKERS: usize = 8;
+const LAST_LINES: usize = 5;
+
+static BLAMED_RANK: Pattern =
+    Pattern::new(r"(?i)waiting for ranks? \[?(\d+)|ranks? (\d+)[\d, ]* failed to pass");
+static WORLD_SIZE: Pattern = Pattern::new(r#"(?i)world[_ ]size["']?[ =:]+(\d+)"#);
+static WARNING: Pattern = Pattern::new(r"(?i)warn|\bW\d{4} ");
+static TIMEOUT: Pattern = Pattern::new(r"(?i)timeout|timed out");
+
+pub(crate) fn is_running(circumstances: &Circumstances<'_>) -> bool {
+    circumstances.workers.values().any(|stats| is_recent(stats.extent, circumstances.now, MAX_QUIET_TIME))
+}
+
+pub(crate) fn is_timeout(fault: &Event<'_>) -> bool {
+    TIMEOUT.is_match(&fault.message())
+}
+
+pub(crate) fn is_warning(event: &Event<'_>) -> bool {
+    WARNING.is_match(&event.line.text)
+}
+
+/// Returns the signs that a run hangs, although it has neither failed nor completed.
+pub(crate) fn stalls(timeline: &Timeline<'_>, circumstances: &Circumstances<'_>) -> Vec<Finding> {
+    let is_running = is_running(circumstances);
+    let horizon = circumstances.now.saturating_sub(MAX_INGESTION_DELAY);
+
+    let mut silent = lagging(timeline);
+    silent
+        .retain(|worker| circumstances.workers.get(worker).is_some_and(|stats| stats.extent.last < horizon));
+    if silent.is_empty() && !is_running {
+        silent.extend(straggler(timeline).filter(|worker| !has_completed(timeline, worker)));
+    }
+    if timeline.last_progress().is_none() {
+        silent.extend(earliest_to_stop(circumstances));
+    }
+
+    if silent.is_empty() && is_running && !circumstances.heartbeats.is_empty() {
+        return hangs_behind_heartbeats(timeline, circumstances);
+    }
+    findings(timeline, &silent)
+}
+
+/// Returns the workers that logged steps and then only heartbeats, or one finding if the whole run did.
+fn hangs_behind_heartbeats(all: &Timeline<'_>, circumstances: &Circumstances<'_>) -> Vec<Finding> {
+    let heartbeats = circumstances.heartbeats;
+    let work: Vec<_> = all.events.iter().filter(|event| !heartbeats.contains(event.line)).cloned().collect();
+    let timeline = Timeline::new(&work);
+    let Some((last, newest)) = work.last().zip(all.events.last()) else { return Vec::new() };
+
+    let mut silent = lagging(&timeline);
+    silent.retain(|worker| {
+        let trail = &timeline.workers[worker];
+        trail.routine.last().is_some_and(|last| {
+            heartbeats.origins.contains(&last.line.origin)
+                && is_overdue(newest.time() - last.time(), step_interval(trail), MAX_QUIET_TIME)
+        })
+    });
+    if !silent.is_empty() {
+        let mut findings = findings(&timeline, &silent);
+        for finding in &mut findings {
+            finding.message += "; it logs only a heartbeat";
+        }
+        return findings;
+    }
+
+    let pause = newest.time().saturating_sub(last.time());
+    if !is_overdue(pause, timeline.workers.values().filter_map(step_interval).max(), MAX_PAUSE) {
+        return Vec::new();
+    }
+    let culprit = earliest_to_stop(circumstances).or_else(|| straggler(&timeline));
+    let mut findings = findings(&timeline, culprit.as_slice());
+    findings.push(Finding {
+        worker: String::new(),
+        message: format!("only heartbeats for {} minutes", pause / MINUTE),
+        text: format!("{}\n{}", last.text, newest.text),
+        ..last.to_finding(FindingKind::Silent)
+    });
+    findings
+}
+
+/// Returns the workers that stopped logging progress while others continued, earliest first.
+pub(crate) fn lagging(timeline: &Timeline<'_>) -> Vec<WorkerId> {
+    let Some(latest) = timeline.last_progress() else { return Vec::new() };
+    let top_step = top_step(timeline);
+    let mut lagging: Vec<_> = timeline.workers.iter().collect();
+    lagging.retain(|(worker, trail)| {
+        worker.is_known() && is_behind(trail, latest, top_step) && !has_completed(timeline, worker)
+    });
+
+    // If all workers but one stop at the same step, the program logs on only one of them from there on.
+    let steps: BTreeSet<_> = lagging.iter().map(|(worker, _)| timeline.step(worker)).collect();
+    let logging = timeline.workers.values().filter(|trail| !trail.progress.is_empty()).count();
+    if lagging.len() > 1 && lagging.len() + 1 == logging && steps.len() == 1 {
+        return Vec::new();
+    }
+
+    lagging.sort_by_key(|(_, trail)| trail.routine.last().map(|last| last.index));
+    lagging.into_iter().map(|(worker, _)| (*worker).clone()).collect()
+}
+
+fn is_behind(trail: &Trail<'_>, latest: &Event<'_>, top_step: Option<u64>) -> bool {
+    let Some([previous, last]) = last_two_steps(trail) else { return false };
+    if let (Some(previous), Some(step), Some(top)) = (previous.step(), last.step(), top_step)
+        && top.saturating_sub(step) >= step.abs_diff(previous).saturating_mul(MAX_QUIET_INTERVALS.into())
+    {
+        return true;
+    }
+
+    let alive = trail.routine.last().unwrap_or(&last);
+    let is_level = last.step().is_some() && last.step() == top_step;
+    latest.worker.is_known()
+        && latest.follows(alive)
+        && !is_level
+        && is_overdue(latest.time().saturating_sub(alive.time()), step_interval(trail), 5 * MAX_CLOCK_SKEW)
+}
+
+fn last_two_steps<'a>(trail: &Trail<'a>) -> Option<[&'a Event<'a>; 2]> {
+    let (last, earlier) = trail.progress.split_last()?;
+    let previous = earlier.iter().rfind(|event| event.step().is_none() || event.step() != last.step())?;
+    Some([previous, last])
+}
+
+fn step_interval(trail: &Trail<'_>) -> Option<i64> {
+    last_two_steps(trail).map(|[previous, last]| last.time().saturating_sub(previous.time()))
+}
+
+fn top_step(timeline: &Timeline<'_>) -> Option<u64> {
+    timeline
+        .workers
+        .keys()
+        .filter(|worker| worker.is_known())
+        .filter_map(|worker| timeline.step(worker))
+        .max()
+}
+
+/// Returns the only worker that has not reached the step of all others.
+fn straggler(timeline: &Timeline<'_>) -> Option<WorkerId> {
+    let known = timeline.workers.keys().filter(|worker| worker.is_known());
+    let mut steps: Vec<_> = known.filter_map(|worker| Some((timeline.step(worker)?, *worker))).collect();
+    steps.sort();
+    match steps[..] {
+        [(lowest, worker), (next, _), _, ..] if lowest < next => Some(worker.clone()),
+        _ => None,
+    }
+}
+
+/// Returns the rank that stopped logging long before all others. This needs no training steps in the lines.
+fn earliest_to_stop(circumstances: &Circumstances<'_>) -> Option<WorkerId> {
+    let ranks = circumstances
+        .workers
+        .iter()
+        .filter(|(worker, stats)| worker.rank.is_some() && stats.extent.lines > 0);
+    let mut ends: Vec<_> = ranks.map(|(worker, stats)| (stats.extent, *worker)).collect();
+    ends.sort_by_key(|(extent, _)| extent.last);
+
+    let [(first, worker), (second, _), _, ..] = ends[..] else { return None };
+    let is_early = first.lines < second.lines && !is_recent(first, second.last, MAX_SHUTDOWN_TIME);
+    is_early.then(|| worker.clone())
+}
+
+/// Returns the workers that the others were probably waiting for. The `quiet` ones have none of the `faults`.
+pub(crate) fn awaited(
+    timeline: &Timeline<'_>,
+    workers: &[&WorkerId],
+    mut quiet: Vec<WorkerId>,
+    faults: &[&Event<'_>],
+) -> Vec<WorkerId> {
+    if let Some(rank) = faults.iter().find_map(|fault| BLAMED_RANK.capture(&fault.text)?.parse().ok()) {
+        return vec![WorkerId::for_rank(rank)];
+    }
+    if let Some(straggler) = straggler(timeline).filter(|worker| quiet.is_empty() || quiet.contains(worker)) {
+        return vec![straggler];
+    }
+
+    let vocal = workers.len() - quiet.len();
+    if quiet.is_empty() && workers.iter().all(|worker| worker.host.is_empty()) {
+        quiet = ranks_without_lines(timeline, workers);
+    }
+    if quiet.is_empty() {
+        let warned: Vec<_> = workers
+            .iter()
+            .copied()
+            .filter(|worker| last_warning(timeline, worker).is_some())
+            .cloned()
+            .collect();
+        return if warned.len() * 2 <= workers.len() { warned } else { Vec::new() };
+    }
+    // If most workers report nothing, their silence means nothing.
+    if quiet.len() <= vocal { quiet } else { Vec::new() }
+}
+
+fn ranks_without_lines(timeline: &Timeline<'_>, workers: &[&WorkerId]) -> Vec<WorkerId> {
+    let stated =
+        timeline.events.iter().filter_map(|event| WORLD_SIZE.capture(&event.text)?.parse().ok()).max();
+    let size = workers.iter().filter_map(|worker| worker.rank).max().max(stated).unwrap_or_default();
+    let missing = (0..size).map(WorkerId::for_rank).filter(|worker| workers.binary_search(&worker).is_err());
+    missing.take(workers.len() + 1).collect()
+}
+
+/// Returns the warning that `worker` logged when progress ended, if that is its last line before the first error about
+/// a peer.
+fn last_warning<'a>(timeline: &Timeline<'a>, worker: &WorkerId) -> Option<&'a Event<'a>> {
+    let since = timeline.last_progress()?.time().saturating_sub(MAX_CLOCK_SKEW);
+    let recent = &timeline.events[timeline.events.partition_point(|event| event.time() < since)..];
+    let last = recent
+        .iter()
+        .take_while(|event| !event.has_role(Role::Peer))
+        .filter(|event| event.worker == *worker)
+        .last()?;
+    let is_own = (is_warning(last) || last.has_role(Role::Specific))
+        && crate::extract::role(&last.text) == Role::Specific;
+    is_own.then_some(last)
+}
+
+/// Describes the silence of the first few `workers`.
+pub(crate) fn findings(timeline: &Timeline<'_>, workers: &[WorkerId]) -> Vec<Finding> {
+    workers.iter().take(MAX_SILENT_WORKERS).map(|worker| finding(timeline, worker)).collect()
+}
+
+fn finding(timeline: &Timeline<'_>, worker: &WorkerId) -> Finding {
+    let lines: Vec<_> = timeline
+        .events
+        .iter()
+        .filter(|event| event.worker == *worker && !event.is_at_least(Severity::Caught))
+        .collect();
+    let words = last_words(&lines).map(|last| format!("; its last line: {}", last.message()));
+    let words = words.as_deref();
+    let message = match (timeline.step(worker), top_step(timeline), last_warning(timeline, worker)) {
+        (Some(step), Some(top), _) if step < top => {
+            format!(
+                "went silent after step {step}, while the others reached step {top}{}",
+                words.unwrap_or_default()
+            )
+        }
+        (.., Some(warning)) => format!("went silent after a warning: {}", warning.message()),
+        (Some(step), ..) => format!("went silent after step {step}{}", words.unwrap_or(", without an error")),
+        (None, ..) => format!("went silent{}", words.unwrap_or(" without an error")),
+    };
+
+    let last = lines.last().copied().or_else(|| timeline.faults().next_back());
+    let texts: Vec<_> =
+        lines[lines.len().saturating_sub(LAST_LINES)..].iter().map(|event| event.text.as_str()).collect();
+    Finding {
+        kind: FindingKind::Silent,
+        worker: worker.to_string(),
+        time: Rfc3339(last.map_or(0, Event::time)),
+        message,
+        text: texts.join("\n"),
+        recovered: false,
+    }
+}
+
+/// Returns the last of `lines`, unless it is routine progress.
+fn last_words<'a>(lines: &[&'a Event<'a>]) -> Option<&'a Event<'a>> {
+    let label = |event: &Event<'_>| event.progress.as_ref().map(|progress| progress.label);
+    let (last, earlier) = lines.split_last()?;
+    let is_routine = last.progress.is_some() && earlier.iter().any(|event| label(event) == label(last));
+    (!is_routine).then_some(*last)
+}
+
+fn is_overdue(pause: i64, interval: Option<i64>, min_pause: i64) -> bool {
+    interval
+        .is_some_and(|interval| pause > min_pause.max(interval.saturating_mul(MAX_QUIET_INTERVALS.into())))
+}
+
+fn is_recent(extent: Extent, now: Timestamp, max_quiet_time: i64) -> bool {
+    let intervals = i64::try_from(extent.lines).unwrap_or(i64::MAX) - 1;
+    let interval = if intervals > 0 { extent.last.saturating_sub(extent.first) / intervals } else { 0 };
+    !is_overdue(now.saturating_sub(extent.last), Some(interval.min(MAX_PAUSE)), max_quiet_time)
+}

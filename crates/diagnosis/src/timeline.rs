@@ -1,0 +1,148 @@
+//! Indexes the events of an attempt, to tell what came after an event.
+
+use std::collections::BTreeMap;
+
+use rustc_hash::FxHashMap;
+use skald_model::time::SECOND;
+
+use crate::WorkerId;
+use crate::event::{Claim, Event, Kind, Severity};
+
+/// The assumed bound on clock differences and on the reordering of stdout and stderr.
+pub(crate) const MAX_CLOCK_SKEW: i64 = 2 * SECOND;
+/// A process that still logs this long after an error has survived it.
+pub(crate) const MAX_SHUTDOWN_TIME: i64 = 60 * SECOND;
+/// So has one that writes more routine lines than this.
+pub(crate) const MAX_SHUTDOWN_LINES: usize = 40;
+
+pub(crate) struct Timeline<'a> {
+    pub(crate) events: &'a [Event<'a>],
+    /// The events of each worker in any source.
+    pub(crate) workers: BTreeMap<&'a WorkerId, Trail<'a>>,
+    /// The events of each source. Only within one is their order known.
+    pub(crate) sources: BTreeMap<usize, Trail<'a>>,
+    /// The events of each worker in each source.
+    processes: BTreeMap<(usize, &'a WorkerId), Trail<'a>>,
+}
+
+/// The signs of life among some events.
+#[derive(Default)]
+pub(crate) struct Trail<'a> {
+    /// Includes `progress`.
+    pub(crate) routine: Vec<&'a Event<'a>>,
+    pub(crate) progress: Vec<&'a Event<'a>>,
+    /// The latest progress from which a loop advanced. A single line proves nothing: it may have been written earlier,
+    /// or only mention a step.
+    pub(crate) advanced: Option<&'a Event<'a>>,
+    /// The same for a training loop.
+    pub(crate) trained: Option<&'a Event<'a>>,
+    /// The latest completion of each strength.
+    claims: BTreeMap<Claim, &'a Event<'a>>,
+    pub(crate) has_crashed: bool,
+}
+
+impl<'a> Timeline<'a> {
+    pub(crate) fn new(events: &'a [Event<'a>]) -> Self {
+        let mut timeline =
+            Self { events, workers: BTreeMap::new(), sources: BTreeMap::new(), processes: BTreeMap::new() };
+        let mut loops = FxHashMap::<_, &Event<'_>>::default();
+        for event in events {
+            let advanced_from = event.progress.as_ref().and_then(|progress| {
+                let previous = loops.insert((event.source, &event.worker, progress.label), event)?;
+                progress.advances(previous.progress.as_ref()?).then_some(previous)
+            });
+            timeline.workers.entry(&event.worker).or_default().add(event, advanced_from);
+            timeline.sources.entry(event.source).or_default().add(event, advanced_from);
+            timeline.processes.entry((event.source, &event.worker)).or_default().add(event, advanced_from);
+        }
+        timeline
+    }
+
+    /// Returns the trail of the source of `event`.
+    pub(crate) fn source(&self, event: &Event<'_>) -> &Trail<'a> {
+        &self.sources[&event.source]
+    }
+
+    /// Returns the trail of the worker of `event` in its source.
+    pub(crate) fn process(&self, event: &'a Event<'a>) -> &Trail<'a> {
+        &self.processes[&(event.source, &event.worker)]
+    }
+
+    pub(crate) fn other_sources(&self, event: &Event<'_>) -> impl Iterator<Item = &Trail<'a>> {
+        self.sources.iter().filter(|(source, _)| **source != event.source).map(|(_, trail)| trail)
+    }
+
+    pub(crate) fn faults(&self) -> impl DoubleEndedIterator<Item = &'a Event<'a>> + use<'a> {
+        self.events.iter().filter(|event| event.fault().is_some())
+    }
+
+    /// Returns the number of routine lines between `event` and `end`, or the end of its source if `end` is in another.
+    pub(crate) fn distance(&self, event: &Event<'_>, end: &Event<'_>) -> usize {
+        let routine = &self.source(event).routine;
+        let beyond = if end.source == event.source { after(routine, end).len() } else { 0 };
+        after(routine, event).len().saturating_sub(beyond)
+    }
+
+    pub(crate) fn last_progress(&self) -> Option<&'a Event<'a>> {
+        self.sources
+            .values()
+            .filter_map(|trail| trail.progress.last().copied())
+            .max_by_key(|event| event.index)
+    }
+
+    /// Returns the last step that `worker` logged.
+    pub(crate) fn step(&self, worker: &WorkerId) -> Option<u64> {
+        self.workers.get(worker)?.progress.last()?.step()
+    }
+}
+
+impl<'a> Trail<'a> {
+    fn add(&mut self, event: &'a Event<'a>, advanced_from: Option<&'a Event<'a>>) {
+        self.has_crashed |= event.is_at_least(Severity::Caught);
+        if let Kind::Completion(claim) = event.kind {
+            self.claims.insert(claim, event);
+        }
+        if !event.is_routine() {
+            return;
+        }
+
+        self.routine.push(event);
+        let Some(progress) = &event.progress else { return };
+        self.progress.push(event);
+        self.advanced = later(self.advanced, advanced_from);
+        if progress.is_training() {
+            self.trained = later(self.trained, advanced_from);
+        }
+    }
+
+    /// Returns the latest completion that is at least as strong as `claim`.
+    pub(crate) fn completion(&self, claim: Claim) -> Option<&'a Event<'a>> {
+        self.claims.range(claim..).map(|(_, event)| *event).max_by_key(|event| event.index)
+    }
+
+    pub(crate) fn completes_after(&self, event: &Event<'_>, claim: Claim) -> bool {
+        self.completion(claim).is_some_and(|completion| completion.index > event.index)
+    }
+
+    pub(crate) fn advances_after(&self, event: &Event<'_>) -> bool {
+        self.advanced.is_some_and(|from| from.index > event.index)
+    }
+
+    pub(crate) fn trains_after(&self, event: &Event<'_>) -> bool {
+        self.trained.is_some_and(|from| from.index > event.index)
+    }
+
+    /// Returns `true` if there is progress well after `event`, by the clock.
+    pub(crate) fn outlasts(&self, event: &Event<'_>) -> bool {
+        self.progress.last().is_some_and(|last| last.time().saturating_sub(event.time()) >= MAX_SHUTDOWN_TIME)
+    }
+}
+
+/// Returns the part of `events` that comes after `event`.
+pub(crate) fn after<'e, 'a>(events: &'e [&'a Event<'a>], event: &Event<'_>) -> &'e [&'a Event<'a>] {
+    &events[events.partition_point(|other| other.index <= event.index)..]
+}
+
+fn later<'a>(a: Option<&'a Event<'a>>, b: Option<&'a Event<'a>>) -> Option<&'a Event<'a>> {
+    std::cmp::max_by_key(a, b, |event| event.map(|event| event.index))
+}
