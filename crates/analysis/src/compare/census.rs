@@ -196,19 +196,23 @@ impl Census {
     /// Returns the values that most lines of a tracked pattern have, but not all lines.
     /// The pattern has so many `lines` on `side`, and values in its `text` are not repeated.
     pub(super) fn origin(&self, side: usize, pattern: usize, lines: f64, text: &str) -> Vec<LabelValue> {
-        let is_enough = |sample: &&PatternSample| sample.entries as f64 >= lines.min(10.0);
-        let Some(sample) = self.patterns.get(&(side, pattern)).filter(is_enough) else { return Vec::new() };
+        let Some(sample) = self.patterns.get(&(side, pattern)) else { return Vec::new() };
+        // A message is that of one program, so a few lines tell the service. They may share other values by chance.
+        let is_large = sample.entries as f64 >= lines.min(10.0);
         let mut found = Vec::new();
-        for (&(field, value), _) in
-            sample.values.iter().filter(|(_, count)| **count * 5 >= sample.entries * 4)
-        {
+        for (&(field, value), &count) in &sample.values {
             let field = &self.sampled[field];
             let (value, lines) = &field.values[value];
             let [a, b] = [SELECTION, BASELINE].map(|side| lines[side].lines / self.totals[side].lines);
             let is_informative = !field.is_per_entry
                 || (field.values.len() <= MAX_CATEGORIES && sample.entries > 1 && !text.contains(&**value));
             let is_redundant = matches!(&*field.name, "level" | LEVEL | "msg" | "message" | "filename");
-            if a.min(b) < 0.9 && is_informative && !is_redundant && !self.is_defining(field) {
+            let is_certain = if field.name == "service_name" {
+                count * 2 > sample.entries
+            } else {
+                is_large && count * 5 >= sample.entries * 4
+            };
+            if a.min(b) < 0.9 && is_certain && is_informative && !is_redundant && !self.is_defining(field) {
                 found.push((field.precedence(), &field.name, value, a + b));
             }
         }

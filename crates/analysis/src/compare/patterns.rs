@@ -3,8 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use rustc_hash::FxHashMap;
-use skald_model::Labels;
-use skald_patterns::{LineStats, Mined, MinedPattern};
+use skald_diagnosis::is_stack_frame;
+use skald_diagnosis::settings::is_hyperparameter;
+use skald_model::{Labels, Timestamp};
+use skald_patterns::{Extent, LineStats, Mined, MinedPattern};
 
 use super::census::Census;
 use super::statistics::{excess, significance, surprise};
@@ -18,6 +20,10 @@ const MAX_NEW_VARIANTS: usize = 3;
 /// So are any, if more than this fraction of the pattern's baseline lines have a shape of their own. It estimates
 /// the probability that the next line has a new shape (the Good–Turing estimator).
 const MAX_UNIQUE_FRACTION: f64 = 0.1;
+/// The factor by which an error that began in the baseline must grow to be the only difference.
+const MIN_LONE_GROWTH: f64 = 1.5;
+/// More rows with changed settings would displace the errors.
+const MAX_PROMOTED_ROWS: usize = 15;
 
 /// A pattern that differs.
 pub(super) struct Ranked<'a> {
@@ -35,6 +41,8 @@ struct Counts<'a> {
     lines: [f64; 2],
     /// The most frequent level in the selection, or else in the baseline.
     level: &'a str,
+    /// The time of the first line in the baseline.
+    first_seen: Option<Timestamp>,
 }
 
 /// The ratios of selection to baseline that a pattern can have although nothing about it has changed.
@@ -47,6 +55,21 @@ pub(super) struct Growth {
     high: f64,
     /// The ratio of the durations, if the sides differ only in time.
     pub(super) time: Option<f64>,
+}
+
+/// What the counts of a pattern are measured against.
+struct Judge {
+    growth: Growth,
+    significance: f64,
+    /// Errors are few, so testing them on their own takes less evidence.
+    error_significance: f64,
+    extents: [Extent; 2],
+}
+
+struct Shift {
+    change: Change,
+    expected_lines: f64,
+    surprise: f64,
 }
 
 /// Returns the shapes of warnings and errors that the baseline lacks, but that a wildcard would hide among familiar
@@ -90,38 +113,115 @@ pub(super) fn rank<'a>(
     mut settings: BTreeMap<usize, Vec<SettingChange>>,
 ) -> (Vec<Ranked<'a>>, Growth) {
     let all: Vec<_> = mined.patterns.iter().map(|pattern| Counts::new(sides, pattern)).collect();
-    let (growth, significance) = (Growth::new(sides, &all), significance(all.len()));
-    let judge = |(index, counts): (usize, Counts<'a>)| {
-        let [selected, baseline] = counts.lines;
+    let growth = Growth::new(sides, &all);
+    let judge = Judge {
+        growth,
+        significance: significance(all.len()),
+        error_significance: significance(all.iter().filter(|counts| counts.is_error()).count()),
+        extents: sides.each_ref().map(Side::extent),
+    };
+
+    let mut ranked = Vec::new();
+    for (index, counts) in all.into_iter().enumerate() {
         let settings = settings.remove(&index).unwrap_or_default();
-        let (change, ratio) = if baseline == 0.0 {
-            (Change::New, growth.high)
-        } else if selected == 0.0 {
-            // Between time ranges, rare lines come and go. Between runs, a missing "saved" is a finding.
-            let (ratio, min_expected) =
-                if growth.time.is_some() { (growth.low, 3.0) } else { (growth.high, 0.5) };
-            (baseline * ratio >= min_expected).then_some((Change::Gone, ratio))?
-        } else if excess(selected, baseline, growth.high) >= significance {
-            (Change::More, growth.high)
-        } else if excess(baseline, selected, 1.0 / growth.low) >= significance {
-            (Change::Less, growth.low)
-        } else {
-            (!settings.is_empty()).then_some((Change::Changed, selected / baseline))?
+        let [selected, baseline] = counts.lines;
+        let changed = (!settings.is_empty()).then(|| counts.shift(Change::Changed, selected / baseline));
+        let Some(shift) = judge.frequency(counts).or_else(|| judge.onset(counts)).or(changed) else {
+            continue;
         };
+
         // On this scale, a single new error ranks with thousands of additional ordinary lines.
-        let bonus = match change {
+        let bonus = match shift.change {
             Change::New => 1.0 + severity(counts.level),
-            Change::More => severity(counts.level),
+            Change::More | Change::Began => severity(counts.level),
             Change::Changed => 0.0,
             Change::Gone => -1.0,
             Change::Less => -2.0,
         };
-        let score = surprise(selected, baseline, ratio).ln_1p() + bonus;
-        Some(Ranked { index, change, counts, expected_lines: baseline * ratio, score, settings })
-    };
-    let mut ranked: Vec<_> = all.into_iter().enumerate().filter_map(judge).collect();
+        let score = shift.surprise.ln_1p() + bonus;
+        ranked.push(Ranked {
+            index,
+            change: shift.change,
+            counts,
+            expected_lines: shift.expected_lines,
+            score,
+            settings,
+        });
+    }
+
     ranked.sort_by(|a, b| b.score.total_cmp(&a.score));
+    if ranked.iter().all(|row| row.change == Change::Began) {
+        // Without any other difference, bursts are the likelier explanation.
+        ranked.retain(|row| {
+            row.counts.lines[SELECTION] > row.counts.lines[BASELINE] * growth.high * MIN_LONE_GROWTH
+        });
+    }
+    if growth.time.is_none() {
+        put_explanations_first(&mut ranked, mined);
+    }
     (ranked, growth)
+}
+
+impl Judge {
+    fn frequency(&self, counts: Counts<'_>) -> Option<Shift> {
+        let Growth { low, high, time } = self.growth;
+        let [selected, baseline] = counts.lines;
+        if baseline == 0.0 {
+            return Some(counts.shift(Change::New, high));
+        }
+        if selected == 0.0 {
+            // Between time ranges, rare lines come and go. Between runs, a missing "saved" is a finding.
+            let gone = counts.shift(Change::Gone, if time.is_some() { low } else { high });
+            let min_expected = if time.is_some() { 3.0 } else { 0.5 };
+            return (gone.expected_lines >= min_expected).then_some(gone);
+        }
+
+        let min_excess = if counts.is_error() { self.error_significance } else { self.significance };
+        if excess(selected, baseline, high) >= min_excess {
+            return Some(counts.shift(Change::More, high));
+        }
+        (excess(baseline, selected, 1.0 / low) >= self.significance).then(|| counts.shift(Change::Less, low))
+    }
+
+    /// People notice an incident after it has begun, so the end of their baseline often has its errors too. This
+    /// compares the time since the first error with the time before.
+    fn onset(&self, counts: Counts<'_>) -> Option<Shift> {
+        let [selection, baseline] = self.extents;
+        let gap = selection.first.saturating_sub(baseline.last);
+        let is_sequence = self.growth.time.is_some()
+            && baseline.first < selection.first
+            && gap < baseline.last.saturating_sub(baseline.first);
+        if !is_sequence || !counts.is_error() || counts.lines[SELECTION] < counts.lines[BASELINE] / 2.0 {
+            return None;
+        }
+
+        let onset = counts.first_seen?.min(selection.first);
+        let before = onset.abs_diff(baseline.first).max(1) as f64;
+        let since = baseline.last.min(selection.first).abs_diff(onset) as f64
+            + selection.last.abs_diff(selection.first) as f64;
+        let surprise = surprise(counts.lines.iter().sum(), 0.0, since.max(1.0) / before);
+
+        // An error that comes in bursts looks the same, so this ranks below a few lines of a new one.
+        let shift = Shift { change: Change::Began, expected_lines: 0.0, surprise: 2.0 * surprise.ln_1p() };
+        (surprise >= self.error_significance).then_some(shift)
+    }
+}
+
+/// Between two runs, the first row says what happened, and changed settings say why. Stack frames say neither.
+fn put_explanations_first(ranked: &mut [Ranked<'_>], mined: &Mined) {
+    ranked.sort_by_cached_key(|row| {
+        let example = mined.patterns[row.index].stats.iter().find_map(|(_, stats)| stats.examples.first());
+        row.settings.is_empty()
+            && example.is_some_and(|example| is_stack_frame(&String::from_utf8_lossy(&example.line)))
+    });
+
+    let mut changed: Vec<_> = ranked.iter().filter(|row| !row.settings.is_empty()).collect();
+    changed.sort_by_key(|row| !is_hyperparameter(&row.settings[0].name));
+    let promoted: Vec<_> = changed.iter().take(MAX_PROMOTED_ROWS).map(|row| row.index).collect();
+
+    let lead = usize::from(ranked.first().is_some_and(|row| row.change == Change::New));
+    ranked[lead..]
+        .sort_by_key(|row| promoted.iter().position(|index| *index == row.index).unwrap_or(usize::MAX));
 }
 
 const ERROR_SEVERITY: f64 = 6.0;
@@ -174,7 +274,18 @@ impl<'a> Counts<'a> {
         let largest = |side| groups(sides, pattern, side).max_by_key(|(_, stats)| stats.extent.lines);
         let level =
             largest(SELECTION).or_else(|| largest(BASELINE)).and_then(|(labels, _)| labels.get(LEVEL));
-        Self { lines: [SELECTION, BASELINE].map(lines), level: level.unwrap_or("unknown") }
+        let first_seen = groups(sides, pattern, BASELINE).map(|(_, stats)| stats.extent.first).min();
+        Self { lines: [SELECTION, BASELINE].map(lines), level: level.unwrap_or("unknown"), first_seen }
+    }
+
+    fn is_error(self) -> bool {
+        severity(self.level) >= ERROR_SEVERITY
+    }
+
+    /// `ratio` is the expected one of selection to baseline.
+    fn shift(self, change: Change, ratio: f64) -> Shift {
+        let [selected, baseline] = self.lines;
+        Shift { change, expected_lines: baseline * ratio, surprise: surprise(selected, baseline, ratio) }
     }
 }
 
@@ -183,7 +294,7 @@ impl Growth {
         let ratio = |measure: &dyn Fn(&Side) -> f64| measure(&sides[SELECTION]) / measure(&sides[BASELINE]);
         let lifetime = ratio(&|side| side.extent().last.abs_diff(side.extent().first).max(1) as f64);
         // Errors do not vote: if they all multiply, that is the finding.
-        let ordinary = || patterns.iter().filter(|counts| severity(counts.level) < ERROR_SEVERITY);
+        let ordinary = || patterns.iter().filter(|counts| !counts.is_error());
         if sides[SELECTION].log == sides[BASELINE].log {
             let length = ratio(&Side::seconds);
             let work = median_ratio(ordinary(), length).unwrap_or(length);

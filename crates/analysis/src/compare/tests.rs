@@ -190,6 +190,25 @@ fn lists_changed_settings_after_new_patterns() {
 }
 
 #[test]
+fn changed_setting_precedes_stack_frames() {
+    let trace =
+        "  File \"a.py\", line 3, in pack\n    rows = fuse(heads)\nERROR out of memory\nERROR giving up";
+    let report = compare_runs(["fit.py --resume --batch_size 16", "start with batch_size=8"], [trace, ""]);
+    assert_eq!(report.patterns[0].level, "error");
+    assert_eq!(report.patterns[1].settings[0].baseline_value, "8");
+    assert!(report.patterns.last().unwrap().pattern.starts_with("  "));
+}
+
+#[test]
+fn lists_an_error_that_began_late_in_the_baseline() {
+    let selection =
+        [generated("app=a", 1000, |n| if n % 25 == 0 { "ERROR no route" } else { "served" }.to_owned())];
+    let late = [stream("app=a", &[(975, "served"), (25, "ERROR no route")])];
+    assert_eq!(patterns(&over_time(&selection, &late)), [(Change::Began, "ERROR no route")]);
+    assert_eq!(patterns(&over_time(&late, &late)), []);
+}
+
+#[test]
 fn ids_times_and_measurements_are_not_settings() {
     let lines = |n: usize| {
         format!(
