@@ -116,15 +116,26 @@ impl Pattern {
     pub fn to_regex(&self) -> String {
         // Unicode classes are expensive to compile, and needed only to tell words of other scripts apart.
         let letters = if self.0.is_ascii() { "" } else { r"\pL" };
-        let mut regex = String::from("(?s)^");
+        let value = format!(r"(?:{NUMBER_REGEX}[\w./+µ-]*|[^ -~{letters}]|\[[AKm])+");
+        format!("(?s){}", self.regex_with(&value, &format!(r"(?:[^ \t\n]|{NUMBER_REGEX})+")))
+    }
+
+    /// Like [`Self::to_regex`], but short enough to read, with the expression `value` for each masked value. It may miss
+    /// lines of the pattern.
+    pub fn to_short_regex(&self, value: &str) -> String {
+        self.regex_with(value, r"\S+")
+    }
+
+    fn regex_with(&self, value: &str, word: &str) -> String {
+        let mut regex = String::from("^");
         for character in self.0.chars() {
             if regex.len() >= MAX_REGEX_BYTES {
                 return regex;
             }
             // Writing to a `String` cannot fail.
             let _ = match u8::try_from(character) {
-                Ok(MASK) => write!(regex, r"(?:{NUMBER_REGEX}[\w./+µ-]*|[^ -~{letters}]|\[[AKm])+"),
-                Ok(WORD) => write!(regex, r"(?:[^ \t\n]|{NUMBER_REGEX})+"),
+                Ok(MASK) => regex.write_str(value),
+                Ok(WORD) => regex.write_str(word),
                 Ok(CUT | ANY) => write!(regex, ".+"),
                 Ok(b'\t' | b'\n' | b'\r') => write!(regex, "{}", character.escape_default()),
                 _ if r"\.+*?()|[]{}^$".contains(character) => write!(regex, r"\{character}"),

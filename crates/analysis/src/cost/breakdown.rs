@@ -3,6 +3,7 @@
 //! Blocks mix the patterns of a stream, so their sizes cannot be read from metadata. Line counts and lengths are
 //! exact, and compressing each pattern's sampled entries tells what a byte of it costs.
 
+use std::cell::OnceCell;
 use std::io::{self, Write};
 
 use rustc_hash::FxHashMap;
@@ -35,6 +36,7 @@ pub(super) struct Part<'a> {
     pub(super) stored_bytes: f64,
     raw_bytes: u64,
     stats: &'a LineStats,
+    is_evidence: OnceCell<bool>,
     /// In the order of a block.
     sample: Vec<&'a SampledEntry>,
 }
@@ -64,6 +66,7 @@ impl<'a> Breakdown<'a> {
                 stored_bytes: 0.0,
                 raw_bytes: 0,
                 stats,
+                is_evidence: OnceCell::new(),
                 sample: samples.remove(&(Some(pattern), *group)).unwrap_or_default(),
             }));
         }
@@ -107,6 +110,12 @@ impl<'a> Breakdown<'a> {
 }
 
 impl Part<'_> {
+    /// Returns `true` if curves or the diagnosis of runs need the lines.
+    pub(super) fn is_evidence(&self) -> bool {
+        let mut examples = self.stats.examples.iter().map(|example| String::from_utf8_lossy(&example.line));
+        *self.is_evidence.get_or_init(|| examples.any(|line| skald_diagnosis::is_evidence(&line)))
+    }
+
     /// Returns the fraction of the lines for which `matches` returns `true`. It also receives the labels of the
     /// line's stream, if they are known.
     pub(super) fn fraction(&self, matches: impl Fn(&[u8], Option<&Labels>) -> bool) -> f64 {

@@ -12,7 +12,7 @@ use skald_model::regex::{Mode, Regex};
 use skald_model::retention::Retention;
 use skald_model::time::DAY;
 use skald_model::{Labels, Limits, MatchOp, Matcher, Selector};
-use skald_patterns::MinedPattern;
+use skald_patterns::{MinedPattern, Pattern};
 
 use super::breakdown::{Breakdown, Part};
 use super::selectors::without_internal_labels;
@@ -23,6 +23,8 @@ const SAMPLING_RATE: f64 = 0.1;
 const MAX_EXCLUSIONS: usize = 3;
 /// The retention periods to suggest, in days. The first that is shorter than the current one applies.
 const RETENTION_DAYS: [i64; 3] = [7, 3, 1];
+/// Ways to match a masked value, from narrow to wide. The first two keep a line that has `nan` in place of a number.
+const VALUE_EXPRESSIONS: [&str; 3] = [r"\d\S*", r"\S*\d\S*", ".+"];
 /// Common ways in which a line declares the level debug or trace: a field, a word in capitals, and brackets.
 const DEBUG_EXPRESSIONS: [&str; 3] = [
     r#"(?i)\b(level|lvl|severity|levelname)"?\s*[:=]\s*"?(debug|trace)\b"#,
@@ -81,18 +83,24 @@ struct Effect {
     intended_bytes: f64,
     other_bytes: f64,
     has_errors: bool,
+    /// Whether it matches lines that curves or the diagnosis of runs need.
+    has_evidence: bool,
 }
 
 impl Advisor<'_> {
     /// Returns the stages that drop and sample `mined`, the pattern at `index`. Returns none if the collector cannot
     /// select its lines.
     pub(super) fn for_pattern(&self, index: usize, mined: &MinedPattern) -> Vec<Saving> {
-        let compile = |pattern: &skald_patterns::Pattern| Regex::new(&pattern.to_regex(), Mode::Search).ok();
-        let exclusions = if mined.exclusions.len() > MAX_EXCLUSIONS { &[] } else { &mined.exclusions[..] };
-        let except = exclusions.iter().map(compile).collect();
-        let Some((line, except)) = compile(&mined.pattern).zip(except) else { return Vec::new() };
-        let condition = Condition { label: None, line: Some(line), except };
-        let effect = self.effect(&condition, |part| part.pattern == index);
+        let is_intended = |part: &Part<'_>| part.pattern == index;
+        let conditions = Condition::for_pattern(mined).into_iter();
+        let mut candidates = conditions.map(|condition| (self.effect(&condition, is_intended), condition));
+        let Some(exact) = candidates.next_back() else { return Vec::new() };
+        let simple = candidates.find(|(effect, _)| {
+            effect.other_bytes <= exact.0.other_bytes
+                && effect.intended_bytes >= 0.95 * exact.0.intended_bytes
+        });
+
+        let (effect, condition) = simple.unwrap_or(exact);
         if effect.intended_bytes == 0.0 {
             return Vec::new();
         }
@@ -133,6 +141,7 @@ impl Advisor<'_> {
             *bytes += part.stored_bytes * fraction;
             let is_error = matches!(part.level, "error" | "critical" | "fatal");
             effect.has_errors |= is_error && (fraction > 0.0 || is_intended(part));
+            effect.has_evidence |= fraction > 0.0 && part.is_evidence();
         }
         effect
     }
@@ -141,6 +150,10 @@ impl Advisor<'_> {
         let mut cautions = Vec::new();
         if effect.has_errors {
             cautions.push("This discards error lines.".to_owned());
+        }
+        if effect.has_evidence {
+            cautions.push("This discards training progress or the outcome of runs. Curves, and the detection of failures, NaN \
+                 and stalls, need these lines.".to_owned());
         }
         if effect.other_bytes > 0.0 {
             let bytes = format_bytes(effect.other_bytes.ceil() as u64);
@@ -158,6 +171,18 @@ impl Advisor<'_> {
 }
 
 impl Condition {
+    /// Returns conditions for the lines of `mined`, from the most readable to the most exact.
+    fn for_pattern(mined: &MinedPattern) -> Vec<Self> {
+        let exclusions = if mined.exclusions.len() > MAX_EXCLUSIONS { &[] } else { &mined.exclusions[..] };
+        let with = |to_regex: &dyn Fn(&Pattern) -> String| {
+            let compile = |pattern| Regex::new(&to_regex(pattern), Mode::Search).ok();
+            let except = exclusions.iter().map(compile).collect::<Option<_>>()?;
+            Some(Self { label: None, line: Some(compile(&mined.pattern)?), except })
+        };
+        let readable = VALUE_EXPRESSIONS.iter().map(|value| with(&|pattern| pattern.to_short_regex(value)));
+        readable.chain([with(&Pattern::to_regex)]).flatten().collect()
+    }
+
     fn debug_lines(expression: &str) -> Option<Self> {
         let compile = |text| Regex::new(text, Mode::Search).ok();
         Some(Self {

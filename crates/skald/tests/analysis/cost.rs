@@ -164,6 +164,16 @@ fn snippets_do_what_they_say() {
 }
 
 #[test]
+fn dropping_losses_has_a_caution_and_a_short_expression() {
+    let (_dir, server) = Server::start_temp(&[]);
+    let lines = (0..200).map(|step| format!("step={step} loss=0.{step} lr=1e-05"));
+    server.push_lines(&json!({"app": "a"}), now() - 600 * SECOND, MILLISECOND, lines);
+    let drop = &cost(&server, &[])["detail"]["patterns"][0]["savings"][0];
+    assert_contains(&drop["cautions"].to_string(), &["Curves"]);
+    assert_contains(drop["snippet"].as_str().unwrap(), &[r"'^step=\d\S* loss=\d\S* lr=\d\S*$'"]);
+}
+
+#[test]
 fn drops_debug_lines_by_their_label() {
     let (_dir, server) = Server::start_temp(&[]);
     let (debug, info) = (json!({"app": "a", "level": "DEBUG"}), json!({"app": "a", "level": "info"}));
