@@ -26,7 +26,7 @@ interface Totals {
 }
 
 interface Difference extends Span {
-  change: 'new' | 'more' | 'less' | 'gone' | 'changed'
+  change: 'new' | 'began' | 'more' | 'less' | 'gone' | 'changed'
   lines: number
   baseline_lines: number
   query: string
@@ -301,7 +301,7 @@ function PatternRow({ row }: { row: PatternChange }) {
   const level = parseLevel(row.level)
   const factor = change === 'more' ? lines / expected : change === 'less' ? expected / lines : 0
   return (
-    <li class={change === 'new' || change === 'more' ? `is-${level}` : ''}>
+    <li class={['new', 'began', 'more'].includes(change) ? `is-${level}` : ''}>
       <span
         class={`change ${change}`}
         title={`Without a change, about ${Math.round(expected)} lines were expected`}

@@ -1,12 +1,12 @@
 /** Charts a numeric field of several runs against step or time. See "Curves" in docs/api.md. */
 
 import { useSignal } from '@preact/signals'
-import { useEffect } from 'preact/hooks'
+import { useEffect, useMemo } from 'preact/hooks'
 import { isAbort, request, rfc3339ToNanos } from './api'
 import { Chart, type HorizontalAxis, type Point, type Series } from './chart'
 import { Warnings } from './report'
 import { formatValue, linearAxis, widen } from './scale'
-import { following, navigate, refreshCount, view } from './state'
+import { following, navigate, refreshCount, smoothing, view } from './state'
 import { isLive, resolveRange } from './time'
 
 /** The server's limit on the number of `query` parameters. */
@@ -54,6 +54,19 @@ function toSeries(report: Report, runs: Run[]): Series[] {
     last: last === null ? undefined : toNumber(last),
     points: points.map(({ y, timestamp, ...rest }) => ({ ...rest, y: toNumber(y), at: rfc3339ToNanos(timestamp) })),
   }))
+}
+
+/** Returns the exponential moving average, corrected for its start. The band keeps the original values. */
+function smooth(points: Point[], weight: number): Point[] {
+  let sum = 0
+  let total = 0
+  return points.map((point) => {
+    if (!Number.isFinite(point.y)) return point
+    sum = sum * weight + point.y
+    total = total * weight + 1
+    const y = sum / total
+    return { ...point, y, min: Math.min(y, point.min ?? point.y), max: Math.max(y, point.max ?? point.y) }
+  })
 }
 
 /** Formats seconds as `4.5 s`, `3 min 20 s` or `26 h 5 min`. */
@@ -130,6 +143,11 @@ export function Curves({ runs }: { runs: Run[] }) {
 }
 
 function CurveChart({ report, runs, series }: { report: Report; runs: Run[]; series: Series[] }) {
+  const weight = Number(smoothing.value)
+  const smoothed = useMemo(
+    () => (weight ? series.map((one) => ({ ...one, points: smooth(one.points, weight) })) : series),
+    [series, weight],
+  )
   const nameRun = (warning: string) =>
     warning.replace(/^query (\d+)/, (_, number) => `run ${runs[number - 1].name}`)
   const warnings = <Warnings warnings={report.warnings.map(nameRun)} />
@@ -152,7 +170,7 @@ function CurveChart({ report, runs, series }: { report: Report; runs: Run[]; ser
   return (
     <Chart
       label={`${report.field} against ${axisName(report.x)} for ${runs.map(({ name }) => name).join(', ')}`}
-      series={series}
+      series={smoothed}
       axis={horizontalAxis(report.x, series)}
       onPick={showLine}
       controls={
@@ -176,6 +194,17 @@ function CurveChart({ report, runs, series }: { report: Report; runs: Run[]; ser
             >
               {options([...AXES.keys(), ...report.fields, report.x], axisName)}
             </select>
+          </label>
+          <label>
+            Smoothing
+            <input
+              type="range"
+              min="0"
+              max="0.99"
+              step="0.01"
+              value={smoothing.value}
+              onInput={(event) => (smoothing.value = event.currentTarget.value)}
+            />
           </label>
         </>
       }

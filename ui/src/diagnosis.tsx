@@ -12,6 +12,12 @@ export interface Run {
   service: string
   status: string
   cause: string
+  category: string | null
+  signature: string
+  files: string[]
+  duration_seconds: number | null
+  loss: number | null
+  settings: Record<string, string>
   first: string
   last: string
   lines: number
@@ -24,6 +30,7 @@ export interface Run {
 
 const STATES = {
   error: 'failed first',
+  unexplained: 'exited',
   killed: 'killed',
   silent: 'went silent',
   nan: 'NaN first',
@@ -60,7 +67,7 @@ interface Report extends Run {
 /** What a status means if there is no finding to show. */
 const EXPLANATIONS: Record<string, string> = {
   running: 'The run is still logging, and has no error that it did not recover from.',
-  succeeded: 'The run logged that it completed.',
+  succeeded: 'The run completed.',
   stopped: 'The run no longer logs, and no line says whether it completed or failed.',
 }
 
@@ -115,6 +122,7 @@ export function Diagnosis({ id, by, baseline }: { id: string; by: string; baseli
       <article class={`finding${finding.recovered ? ' recovered' : ''}`}>
         <h2>
           {finding.recovered && 'Recovered from '}
+          {finding.kind === 'unexplained' && !finding.recovered && 'Cause unknown: '}
           {describe(finding)}
         </h2>
         {!finding.message.endsWith(finding.text) && (

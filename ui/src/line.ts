@@ -139,6 +139,35 @@ export function parseLine(line: string): ParsedLine {
   return { message: messagePair?.value ?? '', pairs, messagePair, parser }
 }
 
+/** The time with which a line starts, if a level follows soon. */
+const LEADING_TIME =
+  /^\[?(?:\d{4}-\d\d-\d\d[T ])?\d\d:\d\d:\d\d[.,\d]*(?:Z|[+-]\d\d:?\d\d)?\]? +(?=.{0,60}\b(?:TRACE|DEBUG|INFO|WARN|ERROR|FATAL)\b)/
+/** A logger's header ends within this many characters. */
+const HEADER_LENGTH = 200
+/** A line of this length fits into a row. */
+const SHORT_LINE_LENGTH = 110
+
+/**
+ * Shortens the header of a long line, such as Logback and Log4j write, so that its message fits into a row. Drops the
+ * time and padding, and abbreviates packages, thread names and IDs.
+ */
+export function condenseHeader(line: string): string {
+  const end = line.search(/\n|$/)
+  if (end <= SHORT_LINE_LENGTH || !LEADING_TIME.test(line)) return line
+
+  const separator = line.slice(0, Math.min(end, HEADER_LENGTH)).match(/^.*?\w\.[A-Z][\w$#:]*\]? +[-:] /)
+  const length = separator?.[0].length ?? Math.min(end, HEADER_LENGTH)
+  const header = line
+    .slice(0, length)
+    .replace(LEADING_TIME, '')
+    .replace(/ \d+ --- /, ' ')
+    .replace(/\b(?:[a-z]\w*\.){2,}(?=[A-Z])/, '…')
+    .replace(/\b([0-9a-f]{6})[0-9a-f]{10,}\b/g, '$1…')
+    .replace(/\[ *([^\]\s]{6})[^\]\s]{6,}([^\]\s]{6}\d)\]/, '[$1…$2]')
+    .replace(/ {2,}/g, ' ')
+  return header + line.slice(length)
+}
+
 /** Returns true if a row shows this information anyway. `time=0.53` and `level=3` are not redundant. */
 const isRedundant = ({ key, value }: Pair) =>
   /^(level|lvl|severity|levelname)$/i.test(key)

@@ -7,7 +7,7 @@ import type { Entry } from './api'
 import { Details, showContext } from './details'
 import type { Feed } from './feed'
 import { formatCount } from './histogram'
-import { entryLevel, fieldValue, parseEntry, sourceLabel, visiblePairs } from './line'
+import { condenseHeader, entryLevel, fieldValue, parseEntry, sourceLabel, visiblePairs } from './line'
 import { highlightPattern } from './logql'
 import { LogText } from './logtext'
 import { type Shortening, planShortening, shorten } from './shorten'
@@ -254,6 +254,9 @@ class Row extends Component<RowProps> {
     const { date, time } = dateTimeParts(BigInt(entry.ts), options.utc)
     const severity = entryLevel(entry)
     const pairs = options.raw ? [] : visiblePairs(parsed)
+    const condensed = condenseHeader(parsed.message)
+    const hidesMatch = options.highlight && condensed.search(options.highlight) < 0
+    const message = hidesMatch ? parsed.message : condensed
     return (
       <div
         class={`row is-${severity}${isOpen ? ' open' : ''}${isCurrent ? ' current' : ''}${isTarget ? ' target' : ''}`}
@@ -277,7 +280,7 @@ class Row extends Component<RowProps> {
             )
           })}
           <span class="text">
-            <LogText text={options.raw ? entry.line : parsed.message} highlight={options.highlight} compact />
+            <LogText text={options.raw ? entry.line : message} highlight={options.highlight} compact />
             {pairs.map(({ key, value }, i) => (
               <span key={i} class="pair">
                 {(i > 0 || parsed.message) && ' '}

@@ -154,6 +154,8 @@ function persistedSignal<T extends string | boolean>(name: string, fallback: T) 
 }
 
 export const wrap = persistedSignal<boolean>('wrap', false)
+/** The weight of the past in smoothed curves, from 0 to 0.99. */
+export const smoothing = persistedSignal<string>('smoothing', '0')
 export const utc = persistedSignal<boolean>('utc', false)
 export const oldestFirst = persistedSignal<boolean>('oldestFirst', false)
 export const raw = persistedSignal<boolean>('raw', false)

@@ -76,9 +76,12 @@ export function dateTimeParts(timestamp: bigint, utc: boolean) {
 
 const MONTHS = ['Jan', 'Feb', 'Mar', 'Apr', 'May', 'Jun', 'Jul', 'Aug', 'Sep', 'Oct', 'Nov', 'Dec']
 
+/** Formats a timestamp as `5 Jan 14:30`, with the year unless it is the current one. */
 export function formatShort(timestamp: bigint, utc: boolean): string {
   const { date, time } = dateTimeParts(timestamp, utc)
-  return `${Number(date.slice(8))} ${MONTHS[Number(date.slice(5, 7)) - 1]} ${time.slice(0, 5)}`
+  const year = date.slice(0, 4)
+  const day = `${Number(date.slice(8))} ${MONTHS[Number(date.slice(5, 7)) - 1]}`
+  return `${dateTimeParts(now(), utc).date.startsWith(year) ? day : `${day} ${year}`} ${time.slice(0, 5)}`
 }
 
 /** Returns true if a time of day does not identify a moment in `span`: the span is long, or it ended before today. */
@@ -143,6 +146,7 @@ export function axisTicks(start: number, end: number, maxTicks: number, utc: boo
 /** Formats an axis label with a precision that suits the length of the axis. */
 export function formatTick(tick: number, spanSeconds: number, utc: boolean): string {
   const time = BigInt(tick) * SECOND
+  if (spanSeconds > 4 * 86400) return formatShort(time, utc).replace(/ \S+$/, '')
   return spanSeconds > 20 * 3600
     ? formatShort(time, utc)
     : dateTimeParts(time, utc).time.slice(0, spanSeconds < 300 ? 8 : 5)

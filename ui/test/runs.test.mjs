@@ -73,6 +73,58 @@ export default {
     await screenshot(page, 'runs-curves')
   },
 
+  async 'the table of a sweep is searched, filtered, sorted and grouped'({ page }) {
+    const server = await Server.start('sweep')
+    const job = (batch) => {
+      const ending =
+        batch > 8 ? `RuntimeError: CUDA out of memory. Tried to allocate ${batch} GiB` : 'Training completed'
+      const lines = [
+        `batch_size=${batch} layers=2`,
+        'step=1 loss=9',
+        'step=2 loss=1',
+        `step=3 loss=${batch}`,
+        ending,
+      ]
+      return {
+        stream: { job: 'slurm', filename: `/logs/slurm-${batch}.out` },
+        values: makeEntries(5, (i) => lines[i]),
+      }
+    }
+    await server.push([8, 32, 4, 16].map(job))
+    await page.goto(`${server.url}/?tab=runs`)
+    const waitForRuns = (ids) =>
+      page.waitForFunction(
+        (ids) => [...document.querySelectorAll('.run-name')].map((name) => name.innerText).join() === ids,
+        ids,
+      )
+
+    await page.getByTitle('Sort by batch_size').click()
+    await waitForRuns('4,8,16,32')
+    expect(!(await page.getByTitle('Sort by layers').count()), 'a setting that does not differ has no column')
+    await page.getByRole('combobox', { name: 'Category' }).selectOption('out_of_memory')
+    await waitForRuns('16,32')
+    await page.getByRole('checkbox', { name: 'Group by cause' }).check()
+    await page.getByRole('button', { name: /^2 failed out of memory/ }).click()
+    await page.getByRole('searchbox', { name: 'Search runs' }).fill('batch_size=32')
+    await waitForRuns('32')
+    await checkAccessibility(page)
+
+    await page.getByRole('checkbox', { name: 'Chart 32' }).check()
+    await waitVisible(page.locator('.chart-plot'))
+    const before = await page.locator('.chart-plot').innerHTML()
+    await page.getByRole('slider', { name: 'Smoothing' }).fill('0.9')
+    await page.waitForFunction((before) => document.querySelector('.chart-plot').innerHTML !== before, before)
+  },
+
+  async 'a long header leaves room for the message'({ page }) {
+    const server = await Server.start('java')
+    const line =
+      '2026-01-05 10:00:00.123 ERROR 1 --- [http-nio-8080-exec-12] org.example.orders.service.impl.OrderService   : no seat is left'
+    await server.push([{ stream: { app: 'orders' }, values: makeEntries(1, () => line) }])
+    await page.goto(server.url)
+    await waitVisible(rows(page, 'ERROR [http-n…exec-12] …OrderService : no seat is left'))
+  },
+
   async 'lists finished runs of 30 days beside a busy service, with their ranks and errors'({ page }) {
     const server = await Server.start('finished')
     const traceback = [

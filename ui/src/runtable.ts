@@ -1,0 +1,72 @@
+/** Filters, sorts and groups the rows of the Runs tab. */
+
+import type { Run } from './diagnosis'
+
+/** From worst to best. */
+export const STATUSES = ['failed', 'diverged', 'stalled', 'running', 'cancelled', 'stopped', 'succeeded', 'unknown']
+export const PROBLEMS = STATUSES.slice(0, 3)
+
+const MAX_SETTING_COLUMNS = 3
+const COMMON_SETTINGS = /batch.?size|^lr$|learning.rate/i
+
+export type SortValue = string | number | null | undefined
+
+export const categoryName = (category: string) => category.replaceAll('_', ' ')
+
+/** Returns true if each word of `search` is in the run's name, outcome, service or path, or is a setting as `name=value`. */
+export function matchesSearch(run: Run, search: string): boolean {
+  const words = search.toLowerCase().split(/\s+/).filter(Boolean)
+  if (!words.length) return true
+  const text = [run.id, run.status, categoryName(run.category ?? ''), run.cause, run.service, run.files[0]]
+    .join(' ')
+    .toLowerCase()
+  const hasSetting = (word: string) =>
+    Object.entries(run.settings).some((pair) => pair.join('=').toLowerCase() === word)
+  return words.every((word) => text.includes(word) || (word.includes('=') && hasSetting(word)))
+}
+
+const collator = new Intl.Collator('en', { numeric: true })
+
+/** `direction` is 1 or -1. Runs without a value come last either way. */
+export function sortRuns(runs: Run[], value: (run: Run) => SortValue, direction: number): Run[] {
+  return runs.toSorted((first, second) => {
+    const a = value(first)
+    const b = value(second)
+    if (a == null || b == null) return Number(a == null) - Number(b == null)
+    const difference = Number(a) - Number(b)
+    return direction * (Number.isNaN(difference) ? collator.compare(String(a), String(b)) : difference)
+  })
+}
+
+/** Returns the runs by `key`, the largest group first. */
+export function groupRuns(runs: Run[], key: (run: Run) => string): [string, Run[]][] {
+  const groups = new Map<string, Run[]>()
+  for (const run of runs) {
+    const name = key(run)
+    if (!groups.has(name)) groups.set(name, [])
+    groups.get(name)!.push(run)
+  }
+  return [...groups].sort(([, a], [, b]) => b.length - a.length)
+}
+
+/** Returns the settings that best tell `runs` apart. At least a third of the runs have each. */
+export function differingSettings(runs: Run[]): string[] {
+  const counts = new Map<string, number>()
+  for (const { settings } of runs)
+    for (const name of Object.keys(settings)) counts.set(name, (counts.get(name) ?? 0) + 1)
+
+  const names = [...counts.keys()].filter((name) => counts.get(name)! * 3 >= runs.length)
+  names.sort(
+    (a, b) => Number(COMMON_SETTINGS.test(b)) - Number(COMMON_SETTINGS.test(a)) || counts.get(b)! - counts.get(a)!,
+  )
+
+  const seen = new Set<string>()
+  const isInformative = (name: string) => {
+    const values = runs.map(({ settings }) => settings[name])
+    const column = values.join('\n')
+    const isNew = !seen.has(column)
+    seen.add(column)
+    return isNew && new Set(values.filter(Boolean)).size > 1
+  }
+  return names.filter(isInformative).slice(0, MAX_SETTING_COLUMNS)
+}
