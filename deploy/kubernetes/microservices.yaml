@@ -362,6 +362,18 @@ data:
         - __meta_kubernetes_pod_controller_kind
         - __meta_kubernetes_pod_controller_name
         target_label: job
+      - regex: ;*([^;]+).*
+        source_labels:
+        - __meta_kubernetes_pod_label_jobset_sigs_k8s_io_jobset_name
+        - __meta_kubernetes_pod_label_training_kubeflow_org_job_name
+        - __meta_kubernetes_pod_label_batch_kubernetes_io_job_name
+        target_label: job_name
+      - regex: Job;DeadlineExceeded;(.+)
+        source_labels:
+        - __meta_kubernetes_event_kind
+        - __meta_kubernetes_event_reason
+        - __meta_kubernetes_event_name
+        target_label: job_name
       - regex: (.+);(.+);(.+)
         replacement: $1/$2/$3
         source_labels:
@@ -418,6 +430,18 @@ data:
         - __meta_kubernetes_pod_controller_kind
         - __meta_kubernetes_pod_controller_name
         target_label: job
+      - regex: ;*([^;]+).*
+        source_labels:
+        - __meta_kubernetes_pod_label_jobset_sigs_k8s_io_jobset_name
+        - __meta_kubernetes_pod_label_training_kubeflow_org_job_name
+        - __meta_kubernetes_pod_label_batch_kubernetes_io_job_name
+        target_label: job_name
+      - regex: Job;DeadlineExceeded;(.+)
+        source_labels:
+        - __meta_kubernetes_event_kind
+        - __meta_kubernetes_event_reason
+        - __meta_kubernetes_event_name
+        target_label: job_name
       - regex: (.+);(.+);(.+)
         replacement: $1/$2/$3
         source_labels:
@@ -2742,7 +2766,7 @@ spec:
         app.kubernetes.io/instance: loki
         app.kubernetes.io/name: skald
       annotations:
-        checksum/config: 1754b529701b0e4254f20e5d7869c0d15a044ca4f76158b70c00dc7b4f79decb
+        checksum/config: 56ba2832ff2accbf56309668302e38606aea69d190b915102c6d0103c95773b9
         checksum/secrets: 7e9a0f0eceb609457af2a8ebefde1cf832ccdd8a0bee6bf48f5cf1f875aa47bb
         prometheus.io/port: "9080"
         prometheus.io/scrape: "true"

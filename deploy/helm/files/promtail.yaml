@@ -52,6 +52,18 @@ scrape_configs:
       - source_labels: [__meta_kubernetes_pod_controller_kind, __meta_kubernetes_pod_controller_name]
         regex: Job;(.+)
         target_label: job
+      # job_name: the run of a batch workload. It is the name of the JobSet, of the PyTorchJob or other Kubeflow job, or of
+      # the Job. The Job that submits a RayJob has its name and its output.
+      - source_labels:
+          - __meta_kubernetes_pod_label_jobset_sigs_k8s_io_jobset_name
+          - __meta_kubernetes_pod_label_training_kubeflow_org_job_name
+          - __meta_kubernetes_pod_label_batch_kubernetes_io_job_name
+        regex: ;*([^;]+).*
+        target_label: job_name
+      # Only an event of the Job itself says that it ran out of time.
+      - source_labels: [__meta_kubernetes_event_kind, __meta_kubernetes_event_reason, __meta_kubernetes_event_name]
+        regex: Job;DeadlineExceeded;(.+)
+        target_label: job_name
       # For Airflow task pods, use namespace/DAG/task.
       - source_labels:
           - __meta_kubernetes_namespace
