@@ -21,6 +21,7 @@ export interface Point {
   x: number
   /** NaN and infinities are marked instead of drawn. */
   y: number
+  unsmoothed?: number
   /** For a point that is the mean of several values: their number and their extremes, which are drawn as a band. */
   count?: number
   min?: number
@@ -90,7 +91,7 @@ function summarize(series: Series, index: number) {
     last: series.last ?? series.points.at(-1)?.y,
     min: statistic(Infinity, (min, point) => Math.min(min, point.min ?? point.y)),
     max: statistic(-Infinity, (max, point) => Math.max(max, point.max ?? point.y)),
-    mean: statistic(0, (mean, point) => mean + point.y * ((point.count ?? 1) / total)),
+    mean: statistic(0, (mean, point) => mean + (point.unsmoothed ?? point.y) * ((point.count ?? 1) / total)),
     firstNonFinite: series.points.find((point) => !isFinitePoint(point)),
     nonFiniteCount: count(series.points) - total,
   }

@@ -65,7 +65,13 @@ function smooth(points: Point[], weight: number): Point[] {
     sum = sum * weight + point.y
     total = total * weight + 1
     const y = sum / total
-    return { ...point, y, min: Math.min(y, point.min ?? point.y), max: Math.max(y, point.max ?? point.y) }
+    return {
+      ...point,
+      y,
+      unsmoothed: point.y,
+      min: Math.min(y, point.min ?? point.y),
+      max: Math.max(y, point.max ?? point.y),
+    }
   })
 }
 

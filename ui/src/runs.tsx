@@ -297,7 +297,7 @@ function Header({ column, direction }: { column: Column; direction: number }) {
         title={`Sort by ${column.name}`}
         onClick={() => (order.value = { column: column.name, direction: -direction || 1 })}
       >
-        {column.name.split(/(?<=_)/).map((word) => [word, <wbr />])}
+        {column.name.split(/(?<=_)/).map((word, i) => [i > 0 && <wbr />, word])}
       </button>
     </th>
   )

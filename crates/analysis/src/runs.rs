@@ -167,14 +167,19 @@ impl<'a> Inquiry<'a> {
         now: Timestamp,
     ) -> Result<Self> {
         let mut accounting = Accounting::default();
-        if runs.iter().any(|run| run.job_id().is_some()) {
+        if runs.iter().any(|run| !run.files.is_empty()) {
             let files = Selection {
                 query: format!("{{{FILENAME}=~{}}}", quote(".*sacct[^/]*")),
                 range: selection.range,
             };
             let rows = analyzer.entries(&files, Direction::Backward, ACCOUNTING_ROWS).await?;
             let parse = move |_: &Cancellation| {
-                rows.iter().rev().for_each(|row| accounting.add(&String::from_utf8_lossy(&row.line)));
+                for row in rows.iter().rev() {
+                    accounting.add(
+                        row.labels.stream.get(FILENAME).unwrap_or_default(),
+                        &String::from_utf8_lossy(&row.line),
+                    );
+                }
                 Ok(accounting)
             };
             accounting = analyzer.compute(parse).await?;
@@ -184,7 +189,7 @@ impl<'a> Inquiry<'a> {
 
     async fn report(&self, candidate: &Candidate, depth: Depth) -> Result<RunReport> {
         let scope = candidate.scope(self.selection, self.runs);
-        let verdict = candidate.job_id().and_then(|id| self.accounting.line(id, candidate.extent.last));
+        let verdict = candidate.only_job().and_then(|file| self.accounting.line(file, candidate.extent.last));
         let reader = Reader { analyzer: self.analyzer, run: candidate, scope: &scope, depth, now: self.now };
         let (collected, diagnosis) = reader.examine(verdict).await?;
 

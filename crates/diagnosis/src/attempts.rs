@@ -122,7 +122,8 @@ impl Context<'_> {
             event.progress.is_some()
                 || matches!(
                     event.kind,
-                    Kind::Completion(Claim::Sentence | Claim::Framework) | Kind::Verdict(Verdict::Succeeded)
+                    Kind::Completion(Claim::Sentence | Claim::Framework)
+                        | Kind::Verdict(Verdict::Succeeded | Verdict::ContainerCompleted)
                 )
         });
         let Some(last_work) = last_work else { return Vec::new() };
@@ -159,6 +160,7 @@ impl Context<'_> {
         });
         let circumstances = Circumstances {
             workers: workers.collect(),
+            activities: &self.evidence.activities,
             heartbeats: &self.evidence.heartbeats,
             now: self.now,
         };

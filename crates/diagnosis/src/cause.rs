@@ -140,7 +140,7 @@ impl<'s, 'a> Suspects<'s, 'a> {
             let is_last_of_rank = fault.worker.is_known() && fault.worker != first.worker;
             let is_adjacent = first.follows(fault) && self.timeline.distance(fault, first) <= MAX_BURST_GAP;
             // An exception that ended a program explains more than one that the program logged.
-            let is_weaker = first.is_at_least(Severity::Fatal)
+            let is_weaker = first.fault().is_some_and(|first| !fault.is_at_least(first.severity))
                 && !(fault.is_at_least(Severity::Crash) && fault.text.contains('\n'));
             if (is_last_of_rank || is_adjacent) && !is_weaker {
                 first = fault;

@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 
 use crate::WorkerId;
 use crate::event::{Claim, Event};
-use crate::extract::progress::{Counter, Progress, Unit};
+use crate::extract::progress::{Counter, Unit};
+use crate::messages::{Meaning, Meanings};
 use crate::report::signature;
 use crate::timeline::{MAX_CLOCK_SKEW, Timeline, Trail, after};
 
@@ -12,6 +13,7 @@ use crate::timeline::{MAX_CLOCK_SKEW, Timeline, Trail, after};
 const MAX_EPILOGUE_LINES: usize = 12;
 /// The same after a single word, or if the main loop did not reach its end.
 const MAX_LAST_LINES: usize = 4;
+const MAX_STAGES: u64 = 9;
 
 /// `is_live` says that more lines may be on their way, so that the last ones need not be the end.
 pub(crate) fn is_complete(timeline: &Timeline<'_>, is_live: bool) -> bool {
@@ -26,7 +28,17 @@ fn reached_last_step(timeline: &Timeline<'_>, counter: Counter, is_live: bool) -
         || (!is_live
             && counter.total == counter.position.checked_add(1)
             && starts_at_zero(timeline, counter));
-    counter.unit >= Unit::Step && is_at_end && !is_in_inner_loop(timeline, is_live)
+    // Scripts number their stages too, and announce each before its work.
+    let is_stage = counter.position <= MAX_STAGES
+        && timeline
+            .events
+            .iter()
+            .filter_map(|event| event.progress.as_ref())
+            .all(|progress| !progress.has_loss)
+        && timeline
+            .last_progress()
+            .is_some_and(|last| last.text.ends_with(|c: char| c.is_alphabetic() || c == '.'));
+    counter.unit >= Unit::Step && is_at_end && !is_stage && !is_in_inner_loop(timeline, is_live)
 }
 
 /// Returns `true` if a source ends as that of a finished program does. `counter` is that of the main loop.
@@ -56,10 +68,7 @@ fn says_so<'a>(timeline: &Timeline<'a>, trail: &Trail<'a>) -> bool {
     let last = after(&scope.progress, done).last().and_then(|event| event.progress.as_ref());
     let has_begun_more = last.is_some_and(|progress| progress.is_training() && progress.is_short_of_total());
 
-    // An init container exits before the others log.
-    let is_prelude = done.text.contains("exit_code=0")
-        && scope.routine.last().is_some_and(|last| last.time().saturating_sub(done.time()) > MAX_CLOCK_SKEW);
-    !scope.trains_after(done) && !has_begun_more && !is_prelude && overtakers(timeline, trail).is_empty()
+    !scope.trains_after(done) && !has_begun_more && overtakers(timeline, trail).is_empty()
 }
 
 /// Returns `true` if `worker` has completed its own work, even if others have more to do. A completion that workers
@@ -149,9 +158,11 @@ fn has_closing_words(
 ) -> bool {
     let Some(words) = trail.completion(claim) else { return false };
     let later = after(&trail.routine, words);
-    let has_begun_more =
-        later.iter().any(|line| line.progress.as_ref().is_some_and(Progress::is_short_of_total))
-            || later.last().is_some_and(|last| last.text.ends_with("..."));
+    let has_begun_more = later
+        .iter()
+        .filter_map(|line| line.progress.as_ref())
+        .any(|progress| progress.is_short_of_total() || (claim == Claim::Word && progress.is_training()))
+        || later.last().is_some_and(|last| Meanings::for_row(&last.text).has(Meaning::Begins));
     later.is_empty()
         || (later.len() <= max_later_lines
             && !has_begun_more

@@ -93,6 +93,8 @@ pub(crate) enum Claim {
 /// What a scheduler says, from least to most informative.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Verdict {
+    /// One container exited with 0. It need not be the last, nor the main one.
+    ContainerCompleted,
     /// The script exited with 0, which says nothing about the commands before its last.
     ScriptCompleted,
     /// The job has not ended.

@@ -12,18 +12,24 @@ use self::traces::{Announcement, Offer, Trace};
 use crate::event::{Claim, Event, Fault, Kind, Role, Severity, Verdict};
 use crate::messages::{Meaning, Meanings};
 use crate::normalize::{self, Row};
+use crate::pattern::Pattern;
 use crate::workers::Roster;
 use crate::{Level, Line, Origin, has_nan};
 
 /// In the order of precedence.
-const VERDICTS: [(Meaning, Verdict); 6] = [
+const VERDICTS: [(Meaning, Verdict); 7] = [
     (Meaning::Ended, Verdict::Ended),
     (Meaning::Succeeded, Verdict::Succeeded),
     (Meaning::Cancelled, Verdict::Cancelled),
     (Meaning::Failed, Verdict::Failed),
     (Meaning::Paused, Verdict::Paused),
     (Meaning::ScriptCompleted, Verdict::ScriptCompleted),
+    (Meaning::ContainerCompleted, Verdict::ContainerCompleted),
 ];
+
+/// A measure of a model with its value.
+static QUALITY: Pattern =
+    Pattern::new(r"(?i)(?:loss|accuracy|reward|perplexity|(?:\b|_)(?:acc|auc|rmse|mae|f1|ppl|bleu))\W+\d");
 
 /// What the previous rows of one process mean for its next row.
 #[derive(Default)]
@@ -205,6 +211,7 @@ pub fn is_evidence(text: &str) -> bool {
     let lines = [Line { text: text.to_owned(), ..Line::default() }];
     events(normalize::rows(&lines), &Roster::default()).iter().any(|event| {
         event.progress.is_some()
+            || QUALITY.is_match(&event.text)
             || event.is_at_least(Severity::Caught)
             || matches!(
                 event.kind,

@@ -17,6 +17,8 @@ use crate::{Evidence, Line, settings};
 const LOSS_LINES: usize = 12;
 /// Only the end of a longer line is searched for a loss, because it is a bar with its redraws.
 const MAX_LOSS_BYTES: usize = 2048;
+/// The number of lines at each end of a file that are searched for a time.
+const TIME_LINES: usize = 100;
 const MAX_SETTINGS: usize = 200;
 /// Timestamps in the text that are further apart belong to the data, or to runs that share a file.
 const MAX_DURATION: i64 = 60 * DAY;
@@ -81,8 +83,8 @@ fn duration_of_files(files: &[&Vec<&Line>]) -> Option<i64> {
         let arrival = lines.last()?.time.saturating_sub(lines.first()?.time);
         durations.extend((arrival >= MAX_CLOCK_SKEW).then_some(arrival));
 
-        let head = lines.iter().copied().take(Facts::HEAD_LINES);
-        let tail = lines.iter().copied().rev().take(Facts::HEAD_LINES);
+        let head = lines.iter().copied().take(TIME_LINES);
+        let tail = lines.iter().copied().rev().take(TIME_LINES);
         durations.extend(tail.clone().filter_map(stated_duration));
         for time in head.filter_map(written_time).take(1).chain(tail.filter_map(written_time).take(1)) {
             written.add(time);

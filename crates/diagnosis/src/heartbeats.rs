@@ -32,6 +32,9 @@ pub struct Heartbeats {
 }
 
 impl Heartbeats {
+    /// Heartbeats show no hang in a run that is shorter than this many nanoseconds.
+    pub const MIN_DURATION: i64 = crate::silence::MAX_QUIET_TIME;
+
     /// Finds the heartbeats in `lines`, which must be sorted by time.
     pub fn new(lines: &[Line]) -> Self {
         let mut by_origin = BTreeMap::<_, Vec<_>>::new();

@@ -5,8 +5,10 @@
 
 use std::collections::BTreeMap;
 
-use crate::Source;
+use skald_model::Timestamp;
+
 use crate::pattern::Pattern;
+use crate::{Line, Source};
 
 /// Words by which the files and directories of one run differ.
 const STREAM_WORDS: [&str; 10] =
@@ -21,6 +23,9 @@ static ROTATION: Pattern =
 static EXTENSION: Pattern =
     Pattern::new(r"(?i)(?:\.(?:log|txt|jsonl|(?:std)?(?:out|err)|o|e))+$|(\.)[oe](\d[\d.-]*)$");
 static RANK: Pattern = Pattern::new(r"(?i)(?:^|[._-])rank[._-]?(\d{1,6})$");
+/// The rank of a matrix.
+static LOW_RANK: Pattern = Pattern::new(r"(?i)(?:lora|low|svd).*rank");
+static LONG_NUMBER: Pattern = Pattern::new(r"\d{3,}(?:[_-]\d+)?");
 /// Slurm's `%j` or `%A_%a`, beside a job name or a node name.
 static JOB_ID: Pattern = Pattern::new(
     r"^slurm[._-](\d+(?:_\d+)?)(?:\.|$)|(?:^|[._-])(\d{4,}_\d+)$|^.*?(?:^|[._-])(\d{4,})$|(?:^|[._-])(\d{5,}(?:_\d+)?)[._-]|(?:^|[._-])(\d+(?:_\d+)?)$",
@@ -127,8 +132,12 @@ impl RunFile {
     fn named(parts: &[&str]) -> Self {
         let Some((name, directories)) = parts.split_last() else { return Self::default() };
         let stem = without_stream_words(&EXTENSION.replace_all(name, "$1$2"));
-        let rank = RANK.capture(&stem).and_then(|rank| rank.parse().ok());
-        let stem = RANK.replace_all(&stem, "");
+        let rank = if LOW_RANK.is_match(&stem) {
+            None
+        } else {
+            RANK.capture(&stem).and_then(|rank| rank.parse().ok())
+        };
+        let stem = if rank.is_some() { RANK.replace_all(&stem, "") } else { stem };
 
         let job_id = JOB_ID.capture(&stem);
         let is_default_name = job_id.is_some_and(|id| stem.starts_with("slurm") && stem.get(6..) == Some(id));
@@ -199,14 +208,50 @@ fn needs_parent(name: &str) -> bool {
 /// The states of Slurm jobs, from the output of `sacct`.
 #[derive(Debug, Default)]
 pub struct Accounting {
+    /// By the directory of the file, with a final slash. Clusters number their jobs independently.
+    tables: BTreeMap<String, Table>,
+}
+
+#[derive(Debug, Default)]
+struct Table {
     /// The position of the job ID among the fields of a row.
     id_column: usize,
     states: BTreeMap<String, String>,
 }
 
 impl Accounting {
+    /// Adds the next row of the file at `path`, which describes the logs in its directory and below.
+    pub fn add(&mut self, path: &str, row: &str) {
+        let directory = path.trim_end_matches(|c| c != '/');
+        self.tables.entry(directory.to_owned()).or_default().add(row);
+    }
+
+    /// Returns the state of the job that wrote `file`, as a line to append to its [`Evidence`](crate::Evidence).
+    pub fn line(&self, file: &RunFile, time: Timestamp) -> Option<Line> {
+        let name = ends(&file.run).take(2).last()?;
+        let numbers = LONG_NUMBER.find_all(name).map(|number| name[number].replace('-', "_"));
+        let mut ids: Vec<_> =
+            numbers.flat_map(|id| [id.split('_').next().unwrap_or(&id).to_owned(), id]).collect();
+        ids.reverse();
+        ids.extend(file.job_id.clone());
+
+        let mut tables =
+            self.tables.iter().rev().filter(|(directory, _)| file.source.file.starts_with(*directory));
+        let (id, state) =
+            tables.find_map(|(_, table)| ids.iter().find_map(|id| table.states.get_key_value(id)))?;
+        let source = Source { file: "sacct".to_owned(), ..Source::default() };
+        Some(Line {
+            time,
+            source: source.into(),
+            text: format!("sacct: job {id} has the state {state}"),
+            ..Line::default()
+        })
+    }
+}
+
+impl Table {
     /// Adds the next row, which may be aligned or delimited. A later state of a job replaces an earlier one.
-    pub fn add(&mut self, row: &str) {
+    fn add(&mut self, row: &str) {
         const STATES: [&str; 12] = [
             "COMPLETED",
             "FAILED",
@@ -238,19 +283,13 @@ impl Accounting {
         let Some((id, state)) = fields.get(self.id_column).zip(state) else { return };
 
         // A job whose step ran out of memory is only `FAILED`.
+        let id = id.trim_end_matches("+0");
         let job = id.split('.').next().unwrap_or(id);
         let explains_job =
             *state == "OUT_OF_MEMORY" && self.states.get(job).is_some_and(|state| state == "FAILED");
-        if job == *id || explains_job {
+        if job == id || explains_job {
             self.states.insert(job.to_owned(), (*state).to_owned());
         }
-    }
-
-    /// Returns the state of a job as a line to append to its [`Evidence`](crate::Evidence).
-    pub fn line(&self, job_id: &str, time: skald_model::Timestamp) -> Option<crate::Line> {
-        let text = format!("sacct: job {job_id} has the state {}", self.states.get(job_id)?);
-        let source = Source { file: "sacct".to_owned(), ..Source::default() };
-        Some(crate::Line { time, source: source.into(), text, ..crate::Line::default() })
     }
 }
 
@@ -298,8 +337,9 @@ mod tests {
             ("7 FAILED\n7.0 OUT_OF_ME+\n77 COMPLETED", "OUT_OF_MEMORY"),
         ] {
             let mut accounting = Accounting::default();
-            output.lines().for_each(|row| accounting.add(row));
-            assert_eq!(accounting.states["7"], state);
+            output.lines().for_each(|row| accounting.add("/a/sacct", row));
+            assert!(accounting.line(&RunFile::new("/a/l/slurm-7.out"), 0).unwrap().text.ends_with(state));
+            assert!(accounting.line(&RunFile::new("/b/slurm-7.out"), 0).is_none());
         }
     }
 }

@@ -7,10 +7,13 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
 use crate::Category;
+use crate::pattern::Pattern;
 
 /// The memory that each thread may use for the states of a table's automaton.
 const MAX_AUTOMATON_BYTES: usize = 16 << 20;
 
+/// Quoted names and directories, whose words say nothing about an error.
+static NAME: Pattern = Pattern::new(r"'[^' ]*'|\B/[^ ]*/");
 static MEANINGS: LazyLock<Table<Meaning>> = LazyLock::new(|| Table::new("row"));
 static DETAILS: LazyLock<Table<Meaning>> = LazyLock::new(|| Table::new("detail"));
 static CATEGORIES: LazyLock<Table<Category>> = LazyLock::new(|| Table::new("category"));
@@ -23,6 +26,7 @@ pub(crate) enum Meaning {
     Started,
     Succeeded,
     ScriptCompleted,
+    ContainerCompleted,
     Paused,
     Failed,
     Ended,
@@ -46,6 +50,7 @@ pub(crate) enum Meaning {
     Noise,
     // Progress and completion.
     Preparation,
+    Begins,
     FrameworkDone,
     Done,
     Closing,
@@ -88,13 +93,16 @@ impl Meanings {
 
 /// Returns the first category that matches `message`.
 pub(crate) fn category(message: &str) -> Category {
-    CATEGORIES.find(message).next().unwrap_or(Category::Unknown)
+    CATEGORIES.find(&NAME.replace_all(message, "'")).next().unwrap_or(Category::Unknown)
 }
 
-/// The sections of one kind, which are searched in a single pass.
+/// The sections of one kind.
 struct Table<T> {
     sections: Vec<T>,
-    set: RegexSet,
+    /// Finds the matches at the start of a text, and `within` the others. One automaton for both would have a state for
+    /// each combination of theirs, and take a second to warm up.
+    at_start: RegexSet,
+    within: RegexSet,
 }
 
 impl<T: Copy + DeserializeOwned> Table<T> {
@@ -111,11 +119,20 @@ impl<T: Copy + DeserializeOwned> Table<T> {
             patterns.push(lines.map(|line| format!("(?:{line})")).collect::<Vec<_>>().join("|"));
         }
 
-        let set = RegexSetBuilder::new(patterns).unicode(false).dfa_size_limit(MAX_AUTOMATON_BYTES).build();
-        Self { sections, set: set.expect("the patterns are valid") }
+        let anchored: Vec<_> = patterns.iter().map(|pattern| format!("^(?:{pattern})")).collect();
+        Self { sections, at_start: compile(&anchored), within: compile(&patterns) }
     }
 
     fn find(&self, text: &str) -> impl Iterator<Item = T> {
-        self.set.matches(text.as_bytes()).into_iter().map(|index| self.sections[index])
+        let at_start = self.at_start.matches(text.as_bytes());
+        let within = self.within.matches_at(text.as_bytes(), text.len().min(1));
+        let indexes =
+            (0..self.sections.len()).filter(move |index| at_start.matched(*index) || within.matched(*index));
+        indexes.map(|index| self.sections[index])
     }
+}
+
+fn compile(patterns: &[String]) -> RegexSet {
+    let set = RegexSetBuilder::new(patterns).unicode(false).dfa_size_limit(MAX_AUTOMATON_BYTES).build();
+    set.expect("the patterns are valid")
 }

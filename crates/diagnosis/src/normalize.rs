@@ -35,6 +35,8 @@ static HEADER: Pattern = Pattern::new(concat!(
     r"|(?:[\w.]+ +[-|] +)?(?:DEBUG|INFO|WARNING|WARN|ERROR|CRITICAL|FATAL)\b(?::[a-z_][\w.]*:| +[-|] +[\w.:<>]+ [-|]\B)?",
     r")(?: +[-|]\B|:| >>)?)+ ?",
 ));
+/// The margin of the tracebacks in an exception group.
+static GROUP_MARGIN: Pattern = Pattern::new(r"^  +(?:[|+] Exception Group |\| )");
 static LEVEL_NAME: Pattern =
     Pattern::new(r"\b(?:DEBUG|INFO|WARNING|WARN|ERROR|CRITICAL|FATAL|[IWEF]\d{3,4})\b|\[[WE] ");
 
@@ -175,6 +177,8 @@ impl Row<'_> {
                 self.level = innermost_level(&rest[..header.end]).unwrap_or(self.level);
                 self.has_header = true;
                 rest = &rest[header.end..];
+            } else if let Some(margin) = GROUP_MARGIN.find(rest) {
+                rest = &rest[margin.end..];
             } else {
                 break;
             }

@@ -3,14 +3,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use skald_model::Timestamp;
+use skald_patterns::Extent;
 
 use crate::cause::Suspects;
 use crate::event::{Claim, Event, Kind, Role, Severity, Verdict};
 use crate::recovery::Faults;
-use crate::timeline::{MAX_SHUTDOWN_LINES, Timeline, after};
+use crate::timeline::{MAX_CLOCK_SKEW, MAX_SHUTDOWN_LINES, Timeline, after};
 use crate::{
-    Category, Finding, FindingKind, Heartbeats, Status, WorkerId, WorkerStats, completion, divergence,
-    messages, silence,
+    Activity, Category, Finding, FindingKind, Heartbeats, Status, WorkerId, WorkerStats, completion,
+    divergence, messages, silence,
 };
 
 const MAX_SURVIVED_CRASHES: usize = 8;
@@ -20,6 +21,7 @@ pub(crate) struct Circumstances<'a> {
     /// The workers that took part.
     pub(crate) workers: BTreeMap<&'a WorkerId, &'a WorkerStats>,
     pub(crate) heartbeats: &'a Heartbeats,
+    pub(crate) activities: &'a [Activity],
     pub(crate) now: Timestamp,
 }
 
@@ -60,6 +62,9 @@ impl<'a> Attempt<'a> {
         let (verdict, event) = self.verdict()?;
         let has_crashed = self.faults.decisive.iter().any(|fault| fault.is_at_least(Severity::Fatal));
         match verdict {
+            Verdict::ContainerCompleted => {
+                self.have_pods_completed().then(|| Outcome::new(Status::Succeeded))
+            }
             Verdict::ScriptCompleted | Verdict::Paused if has_crashed => None,
             Verdict::ScriptCompleted | Verdict::Succeeded => Some(Outcome::new(Status::Succeeded)),
             Verdict::Paused if completion::is_complete(self.timeline, true) => None,
@@ -82,6 +87,50 @@ impl<'a> Attempt<'a> {
             }
         }
         best
+    }
+
+    /// Returns `true` if the main container of each pod has exited with 0. Once the run is quiet, one pod is enough,
+    /// because the workers of a launcher are deleted.
+    fn have_pods_completed(&self) -> bool {
+        let exits = self
+            .timeline
+            .events
+            .iter()
+            .filter(|event| event.kind == Kind::Verdict(Verdict::ContainerCompleted));
+        let completed: BTreeSet<_> = exits
+            .filter(|exit| !self.is_of_init_container(exit))
+            .map(|exit| &exit.line.origin.host)
+            .collect();
+        let is_completed = |event: &Event<'_>| completed.contains(&event.line.origin.host);
+
+        // Sidecars are terminated when the work is done.
+        let has_failed = self
+            .faults
+            .decisive
+            .iter()
+            .any(|fault| fault.is_exit() || (!is_completed(fault) && !fault.has_role(Role::Terminated)));
+        !completed.is_empty()
+            && !has_failed
+            && (!self.is_running || self.timeline.events.iter().all(is_completed))
+    }
+
+    /// Returns `true` if another container of the pod began after `exit`, or a process went on long after it.
+    fn is_of_init_container(&self, exit: &Event<'_>) -> bool {
+        let mut containers = BTreeMap::<&str, Extent>::new();
+        for activity in self.circumstances.activities {
+            if activity.origin.host == exit.line.origin.host && activity.instance.is_some() {
+                containers.entry(&activity.container).or_default().merge(activity.extent);
+            }
+        }
+
+        // The time of an exit is rounded down to a second.
+        let name =
+            exit.text.split("container=").nth(1).and_then(|rest| rest.split(' ').next()).unwrap_or_default();
+        containers.iter().any(|(container, extent)| {
+            let is_other = container.split('/').all(|part| part != name);
+            (is_other && extent.first >= exit.time())
+                || (containers.len() == 1 && extent.last.saturating_sub(exit.time()) > MAX_CLOCK_SKEW)
+        })
     }
 
     fn by_faults(&self) -> Option<Outcome> {

@@ -27,6 +27,10 @@ static CHOICE: Pattern = Pattern::new(r"^[A-Za-z][A-Za-z_]{1,19}\d{0,2}$");
 static HYPERPARAMETER: Pattern = Pattern::new(
     r"(?i)batch.?size|(?:^|[_.-])(?:lr|bs)$|learning.rate|epochs$|max.steps|seq\w*.len|max.\w*len|accum|world.size|nproc|(?:num|n).(?:gpus|nodes|workers|layers)|parallel.size|precision|dtype$|^[bf][fp]16$|^optim(?:izer)?$|weight.decay|dropout|lora.r|memory.utilization",
 );
+/// Spares splitting most lines into words.
+static HAS_VALUE: Pattern = Pattern::new(r#"[A-Za-z]\w*[\s"']*[=:|]|--\w|\.\.\. |\d\.\d+\.\d|ersion"#);
+/// Settings whose value is any name.
+static NAMED_INPUT: Pattern = Pattern::new(r"(?i)^(?:model|dataset)(?:.name(?:.or.path)?)?$");
 /// Lines that report progress, or that quote source code or a model's layers.
 static NO_SETTINGS: Pattern =
     Pattern::new(r#"(?i)(?:\b|global_)(?:step|epoch|iter|iteration)\W+\d|\d%\||^\s+\(\w+\): |File ""#);
@@ -68,7 +72,7 @@ pub fn is_hyperparameter(name: &str) -> bool {
 pub fn assignments(line: &str) -> Vec<Assignment<'_>> {
     // A long list of arguments may have one such as `epoch=10`.
     let is_list = line.contains("Namespace(") || line.contains(" --");
-    if line.len() > MAX_LINE_BYTES || (!is_list && NO_SETTINGS.is_match(line)) {
+    if line.len() > MAX_LINE_BYTES || !HAS_VALUE.is_match(line) || (!is_list && NO_SETTINGS.is_match(line)) {
         return Vec::new();
     }
 
@@ -94,18 +98,22 @@ fn assignment<'a>(words: &[[&'a str; 2]]) -> Option<Assignment<'a>> {
     if (value.contains('.') && VERSION.is_match(value)) || (is_numeric && name.ends_with("ersion")) {
         return Some(Assignment { name, value, is_setting: true });
     }
-    if !assigns(gap) && !word.starts_with("--") && !(*gap == ":" && is_hyperparameter(name)) {
+    if !assigns(gap)
+        && !word.starts_with("--")
+        && !(matches!(gap.trim(), ":" | "|") && is_hyperparameter(name))
+    {
         return None;
     }
 
     let is_other =
         name.to_ascii_lowercase().split(['_', '.', '/', '-']).any(|word| OTHER_WORDS.contains(word))
-            || name.ends_with("Id");
+            || name.ends_with("Id")
+            || name.ends_with("Error");
     // A unit or prose follows.
     let continues = *after == " " && gap.contains(':') && later.first().is_some_and(|[_, gap]| !assigns(gap));
     let is_whole = !continues && !after.starts_with([':', '=', '(', '[']);
     let is_chosen = !is_other && (is_round(value) || CHOICE.is_match(value));
-    let is_known = is_numeric && is_hyperparameter(name) && value.parse::<f64>().is_ok();
+    let is_known = (is_hyperparameter(name) && value.parse::<f64>().is_ok()) || NAMED_INPUT.is_match(name);
     Some(Assignment { name, value, is_setting: is_whole && (is_chosen || is_known) })
 }
 

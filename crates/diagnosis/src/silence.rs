@@ -14,7 +14,7 @@ use crate::timeline::{MAX_CLOCK_SKEW, MAX_SHUTDOWN_TIME, Timeline, Trail};
 use crate::{Finding, FindingKind, Rfc3339, WorkerId};
 
 /// A run has stopped if it logs nothing for this long, and for [`MAX_QUIET_INTERVALS`] of its usual intervals.
-const MAX_QUIET_TIME: i64 = 5 * MINUTE;
+pub(crate) const MAX_QUIET_TIME: i64 = 5 * MINUTE;
 const MAX_QUIET_INTERVALS: u32 = 3;
 /// A whole run hangs if it logs only heartbeats for this long. Checkpoints and evaluations also pause all ranks, so
 /// this is the time after which PyTorch's collectives give up.

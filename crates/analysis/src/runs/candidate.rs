@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use skald_diagnosis::identify::{self, RunFile};
+use skald_diagnosis::identify::{self, Content, RunFile};
 use skald_diagnosis::{Level, Rfc3339, Run};
 use skald_logql::syntax::quote;
 use skald_model::time::SECOND;
@@ -13,6 +13,8 @@ use crate::Selection;
 use crate::patterns::LEVEL;
 
 pub(super) const FILENAME: &str = "filename";
+pub(super) const JOB_NAME: &str = "job_name";
+pub(super) const NAMESPACE: &str = "namespace";
 pub(super) const RANK: &str = "rank";
 pub(super) const SERVICE: &str = "service_name";
 /// Labels that tell processes apart. The service comes first.
@@ -30,6 +32,8 @@ const MAX_MATCHER_VALUES: usize = 256;
 #[derive(Debug, Default)]
 pub(super) struct Candidate {
     pub(super) key: String,
+    /// The value of the key. For [`JOB_NAME`], it is `NAMESPACE/NAME`, and for [`FILENAME`], [`RunFile::run`].
+    pub(super) value: String,
     pub(super) id: String,
     pub(super) extent: Extent,
     errors: u64,
@@ -102,7 +106,7 @@ impl Source {
 
 impl Candidate {
     pub(super) fn new(key: &str, id: &str) -> Self {
-        Self { key: key.to_owned(), id: id.to_owned(), ..Self::default() }
+        Self { key: key.to_owned(), value: id.to_owned(), id: id.to_owned(), ..Self::default() }
     }
 
     /// Adds a group of lines.
@@ -121,17 +125,22 @@ impl Candidate {
         }
     }
 
-    /// Returns Slurm's ID of the job, if the run is one.
-    pub(super) fn job_id(&self) -> Option<&str> {
-        let mut ids = self.files.values().filter_map(|file| file.job_id.as_deref());
-        let only = ids.next().filter(|first| ids.all(|id| id == *first));
-        if self.key == "job_id" { Some(&self.id) } else { only }
+    /// Returns one of the files, if they are all of the same job.
+    pub(super) fn only_job(&self) -> Option<&RunFile> {
+        let mut files =
+            self.files.values().filter(|file| Content::from_path(&file.source.file) == Content::Log);
+        files.next().filter(|first| files.all(|file| file.run == first.run))
     }
 
     pub(super) fn has_name(&self, name: &str) -> bool {
-        let is_path =
-            self.key == FILENAME && self.files.values().any(|file| identify::has_name(&file.run, name));
-        self.id == name || is_path || (self.key == FILENAME && self.job_id() == Some(name))
+        let has_job_id =
+            self.key == FILENAME && self.only_job().is_some_and(|file| file.job_id.as_deref() == Some(name));
+        self.id == name || has_job_id || (self.is_path() && identify::has_name(&self.value, name))
+    }
+
+    /// Returns `true` if the value is a path, of which the ID is an end.
+    pub(super) fn is_path(&self) -> bool {
+        [FILENAME, JOB_NAME].contains(&self.key.as_str())
     }
 
     /// Returns the run without a diagnosis.
@@ -178,11 +187,19 @@ impl Candidate {
         if self.key == FILENAME {
             return add_matcher(&self.narrow(&selection.query), &self.file_matcher());
         }
+
+        let condition = match self.value.split_once('/') {
+            Some(("", name)) if self.key == JOB_NAME => format!("{JOB_NAME}={}", quote(name)),
+            Some((namespace, name)) if self.key == JOB_NAME => {
+                format!("{JOB_NAME}={}, {NAMESPACE}={}", quote(name), quote(namespace))
+            }
+            _ => format!("{}={}", self.key, quote(&self.value)),
+        };
         if self.selects_streams {
-            return add_matcher(&self.narrow(&selection.query), &format!("{}={}", self.key, quote(&self.id)));
+            return add_matcher(&self.narrow(&selection.query), &condition);
         }
         let parser = self.source.parser(&self.key, &self.key);
-        format!("{}{parser} | {}={}", self.narrow(&selection.query), self.key, quote(&self.id))
+        format!("{}{parser} | {condition}", self.narrow(&selection.query))
     }
 
     /// Returns the lines of this run. `all` are the runs with which it may share processes.

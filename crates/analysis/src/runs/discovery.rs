@@ -2,6 +2,7 @@
 
 mod labels;
 
+use std::borrow::Cow;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,14 +11,16 @@ use skald_logql::syntax::quote;
 use skald_model::{Labels, Result, SummarySpec};
 use skald_patterns::{Extent, Summary};
 
-use super::candidate::{Candidate, FILENAME, PROCESS_KEYS, Process, RANK, SERVICE, Source, run_file};
+use super::candidate::{
+    Candidate, FILENAME, JOB_NAME, NAMESPACE, PROCESS_KEYS, Process, RANK, SERVICE, Source, run_file,
+};
 use crate::patterns::LEVEL;
 use crate::{Analyzer, Selection};
 
 /// Keys that name a run, as a label, as structured metadata or in the line. Earlier ones take precedence.
 const ID_KEYS: [&str; 4] = ["run_id", "mlflow_run_id", "run_name", "experiment_id"];
 /// Labels by which schedulers name a job.
-const JOB_KEYS: [&str; 4] = ["job_id", "job_name", "k8s_job_name", FILENAME];
+const JOB_KEYS: [&str; 4] = ["job_id", JOB_NAME, "k8s_job_name", FILENAME];
 /// Labels that services have too.
 const FALLBACK_KEYS: [&str; 3] = ["job", "pod", SERVICE];
 /// The label `job` of `skald push`.
@@ -118,7 +121,7 @@ pub(super) async fn run(
 
 fn spec(keys: &[String]) -> SummarySpec {
     let names: BTreeSet<_> =
-        keys.iter().map(String::as_str).chain(PROCESS_KEYS).chain([RANK, LEVEL]).collect();
+        keys.iter().map(String::as_str).chain(PROCESS_KEYS).chain([RANK, LEVEL, NAMESPACE]).collect();
     SummarySpec { group_by: names.into_iter().map(str::to_owned).collect(), ..SummarySpec::default() }
 }
 
@@ -141,7 +144,7 @@ fn candidates(
         let mut runs = BTreeMap::new();
         for group in stored {
             if let Some(id) = stored_id(key, group.labels, group.file.as_ref()) {
-                runs.entry(id).or_insert_with(|| Candidate::new(key, id)).add(
+                runs.entry(id).or_insert_with_key(|id| Candidate::new(key, id)).add(
                     group.labels,
                     group.file.as_ref(),
                     group.extent,
@@ -156,7 +159,7 @@ fn candidates(
         {
             let found = fields.iter().find_map(|(source, name)| Some((group.labels.get(name)?, *source)));
             if let Some((id, source)) = found.filter(|(id, _)| !["null", "None"].contains(id)) {
-                let run = runs.entry(id).or_insert_with(|| Candidate::new(key, id));
+                let run = runs.entry(id.into()).or_insert_with(|| Candidate::new(key, id));
                 run.source = run.source.max(source);
                 run.add(group.labels, group.file.as_ref(), group.extent);
             }
@@ -177,8 +180,13 @@ fn candidates(
     all
 }
 
-fn stored_id<'a>(key: &str, labels: &'a Labels, file: Option<&'a RunFile>) -> Option<&'a str> {
-    if key == FILENAME { Some(&file.filter(|file| is_log(file))?.run) } else { labels.get(key) }
+/// See [`Candidate::value`].
+fn stored_id<'a>(key: &str, labels: &'a Labels, file: Option<&'a RunFile>) -> Option<Cow<'a, str>> {
+    Some(match key {
+        FILENAME => file.filter(|file| is_log(file))?.run.as_str().into(),
+        JOB_NAME => format!("{}/{}", labels.get(NAMESPACE).unwrap_or_default(), labels.get(key)?).into(),
+        _ => labels.get(key)?.into(),
+    })
 }
 
 fn is_log(file: &RunFile) -> bool {
@@ -201,6 +209,17 @@ fn shorten_paths(runs: &mut [Candidate]) {
     let names: Vec<_> = short_names(&paths).into_iter().map(str::to_owned).collect();
     for (run, name) in runs.iter_mut().filter(|run| run.key == FILENAME).zip(names) {
         run.id = name;
+    }
+
+    let mut namesakes = BTreeMap::<_, Vec<_>>::new();
+    for run in runs.iter_mut().filter(|run| run.key == JOB_NAME) {
+        let name = run.value.split_once('/').unwrap_or_default().1.to_owned();
+        namesakes.entry(name).or_default().push(run);
+    }
+    for (name, mut jobs) in namesakes {
+        if let [only] = &mut jobs[..] {
+            only.id = name;
+        }
     }
 }
 

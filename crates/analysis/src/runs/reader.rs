@@ -13,7 +13,7 @@ use crate::patterns::LEVEL;
 use crate::{Analyzer, Selection};
 
 /// A run or a source with fewer lines is read whole, which takes one query.
-const WHOLE_LINES: usize = 1200;
+const WHOLE_LINES: usize = 800;
 /// The number of lines that are read from the end of each source of a longer run.
 const TAIL_LINES: usize = 500;
 /// The same if its failure began before those.
@@ -57,12 +57,13 @@ impl Reader<'_> {
         let mut collected = self.count_and_read_tail().await?;
         collected.evidence.lines.extend(verdict);
         if collected.is_complete {
-            return self.diagnose(collected, Vec::new()).await;
+            return self.diagnose(collected).await;
         }
 
         self.read_heads(&mut collected).await?;
         let reads = self.first_reads(&mut collected);
-        let (collected, diagnosis) = self.diagnose(collected, reads).await?;
+        let collected = self.read(collected, reads).await?;
+        let (collected, diagnosis) = self.diagnose(collected).await?;
 
         let mut reads = self.reads_of_workers(&collected, &diagnosis);
         match diagnosis.status {
@@ -70,10 +71,14 @@ impl Reader<'_> {
             Status::Failed => reads.extend(self.read_before_cause(&collected, &diagnosis)),
             _ => {}
         }
-        if reads.is_empty() {
+        reads.extend(self.reads_around_survived_crash(&collected, &diagnosis));
+
+        let known_lines = collected.evidence.lines.len();
+        let collected = self.read(collected, reads).await?;
+        if collected.evidence.lines.len() == known_lines {
             return Ok((collected, diagnosis));
         }
-        self.diagnose(collected, reads).await
+        self.diagnose(collected).await
     }
 
     async fn count_and_read_tail(&self) -> Result<Collected> {
@@ -178,6 +183,25 @@ impl Reader<'_> {
         reads.collect()
     }
 
+    /// Before the tail, only the exception of a traceback was read. Its frames tell whether it was caught, and the next
+    /// lines whether the work went on.
+    fn reads_around_survived_crash(&self, collected: &Collected, diagnosis: &Diagnosis) -> Vec<Read> {
+        let crash =
+            diagnosis.findings.first().filter(|crash| crash.recovered && crash.time.0 < collected.tail_start);
+        let Some(time) = crash.map(|crash| crash.time.0) else { return Vec::new() };
+        let Selection { query, range } = &self.scope.context;
+        vec![
+            Read::last(
+                WORKER_LINES,
+                Selection { query: query.clone(), range: TimeRange::new(range.start, time) },
+            ),
+            Read::first(
+                TAIL_LINES,
+                Selection { query: query.clone(), range: TimeRange::new(time, range.end) },
+            ),
+        ]
+    }
+
     /// Heartbeats displace the last steps from the tail.
     fn reads_behind_heartbeats(&self, collected: &Collected, diagnosis: &Diagnosis) -> Vec<Read> {
         let heartbeats = &collected.evidence.heartbeats;
@@ -214,7 +238,7 @@ impl Reader<'_> {
         })
     }
 
-    async fn diagnose(&self, mut collected: Collected, reads: Vec<Read>) -> Result<(Collected, Diagnosis)> {
+    async fn read(&self, mut collected: Collected, reads: Vec<Read>) -> Result<Collected> {
         for Read { selection, direction, limit } in reads {
             let mut entries = self.analyzer.entries(&selection, direction, limit).await?;
             if direction == Direction::Backward {
@@ -226,12 +250,17 @@ impl Reader<'_> {
             };
             collected = self.analyzer.compute(add).await?;
         }
+        Ok(collected)
+    }
 
+    async fn diagnose(&self, mut collected: Collected) -> Result<(Collected, Diagnosis)> {
         let now = self.now;
+        let may_hang = self.run.extent.last.saturating_sub(self.run.extent.first) > Heartbeats::MIN_DURATION
+            || !self.run.is_label;
         let work = move |_: &_| {
             let evidence = &mut collected.evidence;
             evidence.lines.sort_by_key(|line| line.time);
-            if evidence.heartbeats.is_empty() {
+            if may_hang && evidence.heartbeats.is_empty() {
                 evidence.heartbeats = Heartbeats::new(&evidence.lines);
             }
             let diagnosis = evidence.diagnose(now);

@@ -27,6 +27,8 @@ pub(super) const KEY: &str = "filename";
 /// What is kept of a file, apart from its first lines: its last lines, and the latest errors before those.
 const TAIL_LINES: usize = 5000;
 const ERROR_LINES: usize = 2000;
+/// The lines from an error on show whether it was caught, and whether the work went on.
+const ERROR_CONTEXT_LINES: usize = 200;
 /// The files of a run share this budget for their last lines.
 const TAIL_BYTES: usize = 128 << 20;
 /// A file that was written within this time of its creation is a copy.
@@ -69,7 +71,8 @@ pub(super) fn diagnose(paths: &[PathBuf], wanted: Option<&str>, now: Timestamp) 
                 warnings.push(format!("failed to read {}: {error}", path.display()));
             }
         }
-        let Some(mut report) = reader.finish(job_id.and_then(|id| accounting.line(id, now))) else {
+        let Some(mut report) = reader.finish(files.values().find_map(|file| accounting.line(file, now)))
+        else {
             continue;
         };
 
@@ -94,7 +97,9 @@ impl Folder {
         for path in listing.files {
             let file = identify(&path);
             match Content::from_path(&file.source.file) {
-                Content::Accounting => folder.read_accounting(&path),
+                // One that is named on the command line describes all logs.
+                Content::Accounting if paths.contains(&path) => folder.read_accounting(&path, "/"),
+                Content::Accounting => folder.read_accounting(&path, &file.source.file),
                 Content::Other if paths != [path.as_path()] => {}
                 Content::Log | Content::Other => {
                     _ = folder.runs.entry(file.run.clone()).or_default().insert(path, file)
@@ -114,7 +119,7 @@ impl Folder {
         for path in entries.map(|entry| directory.join(entry.file_name())).filter(|path| path.is_file()) {
             let file = identify(&path);
             if Content::from_path(&file.source.file) == Content::Accounting {
-                self.read_accounting(&path);
+                self.read_accounting(&path, &file.source.file);
             } else if let Some(files) = self.runs.get_mut(&file.run)
                 && files.values().all(|known| known.source != file.source)
                 && file.source.task.is_empty()
@@ -124,8 +129,8 @@ impl Folder {
         }
     }
 
-    fn read_accounting(&mut self, path: &Path) {
-        if let Err(error) = for_each_line(path, |row| self.accounting.add(row)) {
+    fn read_accounting(&mut self, path: &Path, scope: &str) {
+        if let Err(error) = for_each_line(path, |row| self.accounting.add(scope, row)) {
             self.warnings.push(format!("failed to read {}: {error}", path.display()));
         }
     }
@@ -202,7 +207,7 @@ impl<'a> RunReader<'a> {
             });
         });
         if excerpt.head.is_empty() && result.is_ok() && file.is_scheduled {
-            excerpt.head.push(Line { time: modified_at, source, ..Line::default() });
+            excerpt.tail.push_back(Line { time: modified_at, source, ..Line::default() });
         }
 
         excerpt.add_to(&mut self.evidence, modified_at, self.has_grown);
@@ -237,6 +242,8 @@ fn to_timestamp(time: io::Result<SystemTime>) -> Option<Timestamp> {
 struct Excerpt {
     head: Vec<Line>,
     errors: VecDeque<Line>,
+    /// The number of further lines that belong to the latest of `errors`.
+    lines_to_keep: usize,
     tail: VecDeque<Line>,
     tail_bytes: usize,
     max_tail_bytes: usize,
@@ -248,8 +255,7 @@ impl Excerpt {
     fn push(&mut self, line: Line) {
         self.activities.entry(line.origin.rank).or_insert_with(|| Activity::for_line(&line)).add(&line);
         if self.head.len() < Facts::HEAD_LINES {
-            self.head.push(line);
-            return;
+            self.head.push(line.clone());
         }
 
         self.tail_bytes += line.text.len();
@@ -258,7 +264,12 @@ impl Excerpt {
             && let Some(oldest) = self.tail.pop_front()
         {
             self.tail_bytes -= oldest.text.len();
-            if oldest.level.is_error() {
+            self.lines_to_keep = if oldest.level.is_error() {
+                ERROR_CONTEXT_LINES
+            } else {
+                self.lines_to_keep.saturating_sub(1)
+            };
+            if self.lines_to_keep > 0 {
                 self.errors.push_back(oldest);
             }
             if self.errors.len() > ERROR_LINES {
@@ -269,7 +280,10 @@ impl Excerpt {
 
     fn add_to(mut self, evidence: &mut Evidence, modified_at: Timestamp, has_grown: bool) {
         let count: u64 = self.activities.values().map(|activity| activity.extent.lines).sum();
-        let has_gap = count > (self.head.len() + self.tail.len()) as u64;
+        if count <= self.tail.len() as u64 {
+            self.head.clear();
+        }
+        let head_lines = self.head.len();
         let mut lines: Vec<_> = self.head.into_iter().chain(self.errors).chain(self.tail).collect();
         assign_times(&mut lines, modified_at);
         if has_grown && let Some(last) = lines.last() {
@@ -288,9 +302,7 @@ impl Excerpt {
             }
         }
         evidence.activities.extend(self.activities.into_values());
-        if has_gap {
-            evidence.head.extend(lines.drain(..Facts::HEAD_LINES));
-        }
+        evidence.head.extend(lines.drain(..head_lines));
         evidence.lines.append(&mut lines);
     }
 }

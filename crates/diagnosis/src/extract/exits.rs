@@ -49,7 +49,7 @@ impl ExitReader {
     pub(super) fn read(&mut self, text: &str, meanings: Meanings) -> Option<Exit> {
         self.reported_rank = number(&REPORTED_RANK, text).or(self.reported_rank);
         self.is_forcing |= text.starts_with("Unable to shutdown process");
-        if !meanings.has(Meaning::Exit) {
+        if !meanings.has(Meaning::Exit) || meanings.has(Meaning::Paused) {
             return None;
         }
 

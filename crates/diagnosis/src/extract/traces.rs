@@ -21,9 +21,8 @@ const MAX_OTHER_ROWS: usize = 12;
 const MAX_DETAILS: usize = 2;
 
 /// Directly after frames, an exception can have any name.
-static ANY_EXCEPTION: Pattern = Pattern::new(
-    r"^(?:(?:[\w<>]+\.)+\w+(?:\(\w+\))?: |(?:\w+\.)+[A-Z]\w+:?$|[A-Z]+[a-z]+[A-Z]\w+(?::|$)|[Ee]rror: )",
-);
+static ANY_EXCEPTION: Pattern =
+    Pattern::new(r"^(?:(?:[\w<>]+\.)+\w+(?:\(\w+\))?: |(?:\w+\.)+[A-Z]\w+:?$|[A-Z]\w+(?::|$)|[Ee]rror: )");
 /// The outermost frame of an exception that nothing caught.
 static TOP_FRAME: Pattern = Pattern::new(r"in (?:<module>|_run_module_as_main)");
 /// A whole exception with a message, as opposed to the pieces of several.
@@ -263,7 +262,12 @@ impl Trace {
         let roles: Vec<Role> = self.messages.iter().map(|message| role(&message.text)).collect();
         // Whatever a program raises while it is being stopped is a consequence.
         let signal = roles.iter().find(|role| matches!(role, Role::Interrupted | Role::Terminated));
-        let Some(&role) = signal.or(roles.iter().min()) else { return };
+        let Some(&role) = signal.or(roles.iter().min()) else {
+            if self.is_uncaught {
+                event.kind = Kind::Fault(Fault { severity: Severity::Fatal, role: Role::Wrapper });
+            }
+            return;
+        };
         let best: Vec<&Message> = self
             .messages
             .iter()

@@ -296,6 +296,36 @@ fn a_folder_has_the_same_runs_on_disk_and_on_the_server() {
 }
 
 #[test]
+fn a_job_ends_with_its_main_containers() {
+    let (_dir, server) = Server::start_temp(&[]);
+    // Each step is a pod, a container, and a line or an exit code.
+    let jobs = [
+        ("init", "a fetch copying, a fetch 0, a main loading", "running"),
+        ("one", "a main loading, b main loading, a main loading, a main 0", "running"),
+        ("retry", "a main KeyError, a main 1, b main loading, b main 0", "succeeded"),
+        ("sidecar", "a proxy ready, a main loading, a main 0, a proxy 143", "succeeded"),
+        ("crash", "a proxy ready, a main loading, a main 137, a proxy 0", "failed"),
+    ];
+    for (namespace, steps, _) in jobs {
+        for (step, index) in steps.split(", ").zip(0..) {
+            let [pod, container, text] = step.split(' ').collect::<Vec<_>>()[..] else { panic!("{step}") };
+            let (stream, line) = match text.parse::<u8>() {
+                Ok(code) => {
+                    ("events", format!("reason=Ended exit_code={code} pod={pod} container={container}"))
+                }
+                Err(_) => ("stdout", text.to_owned()),
+            };
+            let labels = json!({"app": "t", "namespace": namespace, "job_name": "j", "pod": pod, "container": container, "stream": stream});
+            server.push_lines(&labels, now() - (60 - 5 * index) * SECOND, SECOND, [line]);
+        }
+    }
+    assert_eq!(server.runs(&[]).len(), jobs.len());
+    for (namespace, _, status) in jobs {
+        assert_eq!(server.diagnosis(&format!("{namespace}/j"))["status"], status, "{namespace}");
+    }
+}
+
+#[test]
 fn every_listed_run_has_a_status() {
     let (_dir, server) = Server::start_temp(&[]);
     for job in 0..210 {

@@ -10,8 +10,8 @@ use skald_patterns::Extent;
 use skald_rpc::frontend::{QueryData, QueryResponse, VolumeQuery};
 use skald_rpc::tasks::StreamStats;
 
-use super::{Discovery, PUSHED_JOB, Wanted, is_log, shorten_paths};
-use crate::runs::candidate::{Candidate, FILENAME, SERVICE, add_matcher, run_file};
+use super::{Discovery, PUSHED_JOB, Wanted, is_log, shorten_paths, stored_id};
+use crate::runs::candidate::{Candidate, FILENAME, JOB_NAME, SERVICE, add_matcher, run_file};
 use crate::{Analyzer, Selection};
 
 /// Reading more than this takes a querier most of the default query timeout.
@@ -86,13 +86,14 @@ fn condition(key: &str, wanted: Wanted<'_>) -> String {
     match wanted {
         _ if key == FILENAME => format!(r#"pod="", {key}!="""#),
         Wanted::Newest(_) => format!(r#"{key}!="""#),
+        Wanted::Id(id) if key == JOB_NAME => format!("{key}={}", quote(id.rsplit('/').next().unwrap_or(id))),
         Wanted::Id(id) => format!("{key}={}", quote(id)),
     }
 }
 
 fn run_id<'a>(key: &str, labels: &'a Labels) -> Option<Cow<'a, str>> {
     if key != FILENAME {
-        return labels.get(key).map(Cow::Borrowed);
+        return stored_id(key, labels, None);
     }
     let file = run_file(labels).filter(is_log)?;
     (file.is_scheduled || labels.get("job") == Some(PUSHED_JOB)).then_some(file.run.into())

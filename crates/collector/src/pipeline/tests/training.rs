@@ -245,3 +245,28 @@ fn shipped_pipelines_make_one_traceback_per_rank() {
         }
     }
 }
+
+#[test]
+fn chart_names_a_run_after_its_outermost_workload() {
+    let config: Yaml =
+        skald_config::yaml::from_str(include_str!("../../../../../deploy/helm/files/promtail.yaml")).unwrap();
+    let rules: Vec<_> =
+        serde_json::from_value(config["scrape_configs"][0]["relabel_configs"].clone()).unwrap();
+    let rules = crate::relabel::Relabeling::compile(&rules).unwrap();
+    for (pod_labels, expected) in [
+        (vec![("batch_kubernetes_io_job_name", "a")], Some("a")),
+        (
+            vec![("batch_kubernetes_io_job_name", "a-workers-0"), ("jobset_sigs_k8s_io_jobset_name", "a")],
+            Some("a"),
+        ),
+        (vec![("training_kubeflow_org_job_name", "a")], Some("a")),
+        (vec![("app", "a")], None),
+    ] {
+        let labels = pod_labels.into_iter();
+        let mut labels = labels
+            .map(|(name, value)| (format!("__meta_kubernetes_pod_label_{name}"), value.to_owned()))
+            .collect();
+        assert!(rules.apply(&mut labels));
+        assert_eq!(labels.get("job_name").map(String::as_str), expected);
+    }
+}
