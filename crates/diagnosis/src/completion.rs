@@ -3,10 +3,11 @@
 use std::collections::BTreeMap;
 
 use crate::WorkerId;
-use crate::event::{Claim, Event};
+use crate::event::{Claim, Event, Kind};
 use crate::extract::progress::{Counter, Unit};
 use crate::messages::{Meaning, Meanings};
 use crate::report::signature;
+use crate::silence::is_warning;
 use crate::timeline::{MAX_CLOCK_SKEW, Timeline, Trail, after};
 
 /// The number of lines, such as results, that may follow closing words or a full bar.
@@ -157,13 +158,20 @@ fn has_closing_words(
     max_later_lines: usize,
 ) -> bool {
     let Some(words) = trail.completion(claim) else { return false };
-    let later = after(&trail.routine, words);
+    let mut later = after(&trail.routine, words).to_vec();
+    later.retain(|line| !is_warning(line));
+
     let has_begun_more = later
         .iter()
         .filter_map(|line| line.progress.as_ref())
         .any(|progress| progress.is_short_of_total() || (claim == Claim::Word && progress.is_training()))
-        || later.last().is_some_and(|last| Meanings::for_row(&last.text).has(Meaning::Begins));
-    later.is_empty()
+        || later.last().is_some_and(|last| {
+            last.kind == Kind::Complaint || Meanings::for_row(&last.text).has(Meaning::Begins)
+        });
+    // A script that runs a program several times ends as each of them does.
+    let is_numbered = claim == Claim::Word && words.text.contains(|c: char| c.is_ascii_digit());
+let is_the_end = !is_numbered && later.len() <= usize::from(words.text.ends_with(':'));
+    is_the_end
         || (later.len() <= max_later_lines
             && !has_begun_more
             && !trail.advances_after(words)

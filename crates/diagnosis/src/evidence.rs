@@ -96,7 +96,7 @@ impl Line {
     /// Returns the text of a stored line. A long one loses its middle, because a traceback ends with its exception.
     pub fn decode(line: &[u8]) -> String {
         if line.len() <= MAX_LINE_BYTES {
-            return String::from_utf8_lossy(line).into_owned();
+            return skald_formats::utf8::repair(line).into_owned();
         }
         let head = String::from_utf8_lossy(&line[..MAX_LINE_BYTES / 2]);
         let tail = String::from_utf8_lossy(&line[line.len() - MAX_LINE_BYTES / 2..]);

@@ -220,11 +220,12 @@ pub fn is_evidence(text: &str) -> bool {
     })
 }
 
-/// Returns `true` if `text` is a part of a traceback other than its exception, or only reports another error.
+/// Returns `true` if `text` is a part of a traceback other than its exception, or a progress bar.
 pub fn is_stack_frame(text: &str) -> bool {
     let lines = [Line { text: text.to_owned(), ..Line::default() }];
     normalize::rows(&lines).iter().all(|row| {
         Meanings::for_row(&row.text).has_any(&[Meaning::Frame, Meaning::TraceHeader])
             || row.text.starts_with("    ")
+            || row.text.contains("%|")
     })
 }

@@ -124,10 +124,15 @@ impl<T: Copy + DeserializeOwned> Table<T> {
     }
 
     fn find(&self, text: &str) -> impl Iterator<Item = T> {
-        let at_start = self.at_start.matches(text.as_bytes());
-        let within = self.within.matches_at(text.as_bytes(), text.len().min(1));
-        let indexes =
-            (0..self.sections.len()).filter(move |index| at_start.matched(*index) || within.matched(*index));
+        let searches = [(&self.at_start, 0), (&self.within, text.len().min(1))];
+        let mut found = 0_u64;
+        for (set, start) in searches {
+            // Most texts have no match, and this test does not allocate.
+            if set.is_match_at(text.as_bytes(), start) {
+                set.matches_at(text.as_bytes(), start).iter().for_each(|index| found |= 1 << index);
+            }
+        }
+        let indexes = (0..self.sections.len()).filter(move |index| found & (1 << index) != 0);
         indexes.map(|index| self.sections[index])
     }
 }

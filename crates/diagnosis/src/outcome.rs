@@ -176,7 +176,10 @@ impl<'a> Attempt<'a> {
         // The end of any process breaks the connections to it, and they may be logged first.
         let is_disconnect = fault.has_role(Role::LostConnection)
             || (fault.has_role(Role::Peer) && !silence::is_timeout(fault));
-        !fault.follows(stop)
+        // In another file, only its words can show that a fault is more than the effect of the stop.
+        let may_precede = stop.follows(fault)
+            || (!fault.follows(stop) && (fault.has_role(Role::Specific) || fault.has_role(Role::Peer)));
+        may_precede
             && !is_disconnect
             && self.timeline.distance(fault, stop) <= MAX_SHUTDOWN_LINES
             && !self.timeline.source(fault).advances_after(fault)

@@ -42,6 +42,8 @@ pub(super) struct Candidate {
     pub(super) is_label: bool,
     /// Whether the ID is known to be a label of all streams of the run, so that it can select them.
     pub(super) selects_streams: bool,
+    /// Whether all labels of its processes are known to be those of streams.
+    pub(super) has_stream_processes: bool,
     pub(super) processes: BTreeMap<Process, Extent>,
     pub(super) ranks: BTreeSet<String>,
     /// The files of its processes, by path.
@@ -75,6 +77,10 @@ pub(super) struct Scope {
     pub(super) query: String,
     /// Those lines, and the ones that its processes logged meanwhile without naming a run.
     pub(super) context: Selection,
+}
+
+pub(super) fn process_labels(labels: &Labels) -> [&str; PROCESS_KEYS.len()] {
+    PROCESS_KEYS.map(|name| labels.get(name).unwrap_or_default())
 }
 
 /// Identifies the file of a stream. That of a container says nothing that the labels of its pod do not.
@@ -116,7 +122,7 @@ impl Candidate {
         self.ranks.extend(labels.get(RANK).map(str::to_owned));
 
         let process = Process {
-            labels: PROCESS_KEYS.map(|name| labels.get(name).unwrap_or_default().to_owned()),
+            labels: process_labels(labels).map(str::to_owned),
             path: file.map(|file| file.run.clone()).unwrap_or_default(),
         };
         self.processes.entry(process).or_default().merge(extent);
@@ -243,16 +249,28 @@ impl Candidate {
         }
     }
 
-    /// Restricts the selector of `query` to the run's services, so that no other stream is read.
+    /// Restricts the selector of `query` to the run's services and pods, so that no other stream is read.
     fn narrow(&self, query: &str) -> String {
-        let services: BTreeSet<_> = self.processes.keys().map(|process| process.labels[0].as_str()).collect();
-        let matcher = matcher(SERVICE, &services, false);
-        let is_useful =
-            !services.contains("") && services.len() <= MAX_MATCHER_VALUES && !query.contains(&matcher);
-        let Some(rest) = query.strip_prefix('{').filter(|_| is_useful) else { return query.to_owned() };
-        match query.strip_prefix(MATCH_ALL).or_else(|| rest.trim_start().strip_prefix('}')) {
-            Some(stages) => format!("{{{matcher}}}{stages}"),
-            None => format!("{{{matcher}, {rest}"),
+        let needs_processes = self.has_stream_processes && !self.selects_streams && self.key != FILENAME;
+        let names = if needs_processes { &PROCESS_KEYS[..] } else { &PROCESS_KEYS[..1] };
+
+        let mut matchers = Vec::new();
+        for (index, name) in names.iter().enumerate() {
+            let values: BTreeSet<_> =
+                self.processes.keys().map(|process| process.labels[index].as_str()).collect();
+            let matcher = matcher(name, &values, false);
+            if !values.contains("") && values.len() <= MAX_MATCHER_VALUES && !query.contains(&matcher) {
+                matchers.push(matcher);
+            }
+        }
+        if needs_processes && self.processes.keys().all(|process| !process.path.is_empty()) {
+            matchers.push(self.file_matcher());
+        }
+
+        match query.strip_prefix(MATCH_ALL) {
+            _ if matchers.is_empty() || !query.starts_with('{') => query.to_owned(),
+            Some(stages) => format!("{{{}}}{stages}", matchers.join(", ")),
+            None => add_matcher(query, &matchers.join(", ")),
         }
     }
 }

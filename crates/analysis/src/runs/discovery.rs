@@ -7,12 +7,15 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use skald_diagnosis::identify::{Content, RunFile, short_names};
+use skald_logql::Expr;
 use skald_logql::syntax::quote;
-use skald_model::{Labels, Result, SummarySpec};
+use skald_model::{Error, Labels, Result, SummarySpec};
 use skald_patterns::{Extent, Summary};
+use skald_rpc::tasks::StreamStats;
 
 use super::candidate::{
-    Candidate, FILENAME, JOB_NAME, NAMESPACE, PROCESS_KEYS, Process, RANK, SERVICE, Source, run_file,
+    Candidate, FILENAME, JOB_NAME, NAMESPACE, PROCESS_KEYS, Process, RANK, SERVICE, Source, process_labels,
+    run_file,
 };
 use crate::patterns::LEVEL;
 use crate::{Analyzer, Selection};
@@ -100,6 +103,14 @@ pub(super) async fn run(
         analyzer.summarize(&named, spec(&keys_and_fields))
     )?;
 
+    let Expr::Log(log) = skald_logql::parse(&selection.query)? else {
+        return Err(Error::invalid("expected a log query, got a metric query"));
+    };
+    let streams = analyzer
+        .frontend
+        .series(analyzer.metadata_request(selection.range, vec![log.selector.to_string()]))
+        .await?;
+
     let by = by.map(str::to_owned);
     let wants_any = matches!(wanted, Wanted::Id(_));
     let build = move |_: &_| {
@@ -110,6 +121,7 @@ pub(super) async fn run(
             None if wants_any => {}
             None => runs = choose(runs, &labels),
         }
+        find_stream_labels(&mut runs, &streams);
         if !wants_any {
             runs.sort_by_key(|run| Reverse(run.extent.last));
         }
@@ -201,6 +213,29 @@ fn add_sibling_files(runs: &mut [Candidate]) {
         for files in run.processes.keys().filter_map(|process| by_path.get(&process.path)) {
             run.files.extend((*files).clone());
         }
+    }
+}
+
+/// Finds out which labels of `runs` are those of streams. A summary does not tell them from structured metadata, but
+/// only in a selector do they spare reading the lines of concurrent runs.
+fn find_stream_labels(runs: &mut [Candidate], streams: &[StreamStats]) {
+    let keys: BTreeSet<_> = runs.iter().map(|run| run.key.clone()).collect();
+    let mut ids_by_process = BTreeMap::<_, BTreeSet<_>>::new();
+    for StreamStats { labels, .. } in streams {
+        let ids = keys.iter().filter_map(|key| Some((key.as_str(), stored_id(key, labels, None)?)));
+        ids_by_process.entry(process_labels(labels)).or_default().extend(ids);
+    }
+    let files: BTreeSet<_> = streams.iter().filter_map(|stream| stream.labels.get(FILENAME)).collect();
+
+    for run in runs {
+        let id = (run.key.as_str(), Cow::Borrowed(run.value.as_str()));
+        let processes = run
+            .processes
+            .keys()
+            .map(|process| ids_by_process.get(&process.labels.each_ref().map(String::as_str)));
+        let Some(ids) = processes.collect::<Option<Vec<_>>>() else { continue };
+        run.selects_streams = run.is_label && ids.iter().all(|ids| ids.contains(&id));
+        run.has_stream_processes = run.files.keys().all(|path| files.contains(path.as_str()));
     }
 }
 

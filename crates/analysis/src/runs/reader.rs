@@ -12,11 +12,10 @@ use super::candidate::{Candidate, Scope};
 use crate::patterns::LEVEL;
 use crate::{Analyzer, Selection};
 
-/// A run or a source with fewer lines is read whole, which takes one query.
-const WHOLE_LINES: usize = 800;
-/// The number of lines that are read from the end of each source of a longer run.
-const TAIL_LINES: usize = 500;
-/// The same if its failure began before those.
+/// The number of lines that are read from the end of each source, and the number added for each rank.
+const TAIL_LINES: usize = 250;
+const RANK_LINES: usize = 4;
+/// Their number if its failure began before those.
 const LONG_TAIL_LINES: usize = 5000;
 /// The number of its latest error lines that are read.
 const ERROR_LINES: usize = 2000;
@@ -83,7 +82,7 @@ impl Reader<'_> {
 
     async fn count_and_read_tail(&self) -> Result<Collected> {
         let context = &self.scope.context;
-        let limit = tail_length(self.run.extent.lines);
+        let limit = self.tail_length(self.run.extent.lines);
         let mut tail = self.analyzer.entries(context, Direction::Backward, limit).await?;
         tail.reverse();
 
@@ -111,9 +110,17 @@ impl Reader<'_> {
         self.analyzer.compute(add).await
     }
 
+    /// Returns how many of `lines` to read from the end. If their head and tail would meet, one query reads all.
+    fn tail_length(&self, lines: u64) -> usize {
+        let ranks = self.run.ranks.len().max(self.run.processes.len());
+        let tail = LONG_TAIL_LINES.min(TAIL_LINES + RANK_LINES * ranks);
+        let whole = tail + Facts::HEAD_LINES;
+        if lines < whole as u64 { whole } else { tail }
+    }
+
     async fn read_heads(&self, collected: &mut Collected) -> Result<()> {
         let mut sources = collected.sources();
-        sources.retain(|source| tail_length(source.extent.lines) == TAIL_LINES);
+        sources.retain(|source| source.extent.lines >= self.tail_length(source.extent.lines) as u64);
         for source in sources.iter().take(MAX_HEADS) {
             let selection = self.scope.context.with_stages(&source.filter);
             let entries = self.analyzer.entries(&selection, Direction::Forward, Facts::HEAD_LINES).await?;
@@ -129,7 +136,7 @@ impl Reader<'_> {
         let sources = collected.sources();
         for source in sources.iter().take(MAX_SOURCES) {
             let selection = context.with_stages(&source.filter);
-            let limit = tail_length(source.extent.lines);
+            let limit = self.tail_length(source.extent.lines);
             if sources.len() > 1 && source.extent.first < collected.tail_start {
                 reads.push(Read::last(limit, selection));
             }
@@ -268,10 +275,6 @@ impl Reader<'_> {
         };
         self.analyzer.compute(work).await
     }
-}
-
-fn tail_length(lines: u64) -> usize {
-    if lines < WHOLE_LINES as u64 { WHOLE_LINES } else { TAIL_LINES }
 }
 
 impl Read {

@@ -152,6 +152,7 @@ fn finds_runs_wherever_their_id_is() {
     let expected = ["label", "exp_1", "a.b", "1234567890123456789", "my run", "42"];
     assert_eq!(columns(&runs, &["id", "lines", "status"]), expected.map(|id| format!("{id} 5 stopped")));
     assert!(runs.iter().all(|run| server.count_lines(&run["query"]) == 5), "{runs:?}");
+    assert_eq!(runs[0]["query"], r#"{run_id="label", service_name="t"}"#, "a filter would read other runs");
     let [first, last] = [start, start + 4 * SECOND].map(skald_model::rfc3339::format);
     assert_eq!(columns(&runs[5..], &["first", "last"]), [format!("{first} {last}")]);
     assert_eq!(columns(&server.runs(&[("by", "job")]), &["id", "lines"]), ["web 3000"]);
