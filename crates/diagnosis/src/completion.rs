@@ -170,7 +170,7 @@ fn has_closing_words(
         });
     // A script that runs a program several times ends as each of them does.
     let is_numbered = claim == Claim::Word && words.text.contains(|c: char| c.is_ascii_digit());
-let is_the_end = !is_numbered && later.len() <= usize::from(words.text.ends_with(':'));
+    let is_the_end = !is_numbered && later.len() <= usize::from(words.text.ends_with(':'));
     is_the_end
         || (later.len() <= max_later_lines
             && !has_begun_more

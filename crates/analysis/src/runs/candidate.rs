@@ -85,7 +85,9 @@ pub(super) fn process_labels(labels: &Labels) -> [&str; PROCESS_KEYS.len()] {
 
 /// Identifies the file of a stream. That of a container says nothing that the labels of its pod do not.
 pub(super) fn run_file(labels: &Labels) -> Option<RunFile> {
-    let path = labels.get(FILENAME)?;
+    // Loggers put the bare name of a source file there.
+    let path =
+        labels.get(FILENAME).filter(|path| path.contains('/') || Content::from_path(path) == Content::Log)?;
     let is_container = ["/var/log/pods/", "/containers/"].iter().any(|directory| path.contains(directory));
     if is_container {
         return None;
@@ -190,11 +192,8 @@ impl Candidate {
 
     /// Returns the query for the lines that name this run.
     pub(super) fn query(&self, selection: &Selection) -> String {
-        if self.key == FILENAME {
-            return add_matcher(&self.narrow(&selection.query), &self.file_matcher());
-        }
-
         let condition = match self.value.split_once('/') {
+            _ if self.key == FILENAME => self.file_matcher(),
             Some(("", name)) if self.key == JOB_NAME => format!("{JOB_NAME}={}", quote(name)),
             Some((namespace, name)) if self.key == JOB_NAME => {
                 format!("{JOB_NAME}={}, {NAMESPACE}={}", quote(name), quote(namespace))
@@ -251,7 +250,7 @@ impl Candidate {
 
     /// Restricts the selector of `query` to the run's services and pods, so that no other stream is read.
     fn narrow(&self, query: &str) -> String {
-        let needs_processes = self.has_stream_processes && !self.selects_streams && self.key != FILENAME;
+        let needs_processes = self.has_stream_processes && !self.selects_streams;
         let names = if needs_processes { &PROCESS_KEYS[..] } else { &PROCESS_KEYS[..1] };
 
         let mut matchers = Vec::new();

@@ -115,13 +115,18 @@ pub(super) async fn run(
     let wants_any = matches!(wanted, Wanted::Id(_));
     let build = move |_: &_| {
         let mut runs = candidates(&keys, &labels, &groups(&stored.groups), &groups(&parsed.groups));
+        find_stream_labels(&mut runs, &streams);
+        // The Airflow provider has its paths in structured metadata. Other paths there are not those of logs.
+        runs.retain(|run| {
+            run.key != FILENAME || run.selects_streams || run.files.values().any(|file| file.is_scheduled)
+        });
+
         let keys = keys.into_iter().filter(|key| runs.iter().any(|run| run.key == *key)).collect();
         match by {
             Some(by) => runs.retain(|run| run.key == by),
             None if wants_any => {}
             None => runs = choose(runs, &labels),
         }
-        find_stream_labels(&mut runs, &streams);
         if !wants_any {
             runs.sort_by_key(|run| Reverse(run.extent.last));
         }
@@ -185,8 +190,6 @@ fn candidates(
         }
     }
 
-    // A `filename` in structured metadata is that of source code.
-    all.retain(|run| run.key != FILENAME || labels.contains(&run.key));
     add_sibling_files(&mut all);
     shorten_paths(&mut all);
     all
@@ -234,8 +237,12 @@ fn find_stream_labels(runs: &mut [Candidate], streams: &[StreamStats]) {
             .keys()
             .map(|process| ids_by_process.get(&process.labels.each_ref().map(String::as_str)));
         let Some(ids) = processes.collect::<Option<Vec<_>>>() else { continue };
-        run.selects_streams = run.is_label && ids.iter().all(|ids| ids.contains(&id));
         run.has_stream_processes = run.files.keys().all(|path| files.contains(path.as_str()));
+        run.selects_streams = if run.key == FILENAME {
+            run.has_stream_processes
+        } else {
+            run.is_label && ids.iter().all(|ids| ids.contains(&id))
+        };
     }
 }
 

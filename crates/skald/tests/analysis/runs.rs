@@ -327,6 +327,18 @@ fn a_job_ends_with_its_main_containers() {
 }
 
 #[test]
+fn finds_dag_runs_whose_paths_are_structured_metadata() {
+    let (_dir, server) = Server::start_temp(&[]);
+    let values = [("a", "FAILED", 20), ("b", "SUCCESS", 10)].map(|(run, state, age)| {
+        let path = format!("dag_id=d/run_id={run}/task_id=t/attempt=1.log");
+        json!([(now() - age * SECOND).to_string(), format!("Marking task as {state}"), { "filename": path }])
+    });
+    let push = json!({ "streams": [{ "stream": { "app": "airflow", "task_id": "t" }, "values": values }] });
+    assert_eq!(server.post("/loki/api/v1/push", "application/json", &push.to_string()).0, 204);
+    assert_eq!(columns(&server.runs(&[]), &["id", "status", "lines"]), ["b succeeded 1", "a failed 1"]);
+}
+
+#[test]
 fn every_listed_run_has_a_status() {
     let (_dir, server) = Server::start_temp(&[]);
     for job in 0..210 {
