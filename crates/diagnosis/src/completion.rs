@@ -1,6 +1,6 @@
 //! Decides from the wording of a run without a failure whether it did all its work.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::WorkerId;
 use crate::event::{Claim, Event, Kind};
@@ -102,22 +102,34 @@ fn overtakers<'t, 'a>(timeline: &'t Timeline<'a>, trail: &Trail<'_>) -> Vec<&'t 
 /// Returns the latest state of the loop that contains all others.
 fn outermost_counter(timeline: &Timeline<'_>) -> Option<Counter> {
     let mut latest = BTreeMap::<_, Counter>::new();
-    let mut has_wrapped = false;
+    let mut restarted = BTreeSet::new();
     for counter in counters(timeline) {
         // Of bars, the longest is the main one.
         let length = if counter.unit == Unit::Item { counter.total } else { None };
         let previous = latest.insert((counter.total.is_some(), counter.unit, length), counter);
-        has_wrapped |= counter.unit == Unit::Step
-            && previous.is_some_and(|previous| previous.position > 2 * counter.position.min(u64::MAX / 2));
+        if previous.is_some_and(|previous| previous.position / 2 > counter.position) {
+            restarted.insert((counter.unit, counter.total));
+        }
     }
 
     // If steps or a bar restart in each epoch, their total is not that of the run.
     let outermost = *latest.values().next_back()?;
-    let is_per_epoch = outermost.unit < Unit::Step || (outermost.unit == Unit::Step && has_wrapped);
+    let is_per_epoch = outermost.unit == Unit::Batch
+        || (outermost.unit == Unit::Item && is_titled_with_epoch(timeline, outermost))
+        || (outermost.unit < Unit::Epoch && restarted.contains(&(outermost.unit, outermost.total)));
     match latest.get(&(false, Unit::Epoch, None)) {
         Some(epoch) if is_per_epoch => Some(*epoch),
         _ => Some(outermost),
     }
+}
+
+/// Returns `true` for a `bar` such as `Epoch 3: 100%|████| 50/50`.
+fn is_titled_with_epoch(timeline: &Timeline<'_>, bar: Counter) -> bool {
+    timeline
+        .events
+        .iter()
+        .filter(|event| event.text.starts_with("Epoch "))
+        .any(|event| event.progress.as_ref().is_some_and(|progress| progress.counters.contains(&bar)))
 }
 
 fn counters(timeline: &Timeline<'_>) -> impl Iterator<Item = Counter> {

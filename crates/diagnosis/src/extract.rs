@@ -155,8 +155,12 @@ fn severity(row: &Row<'_>, meanings: Meanings) -> Option<Severity> {
     if meanings.has(Meaning::CarriesOn) {
         return None;
     }
-    if row.level == Level::Fatal || (meanings.has(Meaning::Crash) && row.level != Level::Harmless) {
+    if meanings.has(Meaning::Crash) && row.level != Level::Harmless {
         return Some(Severity::Crash);
+    }
+    // Tools such as git call any error fatal, and scripts go on without them.
+    if row.level == Level::Fatal && !row.text.starts_with("fatal: ") {
+        return Some(Severity::Caught);
     }
 
     // A line can get its level from an exception that it only quotes.

@@ -8,7 +8,7 @@ use skald_patterns::Extent;
 use crate::cause::Suspects;
 use crate::event::{Claim, Event, Kind, Role, Severity, Verdict};
 use crate::recovery::Faults;
-use crate::timeline::{MAX_CLOCK_SKEW, MAX_SHUTDOWN_LINES, Timeline, after};
+use crate::timeline::{MAX_CLOCK_SKEW, MAX_SHUTDOWN_LINES, Timeline, Trail, after};
 use crate::{
     Activity, Category, Finding, FindingKind, Heartbeats, Status, WorkerId, WorkerStats, completion,
     divergence, messages, silence,
@@ -149,7 +149,10 @@ impl<'a> Attempt<'a> {
     fn stopped_by(&self, stop: &'a Event<'a>, status: Status) -> Outcome {
         let explains_crashes = messages::category(&stop.text).is_local();
         let crash = self.faults.decisive.iter().find(|fault| {
-            let is_crash = fault.is_at_least(Severity::Fatal)
+            // A script may have gone on to a program that writes only to another file.
+            let may_go_on =
+                !fault.worker.is_known() && self.timeline.other_sources(fault).any(Trail::shows_work);
+            let is_crash = (fault.is_at_least(Severity::Fatal) && !may_go_on)
                 || fault.has_role(Role::Peer)
                 || fault.category().is_local();
             let is_stop = fault.has_role(Role::Interrupted) || fault.has_role(Role::Terminated);

@@ -132,9 +132,7 @@ fn completes_credibly<'a>(timeline: &Timeline<'a>, fault: &'a Event<'a>) -> bool
 fn is_last_word<'a>(timeline: &Timeline<'a>, fault: &'a Event<'a>, is_live: bool) -> bool {
     let own = timeline.process(fault);
     let max_lines = if is_live { 0 } else { MAX_LAST_WORDS };
-    let works_elsewhere = timeline
-        .other_sources(fault)
-        .any(|other| other.advanced.is_some() || other.routine.len() > MAX_SHUTDOWN_LINES);
+    let works_elsewhere = timeline.other_sources(fault).any(Trail::shows_work);
 
     after(&own.routine, fault).len() <= max_lines
         && after(&own.progress, fault).is_empty()

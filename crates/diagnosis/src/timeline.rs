@@ -115,6 +115,11 @@ impl<'a> Trail<'a> {
         }
     }
 
+    /// Returns `true` if there is more than the banner of a script.
+    pub(crate) fn shows_work(&self) -> bool {
+        self.advanced.is_some() || self.routine.len() > MAX_SHUTDOWN_LINES
+    }
+
     /// Returns the latest completion that is at least as strong as `claim`.
     pub(crate) fn completion(&self, claim: Claim) -> Option<&'a Event<'a>> {
         self.claims.range(claim..).map(|(_, event)| *event).max_by_key(|event| event.index)
