@@ -31,7 +31,7 @@ WORK = HERE / ".run"
 # Each application gets its own virtual environment, because their dependencies conflict.
 PACKAGES = {
     "airflow": ["apache-airflow>=3.0,<4", "apache-airflow-providers-standard"],
-    "mlflow": ["mlflow>=3,<4", str(ROOT / "clients/mlflow")],
+    "mlflow": ["mlflow>=3,<4", str(ROOT / "clients/python")],
     "feast": ["feast>=0.50,<1"],
 }
 QUERIES = {

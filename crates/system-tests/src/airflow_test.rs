@@ -1,4 +1,4 @@
-//! Airflow integration test: installs Airflow with the provider in `clients/airflow` and runs a DAG.
+//! Airflow integration test: installs Airflow with the provider in `clients/python` and runs a DAG.
 //!
 //! Task logs must reach Skald while the DAG runs, and Airflow must show them without its local files.
 
@@ -7,7 +7,9 @@ use std::process::Command;
 
 use anyhow::{Context, Result};
 use skald_harness::server::Setup;
-use skald_harness::{python, workspace};
+use skald_harness::workspace;
+
+use crate::python_test::{install, module};
 
 /// Options of `airflow`.
 #[derive(clap::Args)]
@@ -23,21 +25,17 @@ pub(crate) struct Args {
 /// Runs the test. Returns `true` if it passed.
 pub(crate) fn run(args: &Args) -> Result<bool> {
     let binary = workspace::release_binary(args.binary.as_deref())?;
-    let root = workspace::root();
-    let venv = workspace::target_dir().join("airflow");
-    let python = venv.join("bin/python");
-    workspace::run(python::command().args(["-m", "venv"]).arg(&venv))?;
-    let provider = root.join("clients/airflow");
-    let mut install = Command::new(&python);
-    install.args(["-m", "pip", "install", "--quiet", "--disable-pip-version-check", "pytest", &args.airflow]);
-    workspace::run(install.arg("--editable").arg(&provider)).context("failed to install Airflow")?;
-    workspace::run(Command::new(&python).args(["-m", "pytest", "-q", "tests"]).current_dir(&provider))?;
+    let python = install("airflow", &[".[airflow]", "pytest", &args.airflow])?;
+    workspace::run(&mut module(&python, &["pytest", "-q", "tests/with_airflow"]))?;
 
     let directory = tempfile::tempdir().context("failed to create a temporary directory")?;
     let setup = Setup::new(&binary, directory.path(), "auth_enabled: false\n")?;
     let server = setup.start()?;
     let mut test = Command::new(&python);
-    let status = test.arg(provider.join("tests/with_airflow.py")).arg(setup.base_url()).status();
+    let status = test
+        .arg(workspace::root().join("clients/python/tests/with_airflow/with_airflow.py"))
+        .arg(setup.base_url())
+        .status();
     server.stop()?;
     Ok(status.context("failed to start the test")?.success())
 }

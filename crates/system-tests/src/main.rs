@@ -23,6 +23,7 @@ mod fuzz;
 mod fuzz_queries;
 mod fuzz_stored;
 mod load;
+mod python_test;
 mod ruler_conformance;
 mod script_tests;
 mod table_test;
@@ -68,6 +69,8 @@ enum Command {
     Clients(clients::Args),
     /// Run a DAG in a real Airflow that uses Skald for remote logging.
     Airflow(airflow_test::Args),
+    /// Install the Python package, and run its tests and its example notebook.
+    Python(python_test::Args),
     /// Compare Skald with real Spark, Trino and DuckDB on flushed, compacted, partly deleted and restored tables.
     Engines(engines_test::Args),
     /// Send malformed requests, and check that each is rejected with an error message and stores nothing.
@@ -110,6 +113,7 @@ fn main() -> ExitCode {
         Command::Table(args) => table_test::run(&args),
         Command::Clients(args) => clients::run(&args),
         Command::Airflow(args) => airflow_test::run(&args),
+        Command::Python(args) => python_test::run(&args),
         Command::Engines(args) => engines_test::run(&args),
         Command::FuzzRequests(args) => fuzz::run(&args),
         Command::FuzzQueries(args) => fuzz_queries::run(&args),

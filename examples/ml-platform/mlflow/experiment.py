@@ -8,16 +8,16 @@ import random
 import sys
 
 import mlflow
-import skald_mlflow
+import skald.mlflow
 
 handler = logging.StreamHandler(sys.stdout)
-handler.setFormatter(skald_mlflow.RunFormatter())
+handler.setFormatter(skald.JsonFormatter())
 logging.basicConfig(level=logging.INFO, handlers=[handler])
 logger = logging.getLogger("experiment")
 
 mlflow.set_experiment("forest")
 with mlflow.start_run() as run:
-    link = skald_mlflow.link_logs(os.environ.get("SKALD_ADDR", "http://127.0.0.1:3100"))
+    link = skald.mlflow.link_logs(os.environ.get("SKALD_ADDR", "http://127.0.0.1:3100"), '{app="mlflow"}')
     logger.info("Starting experiment: %s", run.info.run_id)
     accuracy = 0.9 + random.random() / 20
     mlflow.log_metric("accuracy", accuracy)

@@ -5,8 +5,8 @@ from __future__ import annotations
 import logging
 from pathlib import Path
 
-from skald_airflow.server import Server
-from skald_airflow.task_log import TaskLog, add_extra
+from skald.airflow.server import Server
+from skald.airflow.task_log import TaskLog, add_extra
 
 PATH = "dag_id=train/run_id=manual__1/task_id=fit/map_index=3/attempt=2.log"
 

@@ -63,7 +63,7 @@ class Airflow:
             "AIRFLOW__API__WORKERS": "1",
             "AIRFLOW__API_AUTH__JWT_SECRET": "a secret of this test, with enough characters for its hash, and some more",
             "AIRFLOW__API__SECRET_KEY": "another secret of this test",
-            "AIRFLOW__LOGGING__LOGGING_CONFIG_CLASS": "skald_airflow.logging_config.LOGGING_CONFIG",
+            "AIRFLOW__LOGGING__LOGGING_CONFIG_CLASS": "skald.airflow.logging_config.LOGGING_CONFIG",
             "AIRFLOW__SKALD__URL": skald,
             # The default of 5 seconds makes tasks fail on a busy machine.
             "AIRFLOW__WORKERS__EXECUTION_API_TIMEOUT": "60",

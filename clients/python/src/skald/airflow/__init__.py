@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-__version__ = "0.1.0"
+from skald import __version__
 
 
 def provider_info() -> dict:
@@ -19,7 +19,7 @@ def provider_info() -> dict:
         }
 
     return {
-        "package-name": "airflow-provider-skald",
+        "package-name": "skald",
         "name": "Skald",
         "description": "Stores task logs in Skald or Grafana Loki.",
         "versions": [__version__],

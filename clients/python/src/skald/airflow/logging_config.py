@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from airflow.config_templates.airflow_local_settings import DEFAULT_LOGGING_CONFIG
 
-from skald_airflow.task_log import TaskLog
+from skald.airflow.task_log import TaskLog
 
 LOGGING_CONFIG = DEFAULT_LOGGING_CONFIG
 # Airflow looks up the remote log backend by this name.

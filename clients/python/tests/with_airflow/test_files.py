@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from skald_airflow.files import Follower, LogFile, parse_timestamp
-from skald_airflow.server import Entry, Refused
+from skald.airflow.files import Follower, LogFile, parse_timestamp
+from skald.airflow.server import Entry, Refused
 
 
 class FakeServer:
@@ -79,7 +79,7 @@ def test_resend_is_idempotent(tmp_path):
 
 
 def test_batches_end_on_line_boundaries(tmp_path, monkeypatch):
-    monkeypatch.setattr("skald_airflow.files.BATCH_BYTES", 100)
+    monkeypatch.setattr("skald.airflow.files.BATCH_BYTES", 100)
     path, server = tmp_path / "log", FakeServer()
     lines = [event(n, "x" * n * 7) for n in range(40)]
     path.write_text("\n".join(lines) + "\n")

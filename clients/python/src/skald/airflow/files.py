@@ -10,7 +10,9 @@ from collections.abc import Callable
 from datetime import datetime
 from pathlib import Path
 
-from skald_airflow.server import Entry, Refused, Server, with_retries
+from skald._connection import Entry, with_retries
+from skald._errors import Refused
+from skald.airflow.server import Server
 
 BATCH_BYTES = 1 << 20
 MAX_READ_BYTES = 16 << 20

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import logging
 import os
 import re
 import time
@@ -12,17 +11,16 @@ from datetime import datetime, timezone
 from itertools import chain
 from pathlib import Path
 
-from skald_airflow.files import Follower, LogFile
-from skald_airflow.server import Refused, Server
+from skald._errors import Refused
+from skald._formatter import STANDARD_ATTRIBUTES
+from skald.airflow.files import Follower, LogFile
+from skald.airflow.server import Server
 
 # How long the final upload retries if the server is unavailable.
 UPLOAD_TIMEOUT_SECONDS = 60
 HOUR_NANOS = 3600 * 1_000_000_000
 # Log directories of Airflow components, which contain no task logs.
 NON_TASK_DIRECTORIES = ("dag_processor", "scheduler")
-
-# Built-in `LogRecord` attributes. Any other attribute was passed in `extra`.
-STANDARD_ATTRIBUTES = frozenset(vars(logging.makeLogRecord({}))) | {"message", "asctime", "taskName"}
 
 
 def add_extra(_logger, _method: str, event: dict) -> dict:

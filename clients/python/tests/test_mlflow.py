@@ -8,7 +8,7 @@ import urllib.parse
 
 import mlflow
 import pytest
-import skald_mlflow
+import skald.mlflow
 
 
 @pytest.fixture(autouse=True)
@@ -19,14 +19,14 @@ def tracking(tmp_path):
 def test_formatter_adds_run_id():
     record = logging.makeLogRecord({"name": "train", "levelname": "INFO", "msg": "epoch %s", "args": (3,), "loss": 0.5})
     with mlflow.start_run() as run:
-        line = json.loads(skald_mlflow.RunFormatter().format(record))
+        line = json.loads(skald.JsonFormatter().format(record))
     assert line.items() >= {"message": "epoch 3", "level": "info", "loss": 0.5, "run_id": run.info.run_id}.items()
-    assert "run_id" not in json.loads(skald_mlflow.RunFormatter().format(record))
+    assert "run_id" not in json.loads(skald.JsonFormatter().format(record))
 
 
 def test_link_logs_tags_run():
     with mlflow.start_run(description="A forest.") as run:
-        link = skald_mlflow.link_logs("http://skald:3100/")
+        link = skald.mlflow.link_logs("http://skald:3100/", '{app="mlflow"}')
     tags = mlflow.get_run(run.info.run_id).data.tags
     assert tags["logs"] == link and tags["mlflow.note.content"] == f"A forest.\n\n[Logs of this run]({link})"
     parameters = urllib.parse.parse_qs(urllib.parse.urlsplit(link).query)
@@ -36,4 +36,4 @@ def test_link_logs_tags_run():
 
 def test_link_logs_requires_active_run():
     with pytest.raises(RuntimeError):
-        skald_mlflow.link_logs("http://skald:3100")
+        skald.mlflow.link_logs("http://skald:3100")

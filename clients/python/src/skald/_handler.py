@@ -1,0 +1,174 @@
+"""A `logging` handler for machines without a collector.
+
+It does not build on the OpenTelemetry SDK, whose batch processor discards a batch once its export has timed out.
+"""
+
+from __future__ import annotations
+
+import logging
+import multiprocessing.util
+import os
+import socket
+import sys
+import threading
+import time
+from collections.abc import Mapping
+from pathlib import Path
+from types import TracebackType
+
+from skald import _environment
+from skald._connection import Connection, Entry
+from skald._formatter import record_fields, to_json
+from skald._sender import Buffered, Sender
+
+# A longer field loses its middle, so that the line stays below the server's default limit of 256 KiB.
+MAX_FIELD_CHARS = 30_000
+FLUSH_SECONDS = 2
+
+
+class Handler(logging.Handler):
+    """Sends records as JSON from a background thread. Logging never waits for the server, and never raises.
+
+    Streams have the labels `app` (the script), `host` and `run_id`, which `labels` overrides or extends. The run and the
+    `rank` come from MLflow, Slurm or torchrun. While the server is down, the newest `buffer_bytes` are kept. At exit, the
+    handler waits up to `exit_timeout` seconds. With `capture_exceptions`, it also records uncaught exceptions.
+    """
+
+    def __init__(
+        self,
+        connection: Connection | str | None = None,
+        *,
+        labels: Mapping[str, str] | None = None,
+        level: int | str = logging.NOTSET,
+        buffer_bytes: int = 64 << 20,
+        exit_timeout: float = 10,
+        capture_exceptions: bool = True,
+    ) -> None:
+        self._connection = connection if isinstance(connection, Connection) else Connection(connection)
+        self._labels = {"app": Path(sys.argv[0]).stem.lstrip("-") or "python", "host": socket.gethostname()}
+        if run := _environment.launcher_run():
+            self._labels["run_id"] = run
+        self._labels |= {name: str(value) for name, value in (labels or {}).items()}
+        self._follows_mlflow = "run_id" not in self._labels
+
+        self._buffer_bytes = buffer_bytes
+        self._exit_timeout = exit_timeout
+        # By process ID. A forked process has neither the thread of its parent, nor the duty to send its entries.
+        self._senders: dict[int, Sender] = {}
+        self._drops_without_thread = 0
+        self._last_time = 0
+        self._finalizer: multiprocessing.util.Finalize[None] | None = None
+        super().__init__(level)
+
+        # Python starts no thread once it shuts down, which may be when the first record comes.
+        self._sender()
+        # `multiprocessing` forgets the finalizers that a child registered while it imported the program.
+        multiprocessing.util.register_after_fork(self, Handler._register_exit)
+        if capture_exceptions:
+            self._install_hooks()
+
+    @property
+    def dropped(self) -> int:
+        """The number of records of this process that were lost."""
+        sender = self._senders.get(os.getpid())
+        return self._drops_without_thread + (sender.dropped if sender else 0)
+
+    def filter(self, record: logging.LogRecord) -> bool:
+        # The HTTP library logs each push. This runs before the handler's lock is taken, which is held during a flush.
+        return record.threadName != "skald-sender" and bool(super().filter(record))
+
+    def emit(self, record: logging.LogRecord) -> None:
+        try:
+            sender = self._sender()
+        except RuntimeError:
+            self._drops_without_thread += 1
+            return
+        try:
+            sender.add(self._convert(record), is_urgent=record.levelno >= logging.ERROR)
+        except Exception as error:
+            sender.count_dropped(1, f"cannot format the record of {record.pathname}:{record.lineno}: {error!r}")
+
+    def flush(self) -> None:
+        """Waits up to two seconds until the records are sent, and not at all while the server is failing."""
+        # `logging.config` flushes under a lock that the HTTP library needs.
+        is_configuring = getattr(vars(logging).get("_lock"), "_is_owned", bool)()
+        if not is_configuring and (sender := self._senders.get(os.getpid())):
+            sender.flush(FLUSH_SECONDS, outlasts_outage=False)
+
+    def wait_until_sent(self, timeout: float = 10) -> bool:
+        """Returns whether the server has answered for all records within `timeout` seconds, even after an outage."""
+        return self._sender().flush(timeout, outlasts_outage=True)
+
+    def close(self) -> None:
+        """Flushes. The handler stays usable, because `logging.config` closes handlers that are in use."""
+        self.flush()
+        super().close()
+
+    def _sender(self) -> Sender:
+        if os.getpid() not in self._senders:
+            sender = Sender(self._connection, self._buffer_bytes)
+            sender.thread.start()
+            self._senders[os.getpid()] = sender
+            self._register_exit()
+        return self._senders[os.getpid()]
+
+    def _register_exit(self) -> None:
+        if self._finalizer:
+            self._finalizer.cancel()
+        # Unlike `atexit`, this also runs in the children of `multiprocessing`.
+        self._finalizer = multiprocessing.util.Finalize(None, self._exit, exitpriority=-100)
+
+    def _exit(self) -> None:
+        sender = self._senders.get(os.getpid())
+        if sender is None:
+            return
+        if multiprocessing.parent_process():
+            # Training waits for a child such as a data loader.
+            self.flush()
+        else:
+            self.wait_until_sent(self._exit_timeout)
+        sender.report_losses()
+
+    def _convert(self, record: logging.LogRecord) -> Buffered:
+        metadata = {}
+        if rank := _environment.rank():
+            metadata["rank"] = rank
+        if run := _environment.mlflow_run():
+            metadata["mlflow_run_id"] = run
+            # It stays after the run has ended, because an exception ends the run before it is recorded.
+            if self._follows_mlflow and self._labels.get("run_id") != run:
+                self._labels = self._labels | {"run_id": run}
+
+        # The formatter is ignored, because `logging.basicConfig` sets one on every handler.
+        fields = record_fields(record)
+        line = to_json({name: _shorten(value) if isinstance(value, str) else value for name, value in fields.items()})
+
+        # The server would take equal lines with equal times for one.
+        self._last_time = max(self._last_time + 1, time.time_ns())
+        return Buffered(self._labels, Entry(self._last_time, line, metadata))
+
+    def _install_hooks(self) -> None:
+        previous_hook = sys.excepthook
+        previous_thread_hook = threading.excepthook
+
+        def hook(kind: type[BaseException], error: BaseException, traceback: TracebackType | None) -> None:
+            self._record_exception(logging.CRITICAL, "", error)
+            previous_hook(kind, error, traceback)
+
+        def thread_hook(arguments: threading.ExceptHookArgs) -> None:
+            if isinstance(arguments.exc_value, Exception):
+                self._record_exception(logging.ERROR, f"Exception in thread {threading.current_thread().name}", arguments.exc_value)
+            previous_thread_hook(arguments)
+
+        sys.excepthook = hook
+        threading.excepthook = thread_hook
+
+    def _record_exception(self, level: int, message: str, error: BaseException) -> None:
+        self.handle(logging.LogRecord("uncaught", level, "", 0, message, None, (type(error), error, error.__traceback__)))
+
+
+def _shorten(text: str) -> str:
+    if len(text) <= MAX_FIELD_CHARS:
+        return text
+    half = MAX_FIELD_CHARS // 2
+    return f"{text[:half]} … {len(text) - MAX_FIELD_CHARS} characters omitted … {text[-half:]}"

@@ -1,0 +1,110 @@
+"""Results that are read by people: as text in a terminal, and as HTML in a notebook."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from html import escape
+from typing import Any
+
+# Notebooks align cells to the right, and take dollar signs for formulas.
+CELL_STYLE = "text-align: left; vertical-align: top; white-space: pre-wrap; overflow-wrap: break-word; max-width: 60em"
+CONTAINER = '<div class="tex2jax_ignore mathjax_ignore">{}</div>'
+
+
+@dataclass(frozen=True)
+class Finding:
+    """Something that went wrong in a run. `text` has the whole traceback."""
+
+    kind: str
+    worker: str
+    message: str
+    text: str
+    recovered: bool
+
+    def __str__(self) -> str:
+        lead = "Recovered from " if self.recovered else "Then " if self.kind == "follow_up" else ""
+        return f"{lead}{self.worker}: {self.message}" if self.worker else lead + self.message
+
+
+class Diagnosis:
+    """How a run ended, and why. `response` has all fields of `/api/v1/runs/diagnosis`."""
+
+    def __init__(self, response: dict[str, Any]) -> None:
+        self.response = response
+        self.id: str = response["id"]
+        self.status: str = response["status"]
+        self.category: str | None = response["category"]
+        self.cause: str = response["cause"]
+        #: LogQL for the lines of the run.
+        self.query: str = response["context_query"]
+        #: The cause first.
+        self.findings = [Finding(row["kind"], row["worker"], row["message"], row["text"], row["recovered"]) for row in response["findings"]]
+
+    def __repr__(self) -> str:
+        return _printable("\n".join([self._title(), *map(str, self.findings)]))
+
+    def _repr_html_(self) -> str:
+        parts = [f"<p><b>{escape(self._title())}</b></p>"]
+        for index, finding in enumerate(self.findings):
+            state = " open" if index == 0 and not finding.recovered else ""
+            parts.append(f"<details{state}><summary>{escape(str(finding))}</summary><pre>{escape(finding.text)}</pre></details>")
+
+        names = ["name", "state", "step", "lines", "errors"]
+        workers = [[worker[name] for name in names] for worker in self.response["workers"]]
+        if len(workers) > 1:
+            parts.append(_html_table(names, workers))
+        return CONTAINER.format("".join(parts))
+
+    def _title(self) -> str:
+        return f"{self.id}: {self.status}" + (f" ({self.category.replace('_', ' ')})" if self.category else "")
+
+
+class Comparison:
+    """How lines differ from a baseline. `response` has all fields of `/api/v1/compare`."""
+
+    def __init__(self, response: dict[str, Any]) -> None:
+        self.response = response
+        self.patterns: list[dict[str, Any]] = response["patterns"]
+        self.fields: list[dict[str, Any]] = response["fields"]
+        #: The value of each changed setting in the baseline, and in the selection.
+        self.settings: dict[str, tuple[str, str]] = {
+            setting["name"]: (setting["baseline_value"], setting["value"]) for row in self.patterns for setting in row["settings"]
+        }
+
+    def __repr__(self) -> str:
+        rows = ["{:8} {:>8} {:>8}  {}".format(*row) for row in [self._HEADER, *self._rows()]]
+        return _printable("\n".join([self._title(), *rows]))
+
+    def _repr_html_(self) -> str:
+        return CONTAINER.format(f"<p><b>{escape(self._title())}</b></p>{_html_table(self._HEADER, self._rows())}")
+
+    _HEADER = ("change", "lines", "baseline", "difference")
+
+    def _title(self) -> str:
+        title = f"{self.response['selection']['lines']:,} lines against {self.response['baseline']['lines']:,} in the baseline"
+        omitted = self.response["omitted_patterns"] + self.response["omitted_fields"]
+        return f"{title}; a higher limit shows {omitted:,} more rows" if omitted else title
+
+    def _rows(self) -> list[Sequence[object]]:
+        rows: list[Sequence[object]] = [("setting", "", "", f"{name}: {old} → {new}") for name, (old, new) in self.settings.items()]
+        for row in self.patterns + self.fields:
+            text = row["pattern"] if "pattern" in row else f"{row['name']} {row['operator']} {row['value']}"
+            if row["change"] != "changed":
+                rows.append((row["change"], row["lines"], row["baseline_lines"], text))
+        return rows
+
+
+def _html_table(header: Sequence[str], rows: Sequence[Sequence[object]]) -> str:
+    body = "".join(_html_row("td", row) for row in rows)
+    return f"<table><thead>{_html_row('th', header)}</thead><tbody>{body}</tbody></table>"
+
+
+def _html_row(tag: str, cells: Sequence[object]) -> str:
+    texts = ("" if cell is None else escape(str(cell)) for cell in cells)
+    return "<tr>" + "".join(f'<{tag} style="{CELL_STYLE}">{text}</{tag}>' for text in texts) + "</tr>"
+
+
+def _printable(text: str) -> str:
+    """Keeps log text from controlling the terminal."""
+    return "".join(character if character.isprintable() or character == "\n" else " " for character in text)

@@ -1,0 +1,82 @@
+"""The handler in real processes."""
+
+import os
+import subprocess
+import sys
+import textwrap
+
+import pytest
+
+import skald
+
+
+def start(code, options="", **environment):
+    setup = f"import logging, skald; handler = skald.Handler({options}); logging.basicConfig(level='DEBUG', handlers=[handler])\n"
+    pipes = dict.fromkeys(["stdin", "stdout", "stderr"], subprocess.PIPE)
+    return subprocess.Popen([sys.executable, "-c", setup + textwrap.dedent(code)], env=os.environ | environment, text=True, **pipes)
+
+
+def messages():
+    return skald.Client().query(parser="json")["message"].to_pylist()
+
+
+def test_records_the_run_the_rank_and_an_uncaught_exception(server):
+    process = start("logging.info('step=1'); {}['seed']", SLURM_JOB_ID="7", SLURM_PROCID="0", RANK="3")
+    assert "KeyError" in process.communicate()[1]
+    assert skald.Client().diagnose("7").cause == "rank 3: KeyError: 'seed'"
+
+
+def test_keeps_the_newest_records_through_an_outage(server):
+    server.kill()
+    code = """
+        for n in range(1000):
+            logging.info(n)
+        print(handler.dropped, flush=True)
+        input()
+    """
+    process = start(code, "buffer_bytes=50_000, exit_timeout=120")
+    dropped = int(process.stdout.readline())
+    server.start()
+    assert f"dropped {dropped} log records" in process.communicate("\n")[1]
+    assert messages()[-1] == 999 and len(messages()) == 1000 - dropped
+
+
+def test_exits_although_the_server_stays_down(server):
+    server.kill()
+    process = start("logging.info('lost')", "exit_timeout=0.1")
+    assert "dropped 1 log records" in process.communicate()[1] and process.returncode == 0
+
+
+@pytest.mark.parametrize("method", ["fork", "spawn", "forkserver"])
+def test_each_process_sends_its_own_records(server, tmp_path, method):
+    (tmp_path / "train.py").write_text(textwrap.dedent(f"""
+        import logging, multiprocessing, skald
+        skald._handler.FLUSH_SECONDS = 120
+        logging.basicConfig(level="INFO", handlers=[skald.Handler()])
+        if __name__ == "__main__":
+            logging.info("parent")
+            for _ in range(3):
+                multiprocessing.get_context("{method}").Process(target=logging.info, args=["child"]).start()
+    """))
+    subprocess.run([sys.executable, tmp_path / "train.py"], check=True)
+    assert sorted(messages()) == ["child"] * 3 + ["parent"]
+
+
+def test_survives_a_new_logging_configuration(server):
+    start("""
+        import logging.config
+        logging.info("earlier")
+        logging.config.dictConfig({"version": 1, "disable_existing_loggers": False})
+        logging.info("later")
+    """).communicate()
+    assert messages() == ["earlier", "later"]
+
+
+def test_a_bad_record_affects_only_itself(server):
+    process = start("""
+        logging.info("%d", "text")
+        logging.info("too long", extra={"values": list(range(100_000))})
+        logging.info("odd", extra={"loss": float("nan"), "keys": {(1, 2): 3}, "name_": "\\ud800"})
+    """)
+    assert "dropped 2 log records" in process.communicate()[1]
+    assert messages() == ["odd"]
