@@ -98,10 +98,10 @@ fn assignment<'a>(words: &[[&'a str; 2]]) -> Option<Assignment<'a>> {
     if (value.contains('.') && VERSION.is_match(value)) || (is_numeric && name.ends_with("ersion")) {
         return Some(Assignment { name, value, is_setting: true });
     }
-    if !assigns(gap)
-        && !word.starts_with("--")
-        && !(matches!(gap.trim(), ":" | "|") && is_hyperparameter(name))
-    {
+    let is_assigned = assigns(gap)
+        || word.starts_with("--")
+        || (matches!(gap.trim(), ":" | "|") && is_hyperparameter(name));
+    if !is_assigned {
         return None;
     }
 
