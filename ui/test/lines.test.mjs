@@ -138,7 +138,7 @@ export default {
   async 'long ranges show dates, and the histogram has a scale'({ page, server }) {
     await open(page, server, { query: '{app="shop"}', from: 'now-7d', to: 'now' })
     await waitVisible(page.locator('.row .time', { hasText: /^\d{4}-\d\d-\d\d \d\d:/ }))
-    await waitVisible(page.locator('.axis span', { hasText: /^\d+ [A-Z][a-z]{2} / }))
+    await waitVisible(page.locator('.axis span', { hasText: /^\d+ [A-Z][a-z]{2}( \d{4})?$/ }))
     await waitVisible(page.getByText('500 lines'))
     await waitVisible(page.getByText('2 h per bar'))
     const [top, , bottom] = (await page.locator('.scale span').allInnerTexts()).map(Number)
