@@ -2,15 +2,19 @@
 //! allocator as the `skald` binary.
 #![allow(missing_docs, reason = "criterion macros generate undocumented items")]
 
+#[path = "support/cpu_time.rs"]
+mod cpu_time;
+
 use std::fmt::Write as _;
 
 use bytes::Bytes;
-use criterion::measurement::{Measurement, ValueFormatter, WallTime};
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
 use prost::Message;
 use skald_formats::budget::{DecodeBudget, SizeLimit};
 use skald_formats::compression::snappy;
 use skald_formats::loki::{json, protobuf};
+
+use self::cpu_time::CpuTime;
 
 #[derive(Clone, PartialEq, Message)]
 struct PushRequest {
@@ -41,39 +45,6 @@ struct Time {
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
-
-/// Measures thread CPU time, so that other load on the machine does not affect the results.
-struct CpuTime;
-
-impl CpuTime {
-    fn now() -> u64 {
-        let t = rustix::time::clock_gettime(rustix::time::ClockId::ThreadCPUTime);
-        t.tv_sec as u64 * 1_000_000_000 + t.tv_nsec as u64
-    }
-}
-
-impl Measurement for CpuTime {
-    type Intermediate = u64;
-    type Value = u64;
-    fn start(&self) -> u64 {
-        Self::now()
-    }
-    fn end(&self, start: u64) -> u64 {
-        Self::now() - start
-    }
-    fn add(&self, a: &u64, b: &u64) -> u64 {
-        a + b
-    }
-    fn zero(&self) -> u64 {
-        0
-    }
-    fn to_f64(&self, value: &u64) -> f64 {
-        *value as f64
-    }
-    fn formatter(&self) -> &dyn ValueFormatter {
-        WallTime.formatter()
-    }
-}
 
 /// Returns a push with about 1 MB of typical service logs (repeated words, random IDs and numbers), and the
 /// total size of its lines in bytes.

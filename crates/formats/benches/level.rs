@@ -1,42 +1,13 @@
 //! Benchmarks log level detection, in line bytes per CPU second. The target is at most 0.3 s per GB.
 
-use criterion::measurement::{Measurement, ValueFormatter, WallTime};
+#[path = "support/cpu_time.rs"]
+mod cpu_time;
+
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
 use skald_formats::level::LevelDetector;
 use skald_model::Limits;
 
-/// Measures process CPU time in nanoseconds.
-struct CpuTime;
-
-impl CpuTime {
-    fn now() -> u64 {
-        let t = rustix::time::clock_gettime(rustix::time::ClockId::ProcessCPUTime);
-        t.tv_sec as u64 * 1_000_000_000 + t.tv_nsec as u64
-    }
-}
-
-impl Measurement for CpuTime {
-    type Intermediate = u64;
-    type Value = u64;
-    fn start(&self) -> u64 {
-        Self::now()
-    }
-    fn end(&self, start: u64) -> u64 {
-        Self::now() - start
-    }
-    fn add(&self, a: &u64, b: &u64) -> u64 {
-        a + b
-    }
-    fn zero(&self) -> u64 {
-        0
-    }
-    fn to_f64(&self, value: &u64) -> f64 {
-        *value as f64
-    }
-    fn formatter(&self) -> &dyn ValueFormatter {
-        WallTime.formatter()
-    }
-}
+use self::cpu_time::CpuTime;
 
 /// Generates `n` lines in the format `kind`. The level is near the line's start, near its end, or absent.
 fn generate_lines(kind: &str, n: usize) -> Vec<String> {
