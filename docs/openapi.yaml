@@ -418,6 +418,17 @@ paths:
     post: {operationId: listDetectedFieldValuesPost, summary: List the values of a detected field (form), tags: [Metadata], x-access: read,
       requestBody: {$ref: "#/components/requestBodies/Form"},
       responses: {"200": {$ref: "#/components/responses/FieldValues"}, default: {$ref: "#/components/responses/Error"}}}
+  /mcp:
+    post:
+      operationId: sendMcpMessage
+      summary: Send a message of the Model Context Protocol (streamable HTTP, without sessions)
+      tags: [Analysis]
+      x-access: read
+      requestBody: {required: true, description: A JSON-RPC message of at most 64 KiB., content: {application/json: {schema: {type: object}}}}
+      responses:
+        "200": {description: The JSON-RPC response., content: {application/json: {schema: {type: object}}}}
+        "202": {description: The message was a notification.}
+        default: {$ref: "#/components/responses/Error"}
   /api/v1/curves:
     parameters: [{$ref: "#/components/parameters/Tenant"},
       {name: query, in: query, required: true, description: One log query for each run., schema: {type: array, maxItems: 20, items: {type: string}}},
@@ -954,6 +965,7 @@ components:
             properties:
               query: {type: string}
               is_logql: {type: boolean, description: Whether the text already was LogQL.}
+              selector: {type: [string, "null"], description: The stream selector of a log query.}
     Comparison:
       description: The differences, most important first. There are none unless `status` is `compared`.
       content:

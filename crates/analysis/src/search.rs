@@ -9,6 +9,7 @@
 //! | `status=500`, `took>2s` | `\|= field("status=500")` |
 //! | `-term`, `status!=200` | The same, with `!~` or `!=` |
 
+mod correction;
 #[cfg(test)]
 mod tests;
 
@@ -50,6 +51,8 @@ pub struct Translation {
     pub query: String,
     /// Whether the text already was LogQL.
     pub is_logql: bool,
+    /// The stream selector of the query, or `None` for a metric query.
+    pub selector: Option<String>,
 }
 
 #[derive(Debug)]
@@ -74,14 +77,29 @@ pub fn translate(text: &str, selector: &str) -> Result<Translation> {
     match skald_logql::parse(text) {
         // `500` and `2026-01-31` are valid arithmetic, but are meant as text.
         Ok(Expr::Metric(MetricExpr::Literal(_))) => {}
-        Ok(_) => return Ok(Translation { query: text.to_owned(), is_logql: true }),
+        Ok(Expr::Metric(_)) => {
+            return Ok(Translation { query: text.to_owned(), is_logql: true, selector: None });
+        }
+        Ok(Expr::Log(log)) => {
+            let selector = Some(log.selector.to_string());
+            return Ok(Translation { query: text.to_owned(), is_logql: true, selector });
+        }
         Err(error) if LOGQL.is_match(text.as_bytes()) => {
-            return Err(Error::invalid(format!(
-                "{error}. To search for this text, enclose it in double quotes"
-            )));
+            let mut message = format!("{error}. To search for this text, enclose it in double quotes");
+            if let Some(query) = correction::suggest(text, selector) {
+                message += &format!(". Did you mean: {query}");
+            }
+            return Err(Error::invalid(message));
         }
         Err(_) => {}
     }
+
+    let query = translate_terms(text, selector)?;
+    Ok(Translation { query, is_logql: false, selector: Some(selector.to_owned()) })
+}
+
+/// Returns `selector` with one line filter for each term of `text`.
+fn translate_terms(text: &str, selector: &str) -> Result<String> {
     if text.len() > MAX_TEXT_BYTES {
         return Err(Error::invalid(format!("the search has {} bytes (limit {MAX_TEXT_BYTES})", text.len())));
     }
@@ -97,7 +115,7 @@ pub fn translate(text: &str, selector: &str) -> Result<Translation> {
     let query = parts.join(" ");
     // The regular expressions may exceed their memory limit.
     skald_logql::parse(&query)?;
-    Ok(Translation { query, is_logql: false })
+    Ok(query)
 }
 
 /// Returns the widest stream selector that `limits` allow.

@@ -8,6 +8,7 @@ pub(crate) mod deletes;
 pub(crate) mod detected;
 pub(crate) mod drilldown;
 pub(crate) mod entries;
+pub(crate) mod mcp;
 pub(crate) mod query;
 pub(crate) mod rules;
 pub mod status;

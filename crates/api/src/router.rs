@@ -30,6 +30,7 @@ use crate::body::budget::{BodyBudget, BodyBudgetConfig, FORMS, PUSHES};
 use crate::handlers::cluster::{ClusterState, Lifecycle, LifecycleState, Members};
 use crate::handlers::compactor::CompactionState;
 use crate::handlers::deletes::DeleteApi;
+use crate::handlers::mcp::McpState;
 use crate::handlers::query::QueryState;
 use crate::handlers::rules::RuleState;
 use crate::handlers::status::{Flush, FlushState, Node, StatusState};
@@ -176,10 +177,9 @@ pub fn build_api(deps: ApiDeps) -> prometheus::Result<Api> {
         builder.add_routes(routes::delete_request_routes(), &deletes);
     }
     if let Some(frontend) = frontend {
-        builder.add_routes(
-            routes::query_frontend_routes(),
-            &QueryState { frontend: frontend.clone(), parquet_encoders },
-        );
+        let queries = QueryState { frontend: frontend.clone(), parquet_encoders };
+        builder.add_routes(routes::query_frontend_routes(), &queries);
+        builder.add_routes(routes::mcp_routes(), &builder.mcp_state(&queries, auditor.clone()));
         builder.add_routes(routes::tail_routes(), &TailState { frontend, tasks: tasks.clone() });
     }
     if let Some(flush) = flush {
@@ -201,6 +201,7 @@ pub fn build_api(deps: ApiDeps) -> prometheus::Result<Api> {
 }
 
 /// Collects routes and wraps each in its middleware.
+#[derive(Clone)]
 struct Builder {
     router: Router,
     routes: Vec<Route>,
@@ -229,6 +230,16 @@ impl Builder {
 
         self.router = std::mem::take(&mut self.router).route(route.path, methods);
         self.routes.push(route);
+    }
+
+    /// Gives the MCP tools a router of their own, with the same middleware but only the routes that read.
+    fn mcp_state(&self, queries: &QueryState, auditor: Arc<Auditor>) -> McpState {
+        let mut routes = routes::query_frontend_routes();
+        routes.retain(|entry| entry.route.access == Access::Read);
+
+        let mut builder = Self { router: Router::new(), routes: Vec::new(), ..self.clone() };
+        builder.add_routes(routes, queries);
+        McpState { read_api: builder.finish(auditor).router }
     }
 
     fn guard(&self, access: Access) -> AuthGuard {

@@ -17,6 +17,7 @@ use skald_auth::whoami::whoami;
 use crate::handlers::cluster::{self, ClusterState, LifecycleState};
 use crate::handlers::compactor::{self, CompactionState};
 use crate::handlers::deletes::{self, DeleteApi};
+use crate::handlers::mcp::{self, McpState};
 use crate::handlers::query::QueryState;
 use crate::handlers::rules::{self, RuleState};
 use crate::handlers::status::{self, FlushState, StatusState};
@@ -120,6 +121,10 @@ pub(crate) fn tail_routes() -> Vec<RouteEntry<TailState>> {
         route(Read, GET, "/loki/api/v1/tail", tail::tail),
         route(Read, GET, "/api/prom/tail", tail::legacy_tail),
     ]
+}
+
+pub(crate) fn mcp_routes() -> Vec<RouteEntry<McpState>> {
+    vec![route(Read, POST, "/mcp", mcp::serve)]
 }
 
 pub(crate) fn delete_request_routes() -> Vec<RouteEntry<DeleteApi>> {

@@ -36,6 +36,12 @@ impl Reauthenticator {
         extensions.get().cloned().unwrap_or_default()
     }
 
+    /// Returns the request's headers with its credentials, for further requests on the caller's behalf. `None` if
+    /// authentication is disabled.
+    pub fn original_headers(&self) -> Option<&HeaderMap> {
+        self.0.as_deref().map(|admitted| &admitted.headers)
+    }
+
     /// Fails unless the credentials still yield the same account with the same grants.
     pub async fn check(&self) -> Result<(), ApiError> {
         let Some(Admitted { auth, headers, peer, account }) = self.0.as_deref() else { return Ok(()) };

@@ -37,6 +37,7 @@ mod flags;
 mod http;
 mod import;
 mod labels;
+mod mcp;
 mod metric;
 mod output;
 mod pagination;
@@ -91,6 +92,8 @@ pub enum Command {
     Cost(cost::Args),
     /// Show how jobs ended and why, from log files or from the server.
     Runs(runs::Args),
+    /// Serve read-only log tools to a coding assistant (MCP on stdin and stdout).
+    Mcp(mcp::Args),
     /// Push log lines from stdin or files.
     Push(push::Args),
     /// Copy a time range of logs from another Loki-compatible server.
@@ -141,6 +144,7 @@ async fn dispatch(command: &Command) -> anyhow::Result<Outcome> {
         Command::Compare(args) => &args.connection,
         Command::Cost(args) => &args.connection,
         Command::Runs(args) => &args.connection,
+        Command::Mcp(args) => &args.connection,
         Command::Push(args) => &args.connection,
         Command::Import(args) => &args.connection,
     };
@@ -160,6 +164,7 @@ async fn dispatch(command: &Command) -> anyhow::Result<Outcome> {
             Command::Compare(args) => compare::run(args, session).await,
             Command::Cost(args) => cost::run(args, session).await,
             Command::Runs(args) => runs::run(args, session).await,
+            Command::Mcp(_) => mcp::run(session).await,
             // These handle Ctrl-C themselves: `push` sends or spools its input, and the others report how to resume.
             Command::Query(args) => return query::run(args, session).await,
             Command::Push(args) => return push::run(args, session).await,

@@ -2,105 +2,22 @@
 
 use std::str::FromStr;
 
-use chrono::{
-    DateTime, Days, FixedOffset, Local, NaiveDate, NaiveDateTime, NaiveTime, SecondsFormat, TimeZone, Utc,
-};
-use skald_config::units::parse_nanos;
+use chrono::{DateTime, FixedOffset, Local, SecondsFormat, Utc};
+use skald_config::time::parse_time;
 use skald_formats::line_time::LineTime;
 use skald_model::Timestamp;
-use skald_model::time::SECOND;
 
-/// Parses a time in one of these forms:
-///
-/// - RFC 3339.
-/// - `now`, with an optional offset: `now-1h`.
-/// - A local date, time of day, or both: `yesterday`, `2026-03-01`, `14:30`.
-/// - A Unix timestamp. The number of digits selects seconds (up to 11), milliseconds (up to 14),
-///   microseconds (up to 17) or nanoseconds.
+/// Parses a time as [`parse_time`] does, in the local time zone.
 ///
 /// # Errors
 /// Returns a message with examples of valid input.
 pub(crate) fn parse(text: &str, now: Timestamp) -> Result<Timestamp, String> {
-    parse_in(&Local, text, now)
+    parse_time(text, &Local, now).map_err(|error| error.to_string())
 }
 
 /// Like [`parse`], but prefixes the error with the name of the command-line flag.
 pub(crate) fn parse_flag(flag: &str, text: &str, now: Timestamp) -> anyhow::Result<Timestamp> {
     parse(text, now).map_err(|error| anyhow::anyhow!("{flag}: {error}"))
-}
-
-fn parse_in(zone: &impl TimeZone, text: &str, now: Timestamp) -> Result<Timestamp, String> {
-    let text = text.trim();
-    let invalid = || {
-        format!(
-            "invalid time {text:?}: expected for example 2026-03-01T12:00:00Z, 2026-03-01, 14:30, yesterday, \
-             now-1h, or a Unix timestamp in seconds or nanoseconds"
-        )
-    };
-    if let Some(time) = parse_local(zone, text, now) {
-        return Ok(time);
-    }
-    if let Some(rest) = text.strip_prefix("now") {
-        let nanos = |text: &str| {
-            parse_nanos(text).map_err(|error| format!("{error} (in {:?})", format!("now{rest}")))
-        };
-        let shifted = match rest.split_at_checked(1) {
-            None => Some(now),
-            Some(("-", duration)) => now.checked_sub(nanos(duration)?),
-            Some(("+", duration)) => now.checked_add(nanos(duration)?),
-            Some(_) => None,
-        };
-        return shifted.ok_or_else(invalid);
-    }
-    let digits = text.strip_prefix('-').unwrap_or(text);
-    if !digits.is_empty() && digits.bytes().all(|b| b.is_ascii_digit()) {
-        let scale = match digits.len() {
-            ..=11 => SECOND,
-            12..=14 => 1_000_000,
-            15..=17 => 1_000,
-            _ => 1,
-        };
-        return text.parse::<i64>().ok().and_then(|n| n.checked_mul(scale)).ok_or_else(invalid);
-    }
-    if let Some((whole, fraction)) = text.split_once('.')
-        && let Ok(seconds) = whole.parse::<i64>()
-        && (1..=9).contains(&fraction.len())
-        && fraction.bytes().all(|b| b.is_ascii_digit())
-    {
-        let nanos: i64 = format!("{fraction:0<9}").parse().map_err(|_| invalid())?;
-        let nanos = if whole.starts_with('-') { -nanos } else { nanos };
-        return seconds.checked_mul(SECOND).and_then(|s| s.checked_add(nanos)).ok_or_else(invalid);
-    }
-    DateTime::parse_from_rfc3339(text).ok().and_then(|time| time.timestamp_nanos_opt()).ok_or_else(invalid)
-}
-
-/// Parses a date, a time of day, or both, in `zone`. A bare date means midnight. A bare time means its most
-/// recent occurrence.
-fn parse_local(zone: &impl TimeZone, text: &str, now: Timestamp) -> Option<Timestamp> {
-    let local_now = DateTime::from_timestamp_nanos(now).with_timezone(zone).naive_local();
-    let time = |text: &str| {
-        ["%H:%M", "%H:%M:%S%.f"].iter().find_map(|format| NaiveTime::parse_from_str(text, format).ok())
-    };
-    let day = |text: &str| match text {
-        "today" => Some(local_now.date()),
-        "yesterday" => local_now.date().checked_sub_days(Days::new(1)),
-        text => NaiveDate::parse_from_str(text, "%Y-%m-%d").ok(),
-    };
-    let local_time: NaiveDateTime = if let Some(day) = day(text) {
-        day.and_time(NaiveTime::MIN)
-    } else if let Some(time) = time(text) {
-        let today = local_now.date().and_time(time);
-        if today <= local_now { today } else { today.checked_sub_days(Days::new(1))? }
-    } else {
-        let (date, clock) = text.split_once([' ', 'T'])?;
-        day(date)?.and_time(time(clock)?)
-    };
-    // Around a DST change, an ambiguous time resolves to the earlier instant, and a skipped time moves
-    // forward one hour.
-    let found = zone.from_local_datetime(&local_time).earliest();
-    let found =
-        found.or_else(|| zone.from_local_datetime(&(local_time + chrono::Duration::hours(1))).earliest());
-    found?.timestamp_nanos_opt()
 }
 
 /// The time zone of input timestamps that name none.
@@ -196,6 +113,7 @@ pub fn format_exact(timestamp: Timestamp) -> String {
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
+    use skald_model::time::SECOND;
 
     use super::*;
 
@@ -228,7 +146,7 @@ mod tests {
         // `NOW` is 2023-11-14T23:13:20 in this zone.
         let zone = chrono::FixedOffset::east_opt(3600).unwrap();
         let check = |text: &str, expected: &str| {
-            let time = parse_in(&zone, text, NOW).unwrap();
+            let time = parse_time(text, &zone, NOW).unwrap();
             assert_eq!(format_millis(time, Zone::Utc), format!("{expected}.000Z"), "{text}");
         };
         check("today", "2023-11-13T23:00:00");

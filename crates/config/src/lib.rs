@@ -5,5 +5,6 @@
 
 pub mod expand;
 pub mod flags;
+pub mod time;
 pub mod units;
 pub mod yaml;

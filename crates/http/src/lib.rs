@@ -11,6 +11,7 @@
 pub mod browser_guard;
 pub mod config;
 pub mod error;
+pub mod forwarded;
 pub mod media_type;
 pub mod params;
 pub mod response;

@@ -23,6 +23,7 @@ mod fuzz;
 mod fuzz_queries;
 mod fuzz_stored;
 mod load;
+mod mcp_test;
 mod python_test;
 mod ruler_conformance;
 mod script_tests;
@@ -71,6 +72,8 @@ enum Command {
     Airflow(airflow_test::Args),
     /// Install the Python package, and run its tests and its example notebook.
     Python(python_test::Args),
+    /// Call the MCP tools with the official Python client, over both transports.
+    Mcp(mcp_test::Args),
     /// Compare Skald with real Spark, Trino and DuckDB on flushed, compacted, partly deleted and restored tables.
     Engines(engines_test::Args),
     /// Send malformed requests, and check that each is rejected with an error message and stores nothing.
@@ -113,6 +116,7 @@ fn main() -> ExitCode {
         Command::Table(args) => table_test::run(&args),
         Command::Clients(args) => clients::run(&args),
         Command::Airflow(args) => airflow_test::run(&args),
+        Command::Mcp(args) => mcp_test::run(&args),
         Command::Python(args) => python_test::run(&args),
         Command::Engines(args) => engines_test::run(&args),
         Command::FuzzRequests(args) => fuzz::run(&args),

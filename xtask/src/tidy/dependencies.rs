@@ -21,7 +21,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("analysis", &["model", "config", "diagnosis", "logql", "patterns", "rpc", "runtime"]),
     ("http", &["model"]),
     ("auth", &["model", "config", "http", "logql", "rpc", "runtime"]),
-    ("api", &["model", "config", "analysis", "auth", "formats", "http", "logql", "rpc", "runtime"]),
+    ("api", &["model", "config", "analysis", "auth", "formats", "http", "logql", "mcp", "rpc", "runtime"]),
     ("distributor", &["model", "config", "formats", "rpc", "cluster", "runtime"]),
     ("ingester", &["model", "config", "logql", "rpc", "storage", "removal", "cluster", "runtime"]),
     ("querier", &["model", "logql", "rpc", "storage", "removal", "cluster", "runtime"]),
@@ -48,7 +48,8 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "runtime",
         ],
     ),
-    ("client", &["model", "config", "diagnosis", "formats", "logql", "push", "runtime"]),
+    ("client", &["model", "config", "diagnosis", "formats", "logql", "mcp", "push", "runtime"]),
+    ("mcp", &["model", "config", "diagnosis", "logql"]),
 ];
 
 /// Packages that may depend on any crate, and that no other crate may depend on.

@@ -5,7 +5,7 @@ use skald_model::{Labels, LabelsRef};
 use super::*;
 
 fn finds_entry(text: &str, line: &str, stream: &Labels, metadata: LabelsRef<'_>) -> bool {
-    let Translation { query, is_logql } = translate(text, "{}").unwrap();
+    let Translation { query, is_logql, .. } = translate(text, "{}").unwrap();
     let Expr::Log(log) = skald_logql::parse(&query).unwrap() else { panic!("{query}") };
     let compiled = LogQuery::compile(&log);
     assert!(!is_logql && compiled.deferred_error.is_none(), "{query}");
@@ -30,7 +30,7 @@ fn translates_each_kind_of_term() {
     ] {
         assert_eq!(
             translate(text, "{}").unwrap(),
-            Translation { query: format!("{{}}{stages}"), is_logql: false }
+            Translation { query: format!("{{}}{stages}"), is_logql: false, selector: Some("{}".into()) }
         );
     }
 }
@@ -88,7 +88,9 @@ fn finds_ids_in_lines_metadata_and_labels() {
 #[test]
 fn logql_is_unchanged_and_its_errors_are_reported() {
     for text in [r#"{app="a"} |= "x""#, "{}", r#"100 * sum(rate({app="a"}[1m]))"#, "vector(1)"] {
-        assert_eq!(translate(text, "{}").unwrap(), Translation { query: text.into(), is_logql: true });
+        let translation = translate(text, "{}").unwrap();
+        assert!(translation.is_logql);
+        assert_eq!(translation.query, text);
     }
     for text in [
         "{",

@@ -51,6 +51,8 @@ impl Action {
             Access::Open | Access::Metrics | Access::Authenticated | Access::Write => return None,
             // Clients probe this to detect the server.
             Access::Read if path.ends_with("/buildinfo") => return None,
+            // Each request of a tool is recorded as well, with its query.
+            Access::Read if path == "/mcp" => Self::Inspect,
             Access::Read if path.ends_with("/entries") => Self::Export,
             Access::Read if path.ends_with("/tail") => Self::Tail,
             Access::Read if INSPECTED.iter().any(|word| path.contains(word)) => Self::Inspect,

@@ -2,10 +2,10 @@
 
 use axum::response::Response;
 use http::request::Parts;
-use http::uri::Authority;
 use http::{HeaderMap, HeaderValue, header};
 use skald_http::config::Config;
 use skald_http::error::ApiError;
+use skald_http::forwarded::public_url;
 use url::Url;
 
 const CALLBACK_PATH: &str = "auth/callback";
@@ -28,16 +28,7 @@ impl Site {
     /// only the response to its sender, and the provider redirects only to registered URLs.
     pub(super) fn new(request: &Parts, config: &Config, redirect_url: &str) -> Option<Self> {
         let root = if redirect_url.is_empty() {
-            // Each proxy may append a value. The first is closest to the browser.
-            let first =
-                |name: &str| Some(request.headers.get(name)?.to_str().ok()?.split(',').next()?.trim());
-            let host = first("x-forwarded-host").or(request.uri.authority().map(Authority::as_str));
-            let host = host.or_else(|| first("host"))?;
-            let is_tls = first("x-forwarded-proto").map_or(config.is_tls, |p| p == "https" || p == "wss");
-            let prefix = first("x-forwarded-prefix").filter(|prefix| prefix.starts_with('/'));
-            let prefix = prefix.unwrap_or_default().trim_end_matches('/');
-            let scheme = if is_tls { "https" } else { "http" };
-            parse_redirect_url(&format!("{scheme}://{host}{prefix}{}/{CALLBACK_PATH}", config.path_prefix))
+            parse_redirect_url(&format!("{}/{CALLBACK_PATH}", public_url(request, config)?))
         } else {
             parse_redirect_url(redirect_url)
         };

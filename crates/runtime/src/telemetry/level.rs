@@ -24,7 +24,7 @@ const LEVELS: [(&str, Level); 5] = [
 
 /// Target prefixes of libraries that log every request or file, with the level they are capped at unless the
 /// log level is `trace`.
-const NOISY_TARGETS: [(&str, LevelFilter); 13] = [
+const NOISY_TARGETS: [(&str, LevelFilter); 14] = [
     ("delta", LevelFilter::WARN),
     ("buoyant", LevelFilter::WARN),
     ("object_store", LevelFilter::WARN),
@@ -39,6 +39,8 @@ const NOISY_TARGETS: [(&str, LevelFilter); 13] = [
     ("tokio", LevelFilter::WARN),
     // Its errors are also returned, and logged by the caller.
     ("kube_", LevelFilter::OFF),
+    // It logs the mistakes of clients, and whole responses with their log lines.
+    ("rmcp", LevelFilter::OFF),
 ];
 
 /// The minimum level to log. Clones share the same value.

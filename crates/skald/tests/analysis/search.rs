@@ -47,7 +47,7 @@ fn id_is_found_in_every_place_whatever_the_limits() {
 fn logql_is_recognized_and_validated() {
     let (_dir, server) = Server::start_temp(&[]);
     let response = server.get_json(&url("/api/v1/search", &[("text", r#" {app="a"} "#)]));
-    assert_eq!(response, json!({"query": r#"{app="a"}"#, "is_logql": true}));
+    assert_eq!(response, json!({"query": r#"{app="a"}"#, "is_logql": true, "selector": r#"{app="a"}"#}));
     let (status, body) = server.get(&url("/api/v1/search", &[("text", "{app=a}")]));
     assert!(status == 400 && body.contains("invalid parameter 'text': parse error"), "{body}");
 }

@@ -1,0 +1,93 @@
+//! Formats entries, labels and times compactly.
+
+use std::fmt::Write as _;
+
+use skald_logql::syntax::quote;
+use skald_model::{Timestamp, rfc3339};
+
+use crate::api::{Entry, LabelMap};
+
+/// Introduces the output of [`rows`].
+pub(crate) const LEGEND: &str = "as TIME STREAM LINE; the date and the labels of a stream are given once";
+
+/// Returns one row for each entry. A row begins with the entry's date and stream if no earlier row has named them.
+pub(crate) fn rows(entries: &[Entry]) -> Vec<String> {
+    let mut streams: Vec<&LabelMap> = Vec::new();
+    let mut current_date = String::new();
+    let mut rows = Vec::new();
+
+    for entry in entries {
+        let mut row = String::new();
+        let timestamp = time(entry.timestamp.0);
+        let (date, clock) = timestamp.split_once('T').unwrap_or_default();
+        if date != current_date {
+            date.clone_into(&mut current_date);
+            let _ = writeln!(row, "{date}");
+        }
+
+        let index = streams.iter().position(|labels| **labels == entry.labels).unwrap_or(streams.len());
+        if index == streams.len() {
+            streams.push(&entry.labels);
+            let _ = writeln!(row, "s{} = {}", index + 1, selector(&entry.labels));
+        }
+
+        let _ = write!(row, "{} s{} {}", clock.trim_end_matches('Z'), index + 1, indent(&entry.line));
+        for (name, value) in entry.metadata.iter().filter(|(name, _)| *name != "detected_level") {
+            let _ = write!(row, " [{name}={}]", indent(value));
+        }
+        rows.push(row);
+    }
+    rows
+}
+
+/// Indents all lines of `text` but the first, so that they do not pass for rows.
+pub(crate) fn indent(text: &str) -> String {
+    let lines: Vec<_> = text.trim_end().lines().map(collapse_redraws).collect();
+    lines.join("\n    ")
+}
+
+/// Keeps the first and the last state of a progress bar, which redraws its line after each carriage return.
+fn collapse_redraws(line: &str) -> String {
+    let states: Vec<_> = line.split('\r').filter(|state| !state.trim().is_empty()).collect();
+    match &states[..] {
+        [first, between @ .., last] if between.len() > 2 => {
+            format!("{first}[{} redraws]{last}", between.len())
+        }
+        _ => line.to_owned(),
+    }
+}
+
+/// Returns the stream selector for `labels`. It covers all shards of the stream.
+pub(crate) fn selector(labels: &LabelMap) -> String {
+    let matchers: Vec<_> = labels
+        .iter()
+        .filter(|(name, _)| !name.ends_with("_shard__"))
+        .map(|(name, value)| format!("{name}={}", quote(value)))
+        .collect();
+    format!("{{{}}}", matchers.join(", "))
+}
+
+/// Formats `timestamp` exactly, as RFC 3339 without trailing zeros.
+pub(crate) fn time(timestamp: Timestamp) -> String {
+    let text = rfc3339::format(timestamp);
+    if !text.contains('.') {
+        return text;
+    }
+    format!("{}Z", text.trim_end_matches(['Z', '0']).trim_end_matches('.'))
+}
+
+/// Formats the times of a first and a last line in whole seconds, without repeating the date.
+pub(crate) fn span(first: Timestamp, last: Timestamp) -> String {
+    let first = rfc3339::format_seconds(first);
+    let last = rfc3339::format_seconds(last);
+    match last.split_once('T') {
+        _ if first == last => first,
+        Some((date, clock)) if first.starts_with(date) => format!("{first}..{clock}"),
+        _ => format!("{first}..{last}"),
+    }
+}
+
+/// Formats a whole number exactly, and any other with seven significant digits.
+pub(crate) fn number(value: f64) -> String {
+    if value.fract() == 0.0 && value.abs() < 1e18 { value.to_string() } else { format!("{:?}", value as f32) }
+}

@@ -1,0 +1,126 @@
+//! Explains an empty result, which is more often a mistake in the query or the time range than an answer.
+
+use std::sync::LazyLock;
+use std::time::Duration;
+
+use regex::Regex;
+use skald_logql::syntax::quote;
+use skald_model::{Direction, TimeRange};
+
+use crate::api::Api;
+use crate::error::Result;
+use crate::lines;
+use crate::response::{Response, Share};
+use crate::selection::{Selection, Start};
+
+/// How long the search for an explanation may take. It can scan all stored logs.
+const TIMEOUT: Duration = Duration::from_secs(10);
+const MAX_CONDITIONS: usize = 4;
+const MAX_SUGGESTIONS: usize = 5;
+
+/// `name=value` or `name="value"`, in a search or in LogQL.
+static CONDITION: LazyLock<Regex> = LazyLock::new(|| {
+    Regex::new(r#"(\w+)\s*=\s*(?:"([^"\\]+)"|([^\s"`~,}]+))"#).expect("the expression is valid")
+});
+/// The operators and wildcards of other query languages, which a search takes literally.
+static FOREIGN_SYNTAX: LazyLock<Regex> = LazyLock::new(|| {
+    Regex::new(r#"(?i)\b(and|or|not)\b|[*|~]|[a-z]:[\w"]"#).expect("the expression is valid")
+});
+
+/// Returns the response for a `selection` without lines.
+pub(crate) async fn explain(api: &Api<'_>, selection: &Selection) -> Response {
+    let mut response = selection.respond(api, "lines");
+    response.note("0 lines match.");
+
+    let is_search = selection.query != selection.text.trim();
+    if is_search && FOREIGN_SYNTAX.is_match(&selection.text) {
+        response.note(
+            r#"Words are literal and must all occur: there is no AND, OR, NOT, * or name:value. Write name=value, -word, or LogQL: {} |~ "(?i)one|other"."#,
+        );
+    }
+
+    let hints = async {
+        suggest_labels(api, selection, &mut response).await?;
+        suggest_times(api, selection, &mut response).await
+    };
+    if !matches!(tokio::time::timeout(TIMEOUT, hints).await, Ok(Ok(()))) {
+        response.note("Whether lines match at other times is unknown.");
+    }
+    response
+}
+
+async fn suggest_labels(api: &Api<'_>, selection: &Selection, response: &mut Response) -> Result<()> {
+    let conditions: Vec<_> = CONDITION.captures_iter(&selection.text).take(MAX_CONDITIONS).collect();
+    if conditions.is_empty() {
+        return Ok(());
+    }
+    let names = api.label_names("", selection.range).await?;
+    if names.is_empty() {
+        return Ok(());
+    }
+
+    let mut rows = Vec::new();
+    for condition in conditions {
+        let (_, [name, value]) = condition.extract();
+        if !names.iter().any(|known| known == name) {
+            let similar = closest(name, &names);
+            rows.push(format!(
+                "{name} is not a stream label, so it cannot be used inside {{}}. Closest: {similar}"
+            ));
+            continue;
+        }
+
+        let values = api.label_values(name, "", selection.range).await?;
+        if !values.iter().any(|known| known == value) {
+            rows.push(format!(
+                "No stream in this range has {name}={}. Closest: {}",
+                quote(value),
+                closest(value, &values)
+            ));
+        }
+    }
+    response.rows(&rows, Share::Most);
+    Ok(())
+}
+
+async fn suggest_times(api: &Api<'_>, selection: &Selection, response: &mut Response) -> Result<()> {
+    let later = TimeRange::new(selection.range.end, api.now);
+    if let Some(entry) = api.first_entry(&selection.query, later, Direction::Forward).await? {
+        response.note(format!(
+            "The next matching line after this range is at {}.",
+            lines::time(entry.timestamp.0)
+        ));
+    }
+    if selection.start == Start::OldestLine {
+        return Ok(());
+    }
+
+    let earlier = TimeRange::new(0, selection.range.start);
+    match api.first_entry(&selection.query, earlier, Direction::Backward).await? {
+        Some(entry) => {
+            response.note(format!(
+                "The last matching line before this range is at {}.",
+                lines::time(entry.timestamp.0)
+            ));
+        }
+        None => response.note("No earlier line matches either."),
+    }
+    Ok(())
+}
+
+/// Lists the `candidates` that are most similar to `wanted`. Those that contain it come first.
+pub(crate) fn closest(wanted: &str, candidates: &[String]) -> String {
+    /// Bounds the work for each candidate.
+    const MAX_COMPARED_CHARS: usize = 100;
+
+    let wanted: String = wanted.to_lowercase().chars().take(MAX_COMPARED_CHARS).collect();
+    let mut ranked: Vec<_> = candidates.iter().collect();
+    ranked.sort_by_cached_key(|candidate| {
+        let candidate = candidate.to_lowercase();
+        let distance = 1.0 - strsim::sorensen_dice(&wanted, &candidate);
+        (!candidate.contains(&wanted), (distance * 1000.0) as u32)
+    });
+
+    let best: Vec<_> = ranked.into_iter().take(MAX_SUGGESTIONS).map(|candidate| quote(candidate)).collect();
+    best.join(", ")
+}

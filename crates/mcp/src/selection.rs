@@ -1,0 +1,212 @@
+//! The arguments that all tools share: a query, a time range and a budget.
+
+use chrono::Utc;
+use schemars::JsonSchema;
+use serde::Deserialize;
+use skald_config::time::parse_time;
+use skald_config::units::parse_nanos;
+use skald_model::time::{DAY, MINUTE, SECOND};
+use skald_model::{Direction, TimeRange, Timestamp};
+
+use crate::api::{Api, Form};
+use crate::error::{Error, Result};
+use crate::lines;
+use crate::response::{Budget, Response};
+
+/// A default time range grows only while its streams have at most this many bytes, which take a few seconds to scan.
+const DEFAULT_SCAN_BYTES: u64 = 2 << 30;
+
+#[derive(Clone, Deserialize, JsonSchema)]
+pub(crate) struct SelectionArgs {
+    /// Words (timeout "disk full" app=api level=error took>2s -health) or LogQL. Default: all logs
+    pub(crate) query: Option<String>,
+    /// UTC: 2026-03-01T14:30:00Z, 2026-03-01 or now-2h. Default: as far back as is cheap
+    pub(crate) start: Option<String>,
+    /// Exclusive. Default: now
+    pub(crate) end: Option<String>,
+    /// Response size. Default: 4000
+    max_tokens: Option<usize>,
+}
+
+/// How far a time range reaches back from its end.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Lookback {
+    Hour,
+    Day,
+    Week,
+    Month,
+    Unlimited,
+}
+
+impl Lookback {
+    pub(crate) fn range(self, end: Timestamp) -> TimeRange {
+        let length = match self {
+            Self::Hour => 60 * MINUTE,
+            Self::Day => DAY,
+            Self::Week => 7 * DAY,
+            Self::Month => 30 * DAY,
+            Self::Unlimited => end,
+        };
+        TimeRange::new((end - length).max(0), end)
+    }
+}
+
+/// What determined the start of a time range.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Start {
+    Requested,
+    /// The streams have no older lines.
+    OldestLine,
+    /// More would cost too much, or exceed a limit of the tenant.
+    Lookback,
+}
+
+/// A valid query and its time range.
+pub(crate) struct Selection {
+    /// The query as the caller wrote it.
+    pub(crate) text: String,
+    /// The query in LogQL.
+    pub(crate) query: String,
+    /// The stream selector of a log query, or `None` for a metric query.
+    pub(crate) selector: Option<String>,
+    pub(crate) range: TimeRange,
+    pub(crate) start: Start,
+    pub(crate) budget: Budget,
+}
+
+#[derive(Deserialize)]
+struct Translation {
+    query: String,
+    selector: Option<String>,
+}
+
+#[derive(Deserialize)]
+struct IndexStats {
+    bytes: u64,
+}
+
+impl SelectionArgs {
+    /// Like [`Self::resolve`], but refuses a metric query.
+    pub(crate) async fn resolve_logs(&self, api: &Api<'_>, at_least: Lookback) -> Result<Selection> {
+        let selection = self.resolve(api, at_least).await?;
+        if selection.selector.is_none() {
+            return Err(Error::argument("query", "it is a metric query; pass it to the tool count"));
+        }
+        Ok(selection)
+    }
+
+    /// Translates the query and resolves the times. A default range covers `at_least`.
+    pub(crate) async fn resolve(&self, api: &Api<'_>, at_least: Lookback) -> Result<Selection> {
+        let budget = Budget::new(self.max_tokens)?;
+        let start = optional_time("start", self.start.as_deref(), api.now)?;
+        let end = optional_time("end", self.end.as_deref(), api.now)?.unwrap_or(round_up(api.now, SECOND));
+        if start.unwrap_or(0) >= end {
+            let reason = format!("it must be before end, which is {} and exclusive", lines::time(end));
+            return Err(Error::argument("start", reason));
+        }
+
+        let text = self.query.clone().unwrap_or_default();
+        let Translation { query, selector } = translate(api, &text).await?;
+
+        let mut selection =
+            Selection { text, query, selector, range: at_least.range(end), start: Start::Lookback, budget };
+        if let Some(start) = start {
+            selection.range.start = start;
+            selection.start = Start::Requested;
+        } else {
+            selection.widen(api, at_least).await?;
+        }
+        Ok(selection)
+    }
+}
+
+impl Selection {
+    /// Begins a response that names the selection, and links to it on a `tab` of the web UI.
+    pub(crate) fn respond(&self, api: &Api<'_>, tab: &str) -> Response {
+        let mut response = Response::new(self.budget);
+        response.link(api.ui_link(&ui_view(&self.query, self.range).with("tab", tab)));
+        if self.query != self.text {
+            response.note(format!("LogQL: {}", self.query));
+        }
+
+        let remark = match self.start {
+            Start::Requested => "",
+            Start::OldestLine => " (nothing older is stored)",
+            Start::Lookback => " (older logs were not read; set start for them)",
+        };
+        response.note(format!(
+            "Range: {} to {}{remark}",
+            lines::time(self.range.start),
+            lines::time(self.range.end)
+        ));
+        response
+    }
+
+    /// Moves the start back beyond `current`, as long as the index says that the streams are cheap to scan.
+    async fn widen(&mut self, api: &Api<'_>, current: Lookback) -> Result<()> {
+        let Some(selector) = &self.selector else { return Ok(()) };
+
+        let lookbacks = [Lookback::Day, Lookback::Week, Lookback::Month, Lookback::Unlimited];
+        for lookback in lookbacks.into_iter().filter(|lookback| *lookback > current) {
+            let range = lookback.range(self.range.end);
+            if !is_cheap(api, selector, range).await? {
+                return Ok(());
+            }
+            self.range = range;
+        }
+
+        self.start = Start::OldestLine;
+        if let Some(oldest) = api.first_entry(selector, self.range, Direction::Forward).await? {
+            self.range.start = round_down(oldest.timestamp.0, SECOND);
+        }
+        Ok(())
+    }
+}
+
+async fn translate(api: &Api<'_>, text: &str) -> Result<Translation> {
+    match api.json("/api/v1/search", Form::default().with("text", text)).await {
+        Err(Error::Backend(error)) if error.is_bad_request() => Err(Error::Query(error)),
+        result => result,
+    }
+}
+
+async fn is_cheap(api: &Api<'_>, selector: &str, range: TimeRange) -> Result<bool> {
+    match api.json("/loki/api/v1/index/stats", Form::new(selector, range)).await {
+        Ok(IndexStats { bytes }) => Ok(bytes <= DEFAULT_SCAN_BYTES),
+        // The tenant's `max_query_length` refuses the range.
+        Err(Error::Backend(error)) if error.is_bad_request() => Ok(false),
+        Err(error) => Err(error),
+    }
+}
+
+/// Returns the URL parameters with which the web UI shows `query` in `range`.
+pub(crate) fn ui_view(query: &str, range: TimeRange) -> Form {
+    Form::default()
+        .with("query", query)
+        .with("from", range.start / SECOND)
+        .with("to", round_up(range.end, SECOND) / SECOND)
+}
+
+/// Parses the argument `name`, which is a time or how long ago it was.
+pub(crate) fn optional_time(name: &str, text: Option<&str>, now: Timestamp) -> Result<Option<Timestamp>> {
+    /// Early in 2200. Days can be added to a time without overflow.
+    const LATEST: Timestamp = 84_006 * DAY;
+
+    let Some(text) = text else { return Ok(None) };
+    let now = round_up(now, SECOND);
+    let time = match parse_time(text.trim_end_matches('Z'), &Utc, now) {
+        Ok(time) => time,
+        Err(error) => {
+            now - parse_nanos(text.trim_start_matches('-')).map_err(|_| Error::argument(name, error))?
+        }
+    };
+    Ok(Some(time.clamp(0, LATEST)))
+}
+
+pub(crate) fn round_down(time: Timestamp, step_nanos: i64) -> Timestamp {
+    time - time.rem_euclid(step_nanos)
+}
+
+pub(crate) fn round_up(time: Timestamp, step_nanos: i64) -> Timestamp {
+    round_down(time.saturating_add(step_nanos - 1), step_nanos)
+}

@@ -1,0 +1,180 @@
+//! The tool `diagnose_run`.
+
+use std::fmt::Write as _;
+
+use schemars::JsonSchema;
+use serde::Deserialize;
+use skald_diagnosis::{Finding, FindingKind, Run, RunReport, Status, Worker};
+use skald_logql::syntax::quote;
+use skald_model::{Direction, TimeRange, Timestamp};
+
+use super::{Tool, runs};
+use crate::api::{Api, Form};
+use crate::error::{Error, Result};
+use crate::response::{Response, Share};
+use crate::selection::{Lookback, Selection, SelectionArgs, ui_view};
+use crate::{lines, no_match};
+
+/// How many lines are shown before the cause, and at the end.
+const EXCERPT_LINES: usize = 6;
+const MAX_CANDIDATES: usize = 20;
+
+/// Explains how one run or job ended and why: the root cause with its traceback, follow-up errors, the state of each rank,
+/// its last lines and its settings.
+#[derive(Deserialize, JsonSchema)]
+pub(super) struct DiagnoseRun {
+    /// Its ID, or a unique part of its name or path
+    run: String,
+    /// As for runs
+    by: Option<String>,
+    #[serde(flatten)]
+    selection: SelectionArgs,
+}
+
+impl Tool for DiagnoseRun {
+    async fn run(self, api: &Api<'_>) -> Result<Response> {
+        let selection = self.selection.resolve_logs(api, Lookback::Week).await?;
+        let report = find(api, &selection, &self.run, self.by.as_deref()).await?;
+        let run = &report.run;
+
+        let mut response = Response::new(selection.budget);
+        response.link(api.ui_link(&ui_view(&run.context_query, time_range(run)).with("tab", "runs")));
+        response.warnings(&report.warnings);
+        runs::warn_of_line_filters(&mut response, &selection);
+        response.note(format!(
+            "The run has {} lines, {} errors, {} ranks and {} restarts:",
+            run.lines, run.errors, run.ranks, run.restarts
+        ));
+        response.row(&format!("{}\nquery: {}", runs::row(run), run.context_query));
+        if run.status == Status::Stopped {
+            response.note("No line was recognized as a success or a failure. Judge by the last lines.");
+        }
+
+        write_findings(&mut response, &report.findings);
+        write_workers(&mut response, &report.workers);
+        if let Some(cause) = report.findings.first() {
+            write_excerpt(&mut response, api, run, "Lines before the cause", cause.time.0).await?;
+        }
+        write_excerpt(&mut response, api, run, "Last lines", time_range(run).end).await?;
+        response.note("For more lines, call search or context with the run's query.");
+        write_settings(&mut response, run);
+        Ok(response)
+    }
+}
+
+/// Diagnoses the run whose ID is `name`, or else the only run that has `name` in its names.
+pub(super) async fn find(
+    api: &Api<'_>,
+    selection: &Selection,
+    name: &str,
+    by: Option<&str>,
+) -> Result<RunReport> {
+    match fetch(api, selection, name, by).await {
+        Err(Error::Backend(error)) if error.is_bad_request() => {}
+        result => return result,
+    }
+
+    let list = runs::fetch(api, selection, by).await?;
+    let candidates: Vec<_> = list.runs.iter().filter(|run| runs::is_named(run, name)).collect();
+    let reason = match candidates[..] {
+        [run] => return fetch(api, selection, &run.id, by).await,
+        [] => {
+            let ids: Vec<_> = list.runs.iter().map(|run| run.id.clone()).collect();
+            let span = lines::span(selection.range.start, selection.range.end);
+            format!(
+                "none of the {} latest runs in {span} has this name. Closest: [{}]",
+                ids.len(),
+                no_match::closest(name, &ids)
+            )
+        }
+        _ => {
+            let shown = candidates.iter().take(MAX_CANDIDATES);
+            let ids: Vec<_> = shown.map(|run| format!("{} {}", quote(&run.id), run.status)).collect();
+            format!(
+                "{} runs have this name; runs with contains lists them. The latest:\n{}",
+                candidates.len(),
+                ids.join("\n")
+            )
+        }
+    };
+    Err(Error::argument("run", reason))
+}
+
+pub(super) fn time_range(run: &Run) -> TimeRange {
+    TimeRange::inclusive(run.first.0, run.last.0)
+}
+
+async fn fetch(api: &Api<'_>, selection: &Selection, id: &str, by: Option<&str>) -> Result<RunReport> {
+    let form =
+        Form::new(&selection.query, selection.range).with("run", id).with("by", by.unwrap_or_default());
+    api.json("/api/v1/runs/diagnosis", form).await
+}
+
+fn write_findings(response: &mut Response, findings: &[Finding]) {
+    if findings.is_empty() {
+        return;
+    }
+    response.note("Findings, the most likely cause first:");
+    let rows: Vec<_> = findings.iter().map(finding_row).collect();
+    let shown = response.rows(&rows, Share::Half);
+    response.omitted(rows.len() - shown, "findings", "Raise max_tokens");
+}
+
+fn finding_row(finding: &Finding) -> String {
+    let mut row = format!("{} at {}: {}", finding.kind, lines::time(finding.time.0), finding.summary());
+    if finding.kind != FindingKind::FollowUp && finding.text.trim() != finding.message {
+        let _ = write!(row, "\n{}", finding.text);
+    }
+    lines::indent(&row)
+}
+
+fn write_workers(response: &mut Response, workers: &[Worker]) {
+    if workers.len() < 2 {
+        return;
+    }
+    let mut workers: Vec<_> = workers.iter().collect();
+    workers.sort_by_key(|worker| matches!(worker.state, None | Some(FindingKind::FollowUp)));
+
+    response.note("Workers, those with a fault of their own first:");
+    let rows: Vec<_> = workers.into_iter().map(worker_row).collect();
+    let shown = response.rows(&rows, Share::Quarter);
+    response.omitted(rows.len() - shown, "workers", "Raise max_tokens");
+}
+
+fn worker_row(worker: &Worker) -> String {
+    let mut facts = vec![format!("{} lines", worker.lines)];
+    facts.extend(worker.state.map(|state| state.to_string()));
+    facts.extend(worker.step.map(|step| format!("step {step}")));
+    facts.extend(worker.last.map(|last| format!("last line {}", lines::time(last.0))));
+    if !worker.name.contains(&worker.host) {
+        facts.push(format!("on {}", worker.host));
+    }
+    format!("{}: {}", worker.name, facts.join(", "))
+}
+
+/// Writes the last lines of `run` before `end`.
+async fn write_excerpt(
+    response: &mut Response,
+    api: &Api<'_>,
+    run: &Run,
+    title: &str,
+    end: Timestamp,
+) -> Result<()> {
+    let range = TimeRange::new(run.first.0, end);
+    let mut entries = api.entries(&run.context_query, range, Direction::Backward, EXCERPT_LINES).await?;
+    entries.truncate(EXCERPT_LINES);
+
+    if !entries.is_empty() {
+        response.note(format!("{title}, newest first:"));
+        response.rows(&lines::rows(&entries), Share::Half);
+    }
+    Ok(())
+}
+
+fn write_settings(response: &mut Response, run: &Run) {
+    let settings: Vec<_> = run.facts.settings.iter().map(|(name, value)| format!("{name}={value}")).collect();
+    if !settings.is_empty() {
+        response.note("Settings in its first lines:");
+        response.rows(&[settings.join(" ")], Share::Quarter);
+    }
+}

@@ -1,0 +1,162 @@
+//! The tool `runs`.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::fmt::Write as _;
+
+use schemars::JsonSchema;
+use serde::Deserialize;
+use skald_diagnosis::{Run, RunList, Status};
+use skald_logql::syntax::quote;
+use skald_model::Direction;
+
+use super::Tool;
+use crate::api::{Api, Form};
+use crate::error::Result;
+use crate::response::{Response, Share};
+use crate::selection::{Lookback, Selection, SelectionArgs};
+use crate::{lines, no_match};
+
+const RUNS_PER_PAGE: usize = 50;
+const MAX_CAUSES: usize = 10;
+
+/// Lists training runs and batch jobs (Slurm, Kubernetes, Airflow, MLflow, log files) with their status and cause of
+/// failure, and totals by status, category and cause. query must select whole jobs, as a stream selector does.
+#[derive(Deserialize, JsonSchema)]
+pub(super) struct Runs {
+    #[serde(flatten)]
+    selection: SelectionArgs,
+    /// failed, diverged, stalled, cancelled, running, stopped (log ends without a verdict) or succeeded
+    #[schemars(with = "Option<String>")]
+    status: Option<Status>,
+    /// Only runs with this text in their name, cause or category (out_of_memory, time_limit, preempted, hardware, network, data, code)
+    contains: Option<String>,
+    /// Label or field that identifies a run. Default: detected
+    by: Option<String>,
+    /// Runs to skip
+    #[serde(default)]
+    offset: usize,
+}
+
+impl Tool for Runs {
+    async fn run(self, api: &Api<'_>) -> Result<Response> {
+        let selection = self.selection.resolve_logs(api, Lookback::Week).await?;
+        let list = fetch(api, &selection, self.by.as_deref()).await?;
+        if list.runs.is_empty()
+            && api.first_entry(&selection.query, selection.range, Direction::Backward).await?.is_none()
+        {
+            return Ok(no_match::explain(api, &selection).await);
+        }
+
+        let mut response = selection.respond(api, "runs");
+        response.warnings(&list.warnings);
+        warn_of_line_filters(&mut response, &selection);
+        if list.runs.is_empty() {
+            response
+                .note("0 runs: no label or field of these lines is known to identify one. Name it in by.");
+            return Ok(response);
+        }
+        write_totals(&mut response, &list);
+
+        let runs: Vec<_> = list.runs.iter().filter(|run| self.admits(run)).collect();
+        if self.offset == 0 {
+            write_causes(&mut response, &runs);
+        }
+
+        response.note(format!(
+            "{} runs pass the filters, most recent first. diagnose_run explains one:",
+            runs.len()
+        ));
+        let rows: Vec<_> = runs.iter().skip(self.offset).take(RUNS_PER_PAGE).map(|run| row(run)).collect();
+        let next = self.offset + response.rows(&rows, Share::All);
+        let remedy = format!("Repeat with offset={next}, or filter by status or contains");
+        response.omitted(runs.len().saturating_sub(next), "runs", remedy);
+        Ok(response)
+    }
+}
+
+impl Runs {
+    fn admits(&self, run: &Run) -> bool {
+        if self.status.is_some_and(|status| status != run.status) {
+            return false;
+        }
+        let Some(text) = &self.contains else { return true };
+
+        let category = run.category.map(|category| category.to_string()).unwrap_or_default();
+        let outcome = format!("{category} {}", run.cause).to_lowercase().replace('_', " ");
+        is_named(run, text) || outcome.contains(&text.to_lowercase().replace('_', " "))
+    }
+}
+
+pub(super) async fn fetch(api: &Api<'_>, selection: &Selection, by: Option<&str>) -> Result<RunList> {
+    api.json("/api/v1/runs", Form::new(&selection.query, selection.range).with("by", by.unwrap_or_default()))
+        .await
+}
+
+/// Returns `true` if each word of `text` is part of the run's ID, service or files.
+pub(super) fn is_named(run: &Run, text: &str) -> bool {
+    let names = format!("{} {} {}", run.id, run.service, run.files.join(" ")).to_lowercase();
+    text.to_lowercase().split_whitespace().all(|word| names.contains(word))
+}
+
+pub(super) fn warn_of_line_filters(response: &mut Response, selection: &Selection) {
+    if !selection.query.ends_with('}') {
+        response.note("Runs are judged by the matching lines alone. If the query hides some of their lines, use a stream selector.");
+    }
+}
+
+pub(super) fn row(run: &Run) -> String {
+    let mut row = format!("{} {}", quote(&run.id), run.status);
+    if let Some(category) = run.category {
+        let _ = write!(row, " ({category})");
+    }
+    let _ = write!(row, " {}", lines::span(run.first.0, run.last.0));
+    if let Some(loss) = run.facts.loss {
+        let _ = write!(row, " last loss {}", lines::number(loss));
+    }
+    if !run.cause.is_empty() {
+        let _ = write!(row, ": {}", lines::indent(&run.cause));
+    }
+    row
+}
+
+fn write_totals(response: &mut Response, list: &RunList) {
+    if list.total_runs > list.runs.len() {
+        response.note(format!(
+            "There are {} runs. What follows covers the {} most recent; set end or query for the others.",
+            list.total_runs,
+            list.runs.len()
+        ));
+    }
+
+    let statuses = tally(list.runs.iter().map(|run| run.status.to_string()), 1);
+    response.note(format!("{} runs: {}.", list.runs.len(), statuses.join(", ")));
+    let categories = tally(list.runs.iter().filter_map(|run| Some(run.category?.to_string())), 1);
+    if !categories.is_empty() {
+        response.note(format!("Categories of failures: {}.", categories.join(", ")));
+    }
+}
+
+fn write_causes(response: &mut Response, runs: &[&Run]) {
+    let signatures = runs.iter().map(|run| run.signature.clone()).filter(|signature| !signature.is_empty());
+    let causes = tally(signatures, 2);
+    if causes.is_empty() {
+        return;
+    }
+
+    response.note("Causes that several runs share, with their numbers of runs:");
+    let shown = response.rows(&causes[..causes.len().min(MAX_CAUSES)], Share::Quarter);
+    response.omitted(causes.len() - shown, "causes", "The list of runs has them");
+}
+
+/// Returns `COUNT NAME` for the names that occur at least `min_count` times, most frequent first.
+fn tally(names: impl Iterator<Item = String>, min_count: usize) -> Vec<String> {
+    let mut counts = BTreeMap::<String, usize>::new();
+    for name in names {
+        *counts.entry(name).or_default() += 1;
+    }
+
+    let mut counts: Vec<_> = counts.into_iter().filter(|(_, count)| *count >= min_count).collect();
+    counts.sort_by_key(|(_, count)| Reverse(*count));
+    counts.iter().map(|(name, count)| format!("{count} {name}")).collect()
+}
