@@ -26,6 +26,16 @@ def test_records_the_run_the_rank_and_an_uncaught_exception(server):
     assert skald.Client().diagnose("7").cause == "rank 3: KeyError: 'seed'"
 
 
+def test_records_an_exception_once_after_reconfiguration(server):
+    start("skald.Handler(); 1 / 0").communicate()
+    assert len(skald.Client().query("ZeroDivisionError").to_pandas()) == 1
+
+
+def test_shortens_a_large_field_of_any_type(server):
+    start("logging.info('weights', extra={'values': list(range(99999))})").communicate()
+    assert len(skald.Client().query("weights omitted").to_pandas()) == 1
+
+
 def test_keeps_the_newest_records_through_an_outage(server):
     server.kill()
     code = """

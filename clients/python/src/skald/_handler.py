@@ -25,6 +25,9 @@ from skald._sender import Buffered, Sender
 MAX_FIELD_CHARS = 30_000
 FLUSH_SECONDS = 2
 
+# The newest handler for each server and stream. Only it records exceptions, because reconfiguring leaves the old hooks installed.
+_exception_recorders: dict[str, Handler] = {}
+
 
 class Handler(logging.Handler):
     """Sends records as JSON from a background thread. Logging never waits for the server, and never raises.
@@ -64,7 +67,9 @@ class Handler(logging.Handler):
         self._sender()
         # `multiprocessing` forgets the finalizers that a child registered while it imported the program.
         multiprocessing.util.register_after_fork(self, Handler._register_exit)
+        self._destination = f"{self._connection.address} {self._connection._tenant} {sorted(self._labels.items())}"
         if capture_exceptions:
+            _exception_recorders[self._destination] = self
             self._install_hooks()
 
     @property
@@ -141,7 +146,9 @@ class Handler(logging.Handler):
 
         # The formatter is ignored, because `logging.basicConfig` sets one on every handler.
         fields = record_fields(record)
-        line = to_json({name: _shorten(value) if isinstance(value, str) else value for name, value in fields.items()})
+        line = to_json(fields)
+        if len(line) > MAX_FIELD_CHARS:
+            line = to_json({name: _shorten(value) for name, value in fields.items()})
 
         # The server would take equal lines with equal times for one.
         self._last_time = max(self._last_time + 1, time.time_ns())
@@ -164,11 +171,14 @@ class Handler(logging.Handler):
         threading.excepthook = thread_hook
 
     def _record_exception(self, level: int, message: str, error: BaseException) -> None:
+        if _exception_recorders[self._destination] is not self:
+            return
         self.handle(logging.LogRecord("uncaught", level, "", 0, message, None, (type(error), error, error.__traceback__)))
 
 
-def _shorten(text: str) -> str:
+def _shorten(value: object) -> object:
+    text = value if isinstance(value, str) else to_json({"value": value})
     if len(text) <= MAX_FIELD_CHARS:
-        return text
+        return value
     half = MAX_FIELD_CHARS // 2
     return f"{text[:half]} … {len(text) - MAX_FIELD_CHARS} characters omitted … {text[-half:]}"
