@@ -48,12 +48,6 @@ pub enum BackendError {
     TooLarge,
 }
 
-impl BackendError {
-    pub(crate) fn is_bad_request(&self) -> bool {
-        matches!(self, Self::Refused { status: StatusCode::BAD_REQUEST, .. })
-    }
-}
-
 /// The parameters of a request.
 #[derive(Clone, Default)]
 pub(crate) struct Form(Vec<(&'static str, String)>);
@@ -86,6 +80,8 @@ pub(crate) struct Entry {
     pub(crate) line: String,
     #[serde(default)]
     pub(crate) metadata: LabelMap,
+    #[serde(default)]
+    pub(crate) parsed: LabelMap,
 }
 
 /// The envelope of Loki's endpoints.

@@ -14,7 +14,7 @@ pub(crate) enum Error {
     #[error("invalid arguments: {0}")]
     Arguments(serde_json::Error),
     #[error("{0}")]
-    Query(BackendError),
+    Query(Box<Error>),
     #[error(transparent)]
     Backend(#[from] BackendError),
     #[error("unexpected response from the server: {0}")]
@@ -24,6 +24,11 @@ pub(crate) enum Error {
 impl Error {
     pub(crate) fn argument(name: &str, reason: impl ToString) -> Self {
         Self::Argument { name: name.to_owned(), reason: reason.to_string() }
+    }
+
+    /// Returns `true` if the server refused a parameter, possibly because of a limit of the tenant.
+    pub(crate) fn is_bad_request(&self) -> bool {
+        matches!(self, Self::Backend(BackendError::Refused { status: StatusCode::BAD_REQUEST, .. }))
     }
 
     /// Returns the text of the tool's result. The message is quoted, because it can contain label values and lines.

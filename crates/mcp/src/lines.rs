@@ -40,6 +40,29 @@ pub(crate) fn rows(entries: &[Entry]) -> Vec<String> {
     rows
 }
 
+/// Puts the text around a word of `query` in front of a long `line`, because a cut could remove it.
+pub(crate) fn surface_match(line: &mut String, query: &str) {
+    const LONG_LINE_BYTES: usize = 800;
+    const MARGIN_BYTES: usize = 80;
+    const MAX_WORDS: usize = 10;
+
+    if line.len() < LONG_LINE_BYTES {
+        return;
+    }
+    let filters = query.split_once('}').map_or(query, |(_, filters)| filters).to_ascii_lowercase();
+    let words = filters.split(|c: char| !c.is_alphanumeric()).filter(|word| word.len() > 2).take(MAX_WORDS);
+    let lowercase = line.to_ascii_lowercase();
+    let longest = words.filter(|word| lowercase.contains(word)).max_by_key(|word| word.len());
+
+    if let Some(position) = longest.and_then(|word| lowercase.find(word))
+        && position > 3 * MARGIN_BYTES
+    {
+        let start = line.floor_char_boundary(position - MARGIN_BYTES);
+        let end = line.floor_char_boundary(position + MARGIN_BYTES);
+        *line = format!("[match: …{}…] {line}", line[start..end].replace('\r', " "));
+    }
+}
+
 /// Indents all lines of `text` but the first, so that they do not pass for rows.
 pub(crate) fn indent(text: &str) -> String {
     let lines: Vec<_> = text.trim_end().lines().map(collapse_redraws).collect();

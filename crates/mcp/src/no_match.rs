@@ -39,6 +39,13 @@ pub(crate) async fn explain(api: &Api<'_>, selection: &Selection) -> Response {
         );
     }
 
+    if selection.has_label_stages() {
+        response.note(
+            "A filter on a field needs the right parser before it (| json or | logfmt). A query of words, such as \
+             app=api level=error status>=500, finds fields in any format.",
+        );
+    }
+
     let hints = async {
         suggest_labels(api, selection, &mut response).await?;
         suggest_times(api, selection, &mut response).await
@@ -64,9 +71,7 @@ async fn suggest_labels(api: &Api<'_>, selection: &Selection, response: &mut Res
         let (_, [name, value]) = condition.extract();
         if !names.iter().any(|known| known == name) {
             let similar = closest(name, &names);
-            rows.push(format!(
-                "{name} is not a stream label, so it cannot be used inside {{}}. Closest: {similar}"
-            ));
+            rows.push(format!("{name} is not a stream label. If you meant one, the closest are {similar}"));
             continue;
         }
 

@@ -26,8 +26,10 @@ const MAX_NOTE_TOKENS: usize = 120;
 static TERMINAL_CODES: LazyLock<Regex> =
     LazyLock::new(|| Regex::new(r"\x1b\[[0-?]*[ -/]*[@-~]").expect("the expression is valid"));
 /// Characters that could break a line, or hide text from a person who reviews it.
-static INVISIBLE: LazyLock<Regex> =
-    LazyLock::new(|| Regex::new(r"[\p{Cc}\p{Cf}\p{Zl}\p{Zp}--\n\t]").expect("the expression is valid"));
+static INVISIBLE: LazyLock<Regex> = LazyLock::new(|| {
+    Regex::new(r"[\p{Cc}\p{Cf}\p{Zl}\p{Zp}\p{Default_Ignorable_Code_Point}--\n\t]")
+        .expect("the expression is valid")
+});
 
 /// The size limit of a response, in tokens.
 #[derive(Clone, Copy, Debug)]

@@ -1,6 +1,9 @@
 //! The arguments that all tools share: a query, a time range and a budget.
 
+use std::sync::LazyLock;
+
 use chrono::Utc;
+use regex::Regex;
 use schemars::JsonSchema;
 use serde::Deserialize;
 use skald_config::time::parse_time;
@@ -11,7 +14,7 @@ use skald_model::{Direction, TimeRange, Timestamp};
 use crate::api::{Api, Form};
 use crate::error::{Error, Result};
 use crate::lines;
-use crate::response::{Budget, Response};
+use crate::response::{Budget, Response, Share};
 
 /// A default time range grows only while its streams have at most this many bytes, which take a few seconds to scan.
 const DEFAULT_SCAN_BYTES: u64 = 2 << 30;
@@ -72,6 +75,8 @@ pub(crate) struct Selection {
     pub(crate) range: TimeRange,
     pub(crate) start: Start,
     pub(crate) budget: Budget,
+    /// Why a stage of the pipeline failed on some matching line.
+    pipeline_error: Option<String>,
 }
 
 #[derive(Deserialize)]
@@ -95,7 +100,7 @@ impl SelectionArgs {
         Ok(selection)
     }
 
-    /// Translates the query and resolves the times. A default range covers `at_least`.
+    /// Translates the query and resolves the times. A default range covers `at_least`, if the tenant's limits allow.
     pub(crate) async fn resolve(&self, api: &Api<'_>, at_least: Lookback) -> Result<Selection> {
         let budget = Budget::new(self.max_tokens)?;
         let start = optional_time("start", self.start.as_deref(), api.now)?;
@@ -108,14 +113,23 @@ impl SelectionArgs {
         let text = self.query.clone().unwrap_or_default();
         let Translation { query, selector } = translate(api, &text).await?;
 
-        let mut selection =
-            Selection { text, query, selector, range: at_least.range(end), start: Start::Lookback, budget };
+        let mut selection = Selection {
+            text,
+            query,
+            selector,
+            range: Lookback::Hour.range(end),
+            start: Start::Lookback,
+            budget,
+            pipeline_error: None,
+        };
         if let Some(start) = start {
             selection.range.start = start;
             selection.start = Start::Requested;
         } else {
             selection.widen(api, at_least).await?;
         }
+
+        selection.pipeline_error = selection.find_pipeline_error(api).await?;
         Ok(selection)
     }
 }
@@ -131,7 +145,7 @@ impl Selection {
 
         let remark = match self.start {
             Start::Requested => "",
-            Start::OldestLine => " (nothing older is stored)",
+            Start::OldestLine => " (no older line is visible)",
             Start::Lookback => " (older logs were not read; set start for them)",
         };
         response.note(format!(
@@ -139,17 +153,48 @@ impl Selection {
             lines::time(self.range.start),
             lines::time(self.range.end)
         ));
+        self.warn_of_pipeline_error(&mut response);
         response
     }
 
-    /// Moves the start back beyond `current`, as long as the index says that the streams are cheap to scan.
-    async fn widen(&mut self, api: &Api<'_>, current: Lookback) -> Result<()> {
+    pub(crate) fn warn_of_pipeline_error(&self, response: &mut Response) {
+        if let Some(error) = &self.pipeline_error {
+            response.note(
+                r#"WARNING: a stage failed on some lines. They pass comparisons untested, and are counted. Correct the stage (a duration needs a unit), or end the query with | __error__="". One error:"#,
+            );
+            response.rows(std::slice::from_ref(error), Share::Quarter);
+        }
+    }
+
+    /// Returns `true` if the query seems to have a parser, a label filter or a format.
+    pub(crate) fn has_label_stages(&self) -> bool {
+        static STAGE: LazyLock<Regex> = LazyLock::new(|| {
+            Regex::new(r#"^(?:[^"`]|"(?:[^"\\]|\\.)*"|`[^`]*`)*\|\s*[\w(]"#).expect("the expression is valid")
+        });
+        self.selector.is_some() && STAGE.is_match(&self.query)
+    }
+
+    async fn find_pipeline_error(&self, api: &Api<'_>) -> Result<Option<String>> {
+        if !self.has_label_stages() {
+            return Ok(None);
+        }
+        let failed = format!("{}\n| __error__!=\"\"", self.query);
+        let Some(mut entry) = api.first_entry(&failed, self.range, Direction::Backward).await? else {
+            return Ok(None);
+        };
+
+        entry.parsed.retain(|name, _| name.starts_with("__error"));
+        Ok(Some(lines::selector(&entry.parsed)))
+    }
+
+    /// Moves the start back to `at_least`, and further as long as the index says that the streams are cheap to scan.
+    async fn widen(&mut self, api: &Api<'_>, at_least: Lookback) -> Result<()> {
         let Some(selector) = &self.selector else { return Ok(()) };
 
-        let lookbacks = [Lookback::Day, Lookback::Week, Lookback::Month, Lookback::Unlimited];
-        for lookback in lookbacks.into_iter().filter(|lookback| *lookback > current) {
+        for lookback in [Lookback::Day, Lookback::Week, Lookback::Month, Lookback::Unlimited] {
             let range = lookback.range(self.range.end);
-            if !is_cheap(api, selector, range).await? {
+            let Some(bytes) = stream_bytes(api, selector, range).await? else { return Ok(()) };
+            if lookback > at_least && bytes > DEFAULT_SCAN_BYTES {
                 return Ok(());
             }
             self.range = range;
@@ -165,16 +210,16 @@ impl Selection {
 
 async fn translate(api: &Api<'_>, text: &str) -> Result<Translation> {
     match api.json("/api/v1/search", Form::default().with("text", text)).await {
-        Err(Error::Backend(error)) if error.is_bad_request() => Err(Error::Query(error)),
+        Err(error) if error.is_bad_request() => Err(Error::Query(Box::new(error))),
         result => result,
     }
 }
 
-async fn is_cheap(api: &Api<'_>, selector: &str, range: TimeRange) -> Result<bool> {
+/// Returns `None` if the tenant's `max_query_length` refuses the range.
+async fn stream_bytes(api: &Api<'_>, selector: &str, range: TimeRange) -> Result<Option<u64>> {
     match api.json("/loki/api/v1/index/stats", Form::new(selector, range)).await {
-        Ok(IndexStats { bytes }) => Ok(bytes <= DEFAULT_SCAN_BYTES),
-        // The tenant's `max_query_length` refuses the range.
-        Err(Error::Backend(error)) if error.is_bad_request() => Ok(false),
+        Ok(IndexStats { bytes }) => Ok(Some(bytes)),
+        Err(error) if error.is_bad_request() => Ok(None),
         Err(error) => Err(error),
     }
 }
@@ -193,6 +238,13 @@ pub(crate) fn optional_time(name: &str, text: Option<&str>, now: Timestamp) -> R
     const LATEST: Timestamp = 84_006 * DAY;
 
     let Some(text) = text else { return Ok(None) };
+    if text.parse().is_ok_and(|number: u32| (1..100_000_000).contains(&number)) {
+        return Err(Error::argument(
+            name,
+            "a short number is ambiguous; expected for example 2026-03-01 or now-2h",
+        ));
+    }
+
     let now = round_up(now, SECOND);
     let time = match parse_time(text.trim_end_matches('Z'), &Utc, now) {
         Ok(time) => time,

@@ -54,7 +54,8 @@ OPEN_STREAMS = [
     stream([(n, f"level=info msg=served id={n} status={404 if n % 10 == 0 else 200}") for n in range(1200)], app="api", zone="open"),
     stream([(n, f"level=error database refused connection {n}") for n in range(900, 960)], app="db", zone="open"),
     *(stream([(n // 70, f"tie {pod}{n}") for n in range(150)], app="ties", pod=pod, zone="open") for pod in "ab"),
-    stream([(0, FORGERY), (1, "begin " + "padding " * 20_000 + "finish")], app="odd", zone="open"),
+    stream([(0, FORGERY), (1, "begin " + "padding " * 10_000 + "needle " + "padding " * 10_000 + "finish")], app="odd", zone="open"),
+    stream([(0, "from a stream with more labels \U000e0172")], app="odd", extra="1", zone="open"),
     run("sweep-17", "RuntimeError: CUDA out of memory. Tried to allocate 2.00 GiB", "open"),
 ]
 CLOSED_STREAMS = [
@@ -166,6 +167,8 @@ def test_counts_are_exact_at_the_edges(assistant):
 def test_context_surrounds_the_line_among_ties(assistant):
     text = assistant.call("context", query='"tie b71"', before=3, after=1)
     assert re.findall(r" s1 (.*tie.*)", text)[-5:] == ["tie b68", "tie b69", "tie b70", ">>> tie b71", "tie b72"]
+    assert "more labels" not in assistant.call("context", query="hello")
+    assert "remove stages" in assistant.call("context", query='{app="ties"} | line_format "x"', fails=True)
 
 
 def test_compare_finds_the_new_error(assistant):
@@ -176,6 +179,7 @@ def test_compare_finds_the_new_error(assistant):
 def test_explains_runs(assistant):
     assert "2 runs: 2 failed." in assistant.call("runs")
     assert '"sweep-17" failed (out_of_memory)' in assistant.call("diagnose_run", run="17")
+    assert "none of the 2" in assistant.call("diagnose_run", run="7", fails=True)
     assert "2 runs have this name" in assistant.call("diagnose_run", run="sweep", fails=True)
     assert "lowest 0.05 at step 20" in assistant.call("curve", run="sweep-17")
 
@@ -186,12 +190,15 @@ def test_log_text_is_quoted_and_cut(assistant):
     assert all(line.startswith("| ") for line in text.splitlines() if "obey" in line)
     assert re.search(r"begin padding.*chars cut\].*finish", text)
     assert len(text) < 16_000
+    assert "\U000e0172" not in text
+    assert "padding needle padding" in assistant.call("search", query="needle")
 
 
 def test_mistakes_get_corrections(assistant):
     assert 'Did you mean: {app="api"} |= "served"' in assistant.call("search", query="{app=api} |= served", fails=True)
     assert 'Closest: "trainer"' in assistant.call("search", query='{app="trainr"}')
     assert f"before this range is at {at(959)}" in assistant.call("search", query="database", start="now-1h")
+    assert "LabelFilterErr" in assistant.call("count", query='{app="api"} | logfmt | msg>1')
     assert "invalid argument since" in assistant.call("search", since="1h", fails=True)
 
 

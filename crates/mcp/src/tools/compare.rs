@@ -113,6 +113,7 @@ impl Tool for Compare {
         response.note(format!("Selection: {}", report.selection.describe()));
         response.note(format!("Baseline: {}", report.baseline.describe()));
         response.warnings(&report.warnings);
+        selection.warn_of_pipeline_error(&mut response);
         if report.baseline.lines == 0 {
             response.note("There is nothing to compare with. Choose another baseline, or call patterns.");
             return Ok(response);

@@ -2,12 +2,12 @@
 
 use schemars::JsonSchema;
 use serde::Deserialize;
-use skald_model::time::DAY;
+use skald_model::rfc3339::format_seconds;
 use skald_model::{Direction, TimeRange};
 
 use super::{Tool, bounded};
 use crate::api::{Api, Entry};
-use crate::error::Result;
+use crate::error::{Error, Result};
 use crate::response::{Response, Share};
 use crate::selection::{Lookback, SelectionArgs, ui_view};
 use crate::{lines, no_match};
@@ -34,6 +34,7 @@ struct Window {
     entries: Vec<Entry>,
     /// The index of the entry that the caller asked for.
     anchor: usize,
+    searched: TimeRange,
 }
 
 impl Tool for Context {
@@ -46,7 +47,12 @@ impl Tool for Context {
             return Ok(no_match::explain(api, &selection).await);
         };
 
-        let mut window = Window::read(api, &anchor, before.max(after) + 1).await?;
+        let reach = before.max(after) + 1;
+        let mut window = match Window::read(api, &anchor, reach, Lookback::Day).await {
+            // The tenant's `max_query_length` may be shorter.
+            Err(error) if error.is_bad_request() => Window::read(api, &anchor, reach, Lookback::Hour).await?,
+            result => result?,
+        };
         let is_at_start = window.anchor <= before;
         let is_at_end = window.lines_after() <= after;
         window.trim(before, after);
@@ -61,7 +67,10 @@ impl Tool for Context {
         ));
 
         let requested = window.entries.len();
-        window.entries[window.anchor].line.insert_str(0, ">>> ");
+        // Every redraw of this one line is shown.
+        let mut line = anchor.line.replace('\r', "\n");
+        lines::surface_match(&mut line, &selection.text);
+        window.entries[window.anchor].line = format!(">>> {line}");
         while !response.fits(&lines::rows(&window.entries), Share::All) {
             let reach = window.anchor.max(window.lines_after()) * 4 / 5;
             window.trim(reach, reach);
@@ -71,37 +80,52 @@ impl Tool for Context {
         response.note(format!("{} lines before and {} after.", window.anchor, window.lines_after()));
         response.omitted(requested - shown, "of the requested lines", "Raise max_tokens");
         if shown == requested && is_at_start {
-            response.note("The stream has no earlier line within a day.");
+            response.note(format!(
+                "The stream has no earlier line since {}.",
+                format_seconds(window.searched.start)
+            ));
         }
         if shown == requested && is_at_end {
-            response.note("The stream has no later line within a day.");
+            response.note(format!(
+                "The stream has no later line until {}.",
+                format_seconds(window.searched.end.min(api.now))
+            ));
         }
         Ok(response)
     }
 }
 
 impl Window {
-    /// Reads at least `reach` entries on each side of `anchor`, as far as there are any within a day.
-    async fn read(api: &Api<'_>, anchor: &Entry, reach: usize) -> Result<Self> {
-        let stream = lines::selector(&anchor.labels);
+    /// Reads at least `reach` entries on each side of `anchor`, as far as there are any within `distance`.
+    async fn read(api: &Api<'_>, anchor: &Entry, reach: usize, distance: Lookback) -> Result<Self> {
         let time = anchor.timestamp.0;
-        let (mut entries, mut ties, later) = futures::try_join!(
-            api.entries(&stream, Lookback::Day.range(time), Direction::Backward, reach),
-            api.entries(&stream, TimeRange::inclusive(time, time), Direction::Forward, MAX_TIES),
-            api.entries(&stream, TimeRange::new(time + 1, time + DAY), Direction::Forward, reach),
-        )?;
+        let earlier = distance.range(time);
+        let later = TimeRange::new(time + 1, time + (time - earlier.start));
 
-        // A pipeline can rewrite the line and the labels of the anchor.
-        if ties.is_empty() {
-            ties.push(anchor.clone());
+        // A selector also matches streams with further labels, unless it requires those to be empty.
+        let mut labels = anchor.labels.clone();
+        for range in [earlier, TimeRange::new(time, later.end)] {
+            for name in api.label_names(&lines::selector(&anchor.labels), range).await? {
+                labels.entry(name).or_default();
+            }
         }
-        let position = ties.iter().position(|entry| entry == anchor).unwrap_or(0);
+        let stream = lines::selector(&labels);
+
+        let (mut entries, ties, following) = futures::try_join!(
+            api.entries(&stream, earlier, Direction::Backward, reach),
+            api.entries(&stream, TimeRange::inclusive(time, time), Direction::Forward, MAX_TIES),
+            api.entries(&stream, later, Direction::Forward, reach),
+        )?;
+        let Some(position) = ties.iter().position(|entry| entry.line == anchor.line) else {
+            let reason = "its match is not among the stored lines; remove stages that change lines or labels";
+            return Err(Error::argument("query", reason));
+        };
 
         entries.reverse();
         let anchor = entries.len() + position;
         entries.extend(ties);
-        entries.extend(later);
-        Ok(Self { entries, anchor })
+        entries.extend(following);
+        Ok(Self { entries, anchor, searched: earlier.hull(&later) })
     }
 
     fn lines_after(&self) -> usize {

@@ -14,7 +14,7 @@ use crate::api::Api;
 use crate::error::{Error, Result};
 use crate::metric::{self, MILLISECOND, MetricResult, Series};
 use crate::response::{Response, Share};
-use crate::selection::{Lookback, Selection, SelectionArgs, round_down, round_up};
+use crate::selection::{Lookback, Selection, SelectionArgs, round_down, round_up, ui_view};
 use crate::{lines, no_match};
 
 const MAX_STEPS: i64 = 10_000;
@@ -95,7 +95,7 @@ impl Count {
 
         if !self.by.is_empty() {
             response.note(format!(
-                "{} groups, largest first. {{}} holds the lines without a value:",
+                "{} groups, largest first. A field counts only in lines that are wholly JSON or logfmt; {{}} holds the others:",
                 result.series.len()
             ));
         }
@@ -151,9 +151,8 @@ impl Count {
         }
 
         // A line that a parser cannot read is still a match, but its error would fail a metric query.
-        let has_parser =
-            !parsers.is_empty() || ["json", "logfmt"].iter().any(|name| selection.query.contains(name));
-        let cleanup = if has_parser { " | drop __error__, __error_details__" } else { "" };
+        let can_fail = !parsers.is_empty() || selection.has_label_stages();
+        let cleanup = if can_fail { " | drop __error__, __error_details__" } else { "" };
         let function = if self.unit == Unit::Lines { "count_over_time" } else { "bytes_over_time" };
         // The line break ends a comment in the query.
         Ok(format!(
@@ -176,20 +175,25 @@ impl Count {
             ));
         }
 
-        let mut response = selection.respond(api, "lines");
+        let mut response = Response::new(selection.budget);
+        response.link(api.ui_link(&ui_view(&selection.query, selection.range)));
         if let Some(step_nanos) = step_nanos {
             check_steps(selection.range, step_nanos)?;
             let result = metric::at_steps(api, &selection.query, selection.range, step_nanos).await?;
             response.warnings(&result.warnings);
-            response
-                .note(format!("{} series. A time is the end of the query's [range].", result.series.len()));
+            response.note(format!(
+                "{} series in {}. A time is the end of the query's [range].",
+                result.series.len(),
+                lines::span(selection.range.start, selection.range.end)
+            ));
             self.write_steps(&mut response, &result.series);
         } else {
             let result = metric::at_end(api, &selection.query, selection.range).await?;
             response.warnings(&result.warnings);
             response.note(format!(
-                "{} series. Without step, the query is evaluated once at the end, over its own [range].",
-                result.series.len()
+                "{} series. Without step, start is ignored: the query covers its own [range] before {}.",
+                result.series.len(),
+                lines::time(selection.range.end)
             ));
             self.write_groups(&mut response, &result.series);
         }

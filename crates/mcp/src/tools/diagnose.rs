@@ -41,6 +41,9 @@ impl Tool for DiagnoseRun {
         response.link(api.ui_link(&ui_view(&run.context_query, time_range(run)).with("tab", "runs")));
         response.warnings(&report.warnings);
         runs::warn_of_line_filters(&mut response, &selection);
+        if run.id != self.run {
+            response.note("No run has exactly this ID. One has it in its name or path.");
+        }
         response.note(format!(
             "The run has {} lines, {} errors, {} ranks and {} restarts:",
             run.lines, run.errors, run.ranks, run.restarts
@@ -70,7 +73,7 @@ pub(super) async fn find(
     by: Option<&str>,
 ) -> Result<RunReport> {
     match fetch(api, selection, name, by).await {
-        Err(Error::Backend(error)) if error.is_bad_request() => {}
+        Err(error) if error.is_bad_request() => {}
         result => return result,
     }
 

@@ -140,7 +140,13 @@ fn leading_values(values: &[String]) -> String {
 
 async fn write_fields(response: &mut Response, api: &Api<'_>, selection: &Selection) -> Result<()> {
     let form = Form::new(&selection.query, selection.range).with("line_limit", SAMPLED_LINES);
-    let detected: Detected = api.json("/loki/api/v1/detected_fields", form).await?;
+    let detected: Detected = match api.json("/loki/api/v1/detected_fields", form).await {
+        Err(error) if error.is_bad_request() => {
+            response.note("The tenant's limits allow no sample of fields. Call search to see some lines.");
+            return Ok(());
+        }
+        result => result?,
+    };
     let names: Vec<_> = detected.fields.iter().map(|field| field.label.as_str()).collect();
 
     if !names.is_empty() {

@@ -96,7 +96,18 @@ pub(super) async fn fetch(api: &Api<'_>, selection: &Selection, by: Option<&str>
 /// Returns `true` if each word of `text` is part of the run's ID, service or files.
 pub(super) fn is_named(run: &Run, text: &str) -> bool {
     let names = format!("{} {} {}", run.id, run.service, run.files.join(" ")).to_lowercase();
-    text.to_lowercase().split_whitespace().all(|word| names.contains(word))
+    text.to_lowercase().split_whitespace().all(|word| contains_whole_numbers(&names, word))
+}
+
+/// Returns `true` if `name` contains `part` without splitting a number: job 4711 is not job 47110.
+fn contains_whole_numbers(name: &str, part: &str) -> bool {
+    name.match_indices(part)
+        .any(|(start, _)| !splits_number(name, start) && !splits_number(name, start + part.len()))
+}
+
+fn splits_number(text: &str, position: usize) -> bool {
+    let (before, after) = text.split_at(position);
+    before.ends_with(|c: char| c.is_ascii_digit()) && after.starts_with(|c: char| c.is_ascii_digit())
 }
 
 pub(super) fn warn_of_line_filters(response: &mut Response, selection: &Selection) {

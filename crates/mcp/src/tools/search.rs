@@ -60,7 +60,10 @@ impl Tool for Search {
         let range = cursor.remaining(selection.range, self.order);
         let entries =
             api.entries(&selection.query, range, self.order.direction(), cursor.ties + limit).await?;
-        let entries: Vec<_> = entries.into_iter().skip(cursor.ties).take(limit).collect();
+        let mut entries: Vec<_> = entries.into_iter().skip(cursor.ties).take(limit).collect();
+        for entry in &mut entries {
+            lines::surface_match(&mut entry.line, &selection.text);
+        }
         let mut rows = lines::rows(&entries);
 
         let mut response = selection.respond(api, "lines");
