@@ -2,7 +2,7 @@
 //!
 //! The engine has a single semantics: stages run from left to right, and optimizations do not change results.
 //! Some of Loki's optimizations do. For tenants with `loki_strict`, the frontend rewrites a query into one
-//! that returns what Loki returns. Rule numbers refer to `conformance/server/QUIRKS.md`.
+//! that returns what Loki returns. Rule numbers refer to `crates/system-tests/conformance/server/QUIRKS.md`.
 
 mod simplify;
 

@@ -1,4 +1,4 @@
-//! Runs the query cases of the conformance corpus (`conformance/server`) in memory, without a server. Each
+//! Runs the query cases of the conformance corpus (`crates/system-tests/conformance/server`) in memory, without a server. Each
 //! case is an HTTP request to Loki's API with the expected response. Cases that depend on HTTP parameter
 //! handling, headers or other endpoints are skipped.
 //!
@@ -499,7 +499,7 @@ fn check(case: &Value, response: Response) -> Result<bool, String> {
 
 #[test]
 fn responses_match_conformance_corpus() {
-    let path = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../../conformance/server");
+    let path = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../system-tests/conformance/server");
     let _ = TenantId::new("fake");
     let dataset = Arc::new(Dataset::load(&path));
     // Each file with whether its cases run in strict mode, which imitates Loki and rejects Skald's

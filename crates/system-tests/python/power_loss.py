@@ -19,7 +19,7 @@ from typing import NamedTuple
 from disk_model import BALLAST, Change, Disk, strace
 from processes import Process, free_port, request, serve, wait_until
 
-sys.path.append(str(Path(__file__).parents[3] / "conformance/collector"))
+sys.path.append(str(Path(__file__).parents[3] / "crates/system-tests/conformance/collector"))
 from run import snappy_decode  # noqa: E402
 
 # The kinds of unsynced changes that survive in the worst cases, which are tried at every promise.

@@ -1,4 +1,4 @@
-//! Compares responses with those recorded from Loki, using the runner in `conformance/server`.
+//! Compares responses with those recorded from Loki, using the runner in `crates/system-tests/conformance/server`.
 //!
 //! There are three modes:
 //!
@@ -68,7 +68,7 @@ type Report = BTreeMap<String, Count>;
 
 /// Runs the selected modes. Returns `true` if at least one case ran and none failed.
 pub(crate) fn run(args: &Args) -> Result<bool> {
-    let suite_directory = workspace::root().join("conformance/server");
+    let suite_directory = workspace::root().join("crates/system-tests/conformance/server");
     let binary = workspace::release_binary(args.binary.as_deref())?;
     let mut reports = Vec::new();
     for mode in modes(args) {

@@ -1,4 +1,4 @@
-//! Compares the ruler with the recorded behavior of Loki's ruler, using the runner in `conformance/ruler`.
+//! Compares the ruler with the recorded behavior of Loki's ruler, using the runner in `crates/system-tests/conformance/ruler`.
 //!
 //! The runner starts the server in several configurations, and mocks Alertmanager and the remote write
 //! receiver. Some cases use a real Alertmanager or Prometheus instead, and are skipped without it.
@@ -24,7 +24,7 @@ pub(crate) struct Args {
 
 /// Runs the cases. Returns `true` if all passed.
 pub(crate) fn run(args: &Args) -> Result<bool> {
-    let runner = workspace::root().join("conformance/ruler/run.py");
+    let runner = workspace::root().join("crates/system-tests/conformance/ruler/run.py");
     let binary = workspace::release_binary(args.binary.as_deref())?;
     let mut command = python::command();
     command.arg(runner).arg("--server").arg(format!("{} -config.file={{config}}", binary.display()));

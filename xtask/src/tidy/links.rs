@@ -55,7 +55,7 @@ fn links(text: &str) -> impl Iterator<Item = &str> {
 /// Returns the code spans that are paths from the repository root, excluding globs and placeholders.
 fn mentioned_paths(text: &str) -> impl Iterator<Item = &str> {
     let code = text.split("\n```").step_by(2).flat_map(|part| part.split('`').skip(1).step_by(2));
-    let dirs = ["bench/", "conformance/", "crates/", "deploy/", "docs/", "proto/", "xtask/"];
+    let dirs = ["crates/", "deploy/", "docs/", "proto/", "xtask/"];
     code.filter(move |path| dirs.iter().any(|dir| path.starts_with(dir)))
         .filter(|path| !path.contains([' ', '*', '{', '…', '<']))
 }

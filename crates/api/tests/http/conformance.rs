@@ -1,4 +1,4 @@
-//! Conformance tests against responses recorded from Loki (`conformance/server`), for requests that need no
+//! Conformance tests against responses recorded from Loki (`crates/system-tests/conformance/server`), for requests that need no
 //! storage.
 //!
 //! Each case is a JSON object that holds a request and, under `expect`, Loki's response. A push case may also
@@ -20,7 +20,7 @@ use skald_rpc::frontend::{QueryData, Series};
 use crate::services::{MockServices, TestResponse, send, test_router};
 
 fn load_cases(categories: &[&str]) -> Vec<Value> {
-    let dir = PathBuf::from(concat!(env!("CARGO_MANIFEST_DIR"), "/../../conformance/server"));
+    let dir = PathBuf::from(concat!(env!("CARGO_MANIFEST_DIR"), "/../system-tests/conformance/server"));
     let mut out = Vec::new();
     for category in categories {
         let path = dir.join("cases").join(format!("{category}.jsonl"));

@@ -4,9 +4,9 @@ import argparse, os, pathlib
 import cluster, collector, compare, growth, report
 
 COMMANDS = {"workloads": compare, "report": report, "growth": growth, "cluster": cluster, "collector": collector}
-RELEASE = pathlib.Path(__file__).resolve().parents[1] / "target/release"
+RELEASE = pathlib.Path(__file__).resolve().parents[2] / "target/release"
 
-parser = argparse.ArgumentParser(prog="python3 bench", description=__doc__)
+parser = argparse.ArgumentParser(prog="python3 xtask/bench", description=__doc__)
 commands = parser.add_subparsers(required=True, dest="command")
 for name, module in COMMANDS.items():
     command = commands.add_parser(name, help=module.__doc__.splitlines()[0], description=module.__doc__,
