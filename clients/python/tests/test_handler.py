@@ -85,7 +85,7 @@ def test_survives_a_new_logging_configuration(server):
 def test_a_bad_record_affects_only_itself(server):
     process = start("""
         logging.info("%d", "text")
-        logging.info("too long", extra={"values": list(range(100_000))})
+        logging.info("too long", extra={f"value_{n}": n for n in range(30_000)})
         logging.info("odd", extra={"loss": float("nan"), "keys": {(1, 2): 3}, "name_": "\\ud800"})
     """)
     assert "dropped 2 log records" in process.communicate()[1]
