@@ -20,8 +20,8 @@ use serde::Serialize;
 use skald_logql::pipeline::is_field_condition;
 use skald_logql::syntax::quote;
 use skald_logql::{Expr, MetricExpr};
-use skald_model::regex::{Mode, Regex};
 use skald_model::{Error, Limits, Result};
+use skald_regex::{Mode, Regex};
 
 /// The maximum length of a search that is not LogQL.
 const MAX_TEXT_BYTES: usize = 4096;

@@ -17,8 +17,9 @@ use std::time::Duration;
 
 use prometheus::{IntCounter, IntCounterVec, IntGauge, Opts, Registry};
 use sha2::{Digest as _, Sha256};
-use skald_model::{Secret, Timestamp};
+use skald_model::Timestamp;
 use skald_runtime::{Backoff, Clock, LogThrottle, Tasks};
+use skald_secret::Secret;
 use tokio::sync::watch;
 use tokio::time::timeout;
 

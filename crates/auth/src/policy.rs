@@ -6,8 +6,8 @@ use http::{Extensions, HeaderMap, StatusCode};
 use percent_encoding::percent_decode_str;
 use skald_http::error::ApiError;
 use skald_logql::{ParseOptions, parse_selector_with_budget};
-use skald_model::regex::RegexBudget;
 use skald_model::{Error, LabelPolicy, Selector, TenantId};
+use skald_regex::RegexBudget;
 
 use super::account::Permission;
 use super::caller::{Access, Caller};

@@ -6,8 +6,8 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, bail};
 use http::header::{AUTHORIZATION, HeaderMap, HeaderName, HeaderValue};
 use skald_config::units::parse_duration;
-use skald_model::{Secret, SecretUrl};
-use skald_push::Credentials;
+use skald_http_client::Credentials;
+use skald_secret::{Secret, SecretUrl};
 use url::Url;
 
 use crate::tls::TlsFlags;

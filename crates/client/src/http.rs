@@ -6,9 +6,8 @@ use anyhow::Context as _;
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Method, StatusCode};
 use rustls::ClientConfig;
-use skald_push::{
-    EncodedBatch, Error, HttpClient, HttpSettings, PUSH_PATH, PushClient, PushOutcome, Request, RetryPolicy,
-};
+use skald_http_client::{Error, HttpClient, HttpSettings, Request, RetryPolicy};
+use skald_push::{EncodedBatch, PUSH_PATH, PushClient, PushOutcome};
 use skald_runtime::Backoff;
 use url::Url;
 

@@ -21,9 +21,10 @@ use std::sync::{Arc, Mutex};
 
 use anyhow::{Context as _, Result, ensure};
 use skald_config::units::parse_nanos;
+use skald_model::Selector;
 use skald_model::label_text::parse_selector;
 use skald_model::time::{Direction, SECOND, TimeRange};
-use skald_model::{Secret, SecretUrl, Selector};
+use skald_secret::{Secret, SecretUrl};
 use tokio::task::JoinSet;
 
 use crate::connection::Connection;

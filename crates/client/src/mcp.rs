@@ -6,9 +6,9 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Method, header};
+use skald_http_client::Error;
 use skald_mcp::{Backend, BackendError, Server};
 use skald_model::Timestamp;
-use skald_push::Error;
 use skald_runtime::{Clock as _, SystemClock, format_error_chain};
 use url::Url;
 

@@ -7,9 +7,9 @@ use std::collections::HashSet;
 use std::io::Write as _;
 
 use anyhow::{Context as _, Result, ensure};
+use skald_http_client::Error;
 use skald_logql::units::format_bytes;
 use skald_model::time::TimeRange;
-use skald_push::Error;
 use skald_runtime::CancellationToken;
 
 use self::progress::Progress;

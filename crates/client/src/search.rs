@@ -3,8 +3,8 @@
 use anyhow::{Context as _, Result};
 use http::{HeaderMap, StatusCode};
 use serde::Deserialize;
+use skald_http_client::Error;
 use skald_logql::{Expr, MetricExpr};
-use skald_push::Error;
 
 use crate::http::RetryMode;
 use crate::session::Session;

@@ -9,9 +9,9 @@ use std::io::{self, Write as _};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
+use skald_http_client::{Error, is_retryable_status};
 use skald_model::Timestamp;
 use skald_model::time::{Direction, SECOND};
-use skald_push::{Error, is_retryable_status};
 use skald_runtime::{Clock as _, SystemClock};
 use tokio::time::Instant;
 

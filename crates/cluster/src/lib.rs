@@ -29,6 +29,8 @@ pub mod member;
 pub mod membership;
 mod metrics;
 pub mod ownership;
+pub mod rendezvous;
+pub mod ring;
 pub mod topology;
 mod transport;
 pub mod view_builder;

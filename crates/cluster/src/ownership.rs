@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use skald_model::rendezvous::choose;
+use crate::rendezvous::choose;
 use tokio::sync::watch;
 
 use crate::member::Role;

@@ -7,9 +7,9 @@
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 
+use crate::rendezvous::{choose, rank};
+use crate::ring::{Ring, RingMember, ShuffleShard};
 use arc_swap::ArcSwap;
-use skald_model::rendezvous::{choose, rank};
-use skald_model::ring::{Ring, RingMember, ShuffleShard};
 use skald_model::{StreamId, TenantId};
 use skald_rpc::{Ingester, Querier, QueryFrontend};
 use tokio::sync::watch;

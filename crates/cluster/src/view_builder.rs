@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
-use skald_model::ring::{RingMember, generate_tokens};
+use crate::ring::{RingMember, generate_tokens};
 use skald_rpc::grpc::{
     ClientConfig, Connection, IngesterClient, QuerierClient, QueryFrontendClient, Services,
 };

@@ -92,7 +92,7 @@ impl Arguments {
             let Some(flag) = Flag::parse(&argument) else {
                 return Err(format!(
                     "unexpected argument {:?}",
-                    skald_model::SecretUrl::new(argument.as_str())
+                    skald_secret::SecretUrl::new(argument.as_str())
                 ));
             };
             if flag.name.is_empty() {

@@ -11,10 +11,10 @@ use futures::future::BoxFuture;
 use http::header::{AUTHORIZATION, HeaderMap, HeaderValue};
 use parking_lot::Mutex;
 use skald_formats::loki::DEDUPLICATE_HEADER;
-use skald_push::settings::parse_headers;
+use skald_http_client::settings::parse_headers;
+use skald_http_client::{Authorization, RetryPolicy, printable_host};
 use skald_push::{
-    Authorization, Destination, DropReason, Dropped, Event, Push, PushClient, PushResponse, RetryPolicy,
-    SendSettings, Sender, Worker, printable_host,
+    Destination, DropReason, Dropped, Event, Push, PushClient, PushResponse, SendSettings, Sender, Worker,
 };
 use skald_runtime::{Backoff, Clock as _, LogThrottle, SystemClock};
 use tokio::time::Instant;

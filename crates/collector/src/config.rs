@@ -15,8 +15,8 @@ use serde::{Deserialize, Serialize};
 use skald_config::expand::{Reference, find_references};
 use skald_config::yaml::{self, Options, Schema};
 
-use crate::relabel::Relabeling;
 use ignored::Ignored;
+use skald_relabel::Relabeling;
 
 pub(crate) use client::ClientConfig;
 pub(crate) use discovery::{

@@ -17,13 +17,13 @@ use skald_runtime::{CancellationToken, blocking};
 use tokio::sync::Notify;
 
 use crate::config::{ScrapeConfig, TargetGroup};
-use crate::relabel::Relabeling;
 use crate::targets::TargetRegistry;
 use consul::ConsulDiscoverer;
 use dns::DnsDiscoverer;
 use files::FileDiscoverer;
 use kubernetes::KubernetesDiscoverer;
 pub(crate) use kubernetes::pod_labels;
+use skald_relabel::Relabeling;
 
 /// Minimum time between publications. Updates within this interval are coalesced.
 const MIN_PUBLISH_INTERVAL: Duration = Duration::from_millis(50);

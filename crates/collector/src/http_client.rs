@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use http::HeaderMap;
-use skald_push::settings::CredentialSettings;
-use skald_push::{Authorization, HttpClient};
+use skald_http_client::settings::CredentialSettings;
+use skald_http_client::{Authorization, HttpClient};
 use url::Url;
 
 use crate::config::HttpConfig;

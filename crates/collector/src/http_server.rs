@@ -10,12 +10,12 @@ use axum::routing::get;
 use http::{HeaderMap, StatusCode, header};
 use parking_lot::Mutex;
 use serde_json::{Value as Json, json};
+use skald_relabel::TargetLabels;
 use skald_runtime::{Clock as _, SystemClock};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::config::ServerConfig;
 use crate::metrics::{LastError, Metrics};
-use crate::relabel::TargetLabels;
 use crate::status::{ClientError, FileStatus, Status};
 use crate::targets::{FileProgress, TargetRegistry};
 

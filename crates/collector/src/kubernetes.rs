@@ -13,8 +13,8 @@ use http::header::AUTHORIZATION;
 use http_body_util::BodyExt as _;
 use kube::Client;
 use kube::client::Body;
-use skald_model::SecretUrl;
-use skald_push::settings::parse_url;
+use skald_http_client::settings::parse_url;
+use skald_secret::SecretUrl;
 use tower::BoxError;
 
 use crate::config::HttpConfig;
@@ -57,7 +57,7 @@ impl ApiServerConfig<'_> {
                     headers.insert(AUTHORIZATION, authorization.header().await?);
                 }
                 let body = body.collect().await?.to_bytes();
-                let request = skald_push::Request { method, url: url.parse()?, headers, body };
+                let request = skald_http_client::Request { method, url: url.parse()?, headers, body };
                 let response = http.send(&request).await?;
                 if response.status() == http::StatusCode::UNAUTHORIZED
                     && let Some(authorization) = &*authorization

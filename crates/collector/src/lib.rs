@@ -48,4 +48,3 @@ mod status;
 mod targets;
 
 pub use app::{EnvLookup, run};
-use skald_model::relabel;

@@ -25,11 +25,11 @@ use crate::files::{FileSource, Positions};
 use crate::job::{Job, JobContext, Source};
 use crate::metrics::Metrics;
 use crate::pipeline::{NameInterner, Pipeline, RateLimiter};
-use crate::relabel::Relabeling;
 use crate::sources::spool::{self, ReceiverSpool};
 use crate::sources::{channel, stdin};
 use crate::targets::TargetRegistry;
 use receivers::Receivers;
+use skald_relabel::Relabeling;
 
 /// Time allowed for pending deliveries at shutdown. The next start rereads any unacknowledged lines.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);

@@ -7,8 +7,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::{HeaderMap, Method};
 use serde::{Deserialize, Serialize};
-use skald_model::SecretUrl;
-use skald_push::{Request, RetryPolicy};
+use skald_http_client::{Request, RetryPolicy};
+use skald_secret::SecretUrl;
 use url::Url;
 
 use crate::config::HttpConfig;

@@ -9,10 +9,10 @@ use parking_lot::Mutex;
 use prometheus::IntGauge;
 use rustc_hash::FxHasher;
 use skald_model::Timestamp;
+use skald_relabel::{Relabeling, TargetLabels};
 
 use crate::config::TargetGroup;
 use crate::files::{DirCache, ExcludePattern, GlobPattern, Selection};
-use crate::relabel::{Relabeling, TargetLabels};
 
 /// A set of files, selected by a glob pattern, that share the same labels.
 #[derive(Clone, Debug)]

@@ -3,8 +3,8 @@
 use skald_cluster::View;
 use skald_logql::ast::{Expr, Stage};
 use skald_model::limits::BlockedQuery;
-use skald_model::regex::{Mode, Regex};
 use skald_model::{Error, Limits, QueryStats, Result, Selector, TenantId, TimeRange};
+use skald_regex::{Mode, Regex};
 use skald_removal::RemovalRules;
 use skald_rpc::tasks::{StreamStats, StreamsTask};
 use skald_storage::table::TableView;

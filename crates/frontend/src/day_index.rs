@@ -93,6 +93,12 @@ pub(crate) enum Failure {
     Query(Error),
 }
 
+impl From<skald_model::Cancelled> for Failure {
+    fn from(cancelled: skald_model::Cancelled) -> Self {
+        skald_model::Error::from(cancelled).into()
+    }
+}
+
 impl From<block::Error> for Failure {
     fn from(error: block::Error) -> Self {
         Self::CorruptIndex(error)

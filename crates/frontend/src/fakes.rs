@@ -6,11 +6,11 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use object_store::memory::InMemory;
 use parking_lot::Mutex;
+use skald_cluster::ring::RingMember;
 use skald_cluster::topology::{AbsentIngester, Member};
 use skald_cluster::{Topology, View};
 use skald_logql::ast::{Expr, LogExpr};
 use skald_logql::metric::{MetricQuery, Steps};
-use skald_model::ring::RingMember;
 use skald_model::{
     Chunk, Digest, Direction, EntryHash, EntryLabels, Error, GroupVolume, Labels, LabelsRef, Limits,
     LogEntry, LogMerger, RemovalSpec, Result, StreamId, TenantId, VolumeCollector,

@@ -8,8 +8,8 @@ use skald_logql::syntax::MAX_INPUT_BYTES;
 use skald_logql::{
     ParseError, ParseOptions, emulate_loki_bugs, parse_selector_with_budget, parse_with_budget,
 };
-use skald_model::regex::RegexBudget;
 use skald_model::{LabelPolicy, Limits, Result, Selector, TenantId};
+use skald_regex::RegexBudget;
 use skald_rpc::memory::QueryReservation;
 use skald_runtime::pool::Cancellation;
 

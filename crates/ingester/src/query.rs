@@ -26,8 +26,8 @@ pub(crate) use volumes::volumes;
 
 use skald_logql::metric::MetricQuery;
 use skald_logql::{Expr, LogQuery, parse_canonical};
-use skald_model::regex::RegexBudget;
 use skald_model::{Error, LabelsRef, QueryBounds, QueryStats, Result, Step};
+use skald_regex::RegexBudget;
 use skald_rpc::tasks::SummaryTask;
 use skald_runtime::pool::Cancellation;
 use tokio::time::Instant;
@@ -52,7 +52,7 @@ impl ScanBudget<'_> {
             )));
         }
         // Check on every line, because a regex can be slow on a single line.
-        self.cancellation.check()
+        Ok(self.cancellation.check()?)
     }
 }
 

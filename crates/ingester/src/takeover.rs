@@ -49,7 +49,7 @@ impl ReplicaRanker for RingRanker {
         let own_index = view.ingesters().iter().position(|m| m.name == self.name);
         let mut priorities = vec![0; view.ingesters().len()];
         let names = view.ingesters().iter().map(|member| member.name.as_str());
-        for (priority, index) in skald_model::rendezvous::rank(tenant.as_str(), names).enumerate() {
+        for (priority, index) in skald_cluster::rendezvous::rank(tenant.as_str(), names).enumerate() {
             priorities[index] = priority;
         }
 

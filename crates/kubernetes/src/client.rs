@@ -8,8 +8,9 @@ use http::{Request, Response, StatusCode};
 use kube::client::Body;
 use kube::config::{Kubeconfig, KubeconfigError};
 use kube::{Client, Config};
-use skald_model::{SecretUrl, Timestamp};
+use skald_model::Timestamp;
 use skald_runtime::{Clock as _, SystemClock, format_error_chain};
+use skald_secret::SecretUrl;
 use tokio::sync::Mutex;
 use tower::BoxError;
 

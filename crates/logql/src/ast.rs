@@ -1,7 +1,7 @@
 //! Abstract syntax tree (AST) of LogQL.
 
-use skald_model::regex::Regex;
 use skald_model::{Matcher, Selector};
+use skald_regex::Regex;
 
 use crate::functions::{RangeFunction, VectorFunction};
 
@@ -467,5 +467,5 @@ pub struct LabelReplace {
     /// The regex as written in the query.
     pub pattern: String,
     /// The compiled regex, anchored at both ends.
-    pub regex: skald_model::regex::Regex,
+    pub regex: skald_regex::Regex,
 }

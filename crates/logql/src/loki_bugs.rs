@@ -6,8 +6,8 @@
 
 mod simplify;
 
-use skald_model::regex::RegexBudget;
 use skald_model::{MatchOp, Matcher};
+use skald_regex::RegexBudget;
 
 use self::simplify::SimplifiedRegex;
 use crate::ast::{Expr, LabelFilter, LabelFormatValue, LogExpr, MetricExpr, Stage};

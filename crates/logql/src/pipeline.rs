@@ -27,11 +27,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use skald_gotext::{Budget, BudgetExceeded, Meter, Template};
-use skald_model::regex::{Mode, Regex, RegexBudget};
 use skald_model::{
     Cancellation, EntryLabels, Error, LabelProjection, Labels, LabelsRef, LineFilter, Matcher, QueryBounds,
     Timestamp,
 };
+use skald_regex::{Mode, Regex, RegexBudget};
 
 use columnar::RowFields;
 pub use columnar::{ColumnFilter, Unsupported};
@@ -277,7 +277,8 @@ impl PipelineTask {
         metadata: LabelsRef<'_>,
     ) -> Result<bool, Error> {
         if !self.pipeline.has_filters {
-            return self.cancellation.check().map(|()| true);
+            self.cancellation.check()?;
+            return Ok(true);
         }
         match self.run(timestamp, line, stream, metadata) {
             Some(_) => Ok(true),
@@ -349,7 +350,7 @@ impl PipelineTask {
             self.reset();
         }
         if let Err(cancelled) = self.cancellation.check() {
-            self.failure = Some(cancelled);
+            self.failure = Some(cancelled.into());
             return None;
         }
         let Self {

@@ -7,8 +7,8 @@
 mod entries;
 mod queries;
 
-use skald_model::regex::RegexBudget;
 use skald_model::{Cancellation, Error, Kind, Labels, QueryBounds, Result, Timestamp};
+use skald_regex::RegexBudget;
 
 use crate::metric::{MetricQuery, PartialAggregate, QueryLimits, Steps};
 use crate::{Expr, LogQuery, ParseOptions, PlainLabels, canonical, format_query, parse_with};

@@ -9,8 +9,8 @@ mod print;
 pub use print::{canonical, format_one_line, format_query};
 pub use skald_gotext::strings::quote;
 
-use skald_model::regex::RegexBudget;
 use skald_model::{LabelPolicy, QueryBounds, Selector};
+use skald_regex::RegexBudget;
 
 use crate::ast::{Expr, LogExpr, MetricExpr};
 use crate::error::ParseError;

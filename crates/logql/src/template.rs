@@ -7,8 +7,8 @@ use skald_gotext::{
     Arguments, Call, Function, FunctionResult, Functions, Host, Meter, Record, Template, Value, escape,
     functions, layout, strings, units,
 };
-use skald_model::regex::{Mode, Regex, RegexBudget};
 use skald_model::{Cancellation, Timestamp};
+use skald_regex::{Mode, Regex, RegexBudget};
 
 use crate::pipeline::{ERROR, ERROR_DETAILS, EntryState};
 

@@ -17,8 +17,8 @@ use serde_json::{Value, json};
 use skald_logql::metric::{QueryLimits, QueryValue};
 use skald_logql::units::format_float;
 use skald_logql::*;
-use skald_model::regex::RegexBudget;
 use skald_model::{EntryLabels, Error, Kind, Labels, Limits, TenantId};
+use skald_regex::RegexBudget;
 
 /// Categories that test other endpoints or the HTTP layer.
 const SKIPPED_CATEGORIES: &[&str] = &[

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use skald_cancellation::Cancelled;
+
 /// The message prefix by which [`Error::corrupt_block_path`] recognizes an [`Error::corrupt_block`].
 const CORRUPT_BLOCK: &str = "failed to read block ";
 
@@ -86,6 +88,12 @@ impl Error {
     pub fn context(mut self, context: &str) -> Self {
         self.message = format!("{context}: {}", self.message);
         self
+    }
+}
+
+impl From<Cancelled> for Error {
+    fn from(cancelled: Cancelled) -> Self {
+        Self::new(Kind::Cancelled, cancelled.to_string())
     }
 }
 

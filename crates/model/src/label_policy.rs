@@ -6,11 +6,12 @@ use std::fmt;
 use std::str::FromStr;
 use std::sync::Arc;
 
+use skald_regex::RegexBudget;
+
 use crate::error::{Error, Result};
 use crate::label_text::parse_printed_matchers;
 use crate::labels::LabelsRef;
 use crate::matcher::{Matcher, Selector};
-use crate::regex::RegexBudget;
 use crate::tenant::TenantId;
 
 /// The delimiters of [`LabelPolicy::prefix`]. No query, selector or tenant ID starts with `@`, and the text

@@ -7,10 +7,11 @@
 use std::fmt;
 use std::ops::ControlFlow;
 
+use skald_regex::RegexBudget;
+
 use crate::label_policy::LabelPolicy;
 use crate::labels::{Labels, LabelsBuilder, write_go_quoted};
 use crate::matcher::{MatchOp, Matcher, Selector};
-use crate::regex::RegexBudget;
 
 /// An error from parsing a label set.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -1,14 +1,13 @@
 //! Core data model shared by all Skald crates.
 //!
 //! - Identity: [`TenantId`], [`Labels`], [`StreamId`], [`EntryHash`].
-//! - Write path: [`Push`], [`Batch`], [`PushStamp`], and stream placement with [`ring::Ring`].
+//! - Write path: [`Push`], [`Batch`], [`PushStamp`].
 //! - Read path: [`Selector`], [`LinePredicate`], [`LogMerger`], [`Cancellation`].
 //! - Per-tenant policy: [`Limits`], [`LabelPolicy`], [`Retention`], [`RemovalSpec`].
-//! - Credentials that cannot be printed: [`Secret`], [`SecretUrl`].
 //! - The [`Error`] type that crosses service boundaries.
 //!
-//! The crate does no I/O, spawns no tasks and never reads the clock; callers pass in the current time. It
-//! depends on no other Skald crate. LogQL, Parquet and HTTP are out of scope.
+//! The crate does no I/O, spawns no tasks and never reads the clock; callers pass in the current time.
+//! LogQL, Parquet and HTTP are out of scope.
 //!
 //! # Example
 //! ```
@@ -24,7 +23,6 @@
 
 pub mod batch;
 pub mod bounds;
-pub mod cancellation;
 pub mod columns;
 pub mod digest;
 pub mod error;
@@ -39,15 +37,10 @@ pub mod line_filter;
 pub mod matcher;
 pub mod merge;
 pub mod push_report;
-pub mod regex;
-pub mod relabel;
 pub mod removal;
-pub mod rendezvous;
 pub mod result;
 pub mod retention;
 pub mod rfc3339;
-pub mod ring;
-pub mod secret;
 pub mod stamp;
 pub mod summary;
 pub mod tenant;
@@ -57,7 +50,6 @@ pub mod volume;
 
 pub use batch::{Batch, BatchStream, EntryRef, Push, PushLabels, PushStream};
 pub use bounds::QueryBounds;
-pub use cancellation::Cancellation;
 pub use columns::{
     ColumnBatch, ColumnProjection, ColumnSource, DictionaryColumn, FieldRef, LabelProjection, RequiredValue,
 };
@@ -75,7 +67,7 @@ pub use merge::{LogMerger, page_length};
 pub use removal::{RemovalSpec, Verdict};
 pub use result::{CacheStats, EntryLabels, EntrySizer, LogEntry, QueryStats, ResultCells, ResultRows};
 pub use retention::Retention;
-pub use secret::{Secret, SecretUrl};
+pub use skald_cancellation::{Cancellation, Cancelled};
 pub use stamp::{PushId, PushStamp};
 pub use summary::SummarySpec;
 pub use tenant::TenantId;

@@ -8,8 +8,8 @@ mod removal;
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
+use skald_secret::Secret;
 
-use crate::Secret;
 use crate::time::SECOND;
 
 pub use self::otlp::{AttributeRule, OtlpAction, OtlpConfig, ResourceAttributes};

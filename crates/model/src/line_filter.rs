@@ -8,8 +8,7 @@
 //! matching line contains at least one literal from every clause.
 
 use memchr::memmem::Finder;
-
-use crate::regex::Regex;
+use skald_regex::Regex;
 
 /// One condition on a line.
 #[derive(Clone, Debug)]

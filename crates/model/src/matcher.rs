@@ -2,9 +2,10 @@
 
 use std::fmt;
 
+use skald_regex::{Mode, Regex, RegexBudget};
+
 use crate::label_policy::LabelPolicy;
 use crate::labels::{LabelsRef, write_go_quoted};
-use crate::regex::{Mode, Regex, RegexBudget};
 
 /// The four operators of a label matcher.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]

@@ -56,7 +56,7 @@ pub(crate) fn cluster(shapes: &[(&str, u64)], cancellation: &Cancellation) -> Re
     let mut shapes: Vec<_> = shapes
         .iter()
         .map(|(text, lines)| cancellation.check().map(|()| Shape::new(text, *lines)))
-        .collect::<Result<_>>()?;
+        .collect::<std::result::Result<_, _>>()?;
     for _ in 0..MAX_PASSES {
         if !remove_variables(&mut shapes, cancellation)? {
             break;

@@ -2,7 +2,7 @@
 
 use proptest::prelude::*;
 use skald_model::Cancellation;
-use skald_model::regex::{Mode, Regex};
+use skald_regex::{Mode, Regex};
 
 use crate::table::MAX_BYTES;
 use crate::{Mined, MinedPattern, Pattern, ShapeTable, Shaper, mine};

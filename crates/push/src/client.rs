@@ -4,11 +4,12 @@ use std::time::Duration;
 
 use http::header::{ACCEPT, ACCEPT_ENCODING, CONTENT_TYPE, HeaderMap, HeaderValue};
 use http::{Method, StatusCode};
+use skald_http_client::{Error, HttpClient, Request, RetryPolicy};
+use skald_http_client::{STATUS_INGESTION_BLOCKED, transport_error};
 use skald_model::push_report::PUSH_REPORT_MEDIA_TYPE;
 use url::Url;
 
-use crate::http_client::{STATUS_INGESTION_BLOCKED, transport_error};
-use crate::{EncodedBatch, Error, HttpClient, PushResponse, Request, RetryPolicy};
+use crate::{EncodedBatch, PushResponse};
 
 /// The path of Loki's push endpoint.
 pub const PUSH_PATH: &str = "/loki/api/v1/push";
@@ -105,8 +106,8 @@ mod tests {
     use skald_model::Labels;
 
     use super::*;
-    use crate::http_client::tests::{POLICY, client, scripted_router, serve};
     use crate::{Batch, Entry};
+    use skald_http_client::test_server::{POLICY, client, scripted_router, serve};
 
     /// Pushes one entry to a server that responds with `statuses` in order, then with 200. Returns the
     /// outcome and the number of attempts.

@@ -4,10 +4,6 @@
 //! - [`Sender`] delivers batches to several [`Destination`]s. It splits and retries them, and buffers them in
 //!   memory and in a [`Spool`]. It drops only what a server rejects as invalid, unless a budget is exhausted.
 //! - [`PushClient`] sends a batch and returns a [`PushOutcome`].
-//! - [`HttpClient`] is the underlying HTTP client. It handles credentials and TLS, and retries according to a
-//!   [`RetryPolicy`]. Query commands use it too.
-//! - [`settings`] has the Prometheus-style configuration types for HTTP clients.
-//! - [`lookup_srv`] discovers servers through DNS SRV records.
 //!
 //! This crate does not print, read configuration files or spawn tasks. For at-least-once delivery, the caller
 //! must retain its input until the batch is accepted or its [`Receipt`] completes.
@@ -30,31 +26,16 @@
     allow(clippy::disallowed_methods, reason = "tests may spawn tasks and read the system clock")
 )]
 
-mod authorization;
 mod batch;
 mod client;
-mod credentials;
-mod dns;
-mod http_client;
-mod redaction;
 mod response;
-mod retry;
 mod sender;
-pub mod settings;
 mod split;
 mod spool;
 
-pub use authorization::{Authorization, AuthorizationError, OAuth2, OAuth2Settings, SecretSource};
 pub use batch::{Batch, BatchTooLarge, Compressor, EncodedBatch, EncodedEntries, Entry};
 pub use client::{PUSH_PATH, PushClient, PushOutcome};
-pub use credentials::Credentials;
-pub use dns::{SrvRecord, lookup_srv};
-pub use http_client::{
-    CONNECT_TIMEOUT, Error, HttpClient, HttpResponse, HttpSettings, Request, USER_AGENT, parse_error_body,
-};
-pub use redaction::printable_host;
 pub use response::PushResponse;
-pub use retry::{RetryPolicy, is_retryable_status, retry_after};
 pub use sender::{
     Destination, DropReason, Dropped, Event, InputKind, Producer, Receipt, SendSettings, Sender, Unsent,
     Worker,

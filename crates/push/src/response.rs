@@ -4,11 +4,10 @@ use std::time::Duration;
 
 use http::header::{CONTENT_TYPE, HeaderMap};
 use skald_config::units::parse_bytes;
+use skald_http_client::STATUS_INGESTION_BLOCKED;
+use skald_http_client::{Error, parse_error_body, retry_after};
 use skald_model::push_report::PushReport;
 use skald_runtime::format_error_chain;
-
-use crate::http_client::STATUS_INGESTION_BLOCKED;
-use crate::{Error, parse_error_body, retry_after};
 
 /// Phrases of a 400 from a proxy or an HTTP library, which never saw the entries: Go, nginx, Skald's TLS
 /// listener, Apache, and HAProxy.

@@ -320,7 +320,7 @@ impl ScanContext<'_> {
         }
         self.stats.block_lines += (candidates - indexes.len()) as u64;
         self.record(Step::ColumnFilter, started, indexes.len() as u64, bytes);
-        self.cancellation.check()
+        Ok(self.cancellation.check()?)
     }
 
     /// Decompresses a line page and returns those of `rows`, all in that page, that match `predicate`.

@@ -10,8 +10,8 @@ use std::sync::Arc;
 
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use skald_logql::{Expr, MetricQuery, PartialAggregate, RangeLeaf, Steps};
-use skald_model::regex::RegexBudget;
 use skald_model::{Cancellation, Error, Kind, QueryBounds, QueryStats, Result, Step, TenantId, TimeRange};
+use skald_regex::RegexBudget;
 use skald_removal::RemovalRules;
 use skald_rpc::memory::QueryReservation;
 use skald_rpc::querier::BlockRef;

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use skald_logql::{Expr, LogQuery, parse_canonical};
-use skald_model::regex::RegexBudget;
 use skald_model::{Error, QueryBounds, Result, TenantId};
+use skald_regex::RegexBudget;
 use skald_rpc::memory::{QueryMemory, QueryReservation};
 use skald_runtime::pool::WorkPool;
 

@@ -9,9 +9,9 @@ use std::sync::{Arc, Weak};
 use parking_lot::Mutex;
 use prometheus::IntCounterVec;
 use skald_logql::{Expr, LogQuery, ParseOptions, parse_with_budget};
-use skald_model::regex::RegexBudget;
 use skald_model::removal::DeleteRule;
 use skald_model::{Error, MatchOp, Matcher, QueryBounds, Result, Selector, TenantId};
+use skald_regex::RegexBudget;
 use skald_storage::block::LineIndexKeys;
 
 use crate::delete::CompiledDelete;

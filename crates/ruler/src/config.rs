@@ -5,9 +5,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use skald_model::relabel::{RelabelConfig, Relabeling};
-use skald_model::{Secret, SecretUrl};
-use skald_push::settings::{Authorization, BasicAuth, OAuth2, TlsConfig, parse_url};
+use skald_http_client::settings::{Authorization, BasicAuth, OAuth2, TlsConfig, parse_url};
+use skald_relabel::{RelabelConfig, Relabeling};
+use skald_secret::{Secret, SecretUrl};
 
 /// The `ruler` section.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

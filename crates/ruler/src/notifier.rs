@@ -13,8 +13,8 @@ use chrono::{DateTime, SecondsFormat};
 use parking_lot::Mutex;
 use serde::Serialize;
 use skald_model::label_text::ascii_name;
-use skald_model::relabel::Relabeling;
 use skald_model::{Labels, TenantId, TenantLimits, TimeRange, Timestamp};
+use skald_relabel::Relabeling;
 use skald_runtime::{CancellationToken, Clock, Tasks};
 
 use crate::config::{AlertmanagerConfig, Config};

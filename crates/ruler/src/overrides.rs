@@ -8,8 +8,8 @@ use std::collections::BTreeMap;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
-use skald_model::Secret;
-use skald_model::secret::omit_input;
+use skald_secret::Secret;
+use skald_secret::omit_input;
 
 use crate::config::{AlertmanagerConfig, WriteClientConfig};
 

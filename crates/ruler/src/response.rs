@@ -2,8 +2,8 @@
 
 use serde::Serialize;
 use skald_logql::{ParseOptions, parse_selector_with_budget};
-use skald_model::regex::RegexBudget;
 use skald_model::{Error, Labels, Result, Selector, Timestamp};
+use skald_regex::RegexBudget;
 use skald_rpc::rules::{RuleFilter, RuleKind};
 
 use crate::alerts::{Alert, Alerts};

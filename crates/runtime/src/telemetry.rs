@@ -49,7 +49,7 @@ pub enum Error {
     #[error("failed to create trace exporter for {endpoint} (tracing.endpoint): {reason}")]
     Otlp {
         /// The configured endpoint.
-        endpoint: skald_model::SecretUrl,
+        endpoint: skald_secret::SecretUrl,
         /// The exporter's error message.
         reason: String,
     },

@@ -69,7 +69,7 @@ pub(crate) enum Command {
     Health {
         /// The URL of the server's readiness endpoint.
         #[arg(long, default_value = "http://127.0.0.1:3100/ready", alias = "health.url")]
-        url: skald_model::SecretUrl,
+        url: skald_secret::SecretUrl,
         #[command(flatten)]
         tls: skald_client::TlsFlags,
     },

@@ -6,8 +6,9 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
 use http::HeaderMap;
+use skald_http_client::{HttpClient, HttpSettings, RetryPolicy};
 use skald_model::time::SECOND;
-use skald_push::{Batch, Entry, HttpClient, HttpSettings, PUSH_PATH, PushClient, PushOutcome, RetryPolicy};
+use skald_push::{Batch, Entry, PUSH_PATH, PushClient, PushOutcome};
 use skald_runtime::{Backoff, Clock as _, SystemClock};
 
 use crate::cli::ServeArgs;

@@ -10,7 +10,7 @@ use http::HeaderValue;
 use rustls::pki_types::ServerName;
 use rustls::{ClientConnection, StreamOwned};
 use skald_client::TlsFlags;
-use skald_model::SecretUrl;
+use skald_secret::SecretUrl;
 
 use crate::config::env_var;
 

@@ -108,7 +108,7 @@ fn parse_location(primary: &Storage, location: &str) -> Result<Storage> {
         _ if rest.contains(['@', '?']) => {
             bail!(
                 "invalid location {}: credentials belong in the configuration or the environment",
-                skald_model::SecretUrl::new(location)
+                skald_secret::SecretUrl::new(location)
             )
         }
         _ if bucket.is_empty() => bail!("invalid location {location}: missing bucket name"),

@@ -15,8 +15,8 @@ use bytes::Bytes;
 use object_store::path::Path;
 use object_store::{ObjectStore, ObjectStoreExt, PutMode, PutOptions};
 use prometheus::Registry;
-use skald_model::Secret;
 use skald_model::{Digest, TenantId, time::DAY};
+use skald_secret::Secret;
 use skald_storage::store::{S3Config, StoreConfig, open};
 use skald_storage::table::{
     BlockOrigin, BlockSummary, Catalog, CatalogConfig, FlushCommit, NewBlock, block_path,

@@ -8,11 +8,11 @@ use std::fmt::Write as _;
 use serde::Serialize;
 use skald_logql::syntax::quote;
 use skald_logql::units::format_bytes;
-use skald_model::regex::{Mode, Regex};
 use skald_model::retention::Retention;
 use skald_model::time::DAY;
 use skald_model::{Labels, Limits, MatchOp, Matcher, Selector};
 use skald_patterns::{MinedPattern, Pattern};
+use skald_regex::{Mode, Regex};
 
 use super::breakdown::{Breakdown, Part};
 use super::selectors::without_internal_labels;

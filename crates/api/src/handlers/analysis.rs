@@ -13,8 +13,8 @@ use std::ops::{Deref, RangeInclusive};
 use skald_analysis::{Analyzer, Selection};
 use skald_http::error::{ApiError, invalid};
 use skald_logql::{Expr, LogExpr, ParseOptions};
-use skald_model::regex::RegexBudget;
 use skald_model::{Error, QueryBounds, TimeRange, Timestamp};
+use skald_regex::RegexBudget;
 
 use crate::handlers::query::QueryState;
 use crate::request::context::RequestContext;

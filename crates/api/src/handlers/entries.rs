@@ -19,8 +19,8 @@ use skald_auth::Reauthenticator;
 use skald_http::error::{ApiError, HandlerResult, invalid};
 use skald_logql::ParseOptions;
 use skald_logql::ast::Expr;
-use skald_model::regex::RegexBudget;
 use skald_model::{Error, LogEntry, Result, TimeRange, Timestamp};
+use skald_regex::RegexBudget;
 use skald_rpc::frontend::{PARTIAL_RESULT_WARNING, QueryData, RangeQuery};
 use skald_rpc::memory::QueryReservation;
 

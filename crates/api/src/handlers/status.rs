@@ -10,7 +10,7 @@ use serde_json::json;
 use skald_http::error::{ApiError, HandlerResult};
 use skald_http::response::{json_response, with_content_type};
 use skald_model::TenantId;
-use skald_model::regex::RegexBudget;
+use skald_regex::RegexBudget;
 use skald_rpc::Ingester;
 use skald_runtime::Tasks;
 use skald_runtime::metrics::BuildInfo;

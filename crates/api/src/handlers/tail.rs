@@ -24,7 +24,7 @@ use skald_http::error::{ApiError, HandlerResult};
 use skald_http::params::Params;
 use skald_logql::{ParseOptions, parse_with_budget};
 use skald_model::Error;
-use skald_model::regex::RegexBudget;
+use skald_regex::RegexBudget;
 use skald_rpc::QueryFrontend;
 use skald_rpc::tail::{TailBatch, TailQuery, TailStream};
 use skald_runtime::{CancellationToken, Tasks};

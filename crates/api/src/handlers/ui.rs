@@ -18,7 +18,7 @@ use skald_http::browser_guard::accepts_html;
 use skald_http::error::{ApiError, HandlerResult};
 use skald_logql::syntax::try_for_each_range;
 use skald_logql::{Expr, ParseOptions, canonical, parse_with_budget};
-use skald_model::regex::RegexBudget;
+use skald_regex::RegexBudget;
 
 use crate::push::elasticsearch;
 use crate::request::context::RequestContext;

@@ -10,8 +10,8 @@ use skald_http::config::Config;
 use skald_http::error::ApiError;
 use skald_logql::ParseOptions;
 use skald_logql::units::{format_go_duration, format_prometheus_duration, parse_prometheus_duration};
-use skald_model::regex::RegexBudget;
 use skald_model::{Limits, TimeRange, Timestamp};
+use skald_regex::RegexBudget;
 use skald_rpc::frontend::RangeQuery;
 
 const HEADER: &str = "x-loki-query-limits";

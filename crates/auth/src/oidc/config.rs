@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use skald_model::Secret;
+use skald_secret::Secret;
 use url::{Host, Url};
 
 use crate::Permission;

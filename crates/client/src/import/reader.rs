@@ -6,9 +6,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use anyhow::{Context as _, Result};
 use http::HeaderMap;
+use skald_http_client::Error;
 use skald_model::time::{Direction, MINUTE, TimeRange};
 use skald_model::{Selector, Timestamp};
-use skald_push::Error;
 
 use super::page_size::{MAX_ENTRIES, PageSize, TargetBytes};
 use super::{bisect, identity};

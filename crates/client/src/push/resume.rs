@@ -17,7 +17,7 @@ pub(super) fn instructions(
     let mut address = settings.address.clone();
     let has_user_info = !address.username().is_empty() || address.password().is_some();
     let _ = address.set_username("").and_then(|()| address.set_password(None));
-    let is_public = skald_model::SecretUrl::new(address.as_str()).is_public();
+    let is_public = skald_secret::SecretUrl::new(address.as_str()).is_public();
     let tenant = settings.headers.get("x-scope-orgid").and_then(|tenant| tenant.to_str().ok());
     let path = |path: Option<&Path>| Some(std::path::absolute(path?).ok()?.display().to_string());
     let tls = &settings.tls;

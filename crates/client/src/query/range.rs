@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use anyhow::Result;
 use http::StatusCode;
+use skald_http_client::Error;
 use skald_logql::Expr;
 use skald_model::time::{Direction, TimeRange};
-use skald_push::Error;
 use tokio::time::Instant;
 
 use super::progress::Progress;

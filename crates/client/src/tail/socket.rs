@@ -8,7 +8,7 @@ use bytes::Bytes;
 use futures::{SinkExt as _, StreamExt as _};
 use http::{HeaderValue, header};
 use rustls::pki_types::ServerName;
-use skald_push::{CONNECT_TIMEOUT, USER_AGENT, is_retryable_status, parse_error_body, retry_after};
+use skald_http_client::{CONNECT_TIMEOUT, USER_AGENT, is_retryable_status, parse_error_body, retry_after};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
@@ -59,7 +59,7 @@ impl Socket {
     ) -> Result<Result<Self, Disconnect>> {
         let mut url = client.url(path);
         url.query_pairs_mut().extend_pairs(parameters);
-        let origin = format!("{}://{}", url.scheme(), skald_push::printable_host(&url));
+        let origin = format!("{}://{}", url.scheme(), skald_http_client::printable_host(&url));
         let disconnect = |reason: String| Ok(Err(Disconnect::new(reason)));
         let transport = match timeout(CONNECT_TIMEOUT, connect(client, &url)).await {
             Ok(Ok(transport)) => transport,

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
-use skald_model::{Secret, SecretUrl};
-use skald_push::settings::{parse_url, tls_versions};
+use skald_http_client::settings::{parse_url, tls_versions};
+use skald_secret::{Secret, SecretUrl};
 use url::Url;
 
 use super::Period;

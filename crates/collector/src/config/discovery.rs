@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
-use skald_model::{Secret, SecretUrl};
+use skald_secret::{Secret, SecretUrl};
 
 use super::Period;
 use super::http::with_http;

@@ -2,9 +2,9 @@
 
 use std::path::PathBuf;
 
-use skald_model::{Secret, SecretUrl};
+use skald_secret::{Secret, SecretUrl};
 
-pub(crate) use skald_push::settings::{Authorization, BasicAuth, OAuth2, TlsConfig};
+pub(crate) use skald_http_client::settings::{Authorization, BasicAuth, OAuth2, TlsConfig};
 
 /// Authentication, TLS and proxy settings of an HTTP client.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -33,19 +33,19 @@ macro_rules! with_http {
             authorization: Option<$crate::config::http::Authorization>,
             #[serde(skip_serializing_if = "Option::is_none")]
             oauth2: Option<$crate::config::http::OAuth2>,
-            #[serde(skip_serializing_if = "skald_model::Secret::is_empty")]
-            bearer_token: skald_model::Secret,
+            #[serde(skip_serializing_if = "skald_secret::Secret::is_empty")]
+            bearer_token: skald_secret::Secret,
             #[serde(skip_serializing_if = "Option::is_none")]
             bearer_token_file: Option<std::path::PathBuf>,
             #[serde(skip_serializing_if = "crate::config::TlsConfig::is_default")]
             tls_config: $crate::config::TlsConfig,
-            #[serde(skip_serializing_if = "skald_model::SecretUrl::is_empty")]
-            proxy_url: skald_model::SecretUrl,
+            #[serde(skip_serializing_if = "skald_secret::SecretUrl::is_empty")]
+            proxy_url: skald_secret::SecretUrl,
             #[serde(skip_serializing_if = "String::is_empty")]
             no_proxy: String,
             proxy_from_environment: bool,
             #[serde(skip_serializing_if = "std::collections::BTreeMap::is_empty")]
-            proxy_connect_header: std::collections::BTreeMap<String, Vec<skald_model::Secret>>,
+            proxy_connect_header: std::collections::BTreeMap<String, Vec<skald_secret::Secret>>,
             follow_redirects: bool,
             enable_http2: bool,
             #[serde(skip_serializing_if = "Option::is_none")]

@@ -1,7 +1,7 @@
 //! Settings of Promtail that have no effect.
 
 use serde::{Deserialize, Serialize, Serializer};
-use skald_model::secret::REDACTED;
+use skald_secret::REDACTED;
 
 /// The value of a setting that is accepted but not used. Its schema is unknown, so it may hold credentials. Only a
 /// number or a boolean is printed.

@@ -5,13 +5,13 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+use skald_relabel::RelabelConfig;
 
 use super::discovery::{
     ConsulDiscovery, DnsDiscovery, DockerDiscovery, KubernetesDiscovery, KubernetesEvents,
 };
 use super::server::ServerConfig;
 use super::{Ignored, Period, Size};
-use crate::relabel::RelabelConfig;
 
 /// One element of `scrape_configs`: a job's targets and the pipeline that processes their lines.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]

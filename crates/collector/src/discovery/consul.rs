@@ -8,14 +8,14 @@ use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Method};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
+use skald_http_client::settings::parse_url;
+use skald_http_client::{Authorization, Error, HttpClient, Request, RetryPolicy, SecretSource};
 use skald_kubernetes::or_default;
-use skald_push::settings::parse_url;
-use skald_push::{Authorization, Error, HttpClient, Request, RetryPolicy, SecretSource};
+use skald_relabel::TargetLabels;
 use url::Url;
 
 use super::{GroupSink, sanitize_label_name};
 use crate::config::{ConsulDiscovery, TargetGroup};
-use crate::relabel::TargetLabels;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 

@@ -4,11 +4,11 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use skald_push::{SrvRecord, lookup_srv};
+use skald_http_client::{SrvRecord, lookup_srv};
+use skald_relabel::TargetLabels;
 
 use super::GroupSink;
 use crate::config::{DnsDiscovery, TargetGroup};
-use crate::relabel::TargetLabels;
 
 /// Resolves the configured names periodically.
 pub(super) struct DnsDiscoverer(pub(super) DnsDiscovery);

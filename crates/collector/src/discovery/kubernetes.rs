@@ -18,9 +18,9 @@ use crate::config::{KubernetesDiscovery, KubernetesRole as Role, TargetGroup};
 use crate::kubernetes::ApiServerConfig;
 use crate::kubernetes::informer::Informer;
 use crate::kubernetes::objects::{EndpointSlice, Endpoints, Namespace, Node, Pod, Service};
-use crate::relabel::TargetLabels;
 use pod::PodTargets;
 pub(crate) use pod::pod_labels;
+use skald_relabel::TargetLabels;
 
 /// Watches the objects of one role, and the related objects whose labels are attached to their targets.
 pub(super) struct KubernetesDiscoverer {

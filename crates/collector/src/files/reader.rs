@@ -10,6 +10,7 @@ use std::sync::Arc;
 use memchr::memchr_iter;
 use skald_model::Timestamp;
 use skald_model::time::{MINUTE, SECOND};
+use skald_relabel::TargetLabels;
 
 use super::content::Content;
 use super::encoding::LineEncoding;
@@ -18,7 +19,6 @@ use super::identity::{Comparison, Fingerprint, WINDOW_BYTES};
 use super::record::{Chunk, Record, SharedRecord};
 use crate::feed::Feed;
 use crate::pipeline::{LabelSet, Origin};
-use crate::relabel::TargetLabels;
 
 /// Size of a read, unless a line is longer.
 const READ_BYTES: usize = 256 << 10;

@@ -6,11 +6,11 @@ use std::sync::Arc;
 use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 use skald_model::Timestamp;
+use skald_relabel::TargetLabels;
 
 use super::identity::{Fingerprint, Presence, Stat};
 use crate::dirty::DirtyFlag;
 use crate::feed::{Checkpoint, FeedState};
-use crate::relabel::TargetLabels;
 use crate::targets::FileTarget;
 
 /// Identifies a tracked file and its record. Keys increase, also across restarts.

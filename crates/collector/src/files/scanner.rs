@@ -168,8 +168,8 @@ mod tests {
 
     use super::*;
     use crate::config::TargetGroup;
-    use crate::relabel::Relabeling;
     use crate::targets::TargetRegistry;
+    use skald_relabel::Relabeling;
 
     /// A scanner for one pattern in a temporary directory.
     struct Fixture {

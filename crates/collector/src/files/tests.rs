@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use prometheus::IntGauge;
+use skald_relabel::Relabeling;
 
 use super::descriptors::DescriptorBudget;
 use super::*;
@@ -19,7 +20,6 @@ use crate::config::TargetGroup;
 use crate::feed::{BatchConfig, ClientLabels};
 use crate::metrics::Metrics;
 use crate::pipeline::{NameInterner, Pipeline};
-use crate::relabel::Relabeling;
 use crate::sources::{SentEntry, decode_batch};
 
 /// An entry as the server identifies it.

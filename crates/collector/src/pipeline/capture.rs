@@ -9,7 +9,7 @@ use regex_automata::util::captures::Captures;
 use rustc_hash::FxHashSet;
 use serde::Deserialize;
 use serde_json::Value as Yaml;
-use skald_model::regex::{Mode, Regex};
+use skald_regex::{Mode, Regex};
 
 use super::entry::{Entry, NameId, NameInterner, Span, Value, ValueRef};
 use super::json::repair_surrogates;

@@ -4,8 +4,8 @@ use rustc_hash::FxHashMap;
 use serde::Deserialize;
 use serde_json::Value as Yaml;
 use skald_gotext::{strings, units};
-use skald_model::regex::{Mode, Regex};
 use skald_model::{Timestamp, label_text};
+use skald_regex::{Mode, Regex};
 
 use super::entry::{Entry, NameId, NameInterner};
 use super::stage::{Context, Flow, Stage, WeakString, parse_config};

@@ -10,7 +10,7 @@ use serde::Deserialize;
 use serde_json::Value as Yaml;
 use skald_logql::pipeline::ANSI_ESCAPE_PATTERN;
 use skald_model::label_text::is_label_name;
-use skald_model::regex::{Mode, Regex};
+use skald_regex::{Mode, Regex};
 
 use super::entry::{Entry, EntryTime, NameId, NameInterner, Span, TimeSource, ValueRef, format_number};
 use super::json;

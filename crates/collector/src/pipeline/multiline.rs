@@ -3,8 +3,8 @@
 use rustc_hash::{FxHashMap, FxHashSet};
 use serde::Deserialize;
 use serde_json::Value as Yaml;
-use skald_model::regex::{Mode, Regex};
 use skald_model::time::SECOND;
+use skald_regex::{Mode, Regex};
 
 use super::block::{Block, parse_max_wait};
 use super::buffer::{Buffer, BufferView, Release};

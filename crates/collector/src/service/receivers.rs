@@ -4,13 +4,13 @@
 use std::future::Future;
 use std::time::Duration;
 
+use skald_relabel::Relabeling;
 use skald_runtime::CancellationToken;
 use skald_runtime::http::{ConnectionLimits, Server};
 
 use super::{ProcessContext, Service};
 use crate::app::load_server_tls;
 use crate::config::{PushApi, ScrapeConfig, Syslog};
-use crate::relabel::Relabeling;
 use crate::sources::Outbox;
 use crate::sources::docker::DockerSource;
 use crate::sources::gelf::GelfServer;

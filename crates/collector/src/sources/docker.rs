@@ -14,8 +14,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::{HeaderMap, Method};
 use serde::de::DeserializeOwned;
-use skald_push::settings::parse_url;
-use skald_push::{Error, HttpClient, HttpResponse, HttpSettings, Request, RetryPolicy};
+use skald_http_client::settings::parse_url;
+use skald_http_client::{Error, HttpClient, HttpResponse, HttpSettings, Request, RetryPolicy};
 use skald_runtime::CancellationToken;
 use skald_runtime::tls::{Trust, client_config};
 use tokio::task::JoinSet;
@@ -26,9 +26,9 @@ use crate::config::DockerDiscovery;
 use crate::feed::Checkpoint;
 use crate::files::Positions;
 use crate::metrics::Metrics;
-use crate::relabel::{Relabeling, TargetLabels};
 use containers::{Container, Network, container_labels};
 use decoder::{LogDecoder, LogLine};
+use skald_relabel::{Relabeling, TargetLabels};
 
 /// Long, because a log stream may be idle for hours. TCP detects broken connections.
 const READ_TIMEOUT: Duration = Duration::from_secs(24 * 3600);

@@ -10,6 +10,7 @@ use skald_formats::compression::{Compression, Decompressor};
 use skald_formats::syslog::SEVERITIES;
 use skald_formats::utf8;
 use skald_model::Timestamp;
+use skald_relabel::{Relabeling, TargetLabels};
 use skald_runtime::{CancellationToken, blocking};
 use tokio::net::UdpSocket;
 use tokio::time::Instant;
@@ -17,7 +18,6 @@ use tokio::time::Instant;
 use super::{IncomingLine, LineBatch, Outbox, bind_udp};
 use crate::config::Gelf;
 use crate::metrics::Metrics;
-use crate::relabel::{Relabeling, TargetLabels};
 
 /// The magic bytes at the start of a chunk.
 const CHUNK_MAGIC: [u8; 2] = [0x1e, 0x0f];

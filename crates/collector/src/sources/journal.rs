@@ -26,8 +26,8 @@ use crate::config::Journal;
 use crate::feed::Checkpoint;
 use crate::files::{FileId, Positions};
 use crate::metrics::Metrics;
-use crate::relabel::{Relabeling, TargetLabels};
 use file::{EntryHeader, Header, Id128, JournalFile};
+use skald_relabel::{Relabeling, TargetLabels};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 

@@ -17,6 +17,7 @@ use std::time::Duration;
 use kube::{Api, Client};
 use skald_kubernetes::{Change, Metadata, Selection, Watch};
 use skald_model::Timestamp;
+use skald_relabel::{RelabelConfig, Relabeling, TargetLabels};
 use skald_runtime::{CancellationToken, Clock as _, SystemClock};
 
 use super::{AckPosition, IncomingLine, LineBatch, Outbox};
@@ -28,7 +29,6 @@ use crate::kubernetes::ApiServerConfig;
 use crate::kubernetes::leader_election::LeaderElector;
 use crate::kubernetes::objects::{Event, Pod};
 use crate::pipeline::TimeSource;
-use crate::relabel::{RelabelConfig, Relabeling, TargetLabels};
 use crate::service::ProcessContext;
 
 /// How far back to start if there is no saved watermark (1 hour).

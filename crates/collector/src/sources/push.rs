@@ -14,12 +14,12 @@ use skald_formats::loki::{ApiVersion, Decoded, Decoder, protobuf};
 use skald_formats::{arrival, lines, utf8};
 use skald_model::label_text::parse_pushed_labels;
 use skald_model::{Error, Kind, Labels, Push, PushLabels, PushStream};
+use skald_relabel::{Relabeling, TargetLabels};
 use skald_runtime::blocking;
 
 use super::{IncomingLine, LineBatch, Outbox};
 use crate::config::PushApi;
 use crate::pipeline::TimeSource;
-use crate::relabel::{Relabeling, TargetLabels};
 
 /// Maximum size of a request body, before and after decompression.
 const BODY_LIMIT: SizeLimit = SizeLimit::fixed(64 << 20);

@@ -7,6 +7,7 @@ use std::time::Duration;
 use skald_formats::lines::MAX_LINE_BYTES;
 use skald_formats::syslog::{Frame, Framer, Header, Message, Parameter, split_datagram};
 use skald_formats::utf8;
+use skald_relabel::{Relabeling, TargetLabels};
 use skald_runtime::tls::{ClientAuth, MinVersion, ServerTls, ServerTlsConfig};
 use skald_runtime::{CancellationToken, Clock as _, LogThrottle, SystemClock};
 use tokio::io::{AsyncBufReadExt as _, AsyncRead, BufReader};
@@ -21,7 +22,6 @@ use crate::config::Syslog;
 use crate::discovery::sanitize_label_name;
 use crate::feed::FALLBACK_LEVEL;
 use crate::metrics::Metrics;
-use crate::relabel::{Relabeling, TargetLabels};
 
 /// Maximum number of concurrent TCP connections.
 const MAX_CONNECTIONS: usize = 1000;
@@ -93,7 +93,7 @@ impl Socket {
             },
         });
         let min_version = config.tls_config.as_ref().map_or("", |tls| &tls.min_version);
-        skald_push::settings::tls_versions(min_version, "")?;
+        skald_http_client::settings::tls_versions(min_version, "")?;
         let min_version = if min_version == "TLS13" { MinVersion::Tls13 } else { MinVersion::Tls12 };
         let tls = load_server_tls("syslog.tls_config", Some(&tls), min_version)?.map(Arc::new);
         let error = |e: std::io::Error| format!("error setting up syslog target on {address}: {e}");

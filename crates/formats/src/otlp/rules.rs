@@ -6,7 +6,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use skald_model::Limits;
 use skald_model::limits::{AttributeRule, OtlpAction};
-use skald_model::regex::{Mode, Regex};
+use skald_regex::{Mode, Regex};
 
 /// Resource attributes that become labels by default, as in Loki.
 const DEFAULT_LABEL_ATTRIBUTES: [&str; 18] = [

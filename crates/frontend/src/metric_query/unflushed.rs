@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use skald_model::rendezvous::rank;
+use skald_cluster::rendezvous::rank;
 use skald_model::{QueryStats, Result, StreamId, TimeRange, Timestamp};
 use skald_rpc::Querier;
 use skald_rpc::ingester::MemorySource;

@@ -42,7 +42,7 @@ pub(crate) struct LabelReplaceNode {
     pub destination: String,
     pub replacement: String,
     pub source: String,
-    pub regex: skald_model::regex::Regex,
+    pub regex: skald_regex::Regex,
 }
 
 /// A leaf of the plan: one range aggregation with its pushed-down filters.

@@ -13,7 +13,7 @@ use super::{
 use crate::ast::{Extraction, LabelFormatValue, NameOrMatcher, Stage, Unwrap};
 use crate::error::ParseError;
 use crate::template;
-use skald_model::regex::RegexBudget;
+use skald_regex::RegexBudget;
 
 /// The labels that a pipeline's consumer reads; `None` means all.
 pub(crate) type RequiredLabels = Option<Vec<String>>;
@@ -69,7 +69,7 @@ impl Pipeline {
         }
         let input_labels = compiler.push_down(&mut ops, &sources, required);
         let decolorize = ops.iter().any(|op| matches!(op, Op::Decolorize)).then(|| {
-            skald_model::regex::Regex::new(ANSI_ESCAPE_PATTERN, skald_model::regex::Mode::Search)
+            skald_regex::Regex::new(ANSI_ESCAPE_PATTERN, skald_regex::Mode::Search)
                 .expect("ANSI escape pattern is valid")
         });
         let Compiler { names, parser_count, entry_filters } = compiler;

@@ -6,7 +6,7 @@ use regex_syntax::hir::{Hir, HirKind};
 use skald_gotext::strings::to_bytes;
 use skald_model::LineFilter;
 use skald_model::line_filter::{CustomFilter, LineRegex, Needle};
-use skald_model::regex::{Mode, Regex};
+use skald_regex::{Mode, Regex};
 
 use super::ip::IpMatcher;
 use super::pattern::Pattern;

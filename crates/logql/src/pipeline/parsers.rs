@@ -1,7 +1,7 @@
 //! The parser stages: `json`, `logfmt`, `regexp`, `pattern` and `unpack`.
 
 use skald_model::LineFormat;
-use skald_model::regex::Regex;
+use skald_regex::Regex;
 
 use super::ParserHints;
 use super::columnar::{NeedsLine, RowFields};

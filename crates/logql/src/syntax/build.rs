@@ -3,8 +3,8 @@
 //! Semantic errors, such as an invalid operand or regex, are deferred until the input is known to be
 //! syntactically valid. The first one is then reported.
 
-use skald_model::regex::{Mode, Regex, RegexBudget};
 use skald_model::{MatchOp, Matcher, Selector};
+use skald_regex::{Mode, Regex, RegexBudget};
 
 use super::MAX_DEPTH;
 use super::grammar::{Grammar, SemanticAction};

@@ -2,11 +2,11 @@
 
 use bytes::{Buf as _, BufMut as _};
 use skald_model::explain::Rejection;
-use skald_model::regex::RegexBudget;
 use skald_model::{
     CacheStats, Digest, Direction, EntryHash, Error, Explain, LabelPolicy, Labels, QueryStats, Result, Step,
     StepStats, StreamId, TenantId, TimeRange,
 };
+use skald_regex::RegexBudget;
 
 use super::proto;
 use crate::frontend::{InstantQuery, MetadataRequest, RangeQuery, Series};

@@ -10,10 +10,13 @@ use http::header::{AUTHORIZATION, CONTENT_TYPE, HeaderMap, HeaderName, HeaderVal
 use http::{Method, StatusCode};
 use parking_lot::Mutex;
 use prometheus::{IntCounter, IntGauge};
-use skald_model::{Labels, SecretUrl, TenantId};
-use skald_push::settings::{BasicAuth, CredentialSettings, TlsConfig, parse_url};
-use skald_push::{Authorization, HttpClient, Request, RetryPolicy, SrvRecord, lookup_srv, printable_host};
+use skald_http_client::settings::{BasicAuth, CredentialSettings, TlsConfig, parse_url};
+use skald_http_client::{
+    Authorization, HttpClient, Request, RetryPolicy, SrvRecord, lookup_srv, printable_host,
+};
+use skald_model::{Labels, TenantId};
 use skald_runtime::{Backoff, Clock, LogThrottle};
+use skald_secret::SecretUrl;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 use url::Url;
@@ -77,7 +80,7 @@ impl Alertmanager {
             password: client.basic_auth_password.clone(),
             ..BasicAuth::default()
         };
-        let header_auth = skald_push::settings::Authorization {
+        let header_auth = skald_http_client::settings::Authorization {
             kind: if client.kind.is_empty() { "Bearer".to_owned() } else { client.kind.clone() },
             credentials: client.credentials.clone(),
             credentials_file: Some(client.credentials_file.clone()).filter(|f| !f.as_os_str().is_empty()),

@@ -10,11 +10,11 @@ use http::{Method, StatusCode};
 use parking_lot::Mutex;
 use prometheus::IntCounter;
 use prost::Message as _;
-use skald_model::SecretUrl;
-use skald_model::relabel::{Relabeling, TargetLabels};
-use skald_push::settings::{CredentialSettings, parse_headers, parse_url};
-use skald_push::{Authorization, Error, HttpClient, Request, RetryPolicy};
+use skald_http_client::settings::{CredentialSettings, parse_headers, parse_url};
+use skald_http_client::{Authorization, Error, HttpClient, Request, RetryPolicy};
+use skald_relabel::{Relabeling, TargetLabels};
 use skald_runtime::{Backoff, LogThrottle};
+use skald_secret::SecretUrl;
 use url::Url;
 
 use super::proto::{Label, TimeSeries, WriteRequest};

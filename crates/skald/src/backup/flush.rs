@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use futures::future::join_all;
+use skald_cluster::ring::RingMember;
 use skald_cluster::view_builder::{LocalServices, ViewBuilder, ViewPlan};
 use skald_cluster::{AbsentIngester, View};
 use skald_ingester::Instance;
 use skald_model::TenantId;
-use skald_model::ring::RingMember;
 use skald_rpc::Ingester;
 use skald_runtime::grpc::MessageLimits;
 use skald_runtime::tls::ClientTls;

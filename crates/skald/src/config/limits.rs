@@ -9,8 +9,8 @@ use serde_json::{Map, Value};
 use skald_config::units;
 use skald_model::label_text::parse_selector;
 use skald_model::limits::AttributeRule;
-use skald_model::regex::{Mode, Regex};
 use skald_model::{Limits, Retention};
+use skald_regex::{Mode, Regex};
 
 /// Durations, which `Limits` stores in nanoseconds.
 const DURATIONS: [&str; 9] = [

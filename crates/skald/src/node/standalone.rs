@@ -8,9 +8,9 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use skald_api::cluster::{MemberStatus, Members};
+use skald_cluster::ring::RingMember;
 use skald_cluster::topology::Member;
 use skald_cluster::{Role, State, Topology, View};
-use skald_model::ring::RingMember;
 use skald_model::{Error, Kind, Result};
 use skald_rpc::grpc::Services;
 use skald_runtime::Clock;

@@ -5,11 +5,11 @@ use anyhow::{Context as _, Error, Result};
 use http::Method;
 use http::header::{AUTHORIZATION, CONTENT_ENCODING, CONTENT_TYPE, HeaderMap, HeaderValue};
 use skald_client::{Connection, Session, TimeFlags};
-use skald_model::SecretUrl;
+use skald_http_client::settings::{CredentialSettings, TlsConfig};
+use skald_http_client::{Authorization, HttpClient, Request, RetryPolicy};
 use skald_model::TimeRange;
-use skald_push::settings::{CredentialSettings, TlsConfig};
-use skald_push::{Authorization, HttpClient, Request, RetryPolicy};
 use skald_ruler::{BackfillSeries, encode_remote_write};
+use skald_secret::SecretUrl;
 use url::Url;
 
 use super::files::read_groups;
@@ -78,7 +78,7 @@ struct RemoteWriteClient {
 
 impl RemoteWriteClient {
     fn new(url: &SecretUrl) -> Result<Self> {
-        let mut url = skald_push::settings::parse_url("--to-url", url).map_err(Error::msg)?;
+        let mut url = skald_http_client::settings::parse_url("--to-url", url).map_err(Error::msg)?;
         let timeout = std::time::Duration::from_secs(60);
         let headers = HeaderMap::from_iter([
             (CONTENT_TYPE, HeaderValue::from_static("application/x-protobuf")),

@@ -5,9 +5,9 @@ use http::{HeaderMap, HeaderValue, Method, StatusCode};
 use serde::Deserialize;
 use serde_json::Value;
 use skald_client::{Client, Session};
+use skald_http_client::Error as HttpError;
 use skald_model::time::SECOND;
 use skald_model::{Error, Kind, LabelPolicy, Labels, Result, TenantId, TimeRange, Timestamp};
-use skald_push::Error as HttpError;
 use skald_ruler::{QueryClient, Sample};
 
 /// Implements the ruler's query interface over HTTP.

@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use serde_json::{Value, json};
 use skald_harness::process::Process;
 use skald_harness::server::Client;
-use skald_push::Credentials;
+use skald_http_client::Credentials;
 
 use crate::support::{Server, WAIT_TIMEOUT, assert_contains, list_files, poll_until, run, skald};
 

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
-use skald_model::{Secret, SecretUrl};
+use skald_secret::{Secret, SecretUrl};
 
 use super::fault::FaultConfig;
 use super::hedge::HedgingConfig;

@@ -13,9 +13,9 @@ use object_store::{
     BackoffConfig, Certificate, ClientOptions, ObjectStore, ObjectStoreExt, PutMode, PutPayload, RetryConfig,
 };
 use prometheus::Registry;
-use skald_model::SecretUrl;
-use skald_model::secret::omit_input;
 use skald_runtime::Backoff;
+use skald_secret::SecretUrl;
+use skald_secret::omit_input;
 
 use super::config::{AzureConfig, EncryptionConfig, GcsConfig, S3Config, S3TlsConfig, StoreConfig};
 use super::fault::FaultStore;

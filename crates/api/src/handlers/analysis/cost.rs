@@ -5,8 +5,8 @@ use skald_http::error::{ApiError, HandlerResult, invalid};
 use skald_logql::ParseOptions;
 use skald_logql::syntax::parse_selector_with_budget;
 use skald_model::label_text::is_sanitized_name;
-use skald_model::regex::RegexBudget;
 use skald_model::{QueryBounds, Selector};
+use skald_regex::RegexBudget;
 
 use super::AnalysisRequest;
 use crate::handlers::query::QueryState;

@@ -5,8 +5,8 @@
 use http::StatusCode;
 use skald_http::error::ApiError;
 use skald_logql::{Expr, LogExpr, ParseOptions, canonical, parse_with_budget};
-use skald_model::regex::RegexBudget;
 use skald_model::{LabelPolicy, TenantId};
+use skald_regex::RegexBudget;
 
 /// Maximum number of stored requests for one call. Storing one takes up to a second.
 const MAX_REQUESTS: usize = 8;

@@ -2,10 +2,11 @@
 
 use std::sync::Arc;
 
+use skald_relabel::TargetLabels;
+
 use super::{add_metadata_labels, join_host_port, set_meta_label};
 use crate::config::TargetGroup;
 use crate::kubernetes::objects::{Container, ContainerPort, ContainerStatus, Pod};
-use crate::relabel::TargetLabels;
 
 /// The target groups of a pod, with its namespace and node name.
 pub(super) struct PodTargets {

@@ -1,9 +1,10 @@
 //! Target groups for the `node`, `service` and `ingress` roles.
 
+use skald_relabel::TargetLabels;
+
 use super::{add_metadata_labels, join_host_port, sanitize_label_name, set_meta_label};
 use crate::config::TargetGroup;
 use crate::kubernetes::objects::{Ingress, Node, Service, ServicePort};
-use crate::relabel::TargetLabels;
 
 fn target_group(address: String, labels: TargetLabels) -> TargetGroup {
     TargetGroup { targets: vec![address], labels }

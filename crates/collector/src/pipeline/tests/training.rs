@@ -252,7 +252,7 @@ fn chart_names_a_run_after_its_outermost_workload() {
         skald_config::yaml::from_str(include_str!("../../../../../deploy/helm/files/promtail.yaml")).unwrap();
     let rules: Vec<_> =
         serde_json::from_value(config["scrape_configs"][0]["relabel_configs"].clone()).unwrap();
-    let rules = crate::relabel::Relabeling::compile(&rules).unwrap();
+    let rules = skald_relabel::Relabeling::compile(&rules).unwrap();
     for (pod_labels, expected) in [
         (vec![("batch_kubernetes_io_job_name", "a")], Some("a")),
         (

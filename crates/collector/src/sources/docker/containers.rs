@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 
 use serde::Deserialize;
 use skald_kubernetes::or_default;
+use skald_relabel::TargetLabels;
 
 use crate::config::DockerDiscovery;
 use crate::discovery::sanitize_label_name;
-use crate::relabel::TargetLabels;
 
 /// Defines deserializable structs in which missing and `null` fields take their default values.
 macro_rules! objects {

@@ -2,9 +2,9 @@
 
 use skald_model::Timestamp;
 use skald_model::rfc3339;
+use skald_relabel::TargetLabels;
 
 use crate::kubernetes::objects::{Event, Pod, Termination};
-use crate::relabel::TargetLabels;
 
 /// A container termination and its log line.
 #[derive(Clone, Debug, PartialEq)]

@@ -11,11 +11,11 @@ use bytes::Bytes;
 use proptest::prelude::*;
 use skald_model::line_fields::Field;
 use skald_model::line_filter::{LineFilter, LineRegex, Needle};
-use skald_model::regex::{Mode, Regex};
 use skald_model::{
     ColumnBatch, ColumnProjection, ColumnSource, FieldReader, FieldReaderFactory, FieldRef, FieldValues,
     LabelProjection, Labels, LineFormat, LinePredicate,
 };
+use skald_regex::{Mode, Regex};
 
 use crate::block::format::ROLLUP;
 use crate::block::page::{Compressor, Decompressor, put_compressed, take_compressed};

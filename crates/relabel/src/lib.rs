@@ -4,9 +4,8 @@ use std::collections::BTreeMap;
 
 use md5::{Digest as _, Md5};
 use serde::{Deserialize, Serialize};
-
-use crate::label_text::is_label_name;
-use crate::regex::{Mode, Regex};
+use skald_model::label_text::is_label_name;
+use skald_regex::{Mode, Regex};
 
 /// The mutable label set that rules operate on, including `__`-prefixed labels.
 pub type TargetLabels = BTreeMap<String, String>;

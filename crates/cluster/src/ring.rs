@@ -2,9 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use crate::labels::StreamId;
+use skald_model::StreamId;
+use skald_model::TenantId;
+
 use crate::rendezvous::rank;
-use crate::tenant::TenantId;
 
 /// A member of the ring.
 #[derive(Clone, Debug, PartialEq, Eq)]

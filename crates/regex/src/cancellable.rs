@@ -10,8 +10,7 @@ use regex_automata::hybrid::dfa::{Cache, DFA};
 use regex_automata::nfa::thompson;
 use regex_automata::util::syntax;
 use regex_automata::{Input, MatchKind};
-
-use crate::cancellation::Cancellation;
+use skald_cancellation::Cancellation;
 
 /// An expression is large if its engine uses more memory than this.
 const LARGE_REGEX_BYTES: usize = 512 << 10;
@@ -98,7 +97,7 @@ impl CancellableSearch {
 
 #[cfg(test)]
 mod tests {
-    use crate::regex::{Mode, Regex};
+    use crate::{Mode, Regex};
 
     use super::*;
 

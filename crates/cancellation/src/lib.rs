@@ -1,10 +1,19 @@
 //! Cooperative cancellation for synchronous, CPU-bound work.
+//!
+//! ```
+//! let token = skald_cancellation::Cancellation::default();
+//! token.clone().cancel();
+//! assert!(token.check().is_err());
+//! ```
 
 use std::cell::RefCell;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use crate::error::{Error, Kind, Result};
+/// The work was cancelled.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("request cancelled")]
+pub struct Cancelled;
 
 /// A cancellation token. Clones share the same flag.
 ///
@@ -44,9 +53,9 @@ impl Cancellation {
     /// Checks for cancellation.
     ///
     /// # Errors
-    /// Returns [`Kind::Cancelled`] if the token has been cancelled.
+    /// Returns [`Cancelled`] if the token has been cancelled.
     #[inline]
-    pub fn check(&self) -> Result<()> {
-        if self.is_cancelled() { Err(Error::new(Kind::Cancelled, "request cancelled")) } else { Ok(()) }
+    pub fn check(&self) -> Result<(), Cancelled> {
+        if self.is_cancelled() { Err(Cancelled) } else { Ok(()) }
     }
 }

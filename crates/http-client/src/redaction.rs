@@ -7,8 +7,8 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use http::header::{CONTENT_TYPE, HeaderMap};
 use percent_encoding::percent_decode_str;
-use skald_model::SecretUrl;
-use skald_model::secret::REDACTED;
+use skald_secret::REDACTED;
+use skald_secret::SecretUrl;
 use url::{Position, Url, form_urlencoded};
 
 use crate::Request;

@@ -29,7 +29,7 @@ pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
 pub const USER_AGENT: &str = concat!("skald/", env!("CARGO_PKG_VERSION"));
 
 /// Loki's status code for blocked ingestion. It is in the 2xx range, so it must be checked explicitly.
-pub(crate) const STATUS_INGESTION_BLOCKED: u16 = 260;
+pub const STATUS_INGESTION_BLOCKED: u16 = 260;
 
 /// A failed request. It contains none of the credentials of the request.
 #[derive(Debug, thiserror::Error)]
@@ -302,7 +302,8 @@ impl HttpResponse {
     }
 }
 
-pub(crate) fn transport_error(url: &Url, error: reqwest::Error) -> Error {
+/// Classifies the failure of a request to `url`, and removes the URL from it.
+pub fn transport_error(url: &Url, error: reqwest::Error) -> Error {
     let server = format!("{}://{}", url.scheme(), printable_host(url));
     // The URL may contain credentials.
     let source = error.without_url();
@@ -347,52 +348,14 @@ pub fn parse_error_body(body: &[u8]) -> String {
 }
 
 #[cfg(test)]
-pub(crate) mod tests {
-    use std::sync::atomic::{AtomicUsize, Ordering};
+mod tests {
+    use std::sync::atomic::Ordering;
 
     use axum::Router;
-    use axum::response::IntoResponse as _;
     use axum::routing::any;
-    use skald_runtime::Backoff;
-    use skald_runtime::tls::{Trust, client_config};
 
     use super::*;
-
-    pub(crate) const POLICY: RetryPolicy = RetryPolicy {
-        max_retries: 3,
-        backoff: Backoff { min: Duration::from_millis(1), max: Duration::from_millis(2) },
-        waits_for_server: false,
-    };
-
-    pub(crate) fn client() -> HttpClient {
-        let settings = HttpSettings {
-            headers: HeaderMap::new(),
-            tls: client_config(Trust::SkipVerification, None).unwrap(),
-            accept_gzip: true,
-            timeout: Duration::from_secs(60),
-        };
-        HttpClient::new(settings).unwrap()
-    }
-
-    /// Serves `router` on an ephemeral port and returns the URL of `/x`.
-    pub(crate) async fn serve(router: Router) -> Url {
-        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let address = format!("http://{}/x", listener.local_addr().unwrap());
-        tokio::spawn(async move { axum::serve(listener, router).await });
-        address.parse().unwrap()
-    }
-
-    /// Returns a router that responds with `statuses` in order and then with 200, and its request counter.
-    pub(crate) fn scripted_router(statuses: &'static [u16]) -> (Router, Arc<AtomicUsize>) {
-        let calls = Arc::new(AtomicUsize::new(0));
-        let counter = calls.clone();
-        let handler = any(move || async move {
-            let attempt = counter.fetch_add(1, Ordering::SeqCst);
-            let Some(status) = statuses.get(attempt) else { return "done".into_response() };
-            (StatusCode::from_u16(*status).unwrap(), [("Retry-After", "0")], "not now\n").into_response()
-        });
-        (Router::new().route("/x", handler), calls)
-    }
+    use crate::test_server::{POLICY, client, scripted_router, serve};
 
     async fn fetch(url: Url) -> Result<Bytes, Error> {
         let request = Request { method: Method::GET, url, headers: HeaderMap::new(), body: Bytes::new() };

@@ -46,7 +46,7 @@ impl Regex {
     }
 
     /// Estimates the memory of the compiled expression in bytes, without its search caches.
-    pub(crate) fn memory_bytes(&self) -> usize {
+    pub fn memory_bytes(&self) -> usize {
         // The engine does not count its fixed-size parts.
         (8 << 10) + self.pattern.len() + self.translated.len() + self.engine.memory_usage()
     }
@@ -68,7 +68,7 @@ impl Regex {
     }
 
     /// Returns `true` if the expression matches `haystack`. A potentially slow search aborts and returns
-    /// `false` when the [current token](crate::Cancellation::current) is cancelled.
+    /// `false` when the [current token](skald_cancellation::Cancellation::current) is cancelled.
     pub fn is_match(&self, haystack: &[u8]) -> bool {
         if self.prefilter.as_ref().is_some_and(|literal| literal.find(haystack).is_none()) {
             return false;
@@ -92,7 +92,7 @@ impl Regex {
 
     /// Returns `true` if the expression uses the cancellable search for long haystacks.
     #[cfg(test)]
-    pub(crate) fn is_large(&self) -> bool {
+    pub fn is_large(&self) -> bool {
         self.cancellable.is_some()
     }
 

@@ -9,8 +9,8 @@ use percent_encoding::percent_decode_str;
 use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, SupportedProtocolVersion, version};
 use serde::{Deserialize, Serialize};
-use skald_model::{Secret, SecretUrl};
 use skald_runtime::tls::{Identity, Pem, Trust, client_config_for_versions, system_roots};
+use skald_secret::{Secret, SecretUrl};
 use url::Url;
 
 use crate::authorization::{self, OAuth2Settings, SecretSource};

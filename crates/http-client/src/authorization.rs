@@ -216,7 +216,7 @@ mod tests {
     use axum::routing::any;
 
     use super::*;
-    use crate::http_client::tests::{client, serve};
+    use crate::test_server::{client, serve};
 
     #[tokio::test]
     async fn caches_token_until_invalidated() {

@@ -21,7 +21,7 @@ const PUBLIC_SEGMENTS: &str = "alertmanager alerts api insert logs loki metrics 
 ///
 /// # Example
 /// ```
-/// let password = skald_model::Secret::new("hunter2");
+/// let password = skald_secret::Secret::new("hunter2");
 /// assert_eq!(password.to_string(), "<secret>");
 /// assert_eq!(password.expose(), "hunter2");
 /// ```
@@ -36,7 +36,7 @@ pub struct Secret(String);
 ///
 /// # Example
 /// ```
-/// let url = skald_model::SecretUrl::new("https://me:hunter2@example.com/T0KEN/api/v1/push?key=1");
+/// let url = skald_secret::SecretUrl::new("https://me:hunter2@example.com/T0KEN/api/v1/push?key=1");
 /// assert_eq!(url.to_string(), "https://<secret>@example.com/<secret>/api/v1/push?<secret>");
 /// ```
 #[derive(Clone, Default, PartialEq, Eq, Hash)]

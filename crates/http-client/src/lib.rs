@@ -1,0 +1,41 @@
+//! The HTTP client of the collector, the ruler and the command line.
+//!
+//! - [`HttpClient`] sends requests with TLS, and retries them according to a [`RetryPolicy`].
+//! - [`Authorization`] supplies credentials. No [`Error`] contains them, even if a server echoes the request.
+//! - [`settings`] has the Prometheus-style configuration types.
+//! - [`lookup_srv`] discovers servers through DNS SRV records.
+//!
+//! The crate does not print, log or spawn tasks.
+//!
+//! ```
+//! use skald_http_client::{Error, HttpClient, Request, RetryPolicy};
+//!
+//! async fn fetch_once(client: &HttpClient, request: &Request) -> Result<bytes::Bytes, Error> {
+//!     client.fetch(request, &RetryPolicy::NO_RETRY, |_, _| {}).await
+//! }
+//! ```
+
+#![cfg_attr(
+    test,
+    allow(clippy::disallowed_methods, reason = "tests may spawn tasks and read the system clock")
+)]
+
+mod authorization;
+mod client;
+mod credentials;
+mod dns;
+mod redaction;
+mod retry;
+pub mod settings;
+#[cfg(any(test, feature = "test-util"))]
+pub mod test_server;
+
+pub use authorization::{Authorization, AuthorizationError, OAuth2, OAuth2Settings, SecretSource};
+pub use client::{
+    CONNECT_TIMEOUT, Error, HttpClient, HttpResponse, HttpSettings, Request, STATUS_INGESTION_BLOCKED,
+    USER_AGENT, parse_error_body, transport_error,
+};
+pub use credentials::Credentials;
+pub use dns::{SrvRecord, lookup_srv};
+pub use redaction::printable_host;
+pub use retry::{RetryPolicy, is_retryable_status, retry_after};
