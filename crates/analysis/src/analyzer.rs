@@ -68,7 +68,9 @@ impl Analyzer {
     /// Fails if the query is invalid or exceeds a limit, or if the data is unavailable.
     pub async fn summarize(&self, selection: &Selection, spec: SummarySpec) -> Result<Summaries> {
         let Selection { query, range } = selection.clone();
-        let (tenant, policy, tags) = (self.tenant.clone(), self.policy.clone(), self.tags.clone());
+        let tenant = self.tenant.clone();
+        let policy = self.policy.clone();
+        let tags = self.tags.clone();
         let query = SummaryQuery { tenant, policy, query, range, spec, tags };
         let SummaryResponse { aggregate, warnings, memory } = self.frontend.summarize(query).await?;
         let decode = move |_: &Cancellation| {

@@ -217,7 +217,8 @@ pub async fn report(
         }
     }
 
-    let (selection, baseline) = (selection.clone(), baseline.to_vec());
+    let selection = selection.clone();
+    let baseline = baseline.to_vec();
     let build = move |cancellation: &Cancellation| {
         let mut scan_warnings: Vec<_> = parts.iter().flat_map(warnings).collect();
         scan_warnings.sort();

@@ -207,12 +207,14 @@ fn rank(
 
 /// Scans `group`. Also returns warnings.
 async fn detail(analyzer: &Analyzer, request: Request, group: Group) -> Result<(Detail, Vec<String>)> {
-    let (range, selector) = (request.range, selectors::narrow(&request.selector, &request.by, &group.value)?);
+    let range = request.range;
+    let selector = selectors::narrow(&request.selector, &request.by, &group.value)?;
     let spec =
         SummarySpec { group_by: vec![patterns::LEVEL.to_owned()], shapes: true, step: 0, sample: true };
     let summaries = analyzer.summarize(&Selection { query: group.query.clone(), range }, spec).await?;
 
-    let (inspected, limits) = (selector.clone(), request.limits.clone());
+    let inspected = selector.clone();
+    let limits = request.limits.clone();
     let inspect = move |_: &Cancellation| {
         let streams: BTreeSet<Labels> =
             summaries.groups.iter().flat_map(|(_, summary)| summary.sample.streams().into_keys()).collect();

@@ -80,7 +80,8 @@ pub async fn report(
     field: Option<&str>,
     axis: Axis,
 ) -> Result<Report> {
-    let (mut surveys, mut warnings) = (Vec::new(), Vec::new());
+    let mut surveys = Vec::new();
+    let mut warnings = Vec::new();
     for run in runs {
         surveys.push(survey(analyzer, run, &mut warnings).await?);
     }
@@ -160,12 +161,14 @@ async fn scan(
     mut tracks: Tracks,
     max_bytes: usize,
 ) -> Result<(Tracks, Option<Selection>)> {
-    let (mut limit, mut bytes) = (FIRST_PAGE_ENTRIES, 0);
+    let mut limit = FIRST_PAGE_ENTRIES;
+    let mut bytes = 0;
     while bytes < max_bytes {
         let page = analyzer.entries(&lines, Direction::Forward, limit).await?;
         let Some(last) = page.last() else { return Ok((tracks, None)) };
         lines.range.start = last.timestamp.saturating_add(1);
-        let (entries, page_bytes) = (page.len(), page.iter().map(LogEntry::memory_bytes).sum::<usize>());
+        let entries = page.len();
+        let page_bytes = page.iter().map(LogEntry::memory_bytes).sum::<usize>();
         let add = move |cancellation: &Cancellation| {
             for entry in page {
                 cancellation.check()?;
@@ -228,7 +231,8 @@ fn assemble(
             warnings.push(format!("query {number} counts steps per epoch, so the chart adds them up"));
         }
         if track.values < tracks.values {
-            let (missing, all) = (tracks.values - track.values, tracks.values);
+            let missing = tracks.values - track.values;
+            let all = tracks.values;
             warnings
                 .push(format!("query {number} has no {x} for {missing} of {all} values, which are omitted"));
         }

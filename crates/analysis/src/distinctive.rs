@@ -164,7 +164,8 @@ impl Distinctive {
     /// # Errors
     /// See [`Self::new`].
     pub async fn page(&mut self, mut range: TimeRange, direction: Direction, limit: usize) -> Result<Page> {
-        let (mut page, mut bytes) = (Page::default(), 0);
+        let mut page = Page::default();
+        let mut bytes = 0;
         self.memory.resize(self.base_bytes).await?;
         while let Some((part, stages)) = self.plan.next_read(range, direction) {
             if bytes >= MAX_PAGE_BYTES {
@@ -190,9 +191,11 @@ impl Distinctive {
 
     /// Returns the entries of `batch` that are in the result.
     async fn filter(&self, batch: Batch) -> Result<Vec<LogEntry>> {
-        let (grades, context) = (self.grades.clone(), self.context.clone());
+        let grades = self.grades.clone();
+        let context = self.context.clone();
         let filter = move |_: &Cancellation| {
-            let (batch, mut shaper) = (batch, Shaper::default());
+            let batch = batch;
+            let mut shaper = Shaper::default();
             let selected = batch.entries.iter().filter(|entry| {
                 grades.get(&mut shaper, entry) >= Grade::Notable || context.contains(&EntryKey::new(entry))
             });
@@ -210,7 +213,8 @@ async fn find_blocks(reader: &Reader, grades: &Arc<Grades>) -> Result<(Blocks, b
     let mut anchors: Vec<_> = failures.flat_map(|target| [target.extent.first, target.extent.last]).collect();
     anchors.sort_unstable();
     let is_small = grades.lines <= SMALL_SELECTION_READS * reader.batch_entries as u64;
-    let (mut blocks, mut rest) = (Blocks::default(), reader.selection.range);
+    let mut blocks = Blocks::default();
+    let mut rest = reader.selection.range;
     for reads in 0.. {
         let continues = reads > 0 && (is_small || blocks.is_open_at(rest.start));
         let next_anchor = anchors.get(anchors.partition_point(|anchor| *anchor < rest.start)).copied();
@@ -220,7 +224,8 @@ async fn find_blocks(reader: &Reader, grades: &Arc<Grades>) -> Result<(Blocks, b
         if reads == MAX_CONTEXT_READS {
             return Ok((blocks, false));
         }
-        let (before, after) = (TimeRange::new(rest.start, start), TimeRange::new(start, rest.end));
+        let before = TimeRange::new(rest.start, start);
+        let after = TimeRange::new(start, rest.end);
         let (mut lead, batch) = try_join(
             reader.read("", before, Direction::Backward, LEAD_ENTRIES.min(reader.batch_entries)),
             reader.read("", after, Direction::Forward, reader.batch_entries),
@@ -252,7 +257,8 @@ impl Reader {
         limit: usize,
     ) -> Result<Batch> {
         let selection = Selection { range, ..self.selection.with_stages(stages) };
-        let (mut entries, mut memory) = (Vec::new(), None);
+        let mut entries = Vec::new();
+        let mut memory = None;
         // The query frontend would widen an empty range to one nanosecond.
         if !range.is_empty() {
             let query = self.analyzer.log_query(&selection, direction, limit);

@@ -103,7 +103,8 @@ fn translate_terms(text: &str, selector: &str) -> Result<String> {
     if text.len() > MAX_TEXT_BYTES {
         return Err(Error::invalid(format!("the search has {} bytes (limit {MAX_TEXT_BYTES})", text.len())));
     }
-    let (mut rest, mut parts) = (text, vec![selector.to_owned()]);
+    let mut rest = text;
+    let mut parts = vec![selector.to_owned()];
     while !rest.is_empty() {
         let (term, after) = next_term(rest);
         parts.extend(term.stage());
@@ -142,7 +143,8 @@ fn next_term(text: &str) -> (Term<'_>, &str) {
         !word.is_empty() && !word.starts_with(['-', '=', '>']) && !is_number
     };
     let negated = text.strip_prefix('-').filter(is_negation);
-    let (text, is_negated) = (negated.unwrap_or(text), negated.is_some());
+    let text = negated.unwrap_or(text);
+    let is_negated = negated.is_some();
     if let Some((condition, is_inverted, rest)) = split_condition(text) {
         return (Term { is_negated: is_negated != is_inverted, kind: TermKind::Condition(condition) }, rest);
     }

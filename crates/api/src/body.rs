@@ -179,9 +179,10 @@ mod tests {
         let large = || Bytes::from(vec![0; 2 << 20]);
         let stalled =
             Body::from_stream(stream::iter([Ok::<_, std::io::Error>(large())]).chain(stream::pending()));
-        let (mut slow, mut fast) = (budget.empty_reservation(), budget.empty_reservation());
-        let (headers, limit) =
-            (with_content_length("3000000"), SizeLimit { bytes: 3 << 20, setting: Some("x") });
+        let mut slow = budget.empty_reservation();
+        let mut fast = budget.empty_reservation();
+        let headers = with_content_length("3000000");
+        let limit = SizeLimit { bytes: 3 << 20, setting: Some("x") };
         let length = with_content_length(&(2 << 20).to_string());
         let (evicted, read) = tokio::join!(
             slow.read_body(&headers, stalled, limit),

@@ -134,7 +134,8 @@ pub fn build_api(deps: ApiDeps) -> prometheus::Result<Api> {
         auth.register_metrics(&registry)?;
     }
     let auditor = Auditor::new(audit, clock.clone());
-    let (wait, max_lag) = (config.inflight_wait, config.max_body_lag);
+    let wait = config.inflight_wait;
+    let max_lag = config.max_body_lag;
     let push_config = BodyBudgetConfig { capacity: config.max_inflight_bytes, max_wait: wait, max_lag };
     let budget = BodyBudget::new(PUSHES, push_config, &registry)?;
     let form_config = BodyBudgetConfig { capacity: config.max_inflight_form_bytes, max_wait: wait, max_lag };

@@ -187,7 +187,9 @@ impl Provider {
     /// Spawns the task that fetches the keys. Without it, no token is accepted.
     pub fn watch(self: Arc<Self>, tasks: &Tasks) {
         tasks.spawn_cancellable("refresh auth.oidc", async move {
-            let (mut state, throttle, mut failures) = (self.state.subscribe(), LogThrottle::default(), 0_u32);
+            let mut state = self.state.subscribe();
+            let throttle = LogThrottle::default();
+            let mut failures = 0_u32;
             loop {
                 let mut delay = self.config.keys_refresh_period;
                 match self.refresh().await {

@@ -77,7 +77,8 @@ fn parse_header(
     if values.iter().map(|value| value.len()).sum::<usize>() > MAX_HEADER_BYTES {
         return Err(invalid(format!("it is longer than {MAX_HEADER_BYTES} bytes")));
     }
-    let (mut selectors, mut budget) = (BTreeMap::<_, Vec<_>>::new(), RegexBudget::for_inline());
+    let mut selectors = BTreeMap::<_, Vec<_>>::new();
+    let mut budget = RegexBudget::for_inline();
     for value in values {
         for item in value.to_str().map_err(invalid)?.split(',') {
             let (tenant, encoded) =
@@ -135,7 +136,8 @@ mod tests {
 
     #[test]
     fn header_only_narrows() {
-        let (y, z) = ("%7Bns%3D%22y%22%7D", "%7Bns%3D%22z%22%7D");
+        let y = "%7Bns%3D%22y%22%7D";
+        let z = "%7Bns%3D%22z%22%7D";
         let read = |tenant, values: &[&str]| policy(tenant, Access::Read, values, true).unwrap();
         assert_eq!(read("a|b", &[]), "a\t{ns=\"x\"}");
         assert_eq!(read("a|b", &["a:%7B%7D, b:%7B%7D"]), "a\t{ns=\"x\"}");
@@ -161,7 +163,8 @@ mod tests {
 
     #[test]
     fn refuses_headers_that_it_cannot_enforce() {
-        let (long, large) = (format!("b:{{a=\"{}\"}}", "x".repeat(MAX_HEADER_BYTES)), r#"b:{a=~`\pL{500}`}"#);
+        let long = format!("b:{{a=\"{}\"}}", "x".repeat(MAX_HEADER_BYTES));
+        let large = r#"b:{a=~`\pL{500}`}"#;
         for value in ["", "b", "b:", ":{}", "b|a:{}", "b:{},", "b:{a}", "b:%ff", "b:{} |= `x`", &long, large]
         {
             assert_eq!(policy("b", Access::Read, &[value], true), Err(400), "{value}");

@@ -27,7 +27,9 @@ impl Reauthenticator {
         peer: Option<PeerAddress>,
         account: &Arc<Account>,
     ) -> Self {
-        let (auth, headers, account) = (auth.clone(), headers.clone(), account.clone());
+        let auth = auth.clone();
+        let headers = headers.clone();
+        let account = account.clone();
         Self(Some(Arc::new(Admitted { auth, headers, peer, account })))
     }
 

@@ -60,7 +60,8 @@ pub(super) struct Session;
 
 /// `GET /auth/login`: redirects to the provider. `next` is the path and query to return to.
 pub async fn login(sign_in: SignIn, request: Parts) -> HandlerResult {
-    let (site, params) = (sign_in.site(&request)?, Params::from_uri(&request.uri)?);
+    let site = sign_in.site(&request)?;
+    let params = Params::from_uri(&request.uri)?;
     let mut cookies = Cookies::new(&site, &request.headers);
     let attempt = Attempt::new(params.first("next"));
     let response = match sign_in.start(&attempt, &site, &mut cookies).await {
@@ -72,7 +73,8 @@ pub async fn login(sign_in: SignIn, request: Parts) -> HandlerResult {
 
 /// `GET /auth/callback`: starts the session, and redirects to the page that the user had opened.
 pub async fn callback(sign_in: SignIn, request: Parts) -> HandlerResult {
-    let (site, params) = (sign_in.site(&request)?, Params::from_uri(&request.uri)?);
+    let site = sign_in.site(&request)?;
+    let params = Params::from_uri(&request.uri)?;
     let mut cookies = Cookies::new(&site, &request.headers);
     let state = params.first("state");
     let stored = cookies.get(&attempt::cookie_name(state));
@@ -230,7 +232,8 @@ impl SignIn {
             .map_err(|_| ApiError::new(StatusCode::TOO_MANY_REQUESTS, "too many sign-ins are in progress"))?;
         let endpoint = self.provider.discovery().await?.token_endpoint;
         let endpoint = endpoint.ok_or_else(|| bad_gateway("the provider has no token endpoint"))?;
-        let (client_id, secret) = (&self.provider.config().client_id, self.provider.client_secret());
+        let client_id = &self.provider.config().client_id;
+        let secret = self.provider.client_secret();
         let form = form_urlencoded::Serializer::new(String::new())
             .append_pair("grant_type", "authorization_code")
             .append_pair("code", code)

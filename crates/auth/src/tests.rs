@@ -16,7 +16,8 @@ const TOKEN: &str = "0123456789abcdef0123456789abcdef";
 
 /// Returns a users file with one user and one token. The token uses `rights`, the alias of `permissions`.
 fn users_yaml() -> String {
-    let (password, token) = (hash_password("s3cret:with colon").unwrap(), hash_token(TOKEN).unwrap());
+    let password = hash_password("s3cret:with colon").unwrap();
+    let token = hash_token(TOKEN).unwrap();
     format!(
         "users:\n\
          - {{name: grafana, password: '{password}', tenants: [a, b], permissions: [read]}}\n\
@@ -61,7 +62,8 @@ async fn send(auth: &Arc<Auth>, access: Access, headers: &[(&str, &str)]) -> (u1
 #[tokio::test]
 async fn enforces_permissions_and_tenants() {
     let (_dir, auth) = load_auth(&users_yaml());
-    let (token, user) = (format!("Bearer {TOKEN}"), basic("grafana", "s3cret:with colon"));
+    let token = format!("Bearer {TOKEN}");
+    let user = basic("grafana", "s3cret:with colon");
     let unauthenticated = "authentication required";
     for (access, credentials, tenant, expected) in [
         (Access::Open, "", "", (200, "")),
@@ -147,7 +149,8 @@ async fn invalid_password_flood_does_not_starve_other_clients() {
     let log_in = |host: u8, user: &str, password: String| {
         let value = HeaderValue::from_str(&basic(user, &password)).unwrap();
         let headers = HeaderMap::from_iter([(header::AUTHORIZATION, value)]);
-        let (auth, peer) = (auth.clone(), PeerAddress([10, 0, 0, host].into()));
+        let auth = auth.clone();
+        let peer = PeerAddress([10, 0, 0, host].into());
         async move { auth.authenticate(&headers, Some(peer)).await.is_ok() }
     };
     // One address floods the verifier. A valid login from another must overtake most of its attempts.
@@ -218,7 +221,8 @@ fn metric_reports_failed_reload() {
 
 #[test]
 fn rejects_invalid_users_file() {
-    let (password, token) = (hash_password("x").unwrap(), hash_token(TOKEN).unwrap());
+    let password = hash_password("x").unwrap();
+    let token = hash_token(TOKEN).unwrap();
     for (yaml, fragment) in [
         (
             "users: [{name: a, password: plain, tenants: [t], permissions: [read]}]".to_owned(),

@@ -179,7 +179,9 @@ impl Users {
         if let Some(entry) = file.users.iter().chain(&file.tokens).find(|entry| !names.insert(&entry.name)) {
             return Err(format!("duplicate account name {}", entry.name));
         }
-        let (mut users, mut tokens, mut groups) = (HashMap::new(), HashMap::new(), HashMap::new());
+        let mut users = HashMap::new();
+        let mut tokens = HashMap::new();
+        let mut groups = HashMap::new();
         for entry in &file.users {
             let Entry { name, password: Some(password), sha256: None, .. } = entry else {
                 return Err(format!("user {} must have a password and no sha256", entry.name));

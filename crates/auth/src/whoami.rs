@@ -71,7 +71,8 @@ mod tests {
         let grant = |tenant: &str, permissions: &[Permission], selector: Option<&str>| {
             Grant::new(&[tenant.into()], permissions.into(), selector.map(String::from).as_slice()).unwrap()
         };
-        let (shared, own) = (r#"{env="dev"}"#, r#"{tenant="a"}"#);
+        let shared = r#"{env="dev"}"#;
+        let own = r#"{tenant="a"}"#;
         let grants = vec![
             grant("*", &[Read, Write], Some(shared)),
             grant("a", &[Read, Admin], None),

@@ -176,8 +176,8 @@ impl Report {
             } else {
                 format!("{name} {operator} {value}")
             };
-            let (lines, baseline) =
-                (count(difference.lines, &self.selection), count(difference.baseline_lines, &self.baseline));
+            let lines = count(difference.lines, &self.selection);
+            let baseline = count(difference.baseline_lines, &self.baseline);
             rows.push([difference.change.clone(), lines, baseline, condition]);
             rows.extend(with_queries.then(|| continuation(difference.command())));
         }

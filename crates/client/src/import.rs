@@ -138,7 +138,8 @@ pub(crate) async fn run(args: &Args, session: Session) -> Result<Outcome> {
             (None, None) => copier.first_timestamp(end, Direction::Forward).await?.unwrap_or(end),
         };
         // Round outward to whole seconds, the granularity of the verification queries.
-        let (start, end) = (start.div_euclid(SECOND), end.div_euclid(SECOND) + i64::from(end % SECOND != 0));
+        let start = start.div_euclid(SECOND);
+        let end = end.div_euclid(SECOND) + i64::from(end % SECOND != 0);
         anyhow::Ok(TimeRange::new(start * SECOND, end * SECOND))
     };
     let state = StateFile::open(args.state.as_deref(), &job, resolve_range).await?;
@@ -163,11 +164,15 @@ async fn copy_all(
     slices: SliceQueue,
 ) -> Result<Outcome> {
     let progress = Arc::new(Progress::new(session.reporter.clone(), slices.total_nanos, slices.done_nanos));
-    let (copier, state, slices) = (Arc::new(copier), Arc::new(state), Arc::new(slices));
+    let copier = Arc::new(copier);
+    let state = Arc::new(state);
+    let slices = Arc::new(slices);
     let mut workers = JoinSet::new();
     for _ in 0..args.parallel {
-        let (copier, state, slices, progress) =
-            (copier.clone(), state.clone(), slices.clone(), progress.clone());
+        let copier = copier.clone();
+        let state = state.clone();
+        let slices = slices.clone();
+        let progress = progress.clone();
         workers.spawn(async move {
             while let Some(slice) = slices.pop() {
                 let report = copier.copy_slice(slice, &progress).await?;

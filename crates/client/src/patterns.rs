@@ -83,7 +83,8 @@ pub(crate) async fn run(args: &Args, mut session: Session) -> Result<()> {
     let mut parameters = args.times.to_parameters(session.now)?.to_vec();
     parameters.push(("query", search::to_logql(&session, &args.query, RetryMode::FailFast).await?));
     if let Some(report) = args.output.fetch::<Report>(&mut session, "/api/v1/patterns", parameters).await? {
-        let (lines, patterns) = (format_quantity(report.lines, "line", "lines"), report.total_patterns);
+        let lines = format_quantity(report.lines, "line", "lines");
+        let patterns = report.total_patterns;
         let mut summary = format!(
             "{lines} ({}) in {}",
             format_bytes(report.bytes),

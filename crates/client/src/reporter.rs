@@ -148,7 +148,8 @@ mod tests {
 
     #[test]
     fn reports_prolonged_retries_once() {
-        let (start, mut retries) = (Instant::now(), RetryStreak::default());
+        let start = Instant::now();
+        let mut retries = RetryStreak::default();
         let mut fail_at = |seconds: u64| {
             retries.record_failure(start + Duration::from_secs(seconds), Duration::from_secs(1))
         };

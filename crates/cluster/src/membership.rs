@@ -136,11 +136,13 @@ impl Membership {
             member_count,
             propagation_delay: config.gossip_interval * 5,
         });
-        let (watch_self, period) = (membership.clone(), config.gossip_interval);
+        let watch_self = membership.clone();
+        let period = config.gossip_interval;
         tasks.spawn("memberlist-watch", move |token| {
             watch_self.watch_loop(period, clock, members_tx, metrics, token)
         });
-        let (join_self, rejoin_interval) = (membership.clone(), config.rejoin_interval);
+        let join_self = membership.clone();
+        let rejoin_interval = config.rejoin_interval;
         tasks.spawn("memberlist-join", move |token| join_self.join_loop(seeds, rejoin_interval, token));
         Ok(membership)
     }
@@ -287,7 +289,8 @@ impl Membership {
     ) {
         let self_addr = self.handle.chitchat_id().gossip_advertise_addr;
         let started = Instant::now();
-        let (mut warned, mut joined) = (false, false);
+        let mut warned = false;
+        let mut joined = false;
         loop {
             let (mut addresses, errors) = resolve(&seeds).await;
             addresses.remove(&self_addr);

@@ -229,7 +229,8 @@ mod tests {
     async fn preserves_sender_and_skips_malformed_packets() {
         let unknown_peer = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
         let transport = transport("");
-        let ((mut a, from), (mut b, to)) = (open(&transport).await, open(&transport).await);
+        let (mut a, from) = open(&transport).await;
+        let (mut b, to) = open(&transport).await;
         for round in 0..3 {
             // The last packet is a SYN with a valid header and a corrupt body.
             for garbage in [&b"junk"[..], b"", &SENTINEL, &[0x53, 0xb0, 1, 0, 0, 9, 0, b'x']] {
@@ -246,7 +247,8 @@ mod tests {
 
     #[tokio::test]
     async fn accepts_only_packets_signed_with_known_key() {
-        let (old, new) = ("the key of yesterday", "the key of today....");
+        let old = "the key of yesterday";
+        let new = "the key of today....";
         let receiver = transport(&format!("{new}\n{old}\n"));
         let (mut to, address) = open(&receiver).await;
         let cases = [("", false), ("a key that is another one", false), (old, true), (new, true)];

@@ -224,7 +224,8 @@ impl App {
         let listener = if server.disable {
             None
         } else {
-            let (address, port) = (&server.http_listen_address, server.http_listen_port);
+            let address = &server.http_listen_address;
+            let port = server.http_listen_port;
             let listener = Server::bind("http", address, port, "server.http_listen_port").await;
             let listener = listener.map_err(|e| e.to_string())?;
             let tls = load_server_tls(
@@ -248,7 +249,8 @@ impl App {
         tasks
             .spawn_every("allocator", skald_allocator::PURGE_INTERVAL, || async { skald_allocator::purge() });
         if let Some(listener) = listener {
-            let (routes, metrics) = (router(&pages, &server), supervisor.process.server_metrics.clone());
+            let routes = router(&pages, &server);
+            let metrics = supervisor.process.server_metrics.clone();
             tracing::info!(address = %listener.address(), "server listening");
             tasks.spawn("http server", move |stop: CancellationToken| async move {
                 let limits = ConnectionLimits::default();
@@ -306,7 +308,8 @@ impl Supervisor {
             previous.stop().await;
         }
         let service = Box::pin(plan.start(&self.process)).await?;
-        let (registries, has_receivers) = (service.registries.clone(), service.has_receivers);
+        let registries = service.registries.clone();
+        let has_receivers = service.has_receivers;
         *self.pages.active_config.lock() = ActiveConfig { yaml, registries, has_receivers };
         self.service = Some(service);
         Ok(())
@@ -361,7 +364,8 @@ mod tests {
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn restores_previous_config_if_new_one_fails_to_start() {
         let dir = tempfile::tempdir().unwrap();
-        let (root, file) = (dir.path().display(), dir.path().join("config.yaml"));
+        let root = dir.path().display();
+        let file = dir.path().join("config.yaml");
         let write_config = |job: String| {
             let common = format!(
                 "positions: {{filename: '{root}/positions.yaml'}}, clients: [{{url: 'http://127.0.0.1:1/push'}}]"

@@ -192,7 +192,8 @@ impl Client {
 
     /// Creates a tenant's series, so that they are exported as 0 before the first retry or drop.
     fn create_series(&self, tenant: &str) {
-        let (host, metrics) = (self.labels.host.as_str(), &self.metrics);
+        let host = self.labels.host.as_str();
+        let metrics = &self.metrics;
         let _ = metrics.retries.with_label_values(&[host, tenant]);
         for reason in DROP_REASONS {
             for counters in [
@@ -208,7 +209,8 @@ impl Client {
 
     fn record_dropped(&self, dropped: Dropped<'_>) {
         let Dropped { entries, bytes, is_exact, message: error, .. } = dropped;
-        let (host, tenant) = (self.labels.host.as_str(), self.tenant(dropped.tenant));
+        let host = self.labels.host.as_str();
+        let tenant = self.tenant(dropped.tenant);
         let reason = match dropped.reason {
             DropReason::Invalid | DropReason::RetriesExhausted => "ingester_error",
             DropReason::RateLimited => "rate_limited",
@@ -257,7 +259,8 @@ impl Destination for Client {
     }
 
     fn observe(&self, event: Event<'_>) {
-        let (host, metrics) = (self.labels.host.as_str(), &self.metrics);
+        let host = self.labels.host.as_str();
+        let metrics = &self.metrics;
         match event {
             Event::Sent { entries, body_bytes } => {
                 metrics.sent_entries.with_label_values(&[host]).inc_by(entries);

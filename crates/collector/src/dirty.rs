@@ -58,7 +58,8 @@ mod tests {
     #[test]
     fn queues_key_once_until_flag_is_cleared() {
         let keys = DirtyKeys::default();
-        let (a, b) = (keys.new_flag(1), keys.new_flag(2));
+        let a = keys.new_flag(1);
+        let b = keys.new_flag(2);
         assert!(keys.take().is_empty());
         [&a, &b, &a].into_iter().for_each(DirtyFlag::set);
         assert_eq!(keys.take(), [1, 2]);

@@ -366,7 +366,8 @@ impl LineWriter<'_, '_> {
         let Some(entry) = entry else { return };
         entry.start_line(0, entry.source_len(), time, Extent::new(origin, next_position));
         for (name, value) in metadata {
-            let (name, value) = (feed.names.intern(name), entry.alloc(value.as_bytes()));
+            let name = feed.names.intern(name);
+            let value = entry.alloc(value.as_bytes());
             entry.add_metadata(name, value);
         }
         feed.push(entry, origin, next_position, *now);

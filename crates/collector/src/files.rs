@@ -182,7 +182,8 @@ impl FileSource {
     fn scan(&mut self) {
         self.earliest_scan = self.uptime + MIN_SCAN_INTERVAL;
         let is_full_scan = self.scanner.is_full_scan_due();
-        let (mut found, table) = (self.scanner.scan(&mut self.watcher), &mut self.tracker.table);
+        let mut found = self.scanner.scan(&mut self.watcher);
+        let table = &mut self.tracker.table;
         found.retain(|Match { path, target, .. }| {
             let key = table.find(target.hash, Term::Location(path)).next().map(|file| file.key);
             if let Some(key) = key.filter(|key| !is_full_scan || table.active.contains(key)) {
@@ -243,7 +244,8 @@ impl FileSource {
     /// Decides what happens to a file after a check: it stays active, is parked, or is released.
     fn schedule(&mut self, key: Key, feed: &mut Feed, now: Timestamp) {
         let Self { tracker: Tracker { table, positions, descriptors, queue, .. }, uptime, .. } = self;
-        let (uptime, active_files) = (*uptime, table.active.len() as i64);
+        let uptime = *uptime;
+        let active_files = table.active.len() as i64;
         let Some(file) = table.get_mut(key) else { return };
         file.next_check = uptime + self.poll_interval;
         if self.scanner.has_target(file.target.hash) {
@@ -314,7 +316,9 @@ impl FileSource {
         self.decoding = self.decoding.filter(|key| keys.contains(key));
         let first = keys.partition_point(|key| *key < self.next_key);
         keys.rotate_left(first);
-        let (mut cost, mut has_more, mut has_skipped) = (0, false, false);
+        let mut cost = 0;
+        let mut has_more = false;
+        let mut has_skipped = false;
         for key in keys {
             if cost >= MAX_LINES_PER_POLL || ctx.feed.is_full() || ctx.feed.throttled_until() > now {
                 self.next_key = key;

@@ -176,7 +176,8 @@ mod tests {
     }
 
     fn job_with_batch_size<S>(source: S, max_bytes: u64) -> Box<Job<S>> {
-        let (metrics, names) = (Metrics::new().unwrap(), NameInterner::default());
+        let metrics = Metrics::new().unwrap();
+        let names = NameInterner::default();
         let batch_config =
             BatchConfig { clients: vec![ClientLabels::default()], max_bytes, ..BatchConfig::default() };
         let pipeline = Pipeline::compile(&[], &names, &metrics, false).unwrap();
@@ -228,8 +229,9 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn delivers_open_batch_after_outage() {
         for count in 1..8 {
-            let (wake, stop, clock) =
-                (Arc::new(Notify::new()), CancellationToken::new(), ManualClock::new(0));
+            let wake = Arc::new(Notify::new());
+            let stop = CancellationToken::new();
+            let clock = ManualClock::new(0);
             let (outbox, inbox) = crate::sources::channel(&wake, None);
             let (deliveries, mut queue) = mpsc::channel::<Delivery>(1);
             let script = async {
@@ -273,7 +275,8 @@ mod tests {
             deliveries.send(delivery).await.unwrap();
         }
         drop(deliveries);
-        let (context, started) = (JobContext { clients, positions, wake: Arc::default() }, Instant::now());
+        let context = JobContext { clients, positions, wake: Arc::default() };
+        let started = Instant::now();
         acknowledge::run(queue, sender.producer("job", InputKind::Rereadable(Arc::default())), &context)
             .await;
         assert_eq!(started.elapsed().as_secs(), 5);

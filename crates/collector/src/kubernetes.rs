@@ -49,8 +49,9 @@ impl ApiServerConfig<'_> {
         let base =
             format!("{}{}", server.origin().ascii_serialization(), server.path().trim_end_matches('/'));
         let send = move |request: http::Request<Body>| {
-            let (http, authorization, url) =
-                (http.clone(), authorization.clone(), format!("{base}{}", request.uri()));
+            let http = http.clone();
+            let authorization = authorization.clone();
+            let url = format!("{base}{}", request.uri());
             async move {
                 let (http::request::Parts { method, mut headers, .. }, body) = request.into_parts();
                 if let Some(authorization) = &*authorization {

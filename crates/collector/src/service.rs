@@ -163,7 +163,8 @@ impl ServicePlan {
         let feed = match jobs.into_iter().next() {
             Some((.., feed)) => feed,
             None => {
-                let (metrics, names) = (Metrics::new().map_err(|e| e.to_string())?, NameInterner::default());
+                let metrics = Metrics::new().map_err(|e| e.to_string())?;
+                let names = NameInterner::default();
                 let pipeline = Pipeline::compile(&[], &names, &metrics, false)?;
                 Feed::new(pipeline, names, batch_config, None, metrics)
             }
@@ -206,7 +207,8 @@ impl Service {
             Ok(_) => {}
             Err(error) => tracing::error!(%error, "sender failed, no further entries are sent"),
         });
-        let (tasks, registries) = (Tasks::new(), vec![]);
+        let tasks = Tasks::new();
+        let registries = vec![];
         Ok(Self { tasks, sender_task, sender, clients, positions, metrics, registries, has_receivers: false })
     }
 
@@ -270,8 +272,8 @@ impl Service {
 
     /// Starts a job. Its source sets `is_at_risk` while unacknowledged lines might not be readable later.
     fn spawn_job<S: Source>(&self, name: &str, job: Job<S>, wake: Arc<Notify>, is_at_risk: Arc<AtomicBool>) {
-        let (context, producer) =
-            (self.job_context(wake), self.sender.producer(name, InputKind::Rereadable(is_at_risk)));
+        let context = self.job_context(wake);
+        let producer = self.sender.producer(name, InputKind::Rereadable(is_at_risk));
         self.tasks.spawn(format!("job {name}"), move |stop| crate::job::run(job, context, producer, stop));
     }
 

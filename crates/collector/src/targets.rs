@@ -36,7 +36,8 @@ impl FileTarget {
         // `FxHasher` has no random seed, so the hash is stable across restarts.
         let mut hasher = FxHasher::default();
         (&labels, &path, excluded).hash(&mut hasher);
-        let (labels, pattern) = (Arc::new(labels), GlobPattern::new(&path)?);
+        let labels = Arc::new(labels);
+        let pattern = GlobPattern::new(&path)?;
         Ok(Self { hash: hasher.finish(), labels, pattern, path, exclude })
     }
 
@@ -287,7 +288,8 @@ mod tests {
             group(&[("job", "theirs"), ("__path__", "/x"), ("__host__", "there")]),
             group(&[("job", "none")]),
         ];
-        let (registry, active) = (TargetRegistry::default(), IntGauge::new("a", "a").unwrap());
+        let registry = TargetRegistry::default();
+        let active = IntGauge::new("a", "a").unwrap();
         registry.sync(&groups, &Relabeling::default(), "here", &active);
         let snapshot = registry.snapshot();
         assert_eq!((snapshot.targets.len(), snapshot.dropped.len(), active.get()), (1, 4, 1));

@@ -48,7 +48,8 @@ fn generate_lines(keys: usize) -> Vec<String> {
     let mut line = || {
         let mut line = String::from("{");
         for position in 0..KEYS_PER_LINE {
-            let (key, value) = (rng.usize(..keys), rng.usize(..1000));
+            let key = rng.usize(..keys);
+            let value = rng.usize(..1000);
             let key = if keys == KEYS_PER_LINE { position } else { key };
             let comma = if position > 0 { "," } else { "" };
             let _ = match key % 2 {

@@ -88,9 +88,11 @@ async fn rewrite_single_block(config: &Config, catalog: &Arc<Catalog>, tenant: &
         "bench".into(),
     );
     let removal: Arc<dyn Removal> = Arc::new(DropOneStream);
-    let (baseline, started) = (reset_peak_rss()?, Instant::now());
+    let baseline = reset_peak_rss()?;
+    let started = Instant::now();
     let written = rewrite(catalog, tenant, &[vec![block.clone()]], &removal, &options).await?;
-    let (stats, bytes) = (written.stats, written.blocks.iter().map(|b| b.summary.file_size).sum());
+    let stats = written.stats;
+    let bytes = written.blocks.iter().map(|b| b.summary.file_size).sum();
     println!("  blocks          1 -> {}", written.blocks.len());
     println!("  rows            {} written, {} of them copied", stats.rows_written, stats.rows_copied);
     report(config, block.size(), bytes, started, baseline)?;
@@ -123,7 +125,8 @@ async fn run_round(
     let after = catalog.snapshot(tenant).await?;
     let status = compactor.tables();
     let status = status.first().ok_or("no table was processed")?;
-    let (read, written) = (status.rewritten_bytes_read, status.rewritten_bytes_written);
+    let read = status.rewritten_bytes_read;
+    let written = status.rewritten_bytes_written;
     let bytes = |snapshot: &Snapshot| snapshot.blocks.iter().map(|b| b.size()).sum::<u64>();
     println!("  blocks          {} -> {}", before.blocks.len(), after.blocks.len());
     println!("  read, written   {:.0} MB, {:.0} MB", mb(read), mb(written));
@@ -195,7 +198,8 @@ const ONE_DAY: Duration = Duration::from_secs(24 * 3600);
 /// Flushes a block of about `bytes` bytes, as an ingester would.
 async fn flush(catalog: &Catalog, tenant: &TenantId, block_index: i64, bytes: u64) -> BenchResult<()> {
     let day = (SystemClock.now() / DAY - 2) * DAY;
-    let (date, path) = (epoch_day(day), block_path(epoch_day(day), &format!("{block_index}-i-0-0-0")));
+    let date = epoch_day(day);
+    let path = block_path(epoch_day(day), &format!("{block_index}-i-0-0-0"));
     let mut streams: Vec<(Labels, StreamId)> = (0..STREAMS)
         .map(|n| {
             let labels = Labels::from_pairs([
@@ -209,7 +213,8 @@ async fn flush(catalog: &Catalog, tenant: &TenantId, block_index: i64, bytes: u6
     streams.sort();
     let mut writer = BlockWriter::new(&BlockOptions::default())?;
     let mut upload = catalog.start_block_upload(tenant, &path, 8 << 20);
-    let (mut line, mut uploaded) = (String::new(), 0u64);
+    let mut line = String::new();
+    let mut uploaded = 0u64;
     for (ordinal, (labels, id)) in streams.iter().enumerate() {
         writer.begin_stream(labels, *id)?;
         let end = bytes * (ordinal as u64 + 1) / STREAMS;

@@ -103,7 +103,8 @@ impl Compactor {
         block: &Arc<BlockEntry>,
         verdict: Verdict<Arc<dyn Removal>>,
     ) -> table::Result<Vec<NewBlock>> {
-        let (catalog, writer) = (&self.deps.catalog, &self.deps.name);
+        let catalog = &self.deps.catalog;
+        let writer = &self.deps.name;
         let removal = match verdict {
             Verdict::Drop => return Ok(Vec::new()),
             Verdict::Keep => {

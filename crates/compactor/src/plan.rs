@@ -147,7 +147,8 @@ impl<'a> DayPlanner<'a> {
     fn new(blocks: &[Arc<BlockEntry>], now: i64, settings: &'a PlanSettings) -> Self {
         let date = blocks.first().map_or(0, |b| b.date);
         let slice_nanos = choose_slice_length(blocks, date, now, settings);
-        let (mut flushed, mut unaligned) = (Vec::new(), Vec::new());
+        let mut flushed = Vec::new();
+        let mut unaligned = Vec::new();
         let mut active_slices = BTreeSet::new();
         let mut runs: BTreeMap<(i64, u64, &str), Run> = BTreeMap::new();
         for block in blocks {

@@ -69,7 +69,8 @@ pub async fn restore(
             )));
         }
     }
-    let (added, removed) = (adds.len(), removes.len());
+    let added = adds.len();
+    let removed = removes.len();
     let commit = RewriteCommit { base, removes, adds, data_change: true, extra_txn: None };
     let committed = catalog.commit_restore(tenant, &commit).await?;
     Ok(RestoreOutcome { version: committed.table.version, added, removed })

@@ -106,7 +106,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn cancels_a_turn_that_hangs() {
-        let (turns, started) = (Turns::new(&Config::default()), Instant::now());
+        let turns = Turns::new(&Config::default());
+        let started = Instant::now();
         let error = take_turn(&turns, "a", 1000 * MINUTE).await.unwrap_err();
         assert_eq!((error.kind, started.elapsed()), (Kind::Timeout, 60 * MINUTE));
     }

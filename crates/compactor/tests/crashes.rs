@@ -353,10 +353,12 @@ fn crashes_leave_no_loss_duplicates_or_orphans() {
                     sim.flush().await;
                 }
                 let compactor = || sim.compactor(sim.faulty_catalog(&sim.store));
-                let (a, b) = (compactor(), compactor());
+                let a = compactor();
+                let b = compactor();
                 // A timeout drops the round at its current request, like a crash.
                 let kill_after = |max_ms: u64| Duration::from_millis(random() % max_ms);
-                let (first, second) = (kill_after(3000), kill_after(3000));
+                let first = kill_after(3000);
+                let second = kill_after(3000);
                 let race = async {
                     if chance(1, 3) {
                         let _ = tokio::time::timeout(second, b.run_round()).await;
@@ -495,7 +497,8 @@ fn archives_expired_entries_exactly_once() {
             let archive = open_catalog(&archive_store);
             let removal = skald_removal::Config { retention_enabled: true, ..Default::default() };
             let removal_policy = |sim: &Simulation| -> Arc<dyn RemovalPolicy> {
-                let (catalog, clock) = (Arc::new(sim.catalog()), Arc::new(sim.clock.clone()));
+                let catalog = Arc::new(sim.catalog());
+                let clock = Arc::new(sim.clock.clone());
                 let limits = Arc::new(ShortRetention);
                 Arc::new(RetentionAndDeletes::new(catalog, limits, clock, &removal, Duration::ZERO))
             };
@@ -504,12 +507,15 @@ fn archives_expired_entries_exactly_once() {
                     sim.flush().await;
                 }
                 let compactor = || {
-                    let (catalog, policy) = (sim.faulty_catalog(&sim.store), removal_policy(&sim));
+                    let catalog = sim.faulty_catalog(&sim.store);
+                    let policy = removal_policy(&sim);
                     sim.compactor_with(catalog, policy, Some(sim.faulty_catalog(&archive_store)))
                 };
-                let (a, b) = (compactor(), compactor());
+                let a = compactor();
+                let b = compactor();
                 let kill_after = || Duration::from_millis(random() % 6000);
-                let (first, second) = (kill_after(), kill_after());
+                let first = kill_after();
+                let second = kill_after();
                 // A second compactor also acts as the owner. It starts later, when more entries have expired.
                 let race = async {
                     if chance(1, 3) {
@@ -615,7 +621,8 @@ fn restore_undoes_rewrites_and_keeps_later_flushes() {
 fn reports_and_skips_corrupt_blocks() {
     simulate(2, || async {
         let sim = Simulation::with_flushes(6).await;
-        let (catalog, tenant) = (sim.catalog(), sim.tenant.clone());
+        let catalog = sim.catalog();
+        let tenant = sim.tenant.clone();
         let snapshot = catalog.snapshot(&tenant).await.unwrap();
         let [missing, truncated, flipped, ..] = &snapshot.blocks[..] else { panic!("expected six blocks") };
         let location = |b: &skald_storage::table::BlockEntry| catalog.location(&tenant, &b.path);
@@ -725,7 +732,8 @@ fn recovers_lost_output_from_inputs() {
 fn disk_pressure_skips_deletion_delay() {
     simulate(6, || async {
         let mut sim = Simulation::with_flushes(4).await;
-        let (flushed, compactor) = (sim.files().await, sim.compactor(sim.catalog()));
+        let flushed = sim.files().await;
+        let compactor = sim.compactor(sim.catalog());
         compactor.run_round().await;
         assert!(sim.files().await.is_superset(&flushed));
         compactor.report_disk_pressure(true);

@@ -152,7 +152,8 @@ impl Roster {
 /// Returns the start of each extent that begins more than `min_gap` after all earlier ones have ended.
 fn successors(mut extents: Vec<Extent>, min_gap: i64) -> Vec<Timestamp> {
     extents.sort_by_key(|extent| extent.first);
-    let (mut starts, mut end) = (Vec::new(), None::<Timestamp>);
+    let mut starts = Vec::new();
+    let mut end = None::<Timestamp>;
     for extent in extents {
         if end.is_some_and(|end| extent.first.saturating_sub(end) > min_gap) {
             starts.push(extent.first);

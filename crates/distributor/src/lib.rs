@@ -172,7 +172,9 @@ impl Distributor {
         if validation_cost(&push) <= MAX_INLINE_BYTES {
             return validate::validate(push, &self.stream_cache, tenant, prepared, now);
         }
-        let (streams, tenant, prepared) = (self.stream_cache.clone(), tenant.clone(), prepared.clone());
+        let streams = self.stream_cache.clone();
+        let tenant = tenant.clone();
+        let prepared = prepared.clone();
         let task = self.pool.run(move |_| validate::validate(push, &streams, &tenant, &prepared, now));
         task.await.map(|(validated, _)| validated)
     }
@@ -236,7 +238,8 @@ impl skald_rpc::Distributor for Distributor {
         let validated = self.validate(push, tenant, &prepared, now).await?;
         self.metrics.record_rejections(tenant, &validated.rejections);
         self.metrics.record_truncated(tenant, validated.truncated_lines, validated.truncated_bytes);
-        let (mut batch, bytes) = (validated.batch, validated.bytes);
+        let mut batch = validated.batch;
+        let bytes = validated.bytes;
         if batch.entries.refs.is_empty() {
             return Ok(validated.rejections.build(Rejections::default(), limits));
         }

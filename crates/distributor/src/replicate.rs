@@ -235,7 +235,8 @@ impl ReplicationTask {
         if stream_mask.iter().all(|included| *included) {
             return Ok(self.batch.clone());
         }
-        let (batch, is_small) = (self.batch.clone(), self.batch.entries.memory_bytes() <= MAX_INLINE_BYTES);
+        let batch = self.batch.clone();
+        let is_small = self.batch.entries.memory_bytes() <= MAX_INLINE_BYTES;
         let select = move |_: &Cancellation| Ok(select_streams(&batch, &stream_mask));
         let (selected, _) = self.pool.run_inline_if(is_small, &self.tenant, select).await?;
         self.memory_bytes += selected.entries.memory_bytes();

@@ -187,7 +187,8 @@ mod tests {
 
     #[test]
     fn does_not_shard_when_disabled() {
-        let (sharder, mut b) = (Sharder::default(), batch(1000, 0));
+        let sharder = Sharder::default();
+        let mut b = batch(1000, 0);
         let off = ShardStreams { enabled: false, desired_rate: 1, ..ShardStreams::default() };
         sharder.shard_streams(&tenant(), &mut b, &off, 0);
         sharder.shard_streams(&tenant(), &mut b, &off, SECOND);

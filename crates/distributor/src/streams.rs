@@ -181,7 +181,8 @@ impl Stream {
         tenant: &TenantId,
         prepared: &PreparedLimits,
     ) -> String {
-        let (limits, labels) = (&*prepared.limits, &self.labels);
+        let limits = &*prepared.limits;
+        let labels = &self.labels;
         let find_label =
             |predicate: &dyn Fn(&(&str, &str)) -> bool| labels.iter().find(predicate).unwrap_or_default();
         match reason {
@@ -293,7 +294,8 @@ mod tests {
 
     #[test]
     fn discovers_service_name_in_configured_order() {
-        let (cache, limits) = (StreamCache::new(1 << 20), prepared(Limits::default()));
+        let cache = StreamCache::new(1 << 20);
+        let limits = prepared(Limits::default());
         for _ in 0..2 {
             let labels = resolve(&cache, r#"{job="j", app="a"}"#, &limits).unwrap();
             assert_eq!(labels, r#"{app="a", job="j", service_name="a"}"#);
@@ -305,7 +307,8 @@ mod tests {
 
     #[test]
     fn eviction_does_not_change_results() {
-        let (cache, limits) = (StreamCache::new(1000), prepared(Limits::default()));
+        let cache = StreamCache::new(1000);
+        let limits = prepared(Limits::default());
         for i in 0..200 {
             let name = i % 7;
             let labels = resolve(&cache, &format!(r#"{{app="{name}"}}"#), &limits).unwrap();

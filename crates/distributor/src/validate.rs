@@ -48,7 +48,8 @@ pub(crate) fn validate(
     let mut truncated = TruncatedLines::default();
     let mut refs = std::mem::take(&mut entries.refs);
     // Filter `refs` in place. Stream ranges are ascending, so `kept` never overtakes the read index.
-    let (mut kept, mut bytes) = (0usize, 0);
+    let mut kept = 0usize;
+    let mut bytes = 0;
     for pushed in streams {
         let first = kept;
         let range = pushed.entries.start as usize..pushed.entries.end as usize;
@@ -131,7 +132,8 @@ fn increment_duplicate_timestamps(refs: &mut [EntryRef], entries: &Entries) {
     // The timestamp of the last entry that was not moved.
     let Some(mut original) = refs.first().map(|e| e.timestamp) else { return };
     for i in 1..refs.len() {
-        let (previous, e) = (refs[i - 1], refs[i]);
+        let previous = refs[i - 1];
+        let e = refs[i];
         let same_time = e.timestamp == original || e.timestamp == previous.timestamp;
         if same_time && entries.line(&previous) != entries.line(&e) {
             refs[i].timestamp = previous.timestamp.saturating_add(1);
@@ -316,7 +318,8 @@ mod tests {
         for (app, entries) in streams {
             let start = out.entries.refs.len() as u32;
             for &(timestamp, line) in *entries {
-                let (line_start, line_len) = (body.len() as u32, line.len() as u32);
+                let line_start = body.len() as u32;
+                let line_len = line.len() as u32;
                 let entry = EntryRef { timestamp, line_start, line_len, metadata_start: 0, metadata_len: 0 };
                 out.entries.refs.push(entry);
                 body.extend_from_slice(line.as_bytes());
@@ -329,7 +332,8 @@ mod tests {
     }
 
     fn validate_push(p: Push, limits: impl Into<Arc<Limits>>) -> ValidatedPush {
-        let (tenant, prepared) = (TenantId::new("t").unwrap(), Arc::new(PreparedLimits::new(limits.into())));
+        let tenant = TenantId::new("t").unwrap();
+        let prepared = Arc::new(PreparedLimits::new(limits.into()));
         validate(p, &StreamCache::new(1 << 20), &tenant, &prepared, 0).unwrap()
     }
 

@@ -123,7 +123,9 @@ fn find_in_prefix(line: &[u8]) -> Option<LineTime> {
     let indent = line.len() - line.trim_ascii_start().len();
     let mut scanner = Scanner::new(line);
     scanner.eat_text(b"\xef\xbb\xbf");
-    let (mut is_in_sentence, mut is_word_start, mut fields) = (false, true, 0);
+    let mut is_in_sentence = false;
+    let mut is_word_start = true;
+    let mut fields = 0;
     while line.len() - scanner.rest().len() <= MAX_PREFIX_BYTES {
         if scanner.eat_color() {
             continue;
@@ -163,7 +165,8 @@ fn find_by_key(line: &[u8]) -> Option<LineTime> {
     let head = &line[..line.len().min(MAX_KEY_OFFSET)];
     let mut structure = Structure::default();
     memchr2_iter(b':', b'=', head).find_map(|separator| {
-        let (before, value) = (&head[..separator], &line[separator + 1..]);
+        let before = &head[..separator];
+        let value = &line[separator + 1..];
         let is_json = head[separator] == b':';
         let before_key = TIME_KEYS.iter().find_map(|key| strip_key(before, key, is_json))?;
         structure.advance(head, before_key.len());

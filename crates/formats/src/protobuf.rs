@@ -111,7 +111,8 @@ impl<'a> FieldReader<'a> {
     #[inline]
     fn read_key(&mut self) -> Result<(u32, u8), ProtobufError> {
         let key = u32::try_from(self.read_varint()?).map_err(|_| ProtobufError::Overflow)?;
-        let (field_number, wire_type) = (key >> 3, (key & 7) as u8);
+        let field_number = key >> 3;
+        let wire_type = (key & 7) as u8;
         if wire_type > FIXED32 {
             return Err(ProtobufError::IllegalWireType(wire_type));
         }

@@ -138,7 +138,8 @@ pub(crate) fn check_bytes(bytes: u64, limits: &Limits) -> Result<()> {
     }
 
     let format_bytes = skald_logql::units::format_bytes;
-    let (max_query, max_querier) = (limits.max_query_bytes_read, limits.max_querier_bytes_read);
+    let max_query = limits.max_query_bytes_read;
+    let max_querier = limits.max_querier_bytes_read;
     if max_query > 0 && bytes > max_query {
         return Err(Error::invalid(format!(
             "the query would read too many bytes (query: {}, limit: {}); consider adding more specific stream selectors or \

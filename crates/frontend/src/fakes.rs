@@ -117,7 +117,8 @@ fn evaluate_metric(entries: impl Fn() -> Vec<FakeEntry>, task: &MetricTask) -> M
     let partials = query.leaves().iter().map(|leaf| {
         let mut observer = leaf.observer(steps).unwrap();
         for entry in entries() {
-            let (labels, range) = (entry.labels(), leaf.time_range(steps));
+            let labels = entry.labels();
+            let range = leaf.time_range(steps);
             if leaf.selector.matches(labels.as_ref()) && range.contains(entry.timestamp) {
                 let line = entry.line();
                 observer.observe(entry.timestamp, line.as_bytes(), &labels, LabelsRef::EMPTY).unwrap();
@@ -293,7 +294,10 @@ impl Ingester for FakeIngester {
         let unflushed = self.unflushed(u64::MAX);
         for s in stream_stats(&unflushed, &task.streams, false) {
             if !skip.contains(&s.id) {
-                let (min_ts, max_ts, entries, bytes) = (s.min_ts, s.max_ts, s.entries, s.bytes);
+                let min_ts = s.min_ts;
+                let max_ts = s.max_ts;
+                let entries = s.entries;
+                let bytes = s.bytes;
                 collector.add_chunk(&s.labels, &Chunk { min_ts, max_ts, entries, bytes, stored_bytes: 0 })?;
             }
         }
@@ -484,7 +488,8 @@ pub(crate) fn build_frontend(
     topology: Arc<Topology>,
     limits: Limits,
 ) -> Frontend {
-    let (catalog, limits) = (Arc::new(catalog), Arc::new(Arc::new(limits)));
+    let catalog = Arc::new(catalog);
+    let limits = Arc::new(Arc::new(limits));
     let registry = prometheus::Registry::new();
     Frontend::new(config, QueryMemory::default(), Arc::new(SystemClock), limits, catalog, topology, &registry)
         .unwrap()

@@ -165,8 +165,8 @@ mod tests {
             };
             frontend.query(query).await.unwrap();
         }
-        let (store, now) =
-            (FieldUsageStore::new(frontend.catalog.store().clone()), frontend.clock.now() / SECOND);
+        let store = FieldUsageStore::new(frontend.catalog.store().clone());
+        let now = frontend.clock.now() / SECOND;
         let load = async |tenant| {
             let usage = store.load(tenant, now).await.unwrap();
             usage.into_iter().map(|(name, count)| (name, count.round() as u64)).collect::<Vec<_>>()

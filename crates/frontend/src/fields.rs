@@ -30,7 +30,8 @@ pub(crate) async fn detected_field_values(
     query: DetectedFieldsQuery,
     name: &str,
 ) -> Result<Vec<String>> {
-    let (limit, name) = (query.limit, name.to_owned());
+    let limit = query.limit;
+    let name = name.to_owned();
     analyze_entries(frontend, query, move |entries| fields::values(&entries, &name, limit)).await
 }
 

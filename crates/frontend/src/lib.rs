@@ -204,7 +204,8 @@ impl Frontend {
     where
         F: Future<Output = Result<T>>,
     {
-        let (mut stale_attempts, mut skipped_blocks) = (0, Vec::new());
+        let mut stale_attempts = 0;
+        let mut skipped_blocks = Vec::new();
         loop {
             let replicas = self.replicas(tenant, self.topology.view(), warnings);
             let mut snapshot = self.snapshot(tenant, stale_attempts > 0).await?;

@@ -91,7 +91,8 @@ async fn run_plan(
         frontend.with_snapshot(&query.tenant, &warnings, move |replicas, snapshot, rules| {
             let task = task.clone();
             async move {
-                let (selector, range) = (&expr.selector, task.range);
+                let selector = &expr.selector;
+                let range = task.range;
                 let rules = rules.within(range);
                 frontend.check_log_bytes(&task.tenant, selector, range, &replicas, &snapshot, &rules).await?;
                 let task = LogTask { removals: rules.to_spec(), ..task };
@@ -185,7 +186,8 @@ where
     F: Future<Output = Result<LogPage>>,
 {
     let limit = task.limit;
-    let (mut sampled, mut stats) = (Vec::<LogEntry>::new(), QueryStats::default());
+    let mut sampled = Vec::<LogEntry>::new();
+    let mut stats = QueryStats::default();
     task.limit = limit.max(MIN_SAMPLING_PAGE_ENTRIES);
     loop {
         let LogPage { entries, stats: page_stats, mut reservation } = fetch_page(task.clone()).await?;

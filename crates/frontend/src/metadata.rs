@@ -146,7 +146,8 @@ pub(crate) async fn field_columns(frontend: &Frontend, request: MetadataRequest)
     if task.selectors.iter().any(|selector| !selector.policy.is_unrestricted()) {
         return Ok(FieldColumnStats::default());
     }
-    let (view, snapshot) = (frontend.topology.view(), frontend.snapshot(&task.tenant, false).await?);
+    let view = frontend.topology.view();
+    let snapshot = frontend.snapshot(&task.tenant, false).await?;
     let rules = frontend.query_rules(&task.tenant, &snapshot).await?;
     let limits = frontend.limits.for_tenant(&task.tenant);
     let dates = snapshot.dates(task.range);
@@ -306,7 +307,8 @@ async fn ingester_streams(
 ) -> Result<Vec<StreamStats>> {
     let task = StreamsTask { removals: rules.within(task.range).to_spec(), ..task.clone() };
     let send = |ingester: Arc<dyn Ingester>| {
-        let (task, version) = (task.clone(), snapshot.version);
+        let task = task.clone();
+        let version = snapshot.version;
         async move { ingester.streams(task, version).await }
     };
     let responses = replicas.query_all(send).await?;

@@ -96,7 +96,8 @@ pub(crate) async fn summarize(
     let range =
         apply_range_limits(query.range, limits, frontend.clock.now())?.filter(|range| !range.is_empty());
     let interval = range.map_or(1, |range| range.end.saturating_sub(range.start));
-    let (log, summary) = (Arc::new(log.clone()), SummaryTask { spec: query.spec.clone(), interval });
+    let log = Arc::new(log.clone());
+    let summary = SummaryTask { spec: query.spec.clone(), interval };
     let plan = move |tenant: Option<&TenantId>| {
         let log = tenant.map_or_else(|| LogExpr::clone(&log), |tenant| log_for_tenant(&log, tenant));
         let query = Arc::new(MetricQuery::summary(&log, &summary.spec, interval));
@@ -150,7 +151,8 @@ async fn run(
     let warnings = Warnings::default();
     let finish = async |merged: Vec<PartialAggregate>, stats, mut reservation: QueryReservation| {
         reservation.resize(reservation.bytes() + query.estimate_evaluation_bytes(&merged, steps)).await?;
-        let (query, base_bytes) = (query.clone(), reservation.bytes());
+        let query = query.clone();
+        let base_bytes = reservation.bytes();
         let evaluate = move |cancellation: &Cancellation| {
             let reserve = &mut |result_bytes| reservation.grow_to(base_bytes + result_bytes);
             let value = query.evaluate_cancellable(&merged, steps, query_limits, cancellation, reserve)?;
@@ -204,10 +206,12 @@ async fn aggregate(
     if !tenant.is_multi_tenant() {
         return aggregate_tenant(frontend, tenant, whole, steps, limits, warnings).await;
     }
-    let (mut merged, mut stats) = (Vec::<PartialAggregate>::new(), QueryStats::default());
+    let mut merged = Vec::<PartialAggregate>::new();
+    let mut stats = QueryStats::default();
     let mut reservation = frontend.memory.new_tenant_reservation(tenant);
     for tenant in tenant.tenants() {
-        let (for_tenant, id) = (for_tenant.clone(), tenant.clone());
+        let for_tenant = for_tenant.clone();
+        let id = tenant.clone();
         let (query, _) = frontend.pool.run_for(&tenant, move |_| for_tenant(&id)).await?;
         let (partials, tenant_stats, tenant_reservation) =
             aggregate_tenant(frontend, &tenant, query, steps, limits, warnings).await?;
@@ -398,7 +402,8 @@ impl Attempt<'_> {
             removals: self.task.removals.clone(),
         };
         let send = |ingester: Arc<dyn Ingester>| {
-            let (task, version) = (task.clone(), self.snapshot.version);
+            let task = task.clone();
+            let version = self.snapshot.version;
             async move { ingester.streams(task, version).await }
         };
         self.replicas.query_all(send).await

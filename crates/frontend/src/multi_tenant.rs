@@ -57,7 +57,9 @@ async fn sample_logs(
     // A query whose start equals its end selects the entries at exactly that timestamp.
     page.end = page.end.max(page.start.saturating_add(1));
     let mut reservation = frontend.memory.new_tenant_reservation(&query.tenant);
-    let (mut sampled, mut stats, mut warnings) = (Vec::new(), QueryStats::default(), BTreeSet::new());
+    let mut sampled = Vec::new();
+    let mut stats = QueryStats::default();
+    let mut warnings = BTreeSet::new();
     while sampled.len() < query.limit && page.start < page.end {
         let response = merge_logs(frontend, &page, expr, limits).await?;
         stats.merge(&response.stats);
@@ -81,7 +83,8 @@ async fn sample_logs(
         }
     }
     stats.entries_returned = sampled.len() as u64;
-    let (memory, warnings) = (Some(Arc::new(reservation)), warnings.into_iter().collect());
+    let memory = Some(Arc::new(reservation));
+    let warnings = warnings.into_iter().collect();
     Ok(QueryResponse { memory, warnings, ..QueryResponse::new(QueryData::Streams(sampled), stats) })
 }
 
@@ -129,7 +132,8 @@ async fn merge_logs(
         entries.truncate(page_length(&entries, query.limit));
     }
     stats.entries_returned = entries.len() as u64;
-    let (memory, warnings) = (Some(Arc::new(reservation)), warnings.into_iter().collect());
+    let memory = Some(Arc::new(reservation));
+    let warnings = warnings.into_iter().collect();
     Ok(QueryResponse { memory, warnings, ..QueryResponse::new(QueryData::Streams(entries), stats) })
 }
 

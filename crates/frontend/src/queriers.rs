@@ -149,7 +149,8 @@ mod tests {
     async fn fails_over_to_next_querier() {
         let members = [(); 4].map(|()| Arc::new(FakeQuerier::default()));
         let view = view(&[], &members, 1, &[]);
-        let (pool, tenant) = (new_pool(1), tenant());
+        let pool = new_pool(1);
+        let tenant = tenant();
         let route = Route { tenant: &tenant, key: "k" };
         pool.run(&view, route, list_streams).await.unwrap();
         pool.run(&view, route, list_streams).await.unwrap();
@@ -192,7 +193,8 @@ mod tests {
         let members =
             [(); 2].map(|()| Arc::new(FakeQuerier { gate: Some(gate.clone()), ..FakeQuerier::default() }));
         let view = view(&[], &members, 1, &[]);
-        let (pool, tenant) = (new_pool(2), tenant());
+        let pool = new_pool(2);
+        let tenant = tenant();
         let route = Route { tenant: &tenant, key: "k" };
         let mut tasks: Vec<_> = (0..5).map(|_| pool.run(&view, route, list_streams).boxed()).collect();
         for task in &mut tasks {

@@ -123,7 +123,8 @@ impl Replicas {
         let results =
             gather_responses(requests, self.options.timeout, has_quorum_without, self.options.allows_partial)
                 .await;
-        let (mut responses, mut failed) = (Vec::with_capacity(results.len()), Vec::new());
+        let mut responses = Vec::with_capacity(results.len());
+        let mut failed = Vec::new();
         for (position, result) in results {
             match result {
                 Ok(response) => responses.push((position, response)),
@@ -273,7 +274,8 @@ where
         pending.push(position);
         in_flight.push(async move { (position, request.await) });
     }
-    let (mut results, mut failed) = (Vec::with_capacity(pending.len()), Vec::new());
+    let mut results = Vec::with_capacity(pending.len());
+    let mut failed = Vec::new();
     let mut grace_deadline: Option<Instant> = None;
     while !pending.is_empty() {
         let missing: Vec<usize> = pending.iter().chain(&failed).copied().collect();

@@ -187,7 +187,8 @@ impl TailContext {
     /// Removes entries that are already past retention or the lookback on arrival. Delete requests are
     /// irrelevant here, because they do not apply to entries received after them.
     fn remove_expired(&self, entries: &mut Vec<LogEntry>) {
-        let (tenant, now) = (&self.query.tenant, self.frontend.clock.now());
+        let tenant = &self.query.tenant;
+        let now = self.frontend.clock.now();
         let rules = self.frontend.resolver.expiry_rules(tenant, now);
         match rules.map(|rules| self.frontend.limit_lookback(tenant, rules)) {
             Ok(rules) if rules.is_empty() => {}
@@ -338,8 +339,8 @@ impl RunningTail {
         match result {
             Ok(stream) => {
                 self.subscriptions.add(name, stream);
-                let (frontend, query) =
-                    (self.context.frontend.clone(), self.context.range_query(since, CATCH_UP_LIMIT));
+                let frontend = self.context.frontend.clone();
+                let query = self.context.range_query(since, CATCH_UP_LIMIT);
                 self.subscriptions
                     .catch_ups
                     .push(async move { fetch_entries(&frontend, query).await }.boxed());

@@ -70,7 +70,9 @@ fn stream_stats(rows: &[Row]) -> Vec<StreamStats> {
 /// Adds a chunk of ten bytes per entry.
 fn add_volume(collector: &mut VolumeCollector, rows: &[Row]) -> Result<()> {
     stream_stats(rows).iter().try_for_each(|s| {
-        let (min_ts, max_ts, entries) = (s.min_ts, s.max_ts, s.entries);
+        let min_ts = s.min_ts;
+        let max_ts = s.max_ts;
+        let entries = s.entries;
         collector
             .add_chunk(&s.labels, &Chunk { min_ts, max_ts, entries, bytes: entries * 10, stored_bytes: 0 })
     })

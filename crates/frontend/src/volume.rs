@@ -293,7 +293,8 @@ async fn tenant_volumes(
     spec: VolumeSpec,
 ) -> Result<Volumes> {
     let selector = Selector { policy: selector.policy.for_tenant(tenant), ..selector.clone() };
-    let (tenant, selectors) = (tenant.clone(), [selector].into());
+    let tenant = tenant.clone();
+    let selectors = [selector].into();
     let task = VolumesTask { streams: StreamsTask { tenant, range, selectors, removals: None }, spec };
     let warnings = Warnings::default();
     let query = frontend.with_snapshot(&task.streams.tenant, &warnings, |replicas, snapshot, rules| {

@@ -191,7 +191,9 @@ pub fn format(time: &Time, layout: &str) -> String {
             Element::Zone { colon, seconds, short, .. } => {
                 let total = offset.local_minus_utc();
                 let (sign, total) = if total < 0 { ('-', -total) } else { ('+', total) };
-                let (h, m, s) = (total / 3600, total / 60 % 60, total % 60);
+                let h = total / 3600;
+                let m = total / 60 % 60;
+                let s = total % 60;
                 let colon = if colon { ":" } else { "" };
                 match (short, seconds) {
                     (true, _) => format!("{sign}{h:02}"),
@@ -227,8 +229,14 @@ pub fn load_zone(name: &str) -> Option<chrono_tz::Tz> {
 /// Parses `text` like Go's `time.ParseInLocation`: `zone` applies if `text` has no UTC offset. Returns `None`
 /// if `text` does not match the layout.
 pub fn parse(layout: &str, text: &str, zone: chrono_tz::Tz) -> Option<Time> {
-    let (mut year, mut month, mut day, mut year_day) = (0i32, 1u32, 1u32, None);
-    let (mut hour, mut minute, mut second, mut nanos) = (0u32, 0u32, 0u32, 0u32);
+    let mut year = 0i32;
+    let mut month = 1u32;
+    let mut day = 1u32;
+    let mut year_day = None;
+    let mut hour = 0u32;
+    let mut minute = 0u32;
+    let mut second = 0u32;
+    let mut nanos = 0u32;
     let mut is_pm = None;
     let mut offset = None;
     let mut rest = text;

@@ -121,15 +121,18 @@ impl Decimal {
 
     fn apply(self, operator: char, other: Self) -> Option<Self> {
         let scale = self.scale.max(other.scale);
-        let (a, b) = (self.rescale(scale)?, other.rescale(scale)?);
+        let a = self.rescale(scale)?;
+        let b = other.rescale(scale)?;
         Some(match operator {
             '+' => Self { digits: a.checked_add(b)?, scale },
             '-' => Self { digits: a.checked_sub(b)?, scale },
             '*' => Self { digits: self.digits.checked_mul(other.digits)?, scale: self.scale + other.scale },
             _ => {
                 // Division, rounded half away from zero.
-                let (a, b) = (a.checked_mul(10i128.pow(DIVISION_SCALE))?, b);
-                let (quotient, remainder) = (a.checked_div(b)?, a % b);
+                let a = a.checked_mul(10i128.pow(DIVISION_SCALE))?;
+                let b = b;
+                let quotient = a.checked_div(b)?;
+                let remainder = a % b;
                 let round_up = remainder.unsigned_abs() * 2 >= b.unsigned_abs();
                 let sign = if (a < 0) == (b < 0) { 1 } else { -1 };
                 Self { digits: quotient + if round_up { sign } else { 0 }, scale: DIVISION_SCALE }

@@ -27,7 +27,8 @@ impl Seaweed {
     pub fn start(directory: &Path) -> Result<Self> {
         workspace::create_dir(directory)?;
         let log = File::create(directory.join("weed.log")).context("failed to create weed.log")?;
-        let (filer_port, port) = (free_port()?, free_port()?);
+        let filer_port = free_port()?;
+        let port = free_port()?;
         let mut command = Command::new("weed");
         command.arg("server").arg(format!("-dir={}", directory.display()));
         command.args(["-ip=127.0.0.1", "-ip.bind=127.0.0.1", "-master.telemetry=false", "-volume.max=200"]);

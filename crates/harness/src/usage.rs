@@ -17,7 +17,8 @@ pub fn cpu_seconds(pid: u32) -> Option<f64> {
 }
 
 fn inspect<T>(pid: u32, read: impl FnOnce(&sysinfo::Process) -> T) -> Option<T> {
-    let (mut system, pid) = (System::new().expect("sysinfo supports this platform"), Pid::from_u32(pid));
+    let mut system = System::new().expect("sysinfo supports this platform");
+    let pid = Pid::from_u32(pid);
     let refresh_kind = ProcessRefreshKind::nothing().without_tasks().with_memory().with_cpu();
     system.refresh_processes_specifics(ProcessesToUpdate::Some(&[pid]), false, refresh_kind);
     system.process(pid).map(read)

@@ -163,7 +163,8 @@ impl OAuth2Settings {
         let mut headers = HeaderMap::new();
         headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/x-www-form-urlencoded"));
         if use_basic_auth {
-            let (username, password) = (self.client_id.clone(), secret.to_owned());
+            let username = self.client_id.clone();
+            let password = secret.to_owned();
             headers.insert(AUTHORIZATION, Credentials::Basic { username, password }.header()?);
         }
         let body = Bytes::from(self.encode_form(if use_basic_auth { None } else { Some(secret) }));

@@ -255,7 +255,8 @@ impl HttpClient {
     /// Fails if the server is unreachable or returns an error status.
     pub async fn open(&self, request: &Request) -> Result<HttpResponse, Error> {
         let inner = self.send(request).await?;
-        let (status, retry_after) = (inner.status(), retry_after(inner.headers()));
+        let status = inner.status();
+        let retry_after = retry_after(inner.headers());
         let response =
             HttpResponse { url: request.url.clone(), path: self.redaction.path(&request.url), inner };
         if status.is_success() && status.as_u16() != STATUS_INGESTION_BLOCKED {

@@ -94,7 +94,8 @@ fn header_secrets(headers: &HeaderMap) -> Vec<String> {
 
 /// Returns the parts of `url` that [`SecretUrl`] redacts, both encoded and decoded.
 fn url_secrets(url: &Url) -> Vec<String> {
-    let (username, password) = (url.username(), url.password().unwrap_or_default());
+    let username = url.username();
+    let password = url.password().unwrap_or_default();
     let segments = url.path().split('/').filter(|segment| !SecretUrl::new(format!("/{segment}")).is_public());
     let mut secrets = form_values(url.query().unwrap_or_default());
     secrets.extend(segments.chain([username, password]).flat_map(|part| [part.to_owned(), decode(part)]));

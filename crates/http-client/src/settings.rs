@@ -229,7 +229,9 @@ impl CredentialSettings<'_> {
     pub fn validate(&self) -> Result<(), String> {
         let has_token = self.bearer_token.is_some_and(|token| !token.is_empty());
         let has_token_file = self.bearer_token_file.is_some();
-        let (basic, custom, oauth2) = (self.basic_auth, self.authorization, self.oauth2);
+        let basic = self.basic_auth;
+        let custom = self.authorization;
+        let oauth2 = self.oauth2;
         for (name, has_both) in [
             ("bearer_token", has_token && has_token_file),
             ("username", basic.is_some_and(|b| !b.username.is_empty() && b.username_file.is_some())),
@@ -363,7 +365,8 @@ mod tests {
     #[test]
     fn rejects_multiple_auth_methods() {
         let url: Url = "http://host/".parse().unwrap();
-        let (basic, custom) = (BasicAuth::default(), Authorization::default());
+        let basic = BasicAuth::default();
+        let custom = Authorization::default();
         let settings = CredentialSettings {
             basic_auth: Some(&basic),
             authorization: Some(&custom),

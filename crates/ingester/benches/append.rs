@@ -97,7 +97,8 @@ fn generate_batch(index: u64) -> (Batch, u64) {
         seed ^= seed << 17;
         seed
     };
-    let (mut batch, mut body) = (Batch::default(), String::new());
+    let mut batch = Batch::default();
+    let mut body = String::new();
     let mut line_bytes = 0;
     for stream in 0..50 {
         let start = batch.entries.refs.len() as u32;

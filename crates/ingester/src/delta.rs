@@ -62,7 +62,8 @@ struct BuiltBlock {
 impl DeltaTable {
     /// Creates a writer that commits to the tables in `catalog` as `instance`.
     pub fn new(catalog: Arc<Catalog>, options: BlockOptions, instance: &Instance) -> Self {
-        let (writer, lineage) = (instance.id.clone(), instance.lineage.clone());
+        let writer = instance.id.clone();
+        let lineage = instance.lineage.clone();
         Self { catalog, options, fields: None, writer, lineage, deletes: None, topology: None }
     }
 

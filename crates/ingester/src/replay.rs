@@ -329,7 +329,8 @@ async fn quarantine_record(core: &Arc<Core>, record: Record, batch: Option<Batch
 /// Reads about [`READ_CHUNK_BYTES`] of records, stopping at the first error. Returns no records at the end of
 /// the WAL.
 fn read_chunk(mut replay: Replay) -> (Replay, Vec<Result<Record>>) {
-    let (mut records, mut bytes) = (Vec::new(), 0);
+    let mut records = Vec::new();
+    let mut bytes = 0;
     while bytes < READ_CHUNK_BYTES {
         match replay.read_next() {
             Ok(None) => break,

@@ -236,7 +236,8 @@ impl Batches {
 
     /// Returns `true` if two rows have the same line and metadata. The caller compares timestamps.
     fn is_same_entry(&self, a: &Row, b: &Row) -> bool {
-        let ((x, e), (y, f)) = (self.entry(a), self.entry(b));
+        let (x, e) = self.entry(a);
+        let (y, f) = self.entry(b);
         e.line_len == f.line_len
             && e.metadata_len == f.metadata_len
             && x.entries.line(e) == y.entries.line(f)
@@ -280,7 +281,8 @@ impl Segment {
     /// Inserts a batch and deduplicates its entries. Its LSN must exceed those of all earlier batches.
     pub fn insert(&mut self, buffered: impl Into<Arc<BufferedBatch>>) -> InsertStats {
         let buffered = buffered.into();
-        let (lsn, second) = (buffered.lsn, buffered.stamp.second);
+        let lsn = buffered.lsn;
+        let second = buffered.stamp.second;
         self.lsn_range = Some((self.lsn_range.map_or(lsn, |l| l.0), lsn));
         self.received_range =
             Some(self.received_range.map_or((second, second), |e| (e.0.min(second), e.1.max(second))));
@@ -514,7 +516,8 @@ impl Segment {
     pub fn rows_by_day(&self) -> BTreeMap<i32, Vec<DayRows>> {
         let mut order: Vec<usize> = (0..self.streams.len()).collect();
         order.sort_unstable_by(|a, b| {
-            let (a, b) = (&self.streams[*a], &self.streams[*b]);
+            let a = &self.streams[*a];
+            let b = &self.streams[*b];
             a.labels.cmp(&b.labels).then(a.id.cmp(&b.id))
         });
         let mut days: BTreeMap<i32, Vec<DayRows>> = BTreeMap::new();

@@ -104,7 +104,8 @@ impl Ingester {
         let tasks = Tasks::new();
         let queue = Arc::new(tokio::sync::Mutex::new(flush_rx));
         for n in 0..flush::worker_count(&core.config) {
-            let (core, queue) = (core.clone(), queue.clone());
+            let core = core.clone();
+            let queue = queue.clone();
             tasks.spawn(format!("ingester-flush-{n}"), move |token| flush::run_worker(core, queue, token));
         }
         let write_through_core = core.clone();
@@ -437,7 +438,8 @@ impl skald_rpc::Ingester for Ingester {
         let ((query, bytes), _) = self.pool.run_for(&task.tenant, parse).await?;
         let mut query_reservation = self.query_memory.new_tenant_reservation(&task.tenant);
         query_reservation.resize(bytes).await?;
-        let (config, metrics) = (&self.core.config, &self.core.metrics);
+        let config = &self.core.config;
+        let metrics = &self.core.metrics;
         let max_tails = self.core.limits.for_tenant(&task.tenant).max_concurrent_tail_requests;
         let max_bytes = config.tail_buffer_bytes as usize;
         let (subscription, inbox) = self.core.tails.subscribe(&task.tenant, max_tails, max_bytes, metrics)?;

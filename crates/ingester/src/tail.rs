@@ -117,7 +117,9 @@ impl TailRegistry {
         // Increment under the lock, so that the counter is never below the number of tails in the map.
         self.count.fetch_add(1, Ordering::SeqCst);
         metrics.tails.inc();
-        let (tails, tenant, metrics) = (self.clone(), tenant.clone(), metrics.clone());
+        let tails = self.clone();
+        let tenant = tenant.clone();
+        let metrics = metrics.clone();
         Ok((Subscription { tails, tenant, id, metrics }, InboxReceiver { receiver, dropped }))
     }
 
@@ -211,7 +213,8 @@ impl TailExecutor {
         buffered: Arc<BufferedBatch>,
         mut position: BatchPosition,
     ) -> Result<(TailEvaluator, BatchPosition, Result<Vec<LogEntry>>)> {
-        let (is_cheap, bounds) = (evaluator.is_cheap(), self.bounds);
+        let is_cheap = evaluator.is_cheap();
+        let bounds = self.bounds;
         let process = move |cancelled: &Cancellation| {
             evaluator.stages.set_bounds(bounds, cancelled);
             let entries = evaluator.next_chunk(&buffered.batch, &mut position);
@@ -310,7 +313,8 @@ impl TailEvaluator {
     /// Matching lines are copied to a new buffer. Otherwise a single line waiting for a slow client would
     /// keep the whole push body in memory.
     fn next_chunk(&mut self, batch: &Batch, position: &mut BatchPosition) -> Result<Vec<LogEntry>> {
-        let (mut lines, mut matched) = (Vec::new(), Vec::new());
+        let mut lines = Vec::new();
+        let mut matched = Vec::new();
         let mut remaining = MAX_CHUNK_ENTRIES;
         while remaining > 0
             && let Some(stream) = batch.streams.get(position.stream)
@@ -333,7 +337,8 @@ impl TailEvaluator {
                     break;
                 }
                 scanned += 1;
-                let (line, metadata) = (batch.entries.line(entry), batch.entries.metadata(entry));
+                let line = batch.entries.line(entry);
+                let metadata = batch.entries.metadata(entry);
                 if !self.query.predicate.matches(line) {
                     continue;
                 }

@@ -11,7 +11,8 @@ pub(crate) type TestEntry<'a> = (i64, &'a str, &'a str);
 
 /// Builds a batch of streams labeled `{app="<name>"}`.
 pub(crate) fn batch(tenant: &TenantId, streams: &[(&str, &[TestEntry<'_>])]) -> Batch {
-    let (mut body, mut metadata) = (Vec::new(), Vec::new());
+    let mut body = Vec::new();
+    let mut metadata = Vec::new();
     let mut out = Batch::default();
     for (name, entries) in streams {
         let start = out.entries.refs.len() as u32;

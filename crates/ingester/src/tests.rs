@@ -583,7 +583,8 @@ async fn concurrent_reads_see_acknowledged_entries_exactly_once() {
     let acknowledged = Arc::new(std::sync::atomic::AtomicI64::new(0));
     const PUSHES: i64 = 400;
     let pusher = {
-        let (node, acknowledged) = (node.clone(), acknowledged.clone());
+        let node = node.clone();
+        let acknowledged = acknowledged.clone();
         tokio::spawn(async move {
             for i in 0..PUSHES {
                 let line = format!("{i:05}");

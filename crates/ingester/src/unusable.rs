@@ -93,7 +93,8 @@ mod tests {
 
     #[test]
     fn rejects_only_affected_tenant_on_permanent_error() {
-        let (tables, id) = (UnusableTables::default(), tenant("t"));
+        let tables = UnusableTables::default();
+        let id = tenant("t");
         tables.record_flush(&id, Err(&Error::unavailable("store is unreachable")));
         assert!(tables.check(&id).is_ok());
         tables.record_flush(&id, Err(&Error::internal("commit 7 is empty")));

@@ -125,11 +125,13 @@ fn batch(entries: &[Entry]) -> Batch {
     for entry in entries {
         by_app.entry(&entry.0).or_default().push(entry);
     }
-    let (mut out, mut body) = (Batch::default(), Vec::new());
+    let mut out = Batch::default();
+    let mut body = Vec::new();
     for (app, entries) in by_app {
         let start = out.entries.refs.len() as u32;
         for (_, timestamp, line) in entries {
-            let (line_start, line_len) = (body.len() as u32, line.len() as u32);
+            let line_start = body.len() as u32;
+            let line_len = line.len() as u32;
             body.extend_from_slice(line.as_bytes());
             let entry_ref =
                 EntryRef { timestamp: *timestamp, line_start, line_len, metadata_start: 0, metadata_len: 0 };

@@ -92,7 +92,8 @@ pub fn detect(entries: &[LogEntry], limit: usize) -> Vec<Field> {
     let mut extractor = FieldExtractor::default();
     let cancellation = Cancellation::current();
     for entry in sort_by_stream(entries).into_iter().take_while(|_| !cancellation.is_cancelled()) {
-        let (mut paths, mut missing_paths) = (None, Vec::new());
+        let mut paths = None;
+        let mut missing_paths = Vec::new();
         extractor.for_each_field(entry, |name, value, parser| {
             if !fields.contains_key(name) {
                 if fields.len() >= limit || name_bytes >= MAX_VALUES_BYTES {
@@ -132,7 +133,8 @@ pub fn detect(entries: &[LogEntry], limit: usize) -> Vec<Field> {
 /// Returns the first `limit` distinct values of field `name` in `entries`, sorted. Stops at 4 MiB.
 pub fn values(entries: &[LogEntry], name: &str, limit: usize) -> Vec<String> {
     let mut extractor = FieldExtractor::default();
-    let (mut values, mut bytes) = (BTreeSet::new(), 0);
+    let mut values = BTreeSet::new();
+    let mut bytes = 0;
     let cancellation = Cancellation::current();
     for entry in entries.iter().take_while(|_| !cancellation.is_cancelled()) {
         extractor.for_each_field(entry, |n, value, _| {
@@ -267,7 +269,8 @@ mod tests {
 
     fn format_fields(fields: &[Field]) -> Vec<String> {
         let format_field = |f: &Field| {
-            let (parsers, path) = (f.parsers.join("+"), f.json_path.join("/"));
+            let parsers = f.parsers.join("+");
+            let path = f.json_path.join("/");
             format!("{} {} {} [{parsers}] {path}", f.name, f.kind.name(), f.cardinality)
         };
         fields.iter().map(format_field).collect()

@@ -65,7 +65,8 @@ fn check_approximations(expr: &MetricExpr, enabled: &[String]) -> Result<()> {
 }
 
 fn check_selector(selector: &Selector, limits: &Limits) -> Result<()> {
-    let (count, max) = (selector.matchers.len(), limits.max_streams_matchers_per_query);
+    let count = selector.matchers.len();
+    let max = limits.max_streams_matchers_per_query;
     if max > 0 && count > max {
         return Err(refusal(
             limits,

@@ -178,7 +178,8 @@ mod tests {
     fn run(expr: &Expr, line: &str) -> Option<String> {
         let Expr::Log(log) = parse(&canonical(expr)).unwrap() else { panic!("expected a log query") };
         let query = LogQuery::compile(&log);
-        let (line, stream) = (Bytes::from(line.to_owned()), Labels::from_pairs([("app", "a")]));
+        let line = Bytes::from(line.to_owned());
+        let stream = Labels::from_pairs([("app", "a")]);
         let entry = query.pipeline.unwrap().task().process(0, &line, &stream, LabelsRef::EMPTY).unwrap()?;
         query.predicate.matches(&line).then(|| String::from_utf8_lossy(&entry.line).into_owned())
     }

@@ -56,7 +56,8 @@ impl LogQuery {
             filters = PushdownFilters::default();
         }
         let PushdownFilters { predicate, required_values } = filters;
-        let (selector, range) = (expr.selector.clone(), expr.range);
+        let selector = expr.selector.clone();
+        let range = expr.range;
         let column_filters =
             if deferred_error.is_none() { ColumnFilter::for_stages(&stages).into() } else { Arc::default() };
         Self { selector, predicate, required_values, pipeline, column_filters, range, deferred_error }

@@ -238,7 +238,8 @@ fn replace_all<'a>(
 ) -> FunctionResult<'a> {
     let regex = compile_regex_for_haystack(call, pattern, haystack)?;
     let mut captures = regex.engine().create_captures();
-    let (mut out, mut expanded) = (call.buffer(), vec![]);
+    let mut out = call.buffer();
+    let mut expanded = vec![];
     let mut written = 0;
     for matched in regex.engine().find_iter(haystack) {
         // Each search may scan the rest of the haystack, even if the match is close.

@@ -103,7 +103,8 @@ fn parameters(case: &Value) -> BTreeMap<String, String> {
     let mut out = BTreeMap::new();
     for part in ["form", "params"] {
         for pair in case[part].as_array().into_iter().flatten() {
-            let (k, v) = (pair[0].as_str().unwrap(), pair[1].as_str().unwrap());
+            let k = pair[0].as_str().unwrap();
+            let v = pair[1].as_str().unwrap();
             out.entry(k.to_owned()).or_insert(v.to_owned());
         }
     }
@@ -483,7 +484,8 @@ fn check(case: &Value, response: Response) -> Result<bool, String> {
         }
     }
     if let Some(expected) = expect.get("body") {
-        let (mut expected, mut actual) = (expected.clone(), body);
+        let mut expected = expected.clone();
+        let mut actual = body;
         normalize(&mut expected, case);
         normalize(&mut actual, case);
         if case["compare"] == "shape" {
@@ -515,8 +517,8 @@ fn responses_match_conformance_corpus() {
     for (file, strict) in files {
         for line in std::fs::read_to_string(&file).unwrap().lines().filter(|l| !l.is_empty()) {
             let case: Value = serde_json::from_str(line).unwrap();
-            let (id, category) =
-                (case["id"].as_str().unwrap(), case["category"].as_str().unwrap().to_owned());
+            let id = case["id"].as_str().unwrap();
+            let category = case["category"].as_str().unwrap().to_owned();
             let endpoint = case["path"].as_str().unwrap();
             let is_query = ["query", "query_range", "format_query"]
                 .iter()

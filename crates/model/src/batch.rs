@@ -317,7 +317,8 @@ fn encode<'a>(
         out.extend_from_slice(&id.0.to_le_bytes());
         let refs = &entries.refs[range.start as usize..range.end as usize];
         put_varint(&mut out, refs.len() as u64);
-        let (mut time, mut end) = (0i64, 0i64);
+        let mut time = 0i64;
+        let mut end = 0i64;
         for e in refs {
             put_varint(&mut out, zigzag(e.timestamp.wrapping_sub(time)));
             put_varint(&mut out, zigzag(i64::from(e.line_start) - end));
@@ -364,7 +365,8 @@ fn decode(
         ));
         let entry_count = reader.len()?;
         let first = refs.len() as u32;
-        let (mut time, mut end) = (0i64, 0i64);
+        let mut time = 0i64;
+        let mut end = 0i64;
         for _ in 0..entry_count {
             time = time.wrapping_add(unzigzag(reader.varint()?));
             let start = end.checked_add(unzigzag(reader.varint()?)).ok_or(DecodeError::Truncated)?;
@@ -459,7 +461,8 @@ mod tests {
 
     fn batch(streams: Vec<(String, Vec<TestEntry>)>) -> Batch {
         let tenant = TenantId::new("t").unwrap();
-        let (mut body, mut metadata) = (Vec::new(), Vec::new());
+        let mut body = Vec::new();
+        let mut metadata = Vec::new();
         let mut out = Batch::default();
         for (name, entries) in streams {
             let start = out.entries.refs.len() as u32;

@@ -188,9 +188,10 @@ mod tests {
 
     #[test]
     fn applied_selectors_match_visible_streams_and_round_trip() {
-        let (policy, tenant) =
-            ("a\t{ns=\"x\"}\nb".parse::<LabelPolicy>().unwrap(), TenantId::new("a").unwrap());
-        let (api, web) = (r#"{app="api"}"#, r#"{app="web"}"#);
+        let policy = "a\t{ns=\"x\"}\nb".parse::<LabelPolicy>().unwrap();
+        let tenant = TenantId::new("a").unwrap();
+        let api = r#"{app="api"}"#;
+        let web = r#"{app="web"}"#;
         for texts in [&[][..], &[api], &[api, web], &[api, "{}"]] {
             let requested: Vec<_> = texts.iter().map(|text| parse_printed_selector(text).unwrap()).collect();
             let [applied] = &policy.apply(&tenant, requested.clone())[..] else { panic!("{texts:?}") };

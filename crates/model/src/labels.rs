@@ -220,7 +220,8 @@ pub fn pack_pair_bytes(out: &mut Vec<u8>, name: &[u8], value: &[u8]) {
 impl Ord for LabelsRef<'_> {
     /// Compares pair by pair, name before value. Blocks store their streams in this order.
     fn cmp(&self, other: &Self) -> Ordering {
-        let (mut left, mut right) = (self.0, other.0);
+        let mut left = self.0;
+        let mut right = other.0;
         // Byte order equals code point order in UTF-8, so no decoding is needed.
         while let (Some((a, left_rest)), Some((b, right_rest))) = (split_str(left), split_str(right)) {
             match a.cmp(b) {
@@ -368,7 +369,8 @@ mod tests {
     #[test]
     fn tenants_do_not_share_stream_ids() {
         let l = Labels::from_pairs([("a", "1")]);
-        let (x, y) = (TenantId::new("x").unwrap(), TenantId::new("y").unwrap());
+        let x = TenantId::new("x").unwrap();
+        let y = TenantId::new("y").unwrap();
         assert_ne!(StreamId::new(&x, l.as_ref()), StreamId::new(&y, l.as_ref()));
     }
 

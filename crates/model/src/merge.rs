@@ -170,8 +170,8 @@ mod tests {
     /// The first source has a, b and c, of which the limit lets it return only c. The second has a copy of a.
     #[test]
     fn detects_ambiguous_cutoff_across_mergers() {
-        let (mut querier, mut frontend) =
-            (LogMerger::new(Direction::Backward, 1), LogMerger::new(Direction::Backward, 1));
+        let mut querier = LogMerger::new(Direction::Backward, 1);
+        let mut frontend = LogMerger::new(Direction::Backward, 1);
         querier.add(vec![entry(0, 7, b'c')]);
         assert_eq!(querier.ambiguous_cutoff(), None);
         querier.add(vec![LogEntry { sequence: 1, ..entry(0, 7, b'a') }]);

@@ -68,7 +68,8 @@ fn parse_offset(rest: &[u8]) -> Option<i64> {
     match rest {
         b"Z" => Some(0),
         [sign @ (b'+' | b'-'), h1, h2, b':', m1, m2] => {
-            let (hours, minutes) = (parse_digits(&[*h1, *h2])?, parse_digits(&[*m1, *m2])?);
+            let hours = parse_digits(&[*h1, *h2])?;
+            let minutes = parse_digits(&[*m1, *m2])?;
             let seconds = hours * 3600 + minutes * 60;
             (hours <= 24 && minutes < 60).then_some(if *sign == b'-' { -seconds } else { seconds })
         }

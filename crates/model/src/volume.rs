@@ -221,7 +221,8 @@ impl VolumeCollector {
     fn prorate(&self, chunk: &Chunk) -> Vec<StepVolume> {
         let Chunk { min_ts, max_ts, entries, stored_bytes, .. } = *chunk;
         let bytes = self.spec.round_bytes(chunk.bytes);
-        let (from, to) = (self.range.start.max(min_ts), self.range.end.min(max_ts.saturating_add(1)));
+        let from = self.range.start.max(min_ts);
+        let to = self.range.end.min(max_ts.saturating_add(1));
         let span = i128::from(max_ts) - i128::from(min_ts) + 1;
         // The portion of `total` before `t`. Rounding errors cancel out in differences of prefixes.
         let prefix = |total: u64, t: Timestamp| {

@@ -85,7 +85,8 @@ impl<'a> Alignment<'a> {
         let shortest = members.iter().map(|member| member.gap(gap).len()).min().unwrap_or(0);
         let first_columns = self.aligned_columns(shortest, from_start);
         let last_columns = self.aligned_columns(shortest - first_columns.len(), from_end);
-        let (mut prefix, mut suffix) = (first_columns.len(), last_columns.len());
+        let mut prefix = first_columns.len();
+        let mut suffix = last_columns.len();
         let middle = |member: &'a Member<'a>, prefix: usize, suffix: usize| {
             member.pieces(member.gap(gap).start + prefix..member.gap(gap).end - suffix)
         };

@@ -87,7 +87,8 @@ mod avx2 {
         let mut tables = [[0; 16]; 4];
         let mut index = 0;
         while index < 4 * 128 {
-            let (class, byte) = (index / 128, index % 128);
+            let class = index / 128;
+            let byte = index % 128;
             let differs = (CLASSES[byte] ^ CLASSES[128]) >> (16 * class) & 1;
             tables[class][byte % 16] |= (differs as u8) << (byte / 16);
             index += 1;
@@ -98,7 +99,8 @@ mod avx2 {
     #[target_feature(enable = "avx2")]
     pub(super) fn classify(line: &[u8], blocks: &mut Vec<Block>) -> bool {
         super::classify_with(line, blocks, |bytes| {
-            let (low, high) = (load(&bytes[..32]), load(&bytes[32..]));
+            let low = load(&bytes[..32]);
+            let high = load(&bytes[32..]);
             let like_non_ascii =
                 |class: usize| misses(low, TABLES[class]) | misses(high, TABLES[class]) << 32;
             Block {
@@ -138,7 +140,8 @@ mod tests {
     fn every_byte_has_its_portable_class_at_every_position() {
         let line: Vec<u8> = (0..=255).cycle().take(256 + 64).collect();
         for start in 0..64 {
-            let (mut actual, mut expected) = (Vec::new(), Vec::new());
+            let mut actual = Vec::new();
+            let mut expected = Vec::new();
             classify(&line[start..], &mut actual);
             classify_with(&line[start..], &mut expected, portable);
             assert_eq!(actual, expected);

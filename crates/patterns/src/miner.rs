@@ -148,7 +148,8 @@ fn assign(shapes: &[(&str, u64)], cancellation: &Cancellation) -> Result<(Index,
         (Reverse((cluster.outcomes, literal_bytes)), cluster.shapes[0])
     });
     let new = |pattern| Candidate { pattern, shapes: Vec::new(), exclusions: BTreeSet::new() };
-    let (mut index, mut candidates) = (Index::default(), Vec::new());
+    let mut index = Index::default();
+    let mut candidates = Vec::new();
     // A shape that is not in an indexed cluster is its own pattern, and outranks all others.
     let mut is_indexed = vec![false; shapes.len()];
     for cluster in clusters {

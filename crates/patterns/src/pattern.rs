@@ -52,7 +52,8 @@ impl Pattern {
         if let Some(masked) = text.chars().find(|c| c.is_ascii_digit() || is_unprintable(*c)) {
             return Err(format!("invalid pattern: write <#> instead of the value that contains {masked:?}"));
         }
-        let (mut pattern, mut rest) = (String::new(), text);
+        let mut pattern = String::new();
+        let mut rest = text;
         while let Some((before, after)) = rest.split_once('<') {
             pattern.push_str(before);
             let (next, skipped) = match placeholder(after) {
@@ -90,7 +91,8 @@ impl Pattern {
 
     /// Returns the pattern in the syntax of Loki's `|>` filter, which may match more lines.
     pub fn to_loki(&self) -> String {
-        let (mut text, mut rest) = (String::new(), self.0.as_str());
+        let mut text = String::new();
+        let mut rest = self.0.as_str();
         while let Some(character) = rest.chars().next() {
             rest = &rest[character.len_utf8()..];
             if is_marker(character) {

@@ -87,7 +87,8 @@ impl Sample {
         }
         let hash = xxh3_64_with_seed(line, timestamp as u64);
         if hash < self.threshold {
-            let (stream, metadata) = (stream.clone(), metadata.to_owned());
+            let stream = stream.clone();
+            let metadata = metadata.to_owned();
             self.insert(hash, SampledEntry { timestamp, line: line.into(), stream, metadata });
         }
     }
@@ -172,7 +173,8 @@ impl Sample {
     }
 
     pub(crate) fn decode(input: &mut &[u8]) -> Option<Self> {
-        let (mut sample, mut streams) = (Self::default(), Vec::new());
+        let mut sample = Self::default();
+        let mut streams = Vec::new();
         for _ in 0..take_varint(input)? {
             let labels = Labels::from_packed(take_bytes(input)?)?;
             sample.count_stream(labels.clone(), take_varint(input)?);
@@ -181,7 +183,8 @@ impl Sample {
         sample.threshold = take_i64(input)? as u64;
         for _ in 0..take_varint(input)? {
             let stream = streams.get(usize::try_from(take_varint(input)?).ok()?)?.clone();
-            let (timestamp, line) = (take_i64(input)?, take_bytes(input)?);
+            let timestamp = take_i64(input)?;
+            let line = take_bytes(input)?;
             let metadata = Labels::from_packed(take_bytes(input)?)?;
             let hash = xxh3_64_with_seed(line, timestamp as u64);
             sample.insert(hash, SampledEntry { timestamp, line: line.into(), stream, metadata });

@@ -70,7 +70,9 @@ impl Shaper {
 
     fn append(&mut self, line: &[u8]) {
         self.find_values(line);
-        let (mut literal_start, mut in_mask, mut carry) = (0, 0, 0);
+        let mut literal_start = 0;
+        let mut in_mask = 0;
+        let mut carry = 0;
         for (index, block) in self.blocks.iter().enumerate() {
             let joined = fill_forward(block.value, block.value | block.glue, &mut carry);
             let masked = joined | block.masked;
@@ -112,7 +114,8 @@ impl Shaper {
         for block in &mut self.blocks {
             block.value = fill_forward(block.value, block.word, &mut carry);
         }
-        let (mut word_carry, mut glue_carry) = (0, 0);
+        let mut word_carry = 0;
+        let mut glue_carry = 0;
         for block in self.blocks.iter_mut().rev() {
             block.value = fill_backward(block.value, block.word, &mut word_carry);
             block.glue = fill_backward(block.value, block.value | block.glue, &mut glue_carry);
@@ -152,7 +155,8 @@ impl Shaper {
     /// Puts the bytes in `range` into `class` alone.
     fn mark(&mut self, range: Range<usize>, class: impl Fn(&mut Block) -> &mut u64) {
         for position in range {
-            let (block, bit) = (&mut self.blocks[position / 64], 1 << (position % 64));
+            let block = &mut self.blocks[position / 64];
+            let bit = 1 << (position % 64);
             block.word &= !bit;
             block.value &= !bit;
             block.glue &= !bit;

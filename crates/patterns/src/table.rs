@@ -199,7 +199,9 @@ impl ShapeTable {
         let mut table = Self { is_generalized: take_varint(input)? != 0, ..Self::default() };
         table.lower_limit(usize::try_from(take_varint(input)?).ok()?);
         for _ in 0..take_varint(input)? {
-            let (shape, extent, bytes) = (take_bytes(input)?, Extent::decode(input)?, take_varint(input)?);
+            let shape = take_bytes(input)?;
+            let extent = Extent::decode(input)?;
+            let bytes = take_varint(input)?;
             let example = take_bytes(input)?.to_vec();
             let steps = (0..take_varint(input)?).map(|_| Some((take_i64(input)?, take_varint(input)?)));
             let histogram: Vec<_> = steps.collect::<Option<_>>()?;
@@ -260,7 +262,8 @@ impl LineStats {
     }
 
     pub(crate) fn from_shapes<'a>(shapes: impl Iterator<Item = &'a ShapeStats>) -> Self {
-        let (mut total, mut examples) = (Self::default(), Vec::new());
+        let mut total = Self::default();
+        let mut examples = Vec::new();
         for stats in shapes {
             total.add_counts(stats.extent, stats.bytes, &stats.histogram);
             examples.push((stats.extent.first, &stats.example[..]));

@@ -10,7 +10,8 @@ use crate::{Mined, MinedPattern, Pattern, ShapeTable, Shaper, mine};
 const NAMES: [&str; 5] = ["alice", "bob", "carol", "dave", "erin"];
 
 fn table<L: AsRef<[u8]>>(lines: &[L]) -> ShapeTable {
-    let (mut table, mut shaper) = (ShapeTable::default(), Shaper::default());
+    let mut table = ShapeTable::default();
+    let mut shaper = Shaper::default();
     for line in lines {
         table.add(&mut shaper, line.as_ref().len() as i64 % 7, line.as_ref(), 3);
     }
@@ -166,7 +167,8 @@ fn full_table_keeps_all_counts_and_rare_lines() {
         let lines: Vec<_> = rare.iter().cloned().chain((1..4000).map(noise)).collect();
         let table = table(&lines);
         assert!(table.is_generalized() && table.memory_bytes() <= MAX_BYTES);
-        let (mined, mut shaper) = (mined(&[&table]), Shaper::default());
+        let mined = mined(&[&table]);
+        let mut shaper = Shaper::default();
         assert_eq!(mined.patterns.iter().map(line_count).sum::<u64>(), lines.len() as u64);
         assert!(lines.iter().all(|line| mined.classify(&mut shaper, line.as_bytes()).is_some()));
         assert!(rare.iter().all(|line| mined.patterns.iter().any(|mined| mined.pattern.0 == *line)));

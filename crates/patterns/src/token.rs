@@ -173,7 +173,8 @@ impl Tokenizer<'_> {
         let word = untrimmed.trim_start_matches(['.', '-']);
         let end = range.start + untrimmed.len();
         let range = end - word.len()..end;
-        let (before, after) = (&self.shape.as_bytes()[..range.start], &self.shape.as_bytes()[end..]);
+        let before = &self.shape.as_bytes()[..range.start];
+        let after = &self.shape.as_bytes()[end..];
         let is_hex = word.bytes().all(|byte| byte.is_ascii_hexdigit());
         let is_in_address = word.len() == 2 && (before.ends_with(b":") || after.starts_with(b":"));
         let role = match meaning(word) {

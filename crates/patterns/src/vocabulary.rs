@@ -66,7 +66,8 @@ pub(crate) fn contains_outcome(name: &str) -> bool {
             .iter()
             .any(|word| name.contains(word));
     }
-    let (bytes, mut start) = (name.as_bytes(), 0);
+    let bytes = name.as_bytes();
+    let mut start = 0;
     (1..=bytes.len()).any(|end| {
         let is_boundary = match bytes[end - 1..] {
             [before, after, ..] if before.is_ascii_lowercase() => !after.is_ascii_lowercase(),

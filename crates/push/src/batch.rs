@@ -191,7 +191,8 @@ impl EncodedEntries {
         put_varint_field(out, 2, nanoseconds);
         put_bytes_field(out, 2, line);
         for (name, value) in metadata {
-            let (name, value) = (name.as_ref(), value.as_ref());
+            let name = name.as_ref();
+            let value = value.as_ref();
             put_field_header(out, 3, field_len(name.len()) + field_len(value.len()));
             put_bytes_field(out, 1, name);
             put_bytes_field(out, 2, value);
@@ -277,7 +278,8 @@ mod tests {
     fn encoded_len_matches_output() {
         let labels = Labels::from_pairs([("app", "x")]);
         for size in [0, 1, 127, 128, 16_383, 16_384, 100_000] {
-            let (line, metadata) = ("l".repeat(size), [("k".repeat(size), "v".repeat(size))]);
+            let line = "l".repeat(size);
+            let metadata = [("k".repeat(size), "v".repeat(size))];
             for timestamp in [0, -1, i64::MAX] {
                 let entry = Entry { timestamp, line: &line, metadata: &metadata };
                 let mut batch = Batch::default();

@@ -54,7 +54,8 @@ impl Push {
     pub(crate) fn halve(&self, compressor: &mut Compressor) -> Option<[Self; 2]> {
         let message = self.message();
         let mut first = streams(&message);
-        let (mut cut, mut position) = (None, 0);
+        let mut cut = None;
+        let mut position = 0;
         'search: for (index, stream) in first.iter().enumerate() {
             position += stream.labels.len();
             let mut offset = 0;

@@ -145,7 +145,8 @@ impl Spool {
     /// Fails if the write fails. The spool remains usable.
     pub fn append(&mut self, payload: &[u8]) -> io::Result<RecordId> {
         let bytes = u32::try_from(HEADER_BYTES + payload.len()).map_err(io::Error::other)?;
-        let (length, checksum) = (payload.len() as u32, crc32fast::hash(payload));
+        let length = payload.len() as u32;
+        let checksum = crc32fast::hash(payload);
         let record = [&MAGIC[..], &[LIVE], &length.to_le_bytes(), &checksum.to_le_bytes(), payload].concat();
         let (number, file) = match self.writer.take() {
             Some(writer) => writer,
@@ -326,7 +327,8 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let (mut spool, _) = open(dir.path(), 1 << 20);
         let ids = ["one", "two", "six"].map(|text| spool.append(text.as_bytes()).unwrap());
-        let (path, size) = (spool.path(1), ids[0].bytes as usize);
+        let path = spool.path(1);
+        let size = ids[0].bytes as usize;
         let intact = fs::read(&path).unwrap();
         for offset in (size..2 * size).filter(|offset| *offset != size + MAGIC.len()) {
             let mut data = intact.clone();

@@ -85,7 +85,9 @@ impl BlockLoader {
         block: &BlockRef,
         stats: &mut QueryStats,
     ) -> Result<Arc<Block>> {
-        let (catalog, owned_tenant, owned_block) = (self.catalog.clone(), tenant.clone(), block.clone());
+        let catalog = self.catalog.clone();
+        let owned_tenant = tenant.clone();
+        let owned_block = block.clone();
         // The future is large and unused on a cache hit, so box it only when first polled.
         let load = async move {
             let block = Box::pin(load(catalog, owned_tenant, owned_block)).await?;
@@ -323,7 +325,9 @@ impl Block {
             };
             let Chunk { min_ts, max_ts, entries, bytes, .. } = chunk;
             if range.overlaps(min_ts, max_ts) {
-                let (id, labels, digest) = (info.id, info.labels, info.digest);
+                let id = info.id;
+                let labels = info.labels;
+                let digest = info.digest;
                 collector.add(StreamStats { id, labels, min_ts, max_ts, entries, bytes, digest });
             }
         }

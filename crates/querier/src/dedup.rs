@@ -57,7 +57,8 @@ impl BlockTask<'_> {
         }
         // The scans below use their own `BlockTask`, so that EXPLAIN reports them as deduplication and they
         // do not count toward the query's limit on bytes read.
-        let (started, mut task) = (Instant::now(), BlockTask::new(self.querier, self.tenant, u64::MAX));
+        let started = Instant::now();
+        let mut task = BlockTask::new(self.querier, self.tenant, u64::MAX);
         let opened = self.querier.blocks.open(self.tenant, block, &mut task.stats).await?;
         let shared_range = |other: &BlockRef| {
             range.intersect(&TimeRange::inclusive(
@@ -66,7 +67,8 @@ impl BlockTask<'_> {
             ))
         };
         let hull = earlier.iter().map(|other| shared_range(other)).reduce(|a, b| a.hull(&b)).unwrap_or(range);
-        let (own, own_selector) = (opened.clone(), selector.clone());
+        let own = opened.clone();
+        let own_selector = selector.clone();
         let is_small = opened.meta.streams().len() <= MAX_INLINE_STREAMS;
         let streams =
             Arc::new(task.compute(is_small, move |_| select_by_id(&own, &own_selector, hull)).await?);
@@ -78,7 +80,9 @@ impl BlockTask<'_> {
             let other_opened = self.querier.blocks.open(self.tenant, other, &mut task.stats).await?;
             let range = shared_range(other);
             let is_short = is_small && other_opened.meta.streams().len() <= MAX_INLINE_STREAMS;
-            let (own, streams, candidates) = (opened.clone(), streams.clone(), candidates.clone());
+            let own = opened.clone();
+            let streams = streams.clone();
+            let candidates = candidates.clone();
             let overlap = task
                 .compute(is_short, move |_| {
                     overlapping_rows(&own, &streams, &other_opened, &candidates, range)
@@ -141,7 +145,8 @@ impl BlockTask<'_> {
         let opened = self.querier.blocks.open(self.tenant, block, &mut self.stats).await?;
         let (block, source, rules) = (opened.clone(), entry_source(block), rules.clone());
         let select = move |_: &_| {
-            let (index, mut rows) = (block.meta.streams(), RowSelection::default());
+            let index = block.meta.streams();
+            let mut rows = RowSelection::default();
             let mut streams = block.check(index.select(&Selector::default(), range))?;
             streams.retain(|stream| index.id(*stream).is_ok_and(|id| probes.contains_key(&id)));
             let RemainingStreams { streams, range, delete_filter } =
@@ -211,7 +216,8 @@ impl BlockTask<'_> {
 
 /// Returns the IDs and ordinals of the streams of `block` that match `selector` and overlap `range`, sorted.
 fn select_by_id(block: &Block, selector: &Selector, range: TimeRange) -> Result<Vec<(StreamId, u32)>> {
-    let (index, mut streams) = (block.meta.streams(), Vec::new());
+    let index = block.meta.streams();
+    let mut streams = Vec::new();
     for stream in block.check(index.select(selector, range))? {
         streams.push((block.check(index.id(stream))?, stream));
     }
@@ -228,7 +234,8 @@ fn overlapping_rows(
     candidates: &Selector,
     range: TimeRange,
 ) -> Result<RowSelection> {
-    let (index, mut spans) = (other.meta.streams(), Vec::new());
+    let index = other.meta.streams();
+    let mut spans = Vec::new();
     for stream in other.check(index.select(candidates, range))? {
         let id = other.check(index.id(stream))?;
         // IDs can collide, so either block may have several streams with this one.
@@ -305,11 +312,12 @@ impl Operator for HashRows {
     type Stage = ();
 
     fn process(&mut self, unit: Unit<()>, _: &mut Queue<()>, scan: &mut ScanContext<'_>) -> Result<()> {
-        let (block, all_lines) = (scan.block, PreparedPredicate::all());
+        let block = scan.block;
+        let all_lines = PreparedPredicate::all();
         for (page, rows) in unit.rows.split_by_page(&block.meta) {
             for RowRun { stream, rows } in scan.search_page(page, &rows, &all_lines)?.runs().iter().cloned() {
-                let (id, labels) =
-                    (block.check(block.meta.streams().id(stream))?, scan.stream_labels(stream)?);
+                let id = block.check(block.meta.streams().id(stream))?;
+                let labels = scan.stream_labels(stream)?;
                 for index in rows {
                     let row = block.check(scan.decoder.row(stream, index))?;
                     if self.delete_filter.as_mut().is_none_or(|filter| filter.keeps(&labels, &row)) {

@@ -126,7 +126,9 @@ impl<'q> BlockTask<'q> {
             reservation: querier.memory.new_tenant_reservation(tenant),
         });
         // `is_sequential` is set while the operator consumes units in the order in which they were fetched.
-        let (mut permit, mut max_units, mut is_sequential) = (None, INITIAL_FETCH_UNITS, false);
+        let mut permit = None;
+        let mut max_units = INITIAL_FETCH_UNITS;
+        let mut is_sequential = false;
         let mut read_ahead: Option<(Vec<Range<u64>>, Pages)> = None;
         while !scan.queue.is_empty() {
             let (units, ranges) = plan_fetch(&scan.queue, 0, max_units);
@@ -306,8 +308,10 @@ impl ScanContext<'_> {
         if filters.len() == 0 {
             return Ok(());
         }
-        let (started, base) = (Instant::now(), self.block.meta.row_group_rows(group).start);
-        let (mut indexes, mut bytes) = (rows.to_indexes(base), 0);
+        let started = Instant::now();
+        let base = self.block.meta.row_group_rows(group).start;
+        let mut indexes = rows.to_indexes(base);
+        let mut bytes = 0;
         let candidates = indexes.len();
         for filter in filters {
             if !indexes.is_empty() {

@@ -183,7 +183,9 @@ impl skald_rpc::Querier for Querier {
         let mut reservation = self.memory.new_tenant_reservation(&tenant);
         let mut opened = self.blocks.open_all(&tenant, &blocks);
         while let Some((reference, block)) = opened.try_next().await? {
-            let (selectors, rules, source) = (selectors.clone(), rules.clone(), entry_source(reference));
+            let selectors = selectors.clone();
+            let rules = rules.clone();
+            let source = entry_source(reference);
             let collect = move |_: &Cancellation| {
                 block.add_streams(&selectors, range, &rules, &source, &mut collector).map(|()| collector)
             };

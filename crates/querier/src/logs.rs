@@ -36,14 +36,16 @@ pub(crate) async fn run(querier: &Querier, task: LogTask, blocks: Vec<BlockRef>)
     let compiled = querier.log_queries.compile(&querier.pool, &task.tenant, &task.query).await?;
     let rules = querier.rules.compile(&querier.pool, &task.tenant, task.removals.as_ref()).await?;
     let mut empty = EmptyBlocks::load(&querier.results, &task, &rules).await;
-    let (mut merger, mut stats) = (LogMerger::new(task.direction, task.limit), QueryStats::default());
+    let mut merger = LogMerger::new(task.direction, task.limit);
+    let mut stats = QueryStats::default();
     let mut reservation = querier.memory.new_tenant_reservation(&task.tenant);
 
     // The first block may satisfy the limit, so concurrency ramps up. A search for an ID, such as a trace ID,
     // starts at full concurrency, because few blocks contain it.
     let max_concurrency = querier.blocks.max_concurrency(&blocks);
     let mut concurrency = if compiled.filter.requires_id() { max_concurrency } else { 1 };
-    let (mut pending, mut running) = (blocks.iter(), FuturesOrdered::new());
+    let mut pending = blocks.iter();
+    let mut running = FuturesOrdered::new();
     loop {
         while running.len() < concurrency
             && task.limit > 0
@@ -96,7 +98,8 @@ async fn search_block<'b>(
     block: &'b BlockRef,
     range: TimeRange,
 ) -> Result<SearchOutput<'b>> {
-    let (mut entries, mut reservation) = (Vec::new(), None);
+    let mut entries = Vec::new();
+    let mut reservation = None;
     if let Some(selected) = block_task.select_rows(block, &compiled.filter, range, rules).await? {
         // As in Loki, an invalid stage fails the query only once a stream matches.
         compiled.query.deferred_error.clone().map_or(Ok(()), Err)?;

@@ -66,14 +66,17 @@ async fn compute(
     blocks: &[BlockRef],
     others: &[BlockRef],
 ) -> Result<MetricResult> {
-    let (text, summary, bounds) = (task.query.clone(), task.summary.clone(), querier.memory.bounds());
+    let text = task.query.clone();
+    let summary = task.summary.clone();
+    let bounds = querier.memory.bounds();
     let ((query, compiled_bytes), _) =
         querier.pool.run_for(&task.tenant, move |_| compile(&text, summary, bounds)).await?;
     let rules = querier.rules.compile(&querier.pool, &task.tenant, task.removals.as_ref()).await?;
     // Covers the compiled query and the encoded aggregates.
     let mut reservation = querier.memory.new_tenant_reservation(&task.tenant);
     reservation.resize(compiled_bytes).await?;
-    let (mut encoded, mut stats) = (Vec::new(), QueryStats::default());
+    let mut encoded = Vec::new();
+    let mut stats = QueryStats::default();
     for (leaf_index, leaf) in query.leaves().iter().enumerate() {
         let aggregation = Aggregation {
             querier,
@@ -239,7 +242,8 @@ impl Aggregation<'_> {
         range: TimeRange,
     ) -> Result<Partial> {
         let BlockInput { block, earlier, .. } = input;
-        let (selector, mut duplicates) = (&self.leaf.selector, None);
+        let selector = &self.leaf.selector;
+        let mut duplicates = None;
         if let Some(rollup) = self.load_rollup(task, block, steps).await? {
             let found = duplicates
                 .insert(task.find_duplicate_rows(block, earlier, selector, range, &self.rules).await?);
@@ -291,7 +295,9 @@ impl Aggregation<'_> {
         rollup: Arc<Rollup>,
         steps: Steps,
     ) -> Result<Partial> {
-        let (started, leaf, bounds) = (Instant::now(), self.leaf.clone(), self.querier.memory.bounds());
+        let started = Instant::now();
+        let leaf = self.leaf.clone();
+        let bounds = self.querier.memory.bounds();
         // The rollup gives each count the timestamp at which its time unit, such as a minute, ends. That can
         // be later than the block's last entry. If the whole block lies between two window edges, the edges
         // need not be aligned to the unit, so such a timestamp could fall into the wrong window. In that case
@@ -300,7 +306,9 @@ impl Aggregation<'_> {
             leaf.window_granularity(steps, block.min_ts, block.max_ts).is_none().then_some(block.min_ts);
         let is_short = rollup.is_small();
         let aggregate = move |cancellation: &Cancellation| {
-            let (mut observer, mut streams, mut rows) = (None, 0, 0);
+            let mut observer = None;
+            let mut streams = 0;
+            let mut rows = 0;
             // A class is the set of rows with equal values for all labels that the rollup distinguishes.
             for class in rollup.classes().iter().filter(|class| leaf.selector.matches(class.labels.as_ref()))
             {

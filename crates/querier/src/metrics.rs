@@ -15,7 +15,8 @@ pub(crate) struct Metrics {
 
 impl Metrics {
     pub(crate) fn new(registry: &Registry) -> prometheus::Result<Self> {
-        let (factory, step) = (MetricFactory(registry), &["step"]);
+        let factory = MetricFactory(registry);
+        let step = &["step"];
         let seconds =
             CounterVec::new(Opts::new("skald_querier_step_seconds_total", "Time in each query step."), step)?;
         registry.register(Box::new(seconds.clone()))?;

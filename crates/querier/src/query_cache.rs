@@ -52,7 +52,8 @@ impl LogQueryCache {
         text: &Arc<str>,
     ) -> Result<Arc<CompiledLogQuery>> {
         let compiled = async {
-            let (owned_text, bounds) = (text.clone(), self.memory.bounds());
+            let owned_text = text.clone();
+            let bounds = self.memory.bounds();
             let ((query, filter, bytes), _) =
                 pool.run_for(tenant, move |_| compile(&owned_text, bounds)).await?;
             let mut reservation = self.memory.new_tenant_reservation(tenant);
@@ -84,7 +85,8 @@ mod tests {
     #[tokio::test]
     async fn caches_log_queries_and_rejects_others() {
         let memory = QueryMemory::default();
-        let (cache, pool) = (LogQueryCache::new(memory.clone()), WorkPool::new(1));
+        let cache = LogQueryCache::new(memory.clone());
+        let pool = WorkPool::new(1);
         let tenant = TenantId::new("t").unwrap();
         let compile = async |text: &str| cache.compile(&pool, &tenant, &Arc::from(text)).await;
         let query = r#"{app="a"} |~ "x+""#;

@@ -108,7 +108,9 @@ impl BlockTask<'_> {
         let started = Instant::now();
         let opened = self.querier.blocks.open(self.tenant, block, &mut self.stats).await?;
         let is_short = opened.meta.streams().len() <= MAX_INLINE_STREAMS;
-        let (source, rules, shared) = (entry_source(block), rules.clone(), filter.clone());
+        let source = entry_source(block);
+        let rules = rules.clone();
+        let shared = filter.clone();
         let select = move |_: &_| {
             let streams = opened.check(opened.meta.streams().select(&shared.selector, range))?;
             let RemainingStreams { streams, range, delete_filter } =
@@ -149,8 +151,9 @@ impl BlockTask<'_> {
         filter: &Arc<RowFilter>,
         mut probes: Vec<PageProbe>,
     ) -> Result<Vec<PageProbe>> {
-        let (started, bytes_before, blocks) =
-            (Instant::now(), self.stats.compressed_bytes, &self.querier.blocks);
+        let started = Instant::now();
+        let bytes_before = self.stats.compressed_bytes;
+        let blocks = &self.querier.blocks;
         let _reservation = blocks.reserve_index(&location).await;
         let Some(index) = blocks.line_index(self.tenant, block, location.clone(), &mut self.stats).await?
         else {
@@ -159,8 +162,9 @@ impl BlockTask<'_> {
         };
         let ranges = filter.searches.iter().flat_map(|search| index.missing_ranges(&search.keys)).collect();
         let data = blocks.read(self.tenant, &block.path, ranges, &mut self.stats).await?;
-        let (is_short, pages, filter) =
-            (index.memory_bytes() <= MAX_INLINE_BYTES, index.pages(), filter.clone());
+        let is_short = index.memory_bytes() <= MAX_INLINE_BYTES;
+        let pages = index.pages();
+        let filter = filter.clone();
         let apply = move |_: &_| {
             filter
                 .searches

@@ -29,18 +29,22 @@ impl BlockTask<'_> {
         rules: &RemovalRules,
         mut collector: VolumeCollector,
     ) -> Result<VolumeCollector> {
-        let (streams, spec, rules, source) =
-            (task.streams.clone(), task.spec.clone(), rules.clone(), entry_source(reference));
+        let streams = task.streams.clone();
+        let spec = task.spec.clone();
+        let rules = rules.clone();
+        let source = entry_source(reference);
         let stored = if spec.stored { self.stream_sizes(reference, &block).await? } else { Vec::new() };
         let span = TimeRange::inclusive(reference.min_ts, reference.max_ts);
         let is_prorated = spec.prorates_block(streams.range, block.meta.rows().into(), span);
         let opened = block.clone();
         let add_totals = move |cancellation: &Cancellation| {
-            let (index, mut split_rows) = (opened.meta.streams(), RowSelection::default());
+            let index = opened.meta.streams();
+            let mut split_rows = RowSelection::default();
             for stream in opened.check(index.select_any(&streams.selectors, streams.range))? {
                 cancellation.check()?;
                 let info = opened.check(index.get(stream))?;
-                let (bytes, stored_bytes) = (info.bytes + info.metadata_bytes, stream_size(&stored, stream));
+                let bytes = info.bytes + info.metadata_bytes;
+                let stored_bytes = stream_size(&stored, stream);
                 let Some(chunk) = remaining_chunk(&rules, &source, &info, bytes, stored_bytes) else {
                     continue;
                 };
@@ -77,7 +81,8 @@ impl BlockTask<'_> {
         let opened = block.clone();
         let plan = self.compute(false, move |_| opened.check(StreamSizes::plan(&opened.meta))).await?;
         let pages = self.querier.blocks.fetch(block, plan.ranges(&block.meta), &mut self.stats).await?;
-        let (block, file_size) = (block.clone(), reference.size);
+        let block = block.clone();
+        let file_size = reference.size;
         let apportion = move |_: &_| {
             // Capturing all of `pages` holds their share of the fetch budget.
             let pages = pages;
@@ -132,11 +137,13 @@ impl StepCounter {
         let prefix = |total: u64, entries: u64| {
             (u128::from(total) * u128::from(entries) / info.rows.len() as u128) as u64
         };
-        let (stored_bytes, mut seen) = (stream_size(&self.stored, self.stream), 0);
+        let stored_bytes = stream_size(&self.stored, self.stream);
+        let mut seen = 0;
         let steps = std::mem::take(&mut self.counts).into_iter().map(|(step, entries)| {
             seen += entries;
             let part = |total| prefix(total, seen) - prefix(total, seen - entries);
-            let (bytes, stored_bytes) = (part(info.bytes + info.metadata_bytes), part(stored_bytes));
+            let bytes = part(info.bytes + info.metadata_bytes);
+            let stored_bytes = part(stored_bytes);
             StepVolume { step, chunks: 1, entries, bytes, stored_bytes, estimated_bytes: 0 }
         });
         self.collector.add_exact(&info.labels, steps.collect())

@@ -106,7 +106,8 @@ async fn plain_scan_counts_the_entries_of_the_log_query() {
     for seed in seeds() {
         let mut random = Generator::new(seed);
         let table = random.table().await;
-        let (mut entries, end) = (table.entries(None), 86_400 * SECOND);
+        let mut entries = table.entries(None);
+        let end = 86_400 * SECOND;
         // The parser of a metric query stops once it has the labels that it needs, so it does not notice an
         // error later in the line, whereas that of a log query does. The test therefore omits unterminated
         // JSON objects, and queries that filter on `__error__`.
@@ -135,8 +136,8 @@ async fn plain_scan_counts_the_entries_of_the_log_query() {
 async fn kept_labels_distinguish_series_without_a_grouping() {
     let mut table = Table::new();
     table.flush([Entry::new(1, "level=info"), Entry::new(2, "level=warn")]).await;
-    let (text, steps) =
-        (r#"count_over_time({app="a"} | logfmt | keep level [1m])"#, Steps::instant(9 * SECOND));
+    let text = r#"count_over_time({app="a"} | logfmt | keep level [1m])"#;
+    let steps = Steps::instant(9 * SECOND);
     let querier = table.querier(&Config::default());
     let result = querier.query_metric(metric_task(text, steps), table.blocks(), Vec::new()).await.unwrap();
     assert_eq!(result.stats.explain.get(Step::Columns).unwrap().rows, 2);
@@ -242,7 +243,8 @@ fn volume_spec(step_seconds: i64) -> VolumeSpec {
 impl Fixture {
     async fn new(seed: u64) -> Self {
         let mut random = Generator::new(seed);
-        let (table, removals) = (random.table().await, random.removals());
+        let table = random.table().await;
+        let removals = random.removals();
         let all = Optimizations::default();
         let uncached = [
             all,

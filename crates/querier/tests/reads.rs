@@ -44,7 +44,8 @@ fn steps(start_seconds: i64, count: i64, step_seconds: i64) -> Steps {
 }
 
 async fn run(querier: &Querier, blocks: &[BlockRef], task: MetricTask) -> Result<(Samples, QueryStats)> {
-    let (query, steps) = (compile_metric(&task.query), Steps::range(task.start, task.end, task.step));
+    let query = compile_metric(&task.query);
+    let steps = Steps::range(task.start, task.end, task.step);
     let result = querier.query_metric(task, blocks.to_vec(), Vec::new()).await?;
     let stats = result.stats.clone();
     Ok((merge_results(&query, &[result], steps)?, stats))
@@ -90,7 +91,8 @@ async fn id_filter_prunes_blocks_before_opening() {
         let line = |row: u64| format!("{} {}", id(block, 2 * row), id(block, 2 * row + 1));
         table.flush((0..50_000).map(|row| Entry::new(row as i64, &line(row)))).await;
     }
-    let (querier, mut blocks) = (table.querier(&Config::default()), table.blocks());
+    let querier = table.querier(&Config::default());
+    let mut blocks = table.blocks();
     // The wrong size makes opening this block fail.
     blocks[1].size += 1;
     let task = |id: &str| log_task(&format!(r#"{{app="a"}} |= "{id}""#), 10);
@@ -106,8 +108,8 @@ async fn entry_filters_read_only_the_pages_with_the_id() {
         entries[100].line = format!("request {} failed", id.to_uppercase()).into();
         entries[900].metadata = Labels::from_pairs([("parent", &*format!("00-{id}-01"))]);
         entries[1500].stream = Labels::from_pairs([("app", "a"), ("request", id)]);
-        let (mut table, options) =
-            (Table::new(), BlockOptions { line_page_bytes: 2000, ..BlockOptions::default() });
+        let mut table = Table::new();
+        let options = BlockOptions { line_page_bytes: 2000, ..BlockOptions::default() };
         table.flush_with(entries, &options, None, 0).await;
         let task = log_task(&format!(r#"{{app="a"}} |= anywhere("{id}")"#), 10);
         let mut result = table.querier(&Config::default()).query_logs(task, table.blocks()).await.unwrap();
@@ -154,15 +156,17 @@ async fn groups_by_large_dictionaries_without_lines() {
 /// Returns a querier over a block of several pages. Its stream `a` has JSON lines, and `b` has logfmt lines.
 async fn structured_block() -> (Querier, Vec<BlockRef>) {
     let entries = (0..600).flat_map(|row| {
-        let (status, ms, level) = (200 + 100 * (row % 4), row * 37 % 211, row % 3);
+        let status = 200 + 100 * (row % 4);
+        let ms = row * 37 % 211;
+        let level = row % 3;
         let json = format!(r#"{{"status":{status},"req":{{"ms":{ms}}},"level":"l{level}"}}"#);
         let logfmt = format!("status={status} took={ms}ms level=l{level}");
         let metadata = Labels::from_pairs([("user", row.to_string().as_str())]);
         let stream = Labels::from_pairs([("app", "b")]);
         [Entry { metadata, ..Entry::new(row, &json) }, Entry { stream, ..Entry::new(row, &logfmt) }]
     });
-    let (mut table, options) =
-        (Table::new(), BlockOptions { line_page_bytes: 2000, ..BlockOptions::default() });
+    let mut table = Table::new();
+    let options = BlockOptions { line_page_bytes: 2000, ..BlockOptions::default() };
     table.flush_with(entries, &options, Some(field_options()), 0).await;
     (table.querier(&Config::default()), table.blocks())
 }
@@ -277,7 +281,8 @@ async fn fills_cache_once_partial_scans_cost_full_scan() {
 async fn pipeline_error_fails_only_queries_covering_entry() {
     let mut table = Table::new();
     table.flush((0..40).map(|s| Entry::new(s, if s == 0 { "plain" } else { r#"{"user":"eve"}"# }))).await;
-    let (querier, blocks) = (table.querier(&Config::default()), table.blocks());
+    let querier = table.querier(&Config::default());
+    let blocks = table.blocks();
     let query = r#"sum by (user) (count_over_time({app="a"} | json [4s]))"#;
     // One of these queries scans the whole block to fill the cache.
     for start in [4, 8, 12, 16, 20, 0] {

@@ -119,7 +119,8 @@ mod tests {
             (r"\bqz\b", " qz "),
             (r"\bqz\b", "aqz "),
         ] {
-            let (regex, text) = (large_regex(suffix), format!("{text}{tail}"));
+            let regex = large_regex(suffix);
+            let text = format!("{text}{tail}");
             assert!(text.len() > SHORT_HAYSTACK_BYTES);
             assert_eq!(
                 regex.is_match(text.as_bytes()),

@@ -38,7 +38,8 @@ impl RemovalRules {
 
     /// Returns the minimum and maximum retention cutoff over the streams that the block may contain.
     pub(crate) fn cutoff_bounds(&self, summary: &BlockSummary) -> (Timestamp, Timestamp) {
-        let (mut earliest, mut latest) = (Timestamp::MAX, Timestamp::MIN);
+        let mut earliest = Timestamp::MAX;
+        let mut latest = Timestamp::MIN;
         let mut include = |cutoff: Timestamp| {
             earliest = earliest.min(cutoff);
             latest = latest.max(cutoff);

@@ -45,7 +45,8 @@ impl RulesCache {
         if let Some(cached) = self.cache.get(spec) {
             return Ok(cached);
         }
-        let (owned_spec, queries) = (spec.clone(), self.queries.clone());
+        let owned_spec = spec.clone();
+        let queries = self.queries.clone();
         let compile = move |_: &Cancellation| RemovalRules::compile_with(&owned_spec, &queries);
         let (compiled, _) = pool.run_for(tenant, compile).await?;
         self.cache.insert(spec.clone(), compiled.clone());

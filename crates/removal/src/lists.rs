@@ -132,7 +132,8 @@ impl DeleteLists {
             let (next, value) = change(&loaded)?;
             let Some(next) = next else { return Ok(value) };
             let Some(next) = self.create(tenant, next).await? else { continue };
-            let (base, generation) = (loaded.list.generation, next.generation);
+            let base = loaded.list.generation;
+            let generation = next.generation;
             match self.catalog.commit_deletes(tenant, base, generation).await {
                 Ok(_) => {
                     self.insert_cached(tenant, self.compile(tenant, next).await?);
@@ -173,7 +174,8 @@ impl DeleteLists {
 
     /// Compiles a list on a blocking thread, because it may have a thousand requests.
     async fn compile(&self, tenant: &TenantId, list: DeleteList) -> Result<Arc<CompiledList>> {
-        let (tenant, queries) = (tenant.clone(), self.queries.clone());
+        let tenant = tenant.clone();
+        let queries = self.queries.clone();
         let compile = move || Arc::new(CompiledList::new(&tenant, list, &queries));
         let compiled = skald_runtime::blocking(compile).await;
         compiled.map_err(|e| Error::internal(format!("failed to compile delete requests: {e}")))

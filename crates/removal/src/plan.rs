@@ -227,7 +227,8 @@ async fn count_expired(
 /// Estimates how much of `total` precedes `cutoff`, assuming a uniform distribution over the stream's time
 /// range. `cutoff` must be within that range.
 fn estimate_before(total: u64, stream: &StreamInfo, cutoff: Timestamp) -> u64 {
-    let (min, max) = (i128::from(stream.min_ts), i128::from(stream.max_ts));
+    let min = i128::from(stream.min_ts);
+    let max = i128::from(stream.max_ts);
     let estimate = i128::from(total) * (i128::from(cutoff) - min) / (max - min + 1);
     u64::try_from(estimate).unwrap_or(0)
 }
@@ -264,7 +265,8 @@ mod tests {
             let date = epoch_day(DAY_START);
             let path = block_path(date, &version.to_string());
             catalog.put_block(tenant, &path, finished.output.into()).await.unwrap();
-            let (summary, origin) = (finished.summary, BlockOrigin::default());
+            let summary = finished.summary;
+            let origin = BlockOrigin::default();
             let block = NewBlock { path, date, summary, origin, stream_ids: None };
             let commit = FlushCommit { blocks: vec![block], app_id: "i".into(), app_version: version };
             catalog.commit_flush(tenant, &commit).await.unwrap();

@@ -189,7 +189,8 @@ mod tests {
 
     #[test]
     fn lists_share_compiled_queries() {
-        let (cache, tenant) = (CompiledQueryCache::default(), TenantId::new("t").unwrap());
+        let cache = CompiledQueryCache::default();
+        let tenant = TenantId::new("t").unwrap();
         let query = |i: u64| format!(r#"{{app="a"}} |~ "x{i}+""#);
         let lists: Vec<_> =
             (1..20).map(|n| cache.compile_list(&tenant, (0..n).map(|i| rule(i, &query(i))))).collect();
@@ -201,7 +202,8 @@ mod tests {
 
     #[test]
     fn quarantines_and_counts_invalid_requests() {
-        let (cache, tenant) = (CompiledQueryCache::default(), TenantId::new("t").unwrap());
+        let cache = CompiledQueryCache::default();
+        let tenant = TenantId::new("t").unwrap();
         let large = format!(r#"{{app="a"}} |~ "{}""#, r"\\pL{50}".repeat(500));
         let rules = [r#"{app="a"}"#, "{", &large, r#"{app="b"}"#].map(|query| rule(1, query));
         let compiled = cache.compile_list(&tenant, rules.into_iter());
@@ -213,7 +215,8 @@ mod tests {
 
     #[test]
     fn enforces_tenant_regex_budget() {
-        let (cache, tenant) = (CompiledQueryCache::default(), TenantId::new("t").unwrap());
+        let cache = CompiledQueryCache::default();
+        let tenant = TenantId::new("t").unwrap();
         let query = |i: u64| format!(r#"{{app="a"}} |~ "\\pL{{2}}{i}""#);
         let compiled = cache.compile_list(&tenant, (0..1000).map(|i| rule(i, &query(i))));
         let applied = compiled.iter().filter(|d| !d.is_quarantined).count();

@@ -132,7 +132,8 @@ impl Connection {
             None => endpoint.connect_lazy(),
             Some(tls) => tls::channel(endpoint, uri("https")?, tls.clone()),
         };
-        let (token, config) = (AttachToken::default(), Arc::new(config.clone()));
+        let token = AttachToken::default();
+        let config = Arc::new(config.clone());
         Ok(Self { channel, token, peer: peer.into(), config, limits })
     }
 
@@ -149,7 +150,8 @@ impl Connection {
     /// Rejects a push that exceeds the message size limit. Tonic would abort the stream instead, which looks like
     /// a failure of the peer and makes clients retry.
     fn check_push_size(&self, message: &impl prost::Message) -> Result<()> {
-        let (bytes, limit) = (message.encoded_len(), self.limits.send);
+        let bytes = message.encoded_len();
+        let limit = self.limits.send;
         if bytes <= limit {
             return Ok(());
         }

@@ -87,7 +87,8 @@ impl QueryMemory {
     pub fn with_slow_clients(config: &QueryMemoryConfig, slow_clients: SlowClients) -> Self {
         let budget = MemoryBudget::new(config.budget as usize);
         let max_query_bytes = (config.max_query_bytes as usize).min(max_tenant_bytes(&budget));
-        let (wait, bounds) = (config.wait, config.bounds);
+        let wait = config.wait;
+        let bounds = config.bounds;
         let tenant_budgets = Mutex::default();
         Self(Arc::new(Inner { budget, max_query_bytes, wait, slow_clients, bounds, tenant_budgets }))
     }
@@ -247,7 +248,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn applies_backpressure_then_rejects() {
         let memory = memory(8000, 8000);
-        let (mut a, mut b) = (memory.new_reservation(), memory.new_reservation());
+        let mut a = memory.new_reservation();
+        let mut b = memory.new_reservation();
         a.grow_to(7000).unwrap();
         assert_eq!(b.grow_to(1200).unwrap_err().kind, Kind::LimitExceeded);
         let error = b.resize(1200).await.unwrap_err();
@@ -264,7 +266,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn tenant_cannot_exhaust_budget() {
         let memory = memory(8000, 8000);
-        let (a, b) = (TenantId::new("a").unwrap(), TenantId::new("b").unwrap());
+        let a = TenantId::new("a").unwrap();
+        let b = TenantId::new("b").unwrap();
         let mut reservations = [memory.new_tenant_reservation(&a), memory.new_tenant_reservation(&a)];
         reservations[0].grow_to(5000).unwrap();
         assert_eq!(reservations[1].resize(3000).await.unwrap_err().kind, Kind::LimitExceeded);

@@ -115,7 +115,8 @@ impl MetricResult {
 
     /// Decodes the output of [`MetricResult::pack`]. Returns `None` if it is malformed.
     pub fn unpack(partials: &[u8]) -> Option<Vec<&[u8]>> {
-        let (mut rest, mut aggregates) = (partials, Vec::new());
+        let mut rest = partials;
+        let mut aggregates = Vec::new();
         while !rest.is_empty() {
             let (len, after) = rest.split_first_chunk::<4>()?;
             let (aggregate, after) = after.split_at_checked(u32::from_le_bytes(*len) as usize)?;

@@ -120,7 +120,8 @@ impl DryRun {
                     .map_err(|error| error.message)
                     .and_then(|output| state.update(rule, output, time, group.limit()));
                 let error = result.as_ref().err().cloned();
-                let (group, rule) = (group.id.name.clone(), rule.rule.name().to_owned());
+                let group = group.id.name.clone();
+                let rule = rule.rule.name().to_owned();
                 outcomes.push(RuleOutcome { group, rule, samples: result.unwrap_or_default(), error });
             }
         }
@@ -200,7 +201,9 @@ mod tests {
             assert_eq!(outcomes[0].error, None);
             seen.push(dry_run.alerts().first().map(|alert| alert.is_firing));
         }
-        let (none, pending, firing) = (None, Some(false), Some(true));
+        let none = None;
+        let pending = Some(false);
+        let firing = Some(true);
         assert_eq!(seen, [none, none, none, pending, pending, firing, firing, none]);
         dry_run.evaluate(0, 3 * SECOND).await;
         assert_eq!(dry_run.alerts()[0].annotations["lines"], "0: {a=\"b\"} | app=\"x\"");
@@ -211,7 +214,8 @@ mod tests {
     fn schedules_groups_with_different_intervals() {
         let rules = "groups:\n- {name: a, interval: 30s, rules: [{record: r, expr: '1'}]}\n\
                      - {name: b, interval: 45s, rules: [{record: r, expr: '1'}]}\n";
-        let (groups, tenant) = (parse_file(rules).unwrap(), TenantId::new("t").unwrap());
+        let groups = parse_file(rules).unwrap();
+        let tenant = TenantId::new("t").unwrap();
         let dry_run =
             DryRun::new(&groups, &tenant, Arc::new(MockQueryClient), DryRunOptions::default()).unwrap();
         let next = [0, 30, 45, 60].map(|second| dry_run.next_evaluation(0, second * SECOND) / SECOND);

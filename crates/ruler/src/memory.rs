@@ -185,7 +185,8 @@ impl Account {
     }
 
     fn check_share(&self, usage: &Usage, bytes: usize) -> Result<()> {
-        let (total, held) = (self.budget.0.total, usage.accounts.get(&self.id).copied());
+        let total = self.budget.0.total;
+        let held = usage.accounts.get(&self.id).copied();
         let available = total - usage.bytes + held.unwrap_or(0);
         let fair_share = self.budget.fair_share(usage.accounts.len() + usize::from(held.is_none()));
         if bytes <= fair_share.clamp(available / 2, available) {

@@ -201,7 +201,8 @@ impl Notifier {
             }
         }
         for alertmanager in &alertmanagers {
-            let (alertmanager, stop) = (alertmanager.clone(), stop.clone());
+            let alertmanager = alertmanager.clone();
+            let stop = stop.clone();
             self.tasks.spawn(format!("ruler-notify {tenant}"), move |shutdown| async move {
                 tokio::select! {
                     biased;

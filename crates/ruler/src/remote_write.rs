@@ -176,7 +176,9 @@ impl RemoteWriter {
             }
         }
         for client in &clients {
-            let (client, wal, stop) = (client.clone(), wal.clone(), stop.clone());
+            let client = client.clone();
+            let wal = wal.clone();
+            let stop = stop.clone();
             let memory = self.memory.account("outgoing samples");
             self.tasks.spawn(format!("ruler-write {tenant}"), move |shutdown| async move {
                 tokio::select! {

@@ -226,7 +226,8 @@ impl Ruler {
     async fn run_sync_loop(self: &Arc<Self>) {
         let mut members = self.ownership.subscribe();
         let permits = Semaphore::new(MAX_CONCURRENT_SYNCS);
-        let (mut syncs, mut syncing) = (FuturesUnordered::new(), BTreeSet::new());
+        let mut syncs = FuturesUnordered::new();
+        let mut syncing = BTreeSet::new();
         let mut next_poll = Instant::now();
         loop {
             // A tenant that changes during its sync stays in the set until that sync has finished.
@@ -487,10 +488,12 @@ impl Ruler {
             external: self.external.clone(),
             pool: self.pool.clone(),
         };
-        let (label, tenant) = (self.metric_label(&group.id), group.id.tenant.as_str());
+        let label = self.metric_label(&group.id);
+        let tenant = group.id.tenant.as_str();
         let interval_seconds = group.interval as f64 / 1e9;
         let metrics = self.metrics.register_group(&label, tenant, group.rules.len(), interval_seconds);
-        let (context, stopped) = (self.context.clone(), stop.clone());
+        let context = self.context.clone();
+        let stopped = stop.clone();
         self.evaluations.spawn(format!("ruler-group {}", group.id.key()), move |shutdown| async move {
             tokio::select! {
                 biased;

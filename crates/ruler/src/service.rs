@@ -109,8 +109,9 @@ impl Rules for Ruler {
     ) -> Result<String> {
         validate_namespace(namespace)?;
         let request = self.begin_request(tenant, Access::Change).await?;
-        let (yaml, owned_namespace, group_policy) =
-            (yaml.to_owned(), namespace.to_owned(), policy.for_tenant(tenant));
+        let yaml = yaml.to_owned();
+        let owned_namespace = namespace.to_owned();
+        let group_policy = policy.for_tenant(tenant);
         let parse = move |request: &Request| {
             // The clauses of a policy were parsed separately, and together may exceed the regex budget. A group
             // that cannot be read back would disable its namespace, including the groups of other teams.
@@ -320,7 +321,9 @@ impl Ruler {
             Err(Error::invalid(format!("per-user {name} limit (limit: {limit} actual: {actual}) exceeded")))
         };
         check("rules per rule group", limits.ruler_max_rules_per_rule_group, group.rules.len())?;
-        let (mut others, mut other_bytes, mut replaced_bytes) = (0, 0, 0);
+        let mut others = 0;
+        let mut other_bytes = 0;
+        let mut replaced_bytes = 0;
         for (stored_namespace, groups) in self.rules.groups(tenant).await? {
             for stored in groups.iter().flatten() {
                 let bytes = stored.memory_bytes(&stored_namespace);

@@ -149,7 +149,8 @@ impl Simulation {
     /// Counts the application's lines in the query range that ends at `time`, excluding lines that arrive
     /// after `now`.
     fn count_lines(&self, alert: usize, time: Timestamp, now: Timestamp) -> usize {
-        let (time, now) = (time - self.start, now.saturating_sub(self.start));
+        let time = time - self.start;
+        let now = now.saturating_sub(self.start);
         let line_indexes = (time - RANGE).div_euclid(LINE_INTERVAL) + 1..=time.div_euclid(LINE_INTERVAL);
         let has_arrived = |line: &i64| {
             let delay = self.random(200 + alert as u64, *line) % QUERY_OFFSET as u64;
@@ -166,7 +167,8 @@ impl Simulation {
     /// Returns the timestamps at which the alert's query was scheduled, and asserts that none was skipped.
     fn evaluations(&self, alert: usize) -> Vec<Timestamp> {
         let queried = self.queried.lock()[&alert].clone();
-        let (first, last) = (*queried.first().unwrap(), *queried.last().unwrap());
+        let first = *queried.first().unwrap();
+        let last = *queried.last().unwrap();
         let times: Vec<_> = (first..=last).step_by(INTERVAL as usize).collect();
         for time in &times {
             assert!(queried.contains(time), "seed {}: missing evaluation at {time}", self.seed);
@@ -176,7 +178,8 @@ impl Simulation {
 
     /// Reference model: returns the firing spans that a single uninterrupted ruler would produce.
     fn expected_spans(&self, alert: usize) -> Vec<AlertSpan> {
-        let (mut active, mut spans) = (None, vec![]);
+        let mut active = None;
+        let mut spans = vec![];
         for query_time in self.evaluations(alert) {
             let time = query_time + QUERY_OFFSET;
             if self.count_all_lines(alert, query_time) > 0 {
@@ -440,7 +443,10 @@ impl Cluster {
 
 /// Returns a group with one alerting rule and one recording rule.
 fn group(alert: usize) -> RuleGroup {
-    let (interval, hold, offset, range) = (INTERVAL / MS, HOLD_DURATION / MS, QUERY_OFFSET / MS, RANGE / MS);
+    let interval = INTERVAL / MS;
+    let hold = HOLD_DURATION / MS;
+    let offset = QUERY_OFFSET / MS;
+    let range = RANGE / MS;
     let query = format!("count_over_time({{app=\"a{alert}\"}}[{range}ms])");
     parse_group(&format!(
         "name: g{alert}\ninterval: {interval}ms\nquery_offset: {offset}ms\nrules:\n\

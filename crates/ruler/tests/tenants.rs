@@ -81,7 +81,8 @@ fn start_ruler(store: &Arc<InMemory>, query_client: Arc<MockQueryClient>) -> Arc
         kubernetes: None,
         state_storage: store.clone(),
     };
-    let (config, tasks) = (Config { memory_budget: 4 << 20, ..Config::default() }, Tasks::new());
+    let config = Config { memory_budget: 4 << 20, ..Config::default() };
+    let tasks = Tasks::new();
     let ruler = Ruler::new(&config, dependencies, &tasks, &Registry::new()).unwrap();
     ruler.start(&tasks);
     ruler
@@ -147,7 +148,8 @@ async fn rule_over_memory_budget_fails_alone() {
         // Each evaluation fits, but resolved alerts accumulate.
         json!({ "alert": "A", "expr": TEAMS, "labels": { "time": "{{ now }}" }, "annotations": { "a": large } }),
     ];
-    let (greedy, other) = (Caller::for_tenant("greedy"), Caller::for_tenant("other"));
+    let greedy = Caller::for_tenant("greedy");
+    let other = Caller::for_tenant("other");
     for (index, mut rule) in rules.into_iter().enumerate() {
         let name = format!("case{index}");
         let kind = if rule.get("alert").is_some() { "alert" } else { "record" };
@@ -166,7 +168,8 @@ async fn rule_over_memory_budget_fails_alone() {
 #[tokio::test]
 async fn rejects_groups_over_memory_budget() {
     let ruler = start_ruler(&Arc::default(), Arc::default());
-    let (greedy, other) = (Caller::for_tenant("greedy"), Caller::for_tenant("other"));
+    let greedy = Caller::for_tenant("greedy");
+    let other = Caller::for_tenant("other");
     let rules = |bytes: usize| json!([{ "record": "r", "expr": SLOW, "labels": { "a": "x".repeat(bytes) } }]);
     assert!(greedy.set(&ruler, "g", rules(1 << 20)).await.unwrap_err().message.contains(SETTING));
     greedy.set(&ruler, "first", rules(100_000)).await.unwrap();
@@ -232,7 +235,8 @@ async fn slow_rules_do_not_hold_back_other_tenant() {
 #[tokio::test]
 async fn evaluates_group_under_stored_policy() {
     let store = Arc::default();
-    let (team, admin) = (Caller::for_team("team-a"), Caller::for_tenant("t"));
+    let team = Caller::for_team("team-a");
+    let admin = Caller::for_tenant("t");
     let annotations = json!({ "lines": "{{ samples 5 }}", "query": "{{ range query \"1\" }}got {{ .Labels.team }}{{ end }}" });
     let rules = json!([{ "alert": "A", "expr": TEAMS, "annotations": annotations }]);
     let first = start_ruler(&store, Arc::default());
@@ -250,7 +254,8 @@ async fn evaluates_group_under_stored_policy() {
 #[tokio::test]
 async fn group_keeps_policy_until_deleted() {
     let ruler = start_ruler(&Arc::default(), Arc::default());
-    let (team, admin) = (Caller::for_team("team-a"), Caller::for_tenant("t"));
+    let team = Caller::for_team("team-a");
+    let admin = Caller::for_tenant("t");
     team.set(&ruler, "g", alert(TEAMS)).await.unwrap();
     admin.set(&ruler, "g", json!([{ "alert": "Edited", "expr": TEAMS }])).await.unwrap();
     let states = team.wait_for(&ruler, "\"alertname\":\"Edited\"").await;
@@ -264,12 +269,15 @@ async fn group_keeps_policy_until_deleted() {
 #[tokio::test]
 async fn hides_groups_outside_policy() {
     let ruler = start_ruler(&Arc::default(), Arc::default());
-    let (a, b, admin) = (Caller::for_team("team-a"), Caller::for_team("team-b"), Caller::for_tenant("t"));
+    let a = Caller::for_team("team-a");
+    let b = Caller::for_team("team-b");
+    let admin = Caller::for_tenant("t");
     for (caller, name) in [(&a, "of-alpha"), (&b, "of-b"), (&admin, "of-admin")] {
         caller.set(&ruler, name, alert(TEAMS)).await.unwrap();
     }
     wait_until("all alerts", async || admin.states(&ruler).await.matches("activeAt").count() == 4).await;
-    let (tenant, policy) = (&a.tenant, &a.policy);
+    let tenant = &a.tenant;
+    let policy = &a.policy;
     let listed = ruler.groups(tenant, policy, &GroupFilter::default()).await.unwrap();
     let seen = [listed, a.states(&ruler).await, ruler.alerts(tenant, policy).await.unwrap()].concat();
     assert!(seen.contains("of-alpha") && seen.contains("team-a"), "{seen}");

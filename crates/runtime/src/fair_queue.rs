@@ -263,7 +263,8 @@ mod tests {
     #[tokio::test]
     async fn bounds_queue_and_skips_cancelled_waiters() {
         let queue = queue(2);
-        let (a, b) = ("a", "b");
+        let a = "a";
+        let b = "b";
         let (permit, waited) = queue.acquire(&a, 1).await.unwrap();
         assert_eq!(waited, Duration::ZERO);
         let mut first = Box::pin(queue.acquire(&a, 1));

@@ -136,7 +136,8 @@ impl ServerMetrics {
     /// # Errors
     /// Fails if the metrics are already registered.
     pub fn new(registry: &Registry) -> prometheus::Result<Self> {
-        let (factory, label) = (MetricFactory(registry), &["protocol"]);
+        let factory = MetricFactory(registry);
+        let label = &["protocol"];
         Ok(Self {
             panics: factory.counter("loki_panic_total", "Panics in request handlers.")?,
             connections: factory.gauge_vec("loki_tcp_connections", "Open TCP connections.", label)?,
@@ -744,8 +745,10 @@ mod tests {
 
     #[tokio::test]
     async fn shutdown_drains_inflight_requests() {
-        let (entered, release) = (Arc::new(Notify::new()), Arc::new(Notify::new()));
-        let (entered_signal, release_signal) = (entered.clone(), release.clone());
+        let entered = Arc::new(Notify::new());
+        let release = Arc::new(Notify::new());
+        let entered_signal = entered.clone();
+        let release_signal = release.clone();
         let handler = move || async move {
             entered_signal.notify_one();
             release_signal.notified().await;

@@ -118,7 +118,8 @@ mod tests {
         let pool = Arc::new(WorkPool::new(2));
         let running = Arc::new(AtomicUsize::new(0));
         let tasks = (0..8).map(|_| {
-            let (pool, running) = (pool.clone(), running.clone());
+            let pool = pool.clone();
+            let running = running.clone();
             tokio::spawn(async move {
                 pool.run(move |_| {
                     let concurrent = running.fetch_add(1, Ordering::SeqCst) + 1;

@@ -206,8 +206,9 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn evicts_slowest_client_first() {
         let clients = SlowClients::default();
-        let (stalled, slow, paused) =
-            (start_transfer(&clients), start_transfer(&clients), start_transfer(&clients));
+        let stalled = start_transfer(&clients);
+        let slow = start_transfer(&clients);
+        let paused = start_transfer(&clients);
         paused.pause();
         assert!(!clients.evict_slowest(), "no client is lagging yet");
         for _ in 0..10 {
@@ -225,7 +226,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn caps_credit_from_fast_transfer() {
         let clients = SlowClients::default();
-        let (start, transfer) = (Instant::now(), start_transfer(&clients));
+        let start = Instant::now();
+        let transfer = start_transfer(&clients);
         transfer.record_bytes(100 * MIN_BYTES_PER_SECOND);
         assert_eq!(transfer.disconnected(|| 30 * SECOND).await, DisconnectReason::TimedOut);
         // The client earns only one second of credit (`MAX_CREDIT`), and then lags for 30 seconds.
@@ -235,7 +237,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn paused_transfer_does_not_lag() {
         let clients = SlowClients::default();
-        let (start, transfer) = (Instant::now(), start_transfer(&clients));
+        let start = Instant::now();
+        let transfer = start_transfer(&clients);
         transfer.pause();
         advance(100 * SECOND).await;
         transfer.resume();
@@ -246,7 +249,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn evicts_lagging_client_to_free_memory() {
-        let (clients, memory) = (SlowClients::default(), MemoryBudget::new(640));
+        let clients = SlowClients::default();
+        let memory = MemoryBudget::new(640);
         let stalled = start_transfer(&clients);
         let held = memory.try_reserve(600).unwrap();
         let holder = tokio::spawn(async move {

@@ -196,8 +196,10 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn ticks_until_cancelled() {
         let tasks = Tasks::new();
-        let (ticked, count) = (Arc::new(Notify::new()), Arc::new(Mutex::new(0)));
-        let (ticked_signal, counter) = (ticked.clone(), count.clone());
+        let ticked = Arc::new(Notify::new());
+        let count = Arc::new(Mutex::new(0));
+        let ticked_signal = ticked.clone();
+        let counter = count.clone();
         tasks.spawn_every("tick", Duration::from_secs(60), move || {
             *counter.lock() += 1;
             ticked_signal.notify_one();

@@ -44,7 +44,8 @@ async fn serve(router: Router) -> std::net::SocketAddr {
     let server = Server::bind("http", "127.0.0.1", 0, "x").await.unwrap();
     let address = server.address();
     let metrics = ServerMetrics::new(&Registry::new()).unwrap();
-    let (limits, stop) = (ConnectionLimits::default(), CancellationToken::new());
+    let limits = ConnectionLimits::default();
+    let stop = CancellationToken::new();
     tokio::spawn(server.serve(router, limits, metrics, stop, Duration::ZERO));
     address
 }

@@ -70,7 +70,9 @@ impl Cluster {
     /// Submits a delete request for everything that `query` matches up to now, without recording it in the
     /// history. Returns the request ID.
     pub async fn delete(&self, query: &str) -> Result<String> {
-        let (tenant, query, end) = (self.0.tenant.clone(), query.to_owned(), self.now());
+        let tenant = self.0.tenant.clone();
+        let query = query.to_owned();
+        let end = self.now();
         let result = self
             .0
             .deletes

@@ -189,7 +189,8 @@ impl Cluster {
             retention_enabled: !cluster_config.retention.is_zero(),
             ..Default::default()
         };
-        let (reader_clock, view) = (Arc::new(clock.fork()), views[DISTRIBUTORS.len()].1.clone());
+        let reader_clock = Arc::new(clock.fork());
+        let view = views[DISTRIBUTORS.len()].1.clone();
         let frontend =
             Frontend::new(&config, memory, reader_clock, provider.clone(), catalog.clone(), view, &registry)
                 .expect("failed to create frontend");
@@ -345,7 +346,8 @@ impl Cluster {
     /// Builds an up-to-date cluster view whose ingester links originate at `caller`.
     pub(crate) fn view_for(&self, caller: &str) -> View {
         let members = self.0.members.lock();
-        let (mut ingesters, mut absent) = (Vec::new(), Vec::new());
+        let mut ingesters = Vec::new();
+        let mut absent = Vec::new();
         for (name, member) in members.iter() {
             if member.running.is_none() {
                 absent.push(AbsentIngester { name: name.clone(), zone: String::new() });

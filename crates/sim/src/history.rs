@@ -43,7 +43,8 @@ pub fn parse_entry_id(line: &[u8]) -> Option<u64> {
 
 /// Builds a push request for `entries`. Every third entry gets structured metadata.
 pub fn build_push(entries: &[Entry]) -> Push {
-    let (mut body, mut metadata) = (Vec::new(), Vec::new());
+    let mut body = Vec::new();
+    let mut metadata = Vec::new();
     let mut push = Push::default();
     for (app, name) in APPS.iter().enumerate() {
         let start = push.entries.refs.len() as u32;
@@ -147,7 +148,8 @@ impl History {
     pub fn begin_push(&mut self, entries: &[Entry], now: Timestamp) -> PendingPush {
         let mut push = PendingPush::default();
         for entry in entries {
-            let (record, deletes) = (&mut self.entries[entry.id as usize], &self.deletes[entry.app]);
+            let record = &mut self.entries[entry.id as usize];
+            let deletes = &self.deletes[entry.app];
             record.push_count += 1;
             if deletes.in_flight > 0 || deletes.uncertain_until > now {
                 record.status = EntryStatus::Indeterminate;

@@ -153,7 +153,8 @@ impl Cluster {
         let crash_second = self.now() / 1_000_000_000;
         self.update_member(name, |m| (m.is_on_ring, m.is_disk_lost) = (false, true));
         trace_event!(self.0.trace, "{name} lost its disk");
-        let (cluster, name) = (self.clone(), name.to_owned());
+        let cluster = self.clone();
+        let name = name.to_owned();
         self.0.tasks.spawn(async move {
             // The 30 seconds allow for distributor clocks, which set receive times, being ahead.
             while !cluster.peers_flushed_through(&name, crash_second + 30).await {
@@ -273,7 +274,8 @@ impl Cluster {
                 RingRanker { topology: topology.clone(), limits: limits.clone(), name: name.to_owned() };
             let is_standalone = self.0.config.ingesters.len() == 1 && self.0.config.replication_factor == 1;
             let ranker = (!is_standalone).then(|| Arc::new(ranker) as Arc<dyn ReplicaRanker>);
-            let (config, memory) = (self.ingester_config(name, &dir), QueryMemory::default());
+            let config = self.ingester_config(name, &dir);
+            let memory = QueryMemory::default();
             let start = Ingester::start(config, memory, clock, limits, &registry, open_table, |_| ranker);
             match Box::pin(start).await {
                 Ok(ingester) => {

@@ -32,7 +32,11 @@ fn main() -> ExitCode {
     let args = Args::parse();
     #[expect(clippy::disallowed_methods, reason = "measures the simulation's speed in wall-clock time")]
     let started_at = Instant::now();
-    let (mut events, mut acknowledged, mut succeeded, mut failed, mut failed_seeds) = (0, 0, 0, 0, 0);
+    let mut events = 0;
+    let mut acknowledged = 0;
+    let mut succeeded = 0;
+    let mut failed = 0;
+    let mut failed_seeds = 0;
     let mut runs = 0u64;
     for seed in args.from..args.from.saturating_add(args.seeds) {
         let outcome = run(seed, args.events);

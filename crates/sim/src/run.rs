@@ -130,7 +130,9 @@ struct Driver {
 
 impl Driver {
     async fn run_workload(&self) {
-        let (mut has_joined, mut has_left, mut has_lost_disk) = (false, false, false);
+        let mut has_joined = false;
+        let mut has_left = false;
+        let mut has_lost_disk = false;
         if self.profile.clock_skew && !self.profile.is_fault_free {
             self.skew_clocks();
         }
@@ -378,7 +380,8 @@ impl Driver {
                 cluster.check(Err("liveness: compaction failed without injected faults".to_owned()));
             }
         }
-        let (stored, history) = (cluster.read_table().await, cluster.history());
+        let stored = cluster.read_table().await;
+        let history = cluster.history();
         cluster.check(check_parquet_readable(&history, &stored));
         let stored = stored.unwrap_or_default();
         cluster.check(check_durability(&history, &stored));

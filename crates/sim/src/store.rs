@@ -56,7 +56,9 @@ impl SimStore {
 impl ObjectStore for SimStore {
     async fn put_opts(&self, location: &Path, payload: PutPayload, opts: PutOptions) -> Result<PutResult> {
         self.network.wait_until_thawed(&self.process).await;
-        let (inner, trace, process) = (self.inner.clone(), self.trace.clone(), self.process.clone());
+        let inner = self.inner.clone();
+        let trace = self.trace.clone();
+        let process = self.process.clone();
         let path = location.clone();
         let is_slow = rng::chance(self.slow_put_probability);
         #[expect(

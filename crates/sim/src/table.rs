@@ -29,7 +29,8 @@ pub(crate) async fn read_rows(
         read_block(&file, &mut rows).map_err(|e| format!("{path}: {e}"))?;
         let meta = BlockMeta::parse(&file, file.len() as u64).map_err(|e| format!("{path}: {e}"))?;
         if meta.rows() as usize != rows.len() - rows_before {
-            let (declared, found) = (meta.rows(), rows.len() - rows_before);
+            let declared = meta.rows();
+            let found = rows.len() - rows_before;
             return Err(format!("{path}: footer declares {declared} rows, Parquet reader found {found}"));
         }
     }

@@ -33,7 +33,9 @@ struct Events {
 
 impl Trace {
     pub(crate) fn new(print_events: bool) -> Self {
-        let (started_at, recent, hasher) = (Instant::now(), VecDeque::new(), Xxh3::new());
+        let started_at = Instant::now();
+        let recent = VecDeque::new();
+        let hasher = Xxh3::new();
         Self(Arc::new(Mutex::new(Events { started_at, recent, hasher, count: 0, print_events })))
     }
 

@@ -97,7 +97,8 @@ fn assert_queries_match(ingesters: &[&'static str]) {
 
 impl<'a> Fixture<'a> {
     async fn new(seed: u64, ingesters: &[&'static str], report: &'a mut Report) -> Self {
-        let (mut random, defaults) = (Generator::new(seed), ClusterConfig::default());
+        let mut random = Generator::new(seed);
+        let defaults = ClusterConfig::default();
         let config = ClusterConfig {
             // Shortly after the newest generated entry, at the start of a flush interval.
             start: skald_model::time::DAY + 7200 * SECOND,
@@ -273,7 +274,8 @@ impl<'a> Fixture<'a> {
     /// Checks that a summary covers exactly the entries that the log query returns.
     async fn check_summary(&mut self, task: &LogTask) {
         let name = self.random.pick(&["app", "level", "status"]);
-        let (shapes, sample) = (self.random.chance(50), self.random.chance(50));
+        let shapes = self.random.chance(50);
+        let sample = self.random.chance(50);
         let spec = SummarySpec { group_by: vec![name.to_owned()], shapes, step: 60 * SECOND, sample };
         let stored: BTreeMap<_, _> = self.retained.iter().map(|entry| (entry.key(), entry)).collect();
         let mut expected = BTreeMap::<Labels, Summary>::new();
@@ -318,7 +320,8 @@ impl<'a> Fixture<'a> {
     }
 
     async fn check_metric_query(&mut self, query: &str, steps: Steps) {
-        let (frontend, start) = (self.cluster.frontend(), steps.start());
+        let frontend = self.cluster.frontend();
+        let start = steps.start();
         let request = range_query(query, start, steps.end(), steps.step());
         let response = if steps.is_instant() {
             let RangeQuery { tenant, policy, query, limit, direction, tags, .. } = request;
@@ -351,7 +354,8 @@ impl<'a> Fixture<'a> {
     }
 
     fn fail(&mut self, query: &str, difference: &str, actual: &str, expected: &str) {
-        let (seed, layout) = (self.seed, self.layout.join("; "));
+        let seed = self.seed;
+        let layout = self.layout.join("; ");
         self.report.failures.push(format!(
             "seed {seed}\nquery: {query}\nlayout: {layout}\ndifference: {difference}\n\
              frontend: {actual}\nplain scan: {expected}"
@@ -385,9 +389,12 @@ fn without_ties_between_streams(query: String) -> String {
 fn build_push(entries: &[Entry]) -> Push {
     let mut entries: Vec<_> = entries.iter().collect();
     entries.sort_by_key(|entry| &entry.stream);
-    let (mut push, mut body, mut metadata) = (Push::default(), Vec::new(), Vec::new());
+    let mut push = Push::default();
+    let mut body = Vec::new();
+    let mut metadata = Vec::new();
     for stream in entries.chunk_by(|a, b| a.stream == b.stream) {
-        let (labels, start) = (PushLabels::Set(stream[0].stream.clone()), push.entries.refs.len() as u32);
+        let labels = PushLabels::Set(stream[0].stream.clone());
+        let start = push.entries.refs.len() as u32;
         push.streams.push(PushStream { labels, entries: start..start + stream.len() as u32 });
         for entry in stream {
             push.entries.refs.push(EntryRef {

@@ -87,7 +87,8 @@ async fn flush_all(cluster: &Cluster) {
 
 /// Asserts that the table is readable and contains every acknowledged entry. Returns its rows.
 async fn assert_durable(cluster: &Cluster) -> Vec<Entry> {
-    let (history, stored) = (cluster.history(), cluster.read_table().await);
+    let history = cluster.history();
+    let stored = cluster.read_table().await;
     cluster.check(check_parquet_readable(&history, &stored));
     let stored = stored.expect("failed to read table");
     cluster.check(check_durability(&history, &stored));
@@ -283,7 +284,8 @@ fn entries_pushed_again_after_delete_survive() {
     for is_flushed in [false, true] {
         scenario(18, || async {
             let cluster = start().await;
-            let (entries, others) = (cluster.new_entries(1, 3), cluster.entry_per_app());
+            let entries = cluster.new_entries(1, 3);
+            let others = cluster.entry_per_app();
             cluster.push(0, &[&entries[..], &others].concat()).await.expect("push failed");
             if is_flushed {
                 flush_all(&cluster).await;
@@ -394,7 +396,8 @@ fn cache_key_covers_flushes_deletes_and_retention() {
         let config = ClusterConfig { start, retention: Duration::from_secs(300), ..ClusterConfig::default() };
         let cluster = start_with(config).await;
         // Both blocks cover the same time range, so that the range does not distinguish the cache keys.
-        let (old, new) = (cluster.now() - 200 * SECOND, cluster.now());
+        let old = cluster.now() - 200 * SECOND;
+        let new = cluster.now();
         // Each round lists the streams that get an old entry, those that get a new one, and the `app` labels
         // that a series request must then return. Streams 0 to 5 have the labels `a` to `f`.
         let rounds: [(&[usize], &[usize], &[&str]); 2] = [

@@ -9,7 +9,8 @@ use skald_sim::run::run;
 const SEEDS_PER_TEST: u64 = 50;
 
 fn assert_invariants_hold(seeds: std::ops::Range<u64>) {
-    let (mut acknowledged, mut succeeded) = (0, 0);
+    let mut acknowledged = 0;
+    let mut succeeded = 0;
     for seed in seeds {
         let outcome = run(seed, false);
         let tail = || outcome.trace_tail[outcome.trace_tail.len().saturating_sub(60)..].join("\n");
@@ -43,7 +44,8 @@ fn invariants_hold_for_seed_range_4() {
 #[test]
 fn same_seed_reproduces_trace() {
     for seed in [1, 5, 23, 77, 1234] {
-        let (first, second) = (run(seed, false), run(seed, false));
+        let first = run(seed, false);
+        let second = run(seed, false);
         if first.trace_digest != second.trace_digest {
             let differs = |(a, b): &(&String, &String)| a != b;
             let first_difference = first.trace_tail.iter().zip(&second.trace_tail).find(differs);

@@ -374,7 +374,8 @@ impl Config {
         self.compactor.compaction.validate().map_err(Error)?;
         if let Some(archive) = self.compactor.archive() {
             archive.validate("compactor.archive").map_err(Error)?;
-            let (archive_location, tables) = (archive.location(), self.common.storage.location());
+            let archive_location = archive.location();
+            let tables = self.common.storage.location();
             let is_within = |a: &str, b: &str| {
                 a.strip_prefix(b).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
             };
@@ -386,8 +387,8 @@ impl Config {
         }
         // The vacuum deletes a file that stays unreferenced for `delay`. An uploaded block is unreferenced
         // until its flush commits, so the delay must exceed the longest flush by a safe margin.
-        let (delay, abandon_after) =
-            (self.compactor.compaction.retention_delete_delay, self.ingester.flush_abandon_after);
+        let delay = self.compactor.compaction.retention_delete_delay;
+        let abandon_after = self.ingester.flush_abandon_after;
         if abandon_after * 4 > delay {
             return Err(Error(format!(
                 "compactor.retention_delete_delay ({delay:?}) must be at least 4 * ingester.flush_abandon_after \

@@ -269,7 +269,8 @@ impl Node {
         let gate = StartupGate { router: router.clone(), process: process.clone() };
         let gate = Router::new().fallback(dispatch).with_state(gate);
         if let Some(otlp) = otlp {
-            let (tls, address) = (http.has_tls().then_some(true), otlp.address());
+            let tls = http.has_tls().then_some(true);
+            let address = otlp.address();
             tracing::info!(protocol = otlp.protocol(), tls, %address, "listening");
             http = http.with_secondary(otlp, otlp::router(gate.clone()));
         }
@@ -346,7 +347,8 @@ impl Node {
         // Let the roles of this process call each other.
         context.publish(roles.handles.services.clone());
 
-        let (cluster, ingester) = (context.cluster.clone(), roles.handles.ingester.clone());
+        let cluster = context.cluster.clone();
+        let ingester = roles.handles.ingester.clone();
         if ingester.is_some() {
             LastStart::record(&config, self.address)?;
         }

@@ -45,7 +45,9 @@ fn write_plan(out: &mut String, tenant: &TenantId, plan: &RetentionPlan) {
         let _ = writeln!(out, "  nothing to remove");
     }
     for expired in &plan.by_rule {
-        let (rule, entries, streams) = (&expired.rule, expired.entries, expired.streams);
+        let rule = &expired.rule;
+        let entries = expired.entries;
+        let streams = expired.streams;
         let size = format_bytes(expired.bytes);
         let _ = writeln!(out, "  {rule}: {entries} entries in {streams} streams, {size} of lines");
     }

@@ -92,7 +92,8 @@ async fn list_fields(args: &TableArgs) -> Result<()> {
     for (name, usage) in usage_store.load(&table.tenant, SystemClock.now().div_euclid(SECOND)).await? {
         fields.entry(name).or_default().usage = usage;
     }
-    let (mut total_bytes, mut compacted) = (0, 0);
+    let mut total_bytes = 0;
+    let mut compacted = 0;
     for block in snapshot.blocks.iter() {
         let meta = table.catalog.open_block(&table.tenant, block).await?;
         let meta = meta.with_context(|| format!("failed to read {}", block.path))?;

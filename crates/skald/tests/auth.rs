@@ -30,7 +30,8 @@ fn push(server: &Server, headers: &[(&str, &str)]) -> u16 {
 fn enforces_and_reloads_auth_file() {
     let dir = tempfile::tempdir().unwrap();
     let users = dir.path().join("users.yaml");
-    let (token, password) = (hash_secret(&["--token"], TOKEN), hash_secret(&[], "pass word"));
+    let token = hash_secret(&["--token"], TOKEN);
+    let password = hash_secret(&[], "pass word");
     let agent = format!("tokens: [{{name: agent, {token}, tenants: [a], permissions: [write]}}]\n");
     let reader = format!("users: [{{name: reader, {password}, tenants: [a, b], permissions: [read]}}]\n");
     std::fs::write(&users, &agent).unwrap();

@@ -111,7 +111,8 @@ fn paginates_large_results() {
     let mut input = String::new();
     let mut expected = Vec::new();
     for index in 0..12_000i64 {
-        let (time, app) = (start + index / 4, index % 3);
+        let time = start + index / 4;
+        let app = index % 3;
         let line = format!("line {index:05}");
         input +=
             &format!("{{\"timestamp\":\"{time}\",\"line\":\"{line}\",\"labels\":{{\"app\":\"{app}\"}}}}\n");

@@ -203,7 +203,8 @@ fn hides_expired_entries() {
     let file = file.to_str().unwrap();
     let data = dir.path().join("data");
     let server = Server::start(&data, &["--config.file", file]);
-    let (old, new) = (now() - 3 * HOUR, now() - HOUR / 2);
+    let old = now() - 3 * HOUR;
+    let new = now() - HOUR / 2;
     server.push(&[(old, "old"), (new, "new")]);
     push(&server, "old", &[(old, "x")]);
     push(&server, "kept", &[(old, "y")]);

@@ -38,7 +38,8 @@ impl Grafana {
 
     /// Sends a request with the time range in nanoseconds, as the data source does.
     fn explore_request(&self, path: &str, params: &[(&str, &str)], headers: &[(&str, &str)]) -> Value {
-        let (start, end) = (self.start.to_string(), self.end.to_string());
+        let start = self.start.to_string();
+        let end = self.end.to_string();
         let mut all_params = vec![("start", start.as_str()), ("end", end.as_str())];
         all_params.extend(params);
         self.get_json(path, &all_params, headers)
@@ -46,7 +47,8 @@ impl Grafana {
 
     /// Sends a request with an RFC 3339 time range and a query tag, as Logs Drilldown does.
     fn drilldown_request(&self, path: &str, params: &[(&str, &str)]) -> Value {
-        let (start, end) = (rfc3339(self.start), rfc3339(self.end));
+        let start = rfc3339(self.start);
+        let end = rfc3339(self.end);
         let mut all_params = vec![("start", start.as_str()), ("end", end.as_str())];
         all_params.extend(params);
         self.get_json(path, &all_params, &[("X-Query-Tags", "Source=grafana-lokiexplore-app")])
@@ -59,7 +61,8 @@ fn push_services(server: &Server, start: i64, lines: i64) {
     let levels = ["info", "error", "warn"];
     let json: Vec<Value> = (0..lines)
         .map(|i| {
-            let (time, level) = ((start + i * SECOND).to_string(), levels[i as usize % 3]);
+            let time = (start + i * SECOND).to_string();
+            let level = levels[i as usize % 3];
             let line = json!({"msg": format!("order {i}"), "req": {"ms": i}}).to_string();
             json!([time, line, {"detected_level": level, "trace_id": format!("t{i}")}])
         })
@@ -178,7 +181,8 @@ fn check_log_context(grafana: &Grafana) {
     let row = grafana.start + 10 * SECOND;
     let window = 7200 * SECOND;
     let lines = |direction: &str, start: i64, end: i64| {
-        let (start, end) = (start.to_string(), end.to_string());
+        let start = start.to_string();
+        let end = end.to_string();
         let params = [
             ("query", r#"{pod="mail-0",service_name="mail"}"#),
             ("direction", direction),

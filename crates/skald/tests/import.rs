@@ -37,7 +37,8 @@ impl ThrottlingProxy {
         std::thread::spawn(move || {
             for client in listener.incoming().map_while(Result::ok) {
                 let Ok(upstream) = TcpStream::connect(&server) else { return };
-                let (to_client, from_server) = (client.try_clone().unwrap(), upstream.try_clone().unwrap());
+                let to_client = client.try_clone().unwrap();
+                let from_server = upstream.try_clone().unwrap();
                 let shared = shared.clone();
                 std::thread::spawn(move || shared.copy(client, upstream));
                 std::thread::spawn(move || {
@@ -170,7 +171,8 @@ fn resumes_import_after_kills() {
         std::fs::create_dir_all(&path).unwrap();
         path
     };
-    let (old, new) = (create_dir("old"), create_dir("new"));
+    let old = create_dir("old");
+    let new = create_dir("new");
     // The target would reject entries this old from a regular client.
     let start = (now() / SECOND - 40 * 86_400) * SECOND;
     let limits = format!("reject_old_samples: false, max_entries_limit_per_query: {PAGE_SIZE}");
@@ -219,7 +221,8 @@ fn count(server: &Server, query: &str) -> u64 {
 
 #[test]
 fn does_not_duplicate_entries_written_to_both_servers() {
-    let ((dir, source), (_dir, target)) = (Server::start_temp(&[]), Server::start_temp(&[]));
+    let (dir, source) = Server::start_temp(&[]);
+    let (_dir, target) = Server::start_temp(&[]);
     let time = now() - 60 * SECOND;
     let stream = |labels: Value, lines: &[&str], metadata: Value| {
         let values: Vec<_> = lines.iter().map(|line| json!([time.to_string(), line, metadata])).collect();
@@ -264,7 +267,8 @@ fn does_not_duplicate_entries_written_to_both_servers() {
 /// 504, or with an empty result if the request has the flag `categorize-labels`.
 fn start_size_limiting_proxy(server: &Server, max_bytes: usize) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let (address, server) = (listener.local_addr().unwrap(), server.address().to_owned());
+    let address = listener.local_addr().unwrap();
+    let server = server.address().to_owned();
     std::thread::spawn(move || {
         for mut client in listener.incoming().map_while(Result::ok) {
             let head =
@@ -273,7 +277,8 @@ fn start_size_limiting_proxy(server: &Server, max_bytes: usize) -> String {
             if head.is_empty() {
                 continue;
             }
-            let (mut upstream, mut response) = (TcpStream::connect(&server).unwrap(), Vec::new());
+            let mut upstream = TcpStream::connect(&server).unwrap();
+            let mut response = Vec::new();
             upstream.write_all(format!("{head}Connection: close\r\n\r\n").as_bytes()).unwrap();
             upstream.read_to_end(&mut response).unwrap();
             if response.len() > max_bytes {
@@ -290,7 +295,8 @@ fn start_size_limiting_proxy(server: &Server, max_bytes: usize) -> String {
 
 #[test]
 fn imports_from_source_that_limits_response_size() {
-    let ((dir, source), (_dir, target)) = (Server::start_temp(&[]), Server::start_temp(&[]));
+    let (dir, source) = Server::start_temp(&[]);
+    let (_dir, target) = Server::start_temp(&[]);
     let time = now() - 60 * SECOND;
     // Small lines, then large ones, then more lines with one timestamp than fit in a response.
     let small = (0..300).map(|i| (i, "x".repeat(1000)));
@@ -299,7 +305,8 @@ fn imports_from_source_that_limits_response_size() {
     let values: Vec<_> =
         small.chain(large).chain(tied).map(|(i, line)| json!([(time + i).to_string(), line])).collect();
     push(&source, &[json!({ "stream": { "app": "a" }, "values": values })]);
-    let (from, to) = (start_size_limiting_proxy(&source, 100_000), format!("http://{}", target.address()));
+    let from = start_size_limiting_proxy(&source, 100_000);
+    let to = format!("http://{}", target.address());
     let output = skald(&["import", "--from", &from, "--addr", &to, "--since", "10m"])
         .current_dir(&dir)
         .output()
@@ -315,7 +322,8 @@ const BLOCKING_POLICY: &str = r#"policy_stream_mapping: { closed: [{ selector: '
 #[test]
 fn reports_entries_rejected_by_target() {
     let dir = tempfile::tempdir().unwrap();
-    let (old, new) = (dir.path().join("old"), dir.path().join("new"));
+    let old = dir.path().join("old");
+    let new = dir.path().join("new");
     let source = Server::start(&old, &[]);
     let time = now() - 60 * SECOND;
     push(

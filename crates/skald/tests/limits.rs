@@ -96,7 +96,8 @@ fn reloads_tenant_limits_at_runtime() {
 #[test]
 fn defaults_accept_what_loki_strict_rejects() {
     let (_dir, server) = start("", "overrides: {strict: {loki_strict: true}}");
-    let (t, hour) = (now(), 3_600_000_000_000);
+    let t = now();
+    let hour = 3_600_000_000_000;
     let line = "x".repeat(200_000);
     let large: Vec<_> = (0..40).map(|i| (t + i, line.as_str())).collect();
     let file = |i| json!({"stream": {"app": "files", "filename": format!("{i}.log")}, "values": [[t.to_string(), "x"]]});
@@ -181,7 +182,8 @@ fn serves_multi_tenant_queries() {
     let series = server.tenant_request("a|b", "/loki/api/v1/series", None).1;
     assert_contains(&series, &[r#""__tenant_id__":"a""#, r#""__tenant_id__":"b""#]);
     // `{app="x"}` and `{app="x",__tenant_id__="b"}`, URL-encoded.
-    let (all, only_b) = ("%7Bapp%3D%22x%22%7D", "%7Bapp%3D%22x%22%2C__tenant_id__%3D%22b%22%7D");
+    let all = "%7Bapp%3D%22x%22%7D";
+    let only_b = "%7Bapp%3D%22x%22%2C__tenant_id__%3D%22b%22%7D";
     let get_json = |path: &str, query: &str| {
         let (status, body, _) =
             server.tenant_request("a|b", &format!("/loki/api/v1/{path}?query={query}&since=1h"), None);

@@ -47,8 +47,10 @@ fn days_ago(days: i64) -> i64 {
 
 #[test]
 fn pushing_directory_twice_stores_its_text_files_once() {
-    let ((_dir, server), logs) = (Server::start_temp(&[]), tempfile::tempdir().unwrap());
-    let (time, file) = (days_ago(2), logs.path().join("b.log"));
+    let (_dir, server) = Server::start_temp(&[]);
+    let logs = tempfile::tempdir().unwrap();
+    let time = days_ago(2);
+    let file = logs.path().join("b.log");
     let line = format!("{} retrying", rfc3339::format(time));
     let lines = ["banner", &line, &line, "", "Traceback"];
     std::fs::write(&file, lines.join("\n")).unwrap();
@@ -66,7 +68,8 @@ fn pushing_directory_twice_stores_its_text_files_once() {
 #[test]
 fn old_file_is_stored_now_or_imported() {
     let (dir, server) = Server::start_temp(&["--set", "limits_config.reject_old_samples_max_age=24h"]);
-    let (time, file) = (days_ago(2), dir.path().join("a.log"));
+    let time = days_ago(2);
+    let file = dir.path().join("a.log");
     std::fs::write(&file, format!("{} old\n", rfc3339::format(time))).unwrap();
     let (code, stderr) = push(&server, &[], &file);
     assert_eq!((code, stderr.matches("--timestamps line").count()), (Some(0), 1), "{stderr}");
@@ -101,7 +104,8 @@ fn accepts_file_name_that_is_not_utf8() {
 fn tee_copies_progress_bar_at_once_and_outlives_its_output() {
     let (_dir, server) = Server::start_temp(&[]);
     let mut child = client(&server, &["push", "--tee"]).stdin(Stdio::piped()).spawn().unwrap();
-    let (mut stdin, mut stdout) = (child.stdin.take().unwrap(), child.stdout.take().unwrap());
+    let mut stdin = child.stdin.take().unwrap();
+    let mut stdout = child.stdout.take().unwrap();
     let mut copy = [0; 4];
     stdin.write_all(b"\r0%\xff").unwrap();
     stdout.read_exact(&mut copy).unwrap();

@@ -73,7 +73,8 @@ fn spools_pipe_after_termination() {
 fn reads_pipe_to_its_end_despite_signals() {
     let spool_dir = tempfile::tempdir().unwrap();
     let mut push = start_push(UNREACHABLE, spool_dir.path(), &["--retry-timeout", "1h"]);
-    let (mut pipe, pid) = (push.stdin.take().unwrap(), push.id().to_string());
+    let mut pipe = push.stdin.take().unwrap();
+    let pid = push.id().to_string();
     let mut diagnostics = BufReader::new(push.stderr.take().unwrap());
     let kill = |signal: &str| assert!(Command::new("kill").args([signal, &pid]).status().unwrap().success());
     writeln!(pipe, "step 1").unwrap();

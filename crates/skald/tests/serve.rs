@@ -290,7 +290,8 @@ fn otlp_port_serves_only_otlp_and_must_bind() {
     let otlp = skald_harness::server::Client::new(format!("http://{address}"));
 
     // A gRPC frame with an empty message.
-    let (path, empty) = (skald_api::push::otlp::GRPC_PATH, "\0\0\0\0\0");
+    let path = skald_api::push::otlp::GRPC_PATH;
+    let empty = "\0\0\0\0\0";
     let response = otlp.request("POST", path, &[("Content-Type", "application/grpc")], Some(empty)).unwrap();
     assert_eq!((response.status, &response.body[..]), (200, empty.as_bytes()));
     assert_eq!(server.post(path, "application/grpc", empty), (200, empty.to_owned()));

@@ -47,7 +47,8 @@ fn assert_rejected(output: &Output, reason: &str) {
 
 #[test]
 fn pushes_and_queries_over_tls() {
-    let (dir, authority) = (tempfile::tempdir().unwrap(), Authority::new("own"));
+    let dir = tempfile::tempdir().unwrap();
+    let authority = Authority::new("own");
     let ca = authority.write(dir.path(), "ca.pem");
     let trust = ["--ca-cert", ca.to_str().unwrap()];
     let settings = write_server_cert(&authority, dir.path(), "server.http_tls_config");
@@ -83,7 +84,8 @@ fn pushes_and_queries_over_tls() {
 
 #[test]
 fn requires_client_cert_and_reloads_server_cert() {
-    let (dir, authority) = (tempfile::tempdir().unwrap(), Authority::new("own"));
+    let dir = tempfile::tempdir().unwrap();
+    let authority = Authority::new("own");
     let ca = authority.write(dir.path(), "ca.pem");
     let mut settings = write_server_cert(&authority, dir.path(), "server.http_tls_config");
     settings.push("server.http_tls_config.client_auth_type=RequireAndVerifyClientCert".into());
@@ -120,11 +122,13 @@ fn requires_client_cert_and_reloads_server_cert() {
 
 #[test]
 fn reports_invalid_tls_files_at_startup() {
-    let (dir, authority) = (tempfile::tempdir().unwrap(), Authority::new("own"));
+    let dir = tempfile::tempdir().unwrap();
+    let authority = Authority::new("own");
     let data = dir.path().join("data");
     let (certificate, _) = authority.sign().write(dir.path(), "server");
     let set = |key: &str, path: &Path| format!("server.http_tls_config.{key}={}", path.display());
-    let (cert, key) = (set("cert_file", &certificate), set("key_file", &dir.path().join("no.key")));
+    let cert = set("cert_file", &certificate);
+    let key = set("key_file", &dir.path().join("no.key"));
     let serve = ["serve", "--listen", "127.0.0.1:0", "--data", data.to_str().unwrap()];
     let error = expect_failure(&[&serve[..], &["--set", &cert, "--set", &key]].concat());
     assert!(error.contains("server.http_tls_config.key_file") && error.contains("no.key"), "{error}");
@@ -140,7 +144,8 @@ fn serves_grpc_over_mutual_tls() {
     use skald_runtime::grpc::MessageLimits;
     use skald_runtime::tls::{ClientTls, ClientTlsConfig};
 
-    let (dir, authority) = (tempfile::tempdir().unwrap(), Authority::new("own"));
+    let dir = tempfile::tempdir().unwrap();
+    let authority = Authority::new("own");
     let ca = authority.write(dir.path(), "ca.pem");
     let mut settings = write_server_cert(&authority, dir.path(), "server.grpc_tls_config");
     settings.push("server.grpc_tls_config.client_auth_type=RequireAndVerifyClientCert".into());

@@ -66,7 +66,8 @@ impl Corpus {
         let tenant = TenantId::new("bench").expect("tenant ID is valid");
         let mut streams: Vec<_> = (0..STREAMS)
             .map(|i| {
-                let (app, pod) = (format!("app-{:02}", i / 20), format!("pod-{i:04}"));
+                let app = format!("app-{:02}", i / 20);
+                let pod = format!("pod-{i:04}");
                 let labels =
                     Labels::from_pairs([("app", app.as_str()), ("cluster", "c1"), ("pod", pod.as_str())]);
                 let id = StreamId::new(&tenant, labels.as_ref());
@@ -136,9 +137,13 @@ fn generated_lines() -> Vec<Vec<u8>> {
     let mut out = vec![];
     let mut bytes = 0;
     while bytes < RAW_BYTES {
-        let (a, b, c) = (rng.next(), rng.next(), rng.next());
-        let (trace, path) = (u128::from(a) << 64 | u128::from(b), PATHS[(c % 6) as usize]);
-        let (ms, status) = (c >> 8 & 0xfff, [200, 200, 200, 201, 304, 404, 500][(c >> 20) as usize % 7]);
+        let a = rng.next();
+        let b = rng.next();
+        let c = rng.next();
+        let trace = u128::from(a) << 64 | u128::from(b);
+        let path = PATHS[(c % 6) as usize];
+        let ms = c >> 8 & 0xfff;
+        let status = [200, 200, 200, 201, 304, 404, 500][(c >> 20) as usize % 7];
         // `Corpus::new` routes each of the four formats to its own streams.
         let line = match out.len() % 4 {
             0 => format!(
@@ -293,7 +298,9 @@ fn read(c: &mut Criterion, corpus: &Corpus) {
             b.iter(|| block.scan(&predicate, &mut buffers))
         });
     }
-    let (all, mut timestamps, mut lengths) = (block.select_all(), Vec::new(), Vec::new());
+    let all = block.select_all();
+    let mut timestamps = Vec::new();
+    let mut lengths = Vec::new();
     assert_eq!(all.row_count(), corpus.rows);
     let mut decoder = BlockDecoder::new(&block.meta, &block.fetched, &mut buffers);
     group.bench_function("timestamps", |b| {
@@ -347,7 +354,8 @@ fn rewrite(c: &mut Criterion, corpus: &Corpus) {
     let file = Bytes::from(corpus.block(&block));
     let options = MergeOptions { block, ..MergeOptions::default() };
     let run_purge = |keep: StreamFilter| {
-        let (fetched, size) = (FetchedBytes::from_file(file.clone()), file.len() as u64);
+        let fetched = FetchedBytes::from_file(file.clone());
+        let size = file.len() as u64;
         // `u64::MAX` loads the line indexes whatever their size, and `true` lets the purge skip writing if it
         // removes no rows.
         let meta = BlockMeta::parse_for_copy(&fetched, size, u64::MAX).expect("valid block");
@@ -375,7 +383,8 @@ fn rewrite(c: &mut Criterion, corpus: &Corpus) {
     let keys = Arc::new(contains(id).keys().clone());
     group.bench_function("delete an absent ID", |b| {
         b.iter(|| {
-            let (finder, keys) = (Finder::new(id).into_owned(), keys.clone());
+            let finder = Finder::new(id).into_owned();
+            let keys = keys.clone();
             let keep: StreamFilter = Box::new(move |_, _, _| {
                 let finder = finder.clone();
                 let test = RowFilter::new(move |_, line, _| finder.find(line).is_none());

@@ -45,7 +45,8 @@ impl CacheMetrics {
     /// # Errors
     /// Fails if the metrics are already registered.
     pub fn new(registry: &Registry) -> prometheus::Result<Self> {
-        let (r, label) = (MetricFactory(registry), &["name"]);
+        let r = MetricFactory(registry);
+        let label = &["name"];
         Ok(Self {
             fetched_keys: r.counter_vec(
                 "loki_cache_fetched_keys",

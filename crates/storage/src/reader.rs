@@ -90,7 +90,8 @@ pub struct ReadPages {
 impl BlockReader {
     /// Creates a reader without caches, for a low-latency store such as a local directory.
     pub fn new(store: Arc<dyn ObjectStore>) -> Self {
-        let (store_id, coalescing) = (Sha256::new(), CoalescePolicy::DIRECTORY);
+        let store_id = Sha256::new();
+        let coalescing = CoalescePolicy::DIRECTORY;
         let inflight = InflightLoads::default();
         let inner = Inner { store, coalescing, permits: None, store_id, memory: None, disk: None, inflight };
         Self(Arc::new(inner))
@@ -112,7 +113,8 @@ impl BlockReader {
         // The zero byte separates the store name from the path.
         let store_id = Sha256::new_with_prefix(store.to_string()).chain_update([0]);
         let permits = Some(Semaphore::new(max_requests.clamp(1, Semaphore::MAX_PERMITS)));
-        let (coalescing, inflight) = (CoalescePolicy::BUCKET, InflightLoads::default());
+        let coalescing = CoalescePolicy::BUCKET;
+        let inflight = InflightLoads::default();
         Self(Arc::new(Inner { store, coalescing, permits, store_id, memory, disk, inflight }))
     }
 
@@ -146,7 +148,8 @@ impl BlockReader {
         let requested = if self.0.has_cache() { (found.len() + missing.len()) as u64 } else { 0 };
         let mut cache = CacheStats { requested, found: found.len() as u64 };
         if !missing.is_empty() {
-            let (inner, location) = (self.0.clone(), location.clone());
+            let inner = self.0.clone();
+            let location = location.clone();
             let load = async move {
                 if inner.has_cache() {
                     inner.load(&location, file, missing).await
@@ -196,7 +199,8 @@ impl BlockReader {
     /// Warms the disk cache with a block that this process just wrote, because recent data is queried most.
     pub(crate) fn cache_block(&self, location: &Path, file: &Bytes) {
         let Some(disk) = &self.0.disk else { return };
-        let (id, file) = (self.0.file_id(location), file.clone());
+        let id = self.0.file_id(location);
+        let file = file.clone();
         disk.spawn_write(file.len(), move || {
             let Ok(meta) = BlockMeta::parse(&file, file.len() as u64) else { return Vec::new() };
             let mut pages = meta.page_ranges();
@@ -223,7 +227,8 @@ impl Inner {
     /// Looks up `pages` in the memory cache. Returns the hits and the missing ranges.
     async fn lookup_memory(&self, file: FileId, pages: Vec<Range<u64>>) -> (Chunks, Vec<Range<u64>>) {
         let Some(memory) = &self.memory else { return (Vec::new(), pages) };
-        let (mut found, mut missing) = (Vec::new(), Vec::new());
+        let mut found = Vec::new();
+        let mut missing = Vec::new();
         for page in pages {
             let bytes = memory.get(&PageKey { file, start: page.start }).await;
             match bytes.filter(|bytes| bytes.len() as u64 >= range_len(&page)) {
@@ -301,7 +306,8 @@ impl Inner {
         let Some(disk) = &self.disk else { return (Vec::new(), pages) };
         let lookups: Vec<_> =
             pages.iter().map(|p| (PageKey { file, start: p.start }, range_len(p))).collect();
-        let (mut found, mut missing) = (Vec::new(), Vec::new());
+        let mut found = Vec::new();
+        let mut missing = Vec::new();
         for (page, bytes) in pages.into_iter().zip(disk.read(&lookups).await) {
             match bytes {
                 Some(bytes) => found.push((page.start, bytes)),

@@ -83,8 +83,10 @@ fn write_column<T: DataType>(
 
 fn write_labels(group: &mut SerializedRowGroupWriter<'_, Vec<u8>>, labels: &[Labels]) -> Result<()> {
     let pairs = labels.iter().map(Labels::len).sum();
-    let (mut names, mut values) = (Vec::with_capacity(pairs), Vec::with_capacity(pairs));
-    let (mut def_levels, mut rep_levels) = (Vec::with_capacity(pairs), Vec::with_capacity(pairs));
+    let mut names = Vec::with_capacity(pairs);
+    let mut values = Vec::with_capacity(pairs);
+    let mut def_levels = Vec::with_capacity(pairs);
+    let mut rep_levels = Vec::with_capacity(pairs);
     for set in labels {
         for (i, (name, value)) in set.iter().enumerate() {
             names.push(ByteArray::from(name));

@@ -350,7 +350,8 @@ impl Rewrite<'_> {
     }
 
     fn stream_filter(&self, block: &Arc<BlockEntry>) -> StreamFilter {
-        let (removal, block) = (self.removal.clone(), block.clone());
+        let removal = self.removal.clone();
+        let block = block.clone();
         Box::new(move |labels, min_ts, max_ts| removal.verdict(&block.origin, labels, min_ts, max_ts))
     }
 

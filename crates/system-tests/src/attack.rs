@@ -88,7 +88,8 @@ pub(crate) fn run(args: &Args) -> Result<bool> {
         let scenario: Scenario<'_> = Box::new(move |directory| corruption::run_case(case, binary, directory));
         (case.name, scenario)
     });
-    let (mut total, mut passed) = (0, 0);
+    let mut total = 0;
+    let mut passed = 0;
     for (name, scenario) in attacks.chain(corruptions).filter(|(name, _)| name.contains(only)) {
         total += 1;
         let start = Instant::now();

@@ -283,7 +283,8 @@ fn finish(members: &mut Members, archive: &Archive, shared: &Shared, args: &Args
         rows.iter().map(|r| (r.labels.to_string(), r.entry.timestamp, &r.entry.line)).collect();
     distinct.sort();
     distinct.dedup();
-    let (rows, distinct) = (rows.len(), distinct.len() as u64);
+    let rows = rows.len();
+    let distinct = distinct.len() as u64;
     let duplication = rows as f64 / distinct.max(1) as f64;
     println!(
         "cluster-test: {rows} rows in the table for {distinct} entries: {duplication:.3} rows per entry"

@@ -173,7 +173,8 @@ struct Collector {
 
 impl Collector {
     fn start(skald: &Path, directory: &Path, server: &str) -> Result<Self> {
-        let (log, config) = (directory.join("a.log"), directory.join("promtail.yaml"));
+        let log = directory.join("a.log");
+        let config = directory.join("promtail.yaml");
         let port = free_port()?;
         std::fs::write(&log, "a line\n").context("failed to write a log")?;
         let settings = serde_json::json!({

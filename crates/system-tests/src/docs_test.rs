@@ -52,7 +52,9 @@ fn check(document: &Path, binary: &Path, strict: bool) -> Result<bool> {
         std::fs::read_to_string(workspace::root().join(document)).context("failed to read the document")?;
     let blocks = document::parse_blocks(&text)?;
     let outcomes = script::run(&blocks, binary)?;
-    let (mut ran, mut skipped, mut failed) = (0, 0, 0);
+    let mut ran = 0;
+    let mut skipped = 0;
+    let mut failed = 0;
     for (block, outcome) in blocks.iter().zip(outcomes) {
         let location = format!("{}:{}", document.display(), block.line);
         match (outcome, &block.expected_output) {

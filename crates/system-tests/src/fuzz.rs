@@ -96,7 +96,8 @@ pub(crate) fn run(args: &Args) -> Result<bool> {
     let after = resident_bytes(server.id());
     sampler.stop();
     if sampler.peak() > MAX_PEAK_BYTES {
-        let (peak, limit) = (sampler.peak() >> 20, MAX_PEAK_BYTES >> 20);
+        let peak = sampler.peak() >> 20;
+        let limit = MAX_PEAK_BYTES >> 20;
         findings.add("memory", &format!("peak RSS of {peak} MiB exceeds {limit} MiB"));
     }
 
@@ -105,10 +106,12 @@ pub(crate) fn run(args: &Args) -> Result<bool> {
     }
     match (before, after) {
         (Some(before), Some(after)) => {
-            let (first, last) = (before >> 20, after >> 20);
+            let first = before >> 20;
+            let last = after >> 20;
             println!("fuzz-requests: memory {first} MiB after the warm-up, {last} MiB at the end");
             if after > before + MAX_GROWTH_BYTES {
-                let (growth, limit) = ((after - before) >> 20, MAX_GROWTH_BYTES >> 20);
+                let growth = (after - before) >> 20;
+                let limit = MAX_GROWTH_BYTES >> 20;
                 findings.add("memory", &format!("grew by {growth} MiB, more than {limit} MiB"));
             }
         }
@@ -214,7 +217,8 @@ fn check_nothing_stored(client: &Client, data: &Path, findings: &Findings) -> Re
         Ok(response["data"]["result"].as_array().map_or(0, Vec::len))
     };
     for when in ["before", "after"] {
-        let (series, lines) = (series()?, lines()?);
+        let series = series()?;
+        let lines = lines()?;
         if (series, lines) != (0, 0) {
             findings.add("stored", &format!("{series} streams, {lines} with lines, {when} a flush"));
         }

@@ -64,7 +64,8 @@ pub(crate) fn run(args: &Args) -> Result<bool> {
         return Ok(true);
     }
     let deadline = Instant::now() + Duration::from_secs(args.seconds);
-    let (mut seed, mut findings) = (args.seed, 0);
+    let mut seed = args.seed;
+    let mut findings = 0;
     while Instant::now() < deadline && findings < 20 {
         let (last, finding) = supervise(&Worker::start(seed)?, seed, deadline);
         if let Some(finding) = finding {

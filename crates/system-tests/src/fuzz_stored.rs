@@ -42,7 +42,8 @@ pub(crate) struct Args {
 pub(crate) fn run(args: &Args) -> Result<bool> {
     let binary = workspace::release_binary(args.binary.as_deref())?;
     let deadline = Instant::now() + Duration::from_secs(args.seconds);
-    let (mut seed, mut findings) = (args.seed, 0);
+    let mut seed = args.seed;
+    let mut findings = 0;
     while Instant::now() < deadline && findings < 20 {
         let directory = crate::temp_dir("skald-stored-")?;
         if let Err(error) = run_round(seed, &binary, directory.path()) {

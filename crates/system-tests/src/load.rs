@@ -132,7 +132,8 @@ pub(crate) fn run(args: &Args) -> Result<bool> {
     };
     let sampler = MemorySampler::default();
     let (pushed, query_latencies) = thread::scope(|scope| {
-        let (shared, sampler) = (&shared, &sampler);
+        let shared = &shared;
+        let sampler = &sampler;
         let pid = server.id();
         scope.spawn(move || sampler.run(pid));
         let pushers: Vec<_> =
@@ -227,7 +228,8 @@ fn verify(shared: &Shared, index: usize, pushed: &AcknowledgedPushes) -> Result<
         shared.add_finding(format!("{selector}: {counted} entries found, {} acknowledged", pushed.entries));
     }
     for batch in pushed.samples() {
-        let (start, end) = (batch.start.to_string(), (batch.start + batch.count as i64).to_string());
+        let start = batch.start.to_string();
+        let end = (batch.start + batch.count as i64).to_string();
         let parameters = [
             ("query", selector.as_str()),
             ("start", &start),

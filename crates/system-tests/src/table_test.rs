@@ -123,8 +123,8 @@ fn wait_for_compaction(client: &Client, table: &Path) -> Result<()> {
     loop {
         let status = client.get_json("/compactor/status")?;
         let table_status = &status["tables"][0];
-        let (rows, pending_merges) =
-            (table_status["rows"].as_u64(), table_status["pending"]["merges"].as_u64());
+        let rows = table_status["rows"].as_u64();
+        let pending_merges = table_status["pending"]["merges"].as_u64();
         let next = table_status["version"].as_i64().unwrap_or(-1) + 1;
         let is_latest = !log.join(format!("{next:020}.json")).exists();
         if is_latest && rows == Some(QUERIES[0].expected as u64) && pending_merges == Some(0) {

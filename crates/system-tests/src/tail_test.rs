@@ -173,7 +173,8 @@ fn read_lines(mut output: impl BufRead, total: u64) -> ReceivedLines {
             break;
         }
         let mut parts = line.split(' ');
-        let (number, pushed_at) = (parts.next().map(str::parse::<u64>), parts.next().map(str::parse::<i64>));
+        let number = parts.next().map(str::parse::<u64>);
+        let pushed_at = parts.next().map(str::parse::<i64>);
         if let (Some(Ok(number)), Some(Ok(pushed_at))) = (number, pushed_at) {
             received.push((number, (clock::now() - pushed_at).max(0) as u64 / 1000));
         }

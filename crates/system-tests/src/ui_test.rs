@@ -79,7 +79,8 @@ fn copy_sources(from: &Path, to: &Path) -> Result<()> {
     workspace::create_dir(to)?;
     for entry in std::fs::read_dir(from).with_context(|| format!("failed to list {}", from.display()))? {
         let entry = entry.context("failed to list a directory")?;
-        let (path, copied) = (entry.path(), to.join(entry.file_name()));
+        let path = entry.path();
+        let copied = to.join(entry.file_name());
         if path.is_dir() {
             if entry.file_name() != "node_modules" {
                 copy_sources(&path, &copied)?;

@@ -90,7 +90,8 @@ fn check_case(report: &mut Report, schemas: &mut SchemaValidator, case: &Case) -
     serde_json::to_writer(&values, &case.values)?;
     let values_flag = format!("--values={}", values.path().display());
     let arguments: Vec<_> = case.arguments.iter().chain([&values_flag]).map(String::as_str).collect();
-    let (name, must_render) = (&case.name, case.fails_with.is_empty());
+    let name = &case.name;
+    let must_render = case.fails_with.is_empty();
     let (text, expected) = match render(&arguments) {
         Ok(text) if must_render => {
             let processes = check_rendered(report, schemas, name, &text)?;

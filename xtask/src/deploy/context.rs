@@ -24,7 +24,8 @@ pub(super) fn check(binary: &Path) -> Result<Vec<String>> {
     let mut list = Command::new("git");
     list.current_dir(workspace::root()).args(["ls-files", "--cached", "--others", "--exclude-standard"]);
     for file in workspace::output(&mut list)?.lines().map(Path::new).filter(|file| is_in_stage(file)) {
-        let (from, to) = (workspace::root().join(file), stage.path().join(file));
+        let from = workspace::root().join(file);
+        let to = stage.path().join(file);
         if let Some(dir) = to.parent().filter(|_| from.exists()) {
             std::fs::create_dir_all(dir)?;
             std::fs::copy(from, to)?;

@@ -26,7 +26,9 @@ pub(super) fn package(build: &Build, files: &[File]) -> Result<Vec<u8>> {
     ];
     let mut package = b"!<arch>\n".to_vec();
     for (name, bytes) in members {
-        let (time, owner, mode) = (0, 0, "100644");
+        let time = 0;
+        let owner = 0;
+        let mode = "100644";
         let header = format!("{name:<16}{time:<12}{owner:<6}{owner:<6}{mode:<8}{:<10}`\n", bytes.len());
         package.extend_from_slice(header.as_bytes());
         package.extend_from_slice(&bytes);

@@ -71,7 +71,8 @@ mod tests {
 
     #[test]
     fn archive_is_deterministic() {
-        let (a, b) = (File::regular("x/y/a", b"1".to_vec()), File::executable("x/b", b"2".to_vec()));
+        let a = File::regular("x/y/a", b"1".to_vec());
+        let b = File::executable("x/b", b"2".to_vec());
         let bytes = archive(&[a.clone(), b.clone()]).unwrap();
         assert_eq!(bytes, archive(&[b, a]).unwrap());
         let mut reader = tar::Archive::new(flate2::read::GzDecoder::new(&bytes[..]));

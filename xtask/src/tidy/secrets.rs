@@ -13,7 +13,8 @@ const PUBLIC_SETTINGS: [&str; 2] = ["no_proxy", "redirect_url"];
 /// Returns a finding for each such field with a plain string type in the Rust file `name`.
 pub(crate) fn check(name: &str, text: &str) -> Vec<String> {
     let mut findings = Vec::new();
-    let (mut is_parsed, mut is_settings) = (false, false);
+    let mut is_parsed = false;
+    let mut is_settings = false;
     // Settings are parsed by serde or clap. The collector declares some in a macro that adds the derives.
     let is_settings_file = name.contains("/config/") || name.ends_with("/settings.rs");
     for (index, line) in text.lines().map(str::trim).enumerate() {

@@ -87,10 +87,11 @@ impl Census {
         cancellation: &Cancellation,
         reserve: &mut dyn FnMut(usize) -> Result<()>,
     ) -> Result<Self> {
-        let (mut census, mut shaper) =
-            (Self { defining: defining_names(sides), ..Self::default() }, Shaper::default());
+        let mut census = Self { defining: defining_names(sides), ..Self::default() };
+        let mut shaper = Shaper::default();
         for (index, side) in sides.iter().enumerate() {
-            let (mut extractor, start) = (Extractor::new(&side.log, cancellation), side.extent().first);
+            let mut extractor = Extractor::new(&side.log, cancellation);
+            let start = side.extent().first;
             for summary in side.summaries() {
                 for (stream, lines) in summary.sample.streams() {
                     for (name, value) in stream.iter().filter(|(name, _)| !name.starts_with("__")) {
@@ -318,7 +319,8 @@ impl Correlation {
             return;
         }
         self.count += 1.0;
-        let (dx, dy) = (x - self.means[0], y - self.means[1]);
+        let dx = x - self.means[0];
+        let dy = y - self.means[1];
         self.means = [self.means[0] + dx / self.count, self.means[1] + dy / self.count];
         self.squares[0] += dx * (x - self.means[0]);
         self.squares[1] += dy * (y - self.means[1]);
@@ -362,7 +364,8 @@ impl Extractor {
 
     /// Returns `None` if the entry exceeds a limit of the pipeline.
     fn extract(&mut self, entry: &SampledEntry) -> Option<Extracted> {
-        let (stored, metadata) = (Bytes::copy_from_slice(&entry.line), entry.metadata.as_ref());
+        let stored = Bytes::copy_from_slice(&entry.line);
+        let metadata = entry.metadata.as_ref();
         let mut run = |index: usize| match &mut self.tasks[index] {
             Some(task) => task.process(entry.timestamp, &stored, &entry.stream, metadata).ok()?,
             None => Some(ProcessedEntry {

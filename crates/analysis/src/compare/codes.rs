@@ -85,7 +85,8 @@ pub(crate) fn find(sides: &[(&LogExpr, Vec<&Summary>); 2], cancellation: &Cancel
     });
     let significance = significance(contexts.values().map(|counts| counts.values.len()).sum());
     let judge = |(context, counts, value): (&String, &Counts, i64)| {
-        let (hits, totals) = (counts.values[&value], counts.totals);
+        let hits = counts.values[&value];
+        let totals = counts.totals;
         let surprise = |weights: [f64; 2]| {
             let scale = |counts: [Estimate; 2]| [SELECTION, BASELINE].map(|i| counts[i].lines / weights[i]);
             enrichment(scale(hits), scale(totals))
@@ -179,7 +180,8 @@ impl Code {
 /// Returns the contexts and values of the integers in a line of plain text, and whether they look like part of
 /// a date or like a measurement.
 fn numbers(line: &[u8]) -> BTreeMap<(String, i64), bool> {
-    let (text, mut found) = (String::from_utf8_lossy(line), BTreeMap::new());
+    let text = String::from_utf8_lossy(line);
+    let mut found = BTreeMap::new();
     if text.trim_ascii_start().starts_with("{\"") {
         return found;
     }

@@ -48,14 +48,15 @@ pub(super) fn rank(
     let significance = significance(fields.iter().map(|field| field.values.len().min(100)).sum());
     let judge = Judge { census, significance, time_ratio };
     fields.sort_by_key(|field| !census.is_defining(field));
-    let (mut findings, mut omitted) = (Vec::new(), 0);
+    let mut findings = Vec::new();
+    let mut omitted = 0;
     let mut seen = BTreeMap::<String, Vec<(bool, f64)>>::new();
     for field in fields.into_iter().filter(|field| !field.is_counter()) {
         let mut found = judge.findings(field);
         // `app` and `service_name`, or `level` and `detected_level`, say the same.
         found.retain(|finding| {
-            let (others, lines) =
-                (seen.entry(finding.value.to_lowercase()).or_default(), finding.lines[SELECTION]);
+            let others = seen.entry(finding.value.to_lowercase()).or_default();
+            let lines = finding.lines[SELECTION];
             let is_copy = others.iter().any(|(is_derived, other)| {
                 (*is_derived || field.is_derived()) && (lines - other).abs() <= 0.1 * lines
             });
@@ -86,10 +87,12 @@ impl Judge<'_> {
     /// Returns the findings about `field`, most important first.
     fn findings<'f>(&self, field: &'f Field) -> Vec<Finding<'f>> {
         let totals = self.census.totals.map(|total| total.lines);
-        let (numbers, is_identifier) = (Numbers::new(field), field.is_identifier());
+        let numbers = Numbers::new(field);
+        let is_identifier = field.is_identifier();
         let min_lines =
             field.lines().map(|lines| if is_identifier { lines * DOMINANT_FRACTION } else { 0.0 });
-        let (mut found, mut gone) = (Vec::new(), Vec::new());
+        let mut found = Vec::new();
+        let mut gone = Vec::new();
         for (value, hits) in &field.values {
             let lines = hits.map(|hits| hits.lines);
             let finding = |score| Finding {
@@ -226,7 +229,8 @@ impl Finding<'_> {
     fn narrow(&self, query: &str) -> String {
         let Self { field, operator, value, .. } = self;
         let is_valid = |name| skald_logql::parse(&format!(r#"{{a="b"}} | {name}="c""#)).is_ok();
-        let (mut stages, mut name) = (String::new(), field.name.clone());
+        let mut stages = String::new();
+        let mut name = field.name.clone();
         if field.is_label
             && is_valid(&name)
             && let Some(rest) = query.strip_prefix('{')

@@ -237,8 +237,10 @@ fn severity(level: &str) -> f64 {
 
 impl Ranked<'_> {
     pub(super) fn describe(&self, sides: &[Side; 2], mined: &Mined, census: &Census) -> PatternChange {
-        let (pattern, side) = (&mined.patterns[self.index], self.change.side());
-        let (text, stages) = (pattern.pattern.to_string(), filter(pattern));
+        let pattern = &mined.patterns[self.index];
+        let side = self.change.side();
+        let text = pattern.pattern.to_string();
+        let stages = filter(pattern);
         let narrow = |query: &str| format!("{query} {stages}");
         let mut labels = census.origin(side, self.index, self.counts.lines[side], &text);
         labels.retain(|label| self.settings.iter().all(|setting| setting.name != label.name));

@@ -24,7 +24,8 @@ fn generated(labels: &str, count: usize, line: impl FnMut(usize) -> String) -> S
 /// Spreads the lines of each stream evenly over `minutes`.
 fn side(query: &str, minutes: std::ops::Range<i64>, streams: &[Stream]) -> Side {
     let range = TimeRange::new(minutes.start * MINUTE, minutes.end * MINUTE);
-    let (mut groups, mut shaper) = (BTreeMap::<_, Summary>::new(), Shaper::default());
+    let mut groups = BTreeMap::<_, Summary>::new();
+    let mut shaper = Shaper::default();
     for (labels, lines) in streams {
         let labels = Labels::from_pairs(labels.split(' ').filter_map(|pair| pair.split_once('=')));
         for (index, line) in lines.iter().enumerate() {
@@ -242,7 +243,8 @@ fn compares_one_rank_with_seven() {
 
 #[test]
 fn reports_an_empty_side_instead_of_differences() {
-    let (no_baseline, no_selection) = (over_time(&[usual(1)], &[]), over_time(&[], &[usual(1)]));
+    let no_baseline = over_time(&[usual(1)], &[]);
+    let no_selection = over_time(&[], &[usual(1)]);
     assert_eq!((no_baseline.status, no_selection.status), (Status::EmptyBaseline, Status::EmptySelection));
     for report in [no_baseline, no_selection] {
         assert!(
@@ -275,8 +277,9 @@ fn requests(seed: u64, count: usize, slow_every: u64) -> [Stream; 1] {
     [generated("app=a", count, |index| {
         let is_slow = random(slow_every) == 0;
         let (took, region) = if is_slow { (850 + random(900), 0) } else { (random(790), random(4)) };
-        let (sequence, user, trace) =
-            (seed as usize * count + index, random(300), seed * 100_000 + index as u64 / 40);
+        let sequence = seed as usize * count + index;
+        let user = random(300);
+        let trace = seed * 100_000 + index as u64 / 40;
         format!(
             r#"{{"at":{sequence},"trace":"t{trace}","user":"u{user}","took":{took},"geo":{{"region":"r{region}"}}}}"#
         )
@@ -343,8 +346,8 @@ fn finds_codes_in_plain_text() {
         ("[CODE] GET /a/@", "200", "429", 9, "leading number=429"),
     ];
     for (format, usual, other, count, expected) in cases {
-        let (selection, baseline) =
-            (coded(1, format, usual, other, count), coded(2, format, usual, other, 0));
+        let selection = coded(1, format, usual, other, count);
+        let baseline = coded(2, format, usual, other, 0);
         let report = over_time(&selection, &baseline);
         assert_eq!(fields(&report), [expected]);
         let Difference { query, lines, .. } = &report.fields[0].difference;

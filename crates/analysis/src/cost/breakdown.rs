@@ -49,7 +49,8 @@ impl<'a> Breakdown<'a> {
         total: Size,
         cancellation: &Cancellation,
     ) -> Result<Self> {
-        let (mut samples, mut shaper) = (FxHashMap::<_, Vec<_>>::default(), Shaper::default());
+        let mut samples = FxHashMap::<_, Vec<_>>::default();
+        let mut shaper = Shaper::default();
         for (group, (_, summary)) in groups.iter().enumerate() {
             cancellation.check()?;
             let mut entries = summary.sample.entries();
@@ -131,9 +132,11 @@ impl Part<'_> {
 
 /// Sets the raw bytes of each part, and its stored bytes up to a common factor.
 fn estimate(parts: &mut [Part<'_>]) -> io::Result<()> {
-    let (mut lines, mut metadata) = (Estimator::new()?, Estimator::new()?);
+    let mut lines = Estimator::new()?;
+    let mut metadata = Estimator::new()?;
     for part in parts {
-        let (count, sample) = (part.stats.extent.lines as f64, &part.sample);
+        let count = part.stats.extent.lines as f64;
+        let sample = &part.sample;
         // A rare pattern with long lines can cost much and still be missing from the sample.
         let examples = part.stats.examples.iter().filter(|_| sample.is_empty()).map(|example| &*example.line);
         let text: Vec<&[u8]> = sample.iter().map(|entry| &*entry.line).chain(examples).collect();
@@ -161,7 +164,8 @@ impl Estimator {
     /// sample pays for what all lines have in common, so the second half shows the cost of further lines.
     fn extrapolate(&mut self, sample: &[u8], total_bytes: f64) -> io::Result<f64> {
         let (first, second) = sample.split_at(sample.len() / 2);
-        let (first_size, second_size) = (self.compress(first)?, self.compress(second)?);
+        let first_size = self.compress(first)?;
+        let second_size = self.compress(second)?;
         Ok(first_size
             + second_size / second.len().max(1) as f64 * (total_bytes - first.len() as f64).max(0.0))
     }

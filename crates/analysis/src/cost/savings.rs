@@ -201,7 +201,8 @@ impl Condition {
     /// Returns the `match` stage that applies `action` to the entries of `selector` that meet the condition.
     fn stage(&self, action: Action, selector: &Selector) -> String {
         let matchers = selector.matchers.iter().chain(&self.label).cloned().collect();
-        let (mut query, line) = (Selector::new(matchers).to_string(), self.line.as_ref().map(Regex::pattern));
+        let mut query = Selector::new(matchers).to_string();
+        let line = self.line.as_ref().map(Regex::pattern);
         let filters = line.filter(|_| action == Action::Sampling).map(|text| ("|~", text)).into_iter();
         for (operator, text) in filters.chain(self.except.iter().map(|regex| ("!~", regex.pattern()))) {
             let _ = write!(query, " {operator} {}", quote(text));
@@ -250,7 +251,8 @@ impl RetentionChange {
             None => format!("instead of growing by {} a day", size(DAY)),
         };
         let days = self.period / DAY;
-        let (unit, limit) = (if days == 1 { "day" } else { "days" }, size(self.period));
+        let unit = if days == 1 { "day" } else { "days" };
+        let limit = size(self.period);
         let priority = limits.retention_stream.iter().map(|rule| rule.priority).max().unwrap_or(0);
         let snippet = format!(
             "compactor:\n  retention_enabled: true\nlimits_config:\n  retention_stream:\n    - selector: {}\n      \

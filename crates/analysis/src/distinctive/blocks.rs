@@ -61,7 +61,8 @@ impl EntryKey {
 impl Blocks {
     /// Scans the next entries, oldest first.
     pub(super) fn scan<'a>(&mut self, entries: impl Iterator<Item = &'a LogEntry>, grades: &Grades) {
-        let (mut shaper, mut window) = (Shaper::default(), None::<TimeRange>);
+        let mut shaper = Shaper::default();
+        let mut window = None::<TimeRange>;
         for entry in entries {
             let run = self.streams.remove(&entry.stream);
             let Some(mut run) = Run::advance(run, entry, grades.get(&mut shaper, entry)) else { continue };
@@ -92,7 +93,8 @@ impl Run {
     /// Returns the run that ends with `entry`: the stream's `previous` one, a new one, or none.
     fn advance(previous: Option<Self>, entry: &LogEntry, grade: Grade) -> Option<Self> {
         let text = String::from_utf8_lossy(&entry.line);
-        let (words, severity) = (Words::new(&text), Severity::for_entry(entry));
+        let words = Words::new(&text);
+        let severity = Severity::for_entry(entry);
         let is_traceback = words.message().first().is_some_and(|word| word.text == "Traceback");
         let is_blank = words.message().is_empty();
         let is_related = matches!(severity, Severity::Unknown | Severity::Error);

@@ -52,7 +52,8 @@ pub(crate) fn find_free_text(
     }
     members.sort_by(|a, b| a.words.cmp(&b.words));
     // Each node of the trie of words is a slice of the members whose first `depth` words are equal.
-    let (mut found, mut nodes) = (FxHashMap::default(), vec![(&members[..], 0)]);
+    let mut found = FxHashMap::default();
+    let mut nodes = vec![(&members[..], 0)];
     while let Some((node, depth)) = nodes.pop() {
         cancellation.check()?;
         if node.len() < 2 * MIN_UNSHARED {
@@ -100,7 +101,8 @@ impl Member {
     fn new(index: usize, pattern: &MinedPattern, groups: &[&Labels], selection_groups: usize) -> Self {
         let text = pattern.pattern.to_string();
         let words = Words::new(&text);
-        let (mut lines, mut alarms) = ([0; 2], [false, false, words.has_failure()]);
+        let mut lines = [0; 2];
+        let mut alarms = [false, false, words.has_failure()];
         for (group, stats) in &pattern.stats {
             lines[usize::from(*group >= selection_groups)] += stats.extent.lines;
             let severity = Severity::new(groups[*group].get(LEVEL));

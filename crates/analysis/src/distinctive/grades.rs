@@ -77,16 +77,18 @@ impl Grades {
             groups.map(|(labels, summary)| (labels, &summary.shapes)).unzip();
         let mined = mine(&tables, cancellation)?;
         let free_text = find_free_text(&mined, &labels, selection.len(), cancellation)?;
-        let (selection, baseline) = (rows(selection.iter(), &mined), rows(baseline.iter().copied(), &mined));
+        let selection = rows(selection.iter(), &mined);
+        let baseline = rows(baseline.iter().copied(), &mined);
         let language = Language::new(&baseline, &selection, free_text, cancellation)?;
 
-        let (mut kinds, mut shapes) =
-            (FxHashMap::<u64, Counts>::default(), FxHashMap::<u64, Counts>::default());
+        let mut kinds = FxHashMap::<u64, Counts>::default();
+        let mut shapes = FxHashMap::<u64, Counts>::default();
         let mut word_lines = FxHashMap::<&str, u64>::default();
         for (rows, is_selection) in [(&baseline, false), (&selection, true)] {
             for row in rows {
                 cancellation.check()?;
-                let (line, lines) = (language.line(row), row.shape.extent.lines);
+                let line = language.line(row);
+                let lines = row.shape.extent.lines;
                 for counts in
                     [kinds.entry(line.kind()).or_default(), shapes.entry(shape_key(row)).or_default()]
                 {
@@ -109,7 +111,8 @@ impl Grades {
             let line = language.line(row);
             grades.push(grade(&line, kinds[&line.kind()], shapes[&shape_key(row)], &language, &scale));
         }
-        let (has_failure, mut result) = (grades.contains(&Grade::Failure), Self::default());
+        let has_failure = grades.contains(&Grade::Failure);
+        let mut result = Self::default();
         for (row, grade) in selection.iter().zip(grades) {
             cancellation.check()?;
             // Without a failure to explain, slight changes are the answer, unless generalization made them.
@@ -164,7 +167,8 @@ impl Grades {
         if codes::matches(&self.codes, &entry.line) {
             return Grade::Notable;
         }
-        let (severity, shape) = (Severity::for_entry(entry), shaper.shape(&entry.line));
+        let severity = Severity::for_entry(entry);
+        let shape = shaper.shape(&entry.line);
         let by_pattern = || self.by_pattern.get(&(self.mined.classify_shape(shape), severity));
         self.by_shape
             .get(&(severity.key(shape), severity))

@@ -73,7 +73,8 @@ impl Language {
         let messages =
             || baseline.iter().filter(|row| row.pattern.is_none_or(|p| !free_text.contains_key(&p)));
         let mut language = Self::default();
-        let (mut triples, mut positions) = (FxHashSet::default(), FxHashMap::<_, usize>::default());
+        let mut triples = FxHashSet::default();
+        let mut positions = FxHashMap::<_, usize>::default();
         for row in messages() {
             cancellation.check()?;
             for triple in language.line(row).hashes.windows(3) {

@@ -24,7 +24,8 @@ pub(super) struct Plan {
 impl Plan {
     pub(super) fn new(targets: &[Target], windows: Vec<TimeRange>) -> Self {
         let windows = union(windows);
-        let (mut spans, mut words) = (windows.clone(), BTreeSet::new());
+        let mut spans = windows.clone();
+        let mut words = BTreeSet::new();
         for Target { extent, word, .. } in targets {
             if windows.iter().any(|window| window.covers(extent.first, extent.last)) {
                 continue;

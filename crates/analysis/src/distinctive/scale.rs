@@ -53,7 +53,8 @@ fn median_ratio(kinds: &[Counts], weight: impl Fn(&Counts) -> u64) -> Option<f64
     let mut ratios: Vec<_> =
         kinds.iter().map(|c| (c.selection as f64 / c.baseline as f64, weight(c))).collect();
     ratios.sort_unstable_by(|a, b| a.0.total_cmp(&b.0));
-    let (half, mut sum) = (ratios.iter().map(|(_, weight)| weight).sum::<u64>().div_ceil(2), 0);
+    let half = ratios.iter().map(|(_, weight)| weight).sum::<u64>().div_ceil(2);
+    let mut sum = 0;
     ratios.into_iter().find_map(|(ratio, weight)| {
         sum += weight;
         (sum >= half).then_some(ratio)

@@ -68,7 +68,10 @@ pub(super) struct Word<'a> {
 impl<'a> Words<'a> {
     pub(super) fn new(line: &'a str) -> Self {
         let mut result = Self::default();
-        let (mut position, mut blanks, mut quote_end, mut is_first_token) = (0, 0, 0, true);
+        let mut position = 0;
+        let mut blanks = 0;
+        let mut quote_end = 0;
+        let mut is_first_token = true;
         while let Some(c) = line[position..].chars().next().filter(|_| result.words.len() < MAX_WORDS) {
             let (before, rest) = line.split_at(position);
             let mut length = c.len_utf8();

@@ -212,7 +212,8 @@ impl Candidate {
     /// Tracebacks rarely name their run, and some programs log the ID only once. Lines without an ID therefore
     /// belong to the run that their process was working on, unless it worked on several at once.
     pub(super) fn scope(&self, selection: &Selection, all: &[Self]) -> Scope {
-        let (query, Extent { lines, first, last }) = (self.query(selection), self.extent);
+        let query = self.query(selection);
+        let Extent { lines, first, last } = self.extent;
         let range = TimeRange::new(first, last.saturating_add(1));
         let strict = Scope { context: Selection { query: query.clone(), range }, query };
         let service = self.service();

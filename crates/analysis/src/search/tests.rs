@@ -76,7 +76,8 @@ fn finds_ids_in_lines_metadata_and_labels() {
     let ids = "0af7651916cd43dd8448eb211c80319c 550e8400-e29b-41d4-a716-446655440000 01ARZ3NDEKTSV4RRFFQ69G5FAV \
                1234567890123456789 4712 req-8f3a deadbeef brave-otter cus_NffrFeUf 10.0.3.17 1e500";
     for id in ids.split(' ') {
-        let (labels, none) = (Labels::from_pairs([("any", &*format!("00-{id}-01"))]), Labels::empty());
+        let labels = Labels::from_pairs([("any", &*format!("00-{id}-01"))]);
+        let none = Labels::empty();
         for text in [id.to_lowercase(), id.to_uppercase(), format!("\"{id}\"")] {
             assert!(finds(&text, &format!(r#"{{"id":"{id}"}}"#)) && !finds(&text, "other"), "{text}");
             assert!(finds_entry(&text, "", &labels, none.as_ref()), "{text}");

@@ -89,7 +89,8 @@ impl BodyBudget {
         registry: &Registry,
     ) -> prometheus::Result<Arc<Self>> {
         let metrics = MetricFactory(registry);
-        let (plural, setting) = (kind.plural, kind.setting);
+        let plural = kind.plural;
+        let setting = kind.setting;
         let inflight_bytes = metrics.gauge(
             kind.inflight_metric,
             &format!("Memory reserved by in-flight {plural}, in bytes, counted against {setting}."),
@@ -285,7 +286,8 @@ pub(crate) mod tests {
     #[tokio::test(start_paused = true)]
     async fn rejects_when_exhausted_and_releases_on_drop() {
         let budget = budget(4000 * KIB);
-        let (mut a, mut b) = (budget.empty_reservation(), budget.empty_reservation());
+        let mut a = budget.empty_reservation();
+        let mut b = budget.empty_reservation();
         a.grow_to(2000 * KIB).await.unwrap();
         a.grow_to(5 * KIB).await.unwrap();
         b.grow_to(1000 * KIB).await.unwrap();

@@ -102,7 +102,8 @@ impl<'a> AnalysisRequest<'a> {
         mut log: LogExpr,
         mut range: TimeRange,
     ) -> Result<Selection, ApiError> {
-        let (text, trailing) = (text.trim(), log.range.take());
+        let text = text.trim();
+        let trailing = log.range.take();
         // Analyses append stages, which cannot follow a range, a comment or a closing parenthesis. Other queries
         // stay as the user wrote them.
         let is_open = trailing.is_none() && text.starts_with('{') && !text.contains(['#', '/']);

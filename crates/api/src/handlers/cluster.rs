@@ -113,7 +113,8 @@ pub(crate) async fn shutdown(state: LifecycleState, request: RequestContext) -> 
     // `flush` and `terminate` default to `true`. The result for `delete_ring_tokens` is discarded.
     let [flush, _, terminate] = ["flush", "delete_ring_tokens", "terminate"]
         .map(|name| bool_param(params, name, name != "delete_ring_tokens"));
-    let (flush, terminate) = (flush?, terminate?);
+    let flush = flush?;
+    let terminate = terminate?;
     skald_auth::audit::omit_outcome(&request.parts.extensions);
     state.lifecycle.shutdown(flush, terminate).await?;
     Ok(StatusCode::NO_CONTENT.into_response())

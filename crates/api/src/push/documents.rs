@@ -82,13 +82,15 @@ impl Upload {
         estimate: usize,
         decode: impl Fn(Bytes, &DecodeContext, &mut DecodeBudget) -> Result<T, DecodeError> + Send + 'static,
     ) -> Result<T, Error> {
-        let (body, context) = (self.body.clone(), self.context.clone());
+        let body = self.body.clone();
+        let context = self.context.clone();
         let work = move |mut budget: DecodeBudget| {
             let available_bytes = budget.remaining_bytes;
             let decoded = decode(body.clone(), &context, &mut budget)?;
             Ok((decoded, available_bytes - budget.remaining_bytes))
         };
-        let (reservation, budget) = (&mut self.reservation, DecodeBudget::from_limits(&self.context.limits));
+        let reservation = &mut self.reservation;
+        let budget = DecodeBudget::from_limits(&self.context.limits);
         let body_bytes = reservation.bytes();
         let estimate = (estimate + 4096).min(reservation.max_growth_bytes());
         let (decoded, used_bytes) = decode_with_budget(reservation, estimate, budget, work).await?;

@@ -88,7 +88,8 @@ impl Export {
     async fn store(self, state: &PushState) -> Result<Option<PartialSuccess>, Error> {
         let Self { tenant, message, format, mut reservation } = self;
         let limits = state.limits.for_tenant(&tenant);
-        let (rules, budget) = (state.otlp_rules.get_or_compile(&limits), DecodeBudget::from_limits(&limits));
+        let rules = state.otlp_rules.get_or_compile(&limits);
+        let budget = DecodeBudget::from_limits(&limits);
         // The estimate is generous, so only the decoder can tell that a request does not fit.
         let estimate = otlp::estimate_decode_bytes(message.len()).min(reservation.max_growth_bytes());
         let work = move |budget| otlp::decode(format, &message, &rules, budget);

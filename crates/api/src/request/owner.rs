@@ -54,7 +54,8 @@ mod tests {
         let selectors: Vec<_> = selector.split_whitespace().map(str::to_owned).collect();
         let grant = Grant::new(&names, vec![Permission::Read, Permission::Admin], &selectors).unwrap();
         let account = Account::new(name.to_owned(), kind, vec![grant]);
-        let (tenant, mut policy) = (TenantId::parse_multi(tenants).unwrap(), LabelPolicy::default());
+        let tenant = TenantId::parse_multi(tenants).unwrap();
+        let mut policy = LabelPolicy::default();
         for tenant in tenant.tenants() {
             if let Some(selectors) = account.selectors(&tenant, Permission::Read) {
                 policy.restrict(&tenant, selectors);
@@ -65,7 +66,8 @@ mod tests {
 
     #[test]
     fn callers_see_and_cancel_only_what_they_could_have_queried() {
-        let (user, selector) = (AccountKind::User, "{ns=\"x\"}");
+        let user = AccountKind::User;
+        let selector = "{ns=\"x\"}";
         let owners = [
             owner("a", user, "a", ""),
             owner("b", user, "b", ""),
@@ -91,7 +93,8 @@ mod tests {
     fn users_of_a_shared_account_are_told_apart_by_their_policies() {
         let gateway = owner("gateway", AccountKind::Token, "a", "");
         let user = |policy: &str| Owner { policy: policy.parse().unwrap(), ..gateway.clone() };
-        let (x, y) = (user("a\t{ns=\"x\"}"), user("a\t{ns=\"y\"}"));
+        let x = user("a\t{ns=\"x\"}");
+        let y = user("a\t{ns=\"y\"}");
         assert!(x.is_visible_to(&x) && x.is_visible_to(&gateway));
         assert!(!x.is_visible_to(&y) && !gateway.is_visible_to(&x));
     }

@@ -130,7 +130,8 @@ pub(crate) fn write_seconds(out: &mut Vec<u8>, t: Timestamp) {
     if millis < 0 {
         out.push(b'-');
     }
-    let (whole, fraction) = (millis.unsigned_abs() / 1000, millis.unsigned_abs() % 1000);
+    let whole = millis.unsigned_abs() / 1000;
+    let fraction = millis.unsigned_abs() % 1000;
     write_integer(out, whole as i64);
     if fraction > 0 {
         let digit = |divisor: u64| b'0' + (fraction / divisor % 10) as u8;

@@ -38,7 +38,8 @@ struct Fixture {
 
 impl Fixture {
     fn new(auth: Option<Arc<Auth>>) -> Self {
-        let (store, registry) = (Arc::new(MockServices::default()), Registry::new());
+        let store = Arc::new(MockServices::default());
+        let registry = Registry::new();
         let log = AuditLog::start(store.clone(), 64 << 10, &Tasks::new(), &registry).unwrap();
         let config = Config { multi_tenant_queries_enabled: true, ..Config::default() };
         let clock = Arc::new(ManualClock::new(NOW));

@@ -166,7 +166,8 @@ async fn parameter_parsing_matches_loki() {
     ];
     let endpoints = ["/query_range", "/query", "/labels", "/label", "/values", "/series"];
     for case in load_cases(&categories) {
-        let (id, path) = (case["id"].as_str().unwrap(), case["path"].as_str().unwrap());
+        let id = case["id"].as_str().unwrap();
+        let path = case["path"].as_str().unwrap();
         let is_other_metadata_endpoint = path.contains("detected") || path.contains("index");
         if is_other_metadata_endpoint || !endpoints.iter().any(|k| path.ends_with(k)) {
             continue;

@@ -152,7 +152,8 @@ async fn grpc_stores_plain_and_compressed_messages() {
 #[tokio::test]
 async fn grpc_rejects_invalid_calls() {
     let (router, services) = router();
-    let (mut no_tenant, mut traces) = (grpc_request("identity", MESSAGE), grpc_request("identity", b""));
+    let mut no_tenant = grpc_request("identity", MESSAGE);
+    let mut traces = grpc_request("identity", b"");
     no_tenant.headers_mut().remove("x-scope-orgid");
     *traces.uri_mut() = "/opentelemetry.proto.collector.trace.v1.TraceService/Export".parse().unwrap();
     for (request, code) in [

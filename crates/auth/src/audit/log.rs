@@ -222,11 +222,14 @@ impl Writer {
 
 /// Builds a push of `events`, which must be grouped by labels.
 fn to_push(events: &[&Event]) -> Push {
-    let (mut streams, mut refs, mut body) = (Vec::new(), Vec::new(), Vec::new());
+    let mut streams = Vec::new();
+    let mut refs = Vec::new();
+    let mut body = Vec::new();
     for group in events.chunk_by(|a, b| a.labels == b.labels) {
         let start = refs.len() as u32;
         for Event { timestamp, line, .. } in group {
-            let (line_start, line_len) = (body.len() as u32, line.len() as u32);
+            let line_start = body.len() as u32;
+            let line_len = line.len() as u32;
             refs.push(EntryRef {
                 timestamp: *timestamp,
                 line_start,

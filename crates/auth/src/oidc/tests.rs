@@ -90,7 +90,8 @@ async fn accepts_asymmetric_algorithms_and_skips_unknown_keys() {
 #[tokio::test]
 async fn refuses_forged_tokens() {
     let fixture = Fixture::start(&json!({})).await;
-    let (claims, attacker) = (fixture.claims(&json!({})), Signer::new("ES256", "first"));
+    let claims = fixture.claims(&json!({}));
+    let attacker = Signer::new("ES256", "first");
     let message = |alg: &str| {
         format!("{}.{}", encode(json!({"alg": alg, "kid": "first"}).to_string()), encode(claims.to_string()))
     };

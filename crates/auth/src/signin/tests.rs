@@ -97,7 +97,8 @@ fn bounds_cookie_sizes() {
 #[test]
 fn other_origins_can_only_link_to_a_session() {
     let site = site("", "", &[]).unwrap();
-    let (html, cross_site) = (("accept", "text/html"), ("sec-fetch-site", "cross-site"));
+    let html = ("accept", "text/html");
+    let cross_site = ("sec-fetch-site", "cross-site");
     for (method, headers, expected) in [
         ("GET", vec![], true),
         ("POST", vec![("origin", "http://skald:3100"), ("sec-fetch-site", "same-origin")], true),
@@ -115,7 +116,8 @@ fn other_origins_can_only_link_to_a_session() {
 
 #[test]
 fn attempt_requires_its_state_nonce_and_audience() {
-    let (attempt, other) = (Attempt::new("/?a=1"), Attempt::new("/"));
+    let attempt = Attempt::new("/?a=1");
+    let other = Attempt::new("/");
     let restored = Attempt::from_cookie(&attempt.to_cookie(), &attempt.state()).unwrap();
     assert_eq!((restored.next(), restored.code_verifier()), ("/?a=1", attempt.code_verifier()));
     for state in ["", &other.state(), &attempt.nonce(), &attempt.code_verifier()] {

@@ -38,7 +38,8 @@ pub(crate) fn list(paths: &[PathBuf]) -> Listing {
             listing.add(root.clone(), None);
             continue;
         }
-        let (mut stack, mut links) = (vec![root.clone()], VecDeque::new());
+        let mut stack = vec![root.clone()];
+        let mut links = VecDeque::new();
         while let Some(path) = stack.pop().or_else(|| links.pop_front()) {
             let metadata = match fs::metadata(&path) {
                 Ok(metadata) => metadata,
@@ -97,7 +98,8 @@ mod tests {
 
     #[test]
     fn lists_each_regular_file_once_in_order() {
-        let (dir, outside) = (tempfile::tempdir().unwrap(), tempfile::NamedTempFile::new().unwrap());
+        let dir = tempfile::tempdir().unwrap();
+        let outside = tempfile::NamedTempFile::new().unwrap();
         let path = |name: &str| dir.path().join(name);
         fs::create_dir(path("b")).unwrap();
         for name in ["c", "b/2", "b/1"] {

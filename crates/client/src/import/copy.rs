@@ -171,8 +171,9 @@ impl Copier {
 
     /// Estimates the volumes in `slice` by extrapolating from its first pages.
     async fn estimate_volumes(&self, slice: TimeRange, selector: &Selector) -> Result<Volumes> {
-        let (mut scan, mut sample, mut end) =
-            (self.source.scan(selector, slice, None), Vec::new(), slice.end);
+        let mut scan = self.source.scan(selector, slice, None);
+        let mut sample = Vec::new();
+        let mut end = slice.end;
         for _ in 0..SAMPLE_PAGES {
             sample.extend(scan.next().await.context(SOURCE_FAILED)?.unwrap_or_default());
         }
@@ -251,7 +252,8 @@ impl Copier {
             progress.record_push(0, 0);
             return Ok(());
         }
-        let (lines, bytes) = (batch.entries(), batch.bytes() as u64);
+        let lines = batch.entries();
+        let bytes = batch.bytes() as u64;
         match self.target.client.push(&batch.encode()?).await {
             PushOutcome::Accepted => progress.record_push(lines, bytes),
             PushOutcome::Rejected { reason, .. } => report.rejection = Some(reason),

@@ -104,7 +104,9 @@ mod tests {
     /// Reads entries of the given sizes. Returns the number of requests that succeeded and that failed.
     fn read_all(mut sizes: &[u64], max_response_bytes: u64) -> (u32, u32) {
         let target = TargetBytes::default();
-        let (mut page_size, mut pages, mut failures) = (PageSize::new(&target, None), 0, 0);
+        let mut page_size = PageSize::new(&target, None);
+        let mut pages = 0;
+        let mut failures = 0;
         while !sizes.is_empty() {
             let (page, rest) = sizes.split_at(sizes.len().min(page_size.entries() as usize));
             let bytes = page.iter().sum();

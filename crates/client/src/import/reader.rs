@@ -90,7 +90,9 @@ impl Reader {
         range: TimeRange,
         selector: Option<&Selector>,
     ) -> Result<Vec<Arc<LabelMap>>> {
-        let (mut ranges, mut streams, mut failures) = (vec![range], BTreeSet::new(), 0);
+        let mut ranges = vec![range];
+        let mut streams = BTreeSet::new();
+        let mut failures = 0;
         while let Some(range) = ranges.pop() {
             let mut parameters = vec![("start", range.start.to_string()), ("end", range.end.to_string())];
             parameters.extend(selector.map(|selector| ("match[]", selector.to_string())));
@@ -175,7 +177,8 @@ impl Reader {
         if !self.is_cross_checked || page.limit == 1 {
             return Ok(0);
         }
-        let (path, parameters) = ("/loki/api/v1/query_range", page.to_parameters(query, direction));
+        let path = "/loki/api/v1/query_range";
+        let parameters = page.to_parameters(query, direction);
         let body =
             self.client.get_with_headers(path, &parameters, HeaderMap::new(), RetryMode::Never).await?;
         let expected = parse_entries(&body)?;

@@ -19,7 +19,8 @@ pub(super) type Group<'a> = (Vec<Matcher>, Vec<&'a Arc<LabelMap>>);
 pub(super) fn partition(streams: &[Arc<LabelMap>]) -> Vec<Group<'_>> {
     let mut remaining: Vec<&Arc<LabelMap>> = streams.iter().filter(|stream| !stream.is_empty()).collect();
     // `absent` requires the names picked so far to be missing, which keeps the selectors disjoint.
-    let (mut groups, mut absent) = (Vec::new(), Vec::new());
+    let mut groups = Vec::new();
+    let mut absent = Vec::new();
     while !remaining.is_empty() {
         let mut name_counts: BTreeMap<&str, usize> = BTreeMap::new();
         for name in remaining.iter().flat_map(|stream| stream.keys()) {
@@ -68,7 +69,8 @@ pub(super) fn split_by_weight<'a>(
         |op, value: &str| matchers.iter().cloned().chain([matcher(name, op, value)]).collect::<Vec<_>>();
     let mut groups = Vec::new();
     // Pack values into `name=~"a|b|…"` groups. A value that is too heavy by itself is split on another label.
-    let (mut group, mut regex) = (Vec::new(), String::new());
+    let mut group = Vec::new();
+    let mut regex = String::new();
     for (value, value_streams) in by_value {
         if exceeds_weight(&value_streams) {
             let matchers = with_matcher(MatchOp::Equal, value);

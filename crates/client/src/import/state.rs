@@ -139,7 +139,8 @@ mod tests {
     #[tokio::test]
     async fn starts_over_after_torn_header() {
         let dir = tempfile::tempdir().unwrap();
-        let (path, range) = (dir.path().join("s"), TimeRange::new(0, 9));
+        let path = dir.path().join("s");
+        let range = TimeRange::new(0, 9);
         open(&path, "é", range).await.unwrap();
         let header = std::fs::read(&path).unwrap();
         for torn in (0..header.len()).map(|length| &header[..length]).chain([&[0; 30][..]]) {
@@ -155,7 +156,8 @@ mod tests {
     async fn resumes_after_torn_write() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("s");
-        let (first, second) = (TimeRange::new(0, 5), TimeRange::new(5, 9));
+        let first = TimeRange::new(0, 5);
+        let second = TimeRange::new(5, 9);
         let state = open(&path, "a", TimeRange::new(0, 9)).await.unwrap();
         state.mark_done(first, &CopyReport::default()).unwrap();
         // Simulate a crash in the middle of a write.

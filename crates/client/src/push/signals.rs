@@ -62,9 +62,12 @@ impl Signals {
                 let _ignored = signal(kind)?;
             }
         }
-        let (stop_reading, input_ended) = (CancellationToken::new(), CancellationToken::new());
-        let (stop, ended) = (stop_reading.clone(), input_ended.clone());
-        let (interrupt, reporter) = (session.interrupt.clone(), session.reporter.clone());
+        let stop_reading = CancellationToken::new();
+        let input_ended = CancellationToken::new();
+        let stop = stop_reading.clone();
+        let ended = input_ended.clone();
+        let interrupt = session.interrupt.clone();
+        let reporter = session.reporter.clone();
         let handler = async move {
             let ctrl_c_at = tokio::select! {
                 _ = terminate.recv() => None,

@@ -171,7 +171,8 @@ mod tests {
 
     #[test]
     fn rejects_decompression_bomb() {
-        let (mut admission, now) = (Admission::new(), Instant::now());
+        let mut admission = Admission::new();
+        let now = Instant::now();
         let member: SocketAddr = ([10, 0, 0, 1], 1).into();
         admission.record_syn(member, now);
         assert_eq!(admission.check(&syn_packet(10, 60_000), member, 0, now), Ok(()));
@@ -182,8 +183,10 @@ mod tests {
 
     #[test]
     fn rate_limits_unknown_peers() {
-        let (mut admission, start) = (Admission::new(), Instant::now());
-        let (peer, small) = (SocketAddr::from(([10, 0, 0, 2], 1)), syn_packet(1, 100));
+        let mut admission = Admission::new();
+        let start = Instant::now();
+        let peer = SocketAddr::from(([10, 0, 0, 2], 1));
+        let small = syn_packet(1, 100);
         let mut count_admitted =
             |now| (0..1000).filter(|_| admission.check(&small, peer, 3, now).is_ok()).count();
         assert_eq!(count_admitted(start), 100);

@@ -60,7 +60,8 @@ impl FileProgress {
     /// otherwise the offsets at which its unacknowledged text starts.
     pub(super) fn consume(&mut self, line: &Range<u64>) -> Option<Offsets> {
         self.consumed = self.consumed.max(line.end);
-        let (mut is_acknowledged, mut offsets) = (false, Offsets::default());
+        let mut is_acknowledged = false;
+        let mut offsets = Offsets::default();
         while let Some(range) = self.acknowledged.front() {
             is_acknowledged |= range.start <= line.start && line.end <= range.end;
             if range.end > line.end {
@@ -94,7 +95,9 @@ impl FileProgress {
     pub(super) fn next_update(&mut self, mut buffered: Vec<BufferedRange>) -> Option<CheckpointUpdate> {
         buffered.sort_by_key(|(range, offsets)| (range.start, *offsets));
         let position = buffered.first().map_or(self.consumed, |(first, _)| first.start.min(self.consumed));
-        let (mut acknowledged, mut divided, mut end) = (vec![], vec![], position);
+        let mut acknowledged = vec![];
+        let mut divided = vec![];
+        let mut end = position;
         for (range, offsets) in buffered {
             // If an earlier range covers the line too, more of its text is unacknowledged.
             if range.start >= end && offsets != Offsets::default() {
@@ -109,7 +112,8 @@ impl FileProgress {
         acknowledged.truncate(MAX_ACKNOWLEDGED_RANGES);
         divided.extend(&self.divided);
         divided.truncate(MAX_ACKNOWLEDGED_RANGES);
-        let (started_streams, timestamps) = (self.started_streams.clone(), self.timestamps.saved());
+        let started_streams = self.started_streams.clone();
+        let timestamps = self.timestamps.saved();
         let state =
             FeedState::new(SavedState { position, acknowledged, divided, started_streams, timestamps });
         if position == self.batched.0 && state == self.batched.1 {

@@ -53,7 +53,8 @@ impl Harness {
     pub(crate) fn new(stages: &str) -> Self {
         let metrics = Metrics::new().unwrap();
         let feed = new_feed(stages, &metrics);
-        let (stored, stages) = (BTreeSet::new(), stages.to_owned());
+        let stored = BTreeSet::new();
+        let stages = stages.to_owned();
         let mut harness = Self { feed, metrics, stored, now: READ_TIME, stages, files: vec![] };
         harness.add_file("a");
         harness
@@ -157,7 +158,8 @@ impl Harness {
 }
 
 fn new_feed(stages: &str, metrics: &Metrics) -> Feed {
-    let (names, stages) = (NameInterner::default(), skald_config::yaml::from_str::<Vec<_>>(stages).unwrap());
+    let names = NameInterner::default();
+    let stages = skald_config::yaml::from_str::<Vec<_>>(stages).unwrap();
     let pipeline = Pipeline::compile(&stages, &names, metrics, false).unwrap();
     let clients = vec![ClientLabels::default()];
     let config = BatchConfig { clients, max_bytes: 1 << 20, ..BatchConfig::default() };

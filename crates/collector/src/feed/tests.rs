@@ -119,7 +119,8 @@ fn rate_limit_applies_to_received_lines() {
 fn untracked_partial_line_is_flushed_at_end() {
     let mut harness = Harness::new("[cri: ]");
     harness.feed.unregister_file(1);
-    let (labels, line) = (harness.feed.new_label_set([("job", "a")]), cri(START, "stdout P last"));
+    let labels = harness.feed.new_label_set([("job", "a")]);
+    let line = cri(START, "stdout P last");
     harness.feed.line_writer(line.as_bytes(), &labels, 0).push(0, line.len(), 0, Origin::default(), 0);
     assert_eq!(harness.finish(), ["last"]);
 }

@@ -179,7 +179,8 @@ impl Content {
 
     /// Hashes the first `len` bytes. Returns `None` if the content ends earlier.
     fn read_prefix(&mut self, len: u64) -> io::Result<Option<Prefix>> {
-        let (mut prefix, mut buffer) = (Prefix::default(), vec![0; len.min(BLOCK_BYTES as u64) as usize]);
+        let mut prefix = Prefix::default();
+        let mut buffer = vec![0; len.min(BLOCK_BYTES as u64) as usize];
         for offset in (0..len).step_by(BLOCK_BYTES) {
             let block = &mut buffer[..(len - offset).min(BLOCK_BYTES as u64) as usize];
             if self.read(offset, block)? < block.len() {
@@ -201,7 +202,8 @@ impl Content {
 
     /// Returns the offset after `lines` lines, or the length of the content if it has fewer.
     pub(super) fn skip_lines(&mut self, mut lines: u64) -> io::Result<u64> {
-        let (mut offset, mut block) = (0, vec![0; BLOCK_BYTES]);
+        let mut offset = 0;
+        let mut block = vec![0; BLOCK_BYTES];
         while lines > 0 {
             let len = self.read(offset, &mut block)?;
             let mut end = len;

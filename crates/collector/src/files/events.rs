@@ -214,7 +214,8 @@ mod tests {
     #[test]
     fn reports_first_file_change_and_all_new_dir_entries() {
         let dir = tempfile::tempdir().unwrap();
-        let (path, key) = (dir.path().join("a"), 1);
+        let path = dir.path().join("a");
+        let key = 1;
         let mut file = fs::File::create(&path).unwrap();
         let mut watcher = FileWatcher::new();
         assert_eq!(watcher.watch_dir(dir.path()), WatchStatus::Added);

@@ -96,7 +96,8 @@ fn compile_glob(pattern: &str) -> Result<GlobMatcher, String> {
 /// Expands braces, including nested ones: `a{b,c}` becomes `ab` and `ac`.
 fn expand_braces(pattern: &str) -> Vec<String> {
     let Some(open) = pattern.find('{') else { return vec![pattern.into()] };
-    let (mut depth, mut delimiters) = (0, vec![open]);
+    let mut depth = 0;
+    let mut delimiters = vec![open];
     for (index, byte) in pattern.bytes().enumerate().skip(open) {
         match byte {
             b'{' => depth += 1,

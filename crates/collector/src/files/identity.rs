@@ -257,7 +257,8 @@ pub(super) enum Evidence {
 impl Original<'_> {
     /// Returns the evidence that `candidate` continues this file, provided that the content matches.
     pub(super) fn evidence(&self, candidate: &Candidate<'_>) -> Option<Evidence> {
-        let (Candidate { path, stat, selection }, id) = (*candidate, self.stat.id);
+        let Candidate { path, stat, selection } = *candidate;
+        let id = self.stat.id;
         let is_truncated = self.presence == Presence::Truncated;
         let has_same_name = path.file_name() == self.location.file_name();
         let is_sibling = [self.origin, self.location].iter().any(|known| known.parent() == path.parent());
@@ -335,7 +336,8 @@ mod tests {
     }
 
     fn original(presence: Presence) -> Original<'static> {
-        let (location, stat) = (Path::new("/run/log.txt"), stat(1, 100));
+        let location = Path::new("/run/log.txt");
+        let stat = stat(1, 100);
         Original {
             location,
             origin: location,

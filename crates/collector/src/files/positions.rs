@@ -108,7 +108,8 @@ impl Positions {
     /// # Errors
     /// Fails if the positions file is unreadable or invalid, and there is no sidecar to recover from.
     pub(crate) fn load(config: &PositionsConfig, is_read_only: bool) -> Result<Arc<Self>, String> {
-        let (path, filename) = (PathBuf::from(&config.filename), &config.filename);
+        let path = PathBuf::from(&config.filename);
+        let filename = &config.filename;
         let (sidecar, saved) = Sidecar::load(&path);
         let is_first_run = saved.is_none();
         let bytes = match fs::read(&path) {

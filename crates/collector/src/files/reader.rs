@@ -132,7 +132,9 @@ impl Reader {
         (self.has_more, self.retry_at) = (false, None);
         let record = input.record.get();
         let replayed = record.chunks.get(record.chunks.partition_point(|chunk| chunk.end <= self.offset));
-        let (replayed, fingerprint, size) = (replayed.cloned(), record.fingerprint, record.stat.size);
+        let replayed = replayed.cloned();
+        let fingerprint = record.fingerprint;
+        let size = record.stat.size;
         drop(record);
         self.offset = self.offset.max(replayed.as_ref().map_or(0, |chunk| chunk.start));
         // Stop at the size of the last check, so that the recorded mtime is never older than a line.
@@ -140,7 +142,8 @@ impl Reader {
         let size = if is_compressed { u64::MAX } else { size };
         let available = replayed.as_ref().map_or(size, |chunk| chunk.end).saturating_sub(self.offset);
         let window = self.offset.min(WINDOW_BYTES as u64) as usize;
-        let (mut len, mut frame) = (0, Frame::Partial);
+        let mut len = 0;
+        let mut frame = Frame::Partial;
         for limit in [READ_BYTES, BUFFER_BYTES - WINDOW_BYTES] {
             let buffer = &mut ctx.buffer[..window + available.min(limit as u64) as usize];
             len = self.fill(input.content.as_deref_mut(), &fingerprint, window, buffer)?;
@@ -214,7 +217,8 @@ impl Reader {
         if len == 0 {
             return None;
         }
-        let (end, line) = (self.offset + len as u64, &ctx.buffer[window..window + len]);
+        let end = self.offset + len as u64;
+        let line = &ctx.buffer[window..window + len];
         let started_at = previous.as_ref().map_or(ctx.uptime, |partial| partial.started_at);
         let grown_at = previous.filter(|partial| partial.end == end).map_or(ctx.uptime, |same| same.grown_at);
         let wait = match input.content {
@@ -287,7 +291,8 @@ impl Reader {
         input: &Input<'_>,
         ctx: &mut ReadContext<'_>,
     ) -> u64 {
-        let (first, bytes) = (self.offset, &ctx.buffer[window..window + len]);
+        let first = self.offset;
+        let bytes = &ctx.buffer[window..window + len];
         let time = match replayed {
             Some(chunk) => chunk.time.saturating_add((first - chunk.start) as i64),
             None if *ctx.next_timestamp > ctx.now + MAX_TIMESTAMP_LEAD => ctx.now,
@@ -300,7 +305,8 @@ impl Reader {
         // Promtail strips the `\r` of `\r\n` only in `decompression` jobs.
         let strips_return = input.record.get().lines.is_some();
         let origin = |from: usize| Origin { file: input.feed_id, start: first + from as u64 };
-        let (mut lines, mut from) = (0, 0);
+        let mut lines = 0;
+        let mut from = 0;
         if let Some(encoding) = ctx.encoding {
             for (start, to, next) in encoding.split_lines(bytes) {
                 let text = encoding.decode(&bytes[start..to]);

@@ -33,16 +33,19 @@ pub(super) struct RotatedName<'a> {
 impl<'a> RotatedName<'a> {
     /// Parses the file name of `path` as a rotation of the file name of `origin`.
     pub(super) fn parse(origin: &Path, path: &'a Path) -> Option<Self> {
-        let (base, name) = (origin.file_name()?.to_str()?, path.file_name()?.to_str()?);
+        let base = origin.file_name()?.to_str()?;
+        let name = path.file_name()?.to_str()?;
         let split = name.rsplit_once('.').filter(|(_, extension)| COMPRESSION_EXTENSIONS.contains(extension));
-        let (name, is_compressed) = (split.map_or(name, |(name, _)| name), split.is_some());
+        let name = split.map_or(name, |(name, _)| name);
+        let is_compressed = split.is_some();
         let (stem, extension) = base.split_at(base.rfind('.').unwrap_or(base.len()));
         let appended = name.strip_prefix(base);
         let inserted = appended.or_else(|| name.strip_prefix(stem)?.strip_suffix(extension))?;
         let marker = inserted.strip_prefix(['.', '-', '_'])?;
         let is_numeric = marker.starts_with(|c: char| c.is_ascii_digit())
             && marker.chars().all(|c| c.is_ascii_digit() || "-_.:+TZ".contains(c));
-        let (separator, is_appended) = (inserted.chars().next()?, appended.is_some());
+        let separator = inserted.chars().next()?;
+        let is_appended = appended.is_some();
         (is_numeric || marker == "old").then_some(Self { separator, marker, is_appended, is_compressed })
     }
 

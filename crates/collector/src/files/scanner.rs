@@ -183,7 +183,8 @@ mod tests {
             let dir = tempfile::tempdir().unwrap();
             let path = ("__path__".to_owned(), dir.path().join(pattern).display().to_string());
             let group = TargetGroup { targets: vec![], labels: [path].into() };
-            let (registry, active) = (TargetRegistry::default(), IntGauge::new("a", "a").unwrap());
+            let registry = TargetRegistry::default();
+            let active = IntGauge::new("a", "a").unwrap();
             registry.sync(&[Arc::new(group)], &Relabeling::default(), "", &active);
             let mut scanner = Scanner::default();
             scanner.set_targets(registry.targets().1);
@@ -198,7 +199,8 @@ mod tests {
 
         /// Scans until no further scan is needed. Returns the files found and the directories listed.
         fn scan(&mut self) -> (BTreeSet<String>, BTreeSet<String>) {
-            let (mut files, mut dirs) = (BTreeSet::new(), BTreeSet::new());
+            let mut files = BTreeSet::new();
+            let mut dirs = BTreeSet::new();
             let name = |path: &Path| path.strip_prefix(self.dir.path()).unwrap().display().to_string();
             loop {
                 self.watcher.take_events().paths.into_iter().for_each(|path| self.scanner.mark_dirty(path));

@@ -59,7 +59,8 @@ impl Siblings {
         let Some(dir) = path.parent() else { return &[] };
         let listing = self.0.entry((target, dir.to_owned())).or_insert_with(|| {
             let modified = dir_modified(dir).filter(|time| is_settled(*time));
-            let (mut siblings, mut entries) = (vec![], 0);
+            let mut siblings = vec![];
+            let mut entries = 0;
             for entry in fs::read_dir(or_current_dir(dir)).into_iter().flatten().flatten() {
                 entries += 1;
                 let path = dir.join(entry.file_name());
@@ -71,7 +72,8 @@ impl Siblings {
             siblings.sort_by(|a, b| a.name().cmp(b.name()));
             Listing { siblings, modified: modified.filter(|_| entries > MAX_UNCROWDED_ENTRIES) }
         });
-        let (siblings, prefix) = (&listing.siblings, prefix.as_encoded_bytes());
+        let siblings = &listing.siblings;
+        let prefix = prefix.as_encoded_bytes();
         let rest = &siblings[siblings.partition_point(|sibling| sibling.name() < prefix)..];
         &rest[..rest.partition_point(|sibling| sibling.name().starts_with(prefix))]
     }

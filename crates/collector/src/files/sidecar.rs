@@ -64,7 +64,9 @@ impl Sidecar {
         let path = with_suffix(positions_path, ".files");
         let bytes = fs::read(&path).unwrap_or_default();
         let modified = fs::metadata(&path).map_or(0, |metadata| Stat::from_metadata(&metadata).modified);
-        let (mut saved, mut uncommitted, mut can_append) = (None::<Saved>, vec![], false);
+        let mut saved = None::<Saved>;
+        let mut uncommitted = vec![];
+        let mut can_append = false;
         for line in bytes.split_inclusive(|byte| *byte == b'\n') {
             can_append = false;
             if let Ok(record) = serde_json::from_slice::<Record>(line) {
@@ -124,7 +126,8 @@ pub(super) fn push_line(lines: &mut Vec<u8>, value: &impl Serialize) {
 
 /// Replaces the file at `path`, so that it is intact after a crash or a power failure. Creates its directory.
 pub(super) fn write_atomically(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    let (dir, temp_path) = (or_current_dir(path.parent().unwrap_or(path)), with_suffix(path, "-new"));
+    let dir = or_current_dir(path.parent().unwrap_or(path));
+    let temp_path = with_suffix(path, "-new");
     skald_runtime::create_dir_durably(dir)?;
     let mut file =
         fs::OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&temp_path)?;

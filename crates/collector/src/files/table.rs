@@ -109,7 +109,8 @@ impl Table {
     }
 
     pub(super) fn insert(&mut self, file: TrackedFile) {
-        let (key, stream) = (file.key, file.stream());
+        let key = file.key;
+        let stream = file.stream();
         self.rows.insert(key, Box::new(Row { file, terms: [None; 3] }));
         self.streams.entry(stream.clone()).or_default().keys.push(key);
         self.active.insert(key);

@@ -147,8 +147,8 @@ impl Site {
         let mut config = Config::default();
         config.positions.filename = self.positions_path().display().to_string();
         config.target_config.sync_period.0 = Duration::from_secs(1);
-        let (positions, metrics) =
-            (Positions::load(&config.positions, false).unwrap(), Metrics::new().unwrap());
+        let positions = Positions::load(&config.positions, false).unwrap();
+        let metrics = Metrics::new().unwrap();
         let source = FileSource::new(
             &self.scrape,
             &config,
@@ -256,7 +256,8 @@ impl Site {
     /// Asserts that exactly these lines arrive, in any order.
     #[track_caller]
     fn expect(&mut self, lines: &[&str]) {
-        let (mut actual, mut expected) = (self.lines(20), lines.to_vec());
+        let mut actual = self.lines(20);
+        let mut expected = lines.to_vec();
         actual.sort();
         expected.sort_unstable();
         assert_eq!(actual, expected);
@@ -329,7 +330,8 @@ fn resumes_from_promtail_positions() {
         let mut site = Site::new("*.log");
         site.append("a.log", "skip\nread\n");
         let yaml = |position| format!("positions:\n  {}: \"{position}\"\n", site.path("a.log").display());
-        let (before, after) = (yaml(position), yaml(10));
+        let before = yaml(position);
+        let after = yaml(10);
         fs::write(site.positions_path(), before).unwrap();
         site.expect(expected);
         site.stop();

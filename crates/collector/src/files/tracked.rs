@@ -118,7 +118,9 @@ impl TrackedFile {
             (link_target, _) => Path::new(&**link_target.as_ref().unwrap_or(&saved.path)).into(),
         };
         let admission = if saved.fingerprint.offset > 0 { Admission::Admitted } else { Admission::Pending };
-        let (key, path, reader) = (saved.key, saved.path.clone(), Reader::new(&saved));
+        let key = saved.key;
+        let path = saved.path.clone();
+        let reader = Reader::new(&saved);
         let search_at = (saved.presence != Presence::Present).then_some(uptime);
         drop(saved);
         Self {
@@ -200,7 +202,8 @@ impl TrackedFile {
     }
 
     fn try_check(&mut self, uptime: i64) -> io::Result<Change> {
-        let (is_present, known) = (self.is_present(), self.stat());
+        let is_present = self.is_present();
+        let known = self.stat();
         let open = self.content.as_ref().and_then(|content| content.metadata().ok());
         let is_open = open.is_some();
         if !is_open {
@@ -234,7 +237,9 @@ impl TrackedFile {
     /// Compares the content with the fingerprint, and records `stat` if it matches.
     fn verify(&mut self, stat: Stat, uptime: i64) -> io::Result<Change> {
         let record = self.record.get();
-        let (known, written_at, mut fingerprint) = (record.stat, record.written_at, record.fingerprint);
+        let known = record.stat;
+        let written_at = record.written_at;
+        let mut fingerprint = record.fingerprint;
         drop(record);
         if let Some(content) = &mut self.content {
             content.reload()?;
@@ -317,7 +322,9 @@ impl TrackedFile {
             ctx.feed.register_file(feed_id, self.record.checkpoint.clone());
         }
         let is_finished = !is_in_place || self.draining_since.is_some();
-        let (content, record, is_old) = (self.content.as_mut(), &*self.record, self.is_old);
+        let content = self.content.as_mut();
+        let record = &*self.record;
+        let is_old = self.is_old;
         self.reader.read(Input { content, record, labels, feed_id, is_finished, is_old }, ctx)
     }
 

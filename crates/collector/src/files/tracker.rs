@@ -70,8 +70,9 @@ impl Tracker {
         format: Option<Compression>,
         initial_delay: i64,
     ) -> Self {
-        let (descriptors, queue, siblings) =
-            (positions.descriptors.clone(), VecDeque::new(), Siblings::default());
+        let descriptors = positions.descriptors.clone();
+        let queue = VecDeque::new();
+        let siblings = Siblings::default();
         let job = job.into();
         Self { table, queue, positions, descriptors, job, format, initial_delay, siblings, now: 0, uptime: 0 }
     }
@@ -118,7 +119,8 @@ impl Tracker {
 
     /// Identifies the file that an entry of the positions file refers to. Returns `None` if there is none.
     fn complete_record(&self, record: &mut Record, location: &Path) -> Option<()> {
-        let (stat, position) = (stat_file(location)?, record.fingerprint.offset);
+        let stat = stat_file(location)?;
+        let position = record.fingerprint.offset;
         (record.stat, record.written_at, record.link_target) = (stat, stat.modified, link_target(location));
         if let Ok(mut content) = Content::open(location, stat.id, self.format) {
             record.lines = self.format.map(|_| position);
@@ -219,7 +221,8 @@ impl Tracker {
         let first_line = file.record.get().fingerprint.first_line;
         let change = file.check(self.uptime);
         let is_retry = file.search_at.take_if(|time| *time <= self.uptime).is_some();
-        let (is_present, is_admitted) = (file.is_present(), file.is_admitted());
+        let is_present = file.is_present();
+        let is_admitted = file.is_admitted();
         let since = if let Change::Filled(since) = change { Some(since) } else { None };
         let may_have_missed = ((is_retry || since.is_some()) && file.is_current()).then(|| file.stream());
         if change == Change::Truncated {
@@ -246,7 +249,9 @@ impl Tracker {
     /// Searches for a file that has left its location, or for a copy of it.
     fn search(&mut self, key: Key, is_first_attempt: bool) {
         let Some(file) = self.table.get(key) else { return };
-        let (stream, target, id) = (file.stream(), file.target.clone(), file.stat().id);
+        let stream = file.stream();
+        let target = file.target.clone();
+        let id = file.stat().id;
         let mut vacated = vec![file.location.to_path_buf(), PathBuf::from(&*file.path)];
         vacated.dedup();
         // The descriptor's path is canonical. Prefer the spelling that the target's pattern matches.
@@ -279,7 +284,8 @@ impl Tracker {
     /// Returns the files that may continue a tracked file.
     fn gather_candidates(&mut self, key: Key) -> Vec<(PathBuf, Stat)> {
         let Some(file) = self.table.get(key) else { return vec![] };
-        let (table, target) = (&self.table, file.target.hash);
+        let table = &self.table;
+        let target = file.target.hash;
         let mut candidates = Vec::from_iter(with_stat(file.location.to_path_buf()));
         let has_other_dir = file.origin.parent() != file.location.parent();
         for path in [&file.location].into_iter().chain(has_other_dir.then_some(&file.origin)) {
@@ -342,7 +348,8 @@ impl Tracker {
             if is_replaced && uncompressed_path(path).is_none() && is_copy(path, *stat, original.location) {
                 continue;
             }
-            let (mut content, mut comparison) = (None, Comparison::Same);
+            let mut content = None;
+            let mut comparison = Comparison::Same;
             if (evidence, *stat) != (Evidence::SameInode, original.stat) {
                 let Ok(opened) = Content::open(path, stat.id, self.format) else { continue };
                 comparison =
@@ -361,7 +368,8 @@ impl Tracker {
         if content.as_mut().is_some_and(|copy| !is_exact && file.shorten_to(copy).is_err()) {
             return false;
         }
-        let (stream, has_changed_dir) = (file.stream(), file.location.parent() != candidate.path.parent());
+        let stream = file.stream();
+        let has_changed_dir = file.location.parent() != candidate.path.parent();
         file.move_to(&candidate, content, self.uptime);
         file.apply_budget(&self.descriptors);
         let lost = self.table.generations(&stream).filter(|other| has_changed_dir && !other.is_present());
@@ -390,7 +398,10 @@ impl Tracker {
     fn admit(&mut self, key: Key) {
         let Some(file) = self.table.get(key) else { return };
         let Some(first_line) = file.record.get().fingerprint.first_line else { return };
-        let (target, stat, admission, uptime) = (file.target.hash, file.stat(), file.admission, self.uptime);
+        let target = file.target.hash;
+        let stat = file.stat();
+        let admission = file.admission;
+        let uptime = self.uptime;
         let hold = |wait: i64| Admission::Held { until: uptime + wait, size: stat.size };
         let admission = match admission {
             Admission::Held { until, size } if uptime < until => {
@@ -401,7 +412,8 @@ impl Tracker {
             }
             _ if !file.is_present() => Admission::Admitted,
             _ => {
-                let (location, patterns) = (file.location.clone(), file.target.clone());
+                let location = file.location.clone();
+                let patterns = file.target.clone();
                 let origin = file.path.clone();
                 let candidate = Candidate { path: &location, stat, selection: patterns.select(&location) };
                 let lost = self.table.find(target, Term::Lost(first_line));
@@ -449,8 +461,9 @@ impl Tracker {
             }
         }
         let Some(newest) = self.table.generations(stream).max_by_key(|file| file.order()) else { return };
-        let (target, origin, link_target) =
-            (newest.target.clone(), newest.origin.clone(), newest.record.get().link_target.clone());
+        let target = newest.target.clone();
+        let origin = newest.origin.clone();
+        let link_target = newest.record.get().link_target.clone();
         let earlier: Vec<_> = self
             .table
             .generations(stream)

@@ -98,7 +98,8 @@ impl<T: Pending> Buffer<T> {
         } else {
             selected.sort_by_key(|(_, value)| value.deadline());
         }
-        let (mut keys, mut bytes) = (vec![], 0);
+        let mut keys = vec![];
+        let mut bytes = 0;
         for (key, value) in selected {
             keys.push(key.to_vec());
             bytes += value.bytes();

@@ -282,7 +282,8 @@ fn next_pair(text: &[u8], offset: &mut usize) -> Option<LogfmtPair> {
         *offset = to;
         return Some(LogfmtPair { key, value: (from, to), is_escaped: false });
     }
-    let (mut to, mut is_escaped) = (from + 1, false);
+    let mut to = from + 1;
+    let mut is_escaped = false;
     loop {
         match text.get(to)? {
             b'"' => break,

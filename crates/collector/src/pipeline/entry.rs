@@ -212,7 +212,9 @@ pub(crate) struct Entry<'s> {
 impl<'s> Entry<'s> {
     /// Creates an entry for the lines in `source`. Call [`Entry::start_line`] for each line.
     pub(crate) fn new(source: &'s [u8], target: Arc<LabelSet>, buffers: Buffers) -> Self {
-        let (line, base, extent) = (Span::default(), target.clone(), Extent::default());
+        let line = Span::default();
+        let base = target.clone();
+        let extent = Extent::default();
         let time = EntryTime::new(0, TimeSource::Generated);
         Self { source, target, base, line, buffers, time, extent, is_segment: false, is_overwritten: false }
     }
@@ -569,7 +571,9 @@ mod tests {
     #[test]
     fn next_line_resets_labels_and_values() {
         let names = NameInterner::default();
-        let (job, zone, word) = (names.intern("job"), names.intern("zone"), names.intern("word"));
+        let job = names.intern("job");
+        let zone = names.intern("zone");
+        let word = names.intern("word");
         let mut entry = sample_entry(&names);
         let line = entry.line_span();
         entry.set_label(zone, None);
@@ -589,7 +593,8 @@ mod tests {
     #[test]
     fn buffered_entry_round_trips() {
         let names = NameInterner::default();
-        let (zone, word) = (names.intern("zone"), names.intern("word"));
+        let zone = names.intern("zone");
+        let word = names.intern("word");
         let mut entry = sample_entry(&names);
         let line = entry.line_span();
         entry.set_label(zone, None);

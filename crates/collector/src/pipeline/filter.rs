@@ -359,7 +359,8 @@ impl Stage for MatchStage {
 
 /// Returns the offset just past the selector's closing brace.
 fn find_selector_end(text: &str) -> Option<usize> {
-    let (mut quoted, mut escaped) = (false, false);
+    let mut quoted = false;
+    let mut escaped = false;
     for (offset, byte) in text.bytes().enumerate() {
         match byte {
             _ if escaped => escaped = false,

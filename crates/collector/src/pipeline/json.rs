@@ -54,7 +54,8 @@ impl JsonStage {
         if config.expressions.is_empty() {
             return Err("JMES expression is required".into());
         }
-        let (mut paths, mut expressions) = (PathTrie::default(), vec![]);
+        let mut paths = PathTrie::default();
+        let mut expressions = vec![];
         for (name, text) in config.expressions {
             let text = text.filter(|text| !text.is_empty()).unwrap_or_else(|| name.clone());
             let name = names.intern(&name);
@@ -358,7 +359,8 @@ impl serde_json::ser::Formatter for GoFormatter {
 pub(super) fn repair_surrogates(json: &str) -> Cow<'_, str> {
     let unit =
         |offset: usize| u16::from_str_radix(json.get(offset..offset + 6)?.strip_prefix("\\u")?, 16).ok();
-    let (mut repaired, mut next) = (Cow::Borrowed(json), 0);
+    let mut repaired = Cow::Borrowed(json);
+    let mut next = 0;
     for offset in memchr::memchr_iter(b'\\', json.as_bytes()) {
         if offset < next {
             continue;

@@ -51,7 +51,8 @@ pub(super) struct Prefix {
 impl LauncherStage {
     pub(super) fn new(value: Yaml, names: &NameInterner) -> Result<Self, String> {
         let LauncherConfig { strip } = parse_config(value)?;
-        let (rank_name, run_id_name) = (names.intern(RANK), names.intern("run_id"));
+        let rank_name = names.intern(RANK);
+        let run_id_name = names.intern("run_id");
         Ok(Self { run_finder: Finder::new(b"run"), strip, rank_name, run_id_name })
     }
 
@@ -60,7 +61,8 @@ impl LauncherStage {
     fn find_run_id(&self, line: &[u8]) -> Option<Range<usize>> {
         let mut fallback = None;
         for start in self.run_finder.find_iter(line) {
-            let (before, mut cursor) = (&line[..start], Cursor { line, offset: start });
+            let before = &line[..start];
+            let mut cursor = Cursor { line, offset: start };
             if cursor.eat(b"run_id") {
                 cursor.eat_while(1, |byte| b"\"'".contains(&byte));
                 let has_separator = cursor.eat_while(usize::MAX, |byte| b" =:".contains(&byte)) > 0;
@@ -83,8 +85,10 @@ impl LauncherStage {
 
 impl Stage for LauncherStage {
     fn run(&mut self, entry: &mut Entry<'_>, _: &mut Context<'_>) -> Flow {
-        let (line, text) = (entry.line_span(), entry.line());
-        let (prefix, run_id) = (Prefix::parse(text), self.find_run_id(text));
+        let line = entry.line_span();
+        let text = entry.line();
+        let prefix = Prefix::parse(text);
+        let run_id = self.find_run_id(text);
         if let Some(Prefix { len, .. }) = prefix.as_ref().filter(|_| self.strip) {
             let start = len + usize::from(text.get(*len) == Some(&b' '));
             entry.set_line(line.slice(start, text.len()));

@@ -94,7 +94,8 @@ impl ProgressStage {
 
 impl Stage for ProgressStage {
     fn run(&mut self, entry: &mut Entry<'_>, ctx: &mut Context<'_>) -> Flow {
-        let (line, text) = (entry.line_span(), entry.line());
+        let line = entry.line_span();
+        let text = entry.line();
         if memchr2(b'\r', b'|', text).is_none() || entry.is_segment {
             return Flow::Next;
         }
@@ -169,7 +170,8 @@ fn split_after_bar(line: &[u8]) -> Parts {
 /// Returns the parts of `line` that become entries.
 fn select_parts(line: &[u8]) -> Parts {
     let mut parts = Parts::new();
-    let (mut start, mut has_progress) = (0, false);
+    let mut start = 0;
+    let mut has_progress = false;
     // A carriage return before a line feed is a line ending.
     let ends = memchr_iter(b'\r', line).filter(|end| line.get(end + 1) != Some(&b'\n'));
     for end in ends.chain([line.len()]) {
@@ -264,12 +266,14 @@ impl Part {
 
     /// Returns `true` if `next` is a newer state of this part. Both or neither must be bars.
     fn is_replaced_by(&self, next: &Self, line: &[u8]) -> bool {
-        let (old, new) = (&line[self.range.clone()], &line[next.range.clone()]);
+        let old = &line[self.range.clone()];
+        let new = &line[next.range.clone()];
         let has_alarm = |text: &[u8]| ALARMS.iter().any(|alarm| memmem::find(text, alarm).is_some());
         let (Some(old_bar), Some(new_bar)) = (self.bar, next.bar) else {
             return words(old).eq(words(new)) && !has_alarm(old) && memchr(b'\n', old).is_none();
         };
-        let (old, new) = (&old[..old_bar.description_len], &new[..new_bar.description_len]);
+        let old = &old[..old_bar.description_len];
+        let new = &new[..new_bar.description_len];
         // A description may change freely, but text that was on the line before the bar is not a description.
         old == new
             || memchr(b'\n', old).is_none()

@@ -95,7 +95,8 @@ fn parse_unix(text: &str) -> Option<Timestamp> {
 fn parse_without_year(layout: &str, text: &str, zone: Tz, now: Timestamp) -> Option<Timestamp> {
     let current = skald_gotext::Time::from_nanos(i128::from(now));
     let number = |layout: &str| layout::format(&current, layout).parse::<i32>().ok();
-    let (year, month) = (number("2006")?, number("1")?);
+    let year = number("2006")?;
+    let month = number("1")?;
     // Parse the year together with the rest, so that February 29 is accepted in leap years.
     let parse_in_year = |year: i32| {
         let time = layout::parse(&format!("2006 {layout}"), &format!("{year:04} {text}"), zone)?;

@@ -116,7 +116,8 @@ enum Step {
 impl TracebackStage {
     pub(super) fn new(value: Yaml, names: &NameInterner) -> Result<Self, String> {
         let config: TracebackConfig = parse_config(value)?;
-        let (max_wait, rank) = (parse_max_wait(config.max_wait_time)?, names.intern(RANK));
+        let max_wait = parse_max_wait(config.max_wait_time)?;
+        let rank = names.intern(RANK);
         Ok(Self { max_wait, rank, blocks: Buffer::new(), key: vec![], line_count: 0 })
     }
 

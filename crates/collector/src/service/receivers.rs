@@ -31,7 +31,8 @@ pub(super) struct Receivers<'s> {
 impl Receivers<'_> {
     /// Starts every receiver that `scrape` configures.
     pub(super) async fn start(self, scrape: ScrapeConfig) -> Result<(), String> {
-        let (positions, metrics) = (&self.service.positions, &self.process.metrics);
+        let positions = &self.service.positions;
+        let metrics = &self.process.metrics;
         if let Some(api) = scrape.loki_push_api {
             self.start_push(api).await?;
         }
@@ -39,26 +40,30 @@ impl Receivers<'_> {
             self.start_syslog(syslog).await?;
         }
         if let Some(config) = scrape.gelf {
-            let (relabeling, outbox) = (self.relabeling.clone(), self.outbox.clone());
+            let relabeling = self.relabeling.clone();
+            let outbox = self.outbox.clone();
             let server = GelfServer { config, relabeling, outbox, metrics: metrics.clone() };
             let socket = server.bind().await.map_err(|e| self.job_error(&e))?;
             self.spawn("gelf server", move |stop| server.serve(socket, stop));
         }
         if let Some(config) = scrape.journal {
-            let (positions, metrics) = (positions.clone(), metrics.clone());
+            let positions = positions.clone();
+            let metrics = metrics.clone();
             let journal =
                 JournalSource::new(self.job_name, config, self.relabeling.clone(), positions, metrics);
             let outbox = self.outbox.clone();
             self.spawn("journal", move |stop| journal.run(outbox, stop));
         }
         for config in scrape.docker_sd_configs {
-            let (relabeling, outbox) = (self.relabeling.clone(), self.outbox.clone());
+            let relabeling = self.relabeling.clone();
+            let outbox = self.outbox.clone();
             let docker = DockerSource::new(config, relabeling, outbox, positions.clone(), metrics.clone());
             let docker = docker.map_err(|e| self.job_error(&e))?;
             self.spawn("containers", move |stop| docker.run(stop));
         }
         if let Some(config) = scrape.kubernetes_events {
-            let (rules, outbox) = (self.relabeling.clone(), self.outbox.clone());
+            let rules = self.relabeling.clone();
+            let outbox = self.outbox.clone();
             let events =
                 EventSource::new(self.job_name, config, self.process, rules, outbox, positions.clone());
             let events = events.map_err(|e| self.job_error(&format!("kubernetes_events: {e}")))?;
@@ -68,7 +73,8 @@ impl Receivers<'_> {
     }
 
     async fn start_push(&self, api: PushApi) -> Result<(), String> {
-        let (address, port) = (api.server.http_listen_address.clone(), api.server.http_listen_port);
+        let address = api.server.http_listen_address.clone();
+        let port = api.server.http_listen_port;
         let server = Server::bind("http", &address, port, "loki_push_api.server.http_listen_port").await;
         let tls = load_server_tls(
             "loki_push_api.server.http_tls_config",
@@ -77,7 +83,8 @@ impl Receivers<'_> {
         );
         let server = server.map_err(|e| self.job_error(&e.to_string()))?.with_tls(tls?);
         let push = PushServer::new(api, self.relabeling.clone(), self.outbox.clone());
-        let (router, metrics) = (push.router(), self.process.server_metrics.clone());
+        let router = push.router();
+        let metrics = self.process.server_metrics.clone();
         self.spawn("push server", move |stop| async move {
             server.serve(router, ConnectionLimits::default(), metrics, stop, Duration::from_secs(1)).await;
         });
@@ -86,7 +93,8 @@ impl Receivers<'_> {
 
     async fn start_syslog(&self, config: Syslog) -> Result<(), String> {
         let socket = Socket::bind(&config).await.map_err(|e| self.job_error(&e))?;
-        let (relabeling, outbox) = (self.relabeling.clone(), self.outbox.clone());
+        let relabeling = self.relabeling.clone();
+        let outbox = self.outbox.clone();
         let server = SyslogServer::new(config, relabeling, outbox, self.process.metrics.clone());
         self.spawn("syslog server", move |stop| server.serve(socket, stop));
         Ok(())

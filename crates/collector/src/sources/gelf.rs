@@ -124,7 +124,8 @@ impl Reassembler {
         // The magic is followed by an 8-byte message ID, the chunk index and the chunk count.
         let (id, rest) = chunk.split_first_chunk::<8>()?;
         let ([index, count], payload) = rest.split_first_chunk::<2>()?;
-        let (index, count) = (usize::from(*index), usize::from(*count));
+        let index = usize::from(*index);
+        let count = usize::from(*count);
         if count == 0 || count > MAX_CHUNKS || index >= count {
             return None;
         }
@@ -176,7 +177,8 @@ mod tests {
         let message = encoder.finish().unwrap();
         let (first, second) = message.split_at(9);
         let chunk = |index: u8, payload: &[u8]| [&CHUNK_MAGIC[..], &[7; 8], &[index, 2], payload].concat();
-        let (mut reassembler, now) = (Reassembler::default(), Instant::now());
+        let mut reassembler = Reassembler::default();
+        let now = Instant::now();
         assert_eq!(reassembler.push(&chunk(1, second), now), None);
         let reassembled = reassembler.push(&chunk(0, first), now).unwrap();
         assert_eq!(decode(&reassembled).unwrap().1["host"], "a");
@@ -187,7 +189,8 @@ mod tests {
     fn rejects_garbage_and_evicts_partial_messages() {
         assert!(decode(b"[1]").is_err());
         assert!(decode(b"\x1f\x8bxx").is_err());
-        let (mut reassembler, now) = (Reassembler::default(), Instant::now());
+        let mut reassembler = Reassembler::default();
+        let now = Instant::now();
         // Send only the first of two chunks (index 0, count 2) for each of 1,000 messages.
         for id in 0..1000u16 {
             let id = [id.to_le_bytes(), [0; 2], [0; 2], [0; 2]].concat();

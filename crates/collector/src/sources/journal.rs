@@ -343,7 +343,8 @@ fn format_cursor(seqnum_id: &Id128, entry: &EntryHeader) -> String {
         })
     };
     let EntryHeader { seqnum, realtime, monotonic, boot_id, xor_hash, .. } = entry;
-    let (seqnum_id, boot_id) = (hex(seqnum_id), hex(boot_id));
+    let seqnum_id = hex(seqnum_id);
+    let boot_id = hex(boot_id);
     format!("s={seqnum_id};i={seqnum:x};b={boot_id};m={monotonic:x};t={realtime:x};x={xor_hash:x}")
 }
 

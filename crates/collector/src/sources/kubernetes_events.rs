@@ -238,7 +238,9 @@ impl EventSource {
             .flatten()
             .filter(|pod| uid.is_empty() || pod.metadata.uid == uid)
             .unwrap_or_else(|| {
-                let (namespace, name, uid) = (namespace.to_owned(), name.to_owned(), uid.to_owned());
+                let namespace = namespace.to_owned();
+                let name = name.to_owned();
+                let uid = uid.to_owned();
                 Pod { metadata: Metadata { namespace, name, uid, ..Metadata::default() }, ..Pod::default() }
             });
         pod_labels(&pod, "")

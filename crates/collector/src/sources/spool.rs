@@ -126,7 +126,8 @@ impl ReceiverSpool {
         let record = bytes::Bytes::from(batch.encode_to_vec());
         loop {
             let space_freed = self.space_freed.notified();
-            let (spool, record) = (self.clone(), record.clone());
+            let spool = self.clone();
+            let record = record.clone();
             match blocking(move || spool.try_append(&record)).await.map_err(io::Error::other).flatten() {
                 Ok(true) => return Ok(()),
                 Ok(false) => space_freed.await,

@@ -55,7 +55,8 @@ impl SpooledBatch {
     pub(super) fn new(batch: LineBatch, now: Timestamp) -> Self {
         let to_entry = |(line, arrival): (IncomingLine, Timestamp)| {
             let time = line.timestamp.unwrap_or(arrival);
-            let (seconds, nanos) = (time.div_euclid(1_000_000_000), time.rem_euclid(1_000_000_000) as i32);
+            let seconds = time.div_euclid(1_000_000_000);
+            let nanos = time.rem_euclid(1_000_000_000) as i32;
             let metadata = line.metadata.into_iter().map(SpooledLabel::from).collect();
             SpooledEntry { time: Some(SpooledTimestamp { seconds, nanos }), line: line.text, metadata }
         };

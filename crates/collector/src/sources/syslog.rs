@@ -176,7 +176,9 @@ impl SyslogServer {
             };
             match accepted {
                 (Ok(permit), Ok((stream, from))) => {
-                    let (server, tls, stop) = (self.clone(), tls.clone(), stop.clone());
+                    let server = self.clone();
+                    let tls = tls.clone();
+                    let stop = stop.clone();
                     connections.spawn(async move {
                         let _permit = permit;
                         let result =

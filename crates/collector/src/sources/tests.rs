@@ -14,7 +14,8 @@ use crate::pipeline::{NameInterner, Pipeline};
 fn open(dir: &Path, max_bytes: u64) -> (Outbox, Inbox, Feed) {
     let spool = ReceiverSpool::create(dir, &ScrapeConfig::default(), max_bytes).unwrap();
     let (outbox, inbox) = channel(&Arc::default(), Some(spool));
-    let (names, metrics) = (NameInterner::default(), Metrics::new().unwrap());
+    let names = NameInterner::default();
+    let metrics = Metrics::new().unwrap();
     let pipeline = Pipeline::compile(&[], &names, &metrics, false).unwrap();
     let config =
         BatchConfig { clients: vec![ClientLabels::default()], max_bytes: 1 << 20, ..BatchConfig::default() };

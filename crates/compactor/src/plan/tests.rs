@@ -82,7 +82,8 @@ impl SimulatedTable {
         let first = entries.iter().map(|e| e.0).min().unwrap() * SECOND + day;
         let last = entries.iter().map(|e| e.0).max().unwrap() * SECOND + day;
         let pushes = has_push_list.then_some(PushListLocation { offset: 0, length: 0, crc: 0 });
-        let (min_received, max_received) = (START + now - 300, START + now);
+        let min_received = START + now - 300;
+        let max_received = START + now;
         let origin = BlockOrigin { min_received, max_received, pushes, ..BlockOrigin::default() };
         self.add(contents, origin, (first, last));
     }
@@ -206,7 +207,8 @@ fn compact_by_time(blocks: &mut Vec<Arc<BlockEntry>>, now: i64, next_run: &mut u
             let parts =
                 job.inputs().filter(|b| slice.overlaps(b.summary.min_ts, b.summary.max_ts)).map(|b| {
                     let BlockSummary { min_ts, max_ts, raw_bytes, .. } = b.summary;
-                    let (min, max) = (min_ts.max(slice.start), max_ts.min(slice.end - 1));
+                    let min = min_ts.max(slice.start);
+                    let max = max_ts.min(slice.end - 1);
                     (
                         min,
                         max,
@@ -226,7 +228,8 @@ fn timed_block(contents: (i64, i64, u64), level: u8, now: i64, next_run: &mut u6
     *next_run += 1;
     let summary =
         BlockSummary { rows: 1, min_ts, max_ts, raw_bytes, file_size: raw_bytes / 6, ..Default::default() };
-    let (min_received, max_received) = (START + now, START + now);
+    let min_received = START + now;
+    let max_received = START + now;
     let origin = BlockOrigin { level, min_received, max_received, run: *next_run, ..Default::default() };
     Arc::new(BlockEntry { path: format!("date={DATE}/{next_run:08}"), date: DATE, summary, origin })
 }
@@ -234,7 +237,10 @@ fn timed_block(contents: (i64, i64, u64), level: u8, now: i64, next_run: &mut u6
 /// A quiet morning is followed by 10 MB/s, which would fill a configured slice with 144 GB.
 #[test]
 fn halves_slices_to_bound_merge_size() {
-    let (mut blocks, mut run, mut sizes, mut flushed) = (Vec::new(), 0, Vec::new(), 0);
+    let mut blocks = Vec::new();
+    let mut run = 0;
+    let mut sizes = Vec::new();
+    let mut flushed = 0;
     for now in (70..12 * HOUR).step_by(70) {
         let bytes = if now < 6 * HOUR { 70_000 } else { 700_000_000 };
         flushed += bytes;

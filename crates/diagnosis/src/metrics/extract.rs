@@ -39,7 +39,8 @@ const TRAINING: &str = "train training";
 /// Keys whose value names the split of a whole record.
 const SPLIT_KEYS: [&str; 4] = ["split", "phase", "mode", "stage"];
 static SPLIT_FIELD: LazyLock<Regex> = LazyLock::new(|| {
-    let (keys, values) = (SPLIT_KEYS.join("|"), EVALUATIONS.join("|"));
+    let keys = SPLIT_KEYS.join("|");
+    let values = EVALUATIONS.join("|");
     Regex::new(&format!(r#"(?i-u)\b(?:{keys})["']? *[:=] *["']?({values})\b"#)).expect("the pattern is valid")
 });
 
@@ -121,7 +122,8 @@ impl Extractor {
             self.name.push_str(PROGRESS);
             self.emit(0, round, false);
         }
-        let (record, mut previous) = (rest, b' ');
+        let record = rest;
+        let mut previous = b' ';
         while let Some(&byte) = rest.first() {
             self.name.truncate(self.prefixes.last().copied().unwrap_or(0));
             rest = if let Some((key, after)) = quoted_key(rest) {
@@ -213,7 +215,8 @@ impl Extractor {
 
     /// Adds a field that has the current name, without its first `skip` bytes.
     fn emit(&mut self, skip: usize, number: Number, is_label: bool) {
-        let (mut name, known) = (&self.name[skip..], &self.fields[..self.len]);
+        let mut name = &self.name[skip..];
+        let known = &self.fields[..self.len];
         let prefixed;
         if let Some(split) = self.split
             && !is_counter(name)

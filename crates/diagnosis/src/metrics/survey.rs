@@ -37,7 +37,8 @@ impl Survey {
     pub fn add(&mut self, line: &[u8], labels: &EntryLabels) {
         self.extractor.extract(line, labels, |fields| {
             for field in fields {
-                let (value, is_label) = (field.number.value, field.is_label);
+                let value = field.number.value;
+                let is_label = field.is_label;
                 if let Some(stats) = self.fields.get_mut(&field.name) {
                     stats.count += 1;
                     stats.last_value = value;

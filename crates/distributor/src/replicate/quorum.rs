@@ -103,7 +103,8 @@ impl Quorum {
     /// Returns the first round of deliveries, one per replica.
     pub(super) fn initial_deliveries(&mut self) -> Vec<Delivery> {
         let replica_sets = std::mem::take(&mut self.replicas);
-        let (write_through_enabled, quorum) = (self.write_through_enabled, self.view.write_quorum());
+        let write_through_enabled = self.write_through_enabled;
+        let quorum = self.view.write_quorum();
         let destinations = replica_sets.into_iter().map(|replicas| {
             // If a stream has fewer replicas than a quorum needs, there is no other ingester to try. Its
             // first replica therefore receives a write-through request right away.
@@ -197,7 +198,8 @@ impl Quorum {
         let mut causes = BTreeSet::new();
         for (ids, entries) in self.stream_deliveries.iter().zip(&self.entries) {
             // Consecutive entries usually have the same accepting deliveries, and thus the same result.
-            let (mut previous, mut is_durable) = (Vec::new(), false);
+            let mut previous = Vec::new();
+            let mut is_durable = false;
             for index in entries.clone() {
                 // If replicas disagree on the reason, a retry may succeed.
                 let reasons =

@@ -123,7 +123,9 @@ fn batch(streams: usize) -> Batch {
         let labels = Labels::from_pairs([("app", line.as_str())]);
         let id = StreamId::new(&tenant, labels.as_ref());
         out.streams.push(BatchStream { id, labels, entries: i as u32..i as u32 + 1 });
-        let (timestamp, line_start, line_len) = (i as i64, body.len() as u32, line.len() as u32);
+        let timestamp = i as i64;
+        let line_start = body.len() as u32;
+        let line_len = line.len() as u32;
         let entry = EntryRef { timestamp, line_start, line_len, metadata_start: 0, metadata_len: 0 };
         out.entries.refs.push(entry);
         body.extend_from_slice(line.as_bytes());
@@ -241,7 +243,8 @@ async fn skips_sole_ingester_while_joining() {
         let member = RingMember { name: "ingester-0".into(), zone: String::new(), tokens };
         Arc::new(View::new(vec![(member, cluster.ingesters[0].clone() as Arc<dyn Ingester>)], vec![], 1))
     };
-    let (joining, active) = (view(Vec::new()), view(vec![7]));
+    let joining = view(Vec::new());
+    let active = view(vec![7]);
     cluster.view = joining;
     assert_eq!(cluster.push(1).await.unwrap_err().kind, Kind::Unavailable);
     assert_eq!(cluster.push_counts(), [0]);

@@ -76,7 +76,8 @@ impl<'a> PushBuilder<'a> {
         id: Option<&str>,
         budget: &mut DecodeBudget,
     ) -> Result<Result<(), SyntaxError>, BudgetExceeded> {
-        let (document, mapping) = (&self.body[range.clone()], &self.context.mapping);
+        let document = &self.body[range.clone()];
+        let mapping = &self.context.mapping;
         let timestamp = match mapping.timestamp(document) {
             Ok(timestamp) => timestamp.unwrap_or(ON_ARRIVAL),
             Err(error) => return Ok(Err(error)),

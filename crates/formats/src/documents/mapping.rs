@@ -79,7 +79,8 @@ impl FieldMapping {
 /// objects.
 pub(super) fn find_field<'a>(object: &'a [u8], name: &str) -> Result<Option<&'a [u8]>, SyntaxError> {
     // A key that equals the whole name, dots included, takes precedence over a nested field.
-    let (mut found, mut nested) = (None, None);
+    let mut found = None;
+    let mut nested = None;
     let mut reader = Reader::lenient(object);
     let mut key = Vec::new();
     let mut first = true;

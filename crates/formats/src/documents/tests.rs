@@ -45,7 +45,8 @@ fn decode_text(body: &[u8], context: &DecodeContext) -> Vec<String> {
 
 /// Returns the push and the error message.
 fn decode_json(body: impl AsRef<[u8]>, query: &str) -> (Push, Option<String>) {
-    let (body, context) = (body.as_ref().to_vec().into(), context(query, Limits::default()));
+    let body = body.as_ref().to_vec().into();
+    let context = context(query, Limits::default());
     let (decoded, failed) = json_lines::decode(body, &context, &mut DecodeBudget::default()).unwrap();
     (decoded.push, failed.into_error(9, None).map(|error| error.message))
 }
@@ -194,7 +195,8 @@ fn bulk_stores_document_that_looks_like_action() {
 
 #[test]
 fn decoders_stay_within_budget() {
-    let (body, context) = (Bytes::from("{\"index\":{}}\n{}\n".repeat(100)), context("", Limits::default()));
+    let body = Bytes::from("{\"index\":{}}\n{}\n".repeat(100));
+    let context = context("", Limits::default());
     let budget = || DecodeBudget { remaining_bytes: body.len(), ..DecodeBudget::default() };
     assert!(matches!(text::decode(body.clone(), &context, &mut budget()), Err(DecodeError::BudgetExceeded)));
     assert!(matches!(

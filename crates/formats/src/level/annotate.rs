@@ -74,7 +74,9 @@ mod tests {
             vec![],
             vec![("detected_level", "x")],
         ];
-        let (mut body, mut metadata, mut refs) = (Vec::new(), Vec::new(), Vec::new());
+        let mut body = Vec::new();
+        let mut metadata = Vec::new();
+        let mut refs = Vec::new();
         for (i, (line, pairs)) in lines.iter().zip(entry_metadata).enumerate() {
             let packed = Labels::from_pairs(pairs);
             refs.push(EntryRef {

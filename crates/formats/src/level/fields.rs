@@ -92,7 +92,8 @@ impl LevelFields {
     /// Returns the level of a JSON object. A nested field may describe something other than the entry, so it
     /// counts only if the top level has none, and only if it holds a name.
     pub(super) fn find_in_json(&self, object: &[u8]) -> Option<Level> {
-        let (mut number, mut nested) = (None, None);
+        let mut number = None;
+        let mut nested = None;
         for field in self.levels.json_fields(object) {
             let name = self.json_level_name(&field).and_then(names::parse_value);
             if field.depth > 1 {

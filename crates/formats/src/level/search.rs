@@ -51,7 +51,8 @@ impl FieldFinder {
     /// Returns the matching fields of a JSON object, other than those inside arrays.
     pub(super) fn json_fields<'a>(&self, line: &'a [u8]) -> impl Iterator<Item = Field<'a>> {
         matches(self.json.as_ref(), line).filter_map(move |found| {
-            let (before, after) = (&line[..found.start()], &line[found.end()..]);
+            let before = &line[..found.start()];
+            let after = &line[found.end()..];
             // Quotes inside strings are escaped, so a quote that follows a brace or a comma can start a key.
             if !matches!(before.trim_ascii_end().last(), Some(b'{' | b',')) {
                 return None;
@@ -65,7 +66,8 @@ impl FieldFinder {
     /// Returns the matching `name=value` pairs.
     pub(super) fn logfmt_fields<'a>(&self, line: &'a [u8]) -> impl Iterator<Item = Field<'a>> {
         matches(self.logfmt.as_ref(), line).filter_map(move |found| {
-            let (before, rest) = (&line[..found.start()], &line[found.end()..]);
+            let before = &line[..found.start()];
+            let rest = &line[found.end()..];
             let is_key = before.last().is_none_or(u8::is_ascii_whitespace) && !ends_inside_quotes(before);
             is_key.then(|| Field { name: found.pattern().as_usize(), depth: 1, rest })
         })
@@ -139,10 +141,12 @@ fn json_depth(prefix: &[u8]) -> Option<usize> {
 /// Returns the number of opening minus closing braces, and the same for brackets, including those inside
 /// strings. The loop is written to be auto-vectorized.
 fn bracket_balance(bytes: &[u8]) -> (i32, i32) {
-    let (mut objects, mut arrays) = (0, 0);
+    let mut objects = 0;
+    let mut arrays = 0;
     // An `i8` counter cannot overflow within 127 bytes.
     for chunk in bytes.chunks(127) {
-        let (mut o, mut a) = (0i8, 0i8);
+        let mut o = 0i8;
+        let mut a = 0i8;
         for b in chunk {
             o += i8::from(*b == b'{') - i8::from(*b == b'}');
             a += i8::from(*b == b'[') - i8::from(*b == b']');
@@ -154,7 +158,9 @@ fn bracket_balance(bytes: &[u8]) -> (i32, i32) {
 }
 
 fn exact_depth(prefix: &[u8]) -> Option<usize> {
-    let (mut objects, mut arrays, mut pos) = (0usize, 0usize, 0);
+    let mut objects = 0usize;
+    let mut arrays = 0usize;
+    let mut pos = 0;
     while let Some(b) = prefix.get(pos) {
         pos += 1;
         match b {

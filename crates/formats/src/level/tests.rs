@@ -15,7 +15,8 @@ fn strict_detector() -> LevelDetector {
 
 /// Returns the lines of `lines.txt` and their levels.
 fn examples() -> Vec<(String, &'static str)> {
-    let (mut examples, mut level) = (vec![], "");
+    let mut examples = vec![];
+    let mut level = "";
     for line in include_str!("lines.txt").lines().filter(|line| !line.is_empty() && !line.starts_with("# ")) {
         if let Some(heading) = line.strip_prefix("== ") {
             level = heading;

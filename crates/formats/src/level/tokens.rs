@@ -124,7 +124,8 @@ pub(super) fn is_json_object(text: &[u8]) -> bool {
 
 #[inline]
 fn scan_word(text: &[u8]) -> (usize, Shape) {
-    let (mut len, mut classes) = (0, 0);
+    let mut len = 0;
+    let mut classes = 0;
     while len < text.len() && class(text[len]) & (GAP | STOP) == 0 {
         classes |= class(text[len]);
         len += 1;

@@ -93,7 +93,8 @@ fn month_first(scanner: &mut Scanner<'_>) -> Option<LineTime> {
     scanner.spaces()?;
     let day = scanner.number(1..=2)?;
     scanner.spaces()?;
-    let (time, offset) = (time_of_day(scanner)?, scanner.attempt(zone));
+    let time = time_of_day(scanner)?;
+    let offset = scanner.attempt(zone);
     let year = scanner.attempt(|scanner| {
         scanner.spaces()?;
         let year = scanner.number(4..=4).filter(|year| (1970..2100).contains(year))?;
@@ -244,7 +245,8 @@ fn offset(scanner: &mut Scanner<'_>, is_detached: bool) -> Option<i32> {
         let minutes = scanner.attempt(|scanner| scanner.one_of(b":").and_then(|_| scanner.number(2..=2)));
         Some(hours * 100 + minutes.or((!is_detached).then_some(0))?)
     })?;
-    let (hours, minutes) = (digits as i32 / 100, digits as i32 % 100);
+    let hours = digits as i32 / 100;
+    let minutes = digits as i32 % 100;
     (hours < 24 && minutes < 60).then_some(sign * (hours * 3600 + minutes * 60))
 }
 

@@ -158,7 +158,8 @@ mod tests {
     const TOKENS: [&[u8]; 8] = [b"a", b" ", b"\r", b"\n", b"\0", &[0; 16], b"\xff", "é".as_bytes()];
 
     fn assemble(input: &[u8], chunk_bytes: usize, max_bytes: usize) -> Vec<Line> {
-        let (mut assembler, mut lines) = (LineAssembler::new(max_bytes), Vec::new());
+        let mut assembler = LineAssembler::new(max_bytes);
+        let mut lines = Vec::new();
         for chunk in input.chunks(chunk_bytes) {
             assembler.push(chunk, 0, &mut lines);
             assert!(assembler.pending.len() <= max_bytes + 4);
@@ -193,7 +194,8 @@ mod tests {
 
     #[test]
     fn emits_running_progress_bar_without_cutting_message() {
-        let (mut assembler, mut lines) = (LineAssembler::new(100), Vec::new());
+        let mut assembler = LineAssembler::new(100);
+        let mut lines = Vec::new();
         assembler.push(b"\r1%\r2%\r3%ERROR loss", 0, &mut lines);
         assembler.flush_progress(PROGRESS_INTERVAL - 1, &mut lines);
         assert_eq!(lines, []);
@@ -205,7 +207,8 @@ mod tests {
 
     #[test]
     fn emits_last_update_of_stalled_progress_bar() {
-        let (mut assembler, mut lines) = (LineAssembler::new(100), Vec::new());
+        let mut assembler = LineAssembler::new(100);
+        let mut lines = Vec::new();
         assembler.push(b"\r1%", 0, &mut lines);
         while let Some(deadline) = assembler.progress_deadline() {
             assembler.flush_progress(deadline, &mut lines);

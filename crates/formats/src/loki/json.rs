@@ -253,7 +253,8 @@ impl Decoder<'_> {
         let mut first = true;
         self.reader.expect_byte(b'[', if is_v1 { "an array of values" } else { "an array of entries" })?;
         while self.reader.next_element(b']', &mut first)? {
-            let (offset, line_start) = (self.reader.offset(), self.lines.len());
+            let offset = self.reader.offset();
+            let line_start = self.lines.len();
             if !self.decode_or_skip(|d| if is_v1 { d.decode_entry() } else { d.decode_legacy_entry() })? {
                 self.lines.truncate(line_start);
                 // Keeps the entry's pairs out of the next entry.

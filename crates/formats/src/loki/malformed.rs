@@ -36,7 +36,9 @@ impl MalformedRecords {
 
     /// Counts `entries` of the stream with the index `stream`, which take `bytes` of the request.
     pub(super) fn add_entries(&mut self, stream: usize, entries: usize, bytes: usize) {
-        let (stream, entries, bytes) = (stream as u32, entries as u64, bytes as u64);
+        let stream = stream as u32;
+        let entries = entries as u64;
+        let bytes = bytes as u64;
         match self.skipped.last_mut().filter(|last| last.stream == stream) {
             Some(last) => (last.entries, last.bytes) = (last.entries + entries, last.bytes + bytes),
             None => self.skipped.push(SkippedEntries { stream, entries, bytes }),

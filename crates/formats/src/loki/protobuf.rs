@@ -247,7 +247,8 @@ impl<'a> Decoder<'a> {
 }
 
 fn decode_pair(body: &[u8], range: Range<usize>) -> Result<(Range<usize>, Range<usize>), ProtobufError> {
-    let (mut name, mut value) = (0..0, 0..0);
+    let mut name = 0..0;
+    let mut value = 0..0;
     let mut fields = FieldReader::new(body, range, "LabelPairAdapter");
     while let Some((field_number, wire_type)) = fields.next_field()? {
         match field_number {

@@ -371,7 +371,8 @@ impl Decoder<'_> {
         if overhead_bytes(records, streams.len()) > max_overhead_bytes(message_len) {
             return Err(Error::new(Kind::TooLarge, "request has too many records for its size").into());
         }
-        let (body, metadata) = (freeze(lines), freeze(metadata.into_packed()));
+        let body = freeze(lines);
+        let metadata = freeze(metadata.into_packed());
         let mut push = Push { entries: Entries { body, metadata, ..Entries::default() }, ..Push::default() };
         budget.reserve_capacity(&mut push.entries.refs, records)?;
         for (labels, entries) in streams {

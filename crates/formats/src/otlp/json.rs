@@ -153,7 +153,9 @@ impl<'a> Transcoder<'a> {
     /// Transcodes an object whose opening brace has been consumed. Returns `true` if it has keys, but none of
     /// `message`.
     fn transcode_fields(&mut self, message: Message) -> Result<bool, DecodeError> {
-        let (mut first, mut has_known, mut has_unknown) = (true, false, false);
+        let mut first = true;
+        let mut has_known = false;
+        let mut has_unknown = false;
         while self.next_element(b'}', &mut first)? {
             let key = self.read_key()?;
             let Some((number, field_type)) = message.field(normalize(key, &mut [0; 24])) else {
@@ -207,7 +209,8 @@ impl<'a> Transcoder<'a> {
             }
             return Ok(());
         }
-        let (input, start) = (self.reader.rest(), self.begin(number)?);
+        let input = self.reader.rest();
+        let start = self.begin(number)?;
         if message == Message::AnyValue {
             self.transcode_any_value()?;
         } else if self.reader.consume(b"{") && self.transcode_fields(message)? {

@@ -292,7 +292,8 @@ fn reports_what_is_lost_of_json() {
 
 #[test]
 fn malformed_protobuf_costs_only_its_message() {
-    let (line, cut) = (field(5, field(1, "x")), vec![0x0a, 9]);
+    let line = field(5, field(1, "x"));
+    let cut = vec![0x0a, 9];
     let attribute = field(6, key_value(b"k", &field(1, "v")));
     let records = [[attribute, cut.clone()].concat(), line.clone()];
     let message = "invalid log record: unexpected EOF";

@@ -157,7 +157,8 @@ impl TextWriter<'_> {
 
     /// Sorts by key, as Go does. For duplicate keys, the last value wins.
     fn write_json_object(&mut self, list: &[u8], depth: u32) -> Result<(), ProtobufError> {
-        let (mut pairs, available) = (Vec::new(), self.budget.remaining_bytes);
+        let mut pairs = Vec::new();
+        let available = self.budget.remaining_bytes;
         for_each_element(list, depth, |element| {
             self.budget.reserve_capacity(&mut pairs, 1)?;
             pairs.push(Attribute::parse(element)?);

@@ -137,7 +137,8 @@ impl Attempt<'_> {
         };
         let mut evaluators: Vec<_> = evaluators.into_iter().map(new_evaluator).collect();
         // The entries before `start` are aggregated, and their results are in `merged`.
-        let (mut start, mut merged) = (TimeRange::ALL.start, None);
+        let mut start = TimeRange::ALL.start;
+        let mut merged = None;
         let mut windows = vec![TimeRange::ALL];
         while let Some(window) = windows.pop() {
             let mut reservation = self.frontend.memory.new_tenant_reservation(&self.task.tenant);
@@ -200,7 +201,8 @@ impl Attempt<'_> {
             let fetch = async move {
                 let mut keys = Vec::new();
                 for (range, streams) in replicas::group_requests(&streams) {
-                    let (tenant, removals) = (self.task.tenant.clone(), self.task.removals.clone());
+                    let tenant = self.task.tenant.clone();
+                    let removals = self.task.removals.clone();
                     let task = EntryKeysTask { tenant, range, streams, limit: limit - keys.len(), removals };
                     let received = ingester.entry_keys(task, self.snapshot.version, listing.read_lsn).await?;
                     reserve_keys(&mut reservation.lock(), &received)?;
@@ -238,7 +240,8 @@ impl Attempt<'_> {
             |key: &&EntryKey| in_table.get(&key.stream).is_some_and(|range| range.contains(key.timestamp));
         let mut candidates: Vec<EntryKey> =
             keys.values().flatten().filter(may_be_in_table).copied().collect();
-        let (pool, tenant) = (&self.frontend.pool, &self.task.tenant);
+        let pool = &self.frontend.pool;
+        let tenant = &self.task.tenant;
         let is_short = candidates.len() < MAX_INLINE_KEYS;
         let sort = move |_: &Cancellation| {
             candidates.sort_unstable();
@@ -264,7 +267,8 @@ impl Attempt<'_> {
         timestamps.sort_unstable();
         let Some((first, last)) = timestamps.first().zip(timestamps.last()) else { return Ok(Vec::new()) };
         // The entries match the query's selectors, so the selectors can prune blocks here too.
-        let (range, selectors) = (TimeRange::inclusive(*first, *last), self.selectors());
+        let range = TimeRange::inclusive(*first, *last);
+        let selectors = self.selectors();
         let has_timestamp = |block: &&Arc<BlockEntry>| {
             !TimeRange::inclusive(block.summary.min_ts, block.summary.max_ts)
                 .index_range(&timestamps)

@@ -42,7 +42,8 @@ async fn setup(limits: Limits) -> Fixture {
 
 impl Fixture {
     async fn delete(&self, id: &str, query: &str, start: i64, end: i64) {
-        let (id, query) = (id.to_owned(), query.to_owned());
+        let id = id.to_owned();
+        let query = query.to_owned();
         let request = DeleteRequest {
             id,
             query,

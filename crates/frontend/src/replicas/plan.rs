@@ -188,7 +188,8 @@ fn add_overlaps(
     let sources: Vec<_> = table_source.into_iter().chain(ingester_sources).collect();
     for (source, (min, max)) in &sources {
         let overlap = |(other, (a, b)): &(Source, (Timestamp, Timestamp))| {
-            let (from, to) = ((*min).max(*a), (*max).min(*b));
+            let from = (*min).max(*a);
+            let to = (*max).min(*b);
             (other != source && from <= to).then_some((from, to))
         };
         let hull = sources.iter().filter_map(overlap).reduce(|x, y| (x.0.min(y.0), x.1.max(y.1)));

@@ -156,7 +156,8 @@ async fn next_offsets(tail: &mut TailStream, count: usize, base: i64) -> Vec<i64
 
 #[tokio::test]
 async fn switches_from_history_to_live_without_gaps_or_duplicates() {
-    let (a, b) = (Arc::new(FakeIngester::default()), Arc::new(FakeIngester::default()));
+    let a = Arc::new(FakeIngester::default());
+    let b = Arc::new(FakeIngester::default());
     let t = NOW;
     a.append(&[(t, 0), (t + 1, 0), (t + 2, 0)]);
     // A second replica has one of these entries, and receives another while the tail starts.
@@ -198,7 +199,8 @@ async fn deduplicates_replicas_with_different_batch_sizes() {
 
 #[tokio::test]
 async fn catches_up_on_new_and_restarted_ingesters() {
-    let (a, b) = (Arc::new(FakeIngester::default()), Arc::new(FakeIngester::default()));
+    let a = Arc::new(FakeIngester::default());
+    let b = Arc::new(FakeIngester::default());
     let topology = Topology::new(view(&[&a]));
     let frontend = tail_frontend(&topology, HOUR);
     let mut tail = frontend.tail(query(10, Duration::ZERO)).await.unwrap();
@@ -222,7 +224,8 @@ async fn catches_up_on_new_and_restarted_ingesters() {
 #[tokio::test]
 async fn catch_up_covers_entire_disconnection() {
     for is_down_at_start in [true, false] {
-        let (a, b) = (Arc::new(FakeIngester::default()), Arc::new(FakeIngester::default()));
+        let a = Arc::new(FakeIngester::default());
+        let b = Arc::new(FakeIngester::default());
         let topology = Topology::new(view(&[&a, &b]));
         let clock = ManualClock::new(NOW);
         let frontend = Frontend { clock: Arc::new(clock.clone()), ..tail_frontend(&topology, HOUR) };
@@ -247,7 +250,8 @@ async fn catch_up_covers_entire_disconnection() {
 
 #[tokio::test]
 async fn tolerates_unavailable_ingester_but_not_rejection() {
-    let (a, b) = (Arc::new(FakeIngester::default()), Arc::new(FakeIngester::default()));
+    let a = Arc::new(FakeIngester::default());
+    let b = Arc::new(FakeIngester::default());
     let topology = Topology::new(view(&[&a, &b]));
     let frontend = tail_frontend(&topology, HOUR);
     *b.tail_error.lock() = Some(Error::unavailable("connection refused"));

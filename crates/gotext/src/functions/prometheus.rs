@@ -72,7 +72,8 @@ fn to_float(value: &Value<'_>) -> Result<f64, String> {
 
 /// Scales `value` into the range `1..base`, as far as the prefixes allow. Returns it with its unit prefix.
 fn scale(value: f64, base: f64, large: &[&'static str], small: &[&'static str]) -> (f64, &'static str) {
-    let (mut value, mut prefix) = (value, "");
+    let mut value = value;
+    let mut prefix = "";
     if value == 0.0 || !value.is_finite() {
         return (value, prefix);
     }
@@ -115,7 +116,9 @@ fn humanize_duration<'a>(call: &Call<'_>, seconds: f64) -> FunctionResult<'a> {
         return format_with_unit(call, seconds, "s");
     }
     let sign = if seconds < 0.0 { "-" } else { "" };
-    let (days, hours, minutes) = (whole_seconds / 86_400, whole_seconds / 3600 % 24, whole_seconds / 60 % 60);
+    let days = whole_seconds / 86_400;
+    let hours = whole_seconds / 3600 % 24;
+    let minutes = whole_seconds / 60 % 60;
     let mut text = sign.to_owned();
     if days > 0 {
         text += &format!("{days}d ");

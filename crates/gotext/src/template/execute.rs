@@ -202,7 +202,8 @@ impl<'a, 'm> Execution<'a, 'm> {
             return Err(self.error(position, &TemplateCall(name), message));
         };
         self.meter.check_depth().map_err(|e| self.error(position, &name, e))?;
-        let (caller_frame_start, scope) = (self.frame_start, self.variables.len());
+        let caller_frame_start = self.frame_start;
+        let scope = self.variables.len();
         self.frame_start = scope;
         self.variables.push(("$", data.clone()));
         self.run_list(body, &data, out)?;
@@ -447,7 +448,8 @@ impl Execution<'_, '_> {
         let before = &self.template.source[..position.min(self.template.source.len())];
         let line = 1 + before.matches('\n').count();
         let column = before.len() - before.rfind('\n').map_or(0, |p| p + 1);
-        let (name, excerpt) = (&self.template.name, Excerpt::format(node));
+        let name = &self.template.name;
+        let excerpt = Excerpt::format(node);
         format!("template: {name}:{line}:{column}: executing \"{name}\" at <{excerpt}>: {message}")
     }
 

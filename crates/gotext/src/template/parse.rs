@@ -540,7 +540,8 @@ impl<'t> Parser<'t> {
         let rest = self.rest();
         let end = rest[1..].find('\'').filter(|e| *e > 0);
         let Some(end) = end else { return Err(self.error("unterminated character constant")) };
-        let (inner, literal) = (&rest[1..=end], &rest[..end + 2]);
+        let inner = &rest[1..=end];
+        let literal = &rest[..end + 2];
         let text = unquote(&format!("\"{}\"", inner.replace('"', "\\\"")));
         let mut chars = text.iter().flat_map(|t| t.chars());
         let (Some(c), None) = (chars.next(), chars.next()) else {

@@ -126,7 +126,8 @@ impl Members {
         };
         let mut members = Vec::new();
         for (index, (name, target)) in names.iter().enumerate() {
-            let (grpc, join) = (free_port()?, seeds.join(", "));
+            let grpc = free_port()?;
+            let join = seeds.join(", ");
             let addresses = Addresses { host: host(index), grpc, gossip: gossip[index], join };
             let config = member_config(name, target, spec.replication_factor, &addresses, &storage);
             let config = config + &spec.settings.replace("{name}", name);

@@ -24,7 +24,8 @@ impl Network {
         ip(&["address", "add", &format!("{}.1/24", subnet()), "dev", &bridge])?;
         ip(&["link", "set", &bridge, "up"])?;
         for member in 0..members {
-            let (name, device) = (network.namespace(member), network.device(member));
+            let name = network.namespace(member);
+            let device = network.device(member);
             ip(&["netns", "add", &name])?;
             ip(&["link", "add", &device, "type", "veth", "peer", "name", "eth0", "netns", &name])?;
             ip(&["link", "set", &device, "master", &bridge, "up"])?;

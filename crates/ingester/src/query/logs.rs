@@ -53,7 +53,8 @@ pub(crate) fn query_logs(
     let budget = ScanBudget { max_bytes: task.max_bytes, cancellation };
     let mut entries = Vec::new();
     let mut sizer = EntrySizer::default();
-    let (mut bytes, mut reserved) = (0, 0);
+    let mut bytes = 0;
+    let mut reserved = 0;
     let cursors = sources.list.iter().map(Source::cursor).collect();
     let mut merge = Merge::new(cursors, task.direction);
     while entries.len() < task.limit {
@@ -62,7 +63,8 @@ pub(crate) fn query_logs(
         let source = &sources.list[i];
         let segment = &segments[source.segment];
         let batches = segment.batches();
-        let (line, metadata) = (batches.line(row), batches.metadata(row));
+        let line = batches.line(row);
+        let metadata = batches.metadata(row);
         budget.charge(&mut stats, line, metadata)?;
         if !query.predicate.matches(line) {
             continue;

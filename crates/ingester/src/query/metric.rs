@@ -101,7 +101,8 @@ fn aggregate(
             let source = &stream_sources[i];
             let segment = &segments[source.segment];
             let batches = segment.batches();
-            let (line, metadata) = (batches.line(row), batches.metadata(row));
+            let line = batches.line(row);
+            let metadata = batches.metadata(row);
             budget.charge(stats, line, metadata)?;
             if !leaf.predicate.matches(line) {
                 continue;

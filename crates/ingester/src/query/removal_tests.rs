@@ -47,7 +47,8 @@ fn segments(pushes: &[Push], per_segment: usize) -> Vec<Arc<Segment>> {
             let samples = |app: usize| -> Vec<TestEntry<'_>> {
                 entries.iter().filter(|e| e.0 == app).map(|e| (e.1, LINES[e.2], "")).collect()
             };
-            let (a, b) = (samples(0), samples(1));
+            let a = samples(0);
+            let b = samples(1);
             let batch = batch(&tenant("t"), &[(APPS[0], &a), (APPS[1], &b)]);
             lsn += 1;
             let stamp = PushStamp::unnumbered(*second);

@@ -23,7 +23,8 @@ pub(super) fn compression_ratios(
     let total: u64 = streams.iter().flat_map(|(_, rows)| rows.iter()).map(row_weight).sum();
     let stride = total.div_ceil(budget.max(RUN_BYTES)).max(1);
     let mut writer = BlockWriter::new(&BlockOptions::default())?;
-    let (mut position, mut sampled) = (0, vec![0; streams.len()]);
+    let mut position = 0;
+    let mut sampled = vec![0; streams.len()];
     for ((stream, rows), sampled) in streams.iter().zip(&mut sampled) {
         writer.begin_stream(&stream.labels, stream.id)?;
         for row in rows.iter() {
@@ -39,7 +40,8 @@ pub(super) fn compression_ratios(
     let meta = BlockMeta::parse(&file, file.len() as u64)?;
     let sizes = StreamSizes::plan(&meta)?.compute(&meta, &FetchedBytes::from_file(file), meta.file_size())?;
     // The block omits the streams without sampled rows.
-    let (mut sizes, mut ratio) = (sizes.into_iter(), 0.0);
+    let mut sizes = sizes.into_iter();
+    let mut ratio = 0.0;
     let next_ratio = |sampled: u64| {
         if sampled > 0 {
             ratio = sizes.next().unwrap_or(0) as f64 / sampled as f64;

@@ -41,7 +41,8 @@ fn stream_stats(
     delete_filter: &mut DeleteFilter,
 ) -> Option<StreamStats> {
     let rows = removals::retained_rows(delete_filter, segment, stream, &range, Lsn::MAX);
-    let (first, last) = (rows.first()?, rows.last()?);
+    let first = rows.first()?;
+    let last = rows.last()?;
     let bytes = if rows.len() == stream.rows.len() {
         stream.bytes
     } else {

@@ -252,7 +252,8 @@ fn range_aggregations_deduplicate_entries() {
             max_bytes: u64::MAX,
             removals: None,
         };
-        let (skip, exclude) = (skip.iter().copied().collect(), exclude.iter().copied().collect());
+        let skip = skip.iter().copied().collect();
+        let exclude = exclude.iter().copied().collect();
         let source =
             MemorySource { skip: Arc::new(skip), exclude: Arc::new(exclude), ..MemorySource::at_version(-1) };
         let mut reservation = QueryMemory::default().new_reservation();
@@ -279,7 +280,8 @@ fn counts_only_distinct_keys_toward_limit() {
     let mut segments: Vec<_> = (1..=4).map(|n| segment(n, &[("a", &[(1, "x", "")])])).collect();
     segments.push(segment(5, &[("a", &[(2, "x", ""), (3, "x", "")])]));
     let count_keys = |limit| {
-        let (range, streams) = (TimeRange::ALL, vec![segments[0].streams()[0].id]);
+        let range = TimeRange::ALL;
+        let streams = vec![segments[0].streams()[0].id];
         let task =
             skald_rpc::tasks::EntryKeysTask { tenant: tenant("t"), range, streams, limit, removals: None };
         let mut reservation = QueryMemory::default().new_reservation();

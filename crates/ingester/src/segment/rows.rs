@@ -147,7 +147,8 @@ fn merge_late(rows: &mut Vec<Row>, mut late: Vec<Row>, batches: &Batches, added:
         added.add_row(row, batches);
     }
     // Merge back to front, so that each row moves at most once.
-    let (mut old_len, mut late_len) = (rows.len(), late.len());
+    let mut old_len = rows.len();
+    let mut late_len = late.len();
     rows.extend_from_slice(&late);
     while late_len > 0 {
         let dest = old_len + late_len - 1;

@@ -83,7 +83,8 @@ fn duplicate_advances_receive_time() {
     };
     let mut s = Segment::default();
     push_at(&mut s, 1, 7, &[("a", &[(5, "x", ""), (9, "z", "")])]);
-    let (memory, reader) = (s.memory_bytes(), s.read_view());
+    let memory = s.memory_bytes();
+    let reader = s.read_view();
     push_at(&mut s, 2, 9, &[("a", &[(5, "x", ""), (9, "z", "")])]);
     assert_eq!((s.entries(), s.memory_bytes()), (2, memory), "duplicates are not buffered");
     assert_eq!((seconds(&s, Lsn::MAX), seconds(&s, 1)), (vec![9, 9], vec![7, 7]));
@@ -111,7 +112,8 @@ fn separates_streams_with_colliding_ids() {
 fn isolates_readers_from_later_inserts() {
     let mut s = Segment::default();
     push(&mut s, 1, &[("a", &[(5, "x", "")])]);
-    let (seen, batches) = (s.streams()[0].rows.clone(), s.batches().clone());
+    let seen = s.streams()[0].rows.clone();
+    let batches = s.batches().clone();
     push(&mut s, 2, &[("a", &[(4, "y", ""), (6, "z", "")])]);
     assert_eq!((seen.len(), batches.line(&seen[0])), (1, &b"x"[..]));
     assert_eq!(lines(&s), ["4y", "5x", "6z"]);

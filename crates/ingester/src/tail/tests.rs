@@ -65,7 +65,8 @@ async fn reports_dropped_entries_to_slow_client() {
     }
     // Overflow of both the inbox and the output buffer is counted. The count may include entries of other
     // streams.
-    let (mut read, mut dropped) = (0, 0);
+    let mut read = 0;
+    let mut dropped = 0;
     while read + dropped < PUSHES as u64 {
         let batch = tail.next().await.unwrap().unwrap();
         read += batch.entries.len() as u64;

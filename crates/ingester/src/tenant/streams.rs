@@ -174,7 +174,8 @@ impl ActiveStream {
                 message.get_or_insert_with(new_message).add(&entries[i], reason);
             }
         };
-        let (mut newest, mut bytes) = (self.newest, 0u64);
+        let mut newest = self.newest;
+        let mut bytes = 0u64;
         for (i, entry) in entries.iter().enumerate() {
             let oldest = context.max_lag.map_or(Timestamp::MIN, |lag| newest.saturating_sub(lag));
             if entry.timestamp >= oldest {

@@ -31,7 +31,8 @@ struct ModuloRanker {
 
 impl ReplicaRanker for ModuloRanker {
     fn rank_fn(&self, _: &TenantId) -> RankFn {
-        let (own_index, members) = (self.own_index, self.members);
+        let own_index = self.own_index;
+        let members = self.members;
         Box::new(move |stream| (own_index + members - stream.0 as usize % members) % members)
     }
 }
@@ -86,7 +87,8 @@ impl Cluster {
         };
         let ranker: Arc<dyn ReplicaRanker> =
             Arc::new(ModuloRanker { own_index: member, members: self.nodes.len() });
-        let (clock, limits) = (self.clock.clone(), Limits::default());
+        let clock = self.clock.clone();
+        let limits = Limits::default();
         self.nodes[member] =
             Some(Node::start_with_ranker(config, &self.table, limits, clock, Some(ranker)).await);
     }
@@ -272,7 +274,8 @@ async fn write_through_commits_before_acknowledging() {
     let gate = Arc::new(Notify::new());
     *cluster.table.commit_gate.lock() = Some(gate.clone());
     let push = |n: i64| {
-        let (ingester, id) = (node.ingester.clone(), tenant("t"));
+        let ingester = node.ingester.clone();
+        let id = tenant("t");
         let line = format!("line {n}");
         let entry = [(START + n, line.as_str(), "")];
         let streams: Vec<_> = STREAMS.iter().map(|name| (*name, &entry[..])).collect();

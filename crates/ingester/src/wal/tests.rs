@@ -263,7 +263,8 @@ fn recovers_watermarks_after_restart() {
 #[test]
 fn group_commit_preserves_order() {
     let dir = tempfile::tempdir().unwrap();
-    let (config, metrics) = (config(dir.path()), metrics());
+    let config = config(dir.path());
+    let metrics = metrics();
     let (wal, _) = Wal::open(&config, &metrics).unwrap();
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).build().unwrap();
     runtime.block_on(async {
@@ -331,8 +332,10 @@ impl WalFile for FaultyFile {
 
 /// Opens a WAL on [`FaultyFile`]s. Also returns the flags that fail its writes and its syncs.
 fn open_faulty(config: &WalConfig) -> (Wal, Arc<AtomicBool>, Arc<AtomicBool>) {
-    let (fail_writes, fail_syncs) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicBool::new(false)));
-    let (w, s) = (fail_writes.clone(), fail_syncs.clone());
+    let fail_writes = Arc::new(AtomicBool::new(false));
+    let fail_syncs = Arc::new(AtomicBool::new(false));
+    let w = fail_writes.clone();
+    let s = fail_syncs.clone();
     let file_factory: FileFactory = Box::new(move |path| {
         let file = std::fs::File::create_new(path)?;
         Ok(Box::new(FaultyFile { file, fail_writes: w.clone(), fail_syncs: s.clone() }))
@@ -404,13 +407,16 @@ fn full_disk_in_group_that_spans_files_keeps_exactly_acknowledged_records() {
             let file = std::fs::File::create_new(path)?;
             Ok(Box::new(QuotaFile { file, remaining_writes: remaining_writes.clone() }))
         });
-        let (files, queue) = (Arc::new(SegmentFiles::new(dir.path())), Arc::new(WriteQueue::new(1)));
+        let files = Arc::new(SegmentFiles::new(dir.path()));
+        let queue = Arc::new(WriteQueue::new(1));
         let mut writer = Writer::new(&config, 1, factory, &files, &metrics(), &queue).unwrap();
         let lines = ["one", "two", "three"];
         let outcomes = lines.map(|line| {
-            let (tenant, outcome) = (tenant("t"), WriteOutcome::default());
+            let tenant = tenant("t");
+            let outcome = WriteOutcome::default();
             let record = EncodedRecord::new(&tenant, &PushStamp::default(), &sample("t", line)).unwrap();
-            let (ack, reservation) = (oneshot::channel().0, MemoryBudget::new(0).empty_reservation());
+            let ack = oneshot::channel().0;
+            let reservation = MemoryBudget::new(0).empty_reservation();
             let request =
                 |lsn| WriteRequest { lsn, tenant, record, ack, outcome: outcome.clone(), reservation };
             queue.push(request).unwrap();

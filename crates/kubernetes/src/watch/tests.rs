@@ -51,7 +51,8 @@ impl Store {
 async fn lists_once_and_resumes_after_disconnect() {
     let server = TestServer::start().await;
     put(&server, "a", 1);
-    let (mut watch, mut store) = (watch(&server), Store::default());
+    let mut watch = watch(&server);
+    let mut store = Store::default();
     store.apply(watch.next().await);
     for size in 2..6 {
         server.disconnect();
@@ -71,7 +72,8 @@ async fn lists_once_and_resumes_after_disconnect() {
 async fn relists_when_resource_version_expires() {
     let server = TestServer::start().await;
     put(&server, "gone", 1);
-    let (mut watch, mut store) = (watch(&server), Store::default());
+    let mut watch = watch(&server);
+    let mut store = Store::default();
     store.apply(watch.next().await);
     server.delete(API, "widgets", "n", "gone");
     put(&server, "new", 2);

@@ -61,7 +61,8 @@ impl RangeLeaf {
             elapsed.div_euclid(steps.step()) + i64::from(elapsed.rem_euclid(steps.step()) != 0)
         };
         let step_time = |index: i64| steps.start().saturating_add(index.saturating_mul(steps.step()));
-        let (first, last) = (step_index(min), step_index(max));
+        let first = step_index(min);
+        let last = step_index(max);
         Some(StepAlignment {
             steps: Steps::range(step_time(first), step_time(last), steps.step()),
             covers_block,

@@ -129,7 +129,9 @@ impl MetricQuery {
                 return Err(pipeline_error(kind, series));
             }
         }
-        let (mut index, mut series, mut bytes) = (StringInterner::default(), Vec::<Series>::new(), 0);
+        let mut index = StringInterner::default();
+        let mut series = Vec::<Series>::new();
+        let mut bytes = 0;
         let chunk_steps = self.chunk_steps(partials);
         for first in (0..steps.count()).step_by(chunk_steps) {
             reserve(bytes)?;
@@ -149,7 +151,8 @@ impl MetricQuery {
                     bytes += 2 * labels.packed().len() + SERIES_OVERHEAD_BYTES;
                     series.push(Series { labels, points: Vec::new() });
                 }
-                let (points, count) = (&mut series[position].points, values.iter().flatten().count());
+                let points = &mut series[position].points;
+                let count = values.iter().flatten().count();
                 points.reserve(count);
                 points
                     .extend(values.iter().zip(first..).filter_map(|(v, step)| Some((steps.at(step), (*v)?))));
@@ -253,7 +256,8 @@ impl Evaluator<'_> {
             if buckets.first().is_none_or(|(bucket, _)| *bucket > last_bucket) {
                 continue;
             }
-            let (mut from, mut to) = (0, 0);
+            let mut from = 0;
+            let mut to = 0;
             let values = self.chunk.clone().map(|step| {
                 let (first, last) = windows.bucket_range(step);
                 while from < buckets.len() && buckets[from].0 < first {
@@ -359,7 +363,9 @@ type Members = SmallVec<[usize; 2]>;
 
 /// Groups series by the labels that `pack_key` writes. Returns the groups in order of first occurrence.
 fn group_by(rows: &[DenseSeries], pack_key: impl Fn(&Labels, &mut Vec<u8>)) -> Vec<(Labels, Members)> {
-    let (mut index, mut groups, mut key) = (StringInterner::default(), Vec::new(), Vec::new());
+    let mut index = StringInterner::default();
+    let mut groups = Vec::new();
+    let mut key = Vec::new();
     for (i, DenseSeries { labels, .. }) in rows.iter().enumerate() {
         key.clear();
         pack_key(labels, &mut key);

@@ -84,7 +84,8 @@ impl RangeLeaf {
         let names = &mut task.state.names;
         let unwrap =
             self.unwrap.as_ref().map(|u| CompiledUnwrap::new(u, &mut |n| names.intern(n))).transpose()?;
-        let (mut by, mut without) = (None, vec![]);
+        let mut by = None;
+        let mut without = vec![];
         match &self.grouping {
             Some(g) if !g.without => {
                 let mut labels: Vec<_> = g.labels.iter().map(|l| (l.clone(), names.intern(l))).collect();
@@ -319,7 +320,8 @@ impl RangeObserver {
     /// Returns the series index of the current entry, creating the series if necessary.
     fn resolve_series(&mut self) -> u32 {
         self.key.clear();
-        let (state, series_count) = (&self.task.state, self.partial.series_count());
+        let state = &self.task.state;
+        let series_count = self.partial.series_count();
         let series = if let Some(by) = &self.by {
             for (name, id) in by {
                 grouping_value(state, name, *id)

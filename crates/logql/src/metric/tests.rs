@@ -70,8 +70,10 @@ fn limits_nested_label_replace_output() {
 
 #[test]
 fn cancellation_aborts_evaluation() {
-    let (query, steps) = (compile(r#"sum(count_over_time({app="a"}[10s]))"#), Steps::instant(10 * SECOND));
-    let (partials, cancellation) = (partials(&query, steps, ENTRIES), skald_model::Cancellation::default());
+    let query = compile(r#"sum(count_over_time({app="a"}[10s]))"#);
+    let steps = Steps::instant(10 * SECOND);
+    let partials = partials(&query, steps, ENTRIES);
+    let cancellation = skald_model::Cancellation::default();
     assert!(query.evaluate_cancellable(&partials, steps, LIMITS, &cancellation, &mut |_| Ok(())).is_ok());
     cancellation.cancel();
     let error =
@@ -197,7 +199,8 @@ fn evaluates_many_sparse_series_in_chunks() {
 fn breaks_timestamp_ties_by_source_in_any_merge_order() {
     for (function, expected) in [("first", "{} 10\n"), ("last", "{} 12\n")] {
         let query = compile(&format!(r#"{function}_over_time({{a="b"}} | logfmt | unwrap v [5s]) by ()"#));
-        let (steps, mut merged) = (Steps::instant(SECOND), query.leaves()[0].empty_aggregate());
+        let steps = Steps::instant(SECOND);
+        let mut merged = query.leaves()[0].empty_aggregate();
         for sequence in [1, 0, 2, 1] {
             let mut partial = partials(&query, steps, &[(1, 0, 10 + i64::from(sequence))]).remove(0);
             partial.set_sequence(sequence);
@@ -280,7 +283,8 @@ proptest! {
 /// Evaluates an instant query over one line `v=<value>` per value, each in its own stream. The first `split`
 /// lines go to another partial aggregate than the rest.
 fn run_split(query: &str, values: &[&str], split: usize) -> String {
-    let (query, steps) = (compile(query), Steps::instant(SECOND));
+    let query = compile(query);
+    let steps = Steps::instant(SECOND);
     let leaf = &query.leaves()[0];
     let mut merged = leaf.empty_aggregate();
     for part in [0..split, split..values.len()] {

@@ -312,7 +312,8 @@ impl ColumnPlan {
             scratch: Vec::new(),
         };
 
-        let (exact, presence) = (Usage { is_exact: true, ..Usage::default() }, Usage::default());
+        let exact = Usage { is_exact: true, ..Usage::default() };
+        let presence = Usage::default();
         let usage = |label: &str| self.usages.get(label).unwrap_or(&presence);
         let reads_all = self.projection.labels == LabelProjection::All;
         let mut inputs = Vec::new();
@@ -414,7 +415,8 @@ impl<'a> RowClasses<'a> {
         // The sample value of each code. It stays NaN if the code gets a class of its own, in which case the
         // pipeline computes the sample.
         let mut samples = vec![f64::NAN; if usage.is_sample { column.code_count() } else { 0 }];
-        let (mut class_by_code, mut class_by_key) = (vec![UNSET; column.code_count()], FxHashMap::default());
+        let mut class_by_code = vec![UNSET; column.code_count()];
+        let mut class_by_key = FxHashMap::default();
         // Mark the codes that may occur in `rows` with 0. The loop below assigns a class only to those. Code
         // 0 stands for null.
         if rows.len() >= column.codes.len().min(MIN_ROWS_PER_CODE * column.code_count()) {
@@ -424,7 +426,8 @@ impl<'a> RowClasses<'a> {
             rows.iter().for_each(|row| class_by_code[column.codes[*row as usize] as usize] = 0);
         }
         // Successive values mostly have the same key, so the last lookup is cached.
-        let (mut count, mut last) = (0, None);
+        let mut count = 0;
+        let mut last = None;
         for (code, class) in class_by_code.iter_mut().enumerate().filter(|(_, class)| **class != UNSET) {
             let value = column.value(code as u32);
             let key = value.and_then(|value| input.class_key(value, samples.get_mut(code), to_sample));
@@ -468,7 +471,8 @@ impl<'a> RowClasses<'a> {
         } else {
             let mut combined: FxHashMap<(u32, u32), u32> = FxHashMap::default();
             for row in rows {
-                let (class, next) = (&mut self.classes[*row as usize], combined.len() as u32);
+                let class = &mut self.classes[*row as usize];
+                let next = combined.len() as u32;
                 *class = *combined.entry((*class, value_class(*row))).or_insert(next);
             }
             self.count = combined.len();
@@ -567,7 +571,8 @@ impl ColumnFilter {
         bounds: QueryBounds,
         cancellation: &Cancellation,
     ) {
-        let (mut task, mut classes) = (self.pipeline.task(), self.plan.classify(batch, rows, &|_| None));
+        let mut task = self.pipeline.task();
+        let mut classes = self.plan.classify(batch, rows, &|_| None);
         task.set_bounds(bounds, cancellation);
         // Often no value of a row group passes, or all do.
         if let (1, Some(first)) = (classes.count, rows.first()) {

@@ -117,7 +117,8 @@ pub fn is_field_condition(text: &str) -> bool {
 }
 
 fn value_contains(value: &[u8], text: &Finder<'_>) -> bool {
-    let (value, len) = (value.to_ascii_lowercase(), text.needle().len());
+    let value = value.to_ascii_lowercase();
+    let len = text.needle().len();
     let is_token = |start: usize| {
         [value[..start].last(), value.get(start + len)]
             .into_iter()
@@ -143,8 +144,8 @@ impl Field {
             Some(value) => Condition::Equals(to_bytes(value).to_ascii_lowercase()),
             None => {
                 let (symbol, operand) = rest.split_at(if rest[1..].starts_with('=') { 2 } else { 1 });
-                let (op, operand) =
-                    (Comparison::parse(symbol).ok_or_else(invalid)?, operand.to_ascii_lowercase());
+                let op = Comparison::parse(symbol).ok_or_else(invalid)?;
+                let operand = operand.to_ascii_lowercase();
                 let is_number = operand.parse::<f64>().is_ok();
                 let readers: &[fn(&str) -> Option<f64>] =
                     if is_number { &[number] } else { &[duration, bytes] };

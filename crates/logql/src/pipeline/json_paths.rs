@@ -13,7 +13,8 @@ const MAX_BYTES: usize = 4 << 20;
 /// Returns the key path of each label that the `json` parser extracts from `line`. Label names have no
 /// `_extracted` suffix.
 pub(crate) fn json_paths(line: &[u8]) -> BTreeMap<String, Vec<String>> {
-    let (mut paths, mut budget) = (BTreeMap::new(), MAX_BYTES);
+    let mut paths = BTreeMap::new();
+    let mut budget = MAX_BYTES;
     walk(line, "", &mut Vec::new(), &mut paths, &mut budget);
     paths
 }

@@ -40,7 +40,8 @@ pub(super) fn label_name(prefix: Option<&str>, raw: &[u8]) -> Option<String> {
 
 /// Returns the field that the `json` stage extracts from the value at `path`, if it extracts one.
 pub(super) fn json_path_field(path: &[Step]) -> Option<FieldRef> {
-    let (mut name, mut json_path) = (None, String::new());
+    let mut name = None;
+    let mut json_path = String::new();
     for step in path {
         let Step::Key(key) = step else { return None };
         name = Some(label_name(name.as_deref(), key.as_bytes()).filter(|_| !key.contains(PATH_TERMINATOR))?);

@@ -632,7 +632,9 @@ mod tests {
             state.set(Category::Parsed, id, value.as_bytes());
             state.finish()
         };
-        let (a, b, c) = (run("x"), run("x"), run("y"));
+        let a = run("x");
+        let b = run("x");
+        let c = run("y");
         assert!(Arc::ptr_eq(&a, &b) && !Arc::ptr_eq(&a, &c));
         assert_eq!(a.stream, stream);
         assert_eq!(a.structured_metadata.to_string(), r#"{pod_extracted="m", trace="t"}"#);

@@ -169,7 +169,8 @@ mod tests {
 
     fn scan(line: &str) -> (Vec<String>, Option<String>) {
         let mut s = Scanner::new(line.as_bytes());
-        let (mut out, mut error) = (vec![], None);
+        let mut out = vec![];
+        let mut error = None;
         while !s.is_done() {
             match s.next_pair() {
                 Some((k, Value::Plain(v) | Value::Escaped(v))) => {

@@ -138,7 +138,8 @@ impl Parser {
             (Parser::JsonPaths(paths), Json | JsonWithPairs) => {
                 for (name, path) in paths {
                     let Some(value) = fields.at_path(state.names.name(*name), path) else { continue };
-                    let (value, label) = (value?, state.parsed_name(*name));
+                    let value = value?;
+                    let label = state.parsed_name(*name);
                     // The column holds null both for a JSON null and for a missing key. Either normally sets
                     // the label to the empty string. If the entry already has a label of this name, however,
                     // only a JSON null sets anything, and only the line can tell the two apart.

@@ -109,7 +109,8 @@ fn label_filter(rng: &mut Rng, depth: usize) -> String {
         let operator = rng.choose(&["and", "or", ","]);
         return format!("({} {operator} {})", label_filter(rng, depth - 1), label_filter(rng, depth - 1));
     }
-    let (name, operator) = (name(rng), rng.choose(&["=", "!=", ">", ">=", "<", "<=", "=="]));
+    let name = name(rng);
+    let operator = rng.choose(&["=", "!=", ">", ">=", "<", "<=", "=="]);
     match rng.below(6) {
         0 => format!("{name}={}", string(rng)),
         1 => format!("{name}=~{}", regex(rng)),

@@ -325,7 +325,10 @@ impl<'a> AstBuilder<'a> {
 
     fn range_aggregation(&mut self, mut children: Children) -> Node {
         let function = RangeFunction::from_token(children.next_token().0).expect(GRAMMAR_INVARIANT);
-        let (mut parameter, mut label, mut range, mut grouping) = (None, None, None, None);
+        let mut parameter = None;
+        let mut label = None;
+        let mut range = None;
+        let mut grouping = None;
         for node in children.0 {
             match node {
                 Node::Token("NUMBER", text) => parameter = Some(text),
@@ -371,7 +374,9 @@ impl<'a> AstBuilder<'a> {
 
     fn vector_aggregation(&mut self, mut children: Children) -> Node {
         let function = VectorFunction::from_token(children.next_token().0).expect(GRAMMAR_INVARIANT);
-        let (mut parameter, mut inner, mut grouping) = (None, None, None);
+        let mut parameter = None;
+        let mut inner = None;
+        let mut grouping = None;
         for node in children.0 {
             match node {
                 Node::Token("NUMBER", text) => parameter = Some(text),
@@ -408,7 +413,9 @@ impl<'a> AstBuilder<'a> {
     }
 
     fn binary(&mut self, children: Children) -> Node {
-        let (mut op, mut modifier, mut operands) = (None, None, vec![]);
+        let mut op = None;
+        let mut modifier = None;
+        let mut operands = vec![];
         for node in children.0 {
             match node {
                 Node::Token(name, _) => op = Some(name),
@@ -420,8 +427,8 @@ impl<'a> AstBuilder<'a> {
         }
         let name = op.expect(GRAMMAR_INVARIANT);
         let op = BinaryOp::parse(name).expect(GRAMMAR_INVARIANT);
-        let (right, left) =
-            (operands.pop().expect(GRAMMAR_INVARIANT), operands.pop().expect(GRAMMAR_INVARIANT));
+        let right = operands.pop().expect(GRAMMAR_INVARIANT);
+        let left = operands.pop().expect(GRAMMAR_INVARIANT);
         let mut check_operand = |expr: Expr, which: &str| match expr {
             Expr::Metric(MetricExpr::Literal(v)) if op.as_set_op().is_some() => {
                 self.record_error(format!(
@@ -438,7 +445,8 @@ impl<'a> AstBuilder<'a> {
                 MetricExpr::Literal(0.0)
             }
         };
-        let (left, right) = (check_operand(left, "left"), check_operand(right, "right"));
+        let left = check_operand(left, "left");
+        let right = check_operand(right, "right");
         if let (MetricExpr::Literal(a), MetricExpr::Literal(b)) = (&left, &right) {
             return Node::Literal(apply_binary_op(op, *a, *b));
         }
@@ -491,7 +499,10 @@ impl<'a> AstBuilder<'a> {
     fn label_replace(&mut self, mut children: Children) -> Node {
         let inner = children.next_metric();
         let mut text = || children.next_text().expect(GRAMMAR_INVARIANT);
-        let (destination, replacement, source, pattern) = (text(), text(), text(), text());
+        let destination = text();
+        let replacement = text();
+        let source = text();
+        let pattern = text();
         let regex = self.regex_budget.compile(&pattern, Mode::Anchored).unwrap_or_else(|e| {
             // Loki compiles the regex with explicit anchors, which appear in its error message.
             let anchored = format!("^(?:{pattern})$");
@@ -533,7 +544,9 @@ fn list(nodes: Vec<Node>) -> Node {
 /// Combines selector, pipeline, unwrap, range and offset, in any order that the grammar allows.
 fn log(action: SemanticAction, nodes: Vec<Node>) -> Node {
     let mut log = LogExpr { selector: Selector::default(), stages: vec![], range: None };
-    let (mut unwrap, mut interval, mut offset) = (None, None, 0);
+    let mut unwrap = None;
+    let mut interval = None;
+    let mut offset = 0;
     for node in nodes {
         match node {
             Node::Log(l) => log = l,
@@ -573,7 +586,9 @@ fn extractions(nodes: Vec<Node>) -> Vec<Extraction> {
 }
 
 fn logfmt(children: Children) -> Node {
-    let (mut strict, mut keep_empty, mut labels) = (false, false, vec![]);
+    let mut strict = false;
+    let mut keep_empty = false;
+    let mut labels = vec![];
     for node in children.0 {
         let Node::List(list) = node else { continue };
         if let Some(Node::Token(..)) = list.first() {
@@ -630,7 +645,8 @@ fn unwrap(children: Children) -> Node {
 }
 
 fn modifier(children: Children) -> Node {
-    let (mut returns_bool, mut matching) = (false, VectorMatching::default());
+    let mut returns_bool = false;
+    let mut matching = VectorMatching::default();
     let mut has_group_modifier = false;
     for node in children.0 {
         match node {

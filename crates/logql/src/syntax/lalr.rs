@@ -159,7 +159,8 @@ impl<'a> Grammar<'a> {
             let mut changed = false;
             for rule in rules {
                 let lhs = rule.lhs as usize;
-                let (mut set, mut is_nullable) = (first[lhs], true);
+                let mut set = first[lhs];
+                let mut is_nullable = true;
                 for s in &rule.rhs {
                     set |= first[*s as usize];
                     if !nullable[*s as usize] {

@@ -169,7 +169,8 @@ impl<'a> Lexer<'a> {
             if self.rest().starts_with("//") {
                 self.skip_while(|c| c != '\n');
             } else if self.rest().starts_with("/*") {
-                let (line, column) = (self.line, self.column + 1);
+                let line = self.line;
+                let column = self.column + 1;
                 match self.rest()[2..].find("*/") {
                     Some(len) => self.advance(len + 4),
                     None => return Err(ParseError::at("comment not terminated", line, column)),

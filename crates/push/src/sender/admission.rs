@@ -118,7 +118,8 @@ impl Scheduler {
         for (index, dispatcher) in self.dispatchers.iter_mut().enumerate() {
             attempts.extend(std::iter::from_fn(|| dispatcher.next_attempt(index, now)));
             let backlog = &dispatcher.backlog;
-            let (entries, spool_bytes) = (backlog.entries, backlog.spool_bytes());
+            let entries = backlog.entries;
+            let spool_bytes = backlog.spool_bytes();
             backlog.destination.observe(Event::Backlog { entries, spool_bytes });
         }
         let check_at = (self.entries() > 0 || !self.waiting.is_empty()).then(|| now + CHECK_INTERVAL);

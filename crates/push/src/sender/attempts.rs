@@ -377,7 +377,8 @@ impl Outcome<'_> {
 
     fn report_dropped(&self, reason: DropReason, entries: u64, bytes: u64, is_exact: bool) {
         if entries > 0 {
-            let (tenant, message) = (&*self.key.tenant, self.response.message.as_str());
+            let tenant = &*self.key.tenant;
+            let message = self.response.message.as_str();
             let dropped = Dropped { tenant, reason, entries, bytes, is_exact, message };
             self.dispatcher.backlog.destination.observe(Event::Dropped(dropped));
         }

@@ -127,7 +127,8 @@ impl Item {
 impl Backlog {
     /// Recovers the spooled batches. They return to the main lanes, whether or not they were throttled.
     pub(super) fn open(destination: Arc<dyn Destination>, settings: SendSettings, now: Instant) -> Self {
-        let (dir, max_bytes) = (settings.spool_dir.clone(), settings.max_spool_bytes);
+        let dir = settings.spool_dir.clone();
+        let max_bytes = settings.max_spool_bytes;
         let mut backlog = Self {
             destination,
             settings,
@@ -401,7 +402,9 @@ fn encode_record(key: &LaneKey, item: &Item, body: &[u8]) -> Vec<u8> {
 
 fn decode_record(id: RecordId, mut record: &[u8]) -> Option<(LaneKey, Item, &[u8])> {
     let rest = &mut record;
-    let (sequence, entries, bytes) = (take_varint(rest)?, take_varint(rest)?, take_varint(rest)?);
+    let sequence = take_varint(rest)?;
+    let entries = take_varint(rest)?;
+    let bytes = take_varint(rest)?;
     let mut take_text = || {
         let length = usize::try_from(take_varint(rest)?).ok()?;
         std::str::from_utf8(rest.split_off(..length)?).ok().map(Arc::from)

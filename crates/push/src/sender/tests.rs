@@ -130,7 +130,8 @@ impl Fixture {
             (Arc::clone(server) as Arc<dyn Destination>, SendSettings { spool_dir, ..settings.clone() })
         };
         let (sender, worker) = Sender::open(servers.iter().zip(0..).map(destination).collect());
-        let (producer, stop) = (sender.producer("job", kind), CancellationToken::new());
+        let producer = sender.producer("job", kind);
+        let stop = CancellationToken::new();
         Self { sender, producer, worker: tokio::spawn(worker.run(stop.clone())), stop }
     }
 
@@ -193,7 +194,9 @@ async fn outage_of_all_destinations_applies_backpressure_and_ends_promptly() {
 #[tokio::test(start_paused = true)]
 async fn dead_destination_spools_and_catches_up_after_restart() {
     let dir = tempfile::tempdir().unwrap();
-    let (settings, dead, healthy) = (spooling(dir.path(), 1 << 20), Server::down(), Arc::default());
+    let settings = spooling(dir.path(), 1 << 20);
+    let dead = Server::down();
+    let healthy = Arc::default();
     let mut fixture = Fixture::start(&[&dead, &healthy], &settings, files());
     let started = Instant::now();
     assert_eq!(fixture.submit_lines(&numbered(30)).await, 30);
@@ -215,7 +218,8 @@ async fn evicts_and_counts_oldest_batches_of_dead_destination() {
         for is_pipe in [false, true] {
             let dir = tempfile::tempdir().unwrap();
             std::fs::write(dir.path().join("file"), "").unwrap();
-            let (settings, dead) = (spooling(&dir.path().join(name), max_bytes), Server::down());
+            let settings = spooling(&dir.path().join(name), max_bytes);
+            let dead = Server::down();
             let mut fixture = if is_pipe {
                 Fixture::start(&[&dead], &settings, InputKind::Pipe)
             } else {
@@ -224,7 +228,8 @@ async fn evicts_and_counts_oldest_batches_of_dead_destination() {
             assert_eq!(fixture.submit_lines(&numbered(50)).await, 50);
             dead.state().outage = None;
             fixture.drain().await;
-            let (stored, dropped) = (dead.lines("a"), dead.state().dropped.clone());
+            let stored = dead.lines("a");
+            let dropped = dead.state().dropped.clone();
             assert_eq!(dropped, [(DropReason::SpoolFull, 50 - stored.len() as u64)].into());
             assert!(stored.ends_with(&numbered(50)[45..]), "{stored:?}");
         }

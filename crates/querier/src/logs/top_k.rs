@@ -90,13 +90,16 @@ pub(super) async fn first_entries(
     task: &LogTask,
     sequence: u32,
 ) -> Result<(Vec<LogEntry>, QueryReservation)> {
-    let (direction, limit, query) = (task.direction, task.limit, &compiled.query);
+    let direction = task.direction;
+    let limit = task.limit;
+    let query = &compiled.query;
     let is_unfiltered = query.predicate.is_trivial()
         && delete_filter.is_none()
         && !query.pipeline.as_ref().is_some_and(|p| p.has_filters());
     if is_unfiltered {
         // Every selected row is a result, so page statistics bound the time range that has the first ones.
-        let (block, is_short) = (block.clone(), rows.runs().len() <= MAX_INLINE_STREAMS);
+        let block = block.clone();
+        let is_short = rows.runs().len() <= MAX_INLINE_STREAMS;
         let narrow = move |_: &_| {
             let range = block.check(rows.range_of_first_rows(&block.meta, range, direction, limit))?;
             let streams: Vec<u32> =
@@ -113,8 +116,8 @@ pub(super) async fn first_entries(
     for (group, rows) in rows.split_by_row_group(meta) {
         let mut ranges =
             if prefetches_pages { rows.entry_ranges(meta) } else { rows.timestamp_ranges(meta).collect() };
-        let (columns, optimizations) =
-            (block.check(meta.row_group_columns(group))?, block_task.querier.optimizations);
+        let columns = block.check(meta.row_group_columns(group))?;
+        let optimizations = block_task.querier.optimizations;
         let filters =
             plan_filters(&query.column_filters, columns, optimizations, &mut block_task.stats, &mut ranges);
         queue.push_back(Unit { group, rows, ranges, stage: Stage::Rank { filters } });
@@ -211,11 +214,13 @@ impl TopK {
         filters: &[usize],
         scan: &mut ScanContext<'_>,
     ) -> Result<()> {
-        let (block, mut batch) = (scan.block, ColumnBatch::default());
+        let block = scan.block;
+        let mut batch = ColumnBatch::default();
         let filters = filters.iter().map(|index| &self.compiled.query.column_filters[*index]);
         scan.apply_filters(filters, group, &mut rows, &mut batch)?;
 
-        let (started, base) = (Instant::now(), block.meta.row_group_rows(group).start);
+        let started = Instant::now();
+        let base = block.meta.row_group_rows(group).start;
         let bytes = total_bytes(rows.timestamp_ranges(&block.meta));
         block.check(scan.decoder.read_timestamps(&rows, base, &mut batch.timestamps))?;
         rows.retain_time_range(self.range, base, &batch.timestamps);
@@ -343,7 +348,8 @@ impl TopK {
                 return Ok(());
             }
         }
-        let (line, metadata) = (Bytes::copy_from_slice(row.line), row.metadata.to_owned());
+        let line = Bytes::copy_from_slice(row.line);
+        let metadata = row.metadata.to_owned();
         let candidate = Candidate { rank, stream, timestamp: row.timestamp, line, metadata };
         self.bytes += candidate.memory_bytes();
         self.heap.push(Reverse(candidate));
@@ -355,7 +361,9 @@ impl TopK {
 
     /// Runs the pipeline on the rows of the heap. It can enlarge them, so the reservation may grow.
     fn finish(&mut self, scan: &mut ScanContext<'_>) -> Result<()> {
-        let (started, block, mut plain) = (Instant::now(), scan.block, PlainLabels::default());
+        let started = Instant::now();
+        let block = scan.block;
+        let mut plain = PlainLabels::default();
         let mut candidates: Vec<_> = self.heap.drain().map(|Reverse(candidate)| candidate).collect();
         // Labels are decoded once per stream.
         candidates.sort_unstable_by_key(|candidate| candidate.stream);
@@ -364,8 +372,8 @@ impl TopK {
         for candidate in candidates {
             self.bytes -= candidate.memory_bytes();
             let Candidate { rank, stream, timestamp, line, metadata } = candidate;
-            let (labels, identity) =
-                (scan.stream_labels(stream)?, EntryHash::new(timestamp, &line, metadata.as_ref()));
+            let labels = scan.stream_labels(stream)?;
+            let identity = EntryHash::new(timestamp, &line, metadata.as_ref());
             let processed = match &mut self.pipeline {
                 Some(pipeline) => pipeline.process(timestamp, &line, &labels, metadata.as_ref())?,
                 None => Some(ProcessedEntry { line, labels: plain.labels(&labels, metadata.as_ref()) }),

@@ -83,7 +83,8 @@ impl Aggregate {
         optimizations: Optimizations,
         stats: &mut QueryStats,
     ) -> Result<Unit<Stage>> {
-        let (columns, mut filter_ranges) = (block.check(block.meta.row_group_columns(group))?, Vec::new());
+        let columns = block.check(block.meta.row_group_columns(group))?;
+        let mut filter_ranges = Vec::new();
         let filters =
             plan_filters(&self.leaf.column_filters, columns, optimizations, stats, &mut filter_ranges);
         let projection = optimizations.plan_columns(&self.leaf, columns);
@@ -103,7 +104,8 @@ impl Aggregate {
 
     /// Creates a unit with the byte ranges that `stage` reads.
     fn unit(&self, block: &Block, group: usize, rows: RowSelection, stage: Stage) -> Result<Unit<Stage>> {
-        let (meta, columns) = (&block.meta, block.check(block.meta.row_group_columns(group))?);
+        let meta = &block.meta;
+        let columns = block.check(block.meta.row_group_columns(group))?;
         let mut ranges: Vec<_> = columns.byte_ranges(self.projection(&stage)).collect();
         if stage.has_lines || !self.is_timeless {
             ranges.extend(rows.timestamp_ranges(meta));
@@ -325,7 +327,9 @@ impl Operator for Aggregate {
         scan: &mut ScanContext<'_>,
     ) -> Result<()> {
         let Unit { group, mut rows, stage, .. } = unit;
-        let (block, leaf, mut batch) = (scan.block, self.leaf.clone(), ColumnBatch::default());
+        let block = scan.block;
+        let leaf = self.leaf.clone();
+        let mut batch = ColumnBatch::default();
         scan.stats.blocks = 1;
         self.observer.set_bounds(scan.bounds, scan.cancellation);
         scan.apply_filters(

@@ -105,7 +105,8 @@ impl Table {
         fields: Option<FieldOptions>,
         delete_generation: u64,
     ) {
-        let (entries, mut writer) = (storage_order(entries), BlockWriter::new(options).unwrap());
+        let entries = storage_order(entries);
+        let mut writer = BlockWriter::new(options).unwrap();
         if let Some(fields) = fields {
             writer.enable_field_columns(fields);
         }
@@ -116,7 +117,8 @@ impl Table {
             }
         }
         self.flushes += 1;
-        let (block, path) = (writer.finish().unwrap(), block_path(0, &self.flushes.to_string()));
+        let block = writer.finish().unwrap();
+        let path = block_path(0, &self.flushes.to_string());
         self.catalog.put_block(&tenant(), &path, block.output.into()).await.unwrap();
         let origin = BlockOrigin { min_received: self.flushes, delete_generation, ..BlockOrigin::default() };
         let block = BlockEntry { path, date: 0, summary: block.summary, origin };
@@ -203,7 +205,8 @@ impl Run {
     /// those already applied to the blocks (its `generation` is higher), and was accepted after they were
     /// received.
     pub(crate) fn retained(&self, removals: Option<&RemovalSpec>) -> Vec<&Entry> {
-        let (mut entries, origin) = (self.entries.iter().collect::<Vec<_>>(), &self.blocks[0].origin);
+        let mut entries = self.entries.iter().collect::<Vec<_>>();
+        let origin = &self.blocks[0].origin;
         let Some(spec) = removals else { return entries };
         let applies = |rule: &&DeleteRule| {
             rule.generation > origin.delete_generation && origin.min_received <= rule.accepted
@@ -289,7 +292,8 @@ fn processor(query: &str) -> impl FnMut(&Entry) -> Option<LogEntry> + use<> {
     let Expr::Log(log) = parse(query) else { panic!("expected a log query: {query}") };
     let query = LogQuery::compile(&log);
     assert!(query.deferred_error.is_none(), "{:?}", query.deferred_error);
-    let (mut pipeline, mut plain) = (query.pipeline.as_ref().map(|p| p.task()), PlainLabels::default());
+    let mut pipeline = query.pipeline.as_ref().map(|p| p.task());
+    let mut plain = PlainLabels::default();
     move |entry| {
         let Entry { stream, timestamp, line, metadata } = entry;
         if !query.selector.matches(stream.as_ref()) || !query.predicate.matches(line) {

@@ -110,15 +110,19 @@ impl Generator {
 
     /// Returns a table of flushed and compacted blocks, some of which overlap.
     pub(crate) async fn table(&mut self) -> Table {
-        let (mut table, mut written) = (Table::new(), Vec::<Entry>::new());
-        let (flushes, late_percent) = (self.rng.i64(2..=5), self.pick(&[0, 60, 100, 100]));
+        let mut table = Table::new();
+        let mut written = Vec::<Entry>::new();
+        let flushes = self.rng.i64(2..=5);
+        let late_percent = self.pick(&[0, 60, 100, 100]);
         // If not 0, compaction splits its output at multiples of this duration.
         let slice = self.pick(&[0, 0, 15 * MINUTE]);
         for flush in 0..flushes {
             let entries = self.batch(flush, flushes, &written, late_percent);
             written.extend_from_slice(&entries);
             // With `generation` 1, the block is marked as having the first delete request already applied.
-            let (options, fields, generation) = (self.block_options(), self.fields(), self.pick(&[0, 0, 1]));
+            let options = self.block_options();
+            let fields = self.fields();
+            let generation = self.pick(&[0, 0, 1]);
             table.flush_with(entries, &options, fields, generation).await;
             if self.chance(35) {
                 let options = RewriteOptions {
@@ -150,7 +154,8 @@ impl Generator {
         if !written.is_empty() && self.chance(late_percent) {
             // Repeat some entries that were already written, as the flush of another replica would. Then add
             // late entries, which have the stream and timestamp of an earlier entry but a new line.
-            let (first, copies) = (self.rng.usize(..written.len()), self.pick(&[0, 1, 30, 100]));
+            let first = self.rng.usize(..written.len());
+            let copies = self.pick(&[0, 1, 30, 100]);
             entries.extend(written[first..].iter().take(copies).cloned());
             for _ in 0..self.pick(&[1, 2, 20]) {
                 let earlier = &written[self.rng.usize(..written.len())];
@@ -174,7 +179,8 @@ impl Generator {
     pub(crate) fn fields(&mut self) -> Option<FieldOptions> {
         let mut names =
             |percent| NAMES.iter().filter(|_| self.chance(percent)).map(|n| n.to_string()).collect();
-        let (queried, excluded) = (names(10), names(7));
+        let queried = names(10);
+        let excluded = names(7);
         self.chance(90).then(|| FieldOptions { queried, excluded, ..field_options() })
     }
 
@@ -377,7 +383,8 @@ impl Generator {
     }
 
     fn stage(&mut self) -> String {
-        let (name, other) = (self.name(), self.name());
+        let name = self.name();
+        let other = self.name();
         match self.rng.u32(..24) {
             0 => self.line_filter(),
             1 => format!(" | drop {name}"),
@@ -410,7 +417,8 @@ impl Generator {
             }
         };
         let text = escape(&text);
-        let (name, op) = (self.name(), self.pick(&["|=", "|=", "|=", "!="]));
+        let name = self.name();
+        let op = self.pick(&["|=", "|=", "|=", "!="]);
         match self.rng.u32(..15) {
             0 => format!(r#" != "{text}""#),
             10 => format!(r#" {op} anywhere("{text}")"#),
@@ -442,7 +450,8 @@ impl Generator {
     }
 
     fn label_filter(&mut self) -> String {
-        let (name, op) = (self.name(), self.pick(&["==", "!=", ">", ">=", "<", "<="]));
+        let name = self.name();
+        let op = self.pick(&["==", "!=", ">", ">=", "<", "<="]);
         match self.rng.u32(..12) {
             0 | 1 => format!("status {op} {}", self.pick(&[200, 404, 500])),
             2 => format!("{} {op} 30.25", self.pick(&["req_ms", "req_ms", name])),
@@ -492,11 +501,12 @@ impl Generator {
         if self.chance(15) {
             range += &format!(" offset {}s", self.pick(&[unit / SECOND, 13]));
         }
-        let (grouping, outer) =
-            (self.grouping(), self.pick(&["sum", "sum", "sum", "sum", "max", "min", "count"]));
+        let grouping = self.grouping();
+        let outer = self.pick(&["sum", "sum", "sum", "sum", "max", "min", "count"]);
         if self.chance(15) {
             // These queries can be answered from a block's rollup, its pre-aggregated counts.
-            let (name, function) = (self.pick(&["app", "pod", "level"]), self.pick(&["rate", "bytes_rate"]));
+            let name = self.pick(&["app", "pod", "level"]);
+            let function = self.pick(&["rate", "bytes_rate"]);
             return format!(r#"sum by ({name}) ({function}({{app=~".+"}} {range}))"#);
         }
         if self.chance(45) {

@@ -56,7 +56,8 @@ async fn ids(lists: &DeleteLists) -> Vec<String> {
 #[tokio::test]
 async fn request_is_visible_in_next_snapshot() {
     let store = Arc::new(InMemory::new());
-    let (one, other) = (open_lists(&store), open_lists(&store));
+    let one = open_lists(&store);
+    let other = open_lists(&store);
     assert_eq!(ids(&other).await, [] as [String; 0]);
     add(&one, "a").await.unwrap();
     add(&other, "b").await.unwrap();

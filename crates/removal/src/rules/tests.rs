@@ -177,7 +177,8 @@ fn removal_keys_require_indexable_line_filters() {
         };
         removals.removal_keys(&rules, 20, 30).map(|keys| keys.len())
     };
-    let (word, id) = (r#"{app="a"} |= "word""#, r#"{app="a"} |= "1234abcd" | json | x="y""#);
+    let word = r#"{app="a"} |= "word""#;
+    let id = r#"{app="a"} |= "1234abcd" | json | x="y""#;
     assert_eq!(key_count(&[word], (0, 20)), Some(1));
     assert_eq!(key_count(&[word, id], (31, 100)), Some(2));
     assert_eq!(key_count(&[word], (0, 21)), None, "a removed time range may contain any line");
@@ -323,7 +324,8 @@ fn may_match(line: &[u8], keys: &LineIndexKeys) -> bool {
     writer.add_row(0, line, LabelsRef::EMPTY).unwrap();
     let file = bytes::Bytes::from(writer.finish().unwrap().output);
     let meta = BlockMeta::parse(&file, file.len() as u64).unwrap();
-    let (mut probe, mut fetched) = (PageProbe::new(keys), FetchedBytes::new());
+    let mut probe = PageProbe::new(keys);
+    let mut fetched = FetchedBytes::new();
     fetched.insert(0, file);
     for location in LINE_INDEXES.iter().filter_map(|kind| kind.locate(meta.sections())) {
         probe.apply(keys, &location.load(&fetched).unwrap(), &fetched);

@@ -71,7 +71,8 @@ pub(super) fn split_by_size<T: Send + 'static>(
 ) -> impl Iterator<Item = Vec<T>> + Send {
     let mut items = items.into_iter();
     std::iter::from_fn(move || {
-        let (mut part, mut size) = (Vec::new(), 0);
+        let mut part = Vec::new();
+        let mut size = 0;
         while size < CHUNK_BYTES {
             let Some(item) = items.next() else { break };
             size += item_bytes(&item);
@@ -92,7 +93,8 @@ pub(super) fn chunk_logs(result: LogResult) -> impl Iterator<Item = proto::LogCh
 }
 
 pub(super) async fn receive_logs(stream: Streaming<proto::LogChunk>) -> GrpcResult<LogResult> {
-    let (mut reader, mut stats) = (EntryReader::default(), None);
+    let mut reader = EntryReader::default();
+    let mut stats = None;
     receive(stream, |chunk| {
         stats = chunk.stats;
         chunk.entries.map_or(Ok(()), |entries| reader.add(entries))
@@ -112,7 +114,8 @@ pub(super) fn chunk_metric(result: MetricResult) -> impl Iterator<Item = proto::
 }
 
 pub(super) async fn receive_metric(stream: Streaming<proto::MetricChunk>) -> GrpcResult<MetricResult> {
-    let (mut parts, mut stats) = (Vec::new(), None);
+    let mut parts = Vec::new();
+    let mut stats = None;
     receive(stream, |chunk| {
         stats = chunk.stats;
         parts.push(chunk.partials);
@@ -268,8 +271,11 @@ fn chunk_series(
 }
 
 pub(super) async fn receive_query_response(stream: Streaming<QueryChunk>) -> GrpcResult<QueryResponse> {
-    let (mut reader, mut series) = (EntryReader::default(), Vec::new());
-    let (mut kind, mut stats, mut warnings) = (ResultKind::Streams, None, Vec::new());
+    let mut reader = EntryReader::default();
+    let mut series = Vec::new();
+    let mut kind = ResultKind::Streams;
+    let mut stats = None;
+    let mut warnings = Vec::new();
     receive(stream, |chunk| {
         kind = chunk.kind();
         stats = chunk.stats;

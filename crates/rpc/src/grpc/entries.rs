@@ -30,7 +30,8 @@ impl EntryWriter {
     /// Returns the next chunk and whether it is the last. The chunk is empty if no entries remain.
     pub(super) fn next_chunk(&mut self) -> (proto::EntryChunk, bool) {
         let mut chunk = proto::EntryChunk::default();
-        let (mut size, mut previous) = (0, 0i64);
+        let mut size = 0;
+        let mut previous = 0i64;
         let mut identities = Vec::new();
         while size < CHUNK_BYTES {
             let Some(entry) = self.entries.next() else { break };
@@ -104,7 +105,8 @@ impl EntryReader {
         }
         self.entries.reserve(lines.len());
         // An older peer sends no sequence numbers.
-        let (mut timestamp, mut sequences) = (0i64, sequences.into_iter());
+        let mut timestamp = 0i64;
+        let mut sequences = sequences.into_iter();
         for (((row, delta), line), identity) in
             label_rows.into_iter().zip(timestamp_deltas).zip(lines).zip(identities)
         {

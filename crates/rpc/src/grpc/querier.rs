@@ -78,7 +78,8 @@ impl Querier for QuerierClient {
     async fn field_columns(&self, tenant: TenantId, blocks: Vec<BlockRef>) -> Result<FieldColumnStats> {
         let deadline = self.connection.config.query_timeout;
         let mut client = self.client.clone();
-        let (tenant, blocks) = (tenant.as_str().to_owned(), tasks::blocks_to_proto(blocks));
+        let tenant = tenant.as_str().to_owned();
+        let blocks = tasks::blocks_to_proto(blocks);
         let message = request_with_deadline(proto::FieldColumnsRequest { tenant, blocks }, deadline);
         let response = self.connection.call("field columns", deadline, client.field_columns(message)).await?;
         Ok(volumes::columns_from_proto(response.into_inner()))
@@ -113,7 +114,8 @@ impl querier_server::Querier for Adapter {
         let proto::BlockMetricRequest { task, blocks, others } = req.into_inner();
         let task = task.ok_or_else(|| Error::invalid("request is missing the task"));
         let task = task.and_then(tasks::metric_task_from_proto).map_err(to_status)?;
-        let (blocks, others) = (tasks::blocks_from_proto(&blocks), tasks::blocks_from_proto(&others));
+        let blocks = tasks::blocks_from_proto(&blocks);
+        let others = tasks::blocks_from_proto(&others);
         chunks::send(self.0.query_metric(task, blocks, others).await, chunks::chunk_metric)
     }
 

@@ -20,13 +20,15 @@ pub(super) fn spec_from_proto(spec: proto::SummarySpec) -> SummarySpec {
 
 pub(super) fn query_to_proto(query: SummaryQuery) -> proto::SummaryRequest {
     let SummaryQuery { tenant, policy, query, range, spec, tags } = query;
-    let (range, spec) = (convert::range_to_proto(range), Some(spec_to_proto(spec)));
+    let range = convert::range_to_proto(range);
+    let spec = Some(spec_to_proto(spec));
     proto::SummaryRequest { tenant: convert::scope_to_proto(&tenant, &policy), query, range, spec, tags }
 }
 
 pub(super) fn query_from_proto(request: proto::SummaryRequest) -> Result<SummaryQuery> {
     let proto::SummaryRequest { tenant, query, range, spec, tags } = request;
-    let ((tenant, policy), range) = (convert::scope_from_proto(&tenant)?, convert::range_from_proto(range)?);
+    let (tenant, policy) = convert::scope_from_proto(&tenant)?;
+    let range = convert::range_from_proto(range)?;
     Ok(SummaryQuery { tenant, policy, query, range, spec: spec_from_proto(spec.unwrap_or_default()), tags })
 }
 

@@ -96,6 +96,7 @@ pub(super) fn query_to_proto(query: TailQuery) -> proto::TailRequest {
 
 pub(super) fn query_from_proto(request: proto::TailRequest) -> Result<TailQuery> {
     let proto::TailRequest { tenant, query, start, limit, delay_nanos } = request;
-    let ((tenant, policy), limit) = (convert::scope_from_proto(&tenant)?, limit as usize);
+    let (tenant, policy) = convert::scope_from_proto(&tenant)?;
+    let limit = limit as usize;
     Ok(TailQuery { tenant, policy, query, start, limit, delay: Duration::from_nanos(delay_nanos) })
 }

@@ -98,7 +98,8 @@ pub(super) fn querier_metric_task_to_proto(
 
 pub(super) fn ingester_metric_task_to_proto(task: MetricTask, source: MemorySource) -> proto::MetricTask {
     let MemorySource { version, read_lsn, range, skip, exclude } = source;
-    let (skip, exclude) = (ids_to_proto(skip.iter()), encode_entry_keys(exclude.iter()));
+    let skip = ids_to_proto(skip.iter());
+    let exclude = encode_entry_keys(exclude.iter());
     proto::MetricTask {
         version,
         read_lsn,
@@ -247,7 +248,9 @@ pub(super) fn entry_keys_to_proto(
 
 pub(super) fn entry_keys_from_proto(req: proto::EntryKeysRequest) -> Result<(EntryKeysTask, i64, u64)> {
     let proto::EntryKeysRequest { tenant: id, version, read_lsn, range, streams, limit, removals } = req;
-    let (tenant, range, streams) = (parse_tenant(&id)?, range_from_proto(range)?, ids_from_proto(&streams));
+    let tenant = parse_tenant(&id)?;
+    let range = range_from_proto(range)?;
+    let streams = ids_from_proto(&streams);
     let limit = limit.and_then(|limit| usize::try_from(limit).ok()).unwrap_or(usize::MAX);
     let task = EntryKeysTask { tenant, range, streams, limit, removals: removals_from_proto(removals)? };
     Ok((task, version, read_lsn))

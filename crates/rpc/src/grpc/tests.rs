@@ -734,7 +734,8 @@ async fn oversized_message_error_names_setting() {
 async fn push_above_message_limit_is_too_large() {
     let (mut connection, _server) = serve(Arc::new(FakeService::default()), &ClientConfig::default()).await;
     connection.limits.send = 1;
-    let (stamp, batch) = (PushStamp::default(), Arc::new(batch()));
+    let stamp = PushStamp::default();
+    let batch = Arc::new(batch());
     let push = IngesterPush { tenant: tenant(), stamp, batch, write_through: false, write_quorum: 1 };
     let error = IngesterClient::new(connection.clone(), "i").push(push).await.unwrap_err();
     assert_eq!(error.kind, Kind::TooLarge);
@@ -745,7 +746,8 @@ async fn push_above_message_limit_is_too_large() {
 #[test]
 fn deduplicates_label_sets_and_bounds_chunks() {
     let mut writer = EntryWriter::new(entries(5000));
-    let (mut chunks, mut sets) = (0, 0);
+    let mut chunks = 0;
+    let mut sets = 0;
     loop {
         let (chunk, is_last) = writer.next_chunk();
         chunks += 1;

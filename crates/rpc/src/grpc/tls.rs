@@ -107,7 +107,8 @@ mod tests {
 
     #[tokio::test]
     async fn requires_mutual_authentication() {
-        let (dir, authority) = (tempfile::tempdir().unwrap(), Authority::new("own"));
+        let dir = tempfile::tempdir().unwrap();
+        let authority = Authority::new("own");
         let (peer, _server) = serve(&authority, dir.path()).await;
         let trusted = config(&authority, dir.path(), &authority.sign());
         push(&peer, ClientTls::load(SECTION, &trusted).unwrap().as_ref()).await.unwrap();
@@ -126,7 +127,8 @@ mod tests {
 
     #[tokio::test]
     async fn rejects_server_from_untrusted_ca() {
-        let (dir, authority) = (tempfile::tempdir().unwrap(), Authority::new("own"));
+        let dir = tempfile::tempdir().unwrap();
+        let authority = Authority::new("own");
         let (peer, _server) = serve(&authority, dir.path()).await;
         let other = Authority::new("other");
         let other_dir = tempfile::tempdir().unwrap();
@@ -135,7 +137,8 @@ mod tests {
 
     #[tokio::test]
     async fn uses_reloaded_client_certificate() {
-        let (dir, authority) = (tempfile::tempdir().unwrap(), Authority::new("own"));
+        let dir = tempfile::tempdir().unwrap();
+        let authority = Authority::new("own");
         let (peer, _server) = serve(&authority, dir.path()).await;
         let config = config(&authority, dir.path(), &Authority::new("other").sign());
         let tls = ClientTls::load(SECTION, &config).unwrap().unwrap();

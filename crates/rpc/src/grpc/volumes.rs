@@ -134,13 +134,15 @@ pub(super) fn index_stats_from_proto(stats: &proto::IndexStatsResponse) -> Index
 
 pub(super) fn volume_query_to_proto(query: VolumeQuery) -> proto::VolumeRequest {
     let VolumeQuery { tenant, policy, query, start, end, step, limit, target_labels, by_name } = query;
-    let (tenant, limit) = (scope_to_proto(&tenant, &policy), limit as u64);
+    let tenant = scope_to_proto(&tenant, &policy);
+    let limit = limit as u64;
     proto::VolumeRequest { tenant, query, start, end, step, limit, target_labels, by_name }
 }
 
 pub(super) fn volume_query_from_proto(query: proto::VolumeRequest) -> Result<VolumeQuery> {
     let proto::VolumeRequest { tenant: id, query, start, end, step, limit, target_labels, by_name } = query;
-    let ((tenant, policy), limit) = (scope_from_proto(&id)?, limit as usize);
+    let (tenant, policy) = scope_from_proto(&id)?;
+    let limit = limit as usize;
     Ok(VolumeQuery { tenant, policy, query, start, end, step, limit, target_labels, by_name })
 }
 
@@ -170,7 +172,8 @@ pub(super) fn fields_query_from_proto(
 ) -> Result<(DetectedFieldsQuery, String)> {
     let proto::DetectedFieldsRequest { tenant: id, query, start, end, line_limit, limit, name } = query;
     let (tenant, policy) = scope_from_proto(&id)?;
-    let (line_limit, limit) = (line_limit as usize, limit as usize);
+    let line_limit = line_limit as usize;
+    let limit = limit as usize;
     Ok((DetectedFieldsQuery { tenant, policy, query, start, end, line_limit, limit }, name))
 }
 

@@ -77,7 +77,8 @@ fn backdates_pending_alerts() {
 
 #[test]
 fn redacts_alerts_evaluated_before_slow_delete_commit() {
-    let (created_at, time) = (10 * SECOND, 40 * SECOND);
+    let created_at = 10 * SECOND;
+    let time = 40 * SECOND;
     let annotation_after = |known_delete| {
         let annotations = Pairs::from([("line".to_owned(), "secret".to_owned())]);
         let mut alerts = Alerts::default();

@@ -66,7 +66,8 @@ impl Expander {
     /// # Errors
     /// Fails if the alerts exceed the memory budget, or on cancellation.
     pub(super) fn advance(&mut self, cancellation: &Cancellation) -> Result<Vec<TemplateQuery>> {
-        let (rule, deadline) = (self.rule.clone(), Instant::now() + TIME_SLICE);
+        let rule = self.rule.clone();
+        let deadline = Instant::now() + TIME_SLICE;
         while let Some(sample) = self.samples.front().cloned() {
             cancellation.check()?;
             if let Some(template) = rule.labels.iter().chain(&rule.annotations).nth(self.expanded.len()) {

@@ -223,7 +223,9 @@ impl Group {
                 }
                 _ => {
                     if state.error != previous_error {
-                        let (tenant, group, rule) = (&self.id.tenant, &self.id.name, rule.rule.name());
+                        let tenant = &self.id.tenant;
+                        let group = &self.id.name;
+                        let rule = rule.rule.name();
                         tracing::warn!(%tenant, group, rule, error = state.error, "failed to evaluate rule");
                     }
                     metrics.failures.inc();

@@ -67,7 +67,8 @@ fn lower_bound(metric: &MetricExpr) -> Option<f64> {
         },
         MetricExpr::LabelReplace(replace) => lower_bound(&replace.inner),
         MetricExpr::Binary(binary) => {
-            let (left, right) = (lower_bound(&binary.left)?, lower_bound(&binary.right));
+            let left = lower_bound(&binary.left)?;
+            let right = lower_bound(&binary.right);
             match binary.op {
                 BinaryOp::And | BinaryOp::Unless => Some(left),
                 BinaryOp::Or => Some(left.min(right?)),

@@ -203,7 +203,8 @@ impl Alertmanager {
                     failures += 1;
                     self.errors.inc_by(count);
                     if let Some(repeats) = self.error_throttle.record() {
-                        let (tenant, url) = (&self.tenant, self.name.as_str());
+                        let tenant = &self.tenant;
+                        let url = self.name.as_str();
                         tracing::warn!(%tenant, url, error, repeats, "failed to send alerts, retrying");
                     }
                     self.requeue(batch);
@@ -322,11 +323,14 @@ mod tests {
 
     #[test]
     fn queue_is_bounded_by_memory_and_leaves_some_to_others() {
-        let (tenant, memory) = (TenantId::new("t").unwrap(), Budget::new(1 << 20));
+        let tenant = TenantId::new("t").unwrap();
+        let memory = Budget::new(1 << 20);
         let metrics = crate::metrics::Metrics::new(&prometheus::Registry::new()).unwrap().notifications;
         let queued = |alerts: usize| {
-            let (config, clock) = (AlertmanagerConfig::default(), Arc::new(skald_runtime::SystemClock));
-            let (address, names) = (SecretUrl::new("http://127.0.0.1:1"), &mut HashSet::new());
+            let config = AlertmanagerConfig::default();
+            let clock = Arc::new(skald_runtime::SystemClock);
+            let address = SecretUrl::new("http://127.0.0.1:1");
+            let names = &mut HashSet::new();
             let alertmanager =
                 Alertmanager::new(&address, names, &tenant, &config, clock, &metrics, &memory).unwrap();
             for index in 0..alerts {
@@ -342,7 +346,8 @@ mod tests {
             }
             alertmanager
         };
-        let (unreachable, other) = (queued(100), queued(1));
+        let unreachable = queued(100);
+        let other = queued(1);
         assert_eq!((unreachable.queue.lock().len(), other.queue.lock().len()), (5, 1));
         assert_eq!(unreachable.dropped.get(), 95);
         unreachable.evict(other.memory.bytes());

@@ -176,7 +176,8 @@ impl WriteClient {
 
     async fn advance(&self, next: Position) {
         *self.position.lock() = next;
-        let (file, text) = (self.position_file.clone(), format!("{} {}\n", next.segment, next.offset));
+        let file = self.position_file.clone();
+        let text = format!("{} {}\n", next.segment, next.offset);
         let write = move || {
             let temp_file = file.with_extension("new");
             std::fs::write(&temp_file, text).and_then(|()| std::fs::rename(&temp_file, &file))
@@ -325,7 +326,8 @@ mod tests {
         let (sender, accepted) = mpsc::unbounded_channel();
         let newest = Arc::new(Mutex::new(HashMap::<String, i64>::new()));
         let router = Router::new().fallback(move |body: Bytes| {
-            let (sender, newest) = (sender.clone(), newest.clone());
+            let sender = sender.clone();
+            let newest = newest.clone();
             async move {
                 let request = snap::raw::Decoder::new().decompress_vec(&body).unwrap();
                 let series = WriteRequest::decode(&request[..]).unwrap().series;
@@ -364,7 +366,8 @@ mod tests {
             wal.append(&request.encode_to_vec()).unwrap();
         };
         append(&[("a", 2)]);
-        let (reader, memory) = (wal.clone(), crate::memory::Budget::new(1 << 20).account("samples"));
+        let reader = wal.clone();
+        let memory = crate::memory::Budget::new(1 << 20).account("samples");
         let task = tokio::spawn(async move { client.run(reader, memory).await });
         assert_eq!(accepted.recv().await.unwrap(), ("a".to_owned(), 2));
         // Use a single record, so that all samples are sent in one request.

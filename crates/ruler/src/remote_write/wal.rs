@@ -152,7 +152,8 @@ fn read_record(file: &mut File) -> io::Result<Option<Vec<u8>>> {
         return Ok(None);
     }
     let read_u32 = |i: usize| u32::from_le_bytes([header[i], header[i + 1], header[i + 2], header[i + 3]]);
-    let (length, crc) = (read_u32(0), read_u32(4));
+    let length = read_u32(0);
+    let crc = read_u32(4);
     if length > MAX_RECORD_BYTES {
         return Ok(None);
     }

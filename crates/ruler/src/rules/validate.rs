@@ -13,7 +13,8 @@ use crate::template::NamedTemplate;
 /// # Errors
 /// Returns all errors, separated by commas.
 pub fn validate_groups(groups: &[RuleGroup]) -> Result<(), String> {
-    let (mut names, mut errors) = (BTreeSet::new(), vec![]);
+    let mut names = BTreeSet::new();
+    let mut errors = vec![];
     for (i, group) in groups.iter().enumerate() {
         if group.name.is_empty() {
             errors.push(format!("group {i}: Groupname must not be empty"));

@@ -373,7 +373,8 @@ impl HttpBody for ResponseBody {
     }
 
     fn size_hint(&self) -> SizeHint {
-        let (inner, remaining) = (self.body.size_hint(), self.remaining.len() as u64);
+        let inner = self.body.size_hint();
+        let remaining = self.remaining.len() as u64;
         let mut hint = SizeHint::new();
         hint.set_lower(inner.lower() + remaining);
         if let Some(upper) = inner.upper() {
@@ -405,8 +406,8 @@ mod tests {
     async fn evicts_slow_reader_under_memory_pressure() {
         // Half of the budget, 100 KiB, is for sending, so only one of the two 90 KiB responses fits. The
         // first client stalls after one chunk.
-        let (slow_clients, budget) =
-            (SlowClients::default(), ResponseBudget::new(200 << 10, SlowClients::default()));
+        let slow_clients = SlowClients::default();
+        let budget = ResponseBudget::new(200 << 10, SlowClients::default());
         let slow = Peer::new(&slow_clients, None);
         let exchange = Exchange::start(&slow);
         let reservation = budget.reserve(Some(90 << 10), &exchange).await.unwrap();

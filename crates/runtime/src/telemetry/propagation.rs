@@ -21,7 +21,10 @@ pub fn current_traceparent() -> Option<String> {
 pub(crate) fn remote_parent(headers: &HeaderMap) -> Option<Context> {
     let text = headers.get(TRACEPARENT)?.to_str().ok()?;
     let mut parts = text.split('-');
-    let (version, trace, span, flags) = (parts.next()?, parts.next()?, parts.next()?, parts.next()?);
+    let version = parts.next()?;
+    let trace = parts.next()?;
+    let span = parts.next()?;
+    let flags = parts.next()?;
     // The specification forbids version `ff`, and allows extra fields only in versions after `00`.
     if version.len() != 2 || version == "ff" || (version == "00" && parts.next().is_some()) {
         return None;
@@ -30,7 +33,8 @@ pub(crate) fn remote_parent(headers: &HeaderMap) -> Option<Context> {
         return None;
     }
     let flags = TraceFlags::new(u8::from_str_radix(flags, 16).ok()?) & TraceFlags::SAMPLED;
-    let (trace, span) = (TraceId::from_hex(trace).ok()?, SpanId::from_hex(span).ok()?);
+    let trace = TraceId::from_hex(trace).ok()?;
+    let span = SpanId::from_hex(span).ok()?;
     let context = SpanContext::new(trace, span, flags, true, TraceState::default());
     context.is_valid().then(|| Context::new().with_remote_span_context(context))
 }

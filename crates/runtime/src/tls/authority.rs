@@ -66,7 +66,8 @@ impl Authority {
 impl SignedCertificate {
     /// Writes the certificate and the key to `dir` and returns their paths.
     pub(crate) fn write(&self, dir: &Path, name: &str) -> (PathBuf, PathBuf) {
-        let (certificate, key) = (dir.join(format!("{name}.pem")), dir.join(format!("{name}.key")));
+        let certificate = dir.join(format!("{name}.pem"));
+        let key = dir.join(format!("{name}.key"));
         std::fs::write(&certificate, &self.certificate).unwrap();
         std::fs::write(&key, &self.key).unwrap();
         (certificate, key)

@@ -51,7 +51,8 @@ impl ClientTlsConfig {
             return Ok(());
         }
         self.server_name(section)?;
-        let (certificate, key) = (&self.tls_cert_path, &self.tls_key_path);
+        let certificate = &self.tls_cert_path;
+        let key = &self.tls_key_path;
         let missing = match (certificate.as_os_str().is_empty(), key.as_os_str().is_empty()) {
             (true, false) => "tls_cert_path",
             (false, true) => "tls_key_path",

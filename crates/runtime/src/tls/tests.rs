@@ -34,7 +34,8 @@ struct Fixture {
 
 impl Fixture {
     fn new() -> Self {
-        let (dir, authority) = (tempfile::tempdir().unwrap(), Authority::new("own"));
+        let dir = tempfile::tempdir().unwrap();
+        let authority = Authority::new("own");
         let (cert_file, key_file) = authority.sign().write(dir.path(), "server");
         let config = ServerTlsConfig { cert_file, key_file, ..ServerTlsConfig::default() };
         Self { dir, authority, config }
@@ -91,7 +92,8 @@ struct TestServer {
 
 async fn serve(tls: ServerTls, limits: ConnectionLimits) -> TestServer {
     let server = Server::bind("http", "127.0.0.1", 0, "--listen").await.unwrap().with_tls(Some(tls));
-    let (address, stop) = (server.address(), CancellationToken::new());
+    let address = server.address();
+    let stop = CancellationToken::new();
     let registry = Registry::new();
     let metrics = ServerMetrics::new(&registry).unwrap();
     let router = Router::new().route("/", get(|| async { "fine" }));
@@ -239,7 +241,8 @@ async fn reloads_only_valid_certificates() {
     let tasks = Tasks::new();
     tls.watch(&tasks, Duration::from_millis(10));
     let server = serve(tls, ConnectionLimits::default()).await;
-    let (old_client, other) = (fixture.client(None), Authority::new("other"));
+    let old_client = fixture.client(None);
+    let other = Authority::new("other");
 
     std::fs::write(&fixture.config.cert_file, "nothing").unwrap();
     let next = other.sign();

@@ -181,7 +181,8 @@ impl Requests {
             |query| RangeQuery { tenant: tenant.clone(), policy: policy.clone(), limit: LIMIT, ..query };
         let metadata =
             |selectors| MetadataRequest { tenant: tenant.clone(), policy: policy.clone(), range, selectors };
-        let (any, one) = (metadata(self.selectors.clone()), metadata(vec![self.selector.to_owned()]));
+        let any = metadata(self.selectors.clone());
+        let one = metadata(vec![self.selector.to_owned()]);
         let logs = scoped(range_query(&self.log, start, end, SECOND));
         let RangeQuery { tenant, policy, query, tags, .. } = logs.clone();
         let spec =
@@ -191,7 +192,8 @@ impl Requests {
         let fields =
             DetectedFieldsQuery { tenant, policy, query, start, end, line_limit: LIMIT, limit: 100_000 };
         let RangeQuery { tenant, policy, .. } = logs.clone();
-        let (query, target_labels) = (self.selector.to_owned(), vec![label.to_owned()]);
+        let query = self.selector.to_owned();
+        let target_labels = vec![label.to_owned()];
         let volume = VolumeQuery {
             tenant,
             policy,

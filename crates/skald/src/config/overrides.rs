@@ -309,7 +309,8 @@ mod tests {
         let text = "overrides:\n  a:\n    max_line_size: 1KB\n    retention_period: 24h\n  \"7\": {}\n";
         std::fs::write(&file, text).unwrap();
         let limits = load_overrides(&file).unwrap();
-        let (a, b) = (limits.for_tenant(&tenant("a")), limits.for_tenant(&tenant("b")));
+        let a = limits.for_tenant(&tenant("a"));
+        let b = limits.for_tenant(&tenant("b"));
         assert_eq!(a.max_line_size, 1024);
         assert_eq!(b.max_line_size, 256 << 10);
         assert_eq!(a.query_timeout, b.query_timeout);
@@ -363,7 +364,8 @@ mod tests {
     #[test]
     fn merges_files_and_nested_sections() {
         let dir = tempfile::tempdir().unwrap();
-        let (one, two) = (dir.path().join("one.yaml"), dir.path().join("two.yaml"));
+        let one = dir.path().join("one.yaml");
+        let two = dir.path().join("two.yaml");
         std::fs::write(&one, "overrides: {a: {max_line_size: 1KB, shard_streams: {enabled: false}}}")
             .unwrap();
         std::fs::write(&two, "overrides: {a: {max_line_size: 2KB}, b: {policy_enforced_labels: {p: [x]}}}")
@@ -371,7 +373,8 @@ mod tests {
         let file = format!("{},{}", one.display(), two.display());
         let config = RuntimeConfig { file, ..RuntimeConfig::default() };
         let limits = Overrides::load(LimitsSection::default(), &config, &Registry::new()).unwrap();
-        let (a, b) = (limits.for_tenant(&tenant("a")), limits.for_tenant(&tenant("b")));
+        let a = limits.for_tenant(&tenant("a"));
+        let b = limits.for_tenant(&tenant("b"));
         assert_eq!((a.max_line_size, a.shard_streams.enabled), (2048, false));
         assert_eq!(a.shard_streams.desired_rate, 1536 << 10);
         assert_eq!(b.policy_enforced_labels["p"], ["x"]);

@@ -138,7 +138,8 @@ impl Generator {
         let wave = (self.now as f64 / 700.0).sin().mul_add(2.0, 4.0);
         for _ in 0..self.rng.usize(1..=wave as usize) {
             let trace = format!("{:032x}", self.rng.u128(..));
-            let (customer, pod) = (self.rng.u32(1000..1040), format!("gateway-{}", self.rng.u8(0..3)));
+            let customer = self.rng.u32(1000..1040);
+            let pod = format!("gateway-{}", self.rng.u8(0..3));
             let fails = is_outage && self.rng.u8(..) < 150;
             let duration = if fails { 3000 + self.rng.u32(0..40) } else { 18 + self.rng.u32(0..90) };
             let path = self.rng.choice(["/v1/embed", "/v1/complete", "/v1/rank"]).unwrap_or_default();

@@ -39,7 +39,8 @@ async fn initialize(config: &Config, catalog: &Catalog, process: &ProcessStatus)
         && (!is_initialized(catalog).await?
             || Box::pin(last_start::check_storage(config, catalog)).await.is_err())
     {
-        let (from, to) = (previous.location(), config.common.storage.location());
+        let from = previous.location();
+        let to = config.common.storage.location();
         tracing::info!(from, to, "copying tables and rules to the new store");
         process.set_waiting_for(Some(format!("the copy of {from} to {to}")));
         let copied = Box::pin(backup::copy_store(config, &previous, &[])).await;

@@ -276,7 +276,8 @@ impl Cluster {
 
     /// Publishes a new view whenever the members, the registry or the local services change.
     async fn run_view_updater(self: Arc<Self>, mut view_builder: ViewBuilder, token: CancellationToken) {
-        let (mut members, mut registered) = (self.membership.members(), self.registry_watcher.subscribe());
+        let mut members = self.membership.members();
+        let mut registered = self.registry_watcher.subscribe();
         let mut local = self.local.subscribe();
         loop {
             let current = members.borrow_and_update().clone();

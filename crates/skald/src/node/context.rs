@@ -105,7 +105,8 @@ impl NodeContext {
         let mut cluster = None;
         if config.is_clustered() {
             let ingester_registry = skald_storage::registry::Registry::new(catalog.store().clone());
-            let (name, clock) = (ingester_name.clone(), clock.clone());
+            let name = ingester_name.clone();
+            let clock = clock.clone();
             cluster = Some(
                 Cluster::start(config, name, network, ingester_registry, clock, &registry, &tasks).await?,
             );

@@ -38,7 +38,8 @@ pub(super) fn start(config: &Config, context: &NodeContext, ingester: Option<&Ar
     } else if context.targets.has(Role::Compactor) || context.cluster.is_some() {
         announce_presence(config, context);
     }
-    let (catalog, period) = (context.catalog.clone(), config.compactor.compaction.vacuum_interval);
+    let catalog = context.catalog.clone();
+    let period = config.compactor.compaction.vacuum_interval;
     context.tasks.spawn_cancellable("disk-cache-purge", async move {
         loop {
             sleep(period).await;
@@ -100,7 +101,8 @@ fn watch_clock(context: &NodeContext) -> Result<()> {
 fn watch_duplicates(config: &Config, context: &NodeContext, ingester: Arc<Ingester>) -> Result<()> {
     let help = "Other standalone processes on this store, or other ingesters with this name.";
     let gauge = MetricFactory(&context.registry).gauge("skald_duplicate_processes", help)?;
-    let (instance, catalog) = (ingester.instance(), context.catalog.clone());
+    let instance = ingester.instance();
+    let catalog = context.catalog.clone();
     let (identity, problem) = if context.cluster.is_some() {
         (
             format!("ingester-{}", instance.id),

@@ -84,7 +84,8 @@ impl Targets {
     pub(super) fn check_standalone(&self, target: &str) -> Result<()> {
         for (role, dependencies) in ROLE_DEPENDENCIES.iter().filter(|(role, _)| self.has(*role)) {
             if let Some(needed) = dependencies.iter().find(|n| !self.has(**n)) {
-                let (role, needed) = (role.name(), needed.name());
+                let role = role.name();
+                let needed = needed.name();
                 bail!(
                     "target {target}: {role} needs {needed}, which does not run in this process; set \
                      memberlist.join_members to join a cluster (the first process may list itself), or run all \

@@ -51,7 +51,9 @@ impl Report {
     }
 
     fn render_text(&self) -> String {
-        let (mut out, mut failed, mut warned) = (String::new(), 0, 0);
+        let mut out = String::new();
+        let mut failed = 0;
+        let mut warned = 0;
         for Case { file, name, errors, warnings } in &self.cases {
             let lines = errors.iter().map(|e| ("error", e)).chain(warnings.iter().map(|w| ("warning", w)));
             for (kind, text) in lines {
@@ -75,7 +77,8 @@ impl Report {
             let _ =
                 write!(out, "<testcase classname=\"{}\" name=\"{}\">", escape_xml(file), escape_xml(name));
             if !errors.is_empty() {
-                let (message, text) = (escape_xml(&errors[0]), escape_xml(&errors.join("\n")));
+                let message = escape_xml(&errors[0]);
+                let text = escape_xml(&errors.join("\n"));
                 let _ = write!(out, "<failure message=\"{message}\">{text}</failure>");
             }
             if !warnings.is_empty() {

@@ -95,7 +95,8 @@ impl Change<'_> {
         };
         let mut out = format!("{sign} {}/{}\n", self.name.0, self.name.1);
         let lines = |group: Option<&RuleGroup>| group.map(group_to_yaml).unwrap_or_default();
-        let (before, after) = (lines(self.before), lines(self.after));
+        let before = lines(self.before);
+        let after = lines(self.after);
         let (old, new): (Vec<_>, Vec<_>) = (before.lines().collect(), after.lines().collect());
         // Print only the lines between the common prefix and the common suffix.
         let common_prefix = old.iter().zip(&new).take_while(|(a, b)| a == b).count();

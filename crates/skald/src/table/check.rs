@@ -39,7 +39,9 @@ pub(super) async fn run(args: &TableArgs, depth: &DepthArgs, mode: Mode) -> Resu
         Some(name) => vec![TenantId::new(name).map_err(|e| anyhow::anyhow!("--tenant: {e}"))?],
         None => catalog.tenants().await?,
     };
-    let (mut tables, mut problems, mut errors) = (0, 0, 0);
+    let mut tables = 0;
+    let mut problems = 0;
+    let mut errors = 0;
     for tenant in &tenants {
         match Box::pin(process_table(&config, &catalog, tenant, depth, mode)).await {
             Ok(None) => continue,
@@ -168,7 +170,8 @@ fn print_report(tenant: &TenantId, report: &CheckReport, mode: Mode) {
 
 fn describe_extent(block: &BlockEntry) -> String {
     let summary = &block.summary;
-    let (from, to) = (rfc3339::format(summary.min_ts), rfc3339::format(summary.max_ts));
+    let from = rfc3339::format(summary.min_ts);
+    let to = rfc3339::format(summary.max_ts);
     format!("{} rows from {from} to {to}", summary.rows)
 }
 

@@ -47,7 +47,8 @@ fn lists_and_cancels_only_requests_within_policy() {
         assert_eq!(delete(&server, account, r#"{app="x"} |= "secret""#), 204);
     }
     assert!(list(&server, "alice").is_empty());
-    let (all, own) = (list(&server, "admin"), list(&server, "bob"));
+    let all = list(&server, "admin");
+    let own = list(&server, "bob");
     assert_eq!((all.len(), own.len()), (2, 1));
     assert_eq!(own[0]["query"], r#"{app="x", team="b"} |= "secret""#);
 

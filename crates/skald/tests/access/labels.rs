@@ -79,7 +79,8 @@ fn data(body: &str) -> Value {
 #[test]
 fn every_read_route_responds_as_if_hidden_streams_did_not_exist() {
     let (_dir, server, end) = start();
-    let (start, end) = ((end - 300 * SECOND).to_string(), end.to_string());
+    let start = (end - 300 * SECOND).to_string();
+    let end = end.to_string();
     let count = format!("sum by (app) (count_over_time({ALL}[5m])) / on () group_left sum(rate({ALL}[5m]))");
     let mut paths = read_paths();
     // Tails and rules have tests of their own.
@@ -107,7 +108,9 @@ fn every_read_route_responds_as_if_hidden_streams_did_not_exist() {
                 body
             };
             // Each account runs after the other has filled the caches.
-            let (first, unrestricted, second) = (get("team"), get("owner"), get("team"));
+            let first = get("team");
+            let unrestricted = get("owner");
+            let second = get("team");
             revealing += usize::from(unrestricted.contains(CANARY));
             let expected = data(&get("alone"));
             for body in [first, second] {
@@ -133,7 +136,8 @@ fn statistics_do_not_depend_on_hidden_streams() {
         stats
     };
     for query in [r#"{app="WORD"}"#, r#"{app="web"} |= "WORD""#, r#"count_over_time({app="WORD"}[1m])"#] {
-        let (present, absent) = (query.replace("WORD", CANARY), query.replace("WORD", "absent"));
+        let present = query.replace("WORD", CANARY);
+        let absent = query.replace("WORD", "absent");
         assert_eq!(stats("team", &present), stats("team", &absent), "{query}");
         assert_ne!(stats("owner", &present), stats("owner", &absent), "{query}");
     }

@@ -22,7 +22,8 @@ fn no_read_sees_entries_beyond_the_lookback() {
     push(&server, &json!({ "app": "visible" }), now() - SECOND, "visible=1");
 
     let count = |range: &str| format!("count_over_time({ALL} | logfmt {range})");
-    let (trailing, old_time) = (format!("{ALL}[5h]"), (old + SECOND).to_string());
+    let trailing = format!("{ALL}[5h]");
+    let old_time = (old + SECOND).to_string();
     let reads = [
         ("/loki/api/v1/query", count("[5h]")),
         ("/loki/api/v1/query", format!("{} or {}", count("[1h] offset 90m"), count("[5m]"))),
@@ -63,7 +64,8 @@ fn field_columns_omit_blocks_that_start_beyond_the_lookback() {
     for (lookback, is_listed) in [("3h", true), ("1h", false)] {
         let (_dir, server) =
             Server::start_temp(&["--set", &format!("limits_config.max_query_lookback={lookback}")]);
-        let (labels, old) = (json!({ "app": "a" }), now() - 2 * 3600 * SECOND);
+        let labels = json!({ "app": "a" });
+        let old = now() - 2 * 3600 * SECOND;
         for step in 0..30 {
             push(&server, &labels, old + step, &format!("loss=7 step={step}"));
         }

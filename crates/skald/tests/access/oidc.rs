@@ -82,7 +82,8 @@ fn next_message(tail: &mut WebSocket<TcpStream>) -> Message {
 fn accepts_tokens_without_users_file_and_during_outage() {
     let mut provider = Provider::start();
     let (_dir, server) = provider.start_server();
-    let (token, expired) = (provider.token(3600), provider.token(-3600));
+    let token = provider.token(3600);
+    let expired = provider.token(-3600);
     assert_eq!(server.get_with_headers("/loki/api/v1/labels", &[("X-Scope-OrgID", "a")]).0, 401);
     assert_eq!(push(&server, &expired), 401);
     assert_eq!(push(&server, &token), 204);

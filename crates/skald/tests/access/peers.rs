@@ -64,7 +64,9 @@ fn grpc_accepts_only_callers_with_a_key() {
         std::fs::write(dir.path().join(name), keys).unwrap();
         dir.path().join(name)
     };
-    let (old, new, other) = ("the key of yesterday", "the key of today....", "the key of a stranger");
+    let old = "the key of yesterday";
+    let new = "the key of today....";
+    let other = "the key of a stranger";
     let keys = key_file("server", &format!("{new}\n{old}"));
     let mut server = Server::start(
         &dir.path().join("data"),

@@ -22,7 +22,8 @@ const LAST_CHUNK: &[u8] = b"\r\n0\r\n\r\n";
 
 /// Gives tenant `b` more data than the buffers of a connection hold.
 fn push_large_tenant(server: &Server) {
-    let (line, start) = ("x".repeat(20_000), now() - 1_000_000);
+    let line = "x".repeat(20_000);
+    let start = now() - 1_000_000;
     for batch in 0..20 {
         let values: Vec<_> = (0..100).map(|i| json!([(start + batch * 100 + i).to_string(), line])).collect();
         let body = json!({ "streams": [{ "stream": { "app": "payroll" }, "values": values }] }).to_string();
@@ -39,7 +40,8 @@ fn connect(server: &Server) -> TcpStream {
 
 /// Starts an export and reads only its status, so that it keeps running.
 fn start_export(server: &Server, account: &str) -> TcpStream {
-    let (mut stream, path) = (connect(server), url("/api/v1/entries", &[("query", QUERY)]));
+    let mut stream = connect(server);
+    let path = url("/api/v1/entries", &[("query", QUERY)]);
     let headers = format!("Host: localhost\r\nConnection: close\r\nAuthorization: Bearer {}", token(account));
     stream
         .write_all(format!("GET {path} HTTP/1.1\r\nX-Scope-OrgID: b\r\n{headers}\r\n\r\n").as_bytes())
@@ -75,7 +77,8 @@ fn export_ends_when_it_is_cancelled_or_its_account_is_removed() {
     assert_eq!((foreign.0, &foreign.1), (404, &unknown.1));
     assert!(!is_complete(cancelled));
 
-    let (revoked, unaffected) = (start_export(&server, "reader"), start_export(&server, "owner-b"));
+    let revoked = start_export(&server, "reader");
+    let unaffected = start_export(&server, "owner-b");
     remove_reader(&dir, &server);
     assert!(!is_complete(revoked));
     assert!(is_complete(unaffected));

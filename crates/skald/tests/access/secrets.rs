@@ -126,7 +126,8 @@ fn write(dir: &Path, name: &str, content: &impl ToString) -> String {
 
 #[test]
 fn server_sends_credentials_and_never_shows_them() {
-    let (dir, receiver) = (tempfile::tempdir().unwrap(), Receiver::start());
+    let dir = tempfile::tempdir().unwrap();
+    let receiver = Receiver::start();
     let named = |(index, mut client): (usize, Value)| {
         client["queue_config"] = json!({"batch_send_deadline": "10ms"});
         (format!("c{index}"), client)
@@ -219,7 +220,8 @@ fn server_sends_credentials_and_never_shows_them() {
 
 #[test]
 fn object_store_errors_omit_credentials() {
-    let (dir, receiver) = (tempfile::tempdir().unwrap(), Receiver::start());
+    let dir = tempfile::tempdir().unwrap();
+    let receiver = Receiver::start();
     let endpoint = format!("common.storage.s3.endpoint=http://id:a/CANARY,b@{}", receiver.host);
     let data = dir.path().to_str().unwrap();
     let serve =
@@ -240,8 +242,10 @@ fn object_store_errors_omit_credentials() {
 
 #[test]
 fn collector_sends_credentials_and_never_shows_them() {
-    let (dir, receiver) = (tempfile::tempdir().unwrap(), Receiver::start());
-    let (host, state) = (&receiver.host, dir.path().join("state"));
+    let dir = tempfile::tempdir().unwrap();
+    let receiver = Receiver::start();
+    let host = &receiver.host;
+    let state = dir.path().join("state");
     std::fs::create_dir(&state).unwrap();
     let mut clients = receiver.clients();
     clients.push(json!({"url": format!("http://{host}"), "bearer_token": "CANARYbearer",
@@ -346,7 +350,8 @@ fn configuration_errors_omit_credentials() {
 
 #[test]
 fn command_errors_omit_credentials() {
-    let (dir, receiver) = (tempfile::tempdir().unwrap(), Receiver::start());
+    let dir = tempfile::tempdir().unwrap();
+    let receiver = Receiver::start();
     let url = receiver.url("Command");
     let state = dir.path().join("import.state");
     for arguments in [

@@ -13,7 +13,8 @@ const QUERY: &str = r#"{app="shop"}"#;
 fn push_incident(server: &Server) -> i64 {
     let start = now() - 10 * MINUTE;
     for minute in 0..3 {
-        let (time, is_incident) = (start + minute * MINUTE, minute == 1);
+        let time = start + minute * MINUTE;
+        let is_incident = minute == 1;
         let json_lines = (0..200).map(|i| match i {
             0..100 if is_incident => json!({
                 "app": "inner", "http": {"x-peer.name": "a \"b\" \\ `c`\n"}, "offset": "far", "2xx": false,
@@ -45,7 +46,8 @@ fn compare(server: &Server, start: i64, parameters: &[(&str, &str)]) -> Value {
 fn query_of_each_row_returns_the_counted_lines() {
     let (_dir, server) = Server::start_temp(&[]);
     let start = push_incident(&server);
-    let (from, to) = ((start - MINUTE).to_string(), (start + 2 * MINUTE).to_string());
+    let from = (start - MINUTE).to_string();
+    let to = (start + 2 * MINUTE).to_string();
     let count = |query: &Value, span: &Value| {
         let [query, start, end] = [query, &span["start"], &span["end"]].map(|text| text.as_str().unwrap());
         server.export_lines(&[("query", query), ("start", start), ("end", end)]).len()
@@ -90,7 +92,8 @@ fn baseline_has_defaults() {
     assert_eq!(outcome(start + MINUTE, &[("baseline_offset", "2m")]), json!(["compared", 450, false]));
     assert_eq!(outcome(start - MINUTE, &[]), json!(["empty_baseline", 0, false]));
     assert_eq!(outcome(start + 2 * MINUTE, &[]), json!(["empty_selection", 450, false]));
-    let (from, to) = ((start + 1).to_string(), (start + SECOND).to_string());
+    let from = (start + 1).to_string();
+    let to = (start + SECOND).to_string();
     assert_eq!(
         outcome(start, &[("baseline_start", &from), ("baseline_end", &to)]),
         json!(["empty_baseline", 0, false])
@@ -103,7 +106,8 @@ fn export_returns_the_lines_of_an_unusual_code() {
     let start = now() - 10 * MINUTE;
     let lines = (0..120).map(|i| format!("worker {i} exited with code {}", if i == 90 { 137 } else { 0 }));
     server.push_lines(&json!({"app": "shop"}), start, SECOND, lines);
-    let (from, to) = ((start + MINUTE).to_string(), (start + 2 * MINUTE).to_string());
+    let from = (start + MINUTE).to_string();
+    let to = (start + 2 * MINUTE).to_string();
     let parameters = [("query", QUERY), ("start", &from), ("end", &to), ("baseline_offset", "1m")];
     assert_eq!(server.export_lines(&parameters), ["worker 90 exited with code 137"]);
 }
@@ -133,8 +137,9 @@ fn errors_name_the_bad_parameter() {
 fn commands_print_tables_and_json() {
     let (_dir, server) = Server::start_temp(&[]);
     let start = push_incident(&server);
-    let (address, from, to) =
-        (format!("http://{}", server.address()), start.to_string(), (start + MINUTE).to_string());
+    let address = format!("http://{}", server.address());
+    let from = start.to_string();
+    let to = (start + MINUTE).to_string();
     let run = |arguments: &[&str]| {
         let output =
             support::run(&[arguments, &[QUERY, "--addr", &address, "--from", &from, "--to", &to]].concat());

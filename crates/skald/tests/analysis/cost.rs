@@ -101,7 +101,8 @@ fn deleted_entries_are_not_blamed() {
 /// Returns the lines that the collector keeps of a stream with `labels`, when its pipeline is `stages`.
 fn collect(stages: &str, labels: &Value, lines: &[String]) -> Vec<String> {
     let dir = tempfile::tempdir().unwrap();
-    let (config, input) = (dir.path().join("config.yaml"), dir.path().join("input"));
+    let config = dir.path().join("config.yaml");
+    let input = dir.path().join("input");
     let head =
         "server: {disable: true}\nclients: [{url: 'http://127.0.0.1:1/loki/api/v1/push'}]\nscrape_configs:\n";
     let job = format!("- job_name: test\n  static_configs: [{{labels: {labels}}}]\n  pipeline_stages:\n");
@@ -129,7 +130,8 @@ fn snippets_do_what_they_say() {
     let lines: Vec<_> = (0..500).map(line).collect();
     let without = |word: &str| lines.iter().filter(|line| !line.contains(word)).cloned().collect::<Vec<_>>();
     // The second stream belongs to another service, although it has the same `job`.
-    let (labels, other) = (json!({"job": NAME}), json!({"job": NAME, "app": "other"}));
+    let labels = json!({"job": NAME});
+    let other = json!({"job": NAME, "app": "other"});
     let (dir, server) = Server::start_temp(&["--set", "limits_config.reject_old_samples=false"]);
     server.push_lines(&labels, now() - 10 * DAY, MILLISECOND, &lines);
     server.push_lines(&other, now() - 10 * DAY, MILLISECOND, ["started"]);
@@ -138,7 +140,8 @@ fn snippets_do_what_they_say() {
     let snippet = |saving: &Value| saving["snippet"].as_str().unwrap().to_owned();
 
     let blobs = &detail["patterns"][0];
-    let (drop, sampling) = (&blobs["savings"][0], &blobs["savings"][1]);
+    let drop = &blobs["savings"][0];
+    let sampling = &blobs["savings"][1];
     assert_eq!((&blobs["lines"], &drop["cautions"]), (&json!(200), &json!([])), "{detail}");
     assert!(number(&drop["saved_bytes"]) > 0.7 * number(&detail["stored_bytes"]), "{detail}");
     assert_eq!(collect(&snippet(drop), &labels, &lines), without("blob"));
@@ -176,7 +179,8 @@ fn dropping_losses_has_a_caution_and_a_short_expression() {
 #[test]
 fn drops_debug_lines_by_their_label() {
     let (_dir, server) = Server::start_temp(&[]);
-    let (debug, info) = (json!({"app": "a", "level": "DEBUG"}), json!({"app": "a", "level": "info"}));
+    let debug = json!({"app": "a", "level": "DEBUG"});
+    let info = json!({"app": "a", "level": "info"});
     let lines = ["polled".to_owned()];
     server.push_lines(&debug, now() - SECOND, 1, &lines);
     server.push_lines(&info, now() - SECOND, 1, &lines);

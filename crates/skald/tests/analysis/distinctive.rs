@@ -45,7 +45,8 @@ fn compare(old: &[String], new: &[String]) -> Vec<String> {
 
 /// Follows the cursors, and returns the lines oldest first.
 fn paginate(server: &Server, direction: &str, limit: &str) -> Vec<String> {
-    let (mut lines, mut cursor) = (Vec::new(), Some(String::new()));
+    let mut lines = Vec::new();
+    let mut cursor = Some(String::new());
     while let Some(position) = cursor {
         let page = [("direction", direction), ("limit", limit), ("format", "text"), ("cursor", &position)];
         let response = server.send("GET", &url("/api/v1/entries", &[&RUNS[..], &page].concat()), &[], None);

@@ -43,7 +43,8 @@ impl Server {
     fn collect(&self, job: &str, stages: &Value) {
         let recording =
             Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("tests/analysis/torchrun/{job}.log"));
-        let (mut log, mut shift) = (String::new(), None);
+        let mut log = String::new();
+        let mut shift = None;
         for line in std::fs::read_to_string(recording).unwrap().lines() {
             let (time, rest) = line.split_once(' ').unwrap();
             let time = chrono::DateTime::parse_from_rfc3339(time).unwrap().timestamp_nanos_opt().unwrap();
@@ -58,7 +59,8 @@ impl Server {
             "clients": [{ "url": format!("http://{}/loki/api/v1/push", self.address()) }],
             "scrape_configs": [{ "job_name": job, "pipeline_stages": stages, "static_configs": [{ "labels": labels }] }],
         });
-        let (config_path, log_path) = (dir.path().join("promtail.yaml"), dir.path().join("0.log"));
+        let config_path = dir.path().join("promtail.yaml");
+        let log_path = dir.path().join("0.log");
         std::fs::write(&config_path, config.to_string()).unwrap();
         std::fs::write(&log_path, log).unwrap();
         let mut collector = skald(&["collect", &format!("-config.file={}", config_path.display()), "-stdin"]);
@@ -80,7 +82,8 @@ fn check_torchrun_jobs(stages: &Value) -> (tempfile::TempDir, Server) {
         let runs = server.runs(&[]);
         assert_eq!(runs.len(), JOBS.len(), "{runs:?}");
         for (job, status, cause) in JOBS {
-            let (listed, report) = (runs.iter().find(|run| run["id"] == job).unwrap(), server.diagnosis(job));
+            let listed = runs.iter().find(|run| run["id"] == job).unwrap();
+            let report = server.diagnosis(job);
             for run in [listed, &report] {
                 let is_expected =
                     run["status"] == status && run["cause"].as_str().unwrap().starts_with(cause);

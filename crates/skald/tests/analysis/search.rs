@@ -14,7 +14,8 @@ fn translate(server: &Server, text: &str) -> String {
 
 #[test]
 fn id_is_found_in_every_place_whatever_the_limits() {
-    let (strict, required) = ("limits_config.loki_strict=true", "limits_config.required_labels=env");
+    let strict = "limits_config.loki_strict=true";
+    let required = "limits_config.required_labels=env";
     let unnamed = "limits_config.discover_service_name=";
     for settings in [&[][..], &[strict, required], &[unnamed], &[strict, unnamed]] {
         let flags: Vec<_> = settings.iter().flat_map(|setting| ["--set", *setting]).collect();

@@ -42,7 +42,8 @@ fn online_backup_restores_entries_deletes_and_rules() {
 #[test]
 fn rejects_changed_storage_until_data_is_copied() {
     let dir = tempfile::tempdir().unwrap();
-    let (data, new) = (dir.path().join("data"), dir.path().join("new"));
+    let data = dir.path().join("data");
+    let new = dir.path().join("new");
     let setting = format!("--set=common.storage.filesystem.chunks_directory={}", new.display());
     for line in ["one", "two"] {
         let server = Server::start(&data, &[NO_COMPACTION]);
@@ -170,7 +171,8 @@ fn failed_restore_leaves_store_usable() {
 #[test]
 fn rejects_store_with_missing_tables_or_rules() {
     let dir = tempfile::tempdir().unwrap();
-    let (data, new) = (dir.path().join("data"), dir.path().join("new"));
+    let data = dir.path().join("data");
+    let new = dir.path().join("new");
     let serve = ["serve", "--listen", "127.0.0.1:0"];
     let server = Server::start(&data, &[NO_COMPACTION]);
     server.push_lines("a", 0, &["line"]).flush();

@@ -60,7 +60,8 @@ fn ignores_table_and_block_copies_in_store() {
 #[test]
 fn does_not_write_to_loki_chunks_directory() {
     let dir = tempfile::tempdir().unwrap();
-    let (chunks, file) = (dir.path().join("chunks"), dir.path().join("loki.yaml"));
+    let chunks = dir.path().join("chunks");
+    let file = dir.path().join("loki.yaml");
     write_file(&chunks.join("fake/5c1d0e7a9b3f2468/chunk"), b"");
     let schema = json!({"configs": [{"from": "2024-04-01", "object_store": "filesystem"}]});
     let config = json!({"auth_enabled": false, "schema_config": schema, "common": {"storage": {"filesystem": {"chunks_directory": chunks}}}});

@@ -31,7 +31,8 @@ pub(crate) fn skald(arguments: &[&str]) -> Command {
 
 /// Runs a command to completion.
 pub(crate) fn run(arguments: &[&str]) -> Output {
-    let (stdout, stderr) = (NamedTempFile::new().unwrap(), NamedTempFile::new().unwrap());
+    let stdout = NamedTempFile::new().unwrap();
+    let stderr = NamedTempFile::new().unwrap();
     let mut process = Process::spawn_with_logs(&mut skald(arguments), stdout.path(), stderr.path()).unwrap();
     let status = process.wait(TIMEOUT).unwrap();
     Output { status, stdout: std::fs::read(stdout).unwrap(), stderr: std::fs::read(stderr).unwrap() }

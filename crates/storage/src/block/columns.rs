@@ -151,7 +151,8 @@ impl RowGroupColumns {
             let json_path = if *rest.split_off_first()? == 1 { Some(take_string(rest)?) } else { None };
             let range = offset..offset.checked_add(take_varint(rest)?)?;
             offset = range.end;
-            let (dictionary_len, uncompressed_len) = (take_varint(rest)?, take_varint(rest)?);
+            let dictionary_len = take_varint(rest)?;
+            let uncompressed_len = take_varint(rest)?;
             let non_null_count = take_varint(rest)?;
             entries.push(ColumnEntry {
                 source,

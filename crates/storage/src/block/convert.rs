@@ -65,8 +65,12 @@ struct ForeignRow {
 
 /// Converts a Parquet record into its stream ID, its labels as JSON, and the entry.
 fn read_row(row: Row) -> Result<(StreamId, String, ForeignRow)> {
-    let (mut timestamp, mut nanos, mut id, mut labels) = (None, 0, None, None);
-    let (mut line, mut metadata) = (None, Labels::empty());
+    let mut timestamp = None;
+    let mut nanos = 0;
+    let mut id = None;
+    let mut labels = None;
+    let mut line = None;
+    let mut metadata = Labels::empty();
     let mut strings = BTreeMap::new();
     for (name, field) in row.into_columns() {
         match (name.as_str(), field) {

@@ -52,7 +52,8 @@ impl LineLengths {
     /// Returns the byte range of the part of a line page that holds the line lengths. They precede the lines
     /// and are compressed in their own zstd block, so they can be decoded without the rest of the page.
     pub(crate) fn byte_range(meta: &BlockMeta, page: usize) -> Range<u64> {
-        let (bytes, rows) = (meta.pages.line.byte_range(page), meta.pages.line.rows(page).len() as u64);
+        let bytes = meta.pages.line.byte_range(page);
+        let rows = meta.pages.line.rows(page).len() as u64;
         bytes.start
             ..bytes.end.min(bytes.start + page::MAX_HEADER_BYTES + delta::max_encoded_lengths_size(rows))
     }
@@ -261,7 +262,8 @@ impl TimestampPage {
         decompressor: &mut Decompressor,
     ) -> Result<&[i64]> {
         self.get(meta, fetched, rows.start, decompressor)?;
-        let (start, end) = (rows.start - self.rows.start, rows.end.min(self.rows.end) - self.rows.start);
+        let start = rows.start - self.rows.start;
+        let end = rows.end.min(self.rows.end) - self.rows.start;
         Ok(&self.values[start as usize..end as usize])
     }
 

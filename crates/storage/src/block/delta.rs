@@ -61,7 +61,8 @@ fn encode_block(deltas: &mut [i64; BLOCK_SIZE], n: usize, out: &mut Vec<u8>) {
 
 /// Bit-packs `values` with `width` bits each, least significant bit first. The last byte is zero-padded.
 pub(crate) fn pack(values: impl Iterator<Item = u64>, width: u32, out: &mut Vec<u8>) {
-    let (mut word, mut used) = (0u64, 0u32);
+    let mut word = 0u64;
+    let mut used = 0u32;
     for v in values {
         word |= v << used;
         let end = used + width;
@@ -81,7 +82,9 @@ pub(crate) fn pack(values: impl Iterator<Item = u64>, width: u32, out: &mut Vec<
 /// Fails if there are more than `limit` values.
 pub(crate) fn decode(bytes: &[u8], limit: usize, out: &mut Vec<i64>) -> Result<usize> {
     let mut cursor = Cursor { bytes, offset: 0 };
-    let (block_size, miniblocks, count) = (cursor.size()?, cursor.size()?, cursor.size()?);
+    let block_size = cursor.size()?;
+    let miniblocks = cursor.size()?;
+    let count = cursor.size()?;
     let mut value = unzigzag(cursor.varint()?);
     if count > limit {
         return Err(corrupt("delta page", format!("expected at most {limit} values, got {count}")));
@@ -194,7 +197,8 @@ fn unpack_wide(packed: &[u8], width: u32, values: &mut [u64; MINIBLOCK_SIZE]) {
     let mask = u64::MAX >> (64 - width);
     for (i, value) in values.iter_mut().enumerate() {
         let bit = i * width as usize;
-        let (low, shift) = (load_u64_le(packed, bit / 8), bit % 8);
+        let low = load_u64_le(packed, bit / 8);
+        let shift = bit % 8;
         // The value may extend into a ninth byte.
         let high = if shift == 0 { 0 } else { u64::from(packed[bit / 8 + 8]) << (64 - shift) };
         *value = ((low >> shift) | high) & mask;

@@ -50,7 +50,8 @@ impl FetchedBytes {
     /// # Errors
     /// Returns [`Error::NotFetched`] if no single buffer contains the range.
     pub fn get(&self, range: Range<u64>) -> Result<&[u8]> {
-        let (start, end) = (range.start, range.end);
+        let start = range.start;
+        let end = range.end;
         self.find(&range).ok_or(Error::NotFetched { start, end })
     }
 

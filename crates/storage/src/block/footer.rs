@@ -252,8 +252,8 @@ fn write_row_group<'a>(
     let columns = group.chunks.len();
     w.list(1, ElementType::Struct, 0..columns + values.columns.len(), |i, index| {
         let Some(chunk) = group.chunks.get(index) else {
-            let (column, location) =
-                (&values.columns[index - columns], values.offset_indexes[ordinal][index - columns]);
+            let column = &values.columns[index - columns];
+            let location = values.offset_indexes[ordinal][index - columns];
             return i.structure(|w| {
                 write_value_chunk(w, &column.name, &column.chunks[ordinal], group.num_rows, location)
             });

@@ -50,7 +50,8 @@ fn describe(
     let row_groups = quantity(parquet.num_row_groups(), "row group");
     writeln!(out, "rows    {} in {row_groups}, {}", totals.rows, quantity(meta.streams().len(), "stream"))?;
     let ratio = totals.raw_bytes as f64 / file_size as f64;
-    let (lines, metadata) = (totals.raw_bytes, totals.metadata_bytes);
+    let lines = totals.raw_bytes;
+    let metadata = totals.metadata_bytes;
     writeln!(out, "bytes   {lines} lines, {metadata} metadata, {file_size} file (ratio {ratio:.2})")?;
     writeln!(out, "digest  {}, {:032x}", quantity(totals.digest.count as usize, "row"), totals.digest.sum)?;
     writeln!(out, "\npart                          encoded       stored of file     B/row   pages")?;

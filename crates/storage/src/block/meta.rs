@@ -213,7 +213,8 @@ impl BlockMeta {
         if pages_crc != Some(page_index_crc(&pages, &row_groups)) {
             return Err(corrupt("page index", "checksum mismatch"));
         }
-        let (rows, indexed_rows) = (pages.timestamp.rows.last().copied().unwrap_or(0), streams.totals().rows);
+        let rows = pages.timestamp.rows.last().copied().unwrap_or(0);
+        let indexed_rows = streams.totals().rows;
         if u64::from(rows) != indexed_rows {
             return Err(corrupt(
                 "footer",
@@ -227,7 +228,8 @@ impl BlockMeta {
         let exposed_fields =
             schema.filter_map(|c| c.name().strip_prefix(FIELD_PREFIX)).map(str::to_owned).collect();
 
-        let (mut line_indexes, mut layouts) = (Vec::new(), Vec::new());
+        let mut line_indexes = Vec::new();
+        let mut layouts = Vec::new();
         if let LoadMode::Copy(max_index_bytes) = mode {
             line_indexes = tail.line_indexes(&sections, max_index_bytes)?;
             if line_indexes.iter().any(|index| index.pages() != pages.line.len()) {
@@ -408,7 +410,8 @@ impl Tail {
         if range.start > range.end || range.end > self.file_size {
             return Err(corrupt(what, format!("invalid range {range:?} for file size {}", self.file_size)));
         }
-        let (start, end) = (range.start, range.end);
+        let start = range.start;
+        let end = range.end;
         self.fetched.get_bytes(&range).ok_or(Error::NotFetched { start, end })
     }
 
@@ -470,7 +473,9 @@ fn read_page_locations(
     version: u32,
     tail_offset: u64,
 ) -> Result<(ColumnPages, Vec<RowGroup>)> {
-    let (mut pages, mut row_groups, mut first_row) = (ColumnPages::default(), vec![], 0u32);
+    let mut pages = ColumnPages::default();
+    let mut row_groups = vec![];
+    let mut first_row = 0u32;
     if metadata.file_metadata().schema_descr().num_columns() < Column::ALL.len() {
         return Err(corrupt("footer", "schema has too few columns"));
     }

@@ -313,8 +313,9 @@ mod tests {
 
     #[test]
     fn compression_round_trips_with_reused_buffers() {
-        let (mut compressor, mut decompressor, mut out) =
-            (Compressor::new(1).unwrap(), Decompressor::default(), vec![]);
+        let mut compressor = Compressor::new(1).unwrap();
+        let mut decompressor = Decompressor::default();
+        let mut out = vec![];
         for raw in [&b"aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa"[..], b"", b"xyz"] {
             let compressed = compressor.compress(raw).unwrap().to_vec();
             decompressor.decompress(&compressed, raw.len(), &mut out).unwrap();

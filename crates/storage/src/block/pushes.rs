@@ -116,7 +116,8 @@ impl PushList {
         put_varint(&mut raw, origins.len() as u64);
         origins.iter().for_each(|o| raw.extend_from_slice(&o.to_le_bytes()));
         put_varint(&mut raw, self.pushes.len() as u64);
-        let (mut origin_index, mut last) = (0u64, None);
+        let mut origin_index = 0u64;
+        let mut last = None;
         for push in &self.pushes {
             let previous = match last {
                 Some(PushId { origin, sequence }) if origin == push.origin => sequence,
@@ -165,7 +166,8 @@ impl PushList {
         let count = raw.varint()?;
         let mut pushes: Vec<PushId> = Vec::new();
         for _ in 0..count {
-            let (origin_index, delta) = (raw.varint()?, raw.varint()?);
+            let origin_index = raw.varint()?;
+            let delta = raw.varint()?;
             let origin = usize::try_from(origin_index).ok().and_then(|n| origins.get(n));
             let origin = *origin.ok_or_else(|| corrupt_list("origin index out of range"))?;
             let previous = pushes.last().filter(|p| p.origin == origin).map_or(0, |p| p.sequence);
@@ -174,7 +176,8 @@ impl PushList {
         let mut streams = Vec::new();
         for _ in 0..raw.varint()? {
             let stream = StreamId(raw.fixed_u64()?);
-            let (mut positions, mut position) = (Vec::new(), 0u64);
+            let mut positions = Vec::new();
+            let mut position = 0u64;
             for _ in 0..raw.varint()? {
                 position = position.saturating_add(raw.varint()?);
                 if position >= count {

@@ -89,7 +89,8 @@ impl Rollup {
     pub fn read(section: &[u8]) -> Result<Self> {
         let truncated = || corrupt_rollup("truncated");
         let mut rest = section;
-        let (mut decompressor, mut buffers) = (Decompressor::default(), [const { Vec::new() }; 3]);
+        let mut decompressor = Decompressor::default();
+        let mut buffers = [const { Vec::new() }; 3];
         for data in &mut buffers {
             let ((uncompressed_len, compressed), after) = take_compressed(rest).ok_or_else(truncated)?;
             decompressor.decompress(compressed, uncompressed_len, data)?;
@@ -181,7 +182,9 @@ impl Rollup {
 impl ClassCounters {
     /// Parses `per_class` counters for each class. Returns `None` if `data` has a different number of them.
     fn read(data: Vec<u8>, classes: usize, per_class: usize) -> Option<Self> {
-        let (mut rest, mut ends, mut totals) = (&data[..], Vec::new(), Vec::new());
+        let mut rest = &data[..];
+        let mut ends = Vec::new();
+        let mut totals = Vec::new();
         for _ in 0..classes {
             let mut total = 0u64;
             for _ in 0..per_class {

@@ -58,7 +58,8 @@ pub(crate) fn row_group_layouts(
         let mut group = RowGroupLayout { ordinal, bytes: 0..0, line_pages, meta, value_pages };
         let pages = group.pages();
         let is_contiguous = pages.windows(2).all(|w| w[0].end == w[1].start);
-        let (first, last) = (pages.first()?, pages.last()?);
+        let first = pages.first()?;
+        let last = pages.last()?;
         group.bytes = first.start..last.end;
         let is_valid = pages.iter().all(|p| p.start < p.end) && last.end <= tail_offset;
         (is_contiguous && is_valid).then_some(group)
@@ -82,7 +83,8 @@ fn column_chunk_meta(
 ) -> Option<ColumnChunkMeta> {
     let locations = metadata.offset_index()?.get(group)?.get(column as usize)?.page_locations();
     let pages = locations.iter().map(|p| {
-        let (offset, first_row) = (p.offset.try_into().ok()?, p.first_row_index.try_into().ok()?);
+        let offset = p.offset.try_into().ok()?;
+        let first_row = p.first_row_index.try_into().ok()?;
         Some(PageLocation { offset, size: p.compressed_page_size.try_into().ok()?, first_row })
     });
     let pages = pages.collect::<Option<Vec<_>>>()?;

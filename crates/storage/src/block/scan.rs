@@ -96,7 +96,8 @@ impl<'a> BlockDecoder<'a> {
         projection: &ColumnProjection,
         batch: &mut ColumnBatch,
     ) -> Result<()> {
-        let (columns, rows) = (self.meta.row_group_columns(group)?, self.meta.row_group_rows(group));
+        let columns = self.meta.row_group_columns(group)?;
+        let rows = self.meta.row_group_rows(group);
         for entry in columns.projected(projection) {
             if batch.column(entry.source, &entry.name).is_none() {
                 let column = entry.read(self.fetched, rows.len(), &mut self.buffers.decompressor)?;
@@ -114,8 +115,8 @@ impl<'a> BlockDecoder<'a> {
             if batch.column(source, name).is_some() {
                 continue;
             }
-            let (mut column, name_or_all) =
-                (DictionaryColumn::default(), (source == ColumnSource::Label).then_some(&**name));
+            let mut column = DictionaryColumn::default();
+            let name_or_all = (source == ColumnSource::Label).then_some(&**name);
             let streams = selection.runs().iter().map(|run| run.stream);
             let codes = self.meta.streams().encode_labels(streams, name_or_all, &mut column)?;
             // Code 0 is null, so a label that no selected stream has gets no column.
@@ -255,7 +256,8 @@ pub(crate) fn select_all(meta: &BlockMeta) -> Result<RowSelection> {
 /// # Errors
 /// Fails if the block is corrupt.
 pub fn scan_all(meta: &BlockMeta, file: Bytes, mut visit: impl FnMut(Row<'_>)) -> Result<()> {
-    let (fetched, mut buffers) = (FetchedBytes::from_file(file), ScanBuffers::default());
+    let fetched = FetchedBytes::from_file(file);
+    let mut buffers = ScanBuffers::default();
     BlockDecoder::new(meta, &fetched, &mut buffers).for_each_row(&select_all(meta)?, |row| {
         visit(row);
         Ok(())

@@ -164,7 +164,8 @@ impl RowSelection {
             let (stream_min, stream_max) = meta.streams().time_bounds(run.stream)?;
             for (page, rows) in meta.pages.timestamp.split(&run.rows) {
                 let (min, max) = meta.pages.time_bounds(page);
-                let (min, max) = (min.max(stream_min), max.min(stream_max));
+                let min = min.max(stream_min);
+                let max = max.min(stream_max);
                 if range.covers(min, max) {
                     spans.push((if direction == Direction::Forward { max } else { !min }, rows.len()));
                 }
@@ -205,7 +206,8 @@ impl RowSelection {
 
     /// `locate` returns the part that contains a row, and the row at which that part ends.
     fn split(&self, locate: impl Fn(u32) -> (usize, u32)) -> Vec<(usize, Self)> {
-        let (mut parts, mut part_end) = (Vec::<(usize, Self)>::new(), 0);
+        let mut parts = Vec::<(usize, Self)>::new();
+        let mut part_end = 0;
         for RowRun { stream, mut rows } in self.runs.iter().cloned() {
             while !rows.is_empty() {
                 if rows.start >= part_end {

@@ -181,7 +181,8 @@ impl StreamIndex {
 
     pub(crate) fn set_metadata_sizes(&mut self, section: Bytes) -> Result<()> {
         if section.len() != self.len() * 4 {
-            let (expected, actual) = (self.len() * 4, section.len());
+            let expected = self.len() * 4;
+            let actual = section.len();
             let detail = format!("expected {expected} bytes for {} streams, got {actual}", self.len());
             return Err(corrupt("metadata sizes", detail));
         }
@@ -243,7 +244,8 @@ impl StreamIndex {
         name: Option<&str>,
         column: &mut DictionaryColumn,
     ) -> Result<Vec<u32>> {
-        let (streams, mut codes) = (streams.collect::<Vec<_>>(), Vec::new());
+        let streams = streams.collect::<Vec<_>>();
+        let mut codes = Vec::new();
         for in_page in
             streams.chunk_by(|a, b| *a as usize / STREAMS_PER_PAGE == *b as usize / STREAMS_PER_PAGE)
         {

@@ -117,7 +117,8 @@ fn page_bytes(meta: &BlockMeta, page: usize) -> [u64; 2] {
 }
 
 fn timestamp_bytes(meta: &BlockMeta, rows: &Range<u32>) -> f64 {
-    let (timestamps, nanos) = (&meta.pages.timestamp, &meta.pages.nanos);
+    let timestamps = &meta.pages.timestamp;
+    let nanos = &meta.pages.nanos;
     let share = |(page, part): (usize, Range<u32>)| {
         (size(timestamps, page) + size(nanos, page)) as f64 * part.len() as f64
             / timestamps.rows(page).len() as f64
@@ -141,7 +142,9 @@ fn raw_weights(meta: &BlockMeta, run: &RowRun) -> Result<[f64; 2]> {
 /// stream can refer to text of the preceding ones.
 fn compressed_weights(decoder: &mut BlockDecoder<'_>, rows: &RowSelection) -> Result<Vec<[f64; 2]>> {
     let new_encoder = || zstd::Encoder::new(Vec::new(), FAST_ZSTD_LEVEL);
-    let (mut lines, mut metadata, mut weights) = (new_encoder()?, new_encoder()?, Vec::new());
+    let mut lines = new_encoder()?;
+    let mut metadata = new_encoder()?;
+    let mut weights = Vec::new();
     let flush = |encoder: &mut zstd::Encoder<'_, Vec<u8>>| {
         encoder.flush().map(|()| 1.0 + std::mem::take(encoder.get_mut()).len() as f64)
     };
@@ -159,7 +162,9 @@ fn compressed_weights(decoder: &mut BlockDecoder<'_>, rows: &RowSelection) -> Re
 
 /// Scales `weights` to integers that sum to `total`.
 fn scale_to(weights: &[f64], total: u64) -> Vec<u64> {
-    let (sum, mut prefix, mut assigned) = (weights.iter().sum::<f64>(), 0.0, 0);
+    let sum = weights.iter().sum::<f64>();
+    let mut prefix = 0.0;
+    let mut assigned = 0;
     // The last prefix equals `sum` exactly, because it adds the same numbers in the same order.
     let next = |weight: &f64| {
         prefix += weight;

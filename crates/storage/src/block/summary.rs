@@ -135,7 +135,8 @@ mod tests {
     fn prunes_only_by_listed_values() {
         let mut values = LabelSummaryBuilder::default();
         for i in 0..500 {
-            let (pod, path) = (format!("p{i}"), format!("/var/log/{i}.log"));
+            let pod = format!("p{i}");
+            let path = format!("/var/log/{i}.log");
             let app = if i == 0 { "" } else { "web" };
             values.add(Labels::from_pairs([("pod", pod.as_str()), ("app", app), ("file", &path)]).as_ref());
         }

@@ -100,9 +100,12 @@ impl OpenedBlock {
     }
 
     fn scan(&self, selector: &Selector, range: TimeRange, predicate: &LinePredicate) -> Result<Vec<TestRow>> {
-        let (mut selection, predicate) = (self.select(selector, range), PreparedPredicate::new(predicate));
+        let mut selection = self.select(selector, range);
+        let predicate = PreparedPredicate::new(predicate);
         self.prune(&mut selection, predicate.keys())?;
-        let (mut rows, mut buffers, mut timestamps) = (vec![], ScanBuffers::default(), vec![]);
+        let mut rows = vec![];
+        let mut buffers = ScanBuffers::default();
+        let mut timestamps = vec![];
         for (page, mut part) in selection.split_by_page(&self.meta) {
             let fetched = fetch(&self.file, part.entry_ranges(&self.meta));
             let mut decoder = BlockDecoder::new(&self.meta, &fetched, &mut buffers);
@@ -136,14 +139,17 @@ impl OpenedBlock {
         range: TimeRange,
     ) -> Result<Vec<(i64, usize, Labels, Labels)>> {
         let projection = ColumnProjection { labels: LabelProjection::All, fields: None };
-        let (meta, mut rows, mut buffers) = (&self.meta, vec![], ScanBuffers::default());
+        let meta = &self.meta;
+        let mut rows = vec![];
+        let mut buffers = ScanBuffers::default();
         for (group, mut part) in self.select(selector, range).split_by_row_group(meta) {
-            let (columns, base) = (meta.row_group_columns(group)?, meta.row_group_rows(group).start);
+            let columns = meta.row_group_columns(group)?;
+            let base = meta.row_group_rows(group).start;
             assert_eq!(columns.unavailable_metadata(&projection), None);
             let ranges = part.timestamp_ranges(meta).chain(part.line_length_ranges(meta));
             let fetched = fetch(&self.file, ranges.chain(columns.byte_ranges(&projection)));
-            let (mut decoder, mut batch) =
-                (BlockDecoder::new(meta, &fetched, &mut buffers), ColumnBatch::default());
+            let mut decoder = BlockDecoder::new(meta, &fetched, &mut buffers);
+            let mut batch = ColumnBatch::default();
             decoder.read_timestamps(&part, base, &mut batch.timestamps)?;
             part.retain_time_range(range, base, &batch.timestamps);
             decoder.read_line_lengths(&part, base, &mut batch.line_lengths)?;
@@ -420,7 +426,8 @@ fn round_trips_empty_and_very_long_lines() {
     rows.push((0, 40_001, "end".into(), Labels::empty()));
     let block = TestBlock { streams: one_row().streams, rows };
     let opened = open(&block, &BlockOptions::default());
-    let (selector, range) = (Selector::default(), TimeRange::ALL);
+    let selector = Selector::default();
+    let range = TimeRange::ALL;
     for p in [LinePredicate::default(), contains("a")] {
         assert_eq!(opened.scan(&selector, range, &p).unwrap(), block.expected(&selector, range, &p));
     }

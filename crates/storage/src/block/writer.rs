@@ -294,7 +294,8 @@ impl<W: Write> BlockWriter<W> {
             return Err(Error::OutOfOrder("row before the first stream".into()));
         };
         if timestamp < stream.totals.max_ts {
-            let (labels, last) = (&stream.labels, stream.totals.max_ts);
+            let labels = &stream.labels;
+            let last = stream.totals.max_ts;
             return Err(Error::OutOfOrder(format!("timestamp {timestamp} after {last} in {labels}")));
         }
         let bytes = line.len() + metadata.packed().len();
@@ -382,7 +383,8 @@ impl<W: Write> BlockWriter<W> {
             output.write_section(METADATA_SIZES, &sizes)?;
         }
         output.write_section(COLUMNS, &columns.directory)?;
-        let (sections, mut footer) = (SectionDirectory::new(&output.sections), Vec::new());
+        let sections = SectionDirectory::new(&output.sections);
+        let mut footer = Vec::new();
         footer::write(&mut footer, output.position, &self.row_groups, &columns.exposed.columns, &sections);
         output.write_all(&footer)?;
 

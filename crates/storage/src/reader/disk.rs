@@ -32,7 +32,8 @@ impl DiskCache {
         let files = opened.inspect_err(|error| {
             tracing::warn!(directory = display_path, %error, "failed to open disk cache, continuing without it");
         });
-        let (files, instruments) = (files.ok()?, metrics.instruments("disk"));
+        let files = files.ok()?;
+        let instruments = metrics.instruments("disk");
         instruments.bytes.set(files.bytes() as i64);
         let pending_writes = MemoryBudget::new(MAX_PENDING_WRITE_BYTES);
         Some(Self { files, pending_writes, instruments, failures: LogThrottle::default() })

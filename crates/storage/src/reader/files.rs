@@ -111,7 +111,8 @@ impl CacheFiles {
                 remove_files(directory, id);
             }
         }
-        let (index, writer) = (Mutex::new(index), Mutex::default());
+        let index = Mutex::new(index);
+        let writer = Mutex::default();
         let cache = Self { directory: directory.to_owned(), max_bytes, index, writer, _lock: lock };
         cache.evict(0)?;
         Ok(cache)
@@ -172,7 +173,8 @@ impl CacheFiles {
         for id in ids {
             let open =
                 |extension| File::options().write(true).open(file_path(&self.directory, id, extension));
-            let (pages, index) = (open("pages")?, open("index")?);
+            let pages = open("pages")?;
+            let index = open("index")?;
             let records = fs::read(file_path(&self.directory, id, "index"))?;
             for (position, record) in records.chunks_exact(RECORD_BYTES).enumerate() {
                 if let Some((_, location)) =
@@ -207,7 +209,8 @@ impl CacheFiles {
                 slot.insert(self.create_file()?)
             }
         };
-        let (offset, length) = (writer.length as u32, bytes.len() as u32);
+        let offset = writer.length as u32;
+        let length = bytes.len() as u32;
         let location = PageLocation { file: writer.id, offset, length, crc: crc32fast::hash(bytes) };
         writer.pages.write_all_at(bytes, writer.length)?;
         writer.index.write_all_at(&encode_record(&key, &location), writer.records * RECORD_BYTES as u64)?;
@@ -230,7 +233,8 @@ impl CacheFiles {
             options.read(true).write(true).create(true).truncate(true);
             options.open(file_path(&self.directory, id, extension))
         };
-        let (pages, records) = (Arc::new(create("pages")?), create("index")?);
+        let pages = Arc::new(create("pages")?);
+        let records = create("index")?;
         let mut index = self.index.lock();
         index.next_id = id.wrapping_add(1);
         index.files.push_back(CacheFile { id, pages: pages.clone(), bytes: 0 });

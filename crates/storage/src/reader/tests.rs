@@ -144,7 +144,8 @@ async fn upload_warms_disk_cache() {
     writer.begin_stream(&labels, StreamId::new(&tenant, labels.as_ref())).unwrap();
     (0..10_000).for_each(|time| writer.add_row(time, b"some line", LabelsRef::EMPTY).unwrap());
     let block = writer.finish().unwrap();
-    let (path, size) = (block_path(0, "a"), block.output.len() as u64);
+    let path = block_path(0, "a");
+    let size = block.output.len() as u64;
     catalog.put_block(&tenant, &path, block.output.into()).await.unwrap();
     reader.flush().await;
     let meta =

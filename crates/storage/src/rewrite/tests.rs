@@ -209,7 +209,8 @@ async fn delete_keeps_field_columns() {
         let line = format!("b={} id={:032x}", n % 3, EntryHash::new(n, b"", LabelsRef::EMPTY).0);
         writer.add_row(i64::from(DATE) * DAY + n, line.as_bytes(), LabelsRef::EMPTY).unwrap();
     }
-    let (finished, path) = (writer.finish().unwrap(), block_path(DATE, "ids"));
+    let finished = writer.finish().unwrap();
+    let path = block_path(DATE, "ids");
     fixture.catalog.put_block(&fixture.tenant, &path, finished.output.into()).await.unwrap();
     let origin = BlockOrigin { max_received: 1, ..BlockOrigin::default() };
     let block = Arc::new(BlockEntry { path, date: DATE, summary: finished.summary, origin });
@@ -248,7 +249,8 @@ async fn failed_rewrite_deletes_its_output() {
         let rows: Vec<_> = (0..24).map(|h| ("a", h * HOUR + n)).collect();
         fixture.flush(n, &rows).await;
     }
-    let (inputs, before) = (fixture.runs().await, fixture.file_count());
+    let inputs = fixture.runs().await;
+    let before = fixture.file_count();
     // The output has six blocks, one per four hours. All their names contain `-c1-`, and that of the third
     // contains `-0002-`. The first upload loses two responses and then succeeds; the third fails permanently.
     for path in ["-c1-", "-c1-"] {
@@ -286,7 +288,8 @@ async fn uploads_large_block_in_parts() {
     let finished = writer.finish().unwrap();
     let path = block_path(DATE, "large");
     fixture.catalog.put_block(&fixture.tenant, &path, finished.output.into()).await.unwrap();
-    let (summary, origin) = (finished.summary, BlockOrigin::default());
+    let summary = finished.summary;
+    let origin = BlockOrigin::default();
     let entry = Arc::new(BlockEntry { path, date: DATE, summary: summary.clone(), origin });
     let options = RewriteOptions { target_bytes: 1 << 30, ..options() };
     let inputs = [vec![entry.clone()]];
@@ -301,7 +304,8 @@ async fn uploads_large_block_in_parts() {
     let single_block = RewriteOptions::for_single_block(&entry, None, 32 << 20, "c".into());
     let other =
         Catalog::new(&CatalogConfig::default(), fixture.catalog.store().clone(), "o", &Registry::new());
-    let (other, removal) = (other.unwrap(), keep_all());
+    let other = other.unwrap();
+    let removal = keep_all();
     let written = rewrite_into(&fixture.catalog, &other, &fixture.tenant, &inputs, &removal, &single_block)
         .await
         .unwrap();
@@ -314,7 +318,8 @@ async fn uploads_large_block_in_parts() {
 async fn reuses_file_if_no_row_is_removed() {
     let fixture = fixture();
     fixture.flush(1, &[("b", 2), ("b", 4), ("c", 6)]).await;
-    let (inputs, before) = (fixture.runs().await, fixture.file_count());
+    let inputs = fixture.runs().await;
+    let before = fixture.file_count();
     let block = &inputs[0][0];
     // The row-level check drops the row of `c`, so this block is rewritten.
     let removal: Arc<dyn Removal> = Arc::new(DropApp("a"));

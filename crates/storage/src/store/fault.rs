@@ -83,7 +83,8 @@ impl FromStr for FaultConfig {
         for part in spec.split(',').filter(|p| !p.trim().is_empty()) {
             let (key, value) =
                 part.split_once(':').ok_or_else(|| format!("expected name:value, got {part:?}"))?;
-            let (key, value) = (key.trim(), value.trim());
+            let key = key.trim();
+            let value = value.trim();
             let invalid = || format!("invalid value {value:?} for {key}");
             let probability =
                 || value.parse::<f64>().ok().filter(|p| (0.0..=1.0).contains(p)).ok_or_else(invalid);
@@ -391,7 +392,9 @@ struct FaultUpload {
 #[async_trait]
 impl MultipartUpload for FaultUpload {
     fn put_part(&mut self, data: PutPayload) -> UploadPart {
-        let (part, handle, path) = (self.inner.put_part(data), self.handle.clone(), self.path.clone());
+        let part = self.inner.put_part(data);
+        let handle = self.handle.clone();
+        let path = self.path.clone();
         async move {
             let Some(fault) = handle.0.next_fault(Request::Put, &path).await else { return part.await };
             if fault == Fault::Lost {

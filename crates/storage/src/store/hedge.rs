@@ -90,7 +90,8 @@ mod tests {
     /// Runs a read whose first request takes 10 s and whose hedges take 100 ms. Returns the latency in
     /// seconds and the request count.
     async fn timed_request(hedging: &Hedging) -> (f64, u64) {
-        let (start, requests) = (Instant::now(), AtomicU64::new(0));
+        let start = Instant::now();
+        let requests = AtomicU64::new(0);
         let request = || async {
             let millis = if requests.fetch_add(1, Ordering::Relaxed) == 0 { 10_000 } else { 100 };
             tokio::time::sleep(Duration::from_millis(millis)).await;

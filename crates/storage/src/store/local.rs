@@ -159,7 +159,8 @@ impl std::fmt::Display for LocalStore {
 impl ObjectStore for LocalStore {
     async fn put_opts(&self, location: &Path, payload: PutPayload, opts: PutOptions) -> Result<PutResult> {
         self.before_write().await?;
-        let (reserve, bytes) = (self.reserve.clone(), payload.content_length() as u64);
+        let reserve = self.reserve.clone();
+        let bytes = payload.content_length() as u64;
         let loan = opts.extensions.get::<UseReserve>().map(|_| Loan(reserve.clone()));
         if loan.is_some() {
             blocking(move || reserve.lend(bytes)).await?;
@@ -287,8 +288,10 @@ struct LocalUpload {
 #[async_trait]
 impl MultipartUpload for LocalUpload {
     fn put_part(&mut self, data: PutPayload) -> UploadPart {
-        let (reserve, bytes) = (self.loan.as_ref().map(|loan| loan.0.clone()), data.content_length() as u64);
-        let (write, unwritten_parts) = (self.inner.put_part(data), self.unwritten_parts.clone());
+        let reserve = self.loan.as_ref().map(|loan| loan.0.clone());
+        let bytes = data.content_length() as u64;
+        let write = self.inner.put_part(data);
+        let unwritten_parts = self.unwritten_parts.clone();
         unwritten_parts.fetch_add(1, Ordering::SeqCst);
         Box::pin(async move {
             if let Some(reserve) = reserve {

@@ -122,8 +122,10 @@ async fn buffer_body(result: GetResult) -> Result<GetResult> {
     if length > MAX_BUFFERED_BODY_BYTES {
         return Ok(result);
     }
-    let (meta, range) = (result.meta.clone(), result.range.clone());
-    let (attributes, extensions) = (result.attributes.clone(), result.extensions.clone());
+    let meta = result.meta.clone();
+    let range = result.range.clone();
+    let attributes = result.attributes.clone();
+    let extensions = result.extensions.clone();
     let bytes = result.bytes().await?;
     let payload = GetResultPayload::Stream(futures::stream::iter([Ok(bytes)]).boxed());
     Ok(GetResult { payload, meta, range, attributes, extensions })

@@ -180,7 +180,8 @@ async fn concurrent_local_creates_have_one_winner() {
     for round in 0..20 {
         let path = Path::from(format!("t/{round}"));
         let puts = (0..8).map(|n| {
-            let (store, path) = (store.clone(), path.clone());
+            let store = store.clone();
+            let path = path.clone();
             tokio::spawn(async move {
                 store.put_opts(&path, format!("{n}").into(), create_only()).await.map(|_| n)
             })
@@ -290,7 +291,8 @@ async fn faults_are_deterministic_per_seed() {
 async fn armed_faults_fire_once() {
     let store = FaultStore::new(InMemory::new(), FaultConfig::default());
     let handle = store.handle();
-    let (data, commit) = (Path::from("t/x.parquet"), Path::from("t/_delta_log/0.json"));
+    let data = Path::from("t/x.parquet");
+    let commit = Path::from("t/_delta_log/0.json");
 
     handle.arm(Request::Put, "_delta_log", Fault::Lost);
     store.put(&data, "12345678".into()).await.unwrap();

@@ -193,7 +193,9 @@ pub(super) fn decode(commit: &[u8]) -> impl Iterator<Item = serde_json::Result<A
 /// # Errors
 /// Returns a description if the commit is empty, truncated or malformed.
 pub(super) fn decode_complete(commit: &[u8]) -> Result<Vec<Action>, String> {
-    let (mut actions, mut lines, mut expected) = (Vec::new(), 0, None);
+    let mut actions = Vec::new();
+    let mut lines = 0;
+    let mut expected = None;
     for line in serde_json::Deserializer::from_slice(commit).into_iter::<RawAction>() {
         let line = line.map_err(|e| e.to_string())?;
         lines += 1;

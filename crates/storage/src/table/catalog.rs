@@ -325,7 +325,8 @@ impl Catalog {
         size: u64,
         from: u64,
     ) -> Result<block::Result<BlockMeta>> {
-        let (location, mut from) = (self.location(tenant, path), from.min(size));
+        let location = self.location(tenant, path);
+        let mut from = from.min(size);
         loop {
             let tail = match reader.read_footer(&location, from..size).await {
                 Ok(tail) => tail,
@@ -471,7 +472,8 @@ impl Catalog {
 
     pub(super) fn table(&self, tenant: &TenantId) -> Arc<TenantTable> {
         self.tables.get_with_by_ref(tenant, || {
-            let (path, store) = (self.table_root(tenant), Arc::clone(&self.store));
+            let path = self.table_root(tenant);
+            let store = Arc::clone(&self.store);
             Arc::new(TenantTable::new(
                 self.config,
                 tenant.clone(),

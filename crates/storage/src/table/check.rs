@@ -198,7 +198,8 @@ impl Catalog {
         snapshot: &Snapshot,
         depth: VerifyDepth,
     ) -> Result<Vec<CorruptBlock>> {
-        let (mut failures, mut runs) = (Vec::new(), BTreeMap::<u64, Vec<_>>::new());
+        let mut failures = Vec::new();
+        let mut runs = BTreeMap::<u64, Vec<_>>::new();
         for block in snapshot.blocks.iter() {
             let verified = split_corruption(self.verify_block(tenant, block, depth).await)?;
             match verified.and_then(|meta| stream_bounds(&meta).map_err(|e| e.to_string())) {
@@ -230,7 +231,8 @@ impl Catalog {
         // Only higher-ranked blocks can supersede a block, so two blocks never supersede each other.
         let rank =
             |block: &BlockEntry| (block.origin.delete_generation, block.origin.level, block.summary.rows);
-        let (intact, mut superseded) = (report.intact_blocks(), Vec::new());
+        let intact = report.intact_blocks();
+        let mut superseded = Vec::new();
         for block in &intact {
             let may_be_rewrite = |other: &&Arc<BlockEntry>| {
                 other.overlaps(block)
@@ -384,7 +386,8 @@ struct StreamBounds {
 
 fn stream_bounds(meta: &BlockMeta) -> block::Result<Option<StreamBounds>> {
     let Some(last) = meta.streams().len().checked_sub(1) else { return Ok(None) };
-    let (first, last) = (meta.streams().get(0)?, meta.streams().get(last as u32)?);
+    let first = meta.streams().get(0)?;
+    let last = meta.streams().get(last as u32)?;
     Ok(Some(StreamBounds {
         first: (first.labels, first.id, first.min_ts),
         last: (last.labels, last.id, last.max_ts),

@@ -77,7 +77,8 @@ impl BlockOrigin {
             (None, [generation, deletes]) => parse_prefixed(generation, "d").and(parse_prefixed(deletes, "")),
             _ => None,
         }?;
-        let (received, level) = (received.parse().ok()?, level.unwrap_or(0).try_into().ok()?);
+        let received = received.parse().ok()?;
+        let level = level.unwrap_or(0).try_into().ok()?;
         Some(Self {
             level,
             min_received: received,
@@ -225,14 +226,16 @@ impl NewBlock {
 
     /// Checks the invariants that snapshot ordering and block pruning rely on. Reports the first violation.
     pub(super) fn validate(&self) -> Result<(), String> {
-        let (summary, date) = (&self.summary, format_date(self.date));
+        let summary = &self.summary;
+        let date = format_date(self.date);
         let name = self.path.strip_prefix(&format!("date={date}/"));
         let name =
             name.and_then(|n| n.strip_suffix(".parquet")).ok_or("path does not match the partition date")?;
         if name.is_empty() || name.chars().any(|c| !(c.is_ascii_alphanumeric() || "._-".contains(c))) {
             return Err("invalid file name: expected only the characters 0-9A-Za-z._-".into());
         }
-        let (min, max) = (summary.min_ts, summary.max_ts);
+        let min = summary.min_ts;
+        let max = summary.max_ts;
         if min > max || epoch_day(min) != self.date || epoch_day(max) != self.date {
             return Err(format!("time range {min} to {max} is not within {date}"));
         }

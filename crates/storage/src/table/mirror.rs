@@ -205,7 +205,8 @@ impl Catalog {
         }
         let pending: Vec<_> =
             report.snapshot.blocks.iter().filter(|b| !verified.contains(&b.path)).cloned().collect();
-        let (mut done, total) = (0, pending.iter().map(|block| block.size()).sum());
+        let mut done = 0;
+        let total = pending.iter().map(|block| block.size()).sum();
         let copies = stream::iter(pending).map(|block| async move {
             split_corruption(Box::pin(self.copy_verified(tenant, &block, target)).await)
                 .map(|outcome| (block, outcome))

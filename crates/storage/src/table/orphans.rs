@@ -83,7 +83,8 @@ impl Catalog {
 
         for pass in 0..orphan.summary.rows.div_ceil(ROWS_PER_PASS) {
             // `current` caches the verdict of the last row's stream.
-            let (mut keys, mut current) = (Vec::new(), (u32::MAX, Verdict::Keep));
+            let mut keys = Vec::new();
+            let mut current = (u32::MAX, Verdict::Keep);
             let collect = self.scan_rows(tenant, &orphan.path, &meta, None, |row, hash| {
                 if u64::from(row.row) / ROWS_PER_PASS != pass {
                     return;

@@ -79,7 +79,8 @@ impl Catalog {
         for corrupt in salvageable {
             let mut adds = Vec::new();
             if let Remedy::Rewrite(file) = &corrupt.remedy {
-                let (fields, memory_bytes) = (options.fields.clone(), options.memory_bytes);
+                let fields = options.fields.clone();
+                let memory_bytes = options.memory_bytes;
                 let defaults = RewriteOptions::for_single_block(file, fields, memory_bytes, WRITER.into());
                 // Without `run_position`, the rewrite decodes every row instead of copying whole row groups,
                 // so no corrupt bytes reach the new block.
@@ -88,7 +89,8 @@ impl Catalog {
                 adds =
                     Box::pin(rewrite(self, tenant, &[vec![file.clone()]], &keep_all, &options)).await?.blocks;
             }
-            let (base, path) = (self.snapshot(tenant).await?, &corrupt.block.path);
+            let base = self.snapshot(tenant).await?;
+            let path = &corrupt.block.path;
             let commit =
                 RewriteCommit { base, removes: vec![path.clone()], adds, data_change: true, extra_txn: None };
             self.commit_rewrite(tenant, &commit).await?;
@@ -102,7 +104,8 @@ impl Catalog {
 
     /// Makes the Delta log readable and adds the recoverable blocks. This step never removes entries.
     async fn repair_log(&self, tenant: &TenantId, report: &CheckReport) -> Result<()> {
-        let (table, log) = (self.table(tenant), &report.log);
+        let table = self.table(tenant);
+        let log = &report.log;
         if log.is_broken {
             let replaced = report.corrupt.iter().filter(|corrupt| corrupt.remedy == Remedy::Replace);
             let changes = Changes {

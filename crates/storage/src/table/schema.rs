@@ -42,7 +42,8 @@ impl Protocol {
 
     /// Checks that this version of Skald can read and write the table.
     pub(super) fn validate(&self) -> Result<(), String> {
-        let (reader, writer) = (PROTOCOL.min_reader_version, PROTOCOL.min_writer_version);
+        let reader = PROTOCOL.min_reader_version;
+        let writer = PROTOCOL.min_writer_version;
         if self.min_reader_version > reader || self.min_writer_version > writer {
             return Err(format!(
                 "unsupported Delta protocol: reader {} and writer {}, expected at most reader {reader} and writer {writer}",
@@ -92,11 +93,13 @@ impl Metadata {
             None => return Err(format!("missing table property {FORMAT_PROPERTY}")),
         }
         let columns = |schema| columns(schema).map_err(|e| format!("failed to parse schema: {e}"));
-        let (found, expected) = (columns(&self.schema_string)?, columns(SCHEMA)?);
+        let found = columns(&self.schema_string)?;
+        let expected = columns(SCHEMA)?;
         if !found.starts_with(&expected)
             || !found[expected.len()..].iter().all(|column| is_value_column(column))
         {
-            let (found, expected) = (found.join(", "), expected.join(", "));
+            let found = found.join(", ");
+            let expected = expected.join(", ");
             return Err(format!("invalid columns: expected ({expected}), got ({found})"));
         }
         if self.partition_columns != [PARTITION_COLUMN] {
@@ -152,10 +155,13 @@ fn is_value_column(column: &str) -> bool {
 
 /// Generates a version 4 UUID (RFC 9562).
 fn random_uuid() -> String {
-    let (high, low) = (skald_runtime::random(), skald_runtime::random());
+    let high = skald_runtime::random();
+    let low = skald_runtime::random();
     // All bits are random except the version (4) and the variant (binary 10).
-    let (time, version) = (high >> 16, 0x4000 | high & 0x0fff);
-    let (variant, node) = (0x8000 | low >> 48 & 0x3fff, low & 0xffff_ffff_ffff);
+    let time = high >> 16;
+    let version = 0x4000 | high & 0x0fff;
+    let variant = 0x8000 | low >> 48 & 0x3fff;
+    let node = low & 0xffff_ffff_ffff;
     format!("{:08x}-{:04x}-{version:04x}-{variant:04x}-{node:012x}", time >> 16, time & 0xffff)
 }
 

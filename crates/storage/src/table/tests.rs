@@ -61,7 +61,8 @@ fn fixture(config: FaultConfig) -> Fixture {
     let memory = Arc::new(InMemory::new());
     let inner: Arc<dyn ObjectStore> = memory.clone();
     let faulty = FaultStore::new(inner, config);
-    let (faults, metrics) = (faulty.handle(), StoreMetrics::unregistered());
+    let faults = faulty.handle();
+    let metrics = StoreMetrics::unregistered();
     let policy = RetryPolicy { min_backoff: Duration::from_millis(1), ..Default::default() };
     let store = Arc::new(RetryStore::new(InstrumentedStore::new(faulty, metrics.clone()), policy));
     Fixture { memory, store, faults, metrics }

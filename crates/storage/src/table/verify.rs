@@ -60,7 +60,8 @@ impl Catalog {
         block: &BlockEntry,
         depth: VerifyDepth,
     ) -> Result<BlockMeta> {
-        let (path, summary) = (&block.path, &block.summary);
+        let path = &block.path;
+        let summary = &block.summary;
         let corrupt = |reason: String| Error::unreadable(tenant, path, reason);
         let size =
             self.file_size(tenant, path).await?.ok_or_else(|| corrupt("the file is missing".into()))?;
@@ -160,7 +161,8 @@ impl Catalog {
         mut visit: impl FnMut(&Row<'_>, EntryHash),
     ) -> Result<()> {
         let corrupt = |e: block::Error| Error::unreadable(tenant, path, e);
-        let (mut buffers, mut digest) = (Box::<ScanBuffers>::default(), Digest::default());
+        let mut buffers = Box::<ScanBuffers>::default();
+        let mut digest = Digest::default();
         for (group, selection) in select_all(meta).map_err(corrupt)?.split_by_row_group(meta) {
             let columns = meta.row_group_columns(group).map_err(corrupt)?;
             let mut ranges = selection.entry_ranges(meta);

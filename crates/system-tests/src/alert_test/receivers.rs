@@ -108,7 +108,8 @@ fn serve_webhook(stream: TcpStream, received: &Mutex<Vec<Value>>) {
     let Ok(mut writer) = stream.try_clone() else { return };
     let mut reader = BufReader::new(stream);
     loop {
-        let (mut line, mut length) = (String::new(), 0);
+        let mut line = String::new();
+        let mut length = 0;
         // The headers end with an empty line, which is just CRLF.
         while reader.read_line(&mut line).is_ok_and(|read| read > 2) {
             if let Some((name, value)) = line.split_once(':')

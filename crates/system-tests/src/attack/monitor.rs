@@ -49,16 +49,19 @@ impl Monitor {
         let mut bystander = Bystander::default();
         bystander.push_and_verify(&setup.client()).context("before the attack")?;
         let resident_before = resident_bytes(server.id()).unwrap_or_default();
-        let (pid, sampling) = (server.id(), Arc::clone(&sampler));
+        let pid = server.id();
+        let sampling = Arc::clone(&sampler);
         thread::spawn(move || sampling.run(pid));
-        let (client, stopped) = (setup.client(), Arc::clone(&stop));
+        let client = setup.client();
+        let stopped = Arc::clone(&stop);
         let ready = thread::spawn(move || {
             probe(&stopped, MAX_READY_LATENCY, "/ready", || match client.get("/ready", &[])?.status {
                 200 => Ok(()),
                 status => bail!("status {status}"),
             })
         });
-        let (client, stopped) = (setup.client(), Arc::clone(&stop));
+        let client = setup.client();
+        let stopped = Arc::clone(&stop);
         let bystander = thread::spawn(move || {
             let findings =
                 probe(&stopped, MAX_REQUEST_LATENCY, "another tenant", || bystander.push_and_verify(&client));
@@ -103,7 +106,8 @@ fn probe(
     name: &str,
     mut call: impl FnMut() -> Result<()>,
 ) -> Vec<String> {
-    let (mut max_latency, mut failure) = (Duration::ZERO, None);
+    let mut max_latency = Duration::ZERO;
+    let mut failure = None;
     while !stop.load(Ordering::Relaxed) {
         let start = Instant::now();
         let result = call();

@@ -38,7 +38,9 @@ fn flood(target: &Target) -> Result<()> {
     };
     let outcome = thread::scope(|scope| {
         for thread in 0..THREADS {
-            let (log_in, stop, next_guess) = (&log_in, &stop, &next_guess);
+            let log_in = &log_in;
+            let stop = &stop;
+            let next_guess = &next_guess;
             scope.spawn(move || {
                 while !stop.load(Ordering::Relaxed) {
                     let guess = next_guess.fetch_add(1, Ordering::Relaxed);

@@ -31,7 +31,8 @@ const JSON: &str = "application/json";
 
 /// Streams with 60,000 labels.
 fn many_labels(target: &Target) -> Result<()> {
-    let (mut object, mut text) = (String::new(), String::new());
+    let mut object = String::new();
+    let mut text = String::new();
     for i in 0..60_000 {
         let comma = if i > 0 { "," } else { "" };
         write!(object, "{comma}\"label_{i}\":\"x\"").context("failed to format a label")?;

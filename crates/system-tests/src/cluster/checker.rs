@@ -104,7 +104,8 @@ fn read(shared: &Shared, gateway: &Client, pusher: usize, first: u64, end: u64) 
     let nth = |n: u64| entry(shared.start, shared.seed, pusher, n);
     let query = selector(pusher);
     let direction = if first.is_multiple_of(2) { "forward" } else { "backward" };
-    let (from, to) = (nth(first).timestamp.to_string(), nth(end).timestamp.to_string());
+    let from = nth(first).timestamp.to_string();
+    let to = nth(end).timestamp.to_string();
     let parameters =
         [("query", &*query), ("start", &from), ("end", &to), ("limit", "5000"), ("direction", direction)];
     let response = gateway.get("/loki/api/v1/query_range", &parameters)?.json()?;

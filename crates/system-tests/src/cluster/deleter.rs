@@ -143,7 +143,8 @@ pub(super) fn finish(shared: &Shared) -> Result<()> {
         let requests = response.as_array().context("expected a list of delete requests")?;
         let pending = requests.iter().filter(|r| r["status"] != "processed").count();
         if pending == 0 {
-            let (total, seconds) = (requests.len(), start.elapsed().as_secs_f64());
+            let total = requests.len();
+            let seconds = start.elapsed().as_secs_f64();
             println!("cluster-test: {total} delete requests processed within {seconds:.0} s");
             break;
         }

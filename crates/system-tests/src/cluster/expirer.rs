@@ -115,7 +115,8 @@ fn push(shared: &Shared, random: &mut Random) -> Result<()> {
         for age in [Age::Old, Age::Due, Age::New] {
             let matching = (first..).zip(&batch).filter(|(_, e)| e.age == age);
             let entries = matching.map(|(n, e)| Entry::new(e.timestamp, line(shared.seed, n))).collect();
-            let (age, retention) = (age_label(age), retention_label(retention));
+            let age = age_label(age);
+            let retention = retention_label(retention);
             let labels = [("age", &*age), ("job", "expiring"), ("retention", &*retention)];
             streams.push(Stream::new(&labels, entries));
         }
@@ -195,9 +196,11 @@ fn query_with_expectation<T>(
         let visible = entries.iter().enumerate().filter(|(_, e)| filter(e) && is_visible(e));
         visible.map(|(number, _)| number).collect::<BTreeSet<_>>()
     };
-    let (sent_before, start) = (shared.expiring.sent(), now());
+    let sent_before = shared.expiring.sent();
+    let start = now();
     let response = query()?;
-    let (sent_after, end) = (shared.expiring.sent(), now());
+    let sent_after = shared.expiring.sent();
+    let end = now();
     let required = numbers(&sent_before, cutoff(end), true);
     Ok((response, Expected { required, allowed: numbers(&sent_after, cutoff(start), false) }))
 }
@@ -213,7 +216,8 @@ fn count(shared: &Shared, gateway: &Client, retention: Retention) -> Result<Opti
     );
     let count = || query_count(gateway, &query, end).map(|count| count as usize);
     let (counted, expected) = query_with_expectation(shared, retention, |_| true, count)?;
-    let (min, max) = (expected.required.len(), expected.allowed.len());
+    let min = expected.required.len();
+    let max = expected.allowed.len();
     Ok((!(min..=max).contains(&counted))
         .then(|| format!("{query} at {now}: expected {min} to {max}, got {counted}")))
 }
@@ -225,7 +229,8 @@ fn read(shared: &Shared, gateway: &Client, age: Age) -> Result<Option<String>> {
         Age::New => now + HOUR - 3 * MINUTE..now + HOUR,
         Age::Old | Age::Due => now - RETENTION_PERIOD - 12 * MINUTE..now - RETENTION_PERIOD + 2 * MINUTE,
     };
-    let (start, end) = (range.start.to_string(), range.end.to_string());
+    let start = range.start.to_string();
+    let end = range.end.to_string();
     let query = format!("{{job=\"expiring\", retention=\"{}\"}}", retention_label(Retention::Limited));
     let parameters = [("query", query.as_str()), ("start", &start), ("end", &end), ("limit", "5000")];
     let read = || {
@@ -238,7 +243,8 @@ fn read(shared: &Shared, gateway: &Client, age: Age) -> Result<Option<String>> {
     let lines = |numbers: &BTreeSet<usize>| -> BTreeSet<String> {
         numbers.iter().map(|number| line(shared.seed, *number)).collect()
     };
-    let (required, allowed) = (lines(&expected.required), lines(&expected.allowed));
+    let required = lines(&expected.required);
+    let allowed = lines(&expected.allowed);
     let distinct: BTreeSet<String> = found.iter().cloned().collect();
     let missing: Vec<&String> = required.difference(&distinct).collect();
     let unexpected: Vec<&String> = distinct.difference(&allowed).collect();
@@ -307,7 +313,8 @@ pub(super) fn check_rows(shared: &Shared, rows: &[Row]) {
         let matching = rows.iter().filter(|r| r.labels["retention"] == retention_label(retention).as_str());
         let found: BTreeSet<&str> = matching.map(|r| r.entry.line.as_str()).collect();
         let retained = || entries.iter().filter(|e| retention == Retention::Unlimited || e.age == Age::New);
-        let (min, max) = (retained().filter(|e| e.acknowledged).count(), retained().count());
+        let min = retained().filter(|e| e.acknowledged).count();
+        let max = retained().count();
         if !(min..=max).contains(&found.len()) {
             let found = found.len();
             let retention = retention_label(retention);

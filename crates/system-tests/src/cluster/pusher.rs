@@ -62,7 +62,8 @@ pub(super) fn run(shared: &Shared, pusher: usize) {
         let stream = |stream: u64| {
             let numbers = (first..first + count).filter(|n| n % STREAMS_PER_PUSHER == stream);
             let entries = numbers.map(|n| entry(shared.start, shared.seed, pusher, n)).collect();
-            let (pusher, stream) = (pusher.to_string(), stream.to_string());
+            let pusher = pusher.to_string();
+            let stream = stream.to_string();
             Stream::new(&[("job", "cluster"), ("pusher", &pusher), ("stream", &stream)], entries)
         };
         let streams: Vec<_> = (0..STREAMS_PER_PUSHER).map(stream).filter(|s| !s.entries.is_empty()).collect();

@@ -107,7 +107,8 @@ fn run_outage(
 ) -> Result<(Instant, u64, f64)> {
     sleep(HEALTHY_PERIOD);
     members.ingesters[0].kill()?;
-    let (killed_at, before) = (Instant::now(), count_files(&members.tables_dir())?);
+    let killed_at = Instant::now();
+    let before = count_files(&members.tables_dir())?;
     while killed_at.elapsed() < OUTAGE_PERIOD {
         let acknowledged = log.acknowledged.lock().expect("lock poisoned").len();
         let seen = read(gateway, start, log.next_entry.load(Ordering::Relaxed));
@@ -152,8 +153,8 @@ fn read(gateway: &Client, start: i64, end: u64) -> Result<Vec<String>> {
     let mut lines = Vec::new();
     for first in (0..end).step_by(QUERY_LIMIT - 1) {
         let last = (first + QUERY_LIMIT as u64 - 1).min(end);
-        let (from, to) =
-            (entry_timestamp(start, first).to_string(), entry_timestamp(start, last).to_string());
+        let from = entry_timestamp(start, first).to_string();
+        let to = entry_timestamp(start, last).to_string();
         let limit = QUERY_LIMIT.to_string();
         let parameters = [("query", "{job=\"two\"}"), ("start", &from), ("end", &to), ("limit", &limit)];
         let response = gateway.get("/loki/api/v1/query_range", &parameters)?.json()?;

@@ -27,7 +27,8 @@ impl Agent {
             Self { binary: binary.to_owned(), directory: directory.to_owned(), faketime: find_faketime() };
         fs::create_dir_all(agent.log_directory())
             .with_context(|| format!("failed to create {}", directory.display()))?;
-        let (logs, directory) = (agent.log_directory().display().to_string(), directory.display());
+        let logs = agent.log_directory().display().to_string();
+        let directory = directory.display();
         let job = |name: &str, stages: &str| {
             format!(
                 "  - job_name: {name}\n    pipeline_stages: [{stages}]\n    static_configs:\n      - labels:\n          \

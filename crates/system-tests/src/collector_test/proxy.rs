@@ -67,10 +67,12 @@ impl Proxy {
             burst_start: Some(Instant::now()),
             counts: BTreeMap::new(),
         }));
-        let (shared, upstream) = (schedule.clone(), format!("{}:{}", server.host, server.port));
+        let shared = schedule.clone();
+        let upstream = format!("{}:{}", server.host, server.port);
         thread::spawn(move || {
             for client in listener.incoming().flatten() {
-                let (schedule, upstream) = (shared.clone(), upstream.clone());
+                let schedule = shared.clone();
+                let upstream = upstream.clone();
                 // Errors are expected, because both sides get killed. They close the connection.
                 thread::spawn(move || serve(client, &upstream, &schedule));
             }
@@ -89,7 +91,9 @@ impl Proxy {
 /// Handles one request and closes the connection.
 fn serve(mut client: TcpStream, upstream: &str, schedule: &Mutex<Schedule>) -> io::Result<()> {
     let mut reader = BufReader::new(&client);
-    let (mut head, mut line, mut length) = (String::new(), String::new(), 0);
+    let mut head = String::new();
+    let mut line = String::new();
+    let mut length = 0;
     // The headers end with an empty line, which is just CRLF.
     while reader.read_line(&mut line)? > 2 {
         if let Some(value) = line.to_ascii_lowercase().strip_prefix("content-length:") {

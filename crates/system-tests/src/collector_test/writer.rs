@@ -215,7 +215,9 @@ impl Writer {
     /// Writes lines until [`Writer::stop`] is called. Adds those that must be stored to `written`.
     pub(super) fn run(&self, files: &mut [LogFile], written: &mut Lines) -> Result<()> {
         let mut random = Random::new(self.seed, 2);
-        let (start, mut writes, mut rotations) = (Instant::now(), 0, 0);
+        let start = Instant::now();
+        let mut writes = 0;
+        let mut rotations = 0;
         while !self.stop.load(Ordering::Relaxed) {
             let requested = self.requested_rotations.load(Ordering::Relaxed);
             if requested != rotations {
@@ -241,7 +243,8 @@ impl Writer {
 
 /// Encodes the lines of `text`, which must be ASCII, as CRI records that share one timestamp.
 fn cri_records(text: &str, record_bytes: usize) -> String {
-    let (time, mut records) = (rfc3339(clock::now()), String::new());
+    let time = rfc3339(clock::now());
+    let mut records = String::new();
     for mut line in text.lines() {
         while line.len() > record_bytes {
             records += &format!("{time} stdout P {}\n", &line[..record_bytes]);
@@ -263,7 +266,8 @@ fn compress(path: &Path) -> Result<PathBuf> {
     let failed = || format!("failed to compress {}", path.display());
     let mut encoder = GzEncoder::new(vec![], Compression::fast());
     encoder.write_all(&fs::read(path).with_context(failed)?).with_context(failed)?;
-    let (temporary, compressed) = (format!("{}.tmp", path.display()), format!("{}.gz", path.display()));
+    let temporary = format!("{}.tmp", path.display());
+    let compressed = format!("{}.gz", path.display());
     fs::write(&temporary, encoder.finish().with_context(failed)?).with_context(failed)?;
     fs::rename(&temporary, &compressed).with_context(failed)?;
     fs::remove_file(path).with_context(failed)?;

@@ -110,7 +110,9 @@ pub(crate) fn read_back(
         // time range.
         let streams = (0..workload.streams())
             .filter(|s| s.is_multiple_of(STREAMS_PER_PUSHER) == starts_before_midnight);
-        let (mut low, mut high, mut expected) = (i64::MAX, i64::MIN, 0);
+        let mut low = i64::MAX;
+        let mut high = i64::MIN;
+        let mut expected = 0;
         for stream in streams {
             low = low.min(workload.time_bounds(stream, since[stream]).0);
             // The margin covers entries that are pushed during the read.
@@ -125,7 +127,8 @@ pub(crate) fn read_back(
         let boundary = |index: i64| low + (end - low) / range_count * index;
         let selector = midnight_selector(workload, operator);
         for index in 0..range_count {
-            let (from, to) = (boundary(index), boundary(index + 1));
+            let from = boundary(index);
+            let to = boundary(index + 1);
             read_range(&shared.client, &selector, from, to, direction, &mut found)?;
         }
         read_range(&shared.client, &selector, boundary(range_count), high, direction, &mut found)?;
@@ -192,7 +195,9 @@ fn read_range(
 }
 
 fn query_range(client: &Client, query: &str, low: i64, high: i64, direction: &str) -> Result<Value> {
-    let (low, high, limit) = (low.to_string(), high.to_string(), QUERY_LIMIT.to_string());
+    let low = low.to_string();
+    let high = high.to_string();
+    let limit = QUERY_LIMIT.to_string();
     let parameters =
         [("query", query), ("start", &low), ("end", &high), ("limit", &limit), ("direction", direction)];
     let response = client.get("/loki/api/v1/query_range", &parameters)?;

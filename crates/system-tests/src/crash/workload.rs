@@ -121,7 +121,8 @@ mod tests {
     #[test]
     fn timestamps_are_bounded_with_ties_and_late_entries() {
         let timestamps: Vec<i64> = (0..1000).map(|number| WORKLOAD.entry(1, number).timestamp).collect();
-        let (low, high) = (WORKLOAD.time_bounds(1, 0).0, WORKLOAD.time_bounds(1, 999).1);
+        let low = WORKLOAD.time_bounds(1, 0).0;
+        let high = WORKLOAD.time_bounds(1, 999).1;
         assert!(timestamps.iter().all(|timestamp| (low..high).contains(timestamp)));
         let low = WORKLOAD.time_bounds(1, 500).0;
         assert!(timestamps[500..].iter().all(|timestamp| *timestamp >= low));

@@ -86,7 +86,8 @@ fn parse_action(language: &str, directive: Option<&str>) -> Result<Option<Action
 /// documents can wrap long lines.
 pub(super) fn matches_output(expected: &str, output: &str) -> bool {
     let strip_whitespace = |text: &str| text.split_whitespace().collect::<String>();
-    let (expected, output) = (strip_whitespace(expected), strip_whitespace(output));
+    let expected = strip_whitespace(expected);
+    let output = strip_whitespace(output);
     let Some((first, others)) = expected.split_once('…') else { return expected == output };
     let Some(mut rest) = output.strip_prefix(first) else { return false };
     let mut parts: Vec<&str> = others.split('…').collect();

@@ -58,7 +58,8 @@ pub(super) fn generate(seed: u64, number: u64) -> Request {
 
 impl Request {
     pub(super) fn new(family: &'static str, method: &str, target: impl Into<String>) -> Self {
-        let (method, target) = (method.into(), target.into());
+        let method = method.into();
+        let target = target.into();
         let request = Self { family, method, target, expects_message: true, ..Self::default() };
         request.with_header("X-Scope-OrgID", TENANT)
     }

@@ -13,8 +13,8 @@ pub(super) fn run(table: &Path) -> Result<bool> {
     let checkpoints = log.iter().filter_map(|name| name.strip_suffix(".checkpoint.parquet"));
     let Some(latest) = checkpoints.max() else { bail!("no checkpoint was written for {}", table.display()) };
     let directory = tempfile::tempdir().context("failed to create a temporary directory")?;
-    let (from_commits, from_checkpoint) =
-        (directory.path().join("commits"), directory.path().join("checkpoint"));
+    let from_commits = directory.path().join("commits");
+    let from_checkpoint = directory.path().join("checkpoint");
     let last_commit = format!("{latest}.json");
     copy_table(table, &from_commits, &log, |name| name.ends_with(".json") && name <= last_commit.as_str())?;
     copy_table(table, &from_checkpoint, &log, |name| name.starts_with(latest) || name == "_last_checkpoint")?;

@@ -155,7 +155,8 @@ fn read_concurrently(
 ) -> Result<(usize, Vec<String>)> {
     let done = AtomicBool::new(false);
     let read = |reader: Reader| {
-        let (mut reads, mut violations) = (0, Vec::new());
+        let mut reads = 0;
+        let mut violations = Vec::new();
         loop {
             let is_last = done.load(Ordering::Relaxed);
             let Some(rows) = python::table_rows(reader, table, "true")? else { break };
@@ -173,7 +174,8 @@ fn read_concurrently(
         let threads = Reader::ALL.map(|reader| scope.spawn(move || read(reader)));
         let outcome = action();
         done.store(true, Ordering::Relaxed);
-        let (mut reads, mut violations) = (0, Vec::new());
+        let mut reads = 0;
+        let mut violations = Vec::new();
         for thread in threads {
             let (count, found) = thread.join().expect("reader thread panicked")?;
             reads += count;

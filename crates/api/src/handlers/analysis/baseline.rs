@@ -21,7 +21,8 @@ impl AnalysisRequest<'_> {
             return Err(invalid("baseline", "it is empty; expected a log query such as {app=\"api\"}"));
         }
         let has_query = !self.params.first("baseline").is_empty();
-        let (mut start, end) = (self.optional_time("baseline_start")?, self.optional_time("baseline_end")?);
+        let mut start = self.optional_time("baseline_start")?;
+        let end = self.optional_time("baseline_end")?;
         if let Some(text) = self.params.all("baseline_offset").next() {
             if start.or(end).is_some() {
                 return Err(invalid("baseline_offset", "it excludes 'baseline_start' and 'baseline_end'"));

@@ -23,8 +23,8 @@ struct LokiResponse {
 pub(crate) async fn patterns(state: QueryState, request: RequestContext) -> HandlerResult {
     let request = AnalysisRequest::new(&state, &request)?;
     let selection = request.selection().await?;
-    let (step, limit) =
-        (request.step(selection.range)?, request.count("limit", DEFAULT_LIMIT, 1..=MAX_LIMIT)?);
+    let step = request.step(selection.range)?;
+    let limit = request.count("limit", DEFAULT_LIMIT, 1..=MAX_LIMIT)?;
     let report = patterns::report(&request.analyzer, &selection, step, limit);
     request.responder().json(report.await?).await
 }

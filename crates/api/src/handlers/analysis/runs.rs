@@ -18,7 +18,8 @@ const MAX_KEY_BYTES: usize = 128;
 pub(crate) async fn list(state: QueryState, request: RequestContext) -> HandlerResult {
     let request = AnalysisRequest::new(&state, &request)?;
     let selection = request.selection().await?;
-    let (by, limit) = (key(&request)?, request.count("limit", DEFAULT_LIMIT, 1..=MAX_LIMIT)?);
+    let by = key(&request)?;
+    let limit = request.count("limit", DEFAULT_LIMIT, 1..=MAX_LIMIT)?;
     let is_scrape = match request.params.first("format") {
         "" | "json" => false,
         "prometheus" => true,
@@ -38,7 +39,8 @@ pub(crate) async fn list(state: QueryState, request: RequestContext) -> HandlerR
 pub(crate) async fn diagnosis(state: QueryState, request: RequestContext) -> HandlerResult {
     let request = AnalysisRequest::new(&state, &request)?;
     let selection = request.selection().await?;
-    let (by, id) = (key(&request)?, request.params.first("run"));
+    let by = key(&request)?;
+    let id = request.params.first("run");
     if id.is_empty() {
         return Err(invalid("run", "it is required; expected the ID of a run"));
     }

@@ -129,7 +129,8 @@ async fn streams_large_response_in_chunks() {
     let response = QueryResponse::new(QueryData::Streams(entries), QueryStats::default());
     let mut body =
         respond(&responder(), response, EncodingFlags::default(), false).await.unwrap().into_body();
-    let (mut chunks, mut bytes) = (0, Vec::new());
+    let mut chunks = 0;
+    let mut bytes = Vec::new();
     while let Some(frame) = body.frame().await {
         let data = frame.unwrap().into_data().unwrap();
         assert!(data.len() < CHUNK_BYTES + 2 * line.len() + 4096);

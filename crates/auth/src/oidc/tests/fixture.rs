@@ -153,7 +153,8 @@ impl Fixture {
         let issuer = format!("{base}/realm/");
         let discovery = json!({"issuer": issuer, "jwks_uri": format!("{base}/keys")});
         let served = Arc::new(Mutex::new(Served { discovery, ..Served::default() }));
-        let (gate, tasks) = (Arc::new(tokio::sync::Mutex::new(())), Tasks::new());
+        let gate = Arc::new(tokio::sync::Mutex::new(()));
+        let tasks = Tasks::new();
         let shared = (served.clone(), gate.clone());
         let router = Router::new().fallback(move |uri: Uri| async move {
             drop(shared.1.lock().await);

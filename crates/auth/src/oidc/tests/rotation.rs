@@ -10,7 +10,8 @@ async fn new_key_is_accepted_at_once_and_removed_key_is_refused() {
     // The second provider reuses its key ID.
     for (id, expected) in [("second", TokenError::UnknownKey), ("first", TokenError::Signature)] {
         let fixture = Fixture::start(&json!({})).await;
-        let (old, second) = (fixture.token(&json!({})), Signer::new("ES256", id));
+        let old = fixture.token(&json!({}));
+        let second = Signer::new("ES256", id);
         assert_eq!(fixture.verify(&old).await, Ok(()));
         fixture.publish(&[&second.jwk]);
         assert_eq!(fixture.verify(&second.sign(&fixture.claims(&json!({})))).await, Ok(()));

@@ -137,7 +137,8 @@ impl Parser {
 
     fn add_stamped(&mut self, stamped: Vec<(Timestamp, String)>) {
         for (timestamp, line) in stamped {
-            let (labels, metadata) = (self.labels.clone(), self.flags.metadata.clone());
+            let labels = self.labels.clone();
+            let metadata = self.flags.metadata.clone();
             self.add_entry(InputEntry { timestamp, line, labels, metadata });
         }
         if self.stamper.out_of_range > 0 && !std::mem::replace(&mut self.has_warned_of_range, true) {

@@ -99,7 +99,8 @@ impl Reader {
         let mut decoded = decode(Box::new(input), source.may_be_live)
             .map_err(|error| format!("skipping {name}: {error}"))?;
         source.may_be_live &= !decoded.is_compressed;
-        let (mut event, mut buffer) = (Event::Start(source), vec![0; CHUNK_BYTES]);
+        let mut event = Event::Start(source);
+        let mut buffer = vec![0; CHUNK_BYTES];
         while self.events.blocking_send(event).is_ok() {
             event = match decoded.text.read(&mut buffer) {
                 Ok(0) => break,
@@ -154,7 +155,9 @@ mod tests {
 
     #[test]
     fn tee_keeps_reading_after_output_fails() {
-        let (mut output, mut text, bytes_read) = ([0; 4], Vec::new(), AtomicU64::new(0));
+        let mut output = [0; 4];
+        let mut text = Vec::new();
+        let bytes_read = AtomicU64::new(0);
         let mut tee =
             Tee { input: &b"\r1%\xff\r2%"[..], copy: Some(&mut output[..]), bytes_read: &bytes_read };
         tee.read_to_end(&mut text).unwrap();

@@ -275,7 +275,8 @@ mod tests {
 
     #[test]
     fn offsets_only_coarse_timestamps_of_live_pipe() {
-        let (mut live, mut file) = (stamper(TimestampMode::Auto), stamper(TimestampMode::Auto));
+        let mut live = stamper(TimestampMode::Auto);
+        let mut file = stamper(TimestampMode::Auto);
         (live.settings.live_offset, file.settings.live_offset) = (70, 70);
         assert_eq!(stamp_file(&mut file, &[RECENT, RECENT], NOW), [RECENT, RECENT + 1]);
         let own = [0, 0, MILLISECOND, MILLISECOND + 1000, 2 * MILLISECOND, SECOND];
@@ -302,7 +303,8 @@ mod tests {
 
     #[test]
     fn sample_is_bounded() {
-        let (mut stamper, mut out) = (stamper(TimestampMode::Auto), Vec::new());
+        let mut stamper = stamper(TimestampMode::Auto);
+        let mut out = Vec::new();
         stamper.push(Line { text: "x".repeat(MAX_SAMPLE_BYTES), is_continuation: true }, NOW, &mut out);
         assert_eq!((out.len(), stamper.sample_deadline()), (1, None));
     }

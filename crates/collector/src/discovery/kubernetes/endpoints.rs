@@ -47,7 +47,8 @@ pub(super) fn from_endpoints(object: &Endpoints) -> ServiceEndpoints {
             endpoints.extend(subset.ports.iter().map(|port| build_endpoint(address, is_ready, port)));
         }
     }
-    let (namespace, service) = (object.metadata.namespace.clone(), object.metadata.name.clone());
+    let namespace = object.metadata.namespace.clone();
+    let service = object.metadata.name.clone();
     ServiceEndpoints { namespace, service, common_labels, endpoints }
 }
 
@@ -60,7 +61,8 @@ fn build_endpoint(address: &EndpointAddress, is_ready: bool, port: &EndpointPort
     set_meta_label(&mut labels, "endpoint_hostname", &address.hostname);
     set_meta_label(&mut labels, "endpoint_address_target_kind", &address.target_ref.kind);
     set_meta_label(&mut labels, "endpoint_address_target_name", &address.target_ref.name);
-    let (node, target) = (address.node_name.clone(), address.target_ref.clone());
+    let node = address.node_name.clone();
+    let target = address.target_ref.clone();
     Endpoint { address: address.ip.clone(), port: port.port, labels, node, target }
 }
 

@@ -51,7 +51,8 @@ pub(super) const SPRIG: &[Function] = &[
         text(words.map(|word| with_first_letter_case(word, true)).collect::<String>())
     }),
     Function::new("abbrev", 2, 2, &[Int, Text], |_, a| {
-        let (width, input) = (usize::try_from(a.int(0)).unwrap_or(0), a.text(1));
+        let width = usize::try_from(a.int(0)).unwrap_or(0);
+        let input = a.text(1);
         if width < 4 || input.chars().count() <= width {
             text(input)
         } else {
@@ -221,7 +222,8 @@ fn escape_html(json: &str) -> String {
 
 /// Returns the shortest equivalent path, like Go's `path.Clean`.
 fn clean_path(path: &str) -> String {
-    let (root, mut names) = (if path.starts_with('/') { "/" } else { "" }, vec![]);
+    let root = if path.starts_with('/') { "/" } else { "" };
+    let mut names = vec![];
     for name in path.split('/').filter(|name| !matches!(*name, "" | ".")) {
         if name != ".." || names.pop_if(|last| *last != "..").is_none() && root.is_empty() {
             names.push(name);
@@ -316,7 +318,8 @@ fn get_field<'a>(value: &Value<'a>, name: &str) -> Option<Value<'a>> {
 fn split_words(name: &str) -> Vec<String> {
     let mut words = vec![];
     for part in name.split(|c: char| c == '-' || c == '_' || c.is_whitespace()) {
-        let (chars, mut word) = (part.chars().collect::<Vec<_>>(), String::new());
+        let chars = part.chars().collect::<Vec<_>>();
+        let mut word = String::new();
         for (index, c) in chars.iter().enumerate() {
             let previous = index.checked_sub(1).map_or(' ', |index| chars[index]);
             // The last capital of an acronym starts the next word, as in `HTTPServer`.

@@ -77,7 +77,8 @@ fn resumes_after_last_acknowledged_entry() {
 #[test]
 fn follows_rotation_and_closes_archived_file() {
     let dir = tempfile::tempdir().unwrap();
-    let (journal, archive) = (dir.path().join("system.journal"), dir.path().join("system@1.journal"));
+    let journal = dir.path().join("system.journal");
+    let archive = dir.path().join("system@1.journal");
     // journald has not written the header yet.
     std::fs::write(&journal, "").unwrap();
     let mut source = new_source(dir.path(), Journal::default());

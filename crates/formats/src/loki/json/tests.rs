@@ -20,7 +20,8 @@ fn decode_to_string(body: &[u8], version: ApiVersion) -> Result<String, String> 
 
 /// Like [`decode_to_string`], but skips malformed records. Also returns the number of skipped entries.
 fn decode_leniently(body: &[u8], version: ApiVersion) -> Option<(String, u64)> {
-    let (mut malformed, mut report) = (MalformedRecords::default(), PushReport::default());
+    let mut malformed = MalformedRecords::default();
+    let mut report = PushReport::default();
     let budget = DecodeBudget { max_label_names: 3, ..DecodeBudget::default() };
     let push = decode(body, version, Some(&mut malformed), budget).ok()?;
     malformed.add_to_report(&mut report);

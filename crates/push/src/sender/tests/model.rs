@@ -26,7 +26,8 @@ fn below(limit: usize) -> usize {
 async fn every_entry_is_stored_or_counted() {
     for seed in 0..48 {
         let _deterministic = Deterministic::enter(seed);
-        let (has_restarts, max_spool_bytes) = (seed % 2 == 1, [1 << 20, 1500, 0][seed as usize % 3]);
+        let has_restarts = seed % 2 == 1;
+        let max_spool_bytes = [1 << 20, 1500, 0][seed as usize % 3];
         let dir = tempfile::tempdir().unwrap();
         let servers = [&Server::with(|_| {}), &Server::with(|_| {})];
         let input: Vec<_> = (0..BATCHES).map(random_batch).collect();
@@ -77,7 +78,9 @@ async fn deliver(
 ) -> Fixture {
     let is_at_risk = Arc::new(AtomicBool::new(false));
     let start = || Fixture::start(servers, settings, InputKind::Rereadable(is_at_risk.clone()));
-    let (mut fixture, mut acknowledged, mut receipts) = (start(), 0, VecDeque::<Receipt>::new());
+    let mut fixture = start();
+    let mut acknowledged = 0;
+    let mut receipts = VecDeque::<Receipt>::new();
     let inject_faults = async {
         loop {
             inject_fault(&mut servers[below(2)].state());

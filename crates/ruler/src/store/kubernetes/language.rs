@@ -20,7 +20,8 @@ fn is_log_query(expr: &str) -> bool {
 
 /// Removes string literals and comments.
 fn strip_literals(expr: &str) -> String {
-    let (mut code, mut chars) = (String::new(), expr.chars());
+    let mut code = String::new();
+    let mut chars = expr.chars();
     while let Some(c) = chars.next() {
         let terminator = match c {
             '"' | '\'' | '`' => c,

@@ -32,7 +32,9 @@ pub(super) async fn create(
     // A flush that started before a delete request may still commit entries that the request deletes. The
     // compactor waits this long for such flushes before it marks the request as processed.
     let max_request_visibility_delay = push_list_retention + table.commit_timeout * 2;
-    let (catalog, clock, limits) = (context.catalog.clone(), context.clock.clone(), context.limits.clone());
+    let catalog = context.catalog.clone();
+    let clock = context.clock.clone();
+    let limits = context.limits.clone();
     let name = context.member_name();
     let dependencies = Dependencies {
         name: sanitize_file_name(name),

@@ -23,7 +23,9 @@ pub(super) async fn create(section: &DistributorSection, context: &NodeContext) 
         max_background_bytes,
     } = *section;
     let config = Config { stream_cache_bytes, hedge_after, write_through, max_background_bytes };
-    let (clock, limits, topology) = (context.clock.clone(), context.limits.clone(), context.topology.clone());
+    let clock = context.clock.clone();
+    let limits = context.limits.clone();
+    let topology = context.topology.clone();
     Ok(Arc::new(Distributor::new(&config, clock, limits, topology, &context.registry)?))
 }
 

@@ -63,12 +63,14 @@ pub(super) async fn create(
     // expect replicas, because a distributor's replication factor may be higher than its own.
     let is_replicated = context.cluster.is_some();
     let ranker = |instance: &Instance| -> Option<Arc<dyn ReplicaRanker>> {
-        let (topology, limits, name) =
-            (context.topology.clone(), context.limits.clone(), instance.id.clone());
+        let topology = context.topology.clone();
+        let limits = context.limits.clone();
+        let name = instance.id.clone();
         is_replicated.then(|| Arc::new(RingRanker { topology, limits, name }) as Arc<dyn ReplicaRanker>)
     };
-    let (memory, clock, limits) =
-        (context.query_memory.clone(), context.clock.clone(), context.limits.clone());
+    let memory = context.query_memory.clone();
+    let clock = context.clock.clone();
+    let limits = context.limits.clone();
     let starting = Ingester::start(config, memory, clock, limits, &context.registry, open_table, ranker);
     let ingester = Box::pin(starting).await?;
     ingester.set_topology(context.topology.clone());

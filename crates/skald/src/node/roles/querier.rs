@@ -14,7 +14,8 @@ pub(super) async fn create(
     query_range: &QueryRangeSection,
     context: &NodeContext,
 ) -> Result<Arc<Querier>> {
-    let (memory, catalog) = (context.query_memory.clone(), context.catalog.clone());
+    let memory = context.query_memory.clone();
+    let catalog = context.catalog.clone();
     let config = section.clone().into_config(query_range);
     Ok(Arc::new(Querier::new(&config, memory, catalog, &context.caches, &context.registry)?))
 }

@@ -33,13 +33,16 @@ pub(super) async fn create(
         max_tasks_per_querier,
         retention_enabled: removal.retention_enabled,
     };
-    let (clock, limits, memory) =
-        (context.clock.clone(), context.limits.clone(), context.query_memory.clone());
-    let (catalog, topology) = (context.catalog.clone(), context.topology.clone());
+    let clock = context.clock.clone();
+    let limits = context.limits.clone();
+    let memory = context.query_memory.clone();
+    let catalog = context.catalog.clone();
+    let topology = context.topology.clone();
     let frontend = Frontend::new(&config, memory, clock, limits, catalog, topology, &context.registry)?;
     let frontend = frontend.with_clock_guard(context.clock_guard.clone());
     // Persist which JSON and logfmt fields queries use, so that the compactor gives them columns.
-    let (usage_saver, name) = (frontend.clone(), sanitize_file_name(context.member_name()));
+    let usage_saver = frontend.clone();
+    let name = sanitize_file_name(context.member_name());
     context.tasks.spawn("field-usage", move |token| usage_saver.run_field_usage_saver(name, token));
     Ok(Arc::new(frontend))
 }

@@ -146,7 +146,8 @@ impl InputSeries {
     /// Expands the values into lines, each with its offset from the start of the test. Offsets and `interval`
     /// are in nanoseconds.
     pub(super) fn lines(&self, interval: i64) -> Vec<(i64, String)> {
-        let (mut lines, mut step) = (vec![], 0);
+        let mut lines = vec![];
+        let mut step = 0;
         for value in &self.values {
             let (line, count, steps) = match value {
                 Value::Line(line) => (Some(line).filter(|line| *line != "_"), 1, 1),

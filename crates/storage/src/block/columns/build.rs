@@ -176,7 +176,8 @@ impl ColumnsBuilder {
         compressor: &mut Compressor,
     ) -> Result<Vec<u8>> {
         let group = std::mem::take(&mut self.group);
-        let (rows, lists_all_metadata) = (group.rows, !group.has_unlisted_metadata);
+        let rows = group.rows;
+        let lists_all_metadata = !group.has_unlisted_metadata;
         let mut candidates = group.into_candidates();
         self.has_unlisted_metadata |= !lists_all_metadata;
         for candidate in candidates.iter().filter(|c| c.source == ColumnSource::Metadata) {
@@ -368,8 +369,8 @@ impl RowGroupBuilder {
         let format = reader.read(line, values);
         self.formats.push(self.rows, &[format as u8], &mut 0);
         for field in &reader.fields()[self.fields.len()..] {
-            let (priority, is_abandoned) =
-                (options.priority(&field.name), options.excluded.contains(&field.name));
+            let priority = options.priority(&field.name);
+            let is_abandoned = options.excluded.contains(&field.name);
             self.fields.push(ColumnBuilder { priority, is_abandoned, ..ColumnBuilder::default() });
         }
         for (field, value) in values.iter() {
@@ -391,14 +392,16 @@ impl RowGroupBuilder {
             candidates.push(Candidate { source: ColumnSource::Metadata, name, json_path: None, builder });
         }
         let Some(reader) = self.reader else { return candidates };
-        let (source, name) = (ColumnSource::Format, String::new());
+        let source = ColumnSource::Format;
+        let name = String::new();
         candidates.push(Candidate { source, name, json_path: None, builder: self.formats });
         for (builder, field) in self.fields.into_iter().zip(reader.fields()) {
             // A field without values is normally left out, which tells queries that it is null. It is listed
             // if it has no `json_path`, as happens once it has held an object or an array: a query that looks
             // it up by path may find a value, and must therefore read the lines.
             if builder.is_abandoned || !builder.indices.is_empty() || field.json_path.is_none() {
-                let (name, json_path) = (field.name.clone(), field.json_path.clone());
+                let name = field.name.clone();
+                let json_path = field.json_path.clone();
                 candidates.push(Candidate { source: ColumnSource::Field, name, json_path, builder });
             }
         }
@@ -500,7 +503,8 @@ impl ColumnBuilder {
 
     /// Encodes the column chunk. Sorting the dictionary makes it compress well.
     fn encode(&self, rows: usize, compressor: &mut Compressor) -> Result<EncodedChunk> {
-        let (mut dictionary, mut new_indices) = (Vec::new(), vec![0; self.dictionary.len()]);
+        let mut dictionary = Vec::new();
+        let mut new_indices = vec![0; self.dictionary.len()];
         for (value, old) in self.dictionary.sorted() {
             new_indices[old as usize] = dictionary.len() as u32;
             dictionary.push(value);

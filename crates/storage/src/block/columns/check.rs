@@ -22,11 +22,14 @@ pub(crate) fn verify_columns<'a>(
     fetched: &FetchedBytes,
     readers: FieldReaderFactory,
 ) -> Result<impl FnMut(&[u8], LabelsRef<'_>) -> Result<()> + Send + use<'a>> {
-    let (mut batch, mut decompressor) = (ColumnBatch::default(), Decompressor::default());
+    let mut batch = ColumnBatch::default();
+    let mut decompressor = Decompressor::default();
     for entry in columns.complete() {
         batch.insert(entry.source, &entry.name, entry.read(fetched, rows, &mut decompressor)?.unpack()?);
     }
-    let (mut reader, mut values, mut next_row) = ((readers.0)(), FieldValues::default(), 0);
+    let mut reader = (readers.0)();
+    let mut values = FieldValues::default();
+    let mut next_row = 0;
     Ok(move |line: &[u8], metadata: LabelsRef<'_>| {
         let row = next_row;
         next_row += 1;

@@ -129,7 +129,8 @@ proptest! {
 #[test]
 fn omits_columns_of_ids_but_not_of_numbers() {
     let row = |n: usize| {
-        let (id, user) = (format!("{:016x}", hash(n)), format!("u{}", hash(n) % 500));
+        let id = format!("{:016x}", hash(n));
+        let user = format!("u{}", hash(n) % 500);
         (
             format!("level=info ms={} id={id}", n % 900),
             Labels::from_pairs([("trace", &*id), ("user", &*user)]),

@@ -153,11 +153,14 @@ impl IdToken {
 }
 
 fn id_tokens(literal: &Literal, sampling: Sampling) -> Vec<IdToken> {
-    let (text, is_whole) = (&literal.text[..], literal.kind == LiteralKind::Value);
-    let (mut masks, mut tokens) = (PageMasks::default(), Vec::new());
+    let text = &literal.text[..];
+    let is_whole = literal.kind == LiteralKind::Value;
+    let mut masks = PageMasks::default();
+    let mut tokens = Vec::new();
     masks.fill(text, &[]);
     masks.for_each_id(|start, end| {
-        let (is_start, is_end) = (is_whole || start > 0, is_whole || end < text.len());
+        let is_start = is_whole || start > 0;
+        let is_end = is_whole || end < text.len();
         let mut sampled = Vec::new();
         sampling.add_anchors(&text[start..end], &mut sampled);
         sampled.truncate(if is_start && is_end { 0 } else { MAX_SAMPLED_ANCHORS });
@@ -193,14 +196,18 @@ impl IdFilter {
     fn open(header: Bytes, data_offset: u64) -> Result<Self> {
         let malformed = || corrupt("ids", "malformed header");
         let read_u32 = |offset: usize| read_u32(&header, offset).map(|n| n as usize).ok_or_else(malformed);
-        let (pages, count) = (read_u32(0)?, read_u32(4)?);
+        let pages = read_u32(0)?;
+        let count = read_u32(4)?;
         let flags_offset = HEADER_PREFIX_LEN + count * WINDOW_ENTRY_LEN;
-        let (mut first_page, mut slice_entries_offset, mut slices_offset) =
-            (0, flags_offset + pages, data_offset);
+        let mut first_page = 0;
+        let mut slice_entries_offset = flags_offset + pages;
+        let mut slices_offset = data_offset;
         let mut windows = Vec::new();
         for offset in (HEADER_PREFIX_LEN..flags_offset).step_by(WINDOW_ENTRY_LEN) {
-            let (pages, buckets) = (read_u32(offset)?, read_u32(offset + 4)? as u32);
-            let (rice_bits, bytes) = (read_u32(offset + 8)? as u32, read_u32(offset + 12)? as u64);
+            let pages = read_u32(offset)?;
+            let buckets = read_u32(offset + 4)? as u32;
+            let rice_bits = read_u32(offset + 8)? as u32;
+            let bytes = read_u32(offset + 12)? as u64;
             if pages == 0 || pages > MAX_WINDOW_PAGES || buckets == 0 || rice_bits > 16 {
                 return Err(malformed());
             }
@@ -319,8 +326,8 @@ impl Window {
 
     /// Returns the index of the slice that holds an anchor's bucket, and the bucket's index within it.
     fn locate_anchor(&self, hash: u64) -> (usize, u32) {
-        let (bucket, per_slice) =
-            (bucket_index(bucket_key(hash), self.buckets), buckets_per_slice(self.pages.len()));
+        let bucket = bucket_index(bucket_key(hash), self.buckets);
+        let per_slice = buckets_per_slice(self.pages.len());
         ((bucket / per_slice) as usize, bucket % per_slice)
     }
 }
@@ -343,7 +350,9 @@ fn bucket_index(key: u32, buckets: u32) -> u32 {
 
 /// Decodes a Golomb-Rice coded slice, visiting postings in ascending order until `visit` returns `false`.
 fn for_each_posting(slice: &[u8], rice_bits: u32, mut visit: impl FnMut(u32) -> bool) {
-    let (mut rest, mut word, mut filled) = (slice, 0u64, 0);
+    let mut rest = slice;
+    let mut word = 0u64;
+    let mut filled = 0;
     let mut refill = |word: &mut u64, filled: &mut u32| {
         while *filled <= 56
             && let Some((byte, after)) = rest.split_first()

@@ -82,14 +82,16 @@ fn patterns(literal: &Literal) -> Vec<(TermClass, Vec<u8>)> {
     if literal.kind == LiteralKind::Value {
         return Vec::new();
     }
-    let (text, mut masks, mut patterns) = (&literal.text[..], PageMasks::default(), Vec::new());
+    let text = &literal.text[..];
+    let mut masks = PageMasks::default();
+    let mut patterns = Vec::new();
     masks.fill(text, &[]);
     masks.for_each_term(text, |class, term| {
         if class.is_indexed(&text[term.clone()]) {
             // A short ID always starts at the byte before its number, so a line cannot extend it to the left.
             let is_at_start = term.start > 0 || class == TermClass::ShortId;
-            let (before, after) =
-                (is_at_start.then_some(SEPARATOR), (term.end < text.len()).then_some(SEPARATOR));
+            let before = is_at_start.then_some(SEPARATOR);
+            let after = (term.end < text.len()).then_some(SEPARATOR);
             let pattern: Vec<u8> =
                 before.into_iter().chain(text[term].iter().copied()).chain(after).collect();
             patterns.push((class, pattern));
@@ -111,8 +113,9 @@ fn fold_dictionary<'d>(dictionary: &'d [u8], literal: &Literal) -> Cow<'d, [u8]>
 impl TermIndex {
     fn open(section: &Bytes) -> Result<Self> {
         let malformed = || corrupt("terms", "malformed");
-        let (mut rest, mut decompressor, mut parts) =
-            (&section[..], Decompressor::default(), [const { Vec::new() }; 4]);
+        let mut rest = &section[..];
+        let mut decompressor = Decompressor::default();
+        let mut parts = [const { Vec::new() }; 4];
         for part in &mut parts {
             let ((raw_len, compressed), after) = take_compressed(rest).ok_or_else(malformed)?;
             decompressor.decompress(compressed, raw_len, part)?;
@@ -139,7 +142,8 @@ impl TermIndex {
         }
         let separators: Vec<u32> =
             memchr::memchr_iter(SEPARATOR, &dictionary).map(|offset| offset as u32).collect();
-        let (mut posting_offsets, mut end) = (Vec::with_capacity(separators.len()), 0u32);
+        let mut posting_offsets = Vec::with_capacity(separators.len());
+        let mut end = 0u32;
         posting_offsets.push(0);
         while !lengths.is_empty() {
             end = end.checked_add(u32::try_from(take_varint(&mut lengths)?).ok()?)?;
@@ -181,7 +185,8 @@ impl PageIndex for TermIndex {
     fn candidate_pages(&self, literal: &Literal, _: &FetchedBytes) -> PageSet {
         let dictionary = fold_dictionary(&self.dictionary, literal);
         let pattern_pages = |(class, pattern): (TermClass, Vec<u8>)| {
-            let (finder, mut pages) = (memmem::Finder::new(&pattern), self.overflow[class as usize].clone());
+            let finder = memmem::Finder::new(&pattern);
+            let mut pages = self.overflow[class as usize].clone();
             let mut offset = 0;
             while let Some(found) = finder.find(&dictionary[offset..]) {
                 let term = self.separators.partition_point(|s| *s as usize <= offset + found) - 1;

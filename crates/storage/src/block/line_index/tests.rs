@@ -29,7 +29,8 @@ fn page(lines: &[&str]) -> Page {
 }
 
 fn add_page(builder: &mut dyn IndexBuilder, lines: &[String], metadata: &str) {
-    let (text, mut masks) = (lines.concat(), PageMasks::default());
+    let text = lines.concat();
+    let mut masks = PageMasks::default();
     masks.fill(text.as_bytes(), &Vec::from_iter(lines.iter().map(|line| line.len() as u32)));
     builder.add_page(&PageText { lines: text.as_bytes(), masks: &masks, metadata: metadata.as_bytes() });
 }
@@ -190,7 +191,8 @@ fn keeps_overflow_page_for_its_class_only() {
     let pages = [page(&["first"]), (0..4000).map(word).collect(), page(&["last 10.0.0.1"])];
     let (header, _) = encode(&TERM_INDEX, &pages);
     assert!(header.len() < 200, "{}", header.len());
-    let (index, mut copy) = (build(&TERM_INDEX, &pages), TERM_INDEX.new_builder());
+    let index = build(&TERM_INDEX, &pages);
+    let mut copy = TERM_INDEX.new_builder();
     assert_eq!([search(&index, "first"), search(&index, "last")], [[0, 1], [1, 2]]);
     assert_eq!(search(&index, "10.0.0.1"), [2]);
     copy.copy_pages(&index.parts[0], 1..3).unwrap();
@@ -254,7 +256,8 @@ fn finds_values_in_metadata_and_behind_escapes() {
     add_page(&mut *builder, &page(&[r#"{"id":"4bf92f35\u0037\u0037b34da6"}"#]), "");
     add_page(&mut *builder, &page(&[r#"{"id":"4bf92f3577b34da6"}"#]), "");
     add_page(&mut *builder, &page(&[r#"{"id":"4bf92f3577b34da6ff \u003c"}"#]), "");
-    let (filter, terms) = (finish(&ID_FILTER, builder), build(&TERM_INDEX, &vec![page(&["none"]); 4]));
+    let filter = finish(&ID_FILTER, builder);
+    let terms = build(&TERM_INDEX, &vec![page(&["none"]); 4]);
     let probe = |value| candidates(&[&filter, &terms], &value_keys(value));
     assert_eq!(probe("4bf92f3577b34da6"), [0, 1, 2]);
     assert_eq!(probe("info"), [0, 1, 2, 3], "the term index does not look up field values");
@@ -281,7 +284,9 @@ fn prunes_across_multiple_windows() {
     [0..100, 100..5000, 5000..PAGES]
         .into_iter()
         .for_each(|pages| copy.copy_pages(&source.parts[0], pages).unwrap());
-    let (copy, mut found, mut lookups) = (finish(&ID_FILTER, copy), 0, 0);
+    let copy = finish(&ID_FILTER, copy);
+    let mut found = 0;
+    let mut lookups = 0;
     for n in (0..PAGES).step_by(191) {
         let pages = search(&source, &id(n));
         assert!(pages.contains(&n) && pages == search(&copy, &id(n)), "{n}");
@@ -296,8 +301,10 @@ fn prunes_across_multiple_windows() {
 fn lookup_reads_two_slices_and_distrusts_missing_or_corrupt_ones() {
     let pages: Vec<Page> = (0..300).map(|page| (0..200).map(|n| id(page * 200 + n)).collect()).collect();
     let (header, data) = encode(&ID_FILTER, &pages);
-    let (full, keys) = (load(&ID_FILTER, &header, &data).unwrap(), substring_keys(id(777)));
-    let (expected, loaded_ranges) = (candidates(&[&full], &keys), full.missing_ranges(&keys));
+    let full = load(&ID_FILTER, &header, &data).unwrap();
+    let keys = substring_keys(id(777));
+    let expected = candidates(&[&full], &keys);
+    let loaded_ranges = full.missing_ranges(&keys);
     assert!(expected.len() < 5 && loaded_ranges.is_empty());
 
     let mut index = full;

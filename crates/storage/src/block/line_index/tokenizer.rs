@@ -78,9 +78,11 @@ impl PageMasks {
     pub(super) fn for_each_term(&self, data: &[u8], mut visit: impl FnMut(TermClass, Range<usize>)) {
         let run_len =
             |from: usize, is_part: fn(&u8) -> bool| data[from..].iter().take_while(|b| is_part(b)).count();
-        let (mut digit_carry, mut dotted_end) = (0, 0);
+        let mut digit_carry = 0;
+        let mut dotted_end = 0;
         for (i, (pair, digits)) in self.continues_word.windows(2).zip(&self.digits).enumerate() {
-            let (current, next) = (pair[0], pair[1]);
+            let current = pair[0];
+            let next = pair[1];
             // A word starts at a clear bit that is followed by `MIN_TERM_LEN - 1` set bits.
             let mut starts = !current;
             for n in 1..MIN_TERM_LEN {
@@ -136,7 +138,8 @@ impl PageMasks {
             set.clear();
             set.reserve(words + 1);
         }
-        let (mut carry, mut letter_carry) = (0, 0);
+        let mut carry = 0;
+        let mut letter_carry = 0;
         let mut add = |chunk: &[u8; 64]| {
             let (alnum, digit) = classify(chunk);
             let letter = alnum & !digit;
@@ -173,7 +176,8 @@ impl PageMasks {
     #[inline]
     fn token_end(&self, start: usize) -> usize {
         let from = start + MIN_ID_LEN;
-        let (mut i, bit) = (from / 64, from % 64);
+        let mut i = from / 64;
+        let bit = from % 64;
         let mut stops = !self.continues_token[i] >> bit << bit;
         while stops == 0 {
             i += 1;
@@ -184,7 +188,8 @@ impl PageMasks {
 
     #[inline]
     fn has_digit(&self, start: usize, end: usize) -> bool {
-        let (mut i, bit) = (start / 64, start % 64);
+        let mut i = start / 64;
+        let bit = start % 64;
         let mut word = self.digits[i] >> bit << bit;
         loop {
             if word != 0 {
@@ -213,7 +218,8 @@ fn set_bits(mut mask: u64) -> impl Iterator<Item = usize> {
 #[inline]
 fn classify(chunk: &[u8; 64]) -> (u64, u64) {
     // One flag byte per input byte lets the compiler auto-vectorize the loop.
-    let (mut alnum, mut digit) = ([0u8; 64], [0u8; 64]);
+    let mut alnum = [0u8; 64];
+    let mut digit = [0u8; 64];
     for ((byte, alnum), digit) in chunk.iter().zip(&mut alnum).zip(&mut digit) {
         *digit = u8::from(byte.wrapping_sub(b'0') < 10);
         *alnum = *digit | u8::from((byte | 0x20).wrapping_sub(b'a') < 26);
@@ -250,7 +256,8 @@ mod tests {
     }
 
     fn ids_by_splitting(lines: &[Vec<u8>]) -> Vec<(usize, usize)> {
-        let (mut out, mut base) = (vec![], 0);
+        let mut out = vec![];
+        let mut base = 0;
         for line in lines {
             let mut offset = 0;
             for token in line.split(|b| !b.is_ascii_alphanumeric()) {

@@ -239,7 +239,8 @@ impl Cursor {
     }
 
     fn verdict(&mut self, info: &StreamInfo, min_ts: Timestamp, max_ts: Timestamp) -> Verdict<RowFilter> {
-        let (first, last) = (min_ts.max(self.range.start), max_ts.min(self.range.end.saturating_sub(1)));
+        let first = min_ts.max(self.range.start);
+        let last = max_ts.min(self.range.end.saturating_sub(1));
         (self.stream_filter)(info.labels.as_ref(), first, last)
     }
 
@@ -260,7 +261,8 @@ impl Cursor {
     fn time_bounds(&self, info: &StreamInfo, rows: &Range<u32>) -> (Timestamp, Timestamp) {
         let pages = &self.meta.pages;
         let page_bounds = |row| pages.time_bounds(pages.timestamp.page_for_row(row));
-        let (first, last) = (page_bounds(rows.start).0, page_bounds(rows.end - 1).1);
+        let first = page_bounds(rows.start).0;
+        let last = page_bounds(rows.end - 1).1;
         (info.min_ts.max(first), info.max_ts.min(last))
     }
 
@@ -312,7 +314,8 @@ impl Cursor {
 
     /// Returns `true` if every column of the current row is fetched or already decoded.
     fn is_row_available(&self) -> bool {
-        let (row, pages) = (self.row, &self.meta.pages);
+        let row = self.row;
+        let pages = &self.meta.pages;
         let is_fetched =
             |column: &PageLocations| self.fetched.contains(&column.byte_range(column.page_for_row(row)));
         let lines = self.line_rows.contains(&row) || is_fetched(&pages.line);
@@ -367,7 +370,8 @@ impl Cursor {
 
     /// Returns the next row at which any column starts a new page, capped at `end`.
     fn next_page_boundary(&self, end: u32) -> u32 {
-        let (row, pages) = (self.row, &self.meta.pages);
+        let row = self.row;
+        let pages = &self.meta.pages;
         let columns = [&pages.line, &pages.timestamp, &pages.metadata_key];
         columns.into_iter().map(|c| c.rows(c.page_for_row(row)).end).fold(end, u32::min)
     }

@@ -214,7 +214,8 @@ impl Purge {
     /// Plans the next row group, or starts a check if the plan depends on its rows.
     fn plan_next_group(&mut self) -> Result<PendingFetch> {
         let cursor = &mut self.cursor;
-        let (group_index, rows) = (self.next_group, cursor.meta().row_group_rows(self.next_group));
+        let group_index = self.next_group;
+        let rows = cursor.meta().row_group_rows(self.next_group);
         let can_copy = self.groups.get(group_index).and_then(Option::as_ref).is_some_and(|group| {
             rows.len() >= self.options.block.row_group_rows / MIN_COPY_SIZE_DIVISOR
                 || group.bytes.end - group.bytes.start

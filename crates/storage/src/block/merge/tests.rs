@@ -83,11 +83,14 @@ fn merge(
 
 /// Drives a rewriter to completion, supplying only the bytes that it requests.
 fn drive(rewriter: &mut dyn Rewriter, files: &[Bytes]) -> Rewritten {
-    let (mut out, mut blocks, mut buffer) = (Vec::new(), Vec::new(), Vec::new());
+    let mut out = Vec::new();
+    let mut blocks = Vec::new();
+    let mut buffer = Vec::new();
     loop {
         match rewriter.step().unwrap() {
             MergeStep::Open { input } => {
-                let (file, size) = (&files[input], files[input].len() as u64);
+                let file = &files[input];
+                let size = files[input].len() as u64;
                 let mut fetched = FetchedBytes::new();
                 let meta = loop {
                     match BlockMeta::parse_fetched(&fetched, size) {

@@ -82,7 +82,8 @@ impl ClassBuilder {
 
 /// Encodes `labels` and `metadata` as a class key, omitting the excluded names.
 fn class_key(labels: LabelsRef<'_>, metadata: LabelsRef<'_>, excluded_names: &[String]) -> Vec<u8> {
-    let (mut key, mut projected) = (Vec::new(), Vec::new());
+    let mut key = Vec::new();
+    let mut projected = Vec::new();
     for pairs in [labels, metadata] {
         projected.clear();
         project(
@@ -254,7 +255,9 @@ impl RollupBuilder {
             (bucket * BUCKET_MINUTES).saturating_sub(BUCKET_MINUTES - 1)..=bucket * BUCKET_MINUTES
         };
 
-        let (mut classes, mut rows, mut bytes) = (Vec::new(), Vec::new(), Vec::new());
+        let mut classes = Vec::new();
+        let mut rows = Vec::new();
+        let mut bytes = Vec::new();
         let other_metadata = metadata_names.iter().filter(|name| !LEVEL_NAMES.contains(&name.as_str()));
         let excluded_names: Vec<&String> = self.excluded_names.iter().chain(other_metadata).collect();
         put_varint(&mut classes, excluded_names.len() as u64);

@@ -29,7 +29,8 @@ fn entries(streams: &[(u8, u16, Vec<TestRow>)]) -> Vec<Entry> {
                     ("user", &*line_len.to_string()),
                 ]),
             };
-            let (timestamp, line) = (seconds * SECOND, "x".repeat(*line_len));
+            let timestamp = seconds * SECOND;
+            let line = "x".repeat(*line_len);
             entries.push(Entry { labels: labels.clone(), timestamp, line, metadata });
         }
     }
@@ -37,7 +38,8 @@ fn entries(streams: &[(u8, u16, Vec<TestRow>)]) -> Vec<Entry> {
 }
 
 fn encode(entries: &[Entry], block_bytes: u64) -> Option<Vec<u8>> {
-    let (mut builder, mut names) = (RollupBuilder::default(), BTreeSet::new());
+    let mut builder = RollupBuilder::default();
+    let mut names = BTreeSet::new();
     for stream in entries.chunk_by(|a, b| a.labels == b.labels) {
         builder.begin_stream(&stream[0].labels);
         for entry in stream {

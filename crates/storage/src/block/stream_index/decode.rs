@@ -27,7 +27,8 @@ impl StreamIndex {
     /// Opens the section. The caller must have verified its checksum.
     pub(crate) fn open(section: Bytes) -> Result<Self> {
         let mut reader = ByteReader { bytes: &section, offset: 0 };
-        let (streams, pages) = (reader.u32()?, reader.u32()? as usize);
+        let streams = reader.u32()?;
+        let pages = reader.u32()? as usize;
         let totals = BlockTotals {
             streams,
             rows: reader.u64()?,
@@ -47,7 +48,8 @@ impl StreamIndex {
         for _ in 0..pages {
             let first_row = reader.u32()?;
             lengths.push((reader.u32()? as usize, reader.u32()? as usize));
-            let (min_ts, max_ts) = (reader.u64()? as i64, reader.u64()? as i64);
+            let min_ts = reader.u64()? as i64;
+            let max_ts = reader.u64()? as i64;
             directory.push(DirectoryEntry { page: 0..0, filter: 0..0, first_row, min_ts, max_ts });
         }
         let mut offset = reader.offset;

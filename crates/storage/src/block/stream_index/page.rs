@@ -50,8 +50,9 @@ impl StreamPage {
         min_ts: Timestamp,
     ) -> Result<Self> {
         let mut reader = ByteReader { bytes, offset: 0 };
-        let (pair_count, raw_len, stored_len) =
-            (reader.u32()? as usize, reader.u32()? as usize, reader.u32()? as usize);
+        let pair_count = reader.u32()? as usize;
+        let raw_len = reader.u32()? as usize;
+        let stored_len = reader.u32()? as usize;
         let mut raw = Vec::new();
         Decompressor::default().decompress(reader.take(stored_len)?, raw_len, &mut raw)?;
         let mut page = Self::decode_labels(raw, pair_count, stream_count)?;
@@ -74,8 +75,8 @@ impl StreamPage {
             pair_ends.push(reader.offset as u32);
         }
         let pairs_len = reader.offset;
-        let (mut pair_ids, mut stream_ends) =
-            (Vec::with_capacity(stream_count * 8), Vec::with_capacity(stream_count));
+        let mut pair_ids = Vec::with_capacity(stream_count * 8);
+        let mut stream_ends = Vec::with_capacity(stream_count);
         let mut counts = vec![0u32; pair_count];
         for _ in 0..stream_count {
             for _ in 0..reader.varint()? {
@@ -182,10 +183,12 @@ impl StreamPage {
     fn pair_ids_for_name(&self, name: &str) -> Range<usize> {
         // Returns the first pair whose name is not less than `name` if `strict`, or else greater.
         let partition_point = |strict: bool| {
-            let (mut low, mut high) = (0, self.pair_ends.len());
+            let mut low = 0;
+            let mut high = self.pair_ends.len();
             while low < high {
                 let middle = (low + high) / 2;
-                let (other, name) = (self.pair_bytes(middle).0, name.as_bytes());
+                let other = self.pair_bytes(middle).0;
+                let name = name.as_bytes();
                 if other < name || (!strict && other == name) { low = middle + 1 } else { high = middle }
             }
             low

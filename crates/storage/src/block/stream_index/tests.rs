@@ -74,7 +74,8 @@ proptest! {
 fn prunes_pages_without_decoding() {
     let streams: Vec<_> = (0..3000)
         .map(|i| {
-            let (pod, app) = (format!("p{i:05}"), format!("a{}", i / 1024));
+            let pod = format!("p{i:05}");
+            let app = format!("a{}", i / 1024);
             (Labels::from_pairs([("app", app.as_str()), ("pod", pod.as_str())]), i, i + 1)
         })
         .collect();

@@ -129,7 +129,8 @@ pub(crate) struct Entry {
 }
 
 pub(crate) fn read_entries(file: &Bytes) -> Vec<Entry> {
-    let (meta, mut entries) = (BlockMeta::parse(file, file.len() as u64).unwrap(), Vec::new());
+    let meta = BlockMeta::parse(file, file.len() as u64).unwrap();
+    let mut entries = Vec::new();
     let visit = |row: Row<'_>| {
         entries.push(Entry {
             labels: meta.streams().get(row.stream).unwrap().labels,
@@ -147,7 +148,8 @@ pub(crate) fn read_entries(file: &Bytes) -> Vec<Entry> {
 /// [`PairReader`].
 pub(crate) fn assert_sections_match_rows(file: &Bytes) {
     assert_eq!(check_columns(file), [""; 0], "names without a column");
-    let (meta, entries) = (parse_with_indexes(file), read_entries(file));
+    let meta = parse_with_indexes(file);
+    let entries = read_entries(file);
     for (entry, row) in entries.iter().zip(0..) {
         let page = meta.pages.line.page_for_row(row);
         let values = entry.metadata.iter().map(|(_, value)| value);
@@ -165,17 +167,20 @@ pub(crate) fn assert_sections_match_rows(file: &Bytes) {
 /// Asserts that a projection of each field and metadata name either yields the rows' values or is reported as
 /// unavailable. Returns the names that are unavailable in some row group.
 pub(crate) fn check_columns(file: &Bytes) -> Vec<String> {
-    let (meta, entries) = (BlockMeta::parse(file, file.len() as u64).unwrap(), read_entries(file));
+    let meta = BlockMeta::parse(file, file.len() as u64).unwrap();
+    let entries = read_entries(file);
     let fields: Vec<_> = entries.iter().map(|entry| PairReader::pairs(&entry.line)).collect();
     let metadata_names = entries.iter().flat_map(|entry| entry.metadata.iter().map(|(name, _)| name));
     let names: BTreeSet<&str> =
         fields.iter().flat_map(BTreeMap::keys).copied().chain(metadata_names).collect();
-    let (mut unavailable, mut buffers) = (BTreeSet::new(), ScanBuffers::default());
+    let mut unavailable = BTreeSet::new();
+    let mut buffers = ScanBuffers::default();
     for (group, selection) in select_all(&meta).unwrap().split_by_row_group(&meta) {
         let columns = meta.row_group_columns(group).unwrap();
         assert!(columns.has_fields(), "row group {group} was not parsed");
         for name in &names {
-            let (projection, mut batch) = (projection(&[name], &[name]), ColumnBatch::default());
+            let projection = projection(&[name], &[name]);
+            let mut batch = ColumnBatch::default();
             let fetched = fetch(file, columns.byte_ranges(&projection));
             let mut decoder = BlockDecoder::new(&meta, &fetched, &mut buffers);
             decoder.read_columns(group, &selection, &projection, &mut batch).unwrap();
@@ -215,7 +220,8 @@ pub(crate) fn assert_rollup_matches(rollup: &Rollup, entries: &[Entry]) {
         )
     };
     for line_bytes in [false, true] {
-        let (unit, mut expected) = (Rollup::unit(line_bytes), BTreeMap::new());
+        let unit = Rollup::unit(line_bytes);
+        let mut expected = BTreeMap::new();
         for entry in entries {
             // A bucket is identified by its inclusive end, so round the timestamp up to a multiple of `unit`.
             let end = ((entry.timestamp - 1).div_euclid(unit) + 1) * unit;
@@ -261,7 +267,8 @@ impl Corruption {
 
     /// Corrupts the content of one of the compressed parts of `section`, so that the parser sees it.
     pub(crate) fn apply_decompressed(&self, mut section: &[u8]) -> Vec<u8> {
-        let (mut parts, mut out) = (Vec::new(), Vec::new());
+        let mut parts = Vec::new();
+        let mut out = Vec::new();
         while let Some(((raw_len, compressed), rest)) = take_compressed(section) {
             let mut part = Vec::new();
             Decompressor::default().decompress(compressed, raw_len, &mut part).unwrap();

@@ -19,7 +19,8 @@ fn entries() -> Vec<Entry> {
         let hash = (n + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15);
         let level = if n.is_multiple_of(7) { "error" } else { "info" };
         let sha = format!("{hash:016x}{:016x}{:016x}", !hash, hash.wrapping_mul(3));
-        let (trace, user) = (format!("{:016x}", hash.wrapping_mul(5)), format!("u{}", n % 4));
+        let trace = format!("{:016x}", hash.wrapping_mul(5));
+        let user = format!("u{}", n % 4);
         let metadata = [("trace_id", &*trace), ("user", &*user)];
         Entry {
             labels: Labels::from_pairs([("app", if n < 30 { "a" } else { "b" })]),

@@ -298,14 +298,16 @@ impl FixedColumns {
 }
 
 fn int_bounds(values: impl Iterator<Item = i64> + Clone) -> Bounds {
-    let (min, max) = (values.clone().min().unwrap_or(0), values.max().unwrap_or(0));
+    let min = values.clone().min().unwrap_or(0);
+    let max = values.max().unwrap_or(0);
     Bounds { min: min.to_le_bytes().into(), max: max.to_le_bytes().into(), is_exact: true }
 }
 
 /// Returns min/max statistics for strings. Long bounds are truncated if their prefix is ASCII, which is the
 /// common case. A truncated maximum is incremented to remain an upper bound.
 fn string_bounds<'a>(values: impl Iterator<Item = &'a [u8]> + Clone) -> Bounds {
-    let (min, max) = (values.clone().min().unwrap_or_default(), values.max().unwrap_or_default());
+    let min = values.clone().min().unwrap_or_default();
+    let max = values.max().unwrap_or_default();
     let mut bounds = Bounds { min: min.into(), max: max.into(), is_exact: true };
     if min.len() > STATISTICS_TRUNCATE_LEN && min[..STATISTICS_TRUNCATE_LEN].is_ascii() {
         bounds.min.truncate(STATISTICS_TRUNCATE_LEN);

@@ -171,7 +171,8 @@ impl LineColumn {
 
     /// Appends the column chunk to `out`, which starts at file offset `position`. The last page must be finished.
     pub(super) fn finish_row_group(&mut self, out: &mut Vec<u8>, position: u64) -> ColumnChunkMeta {
-        let (start, compressed_size) = (position + out.len() as u64, self.chunk.len() as u64);
+        let start = position + out.len() as u64;
+        let compressed_size = self.chunk.len() as u64;
         self.pages.iter_mut().for_each(|page| page.offset += start);
         out.append(&mut self.chunk);
         ColumnChunkMeta {

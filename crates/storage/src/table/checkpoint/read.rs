@@ -38,7 +38,8 @@ const SNAPSHOT_FIELDS: [(&str, &[&str]); 4] = [
 /// that snapshots need.
 pub(in crate::table) fn read(file: Bytes, replay: &mut Replay) -> Result<(), LogError> {
     let has_checksum = checksum::verify(&file, replay.changes.version).map_err(corrupt)?;
-    let (mut foreign, mut is_skald_table) = (None, false);
+    let mut foreign = None;
+    let mut is_skald_table = false;
     for_each_action(file, is_snapshot_field, |action| {
         is_skald_table |= matches!(&action, Action::MetaData(metadata) if metadata.has_known_format());
         match replay.apply(action) {

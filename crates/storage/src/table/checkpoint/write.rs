@@ -175,7 +175,8 @@ impl Column {
     }
 
     fn write(&self, writer: &mut SerializedColumnWriter<'_>) -> Result<()> {
-        let (def, rep) = (Some(&self.definition_levels[..]), Some(&self.repetition_levels[..]));
+        let def = Some(&self.definition_levels[..]);
+        let rep = Some(&self.repetition_levels[..]);
         match &self.values {
             Values::Bool(values) => writer.typed::<BoolType>().write_batch(values, def, rep),
             Values::Int32(values) => writer.typed::<Int32Type>().write_batch(values, def, rep),
@@ -281,7 +282,8 @@ impl Shredder<'_> {
         if values.is_empty() {
             return Ok(self.shred_null(element, idx, levels));
         }
-        let (definition, depth) = (levels.definition + 1, levels.depth + 1);
+        let definition = levels.definition + 1;
+        let depth = levels.depth + 1;
         let mut end = idx;
         for (n, value) in values.into_iter().enumerate() {
             let repetition = if n == 0 { levels.repetition } else { depth };

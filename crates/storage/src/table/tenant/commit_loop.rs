@@ -65,7 +65,8 @@ impl TenantTable {
         *last_error = "no response from the object store".to_owned();
         let policy = RetryPolicy { max_elapsed: self.config.commit_timeout, ..Default::default() };
         let mut retries = RetryState::new(policy);
-        let (mut is_retry, mut lost_race) = (false, false);
+        let mut is_retry = false;
+        let mut lost_race = false;
         loop {
             let cached = self.cached().filter(|s| !is_retry && s.version >= commit.base_version());
             let loaded = async {
@@ -129,7 +130,8 @@ impl TenantTable {
         }
 
         let started_at = now();
-        let (version, now_ms) = (base.version + 1, unix_millis(started_at.1));
+        let version = base.version + 1;
+        let now_ms = unix_millis(started_at.1);
         let actions = commit.actions(snapshot, now_ms);
         let bytes = self.encode_commit(version, base.metadata.as_deref(), actions, commit.adds(), now_ms)?;
         // Decode the encoded commit, so that this process applies exactly what other readers will see.

@@ -204,7 +204,8 @@ impl TenantTable {
         files: &[LogFile],
         extent: Extent,
     ) -> Result<Option<(TableState, Option<Error>)>> {
-        let (mut max_version, mut checkpoint_error) = (i64::MAX, None);
+        let mut max_version = i64::MAX;
+        let mut checkpoint_error = None;
         loop {
             let checkpoint = latest_checkpoint(files, max_version);
             match (self.read_checkpoint(checkpoint, extent).await, checkpoint) {

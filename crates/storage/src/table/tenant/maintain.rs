@@ -117,7 +117,8 @@ impl TenantTable {
         snapshot: &Arc<Snapshot>,
         tombstones: Tombstones,
     ) -> Result<()> {
-        let (state, now_ms) = (snapshot.clone(), unix_millis(now().1));
+        let state = snapshot.clone();
+        let now_ms = unix_millis(now().1);
         let encode = move |tombstones_since| {
             let protocol = [Action::Protocol(Protocol::for_new_table())];
             let metadata = state.metadata.as_deref().cloned().map(Action::MetaData);

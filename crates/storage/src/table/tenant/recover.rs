@@ -178,7 +178,8 @@ impl TenantTable {
 
     /// Applies all commits up to the last version in `listed`, the set of versions known to have existed.
     async fn scan_commits(&self, scan: &mut LogScan, listed: BTreeSet<i64>) -> Result<()> {
-        let (mut log, errors_before) = (Vec::new(), scan.errors.len());
+        let mut log = Vec::new();
+        let errors_before = scan.errors.len();
         let mut version = scan.snapshot.version + 1;
         while let Some(&next_listed) = listed.range(version..).next() {
             if scan.errors.len() == errors_before {
@@ -221,7 +222,8 @@ impl TenantTable {
     /// # Errors
     /// [`Error::Conflict`] if that version already exists.
     pub(in crate::table) async fn reset(&self, mut snapshot: Snapshot, tombstones: Tombstones) -> Result<()> {
-        let (mut metadata, version) = (self.metadata_for(&snapshot)?, snapshot.version);
+        let mut metadata = self.metadata_for(&snapshot)?;
+        let version = snapshot.version;
         metadata.id =
             self.read_head().await?.id.filter(|_| snapshot.table_id().is_none()).unwrap_or(metadata.id);
         if !self.put_reset(&metadata, version, PutMode::Create).await? {

@@ -74,7 +74,8 @@ async fn canceled_commit_can_be_retried() {
     for millis in [0, 1, 100, 1000, 5000, 9000, 15_000] {
         let fixture = fixture(slow.clone());
         let catalog = fixture.catalog();
-        let (tenant, commit) = (tenant(), flush("i", 1));
+        let tenant = tenant();
+        let commit = flush("i", 1);
         let canceled = catalog.commit_flush(&tenant, &commit);
         let _ = tokio::time::timeout(Duration::from_millis(millis), canceled).await;
         catalog.commit_flush(&tenant, &commit).await.unwrap();

@@ -42,7 +42,8 @@ async fn missing_table_refresh_costs_one_request() {
 #[tokio::test]
 async fn catch_up_fetches_each_commit_once() {
     let fixture = fixture(FaultConfig::default());
-    let (reader, writer) = (fixture.catalog(), fixture.catalog());
+    let reader = fixture.catalog();
+    let writer = fixture.catalog();
     reader.snapshot(&tenant()).await.unwrap();
     for version in 0..30 {
         writer.commit_flush(&tenant(), &flush("i", version)).await.unwrap();
@@ -70,7 +71,8 @@ async fn coalesces_concurrent_refreshes() {
 #[tokio::test(start_paused = true)]
 async fn reloads_stale_snapshot_after_log_cleanup() {
     let fixture = fixture(FaultConfig::default());
-    let (writer, reader) = (fixture.catalog(), fixture.catalog());
+    let writer = fixture.catalog();
+    let reader = fixture.catalog();
     writer.commit_flush(&tenant(), &flush("i", 1)).await.unwrap();
     reader.snapshot(&tenant()).await.unwrap();
     for version in 2..=4 {
@@ -202,7 +204,8 @@ fn rejects_foreign_tables() {
 #[tokio::test]
 async fn reports_file_added_by_other_writer() {
     let fixture = fixture(FaultConfig::default());
-    let (writer, reader) = (fixture.catalog(), fixture.catalog());
+    let writer = fixture.catalog();
+    let reader = fixture.catalog();
     writer.commit_flush(&tenant(), &flush("i", 1)).await.unwrap();
     reader.snapshot(&tenant()).await.unwrap();
     let path = Path::from(format!("tables/fake/_delta_log/{:020}.json", 1));
@@ -230,7 +233,8 @@ async fn standalone_queries_share_concurrent_load() {
     let fixture = fixture(FaultConfig { slow: 1.0, ..Default::default() });
     fixture.catalog().commit_flush(&tenant(), &flush("i", 1)).await.unwrap();
     let count_requests = async |queries: usize| {
-        let (standalone, tenant) = (fixture.catalog().into_standalone(CODEC), tenant());
+        let standalone = fixture.catalog().into_standalone(CODEC);
+        let tenant = tenant();
         let before = fixture.metrics.requests_total();
         let queries = futures::future::join_all((0..queries).map(|_| standalone.view_for_query(&tenant)));
         let (first, others) = tokio::join!(standalone.snapshot(&tenant), queries);
@@ -244,7 +248,8 @@ async fn standalone_queries_share_concurrent_load() {
 #[tokio::test(start_paused = true)]
 async fn standalone_queries_use_cached_snapshot() {
     let fixture = fixture(FaultConfig::default());
-    let (standalone, tool) = (fixture.catalog().into_standalone(CODEC), fixture.catalog());
+    let standalone = fixture.catalog().into_standalone(CODEC);
+    let tool = fixture.catalog();
     standalone.commit_flush(&tenant(), &flush("i", 1)).await.unwrap();
     let before = fixture.metrics.requests_total();
     assert_eq!(standalone.view_for_query(&tenant()).await.unwrap().version, 0);

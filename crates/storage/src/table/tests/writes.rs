@@ -15,7 +15,8 @@ use crate::store::instrumented::Operation;
 #[tokio::test]
 async fn first_flush_creates_table() {
     let fixture = fixture(FaultConfig::default());
-    let (writer, reader) = (fixture.catalog(), fixture.catalog());
+    let writer = fixture.catalog();
+    let reader = fixture.catalog();
     assert_eq!(*reader.snapshot(&tenant()).await.unwrap(), Snapshot::empty());
 
     let committed = writer.commit_flush(&tenant(), &flush("i-1", 5)).await.unwrap();
@@ -30,7 +31,8 @@ async fn first_flush_creates_table() {
 
     let seen = reader.snapshot(&tenant()).await.unwrap();
     assert_eq!(seen, committed.table.load_all().await.unwrap());
-    let (entry, new) = (seen.block(&block("i-1-5").path).unwrap(), block("i-1-5"));
+    let entry = seen.block(&block("i-1-5").path).unwrap();
+    let new = block("i-1-5");
     assert_eq!((&entry.summary, &entry.origin, entry.date), (&new.summary, &new.origin, DATE));
     assert_eq!(*fixture.catalog().snapshot(&tenant()).await.unwrap(), *seen);
 }
@@ -150,7 +152,8 @@ async fn exactly_one_concurrent_rewrite_succeeds() {
         let fixture = fixture(FaultConfig::default());
         let (a, base) = table_with_two_blocks(&fixture.store).await;
         let b = fixture.catalog();
-        let (x, y) = (rewrite(&base, &["i-1", "i-2"], &["x"]), rewrite(&base, &["i-1", "i-2"], &["y"]));
+        let x = rewrite(&base, &["i-1", "i-2"], &["x"]);
+        let y = rewrite(&base, &["i-1", "i-2"], &["y"]);
         let tenant = tenant();
         let (x, y) = tokio::join!(a.commit_rewrite(&tenant, &x), b.commit_rewrite(&tenant, &y));
         let winner = match (&x, &y) {

@@ -38,7 +38,9 @@ pub(in super::super) const TEXT: &[Function] = &[
     }),
     // As in Sprig, invalid input yields the error message as the result.
     Function::new("b32dec", 1, 1, &[Text], |_, a| {
-        let (mut out, mut bits, mut count) = (vec![], 0usize, 0);
+        let mut out = vec![];
+        let mut bits = 0usize;
+        let mut count = 0;
         for (index, byte) in a.text(0).trim_end_matches('=').bytes().enumerate() {
             let Some(digit) = memchr::memchr(byte, BASE32) else {
                 return text(format!("illegal base32 data at input byte {index}"));
@@ -73,11 +75,13 @@ const FIND_ALL: NativeFn = |call, a| {
 
 /// `regexSplit PATTERN TEXT COUNT`. As in Go, an empty match at either end of the text does not split it.
 const SPLIT: NativeFn = |call, a| {
-    let (input, count) = (a.bytes(1), usize::try_from(a.int(2)).unwrap_or(usize::MAX));
+    let input = a.bytes(1);
+    let count = usize::try_from(a.int(2)).unwrap_or(usize::MAX);
     let regex = compile_regex_for_haystack(call, a.text(0), input)?;
     let separators =
         regex.engine().find_iter(input).filter(|found| found.end() > 0 && found.start() < input.len());
-    let (mut parts, mut start) = (vec![], 0);
+    let mut parts = vec![];
+    let mut start = 0;
     for separator in separators.take(count.saturating_sub(1)) {
         parts.push(&input[start..separator.start()]);
         start = separator.end();
@@ -88,7 +92,9 @@ const SPLIT: NativeFn = |call, a| {
 
 /// Breaks `input` at spaces into lines of at most `width` bytes. A longer word is cut if `cut_words` is set.
 fn wrap(input: &str, width: i64, cut_words: bool) -> Vec<&str> {
-    let (width, mut rest, mut lines) = (usize::try_from(width).unwrap_or(0).max(1), input, vec![]);
+    let width = usize::try_from(width).unwrap_or(0).max(1);
+    let mut rest = input;
+    let mut lines = vec![];
     while rest.len() > width {
         if let Some(after) = rest.strip_prefix(' ') {
             rest = after;

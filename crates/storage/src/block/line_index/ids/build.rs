@@ -67,7 +67,8 @@ impl PageAnchors {
     /// The sampled blobs are subtracted from `blob_budget`, which is in bytes.
     pub(super) fn extract(&mut self, page: &PageText<'_>, sampling: Sampling, blob_budget: &mut usize) -> u8 {
         self.hashes.clear();
-        let (mut max_short_len, mut flags) = (0, if has_escapes(page.lines) { HAS_ESCAPES } else { 0 });
+        let mut max_short_len = 0;
+        let mut flags = if has_escapes(page.lines) { HAS_ESCAPES } else { 0 };
         self.metadata_masks.fill(page.metadata, &[]);
         for (text, masks) in [(page.lines, page.masks), (page.metadata, &self.metadata_masks)] {
             masks.for_each_id(|start, end| {
@@ -119,7 +120,8 @@ impl IndexBuilder for IdFilterBuilder {
             if overlap.is_empty() {
                 continue;
             }
-            let (buckets, rice_bits) = (window.buckets, window.rice_bits);
+            let buckets = window.buckets;
+            let rice_bits = window.rice_bits;
             let can_extend = |c: &CopiedWindow| {
                 overlap.start > window.pages.start
                     && (c.buckets, c.rice_bits) == (buckets, rice_bits)
@@ -134,14 +136,16 @@ impl IndexBuilder for IdFilterBuilder {
                 rice_bits,
                 postings: vec![],
             });
-            let (window_pages, per_slice) = (window.pages.len(), buckets_per_slice(window.pages.len()));
+            let window_pages = window.pages.len();
+            let per_slice = buckets_per_slice(window.pages.len());
             let source_pages = overlap.start - window.pages.start..overlap.end - window.pages.start;
             for slice in 0..window.slice_count() {
                 let bytes = filter
                     .slice(window, slice, &source.data)
                     .ok_or_else(|| corrupt("ids", "invalid slice"))?;
                 for_each_posting(bytes, rice_bits, |posting| {
-                    let (bucket, page) = (posting / window_pages as u32, posting as usize % window_pages);
+                    let bucket = posting / window_pages as u32;
+                    let page = posting as usize % window_pages;
                     if source_pages.contains(&page) {
                         let page = copied.pages + page - source_pages.start;
                         copied.postings.push((slice as u32 * per_slice + bucket, page as u16));
@@ -198,7 +202,8 @@ impl IdFilterBuilder {
             postings.sort();
             self.write_window(pages, buckets, rice_bits, postings.into_iter());
         }
-        let (keys, page_ends) = (std::mem::take(&mut self.keys), std::mem::take(&mut self.page_ends));
+        let keys = std::mem::take(&mut self.keys);
+        let page_ends = std::mem::take(&mut self.page_ends);
         if page_ends.is_empty() {
             return;
         }
@@ -209,7 +214,8 @@ impl IdFilterBuilder {
         for i in 1..starts.len() {
             starts[i] += starts[i - 1];
         }
-        let (mut pages, mut first) = (vec![0u16; keys.len()], 0);
+        let mut pages = vec![0u16; keys.len()];
+        let mut first = 0;
         for (page, end) in page_ends.iter().enumerate() {
             for key in &keys[first..*end as usize] {
                 let position = &mut starts[bucket_index(*key, buckets) as usize];
@@ -244,7 +250,8 @@ impl IdFilterBuilder {
     ) {
         let window_start = self.slices.len();
         let per_slice = buckets_per_slice(pages);
-        let (mut slice, mut next) = (0, 0);
+        let mut slice = 0;
+        let mut next = 0;
         let mut out = BitWriter::default();
         let mut slice_start = window_start;
         let mut finish_slice = |out: &mut BitWriter, slices: &mut Vec<u8>| {

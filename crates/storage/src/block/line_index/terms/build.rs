@@ -147,7 +147,8 @@ impl IndexBuilder for TermIndexBuilder {
 
     fn copy_pages(&mut self, source: &LoadedPart, pages: Range<usize>) -> Result<()> {
         let source: &TermIndex = source.downcast()?;
-        let (old_start, new_start) = (pages.start, self.pages);
+        let old_start = pages.start;
+        let new_start = self.pages;
         let remap = |page: usize| page - old_start + new_start;
         for (state, overflow) in self.classes.iter_mut().zip(&source.overflow) {
             pages
@@ -174,8 +175,10 @@ impl IndexBuilder for TermIndexBuilder {
     }
 
     fn finish(self: Box<Self>) -> Result<(Vec<u8>, Vec<u8>)> {
-        let (mut pages, mut dictionary, mut lengths, mut postings) =
-            (vec![], vec![SEPARATOR], vec![], vec![]);
+        let mut pages = vec![];
+        let mut dictionary = vec![SEPARATOR];
+        let mut lengths = vec![];
+        let mut postings = vec![];
         put_varint(&mut pages, self.pages as u64);
         self.classes.iter().for_each(|state| state.overflow.write_bitmap(self.pages.div_ceil(8), &mut pages));
         // A counting sort groups the pages by term. It leaves `ends[id]` at the end of that term's pages.
@@ -192,8 +195,9 @@ impl IndexBuilder for TermIndexBuilder {
         for (term, id) in self.dictionary.sorted() {
             dictionary.extend_from_slice(term);
             dictionary.push(SEPARATOR);
-            let (start, first, mut next_page) =
-                (postings.len(), id.checked_sub(1).map_or(0, |id| ends[id as usize]), 0);
+            let start = postings.len();
+            let first = id.checked_sub(1).map_or(0, |id| ends[id as usize]);
+            let mut next_page = 0;
             for page in &term_pages[first..ends[id as usize]] {
                 // A new term may have been staged twice for a page.
                 if let Some(gap) = page.checked_sub(next_page) {

@@ -43,7 +43,8 @@ impl RemovalSpec {
         Box::new(move |l, first, last| {
             assert!(first <= last);
             let stream = (0..8).find(|n| labels(*n).as_ref() == l).unwrap();
-            let (cutoff, needle) = (spec.cutoff, spec.needle);
+            let cutoff = spec.cutoff;
+            let needle = spec.needle;
             match stream {
                 s if s == spec.dropped_stream => Verdict::Drop,
                 s if s == spec.truncated_stream && last < cutoff => Verdict::Keep,
@@ -249,7 +250,8 @@ fn requires_all_line_indexes() {
     assert!(!can_purge(&file, 10), "line indexes are too large to load");
     for kind in LINE_INDEXES {
         // Changing the index's name in the footer makes the block appear not to have it.
-        let (mut renamed, entry) = (file.to_vec(), format!("{}:{}:", kind.header.name, kind.header.version));
+        let mut renamed = file.to_vec();
+        let entry = format!("{}:{}:", kind.header.name, kind.header.version);
         renamed[memchr::memmem::rfind(&file, entry.as_bytes()).unwrap()] = b'x';
         assert!(!can_purge(&renamed.into(), u64::MAX), "{entry}");
     }
