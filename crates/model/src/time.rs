@@ -1,6 +1,7 @@
 //! Timestamps and time ranges.
 
 use std::ops::Range;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
@@ -93,4 +94,46 @@ pub enum Direction {
 /// Returns the UTC day of `t`, in days since the Unix epoch. This is the table partition key.
 pub fn epoch_day(t: Timestamp) -> i32 {
     t.div_euclid(DAY) as i32
+}
+
+/// Returns `duration` in nanoseconds, saturating at about 292 years.
+#[inline]
+pub const fn nanos(duration: Duration) -> i64 {
+    let nanos = duration.as_nanos();
+    if nanos > i64::MAX as u128 { i64::MAX } else { nanos as i64 }
+}
+
+/// Returns the duration of `nanos` nanoseconds. A negative number yields zero.
+#[inline]
+pub const fn duration(nanos: i64) -> Duration {
+    if nanos < 0 { Duration::ZERO } else { Duration::from_nanos(nanos as u64) }
+}
+
+/// Saturating arithmetic between a [`Timestamp`] and a [`Duration`].
+pub trait TimestampExt {
+    /// Returns the time that is `duration` later.
+    fn plus(self, duration: Duration) -> Timestamp;
+
+    /// Returns the time that is `duration` earlier.
+    fn minus(self, duration: Duration) -> Timestamp;
+
+    /// Returns the time that has passed since `earlier`, or zero if that is in fact later.
+    fn since(self, earlier: Timestamp) -> Duration;
+}
+
+impl TimestampExt for Timestamp {
+    #[inline]
+    fn plus(self, duration: Duration) -> Timestamp {
+        self.saturating_add(nanos(duration))
+    }
+
+    #[inline]
+    fn minus(self, duration: Duration) -> Timestamp {
+        self.saturating_sub(nanos(duration))
+    }
+
+    #[inline]
+    fn since(self, earlier: Timestamp) -> Duration {
+        duration(self.saturating_sub(earlier))
+    }
 }
