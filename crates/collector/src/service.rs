@@ -101,7 +101,8 @@ impl ServicePlan {
             if let Some((name, hint)) = scrape.unsupported().next() {
                 return Err(error(format!("{name} is not supported; {hint}")));
             }
-            let relabeling = Relabeling::compile(&scrape.relabel_configs).map_err(error)?;
+            let relabeling =
+                Relabeling::compile(&scrape.relabel_configs).map_err(|e| error(e.to_string()))?;
             let names = NameInterner::default();
             let stages = &scrape.pipeline_stages;
             let pipeline = Pipeline::compile(stages, &names, metrics, options.inspect).map_err(error)?;

@@ -10,6 +10,31 @@ use skald_regex::{Mode, Regex};
 /// The mutable label set that rules operate on, including `__`-prefixed labels.
 pub type TargetLabels = BTreeMap<String, String>;
 
+/// An invalid rule. The messages follow Prometheus.
+#[derive(Debug, thiserror::Error)]
+pub enum RelabelError {
+    /// `action` is not the name of an action.
+    #[error("unknown relabel action {0:?}")]
+    UnknownAction(String),
+    /// `regex` does not compile.
+    #[error("{0}")]
+    InvalidRegex(String),
+    /// The named action requires `target_label`, which is empty.
+    #[error("relabel configuration for {0} action requires 'target_label' value")]
+    MissingTargetLabel(&'static str),
+    /// `target_label` is not a valid label name.
+    #[error("{label:?} is invalid 'target_label' for {action} action")]
+    InvalidTargetLabel {
+        /// The configured label.
+        label: String,
+        /// The name of the action.
+        action: &'static str,
+    },
+    /// The `hashmod` action has no `modulus`.
+    #[error("relabel configuration for hashmod requires non-zero modulus")]
+    ZeroModulus,
+}
+
 /// One rule, in the format of Prometheus' `relabel_config`.
 #[derive(Clone, Debug, PartialEq, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
@@ -60,6 +85,20 @@ enum Action {
     Uppercase,
 }
 
+impl Action {
+    fn needs_target_label(self) -> bool {
+        matches!(
+            self,
+            Self::Replace
+                | Self::HashMod
+                | Self::Lowercase
+                | Self::Uppercase
+                | Self::KeepEqual
+                | Self::DropEqual
+        )
+    }
+}
+
 const ACTIONS: [(&str, Action); 11] = [
     ("replace", Action::Replace),
     ("keep", Action::Keep),
@@ -90,7 +129,7 @@ impl Relabeling {
     ///
     /// # Errors
     /// Fails on an unknown action, an invalid regex, or a missing or invalid field that an action requires.
-    pub fn compile(configs: &[RelabelConfig]) -> Result<Self, String> {
+    pub fn compile(configs: &[RelabelConfig]) -> Result<Self, RelabelError> {
         configs.iter().map(Rule::compile).collect::<Result<_, _>>().map(Self)
     }
 
@@ -106,70 +145,78 @@ impl Relabeling {
 }
 
 impl Rule {
-    fn compile(config: &RelabelConfig) -> Result<Self, String> {
+    fn compile(config: &RelabelConfig) -> Result<Self, RelabelError> {
         let action_name = config.action.to_lowercase();
         let (name, action) = ACTIONS
             .into_iter()
             .find(|(name, _)| *name == action_name)
-            .ok_or_else(|| format!("unknown relabel action {:?}", config.action))?;
-        let regex = Regex::new(&config.regex, Mode::Anchored)?;
-        let target = &config.target_label;
-        let needs_target = matches!(
-            action,
-            Action::Replace
-                | Action::HashMod
-                | Action::Lowercase
-                | Action::Uppercase
-                | Action::KeepEqual
-                | Action::DropEqual
-        );
-        if needs_target && target.is_empty() {
-            return Err(format!("relabel configuration for {name} action requires 'target_label' value"));
-        }
-        if needs_target && action != Action::Replace && !is_label_name(target) {
-            return Err(format!("{target:?} is invalid 'target_label' for {name} action"));
+            .ok_or_else(|| RelabelError::UnknownAction(config.action.clone()))?;
+        let regex = Regex::new(&config.regex, Mode::Anchored)
+            .map_err(|e| RelabelError::InvalidRegex(e.to_string()))?;
+
+        if action.needs_target_label() {
+            let target = &config.target_label;
+            if target.is_empty() {
+                return Err(RelabelError::MissingTargetLabel(name));
+            }
+            // The target of `replace` is a template, which is checked after its expansion.
+            if action != Action::Replace && !is_label_name(target) {
+                return Err(RelabelError::InvalidTargetLabel { label: target.clone(), action: name });
+            }
         }
         if action == Action::HashMod && config.modulus == 0 {
-            return Err("relabel configuration for hashmod requires non-zero modulus".into());
+            return Err(RelabelError::ZeroModulus);
         }
+
         Ok(Self { config: config.clone(), action, regex })
     }
 
     fn apply(&self, labels: &mut TargetLabels) -> bool {
         let config = &self.config;
-        let value = |name: &String| labels.get(name).map_or("", String::as_str);
-        let source = config.source_labels.iter().map(value).collect::<Vec<_>>().join(&config.separator);
-        let matches = || self.regex.is_match(source.as_bytes());
+        let target = &config.target_label;
+        let values: Vec<_> = config.source_labels.iter().map(|name| get(labels, name)).collect();
+        let source = values.join(&config.separator);
+
         match self.action {
-            Action::Keep => return matches(),
-            Action::Drop => return !matches(),
-            Action::KeepEqual => return source == value(&config.target_label),
-            Action::DropEqual => return source != value(&config.target_label),
-            Action::Replace => {
-                let Some(name) = self.expand(&config.target_label, &source) else { return true };
-                if is_label_name(&name) {
-                    set(labels, name, self.expand(&config.replacement, &source).unwrap_or_default());
-                }
-            }
-            Action::HashMod => {
-                let hash = Md5::digest(source.as_bytes());
-                let last: [u8; 8] = hash[8..].try_into().expect("an MD5 hash has 16 bytes");
-                let value = u64::from_be_bytes(last) % config.modulus;
-                set(labels, config.target_label.clone(), value.to_string());
-            }
-            Action::Lowercase => set(labels, config.target_label.clone(), source.to_lowercase()),
-            Action::Uppercase => set(labels, config.target_label.clone(), source.to_uppercase()),
-            Action::LabelMap => {
-                let mapped = |(name, value): (&String, &String)| {
-                    self.expand(&config.replacement, name).map(|name| (name, value.clone()))
-                };
-                let new: Vec<_> = labels.iter().filter_map(mapped).collect();
-                new.into_iter().for_each(|(name, value)| set(labels, name, value));
-            }
-            Action::LabelDrop => labels.retain(|name, _| !self.regex.is_match(name.as_bytes())),
-            Action::LabelKeep => labels.retain(|name, _| self.regex.is_match(name.as_bytes())),
+            Action::Keep => return self.matches(&source),
+            Action::Drop => return !self.matches(&source),
+            Action::KeepEqual => return source == get(labels, target),
+            Action::DropEqual => return source != get(labels, target),
+            Action::Replace => self.replace(labels, &source),
+            Action::HashMod => set(labels, target.clone(), (hash(&source) % config.modulus).to_string()),
+            Action::Lowercase => set(labels, target.clone(), source.to_lowercase()),
+            Action::Uppercase => set(labels, target.clone(), source.to_uppercase()),
+            Action::LabelMap => self.map_names(labels),
+            Action::LabelDrop => labels.retain(|name, _| !self.matches(name)),
+            Action::LabelKeep => labels.retain(|name, _| self.matches(name)),
         }
         true
+    }
+
+    fn replace(&self, labels: &mut TargetLabels, source: &str) {
+        let Some(name) = self.expand(&self.config.target_label, source) else { return };
+        if is_label_name(&name) {
+            let value = self.expand(&self.config.replacement, source).unwrap_or_default();
+            set(labels, name, value);
+        }
+    }
+
+    /// Copies each label whose name matches to the name that the replacement expands to.
+    fn map_names(&self, labels: &mut TargetLabels) {
+        let mut copies = Vec::new();
+        for (name, value) in labels.iter() {
+            if let Some(new_name) = self.expand(&self.config.replacement, name) {
+                copies.push((new_name, value.clone()));
+            }
+        }
+
+        for (name, value) in copies {
+            set(labels, name, value);
+        }
+    }
+
+    fn matches(&self, text: &str) -> bool {
+        self.regex.is_match(text.as_bytes())
     }
 
     /// Expands `template` with the groups captured from `text`. Returns `None` if the regex does not match.
@@ -180,10 +227,22 @@ impl Rule {
         if !captures.is_match() {
             return None;
         }
+
         let mut out = Vec::new();
         self.regex.expand(template, text.as_bytes(), &captures, &mut out);
         Some(String::from_utf8_lossy(&out).into_owned())
     }
+}
+
+/// Returns the last 8 bytes of the MD5 digest, so that `hashmod` shards as in Prometheus.
+fn hash(text: &str) -> u64 {
+    let digest = Md5::digest(text.as_bytes());
+    u64::from_be_bytes(digest[8..].try_into().expect("an MD5 hash has 16 bytes"))
+}
+
+/// Returns the value of a label. A missing label is empty.
+fn get<'l>(labels: &'l TargetLabels, name: &str) -> &'l str {
+    labels.get(name).map_or("", String::as_str)
 }
 
 /// Sets a label, or removes it if `value` is empty.

@@ -106,7 +106,8 @@ impl Config {
             return Err("ruler.max_concurrent and ruler.memory_budget must be greater than 0".into());
         }
         let AlertmanagerConfig { alert_relabel_configs, alertmanager_url, .. } = &self.alertmanager;
-        Relabeling::compile(alert_relabel_configs).map_err(|e| invalid("alert_relabel_configs", &e))?;
+        Relabeling::compile(alert_relabel_configs)
+            .map_err(|e| invalid("alert_relabel_configs", &e.to_string()))?;
         for url in alertmanager_url.split_list() {
             parse_url("ruler.alertmanager_url", &url)?;
         }
@@ -114,7 +115,7 @@ impl Config {
             let key = format!("remote_write.clients.{name}");
             parse_url(&format!("ruler.{key}.url"), &client.url)?;
             Relabeling::compile(&client.write_relabel_configs)
-                .map_err(|e| invalid(&format!("{key}.write_relabel_configs"), &e))?;
+                .map_err(|e| invalid(&format!("{key}.write_relabel_configs"), &e.to_string()))?;
         }
         Ok(())
     }

@@ -180,7 +180,7 @@ impl Notifier {
 
     fn start_tenant(&self, tenant: &TenantId, config: AlertmanagerConfig) -> TenantNotifier {
         let relabeling = Relabeling::compile(&config.alert_relabel_configs).unwrap_or_else(|error| {
-            tracing::error!(%tenant, error, "ignoring invalid alert_relabel_configs");
+            tracing::error!(%tenant, %error, "ignoring invalid alert_relabel_configs");
             Relabeling::default()
         });
         let stop = CancellationToken::new();

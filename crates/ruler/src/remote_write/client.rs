@@ -88,7 +88,8 @@ impl WriteClient {
             HttpClient::from_settings(headers, &config.tls_config, &config.proxy_url, config.remote_timeout)?;
         let relabeling = (!config.write_relabel_configs.is_empty())
             .then(|| Relabeling::compile(&config.write_relabel_configs))
-            .transpose()?;
+            .transpose()
+            .map_err(|e| e.to_string())?;
         let display_name = if config.name.is_empty() { name } else { &config.name };
         let remote_name = format!("{tenant}-rw-{display_name}");
         let redacted_url = SecretUrl::new(url.as_str()).to_string();
