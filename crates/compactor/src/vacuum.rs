@@ -101,7 +101,7 @@ pub async fn load_state(catalog: &Catalog, tenant: &TenantId) -> Result<VacuumSt
         .map_err(|e| store_error("read the vacuum state", tenant, &e))?;
     let Some(file) = file else { return Ok(VacuumState::default()) };
     Ok(checksum::from_json(&file, 0).unwrap_or_else(|error| {
-        tracing::warn!(%tenant, %path, error, "corrupt vacuum state, resetting it");
+        tracing::warn!(%tenant, %path, error = error.to_string(), "corrupt vacuum state, resetting it");
         VacuumState::default()
     }))
 }

@@ -16,7 +16,7 @@ use skald_storage::block::format::ROLLUP;
 use skald_storage::block::{
     self, BlockMeta, BlockOptions, FetchedBytes, IndexLocation, LoadedIndex, Rollup, Section,
 };
-use skald_storage::cache::{ByteCache, CacheMetrics, Weigh};
+use skald_storage::cache::{ByteCache, CacheMetrics, Lookup, Weigh};
 pub(crate) use skald_storage::reader::ReadPages as Pages;
 use skald_storage::table::Catalog;
 
@@ -183,7 +183,7 @@ impl BlockLoader {
         stats: &mut QueryStats,
     ) -> Result<Option<Arc<T>>> {
         let loaded = self.cache.get_or_spawn_load((tenant.clone(), block.path.clone(), name), load).await;
-        let (section, is_hit) =
+        let Lookup { value: section, is_hit } =
             loaded.map_err(|e| Error::internal(format!("failed to open block {}: {e}", block.path)))?;
         stats.section_cache.record(is_hit);
         stats.compressed_bytes += if is_hit { 0 } else { length };

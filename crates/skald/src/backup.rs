@@ -358,7 +358,9 @@ impl TableCopy<'_> {
         let report = self.source.mirror(&tenant, self.target, self.mode, self.shrinkage, progress).await;
         bar.finish_and_clear();
         let report = report?;
-        report.failed.iter().for_each(|(path, reason)| println!("error: {tenant}/{path}: {reason}"));
+        for file in &report.failed {
+            println!("error: {tenant}/{}: {}", file.path, file.reason);
+        }
         *failures += report.failed.len();
         let blocks = &report.snapshot.blocks;
         println!(

@@ -32,7 +32,7 @@ pub(crate) struct TableVersion {
 impl TableVersion {
     /// Reads the version of a tenant's table. Returns `None` if the tenant has no table.
     pub(crate) async fn read(catalog: &Catalog, tenant: &TenantId) -> table::Result<Option<Self>> {
-        let (id, version) = catalog.identify(tenant).await?;
+        let table::TableIdentity { id, version } = catalog.identify(tenant).await?;
         Ok((version != NO_VERSION).then(|| Self { tenant: tenant.clone(), id, version }))
     }
 

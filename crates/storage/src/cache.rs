@@ -45,16 +45,16 @@ impl CacheMetrics {
     /// # Errors
     /// Fails if the metrics are already registered.
     pub fn new(registry: &Registry) -> prometheus::Result<Self> {
-        let r = MetricFactory(registry);
+        let factory = MetricFactory(registry);
         let label = &["name"];
         Ok(Self {
-            fetched_keys: r.counter_vec(
+            fetched_keys: factory.counter_vec(
                 "loki_cache_fetched_keys",
                 "Total count of keys requested from cache.",
                 label,
             )?,
-            hits: r.counter_vec("loki_cache_hits", "Total count of keys found in cache.", label)?,
-            bytes: r.gauge_vec("skald_cache_bytes", "Current size of the cache in bytes.", label)?,
+            hits: factory.counter_vec("loki_cache_hits", "Total count of keys found in cache.", label)?,
+            bytes: factory.gauge_vec("skald_cache_bytes", "Current size of the cache in bytes.", label)?,
         })
     }
 
@@ -74,6 +74,15 @@ pub(crate) struct CacheInstruments {
     pub(crate) fetched: IntCounter,
     pub(crate) hits: IntCounter,
     pub(crate) bytes: IntGauge,
+}
+
+/// The result of [`ByteCache::get_or_spawn_load`].
+#[derive(Debug, PartialEq, Eq)]
+pub struct Lookup<V, E> {
+    /// The value, or the error of its load.
+    pub value: Result<V, Arc<E>>,
+    /// Whether the value was cached.
+    pub is_hit: bool,
 }
 
 /// A cache bounded by total size in bytes, with TinyLFU admission and LRU eviction. Clones share the entries.
@@ -122,32 +131,32 @@ where
         E: Send + Sync + 'static,
     {
         self.instruments.fetched.inc();
-        let loaded = AtomicBool::new(false);
-        let observed = async {
-            loaded.store(true, Ordering::Relaxed);
+
+        let has_loaded = AtomicBool::new(false);
+        let observed_load = async {
+            has_loaded.store(true, Ordering::Relaxed);
             load.await
         };
-        let value = self.cache.try_get_with(key, observed).await;
-        match (&value, loaded.into_inner()) {
-            (Ok(_), false) => self.instruments.hits.inc(),
-            (Ok(_), true) => self.instruments.bytes.set(self.cache.weighted_size() as i64),
-            (Err(_), _) => {}
+        let value = self.cache.try_get_with(key, observed_load).await?;
+
+        if has_loaded.into_inner() {
+            self.instruments.bytes.set(self.cache.weighted_size() as i64);
+        } else {
+            self.instruments.hits.inc();
         }
-        value
+        Ok(value)
     }
 
     /// Like [`get_or_load`](Self::get_or_load), but runs the load in its own task. Other callers waiting for
     /// the same key therefore make progress even if this future is not polled.
     ///
-    /// Also returns whether the value was cached.
-    ///
     /// # Errors
-    /// The outer error means that the load panicked.
+    /// Fails if the load panicked.
     pub async fn get_or_spawn_load<E>(
         &self,
         key: K,
         load: impl Future<Output = Result<V, E>> + Send + 'static,
-    ) -> Result<(Result<V, Arc<E>>, bool), JoinError>
+    ) -> Result<Lookup<V, E>, JoinError>
     where
         K: Clone,
         E: Send + Sync + 'static,
@@ -155,10 +164,12 @@ where
         if let Some(value) = self.cache.get(&key).await {
             self.instruments.fetched.inc();
             self.instruments.hits.inc();
-            return Ok((Ok(value), true));
+            return Ok(Lookup { value: Ok(value), is_hit: true });
         }
+
         let cache = self.clone();
-        run_in_task(async move { (cache.get_or_load(key, load).await, false) }).await
+        let value = run_in_task(async move { cache.get_or_load(key, load).await }).await?;
+        Ok(Lookup { value, is_hit: false })
     }
 
     /// Caches `value` under `key`.
@@ -244,8 +255,11 @@ mod tests {
         let mut first = Box::pin(cache.get_or_spawn_load(1, load()));
         assert!(futures::poll!(&mut first).is_pending());
         assert_eq!(cache.get_or_load(1, load()).await.as_deref(), Ok(&b"x"[..]), "joins the first load");
-        assert_eq!(first.await.unwrap(), (Ok(Bytes::from_static(b"x")), false));
-        assert_eq!(cache.get_or_spawn_load(1, load()).await.unwrap(), (Ok(Bytes::from_static(b"x")), true));
+        assert_eq!(first.await.unwrap(), Lookup { value: Ok(Bytes::from_static(b"x")), is_hit: false });
+        assert_eq!(
+            cache.get_or_spawn_load(1, load()).await.unwrap(),
+            Lookup { value: Ok(Bytes::from_static(b"x")), is_hit: true }
+        );
         assert_eq!((cache.instruments.fetched.get(), cache.instruments.hits.get()), (3, 2));
     }
 }

@@ -41,8 +41,17 @@ pub struct BucketReadConfig {
     pub memory_bytes: u64,
     /// Pages are evicted from memory after this long without a read.
     pub max_idle: Duration,
-    /// Directory and capacity in bytes of the disk cache; `None` disables it.
-    pub disk: Option<(PathBuf, u64)>,
+    /// The disk cache; `None` disables it.
+    pub disk: Option<DiskCacheOptions>,
+}
+
+/// The location and size of the disk cache.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct DiskCacheOptions {
+    /// The directory of the cache files.
+    pub directory: PathBuf,
+    /// The capacity in bytes.
+    pub max_bytes: u64,
 }
 
 /// Reads pages and footers of blocks. Clones share the caches.
@@ -107,7 +116,7 @@ impl BlockReader {
         let memory =
             (memory_bytes > 0).then(|| ByteCache::with_max_idle("page", memory_bytes, max_idle, metrics));
         let disk = match disk {
-            Some((dir, max_bytes)) => DiskCache::open(dir, max_bytes, metrics).await.map(Arc::new),
+            Some(disk) => DiskCache::open(disk.directory, disk.max_bytes, metrics).await.map(Arc::new),
             None => None,
         };
         // The zero byte separates the store name from the path.

@@ -19,7 +19,9 @@ mod tests;
 
 use std::ops::Range;
 use std::sync::Arc;
+use std::time::Duration;
 
+use skald_model::time::nanos;
 use skald_model::{TenantId, TimeRange};
 use skald_runtime::BlockingThread;
 
@@ -58,8 +60,8 @@ pub struct RewriteOptions {
     pub memory_bytes: u64,
     /// Rows outside this time range are dropped.
     pub range: TimeRange,
-    /// Slice length in nanoseconds; 0 means one slice per day. No output block crosses a slice boundary.
-    pub slice: i64,
+    /// The length of a slice; zero means one slice per day. No output block crosses a slice boundary.
+    pub slice: Duration,
     /// Compaction level of the output blocks.
     pub level: u8,
     /// The run ID and the position in that run of the block that the output replaces; see [`BlockOrigin`].
@@ -114,7 +116,7 @@ impl RewriteOptions {
             target_bytes: u64::MAX / 2,
             memory_bytes,
             range: TimeRange::ALL,
-            slice: 0,
+            slice: Duration::ZERO,
             level: block.origin.level,
             run_position: Some((block.origin.run, block.origin.part)),
             keep_pushes_since: i64::MIN,
@@ -223,7 +225,7 @@ struct Rewrite<'a> {
 impl Rewrite<'_> {
     async fn run(&mut self, runs: &[Vec<Arc<BlockEntry>>]) -> Result<()> {
         let pushes = self.inherited_pushes(runs).await?;
-        for slice in slices(self.date, self.options.slice) {
+        for slice in slices(self.date, nanos(self.options.slice)) {
             let range = slice.intersect(&self.options.range);
             if range.is_empty() {
                 continue;

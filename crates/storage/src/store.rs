@@ -26,7 +26,7 @@ pub(crate) use objects::put_object_with;
 pub use objects::{delete_if_exists, put_object, read_if_exists, read_range_if_exists};
 pub use open::{open, open_when_usable};
 pub(crate) use space::use_reserve;
-pub use space::{disk_space, is_nearly_full};
+pub use space::{DiskSpace, disk_space, is_nearly_full};
 
 #[cfg(test)]
 mod tests;

@@ -60,7 +60,7 @@ pub use delete_lists::DeleteListCodec;
 pub use error::{Error, Result};
 pub use files::DataFile;
 pub use metrics::ObjectKind;
-pub use mirror::{MirrorMode, MirrorReport, Shrinkage};
+pub use mirror::{MirrorMode, MirrorReport, Shrinkage, TableIdentity};
 pub(crate) use paths::parse_date;
 pub use paths::{block_path, format_date, partition_date};
 pub use repair::{QUARANTINE_DIR, RepairOptions};
@@ -68,7 +68,7 @@ pub use snapshot::{ARCHIVE_APP_ID, INGESTER_APP_PREFIX, NO_VERSION, Snapshot, Ta
 pub use state::{DaySummary, TableState};
 pub use tenant::{MaintenanceReport, Tombstones};
 pub use upload::BlockUpload;
-pub use verify::VerifyDepth;
+pub use verify::{UnreadableFile, VerifyDepth};
 pub use view::{DayBlocks, TableView};
 
 #[cfg(test)]

@@ -274,7 +274,7 @@ impl Compactor {
             target_bytes: job.target_bytes,
             memory_bytes: self.rewrite_memory_bytes(),
             range: TimeRange::ALL,
-            slice: job.slice_nanos,
+            slice: skald_model::time::duration(job.slice_nanos),
             level: job.level,
             run_position: None,
             keep_pushes_since: self

@@ -249,7 +249,7 @@ pub(crate) fn rewrite_options() -> RewriteOptions {
         target_bytes: 1 << 30,
         memory_bytes: 256 << 20,
         range: TimeRange::ALL,
-        slice: 0,
+        slice: std::time::Duration::ZERO,
         level: 1,
         run_position: None,
         keep_pushes_since: i64::MIN,

@@ -129,7 +129,7 @@ impl Generator {
                     block: self.block_options(),
                     fields: self.fields(),
                     target_bytes: self.pick(&[20_000, 1 << 30]),
-                    slice,
+                    slice: skald_model::time::duration(slice),
                     ..rewrite_options()
                 };
                 table.compact(self.rng.usize(1..=table.runs.len()), &options).await;

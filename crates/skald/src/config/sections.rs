@@ -8,7 +8,7 @@ use skald_model::QueryBounds;
 use skald_rpc::memory::QueryMemoryConfig;
 use skald_runtime::telemetry::Format;
 use skald_runtime::tls::{ClientTlsConfig, MinVersion, ServerTlsConfig, TlsPolicy};
-use skald_storage::reader::BucketReadConfig;
+use skald_storage::reader::{BucketReadConfig, DiskCacheOptions};
 use skald_storage::store::{AzureConfig, FilesystemConfig, GcsConfig, HedgingConfig, S3Config, StoreConfig};
 
 /// The `server` section.
@@ -695,7 +695,9 @@ impl ChunkCacheSection {
             max_requests: storage.max_parallel_get_chunk,
             memory_bytes: if memory.enabled { memory.max_size_mb.saturating_mul(1 << 20) } else { 0 },
             max_idle: memory.ttl,
-            disk: disk.enabled.then(|| (disk.directory.clone(), disk.max_size)),
+            disk: disk
+                .enabled
+                .then(|| DiskCacheOptions { directory: disk.directory.clone(), max_bytes: disk.max_size }),
         }
     }
 }

@@ -148,10 +148,10 @@ fn print_report(tenant: &TenantId, report: &CheckReport, mode: Mode) {
         };
         print_problem(&corrupt.block.path, &corrupt.reason, &remedy);
     }
-    for (path, reason) in &report.unreadable {
+    for file in &report.unreadable {
         let remedy =
             format!("move the file to {QUARANTINE_DIR}. LOST: its entries, unless other blocks contain them");
-        print_problem(path, &format!("unreferenced and unreadable: {reason}"), &remedy);
+        print_problem(&file.path, &format!("unreferenced and unreadable: {}", file.reason), &remedy);
     }
     let blocks = &report.snapshot().blocks;
     println!(

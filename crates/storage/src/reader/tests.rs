@@ -49,7 +49,10 @@ impl Fixture {
             max_requests: 3,
             memory_bytes,
             max_idle: Duration::from_secs(60),
-            disk: (disk_bytes > 0).then(|| (self.directory.path().join("cache"), disk_bytes)),
+            disk: (disk_bytes > 0).then(|| DiskCacheOptions {
+                directory: self.directory.path().join("cache"),
+                max_bytes: disk_bytes,
+            }),
         };
         let metrics = CacheMetrics::new(&Registry::new()).unwrap();
         BlockReader::for_bucket(self.store.clone(), config, &metrics).await

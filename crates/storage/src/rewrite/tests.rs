@@ -116,7 +116,7 @@ fn options() -> RewriteOptions {
         target_bytes: 1 << 20,
         memory_bytes: 32 << 20,
         range: TimeRange::ALL,
-        slice: 4 * HOUR,
+        slice: skald_model::time::duration(4 * HOUR),
         level: 1,
         run_position: None,
         keep_pushes_since: i64::MIN,

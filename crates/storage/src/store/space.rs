@@ -21,10 +21,21 @@ const LOW_SPACE_BYTES: u64 = 2 << 30;
 /// Released in addition to a write's size, for directory entries and the first WAL segment file.
 const SLACK_BYTES: u64 = 64 << 10;
 const NEARLY_FULL_BYTES: u64 = 1 << 30;
+/// The reserve does not grow below this much free space, or a tenth of the disk if that is less.
+const MIN_FREE_BYTES: u64 = 16 << 20;
+
+/// The capacity of a disk.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct DiskSpace {
+    /// The bytes that are available to this process.
+    pub free_bytes: u64,
+    /// The size of the disk in bytes.
+    pub total_bytes: u64,
+}
 
 /// Returns `true` if free space on the disk of `directory` is below both 10% and 1 GiB.
 pub fn is_nearly_full(directory: &Path) -> bool {
-    disk_space(directory).is_ok_and(|(free, total)| free < (total / 10).min(NEARLY_FULL_BYTES))
+    disk_space(directory).is_ok_and(|disk| disk.free_bytes < (disk.total_bytes / 10).min(NEARLY_FULL_BYTES))
 }
 
 /// Marks an upload that may borrow from the reserve.
@@ -54,28 +65,33 @@ impl Reserve {
 
     /// Grows the reserve toward its full size once free space is below [`LOW_SPACE_BYTES`].
     ///
-    /// Each call takes at most half of the free space. It takes nothing if less than 16 MiB is free (or a
-    /// tenth of the disk, if that is smaller), so that ordinary writes still have room.
+    /// Each call takes at most half of the free space, and nothing below [`MIN_FREE_BYTES`], so that ordinary
+    /// writes still have room.
     pub(super) fn fill(&self) -> io::Result<()> {
         let _lent = self.lent.lock();
-        let (free, total) = disk_space(&self.root)?;
-        if free >= LOW_SPACE_BYTES || free < (total / 10).min(16 << 20) {
+        let DiskSpace { free_bytes, total_bytes } = disk_space(&self.root)?;
+        if free_bytes >= LOW_SPACE_BYTES || free_bytes < (total_bytes / 10).min(MIN_FREE_BYTES) {
             return Ok(());
         }
+
         let file = self.open()?;
-        grow(&file, RESERVE_BYTES.min(total / 8).saturating_sub(file.metadata()?.len()).min(free / 2))
+        let full_size = RESERVE_BYTES.min(total_bytes / 8);
+        let missing = full_size.saturating_sub(file.metadata()?.len());
+        grow(&file, missing.min(free_bytes / 2))
     }
 
     /// Shrinks the reserve until `bytes` plus slack are free. Returns the number of bytes released.
     pub(super) fn release(&self, bytes: u64) -> io::Result<u64> {
-        let missing = (bytes + SLACK_BYTES).saturating_sub(disk_space(&self.root)?.0);
+        let missing = (bytes + SLACK_BYTES).saturating_sub(disk_space(&self.root)?.free_bytes);
         if missing == 0 {
             return Ok(0);
         }
+
         let file = OpenOptions::new().write(true).open(self.root.join(RESERVE_FILE))?;
         let size = file.metadata()?.len();
         file.set_len(size.saturating_sub(missing))?;
-        file.sync_all().map(|()| missing.min(size))
+        file.sync_all()?;
+        Ok(missing.min(size))
     }
 
     /// Like [`Self::release`], but records the amount for [`Self::reclaim`].
@@ -91,7 +107,7 @@ impl Reserve {
     pub(super) fn reclaim(&self) -> io::Result<()> {
         let mut lent = self.lent.lock();
         if *lent > 0 {
-            let bytes = disk_space(&self.root)?.0.saturating_sub(SLACK_BYTES).min(*lent);
+            let bytes = disk_space(&self.root)?.free_bytes.saturating_sub(SLACK_BYTES).min(*lent);
             grow(&self.open()?, bytes)?;
             *lent -= bytes;
         }
@@ -109,20 +125,25 @@ fn grow(mut file: &File, bytes: u64) -> io::Result<()> {
     {
         return Ok(());
     }
+
     // Without `fallocate`, write random bytes, which a compressing file system cannot shrink.
     let mut chunk = vec![0; 1 << 20];
     for offset in (0..bytes).step_by(chunk.len()) {
         fastrand::Rng::with_seed(offset).fill(&mut chunk);
-        file.write_all(&chunk[..chunk.len().min((bytes - offset) as usize)])?;
+        let length = chunk.len().min((bytes - offset) as usize);
+        file.write_all(&chunk[..length])?;
     }
     Ok(())
 }
 
-/// Returns the available and the total bytes of a disk.
+/// Returns the capacity of the disk that holds `directory`.
 ///
 /// # Errors
 /// Fails if `directory` does not exist.
-pub fn disk_space(directory: &Path) -> io::Result<(u64, u64)> {
+pub fn disk_space(directory: &Path) -> io::Result<DiskSpace> {
     let disk = rustix::fs::statvfs(directory)?;
-    Ok((disk.f_bavail.saturating_mul(disk.f_frsize), disk.f_blocks.saturating_mul(disk.f_frsize)))
+    Ok(DiskSpace {
+        free_bytes: disk.f_bavail.saturating_mul(disk.f_frsize),
+        total_bytes: disk.f_blocks.saturating_mul(disk.f_frsize),
+    })
 }

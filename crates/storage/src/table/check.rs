@@ -22,7 +22,7 @@ use super::files::DataFile;
 use super::paths::{HEAD_FILE, partition_date};
 use super::snapshot::{NO_VERSION, Snapshot};
 use super::tenant::LogScan;
-use super::verify::{VerifyDepth, split_corruption};
+use super::verify::{UnreadableFile, VerifyDepth, split_corruption};
 use crate::block::{self, BlockMeta, BlockSummary};
 use crate::rewrite::{KeepAll, Removal};
 
@@ -40,8 +40,8 @@ pub struct CheckReport {
     pub recoverable: Vec<Arc<BlockEntry>>,
     /// Blocks that a lost commit must have removed, because their rewritten versions are in the table.
     pub(super) superseded: Vec<String>,
-    /// Corrupt unreferenced blocks, as (path, reason).
-    pub unreadable: Vec<(String, String)>,
+    /// Corrupt unreferenced blocks.
+    pub unreadable: Vec<UnreadableFile>,
     /// Unreferenced blocks that vacuum will delete.
     pub obsolete: Vec<DataFile>,
 }
@@ -369,7 +369,7 @@ impl Catalog {
                     report.recoverable.push(orphan);
                 }
                 Err(reason) if !is_removed && self.file_size(tenant, &file.path).await?.is_some() => {
-                    report.unreadable.push((file.path, reason))
+                    report.unreadable.push(UnreadableFile { path: file.path, reason });
                 }
                 _ => report.obsolete.push(file),
             }

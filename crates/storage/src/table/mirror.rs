@@ -19,7 +19,7 @@ use super::entry::{BlockEntry, BlockOrigin};
 use super::error::{Error, Result};
 use super::files::DataFile;
 use super::snapshot::{Changes, Snapshot, new_fork_id};
-use super::verify::{VerifyDepth, split_corruption};
+use super::verify::{UnreadableFile, VerifyDepth, split_corruption};
 
 /// Maximum number of blocks copied concurrently. Each buffers at most 24 MiB.
 const MAX_CONCURRENT_COPIES: usize = 4;
@@ -84,19 +84,27 @@ pub struct MirrorReport {
     pub copied_blocks: usize,
     /// The total size of the copied blocks in bytes.
     pub copied_bytes: u64,
-    /// Blocks that are corrupt or missing in the source and absent from the target, as (path, reason).
-    pub failed: Vec<(String, String)>,
+    /// Blocks that are corrupt or missing in the source and absent from the target.
+    pub failed: Vec<UnreadableFile>,
+}
+
+/// Identifies a version of a table.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct TableIdentity {
+    /// The table's UUID; `None` if it is lost.
+    pub id: Option<String>,
+    /// The latest known version; [`NO_VERSION`](super::NO_VERSION) if there is no table.
+    pub version: i64,
 }
 
 impl Catalog {
-    /// Returns the ID and the latest known version of a tenant's table, even if its Delta log is corrupt. The
-    /// ID is `None` if it is lost; the version is [`NO_VERSION`](super::NO_VERSION) if there is no table.
+    /// Identifies a tenant's table, even if its Delta log is corrupt.
     ///
     /// # Errors
     /// Fails if the store fails or Skald did not create the table.
-    pub async fn identify(&self, tenant: &TenantId) -> Result<(Option<String>, i64)> {
+    pub async fn identify(&self, tenant: &TenantId) -> Result<TableIdentity> {
         let snapshot = self.table(tenant).scan_log().await?.snapshot;
-        Ok((snapshot.table_id().map(str::to_owned), snapshot.version))
+        Ok(TableIdentity { id: snapshot.table_id().map(str::to_owned), version: snapshot.version })
     }
 
     /// Copies the latest version of the tenant's table to `target`, and deletes all other blocks of the
@@ -132,7 +140,7 @@ impl Catalog {
             self.copy_version(tenant, target, &mut report, &mut verified, &progress).await?;
             let latest = self.snapshot(tenant).await?;
             if catch_ups == MAX_CATCH_UPS
-                || report.failed.iter().all(|(path, _)| latest.block(path).is_some())
+                || report.failed.iter().all(|file| latest.block(&file.path).is_some())
             {
                 break;
             }
@@ -140,7 +148,7 @@ impl Catalog {
         }
         // Retain blocks of the previous copy that may contain the entries of a failed block.
         let failed: Vec<_> =
-            report.failed.iter().filter_map(|(path, _)| report.snapshot.block(path)).collect();
+            report.failed.iter().filter_map(|file| report.snapshot.block(&file.path)).collect();
         let is_retained = |old: &&Arc<BlockEntry>| {
             report.snapshot.block(&old.path).is_none() && failed.iter().any(|block| block.overlaps(old))
         };
@@ -219,7 +227,7 @@ impl Catalog {
             }
             match outcome {
                 Ok(_) => drop(verified.insert(block.path.clone())),
-                Err(reason) => report.failed.push((block.path.clone(), reason)),
+                Err(reason) => report.failed.push(UnreadableFile { path: block.path.clone(), reason }),
             }
             done += block.size();
             progress(done, total);

@@ -95,7 +95,7 @@ impl Catalog {
                 RewriteCommit { base, removes: vec![path.clone()], adds, data_change: true, extra_txn: None };
             self.commit_rewrite(tenant, &commit).await?;
         }
-        let unreadable = report.unreadable.iter().map(|(path, _)| path);
+        let unreadable = report.unreadable.iter().map(|file| &file.path);
         for path in lost.iter().map(|corrupt| &corrupt.block.path).chain(unreadable) {
             self.quarantine(tenant, path, options.now).await?;
         }

@@ -28,6 +28,15 @@ pub enum VerifyDepth {
     Rows(FieldReaderFactory),
 }
 
+/// A block file that is missing or corrupt.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct UnreadableFile {
+    /// The path relative to the table root.
+    pub path: String,
+    /// A description of the corruption.
+    pub reason: String,
+}
+
 /// Moves the reason of an [`Error::Unreadable`] into the inner result, and propagates all other errors.
 pub(super) fn split_corruption<T>(result: Result<T>) -> Result<std::result::Result<T, String>> {
     match result {

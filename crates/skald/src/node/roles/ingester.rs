@@ -37,11 +37,11 @@ pub(super) async fn create(
     let mut config = config.clone();
     config.instance_id = context.ingester_name.clone().unwrap_or_default();
     // Cap the WAL on small disks. A full disk would block the flush that truncates the WAL.
-    if let Ok((_, disk_bytes)) = skald_storage::store::disk_space(&config.wal.dir)
-        && disk_bytes > 0
+    if let Ok(disk) = skald_storage::store::disk_space(&config.wal.dir)
+        && disk.total_bytes > 0
     {
-        config.wal.size_target_bytes = config.wal.size_target_bytes.min(disk_bytes / 8);
-        config.wal.segment_bytes = config.wal.segment_bytes.min(disk_bytes / 32);
+        config.wal.size_target_bytes = config.wal.size_target_bytes.min(disk.total_bytes / 8);
+        config.wal.segment_bytes = config.wal.segment_bytes.min(disk.total_bytes / 32);
     }
     // A block can store JSON and logfmt fields in columns of their own, so that queries need not parse lines.
     // Flushes choose these fields with the compactor's settings.
