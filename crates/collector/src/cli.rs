@@ -166,7 +166,7 @@ fn validate(flag_type: FlagType, value: &str) -> Result<(), String> {
         FlagType::String => Ok(()),
         FlagType::Bool => parse_bool(value).map(drop).ok_or_else(parse_error),
         FlagType::Number => value.parse::<f64>().map(drop).map_err(|_| parse_error()),
-        FlagType::Duration => Period::parse(value).map(drop),
+        FlagType::Duration => Period::parse(value).map(drop).map_err(|error| error.to_string()),
         FlagType::LogLevel if ["debug", "info", "warn", "error"].contains(&value) => Ok(()),
         FlagType::LogLevel => Err(format!("unrecognized log level {value:?}")),
         FlagType::LogFormat if ["logfmt", "json"].contains(&value) => Ok(()),

@@ -10,89 +10,120 @@ use std::time::Duration;
 
 pub use self::types::{Period, Size};
 
-/// Duration units and their length in nanoseconds. [`format_nanos`] refers to them by index.
-const UNIT_NANOS: [(&str, u64); 9] = [
-    ("ns", 1),
-    ("us", 1_000),
-    ("µs", 1_000),
-    ("ms", 1_000_000),
-    ("s", 1_000_000_000),
-    ("m", 60_000_000_000),
-    ("h", 3_600_000_000_000),
-    ("d", 86_400_000_000_000),
-    ("w", 604_800_000_000_000),
-];
-const YEAR_NANOS: u64 = 365 * 86_400_000_000_000;
+const MICROSECOND: u64 = 1_000;
+const MILLISECOND: u64 = 1_000 * MICROSECOND;
+const SECOND: u64 = 1_000 * MILLISECOND;
+const MINUTE: u64 = 60 * SECOND;
+const HOUR: u64 = 60 * MINUTE;
+const DAY: u64 = 24 * HOUR;
+
+/// The units that [`format_nanos`] writes, with their length in nanoseconds. Go has none above the hour.
+const PRINTED_UNITS: [(&str, u64); 6] =
+    [("h", HOUR), ("m", MINUTE), ("s", SECOND), ("ms", MILLISECOND), ("us", MICROSECOND), ("ns", 1)];
+
+/// A text is not a duration or a size.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ParseError {
+    /// The duration is malformed.
+    #[error("invalid duration {0:?}: expected for example 30s, 5m, 1h30m or 7d")]
+    InvalidDuration(String),
+    /// The duration does not fit into 64 bits of nanoseconds.
+    #[error("duration {0:?} exceeds the maximum of 292 years")]
+    DurationTooLong(String),
+    /// The [`Period`] is malformed. The message is Go's.
+    #[error("{0}")]
+    InvalidPeriod(String),
+    /// The [`Period`] is negative.
+    #[error("invalid duration {0}: must not be negative")]
+    NegativePeriod(String),
+    /// The size is malformed, or does not fit into 64 bits.
+    #[error("invalid size {0:?}: expected for example 1048576, 256KB, 1.5MB or 2GB")]
+    InvalidSize(String),
+}
 
 /// Parses a duration into nanoseconds. Accepts Go syntax (`1h30m`, `1.5s`), Prometheus syntax (`7d`, `1w`,
 /// `1y`) and a bare `0`.
 ///
 /// # Errors
 /// Fails if `text` is malformed, has no unit, is negative or exceeds 292 years.
-pub fn parse_nanos(text: &str) -> Result<i64, String> {
-    let invalid = || format!("invalid duration {text:?}: expected for example 30s, 5m, 1h30m or 7d");
-    let trimmed = text.trim();
-    if trimmed == "0" {
-        return Ok(0);
-    }
-    let mut rest = trimmed;
+pub fn parse_nanos(text: &str) -> Result<i64, ParseError> {
+    let nanos = match text.trim() {
+        "" => None,
+        "0" => Some(0),
+        components => sum_components(components),
+    };
+    let nanos = nanos.ok_or_else(|| ParseError::InvalidDuration(text.to_owned()))?;
+    i64::try_from(nanos).map_err(|_| ParseError::DurationTooLong(text.to_owned()))
+}
+
+/// Returns the nanoseconds of a sequence of numbers with units, or `None` if it is malformed.
+fn sum_components(mut rest: &str) -> Option<u128> {
     // Integer components are summed separately, because an `f64` loses nanoseconds beyond about 100 days.
     let mut fractional = 0f64;
     let mut exact = 0u128;
+
     while !rest.is_empty() {
-        let digits = rest.find(|c: char| !(c.is_ascii_digit() || c == '.')).ok_or_else(invalid)?;
-        let (number, after) = rest.split_at(digits);
-        let unit_len = after.find(|c: char| c.is_ascii_digit() || c == '.').unwrap_or(after.len());
-        let (unit, after) = after.split_at(unit_len);
-        let scale = match unit {
-            "y" => YEAR_NANOS,
-            _ => UNIT_NANOS.iter().find(|(name, _)| *name == unit).ok_or_else(invalid)?.1,
-        };
+        let (number, after_number) = split_number(rest);
+        let unit_len = after_number.find(is_number_char).unwrap_or(after_number.len());
+        let scale = unit_nanos(&after_number[..unit_len])?;
+
         match number.parse::<u64>() {
             Ok(integer) => exact += u128::from(integer) * u128::from(scale),
-            Err(_) => fractional += number.parse::<f64>().map_err(|_| invalid())? * scale as f64,
+            Err(_) => fractional += number.parse::<f64>().ok()? * scale as f64,
         }
-        rest = after;
+        rest = &after_number[unit_len..];
     }
-    if trimmed.is_empty() {
-        return Err(invalid());
+
+    Some(exact + fractional.round() as u128)
+}
+
+fn unit_nanos(unit: &str) -> Option<u64> {
+    match unit {
+        "ns" => Some(1),
+        "us" | "µs" => Some(MICROSECOND),
+        "ms" => Some(MILLISECOND),
+        "s" => Some(SECOND),
+        "m" => Some(MINUTE),
+        "h" => Some(HOUR),
+        "d" => Some(DAY),
+        "w" => Some(7 * DAY),
+        "y" => Some(365 * DAY),
+        _ => None,
     }
-    let nanos = exact + fractional.round() as u128;
-    i64::try_from(nanos).map_err(|_| format!("duration {text:?} exceeds the maximum of 292 years"))
 }
 
 /// Parses a [`Duration`]; see [`parse_nanos`].
 ///
 /// # Errors
 /// See [`parse_nanos`].
-pub fn parse_duration(text: &str) -> Result<Duration, String> {
-    parse_nanos(text).map(|n| Duration::from_nanos(n.unsigned_abs()))
+pub fn parse_duration(text: &str) -> Result<Duration, ParseError> {
+    parse_nanos(text).map(|nanos| Duration::from_nanos(nanos.unsigned_abs()))
 }
 
 /// Formats nanoseconds in the syntax of [`parse_nanos`], omitting zero components: `1h30m`, `0s`.
 pub fn format_nanos(nanos: i64) -> String {
-    let mut remaining = nanos.unsigned_abs();
+    if nanos == 0 {
+        return "0s".to_owned();
+    }
+
     let mut out = String::new();
     if nanos < 0 {
         out.push('-');
     }
-    for (unit, scale) in [
-        ("h", UNIT_NANOS[6].1),
-        ("m", UNIT_NANOS[5].1),
-        ("s", UNIT_NANOS[4].1),
-        ("ms", UNIT_NANOS[3].1),
-        ("us", 1_000),
-        ("ns", 1),
-    ] {
+
+    let mut remaining = nanos.unsigned_abs();
+    for (unit, scale) in PRINTED_UNITS {
         if remaining >= scale {
             let _ = write!(out, "{}{unit}", remaining / scale);
             remaining %= scale;
         }
     }
-    if nanos == 0 {
-        out.push_str("0s");
-    }
     out
+}
+
+/// Formats a [`Duration`]; see [`format_nanos`].
+pub fn format_duration(duration: Duration) -> String {
+    format_nanos(i64::try_from(duration.as_nanos()).unwrap_or(i64::MAX))
 }
 
 /// Parses a size in bytes, with an optional unit. As in Loki, `KB`, `MB`, `GB` and `TB` are powers of 1024,
@@ -100,26 +131,42 @@ pub fn format_nanos(nanos: i64) -> String {
 ///
 /// # Errors
 /// Fails if `text` is malformed or overflows `u64`.
-pub fn parse_bytes(text: &str) -> Result<u64, String> {
-    let invalid = || format!("invalid size {text:?}: expected for example 1048576, 256KB, 1.5MB or 2GB");
-    let trimmed = text.trim();
-    let digits = trimmed.find(|c: char| !(c.is_ascii_digit() || c == '.')).unwrap_or(trimmed.len());
-    let (number, unit) = trimmed.split_at(digits);
-    let shift = match unit.trim().to_ascii_lowercase().as_str() {
-        "" | "b" => 0,
-        "k" | "kb" | "kib" => 10,
-        "m" | "mb" | "mib" => 20,
-        "g" | "gb" | "gib" => 30,
-        "t" | "tb" | "tib" => 40,
-        _ => return Err(invalid()),
-    };
-    match number.parse::<u64>() {
-        Ok(integer) => integer.checked_mul(1 << shift).ok_or_else(invalid),
-        Err(_) => {
-            let value = number.parse::<f64>().map_err(|_| invalid())? * (1u64 << shift) as f64;
-            if value.is_finite() && value < u64::MAX as f64 { Ok(value as u64) } else { Err(invalid()) }
-        }
+pub fn parse_bytes(text: &str) -> Result<u64, ParseError> {
+    let (number, unit) = split_number(text.trim());
+    unit_bytes(unit.trim())
+        .and_then(|scale| scale_number(number, scale))
+        .ok_or_else(|| ParseError::InvalidSize(text.to_owned()))
+}
+
+fn unit_bytes(unit: &str) -> Option<u64> {
+    match unit.to_ascii_lowercase().as_str() {
+        "" | "b" => Some(1),
+        "k" | "kb" | "kib" => Some(1 << 10),
+        "m" | "mb" | "mib" => Some(1 << 20),
+        "g" | "gb" | "gib" => Some(1 << 30),
+        "t" | "tb" | "tib" => Some(1 << 40),
+        _ => None,
     }
+}
+
+/// Returns `number` times `scale`, or `None` if the number is malformed or the product overflows.
+fn scale_number(number: &str, scale: u64) -> Option<u64> {
+    if let Ok(integer) = number.parse::<u64>() {
+        return integer.checked_mul(scale);
+    }
+
+    let product = number.parse::<f64>().ok()? * scale as f64;
+    let fits = product.is_finite() && product < u64::MAX as f64;
+    fits.then_some(product as u64)
+}
+
+/// Splits `text` after its leading decimal number.
+fn split_number(text: &str) -> (&str, &str) {
+    text.split_at(text.find(|c| !is_number_char(c)).unwrap_or(text.len()))
+}
+
+fn is_number_char(c: char) -> bool {
+    c.is_ascii_digit() || c == '.'
 }
 
 /// Formats a size in the syntax of [`parse_bytes`], using the largest unit that divides it: `256KB`, `100MB`,
@@ -143,7 +190,7 @@ pub mod duration {
     /// # Errors
     /// Fails if the serializer does.
     pub fn serialize<S: Serializer>(value: &Duration, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.serialize_str(&super::format_nanos(i64::try_from(value.as_nanos()).unwrap_or(i64::MAX)))
+        serializer.serialize_str(&super::format_duration(*value))
     }
 
     /// Deserializes a duration from a string.

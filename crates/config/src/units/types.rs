@@ -7,6 +7,8 @@ use serde::de::{Error as _, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use skald_gotext::units;
 
+use super::ParseError;
+
 /// A duration, such as `200ms`, `1h30m` or `5d`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Period(pub Duration);
@@ -23,11 +25,16 @@ impl Period {
     }
 
     /// Parses a non-negative duration in Go or Prometheus syntax.
-    pub fn parse(text: &str) -> Result<Self, String> {
-        let nanos = units::parse_go_duration(text)
-            .or_else(|error| units::parse_prometheus_duration(text).map_err(|_| error))?;
-        let nanos =
-            u64::try_from(nanos).map_err(|_| format!("invalid duration {text}: must not be negative"))?;
+    ///
+    /// # Errors
+    /// Fails if `text` is malformed or negative.
+    pub fn parse(text: &str) -> Result<Self, ParseError> {
+        let nanos = match units::parse_go_duration(text) {
+            Ok(nanos) => nanos,
+            Err(go_error) => units::parse_prometheus_duration(text)
+                .map_err(|_| ParseError::InvalidPeriod(go_error.to_string()))?,
+        };
+        let nanos = u64::try_from(nanos).map_err(|_| ParseError::NegativePeriod(text.to_owned()))?;
         Ok(Self(Duration::from_nanos(nanos)))
     }
 }
@@ -57,33 +64,44 @@ pub struct Size(pub usize);
 
 impl Size {
     /// Parses a size with an optional unit.
-    pub fn parse(text: &str) -> Result<Self, String> {
+    ///
+    /// # Errors
+    /// Fails if `text` is malformed or too large.
+    pub fn parse(text: &str) -> Result<Self, ParseError> {
         super::parse_bytes(text).map(|bytes| Self(bytes as usize))
     }
 }
 
 impl<'de> Deserialize<'de> for Size {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        struct SizeVisitor;
-        impl Visitor<'_> for SizeVisitor {
-            type Value = Size;
-            fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.write_str("a size in bytes")
-            }
-            fn visit_str<E: serde::de::Error>(self, text: &str) -> Result<Size, E> {
-                Size::parse(text).map_err(E::custom)
-            }
-            fn visit_i64<E: serde::de::Error>(self, bytes: i64) -> Result<Size, E> {
-                usize::try_from(bytes).map(Size).map_err(E::custom)
-            }
-            fn visit_u64<E: serde::de::Error>(self, bytes: u64) -> Result<Size, E> {
-                usize::try_from(bytes).map(Size).map_err(E::custom)
-            }
-            fn visit_f64<E: serde::de::Error>(self, bytes: f64) -> Result<Size, E> {
-                Ok(Size(bytes as usize))
-            }
-        }
         deserializer.deserialize_any(SizeVisitor)
+    }
+}
+
+/// Accepts a number of bytes, or a string with a unit.
+struct SizeVisitor;
+
+impl Visitor<'_> for SizeVisitor {
+    type Value = Size;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a size in bytes")
+    }
+
+    fn visit_str<E: serde::de::Error>(self, text: &str) -> Result<Size, E> {
+        Size::parse(text).map_err(E::custom)
+    }
+
+    fn visit_i64<E: serde::de::Error>(self, bytes: i64) -> Result<Size, E> {
+        usize::try_from(bytes).map(Size).map_err(E::custom)
+    }
+
+    fn visit_u64<E: serde::de::Error>(self, bytes: u64) -> Result<Size, E> {
+        usize::try_from(bytes).map(Size).map_err(E::custom)
+    }
+
+    fn visit_f64<E: serde::de::Error>(self, bytes: f64) -> Result<Size, E> {
+        Ok(Size(bytes as usize))
     }
 }
 
@@ -95,7 +113,7 @@ mod tests {
     fn parses_periods_and_sizes_like_go() {
         assert_eq!(Period::parse("1h30m").unwrap(), Period::seconds(5400));
         assert_eq!(Period::parse("1d").unwrap(), Period::seconds(86_400));
-        assert!(Period::parse("soon").unwrap_err().contains("soon"));
+        assert!(Period::parse("soon").unwrap_err().to_string().contains("soon"));
         assert_eq!([Size::parse("256kb"), Size::parse("10b")], [Ok(Size(262_144)), Ok(Size(10))]);
         assert!(Size::parse("10 apples").is_err());
     }

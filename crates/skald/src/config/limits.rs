@@ -193,10 +193,14 @@ fn parse_timestamp(text: &str) -> Result<Value, String> {
 /// Converts the keys that a configuration sets, and fills in the defaults of the others.
 fn from_config_map(mut map: Map<String, Value>) -> Result<Limits, String> {
     for key in DURATIONS {
-        parse_in_place(&mut map, key, |text| units::parse_nanos(text).map(Value::from))?;
+        parse_in_place(&mut map, key, |text| {
+            units::parse_nanos(text).map(Value::from).map_err(|e| e.to_string())
+        })?;
     }
     for key in SIZES {
-        parse_in_place(&mut map, key, |text| units::parse_bytes(text).map(Value::from))?;
+        parse_in_place(&mut map, key, |text| {
+            units::parse_bytes(text).map(Value::from).map_err(|e| e.to_string())
+        })?;
     }
     for key in RULER_SETTINGS {
         let text = match map.get(key) {
@@ -291,7 +295,7 @@ fn retention_periods_mut(map: &mut Map<String, Value>) -> impl Iterator<Item = &
 }
 
 /// Parses a possibly negative duration, so that validation can reject it with a specific error.
-fn parse_signed_nanos(text: &str) -> Result<i64, String> {
+fn parse_signed_nanos(text: &str) -> Result<i64, units::ParseError> {
     match text.trim().strip_prefix('-') {
         Some(positive) => units::parse_nanos(positive).map(|n| -n),
         None => units::parse_nanos(text),
