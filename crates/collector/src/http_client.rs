@@ -13,6 +13,7 @@ impl HttpConfig {
     /// Creates a client. `timeout` limits the wait for the response and for each chunk of its body.
     pub(crate) fn client(&self, headers: HeaderMap, timeout: Duration) -> Result<HttpClient, String> {
         HttpClient::from_settings(headers, &self.tls_config, &self.proxy_url, timeout)
+            .map_err(|e| e.to_string())
     }
 
     /// Returns the credentials for `url`. At most one method may be set, including user info in the URL.
@@ -21,7 +22,7 @@ impl HttpConfig {
         url: &Url,
         timeout: Duration,
     ) -> Result<Option<Authorization>, String> {
-        self.credentials().authorization(url, timeout)
+        self.credentials().authorization(url, timeout).map_err(|e| e.to_string())
     }
 
     /// Returns the authentication settings.

@@ -43,7 +43,7 @@ impl ApiServerConfig<'_> {
     /// Runs `kube` over our own HTTP client, because Promtail's settings (OAuth 2.0, password files) have no
     /// equivalent in a kubeconfig.
     fn explicit_client(&self) -> Result<Client, String> {
-        let server = parse_url("api_server", self.api_server)?;
+        let server = parse_url("api_server", self.api_server).map_err(|e| e.to_string())?;
         let authorization = Arc::new(self.http.authorization(&server, READ_TIMEOUT)?);
         let http = self.http.client(HeaderMap::new(), READ_TIMEOUT)?.with_base_url(&server);
         let base =

@@ -7,8 +7,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use http::header::{CONTENT_TYPE, HeaderMap};
 use percent_encoding::percent_decode_str;
-use skald_secret::REDACTED;
-use skald_secret::SecretUrl;
+use skald_secret::{REDACTED, SecretUrl};
 use url::{Position, Url, form_urlencoded};
 
 use crate::Request;
@@ -40,11 +39,13 @@ impl Redaction {
 
     /// Returns the printable form of the path of a request.
     pub(crate) fn path(&self, url: &Url) -> String {
-        let base = self.base.as_ref().map(|base| base.path().trim_end_matches('/'));
-        match base.and_then(|base| Some((base, url.path().strip_prefix(base)?))) {
-            Some((base, rest)) => format!("{}{rest}", SecretUrl::new(base)),
-            None => SecretUrl::new(url.path()).to_string(),
+        if let Some(base) = &self.base {
+            let base_path = base.path().trim_end_matches('/');
+            if let Some(public_path) = url.path().strip_prefix(base_path) {
+                return format!("{}{public_path}", SecretUrl::new(base_path));
+            }
         }
+        SecretUrl::new(url.path()).to_string()
     }
 
     /// Removes the credentials of `request` from a message of the server.
@@ -52,14 +53,14 @@ impl Redaction {
         let mut secrets = self.secrets.clone();
         secrets.extend(header_secrets(&request.headers));
         secrets.extend(url_secrets(self.base.as_ref().unwrap_or(&request.url)));
-        let content_type = request.headers.get(CONTENT_TYPE);
-        if self.base.is_none() && content_type.is_some_and(|kind| kind == "application/x-www-form-urlencoded")
-        {
+        if self.base.is_none() && has_form_body(request) {
             secrets.extend(form_values(&String::from_utf8_lossy(&request.body)));
         }
+
         secrets.retain(|secret| secret.len() >= MIN_SECRET_BYTES);
         let escaped: Vec<_> = secrets.iter().flat_map(|secret| json_escaped(secret)).collect();
         secrets.extend(escaped);
+
         // One secret may contain another.
         secrets.sort_by_key(|secret| std::cmp::Reverse(secret.len()));
         secrets.iter().fold(message, |message, secret| message.replace(secret, REDACTED))
@@ -77,6 +78,10 @@ pub fn printable_host(url: &Url) -> &str {
     }
 }
 
+fn has_form_body(request: &Request) -> bool {
+    request.headers.get(CONTENT_TYPE).is_some_and(|kind| kind == "application/x-www-form-urlencoded")
+}
+
 /// Returns the sensitive header values, and the token or password in each.
 fn header_secrets(headers: &HeaderMap) -> Vec<String> {
     let mut secrets = Vec::new();
@@ -84,6 +89,7 @@ fn header_secrets(headers: &HeaderMap) -> Vec<String> {
         let value = String::from_utf8_lossy(value.as_bytes());
         let basic = value.strip_prefix("Basic ").and_then(|token| STANDARD.decode(token).ok());
         let basic = String::from_utf8_lossy(basic.as_deref().unwrap_or_default());
+
         // Some services take a token as the username.
         secrets.extend(basic.splitn(2, ':').map(str::to_owned));
         secrets.extend(value.split_once(' ').map(|(_, token)| token.to_owned()));
@@ -97,10 +103,15 @@ fn url_secrets(url: &Url) -> Vec<String> {
     let username = url.username();
     let password = url.password().unwrap_or_default();
     let segments = url.path().split('/').filter(|segment| !SecretUrl::new(format!("/{segment}")).is_public());
+
     let mut secrets = form_values(url.query().unwrap_or_default());
-    secrets.extend(segments.chain([username, password]).flat_map(|part| [part.to_owned(), decode(part)]));
+    for part in segments.chain([username, password]) {
+        secrets.push(part.to_owned());
+        secrets.push(percent_decode(part));
+    }
     if !username.is_empty() {
-        secrets.push(STANDARD.encode(format!("{}:{}", decode(username), decode(password))));
+        let basic_credentials = format!("{}:{}", percent_decode(username), percent_decode(password));
+        secrets.push(STANDARD.encode(basic_credentials));
     }
     secrets
 }
@@ -109,18 +120,20 @@ fn url_secrets(url: &Url) -> Vec<String> {
 fn form_values(form: &str) -> Vec<String> {
     let encoded =
         form.split('&').map(|pair| pair.split_once('=').map_or(pair, |(_, value)| value).to_owned());
-    encoded.chain(form_urlencoded::parse(form.as_bytes()).map(|(_, value)| value.into_owned())).collect()
+    let decoded = form_urlencoded::parse(form.as_bytes()).map(|(_, value)| value.into_owned());
+    encoded.chain(decoded).collect()
 }
 
 /// Returns the other spellings of `secret` in a JSON string: the minimal one, PHP's for `/`, and Go's.
 fn json_escaped(secret: &str) -> impl Iterator<Item = String> {
     let quoted = serde_json::Value::from(secret).to_string();
     let minimal = &quoted[1..quoted.len() - 1];
+    let php = minimal.replace('/', r"\/");
     let go = minimal.replace('<', r"\u003c").replace('>', r"\u003e").replace('&', r"\u0026");
-    [minimal.to_owned(), minimal.replace('/', r"\/"), go].into_iter().filter(move |text| text != secret)
+    [minimal.to_owned(), php, go].into_iter().filter(move |text| text != secret)
 }
 
-fn decode(text: &str) -> String {
+pub(crate) fn percent_decode(text: &str) -> String {
     percent_decode_str(text).decode_utf8_lossy().into_owned()
 }
 

@@ -4,20 +4,64 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use http::header::{HeaderMap, HeaderName, HeaderValue};
-use percent_encoding::percent_decode_str;
-use rustls::pki_types::ServerName;
-use rustls::{ClientConfig, SupportedProtocolVersion, version};
+use http::header::{HeaderMap, HeaderName, HeaderValue, InvalidHeaderName, InvalidHeaderValue};
+use rustls::pki_types::{InvalidDnsNameError, ServerName};
+use rustls::{ClientConfig, RootCertStore, SupportedProtocolVersion, version};
 use serde::{Deserialize, Serialize};
-use skald_runtime::tls::{Identity, Pem, Trust, client_config_for_versions, system_roots};
+use skald_runtime::tls::{Identity, Pem, TlsError, Trust, client_config_for_versions, system_roots};
 use skald_secret::{Secret, SecretUrl};
 use url::Url;
 
 use crate::authorization::{self, OAuth2Settings, SecretSource};
+use crate::redaction::percent_decode;
 use crate::{HttpClient, HttpSettings};
 
-const SEVERAL_METHODS: &str =
-    "at most one of basic_auth, oauth2, bearer_token, bearer_token_file & authorization must be configured";
+/// An invalid HTTP client setting. The message names the setting and contains no credentials.
+#[derive(Debug, thiserror::Error)]
+pub enum SettingsError {
+    /// A URL is malformed.
+    #[error("invalid {setting} {url}: {cause}")]
+    InvalidUrl {
+        /// The name of the setting.
+        setting: String,
+        /// Its value.
+        url: SecretUrl,
+        /// What is wrong with it.
+        cause: url::ParseError,
+    },
+    /// A key of `headers` is not a valid header name.
+    #[error("headers: {0}")]
+    InvalidHeaderName(InvalidHeaderName),
+    /// The value of this header contains invalid characters.
+    #[error("header {0}: {1}")]
+    InvalidHeaderValue(HeaderName, InvalidHeaderValue),
+    /// A certificate or key cannot be loaded.
+    #[error(transparent)]
+    Tls(#[from] TlsError),
+    /// `server_name` is neither a DNS name nor an IP address.
+    #[error("tls_config.server_name: {0}")]
+    InvalidServerName(InvalidDnsNameError),
+    /// Only one of the client certificate and its key is set.
+    #[error("tls_config: certificate and key must be set together")]
+    IncompleteIdentity,
+    /// `min_version` or `max_version` does not name a TLS version.
+    #[error("tls_config: unknown TLS version {0:?}, expected TLS12 or TLS13")]
+    UnknownTlsVersion(String),
+    /// The range of TLS versions includes no supported version.
+    #[error("tls_config: min_version and max_version must allow TLS12 or TLS13")]
+    NoSupportedTlsVersion,
+    /// This secret is given both inline and as a file.
+    #[error("at most one of {0} & {0}_file must be configured")]
+    InlineAndFile(&'static str),
+    /// More than one authentication method is configured.
+    #[error(
+        "at most one of basic_auth, oauth2, bearer_token, bearer_token_file & authorization must be configured"
+    )]
+    SeveralMethods,
+    /// The HTTP library rejected the settings.
+    #[error("failed to set up the HTTP client: {0}")]
+    Client(reqwest::Error),
+}
 
 /// The `basic_auth` section.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
@@ -74,6 +118,21 @@ pub struct OAuth2 {
     pub proxy_url: SecretUrl,
 }
 
+impl OAuth2 {
+    fn token_source(&self, timeout: Duration) -> Result<authorization::OAuth2, SettingsError> {
+        let parameters =
+            self.endpoint_params.iter().map(|(name, value)| (name.clone(), value.expose().to_owned()));
+        Ok(authorization::OAuth2::new(OAuth2Settings {
+            http: HttpClient::from_settings(HeaderMap::new(), &self.tls_config, &self.proxy_url, timeout)?,
+            url: parse_url("oauth2.token_url", &self.token_url)?,
+            client_id: self.client_id.clone(),
+            client_secret: secret_source(self.client_secret.expose(), self.client_secret_file.as_deref()),
+            scopes: self.scopes.clone(),
+            parameters: parameters.collect(),
+        }))
+    }
+}
+
 /// The `tls_config` section. Certificates and keys are PEM-encoded.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
@@ -107,31 +166,44 @@ impl TlsConfig {
     }
 
     /// Loads the certificates and builds the rustls configuration.
-    fn to_client_config(&self) -> Result<ClientConfig, String> {
+    fn to_client_config(&self) -> Result<ClientConfig, SettingsError> {
+        let trust = self.trust()?;
+        let identity = self.identity()?;
+        let versions = tls_versions(&self.min_version, &self.max_version)?;
+        Ok(client_config_for_versions(trust, identity, &versions)?)
+    }
+
+    /// Returns how the server's certificate is verified.
+    fn trust(&self) -> Result<Trust, SettingsError> {
         let roots = match load_pem("ca", &self.ca, &self.ca_file)? {
             None => system_roots(),
             Some(ca) => {
-                let mut roots = rustls::RootCertStore::empty();
-                ca.add_to(&mut roots).map_err(|e| e.to_string())?;
+                let mut roots = RootCertStore::empty();
+                ca.add_to(&mut roots)?;
                 roots
             }
         };
-        let trust = match self.server_name.as_str() {
-            _ if self.insecure_skip_verify => Trust::SkipVerification,
-            "" => Trust::SignedBy(roots),
-            name => {
-                let name = ServerName::try_from(name.to_owned());
-                Trust::SignedForName(roots, name.map_err(|e| format!("tls_config.server_name: {e}"))?)
-            }
-        };
+
+        if self.insecure_skip_verify {
+            return Ok(Trust::SkipVerification);
+        }
+        if self.server_name.is_empty() {
+            return Ok(Trust::SignedBy(roots));
+        }
+        let name =
+            ServerName::try_from(self.server_name.clone()).map_err(SettingsError::InvalidServerName)?;
+        Ok(Trust::SignedForName(roots, name))
+    }
+
+    /// Loads the client certificate and its key, if they are set.
+    fn identity(&self) -> Result<Option<Identity>, SettingsError> {
         let certificate = load_pem("cert", &self.cert, &self.cert_file)?;
-        let identity = match (certificate, load_pem("key", self.key.expose(), &self.key_file)?) {
-            (None, None) => None,
-            (Some(cert), Some(key)) => Some(Identity::new(&cert, &key).map_err(|e| e.to_string())?),
-            _ => return Err("tls_config: certificate and key must be set together".into()),
-        };
-        client_config_for_versions(trust, identity, &tls_versions(&self.min_version, &self.max_version)?)
-            .map_err(|e| e.to_string())
+        let key = load_pem("key", self.key.expose(), &self.key_file)?;
+        match (certificate, key) {
+            (None, None) => Ok(None),
+            (Some(certificate), Some(key)) => Ok(Some(Identity::new(&certificate, &key)?)),
+            _ => Err(SettingsError::IncompleteIdentity),
+        }
     }
 }
 
@@ -139,53 +211,69 @@ impl TlsConfig {
 ///
 /// # Errors
 /// Fails if a name is unknown, or if the range includes neither TLS 1.2 nor 1.3.
-pub fn tls_versions(min: &str, max: &str) -> Result<Vec<&'static SupportedProtocolVersion>, String> {
-    let bound = |name, default| match name {
-        "" => Ok(default),
-        "TLS10" | "TLS11" | "TLS12" | "TLS13" => Ok(name),
-        _ => Err(format!("tls_config: unknown TLS version {name:?}, expected TLS12 or TLS13")),
-    };
-    let range = bound(min, "TLS12")?..=bound(max, "TLS13")?;
-    let supported = [("TLS13", &version::TLS13), ("TLS12", &version::TLS12)].into_iter();
-    let versions: Vec<_> =
-        supported.filter(|(name, _)| range.contains(name)).map(|(_, version)| version).collect();
+pub fn tls_versions(min: &str, max: &str) -> Result<Vec<&'static SupportedProtocolVersion>, SettingsError> {
+    let min = parse_tls_version(min)?.unwrap_or("TLS12");
+    let max = parse_tls_version(max)?.unwrap_or("TLS13");
+
+    let versions: Vec<_> = [("TLS13", &version::TLS13), ("TLS12", &version::TLS12)]
+        .into_iter()
+        .filter(|(name, _)| (min..=max).contains(name))
+        .map(|(_, version)| version)
+        .collect();
     if versions.is_empty() {
-        return Err("tls_config: min_version and max_version must allow TLS12 or TLS13".into());
+        return Err(SettingsError::NoSupportedTlsVersion);
     }
     Ok(versions)
 }
 
-/// Returns the inline PEM value if it is set, and otherwise reads `file`.
-fn load_pem(setting: &str, inline: &str, file: &Path) -> Result<Option<Pem>, String> {
-    let setting = format!("tls_config.{setting}");
-    match (inline, file.as_os_str().is_empty()) {
-        ("", true) => Ok(None),
-        ("", false) => Pem::read(&format!("{setting}_file"), file).map(Some).map_err(|e| e.to_string()),
-        (inline, _) => Ok(Some(Pem::inline(&setting, inline.into()))),
+/// Checks the name of a TLS version. Valid names sort in the order of their versions.
+fn parse_tls_version(name: &str) -> Result<Option<&str>, SettingsError> {
+    match name {
+        "" => Ok(None),
+        "TLS10" | "TLS11" | "TLS12" | "TLS13" => Ok(Some(name)),
+        _ => Err(SettingsError::UnknownTlsVersion(name.to_owned())),
     }
+}
+
+/// Returns the inline PEM value if it is set, and otherwise reads `file`.
+fn load_pem(setting: &str, inline: &str, file: &Path) -> Result<Option<Pem>, SettingsError> {
+    let setting = format!("tls_config.{setting}");
+    if !inline.is_empty() {
+        return Ok(Some(Pem::inline(&setting, inline.into())));
+    }
+    if file.as_os_str().is_empty() {
+        return Ok(None);
+    }
+    Ok(Some(Pem::read(&format!("{setting}_file"), file)?))
 }
 
 /// Parses the value of the setting `name`. The result is not redacted, so pass it only to an [`HttpClient`].
 ///
 /// # Errors
 /// Fails if `url` is invalid. The error names the setting and redacts the URL.
-pub fn parse_url(name: &str, url: &SecretUrl) -> Result<Url, String> {
-    url.expose().parse().map_err(|e| format!("invalid {name} {url}: {e}"))
+pub fn parse_url(name: &str, url: &SecretUrl) -> Result<Url, SettingsError> {
+    url.expose().parse().map_err(|cause| SettingsError::InvalidUrl {
+        setting: name.to_owned(),
+        url: url.clone(),
+        cause,
+    })
 }
 
 /// Converts a `headers` setting. The values are marked as sensitive, which keeps them out of errors.
 ///
 /// # Errors
 /// Fails if a name or value is not allowed in an HTTP header.
-pub fn parse_headers(headers: &BTreeMap<String, Secret>) -> Result<HeaderMap, String> {
-    let parse = |(name, value): (&String, &Secret)| {
-        // In YAML, `{name:value}` is a name without a value.
-        let name = HeaderName::try_from(name).map_err(|e| format!("headers: {e}"))?;
-        let mut value = HeaderValue::from_str(value.expose()).map_err(|e| format!("header {name}: {e}"))?;
+pub fn parse_headers(headers: &BTreeMap<String, Secret>) -> Result<HeaderMap, SettingsError> {
+    let mut parsed = HeaderMap::new();
+    for (name, value) in headers {
+        // In YAML, `{name:value}` is a name without a value, so the error must not quote the name.
+        let name = HeaderName::try_from(name).map_err(SettingsError::InvalidHeaderName)?;
+        let mut value = HeaderValue::from_str(value.expose())
+            .map_err(|error| SettingsError::InvalidHeaderValue(name.clone(), error))?;
         value.set_sensitive(true);
-        Ok((name, value))
-    };
-    headers.iter().map(parse).collect()
+        parsed.append(name, value);
+    }
+    Ok(parsed)
 }
 
 impl HttpClient {
@@ -198,11 +286,10 @@ impl HttpClient {
         tls: &TlsConfig,
         proxy: &SecretUrl,
         timeout: Duration,
-    ) -> Result<Self, String> {
-        let proxy = (!proxy.is_empty()).then(|| parse_url("proxy_url", proxy)).transpose()?;
+    ) -> Result<Self, SettingsError> {
+        let proxy = if proxy.is_empty() { None } else { Some(parse_url("proxy_url", proxy)?) };
         let settings = HttpSettings { headers, tls: tls.to_client_config()?, accept_gzip: false, timeout };
-        Self::with_proxy(settings, proxy.as_ref())
-            .map_err(|e| format!("failed to set up the HTTP client: {e}"))
+        Self::with_proxy(settings, proxy.as_ref()).map_err(SettingsError::Client)
     }
 }
 
@@ -226,32 +313,27 @@ impl CredentialSettings<'_> {
     ///
     /// # Errors
     /// Fails if several methods are configured, or if a secret is given both inline and as a file.
-    pub fn validate(&self) -> Result<(), String> {
-        let has_token = self.bearer_token.is_some_and(|token| !token.is_empty());
-        let has_token_file = self.bearer_token_file.is_some();
-        let basic = self.basic_auth;
-        let custom = self.authorization;
-        let oauth2 = self.oauth2;
-        for (name, has_both) in [
-            ("bearer_token", has_token && has_token_file),
-            ("username", basic.is_some_and(|b| !b.username.is_empty() && b.username_file.is_some())),
-            ("password", basic.is_some_and(|b| !b.password.is_empty() && b.password_file.is_some())),
-            (
-                "credentials",
-                custom.is_some_and(|c| !c.credentials.is_empty() && c.credentials_file.is_some()),
-            ),
-            (
-                "client_secret",
-                oauth2.is_some_and(|o| !o.client_secret.is_empty() && o.client_secret_file.is_some()),
-            ),
-        ] {
-            if has_both {
-                return Err(format!("at most one of {name} & {name}_file must be configured"));
-            }
+    pub fn validate(&self) -> Result<(), SettingsError> {
+        check_single_source("bearer_token", self.inline_token(), self.bearer_token_file)?;
+        if let Some(basic) = self.basic_auth {
+            check_single_source("username", &basic.username, basic.username_file.as_deref())?;
+            check_single_source("password", basic.password.expose(), basic.password_file.as_deref())?;
         }
-        let methods = [basic.is_some(), custom.is_some(), oauth2.is_some(), has_token || has_token_file];
+        if let Some(Authorization { credentials, credentials_file, .. }) = self.authorization {
+            check_single_source("credentials", credentials.expose(), credentials_file.as_deref())?;
+        }
+        if let Some(OAuth2 { client_secret, client_secret_file, .. }) = self.oauth2 {
+            check_single_source("client_secret", client_secret.expose(), client_secret_file.as_deref())?;
+        }
+
+        let methods = [
+            self.basic_auth.is_some(),
+            self.authorization.is_some(),
+            self.oauth2.is_some(),
+            self.has_bearer_token(),
+        ];
         if methods.into_iter().filter(|is_set| *is_set).count() > 1 {
-            return Err(SEVERAL_METHODS.into());
+            return Err(SettingsError::SeveralMethods);
         }
         Ok(())
     }
@@ -265,63 +347,66 @@ impl CredentialSettings<'_> {
         &self,
         url: &Url,
         timeout: Duration,
-    ) -> Result<Option<authorization::Authorization>, String> {
+    ) -> Result<Option<authorization::Authorization>, SettingsError> {
         use authorization::Authorization as Source;
+
         let mut sources = vec![];
         if let Some(basic) = self.basic_auth {
-            let username = match &basic.username_file {
-                Some(file) => SecretSource::File(file.clone()),
-                None => SecretSource::Inline(basic.username.clone()),
-            };
-            let password = secret_source(&basic.password, basic.password_file.as_deref());
+            let username = secret_source(&basic.username, basic.username_file.as_deref());
+            let password = secret_source(basic.password.expose(), basic.password_file.as_deref());
             sources.push(Source::Basic { username, password });
         }
         if let Some(custom) = self.authorization {
-            let token = secret_source(&custom.credentials, custom.credentials_file.as_deref());
+            let token = secret_source(custom.credentials.expose(), custom.credentials_file.as_deref());
             sources.push(Source::Token { scheme: custom.kind.clone(), token });
         }
-        let bearer_token = self.bearer_token.filter(|token| !token.is_empty());
-        if bearer_token.is_some() || self.bearer_token_file.is_some() {
-            let token = secret_source(bearer_token.unwrap_or(&Secret::default()), self.bearer_token_file);
+        if self.has_bearer_token() {
+            let token = secret_source(self.inline_token(), self.bearer_token_file);
             sources.push(Source::Token { scheme: "Bearer".into(), token });
         }
         if let Some(oauth2) = self.oauth2 {
-            let http =
-                HttpClient::from_settings(HeaderMap::new(), &oauth2.tls_config, &oauth2.proxy_url, timeout)?;
-            sources.push(Source::OAuth2(Box::new(authorization::OAuth2::new(OAuth2Settings {
-                http,
-                url: parse_url("oauth2.token_url", &oauth2.token_url)?,
-                client_id: oauth2.client_id.clone(),
-                client_secret: secret_source(&oauth2.client_secret, oauth2.client_secret_file.as_deref()),
-                scopes: oauth2.scopes.clone(),
-                parameters: oauth2
-                    .endpoint_params
-                    .iter()
-                    .map(|(name, value)| (name.clone(), value.expose().to_owned()))
-                    .collect(),
-            }))));
+            sources.push(Source::OAuth2(Box::new(oauth2.token_source(timeout)?)));
         }
+
         if sources.len() > 1 {
-            return Err(SEVERAL_METHODS.into());
+            return Err(SettingsError::SeveralMethods);
         }
         Ok(sources.pop().or_else(|| credentials_from_url(url)))
     }
+
+    fn has_bearer_token(&self) -> bool {
+        !self.inline_token().is_empty() || self.bearer_token_file.is_some()
+    }
+
+    fn inline_token(&self) -> &str {
+        self.bearer_token.map_or("", Secret::expose)
+    }
+}
+
+/// Fails if the secret `name` is given both inline and as a file.
+fn check_single_source(name: &'static str, inline: &str, file: Option<&Path>) -> Result<(), SettingsError> {
+    if !inline.is_empty() && file.is_some() {
+        return Err(SettingsError::InlineAndFile(name));
+    }
+    Ok(())
 }
 
 /// Returns Basic credentials from the userinfo of `url`, if any.
 fn credentials_from_url(url: &Url) -> Option<authorization::Authorization> {
-    let decode = |text: &str| SecretSource::Inline(percent_decode_str(text).decode_utf8_lossy().into_owned());
-    (!url.username().is_empty()).then(|| authorization::Authorization::Basic {
-        username: decode(url.username()),
-        password: decode(url.password().unwrap_or_default()),
+    if url.username().is_empty() {
+        return None;
+    }
+    Some(authorization::Authorization::Basic {
+        username: SecretSource::Inline(percent_decode(url.username())),
+        password: SecretSource::Inline(percent_decode(url.password().unwrap_or_default())),
     })
 }
 
-fn secret_source(inline: &Secret, file: Option<&Path>) -> SecretSource {
-    file.map_or_else(
-        || SecretSource::Inline(inline.expose().to_owned()),
-        |file| SecretSource::File(file.to_owned()),
-    )
+fn secret_source(inline: &str, file: Option<&Path>) -> SecretSource {
+    match file {
+        Some(file) => SecretSource::File(file.to_owned()),
+        None => SecretSource::Inline(inline.to_owned()),
+    }
 }
 
 #[cfg(test)]
@@ -345,7 +430,7 @@ mod tests {
 
     #[test]
     fn tls_errors_name_setting() {
-        let error = |config: TlsConfig| config.to_client_config().unwrap_err();
+        let error = |config: TlsConfig| config.to_client_config().unwrap_err().to_string();
         let invalid_name = error(TlsConfig { server_name: "not a name".into(), ..TlsConfig::default() });
         assert!(invalid_name.starts_with("tls_config.server_name: "), "{invalid_name}");
         let without_key = error(TlsConfig { cert: "-".into(), ..TlsConfig::default() });

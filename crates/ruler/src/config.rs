@@ -5,8 +5,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use skald_http_client::settings::{Authorization, BasicAuth, OAuth2, TlsConfig, parse_url};
-use skald_relabel::{RelabelConfig, Relabeling};
+use skald_http_client::settings::{Authorization, BasicAuth, OAuth2, SettingsError, TlsConfig, parse_url};
+use skald_relabel::{RelabelConfig, RelabelError, Relabeling};
 use skald_secret::{Secret, SecretUrl};
 
 /// The `ruler` section.
@@ -92,33 +92,59 @@ impl Default for Config {
     }
 }
 
+/// An invalid setting in the `ruler` section.
+#[derive(Debug, thiserror::Error)]
+pub enum ConfigError {
+    /// An interval is zero.
+    #[error("ruler.evaluation_interval and ruler.poll_interval must be greater than 0")]
+    ZeroInterval,
+    /// No rule could be evaluated.
+    #[error("ruler.max_concurrent and ruler.memory_budget must be greater than 0")]
+    ZeroCapacity,
+    /// The URL of an Alertmanager or a remote write endpoint is malformed.
+    #[error(transparent)]
+    Url(#[from] SettingsError),
+    /// A relabeling rule is invalid.
+    #[error("ruler.{key}: {cause}")]
+    Relabeling {
+        /// The path of the setting below `ruler`.
+        key: String,
+        /// What is wrong with the rule.
+        cause: RelabelError,
+    },
+}
+
 impl Config {
     /// Validates constraints that the types cannot express. Does not access the file system.
     ///
     /// # Errors
-    /// Returns a message that names the invalid setting.
-    pub fn validate(&self) -> Result<(), String> {
-        let invalid = |key: &str, error: &dyn std::fmt::Display| format!("ruler.{key}: {error}");
+    /// Returns the first invalid setting.
+    pub fn validate(&self) -> Result<(), ConfigError> {
         if self.evaluation_interval.is_zero() || self.poll_interval.is_zero() {
-            return Err("ruler.evaluation_interval and ruler.poll_interval must be greater than 0".into());
+            return Err(ConfigError::ZeroInterval);
         }
         if self.max_concurrent == 0 || self.memory_budget == 0 {
-            return Err("ruler.max_concurrent and ruler.memory_budget must be greater than 0".into());
+            return Err(ConfigError::ZeroCapacity);
         }
+
         let AlertmanagerConfig { alert_relabel_configs, alertmanager_url, .. } = &self.alertmanager;
-        Relabeling::compile(alert_relabel_configs)
-            .map_err(|e| invalid("alert_relabel_configs", &e.to_string()))?;
+        validate_relabeling("alert_relabel_configs", alert_relabel_configs)?;
         for url in alertmanager_url.split_list() {
             parse_url("ruler.alertmanager_url", &url)?;
         }
+
         for (name, client) in &self.remote_write.clients {
             let key = format!("remote_write.clients.{name}");
             parse_url(&format!("ruler.{key}.url"), &client.url)?;
-            Relabeling::compile(&client.write_relabel_configs)
-                .map_err(|e| invalid(&format!("{key}.write_relabel_configs"), &e.to_string()))?;
+            validate_relabeling(&format!("{key}.write_relabel_configs"), &client.write_relabel_configs)?;
         }
         Ok(())
     }
+}
+
+fn validate_relabeling(key: &str, rules: &[RelabelConfig]) -> Result<(), ConfigError> {
+    Relabeling::compile(rules).map_err(|cause| ConfigError::Relabeling { key: key.to_owned(), cause })?;
+    Ok(())
 }
 
 /// Notifier settings. The keys appear directly under `ruler` and in a tenant's `ruler_alertmanager_config`.

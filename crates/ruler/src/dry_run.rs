@@ -3,7 +3,9 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
+use skald_model::time::{duration, nanos};
 use skald_model::{LabelPolicy, TenantId, Timestamp};
 use skald_runtime::pool::WorkPool;
 
@@ -25,8 +27,8 @@ pub struct DryRun {
 /// The ruler settings that apply to a dry run.
 #[derive(Clone, Debug, Default)]
 pub struct DryRunOptions {
-    /// Default evaluation interval, in nanoseconds.
-    pub interval: i64,
+    /// Default evaluation interval.
+    pub interval: Duration,
     /// The value of `$externalLabels` in templates.
     pub external_labels: BTreeMap<String, String>,
     /// The value of `$externalURL` in templates.
@@ -76,7 +78,7 @@ impl DryRun {
         query_client: Arc<dyn QueryClient>,
         options: DryRunOptions,
     ) -> Result<Self, String> {
-        let defaults = GroupDefaults { interval: options.interval, query_offset: 0, alert_lines: 0 };
+        let defaults = GroupDefaults { interval: nanos(options.interval), query_offset: 0, alert_lines: 0 };
         let memory = Budget::new(u64::MAX).tenant(tenant);
         let compile = |definition: &RuleGroup| {
             let id =
@@ -96,9 +98,9 @@ impl DryRun {
         })
     }
 
-    /// Returns the shortest evaluation interval in nanoseconds, or 0 if there are no groups.
-    pub fn interval(&self) -> i64 {
-        self.groups.iter().map(|group| group.interval).min().unwrap_or(0)
+    /// Returns the shortest evaluation interval, or zero if there are no groups.
+    pub fn interval(&self) -> Duration {
+        self.groups.iter().map(|group| duration(group.interval)).min().unwrap_or_default()
     }
 
     /// Returns the first time after `time` at which a group is due, or `Timestamp::MAX` if there are no groups.
@@ -191,7 +193,7 @@ mod tests {
     async fn alert_goes_pending_fires_and_resolves() {
         let rules = "groups:\n- name: g\n  rules:\n  - alert: A\n    expr: 'rate({a=\"b\"}[1m]) > 0'\n    for: 2s\n    \
                      annotations: {lines: '{{ samples 1 }}', more: '{{ samples 2 }}'}\n";
-        let options = DryRunOptions { interval: SECOND, ..DryRunOptions::default() };
+        let options = DryRunOptions { interval: Duration::from_secs(1), ..DryRunOptions::default() };
         let tenant = TenantId::new("t").unwrap();
         let mut dry_run =
             DryRun::new(&parse_file(rules).unwrap(), &tenant, Arc::new(MockQueryClient), options).unwrap();

@@ -44,6 +44,7 @@ mod alerts;
 mod compiled;
 mod config;
 mod dry_run;
+mod endpoint;
 mod evaluator;
 mod group;
 mod lint;
@@ -65,13 +66,13 @@ pub mod store;
 mod template;
 
 pub use config::{
-    AlertmanagerClient, AlertmanagerConfig, Config, KubernetesConfig, QueueConfig, RemoteWriteConfig,
-    WalConfig, WriteClientConfig,
+    AlertmanagerClient, AlertmanagerConfig, Config, ConfigError, KubernetesConfig, QueueConfig,
+    RemoteWriteConfig, WalConfig, WriteClientConfig,
 };
 pub use dry_run::{ActiveAlert, DryRun, DryRunOptions, RuleOutcome};
 pub use evaluator::recorded_labels;
 pub use lint::{Lint, lint_groups, selectors};
-pub use overrides::{redacted_alertmanager_overrides, redacted_remote_write_overrides};
+pub use overrides::{InvalidOverride, redacted_alertmanager_overrides, redacted_remote_write_overrides};
 pub use query_client::{FrontendQueryClient, QueryClient, Sample};
 pub use remote_write::{BackfillSeries, encode_remote_write};
 pub use ruler::{Dependencies, Ruler};

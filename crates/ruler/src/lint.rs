@@ -3,6 +3,7 @@
 mod never_fires;
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use skald_logql::ast::{Binary, LineOp, LineOperand, RangeAggregation, Stage, VectorAggregation};
 use skald_logql::syntax::try_for_each_range;
@@ -24,12 +25,12 @@ pub struct Lint {
     pub message: String,
 }
 
-/// Lints groups that have passed [`crate::rules::validate_groups`]. `default_interval`, in nanoseconds,
-/// applies to groups that do not set an interval.
-pub fn lint_groups(groups: &[RuleGroup], default_interval: i64) -> Vec<Lint> {
+/// Lints groups that have passed [`crate::rules::validate_groups`]. `default_interval` applies to groups that
+/// do not set an interval.
+pub fn lint_groups(groups: &[RuleGroup], default_interval: Duration) -> Vec<Lint> {
     let mut lints = vec![];
     for group in groups {
-        let interval = group.interval.map_or(default_interval, nanos);
+        let interval = nanos(group.interval.unwrap_or(default_interval));
         for (index, rule) in group.rules.iter().enumerate() {
             let mut messages = lint_rule(rule, interval);
             if group.rules[..index].contains(rule) {
@@ -223,7 +224,6 @@ fn referenced_labels(text: &str) -> Vec<&str> {
 
 #[cfg(test)]
 mod tests {
-    use skald_model::time::SECOND;
 
     use super::*;
 
@@ -232,7 +232,7 @@ mod tests {
         let annotations = [("summary".to_owned(), annotation.to_owned())].into();
         let rule = Rule { alert: "A".into(), expr: expr.into(), annotations, ..Rule::default() };
         let group = RuleGroup { name: "g".into(), rules: vec![rule], ..RuleGroup::default() };
-        let lints = lint_groups(&[group], 60 * SECOND);
+        let lints = lint_groups(&[group], Duration::from_secs(60));
         assert_eq!(lints.len(), expected.len(), "{lints:?}");
         for (lint, fragment) in lints.iter().zip(expected) {
             assert!(lint.message.contains(fragment), "{lint:?}");

@@ -197,7 +197,9 @@ impl Notifier {
                 &self.memory,
             ) {
                 Ok(alertmanager) => alertmanagers.push(Arc::new(alertmanager)),
-                Err(error) => tracing::error!(%tenant, error, "failed to create Alertmanager client"),
+                Err(error) => {
+                    tracing::error!(%tenant, error = error.to_string(), "failed to create Alertmanager client")
+                }
             }
         }
         for alertmanager in &alertmanagers {

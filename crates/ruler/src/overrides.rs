@@ -8,12 +8,22 @@ use std::collections::BTreeMap;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
-use skald_secret::Secret;
-use skald_secret::omit_input;
+use skald_secret::{Secret, omit_input};
 
 use crate::config::{AlertmanagerConfig, WriteClientConfig};
 
 type Keys = Map<String, Value>;
+
+/// An override that does not deserialize. It holds serde's message without the input, which may be a credential.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct InvalidOverride(String);
+
+impl From<serde_json::Error> for InvalidOverride {
+    fn from(error: serde_json::Error) -> Self {
+        Self(omit_input(error))
+    }
+}
 
 /// Builds a struct from the fields that `$keys` sets and the other fields of `$base`. Merging their serialized
 /// forms instead would replace the credentials in `$base` with the redaction marker.
@@ -30,7 +40,7 @@ macro_rules! overlay {
 pub(crate) fn alertmanager(
     base: AlertmanagerConfig,
     overrides: &Secret,
-) -> Result<AlertmanagerConfig, String> {
+) -> Result<AlertmanagerConfig, InvalidOverride> {
     let keys: Keys = parse(overrides)?;
     Ok(overlay!(AlertmanagerConfig, base, keys:
         alertmanager_url enable_alertmanager_discovery alertmanager_refresh_interval alert_relabel_configs
@@ -42,13 +52,16 @@ pub(crate) fn alertmanager(
 pub(crate) fn remote_write(
     mut clients: BTreeMap<String, WriteClientConfig>,
     overrides: &Secret,
-) -> Result<BTreeMap<String, WriteClientConfig>, String> {
+) -> Result<BTreeMap<String, WriteClientConfig>, InvalidOverride> {
     for (name, keys) in parse::<BTreeMap<String, Keys>>(overrides)? {
         let mut base = clients.remove(&name).unwrap_or_default();
         // The methods are mutually exclusive, so any of them replaces all.
         if ["basic_auth", "authorization", "oauth2"].iter().any(|method| keys.contains_key(*method)) {
-            (base.basic_auth, base.authorization, base.oauth2) = (None, None, None);
+            base.basic_auth = None;
+            base.authorization = None;
+            base.oauth2 = None;
         }
+
         let client = overlay!(WriteClientConfig, base, keys:
             url name remote_timeout headers write_relabel_configs basic_auth authorization oauth2 tls_config
             proxy_url follow_redirects enable_http2 queue_config);
@@ -61,7 +74,7 @@ pub(crate) fn remote_write(
 ///
 /// # Errors
 /// Fails if a value is invalid. The error does not quote credentials.
-pub fn redacted_alertmanager_overrides(overrides: &Secret) -> Result<Value, String> {
+pub fn redacted_alertmanager_overrides(overrides: &Secret) -> Result<Value, InvalidOverride> {
     redact::<AlertmanagerConfig>(&parse(overrides)?)
 }
 
@@ -69,27 +82,26 @@ pub fn redacted_alertmanager_overrides(overrides: &Secret) -> Result<Value, Stri
 ///
 /// # Errors
 /// Fails if a value is invalid. The error does not quote credentials.
-pub fn redacted_remote_write_overrides(overrides: &Secret) -> Result<Value, String> {
+pub fn redacted_remote_write_overrides(overrides: &Secret) -> Result<Value, InvalidOverride> {
     let clients: BTreeMap<String, Keys> = parse(overrides)?;
     clients.into_iter().map(|(name, keys)| Ok((name, redact::<WriteClientConfig>(&keys)?))).collect()
 }
 
 /// Passes `keys` through the type `T`, which knows the credentials among them.
-fn redact<T: DeserializeOwned + Serialize>(keys: &Keys) -> Result<Value, String> {
-    let all = serde_json::to_value(deserialize::<T>(keys)?).map_err(|e| e.to_string())?;
+fn redact<T: DeserializeOwned + Serialize>(keys: &Keys) -> Result<Value, InvalidOverride> {
+    let all = serde_json::to_value(deserialize::<T>(keys)?)?;
     Ok(keys.keys().filter_map(|key| Some((key.clone(), all.get(key)?.clone()))).collect())
 }
 
-fn parse<T: DeserializeOwned + Default>(overrides: &Secret) -> Result<T, String> {
+fn parse<T: DeserializeOwned + Default>(overrides: &Secret) -> Result<T, InvalidOverride> {
     if overrides.is_empty() {
-        Ok(T::default())
-    } else {
-        serde_json::from_str(overrides.expose()).map_err(omit_input)
+        return Ok(T::default());
     }
+    Ok(serde_json::from_str(overrides.expose())?)
 }
 
-fn deserialize<T: DeserializeOwned>(keys: &Keys) -> Result<T, String> {
-    serde_json::from_value(Value::Object(keys.clone())).map_err(omit_input)
+fn deserialize<T: DeserializeOwned>(keys: &Keys) -> Result<T, InvalidOverride> {
+    Ok(serde_json::from_value(Value::Object(keys.clone()))?)
 }
 
 #[cfg(test)]

@@ -171,7 +171,7 @@ impl RemoteWriter {
             match WriteClient::new(name, config, tenant.as_str(), add_org_id, position_file, &self.metrics) {
                 Ok(client) => clients.push(Arc::new(client)),
                 Err(error) => {
-                    tracing::error!(%tenant, client = name, error, "failed to create remote write client")
+                    tracing::error!(%tenant, client = name, error = error.to_string(), "failed to create remote write client")
                 }
             }
         }

@@ -120,7 +120,8 @@ impl Rules for Ruler {
             let group = RuleGroup { policy: group_policy, ..parse_unvalidated_group(&yaml)? };
             // Validation compiles the rules.
             request.reservation.resize(group.memory_bytes(&owned_namespace))?;
-            validate_groups(std::slice::from_ref(&group)).map_err(Error::invalid)?;
+            validate_groups(std::slice::from_ref(&group))
+                .map_err(|errors| Error::invalid(errors.to_string()))?;
             request.reservation.resize(0).map(|()| group)
         };
         let mut group = request.run(parse).await?;

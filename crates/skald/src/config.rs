@@ -363,7 +363,7 @@ impl Config {
         }
         self.auth.oidc.validate().map_err(Error)?;
         self.validate_compactor()?;
-        self.ruler.validate().map_err(Error)?;
+        self.ruler.validate().map_err(|e| Error(e.to_string()))?;
         self.ruler_storage.validate().map_err(Error)?;
         self.validate_tls().map_err(|e| Error(e.to_string()))?;
         self.memberlist.validate().map_err(Error)?;

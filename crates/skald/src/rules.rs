@@ -19,7 +19,7 @@ use clap::{Args, Subcommand};
 use report::{Report, ReportFormat};
 
 /// The evaluation interval for groups that do not set one.
-const DEFAULT_INTERVAL: i64 = 60 * skald_model::time::SECOND;
+const DEFAULT_INTERVAL: std::time::Duration = std::time::Duration::from_secs(60);
 
 /// Subcommands of `skald rules`.
 #[derive(Debug, Subcommand)]

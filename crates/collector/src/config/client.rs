@@ -35,12 +35,13 @@ with_http! {
 impl ClientConfig {
     /// Checks the settings without reading any file. Returns the URL, or `None` if it is not set.
     pub(crate) fn validate(&self) -> Result<Option<Url>, String> {
-        self.http().credentials().validate()?;
-        tls_versions(&self.tls_config.min_version, &self.tls_config.max_version)?;
+        self.http().credentials().validate().map_err(|e| e.to_string())?;
+        tls_versions(&self.tls_config.min_version, &self.tls_config.max_version)
+            .map_err(|e| e.to_string())?;
         if self.url.is_empty() {
             return Ok(None);
         }
-        let url = parse_url("client URL", &self.url)?;
+        let url = parse_url("client URL", &self.url).map_err(|e| e.to_string())?;
         if !matches!(url.scheme(), "http" | "https") {
             return Err(format!("invalid client URL {}: expected http:// or https://", self.url));
         }

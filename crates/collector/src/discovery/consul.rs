@@ -73,7 +73,7 @@ impl ConsulDiscoverer {
     pub(super) fn new(config: &ConsulDiscovery) -> Result<Self, String> {
         let config_error = |e: String| format!("consul_sd_configs: {e}");
         let address = format!("{}://{}", config.scheme, config.server.expose());
-        let server = parse_url("server", &address.into()).map_err(config_error)?;
+        let server = parse_url("server", &address.into()).map_err(|e| config_error(e.to_string()))?;
         let mut headers = HeaderMap::new();
         if !config.token.is_empty() {
             let mut token = HeaderValue::from_str(config.token.expose())

@@ -93,7 +93,7 @@ impl Socket {
             },
         });
         let min_version = config.tls_config.as_ref().map_or("", |tls| &tls.min_version);
-        skald_http_client::settings::tls_versions(min_version, "")?;
+        skald_http_client::settings::tls_versions(min_version, "").map_err(|e| e.to_string())?;
         let min_version = if min_version == "TLS13" { MinVersion::Tls13 } else { MinVersion::Tls12 };
         let tls = load_server_tls("syslog.tls_config", Some(&tls), min_version)?.map(Arc::new);
         let error = |e: std::io::Error| format!("error setting up syslog target on {address}: {e}");

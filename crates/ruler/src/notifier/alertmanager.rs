@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::header::{AUTHORIZATION, CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue};
+use http::header::{AUTHORIZATION, CONTENT_TYPE, HeaderMap, HeaderValue};
 use http::{Method, StatusCode};
 use parking_lot::Mutex;
 use prometheus::{IntCounter, IntGauge};
@@ -23,6 +23,7 @@ use url::Url;
 
 use super::PostableAlert;
 use crate::config::AlertmanagerConfig;
+use crate::endpoint::{EndpointError, ORG_ID, org_id, strip_userinfo};
 use crate::memory::{Account, Budget, Reservation};
 use crate::metrics::NotificationMetrics;
 
@@ -71,7 +72,7 @@ impl Alertmanager {
         clock: Arc<dyn Clock>,
         metrics: &NotificationMetrics,
         memory: &Budget,
-    ) -> Result<Self, String> {
+    ) -> Result<Self, EndpointError> {
         let mut url = parse_url("alertmanager_url", address)?;
         let timeout = config.notification_timeout;
         let client = &config.alertmanager_client;
@@ -92,7 +93,7 @@ impl Alertmanager {
             ..CredentialSettings::default()
         };
         let authorization = credentials.authorization(&url, timeout)?;
-        let _ = url.set_username("").and_then(|()| url.set_password(None));
+        strip_userinfo(&mut url);
         url.set_path(&format!("{}{ALERTS_PATH}", url.path().trim_end_matches('/')));
         let tls = TlsConfig {
             ca_file: client.tls_ca_path.clone(),
@@ -102,10 +103,9 @@ impl Alertmanager {
             insecure_skip_verify: client.tls_insecure_skip_verify,
             ..TlsConfig::default()
         };
-        let header = HeaderValue::from_str(tenant.as_str()).map_err(|e| format!("tenant {tenant}: {e}"))?;
         let headers = HeaderMap::from_iter([
             (CONTENT_TYPE, HeaderValue::from_static("application/json")),
-            (HeaderName::from_static("x-scope-orgid"), header),
+            (ORG_ID, org_id(tenant.as_str())?),
         ]);
         // URLs that differ only in their credentials print alike, but need separate series.
         let mut name = SecretUrl::new(url.as_str()).to_string();

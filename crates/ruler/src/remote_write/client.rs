@@ -20,6 +20,7 @@ use url::Url;
 use super::proto::{Label, TimeSeries, WriteRequest};
 use super::wal::{Position, Wal};
 use crate::config::{QueueConfig, WriteClientConfig};
+use crate::endpoint::{EndpointError, ORG_ID, org_id, strip_userinfo};
 use crate::memory::Account;
 use crate::metrics::WriteMetrics;
 
@@ -62,7 +63,7 @@ impl WriteClient {
         add_org_id_header: bool,
         position_file: PathBuf,
         metrics: &WriteMetrics,
-    ) -> Result<Self, String> {
+    ) -> Result<Self, EndpointError> {
         let mut url = parse_url("url", &config.url)?;
         let credentials = CredentialSettings {
             basic_auth: config.basic_auth.as_ref(),
@@ -71,25 +72,22 @@ impl WriteClient {
             ..CredentialSettings::default()
         };
         let authorization = credentials.authorization(&url, config.remote_timeout)?;
-        let _ = url.set_username("").and_then(|()| url.set_password(None));
+        strip_userinfo(&mut url);
         let mut headers = HeaderMap::from_iter([
             (CONTENT_TYPE, HeaderValue::from_static("application/x-protobuf")),
             (CONTENT_ENCODING, HeaderValue::from_static("snappy")),
             (HeaderName::from_static("x-prometheus-remote-write-version"), HeaderValue::from_static("0.1.0")),
         ]);
         if add_org_id_header {
-            headers.insert(
-                "x-scope-orgid",
-                HeaderValue::from_str(tenant).map_err(|e| format!("tenant {tenant}: {e}"))?,
-            );
+            headers.insert(ORG_ID, org_id(tenant)?);
         }
         headers.extend(parse_headers(&config.headers)?);
         let http =
             HttpClient::from_settings(headers, &config.tls_config, &config.proxy_url, config.remote_timeout)?;
-        let relabeling = (!config.write_relabel_configs.is_empty())
-            .then(|| Relabeling::compile(&config.write_relabel_configs))
-            .transpose()
-            .map_err(|e| e.to_string())?;
+        let relabeling = match config.write_relabel_configs.as_slice() {
+            [] => None,
+            rules => Some(Relabeling::compile(rules)?),
+        };
         let display_name = if config.name.is_empty() { name } else { &config.name };
         let remote_name = format!("{tenant}-rw-{display_name}");
         let redacted_url = SecretUrl::new(url.as_str()).to_string();

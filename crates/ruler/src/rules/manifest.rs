@@ -3,8 +3,8 @@
 
 use skald_config::yaml::{self, Node, Options};
 
-use super::RuleGroup;
 use super::yaml::{parse_groups, reject_unknown_fields};
+use super::{DocumentError, RuleGroup};
 
 /// The Kubernetes kinds that contain rules.
 const KINDS: [&str; 3] = ["PrometheusRule", "AlertingRule", "RecordingRule"];
@@ -24,10 +24,10 @@ pub struct RuleDocument {
 ///
 /// # Errors
 /// Fails on malformed YAML or invalid rules.
-pub fn parse_documents(text: &str) -> Result<Vec<RuleDocument>, String> {
+pub fn parse_documents(text: &str) -> Result<Vec<RuleDocument>, DocumentError> {
     let mut documents = vec![];
     for document in yaml::documents(text, Options::default()) {
-        let value = document.map_err(|e| e.to_string())?;
+        let value = document?;
         let kind = value.get("kind").and_then(Node::as_str);
         match kind {
             Some(kind) if KINDS.contains(&kind) => documents.push(parse_object(&value)?),
@@ -39,8 +39,8 @@ pub fn parse_documents(text: &str) -> Result<Vec<RuleDocument>, String> {
     Ok(documents)
 }
 
-fn parse_file_document(value: &Node) -> Result<RuleDocument, String> {
-    reject_unknown_fields(value).map_err(|e| e.to_string())?;
+fn parse_file_document(value: &Node) -> Result<RuleDocument, DocumentError> {
+    reject_unknown_fields(value)?;
     let groups = parse_groups(value)?;
     let namespace = value.get("namespace").and_then(Node::as_str).map(str::to_owned);
     Ok(RuleDocument { namespace, tenant: None, groups })
@@ -50,15 +50,19 @@ fn parse_file_document(value: &Node) -> Result<RuleDocument, String> {
 ///
 /// # Errors
 /// Returns the parse or validation error, prefixed with the object's name.
-pub fn parse_object(object: &Node) -> Result<RuleDocument, String> {
-    let string_field = |parent: &str, key: &str| {
-        object.get(parent).and_then(|p| p.get(key)).and_then(Node::as_str).map(str::to_owned)
-    };
-    let name = string_field("metadata", "name").unwrap_or_default();
-    let with_name = |error: String| format!("{name}: {error}");
+pub fn parse_object(object: &Node) -> Result<RuleDocument, DocumentError> {
+    let name = string_field(object, "metadata", "name").unwrap_or_default();
+    let tenant = string_field(object, "spec", "tenantID");
     let spec = object.get("spec").cloned().unwrap_or_default();
-    let groups = parse_groups(&spec).map_err(with_name)?;
-    Ok(RuleDocument { namespace: Some(name), tenant: string_field("spec", "tenantID"), groups })
+
+    match parse_groups(&spec) {
+        Ok(groups) => Ok(RuleDocument { namespace: Some(name), tenant, groups }),
+        Err(error) => Err(DocumentError::InObject { name, cause: Box::new(error) }),
+    }
+}
+
+fn string_field(object: &Node, section: &str, key: &str) -> Option<String> {
+    object.get(section)?.get(key)?.as_str().map(str::to_owned)
 }
 
 #[cfg(test)]
@@ -80,7 +84,7 @@ mod tests {
         assert_eq!((document.namespace.as_deref(), document.tenant.as_deref()), (Some("n"), Some("t")));
         assert_eq!(document.groups, file.groups);
         let invalid = object("AlertingRule").replace("expr: '1'", "expr: 'x'");
-        let error = parse_documents(&invalid).unwrap_err();
+        let error = parse_documents(&invalid).unwrap_err().to_string();
         assert!(error.starts_with("n: could not parse expression for record 'r'"));
     }
 }

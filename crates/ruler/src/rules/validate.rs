@@ -5,57 +5,64 @@ use std::collections::BTreeSet;
 use skald_logql::{Expr, ParseError, ParseOptions, parse_with};
 use skald_model::label_text::is_label_name;
 
+use super::error::{ValidationError, ValidationErrors};
 use super::{Rule, RuleGroup};
 use crate::template::NamedTemplate;
 
 /// Validates the rule groups of a request or file.
 ///
 /// # Errors
-/// Returns all errors, separated by commas.
-pub fn validate_groups(groups: &[RuleGroup]) -> Result<(), String> {
+/// Returns all errors, with at most one per rule.
+pub fn validate_groups(groups: &[RuleGroup]) -> Result<(), ValidationErrors> {
     let mut names = BTreeSet::new();
     let mut errors = vec![];
-    for (i, group) in groups.iter().enumerate() {
+    for (index, group) in groups.iter().enumerate() {
         if group.name.is_empty() {
-            errors.push(format!("group {i}: Groupname must not be empty"));
+            errors.push(ValidationError::EmptyGroupName { index });
         }
         if !names.insert(&group.name) {
-            errors.push(format!("groupname: \"{}\" is repeated in the same file", group.name));
+            errors.push(ValidationError::DuplicateGroupName(group.name.clone()));
         }
-        errors.extend(validate_group(group));
+        errors.extend(validate_labels(group.labels.keys()).err());
+        errors.extend(group.rules.iter().filter_map(|rule| validate_rule(rule, &group.name).err()));
     }
-    if errors.is_empty() { Ok(()) } else { Err(errors.join(", ")) }
+
+    if errors.is_empty() { Ok(()) } else { Err(ValidationErrors(errors)) }
 }
 
-/// Validates a group's labels and rules. Returns at most one error for the labels and one per rule.
-pub fn validate_group(group: &RuleGroup) -> Vec<String> {
-    let labels = validate_labels(group.labels.keys());
-    let rules = group.rules.iter().filter_map(|rule| validate_rule(rule, &group.name).err());
-    labels.err().into_iter().chain(rules).collect()
-}
+fn validate_rule(rule: &Rule, group: &str) -> Result<(), ValidationError> {
+    let is_recording = !rule.record.is_empty();
+    if is_recording && rule.is_alerting() {
+        return Err(ValidationError::BothRecordAndAlert);
+    }
+    if !is_recording && !rule.is_alerting() {
+        return Err(ValidationError::NeitherRecordNorAlert);
+    }
 
-fn validate_rule(rule: &Rule, group: &str) -> Result<(), String> {
-    match (rule.record.is_empty(), rule.alert.is_empty()) {
-        (false, false) => return Err("only one of 'record' and 'alert' must be set".into()),
-        (true, true) => return Err("one of 'record' or 'alert' must be set".into()),
-        _ => {}
-    }
-    if rule.expr.is_empty() {
-        return Err("field 'expr' must be set in rule".into());
-    }
-    if let Err(error) = parse_expression(&rule.expr) {
-        let kind = if rule.is_alerting() { "alert" } else { "record" };
-        let name = rule.name();
-        return Err(format!("could not parse expression for {kind} '{name}' in group '{group}': {error}"));
-    }
-    if !rule.is_alerting() {
+    validate_expression(rule, group)?;
+    if is_recording {
         validate_recording_rule(rule)?;
     }
+
     validate_labels(rule.labels.keys())?;
     if let Some(name) = rule.annotations.keys().find(|name| !is_label_name(name)) {
-        return Err(format!("invalid annotation name: {name}"));
+        return Err(ValidationError::InvalidAnnotationName(name.clone()));
     }
     validate_templates(rule)
+}
+
+fn validate_expression(rule: &Rule, group: &str) -> Result<(), ValidationError> {
+    if rule.expr.is_empty() {
+        return Err(ValidationError::MissingExpression);
+    }
+
+    parse_expression(&rule.expr).map_err(|error| ValidationError::InvalidExpression {
+        kind: if rule.is_alerting() { "alert" } else { "record" },
+        rule: rule.name().to_owned(),
+        group: group.to_owned(),
+        cause: Box::new(error),
+    })?;
+    Ok(())
 }
 
 /// Parses a rule's query in strict mode, which accepts only what Loki accepts.
@@ -66,38 +73,43 @@ pub(crate) fn parse_expression(text: &str) -> Result<Expr, ParseError> {
     parse_with(text, ParseOptions { loki_strict: true })
 }
 
-fn validate_recording_rule(rule: &Rule) -> Result<(), String> {
+fn validate_recording_rule(rule: &Rule) -> Result<(), ValidationError> {
     let fields = [
         ("annotations", !rule.annotations.is_empty()),
         ("for", rule.hold_duration.is_some()),
         ("keep_firing_for", rule.keep_firing_for.is_some()),
     ];
     if let Some((field, _)) = fields.iter().find(|(_, is_set)| *is_set) {
-        return Err(format!("invalid field '{field}' in recording rule"));
+        return Err(ValidationError::AlertFieldInRecordingRule(field));
     }
+
     // Metric names follow the label name syntax, but may also contain colons.
     if !is_label_name(&rule.record.replace(':', "_")) {
-        return Err(format!("invalid recording rule name: {}", rule.record));
+        return Err(ValidationError::InvalidMetricName(rule.record.clone()));
     }
     Ok(())
 }
 
-fn validate_labels<'a>(mut names: impl Iterator<Item = &'a String>) -> Result<(), String> {
+fn validate_labels<'a>(mut names: impl Iterator<Item = &'a String>) -> Result<(), ValidationError> {
     match names.find(|name| !is_label_name(name) || *name == "__name__") {
-        Some(name) => Err(format!("invalid label name: {name}")),
+        Some(name) => Err(ValidationError::InvalidLabelName(name.clone())),
         None => Ok(()),
     }
 }
 
-fn validate_templates(rule: &Rule) -> Result<(), String> {
+fn validate_templates(rule: &Rule) -> Result<(), ValidationError> {
     if !rule.is_alerting() {
         return Ok(());
     }
+
     let labels = rule.labels.iter().map(|pair| ("label", pair));
     let annotations = rule.annotations.iter().map(|pair| ("annotation", pair));
     for (kind, (name, text)) in labels.chain(annotations) {
-        NamedTemplate::parse(&rule.alert, name, text)
-            .map_err(|error| format!("{kind} \"{name}\": {error}"))?;
+        NamedTemplate::parse(&rule.alert, name, text).map_err(|cause| ValidationError::InvalidTemplate {
+            kind,
+            name: name.clone(),
+            cause,
+        })?;
     }
     Ok(())
 }
@@ -113,7 +125,7 @@ mod tests {
         let mut rule = Rule { alert: "A".into(), expr: EXPR.into(), ..Rule::default() };
         modify(&mut rule);
         let group = RuleGroup { name: "g".into(), rules: vec![rule], ..RuleGroup::default() };
-        assert_eq!(validate_groups(&[group]).err().unwrap_or_default(), expected);
+        assert_eq!(validate_groups(&[group]).err().map(|e| e.to_string()).unwrap_or_default(), expected);
     }
 
     fn pairs(name: &str, value: &str) -> super::super::Pairs {
@@ -144,7 +156,7 @@ mod tests {
         let labels = pairs("a", "{{ nofunc 1 }}");
         let rule = Rule { alert: "A".into(), expr: EXPR.into(), labels, ..Rule::default() };
         let group = RuleGroup { name: "g".into(), rules: vec![rule], ..RuleGroup::default() };
-        let error = validate_groups(&[group]).unwrap_err();
+        let error = validate_groups(&[group]).unwrap_err().to_string();
         assert!(error.starts_with("label \"a\": template: "), "{error}");
     }
 

@@ -6,7 +6,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use skald_config::yaml::{self, ErrorKind, Node, Options};
 use skald_model::Error;
 
-use super::{RuleGroup, validate_groups};
+use super::{DocumentError, RuleGroup, validate_groups};
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
@@ -29,7 +29,7 @@ const RULE_KEYS: &[&str] = &["record", "alert", "expr", "for", "keep_firing_for"
 /// Returns `InvalidArgument` if `text` is not a rule group or contains an invalid rule.
 pub fn parse_group(text: &str) -> skald_model::Result<RuleGroup> {
     let group = parse_unvalidated_group(text)?;
-    validate_groups(std::slice::from_ref(&group)).map_err(Error::invalid)?;
+    validate_groups(std::slice::from_ref(&group)).map_err(|errors| Error::invalid(errors.to_string()))?;
     Ok(group)
 }
 
@@ -47,22 +47,26 @@ pub(crate) fn parse_unvalidated_group(text: &str) -> skald_model::Result<RuleGro
 
 /// Estimates the memory for parsing `text`. Each node of the tree needs a separator.
 pub(crate) fn parse_memory_bytes(text: &str) -> usize {
-    4 * text.len() + 512 * text.bytes().filter(|byte| b",:-?[{".contains(byte)).count()
+    const COPIES_OF_TEXT: usize = 4;
+    const NODE_BYTES: usize = 512;
+
+    let separators = text.bytes().filter(|byte| b",:-?[{".contains(byte)).count();
+    COPIES_OF_TEXT * text.len() + NODE_BYTES * separators
 }
 
 /// Parses and validates a rule file.
 ///
 /// # Errors
 /// Fails on malformed YAML, unknown keys or invalid rules.
-pub fn parse_file(text: &str) -> Result<Vec<RuleGroup>, String> {
-    let file = yaml::parse_first(text, Options::default()).map_err(|e| e.to_string())?;
-    reject_unknown_fields(&file).map_err(|e| e.to_string())?;
+pub fn parse_file(text: &str) -> Result<Vec<RuleGroup>, DocumentError> {
+    let file = yaml::parse_first(text, Options::default())?;
+    reject_unknown_fields(&file)?;
     parse_groups(&file)
 }
 
 /// Deserializes and validates the groups of a rule file or of a Kubernetes object's `spec`.
-pub(super) fn parse_groups(node: &Node) -> Result<Vec<RuleGroup>, String> {
-    let RuleFile { groups } = RuleFile::deserialize(node).map_err(|e| e.to_string())?;
+pub(super) fn parse_groups(node: &Node) -> Result<Vec<RuleGroup>, DocumentError> {
+    let RuleFile { groups } = RuleFile::deserialize(node)?;
     validate_groups(&groups)?;
     Ok(groups)
 }
@@ -115,17 +119,22 @@ pub(super) mod duration {
     pub(in crate::rules) fn deserialize<'de, D: Deserializer<'de>>(
         deserializer: D,
     ) -> Result<Option<Duration>, D::Error> {
-        let text = Option::<String>::deserialize(deserializer)?.filter(|text| !text.is_empty());
-        let nanos =
-            text.map(|text| parse_prometheus_duration(&text)).transpose().map_err(D::Error::custom)?;
-        Ok(nanos.filter(|nanos| *nanos != 0).map(|nanos| Duration::from_nanos(nanos.unsigned_abs())))
+        let text = Option::<String>::deserialize(deserializer)?.unwrap_or_default();
+        if text.is_empty() {
+            return Ok(None);
+        }
+
+        match parse_prometheus_duration(&text).map_err(D::Error::custom)? {
+            0 => Ok(None),
+            nanos => Ok(Some(Duration::from_nanos(nanos.unsigned_abs()))),
+        }
     }
 
     pub(in crate::rules) fn serialize<S: Serializer>(
         duration: &Option<Duration>,
         serializer: S,
     ) -> Result<S::Ok, S::Error> {
-        let nanos = crate::schedule::nanos(duration.unwrap_or_default());
+        let nanos = skald_model::time::nanos(duration.unwrap_or_default());
         serializer.serialize_str(&format_prometheus_duration(nanos))
     }
 }
@@ -183,11 +192,14 @@ mod tests {
         assert_eq!(parse_file(&file).unwrap().len(), 1);
         assert!(parse_file("").unwrap().is_empty());
         let duplicated = format!("{}\n- {group}", file.trim_end());
-        assert_eq!(parse_file(&duplicated).unwrap_err(), "groupname: \"g\" is repeated in the same file");
+        assert_eq!(
+            parse_file(&duplicated).unwrap_err().to_string(),
+            "groupname: \"g\" is repeated in the same file"
+        );
         for invalid in
             [format!("x: y\n{file}"), format!("{file}\n  x: y"), format!("{}\n    x: y", file.trim_end())]
         {
-            let error = parse_file(&invalid).unwrap_err();
+            let error = parse_file(&invalid).unwrap_err().to_string();
             assert!(error.contains('x'), "{error}");
         }
     }

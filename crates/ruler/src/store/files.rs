@@ -131,7 +131,7 @@ fn read_file(path: &Path) -> NamespaceRules {
         return Err(format!("rule file too large: {length} bytes, limit is {MAX_FILE_BYTES}"));
     }
     let text = fs::read_to_string(path).map_err(|e| e.to_string())?;
-    Ok(parse_file(&text)?.into_iter().map(Arc::new).collect())
+    Ok(parse_file(&text).map_err(|e| e.to_string())?.into_iter().map(Arc::new).collect())
 }
 
 /// Lists a directory in sorted order; a missing directory is empty. Skips hidden entries, because Kubernetes

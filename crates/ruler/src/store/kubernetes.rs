@@ -204,7 +204,7 @@ impl KubernetesRuleWatcher {
     fn parse(&self, object: &RuleObject) -> CachedObject {
         let document = serde_json::to_value(object)
             .map_err(|e| e.to_string())
-            .and_then(|o| parse_object(&Node::from_json(&o)));
+            .and_then(|o| parse_object(&Node::from_json(&o)).map_err(|e| e.to_string()));
         // Not taken from `document`, because an invalid object must stay with its tenant.
         let annotated = object.metadata.annotations.get(TENANT_ANNOTATION).map(String::as_str);
         let declared_tenant = object.spec["tenantID"].as_str().or(annotated);

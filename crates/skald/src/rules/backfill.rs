@@ -40,9 +40,7 @@ pub(super) async fn run(args: &Args) -> Result<bool> {
     let remote_write = RemoteWriteClient::new(&args.to_url)?;
     let mut samples = 0;
     for (_, group) in read_groups(&args.files.files)? {
-        let step = group
-            .interval
-            .map_or(DEFAULT_INTERVAL, |interval| i64::try_from(interval.as_nanos()).unwrap_or(i64::MAX));
+        let step = skald_model::time::nanos(group.interval.unwrap_or(DEFAULT_INTERVAL));
         // Evaluate at multiples of the interval, starting after `range.start`.
         let first = range.start - range.start.rem_euclid(step) + step;
         for rule in group.rules.iter().filter(|rule| !rule.is_alerting()) {

@@ -36,7 +36,7 @@ pub(super) async fn run(args: &Args) -> Result<bool> {
         let file = path.display().to_string();
         match &source.documents {
             Err(error) => {
-                let errors = vec![error.clone()];
+                let errors = vec![error.to_string()];
                 report.cases.push(Case { file, name: "file".into(), errors, warnings: vec![] });
             }
             Ok(documents) => {

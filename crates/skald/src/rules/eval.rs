@@ -63,7 +63,7 @@ pub(super) async fn run(args: &Args) -> Result<bool> {
     let tenant = TenantId::new("any")?;
     let queries = Arc::new(HttpQueries::new(session));
     let mut dry_run = DryRun::new(&groups, &tenant, queries, settings).map_err(anyhow::Error::msg)?;
-    let count = (range.end - range.start) / dry_run.interval();
+    let count = (range.end - range.start) / skald_model::time::nanos(dry_run.interval());
     anyhow::ensure!(
         count <= MAX_EVALUATIONS,
         "the range requires {count} evaluations, limit is {MAX_EVALUATIONS}; choose a shorter range (--since)"

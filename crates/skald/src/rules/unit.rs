@@ -78,7 +78,7 @@ async fn run_test(
     let queries = Arc::new(HttpQueries::new(session).with_tenant_header());
     let interval = test.interval.or(file.evaluation_interval).0;
     let settings = DryRunOptions {
-        interval,
+        interval: skald_model::time::duration(interval),
         external_labels: test.external_labels.clone(),
         external_url: test.external_url.clone(),
     };
