@@ -71,7 +71,7 @@ impl EventSource {
         };
         let client = server.client()?;
         let relabeling =
-            if rules.is_empty() { Relabeling::compile(&default_relabel_configs())? } else { rules };
+            if rules.is_empty() { Relabeling::compile(&default_relabel_configs()).map_err(|e| e.to_string())? } else { rules };
         let cursor_key = format!("cursor-{job}-container-ends");
         let node = process.host_name.clone();
         Ok(Self { client, config, node, relabeling, outbox, positions, cursor_key })
