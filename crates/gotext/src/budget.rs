@@ -1,7 +1,6 @@
 //! Resource limits for template execution: steps, nesting depth and bytes.
 
 use std::cell::Cell;
-use std::fmt;
 
 use crate::value::Value;
 
@@ -23,30 +22,17 @@ impl Budget {
 }
 
 /// The limit that a template exceeded, with its configured value.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BudgetExceeded {
     /// See [`Budget::steps`].
+    #[error("template exceeds the limit of {0} steps")]
     Steps(u64),
     /// See [`Budget::depth`].
+    #[error("exceeded maximum template depth ({0})")]
     Depth(u32),
     /// See [`Budget::bytes`].
+    #[error("template exceeds the limit of {0} bytes")]
     Bytes(usize),
-}
-
-impl fmt::Display for BudgetExceeded {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            BudgetExceeded::Steps(max) => write!(f, "template exceeds the limit of {max} steps"),
-            BudgetExceeded::Depth(max) => write!(f, "exceeded maximum template depth ({max})"),
-            BudgetExceeded::Bytes(max) => write!(f, "template exceeds the limit of {max} bytes"),
-        }
-    }
-}
-
-impl From<BudgetExceeded> for String {
-    fn from(exceeded: BudgetExceeded) -> String {
-        exceeded.to_string()
-    }
 }
 
 /// Bytes of function input that cost one step.
@@ -167,8 +153,12 @@ impl<'m> BoundedBuffer<'m> {
     pub fn repeat(&mut self, bytes: &[u8], count: usize) -> Result<(), BudgetExceeded> {
         let len = bytes.len().saturating_mul(count);
         self.reserve(len)?;
+        if len == 0 {
+            return Ok(());
+        }
+
         let start = self.bytes.len();
-        self.bytes.extend_from_slice(if count > 0 { bytes } else { b"" });
+        self.bytes.extend_from_slice(bytes);
         // Double the output with each copy.
         while self.bytes.len() - start < len {
             let written = self.bytes.len() - start;

@@ -1,6 +1,7 @@
 //! HTML, JavaScript and URL escaping, compatible with Go's `text/template` and `net/url`.
 
 use crate::budget::{BoundedBuffer, BudgetExceeded};
+use crate::error::TemplateError;
 
 /// Escapes HTML special characters, like Go's `template.HTMLEscape`.
 pub(crate) fn html(text: &[u8], out: &mut BoundedBuffer<'_>) -> Result<(), BudgetExceeded> {
@@ -39,7 +40,7 @@ pub fn url_query(text: &[u8], out: &mut BoundedBuffer<'_>) -> Result<(), BudgetE
 ///
 /// # Errors
 /// Returns Go's error message if a `%` is not followed by two hex digits.
-pub fn url_unescape(text: &[u8]) -> Result<Vec<u8>, String> {
+pub fn url_unescape(text: &[u8]) -> Result<Vec<u8>, TemplateError> {
     let mut out = Vec::with_capacity(text.len());
     let mut offset = 0;
     while offset < text.len() {
@@ -53,7 +54,10 @@ pub fn url_unescape(text: &[u8]) -> Result<Vec<u8>, String> {
                     .and_then(|d| u8::from_str_radix(d, 16).ok());
                 let Some(byte) = byte else {
                     let sequence = String::from_utf8_lossy(&text[offset..(offset + 3).min(text.len())]);
-                    return Err(format!("invalid URL escape {}", crate::strings::quote(&sequence)));
+                    return Err(TemplateError::new(format!(
+                        "invalid URL escape {}",
+                        crate::strings::quote(&sequence)
+                    )));
                 };
                 out.push(byte);
                 offset += 2;

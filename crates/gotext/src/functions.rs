@@ -24,6 +24,7 @@ pub use strings::STRINGS;
 pub(crate) use time::time_method;
 
 use crate::budget::{BoundedBuffer, BudgetExceeded, Meter};
+use crate::error::TemplateError;
 use crate::number::{to_float, to_int};
 use crate::value::{Time, Value};
 
@@ -70,7 +71,7 @@ pub enum Parameter {
 }
 
 /// The result of a function call. The error is the part of Go's message after `error calling name: `.
-pub type FunctionResult<'a> = Result<Value<'a>, String>;
+pub type FunctionResult<'a> = Result<Value<'a>, TemplateError>;
 
 /// The implementation of a function that does not need the host's data.
 pub type NativeFn = for<'v, 'a> fn(&mut Call<'_>, Arguments<'v, 'a>) -> FunctionResult<'a>;
@@ -120,8 +121,12 @@ impl Call<'_> {
     }
 
     /// Fails if the execution is cancelled. Functions whose step cost does not bound their time must poll it.
-    pub fn check_cancelled(&self) -> Result<(), String> {
-        if self.host.is_cancelled() { Err("template execution cancelled".to_owned()) } else { Ok(()) }
+    pub fn check_cancelled(&self) -> Result<(), TemplateError> {
+        if self.host.is_cancelled() {
+            Err(TemplateError::new("template execution cancelled"))
+        } else {
+            Ok(())
+        }
     }
 
     /// Charges the steps for processing `bytes` bytes. The arguments were already charged before the call.
@@ -215,13 +220,13 @@ impl Function {
     }
 
     /// Checks the argument count. The error is the expected count, such as `2` or `at least 1`.
-    pub(crate) fn check_arity(&self, count: usize) -> Result<(), String> {
+    pub(crate) fn check_arity(&self, count: usize) -> Result<(), TemplateError> {
         let (min_args, max_args) = self.arity;
         if count < min_args {
             let qualifier = if max_args == VARIADIC { "at least " } else { "" };
-            return Err(format!("{qualifier}{min_args}"));
+            return Err(TemplateError::new(format!("{qualifier}{min_args}")));
         }
-        if count > max_args { Err(max_args.to_string()) } else { Ok(()) }
+        if count > max_args { Err(TemplateError::new(max_args.to_string())) } else { Ok(()) }
     }
 
     /// Checks the type of argument `i`. `literal` is its source text, if it is a literal.
@@ -230,7 +235,7 @@ impl Function {
         i: usize,
         value: &Value<'_>,
         literal: Option<&dyn std::fmt::Display>,
-    ) -> Result<(), String> {
+    ) -> Result<(), TemplateError> {
         let parameter = self.parameters.get(i).or(self.parameters.last()).copied().unwrap_or(Parameter::Any);
         let (is_valid, type_name) = match parameter {
             Parameter::Any => return Ok(()),
@@ -245,12 +250,12 @@ impl Function {
         if is_valid {
             return Ok(());
         }
-        Err(match (literal, parameter, value) {
+        Err(TemplateError::new(match (literal, parameter, value) {
             (Some(literal), Parameter::Text, _) => format!("expected string; found {literal}"),
             (Some(literal), Parameter::Int, _) => format!("expected integer; found {literal}"),
             (Some(literal), ..) => format!("can't handle {literal} for arg of type {type_name}"),
             (None, _, Value::Nil) => format!("invalid value; expected {type_name}"),
             (None, ..) => format!("wrong type for value; expected {type_name}; got {}", value.type_name()),
-        })
+        }))
     }
 }

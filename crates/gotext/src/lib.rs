@@ -13,11 +13,11 @@
 //! parses those.
 //!
 //! ```
-//! use skald_gotext::{Budget, Functions, Host, Meter, Template, Value, functions};
+//! use skald_gotext::{Budget, Functions, Host, Meter, Template, TemplateError, Value, functions};
 //!
 //! const FUNCTIONS: Functions = Functions(&[functions::GO, functions::SPRIG]);
 //!
-//! fn render(host: &dyn Host) -> Result<Vec<u8>, String> {
+//! fn render(host: &dyn Host) -> Result<Vec<u8>, TemplateError> {
 //!     let template = Template::parse("line", "{{ .app | upper }}", FUNCTIONS)?;
 //!     let data = Value::map([("app".to_owned(), Value::text("api"))])?;
 //!     let mut meter = Meter::new(Budget { steps: 1_000, depth: 10, bytes: 4_096 });
@@ -34,6 +34,7 @@
 
 mod base64;
 mod budget;
+mod error;
 pub mod escape;
 pub mod functions;
 pub mod layout;
@@ -45,6 +46,7 @@ pub mod units;
 mod value;
 
 pub use budget::{BoundedBuffer, Budget, BudgetExceeded, Meter};
+pub use error::TemplateError;
 pub use functions::{Arguments, Call, Function, FunctionResult, Functions, Host, Parameter};
 pub use template::Template;
 pub use value::{List, Map, Named, Record, Text, Time, Value};

@@ -1,5 +1,6 @@
 //! Numbers in templates: literals, conversions and decimal arithmetic.
 
+use crate::error::TemplateError;
 use crate::units;
 use crate::value::Value;
 
@@ -143,13 +144,13 @@ impl Decimal {
 
 /// Implements `addf`, `subf`, `mulf` and `divf`. Uses decimal arithmetic, so that `0.1 + 0.2` is `0.3`, and
 /// falls back to floating point on overflow.
-pub(crate) fn decimal_operation(operator: char, values: &[f64]) -> Result<f64, String> {
+pub(crate) fn decimal_operation(operator: char, values: &[f64]) -> Result<f64, TemplateError> {
     let mut values = values.iter().copied();
     let Some(first) = values.next() else { return Ok(0.0) };
     let mut total = first;
     for value in values {
         if operator == '/' && value == 0.0 {
-            return Err("decimal division by 0".into());
+            return Err(TemplateError::new("decimal division by 0"));
         }
         let exact = Decimal::new(total).zip(Decimal::new(value)).and_then(|(a, b)| a.apply(operator, b));
         total = match exact {

@@ -5,6 +5,7 @@ mod execute;
 mod parse;
 
 use crate::budget::Meter;
+use crate::error::TemplateError;
 use crate::functions::{Functions, Host};
 use crate::value::Value;
 
@@ -24,7 +25,7 @@ impl Template {
     /// # Errors
     /// Returns Go's error message for invalid syntax or an undefined function or variable. Also fails if the
     /// template nests deeper than [`Budget::MAX_DEPTH`](crate::Budget::MAX_DEPTH).
-    pub fn parse(name: &str, source: &str, functions: Functions) -> Result<Self, String> {
+    pub fn parse(name: &str, source: &str, functions: Functions) -> Result<Self, TemplateError> {
         let (root, definitions) = parse::parse(name, source, functions)?;
         let mut fields = ast::FieldReads::default();
         std::iter::once(&root).chain(definitions.values()).for_each(|nodes| fields.add(nodes));
@@ -48,7 +49,7 @@ impl Template {
         host: &'a dyn Host,
         meter: &mut Meter,
         out: &mut Vec<u8>,
-    ) -> Result<(), String> {
+    ) -> Result<(), TemplateError> {
         execute::Execution::new(self, host, meter).run(data, out)
     }
 }

@@ -18,42 +18,107 @@ const PROMETHEUS_UNITS: [(&str, i64); 7] = [
     ("ms", MILLISECOND),
 ];
 
+/// The magnitude of `i64::MIN`, the largest that a Go duration can have.
+const MAX_MAGNITUDE: u64 = 1 << 63;
+/// Digits of a fraction that always fit in a `u64`. Later ones are ignored.
+const MAX_FRACTION_DIGITS: usize = 18;
+
+/// An invalid duration, byte size or float. Displays as the message of the Go library that defines the syntax.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ParseUnitError {
+    /// A Prometheus duration is empty.
+    #[error("empty duration string")]
+    EmptyPrometheusDuration,
+    /// A Prometheus duration is malformed, or its units are out of order.
+    #[error("not a valid duration string: {}", quote(.0))]
+    InvalidPrometheusDuration(String),
+    /// A Prometheus duration has an unknown unit.
+    #[error("unknown unit {} in duration {}", quote(.unit), quote(.text))]
+    UnknownPrometheusUnit {
+        /// The unit.
+        unit: String,
+        /// The entire duration.
+        text: String,
+    },
+    /// A Prometheus duration overflows.
+    #[error("duration out of range")]
+    PrometheusDurationOutOfRange,
+    /// A Go duration is malformed or overflows.
+    #[error("time: invalid duration {}", quote(.0))]
+    InvalidGoDuration(String),
+    /// A number in a Go duration has no unit.
+    #[error("time: missing unit in duration {}", quote(.0))]
+    MissingGoUnit(String),
+    /// A Go duration has an unknown unit.
+    #[error("time: unknown unit {} in duration {}", quote(.unit), quote(.text))]
+    UnknownGoUnit {
+        /// The unit.
+        unit: String,
+        /// The entire duration.
+        text: String,
+    },
+    /// A byte size has an unknown unit.
+    #[error("unhandled size name: {0}")]
+    UnknownSizeUnit(String),
+    /// A byte size overflows.
+    #[error("too large: {0}")]
+    SizeOutOfRange(String),
+    /// A float is malformed.
+    #[error("strconv.ParseFloat: parsing {}: invalid syntax", quote(.0))]
+    InvalidFloat(String),
+    /// A float overflows.
+    #[error("strconv.ParseFloat: parsing {}: value out of range", quote(.0))]
+    FloatOutOfRange(String),
+}
+
 /// Parses a Prometheus duration (`1h30m`, `5d`) into nanoseconds.
 ///
 /// # Errors
 /// Returns Prometheus' error message if the duration is invalid or out of range.
-pub fn parse_prometheus_duration(text: &str) -> Result<i64, String> {
+pub fn parse_prometheus_duration(text: &str) -> Result<i64, ParseUnitError> {
     if text == "0" {
         return Ok(0);
     }
     if text.is_empty() {
-        return Err("empty duration string".into());
+        return Err(ParseUnitError::EmptyPrometheusDuration);
     }
-    let invalid = || format!("not a valid duration string: {}", quote(text));
+
+    let invalid = || ParseUnitError::InvalidPrometheusDuration(text.to_owned());
     let mut rest = text;
     let mut total: i64 = 0;
     let mut next_unit = 0;
     while !rest.is_empty() {
-        let digits = rest.bytes().take_while(u8::is_ascii_digit).count();
-        let value: u64 = rest[..digits].parse().map_err(|_| invalid())?;
-        rest = &rest[digits..];
-        let len = rest.bytes().take_while(|b| !b.is_ascii_digit()).count();
-        if len == 0 {
+        let count: u64 = take_while(&mut rest, u8::is_ascii_digit).parse().map_err(|_| invalid())?;
+        let unit = take_while(&mut rest, |b| !b.is_ascii_digit());
+        if unit.is_empty() {
             return Err(invalid());
         }
-        let (unit, after) = rest.split_at(len);
-        rest = after;
+
         let Some(unit_index) = PROMETHEUS_UNITS.iter().position(|(name, _)| *name == unit) else {
-            return Err(format!("unknown unit {} in duration {}", quote(unit), quote(text)));
+            return Err(ParseUnitError::UnknownPrometheusUnit {
+                unit: unit.to_owned(),
+                text: text.to_owned(),
+            });
         };
         if unit_index < next_unit {
             return Err(invalid());
         }
         next_unit = unit_index + 1;
-        let scaled = i64::try_from(value).ok().and_then(|v| v.checked_mul(PROMETHEUS_UNITS[unit_index].1));
-        total = scaled.and_then(|v| total.checked_add(v)).ok_or("duration out of range")?;
+
+        let (_, unit_nanos) = PROMETHEUS_UNITS[unit_index];
+        let sum = i128::from(total) + i128::from(count) * i128::from(unit_nanos);
+        total = i64::try_from(sum).map_err(|_| ParseUnitError::PrometheusDurationOutOfRange)?;
     }
     Ok(total)
+}
+
+/// Removes and returns the leading bytes that satisfy `predicate`, which must treat all non-ASCII bytes alike.
+#[inline]
+fn take_while<'t>(rest: &mut &'t str, predicate: impl Fn(&u8) -> bool) -> &'t str {
+    let len = rest.bytes().take_while(predicate).count();
+    let (taken, after) = rest.split_at(len);
+    *rest = after;
+    taken
 }
 
 /// Formats a duration like Prometheus (`1h30m`), truncated to milliseconds.
@@ -62,6 +127,7 @@ pub fn format_prometheus_duration(nanos: i64) -> String {
     if ms == 0 {
         return "0s".into();
     }
+
     let mut out = String::new();
     for (name, size) in PROMETHEUS_UNITS {
         let size = size / MILLISECOND;
@@ -81,67 +147,81 @@ pub fn format_prometheus_duration(nanos: i64) -> String {
 ///
 /// # Errors
 /// Returns Go's error message if the duration is invalid or out of range.
-pub fn parse_go_duration(text: &str) -> Result<i64, String> {
-    let invalid = || format!("time: invalid duration {}", quote(text));
-    let (negative, mut rest) = match text.as_bytes().first() {
-        Some(b'-') => (true, &text[1..]),
-        Some(b'+') => (false, &text[1..]),
-        _ => (false, text),
-    };
+pub fn parse_go_duration(text: &str) -> Result<i64, ParseUnitError> {
+    let invalid = || ParseUnitError::InvalidGoDuration(text.to_owned());
+    let mut rest = text.strip_prefix(['+', '-']).unwrap_or(text);
     if rest == "0" {
         return Ok(0);
     }
     if rest.is_empty() {
         return Err(invalid());
     }
-    // The magnitude. It may reach `1 << 63`, which is that of `i64::MIN`.
-    let mut total: u64 = 0;
+
+    let mut magnitude: u64 = 0;
     while !rest.is_empty() {
-        let integer_digits = rest.bytes().take_while(u8::is_ascii_digit).count();
-        let mut nanos: u64 = if integer_digits == 0 {
-            0
-        } else {
-            rest[..integer_digits].parse().ok().filter(|v| *v <= 1 << 63).ok_or_else(invalid)?
-        };
-        rest = &rest[integer_digits..];
-        let mut fraction = "";
-        if let Some(after) = rest.strip_prefix('.') {
-            let digits = after.bytes().take_while(u8::is_ascii_digit).count();
-            fraction = &after[..digits];
-            rest = &after[digits..];
-        }
-        if integer_digits == 0 && fraction.is_empty() {
-            return Err(invalid());
-        }
-        let len = rest.bytes().take_while(|b| *b != b'.' && !b.is_ascii_digit()).count();
-        if len == 0 {
-            return Err(format!("time: missing unit in duration {}", quote(text)));
-        }
-        let (unit, after) = rest.split_at(len);
-        rest = after;
-        let size: u64 = match unit {
-            "ns" => 1,
-            "us" | "µs" | "μs" => 1_000,
-            "ms" => 1_000_000,
-            "s" => 1_000_000_000,
-            "m" => 60_000_000_000,
-            "h" => 3_600_000_000_000,
-            _ => return Err(format!("time: unknown unit {} in duration {}", quote(unit), quote(text))),
-        };
-        nanos = nanos.checked_mul(size).filter(|v| *v <= 1 << 63).ok_or_else(invalid)?;
-        if !fraction.is_empty() {
-            // 18 digits always fit in a `u64`.
-            let digits = &fraction[..fraction.len().min(18)];
-            let value: u64 = digits.parse().map_err(|_| invalid())?;
-            nanos += (value as f64 * (size as f64 / 10f64.powi(digits.len() as i32))) as u64;
-        }
-        total = total.checked_add(nanos).filter(|v| *v <= 1 << 63).ok_or_else(invalid)?;
+        let count = UnitCount::take(&mut rest).ok_or_else(invalid)?;
+        let unit = take_while(&mut rest, |b| *b != b'.' && !b.is_ascii_digit());
+        let nanos = count.to_nanos(go_unit_nanos(unit, text)?).ok_or_else(invalid)?;
+        magnitude = magnitude.checked_add(nanos).filter(|sum| *sum <= MAX_MAGNITUDE).ok_or_else(invalid)?;
     }
-    match (negative, i64::try_from(total)) {
-        (true, Ok(v)) => Ok(-v),
-        (true, Err(_)) => Ok(i64::MIN),
-        (false, Ok(v)) => Ok(v),
-        (false, Err(_)) => Err(invalid()),
+
+    let magnitude = i128::from(magnitude);
+    let nanos = if text.starts_with('-') { -magnitude } else { magnitude };
+    i64::try_from(nanos).map_err(|_| invalid())
+}
+
+/// The number before a unit in a Go duration, such as `1.5` in `1.5h`.
+struct UnitCount<'t> {
+    whole: u64,
+    /// The digits after the decimal point.
+    fraction: &'t str,
+}
+
+impl<'t> UnitCount<'t> {
+    /// Removes the number at the start of `rest`. Returns `None` if there is none, or if it overflows.
+    #[inline]
+    fn take(rest: &mut &'t str) -> Option<Self> {
+        let digits = take_while(rest, u8::is_ascii_digit);
+        let mut fraction = "";
+        if let Some(after_point) = rest.strip_prefix('.') {
+            *rest = after_point;
+            fraction = take_while(rest, u8::is_ascii_digit);
+        }
+        if digits.is_empty() && fraction.is_empty() {
+            return None;
+        }
+
+        let whole = if digits.is_empty() { 0 } else { digits.parse().ok()? };
+        (whole <= MAX_MAGNITUDE).then_some(Self { whole, fraction })
+    }
+
+    /// Multiplies the number by its unit. Returns `None` on overflow.
+    #[inline]
+    fn to_nanos(&self, unit_nanos: u64) -> Option<u64> {
+        let whole_nanos = self.whole.checked_mul(unit_nanos).filter(|nanos| *nanos <= MAX_MAGNITUDE)?;
+        if self.fraction.is_empty() {
+            return Some(whole_nanos);
+        }
+
+        let digits = &self.fraction[..self.fraction.len().min(MAX_FRACTION_DIGITS)];
+        let numerator: u64 = digits.parse().ok()?;
+        let last_digit_nanos = unit_nanos as f64 / 10f64.powi(digits.len() as i32);
+        Some(whole_nanos + (numerator as f64 * last_digit_nanos) as u64)
+    }
+}
+
+/// Returns the length of `unit`, which is part of the Go duration `text`.
+#[inline]
+fn go_unit_nanos(unit: &str, text: &str) -> Result<u64, ParseUnitError> {
+    match unit {
+        "ns" => Ok(1),
+        "us" | "µs" | "μs" => Ok(1_000),
+        "ms" => Ok(MILLISECOND as u64),
+        "s" => Ok(SECOND as u64),
+        "m" => Ok(MINUTE as u64),
+        "h" => Ok(HOUR as u64),
+        "" => Err(ParseUnitError::MissingGoUnit(text.to_owned())),
+        _ => Err(ParseUnitError::UnknownGoUnit { unit: unit.to_owned(), text: text.to_owned() }),
     }
 }
 
@@ -154,22 +234,18 @@ pub fn duration_seconds(nanos: i64) -> f64 {
 /// Formats a duration like Go's `Duration.String`: `1h30m0s`, `250ms`, `1.5µs`.
 pub fn format_go_duration(nanos: i64) -> String {
     let sign = if nanos < 0 { "-" } else { "" };
-    let n = nanos.unsigned_abs();
-    let fraction = |value: u64, digits: usize| {
-        let text = format!("{value:0digits$}");
-        match text.trim_end_matches('0') {
-            "" => String::new(),
-            t => format!(".{t}"),
-        }
-    };
-    let text = match n {
+    let nanos = nanos.unsigned_abs();
+
+    let text = match nanos {
         0 => return "0s".into(),
-        1..1_000 => format!("{n}ns"),
-        1_000..1_000_000 => format!("{}{}µs", n / 1_000, fraction(n % 1_000, 3)),
-        1_000_000..1_000_000_000 => format!("{}{}ms", n / 1_000_000, fraction(n % 1_000_000, 6)),
+        1..1_000 => format!("{nanos}ns"),
+        1_000..1_000_000 => format!("{}{}µs", nanos / 1_000, format_fraction(nanos % 1_000, 3)),
+        1_000_000..1_000_000_000 => {
+            format!("{}{}ms", nanos / 1_000_000, format_fraction(nanos % 1_000_000, 6))
+        }
         _ => {
-            let seconds = n / 1_000_000_000;
-            let tail = format!("{}{}s", seconds % 60, fraction(n % 1_000_000_000, 9));
+            let seconds = nanos / 1_000_000_000;
+            let tail = format!("{}{}s", seconds % 60, format_fraction(nanos % 1_000_000_000, 9));
             let minutes = seconds / 60;
             match minutes {
                 0 => tail,
@@ -181,14 +257,24 @@ pub fn format_go_duration(nanos: i64) -> String {
     format!("{sign}{text}")
 }
 
+/// Formats `value` as a point and up to `digits` decimal places, without trailing zeros. Zero is omitted.
+fn format_fraction(value: u64, digits: usize) -> String {
+    let padded = format!("{value:0digits$}");
+    match padded.trim_end_matches('0') {
+        "" => String::new(),
+        significant => format!(".{significant}"),
+    }
+}
+
 /// Parses a byte size (`5MB`, `1.5 KiB`) like `go-humanize`, the library that Loki uses.
 ///
 /// # Errors
 /// Returns that library's error message for an invalid number, an unknown unit or an overflow.
-pub fn parse_bytes(text: &str) -> Result<u64, String> {
+pub fn parse_bytes(text: &str) -> Result<u64, ParseUnitError> {
     let end = text.find(|c: char| !(c.is_numeric() || c == '.' || c == ',')).unwrap_or(text.len());
     let number = text[..end].replace(',', "");
     let value = parse_go_float(&number)?;
+
     let unit = text[end..].trim().to_lowercase();
     let factor: f64 = match unit.as_str() {
         "" | "b" => 1.0,
@@ -204,11 +290,12 @@ pub fn parse_bytes(text: &str) -> Result<u64, String> {
         "ti" | "tib" => 1024f64.powi(4),
         "pi" | "pib" => 1024f64.powi(5),
         "ei" | "eib" => 1024f64.powi(6),
-        _ => return Err(format!("unhandled size name: {unit}")),
+        _ => return Err(ParseUnitError::UnknownSizeUnit(unit)),
     };
+
     let bytes = value * factor;
     if bytes >= u64::MAX as f64 {
-        return Err(format!("too large: {text}"));
+        return Err(ParseUnitError::SizeOutOfRange(text.to_owned()));
     }
     Ok(bytes as u64)
 }
@@ -218,6 +305,7 @@ pub fn format_bytes(bytes: u64) -> String {
     if bytes < 10 {
         return format!("{bytes}B");
     }
+
     let units = ["B", "kB", "MB", "GB", "TB", "PB", "EB"];
     let exponent = ((bytes as f64).ln() / 1000f64.ln()).floor();
     let value = (bytes as f64 / 1000f64.powf(exponent) * 10.0 + 0.5).floor() / 10.0;
@@ -229,27 +317,29 @@ pub fn format_bytes(bytes: u64) -> String {
 ///
 /// # Errors
 /// Returns Go's error message if the number is invalid or out of range.
-pub fn parse_go_float(text: &str) -> Result<f64, String> {
-    let invalid = |reason: &str| format!("strconv.ParseFloat: parsing {}: {reason}", quote(text));
+pub fn parse_go_float(text: &str) -> Result<f64, ParseUnitError> {
+    let invalid = || ParseUnitError::InvalidFloat(text.to_owned());
     let unsigned = text.strip_prefix(['+', '-']).unwrap_or(text);
     let lower = unsigned.to_ascii_lowercase();
+
     let value = match lower.as_str() {
         "inf" | "infinity" => f64::INFINITY,
         "nan" if unsigned.len() == text.len() => return Ok(f64::NAN),
-        _ if lower.starts_with("0x") => {
-            parse_hex_float(&lower[2..]).ok_or_else(|| invalid("invalid syntax"))?
-        }
+        _ if lower.starts_with("0x") => parse_hex_float(&lower[2..]).ok_or_else(invalid)?,
         _ => {
             let is_decimal =
                 lower.bytes().all(|b| b.is_ascii_digit() || matches!(b, b'.' | b'e' | b'+' | b'-'));
-            let value: f64 = if is_decimal { lower.parse().ok() } else { None }
-                .ok_or_else(|| invalid("invalid syntax"))?;
+            if !is_decimal {
+                return Err(invalid());
+            }
+            let value: f64 = lower.parse().map_err(|_| invalid())?;
             if value.is_infinite() {
-                return Err(invalid("value out of range"));
+                return Err(ParseUnitError::FloatOutOfRange(text.to_owned()));
             }
             value
         }
     };
+
     Ok(if text.starts_with('-') { -value } else { value })
 }
 
@@ -260,6 +350,7 @@ fn parse_hex_float(text: &str) -> Option<f64> {
     if whole.is_empty() && fraction.is_empty() {
         return None;
     }
+
     let mut value = 0f64;
     for c in whole.chars().chain(fraction.chars()) {
         value = value * 16.0 + f64::from(c.to_digit(16)?);
@@ -285,12 +376,11 @@ pub fn format_float_short(value: f64) -> String {
     if !value.is_finite() || value == 0.0 || (1e-4..1e6).contains(&magnitude) {
         return format_float(value);
     }
+
     let text = format!("{value:e}");
     let (mantissa, exponent) = text.split_once('e').unwrap_or((&text, "0"));
-    let (sign, digits) = match exponent.strip_prefix('-') {
-        Some(d) => ('-', d),
-        None => ('+', exponent),
-    };
+    let sign = if exponent.starts_with('-') { '-' } else { '+' };
+    let digits = exponent.trim_start_matches('-');
     format!("{mantissa}e{sign}{digits:0>2}")
 }
 
@@ -302,10 +392,19 @@ mod tests {
     fn parses_and_formats_prometheus_durations() {
         assert_eq!(parse_prometheus_duration("1h30m"), Ok(90 * MINUTE));
         assert_eq!(parse_prometheus_duration("100s500ms"), Ok(100_500 * MILLISECOND));
-        assert_eq!(parse_prometheus_duration("").unwrap_err(), "empty duration string");
-        assert_eq!(parse_prometheus_duration("5").unwrap_err(), "not a valid duration string: \"5\"");
-        assert_eq!(parse_prometheus_duration("5m1h").unwrap_err(), "not a valid duration string: \"5m1h\"");
-        assert_eq!(parse_prometheus_duration("0.5h").unwrap_err(), "unknown unit \".\" in duration \"0.5h\"");
+        assert_eq!(parse_prometheus_duration("").unwrap_err().to_string(), "empty duration string");
+        assert_eq!(
+            parse_prometheus_duration("5").unwrap_err().to_string(),
+            "not a valid duration string: \"5\""
+        );
+        assert_eq!(
+            parse_prometheus_duration("5m1h").unwrap_err().to_string(),
+            "not a valid duration string: \"5m1h\""
+        );
+        assert_eq!(
+            parse_prometheus_duration("0.5h").unwrap_err().to_string(),
+            "unknown unit \".\" in duration \"0.5h\""
+        );
         assert_eq!(format_prometheus_duration(90 * SECOND), "1m30s");
         assert_eq!(format_prometheus_duration(7 * 24 * HOUR), "1w");
         assert_eq!(format_prometheus_duration(90 * 24 * HOUR), "90d");
@@ -315,8 +414,8 @@ mod tests {
     fn parses_and_formats_go_durations() {
         assert_eq!(parse_go_duration("1.5h"), Ok(90 * MINUTE));
         assert_eq!(parse_go_duration("-250ms"), Ok(-250 * MILLISECOND));
-        assert_eq!(parse_go_duration("5").unwrap_err(), "time: missing unit in duration \"5\"");
-        assert_eq!(parse_go_duration("x").unwrap_err(), "time: invalid duration \"x\"");
+        assert_eq!(parse_go_duration("5").unwrap_err().to_string(), "time: missing unit in duration \"5\"");
+        assert_eq!(parse_go_duration("x").unwrap_err().to_string(), "time: invalid duration \"x\"");
         for (nanos, text) in [
             (0, "0s"),
             (5 * MINUTE, "5m0s"),
@@ -334,10 +433,10 @@ mod tests {
     fn parses_and_formats_byte_sizes_and_floats() {
         assert_eq!(parse_bytes("5MB"), Ok(5_000_000));
         assert_eq!(parse_bytes("1.5 KiB"), Ok(1536));
-        assert_eq!(parse_bytes("5XB").unwrap_err(), "unhandled size name: xb");
+        assert_eq!(parse_bytes("5XB").unwrap_err().to_string(), "unhandled size name: xb");
         assert_eq!(format_bytes(5_242_880), "5.2MB");
         assert_eq!(format_bytes(20_000), "20kB");
-        let error = parse_go_float("0x1F").unwrap_err();
+        let error = parse_go_float("0x1F").unwrap_err().to_string();
         assert_eq!(error, "strconv.ParseFloat: parsing \"0x1F\": invalid syntax");
         assert_eq!(parse_go_float("0x1p4"), Ok(16.0));
         assert_eq!(parse_go_float("+Inf"), Ok(f64::INFINITY));

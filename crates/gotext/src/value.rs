@@ -6,6 +6,7 @@ use std::fmt;
 use std::rc::Rc;
 
 use crate::budget::{BoundedBuffer, BudgetExceeded};
+use crate::error::TemplateError;
 use crate::layout;
 use crate::units::format_float_short;
 
@@ -169,21 +170,21 @@ impl<'a> Value<'a> {
     }
 
     /// Creates a list. Fails if it would nest more than 130 levels deep.
-    pub fn list(items: impl IntoIterator<Item = Value<'a>>) -> Result<Self, String> {
+    pub fn list(items: impl IntoIterator<Item = Value<'a>>) -> Result<Self, TemplateError> {
         let items: Vec<Value<'a>> = items.into_iter().map(Value::into_shared).collect();
         let depth = container_depth(items.iter())?;
         Ok(Value::List(Rc::new(List { items, depth })))
     }
 
     /// Creates a map. Fails if it would nest more than 130 levels deep.
-    pub fn map(items: impl IntoIterator<Item = (String, Value<'a>)>) -> Result<Self, String> {
+    pub fn map(items: impl IntoIterator<Item = (String, Value<'a>)>) -> Result<Self, TemplateError> {
         let items: BTreeMap<_, _> = items.into_iter().map(|(k, v)| (k, v.into_shared())).collect();
         let depth = container_depth(items.values())?;
         Ok(Value::Map(Rc::new(Map { items, depth })))
     }
 
     /// Converts a JSON value. All numbers become floats, as in Go. Fails beyond 130 levels of nesting.
-    pub fn from_json(json: serde_json::Value) -> Result<Self, String> {
+    pub fn from_json(json: serde_json::Value) -> Result<Self, TemplateError> {
         Ok(match json {
             serde_json::Value::Null => Value::Nil,
             serde_json::Value::Bool(b) => Value::Bool(b),
@@ -194,7 +195,7 @@ impl<'a> Value<'a> {
             }
             serde_json::Value::Object(map) => {
                 let pairs = map.into_iter().map(|(k, v)| Ok((k, Value::from_json(v)?)));
-                Value::map(pairs.collect::<Result<Vec<_>, String>>()?)?
+                Value::map(pairs.collect::<Result<Vec<_>, TemplateError>>()?)?
             }
         })
     }
@@ -286,7 +287,7 @@ fn print_pairs<'v, 'a: 'v>(
 }
 
 /// Returns the nesting depth of a list or map that contains `values`.
-fn container_depth<'v, 'a: 'v>(values: impl Iterator<Item = &'v Value<'a>>) -> Result<u8, String> {
+fn container_depth<'v, 'a: 'v>(values: impl Iterator<Item = &'v Value<'a>>) -> Result<u8, TemplateError> {
     let inner = values.map(|value| match value {
         Value::List(list) => list.depth,
         Value::Map(map) => map.depth,
@@ -301,6 +302,6 @@ fn container_depth<'v, 'a: 'v>(values: impl Iterator<Item = &'v Value<'a>>) -> R
     });
     match inner.max().unwrap_or(0) + 1 {
         depth @ ..=MAX_DEPTH => Ok(depth),
-        _ => Err(format!("value exceeds the maximum nesting depth of {MAX_DEPTH}")),
+        _ => Err(TemplateError::new(format!("value exceeds the maximum nesting depth of {MAX_DEPTH}"))),
     }
 }

@@ -447,7 +447,7 @@ impl PipelineTask {
                             std::mem::swap(rewritten, scratch);
                             changed = true;
                         }
-                        Err(e) => state.set_error(TEMPLATE_ERROR, Some(&e)),
+                        Err(e) => state.set_error(TEMPLATE_ERROR, Some(e.message())),
                     }
                 }
                 Op::LabelFormat(formats) => {
@@ -543,7 +543,7 @@ fn label_format(
         state.set(Category::Parsed, id, &value);
     }
     if let Some(e) = error {
-        state.set_error(TEMPLATE_ERROR, Some(&e));
+        state.set_error(TEMPLATE_ERROR, Some(e.message()));
     }
 }
 
@@ -604,7 +604,7 @@ impl PlainLabels {
 
 /// Compiles and validates the expression of a `regexp` stage. Error messages match Loki's.
 pub(crate) fn check_regexp(expression: &str, budget: &mut RegexBudget) -> Result<Regex, String> {
-    let regex = budget.compile(expression, Mode::Search)?;
+    let regex = budget.compile(expression, Mode::Search).map_err(|e| e.to_string())?;
     let mut names = std::collections::BTreeSet::new();
     for name in regex.groups().iter().flatten() {
         if !names.insert(name) {

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use skald_gotext::Parameter::{Int, Text, Time};
 use skald_gotext::{
-    Arguments, Call, Function, FunctionResult, Functions, Host, Meter, Record, Template, Value, escape,
-    functions, layout, strings, units,
+    Arguments, Call, Function, FunctionResult, Functions, Host, Meter, Record, Template, TemplateError,
+    Value, escape, functions, layout, strings, units,
 };
 use skald_model::{Cancellation, Timestamp};
 use skald_regex::{Mode, Regex, RegexBudget};
@@ -18,7 +18,7 @@ pub(crate) const FUNCTIONS: Functions =
     Functions(&[functions::GO, functions::STRINGS, functions::SPRIG, REGEX_FUNCTIONS, LOKI_FUNCTIONS]);
 
 /// Parses a template. `name` identifies it in error messages.
-pub(crate) fn parse(name: &str, text: &str) -> Result<Template, String> {
+pub(crate) fn parse(name: &str, text: &str) -> Result<Template, TemplateError> {
     Template::parse(name, text, FUNCTIONS)
 }
 
@@ -29,7 +29,7 @@ pub(crate) fn execute(
     entry: TemplateEntry<'_>,
     meter: &mut Meter,
     out: &mut Vec<u8>,
-) -> Result<(), String> {
+) -> Result<(), TemplateError> {
     template.execute(&Value::Record(state), &entry, meter, out)
 }
 
@@ -84,7 +84,7 @@ impl Host for TemplateEntry<'_> {
         match function {
             LINE => Ok(Value::bytes(self.line)),
             TIMESTAMP => Ok(Value::Time(skald_gotext::Time::from_nanos(i128::from(self.timestamp)))),
-            _ => Err(format!("function {} not defined", strings::quote(function))),
+            _ => Err(TemplateError::new(format!("function {} not defined", strings::quote(function)))),
         }
     }
 }
@@ -134,7 +134,7 @@ const LOKI_FUNCTIONS: &[Function] = &[
     Function::new("duration", 1, 1, &[Text], |_, args| duration_seconds(args.text(0))),
     Function::new("duration_seconds", 1, 1, &[Text], |_, args| duration_seconds(args.text(0))),
     Function::new("bytes", 1, 1, &[Text], |_, args| {
-        units::parse_bytes(args.text(0)).map(|bytes| Value::Float(bytes as f64))
+        Ok(Value::Float(units::parse_bytes(args.text(0))? as f64))
     }),
     Function::new("alignLeft", 2, 2, &[Int, Text], |call, args| align(call, args, true)),
     Function::new("alignRight", 2, 2, &[Int, Text], |call, args| align(call, args, false)),
@@ -158,7 +158,8 @@ const LOKI_FUNCTIONS: &[Function] = &[
 ];
 
 fn duration_seconds<'a>(text: &str) -> FunctionResult<'a> {
-    units::parse_go_duration(text).map(|nanos| Value::Float(units::duration_seconds(nanos)))
+    let nanos = units::parse_go_duration(text)?;
+    Ok(Value::Float(units::duration_seconds(nanos)))
 }
 
 /// Parses a Unix timestamp. Its length selects the unit: days, seconds, milliseconds, microseconds or
@@ -166,7 +167,9 @@ fn duration_seconds<'a>(text: &str) -> FunctionResult<'a> {
 fn unix_to_time<'a>(text: &str) -> FunctionResult<'a> {
     let number: i64 = text.parse().map_err(|_| {
         let quoted = strings::quote(text);
-        format!("unable to parse time '{text}': strconv.ParseInt: parsing {quoted}: invalid syntax")
+        TemplateError::new(format!(
+            "unable to parse time '{text}': strconv.ParseInt: parsing {quoted}: invalid syntax"
+        ))
     })?;
     let factor: i128 = match text.len() {
         5 => 86_400 * 1_000_000_000,
@@ -175,7 +178,7 @@ fn unix_to_time<'a>(text: &str) -> FunctionResult<'a> {
         16 => 1_000,
         19 => 1,
         // Loki formats a nil error here, which Go prints as `%!w(<nil>)`.
-        _ => return Err(format!("unable to parse time '{text}': %!w(<nil>)")),
+        _ => return Err(TemplateError::new(format!("unable to parse time '{text}': %!w(<nil>)"))),
     };
     Ok(Value::Time(skald_gotext::Time::from_nanos(i128::from(number) * factor)))
 }
@@ -204,12 +207,12 @@ const REGEX_AST_BYTES_PER_BYTE: usize = 128;
 const MAX_REGEX_BYTES: usize = 4 << 20;
 
 /// Compiles a regex and charges the time for that as work, since pattern length is a poor measure of cost.
-fn compile_regex(call: &mut Call<'_>, pattern: &str) -> Result<Regex, String> {
+fn compile_regex(call: &mut Call<'_>, pattern: &str) -> Result<Regex, TemplateError> {
     call.charge_bytes(pattern.len().saturating_mul(REGEX_AST_BYTES_PER_BYTE))?;
     let mut budget = RegexBudget::new(MAX_REGEX_BYTES);
     let regex = budget.compile(pattern, Mode::Search);
     call.charge_work(budget.work_bytes())?;
-    regex
+    regex.map_err(|error| TemplateError::new(error.to_string()))
 }
 
 /// Compiles a regex, and rejects it if searching `haystack` could take minutes.
@@ -220,10 +223,13 @@ pub fn compile_regex_for_haystack(
     call: &mut Call<'_>,
     pattern: &str,
     haystack: &[u8],
-) -> Result<Regex, String> {
+) -> Result<Regex, TemplateError> {
     let regex = compile_regex(call, pattern)?;
     if !regex.can_capture_quickly(haystack) {
-        return Err(format!("regular expression is too complex for an input of {} bytes", haystack.len()));
+        return Err(TemplateError::new(format!(
+            "regular expression is too complex for an input of {} bytes",
+            haystack.len()
+        )));
     }
     Ok(regex)
 }

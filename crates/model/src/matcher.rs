@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use skald_regex::{Mode, Regex, RegexBudget};
+use skald_regex::{Mode, Regex, RegexBudget, RegexError};
 
 use crate::label_policy::LabelPolicy;
 use crate::labels::{LabelsRef, write_go_quoted};
@@ -76,12 +76,12 @@ impl Matcher {
     fn compile(
         name: &str,
         op: MatchOp,
-        regex: impl FnOnce() -> Result<Regex, String>,
+        regex: impl FnOnce() -> Result<Regex, RegexError>,
         value: &str,
     ) -> Result<Self, String> {
         let regex = match op {
             MatchOp::Equal | MatchOp::NotEqual => None,
-            MatchOp::Match | MatchOp::NotMatch => Some(regex()?),
+            MatchOp::Match | MatchOp::NotMatch => Some(regex().map_err(|e| e.to_string())?),
         };
         Ok(Self { name: name.into(), op, value: value.into(), regex })
     }

@@ -8,6 +8,7 @@ use regex_automata::util::syntax;
 use regex_syntax::hir::{Hir, HirKind};
 
 use super::cancellable::CancellableSearch;
+use super::error::{ErrorCode, RegexError};
 use super::{Mode, Regex, translate};
 
 /// Size limit for each NFA of an expression.
@@ -76,7 +77,7 @@ impl RegexBudget {
     ///
     /// # Errors
     /// Fails with Go's message if the pattern is invalid, or "expression too large" if it is over budget.
-    pub fn compile(&mut self, pattern: &str, mode: Mode) -> Result<Regex, String> {
+    pub fn compile(&mut self, pattern: &str, mode: Mode) -> Result<Regex, RegexError> {
         let translated = translate::translate(pattern)?;
         let text = match mode {
             Mode::Anchored => format!("\\A(?s:{})\\z", translated.text),
@@ -88,7 +89,7 @@ impl RegexBudget {
         let built = self.build_engine(&text).filter(|(engine, _)| self.charge(engine.memory_usage(), groups));
         let Some((engine, hir)) = built else {
             self.is_exceeded = true;
-            return Err(format!("error parsing regexp: expression too large: `{pattern}`"));
+            return Err(ErrorCode::TooLarge.at(pattern));
         };
         let cancellable = CancellableSearch::new_if_large(&text, engine.memory_usage()).map(Arc::new);
         Ok(Regex {
@@ -178,7 +179,7 @@ mod tests {
     #[test]
     fn charges_for_capture_groups() {
         let groups = "(.)".repeat(5000);
-        assert!(Regex::new(&groups, Mode::Search).unwrap_err().contains("expression too large"));
+        assert!(Regex::new(&groups, Mode::Search).unwrap_err().to_string().contains("expression too large"));
         assert!(Regex::new(&".".repeat(5000), Mode::Search).is_ok());
     }
 

@@ -5,12 +5,14 @@
 
 mod budget;
 mod cancellable;
+mod error;
 mod translate;
 
 use std::sync::Arc;
 
 pub use budget::RegexBudget;
 use cancellable::CancellableSearch;
+pub use error::RegexError;
 use memchr::memmem::Finder;
 use regex_automata::meta;
 
@@ -41,7 +43,7 @@ impl Regex {
     ///
     /// # Errors
     /// Fails with Go's error message if the pattern is invalid or too large.
-    pub fn new(pattern: &str, mode: Mode) -> Result<Self, String> {
+    pub fn new(pattern: &str, mode: Mode) -> Result<Self, RegexError> {
         RegexBudget::standalone().compile(pattern, mode)
     }
 
@@ -225,7 +227,7 @@ mod tests {
             ("[z-a]", "invalid character class range: `z-a`"),
             (r"\p{Foo}", "invalid character class range: `\\p{Foo}`"),
         ] {
-            let got = Regex::new(pattern, Mode::Search).unwrap_err();
+            let got = Regex::new(pattern, Mode::Search).unwrap_err().to_string();
             assert_eq!(got, format!("error parsing regexp: {text}"), "{pattern}");
         }
     }

@@ -6,8 +6,8 @@
 
 use std::fmt::Write as _;
 
+use crate::error::{ErrorCode, RegexError};
 use regex_syntax::hir::{Class, HirKind};
-
 /// A validated pattern in the syntax of the `regex` crates.
 #[derive(Debug)]
 pub(super) struct Translation {
@@ -28,22 +28,8 @@ const MAX_DEPTH: usize = 1000;
 /// Maximum number of Unicode classes such as `\pL`. Each one allocates kilobytes when it is parsed.
 const MAX_UNICODE_CLASSES: usize = 1000;
 
-const MISSING_PAREN: &str = "missing closing )";
-const UNEXPECTED_PAREN: &str = "unexpected )";
-const MISSING_BRACKET: &str = "missing closing ]";
-const MISSING_ARGUMENT: &str = "missing argument to repetition operator";
-const NESTED_REPEAT: &str = "invalid nested repetition operator";
-const REPEAT_COUNT: &str = "invalid repeat count";
-const PERL_SYNTAX: &str = "invalid or unsupported Perl syntax";
-const NAMED_CAPTURE: &str = "invalid named capture";
-const CLASS_RANGE: &str = "invalid character class range";
-const ESCAPE: &str = "invalid escape sequence";
-const TRAILING_BACKSLASH: &str = "trailing backslash at end of expression";
-const TOO_DEEP: &str = "expression nests too deeply";
-const TOO_LARGE: &str = "expression too large";
-
 /// Translates `pattern`, or returns Go's error message.
-pub(super) fn translate(pattern: &str) -> Result<Translation, String> {
+pub(super) fn translate(pattern: &str) -> Result<Translation, RegexError> {
     Translator {
         pattern,
         rest: pattern,
@@ -71,12 +57,8 @@ struct Translator<'a> {
     class_steps: usize,
 }
 
-fn error(code: &str, snippet: &str) -> String {
-    format!("error parsing regexp: {code}: `{snippet}`")
-}
-
 impl<'a> Translator<'a> {
-    fn run(mut self) -> Result<Translation, String> {
+    fn run(mut self) -> Result<Translation, RegexError> {
         // Whether a repetition operator would have an operand here.
         let mut has_argument = false;
         // The input from the start of the previous token, if that was a repetition operator.
@@ -92,7 +74,7 @@ impl<'a> Translator<'a> {
                 ')' => {
                     self.depth = match self.depth.checked_sub(1) {
                         Some(d) => d,
-                        None => return Err(error(UNEXPECTED_PAREN, self.pattern)),
+                        None => return Err(ErrorCode::UnexpectedParen.at(self.pattern)),
                     };
                     self.copy(1);
                     has_argument = true;
@@ -111,7 +93,7 @@ impl<'a> Translator<'a> {
                     Some((min, max, len)) => {
                         let operator = &before[..len];
                         if min > MAX_REPEAT || max.is_some_and(|m| m > MAX_REPEAT || m < min) {
-                            return Err(error(REPEAT_COUNT, operator));
+                            return Err(ErrorCode::InvalidRepeatCount.at(operator));
                         }
                         self.rest = &before[len..];
                         let text = match max {
@@ -148,15 +130,15 @@ impl<'a> Translator<'a> {
             last_repeat = repeated.then_some(before);
         }
         if self.depth > 0 {
-            return Err(error(MISSING_PAREN, self.pattern));
+            return Err(ErrorCode::MissingParen.at(self.pattern));
         }
         Ok(Translation { text: self.out, groups: self.groups, class_steps: self.class_steps })
     }
 
-    fn count_unicode_class(&mut self) -> Result<(), String> {
+    fn count_unicode_class(&mut self) -> Result<(), RegexError> {
         self.unicode_classes += 1;
         if self.unicode_classes > MAX_UNICODE_CLASSES {
-            return Err(error(TOO_LARGE, self.pattern));
+            return Err(ErrorCode::TooLarge.at(self.pattern));
         }
         Ok(())
     }
@@ -183,9 +165,9 @@ impl<'a> Translator<'a> {
         operator: &str,
         has_argument: bool,
         last_repeat: Option<&'a str>,
-    ) -> Result<(), String> {
+    ) -> Result<(), RegexError> {
         if !has_argument {
-            return Err(error(MISSING_ARGUMENT, operator));
+            return Err(ErrorCode::MissingRepeatArgument.at(operator));
         }
         let lazy = self.rest.starts_with('?');
         if lazy {
@@ -193,7 +175,7 @@ impl<'a> Translator<'a> {
         }
         if let Some(last) = last_repeat {
             // Repetition operators cannot be stacked. Go's message includes both.
-            return Err(error(NESTED_REPEAT, &last[..last.len() - self.rest.len()]));
+            return Err(ErrorCode::NestedRepeat.at(&last[..last.len() - self.rest.len()]));
         }
         self.out.push_str(text);
         if lazy {
@@ -203,10 +185,10 @@ impl<'a> Translator<'a> {
     }
 
     /// Translates `(`, `(?P<name>`, `(?flags)` or `(?flags:`.
-    fn open_group(&mut self) -> Result<(), String> {
+    fn open_group(&mut self) -> Result<(), RegexError> {
         let group = self.rest;
         if self.depth >= MAX_DEPTH {
-            return Err(error(TOO_DEEP, self.pattern));
+            return Err(ErrorCode::TooDeep.at(self.pattern));
         }
         if !group.starts_with("(?") {
             self.groups.push(None);
@@ -222,10 +204,10 @@ impl<'a> Translator<'a> {
             None
         };
         if let Some(start) = name_at {
-            let Some(end) = group.find('>') else { return Err(error(NAMED_CAPTURE, group)) };
+            let Some(end) = group.find('>') else { return Err(ErrorCode::InvalidNamedCapture.at(group)) };
             let name = &group[start..end];
             if name.is_empty() || !name.bytes().all(|b| b == b'_' || b.is_ascii_alphanumeric()) {
-                return Err(error(NAMED_CAPTURE, &group[..=end]));
+                return Err(ErrorCode::InvalidNamedCapture.at(&group[..=end]));
             }
             self.groups.push(Some(name.to_owned()));
             self.depth += 1;
@@ -261,14 +243,14 @@ impl<'a> Translator<'a> {
                     self.rest = &group[end..];
                     return Ok(());
                 }
-                _ => return Err(error(PERL_SYNTAX, &group[..end])),
+                _ => return Err(ErrorCode::InvalidPerlSyntax.at(&group[..end])),
             }
         }
-        Err(error(MISSING_PAREN, self.pattern))
+        Err(ErrorCode::MissingParen.at(self.pattern))
     }
 
     /// Translates an escape outside a character class. Returns `true` if a repetition may follow.
-    fn escape(&mut self) -> Result<bool, String> {
+    fn escape(&mut self) -> Result<bool, RegexError> {
         let rest = self.rest;
         match rest[1..].chars().next() {
             Some('A') => self.replace(2, "\\A"),
@@ -289,7 +271,7 @@ impl<'a> Translator<'a> {
             }
             Some('E') => {
                 // Go accepts `\E` only after `\Q`.
-                return Err(error(ESCAPE, "\\E"));
+                return Err(ErrorCode::InvalidEscape.at("\\E"));
             }
             Some('p' | 'P') => {
                 self.count_unicode_class()?;
@@ -317,7 +299,7 @@ impl<'a> Translator<'a> {
     }
 
     /// Translates a bracketed character class.
-    fn class(&mut self) -> Result<(), String> {
+    fn class(&mut self) -> Result<(), RegexError> {
         let class = self.rest;
         let mut rest = &class[1..];
         self.out.push('[');
@@ -328,13 +310,13 @@ impl<'a> Translator<'a> {
         let mut first = true;
         while first || !rest.starts_with(']') {
             if rest.is_empty() {
-                return Err(error(MISSING_BRACKET, class));
+                return Err(ErrorCode::MissingBracket.at(class));
             }
             first = false;
             if let Some(end) = posix_class_len(rest) {
                 let name = &rest[..end];
                 if !POSIX_CLASSES.contains(&name[2..end - 2].trim_start_matches('^')) {
-                    return Err(error(CLASS_RANGE, name));
+                    return Err(ErrorCode::InvalidClassRange.at(name));
                 }
                 self.count_class_item(if name.starts_with("[:^") { CODE_POINTS } else { 0 });
                 self.out.push_str(name);
@@ -366,7 +348,7 @@ impl<'a> Translator<'a> {
                 rest = &rest[1 + len..];
                 high = h;
                 if high < low {
-                    return Err(error(CLASS_RANGE, &range[..range.len() - rest.len()]));
+                    return Err(ErrorCode::InvalidClassRange.at(&range[..range.len() - rest.len()]));
                 }
             }
             self.count_class_item(high as usize - low as usize);
@@ -441,11 +423,11 @@ fn perl_class(c: char) -> Option<(bool, &'static str)> {
 
 /// Translates `\pN`, `\p{Greek}`, `\P…` or `\p{^…}`. Also returns the number of bytes consumed, and an upper
 /// bound on the code points that case folding visits.
-fn unicode_class(text: &str) -> Result<(String, usize, usize), String> {
+fn unicode_class(text: &str) -> Result<(String, usize, usize), RegexError> {
     let mut negative = text.starts_with("\\P");
-    let Some(c) = text[2..].chars().next() else { return Err(error(CLASS_RANGE, text)) };
+    let Some(c) = text[2..].chars().next() else { return Err(ErrorCode::InvalidClassRange.at(text)) };
     let (name, len) = if c == '{' {
-        let Some(end) = text.find('}') else { return Err(error(CLASS_RANGE, text)) };
+        let Some(end) = text.find('}') else { return Err(ErrorCode::InvalidClassRange.at(text)) };
         (&text[3..end], end + 1)
     } else {
         (&text[2..2 + c.len_utf8()], 2 + c.len_utf8())
@@ -458,7 +440,7 @@ fn unicode_class(text: &str) -> Result<(String, usize, usize), String> {
         None => name,
     };
     let class = format!("\\{}{{{bare}}}", if negative { 'P' } else { 'p' });
-    let hir = regex_syntax::parse(&class).map_err(|_| error(CLASS_RANGE, &text[..len]))?;
+    let hir = regex_syntax::parse(&class).map_err(|_| ErrorCode::InvalidClassRange.at(&text[..len]))?;
     let code_points = match hir.kind() {
         HirKind::Class(Class::Unicode(set)) if !negative => set.iter().map(|range| range.len()).sum(),
         _ => CODE_POINTS,
@@ -466,18 +448,18 @@ fn unicode_class(text: &str) -> Result<(String, usize, usize), String> {
     Ok((class, len, code_points))
 }
 
-fn class_char(text: &str, class: &str) -> Result<(char, usize), String> {
+fn class_char(text: &str, class: &str) -> Result<(char, usize), RegexError> {
     match text.chars().next() {
-        None => Err(error(MISSING_BRACKET, class)),
+        None => Err(ErrorCode::MissingBracket.at(class)),
         Some('\\') => escaped_char(text),
         Some(c) => Ok((c, c.len_utf8())),
     }
 }
 
 /// Parses a single-character escape. Returns the character and the length of the escape in bytes.
-fn escaped_char(text: &str) -> Result<(char, usize), String> {
+fn escaped_char(text: &str) -> Result<(char, usize), RegexError> {
     let mut chars = text.char_indices().skip(1);
-    let Some((at, c)) = chars.next() else { return Err(error(TRAILING_BACKSLASH, "")) };
+    let Some((at, c)) = chars.next() else { return Err(ErrorCode::TrailingBackslash.at("")) };
     let len = at + c.len_utf8();
     let plain = |c: char| Ok((c, len));
     let octal = |from: usize| {
@@ -494,11 +476,11 @@ fn escaped_char(text: &str) -> Result<(char, usize), String> {
             let (digits, total) = match body.strip_prefix('{') {
                 Some(inner) => match inner.find('}') {
                     Some(end) => (&inner[..end], 2 + end + 2),
-                    None => return Err(error(ESCAPE, text)),
+                    None => return Err(ErrorCode::InvalidEscape.at(text)),
                 },
                 None => match body.get(..2) {
                     Some(two) => (two, 4),
-                    None => return Err(error(ESCAPE, text)),
+                    None => return Err(ErrorCode::InvalidEscape.at(text)),
                 },
             };
             let valid = !digits.is_empty() && digits.bytes().all(|b| b.is_ascii_hexdigit());
@@ -507,7 +489,7 @@ fn escaped_char(text: &str) -> Result<(char, usize), String> {
                 .filter(|_| valid)
                 .and_then(char::from_u32)
                 .map(|c| (c, total))
-                .ok_or_else(|| error(ESCAPE, &text[..total.min(text.len())]))
+                .ok_or_else(|| ErrorCode::InvalidEscape.at(&text[..total.min(text.len())]))
         }
         'a' => plain('\x07'),
         'f' => plain('\x0c'),
@@ -516,6 +498,6 @@ fn escaped_char(text: &str) -> Result<(char, usize), String> {
         't' => plain('\t'),
         'v' => plain('\x0b'),
         c if c.is_ascii() && !c.is_ascii_alphanumeric() => plain(c),
-        _ => Err(error(ESCAPE, &text[..len])),
+        _ => Err(ErrorCode::InvalidEscape.at(&text[..len])),
     }
 }

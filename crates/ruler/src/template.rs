@@ -9,7 +9,9 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
-use skald_gotext::{Arguments, Budget, Call, FunctionResult, Host, Meter, Record, Template, Value};
+use skald_gotext::{
+    Arguments, Budget, Call, FunctionResult, Host, Meter, Record, Template, TemplateError, Value,
+};
 use skald_model::{Labels, Timestamp};
 
 use functions::{FUNCTIONS, QUERY, SAMPLES};
@@ -44,7 +46,8 @@ impl NamedTemplate {
     pub(crate) fn parse(alert: &str, name: &str, text: &str) -> Result<Self, String> {
         let text = if text.contains("{{") {
             let template =
-                Template::parse(&format!("__alert_{alert}"), &format!("{PRELUDE}{text}"), FUNCTIONS)?;
+                Template::parse(&format!("__alert_{alert}"), &format!("{PRELUDE}{text}"), FUNCTIONS)
+                    .map_err(|e| e.to_string())?;
             TemplateText::Template(Box::new(template))
         } else {
             TemplateText::Plain(text.to_owned())
@@ -250,7 +253,7 @@ impl Host for AlertHost<'_> {
             SAMPLES => TemplateQuery::Lines(usize::try_from(args.int(0)).unwrap_or_default()),
             functions::EXTERNAL_URL => return Ok(Value::text(&self.data.external.url)),
             functions::PATH_PREFIX => return Ok(Value::text(self.data.external.path_prefix())),
-            _ => return Err(format!("function \"{function}\" not defined")),
+            _ => return Err(TemplateError::new(format!("function \"{function}\" not defined"))),
         };
         match self.results.get(&query) {
             Some(QueryResult::Samples(samples)) => {
@@ -258,12 +261,14 @@ impl Host for AlertHost<'_> {
                 Value::list(samples.iter().map(|sample| Value::Record(sample)))
             }
             Some(QueryResult::Lines(lines)) => Ok(Value::text(lines.join("\n"))),
-            Some(QueryResult::Failed(error)) => Err(error.to_string()),
+            Some(QueryResult::Failed(error)) => Err(TemplateError::new(error.to_string())),
             None => {
                 // The error aborts this expansion. It is shown only if the template may issue no more
                 // queries.
                 self.missing.borrow_mut().push(query);
-                Err(format!("template exceeds the limit of {MAX_QUERIES_PER_TEMPLATE} queries"))
+                Err(TemplateError::new(format!(
+                    "template exceeds the limit of {MAX_QUERIES_PER_TEMPLATE} queries"
+                )))
             }
         }
     }

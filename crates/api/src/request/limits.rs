@@ -48,7 +48,7 @@ impl RequestLimits {
             serde_json::from_slice(value.as_bytes()).map_err(|e| parse_error(e.to_string()))?;
         let nanos = |text: &str| match text {
             "" => Ok(0),
-            text => parse_prometheus_duration(text).map_err(parse_error),
+            text => parse_prometheus_duration(text).map_err(|e| parse_error(e.to_string())),
         };
         Ok(Self(Some(Arc::new(Limits {
             max_query_length: nanos(&header.max_query_length)?,

@@ -106,7 +106,7 @@ pub(crate) fn time_bounds(params: &Params, now: Timestamp) -> Result<(Timestamp,
         |name: &str, e: String| ApiError::bad_request(format!("could not parse '{name}' parameter: {e}"));
     let since = match params.first("since") {
         "" => DEFAULT_SINCE,
-        text => parse_prometheus_duration(text).map_err(|e| parse_error("since", e))?,
+        text => parse_prometheus_duration(text).map_err(|e| parse_error("since", e.to_string()))?,
     };
     let end = time::parse_timestamp(params.first("end"), now).map_err(|e| parse_error("end", e))?;
     let start = time::parse_timestamp(params.first("start"), end.min(now).saturating_sub(since))

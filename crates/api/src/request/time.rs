@@ -170,7 +170,11 @@ mod tests {
             ("1000y", "duration out of range"),
             ("", "empty duration string"),
         ] {
-            assert_eq!(parse_prometheus_duration(text), Err(expected.to_owned()), "{text}");
+            assert_eq!(
+                parse_prometheus_duration(text).map_err(|e| e.to_string()),
+                Err(expected.to_owned()),
+                "{text}"
+            );
         }
         assert_eq!(
             parse_prometheus_duration("1y2w3d4h5m6s7ms"),

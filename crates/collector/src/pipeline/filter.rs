@@ -396,8 +396,8 @@ fn parse_line_filters(text: &str) -> Result<Vec<LineFilter>, String> {
         filters.push(match operator {
             "|=" => LineFilter::Contains(contains(), true),
             "!=" => LineFilter::Contains(contains(), false),
-            "|~" => LineFilter::Matches(Regex::new(&value, Mode::Search)?, true),
-            "!~" => LineFilter::Matches(Regex::new(&value, Mode::Search)?, false),
+            "|~" => LineFilter::Matches(Regex::new(&value, Mode::Search).map_err(|e| e.to_string())?, true),
+            "!~" => LineFilter::Matches(Regex::new(&value, Mode::Search).map_err(|e| e.to_string())?, false),
             _ => {
                 return Err(format!(
                     "unexpected {operator:?}; only line filters may follow the stream selector"

@@ -326,7 +326,7 @@ pub(super) struct DecolorizeStage(Regex);
 
 impl DecolorizeStage {
     pub(super) fn new() -> Result<Self, String> {
-        Regex::new(ANSI_ESCAPE_PATTERN, Mode::Search).map(Self)
+        Regex::new(ANSI_ESCAPE_PATTERN, Mode::Search).map(Self).map_err(|e| e.to_string())
     }
 }
 

@@ -13,7 +13,7 @@ use serde_json::Value as Yaml;
 use skald_gotext::Parameter::Text;
 use skald_gotext::{
     Arguments, Budget, Call, Function, FunctionResult, Functions, Host, Meter, Record, Template,
-    Value as GoValue, functions,
+    TemplateError, Value as GoValue, functions,
 };
 use skald_logql::template::REGEX_FUNCTIONS;
 
@@ -64,7 +64,7 @@ pub(super) struct StageTemplate {
 
 impl StageTemplate {
     pub(super) fn new(text: &str, names: &NameInterner) -> Result<Self, String> {
-        let template = Template::parse("pipeline_template", text, FUNCTIONS)?;
+        let template = Template::parse("pipeline_template", text, FUNCTIONS).map_err(|e| e.to_string())?;
         let fields = template
             .fields()
             .map(|fields| fields.iter().map(|field| (field.clone(), names.intern(field))).collect());
@@ -84,7 +84,9 @@ impl StageTemplate {
             return Ok(());
         }
         let data = TemplateData { template: self, entry, value };
-        self.template.execute(&GoValue::Record(&data), &SystemHost, &mut Meter::new(BUDGET), out)
+        self.template
+            .execute(&GoValue::Record(&data), &SystemHost, &mut Meter::new(BUDGET), out)
+            .map_err(|e| e.to_string())
     }
 
     pub(super) fn visit_inputs(&self, visit: &mut dyn FnMut(NameId)) -> bool {
@@ -154,7 +156,7 @@ impl Host for SystemHost {
         _: &mut Call<'_>,
         _: Arguments<'_, 'a>,
     ) -> FunctionResult<'a> {
-        Err(format!("function {function:?} not defined"))
+        Err(TemplateError::new(format!("function {function:?} not defined")))
     }
 }
 

@@ -3,6 +3,7 @@
 use super::Parameter::{Any, Text};
 use super::{Arguments, Call, Function, FunctionResult, VARIADIC};
 use crate::budget::{BoundedBuffer, BudgetExceeded};
+use crate::error::TemplateError;
 use crate::value::Value;
 use crate::{escape, printf};
 
@@ -39,9 +40,9 @@ pub const GO: &[Function] = &[
         Ok(out.into())
     }),
     Function::new("eq", 1, VARIADIC, &[Any], |call, a| {
-        let (first, others) = a.0.split_first().ok_or(MISSING_ARGUMENT)?;
+        let (first, others) = a.0.split_first().ok_or_else(|| TemplateError::new(MISSING_ARGUMENT))?;
         if others.is_empty() {
-            return Err(MISSING_ARGUMENT.into());
+            return Err(TemplateError::new(MISSING_ARGUMENT));
         }
         for other in others {
             if equal(call, first, other)? {
@@ -70,8 +71,8 @@ fn len<'a>(value: &Value<'a>) -> FunctionResult<'a> {
         Value::Text(text) => text.bytes().len(),
         Value::List(list) => list.len(),
         Value::Map(map) => map.len(),
-        Value::Nil => return Err("len of nil pointer".into()),
-        other => return Err(format!("len of type {}", other.type_name())),
+        Value::Nil => return Err(TemplateError::new("len of nil pointer")),
+        other => return Err(TemplateError::new(format!("len of type {}", other.type_name()))),
     } as i64))
 }
 
@@ -82,9 +83,11 @@ fn index<'a>(args: Arguments<'_, 'a>) -> FunctionResult<'a> {
             Value::Int(i) => usize::try_from(*i)
                 .ok()
                 .filter(|p| *p < len)
-                .ok_or_else(|| format!("index out of range: {i}")),
-            Value::Nil => Err("cannot index slice/array with nil".to_owned()),
-            other => Err(format!("cannot index slice/array with type {}", other.type_name())),
+                .ok_or_else(|| TemplateError::new(format!("index out of range: {i}"))),
+            Value::Nil => Err(TemplateError::new("cannot index slice/array with nil")),
+            other => {
+                Err(TemplateError::new(format!("cannot index slice/array with type {}", other.type_name())))
+            }
         };
         value = match &value {
             Value::Text(text) => Value::Int(i64::from(text.bytes()[checked_index(text.bytes().len())?])),
@@ -92,11 +95,16 @@ fn index<'a>(args: Arguments<'_, 'a>) -> FunctionResult<'a> {
             Value::Map(map) => match key {
                 Value::Text(key) => map.get(key.as_str()).cloned().unwrap_or(Value::Nil),
                 other => {
-                    return Err(format!("value has type {}; should be string", other.type_name()));
+                    return Err(TemplateError::new(format!(
+                        "value has type {}; should be string",
+                        other.type_name()
+                    )));
                 }
             },
-            Value::Nil => return Err("index of nil pointer".into()),
-            other => return Err(format!("can't index item of type {}", other.type_name())),
+            Value::Nil => return Err(TemplateError::new("index of nil pointer")),
+            other => {
+                return Err(TemplateError::new(format!("can't index item of type {}", other.type_name())));
+            }
         };
     }
     Ok(value)
@@ -106,23 +114,26 @@ fn slice<'a>(call: &mut Call<'_>, args: Arguments<'_, 'a>) -> FunctionResult<'a>
     let len = match &args[0] {
         Value::Text(text) => text.bytes().len(),
         Value::List(list) => list.len(),
-        Value::Nil => return Err("slice of untyped nil".into()),
-        other => return Err(format!("can't slice item of type {}", other.type_name())),
+        Value::Nil => return Err(TemplateError::new("slice of untyped nil")),
+        other => return Err(TemplateError::new(format!("can't slice item of type {}", other.type_name()))),
     };
     if args.len() == 4 && matches!(args[0], Value::Text(_)) {
-        return Err("cannot 3-index slice a string".into());
+        return Err(TemplateError::new("cannot 3-index slice a string"));
     }
     let mut bounds = [0, len];
     for (bound, value) in bounds.iter_mut().zip(&args[1..]) {
         let Value::Int(i) = value else {
-            return Err(format!("cannot index slice/array with type {}", value.type_name()));
+            return Err(TemplateError::new(format!(
+                "cannot index slice/array with type {}",
+                value.type_name()
+            )));
         };
         let index = usize::try_from(*i).ok().filter(|i| *i <= len);
-        *bound = index.ok_or_else(|| format!("index out of range: {i}"))?;
+        *bound = index.ok_or_else(|| TemplateError::new(format!("index out of range: {i}")))?;
     }
     let [from, to] = bounds;
     if from > to {
-        return Err(format!("invalid slice index: {from} > {to}"));
+        return Err(TemplateError::new(format!("invalid slice index: {from} > {to}")));
     }
     match &args[0] {
         Value::List(list) => {
@@ -153,7 +164,7 @@ fn print<'c>(
     Ok(out)
 }
 
-fn equal(call: &Call<'_>, a: &Value<'_>, b: &Value<'_>) -> Result<bool, String> {
+fn equal(call: &Call<'_>, a: &Value<'_>, b: &Value<'_>) -> Result<bool, TemplateError> {
     Ok(match (a, b) {
         (Value::Bool(a), Value::Bool(b)) => a == b,
         (Value::Int(a), Value::Int(b)) => a == b,
@@ -168,13 +179,13 @@ fn equal(call: &Call<'_>, a: &Value<'_>, b: &Value<'_>) -> Result<bool, String> 
             let mut printed = call.buffer();
             a.print(&mut printed)?;
             let printed = String::from_utf8_lossy(printed.as_bytes());
-            return Err(format!("non-comparable type {printed}: {}", a.type_name()));
+            return Err(TemplateError::new(format!("non-comparable type {printed}: {}", a.type_name())));
         }
-        _ => return Err(BAD_COMPARISON.into()),
+        _ => return Err(TemplateError::new(BAD_COMPARISON)),
     })
 }
 
-fn less(a: &Value<'_>, b: &Value<'_>) -> Result<bool, String> {
+fn less(a: &Value<'_>, b: &Value<'_>) -> Result<bool, TemplateError> {
     Ok(match (a, b) {
         (Value::Int(a), Value::Int(b)) => a < b,
         (Value::Named(a), Value::Named(b)) => a.number < b.number,
@@ -185,7 +196,7 @@ fn less(a: &Value<'_>, b: &Value<'_>) -> Result<bool, String> {
         (
             Value::Int(_) | Value::Float(_) | Value::Text(_),
             Value::Int(_) | Value::Float(_) | Value::Text(_),
-        ) => return Err(BAD_COMPARISON.into()),
-        _ => return Err(BAD_COMPARISON_TYPE.into()),
+        ) => return Err(TemplateError::new(BAD_COMPARISON)),
+        _ => return Err(TemplateError::new(BAD_COMPARISON_TYPE)),
     })
 }

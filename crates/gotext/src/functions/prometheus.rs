@@ -4,6 +4,7 @@ use super::Parameter::{Any, Text};
 use super::sprig::title;
 use super::strings::{lower, upper};
 use super::{Arguments, Call, Function, FunctionResult, VARIADIC};
+use crate::error::TemplateError;
 use crate::value::{Time, Value};
 use crate::{escape, number, printf, units};
 
@@ -62,11 +63,11 @@ const SMALL_PREFIXES: [&str; 8] = ["m", "u", "n", "p", "f", "a", "z", "y"];
 const BINARY_PREFIXES: [&str; 8] = ["ki", "Mi", "Gi", "Ti", "Pi", "Ei", "Zi", "Yi"];
 
 /// Converts a value to a float. Like Prometheus, also parses strings.
-fn to_float(value: &Value<'_>) -> Result<f64, String> {
+fn to_float(value: &Value<'_>) -> Result<f64, TemplateError> {
     match value {
-        Value::Text(text) => units::parse_go_float(text.as_str()),
+        Value::Text(text) => Ok(units::parse_go_float(text.as_str())?),
         Value::Int(_) | Value::Float(_) => Ok(number::to_float(value)),
-        other => Err(format!("can't convert {} to float", other.type_name())),
+        other => Err(TemplateError::new(format!("can't convert {} to float", other.type_name()))),
     }
 }
 
@@ -132,9 +133,9 @@ fn humanize_duration<'a>(call: &Call<'_>, seconds: f64) -> FunctionResult<'a> {
 fn to_time<'a>(seconds: f64) -> FunctionResult<'a> {
     let nanos = seconds * 1e9;
     if !nanos.is_finite() || nanos.abs() > i64::MAX as f64 {
-        return Err(format!(
+        return Err(TemplateError::new(format!(
             "{seconds} cannot be represented as a nanoseconds timestamp since it overflows int64"
-        ));
+        )));
     }
     Ok(Value::Time(Time::from_nanos(nanos as i128)))
 }
@@ -183,7 +184,7 @@ mod tests {
             1_500_000_000
         }
         fn call<'a>(&'a self, _: &'static str, _: &mut Call<'_>, _: Arguments<'_, 'a>) -> FunctionResult<'a> {
-            Err("no host".into())
+            Err(TemplateError::new("no host"))
         }
     }
 

@@ -6,6 +6,7 @@ use super::strings::{lower, replace, trim, upper};
 use super::{Arguments, Call, Function, FunctionResult, VARIADIC};
 use crate::base64;
 use crate::budget::BudgetExceeded;
+use crate::error::TemplateError;
 use crate::number::{decimal_operation, to_float, to_int};
 use crate::value::Value;
 use crate::{layout, value};
@@ -79,11 +80,11 @@ pub const SPRIG: &[Function] = &[
         Ok(Value::Int(a.iter().fold(1i64, |product, v| product.wrapping_mul(to_int(v)))))
     }),
     Function::new("div", 2, 2, &[Any], |_, a| match a.int(1) {
-        0 => Err(DIVISION_BY_ZERO.into()),
+        0 => Err(TemplateError::new(DIVISION_BY_ZERO)),
         divisor => Ok(Value::Int(a.int(0).wrapping_div(divisor))),
     }),
     Function::new("mod", 2, 2, &[Any], |_, a| match a.int(1) {
-        0 => Err(DIVISION_BY_ZERO.into()),
+        0 => Err(TemplateError::new(DIVISION_BY_ZERO)),
         divisor => Ok(Value::Int(a.int(0).wrapping_rem(divisor))),
     }),
     Function::new("addf", 0, VARIADIC, &[Any], |_, a| decimal_operation('+', &floats(a)).map(Value::Float)),
@@ -116,8 +117,8 @@ fn floats(args: Arguments<'_, '_>) -> Vec<f64> {
 }
 
 /// Validates a repeat count. The error is the panic message of Go's `strings.Repeat`.
-fn repeat_count(count: i64) -> Result<usize, String> {
-    usize::try_from(count).map_err(|_| "strings: negative Repeat count".to_owned())
+fn repeat_count(count: i64) -> Result<usize, TemplateError> {
+    usize::try_from(count).map_err(|_| TemplateError::new("strings: negative Repeat count"))
 }
 
 /// Capitalizes the first letter of each word, like Go's `strings.Title`. Word separators are whitespace and
@@ -160,7 +161,7 @@ fn substr<'a>(start: i64, end: i64, text: &[u8]) -> FunctionResult<'a> {
         (start, end)
     };
     if from > to || to > len || to < 0 {
-        return Err(format!("runtime error: slice bounds out of range [{from}:{to}]"));
+        return Err(TemplateError::new(format!("runtime error: slice bounds out of range [{from}:{to}]")));
     }
     Ok(Value::bytes(text[from as usize..to as usize].to_vec()))
 }

@@ -5,6 +5,7 @@ use chrono::{Datelike, Timelike};
 use super::FunctionResult;
 use super::Parameter::{Text, Time as Timestamp};
 use super::{Arguments, Function};
+use crate::error::TemplateError;
 use crate::layout;
 use crate::value::{Named, Time, Value};
 
@@ -74,7 +75,7 @@ fn component<'a>(
 ) -> FunctionResult<'a> {
     layout::to_local(&args.time(0))
         .map(|(local, ..)| extract(&local))
-        .ok_or_else(|| "time out of range".into())
+        .ok_or_else(|| TemplateError::new("time out of range"))
 }
 
 /// Returns the enum value at `index` of `names`. Go numbers months from 1 and weekdays from 0, which

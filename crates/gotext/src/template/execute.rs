@@ -10,6 +10,7 @@ use smallvec::SmallVec;
 use super::Template;
 use super::ast::{Branch, Command, Node, Operand, Pipeline, Term};
 use crate::budget::Meter;
+use crate::error::TemplateError;
 use crate::functions::{Arguments, Body, Call, Function, FunctionResult, Host, time_method};
 use crate::number::Number;
 use crate::strings::quote;
@@ -41,12 +42,17 @@ impl<'a, 'm> Execution<'a, 'm> {
     }
 
     /// Renders the template with `data` and appends the output to `out`.
-    pub(super) fn run(mut self, data: &Value<'a>, out: &mut Vec<u8>) -> Result<(), String> {
+    pub(super) fn run(mut self, data: &Value<'a>, out: &mut Vec<u8>) -> Result<(), TemplateError> {
         self.variables.push(("$", data.clone()));
         self.run_list(&self.template.root, data, out).map(|_| ())
     }
 
-    fn run_list(&mut self, nodes: &'a [Node], dot: &Value<'a>, out: &mut Vec<u8>) -> Result<Flow, String> {
+    fn run_list(
+        &mut self,
+        nodes: &'a [Node],
+        dot: &Value<'a>,
+        out: &mut Vec<u8>,
+    ) -> Result<Flow, TemplateError> {
         self.meter.enter()?;
         for node in nodes {
             self.meter.charge_steps(1)?;
@@ -71,13 +77,18 @@ impl<'a, 'm> Execution<'a, 'm> {
         Ok(Flow::Next)
     }
 
-    fn write(&mut self, text: &[u8], out: &mut Vec<u8>) -> Result<Flow, String> {
+    fn write(&mut self, text: &[u8], out: &mut Vec<u8>) -> Result<Flow, TemplateError> {
         self.meter.charge_bytes(text.len())?;
         out.extend_from_slice(text);
         Ok(Flow::Next)
     }
 
-    fn run_action(&mut self, pipe: &'a Pipeline, dot: &Value<'a>, out: &mut Vec<u8>) -> Result<Flow, String> {
+    fn run_action(
+        &mut self,
+        pipe: &'a Pipeline,
+        dot: &Value<'a>,
+        out: &mut Vec<u8>,
+    ) -> Result<Flow, TemplateError> {
         let value = self.eval_and_bind(pipe, dot)?;
         if !pipe.variables.is_empty() {
             return Ok(Flow::Next);
@@ -100,7 +111,7 @@ impl<'a, 'm> Execution<'a, 'm> {
         rebind_dot: bool,
         dot: &Value<'a>,
         out: &mut Vec<u8>,
-    ) -> Result<Flow, String> {
+    ) -> Result<Flow, TemplateError> {
         let scope = self.variables.len();
         for branch in branches {
             let value = self.eval_and_bind(&branch.pipe, dot)?;
@@ -122,7 +133,7 @@ impl<'a, 'm> Execution<'a, 'm> {
         else_body: &'a [Node],
         dot: &Value<'a>,
         out: &mut Vec<u8>,
-    ) -> Result<Flow, String> {
+    ) -> Result<Flow, TemplateError> {
         let scope = self.variables.len();
         let values = self.eval_pipeline(&branch.pipe, dot)?;
         let values = self.materialize_record(values)?;
@@ -169,7 +180,7 @@ impl<'a, 'm> Execution<'a, 'm> {
         key: Value<'a>,
         value: &Value<'a>,
         out: &mut Vec<u8>,
-    ) -> Result<Flow, String> {
+    ) -> Result<Flow, TemplateError> {
         self.meter.charge_steps(1)?;
         let scope = self.variables.len();
         match &branch.pipe.variables[..] {
@@ -192,7 +203,7 @@ impl<'a, 'm> Execution<'a, 'm> {
         data: Option<&'a Pipeline>,
         dot: &Value<'a>,
         out: &mut Vec<u8>,
-    ) -> Result<Flow, String> {
+    ) -> Result<Flow, TemplateError> {
         let data = match data {
             Some(pipe) => self.eval_and_bind(pipe, dot)?.into_shared(),
             None => Value::Nil,
@@ -213,7 +224,12 @@ impl<'a, 'm> Execution<'a, 'm> {
     }
 
     /// Assigns to a variable (`=`) or declares it (`:=`).
-    fn set_variable(&mut self, name: &'a str, value: Value<'a>, is_assignment: bool) -> Result<(), String> {
+    fn set_variable(
+        &mut self,
+        name: &'a str,
+        value: Value<'a>,
+        is_assignment: bool,
+    ) -> Result<(), TemplateError> {
         let index = if is_assignment { self.find_variable(name)? } else { None };
         match index {
             Some(index) => self.variables[index].1 = value,
@@ -223,7 +239,7 @@ impl<'a, 'm> Execution<'a, 'm> {
     }
 
     /// Returns the stack index of the innermost variable called `name`. Each variable scanned costs one step.
-    fn find_variable(&mut self, name: &str) -> Result<Option<usize>, String> {
+    fn find_variable(&mut self, name: &str) -> Result<Option<usize>, TemplateError> {
         let frame = &self.variables[self.frame_start..];
         let index = frame.iter().rposition(|(n, _)| *n == name);
         let scanned = frame.len() - index.unwrap_or(0);
@@ -277,7 +293,7 @@ impl<'a, 'm> Execution<'a, 'm> {
         &mut self,
         operand: &'a Operand,
         dot: &Value<'a>,
-    ) -> Result<Option<(&'static Function, Value<'a>)>, String> {
+    ) -> Result<Option<(&'static Function, Value<'a>)>, TemplateError> {
         let (value, names) = match &operand.term {
             Term::Field(names) => (dot.clone(), names),
             Term::Variable(name, names) => (self.eval_variable(name)?, names),
@@ -444,18 +460,26 @@ impl Execution<'_, '_> {
     /// Formats an execution error with its line, column and node.
     #[cold]
     #[inline(never)]
-    fn error(&self, position: usize, node: &dyn Display, message: impl Display) -> String {
+    fn error(&self, position: usize, node: &dyn Display, message: impl Display) -> TemplateError {
         let before = &self.template.source[..position.min(self.template.source.len())];
         let line = 1 + before.matches('\n').count();
         let column = before.len() - before.rfind('\n').map_or(0, |p| p + 1);
         let name = &self.template.name;
         let excerpt = Excerpt::format(node);
-        format!("template: {name}:{line}:{column}: executing \"{name}\" at <{excerpt}>: {message}")
+        TemplateError::new(format!(
+            "template: {name}:{line}:{column}: executing \"{name}\" at <{excerpt}>: {message}"
+        ))
     }
 
     #[cold]
     #[inline(never)]
-    fn call_error(&self, function: &Function, position: usize, node: &dyn Display, error: &str) -> String {
+    fn call_error(
+        &self,
+        function: &Function,
+        position: usize,
+        node: &dyn Display,
+        error: &TemplateError,
+    ) -> TemplateError {
         self.error(position, node, format_args!("error calling {}: {error}", function.name))
     }
 
@@ -466,16 +490,16 @@ impl Execution<'_, '_> {
         function: &Function,
         position: usize,
         node: &dyn Display,
-        expected: &str,
+        expected: &TemplateError,
         count: usize,
-    ) -> String {
+    ) -> TemplateError {
         let message = format!("wrong number of args for {}: want {expected} got {count}", function.name);
         self.error(position, node, message)
     }
 
     #[cold]
     #[inline(never)]
-    fn not_callable_error(&self, operand: &Operand) -> String {
+    fn not_callable_error(&self, operand: &Operand) -> TemplateError {
         let name = match &operand.term {
             Term::Field(names) | Term::Chain(_, names) | Term::Variable(_, names) => names.last(),
             _ => None,
@@ -489,7 +513,7 @@ impl Execution<'_, '_> {
 
     #[cold]
     #[inline(never)]
-    fn field_error(&self, value: &Value<'_>, name: &str, operand: &Operand) -> String {
+    fn field_error(&self, value: &Value<'_>, name: &str, operand: &Operand) -> TemplateError {
         let message = match value {
             Value::Nil => format!("nil pointer evaluating interface {{}}.{name}"),
             other => format!("can't evaluate field {name} in type {}", other.type_name()),
@@ -499,7 +523,7 @@ impl Execution<'_, '_> {
 
     #[cold]
     #[inline(never)]
-    fn range_error(&self, pipe: &Pipeline, value: &Value<'_>) -> String {
+    fn range_error(&self, pipe: &Pipeline, value: &Value<'_>) -> TemplateError {
         let mut printed = self.meter.buffer();
         match value.print(&mut printed) {
             Ok(()) => {

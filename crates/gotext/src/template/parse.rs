@@ -7,12 +7,17 @@ use std::fmt;
 
 use super::ast::{Branch, Command, Definitions, Node, Operand, Pipeline, Term};
 use crate::budget::{Budget, Meter};
+use crate::error::TemplateError;
 use crate::functions::Functions;
 use crate::number::Number;
 use crate::strings::{quote, to_bytes, unquote};
 
 /// Parses a template into its root nodes and named definitions. Error messages match Go's.
-pub(super) fn parse(name: &str, text: &str, funcs: Functions) -> Result<(Vec<Node>, Definitions), String> {
+pub(super) fn parse(
+    name: &str,
+    text: &str,
+    funcs: Functions,
+) -> Result<(Vec<Node>, Definitions), TemplateError> {
     let mut parser = Parser {
         name,
         text,
@@ -78,9 +83,9 @@ fn leading_word(text: &str) -> &str {
 }
 
 impl<'t> Parser<'t> {
-    fn error(&self, message: impl fmt::Display) -> String {
+    fn error(&self, message: impl fmt::Display) -> TemplateError {
         let line = 1 + self.text[..self.offset.min(self.text.len())].matches('\n').count();
-        format!("template: {}:{line}: {message}", self.name)
+        TemplateError::new(format!("template: {}:{line}: {message}", self.name))
     }
 
     fn rest(&self) -> &'t str {
@@ -88,7 +93,7 @@ impl<'t> Parser<'t> {
     }
 
     /// Parses nodes up to EOF, `{{end}}` or `{{else`.
-    fn parse_list(&mut self) -> Result<(Vec<Node>, Terminator), String> {
+    fn parse_list(&mut self) -> Result<(Vec<Node>, Terminator), TemplateError> {
         self.enter()?;
         let mut nodes = vec![];
         let end = loop {
@@ -123,12 +128,12 @@ impl<'t> Parser<'t> {
     }
 
     /// Enters a nesting level. Pair with `self.meter.leave()`.
-    fn enter(&mut self) -> Result<(), String> {
+    fn enter(&mut self) -> Result<(), TemplateError> {
         self.meter.enter().map_err(|_| self.error("template is nested too deeply"))
     }
 
     /// Skips `/* … */` and the closing delimiter. Returns `false` if there is no comment.
-    fn skip_comment(&mut self) -> Result<bool, String> {
+    fn skip_comment(&mut self) -> Result<bool, TemplateError> {
         let trimmed = self.rest().trim_start_matches(is_space);
         if !trimmed.starts_with("/*") {
             return Ok(false);
@@ -181,7 +186,7 @@ impl<'t> Parser<'t> {
     }
 
     /// Parses an action after `{{`. Returns the terminator if the action ends the current node list.
-    fn parse_action(&mut self, nodes: &mut Vec<Node>) -> Result<Option<Terminator>, String> {
+    fn parse_action(&mut self, nodes: &mut Vec<Node>) -> Result<Option<Terminator>, TemplateError> {
         let position = self.offset;
         let word = self.peek_word();
         let is_keyword = matches!(
@@ -235,7 +240,7 @@ impl<'t> Parser<'t> {
         Ok(None)
     }
 
-    fn expect_close(&mut self, context: &str) -> Result<(), String> {
+    fn expect_close(&mut self, context: &str) -> Result<(), TemplateError> {
         if self.eat_close() {
             return Ok(());
         }
@@ -243,7 +248,7 @@ impl<'t> Parser<'t> {
         Err(self.unexpected(context))
     }
 
-    fn parse_quoted_name(&mut self, context: &str) -> Result<String, String> {
+    fn parse_quoted_name(&mut self, context: &str) -> Result<String, TemplateError> {
         self.skip_space();
         match self.rest().chars().next() {
             Some('"' | '`') => Ok(self.parse_string()?.0),
@@ -252,7 +257,7 @@ impl<'t> Parser<'t> {
     }
 
     /// Parses the body of a `define` or `block`. Enclosing variables and loops are not visible inside it.
-    fn parse_definition(&mut self, name: String, context: &str) -> Result<(), String> {
+    fn parse_definition(&mut self, name: String, context: &str) -> Result<(), TemplateError> {
         let variables = std::mem::replace(&mut self.variables, vec!["$".into()]);
         let loop_depth = std::mem::take(&mut self.loop_depth);
         let (body, end) = self.parse_list()?;
@@ -266,7 +271,7 @@ impl<'t> Parser<'t> {
 
     /// Parses the branches of an `if` or `with`, and the body of the final `else`. An `else if` chain does
     /// not add nesting depth.
-    fn parse_branches(&mut self, keyword: &'static str) -> Result<(Vec<Branch>, Vec<Node>), String> {
+    fn parse_branches(&mut self, keyword: &'static str) -> Result<(Vec<Branch>, Vec<Node>), TemplateError> {
         let scope = self.variables.len();
         let mut branches = vec![];
         let else_body = loop {
@@ -285,7 +290,7 @@ impl<'t> Parser<'t> {
         Ok((branches, else_body))
     }
 
-    fn parse_range(&mut self) -> Result<Node, String> {
+    fn parse_range(&mut self) -> Result<Node, TemplateError> {
         let scope = self.variables.len();
         self.loop_depth += 1;
         let (branch, end) = self.parse_branch("range")?;
@@ -295,14 +300,14 @@ impl<'t> Parser<'t> {
         Ok(Node::Range(branch, else_body))
     }
 
-    fn parse_branch(&mut self, keyword: &'static str) -> Result<(Branch, Terminator), String> {
+    fn parse_branch(&mut self, keyword: &'static str) -> Result<(Branch, Terminator), TemplateError> {
         let pipe = self.parse_pipeline(keyword, true)?;
         let (body, end) = self.parse_list()?;
         Ok((Branch { pipe, body }, end))
     }
 
     /// Parses the `else` body, if the preceding branch ended with `else`.
-    fn parse_else(&mut self, end: Terminator) -> Result<Vec<Node>, String> {
+    fn parse_else(&mut self, end: Terminator) -> Result<Vec<Node>, TemplateError> {
         match end {
             Terminator::End => return Ok(vec![]),
             Terminator::Eof => return Err(self.error("unexpected EOF")),
@@ -316,7 +321,7 @@ impl<'t> Parser<'t> {
     }
 
     /// Parses a pipeline up to `}}` if `top_level` is set, and otherwise up to `)`.
-    fn parse_pipeline(&mut self, context: &str, top_level: bool) -> Result<Pipeline, String> {
+    fn parse_pipeline(&mut self, context: &str, top_level: bool) -> Result<Pipeline, TemplateError> {
         self.skip_space();
         let mut pipe =
             Pipeline { position: self.offset, variables: vec![], is_assignment: false, commands: vec![] };
@@ -350,7 +355,7 @@ impl<'t> Parser<'t> {
     }
 
     /// Parses `$x :=`, `$x =` or `$i, $x :=`, if present.
-    fn parse_declarations(&mut self, pipe: &mut Pipeline, context: &str) -> Result<(), String> {
+    fn parse_declarations(&mut self, pipe: &mut Pipeline, context: &str) -> Result<(), TemplateError> {
         let start = self.offset;
         let mut names = vec![];
         loop {
@@ -386,7 +391,7 @@ impl<'t> Parser<'t> {
         Ok(())
     }
 
-    fn check_pipeline(&self, pipe: &Pipeline, context: &str) -> Result<(), String> {
+    fn check_pipeline(&self, pipe: &Pipeline, context: &str) -> Result<(), TemplateError> {
         if pipe.commands.is_empty() {
             return Err(self.error(format!("missing value for {context}")));
         }
@@ -403,7 +408,7 @@ impl<'t> Parser<'t> {
     }
 
     /// Parses the operands up to the end of the pipeline or the next `|`, which it consumes.
-    fn parse_command(&mut self, top_level: bool) -> Result<Command, String> {
+    fn parse_command(&mut self, top_level: bool) -> Result<Command, TemplateError> {
         self.skip_space();
         let mut command = Command { position: self.offset, operands: vec![] };
         loop {
@@ -444,7 +449,7 @@ impl<'t> Parser<'t> {
     }
 
     /// Parses a term and the field accesses that directly follow it.
-    fn parse_operand(&mut self) -> Result<Option<Operand>, String> {
+    fn parse_operand(&mut self) -> Result<Option<Operand>, TemplateError> {
         let position = self.offset;
         let Some(term) = self.parse_term()? else { return Ok(None) };
         let fields_position = self.offset;
@@ -487,7 +492,7 @@ impl<'t> Parser<'t> {
     }
 
     /// Parses an operand without its trailing field accesses. Returns `None` if no operand is next.
-    fn parse_term(&mut self) -> Result<Option<Term>, String> {
+    fn parse_term(&mut self) -> Result<Option<Term>, TemplateError> {
         let rest = self.rest();
         let Some(first) = rest.chars().next() else { return Ok(None) };
         match first {
@@ -514,7 +519,7 @@ impl<'t> Parser<'t> {
     }
 
     /// Parses `.` or `.name`.
-    fn parse_dot(&mut self) -> Result<Term, String> {
+    fn parse_dot(&mut self) -> Result<Term, TemplateError> {
         let names = self.parse_fields();
         if !names.is_empty() {
             return Ok(Term::Field(names));
@@ -526,7 +531,7 @@ impl<'t> Parser<'t> {
         Ok(Term::Dot)
     }
 
-    fn parse_variable(&mut self) -> Result<Term, String> {
+    fn parse_variable(&mut self) -> Result<Term, TemplateError> {
         self.offset += 1;
         let name = format!("${}", self.eat_word());
         if !self.variables.contains(&name) {
@@ -536,7 +541,7 @@ impl<'t> Parser<'t> {
     }
 
     /// Parses a character constant, which evaluates to its code point.
-    fn parse_char(&mut self) -> Result<Term, String> {
+    fn parse_char(&mut self) -> Result<Term, TemplateError> {
         let rest = self.rest();
         let end = rest[1..].find('\'').filter(|e| *e > 0);
         let Some(end) = end else { return Err(self.error("unterminated character constant")) };
@@ -552,7 +557,7 @@ impl<'t> Parser<'t> {
     }
 
     /// Parses `true`, `false`, `nil` or a function name.
-    fn parse_identifier(&mut self) -> Result<Term, String> {
+    fn parse_identifier(&mut self) -> Result<Term, TemplateError> {
         let word = self.peek_word();
         let term = match word {
             "true" => Term::Bool(true),
@@ -571,7 +576,7 @@ impl<'t> Parser<'t> {
         }
     }
 
-    fn unexpected(&self, context: &str) -> String {
+    fn unexpected(&self, context: &str) -> TemplateError {
         let rest = self.rest();
         if rest.is_empty() {
             return self.error("unclosed action");
@@ -581,7 +586,7 @@ impl<'t> Parser<'t> {
     }
 
     /// Parses a string literal. Returns its value and its source text.
-    fn parse_string(&mut self) -> Result<(String, String), String> {
+    fn parse_string(&mut self) -> Result<(String, String), TemplateError> {
         let rest = self.rest();
         let raw = rest.starts_with('`');
         let mut escaped = false;
@@ -598,7 +603,7 @@ impl<'t> Parser<'t> {
         Ok((text, literal.to_owned()))
     }
 
-    fn parse_number(&mut self) -> Result<Term, String> {
+    fn parse_number(&mut self) -> Result<Term, TemplateError> {
         let rest = self.rest();
         let mut previous = ' ';
         let len = rest.find(|c: char| {

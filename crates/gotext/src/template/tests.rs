@@ -45,9 +45,11 @@ impl Host for TestHost {
 }
 
 fn run_with_budget(text: &str, budget: Budget) -> Result<String, String> {
-    let template = Template::parse("line", text, ALL)?;
+    let template = Template::parse("line", text, ALL).map_err(|e| e.to_string())?;
     let mut out = vec![];
-    template.execute(&Value::Record(&TestHost), &TestHost, &mut Meter::new(budget), &mut out)?;
+    template
+        .execute(&Value::Record(&TestHost), &TestHost, &mut Meter::new(budget), &mut out)
+        .map_err(|e| e.to_string())?;
     Ok(String::from_utf8_lossy(&out).into_owned())
 }
 

@@ -136,14 +136,14 @@ impl CompiledUnwrap {
     fn value(&self, state: &mut EntryState) -> Option<f64> {
         let text = state.get(self.label).filter(|t| !t.is_empty())?;
         let value = convert(self.conversion, text).unwrap_or_else(|reason| {
-            state.set_error(SAMPLE_ERROR, Some(&reason));
+            state.set_error(SAMPLE_ERROR, Some(&reason.to_string()));
             0.0
         });
         self.filters.iter().all(|f| f.matches(state)).then_some(value)
     }
 }
 
-fn convert(conversion: Conversion, text: &str) -> Result<f64, String> {
+fn convert(conversion: Conversion, text: &str) -> Result<f64, units::ParseUnitError> {
     match conversion {
         Conversion::Number => units::parse_go_float(text),
         Conversion::Duration | Conversion::DurationSeconds => {

@@ -150,14 +150,14 @@ fn compare<T: PartialOrd>(
     id: NameId,
     op: Comparison,
     operand: &T,
-    parse: impl Fn(&str) -> Result<T, String>,
+    parse: impl Fn(&str) -> Result<T, units::ParseUnitError>,
 ) -> bool {
     let Some(text) = state.get(id) else { return false };
     match parse(text) {
         Ok(value) => op.compare(&value, operand),
         Err(_) if state.has_error() => true,
         Err(reason) => {
-            state.set_error(LABEL_FILTER_ERROR, Some(&reason));
+            state.set_error(LABEL_FILTER_ERROR, Some(&reason.to_string()));
             true
         }
     }

@@ -41,7 +41,7 @@ pub(crate) fn lower(filter: &ast::LineFilter) -> Result<Vec<LineFilter>, String>
                 vec![literal_filter(&to_bytes(text), negated)]
             }
             (LineOperand::Text(text), LineOp::Matches | LineOp::NotMatches) => {
-                lower_regex(Regex::new(text, Mode::Search)?, negated)
+                lower_regex(Regex::new(text, Mode::Search).map_err(|e| e.to_string())?, negated)
             }
             (LineOperand::Text(text), LineOp::Pattern | LineOp::NotPattern) => {
                 let pattern = Pattern::for_line_filter(text)?;

@@ -371,7 +371,8 @@ impl<'a> Lexer<'a> {
         };
         let text = &self.rest()[..len];
         self.advance(len + 1);
-        let nanos = units::parse_prometheus_duration(text).map_err(|m| ParseError::at(m, 0, column))?;
+        let nanos =
+            units::parse_prometheus_duration(text).map_err(|m| ParseError::at(m.to_string(), 0, column))?;
         Ok(self.lexeme("RANGE", 0, column, Value::Duration(nanos)))
     }
 

@@ -11,14 +11,14 @@ fn render(text: &str) -> Result<String, String> {
 }
 
 fn render_with_budget(text: &str, budget: Budget) -> Result<String, String> {
-    let template = parse("line", text)?;
+    let template = parse("line", text).map_err(|e| e.to_string())?;
     let mut labels = EntryState::default();
     labels.start_entry(&Labels::from_pairs([("a", "x"), ("n", "12")]), LabelsRef::EMPTY);
     let mut out = vec![];
     let cancellation = Cancellation::default();
     let timestamp = 1_768_449_663_427_968_236;
     let entry = TemplateEntry { line: b"the line", timestamp, cancellation: &cancellation };
-    execute(&template, &labels, entry, &mut Meter::new(budget), &mut out)?;
+    execute(&template, &labels, entry, &mut Meter::new(budget), &mut out).map_err(|e| e.to_string())?;
     Ok(String::from_utf8_lossy(&out).into_owned())
 }
 

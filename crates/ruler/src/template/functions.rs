@@ -3,7 +3,7 @@
 //! Each declaration gives the name, the minimum and maximum number of arguments, and their types.
 
 use skald_gotext::Parameter::{Any, Int, Text};
-use skald_gotext::{Function, FunctionResult, Functions, Value, functions};
+use skald_gotext::{Function, FunctionResult, Functions, TemplateError, Value, functions};
 use skald_logql::template::PROMETHEUS_REGEX_FUNCTIONS;
 
 pub(super) const FUNCTIONS: Functions = Functions(&[
@@ -33,15 +33,15 @@ const HOST_FUNCTIONS: &[Function] = &[
 const SAMPLE_FUNCTIONS: &[Function] = &[
     Function::new("first", 1, 1, &[Any], |_, args| match &args[0] {
         Value::List(list) if !list.is_empty() => Ok(list[0].clone()),
-        Value::List(_) => Err("first() called on vector with no elements".into()),
-        other => Err(format!("first() called on {}", other.type_name())),
+        Value::List(_) => Err(TemplateError::new("first() called on vector with no elements")),
+        other => Err(TemplateError::new(format!("first() called on {}", other.type_name()))),
     }),
     Function::new("value", 1, 1, &[Any], |_, args| sample_field(&args[0], "Value")),
     Function::new("label", 2, 2, &[Text, Any], |_, args| label(&args[1], args.text(0))),
     Function::new("strvalue", 1, 1, &[Any], |_, args| label(&args[0], "__value__")),
     Function::new("sortByLabel", 2, 2, &[Text, Any], |_, args| {
         let Value::List(list) = &args[1] else {
-            return Err(format!("sortByLabel() called on {}", args[1].type_name()));
+            return Err(TemplateError::new(format!("sortByLabel() called on {}", args[1].type_name())));
         };
         let mut keyed = vec![];
         for sample in list.iter() {
@@ -63,13 +63,13 @@ fn sample_field<'a>(sample: &Value<'a>, name: &str) -> FunctionResult<'a> {
         Value::Map(map) => map.get(name).cloned(),
         _ => None,
     };
-    field.ok_or_else(|| format!("expected a sample; got {}", sample.type_name()))
+    field.ok_or_else(|| TemplateError::new(format!("expected a sample; got {}", sample.type_name())))
 }
 
 fn label<'a>(sample: &Value<'a>, name: &str) -> FunctionResult<'a> {
     match sample_field(sample, "Labels")? {
         Value::Record(labels) => Ok(labels.field(name).unwrap_or(Value::Nil)),
         Value::Map(labels) => Ok(labels.get(name).cloned().unwrap_or_else(|| Value::text(""))),
-        other => Err(format!("expected labels; got {}", other.type_name())),
+        other => Err(TemplateError::new(format!("expected labels; got {}", other.type_name()))),
     }
 }

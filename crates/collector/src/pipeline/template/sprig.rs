@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use aws_lc_rs::digest;
 use skald_gotext::Parameter::{Any, Int, Text};
 use skald_gotext::functions::{NativeFn, VARIADIC};
-use skald_gotext::{Arguments, Call, Function, FunctionResult, Value, layout, strings};
+use skald_gotext::{Arguments, Call, Function, FunctionResult, TemplateError, Value, layout, strings};
 
 pub(super) use collections::COLLECTIONS;
 pub(super) use text::TEXT;
@@ -148,7 +148,7 @@ pub(super) const SPRIG: &[Function] = &[
     }),
     // `ternary IF_TRUE IF_FALSE CONDITION`
     Function::new("ternary", 3, 3, &[Any], |_, a| Ok(a[usize::from(!a[2].is_truthy())].clone())),
-    Function::new("fail", 1, 1, &[Text], |_, a| Err(a.text(0).to_owned())),
+    Function::new("fail", 1, 1, &[Text], |_, a| Err(TemplateError::new(a.text(0)))),
     Function::new("typeOf", 1, 1, &[Any], |_, a| text(a[0].type_name())),
     // Numbers.
     Function::new("atoi", 1, 1, &[Text], |_, a| Ok(Value::Int(a.text(0).parse().unwrap_or(0)))),
@@ -182,7 +182,7 @@ pub(super) const SPRIG: &[Function] = &[
         text(escape_html(&serde_json::to_string_pretty(&to_json(&a[0])).unwrap_or_default()))
     }),
     Function::new("mustFromJson", 1, 1, &[Text], |_, a| {
-        Value::from_json(serde_json::from_slice(a.bytes(0)).map_err(|e| e.to_string())?)
+        Value::from_json(serde_json::from_slice(a.bytes(0)).map_err(|e| TemplateError::new(e.to_string()))?)
     }),
     // Paths.
     Function::new("base", 1, 1, &[Text], BASE),
@@ -286,7 +286,7 @@ fn to_items<'a>(value: &Value<'a>) -> Vec<Value<'a>> {
 }
 
 /// Formats a value as a template prints it, except that nil yields an empty string.
-fn stringify(call: &mut Call<'_>, value: &Value<'_>) -> Result<String, String> {
+fn stringify(call: &mut Call<'_>, value: &Value<'_>) -> Result<String, TemplateError> {
     if matches!(value, Value::Nil) {
         return Ok(String::new());
     }

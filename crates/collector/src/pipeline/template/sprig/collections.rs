@@ -1,7 +1,7 @@
 //! Sprig functions for building lists and maps, and for type reflection.
 
 use skald_gotext::Parameter::{Any, Int, Text};
-use skald_gotext::{Call, Function, FunctionResult, Value, functions::VARIADIC};
+use skald_gotext::{Call, Function, FunctionResult, TemplateError, Value, functions::VARIADIC};
 
 use super::{get_field, list, stringify, to_fields, to_items, to_json};
 
@@ -40,7 +40,10 @@ pub(in super::super) const COLLECTIONS: &[Function] = &[
         Ok(Value::text(numbers?.join(" ")))
     }),
     Function::new("chunk", 2, 2, &[Int, Any], |call, a| {
-        let size = usize::try_from(a.int(0)).ok().filter(|size| *size > 0).ok_or("size must be positive")?;
+        let size = usize::try_from(a.int(0))
+            .ok()
+            .filter(|size| *size > 0)
+            .ok_or_else(|| TemplateError::new("size must be positive"))?;
         let chunks: Result<Vec<_>, _> =
             to_items(&a[1]).chunks(size).map(|chunk| list(call, chunk.to_vec())).collect();
         list(call, chunks?)

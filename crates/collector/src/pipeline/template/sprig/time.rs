@@ -2,7 +2,7 @@
 
 use skald_gotext::Parameter::{self, Any, Text};
 use skald_gotext::functions::NativeFn;
-use skald_gotext::{Call, Function, FunctionResult, Time, Value, layout, units};
+use skald_gotext::{Call, Function, FunctionResult, TemplateError, Time, Value, layout, units};
 use skald_model::time::SECOND;
 
 use super::text;
@@ -20,7 +20,8 @@ pub(in super::super) const TIME: &[Function] = &[
     Function::new("mustDateModify", 2, 2, &[Text, Parameter::Time], MUST_MODIFY),
     Function::new("mustToDate", 2, 2, &[Text], |_, a| {
         let time = layout::parse(a.text(0), a.text(1), chrono_tz::UTC);
-        time.map(Value::Time).ok_or_else(|| format!("cannot parse {:?} as {:?}", a.text(1), a.text(0)))
+        time.map(Value::Time)
+            .ok_or_else(|| TemplateError::new(format!("cannot parse {:?} as {:?}", a.text(1), a.text(0))))
     }),
     Function::new("duration", 1, 1, &[Any], |_, a| {
         text(units::format_go_duration(a.int(0).saturating_mul(SECOND)))
