@@ -1,62 +1,108 @@
 //! Resolution of seed addresses and detection of the address to advertise.
 
 use std::collections::BTreeSet;
+use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 /// Timeout of one DNS lookup.
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// An invalid entry of `memberlist.join_members`.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum SeedError {
+    /// The entry asks for a DNS SRV lookup.
+    #[error(
+        "{seed:?}: {kind}+ is not supported; use a host name that resolves to all members (dns+host:port)"
+    )]
+    UnsupportedLookup {
+        /// The entry.
+        seed: String,
+        /// The prefix that selects the lookup.
+        kind: String,
+    },
+    /// The entry is not a host with an optional port.
+    #[error("invalid address {0:?}: expected host:port")]
+    InvalidAddress(String),
+    /// The port is not a 16-bit number.
+    #[error("invalid port {port:?} in {seed:?}")]
+    InvalidPort {
+        /// The entry.
+        seed: String,
+        /// The text after its last colon.
+        port: String,
+    },
+}
+
+/// A failure to resolve a host name. Each variant holds that name.
+#[derive(Debug, thiserror::Error)]
+pub enum ResolveError {
+    /// The resolver returned an error.
+    #[error("{0}: {1}")]
+    Lookup(String, io::Error),
+    /// The resolver did not respond in time.
+    #[error("{0}: DNS lookup timed out after {RESOLVE_TIMEOUT:?}")]
+    TimedOut(String),
+    /// The resolver returned no address.
+    #[error("{0} has no address")]
+    NoAddress(String),
+}
+
+/// The result of [`resolve`].
+#[derive(Default)]
+pub(crate) struct ResolvedSeeds {
+    pub(crate) addresses: BTreeSet<SocketAddr>,
+    /// One error per failed lookup.
+    pub(crate) errors: Vec<ResolveError>,
+}
+
 /// Parses an entry of `memberlist.join_members` into `host:port`.
-///
-/// # Errors
-/// Returns a message for the operator if the entry is invalid.
-pub(crate) fn parse_seed(input: &str, default_port: u16) -> Result<String, String> {
+pub(crate) fn parse_seed(input: &str, default_port: u16) -> Result<String, SeedError> {
     let input = input.trim();
     if let Some((kind @ ("dnssrv" | "dnssrvnoa"), _)) = input.split_once('+') {
-        return Err(format!(
-            "{input:?}: {kind}+ is not supported; use a host name that resolves to all members (dns+host:port)"
-        ));
+        return Err(SeedError::UnsupportedLookup { seed: input.to_owned(), kind: kind.to_owned() });
     }
+
     let host = input.strip_prefix("dns+").unwrap_or(input);
     if host.is_empty() || host.contains(['/', ' ']) {
-        return Err(format!("invalid address {input:?}: expected host:port"));
+        return Err(SeedError::InvalidAddress(input.to_owned()));
     }
+
     if let Ok(ip) = host.trim_start_matches('[').trim_end_matches(']').parse::<IpAddr>() {
         return Ok(SocketAddr::new(ip, default_port).to_string());
     }
     match host.rsplit_once(':') {
         None => Ok(format!("{host}:{default_port}")),
         Some((_, port)) if port.parse::<u16>().is_ok() => Ok(host.to_owned()),
-        Some((_, port)) => Err(format!("invalid port {port:?} in {input:?}")),
+        Some((_, port)) => Err(SeedError::InvalidPort { seed: input.to_owned(), port: port.to_owned() }),
     }
 }
 
-/// Resolves `seeds` (`host:port`). Returns their addresses and one error message per failed lookup.
-pub(crate) async fn resolve(seeds: &[String]) -> (BTreeSet<SocketAddr>, Vec<String>) {
-    let mut resolved = BTreeSet::new();
-    let mut errors = Vec::new();
+/// Resolves `seeds`, each given as `host:port`.
+pub(crate) async fn resolve(seeds: &[String]) -> ResolvedSeeds {
+    let mut resolved = ResolvedSeeds::default();
     for seed in seeds {
         match tokio::time::timeout(RESOLVE_TIMEOUT, tokio::net::lookup_host(seed)).await {
-            Ok(Ok(addresses)) => resolved.extend(addresses),
-            Ok(Err(error)) => errors.push(format!("{seed}: {error}")),
-            Err(_) => errors.push(format!("{seed}: DNS lookup timed out after {RESOLVE_TIMEOUT:?}")),
+            Ok(Ok(addresses)) => resolved.addresses.extend(addresses),
+            Ok(Err(error)) => resolved.errors.push(ResolveError::Lookup(seed.clone(), error)),
+            Err(_) => resolved.errors.push(ResolveError::TimedOut(seed.clone())),
         }
     }
-    (resolved, errors)
+    resolved
 }
 
 /// Resolves `host`, an IP address or a host name, to its first address.
-///
-/// # Errors
-/// Returns a message for the operator if the lookup fails or finds no address.
-pub(crate) async fn resolve_ip(host: &str) -> Result<IpAddr, String> {
+pub(crate) async fn resolve_ip(host: &str) -> Result<IpAddr, ResolveError> {
     let unbracketed = host.trim_start_matches('[').trim_end_matches(']');
     if let Ok(ip) = unbracketed.parse() {
         return Ok(ip);
     }
-    let addresses = tokio::net::lookup_host((unbracketed, 0)).await.map_err(|e| format!("{host}: {e}"))?;
-    addresses.map(|a| a.ip()).next().ok_or_else(|| format!("{host} has no address"))
+
+    let mut addresses = tokio::net::lookup_host((unbracketed, 0))
+        .await
+        .map_err(|error| ResolveError::Lookup(host.to_owned(), error))?;
+    let first = addresses.next().ok_or_else(|| ResolveError::NoAddress(host.to_owned()))?;
+    Ok(first.ip())
 }
 
 /// Returns the source address of the route to `peers`, falling back to the default route. Sends no packets.

@@ -5,6 +5,11 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use crate::addresses::{SeedError, parse_seed};
+
+/// The minimum `failure_timeout`, in gossip intervals.
+const MIN_FAILURE_INTERVALS: u32 = 4;
+
 /// Gossip membership settings (`memberlist`). Settings that also exist in Loki have Loki's names.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -73,27 +78,54 @@ impl MemberlistConfig {
     /// Validates the settings.
     ///
     /// # Errors
-    /// Returns a message that names the invalid setting.
-    pub fn validate(&self) -> Result<(), String> {
+    /// Returns an error that names the invalid setting.
+    pub fn validate(&self) -> Result<(), ConfigError> {
         if self.gossip_interval.is_zero() {
-            return Err("memberlist.gossip_interval must be greater than 0".into());
+            return Err(ConfigError::ZeroInterval("gossip_interval"));
         }
-        if self.failure_timeout < self.gossip_interval * 4 {
-            return Err(format!(
-                "memberlist.failure_timeout is {:?}, but must be at least 4 times memberlist.gossip_interval \
-                 ({:?}) to avoid spurious failures",
-                self.failure_timeout, self.gossip_interval
-            ));
+        if self.failure_timeout < self.gossip_interval * MIN_FAILURE_INTERVALS {
+            return Err(ConfigError::FailureTimeoutTooShort {
+                failure_timeout: self.failure_timeout,
+                gossip_interval: self.gossip_interval,
+            });
         }
         if self.rejoin_interval.is_zero() {
-            return Err("memberlist.rejoin_interval must be greater than 0".into());
+            return Err(ConfigError::ZeroInterval("rejoin_interval"));
         }
-        for member in &self.join_members {
-            crate::addresses::parse_seed(member, self.bind_port)
-                .map_err(|reason| format!("memberlist.join_members: {reason}"))?;
-        }
+
+        self.seeds()?;
         Ok(())
     }
+
+    /// Returns `join_members` as `host:port`.
+    pub(crate) fn seeds(&self) -> Result<Vec<String>, ConfigError> {
+        self.join_members
+            .iter()
+            .map(|member| parse_seed(member, self.bind_port).map_err(ConfigError::Seed))
+            .collect()
+    }
+}
+
+/// An invalid [`MemberlistConfig`].
+#[derive(Debug, thiserror::Error)]
+pub enum ConfigError {
+    /// The named setting is zero.
+    #[error("memberlist.{0} must be greater than 0")]
+    ZeroInterval(&'static str),
+    /// A few lost packets would make a member appear failed.
+    #[error(
+        "memberlist.failure_timeout is {failure_timeout:?}, but must be at least {MIN_FAILURE_INTERVALS} \
+         times memberlist.gossip_interval ({gossip_interval:?}) to avoid spurious failures"
+    )]
+    FailureTimeoutTooShort {
+        /// The configured timeout.
+        failure_timeout: Duration,
+        /// The configured interval.
+        gossip_interval: Duration,
+    },
+    /// An entry of `join_members` is invalid.
+    #[error("memberlist.join_members: {0}")]
+    Seed(SeedError),
 }
 
 /// Settings for how an ingester joins and leaves the ring (`ingester.lifecycler`), with Loki's names.

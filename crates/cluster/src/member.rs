@@ -137,6 +137,8 @@ impl MemberInfo {
     /// because they are part of the node ID in `chitchat`, the gossip library.
     pub(crate) fn to_key_values(&self) -> Vec<(String, String)> {
         let roles: Vec<_> = self.roles.iter().map(|r| r.name()).collect();
+        let known_ingesters = self.known_ingesters.as_deref().unwrap_or_default();
+
         [
             ("roles", roles.join(",")),
             ("state", self.state.name().to_owned()),
@@ -145,7 +147,7 @@ impl MemberInfo {
             ("http", self.http_addr.clone()),
             ("tokens", self.num_tokens.to_string()),
             ("factor", self.written_factor.map(|factor| factor.to_string()).unwrap_or_default()),
-            ("knows", self.known_ingesters.iter().flatten().cloned().collect::<Vec<_>>().join(",")),
+            ("knows", known_ingesters.join(",")),
         ]
         .map(|(key, value)| (key.to_owned(), value))
         .into()
@@ -167,10 +169,14 @@ impl MemberInfo {
             http_addr: get("http")?.to_owned(),
             num_tokens: get("tokens")?.parse().ok()?,
             written_factor: get("factor").and_then(|factor| factor.parse().ok()),
-            known_ingesters: get("knows")
-                .map(|k| k.split(',').filter(|k| !k.is_empty()).map(str::to_owned).collect()),
+            known_ingesters: get("knows").map(parse_list),
         })
     }
+}
+
+/// Splits a comma-separated list, which may be empty.
+fn parse_list(list: &str) -> Vec<String> {
+    list.split(',').filter(|item| !item.is_empty()).map(str::to_owned).collect()
 }
 
 /// See [`MemberInfo::incarnation`].

@@ -3,7 +3,8 @@
 //! The `chitchat` crate implements the protocol (Scuttlebutt over UDP). This module contacts the seeds, tunes
 //! the failure detector and publishes this member's metadata.
 
-use std::collections::{BTreeSet, HashSet};
+use std::collections::HashSet;
+use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -18,11 +19,11 @@ use skald_runtime::{CancellationToken, Clock, Tasks};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use crate::addresses::{outgoing_ip, parse_seed, resolve, resolve_ip};
-use crate::config::MemberlistConfig;
+use crate::addresses::{ResolveError, ResolvedSeeds, outgoing_ip, resolve, resolve_ip};
+use crate::config::{ConfigError, MemberlistConfig};
 use crate::member::{MemberInfo, Role, State, format_incarnation};
 use crate::metrics::Metrics;
-use crate::transport::{GossipTransport, Keys};
+use crate::transport::{GossipTransport, KeyFileError, Keys};
 use crate::watcher::{KnownMember, ObservedNode, Watcher};
 
 /// The interval at which seeds are contacted while no peer is known.
@@ -31,6 +32,10 @@ const JOIN_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 const JOIN_WARN_AFTER: Duration = Duration::from_secs(10);
 /// The minimum time between the failure detector marking a member dead and its removal from the member list.
 const MIN_GRACE_PERIOD: Duration = Duration::from_millis(500);
+/// The same time in gossip intervals. The longer of the two applies.
+const GRACE_PERIOD_INTERVALS: u32 = 3;
+/// The number of gossip intervals within which a state change reaches all reachable members.
+const PROPAGATION_INTERVALS: u32 = 5;
 
 /// The name, roles and ring placement that this process advertises to other members.
 #[derive(Clone, Debug)]
@@ -60,8 +65,34 @@ pub struct ListenAddresses {
 
 /// Error returned by [`Membership::start`], with a message for the operator.
 #[derive(Debug, thiserror::Error)]
-#[error("{0}")]
-pub struct StartError(String);
+pub enum StartError {
+    /// The metrics are already registered.
+    #[error("{0}")]
+    Metrics(prometheus::Error),
+    /// A setting is invalid.
+    #[error(transparent)]
+    Config(#[from] ConfigError),
+    /// The host in a setting does not resolve.
+    #[error("{setting}: {error}")]
+    Resolve {
+        /// The name of the setting.
+        setting: &'static str,
+        /// Why the lookup failed.
+        error: ResolveError,
+    },
+    /// `bind_port` is 0, and the operating system did not assign a port.
+    #[error("failed to find a free UDP port on {0}: {1}")]
+    NoFreePort(IpAddr, io::Error),
+    /// No address is configured, and there is no route to derive one from.
+    #[error("failed to detect the address to advertise; set memberlist.advertise_addr")]
+    NoAdvertiseAddress,
+    /// The key file is unusable.
+    #[error("memberlist.gossip_key_file: {0}")]
+    KeyFile(KeyFileError),
+    /// `chitchat` failed to open the gossip socket.
+    #[error("{0:#}; see memberlist.bind_addr and memberlist.bind_port")]
+    Listen(anyhow::Error),
+}
 
 /// A handle to this process's gossip membership.
 pub struct Membership {
@@ -89,13 +120,13 @@ impl Membership {
         registry: &Registry,
         tasks: &Tasks,
     ) -> Result<Arc<Self>, StartError> {
-        let metrics = Metrics::new(registry).map_err(|e| StartError(e.to_string()))?;
-        let seeds: Result<Vec<_>, _> =
-            config.join_members.iter().map(|m| parse_seed(m, config.bind_port)).collect();
-        let seeds = seeds.map_err(|e| StartError(format!("memberlist.join_members: {e}")))?;
+        let metrics = Metrics::new(registry).map_err(StartError::Metrics)?;
+
+        let seeds = config.seeds()?;
         let bind = bind_address(config, addresses).await?;
         let ip = advertised_ip(config, addresses, bind.ip(), &seeds).await?;
         let port = if config.advertise_port == 0 { bind.port() } else { config.advertise_port };
+
         let self_id = ChitchatId::new(identity.name.as_str(), identity.generation, (ip, port).into());
         let info = MemberInfo {
             name: identity.name.clone(),
@@ -110,8 +141,8 @@ impl Membership {
             known_ingesters: Some(Vec::new()),
             written_factor: None,
         };
-        let keys = Keys::load(&config.gossip_key_file)
-            .map_err(|reason| StartError(format!("memberlist.gossip_key_file: {reason}")))?;
+
+        let keys = Keys::load(&config.gossip_key_file).map_err(StartError::KeyFile)?;
         let member_count = Arc::<AtomicUsize>::default();
         let transport = GossipTransport {
             keys: Arc::new(keys),
@@ -121,11 +152,16 @@ impl Membership {
         let chitchat = chitchat_config(config, self_id.clone(), bind);
         let handle = chitchat::spawn_chitchat(chitchat, info.to_key_values(), &transport)
             .await
-            .map_err(|e| StartError(format!("{e:#}; see memberlist.bind_addr and memberlist.bind_port")))?;
-        tracing::info!(name = info.name, address = %bind, advertised = %self_id.gossip_advertise_addr, "started gossip");
+            .map_err(StartError::Listen)?;
+        tracing::info!(
+            name = info.name,
+            address = %bind,
+            advertised = %self_id.gossip_advertise_addr,
+            "started gossip"
+        );
 
         let (members_tx, members) = watch::channel(Arc::new(vec![info]));
-        let grace_period = (config.gossip_interval * 3).max(MIN_GRACE_PERIOD);
+        let grace_period = (config.gossip_interval * GRACE_PERIOD_INTERVALS).max(MIN_GRACE_PERIOD);
         let watcher = Arc::new(Mutex::new(Watcher::new(grace_period)));
         let membership = Arc::new(Self {
             handle,
@@ -134,16 +170,19 @@ impl Membership {
             members,
             watcher,
             member_count,
-            propagation_delay: config.gossip_interval * 5,
+            propagation_delay: config.gossip_interval * PROPAGATION_INTERVALS,
         });
+
         let watch_self = membership.clone();
         let period = config.gossip_interval;
         tasks.spawn("memberlist-watch", move |token| {
             watch_self.watch_loop(period, clock, members_tx, metrics, token)
         });
+
         let join_self = membership.clone();
         let rejoin_interval = config.rejoin_interval;
         tasks.spawn("memberlist-join", move |token| join_self.join_loop(seeds, rejoin_interval, token));
+
         Ok(membership)
     }
 
@@ -197,15 +236,18 @@ impl Membership {
         let id = self.handle.chitchat_id();
         let incarnation = format_incarnation(&id.node_id, id.generation_id);
         let mut members = self.members.clone();
+
         loop {
-            let pending: Vec<String> = {
-                let members = members.borrow_and_update();
-                let pending = members.iter().filter(|m| m.has_not_discovered(&incarnation));
-                pending.map(|m| m.name.clone()).collect()
-            };
+            let pending: Vec<String> = members
+                .borrow_and_update()
+                .iter()
+                .filter(|member| member.has_not_discovered(&incarnation))
+                .map(|member| member.name.clone())
+                .collect();
             if pending.is_empty() {
                 return;
             }
+
             match tokio::time::timeout(JOIN_WARN_AFTER, members.changed()).await {
                 Ok(Ok(())) => {}
                 // Gossip has stopped, so the process is shutting down.
@@ -241,14 +283,17 @@ impl Membership {
         let mut interval = tokio::time::interval(period);
         interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let mut reported_conflicts = HashSet::new();
+
         loop {
             tokio::select! {
                 () = token.cancelled() => return,
                 _ = interval.tick() => {}
             }
+
             let observed = self.handle.with_chitchat(snapshot_nodes).await;
             self.member_count.store(observed.len(), Ordering::Relaxed);
             self.report_name_conflicts(&observed, &mut reported_conflicts);
+
             let changed = self.watcher.lock().update(observed, Instant::now(), clock.now());
             metrics.update(&self.known_members());
             if let Some(members) = changed {
@@ -265,11 +310,9 @@ impl Membership {
         let self_id = self.handle.chitchat_id();
         for node in observed {
             let id = &node.id;
-            if node.alive
-                && id.node_id == self_id.node_id
-                && id.generation_id > self_id.generation_id
-                && reported.insert(id.generation_id)
-            {
+            let shadows_self =
+                node.alive && id.node_id == self_id.node_id && id.generation_id > self_id.generation_id;
+            if shadows_self && reported.insert(id.generation_id) {
                 tracing::error!(
                     name = self.name,
                     other = %id.gossip_advertise_addr,
@@ -291,14 +334,16 @@ impl Membership {
         let started = Instant::now();
         let mut warned = false;
         let mut joined = false;
+
         loop {
-            let (mut addresses, errors) = resolve(&seeds).await;
+            let ResolvedSeeds { mut addresses, errors } = resolve(&seeds).await;
             addresses.remove(&self_addr);
             for address in &addresses {
                 if let Err(error) = self.handle.gossip(*address) {
                     tracing::debug!(%address, %error, "failed to contact seed");
                 }
             }
+
             let peer_count = self.members.borrow().iter().filter(|n| n.name != self.name).count();
             if peer_count > 0 && !joined {
                 joined = true;
@@ -307,12 +352,14 @@ impl Membership {
             if peer_count == 0 && !warned && started.elapsed() > JOIN_WARN_AFTER {
                 warned = true;
                 let tried: Vec<_> = addresses.iter().map(ToString::to_string).collect();
+                let failed: Vec<_> = errors.iter().map(ToString::to_string).collect();
                 tracing::warn!(
                     tried = tried.join(", "),
-                    failed = errors.join("; "),
+                    failed = failed.join("; "),
                     "no other member is reachable; see memberlist.join_members"
                 );
             }
+
             let delay =
                 if peer_count == 0 { JOIN_RETRY_INTERVAL.min(rejoin_interval) } else { rejoin_interval };
             tokio::select! {
@@ -381,22 +428,28 @@ fn snapshot_nodes(chitchat: &mut Chitchat) -> Vec<ObservedNode> {
 
 fn log_member_changes(before: &[MemberInfo], after: &[MemberInfo]) {
     for info in after {
-        match before.iter().find(|n| n.name == info.name) {
-            Some(previous) if previous.state == info.state && previous.generation == info.generation => {}
-            _ => {
-                let roles: Vec<_> = info.roles.iter().map(|r| r.name()).collect();
-                tracing::info!(
-                    name = info.name,
-                    state = info.state.name(),
-                    roles = roles.join(","),
-                    address = info.grpc_addr,
-                    "member state changed"
-                );
-            }
+        let previous = before.iter().find(|member| member.name == info.name);
+        let is_unchanged = previous
+            .is_some_and(|previous| previous.state == info.state && previous.generation == info.generation);
+        if is_unchanged {
+            continue;
         }
+
+        let roles: Vec<_> = info.roles.iter().map(|role| role.name()).collect();
+        tracing::info!(
+            name = info.name,
+            state = info.state.name(),
+            roles = roles.join(","),
+            address = info.grpc_addr,
+            "member state changed"
+        );
     }
-    for info in before.iter().filter(|b| b.state.is_running() && !after.iter().any(|n| n.name == b.name)) {
-        tracing::warn!(name = info.name, address = info.grpc_addr, "member has failed");
+
+    for info in before {
+        let is_listed = after.iter().any(|member| member.name == info.name);
+        if info.state.is_running() && !is_listed {
+            tracing::warn!(name = info.name, address = info.grpc_addr, "member has failed");
+        }
     }
 }
 
@@ -405,13 +458,16 @@ async fn bind_address(
     addresses: &ListenAddresses,
 ) -> Result<SocketAddr, StartError> {
     let host = config.bind_addr.first().unwrap_or(&addresses.grpc_listen_address);
-    let ip = resolve_ip(host).await.map_err(|e| StartError(format!("memberlist.bind_addr: {e}")))?;
+    let ip = resolve_ip(host)
+        .await
+        .map_err(|error| StartError::Resolve { setting: "memberlist.bind_addr", error })?;
     if config.bind_port != 0 {
         return Ok((ip, config.bind_port).into());
     }
+
     // The port must be advertised before the socket is bound, so port 0 (used in tests) is resolved up front.
     let free = tokio::net::UdpSocket::bind((ip, 0)).await.and_then(|s| s.local_addr());
-    free.map_err(|e| StartError(format!("failed to find a free UDP port on {ip}: {e}")))
+    free.map_err(|error| StartError::NoFreePort(ip, error))
 }
 
 /// Chooses the address to advertise, in the order that [`MemberlistConfig::advertise_addr`] documents.
@@ -426,14 +482,13 @@ async fn advertised_ip(
         ("common.instance_addr", &addresses.instance_addr),
     ] {
         if !host.is_empty() {
-            return resolve_ip(host).await.map_err(|e| StartError(format!("{setting}: {e}")));
+            return resolve_ip(host).await.map_err(|error| StartError::Resolve { setting, error });
         }
     }
     if !bind.is_unspecified() {
         return Ok(bind);
     }
-    let (peers, _) = if seeds.is_empty() { (BTreeSet::new(), Vec::new()) } else { resolve(seeds).await };
-    outgoing_ip(&peers).await.ok_or_else(|| {
-        StartError("failed to detect the address to advertise; set memberlist.advertise_addr".into())
-    })
+
+    let peers = resolve(seeds).await.addresses;
+    outgoing_ip(&peers).await.ok_or(StartError::NoAdvertiseAddress)
 }

@@ -43,20 +43,22 @@ impl Metrics {
     }
 
     pub(crate) fn update(&self, known_members: &[KnownMember]) {
-        let is_live = |member: &&KnownMember| member.alive && member.info.state.is_running();
-        self.members.set(known_members.iter().filter(is_live).count() as i64);
+        let live = known_members.iter().filter(|member| member.alive && member.info.state.is_running());
+        self.members.set(live.count() as i64);
+
         let ingesters: Vec<_> =
             known_members.iter().filter(|member| member.info.has_role(Role::Ingester)).collect();
         for state in [State::Joining, State::Active, State::Leaving, State::Left] {
             let count = ingesters.iter().filter(|member| member.alive && member.info.state == state).count();
             self.ring_members.with_label_values(&["ingester", state.name()]).set(count as i64);
         }
+
         let unhealthy =
             ingesters.iter().filter(|member| !member.alive && member.info.state.is_running()).count();
         self.ring_members.with_label_values(&["ingester", UNHEALTHY]).set(unhealthy as i64);
+
         let active = ingesters.iter().filter(|member| member.alive && member.info.state == State::Active);
-        self.ring_tokens
-            .with_label_values(&["ingester"])
-            .set(active.map(|member| member.info.num_tokens as i64).sum());
+        let tokens = active.map(|member| member.info.num_tokens as i64).sum();
+        self.ring_tokens.with_label_values(&["ingester"]).set(tokens);
     }
 }

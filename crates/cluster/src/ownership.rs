@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use crate::rendezvous::choose;
 use tokio::sync::watch;
 
 use crate::member::Role;
+use crate::rendezvous::choose;
 use crate::topology::{Topology, View};
 
 /// Decides which of a role's work belongs to one member.

@@ -1,20 +1,25 @@
 //! Rendezvous (highest random weight) hashing, for assigning work to members.
 
+use std::cmp::Reverse;
+
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// Returns the index of the highest-scoring member for `key`. Removing a member reassigns only its own keys.
 pub fn choose<'a>(key: &str, members: impl Iterator<Item = &'a str>) -> Option<usize> {
-    let seed = xxh3_64_with_seed(key.as_bytes(), 0);
-    members.enumerate().max_by_key(|(_, m)| xxh3_64_with_seed(m.as_bytes(), seed)).map(|(i, _)| i)
+    let (index, _) = scores(key, members).enumerate().max_by_key(|&(_, score)| score)?;
+    Some(index)
 }
 
 /// Returns the indices of all members by descending score for `key`.
 pub fn rank<'a>(key: &str, members: impl Iterator<Item = &'a str>) -> impl Iterator<Item = usize> {
+    let mut ranked: Vec<_> = scores(key, members).enumerate().collect();
+    ranked.sort_unstable_by_key(|&(index, score)| Reverse((score, index)));
+    ranked.into_iter().map(|(index, _)| index)
+}
+
+fn scores<'a>(key: &str, members: impl Iterator<Item = &'a str>) -> impl Iterator<Item = u64> {
     let seed = xxh3_64_with_seed(key.as_bytes(), 0);
-    let mut scores: Vec<_> =
-        members.enumerate().map(|(i, m)| (xxh3_64_with_seed(m.as_bytes(), seed), i)).collect();
-    scores.sort_unstable_by(|a, b| b.cmp(a));
-    scores.into_iter().map(|(_, i)| i)
+    members.map(move |member| xxh3_64_with_seed(member.as_bytes(), seed))
 }
 
 #[cfg(test)]

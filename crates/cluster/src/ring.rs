@@ -2,10 +2,13 @@
 
 use std::collections::BTreeSet;
 
-use skald_model::StreamId;
-use skald_model::TenantId;
+use skald_model::{StreamId, TenantId};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::rendezvous::rank;
+
+/// The number of positions on the ring.
+const RING_SIZE: u64 = 1 << 32;
 
 /// A member of the ring.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -22,8 +25,16 @@ pub struct RingMember {
 #[derive(Clone, Debug, Default)]
 pub struct Ring {
     members: Vec<RingMember>,
-    /// Sorted `(token, member index)` pairs.
-    tokens: Vec<(u32, usize)>,
+    /// Sorted by position.
+    tokens: Vec<Token>,
+}
+
+/// A position on the ring, with its owner.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Token {
+    position: u32,
+    /// An index into [`Ring::members`].
+    member: usize,
 }
 
 impl Ring {
@@ -31,9 +42,13 @@ impl Ring {
     pub fn new(mut members: Vec<RingMember>) -> Self {
         members.sort_by(|a, b| a.name.cmp(&b.name));
         members.dedup_by(|a, b| a.name == b.name);
-        let mut tokens: Vec<_> =
-            members.iter().enumerate().flat_map(|(i, m)| m.tokens.iter().map(move |t| (*t, i))).collect();
+
+        let mut tokens = Vec::new();
+        for (index, member) in members.iter().enumerate() {
+            tokens.extend(member.tokens.iter().map(|&position| Token { position, member: index }));
+        }
         tokens.sort_unstable();
+
         Self { members, tokens }
     }
 
@@ -45,16 +60,14 @@ impl Ring {
     /// Returns the fraction of the token space (0 to 1) where each of [`Ring::members`] is the first replica.
     pub fn ownership(&self) -> Vec<f64> {
         let mut fractions = vec![0.0; self.members.len()];
-        let Some((last, _)) = self.tokens.last() else { return fractions };
-        let mut previous = *last;
-        for (n, (token, member)) in self.tokens.iter().enumerate() {
-            let width = match (n, token.wrapping_sub(previous)) {
-                // A single token owns the entire ring.
-                (0, 0) => 1u64 << 32,
-                (_, width) => u64::from(width),
-            };
-            fractions[*member] += width as f64 / (1u64 << 32) as f64;
-            previous = *token;
+        let Some(mut previous) = self.tokens.last() else { return fractions };
+
+        for (index, token) in self.tokens.iter().enumerate() {
+            let distance = token.position.wrapping_sub(previous.position);
+            // A single token owns the entire ring.
+            let width = if index == 0 && distance == 0 { RING_SIZE } else { u64::from(distance) };
+            fractions[token.member] += width as f64 / RING_SIZE as f64;
+            previous = token;
         }
         fractions
     }
@@ -73,27 +86,30 @@ impl Ring {
         factor: usize,
         shuffle_shard: Option<&ShuffleShard>,
     ) -> Vec<usize> {
-        let walk = || self.walk(stream).filter(|m| shuffle_shard.is_none_or(|s| s.0[*m]));
-        // The first pass takes at most one member per zone. The second fills up regardless of zone.
+        let candidates =
+            self.walk(stream).filter(|&member| shuffle_shard.is_none_or(|shard| shard.contains(member)));
         let mut chosen: Vec<usize> = Vec::with_capacity(factor);
-        for m in walk() {
+
+        // Take at most one member per zone.
+        for member in candidates.clone() {
+            if chosen.len() == factor {
+                return chosen;
+            }
+            let zone = &self.members[member].zone;
+            let zone_taken =
+                !zone.is_empty() && chosen.iter().any(|&other| self.members[other].zone == *zone);
+            if !zone_taken && !chosen.contains(&member) {
+                chosen.push(member);
+            }
+        }
+
+        // Fill up regardless of zone.
+        for member in candidates {
             if chosen.len() == factor {
                 break;
             }
-            let zone = &self.members[m].zone;
-            let zone_taken = !zone.is_empty() && chosen.iter().any(|c| self.members[*c].zone == *zone);
-            if !zone_taken && !chosen.contains(&m) {
-                chosen.push(m);
-            }
-        }
-        if chosen.len() < factor {
-            for m in walk() {
-                if chosen.len() == factor {
-                    break;
-                }
-                if !chosen.contains(&m) {
-                    chosen.push(m);
-                }
+            if !chosen.contains(&member) {
+                chosen.push(member);
             }
         }
         chosen
@@ -103,19 +119,21 @@ impl Ring {
     pub fn preference_list(&self, stream: StreamId) -> Vec<usize> {
         let mut order = Vec::with_capacity(self.members.len());
         let mut seen = vec![false; self.members.len()];
-        for m in self.walk(stream) {
-            if !std::mem::replace(&mut seen[m], true) {
-                order.push(m);
+        for member in self.walk(stream) {
+            if !seen[member] {
+                seen[member] = true;
+                order.push(member);
             }
         }
         order
     }
 
     /// Yields the member index of each token, clockwise from the stream's position.
-    fn walk(&self, stream: StreamId) -> impl Iterator<Item = usize> {
-        let key = (stream.0 >> 32) as u32;
-        let start = self.tokens.partition_point(|(t, _)| *t < key);
-        self.tokens[start..].iter().chain(&self.tokens[..start]).map(|(_, m)| *m)
+    fn walk(&self, stream: StreamId) -> impl Iterator<Item = usize> + Clone {
+        let position = ring_position(stream.0);
+        let start = self.tokens.partition_point(|token| token.position < position);
+        let (before, after) = self.tokens.split_at(start);
+        after.iter().chain(before).map(|token| token.member)
     }
 
     /// Returns the tenant's shuffle shard of `size` members, or `None` if the tenant uses all members.
@@ -128,8 +146,10 @@ impl Ring {
         if size == 0 || size >= candidates.len() {
             return None;
         }
+
         let zones: BTreeSet<&str> = candidates.iter().map(|m| &*self.members[*m].zone).collect();
         let per_zone = size.div_ceil(zones.len());
+
         let mut chosen = vec![false; self.members.len()];
         for zone in zones {
             let zone_members: Vec<usize> =
@@ -150,16 +170,22 @@ pub struct ShuffleShard(Vec<bool>);
 impl ShuffleShard {
     /// Returns the members' indices into [`Ring::members`].
     pub fn indices(&self) -> impl Iterator<Item = usize> {
-        self.0.iter().enumerate().filter(|(_, chosen)| **chosen).map(|(m, _)| m)
+        (0..self.0.len()).filter(|&member| self.contains(member))
+    }
+
+    fn contains(&self, member: usize) -> bool {
+        self.0[member]
     }
 }
 
 /// Generates `count` tokens for the member `name`. They depend only on the name, so a restarted member
 /// regains its ring positions.
 pub fn generate_tokens(name: &str, count: usize) -> Vec<u32> {
-    (0..count as u64)
-        .map(|i| (xxhash_rust::xxh3::xxh3_64_with_seed(name.as_bytes(), i) >> 32) as u32)
-        .collect()
+    (0..count as u64).map(|seed| ring_position(xxh3_64_with_seed(name.as_bytes(), seed))).collect()
+}
+
+fn ring_position(hash: u64) -> u32 {
+    (hash >> 32) as u32
 }
 
 #[cfg(test)]

@@ -7,14 +7,14 @@
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 
-use crate::rendezvous::{choose, rank};
-use crate::ring::{Ring, RingMember, ShuffleShard};
 use arc_swap::ArcSwap;
 use skald_model::{StreamId, TenantId};
 use skald_rpc::{Ingester, Querier, QueryFrontend};
 use tokio::sync::watch;
 
 use crate::member::Role;
+use crate::rendezvous::{choose, rank};
+use crate::ring::{Ring, RingMember, ShuffleShard};
 
 /// A member that provides the service `S`.
 pub struct Member<S: ?Sized> {
@@ -66,11 +66,14 @@ impl View {
         queriers: Vec<Member<dyn Querier>>,
         replication_factor: usize,
     ) -> Self {
-        ingesters.sort_by(|a, b| a.0.name.cmp(&b.0.name));
-        ingesters.dedup_by(|a, b| a.0.name == b.0.name);
-        let ring = Ring::new(ingesters.iter().map(|(m, _)| m.clone()).collect());
-        let zones = ingesters.iter().map(|(m, _)| m.zone.clone()).collect();
-        let ingesters = ingesters.into_iter().map(|(m, service)| Member { name: m.name, service }).collect();
+        ingesters.sort_by(|(a, _), (b, _)| a.name.cmp(&b.name));
+        ingesters.dedup_by(|(a, _), (b, _)| a.name == b.name);
+
+        let ring = Ring::new(ingesters.iter().map(|(member, _)| member.clone()).collect());
+        let zones = ingesters.iter().map(|(member, _)| member.zone.clone()).collect();
+        let ingesters =
+            ingesters.into_iter().map(|(member, service)| Member { name: member.name, service }).collect();
+
         Self {
             ring,
             ingesters,
@@ -155,20 +158,22 @@ impl View {
     /// Returns the expected fraction of a tenant's streams of which the ingester `name` holds a replica.
     /// `shard_size` is the tenant's shuffle shard size; 0 means all ingesters.
     pub fn stream_share(&self, name: &str, shard_size: usize) -> f64 {
-        let members = self.ring.members().iter().zip(&self.zones);
-        let zones: Vec<&String> =
-            members.filter(|(m, _)| !m.tokens.is_empty()).map(|(_, zone)| zone).collect();
+        let writable = self.ring.members().iter().filter(|member| !member.tokens.is_empty());
+        let zones: Vec<&str> = writable.map(|member| member.zone.as_str()).collect();
+
         let mut count = zones.len();
         // Each zone receives the same number of replicas, however many ingesters it has.
         if self.is_zone_aware()
             && let Some(own) = self.ingesters.iter().position(|m| m.name == name)
         {
-            let in_zone = zones.iter().filter(|zone| ***zone == self.zones[own]).count();
-            count = in_zone * zones.iter().collect::<HashSet<_>>().len();
+            let in_own_zone = zones.iter().filter(|&&zone| zone == self.zone(own)).count();
+            let distinct_zones: HashSet<_> = zones.iter().collect();
+            count = in_own_zone * distinct_zones.len();
         }
         if shard_size > 0 {
             count = count.min(shard_size);
         }
+
         self.replication_factor as f64 / count.max(self.replication_factor) as f64
     }
 
@@ -210,11 +215,14 @@ impl View {
         let missing: Vec<_> = missing.into_iter().collect();
         let factors = missing.iter().map(|(name, _)| self.written_factor(name));
         let Some(lowest) = factors.clone().min() else { return true };
-        let by_zone = self.has_zones(factors.fold(self.replication_factor, usize::max));
+        let highest = factors.fold(self.replication_factor, usize::max);
 
-        let domains =
-            missing.iter().map(|(name, zone)| if by_zone && !zone.is_empty() { zone } else { name });
-        domains.collect::<HashSet<_>>().len() < write_quorum(lowest)
+        let by_zone = self.has_zones(highest);
+        let failure_domains: HashSet<_> = missing
+            .iter()
+            .map(|(name, zone)| if by_zone && !zone.is_empty() { zone } else { name })
+            .collect();
+        failure_domains.len() < write_quorum(lowest)
     }
 
     /// Returns `true` if replicas are placed in distinct zones: every ingester has a zone, and the number of
@@ -231,8 +239,10 @@ impl View {
     /// Returns the tenant's shuffle shard: `size` ingesters or slightly more, and at least the replication
     /// factor. Returns `None` if the tenant uses all ingesters, as with a `size` of 0.
     pub fn shuffle_shard(&self, tenant: &TenantId, size: usize) -> Option<ShuffleShard> {
-        let size = if size == 0 { 0 } else { size.max(self.replication_factor) };
-        self.ring.shuffle_shard(tenant, size)
+        if size == 0 {
+            return None;
+        }
+        self.ring.shuffle_shard(tenant, size.max(self.replication_factor))
     }
 
     /// Returns the replicas of `stream` as indexes into [`View::ingesters`], in ring order.
@@ -272,7 +282,8 @@ impl View {
     /// Returns all queriers in order of preference for `key`. Later ones are fallbacks if the first is busy
     /// or unavailable.
     pub fn ranked_queriers(&self, key: &str) -> Vec<&Member<dyn Querier>> {
-        rank(key, self.queriers.iter().map(|m| m.name.as_str())).map(|i| &self.queriers[i]).collect()
+        let names = self.queriers.iter().map(|querier| querier.name.as_str());
+        rank(key, names).map(|index| &self.queriers[index]).collect()
     }
 
     /// Returns the preferred querier for `key`. Rendezvous hashing gives cache affinity: each block is cached

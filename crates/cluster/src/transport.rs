@@ -26,7 +26,7 @@ use tokio::time::Instant;
 
 use self::admission::{Admission, RejectReason};
 pub(crate) use self::key::Keys;
-pub use self::key::PeerTokens;
+pub use self::key::{KeyFileError, PeerTokens, ShortKeyError};
 
 /// The maximum UDP payload, in bytes.
 const MAX_PACKET_BYTES: usize = 65_507;
@@ -56,10 +56,12 @@ impl Transport for GossipTransport {
         let network = UdpSocket::bind(address)
             .await
             .with_context(|| format!("failed to listen on {address} (UDP) for gossip"))?;
+
         let loopback = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
         let codec = Codec::open(loopback).await?;
         let relay = UdpSocket::bind(loopback).await.context("failed to open gossip relay socket")?;
         relay.connect(codec.local_addr()?).await.context("failed to connect gossip relay socket")?;
+
         Ok(Box::new(GossipSocket {
             relay_address: relay.local_addr()?,
             network,
@@ -121,13 +123,16 @@ impl Socket for GossipSocket {
         if matches!(envelope.message, ChitchatMessage::Syn { .. }) {
             self.admission.record_syn(to, Instant::now());
         }
+
         self.codec.send(self.relay_address, envelope).await?;
         let len =
             self.relay.recv(&mut self.send_buffer).await.context("failed to receive from gossip codec")?;
+
         self.send_buffer.truncate(len);
         self.keys.sign(&mut self.send_buffer);
         let sent = self.network.send_to(&self.send_buffer, to).await;
         self.send_buffer.resize(MAX_PACKET_BYTES, 0);
+
         let num_bytes_sent = sent.with_context(|| format!("failed to send gossip to {to}"))?;
         Ok(SendOutcome { num_bytes_sent })
     }
@@ -160,6 +165,7 @@ impl Socket for GossipSocket {
                         self.recv_state = RecvState::Idle;
                         continue;
                     }
+
                     self.recv_state = RecvState::Decoded;
                     return Ok(RecvOutcome { from_addr: from, num_bytes_received: len, ..outcome });
                 }
@@ -174,22 +180,31 @@ impl Socket for GossipSocket {
 }
 
 impl GossipSocket {
-    /// Verifies a received packet and applies admission control, then queues it for decoding or rejects it.
+    /// Queues a received packet for decoding, or rejects it.
     fn admit(&mut self, from: SocketAddr, len: usize) {
-        let member_count = self.member_count.load(Ordering::Relaxed);
-        let verified = self.keys.verify(&self.recv_buffer[..len]);
-        match verified.and_then(|len| {
-            self.admission.check(&self.recv_buffer[..len], from, member_count, Instant::now()).map(|()| len)
-        }) {
+        match self.check_packet(from, len) {
             Ok(len) => self.recv_state = RecvState::Received { from, len },
             Err(reason) => self.reject(from, reason),
         }
     }
 
+    /// Verifies a received packet and applies admission control. Returns its length without the signature.
+    fn check_packet(&mut self, from: SocketAddr, len: usize) -> Result<usize, RejectReason> {
+        let member_count = self.member_count.load(Ordering::Relaxed);
+        let payload_len = self.keys.verify(&self.recv_buffer[..len])?;
+        self.admission.check(&self.recv_buffer[..payload_len], from, member_count, Instant::now())?;
+        Ok(payload_len)
+    }
+
     fn reject(&mut self, from: SocketAddr, reason: RejectReason) {
         self.rejected_packets.with_label_values(&[reason.name()]).inc();
         if let Some(packets) = self.log_throttle.record() {
-            tracing::warn!(%from, reason = reason.name(), packets, "rejected gossip packets; see skald_gossip_rejected_packets_total");
+            tracing::warn!(
+                %from,
+                reason = reason.name(),
+                packets,
+                "rejected gossip packets; see skald_gossip_rejected_packets_total"
+            );
         }
     }
 }

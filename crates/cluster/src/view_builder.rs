@@ -4,7 +4,6 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
-use crate::ring::{RingMember, generate_tokens};
 use skald_rpc::grpc::{
     ClientConfig, Connection, IngesterClient, QuerierClient, QueryFrontendClient, Services,
 };
@@ -13,6 +12,7 @@ use skald_runtime::grpc::MessageLimits;
 use skald_runtime::tls::ClientTls;
 
 use crate::member::{MemberInfo, Role, State};
+use crate::ring::{RingMember, generate_tokens};
 use crate::topology::{AbsentIngester, Member, View};
 use crate::transport::PeerTokens;
 
@@ -36,30 +36,43 @@ impl ViewPlan {
     /// Plans a view of `members`. `registered` lists the ingesters that may hold unflushed entries.
     pub fn new(members: &[MemberInfo], registered: &[AbsentIngester]) -> Self {
         let mut plan = Self::default();
-        for info in members.iter().filter(|n| n.state.is_running()) {
-            let is_active = info.state == State::Active;
-            if info.has_role(Role::Ingester) && !info.grpc_addr.is_empty() {
-                let tokens =
-                    if is_active { generate_tokens(&info.name, info.num_tokens) } else { Vec::new() };
-                let ring_member = RingMember { name: info.name.clone(), zone: info.zone.clone(), tokens };
-                plan.ingesters.push((ring_member, info.grpc_addr.clone()));
-            }
-            if !is_active {
-                continue;
-            }
+        for info in members.iter().filter(|member| member.state.is_running()) {
+            plan.add_member(info);
+        }
+
+        plan.absent =
+            registered.iter().filter(|ingester| !plan.has_ingester(&ingester.name)).cloned().collect();
+        plan
+    }
+
+    fn add_member(&mut self, info: &MemberInfo) {
+        let is_active = info.state == State::Active;
+        if is_active {
             for role in &info.roles {
-                plan.active.entry(*role).or_default().push(info.name.clone());
-            }
-            if info.has_role(Role::Querier) && !info.grpc_addr.is_empty() {
-                plan.queriers.push((info.name.clone(), info.grpc_addr.clone()));
-            }
-            if info.has_role(Role::QueryFrontend) && !info.grpc_addr.is_empty() {
-                plan.frontends.push((info.name.clone(), info.grpc_addr.clone()));
+                self.active.entry(*role).or_default().push(info.name.clone());
             }
         }
-        let is_reachable = |name: &str| plan.ingesters.iter().any(|(m, _)| m.name == name);
-        plan.absent = registered.iter().filter(|r| !is_reachable(&r.name)).cloned().collect();
-        plan
+
+        let serves_requests = !info.grpc_addr.is_empty();
+        if !serves_requests {
+            return;
+        }
+
+        if info.has_role(Role::Ingester) {
+            let tokens = if is_active { generate_tokens(&info.name, info.num_tokens) } else { Vec::new() };
+            let ring_member = RingMember { name: info.name.clone(), zone: info.zone.clone(), tokens };
+            self.ingesters.push((ring_member, info.grpc_addr.clone()));
+        }
+        if is_active && info.has_role(Role::Querier) {
+            self.queriers.push((info.name.clone(), info.grpc_addr.clone()));
+        }
+        if is_active && info.has_role(Role::QueryFrontend) {
+            self.frontends.push((info.name.clone(), info.grpc_addr.clone()));
+        }
+    }
+
+    fn has_ingester(&self, name: &str) -> bool {
+        self.ingesters.iter().any(|(member, _)| member.name == name)
     }
 }
 
@@ -111,34 +124,63 @@ impl ViewBuilder {
 
     /// Builds the view for `plan`. An ingester with an invalid address counts as absent.
     pub fn build(&mut self, plan: &ViewPlan, local: &LocalServices) -> View {
-        let ingesters = plan.ingesters.iter().map(|(ring_member, address)| (&ring_member.name, address));
-        let readers = plan.queriers.iter().chain(&plan.frontends).map(|(name, address)| (name, address));
-        let in_use: BTreeSet<(&String, &String)> = ingesters.chain(readers).collect();
-        self.connections.retain(|(name, address), _| in_use.contains(&(name, address)));
+        self.close_unused_connections(plan);
+
         let mut absent = plan.absent.clone();
-        let mut ingesters: Vec<(RingMember, Arc<dyn Ingester>)> = Vec::with_capacity(plan.ingesters.len());
+        let mut ingesters = Vec::with_capacity(plan.ingesters.len());
         for (member, address) in &plan.ingesters {
-            let in_process = local.services.ingester.clone().filter(|_| member.name == local.name);
-            match in_process.or_else(|| self.get_or_connect(&member.name, address).map(|c| c.ingester)) {
+            match self.ingester(&member.name, address, local) {
                 Some(service) => ingesters.push((member.clone(), service)),
                 None => absent.push(AbsentIngester { name: member.name.clone(), zone: member.zone.clone() }),
             }
         }
-        let queriers = plan.queriers.iter().filter_map(|(name, address)| {
-            let in_process = local.services.querier.clone().filter(|_| *name == local.name);
-            let service = in_process.or_else(|| self.get_or_connect(name, address).map(|c| c.querier))?;
-            Some(Member { name: name.clone(), service })
-        });
-        let queriers = queriers.collect();
-        let frontends = plan.frontends.iter().filter_map(|(name, address)| {
-            let in_process = local.services.frontend.clone().filter(|_| *name == local.name);
-            let service = in_process.or_else(|| self.get_or_connect(name, address).map(|c| c.frontend))?;
-            Some(Member { name: name.clone(), service })
-        });
-        let frontends = frontends.collect();
-        let view = View::new(ingesters, queriers, self.replication_factor);
-        let view = view.with_absent(absent).with_frontends(frontends);
-        plan.active.iter().fold(view, |view, (role, names)| view.with_active(*role, names.clone()))
+        let queriers =
+            plan.queriers.iter().filter_map(|(name, address)| self.querier(name, address, local)).collect();
+        let frontends =
+            plan.frontends.iter().filter_map(|(name, address)| self.frontend(name, address, local)).collect();
+
+        let mut view = View::new(ingesters, queriers, self.replication_factor)
+            .with_absent(absent)
+            .with_frontends(frontends);
+        for (role, names) in &plan.active {
+            view = view.with_active(*role, names.clone());
+        }
+        view
+    }
+
+    fn close_unused_connections(&mut self, plan: &ViewPlan) {
+        let ingesters = plan.ingesters.iter().map(|(ring_member, address)| (&ring_member.name, address));
+        let readers = plan.queriers.iter().chain(&plan.frontends).map(|(name, address)| (name, address));
+        let in_use: BTreeSet<(&String, &String)> = ingesters.chain(readers).collect();
+        self.connections.retain(|(name, address), _| in_use.contains(&(name, address)));
+    }
+
+    fn ingester(&mut self, name: &str, address: &str, local: &LocalServices) -> Option<Arc<dyn Ingester>> {
+        match &local.services.ingester {
+            Some(service) if name == local.name => Some(service.clone()),
+            _ => Some(self.get_or_connect(name, address)?.ingester),
+        }
+    }
+
+    fn querier(&mut self, name: &str, address: &str, local: &LocalServices) -> Option<Member<dyn Querier>> {
+        let service = match &local.services.querier {
+            Some(service) if name == local.name => service.clone(),
+            _ => self.get_or_connect(name, address)?.querier,
+        };
+        Some(Member { name: name.to_owned(), service })
+    }
+
+    fn frontend(
+        &mut self,
+        name: &str,
+        address: &str,
+        local: &LocalServices,
+    ) -> Option<Member<dyn QueryFrontend>> {
+        let service = match &local.services.frontend {
+            Some(service) if name == local.name => service.clone(),
+            _ => self.get_or_connect(name, address)?.frontend,
+        };
+        Some(Member { name: name.to_owned(), service })
     }
 
     fn get_or_connect(&mut self, name: &str, address: &str) -> Option<Clients> {
@@ -146,12 +188,15 @@ impl ViewBuilder {
         if let Some(cached) = self.connections.get(&key) {
             return Some(cached.clone());
         }
-        let connection = Connection::new(address, &self.config, self.limits, self.tls.as_ref())
-            .inspect_err(
-                |error| tracing::error!(address, %error, "member advertises an invalid gRPC address"),
-            )
-            .ok()?
-            .with_token(self.tokens.own());
+
+        let connection = match Connection::new(address, &self.config, self.limits, self.tls.as_ref()) {
+            Ok(connection) => connection.with_token(self.tokens.own()),
+            Err(error) => {
+                tracing::error!(address, %error, "member advertises an invalid gRPC address");
+                return None;
+            }
+        };
+
         let clients = Clients {
             ingester: Arc::new(IngesterClient::new(connection.clone(), name)),
             querier: Arc::new(QuerierClient::new(connection.clone())),

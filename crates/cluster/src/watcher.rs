@@ -41,9 +41,15 @@ pub(crate) struct Watcher {
     live: BTreeMap<String, MemberInfo>,
     /// When each member that is in its grace period was first seen dead.
     missing_since: HashMap<String, Instant>,
-    /// The latest heartbeat counter of each node, and the wall-clock time at which it last changed.
-    heartbeats: HashMap<ChitchatId, (Heartbeat, Timestamp)>,
+    heartbeats: HashMap<ChitchatId, LastHeartbeat>,
     known_members: Vec<KnownMember>,
+}
+
+/// The latest heartbeat of a node.
+struct LastHeartbeat {
+    counter: Heartbeat,
+    /// The wall-clock time at which the counter last changed.
+    changed_at: Timestamp,
 }
 
 impl Watcher {
@@ -58,19 +64,52 @@ impl Watcher {
         now: Instant,
         wall_clock: Timestamp,
     ) -> Option<Vec<MemberInfo>> {
+        self.record_heartbeats(&observed, wall_clock);
+
+        let latest = latest_incarnations(observed);
+        let mut live: BTreeMap<_, _> = latest
+            .iter()
+            .filter(|(_, incarnation)| incarnation.alive)
+            .map(|(name, incarnation)| (name.clone(), incarnation.info.clone()))
+            .collect();
+        self.apply_grace_period(&mut live, now);
+
+        self.known_members = latest
+            .into_values()
+            .map(|Incarnation { id, info, .. }| KnownMember {
+                alive: live.contains_key(&info.name),
+                last_heartbeat: self.heartbeats.get(&id).map_or(0, |last| last.changed_at),
+                info,
+            })
+            .collect();
+
+        if live == self.live {
+            return None;
+        }
+        self.live = live;
+        Some(self.live.values().cloned().collect())
+    }
+
+    fn record_heartbeats(&mut self, observed: &[ObservedNode], wall_clock: Timestamp) {
         self.heartbeats.retain(|id, _| observed.iter().any(|node| node.id == *id));
-        for node in &observed {
+
+        for node in observed {
+            let counter = node.heartbeat;
             let first_seen = if node.alive { wall_clock } else { 0 };
-            let last = self.heartbeats.entry(node.id.clone()).or_insert((node.heartbeat, first_seen));
-            if last.0 != node.heartbeat {
-                *last = (node.heartbeat, wall_clock);
+            let last = self
+                .heartbeats
+                .entry(node.id.clone())
+                .or_insert(LastHeartbeat { counter, changed_at: first_seen });
+            if last.counter != counter {
+                *last = LastHeartbeat { counter, changed_at: wall_clock };
             }
         }
-        let latest = latest_incarnations(observed);
-        let alive = latest.iter().filter(|(_, (node, _))| node.alive);
-        let mut live: BTreeMap<_, _> = alive.map(|(name, (_, info))| (name.clone(), info.clone())).collect();
-        // A member that appears dead stays listed for the grace period, unless it announced its shutdown.
+    }
+
+    /// Keeps a member that appears dead in `live` for the grace period, unless it announced its shutdown.
+    fn apply_grace_period(&mut self, live: &mut BTreeMap<String, MemberInfo>, now: Instant) {
         self.missing_since.retain(|name, _| !live.contains_key(name));
+
         for (name, info) in &self.live {
             if live.contains_key(name) || !info.state.is_running() {
                 continue;
@@ -80,19 +119,8 @@ impl Watcher {
                 live.insert(name.clone(), info.clone());
             }
         }
+
         self.missing_since.retain(|name, _| live.contains_key(name));
-        self.known_members = latest
-            .into_values()
-            .map(|(node, info)| KnownMember {
-                alive: live.contains_key(&info.name),
-                last_heartbeat: self.heartbeats.get(&node.id).map_or(0, |h| h.1),
-                info,
-            })
-            .collect();
-        (live != self.live).then(|| {
-            self.live = live;
-            self.live.values().cloned().collect()
-        })
     }
 
     /// Returns all members in the gossip state, sorted by name.
@@ -102,16 +130,34 @@ impl Watcher {
 }
 
 /// Keeps the node with the highest [`Precedence`] for each member name.
-fn latest_incarnations(observed: Vec<ObservedNode>) -> BTreeMap<String, (ObservedNode, MemberInfo)> {
-    let mut latest: BTreeMap<String, (ObservedNode, MemberInfo)> = BTreeMap::new();
+fn latest_incarnations(observed: Vec<ObservedNode>) -> BTreeMap<String, Incarnation> {
+    let mut latest: BTreeMap<String, Incarnation> = BTreeMap::new();
     for node in observed {
-        let Some(info) = node.info.clone() else { continue };
-        match latest.get(&info.name) {
-            Some((other, existing)) if Precedence::new(other, existing) > Precedence::new(&node, &info) => {}
-            _ => drop(latest.insert(info.name.clone(), (node, info))),
+        let Some(info) = node.info else { continue };
+        let candidate = Incarnation { id: node.id, alive: node.alive, info };
+
+        let existing = latest.get(&candidate.info.name);
+        if existing.is_none_or(|existing| existing.precedence() <= candidate.precedence()) {
+            latest.insert(candidate.info.name.clone(), candidate);
         }
     }
     latest
+}
+
+/// One run of a member, whose metadata has arrived.
+struct Incarnation {
+    id: ChitchatId,
+    alive: bool,
+    info: MemberInfo,
+}
+
+impl Incarnation {
+    fn precedence(&self) -> Precedence {
+        Precedence {
+            counts: self.alive || self.info.has_role(Role::Ingester),
+            generation: self.info.generation,
+        }
+    }
 }
 
 /// Orders the incarnations of one member.
@@ -121,12 +167,6 @@ struct Precedence {
     /// dead predecessor must not count. A dead ingester does, because it may hold unflushed entries.
     counts: bool,
     generation: u64,
-}
-
-impl Precedence {
-    fn new(node: &ObservedNode, info: &MemberInfo) -> Self {
-        Self { counts: node.alive || info.has_role(Role::Ingester), generation: info.generation }
-    }
 }
 
 #[cfg(test)]

@@ -366,7 +366,7 @@ impl Config {
         self.ruler.validate().map_err(|e| Error(e.to_string()))?;
         self.ruler_storage.validate().map_err(Error)?;
         self.validate_tls().map_err(|e| Error(e.to_string()))?;
-        self.memberlist.validate().map_err(Error)?;
+        self.memberlist.validate().map_err(|e| Error(e.to_string()))?;
         self.common.storage.validate("common.storage").map_err(Error)
     }
 

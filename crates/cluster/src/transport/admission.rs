@@ -12,7 +12,10 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// Message types, stored in the fourth byte of a packet.
+/// The position of the message type in a packet.
+const MESSAGE_TYPE_OFFSET: usize = 3;
+
+/// Message types.
 const SYN: u8 = 0;
 const SYN_ACK: u8 = 1;
 const ACK: u8 = 2;
@@ -91,21 +94,27 @@ impl Admission {
         if decompressed > MAX_DECOMPRESSED_BYTES {
             return Err(RejectReason::TooLarge);
         }
-        if self.known_peers.get(&from).is_some_and(|at| now.duration_since(*at) < KNOWN_PEER_TTL) {
+        if self.is_known(from, now) {
             return Ok(());
         }
-        let elapsed = now.duration_since(self.last_refill).as_secs_f64();
-        self.tokens = (self.tokens + elapsed * UNKNOWN_PEER_RATE).min(UNKNOWN_PEER_BURST);
-        self.last_refill = now;
-        if packet[3] != SYN
-            || decompressed > MAX_UNKNOWN_PEER_BYTES
-            || member_count > MAX_MEMBERS
-            || self.tokens < 1.0
-        {
+
+        self.refill_tokens(now);
+        let is_small_syn = packet[MESSAGE_TYPE_OFFSET] == SYN && decompressed <= MAX_UNKNOWN_PEER_BYTES;
+        if !is_small_syn || member_count > MAX_MEMBERS || self.tokens < 1.0 {
             return Err(RejectReason::UnknownPeer);
         }
         self.tokens -= 1.0;
         Ok(())
+    }
+
+    fn is_known(&self, peer: SocketAddr, now: Instant) -> bool {
+        self.known_peers.get(&peer).is_some_and(|&last_syn| now.duration_since(last_syn) < KNOWN_PEER_TTL)
+    }
+
+    fn refill_tokens(&mut self, now: Instant) {
+        let elapsed = now.duration_since(self.last_refill).as_secs_f64();
+        self.tokens = (self.tokens + elapsed * UNKNOWN_PEER_RATE).min(UNKNOWN_PEER_BURST);
+        self.last_refill = now;
     }
 }
 
@@ -122,6 +131,7 @@ fn decompressed_size(packet: &[u8]) -> Option<u64> {
         SYN_ACK => 2,
         _ => return None,
     };
+
     let mut sum = packet.len() as u64;
     for _ in 0..streams {
         sum += read_stream_size(&mut rest)?;
@@ -135,12 +145,14 @@ fn read_stream_size(rest: &mut &[u8]) -> Option<u64> {
     const END: u8 = 0;
     const COMPRESSED: u8 = 1;
     const UNCOMPRESSED: u8 = 2;
+
     let mut sum = 0;
     loop {
         let kind = *rest.split_off_first()?;
         if kind == END {
             return Some(sum);
         }
+
         let len = u16::from_le_bytes(rest.split_off(..2)?.try_into().ok()?);
         let block = rest.split_off(..usize::from(len))?;
         sum += match kind {

@@ -1,6 +1,7 @@
 //! The cluster's shared keys, which authenticate gossip packets and gRPC calls.
 
-use std::path::Path;
+use std::io;
+use std::path::{Path, PathBuf};
 
 use aws_lc_rs::constant_time::verify_slices_are_equal;
 use aws_lc_rs::hmac;
@@ -14,6 +15,31 @@ const MIN_KEY_BYTES: usize = 16;
 /// A token is the signature of this text. It is not a valid packet, so no captured packet reveals a token.
 const TOKEN_MESSAGE: &[u8] = b"skald grpc token";
 
+/// A failure to load the key file. Each variant holds its path.
+#[derive(Debug, thiserror::Error)]
+pub enum KeyFileError {
+    /// The file cannot be read.
+    #[error("failed to read {0}: {1}")]
+    Read(PathBuf, io::Error),
+    /// One of the keys is too short.
+    #[error("{0}: {1}")]
+    ShortKey(PathBuf, ShortKeyError),
+    /// The file has only blank lines.
+    #[error("{0}: file contains no key")]
+    Empty(PathBuf),
+}
+
+/// A key that is too short to be safe.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "key on line {line_number} has {bytes} bytes, expected at least {MIN_KEY_BYTES} random bytes; \
+     generate one with `openssl rand -hex 32`"
+)]
+pub struct ShortKeyError {
+    line_number: usize,
+    bytes: usize,
+}
+
 /// The cluster's shared keys. The first key signs and all keys verify, which allows a rolling key rotation.
 /// Without keys, packets are unsigned.
 #[derive(Debug, Default)]
@@ -21,30 +47,32 @@ pub(crate) struct Keys(Vec<hmac::Key>);
 
 impl Keys {
     /// Loads a file with one key per line. An empty path yields no keys.
-    pub(crate) fn load(file: &Path) -> Result<Self, String> {
+    pub(crate) fn load(file: &Path) -> Result<Self, KeyFileError> {
         if file.as_os_str().is_empty() {
             return Ok(Self::default());
         }
+
         let contents =
-            std::fs::read_to_string(file).map_err(|e| format!("failed to read {}: {e}", file.display()))?;
-        let keys = Self::parse(&contents).map_err(|reason| format!("{}: {reason}", file.display()))?;
+            std::fs::read_to_string(file).map_err(|error| KeyFileError::Read(file.to_owned(), error))?;
+        let keys = Self::parse(&contents).map_err(|error| KeyFileError::ShortKey(file.to_owned(), error))?;
         if keys.0.is_empty() {
-            return Err(format!("{}: file contains no key", file.display()));
+            return Err(KeyFileError::Empty(file.to_owned()));
         }
         Ok(keys)
     }
 
-    pub(super) fn parse(contents: &str) -> Result<Self, String> {
-        let lines = contents.lines().map(str::trim).enumerate().filter(|(_, line)| !line.is_empty());
-        let keys = lines.map(|(index, line)| match line.len() {
-            0..MIN_KEY_BYTES => Err(format!(
-                "key on line {} has {} bytes, expected at least {MIN_KEY_BYTES} random bytes; generate one with `openssl rand -hex 32`",
-                index + 1,
-                line.len()
-            )),
-            _ => Ok(hmac::Key::new(hmac::HMAC_SHA256, line.as_bytes())),
-        });
-        keys.collect::<Result<_, _>>().map(Self)
+    pub(super) fn parse(contents: &str) -> Result<Self, ShortKeyError> {
+        let mut keys = Vec::new();
+        for (index, line) in contents.lines().map(str::trim).enumerate() {
+            if line.is_empty() {
+                continue;
+            }
+            if line.len() < MIN_KEY_BYTES {
+                return Err(ShortKeyError { line_number: index + 1, bytes: line.len() });
+            }
+            keys.push(hmac::Key::new(hmac::HMAC_SHA256, line.as_bytes()));
+        }
+        Ok(Self(keys))
     }
 
     /// Appends the signature to `packet`.
@@ -60,6 +88,7 @@ impl Keys {
         if self.0.is_empty() {
             return Ok(packet.len());
         }
+
         let (payload, signature) =
             packet.split_last_chunk::<SIGNATURE_BYTES>().ok_or(RejectReason::NotSigned)?;
         let valid = self.0.iter().any(|key| hmac::verify(key, payload, signature).is_ok());
@@ -76,11 +105,9 @@ impl PeerTokens {
     ///
     /// # Errors
     /// Fails if the file is unreadable or empty, or if a key is too short.
-    pub fn load(file: &Path) -> Result<Self, String> {
-        let token = |key: &hmac::Key| -> String {
-            hmac::sign(key, TOKEN_MESSAGE).as_ref().iter().map(|byte| format!("{byte:02x}")).collect()
-        };
-        Ok(Self(Keys::load(file)?.0.iter().map(token).collect()))
+    pub fn load(file: &Path) -> Result<Self, KeyFileError> {
+        let keys = Keys::load(file)?;
+        Ok(Self(keys.0.iter().map(derive_token).collect()))
     }
 
     /// Returns the token that this process sends.
@@ -95,6 +122,11 @@ impl PeerTokens {
     }
 }
 
+fn derive_token(key: &hmac::Key) -> String {
+    let signature = hmac::sign(key, TOKEN_MESSAGE);
+    signature.as_ref().iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -105,15 +137,18 @@ mod tests {
         let file = dir.path().join("gossip.key");
         let load = |contents: &str| {
             std::fs::write(&file, contents).unwrap();
-            Keys::load(&file).map(|keys| keys.0.len())
+            Keys::load(&file).map(|keys| keys.0.len()).map_err(|error| error.to_string())
         };
         assert_eq!(load("0123456789abcdef\n\n fedcba9876543210 \n"), Ok(2));
         assert!(
             load("0123456789abcdef\nshort").unwrap_err().contains("gossip.key: key on line 2 has 5 bytes")
         );
         assert!(load("\n").unwrap_err().contains("no key"));
-        let error = Keys::load(&dir.path().join("missing")).unwrap_err();
+        let error = Keys::load(&dir.path().join("missing")).unwrap_err().to_string();
         assert!(error.starts_with("failed to read ") && error.contains("missing: "), "{error}");
-        assert_eq!(Keys::load(Path::new("")).map(|keys| keys.0.len()), Ok(0));
+        assert_eq!(
+            Keys::load(Path::new("")).map(|keys| keys.0.len()).map_err(|error| error.to_string()),
+            Ok(0)
+        );
     }
 }
