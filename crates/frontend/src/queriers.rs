@@ -62,7 +62,8 @@ impl QuerierPool {
         }
         let count = untried.len();
         let acquired = self.queue.acquire(route.tenant, self.max_tasks.saturating_mul(count)).await;
-        let (_permit, queue_time) = acquired.map_err(name_queue_setting)?;
+        let permit = acquired.map_err(name_queue_setting)?;
+        let queue_time = permit.waited();
 
         let mut result = Err(Error::internal("task was never attempted"));
         for _ in 0..MAX_ATTEMPTS.min(count) {

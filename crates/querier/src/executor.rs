@@ -133,7 +133,8 @@ impl<'q> BlockTask<'q> {
         while !scan.queue.is_empty() {
             let (units, ranges) = plan_fetch(&scan.queue, 0, max_units);
             if permit.is_none() && total_bytes(ranges.iter().cloned()) > SMALL_FETCH_BYTES {
-                let (acquired, waited) = querier.scan_queue.acquire(tenant, querier.max_scans()).await?;
+                let acquired = querier.scan_queue.acquire(tenant, querier.max_scans()).await?;
+                let waited = acquired.waited();
                 permit = Some(acquired);
                 scan.stats.queue_seconds += waited.as_secs_f64();
             }

@@ -29,6 +29,14 @@ pub struct FairQueue<K> {
 pub struct Permit<K: Clone + Eq + Hash> {
     queue: FairQueue<K>,
     key: K,
+    waited: Duration,
+}
+
+impl<K: Clone + Eq + Hash> Permit<K> {
+    /// Returns the time that the task spent in the queue.
+    pub fn waited(&self) -> Duration {
+        self.waited
+    }
 }
 
 impl<K: Clone + Eq + Hash> FairQueue<K> {
@@ -46,18 +54,19 @@ impl<K: Clone + Eq + Hash> FairQueue<K> {
         self
     }
 
-    /// Acquires a permit and returns it with the time spent waiting. `limit` sets the total number of permits
-    /// and may change between calls. Dropping the future cancels the request.
+    /// Waits for a permit. `limit` sets the total number of permits and may change between calls. Dropping
+    /// the future cancels the request.
     ///
     /// # Errors
     /// Returns a limit error if the queue for `key` is full.
-    pub async fn acquire(&self, key: &K, limit: usize) -> Result<(Permit<K>, Duration)> {
+    pub async fn acquire(&self, key: &K, limit: usize) -> Result<Permit<K>> {
         let receiver = {
             let mut state = self.state.lock();
             state.limit = limit.max(1);
             if state.try_acquire(key) {
-                return Ok((self.new_permit(key), Duration::ZERO));
+                return Ok(self.new_permit(key, Duration::ZERO));
             }
+
             if state.queue_len(key) >= self.max_queue_length {
                 // Cancelled waiters are removed lazily, so they may still be in the queue.
                 state.retain(key, |waiter| !waiter.is_closed());
@@ -65,25 +74,28 @@ impl<K: Clone + Eq + Hash> FairQueue<K> {
             if state.queue_len(key) >= self.max_queue_length {
                 return Err(Error::limit("too many outstanding requests", Duration::from_secs(1)));
             }
+
             let (waiter, receiver) = oneshot::channel();
             state.enqueue(key, waiter);
             receiver
         };
+
         // The limit may have increased.
         self.wake_waiters();
-        self.queue_length.iter().for_each(|gauge| gauge.inc());
+        if let Some(gauge) = &self.queue_length {
+            gauge.inc();
+        }
+
         let start = Instant::now();
         let mut guard = WaitGuard { queue: self, key, receiver };
-        let granted = (&mut guard.receiver).await;
-        let waited = start.elapsed();
-        match granted {
-            Ok(()) => Ok((self.new_permit(key), waited)),
+        match (&mut guard.receiver).await {
+            Ok(()) => Ok(self.new_permit(key, start.elapsed())),
             Err(_) => Err(Error::internal("queued task was dropped")),
         }
     }
 
-    fn new_permit(&self, key: &K) -> Permit<K> {
-        Permit { queue: self.clone(), key: key.clone() }
+    fn new_permit(&self, key: &K, waited: Duration) -> Permit<K> {
+        Permit { queue: self.clone(), key: key.clone(), waited }
     }
 
     fn wake_waiters(&self) {
@@ -122,7 +134,10 @@ struct WaitGuard<'a, K: Clone + Eq + Hash> {
 
 impl<K: Clone + Eq + Hash> Drop for WaitGuard<'_, K> {
     fn drop(&mut self) {
-        self.queue.queue_length.iter().for_each(|gauge| gauge.dec());
+        if let Some(gauge) = &self.queue.queue_length {
+            gauge.dec();
+        }
+
         self.receiver.close();
         // A permit was granted, but the future was dropped before it received it.
         if self.receiver.try_recv().is_ok() {
@@ -208,11 +223,13 @@ impl<K: Clone + Eq + Hash, T> QueueState<K, T> {
         let key = self.order.remove(index)?;
         let queue = self.queues.get_mut(&key)?;
         let waiter = queue.pop_front()?;
+
         if queue.is_empty() {
             self.queues.remove(&key);
         } else {
             self.order.push_back(key.clone());
         }
+
         self.grant(&key);
         Some((key, waiter))
     }
@@ -265,8 +282,8 @@ mod tests {
         let queue = queue(2);
         let a = "a";
         let b = "b";
-        let (permit, waited) = queue.acquire(&a, 1).await.unwrap();
-        assert_eq!(waited, Duration::ZERO);
+        let permit = queue.acquire(&a, 1).await.unwrap();
+        assert_eq!(permit.waited(), Duration::ZERO);
         let mut first = Box::pin(queue.acquire(&a, 1));
         let mut second = Box::pin(queue.acquire(&a, 1));
         assert!((&mut first).now_or_never().is_none() && (&mut second).now_or_never().is_none());

@@ -86,7 +86,8 @@ impl WorkPool {
         tenant: &TenantId,
         work: impl FnOnce(&Cancellation) -> Result<T> + Send + 'static,
     ) -> Result<(T, f64)> {
-        let (permit, waited) = self.queue.acquire(tenant, self.concurrency).await?;
+        let permit = self.queue.acquire(tenant, self.concurrency).await?;
+        let waited = permit.waited();
         let cancellation = Cancellation::default();
         let guard = CancelOnDrop(cancellation.clone());
         let span = tracing::Span::current();

@@ -298,7 +298,7 @@ impl Group {
         loop {
             let memory = self.state.lock().rules[index].reservation(&self.memory.state);
             let result = match context.queue.acquire(&self.id.tenant, context.max_concurrent).await {
-                Ok((_permit, _)) => evaluator.evaluate(rule, time, memory).await,
+                Ok(_permit) => evaluator.evaluate(rule, time, memory).await,
                 Err(error) => Err(error),
             };
             let error = match result {
