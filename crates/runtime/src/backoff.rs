@@ -4,6 +4,9 @@ use std::time::Duration;
 
 use crate::deterministic::random;
 
+/// Caps the exponent, so that the factor cannot overflow.
+const MAX_DOUBLINGS: u32 = 16;
+
 /// Exponential backoff: the delay doubles after each failure. Jitter shortens it by up to half, so that
 /// clients that failed together do not retry together.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -17,9 +20,11 @@ pub struct Backoff {
 impl Backoff {
     /// Returns the delay after `failures` consecutive failures.
     pub fn delay(&self, failures: u32) -> Duration {
-        // The exponent is capped so that the shift cannot overflow.
-        let base = self.min.saturating_mul(1 << failures.saturating_sub(1).min(16)).min(self.max);
-        base.mul_f64(1.0 - random() as f64 / u64::MAX as f64 / 2.0)
+        let doublings = failures.saturating_sub(1).min(MAX_DOUBLINGS);
+        let base = self.min.saturating_mul(1 << doublings).min(self.max);
+
+        let random_fraction = random() as f64 / u64::MAX as f64;
+        base.mul_f64(1.0 - random_fraction / 2.0)
     }
 }
 

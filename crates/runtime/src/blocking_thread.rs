@@ -40,11 +40,11 @@ impl BlockingThread {
         let Some(steps) = &self.steps else { return blocking(work).await.ok() };
 
         let (sender, result) = oneshot::channel();
-        let step = move || {
+        let step = Box::new(move || {
             // The caller may have been cancelled.
             let _ = sender.send(work());
-        };
-        steps.send(Box::new(step)).await.ok()?;
+        });
+        steps.send(step).await.ok()?;
         result.await.ok()
     }
 }

@@ -32,6 +32,7 @@ impl ManualClock {
     pub fn new(now: Timestamp) -> Self {
         Self(Arc::new(Mutex::new(now)))
     }
+
     /// Sets the clock to `now`.
     pub fn set(&self, now: Timestamp) {
         *self.0.lock() = now;

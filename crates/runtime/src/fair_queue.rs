@@ -253,7 +253,7 @@ mod tests {
     use proptest::prelude::*;
 
     type Name = &'static str;
-    type AcquireFuture<'a> = BoxFuture<'a, Result<(Permit<Name>, Duration)>>;
+    type AcquireFuture<'a> = BoxFuture<'a, Result<Permit<Name>>>;
 
     fn queue(max_queue_length: usize) -> FairQueue<Name> {
         FairQueue::new(max_queue_length, Some(IntGauge::new("waiting", "Waiting.").unwrap()))
@@ -355,7 +355,7 @@ mod tests {
                 while index < waiting.len() {
                     match (&mut waiting[index]).now_or_never() {
                         Some(result) => {
-                            running.push(result.unwrap().0);
+                            running.push(result.unwrap());
                             drop(waiting.remove(index));
                         }
                         None => index += 1,

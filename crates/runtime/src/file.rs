@@ -15,7 +15,11 @@ pub fn replace_file(path: &Path, content: &[u8]) -> io::Result<()> {
     file.write_all(content)?;
     file.sync_all()?;
     fs::rename(temp_path, path)?;
-    sync_dir(path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new(".")))
+
+    match path.parent() {
+        Some(dir) if !dir.as_os_str().is_empty() => sync_dir(dir),
+        _ => sync_dir(Path::new(".")),
+    }
 }
 
 /// Creates `dir` and any missing ancestors, and makes their directory entries durable.
@@ -26,7 +30,11 @@ pub fn create_dir_durably(dir: &Path) -> io::Result<()> {
     let dir = std::path::absolute(dir)?;
     let missing = dir.ancestors().take_while(|ancestor| !ancestor.exists()).count();
     fs::create_dir_all(&dir)?;
-    dir.ancestors().skip(1).take(missing).try_for_each(sync_dir)
+
+    for parent in dir.ancestors().skip(1).take(missing) {
+        sync_dir(parent)?;
+    }
+    Ok(())
 }
 
 /// Makes the creations, renames and deletions in `dir` durable. Syncing a file does not cover its name.

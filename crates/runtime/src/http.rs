@@ -41,7 +41,7 @@ use tokio_util::task::TaskTracker;
 use tower::ServiceExt as _;
 
 use self::exchange::{BudgetExhausted, Exchange, LagLimits, Peer, ResponseBudget};
-use self::socket::{ConnectionPermit, Socket};
+use self::socket::{ConnectionPermit, PermitKind, Socket};
 use crate::MetricFactory;
 use crate::memory::{MemoryBudget, Reservation};
 use crate::slow_clients::SlowClients;
@@ -99,9 +99,19 @@ pub struct PublicPortLimits {
     pub max_inflight_header_bytes: usize,
     /// Paths that are served even at the connection limit.
     pub priority_paths: &'static [&'static str],
-    /// Names of the settings for `max_connections`, `max_response_bytes` and `max_inflight_header_bytes`, in
-    /// this order. Rejections cite them.
-    pub setting_names: [&'static str; 3],
+    /// The settings that rejections cite.
+    pub setting_names: SettingNames,
+}
+
+/// The names under which an operator configures the limits of a public port.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct SettingNames {
+    /// The setting for [`ConnectionLimits::max_connections`].
+    pub connections: &'static str,
+    /// The setting for [`PublicPortLimits::max_response_bytes`].
+    pub response_bytes: &'static str,
+    /// The setting for [`PublicPortLimits::max_inflight_header_bytes`].
+    pub header_bytes: &'static str,
 }
 
 impl Default for ConnectionLimits {
@@ -192,8 +202,13 @@ pub struct Server {
     address: SocketAddr,
     protocol: &'static str,
     tls: Option<ServerTls>,
-    /// A second listener and its routes.
-    secondary: Option<(TcpListener, Router)>,
+    secondary: Option<Endpoint>,
+}
+
+/// A listener and the routes that it serves.
+struct Endpoint {
+    listener: TcpListener,
+    router: Router,
 }
 
 impl Server {
@@ -222,7 +237,7 @@ impl Server {
     /// Also serves `router` on the listener of `other`. Both ports share this server's TLS configuration,
     /// connection limit, memory budgets and metrics.
     pub fn with_secondary(self, other: Server, router: Router) -> Self {
-        Self { secondary: Some((other.listener, router)), ..self }
+        Self { secondary: Some(Endpoint { listener: other.listener, router }), ..self }
     }
 
     /// Returns `true` if TLS is enabled.
@@ -251,50 +266,16 @@ impl Server {
         drain_timeout: Duration,
     ) -> bool {
         let Self { listener, address, protocol, tls, secondary } = self;
-        let mut listeners: Vec<_> = std::iter::once((listener, router)).chain(secondary).collect();
-        let limit = if limits.max_connections == 0 { Semaphore::MAX_PERMITS } else { limits.max_connections };
+        let mut endpoints = vec![Endpoint { listener, router }];
+        endpoints.extend(secondary);
+
         metrics.max_connections.with_label_values(&[protocol]).set(limits.max_connections as i64);
+        let state = Arc::new(ServerState::new(protocol, limits, metrics, tls, shutdown));
+
         let tasks = TaskTracker::new();
-        let port = limits.public_port.as_ref();
-        let state = Arc::new(ServerState {
-            permits: Arc::new(Semaphore::new(limit.min(Semaphore::MAX_PERMITS))),
-            overflow_permits: Arc::new(Semaphore::new(OVERFLOW_PERMITS)),
-            slow_clients: SlowClients::default(),
-            large_window_builder: connection_builder(&limits, WindowSize::Large),
-            small_window_builder: connection_builder(&limits, WindowSize::Small),
-            response_budget: port
-                .map(|port| ResponseBudget::new(port.max_response_bytes, port.slow_readers.clone())),
-            header_budget: port.map(|port| MemoryBudget::new(port.max_inflight_header_bytes)),
-            limits,
-            open_connections: metrics.connections.with_label_values(&[protocol]),
-            panics: metrics.panics,
-            handshakes_failed: metrics.handshakes_failed.with_label_values(&[protocol]),
-            tls,
-            shutdown,
-            abort: CancellationToken::new(),
-        });
-        let mut last_logged: Option<Instant> = None;
-        while let Some(accepted) = state.until_shutdown(accept(&mut listeners)).await {
-            match accepted {
-                Ok((stream, router)) => {
-                    let Some(permit) = state.until_shutdown(state.acquire_permit()).await else { break };
-                    let state = state.clone();
-                    tasks.spawn(async move { state.serve(stream, permit, &router).await });
-                }
-                Err(error) if is_connection_error(&error) => {}
-                Err(error) => {
-                    if last_logged.is_none_or(|at| at.elapsed() > ACCEPT_ERROR_LOG_INTERVAL) {
-                        tracing::error!(%error, protocol, "failed to accept connection");
-                        last_logged = Some(Instant::now());
-                    }
-                    // The usual cause is file descriptor exhaustion, so evict a client and back off.
-                    state.slow_clients.evict_slowest();
-                    tokio::time::sleep(OVERFLOW_DELAY).await;
-                }
-            }
-        }
-        drop(listeners);
+        state.accept_until_shutdown(endpoints, &tasks).await;
         tasks.close();
+
         let drained = tokio::time::timeout(drain_timeout, tasks.wait()).await.is_ok();
         if !drained {
             let open = tasks.len();
@@ -306,21 +287,25 @@ impl Server {
     }
 }
 
-/// Accepts a connection on any of the listeners, and returns it with the routes of that listener.
-async fn accept(listeners: &mut [(TcpListener, Router)]) -> io::Result<(TcpStream, Router)> {
+/// Accepts a connection on any of the endpoints, and returns it with the routes of that endpoint.
+async fn accept(endpoints: &mut [Endpoint]) -> io::Result<(TcpStream, Router)> {
     // Take turns, so that a busy port cannot starve another.
-    listeners.rotate_left(1);
+    endpoints.rotate_left(1);
+
     poll_fn(|context| {
-        let mut polled = listeners.iter().map(|(listener, router)| {
-            listener.poll_accept(context).map_ok(|(stream, _)| (stream, router.clone()))
-        });
-        polled.find(Poll::is_ready).unwrap_or(Poll::Pending)
+        for Endpoint { listener, router } in endpoints.iter() {
+            if let Poll::Ready(accepted) = listener.poll_accept(context) {
+                return Poll::Ready(accepted.map(|(stream, _)| (stream, router.clone())));
+            }
+        }
+        Poll::Pending
     })
     .await
 }
 
 /// State shared by all connection tasks.
 struct ServerState {
+    protocol: &'static str,
     limits: ConnectionLimits,
     permits: Arc<Semaphore>,
     overflow_permits: Arc<Semaphore>,
@@ -342,7 +327,80 @@ struct ServerState {
     abort: CancellationToken,
 }
 
+/// The resources that a request holds while its handler runs.
+#[derive(Default)]
+struct Admission {
+    _permit: Option<OwnedSemaphorePermit>,
+    _header_memory: Option<Reservation>,
+}
+
+/// The limit because of which a request is rejected.
+#[derive(Clone, Copy)]
+enum Overload {
+    Connections,
+    ResponseMemory,
+    HeaderMemory,
+}
+
 impl ServerState {
+    fn new(
+        protocol: &'static str,
+        limits: ConnectionLimits,
+        metrics: ServerMetrics,
+        tls: Option<ServerTls>,
+        shutdown: CancellationToken,
+    ) -> Self {
+        let permits = match limits.max_connections {
+            0 => Semaphore::MAX_PERMITS,
+            limit => limit.min(Semaphore::MAX_PERMITS),
+        };
+        let port = limits.public_port.as_ref();
+
+        Self {
+            protocol,
+            permits: Arc::new(Semaphore::new(permits)),
+            overflow_permits: Arc::new(Semaphore::new(OVERFLOW_PERMITS)),
+            slow_clients: SlowClients::default(),
+            large_window_builder: connection_builder(&limits, WindowSize::Large),
+            small_window_builder: connection_builder(&limits, WindowSize::Small),
+            response_budget: port
+                .map(|port| ResponseBudget::new(port.max_response_bytes, port.slow_readers.clone())),
+            header_budget: port.map(|port| MemoryBudget::new(port.max_inflight_header_bytes)),
+            limits,
+            open_connections: metrics.connections.with_label_values(&[protocol]),
+            panics: metrics.panics,
+            handshakes_failed: metrics.handshakes_failed.with_label_values(&[protocol]),
+            tls,
+            shutdown,
+            abort: CancellationToken::new(),
+        }
+    }
+
+    /// Spawns a task for each new connection. Closes the listeners at shutdown.
+    async fn accept_until_shutdown(self: &Arc<Self>, mut endpoints: Vec<Endpoint>, tasks: &TaskTracker) {
+        let mut last_logged: Option<Instant> = None;
+        while let Some(accepted) = self.until_shutdown(accept(&mut endpoints)).await {
+            match accepted {
+                Ok((stream, router)) => {
+                    let Some(permit) = self.until_shutdown(self.acquire_permit()).await else { break };
+                    let state = self.clone();
+                    tasks.spawn(async move { state.serve(stream, permit, &router).await });
+                }
+                Err(error) if is_connection_error(&error) => {}
+                Err(error) => {
+                    if last_logged.is_none_or(|at| at.elapsed() > ACCEPT_ERROR_LOG_INTERVAL) {
+                        tracing::error!(%error, protocol = self.protocol, "failed to accept connection");
+                        last_logged = Some(Instant::now());
+                    }
+
+                    // The usual cause is file descriptor exhaustion, so evict a client and back off.
+                    self.slow_clients.evict_slowest();
+                    tokio::time::sleep(OVERFLOW_DELAY).await;
+                }
+            }
+        }
+    }
+
     async fn until_shutdown<T>(&self, work: impl Future<Output = T>) -> Option<T> {
         tokio::select! {
             biased;
@@ -368,29 +426,30 @@ impl ServerState {
     /// Acquires a permit for a new connection. A public port falls back to an overflow permit after
     /// [`OVERFLOW_DELAY`].
     async fn acquire_permit(&self) -> ConnectionPermit {
-        let overflow = async {
-            match self.limits.public_port {
-                None => std::future::pending().await,
-                Some(_) => {
-                    tokio::time::sleep(OVERFLOW_DELAY).await;
-                    self.overflow_permits.clone().acquire_owned().await.expect("semaphore is never closed")
-                }
-            }
-        };
-        let (permit, is_overflow) = tokio::select! {
+        let (permit, kind) = tokio::select! {
             biased;
-            permit = self.acquire_with_eviction() => (permit, false),
-            permit = overflow => (permit, true),
+            permit = self.acquire_with_eviction() => (permit, PermitKind::Regular),
+            permit = self.acquire_overflow() => (permit, PermitKind::Overflow),
         };
-        ConnectionPermit::new(permit, is_overflow, self.open_connections.clone())
+        ConnectionPermit::new(permit, kind, self.open_connections.clone())
+    }
+
+    /// Acquires an overflow permit after [`OVERFLOW_DELAY`]. Never completes unless the port is public.
+    async fn acquire_overflow(&self) -> OwnedSemaphorePermit {
+        if self.limits.public_port.is_none() {
+            return std::future::pending().await;
+        }
+        tokio::time::sleep(OVERFLOW_DELAY).await;
+        self.overflow_permits.clone().acquire_owned().await.expect("semaphore is never closed")
     }
 
     async fn serve(self: &Arc<Self>, stream: TcpStream, permit: ConnectionPermit, router: &Router) {
         if let Err(error) = stream.set_nodelay(true) {
             tracing::debug!(%error, "failed to set TCP_NODELAY");
         }
-        let peer =
-            Peer::new(&self.slow_clients, stream.peer_addr().ok().map(|address| PeerAddress(address.ip())));
+
+        let address = stream.peer_addr().ok().map(|address| PeerAddress(address.ip()));
+        let peer = Peer::new(&self.slow_clients, address);
         let lag_limits = self.lag_limits(permit.is_overflow());
         tokio::select! {
             biased;
@@ -401,11 +460,11 @@ impl ServerState {
 
     fn lag_limits(&self, is_overflow: bool) -> LagLimits {
         const NEVER: Duration = Duration::from_secs(365 * 86_400);
-        let uniform = |lag| LagLimits { first_request: lag, active: lag, idle: lag };
+
         let first_request = self.limits.first_byte_timeout;
         match &self.limits.public_port {
-            None => uniform(NEVER),
-            Some(_) if is_overflow => uniform(OVERFLOW_MAX_LAG),
+            None => LagLimits::uniform(NEVER),
+            Some(_) if is_overflow => LagLimits::uniform(OVERFLOW_MAX_LAG),
             Some(port) => LagLimits { first_request, active: port.max_lag, idle: self.limits.idle_timeout },
         }
     }
@@ -426,6 +485,7 @@ impl ServerState {
         if !matches!(first_read, Some(Ok(Ok(1)))) {
             return;
         }
+
         match &self.tls {
             None => self.serve_http(stream, permit, peer, router).await,
             Some(tls) => Box::pin(self.serve_tls(tls, stream, first_byte[0], permit, peer, router)).await,
@@ -452,6 +512,7 @@ impl ServerState {
                 return;
             }
         };
+
         // The client may also stall after the handshake.
         let first_read = tokio::time::timeout(self.limits.first_byte_timeout, stream.fill_buf());
         if matches!(self.until_shutdown(first_read).await, Some(Ok(Ok(bytes))) if !bytes.is_empty()) {
@@ -473,11 +534,13 @@ impl ServerState {
         let service = hyper::service::service_fn(|request: hyper::Request<hyper::body::Incoming>| {
             self.clone().serve_request(router.clone(), request, Exchange::start(peer), is_overflow)
         });
+
         let use_large_windows = self.open_connections.get() <= MAX_LARGE_WINDOW_CONNECTIONS;
         let builder = if use_large_windows { &self.large_window_builder } else { &self.small_window_builder };
         let stream = TokioIo::new(Socket::new(stream, permit));
         let connection = builder.serve_connection_with_upgrades(stream, service);
         let mut connection = pin!(connection);
+
         let result = tokio::select! {
             biased;
             result = connection.as_mut() => result,
@@ -508,27 +571,38 @@ impl ServerState {
         if let Some(address) = exchange.peer().address() {
             request.extensions_mut().insert(address);
         }
+
         let is_priority = self.is_priority(request.uri().path());
         let header_bytes = estimate_request_bytes(&request);
         let mut response = match self.admit(is_priority, is_overflow, header_bytes).await {
             Ok(_admission) => call_router(router, self.panics.clone(), request).await?,
-            Err(rejection) => rejection,
+            Err(overload) => self.reject(overload),
         };
+
         // Most HTTP/1 clients read the response only after sending the whole body, and the connection cannot be
         // reused before that. A client that awaits `100 Continue` need not send it at all.
         let is_body_read = exchange.discard_unread_body(!is_overflow && !awaits_continue).await;
         if is_overflow || !is_body_read {
             response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
         }
-        let Some(response_budget) = self.response_budget.as_ref().filter(|_| !is_priority) else {
+
+        if is_priority {
             return Ok(exchange.wrap_response(response, None));
+        }
+        Ok(self.charge_response(response, &exchange).await)
+    }
+
+    /// Reserves memory for `response` until the client has read it, or replaces it with a rejection.
+    async fn charge_response(&self, response: Response, exchange: &Arc<Exchange>) -> Response {
+        let Some(budget) = &self.response_budget else {
+            return exchange.wrap_response(response, None);
         };
+
         let size = exchange::response_size(&response);
-        Ok(match response_budget.reserve(size, &exchange).await {
+        match budget.reserve(size, exchange).await {
             Ok(reservation) => exchange.wrap_response(response, reservation),
-            Err(BudgetExhausted) => exchange
-                .wrap_response(self.reject(1, "too many response bytes are buffered for slow clients"), None),
-        })
+            Err(BudgetExhausted) => exchange.wrap_response(self.reject(Overload::ResponseMemory), None),
+        }
     }
 
     /// Admission control. Acquires memory for the headers, and a regular permit if the request arrived on an
@@ -538,33 +612,43 @@ impl ServerState {
         is_priority: bool,
         is_overflow: bool,
         header_bytes: usize,
-    ) -> Result<(Option<OwnedSemaphorePermit>, Option<Reservation>), Response> {
-        let Some(header_budget) = self.header_budget.as_ref().filter(|_| !is_priority) else {
-            return Ok((None, None));
-        };
+    ) -> Result<Admission, Overload> {
+        if is_priority {
+            return Ok(Admission::default());
+        }
+        let Some(header_budget) = &self.header_budget else { return Ok(Admission::default()) };
+
         let permit = if is_overflow {
             let permit = tokio::time::timeout(ADMISSION_TIMEOUT, self.acquire_with_eviction()).await;
-            Some(permit.map_err(|_| self.reject(0, "too many active connections"))?)
+            Some(permit.map_err(|_| Overload::Connections)?)
         } else {
             None
         };
+
         let mut reservation = header_budget.empty_reservation();
         if !self.slow_clients.grow_with_eviction(&mut reservation, header_bytes, ADMISSION_TIMEOUT).await {
-            return Err(self.reject(2, "too many in-flight requests"));
+            return Err(Overload::HeaderMemory);
         }
-        Ok((permit, Some(reservation)))
+        Ok(Admission { _permit: permit, _header_memory: Some(reservation) })
     }
 
     fn is_priority(&self, path: &str) -> bool {
+        let Some(port) = &self.limits.public_port else { return false };
         // Match by suffix, because routes may be mounted under a prefix.
-        let paths = self.limits.public_port.as_ref().map_or(&[][..], |port| port.priority_paths);
-        paths.iter().any(|suffix| path.ends_with(suffix))
+        port.priority_paths.iter().any(|suffix| path.ends_with(suffix))
     }
 
-    /// Builds a 503 response that cites an element of [`PublicPortLimits::setting_names`]: 0 for connections,
-    /// 1 for response memory, 2 for header memory.
-    fn reject(&self, setting_index: usize, reason: &str) -> Response {
-        let setting = self.limits.public_port.as_ref().map_or("", |port| port.setting_names[setting_index]);
+    /// Builds a 503 response that cites the setting for the exhausted limit.
+    fn reject(&self, overload: Overload) -> Response {
+        let settings = self.limits.public_port.as_ref().map(|port| port.setting_names).unwrap_or_default();
+        let (reason, setting) = match overload {
+            Overload::Connections => ("too many active connections", settings.connections),
+            Overload::ResponseMemory => {
+                ("too many response bytes are buffered for slow clients", settings.response_bytes)
+            }
+            Overload::HeaderMemory => ("too many in-flight requests", settings.header_bytes),
+        };
+
         let text = format!("{reason}; try again (setting {setting})\n");
         (StatusCode::SERVICE_UNAVAILABLE, [(header::RETRY_AFTER, "1")], text).into_response()
     }
@@ -573,10 +657,15 @@ impl ServerState {
 /// Estimates the memory used by a request's headers and by the state needed to handle it.
 fn estimate_request_bytes(request: &Request) -> usize {
     const REQUEST_OVERHEAD_BYTES: usize = 4 << 10;
+    const HEADER_OVERHEAD_BYTES: usize = 64;
+
     let path = request.uri().path_and_query().map_or(0, |path| path.as_str().len());
-    // 64 bytes approximate the overhead of one entry in the header map.
-    let header = |(name, value): (&http::HeaderName, &HeaderValue)| name.as_str().len() + value.len() + 64;
-    REQUEST_OVERHEAD_BYTES + path + request.headers().iter().map(header).sum::<usize>()
+    let headers: usize = request
+        .headers()
+        .iter()
+        .map(|(name, value)| name.as_str().len() + value.len() + HEADER_OVERHEAD_BYTES)
+        .sum();
+    REQUEST_OVERHEAD_BYTES + path + headers
 }
 
 /// Calls the router and converts a panic into a 500 response, or the gRPC status `INTERNAL`.
@@ -584,6 +673,7 @@ async fn call_router(router: Router, panics: IntCounter, request: Request) -> Re
     let content_type = request.headers().get(header::CONTENT_TYPE);
     let is_grpc = content_type.is_some_and(|v| v.as_bytes().starts_with(b"application/grpc"));
     let parent = remote_parent(request.headers());
+
     let mut future = pin!(router.oneshot(request));
     let caught = poll_fn(|cx| {
         // Spans created while polling continue the caller's trace.
@@ -595,6 +685,7 @@ async fn call_router(router: Router, panics: IntCounter, request: Request) -> Re
         }
     })
     .await;
+
     caught.unwrap_or_else(|| {
         panics.inc();
         Ok(panic_response(is_grpc))
@@ -603,13 +694,16 @@ async fn call_router(router: Router, panics: IntCounter, request: Request) -> Re
 
 fn panic_response(is_grpc: bool) -> Response {
     const MESSAGE: &str = "internal error: request handler panicked; see the server log for details";
+    const GRPC_STATUS_INTERNAL: &str = "13";
+
     if !is_grpc {
         return (StatusCode::INTERNAL_SERVER_ERROR, MESSAGE).into_response();
     }
+
     let mut response = Response::new(Body::empty());
     let headers = response.headers_mut();
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
-    headers.insert("grpc-status", HeaderValue::from_static("13"));
+    headers.insert("grpc-status", HeaderValue::from_static(GRPC_STATUS_INTERNAL));
     headers.insert("grpc-message", HeaderValue::from_static(MESSAGE));
     response
 }
@@ -631,6 +725,7 @@ fn connection_builder(limits: &ConnectionLimits, window_size: WindowSize) -> aut
         WindowSize::Small => (u16::MAX.into(), u16::MAX.into()),
     };
     let max_header_bytes = if is_public { MAX_PUBLIC_HEADER_BYTES } else { crate::grpc::MAX_HEADER_BYTES };
+
     let mut builder = auto::Builder::new(TokioExecutor::new());
     builder.http1().timer(TokioTimer::new()).header_read_timeout(limits.idle_timeout);
     if is_public {
@@ -655,6 +750,7 @@ async fn listen(host: &str, port: u16) -> io::Result<TcpListener> {
         crate::blocking(move || (host.as_str(), port).to_socket_addrs().map(Iterator::collect))
             .await
             .map_err(io::Error::other)??;
+
     let mut last_error = io::Error::new(io::ErrorKind::AddrNotAvailable, "host resolved to no addresses");
     for address in addresses {
         match TcpListener::bind(address).await {
@@ -807,7 +903,11 @@ mod tests {
             slow_readers: SlowClients::default(),
             max_inflight_header_bytes: 1 << 20,
             priority_paths: &["/ready"],
-            setting_names: ["connections", "responses", "headers"],
+            setting_names: SettingNames {
+                connections: "connections",
+                response_bytes: "responses",
+                header_bytes: "headers",
+            },
         };
         ConnectionLimits { max_connections, public_port: Some(port), ..ConnectionLimits::default() }
     }

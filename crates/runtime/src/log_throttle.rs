@@ -23,11 +23,12 @@ impl LogThrottle {
     pub fn record(&self) -> Option<u64> {
         let mut state = self.0.lock();
         state.unlogged += 1;
-        let is_due = state.last_logged.is_none_or(|at| at.elapsed() >= LOG_INTERVAL);
-        is_due.then(|| {
-            state.last_logged = Some(Instant::now());
-            std::mem::take(&mut state.unlogged)
-        })
+        if state.last_logged.is_some_and(|at| at.elapsed() < LOG_INTERVAL) {
+            return None;
+        }
+
+        state.last_logged = Some(Instant::now());
+        Some(std::mem::take(&mut state.unlogged))
     }
 }
 

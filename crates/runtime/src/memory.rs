@@ -84,6 +84,7 @@ impl Reservation {
         let missing = permits_for(bytes).saturating_sub(self.permits);
         let Ok(count) = u32::try_from(missing) else { return false };
         let Ok(permit) = self.budget.0.semaphore.try_acquire_many(count) else { return false };
+
         permit.forget();
         self.permits += missing;
         self.bytes = self.bytes.max(bytes);
@@ -99,6 +100,7 @@ impl Reservation {
         if permits_for(bytes) > self.budget.0.total_permits {
             return false;
         }
+
         let missing = permits_for(bytes).saturating_sub(self.permits);
         if tokio::time::timeout(timeout, self.acquire(missing)).await.is_err() {
             return false;

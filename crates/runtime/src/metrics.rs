@@ -14,6 +14,7 @@ use crate::clock::{Clock as _, SystemClock};
 /// Fails if the metrics are already registered.
 pub fn register(registry: &Registry, build: &BuildInfo) -> prometheus::Result<()> {
     register_process(registry)?;
+
     let info = IntGaugeVec::new(
         Opts::new("loki_build_info", "Build information in labels; the value is always 1."),
         &["version", "revision", "branch", "builddate", "product"],
@@ -45,6 +46,12 @@ pub struct BuildInfo {
 
 /// `USER_HZ`, the unit of CPU times in `/proc`. Always 100 since Linux 2.6, regardless of the tick rate.
 const TICKS_PER_SECOND: f64 = 100.0;
+
+// Fields of `/proc/<pid>/stat`, numbered as in `proc(5)`.
+const STATE_FIELD: usize = 3;
+const USER_TIME_FIELD: usize = 14;
+const SYSTEM_TIME_FIELD: usize = 15;
+const START_TIME_FIELD: usize = 22;
 
 struct ProcessCollector {
     cpu_seconds: Counter,
@@ -78,15 +85,20 @@ impl ProcessCollector {
                 "Start time of the process in seconds since the Unix epoch.",
             )?,
         };
-        collector.start_seconds.set(start_time().unwrap_or_else(|| (SystemClock.now() as f64 / 1e9).floor()));
+
+        let started = start_time().unwrap_or_else(|| (SystemClock.now() as f64 / 1e9).floor());
+        collector.start_seconds.set(started);
         Ok(collector)
     }
 
     /// Updates the metrics. An unreadable value is left unchanged, so that a scrape never fails.
     fn refresh(&self) {
-        if let Some(seconds) = fs::read_to_string("/proc/self/stat").ok().as_deref().and_then(cpu_seconds) {
+        if let Ok(stat) = fs::read_to_string("/proc/self/stat")
+            && let Some(seconds) = cpu_seconds(&stat)
+        {
             self.cpu_seconds.inc_by((seconds - self.cpu_seconds.get()).max(0.0));
         }
+
         if let Ok(status) = fs::read_to_string("/proc/self/status") {
             for (gauge, key, scale) in [
                 (&self.resident_bytes, "VmRSS:", 1024),
@@ -99,13 +111,13 @@ impl ProcessCollector {
                 }
             }
         }
+
         if let Ok(fds) = fs::read_dir("/proc/self/fd") {
             // Exclude the descriptor that `read_dir` itself holds.
             self.open_fds.set(fds.count() as i64 - 1);
         }
-        if let Some(max) = fs::read_to_string("/proc/self/limits")
-            .ok()
-            .and_then(|l| parse_keyed_number(&l, "Max open files"))
+        if let Ok(limits) = fs::read_to_string("/proc/self/limits")
+            && let Some(max) = parse_keyed_number(&limits, "Max open files")
         {
             self.max_fds.set(max);
         }
@@ -142,24 +154,23 @@ fn parse_keyed_number(text: &str, key: &str) -> Option<i64> {
     rest.split_whitespace().next()?.parse().ok()
 }
 
-/// Returns the fields of `/proc/<pid>/stat` after the command name, starting with the state. The name may
-/// contain spaces and parentheses.
-fn stat_fields(stat: &str) -> Option<Vec<&str>> {
-    Some(stat.rsplit_once(')')?.1.split_whitespace().collect())
+/// Parses the field of `/proc/<pid>/stat` with the given number, which must follow the command name.
+fn stat_field(stat: &str, number: usize) -> Option<f64> {
+    // The name may contain spaces and parentheses. The state is the first field after it.
+    let (_, fields) = stat.rsplit_once(')')?;
+    fields.split_whitespace().nth(number - STATE_FIELD)?.parse().ok()
 }
 
-/// Sums `utime` and `stime`, fields 14 and 15 in `proc(5)`. [`stat_fields`] starts at field 3.
 fn cpu_seconds(stat: &str) -> Option<f64> {
-    let fields = stat_fields(stat)?;
-    let user: f64 = fields.get(11)?.parse().ok()?;
-    let system: f64 = fields.get(12)?.parse().ok()?;
+    let user = stat_field(stat, USER_TIME_FIELD)?;
+    let system = stat_field(stat, SYSTEM_TIME_FIELD)?;
     Some((user + system) / TICKS_PER_SECOND)
 }
 
-/// Returns the process start time in Unix seconds: the boot time plus `starttime`, field 22 in `proc(5)`.
+/// Returns the process start time in Unix seconds.
 fn start_time() -> Option<f64> {
     let stat = fs::read_to_string("/proc/self/stat").ok()?;
-    let since_boot: f64 = stat_fields(&stat)?.get(19)?.parse().ok()?;
+    let since_boot = stat_field(&stat, START_TIME_FIELD)?;
     let boot = parse_keyed_number(&fs::read_to_string("/proc/stat").ok()?, "btime ")?;
     Some(boot as f64 + since_boot / TICKS_PER_SECOND)
 }

@@ -88,6 +88,7 @@ impl WorkPool {
     ) -> Result<(T, f64)> {
         let permit = self.queue.acquire(tenant, self.concurrency).await?;
         let waited = permit.waited();
+
         let cancellation = Cancellation::default();
         let guard = CancelOnDrop(cancellation.clone());
         let span = tracing::Span::current();
@@ -97,6 +98,7 @@ impl WorkPool {
         })
         .await;
         drop(guard);
+
         match outcome {
             Ok(result) => result.map(|result| (result, waited.as_secs_f64())),
             Err(e) if e.is_panic() => {

@@ -8,6 +8,8 @@ use parking_lot::{Mutex, RwLock};
 
 use crate::Tasks;
 
+const MIN_POLL_INTERVAL: Duration = Duration::from_millis(5);
+
 /// A set of files and the logic that builds a value from them.
 pub trait FileSource: Send + Sync + 'static {
     /// The contents of the files.
@@ -94,29 +96,30 @@ impl<S: FileSource> FileWatcher<S> {
     pub fn watch(self: Arc<Self>, tasks: &Tasks, period: Duration) {
         let mut last_error = String::new();
         let name = format!("reload {}", self.source.setting());
-        tasks.spawn_every(name, (period / 2).max(Duration::from_millis(5)), move || {
-            let setting = self.source.setting();
-            match self.poll() {
-                Ok(None) => last_error.clear(),
-                Ok(Some(value)) => {
-                    last_error.clear();
-                    tracing::info!(setting, now = self.source.summary(&value), "reloaded changed files");
-                }
-                Err(error) => {
-                    let error = error.to_string();
-                    // Log each error once, not on every poll.
-                    if error != last_error {
-                        tracing::error!(
-                            error,
-                            setting,
-                            "failed to reload files, keeping the last valid version"
-                        );
-                        last_error = error;
-                    }
-                }
-            }
+        let interval = (period / 2).max(MIN_POLL_INTERVAL);
+        tasks.spawn_every(name, interval, move || {
+            self.poll_and_log(&mut last_error);
             std::future::ready(())
         });
+    }
+
+    /// Polls the files and logs the outcome. An error is logged once, not on every poll.
+    fn poll_and_log(&self, last_error: &mut String) {
+        let setting = self.source.setting();
+        match self.poll() {
+            Ok(None) => last_error.clear(),
+            Ok(Some(value)) => {
+                last_error.clear();
+                tracing::info!(setting, now = self.source.summary(&value), "reloaded changed files");
+            }
+            Err(error) => {
+                let error = error.to_string();
+                if error != *last_error {
+                    tracing::error!(error, setting, "failed to reload files, keeping the last valid version");
+                    *last_error = error;
+                }
+            }
+        }
     }
 
     /// Polls the files once. Returns the new value if they changed and have been stable for two polls.
@@ -132,6 +135,7 @@ impl<S: FileSource> FileWatcher<S> {
     fn reload_if_changed(&self) -> Result<Option<Arc<S::Value>>, S::Error> {
         let mut state = self.state.lock();
         let previous = state.pending.take();
+
         let files = self.source.read()?;
         if files == state.applied {
             return Ok(None);
@@ -140,6 +144,7 @@ impl<S: FileSource> FileWatcher<S> {
             state.pending = Some(files);
             return Ok(None);
         }
+
         let value = match self.source.build(&files) {
             Ok(value) => Arc::new(value),
             Err(error) => {
@@ -147,6 +152,7 @@ impl<S: FileSource> FileWatcher<S> {
                 return Err(error);
             }
         };
+
         state.applied = files;
         *self.value.write() = value.clone();
         Ok(Some(value))

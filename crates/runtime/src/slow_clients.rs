@@ -76,6 +76,7 @@ impl SlowClients {
     pub fn track(&self, eviction: CancellationToken) -> Transfer {
         let progress = Progress { deadline: Instant::now() + MAX_CREDIT, paused_at: None };
         let state = Arc::new(TransferState { progress: Mutex::new(progress), eviction });
+
         let mut registry = self.0.lock();
         let id = registry.next_id;
         registry.next_id += 1;
@@ -89,13 +90,10 @@ impl SlowClients {
         let registry = self.0.lock();
         let candidates = registry.transfers.values().filter(|state| !state.eviction.is_cancelled());
         let lagging = candidates.filter_map(|state| Some((state.progress.lock().lag(now)?, state)));
-        match lagging.max_by_key(|(lag, _)| *lag) {
-            Some((_, state)) => {
-                state.eviction.cancel();
-                true
-            }
-            None => false,
-        }
+        let Some((_, slowest)) = lagging.max_by_key(|(lag, _)| *lag) else { return false };
+
+        slowest.eviction.cancel();
+        true
     }
 
     /// Grows `reservation` to `bytes`, evicting lagging clients until the memory is available. Returns
@@ -109,6 +107,7 @@ impl SlowClients {
         if reservation.try_grow_to(bytes) {
             return true;
         }
+
         let mut ticker = interval(EVICTION_INTERVAL);
         ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut grown = std::pin::pin!(reservation.grow_to(bytes, timeout));
@@ -158,11 +157,13 @@ impl Transfer {
     /// every five seconds.
     pub async fn disconnected(&self, max_lag: impl Fn() -> Duration) -> DisconnectReason {
         loop {
-            let (now, progress) = (Instant::now(), *self.state.progress.lock());
+            let now = Instant::now();
+            let progress = *self.state.progress.lock();
             let max_lag = max_lag();
             if progress.lag(now).is_some_and(|lag| lag >= max_lag) {
                 return DisconnectReason::TimedOut;
             }
+
             let wake_at = if progress.paused_at.is_some() {
                 now + RECHECK_INTERVAL
             } else {
@@ -186,8 +187,10 @@ impl Drop for Transfer {
 impl Progress {
     /// Returns how far the client is behind, or `None` if it is on time or paused.
     fn lag(&self, now: Instant) -> Option<Duration> {
-        let lag = now.checked_duration_since(self.deadline).filter(|lag| !lag.is_zero());
-        lag.filter(|_| self.paused_at.is_none())
+        if self.paused_at.is_some() || now <= self.deadline {
+            return None;
+        }
+        Some(now - self.deadline)
     }
 }
 

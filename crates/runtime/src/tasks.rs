@@ -11,6 +11,9 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, MissedTickBehavior};
 use tokio_util::sync::CancellationToken;
 
+/// Even past the shutdown deadline, each task gets this long to observe its cancellation.
+const MIN_STOP_TIMEOUT: Duration = Duration::from_millis(100);
+
 /// Owns background tasks. On shutdown it cancels and joins them in reverse spawn order.
 ///
 /// Clones share the same tasks. A panic is logged with the task's name and does not affect other tasks.
@@ -37,6 +40,16 @@ struct Task {
     handle: Option<JoinHandle<()>>,
 }
 
+impl RunningTasks {
+    /// Adds a task and returns its ID.
+    fn register(&mut self, task: Task) -> u64 {
+        let id = self.next_id;
+        self.next_id += 1;
+        self.tasks.insert(id, task);
+        id
+    }
+}
+
 impl Tasks {
     /// Creates an empty task set.
     pub fn new() -> Self {
@@ -58,13 +71,11 @@ impl Tasks {
             tracing::debug!(task = %name, "shutting down, task not started");
             return;
         }
+
         let future = task(token.clone());
-        let mut running = self.0.running.lock();
-        let id = running.next_id;
-        running.next_id += 1;
-        running.tasks.insert(id, Task { name: name.clone(), token, handle: None });
-        drop(running);
+        let id = self.0.running.lock().register(Task { name: name.clone(), token, handle: None });
         let guard = TaskGuard { tasks: self.clone(), id, name };
+
         #[expect(clippy::disallowed_methods, reason = "this is the wrapper that other code must use")]
         let handle = tokio::spawn(async move {
             let _guard = guard;
@@ -120,14 +131,15 @@ impl Tasks {
             let Some((_, mut task)) = self.0.running.lock().tasks.pop_last() else { break };
             task.token.cancel();
             let Some(mut handle) = task.handle.take() else { continue };
-            // Even past the deadline, give each task a moment to observe its cancellation.
-            let until = deadline.max(Instant::now() + Duration::from_millis(100));
+
+            let until = deadline.max(Instant::now() + MIN_STOP_TIMEOUT);
             if tokio::time::timeout_at(until, &mut handle).await.is_err() {
                 handle.abort();
                 tracing::warn!(task = %task.name, ?timeout, "task did not stop in time, aborted it");
                 aborted.push(task.name.into_owned());
             }
         }
+
         self.0.token.cancel();
         aborted
     }

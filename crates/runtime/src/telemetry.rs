@@ -80,6 +80,7 @@ impl Telemetry {
             )
             .map_err(|e| Error::AlreadyInitialized(e.to_string()))?;
         let tracer_provider = otlp::provider(tracing)?;
+
         let lines = line::LineLayer::new(log.format, line::stderr(), &messages).with_filter(level.filter());
         tracing_subscriber::registry()
             .with(tracer_provider.as_ref().map(otlp::layer))
@@ -87,6 +88,7 @@ impl Telemetry {
             .try_init()
             .map_err(|e| Error::AlreadyInitialized(e.to_string()))?;
         install_panic_hook();
+
         Ok(Self { level, tracer_provider })
     }
 

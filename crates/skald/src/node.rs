@@ -30,7 +30,7 @@ use skald_auth::{Auth, MetricsOpen};
 use skald_cluster::PeerTokens;
 use skald_rpc::grpc::Services;
 use skald_rpc::memory::QueryMemory;
-use skald_runtime::http::{ConnectionLimits, PublicPortLimits, Server, ServerMetrics};
+use skald_runtime::http::{ConnectionLimits, PublicPortLimits, Server, ServerMetrics, SettingNames};
 use skald_runtime::slow_clients::SlowClients;
 use skald_runtime::telemetry::{LogConfig, LogLevel, Telemetry};
 use skald_runtime::tls::{ClientTls, ServerTls};
@@ -288,11 +288,11 @@ impl Node {
                 slow_readers: slow_readers.clone(),
                 max_inflight_header_bytes: server.max_inflight_header_bytes,
                 priority_paths: &PRIORITY_PATHS,
-                setting_names: [
-                    "server.http_listen_conn_limit",
-                    "server.max_response_bytes",
-                    "server.max_inflight_header_bytes",
-                ],
+                setting_names: SettingNames {
+                    connections: "server.http_listen_conn_limit",
+                    response_bytes: "server.max_response_bytes",
+                    header_bytes: "server.max_inflight_header_bytes",
+                },
             }),
             ..ConnectionLimits::default()
         };

@@ -55,6 +55,13 @@ pub(super) struct LagLimits {
     pub(super) idle: Duration,
 }
 
+impl LagLimits {
+    /// Applies the same limit to all phases.
+    pub(super) fn uniform(lag: Duration) -> Self {
+        Self { first_request: lag, active: lag, idle: lag }
+    }
+}
+
 /// The client of a connection.
 #[derive(Debug)]
 pub(super) struct Peer {
@@ -87,21 +94,26 @@ impl Peer {
 
     /// Waits until the connection must be closed, because the client timed out or was evicted.
     pub(super) async fn disconnected(&self, limits: LagLimits) -> DisconnectReason {
-        let max_lag = || match *self.requests.lock() {
-            RequestState { has_started: false, .. } => limits.first_request,
-            RequestState { inflight: 0, .. } => limits.idle,
-            _ => limits.active,
-        };
         let reason = tokio::select! {
             biased;
             () = self.abort.cancelled() => return DisconnectReason::Evicted,
-            reason = self.transfer.disconnected(max_lag) => reason,
+            reason = self.transfer.disconnected(|| self.max_lag(limits)) => reason,
         };
+
         // A request may have arrived just before the eviction or timeout. Let it finish.
         while self.has_active_request() {
             sleep(DRAIN_POLL_INTERVAL).await;
         }
         reason
+    }
+
+    /// Returns the limit for the current phase of the connection.
+    fn max_lag(&self, limits: LagLimits) -> Duration {
+        match *self.requests.lock() {
+            RequestState { has_started: false, .. } => limits.first_request,
+            RequestState { inflight: 0, .. } => limits.idle,
+            _ => limits.active,
+        }
     }
 
     /// Returns `true` while a request is in flight and the client is keeping up.
@@ -113,6 +125,7 @@ impl Peer {
         let mut requests = self.requests.lock();
         let before = *requests;
         update(&mut requests);
+
         if requests.inflight != before.inflight {
             self.transfer.reset(GRACE_PERIOD);
         }
@@ -175,6 +188,10 @@ impl Exchange {
     /// Reads what the handler left of the request body, if `may_wait`. Returns `false` if some of it remains.
     pub(super) async fn discard_unread_body(self: &Arc<Self>, may_wait: bool) -> bool {
         let Some(body) = self.unread_body.lock().take() else { return true };
+        if !may_wait {
+            return false;
+        }
+
         let mut body = self.wrap_request_body(body, false);
         let discard = async {
             while let Some(frame) = poll_fn(|context| Pin::new(&mut body).poll_frame(context)).await {
@@ -184,7 +201,7 @@ impl Exchange {
             }
             true
         };
-        may_wait && timeout(DISCARD_TIMEOUT, discard).await.unwrap_or(false)
+        timeout(DISCARD_TIMEOUT, discard).await.unwrap_or(false)
     }
 
     /// Wraps a response body to report the client's progress. `reservation` lives as long as the body.
@@ -201,9 +218,11 @@ impl Exchange {
 
 impl Drop for Exchange {
     fn drop(&mut self) {
-        let waiting = usize::from(*self.is_waiting_on_server.lock());
+        let was_waiting = *self.is_waiting_on_server.lock();
         self.peer.update_requests(|requests| {
-            requests.waiting_on_server -= waiting;
+            if was_waiting {
+                requests.waiting_on_server -= 1;
+            }
             requests.inflight -= 1;
         });
     }
@@ -308,6 +327,7 @@ impl HttpBody for RequestBody {
             Poll::Ready(None) => self.body = None,
             Poll::Ready(Some(Err(_))) | Poll::Pending => {}
         }
+
         // If no data is ready, the client has yet to send it. Otherwise it is the handler's turn.
         self.exchange.set_waiting_on_server(polled.is_ready());
         polled
@@ -353,19 +373,20 @@ impl HttpBody for ResponseBody {
         if !self.remaining.is_empty() {
             return Poll::Ready(Some(Ok(self.next_chunk())));
         }
+
         let polled = Pin::new(&mut self.body).poll_frame(context);
         // If no data is ready, the server has yet to produce it. Otherwise it is the client's turn to read.
         self.exchange.set_waiting_on_server(polled.is_pending());
-        match polled {
-            Poll::Ready(Some(Ok(frame))) => Poll::Ready(Some(Ok(match frame.into_data() {
-                Ok(data) => {
-                    self.remaining = data;
-                    self.next_chunk()
-                }
-                Err(trailers) => trailers,
-            }))),
-            other => other,
-        }
+        let Poll::Ready(Some(Ok(frame))) = polled else { return polled };
+
+        let frame = match frame.into_data() {
+            Ok(data) => {
+                self.remaining = data;
+                self.next_chunk()
+            }
+            Err(trailers) => trailers,
+        };
+        Poll::Ready(Some(Ok(frame)))
     }
 
     fn is_end_stream(&self) -> bool {

@@ -8,25 +8,32 @@ use prometheus::IntGauge;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::OwnedSemaphorePermit;
 
+/// The pool that a [`ConnectionPermit`] comes from.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum PermitKind {
+    Regular,
+    /// The server grants a few of these beyond its connection limit, so that it can still answer essential
+    /// requests such as readiness probes.
+    Overflow,
+}
+
 /// Counts one connection against the server's limit.
 #[derive(Debug)]
 pub(super) struct ConnectionPermit {
     _permit: OwnedSemaphorePermit,
-    is_overflow: bool,
+    kind: PermitKind,
     open_connections: IntGauge,
 }
 
 impl ConnectionPermit {
     /// Increments `open_connections` until the permit is dropped.
-    pub(super) fn new(permit: OwnedSemaphorePermit, is_overflow: bool, open_connections: IntGauge) -> Self {
+    pub(super) fn new(permit: OwnedSemaphorePermit, kind: PermitKind, open_connections: IntGauge) -> Self {
         open_connections.inc();
-        Self { _permit: permit, is_overflow, open_connections }
+        Self { _permit: permit, kind, open_connections }
     }
 
-    /// Returns `true` for an overflow permit. The server grants a few of these beyond its connection limit,
-    /// so that it can still answer essential requests such as readiness probes.
     pub(super) fn is_overflow(&self) -> bool {
-        self.is_overflow
+        self.kind == PermitKind::Overflow
     }
 }
 

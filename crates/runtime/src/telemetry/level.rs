@@ -58,7 +58,8 @@ impl LogLevel {
 
     /// Returns the name of the level.
     pub fn get(&self) -> &'static str {
-        LEVELS[self.index()].0
+        let (name, _) = LEVELS[self.index()];
+        name
     }
 
     /// Changes the level for the whole process.
@@ -80,16 +81,16 @@ impl LogLevel {
     }
 
     fn level(&self) -> Level {
-        LEVELS[self.index()].1
+        let (_, level) = LEVELS[self.index()];
+        level
     }
 }
 
 fn parse_level_index(name: &str) -> Result<u8, Error> {
-    LEVELS
-        .iter()
-        .position(|(n, _)| n.eq_ignore_ascii_case(name))
-        .map(|i| i as u8)
-        .ok_or_else(|| Error::InvalidLevel(name.to_owned()))
+    match LEVELS.iter().position(|(candidate, _)| candidate.eq_ignore_ascii_case(name)) {
+        Some(index) => Ok(index as u8),
+        None => Err(Error::InvalidLevel(name.to_owned())),
+    }
 }
 
 /// Filters events by level. Spans at `info` and above are always enabled, so that warnings keep their tenant.
@@ -101,9 +102,10 @@ impl LogFilter {
         if metadata.is_span() || metadata.target() == AUDIT_TARGET {
             return *metadata.level() <= level.max(Level::INFO);
         }
-        let cap = NOISY_TARGETS.iter().find(|(t, _)| metadata.target().starts_with(t)).map(|(_, l)| *l);
-        match cap {
-            Some(max_level) if level < Level::TRACE => *metadata.level() <= max_level.min(level.into()),
+
+        let noisy = NOISY_TARGETS.iter().find(|(prefix, _)| metadata.target().starts_with(prefix));
+        match noisy {
+            Some(&(_, cap)) if level < Level::TRACE => *metadata.level() <= cap.min(level.into()),
             _ => *metadata.level() <= level,
         }
     }

@@ -16,6 +16,8 @@ use tracing_subscriber::fmt::time::{FormatTime as _, SystemTime};
 use tracing_subscriber::layer::{Context, Layer};
 use tracing_subscriber::registry::LookupSpan;
 
+const LEVEL_NAMES: [&str; 5] = ["error", "warn", "info", "debug", "trace"];
+
 /// The log output format.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
@@ -41,8 +43,8 @@ pub(super) fn stderr() -> Sink {
 pub(super) struct LineLayer {
     format: Format,
     sink: Sink,
-    /// Lines written per level, from `error` to `trace`.
-    counters: [IntCounter; 5],
+    /// Lines written per level, in the order of [`LEVEL_NAMES`].
+    counters: [IntCounter; LEVEL_NAMES.len()],
     /// Used to look up trace IDs. Set when the layer is installed.
     dispatch: OnceLock<WeakDispatch>,
 }
@@ -70,8 +72,7 @@ struct EventFields {
 
 impl LineLayer {
     pub(super) fn new(format: Format, sink: Sink, messages: &IntCounterVec) -> Self {
-        let counters =
-            ["error", "warn", "info", "debug", "trace"].map(|level| messages.with_label_values(&[level]));
+        let counters = LEVEL_NAMES.map(|level| messages.with_label_values(&[level]));
         Self { format, sink, counters, dispatch: OnceLock::new() }
     }
 
@@ -110,46 +111,52 @@ where
     }
 
     fn on_event(&self, event: &Event<'_>, context: Context<'_, S>) {
-        let level = *event.metadata().level();
-        let (name, counter) = match level {
-            Level::ERROR => ("error", 0),
-            Level::WARN => ("warn", 1),
-            Level::INFO => ("info", 2),
-            Level::DEBUG => ("debug", 3),
-            Level::TRACE => ("trace", 4),
-        };
-        self.counters[counter].inc();
+        let level = level_index(*event.metadata().level());
+        self.counters[level].inc();
+
         let mut collected = EventFields::default();
         event.record(&mut collected);
 
         let mut line = Line::new(self.format);
-        let mut time = String::new();
-        let _ = SystemTime.format_time(&mut Writer::new(&mut time));
-        line.write_string("ts", &time);
-        line.write_string("level", name);
+        line.write_string("ts", &current_time());
+        line.write_string("level", LEVEL_NAMES[level]);
         line.write_quoted("msg", &collected.message);
         for (key, value) in &collected.fields {
             line.write_value(key, value);
         }
+
         let trace_id = context.event_span(event).and_then(|span| self.trace_id(&span.id()));
         if let Some(scope) = context.event_scope(event) {
             for span in scope.from_root() {
-                if let Some(SpanFields(fields)) = span.extensions().get() {
-                    // Omit empty fields. The exported trace ID overrides a `trace_id` field, because it is
-                    // the one that users search for.
-                    let is_hidden = |key: &str, value: &Value| {
-                        value.is_empty() || (trace_id.is_some() && key == "trace_id")
-                    };
-                    let visible = fields.iter().filter(|(key, value)| !is_hidden(key, value));
-                    visible.for_each(|(key, value)| line.write_value(key, value));
+                if let Some(fields) = span.extensions().get() {
+                    line.write_span_fields(fields, trace_id.as_deref());
                 }
             }
         }
         if let Some(trace_id) = trace_id {
             line.write_string("trace_id", &trace_id);
         }
+
         (self.sink)(&line.finish());
     }
+}
+
+/// Returns the position of `level` in [`LEVEL_NAMES`].
+fn level_index(level: Level) -> usize {
+    match level {
+        Level::ERROR => 0,
+        Level::WARN => 1,
+        Level::INFO => 2,
+        Level::DEBUG => 3,
+        Level::TRACE => 4,
+    }
+}
+
+fn current_time() -> String {
+    let mut time = String::new();
+    // Writing to a `String` cannot fail.
+    let _ = SystemTime.format_time(&mut Writer::new(&mut time));
+    time
 }
 
 impl Visit for EventFields {
@@ -160,6 +167,7 @@ impl Visit for EventFields {
             self.fields.push((field.name(), Value::String(format!("{value:?}"))));
         }
     }
+
     fn record_str(&mut self, field: &Field, value: &str) {
         if field.name() == "message" {
             self.message.push_str(value);
@@ -167,6 +175,7 @@ impl Visit for EventFields {
             self.fields.push((field.name(), Value::String(value.to_owned())));
         }
     }
+
     fn record_error(&mut self, field: &Field, value: &(dyn std::error::Error + 'static)) {
         let mut text = value.to_string();
         let mut source = value.source();
@@ -176,20 +185,24 @@ impl Visit for EventFields {
         }
         self.fields.push((field.name(), Value::String(text)));
     }
+
     fn record_i64(&mut self, field: &Field, value: i64) {
         self.fields.push((field.name(), Value::Literal(value.to_string())));
     }
+
     fn record_u64(&mut self, field: &Field, value: u64) {
         self.fields.push((field.name(), Value::Literal(value.to_string())));
     }
+
     fn record_bool(&mut self, field: &Field, value: bool) {
         self.fields.push((field.name(), Value::Literal(value.to_string())));
     }
+
     fn record_f64(&mut self, field: &Field, value: f64) {
         // JSON cannot represent infinity or NaN as numbers.
         let text = value.to_string();
-        self.fields
-            .push((field.name(), if value.is_finite() { Value::Literal(text) } else { Value::String(text) }));
+        let value = if value.is_finite() { Value::Literal(text) } else { Value::String(text) };
+        self.fields.push((field.name(), value));
     }
 }
 
@@ -202,6 +215,17 @@ struct Line {
 impl Line {
     fn new(format: Format) -> Self {
         Self { format, out: String::with_capacity(256) }
+    }
+
+    /// Writes the fields that are not empty. The exported trace ID overrides a `trace_id` field, because it is
+    /// the one that users search for.
+    fn write_span_fields(&mut self, fields: &SpanFields, exported_trace_id: Option<&str>) {
+        for (key, value) in &fields.0 {
+            let is_overridden = exported_trace_id.is_some() && *key == "trace_id";
+            if !value.is_empty() && !is_overridden {
+                self.write_value(key, value);
+            }
+        }
     }
 
     fn write_key(&mut self, key: &str) {

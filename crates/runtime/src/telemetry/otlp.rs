@@ -15,6 +15,9 @@ use tracing_subscriber::registry::LookupSpan;
 
 use super::Error;
 
+/// The environment variables that name the endpoint, in order of precedence.
+const ENDPOINT_VARIABLES: [&str; 2] = ["OTEL_EXPORTER_OTLP_TRACES_ENDPOINT", "OTEL_EXPORTER_OTLP_ENDPOINT"];
+
 /// The `tracing` configuration section.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
@@ -41,16 +44,15 @@ impl TracingConfig {
         if !self.enabled {
             return None;
         }
-        let from_environment = || {
-            ["OTEL_EXPORTER_OTLP_TRACES_ENDPOINT", "OTEL_EXPORTER_OTLP_ENDPOINT"]
-                .into_iter()
-                .find_map(|name| std::env::var(name).ok().filter(|v| !v.is_empty()))
-        };
-        if self.endpoint.is_empty() {
-            from_environment().map(SecretUrl::new)
-        } else {
-            Some(self.endpoint.clone())
+        if !self.endpoint.is_empty() {
+            return Some(self.endpoint.clone());
         }
+
+        ENDPOINT_VARIABLES
+            .into_iter()
+            .filter_map(|name| std::env::var(name).ok())
+            .find(|value| !value.is_empty())
+            .map(SecretUrl::new)
     }
 }
 
@@ -61,20 +63,21 @@ pub(super) fn provider(config: &TracingConfig) -> Result<Option<SdkTracerProvide
             let reason = e.to_string().replace(endpoint.expose(), &endpoint.to_string());
             Error::Otlp { endpoint, reason }
         })?;
+
     #[expect(clippy::disallowed_methods, reason = "standard OpenTelemetry environment variable")]
     let name = std::env::var("OTEL_SERVICE_NAME").unwrap_or_else(|_| "skald".into());
     let resource = Resource::builder()
         .with_service_name(name)
         .with_attribute(KeyValue::new("service.version", env!("CARGO_PKG_VERSION")))
         .build();
+
     let sampler = Sampler::ParentBased(Box::new(Sampler::TraceIdRatioBased(config.sample_ratio)));
-    Ok(Some(
-        SdkTracerProvider::builder()
-            .with_batch_exporter(exporter)
-            .with_resource(resource)
-            .with_sampler(sampler)
-            .build(),
-    ))
+    let provider = SdkTracerProvider::builder()
+        .with_batch_exporter(exporter)
+        .with_resource(resource)
+        .with_sampler(sampler)
+        .build();
+    Ok(Some(provider))
 }
 
 /// Creates the layer that exports spans from Skald's crates. Library spans are excluded, including those of
@@ -83,8 +86,11 @@ pub(super) fn layer<S>(provider: &SdkTracerProvider) -> impl Layer<S>
 where
     S: Subscriber + for<'a> LookupSpan<'a>,
 {
-    let is_skald_span = |m: &Metadata<'_>| m.target().starts_with("skald") && *m.level() <= LevelFilter::INFO;
     tracing_opentelemetry::layer().with_tracer(provider.tracer("skald")).with_filter(filter_fn(is_skald_span))
+}
+
+fn is_skald_span(metadata: &Metadata<'_>) -> bool {
+    metadata.target().starts_with("skald") && *metadata.level() <= LevelFilter::INFO
 }
 
 #[cfg(test)]

@@ -8,6 +8,12 @@ use tracing_opentelemetry::OpenTelemetrySpanExt as _;
 /// The HTTP header and gRPC metadata key that identifies the caller's span.
 pub const TRACEPARENT: &str = "traceparent";
 
+// Widths of the header's fields, in hex digits.
+const VERSION_DIGITS: usize = 2;
+const TRACE_ID_DIGITS: usize = 32;
+const SPAN_ID_DIGITS: usize = 16;
+const FLAGS_DIGITS: usize = 2;
+
 /// Returns the `traceparent` value for the current span, or `None` if it is not part of an exported trace.
 pub fn current_traceparent() -> Option<String> {
     let context = tracing::Span::current().context();
@@ -25,13 +31,15 @@ pub(crate) fn remote_parent(headers: &HeaderMap) -> Option<Context> {
     let trace = parts.next()?;
     let span = parts.next()?;
     let flags = parts.next()?;
+
     // The specification forbids version `ff`, and allows extra fields only in versions after `00`.
-    if version.len() != 2 || version == "ff" || (version == "00" && parts.next().is_some()) {
+    if version.len() != VERSION_DIGITS || version == "ff" || (version == "00" && parts.next().is_some()) {
         return None;
     }
-    if (trace.len(), span.len(), flags.len()) != (32, 16, 2) {
+    if trace.len() != TRACE_ID_DIGITS || span.len() != SPAN_ID_DIGITS || flags.len() != FLAGS_DIGITS {
         return None;
     }
+
     let flags = TraceFlags::new(u8::from_str_radix(flags, 16).ok()?) & TraceFlags::SAMPLED;
     let trace = TraceId::from_hex(trace).ok()?;
     let span = SpanId::from_hex(span).ok()?;

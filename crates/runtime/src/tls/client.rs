@@ -1,7 +1,7 @@
 //! TLS for outgoing connections.
 
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -51,13 +51,13 @@ impl ClientTlsConfig {
             return Ok(());
         }
         self.server_name(section)?;
-        let certificate = &self.tls_cert_path;
-        let key = &self.tls_key_path;
-        let missing = match (certificate.as_os_str().is_empty(), key.as_os_str().is_empty()) {
-            (true, false) => "tls_cert_path",
-            (false, true) => "tls_key_path",
-            _ => return Ok(()),
-        };
+
+        let has_certificate = !self.tls_cert_path.as_os_str().is_empty();
+        let has_key = !self.tls_key_path.as_os_str().is_empty();
+        if has_certificate == has_key {
+            return Ok(());
+        }
+        let missing = if has_key { "tls_cert_path" } else { "tls_key_path" };
         Err(TlsError(format!("{section}.{missing} is not set; certificate and key must be set together")))
     }
 
@@ -66,10 +66,11 @@ impl ClientTlsConfig {
         if name.is_empty() {
             return Ok(None);
         }
-        let parsed = ServerName::try_from(name.clone());
-        parsed
-            .map(Some)
-            .map_err(|_| TlsError(format!("{section}.tls_server_name: invalid server name {name:?}")))
+
+        match ServerName::try_from(name.clone()) {
+            Ok(parsed) => Ok(Some(parsed)),
+            Err(_) => Err(TlsError(format!("{section}.tls_server_name: invalid server name {name:?}"))),
+        }
     }
 }
 
@@ -96,6 +97,7 @@ impl ClientTls {
         if !config.tls_enabled {
             return Ok(None);
         }
+
         let server_name = config.server_name(section)?;
         let watcher = Arc::new(FileWatcher::load(ClientTlsSource { section, config: config.clone() })?);
         Ok(Some(Self { watcher, server_name }))
@@ -127,11 +129,32 @@ struct ClientTlsSource {
     config: ClientTlsConfig,
 }
 
+impl ClientTlsSource {
+    /// Reads the file that the setting `key` names, unless it is unset.
+    fn read_if_set(&self, key: &str, file: &Path) -> Result<Option<Pem>, TlsError> {
+        if file.as_os_str().is_empty() {
+            return Ok(None);
+        }
+        Pem::read(&format!("{}.{key}", self.section), file).map(Some)
+    }
+
+    fn trust(&self, ca: Option<&Pem>) -> Result<Trust, TlsError> {
+        if self.config.tls_insecure_skip_verify {
+            return Ok(Trust::SkipVerification);
+        }
+        let Some(ca) = ca else { return Ok(Trust::SignedBy(system_roots())) };
+
+        let mut roots = RootCertStore::empty();
+        ca.add_to(&mut roots)?;
+        Ok(Trust::SignedBy(roots))
+    }
+}
+
 #[derive(PartialEq)]
 struct PemFiles {
     ca: Option<Pem>,
-    /// The client certificate and its private key.
-    identity: Option<(Pem, Pem)>,
+    certificate: Option<Pem>,
+    key: Option<Pem>,
 }
 
 impl FileSource for ClientTlsSource {
@@ -148,30 +171,21 @@ impl FileSource for ClientTlsSource {
     }
 
     fn read(&self) -> Result<PemFiles, TlsError> {
-        let read = |key: &str, file: &PathBuf| {
-            if file.as_os_str().is_empty() {
-                Ok(None)
-            } else {
-                Pem::read(&format!("{}.{key}", self.section), file).map(Some)
-            }
-        };
-        let certificate = read("tls_cert_path", &self.config.tls_cert_path)?;
-        let key = read("tls_key_path", &self.config.tls_key_path)?;
-        Ok(PemFiles { ca: read("tls_ca_path", &self.config.tls_ca_path)?, identity: certificate.zip(key) })
+        Ok(PemFiles {
+            certificate: self.read_if_set("tls_cert_path", &self.config.tls_cert_path)?,
+            key: self.read_if_set("tls_key_path", &self.config.tls_key_path)?,
+            ca: self.read_if_set("tls_ca_path", &self.config.tls_ca_path)?,
+        })
     }
 
     fn build(&self, files: &PemFiles) -> Result<ClientConfig, TlsError> {
-        let trust = match &files.ca {
-            _ if self.config.tls_insecure_skip_verify => Trust::SkipVerification,
-            Some(ca) => {
-                let mut roots = RootCertStore::empty();
-                ca.add_to(&mut roots)?;
-                Trust::SignedBy(roots)
-            }
-            None => Trust::SignedBy(system_roots()),
+        let trust = self.trust(files.ca.as_ref())?;
+        let identity = match (&files.certificate, &files.key) {
+            (Some(certificate), Some(key)) => Some(Identity::new(certificate, key)?),
+            _ => None,
         };
-        let identity = files.identity.as_ref().map(|(certificate, key)| Identity::new(certificate, key));
-        let mut config = client_config(trust, identity.transpose()?)?;
+
+        let mut config = client_config(trust, identity)?;
         config.alpn_protocols = vec![b"h2".to_vec()];
         Ok(config)
     }
@@ -224,6 +238,7 @@ pub fn client_config_for_versions(
     let builder = ClientConfig::builder_with_provider(provider.clone())
         .with_protocol_versions(versions)
         .map_err(|e| TlsError(format!("no usable TLS version: {e}")))?;
+
     let builder = match trust {
         Trust::SkipVerification => {
             builder.dangerous().with_custom_certificate_verifier(Arc::new(NoVerifier(provider)))
@@ -238,6 +253,7 @@ pub fn client_config_for_versions(
                 .with_custom_certificate_verifier(Arc::new(FixedNameVerifier { name, verifier }))
         }
     };
+
     match identity {
         None => Ok(builder.with_no_client_auth()),
         Some(Identity { certificates, key }) => builder

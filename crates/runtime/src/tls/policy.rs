@@ -57,13 +57,15 @@ impl TlsPolicy {
         if requested.is_empty() {
             return Ok(default_provider);
         }
+
         let supported: Vec<String> = default_provider.cipher_suites.iter().map(go_name).collect();
-        if let Some(unknown) = requested.iter().find(|name| !supported.iter().any(|k| k == *name)) {
+        if let Some(unknown) = requested.iter().find(|name| !supported.iter().any(|suite| suite == *name)) {
             return Err(TlsError(format!(
                 "server.tls_cipher_suites: unsupported cipher suite {unknown:?}, expected one of: {}",
                 supported.join(", ")
             )));
         }
+
         let mut restricted = (*default_provider).clone();
         restricted
             .cipher_suites

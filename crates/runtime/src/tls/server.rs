@@ -1,6 +1,6 @@
 //! TLS for incoming connections.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -83,6 +83,7 @@ impl ServerTlsConfig {
         if !self.is_enabled() {
             return Ok(());
         }
+
         for (key, file) in [("cert_file", cert_file), ("key_file", key_file)] {
             if file.as_os_str().is_empty() {
                 return Err(TlsError(format!(
@@ -90,6 +91,7 @@ impl ServerTlsConfig {
                 )));
             }
         }
+
         let has_client_ca = !client_ca_file.as_os_str().is_empty();
         let reason = match client_auth_type {
             ClientAuth::RequestClientCert | ClientAuth::RequireAnyClientCert => {
@@ -126,6 +128,7 @@ impl ServerTls {
         if !config.is_enabled() {
             return Ok(None);
         }
+
         let source = ServerTlsSource { section, config: config.clone(), policy: policy.clone() };
         Ok(Some(Self(Arc::new(FileWatcher::load(source)?))))
     }
@@ -150,29 +153,43 @@ impl ServerTls {
         first_byte: u8,
     ) -> std::io::Result<TlsStream<TcpStream>> {
         if first_byte != HANDSHAKE_RECORD_TYPE {
-            // Closing a socket with unread data sends a TCP reset, which could discard the response.
-            let mut buffer = [0; 4096];
-            let read = stream.read(&mut buffer).await?;
-            let response = if buffer[..read].starts_with(HTTP2_PREFACE_PREFIX) {
-                PLAINTEXT_HTTP2_RESPONSE
-            } else {
-                PLAINTEXT_HTTP1_RESPONSE
-            };
-            stream.write_all(response).await?;
-            stream.shutdown().await?;
+            reject_plaintext(&mut stream).await?;
             return Err(std::io::Error::new(
                 std::io::ErrorKind::InvalidData,
                 "client did not start a TLS handshake",
             ));
         }
-        TlsAcceptor::from(self.0.current()).accept(stream).await
+        self.handshake(stream).await
     }
+}
+
+/// Tells a client that does not use TLS, in its own version of HTTP, that this port requires it.
+async fn reject_plaintext(stream: &mut TcpStream) -> std::io::Result<()> {
+    // Closing a socket with unread data sends a TCP reset, which could discard the response.
+    let mut buffer = [0; 4096];
+    let read = stream.read(&mut buffer).await?;
+
+    let is_http2 = buffer[..read].starts_with(HTTP2_PREFACE_PREFIX);
+    let response = if is_http2 { PLAINTEXT_HTTP2_RESPONSE } else { PLAINTEXT_HTTP1_RESPONSE };
+    stream.write_all(response).await?;
+    stream.shutdown().await
 }
 
 struct ServerTlsSource {
     section: &'static str,
     config: ServerTlsConfig,
     policy: TlsPolicy,
+}
+
+impl ServerTlsSource {
+    /// Reads the file that the setting `key` names.
+    fn read_pem(&self, key: &str, file: &Path) -> Result<Pem, TlsError> {
+        Pem::read(&format!("{}.{key}", self.section), file)
+    }
+
+    fn error(&self, reason: impl std::fmt::Display) -> TlsError {
+        TlsError(format!("{}: {reason}", self.section))
+    }
 }
 
 #[derive(PartialEq)]
@@ -197,26 +214,25 @@ impl FileSource for ServerTlsSource {
 
     fn read(&self) -> Result<PemFiles, TlsError> {
         let ServerTlsConfig { cert_file, key_file, client_auth_type: _, client_ca_file } = &self.config;
-        let read = |key: &str, file| Pem::read(&format!("{}.{key}", self.section), file);
         let client_ca = if client_ca_file.as_os_str().is_empty() {
             None
         } else {
-            Some(read("client_ca_file", client_ca_file)?)
+            Some(self.read_pem("client_ca_file", client_ca_file)?)
         };
         Ok(PemFiles {
-            certificate: read("cert_file", cert_file)?,
-            key: read("key_file", key_file)?,
+            certificate: self.read_pem("cert_file", cert_file)?,
+            key: self.read_pem("key_file", key_file)?,
             client_ca,
         })
     }
 
     fn build(&self, files: &PemFiles) -> Result<ServerConfig, TlsError> {
         let PemFiles { certificate, key, client_ca } = files;
-        let config_error = |e: &dyn std::fmt::Display| TlsError(format!("{}: {e}", self.section));
         let provider = self.policy.provider()?;
         let builder = ServerConfig::builder_with_provider(provider.clone())
             .with_protocol_versions(self.policy.min_version.versions())
-            .map_err(|e| config_error(&e))?;
+            .map_err(|e| self.error(e))?;
+
         let builder = match client_ca {
             None => builder.with_no_client_auth(),
             Some(client_ca) => {
@@ -226,9 +242,10 @@ impl FileSource for ServerTlsSource {
                 if !self.config.requires_client_cert() {
                     verifier = verifier.allow_unauthenticated();
                 }
-                builder.with_client_cert_verifier(verifier.build().map_err(|e| config_error(&e))?)
+                builder.with_client_cert_verifier(verifier.build().map_err(|e| self.error(e))?)
             }
         };
+
         let mut config = builder
             .with_single_cert(certificate.certificates()?, key.private_key()?)
             .map_err(|e| key.error(&format!("key does not match the certificate in cert_file: {e}")))?;
