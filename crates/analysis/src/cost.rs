@@ -219,7 +219,8 @@ async fn detail(analyzer: &Analyzer, request: Request, group: Group) -> Result<(
         let streams: BTreeSet<Labels> =
             summaries.groups.iter().flat_map(|(_, summary)| summary.sample.streams().into_keys()).collect();
         let candidates = selectors::for_collector(&inspected, &streams, &limits)?;
-        let retention = Retention::from_limits(&limits).map_err(Error::internal)?;
+        let retention =
+            Retention::from_limits(&limits).map_err(|error| Error::internal(error.to_string()))?;
         Ok((summaries, candidates, RetentionChange::new(&retention, &streams), streams))
     };
     let (summaries, candidates, retention, streams) = analyzer.compute(inspect).await?;

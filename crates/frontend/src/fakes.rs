@@ -144,7 +144,7 @@ fn evaluate_logs(entries: impl Iterator<Item = (FakeEntry, u32)>, task: &LogTask
     }
     let mut merger = LogMerger::new(task.direction, task.limit);
     merger.add(entries);
-    LogResult { entries: merger.finish().0, ..LogResult::default() }
+    LogResult { entries: merger.finish().entries, ..LogResult::default() }
 }
 
 /// The block count and the removal rules (delete requests and retention) of a received task.

@@ -127,7 +127,7 @@ async fn merge_logs(
         drop(response.memory);
         reservation.resize(merger.memory_bytes()).await?;
     }
-    let mut entries = merger.finish().0;
+    let mut entries = merger.finish().entries;
     if query.with_ties {
         entries.truncate(page_length(&entries, query.limit));
     }

@@ -50,7 +50,7 @@ pub(crate) fn entry(&(timestamp, number): &Row) -> LogEntry {
 pub(crate) fn evaluate_logs(rows: &[Row], task: &LogTask) -> LogResult {
     let mut merger = LogMerger::new(task.direction, task.limit);
     merger.add(rows.iter().filter(|i| task.range.contains(i.0)).map(entry).collect());
-    LogResult { entries: merger.finish().0, ..LogResult::default() }
+    LogResult { entries: merger.finish().entries, ..LogResult::default() }
 }
 
 fn stream_stats(rows: &[Row]) -> Vec<StreamStats> {

@@ -31,6 +31,7 @@ use std::thread::JoinHandle;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
+use skald_model::batch::Encoded;
 use skald_model::{Batch, PushStamp, TenantId};
 use skald_runtime::Deterministic;
 use skald_runtime::memory::{MemoryBudget, Reservation};
@@ -173,7 +174,7 @@ impl EncodedRecord {
     /// # Errors
     /// Returns [`Error::TooLarge`] if the payload exceeds 512 MiB.
     pub fn new(tenant: &TenantId, stamp: &PushStamp, batch: &Batch) -> Result<Self> {
-        let (head, body) = batch.encode();
+        let Encoded { header: head, body } = batch.encode();
         let prefix = format::encode_prefix(tenant, stamp);
         let len = prefix.len() + head.len() + body.len();
         if len > format::MAX_PAYLOAD_LEN {

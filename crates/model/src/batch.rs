@@ -18,6 +18,8 @@
 //!
 //! A Snappy-compressed client request is reused as the body, so a WAL append needs no compression.
 
+use std::ops::Range;
+
 use bytes::{Bytes, BytesMut};
 
 use crate::labels::{Labels, LabelsRef, StreamId};
@@ -37,6 +39,16 @@ pub struct EntryRef {
     pub metadata_start: u32,
     /// Length of the packed metadata in bytes.
     pub metadata_len: u32,
+}
+
+impl EntryRef {
+    fn metadata_span(&self) -> Span {
+        Span { start: self.metadata_start, len: self.metadata_len }
+    }
+
+    fn line_end(&self) -> i64 {
+        i64::from(self.line_start) + i64::from(self.line_len)
+    }
 }
 
 /// Entries of one or more streams, backed by shared buffers.
@@ -89,7 +101,7 @@ pub struct PushStream {
     /// The labels as received.
     pub labels: PushLabels,
     /// The stream's index range in [`Entries::refs`].
-    pub entries: std::ops::Range<u32>,
+    pub entries: Range<u32>,
 }
 
 /// A decoded push, not yet validated.
@@ -112,7 +124,7 @@ pub struct BatchStream {
     /// Canonical labels.
     pub labels: Labels,
     /// The stream's index range in [`Entries::refs`].
-    pub entries: std::ops::Range<u32>,
+    pub entries: Range<u32>,
 }
 
 /// Validated entries of one tenant, ready to be stored.
@@ -122,6 +134,15 @@ pub struct Batch {
     pub streams: Vec<BatchStream>,
     /// The entries of all streams.
     pub entries: Entries,
+}
+
+/// An encoded [`Push`] or [`Batch`]. The body is separate so that it can be written without a copy.
+#[derive(Clone, Debug)]
+pub struct Encoded {
+    /// Describes the streams and entries, and holds their metadata.
+    pub header: Vec<u8>,
+    /// Holds the lines. It follows the header.
+    pub body: Bytes,
 }
 
 /// An error from decoding a [`Push`] or [`Batch`].
@@ -145,23 +166,35 @@ pub enum DecodeError {
 pub type Decompress<'a> = &'a dyn Fn(&[u8], usize) -> Option<Vec<u8>>;
 
 const VERSION: u8 = 2;
+
 // Body codecs.
 const PLAIN: u8 = 0;
 const SNAPPY: u8 = 1;
 
+// Label kinds.
+const TEXT_LABELS: u8 = 0;
+const PACKED_LABELS: u8 = 1;
+
+/// The bit of an entry's `metadata` varint that marks a slot of [`RecentMetadata`].
+const SHARED_METADATA: u64 = 1;
+
+// Typical sizes, for preallocating a header.
+const PREAMBLE_BYTES: usize = 64;
+const BYTES_PER_STREAM: usize = 160;
+const BYTES_PER_ENTRY: usize = 10;
+
 impl Push {
-    /// Encodes the push as `(header, body)`. The body is separate so that it can be written without a copy.
-    pub fn encode(&self) -> (Vec<u8>, Bytes) {
-        encode(
-            &self.entries,
-            self.streams.iter().map(|s| {
-                let (kind, bytes) = match &s.labels {
-                    PushLabels::Text(t) => (0, &t[..]),
-                    PushLabels::Set(l) => (1, l.packed()),
-                };
-                (kind, bytes, StreamId(0), s.entries.clone())
-            }),
-        )
+    /// Encodes the push.
+    pub fn encode(&self) -> Encoded {
+        let mut encoder = Encoder::new(&self.entries, self.streams.len());
+        for stream in &self.streams {
+            match &stream.labels {
+                PushLabels::Text(text) => encoder.put_stream(TEXT_LABELS, text, StreamId(0)),
+                PushLabels::Set(labels) => encoder.put_stream(PACKED_LABELS, labels.packed(), StreamId(0)),
+            }
+            encoder.put_entries(&stream.entries);
+        }
+        encoder.finish()
     }
 
     /// Decodes the concatenated header and body from [`Push::encode`].
@@ -170,12 +203,12 @@ impl Push {
     /// Fails if `bytes` is truncated or corrupt, or has an unsupported version or codec.
     pub fn decode(bytes: &Bytes, decompress: Decompress<'_>) -> Result<Self, DecodeError> {
         let mut streams = Vec::new();
-        let entries = decode(bytes, decompress, |kind, labels, _, range| {
-            let labels = match kind {
-                0 => PushLabels::Text(labels),
-                _ => PushLabels::Set(Labels::from_packed(&labels).ok_or(DecodeError::Labels)?),
+        let entries = decode(bytes, decompress, |stream| {
+            let labels = match stream.label_kind {
+                TEXT_LABELS => PushLabels::Text(stream.labels),
+                _ => PushLabels::Set(stream.unpack_labels()?),
             };
-            streams.push(PushStream { labels, entries: range });
+            streams.push(PushStream { labels, entries: stream.entries });
             Ok(())
         })?;
         Ok(Self { streams, entries, imported: false })
@@ -183,9 +216,14 @@ impl Push {
 }
 
 impl Batch {
-    /// Encodes the batch as `(header, body)`. The body is separate so that it can be written without a copy.
-    pub fn encode(&self) -> (Vec<u8>, Bytes) {
-        encode(&self.entries, self.streams.iter().map(|s| (1, s.labels.packed(), s.id, s.entries.clone())))
+    /// Encodes the batch.
+    pub fn encode(&self) -> Encoded {
+        let mut encoder = Encoder::new(&self.entries, self.streams.len());
+        for stream in &self.streams {
+            encoder.put_stream(PACKED_LABELS, stream.labels.packed(), stream.id);
+            encoder.put_entries(&stream.entries);
+        }
+        encoder.finish()
     }
 
     /// Decodes the concatenated header and body from [`Batch::encode`].
@@ -194,12 +232,9 @@ impl Batch {
     /// Fails if `bytes` is truncated or corrupt, or has an unsupported version or codec.
     pub fn decode(bytes: &Bytes, decompress: Decompress<'_>) -> Result<Self, DecodeError> {
         let mut streams = Vec::new();
-        let entries = decode(bytes, decompress, |_, labels, id, entries| {
-            streams.push(BatchStream {
-                id,
-                labels: Labels::from_packed(&labels).ok_or(DecodeError::Labels)?,
-                entries,
-            });
+        let entries = decode(bytes, decompress, |stream| {
+            let labels = stream.unpack_labels()?;
+            streams.push(BatchStream { id: stream.id, labels, entries: stream.entries });
             Ok(())
         })?;
         Ok(Self { streams, entries })
@@ -213,136 +248,181 @@ impl Batch {
     /// Copies the streams that pass `keep` into a new batch, for replicas that receive different streams.
     pub fn select(&self, mut keep: impl FnMut(&BatchStream) -> bool) -> Batch {
         let mut body = BytesMut::new();
-        let mut metadata = BytesMut::new();
+        let mut metadata = MetadataCopier::default();
         let mut refs = Vec::new();
         let mut streams = Vec::new();
-        // Entries that share metadata keep sharing it in the copy. `seen` holds ranges of the source buffer,
-        // and `copied` holds the matching ranges of the new buffer in the same slots.
-        let mut seen = RecentMetadata::default();
-        let mut copied = RecentMetadata::default();
-        for s in self.streams.iter().filter(|s| keep(s)) {
-            let start = refs.len() as u32;
-            for e in self.stream_entries(s) {
-                let offset = match seen.find(e.metadata_start, e.metadata_len) {
-                    Some(slot) => copied.get(slot).0,
-                    None => {
-                        let offset = metadata.len() as u32;
-                        metadata.extend_from_slice(self.entries.metadata(e).packed());
-                        seen.add(e.metadata_start, e.metadata_len);
-                        copied.add(offset, e.metadata_len);
-                        offset
-                    }
-                };
-                refs.push(EntryRef {
-                    timestamp: e.timestamp,
-                    line_start: body.len() as u32,
-                    line_len: e.line_len,
-                    metadata_start: offset,
-                    metadata_len: e.metadata_len,
-                });
-                body.extend_from_slice(self.entries.line(e));
+
+        for stream in self.streams.iter().filter(|stream| keep(stream)) {
+            let first_entry = refs.len() as u32;
+            for entry in self.stream_entries(stream) {
+                let metadata_start = metadata.copy(&self.entries, entry);
+                refs.push(EntryRef { line_start: body.len() as u32, metadata_start, ..*entry });
+                body.extend_from_slice(self.entries.line(entry));
             }
-            streams.push(BatchStream {
-                id: s.id,
-                labels: s.labels.clone(),
-                entries: start..refs.len() as u32,
-            });
+            streams.push(BatchStream { entries: first_entry..refs.len() as u32, ..stream.clone() });
         }
-        Batch {
-            streams,
-            entries: Entries { body: body.freeze(), compressed: None, metadata: metadata.freeze(), refs },
-        }
+
+        let entries =
+            Entries { body: body.freeze(), compressed: None, metadata: metadata.buffer.freeze(), refs };
+        Batch { streams, entries }
     }
 }
 
-/// Ring buffer of recent `(start, len)` metadata ranges, for deduplication. Entries of a push often share
-/// their metadata, typically the detected level.
+/// Copies the metadata of entries into a new buffer. Entries that share metadata keep sharing it.
+#[derive(Default)]
+struct MetadataCopier {
+    buffer: BytesMut,
+    /// Spans of the source buffer.
+    originals: RecentMetadata,
+    /// The matching spans of `buffer`, in the same slots.
+    copies: RecentMetadata,
+}
+
+impl MetadataCopier {
+    /// Returns the offset of the entry's metadata in the new buffer.
+    #[inline]
+    fn copy(&mut self, source: &Entries, entry: &EntryRef) -> u32 {
+        let original = entry.metadata_span();
+        if let Some(slot) = self.originals.find(original) {
+            return self.copies.get(slot).start;
+        }
+
+        let start = self.buffer.len() as u32;
+        self.buffer.extend_from_slice(source.metadata(entry).packed());
+        self.originals.add(original);
+        self.copies.add(Span { start, len: original.len });
+        start
+    }
+}
+
+/// A byte range of a metadata buffer.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+struct Span {
+    start: u32,
+    len: u32,
+}
+
+/// Ring buffer of recent metadata spans, for deduplication. Entries of a push often share their metadata,
+/// typically the detected level.
 #[derive(Default)]
 struct RecentMetadata {
-    ranges: [(u32, u32); RecentMetadata::SLOTS],
+    spans: [Span; RecentMetadata::SLOTS],
     next: usize,
 }
 
 impl RecentMetadata {
     const SLOTS: usize = 16;
 
-    /// Returns the slot that holds this range. Empty metadata is never stored.
-    fn find(&self, start: u32, len: u32) -> Option<usize> {
-        if len == 0 { None } else { self.ranges.iter().position(|p| *p == (start, len)) }
+    /// Returns the slot that holds `span`. Empty metadata is never stored.
+    fn find(&self, span: Span) -> Option<usize> {
+        if span.len == 0 {
+            return None;
+        }
+        self.spans.iter().position(|recent| *recent == span)
     }
 
-    fn get(&self, slot: usize) -> (u32, u32) {
-        self.ranges[slot % Self::SLOTS]
+    fn get(&self, slot: usize) -> Span {
+        self.spans[slot % Self::SLOTS]
     }
 
-    fn add(&mut self, start: u32, len: u32) {
-        if len > 0 {
-            self.ranges[self.next] = (start, len);
+    fn add(&mut self, span: Span) {
+        if span.len > 0 {
+            self.spans[self.next] = span;
             self.next = (self.next + 1) % Self::SLOTS;
         }
     }
 }
 
-/// Maps signed to unsigned integers as in Protobuf, so that small negative values have short varints.
-fn zigzag(v: i64) -> u64 {
-    ((v << 1) ^ (v >> 63)) as u64
+/// Writes a header stream by stream.
+struct Encoder<'a> {
+    entries: &'a Entries,
+    header: Vec<u8>,
+    body: Bytes,
+    /// The deduplicated metadata, which ends the header.
+    metadata: Vec<u8>,
+    recent: RecentMetadata,
 }
 
-fn unzigzag(v: u64) -> i64 {
-    (v >> 1) as i64 ^ -((v & 1) as i64)
-}
+impl<'a> Encoder<'a> {
+    fn new(entries: &'a Entries, stream_count: usize) -> Self {
+        let codec = if entries.compressed.is_some() { SNAPPY } else { PLAIN };
+        let body = entries.compressed.as_ref().unwrap_or(&entries.body).clone();
 
-/// Encodes `(header, body)`. Each stream is given as its label kind (0 text, 1 packed), labels, ID and entry
-/// range.
-fn encode<'a>(
-    entries: &Entries,
-    streams: impl ExactSizeIterator<Item = (u8, &'a [u8], StreamId, std::ops::Range<u32>)>,
-) -> (Vec<u8>, Bytes) {
-    let (codec, body) = match &entries.compressed {
-        Some(c) => (SNAPPY, c.clone()),
-        None => (PLAIN, entries.body.clone()),
-    };
-    let mut out =
-        Vec::with_capacity(64 + streams.len() * 160 + entries.refs.len() * 10 + entries.metadata.len());
-    out.extend_from_slice(&[VERSION, codec]);
-    put_varint(&mut out, body.len() as u64);
-    put_varint(&mut out, entries.body.len() as u64);
-    put_varint(&mut out, streams.len() as u64);
-    let mut metadata = Vec::new();
-    let mut recent = RecentMetadata::default();
-    for (kind, labels, id, range) in streams {
-        out.push(kind);
-        put_varint(&mut out, labels.len() as u64);
-        out.extend_from_slice(labels);
-        out.extend_from_slice(&id.0.to_le_bytes());
-        let refs = &entries.refs[range.start as usize..range.end as usize];
-        put_varint(&mut out, refs.len() as u64);
-        let mut time = 0i64;
-        let mut end = 0i64;
-        for e in refs {
-            put_varint(&mut out, zigzag(e.timestamp.wrapping_sub(time)));
-            put_varint(&mut out, zigzag(i64::from(e.line_start) - end));
-            put_varint(&mut out, u64::from(e.line_len));
-            match recent.find(e.metadata_start, e.metadata_len) {
-                Some(slot) => put_varint(&mut out, (slot as u64) << 1 | 1),
-                None => {
-                    put_varint(&mut out, u64::from(e.metadata_len) << 1);
-                    metadata.extend_from_slice(entries.metadata(e).packed());
-                    recent.add(e.metadata_start, e.metadata_len);
-                }
-            }
-            time = e.timestamp;
-            end = i64::from(e.line_start) + i64::from(e.line_len);
+        let capacity = PREAMBLE_BYTES
+            + stream_count * BYTES_PER_STREAM
+            + entries.refs.len() * BYTES_PER_ENTRY
+            + entries.metadata.len();
+        let mut header = Vec::with_capacity(capacity);
+        header.extend_from_slice(&[VERSION, codec]);
+        put_varint(&mut header, body.len() as u64);
+        put_varint(&mut header, entries.body.len() as u64);
+        put_varint(&mut header, stream_count as u64);
+
+        Self { entries, header, body, metadata: Vec::new(), recent: RecentMetadata::default() }
+    }
+
+    /// Starts a stream. [`Self::put_entries`] must follow.
+    fn put_stream(&mut self, label_kind: u8, labels: &[u8], id: StreamId) {
+        self.header.push(label_kind);
+        put_varint(&mut self.header, labels.len() as u64);
+        self.header.extend_from_slice(labels);
+        self.header.extend_from_slice(&id.0.to_le_bytes());
+    }
+
+    fn put_entries(&mut self, range: &Range<u32>) {
+        let refs = &self.entries.refs[range.start as usize..range.end as usize];
+        put_varint(&mut self.header, refs.len() as u64);
+
+        let mut previous_timestamp = 0;
+        let mut previous_end = 0;
+        for entry in refs {
+            put_varint(&mut self.header, zigzag(entry.timestamp.wrapping_sub(previous_timestamp)));
+            put_varint(&mut self.header, zigzag(i64::from(entry.line_start) - previous_end));
+            put_varint(&mut self.header, u64::from(entry.line_len));
+            self.put_metadata(entry);
+
+            previous_timestamp = entry.timestamp;
+            previous_end = entry.line_end();
         }
     }
-    out.extend_from_slice(&metadata);
-    (out, body)
+
+    #[inline]
+    fn put_metadata(&mut self, entry: &EntryRef) {
+        let span = entry.metadata_span();
+        if let Some(slot) = self.recent.find(span) {
+            put_varint(&mut self.header, (slot as u64) << 1 | SHARED_METADATA);
+            return;
+        }
+
+        put_varint(&mut self.header, u64::from(span.len) << 1);
+        self.metadata.extend_from_slice(self.entries.metadata(entry).packed());
+        self.recent.add(span);
+    }
+
+    fn finish(mut self) -> Encoded {
+        self.header.extend_from_slice(&self.metadata);
+        Encoded { header: self.header, body: self.body }
+    }
+}
+
+/// A stream whose labels have not been validated.
+struct DecodedStream {
+    label_kind: u8,
+    labels: Bytes,
+    id: StreamId,
+    entries: Range<u32>,
+}
+
+impl DecodedStream {
+    fn unpack_labels(&self) -> Result<Labels, DecodeError> {
+        Labels::from_packed(&self.labels).ok_or(DecodeError::Labels)
+    }
 }
 
 fn decode(
     bytes: &Bytes,
     decompress: Decompress<'_>,
-    mut on_stream: impl FnMut(u8, Bytes, StreamId, std::ops::Range<u32>) -> Result<(), DecodeError>,
+    mut on_stream: impl FnMut(DecodedStream) -> Result<(), DecodeError>,
 ) -> Result<Entries, DecodeError> {
     let mut reader = Reader { bytes, pos: 0 };
     let version = reader.u8()?;
@@ -350,74 +430,115 @@ fn decode(
         return Err(DecodeError::Unknown(version));
     }
     let codec = reader.u8()?;
-    let packed_len = reader.len()?;
+    let encoded_body_len = reader.len()?;
     let body_len = reader.len()?;
     let stream_count = reader.varint()?;
-    let mut refs: Vec<EntryRef> = Vec::new();
-    let mut metadata_len = 0usize;
-    let mut recent = RecentMetadata::default();
+
+    let mut decoder = StreamDecoder { body_len, ..StreamDecoder::default() };
     for _ in 0..stream_count {
-        let kind = reader.u8()?;
-        let len = reader.len()?;
-        let labels = reader.slice(len)?;
-        let id = StreamId(u64::from_le_bytes(
-            reader.slice(8)?.as_ref().try_into().map_err(|_| DecodeError::Truncated)?,
-        ));
-        let entry_count = reader.len()?;
-        let first = refs.len() as u32;
-        let mut time = 0i64;
-        let mut end = 0i64;
-        for _ in 0..entry_count {
-            time = time.wrapping_add(unzigzag(reader.varint()?));
-            let start = end.checked_add(unzigzag(reader.varint()?)).ok_or(DecodeError::Truncated)?;
-            let line_len = reader.len()?;
-            let (meta_start, meta_len) = match reader.varint()? {
-                slot if slot & 1 == 1 => recent.get((slot >> 1) as usize),
-                shifted_len => {
-                    let len = u32::try_from(shifted_len >> 1).map_err(|_| DecodeError::Truncated)?;
-                    let start = u32::try_from(metadata_len).map_err(|_| DecodeError::Truncated)?;
-                    metadata_len = metadata_len.checked_add(len as usize).ok_or(DecodeError::Truncated)?;
-                    recent.add(start, len);
-                    (start, len)
-                }
-            };
-            let in_bounds = start >= 0 && (start as u64).saturating_add(line_len as u64) <= body_len as u64;
-            if !in_bounds {
-                return Err(DecodeError::Truncated);
-            }
-            refs.push(EntryRef {
-                timestamp: time,
-                line_start: start as u32,
-                line_len: line_len as u32,
-                metadata_start: meta_start,
-                metadata_len: meta_len,
-            });
-            end = start + line_len as i64;
-        }
-        on_stream(kind, labels, id, first..refs.len() as u32)?;
+        on_stream(decoder.read_stream(&mut reader)?)?;
     }
-    let metadata = reader.slice(metadata_len)?;
-    // Shared metadata points back into the validated prefix, so it needs no second check.
-    let mut validated_end = 0;
-    for e in refs.iter().filter(|e| e.metadata_len > 0) {
-        if e.metadata_start < validated_end {
-            continue;
+
+    let metadata = reader.slice(decoder.metadata_len)?;
+    validate_metadata(&metadata, &decoder.refs)?;
+
+    let body = reader.slice(encoded_body_len)?;
+    let entries = match codec {
+        PLAIN => Entries { body, compressed: None, metadata, refs: decoder.refs },
+        SNAPPY => {
+            let decompressed = decompress(&body, body_len).ok_or(DecodeError::Body)?;
+            Entries { body: decompressed.into(), compressed: Some(body), metadata, refs: decoder.refs }
         }
-        validated_end = e.metadata_start + e.metadata_len;
-        LabelsRef::try_from_packed(&metadata[e.metadata_start as usize..][..e.metadata_len as usize])
-            .ok_or(DecodeError::Labels)?;
-    }
-    let packed = reader.slice(packed_len)?;
-    let (body, compressed) = match codec {
-        PLAIN if packed.len() == body_len => (packed, None),
-        SNAPPY => (Bytes::from(decompress(&packed, body_len).ok_or(DecodeError::Body)?), Some(packed)),
-        PLAIN => return Err(DecodeError::Body),
         other => return Err(DecodeError::Unknown(other)),
     };
-    if body.len() != body_len {
+    if entries.body.len() != body_len {
         return Err(DecodeError::Body);
     }
-    Ok(Entries { body, compressed, metadata, refs })
+    Ok(entries)
+}
+
+fn validate_metadata(metadata: &[u8], refs: &[EntryRef]) -> Result<(), DecodeError> {
+    let mut validated_end = 0;
+    for span in refs.iter().map(EntryRef::metadata_span) {
+        // Shared metadata points back into the validated prefix, so it needs no second check.
+        if span.len == 0 || span.start < validated_end {
+            continue;
+        }
+
+        let packed = &metadata[span.start as usize..][..span.len as usize];
+        LabelsRef::try_from_packed(packed).ok_or(DecodeError::Labels)?;
+        validated_end = span.start + span.len;
+    }
+    Ok(())
+}
+
+/// Reads the streams of a header and collects their entries.
+#[derive(Default)]
+struct StreamDecoder {
+    /// The length of the decompressed body, within which all lines must lie.
+    body_len: usize,
+    refs: Vec<EntryRef>,
+    /// The length of the metadata that `refs` point to.
+    metadata_len: usize,
+    recent: RecentMetadata,
+}
+
+impl StreamDecoder {
+    fn read_stream(&mut self, reader: &mut Reader<'_>) -> Result<DecodedStream, DecodeError> {
+        let label_kind = reader.u8()?;
+        let labels_len = reader.len()?;
+        let labels = reader.slice(labels_len)?;
+        let id = StreamId(reader.u64_le()?);
+
+        let first_entry = self.refs.len() as u32;
+        self.read_entries(reader)?;
+        Ok(DecodedStream { label_kind, labels, id, entries: first_entry..self.refs.len() as u32 })
+    }
+
+    fn read_entries(&mut self, reader: &mut Reader<'_>) -> Result<(), DecodeError> {
+        let entry_count = reader.len()?;
+        let mut timestamp = 0i64;
+        let mut previous_end = 0i64;
+
+        for _ in 0..entry_count {
+            timestamp = timestamp.wrapping_add(unzigzag(reader.varint()?));
+            let gap = unzigzag(reader.varint()?);
+            let line_start = previous_end.checked_add(gap).ok_or(DecodeError::Truncated)?;
+            let line_len = reader.len()?;
+            let metadata = self.read_metadata_span(reader)?;
+
+            let line_end = line_start.saturating_add(line_len as i64);
+            if line_start < 0 || line_end > self.body_len as i64 {
+                return Err(DecodeError::Truncated);
+            }
+
+            self.refs.push(EntryRef {
+                timestamp,
+                line_start: line_start as u32,
+                line_len: line_len as u32,
+                metadata_start: metadata.start,
+                metadata_len: metadata.len,
+            });
+            previous_end = line_end;
+        }
+        Ok(())
+    }
+
+    #[inline]
+    fn read_metadata_span(&mut self, reader: &mut Reader<'_>) -> Result<Span, DecodeError> {
+        let tagged = reader.varint()?;
+        if tagged & SHARED_METADATA != 0 {
+            return Ok(self.recent.get((tagged >> 1) as usize));
+        }
+
+        let len = u32::try_from(tagged >> 1).map_err(|_| DecodeError::Truncated)?;
+        let start = u32::try_from(self.metadata_len).map_err(|_| DecodeError::Truncated)?;
+        self.metadata_len = self.metadata_len.checked_add(len as usize).ok_or(DecodeError::Truncated)?;
+
+        let span = Span { start, len };
+        self.recent.add(span);
+        Ok(span)
+    }
 }
 
 struct Reader<'a> {
@@ -427,27 +548,47 @@ struct Reader<'a> {
 
 impl Reader<'_> {
     fn u8(&mut self) -> Result<u8, DecodeError> {
-        let b = *self.bytes.get(self.pos).ok_or(DecodeError::Truncated)?;
+        let byte = *self.bytes.get(self.pos).ok_or(DecodeError::Truncated)?;
         self.pos += 1;
-        Ok(b)
+        Ok(byte)
     }
+
+    fn u64_le(&mut self) -> Result<u64, DecodeError> {
+        let bytes = self.bytes[self.pos..].first_chunk().ok_or(DecodeError::Truncated)?;
+        self.pos += bytes.len();
+        Ok(u64::from_le_bytes(*bytes))
+    }
+
     fn varint(&mut self) -> Result<u64, DecodeError> {
         let rest = &self.bytes[self.pos..];
-        let (v, after) = get_varint(rest).ok_or(DecodeError::Truncated)?;
+        let (value, after) = get_varint(rest).ok_or(DecodeError::Truncated)?;
         self.pos += rest.len() - after.len();
-        Ok(v)
+        Ok(value)
     }
+
     /// Reads a length, which must fit in a `u32`.
     fn len(&mut self) -> Result<usize, DecodeError> {
-        u32::try_from(self.varint()?).map(|v| v as usize).map_err(|_| DecodeError::Truncated)
+        let len = u32::try_from(self.varint()?).map_err(|_| DecodeError::Truncated)?;
+        Ok(len as usize)
     }
+
     fn slice(&mut self, len: usize) -> Result<Bytes, DecodeError> {
-        let end =
-            self.pos.checked_add(len).filter(|e| *e <= self.bytes.len()).ok_or(DecodeError::Truncated)?;
-        let s = self.bytes.slice(self.pos..end);
-        self.pos = end;
-        Ok(s)
+        if len > self.bytes.len() - self.pos {
+            return Err(DecodeError::Truncated);
+        }
+        let start = self.pos;
+        self.pos += len;
+        Ok(self.bytes.slice(start..self.pos))
     }
+}
+
+/// Maps signed to unsigned integers as in Protobuf, so that small negative values have short varints.
+fn zigzag(value: i64) -> u64 {
+    ((value << 1) ^ (value >> 63)) as u64
+}
+
+fn unzigzag(value: u64) -> i64 {
+    (value >> 1) as i64 ^ -((value & 1) as i64)
 }
 
 #[cfg(test)]
@@ -488,9 +629,9 @@ mod tests {
         out
     }
 
-    fn concat(parts: (Vec<u8>, Bytes)) -> Bytes {
-        let mut bytes = parts.0;
-        bytes.extend_from_slice(&parts.1);
+    fn concat(parts: Encoded) -> Bytes {
+        let mut bytes = parts.header;
+        bytes.extend_from_slice(&parts.body);
         bytes.into()
     }
 
@@ -511,11 +652,11 @@ mod tests {
     #[test]
     fn encodes_shared_metadata_once() {
         let mut b = batch(vec![("a".into(), vec![(1, "x".into(), Some("info".into())); 100])]);
-        let unshared = b.encode().0.len();
+        let unshared = b.encode().header.len();
         for e in &mut b.entries.refs {
             e.metadata_start = 0;
         }
-        let shared = b.encode().0.len();
+        let shared = b.encode().header.len();
         // The packed metadata takes 7 bytes, and 99 of the 100 entries reuse it.
         assert!(unshared - shared > 99 * 6, "{unshared} {shared}");
         let decoded = Batch::decode(&concat(b.encode()), &no_decompress).unwrap();

@@ -10,6 +10,8 @@ use crate::time::Timestamp;
 
 /// The size of a value's length in Parquet's `PLAIN` encoding.
 const LENGTH_BYTES: usize = 4;
+/// The size of a typical value with its length, for preallocation.
+const TYPICAL_VALUE_BYTES: usize = 10;
 
 /// What the values of a column are.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -40,19 +42,26 @@ impl DictionaryColumn {
     /// Creates a column without rows from `values`, each of which follows its length as a little-endian `u32`.
     /// Returns `None` if they are truncated.
     pub fn from_plain(values: Vec<u8>) -> Option<Self> {
-        let mut value_ends = Vec::with_capacity(values.len() / 10);
+        let mut value_ends = Vec::with_capacity(values.len() / TYPICAL_VALUE_BYTES);
         let mut end = 0;
         while end < values.len() {
-            end += LENGTH_BYTES + u32::from_le_bytes(*values[end..].first_chunk()?) as usize;
+            let len = u32::from_le_bytes(*values[end..].first_chunk()?);
+            end += LENGTH_BYTES + len as usize;
             value_ends.push(end as u32);
         }
-        (end == values.len()).then_some(Self { values, value_ends, codes: Vec::new() })
+
+        if end != values.len() {
+            return None;
+        }
+        Some(Self { values, value_ends, codes: Vec::new() })
     }
 
     /// Appends the concatenation of `parts` to the dictionary and returns its code. Values need not be distinct.
     pub fn push_value<'a>(&mut self, parts: impl IntoIterator<Item = &'a [u8]>) -> u32 {
         self.values.extend_from_slice(&[0; LENGTH_BYTES]);
-        parts.into_iter().for_each(|part| self.values.extend_from_slice(part));
+        for part in parts {
+            self.values.extend_from_slice(part);
+        }
         self.value_ends.push(self.values.len() as u32);
         self.value_ends.len() as u32
     }
@@ -64,7 +73,6 @@ impl DictionaryColumn {
 
     /// Returns `true` only if every value consists of 1 to 127 ASCII bytes.
     pub fn has_only_short_ascii(&self) -> bool {
-        let is_short = |bytes: u32| (1..128).contains(&(bytes - LENGTH_BYTES as u32));
         // Such lengths are ASCII bytes themselves.
         self.values.is_ascii()
             && self.value_ends.first().is_none_or(|end| is_short(*end))
@@ -87,8 +95,14 @@ impl DictionaryColumn {
 
     /// Returns the approximate memory use in bytes.
     pub fn memory_bytes(&self) -> usize {
-        self.values.capacity() + 4 * (self.value_ends.capacity() + self.codes.capacity())
+        self.values.capacity() + size_of::<u32>() * (self.value_ends.capacity() + self.codes.capacity())
     }
+}
+
+/// Returns `true` if a value that takes `encoded_bytes` with its length has 1 to 127 bytes.
+#[inline]
+fn is_short(encoded_bytes: u32) -> bool {
+    (1..128).contains(&(encoded_bytes - LENGTH_BYTES as u32))
 }
 
 /// A column of a [`ColumnBatch`].
@@ -146,7 +160,9 @@ impl ColumnBatch {
     /// Returns the approximate memory use in bytes.
     pub fn memory_bytes(&self) -> usize {
         let columns: usize = self.columns.iter().map(|named| named.column.memory_bytes()).sum();
-        columns + 8 * self.timestamps.capacity() + 4 * self.line_lengths.capacity()
+        columns
+            + size_of::<Timestamp>() * self.timestamps.capacity()
+            + size_of::<u32>() * self.line_lengths.capacity()
     }
 
     fn search(&self, source: ColumnSource, name: &str) -> Result<usize, usize> {
@@ -204,7 +220,7 @@ pub struct RequiredValue {
 
 impl RequiredValue {
     /// Returns whether a stream's labels may satisfy the filter, so that its entries pass without containing the value.
-    pub fn may_be_label(&self, labels: crate::LabelsRef<'_>) -> bool {
+    pub fn may_be_label(&self, labels: LabelsRef<'_>) -> bool {
         match &self.name {
             Some(name) => labels.get(name).is_some(),
             None => labels.iter().any(|(_, label)| label.to_ascii_lowercase().contains(&self.value)),

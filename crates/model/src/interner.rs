@@ -8,6 +8,8 @@ use foldhash::fast::RandomState;
 pub const PREFETCH_BATCH: usize = 64;
 /// Strings of up to this length are stored in their hash table slot.
 const MAX_INLINE_BYTES: usize = 16;
+/// The initial length of the hash table.
+const MIN_SLOTS: usize = 8;
 
 /// Assigns dense IDs, starting at 0, to distinct byte strings. The total capacity is 4 GiB.
 ///
@@ -74,12 +76,7 @@ impl StringInterner {
     /// Returns all strings with their IDs, in lexicographic order.
     pub fn sorted(&self) -> impl Iterator<Item = (&[u8], u32)> {
         // Comparing a prefix as an integer avoids most memory comparisons.
-        let sort_key = |(value, id): (&[u8], u32)| {
-            let mut prefix = [0; 8];
-            prefix.iter_mut().zip(value).for_each(|(slot, byte)| *slot = *byte);
-            (u64::from_be_bytes(prefix), id)
-        };
-        let mut keys: Vec<_> = self.iter().zip(0..).map(sort_key).collect();
+        let mut keys: Vec<(u64, u32)> = self.iter().map(sortable_prefix).zip(0..).collect();
         keys.sort_unstable_by_key(|(prefix, _)| *prefix);
         for ties in keys.chunk_by_mut(|a, b| a.0 == b.0) {
             ties.sort_unstable_by_key(|(_, id)| self.get(*id));
@@ -124,13 +121,23 @@ impl StringInterner {
         self.bytes.extend_from_slice(value);
         self.ends.push(self.bytes.len() as u32);
         if 4 * self.len() > 3 * self.slots.len() {
-            let grown = vec![Slot::default(); (2 * self.slots.len()).max(8)];
-            let old = std::mem::replace(&mut self.slots, grown);
-            old.into_iter().filter(|slot| slot.number != 0).for_each(|slot| self.occupy(slot));
+            self.grow();
         }
+
         let number = self.len() as u32;
         self.occupy(Slot { key: self.key(value), number });
         number - 1
+    }
+
+    /// Doubles the hash table.
+    fn grow(&mut self) {
+        let len = (2 * self.slots.len()).max(MIN_SLOTS);
+        let old_slots = std::mem::replace(&mut self.slots, vec![Slot::default(); len]);
+        for slot in old_slots {
+            if slot.number != 0 {
+                self.occupy(slot);
+            }
+        }
     }
 
     /// Stores `slot` at the first vacant position of its probe sequence.
@@ -144,17 +151,29 @@ impl StringInterner {
 
     #[inline]
     fn key(&self, value: &[u8]) -> Key {
-        // The chunk size is inferred: 8 bytes in the second branch and 4 in the third. The chunks may overlap.
-        let (head, tail) = if value.len() > MAX_INLINE_BYTES {
-            (self.hasher.hash_one(value), 0)
-        } else if let (Some(head), Some(tail)) = (value.first_chunk(), value.last_chunk()) {
-            (u64::from_le_bytes(*head), u64::from_le_bytes(*tail))
-        } else if let (Some(head), Some(tail)) = (value.first_chunk(), value.last_chunk()) {
-            (u32::from_le_bytes(*head).into(), u32::from_le_bytes(*tail).into())
-        } else {
-            (value.iter().fold(0, |head, byte| head << 8 | u64::from(*byte)), 0)
-        };
-        Key { head, tail, len: value.len() as u32 }
+        let len = value.len() as u32;
+        if value.len() > MAX_INLINE_BYTES {
+            return Key { head: self.hasher.hash_one(value), tail: 0, len };
+        }
+
+        // The first and the last chunk cover the string. They may overlap.
+        if let Some(head) = value.first_chunk::<8>()
+            && let Some(tail) = value.last_chunk::<8>()
+        {
+            return Key { head: u64::from_le_bytes(*head), tail: u64::from_le_bytes(*tail), len };
+        }
+        if let Some(head) = value.first_chunk::<4>()
+            && let Some(tail) = value.last_chunk::<4>()
+        {
+            return Key {
+                head: u32::from_le_bytes(*head).into(),
+                tail: u32::from_le_bytes(*tail).into(),
+                len,
+            };
+        }
+
+        let head = value.iter().fold(0, |head, byte| head << 8 | u64::from(*byte));
+        Key { head, tail: 0, len }
     }
 
     /// Returns the position at which the probe sequence of `key` starts. It is out of range if the table is empty.
@@ -162,6 +181,16 @@ impl StringInterner {
     fn first_position(&self, key: Key) -> usize {
         self.hasher.hash_one((key.head, key.tail, key.len)) as usize & self.slots.len().wrapping_sub(1)
     }
+}
+
+/// Returns the first 8 bytes of `value`, padded with zeros, as an integer that sorts like them.
+#[inline]
+fn sortable_prefix(value: &[u8]) -> u64 {
+    let mut prefix = [0; 8];
+    for (slot, byte) in prefix.iter_mut().zip(value) {
+        *slot = *byte;
+    }
+    u64::from_be_bytes(prefix)
 }
 
 #[cfg(test)]

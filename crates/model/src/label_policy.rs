@@ -47,6 +47,7 @@ impl LabelPolicy {
         if selectors.iter().any(|selector| selector.matchers.is_empty()) {
             return;
         }
+
         let any_of: Arc<[Selector]> = selectors.into_iter().map(|s| Selector::new(s.matchers)).collect();
         let mut clauses = self.clauses().to_vec();
         for tenant in tenant.tenants() {
@@ -61,13 +62,14 @@ impl LabelPolicy {
     /// Returns `true` if the stream of `tenant` with `labels` is visible. For a multi-tenant ID, it must be
     /// visible in all of the tenants.
     pub fn allows(&self, tenant: &TenantId, labels: LabelsRef<'_>) -> bool {
-        self.clauses_of(tenant).all(|clause| clause.any_of.iter().any(|selector| selector.matches(labels)))
+        self.tenant_clauses(tenant)
+            .all(|clause| clause.any_of.iter().any(|selector| selector.matches(labels)))
     }
 
     /// Returns the part of the policy that concerns `tenant`, which may be a multi-tenant ID.
     pub fn for_tenant(&self, tenant: &TenantId) -> Self {
-        let clauses: Vec<Clause> = self.clauses_of(tenant).cloned().collect();
-        Self((!clauses.is_empty()).then(|| clauses.into()))
+        let clauses: Vec<Clause> = self.tenant_clauses(tenant).cloned().collect();
+        if clauses.is_empty() { Self::default() } else { Self(Some(clauses.into())) }
     }
 
     /// Returns selectors for the streams of `tenant` that the policy allows and that match any of `selectors`.
@@ -78,6 +80,7 @@ impl LabelPolicy {
         if policy.is_unrestricted() {
             return selectors;
         }
+
         if selectors.len() > 1 {
             policy.restrict(tenant, std::mem::take(&mut selectors));
         }
@@ -129,7 +132,7 @@ impl LabelPolicy {
         self.0.as_deref().unwrap_or_default()
     }
 
-    fn clauses_of<'a>(&'a self, tenant: &'a TenantId) -> impl Iterator<Item = &'a Clause> {
+    fn tenant_clauses<'a>(&'a self, tenant: &'a TenantId) -> impl Iterator<Item = &'a Clause> {
         self.clauses().iter().filter(|c| tenant.as_str().split('|').any(|id| id == c.tenant.as_str()))
     }
 }
@@ -137,8 +140,13 @@ impl LabelPolicy {
 impl fmt::Display for LabelPolicy {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (i, clause) in self.clauses().iter().enumerate() {
-            write!(f, "{}{}", if i > 0 { "\n" } else { "" }, clause.tenant)?;
-            clause.any_of.iter().try_for_each(|selector| write!(f, "\t{selector}"))?;
+            if i > 0 {
+                f.write_str("\n")?;
+            }
+            write!(f, "{}", clause.tenant)?;
+            for selector in clause.any_of.iter() {
+                write!(f, "\t{selector}")?;
+            }
         }
         Ok(())
     }

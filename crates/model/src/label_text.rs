@@ -7,8 +7,9 @@
 use std::fmt;
 use std::ops::ControlFlow;
 
-use skald_regex::RegexBudget;
+use skald_regex::{RegexBudget, RegexError};
 
+use crate::error::Error;
 use crate::label_policy::LabelPolicy;
 use crate::labels::{Labels, LabelsBuilder, write_go_quoted};
 use crate::matcher::{MatchOp, Matcher, Selector};
@@ -30,6 +31,20 @@ pub enum LabelTextError {
     /// The number of label names exceeds the given limit.
     #[error("label set has more than {0} label names")]
     TooMany(usize),
+}
+
+/// An error from parsing a selector.
+#[derive(Clone, Debug, thiserror::Error)]
+pub enum SelectorError {
+    /// Invalid syntax. The message includes the position: `1:5: parse error: …`.
+    #[error("{0}")]
+    Syntax(String),
+    /// The regular expression of a matcher does not compile.
+    #[error(transparent)]
+    Regex(#[from] RegexError),
+    /// The label policy in front of the selector is malformed.
+    #[error(transparent)]
+    Policy(Error),
 }
 
 /// Parses a label set, dropping empty values and the metric name (`__name__`). `""` yields the empty set.
@@ -57,6 +72,7 @@ pub fn parse_label_set_limited(text: &str, max_names: usize) -> Result<Labels, L
 pub fn parse_pushed_labels(text: &str, max_names: usize) -> Result<Labels, LabelTextError> {
     let mut pairs = parse_pairs(text, Parser::pushed_name, max_names)?;
     pairs.retain(|(name, value)| !name.is_empty() && !value.is_empty());
+
     pairs.sort_by_key(|(name, _)| is_label_name(name));
     for (name, _) in pairs.iter_mut().take_while(|(name, _)| !is_label_name(name)) {
         *name = sanitized_name(name);
@@ -75,6 +91,7 @@ fn parse_pairs<'a>(
     if pairs.len() > max_names {
         return Err(LabelTextError::TooMany(max_names));
     }
+
     pairs.sort_by(|a, b| a.0.cmp(&b.0));
     if let Some(duplicate) = pairs.windows(2).find(|w| w[0].0 == w[1].0) {
         let name = duplicate[0].0.clone();
@@ -95,7 +112,7 @@ fn to_labels(pairs: &[(String, String)]) -> Labels {
 ///
 /// # Errors
 /// Fails on invalid syntax, with the position and the expected token, or on an invalid regular expression.
-pub fn parse_selector(text: &str) -> Result<Selector, String> {
+pub fn parse_selector(text: &str) -> Result<Selector, SelectorError> {
     parse_selector_with(text, Parser::token, Matcher::new)
 }
 
@@ -104,39 +121,42 @@ pub fn parse_selector(text: &str) -> Result<Selector, String> {
 ///
 /// # Errors
 /// Fails like [`parse_selector`].
-pub fn parse_printed_selector(text: &str) -> Result<Selector, String> {
-    let (policy, text) =
-        LabelPolicy::split_prefix(text, &mut RegexBudget::standalone()).map_err(|e| e.message)?;
-    Ok(Selector { policy, ..parse_selector_with(text, Parser::any_name, Matcher::new)? })
+pub fn parse_printed_selector(text: &str) -> Result<Selector, SelectorError> {
+    let mut budget = RegexBudget::standalone();
+    let (policy, text) = LabelPolicy::split_prefix(text, &mut budget).map_err(SelectorError::Policy)?;
+    let selector = parse_selector_with(text, Parser::any_name, Matcher::new)?;
+    Ok(Selector { policy, ..selector })
 }
 
 /// Parses a printed selector without a label policy, and charges its regexes to `budget`.
-pub(crate) fn parse_printed_matchers(text: &str, budget: &mut RegexBudget) -> Result<Selector, String> {
+pub(crate) fn parse_printed_matchers(
+    text: &str,
+    budget: &mut RegexBudget,
+) -> Result<Selector, SelectorError> {
     parse_selector_with(text, Parser::any_name, |name, op, value| {
         Matcher::with_budget(name, op, value, budget)
     })
 }
 
 /// Lexes a label name or the closing brace.
-type ReadName<'a> = fn(&mut Parser<'a>) -> Result<(usize, Token), SyntaxError>;
+type ReadName<'a> = fn(&mut Parser<'a>) -> Result<Lexeme, SyntaxError>;
 
 fn parse_selector_with<'a>(
     text: &'a str,
     read_name: ReadName<'a>,
-    mut compile: impl FnMut(&str, MatchOp, &str) -> Result<Matcher, String>,
-) -> Result<Selector, String> {
+    mut compile: impl FnMut(&str, MatchOp, &str) -> Result<Matcher, RegexError>,
+) -> Result<Selector, SelectorError> {
     let mut parser = Parser { text, pos: 0 };
-    let mut matchers = Vec::new();
-    let add = |name, operator, value| {
-        matchers.push((name, operator, value));
-        ControlFlow::Continue(())
-    };
-    parser.selector(read_name, add).map_err(|error| error.format_with_position(text))?;
-    let matcher = |(name, operator, value): (String, &str, String)| {
+    let items = parser
+        .selector(read_name)
+        .map_err(|error| SelectorError::Syntax(error.format_with_position(text)))?;
+
+    let mut matchers = Vec::with_capacity(items.len());
+    for Item { name, operator, value } in items {
         let op = MatchOp::parse(operator).expect("parser yields only valid operators");
-        compile(&name, op, &value)
-    };
-    Ok(Selector::new(matchers.into_iter().map(matcher).collect::<Result<_, _>>()?))
+        matchers.push(compile(&name, op, &value)?);
+    }
+    Ok(Selector::new(matchers))
 }
 
 /// Returns `true` if `name` is a valid Prometheus label name: `[a-zA-Z_][a-zA-Z0-9_]*`.
@@ -218,7 +238,9 @@ impl fmt::Display for Pairs<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("{")?;
         for (i, (name, value)) in self.0.iter().enumerate() {
-            f.write_str(if i > 0 { ", " } else { "" })?;
+            if i > 0 {
+                f.write_str(", ")?;
+            }
             write!(f, "{name}=")?;
             write_go_quoted(f, value)?;
         }
@@ -241,16 +263,23 @@ impl SyntaxError {
     fn format_with_position(&self, text: &str) -> String {
         let before = &text.as_bytes()[..self.offset.min(text.len())];
         let line = 1 + before.iter().filter(|b| **b == b'\n').count();
-        let column = self.offset + 1 - before.iter().rposition(|b| *b == b'\n').map_or(0, |p| p + 1);
+        let line_start = before.iter().rposition(|b| *b == b'\n').map_or(0, |newline| newline + 1);
+        let column = 1 + self.offset - line_start;
         format!("{line}:{column}: parse error: {}", self.message)
     }
 }
 
+/// The number of characters of a string literal that an error message shows.
+const MAX_DESCRIBED_CHARS: usize = 10;
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Token {
     Identifier(String),
-    /// A string literal: `(source text, unescaped value)`.
-    Str(String, String),
+    /// A string literal, with its source text and its unescaped value.
+    Str {
+        raw: String,
+        value: String,
+    },
     Symbol(&'static str),
 }
 
@@ -259,14 +288,28 @@ impl Token {
     fn describe(&self) -> String {
         match self {
             Token::Identifier(name) => format!("identifier {}", quoted(name)),
-            Token::Str(raw, _) if raw.chars().count() > 10 => {
-                format!("string {}...", quoted(&raw.chars().take(10).collect::<String>()))
+            Token::Str { raw, .. } if raw.chars().count() > MAX_DESCRIBED_CHARS => {
+                let prefix: String = raw.chars().take(MAX_DESCRIBED_CHARS).collect();
+                format!("string {}...", quoted(&prefix))
             }
-            Token::Str(raw, _) => format!("string {}", quoted(raw)),
+            Token::Str { raw, .. } => format!("string {}", quoted(raw)),
             Token::Symbol(operator @ ("=~" | "!=" | "!~")) => format!("<op:{operator}>"),
             Token::Symbol(symbol) => quoted(symbol),
         }
     }
+}
+
+/// A token with its byte offset in the input.
+struct Lexeme {
+    offset: usize,
+    token: Token,
+}
+
+/// One `name operator "value"` between the braces.
+struct Item {
+    name: String,
+    operator: &'static str,
+    value: String,
 }
 
 struct Parser<'a> {
@@ -288,33 +331,34 @@ impl<'a> Parser<'a> {
             self.pos += name_len;
             self.skip_space();
         }
-        let pairs = if self.rest().starts_with('{') {
-            self.pos += 1;
-            self.braces(read_name, max_names)?
-        } else {
-            Vec::new()
-        };
+
+        let pairs = if self.eat('{') { self.braces(read_name, max_names)? } else { Vec::new() };
         if pairs.len() > max_names {
             return Ok(pairs);
         }
-        self.skip_space();
-        match self.rest().chars().next() {
-            None => Ok(pairs),
-            Some(c) => Err(SyntaxError::new(self.pos, self.trailing_input_message(c))),
-        }
+
+        self.expect_end()?;
+        Ok(pairs)
     }
 
     /// Parses matchers in braces, followed by the end of input.
-    fn selector(
-        &mut self,
-        read_name: ReadName<'a>,
-        add: impl FnMut(String, &'static str, String) -> ControlFlow<()>,
-    ) -> Result<(), SyntaxError> {
+    fn selector(&mut self, read_name: ReadName<'a>) -> Result<Vec<Item>, SyntaxError> {
         self.skip_space();
         if !self.eat('{') {
             return Err(SyntaxError::new(self.pos, "expected \"{\""));
         }
-        self.items(read_name, &["=", "!=", "=~", "!~"], "label matching operator", add)?;
+
+        let mut items = Vec::new();
+        self.items(read_name, &["=", "!=", "=~", "!~"], "label matching operator", |item| {
+            items.push(item);
+            ControlFlow::Continue(())
+        })?;
+
+        self.expect_end()?;
+        Ok(items)
+    }
+
+    fn expect_end(&mut self) -> Result<(), SyntaxError> {
         self.skip_space();
         match self.rest().chars().next() {
             None => Ok(()),
@@ -328,8 +372,8 @@ impl<'a> Parser<'a> {
         max_names: usize,
     ) -> Result<Vec<(String, String)>, SyntaxError> {
         let mut pairs = Vec::new();
-        self.items(read_name, &["="], "\"=\"", |name, _, value| {
-            pairs.push((name, value));
+        self.items(read_name, &["="], "\"=\"", |item| {
+            pairs.push((item.name, item.value));
             if pairs.len() > max_names { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
         })?;
         Ok(pairs)
@@ -341,28 +385,31 @@ impl<'a> Parser<'a> {
         read_name: ReadName<'a>,
         operators: &[&str],
         expected: &str,
-        mut add: impl FnMut(String, &'static str, String) -> ControlFlow<()>,
+        mut add: impl FnMut(Item) -> ControlFlow<()>,
     ) -> Result<(), SyntaxError> {
         loop {
-            let (offset, token) = read_name(self)?;
+            let Lexeme { offset, token } = read_name(self)?;
             let name = match token {
                 Token::Symbol("}") => return Ok(()),
                 Token::Identifier(name) => name,
                 other => return Err(unexpected(offset, &other, "identifier or \"}\"")),
             };
-            let (offset, token) = self.token()?;
+
+            let Lexeme { offset, token } = self.token()?;
             let operator = match token {
                 Token::Symbol(symbol) if operators.contains(&symbol) => symbol,
                 other => return Err(unexpected(offset, &other, expected)),
             };
-            let (offset, token) = self.token()?;
-            let Token::Str(_, value) = token else {
+
+            let Lexeme { offset, token } = self.token()?;
+            let Token::Str { value, .. } = token else {
                 return Err(unexpected(offset, &token, "string"));
             };
-            if add(name, operator, value).is_break() {
+            if add(Item { name, operator, value }).is_break() {
                 return Ok(());
             }
-            let (offset, token) = self.token()?;
+
+            let Lexeme { offset, token } = self.token()?;
             match token {
                 Token::Symbol(",") => {}
                 Token::Symbol("}") => return Ok(()),
@@ -392,54 +439,51 @@ impl<'a> Parser<'a> {
     }
 
     /// Lexes everything up to the next operator as a name, unless the next token is the closing brace.
-    fn any_name(&mut self) -> Result<(usize, Token), SyntaxError> {
+    fn any_name(&mut self) -> Result<Lexeme, SyntaxError> {
         self.skip_space();
         match self.rest().find(['=', '!']) {
             Some(len) if len > 0 && !self.rest().starts_with('}') => {
-                let start = self.pos;
+                let offset = self.pos;
+                let name = self.rest()[..len].trim_end().to_owned();
                 self.pos += len;
-                Ok((start, Token::Identifier(self.text[start..self.pos].trim_end().to_owned())))
+                Ok(Lexeme { offset, token: Token::Identifier(name) })
             }
             _ => self.token(),
         }
     }
 
     /// Lexes a string, or any unquoted text before an operator, as a name.
-    fn pushed_name(&mut self) -> Result<(usize, Token), SyntaxError> {
+    fn pushed_name(&mut self) -> Result<Lexeme, SyntaxError> {
         self.skip_space();
         let delimiter = self.rest().bytes().find(|byte| b"=!,{}\"'`".contains(byte));
         if delimiter == Some(b'=') {
             return self.any_name();
         }
+
         match self.token()? {
-            (start, Token::Str(_, name)) => Ok((start, Token::Identifier(name))),
+            Lexeme { offset, token: Token::Str { value, .. } } => {
+                Ok(Lexeme { offset, token: Token::Identifier(value) })
+            }
             other => Ok(other),
         }
     }
 
-    fn token(&mut self) -> Result<(usize, Token), SyntaxError> {
+    fn token(&mut self) -> Result<Lexeme, SyntaxError> {
         self.skip_space();
         let start = self.pos;
         let Some(c) = self.rest().chars().next() else {
             return Err(SyntaxError::new(start, "unexpected end of input inside braces"));
         };
         self.pos += c.len_utf8();
+
         let token = match c {
             c if c.is_ascii_alphabetic() || c == '_' => {
                 self.pos += self.rest().bytes().take_while(|b| is_name_part(*b)).count();
                 Token::Identifier(self.text[start..self.pos].to_owned())
             }
-            '"' | '\'' => {
-                let value = self.quoted_string(start, c)?;
-                Token::Str(self.text[start..self.pos].to_owned(), value)
-            }
-            '`' => {
-                let Some(len) = self.rest().find('`') else {
-                    return Err(SyntaxError::new(start, "unterminated raw string"));
-                };
-                let value = self.rest()[..len].to_owned();
-                self.pos += len + 1;
-                Token::Str(self.text[start..self.pos].to_owned(), value)
+            '"' | '\'' | '`' => {
+                let value = if c == '`' { self.raw_string(start)? } else { self.quoted_string(start, c)? };
+                Token::Str { raw: self.text[start..self.pos].to_owned(), value }
             }
             ',' => Token::Symbol(","),
             '}' => Token::Symbol("}"),
@@ -458,7 +502,17 @@ impl<'a> Parser<'a> {
                 return Err(SyntaxError::new(start, message));
             }
         };
-        Ok((start, token))
+        Ok(Lexeme { offset: start, token })
+    }
+
+    /// Lexes the rest of a string whose opening backtick is at `start`.
+    fn raw_string(&mut self, start: usize) -> Result<String, SyntaxError> {
+        let Some(len) = self.rest().find('`') else {
+            return Err(SyntaxError::new(start, "unterminated raw string"));
+        };
+        let value = self.rest()[..len].to_owned();
+        self.pos += len + 1;
+        Ok(value)
     }
 
     /// Lexes and unescapes the rest of a string whose opening quote is at `start`.
@@ -470,6 +524,7 @@ impl<'a> Parser<'a> {
                 Some(c) => c,
             };
             self.pos += c.len_utf8();
+
             if c == quote {
                 // Byte escapes can produce invalid UTF-8.
                 return Ok(String::from_utf8(value)
@@ -488,55 +543,52 @@ impl<'a> Parser<'a> {
         let Some(c) = self.rest().chars().next() else {
             return Err(SyntaxError::new(start, "escape sequence not terminated"));
         };
-        let simple = match c {
-            'a' => Some(7),
-            'b' => Some(8),
-            'f' => Some(12),
-            'n' => Some(b'\n'),
-            'r' => Some(b'\r'),
-            't' => Some(b'\t'),
-            'v' => Some(11),
-            '\\' => Some(b'\\'),
-            c if c == quote => Some(c as u8),
-            _ => None,
-        };
-        if let Some(byte) = simple {
+        let is_octal = c.is_digit(8);
+        if !is_octal {
             self.pos += c.len_utf8();
-            out.push(byte);
-            return Ok(());
         }
-        // Numeric escapes. Octal and `\x` escapes produce one byte; `\u` and `\U` produce a code point.
-        let (skip, digits, radix, max) = match c {
-            '0'..='7' => (0, 3, 8, 255),
-            'x' => (1, 2, 16, 255),
-            'u' => (1, 4, 16, 0x10_ffff),
-            'U' => (1, 8, 16, 0x10_ffff),
+
+        match c {
+            'a' => out.push(b'\x07'),
+            'b' => out.push(b'\x08'),
+            'f' => out.push(b'\x0c'),
+            'n' => out.push(b'\n'),
+            'r' => out.push(b'\r'),
+            't' => out.push(b'\t'),
+            'v' => out.push(b'\x0b'),
+            '\\' => out.push(b'\\'),
+            c if c == quote => out.push(c as u8),
+            '0'..='7' | 'x' => {
+                let value = if is_octal { self.digits(start, 3, 8)? } else { self.digits(start, 2, 16)? };
+                out.push(u8::try_from(value).map_err(|_| invalid_code_point(start))?);
+            }
+            'u' | 'U' => {
+                let count = if c == 'u' { 4 } else { 8 };
+                let value = self.digits(start, count, 16)?;
+                let decoded = char::from_u32(value).ok_or_else(|| invalid_code_point(start))?;
+                out.extend_from_slice(decoded.encode_utf8(&mut [0; 4]).as_bytes());
+            }
             c => return Err(SyntaxError::new(start, format!("unknown escape sequence {}", code_point(c)))),
-        };
-        self.pos += skip;
+        }
+        Ok(())
+    }
+
+    /// Lexes the `count` digits of a numeric escape sequence.
+    fn digits(&mut self, start: usize, count: usize, radix: u32) -> Result<u32, SyntaxError> {
         let mut value = 0u32;
-        for _ in 0..digits {
-            let Some(d) = self.rest().chars().next() else {
+        for _ in 0..count {
+            let Some(c) = self.rest().chars().next() else {
                 return Err(SyntaxError::new(start, "escape sequence not terminated"));
             };
-            let Some(v) = d.to_digit(radix) else {
-                let message = format!("illegal character {} in escape sequence", code_point(d));
+            let Some(digit) = c.to_digit(radix) else {
+                let message = format!("illegal character {} in escape sequence", code_point(c));
                 return Err(SyntaxError::new(start, message));
             };
-            value = value.wrapping_mul(radix).wrapping_add(v);
+
+            value = value.wrapping_mul(radix).wrapping_add(digit);
             self.pos += 1;
         }
-        match char::from_u32(value) {
-            Some(c) if value <= max && max > 255 => {
-                out.extend_from_slice(c.encode_utf8(&mut [0; 4]).as_bytes());
-                Ok(())
-            }
-            Some(_) if value <= max => {
-                out.push(value as u8);
-                Ok(())
-            }
-            _ => Err(SyntaxError::new(start, "escape sequence is an invalid Unicode code point")),
-        }
+        Ok(value)
     }
 
     fn rest(&self) -> &str {
@@ -545,7 +597,9 @@ impl<'a> Parser<'a> {
 
     fn eat(&mut self, c: char) -> bool {
         let found = self.rest().starts_with(c);
-        self.pos += if found { c.len_utf8() } else { 0 };
+        if found {
+            self.pos += c.len_utf8();
+        }
         found
     }
 
@@ -558,11 +612,14 @@ fn unexpected(offset: usize, token: &Token, expected: &str) -> SyntaxError {
     SyntaxError::new(offset, format!("unexpected {} in label set, expected {expected}", token.describe()))
 }
 
+fn invalid_code_point(offset: usize) -> SyntaxError {
+    SyntaxError::new(offset, "escape sequence is an invalid Unicode code point")
+}
+
 /// Returns `s` as a string literal of a label set, like Go's `%q`.
 pub fn quoted(s: &str) -> String {
     let mut out = String::new();
-    // Writing to a string cannot fail.
-    let _ = write_go_quoted(&mut out, s);
+    write_go_quoted(&mut out, s).expect("writing to a string cannot fail");
     out
 }
 

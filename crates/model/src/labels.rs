@@ -11,8 +11,10 @@ use std::sync::Arc;
 use xxhash_rust::xxh3::Xxh3;
 
 use crate::tenant::TenantId;
-
 use crate::varint::{get_varint, put_varint};
+
+/// Room for the two length prefixes of a pair, for preallocation.
+const PAIR_OVERHEAD_BYTES: usize = 4;
 
 /// A stream's 64-bit ID: the XXH3 hash of its tenant and labels.
 ///
@@ -52,8 +54,8 @@ impl Labels {
         // The sort is stable, so values of the same name stay in their order.
         pairs.sort_by_key(|(name, _)| *name);
 
-        let mut packed =
-            Vec::with_capacity(pairs.iter().map(|(name, value)| name.len() + value.len() + 4).sum());
+        let capacity = pairs.iter().map(|(name, value)| name.len() + value.len() + PAIR_OVERHEAD_BYTES).sum();
+        let mut packed = Vec::with_capacity(capacity);
         for (name, value) in pairs.chunk_by(|a, b| a.0 == b.0).filter_map(<[_]>::last) {
             if !value.is_empty() {
                 pack_pair(&mut packed, name, value);
@@ -64,7 +66,7 @@ impl Labels {
 
     /// Copies a set from the form returned by [`Labels::packed`]. Returns `None` if `bytes` is malformed.
     pub fn from_packed(bytes: &[u8]) -> Option<Self> {
-        LabelsRef::try_from_packed(bytes).map(|r| Self(Arc::from(r.0)))
+        LabelsRef::try_from_packed(bytes).map(LabelsRef::to_owned)
     }
 
     /// Returns the packed form.
@@ -108,13 +110,13 @@ impl<'a> LabelsRef<'a> {
         let is_ascii = bytes.is_ascii();
         let mut rest = bytes;
         while !rest.is_empty() {
-            let (n, r) = split_str(rest)?;
-            let (v, r) = split_str(r)?;
+            let (name, after) = split_str(rest)?;
+            let (value, after) = split_str(after)?;
             if !is_ascii {
-                std::str::from_utf8(n).ok()?;
-                std::str::from_utf8(v).ok()?;
+                std::str::from_utf8(name).ok()?;
+                std::str::from_utf8(value).ok()?;
             }
-            rest = r;
+            rest = after;
         }
         Some(Self(bytes))
     }
@@ -137,15 +139,8 @@ impl<'a> LabelsRef<'a> {
 
     /// Returns the value of the label `name`, if present.
     pub fn get(self, name: &str) -> Option<&'a str> {
-        let mut rest = self.0;
-        loop {
-            let (found, after) = split_str(rest)?;
-            let (value, after) = split_str(after)?;
-            if found == name.as_bytes() {
-                return std::str::from_utf8(value).ok();
-            }
-            rest = after;
-        }
+        let (_, value) = self.iter_bytes().find(|(found, _)| *found == name.as_bytes())?;
+        std::str::from_utf8(value).ok()
     }
 
     /// Divides the set into the labels whose names sort before `name`, and the others.
@@ -188,19 +183,21 @@ pub struct Iter<'a>(&'a [u8]);
 
 impl<'a> Iterator for Iter<'a> {
     type Item = (&'a str, &'a str);
+
     fn next(&mut self) -> Option<Self::Item> {
-        let (n, rest) = split_str(self.0)?;
-        let (v, rest) = split_str(rest)?;
+        let (name, rest) = split_str(self.0)?;
+        let (value, rest) = split_str(rest)?;
         self.0 = rest;
-        Some((std::str::from_utf8(n).ok()?, std::str::from_utf8(v).ok()?))
+        Some((std::str::from_utf8(name).ok()?, std::str::from_utf8(value).ok()?))
     }
 }
 
+/// Splits off the length-prefixed string at the start of `bytes`.
 #[inline]
 fn split_str(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
     let (len, rest) = get_varint(bytes)?;
     let len = usize::try_from(len).ok()?;
-    (len <= rest.len()).then(|| rest.split_at(len))
+    rest.split_at_checked(len)
 }
 
 /// Appends one pair in packed form. The caller must keep names sorted and unique.
@@ -223,25 +220,32 @@ impl Ord for LabelsRef<'_> {
         let mut left = self.0;
         let mut right = other.0;
         // Byte order equals code point order in UTF-8, so no decoding is needed.
-        while let (Some((a, left_rest)), Some((b, right_rest))) = (split_str(left), split_str(right)) {
-            match a.cmp(b) {
-                Ordering::Equal => (left, right) = (left_rest, right_rest),
-                ordering => return ordering,
+        while let Some((left_text, left_rest)) = split_str(left)
+            && let Some((right_text, right_rest)) = split_str(right)
+        {
+            let ordering = left_text.cmp(right_text);
+            if ordering.is_ne() {
+                return ordering;
             }
+            left = left_rest;
+            right = right_rest;
         }
         left.len().cmp(&right.len())
     }
 }
+
 impl PartialOrd for LabelsRef<'_> {
     fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
         Some(self.cmp(other))
     }
 }
+
 impl Ord for Labels {
     fn cmp(&self, other: &Self) -> Ordering {
         self.as_ref().cmp(&other.as_ref())
     }
 }
+
 impl PartialOrd for Labels {
     fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
         Some(self.cmp(other))
@@ -252,27 +256,30 @@ impl fmt::Display for LabelsRef<'_> {
     /// Writes Loki's canonical form, `{a="b", c="d"}`, with Go-quoted values.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("{")?;
-        for (i, (n, v)) in self.iter().enumerate() {
+        for (i, (name, value)) in self.iter().enumerate() {
             if i > 0 {
                 f.write_str(", ")?;
             }
-            f.write_str(n)?;
+            f.write_str(name)?;
             f.write_str("=")?;
-            write_go_quoted(f, v)?;
+            write_go_quoted(f, value)?;
         }
         f.write_str("}")
     }
 }
+
 impl fmt::Display for Labels {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.as_ref().fmt(f)
     }
 }
+
 impl fmt::Debug for Labels {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Display::fmt(self, f)
     }
 }
+
 impl fmt::Debug for LabelsRef<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Display::fmt(self, f)
@@ -296,22 +303,28 @@ pub fn write_go_quoted(f: &mut impl fmt::Write, s: &str) -> fmt::Result {
             '\u{8}' => f.write_str("\\b")?,
             '\u{b}' => f.write_str("\\v")?,
             '\u{c}' => f.write_str("\\f")?,
-            c if (c as u32) < 0x20 || c as u32 == 0x7f => write!(f, "\\x{:02x}", c as u32)?,
-            // Go escapes all non-printable characters. These are the ones that occur in practice.
-            '\u{80}'..='\u{a0}'
+            c if c.is_ascii_control() => write!(f, "\\x{:02x}", u32::from(c))?,
+            c if is_unprintable(c) => write!(f, "\\u{:04x}", u32::from(c))?,
+            c => f.write_char(c)?,
+        }
+    }
+    f.write_char('"')
+}
+
+/// Go escapes all non-printable characters. These are the ones outside ASCII that occur in practice.
+#[inline]
+fn is_unprintable(c: char) -> bool {
+    matches!(
+        c,
+        '\u{80}'..='\u{a0}'
             | '\u{ad}'
             | '\u{2000}'..='\u{200f}'
             | '\u{2028}'..='\u{202f}'
             | '\u{205f}'..='\u{206f}'
             | '\u{3000}'
             | '\u{feff}'
-            | '\u{fff9}'..='\u{fffb}' => {
-                write!(f, "\\u{:04x}", c as u32)?;
-            }
-            c => f.write_char(c)?,
-        }
-    }
-    f.write_char('"')
+            | '\u{fff9}'..='\u{fffb}'
+    )
 }
 
 /// Collects pairs in any order and builds a sorted set.
@@ -335,8 +348,8 @@ impl LabelsBuilder {
 
     /// Returns the current value of `name`, if set.
     pub fn get(&self, name: &str) -> Option<&str> {
-        let last = self.pairs.iter().rev().find(|(n, _)| n == name);
-        last.map(|(_, v)| v.as_str()).filter(|v| !v.is_empty())
+        let (_, value) = self.pairs.iter().rfind(|(found, _)| found == name)?;
+        if value.is_empty() { None } else { Some(value) }
     }
 
     /// Builds the sorted set.

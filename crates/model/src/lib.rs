@@ -63,7 +63,7 @@ pub use limits::{Limits, TenantLimits};
 pub use line_fields::{FieldReader, FieldReaderFactory, FieldValues, LineFormat};
 pub use line_filter::{LineFilter, LinePredicate};
 pub use matcher::{MatchOp, Matcher, Selector};
-pub use merge::{LogMerger, page_length};
+pub use merge::{LogMerger, MergedEntries, page_length};
 pub use removal::{RemovalSpec, Verdict};
 pub use result::{CacheStats, EntryLabels, EntrySizer, LogEntry, QueryStats, ResultCells, ResultRows};
 pub use retention::Retention;

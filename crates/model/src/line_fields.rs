@@ -48,8 +48,14 @@ pub struct Field {
 #[derive(Debug, Default)]
 pub struct FieldValues {
     data: Vec<u8>,
-    /// The field index and the end offset in `data` of each value.
-    ends: Vec<(u32, usize)>,
+    ends: Vec<ValueEnd>,
+}
+
+/// Where the value of a field ends in the data of [`FieldValues`].
+#[derive(Debug)]
+struct ValueEnd {
+    field: u32,
+    offset: usize,
 }
 
 impl FieldValues {
@@ -63,15 +69,17 @@ impl FieldValues {
     #[inline]
     pub fn push(&mut self, field: u32, value: &[u8]) {
         self.data.extend_from_slice(value);
-        self.ends.push((field, self.data.len()));
+        self.ends.push(ValueEnd { field, offset: self.data.len() });
     }
 
     /// Iterates over the field indexes and their values.
     pub fn iter(&self) -> impl Iterator<Item = (u32, &[u8])> {
         let mut start = 0;
-        self.ends
-            .iter()
-            .map(move |(field, end)| (*field, &self.data[std::mem::replace(&mut start, *end)..*end]))
+        self.ends.iter().map(move |end| {
+            let value = &self.data[start..end.offset];
+            start = end.offset;
+            (end.field, value)
+        })
     }
 }
 

@@ -7,6 +7,9 @@
 //! Pruning uses required literals in conjunctive normal form. A *clause* is a list of literals, and a
 //! matching line contains at least one literal from every clause.
 
+use std::cmp::Reverse;
+use std::sync::Arc;
+
 use memchr::memmem::Finder;
 use skald_regex::Regex;
 
@@ -24,7 +27,7 @@ pub enum LineFilter {
     /// At least one of the filters matches (`or` chains).
     Any(Vec<LineFilter>),
     /// An opaque filter such as `ip()` or a pattern. Storage runs it on lines that pass the other filters.
-    Custom(std::sync::Arc<dyn CustomFilter>),
+    Custom(Arc<dyn CustomFilter>),
 }
 
 /// A line filter implemented by another crate.
@@ -44,10 +47,12 @@ impl Needle {
     pub fn new(bytes: &[u8]) -> Self {
         Self { finder: Finder::new(bytes).into_owned() }
     }
+
     /// Returns the literal.
     pub fn bytes(&self) -> &[u8] {
         self.finder.needle()
     }
+
     /// Returns the searcher.
     pub fn finder(&self) -> &Finder<'static> {
         &self.finder
@@ -65,6 +70,19 @@ pub struct LineRegex {
     /// Clauses of lowercase literals, for case-insensitive expressions. After ASCII lowercasing, a matching
     /// line contains at least one literal from each clause.
     pub folded: Vec<Vec<Box<[u8]>>>,
+}
+
+impl LineRegex {
+    fn required_literals(&self) -> Vec<Vec<RequiredLiteral<'_>>> {
+        let mut clauses = Vec::with_capacity(self.required.len() + self.folded.len());
+        for clause in &self.required {
+            clauses.push(clause.iter().map(RequiredLiteral::exact).collect());
+        }
+        for clause in &self.folded {
+            clauses.push(clause.iter().map(|text| RequiredLiteral { text, folded: true }).collect());
+        }
+        clauses
+    }
 }
 
 /// A literal in a clause, used to probe the line index.
@@ -86,56 +104,56 @@ impl LineFilter {
     /// Returns `true` if the line matches.
     pub fn matches(&self, line: &[u8]) -> bool {
         match self {
-            LineFilter::Contains(n) => n.finder.find(line).is_some(),
-            LineFilter::NotContains(n) => n.finder.find(line).is_none(),
-            LineFilter::Matches(r) => r.regex.is_match(line),
-            LineFilter::NotMatches(r) => !r.regex.is_match(line),
-            LineFilter::Any(any) => any.iter().any(|f| f.matches(line)),
-            LineFilter::Custom(c) => c.matches(line),
+            Self::Contains(needle) => needle.finder.find(line).is_some(),
+            Self::NotContains(needle) => needle.finder.find(line).is_none(),
+            Self::Matches(expression) => expression.regex.is_match(line),
+            Self::NotMatches(expression) => !expression.regex.is_match(line),
+            Self::Any(alternatives) => alternatives.iter().any(|filter| filter.matches(line)),
+            Self::Custom(filter) => filter.matches(line),
         }
     }
 
     /// Returns the clauses that every matching line satisfies, including case-folded ones.
     fn required_literals(&self) -> Vec<Vec<RequiredLiteral<'_>>> {
         match self {
-            LineFilter::Matches(r) => {
-                let exact = r.required.iter().map(|c| c.iter().map(RequiredLiteral::exact).collect());
-                let folded = r
-                    .folded
-                    .iter()
-                    .map(|c| c.iter().map(|t| RequiredLiteral { text: t, folded: true }).collect());
-                exact.chain(folded).collect()
+            Self::Contains(needle) if !needle.bytes().is_empty() => {
+                vec![vec![RequiredLiteral::exact(needle)]]
             }
-            LineFilter::Any(any) => union_clauses(any.iter().map(|f| {
-                f.required_literals()
-                    .into_iter()
-                    .max_by_key(|c| c.iter().map(|literal| literal.text.len()).min())
-            })),
-            _ => self
-                .required_needles()
-                .iter()
-                .map(|c| c.iter().copied().map(RequiredLiteral::exact).collect())
-                .collect(),
+            Self::Matches(expression) => expression.required_literals(),
+            Self::Any(alternatives) => union_clauses(alternatives.iter().map(Self::most_selective_literals)),
+            _ => Vec::new(),
         }
+    }
+
+    /// Returns the clause whose shortest literal is the longest.
+    fn most_selective_literals(&self) -> Option<Vec<RequiredLiteral<'_>>> {
+        let clauses = self.required_literals();
+        clauses.into_iter().max_by_key(|clause| clause.iter().map(|literal| literal.text.len()).min())
     }
 
     /// Returns the case-sensitive clauses that every matching line satisfies; see [`LineRegex::required`].
     fn required_needles(&self) -> Vec<Vec<&Needle>> {
         match self {
-            LineFilter::Contains(n) if !n.bytes().is_empty() => vec![vec![n]],
-            LineFilter::Matches(r) => r.required.iter().map(|c| c.iter().collect()).collect(),
-            LineFilter::Any(any) => union_clauses(
-                any.iter().map(|f| f.required_needles().into_iter().max_by_key(|c| clause_selectivity(c))),
-            ),
-            _ => vec![],
+            Self::Contains(needle) if !needle.bytes().is_empty() => vec![vec![needle]],
+            Self::Matches(expression) => expression.required.iter().map(Vec::from_iter).collect(),
+            Self::Any(alternatives) => union_clauses(alternatives.iter().map(Self::most_selective_needles)),
+            _ => Vec::new(),
         }
+    }
+
+    fn most_selective_needles(&self) -> Option<Vec<&Needle>> {
+        self.required_needles().into_iter().max_by_key(|clause| Selectivity::new(clause))
     }
 }
 
 /// Merges one clause per `or` alternative into one. Returns no clause if any alternative has none.
 fn union_clauses<T>(alternatives: impl Iterator<Item = Option<Vec<T>>>) -> Vec<Vec<T>> {
-    let clauses: Option<Vec<Vec<T>>> = alternatives.collect();
-    clauses.map_or_else(Vec::new, |c| vec![c.into_iter().flatten().collect()])
+    let mut union = Vec::new();
+    for clause in alternatives {
+        let Some(literals) = clause else { return Vec::new() };
+        union.extend(literals);
+    }
+    vec![union]
 }
 
 /// A conjunction of line filters. The empty predicate matches every line.
@@ -166,14 +184,23 @@ impl LinePredicate {
     /// first, and is the best one to search a page for.
     pub fn required_needles(&self) -> Vec<Vec<&Needle>> {
         let mut clauses: Vec<_> = self.all.iter().flat_map(LineFilter::required_needles).collect();
-        clauses.sort_by_key(|c| std::cmp::Reverse(clause_selectivity(c)));
+        clauses.sort_by_key(|clause| Reverse(Selectivity::new(clause)));
         clauses
     }
 }
 
 /// Ranks a clause by the length of its shortest literal. Ties go to the clause with fewer alternatives.
-fn clause_selectivity(clause: &[&Needle]) -> (usize, std::cmp::Reverse<usize>) {
-    (clause.iter().map(|n| n.bytes().len()).min().unwrap_or(0), std::cmp::Reverse(clause.len()))
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Selectivity {
+    shortest_len: usize,
+    alternatives: Reverse<usize>,
+}
+
+impl Selectivity {
+    fn new(clause: &[&Needle]) -> Self {
+        let shortest_len = clause.iter().map(|needle| needle.bytes().len()).min().unwrap_or(0);
+        Self { shortest_len, alternatives: Reverse(clause.len()) }
+    }
 }
 
 #[cfg(test)]

@@ -1,5 +1,6 @@
 //! Merges log entries from multiple sources: sorts by timestamp, deduplicates, and applies the limit.
 
+use std::cmp::Ordering;
 use std::collections::HashSet;
 
 use crate::result::{EntrySizer, LogEntry};
@@ -17,6 +18,15 @@ pub struct LogMerger {
     duplicates: u64,
 }
 
+/// The result of a [`LogMerger`].
+#[derive(Debug)]
+pub struct MergedEntries {
+    /// The entries, in the query direction.
+    pub entries: Vec<LogEntry>,
+    /// The number of duplicates that were dropped.
+    pub duplicates: u64,
+}
+
 impl LogMerger {
     /// Creates a merger that retains at most `limit` entries.
     pub fn new(direction: Direction, limit: usize) -> Self {
@@ -28,42 +38,46 @@ impl LogMerger {
         if entries.is_empty() {
             return;
         }
+
         self.entries.extend(entries);
+        self.sort();
+        self.deduplicate();
+        self.apply_limit();
+    }
+
+    /// The sort is stable, so ties within a source keep their order.
+    fn sort(&mut self) {
         let direction = self.direction;
-        // Ties are broken by stream and source, so the result does not depend on the order in which sources
-        // respond. The sort is stable, so ties within a source keep their order.
-        self.entries.sort_by(|a, b| {
-            let ties =
-                || (&a.labels.stream, a.stream, a.sequence).cmp(&(&b.labels.stream, b.stream, b.sequence));
-            let order = a.timestamp.cmp(&b.timestamp).then_with(ties);
-            if direction == Direction::Backward { order.reverse() } else { order }
+        self.entries.sort_by(|a, b| match direction {
+            Direction::Forward => forward_order(a, b),
+            Direction::Backward => forward_order(b, a),
         });
-        // Duplicates are removed in forward order, whatever the query's direction. Both directions thus keep
-        // the copy that arrived first, and a backward result is the exact reverse of a forward one.
-        let toggle_order = |entries: &mut Vec<LogEntry>| {
-            if direction == Direction::Backward {
-                entries.reverse()
+    }
+
+    /// Removes duplicates in forward order, whatever the query's direction. Both directions thus keep the copy
+    /// that arrived first, and a backward result is the exact reverse of a forward one.
+    fn deduplicate(&mut self) {
+        let len_before = self.entries.len();
+        match self.direction {
+            Direction::Forward => remove_later_copies(&mut self.entries),
+            Direction::Backward => {
+                self.entries.reverse();
+                remove_later_copies(&mut self.entries);
+                self.entries.reverse();
             }
-        };
-        toggle_order(&mut self.entries);
-        let before = self.entries.len();
-        let mut seen = HashSet::new();
-        let mut time = None;
-        self.entries.dedup_by(|b, a| is_duplicate(a, b));
-        // Duplicates may not be adjacent if several entries of a stream have the same timestamp.
-        self.entries.retain(|e| {
-            if time != Some(e.timestamp) {
-                time = Some(e.timestamp);
-                seen.clear();
+        }
+        self.duplicates += (len_before - self.entries.len()) as u64;
+    }
+
+    fn apply_limit(&mut self) {
+        match self.tie_from_other_source() {
+            // One entry beyond the limit is retained if it shows that the cutoff is ambiguous.
+            Some(position) if position >= self.limit => {
+                self.entries.swap(self.limit, position);
+                self.entries.truncate(self.limit + 1);
             }
-            seen.insert((e.stream, e.identity))
-        });
-        toggle_order(&mut self.entries);
-        self.duplicates += (before - self.entries.len()) as u64;
-        // One entry beyond the limit is retained if it shows that the cutoff is ambiguous.
-        let evidence = self.tie_from_other_source().filter(|position| *position >= self.limit);
-        evidence.into_iter().for_each(|position| self.entries.swap(self.limit, position));
-        self.entries.truncate(self.limit.saturating_add(evidence.is_some().into()));
+            _ => self.entries.truncate(self.limit),
+        }
     }
 
     /// Returns the last timestamp of the result if the entries that have it may be in the wrong order.
@@ -77,9 +91,16 @@ impl LogMerger {
 
     /// In a backward query, finds an entry with the stream and timestamp of the last result but another source.
     fn tie_from_other_source(&self) -> Option<usize> {
-        let last = self.last_result().filter(|_| self.direction == Direction::Backward)?;
-        let is_tie = |e: &LogEntry| (e.timestamp, e.stream) == (last.timestamp, last.stream);
-        self.entries.iter().position(|e| is_tie(e) && e.sequence != last.sequence)
+        if self.direction != Direction::Backward {
+            return None;
+        }
+
+        let last = self.last_result()?;
+        self.entries.iter().position(|entry| {
+            entry.timestamp == last.timestamp
+                && entry.stream == last.stream
+                && entry.sequence != last.sequence
+        })
     }
 
     /// Returns the last entry of the result once the limit is reached.
@@ -89,10 +110,10 @@ impl LogMerger {
 
     /// Narrows `range` to the timestamps at which a new entry could still change the result.
     pub fn remaining_range(&self, range: TimeRange) -> TimeRange {
-        match (self.cutoff(), self.direction) {
-            (None, _) => range,
-            (Some(t), Direction::Backward) => TimeRange::new(range.start.max(t), range.end),
-            (Some(t), Direction::Forward) => TimeRange::new(range.start, range.end.min(t.saturating_add(1))),
+        let Some(cutoff) = self.cutoff() else { return range };
+        match self.direction {
+            Direction::Backward => TimeRange::new(range.start.max(cutoff), range.end),
+            Direction::Forward => TimeRange::new(range.start, range.end.min(cutoff.saturating_add(1))),
         }
     }
 
@@ -107,15 +128,15 @@ impl LogMerger {
     }
 
     /// Returns the merged entries and the number of duplicates dropped.
-    pub fn finish(mut self) -> (Vec<LogEntry>, u64) {
+    pub fn finish(mut self) -> MergedEntries {
         self.entries.truncate(self.limit);
         self.finish_partial()
     }
 
     /// Like [`Self::finish`], for a result that another merger receives. It may have one entry beyond the limit,
     /// from which that merger detects an [ambiguous cutoff](Self::ambiguous_cutoff).
-    pub fn finish_partial(self) -> (Vec<LogEntry>, u64) {
-        (self.entries, self.duplicates)
+    pub fn finish_partial(self) -> MergedEntries {
+        MergedEntries { entries: self.entries, duplicates: self.duplicates }
     }
 }
 
@@ -126,6 +147,32 @@ pub fn page_length(entries: &[LogEntry], limit: usize) -> usize {
         return entries.len().min(limit);
     };
     limit + entries[limit..].iter().take_while(|e| e.timestamp == last.timestamp).count()
+}
+
+/// Breaks ties by stream and source, so that the result does not depend on the order in which sources respond.
+#[inline]
+fn forward_order(a: &LogEntry, b: &LogEntry) -> Ordering {
+    a.timestamp
+        .cmp(&b.timestamp)
+        .then_with(|| a.labels.stream.cmp(&b.labels.stream))
+        .then_with(|| a.stream.cmp(&b.stream))
+        .then_with(|| a.sequence.cmp(&b.sequence))
+}
+
+/// Retains the first copy of each entry. `entries` must be sorted by timestamp.
+fn remove_later_copies(entries: &mut Vec<LogEntry>) {
+    entries.dedup_by(|later, earlier| is_duplicate(earlier, later));
+
+    // Duplicates may not be adjacent if several entries of a stream have the same timestamp.
+    let mut seen = HashSet::new();
+    let mut timestamp = None;
+    entries.retain(|entry| {
+        if timestamp != Some(entry.timestamp) {
+            timestamp = Some(entry.timestamp);
+            seen.clear();
+        }
+        seen.insert((entry.stream, entry.identity))
+    });
 }
 
 fn is_duplicate(a: &LogEntry, b: &LogEntry) -> bool {
@@ -164,7 +211,7 @@ mod tests {
         let mut merger = LogMerger::new(Direction::Backward, 10);
         merger.add(vec![LogEntry { sequence: 1, ..entry(0, 0, b'a') }]);
         merger.add(b"cba".map(|line| entry(0, 0, line)).to_vec());
-        assert_eq!(merger.finish().0.iter().map(|e| e.line[0]).collect::<Vec<_>>(), b"cba");
+        assert_eq!(merger.finish().entries.iter().map(|e| e.line[0]).collect::<Vec<_>>(), b"cba");
     }
 
     /// The first source has a, b and c, of which the limit lets it return only c. The second has a copy of a.
@@ -175,9 +222,9 @@ mod tests {
         querier.add(vec![entry(0, 7, b'c')]);
         assert_eq!(querier.ambiguous_cutoff(), None);
         querier.add(vec![LogEntry { sequence: 1, ..entry(0, 7, b'a') }]);
-        frontend.add(querier.finish_partial().0);
+        frontend.add(querier.finish_partial().entries);
         assert_eq!(frontend.ambiguous_cutoff(), Some(7));
-        assert_eq!(frontend.finish().0.len(), 1);
+        assert_eq!(frontend.finish().entries.len(), 1);
     }
 
     proptest! {
@@ -192,7 +239,7 @@ mod tests {
             let entries = |keys: &[(i64, u64, u8)]| keys.iter().map(|k| entry(k.1, k.0, k.2)).collect::<Vec<_>>();
             let mut expected = LogMerger::new(direction, limit);
             expected.add(entries(&all));
-            let expected: Vec<_> = expected.finish().0.iter().map(|e| (e.timestamp, e.stream)).collect();
+            let expected: Vec<_> = expected.finish().entries.iter().map(|e| (e.timestamp, e.stream)).collect();
 
             let mut merged = LogMerger::new(direction, limit);
             merged.add(entries(&all[..all.len() / 2]));
@@ -203,7 +250,7 @@ mod tests {
                 merged.add(entries(&keys));
             }
             merged.add(entries(&all[all.len() / 2..]));
-            let got = merged.finish().0;
+            let got = merged.finish().entries;
             prop_assert_eq!(got.iter().map(|e| (e.timestamp, e.stream)).collect::<Vec<_>>(), expected);
             let mut keys: Vec<_> = got.iter().map(key).collect();
             keys.sort();

@@ -8,8 +8,11 @@ use serde::{Deserialize, Serialize};
 
 use crate::digest::EntryHash;
 use crate::explain::Explain;
-use crate::labels::Labels;
+use crate::labels::{Labels, StreamId};
 use crate::time::Timestamp;
+
+/// The approximate overhead of the allocations behind an [`EntryLabels`].
+const LABELS_OVERHEAD_BYTES: usize = 64;
 
 /// The labels of a result entry, categorized by origin (Grafana's `categorize-labels`).
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -32,7 +35,7 @@ pub struct LogEntry {
     /// The entry's labels. Entries with equal labels share the allocation.
     pub labels: Arc<EntryLabels>,
     /// The ID of the stored stream, before the pipeline. Part of the deduplication key.
-    pub stream: crate::StreamId,
+    pub stream: StreamId,
     /// The hash of the stored entry, used to deduplicate across sources.
     pub identity: EntryHash,
     /// The position of the entry's block in arrival order, or `u32::MAX` for an unflushed entry. Orders the
@@ -47,7 +50,10 @@ impl LogEntry {
         let labels = if structured_metadata.is_empty() && parsed.is_empty() {
             0
         } else {
-            size_of::<EntryLabels>() + structured_metadata.packed().len() + parsed.packed().len() + 64
+            size_of::<EntryLabels>()
+                + structured_metadata.packed().len()
+                + parsed.packed().len()
+                + LABELS_OVERHEAD_BYTES
         };
         size_of::<Self>() + self.line.len() + labels
     }
@@ -73,7 +79,8 @@ impl EntrySizer {
     pub fn add(&mut self, entry: &LogEntry) -> usize {
         let stream = entry.labels.stream.packed();
         let is_new = stream.len() > SHORT_LABELS_BYTES && self.addresses.insert(stream.as_ptr().addr());
-        entry.memory_bytes() + if is_new { stream.len() } else { 0 }
+        let stream_bytes = if is_new { stream.len() } else { 0 };
+        entry.memory_bytes() + stream_bytes
     }
 }
 
@@ -154,7 +161,10 @@ pub struct CacheStats {
 impl CacheStats {
     /// Records one lookup.
     pub fn record(&mut self, is_hit: bool) {
-        self.merge(Self { requested: 1, found: is_hit.into() });
+        self.requested += 1;
+        if is_hit {
+            self.found += 1;
+        }
     }
 
     /// Adds other lookups.

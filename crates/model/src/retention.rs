@@ -1,7 +1,10 @@
 //! Retention periods and expiry cutoffs.
 
+use std::cmp::Reverse;
+
+use crate::label_text::{SelectorError, parse_selector};
 use crate::labels::LabelsRef;
-use crate::limits::Limits;
+use crate::limits::{Limits, StreamRetention};
 use crate::matcher::Selector;
 use crate::removal::NEVER;
 use crate::time::{SECOND, Timestamp};
@@ -11,6 +14,39 @@ pub const MIN_STREAM_PERIOD: i64 = 24 * 3600 * SECOND;
 
 /// Cutoffs advance in steps of this size, so that queries within the same minute share cached results.
 const CUTOFF_GRANULARITY: i64 = 60 * SECOND;
+
+/// An invalid retention setting. The messages are Loki's where it has one.
+#[derive(Debug, thiserror::Error)]
+pub enum RetentionError {
+    /// `retention_period` is negative.
+    #[error(
+        "invalid retention_period: expected a non-negative duration (0 disables retention), got {}",
+        format_seconds(*period_nanos)
+    )]
+    NegativePeriod {
+        /// The configured period.
+        period_nanos: i64,
+    },
+    /// The selector of a `retention_stream` rule does not parse.
+    #[error("retention_stream: selector {selector}: invalid labels matchers: {reason}")]
+    InvalidSelector {
+        /// The rule's selector.
+        selector: String,
+        /// Why it is invalid.
+        reason: SelectorError,
+    },
+    /// The period of a `retention_stream` rule is below [`MIN_STREAM_PERIOD`].
+    #[error(
+        "retention_stream: selector {selector}: retention period must be >= 24h was {}",
+        format_seconds(*period_nanos)
+    )]
+    PeriodTooShort {
+        /// The rule's selector.
+        selector: String,
+        /// The rule's period.
+        period_nanos: i64,
+    },
+}
 
 /// The compiled retention rules of one tenant.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -35,31 +71,16 @@ impl Retention {
     ///
     /// # Errors
     /// Fails on a negative `retention_period`, an invalid selector, or a period below [`MIN_STREAM_PERIOD`].
-    /// Uses Loki's message where there is one.
-    pub fn from_limits(limits: &Limits) -> Result<Self, String> {
-        if limits.retention_period < 0 {
-            return Err(format!(
-                "invalid retention_period: expected a non-negative duration (0 disables retention), got {}",
-                format_seconds(limits.retention_period)
-            ));
+    pub fn from_limits(limits: &Limits) -> Result<Self, RetentionError> {
+        let period = limits.retention_period;
+        if period < 0 {
+            return Err(RetentionError::NegativePeriod { period_nanos: period });
         }
-        let mut rules = limits.retention_stream.iter().collect::<Vec<_>>();
-        rules.sort_by_key(|r| (std::cmp::Reverse(r.priority), r.period));
-        let compile_rule = |r: &&crate::limits::StreamRetention| {
-            let with_context =
-                |e: &dyn std::fmt::Display| format!("retention_stream: selector {}: {e}", r.selector);
-            let selector = crate::label_text::parse_selector(&r.selector)
-                .map_err(|e| with_context(&format!("invalid labels matchers: {e}")))?;
-            if r.period < MIN_STREAM_PERIOD {
-                let period = format_seconds(r.period);
-                return Err(with_context(&format!("retention period must be >= 24h was {period}")));
-            }
-            Ok(RetentionRule { selector, period: r.period })
-        };
-        Ok(Self {
-            rules: rules.iter().map(compile_rule).collect::<Result<_, _>>()?,
-            period: limits.retention_period,
-        })
+
+        let mut configured: Vec<_> = limits.retention_stream.iter().collect();
+        configured.sort_by_key(|rule| (Reverse(rule.priority), rule.period));
+        let rules = configured.into_iter().map(RetentionRule::compile).collect::<Result<_, _>>()?;
+        Ok(Self { rules, period })
     }
 
     /// Returns `true` if no entries ever expire.
@@ -79,19 +100,33 @@ impl Retention {
 
     /// Returns the period for the stream with `labels`, in nanoseconds. 0 means forever.
     pub fn period_for(&self, labels: LabelsRef<'_>) -> i64 {
-        self.rules.iter().find(|r| r.selector.matches(labels)).map_or(self.period, |r| r.period)
+        let matching = self.rules.iter().find(|rule| rule.selector.matches(labels));
+        matching.map_or(self.period, |rule| rule.period)
+    }
+}
+
+impl RetentionRule {
+    fn compile(rule: &StreamRetention) -> Result<Self, RetentionError> {
+        let selector = parse_selector(&rule.selector)
+            .map_err(|reason| RetentionError::InvalidSelector { selector: rule.selector.clone(), reason })?;
+        if rule.period < MIN_STREAM_PERIOD {
+            return Err(RetentionError::PeriodTooShort {
+                selector: rule.selector.clone(),
+                period_nanos: rule.period,
+            });
+        }
+        Ok(Self { selector, period: rule.period })
     }
 }
 
 /// Returns the timestamp before which entries have expired at `now`, or [`NEVER`] if `period` is 0. The
 /// cutoff advances once per minute.
 pub fn cutoff(now: Timestamp, period: i64) -> Timestamp {
-    match period {
-        0 => NEVER,
-        period => {
-            now.div_euclid(CUTOFF_GRANULARITY).saturating_mul(CUTOFF_GRANULARITY).saturating_sub(period)
-        }
+    if period == 0 {
+        return NEVER;
     }
+    let rounded_now = now.div_euclid(CUTOFF_GRANULARITY).saturating_mul(CUTOFF_GRANULARITY);
+    rounded_now.saturating_sub(period)
 }
 
 fn format_seconds(nanos: i64) -> String {
@@ -102,7 +137,6 @@ fn format_seconds(nanos: i64) -> String {
 mod tests {
     use super::*;
     use crate::Labels;
-    use crate::limits::StreamRetention;
 
     const HOUR: i64 = 3600 * SECOND;
 
@@ -145,7 +179,7 @@ mod tests {
         let error = |period: i64, rules: &[StreamRetention]| {
             let limits =
                 Limits { retention_period: period, retention_stream: rules.to_vec(), ..Limits::default() };
-            Retention::from_limits(&limits).unwrap_err()
+            Retention::from_limits(&limits).unwrap_err().to_string()
         };
         let negative = error(-SECOND, &[]);
         assert!(negative.contains("invalid retention_period") && negative.contains("got -1s"), "{negative}");

@@ -3,9 +3,14 @@
 //! The parser accepts what Go accepts, as Loki and Promtail do. `chrono`'s parser would also accept a space or
 //! a lowercase `t` as the separator, and leap seconds.
 
-use chrono::{DateTime, NaiveDate, SecondsFormat};
+use chrono::{DateTime, NaiveDate, NaiveDateTime, SecondsFormat};
 
-use crate::time::Timestamp;
+use crate::time::{SECOND, Timestamp};
+
+/// The length of the part before the fraction and the offset.
+const DATE_TIME_LEN: usize = "2006-01-02T15:04:05".len();
+/// The number of digits of a fraction with nanosecond precision.
+const NANOS_DIGITS: usize = 9;
 
 /// Parses a string like `2026-01-15T01:00:00.5+01:00` into nanoseconds since the Unix epoch, truncating any
 /// further digits. Returns `None` if it is invalid or outside the years 1677 to 2262.
@@ -15,7 +20,8 @@ pub fn parse(text: &[u8]) -> Option<Timestamp> {
 
 /// Like [`parse`], but clamps timestamps that are out of range.
 pub fn parse_saturating(text: &str) -> Option<Timestamp> {
-    Some(parse_nanos(text.as_bytes())?.clamp(i64::MIN.into(), i64::MAX.into()) as i64)
+    let nanos = parse_nanos(text.as_bytes())?;
+    Some(nanos.clamp(i64::MIN.into(), i64::MAX.into()) as i64)
 }
 
 /// Formats a timestamp in UTC like Go's `RFC3339Nano`, omitting trailing zeros in the fraction.
@@ -32,49 +38,68 @@ pub fn format_seconds(timestamp: Timestamp) -> String {
 }
 
 fn parse_nanos(text: &[u8]) -> Option<i128> {
-    let (date_time, rest) = text.split_first_chunk::<19>()?;
-    if [4, 7, 10, 13, 16].map(|index| date_time[index]) != *b"--T::" {
+    let (date_time, mut rest) = text.split_first_chunk()?;
+    let local = parse_date_time(date_time)?;
+    let nanos = take_fraction(&mut rest)?;
+    let offset_seconds = parse_offset(rest)?;
+
+    let seconds = local.and_utc().timestamp() - offset_seconds;
+    Some(i128::from(seconds) * i128::from(SECOND) + i128::from(nanos))
+}
+
+fn parse_date_time(text: &[u8; DATE_TIME_LEN]) -> Option<NaiveDateTime> {
+    let separators = [text[4], text[7], text[10], text[13], text[16]];
+    if separators != *b"--T::" {
         return None;
     }
-    let field =
-        |start: usize, len: usize| parse_digits(&date_time[start..start + len]).map(|value| value as u32);
-    let date = NaiveDate::from_ymd_opt(field(0, 4)? as i32, field(5, 2)?, field(8, 2)?)?;
-    let local = date.and_hms_opt(field(11, 2)?, field(14, 2)?, field(17, 2)?)?;
-    let (nanos, rest) = parse_fraction(rest)?;
-    let seconds = local.and_utc().timestamp() - parse_offset(rest)?;
-    Some(i128::from(seconds) * 1_000_000_000 + i128::from(nanos))
+
+    let year = parse_digits(&text[0..4])?;
+    let month = parse_digits(&text[5..7])?;
+    let day = parse_digits(&text[8..10])?;
+    let hour = parse_digits(&text[11..13])?;
+    let minute = parse_digits(&text[14..16])?;
+    let second = parse_digits(&text[17..19])?;
+    NaiveDate::from_ymd_opt(year as i32, month, day)?.and_hms_opt(hour, minute, second)
 }
 
-fn parse_digits(digits: &[u8]) -> Option<i64> {
-    digits.iter().try_fold(0, |n, d| d.is_ascii_digit().then(|| n * 10 + i64::from(d - b'0')))
-}
-
-/// Parses an optional fraction (`.5` or `,5`). Returns nanoseconds and the remaining input.
-fn parse_fraction(rest: &[u8]) -> Option<(i64, &[u8])> {
-    if !matches!(rest.first(), Some(b'.' | b',')) {
-        return Some((0, rest));
-    }
-    let len = rest[1..].iter().take_while(|b| b.is_ascii_digit()).count();
+/// Parses an optional fraction (`.5` or `,5`) into nanoseconds, and advances `text` past it.
+fn take_fraction(text: &mut &[u8]) -> Option<u32> {
+    let [b'.' | b',', rest @ ..] = *text else { return Some(0) };
+    let len = rest.iter().take_while(|byte| byte.is_ascii_digit()).count();
     if len == 0 {
         return None;
     }
-    let (digits, rest) = rest[1..].split_at(len);
-    let nanos = (0..9).fold(0, |n, i| n * 10 + digits.get(i).map_or(0, |d| i64::from(d - b'0')));
-    Some((nanos, rest))
+    *text = &rest[len..];
+
+    let significant = len.min(NANOS_DIGITS);
+    let scale = 10u32.pow((NANOS_DIGITS - significant) as u32);
+    Some(parse_digits(&rest[..significant])? * scale)
 }
 
 /// Parses a UTC offset into seconds east of UTC.
-fn parse_offset(rest: &[u8]) -> Option<i64> {
-    match rest {
-        b"Z" => Some(0),
-        [sign @ (b'+' | b'-'), h1, h2, b':', m1, m2] => {
-            let hours = parse_digits(&[*h1, *h2])?;
-            let minutes = parse_digits(&[*m1, *m2])?;
-            let seconds = hours * 3600 + minutes * 60;
-            (hours <= 24 && minutes < 60).then_some(if *sign == b'-' { -seconds } else { seconds })
-        }
-        _ => None,
+fn parse_offset(text: &[u8]) -> Option<i64> {
+    let sign = match text {
+        b"Z" => return Some(0),
+        [b'+', _, _, b':', _, _] => 1,
+        [b'-', _, _, b':', _, _] => -1,
+        _ => return None,
+    };
+
+    let hours = parse_digits(&text[1..3])?;
+    let minutes = parse_digits(&text[4..6])?;
+    if hours > 24 || minutes >= 60 {
+        return None;
     }
+    Some(sign * i64::from(hours * 3600 + minutes * 60))
+}
+
+/// Parses at most 9 decimal digits.
+fn parse_digits(digits: &[u8]) -> Option<u32> {
+    let mut value = 0;
+    for digit in digits {
+        value = value * 10 + char::from(*digit).to_digit(10)?;
+    }
+    Some(value)
 }
 
 #[cfg(test)]

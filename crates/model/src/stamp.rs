@@ -38,9 +38,13 @@ impl PushStamp {
     /// Encodes `origin`, `sequence` and `second` as little-endian 64-bit integers. The top bit of `sequence`
     /// holds `partial`.
     pub fn encode(&self) -> [u8; Self::ENCODED_LEN] {
+        let mut sequence = self.sequence & !PARTIAL_BIT;
+        if self.partial {
+            sequence |= PARTIAL_BIT;
+        }
+
         let mut out = [0; Self::ENCODED_LEN];
         out[..8].copy_from_slice(&self.origin.to_le_bytes());
-        let sequence = self.sequence & !PARTIAL_BIT | if self.partial { PARTIAL_BIT } else { 0 };
         out[8..16].copy_from_slice(&sequence.to_le_bytes());
         out[16..].copy_from_slice(&self.second.to_le_bytes());
         out
@@ -48,13 +52,12 @@ impl PushStamp {
 
     /// Decodes a stamp from [`PushStamp::encode`].
     pub fn decode(bytes: &[u8; Self::ENCODED_LEN]) -> Self {
-        let read_u64 =
-            |offset: usize| u64::from_le_bytes(bytes[offset..offset + 8].try_into().unwrap_or_default());
-        let sequence = read_u64(8);
+        let (words, _) = bytes.as_chunks::<8>();
+        let sequence = u64::from_le_bytes(words[1]);
         Self {
-            origin: read_u64(0),
+            origin: u64::from_le_bytes(words[0]),
             sequence: sequence & !PARTIAL_BIT,
-            second: read_u64(16) as i64,
+            second: i64::from_le_bytes(words[2]),
             partial: sequence & PARTIAL_BIT != 0,
             imported: false,
         }

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::sync::Arc;
 
-use crate::error::{Error, Result};
+use crate::error::{Error, Kind, Result};
 
 /// Maximum length of a tenant ID in bytes, as in Loki.
 pub const MAX_TENANT_ID_BYTES: usize = 150;
@@ -26,7 +26,7 @@ impl TenantId {
     /// `Unauthenticated` if `id` is empty and `InvalidArgument` if it is invalid, with Loki's messages.
     pub fn new(id: &str) -> Result<Self> {
         if id.is_empty() {
-            return Err(Error::new(crate::Kind::Unauthenticated, "no org id"));
+            return Err(Error::new(Kind::Unauthenticated, "no org id"));
         }
         if id.len() > MAX_TENANT_ID_BYTES {
             return Err(Error::invalid("tenant ID is too long: max 150 characters"));
@@ -34,14 +34,13 @@ impl TenantId {
         if id == "." || id == ".." {
             return Err(Error::invalid("tenant ID is '.' or '..'"));
         }
-        // Some file systems ignore case and trailing dots, so that these would name the same directories.
-        let is_spelling = |name: &str| id.trim_end_matches('.').eq_ignore_ascii_case(name);
-        if is_spelling(RESERVED) || (is_spelling(AUDIT) && id != AUDIT) {
+        if is_reserved(id) {
             return Err(Error::invalid(format!("tenant ID '{id}' is not allowed")));
         }
-        if let Some(bad) = id.chars().find(|c| !(c.is_ascii_alphanumeric() || "!-_.*'()".contains(*c))) {
+        if let Some(bad) = id.chars().find(|c| !is_supported_char(*c)) {
             return Err(Error::invalid(format!("tenant ID '{id}' contains unsupported character '{bad}'")));
         }
+
         Ok(Self(id.into()))
     }
 
@@ -73,7 +72,7 @@ impl TenantId {
     /// Fails like [`TenantId::new`] if any of the IDs is invalid.
     pub fn parse_multi(ids: &str) -> Result<Self> {
         let tenants = ids.split('|').map(Self::new).collect::<Result<Vec<_>>>()?;
-        Self::from_tenants(tenants).ok_or_else(|| Error::new(crate::Kind::Unauthenticated, "no org id"))
+        Self::from_tenants(tenants).ok_or_else(|| Error::new(Kind::Unauthenticated, "no org id"))
     }
 
     /// Iterates over the individual tenants in this ID.
@@ -102,6 +101,16 @@ impl fmt::Debug for TenantId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.0)
     }
+}
+
+fn is_reserved(id: &str) -> bool {
+    // Some file systems ignore case and trailing dots, so that these would name the same directories.
+    let directory = id.trim_end_matches('.');
+    directory.eq_ignore_ascii_case(RESERVED) || (directory.eq_ignore_ascii_case(AUDIT) && id != AUDIT)
+}
+
+fn is_supported_char(c: char) -> bool {
+    c.is_ascii_alphanumeric() || "!-_.*'()".contains(c)
 }
 
 #[cfg(test)]

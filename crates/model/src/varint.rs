@@ -30,7 +30,8 @@ fn get_long_varint(bytes: &[u8]) -> Option<(u64, &[u8])> {
         value |= u64::from(byte & 0x7f) << (7 * index);
         if *byte < 0x80 {
             // The tenth byte holds only the top bit of a `u64`.
-            return (index < MAX_VARINT_BYTES - 1 || *byte <= 1).then(|| (value, &bytes[index + 1..]));
+            let overflows = index == MAX_VARINT_BYTES - 1 && *byte > 1;
+            return if overflows { None } else { Some((value, &bytes[index + 1..])) };
         }
     }
     None

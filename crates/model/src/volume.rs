@@ -18,6 +18,8 @@ const MIN_PRORATED_ROWS: u64 = 1 << 20;
 /// A block is prorated only if the time range is this many times as long, which bounds the error.
 const MIN_RANGE_TO_BLOCK_RATIO: u64 = 32;
 
+const KIB: u64 = 1 << 10;
+
 /// How streams are grouped.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub enum VolumeGroups {
@@ -63,6 +65,16 @@ pub struct StepVolume {
     pub estimated_bytes: u64,
 }
 
+impl StepVolume {
+    fn merge(&mut self, other: &Self) {
+        self.chunks += other.chunks;
+        self.entries += other.entries;
+        self.bytes += other.bytes;
+        self.stored_bytes += other.stored_bytes;
+        self.estimated_bytes += other.estimated_bytes;
+    }
+}
+
 /// The volume of a group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GroupVolume {
@@ -85,6 +97,20 @@ pub struct Chunk {
     pub bytes: u64,
     /// The chunk's share of the size of its block, or 0 if it was not computed.
     pub stored_bytes: u64,
+}
+
+impl Chunk {
+    /// Returns the portion of `total` that falls into `range`, if it is spread evenly over the chunk.
+    fn portion_in(&self, total: u64, range: TimeRange) -> u64 {
+        // Rounding errors cancel out in differences of prefixes.
+        self.portion_before(total, range.end) - self.portion_before(total, range.start)
+    }
+
+    fn portion_before(&self, total: u64, end: Timestamp) -> u64 {
+        let span = i128::from(self.max_ts) - i128::from(self.min_ts) + 1;
+        let elapsed = i128::from(end) - i128::from(self.min_ts);
+        u64::try_from(i128::from(total) * elapsed / span).unwrap_or(0)
+    }
 }
 
 impl VolumeSpec {
@@ -110,7 +136,7 @@ impl VolumeSpec {
     }
 
     fn round_bytes(&self, bytes: u64) -> u64 {
-        if self.round_to_kib { bytes.saturating_add(512) >> 10 << 10 } else { bytes }
+        if self.round_to_kib { bytes.saturating_add(KIB / 2) / KIB * KIB } else { bytes }
     }
 }
 
@@ -158,7 +184,9 @@ impl VolumeCollector {
     /// # Errors
     /// Fails if the result exceeds 2^20 points.
     pub fn add_exact(&mut self, labels: &Labels, mut steps: Vec<StepVolume>) -> Result<()> {
-        steps.iter_mut().for_each(|s| s.bytes = self.spec.round_bytes(s.bytes));
+        for step in &mut steps {
+            step.bytes = self.spec.round_bytes(step.bytes);
+        }
         self.add_steps(labels, &steps)
     }
 
@@ -179,6 +207,7 @@ impl VolumeCollector {
         if steps.is_empty() {
             return Ok(());
         }
+
         match &self.spec.groups {
             VolumeGroups::Streams => self.add_to_group(labels.clone(), steps),
             VolumeGroups::Labels(names) => {
@@ -186,11 +215,10 @@ impl VolumeCollector {
                 self.add_to_group(group, steps)
             }
             VolumeGroups::Names(names) => {
-                let is_selected = |name: &str| names.is_empty() || contains_name(names, name);
                 let present: Vec<Labels> = labels
                     .iter()
-                    .filter(|(n, _)| is_selected(n))
-                    .map(|(n, _)| Labels::from_pairs([(n, n)]))
+                    .filter(|(name, _)| names.is_empty() || contains_name(names, name))
+                    .map(|(name, _)| Labels::from_pairs([(name, name)]))
                     .collect();
                 present.into_iter().try_for_each(|group| self.add_to_group(group, steps))
             }
@@ -205,8 +233,10 @@ impl VolumeCollector {
 
         let new_points = existing.len() - before;
         if new_points > 0 {
-            (self.charge)(new_points * size_of::<StepVolume>() + if before == 0 { group_bytes } else { 0 })?;
+            let new_group_bytes = if before == 0 { group_bytes } else { 0 };
+            (self.charge)(new_group_bytes + new_points * size_of::<StepVolume>())?;
         }
+
         self.points += new_points;
         if self.points > MAX_POINTS {
             return Err(Error::invalid(format!(
@@ -219,27 +249,22 @@ impl VolumeCollector {
 
     /// Distributes a chunk's totals evenly over the steps that it overlaps.
     fn prorate(&self, chunk: &Chunk) -> Vec<StepVolume> {
-        let Chunk { min_ts, max_ts, entries, stored_bytes, .. } = *chunk;
         let bytes = self.spec.round_bytes(chunk.bytes);
-        let from = self.range.start.max(min_ts);
-        let to = self.range.end.min(max_ts.saturating_add(1));
-        let span = i128::from(max_ts) - i128::from(min_ts) + 1;
-        // The portion of `total` before `t`. Rounding errors cancel out in differences of prefixes.
-        let prefix = |total: u64, t: Timestamp| {
-            let portion = i128::from(total) * (i128::from(t) - i128::from(min_ts)) / span;
-            u64::try_from(portion).unwrap_or(0)
-        };
+        let overlap = self.range.intersect(&TimeRange::inclusive(chunk.min_ts, chunk.max_ts));
+
         let mut steps = Vec::new();
-        let mut start = from;
-        while start < to {
+        let mut start = overlap.start;
+        while start < overlap.end {
             let step = self.spec.step_index(start);
-            let end = self.spec.step_end(step).min(to);
+            let end = self.spec.step_end(step).min(overlap.end);
+            let range = TimeRange::new(start, end);
+
             let part = StepVolume {
                 step,
                 chunks: 1,
-                entries: prefix(entries, end) - prefix(entries, start),
-                bytes: prefix(bytes, end) - prefix(bytes, start),
-                stored_bytes: prefix(stored_bytes, end) - prefix(stored_bytes, start),
+                entries: chunk.portion_in(chunk.entries, range),
+                bytes: chunk.portion_in(bytes, range),
+                stored_bytes: chunk.portion_in(chunk.stored_bytes, range),
                 estimated_bytes: 0,
             };
             if part.entries > 0 || part.bytes > 0 || self.spec.step <= 0 {
@@ -259,14 +284,7 @@ fn contains_name(names: &[String], name: &str) -> bool {
 fn merge_steps(existing: &mut Vec<StepVolume>, additional: &[StepVolume]) {
     for new in additional {
         match existing.binary_search_by_key(&new.step, |s| s.step) {
-            Ok(index) => {
-                let s = &mut existing[index];
-                s.chunks += new.chunks;
-                s.entries += new.entries;
-                s.bytes += new.bytes;
-                s.stored_bytes += new.stored_bytes;
-                s.estimated_bytes += new.estimated_bytes;
-            }
+            Ok(index) => existing[index].merge(new),
             Err(index) => existing.insert(index, *new),
         }
     }

@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use futures::TryStreamExt as _;
 use futures::stream::FuturesOrdered;
+use skald_model::merge::MergedEntries;
 use skald_model::{LogEntry, LogMerger, QueryStats, Result, Step, TimeRange};
 use skald_removal::RemovalRules;
 use skald_rpc::memory::QueryReservation;
@@ -84,7 +85,7 @@ pub(crate) async fn run(querier: &Querier, task: LogTask, blocks: Vec<BlockRef>)
     }
     empty.store().await;
     stats.blocks_pruned = blocks.len() as u64 - stats.blocks;
-    let (entries, duplicates) = merger.finish_partial();
+    let MergedEntries { entries, duplicates } = merger.finish_partial();
     stats.duplicates += duplicates;
     Ok(LogResult { entries, stats })
 }

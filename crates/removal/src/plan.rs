@@ -93,7 +93,7 @@ pub async fn plan(
     now: Timestamp,
 ) -> Result<RetentionPlan> {
     let snapshot: Arc<Snapshot> = catalog.snapshot(tenant).await?;
-    let retention = Retention::from_limits(limits).map_err(Error::invalid)?;
+    let retention = Retention::from_limits(limits).map_err(|error| Error::invalid(error.to_string()))?;
     let rules = NamedRules::new(&retention, now);
     let age_rules = RemovalRules::new(0, Arc::default(), &retention, now);
     let size_rules =

@@ -325,7 +325,8 @@ impl MatchStage {
         }
         let invalid = |e: String| format!("invalid selector syntax for match stage: {e}");
         let end = find_selector_end(&config.selector).ok_or_else(|| invalid(config.selector.clone()))?;
-        let selector = label_text::parse_selector(&config.selector[..end]).map_err(invalid)?;
+        let selector =
+            label_text::parse_selector(&config.selector[..end]).map_err(|e| invalid(e.to_string()))?;
         let matchers = selector.matchers.into_iter().map(|m| (names.intern(&m.name), m)).collect();
         let filters = parse_line_filters(&config.selector[end..]).map_err(invalid)?;
         Ok(Self { matchers, filters, drop_reason_label, nested_stages: 0 })

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use futures::stream::{FuturesOrdered, TryStreamExt as _};
 use parking_lot::Mutex;
+use skald_model::merge::MergedEntries;
 use skald_model::{Direction, Error, LogMerger, QueryStats, Result, Step, TimeRange, Timestamp, Verdict};
 use skald_removal::RemovalRules;
 use skald_rpc::memory::QueryReservation;
@@ -119,7 +120,7 @@ impl Search<'_> {
         let Running { merger, mut stats, reservation, blocks_sent, .. } = running;
         stats.blocks_pruned += batches::total_blocks(self.table).saturating_sub(blocks_sent);
         let ambiguous_cutoff = merger.ambiguous_cutoff();
-        let (entries, duplicates) = merger.finish();
+        let MergedEntries { entries, duplicates } = merger.finish();
         stats.duplicates += duplicates;
         Ok((LogPage { entries, stats, reservation }, ambiguous_cutoff))
     }

@@ -7,6 +7,7 @@
 //! `value` is that of the structured metadata key `k`, or empty for no metadata.
 
 use proptest::prelude::*;
+use skald_model::batch::Encoded;
 use skald_model::time::DAY;
 
 use super::*;
@@ -229,7 +230,7 @@ proptest! {
     ) {
         let entries: Vec<_> = entries.iter().map(|(t, l, m)| (*t, l.as_str(), m.as_str())).collect();
         let b = batch(&tenant("t"), &[("a", &entries)]);
-        let (head, body) = b.encode();
+        let Encoded { header: head, body } = b.encode();
         let encoded: bytes::Bytes = [&head[..], &body].concat().into();
         let decoded = Batch::decode(&encoded, &|_, _| None).unwrap();
         prop_assert_eq!(test_util::entries(&decoded), test_util::entries(&b));

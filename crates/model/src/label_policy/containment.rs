@@ -3,29 +3,27 @@
 //! Containment is decided by syntax, so it is sound but not complete: `{a=~"x|y"}` contains `{a="x"}`, but not
 //! `{a=~"y|x"}`.
 
-use super::LabelPolicy;
+use super::{Clause, LabelPolicy};
 use crate::matcher::{MatchOp, Matcher, Selector};
 use crate::tenant::TenantId;
 
 impl LabelPolicy {
     /// Returns `true` if this policy provably allows every stream of `tenant` that `other` allows.
     pub fn contains(&self, tenant: &TenantId, other: &Self) -> bool {
-        self.clauses_of(tenant).all(|outer| {
-            let is_inside = |selector| union_contains(&outer.any_of, selector);
-            other.clauses_of(tenant).any(|inner| inner.any_of.iter().all(is_inside))
-        })
+        self.tenant_clauses(tenant)
+            .all(|outer| other.tenant_clauses(tenant).any(|inner| outer.contains(inner)))
     }
 
     /// Returns `true` if this policy provably allows every stream of `tenant` that `selector` matches.
     pub fn contains_selector(&self, tenant: &TenantId, selector: &Selector) -> bool {
-        self.clauses_of(tenant).all(|clause| union_contains(&clause.any_of, selector))
+        self.tenant_clauses(tenant).all(|clause| union_contains(&clause.any_of, selector))
     }
 
     /// Returns selectors whose union is the allowed part of what `selector` matches in `tenant`, or `None` if
     /// that takes more than `max` selectors. The policy [contains](Self::contains_selector) each of them.
     pub fn intersect(&self, tenant: &TenantId, selector: &Selector, max: usize) -> Option<Vec<Selector>> {
         let mut parts = vec![selector.clone()];
-        for clause in self.clauses_of(tenant) {
+        for clause in self.tenant_clauses(tenant) {
             let mut narrowed = Vec::new();
             for part in parts {
                 if union_contains(&clause.any_of, &part) {
@@ -48,6 +46,12 @@ impl LabelPolicy {
     }
 }
 
+impl Clause {
+    fn contains(&self, inner: &Clause) -> bool {
+        inner.any_of.iter().all(|selector| union_contains(&self.any_of, selector))
+    }
+}
+
 fn union_contains(any_of: &[Selector], selector: &Selector) -> bool {
     any_of.iter().any(|outer| outer.matchers.iter().all(|matcher| implies(selector, matcher)))
 }
@@ -65,8 +69,15 @@ fn conjunction(first: &Selector, second: &Selector) -> Option<Selector> {
         matchers: first.matchers.iter().chain(additional).cloned().collect(),
         policy: first.policy.clone(),
     };
-    let is_satisfiable = |m: &Matcher| fixed_value(&both, &m.name).is_none_or(|value| m.matches(value));
-    both.matchers.iter().all(is_satisfiable).then_some(both)
+    if is_contradictory(&both) { None } else { Some(both) }
+}
+
+/// Returns `true` if a matcher rejects the value that another one requires.
+fn is_contradictory(selector: &Selector) -> bool {
+    selector
+        .matchers
+        .iter()
+        .any(|matcher| fixed_value(selector, &matcher.name).is_some_and(|value| !matcher.matches(value)))
 }
 
 /// Returns the value that `selector` requires of the label `name` with `=`.

@@ -73,6 +73,7 @@ fn deserialize_list<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<St
         Text(String),
         Items(Vec<String>),
     }
+
     Ok(match List::deserialize(deserializer)? {
         List::Items(items) => items,
         List::Text(text) => {

@@ -56,9 +56,13 @@ impl TokenBucket {
     /// Returns the time until the bucket admits `bytes`, between 1 and 60 seconds, or `None` if it does now.
     pub fn retry_after(&self, limit: &RateLimit, bytes: u64, now: Timestamp) -> Option<Duration> {
         let missing = self.consumed_at(limit, now) + limit.required_tokens(bytes) - limit.burst_bytes;
-        // A rate of 0 yields infinity.
-        let seconds = || (missing / limit.bytes_per_second).ceil().clamp(1.0, MAX_RETRY_SECONDS);
-        (missing > 0.0).then(|| Duration::from_secs(seconds() as u64))
+        if missing > 0.0 {
+            // A rate of 0 yields infinity.
+            let seconds = (missing / limit.bytes_per_second).ceil().clamp(1.0, MAX_RETRY_SECONDS);
+            Some(Duration::from_secs(seconds as u64))
+        } else {
+            None
+        }
     }
 
     /// Returns `true` if the bucket is equivalent to a new one.

@@ -6,6 +6,7 @@
 use bytes::{Buf, BufMut, Bytes};
 use prost::DecodeError;
 use prost::encoding::{self, DecodeContext, WireType};
+use skald_model::batch::Encoded;
 use skald_model::{Batch, Error, Push, Result};
 
 /// The `skald.v1.EncodedBatch` message. It is encoded from two buffers and decoded into one that shares the
@@ -23,12 +24,12 @@ const DATA_TAG: u32 = 1;
 
 impl EncodedBatch {
     pub(super) fn from_push(push: &Push) -> Self {
-        let (header, body) = push.encode();
+        let Encoded { header, body } = push.encode();
         Self { header: header.into(), body }
     }
 
     pub(super) fn from_batch(batch: &Batch) -> Self {
-        let (header, body) = batch.encode();
+        let Encoded { header, body } = batch.encode();
         Self { header: header.into(), body }
     }
 

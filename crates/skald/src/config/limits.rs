@@ -312,7 +312,7 @@ fn validate(limits: &Limits) -> Result<(), String> {
                 .map_err(|e| format!("policy_stream_mapping.{policy}: selector {}: {e}", s.selector))?;
         }
     }
-    Retention::from_limits(limits)?;
+    Retention::from_limits(limits).map_err(|error| error.to_string())?;
     let status = limits.block_ingestion_status_code;
     if !(200..600).contains(&status) {
         return Err(format!("invalid block_ingestion_status_code: expected 200 to 599, got {status}"));
