@@ -9,7 +9,7 @@ use crate::outcome::{self, Circumstances, Outcome};
 use crate::pattern::Pattern;
 use crate::recovery::Faults;
 use crate::report::signature;
-use crate::timeline::{MAX_SHUTDOWN_TIME, Timeline};
+use crate::timeline::{Liveness, MAX_SHUTDOWN_TIME, Timeline};
 use crate::workers::Roster;
 use crate::{Diagnosis, Evidence, Finding, Status, WorkerId, WorkerStats};
 
@@ -35,15 +35,7 @@ pub(crate) fn diagnose(
 ) -> Diagnosis {
     let mut workers = roster.stats(&evidence.activities);
     for event in &events {
-        if event.fault().is_some() {
-            // Not every crash has a level, and only the launcher may mention a worker.
-            let stats = workers.entry(event.worker.clone()).or_default();
-            stats.errors = stats.errors.max(u64::from(
-                event.is_at_least(Severity::Caught) && !event.is_exit() && stats.extent.lines > 0,
-            ));
-        } else if let Some((stats, step)) = workers.get_mut(&event.worker).zip(event.step()) {
-            stats.step = Some(step);
-        }
+        record_event(&mut workers, event);
     }
 
     let tasks = split_tasks(events);
@@ -55,6 +47,7 @@ pub(crate) fn diagnose(
         has_several_tasks: tasks.len() > 1,
         now,
     };
+
     let mut restarts = replacements.len();
     let mut outcomes = Vec::new();
     for events in &tasks {
@@ -70,14 +63,30 @@ pub(crate) fn diagnose(
     Diagnosis { status, category, findings, workers, restarts }
 }
 
+/// Adds to the statistics of a worker what counts of lines cannot show.
+fn record_event(workers: &mut BTreeMap<WorkerId, WorkerStats>, event: &Event<'_>) {
+    if event.fault().is_some() {
+        // Not every crash has a level, and only the launcher may mention a worker.
+        let stats = workers.entry(event.worker.clone()).or_default();
+        if event.is_at_least(Severity::Caught) && !event.is_exit() && stats.extent.lines > 0 {
+            stats.errors = stats.errors.max(1);
+        }
+    } else if let Some(step) = event.step()
+        && let Some(stats) = workers.get_mut(&event.worker)
+    {
+        stats.step = Some(step);
+    }
+}
+
 /// Returns the events of each task in the order of its attempts. If the source names no task, the next verdict does.
 fn split_tasks(events: Vec<Event<'_>>) -> Vec<Vec<Event<'_>>> {
-    let mut named = events.iter().rev().find_map(task_of_verdict).unwrap_or_default();
+    let mut named = events.iter().rev().find_map(verdict_task).unwrap_or_default();
     let mut tasks = BTreeMap::<&str, Vec<Event<'_>>>::new();
     for event in events.into_iter().rev() {
-        named = task_of_verdict(&event).unwrap_or(named);
+        named = verdict_task(&event).unwrap_or(named);
         let own = event.line.source.task.as_str();
-        tasks.entry(if own.is_empty() { named } else { own }).or_default().push(event);
+        let task = if own.is_empty() { named } else { own };
+        tasks.entry(task).or_default().push(event);
     }
 
     let mut tasks: Vec<_> = tasks.into_values().collect();
@@ -94,7 +103,7 @@ fn split_tasks(events: Vec<Event<'_>>) -> Vec<Vec<Event<'_>>> {
     tasks
 }
 
-fn task_of_verdict<'a>(event: &Event<'a>) -> Option<&'a str> {
+fn verdict_task<'a>(event: &Event<'a>) -> Option<&'a str> {
     if matches!(event.kind, Kind::Verdict(_)) { TASK_ID.capture(&event.line.text) } else { None }
 }
 
@@ -107,6 +116,7 @@ impl Context<'_> {
             appended_runs(events),
             self.new_containers(events),
         ];
+
         // Each way may find the same restart, at a different line.
         let latest = restarts.iter().flatten().max().copied();
         let mut starts = restarts.into_iter().max_by_key(Vec::len).unwrap_or_default();
@@ -118,15 +128,7 @@ impl Context<'_> {
 
     /// A new container supersedes a failure only once it makes progress.
     fn new_containers(&self, events: &[Event<'_>]) -> Vec<usize> {
-        let last_work = events.iter().rfind(|event| {
-            event.progress.is_some()
-                || matches!(
-                    event.kind,
-                    Kind::Completion(Claim::Sentence | Claim::Framework)
-                        | Kind::Verdict(Verdict::Succeeded | Verdict::ContainerCompleted)
-                )
-        });
-        let Some(last_work) = last_work else { return Vec::new() };
+        let Some(last_work) = events.iter().rfind(|event| shows_work(event)) else { return Vec::new() };
 
         let starts =
             self.replacements.iter().map(|time| events.partition_point(|event| event.time() < *time));
@@ -141,16 +143,20 @@ impl Context<'_> {
 
         let mut outcome = self.attempt_outcome(&events[last..]);
         let before = self.attempt_outcome(&events[previous..last]);
-        if before.status == Status::Failed {
-            let cause = before.findings.into_iter().next();
-            outcome.findings.extend(cause.map(|cause| Finding { recovered: true, ..cause }));
+        if before.status == Status::Failed
+            && let Some(cause) = before.findings.into_iter().next()
+        {
+            outcome.findings.push(Finding { recovered: true, ..cause });
         }
         outcome
     }
 
     fn attempt_outcome(&self, events: &[Event<'_>]) -> Outcome {
         let timeline = Timeline::new(events);
-        let since = events.first().filter(|first| first.index > 0).map_or(Timestamp::MIN, Event::time);
+        let since = match events.first() {
+            Some(first) if first.index > 0 => first.time(),
+            _ => Timestamp::MIN,
+        };
         let workers = self.workers.iter().filter(|(worker, stats)| {
             if self.has_several_tasks {
                 timeline.workers.contains_key(worker)
@@ -158,6 +164,7 @@ impl Context<'_> {
                 worker.rank.is_some() || stats.extent.last >= since
             }
         });
+
         let circumstances = Circumstances {
             workers: workers.collect(),
             activities: &self.evidence.activities,
@@ -165,6 +172,14 @@ impl Context<'_> {
             now: self.now,
         };
         outcome::decide(&timeline, &circumstances)
+    }
+}
+
+fn shows_work(event: &Event<'_>) -> bool {
+    match event.kind {
+        Kind::Completion(Claim::Sentence | Claim::Framework)
+        | Kind::Verdict(Verdict::Succeeded | Verdict::ContainerCompleted) => true,
+        _ => event.progress.is_some(),
     }
 }
 
@@ -191,7 +206,10 @@ fn appended_runs(events: &[Event<'_>]) -> Vec<usize> {
     let is_one_file = events
         .iter()
         .all(|event| event.source == events[0].source && event.line.source.file.contains("nohup"));
-    let Some(first) = events.iter().find(|event| event.is_routine() && is_one_file) else {
+    if !is_one_file {
+        return Vec::new();
+    }
+    let Some(first) = events.iter().find(|event| event.is_routine()) else {
         return Vec::new();
     };
     let opening = signature(&first.text);
@@ -210,7 +228,6 @@ fn appended_runs(events: &[Event<'_>]) -> Vec<usize> {
 
 /// Returns where work resumed after an exit or a requeue.
 fn relaunches(events: &[Event<'_>]) -> Vec<usize> {
-    let is_requeue = |event: &Event<'_>| event.kind == Kind::Verdict(Verdict::Ended);
     // A position in one file does not divide another.
     let has_one_source = events.iter().all(|event| event.source == events[0].source);
     if !has_one_source || !events.iter().any(|event| event.is_exit() || is_requeue(event)) {
@@ -218,15 +235,19 @@ fn relaunches(events: &[Event<'_>]) -> Vec<usize> {
     }
 
     let timeline = Timeline::new(events);
-    let mut ends = Faults::new(&timeline, false).overtaken;
+    let mut ends = Faults::new(&timeline, Liveness::Final).overtaken;
     ends.retain(|fault| fault.is_exit());
     ends.extend(events.iter().filter(|event| is_requeue(event) && outcome::is_resumed(&timeline, event)));
     ends.sort_by_key(|end| end.index);
 
     // Ranks that exit together count once.
-    let failures = ends.chunk_by(|a, b| {
-        b.time().saturating_sub(a.time()) < MAX_SHUTDOWN_TIME
-            && events[a.index..b.index].iter().all(|event| event.progress.is_none())
+    let failures = ends.chunk_by(|earlier, later| {
+        later.since(earlier) < MAX_SHUTDOWN_TIME
+            && events[earlier.index..later.index].iter().all(|event| event.progress.is_none())
     });
     failures.filter_map(|ends| Some(ends.last()?.index + 1)).collect()
+}
+
+fn is_requeue(event: &Event<'_>) -> bool {
+    event.kind == Kind::Verdict(Verdict::Ended)
 }

@@ -8,13 +8,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::event::{Event, Kind, Role, Severity};
 use crate::recovery::Faults;
 use crate::timeline::{MAX_CLOCK_SKEW, MAX_SHUTDOWN_LINES, Timeline};
-use crate::{Category, Finding, FindingKind, WorkerId, extract, silence};
+use crate::{Category, Finding, FindingKind, WorkerId, completion, extract, silence};
 
 const MAX_FOLLOW_UPS: usize = 32;
 /// Errors with at most this many routine lines between them are one burst.
 const MAX_BURST_GAP: usize = 3;
 /// The number of lines that are shown beside a cause without a traceback.
 const CONTEXT_LINES: usize = 8;
+/// With fewer workers, it means nothing that only one of them has no error.
+const MIN_WORKERS_FOR_OUTLIER: usize = 3;
 
 /// The faults that may have caused a failure.
 pub(crate) struct Suspects<'s, 'a> {
@@ -36,6 +38,15 @@ enum Cause<'a> {
     Unexplained(&'a Event<'a>),
 }
 
+impl Cause<'_> {
+    fn is(&self, fault: &Event<'_>) -> bool {
+        match self {
+            Self::Error(event) | Self::Unexplained(event) => event.index == fault.index,
+            Self::Silence(_) => false,
+        }
+    }
+}
+
 impl<'s, 'a> Suspects<'s, 'a> {
     pub(crate) fn new(
         timeline: &'s Timeline<'a>,
@@ -44,12 +55,12 @@ impl<'s, 'a> Suspects<'s, 'a> {
         end: &'a Event<'a>,
     ) -> Self {
         // What a worker says after it has lost a peer is a consequence.
-        let mut bereft = BTreeSet::new();
+        let mut without_peer = BTreeSet::new();
         let mut faults = all.standing.clone();
         faults.retain(|fault| {
-            let is_consequence = bereft.contains(&fault.worker);
+            let is_consequence = without_peer.contains(&fault.worker);
             if fault.has_role(Role::Peer) && fault.is_at_least(Severity::Caught) && fault.worker.is_known() {
-                bereft.insert(&fault.worker);
+                without_peer.insert(&fault.worker);
             }
             !is_consequence
         });
@@ -69,8 +80,8 @@ impl<'s, 'a> Suspects<'s, 'a> {
 
         let mut follow_ups: Vec<_> = self.by_worker.values().copied().collect();
         follow_ups.retain(|fault| {
-            let is_cause = matches!(cause, Cause::Error(event) | Cause::Unexplained(event) if event.index == fault.index);
-            !is_cause && findings.iter().all(|finding| finding.worker != fault.worker.to_string())
+            let worker = fault.worker.to_string();
+            !cause.is(fault) && findings.iter().all(|finding| finding.worker != worker)
         });
         follow_ups.sort_by_key(|fault| fault.index);
         findings.extend(
@@ -103,8 +114,12 @@ impl<'s, 'a> Suspects<'s, 'a> {
                 || crash.category().is_local()
                 || (crashes == 1 && !silence::is_timeout(crash))
         });
+        if is_independent {
+            return None;
+        }
+
         let behind = self.lagging();
-        (!behind.is_empty() && !is_independent).then_some(Cause::Silence(behind))
+        if behind.is_empty() { None } else { Some(Cause::Silence(behind)) }
     }
 
     /// Returns the exception or the signal with which the failure began.
@@ -120,22 +135,25 @@ impl<'s, 'a> Suspects<'s, 'a> {
             return killed;
         };
 
-        // A launcher notices a killed process only after its peers did.
-        let is_killed_first = killed.is_some_and(|killed| {
-            let is_other_rank = crash.worker.is_known()
-                && killed.worker.is_known()
-                && self.by_worker[&killed.worker].index == killed.index;
-            let is_timed = crash.line.source.file.is_empty();
-            crash.follows(killed)
-                || (is_other_rank && is_timed && killed.time().saturating_sub(crash.time()) < MAX_CLOCK_SKEW)
-                || (uncaught.is_none() && self.timeline.distance(crash, killed) > MAX_SHUTDOWN_LINES)
-        });
-        if is_killed_first { killed } else { Some(crash) }
+        let Some(killed) = killed else { return Some(crash) };
+
+        let was_handled = uncaught.is_none() && self.timeline.distance(crash, killed) > MAX_SHUTDOWN_LINES;
+        if was_handled || self.was_killed_first(killed, crash) { Some(killed) } else { Some(crash) }
+    }
+
+    /// A launcher notices a killed process only after its peers did, so `killed` may be logged just after `crash`.
+    fn was_killed_first(&self, killed: &Event<'_>, crash: &Event<'_>) -> bool {
+        let is_other_rank = crash.worker.is_known()
+            && killed.worker.is_known()
+            && self.by_worker[&killed.worker].index == killed.index;
+        let is_timed = crash.line.source.file.is_empty();
+        crash.follows(killed) || (is_other_rank && is_timed && killed.since(crash) < MAX_CLOCK_SKEW)
     }
 
     /// Returns the first fault of the burst with which `faults` end. Each worker has its own lines in between.
     fn start_of_burst(&self, faults: &[&'a Event<'a>]) -> Option<&'a Event<'a>> {
-        let (&(mut first), earlier) = faults.split_last()?;
+        let (last, earlier) = faults.split_last()?;
+        let mut first = *last;
         for fault in earlier.iter().rev() {
             let is_last_of_rank = fault.worker.is_known() && fault.worker != first.worker;
             let is_adjacent = first.follows(fault) && self.timeline.distance(fault, first) <= MAX_BURST_GAP;
@@ -157,12 +175,14 @@ impl<'s, 'a> Suspects<'s, 'a> {
         let mut others: Vec<_> =
             self.by_worker.values().copied().filter(|fault| fault.worker.is_known()).collect();
         others.sort_by_key(|fault| fault.index);
+
         let is_collective = peer.has_role(Role::Peer);
         if let Some(error) = others.iter().find(|fault| {
             fault.has_role(Role::Specific) || (is_collective && fault.has_role(Role::LostConnection))
         }) {
             return Some(Cause::Error(error));
         }
+
         let is_attributed = peer.worker.is_known() && peer.line.source.file.is_empty();
         if is_attributed && let Some(exit) = others.iter().find(|fault| fault.has_role(Role::Exit)) {
             return Some(Cause::Unexplained(exit));
@@ -188,24 +208,29 @@ impl<'s, 'a> Suspects<'s, 'a> {
             return Some(Cause::Error(signal));
         }
 
-        let is_near = |event: &Event<'_>, max_lines| {
-            !event.follows(self.end) && self.timeline.distance(event, self.end) <= max_lines
-        };
-        let errors: Vec<_> = self
-            .faults
-            .iter()
-            .copied()
-            .filter(|fault| fault.has_role(Role::Specific) && is_near(fault, MAX_SHUTDOWN_LINES))
-            .collect();
+        self.last_error_or_complaint().map(Cause::Error)
+    }
+
+    /// Prefers the last burst of errors, unless it is far from the end and a complaint is not.
+    fn last_error_or_complaint(&self) -> Option<&'a Event<'a>> {
+        let mut errors = self.faults.clone();
+        errors.retain(|fault| fault.has_role(Role::Specific) && self.is_near_end(fault, MAX_SHUTDOWN_LINES));
         let error = self.start_of_burst(&errors);
+        if errors.last().is_some_and(|last| self.is_near_end(last, CONTEXT_LINES)) {
+            return error;
+        }
+
         let complaint = self.timeline.events.iter().rfind(|event| {
             event.kind == Kind::Complaint
-                && is_near(event, MAX_BURST_GAP)
+                && self.is_near_end(event, MAX_BURST_GAP)
                 && !silence::is_warning(event)
                 && extract::role(&event.text) != Role::Wrapper
         });
-        let is_error_near = errors.last().is_some_and(|last| is_near(last, CONTEXT_LINES));
-        if is_error_near { error } else { complaint.or(error) }.map(Cause::Error)
+        complaint.or(error)
+    }
+
+    fn is_near_end(&self, event: &Event<'_>, max_lines: usize) -> bool {
+        !event.follows(self.end) && self.timeline.distance(event, self.end) <= max_lines
     }
 
     fn least_vague(&self) -> Cause<'a> {
@@ -222,30 +247,35 @@ impl<'s, 'a> Suspects<'s, 'a> {
 
     fn describe(&self, cause: &Cause<'a>) -> Vec<Finding> {
         match cause {
-            Cause::Silence(workers) => {
-                let mut findings = silence::findings(self.timeline, workers);
-                if let Some((finding, peer)) =
-                    findings.first_mut().zip(self.first(Role::Peer).or(self.first(Role::LostConnection)))
-                {
-                    finding.message +=
-                        &format!("; then {}", peer.to_finding(FindingKind::FollowUp).summary());
-                }
-                findings
-            }
+            Cause::Silence(workers) => self.describe_silence(workers),
             Cause::Unexplained(event) => vec![self.with_last_lines(event, FindingKind::Unexplained)],
             Cause::Error(event) if event.has_role(Role::Killed) => {
                 vec![self.with_last_lines(event, FindingKind::Killed)]
             }
-            Cause::Error(event) => {
-                let worker = self.owner(event);
-                let finding = Finding {
-                    worker: worker.to_string(),
-                    text: self.text_up_to_end(event),
-                    ..event.to_finding(FindingKind::Error)
-                };
-                [vec![finding], silence::findings(self.timeline, &self.bystanders(&worker))].concat()
-            }
+            Cause::Error(event) => self.describe_error(event),
         }
+    }
+
+    fn describe_silence(&self, workers: &[WorkerId]) -> Vec<Finding> {
+        let mut findings = silence::findings(self.timeline, workers);
+        if let Some(finding) = findings.first_mut()
+            && let Some(peer) = self.first(Role::Peer).or(self.first(Role::LostConnection))
+        {
+            let consequence = peer.to_finding(FindingKind::FollowUp).summary();
+            finding.message += &format!("; then {consequence}");
+        }
+        findings
+    }
+
+    fn describe_error(&self, error: &Event<'_>) -> Vec<Finding> {
+        let worker = self.owner(error);
+        let mut findings = vec![Finding {
+            worker: worker.to_string(),
+            text: self.text_up_to_end(error),
+            ..error.to_finding(FindingKind::Error)
+        }];
+        findings.extend(silence::findings(self.timeline, &self.bystanders(&worker)));
+        findings
     }
 
     /// Returns the text of `error`. Without a traceback, the next lines up to the exit often have the details.
@@ -267,12 +297,16 @@ impl<'s, 'a> Suspects<'s, 'a> {
         if error.worker.is_known() || !error.has_role(Role::Specific) {
             return error.worker.clone();
         }
+
         // A task of srun is often a whole launcher, or the only process.
         let exit = self
             .faults
             .iter()
             .find(|fault| fault.is_exit() && fault.worker.is_known() && !fault.text.starts_with("srun"));
-        exit.map(|exit| exit.worker.clone()).or_else(|| self.lagging().into_iter().next()).unwrap_or_default()
+        match exit {
+            Some(exit) => exit.worker.clone(),
+            None => self.lagging().into_iter().next().unwrap_or_default(),
+        }
     }
 
     /// Returns the workers other than `culprit` whose silence is suspicious: those that fell behind, or the only one
@@ -283,13 +317,14 @@ impl<'s, 'a> Suspects<'s, 'a> {
             self.workers.iter().copied().filter(|worker| !self.by_worker.contains_key(worker)).collect();
         if let [only] = spared[..]
             && silent.is_empty()
-            && self.workers.len() >= 3
+            && self.workers.len() >= MIN_WORKERS_FOR_OUTLIER
             && self.first(Role::Peer).is_none()
             && self.timeline.step(only).is_some()
-            && !crate::completion::has_completed(self.timeline, only)
+            && !completion::has_completed(self.timeline, only)
         {
             silent.push(only.clone());
         }
+
         silent.retain(|worker| worker != culprit);
         silent
     }

@@ -4,42 +4,49 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::WorkerId;
 use crate::event::{Claim, Event, Kind};
-use crate::extract::progress::{Counter, Unit};
+use crate::extract::progress::{Counter, Progress, Unit};
 use crate::messages::{Meaning, Meanings};
 use crate::report::signature;
 use crate::silence::is_warning;
-use crate::timeline::{MAX_CLOCK_SKEW, Timeline, Trail, after};
+use crate::timeline::{Liveness, MAX_CLOCK_SKEW, Timeline, Trail, after};
 
 /// The number of lines, such as results, that may follow closing words or a full bar.
 const MAX_EPILOGUE_LINES: usize = 12;
 /// The same after a single word, or if the main loop did not reach its end.
 const MAX_LAST_LINES: usize = 4;
+/// A counter up to this number may count the stages of a script.
 const MAX_STAGES: u64 = 9;
+/// A loop is near its end in the last of this many equal parts.
+const LOOP_PARTS: u64 = 20;
 
-/// `is_live` says that more lines may be on their way, so that the last ones need not be the end.
-pub(crate) fn is_complete(timeline: &Timeline<'_>, is_live: bool) -> bool {
+/// Returns `true` if a worker says so, the main loop reached its end, or a source ends like a finished program.
+pub(crate) fn is_complete(timeline: &Timeline<'_>, liveness: Liveness) -> bool {
     let counter = outermost_counter(timeline);
     timeline.workers.values().any(|trail| says_so(timeline, trail))
-        || counter.is_some_and(|counter| reached_last_step(timeline, counter, is_live))
-        || timeline.sources.values().any(|trail| has_an_ending(timeline, trail, counter, is_live))
+        || counter.is_some_and(|counter| reached_last_step(timeline, counter, liveness))
+        || timeline.sources.values().any(|trail| has_an_ending(timeline, trail, counter, liveness))
 }
 
-fn reached_last_step(timeline: &Timeline<'_>, counter: Counter, is_live: bool) -> bool {
-    let is_at_end = counter.total == Some(counter.position)
-        || (!is_live
-            && counter.total == counter.position.checked_add(1)
-            && starts_at_zero(timeline, counter));
-    // Scripts number their stages too, and announce each before its work.
-    let is_stage = counter.position <= MAX_STAGES
-        && timeline
-            .events
-            .iter()
-            .filter_map(|event| event.progress.as_ref())
-            .all(|progress| !progress.has_loss)
-        && timeline
-            .last_progress()
-            .is_some_and(|last| last.text.ends_with(|c: char| c.is_alphabetic() || c == '.'));
-    counter.unit >= Unit::Step && is_at_end && !is_stage && !is_in_inner_loop(timeline, is_live)
+fn reached_last_step(timeline: &Timeline<'_>, counter: Counter, liveness: Liveness) -> bool {
+    if counter.unit < Unit::Step || counts_stages(timeline, counter) || is_in_inner_loop(timeline, liveness) {
+        return false;
+    }
+    if counter.total == Some(counter.position) {
+        return true;
+    }
+
+    let is_one_short = counter.total == counter.position.checked_add(1);
+    liveness == Liveness::Final && is_one_short && starts_at_zero(timeline, counter)
+}
+
+/// Scripts number their stages too, and announce each before its work.
+fn counts_stages(timeline: &Timeline<'_>, counter: Counter) -> bool {
+    let ends_in_prose = timeline
+        .last_progress()
+        .is_some_and(|last| last.text.ends_with(|c: char| c.is_alphabetic() || c == '.'));
+    counter.position <= MAX_STAGES
+        && ends_in_prose
+        && !all_progress(timeline).any(|progress| progress.has_loss)
 }
 
 /// Returns `true` if a source ends as that of a finished program does. `counter` is that of the main loop.
@@ -47,19 +54,19 @@ fn has_an_ending(
     timeline: &Timeline<'_>,
     trail: &Trail<'_>,
     counter: Option<Counter>,
-    is_live: bool,
+    liveness: Liveness,
 ) -> bool {
     let is_unfinished = counter.is_some_and(is_early);
-    let closes_within = |claim, max_lines| has_closing_words(timeline, trail, claim, max_lines);
-    if is_live || is_unfinished {
-        let is_unique = trail.completion(Claim::Closing).is_some_and(|words| !recurs(timeline, words));
-        return is_unique
-            && !(is_live && is_unfinished)
-            && closes_within(Claim::Closing, if is_live { 0 } else { MAX_LAST_LINES });
+    match liveness {
+        Liveness::Live if is_unfinished => false,
+        Liveness::Live => has_unique_closing_words(timeline, trail, 0),
+        Liveness::Final if is_unfinished => has_unique_closing_words(timeline, trail, MAX_LAST_LINES),
+        Liveness::Final => {
+            has_closing_words(timeline, trail, Claim::Closing, MAX_EPILOGUE_LINES)
+                || has_closing_words(timeline, trail, Claim::Word, MAX_LAST_LINES)
+                || (counter.is_none_or(|counter| counter.total.is_some()) && ends_with_full_bar(trail))
+        }
     }
-    closes_within(Claim::Closing, MAX_EPILOGUE_LINES)
-        || closes_within(Claim::Word, MAX_LAST_LINES)
-        || (counter.is_none_or(|counter| counter.total.is_some()) && ends_with_full_bar(trail))
 }
 
 /// Returns `true` if a worker logged its completion, and training did not go on afterward.
@@ -86,17 +93,38 @@ fn resumes(trail: &Trail<'_>) -> bool {
 
 /// Returns the workers that went to a later step than that of `trail` after its completion.
 fn overtakers<'t, 'a>(timeline: &'t Timeline<'a>, trail: &Trail<'_>) -> Vec<&'t Trail<'a>> {
-    let Some((done, last)) = trail.completion(Claim::Sentence).zip(trail.progress.last()) else {
-        return Vec::new();
-    };
-    let is_further = |event: &&Event<'_>| {
-        event.time().saturating_sub(done.time()) > MAX_CLOCK_SKEW && event.step() > last.step()
-    };
-    timeline
-        .workers
-        .values()
-        .filter(|other| other.trains_after(done) && other.progress.last().is_some_and(is_further))
-        .collect()
+    let Some(done) = trail.completion(Claim::Sentence) else { return Vec::new() };
+    let Some(own_last) = trail.progress.last() else { return Vec::new() };
+
+    let mut overtakers = Vec::new();
+    for other in timeline.workers.values() {
+        if let Some(last) = other.progress.last()
+            && other.trains_after(done)
+            && last.since(done) > MAX_CLOCK_SKEW
+            && last.step() > own_last.step()
+        {
+            overtakers.push(other);
+        }
+    }
+    overtakers
+}
+
+/// Identifies a loop. Outer loops sort last.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct LoopKey {
+    has_total: bool,
+    unit: Unit,
+    /// Of bars, the longest is the main one.
+    bar_length: Option<u64>,
+}
+
+impl LoopKey {
+    const UNBOUNDED_EPOCHS: Self = Self { has_total: false, unit: Unit::Epoch, bar_length: None };
+
+    fn new(counter: Counter) -> Self {
+        let bar_length = if counter.unit == Unit::Item { counter.total } else { None };
+        Self { has_total: counter.total.is_some(), unit: counter.unit, bar_length }
+    }
 }
 
 /// Returns the latest state of the loop that contains all others.
@@ -104,9 +132,7 @@ fn outermost_counter(timeline: &Timeline<'_>) -> Option<Counter> {
     let mut latest = BTreeMap::<_, Counter>::new();
     let mut restarted = BTreeSet::new();
     for counter in counters(timeline) {
-        // Of bars, the longest is the main one.
-        let length = if counter.unit == Unit::Item { counter.total } else { None };
-        let previous = latest.insert((counter.total.is_some(), counter.unit, length), counter);
+        let previous = latest.insert(LoopKey::new(counter), counter);
         if previous.is_some_and(|previous| previous.position / 2 > counter.position) {
             restarted.insert((counter.unit, counter.total));
         }
@@ -117,7 +143,7 @@ fn outermost_counter(timeline: &Timeline<'_>) -> Option<Counter> {
     let is_per_epoch = outermost.unit == Unit::Batch
         || (outermost.unit == Unit::Item && is_titled_with_epoch(timeline, outermost))
         || (outermost.unit < Unit::Epoch && restarted.contains(&(outermost.unit, outermost.total)));
-    match latest.get(&(false, Unit::Epoch, None)) {
+    match latest.get(&LoopKey::UNBOUNDED_EPOCHS) {
         Some(epoch) if is_per_epoch => Some(*epoch),
         _ => Some(outermost),
     }
@@ -133,7 +159,7 @@ fn is_titled_with_epoch(timeline: &Timeline<'_>, bar: Counter) -> bool {
 }
 
 fn counters(timeline: &Timeline<'_>) -> impl Iterator<Item = Counter> {
-    timeline.events.iter().filter_map(|event| event.progress.as_ref()).flat_map(|progress| {
+    all_progress(timeline).flat_map(|progress| {
         progress
             .counters
             .iter()
@@ -142,9 +168,13 @@ fn counters(timeline: &Timeline<'_>) -> impl Iterator<Item = Counter> {
     })
 }
 
+fn all_progress<'a>(timeline: &Timeline<'a>) -> impl Iterator<Item = &'a Progress> {
+    timeline.events.iter().filter_map(|event| event.progress.as_ref())
+}
+
 /// A loop is logged at intervals, which need not include its end.
 fn is_early(counter: Counter) -> bool {
-    counter.total.is_some_and(|total| counter.position < total - total.div_ceil(20))
+    counter.total.is_some_and(|total| counter.position < total - total.div_ceil(LOOP_PARTS))
 }
 
 fn starts_at_zero(timeline: &Timeline<'_>, counter: Counter) -> bool {
@@ -155,12 +185,18 @@ fn starts_at_zero(timeline: &Timeline<'_>, counter: Counter) -> bool {
 }
 
 /// Returns `true` if the log ends within the last epoch.
-fn is_in_inner_loop(timeline: &Timeline<'_>, is_live: bool) -> bool {
+fn is_in_inner_loop(timeline: &Timeline<'_>, liveness: Liveness) -> bool {
+    let is_live = liveness == Liveness::Live;
     let mut last_lines =
         timeline.sources.values().filter_map(|trail| trail.routine.last()?.progress.as_ref());
     last_lines.any(|progress| {
         progress.counters.iter().copied().any(is_early) || (is_live && progress.is_short_of_total())
     })
+}
+
+fn has_unique_closing_words(timeline: &Timeline<'_>, trail: &Trail<'_>, max_later_lines: usize) -> bool {
+    let is_unique = trail.completion(Claim::Closing).is_some_and(|words| !recurs(timeline, words));
+    is_unique && has_closing_words(timeline, trail, Claim::Closing, max_later_lines)
 }
 
 fn has_closing_words(
@@ -173,32 +209,43 @@ fn has_closing_words(
     let mut later = after(&trail.routine, words).to_vec();
     later.retain(|line| !is_warning(line));
 
-    let has_begun_more = later
-        .iter()
-        .filter_map(|line| line.progress.as_ref())
-        .any(|progress| progress.is_short_of_total() || (claim == Claim::Word && progress.is_training()))
-        || later.last().is_some_and(|last| {
-            last.kind == Kind::Complaint || Meanings::for_row(&last.text).has(Meaning::Begins)
-        });
     // A script that runs a program several times ends as each of them does.
     let is_numbered = claim == Claim::Word && words.text.contains(|c: char| c.is_ascii_digit());
-    let is_the_end = !is_numbered && later.len() <= usize::from(words.text.ends_with(':'));
-    is_the_end
-        || (later.len() <= max_later_lines
-            && !has_begun_more
-            && !trail.advances_after(words)
-            && !recurs(timeline, words))
+    let announces_result = words.text.ends_with(':');
+    let is_the_end = later.is_empty() || (announces_result && later.len() == 1);
+    if is_the_end && !is_numbered {
+        return true;
+    }
+
+    later.len() <= max_later_lines
+        && !begins_more_work(&later, claim)
+        && !trail.advances_after(words)
+        && !recurs(timeline, words)
+}
+
+/// Returns `true` if the `lines` after a `claim` show that the program was not done.
+fn begins_more_work(lines: &[&Event<'_>], claim: Claim) -> bool {
+    let has_open_loop = lines
+        .iter()
+        .filter_map(|line| line.progress.as_ref())
+        .any(|progress| progress.is_short_of_total() || (claim == Claim::Word && progress.is_training()));
+    if has_open_loop {
+        return true;
+    }
+
+    let Some(last) = lines.last() else { return false };
+    last.kind == Kind::Complaint || Meanings::for_row(&last.text).has(Meaning::Begins)
 }
 
 /// Returns `true` if the program went on after such `words` before, so that they may end just one iteration.
 fn recurs(timeline: &Timeline<'_>, words: &Event<'_>) -> bool {
     let wording = signature(&words.text);
     let earlier = timeline.events.iter().filter(|event| event.kind == words.kind && words.follows(event));
-    earlier
+    let repetitions = earlier
         .filter(|event| timeline.distance(event, words) > MAX_LAST_LINES)
         .filter(|event| signature(&event.text) == wording)
-        .count()
-        > 1
+        .count();
+    repetitions > 1
 }
 
 fn ends_with_full_bar(trail: &Trail<'_>) -> bool {

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use skald_model::time::TimestampExt;
+
 use crate::event::{Event, Kind};
 use crate::pattern::Pattern;
 use crate::timeline::MAX_CLOCK_SKEW;
@@ -29,27 +31,15 @@ pub(crate) fn is_about_nan(finding: &Finding) -> bool {
 
 /// Returns the first loss that is not finite. If the run ends with such losses, it is the first of those.
 pub(crate) fn first_nan(events: &[Event<'_>]) -> Option<Finding> {
-    // For each worker, the first NaN that no finite loss follows.
-    let mut lasting = BTreeMap::new();
-    for event in events {
-        if event.kind == Kind::Nan {
-            lasting.entry(&event.worker).or_insert(event);
-        } else if event.is_routine()
-            && event.progress.as_ref().is_some_and(|progress| progress.has_loss)
-            && !event.text.contains("train_loss  ")
-        {
-            lasting.remove(&event.worker);
-        }
-    }
-    let recovered = lasting.is_empty();
-    let mut nans: Vec<_> = lasting.into_values().collect();
+    let mut nans = lasting_nans(events);
+    let recovered = nans.is_empty();
     if recovered {
         nans.extend(events.iter().filter(|event| event.kind == Kind::Nan));
     }
 
     // Gradients spread a NaN to all ranks within one step, which can be shorter than the clock skew.
     let earliest = nans.iter().map(|event| event.time()).min()?;
-    nans.retain(|event| event.time().saturating_sub(earliest) <= MAX_CLOCK_SKEW);
+    nans.retain(|event| event.time().since(earliest) <= MAX_CLOCK_SKEW);
     let first = nans.into_iter().min_by_key(|event| (event.step().unwrap_or(u64::MAX), event.time()))?;
 
     let value = if first.text.to_lowercase().contains("nan") { "NaN" } else { "infinite" };
@@ -59,4 +49,22 @@ pub(crate) fn first_nan(events: &[Event<'_>]) -> Option<Finding> {
         recovered,
         ..first.to_finding(FindingKind::Nan)
     })
+}
+
+/// Returns, for each worker, the first NaN that no finite loss follows.
+fn lasting_nans<'a>(events: &'a [Event<'a>]) -> Vec<&'a Event<'a>> {
+    let mut lasting = BTreeMap::new();
+    for event in events {
+        if event.kind == Kind::Nan {
+            lasting.entry(&event.worker).or_insert(event);
+        } else if has_finite_loss(event) {
+            lasting.remove(&event.worker);
+        }
+    }
+    lasting.into_values().collect()
+}
+
+fn has_finite_loss(event: &Event<'_>) -> bool {
+    let has_loss = event.progress.as_ref().is_some_and(|progress| progress.has_loss);
+    event.is_routine() && has_loss && !event.text.contains("train_loss  ")
 }

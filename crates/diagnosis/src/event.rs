@@ -1,5 +1,9 @@
 //! The events of a run, which `extract` produces and the later stages read.
 
+use std::time::Duration;
+
+use skald_model::time::{Timestamp, TimestampExt};
+
 use crate::extract::progress::Progress;
 use crate::{Category, Finding, FindingKind, Line, Rfc3339, WorkerId, messages};
 
@@ -22,6 +26,7 @@ pub(crate) struct Event<'a> {
     pub(crate) headline: Option<String>,
 }
 
+/// What an event means for the outcome.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
     Ordinary,
@@ -107,8 +112,13 @@ pub(crate) enum Verdict {
 }
 
 impl Event<'_> {
-    pub(crate) fn time(&self) -> skald_model::Timestamp {
+    pub(crate) fn time(&self) -> Timestamp {
         self.line.time
+    }
+
+    /// Returns the time from `earlier` to this event, or zero if this one came first.
+    pub(crate) fn since(&self, earlier: &Event<'_>) -> Duration {
+        self.time().since(earlier.time())
     }
 
     pub(crate) fn step(&self) -> Option<u64> {
@@ -130,6 +140,11 @@ impl Event<'_> {
     /// Returns `true` if the event reports that a process has ended.
     pub(crate) fn is_exit(&self) -> bool {
         self.has_role(Role::Exit) || self.has_role(Role::Killed)
+    }
+
+    /// Returns `true` if a person or a program told the process to stop.
+    pub(crate) fn is_stop_signal(&self) -> bool {
+        self.has_role(Role::Interrupted) || self.has_role(Role::Terminated)
     }
 
     /// Returns `true` for a line that shows only that its process was at work.
@@ -167,6 +182,7 @@ impl Event<'_> {
 pub(crate) fn shorten(message: &str) -> String {
     const HEAD_CHARS: usize = 220;
     const TAIL_CHARS: usize = 80;
+
     let message = message.trim();
     let mut offsets = message.char_indices().map(|(offset, _)| offset);
     match offsets.nth(HEAD_CHARS).zip(offsets.nth_back(TAIL_CHARS)) {

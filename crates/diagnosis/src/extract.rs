@@ -10,7 +10,7 @@ use self::exits::ExitReader;
 use self::progress::Progress;
 use self::traces::{Announcement, Offer, Trace};
 use crate::event::{Claim, Event, Fault, Kind, Role, Severity, Verdict};
-use crate::messages::{Meaning, Meanings};
+use crate::messages::{self, Meaning, Meanings};
 use crate::normalize::{self, Row};
 use crate::pattern::Pattern;
 use crate::workers::Roster;
@@ -54,10 +54,10 @@ pub(crate) fn events<'a>(rows: Vec<Row<'a>>, roster: &Roster) -> Vec<Event<'a>> 
         let meanings = Meanings::for_row(&row.text);
         let exit = exits.read(&row.text, meanings);
         let progress = Progress::parse(&row.text, meanings);
-        let kind = exit.as_ref().map_or_else(
-            || classify(&row, meanings, progress.as_ref()),
-            |exit| Some(Kind::Fault(exit.fault)),
-        );
+        let kind = match &exit {
+            Some(exit) => Some(Kind::Fault(exit.fault)),
+            None => classify(&row, meanings, progress.as_ref()),
+        };
 
         let stands_alone = exit.is_some() || matches!(kind, Some(Kind::Verdict(_) | Kind::Start));
         if !stands_alone && process.extend_trace(&row, meanings, &mut events) {
@@ -69,13 +69,15 @@ pub(crate) fn events<'a>(rows: Vec<Row<'a>>, roster: &Roster) -> Vec<Event<'a>> 
         }
 
         let origin = Origin { host: line.origin.host.clone(), rank: row.rank };
+        let worker = match &exit {
+            Some(exit) => exit.worker(&origin, roster),
+            None => roster.resolve(&origin),
+        };
         events.push(Event {
             index: events.len(),
             line,
             source,
-            worker: exit
-                .as_ref()
-                .map_or_else(|| roster.resolve(&origin), |exit| exit.worker(&origin, roster)),
+            worker,
             kind,
             progress: if matches!(kind, Kind::Fault(_) | Kind::Verdict(_)) { None } else { progress },
             text: row.text,
@@ -83,7 +85,9 @@ pub(crate) fn events<'a>(rows: Vec<Row<'a>>, roster: &Roster) -> Vec<Event<'a>> 
         });
     }
 
-    processes.values_mut().for_each(|process| process.end_trace(&mut events));
+    for process in processes.values_mut() {
+        process.end_trace(&mut events);
+    }
     events
 }
 
@@ -132,17 +136,18 @@ fn classify(row: &Row<'_>, meanings: Meanings, progress: Option<&Progress>) -> O
     }
 
     let severity = severity(row, meanings);
-    Some(if severity <= Some(Severity::Error) && has_nan(&row.text) {
-        Kind::Nan
-    } else if let Some(severity) = severity {
-        Kind::Fault(Fault { severity, role: role(&row.text) })
-    } else if let Some(claim) = claim(&row.text, meanings, progress) {
-        Kind::Completion(claim)
-    } else if meanings.has_any(&[Meaning::Complaint, Meaning::Crash]) && progress.is_none() {
-        Kind::Complaint
-    } else {
-        Kind::Ordinary
-    })
+    if severity <= Some(Severity::Error) && has_nan(&row.text) {
+        return Some(Kind::Nan);
+    }
+    if let Some(severity) = severity {
+        return Some(Kind::Fault(Fault { severity, role: role(&row.text) }));
+    }
+    if let Some(claim) = claim(&row.text, meanings, progress) {
+        return Some(Kind::Completion(claim));
+    }
+
+    let is_complaint = meanings.has_any(&[Meaning::Complaint, Meaning::Crash]) && progress.is_none();
+    Some(if is_complaint { Kind::Complaint } else { Kind::Ordinary })
 }
 
 fn severity(row: &Row<'_>, meanings: Meanings) -> Option<Severity> {
@@ -175,13 +180,14 @@ fn severity(row: &Row<'_>, meanings: Meanings) -> Option<Severity> {
 pub(crate) fn role(message: &str) -> Role {
     let meanings = Meanings::for_row(message);
     let details = Meanings::details(message);
+
     if meanings.has(Meaning::Interrupted) {
         Role::Interrupted
     } else if meanings.has(Meaning::Terminated) {
         Role::Terminated
     } else if meanings.has(Meaning::TraceHeader) || details.has(Meaning::Wrapper) {
         Role::Wrapper
-    } else if details.has(Meaning::Peer) && !crate::messages::category(message).is_local() {
+    } else if details.has(Meaning::Peer) && !messages::category(message).is_local() {
         Role::Peer
     } else if details.has(Meaning::LostConnection) {
         Role::LostConnection
@@ -207,7 +213,7 @@ fn claim(text: &str, meanings: Meanings, progress: Option<&Progress>) -> Option<
     let is_short = progress.is_some_and(Progress::is_short_of_total)
         && !text.to_ascii_lowercase().contains("early stop");
     let is_partial = is_short || Meanings::details(text).has(Meaning::Partial);
-    (!is_partial).then_some(claim)
+    if is_partial { None } else { Some(claim) }
 }
 
 /// Returns `true` if a diagnosis or a curve would miss `text`: it has training progress, or says how a run ended.

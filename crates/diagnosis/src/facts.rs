@@ -1,10 +1,11 @@
 //! What a table of runs shows beside the outcome.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use skald_formats::line_time;
-use skald_model::time::{DAY, SECOND};
+use skald_model::time::{SECOND, TimestampExt, nanos};
 use skald_model::{EntryLabels, Labels, Timestamp};
 use skald_patterns::Extent;
 
@@ -21,7 +22,7 @@ const MAX_LOSS_BYTES: usize = 2048;
 const TIME_LINES: usize = 100;
 const MAX_SETTINGS: usize = 200;
 /// Timestamps in the text that are further apart belong to the data, or to runs that share a file.
-const MAX_DURATION: i64 = 60 * DAY;
+const MAX_DURATION: Duration = Duration::from_hours(60 * 24);
 
 static LOSS: Pattern = Pattern::new("(?i)loss");
 /// The time that a tqdm bar has run, or that Slurm's `seff` reports.
@@ -52,14 +53,14 @@ impl Facts {
         let duration = if is_timed {
             Some(span(extent))
         } else {
-            duration_of_files(&sources.values().collect::<Vec<_>>())
+            duration_of_files(sources.values().map(Vec::as_slice))
         };
+
+        let heads = sources.values().flat_map(|lines| lines.iter().copied().take(Self::HEAD_LINES));
         Self {
-            duration_seconds: duration.map(|nanos| nanos as f64 / SECOND as f64),
+            duration_seconds: duration.map(|duration| nanos(duration) as f64 / SECOND as f64),
             loss: last_loss(&evidence.lines),
-            settings: constant_settings(
-                sources.values().flat_map(|lines| lines.iter().copied().take(Self::HEAD_LINES)),
-            ),
+            settings: constant_settings(heads),
         }
     }
 }
@@ -67,31 +68,39 @@ impl Facts {
 /// Returns `true` if `lines` are from files that were each read in one go, and have the time of that.
 pub(crate) fn was_loaded_at_once<'a>(lines: impl Iterator<Item = &'a Line>) -> bool {
     let mut files = BTreeMap::<&str, Extent>::new();
-    lines.for_each(|line| files.entry(&line.source.file).or_default().add(line.time));
+    for line in lines {
+        files.entry(&line.source.file).or_default().add(line.time);
+    }
     files.iter().all(|(file, extent)| !file.is_empty() && span(*extent) < MAX_CLOCK_SKEW)
 }
 
-fn span(extent: Extent) -> i64 {
-    extent.last.saturating_sub(extent.first).max(0)
+fn span(extent: Extent) -> Duration {
+    extent.last.since(extent.first)
 }
 
 /// Takes the longest of the times that the files took to arrive, that their timestamps span, and that they state.
-fn duration_of_files(files: &[&Vec<&Line>]) -> Option<i64> {
+fn duration_of_files<'a>(files: impl Iterator<Item = &'a [&'a Line]>) -> Option<Duration> {
     let mut durations = Vec::new();
     let mut written = Extent::default();
     for lines in files {
-        let arrival = lines.last()?.time.saturating_sub(lines.first()?.time);
-        durations.extend((arrival >= MAX_CLOCK_SKEW).then_some(arrival));
+        let arrival = lines.last()?.time.since(lines.first()?.time);
+        if arrival >= MAX_CLOCK_SKEW {
+            durations.push(arrival);
+        }
 
-        let head = lines.iter().copied().take(TIME_LINES);
-        let tail = lines.iter().copied().rev().take(TIME_LINES);
+        let mut head = lines.iter().copied().take(TIME_LINES);
+        let mut tail = lines.iter().copied().rev().take(TIME_LINES);
         durations.extend(tail.clone().filter_map(stated_duration));
-        for time in head.filter_map(written_time).take(1).chain(tail.filter_map(written_time).take(1)) {
-            written.add(time);
+        if let Some(first) = head.find_map(written_time) {
+            written.add(first);
+        }
+        if let Some(last) = tail.find_map(written_time) {
+            written.add(last);
         }
     }
     durations.push(span(written));
-    durations.into_iter().filter(|duration| (1..MAX_DURATION).contains(duration)).max()
+
+    durations.into_iter().filter(|duration| !duration.is_zero() && *duration < MAX_DURATION).max()
 }
 
 fn written_time(line: &Line) -> Option<Timestamp> {
@@ -100,10 +109,11 @@ fn written_time(line: &Line) -> Option<Timestamp> {
         .resolve(&chrono::Utc, line.time)
 }
 
-fn stated_duration(line: &Line) -> Option<i64> {
+fn stated_duration(line: &Line) -> Option<Duration> {
     let clock = &line.text[ELAPSED.find_all(&line.text).last()?];
     let parts = clock.split(|c: char| !c.is_ascii_digit()).filter_map(|part| part.parse::<u16>().ok());
-    Some(parts.fold(0, |seconds, part| seconds * 60 + i64::from(part)) * SECOND)
+    let seconds = parts.fold(0, |seconds, part| seconds * 60 + u64::from(part));
+    Some(Duration::from_secs(seconds))
 }
 
 fn last_loss(lines: &[Line]) -> Option<f64> {
@@ -124,12 +134,16 @@ fn last_loss(lines: &[Line]) -> Option<f64> {
         let start = if line.text.contains('\r') { line.text.len().saturating_sub(MAX_LOSS_BYTES) } else { 0 };
         survey.add(&line.text.as_bytes()[start..], &labels);
     }
-    Some(survey.fields[survey.loss()?].last_value).filter(|loss| loss.is_finite())
+
+    let loss = survey.fields[survey.loss()?].last_value;
+    loss.is_finite().then_some(loss)
 }
 
 fn constant_settings<'a>(lines: impl Iterator<Item = &'a Line>) -> BTreeMap<String, String> {
     let mut found = settings::Constants::default();
-    lines.for_each(|line| found.add(&line.text));
+    for line in lines {
+        found.add(&line.text);
+    }
 
     let mut found: Vec<_> = found.into_values().collect();
     found.sort_by_cached_key(|(name, _)| !settings::is_hyperparameter(name));

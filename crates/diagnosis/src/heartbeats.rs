@@ -2,6 +2,7 @@
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use crate::pattern::Pattern;
 use crate::{Line, Origin};
@@ -32,8 +33,8 @@ pub struct Heartbeats {
 }
 
 impl Heartbeats {
-    /// Heartbeats show no hang in a run that is shorter than this many nanoseconds.
-    pub const MIN_DURATION: i64 = crate::silence::MAX_QUIET_TIME;
+    /// Heartbeats show no hang in a run that is shorter than this.
+    pub const MIN_DURATION: Duration = crate::silence::MAX_QUIET_TIME;
 
     /// Finds the heartbeats in `lines`, which must be sorted by time.
     pub fn new(lines: &[Line]) -> Self {
@@ -41,14 +42,13 @@ impl Heartbeats {
         for line in lines.iter().rev() {
             by_origin.entry(&line.origin).or_default().push(line);
         }
-        let repeated = by_origin.into_iter().filter_map(|(origin, lines)| {
-            let mut patterns = lines.into_iter().map_while(pattern);
-            let last = patterns.next()?;
-            let repetitions = patterns.take_while(|pattern| *pattern == last).count();
-            (repetitions > 0).then_some((Reverse(repetitions), origin, last))
-        });
+
+        let mut repetitions: Vec<_> =
+            by_origin.iter().filter_map(|(origin, lines)| Repetition::find(origin, lines)).collect();
+        repetitions.sort_by_key(|repetition| Reverse(repetition.count));
+
         let mut heartbeats = Self::default();
-        for (_, origin, pattern) in repeated.collect::<BTreeSet<_>>() {
+        for Repetition { origin, pattern, .. } in repetitions {
             if heartbeats.origins.len() < MAX_ORIGINS {
                 heartbeats.origins.push(origin.clone());
             }
@@ -74,6 +74,25 @@ impl Heartbeats {
     }
 }
 
+/// A line that a process repeats at its end.
+struct Repetition<'a> {
+    origin: &'a Origin,
+    pattern: String,
+    count: usize,
+}
+
+impl<'a> Repetition<'a> {
+    fn find(origin: &'a Origin, newest_first: &[&Line]) -> Option<Self> {
+        let mut patterns = newest_first.iter().copied().map_while(pattern);
+        let last = patterns.next()?;
+        let count = patterns.take_while(|pattern| *pattern == last).count();
+        if count == 0 {
+            return None;
+        }
+        Some(Self { origin, pattern: last, count })
+    }
+}
+
 /// Returns a regular expression for the lines that say the same as `line`, at any time and on any rank. Any other number
 /// may count work, unless the line calls itself a heartbeat.
 fn pattern(line: &Line) -> Option<String> {
@@ -81,6 +100,7 @@ fn pattern(line: &Line) -> Option<String> {
     if text.len() > MAX_LINE_BYTES || text.trim().is_empty() {
         return None;
     }
+
     let incidental: Vec<_> = INCIDENTAL.find_all(text).collect();
     let counters: Vec<_> = COUNTER.find_all(text).collect();
     let is_heartbeat = HEARTBEAT.is_match(text);

@@ -16,6 +16,24 @@ const STREAM_WORDS: [&str; 10] =
 const SEPARATORS: [char; 3] = ['.', '_', '-'];
 /// Names that say nothing without their directory.
 const COMMON_NAMES: [&str; 9] = ["nohup", "slurm", "log", "logs", "train", "job", "run", "main", "files"];
+/// The length of the prefix in Slurm's default name, `slurm-4711.out`.
+const SLURM_PREFIX_LEN: usize = "slurm-".len();
+const JOB_STATES: [&str; 12] = [
+    "COMPLETED",
+    "FAILED",
+    "CANCELLED",
+    "TIMEOUT",
+    "DEADLINE",
+    "OUT_OF_MEMORY",
+    "NODE_FAIL",
+    "BOOT_FAIL",
+    "PREEMPTED",
+    "RUNNING",
+    "PENDING",
+    "REQUEUED",
+];
+/// The shortest abbreviation of a state that is recognized.
+const MIN_STATE_LEN: usize = 6;
 
 static ROTATION: Pattern =
     Pattern::new(r"(\.(?:log|out|err))\.\d\d?(?:\.(?:gz|zst|bz2|zip|lz4))?$|\.(?:gz|zst|bz2|zip|lz4)$");
@@ -94,25 +112,32 @@ impl RunFile {
     /// `dag_id=D/run_id=R/task_id=T/[map_index=I/]attempt=N.log`, and before Airflow 2.3, `D/T/DATE/N.log`.
     fn airflow(parts: &[&str]) -> Option<Self> {
         let (name, directories) = parts.split_last()?;
-        let attempt = name.trim_start_matches("attempt=").split_once(".log")?.0.parse().ok()?;
-        let task_file = |root: &[&str], dag: &str, run: &str, task: String| Self {
-            run: [root, &[dag, run]].concat().join("/"),
-            is_scheduled: true,
-            source: Source { task, attempt, file: String::new() },
-            ..Self::default()
-        };
+        let (attempt, _) = name.trim_start_matches("attempt=").split_once(".log")?;
+        let attempt = attempt.parse().ok()?;
 
         if let [root @ .., dag, task, date] = directories
             && DATE.is_match(date)
         {
-            return Some(task_file(root, dag, date, (*task).to_owned()));
+            return Some(Self::airflow_task(root, dag, date, (*task).to_owned(), attempt));
         }
 
-        let value = |key: &str| directories.iter().find_map(|part| part.strip_prefix(key));
-        let root = &directories[..directories.iter().position(|part| part.starts_with("dag_id="))?];
-        let task = value("task_id=")?;
-        let task = value("map_index=").map_or_else(|| task.to_owned(), |index| format!("{task}[{index}]"));
-        Some(task_file(root, value("dag_id=")?, value("run_id=")?, task))
+        let root_len = directories.iter().position(|part| part.starts_with("dag_id="))?;
+        let dag = find_value(directories, "dag_id=")?;
+        let run = find_value(directories, "run_id=")?;
+        let mut task = find_value(directories, "task_id=")?.to_owned();
+        if let Some(index) = find_value(directories, "map_index=") {
+            task += &format!("[{index}]");
+        }
+        Some(Self::airflow_task(&directories[..root_len], dag, run, task, attempt))
+    }
+
+    fn airflow_task(root: &[&str], dag: &str, run: &str, task: String, attempt: u32) -> Self {
+        Self {
+            run: [root, &[dag, run]].concat().join("/"),
+            is_scheduled: true,
+            source: Source { task, attempt, file: String::new() },
+            ..Self::default()
+        }
     }
 
     /// `RUN/attempt_N/RANK/stderr.log`, from `torchrun --log-dir`.
@@ -132,29 +157,20 @@ impl RunFile {
     fn named(parts: &[&str]) -> Self {
         let Some((name, directories)) = parts.split_last() else { return Self::default() };
         let stem = without_stream_words(&EXTENSION.replace_all(name, "$1$2"));
-        let rank = if LOW_RANK.is_match(&stem) {
-            None
-        } else {
-            RANK.capture(&stem).and_then(|rank| rank.parse().ok())
-        };
+        let rank = rank_suffix(&stem);
         let stem = if rank.is_some() { RANK.replace_all(&stem, "") } else { stem };
 
         let job_id = JOB_ID.capture(&stem);
-        let is_default_name = job_id.is_some_and(|id| stem.starts_with("slurm") && stem.get(6..) == Some(id));
+        let is_default_name =
+            job_id.is_some_and(|id| stem.starts_with("slurm") && stem.get(SLURM_PREFIX_LEN..) == Some(id));
         let is_output = name.rsplit('.').next().is_some_and(is_stream_word);
 
         let mut run = directories.to_vec();
         if !stem.is_empty() {
-            run.pop_if(|directory| {
-                is_stream_word(
-                    directory
-                        .trim_start_matches("slurm")
-                        .trim_start_matches("logs")
-                        .trim_start_matches(['_', '-']),
-                )
-            });
-            run.push(if is_default_name { &stem[6..] } else { &stem });
+            run.pop_if(|directory| is_stream_directory(directory));
+            run.push(if is_default_name { &stem[SLURM_PREFIX_LEN..] } else { &stem });
         }
+
         Self {
             run: if run.iter().all(|part| part.is_empty()) { (*name).to_owned() } else { run.join("/") },
             job_id: job_id.map(str::to_owned),
@@ -165,18 +181,39 @@ impl RunFile {
     }
 }
 
+/// Returns the rest of the first directory that starts with `key`.
+fn find_value<'a>(directories: &[&'a str], key: &str) -> Option<&'a str> {
+    directories.iter().find_map(|directory| directory.strip_prefix(key))
+}
+
+fn rank_suffix(stem: &str) -> Option<u32> {
+    if LOW_RANK.is_match(stem) {
+        return None;
+    }
+    RANK.capture(stem)?.parse().ok()
+}
+
+/// Returns `true` for a directory such as `err` or `slurm_outputs`.
+fn is_stream_directory(name: &str) -> bool {
+    let word = name.trim_start_matches("slurm").trim_start_matches("logs").trim_start_matches(['_', '-']);
+    is_stream_word(word)
+}
+
 fn is_stream_word(word: &str) -> bool {
     STREAM_WORDS.iter().any(|known| known.eq_ignore_ascii_case(word))
 }
 
 fn without_stream_words(name: &str) -> String {
-    let is_boundary = |c: char| !c.is_alphabetic();
     let mut kept = String::new();
     for part in name.split_inclusive(is_boundary) {
         let word = part.trim_end_matches(is_boundary);
         kept += if is_stream_word(word) { part[word.len()..].trim_matches(SEPARATORS) } else { part };
     }
     kept.trim_matches(SEPARATORS).to_owned()
+}
+
+fn is_boundary(c: char) -> bool {
+    !c.is_alphabetic()
 }
 
 /// Returns a name for each of the distinct [`RunFile::run`] paths: its shortest end that tells it from the others.
@@ -228,17 +265,12 @@ impl Accounting {
 
     /// Returns the state of the job that wrote `file`, as a line to append to its [`Evidence`](crate::Evidence).
     pub fn line(&self, file: &RunFile, time: Timestamp) -> Option<Line> {
-        let name = ends(&file.run).take(2).last()?;
-        let numbers = LONG_NUMBER.find_all(name).map(|number| name[number].replace('-', "_"));
-        let mut ids: Vec<_> =
-            numbers.flat_map(|id| [id.split('_').next().unwrap_or(&id).to_owned(), id]).collect();
-        ids.reverse();
-        ids.extend(file.job_id.clone());
-
+        let ids = candidate_job_ids(file)?;
         let mut tables =
             self.tables.iter().rev().filter(|(directory, _)| file.source.file.starts_with(*directory));
         let (id, state) =
             tables.find_map(|(_, table)| ids.iter().find_map(|id| table.states.get_key_value(id)))?;
+
         let source = Source { file: "sacct".to_owned(), ..Source::default() };
         Some(Line {
             time,
@@ -249,23 +281,27 @@ impl Accounting {
     }
 }
 
+/// Returns the numbers in the name and the directory of a run that may be its job ID, most specific first.
+fn candidate_job_ids(file: &RunFile) -> Option<Vec<String>> {
+    let name = ends(&file.run).take(2).last()?;
+
+    let mut ids = Vec::new();
+    for number in LONG_NUMBER.find_all(name) {
+        let id = name[number].replace('-', "_");
+        if let Some((array_id, _)) = id.split_once('_') {
+            ids.push(array_id.to_owned());
+        }
+        ids.push(id);
+    }
+
+    ids.reverse();
+    ids.extend(file.job_id.clone());
+    Some(ids)
+}
+
 impl Table {
     /// Adds the next row, which may be aligned or delimited. A later state of a job replaces an earlier one.
     fn add(&mut self, row: &str) {
-        const STATES: [&str; 12] = [
-            "COMPLETED",
-            "FAILED",
-            "CANCELLED",
-            "TIMEOUT",
-            "DEADLINE",
-            "OUT_OF_MEMORY",
-            "NODE_FAIL",
-            "BOOT_FAIL",
-            "PREEMPTED",
-            "RUNNING",
-            "PENDING",
-            "REQUEUED",
-        ];
         let fields: Vec<&str> = if row.contains('|') {
             row.split('|').collect()
         } else {
@@ -276,21 +312,27 @@ impl Table {
             return;
         }
 
-        // A narrow column ends in `+`, and a wide one may continue with `by UID`.
-        let mut words = fields.iter().rev().filter_map(|field| field.split([' ', '+']).next());
-        let state =
-            words.find_map(|word| STATES.iter().find(|state| word.len() >= 6 && state.starts_with(word)));
-        let Some((id, state)) = fields.get(self.id_column).zip(state) else { return };
+        let Some(id) = fields.get(self.id_column) else { return };
+        let Some(state) = fields.iter().rev().find_map(|field| parse_state(field)) else { return };
 
         // A job whose step ran out of memory is only `FAILED`.
         let id = id.trim_end_matches("+0");
         let job = id.split('.').next().unwrap_or(id);
         let explains_job =
-            *state == "OUT_OF_MEMORY" && self.states.get(job).is_some_and(|state| state == "FAILED");
+            state == "OUT_OF_MEMORY" && self.states.get(job).is_some_and(|state| state == "FAILED");
         if job == id || explains_job {
-            self.states.insert(job.to_owned(), (*state).to_owned());
+            self.states.insert(job.to_owned(), state.to_owned());
         }
     }
+}
+
+fn parse_state(field: &str) -> Option<&'static str> {
+    // A narrow column ends in `+`, and a wide one may continue with `by UID`.
+    let word = field.split([' ', '+']).next()?;
+    if word.len() < MIN_STATE_LEN {
+        return None;
+    }
+    JOB_STATES.into_iter().find(|state| state.starts_with(word))
 }
 
 #[cfg(test)]

@@ -9,6 +9,7 @@ use serde::de::DeserializeOwned;
 use crate::Category;
 use crate::pattern::Pattern;
 
+const MESSAGES: &str = include_str!("messages.txt");
 /// The memory that each thread may use for the states of a table's automaton.
 const MAX_AUTOMATON_BYTES: usize = 16 << 20;
 
@@ -109,14 +110,14 @@ impl<T: Copy + DeserializeOwned> Table<T> {
     fn new(kind: &str) -> Self {
         let mut sections = Vec::new();
         let mut patterns = Vec::new();
-        for section in
-            include_str!("messages.txt").split("\n== ").filter_map(|section| section.strip_prefix(kind))
-        {
+        for section in MESSAGES.split("\n== ").filter_map(|section| section.strip_prefix(kind)) {
             let mut lines = section.lines().filter(|line| !line.is_empty() && !line.starts_with('#'));
             let name = lines.next().unwrap_or_default().trim();
-            sections
-                .push(serde_json::from_value(name.into()).expect("each section is named after a variant"));
-            patterns.push(lines.map(|line| format!("(?:{line})")).collect::<Vec<_>>().join("|"));
+            let variant = serde_json::from_value(name.into()).expect("each section is named after a variant");
+            sections.push(variant);
+
+            let alternatives: Vec<_> = lines.map(|line| format!("(?:{line})")).collect();
+            patterns.push(alternatives.join("|"));
         }
 
         let anchored: Vec<_> = patterns.iter().map(|pattern| format!("^(?:{pattern})")).collect();
@@ -124,17 +125,21 @@ impl<T: Copy + DeserializeOwned> Table<T> {
     }
 
     fn find(&self, text: &str) -> impl Iterator<Item = T> {
-        let searches = [(&self.at_start, 0), (&self.within, text.len().min(1))];
-        let mut found = 0_u64;
-        for (set, start) in searches {
-            // Most texts have no match, and this test does not allocate.
-            if set.is_match_at(text.as_bytes(), start) {
-                set.matches_at(text.as_bytes(), start).iter().for_each(|index| found |= 1 << index);
-            }
-        }
+        let second_byte = text.len().min(1);
+        let found = matching_bits(&self.at_start, text, 0) | matching_bits(&self.within, text, second_byte);
         let indexes = (0..self.sections.len()).filter(move |index| found & (1 << index) != 0);
         indexes.map(|index| self.sections[index])
     }
+}
+
+/// Returns a bit for each pattern of `set` that matches `text` at or after `start`.
+#[inline]
+fn matching_bits(set: &RegexSet, text: &str, start: usize) -> u64 {
+    // Most texts have no match, and this test does not allocate.
+    if !set.is_match_at(text.as_bytes(), start) {
+        return 0;
+    }
+    set.matches_at(text.as_bytes(), start).iter().fold(0, |bits, index| bits | 1 << index)
 }
 
 fn compile(patterns: &[String]) -> RegexSet {

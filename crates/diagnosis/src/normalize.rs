@@ -13,7 +13,17 @@ use crate::{Level, Line, parse_rank};
 const TRACEBACK: &str = "Traceback (most recent call last)";
 /// A longer row loses its middle.
 const MAX_ROW_BYTES: usize = 1200;
+/// What remains of such a row.
+const HEAD_BYTES: usize = MAX_ROW_BYTES * 2 / 3;
+const TAIL_BYTES: usize = MAX_ROW_BYTES / 4;
 const MAX_LEARNED_PREFIXES: usize = 8;
+
+const ESCAPE: u8 = 0x1b;
+const BACKSPACE: u8 = 0x08;
+
+/// The keys of a JSON record that hold its message, and its exception.
+const MESSAGE_KEYS: [&str; 6] = ["msg", "message", "event", "log", "error", "err"];
+const STACK_KEYS: [&str; 4] = ["exc_info", "exception", "traceback", "stack_trace"];
 
 static COLOR: Pattern = Pattern::new(r"\x1b\[[0-9;?]*[A-Za-z]|\x08+");
 /// The end of a tqdm bar. It writes no line feed, so any message can follow.
@@ -59,45 +69,57 @@ pub(crate) struct Row<'a> {
 pub(crate) fn rows(lines: &[Line]) -> Vec<Row<'_>> {
     let mut rows = Vec::with_capacity(lines.len());
     for line in lines {
-        let unpacked = unpack_json(&line.text);
-        let text = without_colors(unpacked.as_deref().unwrap_or(&line.text));
-        for (index, piece) in text.lines().flat_map(split_bars).enumerate() {
-            let mut row = Row {
-                line,
-                rank: line.origin.rank,
-                process: 0,
-                level: line.level,
-                has_header: unpacked.is_some(),
-                text: piece.trim_end().to_owned(),
-            };
-            if index > 0 {
-                row.rank = row.rank.or_else(|| parse_rank(piece));
-                row.level = Level::Unknown;
-            }
-            row.strip_prefixes();
-            // The prefix of a merged entry may be only on its first row.
-            if index > 0 && row.process == 0 && row.rank == line.origin.rank {
-                row.process = rows.last().map_or(0, |previous: &Row<'_>| previous.process);
-            }
-            rows.push(row);
-        }
+        push_rows(line, &mut rows);
     }
-
     strip_learned_prefixes(&mut rows);
 
+    let mut rows = split_interjections(rows);
+    rows.retain(|row| !row.text.trim().is_empty());
+    for row in &mut rows {
+        row.shorten();
+    }
+    rows
+}
+
+fn push_rows<'a>(line: &'a Line, rows: &mut Vec<Row<'a>>) {
+    let unpacked = unpack_json(&line.text);
+    let text = without_colors(unpacked.as_deref().unwrap_or(&line.text));
+
+    for (index, piece) in text.lines().flat_map(split_bars).enumerate() {
+        let mut row = Row {
+            line,
+            rank: line.origin.rank,
+            process: 0,
+            level: line.level,
+            has_header: unpacked.is_some(),
+            text: piece.trim_end().to_owned(),
+        };
+        if index > 0 {
+            row.rank = row.rank.or_else(|| parse_rank(piece));
+            row.level = Level::Unknown;
+        }
+        row.strip_prefixes();
+
+        // The prefix of a merged entry may be only on its first row.
+        if index > 0 && row.process == 0 && row.rank == line.origin.rank {
+            row.process = rows.last().map_or(0, |previous: &Row<'_>| previous.process);
+        }
+        rows.push(row);
+    }
+}
+
+fn split_interjections(rows: Vec<Row<'_>>) -> Vec<Row<'_>> {
     let mut split = Vec::with_capacity(rows.len());
     for mut row in rows {
         let interjection = row.split_off_interjection();
         split.push(row);
         split.extend(interjection);
     }
-    split.retain(|row| !row.text.trim().is_empty());
-    split.iter_mut().for_each(Row::shorten);
     split
 }
 
 pub(crate) fn without_colors(text: &str) -> Cow<'_, str> {
-    match memchr::memchr2(0x1b, 0x08, text.as_bytes()) {
+    match memchr::memchr2(ESCAPE, BACKSPACE, text.as_bytes()) {
         Some(_) => COLOR.replace_all(text, "").into(),
         None => text.into(),
     }
@@ -132,6 +154,7 @@ fn strip_learned_prefixes(rows: &mut [Row<'_>]) {
     if before_headers.is_empty() {
         return;
     }
+
     let before_frames = prefixes_before(rows, "File \"");
     let mut prefixes: Vec<_> =
         before_headers.intersection(&before_frames).take(MAX_LEARNED_PREFIXES).collect();
@@ -156,9 +179,16 @@ fn prefixes_before(rows: &[Row<'_>], marker: &str) -> BTreeSet<String> {
 }
 
 fn strip_ignoring_digits<'t>(text: &'t str, prefix: &str) -> Option<&'t str> {
-    let is_digit = |c: char| c.is_ascii_digit();
-    let rest = prefix.chars().try_fold(text, |rest, c| rest.trim_start_matches(is_digit).strip_prefix(c))?;
-    Some(rest.trim_start_matches(is_digit))
+    let mut rest = skip_digits(text);
+    for c in prefix.chars() {
+        rest = skip_digits(rest.strip_prefix(c)?);
+    }
+    Some(rest)
+}
+
+#[inline]
+fn skip_digits(text: &str) -> &str {
+    text.trim_start_matches(|c: char| c.is_ascii_digit())
 }
 
 impl Row<'_> {
@@ -183,12 +213,17 @@ impl Row<'_> {
                 break;
             }
         }
+
         let prefix_bytes = self.text.len() - rest.len();
         self.text.drain(..prefix_bytes);
     }
 
     fn split_off_interjection(&mut self) -> Option<Self> {
-        let start = INTERJECTION.find(&self.text).filter(|found| found.start > 0)?.start;
+        let start = INTERJECTION.find(&self.text)?.start;
+        if start == 0 {
+            return None;
+        }
+
         let text = self.text.split_off(start);
         let level = std::mem::take(&mut self.level);
         Some(Self { text, level, ..*self })
@@ -196,10 +231,9 @@ impl Row<'_> {
 
     fn shorten(&mut self) {
         if self.text.len() > MAX_ROW_BYTES {
-            let boundary =
-                |from: usize| (from..).find(|offset| self.text.is_char_boundary(*offset)).unwrap_or(from);
-            let middle = boundary(MAX_ROW_BYTES * 2 / 3)..boundary(self.text.len() - MAX_ROW_BYTES / 4);
-            self.text.replace_range(middle, " … ");
+            let head_end = self.text.ceil_char_boundary(HEAD_BYTES);
+            let tail_start = self.text.ceil_char_boundary(self.text.len() - TAIL_BYTES);
+            self.text.replace_range(head_end..tail_start, " … ");
         }
     }
 }
@@ -219,22 +253,23 @@ fn unpack_json(text: &str) -> Option<String> {
         return None;
     }
     let record: Map<String, Value> = serde_json::from_str(text).ok()?;
-    let strings =
-        |keys: &[&str]| keys.iter().filter_map(|key| record.get(*key)?.as_str()).collect::<Vec<_>>();
 
-    let mut message = strings(&["msg", "message", "event", "log", "error", "err"]).join(": ");
-    let mut stack: Vec<String> = strings(&["exc_info", "exception", "traceback", "stack_trace"])
-        .into_iter()
-        .map(str::to_owned)
-        .collect();
-    let chain = record.get("error_detail").or(record.get("exception")).and_then(Value::as_array);
-    stack.extend(chain.map(|chain| format_chain(chain)));
+    let mut message = strings(&record, &MESSAGE_KEYS).join(": ");
+    let mut stack: Vec<String> = strings(&record, &STACK_KEYS).into_iter().map(str::to_owned).collect();
+    if let Some(Value::Array(chain)) = record.get("error_detail").or(record.get("exception")) {
+        stack.push(format_chain(chain));
+    }
     if message.is_empty() && stack.is_empty() {
         return record.contains_key("event").then(String::new);
     }
 
     push_measurements(&record, &mut message);
     Some(format!("{message}\n{}", stack.join("\n")))
+}
+
+/// Returns those values of `keys` that are strings.
+fn strings<'r>(record: &'r Map<String, Value>, keys: &[&str]) -> Vec<&'r str> {
+    keys.iter().filter_map(|key| record.get(*key)?.as_str()).collect()
 }
 
 fn push_measurements(record: &Map<String, Value>, message: &mut String) {
@@ -250,22 +285,21 @@ fn push_measurements(record: &Map<String, Value>, message: &mut String) {
 
 /// Formats the exceptions of structlog, which Airflow 3 uses. The outermost comes first.
 fn format_chain(chain: &[Value]) -> String {
-    let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
-    let mut tracebacks = Vec::new();
-    for exception in chain.iter().rev() {
-        let mut rows = vec![format!("{TRACEBACK}:")];
-        for frame in exception["frames"].as_array().into_iter().flatten() {
-            rows.push(format!(
-                "  File {}, line {}, in {}",
-                frame["filename"],
-                frame["lineno"],
-                text(&frame["name"])
-            ));
-        }
-        rows.push(format!("{}: {}", text(&exception["exc_type"]), text(&exception["exc_value"])));
-        tracebacks.push(rows.join("\n"));
-    }
+    let tracebacks: Vec<_> = chain.iter().rev().map(format_exception).collect();
     tracebacks.join("\nThe above exception was the direct cause of the following exception:\n")
+}
+
+fn format_exception(exception: &Value) -> String {
+    let mut rows = vec![format!("{TRACEBACK}:")];
+    for frame in exception["frames"].as_array().into_iter().flatten() {
+        let function = frame["name"].as_str().unwrap_or_default();
+        rows.push(format!("  File {}, line {}, in {function}", frame["filename"], frame["lineno"]));
+    }
+
+    let name = exception["exc_type"].as_str().unwrap_or_default();
+    let message = exception["exc_value"].as_str().unwrap_or_default();
+    rows.push(format!("{name}: {message}"));
+    rows.join("\n")
 }
 
 #[cfg(test)]

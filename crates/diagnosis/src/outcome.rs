@@ -2,16 +2,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use skald_model::Timestamp;
+use skald_model::time::{Timestamp, TimestampExt};
 use skald_patterns::Extent;
 
 use crate::cause::Suspects;
 use crate::event::{Claim, Event, Kind, Role, Severity, Verdict};
 use crate::recovery::Faults;
-use crate::timeline::{MAX_CLOCK_SKEW, MAX_SHUTDOWN_LINES, Timeline, Trail, after};
+use crate::timeline::{Liveness, MAX_CLOCK_SKEW, MAX_SHUTDOWN_LINES, Timeline, Trail, after};
 use crate::{
     Activity, Category, Finding, FindingKind, Heartbeats, Status, WorkerId, WorkerStats, completion,
-    divergence, messages, silence,
+    divergence, facts, messages, silence,
 };
 
 const MAX_SURVIVED_CRASHES: usize = 8;
@@ -25,6 +25,7 @@ pub(crate) struct Circumstances<'a> {
     pub(crate) now: Timestamp,
 }
 
+/// How an attempt ended.
 pub(crate) struct Outcome {
     pub(crate) status: Status,
     /// The cause first.
@@ -37,17 +38,17 @@ struct Attempt<'a> {
     faults: Faults<'a>,
     /// Whether there are recent lines.
     is_running: bool,
-    /// Whether those were read as they were written, so that more may follow.
-    is_live: bool,
+    liveness: Liveness,
 }
 
 /// Applies the rules of `docs/runs.md` in order.
 pub(crate) fn decide<'a>(timeline: &'a Timeline<'a>, circumstances: &'a Circumstances<'a>) -> Outcome {
     let is_running = silence::is_running(circumstances);
-    let is_live =
-        is_running && !crate::facts::was_loaded_at_once(timeline.events.iter().map(|event| event.line));
-    let attempt =
-        Attempt { timeline, circumstances, faults: Faults::new(timeline, is_live), is_running, is_live };
+    let lines = timeline.events.iter().map(|event| event.line);
+    let liveness =
+        if is_running && !facts::was_loaded_at_once(lines) { Liveness::Live } else { Liveness::Final };
+    let faults = Faults::new(timeline, liveness);
+    let attempt = Attempt { timeline, circumstances, faults, is_running, liveness };
 
     let mut outcome =
         attempt.by_verdict().or_else(|| attempt.by_faults()).unwrap_or_else(|| attempt.by_wording());
@@ -62,12 +63,13 @@ impl<'a> Attempt<'a> {
         let (verdict, event) = self.verdict()?;
         let has_crashed = self.faults.decisive.iter().any(|fault| fault.is_at_least(Severity::Fatal));
         match verdict {
-            Verdict::ContainerCompleted => {
-                self.have_pods_completed().then(|| Outcome::new(Status::Succeeded))
+            Verdict::ContainerCompleted if self.have_pods_completed() => {
+                Some(Outcome::new(Status::Succeeded))
             }
+            Verdict::ContainerCompleted => None,
             Verdict::ScriptCompleted | Verdict::Paused if has_crashed => None,
             Verdict::ScriptCompleted | Verdict::Succeeded => Some(Outcome::new(Status::Succeeded)),
-            Verdict::Paused if completion::is_complete(self.timeline, true) => None,
+            Verdict::Paused if completion::is_complete(self.timeline, Liveness::Live) => None,
             Verdict::Paused => Some(Outcome::new(Status::Running)),
             Verdict::Failed => Some(self.by_faults().unwrap_or_else(|| self.failure(event))),
             Verdict::Cancelled => Some(self.stopped_by(event, Status::Cancelled)),
@@ -92,30 +94,32 @@ impl<'a> Attempt<'a> {
     /// Returns `true` if the main container of each pod has exited with 0. Once the run is quiet, one pod is enough,
     /// because the workers of a launcher are deleted.
     fn have_pods_completed(&self) -> bool {
-        let exits = self
-            .timeline
+        let completed = self.completed_hosts();
+        let has_failed = self.faults.decisive.iter().any(|fault| {
+            // Sidecars are terminated when the work is done.
+            let is_harmless = completed.contains(&fault.line.origin.host) || fault.has_role(Role::Terminated);
+            fault.is_exit() || !is_harmless
+        });
+        if completed.is_empty() || has_failed {
+            return false;
+        }
+
+        !self.is_running
+            || self.timeline.events.iter().all(|event| completed.contains(&event.line.origin.host))
+    }
+
+    fn completed_hosts(&self) -> BTreeSet<&'a String> {
+        self.timeline
             .events
             .iter()
-            .filter(|event| event.kind == Kind::Verdict(Verdict::ContainerCompleted));
-        let completed: BTreeSet<_> = exits
-            .filter(|exit| !self.is_of_init_container(exit))
+            .filter(|event| event.kind == Kind::Verdict(Verdict::ContainerCompleted))
+            .filter(|exit| !self.is_init_container_exit(exit))
             .map(|exit| &exit.line.origin.host)
-            .collect();
-        let is_completed = |event: &Event<'_>| completed.contains(&event.line.origin.host);
-
-        // Sidecars are terminated when the work is done.
-        let has_failed = self
-            .faults
-            .decisive
-            .iter()
-            .any(|fault| fault.is_exit() || (!is_completed(fault) && !fault.has_role(Role::Terminated)));
-        !completed.is_empty()
-            && !has_failed
-            && (!self.is_running || self.timeline.events.iter().all(is_completed))
+            .collect()
     }
 
     /// Returns `true` if another container of the pod began after `exit`, or a process went on long after it.
-    fn is_of_init_container(&self, exit: &Event<'_>) -> bool {
+    fn is_init_container_exit(&self, exit: &Event<'_>) -> bool {
         let mut containers = BTreeMap::<&str, Extent>::new();
         for activity in self.circumstances.activities {
             if activity.origin.host == exit.line.origin.host && activity.instance.is_some() {
@@ -129,7 +133,7 @@ impl<'a> Attempt<'a> {
         containers.iter().any(|(container, extent)| {
             let is_other = container.split('/').all(|part| part != name);
             (is_other && extent.first >= exit.time())
-                || (containers.len() == 1 && extent.last.saturating_sub(exit.time()) > MAX_CLOCK_SKEW)
+                || (containers.len() == 1 && extent.last.since(exit.time()) > MAX_CLOCK_SKEW)
         })
     }
 
@@ -142,22 +146,16 @@ impl<'a> Attempt<'a> {
         if let Some(interrupt) = interrupt {
             return Some(self.stopped_by(interrupt, Status::Cancelled));
         }
-        Some(self.failure(decisive.iter().find(|fault| fault.is_at_least(Severity::Fatal)).unwrap_or(last)))
+
+        let fatal = decisive.iter().find(|fault| fault.is_at_least(Severity::Fatal));
+        Some(self.failure(fatal.unwrap_or(last)))
     }
 
     /// A job that hangs after a crash is cancelled or runs into its time limit, but it failed of the crash.
     fn stopped_by(&self, stop: &'a Event<'a>, status: Status) -> Outcome {
         let explains_crashes = messages::category(&stop.text).is_local();
-        let crash = self.faults.decisive.iter().find(|fault| {
-            // A script may have gone on to a program that writes only to another file.
-            let may_go_on =
-                !fault.worker.is_known() && self.timeline.other_sources(fault).any(Trail::shows_work);
-            let is_crash = (fault.is_at_least(Severity::Fatal) && !may_go_on)
-                || fault.has_role(Role::Peer)
-                || fault.category().is_local();
-            let is_stop = fault.has_role(Role::Interrupted) || fault.has_role(Role::Terminated);
-            is_crash && !is_stop && self.precedes_stop(fault, stop)
-        });
+        let crash =
+            self.faults.decisive.iter().find(|fault| self.is_crash(fault) && self.precedes_stop(fault, stop));
 
         match crash {
             Some(crash) if !explains_crashes => {
@@ -169,19 +167,27 @@ impl<'a> Attempt<'a> {
         }
     }
 
+    fn is_crash(&self, fault: &Event<'_>) -> bool {
+        if fault.is_stop_signal() {
+            return false;
+        }
+
+        // A script may have gone on to a program that writes only to another file.
+        let may_go_on = !fault.worker.is_known() && self.timeline.other_sources(fault).any(Trail::shows_work);
+        let has_ended = fault.is_at_least(Severity::Fatal) && !may_go_on;
+        has_ended || fault.has_role(Role::Peer) || fault.category().is_local()
+    }
+
     /// Returns `true` if `fault` came shortly before `stop`, and before the signal that `stop` sent.
     fn precedes_stop(&self, fault: &Event<'_>, stop: &Event<'_>) -> bool {
-        let mut signals = self
-            .faults
-            .standing
-            .iter()
-            .filter(|other| other.has_role(Role::Interrupted) || other.has_role(Role::Terminated));
         // The end of any process breaks the connections to it, and they may be logged first.
         let is_disconnect = fault.has_role(Role::LostConnection)
             || (fault.has_role(Role::Peer) && !silence::is_timeout(fault));
         // In another file, only its words can show that a fault is more than the effect of the stop.
         let may_precede = stop.follows(fault)
             || (!fault.follows(stop) && (fault.has_role(Role::Specific) || fault.has_role(Role::Peer)));
+
+        let mut signals = self.faults.standing.iter().filter(|other| other.is_stop_signal());
         may_precede
             && !is_disconnect
             && self.timeline.distance(fault, stop) <= MAX_SHUTDOWN_LINES
@@ -200,12 +206,12 @@ impl<'a> Attempt<'a> {
     }
 
     fn by_wording(&self) -> Outcome {
-        let is_complete = completion::is_complete(self.timeline, self.is_live);
-        let findings =
-            if is_complete { Vec::new() } else { silence::stalls(self.timeline, self.circumstances) };
-        let status = if is_complete {
-            Status::Succeeded
-        } else if !findings.is_empty() {
+        if completion::is_complete(self.timeline, self.liveness) {
+            return Outcome::new(Status::Succeeded);
+        }
+
+        let findings = silence::stalls(self.timeline, self.circumstances);
+        let status = if !findings.is_empty() {
             Status::Stalled
         } else if self.is_running {
             Status::Running
@@ -258,6 +264,7 @@ impl Outcome {
             self.findings.push(nan);
             return;
         }
+
         if !has_ended {
             self.status = Status::Diverged;
         }

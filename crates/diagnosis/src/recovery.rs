@@ -8,7 +8,9 @@ use std::collections::BTreeSet;
 use crate::Category;
 use crate::event::{Claim, Event, Role, Severity};
 use crate::report::signature;
-use crate::timeline::{MAX_CLOCK_SKEW, MAX_SHUTDOWN_LINES, MAX_SHUTDOWN_TIME, Timeline, Trail, after};
+use crate::timeline::{
+    Liveness, MAX_CLOCK_SKEW, MAX_SHUTDOWN_LINES, MAX_SHUTDOWN_TIME, Timeline, Trail, after,
+};
 
 /// The number of lines that a program or its wrapper script may add after its last error.
 const MAX_LAST_WORDS: usize = 2;
@@ -23,8 +25,7 @@ pub(crate) struct Faults<'a> {
 }
 
 impl<'a> Faults<'a> {
-    /// `is_live` says that more lines may be on their way.
-    pub(crate) fn new(timeline: &Timeline<'a>, is_live: bool) -> Self {
+    pub(crate) fn new(timeline: &Timeline<'a>, liveness: Liveness) -> Self {
         let (mut overtaken, mut standing): (Vec<_>, Vec<_>) =
             timeline.faults().partition(|fault| is_overtaken(timeline, fault));
 
@@ -41,7 +42,7 @@ impl<'a> Faults<'a> {
         decisive.retain(|fault| {
             let is_habitual =
                 !fault.is_at_least(Severity::Fatal) && survived.contains(&signature(&fault.message()));
-            !is_habitual && !is_excused(timeline, fault, is_live)
+            !is_habitual && !is_excused(timeline, fault, liveness)
         });
         Self { overtaken, standing, decisive }
     }
@@ -65,11 +66,11 @@ fn is_overtaken<'a>(timeline: &Timeline<'a>, fault: &'a Event<'a>) -> bool {
 
 /// The lines of a file that was loaded afterward all have about the same time.
 fn has_real_times(source: &Trail<'_>) -> bool {
-    let ends = source.routine.first().zip(source.routine.last());
-    ends.is_some_and(|(first, last)| last.time().saturating_sub(first.time()) > MAX_CLOCK_SKEW)
+    let [first, .., last] = source.routine[..] else { return false };
+    last.since(first) > MAX_CLOCK_SKEW
 }
 
-fn is_excused<'a>(timeline: &Timeline<'a>, fault: &'a Event<'a>, is_live: bool) -> bool {
+fn is_excused<'a>(timeline: &Timeline<'a>, fault: &'a Event<'a>, liveness: Liveness) -> bool {
     if timeline.process(fault).completes_after(fault, Claim::Framework) && !fault.is_exit() {
         return true;
     }
@@ -88,17 +89,14 @@ fn is_excused<'a>(timeline: &Timeline<'a>, fault: &'a Event<'a>, is_live: bool) 
     if fault.is_at_least(Severity::Caught) {
         return is_completed || is_teardown(timeline, fault);
     }
-    is_completed || !is_last_word(timeline, fault, is_live)
+    is_completed || !is_last_word(timeline, fault, liveness)
 }
 
 /// Returns `true` if the process wrote more after `fault` than a dying one would.
 fn logs_on<'a>(timeline: &Timeline<'a>, fault: &'a Event<'a>) -> bool {
     let later = after(&timeline.process(fault).routine, fault);
-    let is_late = later
-        .iter()
-        .rev()
-        .nth(MAX_LAST_WORDS)
-        .is_some_and(|line| line.time().saturating_sub(fault.time()) >= MAX_SHUTDOWN_TIME);
+    let beyond_last_words = later.iter().rev().nth(MAX_LAST_WORDS);
+    let is_late = beyond_last_words.is_some_and(|line| line.since(fault) >= MAX_SHUTDOWN_TIME);
     later.len() > MAX_SHUTDOWN_LINES || (is_late && timeline.last_progress().is_none())
 }
 
@@ -129,9 +127,12 @@ fn completes_credibly<'a>(timeline: &Timeline<'a>, fault: &'a Event<'a>) -> bool
 }
 
 /// Returns `true` if nothing shows that the run did anything after the error line `fault`.
-fn is_last_word<'a>(timeline: &Timeline<'a>, fault: &'a Event<'a>, is_live: bool) -> bool {
+fn is_last_word<'a>(timeline: &Timeline<'a>, fault: &'a Event<'a>, liveness: Liveness) -> bool {
     let own = timeline.process(fault);
-    let max_lines = if is_live { 0 } else { MAX_LAST_WORDS };
+    let max_lines = match liveness {
+        Liveness::Live => 0,
+        Liveness::Final => MAX_LAST_WORDS,
+    };
     let works_elsewhere = timeline.other_sources(fault).any(Trail::shows_work);
 
     after(&own.routine, fault).len() <= max_lines

@@ -213,7 +213,9 @@ impl Diagnosis {
     /// Returns the run whose diagnosis from `evidence` this is, without its name and its queries.
     pub fn to_run(&self, evidence: &Evidence) -> Run {
         let mut extent = Extent::default();
-        self.workers.values().for_each(|stats| extent.merge(stats.extent));
+        for stats in self.workers.values() {
+            extent.merge(stats.extent);
+        }
         let cause = self.findings.first();
 
         Run {
@@ -234,22 +236,24 @@ impl Diagnosis {
 
     /// Returns the known workers, without their queries.
     pub fn to_workers(&self) -> impl Iterator<Item = (&WorkerId, Worker)> {
-        self.workers.iter().filter(|(id, _)| id.is_known()).map(|(id, stats)| {
-            let name = id.to_string();
-            let finding = self.findings.iter().find(|finding| finding.worker == name && !finding.recovered);
-            let worker = Worker {
-                name,
-                host: stats.host.clone(),
-                state: finding.map(|finding| finding.kind),
-                step: stats.step,
-                last: (stats.extent.lines > 0).then_some(Rfc3339(stats.extent.last)),
-                lines: stats.extent.lines,
-                errors: stats.errors,
-                query: String::new(),
-                others_query: String::new(),
-            };
-            (id, worker)
-        })
+        let known = self.workers.iter().filter(|(id, _)| id.is_known());
+        known.map(|(id, stats)| (id, self.to_worker(id, stats)))
+    }
+
+    fn to_worker(&self, id: &WorkerId, stats: &WorkerStats) -> Worker {
+        let name = id.to_string();
+        let finding = self.findings.iter().find(|finding| finding.worker == name && !finding.recovered);
+        Worker {
+            name,
+            host: stats.host.clone(),
+            state: finding.map(|finding| finding.kind),
+            step: stats.step,
+            last: (stats.extent.lines > 0).then_some(Rfc3339(stats.extent.last)),
+            lines: stats.extent.lines,
+            errors: stats.errors,
+            query: String::new(),
+            others_query: String::new(),
+        }
     }
 }
 
@@ -273,7 +277,10 @@ impl Finding {
 /// Returns the part of `message` that is the same whenever the error occurs.
 pub(crate) fn signature(message: &str) -> String {
     let message = SLURM_PREAMBLE.replace_all(message, "$1");
-    let sentence = &message[..ELABORATION.find(&message).map_or(message.len(), |rest| rest.start)];
+    let sentence = match ELABORATION.find(&message) {
+        Some(rest) => &message[..rest.start],
+        None => &message,
+    };
     VARIABLE.replace_all(sentence, "…$1").chars().take(MAX_SIGNATURE_CHARS).collect()
 }
 

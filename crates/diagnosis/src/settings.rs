@@ -14,6 +14,10 @@ use crate::pattern::Pattern;
 /// Longer lines are skipped.
 const MAX_LINE_BYTES: usize = 16 << 10;
 const MAX_NAME_BYTES: usize = 80;
+/// A round number has at most this many significant digits, or is a small multiple of [`BINARY_UNIT`].
+const MAX_ROUND_DIGITS: usize = 3;
+const BINARY_UNIT: f64 = 256.0;
+const MAX_BINARY_SIZE: f64 = 1e7;
 /// Words in the names of IDs, addresses, times and measurements.
 const NOT_SETTINGS: &str = "id pid tid uid uuid hash seed run job task attempt rank worker device gpu user pod node \
     host hostname ip addr address port dir path file line ts time timestamp date day took elapsed duration latency \
@@ -46,7 +50,14 @@ pub struct Assignment<'a> {
     pub is_setting: bool,
 }
 
-/// Collects the settings that have a single value.
+/// A word of a line.
+struct Word<'a> {
+    text: &'a str,
+    /// The text up to the next word.
+    gap: &'a str,
+}
+
+/// Collects the settings that have a single value. Those with several map to `None`.
 #[derive(Debug, Default)]
 pub(crate) struct Constants(BTreeMap<String, Option<String>>);
 
@@ -76,45 +87,57 @@ pub fn assignments(line: &str) -> Vec<Assignment<'_>> {
         return Vec::new();
     }
 
-    let mut words: Vec<_> = words(line).collect();
+    let mut words = words(line);
     // Megatron and DeepSpeed fill the space between a name and its value with dots.
-    if let Some(dots) = words.iter().skip(1).position(|[word, _]| word.starts_with("...")) {
-        words[dots][1] = "=";
-        words.remove(dots + 1);
+    if let Some(name_index) = words.windows(2).position(|pair| pair[1].text.starts_with("...")) {
+        words[name_index].gap = "=";
+        words.remove(name_index + 1);
     }
     (0..words.len()).filter_map(|index| assignment(&words[index..])).collect()
 }
 
 /// Returns the assignment with which `words` start.
-fn assignment<'a>(words: &[[&'a str; 2]]) -> Option<Assignment<'a>> {
-    let [[word, gap], [value, after], later @ ..] = words else { return None };
-    let name = word.trim_start_matches('-');
-    let value = value.trim_end_matches('.');
+fn assignment<'a>(words: &[Word<'a>]) -> Option<Assignment<'a>> {
+    let [name_word, value_word, later @ ..] = words else { return None };
+    let name = name_word.text.trim_start_matches('-');
+    let value = value_word.text.trim_end_matches('.');
     if name.len().max(value.len()) > MAX_NAME_BYTES || !name.contains(|c: char| c.is_ascii_alphabetic()) {
         return None;
     }
-
-    let is_numeric = value.starts_with(|first: char| first.is_ascii_digit());
-    if (value.contains('.') && VERSION.is_match(value)) || (is_numeric && name.ends_with("ersion")) {
+    if is_version(name, value) {
         return Some(Assignment { name, value, is_setting: true });
     }
-    let is_assigned = assigns(gap)
-        || word.starts_with("--")
-        || (matches!(gap.trim(), ":" | "|") && is_hyperparameter(name));
+
+    let is_assigned = assigns(name_word.gap)
+        || name_word.text.starts_with("--")
+        || (matches!(name_word.gap.trim(), ":" | "|") && is_hyperparameter(name));
     if !is_assigned {
         return None;
     }
 
-    let is_other =
-        name.to_ascii_lowercase().split(['_', '.', '/', '-']).any(|word| OTHER_WORDS.contains(word))
-            || name.ends_with("Id")
-            || name.ends_with("Error");
     // A unit or prose follows.
-    let continues = *after == " " && gap.contains(':') && later.first().is_some_and(|[_, gap]| !assigns(gap));
-    let is_whole = !continues && !after.starts_with([':', '=', '(', '[']);
-    let is_chosen = !is_other && (is_round(value) || CHOICE.is_match(value));
+    let continues = value_word.gap == " "
+        && name_word.gap.contains(':')
+        && later.first().is_some_and(|next| !assigns(next.gap));
+    let is_whole = !continues && !value_word.gap.starts_with([':', '=', '(', '[']);
+    Some(Assignment { name, value, is_setting: is_whole && looks_like_setting(name, value) })
+}
+
+fn is_version(name: &str, value: &str) -> bool {
+    let is_numeric = value.starts_with(|first: char| first.is_ascii_digit());
+    (value.contains('.') && VERSION.is_match(value)) || (is_numeric && name.ends_with("ersion"))
+}
+
+fn looks_like_setting(name: &str, value: &str) -> bool {
+    let is_chosen = !names_something_else(name) && (is_round(value) || CHOICE.is_match(value));
     let is_known = (is_hyperparameter(name) && value.parse::<f64>().is_ok()) || NAMED_INPUT.is_match(name);
-    Some(Assignment { name, value, is_setting: is_whole && (is_chosen || is_known) })
+    is_chosen || is_known
+}
+
+fn names_something_else(name: &str) -> bool {
+    name.to_ascii_lowercase().split(['_', '.', '/', '-']).any(|word| OTHER_WORDS.contains(word))
+        || name.ends_with("Id")
+        || name.ends_with("Error")
 }
 
 /// A bare colon is part of a time, an address or a source location.
@@ -122,22 +145,33 @@ fn assigns(gap: &str) -> bool {
     gap != ":" && matches!(gap.trim_matches([' ', '\t', '"', '\'']), "=" | ":")
 }
 
-/// Returns each word of `line` with the text up to the next.
-fn words(line: &str) -> impl Iterator<Item = [&str; 2]> {
-    let is_word = |byte: u8| byte.is_ascii_alphanumeric() || b"_.+/%-".contains(&byte);
-    let length = move |text: &str, of_word| text.bytes().take_while(|byte| is_word(*byte) == of_word).count();
-    let mut rest = &line[length(line, false)..];
-    std::iter::from_fn(move || {
-        let (word, after) = rest.split_at(length(rest, true));
-        let gap;
-        (gap, rest) = after.split_at(length(after, false));
-        (!word.is_empty()).then_some([word, gap])
-    })
+fn words(line: &str) -> Vec<Word<'_>> {
+    let mut words = Vec::new();
+    let mut rest = &line[gap_len(line)..];
+    while !rest.is_empty() {
+        let word_len = rest.bytes().take_while(is_word_byte).count();
+        let (text, after) = rest.split_at(word_len);
+        let (gap, after) = after.split_at(gap_len(after));
+        words.push(Word { text, gap });
+        rest = after;
+    }
+    words
+}
+
+#[inline]
+fn gap_len(text: &str) -> usize {
+    text.bytes().take_while(|byte| !is_word_byte(byte)).count()
+}
+
+#[inline]
+fn is_word_byte(byte: &u8) -> bool {
+    byte.is_ascii_alphanumeric() || b"_.+/%-".contains(byte)
 }
 
 /// Returns `true` for a number that a person would choose, such as `3e-05` or `4096`.
 fn is_round(text: &str) -> bool {
-    let digits = text.split(['e', 'E']).next().unwrap_or(text).replace(['.', '-', '+'], "");
-    text.parse::<f64>()
-        .is_ok_and(|number| digits.trim_matches('0').len() <= 3 || (number < 1e7 && number % 256.0 == 0.0))
+    let Ok(number) = text.parse::<f64>() else { return false };
+    let mantissa = text.split(['e', 'E']).next().unwrap_or(text);
+    let significant_digits = mantissa.replace(['.', '-', '+'], "").trim_matches('0').len();
+    significant_digits <= MAX_ROUND_DIGITS || (number < MAX_BINARY_SIZE && number % BINARY_UNIT == 0.0)
 }

@@ -1,9 +1,9 @@
 //! Finds the workers that stopped without an error.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
-use skald_model::Timestamp;
-use skald_model::time::{MINUTE, SECOND};
+use skald_model::time::{Timestamp, TimestampExt, duration};
 use skald_patterns::Extent;
 
 use crate::completion::has_completed;
@@ -11,16 +11,18 @@ use crate::event::{Event, Role, Severity};
 use crate::outcome::Circumstances;
 use crate::pattern::Pattern;
 use crate::timeline::{MAX_CLOCK_SKEW, MAX_SHUTDOWN_TIME, Timeline, Trail};
-use crate::{Finding, FindingKind, Rfc3339, WorkerId};
+use crate::{Finding, FindingKind, Rfc3339, WorkerId, extract};
 
 /// A run has stopped if it logs nothing for this long, and for [`MAX_QUIET_INTERVALS`] of its usual intervals.
-pub(crate) const MAX_QUIET_TIME: i64 = 5 * MINUTE;
+pub(crate) const MAX_QUIET_TIME: Duration = Duration::from_mins(5);
 const MAX_QUIET_INTERVALS: u32 = 3;
 /// A whole run hangs if it logs only heartbeats for this long. Checkpoints and evaluations also pause all ranks, so
 /// this is the time after which PyTorch's collectives give up.
-const MAX_PAUSE: i64 = 30 * MINUTE;
+const MAX_PAUSE: Duration = Duration::from_mins(30);
+/// A worker whose last line is at most this much older than the progress of another is not behind.
+const MAX_LAG: Duration = MAX_CLOCK_SKEW.saturating_mul(5);
 /// The lines of one worker can arrive this much later than those of another.
-const MAX_INGESTION_DELAY: i64 = 30 * SECOND;
+const MAX_INGESTION_DELAY: Duration = Duration::from_secs(30);
 const MAX_SILENT_WORKERS: usize = 8;
 const LAST_LINES: usize = 5;
 
@@ -45,7 +47,7 @@ pub(crate) fn is_warning(event: &Event<'_>) -> bool {
 /// Returns the signs that a run hangs, although it has neither failed nor completed.
 pub(crate) fn stalls(timeline: &Timeline<'_>, circumstances: &Circumstances<'_>) -> Vec<Finding> {
     let is_running = is_running(circumstances);
-    let horizon = circumstances.now.saturating_sub(MAX_INGESTION_DELAY);
+    let horizon = circumstances.now.minus(MAX_INGESTION_DELAY);
 
     let mut silent = lagging(timeline);
     silent
@@ -75,7 +77,7 @@ fn hangs_behind_heartbeats(all: &Timeline<'_>, circumstances: &Circumstances<'_>
         let trail = &timeline.workers[worker];
         trail.routine.last().is_some_and(|last| {
             heartbeats.origins.contains(&last.line.origin)
-                && is_overdue(newest.time() - last.time(), step_interval(trail), MAX_QUIET_TIME)
+                && is_overdue(newest.since(last), step_interval(trail), MAX_QUIET_TIME)
         })
     });
     if !silent.is_empty() {
@@ -86,15 +88,17 @@ fn hangs_behind_heartbeats(all: &Timeline<'_>, circumstances: &Circumstances<'_>
         return findings;
     }
 
-    let pause = newest.time().saturating_sub(last.time());
-    if !is_overdue(pause, timeline.workers.values().filter_map(step_interval).max(), MAX_PAUSE) {
+    let pause = newest.since(last);
+    let longest_interval = timeline.workers.values().filter_map(step_interval).max();
+    if !is_overdue(pause, longest_interval, MAX_PAUSE) {
         return Vec::new();
     }
+
     let culprit = earliest_to_stop(circumstances).or_else(|| straggler(&timeline));
     let mut findings = findings(&timeline, culprit.as_slice());
     findings.push(Finding {
         worker: String::new(),
-        message: format!("only heartbeats for {} minutes", pause / MINUTE),
+        message: format!("only heartbeats for {} minutes", pause.as_secs() / 60),
         text: format!("{}\n{}", last.text, newest.text),
         ..last.to_finding(FindingKind::Silent)
     });
@@ -122,8 +126,10 @@ pub(crate) fn lagging(timeline: &Timeline<'_>) -> Vec<WorkerId> {
 }
 
 fn is_behind(trail: &Trail<'_>, latest: &Event<'_>, top_step: Option<u64>) -> bool {
-    let Some([previous, last]) = last_two_steps(trail) else { return false };
-    if let (Some(previous), Some(step), Some(top)) = (previous.step(), last.step(), top_step)
+    let Some(LastSteps { previous, last }) = last_two_steps(trail) else { return false };
+    if let Some(previous) = previous.step()
+        && let Some(step) = last.step()
+        && let Some(top) = top_step
         && top.saturating_sub(step) >= step.abs_diff(previous).saturating_mul(MAX_QUIET_INTERVALS.into())
     {
         return true;
@@ -134,17 +140,24 @@ fn is_behind(trail: &Trail<'_>, latest: &Event<'_>, top_step: Option<u64>) -> bo
     latest.worker.is_known()
         && latest.follows(alive)
         && !is_level
-        && is_overdue(latest.time().saturating_sub(alive.time()), step_interval(trail), 5 * MAX_CLOCK_SKEW)
+        && is_overdue(latest.since(alive), step_interval(trail), MAX_LAG)
 }
 
-fn last_two_steps<'a>(trail: &Trail<'a>) -> Option<[&'a Event<'a>; 2]> {
+/// The latest progress of a worker, and that of the step before.
+struct LastSteps<'a> {
+    previous: &'a Event<'a>,
+    last: &'a Event<'a>,
+}
+
+fn last_two_steps<'a>(trail: &Trail<'a>) -> Option<LastSteps<'a>> {
     let (last, earlier) = trail.progress.split_last()?;
     let previous = earlier.iter().rfind(|event| event.step().is_none() || event.step() != last.step())?;
-    Some([previous, last])
+    Some(LastSteps { previous, last })
 }
 
-fn step_interval(trail: &Trail<'_>) -> Option<i64> {
-    last_two_steps(trail).map(|[previous, last]| last.time().saturating_sub(previous.time()))
+fn step_interval(trail: &Trail<'_>) -> Option<Duration> {
+    let LastSteps { previous, last } = last_two_steps(trail)?;
+    Some(last.since(previous))
 }
 
 fn top_step(timeline: &Timeline<'_>) -> Option<u64> {
@@ -208,6 +221,7 @@ pub(crate) fn awaited(
             .collect();
         return if warned.len() * 2 <= workers.len() { warned } else { Vec::new() };
     }
+
     // If most workers report nothing, their silence means nothing.
     if quiet.len() <= vocal { quiet } else { Vec::new() }
 }
@@ -223,15 +237,16 @@ fn ranks_without_lines(timeline: &Timeline<'_>, workers: &[&WorkerId]) -> Vec<Wo
 /// Returns the warning that `worker` logged when progress ended, if that is its last line before the first error about
 /// a peer.
 fn last_warning<'a>(timeline: &Timeline<'a>, worker: &WorkerId) -> Option<&'a Event<'a>> {
-    let since = timeline.last_progress()?.time().saturating_sub(MAX_CLOCK_SKEW);
+    let since = timeline.last_progress()?.time().minus(MAX_CLOCK_SKEW);
     let recent = &timeline.events[timeline.events.partition_point(|event| event.time() < since)..];
     let last = recent
         .iter()
         .take_while(|event| !event.has_role(Role::Peer))
         .filter(|event| event.worker == *worker)
         .last()?;
-    let is_own = (is_warning(last) || last.has_role(Role::Specific))
-        && crate::extract::role(&last.text) == Role::Specific;
+
+    let is_own =
+        (is_warning(last) || last.has_role(Role::Specific)) && extract::role(&last.text) == Role::Specific;
     is_own.then_some(last)
 }
 
@@ -246,48 +261,67 @@ fn finding(timeline: &Timeline<'_>, worker: &WorkerId) -> Finding {
         .iter()
         .filter(|event| event.worker == *worker && !event.is_at_least(Severity::Caught))
         .collect();
-    let words = last_words(&lines).map(|last| format!("; its last line: {}", last.message()));
-    let words = words.as_deref();
-    let message = match (timeline.step(worker), top_step(timeline), last_warning(timeline, worker)) {
-        (Some(step), Some(top), _) if step < top => {
-            format!(
-                "went silent after step {step}, while the others reached step {top}{}",
-                words.unwrap_or_default()
-            )
-        }
-        (.., Some(warning)) => format!("went silent after a warning: {}", warning.message()),
-        (Some(step), ..) => format!("went silent after step {step}{}", words.unwrap_or(", without an error")),
-        (None, ..) => format!("went silent{}", words.unwrap_or(" without an error")),
-    };
-
     let last = lines.last().copied().or_else(|| timeline.faults().next_back());
     let texts: Vec<_> =
         lines[lines.len().saturating_sub(LAST_LINES)..].iter().map(|event| event.text.as_str()).collect();
+
     Finding {
         kind: FindingKind::Silent,
         worker: worker.to_string(),
         time: Rfc3339(last.map_or(0, Event::time)),
-        message,
+        message: describe(timeline, worker, &lines),
         text: texts.join("\n"),
         recovered: false,
     }
 }
 
+/// Says at which point `worker`, which logged `lines`, went silent.
+fn describe<'a>(timeline: &Timeline<'_>, worker: &WorkerId, lines: &[&'a Event<'a>]) -> String {
+    let words = last_words(lines).map(|last| format!("; its last line: {}", last.message()));
+    let words = words.as_deref();
+    let step = timeline.step(worker);
+
+    if let Some(step) = step
+        && let Some(top) = top_step(timeline)
+        && step < top
+    {
+        let words = words.unwrap_or_default();
+        return format!("went silent after step {step}, while the others reached step {top}{words}");
+    }
+    if let Some(warning) = last_warning(timeline, worker) {
+        return format!("went silent after a warning: {}", warning.message());
+    }
+    match step {
+        Some(step) => format!("went silent after step {step}{}", words.unwrap_or(", without an error")),
+        None => format!("went silent{}", words.unwrap_or(" without an error")),
+    }
+}
+
 /// Returns the last of `lines`, unless it is routine progress.
 fn last_words<'a>(lines: &[&'a Event<'a>]) -> Option<&'a Event<'a>> {
-    let label = |event: &Event<'_>| event.progress.as_ref().map(|progress| progress.label);
     let (last, earlier) = lines.split_last()?;
-    let is_routine = last.progress.is_some() && earlier.iter().any(|event| label(event) == label(last));
-    (!is_routine).then_some(*last)
+    let Some(progress) = &last.progress else { return Some(last) };
+
+    let mut earlier_progress = earlier.iter().filter_map(|event| event.progress.as_ref());
+    let is_routine = earlier_progress.any(|other| other.label == progress.label);
+    if is_routine { None } else { Some(last) }
 }
 
-fn is_overdue(pause: i64, interval: Option<i64>, min_pause: i64) -> bool {
-    interval
-        .is_some_and(|interval| pause > min_pause.max(interval.saturating_mul(MAX_QUIET_INTERVALS.into())))
+fn is_recent(extent: Extent, now: Timestamp, max_quiet_time: Duration) -> bool {
+    let interval = mean_interval(extent).min(MAX_PAUSE);
+    !is_overdue(now.since(extent.last), Some(interval), max_quiet_time)
 }
 
-fn is_recent(extent: Extent, now: Timestamp, max_quiet_time: i64) -> bool {
+fn mean_interval(extent: Extent) -> Duration {
     let intervals = i64::try_from(extent.lines).unwrap_or(i64::MAX) - 1;
-    let interval = if intervals > 0 { extent.last.saturating_sub(extent.first) / intervals } else { 0 };
-    !is_overdue(now.saturating_sub(extent.last), Some(interval.min(MAX_PAUSE)), max_quiet_time)
+    if intervals <= 0 {
+        return Duration::ZERO;
+    }
+    duration(extent.last.saturating_sub(extent.first) / intervals)
+}
+
+/// Returns `true` if `pause` is longer than `min_pause` and than several of the usual intervals.
+fn is_overdue(pause: Duration, interval: Option<Duration>, min_pause: Duration) -> bool {
+    let Some(interval) = interval else { return false };
+    pause > min_pause && pause > interval.saturating_mul(MAX_QUIET_INTERVALS)
 }

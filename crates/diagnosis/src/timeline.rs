@@ -1,20 +1,30 @@
 //! Indexes the events of an attempt, to tell what came after an event.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use rustc_hash::FxHashMap;
-use skald_model::time::SECOND;
 
 use crate::WorkerId;
 use crate::event::{Claim, Event, Kind, Severity};
 
 /// The assumed bound on clock differences and on the reordering of stdout and stderr.
-pub(crate) const MAX_CLOCK_SKEW: i64 = 2 * SECOND;
+pub(crate) const MAX_CLOCK_SKEW: Duration = Duration::from_secs(2);
 /// A process that still logs this long after an error has survived it.
-pub(crate) const MAX_SHUTDOWN_TIME: i64 = 60 * SECOND;
+pub(crate) const MAX_SHUTDOWN_TIME: Duration = Duration::from_secs(60);
 /// So has one that writes more routine lines than this.
 pub(crate) const MAX_SHUTDOWN_LINES: usize = 40;
 
+/// Whether the last lines of a log are its end.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Liveness {
+    /// The lines are recent and were read as they were written, so more may be on their way.
+    Live,
+    /// No more lines are expected.
+    Final,
+}
+
+/// The events of an attempt, indexed by worker and by source.
 pub(crate) struct Timeline<'a> {
     pub(crate) events: &'a [Event<'a>],
     /// The events of each worker in any source.
@@ -45,12 +55,14 @@ impl<'a> Timeline<'a> {
     pub(crate) fn new(events: &'a [Event<'a>]) -> Self {
         let mut timeline =
             Self { events, workers: BTreeMap::new(), sources: BTreeMap::new(), processes: BTreeMap::new() };
+
         let mut loops = FxHashMap::<_, &Event<'_>>::default();
         for event in events {
             let advanced_from = event.progress.as_ref().and_then(|progress| {
                 let previous = loops.insert((event.source, &event.worker, progress.label), event)?;
                 progress.advances(previous.progress.as_ref()?).then_some(previous)
             });
+
             timeline.workers.entry(&event.worker).or_default().add(event, advanced_from);
             timeline.sources.entry(event.source).or_default().add(event, advanced_from);
             timeline.processes.entry((event.source, &event.worker)).or_default().add(event, advanced_from);
@@ -139,7 +151,7 @@ impl<'a> Trail<'a> {
 
     /// Returns `true` if there is progress well after `event`, by the clock.
     pub(crate) fn outlasts(&self, event: &Event<'_>) -> bool {
-        self.progress.last().is_some_and(|last| last.time().saturating_sub(event.time()) >= MAX_SHUTDOWN_TIME)
+        self.progress.last().is_some_and(|last| last.since(event) >= MAX_SHUTDOWN_TIME)
     }
 }
 

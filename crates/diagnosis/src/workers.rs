@@ -2,8 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::time::Duration;
 
-use skald_model::Timestamp;
+use skald_model::time::{Timestamp, TimestampExt};
 use skald_patterns::Extent;
 
 use crate::Line;
@@ -82,6 +83,7 @@ impl Roster {
     pub(crate) fn new(activities: &[Activity], lines: &[Line]) -> Self {
         let offsets = lines.iter().filter_map(|line| Some((line.origin.host.clone(), rank_offset(line)?)));
         let mut roster = Self { offsets: offsets.collect(), ..Self::default() };
+
         let mut extents = BTreeMap::<u32, BTreeMap<&str, Extent>>::new();
         for Activity { origin, extent, .. } in activities {
             let rank = roster.global_rank(origin);
@@ -90,20 +92,24 @@ impl Roster {
                 extents.entry(rank).or_default().entry(&origin.host).or_default().merge(*extent);
             }
         }
-        extents.retain(|_, hosts| successors(hosts.values().copied().collect(), 0).len() + 1 < hosts.len());
+
+        extents.retain(|_, hosts| any_overlap(hosts.values().copied().collect()));
         roster.ambiguous = extents.into_keys().collect();
         roster
     }
 
     pub(crate) fn resolve(&self, origin: &Origin) -> WorkerId {
-        let ranks = self.hosts.get(&origin.host).filter(|_| self.hosts.len() > 1);
-        // With one pod per rank, every line of the pod is the rank's.
-        let is_dedicated = ranks.is_some_and(|ranks| ranks.len() <= 1);
-        let only_rank = ranks.filter(|_| is_dedicated).and_then(|ranks| ranks.first().copied());
-        match self.global_rank(origin).or(only_rank) {
-            Some(rank) if !self.ambiguous.contains(&rank) => {
-                WorkerId { rank: Some(rank), host: String::new() }
-            }
+        let ranks = self.hosts.get(&origin.host);
+        let is_dedicated = self.hosts.len() > 1 && ranks.is_some_and(|ranks| ranks.len() <= 1);
+
+        let mut rank = self.global_rank(origin);
+        if rank.is_none() && is_dedicated {
+            // With one pod per rank, every line of the pod is the rank's.
+            rank = ranks.and_then(BTreeSet::first).copied();
+        }
+
+        match rank {
+            Some(rank) if !self.ambiguous.contains(&rank) => WorkerId::for_rank(rank),
             _ if is_dedicated => WorkerId { rank: None, host: origin.host.clone() },
             Some(rank) => WorkerId { rank: Some(rank), host: origin.host.clone() },
             None => WorkerId::default(),
@@ -136,8 +142,9 @@ impl Roster {
                 instances.entry((&origin.host, instance)).or_default().merge(*extent);
             }
         }
+
         let restarts = containers.into_iter().map(|((rank, host, _), instances)| {
-            let min_gap = if rank.is_none() && host.is_none() { MAX_CLOCK_SKEW } else { 0 };
+            let min_gap = if rank.is_none() && host.is_none() { MAX_CLOCK_SKEW } else { Duration::ZERO };
             successors(instances.into_values().collect(), min_gap)
         });
         restarts.max_by_key(Vec::len).unwrap_or_default()
@@ -149,13 +156,19 @@ impl Roster {
     }
 }
 
+fn any_overlap(extents: Vec<Extent>) -> bool {
+    let count = extents.len();
+    successors(extents, Duration::ZERO).len() + 1 < count
+}
+
 /// Returns the start of each extent that begins more than `min_gap` after all earlier ones have ended.
-fn successors(mut extents: Vec<Extent>, min_gap: i64) -> Vec<Timestamp> {
+fn successors(mut extents: Vec<Extent>, min_gap: Duration) -> Vec<Timestamp> {
     extents.sort_by_key(|extent| extent.first);
+
     let mut starts = Vec::new();
     let mut end = None::<Timestamp>;
     for extent in extents {
-        if end.is_some_and(|end| extent.first.saturating_sub(end) > min_gap) {
+        if end.is_some_and(|end| extent.first.since(end) > min_gap) {
             starts.push(extent.first);
         }
         end = end.max(Some(extent.last));
@@ -194,7 +207,9 @@ impl Activity {
     /// Counts `line`.
     pub fn add(&mut self, line: &Line) {
         self.extent.add(line.time);
-        self.errors += u64::from(line.level.is_error());
+        if line.level.is_error() {
+            self.errors += 1;
+        }
     }
 }
 

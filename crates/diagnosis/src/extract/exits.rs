@@ -10,6 +10,9 @@ const SIGINT: i32 = 2;
 const SIGABRT: i32 = 6;
 const SIGKILL: i32 = 9;
 const SIGTERM: i32 = 15;
+/// Shells and container runtimes report a signal as this exit code plus its number.
+const SIGNAL_EXIT_BASE: i32 = 128;
+const MAX_SIGNAL: i32 = 31;
 const SIGNALS: [(i32, &str); 9] = [
     (1, "SIGHUP"),
     (SIGINT, "SIGINT"),
@@ -37,6 +40,7 @@ pub(super) struct ExitReader {
     is_forcing: bool,
 }
 
+/// The end of a process, as its launcher reports it.
 pub(super) struct Exit {
     pub(super) fault: Fault,
     pub(super) headline: String,
@@ -54,7 +58,10 @@ impl ExitReader {
         }
 
         let code = number(&CODE, text);
-        let signal = signal(code, text);
+        let signal = match code {
+            Some(code) => signal_from_code(code),
+            None => signal_from_text(text),
+        };
         let role = match signal {
             Some(SIGINT) => Role::Interrupted,
             Some(SIGTERM) => Role::Terminated,
@@ -63,12 +70,14 @@ impl ExitReader {
             None | Some(SIGABRT) => Role::Exit,
             Some(_) => Role::Killed,
         };
+        let headline = match signal {
+            Some(signal) => describe(signal, text),
+            None => format!("exited with code {}", code.unwrap_or(1)),
+        };
+
         Some(Exit {
             fault: Fault { severity: Severity::Fatal, role },
-            headline: signal.map_or_else(
-                || format!("exited with code {}", code.unwrap_or(1)),
-                |signal| describe(signal, text),
-            ),
+            headline,
             rank: number(&RANK, text).or(self.reported_rank.take()),
             local_rank: number(&LOCAL_RANK, text),
         })
@@ -91,20 +100,22 @@ fn number<T: std::str::FromStr>(pattern: &Pattern, text: &str) -> Option<T> {
     pattern.capture(text)?.parse().ok()
 }
 
-fn signal(code: Option<i32>, text: &str) -> Option<i32> {
-    match code {
-        // Shells and container runtimes report a signal as 128 plus its number, and Python negates it.
-        Some(code @ 129..=159) => Some(code - 128),
-        Some(code @ ..0) => Some(-code),
-        Some(_) => None,
-        None => match SIGNAL.capture(text)? {
-            "Killed" | "Out Of Memory" => Some(SIGKILL),
-            "Terminated" => Some(SIGTERM),
-            name => SIGNALS
-                .iter()
-                .find(|(_, known)| *known == name)
-                .map(|(number, _)| *number)
-                .or(name.parse().ok()),
+fn signal_from_code(code: i32) -> Option<i32> {
+    // Python negates the number of a signal.
+    if code < 0 {
+        return Some(-code);
+    }
+    let signal = code - SIGNAL_EXIT_BASE;
+    (1..=MAX_SIGNAL).contains(&signal).then_some(signal)
+}
+
+fn signal_from_text(text: &str) -> Option<i32> {
+    match SIGNAL.capture(text)? {
+        "Killed" | "Out Of Memory" => Some(SIGKILL),
+        "Terminated" => Some(SIGTERM),
+        name => match SIGNALS.iter().find(|(_, known)| *known == name) {
+            Some((number, _)) => Some(*number),
+            None => name.parse().ok(),
         },
     }
 }

@@ -31,6 +31,7 @@ pub(crate) struct Progress {
     state: u64,
 }
 
+/// The position of a loop, such as `epoch 3/10`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Counter {
     pub(crate) unit: Unit,
@@ -55,6 +56,7 @@ impl Progress {
         if meanings.has_any(&[Meaning::Preparation, Meaning::Frame, Meaning::Noise]) {
             return None;
         }
+
         let mut marks = MARK.find_all(text).peekable();
         let lead = &text[..marks.peek()?.end];
         let mut progress =
@@ -69,17 +71,25 @@ impl Progress {
             }
         }
 
-        let position = |unit| Some(progress.counters.iter().find(|counter| counter.unit == unit)?.position);
-        progress.step = position(Unit::Step);
+        progress.step = progress.position(Unit::Step);
+        progress.state = progress.hash_state(text);
+        Some(progress)
+    }
+
+    fn hash_state(&self, text: &str) -> u64 {
         // A bar is redrawn with a later time even if it has not moved.
-        let is_counted =
-            position(Unit::Item).is_some() || (!progress.has_loss && !progress.counters.is_empty());
-        progress.state = if is_counted {
-            FxBuildHasher.hash_one(&progress.counters)
+        let is_bar = self.position(Unit::Item).is_some();
+        let has_only_counters = !self.has_loss && !self.counters.is_empty();
+        if is_bar || has_only_counters {
+            FxBuildHasher.hash_one(&self.counters)
         } else {
             FxBuildHasher.hash_one(text)
-        };
-        Some(progress)
+        }
+    }
+
+    fn position(&self, unit: Unit) -> Option<u64> {
+        let counter = self.counters.iter().find(|counter| counter.unit == unit)?;
+        Some(counter.position)
     }
 
     /// Returns `true` if this is from a later iteration than `previous`, which has the same label.
@@ -111,6 +121,7 @@ impl Counter {
             words if words.contains("batch") => Unit::Batch,
             _ => Unit::Repetition,
         };
+
         let digits = mark.replace(',', "");
         let mut numbers =
             digits.split(|c: char| !c.is_ascii_digit()).filter_map(|number| number.parse().ok());

@@ -3,9 +3,11 @@
 //! Processes without a prefix write their tracebacks into each other. So nothing here relies on exact structure: a
 //! trace collects every row that names an exception, and chooses among them at its end.
 
-use skald_model::Timestamp;
-use skald_model::time::SECOND;
+use std::time::Duration;
 
+use skald_model::time::{Timestamp, TimestampExt};
+
+use super::progress::Progress;
 use super::role;
 use crate::Level;
 use crate::event::{Event, Fault, Kind, Role, Severity, shorten};
@@ -14,7 +16,7 @@ use crate::normalize::Row;
 use crate::pattern::Pattern;
 
 /// The longest pause between the rows of a trace.
-const MAX_PAUSE: i64 = 10 * SECOND;
+const MAX_PAUSE: Duration = Duration::from_secs(10);
 /// The number of consecutive other rows after which a trace has ended.
 const MAX_OTHER_ROWS: usize = 12;
 /// The number of rows that a headline takes from the rest of a message.
@@ -42,6 +44,7 @@ pub(super) enum Announcement {
     Fatal,
 }
 
+/// What a trace does with the next row of its process.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Offer {
     Taken,
@@ -70,6 +73,7 @@ struct Message {
     code: Option<String>,
 }
 
+/// The rows of one error, while more may follow.
 pub(super) struct Trace {
     /// The index of the event of the first row.
     event: usize,
@@ -83,6 +87,7 @@ pub(super) struct Trace {
     is_uncaught: bool,
 }
 
+/// How much of a traceback a trace has.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Shape {
     ErrorLine,
@@ -134,7 +139,7 @@ impl Trace {
     /// Offers the next row of the trace's process.
     pub(super) fn offer(&mut self, row: &Row<'_>, meanings: Meanings) -> Offer {
         let part = self.part(row, meanings);
-        let is_over = row.line.time.saturating_sub(self.time) > MAX_PAUSE || self.other_rows > MAX_OTHER_ROWS;
+        let is_over = row.line.time.since(self.time) > MAX_PAUSE || self.other_rows > MAX_OTHER_ROWS;
         if is_over
             || meanings.has(Meaning::DiscardsNext)
             || part.is_some_and(|part| self.is_ended_by(part, meanings))
@@ -156,15 +161,13 @@ impl Trace {
     fn part(&self, row: &Row<'_>, meanings: Meanings) -> Option<Part> {
         let is_in_frames = matches!(self.last, Part::Header | Part::Frame | Part::Code);
         let is_indented = row.text.starts_with([' ', '\t']);
+        let expects_exception = is_in_frames && self.other_rows == 0 && self.is_traceback();
+
         if meanings.has(Meaning::TraceHeader) {
             Some(Part::Header)
         } else if meanings.has(Meaning::Frame) {
             Some(Part::Frame)
-        } else if meanings.has(Meaning::Exception)
-            || (is_in_frames
-                && self.other_rows == 0
-                && self.is_traceback()
-                && ANY_EXCEPTION.is_match(&row.text))
+        } else if meanings.has(Meaning::Exception) || (expects_exception && ANY_EXCEPTION.is_match(&row.text))
         {
             Some(Part::Message)
         } else if meanings.has(Meaning::Chain) {
@@ -186,6 +189,7 @@ impl Trace {
             return true;
         }
         let Some(message) = self.messages.last() else { return part == Part::Header && self.other_rows > 0 };
+
         let is_linked =
             self.last == Part::Link || meanings.has(Meaning::Chain) || message.text.ends_with(':');
         match part {
@@ -201,7 +205,7 @@ impl Trace {
         let is_adjacent = self.last == Part::Message && self.other_rows == 0;
         let is_independent =
             meanings.has_any(&[Meaning::Noise, Meaning::Fatal, Meaning::Done, Meaning::FrameworkDone])
-                || super::Progress::parse(&row.text, meanings).is_some();
+                || Progress::parse(&row.text, meanings).is_some();
         let is_awaited = message.text.ends_with(':') && message.details < MAX_DETAILS;
         is_adjacent && !is_independent && (is_awaited || row.text.starts_with([' ', '\t', ':']))
     }
@@ -214,21 +218,7 @@ impl Trace {
             Part::Frame if self.last == Part::Header || row.text.starts_with('│') => {
                 self.is_uncaught |= TOP_FRAME.is_match(&row.text) && !row.text.contains("-packages/");
             }
-            Part::Message => {
-                let text = row
-                    .text
-                    .trim()
-                    .trim_start_matches("what():")
-                    .trim_start_matches("Caused by")
-                    .trim_start_matches([':', ' ']);
-                let code =
-                    self.rows.iter().rev().take(2).find(|row| row.starts_with("    ") && !row.contains('^'));
-                self.messages.push(Message {
-                    text: text.to_owned(),
-                    details: 0,
-                    code: code.map(|code| code.trim().to_owned()),
-                });
-            }
+            Part::Message => self.push_message(&row.text),
             Part::Frame | Part::Code | Part::Link => {}
         }
 
@@ -237,6 +227,20 @@ impl Trace {
         self.last = part;
         self.time = row.line.time;
         self.other_rows = 0;
+    }
+
+    fn push_message(&mut self, text: &str) {
+        let text = text
+            .trim()
+            .trim_start_matches("what():")
+            .trim_start_matches("Caused by")
+            .trim_start_matches([':', ' ']);
+
+        // A row of carets may stand between the statement and the message.
+        let mut previous_rows = self.rows.iter().rev().take(2);
+        let statement = previous_rows.find(|row| row.starts_with("    ") && !row.contains('^'));
+        let code = statement.map(|row| row.trim().to_owned());
+        self.messages.push(Message { text: text.to_owned(), details: 0, code });
     }
 
     fn push_detail(&mut self, text: &str) {
@@ -301,6 +305,7 @@ impl Trace {
         if let Some(intact) = texts.clone().rfind(|text| INTACT.is_match(text) && !GARBLED.is_match(text)) {
             return Some(shorten(intact));
         }
+
         let longest = texts
             .chain(self.rows.iter().filter(|row| row.contains("Error") && row.contains(": ")))
             .max_by_key(|text| text.len())?;

@@ -24,6 +24,12 @@ pub const PROGRESS: &str = "progress";
 pub const MAX_NAME_BYTES: usize = 128;
 /// The maximum number of fields in one record.
 const MAX_FIELDS: usize = 256;
+/// Thousands separators count only this far into a number. Otherwise a long list would take quadratic time.
+const MAX_GROUPED_BYTES: usize = 20;
+/// Digits with more letters after them are the start of an ID.
+const MAX_UNIT_BYTES: usize = 6;
+/// Starts an ANSI control sequence.
+const ESCAPE: u8 = 0x1b;
 /// The bytes that separate the pairs of a list.
 const SEPARATORS: &[u8] = b"|,\t";
 /// Words that form one name with the next word, as in `val loss 0.5`.
@@ -64,6 +70,22 @@ pub struct Field {
     pub is_label: bool,
 }
 
+/// Where a number was found.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Location {
+    Line,
+    Label,
+}
+
+/// How a value is attached to its name.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Syntax {
+    /// With `:`, `=` or `is`.
+    Assignment,
+    /// With only a space.
+    Prose,
+}
+
 /// Extracts fields. It reuses its buffers, so it does not allocate for each line.
 #[derive(Debug, Default)]
 pub struct Extractor {
@@ -87,136 +109,199 @@ impl Extractor {
     pub fn extract(&mut self, line: &[u8], labels: &EntryLabels, mut visit: impl FnMut(&[Field])) {
         let mut text = std::mem::take(&mut self.text);
         remove_escapes(line, &mut text);
-        // Only the last record has the labels, so that they count once.
+        let labeled_split = split_from_labels(labels);
+
         let mut records = text.trim_ascii().split(|byte| *byte == b'\r').peekable();
-        let label = |key| labels.structured_metadata.get(key).or_else(|| labels.parsed.get(key));
-        let labeled = SPLIT_KEYS.into_iter().find_map(|key| evaluation(label(key)?.as_bytes()));
         while let Some(record) = records.next() {
-            self.len = 0;
-            let named = SPLIT_FIELD.captures(record).and_then(|captures| evaluation(&captures[1]));
-            self.split = named.or(labeled);
-            self.scan(record);
-            if named.is_none() && labeled.is_some() {
-                self.fields[..self.len].iter_mut().for_each(|field| field.is_label = true);
-            }
+            self.read_record(record, labeled_split);
+            // Only the last record has the labels, so that they count once.
             if records.peek().is_none() {
-                for (name, value) in labels.structured_metadata.iter().chain(labels.parsed.iter()) {
-                    if let Ok(value) = value.parse() {
-                        self.name.clear();
-                        push_name(&mut self.name, name.as_bytes());
-                        self.emit(0, Number { value, total: None }, true);
-                    }
-                }
+                self.read_labels(labels);
             }
             visit(&self.fields[..self.len]);
         }
+
         self.text = text;
     }
 
-    fn scan(&mut self, mut rest: &[u8]) {
+    fn read_record(&mut self, record: &[u8], labeled_split: Option<&'static str>) {
+        let named_split = SPLIT_FIELD.captures(record).and_then(|captures| evaluation(&captures[1]));
+        self.len = 0;
+        self.split = named_split.or(labeled_split);
+        self.scan(record);
+
+        if named_split.is_none() && labeled_split.is_some() {
+            for field in &mut self.fields[..self.len] {
+                field.is_label = true;
+            }
+        }
+    }
+
+    fn read_labels(&mut self, labels: &EntryLabels) {
+        for (name, value) in labels.structured_metadata.iter().chain(labels.parsed.iter()) {
+            if let Ok(value) = value.parse() {
+                self.name.clear();
+                push_name(&mut self.name, name.as_bytes());
+                self.emit(0, Number { value, total: None }, Location::Label);
+            }
+        }
+    }
+
+    /// Scans a record. Each `scan_*` method consumes the start of its text, and returns the rest.
+    fn scan(&mut self, record: &[u8]) {
         self.name.clear();
         self.prefixes.clear();
         self.alias.clear();
+
         // Gradient boosting libraries start a line with the round.
-        if let Some((round, [b']', b'\t', ..])) = rest.strip_prefix(b"[").and_then(number) {
-            self.name.push_str(PROGRESS);
-            self.emit(0, round, false);
+        if let Some((round, [b']', b'\t', ..])) = record.strip_prefix(b"[").and_then(number) {
+            self.emit_progress(round);
         }
-        let record = rest;
+
+        let mut rest = record;
         let mut previous = b' ';
         while let Some(&byte) = rest.first() {
             self.name.truncate(self.prefixes.last().copied().unwrap_or(0));
+            let before = &record[..record.len() - rest.len()];
+            let is_line_start = before.is_empty() || previous == b'\n';
+
             rest = if let Some((key, after)) = quoted_key(rest) {
                 self.scan_value(key, after)
             } else if byte.is_ascii_alphabetic() || byte == b'_' {
-                let (mut word, mut after) = split_word(rest);
-                // In `env=test` and `"env": "test"`, the word is not a split.
-                let is_assigned = previous == b'=' || matches!(after, [b'=' | b'"' | b'\'', ..]);
-                if !is_assigned && is_split(word) {
-                    self.split = evaluation(word);
-                }
-                // After `=`, the word is a value.
-                while previous != b'='
-                    && is_in(QUALIFIERS, word)
-                    && matches!(after, [b' ', next, ..] if next.is_ascii_alphabetic())
-                    && number(&after[1..]).is_none()
-                    && !after.starts_with(b" is ")
-                {
-                    (word, after) = split_word(&after[1..]);
-                }
-                let length = phrase_length(&record[..record.len() - rest.len()], rest);
-                let (key, after) = rest.split_at(length.unwrap_or(rest.len() - after.len()));
-                self.scan_value(key, after)
-            } else if (rest.len() == record.len() || previous == b'\n')
-                && let Some((key, number, after)) = table_row(rest)
-            {
-                push_name(&mut self.name, key);
-                self.emit(0, number, false);
+                self.scan_words(before, previous, rest)
+            } else if is_line_start && let Some(after) = self.scan_table_row(rest) {
                 after
             } else if byte.is_ascii_digit() {
-                if let Some((number, after)) = number(rest)
-                    && number.total.is_some_and(|total| number.value <= total)
-                    // A date is followed by a time.
-                    && !matches!(after, [b' ', b'0'..=b'9', ..])
-                {
-                    let prefix = self.name.len();
-                    self.name.push_str(PROGRESS);
-                    self.emit(prefix, number, false);
-                }
-                split_word(rest).1
+                self.scan_fraction(rest)
             } else {
-                match byte {
-                    b'{' => self.prefixes.push(self.name.len()),
-                    b'}' => _ = self.prefixes.pop(),
-                    _ => {}
-                }
+                self.track_nesting(byte);
                 &rest[1..]
             };
             previous = byte;
         }
     }
 
-    /// Scans the value of `key` at the start of `text`, and returns the text that remains to be scanned.
-    fn scan_value<'a>(&mut self, key: &[u8], text: &'a [u8]) -> &'a [u8] {
-        let (is_assignment, value) = match text.trim_ascii_start() {
-            // A source location or an address, such as `train.py:12`.
-            [b':', b'0'..=b'9', ..] if key.contains(&b'.') => return text,
-            [b':' | b'=', value @ ..] | [b'i', b's', b' ', value @ ..] => (true, value.trim_ascii_start()),
-            value if value.len() < text.len() => (false, value),
-            _ => return text,
-        };
-        if let Some((number, rest)) = wrapped_number(value, is_assignment) {
-            if key == b"value" && !self.alias.is_empty() {
-                self.name.push_str(&self.alias);
-            } else {
-                push_name(&mut self.name, key);
-            }
-            if is_assignment || !is_in(STOP_WORDS, key) {
-                self.emit(0, number, false);
-            }
-            return rest;
+    /// Scans an unquoted name and its value. `previous` is the first byte of the token before it.
+    #[inline]
+    fn scan_words<'a>(&mut self, before: &[u8], previous: u8, text: &'a [u8]) -> &'a [u8] {
+        let (mut word, mut after) = split_word(text);
+        let is_value = previous == b'=';
+
+        // In `env=test` and `"env": "test"`, the word is not a split.
+        let is_assigned = is_value || matches!(after, [b'=' | b'"' | b'\'', ..]);
+        if !is_assigned && is_split(word) {
+            self.split = evaluation(word);
         }
-        if is_assignment && value.starts_with(b"{") && self.name.len() < MAX_NAME_BYTES {
+
+        while !is_value && qualifies_next_word(word, after) {
+            (word, after) = split_word(&after[1..]);
+        }
+        let key_len = phrase_length(before, text).unwrap_or(text.len() - after.len());
+        let (key, after) = text.split_at(key_len);
+        self.scan_value(key, after)
+    }
+
+    /// Scans a line such as `| loss | 0.5 |`.
+    fn scan_table_row<'a>(&mut self, text: &'a [u8]) -> Option<&'a [u8]> {
+        let (key, rest) = split_word(text.strip_prefix(b"|")?.trim_ascii_start());
+        let cell = rest.trim_ascii_start().strip_prefix(b"|")?;
+        let (number, rest) = number(cell.trim_ascii_start())?;
+        let rest = rest.trim_ascii_start().strip_prefix(b"|")?;
+        if !key.first()?.is_ascii_alphabetic() || !matches!(rest, [] | [b'\n', ..]) {
+            return None;
+        }
+
+        push_name(&mut self.name, key);
+        self.emit(0, number, Location::Line);
+        Some(rest)
+    }
+
+    /// Scans a number without a name, which counts only if it is a fraction.
+    #[inline]
+    fn scan_fraction<'a>(&mut self, text: &'a [u8]) -> &'a [u8] {
+        if let Some((number, after)) = number(text) {
+            let is_fraction = number.total.is_some_and(|total| number.value <= total);
+            // A date is followed by a time.
+            let is_date = matches!(after, [b' ', b'0'..=b'9', ..]);
+            if is_fraction && !is_date {
+                self.emit_progress(number);
+            }
+        }
+
+        let (_, rest) = split_word(text);
+        rest
+    }
+
+    #[inline]
+    fn track_nesting(&mut self, byte: u8) {
+        if byte == b'{' {
+            self.prefixes.push(self.name.len());
+        } else if byte == b'}' {
+            self.prefixes.pop();
+        }
+    }
+
+    /// Scans the value of `key` at the start of `text`.
+    fn scan_value<'a>(&mut self, key: &[u8], text: &'a [u8]) -> &'a [u8] {
+        match text.trim_ascii_start() {
+            // A source location or an address, such as `train.py:12`.
+            [b':', b'0'..=b'9', ..] if key.contains(&b'.') => text,
+            [b':' | b'=', value @ ..] | [b'i', b's', b' ', value @ ..] => {
+                self.scan_assigned(key, value.trim_ascii_start()).unwrap_or(text)
+            }
+            value if value.len() < text.len() => self.scan_number(key, value, Syntax::Prose).unwrap_or(text),
+            _ => text,
+        }
+    }
+
+    /// Scans a number or the start of an object. Any other value is not consumed.
+    fn scan_assigned<'a>(&mut self, key: &[u8], value: &'a [u8]) -> Option<&'a [u8]> {
+        if let Some(rest) = self.scan_number(key, value, Syntax::Assignment) {
+            return Some(rest);
+        }
+
+        if value.starts_with(b"{") && self.name.len() < MAX_NAME_BYTES {
             // In prose, the word before an object introduces it and is not a key.
             if !self.prefixes.is_empty() {
                 push_name(&mut self.name, key);
                 self.name.push('_');
             }
             self.prefixes.push(self.name.len());
-            return &value[1..];
+            return Some(&value[1..]);
         }
-        if is_assignment && is_in(NAMING_KEYS, key) {
+
+        if is_in(NAMING_KEYS, key) {
+            let (alias, _) = split_word(strip_quote(value));
             self.alias.clear();
-            push_name(&mut self.alias, split_word(strip_quote(value)).0);
+            push_name(&mut self.alias, alias);
             self.alias.truncate(MAX_NAME_BYTES + 1);
         }
-        text
+        None
+    }
+
+    fn scan_number<'a>(&mut self, key: &[u8], value: &'a [u8], syntax: Syntax) -> Option<&'a [u8]> {
+        let (number, rest) = wrapped_number(value, syntax)?;
+        if key == b"value" && !self.alias.is_empty() {
+            self.name.push_str(&self.alias);
+        } else {
+            push_name(&mut self.name, key);
+        }
+
+        if syntax == Syntax::Assignment || !is_in(STOP_WORDS, key) {
+            self.emit(0, number, Location::Line);
+        }
+        Some(rest)
+    }
+
+    fn emit_progress(&mut self, number: Number) {
+        let prefix_len = self.name.len();
+        self.name.push_str(PROGRESS);
+        self.emit(prefix_len, number, Location::Line);
     }
 
     /// Adds a field that has the current name, without its first `skip` bytes.
-    fn emit(&mut self, skip: usize, number: Number, is_label: bool) {
+    fn emit(&mut self, skip: usize, number: Number, location: Location) {
         let mut name = &self.name[skip..];
-        let known = &self.fields[..self.len];
         let prefixed;
         if let Some(split) = self.split
             && !is_counter(name)
@@ -225,13 +310,18 @@ impl Extractor {
             prefixed = format!("{split}_{name}");
             name = &prefixed;
         }
+
+        let known = &self.fields[..self.len];
         let is_valid = (1..=MAX_NAME_BYTES).contains(&name.len()) && !name.ends_with('_');
         if !is_valid || known.len() == MAX_FIELDS || known.iter().any(|field| field.name == name) {
             return;
         }
+
+        let is_label = location == Location::Label;
         if let Some(field) = self.fields.get_mut(self.len) {
             name.clone_into(&mut field.name);
-            (field.number, field.is_label) = (number, is_label);
+            field.number = number;
+            field.is_label = is_label;
         } else {
             self.fields.push(Field { name: name.to_owned(), number, is_label });
         }
@@ -243,18 +333,28 @@ impl Extractor {
 pub fn push_name(name: &mut String, key: &[u8]) {
     let words = key.split(|byte| !byte.is_ascii_alphanumeric()).filter(|word| !word.is_empty());
     for (index, word) in words.enumerate() {
-        name.extend((index > 0).then_some('_'));
+        if index > 0 {
+            name.push('_');
+        }
         name.extend(word.iter().map(|byte| char::from(byte.to_ascii_lowercase())));
     }
+}
+
+/// Returns the evaluation that a label such as `split` names.
+fn split_from_labels(labels: &EntryLabels) -> Option<&'static str> {
+    SPLIT_KEYS.into_iter().find_map(|key| {
+        let value = labels.structured_metadata.get(key).or_else(|| labels.parsed.get(key))?;
+        evaluation(value.as_bytes())
+    })
 }
 
 /// Copies `text` without ANSI control sequences, and without the escapes of a string nested in JSON.
 fn remove_escapes(mut text: &[u8], out: &mut Vec<u8>) {
     out.clear();
-    while let Some(index) = memchr::memchr2(0x1b, b'\\', text) {
+    while let Some(index) = memchr::memchr2(ESCAPE, b'\\', text) {
         out.extend_from_slice(&text[..index]);
         text = match &text[index..] {
-            [0x1b, b'[', sequence @ ..]
+            [ESCAPE, b'[', sequence @ ..]
             | [b'\\', b'u', b'0', b'0', b'1', b'b' | b'B', b'[', sequence @ ..] => {
                 let last = sequence.iter().position(|byte| (0x40..=0x7e).contains(byte));
                 // A space keeps each word of a name a substring of the stored line.
@@ -266,7 +366,9 @@ fn remove_escapes(mut text: &[u8], out: &mut Vec<u8>) {
                 rest
             }
             [_, rest @ ..] => {
-                out.extend((!matches!(rest, [b'"' | b'\'' | b'\\', ..])).then_some(b' '));
+                if !matches!(rest, [b'"' | b'\'' | b'\\', ..]) {
+                    out.push(b' ');
+                }
                 rest
             }
             [] => &[],
@@ -277,18 +379,19 @@ fn remove_escapes(mut text: &[u8], out: &mut Vec<u8>) {
 
 /// Splits a quoted key that is followed by `:` off the start of `text`.
 fn quoted_key(text: &[u8]) -> Option<(&[u8], &[u8])> {
-    let (quote, rest) = text.split_first().filter(|(quote, _)| matches!(quote, b'"' | b'\''))?;
+    let [quote @ (b'"' | b'\''), rest @ ..] = text else { return None };
     let end = rest.iter().take(MAX_NAME_BYTES).position(|byte| byte == quote || b":={,".contains(byte))?;
     let after = rest[end..].strip_prefix(&[*quote])?;
     after.trim_ascii_start().starts_with(b":").then_some((&rest[..end], after))
 }
 
-/// Splits a line such as `| loss | 0.5 |` off the start of `text`.
-fn table_row(text: &[u8]) -> Option<(&[u8], Number, &[u8])> {
-    let (key, rest) = split_word(text.strip_prefix(b"|")?.trim_ascii_start());
-    let (number, rest) = number(rest.trim_ascii_start().strip_prefix(b"|")?.trim_ascii_start())?;
-    let rest = rest.trim_ascii_start().strip_prefix(b"|")?;
-    (key.first()?.is_ascii_alphabetic() && matches!(rest, [] | [b'\n', ..])).then_some((key, number, rest))
+/// Returns `true` if `word` forms one name with the word that follows it in `after`.
+#[inline]
+fn qualifies_next_word(word: &[u8], after: &[u8]) -> bool {
+    is_in(QUALIFIERS, word)
+        && matches!(after, [b' ', next, ..] if next.is_ascii_alphabetic())
+        && number(&after[1..]).is_none()
+        && !after.starts_with(b" is ")
 }
 
 /// Returns the length of the name at the start of `text`, if the name and its number are a whole item of a list.
@@ -299,10 +402,11 @@ fn phrase_length(before: &[u8], text: &[u8]) -> Option<usize> {
         Some(byte) if SEPARATORS.contains(byte) => true,
         Some(_) => return None,
     };
-    let is_part = |byte: &u8| byte.is_ascii_alphanumeric() || b" _-/@%'()".contains(byte);
-    let length = text.iter().take(MAX_NAME_BYTES).position(|byte| !is_part(byte))?;
+
+    let length = text.iter().take(MAX_NAME_BYTES).position(|byte| !is_phrase_byte(byte))?;
     let [sign @ (b':' | b'='), value @ ..] = &text[length..] else { return None };
-    let (_, rest) = wrapped_number(value.trim_ascii_start(), true)?;
+    let (_, rest) = wrapped_number(value.trim_ascii_start(), Syntax::Assignment)?;
+
     // A unit may follow the number.
     let rest = rest.strip_prefix(b" ").unwrap_or(rest);
     let closes = match rest.iter().skip_while(|byte| byte.is_ascii_alphabetic()).find(|byte| **byte != b' ') {
@@ -310,23 +414,40 @@ fn phrase_length(before: &[u8], text: &[u8]) -> Option<usize> {
         Some(byte) if SEPARATORS.contains(byte) || *byte == b']' => true,
         Some(_) => return None,
     };
+
     // A message often precedes logfmt, so `=` needs a separator on both sides.
     let is_item = if *sign == b':' { opens || closes } else { opens && closes };
-    let mut words = text[..length].split(|byte| *byte == b' ').filter(|word| !word.is_empty());
+    (is_item && is_name(&text[..length])).then_some(length)
+}
+
+fn is_name(phrase: &[u8]) -> bool {
+    let mut words = phrase.split(|byte| *byte == b' ').filter(|word| !word.is_empty());
+    let Some(first) = words.next() else { return false };
     // A number is the value of the word before it, and a split begins a name.
-    let is_name = !is_in(STOP_WORDS, words.next()?)
-        && words.all(|word| (word[0].is_ascii_alphabetic() || word[0] == b'(') && !is_split(word));
-    (is_item && is_name).then_some(length)
+    !is_in(STOP_WORDS, first)
+        && words.all(|word| (word[0].is_ascii_alphabetic() || word[0] == b'(') && !is_split(word))
+}
+
+#[inline]
+fn is_phrase_byte(byte: &u8) -> bool {
+    byte.is_ascii_alphanumeric() || b" _-/@%'()".contains(byte)
 }
 
 /// Splits a word such as `train/loss` or `np.float32` off the start of `text`.
 fn split_word(text: &[u8]) -> (&[u8], &[u8]) {
-    let is_letter = |index: usize| text.get(index).is_some_and(|b| b.is_ascii_alphanumeric() || *b == b'_');
     let mut end = 0;
-    while is_letter(end) || (text.get(end).is_some_and(|byte| b"./-@".contains(byte)) && is_letter(end + 1)) {
-        end += 1;
+    loop {
+        match &text[end..] {
+            [byte, ..] if is_word_byte(*byte) => end += 1,
+            [b'.' | b'/' | b'-' | b'@', next, ..] if is_word_byte(*next) => end += 2,
+            _ => return text.split_at(end),
+        }
     }
-    text.split_at(end)
+}
+
+#[inline]
+fn is_word_byte(byte: u8) -> bool {
+    byte.is_ascii_alphanumeric() || byte == b'_'
 }
 
 fn evaluation(word: &[u8]) -> Option<&'static str> {
@@ -346,71 +467,126 @@ fn is_in(words: &str, word: &[u8]) -> bool {
 }
 
 /// Parses a number that may be alone in brackets, and in an assignment also quoted or the argument of a call.
-fn wrapped_number(mut text: &[u8], is_assignment: bool) -> Option<(Number, &[u8])> {
+fn wrapped_number(mut text: &[u8], syntax: Syntax) -> Option<(Number, &[u8])> {
     let mut closing = None;
-    if is_assignment {
+    if syntax == Syntax::Assignment {
         if let [quote @ (b'"' | b'\''), rest @ ..] = text {
-            (text, closing) = (rest, Some(quote));
+            text = rest;
+            closing = Some(quote);
         }
         if let ([first, ..], [b'(', argument @ ..]) = split_word(text)
             && first.is_ascii_alphabetic()
         {
-            (text, closing) = (argument, None);
+            text = argument;
+            closing = None;
         }
     }
     if let [b'[', rest @ ..] = text {
-        (text, closing) = (rest.trim_ascii_start(), Some(&b']'));
+        text = rest.trim_ascii_start();
+        closing = Some(&b']');
     }
-    number(text).filter(|(_, rest)| closing.is_none() || rest.first() == closing)
+
+    let (number, rest) = number(text)?;
+    if closing.is_some() && rest.first() != closing {
+        return None;
+    }
+    Some((number, rest))
 }
 
 /// Parses a number with its unit or denominator. Rejects the start of a time, an address or an ID.
 fn number(text: &[u8]) -> Option<(Number, &[u8])> {
-    let count = |from: usize, is_member: fn(&u8) -> bool| {
-        text.iter().skip(from).take_while(|byte| is_member(byte)).count()
-    };
-    let digits = |from| count(from, u8::is_ascii_digit);
-    let sign = |at: usize| usize::from(matches!(text.get(at), Some(b'-' | b'+')));
-    let parse = |bytes: &[u8]| {
-        let text = std::str::from_utf8(bytes).ok()?;
-        if text.contains(',') { text.replace(',', "").parse::<f64>().ok() } else { text.parse().ok() }
-    };
-    let start = sign(0);
-    if matches!(text.get(start), Some(b'n' | b'N' | b'i' | b'I')) {
-        let (word, rest) = text.split_at(start + split_word(&text[start..]).0.len());
-        return Some((Number { value: parse(word)?, total: None }, rest));
+    let unsigned = skip_sign(text);
+    let may_be_nan_or_infinite = matches!(unsigned, [b'n' | b'N' | b'i' | b'I', ..]);
+    if may_be_nan_or_infinite {
+        let (_, rest) = split_word(unsigned);
+        let value = parse_float(&text[..text.len() - rest.len()])?;
+        return Some((Number { value, total: None }, rest));
     }
-    let mut end = start + digits(start);
-    if (1..=3).contains(&(end - start)) {
-        // Thousands separators. Without the limit, a long list of numbers would take quadratic time.
-        while end < 20 && text.get(end) == Some(&b',') && digits(end + 1) == 3 {
-            end += 4;
+
+    let (decimal, mut rest) = text.split_at(decimal_len(text));
+    let value = parse_float(decimal)?;
+    let total = take_denominator(&mut rest);
+    let (unit, rest) = rest.split_at(count_leading(rest, u8::is_ascii_alphabetic));
+
+    let continues = matches!(rest, [b'0'..=b'9' | b'_', ..] | [b'.' | b':' | b'-' | b'/', b'0'..=b'9', ..]);
+    if continues || unit.len() > MAX_UNIT_BYTES {
+        return None;
+    }
+    let number = Number { value: apply_unit(value, unit), total };
+    Some((number, rest.strip_prefix(b"%").unwrap_or(rest)))
+}
+
+/// Returns the length of a number such as `-1,234.5e-6` at the start of `text`.
+#[inline]
+fn decimal_len(text: &[u8]) -> usize {
+    let mut rest = skip_sign(text);
+    let leading_digits = count_digits(rest);
+    rest = &rest[leading_digits..];
+
+    if (1..=3).contains(&leading_digits) {
+        while text.len() - rest.len() < MAX_GROUPED_BYTES
+            && let [b',', group @ ..] = rest
+            && count_digits(group) == 3
+        {
+            rest = &group[3..];
         }
     }
-    if text.get(end) == Some(&b'.') {
-        end += 1 + digits(end + 1);
+
+    if let [b'.', fraction @ ..] = rest {
+        rest = &fraction[count_digits(fraction)..];
     }
-    if matches!(text.get(end), Some(b'e' | b'E')) && digits(end + 1 + sign(end + 1)) > 0 {
-        end += 1 + sign(end + 1);
-        end += digits(end);
+
+    if let [b'e' | b'E', exponent @ ..] = rest {
+        let exponent = skip_sign(exponent);
+        let digits = count_digits(exponent);
+        if digits > 0 {
+            rest = &exponent[digits..];
+        }
     }
-    let mut number = Number { value: parse(&text[..end])?, total: None };
-    if text.get(end) == Some(&b'/') {
-        let from = end + 1 + count(end + 1, |byte| *byte == b' ');
-        number.total = parse(&text[from..from + digits(from)]);
-        end = if number.total.is_some() { from + digits(from) } else { end };
-    }
-    let (unit, rest) = text[end..].split_at(count(end, u8::is_ascii_alphabetic));
+    text.len() - rest.len()
+}
+
+/// Parses a denominator such as `/10`, and advances `text` past it.
+#[inline]
+fn take_denominator(text: &mut &[u8]) -> Option<f64> {
+    let padded = text.strip_prefix(b"/")?;
+    let denominator = &padded[count_leading(padded, |byte| *byte == b' ')..];
+    let (digits, rest) = denominator.split_at(count_digits(denominator));
+    let total = parse_float(digits)?;
+    *text = rest;
+    Some(total)
+}
+
+fn apply_unit(value: f64, unit: &[u8]) -> f64 {
     match unit {
-        b"ns" => number.value /= 1e9,
-        b"us" => number.value /= 1e6,
-        b"ms" => number.value /= 1e3,
-        b"k" | b"K" => number.value *= 1e3,
-        b"M" => number.value *= 1e6,
-        _ => {}
+        b"ns" => value / 1e9,
+        b"us" => value / 1e6,
+        b"ms" => value / 1e3,
+        b"k" | b"K" => value * 1e3,
+        b"M" => value * 1e6,
+        _ => value,
     }
-    let continues = matches!(rest, [b'0'..=b'9' | b'_', ..] | [b'.' | b':' | b'-' | b'/', b'0'..=b'9', ..]);
-    (!continues && unit.len() <= 6).then_some((number, rest.strip_prefix(b"%").unwrap_or(rest)))
+}
+
+#[inline]
+fn parse_float(bytes: &[u8]) -> Option<f64> {
+    let text = std::str::from_utf8(bytes).ok()?;
+    if text.contains(',') { text.replace(',', "").parse().ok() } else { text.parse().ok() }
+}
+
+#[inline]
+fn skip_sign(text: &[u8]) -> &[u8] {
+    if let [b'-' | b'+', rest @ ..] = text { rest } else { text }
+}
+
+#[inline]
+fn count_digits(text: &[u8]) -> usize {
+    count_leading(text, u8::is_ascii_digit)
+}
+
+#[inline]
+fn count_leading(text: &[u8], is_member: impl Fn(&u8) -> bool) -> usize {
+    text.iter().take_while(|byte| is_member(byte)).count()
 }
 
 #[cfg(test)]

@@ -5,11 +5,13 @@ use std::collections::BTreeMap;
 
 use skald_model::EntryLabels;
 
-use super::extract::{EVALUATIONS, Extractor};
+use super::extract::{EVALUATIONS, Extractor, Field};
 use super::is_counter;
 
 /// The maximum number of names that a survey tracks.
 const MAX_NAMES: usize = 20_000;
+/// A loss is rare if another is more than this many times as frequent.
+const RARITY_FACTOR: u64 = 4;
 
 /// The fields of some lines of a run.
 #[derive(Debug, Default)]
@@ -32,27 +34,30 @@ pub struct FieldStats {
     pub varies: bool,
 }
 
+impl FieldStats {
+    fn new(field: &Field) -> Self {
+        let value = field.number.value;
+        Self { count: 1, is_label: field.is_label, first_value: value, last_value: value, varies: false }
+    }
+
+    fn add(&mut self, field: &Field) {
+        let value = field.number.value;
+        self.count += 1;
+        self.last_value = value;
+        self.is_label |= field.is_label;
+        self.varies |= value.to_bits() != self.first_value.to_bits();
+    }
+}
+
 impl Survey {
     /// Adds an entry.
     pub fn add(&mut self, line: &[u8], labels: &EntryLabels) {
         self.extractor.extract(line, labels, |fields| {
             for field in fields {
-                let value = field.number.value;
-                let is_label = field.is_label;
                 if let Some(stats) = self.fields.get_mut(&field.name) {
-                    stats.count += 1;
-                    stats.last_value = value;
-                    stats.is_label |= is_label;
-                    stats.varies |= value.to_bits() != stats.first_value.to_bits();
+                    stats.add(field);
                 } else if self.fields.len() < MAX_NAMES {
-                    let stats = FieldStats {
-                        count: 1,
-                        is_label,
-                        first_value: value,
-                        last_value: value,
-                        varies: false,
-                    };
-                    self.fields.insert(field.name.clone(), stats);
+                    self.fields.insert(field.name.clone(), FieldStats::new(field));
                 }
             }
         });
@@ -60,14 +65,12 @@ impl Survey {
 
     /// Returns the field that is most likely the training loss.
     pub fn loss(&self) -> Option<&str> {
-        let losses = self.fields.iter().filter(|(name, _)| {
-            name.split('_').any(|word| word.ends_with("loss"))
-                && !has_word(name, &["scale", "scaler", "weight", "coef"])
-        });
+        let losses = self.fields.iter().filter(|(name, _)| is_loss(name));
         let most = losses.clone().map(|(_, stats)| stats.count).max()?;
+
         let best = losses.min_by_key(|(name, stats)| {
             // A rare one is a setting or a final summary.
-            let is_rare = stats.count * 4 < most;
+            let is_rare = stats.count * RARITY_FACTOR < most;
             let is_evaluation = has_word(name, &EVALUATIONS);
             let is_main = *name == "loss" || has_word(name, &["train", "training", "total"]);
             (is_rare, is_evaluation, !is_main, !name.ends_with("loss"), name.len())
@@ -77,13 +80,17 @@ impl Survey {
 
     /// Returns the most frequent field, preferring measures of quality, and avoiding counters and constants.
     pub fn most_frequent(&self) -> Option<&str> {
-        let fields = self.fields.iter();
-        let best = fields.min_by_key(|(name, stats)| {
+        let best = self.fields.iter().min_by_key(|(name, stats)| {
             let is_quality = has_word(name, &["accuracy", "acc", "reward", "perplexity", "ppl", "score"]);
             (is_counter(name), !stats.varies, !is_quality, Reverse(stats.count))
         });
         best.map(|(name, _)| name.as_str())
     }
+}
+
+fn is_loss(name: &str) -> bool {
+    name.split('_').any(|word| word.ends_with("loss"))
+        && !has_word(name, &["scale", "scaler", "weight", "coef"])
 }
 
 fn has_word(name: &str, words: &[&str]) -> bool {
