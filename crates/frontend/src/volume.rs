@@ -84,7 +84,7 @@ pub(crate) async fn volume(frontend: &Frontend, query: VolumeQuery) -> Result<Qu
         for name in query.target_labels.iter().filter(|name| !(tenants.has_label && *name == TENANT_LABEL)) {
             if !selector.matchers.iter().any(|m| *m.name == **name) {
                 let present = Matcher::new(name, MatchOp::Match, ".+");
-                selector.matchers.push(present.map_err(Error::internal)?);
+                selector.matchers.push(present.map_err(|error| Error::internal(error.to_string()))?);
             }
         }
     }

@@ -69,13 +69,14 @@ fn rewrite_matchers(filter: &mut LabelFilter, budget: &mut RegexBudget) -> Resul
         LabelFilter::Matcher(m) if &*m.name == ERROR_DETAILS => {
             // Replace the matcher by one that always gives its result for an empty value.
             let op = if m.matches_empty() { MatchOp::Match } else { MatchOp::NotMatch };
-            *m = Matcher::with_budget(ERROR_DETAILS, op, ".*", budget)?;
+            *m = Matcher::with_budget(ERROR_DETAILS, op, ".*", budget).map_err(|e| e.to_string())?;
         }
         LabelFilter::Matcher(m)
             if &*m.name != ERROR && matches!(m.op, MatchOp::Match | MatchOp::NotMatch) =>
         {
             if let Some(simplified) = SimplifiedRegex::parse(&m.value) {
-                *m = Matcher::with_budget(&m.name, m.op, &simplified.to_anchored(), budget)?;
+                *m = Matcher::with_budget(&m.name, m.op, &simplified.to_anchored(), budget)
+                    .map_err(|e| e.to_string())?;
             }
         }
         _ => {}
@@ -121,9 +122,12 @@ fn copy_filters_to_parser(log: &mut LogExpr) -> Result<(), String> {
         if later[..index].iter().any(|stage| may_change_label(stage, name)) {
             // The copy must pass entries for which the parser did not set the label. Either the label is
             // missing, or it already existed and the parser wrote to `<name>_extracted` instead.
-            let missing = LabelFilter::Matcher(Matcher::new(name, MatchOp::Equal, "")?);
+            let missing =
+                LabelFilter::Matcher(Matcher::new(name, MatchOp::Equal, "").map_err(|e| e.to_string())?);
             let suffixed = format!("{name}{DUPLICATE_SUFFIX}");
-            let shadowed = LabelFilter::Matcher(Matcher::new(&suffixed, MatchOp::NotEqual, "")?);
+            let shadowed = LabelFilter::Matcher(
+                Matcher::new(&suffixed, MatchOp::NotEqual, "").map_err(|e| e.to_string())?,
+            );
             let not_extracted = LabelFilter::Or(missing.into(), shadowed.into());
             copies.push(Stage::LabelFilter(LabelFilter::Or(not_extracted.into(), filter.clone().into())));
         }

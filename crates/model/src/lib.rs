@@ -18,7 +18,7 @@
 //!
 //! let selector = Selector::new(vec![Matcher::new("app", MatchOp::Match, "api|web")?]);
 //! assert!(selector.matches(labels.as_ref()));
-//! # Ok::<(), String>(())
+//! # Ok::<(), skald_regex::RegexError>(())
 //! ```
 
 pub mod batch;

@@ -56,7 +56,7 @@ impl Matcher {
     ///
     /// # Errors
     /// Fails if `op` is a regex operator and `value` is not a valid regular expression.
-    pub fn new(name: &str, op: MatchOp, value: &str) -> Result<Self, String> {
+    pub fn new(name: &str, op: MatchOp, value: &str) -> Result<Self, RegexError> {
         Self::compile(name, op, || Regex::new(value, Mode::Anchored), value)
     }
 
@@ -69,7 +69,7 @@ impl Matcher {
         op: MatchOp,
         value: &str,
         budget: &mut RegexBudget,
-    ) -> Result<Self, String> {
+    ) -> Result<Self, RegexError> {
         Self::compile(name, op, || budget.compile(value, Mode::Anchored), value)
     }
 
@@ -78,10 +78,10 @@ impl Matcher {
         op: MatchOp,
         regex: impl FnOnce() -> Result<Regex, RegexError>,
         value: &str,
-    ) -> Result<Self, String> {
+    ) -> Result<Self, RegexError> {
         let regex = match op {
             MatchOp::Equal | MatchOp::NotEqual => None,
-            MatchOp::Match | MatchOp::NotMatch => Some(regex().map_err(|e| e.to_string())?),
+            MatchOp::Match | MatchOp::NotMatch => Some(regex()?),
         };
         Ok(Self { name: name.into(), op, value: value.into(), regex })
     }
@@ -95,8 +95,8 @@ impl Matcher {
     #[inline]
     pub fn matches_bytes(&self, value: &[u8]) -> bool {
         match (&self.regex, self.op) {
-            (Some(r), MatchOp::Match) => r.is_match(value),
-            (Some(r), _) => !r.is_match(value),
+            (Some(regex), MatchOp::Match) => regex.is_match(value),
+            (Some(regex), _) => !regex.is_match(value),
             (None, MatchOp::Equal) => value == self.value.as_bytes(),
             (None, _) => value != self.value.as_bytes(),
         }

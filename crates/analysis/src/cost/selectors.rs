@@ -109,7 +109,7 @@ fn source<'a>(stream: &Labels, limits: &'a Limits) -> Option<&'a str> {
 }
 
 fn matcher(name: &str, op: MatchOp, value: &str) -> Result<Matcher> {
-    Matcher::new(name, op, value).map_err(Error::invalid)
+    Matcher::new(name, op, value).map_err(|error| Error::invalid(error.to_string()))
 }
 
 #[cfg(test)]

@@ -262,7 +262,8 @@ impl Reader<'_> {
 
     async fn diagnose(&self, mut collected: Collected) -> Result<(Collected, Diagnosis)> {
         let now = self.now;
-        let may_hang = self.run.extent.last.saturating_sub(self.run.extent.first) > Heartbeats::MIN_DURATION
+        let may_hang = self.run.extent.last.saturating_sub(self.run.extent.first)
+            > skald_model::time::nanos(Heartbeats::MIN_DURATION)
             || !self.run.is_label;
         let work = move |_: &_| {
             let evidence = &mut collected.evidence;

@@ -302,7 +302,7 @@ impl<'a> AstBuilder<'a> {
         let op = MatchOp::parse(children.next_token().0).expect(GRAMMAR_INVARIANT);
         let value = children.next_text().expect(GRAMMAR_INVARIANT);
         Node::Matcher(Matcher::with_budget(&name, op, &value, self.regex_budget).unwrap_or_else(|e| {
-            self.record_error(e);
+            self.record_error(e.to_string());
             Matcher::new(&name, MatchOp::Equal, &value).expect("equality matchers are infallible")
         }))
     }
