@@ -101,13 +101,6 @@ pub struct Config {
     pub tail_buffer_bytes: u64,
 }
 
-impl Config {
-    /// Returns `true` if shutdown must flush all buffered entries.
-    pub fn should_flush_on_shutdown(&self) -> bool {
-        self.wal.flush_on_shutdown || !self.wal.enabled
-    }
-}
-
 impl Default for Config {
     fn default() -> Self {
         const MINUTE: Duration = Duration::from_secs(60);
@@ -140,15 +133,24 @@ impl Default for Config {
 }
 
 impl Config {
-    /// Returns a tenant's out-of-order window: how far an entry may lag behind the newest entry of its stream, in
-    /// nanoseconds. `None` means unlimited.
-    pub(crate) fn out_of_order_window(&self, limits: &Limits) -> Option<i64> {
+    /// Returns `true` if shutdown must flush all buffered entries.
+    pub fn should_flush_on_shutdown(&self) -> bool {
+        self.wal.flush_on_shutdown || !self.wal.enabled
+    }
+
+    /// Returns a tenant's out-of-order window: how far an entry may lag behind the newest entry of its stream.
+    /// `None` means unlimited.
+    pub(crate) fn out_of_order_window(&self, limits: &Limits) -> Option<Duration> {
         if !limits.unordered_writes {
-            return Some(0);
+            return Some(Duration::ZERO);
         }
+        if limits.shard_streams.time_sharding_enabled {
+            return None;
+        }
+
         let configured = Some(self.max_chunk_age).filter(|age| !age.is_zero());
         let age = configured.or(limits.loki_strict.then_some(LOKI_MAX_CHUNK_AGE))?;
-        i64::try_from(age.as_nanos() / 2).ok().filter(|_| !limits.shard_streams.time_sharding_enabled)
+        Some(age / 2)
     }
 
     /// Returns the size at which an active segment is sealed early.
@@ -193,13 +195,13 @@ mod tests {
     fn out_of_order_window_applies_only_on_request() {
         let explicit = Config { max_chunk_age: Duration::from_nanos(10), ..Config::default() };
         assert_eq!(Config::default().out_of_order_window(&Limits::default()), None);
-        assert_eq!(Config::default().out_of_order_window(&Limits::loki()), Some(3_600_000_000_000));
+        assert_eq!(Config::default().out_of_order_window(&Limits::loki()), Some(Duration::from_secs(3600)));
         for mut limits in [Limits::default(), Limits::loki()] {
-            assert_eq!(explicit.out_of_order_window(&limits), Some(5));
+            assert_eq!(explicit.out_of_order_window(&limits), Some(Duration::from_nanos(5)));
             limits.shard_streams.time_sharding_enabled = true;
             assert_eq!(explicit.out_of_order_window(&limits), None);
             limits.unordered_writes = false;
-            assert_eq!(explicit.out_of_order_window(&limits), Some(0));
+            assert_eq!(explicit.out_of_order_window(&limits), Some(Duration::ZERO));
         }
     }
 }

@@ -15,7 +15,7 @@ use std::time::Duration;
 use parking_lot::{Mutex, RwLock};
 use rustc_hash::FxHashMap;
 use skald_cluster::Topology;
-use skald_model::{Batch, Error, Kind, PushStamp, Result, TenantId, TenantLimits, Timestamp};
+use skald_model::{Batch, Error, Kind, Limits, PushStamp, Result, TenantId, TenantLimits, Timestamp};
 use skald_rpc::{DiscardReason, Rejections};
 use skald_runtime::memory::{MemoryBudget, Reservation};
 use skald_runtime::{Clock, LogThrottle};
@@ -25,12 +25,13 @@ use tokio::time::Instant;
 use crate::config::Config;
 use crate::flush::FlushLimiter;
 use crate::metrics::Metrics;
-use crate::optional_wal::OptionalWal;
+use crate::optional_wal::{AdmittedRecord, AppendedRecord, OptionalWal};
 use crate::segment::{BufferedBatch, Segment, memory_cost};
 use crate::stalled::{self, StalledUsage};
 use crate::table::{Table, TableWatermark};
 use crate::tail::TailRegistry;
 use crate::takeover::{RankFn, ReplicaRanker};
+use crate::tenant::rejection::RejectedEntries;
 use crate::tenant::{PushContext, ReleasedSegments, SealReason, Tenant, TenantState};
 use crate::unusable::UnusableTables;
 use crate::wal::{Ack, EncodedRecord, Lsn, WalWatermark};
@@ -38,6 +39,9 @@ use crate::write_through::WriteThroughQueue;
 
 /// Memory for the state of active streams. It covers about 130,000 streams.
 const ACTIVE_STREAMS_BYTES: usize = 8 << 20;
+/// Attempts of [`Core::visible_at`]. Another commit may start between reading the watermark and the next
+/// attempt, but rarely several times in a row.
+const MAX_SNAPSHOT_ATTEMPTS: usize = 4;
 
 /// State shared by pushes, queries and flushes.
 pub(crate) struct Core {
@@ -57,8 +61,8 @@ pub(crate) struct Core {
     pub(crate) stalled: StalledUsage,
     pub(crate) flush_error_throttle: LogThrottle,
     pub(crate) flush_limiter: FlushLimiter,
-    /// The cluster and this ingester's name in it. Unset for an ingester that receives all streams.
-    pub(crate) membership: OnceLock<(Arc<Topology>, String)>,
+    /// Unset for an ingester that receives all streams.
+    pub(crate) membership: OnceLock<ClusterMembership>,
     /// Bounds the state of the active streams of all tenants.
     stream_memory: MemoryBudget,
     /// Decides which replica flushes a stream. `None` without replication.
@@ -71,14 +75,20 @@ pub(crate) struct Core {
     flush_tx: mpsc::UnboundedSender<Arc<Tenant>>,
 }
 
+/// The cluster, and this ingester's name in it.
+pub(crate) struct ClusterMembership {
+    pub(crate) topology: Arc<Topology>,
+    pub(crate) name: String,
+}
+
 /// A push that holds reservations for memory and for WAL queue capacity.
 pub(crate) struct AdmittedPush {
     pub(crate) batch: Batch,
     /// The ID and receive time that the distributor assigned to the push.
     pub(crate) stamp: PushStamp,
     pub(crate) reservation: Reservation,
-    /// The encoded batch and its WAL queue reservation. `None` if the WAL is disabled.
-    pub(crate) record: Option<(EncodedRecord, Reservation)>,
+    /// `None` if the WAL is disabled.
+    pub(crate) record: Option<AdmittedRecord>,
 }
 
 /// The result of [`Core::append`].
@@ -107,6 +117,7 @@ impl Core {
         )]
         let (flush_tx, flush_rx) = mpsc::unbounded_channel();
         let memory = MemoryBudget::new(config.entries_budget());
+
         let core = Self {
             flush_limiter: FlushLimiter::new(&config),
             config,
@@ -147,10 +158,12 @@ impl Core {
             );
             return Err(Error::new(Kind::TooLarge, message));
         }
+
         let timeout = stalled::admit(self, id, bytes).await?;
         if let Some(reservation) = self.memory.try_reserve(bytes) {
             return Ok(reservation);
         }
+
         self.reclaim_memory(bytes);
         self.memory.reserve(bytes, timeout).await.ok_or_else(|| {
             self.metrics.memory_rejections.inc();
@@ -171,25 +184,28 @@ impl Core {
     pub(crate) fn append(&self, id: &TenantId, push: AdmittedPush) -> Result<(Arc<Tenant>, PushOutcome)> {
         let now = self.clock.now();
         let limits = self.limits.for_tenant(id);
-        let stream_share = || match self.membership.get() {
-            Some((topology, name)) => topology.view().stream_share(name, limits.ingestion_tenant_shard_size),
-            None => 1.0,
-        };
         let context = PushContext {
             tenant: id,
             limits: &limits,
             max_lag: self.config.out_of_order_window(&limits),
-            max_streams: limits.local_stream_limit(stream_share),
+            max_streams: limits.local_stream_limit(|| self.stream_share(&limits)),
             max_listed: self.config.max_returned_stream_errors,
             now,
             imported: push.stamp.imported,
         };
+
         let (tenant, outcome) = self.with_tenant(id, |state| self.append_locked(state, &context, push));
         let outcome = outcome?;
         if outcome.ack.is_none() {
             self.apply_logged(&tenant);
         }
         Ok((tenant, outcome))
+    }
+
+    /// Returns the expected fraction of a tenant's streams that this ingester receives.
+    fn stream_share(&self, limits: &Limits) -> f64 {
+        let Some(ClusterMembership { topology, name }) = self.membership.get() else { return 1.0 };
+        topology.view().stream_share(name, limits.ingestion_tenant_shard_size)
     }
 
     /// Inserts the tenant's durable pushes into its active segment, and publishes them to live tails.
@@ -207,9 +223,11 @@ impl Core {
                 self.insert(&mut state, buffered, self.clock.now());
             }
         }
+
         for buffered in to_publish {
             self.tails.publish(&tenant.id, &buffered);
         }
+
         self.schedule_flush(tenant);
         self.reclaim_memory_under_pressure();
     }
@@ -225,34 +243,27 @@ impl Core {
         let AdmittedPush { mut batch, mut stamp, reservation, mut record } = push;
         let checked = state.check(&batch, context);
         self.record_new_streams(id, state, checked.new_streams);
+
         let mut rejections = Rejections::default();
         if let Some(rejected) = checked.rejected {
-            for (reason, discarded) in [
-                (DiscardReason::TooFarBehind, rejected.too_old),
-                (DiscardReason::StreamLimit, rejected.over_stream_limit),
-                (DiscardReason::PerStreamRateLimit, rejected.rate_limited),
-            ] {
-                if discarded.entries > 0 {
-                    let labels = [reason.as_str(), id.as_str()];
-                    self.metrics.discarded_samples.with_label_values(&labels).inc_by(discarded.entries);
-                    self.metrics.discarded_bytes.with_label_values(&labels).inc_by(discarded.bytes);
-                }
-            }
+            self.record_discarded(id, &rejected);
             let accepted = rejected.accepted_batch(&batch);
             rejections = rejected.rejections;
             match accepted {
                 Some(accepted) => batch = accepted,
                 None => return Ok(PushOutcome { rejections, ..PushOutcome::default() }),
             }
+
             // Other replicas may have accepted the entries that were rejected here. Marking the push as
             // partial keeps them from skipping their own copy of it when they see that this ingester has
             // flushed the push.
             stamp.partial = true;
-            if let Some((record, _)) = &mut record {
-                *record = EncodedRecord::new(id, &stamp, &batch)?;
+            if let Some(record) = &mut record {
+                record.encoded = EncodedRecord::new(id, &stamp, &batch)?;
             }
         }
-        let (lsn, outcome, ack) = self.wal.append(id, record)?;
+
+        let AppendedRecord { lsn, outcome, ack } = self.wal.append(id, record)?;
         state.in_flight.push(Arc::new(BufferedBatch::new(batch, lsn, stamp, reservation)), outcome);
         Ok(PushOutcome { lsn: Some(lsn), ack, rejections })
     }
@@ -263,6 +274,7 @@ impl Core {
         self.metrics.entries_received.inc_by(inserted.entries);
         self.metrics.duplicate_entries.inc_by(inserted.duplicates);
         self.metrics.memory_chunks.add(inserted.new_streams as i64);
+
         if state.active_bytes() >= self.config.seal_threshold_bytes(self.is_replicated()) {
             self.seal(state, SealReason::Full);
         }
@@ -291,9 +303,8 @@ impl Core {
     /// flush watermark from the table if the outcome of a commit is unknown.
     pub(crate) async fn visible_at(&self, id: &TenantId, version: i64) -> Result<Vec<Arc<Segment>>> {
         self.unusable_tables.check_replayed(id)?;
-        // Another commit may start between reading the watermark and the next attempt, but rarely several
-        // times in a row.
-        for _ in 0..4 {
+
+        for _ in 0..MAX_SNAPSHOT_ATTEMPTS {
             let existing = self.get_tenant(id);
             if let Some(tenant) = &existing {
                 let mut state = tenant.lock();
@@ -309,6 +320,7 @@ impl Core {
                     }
                 }
             }
+
             let watermark = self.table.watermark(id).await?;
             if watermark.version < version {
                 return Err(Error::unavailable(format!(
@@ -319,6 +331,7 @@ impl Core {
             if existing.is_none() && watermark.version < 0 {
                 return Ok(Vec::new());
             }
+
             let tenant = existing.unwrap_or_else(|| self.get_or_create_tenant(id));
             self.apply_watermark(&tenant, watermark);
         }
@@ -344,6 +357,7 @@ impl Core {
             flushed.inc_by(sealed.stream_count as u64);
         }
         drop(segments);
+
         if let Some(flushed_lsn) = flushed_lsn {
             self.wal.mark_flushed(&tenant.id, WalWatermark { lsn: flushed_lsn, version });
             tenant.report_flushed(flushed_lsn);
@@ -413,22 +427,28 @@ impl Core {
         let stalled = self.stalled.sealed_bytes();
         let total = self.memory.total().saturating_sub(stalled);
         let target_bytes = (total / 4).max(bytes.min(total));
+
         loop {
-            let min_bytes = match self.sealed_bytes.load(Ordering::Relaxed).saturating_sub(stalled) {
-                sealed if sealed < target_bytes => 1,
-                _ if self.is_replicated() => (total / 8).max(1),
-                _ => return,
+            let sealed = self.sealed_bytes.load(Ordering::Relaxed).saturating_sub(stalled);
+            let min_bytes = if sealed < target_bytes {
+                1
+            } else if self.is_replicated() {
+                (total / 8).max(1)
+            } else {
+                return;
             };
-            let active_bytes = |tenant: &Arc<Tenant>| tenant.lock().active_bytes();
-            let tenants = self.all_tenants();
-            let largest = tenants.iter().map(|t| (active_bytes(t), t)).max_by_key(|(bytes, _)| *bytes);
-            match largest {
-                Some((bytes, tenant)) if bytes >= min_bytes => {
-                    self.seal_and_schedule(tenant, SealReason::Memory)
-                }
-                _ => return,
-            }
+
+            let Some(tenant) = self.largest_active_tenant(min_bytes) else { return };
+            self.seal_and_schedule(&tenant, SealReason::Memory);
         }
+    }
+
+    /// Returns the tenant with the largest active segment, if that has at least `min_bytes`.
+    fn largest_active_tenant(&self, min_bytes: usize) -> Option<Arc<Tenant>> {
+        let tenants = self.all_tenants();
+        let sizes = tenants.iter().map(|tenant| (tenant, tenant.lock().active_bytes()));
+        let (largest, bytes) = sizes.max_by_key(|(_, bytes)| *bytes)?;
+        (bytes >= min_bytes).then(|| largest.clone())
     }
 
     /// Returns all tenants in memory.
@@ -446,10 +466,12 @@ impl Core {
         if let Some(tenant) = self.get_tenant(id) {
             return tenant;
         }
+
         let mut tenants = self.tenants.write();
-        let create =
-            || Arc::new(Tenant::new(id.clone(), self.clock.now(), self.is_replicated(), &self.stream_memory));
-        tenants.entry(id.clone()).or_insert_with(create).clone()
+        let tenant = tenants.entry(id.clone()).or_insert_with(|| {
+            Arc::new(Tenant::new(id.clone(), self.clock.now(), self.is_replicated(), &self.stream_memory))
+        });
+        tenant.clone()
     }
 
     /// Evicts tenants that have no entries and no active streams and have been unused since `idle_since`.
@@ -462,6 +484,7 @@ impl Core {
             }
             !retired
         });
+
         for id in evicted {
             // Fails only if the metric has no series for this tenant.
             let _ = self.metrics.memory_streams.remove_label_values(&[id.as_str()]);
@@ -478,6 +501,7 @@ impl Core {
                 // The tenant was evicted between the lookup and the lock. Retry with a new one.
                 continue;
             }
+
             let result = f(&mut state);
             drop(state);
             return (tenant, result);
@@ -511,6 +535,20 @@ impl Core {
         self.wal.failure().map(|reason| {
             Error::new(Kind::Internal, format!("write-ahead log rejects writes after a failure: {reason}"))
         })
+    }
+
+    fn record_discarded(&self, id: &TenantId, rejected: &RejectedEntries) {
+        for (reason, discarded) in [
+            (DiscardReason::TooFarBehind, rejected.too_old),
+            (DiscardReason::StreamLimit, rejected.over_stream_limit),
+            (DiscardReason::PerStreamRateLimit, rejected.rate_limited),
+        ] {
+            if discarded.entries > 0 {
+                let labels = [reason.as_str(), id.as_str()];
+                self.metrics.discarded_samples.with_label_values(&labels).inc_by(discarded.entries);
+                self.metrics.discarded_bytes.with_label_values(&labels).inc_by(discarded.bytes);
+            }
+        }
     }
 
     fn record_new_streams(&self, id: &TenantId, state: &TenantState, new_streams: usize) {

@@ -12,7 +12,7 @@ use skald_removal::{CompiledDelete, CompiledList, DeleteFilter, DeleteLists, Flu
 use skald_runtime::Clock;
 
 use crate::query::removals::{is_retained, stream_verdict};
-use crate::segment::{Row, Segment};
+use crate::segment::Segment;
 use crate::wal::Lsn;
 
 /// The delete requests, and the settings that determine which of them a flush applies.
@@ -73,20 +73,37 @@ impl FlushDeletes {
 pub(crate) fn apply_deletes(segment: &Arc<Segment>, rules: Option<&FlushRules>) -> Vec<Arc<Segment>> {
     let Some(rules) = rules else { return vec![segment.clone()] };
     let remaining = if rules.applied.is_empty() { segment.clone() } else { without_deleted(segment, rules) };
-    let Some((first, last)) = remaining.received_range() else { return Vec::new() };
-    let pending = rules.pending_between(first, last).into_iter();
-    let mut boundaries: Vec<i64> =
-        pending.filter(|d| has_entries_after(&remaining, d)).map(|d| d.rule().accepted).collect();
+    let Some(received) = remaining.received_range() else { return Vec::new() };
+
+    let mut boundaries: Vec<i64> = rules
+        .pending_between(received.min, received.max)
+        .into_iter()
+        .filter(|delete| has_entries_after(&remaining, delete))
+        .map(|delete| delete.rule().accepted)
+        .collect();
     boundaries.sort_unstable();
     boundaries.dedup();
+
     if boundaries.is_empty() {
         return vec![remaining];
     }
-    // An entry's part is the number of boundaries that precede its receive time.
-    let partition =
-        |row: &Row| boundaries.partition_point(|b| *b < remaining.batches().received_second(row, Lsn::MAX));
-    let part = |index| Arc::new(remaining.filter(|_, row| partition(row) == index));
-    (0..=boundaries.len()).map(part).filter(|p| p.entries() > 0).collect()
+    split_by_receive_time(&remaining, &boundaries)
+}
+
+/// Splits `segment` after each of `boundaries`, which are sorted Unix seconds. Omits empty parts.
+fn split_by_receive_time(segment: &Segment, boundaries: &[i64]) -> Vec<Arc<Segment>> {
+    let mut parts = Vec::new();
+    for index in 0..=boundaries.len() {
+        // An entry's part is the number of boundaries that precede its receive time.
+        let part = segment.filter(|_, row| {
+            let received = segment.batches().received_second(row, Lsn::MAX);
+            boundaries.partition_point(|&boundary| boundary < received) == index
+        });
+        if part.entries() > 0 {
+            parts.push(Arc::new(part));
+        }
+    }
+    parts
 }
 
 fn without_deleted(segment: &Arc<Segment>, rules: &FlushRules) -> Arc<Segment> {
@@ -95,6 +112,7 @@ fn without_deleted(segment: &Arc<Segment>, rules: &FlushRules) -> Arc<Segment> {
     if verdicts.iter().all(|v| *v == Verdict::Keep) {
         return segment.clone();
     }
+
     let mut filter = DeleteFilter::new(rules.applied.clone());
     Arc::new(segment.filter(|index, row| match &verdicts[index] {
         Verdict::Keep => true,
@@ -109,11 +127,13 @@ fn without_deleted(segment: &Arc<Segment>, rules: &FlushRules) -> Arc<Segment> {
 /// the request was accepted.
 fn has_entries_after(segment: &Segment, delete: &CompiledDelete) -> bool {
     let rule = delete.rule();
-    let is_later = |row: &Row| {
-        rule.range.contains(row.timestamp) && segment.batches().received_second(row, Lsn::MAX) > rule.accepted
-    };
-    let streams = segment.streams().iter().filter(|s| delete.matches_stream(s.labels.as_ref()));
-    streams.flat_map(|s| s.rows.iter()).any(is_later)
+    segment
+        .streams()
+        .iter()
+        .filter(|stream| delete.matches_stream(stream.labels.as_ref()))
+        .flat_map(|stream| stream.rows.iter())
+        .filter(|row| rule.range.contains(row.timestamp))
+        .any(|row| segment.batches().received_second(row, Lsn::MAX) > rule.accepted)
 }
 
 #[cfg(test)]
@@ -124,7 +144,7 @@ mod tests {
     use skald_runtime::memory::MemoryBudget;
 
     use super::*;
-    use crate::segment::BufferedBatch;
+    use crate::segment::{BufferedBatch, Row};
     use crate::test_util::{TestEntry, batch, tenant};
 
     /// The Unix second of a push, and its entries by stream.
@@ -189,7 +209,7 @@ mod tests {
             apply_deletes(&segment, Some(&flush_rules(&[rule(1, 11, r#"{app="a"} |= "secret""#)], &[])));
         assert_eq!(lines(&parts), [["a secret", "b", "b", "late secret"]]);
         assert_eq!(parts[0].lsn_range(), segment.lsn_range());
-        assert_eq!(parts[0].received_range(), Some((10, 12)));
+        assert_eq!(parts[0].received_range().map(|r| (r.min, r.max)), Some((10, 12)));
         let parts = apply_deletes(&segment, Some(&flush_rules(&[rule(1, 12, "{}")], &[])));
         assert_eq!(parts.len(), 0, "all entries are deleted");
     }
@@ -202,7 +222,7 @@ mod tests {
         let rules = flush_rules(&[], &[rule(1, 11, query), rule(2, 12, query), rule(3, 99, query)]);
         let parts = apply_deletes(&segment, Some(&rules));
         assert_eq!(lines(&parts), [vec!["a secret", "b"], vec!["a secret", "b", "late secret"], vec!["z"]]);
-        let seconds: Vec<_> = parts.iter().map(|p| p.received_range()).collect();
+        let seconds: Vec<_> = parts.iter().map(|p| p.received_range().map(|r| (r.min, r.max))).collect();
         assert_eq!(seconds, [Some((10, 10)), Some((12, 12)), Some((14, 14))]);
         // The stream has no entries after the request, so no split is needed.
         assert_eq!(apply_deletes(&segment, Some(&flush_rules(&[], &[rule(1, 12, r#"{app="b"}"#)]))).len(), 1);

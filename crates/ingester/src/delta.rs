@@ -20,8 +20,8 @@ use skald_storage::block::{
     self, BlockOptions, BlockSummary, BlockWriter, FieldOptions, PushList, PushListLocation,
 };
 use skald_storage::table::{
-    self, AppendCommit, BlockEntry, BlockOrigin, Catalog, CommitReceipt, FlushCommit, INGESTER_APP_PREFIX,
-    IngestCommit, NewBlock, TableHeader, TableView, block_path,
+    self, AppendCommit, BlockOrigin, Catalog, CommitReceipt, FlushCommit, INGESTER_APP_PREFIX, IngestCommit,
+    NewBlock, TableHeader, TableView, block_path,
 };
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -92,18 +92,23 @@ impl DeltaTable {
             Some(deletes) => deletes.flush_rules(tenant).await?,
             None => None,
         };
+
         // Clones of a WAL volume may assign the same LSNs to different entries. The fingerprint is part of
         // the block names, so mixing the incarnation into it keeps the clones' names distinct.
-        let incarnation = self.lineage.incarnation_at(part.segment.lsn_range().unwrap_or_default().1);
+        let last_lsn = part.segment.lsn_range().unwrap_or_default().max;
+        let incarnation = self.lineage.incarnation_at(last_lsn);
         let fingerprint = xxh3_64_with_seed(incarnation.as_bytes(), part.fingerprint);
         let part = FlushPart { fingerprint, ..part.clone() };
+
         let options = self.options;
         let fields = self.fields.clone();
         let writer = self.writer.clone();
-        let encode = move || encode_blocks(&part, rules.as_ref(), &options, fields.as_ref(), &writer);
-        let built = skald_runtime::blocking(encode).await;
-        let built = built.map_err(|e| Error::internal(format!("block builder panicked: {e}")))?;
-        built.map_err(|e| Error::internal(format!("failed to build block: {e}")))
+        skald_runtime::blocking(move || {
+            encode_blocks(&part, rules.as_ref(), &options, fields.as_ref(), &writer)
+        })
+        .await
+        .map_err(|e| Error::internal(format!("block builder panicked: {e}")))?
+        .map_err(|e| Error::internal(format!("failed to build block: {e}")))
     }
 
     async fn upload(&self, tenant: &TenantId, built: Vec<BuiltBlock>) -> Result<Vec<NewBlock>> {
@@ -124,10 +129,14 @@ impl DeltaTable {
         since: i64,
     ) -> Result<()> {
         let snapshot = table.load(table.dates_received_since(since)).await?;
-        let is_unread = |b: &&Arc<BlockEntry>| {
-            b.origin.pushes.is_some() && b.origin.max_received >= since && !lists.contains(&b.path)
-        };
-        let unread: Vec<_> = snapshot.blocks.iter().filter(is_unread).cloned().collect();
+        let unread: Vec<_> = snapshot
+            .blocks
+            .iter()
+            .filter(|block| block.origin.pushes.is_some() && block.origin.max_received >= since)
+            .filter(|block| !lists.contains(&block.path))
+            .cloned()
+            .collect();
+
         let reads = unread.into_iter().map(|block| async move {
             let list = self.catalog.read_push_list(tenant, &block).await;
             (block, list)
@@ -155,7 +164,7 @@ impl DeltaTable {
         let Some(pushes) = &part.pushes else {
             return Ok(self.catalog.commit_after(tenant, commit, None).await?);
         };
-        let (since, _) = part.segment.received_range().unwrap_or_default();
+        let since = part.segment.received_range().unwrap_or_default().min;
 
         let mut lists = part.known_lists.for_later_blocks();
         for _ in 0..MAX_COMMIT_RACES {
@@ -165,7 +174,7 @@ impl DeltaTable {
                 None => self.catalog.view(tenant).await?,
             };
             self.read_new_lists(tenant, &table, &mut lists, since).await?;
-            if lists.iter_from(0).0.any(|list| pushes.overlaps(list)) {
+            if lists.iter_from(0).any(|list| pushes.overlaps(list)) {
                 return Err(Error::new(Kind::SnapshotTooOld, "another replica has flushed the same pushes"));
             }
 
@@ -182,7 +191,10 @@ impl DeltaTable {
     }
 
     fn watermark_at(&self, snapshot: &TableHeader) -> TableWatermark {
-        let flushed_lsn = self.lineage.flushed_lsn(|id| Lsn::try_from(snapshot.txn(&self.app_id(id))?).ok());
+        let flushed_lsn = self.lineage.flushed_lsn(|incarnation| {
+            let app_version = snapshot.txn(&self.app_id(incarnation))?;
+            Lsn::try_from(app_version).ok()
+        });
         TableWatermark { version: snapshot.version, flushed_lsn }
     }
 
@@ -205,11 +217,14 @@ impl Table for DeltaTable {
     }
 
     async fn delete_requests(&self, tenant: &TenantId) -> Result<Arc<[Arc<CompiledDelete>]>> {
-        let is_enabled =
-            |d: &&FlushDeletes| d.limits.for_tenant(tenant).deletion_mode != DeletionMode::Disabled;
-        let Some(deletes) = self.deletes.as_ref().filter(is_enabled) else { return Ok(Arc::default()) };
+        let Some(deletes) = &self.deletes else { return Ok(Arc::default()) };
+        if deletes.limits.for_tenant(tenant).deletion_mode == DeletionMode::Disabled {
+            return Ok(Arc::default());
+        }
+
         let snapshot = self.catalog.view_for_query(tenant).await?;
-        Ok(deletes.lists.for_snapshot(tenant, &snapshot).await?.unwrap_or_default().deletes.clone())
+        let compiled = deletes.lists.for_snapshot(tenant, &snapshot).await?.unwrap_or_default();
+        Ok(compiled.deletes.clone())
     }
 
     async fn is_reachable(&self) -> bool {
@@ -245,6 +260,7 @@ impl Table for DeltaTable {
         let built = self.build_blocks(tenant, part).await?;
         let block_bytes = built.iter().map(|block| block.bytes.len() as u64).sum();
         let blocks = self.upload(tenant, built).await?;
+
         // A `Complete` part finishes the oldest segment and advances the flushed LSN. A `Partial` part leaves
         // that LSN unchanged, because earlier or other entries are still unflushed.
         //
@@ -264,6 +280,7 @@ impl Table for DeltaTable {
                 IngestCommit::Append(AppendCommit { blocks, app_id, app_version })
             }
         };
+
         let committed = self.commit_once(tenant, part, &commit).await?;
         self.maintain(tenant).await;
         Ok(PartCommit { version: committed.table.version, block_bytes })
@@ -282,31 +299,19 @@ fn encode_blocks(
     fields: Option<&FieldOptions>,
     writer: &str,
 ) -> block::Result<Vec<BuiltBlock>> {
-    let (first_lsn, last_lsn) = part.segment.lsn_range().unwrap_or_default();
-    let (first_second, _) = part.segment.received_range().unwrap_or_default();
-    let FlushPart { attempt, fingerprint, .. } = part;
-    let mut name = format!("{first_second}-{writer}-{first_lsn}-{last_lsn}-{attempt}-{fingerprint:016x}");
-    if let Some(rules) = rules {
-        name += &format!("-d{}-{}", rules.generation, rules.applied.generation());
-    }
-    let mut days = Vec::new();
-    for (split_index, segment) in apply_deletes(&part.segment, rules).into_iter().enumerate() {
-        let rows = segment.rows_by_day().into_iter();
-        days.extend(rows.map(|(date, streams)| (split_index, segment.clone(), date, streams)));
-    }
-    // The push list describes the whole part. All blocks of the part become visible in one commit, so it is
-    // enough to store the list in one of them, the last.
-    let block_count = days.len();
-    let mut blocks = Vec::with_capacity(block_count);
-    for (block_index, (split_index, segment, date, streams)) in days.into_iter().enumerate() {
-        let list = part.pushes.as_ref().filter(|_| block_index + 1 == block_count).cloned();
-        let (bytes, summary, pushes) = encode_block(&segment, &streams, list, options, fields)?;
-        let (min_received, max_received) = segment.received_range().unwrap_or_default();
+    let plans = plan_blocks(part, rules, writer);
+
+    let mut blocks = Vec::with_capacity(plans.len());
+    for BlockPlan { path, date, segment, streams, pushes } in plans {
+        let EncodedBlock { bytes, summary, pushes } =
+            encode_block(&segment, &streams, pushes, options, fields)?;
+
+        let received = segment.received_range().unwrap_or_default();
         // `level` and `run` describe the compaction that wrote a block, and are 0 for a flushed block.
         let origin = BlockOrigin {
             level: 0,
-            min_received,
-            max_received,
+            min_received: received.min,
+            max_received: received.max,
             part: part.attempt,
             writer: writer.to_owned(),
             pushes,
@@ -315,24 +320,71 @@ fn encode_blocks(
         };
         let ids = streams.iter().map(|s| segment.streams()[s.stream].id.0 as i64);
         let stream_ids = ids.clone().min().zip(ids.max());
-        let path = match split_index {
-            0 => block_path(date, &name),
-            _ => block_path(date, &format!("{name}-p{split_index}")),
-        };
+
         let meta = NewBlock { path, date, summary, origin, stream_ids };
         blocks.push(BuiltBlock { meta, bytes });
     }
     Ok(blocks)
 }
 
-/// Encodes one block. Returns the file, its statistics for the Delta log, and the location of `pushes` in it.
+/// The location and contents of a block that has yet to be encoded.
+struct BlockPlan {
+    path: String,
+    date: i32,
+    segment: Arc<Segment>,
+    streams: Vec<DayRows>,
+    pushes: Option<PushList>,
+}
+
+fn plan_blocks(part: &FlushPart, rules: Option<&FlushRules>, writer: &str) -> Vec<BlockPlan> {
+    let name = block_name(part, rules, writer);
+
+    let mut plans = Vec::new();
+    for (split_index, segment) in apply_deletes(&part.segment, rules).into_iter().enumerate() {
+        for (date, streams) in segment.rows_by_day() {
+            let path = match split_index {
+                0 => block_path(date, &name),
+                _ => block_path(date, &format!("{name}-p{split_index}")),
+            };
+            plans.push(BlockPlan { path, date, segment: segment.clone(), streams, pushes: None });
+        }
+    }
+
+    // The push list describes the whole part. All blocks of the part become visible in one commit, so it is
+    // enough to store the list in one of them.
+    if let Some(last) = plans.last_mut() {
+        last.pushes.clone_from(&part.pushes);
+    }
+    plans
+}
+
+fn block_name(part: &FlushPart, rules: Option<&FlushRules>, writer: &str) -> String {
+    let FlushPart { segment, attempt, fingerprint, .. } = part;
+    let lsns = segment.lsn_range().unwrap_or_default();
+    let first_second = segment.received_range().unwrap_or_default().min;
+
+    let mut name = format!("{first_second}-{writer}-{}-{}-{attempt}-{fingerprint:016x}", lsns.min, lsns.max);
+    if let Some(rules) = rules {
+        name += &format!("-d{}-{}", rules.generation, rules.applied.generation());
+    }
+    name
+}
+
+/// The result of [`encode_block`].
+struct EncodedBlock {
+    bytes: Bytes,
+    /// The statistics for the Delta log.
+    summary: BlockSummary,
+    pushes: Option<PushListLocation>,
+}
+
 fn encode_block(
     segment: &Segment,
     streams: &[DayRows],
     pushes: Option<PushList>,
     options: &BlockOptions,
     fields: Option<&FieldOptions>,
-) -> block::Result<(Bytes, BlockSummary, Option<PushListLocation>)> {
+) -> block::Result<EncodedBlock> {
     let line_bytes: u64 = streams.iter().map(|s| segment.streams()[s.stream].bytes).sum();
     // Logs compress to a fifth or less. Preallocating that much avoids regrowing a large buffer.
     let output = Vec::with_capacity((line_bytes / 5) as usize + 4096);
@@ -343,6 +395,7 @@ fn encode_block(
     if let Some(pushes) = pushes {
         writer.set_pushes(pushes);
     }
+
     let batches = segment.batches();
     for day in streams {
         let stream = &segment.streams()[day.stream];
@@ -351,6 +404,7 @@ fn encode_block(
             writer.add_row(row.timestamp, batches.line(row), batches.metadata(row))?;
         }
     }
+
     let finished = writer.finish()?;
-    Ok((finished.output.into(), finished.summary, finished.pushes))
+    Ok(EncodedBlock { bytes: finished.output.into(), summary: finished.summary, pushes: finished.pushes })
 }

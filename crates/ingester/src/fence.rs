@@ -37,13 +37,14 @@ impl Fence {
 /// Reads the fence from the table before the tenant's first push, because the ingester may have started after
 /// the last delete request.
 pub(crate) async fn load_once(core: &Arc<Core>, tenant: &Arc<Tenant>, tasks: &Tasks) {
-    let first_load = || async {
-        if let Err(error) = load(core, tenant, LOAD_TIMEOUT).await {
-            tracing::debug!(tenant = %tenant.id, %error, "failed to read delete requests, will retry");
-            tasks.spawn_cancellable("ingester-fence", retry_load(core.clone(), tenant.clone()));
-        }
-    };
-    tenant.fence.first_load.get_or_init(first_load).await;
+    tenant.fence.first_load.get_or_init(|| load_or_retry_later(core, tenant, tasks)).await;
+}
+
+async fn load_or_retry_later(core: &Arc<Core>, tenant: &Arc<Tenant>, tasks: &Tasks) {
+    if let Err(error) = load(core, tenant, LOAD_TIMEOUT).await {
+        tracing::debug!(tenant = %tenant.id, %error, "failed to read delete requests, will retry");
+        tasks.spawn_cancellable("ingester-fence", retry_load(core.clone(), tenant.clone()));
+    }
 }
 
 /// Reads the fence until that succeeds, or until the tenant is evicted.
@@ -77,9 +78,11 @@ pub(crate) async fn load(core: &Core, tenant: &Tenant, timeout: Duration) -> Res
 pub(crate) fn check_stamp(core: &Core, tenant: &Tenant, stamp: &PushStamp) -> Result<()> {
     let fence = tenant.fence.second.load(Ordering::Acquire);
     let now = core.clock.now().div_euclid(SECOND);
+
     let skew = stamp.second.abs_diff(now);
     let max_skew = core.config.flush_interval.as_secs().max(1);
-    if skew > max_skew && !(now..=fence.saturating_add(1)).contains(&stamp.second) {
+    let is_advanced_by_fence = (now..=fence.saturating_add(1)).contains(&stamp.second);
+    if skew > max_skew && !is_advanced_by_fence {
         return Err(Error::unavailable(format!(
             "push stamp differs from the ingester's clock by {skew} s, maximum is {max_skew} s \
              (ingester.flush_interval); check for clock skew between distributors and ingesters"

@@ -9,28 +9,30 @@
 //! this ingester's own WAL is flushed. A *push list*, stored in a block, names the pushes that a replica has
 //! flushed, so that the other replicas can skip them.
 
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
 use skald_model::{Error, Kind, Result, TenantId};
 use skald_runtime::{Backoff, CancellationToken};
 use tokio::sync::mpsc::UnboundedReceiver;
-use tokio::sync::{Semaphore, SemaphorePermit};
+use tokio::sync::{Semaphore, SemaphorePermit, watch};
 use tokio::time::Instant;
 
 use crate::config::Config;
 use crate::core::Core;
 use crate::table::FlushPart;
 use crate::takeover::TakeoverDelay;
-use crate::tenant::{SealReason, Tenant};
+use crate::tenant::{DuePart, FlushProgress, Refresh, SealReason, Tenant};
+use crate::wal::Lsn;
 
 /// Backoff delay after the first failure.
 const MIN_RETRY_DELAY: Duration = Duration::from_millis(100);
 /// Minimum and maximum interval between table polls while waiting for other replicas to flush.
-const POLL_INTERVAL_BOUNDS: (Duration, Duration) = (Duration::from_millis(300), Duration::from_secs(5));
+const POLL_INTERVAL_BOUNDS: RangeInclusive<Duration> = Duration::from_millis(300)..=Duration::from_secs(5);
 /// Replaces [`POLL_INTERVAL_BOUNDS`] under memory pressure.
-const URGENT_POLL_INTERVAL_BOUNDS: (Duration, Duration) =
-    (Duration::from_millis(100), Duration::from_millis(500));
+const URGENT_POLL_INTERVAL_BOUNDS: RangeInclusive<Duration> =
+    Duration::from_millis(100)..=Duration::from_millis(500);
 
 /// Maximum number of per-tenant failures listed in one error.
 const MAX_REPORTED_FAILURES: usize = 5;
@@ -81,6 +83,7 @@ pub(crate) async fn run_worker(core: Arc<Core>, queue: FlushQueue, token: Cancel
             next = next => next,
         };
         let Some(tenant) = tenant else { return };
+
         tenant.lock().flush_started(core.clock.now());
         let outcome = tokio::select! {
             biased;
@@ -92,28 +95,38 @@ pub(crate) async fn run_worker(core: Arc<Core>, queue: FlushQueue, token: Cancel
                 core.unusable_tables.record_flush(&tenant.id, Ok(()));
                 tenant.lock().flush_succeeded(delay.map(|delay| Instant::now() + delay));
             }
-            Err(error) => {
-                let delay = tenant.lock().flush_failed(Instant::now(), |n| backoff(&core.config).delay(n));
-                core.metrics.flushes.with_label_values(&["error"]).inc();
-                core.unusable_tables.record_flush(&tenant.id, Err(&error));
-                if let Some(failures) = core.flush_error_throttle.record() {
-                    tracing::warn!(tenant = %tenant.id, %error, ?delay, failures,
-                        "failed to flush, will retry; entries remain in memory and in the WAL");
-                }
-                tenant.report_failure(error);
-            }
+            Err(error) => record_failure(&core, &tenant, error),
         }
+
         // Requeue at the back, so that tenants are served round-robin.
         core.schedule_flush(&tenant);
         core.reclaim_memory_under_pressure();
     }
 }
 
+/// Delays the tenant's next flush, and reports `error` to the operator and to waiting callers.
+fn record_failure(core: &Core, tenant: &Tenant, error: Error) {
+    let delay = tenant.lock().flush_failed(Instant::now(), |failures| backoff(&core.config).delay(failures));
+    core.metrics.flushes.with_label_values(&["error"]).inc();
+    core.unusable_tables.record_flush(&tenant.id, Err(&error));
+
+    if let Some(failures) = core.flush_error_throttle.record() {
+        tracing::warn!(
+            tenant = %tenant.id,
+            %error,
+            ?delay,
+            failures,
+            "failed to flush, will retry; entries remain in memory and in the WAL"
+        );
+    }
+    tenant.report_failure(error);
+}
+
 /// Refreshes the tenant's watermark and push lists, then flushes at most one part due on this replica.
 ///
 /// Returns the delay before the next step, or `None` if no sealed segments remain.
 async fn flush_step(core: &Arc<Core>, tenant: &Arc<Tenant>) -> Result<Option<Duration>> {
-    let Some((since, mut lists)) = tenant.lock().begin_refresh() else { return Ok(None) };
+    let Some(Refresh { since, mut lists }) = tenant.lock().begin_refresh() else { return Ok(None) };
     let watermark = core.table.read_push_lists(&tenant.id, &mut lists, since).await;
     // Put the lists back even after an error, so that the retry need not read them again.
     tenant.lock().sealed.restore_lists(lists);
@@ -129,35 +142,47 @@ async fn flush_step(core: &Arc<Core>, tenant: &Arc<Tenant>) -> Result<Option<Dur
     };
     let Some(due) = due else {
         // No stream is due on this replica yet. Poll less often as the oldest segment ages.
-        let (min_interval, max_interval) =
-            if under_memory_pressure { URGENT_POLL_INTERVAL_BOUNDS } else { POLL_INTERVAL_BOUNDS };
+        let bounds = if under_memory_pressure { URGENT_POLL_INTERVAL_BOUNDS } else { POLL_INTERVAL_BOUNDS };
         let age = tenant.lock().sealed.age(now);
-        return Ok(age.map(|age| (age / 4).clamp(min_interval, max_interval)));
+        return Ok(age.map(|age| (age / 4).clamp(*bounds.start(), *bounds.end())));
     };
+
+    flush_part(core, tenant, due).await?;
+    Ok(Some(Duration::ZERO))
+}
+
+/// Commits a part and releases its memory.
+async fn flush_part(core: &Core, tenant: &Arc<Tenant>, due: DuePart) -> Result<()> {
     let version = {
         let _permit = core.flush_limiter.acquire(&due.part).await;
         let timer = core.metrics.flush_seconds.start_timer();
         tenant.lock().sealed.begin_commit(&due);
         let commit = match core.table.commit(&tenant.id, &due.part).await {
             // The next step selects what the other replica has left.
-            Err(error) if error.kind == Kind::SnapshotTooOld => return Ok(Some(Duration::ZERO)),
+            Err(error) if error.kind == Kind::SnapshotTooOld => return Ok(()),
             commit => commit?,
         };
         timer.observe_duration();
         core.metrics.flushed_bytes.inc_by(commit.block_bytes);
         commit.version
     };
+
     core.metrics.flushes.with_label_values(&["success"]).inc();
     if due.taken_over > 0 {
         core.metrics.streams_taken_over.inc_by(due.taken_over as u64);
-        tracing::info!(tenant = %tenant.id, streams = due.taken_over, entries = due.part.segment.entries(),
-            "took over streams that other replicas did not flush in time");
+        tracing::info!(
+            tenant = %tenant.id,
+            streams = due.taken_over,
+            entries = due.part.segment.entries(),
+            "took over streams that other replicas did not flush in time"
+        );
     }
+
     let released = tenant.lock().sealed.finish_commit(&due, version);
     // Drop the last reference to the entries before waiters are notified that their memory is free.
     drop(due);
     core.release_segments(tenant, released);
-    Ok(Some(Duration::ZERO))
+    Ok(())
 }
 
 /// Deletes WAL segment files whose records are all flushed.
@@ -184,40 +209,54 @@ pub(crate) fn backoff(config: &Config) -> Backoff {
 pub(crate) async fn flush_now(core: &Arc<Core>, tenants: Vec<Arc<Tenant>>) -> Result<()> {
     let deadline = Instant::now() + core.config.flush_wait;
     let tenant_count = tenants.len();
-    let mut pending = Vec::new();
-    for tenant in tenants {
-        // Only failures after this point are reported.
-        let progress = tenant.progress();
-        let failures = progress.borrow().failures;
-        core.seal_and_schedule(&tenant, SealReason::Forced);
-        let last_lsn = {
-            let mut state = tenant.lock();
-            state.expedite();
-            state.sealed.last_lsn()
-        };
-        core.schedule_flush(&tenant);
-        pending.extend(last_lsn.map(|lsn| (tenant, progress, lsn, failures)));
-    }
+    let flushes: Vec<_> = tenants.into_iter().filter_map(|tenant| force_flush(core, tenant)).collect();
+
     let mut failed = Vec::new();
-    for (tenant, mut progress, lsn, failures) in pending {
-        let done = progress.wait_for(|p| p.flushed_lsn >= lsn || p.failures > failures);
+    for ForcedFlush { tenant, mut progress, last_lsn, earlier_failures } in flushes {
+        let done = progress.wait_for(|p| p.flushed_lsn >= last_lsn || p.failures > earlier_failures);
         let error = match tokio::time::timeout_at(deadline, done).await {
-            Ok(Ok(done)) if done.flushed_lsn >= lsn => continue,
+            Ok(Ok(done)) if done.flushed_lsn >= last_lsn => continue,
             Ok(Ok(done)) => done.error.clone(),
             Ok(Err(_)) => return Err(Error::unavailable("ingester is shutting down")),
             Err(_) => None,
         };
-        let timed_out = || {
-            let wait = core.config.flush_wait;
-            let message = format!(
-                "timed out after {wait:?} (ingester.flush_wait); the flush continues in the background"
-            );
-            Error::new(Kind::Timeout, message)
-        };
-        failed.push((tenant.id.clone(), error.unwrap_or_else(timed_out)));
+        let error = error.unwrap_or_else(|| timeout_error(core.config.flush_wait));
+        failed.push((tenant.id.clone(), error));
     }
+
     truncate_wal(core).await;
     combine_errors(&failed, tenant_count)
+}
+
+/// A flush that [`flush_now`] waits for.
+struct ForcedFlush {
+    tenant: Arc<Tenant>,
+    progress: watch::Receiver<FlushProgress>,
+    last_lsn: Lsn,
+    /// The number of attempts that had failed before. Only later failures are reported.
+    earlier_failures: u64,
+}
+
+/// Seals the tenant's active segment and expedites its flush. Returns `None` if there is nothing to flush.
+fn force_flush(core: &Core, tenant: Arc<Tenant>) -> Option<ForcedFlush> {
+    let progress = tenant.progress();
+    let earlier_failures = progress.borrow().failures;
+
+    core.seal_and_schedule(&tenant, SealReason::Forced);
+    let last_lsn = {
+        let mut state = tenant.lock();
+        state.expedite();
+        state.sealed.last_lsn()
+    };
+    core.schedule_flush(&tenant);
+
+    last_lsn.map(|last_lsn| ForcedFlush { tenant, progress, last_lsn, earlier_failures })
+}
+
+fn timeout_error(wait: Duration) -> Error {
+    let message =
+        format!("timed out after {wait:?} (ingester.flush_wait); the flush continues in the background");
+    Error::new(Kind::Timeout, message)
 }
 
 /// Combines per-tenant failures into one error that lists at most [`MAX_REPORTED_FAILURES`] of them.
@@ -226,10 +265,14 @@ fn combine_errors(failed: &[(TenantId, Error)], tenant_count: usize) -> Result<(
         [] => Ok(()),
         [(tenant, error)] => Err(error.clone().context(&format!("failed to flush tenant {tenant}"))),
         [(_, first), ..] => {
-            let details =
-                failed.iter().take(MAX_REPORTED_FAILURES).map(|(t, e)| format!("tenant {t}: {}", e.message));
+            let details: Vec<_> = failed
+                .iter()
+                .take(MAX_REPORTED_FAILURES)
+                .map(|(tenant, error)| format!("tenant {tenant}: {}", error.message))
+                .collect();
+
             let mut message = format!("failed to flush {} of {tenant_count} tenants: ", failed.len());
-            message += &details.collect::<Vec<_>>().join("; ");
+            message += &details.join("; ");
             if failed.len() > MAX_REPORTED_FAILURES {
                 message += "; …";
             }

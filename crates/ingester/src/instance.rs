@@ -8,7 +8,9 @@ use std::io::{Read, Seek, SeekFrom, Write};
 use std::path::Path;
 
 use crate::lineage::Lineage;
-use crate::wal::{Error, has_files};
+use crate::wal::{Error, Operation, has_files};
+
+const FILE_NAME: &str = "instance";
 
 /// The identity of an ingester. Holds the lock on the WAL directory until it is dropped or unlocked.
 #[derive(Debug)]
@@ -32,7 +34,7 @@ impl Instance {
 
     /// Returns `true` if a process holds the lock on the WAL directory `dir`.
     pub fn is_running(dir: &Path) -> bool {
-        File::open(dir.join("instance")).is_ok_and(|file| file.try_lock_shared().is_err())
+        File::open(dir.join(FILE_NAME)).is_ok_and(|file| file.try_lock_shared().is_err())
     }
 
     /// Unlocks the WAL directory. The WAL must already be closed.
@@ -49,74 +51,102 @@ impl Instance {
     /// # Errors
     /// Fails on I/O errors, if another process holds the lock, or if the `instance` file is malformed.
     pub fn open(dir: &Path, configured: &str) -> Result<Self, Error> {
-        skald_runtime::create_dir_durably(dir).map_err(|e| Error::io("creating", dir, e))?;
-        let path = dir.join("instance");
-        let io_error = |action: &'static str| {
-            let path = path.clone();
-            move |e| Error::io(action, &path, e)
-        };
-        let file = OpenOptions::new().read(true).write(true).create(true).truncate(false).open(&path);
-        let mut file = file.map_err(io_error("opening"))?;
-        file.try_lock().map_err(|_| Error::InUse { path: path.clone() })?;
+        skald_runtime::create_dir_durably(dir).map_err(|e| Error::io(Operation::Create, dir, e))?;
+        let path = dir.join(FILE_NAME);
+        let mut file = open_locked(&path)?;
+
         let mut contents = String::new();
-        file.read_to_string(&mut contents).map_err(io_error("reading"))?;
+        file.read_to_string(&mut contents).map_err(|e| Error::io(Operation::Read, &path, e))?;
         let has_wal = has_files(dir)?;
         // A power failure during the first start can leave the file with its length, but without its content.
         let written = if has_wal { &contents } else { contents.trim_matches('\0') };
-        let stored = parse(written).map_err(|reason| Error::Instance { path: path.clone(), reason })?;
-        // `history` is the incarnation ID that all records get if the lineage file is missing. A new WAL gets
-        // a new one, so that commits from the lost WAL do not mark its records as flushed.
-        let (id, history) = match stored {
+
+        let identity = match Identity::parse(written, &path)? {
             // An existing WAL belongs to the instance that wrote it, so the stored ID overrides the
             // configured one.
-            Some((id, history)) if has_wal => {
-                if !configured.is_empty() && configured != id {
+            Some(stored) if has_wal => {
+                if !configured.is_empty() && configured != stored.id {
                     tracing::warn!(
                         configured,
-                        stored = id,
+                        stored = stored.id,
                         "WAL belongs to a different instance ID, ignoring the configured ID"
                     );
                 }
-                (id, history)
+                stored
             }
-            Some((id, _)) => (resolve_id(configured, &id), random_id()),
-            None => (resolve_id(configured, &random_id()), random_id()),
+            Some(stored) => Identity::for_new_wal(resolve_id(configured, &stored.id)),
+            None => Identity::for_new_wal(resolve_id(configured, &random_id())),
         };
-        let new_contents = format!("id={id}\nhistory={history}\n");
+
+        let new_contents = identity.encode();
         if new_contents != contents {
-            let mut write = || {
-                file.seek(SeekFrom::Start(0))?;
-                file.write_all(new_contents.as_bytes())?;
-                file.set_len(new_contents.len() as u64)?;
-                file.sync_all()
-            };
-            write().map_err(io_error("writing"))?;
+            overwrite(&mut file, &new_contents).map_err(|e| Error::io(Operation::Write, &path, e))?;
         }
-        let lineage = if has_wal { Lineage::read(dir, &history) } else { Lineage::default() };
-        Ok(Self { id, lineage, lock: Some(file) })
+
+        let lineage = if has_wal { Lineage::read(dir, &identity.history) } else { Lineage::default() };
+        Ok(Self { id: identity.id, lineage, lock: Some(file) })
     }
+}
+
+/// The contents of the `instance` file.
+struct Identity {
+    id: String,
+    /// The incarnation ID that all records get if the lineage file is missing.
+    history: String,
+}
+
+impl Identity {
+    /// Starts a new history, so that commits from a lost WAL do not mark the new records as flushed.
+    fn for_new_wal(id: String) -> Self {
+        Self { id, history: random_id() }
+    }
+
+    /// Returns `None` for an empty file.
+    fn parse(contents: &str, path: &Path) -> Result<Option<Self>, Error> {
+        if contents.is_empty() {
+            return Ok(None);
+        }
+        match (find_value(contents, "id="), find_value(contents, "history=")) {
+            (Some(id), Some(history)) => Ok(Some(Self { id: id.to_owned(), history: history.to_owned() })),
+            _ => Err(Error::Instance { path: path.to_owned() }),
+        }
+    }
+
+    fn encode(&self) -> String {
+        format!("id={}\nhistory={}\n", self.id, self.history)
+    }
+}
+
+fn find_value<'a>(contents: &'a str, prefix: &str) -> Option<&'a str> {
+    contents.lines().find_map(|line| line.strip_prefix(prefix)).filter(|value| !value.is_empty())
+}
+
+fn open_locked(path: &Path) -> Result<File, Error> {
+    let file = OpenOptions::new()
+        .read(true)
+        .write(true)
+        .create(true)
+        .truncate(false)
+        .open(path)
+        .map_err(|e| Error::io(Operation::Open, path, e))?;
+    file.try_lock().map_err(|_| Error::InUse { path: path.to_owned() })?;
+    Ok(file)
+}
+
+/// Replaces the contents in place, which keeps the lock on the file.
+fn overwrite(file: &mut File, contents: &str) -> std::io::Result<()> {
+    file.seek(SeekFrom::Start(0))?;
+    file.write_all(contents.as_bytes())?;
+    file.set_len(contents.len() as u64)?;
+    file.sync_all()
 }
 
 /// Returns `configured` with characters unsafe in file names replaced by `_`, or `fallback` if empty.
 fn resolve_id(configured: &str, fallback: &str) -> String {
-    let sanitize = |c: char| if c.is_ascii_alphanumeric() || "._-".contains(c) { c } else { '_' };
-    match configured {
-        "" => fallback.to_owned(),
-        configured => configured.chars().map(sanitize).collect(),
+    if configured.is_empty() {
+        return fallback.to_owned();
     }
-}
-
-/// Parses the `instance` file into the instance ID and the fallback incarnation ID (`history`). Returns
-/// `None` for an empty file.
-fn parse(contents: &str) -> Result<Option<(String, String)>, String> {
-    if contents.is_empty() {
-        return Ok(None);
-    }
-    let value = |key: &str| contents.lines().find_map(|l| l.strip_prefix(key)).filter(|v| !v.is_empty());
-    match (value("id="), value("history=")) {
-        (Some(id), Some(history)) => Ok(Some((id.to_owned(), history.to_owned()))),
-        _ => Err("expected the lines `id=…` and `history=…`".into()),
-    }
+    configured.replace(|c: char| !c.is_ascii_alphanumeric() && !"._-".contains(c), "_")
 }
 
 /// Returns eight random hex digits.

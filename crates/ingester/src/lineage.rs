@@ -14,7 +14,7 @@ use std::path::Path;
 use serde::{Deserialize, Serialize};
 use skald_storage::checksum;
 
-use crate::wal::{Error, Lsn};
+use crate::wal::{Error, Lsn, Operation};
 
 const FILE_NAME: &str = "incarnations";
 
@@ -40,26 +40,32 @@ impl Lineage {
     /// Reads the lineage of the WAL in `dir`. If the file is missing or corrupt, all records belong to the
     /// incarnation `fallback`.
     pub(crate) fn read(dir: &Path, fallback: &str) -> Self {
-        let stored =
-            std::fs::read(dir.join(FILE_NAME)).ok().and_then(|file| checksum::from_json(&file, 0).ok());
-        stored
-            .unwrap_or_else(|| Self { incarnations: vec![Incarnation { id: fallback.into(), first_lsn: 0 }] })
+        if let Ok(file) = std::fs::read(dir.join(FILE_NAME))
+            && let Ok(stored) = checksum::from_json(&file, 0)
+        {
+            return stored;
+        }
+        Self { incarnations: vec![Incarnation { id: fallback.into(), first_lsn: 0 }] }
     }
 
     /// Persists the lineage. Must be called before the current incarnation writes its first record.
     pub(crate) fn write(&self, dir: &Path) -> Result<(), Error> {
         let path = dir.join(FILE_NAME);
         let file = checksum::to_json(self, 0).expect("lineage serializes to JSON");
-        skald_runtime::replace_file(&path, &file).map_err(|e| Error::io("writing", &path, e))
+        skald_runtime::replace_file(&path, &file).map_err(|e| Error::io(Operation::Write, &path, e))
     }
 
     /// Starts a new incarnation at `first_lsn`. `oldest_lsn` is a lower bound on the LSNs still in the WAL.
     pub(crate) fn start_incarnation(&mut self, oldest_lsn: Lsn, first_lsn: Lsn) {
         // The WAL segment files may have been restored to an older state than the lineage file.
         self.incarnations.retain(|incarnation| incarnation.first_lsn < first_lsn);
-        let expired = self.position(oldest_lsn).min(self.incarnations.len().saturating_sub(MIN_RETAINED));
+
+        let max_expired = self.incarnations.len().saturating_sub(MIN_RETAINED);
+        let expired = self.position(oldest_lsn).min(max_expired);
         self.incarnations.drain(..expired);
-        self.incarnations.push(Incarnation { id: format!("{:016x}", skald_runtime::random()), first_lsn });
+
+        let id = format!("{:016x}", skald_runtime::random());
+        self.incarnations.push(Incarnation { id, first_lsn });
     }
 
     /// Returns the ID of the running incarnation.
@@ -86,12 +92,18 @@ impl Lineage {
     /// Returns the LSN up to which this WAL is flushed to a table. `committed_lsn` looks up the last LSN that
     /// an incarnation committed to that table.
     pub(crate) fn flushed_lsn(&self, committed_lsn: impl Fn(&str) -> Option<Lsn>) -> Option<Lsn> {
-        // Cap each commit at the incarnation's last LSN in this WAL. Later LSNs are from another copy of the
-        // volume.
-        let ends =
-            self.incarnations.iter().skip(1).map(|next| next.first_lsn.saturating_sub(1)).chain([Lsn::MAX]);
-        let incarnations = self.incarnations.iter().zip(ends);
-        incarnations.filter_map(|(incarnation, end)| Some(committed_lsn(&incarnation.id)?.min(end))).max()
+        let mut flushed = None;
+        for (index, incarnation) in self.incarnations.iter().enumerate() {
+            let Some(mut committed) = committed_lsn(&incarnation.id) else { continue };
+
+            // Cap the commit at the incarnation's last LSN in this WAL. Later LSNs are from another copy of the
+            // volume.
+            if let Some(next) = self.incarnations.get(index + 1) {
+                committed = committed.min(next.first_lsn.saturating_sub(1));
+            }
+            flushed = flushed.max(Some(committed));
+        }
+        flushed
     }
 
     /// Returns the index of the incarnation that wrote record `lsn`.

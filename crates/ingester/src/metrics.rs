@@ -84,91 +84,101 @@ impl Metrics {
     /// # Errors
     /// Fails if a metric is already registered in `registry`.
     pub fn new(registry: &Registry) -> prometheus::Result<Self> {
-        let r = MetricFactory(registry);
+        let factory = MetricFactory(registry);
         Ok(Self {
-            bytes_received: r
+            bytes_received: factory
                 .counter("loki_ingester_bytes_received_total", "Uncompressed bytes of ingested lines")?,
-            entries_received: r.counter("skald_ingester_entries_received_total", "Entries ingested")?,
-            duplicate_entries: r
+            entries_received: factory.counter("skald_ingester_entries_received_total", "Entries ingested")?,
+            duplicate_entries: factory
                 .counter("skald_ingester_duplicate_entries_total", "Entries dropped as duplicates")?,
             discarded_samples: discarded_counter(
-                &r,
+                &factory,
                 "loki_discarded_samples_total",
                 "Entries discarded, by reason.",
             )?,
             discarded_bytes: discarded_counter(
-                &r,
+                &factory,
                 "loki_discarded_bytes_total",
                 "Bytes of discarded entries, by reason.",
             )?,
-            memory_streams: r.gauge_vec("loki_ingester_memory_streams", "Active streams", &["tenant"])?,
-            streams: r.gauge("loki_ingester_streams", "Active streams of all tenants")?,
-            streams_created: r.counter_vec(
+            memory_streams: factory.gauge_vec(
+                "loki_ingester_memory_streams",
+                "Active streams",
+                &["tenant"],
+            )?,
+            streams: factory.gauge("loki_ingester_streams", "Active streams of all tenants")?,
+            streams_created: factory.counter_vec(
                 "loki_ingester_streams_created_total",
                 "Streams created",
                 &["tenant"],
             )?,
-            memory_chunks: r
+            memory_chunks: factory
                 .gauge("loki_ingester_memory_chunks", "Streams with entries in memory, once per segment")?,
-            memory_bytes: r
+            memory_bytes: factory
                 .gauge("skald_ingester_memory_bytes", "Bytes that count against the memory budget")?,
-            memory_rejections: r.counter(
+            memory_rejections: factory.counter(
                 "skald_ingester_memory_rejections_total",
                 "Pushes rejected because the memory budget was exhausted",
             )?,
-            chunks_flushed: r.counter_vec(
+            chunks_flushed: factory.counter_vec(
                 "loki_ingester_chunks_flushed_total",
                 "Streams flushed, once per segment, by seal reason",
                 &["reason"],
             )?,
-            flushes: r.counter_vec("skald_ingester_flushes_total", "Flushes, by outcome", &["outcome"])?,
-            flush_seconds: r.histogram(
+            flushes: factory.counter_vec(
+                "skald_ingester_flushes_total",
+                "Flushes, by outcome",
+                &["outcome"],
+            )?,
+            flush_seconds: factory.histogram(
                 "skald_ingester_flush_duration_seconds",
                 "Time from the start of a flush to its commit",
                 &[0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 30.0, 60.0],
             )?,
-            flushed_bytes: r.counter("skald_ingester_flushed_bytes_total", "Bytes of flushed blocks")?,
-            flush_queue_length: r
+            flushed_bytes: factory
+                .counter("skald_ingester_flushed_bytes_total", "Bytes of flushed blocks")?,
+            flush_queue_length: factory
                 .gauge("loki_ingester_flush_queue_length", "Sealed segments awaiting flush")?,
-            streams_taken_over: r.counter(
+            streams_taken_over: factory.counter(
                 "skald_ingester_streams_taken_over_total",
                 "Streams flushed on behalf of another replica, once per segment",
             )?,
-            snapshots_too_old: r.counter(
+            snapshots_too_old: factory.counter(
                 "skald_ingester_snapshots_too_old_total",
                 "Queries rejected because their table version was too old",
             )?,
-            tails: r.gauge("loki_ingester_tailers", "Live tails")?,
-            tail_dropped_entries: r.counter(
+            tails: factory.gauge("loki_ingester_tailers", "Live tails")?,
+            tail_dropped_entries: factory.counter(
                 "skald_ingester_tail_dropped_entries_total",
                 "Entries dropped from live tails because the client was too slow",
             )?,
-            wal: WalMetrics::new(&r)?,
+            wal: WalMetrics::new(&factory)?,
         })
     }
 }
 
 impl WalMetrics {
-    fn new(r: &MetricFactory<'_>) -> prometheus::Result<Self> {
+    fn new(factory: &MetricFactory<'_>) -> prometheus::Result<Self> {
         Ok(Self {
-            records_logged: r.counter("loki_ingester_wal_records_logged_total", "Records written")?,
-            bytes_logged: r.counter("loki_ingester_wal_logged_bytes_total", "Bytes written")?,
-            corruptions: r.counter("loki_ingester_wal_corruptions_total", "Corrupt WAL regions found")?,
-            torn_tails: r
+            records_logged: factory.counter("loki_ingester_wal_records_logged_total", "Records written")?,
+            bytes_logged: factory.counter("loki_ingester_wal_logged_bytes_total", "Bytes written")?,
+            corruptions: factory
+                .counter("loki_ingester_wal_corruptions_total", "Corrupt WAL regions found")?,
+            torn_tails: factory
                 .counter("skald_ingester_wal_torn_tails_total", "Torn tails truncated at startup")?,
-            disk_full_failures: r.counter(
+            disk_full_failures: factory.counter(
                 "loki_ingester_wal_disk_full_failures_total",
                 "WAL group commits rejected because the disk was full",
             )?,
-            replay_active: r.gauge("loki_ingester_wal_replay_active", "1 during WAL replay")?,
-            replay_seconds: r.float_gauge(
+            replay_active: factory.gauge("loki_ingester_wal_replay_active", "1 during WAL replay")?,
+            replay_seconds: factory.float_gauge(
                 "loki_ingester_wal_replay_duration_seconds",
                 "Duration of the last WAL replay",
             )?,
-            recovered_records: r
+            recovered_records: factory
                 .counter("skald_ingester_wal_recovered_records_total", "Records replayed into memory")?,
-            disk_bytes: r.gauge("skald_ingester_wal_disk_bytes", "Size of the WAL on disk")?,
-            sync_seconds: r.histogram(
+            disk_bytes: factory.gauge("skald_ingester_wal_disk_bytes", "Size of the WAL on disk")?,
+            sync_seconds: factory.histogram(
                 "skald_ingester_wal_sync_duration_seconds",
                 "Duration of a WAL fsync",
                 &[0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 1.0],
@@ -179,8 +189,12 @@ impl WalMetrics {
 
 /// Registers a counter by reason and tenant. A distributor in the same process shares the metric, so `help`
 /// must match the distributor's.
-fn discarded_counter(r: &MetricFactory<'_>, name: &str, help: &str) -> prometheus::Result<IntCounterVec> {
-    r.component_counter_vec("ingester", name, help, &["reason", "tenant"])
+fn discarded_counter(
+    factory: &MetricFactory<'_>,
+    name: &str,
+    help: &str,
+) -> prometheus::Result<IntCounterVec> {
+    factory.component_counter_vec("ingester", name, help, &["reason", "tenant"])
 }
 
 #[cfg(test)]

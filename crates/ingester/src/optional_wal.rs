@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use skald_model::{Batch, PushStamp, Result, TenantId};
+use skald_model::{Batch, Error, PushStamp, Result, TenantId};
 use skald_runtime::memory::Reservation;
 
 use crate::wal::{Ack, EncodedRecord, Lsn, Wal, WalWatermark, WriteOutcome};
@@ -15,6 +15,20 @@ pub(crate) enum OptionalWal {
     Disabled(AtomicU64),
 }
 
+/// An encoded push that holds its reservation in the WAL queue.
+pub(crate) struct AdmittedRecord {
+    pub(crate) encoded: EncodedRecord,
+    reservation: Reservation,
+}
+
+/// The result of [`OptionalWal::append`].
+pub(crate) struct AppendedRecord {
+    pub(crate) lsn: Lsn,
+    pub(crate) outcome: WriteOutcome,
+    /// Resolves when the record is durable. `None` if the WAL is disabled.
+    pub(crate) ack: Option<Ack>,
+}
+
 impl OptionalWal {
     /// Encodes a batch and reserves WAL queue capacity for it, applying backpressure while the queue is full.
     /// Returns `None` if the WAL is disabled.
@@ -23,29 +37,25 @@ impl OptionalWal {
         tenant: &TenantId,
         stamp: &PushStamp,
         batch: &Batch,
-    ) -> Result<Option<(EncodedRecord, Reservation)>> {
+    ) -> Result<Option<AdmittedRecord>> {
         let OptionalWal::Enabled(wal) = self else { return Ok(None) };
-        let record = EncodedRecord::new(tenant, stamp, batch)?;
-        let reservation = wal.reserve(&record).await;
-        Ok(Some((record, reservation)))
+
+        let encoded = EncodedRecord::new(tenant, stamp, batch)?;
+        let reservation = wal.reserve(&encoded).await;
+        Ok(Some(AdmittedRecord { encoded, reservation }))
     }
 
-    /// Appends a record. Returns its LSN, its write outcome and, with a WAL, an acknowledgement to await.
-    pub(crate) fn append(
-        &self,
-        tenant: &TenantId,
-        record: Option<(EncodedRecord, Reservation)>,
-    ) -> Result<(Lsn, WriteOutcome, Option<Ack>)> {
-        match (self, record) {
-            (OptionalWal::Enabled(wal), Some((record, reservation))) => {
-                let (lsn, ack) = wal.append(tenant, record, reservation)?;
-                Ok((lsn, ack.outcome(), Some(ack)))
+    /// Assigns an LSN and, if the WAL is enabled, queues the record for writing.
+    pub(crate) fn append(&self, tenant: &TenantId, record: Option<AdmittedRecord>) -> Result<AppendedRecord> {
+        match self {
+            OptionalWal::Enabled(wal) => {
+                let record = record.ok_or_else(|| Error::internal("push is missing its WAL record"))?;
+                let (lsn, ack) = wal.append(tenant, record.encoded, record.reservation)?;
+                Ok(AppendedRecord { lsn, outcome: ack.outcome(), ack: Some(ack) })
             }
-            (OptionalWal::Enabled(_), None) => {
-                Err(skald_model::Error::internal("push is missing its WAL record"))
-            }
-            (OptionalWal::Disabled(next_lsn), _) => {
-                Ok((next_lsn.fetch_add(1, Ordering::Relaxed), WriteOutcome::logged(), None))
+            OptionalWal::Disabled(next_lsn) => {
+                let lsn = next_lsn.fetch_add(1, Ordering::Relaxed);
+                Ok(AppendedRecord { lsn, outcome: WriteOutcome::logged(), ack: None })
             }
         }
     }

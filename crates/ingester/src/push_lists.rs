@@ -44,19 +44,25 @@ impl PushListCache {
         Self { paths: self.paths.clone(), ..Self::default() }
     }
 
-    /// Returns the lists from index `from` onward, and the index of the next list to be inserted.
-    pub(crate) fn iter_from(&self, from: u64) -> (impl Iterator<Item = &PushList>, u64) {
+    /// Returns the lists from index `from` onward.
+    pub(crate) fn iter_from(&self, from: u64) -> impl Iterator<Item = &PushList> {
         let skip = from.saturating_sub(self.first_index) as usize;
-        (self.lists.iter().skip(skip).map(|l| &l.pushes), self.first_index + self.lists.len() as u64)
+        self.lists.iter().skip(skip).map(|list| &list.pushes)
+    }
+
+    /// Returns the index of the next list to be inserted.
+    pub(crate) fn next_index(&self) -> u64 {
+        self.first_index + self.lists.len() as u64
     }
 
     /// Evicts lists from the front, stopping at the first block with an entry received in or after `second`.
     pub(crate) fn evict_before(&mut self, second: i64) {
-        while self.lists.front().is_some_and(|l| l.max_received < second) {
-            if let Some(oldest) = self.lists.pop_front() {
-                self.paths.remove(&oldest.path);
-                self.first_index += 1;
-            }
+        while let Some(oldest) = self.lists.front()
+            && oldest.max_received < second
+        {
+            self.paths.remove(&oldest.path);
+            self.lists.pop_front();
+            self.first_index += 1;
         }
     }
 }
@@ -71,13 +77,11 @@ mod tests {
         lists.insert("a", 5, PushList::default());
         lists.insert("b", 9, PushList::default());
         lists.insert("a", 5, PushList::default());
-        let (all, next) = lists.iter_from(0);
-        assert_eq!((all.count(), next), (2, 2));
+        assert_eq!((lists.iter_from(0).count(), lists.next_index()), (2, 2));
         lists.evict_before(6);
         assert!(!lists.contains("a") && lists.contains("b"));
         lists.insert("c", 9, PushList::default());
-        let (new, next) = lists.iter_from(2);
-        assert_eq!((new.count(), next), (1, 3));
-        assert_eq!(lists.iter_from(0).0.count(), 2, "an evicted index starts at the oldest cached list");
+        assert_eq!((lists.iter_from(2).count(), lists.next_index()), (1, 3));
+        assert_eq!(lists.iter_from(0).count(), 2, "an evicted index starts at the oldest cached list");
     }
 }

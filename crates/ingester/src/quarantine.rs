@@ -25,9 +25,8 @@ pub(crate) fn write_entries(
     lsn: Lsn,
     batch: &Batch,
 ) -> io::Result<PathBuf> {
-    let tenant_dir = wal_dir.join(QUARANTINE_DIR).join(tenant.as_str());
-    create_dir_durably(&tenant_dir)?;
-    let path = tenant_dir.join(format!("{lsn:020}.jsonl"));
+    let path = create_tenant_dir(wal_dir, tenant)?.join(format!("{lsn:020}.jsonl"));
+
     let mut out = Vec::new();
     for stream in &batch.streams {
         let labels = labels_to_json(stream.labels.as_ref());
@@ -43,6 +42,7 @@ pub(crate) fn write_entries(
             out.push(b'\n');
         }
     }
+
     replace_file(&path, &out)?;
     Ok(path)
 }
@@ -54,15 +54,19 @@ pub(crate) fn write_raw_record(
     lsn: Lsn,
     encoded: &[u8],
 ) -> io::Result<PathBuf> {
-    let tenant_dir = wal_dir.join(QUARANTINE_DIR).join(tenant.as_str());
-    create_dir_durably(&tenant_dir)?;
-    let path = tenant_dir.join(format!("{lsn:020}.record"));
+    let path = create_tenant_dir(wal_dir, tenant)?.join(format!("{lsn:020}.record"));
     replace_file(&path, encoded)?;
     Ok(path)
 }
 
+fn create_tenant_dir(wal_dir: &Path, tenant: &TenantId) -> io::Result<PathBuf> {
+    let dir = wal_dir.join(QUARANTINE_DIR).join(tenant.as_str());
+    create_dir_durably(&dir)?;
+    Ok(dir)
+}
+
 fn labels_to_json(labels: LabelsRef<'_>) -> Value {
-    Value::Object(Map::from_iter(labels.iter().map(|(n, v)| (n.to_owned(), v.into()))))
+    Value::Object(Map::from_iter(labels.iter().map(|(name, value)| (name.to_owned(), value.into()))))
 }
 
 #[cfg(test)]

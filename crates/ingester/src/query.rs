@@ -44,6 +44,7 @@ impl ScanBudget<'_> {
         stats.head_lines += 1;
         stats.head_bytes += line.len() as u64;
         stats.structured_metadata_bytes += metadata.packed().len() as u64;
+
         if stats.head_bytes > self.max_bytes {
             return Err(Error::invalid(format!(
                 "query read {} bytes of lines, exceeding limits_config.max_query_bytes_read or \
@@ -51,6 +52,7 @@ impl ScanBudget<'_> {
                 stats.head_bytes
             )));
         }
+
         // Check on every line, because a regex can be slow on a single line.
         Ok(self.cancellation.check()?)
     }
@@ -64,22 +66,27 @@ fn record_step(stats: &mut QueryStats, started: Instant) {
     step.seconds = started.elapsed().as_secs_f64();
 }
 
-/// Parses and compiles a log query. Also returns the size of its compiled regexes in bytes.
-pub(crate) fn parse_log(query: &str, bounds: QueryBounds) -> Result<(LogQuery, usize)> {
+/// A compiled query and the memory that it holds.
+pub(crate) struct Compiled<Q> {
+    pub(crate) query: Q,
+    pub(crate) regex_bytes: usize,
+}
+
+/// Parses and compiles a log query.
+pub(crate) fn parse_log(query: &str, bounds: QueryBounds) -> Result<Compiled<LogQuery>> {
     let mut regex_budget = RegexBudget::new(bounds.expression_bytes);
     match parse_canonical(query, &mut regex_budget)? {
-        Expr::Log(log) => Ok((LogQuery::compile(&log), regex_budget.used())),
+        Expr::Log(log) => Ok(Compiled { query: LogQuery::compile(&log), regex_bytes: regex_budget.used() }),
         Expr::Metric(_) => Err(Error::invalid(format!("expected a log query, got the metric query {query}"))),
     }
 }
 
-/// Parses and compiles a metric query, or the `summary` of a log query. Also returns the size of its compiled
-/// regexes in bytes.
+/// Parses and compiles a metric query, or the `summary` of a log query.
 pub(crate) fn parse_metric(
     query: &str,
     summary: Option<&SummaryTask>,
     bounds: QueryBounds,
-) -> Result<(MetricQuery, usize)> {
+) -> Result<Compiled<MetricQuery>> {
     let mut regex_budget = RegexBudget::new(bounds.expression_bytes);
     let compiled = match (parse_canonical(query, &mut regex_budget)?, summary) {
         (Expr::Metric(metric), None) => MetricQuery::compile(&metric)?,
@@ -90,5 +97,5 @@ pub(crate) fn parse_metric(
             )));
         }
     };
-    Ok((compiled, regex_budget.used()))
+    Ok(Compiled { query: compiled, regex_bytes: regex_budget.used() })
 }

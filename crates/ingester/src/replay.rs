@@ -63,11 +63,14 @@ pub(crate) async fn replay(core: &Arc<Core>, replay: Replay) -> Result<()> {
     let started = tokio::time::Instant::now();
     let metrics = &core.metrics.wal;
     metrics.replay_active.set(1);
+
     let ReplayStats { replayed, skipped, quarantined, deferred } = replay_records(core, replay, None).await?;
     crate::flush::truncate_wal(core).await;
+
     metrics.recovered_records.inc_by(replayed);
     metrics.replay_active.set(0);
     metrics.replay_seconds.set(started.elapsed().as_secs_f64());
+
     if replayed + skipped > 0 {
         tracing::info!(replayed, skipped, seconds = started.elapsed().as_secs_f64(), "replayed WAL");
     }
@@ -120,6 +123,7 @@ async fn retry_tenant(core: &Arc<Core>, tenant: &TenantId) -> Result<()> {
     if core.table.watermark(tenant).await.is_err() || core.table.delete_horizon(tenant).await.is_err() {
         return Ok(());
     }
+
     let Some(wal) = core.wal.get() else { return Ok(()) };
     let stats = replay_records(core, wal.restart_replay()?, Some(tenant)).await?;
     if stats.deferred == 0 {
@@ -136,69 +140,106 @@ async fn replay_records(
     tenant_filter: Option<&TenantId>,
 ) -> Result<ReplayStats> {
     let mut prefetch = blocking(move || read_chunk(replay));
-    let mut tables = TableCache::default();
-    let mut stats = ReplayStats::default();
+    let mut pass = ReplayPass { core, tables: TableCache::default(), stats: ReplayStats::default() };
+
     loop {
-        let chunk = prefetch.await;
-        let (replay, records) = chunk.map_err(|e| Error::internal(format!("WAL reader panicked: {e}")))?;
+        let Chunk { records, rest } =
+            prefetch.await.map_err(|e| Error::internal(format!("WAL reader panicked: {e}")))?;
         if records.is_empty() {
-            return Ok(stats);
+            return Ok(pass.stats);
         }
         // Prefetch the next chunk while this one is inserted.
-        prefetch = blocking(move || read_chunk(replay));
+        prefetch = blocking(move || read_chunk(rest));
+
         let mut records: Vec<Record> = records.into_iter().collect::<Result<_>>()?;
         records.retain(|record| tenant_filter.is_none_or(|id| *id == record.tenant));
-        tables.load_missing(core, records.iter().map(|r| &r.tenant)).await?;
-        let mut unflushed = Vec::with_capacity(records.len());
-        for record in records {
-            match &tables.bounds[&record.tenant] {
-                Err(reason) => {
-                    core.unusable_tables.mark_unreplayed(&record.tenant, reason, record.stamp.second);
-                    stats.deferred += 1;
-                }
-                Ok(bounds) if bounds.table.flushed_lsn.is_some_and(|lsn| record.lsn <= lsn) => {
-                    stats.skipped += 1;
-                }
-                // An earlier pass got this far before it deferred the tenant.
-                Ok(_)
-                    if core.get_tenant(&record.tenant).is_some_and(|t| t.lock().has_inserted(record.lsn)) =>
-                {
-                    stats.skipped += 1;
-                }
-                Ok(bounds) => {
-                    // Create the tenant only now, so that fully flushed tenants use no memory.
-                    if core.get_tenant(&record.tenant).is_none() {
-                        core.apply_watermark(&core.get_or_create_tenant(&record.tenant), bounds.table);
-                    }
-                    unflushed.push((record.stamp.second <= bounds.delete_horizon, record));
+        pass.replay_chunk(records).await?;
+    }
+}
+
+/// The state of one pass over the WAL.
+struct ReplayPass<'a> {
+    core: &'a Arc<Core>,
+    tables: TableCache,
+    stats: ReplayStats,
+}
+
+/// A record that is neither in the table nor in memory.
+struct UnflushedRecord {
+    record: Record,
+    /// Whether it was received up to the [delete horizon](ReplayBounds::delete_horizon).
+    is_stale: bool,
+}
+
+impl ReplayPass<'_> {
+    async fn replay_chunk(&mut self, records: Vec<Record>) -> Result<()> {
+        self.tables.load_missing(self.core, records.iter().map(|record| &record.tenant)).await?;
+        let unflushed: Vec<_> =
+            records.into_iter().filter_map(|record| self.select_unflushed(record)).collect();
+
+        let decoding = blocking(move || {
+            unflushed.into_iter().map(|unflushed| (decode(&unflushed.record), unflushed)).collect()
+        });
+        let decoded: Vec<_> =
+            decoding.await.map_err(|e| Error::internal(format!("WAL decoder panicked: {e}")))?;
+
+        for (batch, UnflushedRecord { record, is_stale }) in decoded {
+            match batch {
+                Some(batch) if !is_stale => self.insert_or_defer(record, batch).await,
+                batch => {
+                    quarantine_record(self.core, record, batch).await?;
+                    self.stats.quarantined += 1;
                 }
             }
         }
-        let decoding =
-            blocking(move || unflushed.into_iter().map(|(is_stale, r)| (is_stale, decode(&r), r)).collect());
-        let decoded: Vec<_> =
-            decoding.await.map_err(|e| Error::internal(format!("WAL decoder panicked: {e}")))?;
-        for (is_stale, batch, record) in decoded {
-            match batch {
-                Some(batch) if !is_stale => {
-                    // Once a record is deferred, so are the tenant's later ones. Flushing them would
-                    // advance the watermark past it.
-                    let inserted = match &tables.bounds[&record.tenant] {
-                        Ok(_) => insert(core, &record, batch).await,
-                        Err(reason) => Err(reason.clone()),
-                    };
-                    if let Err(reason) = inserted {
-                        core.unusable_tables.mark_unreplayed(&record.tenant, &reason, record.stamp.second);
-                        tables.bounds.insert(record.tenant, Err(reason));
-                        stats.deferred += 1;
-                    } else {
-                        stats.replayed += 1;
-                    }
-                }
-                batch => {
-                    quarantine_record(core, record, batch).await?;
-                    stats.quarantined += 1;
-                }
+        Ok(())
+    }
+
+    /// Returns the record, unless it is skipped or deferred.
+    fn select_unflushed(&mut self, record: Record) -> Option<UnflushedRecord> {
+        let core = self.core;
+        let bounds = match &self.tables.bounds[&record.tenant] {
+            Ok(bounds) => bounds,
+            Err(reason) => {
+                core.unusable_tables.mark_unreplayed(&record.tenant, reason, record.stamp.second);
+                self.stats.deferred += 1;
+                return None;
+            }
+        };
+
+        let is_flushed = bounds.table.flushed_lsn.is_some_and(|lsn| record.lsn <= lsn);
+        if is_flushed || self.was_inserted(&record) {
+            self.stats.skipped += 1;
+            return None;
+        }
+
+        // Create the tenant only now, so that fully flushed tenants use no memory.
+        if core.get_tenant(&record.tenant).is_none() {
+            core.apply_watermark(&core.get_or_create_tenant(&record.tenant), bounds.table);
+        }
+        let is_stale = record.stamp.second <= bounds.delete_horizon;
+        Some(UnflushedRecord { record, is_stale })
+    }
+
+    /// Returns `true` if an earlier pass got as far as `record` before it deferred the tenant.
+    fn was_inserted(&self, record: &Record) -> bool {
+        self.core.get_tenant(&record.tenant).is_some_and(|tenant| tenant.lock().has_inserted(record.lsn))
+    }
+
+    async fn insert_or_defer(&mut self, record: Record, batch: Batch) {
+        // Once a record is deferred, so are the tenant's later ones. Flushing them would advance the watermark
+        // past it.
+        let inserted = match &self.tables.bounds[&record.tenant] {
+            Ok(_) => insert(self.core, &record, batch).await,
+            Err(reason) => Err(reason.clone()),
+        };
+
+        match inserted {
+            Ok(()) => self.stats.replayed += 1,
+            Err(reason) => {
+                self.core.unusable_tables.mark_unreplayed(&record.tenant, &reason, record.stamp.second);
+                self.tables.bounds.insert(record.tenant, Err(reason));
+                self.stats.deferred += 1;
             }
         }
     }
@@ -210,7 +251,7 @@ struct TableCache {
     /// Each tenant's replay bounds, or the error for which its records are deferred.
     bounds: FxHashMap<TenantId, Result<ReplayBounds>>,
     /// Number of loads that failed because the object store was unavailable.
-    failures: Arc<AtomicU32>,
+    failures: AtomicU32,
 }
 
 impl TableCache {
@@ -225,8 +266,12 @@ impl TableCache {
     ) -> Result<()> {
         let missing: BTreeSet<&TenantId> = tenants.filter(|t| !self.bounds.contains_key(*t)).collect();
         let mut missing = missing.into_iter().cloned();
-        let failures = self.failures.clone();
-        let load = |tenant| load_bounds_or_give_up(core.clone(), tenant, failures.clone());
+        let failures = &self.failures;
+        let load = |tenant: TenantId| async move {
+            let bounds = load_bounds_or_give_up(core, &tenant, failures).await;
+            (tenant, bounds)
+        };
+
         let mut loads: FuturesUnordered<_> =
             missing.by_ref().take(MAX_CONCURRENT_TABLE_LOADS).map(load).collect();
         while let Some((tenant, bounds)) = loads.next().await {
@@ -236,25 +281,28 @@ impl TableCache {
             }
             self.bounds.insert(tenant, bounds);
         }
-        let is_unavailable = |bounds: &Result<_>| bounds.as_ref().is_err_and(|e| e.kind == Kind::Unavailable);
-        match self.bounds.iter().next() {
-            Some((tenant, Err(error)))
-                if self.bounds.values().all(is_unavailable) && !core.table.is_reachable().await =>
-            {
-                let context = format!("failed to replay WAL: cannot read table of tenant {tenant}");
-                Err(error.clone().context(&context))
-            }
-            _ => Ok(()),
+
+        if let Some((tenant, Err(error))) = self.bounds.iter().next()
+            && self.all_unavailable()
+            && !core.table.is_reachable().await
+        {
+            let context = format!("failed to replay WAL: cannot read table of tenant {tenant}");
+            return Err(error.clone().context(&context));
         }
+        Ok(())
+    }
+
+    fn all_unavailable(&self) -> bool {
+        self.bounds.values().all(|bounds| matches!(bounds, Err(error) if error.kind == Kind::Unavailable))
     }
 }
 
 /// Calls [`load_bounds_with_retries`], but gives up on a table that alone is unavailable.
 async fn load_bounds_or_give_up(
-    core: Arc<Core>,
-    tenant: TenantId,
-    failures: Arc<AtomicU32>,
-) -> (TenantId, Result<ReplayBounds>) {
+    core: &Arc<Core>,
+    tenant: &TenantId,
+    failures: &AtomicU32,
+) -> Result<ReplayBounds> {
     let store_responds = async {
         loop {
             tokio::time::sleep(TABLE_TIMEOUT).await;
@@ -263,31 +311,33 @@ async fn load_bounds_or_give_up(
             }
         }
     };
+
     tokio::select! {
         biased;
-        loaded = load_bounds_with_retries(core.clone(), tenant.clone(), failures) => loaded,
-        () = store_responds => (tenant, Err(Error::unavailable(format!("it was not read within {TABLE_TIMEOUT:?}")))),
+        loaded = load_bounds_with_retries(core, tenant, failures) => loaded,
+        () = store_responds => Err(Error::unavailable(format!("it was not read within {TABLE_TIMEOUT:?}"))),
     }
 }
 
 /// Calls [`load_bounds`], retrying with backoff while the object store is unavailable.
 async fn load_bounds_with_retries(
-    core: Arc<Core>,
-    tenant: TenantId,
-    failures: Arc<AtomicU32>,
-) -> (TenantId, Result<ReplayBounds>) {
+    core: &Arc<Core>,
+    tenant: &TenantId,
+    failures: &AtomicU32,
+) -> Result<ReplayBounds> {
     loop {
-        match load_bounds(&core, &tenant).await {
+        match load_bounds(core, tenant).await {
             Err(error) if error.kind == Kind::Unavailable => {
                 let failures = failures.fetch_add(1, Ordering::Relaxed) + 1;
                 if failures > MAX_TABLE_RETRIES {
-                    return (tenant, Err(error));
+                    return Err(error);
                 }
+
                 let delay = backoff(&core.config).delay(failures);
                 tracing::warn!(%tenant, %error, ?delay, "failed to read table for WAL replay, retrying");
                 tokio::time::sleep(delay).await;
             }
-            outcome => return (tenant, outcome),
+            outcome => return outcome,
         }
     }
 }
@@ -295,12 +345,17 @@ async fn load_bounds_with_retries(
 /// Loads a tenant's replay bounds and reports its flushed LSN to the WAL.
 async fn load_bounds(core: &Arc<Core>, id: &TenantId) -> Result<ReplayBounds> {
     let mut table = core.table.watermark(id).await?;
+
     // A persisted watermark is valid only if the table has not been rolled back below its version.
-    let persisted = core.wal.get().and_then(|wal| wal.recovered_watermark(id));
-    if let Some(watermark) = persisted.filter(|w| w.version <= table.version && core.is_replicated()) {
+    if core.is_replicated()
+        && let Some(wal) = core.wal.get()
+        && let Some(watermark) = wal.recovered_watermark(id)
+        && watermark.version <= table.version
+    {
         // The table's flushed LSN does not account for records that other replicas flushed.
         table.flushed_lsn = table.flushed_lsn.max(Some(watermark.lsn));
     }
+
     let delete_horizon = core.table.delete_horizon(id).await?;
     if let Some(lsn) = table.flushed_lsn {
         core.wal.mark_flushed(id, WalWatermark { lsn, version: table.version });
@@ -314,6 +369,7 @@ async fn quarantine_record(core: &Arc<Core>, record: Record, batch: Option<Batch
     let dir = core.config.wal.dir.clone();
     let Record { lsn, tenant, batch: encoded, .. } = record;
     let context = format!("failed to quarantine record {lsn} of tenant {tenant}");
+
     let written = blocking(move || match batch {
         Some(batch) => quarantine::write_entries(&dir, &tenant, lsn, &batch),
         None => {
@@ -323,12 +379,19 @@ async fn quarantine_record(core: &Arc<Core>, record: Record, batch: Option<Batch
         }
     });
     let written = written.await.map_err(|e| Error::internal(format!("{context}: {e}")))?;
-    written.map(drop).map_err(|e| Error::internal(format!("{context}: {e}")))
+    written.map_err(|e| Error::internal(format!("{context}: {e}")))?;
+    Ok(())
+}
+
+/// Consecutive records, and the reader of those that follow.
+struct Chunk {
+    records: Vec<Result<Record>>,
+    rest: Replay,
 }
 
 /// Reads about [`READ_CHUNK_BYTES`] of records, stopping at the first error. Returns no records at the end of
 /// the WAL.
-fn read_chunk(mut replay: Replay) -> (Replay, Vec<Result<Record>>) {
+fn read_chunk(mut replay: Replay) -> Chunk {
     let mut records = Vec::new();
     let mut bytes = 0;
     while bytes < READ_CHUNK_BYTES {
@@ -344,7 +407,7 @@ fn read_chunk(mut replay: Replay) -> (Replay, Vec<Result<Record>>) {
             }
         }
     }
-    (replay, records)
+    Chunk { records, rest: replay }
 }
 
 /// Decodes a record's batch. Returns `None` if it is malformed despite a valid checksum.
@@ -369,6 +432,7 @@ async fn insert(core: &Arc<Core>, record: &Record, mut batch: Batch) -> Result<(
     batch.entries.compressed = None;
     // Clamp the cost, so that replay succeeds even if the budget was lowered after the record was written.
     let bytes = memory_cost(&batch).min(core.memory.total());
+
     let threshold = core.config.replay_threshold_bytes();
     // Usage stays above the threshold until a flush finishes. Without a minimum size, every record until then
     // would become a segment, and thus a commit, of its own.
@@ -399,6 +463,7 @@ async fn reserve_memory(core: &Core, tenant: &Arc<Tenant>, bytes: usize) -> Resu
             flush_all(core);
             has_sealed = true;
         }
+
         let mut awaited = if awaits_flush(tenant) { vec![tenant.clone()] } else { core.all_tenants() };
         awaited.retain(|tenant| awaits_flush(tenant));
         // Housekeeping starts after replay, so nothing else resumes a flush that failed or that waits for

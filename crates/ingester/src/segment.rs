@@ -29,10 +29,19 @@ use skald_model::{
     Batch, BatchStream, Digest, EntryHash, EntryRef, Labels, LabelsRef, PushId, PushStamp, StreamId,
     TimeRange, Timestamp,
 };
+use skald_runtime::memory::Reservation;
 
 use crate::wal::Lsn;
 pub use rows::Row;
-use skald_runtime::memory::Reservation;
+
+/// The least and the greatest of some values.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Bounds<T> {
+    /// The least value.
+    pub min: T,
+    /// The greatest value.
+    pub max: T,
+}
 
 /// A logged batch and its memory reservation, which is released when the last reference is dropped.
 #[derive(Debug)]
@@ -81,8 +90,8 @@ pub struct Segment {
     batches: Arc<Batches>,
     streams: Vec<StreamRows>,
     by_id: FxHashMap<StreamId, u32>,
-    lsn_range: Option<(Lsn, Lsn)>,
-    received_range: Option<(i64, i64)>,
+    lsn_range: Option<Bounds<Lsn>>,
+    received_range: Option<Bounds<i64>>,
     memory_bytes: usize,
     /// Bytes used by duplicate pushes, of which only stamps are retained. Not charged to the memory budget.
     unreserved_bytes: usize,
@@ -92,7 +101,14 @@ pub struct Segment {
     /// Pushes that contained only duplicates, with their streams. They add no rows here, but another replica
     /// may have missed the originals and hold rows for them, so the flushed block must still list them. They
     /// are tracked only with replication, which is when `has_digests` is set.
-    duplicate_pushes: Vec<(PushId, Vec<StreamId>)>,
+    duplicate_pushes: Vec<DuplicatePush>,
+}
+
+/// A push that contained only duplicates.
+#[derive(Debug)]
+pub(crate) struct DuplicatePush {
+    pub(crate) id: PushId,
+    pub(crate) streams: Vec<StreamId>,
 }
 
 /// Statistics from [`Segment::insert`].
@@ -144,6 +160,19 @@ impl BufferedBatch {
         Self { batch, lsn: self.lsn, stamp: self.stamp, reservation: None, latest_duplicate: OnceLock::new() }
     }
 
+    /// Returns the index of the latest batch that contained a duplicate of `entry`.
+    #[inline]
+    fn latest_duplicate(&self, entry: u32) -> Option<u32> {
+        let slots = self.latest_duplicate.get()?;
+        slots[entry as usize].load(Ordering::Relaxed).checked_sub(1)
+    }
+
+    fn set_latest_duplicate(&self, entry: u32, batch: u32) {
+        let entries = &self.batch.entries.refs;
+        let slots = self.latest_duplicate.get_or_init(|| entries.iter().map(|_| AtomicU32::new(0)).collect());
+        slots[entry as usize].store(batch + 1, Ordering::Relaxed);
+    }
+
     /// Returns the bytes reserved from the memory budget.
     pub fn reserved_bytes(&self) -> usize {
         self.reservation.as_ref().map_or(0, Reservation::bytes)
@@ -182,7 +211,8 @@ impl Batches {
 
     /// Returns the line length of `row` in bytes.
     pub fn line_len(&self, row: &Row) -> u64 {
-        u64::from(self.entry(row).1.line_len)
+        let (_, entry) = self.entry(row);
+        u64::from(entry.line_len)
     }
 
     /// Returns the size of the structured metadata names and values of `row` in bytes.
@@ -193,12 +223,11 @@ impl Batches {
     /// Returns the index of the batch that most recently contained `row`'s entry. Falls back to the row's own
     /// batch if that duplicate was logged after `read_lsn`.
     pub fn latest_batch(&self, row: &Row, read_lsn: Lsn) -> u32 {
-        let buffered = &self.0[row.batch as usize];
-        let duplicates = buffered.latest_duplicate.get();
-        let latest_duplicate = duplicates.map(|d| d[row.entry as usize].load(Ordering::Relaxed));
-        let last = latest_duplicate.and_then(|index| index.checked_sub(1));
+        let Some(latest) = self.get(row.batch).latest_duplicate(row.entry) else { return row.batch };
+
         // `self` may be a reader's view that predates the duplicate's batch.
-        last.filter(|n| self.0.get(*n as usize).is_some_and(|b| b.lsn <= read_lsn)).unwrap_or(row.batch)
+        let is_visible = self.0.get(latest as usize).is_some_and(|batch| batch.lsn <= read_lsn);
+        if is_visible { latest } else { row.batch }
     }
 
     /// Returns the Unix second at which `row`'s entry was last received; see [`Self::latest_batch`].
@@ -211,10 +240,7 @@ impl Batches {
     fn record_duplicate(&self, row: &Row, batch: u32) -> bool {
         let is_later = self.get(batch).stamp.second > self.received_second(row, Lsn::MAX);
         if is_later {
-            let buffered = self.get(row.batch);
-            let zeroed = || buffered.batch.entries.refs.iter().map(|_| AtomicU32::new(0)).collect();
-            buffered.latest_duplicate.get_or_init(zeroed)[row.entry as usize]
-                .store(batch + 1, Ordering::Relaxed);
+            self.get(row.batch).set_latest_duplicate(row.entry, batch);
         }
         is_later
     }
@@ -236,12 +262,12 @@ impl Batches {
 
     /// Returns `true` if two rows have the same line and metadata. The caller compares timestamps.
     fn is_same_entry(&self, a: &Row, b: &Row) -> bool {
-        let (x, e) = self.entry(a);
-        let (y, f) = self.entry(b);
-        e.line_len == f.line_len
-            && e.metadata_len == f.metadata_len
-            && x.entries.line(e) == y.entries.line(f)
-            && x.entries.metadata(e) == y.entries.metadata(f)
+        let (a_batch, a) = self.entry(a);
+        let (b_batch, b) = self.entry(b);
+        a.line_len == b.line_len
+            && a.metadata_len == b.metadata_len
+            && a_batch.entries.line(a) == b_batch.entries.line(b)
+            && a_batch.entries.metadata(a) == b_batch.entries.metadata(b)
     }
 }
 
@@ -267,8 +293,8 @@ impl StreamRows {
     }
 
     /// Returns the minimum and maximum timestamp, or `None` if there are no rows.
-    pub fn time_bounds(&self) -> Option<(Timestamp, Timestamp)> {
-        Some((self.rows.first()?.timestamp, self.rows.last()?.timestamp))
+    pub fn time_bounds(&self) -> Option<Bounds<Timestamp>> {
+        Some(Bounds { min: self.rows.first()?.timestamp, max: self.rows.last()?.timestamp })
     }
 }
 
@@ -282,17 +308,19 @@ impl Segment {
     pub fn insert(&mut self, buffered: impl Into<Arc<BufferedBatch>>) -> InsertStats {
         let buffered = buffered.into();
         let lsn = buffered.lsn;
-        let second = buffered.stamp.second;
-        self.lsn_range = Some((self.lsn_range.map_or(lsn, |l| l.0), lsn));
-        self.received_range =
-            Some(self.received_range.map_or((second, second), |e| (e.0.min(second), e.1.max(second))));
+        let first_lsn = self.lsn_range.map_or(lsn, |lsns| lsns.min);
+        self.lsn_range = Some(Bounds { min: first_lsn, max: lsn });
+        self.extend_received_range(buffered.stamp.second);
+
         let index = self.batches.len() as u32;
         Arc::make_mut(&mut self.batches).0.push(buffered.clone());
+
+        let streams_before = self.streams.len();
         let mut inserted = InsertStats::default();
         // Counts the duplicates that advance the receive time of an existing entry.
         let mut refreshed = 0;
         for pushed in buffered.batch.streams.iter().filter(|s| !s.entries.is_empty()) {
-            let (position, is_new) = self.get_or_insert_stream(pushed.id, &pushed.labels);
+            let position = self.get_or_insert_stream(pushed.id, &pushed.labels);
             let stream = &mut self.streams[position];
             let rows = pushed.entries.clone().map(|entry| Row {
                 timestamp: buffered.batch.entries.refs[entry as usize].timestamp,
@@ -306,23 +334,32 @@ impl Segment {
                 &self.batches,
                 self.has_digests,
             );
+
             stream.bytes += added.bytes;
             stream.metadata_bytes += added.metadata_bytes;
             stream.digest.merge(&added.digest.unwrap_or_default());
             inserted.entries += added.entries;
             inserted.bytes += added.bytes;
             inserted.duplicates += pushed.entries.len() as u64 - added.entries;
-            inserted.new_streams += usize::from(is_new);
             refreshed += added.refreshed;
         }
+        inserted.new_streams = self.streams.len() - streams_before;
+
         self.entries += inserted.entries;
         if inserted.entries > 0 {
             self.memory_bytes += buffered.reserved_bytes();
-            return inserted;
+        } else {
+            self.remove_duplicate_batch(&buffered, refreshed);
         }
-        // All entries were duplicates, so no row refers to the batch.
+        inserted
+    }
+
+    /// Removes `buffered`, the newest batch, whose entries were all duplicates, so that no row refers to it.
+    /// `refreshed` of them advanced the receive time of an existing entry.
+    fn remove_duplicate_batch(&mut self, buffered: &BufferedBatch, refreshed: u64) {
         let batches = &mut Arc::make_mut(&mut self.batches).0;
         batches.pop();
+
         // If the push advanced an entry's receive time, `latest_duplicate` holds the index of this batch, so
         // a copy without entries takes its place and provides the time. Otherwise the segment keeps at most
         // the ID of the push. It omits a partial push, of which this ingester rejected some entries, because
@@ -332,26 +369,34 @@ impl Segment {
             self.unreserved_bytes += size_of::<BufferedBatch>() + size_of_val(&*buffered.batch.streams);
             batches.push(Arc::new(buffered));
         } else if self.has_digests
-            && let Some(push) = buffered.stamp.push_id().filter(|_| !buffered.stamp.partial)
+            && !buffered.stamp.partial
+            && let Some(id) = buffered.stamp.push_id()
         {
             let streams: Vec<StreamId> = buffered.batch.streams.iter().map(|s| s.id).collect();
-            self.unreserved_bytes += size_of::<(PushId, Vec<StreamId>)>() + size_of_val(&*streams);
-            self.duplicate_pushes.push((push, streams));
+            self.unreserved_bytes += size_of::<DuplicatePush>() + size_of_val(&*streams);
+            self.duplicate_pushes.push(DuplicatePush { id, streams });
         }
-        inserted
     }
 
-    /// Returns the stream's index, and whether the stream had to be added.
-    fn get_or_insert_stream(&mut self, id: StreamId, labels: &Labels) -> (usize, bool) {
+    #[inline]
+    fn extend_received_range(&mut self, second: i64) {
+        let range = self.received_range.get_or_insert(Bounds { min: second, max: second });
+        range.min = range.min.min(second);
+        range.max = range.max.max(second);
+    }
+
+    /// Returns the stream's index.
+    fn get_or_insert_stream(&mut self, id: StreamId, labels: &Labels) -> usize {
         let next = self.streams.len() as u32;
         let mut position = *self.by_id.entry(id).or_insert(next);
         while position != next {
             let stream = &mut self.streams[position as usize];
             if stream.labels == *labels {
-                return (position as usize, false);
+                return position as usize;
             }
             position = *stream.next_collision.get_or_insert(next);
         }
+
         self.streams.push(StreamRows {
             id,
             labels: labels.clone(),
@@ -362,7 +407,7 @@ impl Segment {
             next_collision: None,
             newest_hashes: rows::NewestHashes::default(),
         });
-        (next as usize, true)
+        next as usize
     }
 
     /// Returns an immutable view for readers, which shares batches and rows with this segment.
@@ -383,19 +428,17 @@ impl Segment {
 
     /// Returns a segment with only the selected rows. Lines are not copied.
     pub fn select(&self, selection: &[StreamSelection]) -> Segment {
-        let mut subset = Segment::new(self.has_digests);
-        subset.batches = self.batches.clone();
-        (subset.lsn_range, subset.received_range) = (self.lsn_range, self.received_range);
+        let mut subset = Segment { memory_bytes: 0, ..self.without_streams() };
         for StreamSelection { stream, batches, is_complete } in selection {
             let stream = &self.streams[*stream as usize];
             if *is_complete {
-                subset.entries += stream.rows.len() as u64;
-                subset.streams.push(stream.read_view());
+                subset.add_stream(stream);
             } else {
-                let is_selected =
-                    |row: &&Row| batches.binary_search(&self.batches.latest_batch(row, Lsn::MAX)).is_ok();
-                let rows: Vec<Row> = stream.rows.iter().filter(is_selected).copied().collect();
-                subset.add_rows(stream, rows);
+                let rows = stream.rows.iter().filter(|row| {
+                    let batch = self.batches.latest_batch(row, Lsn::MAX);
+                    batches.binary_search(&batch).is_ok()
+                });
+                subset.add_rows(stream, rows.copied().collect());
             }
         }
         subset
@@ -403,15 +446,28 @@ impl Segment {
 
     /// Returns a segment with only the streams at `indexes`.
     pub fn with_streams(&self, indexes: impl IntoIterator<Item = u32>) -> Segment {
-        let mut subset = Segment { memory_bytes: self.memory_bytes, ..Segment::new(self.has_digests) };
-        subset.batches = self.batches.clone();
-        (subset.lsn_range, subset.received_range) = (self.lsn_range, self.received_range);
+        let mut subset = self.without_streams();
         for index in indexes {
-            let stream = &self.streams[index as usize];
-            subset.entries += stream.rows.len() as u64;
-            subset.streams.push(stream.read_view());
+            subset.add_stream(&self.streams[index as usize]);
         }
         subset
+    }
+
+    /// Returns a segment with the same batches and ranges, to which a subset of the rows can be added.
+    fn without_streams(&self) -> Segment {
+        Segment {
+            batches: self.batches.clone(),
+            lsn_range: self.lsn_range,
+            received_range: self.received_range,
+            memory_bytes: self.memory_bytes,
+            ..Segment::new(self.has_digests)
+        }
+    }
+
+    /// Adds all rows of `stream`, which belongs to another segment with the same batches.
+    fn add_stream(&mut self, stream: &StreamRows) {
+        self.entries += stream.rows.len() as u64;
+        self.streams.push(stream.read_view());
     }
 
     /// Adds a subset of the rows of `stream`, which belongs to another segment with the same batches. Does
@@ -420,7 +476,8 @@ impl Segment {
         if rows.is_empty() {
             return;
         }
-        let (position, _) = self.get_or_insert_stream(stream.id, &stream.labels);
+
+        let position = self.get_or_insert_stream(stream.id, &stream.labels);
         let target = &mut self.streams[position];
         if rows.len() == stream.rows.len() {
             *target = StreamRows { next_collision: target.next_collision, ..stream.read_view() };
@@ -428,7 +485,9 @@ impl Segment {
             target.bytes = rows.iter().map(|r| self.batches.line_len(r)).sum();
             target.metadata_bytes = rows.iter().map(|r| self.batches.metadata_text_len(r)).sum();
             if self.has_digests {
-                rows.iter().for_each(|r| target.digest.add(self.batches.identity(r)));
+                for row in &rows {
+                    target.digest.add(self.batches.identity(row));
+                }
             }
             target.rows = Arc::new(rows);
         }
@@ -437,14 +496,11 @@ impl Segment {
 
     /// Returns a segment with the rows for which `predicate(stream index, row)` is true.
     pub(crate) fn filter(&self, mut predicate: impl FnMut(usize, &Row) -> bool) -> Segment {
-        let mut subset = Segment::new(self.has_digests);
-        subset.batches = self.batches.clone();
-        (subset.lsn_range, subset.memory_bytes) = (self.lsn_range, self.memory_bytes);
+        let mut subset = Segment { received_range: None, ..self.without_streams() };
         for (index, stream) in self.streams.iter().enumerate() {
             let rows: Vec<Row> = stream.rows.iter().filter(|r| predicate(index, r)).copied().collect();
-            for second in rows.iter().map(|r| self.batches.received_second(r, Lsn::MAX)) {
-                let range = subset.received_range.unwrap_or((second, second));
-                subset.received_range = Some((range.0.min(second), range.1.max(second)));
+            for row in &rows {
+                subset.extend_received_range(self.batches.received_second(row, Lsn::MAX));
             }
             subset.add_rows(stream, rows);
         }
@@ -452,21 +508,24 @@ impl Segment {
     }
 
     /// Returns the pushes that contained only duplicates, with their streams.
-    pub(crate) fn duplicate_pushes(&self) -> &[(PushId, Vec<StreamId>)] {
+    pub(crate) fn duplicate_pushes(&self) -> &[DuplicatePush] {
         &self.duplicate_pushes
     }
 
     /// Returns a segment with only the entries whose latest copy was logged after `lsn`.
     pub fn after_lsn(&self, lsn: Lsn) -> Segment {
-        let mut rest = Segment::new(self.has_digests);
-        let is_after = |row: &&Row| self.batches.get(self.batches.latest_batch(row, Lsn::MAX)).lsn > lsn;
-        rest.batches = self.batches.clone();
-        rest.memory_bytes = self.memory_bytes;
-        rest.received_range = self.received_range;
-        rest.lsn_range = self.lsn_range.filter(|l| l.1 > lsn).map(|l| (l.0.max(lsn + 1), l.1));
+        let lsn_range = match self.lsn_range {
+            Some(Bounds { min, max }) if max > lsn => Some(Bounds { min: min.max(lsn + 1), max }),
+            _ => None,
+        };
+
+        let mut rest = Segment { lsn_range, ..self.without_streams() };
         for stream in &self.streams {
-            let rows: Vec<Row> = stream.rows.iter().filter(is_after).copied().collect();
-            rest.add_rows(stream, rows);
+            let rows = stream.rows.iter().filter(|row| {
+                let batch = self.batches.latest_batch(row, Lsn::MAX);
+                self.batches.get(batch).lsn > lsn
+            });
+            rest.add_rows(stream, rows.copied().collect());
         }
         rest
     }
@@ -482,12 +541,12 @@ impl Segment {
     }
 
     /// Returns the first and last LSN, including batches that contained only duplicates.
-    pub fn lsn_range(&self) -> Option<(Lsn, Lsn)> {
+    pub fn lsn_range(&self) -> Option<Bounds<Lsn>> {
         self.lsn_range
     }
 
     /// Returns the earliest and latest receive time, in Unix seconds.
-    pub fn received_range(&self) -> Option<(i64, i64)> {
+    pub fn received_range(&self) -> Option<Bounds<i64>> {
         self.received_range
     }
 
@@ -520,6 +579,7 @@ impl Segment {
             let b = &self.streams[*b];
             a.labels.cmp(&b.labels).then(a.id.cmp(&b.id))
         });
+
         let mut days: BTreeMap<i32, Vec<DayRows>> = BTreeMap::new();
         for stream in order {
             let rows = &self.streams[stream].rows;
@@ -540,10 +600,12 @@ impl Segment {
 /// duplicate tracking, streams and allocator overhead.
 pub fn memory_cost(batch: &Batch) -> usize {
     const STREAM_OVERHEAD_BYTES: usize = 256;
+
     let compressed = batch.entries.compressed.as_ref().map_or(0, bytes::Bytes::len);
     let rows = batch.entries.refs.len() * (size_of::<Row>() * 3 / 2 + size_of::<AtomicU32>());
     let streams: usize = batch.streams.iter().map(|s| STREAM_OVERHEAD_BYTES + s.labels.packed().len()).sum();
     let bytes = batch.entries.memory_bytes() - compressed + rows + streams + size_of::<BufferedBatch>();
-    // Allocator overhead.
-    bytes + bytes / 16
+
+    let allocator_overhead = bytes / 16;
+    bytes + allocator_overhead
 }

@@ -21,18 +21,21 @@ use skald_rpc::tail::{TailStream, TailTask, buffer};
 use skald_rpc::tasks::{
     EntryKey, EntryKeysTask, LogResult, LogTask, MetricResult, MetricTask, StreamsTask, VolumesTask,
 };
-use skald_runtime::pool::{Cancellation, WorkPool};
+use skald_runtime::pool::WorkPool;
 use skald_runtime::{Clock, LogThrottle, Tasks};
+use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::time::Instant;
 
 use crate::config::Config;
-use crate::core::{AdmittedPush, Core};
+use crate::core::{AdmittedPush, ClusterMembership, Core};
 use crate::instance::Instance;
 use crate::metrics::Metrics;
 use crate::optional_wal::OptionalWal;
+use crate::query::Compiled;
 use crate::table::Table;
 use crate::tail::TailExecutor;
 use crate::takeover::ReplicaRanker;
+use crate::tenant::Tenant;
 use crate::wal::{self, Wal};
 use crate::{fence, flush, housekeeping, query, replay, tail, write_through};
 
@@ -98,20 +101,13 @@ impl Ingester {
         make_ranker: impl FnOnce(&Instance) -> Option<Arc<dyn ReplicaRanker>>,
     ) -> std::result::Result<Arc<Self>, StartError> {
         let metrics = Metrics::new(registry)?;
-        let (instance, wal, replay) = open_wal(&config, &metrics)?;
+        let OpenedWal { instance, wal, replay } = open_wal(&config, &metrics)?;
         let table = open_table(&instance);
         let (core, flush_rx) = Core::new(config, clock, limits, metrics, wal, table, make_ranker(&instance));
+
         let tasks = Tasks::new();
-        let queue = Arc::new(tokio::sync::Mutex::new(flush_rx));
-        for n in 0..flush::worker_count(&core.config) {
-            let core = core.clone();
-            let queue = queue.clone();
-            tasks.spawn(format!("ingester-flush-{n}"), move |token| flush::run_worker(core, queue, token));
-        }
-        let write_through_core = core.clone();
-        tasks.spawn("ingester-write-through", move |token| {
-            write_through::run_scheduler(write_through_core, token)
-        });
+        spawn_flush_tasks(&tasks, &core, flush_rx);
+
         let pool = Arc::new(WorkPool::new(core.config.concurrent_queries.max(1)));
         let ingester = Arc::new(Self {
             core,
@@ -121,26 +117,15 @@ impl Ingester {
             query_memory,
             underreplicated_warning: LogThrottle::default(),
         });
+
         if let Some(replay) = replay
             && let Err(e) = replay::replay(&ingester.core, replay).await
         {
             ingester.stop().await;
             return Err(e.into());
         }
-        if !ingester.core.unusable_tables.unreplayed_tenants().is_empty() {
-            let core = ingester.core.clone();
-            let retry = move |token| replay::retry_deferred(core, token);
-            ingester.tasks.spawn("ingester-deferred-replay", retry);
-        }
-        let core = ingester.core.clone();
-        ingester.tasks.spawn_every("ingester-housekeeping", housekeeping::period(&core.config), move || {
-            housekeeping::tick(core.clone())
-        });
-        let core = ingester.core.clone();
-        ingester.tasks.spawn_every("ingester-wal-rotation", core.config.flush_interval, move || {
-            core.wal.get().into_iter().for_each(Wal::rotate);
-            std::future::ready(())
-        });
+
+        spawn_maintenance_tasks(&ingester.tasks, &ingester.core);
         Ok(ingester)
     }
 
@@ -153,7 +138,7 @@ impl Ingester {
     /// Divides `max_global_streams_per_user` among the ingesters of `topology`, and takes the replication factor
     /// from it. Only the first call has an effect.
     pub fn set_topology(&self, topology: Arc<Topology>) {
-        self.core.membership.get_or_init(|| (topology, self.instance.id.clone()));
+        self.core.membership.get_or_init(|| ClusterMembership { topology, name: self.instance.id.clone() });
     }
 
     /// Returns the lowest replication factor of the entries that the ingester has replayed or will accept.
@@ -162,7 +147,7 @@ impl Ingester {
     /// After [`Self::flush_replayed`], the configured factor holds for all entries.
     pub fn written_factor(&self, previous: Option<usize>) -> usize {
         let configured =
-            self.core.membership.get().map_or(1, |(topology, _)| topology.view().replication_factor());
+            self.core.membership.get().map_or(1, |cluster| cluster.topology.view().replication_factor());
         if self.oldest_stamp().is_none() {
             return configured;
         }
@@ -194,10 +179,11 @@ impl Ingester {
 
     /// Returns `true` if queries expect more than `write_quorum` copies of this ingester's entries.
     fn is_underreplicated(&self, write_quorum: usize) -> bool {
-        let expected = self.core.membership.get().map_or(0, |(topology, _)| topology.view().write_quorum());
+        let expected = self.core.membership.get().map_or(0, |cluster| cluster.topology.view().write_quorum());
         if write_quorum >= expected {
             return false;
         }
+
         if let Some(pushes) = self.underreplicated_warning.record() {
             tracing::warn!(
                 pushes,
@@ -210,11 +196,13 @@ impl Ingester {
     /// Returns the current health status.
     pub fn status(&self) -> Status {
         let rejection_reason = self.core.rejection().map(|e| e.message);
-        let flush_failure = |t: &Arc<crate::tenant::Tenant>| {
-            let error = t.progress().borrow().error.clone();
-            error.map(|e| (t.id.clone(), e.message))
-        };
-        let failing_flushes = self.core.all_tenants().iter().filter_map(flush_failure).collect();
+
+        let mut failing_flushes = Vec::new();
+        for tenant in self.core.all_tenants() {
+            if let Some(error) = &tenant.progress().borrow().error {
+                failing_flushes.push((tenant.id.clone(), error.message.clone()));
+            }
+        }
         Status { rejection_reason, failing_flushes }
     }
 
@@ -287,17 +275,53 @@ impl Ingester {
     }
 }
 
+fn spawn_flush_tasks(tasks: &Tasks, core: &Arc<Core>, flush_rx: UnboundedReceiver<Arc<Tenant>>) {
+    let queue = Arc::new(tokio::sync::Mutex::new(flush_rx));
+    for worker in 0..flush::worker_count(&core.config) {
+        let name = format!("ingester-flush-{worker}");
+        tasks.spawn(name, |token| flush::run_worker(core.clone(), queue.clone(), token));
+    }
+
+    tasks.spawn("ingester-write-through", |token| write_through::run_scheduler(core.clone(), token));
+}
+
+/// Spawns the tasks that start after WAL replay.
+fn spawn_maintenance_tasks(tasks: &Tasks, core: &Arc<Core>) {
+    if !core.unusable_tables.unreplayed_tenants().is_empty() {
+        tasks.spawn("ingester-deferred-replay", |token| replay::retry_deferred(core.clone(), token));
+    }
+
+    let housekeeping_core = core.clone();
+    tasks.spawn_every("ingester-housekeeping", housekeeping::period(&core.config), move || {
+        housekeeping::tick(housekeeping_core.clone())
+    });
+
+    let rotation_core = core.clone();
+    tasks.spawn_every("ingester-wal-rotation", core.config.flush_interval, move || {
+        if let Some(wal) = rotation_core.wal.get() {
+            wal.rotate();
+        }
+        std::future::ready(())
+    });
+}
+
+/// The result of [`open_wal`].
+struct OpenedWal {
+    instance: Instance,
+    wal: OptionalWal,
+    /// A reader of the existing records, unless the WAL is disabled.
+    replay: Option<wal::Replay>,
+}
+
 /// Opens the WAL and adds this process start to the lineage, which lets commits tell this WAL from a restored
-/// or cloned copy of it. Also returns a reader of the existing records, unless the WAL is disabled.
-fn open_wal(
-    config: &Config,
-    metrics: &Metrics,
-) -> std::result::Result<(Instance, OptionalWal, Option<wal::Replay>), wal::Error> {
+/// or cloned copy of it.
+fn open_wal(config: &Config, metrics: &Metrics) -> wal::Result<OpenedWal> {
     if !config.wal.enabled {
         tracing::warn!("write-ahead log is disabled, a crash will lose unflushed entries");
         let instance = Instance::without_wal(&config.instance_id);
-        return Ok((instance, OptionalWal::Disabled(AtomicU64::new(1)), None));
+        return Ok(OpenedWal { instance, wal: OptionalWal::Disabled(AtomicU64::new(1)), replay: None });
     }
+
     let mut instance = Instance::open(&config.wal.dir, &config.instance_id)?;
     // Earlier versions saved patterns here. They contain text of lines, which delete requests no longer erase.
     if let Err(error) = std::fs::remove_file(config.wal.dir.join("patterns"))
@@ -305,10 +329,11 @@ fn open_wal(
     {
         tracing::warn!(%error, "failed to remove the obsolete file `patterns` from the WAL directory");
     }
+
     let (wal, replay) = Wal::open(&config.wal, &metrics.wal)?;
     instance.lineage.start_incarnation(replay.oldest_lsn(), wal.first_lsn());
     instance.lineage.write(&config.wal.dir)?;
-    Ok((instance, OptionalWal::Enabled(wal), Some(replay)))
+    Ok(OpenedWal { instance, wal: OptionalWal::Enabled(wal), replay: Some(replay) })
 }
 
 #[async_trait]
@@ -321,6 +346,7 @@ impl skald_rpc::Ingester for Ingester {
             return Err(Error::unavailable("ingester is joining the cluster and does not accept pushes yet"));
         }
         self.core.unusable_tables.check(&push.tenant)?;
+
         let IngesterPush { tenant, stamp, batch, write_through, write_quorum } = push;
         let write_through = write_through || self.is_underreplicated(write_quorum);
         if batch.entries.refs.is_empty() {
@@ -347,9 +373,10 @@ impl skald_rpc::Ingester for Ingester {
             self.core.apply_logged(&tenant_state);
             logged?;
         }
+
         // The distributor requests write-through if too few ingesters are available for a quorum. Such a push
         // is acknowledged only once it is committed to the table.
-        if let Some(lsn) = outcome.lsn.filter(|_| write_through) {
+        if write_through && let Some(lsn) = outcome.lsn {
             write_through::wait_until_flushed(&self.core, &tenant, lsn).await?;
         }
         Ok(outcome.rejections)
@@ -360,34 +387,40 @@ impl skald_rpc::Ingester for Ingester {
         if segments.is_empty() || task.range.is_empty() {
             return Ok(LogResult::default());
         }
+
         let tenant = task.tenant.clone();
         // One reservation covers the scan and its result, and the other the compiled query.
         let mut scan_reservation = self.query_memory.new_tenant_reservation(&tenant);
         let mut query_reservation = self.query_memory.new_tenant_reservation(&tenant);
         scan_reservation.resize(SCAN_HEADROOM_BYTES).await?;
-        let scan = move |cancelled: &Cancellation| {
-            let (query, bytes) = query::parse_log(&task.query, scan_reservation.bounds())?;
-            query_reservation.grow_to(bytes)?;
-            query::query_logs(&segments, &query, &task, &mut scan_reservation, cancelled)
-        };
-        let (mut result, queue_seconds) = self.pool.run_for(&tenant, scan).await?;
+
+        let scan = self.pool.run_for(&tenant, move |cancellation| {
+            let Compiled { query, regex_bytes } = query::parse_log(&task.query, scan_reservation.bounds())?;
+            query_reservation.grow_to(regex_bytes)?;
+            query::query_logs(&segments, &query, &task, &mut scan_reservation, cancellation)
+        });
+
+        let (mut result, queue_seconds) = scan.await?;
         result.stats.queue_seconds += queue_seconds;
         Ok(result)
     }
 
     async fn query_metric(&self, task: MetricTask, source: MemorySource) -> Result<MetricResult> {
         let segments = self.core.visible_at(&task.tenant, source.version).await?;
+
         let tenant = task.tenant.clone();
         let mut scan_reservation = self.query_memory.new_tenant_reservation(&tenant);
         let mut query_reservation = self.query_memory.new_tenant_reservation(&tenant);
         scan_reservation.resize(SCAN_HEADROOM_BYTES).await?;
-        let scan = move |cancelled: &Cancellation| {
-            let (query, bytes) =
+
+        let scan = self.pool.run_for(&tenant, move |cancellation| {
+            let Compiled { query, regex_bytes } =
                 query::parse_metric(&task.query, task.summary.as_ref(), scan_reservation.bounds())?;
-            query_reservation.grow_to(bytes)?;
-            query::query_metric(&segments, &query, &task, &source, &mut scan_reservation, cancelled)
-        };
-        let (mut result, queue_seconds) = self.pool.run_for(&tenant, scan).await?;
+            query_reservation.grow_to(regex_bytes)?;
+            query::query_metric(&segments, &query, &task, &source, &mut scan_reservation, cancellation)
+        });
+
+        let (mut result, queue_seconds) = scan.await?;
         result.stats.queue_seconds += queue_seconds;
         Ok(result)
     }
@@ -397,19 +430,27 @@ impl skald_rpc::Ingester for Ingester {
         if segments.is_empty() || task.range.is_empty() {
             return Ok(IngesterStreams::default());
         }
+
         let tenant = task.tenant.clone();
-        let find = move |cancelled: &Cancellation| query::streams(&segments, &task, cancelled);
-        Ok(self.pool.run_for(&tenant, find).await?.0)
+        Ok(self
+            .pool
+            .run_for(&tenant, move |cancellation| query::streams(&segments, &task, cancellation))
+            .await?
+            .0)
     }
 
     async fn entry_keys(&self, task: EntryKeysTask, version: i64, read_lsn: u64) -> Result<Vec<EntryKey>> {
         let segments = self.core.visible_at(&task.tenant, version).await?;
+
         let tenant = task.tenant.clone();
         let mut reservation = self.query_memory.new_tenant_reservation(&tenant);
-        let find = move |cancelled: &Cancellation| {
-            query::entry_keys(&segments, &task, read_lsn, &mut reservation, cancelled)
-        };
-        Ok(self.pool.run_for(&tenant, find).await?.0)
+        Ok(self
+            .pool
+            .run_for(&tenant, move |cancellation| {
+                query::entry_keys(&segments, &task, read_lsn, &mut reservation, cancellation)
+            })
+            .await?
+            .0)
     }
 
     async fn fence(&self, tenant: TenantId, second: Option<i64>) -> Result<ReceiveTimes> {
@@ -431,19 +472,22 @@ impl skald_rpc::Ingester for Ingester {
         if let Some(rejection) = self.core.rejection() {
             return Err(rejection);
         }
+
         let bounds = self.query_memory.bounds();
         let executor = TailExecutor { pool: self.pool.clone(), tenant: task.tenant.clone(), bounds };
         let query_text = task.query.clone();
-        let parse = move |_: &Cancellation| query::parse_log(&query_text, bounds);
-        let ((query, bytes), _) = self.pool.run_for(&task.tenant, parse).await?;
+        let Compiled { query, regex_bytes } =
+            self.pool.run_for(&task.tenant, move |_| query::parse_log(&query_text, bounds)).await?.0;
         let mut query_reservation = self.query_memory.new_tenant_reservation(&task.tenant);
-        query_reservation.resize(bytes).await?;
+        query_reservation.resize(regex_bytes).await?;
+
         let config = &self.core.config;
         let metrics = &self.core.metrics;
         let max_tails = self.core.limits.for_tenant(&task.tenant).max_concurrent_tail_requests;
         let max_bytes = config.tail_buffer_bytes as usize;
         let (subscription, inbox) = self.core.tails.subscribe(&task.tenant, max_tails, max_bytes, metrics)?;
         let (writer, reader) = buffer(max_bytes);
+
         let metrics = metrics.clone();
         self.tasks.spawn("ingester-tail", move |token| async move {
             tail::run(inbox, query, writer, metrics, executor, token).await;
@@ -462,12 +506,16 @@ impl skald_rpc::Ingester for Ingester {
         if segments.is_empty() || task.streams.range.is_empty() {
             return Ok(Vec::new());
         }
+
         let tenant = task.streams.tenant.clone();
         let collector = self.query_memory.volume_collector(&tenant, task.spec, task.streams.range);
-        let count = move |cancelled: &Cancellation| {
-            query::volumes(&segments, &task.streams, collector, &skip, cancelled)
-        };
-        Ok(self.pool.run_for(&tenant, count).await?.0)
+        Ok(self
+            .pool
+            .run_for(&tenant, move |cancellation| {
+                query::volumes(&segments, &task.streams, collector, &skip, cancellation)
+            })
+            .await?
+            .0)
     }
 
     async fn flush(&self, tenant: Option<TenantId>) -> Result<()> {
@@ -475,11 +523,18 @@ impl skald_rpc::Ingester for Ingester {
             Some(id) => self.core.get_tenant(id).into_iter().collect(),
             None => self.core.all_tenants(),
         };
-        let is_requested = |id: &TenantId| tenant.as_ref().is_none_or(|tenant| tenant == id);
-        let unreplayed = self.core.unusable_tables.unreplayed_tenants().into_iter().find(is_requested);
+        let mut unreplayed = self.core.unusable_tables.unreplayed_tenants();
+        if let Some(requested) = &tenant {
+            unreplayed.retain(|id| id == requested);
+        }
+
         flush::flush_now(&self.core, tenants).await?;
+
         // Records that stayed in the WAL at startup because their table was unreadable are not in memory. The
         // flush above has not written them, so it must not report success.
-        unreplayed.map_or(Ok(()), |tenant| self.core.unusable_tables.check_replayed(&tenant))
+        if let Some(tenant) = unreplayed.first() {
+            self.core.unusable_tables.check_replayed(tenant)?;
+        }
+        Ok(())
     }
 }

@@ -42,6 +42,7 @@ pub(crate) fn record_usage(core: &Core, sealed_bytes: usize) {
     let max_wal_bytes = core.config.wal.size_target_bytes.saturating_add(core.config.memory_budget);
     let is_wal_oversized = core.wal.get().is_some_and(|wal| wal.bytes() > max_wal_bytes);
     core.stalled.is_wal_oversized.store(is_wal_oversized, Ordering::Relaxed);
+
     core.stalled.sealed_bytes.store(sealed_bytes, Ordering::Relaxed);
     if sealed_bytes > 0 {
         // Waiting pushes may have counted on these segments to be flushed.
@@ -57,6 +58,7 @@ pub(crate) async fn admit(core: &Core, id: &TenantId, bytes: usize) -> Result<Du
         if !must_wait_for_backlog(core, id) {
             return Ok(remaining);
         }
+
         if remaining.is_zero() {
             core.metrics.memory_rejections.inc();
             let message = format!(
@@ -65,6 +67,7 @@ pub(crate) async fn admit(core: &Core, id: &TenantId, bytes: usize) -> Result<Du
             );
             return Err(Error::limit(message, core.config.memory_wait.max(Duration::from_secs(1))));
         }
+
         let started = Instant::now();
         tokio::time::sleep(remaining.min(POLL_INTERVAL)).await;
         remaining = remaining.saturating_sub(started.elapsed());
@@ -89,9 +92,12 @@ fn check_push(core: &Core, id: &TenantId, bytes: usize) -> Result<()> {
     } else {
         return Ok(());
     };
-    if !core.get_tenant(id).is_some_and(|tenant| tenant.lock().is_stalled(core.clock.now())) {
+
+    let is_stalled = core.get_tenant(id).is_some_and(|tenant| tenant.lock().is_stalled(core.clock.now()));
+    if !is_stalled {
         return Ok(());
     }
+
     if is_memory_low {
         core.metrics.memory_rejections.inc();
     }

@@ -21,13 +21,13 @@ use parking_lot::{Mutex, RwLock};
 use rustc_hash::FxHashMap;
 use skald_logql::LogQuery;
 use skald_model::{
-    Batch, EntryHash, EntryLabels, Error, LineFilter, LogEntry, QueryBounds, Result, StreamId, TenantId,
-    Timestamp,
+    Batch, BatchStream, EntryHash, EntryLabels, EntryRef, Error, LineFilter, LogEntry, QueryBounds, Result,
+    StreamId, TenantId, Timestamp,
 };
 use skald_rpc::tail::{DroppedEntries, DroppedEntry, TailBatch, TailReader, TailWriter};
 use skald_runtime::CancellationToken;
 use skald_runtime::memory::{MemoryBudget, Reservation};
-use skald_runtime::pool::{Cancellation, WorkPool};
+use skald_runtime::pool::WorkPool;
 use tokio::sync::mpsc;
 
 use crate::metrics::Metrics;
@@ -101,6 +101,7 @@ impl TailRegistry {
         let (sender, receiver) = mpsc::channel(MAX_INBOX_BATCHES);
         let dropped = Arc::<Mutex<DroppedEntries>>::default();
         let id = self.next_id.fetch_add(1, Ordering::Relaxed);
+
         let mut by_tenant = self.by_tenant.write();
         if self.closed.load(Ordering::Relaxed) {
             return Err(Error::unavailable("ingester is shutting down"));
@@ -112,15 +113,16 @@ impl TailRegistry {
                 tail_count + 1
             )));
         }
+
         let inbox = Inbox { id, sender, memory: MemoryBudget::new(max_bytes), dropped: dropped.clone() };
         by_tenant.entry(tenant.clone()).or_default().push(Arc::new(inbox));
         // Increment under the lock, so that the counter is never below the number of tails in the map.
         self.count.fetch_add(1, Ordering::SeqCst);
         metrics.tails.inc();
-        let tails = self.clone();
-        let tenant = tenant.clone();
-        let metrics = metrics.clone();
-        Ok((Subscription { tails, tenant, id, metrics }, InboxReceiver { receiver, dropped }))
+
+        let subscription =
+            Subscription { tails: self.clone(), tenant: tenant.clone(), id, metrics: metrics.clone() };
+        Ok((subscription, InboxReceiver { receiver, dropped }))
     }
 
     /// Returns `true` if the tenant has at least one tail.
@@ -154,11 +156,13 @@ impl Inbox {
     fn send_or_drop(&self, buffered: &Arc<BufferedBatch>) {
         // Cap the reservation, so that an oversized batch still fits into an empty inbox.
         let bytes = buffered.reserved_bytes().min(self.memory.total());
-        let wrap = |_reservation| QueuedBatch { buffered: buffered.clone(), _reservation };
-        let queued = self.memory.try_reserve(bytes).map(wrap);
-        if queued.is_some_and(|queued| self.sender.try_send(queued).is_ok()) {
-            return;
+        if let Some(reservation) = self.memory.try_reserve(bytes) {
+            let queued = QueuedBatch { buffered: buffered.clone(), _reservation: reservation };
+            if self.sender.try_send(queued).is_ok() {
+                return;
+            }
         }
+
         let mut dropped = self.dropped.lock();
         for stream in &buffered.batch.streams {
             let Some(first) = buffered.batch.stream_entries(stream).first() else { continue };
@@ -175,6 +179,7 @@ impl Drop for Subscription {
         let mut by_tenant = self.tails.by_tenant.write();
         let Some(inboxes) = by_tenant.get_mut(&self.tenant) else { return };
         let Some(index) = inboxes.iter().position(|i| i.id == self.id) else { return };
+
         inboxes.swap_remove(index);
         if inboxes.is_empty() {
             by_tenant.remove(&self.tenant);
@@ -204,27 +209,32 @@ pub(crate) struct TailExecutor {
     pub(crate) bounds: QueryBounds,
 }
 
+/// The matches of one chunk, and the state with which the tail continues.
+struct ProcessedChunk {
+    entries: Vec<LogEntry>,
+    evaluator: TailEvaluator,
+    position: BatchPosition,
+}
+
 impl TailExecutor {
-    /// Runs [`TailEvaluator::next_chunk`], and hands back the evaluator and the new position with its result.
-    /// The outer error is a thread pool failure, for example at shutdown.
+    /// Runs [`TailEvaluator::next_chunk`]. Also fails if the thread pool does, for example at shutdown.
     async fn process_chunk(
         &self,
         mut evaluator: TailEvaluator,
         buffered: Arc<BufferedBatch>,
         mut position: BatchPosition,
-    ) -> Result<(TailEvaluator, BatchPosition, Result<Vec<LogEntry>>)> {
+    ) -> Result<ProcessedChunk> {
         let is_cheap = evaluator.is_cheap();
         let bounds = self.bounds;
-        let process = move |cancelled: &Cancellation| {
-            evaluator.stages.set_bounds(bounds, cancelled);
-            let entries = evaluator.next_chunk(&buffered.batch, &mut position);
-            Ok((evaluator, position, entries))
-        };
-        if is_cheap {
-            process(&Cancellation::default())
-        } else {
-            self.pool.run_for(&self.tenant, process).await.map(|(output, _)| output)
-        }
+
+        let process = self.pool.run_inline_if(is_cheap, &self.tenant, move |cancellation| {
+            evaluator.stages.set_bounds(bounds, cancellation);
+            let entries = evaluator.next_chunk(&buffered.batch, &mut position)?;
+            Ok(ProcessedChunk { entries, evaluator, position })
+        });
+
+        let (chunk, _queue_seconds) = process.await?;
+        Ok(chunk)
     }
 }
 
@@ -245,25 +255,29 @@ pub(crate) async fn run(
             () = token.cancelled() => None,
             received = inbox.receiver.recv() => received,
         };
-        let Some(QueuedBatch { buffered, _reservation }) = received else { return };
+        let Some(queued) = received else { return };
+
         let mut position = BatchPosition { stream: 0, entry: 0 };
-        while position.stream < buffered.batch.streams.len() && writer.has_reader() {
+        while position.stream < queued.buffered.batch.streams.len() && writer.has_reader() {
             let result = tokio::select! {
                 biased;
                 () = token.cancelled() => return,
-                result = executor.process_chunk(evaluator, buffered.clone(), position) => result,
+                result = executor.process_chunk(evaluator, queued.buffered.clone(), position) => result,
             };
-            let entries;
-            (evaluator, position, entries) = match result {
-                Ok((evaluator, position, Ok(entries))) => (evaluator, position, entries),
-                Ok((_, _, Err(error))) | Err(error) => return writer.fail(error),
+            let chunk = match result {
+                Ok(chunk) => chunk,
+                Err(error) => return writer.fail(error),
             };
-            if !entries.is_empty() {
-                metrics.tail_dropped_entries.inc_by(writer.write(entries));
+            evaluator = chunk.evaluator;
+            position = chunk.position;
+
+            if !chunk.entries.is_empty() {
+                metrics.tail_dropped_entries.inc_by(writer.write(chunk.entries));
             }
             tokio::task::yield_now().await;
         }
-        drop((buffered, _reservation));
+        drop(queued);
+
         let dropped = std::mem::take(&mut *inbox.dropped.lock());
         let dropped = evaluator.filter_dropped(dropped);
         if !dropped.is_empty() {
@@ -286,13 +300,40 @@ struct TailEvaluator {
     stages: Stages,
 }
 
-/// An entry that matched the query. `line` is a range in the chunk's line buffer.
+/// The matching entries of one chunk.
+#[derive(Default)]
+struct Matches {
+    /// Copies of their lines. Otherwise a single line waiting for a slow client would keep the whole push body
+    /// in memory.
+    lines: Vec<u8>,
+    entries: Vec<MatchedEntry>,
+}
+
+/// An entry that matched the query. `line` is a range in [`Matches::lines`].
 struct MatchedEntry {
     timestamp: Timestamp,
     line: std::ops::Range<usize>,
     labels: Arc<EntryLabels>,
     stream: StreamId,
     identity: EntryHash,
+}
+
+impl Matches {
+    fn into_entries(self) -> Vec<LogEntry> {
+        let lines = Bytes::from(self.lines);
+        self.entries
+            .into_iter()
+            .map(|entry| LogEntry {
+                timestamp: entry.timestamp,
+                line: lines.slice(entry.line),
+                labels: entry.labels,
+                stream: entry.stream,
+                identity: entry.identity,
+                // Marks the entry as unflushed.
+                sequence: u32::MAX,
+            })
+            .collect()
+    }
 }
 
 impl TailEvaluator {
@@ -303,19 +344,16 @@ impl TailEvaluator {
 
     /// Returns `true` if the query has no pipeline and only substring filters.
     fn is_cheap(&self) -> bool {
-        let is_substring_filter =
-            |f: &LineFilter| matches!(f, LineFilter::Contains(_) | LineFilter::NotContains(_));
-        self.query.pipeline.is_none() && self.query.predicate.all.iter().all(is_substring_filter)
+        let mut filters = self.query.predicate.all.iter();
+        self.query.pipeline.is_none()
+            && filters.all(|filter| matches!(filter, LineFilter::Contains(_) | LineFilter::NotContains(_)))
     }
 
     /// Scans the next chunk of `batch` and returns the matching entries.
-    ///
-    /// Matching lines are copied to a new buffer. Otherwise a single line waiting for a slow client would
-    /// keep the whole push body in memory.
     fn next_chunk(&mut self, batch: &Batch, position: &mut BatchPosition) -> Result<Vec<LogEntry>> {
-        let mut lines = Vec::new();
-        let mut matched = Vec::new();
+        let mut matches = Matches::default();
         let mut remaining = MAX_CHUNK_ENTRIES;
+
         while remaining > 0
             && let Some(stream) = batch.streams.get(position.stream)
         {
@@ -329,51 +367,53 @@ impl TailEvaluator {
             if let Some(error) = &self.query.deferred_error {
                 return Err(error.clone().into());
             }
-            let mut scanned = 0;
-            for entry in &entries[..entries.len().min(remaining)] {
-                if lines.len() >= MAX_CHUNK_BYTES {
-                    // End the chunk: this makes `remaining` 0 after the loop.
-                    remaining = scanned;
-                    break;
+
+            for entry in entries {
+                if remaining == 0 || matches.lines.len() >= MAX_CHUNK_BYTES {
+                    return Ok(matches.into_entries());
                 }
-                scanned += 1;
-                let line = batch.entries.line(entry);
-                let metadata = batch.entries.metadata(entry);
-                if !self.query.predicate.matches(line) {
-                    continue;
-                }
-                let start = entry.line_start as usize;
-                let shared = batch.entries.body.slice(start..start + line.len());
-                let processed = self.stages.process(entry.timestamp, &shared, &stream.labels, metadata)?;
-                let Some(processed) = processed else { continue };
-                let line_start = lines.len();
-                lines.extend_from_slice(&processed.line);
-                matched.push(MatchedEntry {
-                    timestamp: entry.timestamp,
-                    line: line_start..lines.len(),
-                    labels: processed.labels,
-                    stream: stream.id,
-                    identity: EntryHash::new(entry.timestamp, line, metadata),
-                });
+                self.evaluate_entry(batch, stream, entry, &mut matches)?;
+                position.entry += 1;
+                remaining -= 1;
             }
-            remaining -= scanned;
-            position.entry += scanned;
-            if scanned == entries.len() {
-                (position.stream, position.entry) = (position.stream + 1, 0);
-                remaining = remaining.saturating_sub(1);
-            }
+
+            position.stream += 1;
+            position.entry = 0;
+            remaining = remaining.saturating_sub(1);
         }
-        let lines = Bytes::from(lines);
-        let entry = |p: MatchedEntry| LogEntry {
-            timestamp: p.timestamp,
-            line: lines.slice(p.line),
-            labels: p.labels,
-            stream: p.stream,
-            identity: p.identity,
-            // Marks the entry as unflushed.
-            sequence: u32::MAX,
-        };
-        Ok(matched.into_iter().map(entry).collect())
+        Ok(matches.into_entries())
+    }
+
+    /// Adds `entry` to `matches` if it passes the line filters and the pipeline.
+    #[inline]
+    fn evaluate_entry(
+        &mut self,
+        batch: &Batch,
+        stream: &BatchStream,
+        entry: &EntryRef,
+        matches: &mut Matches,
+    ) -> Result<()> {
+        let line = batch.entries.line(entry);
+        let metadata = batch.entries.metadata(entry);
+        if !self.query.predicate.matches(line) {
+            return Ok(());
+        }
+
+        let start = entry.line_start as usize;
+        let shared = batch.entries.body.slice(start..start + line.len());
+        let processed = self.stages.process(entry.timestamp, &shared, &stream.labels, metadata)?;
+        let Some(processed) = processed else { return Ok(()) };
+
+        let line_start = matches.lines.len();
+        matches.lines.extend_from_slice(&processed.line);
+        matches.entries.push(MatchedEntry {
+            timestamp: entry.timestamp,
+            line: line_start..matches.lines.len(),
+            labels: processed.labels,
+            stream: stream.id,
+            identity: EntryHash::new(entry.timestamp, line, metadata),
+        });
+        Ok(())
     }
 
     /// Restricts a report of dropped entries to the streams that match the selector.

@@ -44,9 +44,10 @@ impl ReplicaRanker for RingRanker {
             return Box::new(|_| 0);
         }
 
-        let shuffle_shard =
-            view.shuffle_shard(tenant, self.limits.for_tenant(tenant).ingestion_tenant_shard_size);
-        let own_index = view.ingesters().iter().position(|m| m.name == self.name);
+        let shard_size = self.limits.for_tenant(tenant).ingestion_tenant_shard_size;
+        let shuffle_shard = view.shuffle_shard(tenant, shard_size);
+        let own_index = view.ingesters().iter().position(|member| member.name == self.name);
+
         let mut priorities = vec![0; view.ingesters().len()];
         let names = view.ingesters().iter().map(|member| member.name.as_str());
         for (priority, index) in skald_cluster::rendezvous::rank(tenant.as_str(), names).enumerate() {

@@ -17,7 +17,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
-use skald_model::time::SECOND;
+use skald_model::time::TimestampExt;
 use skald_model::{Batch, Error, Result, TenantId, Timestamp};
 use skald_runtime::memory::MemoryBudget;
 use tokio::sync::watch;
@@ -30,13 +30,13 @@ use crate::table::TableWatermark;
 use crate::wal::Lsn;
 use crate::write_through::WriteThroughWaiters;
 use in_flight::InFlightPushes;
-pub(crate) use sealed::{ReleasedSegments, SealReason};
+pub(crate) use sealed::{DuePart, ReleasedSegments, SealReason};
 use sealed::{SealedSegment, SealedSegments};
 use streams::ActiveStreams;
 pub(crate) use streams::{CheckedPush, PushContext};
 
-/// A flush step that runs for this many nanoseconds counts as hanging.
-const STALLED_AFTER: i64 = 10 * SECOND;
+/// A flush step that runs this long counts as hanging.
+const STALLED_AFTER: Duration = Duration::from_secs(10);
 
 /// A tenant's flush progress, published on a watch channel.
 #[derive(Clone, Debug, Default)]
@@ -96,6 +96,14 @@ pub(crate) struct ActiveSegment {
     pub(crate) bytes: usize,
 }
 
+/// What a refresh of the table state starts from.
+pub(crate) struct Refresh {
+    /// The Unix second from which the blocks' push lists (the IDs of the pushes that they contain) are needed.
+    pub(crate) since: i64,
+    /// The lists that were read before.
+    pub(crate) lists: PushListCache,
+}
+
 impl Tenant {
     /// Creates a tenant without entries. Its active streams are charged to `stream_memory`.
     pub(crate) fn new(
@@ -120,6 +128,7 @@ impl Tenant {
             last_used_at: now,
             is_retired: false,
         };
+
         let progress = watch::Sender::new(FlushProgress::default());
         Self {
             id,
@@ -139,16 +148,16 @@ impl Tenant {
     }
 
     pub(crate) fn report_flushed(&self, lsn: Lsn) {
-        self.progress.send_modify(|p| {
-            p.flushed_lsn = p.flushed_lsn.max(lsn);
-            p.error = None;
+        self.progress.send_modify(|progress| {
+            progress.flushed_lsn = progress.flushed_lsn.max(lsn);
+            progress.error = None;
         });
     }
 
     pub(crate) fn report_failure(&self, error: Error) {
-        self.progress.send_modify(|p| {
-            p.failures += 1;
-            p.error = Some(error);
+        self.progress.send_modify(|progress| {
+            progress.failures += 1;
+            progress.error = Some(error);
         });
     }
 }
@@ -230,19 +239,19 @@ impl TenantState {
 
     /// Returns the age and size of the active segment, or `None` if it is empty.
     pub(crate) fn active(&self) -> Option<ActiveSegment> {
-        let (oldest_second, _) = self.active.received_range()?;
+        let oldest_second = self.active.received_range()?.min;
         Some(ActiveSegment { since: self.active_since, oldest_second, bytes: self.active.memory_bytes() })
     }
 
     /// Returns the receive time of the oldest unflushed push, in Unix seconds.
     pub(crate) fn oldest_second(&self) -> Option<i64> {
-        let active = self.active.received_range().map(|(oldest, _)| oldest);
-        self.sealed.oldest_second().into_iter().chain(active).chain(self.in_flight.oldest_second()).min()
+        let active = self.active.received_range().map(|received| received.min);
+        [self.sealed.oldest_second(), active, self.in_flight.oldest_second()].into_iter().flatten().min()
     }
 
     /// Returns the LSN of the oldest record in a segment.
     pub(crate) fn oldest_lsn(&self) -> Option<Lsn> {
-        self.sealed.first_lsn().or(self.active.lsn_range().map(|(first, _)| first))
+        self.sealed.first_lsn().or(self.active.lsn_range().map(|lsns| lsns.min))
     }
 
     /// Seals the active segment. Returns its reserved bytes, or `None` if it is empty.
@@ -258,7 +267,9 @@ impl TenantState {
     pub(crate) fn try_schedule(&mut self, now: Instant) -> bool {
         let is_due =
             !self.is_scheduled && !self.sealed.is_empty() && self.next_flush_at.is_none_or(|at| at <= now);
-        self.is_scheduled |= is_due;
+        if is_due {
+            self.is_scheduled = true;
+        }
         is_due
     }
 
@@ -280,7 +291,7 @@ impl TenantState {
     /// Returns `true` if the last flush step failed or the running one hangs ([`crate::stalled`]).
     pub(crate) fn is_stalled(&self, now: Timestamp) -> bool {
         self.consecutive_failures > 0
-            || self.flush_started_at.is_some_and(|at| now.saturating_sub(at) >= STALLED_AFTER)
+            || self.flush_started_at.is_some_and(|at| now.since(at) >= STALLED_AFTER)
     }
 
     /// Records the start of a flush step.
@@ -293,7 +304,7 @@ impl TenantState {
         self.is_scheduled = false;
         self.flush_started_at = None;
         self.consecutive_failures = 0;
-        self.next_flush_at = next.filter(|_| !self.sealed.is_written_through());
+        self.next_flush_at = if self.sealed.is_written_through() { None } else { next };
     }
 
     /// Records a failed flush attempt and returns the retry delay, which `backoff` computes from the number
@@ -302,32 +313,33 @@ impl TenantState {
         self.is_scheduled = false;
         self.flush_started_at = None;
         self.consecutive_failures = self.consecutive_failures.saturating_add(1);
+
         let delay = backoff(self.consecutive_failures);
         self.next_flush_at = Some(now + delay);
         delay
     }
 
-    /// Starts a refresh of the table state. Returns the Unix second from which the blocks' push lists (the
-    /// IDs of the pushes that they contain) are needed, and the cached lists. Returns `None` if there are no
-    /// sealed segments.
-    pub(crate) fn begin_refresh(&mut self) -> Option<(i64, PushListCache)> {
+    /// Starts a refresh of the table state. Returns `None` if there are no sealed segments.
+    pub(crate) fn begin_refresh(&mut self) -> Option<Refresh> {
         if self.sealed.is_empty() {
             return None;
         }
-        Some((self.oldest_second()?, self.sealed.take_lists()))
+        Some(Refresh { since: self.oldest_second()?, lists: self.sealed.take_lists() })
     }
 
     /// Releases the entries that `table` reports as flushed.
     pub(crate) fn release_flushed(&mut self, table: TableWatermark) -> ReleasedSegments {
         let released = self.sealed.release_flushed(table);
+
         // This process never flushes the active segment. However, a commit that the previous process sent can
         // take effect after this one has replayed the same records from the WAL into that segment.
         if let Some(flushed_lsn) = table.flushed_lsn
-            && self.active.lsn_range().is_some_and(|(first, _)| first <= flushed_lsn)
+            && self.active.lsn_range().is_some_and(|lsns| lsns.min <= flushed_lsn)
         {
             self.active = self.active.after_lsn(flushed_lsn);
             self.sealed.record_release(table.version);
         }
+
         self.sealed.evict_lists(self.oldest_second().unwrap_or(i64::MAX));
         released
     }

@@ -161,7 +161,7 @@ impl Table for TableHandle {
             // Include the writer: the fingerprint derives from LSNs, which are not unique across ingesters.
             let name = format!("{}-{:x}-{}", self.writer, part.fingerprint, part.attempt);
             let block = stored.blocks.entry(name).or_insert_with(|| StoredBlock {
-                max_received: part.segment.received_range().map_or(0, |s| s.1),
+                max_received: part.segment.received_range().map_or(0, |received| received.max),
                 pushes: part.pushes.clone(),
                 version,
             });

@@ -41,9 +41,13 @@ impl UnusableTables {
     /// that replay left in the WAL.
     pub(crate) fn mark_unreplayed(&self, tenant: &TenantId, reason: &Error, second: i64) {
         let mut tables = self.0.write();
-        let new = || UnusableTable { reason: reason.clone(), oldest_unreplayed: None };
-        let oldest = &mut tables.entry(tenant.clone()).or_insert_with(new).oldest_unreplayed;
-        *oldest = Some(oldest.map_or(second, |oldest| oldest.min(second)));
+        let table = tables
+            .entry(tenant.clone())
+            .or_insert_with(|| UnusableTable { reason: reason.clone(), oldest_unreplayed: None });
+
+        if table.oldest_unreplayed.is_none_or(|oldest| second < oldest) {
+            table.oldest_unreplayed = Some(second);
+        }
     }
 
     /// Marks the table as usable again, after all of the tenant's records were replayed.
@@ -54,12 +58,16 @@ impl UnusableTables {
     /// Returns the tenants that have unreplayed WAL records.
     pub(crate) fn unreplayed_tenants(&self) -> Vec<TenantId> {
         let tables = self.0.read();
-        tables.iter().filter(|(_, u)| u.oldest_unreplayed.is_some()).map(|(id, _)| id.clone()).collect()
+        tables
+            .iter()
+            .filter(|(_, table)| table.oldest_unreplayed.is_some())
+            .map(|(id, _)| id.clone())
+            .collect()
     }
 
     /// Returns the earliest receive time of all unreplayed records, in Unix seconds.
     pub(crate) fn oldest_unreplayed_second(&self) -> Option<i64> {
-        self.0.read().values().filter_map(|u| u.oldest_unreplayed).min()
+        self.0.read().values().filter_map(|table| table.oldest_unreplayed).min()
     }
 
     /// Records the outcome of a flush. Only a permanent error (`Kind::Internal`) makes a table unusable; a

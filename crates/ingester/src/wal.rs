@@ -38,11 +38,11 @@ use skald_runtime::memory::{MemoryBudget, Reservation};
 use tokio::sync::oneshot;
 
 use crate::metrics::WalMetrics;
-use files::SegmentFiles;
+use files::{PersistEnd, SegmentFiles};
 use format::FileHeader;
 use writer::{FileFactory, WriteQueue, WriteRequest, Writer};
 
-pub use error::{Error, Result};
+pub use error::{Corruption, Error, Operation, Result};
 pub use replay::{Record, Replay, count_unflushed};
 pub use watermarks::WalWatermark;
 
@@ -51,6 +51,8 @@ pub type Lsn = u64;
 
 /// Large enough that a process never exhausts its term.
 const LSNS_PER_TERM: u64 = 1 << 40;
+/// An upper bound on the number of records in a segment file.
+const MAX_RECORDS_PER_FILE: u64 = 1 << 32;
 
 /// How replay handles corruption other than a torn tail.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -135,6 +137,18 @@ enum WriterMode {
     Closed,
 }
 
+impl WriterMode {
+    fn start(writer: Writer) -> std::io::Result<Self> {
+        if Deterministic::is_enabled() {
+            return Ok(Self::Inline(Box::new(writer)));
+        }
+
+        #[expect(clippy::disallowed_methods, reason = "the WAL owns this thread and joins it on close")]
+        let thread = std::thread::Builder::new().name("skald-wal".into()).spawn(move || writer.run())?;
+        Ok(Self::Thread(thread))
+    }
+}
+
 impl std::fmt::Debug for WriterMode {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(match self {
@@ -180,6 +194,7 @@ impl EncodedRecord {
         if len > format::MAX_PAYLOAD_LEN {
             return Err(Error::TooLarge { len, max: format::MAX_PAYLOAD_LEN });
         }
+
         let mut crc = crc32fast::Hasher::new();
         crc.update(&prefix);
         crc.update(&head);
@@ -239,25 +254,27 @@ impl Wal {
     }
 
     fn open_with(config: &WalConfig, metrics: &WalMetrics, factory: FileFactory) -> Result<(Self, Replay)> {
-        skald_runtime::create_dir_durably(&config.dir).map_err(|e| Error::io("creating", &config.dir, e))?;
+        skald_runtime::create_dir_durably(&config.dir)
+            .map_err(|e| Error::io(Operation::Create, &config.dir, e))?;
         let files = Arc::new(SegmentFiles::new(&config.dir));
         let replay = Replay::new(&files, config.corrupt_action, metrics)?;
         let first_lsn = next_term(replay.headers(), files.max_recovered_lsn());
         let queue = Arc::new(WriteQueue::new(first_lsn));
+
         if files.recovered_last_sequence() > replay.last_sequence() {
             metrics.corruptions.inc();
-            tracing::error!(dir = %config.dir.display(), "newest WAL segment file is missing, its unflushed entries are lost");
+            tracing::error!(
+                dir = %config.dir.display(),
+                "newest WAL segment file is missing, its unflushed entries are lost"
+            );
         }
-        let sequence = replay.last_sequence().max(files.recovered_last_sequence()).map_or(1, |s| s + 1);
+        let last_sequence = replay.last_sequence().max(files.recovered_last_sequence());
+        let sequence = last_sequence.unwrap_or(0) + 1;
+
         let writer = Writer::new(config, sequence, factory, &files, metrics, &queue)?;
-        let writer_mode = if Deterministic::is_enabled() {
-            WriterMode::Inline(Box::new(writer))
-        } else {
-            let thread = std::thread::Builder::new().name("skald-wal".into());
-            #[expect(clippy::disallowed_methods, reason = "the WAL owns this thread and joins it on close")]
-            let thread = thread.spawn(move || writer.run());
-            WriterMode::Thread(thread.map_err(|e| Error::io("spawning the writer for", &config.dir, e))?)
-        };
+        let writer_mode =
+            WriterMode::start(writer).map_err(|e| Error::io(Operation::SpawnWriter, &config.dir, e))?;
+
         let wal = Self {
             queue,
             files,
@@ -317,8 +334,15 @@ impl Wal {
         let (ack, receiver) = oneshot::channel();
         let outcome = WriteOutcome::default();
         let handle = Ack { receiver, outcome: outcome.clone() };
-        let request = |lsn| WriteRequest { lsn, tenant: tenant.clone(), record, ack, outcome, reservation };
-        let lsn = self.queue.push(request)?;
+
+        let lsn = self.queue.push(|lsn| WriteRequest {
+            lsn,
+            tenant: tenant.clone(),
+            record,
+            ack,
+            outcome,
+            reservation,
+        })?;
         self.write_if_inline();
         Ok((lsn, handle))
     }
@@ -341,7 +365,7 @@ impl Wal {
     /// Fails if a file cannot be deleted or the watermarks cannot be written.
     pub fn remove_flushed(&self) -> Result<usize> {
         let removed = self.files.remove_unpinned(&self.metrics)?;
-        self.files.persist_watermarks(false)?;
+        self.files.persist_watermarks(PersistEnd::Periodically)?;
         Ok(removed)
     }
 
@@ -374,7 +398,8 @@ impl Wal {
             WriterMode::Inline(mut writer) => writer.finish(),
             WriterMode::Closed => return,
         }
-        if let Err(error) = self.files.persist_watermarks(true) {
+
+        if let Err(error) = self.files.persist_watermarks(PersistEnd::Now) {
             tracing::warn!(%error, "failed to persist WAL end position");
         }
     }
@@ -404,10 +429,10 @@ pub fn has_files(dir: &std::path::Path) -> Result<bool> {
 /// in case the files were lost. Each file with an unreadable header may have started a term, so one term is
 /// skipped for it.
 fn next_term(headers: &[Option<FileHeader>], flushed_lsn: Lsn) -> Lsn {
-    let unreadable = headers.iter().filter(|h| h.is_none()).count() as u64;
-    // A header holds only the first LSN of its file, and the later records may lie in the next term. A file
-    // has fewer than 2^32 records, so adding 2^32 gives an upper bound on its LSNs.
-    let lsns = headers.iter().flatten().map(|h| h.first_lsn).chain([flushed_lsn]);
-    let highest = lsns.map(|lsn| lsn.saturating_add(1 << 32) / LSNS_PER_TERM).max().unwrap_or(0);
-    (highest + unreadable + 1) * LSNS_PER_TERM
+    let highest_lsn = headers.iter().flatten().map(|header| header.first_lsn).fold(flushed_lsn, Lsn::max);
+    // A header holds only the first LSN of its file, and the later records may lie in the next term.
+    let highest_term = highest_lsn.saturating_add(MAX_RECORDS_PER_FILE) / LSNS_PER_TERM;
+
+    let unreadable = headers.iter().filter(|header| header.is_none()).count() as u64;
+    (highest_term + unreadable + 1) * LSNS_PER_TERM
 }

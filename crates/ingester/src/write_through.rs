@@ -48,7 +48,9 @@ impl WriteThroughWaiters {
     fn register(&mut self, lsn: Lsn) -> bool {
         self.count += 1;
         self.last_lsn = self.last_lsn.max(lsn);
-        !std::mem::replace(&mut self.is_queued, true)
+
+        let was_queued = std::mem::replace(&mut self.is_queued, true);
+        !was_queued
     }
 
     /// Records that a flush ended with the watermark at `flushed_lsn`. Returns `true` if the caller must
@@ -97,14 +99,18 @@ pub(crate) async fn wait_until_flushed(core: &Core, id: &TenantId, lsn: Lsn) -> 
     if should_enqueue {
         core.write_through.push(tenant.clone());
     }
+
     let timeout = core.config.write_through_wait;
     let is_flushed = tokio::time::timeout(timeout, progress.wait_for(|p| p.flushed_lsn >= lsn)).await.is_ok();
     if is_flushed {
         return Ok(());
     }
+
     let failure = tenant.progress().borrow().error.clone();
-    let reason =
-        failure.map_or("too many tenants are queued, or the object store is slow".to_owned(), |e| e.message);
+    let reason = match &failure {
+        Some(error) => &error.message,
+        None => "too many tenants are queued, or the object store is slow",
+    };
     Err(Error::new(
         Kind::Timeout,
         format!(
@@ -118,6 +124,7 @@ pub(crate) async fn wait_until_flushed(core: &Core, id: &TenantId, lsn: Lsn) -> 
 pub(crate) async fn run_scheduler(core: Arc<Core>, token: CancellationToken) {
     let mut in_flight: FuturesUnordered<BoxFuture<'_, Arc<Tenant>>> = FuturesUnordered::new();
     let mut next_flush_at = Instant::now();
+
     loop {
         let next = async {
             tokio::time::sleep_until(next_flush_at).await;

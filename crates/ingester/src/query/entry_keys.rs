@@ -25,11 +25,13 @@ pub(crate) fn entry_keys(
 ) -> Result<Vec<EntryKey>> {
     let stream_ids: HashSet<StreamId> = task.streams.iter().copied().collect();
     let mut delete_filter = removals::delete_filter(task.removals.as_ref(), cancellation)?;
+
     let mut found = Vec::new();
     'scan: for segment in segments {
         let batches = segment.batches();
         for stream in segment.streams().iter().filter(|s| stream_ids.contains(&s.id)) {
             cancellation.check()?;
+
             let rows = removals::retained_rows(&mut delete_filter, segment, stream, &task.range, read_lsn);
             for row in rows.iter().filter(|r| batches.get(r.batch).lsn <= read_lsn) {
                 found.push(EntryKey {
@@ -37,6 +39,7 @@ pub(crate) fn entry_keys(
                     timestamp: row.timestamp,
                     hash: batches.identity(row),
                 });
+
                 // The caller takes a response with fewer than `limit` keys to be complete, so duplicates must
                 // not count toward the limit. Removing them needs a sort, which runs only once twice the
                 // limit has accumulated.
@@ -52,6 +55,7 @@ pub(crate) fn entry_keys(
             reservation.grow_to(size_of_val(&found[..]))?;
         }
     }
+
     found.sort_unstable();
     found.dedup();
     found.truncate(task.limit);

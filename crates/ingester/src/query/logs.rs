@@ -45,45 +45,48 @@ pub(crate) fn query_logs(
     {
         return Err(error.clone().into());
     }
+
     let mut stats = QueryStats { ingesters: 1, streams: sources.stream_count, ..QueryStats::default() };
     let mut prefilter = BodyPrefilter::new(segments, &query.predicate, &sources);
     let mut older_copies = OlderCopies::default();
     let mut stages = Stages::new(query);
     stages.set_bounds(reservation.bounds(), cancellation);
     let budget = ScanBudget { max_bytes: task.max_bytes, cancellation };
+
     let mut entries = Vec::new();
     let mut sizer = EntrySizer::default();
     let mut bytes = 0;
     let mut reserved = 0;
     let cursors = sources.list.iter().map(Source::cursor).collect();
     let mut merge = Merge::new(cursors, task.direction);
+
     while entries.len() < task.limit {
-        let next = merge.next(|i, row| prefilter.may_match(sources.list[i].segment, row));
-        let Some((i, row)) = next else { break };
-        let source = &sources.list[i];
+        let next = merge.next(|index, row| prefilter.may_match(sources.list[index].segment, row));
+        let Some((index, row)) = next else { break };
+        let source = &sources.list[index];
         let segment = &segments[source.segment];
         let batches = segment.batches();
         let line = batches.line(row);
         let metadata = batches.metadata(row);
+
         budget.charge(&mut stats, line, metadata)?;
         if !query.predicate.matches(line) {
             continue;
         }
         let stream = source.stream;
-        // Skip the entries that a delete request or retention removes.
-        if let Some(rules) = &source.rules
-            && !removals::is_retained(&mut delete_filter, rules, segment, stream, row, Lsn::MAX)
-        {
+        if !source.retains(&mut delete_filter, segment, row, Lsn::MAX) {
             continue;
         }
+
         let processed = stages.process(row.timestamp, &batches.line_bytes(row), &stream.labels, metadata)?;
         let Some(processed) = processed else { continue };
         let identity = EntryHash::new(row.timestamp, line, metadata);
-        if older_copies.at(segments, &sources.list, i, row.timestamp, &mut delete_filter).contains(&identity)
-        {
+        let older = older_copies.at(segments, &sources.list, index, row.timestamp, &mut delete_filter);
+        if older.contains(&identity) {
             stats.duplicates += 1;
             continue;
         }
+
         stats.post_filter_lines += 1;
         let entry = LogEntry {
             timestamp: row.timestamp,
@@ -97,11 +100,13 @@ pub(crate) fn query_logs(
         };
         bytes += sizer.add(&entry);
         entries.push(entry);
+
         if bytes - reserved >= RESERVATION_STEP_BYTES {
             reserved = bytes;
             reservation.grow_to(bytes)?;
         }
     }
+
     record_step(&mut stats, started);
     Ok(LogResult { entries, stats })
 }
@@ -127,19 +132,24 @@ impl OlderCopies {
         timestamp: Timestamp,
         delete_filter: &mut DeleteFilter,
     ) -> &FxHashSet<EntryHash> {
-        if self.position != Some((index, timestamp)) {
-            self.position = Some((index, timestamp));
-            self.hashes.clear();
-            let range = TimeRange::inclusive(timestamp, timestamp);
-            // The sources of one stream are adjacent, oldest first, and share an `ordinal`.
-            for older in sources[..index].iter().rev().take_while(|s| s.ordinal == sources[index].ordinal) {
-                let segment = &segments[older.segment];
-                if !older.stream.row_range(&range).is_empty() {
-                    let rows =
-                        removals::retained_rows(delete_filter, segment, older.stream, &range, Lsn::MAX);
-                    self.hashes.extend(rows.iter().map(|row| segment.batches().identity(row)));
-                }
+        if self.position == Some((index, timestamp)) {
+            return &self.hashes;
+        }
+        self.position = Some((index, timestamp));
+        self.hashes.clear();
+
+        // The sources of one stream are adjacent, oldest first, and share an `ordinal`.
+        let ordinal = sources[index].ordinal;
+        let older_sources = sources[..index].iter().rev().take_while(|source| source.ordinal == ordinal);
+
+        let range = TimeRange::inclusive(timestamp, timestamp);
+        for older in older_sources {
+            if older.stream.row_range(&range).is_empty() {
+                continue;
             }
+            let segment = &segments[older.segment];
+            let rows = removals::retained_rows(delete_filter, segment, older.stream, &range, Lsn::MAX);
+            self.hashes.extend(rows.iter().map(|row| segment.batches().identity(row)));
         }
         &self.hashes
     }

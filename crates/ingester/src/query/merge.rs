@@ -22,8 +22,10 @@ impl<'a> Cursor<'a> {
     }
 
     fn peek(&self, direction: Direction) -> Option<&'a Row> {
+        if self.remaining.is_empty() {
+            return None;
+        }
         let index = match direction {
-            _ if self.remaining.is_empty() => return None,
             Direction::Forward => self.remaining.start,
             Direction::Backward => self.remaining.end - 1,
         };
@@ -50,28 +52,37 @@ pub(crate) struct Merge<'a> {
 
 /// A cursor's heap key: next timestamp, then cursor index. The lowest key comes first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct SortKey(i64, usize);
+struct SortKey {
+    timestamp: i64,
+    cursor: usize,
+}
 
 impl SortKey {
     fn new(direction: Direction, row: &Row, cursor: usize) -> Self {
         match direction {
-            Direction::Forward => SortKey(row.timestamp, cursor),
+            Direction::Forward => Self { timestamp: row.timestamp, cursor },
             // Bitwise negation reverses the order.
-            Direction::Backward => SortKey(!row.timestamp, !cursor),
+            Direction::Backward => Self { timestamp: !row.timestamp, cursor: !cursor },
         }
     }
 
     fn cursor(self, direction: Direction) -> usize {
-        if direction == Direction::Backward { !self.1 } else { self.1 }
+        match direction {
+            Direction::Forward => self.cursor,
+            Direction::Backward => !self.cursor,
+        }
     }
 }
 
 impl<'a> Merge<'a> {
     pub(crate) fn new(cursors: Vec<Cursor<'a>>, direction: Direction) -> Self {
-        let heap_entry =
-            |(i, c): (usize, &Cursor<'a>)| Some(Reverse(SortKey::new(direction, c.peek(direction)?, i)));
-        let heap = cursors.iter().enumerate().filter_map(heap_entry).collect();
-        Self { cursors, direction, heap, current: None }
+        let mut keys = Vec::with_capacity(cursors.len());
+        for (index, cursor) in cursors.iter().enumerate() {
+            if let Some(row) = cursor.peek(direction) {
+                keys.push(Reverse(SortKey::new(direction, row, index)));
+            }
+        }
+        Self { cursors, direction, heap: keys.into(), current: None }
     }
 
     /// Returns the next row that passes `accept`, with its cursor index. May call `accept` more than once per
@@ -94,6 +105,7 @@ impl<'a> Merge<'a> {
                     (cursor, self.cursors[cursor].peek(self.direction)?)
                 }
             };
+
             self.cursors[cursor].advance(self.direction);
             self.current = Some(cursor);
             if accept(cursor, row) {

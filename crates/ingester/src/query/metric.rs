@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use skald_logql::metric::{MetricQuery, RangeLeaf, Steps};
-use skald_model::{Direction, EntryHash, QueryBounds, QueryStats, Result};
+use skald_model::{Direction, EntryHash, LabelsRef, QueryBounds, QueryStats, Result, Timestamp};
 use skald_removal::DeleteFilter;
 use skald_rpc::ingester::MemorySource;
 use skald_rpc::memory::QueryReservation;
@@ -47,6 +47,7 @@ pub(crate) fn query_metric(
     let steps = Steps::range(task.start, task.end, task.step);
     let budget = ScanBudget { max_bytes: task.max_bytes, cancellation };
     let scan = MetricScan { segments, steps, memory_source, budget: &budget };
+
     let mut stats = QueryStats { ingesters: 1, ..QueryStats::default() };
     let mut partials: Vec<u8> = Vec::new();
     for leaf in query.leaves() {
@@ -54,10 +55,12 @@ pub(crate) fn query_metric(
         let bounds = reservation.bounds();
         let reserve = &mut |bytes| reservation.grow_to(partials.len() + bytes);
         let partial = aggregate(scan, leaf, bounds, delete_filter, &mut stats, reserve)?;
+
         // Length-prefixed, as `MetricResult::unpack` expects.
         partials.extend_from_slice(&(partial.len() as u32).to_le_bytes());
         partials.extend_from_slice(&partial);
     }
+
     record_step(&mut stats, started);
     Ok(MetricResult { partials: partials.into(), stats })
 }
@@ -77,55 +80,47 @@ fn aggregate(
     if range.is_empty() {
         return Ok(Vec::new());
     }
-    let is_included = |id| !memory_source.skip.contains(&id);
-    let sources = Sources::select(segments, &leaf.selector, range, delete_filter.rules(), is_included);
-    let read_lsn = memory_source.read_lsn.unwrap_or(u64::MAX);
+
+    let sources = Sources::select(segments, &leaf.selector, range, delete_filter.rules(), |id| {
+        !memory_source.skip.contains(&id)
+    });
     if sources.list.is_empty() {
         return Ok(Vec::new());
     }
     stats.streams += sources.stream_count;
+
     let mut observer = leaf.observer(steps)?;
     observer.set_bounds(bounds, budget.cancellation);
     let mut reserved = 0;
     let mut prefilter = BodyPrefilter::new(segments, &leaf.predicate, &sources);
+
+    let read_lsn = memory_source.read_lsn.unwrap_or(u64::MAX);
     // Merge one stream at a time. Only deduplication needs ordering, and duplicates share a stream.
     for stream_sources in sources.list.chunk_by(|a, b| a.ordinal == b.ordinal) {
         let mut dedup = Deduplicator::default();
         let cursors = stream_sources.iter().map(Source::cursor).collect();
         let mut merge = Merge::new(cursors, Direction::Forward);
-        let mut accept = |i: usize, row: &Row| {
-            let segment = stream_sources[i].segment;
+        let mut accept = |index: usize, row: &Row| {
+            let segment = stream_sources[index].segment;
             segments[segment].batches().get(row.batch).lsn <= read_lsn && prefilter.may_match(segment, row)
         };
-        while let Some((i, row)) = merge.next(&mut accept) {
-            let source = &stream_sources[i];
+
+        while let Some((index, row)) = merge.next(&mut accept) {
+            let source = &stream_sources[index];
             let segment = &segments[source.segment];
             let batches = segment.batches();
             let line = batches.line(row);
             let metadata = batches.metadata(row);
+
             budget.charge(stats, line, metadata)?;
-            if !leaf.predicate.matches(line) {
+            if !leaf.predicate.matches(line) || !source.retains(&mut delete_filter, segment, row, read_lsn) {
                 continue;
             }
-            if let Some(rules) = &source.rules
-                && !removals::is_retained(&mut delete_filter, rules, segment, source.stream, row, read_lsn)
-            {
+            if is_counted_elsewhere(source, memory_source, &mut dedup, row.timestamp, line, metadata) {
+                stats.duplicates += 1;
                 continue;
             }
-            if source.spans_segments || !memory_source.exclude.is_empty() {
-                let identity = EntryHash::new(row.timestamp, line, metadata);
-                let is_new = !source.spans_segments || dedup.insert(row.timestamp, identity);
-                if !is_new
-                    || memory_source.exclude.contains(&EntryKey {
-                        stream: source.stream.id,
-                        timestamp: row.timestamp,
-                        hash: identity,
-                    })
-                {
-                    stats.duplicates += 1;
-                    continue;
-                }
-            }
+
             stats.post_filter_lines += 1;
             observer.observe(row.timestamp, line, &source.stream.labels, metadata)?;
             if observer.memory_bytes() > reserved {
@@ -134,7 +129,30 @@ fn aggregate(
             }
         }
     }
+
     // The partial aggregate and its encoding are in memory at the same time.
     reserve(2 * observer.memory_bytes())?;
     Ok(observer.finish().encode())
+}
+
+/// Returns `true` if an older segment has the same entry, or if the query frontend excluded it.
+#[inline]
+fn is_counted_elsewhere(
+    source: &Source<'_>,
+    memory_source: &MemorySource,
+    dedup: &mut Deduplicator,
+    timestamp: Timestamp,
+    line: &[u8],
+    metadata: LabelsRef<'_>,
+) -> bool {
+    // Avoid hashing the entry if neither can be the case.
+    if !source.spans_segments && memory_source.exclude.is_empty() {
+        return false;
+    }
+
+    let hash = EntryHash::new(timestamp, line, metadata);
+    if source.spans_segments && !dedup.insert(timestamp, hash) {
+        return true;
+    }
+    memory_source.exclude.contains(&EntryKey { stream: source.stream.id, timestamp, hash })
 }

@@ -158,7 +158,7 @@ proptest! {
         };
         // The metric query counts the same entries. It reads at table version -1, which means that nothing
         // has been flushed yet.
-        let (query, _) = parse_metric(logql, None, QueryBounds::default()).unwrap();
+        let query = parse_metric(logql, None, QueryBounds::default()).unwrap().query;
         let result = query_metric(&segments, &query, &task, &MemorySource::at_version(-1), &mut reservation, &cancellation).unwrap();
         let partials = MetricResult::unpack(&result.partials).unwrap();
         let partials: Vec<_> = query.leaves().iter().zip(partials).map(|(leaf, partial)| match partial {

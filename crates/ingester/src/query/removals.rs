@@ -18,8 +18,11 @@ pub(crate) fn delete_filter(
     spec: Option<&Arc<RemovalSpec>>,
     cancellation: &Cancellation,
 ) -> Result<DeleteFilter> {
-    let rules = spec.map_or_else(|| Ok(RemovalRules::default()), |spec| RemovalRules::compile(spec));
-    Ok(DeleteFilter::new(rules?).with_cancellation(cancellation))
+    let rules = match spec {
+        Some(spec) => RemovalRules::compile(spec)?,
+        None => RemovalRules::default(),
+    };
+    Ok(DeleteFilter::new(rules).with_cancellation(cancellation))
 }
 
 /// Decides whether a stream of a segment is retained, dropped, or must be checked row by row.
@@ -28,10 +31,11 @@ pub(crate) fn stream_verdict(
     segment: &Segment,
     stream: &StreamRows,
 ) -> Verdict<RowRules> {
-    let Some((min, max)) = stream.time_bounds() else { return Verdict::Keep };
-    let Some((min_received, max_received)) = segment.received_range() else { return Verdict::Keep };
-    let source = EntrySource::Memory { min_received, max_received };
-    rules.stream_verdict(&source, stream.labels.as_ref(), min, max)
+    let Some(times) = stream.time_bounds() else { return Verdict::Keep };
+    let Some(received) = segment.received_range() else { return Verdict::Keep };
+
+    let source = EntrySource::Memory { min_received: received.min, max_received: received.max };
+    rules.stream_verdict(&source, stream.labels.as_ref(), times.min, times.max)
 }
 
 /// Returns `true` if `row` survives `rules`, which come from [`stream_verdict`].
@@ -70,10 +74,13 @@ pub(crate) fn retained_rows<'a>(
         Verdict::Drop => return Cow::Borrowed(&[]),
         Verdict::Check(rules) => rules,
     };
+
     // If the rules amount to keeping a single time range, no row needs to be checked individually.
     if let Some(retained_range) = rules.range() {
         return Cow::Borrowed(&stream.rows[stream.row_range(&range.intersect(&retained_range))]);
     }
+
     let rows = stream.rows[stream.row_range(range)].iter();
-    Cow::Owned(rows.filter(|r| is_retained(filter, &rules, segment, stream, r, read_lsn)).copied().collect())
+    let retained = rows.filter(|row| is_retained(filter, &rules, segment, stream, row, read_lsn));
+    Cow::Owned(retained.copied().collect())
 }

@@ -8,11 +8,12 @@ use std::sync::Arc;
 use rustc_hash::FxHashSet;
 use skald_model::line_filter::Needle;
 use skald_model::{EntryHash, LinePredicate, Selector, StreamId, TimeRange, Timestamp, Verdict};
-use skald_removal::{RemovalRules, RowRules};
+use skald_removal::{DeleteFilter, RemovalRules, RowRules};
 
 use super::merge::Cursor;
-use super::removals::stream_verdict;
+use super::removals::{is_retained, stream_verdict};
 use crate::segment::{Row, Segment, StreamRows};
+use crate::wal::Lsn;
 
 /// [`BodyPrefilter`] searches entire push bodies, so it runs only if the query selects at least one in this
 /// many rows.
@@ -35,12 +36,27 @@ pub(super) struct Source<'a> {
     /// Whether the stream also occurs in another segment, so that its entries need deduplication.
     pub(super) spans_segments: bool,
     /// Delete and retention rules to check per row, or `None` if all selected rows are retained.
-    pub(super) rules: Option<RowRules>,
+    rules: Option<RowRules>,
 }
 
 impl<'a> Source<'a> {
     pub(super) fn cursor(&self) -> Cursor<'a> {
         Cursor::new(&self.stream.rows, self.rows.clone())
+    }
+
+    /// Returns `true` unless a delete request or retention removes `row`; see [`is_retained`].
+    #[inline]
+    pub(super) fn retains(
+        &self,
+        filter: &mut DeleteFilter,
+        segment: &Segment,
+        row: &Row,
+        read_lsn: Lsn,
+    ) -> bool {
+        match &self.rules {
+            Some(rules) => is_retained(filter, rules, segment, self.stream, row, read_lsn),
+            None => true,
+        }
     }
 }
 
@@ -60,6 +76,7 @@ impl<'a> Sources<'a> {
                 if rows.is_empty() || !include(stream.id) || !selector.matches(stream.labels.as_ref()) {
                     continue;
                 }
+
                 let mut rules = match stream_verdict(removals, data, stream) {
                     Verdict::Keep => None,
                     Verdict::Drop => continue,
@@ -68,23 +85,31 @@ impl<'a> Sources<'a> {
                 // If the rules amount to keeping a single time range, narrowing the rows replaces the per-row
                 // checks.
                 if let Some(retained_range) = rules.as_ref().and_then(RowRules::range) {
-                    (rows, rules) = (stream.row_range(&range.intersect(&retained_range)), None);
+                    rows = stream.row_range(&range.intersect(&retained_range));
+                    rules = None;
                 }
+
                 if !rows.is_empty() {
                     list.push(Source { segment, stream, rows, ordinal: 0, spans_segments: false, rules });
                 }
             }
         }
+        Self::group_by_stream(list)
+    }
+
+    fn group_by_stream(mut list: Vec<Source<'a>>) -> Self {
         // Use the same stream order as blocks. The sources of one stream are adjacent, oldest segment first.
         list.sort_by(|a, b| {
             let labels = a.stream.labels.cmp(&b.stream.labels);
             labels.then(a.stream.id.cmp(&b.stream.id)).then(a.segment.cmp(&b.segment))
         });
+
         let mut stream_count = 0;
-        for stream_sources in list.chunk_by_mut(|a, b| stream_key(a) == stream_key(b)) {
+        for stream_sources in list.chunk_by_mut(is_same_stream) {
             let spans_segments = stream_sources.len() > 1;
             for source in stream_sources {
-                (source.ordinal, source.spans_segments) = (stream_count, spans_segments);
+                source.ordinal = stream_count;
+                source.spans_segments = spans_segments;
             }
             stream_count += 1;
         }
@@ -92,8 +117,8 @@ impl<'a> Sources<'a> {
     }
 }
 
-fn stream_key<'a>(source: &Source<'a>) -> (StreamId, &'a [u8]) {
-    (source.stream.id, source.stream.labels.packed())
+fn is_same_stream(a: &Source<'_>, b: &Source<'_>) -> bool {
+    a.stream.id == b.stream.id && a.stream.labels.packed() == b.stream.labels.packed()
 }
 
 /// Deduplicates the entries of one stream across segments. Input is sorted, so it tracks only the current timestamp.
@@ -133,6 +158,7 @@ impl<'a> BodyPrefilter<'a> {
         let selected_rows: u64 = sources.list.iter().map(|s| s.rows.len() as u64).sum();
         let total_rows: u64 = segments.iter().map(|s| s.entries()).sum();
         let is_worthwhile = selected_rows * PREFILTER_RATIO >= total_rows;
+
         let clauses = if is_worthwhile { predicate.required_needles() } else { Vec::new() };
         let cache = if clauses.is_empty() {
             Vec::new()
@@ -146,6 +172,7 @@ impl<'a> BodyPrefilter<'a> {
         if self.clauses.is_empty() {
             return true;
         }
+
         let Self { segments, clauses, cache } = self;
         *cache[segment][row.batch as usize].get_or_insert_with(|| {
             let body = &segments[segment].batches().get(row.batch).batch.entries.body;

@@ -5,7 +5,7 @@ use std::borrow::Cow;
 use bytes::Bytes;
 use skald_storage::block::{self, BlockMeta, BlockOptions, BlockWriter, FetchedBytes, StreamSizes};
 
-use crate::segment::{Row, Segment, StreamRows};
+use crate::segment::{Batches, Row, Segment, StreamRows};
 
 /// The sample consists of runs of consecutive rows, because neighbors compress better than distant rows.
 const RUN_BYTES: u64 = 8 << 10;
@@ -18,17 +18,46 @@ pub(super) fn compression_ratios(
     streams: &[(&StreamRows, Cow<'_, [Row]>)],
     budget: u64,
 ) -> block::Result<Vec<f64>> {
-    let batches = segment.batches();
-    let row_weight = |row: &Row| weight(1, batches.line_len(row) + batches.metadata_text_len(row));
-    let total: u64 = streams.iter().flat_map(|(_, rows)| rows.iter()).map(row_weight).sum();
+    let Sample { file, weights } = write_sample(segment.batches(), streams, budget)?;
+    let meta = BlockMeta::parse(&file, file.len() as u64)?;
+    let sizes = StreamSizes::plan(&meta)?.compute(&meta, &FetchedBytes::from_file(file), meta.file_size())?;
+
+    let mut sizes = sizes.into_iter();
+    let mut ratios = Vec::with_capacity(weights.len());
+    let mut ratio = 0.0;
+    for weight in weights {
+        // The block omits the streams without sampled rows.
+        if weight > 0 {
+            ratio = sizes.next().unwrap_or(0) as f64 / weight as f64;
+        }
+        ratios.push(ratio);
+    }
+    Ok(ratios)
+}
+
+/// A block with some of the rows of a segment.
+struct Sample {
+    file: Bytes,
+    /// The [`weight`] of the sampled rows of each stream.
+    weights: Vec<u64>,
+}
+
+fn write_sample(
+    batches: &Batches,
+    streams: &[(&StreamRows, Cow<'_, [Row]>)],
+    budget: u64,
+) -> block::Result<Sample> {
+    let all_rows = streams.iter().flat_map(|(_, rows)| rows.iter());
+    let total: u64 = all_rows.map(|row| row_weight(batches, row)).sum();
     let stride = total.div_ceil(budget.max(RUN_BYTES)).max(1);
+
     let mut writer = BlockWriter::new(&BlockOptions::default())?;
     let mut position = 0;
-    let mut sampled = vec![0; streams.len()];
-    for ((stream, rows), sampled) in streams.iter().zip(&mut sampled) {
+    let mut weights = vec![0; streams.len()];
+    for ((stream, rows), sampled) in streams.iter().zip(&mut weights) {
         writer.begin_stream(&stream.labels, stream.id)?;
         for row in rows.iter() {
-            let weight = row_weight(row);
+            let weight = row_weight(batches, row);
             if (position / RUN_BYTES).is_multiple_of(stride) {
                 writer.add_row(row.timestamp, batches.line(row), batches.metadata(row))?;
                 *sampled += weight;
@@ -36,19 +65,13 @@ pub(super) fn compression_ratios(
             position += weight;
         }
     }
-    let file = Bytes::from(writer.finish()?.output);
-    let meta = BlockMeta::parse(&file, file.len() as u64)?;
-    let sizes = StreamSizes::plan(&meta)?.compute(&meta, &FetchedBytes::from_file(file), meta.file_size())?;
-    // The block omits the streams without sampled rows.
-    let mut sizes = sizes.into_iter();
-    let mut ratio = 0.0;
-    let next_ratio = |sampled: u64| {
-        if sampled > 0 {
-            ratio = sizes.next().unwrap_or(0) as f64 / sampled as f64;
-        }
-        ratio
-    };
-    Ok(sampled.into_iter().map(next_ratio).collect())
+
+    Ok(Sample { file: writer.finish()?.output.into(), weights })
+}
+
+#[inline]
+fn row_weight(batches: &Batches, row: &Row) -> u64 {
+    weight(1, batches.line_len(row) + batches.metadata_text_len(row))
 }
 
 /// Returns the uncompressed size of entries with their timestamps. It is positive even for empty lines.

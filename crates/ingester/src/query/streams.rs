@@ -24,13 +24,19 @@ pub(crate) fn streams(
     cancellation: &Cancellation,
 ) -> Result<IngesterStreams> {
     let mut delete_filter = removals::delete_filter(task.removals.as_ref(), cancellation)?;
+
     let mut found = Vec::new();
     for segment in segments {
         cancellation.check()?;
-        let streams = segment.streams().iter().filter(|s| task.matches(s.labels.as_ref()));
-        found.extend(streams.filter_map(|s| stream_stats(segment, s, task.range, &mut delete_filter)));
+        for stream in segment.streams() {
+            if task.matches(stream.labels.as_ref()) {
+                found.extend(stream_stats(segment, stream, task.range, &mut delete_filter));
+            }
+        }
     }
-    let read_lsn = segments.iter().filter_map(|s| s.lsn_range()).map(|(_, last)| last).max().unwrap_or(0);
+
+    let lsn_ranges = segments.iter().filter_map(|segment| segment.lsn_range());
+    let read_lsn = lsn_ranges.map(|lsns| lsns.max).max().unwrap_or(0);
     Ok(IngesterStreams { read_lsn, streams: StreamStats::merge_all(found) })
 }
 
@@ -43,6 +49,7 @@ fn stream_stats(
     let rows = removals::retained_rows(delete_filter, segment, stream, &range, Lsn::MAX);
     let first = rows.first()?;
     let last = rows.last()?;
+
     let bytes = if rows.len() == stream.rows.len() {
         stream.bytes
     } else {
@@ -71,6 +78,7 @@ fn retained_digest(segment: &Segment, stream: &StreamRows, all: &[Row], retained
     if all.len() == retained.len() || digest == Digest::default() {
         return digest;
     }
+
     let mut retained = retained.iter().peekable();
     let mut removed = Digest::default();
     for row in all {
@@ -78,6 +86,7 @@ fn retained_digest(segment: &Segment, stream: &StreamRows, all: &[Row], retained
             removed.add(segment.batches().identity(row));
         }
     }
+
     digest.subtract(&removed);
     digest
 }

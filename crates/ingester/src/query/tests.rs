@@ -45,7 +45,7 @@ fn streams_task(selectors: &[&str], range: TimeRange) -> StreamsTask {
 }
 
 pub(super) fn log_query(logql: &str) -> Result<LogQuery> {
-    parse_log(logql, QueryBounds::default()).map(|(query, _)| query)
+    parse_log(logql, QueryBounds::default()).map(|compiled| compiled.query)
 }
 
 fn run(segments: &[Arc<Segment>], task: &LogTask) -> Result<LogResult> {
@@ -238,7 +238,7 @@ fn range_aggregations_deduplicate_entries() {
         segment(2, &[("a", &[(2 * S, "y", ""), (3 * S, "x", "")])]),
     ];
     let logql = r#"sum(count_over_time({app=~"a|b"} |= "x" [10s])) + sum(count_over_time({app="a"}[10s]))"#;
-    let (query, _) = parse_metric(logql, None, QueryBounds::default()).unwrap();
+    let query = parse_metric(logql, None, QueryBounds::default()).unwrap().query;
     // Runs the query without the streams in `skip` and the entries in `exclude`. The query frontend uses
     // these to omit what it counts from a block or another ingester.
     let run = |skip: &[StreamId], exclude: &[EntryKey]| {
@@ -295,7 +295,7 @@ fn counts_only_distinct_keys_toward_limit() {
 fn reads_only_range_of_memory_source() {
     let segments = [segment(1, &[("a", &[(1, "x", ""), (2, "x", ""), (3, "x", ""), (4, "x", "")])])];
     let logql = r#"count_over_time({app="a"}[1s])"#;
-    let (query, _) = parse_metric(logql, None, QueryBounds::default()).unwrap();
+    let query = parse_metric(logql, None, QueryBounds::default()).unwrap().query;
     let task = skald_rpc::tasks::MetricTask {
         summary: None,
         tenant: tenant("t"),

@@ -23,20 +23,27 @@ pub(crate) fn volumes(
     cancellation: &Cancellation,
 ) -> Result<Vec<GroupVolume>> {
     let mut delete_filter = removals::delete_filter(task.removals.as_ref(), cancellation)?;
-    let is_selected = |s: &StreamRows| !skip.contains(&s.id) && task.matches(s.labels.as_ref());
+
     for segment in segments {
         let mut streams = Vec::new();
-        for stream in segment.streams().iter().filter(|s| is_selected(s)) {
+        for stream in segment.streams() {
+            if skip.contains(&stream.id) || !task.matches(stream.labels.as_ref()) {
+                continue;
+            }
             cancellation.check()?;
             let rows = removals::retained_rows(&mut delete_filter, segment, stream, &task.range, Lsn::MAX);
-            streams.extend((!rows.is_empty()).then_some((stream, rows)));
+            if !rows.is_empty() {
+                streams.push((stream, rows));
+            }
         }
+
         let mut ratios = Vec::new();
         if collector.spec().stored && !streams.is_empty() {
             streams.sort_unstable_by_key(|&(stream, _)| (&stream.labels, stream.id));
             ratios = stored::compression_ratios(segment, &streams, SAMPLE_BYTES / segments.len() as u64)
                 .map_err(|e| Error::internal(format!("failed to estimate stored bytes: {e}")))?;
         }
+
         for (index, (stream, rows)) in streams.iter().enumerate() {
             cancellation.check()?;
             let mut steps = step_volumes(segment, stream, rows, collector.spec());
@@ -62,7 +69,9 @@ fn step_volumes(
     while let Some(first) = rows.first() {
         let step = spec.step_index(first.timestamp);
         let end = spec.step_end(step);
-        let (step_rows, rest) = rows.split_at(rows.partition_point(|r| r.timestamp < end).max(1));
+        let count = rows.partition_point(|row| row.timestamp < end).max(1);
+        let (step_rows, rest) = rows.split_at(count);
+
         let bytes = if has_all_rows && rest.is_empty() && steps.is_empty() {
             // Fast path: the entire stream falls into one step.
             stream.bytes + stream.metadata_bytes
@@ -70,6 +79,7 @@ fn step_volumes(
             let batches = segment.batches();
             step_rows.iter().map(|r| batches.line_len(r) + batches.metadata_text_len(r)).sum()
         };
+
         steps.push(StepVolume {
             step,
             chunks: 1,

@@ -46,14 +46,15 @@ pub(super) struct InsertedRows {
 pub(super) fn insert(
     rows: &mut Vec<Row>,
     newest_hashes: &mut NewestHashes,
-    mut new_rows: impl ExactSizeIterator<Item = Row>,
+    new_rows: impl ExactSizeIterator<Item = Row>,
     batches: &Batches,
     has_digests: bool,
 ) -> InsertedRows {
     let mut added = InsertedRows { digest: has_digests.then(Digest::default), ..InsertedRows::default() };
     let mut late = Vec::new();
-    rows.reserve_exact_amortized(new_rows.len());
-    for row in new_rows.by_ref() {
+    reserve_sparingly(rows, new_rows.len());
+
+    for row in new_rows {
         let existing = match rows.last() {
             Some(last) if row.timestamp < last.timestamp => {
                 late.push(row);
@@ -72,6 +73,7 @@ pub(super) fn insert(
             }
         }
     }
+
     if !late.is_empty() {
         merge_late(rows, late, batches, &mut added);
     }
@@ -79,15 +81,10 @@ pub(super) fn insert(
 }
 
 /// Grows a vector by 25% instead of doubling it, because rows are long-lived and many streams have few.
-trait ReserveExactAmortized {
-    fn reserve_exact_amortized(&mut self, additional: usize);
-}
-
-impl ReserveExactAmortized for Vec<Row> {
-    fn reserve_exact_amortized(&mut self, additional: usize) {
-        if self.capacity() - self.len() < additional {
-            self.reserve_exact(additional.max(self.len() / 4));
-        }
+#[inline]
+fn reserve_sparingly(rows: &mut Vec<Row>, additional: usize) {
+    if rows.capacity() - rows.len() < additional {
+        rows.reserve_exact(additional.max(rows.len() / 4));
     }
 }
 
@@ -103,7 +100,9 @@ impl InsertedRows {
 
     /// Records that `row` is a duplicate of `existing`.
     fn record_duplicate(&mut self, existing: &Row, row: &Row, batches: &Batches) {
-        self.refreshed += u64::from(batches.record_duplicate(existing, row.batch));
+        if batches.record_duplicate(existing, row.batch) {
+            self.refreshed += 1;
+        }
     }
 }
 
@@ -114,17 +113,19 @@ impl NewestHashes {
         if self.timestamp != row.timestamp {
             *self = Self { timestamp: row.timestamp, hashes: None };
         }
+
         let hashes = match &mut self.hashes {
             Some(hashes) => hashes,
             None => {
-                let same_timestamp = || rows.iter().rev().take_while(|r| r.timestamp == row.timestamp);
-                if same_timestamp().take(MAX_LINEAR_SCAN + 1).count() <= MAX_LINEAR_SCAN {
-                    return same_timestamp().find(|r| batches.is_same_entry(r, row)).copied();
+                let mut ties = rows.iter().rev().take_while(|other| other.timestamp == row.timestamp);
+                if ties.clone().take(MAX_LINEAR_SCAN + 1).count() <= MAX_LINEAR_SCAN {
+                    return ties.find(|other| batches.is_same_entry(other, row)).copied();
                 }
-                let by_hash = same_timestamp().map(|r| (hash(r, batches), *r)).collect();
+                let by_hash = ties.map(|other| (hash(other, batches), *other)).collect();
                 self.hashes.insert(Box::new(by_hash))
             }
         };
+
         match hashes.entry(hash(row, batches)) {
             Entry::Occupied(existing) => Some(*existing.get()),
             Entry::Vacant(vacant) => {
@@ -146,6 +147,7 @@ fn merge_late(rows: &mut Vec<Row>, mut late: Vec<Row>, batches: &Batches, added:
     for row in &late {
         added.add_row(row, batches);
     }
+
     // Merge back to front, so that each row moves at most once.
     let mut old_len = rows.len();
     let mut late_len = late.len();
@@ -170,6 +172,7 @@ fn deduplicate(rows: &[Row], late: &[Row], batches: &Batches, added: &mut Insert
         let start = rows.partition_point(|r| r.timestamp < timestamp);
         let len = rows[start..].partition_point(|r| r.timestamp == timestamp);
         let stored = &rows[start..start + len];
+
         if stored.len() + group.len() <= 2 * MAX_LINEAR_SCAN {
             let first = unique.len();
             for row in group {

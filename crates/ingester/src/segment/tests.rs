@@ -72,7 +72,10 @@ fn drops_duplicate_batch_but_advances_lsn() {
     push(&mut s, 1, &[("a", &[(5, "x", "")])]);
     let memory = s.memory_bytes();
     push(&mut s, 9, &[("a", &[(5, "x", "")])]);
-    assert_eq!((s.batches().len(), s.memory_bytes(), s.lsn_range()), (1, memory, Some((1, 9))));
+    assert_eq!(
+        (s.batches().len(), s.memory_bytes(), s.lsn_range()),
+        (1, memory, Some(Bounds { min: 1, max: 9 }))
+    );
 }
 
 /// A delete request accepted between two copies of an entry must apply only to the first.
@@ -142,7 +145,7 @@ fn row_range_is_half_open() {
     assert_eq!(stream.row_range(&TimeRange::new(2, 3)), 1..2);
     assert_eq!(stream.row_range(&TimeRange::ALL), 0..3);
     assert_eq!(stream.row_range(&TimeRange::new(3, 2)).len(), 0);
-    assert_eq!(stream.time_bounds(), Some((1, 3)));
+    assert_eq!(stream.time_bounds(), Some(Bounds { min: 1, max: 3 }));
 }
 
 #[test]
@@ -154,7 +157,10 @@ fn after_lsn_drops_flushed_entries() {
     // `2y` and `3z` remain. The second `1x` arrived in the same second as the first, so the entry still
     // belongs to LSN 1.
     let rest = s.after_lsn(1);
-    assert_eq!((rest.entries(), rest.lsn_range(), rest.streams().len()), (2, Some((2, 3)), 2));
+    assert_eq!(
+        (rest.entries(), rest.lsn_range(), rest.streams().len()),
+        (2, Some(Bounds { min: 2, max: 3 }), 2)
+    );
     assert_eq!(lines(&rest), ["2y"]);
     assert!(s.after_lsn(3).is_empty());
 }

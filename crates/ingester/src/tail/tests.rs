@@ -80,7 +80,8 @@ async fn reports_dropped_entries_to_slow_client() {
 #[test]
 fn dropped_entries_of_hidden_streams_are_not_counted() {
     let text = "@policy t\t{app=\"a\"}\n\n{app=~\".+\"}";
-    let evaluator = super::TailEvaluator::new(crate::query::parse_log(text, Default::default()).unwrap().0);
+    let evaluator =
+        super::TailEvaluator::new(crate::query::parse_log(text, Default::default()).unwrap().query);
     let mut dropped = skald_rpc::tail::DroppedEntries::default();
     for app in ["b", "a", "b"] {
         dropped.add(START, &skald_model::Labels::from_pairs([("app", app)]));

@@ -12,7 +12,7 @@ use rustc_hash::FxHashMap;
 use skald_model::{PushId, StreamId};
 use skald_storage::block::PushList;
 
-use crate::segment::{Segment, StreamSelection};
+use crate::segment::{Segment, StreamRows, StreamSelection};
 use crate::wal::Lsn;
 
 /// The pushes of a segment that are not confirmed as flushed, per stream.
@@ -44,25 +44,8 @@ struct PushIndex {
 impl PendingPushes {
     /// Starts with all pushes of `segment` pending.
     pub(crate) fn new(segment: &Segment) -> Self {
-        let streams: Vec<PendingStream> = segment
-            .streams()
-            .iter()
-            .map(|stream| {
-                let mut batches: Vec<u32> = Vec::new();
-                for row in stream.rows.iter() {
-                    // An entry that was pushed several times counts as flushed only once its latest push is.
-                    // A delete request accepted between the pushes removes the earlier copies, but not the
-                    // latest.
-                    let batch = segment.batches().latest_batch(row, Lsn::MAX);
-                    if batches.last() != Some(&batch) {
-                        batches.push(batch);
-                    }
-                }
-                batches.sort_unstable();
-                batches.dedup();
-                PendingStream { batches, is_complete: true }
-            })
-            .collect();
+        let streams: Vec<_> =
+            segment.streams().iter().map(|stream| PendingStream::new(segment, stream)).collect();
         let pending_count = streams.iter().filter(|s| !s.batches.is_empty()).count();
         Self { streams, pending_count, index: None }
     }
@@ -92,9 +75,15 @@ impl PendingPushes {
     fn remove_batches(&mut self, stream: u32, flushed: &[u32]) {
         let stream = &mut self.streams[stream as usize];
         let before = stream.batches.len();
-        stream.batches.retain(|b| flushed.binary_search(b).is_err());
-        stream.is_complete &= stream.batches.len() == before;
-        self.pending_count -= usize::from(before > 0 && stream.batches.is_empty());
+        stream.batches.retain(|batch| flushed.binary_search(batch).is_err());
+        if stream.batches.len() == before {
+            return;
+        }
+
+        stream.is_complete = false;
+        if stream.batches.is_empty() {
+            self.pending_count -= 1;
+        }
     }
 
     /// Returns the number of streams with unflushed pushes.
@@ -114,6 +103,24 @@ impl PendingPushes {
     /// Returns the indexes of the streams with unflushed pushes.
     pub(crate) fn stream_indexes(&self) -> impl Iterator<Item = u32> + '_ {
         (0u32..).zip(&self.streams).filter(|(_, s)| !s.batches.is_empty()).map(|(index, _)| index)
+    }
+}
+
+impl PendingStream {
+    fn new(segment: &Segment, stream: &StreamRows) -> Self {
+        let mut batches = Vec::new();
+        for row in stream.rows.iter() {
+            // An entry that was pushed several times counts as flushed only once its latest push is. A delete
+            // request accepted between the pushes removes the earlier copies, but not the latest.
+            let batch = segment.batches().latest_batch(row, Lsn::MAX);
+            if batches.last() != Some(&batch) {
+                batches.push(batch);
+            }
+        }
+
+        batches.sort_unstable();
+        batches.dedup();
+        Self { batches, is_complete: true }
     }
 }
 
@@ -142,19 +149,36 @@ pub(super) fn push_list(segment: &Segment, selection: &[StreamSelection]) -> Pus
             by_stream.entry(stream.id).or_default().push(batch_index);
         }
     }
+
     PushList::new(selection.iter().map(|selected| {
         let id = segment.streams()[selected.stream as usize].id;
-        let is_selected = |b: &&u32| selected.is_complete || selected.batches.binary_search(b).is_ok();
-        let batches = by_stream.get(&id).into_iter().flatten().filter(is_selected);
-        let stamps = batches.map(|b| segment.batches().get(*b).stamp);
-        // Partial pushes are not listed, because another replica may hold entries that this one rejected.
-        let mut pushes: Vec<PushId> = stamps.filter(|s| !s.partial).filter_map(|s| s.push_id()).collect();
-        if selected.is_complete {
-            let duplicates = segment.duplicate_pushes().iter().filter(|(_, streams)| streams.contains(&id));
-            pushes.extend(duplicates.map(|(push, _)| *push));
-        }
-        (id, pushes)
+        let batches = by_stream.get(&id).map(Vec::as_slice).unwrap_or_default();
+        (id, selected_pushes(segment, id, batches, selected))
     }))
+}
+
+/// Returns the pushes to list for the stream `id`, whose entries were pushed in `batches`.
+fn selected_pushes(
+    segment: &Segment,
+    id: StreamId,
+    batches: &[u32],
+    selected: &StreamSelection,
+) -> Vec<PushId> {
+    let mut pushes = Vec::new();
+    for batch in batches {
+        let is_selected = selected.is_complete || selected.batches.binary_search(batch).is_ok();
+        let stamp = segment.batches().get(*batch).stamp;
+        // Partial pushes are not listed, because another replica may hold entries that this one rejected.
+        if is_selected && !stamp.partial {
+            pushes.extend(stamp.push_id());
+        }
+    }
+
+    if selected.is_complete {
+        let duplicates = segment.duplicate_pushes().iter().filter(|push| push.streams.contains(&id));
+        pushes.extend(duplicates.map(|push| push.id));
+    }
+    pushes
 }
 
 #[cfg(test)]

@@ -73,7 +73,10 @@ impl RejectedEntries {
         if self.over_stream_limit.entries == 0 && self.rate_limited.entries == 0 {
             self.rejections.set_error(stream_limit_error(&stream.labels, tenant));
         }
-        batch.stream_entries(stream).iter().for_each(|e| self.over_stream_limit.add(e));
+
+        for entry in batch.stream_entries(stream) {
+            self.over_stream_limit.add(entry);
+        }
         let range = stream.entries.start as usize..stream.entries.end as usize;
         self.rejections.reject(range, DiscardReason::StreamLimit);
     }
@@ -82,6 +85,7 @@ impl RejectedEntries {
     pub(crate) fn accepted_batch(&self, batch: &Batch) -> Option<Batch> {
         let mut accepted = Batch { streams: Vec::new(), entries: batch.entries.clone() };
         accepted.entries.refs.clear();
+
         for stream in &batch.streams {
             let start = accepted.entries.refs.len() as u32;
             let indexes = stream.entries.clone().filter(|i| self.is_accepted(*i as usize));
@@ -92,6 +96,7 @@ impl RejectedEntries {
                 accepted.streams.push(BatchStream { id: stream.id, labels, entries: start..end });
             }
         }
+
         (!accepted.streams.is_empty()).then_some(accepted)
     }
 }
@@ -120,6 +125,7 @@ impl<'a> RejectionMessage<'a> {
         if self.max_listed > 0 && self.rejected > self.max_listed {
             return;
         }
+
         let description = match reason {
             RejectionReason::TooOld(oldest) => format!(
                 "entry too far behind, entry timestamp is: {}, oldest acceptable timestamp is: {}",
@@ -136,6 +142,7 @@ impl<'a> RejectionMessage<'a> {
                 format_loki_bytes(u64::from(entry.line_len))
             ),
         };
+
         let timestamp = format_go_time(entry.timestamp);
         // Writing to a `String` cannot fail.
         let _ = writeln!(self.message, "entry with timestamp {timestamp} ignored, reason: '{description}',");
@@ -153,12 +160,14 @@ impl<'a> RejectionMessage<'a> {
 /// Formats a size like Loki, in powers of 1024: `10 B`, `3.0 MB`, `1.5 GB`.
 fn format_loki_bytes(bytes: u64) -> String {
     const UNITS: [&str; 7] = ["B", "KB", "MB", "GB", "TB", "PB", "EB"];
+
     let mut value = bytes as f64;
     let mut unit = 0;
     while value >= 1024.0 && unit + 1 < UNITS.len() {
         value /= 1024.0;
         unit += 1;
     }
+
     let value = (value * 10.0).round() / 10.0;
     match unit {
         0 => format!("{bytes} B"),
@@ -210,7 +219,8 @@ mod tests {
     ) -> (Vec<i64>, Option<Error>) {
         let fake = tenant("fake");
         let b = batch(&fake, streams);
-        let max_lag = Some(if limits.unordered_writes { HOUR } else { 0 });
+        let max_lag =
+            Some(if limits.unordered_writes { skald_model::time::duration(HOUR) } else { Duration::ZERO });
         let max_streams = limits.local_stream_limit(|| 1.0);
         let context = PushContext {
             tenant: &fake,

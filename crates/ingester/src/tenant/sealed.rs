@@ -23,12 +23,13 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
+use skald_model::time::TimestampExt;
 use skald_model::{Error, Kind, Result, StreamId, Timestamp};
 use xxhash_rust::xxh3::Xxh3;
 
 use super::pending::{PendingPushes, push_list};
 use crate::push_lists::PushListCache;
-use crate::segment::{Segment, StreamSelection};
+use crate::segment::{Bounds, Segment, StreamSelection};
 use crate::table::{FlushPart, PartWatermark, TableWatermark};
 use crate::takeover::TakeoverDelay;
 use crate::wal::Lsn;
@@ -95,7 +96,7 @@ struct TableVersions {
 pub(crate) struct SealedSegment {
     segment: Arc<Segment>,
     /// First and last LSN, inclusive.
-    lsn_range: (Lsn, Lsn),
+    lsn_range: Bounds<Lsn>,
     pub(crate) reason: SealReason,
     /// Number of streams when the segment was sealed.
     pub(crate) stream_count: usize,
@@ -124,7 +125,7 @@ pub(crate) struct DuePart {
     pub(crate) taken_over: usize,
     selection: Vec<StreamSelection>,
     /// LSN range of the source segment, which identifies it in the queue.
-    lsn_range: (Lsn, Lsn),
+    lsn_range: Bounds<Lsn>,
 }
 
 /// Flushed segments that were removed from the queue.
@@ -157,17 +158,17 @@ impl SealedSegments {
 
     /// Returns the first LSN of the oldest sealed segment.
     pub(super) fn first_lsn(&self) -> Option<Lsn> {
-        self.queue.front().map(|s| s.lsn_range.0)
+        self.queue.front().map(|s| s.lsn_range.min)
     }
 
     /// Returns the last LSN of the newest sealed segment.
     pub(crate) fn last_lsn(&self) -> Option<Lsn> {
-        self.queue.back().map(|s| s.lsn_range.1)
+        self.queue.back().map(|s| s.lsn_range.max)
     }
 
     /// Returns the earliest receive time in the sealed segments, in Unix seconds.
     pub(super) fn oldest_second(&self) -> Option<i64> {
-        self.queue.iter().filter_map(|s| s.segment.received_range()).map(|(oldest, _)| oldest).min()
+        self.queue.iter().filter_map(|s| s.segment.received_range()).map(|received| received.min).min()
     }
 
     /// Returns how long ago the oldest segment was sealed.
@@ -177,12 +178,16 @@ impl SealedSegments {
 
     /// Shortens the takeover delay of all sealed segments.
     pub(crate) fn expedite(&mut self) {
-        self.queue.iter_mut().for_each(|s| s.is_expedited = true);
+        for sealed in &mut self.queue {
+            sealed.is_expedited = true;
+        }
     }
 
     /// Makes all sealed segments due immediately, regardless of replica rank.
     pub(super) fn write_through(&mut self) {
-        self.queue.iter_mut().for_each(|s| s.is_written_through = true);
+        for sealed in &mut self.queue {
+            sealed.is_written_through = true;
+        }
     }
 
     /// Returns `true` if a write-through is pending for any segment.
@@ -202,7 +207,9 @@ impl SealedSegments {
                 ),
             ));
         }
-        if self.committing_lsn > self.flushed_lsn && version > observed {
+
+        let has_unconfirmed_commit = self.committing_lsn > self.flushed_lsn;
+        if has_unconfirmed_commit && version > observed {
             return Ok(None);
         }
         Ok(Some(self.queue.iter().map(|s| s.visible().clone()).collect()))
@@ -226,10 +233,12 @@ impl SealedSegments {
     /// Releases the entries that `table` or the cached push lists report as flushed.
     pub(super) fn release_flushed(&mut self, table: TableWatermark) -> ReleasedSegments {
         for sealed in &mut self.queue {
-            let (lists, next) = self.push_lists.iter_from(sealed.next_list);
-            lists.for_each(|list| sealed.pending.mark_flushed(&sealed.segment, list));
-            sealed.next_list = next;
+            for list in self.push_lists.iter_from(sealed.next_list) {
+                sealed.pending.mark_flushed(&sealed.segment, list);
+            }
+            sealed.next_list = self.push_lists.next_index();
         }
+
         let initial = TableVersions { released: table.version, observed: table.version };
         let versions = self.versions.get_or_insert(initial);
         versions.observed = versions.observed.max(table.version);
@@ -254,20 +263,24 @@ impl SealedSegments {
                 }
                 let rank = rank(sealed.segment.streams()[index as usize].id);
                 let is_due = takeover.has_elapsed(age, rank, sealed.is_expedited);
-                taken_over += usize::from(is_due && rank > 0);
+                if is_due && rank > 0 {
+                    taken_over += 1;
+                }
                 is_due
             });
             if selection.is_empty() {
                 continue;
             }
+
             let is_last_part = selection.len() == sealed.pending.stream_count();
             // The flushed LSN covers all earlier records, so only the last part of the oldest segment can
             // advance it.
             let watermark = if position == 0 && is_last_part {
-                PartWatermark::Complete(sealed.lsn_range.1)
+                PartWatermark::Complete(sealed.lsn_range.max)
             } else {
                 PartWatermark::Partial(self.flushed_lsn)
             };
+
             let part = FlushPart {
                 fingerprint: selection_hash(&sealed.segment, &selection),
                 attempt: sealed.attempt(now, abandon_after),
@@ -294,6 +307,7 @@ impl SealedSegments {
         if let PartWatermark::Complete(last) = due.part.watermark {
             return self.release_flushed(TableWatermark { version, flushed_lsn: Some(last) });
         }
+
         if let Some(sealed) = self.queue.iter_mut().find(|s| s.lsn_range == due.lsn_range) {
             sealed.first_attempt_at = None;
             sealed.pending.mark_selection_flushed(&due.selection);
@@ -305,30 +319,35 @@ impl SealedSegments {
     fn release(&mut self, table: TableWatermark) -> ReleasedSegments {
         let previous = self.flushed_lsn;
         self.flushed_lsn = previous.max(table.flushed_lsn);
+
         let mut segments = Vec::new();
         while let Some(front) = self.queue.front()
-            && (front.pending.stream_count() == 0 || Some(front.lsn_range.1) <= self.flushed_lsn)
+            && (front.pending.stream_count() == 0 || Some(front.lsn_range.max) <= self.flushed_lsn)
         {
-            self.flushed_lsn = self.flushed_lsn.max(Some(front.lsn_range.1));
+            self.flushed_lsn = self.flushed_lsn.max(Some(front.lsn_range.max));
             segments.extend(self.queue.pop_front());
         }
         let mut has_shrunk = !segments.is_empty();
+
         // This process advances the flushed LSN only to the end of a segment. However, a commit that the
         // previous process sent can take effect after this one has replayed the same records, and grouped
         // them into different segments.
-        if let (Some(front), Some(flushed_lsn)) = (self.queue.front_mut(), self.flushed_lsn)
-            && front.lsn_range.0 <= flushed_lsn
+        if let Some(front) = self.queue.front_mut()
+            && let Some(flushed_lsn) = self.flushed_lsn
+            && front.lsn_range.min <= flushed_lsn
         {
             front.drop_flushed_records(flushed_lsn);
             has_shrunk = true;
         }
+
         for sealed in &mut self.queue {
             has_shrunk |= sealed.hide_flushed_streams();
         }
         if has_shrunk {
             self.record_release(table.version);
         }
-        let flushed_lsn = self.flushed_lsn.filter(|_| self.flushed_lsn > previous);
+
+        let flushed_lsn = if self.flushed_lsn > previous { self.flushed_lsn } else { None };
         ReleasedSegments { segments, flushed_lsn, version: table.version }
     }
 
@@ -342,7 +361,7 @@ impl SealedSegments {
 
 impl SealedSegment {
     /// Seals `segment`, whose first and last LSN are `lsn_range`.
-    pub(super) fn new(segment: Segment, lsn_range: (Lsn, Lsn), reason: SealReason, now: Timestamp) -> Self {
+    pub(super) fn new(segment: Segment, lsn_range: Bounds<Lsn>, reason: SealReason, now: Timestamp) -> Self {
         Self {
             lsn_range,
             reason,
@@ -376,7 +395,7 @@ impl SealedSegment {
     /// Drops the records up to `flushed_lsn`, which must be below the segment's last LSN.
     fn drop_flushed_records(&mut self, flushed_lsn: Lsn) {
         let unflushed = self.segment.after_lsn(flushed_lsn);
-        self.lsn_range.0 = flushed_lsn + 1;
+        self.lsn_range.min = flushed_lsn + 1;
         self.pending = PendingPushes::new(&unflushed);
         self.next_list = 0;
         self.unflushed = None;
@@ -388,12 +407,12 @@ impl SealedSegment {
     /// that vacuum may delete as an orphan.
     fn attempt(&mut self, now: Timestamp, abandon_after: Duration) -> u32 {
         let first_attempt_at = *self.first_attempt_at.get_or_insert(now);
-        let elapsed = now.saturating_sub(first_attempt_at).max(0) as u128;
-        u32::try_from(elapsed / abandon_after.as_nanos().max(1)).unwrap_or(u32::MAX)
+        let attempt = now.since(first_attempt_at).as_nanos() / abandon_after.as_nanos().max(1);
+        u32::try_from(attempt).unwrap_or(u32::MAX)
     }
 
     fn age(&self, now: Timestamp) -> Duration {
-        Duration::from_nanos(now.saturating_sub(self.sealed_at).max(0) as u64)
+        now.since(self.sealed_at)
     }
 }
 
@@ -411,7 +430,9 @@ fn selection_hash(segment: &Segment, selection: &[StreamSelection]) -> u64 {
     let mut hasher = Xxh3::new();
     for StreamSelection { stream, batches, .. } in selection {
         hasher.update(&segment.streams()[*stream as usize].id.0.to_le_bytes());
-        batches.iter().for_each(|b| hasher.update(&segment.batches().get(*b).lsn.to_le_bytes()));
+        for batch in batches {
+            hasher.update(&segment.batches().get(*batch).lsn.to_le_bytes());
+        }
     }
     hasher.digest()
 }

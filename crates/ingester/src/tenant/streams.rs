@@ -4,10 +4,12 @@
 //! so each of its pushes is checked like its first. Only the stream limit rejects streams, and it then bounds
 //! their state instead.
 
+use std::collections::hash_map::Entry;
 use std::time::Duration;
 
 use rustc_hash::FxHashMap;
 use skald_model::limits::TokenBucket;
+use skald_model::time::nanos;
 use skald_model::{Batch, BatchStream, EntryRef, Error, Limits, StreamId, TenantId, Timestamp};
 use skald_runtime::memory::{MemoryBudget, Reservation};
 
@@ -17,6 +19,8 @@ use super::rejection::{RejectedEntries, RejectionMessage, RejectionReason};
 const STREAM_BYTES: usize = 64;
 /// Number of streams that each tenant can track without the budget, which another tenant may have exhausted.
 const GUARANTEED_STREAMS: usize = 5000;
+/// A hash table up to this capacity is not worth shrinking.
+const SMALL_TABLE_CAPACITY: usize = 1024;
 
 /// A tenant's active streams, each with its newest timestamp and token bucket.
 #[derive(Debug)]
@@ -36,8 +40,8 @@ struct ActiveStream {
 pub(crate) struct PushContext<'a> {
     pub(crate) tenant: &'a TenantId,
     pub(crate) limits: &'a Limits,
-    /// Out-of-order window: how far an entry may lag behind the newest one in its stream, in nanoseconds.
-    pub(crate) max_lag: Option<i64>,
+    /// Out-of-order window: how far an entry may lag behind the newest one in its stream.
+    pub(crate) max_lag: Option<Duration>,
     /// The tenant's active stream limit on this ingester.
     pub(crate) max_streams: Option<usize>,
     /// Maximum number of rejected entries to list in an error; 0 means unlimited.
@@ -67,18 +71,19 @@ impl ActiveStreams {
         if context.imported {
             return checked;
         }
+
         for stream in &batch.streams {
             let count = self.streams.len();
             let is_full = context.max_streams.is_some_and(|max| count >= max);
             let mut new = ActiveStream::new(context.now);
             let active = match self.streams.entry(stream.id) {
-                std::collections::hash_map::Entry::Occupied(active) => active.into_mut(),
-                std::collections::hash_map::Entry::Vacant(_) if is_full => {
+                Entry::Occupied(active) => active.into_mut(),
+                Entry::Vacant(_) if is_full => {
                     let rejected = checked.rejected.get_or_insert_default();
                     rejected.reject_stream(batch, stream, context.tenant);
                     continue;
                 }
-                std::collections::hash_map::Entry::Vacant(vacant) => {
+                Entry::Vacant(vacant) => {
                     if context.max_streams.is_some()
                         || self.reservation.try_grow_to(reserved_bytes(count + 1))
                     {
@@ -89,12 +94,15 @@ impl ActiveStreams {
                     }
                 }
             };
+
             if let Some(error) = active.check(batch, stream, context, &mut checked.rejected) {
                 checked.rejected.get_or_insert_default().rejections.set_error(error);
             }
         }
+
         if let Some(rejected) = &mut checked.rejected
-            && let Some(error) = rejected.rejections.to_error().filter(|error| error.retry_after.is_some())
+            && let Some(error) = rejected.rejections.to_error()
+            && error.retry_after.is_some()
         {
             let retry_after = error.retry_after.max(self.rate_limit_delay(batch, context));
             rejected.rejections.set_error(Error { retry_after, ..error });
@@ -106,11 +114,11 @@ impl ActiveStreams {
     /// just accepted, because a client resends them too, and they could otherwise take turns being rejected.
     fn rate_limit_delay(&self, batch: &Batch, context: &PushContext<'_>) -> Option<Duration> {
         let limit = context.limits.stream_rate_limit()?;
-        let delay = |stream: &BatchStream| {
+        let delays = batch.streams.iter().filter_map(|stream| {
             let bytes = batch.stream_entries(stream).iter().map(entry_bytes).sum();
             self.streams.get(&stream.id)?.bucket.retry_after(&limit, bytes, context.now)
-        };
-        batch.streams.iter().filter_map(delay).max()
+        });
+        delays.max()
     }
 
     /// Tracks the streams of a replayed batch without checking it again. Returns the number of new streams.
@@ -124,6 +132,7 @@ impl ActiveStreams {
             {
                 continue;
             }
+
             let active = self.streams.entry(stream.id).or_insert(ActiveStream::new(now));
             active.newest = active.newest.max(newest);
             active.last_push_at = now;
@@ -135,7 +144,9 @@ impl ActiveStreams {
     pub(crate) fn evict_idle(&mut self, idle_since: Timestamp) {
         self.streams.retain(|_, active| active.last_push_at >= idle_since);
         self.reservation.shrink_to(reserved_bytes(self.streams.len()));
-        if self.streams.capacity() > 1024 && self.streams.len() < self.streams.capacity() / 8 {
+
+        let is_sparse = self.streams.len() < self.streams.capacity() / 8;
+        if is_sparse && self.streams.capacity() > SMALL_TABLE_CAPACITY {
             self.streams.shrink_to_fit();
         }
     }
@@ -161,48 +172,69 @@ impl ActiveStream {
         rejected: &mut Option<RejectedEntries>,
     ) -> Option<Error> {
         let entries = batch.stream_entries(stream);
-        let first = stream.entries.start as usize;
-        let unordered = context.limits.unordered_writes;
-        let mut message: Option<RejectionMessage<'_>> = None;
-        let mut reject = |i: usize, reason: RejectionReason| {
-            let rejected = rejected.get_or_insert_default();
-            if rejected.is_accepted(first + i) {
-                rejected.reject_entry(batch, first + i, reason);
-                let new_message = || {
-                    RejectionMessage::new(context.tenant, &stream.labels, entries.len(), context.max_listed)
-                };
-                message.get_or_insert_with(new_message).add(&entries[i], reason);
-            }
-        };
+        let max_lag_nanos = context.max_lag.map(nanos);
+        let mut rejections = StreamRejections { batch, stream, context, rejected, message: None };
+
         let mut newest = self.newest;
         let mut bytes = 0u64;
-        for (i, entry) in entries.iter().enumerate() {
-            let oldest = context.max_lag.map_or(Timestamp::MIN, |lag| newest.saturating_sub(lag));
+        for (index, entry) in entries.iter().enumerate() {
+            let oldest = max_lag_nanos.map_or(Timestamp::MIN, |lag| newest.saturating_sub(lag));
             if entry.timestamp >= oldest {
                 newest = newest.max(entry.timestamp);
                 bytes += entry_bytes(entry);
+            } else if context.limits.unordered_writes {
+                rejections.reject(index, RejectionReason::TooOld(oldest));
             } else {
-                reject(
-                    i,
-                    if unordered { RejectionReason::TooOld(oldest) } else { RejectionReason::OutOfOrder },
-                );
+                rejections.reject(index, RejectionReason::OutOfOrder);
             }
         }
+
         if self.try_consume(bytes, context) {
             self.newest = newest;
         } else {
             let limit = context.limits.per_stream_rate_limit as u64;
-            (0..entries.len()).for_each(|i| reject(i, RejectionReason::RateLimited(limit)));
+            for index in 0..entries.len() {
+                rejections.reject(index, RejectionReason::RateLimited(limit));
+            }
         }
-        message.map(RejectionMessage::into_error)
+        rejections.message.map(RejectionMessage::into_error)
     }
 
     /// Consumes `bytes` tokens. Returns `false` and consumes nothing if too few are available.
     fn try_consume(&mut self, bytes: u64, context: &PushContext<'_>) -> bool {
         self.last_push_at = context.now;
+        let Some(limit) = context.limits.stream_rate_limit() else { return true };
         // `bytes` is 0 if all entries were already rejected for another reason.
-        let limit = context.limits.stream_rate_limit().filter(|_| bytes > 0);
-        limit.is_none_or(|limit| self.bucket.try_acquire(&limit, bytes, context.now).is_ok())
+        bytes == 0 || self.bucket.try_acquire(&limit, bytes, context.now).is_ok()
+    }
+}
+
+/// Records the rejected entries of one stream. Allocates nothing until there is one.
+struct StreamRejections<'a> {
+    batch: &'a Batch,
+    stream: &'a BatchStream,
+    context: &'a PushContext<'a>,
+    rejected: &'a mut Option<RejectedEntries>,
+    message: Option<RejectionMessage<'a>>,
+}
+
+impl StreamRejections<'_> {
+    /// Rejects the stream's entry at `index`, unless it was already rejected for another reason.
+    fn reject(&mut self, index: usize, reason: RejectionReason) {
+        let Self { batch, stream, context, .. } = *self;
+        let index_in_batch = stream.entries.start as usize + index;
+
+        let rejected = self.rejected.get_or_insert_default();
+        if !rejected.is_accepted(index_in_batch) {
+            return;
+        }
+        rejected.reject_entry(batch, index_in_batch, reason);
+
+        let entries = batch.stream_entries(stream);
+        let message = self.message.get_or_insert_with(|| {
+            RejectionMessage::new(context.tenant, &stream.labels, entries.len(), context.max_listed)
+        });
+        message.add(&entries[index], reason);
     }
 }
 

@@ -1,6 +1,9 @@
 //! Write-ahead log (WAL) errors.
 
+use std::fmt;
 use std::path::{Path, PathBuf};
+
+use super::Lsn;
 
 /// The result of a WAL operation.
 pub type Result<T> = std::result::Result<T, Error>;
@@ -9,10 +12,10 @@ pub type Result<T> = std::result::Result<T, Error>;
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// A file system operation failed.
-    #[error("write-ahead log: error {action} {path}: {source}", path = path.display())]
+    #[error("write-ahead log: error {operation} {path}: {source}", path = path.display())]
     Io {
-        /// The operation that failed, such as `"reading"`.
-        action: &'static str,
+        /// The operation that failed.
+        operation: Operation,
         /// The file or directory.
         path: PathBuf,
         /// The underlying I/O error.
@@ -29,8 +32,8 @@ pub enum Error {
         path: PathBuf,
         /// Byte offset of the corruption.
         offset: u64,
-        /// Description of the corruption.
-        reason: String,
+        /// What is wrong with the bytes at that offset.
+        reason: Corruption,
     },
 
     /// A segment file is intact, but has another format. Unlike corruption, it is never skipped.
@@ -56,12 +59,13 @@ pub enum Error {
     },
 
     /// The instance ID file is malformed.
-    #[error("write-ahead log: invalid instance file {path}: {reason}", path = path.display())]
+    #[error(
+        "write-ahead log: invalid instance file {path}: expected the lines `id=…` and `history=…`",
+        path = path.display()
+    )]
     Instance {
         /// The instance ID file.
         path: PathBuf,
-        /// Description of the parse error.
-        reason: String,
     },
 
     /// The WAL rejects all writes after an unrecoverable failure.
@@ -90,8 +94,8 @@ pub enum Error {
 }
 
 impl Error {
-    pub(crate) fn io(action: &'static str, path: &Path, source: std::io::Error) -> Self {
-        Error::Io { action, path: path.to_owned(), source }
+    pub(crate) fn io(operation: Operation, path: &Path, source: std::io::Error) -> Self {
+        Error::Io { operation, path: path.to_owned(), source }
     }
 
     /// Returns the error kind, which determines whether the caller should retry.
@@ -109,4 +113,83 @@ impl From<Error> for skald_model::Error {
     fn from(e: Error) -> Self {
         skald_model::Error::new(e.kind(), e.to_string())
     }
+}
+
+/// An operation on a file or directory of the WAL.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Operation {
+    /// Creating the directory, or a segment file with its header.
+    Create,
+    /// Listing the directory.
+    List,
+    /// Opening a file and reading its header.
+    Open,
+    /// Reading from an open file.
+    Read,
+    /// Appending to a file, or replacing it.
+    Write,
+    /// Making earlier writes durable.
+    Sync,
+    /// Cutting off a torn tail.
+    Truncate,
+    /// Deleting a flushed segment file.
+    Remove,
+    /// Starting the writer thread.
+    SpawnWriter,
+}
+
+impl fmt::Display for Operation {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Create => "creating",
+            Self::List => "listing",
+            Self::Open => "opening",
+            Self::Read => "reading",
+            Self::Write => "writing",
+            Self::Sync => "syncing",
+            Self::Truncate => "truncating",
+            Self::Remove => "removing",
+            Self::SpawnWriter => "spawning the writer for",
+        })
+    }
+}
+
+/// Why the bytes at an offset of a segment file are invalid.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Corruption {
+    /// The file is shorter than its header.
+    #[error("truncated file header")]
+    TruncatedFileHeader,
+    /// The file is of another kind.
+    #[error("invalid magic bytes: not a Skald write-ahead log")]
+    FileMagic,
+    /// The file header does not match its checksum.
+    #[error("file header checksum mismatch")]
+    FileHeaderChecksum,
+    /// The file is shorter than this synced length.
+    #[error("unexpected end of file: {0} bytes had been synced")]
+    TruncatedFile(u64),
+    /// The file ends this many bytes into a record header.
+    #[error("truncated record header: only {0} bytes remain")]
+    TruncatedRecordHeader(u64),
+    /// A record header has a wrong magic number, checksum or length.
+    #[error("invalid record header")]
+    RecordHeader,
+    /// The file ends within a payload of this length.
+    #[error("truncated record: expected {0} bytes of payload")]
+    TruncatedPayload(u64),
+    /// A payload does not match its checksum.
+    #[error("checksum mismatch in record {0}")]
+    PayloadChecksum(Lsn),
+    /// A record's LSN does not exceed that of its predecessor.
+    #[error("out-of-order record: LSN {lsn} follows {previous}")]
+    OutOfOrder {
+        /// The LSN of the record.
+        lsn: Lsn,
+        /// The LSN of its predecessor.
+        previous: Lsn,
+    },
+    /// A payload is malformed despite a valid checksum.
+    #[error("invalid tenant or stamp in record {0}")]
+    PayloadPrefix(Lsn),
 }

@@ -13,12 +13,22 @@ use skald_model::TenantId;
 use tokio::time::Instant;
 
 use super::Lsn;
-use super::error::{Error, Result};
+use super::error::{Error, Operation, Result};
 use super::watermarks::{self, WalEnd, WalWatermark, Watermarks};
 use crate::metrics::WalMetrics;
 
 /// Minimum interval between writes of the watermark file that only update the WAL's end position.
 const END_PERSIST_INTERVAL: Duration = Duration::from_secs(10);
+/// The width of the sequence number in a file name.
+const SEQUENCE_DIGITS: usize = 20;
+
+/// When a change of only the WAL's end position is persisted.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum PersistEnd {
+    /// At most once per [`END_PERSIST_INTERVAL`].
+    Periodically,
+    Now,
+}
 
 /// The segment files of one WAL directory.
 ///
@@ -69,7 +79,7 @@ impl SegmentFiles {
     }
 
     pub(crate) fn path(&self, sequence: u64) -> PathBuf {
-        self.dir.join(format!("{sequence:020}.wal"))
+        self.dir.join(format!("{sequence:0SEQUENCE_DIGITS$}.wal"))
     }
 
     /// Registers a file that is being written or has yet to be replayed.
@@ -97,6 +107,7 @@ impl SegmentFiles {
         if state.watermarks.flushed.get(tenant).is_some_and(|flushed| flushed.lsn >= lsn) {
             return;
         }
+
         if let Some(file) = state.files.get_mut(&sequence) {
             match file.pins.get_mut(tenant) {
                 Some(highest) => *highest = lsn.max(*highest),
@@ -114,6 +125,7 @@ impl SegmentFiles {
             state.watermarks.flushed.insert(tenant.clone(), watermark);
             state.watermarks_dirty = true;
         }
+
         for file in state.files.values_mut() {
             if file.pins.get(tenant).is_some_and(|highest| *highest <= watermark.lsn) {
                 file.pins.remove(tenant);
@@ -145,26 +157,17 @@ impl SegmentFiles {
 
     /// Returns a file's synced length as recorded by an earlier process, or 0 if it is unknown.
     pub(crate) fn recovered_synced_len(&self, sequence: u64) -> u64 {
-        let end = self.state.lock().recovered.end;
-        end.filter(|end| end.sequence == sequence).map_or(0, |end| end.synced)
+        match self.state.lock().recovered.end {
+            Some(end) if end.sequence == sequence => end.synced,
+            _ => 0,
+        }
     }
 
-    /// Persists the flush watermarks if they changed. If only the end position changed, writes at most once
-    /// per [`END_PERSIST_INTERVAL`], unless `is_closing`. Performs blocking I/O.
-    pub(crate) fn persist_watermarks(&self, is_closing: bool) -> Result<()> {
+    /// Persists the flush watermarks and the end position if they changed. Performs blocking I/O.
+    pub(crate) fn persist_watermarks(&self, persist_end: PersistEnd) -> Result<()> {
         let _guard = self.persist_lock.lock();
-        let watermarks = {
-            let mut state = self.state.lock();
-            let is_end_due =
-                is_closing || state.persisted_at.is_none_or(|at| at.elapsed() >= END_PERSIST_INTERVAL);
-            if !(state.watermarks_dirty || state.end_dirty && is_end_due) {
-                return Ok(());
-            }
-            (state.watermarks_dirty, state.end_dirty) = (false, false);
-            state.persisted_at = Some(Instant::now());
-            state.evict_obsolete_watermarks();
-            state.watermarks_to_persist()
-        };
+        let Some(watermarks) = self.state.lock().begin_persist(persist_end) else { return Ok(()) };
+
         let result = watermarks::write(&self.dir, &watermarks);
         if result.is_err() {
             self.state.lock().watermarks_dirty = true;
@@ -175,25 +178,26 @@ impl SegmentFiles {
     /// Deletes the files that are neither in use nor pinned, and returns their count. Performs blocking I/O.
     pub(crate) fn remove_unpinned(&self, metrics: &WalMetrics) -> Result<usize> {
         let mut removed = 0;
-        loop {
-            let is_removable = |f: &FileState| !f.in_use && f.pins.is_empty();
-            let Some((sequence, file)) = ({
-                let mut state = self.state.lock();
-                let next = state.files.iter().find(|(_, f)| is_removable(f)).map(|(s, _)| *s);
-                next.and_then(|s| state.files.remove_entry(&s))
-            }) else {
-                metrics.disk_bytes.set(self.bytes() as i64);
-                return Ok(removed);
-            };
+        while let Some((sequence, file)) = self.take_unpinned() {
             let path = self.path(sequence);
             match std::fs::remove_file(&path) {
                 Err(e) if e.kind() != std::io::ErrorKind::NotFound => {
                     self.state.lock().files.insert(sequence, file);
-                    return Err(Error::io("removing", &path, e));
+                    return Err(Error::io(Operation::Remove, &path, e));
                 }
                 _ => removed += 1,
             }
         }
+
+        metrics.disk_bytes.set(self.bytes() as i64);
+        Ok(removed)
+    }
+
+    /// Unregisters the oldest file that is neither in use nor pinned, and returns it with its sequence number.
+    fn take_unpinned(&self) -> Option<(u64, FileState)> {
+        let mut state = self.state.lock();
+        let (&sequence, _) = state.files.iter().find(|(_, file)| !file.in_use && file.pins.is_empty())?;
+        state.files.remove_entry(&sequence)
     }
 
     /// Returns the total size of all files in bytes.
@@ -206,6 +210,7 @@ impl SegmentFiles {
     pub(crate) fn tenants_pinning_excess(&self, max_bytes: u64) -> Vec<TenantId> {
         let state = self.state.lock();
         let mut excess = state.files.values().map(|f| f.bytes).sum::<u64>().saturating_sub(max_bytes);
+
         let mut tenants = Vec::new();
         for file in state.files.values() {
             if excess == 0 {
@@ -214,6 +219,7 @@ impl SegmentFiles {
             excess = excess.saturating_sub(file.bytes);
             tenants.extend(file.pins.keys().cloned());
         }
+
         tenants.sort_unstable();
         tenants.dedup();
         tenants
@@ -221,6 +227,26 @@ impl SegmentFiles {
 }
 
 impl State {
+    /// If a write of the watermark file is due, marks the state as persisted and returns the contents.
+    fn begin_persist(&mut self, persist_end: PersistEnd) -> Option<Watermarks> {
+        let is_end_due = match persist_end {
+            PersistEnd::Periodically => {
+                self.persisted_at.is_none_or(|at| at.elapsed() >= END_PERSIST_INTERVAL)
+            }
+            PersistEnd::Now => true,
+        };
+        let is_due = self.watermarks_dirty || (self.end_dirty && is_end_due);
+        if !is_due {
+            return None;
+        }
+
+        self.watermarks_dirty = false;
+        self.end_dirty = false;
+        self.persisted_at = Some(Instant::now());
+        self.evict_obsolete_watermarks();
+        Some(self.watermarks_to_persist())
+    }
+
     /// Evicts the watermarks that precede all remaining files. The highest one always stays, so that the next
     /// process can continue above that LSN even if all segment files are lost.
     fn evict_obsolete_watermarks(&mut self) {
@@ -246,15 +272,21 @@ impl State {
 
 /// Returns the sequence numbers of the segment files in `dir`, sorted.
 pub(crate) fn list(dir: &Path) -> Result<Vec<u64>> {
-    let io_error = |e| Error::io("listing", dir, e);
     let mut sequences = Vec::new();
-    for entry in std::fs::read_dir(dir).map_err(io_error)? {
-        let name = entry.map_err(io_error)?.file_name();
-        let sequence = name.to_str().and_then(|n| n.strip_suffix(".wal")).filter(|n| n.len() == 20);
-        sequences.extend(sequence.and_then(|n| n.parse::<u64>().ok()));
+    for entry in std::fs::read_dir(dir).map_err(|e| Error::io(Operation::List, dir, e))? {
+        let name = entry.map_err(|e| Error::io(Operation::List, dir, e))?.file_name();
+        sequences.extend(name.to_str().and_then(parse_sequence));
     }
     sequences.sort_unstable();
     Ok(sequences)
+}
+
+fn parse_sequence(file_name: &str) -> Option<u64> {
+    let digits = file_name.strip_suffix(".wal")?;
+    if digits.len() != SEQUENCE_DIGITS {
+        return None;
+    }
+    digits.parse().ok()
 }
 
 #[cfg(test)]
@@ -313,12 +345,12 @@ mod tests {
         let files = files(dir.path(), 1..4);
         files.mark_flushed(&tenant("a"), watermark(3));
         files.mark_flushed(&tenant("b"), watermark(9));
-        files.persist_watermarks(false).unwrap();
+        files.persist_watermarks(PersistEnd::Periodically).unwrap();
         assert_eq!(watermarks::read(dir.path()).flushed.len(), 2);
         files.release(1);
         files.remove_unpinned(&test_metrics()).unwrap();
         files.mark_flushed(&tenant("b"), watermark(10));
-        files.persist_watermarks(false).unwrap();
+        files.persist_watermarks(PersistEnd::Periodically).unwrap();
         let flushed = watermarks::read(dir.path()).flushed;
         assert_eq!(flushed, [(tenant("b"), watermark(10))].into_iter().collect());
     }
@@ -333,7 +365,7 @@ mod tests {
                 scope.spawn(move || {
                     for lsn in 1..50 {
                         files.mark_flushed(&tenant(name), watermark(lsn));
-                        files.persist_watermarks(false).unwrap();
+                        files.persist_watermarks(PersistEnd::Periodically).unwrap();
                     }
                 });
             }

@@ -18,6 +18,7 @@ use bytes::Bytes;
 use skald_model::{PushStamp, TenantId};
 
 use super::Lsn;
+use super::error::Corruption;
 
 /// The format version that this build reads and writes.
 pub(crate) const VERSION: u32 = 2;
@@ -31,6 +32,8 @@ pub(crate) const MAX_PAYLOAD_LEN: usize = 512 << 20;
 pub(crate) const RECORD_MAGIC: [u8; 4] = [0xd7, b'S', b'k', 0x1e];
 
 const FILE_MAGIC: &[u8; 8] = b"SKALDWAL";
+/// The position of the checksum in both kinds of header.
+const CHECKSUM_OFFSET: usize = 28;
 
 /// The header of a segment file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -50,20 +53,20 @@ impl FileHeader {
         out[8..12].copy_from_slice(&self.version.to_le_bytes());
         out[12..20].copy_from_slice(&self.sequence.to_le_bytes());
         out[20..28].copy_from_slice(&self.first_lsn.to_le_bytes());
-        let crc = crc32fast::hash(&out[..28]);
-        out[28..].copy_from_slice(&crc.to_le_bytes());
+        write_checksum(&mut out);
         out
     }
 
-    /// Decodes a header, or describes why it is invalid.
-    pub(crate) fn decode(bytes: &[u8]) -> Result<Self, String> {
-        let bytes = bytes.get(..FILE_HEADER_LEN).ok_or("truncated file header")?;
-        if &bytes[..8] != FILE_MAGIC {
-            return Err("invalid magic bytes: not a Skald write-ahead log".into());
+    /// Decodes the header at the start of `bytes`.
+    pub(crate) fn decode(bytes: &[u8]) -> Result<Self, Corruption> {
+        let bytes = bytes.get(..FILE_HEADER_LEN).ok_or(Corruption::TruncatedFileHeader)?;
+        if !bytes.starts_with(FILE_MAGIC) {
+            return Err(Corruption::FileMagic);
         }
-        if crc32fast::hash(&bytes[..28]) != u32_at(bytes, 28) {
-            return Err("file header checksum mismatch".into());
+        if !has_valid_checksum(bytes) {
+            return Err(Corruption::FileHeaderChecksum);
         }
+
         Ok(Self { version: u32_at(bytes, 8), sequence: u64_at(bytes, 12), first_lsn: u64_at(bytes, 20) })
     }
 }
@@ -86,22 +89,24 @@ impl RecordHeader {
         out[8..16].copy_from_slice(&self.lsn.to_le_bytes());
         out[16..24].copy_from_slice(&self.synced.to_le_bytes());
         out[24..28].copy_from_slice(&self.payload_crc.to_le_bytes());
-        let crc = crc32fast::hash(&out[..28]);
-        out[28..].copy_from_slice(&crc.to_le_bytes());
+        write_checksum(&mut out);
         out
     }
 
     /// Decodes the header at the start of `bytes`. Returns `None` if it is truncated or invalid.
     pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
         let bytes = bytes.get(..RECORD_HEADER_LEN)?;
-        let is_valid = bytes[..4] == RECORD_MAGIC && crc32fast::hash(&bytes[..28]) == u32_at(bytes, 28);
+        if !bytes.starts_with(&RECORD_MAGIC) || !has_valid_checksum(bytes) {
+            return None;
+        }
+
         let header = Self {
             payload_len: u32_at(bytes, 4),
             lsn: u64_at(bytes, 8),
             synced: u64_at(bytes, 16),
             payload_crc: u32_at(bytes, 24),
         };
-        (is_valid && header.payload_len as usize <= MAX_PAYLOAD_LEN).then_some(header)
+        (header.payload_len as usize <= MAX_PAYLOAD_LEN).then_some(header)
     }
 }
 
@@ -115,13 +120,34 @@ pub(crate) fn encode_prefix(tenant: &TenantId, stamp: &PushStamp) -> Vec<u8> {
     out
 }
 
-/// Splits a payload into tenant, stamp and encoded batch.
-pub(crate) fn decode_payload(payload: &Bytes) -> Option<(TenantId, PushStamp, Bytes)> {
+/// The parts of a record's payload.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Payload {
+    pub(crate) tenant: TenantId,
+    pub(crate) stamp: PushStamp,
+    /// The encoded batch.
+    pub(crate) batch: Bytes,
+}
+
+/// Splits a payload. Returns `None` if its tenant or stamp is invalid.
+pub(crate) fn decode_payload(payload: &Bytes) -> Option<Payload> {
     let name_end = 1 + usize::from(*payload.first()?);
     let name = std::str::from_utf8(payload.get(1..name_end)?).ok()?;
+    let tenant = TenantId::new(name).ok()?;
+
     let rest = payload.get(name_end..)?;
     let stamp = PushStamp::decode(rest.first_chunk()?);
-    Some((TenantId::new(name).ok()?, stamp, payload.slice(name_end + PushStamp::ENCODED_LEN..)))
+    let batch = payload.slice(name_end + PushStamp::ENCODED_LEN..);
+    Some(Payload { tenant, stamp, batch })
+}
+
+fn write_checksum(header: &mut [u8]) {
+    let (fields, checksum) = header.split_at_mut(CHECKSUM_OFFSET);
+    checksum.copy_from_slice(&crc32fast::hash(fields).to_le_bytes());
+}
+
+fn has_valid_checksum(header: &[u8]) -> bool {
+    crc32fast::hash(&header[..CHECKSUM_OFFSET]) == u32_at(header, CHECKSUM_OFFSET)
 }
 
 fn u32_at(bytes: &[u8], offset: usize) -> u32 {
@@ -161,7 +187,7 @@ mod tests {
             let mut bytes = encode_prefix(&tenant, &stamp);
             bytes.extend_from_slice(b"batch");
             let bytes = Bytes::from(bytes);
-            prop_assert_eq!(decode_payload(&bytes), Some((tenant, stamp, Bytes::from_static(b"batch"))));
+            prop_assert_eq!(decode_payload(&bytes), Some(Payload { tenant, stamp, batch: Bytes::from_static(b"batch") }));
             let truncated = bytes.slice(..truncated_len.min(bytes.len()));
             let _ = decode_payload(&truncated);
         }

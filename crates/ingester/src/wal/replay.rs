@@ -12,13 +12,16 @@ use bytes::Bytes;
 use memchr::memmem;
 use skald_model::{PushStamp, TenantId};
 
-use super::error::{Error, Result};
+use super::error::{Corruption, Error, Operation, Result};
 use super::files::{SegmentFiles, list};
 use super::format::{
-    FILE_HEADER_LEN, FileHeader, RECORD_HEADER_LEN, RECORD_MAGIC, RecordHeader, VERSION, decode_payload,
+    FILE_HEADER_LEN, FileHeader, Payload, RECORD_HEADER_LEN, RECORD_MAGIC, RecordHeader, VERSION,
+    decode_payload,
 };
 use super::{CorruptAction, Lsn};
 use crate::metrics::WalMetrics;
+
+const READ_BUFFER_BYTES: usize = 64 << 10;
 
 /// A WAL record.
 #[derive(Debug, PartialEq, Eq)]
@@ -43,10 +46,16 @@ pub struct Replay {
     metrics: WalMetrics,
     action: CorruptAction,
     headers: Vec<Option<FileHeader>>,
-    /// Sequence number and length of each file not yet opened.
-    pending_files: VecDeque<(u64, u64)>,
+    pending_files: VecDeque<PendingFile>,
     current: Option<OpenFile>,
     last_lsn: Lsn,
+}
+
+/// A file that has not been opened yet.
+#[derive(Debug)]
+struct PendingFile {
+    sequence: u64,
+    len: u64,
 }
 
 #[derive(Debug)]
@@ -57,12 +66,16 @@ struct OpenFile {
     len: u64,
     /// Whether no later file contains records.
     is_last: bool,
-    /// Whether the file was already reported as shorter than its synced length.
-    truncation_reported: bool,
 }
 
-/// Describes why the bytes at an offset are not a valid record.
-type Corruption = String;
+/// Why [`OpenFile::read_record`] returned no record.
+#[derive(Debug, thiserror::Error)]
+enum ReadError {
+    #[error(transparent)]
+    Io(#[from] std::io::Error),
+    #[error(transparent)]
+    Invalid(#[from] Corruption),
+}
 
 impl Replay {
     fn empty(files: &Arc<SegmentFiles>, action: CorruptAction, metrics: &WalMetrics) -> Self {
@@ -85,15 +98,15 @@ impl Replay {
         let mut replay = Self::empty(files, action, metrics);
         for sequence in list(files.dir())? {
             let path = files.path(sequence);
-            let io_error = |e| Error::io("opening", &path, e);
+            let io_error = |e| Error::io(Operation::Open, &path, e);
             let mut file = File::open(&path).map_err(io_error)?;
             let len = file.metadata().map_err(io_error)?.len();
-            let mut header = Vec::with_capacity(FILE_HEADER_LEN);
-            file.by_ref().take(FILE_HEADER_LEN as u64).read_to_end(&mut header).map_err(io_error)?;
+            let header = read_header_bytes(&mut file).map_err(io_error)?;
+
             let header = FileHeader::decode(&header).ok();
             files.add(sequence, len, header.as_ref().map_or(0, |h| h.first_lsn));
             replay.headers.push(header);
-            replay.pending_files.push_back((sequence, len));
+            replay.pending_files.push_back(PendingFile { sequence, len });
         }
         Ok(replay)
     }
@@ -103,8 +116,8 @@ impl Replay {
         let mut replay = Self::empty(files, CorruptAction::Skip, metrics);
         for sequence in list(files.dir())?.into_iter().filter(|s| *s < end) {
             let path = files.path(sequence);
-            let len = std::fs::metadata(&path).map_err(|e| Error::io("opening", &path, e))?.len();
-            replay.pending_files.push_back((sequence, len));
+            let len = std::fs::metadata(&path).map_err(|e| Error::io(Operation::Open, &path, e))?.len();
+            replay.pending_files.push_back(PendingFile { sequence, len });
         }
         Ok(replay)
     }
@@ -119,7 +132,7 @@ impl Replay {
     }
 
     pub(super) fn last_sequence(&self) -> Option<u64> {
-        self.pending_files.back().map(|(sequence, _)| *sequence)
+        self.pending_files.back().map(|file| file.sequence)
     }
 
     /// Returns the next record, or `None` at the end. Performs blocking I/O.
@@ -129,51 +142,40 @@ impl Replay {
     pub fn read_next(&mut self) -> Result<Option<Record>> {
         loop {
             let Some(mut file) = self.current.take() else {
-                if !self.open_next()? {
-                    return Ok(None);
-                }
+                let Some(next) = self.pending_files.pop_front() else { return Ok(None) };
+                self.current = self.open_file(next)?;
                 continue;
             };
             if file.offset == file.len {
-                let synced = self.files.recovered_synced_len(file.sequence);
-                if synced > file.len && !std::mem::replace(&mut file.truncation_reported, true) {
-                    let reason = format!("unexpected end of file: {synced} bytes had been synced");
-                    self.handle_corruption(&mut file, &reason)?;
-                }
-                if file.is_last {
-                    // A killed process leaves its last write unsynced. Once a later file has records, a torn
-                    // tail in this one would count as corruption.
-                    let synced = file.reader.get_ref().sync_all();
-                    synced.map_err(|e| Error::io("syncing", &self.files.path(file.sequence), e))?;
-                }
-                self.files.release(file.sequence);
+                self.finish_file(file)?;
                 continue;
             }
+
             match file.read_record(self.last_lsn) {
-                Ok(Ok(record)) => {
+                Ok(record) => {
                     self.files.pin(file.sequence, &record.tenant, record.lsn);
                     self.current = Some(file);
                     self.last_lsn = record.lsn;
                     return Ok(Some(record));
                 }
-                Ok(Err(reason)) => {
-                    self.handle_invalid_record(&mut file, &reason)?;
+                Err(ReadError::Invalid(reason)) => {
+                    self.handle_invalid_record(&mut file, reason)?;
                     self.current = Some(file);
                 }
-                Err(e) => return Err(Error::io("reading", &self.files.path(file.sequence), e)),
+                Err(ReadError::Io(e)) => {
+                    return Err(Error::io(Operation::Read, &self.files.path(file.sequence), e));
+                }
             }
         }
     }
 
-    /// Opens the next file and reads its header. Returns `false` at the end of the WAL.
-    fn open_next(&mut self) -> Result<bool> {
-        let Some((sequence, len)) = self.pending_files.pop_front() else { return Ok(false) };
+    /// Opens a file and reads its header. Returns `None` if it was removed because it never had records.
+    fn open_file(&mut self, PendingFile { sequence, len }: PendingFile) -> Result<Option<OpenFile>> {
         let path = self.files.path(sequence);
-        let io_error = |e| Error::io("opening", &path, e);
-        let mut reader = BufReader::with_capacity(64 << 10, File::open(&path).map_err(io_error)?);
-        let is_last = self.pending_files.iter().all(|(_, len)| *len <= FILE_HEADER_LEN as u64);
-        let mut header = Vec::with_capacity(FILE_HEADER_LEN);
-        reader.by_ref().take(FILE_HEADER_LEN as u64).read_to_end(&mut header).map_err(io_error)?;
+        let file = File::open(&path).map_err(|e| Error::io(Operation::Open, &path, e))?;
+        let mut reader = BufReader::with_capacity(READ_BUFFER_BYTES, file);
+
+        let header = read_header_bytes(&mut reader).map_err(|e| Error::io(Operation::Open, &path, e))?;
         let decoded = FileHeader::decode(&header);
         if let Ok(FileHeader { version, .. }) = decoded
             && version != VERSION
@@ -182,7 +184,8 @@ impl Replay {
         }
 
         let offset = header.len() as u64;
-        let mut file = OpenFile { sequence, reader, offset, len, is_last, truncation_reported: false };
+        let is_last = self.pending_files.iter().all(|later| later.len <= FILE_HEADER_LEN as u64);
+        let mut file = OpenFile { sequence, reader, offset, len, is_last };
         if let Err(reason) = decoded {
             if is_last && len <= FILE_HEADER_LEN as u64 && self.files.recovered_synced_len(sequence) == 0 {
                 // Older builds could crash while creating a file, before writing any record. Remove it now:
@@ -190,54 +193,89 @@ impl Replay {
                 tracing::warn!(path = %path.display(), "removed WAL segment file without records");
                 self.files.release(sequence);
                 self.files.remove_unpinned(&self.metrics)?;
-                return Ok(true);
+                return Ok(None);
             }
             file.offset = 0;
-            self.handle_corruption(&mut file, &reason)?;
+            self.handle_corruption(&mut file, reason)?;
         }
-        self.current = Some(file);
-        Ok(true)
+        Ok(Some(file))
+    }
+
+    /// Checks that a fully read file has its synced length, and releases it.
+    fn finish_file(&mut self, mut file: OpenFile) -> Result<()> {
+        let synced = self.files.recovered_synced_len(file.sequence);
+        if synced > file.len {
+            self.handle_corruption(&mut file, Corruption::TruncatedFile(synced))?;
+        }
+
+        if file.is_last {
+            // A killed process leaves its last write unsynced. Once a later file has records, a torn tail in
+            // this one would count as corruption.
+            let path = self.files.path(file.sequence);
+            file.reader.get_ref().sync_all().map_err(|e| Error::io(Operation::Sync, &path, e))?;
+        }
+        self.files.release(file.sequence);
+        Ok(())
     }
 
     /// Truncates the file if the invalid record is a torn tail. Otherwise treats it as corruption.
-    fn handle_invalid_record(&mut self, file: &mut OpenFile, reason: &Corruption) -> Result<()> {
-        let synced = self.files.recovered_synced_len(file.sequence);
-        // The bytes had been synced if a later file has records, or if the persisted end position or a later
-        // record's header says so.
-        let acknowledged = !file.is_last || synced > file.offset || {
-            let remaining = self.read_remaining(file)?;
-            let mut records = RecordScanner { bytes: &remaining, offset: 0 };
-            records.any(|(_, header)| header.synced > file.offset)
-        };
-        if acknowledged {
+    fn handle_invalid_record(&mut self, file: &mut OpenFile, reason: Corruption) -> Result<()> {
+        if self.was_synced(file)? {
             return self.handle_corruption(file, reason);
         }
+
         let path = self.files.path(file.sequence);
-        tracing::warn!(path = %path.display(), offset = file.offset, bytes = file.len - file.offset, reason,
-            "truncated torn WAL tail, no acknowledged records were lost");
+        tracing::warn!(
+            path = %path.display(),
+            offset = file.offset,
+            bytes = file.len - file.offset,
+            %reason,
+            "truncated torn WAL tail, no acknowledged records were lost"
+        );
         self.metrics.torn_tails.inc();
+
         let truncated = OpenOptions::new().write(true).open(&path).and_then(|out| out.set_len(file.offset));
-        truncated.map_err(|e| Error::io("truncating", &path, e))?;
+        truncated.map_err(|e| Error::io(Operation::Truncate, &path, e))?;
         self.files.set_len(file.sequence, file.offset);
         file.len = file.offset;
         Ok(())
     }
 
+    /// Returns `true` if the bytes at the current offset had been synced: a later file has records, or the
+    /// persisted end position or a later record's header says so.
+    fn was_synced(&self, file: &mut OpenFile) -> Result<bool> {
+        if !file.is_last || self.files.recovered_synced_len(file.sequence) > file.offset {
+            return Ok(true);
+        }
+
+        let remaining = self.read_remaining(file)?;
+        let mut records = RecordScanner { bytes: &remaining, offset: 0 };
+        Ok(records.any(|(_, header)| header.synced > file.offset))
+    }
+
     /// Fails or skips to the next valid record, depending on the [`CorruptAction`].
-    fn handle_corruption(&mut self, file: &mut OpenFile, reason: &str) -> Result<()> {
+    fn handle_corruption(&mut self, file: &mut OpenFile, reason: Corruption) -> Result<()> {
         let path = self.files.path(file.sequence);
         self.metrics.corruptions.inc();
         if self.action == CorruptAction::Refuse {
-            return Err(Error::Corrupt { path, offset: file.offset, reason: reason.to_owned() });
+            return Err(Error::Corrupt { path, offset: file.offset, reason });
         }
+
         let remaining = self.read_remaining(file)?;
         // Start at offset 1: the current record may be invalid despite correct checksums.
         let next = RecordScanner { bytes: &remaining, offset: 1 }.next();
         let skipped = next.map_or(remaining.len(), |(offset, _)| offset) as u64;
-        tracing::error!(path = %path.display(), offset = file.offset, bytes = skipped, reason,
-            "skipped corrupt WAL data, its records are lost");
+        tracing::error!(
+            path = %path.display(),
+            offset = file.offset,
+            bytes = skipped,
+            %reason,
+            "skipped corrupt WAL data, its records are lost"
+        );
+
         file.offset += skipped;
-        file.reader.seek(SeekFrom::Start(file.offset)).map_err(|e| Error::io("reading", &path, e)).map(drop)
+        file.reader.seek(SeekFrom::Start(file.offset)).map_err(|e| Error::io(Operation::Read, &path, e))?;
+        Ok(())
     }
 
     /// Reads the file from the current offset to its end.
@@ -246,7 +284,7 @@ impl Replay {
         file.reader
             .seek(SeekFrom::Start(file.offset))
             .and_then(|_| file.reader.read_to_end(&mut remaining))
-            .map_err(|e| Error::io("reading", &self.files.path(file.sequence), e))?;
+            .map_err(|e| Error::io(Operation::Read, &self.files.path(file.sequence), e))?;
         // Ignore bytes appended after the length was measured.
         remaining.truncate((file.len - file.offset) as usize);
         Ok(remaining)
@@ -256,34 +294,42 @@ impl Replay {
 impl OpenFile {
     /// Reads the record at the current offset and advances past it. Leaves the offset unchanged if the record
     /// is invalid.
-    fn read_record(&mut self, last_lsn: Lsn) -> std::io::Result<std::result::Result<Record, Corruption>> {
+    fn read_record(&mut self, last_lsn: Lsn) -> std::result::Result<Record, ReadError> {
         let remaining = self.len - self.offset;
         if remaining < RECORD_HEADER_LEN as u64 {
-            return Ok(Err(format!("truncated record header: only {remaining} bytes remain")));
+            return Err(Corruption::TruncatedRecordHeader(remaining).into());
         }
         let mut header = [0; RECORD_HEADER_LEN];
         self.reader.read_exact(&mut header)?;
-        let Some(header) = RecordHeader::decode(&header) else {
-            return Ok(Err("invalid record header".into()));
-        };
+        let header = RecordHeader::decode(&header).ok_or(Corruption::RecordHeader)?;
+        let lsn = header.lsn;
+
         let payload_len = u64::from(header.payload_len);
         if payload_len > remaining - RECORD_HEADER_LEN as u64 {
-            return Ok(Err(format!("truncated record: expected {payload_len} bytes of payload")));
+            return Err(Corruption::TruncatedPayload(payload_len).into());
         }
         let mut payload = vec![0; payload_len as usize];
         self.reader.read_exact(&mut payload)?;
+
         if crc32fast::hash(&payload) != header.payload_crc {
-            return Ok(Err(format!("checksum mismatch in record {}", header.lsn)));
+            return Err(Corruption::PayloadChecksum(lsn).into());
         }
-        if header.lsn <= last_lsn {
-            return Ok(Err(format!("out-of-order record: LSN {} follows {last_lsn}", header.lsn)));
+        if lsn <= last_lsn {
+            return Err(Corruption::OutOfOrder { lsn, previous: last_lsn }.into());
         }
-        let Some((tenant, stamp, batch)) = decode_payload(&Bytes::from(payload)) else {
-            return Ok(Err(format!("invalid tenant or stamp in record {}", header.lsn)));
-        };
+        let Payload { tenant, stamp, batch } =
+            decode_payload(&Bytes::from(payload)).ok_or(Corruption::PayloadPrefix(lsn))?;
+
         self.offset += RECORD_HEADER_LEN as u64 + payload_len;
-        Ok(Ok(Record { lsn: header.lsn, tenant, stamp, batch }))
+        Ok(Record { lsn, tenant, stamp, batch })
     }
+}
+
+/// Reads a file header, or as much of it as there is.
+fn read_header_bytes(file: impl Read) -> std::io::Result<Vec<u8>> {
+    let mut header = Vec::with_capacity(FILE_HEADER_LEN);
+    file.take(FILE_HEADER_LEN as u64).read_to_end(&mut header)?;
+    Ok(header)
 }
 
 /// Counts records in `dir` above their tenant's flush watermark. Read-only, so the ingester may be running.
@@ -296,12 +342,15 @@ pub fn count_unflushed(dir: &std::path::Path) -> Result<usize> {
     for sequence in list(dir)? {
         // A file that was deleted concurrently had been flushed.
         let bytes = Bytes::from(std::fs::read(files.path(sequence)).unwrap_or_default());
-        let is_unflushed = |(offset, header): &(usize, RecordHeader)| {
+
+        let records = RecordScanner { bytes: &bytes, offset: 0 };
+        for (offset, header) in records {
             let payload = decode_payload(&bytes.slice(offset + RECORD_HEADER_LEN..));
-            let watermark = payload.and_then(|(tenant, ..)| files.recovered_watermark(&tenant));
-            watermark.is_none_or(|watermark| watermark.lsn < header.lsn)
-        };
-        count += RecordScanner { bytes: &bytes, offset: 0 }.filter(is_unflushed).count();
+            let watermark = payload.and_then(|payload| files.recovered_watermark(&payload.tenant));
+            if watermark.is_none_or(|watermark| watermark.lsn < header.lsn) {
+                count += 1;
+            }
+        }
     }
     Ok(count)
 }
@@ -320,6 +369,7 @@ impl Iterator for RecordScanner<'_> {
             let found = self.offset + memmem::find(self.bytes.get(self.offset..)?, &RECORD_MAGIC)?;
             self.offset = found + 1;
             let Some(header) = RecordHeader::decode(&self.bytes[found..]) else { continue };
+
             let payload_start = found + RECORD_HEADER_LEN;
             let payload_end = payload_start + header.payload_len as usize;
             let payload = self.bytes.get(payload_start..payload_end);

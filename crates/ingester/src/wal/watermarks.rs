@@ -18,7 +18,7 @@ use rustc_hash::FxHashMap;
 use skald_model::TenantId;
 
 use super::Lsn;
-use super::error::{Error, Result};
+use super::error::{Error, Operation, Result};
 
 const FILE_NAME: &str = "covered";
 
@@ -55,12 +55,19 @@ pub(crate) fn read(dir: &Path) -> Watermarks {
     let path = path(dir);
     match std::fs::read_to_string(&path) {
         Ok(contents) => decode(&contents).unwrap_or_else(|| {
-            tracing::warn!(path = %path.display(), "ignoring corrupt WAL watermark file, flushed records may be replayed");
+            tracing::warn!(
+                path = %path.display(),
+                "ignoring corrupt WAL watermark file, flushed records may be replayed"
+            );
             Watermarks::default()
         }),
         Err(error) => {
             if error.kind() != std::io::ErrorKind::NotFound {
-                tracing::warn!(path = %path.display(), %error, "failed to read WAL watermark file, flushed records may be replayed");
+                tracing::warn!(
+                    path = %path.display(),
+                    %error,
+                    "failed to read WAL watermark file, flushed records may be replayed"
+                );
             }
             Watermarks::default()
         }
@@ -71,7 +78,7 @@ pub(crate) fn read(dir: &Path) -> Watermarks {
 pub(crate) fn write(dir: &Path, watermarks: &Watermarks) -> Result<()> {
     let path = path(dir);
     skald_runtime::replace_file(&path, encode(watermarks).as_bytes())
-        .map_err(|e| Error::io("writing", &path, e))
+        .map_err(|e| Error::io(Operation::Write, &path, e))
 }
 
 fn path(dir: &Path) -> PathBuf {
@@ -80,12 +87,15 @@ fn path(dir: &Path) -> PathBuf {
 
 /// Encodes one line per tenant and one for the end position, followed by a line with their CRC-32.
 fn encode(watermarks: &Watermarks) -> String {
-    let line = |(tenant, watermark): (&TenantId, &WalWatermark)| {
-        format!("{tenant} {} {}\n", watermark.lsn, watermark.version)
-    };
-    let mut lines: Vec<String> = watermarks.flushed.iter().map(line).collect();
-    lines.extend(watermarks.end.map(|end| format!("{END_KEY} {} {}\n", end.sequence, end.synced)));
+    let mut lines = Vec::new();
+    for (tenant, WalWatermark { lsn, version }) in &watermarks.flushed {
+        lines.push(format!("{tenant} {lsn} {version}\n"));
+    }
+    if let Some(WalEnd { sequence, synced }) = watermarks.end {
+        lines.push(format!("{END_KEY} {sequence} {synced}\n"));
+    }
     lines.sort_unstable();
+
     let contents = lines.concat();
     format!("{contents}crc32 {:08x}\n", crc32fast::hash(contents.as_bytes()))
 }
@@ -97,6 +107,7 @@ fn decode(contents: &str) -> Option<Watermarks> {
     if checksum != crc32fast::hash(lines.as_bytes()) {
         return None;
     }
+
     let mut watermarks = Watermarks::default();
     for line in lines.lines() {
         let (name, numbers) = line.split_once(' ')?;
@@ -104,10 +115,8 @@ fn decode(contents: &str) -> Option<Watermarks> {
         if name == END_KEY {
             watermarks.end = Some(WalEnd { sequence: first.parse().ok()?, synced: second.parse().ok()? });
         } else {
-            let version = second.parse().ok()?;
-            watermarks
-                .flushed
-                .insert(TenantId::new(name).ok()?, WalWatermark { lsn: first.parse().ok()?, version });
+            let watermark = WalWatermark { lsn: first.parse().ok()?, version: second.parse().ok()? };
+            watermarks.flushed.insert(TenantId::new(name).ok()?, watermark);
         }
     }
     Some(watermarks)

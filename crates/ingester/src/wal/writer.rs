@@ -11,7 +11,7 @@ use skald_runtime::LogThrottle;
 use skald_runtime::memory::Reservation;
 use tokio::sync::oneshot;
 
-use super::error::{Error, Result};
+use super::error::{Error, Operation, Result};
 use super::files::SegmentFiles;
 use super::format::{FILE_HEADER_LEN, FileHeader, RECORD_HEADER_LEN, RecordHeader, VERSION};
 use super::{EncodedRecord, Lsn, WalConfig, WriteOutcome};
@@ -61,10 +61,12 @@ impl WriteQueue {
         if queue.closing {
             return Err(Error::Closed);
         }
+
         let lsn = queue.next_lsn;
         queue.next_lsn += 1;
         queue.requests.push(request(lsn));
         drop(queue);
+
         self.wake.notify_one();
         Ok(lsn)
     }
@@ -77,8 +79,11 @@ impl WriteQueue {
     /// Takes a pending rotation request and returns the first LSN for the new file.
     fn take_rotation(&self) -> Option<Lsn> {
         let mut queue = self.state.lock();
-        let should_rotate = std::mem::take(&mut queue.rotation_requested) && queue.failure.is_none();
-        should_rotate.then(|| queue.requests.first().map_or(queue.next_lsn, |request| request.lsn))
+        let is_requested = std::mem::take(&mut queue.rotation_requested);
+        if !is_requested || queue.failure.is_some() {
+            return None;
+        }
+        Some(queue.requests.first().map_or(queue.next_lsn, |request| request.lsn))
     }
 
     pub(super) fn close(&self) {
@@ -146,7 +151,8 @@ impl WalFile for File {
 
     fn truncate(&mut self, len: u64) -> std::io::Result<()> {
         self.set_len(len)?;
-        self.seek(SeekFrom::Start(len)).map(drop)
+        self.seek(SeekFrom::Start(len))?;
+        Ok(())
     }
 }
 
@@ -177,6 +183,7 @@ impl Writer {
     ) -> Result<Self> {
         let first_lsn = queue.state.lock().next_lsn;
         let file = create_file(&file_factory, files, FileHeader { version: VERSION, sequence, first_lsn })?;
+
         Ok(Self {
             files: files.clone(),
             metrics: metrics.clone(),
@@ -202,30 +209,36 @@ impl Writer {
 
     /// Rotates if requested, then writes all queued records, with one sync per file.
     pub(super) fn write_queued(&mut self) {
-        if let Some(first_lsn) = self.queue.take_rotation()
-            && self.len > FILE_HEADER_LEN as u64
-            && let Err(error) = self.rotate(first_lsn)
-        {
-            tracing::warn!(%error, "failed to rotate WAL");
-            // If only the creation of the new file failed, the current file is still usable.
-            if !matches!(error, Error::Io { action: "creating", .. }) {
-                self.queue.fail(error.to_string());
-            }
-        }
+        self.rotate_if_requested();
+
         let mut requests = self.queue.take_all();
         // Each file's records are acknowledged before the next file is started. A rollback thus never has to
         // reach into an earlier file, where the records of a failed push would be replayed and pin the file.
         while !requests.is_empty() {
-            let (count, outcome) = match self.write_group(&requests) {
-                Ok(count) => (count, Ok(())),
-                Err(error) => (requests.len(), Err(skald_model::Error::from(error))),
-            };
-            requests[..count].iter().for_each(|request| request.outcome.set(outcome.is_ok()));
-            for request in requests.drain(..count) {
-                // The push may have been cancelled. Its record stays in the WAL regardless.
-                let _ = request.ack.send(outcome.clone());
+            match self.write_group(&requests) {
+                Ok(count) => acknowledge(requests.drain(..count), &Ok(())),
+                Err(error) => acknowledge(requests.drain(..), &Err(error.into())),
             }
         }
+    }
+
+    fn rotate_if_requested(&mut self) {
+        let Some(first_lsn) = self.queue.take_rotation() else { return };
+        if self.is_file_empty() {
+            return;
+        }
+
+        if let Err(error) = self.rotate(first_lsn) {
+            tracing::warn!(%error, "failed to rotate WAL");
+            // If only the creation of the new file failed, the current file is still usable.
+            if !matches!(error, Error::Io { operation: Operation::Create, .. }) {
+                self.queue.fail(error.to_string());
+            }
+        }
+    }
+
+    fn is_file_empty(&self) -> bool {
+        self.len == FILE_HEADER_LEN as u64
     }
 
     /// Syncs and releases the last file. The queue must be closed and empty.
@@ -244,12 +257,13 @@ impl Writer {
         if let Some(failure) = self.queue.failure() {
             return Err(Error::Failed(failure));
         }
-        let e = match self.write_and_sync(requests) {
+        let error = match self.write_and_sync(requests) {
             Ok(count) => return Ok(count),
-            Err(e) => e,
+            Err(error) => error,
         };
+
         // `len` advances only after a complete write.
-        if is_disk_full(&e) && self.file.truncate(self.len).is_ok() {
+        if is_disk_full(&error) && self.file.truncate(self.len).is_ok() {
             self.metrics.disk_full_failures.inc();
             if let Some(failures) = self.disk_full_throttle.record() {
                 let path = self.files.dir().display();
@@ -257,9 +271,10 @@ impl Writer {
             }
             return Err(Error::DiskFull { path: self.files.dir().to_owned() });
         }
-        tracing::error!(error = %e, "WAL write failed, rejecting all pushes until restart");
-        self.queue.fail(e.to_string());
-        Err(Error::Failed(e.to_string()))
+
+        tracing::error!(%error, "WAL write failed, rejecting all pushes until restart");
+        self.queue.fail(error.to_string());
+        Err(Error::Failed(error.to_string()))
     }
 
     fn write_and_sync(&mut self, requests: &[WriteRequest]) -> Result<usize> {
@@ -268,6 +283,7 @@ impl Writer {
         {
             self.rotate(first.lsn)?;
         }
+
         let count = self.count_fitting(requests);
         self.write(&requests[..count])?;
         self.sync()?;
@@ -276,36 +292,47 @@ impl Writer {
 
     /// Returns how many of the records fit into the current file. An empty file takes at least one.
     fn count_fitting(&self, requests: &[WriteRequest]) -> usize {
-        let is_empty = self.len == FILE_HEADER_LEN as u64;
         let mut len = self.len;
-        let fits = |(i, request): &(usize, &WriteRequest)| {
+        for (index, request) in requests.iter().enumerate() {
             len += (RECORD_HEADER_LEN + request.record.payload_len()) as u64;
-            len <= self.segment_bytes || (is_empty && *i == 0)
-        };
-        requests.iter().enumerate().take_while(fits).count()
+            let is_first_in_file = index == 0 && self.is_file_empty();
+            if len > self.segment_bytes && !is_first_in_file {
+                return index;
+            }
+        }
+        requests.len()
     }
 
     fn write(&mut self, requests: &[WriteRequest]) -> Result<()> {
-        let encode_header = |WriteRequest { lsn, record, .. }: &WriteRequest| {
-            let payload_len = record.payload_len() as u32;
-            RecordHeader { payload_len, lsn: *lsn, synced: self.synced, payload_crc: record.crc }.encode()
-        };
-        let headers: Vec<_> = requests.iter().map(encode_header).collect();
+        let headers: Vec<_> = requests.iter().map(|request| self.record_header(request).encode()).collect();
         let mut slices = Vec::with_capacity(requests.len() * 4);
         for (request, header) in requests.iter().zip(&headers) {
-            let r = &request.record;
-            slices.extend([&header[..], &r.prefix, &r.head, &r.body].map(IoSlice::new));
+            let EncodedRecord { prefix, head, body, .. } = &request.record;
+            slices.extend([&header[..], prefix, head, body].map(IoSlice::new));
         }
         let bytes: usize = slices.iter().map(|s| s.len()).sum();
-        self.file.write(&mut slices).map_err(|e| Error::io("writing", &self.files.path(self.sequence), e))?;
+        self.file
+            .write(&mut slices)
+            .map_err(|e| Error::io(Operation::Write, &self.files.path(self.sequence), e))?;
+
         self.len += bytes as u64;
         self.files.set_len(self.sequence, self.len);
         for request in requests {
             self.files.pin(self.sequence, &request.tenant, request.lsn);
         }
+
         self.metrics.records_logged.inc_by(requests.len() as u64);
         self.metrics.bytes_logged.inc_by(bytes as u64);
         Ok(())
+    }
+
+    fn record_header(&self, request: &WriteRequest) -> RecordHeader {
+        RecordHeader {
+            payload_len: request.record.payload_len() as u32,
+            lsn: request.lsn,
+            synced: self.synced,
+            payload_crc: request.record.crc,
+        }
     }
 
     fn sync(&mut self) -> Result<()> {
@@ -320,7 +347,7 @@ impl Writer {
     }
 
     fn sync_file(&mut self) -> Result<()> {
-        self.file.sync().map_err(|e| Error::io("syncing", &self.files.path(self.sequence), e))
+        self.file.sync().map_err(|e| Error::io(Operation::Sync, &self.files.path(self.sequence), e))
     }
 
     /// Starts a new segment file. Syncs the old one even without `fsync`, so that only the last file can have
@@ -329,12 +356,24 @@ impl Writer {
         self.sync_file()?;
         let header = FileHeader { version: VERSION, sequence: self.sequence + 1, first_lsn };
         self.file = create_file(&self.file_factory, &self.files, header)?;
+
         self.files.release(self.sequence);
         self.sequence = header.sequence;
         self.len = FILE_HEADER_LEN as u64;
         self.synced = 0;
         self.metrics.disk_bytes.set(self.files.bytes() as i64);
         Ok(())
+    }
+}
+
+/// Resolves the outcomes of all `requests`, and only then wakes their callers.
+fn acknowledge(requests: std::vec::Drain<'_, WriteRequest>, outcome: &skald_model::Result<()>) {
+    for request in requests.as_slice() {
+        request.outcome.set(outcome.is_ok());
+    }
+    for request in requests {
+        // The push may have been cancelled. Its record stays in the WAL regardless.
+        let _ = request.ack.send(outcome.clone());
     }
 }
 
@@ -345,6 +384,7 @@ fn create_file(factory: &FileFactory, files: &SegmentFiles, header: FileHeader) 
     let temp_path = path.with_extension("new");
     // Remove any leftover from a crash.
     let _ = std::fs::remove_file(&temp_path);
+
     let created = factory(&temp_path).and_then(|mut file| {
         file.write(&mut [IoSlice::new(&header.encode())])?;
         file.sync()?;
@@ -354,16 +394,21 @@ fn create_file(factory: &FileFactory, files: &SegmentFiles, header: FileHeader) 
     let file = created.map_err(|e| {
         // The next attempt uses the same name.
         let _ = std::fs::remove_file(&temp_path);
-        Error::io("creating", &path, e)
+        Error::io(Operation::Create, &path, e)
     })?;
-    skald_runtime::sync_dir(files.dir()).map_err(|e| Error::io("syncing", files.dir(), e))?;
+
+    skald_runtime::sync_dir(files.dir()).map_err(|e| Error::io(Operation::Sync, files.dir(), e))?;
     files.add(header.sequence, FILE_HEADER_LEN as u64, header.first_lsn);
     Ok(file)
 }
 
-fn is_disk_full(e: &Error) -> bool {
+fn is_disk_full(error: &Error) -> bool {
     use std::io::ErrorKind::{QuotaExceeded, StorageFull};
-    // A failed sync is never recoverable, whatever its cause: the kernel may have dropped the dirty pages.
-    matches!(e, Error::Io { action, source, .. }
-        if *action != "syncing" && matches!(source.kind(), StorageFull | QuotaExceeded))
+
+    match error {
+        // A failed sync is never recoverable, whatever its cause: the kernel may have dropped the dirty pages.
+        Error::Io { operation: Operation::Sync, .. } => false,
+        Error::Io { source, .. } => matches!(source.kind(), StorageFull | QuotaExceeded),
+        _ => false,
+    }
 }
