@@ -68,6 +68,7 @@ use skald_runtime::pool::{MAX_INLINE_BYTES, WorkPool};
 use crate::metrics::Metrics;
 use crate::prepared_limits::{PreparedLimits, PreparedLimitsCache};
 use crate::rate_limit::RateLimiter;
+use crate::rejections::STATUS_OK;
 use crate::replicate::Replicator;
 use crate::shards::Sharder;
 use crate::streams::{StreamCache, labels_len};
@@ -75,6 +76,8 @@ use crate::validate::ValidatedPush;
 
 /// A push needs another stamp for each delete request that overtakes it.
 const MAX_STAMPS: usize = 4;
+/// How many times longer a byte of labels takes to validate than a byte of entries.
+const LABEL_COST_FACTOR: usize = 8;
 
 /// Distributor configuration.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -144,6 +147,7 @@ impl Distributor {
         // 0 means one worker per core.
         let pool = Arc::new(WorkPool::new(0));
         let replicator = Replicator::new(config, pool.clone(), metrics.replication.clone());
+
         Ok(Self {
             topology,
             limits,
@@ -161,6 +165,13 @@ impl Distributor {
         })
     }
 
+    /// Returns the limits for `push`. An imported push contains entries that `skald import` copies from another
+    /// server. That server has already accepted them, so they get relaxed limits.
+    fn limits_for(&self, tenant: &TenantId, push: &Push) -> Arc<PreparedLimits> {
+        let prepared = self.limits_cache.get_or_prepare(&self.limits.for_tenant(tenant));
+        if push.imported { prepared.for_imports().clone() } else { prepared }
+    }
+
     /// Validates a small push inline, and a large one on the work pool.
     async fn validate(
         &self,
@@ -172,11 +183,38 @@ impl Distributor {
         if validation_cost(&push) <= MAX_INLINE_BYTES {
             return validate::validate(push, &self.stream_cache, tenant, prepared, now);
         }
+
         let streams = self.stream_cache.clone();
         let tenant = tenant.clone();
         let prepared = prepared.clone();
         let task = self.pool.run(move |_| validate::validate(push, &streams, &tenant, &prepared, now));
         task.await.map(|(validated, _)| validated)
+    }
+
+    /// Charges the accepted entries to this distributor's share of the tenant's ingestion rate.
+    fn check_rate_limit(
+        &self,
+        tenant: &TenantId,
+        validated: &ValidatedPush,
+        limits: &Limits,
+        view: &View,
+        now: Timestamp,
+    ) -> Result<()> {
+        let Some(limit) = limits.tenant_rate_limit(view.distributor_count()) else { return Ok(()) };
+
+        let bytes = validated.bytes;
+        if let Err(retry_after) = self.rate_limiter.try_acquire(tenant, limit, bytes, now) {
+            let lines = validated.lines();
+            self.metrics.record_rate_limited(tenant, lines, bytes);
+            return Err(rate_limit::exceeded_error(
+                tenant,
+                limit.bytes_per_second,
+                lines,
+                bytes,
+                retry_after,
+            ));
+        }
+        Ok(())
     }
 
     /// Returns a stamp, which gives all replicas of a push the same ID and receive time.
@@ -221,64 +259,58 @@ impl skald_rpc::Distributor for Distributor {
             let message = "error at least one valid stream is required for ingestion";
             return Err(Error::new(Kind::Unprocessable, message));
         }
+
         let now = self.clock.now();
         self.metrics.touch_tenant(tenant, now);
+
         let imported = push.imported;
-        let mut prepared = self.limits_cache.get_or_prepare(&self.limits.for_tenant(tenant));
-        // An imported push contains entries that `skald import` copies from another server. That server has
-        // already accepted them, so they get relaxed limits and are neither rate-limited nor sharded.
-        if imported {
-            prepared = prepared.for_imports().clone();
-        }
+        let prepared = self.limits_for(tenant, &push);
         let limits = &prepared.limits;
         if now < limits.block_ingestion_until {
             self.metrics.record_blocked(tenant, &push);
             return blocked_response(tenant, limits).map(|()| Rejections::default());
         }
-        let validated = self.validate(push, tenant, &prepared, now).await?;
+
+        let mut validated = self.validate(push, tenant, &prepared, now).await?;
         self.metrics.record_rejections(tenant, &validated.rejections);
         self.metrics.record_truncated(tenant, validated.truncated_lines, validated.truncated_bytes);
-        let mut batch = validated.batch;
-        let bytes = validated.bytes;
-        if batch.entries.refs.is_empty() {
+        if validated.lines() == 0 {
             return Ok(validated.rejections.build(Rejections::default(), limits));
         }
+
         let view = self.topology.view();
-        let lines = batch.entries.refs.len() as u64;
         if !imported {
-            if let Some(limit) = limits.tenant_rate_limit(view.distributor_count())
-                && let Err(retry_after) = self.rate_limiter.try_acquire(tenant, limit, bytes, now)
-            {
-                let rate = limit.bytes_per_second;
-                self.metrics.record_rate_limited(tenant, lines, bytes);
-                return Err(rate_limit::exceeded_error(tenant, rate, lines, bytes, retry_after));
-            }
-            self.sharder.shard_streams(tenant, &mut batch, &limits.shard_streams, now);
+            self.check_rate_limit(tenant, &validated, limits, &view, now)?;
+            self.sharder.shard_streams(tenant, &mut validated.batch, &limits.shard_streams, now);
         }
-        self.metrics.record_received(tenant, lines, bytes);
+        self.metrics.record_received(tenant, validated.lines(), validated.bytes);
+
         let stamp = self.new_stamp(now.div_euclid(SECOND), imported);
         let replicated =
-            self.replicate(&view, tenant, stamp, batch, limits.ingestion_tenant_shard_size).await;
-        if !replicated.as_ref().is_ok_and(|rejections| rejections.iter().next().is_none()) {
+            self.replicate(&view, tenant, stamp, validated.batch, limits.ingestion_tenant_shard_size).await;
+        let is_fully_stored = replicated.as_ref().is_ok_and(|rejections| rejections.iter().next().is_none());
+        if !is_fully_stored {
             self.metrics.append_failures.inc();
         }
+
         // Validation and sharding keep the order of the entries, so the indexes can be mapped back.
         Ok(validated.rejections.build(replicated?, limits))
     }
 }
 
-/// Estimates the cost of validating a push, in bytes scanned. Labels parse slower, so they count eightfold.
+/// Estimates the cost of validating a push, in bytes scanned.
 fn validation_cost(push: &Push) -> usize {
     let label_bytes: usize = push.streams.iter().map(|stream| labels_len(&stream.labels)).sum();
-    push.entries.memory_bytes() + 8 * label_bytes
+    push.entries.memory_bytes() + LABEL_COST_FACTOR * label_bytes
 }
 
 /// Returns the response to a push while ingestion is blocked for the tenant.
 fn blocked_response(tenant: &TenantId, limits: &Limits) -> Result<()> {
     let status = limits.block_ingestion_status_code;
-    if status == 200 {
+    if status == STATUS_OK {
         return Ok(());
     }
+
     let until = skald_model::rfc3339::format_seconds(limits.block_ingestion_until);
     let message = format!("ingestion blocked for user {tenant} until '{until}' with status code '{status}'");
     Err(Error::new(Kind::Blocked(status), message))

@@ -4,10 +4,12 @@
 //! has been idle for at least an hour, or when there are too many tenants. The counters restart at 0 if the
 //! tenant pushes again.
 
+use std::time::Duration;
+
 use parking_lot::Mutex;
 use prometheus::{IntCounter, IntCounterVec, Registry};
 use rustc_hash::FxHashSet;
-use skald_model::time::SECOND;
+use skald_model::time::TimestampExt;
 use skald_model::{Push, TenantId, Timestamp};
 use skald_rpc::DiscardReason;
 use skald_runtime::MetricFactory;
@@ -16,7 +18,7 @@ use crate::rejections::RejectionsBuilder;
 use crate::validate::entry_bytes;
 
 /// Minimum idle time before a tenant's counters expire.
-const IDLE_NANOS: i64 = 3600 * SECOND;
+const IDLE_TIMEOUT: Duration = Duration::from_secs(3600);
 
 /// Maximum number of tenants with counters.
 const MAX_TENANTS: usize = 10_000;
@@ -57,12 +59,13 @@ impl TenantTracker {
     /// Marks `tenant` as recently used. Returns the evicted tenants.
     fn touch(&mut self, tenant: &TenantId, now: Timestamp) -> Vec<TenantId> {
         let mut evicted = Vec::new();
-        if self.young.len() >= MAX_TENANTS / 2 || now.saturating_sub(self.rotated_at) > IDLE_NANOS {
+        if self.young.len() >= MAX_TENANTS / 2 || now.since(self.rotated_at) > IDLE_TIMEOUT {
             self.rotated_at = now;
             let young = std::mem::take(&mut self.young);
             evicted = std::mem::replace(&mut self.old, young).into_iter().collect();
             evicted.retain(|tenant| !self.old.contains(tenant));
         }
+
         if !self.young.contains(tenant) {
             self.young.insert(tenant.clone());
         }
@@ -73,9 +76,6 @@ impl TenantTracker {
 impl Metrics {
     pub(crate) fn new(registry: &Registry) -> Result<Self, prometheus::Error> {
         let factory = MetricFactory(registry);
-        // An ingester in the same process registers counters with the same names and help texts.
-        let discarded =
-            |name, help| factory.component_counter_vec("distributor", name, help, &["reason", "tenant"]);
         Ok(Self {
             tenants: Mutex::default(),
             bytes_received: factory.counter_vec(
@@ -88,8 +88,13 @@ impl Metrics {
                 "Lines received, per tenant.",
                 &["tenant", "is_internal_stream", "policy"],
             )?,
-            discarded_samples: discarded("loki_discarded_samples_total", "Entries discarded, by reason.")?,
-            discarded_bytes: discarded(
+            discarded_samples: discarded_counter(
+                factory,
+                "loki_discarded_samples_total",
+                "Entries discarded, by reason.",
+            )?,
+            discarded_bytes: discarded_counter(
+                factory,
                 "loki_discarded_bytes_total",
                 "Bytes of discarded entries, by reason.",
             )?,
@@ -136,6 +141,7 @@ impl Metrics {
         for counters in [&self.mutated_samples, &self.mutated_bytes] {
             let _ = counters.remove_label_values(&[DiscardReason::LineTooLong.as_str(), tenant]);
         }
+
         let reasons = DiscardReason::ALL.iter().map(|reason| reason.as_str());
         for reason in reasons.chain([RATE_LIMITED, BLOCKED]) {
             for counters in [&self.discarded_samples, &self.discarded_bytes] {
@@ -172,8 +178,8 @@ impl Metrics {
     }
 
     pub(crate) fn record_rejections(&self, tenant: &TenantId, rejections: &RejectionsBuilder) {
-        for (reason, lines, bytes) in &rejections.counts {
-            self.record_discarded(reason.as_str(), tenant, *lines, *bytes);
+        for count in &rejections.counts {
+            self.record_discarded(count.reason.as_str(), tenant, count.entries, count.bytes);
         }
     }
 
@@ -183,8 +189,20 @@ impl Metrics {
     }
 }
 
+/// Registers a counter by reason and tenant. An ingester in the same process registers one with the same `name`
+/// and `help`.
+fn discarded_counter(
+    factory: MetricFactory<'_>,
+    name: &str,
+    help: &str,
+) -> prometheus::Result<IntCounterVec> {
+    factory.component_counter_vec("distributor", name, help, &["reason", "tenant"])
+}
+
 #[cfg(test)]
 mod tests {
+    use skald_model::time::nanos;
+
     use super::*;
 
     fn series_count(registry: &Registry) -> usize {
@@ -208,7 +226,7 @@ mod tests {
         let per_tenant = series_count(&registry) - baseline;
         push("b", 1);
         for hour in 1..4 {
-            push("a", hour * (IDLE_NANOS + 2));
+            push("a", hour * (nanos(IDLE_TIMEOUT) + 2));
         }
         assert_eq!(series_count(&registry), baseline + per_tenant, "idle tenant b should be evicted");
     }

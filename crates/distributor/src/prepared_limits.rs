@@ -8,10 +8,9 @@ use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
 use rustc_hash::FxHashMap;
+use skald_formats::level::LevelDetector;
 use skald_model::label_text::parse_selector;
 use skald_model::{LabelsRef, Limits, Selector, Timestamp};
-
-use skald_formats::level::LevelDetector;
 
 /// Configuration key for streams that match no policy.
 const NO_POLICY: &str = "*";
@@ -24,31 +23,25 @@ pub(crate) struct PreparedLimits {
     pub(crate) limits: Arc<Limits>,
     /// `None` if level detection is disabled for the tenant.
     pub(crate) level_detector: Option<LevelDetector>,
-    /// Priority, policy name and selector, sorted by descending priority.
-    policies: Vec<(i64, Arc<str>, Selector)>,
+    /// Sorted by descending priority.
+    policies: Vec<PolicySelector>,
     /// Lazily built result of [`Self::for_imports`].
     import_limits: OnceLock<Arc<PreparedLimits>>,
+}
+
+/// One of the selectors that assign streams to a policy.
+#[derive(Debug)]
+struct PolicySelector {
+    name: Arc<str>,
+    priority: i64,
+    selector: Selector,
 }
 
 impl PreparedLimits {
     pub(crate) fn new(limits: Arc<Limits>) -> Self {
         let detect_levels = limits.discover_log_levels && limits.allow_structured_metadata;
-        let mut policies = Vec::new();
-        for (name, selectors) in &limits.policy_stream_mapping {
-            let name: Arc<str> = name.as_str().into();
-            for s in selectors {
-                match parse_selector(&s.selector) {
-                    Ok(selector) => policies.push((s.priority, name.clone(), selector)),
-                    // Configuration validation rejects invalid selectors. If the limits bypassed it, the
-                    // selector is ignored.
-                    Err(error) => {
-                        tracing::error!(%name, selector = s.selector, %error, "invalid policy selector")
-                    }
-                }
-            }
-        }
-        policies.sort_by_key(|(priority, ..)| std::cmp::Reverse(*priority));
         let level_detector = detect_levels.then(|| LevelDetector::new(&limits));
+        let policies = parse_policies(&limits);
         Self { level_detector, policies, limits, import_limits: OnceLock::new() }
     }
 
@@ -78,7 +71,8 @@ impl PreparedLimits {
 
     /// Returns the highest-priority policy whose selector matches `labels`.
     pub(crate) fn policy_for(&self, labels: LabelsRef<'_>) -> Option<Arc<str>> {
-        self.policies.iter().find(|(.., selector)| selector.matches(labels)).map(|(_, name, _)| name.clone())
+        let policy = self.policies.iter().find(|policy| policy.selector.matches(labels))?;
+        Some(policy.name.clone())
     }
 
     /// Returns until when ingestion is blocked for `policy`, or `None` if it is not blocked at `now`.
@@ -91,12 +85,35 @@ impl PreparedLimits {
     pub(crate) fn missing_labels<'a>(&'a self, policy: Option<&str>, labels: LabelsRef<'_>) -> Vec<&'a str> {
         let policy_labels = self.limits.policy_enforced_labels.get(policy.unwrap_or(NO_POLICY));
         let enforced = self.limits.enforced_labels.iter().chain(policy_labels.into_iter().flatten());
+
         let mut missing: Vec<&str> =
             enforced.map(String::as_str).filter(|name| labels.get(name).is_none()).collect();
         missing.sort_unstable();
         missing.dedup();
         missing
     }
+}
+
+fn parse_policies(limits: &Limits) -> Vec<PolicySelector> {
+    let mut policies = Vec::new();
+    for (name, mappings) in &limits.policy_stream_mapping {
+        let name: Arc<str> = name.as_str().into();
+        for mapping in mappings {
+            match parse_selector(&mapping.selector) {
+                Ok(selector) => {
+                    policies.push(PolicySelector { name: name.clone(), priority: mapping.priority, selector })
+                }
+                // Configuration validation rejects invalid selectors. If the limits bypassed it, the selector is
+                // ignored.
+                Err(error) => {
+                    tracing::error!(%name, selector = mapping.selector, %error, "invalid policy selector");
+                }
+            }
+        }
+    }
+
+    policies.sort_by_key(|policy| std::cmp::Reverse(policy.priority));
+    policies
 }
 
 /// Caches [`PreparedLimits`] by the address of their [`Limits`]. Most tenants share one instance.
@@ -114,6 +131,7 @@ impl PreparedLimitsCache {
         if let Some(prepared) = cache.get(&key) {
             return prepared.clone();
         }
+
         if cache.len() >= EVICTION_THRESHOLD {
             cache.retain(|_, prepared| Arc::strong_count(&prepared.limits) > 1);
         }

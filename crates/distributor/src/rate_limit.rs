@@ -10,7 +10,13 @@ use skald_model::{Error, TenantId, Timestamp};
 /// One process-local token bucket per rate-limited tenant.
 #[derive(Default)]
 pub(crate) struct RateLimiter {
-    buckets: Mutex<FxHashMap<TenantId, (TokenBucket, RateLimit)>>,
+    buckets: Mutex<FxHashMap<TenantId, TenantBucket>>,
+}
+
+struct TenantBucket {
+    tokens: TokenBucket,
+    /// The limit at the tenant's last push.
+    limit: RateLimit,
 }
 
 /// Number of buckets at which a new tenant evicts the full ones. A full bucket is equivalent to a new one, so
@@ -28,11 +34,13 @@ impl RateLimiter {
     ) -> Result<(), Duration> {
         let mut buckets = self.buckets.lock();
         if buckets.len() >= EVICTION_THRESHOLD && !buckets.contains_key(tenant) {
-            buckets.retain(|_, (bucket, limit)| !bucket.is_full(limit, now));
+            buckets.retain(|_, bucket| !bucket.tokens.is_full(&bucket.limit, now));
         }
-        let (bucket, last_limit) = buckets.entry(tenant.clone()).or_insert((TokenBucket::default(), limit));
-        *last_limit = limit;
-        bucket.try_acquire(&limit, bytes, now)
+
+        let bucket =
+            buckets.entry(tenant.clone()).or_insert(TenantBucket { tokens: TokenBucket::default(), limit });
+        bucket.limit = limit;
+        bucket.tokens.try_acquire(&limit, bytes, now)
     }
 }
 

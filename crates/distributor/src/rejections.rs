@@ -7,11 +7,21 @@ use skald_rpc::{DiscardReason, Rejections};
 #[derive(Debug, Default)]
 pub(crate) struct RejectionsBuilder {
     entries: Rejections,
-    /// Number of entries and total bytes per reason.
-    pub(crate) counts: Vec<(DiscardReason, u64, u64)>,
+    pub(crate) counts: Vec<RejectionCount>,
     messages: Vec<String>,
     omitted_messages: usize,
 }
+
+/// The totals of the entries that were rejected for one reason.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct RejectionCount {
+    pub(crate) reason: DiscardReason,
+    pub(crate) entries: u64,
+    pub(crate) bytes: u64,
+}
+
+/// With this `block_ingestion_status_code`, blocked entries are dropped without an error.
+pub(crate) const STATUS_OK: u16 = 200;
 
 /// Maximum number of messages in a response. Further messages are only counted.
 const MAX_MESSAGES: usize = 10;
@@ -32,12 +42,13 @@ impl RejectionsBuilder {
     /// Rejects the push's entry at `index`, which has the size `bytes`.
     pub(crate) fn record(&mut self, index: usize, reason: DiscardReason, bytes: u64) {
         self.entries.reject(index..index + 1, reason);
-        match self.counts.iter_mut().find(|(r, ..)| *r == reason) {
-            Some((_, n, b)) => {
-                *n += 1;
-                *b += bytes;
+
+        match self.counts.iter_mut().find(|count| count.reason == reason) {
+            Some(count) => {
+                count.entries += 1;
+                count.bytes += bytes;
             }
-            None => self.counts.push((reason, 1, bytes)),
+            None => self.counts.push(RejectionCount { reason, entries: 1, bytes }),
         }
     }
 
@@ -54,9 +65,12 @@ impl RejectionsBuilder {
     pub(crate) fn build(self, later: Rejections, limits: &Limits) -> Rejections {
         let error = self.to_error(limits);
         let mut rejections = self.entries;
-        error.into_iter().for_each(|error| rejections.set_error(error));
+        if let Some(error) = error {
+            rejections.set_error(error);
+        }
+
         rejections.chain(later);
-        if limits.block_ingestion_status_code == 200 {
+        if limits.block_ingestion_status_code == STATUS_OK {
             rejections.suppress(DiscardReason::BlockedIngestionPolicy);
         }
         rejections
@@ -71,9 +85,11 @@ impl RejectionsBuilder {
             [one] => one.clone(),
             many => format!("{total} errors: {}", many.join("; ")),
         };
-        let only_blocked = matches!(self.counts[..], [(DiscardReason::BlockedIngestionPolicy, ..)]);
+
+        let only_blocked =
+            matches!(&self.counts[..], [only] if only.reason == DiscardReason::BlockedIngestionPolicy);
         match limits.block_ingestion_status_code {
-            200 if only_blocked => None,
+            STATUS_OK if only_blocked => None,
             status if only_blocked => Some(Error::new(Kind::Blocked(status), message)),
             _ => Some(Error::invalid(message)),
         }

@@ -22,8 +22,8 @@ use skald_model::{Batch, Error, Kind, PushStamp, Result, TenantId};
 use skald_rpc::Rejections;
 use skald_rpc::ingester::IngesterPush;
 use skald_runtime::Tasks;
-use skald_runtime::memory::MemoryBudget;
-use skald_runtime::pool::{Cancellation, MAX_INLINE_BYTES, WorkPool};
+use skald_runtime::memory::{MemoryBudget, Reservation};
+use skald_runtime::pool::{MAX_INLINE_BYTES, WorkPool};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
@@ -81,6 +81,7 @@ impl Replicator {
         if view.writable_count() == 0 {
             return Err(Error::unavailable("no ingester is accepting pushes yet; retry the push"));
         }
+
         // Fast path: a single unreplicated ingester needs no quorum tracking.
         if let [only] = view.ingesters()
             && view.write_quorum() == 1
@@ -89,6 +90,7 @@ impl Replicator {
                 IngesterPush { tenant: tenant.clone(), stamp, batch, write_through: false, write_quorum: 1 };
             return only.service.push(push).await;
         }
+
         let shuffle_shard = view.shuffle_shard(tenant, shard_size);
         let replicas = batch.streams.iter().map(|s| view.replicas(s.id, shuffle_shard.as_ref())).collect();
         let task = ReplicationTask {
@@ -104,10 +106,10 @@ impl Replicator {
             quorum_warning: self.quorum_warning.clone(),
             memory_bytes: 0,
         };
+
         let (reply_tx, reply_rx) = oneshot::channel();
         self.tasks.spawn("distributor-push", move |_| task.run(reply_tx));
-        let shutting_down = |_| Err(Error::unavailable("distributor is shutting down; retry the push"));
-        reply_rx.await.unwrap_or_else(shutting_down)
+        reply_rx.await.map_err(|_| Error::unavailable("distributor is shutting down; retry the push"))?
     }
 
     /// Waits up to [`SHUTDOWN_TIMEOUT`] for in-flight pushes to finish.
@@ -132,50 +134,76 @@ struct ReplicationTask {
     memory_bytes: usize,
 }
 
-/// Deliveries that each resolve to their ID and the ingester's response.
-type InFlight = FuturesUnordered<BoxFuture<'static, (usize, Result<Rejections>)>>;
+type InFlight = FuturesUnordered<BoxFuture<'static, DeliveryResult>>;
+
+/// An ingester's response to the delivery `id`.
+struct DeliveryResult {
+    id: usize,
+    result: Result<Rejections>,
+}
+
+/// The caller's channel, until the response is sent.
+struct Responder(Option<oneshot::Sender<Result<Rejections>>>);
+
+impl Responder {
+    fn is_pending(&self) -> bool {
+        self.0.is_some()
+    }
+
+    fn respond(&mut self, response: Result<Rejections>) {
+        if let Some(sender) = self.0.take() {
+            // The caller may have been cancelled.
+            let _ = sender.send(response);
+        }
+    }
+
+    /// Completes when the caller drops its receiver. Never completes once the response has been sent.
+    async fn cancelled(&mut self) {
+        match &mut self.0 {
+            Some(sender) => sender.closed().await,
+            None => std::future::pending().await,
+        }
+    }
+}
 
 impl ReplicationTask {
     async fn run(mut self, reply_tx: oneshot::Sender<Result<Rejections>>) {
-        let mut reply_tx = Some(reply_tx);
+        let mut responder = Responder(Some(reply_tx));
         let mut reservation = None;
         let mut in_flight = InFlight::new();
+
         self.memory_bytes = self.batch.entries.memory_bytes();
         let initial = self.quorum.initial_deliveries();
         self.send(initial, &mut in_flight).await;
+
         let mut hedge_timer = std::pin::pin!(tokio::time::sleep(self.hedge_after));
         let mut is_timer_armed = true;
         loop {
             if self.quorum.is_decided() {
                 // Backpressure: respond early only if the background budget covers the remaining deliveries.
-                if reservation.is_none() && !in_flight.is_empty() {
-                    reservation = self.background_budget.try_reserve(self.memory_bytes);
-                }
-                if (reservation.is_some() || in_flight.is_empty())
-                    && let Some(reply_tx) = reply_tx.take()
-                {
-                    // The caller may have been cancelled.
-                    let _ = reply_tx.send(Ok(self.quorum.rejections()));
+                let may_respond = in_flight.is_empty() || self.try_reserve_once(&mut reservation);
+                if may_respond && responder.is_pending() {
+                    responder.respond(Ok(self.quorum.rejections()));
                 }
             }
             if in_flight.is_empty() {
                 break;
             }
+
             tokio::select! {
                 biased;
-                Some((id, result)) = in_flight.next() => match result {
-                    Err(error @ Error { kind: Kind::StaleStamp(_), .. }) if reply_tx.is_some() => {
+                Some(DeliveryResult { id, result }) = in_flight.next() => match result {
+                    Err(error @ Error { kind: Kind::StaleStamp(_), .. }) if responder.is_pending() => {
                         // The other replicas may not know the delete request, so their responses do not count.
-                        let _ = reply_tx.map(|reply_tx| reply_tx.send(Err(error)));
+                        responder.respond(Err(error));
                         return;
                     }
                     result => self.quorum.record_result(id, result),
                 },
-                () = caller_cancelled(&mut reply_tx), if reservation.is_none() => {
+                () = responder.cancelled(), if reservation.is_none() => {
                     // The request no longer accounts for this memory. The push is unacknowledged, so it can
                     // be dropped if the budget is exhausted.
-                    reservation = self.background_budget.try_reserve(self.memory_bytes);
-                    if reservation.is_none() {
+                    if !self.try_reserve_once(&mut reservation) {
                         return;
                     }
                 }
@@ -186,18 +214,29 @@ impl ReplicationTask {
                     hedge_timer.as_mut().reset(Instant::now() + self.hedge_after);
                 }
             }
+
             let deliveries = self.quorum.next_deliveries();
             if !deliveries.is_empty() {
                 hedge_timer.as_mut().reset(Instant::now() + self.hedge_after);
                 is_timer_armed = true;
             }
-            self.metrics.hedged_pushes.inc_by(deliveries.iter().filter(|d| !d.write_through).count() as u64);
+            let hedged = deliveries.iter().filter(|delivery| !delivery.write_through).count();
+            self.metrics.hedged_pushes.inc_by(hedged as u64);
             self.send(deliveries, &mut in_flight).await;
         }
-        if let Some(reply_tx) = reply_tx {
-            let _ = reply_tx.send(Err(self.quorum.failure()));
+
+        if responder.is_pending() {
+            responder.respond(Err(self.quorum.failure()));
         }
         drop(reservation);
+    }
+
+    /// Charges the push to the background budget, unless it already is. Returns `false` if it does not fit.
+    fn try_reserve_once(&self, reservation: &mut Option<Reservation>) -> bool {
+        if reservation.is_none() {
+            *reservation = self.background_budget.try_reserve(self.memory_bytes);
+        }
+        reservation.is_some()
     }
 
     async fn send(&mut self, deliveries: Vec<Delivery>, in_flight: &mut InFlight) {
@@ -206,13 +245,15 @@ impl ReplicationTask {
                 self.metrics.write_through_pushes.inc();
                 self.quorum_warning.log();
             }
+
             let batch = match self.sub_batch(stream_mask).await {
                 Ok(batch) => batch,
                 Err(error) => {
-                    in_flight.push(Box::pin(std::future::ready((id, Err(error)))));
+                    in_flight.push(Box::pin(std::future::ready(DeliveryResult { id, result: Err(error) })));
                     continue;
                 }
             };
+
             let push = IngesterPush {
                 tenant: self.tenant.clone(),
                 stamp: self.stamp,
@@ -225,7 +266,7 @@ impl ReplicationTask {
                 if is_retry {
                     tokio::time::sleep(RETRY_DELAY).await;
                 }
-                (id, service.push(push).await)
+                DeliveryResult { id, result: service.push(push).await }
             }));
         }
     }
@@ -235,10 +276,13 @@ impl ReplicationTask {
         if stream_mask.iter().all(|included| *included) {
             return Ok(self.batch.clone());
         }
+
         let batch = self.batch.clone();
         let is_small = self.batch.entries.memory_bytes() <= MAX_INLINE_BYTES;
-        let select = move |_: &Cancellation| Ok(select_streams(&batch, &stream_mask));
-        let (selected, _) = self.pool.run_inline_if(is_small, &self.tenant, select).await?;
+        let (selected, _) = self
+            .pool
+            .run_inline_if(is_small, &self.tenant, move |_| Ok(select_streams(&batch, &stream_mask)))
+            .await?;
         self.memory_bytes += selected.entries.memory_bytes();
         Ok(Arc::new(selected))
     }
@@ -258,14 +302,6 @@ impl QuorumWarning {
                  (distributor.write_through)"
             );
         }
-    }
-}
-
-/// Completes when the caller drops its receiver. Never completes once the response has been sent.
-async fn caller_cancelled(reply_tx: &mut Option<oneshot::Sender<Result<Rejections>>>) {
-    match reply_tx {
-        Some(reply_tx) => reply_tx.closed().await,
-        None => std::future::pending().await,
     }
 }
 

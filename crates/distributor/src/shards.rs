@@ -5,11 +5,12 @@
 //! not sharded until its first window completes. A push never yields more shards than it has entries.
 
 use std::collections::hash_map::Entry;
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use rustc_hash::FxHashMap;
 use skald_model::limits::ShardStreams;
-use skald_model::time::SECOND;
+use skald_model::time::{SECOND, TimestampExt};
 use skald_model::{Batch, BatchStream, LabelsBuilder, StreamId, TenantId, Timestamp};
 
 use crate::validate::entry_bytes;
@@ -18,7 +19,7 @@ const SHARD_LABEL: &str = "__stream_shard__";
 /// Maximum number of streams whose rate is tracked. Untracked streams are not sharded.
 const MAX_STREAMS: usize = 200_000;
 /// Idle time after which a stream's rate is evicted.
-const IDLE_NANOS: i64 = 60 * SECOND;
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Tracks stream rates and shards the streams that exceed the desired rate.
 #[derive(Default)]
@@ -39,13 +40,26 @@ struct StreamRate {
     bytes_per_second: f64,
 }
 
+impl StreamRate {
+    /// Adds `bytes` to the current window, after starting a new one if a second has passed.
+    fn record(&mut self, bytes: u64, now: Timestamp) {
+        let elapsed_nanos = now.saturating_sub(self.window_start);
+        if elapsed_nanos >= SECOND {
+            let bytes_per_second = self.bytes as f64 * SECOND as f64 / elapsed_nanos as f64;
+            *self = Self { window_start: now, bytes: 0, bytes_per_second };
+        }
+        self.bytes += bytes;
+    }
+}
+
 impl RateTracker {
     /// Records `bytes` for `stream`, and returns the number of shards that it needs.
     fn record(&mut self, stream: StreamId, bytes: u64, desired_rate: u64, now: Timestamp) -> u32 {
-        if now.saturating_sub(self.swept_at) > IDLE_NANOS {
-            self.streams.retain(|_, r| now.saturating_sub(r.window_start) <= IDLE_NANOS);
+        if now.since(self.swept_at) > IDLE_TIMEOUT {
+            self.streams.retain(|_, rate| now.since(rate.window_start) <= IDLE_TIMEOUT);
             self.swept_at = now;
         }
+
         let full = self.streams.len() >= MAX_STREAMS;
         let rate = match self.streams.entry(stream) {
             Entry::Occupied(rate) => rate.into_mut(),
@@ -54,16 +68,13 @@ impl RateTracker {
                 entry.insert(StreamRate { window_start: now, bytes: 0, bytes_per_second: 0.0 })
             }
         };
-        let elapsed = now.saturating_sub(rate.window_start);
-        if elapsed >= SECOND {
-            let bytes_per_second = rate.bytes as f64 * SECOND as f64 / elapsed as f64;
-            *rate = StreamRate { window_start: now, bytes: 0, bytes_per_second };
-        }
-        rate.bytes += bytes;
+        rate.record(bytes, now);
+
         if rate.bytes_per_second == 0.0 || desired_rate == 0 {
             return 1;
         }
-        ((rate.bytes_per_second + bytes as f64) / desired_rate as f64).ceil().max(1.0) as u32
+        let expected_rate = rate.bytes_per_second + bytes as f64;
+        (expected_rate / desired_rate as f64).ceil().max(1.0) as u32
     }
 }
 
@@ -79,29 +90,36 @@ impl Sharder {
         if !config.enabled {
             return;
         }
-        let shard_counts: Vec<u32> = {
-            let mut rates = self.0.lock();
-            let record = |s: &BatchStream| {
-                let bytes = batch.stream_entries(s).iter().map(entry_bytes).sum();
-                rates.record(s.id, bytes, config.desired_rate, now)
-            };
-            batch.streams.iter().map(record).collect()
-        };
+
+        let shard_counts = self.record_rates(batch, config.desired_rate, now);
         if shard_counts.iter().all(|count| *count <= 1) {
             return;
         }
+
         let streams = std::mem::take(&mut batch.streams);
         for (stream, shard_count) in streams.into_iter().zip(shard_counts) {
             if shard_count <= 1 {
                 batch.streams.push(stream);
                 continue;
             }
+
             if config.logging_enabled {
                 tracing::info!(%tenant, stream = %stream.labels, shard_count, "sharded stream");
             }
             let timestamp = batch.entries.refs[stream.entries.start as usize].timestamp;
             shard_stream(tenant, &stream, shard_count, first_shard(timestamp), &mut batch.streams);
         }
+    }
+
+    /// Records the size of each stream of `batch`, and returns the number of shards that each needs.
+    fn record_rates(&self, batch: &Batch, desired_rate: u64, now: Timestamp) -> Vec<u32> {
+        let mut rates = self.0.lock();
+        let mut shard_counts = Vec::with_capacity(batch.streams.len());
+        for stream in &batch.streams {
+            let bytes = batch.stream_entries(stream).iter().map(entry_bytes).sum();
+            shard_counts.push(rates.record(stream.id, bytes, desired_rate, now));
+        }
+        shard_counts
     }
 }
 
@@ -122,10 +140,13 @@ fn shard_stream(
 ) {
     let entries = stream.entries.end - stream.entries.start;
     let run_len = entries.div_ceil(shard_count).max(1);
-    for (i, start) in (stream.entries.start..stream.entries.end).step_by(run_len as usize).enumerate() {
+
+    for (run, start) in stream.entries.clone().step_by(run_len as usize).enumerate() {
+        let shard = first.wrapping_add(run as u32) % shard_count;
         let mut labels = LabelsBuilder::from_labels(&stream.labels);
-        labels.set(SHARD_LABEL, &(first.wrapping_add(i as u32) % shard_count).to_string());
+        labels.set(SHARD_LABEL, &shard.to_string());
         let labels = labels.build();
+
         let entries = start..start.saturating_add(run_len).min(stream.entries.end);
         out.push(BatchStream { id: StreamId::new(tenant, labels.as_ref()), labels, entries });
     }

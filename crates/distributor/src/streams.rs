@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use rustc_hash::FxHashMap;
+use skald_formats::level::Level;
 use skald_formats::utf8;
 use skald_model::label_text::{LabelTextError, is_label_name, parse_label_set_limited, parse_pushed_labels};
 use skald_model::{Error, Labels, Limits, PushLabels, Result, StreamId, TenantId};
@@ -11,7 +12,10 @@ use skald_rpc::DiscardReason;
 
 use crate::prepared_limits::PreparedLimits;
 use crate::rejections::truncate_message;
-use skald_formats::level::Level;
+
+const SERVICE_NAME: &str = "service_name";
+/// Approximates the map entry and the three allocations of a cached stream.
+const ENTRY_OVERHEAD_BYTES: usize = 300;
 
 /// A parsed label set with its stream ID and validation result.
 #[derive(Clone, Debug)]
@@ -20,15 +24,25 @@ pub(crate) struct Stream {
     pub(crate) labels: Labels,
     /// Set if the labels violate the tenant's limits. If there were too many to parse, `labels` is empty.
     pub(crate) discard_reason: Option<DiscardReason>,
-    /// Whether the distributor added `service_name`, which then does not count toward the label limit.
-    service_name_added: bool,
+    /// The number of labels that count toward the limit. A `service_name` that the distributor added does not.
+    pushed_label_count: usize,
     /// The level detected in the labels, if level detection is enabled.
     pub(crate) level: Option<Level>,
     /// The policy from `policy_stream_mapping` that matches the labels.
     pub(crate) policy: Option<Arc<str>>,
 }
 
-type Key = (TenantId, PushLabels);
+#[derive(PartialEq, Eq, Hash)]
+struct Key {
+    tenant: TenantId,
+    labels: PushLabels,
+}
+
+struct CachedStream {
+    /// The limits that `stream` was parsed with.
+    limits: Arc<PreparedLimits>,
+    stream: Stream,
+}
 
 /// Two-generation cache of parsed streams, which approximates LRU eviction. When the young generation exceeds
 /// half of `max_bytes`, it replaces the old one. An entry is valid only for the limits it was parsed with.
@@ -39,8 +53,8 @@ pub(crate) struct StreamCache {
 
 #[derive(Default)]
 struct Generations {
-    young: FxHashMap<Key, (Arc<PreparedLimits>, Stream)>,
-    old: FxHashMap<Key, (Arc<PreparedLimits>, Stream)>,
+    young: FxHashMap<Key, CachedStream>,
+    old: FxHashMap<Key, CachedStream>,
     young_bytes: usize,
 }
 
@@ -56,19 +70,21 @@ impl StreamCache {
         labels: &PushLabels,
         prepared: &Arc<PreparedLimits>,
     ) -> Result<Stream> {
-        let key = (tenant.clone(), detach(labels));
+        let key = Key { tenant: tenant.clone(), labels: detach(labels) };
         if let Some(cached) = self.get(&key, prepared) {
             return Ok(cached);
         }
+
         let stream = parse(tenant, labels, prepared)?;
         let size = entry_size(&key, &stream);
         // An entry this large would evict many others, so it is not cached.
         if size > self.max_bytes / 4 {
             return Ok(stream);
         }
+
         let mut generations = self.generations.lock();
         generations.young_bytes += size;
-        generations.young.insert(key, (prepared.clone(), stream.clone()));
+        generations.young.insert(key, CachedStream { limits: prepared.clone(), stream: stream.clone() });
         if generations.young_bytes > self.max_bytes / 2 {
             generations.old = std::mem::take(&mut generations.young);
             generations.young_bytes = 0;
@@ -78,17 +94,18 @@ impl StreamCache {
 
     fn get(&self, key: &Key, prepared: &Arc<PreparedLimits>) -> Option<Stream> {
         let mut generations = self.generations.lock();
-        if let Some((cached_limits, s)) = generations.young.get(key) {
-            return Arc::ptr_eq(cached_limits, prepared).then(|| s.clone());
+        if let Some(cached) = generations.young.get(key) {
+            return Arc::ptr_eq(&cached.limits, prepared).then(|| cached.stream.clone());
         }
+
         // Promote the entry to the young generation, so that active streams are not evicted.
-        let (key, value) = generations.old.remove_entry(key)?;
-        if !Arc::ptr_eq(&value.0, prepared) {
+        let (key, cached) = generations.old.remove_entry(key)?;
+        if !Arc::ptr_eq(&cached.limits, prepared) {
             return None;
         }
-        let stream = value.1.clone();
+        let stream = cached.stream.clone();
         generations.young_bytes += entry_size(&key, &stream);
-        generations.young.insert(key, value);
+        generations.young.insert(key, cached);
         Some(stream)
     }
 }
@@ -96,21 +113,20 @@ impl StreamCache {
 /// Copies the labels, so that a cache key does not keep the whole request body alive.
 fn detach(labels: &PushLabels) -> PushLabels {
     match labels {
-        PushLabels::Text(t) => PushLabels::Text(bytes::Bytes::copy_from_slice(t)),
-        PushLabels::Set(l) => PushLabels::Set(l.clone()),
+        PushLabels::Text(text) => PushLabels::Text(bytes::Bytes::copy_from_slice(text)),
+        PushLabels::Set(set) => PushLabels::Set(set.clone()),
     }
 }
 
 pub(crate) fn labels_len(labels: &PushLabels) -> usize {
     match labels {
-        PushLabels::Text(t) => t.len(),
-        PushLabels::Set(l) => l.packed().len(),
+        PushLabels::Text(text) => text.len(),
+        PushLabels::Set(set) => set.packed().len(),
     }
 }
 
 fn entry_size(key: &Key, stream: &Stream) -> usize {
-    // 300 bytes approximate the overhead of the map entry and three allocations.
-    labels_len(&key.1) + stream.labels.packed().len() + 300
+    labels_len(&key.labels) + stream.labels.packed().len() + ENTRY_OVERHEAD_BYTES
 }
 
 fn parse_labels(labels: &PushLabels, limits: &Limits) -> std::result::Result<Labels, LabelTextError> {
@@ -138,28 +154,43 @@ fn parse(tenant: &TenantId, labels: &PushLabels, prepared: &PreparedLimits) -> R
         Err(e @ LabelTextError::Syntax(_)) => {
             return Err(Error::invalid(truncate_message(format!("couldn't parse labels: {e}"))));
         }
-        Err(LabelTextError::Duplicate { mut pairs, name }) => {
-            let value = |name: &str| pairs.iter().find(|(n, _)| n == name).map(|(_, value)| &**value);
-            if let Some(service) = discover_service_name(value, limits).map(str::to_owned) {
-                pairs.push((SERVICE_NAME.to_owned(), service));
-                pairs.sort();
-            }
-            let error = LabelTextError::Duplicate { pairs, name };
-            return Err(Error::invalid(truncate_message(error.to_string())));
+        Err(LabelTextError::Duplicate { pairs, name }) => {
+            return Err(duplicate_label_error(pairs, name, limits));
         }
     };
-    let (labels, service_name_added) = with_service_name(parsed, limits);
+
+    let pushed_label_count = parsed.len();
+    let labels = with_service_name(parsed, limits);
     let policy = prepared.policy_for(labels.as_ref());
-    let has_missing_labels = || !prepared.missing_labels(policy.as_deref(), labels.as_ref()).is_empty();
+
+    let mut discard_reason = check_label_limits(&labels, pushed_label_count, limits);
+    if discard_reason.is_none() && !prepared.missing_labels(policy.as_deref(), labels.as_ref()).is_empty() {
+        discard_reason = Some(DiscardReason::MissingEnforcedLabels);
+    }
+
     Ok(Stream {
         id: StreamId::new(tenant, labels.as_ref()),
-        discard_reason: check_label_limits(&labels, service_name_added, limits)
-            .or_else(|| has_missing_labels().then_some(DiscardReason::MissingEnforcedLabels)),
-        service_name_added,
+        discard_reason,
+        pushed_label_count,
         level: prepared.level_detector.as_ref().and_then(|d| d.detect_in_labels(labels.as_ref())),
         policy,
         labels,
     })
+}
+
+/// Builds the error for a repeated label `name`. It quotes the labels with the `service_name` they would get.
+fn duplicate_label_error(mut pairs: Vec<(String, String)>, name: String, limits: &Limits) -> Error {
+    let service = discover_service_name(
+        |wanted| pairs.iter().find(|(name, _)| name == wanted).map(|(_, value)| value.as_str()),
+        limits,
+    );
+    if let Some(service) = service.map(str::to_owned) {
+        pairs.push((SERVICE_NAME.to_owned(), service));
+        pairs.sort();
+    }
+
+    let error = LabelTextError::Duplicate { pairs, name };
+    Error::invalid(truncate_message(error.to_string()))
 }
 
 impl Stream {
@@ -168,7 +199,7 @@ impl Stream {
             id: StreamId(0),
             labels: Labels::empty(),
             discard_reason: Some(DiscardReason::MaxLabelNamesPerSeries),
-            service_name_added: false,
+            pushed_label_count: 0,
             level: None,
             policy: None,
         }
@@ -183,8 +214,7 @@ impl Stream {
     ) -> String {
         let limits = &*prepared.limits;
         let labels = &self.labels;
-        let find_label =
-            |predicate: &dyn Fn(&(&str, &str)) -> bool| labels.iter().find(predicate).unwrap_or_default();
+
         match reason {
             DiscardReason::MaxLabelNamesPerSeries if labels.is_empty() => format!(
                 "entry for a stream with more than {} label names; limit {} (limits_config.max_label_names_per_series)",
@@ -192,16 +222,18 @@ impl Stream {
                 limits.max_label_names_per_series
             ),
             DiscardReason::MaxLabelNamesPerSeries => {
-                let count = labels.len() - usize::from(self.service_name_added);
+                let count = self.pushed_label_count;
                 let limit = limits.max_label_names_per_series;
                 format!("entry for stream '{labels}' has {count} label names; limit {limit}")
             }
             DiscardReason::LabelNameTooLong => {
-                let (name, _) = find_label(&|(name, _)| name.len() > limits.max_label_name_length);
+                let too_long = labels.iter().find(|(name, _)| name.len() > limits.max_label_name_length);
+                let (name, _) = too_long.unwrap_or_default();
                 format!("stream '{labels}' has label name too long: '{name}'")
             }
             DiscardReason::LabelValueTooLong => {
-                let (_, value) = find_label(&|(_, value)| value.len() > limits.max_label_value_length);
+                let too_long = labels.iter().find(|(_, value)| value.len() > limits.max_label_value_length);
+                let (_, value) = too_long.unwrap_or_default();
                 format!("stream '{labels}' has label value too long: '{value}'")
             }
             DiscardReason::MissingEnforcedLabels => {
@@ -213,32 +245,36 @@ impl Stream {
     }
 }
 
-const SERVICE_NAME: &str = "service_name";
-
-/// Adds `service_name` if it is missing. The flag is `true` if it was added.
-fn with_service_name(labels: Labels, limits: &Limits) -> (Labels, bool) {
-    let Some(name) = discover_service_name(|name| labels.get(name), limits) else { return (labels, false) };
-    (Labels::from_pairs(labels.iter().chain([(SERVICE_NAME, name)])), true)
+/// Adds `service_name` if it is missing.
+fn with_service_name(labels: Labels, limits: &Limits) -> Labels {
+    let Some(name) = discover_service_name(|name| labels.get(name), limits) else { return labels };
+    Labels::from_pairs(labels.iter().chain([(SERVICE_NAME, name)]))
 }
 
 /// Returns the `service_name` to add: the value of the first label in `limits.discover_service_name` that is
 /// present, or `unknown_service`. Returns `None` if the stream already has one or discovery is disabled.
 fn discover_service_name<'l>(label: impl Fn(&str) -> Option<&'l str>, limits: &Limits) -> Option<&'l str> {
-    let is_missing = !limits.discover_service_name.is_empty() && label(SERVICE_NAME).is_none();
-    let found = || limits.discover_service_name.iter().find_map(|name| label(name));
-    is_missing.then(|| found().unwrap_or("unknown_service"))
+    if limits.discover_service_name.is_empty() || label(SERVICE_NAME).is_some() {
+        return None;
+    }
+    let discovered = limits.discover_service_name.iter().find_map(|name| label(name));
+    Some(discovered.unwrap_or("unknown_service"))
 }
 
-fn check_label_limits(labels: &Labels, service_name_added: bool, limits: &Limits) -> Option<DiscardReason> {
-    if labels.len() - usize::from(service_name_added) > limits.max_label_names_per_series {
+fn check_label_limits(labels: &Labels, pushed_label_count: usize, limits: &Limits) -> Option<DiscardReason> {
+    if pushed_label_count > limits.max_label_names_per_series {
         return Some(DiscardReason::MaxLabelNamesPerSeries);
     }
-    labels.as_ref().iter_bytes().find_map(|(name, value)| {
+
+    for (name, value) in labels.as_ref().iter_bytes() {
         if name.len() > limits.max_label_name_length {
             return Some(DiscardReason::LabelNameTooLong);
         }
-        (value.len() > limits.max_label_value_length).then_some(DiscardReason::LabelValueTooLong)
-    })
+        if value.len() > limits.max_label_value_length {
+            return Some(DiscardReason::LabelValueTooLong);
+        }
+    }
+    None
 }
 
 #[cfg(test)]

@@ -3,6 +3,7 @@
 use std::ops::Range;
 use std::sync::Arc;
 
+use skald_formats::level::{DETECTED_LEVEL, Level, add_detected_levels};
 use skald_model::batch::Entries;
 use skald_model::{
     Batch, BatchStream, EntryRef, LabelsRef, Limits, Push, Result, TenantId, Timestamp, rfc3339,
@@ -12,7 +13,6 @@ use skald_rpc::DiscardReason;
 use crate::prepared_limits::PreparedLimits;
 use crate::rejections::RejectionsBuilder;
 use crate::streams::{Stream, StreamCache};
-use skald_formats::level::{DETECTED_LEVEL, Level, add_detected_levels};
 
 /// A push after validation.
 pub(crate) struct ValidatedPush {
@@ -24,6 +24,13 @@ pub(crate) struct ValidatedPush {
     pub(crate) truncated_lines: u64,
     /// Total bytes removed from truncated lines.
     pub(crate) truncated_bytes: u64,
+}
+
+impl ValidatedPush {
+    /// Returns the number of accepted entries.
+    pub(crate) fn lines(&self) -> u64 {
+        self.batch.entries.refs.len() as u64
+    }
 }
 
 /// Resolves the streams of a push and filters out the entries that violate the limits.
@@ -39,81 +46,137 @@ pub(crate) fn validate(
     prepared: &Arc<PreparedLimits>,
     now: Timestamp,
 ) -> Result<ValidatedPush> {
-    let Push { streams, mut entries, imported: _ } = push;
+    let Push { streams, entries, imported: _ } = push;
     let limits = &*prepared.limits;
-    let window = TimeWindow::new(limits, now);
-    let mut rejections = RejectionsBuilder::default();
-    let mut batch = Batch { streams: Vec::with_capacity(streams.len()), ..Batch::default() };
-    let mut levels: Vec<Option<Level>> = Vec::new();
-    let mut truncated = TruncatedLines::default();
-    let mut refs = std::mem::take(&mut entries.refs);
-    // Filter `refs` in place. Stream ranges are ascending, so `kept` never overtakes the read index.
-    let mut kept = 0usize;
-    let mut bytes = 0;
+    let mut validator = Validator::new(entries, streams.len(), limits, now);
+
     for pushed in streams {
-        let first = kept;
         let range = pushed.entries.start as usize..pushed.entries.end as usize;
         let stream = match cache.resolve(tenant, &pushed.labels, prepared) {
             Ok(stream) => stream,
             Err(error) if limits.loki_strict => return Err(error),
             Err(error) => {
-                range.for_each(|i| rejections.record(i, DiscardReason::InvalidLabels, entry_bytes(&refs[i])));
-                rejections.add_message(|| error.message);
+                validator.reject_stream(range, DiscardReason::InvalidLabels, || error.message);
                 continue;
             }
         };
-        let blocked_until =
-            prepared.policy_blocked_until(stream.policy.as_deref(), now).filter(|_| !range.is_empty());
-        let blocked = blocked_until.map(|_| DiscardReason::BlockedIngestionPolicy);
-        if let Some(reason) = blocked.or(stream.discard_reason) {
-            range.for_each(|i| rejections.record(i, reason, entry_bytes(&refs[i])));
-            rejections.add_message(|| match blocked_until {
-                Some(until) => blocked_message(&stream, tenant, limits, until),
-                None => stream.rejection_message(reason, tenant, prepared),
-            });
-            continue;
+
+        if !range.is_empty()
+            && let Some(until) = prepared.policy_blocked_until(stream.policy.as_deref(), now)
+        {
+            let reason = DiscardReason::BlockedIngestionPolicy;
+            validator.reject_stream(range, reason, || blocked_message(&stream, tenant, limits, until));
+        } else if let Some(reason) = stream.discard_reason {
+            validator.reject_stream(range, reason, || stream.rejection_message(reason, tenant, prepared));
+        } else {
+            validator.add_stream(stream, range);
         }
-        for i in range {
-            let mut e = refs[i];
-            match check_entry(&mut e, &entries, &window, limits, &mut truncated) {
+    }
+
+    Ok(validator.finish(prepared))
+}
+
+/// Filters the entries of one push in place.
+struct Validator<'a> {
+    limits: &'a Limits,
+    window: TimeWindow,
+    /// The buffers of the push, without `refs`.
+    entries: Entries,
+    /// The first `kept` are the accepted entries. Stream ranges are ascending, so they never overwrite an unread one.
+    refs: Vec<EntryRef>,
+    kept: usize,
+    kept_bytes: u64,
+    streams: Vec<BatchStream>,
+    /// The level in the labels of each of `streams`.
+    levels: Vec<Option<Level>>,
+    truncated: TruncatedLines,
+    rejections: RejectionsBuilder,
+}
+
+impl<'a> Validator<'a> {
+    fn new(mut entries: Entries, stream_count: usize, limits: &'a Limits, now: Timestamp) -> Self {
+        Self {
+            limits,
+            window: TimeWindow::new(limits, now),
+            refs: std::mem::take(&mut entries.refs),
+            entries,
+            kept: 0,
+            kept_bytes: 0,
+            streams: Vec::with_capacity(stream_count),
+            levels: Vec::new(),
+            truncated: TruncatedLines::default(),
+            rejections: RejectionsBuilder::default(),
+        }
+    }
+
+    /// Rejects all entries in `range`, with one message.
+    fn reject_stream(
+        &mut self,
+        range: Range<usize>,
+        reason: DiscardReason,
+        message: impl FnOnce() -> String,
+    ) {
+        for index in range {
+            self.rejections.record(index, reason, entry_bytes(&self.refs[index]));
+        }
+        self.rejections.add_message(message);
+    }
+
+    /// Keeps the valid entries in `range`, and `stream` if there are any.
+    #[inline]
+    fn add_stream(&mut self, stream: Stream, range: Range<usize>) {
+        let first = self.kept;
+        for index in range {
+            let mut entry = self.refs[index];
+            match check_entry(&mut entry, &self.entries, &self.window, self.limits, &mut self.truncated) {
                 Ok(()) => {
-                    refs[kept] = e;
-                    kept += 1;
-                    bytes += entry_bytes(&e);
+                    self.refs[self.kept] = entry;
+                    self.kept += 1;
+                    self.kept_bytes += entry_bytes(&entry);
                 }
                 Err(reason) => {
-                    rejections.record(i, reason, entry_bytes(&e));
-                    let metadata = entries.metadata(&e);
-                    rejections
-                        .add_message(|| rejection_message(reason, &stream, &e, metadata, &window, limits));
+                    self.rejections.record(index, reason, entry_bytes(&entry));
+                    let metadata = self.entries.metadata(&entry);
+                    self.rejections.add_message(|| {
+                        rejection_message(reason, &stream, &entry, metadata, &self.window, self.limits)
+                    });
                 }
             }
         }
-        if kept > first {
-            if limits.increment_duplicate_timestamp {
-                increment_duplicate_timestamps(&mut refs[first..kept], &entries);
-            }
-            let range = first as u32..kept as u32;
-            batch.streams.push(BatchStream { id: stream.id, labels: stream.labels, entries: range });
-            levels.push(stream.level);
+        if self.kept == first {
+            return;
+        }
+
+        if self.limits.increment_duplicate_timestamp {
+            increment_duplicate_timestamps(&mut self.refs[first..self.kept], &self.entries);
+        }
+
+        let entries = first as u32..self.kept as u32;
+        self.streams.push(BatchStream { id: stream.id, labels: stream.labels, entries });
+        self.levels.push(stream.level);
+    }
+
+    fn finish(mut self, prepared: &PreparedLimits) -> ValidatedPush {
+        self.refs.truncate(self.kept);
+        self.entries.refs = self.refs;
+        let mut batch = Batch { streams: self.streams, entries: self.entries };
+
+        let identifier = &self.limits.max_line_size_truncate_identifier;
+        if !identifier.is_empty() {
+            self.truncated.append_identifier(&mut batch, identifier);
+        }
+        if let Some(detector) = &prepared.level_detector {
+            add_detected_levels(&mut batch, &self.levels, detector);
+        }
+
+        ValidatedPush {
+            batch,
+            rejections: self.rejections,
+            bytes: self.kept_bytes,
+            truncated_lines: self.truncated.ranges.len() as u64,
+            truncated_bytes: self.truncated.removed_bytes,
         }
     }
-    refs.truncate(kept);
-    entries.refs = refs;
-    batch.entries = entries;
-    if !limits.max_line_size_truncate_identifier.is_empty() {
-        truncated.append_identifier(&mut batch, &limits.max_line_size_truncate_identifier);
-    }
-    if let Some(detector) = &prepared.level_detector {
-        add_detected_levels(&mut batch, &levels, detector);
-    }
-    Ok(ValidatedPush {
-        batch,
-        rejections,
-        bytes,
-        truncated_lines: truncated.ranges.len() as u64,
-        truncated_bytes: truncated.removed_bytes,
-    })
 }
 
 /// Returns the error message for a stream whose policy is blocked.
@@ -130,15 +193,16 @@ fn blocked_message(stream: &Stream, tenant: &TenantId, limits: &Limits, until: T
 /// after that predecessor.
 fn increment_duplicate_timestamps(refs: &mut [EntryRef], entries: &Entries) {
     // The timestamp of the last entry that was not moved.
-    let Some(mut original) = refs.first().map(|e| e.timestamp) else { return };
+    let Some(mut original) = refs.first().map(|entry| entry.timestamp) else { return };
+
     for i in 1..refs.len() {
         let previous = refs[i - 1];
-        let e = refs[i];
-        let same_time = e.timestamp == original || e.timestamp == previous.timestamp;
-        if same_time && entries.line(&previous) != entries.line(&e) {
+        let entry = refs[i];
+        let same_time = entry.timestamp == original || entry.timestamp == previous.timestamp;
+        if same_time && entries.line(&previous) != entries.line(&entry) {
             refs[i].timestamp = previous.timestamp.saturating_add(1);
         } else {
-            original = e.timestamp;
+            original = entry.timestamp;
         }
     }
 }
@@ -157,21 +221,26 @@ impl TruncatedLines {
         if self.ranges.is_empty() {
             return;
         }
+
         let entries = &mut batch.entries;
         let mut body = entries.body.to_vec();
         let mut ranges = self.ranges.iter().peekable();
-        for e in &mut entries.refs {
-            if ranges.next_if(|range| **range == (e.line_start..e.line_start + e.line_len)).is_none() {
+        for entry in &mut entries.refs {
+            let line = entry.line_start..entry.line_start + entry.line_len;
+            if ranges.next_if_eq(&&line).is_none() {
                 continue;
             }
+
             let start = body.len();
-            if start + e.line_len as usize + identifier.len() > u32::MAX as usize {
+            if start + entry.line_len as usize + identifier.len() > u32::MAX as usize {
                 continue;
             }
-            body.extend_from_within(e.line_start as usize..(e.line_start + e.line_len) as usize);
+            body.extend_from_within(line.start as usize..line.end as usize);
             body.extend_from_slice(identifier.as_bytes());
-            (e.line_start, e.line_len) = (start as u32, (body.len() - start) as u32);
+            entry.line_start = start as u32;
+            entry.line_len = (body.len() - start) as u32;
         }
+
         entries.body = body.into();
         // This field holds the body as the client compressed it, which no longer matches the modified body.
         entries.compressed = None;
@@ -193,42 +262,46 @@ impl TimeWindow {
 }
 
 /// Returns the size of an entry's line and structured metadata.
-pub(crate) fn entry_bytes(e: &EntryRef) -> u64 {
-    u64::from(e.line_len) + u64::from(e.metadata_len)
+pub(crate) fn entry_bytes(entry: &EntryRef) -> u64 {
+    u64::from(entry.line_len) + u64::from(entry.metadata_len)
 }
 
 /// Checks an entry against the limits. If enabled, truncates an oversized line instead of rejecting it.
 fn check_entry(
-    e: &mut EntryRef,
+    entry: &mut EntryRef,
     entries: &Entries,
     window: &TimeWindow,
     limits: &Limits,
     truncated: &mut TruncatedLines,
 ) -> std::result::Result<(), DiscardReason> {
-    if e.timestamp < window.oldest {
+    if entry.timestamp < window.oldest {
         return Err(DiscardReason::GreaterThanMaxSampleAge);
     }
-    if e.timestamp > window.newest {
+    if entry.timestamp > window.newest {
         return Err(DiscardReason::TooFarInFuture);
     }
-    let too_long = limits.max_line_size > 0 && e.line_len as usize > limits.max_line_size;
+
+    let too_long = limits.max_line_size > 0 && entry.line_len as usize > limits.max_line_size;
     if too_long && !limits.max_line_size_truncate {
         return Err(DiscardReason::LineTooLong);
     }
+
     // The collector adds the level of a syslog message without being configured to, so it must not cost the entry.
-    if !limits.allow_structured_metadata && entries.metadata(e).iter().all(|(name, _)| name == DETECTED_LEVEL)
+    if !limits.allow_structured_metadata
+        && entries.metadata(entry).iter().all(|(name, _)| name == DETECTED_LEVEL)
     {
-        e.metadata_len = 0;
+        entry.metadata_len = 0;
     }
-    if e.metadata_len > 0 {
-        check_metadata(entries.metadata(e), limits)?;
+    if entry.metadata_len > 0 {
+        check_metadata(entries.metadata(entry), limits)?;
     }
+
     if too_long {
         let max_len = limits.max_line_size.saturating_sub(limits.max_line_size_truncate_identifier.len());
-        let len = floor_char_boundary(entries.line(e), max_len) as u32;
-        truncated.ranges.push(e.line_start..e.line_start + len);
-        truncated.removed_bytes += u64::from(e.line_len - len);
-        e.line_len = len;
+        let len = floor_char_boundary(entries.line(entry), max_len) as u32;
+        truncated.ranges.push(entry.line_start..entry.line_start + len);
+        truncated.removed_bytes += u64::from(entry.line_len - len);
+        entry.line_len = len;
     }
     Ok(())
 }
@@ -237,19 +310,31 @@ fn check_metadata(metadata: LabelsRef<'_>, limits: &Limits) -> std::result::Resu
     if !limits.allow_structured_metadata {
         return Err(DiscardReason::DisallowedStructuredMetadata);
     }
-    let (count, bytes) = metadata_size(metadata);
-    if bytes > limits.max_structured_metadata_size {
+
+    let size = metadata_size(metadata);
+    if size.bytes > limits.max_structured_metadata_size {
         return Err(DiscardReason::StructuredMetadataTooLarge);
     }
-    if count > limits.max_structured_metadata_entries_count {
+    if size.pairs > limits.max_structured_metadata_entries_count {
         return Err(DiscardReason::StructuredMetadataTooMany);
     }
     Ok(())
 }
 
-/// Returns the number of pairs and the total size of their names and values, in bytes.
-fn metadata_size(metadata: LabelsRef<'_>) -> (usize, usize) {
-    metadata.iter_bytes().fold((0, 0), |(n, b), (k, v)| (n + 1, b + k.len() + v.len()))
+#[derive(Default)]
+struct MetadataSize {
+    pairs: usize,
+    /// The total size of the names and values.
+    bytes: usize,
+}
+
+fn metadata_size(metadata: LabelsRef<'_>) -> MetadataSize {
+    let mut size = MetadataSize::default();
+    for (name, value) in metadata.iter_bytes() {
+        size.pairs += 1;
+        size.bytes += name.len() + value.len();
+    }
+    size
 }
 
 /// Returns the largest length up to `max` that does not split a UTF-8 character.
@@ -261,27 +346,24 @@ fn floor_char_boundary(line: &[u8], max: usize) -> usize {
 fn rejection_message(
     reason: DiscardReason,
     stream: &Stream,
-    e: &EntryRef,
+    entry: &EntryRef,
     metadata: LabelsRef<'_>,
     window: &TimeWindow,
     limits: &Limits,
 ) -> String {
     let labels = &stream.labels;
-    let advice = |key: &str, verb: &str| {
-        format!("Please see `limits_config.{key}` or contact your Loki administrator to {verb} it")
-    };
     match reason {
         DiscardReason::LineTooLong => format!(
             "max entry size '{}' bytes exceeded for stream '{labels}' while adding an entry with length '{}' bytes",
-            limits.max_line_size, e.line_len
+            limits.max_line_size, entry.line_len
         ),
         DiscardReason::GreaterThanMaxSampleAge => format!(
             "entry for stream '{labels}' has timestamp too old: {}, oldest acceptable timestamp is: {}",
-            rfc3339::format_seconds(e.timestamp),
+            rfc3339::format_seconds(entry.timestamp),
             rfc3339::format_seconds(window.oldest)
         ),
         DiscardReason::TooFarInFuture => {
-            let time = rfc3339::format_seconds(e.timestamp);
+            let time = rfc3339::format_seconds(entry.timestamp);
             format!("entry for stream '{labels}' has timestamp too new: {time}")
         }
         DiscardReason::DisallowedStructuredMetadata => format!(
@@ -290,13 +372,13 @@ fn rejection_message(
         ),
         DiscardReason::StructuredMetadataTooLarge => format!(
             "stream '{labels}' has structured metadata too large: '{}' bytes, limit: '{}' bytes. {}",
-            metadata_size(metadata).1,
+            metadata_size(metadata).bytes,
             limits.max_structured_metadata_size,
             advice("max_structured_metadata_size", "increase")
         ),
         DiscardReason::StructuredMetadataTooMany => format!(
             "stream '{labels}' has too many structured metadata labels: '{}', limit: '{}'. {}",
-            metadata_size(metadata).0,
+            metadata_size(metadata).pairs,
             limits.max_structured_metadata_entries_count,
             advice("max_structured_metadata_entries_count", "increase")
         ),
@@ -305,9 +387,14 @@ fn rejection_message(
     }
 }
 
+fn advice(setting: &str, verb: &str) -> String {
+    format!("Please see `limits_config.{setting}` or contact your Loki administrator to {verb} it")
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::rejections::RejectionCount;
     use skald_model::limits::PolicySelector;
     use skald_model::{Kind, Labels, PushLabels, PushStream};
 
@@ -427,7 +514,10 @@ mod tests {
         };
         let v = validate_push(push(&[("a", &[(0, "x")]), ("b", &[(0, "y"), (0, "z")])]), limits.clone());
         // Two entries are rejected, with two bytes in total.
-        assert_eq!(v.rejections.counts, [(DiscardReason::BlockedIngestionPolicy, 2, 2)]);
+        assert_eq!(
+            v.rejections.counts,
+            [RejectionCount { reason: DiscardReason::BlockedIngestionPolicy, entries: 2, bytes: 2 }]
+        );
         assert_eq!(v.batch.streams.len(), 1);
         let error = v.rejections.to_error(&limits).unwrap();
         assert_eq!(error.kind, Kind::Blocked(260));

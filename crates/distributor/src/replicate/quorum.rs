@@ -16,6 +16,9 @@ use skald_rpc::Rejections;
 /// Maximum attempts per stream and ingester. Write-through gets the same number of additional attempts.
 const MAX_ATTEMPTS: usize = 3;
 
+/// The states of the deliveries that have stored their streams, or are expected to.
+const VIABLE: [DeliveryState; 2] = [DeliveryState::Stored, DeliveryState::Pending];
+
 /// A request that sends some streams of a push to one ingester.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Delivery {
@@ -105,40 +108,47 @@ impl Quorum {
         let replica_sets = std::mem::take(&mut self.replicas);
         let write_through_enabled = self.write_through_enabled;
         let quorum = self.view.write_quorum();
+
         let destinations = replica_sets.into_iter().map(|replicas| {
             // If a stream has fewer replicas than a quorum needs, there is no other ingester to try. Its
             // first replica therefore receives a write-through request right away.
             let below_quorum = write_through_enabled && replicas.len() < quorum;
-            let destination =
-                move |(n, ingester)| Destination { ingester, write_through: below_quorum && n == 0 };
-            replicas.into_iter().enumerate().map(destination)
+            replicas.into_iter().enumerate().map(move |(rank, ingester)| Destination {
+                ingester,
+                write_through: below_quorum && rank == 0,
+            })
         });
         self.create_deliveries(destinations.enumerate())
     }
 
     /// Records the ingester's response to delivery `id`.
     pub(super) fn record_result(&mut self, id: usize, result: Result<Rejections>) {
-        let DeliveryRecord { ingester, write_through, .. } = self.deliveries[id];
         self.deliveries[id].state = match result {
             Ok(rejections) => {
                 self.record_rejections(id, &rejections);
                 DeliveryState::Stored
             }
-            Err(e) => {
-                let name = &self.view.ingesters()[ingester].name;
-                let timed_out = write_through && e.kind == Kind::Timeout;
-                // Report the timeout like any other missing quorum, so that the client retries.
-                let e = if timed_out { Error { kind: Kind::Unavailable, ..e } } else { e };
-                self.write_through_timed_out |= timed_out;
-                if !is_ingester_failure(&e) {
-                    // The message is meant for the client, so pass it on unchanged.
-                    self.failure = Some(e);
-                } else if self.failure.as_ref().is_none_or(is_ingester_failure) {
-                    self.failure = Some(e.context(name));
-                }
+            Err(error) => {
+                self.record_failure(self.deliveries[id], error);
                 DeliveryState::Failed
             }
         };
+    }
+
+    fn record_failure(&mut self, delivery: DeliveryRecord, mut error: Error) {
+        if delivery.write_through && error.kind == Kind::Timeout {
+            self.write_through_timed_out = true;
+            // Report the timeout like any other missing quorum, so that the client retries.
+            error.kind = Kind::Unavailable;
+        }
+
+        if !is_ingester_failure(&error) {
+            // The message is meant for the client, so pass it on unchanged.
+            self.failure = Some(error);
+        } else if self.failure.as_ref().is_none_or(is_ingester_failure) {
+            let name = &self.view.ingesters()[delivery.ingester].name;
+            self.failure = Some(error.context(name));
+        }
     }
 
     /// Records the rejections of delivery `id`, whose indexes count only the streams that it includes.
@@ -146,6 +156,7 @@ impl Quorum {
         if rejections.iter().next().is_none() {
             return;
         }
+
         let mut in_batch = Rejections::default();
         let streams = self.entries.iter().zip(&self.stream_deliveries).filter(|(_, ids)| ids.contains(&id));
         for (sent, index) in streams.flat_map(|(entries, _)| entries.clone()).enumerate() {
@@ -153,7 +164,10 @@ impl Quorum {
                 in_batch.reject(index..index + 1, reason);
             }
         }
-        rejections.errors().for_each(|error| in_batch.set_error(error.clone()));
+        for error in rejections.errors() {
+            in_batch.set_error(error.clone());
+        }
+
         self.rejections.insert(id, in_batch);
     }
 
@@ -183,9 +197,9 @@ impl Quorum {
             if self.rejections.is_empty() {
                 return true;
             }
+
             let accepting = self.accepting(ids, entries);
-            self.has_quorum(&accepting, &[DeliveryState::Stored])
-                || !self.has_quorum(&accepting, &[DeliveryState::Stored, DeliveryState::Pending])
+            self.has_quorum(&accepting, &[DeliveryState::Stored]) || !self.has_quorum(&accepting, &VIABLE)
         })
     }
 
@@ -195,6 +209,7 @@ impl Quorum {
         if self.rejections.is_empty() {
             return merged;
         }
+
         let mut causes = BTreeSet::new();
         for (ids, entries) in self.stream_deliveries.iter().zip(&self.entries) {
             // Consecutive entries usually have the same accepting deliveries, and thus the same result.
@@ -207,6 +222,7 @@ impl Quorum {
                 let Some((cause, reason)) = reasons.max_by_key(|(_, reason)| reason.is_retryable()) else {
                     continue;
                 };
+
                 let accepting = self.accepting(ids, &(index..index + 1));
                 if accepting != previous {
                     is_durable = self.has_quorum(&accepting, &[DeliveryState::Stored]);
@@ -218,20 +234,29 @@ impl Quorum {
                 }
             }
         }
-        causes.iter().flat_map(|id| self.rejections[id].errors()).for_each(|e| merged.set_error(e.clone()));
+
+        for error in causes.iter().flat_map(|id| self.rejections[id].errors()) {
+            merged.set_error(error.clone());
+        }
         merged
     }
 
     /// Returns those of the deliveries `ids` that have rejected none of `entries`.
     fn accepting(&self, ids: &[usize], entries: &Range<usize>) -> Vec<usize> {
-        let rejects_any = |r: &Rejections| entries.clone().any(|index| r.reason(index).is_some());
-        ids.iter().copied().filter(|id| !self.rejections.get(id).is_some_and(rejects_any)).collect()
+        ids.iter().copied().filter(|&id| !self.has_rejected_any(id, entries.clone())).collect()
+    }
+
+    fn has_rejected_any(&self, id: usize, mut entries: Range<usize>) -> bool {
+        let Some(rejections) = self.rejections.get(&id) else { return false };
+        entries.any(|index| rejections.reason(index).is_some())
     }
 
     /// Returns the error for a push whose deliveries all completed without reaching a quorum.
     pub(super) fn failure(&self) -> Error {
-        let too_few = || Error::unavailable("too few ingesters for a write quorum; retry the push");
-        self.failure.clone().unwrap_or_else(too_few)
+        match &self.failure {
+            Some(error) => error.clone(),
+            None => Error::unavailable("too few ingesters for a write quorum; retry the push"),
+        }
     }
 
     /// Returns further deliveries for the streams that would otherwise miss their quorum. Prefers hedged
@@ -242,35 +267,40 @@ impl Quorum {
         if is_rejected || self.write_through_timed_out || self.is_decided() {
             return Vec::new();
         }
-        let viable = [DeliveryState::Stored, DeliveryState::Pending];
+
         let mut assignments = Vec::new();
         for (stream, ids) in self.stream_deliveries.iter().enumerate() {
-            if self.has_quorum(ids, &viable) {
-                continue;
-            }
-            let mut covered_domains: HashSet<&str> = self.failure_domains(ids, &viable).collect();
-            let mut chosen = Vec::new();
-            while covered_domains.len() < self.view.write_quorum() {
-                let Some(next) = self.next_candidate(stream, &covered_domains, &chosen) else { break };
-                covered_domains.insert(self.failure_domain(next));
-                chosen.push(Destination { ingester: next, write_through: false });
-            }
-            // Slow replicas still count here: write-through would add load to a cluster that is already busy.
-            covered_domains.extend(self.failure_domains(ids, &[DeliveryState::Slow]));
-            if self.write_through_enabled && covered_domains.len() < self.view.write_quorum() {
-                // Prefer an ingester that has already stored the stream, because it is known to be healthy.
-                // If there is none, turn the first of the new requests into a write-through request.
-                match (self.write_through_candidate(stream), chosen.first_mut()) {
-                    (Some(ingester), _) => chosen.push(Destination { ingester, write_through: true }),
-                    (None, Some(first)) => first.write_through = true,
-                    (None, None) => {}
-                }
-            }
-            if !chosen.is_empty() {
-                assignments.push((stream, chosen));
+            if !self.has_quorum(ids, &VIABLE) {
+                assignments.push((stream, self.additional_destinations(stream)));
             }
         }
         self.create_deliveries(assignments.into_iter())
+    }
+
+    /// Chooses where to send a stream whose viable deliveries do not form a quorum.
+    fn additional_destinations(&self, stream: usize) -> Vec<Destination> {
+        let ids = &self.stream_deliveries[stream];
+        let mut covered_domains: HashSet<&str> = self.failure_domains(ids, &VIABLE).collect();
+
+        let mut chosen = Vec::new();
+        while covered_domains.len() < self.view.write_quorum() {
+            let Some(next) = self.next_candidate(stream, &covered_domains, &chosen) else { break };
+            covered_domains.insert(self.failure_domain(next));
+            chosen.push(Destination { ingester: next, write_through: false });
+        }
+
+        // Slow replicas still count here: write-through would add load to a cluster that is already busy.
+        covered_domains.extend(self.failure_domains(ids, &[DeliveryState::Slow]));
+        if self.write_through_enabled && covered_domains.len() < self.view.write_quorum() {
+            // Prefer an ingester that has already stored the stream, because it is known to be healthy.
+            // If there is none, turn the first of the new requests into a write-through request.
+            match (self.write_through_candidate(stream), chosen.first_mut()) {
+                (Some(ingester), _) => chosen.push(Destination { ingester, write_through: true }),
+                (None, Some(first)) => first.write_through = true,
+                (None, None) => {}
+            }
+        }
+        chosen
     }
 
     /// Returns the eligible ingester with the fewest attempts for `stream`. Skips `covered_domains`, because
@@ -281,33 +311,41 @@ impl Quorum {
         covered_domains: &HashSet<&str>,
         chosen: &[Destination],
     ) -> Option<usize> {
-        let attempts = |i: &usize| self.deliveries_for(stream).filter(|d| d.ingester == *i).count();
-        let is_eligible = |i: &usize| {
-            let is_active = |d: &DeliveryRecord| d.ingester == *i && d.state != DeliveryState::Failed;
-            !chosen.iter().any(|c| c.ingester == *i)
-                && !covered_domains.contains(self.failure_domain(*i))
-                && !self.deliveries_for(stream).any(|d| is_active(&d))
-        };
-        let candidates = self.view.replica_candidates(self.streams[stream]);
-        candidates.into_iter().filter(|i| is_eligible(i) && attempts(i) < MAX_ATTEMPTS).min_by_key(attempts)
+        self.view
+            .replica_candidates(self.streams[stream])
+            .into_iter()
+            .filter(|&ingester| chosen.iter().all(|destination| destination.ingester != ingester))
+            .filter(|&ingester| !covered_domains.contains(self.failure_domain(ingester)))
+            .filter(|&ingester| self.may_attempt(stream, ingester))
+            .min_by_key(|&ingester| self.attempts(stream, ingester).count())
+    }
+
+    /// Returns `true` if all deliveries of `stream` to `ingester` have failed, and attempts are left.
+    fn may_attempt(&self, stream: usize, ingester: usize) -> bool {
+        self.attempts(stream, ingester).all(|delivery| delivery.state == DeliveryState::Failed)
+            && self.attempts(stream, ingester).count() < MAX_ATTEMPTS
     }
 
     /// Returns an ingester that has stored `stream` and has write-through attempts left. Prefers one that
     /// rejected no entries.
     fn write_through_candidate(&self, stream: usize) -> Option<usize> {
-        let attempts =
-            |i: usize| self.deliveries_for(stream).filter(|d| d.write_through && d.ingester == i).count();
         let ids = &self.stream_deliveries[stream];
         let accepting = self.accepting(ids, &self.entries[stream]);
-        let mut candidates = accepting.iter().chain(ids).map(|id| self.deliveries[*id]);
-        candidates
-            .find(|d| d.state == DeliveryState::Stored && attempts(d.ingester) < MAX_ATTEMPTS)
-            .map(|d| d.ingester)
+
+        for &id in accepting.iter().chain(ids) {
+            let DeliveryRecord { ingester, state, .. } = self.deliveries[id];
+            let write_throughs = self.attempts(stream, ingester).filter(|delivery| delivery.write_through);
+            if state == DeliveryState::Stored && write_throughs.count() < MAX_ATTEMPTS {
+                return Some(ingester);
+            }
+        }
+        None
     }
 
-    /// Returns the deliveries that include `stream`.
-    fn deliveries_for(&self, stream: usize) -> impl Iterator<Item = DeliveryRecord> {
-        self.stream_deliveries[stream].iter().map(|id| self.deliveries[*id])
+    /// Returns the deliveries of `stream` to `ingester`.
+    fn attempts(&self, stream: usize, ingester: usize) -> impl Iterator<Item = DeliveryRecord> {
+        let deliveries = self.stream_deliveries[stream].iter().map(|&id| self.deliveries[id]);
+        deliveries.filter(move |delivery| delivery.ingester == ingester)
     }
 
     /// Groups `(stream, destinations)` pairs into one delivery per destination, and records each as pending.
@@ -323,16 +361,18 @@ impl Quorum {
                 mask[stream] = true;
             }
         }
+
         let mut out = Vec::with_capacity(masks.len());
         for (Destination { ingester, write_through }, stream_mask) in masks {
             let id = self.deliveries.len();
             let is_retry =
                 self.deliveries.iter().any(|d| d.ingester == ingester && d.state == DeliveryState::Failed);
+
             self.deliveries.push(DeliveryRecord { ingester, write_through, state: DeliveryState::Pending });
-            for (ids, _) in
-                self.stream_deliveries.iter_mut().zip(&stream_mask).filter(|(_, included)| **included)
-            {
-                ids.push(id);
+            for (ids, &is_included) in self.stream_deliveries.iter_mut().zip(&stream_mask) {
+                if is_included {
+                    ids.push(id);
+                }
             }
             out.push(Delivery { id, ingester, stream_mask, is_retry, write_through });
         }
@@ -341,10 +381,13 @@ impl Quorum {
 
     /// Returns `true` if the deliveries in one of `states` form a write quorum or include a write-through.
     fn has_quorum(&self, ids: &[usize], states: &[DeliveryState]) -> bool {
-        let is_write_through =
-            |id: &usize| self.deliveries[*id].write_through && states.contains(&self.deliveries[*id].state);
-        ids.iter().any(is_write_through)
-            || self.failure_domains(ids, states).collect::<HashSet<_>>().len() >= self.view.write_quorum()
+        let mut deliveries = ids.iter().map(|&id| self.deliveries[id]);
+        if deliveries.any(|delivery| delivery.write_through && states.contains(&delivery.state)) {
+            return true;
+        }
+
+        let domains: HashSet<_> = self.failure_domains(ids, states).collect();
+        domains.len() >= self.view.write_quorum()
     }
 
     /// Returns the failure domains of the deliveries in one of `states`.
