@@ -1,8 +1,9 @@
 //! Timestamps for entries that arrive without one.
 
 use std::sync::atomic::{AtomicI64, Ordering};
+use std::time::Duration;
 
-use skald_model::time::SECOND;
+use skald_model::time::TimestampExt;
 use skald_model::{EntryRef, Timestamp};
 
 /// The timestamp that Loki assigns to an entry without one: Go's zero time, 0001-01-01, which as 64-bit
@@ -11,7 +12,7 @@ pub const NO_TIMESTAMP: Timestamp = -6_795_364_578_871_345_152;
 
 /// How far timestamps may run ahead of the clock. They follow a clock that is set back by more, because
 /// entries from the future are rejected or hidden from queries.
-const MAX_LEAD: i64 = 10 * SECOND;
+const MAX_LEAD: Duration = Duration::from_secs(10);
 
 /// Returns `true` if `entry` arrived without a timestamp.
 pub fn is_missing(entry: &EntryRef) -> bool {
@@ -35,7 +36,7 @@ impl ArrivalClock {
         let mut first = 0;
         // The closure never returns `None`, so the update cannot fail.
         let _ = self.next.fetch_update(Ordering::AcqRel, Ordering::Acquire, |next| {
-            first = if next.saturating_sub(now) > MAX_LEAD { now } else { next.max(now) };
+            first = if next.since(now) > MAX_LEAD { now } else { next.max(now) };
             Some(first.saturating_add_unsigned(count as u64))
         });
         first
@@ -44,17 +45,22 @@ impl ArrivalClock {
     /// Gives the entries without a timestamp strictly increasing ones.
     pub fn fill_missing(&self, entries: &mut [EntryRef], now: Timestamp) {
         let count = entries.iter().filter(|entry| is_missing(entry)).count();
-        if count > 0 {
-            let missing = entries.iter_mut().filter(|entry| is_missing(entry));
-            missing
-                .zip(self.reserve(count, now)..)
-                .for_each(|(entry, timestamp)| entry.timestamp = timestamp);
+        if count == 0 {
+            return;
+        }
+
+        let first = self.reserve(count, now);
+        let missing = entries.iter_mut().filter(|entry| is_missing(entry));
+        for (entry, timestamp) in missing.zip(first..) {
+            entry.timestamp = timestamp;
         }
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use skald_model::time::SECOND;
+
     use super::*;
 
     #[test]

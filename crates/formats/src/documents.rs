@@ -53,8 +53,10 @@ struct Line {
 fn json_records(body: &[u8]) -> impl Iterator<Item = Line> + Clone {
     lines::ranges(body).zip(1..).filter_map(|(range, number)| {
         let text = utf8::strip_bom(&body[range.clone()]);
-        let line = Line { number, range: range.end - text.len()..range.end };
-        (!text.trim_ascii().is_empty()).then_some(line)
+        if text.trim_ascii().is_empty() {
+            return None;
+        }
+        Some(Line { number, range: range.end - text.len()..range.end })
     })
 }
 

@@ -2,11 +2,18 @@
 //!
 //! By default it is as strict as Go's decoders. [`Reader::lenient`] accepts common mistakes of log producers.
 
+use std::ops::Range;
+
 use memchr::memchr2;
 use skald_model::Timestamp;
 
 /// Maximum nesting depth of skipped values.
 const MAX_DEPTH: u32 = 1000;
+
+/// The UTF-16 code units that start a surrogate pair.
+pub(crate) const HIGH_SURROGATES: Range<u32> = 0xd800..0xdc00;
+/// The UTF-16 code units that end a surrogate pair.
+pub(crate) const LOW_SURROGATES: Range<u32> = 0xdc00..0xe000;
 
 /// A JSON syntax error: the byte offset and a description of the expected token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -98,8 +105,8 @@ impl<'a> Reader<'a> {
     }
 
     /// Returns `true` if the next token is a string.
-    pub(crate) fn is_at_string(&mut self) -> Result<bool, SyntaxError> {
-        Ok(self.peek() == Some(b'"'))
+    pub(crate) fn is_at_string(&mut self) -> bool {
+        self.peek() == Some(b'"')
     }
 
     /// Reads a string and appends its unescaped content to `out`.
@@ -159,6 +166,7 @@ impl<'a> Reader<'a> {
             self.offset = self.input.len();
             return Err(self.error("the end of a string"));
         };
+
         let chunk = &rest[..len];
         // `fold` does not short-circuit like `any`, so the compiler can vectorize it.
         if !self.is_lenient && chunk.iter().fold(false, |found, b| found | (*b < 0x20)) {
@@ -172,6 +180,7 @@ impl<'a> Reader<'a> {
     fn read_escape(&mut self, out: &mut Vec<u8>) -> Result<(), SyntaxError> {
         let b = self.input.get(self.offset).copied().ok_or(self.error("an escape"))?;
         self.offset += 1;
+
         let byte = match b {
             b'"' | b'\\' | b'/' => b,
             b'b' => 8,
@@ -207,13 +216,13 @@ impl<'a> Reader<'a> {
     fn read_escaped_char(&mut self) -> Result<char, SyntaxError> {
         let mut code = self.read_hex4()?;
         // A UTF-16 high surrogate combines with the low surrogate in the next escape.
-        if (0xd800..0xdc00).contains(&code) && self.input[self.offset..].starts_with(b"\\u") {
+        if HIGH_SURROGATES.contains(&code) && self.input[self.offset..].starts_with(b"\\u") {
             self.offset += 2;
             let low = self.read_hex4()?;
-            if !(0xdc00..0xe000).contains(&low) {
+            if !LOW_SURROGATES.contains(&low) {
                 return Err(self.error("a surrogate pair"));
             }
-            code = 0x10000 + ((code - 0xd800) << 10) + (low - 0xdc00);
+            code = 0x10000 + ((code - HIGH_SURROGATES.start) << 10) + (low - LOW_SURROGATES.start);
         }
         char::from_u32(code).ok_or(self.error("a surrogate pair"))
     }
@@ -222,9 +231,9 @@ impl<'a> Reader<'a> {
         let digits =
             self.input.get(self.offset..self.offset + 4).ok_or(self.error("four hexadecimal digits"))?;
         let mut code = 0;
-        for d in digits {
-            let v = (*d as char).to_digit(16).ok_or(self.error("four hexadecimal digits"))?;
-            code = code * 16 + v;
+        for &digit in digits {
+            let value = char::from(digit).to_digit(16).ok_or(self.error("four hexadecimal digits"))?;
+            code = code * 16 + value;
         }
         self.offset += 4;
         Ok(code)
@@ -235,8 +244,7 @@ impl<'a> Reader<'a> {
     pub(crate) fn read_quoted_integer(&mut self, expected: &'static str) -> Result<Timestamp, SyntaxError> {
         self.expect_byte(b'"', expected)?;
         let start = self.offset;
-        let negative = self.input.get(self.offset) == Some(&b'-');
-        self.offset += usize::from(negative);
+        let negative = self.consume_any(b"-");
         let digits_start = self.offset;
 
         // Sixteen digits cannot overflow, and a timestamp has nineteen.
@@ -247,6 +255,7 @@ impl<'a> Reader<'a> {
             value = digits.iter().fold(0, |value, digit| 10 * value + i64::from(digit - b'0'));
             self.offset += digits.len();
         }
+
         while let Some(d) = self.input.get(self.offset).filter(|b| b.is_ascii_digit()) {
             let digit = i64::from(d - b'0');
             value = value
@@ -255,6 +264,7 @@ impl<'a> Reader<'a> {
                 .ok_or(SyntaxError::new(start, expected))?;
             self.offset += 1;
         }
+
         if self.offset == digits_start || self.input.get(self.offset) != Some(&b'"') {
             return Err(SyntaxError::new(start, expected));
         }
@@ -296,6 +306,7 @@ impl<'a> Reader<'a> {
                 b'}' | b']' => depth -= 1,
                 _ => {}
             }
+
             self.offset += 1;
             if depth == 0 {
                 return Ok(());
@@ -334,29 +345,11 @@ impl<'a> Reader<'a> {
         if depth > MAX_DEPTH {
             return Err(self.error("less nesting"));
         }
+
         match self.peek() {
             Some(b'"') => self.skip_string(),
-            Some(b'{') => {
-                self.offset += 1;
-                let mut first = true;
-                while self.next_element(b'}', &mut first)? {
-                    if self.peek() != Some(b'"') {
-                        return Err(self.error("a key"));
-                    }
-                    self.skip_string()?;
-                    self.expect_colon()?;
-                    self.skip_nested(depth + 1)?;
-                }
-                Ok(())
-            }
-            Some(b'[') => {
-                self.offset += 1;
-                let mut first = true;
-                while self.next_element(b']', &mut first)? {
-                    self.skip_nested(depth + 1)?;
-                }
-                Ok(())
-            }
+            Some(b'{') => self.skip_object(depth),
+            Some(b'[') => self.skip_array(depth),
             Some(b't') => self.expect_literal(b"true"),
             Some(b'f') => self.expect_literal(b"false"),
             Some(b'n') => self.expect_literal(b"null"),
@@ -368,6 +361,31 @@ impl<'a> Reader<'a> {
             Some(b'-' | b'0'..=b'9') => self.skip_number(),
             _ => Err(self.error("a value")),
         }
+    }
+
+    #[inline]
+    fn skip_object(&mut self, depth: u32) -> Result<(), SyntaxError> {
+        self.offset += 1;
+        let mut first = true;
+        while self.next_element(b'}', &mut first)? {
+            if !self.is_at_string() {
+                return Err(self.error("a key"));
+            }
+            self.skip_string()?;
+            self.expect_colon()?;
+            self.skip_nested(depth + 1)?;
+        }
+        Ok(())
+    }
+
+    #[inline]
+    fn skip_array(&mut self, depth: u32) -> Result<(), SyntaxError> {
+        self.offset += 1;
+        let mut first = true;
+        while self.next_element(b']', &mut first)? {
+            self.skip_nested(depth + 1)?;
+        }
+        Ok(())
     }
 
     fn skip_string(&mut self) -> Result<(), SyntaxError> {
@@ -384,28 +402,39 @@ impl<'a> Reader<'a> {
     }
 
     fn skip_number(&mut self) -> Result<(), SyntaxError> {
-        let skip_digits = |this: &mut Self| {
-            let rest = &this.input[this.offset..];
-            let len = rest.iter().take_while(|b| b.is_ascii_digit()).count();
-            this.offset += len;
-            if len == 0 { Err(this.error("a digit")) } else { Ok(()) }
-        };
-        self.offset += usize::from(self.input[self.offset] == b'-');
-        if self.input.get(self.offset) == Some(&b'0') {
-            self.offset += 1;
-        } else {
-            skip_digits(self)?;
+        self.consume_any(b"-");
+        if !self.consume_any(b"0") {
+            self.skip_digits()?;
         }
-        if self.input.get(self.offset) == Some(&b'.') {
-            self.offset += 1;
-            skip_digits(self)?;
+
+        if self.consume_any(b".") {
+            self.skip_digits()?;
         }
-        if matches!(self.input.get(self.offset), Some(b'e' | b'E')) {
-            self.offset += 1;
-            self.offset += usize::from(matches!(self.input.get(self.offset), Some(b'+' | b'-')));
-            skip_digits(self)?;
+        if self.consume_any(b"eE") {
+            self.consume_any(b"+-");
+            self.skip_digits()?;
         }
         Ok(())
+    }
+
+    #[inline]
+    fn skip_digits(&mut self) -> Result<(), SyntaxError> {
+        let len = self.input[self.offset..].iter().take_while(|byte| byte.is_ascii_digit()).count();
+        if len == 0 {
+            return Err(self.error("a digit"));
+        }
+        self.offset += len;
+        Ok(())
+    }
+
+    /// Consumes the next byte if it is one of `bytes`, and returns whether it was. Skips no whitespace.
+    #[inline]
+    fn consume_any<const N: usize>(&mut self, bytes: &[u8; N]) -> bool {
+        let is_next = self.input.get(self.offset).is_some_and(|next| bytes.contains(next));
+        if is_next {
+            self.offset += 1;
+        }
+        is_next
     }
 
     fn expect_literal(&mut self, literal: &[u8]) -> Result<(), SyntaxError> {
@@ -436,13 +465,26 @@ impl<'a> Reader<'a> {
 /// Returns the number of bytes before the first quote, backslash or control character.
 #[inline]
 fn plain_prefix_len(bytes: [u8; 8]) -> usize {
-    const ONES: u64 = u64::MAX / 0xff;
-    // The lowest set bit of the result is the high bit of the first byte that is below `limit`.
-    let below = |word: u64, limit: u8| word.wrapping_sub(ONES * u64::from(limit)) & !word & (ONES << 7);
-
     let word = u64::from_le_bytes(bytes);
-    let equal = |byte: u8| below(word ^ (ONES * u64::from(byte)), 1);
-    (equal(b'"') | equal(b'\\') | below(word, b' ')).trailing_zeros() as usize / 8
+    let special = bytes_equal(word, b'"') | bytes_equal(word, b'\\') | bytes_below(word, b' ');
+    special.trailing_zeros() as usize / 8
+}
+
+/// Returns a mask whose lowest set bit is the high bit of the first byte of `word` that equals `byte`.
+#[inline]
+fn bytes_equal(word: u64, byte: u8) -> u64 {
+    bytes_below(word ^ repeated(byte), 1)
+}
+
+/// Returns a mask whose lowest set bit is the high bit of the first byte of `word` that is below `limit`.
+#[inline]
+fn bytes_below(word: u64, limit: u8) -> u64 {
+    word.wrapping_sub(repeated(limit)) & !word & repeated(0x80)
+}
+
+#[inline]
+fn repeated(byte: u8) -> u64 {
+    u64::from_le_bytes([byte; 8])
 }
 
 #[cfg(test)]

@@ -99,8 +99,10 @@ impl LevelDetector {
 
     /// Returns the level in an entry's structured metadata, or `None` if the line decides.
     pub fn detect_in_metadata(&self, metadata: LabelsRef<'_>) -> Option<Level> {
+        if metadata.is_empty() {
+            return None;
+        }
         match &self.0 {
-            _ if metadata.is_empty() => None,
             Rules::Default(fields) => fields.find_in_metadata(metadata),
             Rules::Loki(loki) => loki.detect_in_metadata(metadata),
         }

@@ -73,6 +73,7 @@ impl LineTime {
         if let Some(year) = self.year {
             return self.in_year(year, zone);
         }
+
         let latest = written_before.saturating_add(2 * DAY);
         let year = DateTime::from_timestamp_nanos(latest).year();
         // Leap years are up to eight years apart.
@@ -84,8 +85,12 @@ impl LineTime {
         if let Some(offset) = self.offset {
             return (local - TimeDelta::seconds(offset.into())).and_utc().timestamp_nanos_opt();
         }
-        let in_zone = |local| zone.from_local_datetime(&local).earliest();
-        in_zone(local).or_else(|| in_zone(local + TimeDelta::hours(1)))?.timestamp_nanos_opt()
+
+        let zoned = zone
+            .from_local_datetime(&local)
+            .earliest()
+            .or_else(|| zone.from_local_datetime(&(local + TimeDelta::hours(1))).earliest())?;
+        zoned.timestamp_nanos_opt()
     }
 }
 
@@ -98,12 +103,18 @@ impl LineTime {
 ///   seconds (up to 11), milliseconds (up to 14), microseconds (up to 17) or nanoseconds.
 pub fn parse(text: &[u8]) -> Option<Timestamp> {
     let text = text.trim_ascii();
-    let whole = |syntax: fn(&mut Scanner<'_>) -> Option<LineTime>| {
-        let mut scanner = Scanner::new(text);
-        syntax(&mut scanner).filter(|_| scanner.rest().is_empty())
-    };
-    let time = whole(syntax::date_time).or_else(|| whole(syntax::date)).or_else(|| whole(syntax::unix))?;
+    let time = parse_whole(text, syntax::date_time)
+        .or_else(|| parse_whole(text, syntax::date))
+        .or_else(|| parse_whole(text, syntax::unix))?;
     time.in_year(time.year?, &Utc)
+}
+
+/// Runs `parser`, which must consume all of `text`.
+#[inline]
+fn parse_whole(text: &[u8], parser: fn(&mut Scanner<'_>) -> Option<LineTime>) -> Option<LineTime> {
+    let mut scanner = Scanner::new(text);
+    let time = parser(&mut scanner)?;
+    scanner.rest().is_empty().then_some(time)
 }
 
 /// Returns the time at which `line` says that it was written.
@@ -120,23 +131,27 @@ pub fn find(line: &[u8]) -> Option<LineTime> {
 
 fn find_in_prefix(line: &[u8]) -> Option<LineTime> {
     // An indented line continues a message, as in a dump of a data structure.
-    let indent = line.len() - line.trim_ascii_start().len();
+    let is_indented = line.first().is_some_and(u8::is_ascii_whitespace);
     let mut scanner = Scanner::new(line);
-    scanner.eat_text(b"\xef\xbb\xbf");
+    scanner.eat_text("\u{feff}".as_bytes());
+
     let mut is_in_sentence = false;
     let mut is_word_start = true;
-    let mut fields = 0;
+    let mut has_fields = false;
     while line.len() - scanner.rest().len() <= MAX_PREFIX_BYTES {
         if scanner.eat_color() {
             continue;
         }
-        let is_bracketed = line[..line.len() - scanner.rest().len()].ends_with(b"[");
+        let before = &line[..line.len() - scanner.rest().len()];
+
         if is_word_start && let Some(time) = syntax::line_start(&mut scanner.clone()) {
             // The common log format has free-form fields before its timestamp.
-            let is_access_log =
-                is_bracketed && matches!(scanner.rest(), [_, _, b'/', b'A'..=b'Z' | b'a'..=b'z', ..]);
-            return (is_access_log || !is_in_sentence && (indent == 0 || fields > 0)).then_some(time);
+            let is_access_log = before.ends_with(b"[")
+                && matches!(scanner.rest(), [_, _, b'/', b'A'..=b'Z' | b'a'..=b'z', ..]);
+            let is_in_header = !is_in_sentence && (!is_indented || has_fields);
+            return (is_access_log || is_in_header).then_some(time);
         }
+
         let word = scanner.take_while(|byte| byte.is_ascii_alphanumeric() || byte == b'_' || byte >= 0x80);
         if word.is_empty() {
             let separator = scanner.next_byte()?;
@@ -144,53 +159,87 @@ fn find_in_prefix(line: &[u8]) -> Option<LineTime> {
                 return None;
             }
             is_word_start = b" \t[(<>|:]".contains(&separator);
-            is_in_sentence &= separator != b'|';
+            if separator == b'|' {
+                is_in_sentence = false;
+            }
             continue;
         }
-        let is_level = LEVELS.iter().any(|level| word.eq_ignore_ascii_case(level.as_bytes()));
-        let is_plain_word = word.len() > 1 && word.iter().all(|byte| byte.is_ascii_alphabetic());
-        let is_followed_by_space = [&b" "[..], b": "].iter().any(|end| scanner.rest().starts_with(end));
-        let is_in_brackets = line[..line.len() - scanner.rest().len()]
-            .iter()
-            .rfind(|byte| b"[]".contains(byte))
-            .is_some_and(|byte| *byte == b'[');
-        is_in_sentence |=
-            is_word_start && is_plain_word && is_followed_by_space && !is_level && !is_in_brackets;
-        (is_word_start, fields) = (false, fields + 1);
+
+        if is_word_start && is_prose(before, word, scanner.rest()) {
+            is_in_sentence = true;
+        }
+        is_word_start = false;
+        has_fields = true;
     }
     None
+}
+
+/// Returns `true` if `word` looks like part of a sentence rather than a field of a header.
+#[inline]
+fn is_prose(before: &[u8], word: &[u8], after: &[u8]) -> bool {
+    let is_plain_word = word.len() > 1 && word.iter().all(u8::is_ascii_alphabetic);
+    let is_followed_by_space = after.starts_with(b" ") || after.starts_with(b": ");
+    let is_in_brackets = before.iter().rfind(|byte| b"[]".contains(byte)) == Some(&b'[');
+    is_plain_word && is_followed_by_space && !is_level(word) && !is_in_brackets
+}
+
+fn is_level(word: &[u8]) -> bool {
+    LEVELS.iter().any(|level| word.eq_ignore_ascii_case(level.as_bytes()))
 }
 
 fn find_by_key(line: &[u8]) -> Option<LineTime> {
     let head = &line[..line.len().min(MAX_KEY_OFFSET)];
     let mut structure = Structure::default();
+
     memchr2_iter(b':', b'=', head).find_map(|separator| {
-        let before = &head[..separator];
-        let value = &line[separator + 1..];
-        let is_json = head[separator] == b':';
-        let before_key = TIME_KEYS.iter().find_map(|key| strip_key(before, key, is_json))?;
+        let format = if head[separator] == b':' { KeyFormat::Json } else { KeyFormat::Logfmt };
+        let before_key = TIME_KEYS.iter().find_map(|key| format.strip_key(&head[..separator], key))?;
+
         structure.advance(head, before_key.len());
-        if structure.is_in_string || structure.depth != i32::from(is_json) {
+        if structure.is_in_string || structure.depth != format.top_level_depth() {
             return None;
         }
-        let mut scanner = Scanner::new(value.trim_ascii_start());
-        scanner.eat(b'"');
-        syntax::date_time(&mut scanner.clone()).or_else(|| syntax::plausible_unix(&mut scanner))
+
+        let mut value = Scanner::new(line[separator + 1..].trim_ascii_start());
+        value.eat(b'"');
+        syntax::date_time(&mut value.clone()).or_else(|| syntax::plausible_unix(&mut value))
     })
 }
 
-/// Returns the text before `key` if `text` ends with it, as a whole JSON or logfmt key.
-fn strip_key<'a>(text: &'a [u8], key: &str, is_json: bool) -> Option<&'a [u8]> {
-    let text = if is_json { text.trim_ascii_end().strip_suffix(b"\"")? } else { text };
-    let (before, name) = text.split_at(text.len().checked_sub(key.len())?);
-    if !name.eq_ignore_ascii_case(key.as_bytes()) {
-        return None;
+#[derive(Clone, Copy)]
+enum KeyFormat {
+    Json,
+    Logfmt,
+}
+
+impl KeyFormat {
+    /// Returns the text before `key` if `text` ends with it, as a whole key.
+    fn strip_key<'a>(self, text: &'a [u8], key: &str) -> Option<&'a [u8]> {
+        match self {
+            Self::Json => {
+                let text = text.trim_ascii_end().strip_suffix(b"\"")?;
+                strip_suffix_ignoring_case(text, key)?.strip_suffix(b"\"")
+            }
+            Self::Logfmt => {
+                let before = strip_suffix_ignoring_case(text, key)?;
+                matches!(before, [] | [.., b' ']).then_some(before)
+            }
+        }
     }
-    if is_json {
-        before.strip_suffix(b"\"")
-    } else {
-        before.last().is_none_or(|b| *b == b' ').then_some(before)
+
+    /// Returns the number of braces around the keys of the record itself.
+    fn top_level_depth(self) -> i32 {
+        match self {
+            Self::Json => 1,
+            Self::Logfmt => 0,
+        }
     }
+}
+
+#[inline]
+fn strip_suffix_ignoring_case<'a>(text: &'a [u8], suffix: &str) -> Option<&'a [u8]> {
+    let (before, end) = text.split_at(text.len().checked_sub(suffix.len())?);
+    end.eq_ignore_ascii_case(suffix.as_bytes()).then_some(before)
 }
 
 /// Tracks strings and braces, because a time in a message or a nested object is not the time of the record.

@@ -9,6 +9,7 @@ use memchr::{memchr, memrchr2};
 pub use skald_model::limits::MAX_LINE_BYTES;
 
 pub use self::assembler::{Line, LineAssembler};
+use crate::utf8;
 
 /// Yields the range of each line of a complete text, without its LF or CRLF. The last line needs no terminator.
 pub fn ranges(text: &[u8]) -> impl Iterator<Item = Range<usize>> + Clone {
@@ -16,7 +17,10 @@ pub fn ranges(text: &[u8]) -> impl Iterator<Item = Range<usize>> + Clone {
     std::iter::from_fn(move || {
         let rest = text.get(start..).filter(|rest| !rest.is_empty())?;
         let len = memchr(b'\n', rest).unwrap_or(rest.len());
-        let range = start..start + len - usize::from(rest[..len].ends_with(b"\r"));
+        let line = &rest[..len];
+        let content = line.strip_suffix(b"\r").unwrap_or(line);
+
+        let range = start..start + content.len();
         start += len + 1;
         Some(range)
     })
@@ -33,14 +37,16 @@ pub fn split_point(text: &[u8], max_bytes: usize) -> usize {
     if text.len() <= max_bytes {
         return text.len();
     }
+
     let min_bytes = max_bytes / 2;
     let window = &text[min_bytes..max_bytes];
-    let is_char_boundary = |offset: &usize| text[*offset] & 0xc0 != 0x80;
-    memrchr2(b'\n', b'\r', window)
-        .or_else(|| memrchr2(b' ', b',', window))
-        .map(|offset| min_bytes + offset + 1)
-        .or_else(|| (1..=max_bytes).rev().take(4).find(is_char_boundary))
-        .unwrap_or(max_bytes)
+    let separator = memrchr2(b'\n', b'\r', window).or_else(|| memrchr2(b' ', b',', window));
+    if let Some(offset) = separator {
+        return min_bytes + offset + 1;
+    }
+
+    let mut last_offsets = (1..=max_bytes).rev().take(utf8::MAX_CHAR_BYTES);
+    last_offsets.find(|&offset| !utf8::is_continuation(text[offset])).unwrap_or(max_bytes)
 }
 
 /// Splits `line` at [`split_point`]s. The pieces concatenate to `line`; an empty line is one empty piece.
@@ -49,7 +55,7 @@ pub fn split(line: &[u8], max_bytes: usize) -> impl Iterator<Item = &[u8]> {
     std::iter::from_fn(move || {
         let text = rest?;
         let (piece, tail) = text.split_at(split_point(text, max_bytes));
-        rest = Some(tail).filter(|tail| !tail.is_empty());
+        rest = if tail.is_empty() { None } else { Some(tail) };
         Some(piece)
     })
 }

@@ -28,6 +28,20 @@ struct Pair {
     value: Range<usize>,
 }
 
+/// The position of one entry's pairs in a buffer of packed metadata.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct MetadataSpan {
+    pub(crate) start: u32,
+    pub(crate) len: u32,
+}
+
+impl MetadataSpan {
+    #[inline]
+    pub(crate) fn new(range: Range<usize>) -> Self {
+        Self { start: range.start as u32, len: (range.end - range.start) as u32 }
+    }
+}
+
 impl MetadataPacker {
     /// Creates a packer with capacity for `bytes` of packed pairs, and deducts them from `budget`.
     pub(crate) fn with_capacity(bytes: usize, budget: &mut DecodeBudget) -> Result<Self, BudgetExceeded> {
@@ -41,11 +55,13 @@ impl MetadataPacker {
         let start = self.scratch.len();
         sanitize_name(name, &mut self.scratch);
         let name_end = self.scratch.len();
+
         if value.is_ascii() || simdutf8::basic::from_utf8(value).is_ok() {
             self.scratch.extend_from_slice(value);
         } else {
             utf8::strip_invalid(value, &mut self.scratch);
         }
+
         let end = self.scratch.len();
         if name_end > start && end > name_end {
             self.pairs.push(Pair { name: start..name_end, value: name_end..end });
@@ -69,29 +85,31 @@ impl MetadataPacker {
         Ok(())
     }
 
-    /// Finishes the current entry and returns the offset and length of its packed pairs. For duplicate names,
-    /// the last value wins.
+    /// Finishes the current entry and packs its pairs. For duplicate names, the last value wins.
     #[inline]
-    pub(crate) fn finish_entry(&mut self) -> (u32, u32) {
+    pub(crate) fn finish_entry(&mut self) -> MetadataSpan {
         if self.is_entry_empty() {
-            return (self.packed.len() as u32, 0);
+            return MetadataSpan { start: self.packed.len() as u32, len: 0 };
         }
         self.finish_entry_over(LabelsRef::EMPTY)
     }
 
     /// Like [`Self::finish_entry`], but includes the `inherited` pairs whose names the entry does not have.
-    pub(crate) fn finish_entry_over(&mut self, inherited: LabelsRef<'_>) -> (u32, u32) {
+    pub(crate) fn finish_entry_over(&mut self, inherited: LabelsRef<'_>) -> MetadataSpan {
         let start = self.packed.len();
         let scratch = &self.scratch;
-        let name = |p: &Pair| &scratch[p.name.clone()];
+        let name = |pair: &Pair| &scratch[pair.name.clone()];
         if !self.pairs.is_sorted_by(|a, b| name(a) < name(b)) {
             self.pairs.sort_by(|a, b| name(a).cmp(name(b)));
         }
+
         let mut inherited = inherited.iter_bytes().peekable();
-        for (i, pair) in self.pairs.iter().enumerate() {
-            if self.pairs.get(i + 1).is_some_and(|next| name(next) == name(pair)) {
+        for (index, pair) in self.pairs.iter().enumerate() {
+            let is_overridden = self.pairs.get(index + 1).is_some_and(|next| name(next) == name(pair));
+            if is_overridden {
                 continue;
             }
+
             while let Some((other, value)) = inherited.next_if(|(other, _)| *other <= name(pair)) {
                 if other != name(pair) {
                     pack_pair_bytes(&mut self.packed, other, value);
@@ -99,9 +117,12 @@ impl MetadataPacker {
             }
             pack_pair_bytes(&mut self.packed, name(pair), &scratch[pair.value.clone()]);
         }
-        inherited.for_each(|(name, value)| pack_pair_bytes(&mut self.packed, name, value));
+        for (name, value) in inherited {
+            pack_pair_bytes(&mut self.packed, name, value);
+        }
+
         self.discard_entry();
-        (start as u32, (self.packed.len() - start) as u32)
+        MetadataSpan::new(start..self.packed.len())
     }
 
     /// Like [`Self::finish_entry_over`], but moves the pairs into a set, which it deducts from `budget`.
@@ -113,6 +134,7 @@ impl MetadataPacker {
         let start = self.packed.len();
         self.finish_entry_over(inherited);
         self.reserve_growth(budget)?;
+
         budget.try_reserve(self.packed.len() - start)?;
         let labels = LabelsRef::from_trusted(&self.packed[start..]).to_owned();
         self.packed.truncate(start);
@@ -152,7 +174,7 @@ mod tests {
         for (n, v) in pairs {
             packer.add(n, v);
         }
-        let (start, len) = packer.finish_entry();
+        let MetadataSpan { start, len } = packer.finish_entry();
         let packed = packer.into_packed();
         LabelsRef::try_from_packed(&packed[start as usize..][..len as usize]).unwrap().to_string()
     }

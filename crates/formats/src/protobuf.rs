@@ -52,6 +52,13 @@ const FIXED32: u8 = 5;
 /// Maximum nesting depth of groups in unknown fields.
 const MAX_DEPTH: u32 = 96;
 
+/// What precedes the value of a field.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct FieldKey {
+    pub(crate) field_number: u32,
+    pub(crate) wire_type: u8,
+}
+
 /// The value of a protobuf field, by wire type.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum WireValue<'a> {
@@ -70,7 +77,7 @@ pub(crate) fn for_each_field<'a>(
     mut visit: impl FnMut(u32, WireValue<'a>) -> Result<(), ProtobufError>,
 ) -> Result<(), ProtobufError> {
     let mut fields = FieldReader::new(message, 0..message.len(), message_name);
-    while let Some((field_number, wire_type)) = fields.next_field()? {
+    while let Some(FieldKey { field_number, wire_type }) = fields.next_field()? {
         let value = match wire_type {
             LENGTH_DELIMITED => WireValue::Bytes(&message[fields.read_length_delimited(wire_type, "")?]),
             VARINT => WireValue::Varint(fields.read_varint()?),
@@ -99,9 +106,9 @@ impl<'a> FieldReader<'a> {
         Self { body, offset: range.start, end: range.end, message_name }
     }
 
-    /// Returns the field number and wire type of the next field.
+    /// Returns the key of the next field.
     #[inline]
-    pub(crate) fn next_field(&mut self) -> Result<Option<(u32, u8)>, ProtobufError> {
+    pub(crate) fn next_field(&mut self) -> Result<Option<FieldKey>, ProtobufError> {
         if self.offset == self.end {
             return Ok(None);
         }
@@ -109,17 +116,18 @@ impl<'a> FieldReader<'a> {
     }
 
     #[inline]
-    fn read_key(&mut self) -> Result<(u32, u8), ProtobufError> {
+    fn read_key(&mut self) -> Result<FieldKey, ProtobufError> {
         let key = u32::try_from(self.read_varint()?).map_err(|_| ProtobufError::Overflow)?;
         let field_number = key >> 3;
         let wire_type = (key & 7) as u8;
+
         if wire_type > FIXED32 {
             return Err(ProtobufError::IllegalWireType(wire_type));
         }
         if field_number == 0 {
             return Err(ProtobufError::IllegalTag(self.message_name, field_number, wire_type));
         }
-        Ok((field_number, wire_type))
+        Ok(FieldKey { field_number, wire_type })
     }
 
     #[inline]
@@ -161,6 +169,7 @@ impl<'a> FieldReader<'a> {
         if wire_type != LENGTH_DELIMITED {
             return Err(ProtobufError::WrongWireType(wire_type, field));
         }
+
         let len = self.read_varint()?;
         let start = self.offset;
         self.advance(len)?;
@@ -197,6 +206,7 @@ impl<'a> FieldReader<'a> {
         if depth > MAX_DEPTH {
             return Err(ProtobufError::TooDeep);
         }
+
         match wire_type {
             VARINT => self.read_varint().map(drop),
             FIXED64 => self.advance(8),
@@ -205,18 +215,20 @@ impl<'a> FieldReader<'a> {
                 let len = self.read_varint()?;
                 self.advance(len)
             }
-            START_GROUP => loop {
-                let (inner, wire_type) = self.read_key()?;
-                if wire_type == END_GROUP {
-                    return if inner == field_number {
-                        Ok(())
-                    } else {
-                        Err(ProtobufError::EndGroup(self.message_name))
-                    };
-                }
-                self.skip_nested(inner, wire_type, depth + 1)?;
-            },
+            START_GROUP => self.skip_group(field_number, depth),
             _ => Err(ProtobufError::EndGroup(self.message_name)),
+        }
+    }
+
+    /// Skips fields through the end of the group `field_number`.
+    fn skip_group(&mut self, field_number: u32, depth: u32) -> Result<(), ProtobufError> {
+        loop {
+            let key = self.read_key()?;
+            match key.wire_type {
+                END_GROUP if key.field_number == field_number => return Ok(()),
+                END_GROUP => return Err(ProtobufError::EndGroup(self.message_name)),
+                _ => self.skip_nested(key.field_number, key.wire_type, depth + 1)?,
+            }
         }
     }
 }

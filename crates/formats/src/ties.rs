@@ -36,7 +36,7 @@ pub fn separate_repetitions(
 
     let mut refs = std::mem::take(&mut push.entries.refs);
     let mut order = Vec::new();
-    for parts in streams.chunk_by(|a, b| a.0 == b.0) {
+    for parts in streams.chunk_by(|(a, _), (b, _)| a == b) {
         let indexes = parts.iter().flat_map(|(_, entries)| entries.clone()).map(|index| index as usize);
         if indexes.clone().map(|index| refs[index].timestamp).is_sorted_by(|a, b| a < b) {
             continue;
@@ -151,21 +151,47 @@ struct Tie {
     timestamp: Timestamp,
     /// Nanoseconds added to the timestamp. Incremented by each repetition.
     offset: u32,
-    /// A Bloom filter of the lines that were given the current offset.
-    lines: [u64; 2],
+    /// The lines that were given the current offset.
+    lines: LineFilter,
+}
+
+/// A Bloom filter in which each line sets two bits of each word.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(transparent)]
+struct LineFilter([u64; 2]);
+
+impl LineFilter {
+    #[inline]
+    fn for_line(line: &[u8]) -> Self {
+        let hash = xxh3_64(line);
+        // Six bits of the hash select one bit of a word.
+        let bits = [0, 6, 12, 18].map(|shift| 1u64 << ((hash >> shift) & 63));
+        Self([bits[0] | bits[1], bits[2] | bits[3]])
+    }
+
+    #[inline]
+    fn may_contain(self, other: Self) -> bool {
+        self.union(other) == self
+    }
+
+    #[inline]
+    fn union(self, other: Self) -> Self {
+        Self([self.0[0] | other.0[0], self.0[1] | other.0[1]])
+    }
 }
 
 impl TieBreaker {
     /// Returns the timestamp to store `line` with, which is `timestamp` or slightly later.
     pub fn assign(&mut self, timestamp: Timestamp, line: &[u8]) -> Timestamp {
-        let hash = xxh3_64(line);
-        let bit = |shift: u32| 1u64 << ((hash >> shift) & 63);
-        let bits = [bit(0) | bit(6), bit(12) | bit(18)];
+        let line = LineFilter::for_line(line);
         let tie = self.tie(timestamp);
-        if tie.lines[0] & bits[0] == bits[0] && tie.lines[1] & bits[1] == bits[1] {
-            (tie.offset, tie.lines) = (tie.offset.wrapping_add(1), [0; 2]);
+
+        if tie.lines.may_contain(line) {
+            tie.offset = tie.offset.wrapping_add(1);
+            tie.lines = line;
+        } else {
+            tie.lines = tie.lines.union(line);
         }
-        tie.lines = [tie.lines[0] | bits[0], tie.lines[1] | bits[1]];
         timestamp.saturating_add(i64::from(tie.offset))
     }
 
@@ -173,17 +199,23 @@ impl TieBreaker {
         if let Some(index) = self.recent.iter().rposition(|tie| tie.timestamp == timestamp) {
             return &mut self.recent[index];
         }
+
         let may_be_evicted = self.evicted.is_some_and(|(min, max)| (min..=max).contains(&timestamp));
         let offset = if may_be_evicted { self.max_evicted_offset.wrapping_add(1) } else { 0 };
         if self.recent.len() >= MAX_TRACKED_TIMESTAMPS {
-            let oldest = self.recent.remove(0);
-            let (min, max) = self.evicted.unwrap_or((oldest.timestamp, oldest.timestamp));
-            self.evicted = Some((min.min(oldest.timestamp), max.max(oldest.timestamp)));
-            self.max_evicted_offset = self.max_evicted_offset.max(oldest.offset);
+            self.evict_oldest();
         }
+
         let index = self.recent.len();
-        self.recent.push(Tie { timestamp, offset, lines: [0; 2] });
+        self.recent.push(Tie { timestamp, offset, lines: LineFilter::default() });
         &mut self.recent[index]
+    }
+
+    fn evict_oldest(&mut self) {
+        let oldest = self.recent.remove(0);
+        let (min, max) = self.evicted.unwrap_or((oldest.timestamp, oldest.timestamp));
+        self.evicted = Some((min.min(oldest.timestamp), max.max(oldest.timestamp)));
+        self.max_evicted_offset = self.max_evicted_offset.max(oldest.offset);
     }
 }
 

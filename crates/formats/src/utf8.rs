@@ -2,6 +2,9 @@
 
 use std::borrow::Cow;
 
+/// The length of the longest character.
+pub(crate) const MAX_CHAR_BYTES: usize = 4;
+
 /// Returns `bytes` with each invalid byte replaced by U+FFFD, which takes three bytes.
 ///
 /// `String::from_utf8_lossy` differs: it emits one U+FFFD for a whole invalid sequence.
@@ -9,9 +12,16 @@ pub fn repair(bytes: &[u8]) -> Cow<'_, str> {
     if let Ok(text) = simdutf8::basic::from_utf8(bytes) {
         return Cow::Borrowed(text);
     }
+
     let mut text = String::with_capacity(repaired_len(bytes));
     text.extend(repaired_pieces(bytes));
     Cow::Owned(text)
+}
+
+/// Returns `true` for a byte of the form `10xxxxxx`, which cannot start a character.
+#[inline]
+pub(crate) fn is_continuation(byte: u8) -> bool {
+    byte & 0xc0 == 0x80
 }
 
 /// Returns `bytes` without a leading byte order mark.

@@ -16,6 +16,12 @@ const STEP_BYTES: usize = 4 << 20;
 /// Minimum size of the output buffer, in bytes.
 const MIN_CAPACITY: usize = 4 << 10;
 
+/// The compression ratio that is assumed if the body declares no size.
+const TYPICAL_RATIO: usize = 4;
+
+/// A declared size is believed only up to this compression ratio.
+const MAX_TRUSTED_RATIO: usize = 64;
+
 /// The state of an incremental decompression.
 pub struct Decompressor {
     decoder: Box<Decoder<Reader<Bytes>>>,
@@ -35,7 +41,7 @@ impl Decompressor {
     /// # Errors
     /// `InvalidArgument` if the header is malformed.
     pub fn new(body: Bytes, compression: Compression, limit: SizeLimit) -> Result<Self, Error> {
-        let mut expected_bytes = body.len().saturating_mul(4);
+        let mut expected_bytes = body.len().saturating_mul(TYPICAL_RATIO);
         let mut window_bytes = 0;
         let decoder_bytes = match compression {
             Compression::Gzip => {
@@ -59,7 +65,7 @@ impl Decompressor {
         };
 
         // A declared size is untrusted. One extra byte detects the end of the stream, or that it exceeds the limit.
-        let expected_bytes = expected_bytes.min(body.len().saturating_mul(64));
+        let expected_bytes = expected_bytes.min(body.len().saturating_mul(MAX_TRUSTED_RATIO));
         let capacity = (expected_bytes + 1).clamp(MIN_CAPACITY, limit.bytes.max(MIN_CAPACITY) + 1);
 
         let decoder = Decoder::with_max_window(body.reader(), compression, window_bytes)
@@ -91,26 +97,12 @@ impl Decompressor {
     /// # Errors
     /// `TooLarge` if the output exceeds the limit, `InvalidArgument` if the body is corrupt.
     pub fn step(&mut self) -> Result<Option<Bytes>, Error> {
-        if self.out.is_empty() {
-            // The OS maps zeroed pages lazily, so unused capacity is free.
-            self.out = vec![0; self.capacity];
-        } else if self.capacity > self.out.len() {
-            self.out.reserve_exact(self.capacity - self.out.len());
-            self.out.resize(self.capacity, 0);
-        }
+        self.grow_output();
+
         let step_end = self.capacity.min(self.len + STEP_BYTES);
         while self.len < step_end {
             match self.decoder.read(&mut self.out[self.len..step_end]) {
-                Ok(0) => {
-                    let mut out = std::mem::take(&mut self.out);
-                    out.truncate(self.len);
-                    self.check_limit()?;
-                    return match Compression::detect(&out) {
-                        Ok(None) => Ok(Some(out.into())),
-                        Ok(Some(_)) => Err(Error::invalid("body is compressed twice; compress it once")),
-                        Err(unsupported) => Err(Error::invalid(unsupported.to_string())),
-                    };
-                }
+                Ok(0) => return self.take_output().map(Some),
                 Ok(n) => self.len += n,
                 Err(e) if e.kind() == std::io::ErrorKind::Interrupted => {}
                 // Matches Loki, whose JSON decoder sees empty input in this case.
@@ -120,11 +112,34 @@ impl Decompressor {
                 Err(e) => return Err(Error::invalid(format!("corrupt compressed body: {e}"))),
             }
         }
+
         self.check_limit()?;
         if self.len == self.capacity {
             self.capacity = self.capacity.saturating_mul(2).min(self.limit.bytes.max(MIN_CAPACITY) + 1);
         }
         Ok(None)
+    }
+
+    fn grow_output(&mut self) {
+        if self.out.is_empty() {
+            // The OS maps zeroed pages lazily, so unused capacity is free.
+            self.out = vec![0; self.capacity];
+        } else if self.capacity > self.out.len() {
+            self.out.reserve_exact(self.capacity - self.out.len());
+            self.out.resize(self.capacity, 0);
+        }
+    }
+
+    fn take_output(&mut self) -> Result<Bytes, Error> {
+        let mut out = std::mem::take(&mut self.out);
+        out.truncate(self.len);
+        self.check_limit()?;
+
+        match Compression::detect(&out) {
+            Ok(None) => Ok(out.into()),
+            Ok(Some(_)) => Err(Error::invalid("body is compressed twice; compress it once")),
+            Err(unsupported) => Err(Error::invalid(unsupported.to_string())),
+        }
     }
 
     fn check_limit(&self) -> Result<(), Error> {
@@ -142,15 +157,17 @@ const ZSTD_DECODER_BYTES: usize = 384 << 10;
 /// Memory usage of a bzip2 decoder with the largest blocks, in bytes.
 const BZIP2_DECODER_BYTES: usize = 4 << 20;
 
-/// Checks the 10-byte header's magic number and method (8 is DEFLATE). The messages are those of Go's `gzip`.
+/// Checks the header's magic number and method. The messages are those of Go's `gzip`.
 fn check_gzip_header(body: &[u8]) -> Result<(), Error> {
-    let message = match body {
-        [] => "EOF",
-        [0x1f, 0x8b, 8, ..] if body.len() >= 10 => return Ok(()),
-        _ if body.len() < 10 => "unexpected EOF",
-        _ => "gzip: invalid header",
-    };
-    Err(Error::invalid(message))
+    const HEADER_BYTES: usize = 10;
+    const METHOD_DEFLATE: u8 = 8;
+
+    match body {
+        [] => Err(Error::invalid("EOF")),
+        _ if body.len() < HEADER_BYTES => Err(Error::invalid("unexpected EOF")),
+        [0x1f, 0x8b, METHOD_DEFLATE, ..] => Ok(()),
+        _ => Err(Error::invalid("gzip: invalid header")),
+    }
 }
 
 /// The header of a Zstandard frame (RFC 8878, section 3.1.1.1).
@@ -166,8 +183,10 @@ impl ZstdFrameHeader {
     /// Parses the first frame header. An invalid one yields the minimum window; the decoder rejects it later.
     fn parse(body: &[u8]) -> Self {
         const MIN_WINDOW: usize = 1 << 10;
+
         let content_size = zstd::zstd_safe::get_frame_content_size(body).ok().flatten();
         let content_size = content_size.and_then(|n| usize::try_from(n).ok());
+
         // After the magic number, flag 0x20 marks a single-segment frame, whose window is its whole content.
         // Otherwise the next byte encodes the window as a 5-bit exponent and a 3-bit mantissa.
         let window_size = match body {

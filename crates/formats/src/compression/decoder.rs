@@ -42,7 +42,7 @@ impl<R: BufRead> Decoder<R> {
         window_bytes: usize,
     ) -> io::Result<Self> {
         let head = input.fill_buf()?;
-        Ok(Self(match compression {
+        let inner = match compression {
             Compression::Gzip => Inner::Gzip(MultiGzDecoder::new(input)),
             // The low bits of a zlib header name the method 8. In raw DEFLATE, they would be a stored block
             // with nonzero padding, which encoders do not write.
@@ -52,9 +52,8 @@ impl<R: BufRead> Decoder<R> {
             Compression::Deflate | Compression::Zlib => Inner::Deflate(DeflateDecoder::new(input)),
             Compression::Zstd => {
                 let mut decoder = zstd::Decoder::with_buffer(input)?;
-                decoder.window_log_max(
-                    window_bytes.clamp(MIN_ZSTD_WINDOW, MAX_ZSTD_WINDOW).next_power_of_two().ilog2(),
-                )?;
+                let max_window = window_bytes.clamp(MIN_ZSTD_WINDOW, MAX_ZSTD_WINDOW).next_power_of_two();
+                decoder.window_log_max(max_window.ilog2())?;
                 Inner::Zstd(decoder)
             }
             Compression::Lz4 => {
@@ -62,7 +61,8 @@ impl<R: BufRead> Decoder<R> {
             }
             Compression::Bzip2 => Inner::Bzip2(MultiBzDecoder::new(input)),
             Compression::Zip => Inner::Zip(ZipDecoder::new(input)),
-        }))
+        };
+        Ok(Self(inner))
     }
 }
 
@@ -71,6 +71,7 @@ impl<R: BufRead> Read for Decoder<R> {
         if buffer.is_empty() {
             return Ok(0);
         }
+
         match &mut self.0 {
             Inner::Gzip(decoder) => decoder.read(buffer),
             Inner::Deflate(decoder) => decoder.read(buffer),
@@ -118,7 +119,10 @@ pub(super) fn lz4_decoder_bytes(body: &[u8]) -> usize {
     // After the magic number and the flags, bits 4 to 6 encode the maximum block size: 4 is 64 KiB, and 7 is
     // 4 MiB. For any other header, assume the 8 MiB blocks of the legacy frame format.
     let block = match body {
-        [0x04, 0x22, 0x4d, 0x18, _, block, ..] => 1_usize << (8 + 2 * u32::from((block >> 4 & 7).max(4))),
+        [0x04, 0x22, 0x4d, 0x18, _, descriptor, ..] => {
+            let size_code = (descriptor >> 4 & 7).max(4);
+            1_usize << (8 + 2 * u32::from(size_code))
+        }
         _ => 8 << 20,
     };
     3 * block + (64 << 10)

@@ -109,8 +109,24 @@ impl Compression {
 ///
 /// Random data has 9% control characters that terminals do not use. Text in any 8-bit encoding has hardly any.
 pub fn is_binary(sample: &[u8]) -> bool {
-    // A run of NUL bytes may be a hole in a log, so it counts once, and not at all between lines.
-    let is_odd = |pair: &&[u8]| matches!(pair, [1..=9 | 11..=255, 0] | [_, 1..=6 | 14..=26 | 28..=31]);
-    let odd_bytes = sample.windows(2).filter(is_odd).count();
-    odd_bytes >= 4 && odd_bytes * 25 > sample.iter().filter(|byte| **byte != 0).count()
+    const MIN_ODD_BYTES: usize = 4;
+    const MAX_ODD_PERCENT: usize = 4;
+
+    let odd_bytes = sample.windows(2).filter(|pair| ends_with_odd_byte(pair)).count();
+    if odd_bytes < MIN_ODD_BYTES {
+        return false;
+    }
+    let nonzero_bytes = sample.iter().filter(|byte| **byte != 0).count();
+    odd_bytes * 100 > nonzero_bytes * MAX_ODD_PERCENT
+}
+
+/// Returns `true` if the second of two bytes is a control character that terminals do not use.
+#[inline]
+fn ends_with_odd_byte(pair: &[u8]) -> bool {
+    match pair {
+        // A run of NUL bytes may be a hole in a log, so it counts once, and not at all between lines.
+        [0 | b'\n', 0] => false,
+        [_, 0..=6 | 14..=26 | 28..=31] => true,
+        _ => false,
+    }
 }

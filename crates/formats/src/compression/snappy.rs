@@ -5,9 +5,12 @@ use skald_model::Error;
 
 use crate::budget::SizeLimit;
 
+/// A Snappy element expands to at most this many bytes, so a higher ratio means a corrupt declared length.
+const MAX_RATIO: usize = 64;
+
 /// Returns the decompressed length that a Snappy block declares, or 0 if it is missing or impossibly large.
 pub(crate) fn decompressed_len(block: &[u8]) -> usize {
-    snap::raw::decompress_len(block).ok().filter(|len| len / 64 <= block.len()).unwrap_or(0)
+    snap::raw::decompress_len(block).ok().filter(|len| len / MAX_RATIO <= block.len()).unwrap_or(0)
 }
 
 /// Decompresses one raw Snappy block, after checking its declared length against `limit` bytes.
@@ -15,20 +18,24 @@ pub(crate) fn decompressed_len(block: &[u8]) -> usize {
 /// # Errors
 /// `TooLarge` if the length exceeds `limit`, `InvalidArgument` with Go's message if the block is corrupt.
 pub fn decompress(block: &[u8], limit: SizeLimit) -> Result<Bytes, Error> {
-    let corrupt = || Error::invalid("snappy: corrupt input");
     // An empty block lacks the length header, but the `snap` crate accepts it.
     if block.is_empty() {
         return Err(corrupt());
     }
+
     let len = snap::raw::decompress_len(block).map_err(|_| corrupt())?;
-    // A Snappy element expands to at most 64 bytes, so a higher ratio means a corrupt declared length.
-    if len / 64 > block.len() {
+    if len / MAX_RATIO > block.len() {
         return Err(corrupt());
     }
     if len > limit.bytes {
         return Err(limit.error(len as u64));
     }
+
     snap::raw::Decoder::new().decompress_vec(block).map(Bytes::from).map_err(|_| corrupt())
+}
+
+fn corrupt() -> Error {
+    Error::invalid("snappy: corrupt input")
 }
 
 #[cfg(test)]

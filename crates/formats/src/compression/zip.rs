@@ -117,8 +117,8 @@ impl<R: BufRead> ZipDecoder<R> {
     fn read_chunk(&mut self, mut member: Member) -> io::Result<State> {
         let mut chunk = Vec::with_capacity(CHUNK_BYTES as usize);
         if let Some(remaining) = &mut member.stored_bytes {
-            *remaining -=
-                self.input.get_mut().take(CHUNK_BYTES.min(*remaining)).read_to_end(&mut chunk)? as u64;
+            let len = self.input.get_mut().take(CHUNK_BYTES.min(*remaining)).read_to_end(&mut chunk)?;
+            *remaining -= len as u64;
         } else {
             (&mut self.input).take(CHUNK_BYTES).read_to_end(&mut chunk)?;
         }

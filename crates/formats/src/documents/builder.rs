@@ -1,5 +1,6 @@
 //! Groups JSON documents into the streams of a push, and gives equal documents distinct timestamps.
 
+use std::borrow::Cow;
 use std::collections::HashMap;
 use std::ops::Range;
 
@@ -46,6 +47,17 @@ struct Document {
     metadata: Range<u32>,
 }
 
+impl Document {
+    #[inline]
+    fn to_entry(&self) -> EntryRef {
+        EntryRef {
+            metadata_start: self.metadata.start,
+            metadata_len: self.metadata.end - self.metadata.start,
+            ..entry(self.timestamp, self.range.clone())
+        }
+    }
+}
+
 impl<'a> PushBuilder<'a> {
     /// Creates a builder for up to `capacity` documents.
     pub(super) fn new(
@@ -82,23 +94,17 @@ impl<'a> PushBuilder<'a> {
             Ok(timestamp) => timestamp.unwrap_or(ON_ARRIVAL),
             Err(error) => return Ok(Err(error)),
         };
-        let labels = mapping.labels(document, base_labels);
-        let stream = match self.streams.get(&*labels) {
-            Some(stream) => *stream,
-            None => {
-                // Covers the labels, the stream, and its slot in a map that grows by doubling.
-                budget.try_reserve(labels.packed().len() + 3 * size_of::<PushStream>() + 200)?;
-                let stream = self.streams.len() as u32;
-                self.streams.insert(labels.into_owned(), stream);
-                stream
-            }
-        };
+        let stream = self.stream_index(mapping.labels(document, base_labels), budget)?;
+
         let metadata_start = self.metadata.len() as u32;
-        if let Some(id) = id.filter(|_| self.context.limits.allow_structured_metadata) {
+        if let Some(id) = id
+            && self.context.limits.allow_structured_metadata
+        {
             // Covers the name and the lengths, in a buffer that grows by doubling.
             budget.try_reserve(2 * (id.len() + 10))?;
             pack_pair(&mut self.metadata, ID, id);
         }
+
         self.documents.push(Document {
             timestamp,
             stream,
@@ -109,41 +115,66 @@ impl<'a> PushBuilder<'a> {
         Ok(Ok(()))
     }
 
+    /// Returns the index of the stream with `labels`, creating it if necessary.
+    #[inline]
+    fn stream_index(
+        &mut self,
+        labels: Cow<'_, Labels>,
+        budget: &mut DecodeBudget,
+    ) -> Result<u32, BudgetExceeded> {
+        if let Some(&stream) = self.streams.get(&*labels) {
+            return Ok(stream);
+        }
+
+        // Covers the labels, the stream, and its slot in a map that grows by doubling.
+        budget.try_reserve(labels.packed().len() + 3 * size_of::<PushStream>() + 200)?;
+        let stream = self.streams.len() as u32;
+        self.streams.insert(labels.into_owned(), stream);
+        Ok(stream)
+    }
+
     pub(super) fn finish(self, budget: DecodeBudget) -> Result<DocumentPush, BudgetExceeded> {
         let Self { body, context, streams, mut documents, metadata } = self;
-        let untimed = documents.iter().filter(|d| d.timestamp == ON_ARRIVAL).count();
-        let untimed_documents = documents.iter_mut().filter(|d| d.timestamp == ON_ARRIVAL);
-        untimed_documents
-            .zip(context.arrival.reserve(untimed, context.now)..)
-            .for_each(|(d, time)| d.timestamp = time);
-        documents.sort_unstable_by_key(|d| (d.stream, d.timestamp, d.position));
+        assign_arrival_times(&mut documents, context);
+        documents.sort_unstable_by_key(|document| (document.stream, document.timestamp, document.position));
 
-        let mut labels: Vec<_> = streams.into_iter().collect();
-        labels.sort_unstable_by_key(|(_, stream)| *stream);
-        let mut end = 0;
-        let streams =
-            documents.chunk_by(|a, b| a.stream == b.stream).zip(labels).map(|(group, (labels, _))| {
-                let start = end;
-                end += group.len() as u32;
-                PushStream { labels: PushLabels::Set(labels), entries: start..end }
-            });
-        let refs = documents.iter().map(|d| EntryRef {
-            metadata_start: d.metadata.start,
-            metadata_len: d.metadata.end - d.metadata.start,
-            ..entry(d.timestamp, d.range.clone())
-        });
         let entries = Entries {
             body: body.clone(),
             metadata: metadata.into(),
-            refs: refs.collect(),
+            refs: documents.iter().map(Document::to_entry).collect(),
             ..Entries::default()
         };
-        let mut push = Push { streams: streams.collect(), entries, imported: false };
+        let mut push = Push { streams: push_streams(streams, &documents), entries, imported: false };
 
         // IDs already tell documents apart, however a client divides them into requests.
         separate_repetitions(&mut push, |entry| entry.metadata_len > 0, budget)?;
         Ok(DocumentPush { push, positions: documents.iter().map(|d| d.position).collect() })
     }
+}
+
+fn assign_arrival_times(documents: &mut [Document], context: &DecodeContext) {
+    let count = documents.iter().filter(|document| document.timestamp == ON_ARRIVAL).count();
+    let first = context.arrival.reserve(count, context.now);
+
+    let untimed = documents.iter_mut().filter(|document| document.timestamp == ON_ARRIVAL);
+    for (document, timestamp) in untimed.zip(first..) {
+        document.timestamp = timestamp;
+    }
+}
+
+/// Pairs each stream with its range of `documents`, which must be sorted by stream.
+fn push_streams(indexes: HashMap<Labels, u32>, documents: &[Document]) -> Vec<PushStream> {
+    let mut labels: Vec<_> = indexes.into_iter().collect();
+    labels.sort_unstable_by_key(|(_, index)| *index);
+
+    let mut streams = Vec::with_capacity(labels.len());
+    let mut start = 0;
+    for (group, (labels, _)) in documents.chunk_by(|a, b| a.stream == b.stream).zip(labels) {
+        let end = start + group.len() as u32;
+        streams.push(PushStream { labels: PushLabels::Set(labels), entries: start..end });
+        start = end;
+    }
+    streams
 }
 
 /// Returns an entry without structured metadata.

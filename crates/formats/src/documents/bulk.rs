@@ -91,28 +91,35 @@ pub fn decode(
     let body = repair_json(body, budget)?;
     let count = raw_items(&body).count();
     budget.try_reserve(count * (size_of::<Item>() + RESPONSE_ITEM_BYTES))?;
+
     let mut builder = PushBuilder::new(&body, context, count, budget)?;
     let mut indexes = Indexes { static_labels: &context.mapping.labels, by_name: HashMap::new() };
     let mut items = Vec::with_capacity(count);
     for (position, RawItem { line_number, action, document }) in (0..).zip(raw_items(&body)) {
-        let name = action.map_or(Some(default_index.into()), |action| action.index_name(default_index));
+        let name = match action {
+            Some(action) => action.index_name(default_index),
+            None => Some(default_index.into()),
+        };
         let index = name.map(|name| indexes.get_or_insert(&name, budget)).transpose()?;
+
         let id = action.and_then(Action::id);
         let json_id = id.as_deref().map(|id| Value::from(id).to_string());
         // Covers the item's copy and the response's.
         budget.try_reserve(json_id.as_ref().map_or(0, |id| 2 * id.len() + 10))?;
+
         let failure = match (action.map(|action| action.name), &index, document) {
             (None, ..) => Some(Failure::InvalidAction(line_number)),
             (Some("update" | "delete"), ..) => Some(Failure::UnsupportedAction),
             (_, None, _) => Some(Failure::InvalidIndex),
             (_, _, None) => Some(Failure::MissingDocument(line_number)),
-            (_, Some(index), Some(Line { number, range })) => builder
-                .add(position, range, &index.labels, id.as_deref(), budget)?
-                .err()
-                .map(|e| Failure::InvalidDocument(number, e)),
+            (_, Some(index), Some(Line { number, range })) => {
+                let added = builder.add(position, range, &index.labels, id.as_deref(), budget)?;
+                added.err().map(|error| Failure::InvalidDocument(number, error))
+            }
         };
         items.push(Item { action: action.map_or("index", |action| action.name), index, json_id, failure });
     }
+
     if items.iter().all(|item| matches!(item.failure, Some(Failure::InvalidAction(_))))
         && let Some(failure) = items.first().and_then(|item| item.failure)
     {
@@ -135,6 +142,7 @@ pub fn decode_single(
     if index.len() > MAX_INDEX_BYTES {
         return Err(Error::invalid(Failure::InvalidIndex.to_string()).into());
     }
+
     let body = repair_json(body, budget)?;
     let document = body.slice_ref(strip_bom(&body).trim_ascii());
 
@@ -173,6 +181,7 @@ fn raw_items(body: &[u8]) -> impl Iterator<Item = RawItem<'_>> {
     std::iter::from_fn(move || {
         let line = lines.next()?;
         let action = Action::parse(&body[line.range]);
+
         let mut following = lines.clone().map(|line| Action::parse(&body[line.range]).is_some());
         let has_document = match action {
             Some(Action { name: "delete", .. }) => false,
@@ -199,9 +208,11 @@ impl<'a> Action<'a> {
         reader.expect_byte(b'{', "an object").ok()?;
         let key = reader.read_raw().ok()?.strip_prefix(b"\"")?.strip_suffix(b"\"")?;
         let name = ["index", "create", "update", "delete"].into_iter().find(|name| name.as_bytes() == key)?;
+
         reader.expect_colon().ok()?;
         let parameters = reader.read_raw().ok().filter(|raw| raw.starts_with(b"{"))?;
-        reader.expect_byte(b'}', "the closing bracket").and_then(|()| reader.expect_end()).ok()?;
+        reader.expect_byte(b'}', "the closing bracket").ok()?;
+        reader.expect_end().ok()?;
         Some(Self { name, parameters })
     }
 
@@ -238,6 +249,7 @@ impl Indexes<'_> {
                 index
             }
         };
+
         budget.try_reserve(index.json_name.len())?;
         Ok(index)
     }
@@ -247,6 +259,7 @@ impl Indexes<'_> {
 pub fn response_body(items: &[Item]) -> String {
     let has_errors = items.iter().any(|item| item.failure.is_some());
     let mut out = format!(r#"{{"took":0,"errors":{has_errors},"items":["#);
+
     let mut reasons = 0;
     for (i, Item { action, index, json_id, failure }) in items.iter().enumerate() {
         let separator = if i > 0 { "," } else { "" };
@@ -256,6 +269,7 @@ pub fn response_body(items: &[Item]) -> String {
             Some(Failure::Rejected { status, .. }) => *status,
             Some(_) => StatusCode::BAD_REQUEST,
         };
+
         // Writing to a string cannot fail.
         let _ = write!(out, r#"{separator}{{"{action}":{{"_index":{index},"status":{}"#, status.as_u16());
         if let Some(id) = json_id {

@@ -32,12 +32,14 @@ pub fn decode(
 ) -> Result<(DocumentPush, FailedLines), DecodeError> {
     let body = repair_json(body, budget)?;
     let mut builder = PushBuilder::new(&body, context, json_records(&body).count(), budget)?;
+
     let mut failed = FailedLines::default();
     for line in json_records(&body) {
         if let Err(error) = builder.add(line.number, line.range, &context.mapping.labels, None, budget)? {
             failed.add(line.number, || error.to_string());
         }
     }
+
     Ok((builder.finish(*budget)?, failed))
 }
 
@@ -64,12 +66,19 @@ impl FailedLines {
         if self.count == 0 {
             return rejection;
         }
+
         let mut rows = vec![format!("{} of {total} lines were not stored", self.count)];
         rows.extend(self.reasons.iter().map(|(number, reason)| format!("line {number}: {reason}")));
         if self.count > self.reasons.len() {
             rows.push(format!("and {} more", self.count - self.reasons.len()));
         }
-        rows.extend(rejection.as_ref().map(|error| error.message.clone()));
-        Some(Error { message: rows.join("\n"), ..rejection.unwrap_or_else(|| Error::invalid("")) })
+
+        match rejection {
+            Some(rejection) => {
+                rows.push(rejection.message);
+                Some(Error { message: rows.join("\n"), ..rejection })
+            }
+            None => Some(Error::invalid(rows.join("\n"))),
+        }
     }
 }

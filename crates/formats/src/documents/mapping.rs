@@ -30,15 +30,17 @@ impl FieldMapping {
     /// # Errors
     /// `InvalidArgument` if the labels are malformed or too many.
     pub fn from_params<'a>(param: impl Fn(&str) -> &'a str, limits: &Limits) -> Result<Self, Error> {
-        let first_non_empty = |names: [&str; 2]| names.iter().map(|n| param(n)).find(|v| !v.is_empty());
-        let time_field = first_non_empty(["time_field", "_time_field"]).unwrap_or("@timestamp").to_owned();
+        let time_field =
+            first_non_empty(&param, ["time_field", "_time_field"]).unwrap_or("@timestamp").to_owned();
         let labels = parse_pushed_labels(param("labels"), usize::MAX)
             .map_err(|e| Error::invalid(format!("couldn't parse labels: {e}")))?;
-        let fields = first_non_empty(["label_fields", "_stream_fields"]).unwrap_or_default();
+
+        let fields = first_non_empty(&param, ["label_fields", "_stream_fields"]).unwrap_or_default();
         let fields = fields.split(',').map(str::trim).filter(|field| !field.is_empty());
         let label_fields: Vec<_> = fields
             .map(|field| LabelField { field: field.to_owned(), label: sanitized_name(field) })
             .collect();
+
         // These labels apply to every entry, so reject the request before decoding it.
         let label_count = labels.len() + label_fields.len();
         let limit = limits.max_label_names_per_series;
@@ -65,14 +67,22 @@ impl FieldMapping {
         if self.label_fields.is_empty() {
             return Cow::Borrowed(base);
         }
+
         let mut labels = LabelsBuilder::from_labels(base);
         for LabelField { field, label } in &self.label_fields {
-            if let Some(value) = find_field(document, field).ok().flatten().and_then(field_text) {
+            if let Ok(Some(raw)) = find_field(document, field)
+                && let Some(value) = field_text(raw)
+            {
                 labels.set(label, &value);
             }
         }
         Cow::Owned(labels.build())
     }
+}
+
+/// Returns the value of a parameter that has two names.
+fn first_non_empty<'a>(param: impl Fn(&str) -> &'a str, names: [&str; 2]) -> Option<&'a str> {
+    names.into_iter().map(param).find(|value| !value.is_empty())
 }
 
 /// Validates an object and returns the raw JSON value of a field. `name` may be a dot-separated path into nested
@@ -81,6 +91,7 @@ pub(super) fn find_field<'a>(object: &'a [u8], name: &str) -> Result<Option<&'a 
     // A key that equals the whole name, dots included, takes precedence over a nested field.
     let mut found = None;
     let mut nested = None;
+
     let mut reader = Reader::lenient(object);
     let mut key = Vec::new();
     let mut first = true;
@@ -90,6 +101,7 @@ pub(super) fn find_field<'a>(object: &'a [u8], name: &str) -> Result<Option<&'a 
         reader.read_string(&mut key, "a key")?;
         reader.expect_colon()?;
         let value = reader.read_raw()?;
+
         match name.as_bytes().strip_prefix(&key[..]) {
             Some([]) => found = Some(value),
             Some([b'.', ..]) if value.starts_with(b"{") => {
@@ -98,6 +110,7 @@ pub(super) fn find_field<'a>(object: &'a [u8], name: &str) -> Result<Option<&'a 
             _ => {}
         }
     }
+
     reader.expect_end()?;
     Ok(found.or(nested))
 }

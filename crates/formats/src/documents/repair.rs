@@ -4,6 +4,7 @@ use bytes::Bytes;
 use skald_model::Error;
 
 use crate::budget::{DecodeBudget, DecodeError, SizeLimit};
+use crate::json::{HIGH_SURROGATES, LOW_SURROGATES};
 use crate::utf8;
 
 /// Replaces each byte of invalid UTF-8.
@@ -47,25 +48,34 @@ const ESCAPE_BYTES: usize = 6;
 
 /// Yields the offset of each escape of a UTF-16 surrogate that is not part of a pair.
 fn lone_surrogates(json: &[u8]) -> impl Iterator<Item = usize> {
-    let code_unit = |offset: usize| {
-        let digits = json.get(offset..offset + ESCAPE_BYTES)?.strip_prefix(br"\u")?;
-        u16::from_str_radix(str::from_utf8(digits).ok()?, 16).ok()
-    };
     let mut offset = 0;
     std::iter::from_fn(move || {
         loop {
             offset += memchr::memchr(b'\\', json.get(offset..)?)?;
-            match code_unit(offset) {
-                Some(0xd800..0xdc00) if matches!(code_unit(offset + ESCAPE_BYTES), Some(0xdc00..0xe000)) => {
-                    offset += 2 * ESCAPE_BYTES;
-                }
-                Some(0xd800..0xe000) => {
-                    offset += ESCAPE_BYTES;
-                    return Some(offset - ESCAPE_BYTES);
-                }
+            let start = offset;
+            let unit = escaped_code_unit(json, start).unwrap_or(0);
+            let is_high = HIGH_SURROGATES.contains(&unit);
+
+            if is_high && is_low_surrogate_at(json, start + ESCAPE_BYTES) {
+                offset += 2 * ESCAPE_BYTES;
+            } else if is_high || LOW_SURROGATES.contains(&unit) {
+                offset += ESCAPE_BYTES;
+                return Some(start);
+            } else {
                 // Also skip the escaped character, which may be a backslash.
-                _ => offset += 2,
+                offset += 2;
             }
         }
     })
+}
+
+fn is_low_surrogate_at(json: &[u8], offset: usize) -> bool {
+    escaped_code_unit(json, offset).is_some_and(|unit| LOW_SURROGATES.contains(&unit))
+}
+
+/// Parses the `\uXXXX` escape at `offset`, if there is one.
+#[inline]
+fn escaped_code_unit(json: &[u8], offset: usize) -> Option<u32> {
+    let digits = json.get(offset..offset + ESCAPE_BYTES)?.strip_prefix(br"\u")?;
+    u32::from_str_radix(str::from_utf8(digits).ok()?, 16).ok()
 }

@@ -11,6 +11,7 @@ use super::builder::entry;
 use super::repair::repair_text;
 use crate::budget::{DecodeBudget, DecodeError};
 use crate::lines::{ranges, split};
+use crate::utf8::MAX_CHAR_BYTES;
 
 /// Makes an entry of every line, including empty ones, and several of an oversized line.
 ///
@@ -21,15 +22,17 @@ pub fn decode(body: Bytes, context: &DecodeContext, budget: &mut DecodeBudget) -
     let max_bytes = max_piece_bytes(&context.limits);
     let count = pieces(&body, max_bytes).count();
     budget.try_reserve(count * size_of::<EntryRef>())?;
+
+    let first_timestamp = context.arrival.reserve(count, context.now);
     let mut refs = Vec::with_capacity(count);
-    refs.extend(
-        pieces(&body, max_bytes)
-            .zip(context.arrival.reserve(count, context.now)..)
-            .map(|(line, time)| entry(time, line)),
-    );
-    let stream =
-        PushStream { labels: PushLabels::Set(context.mapping.labels.clone()), entries: 0..count as u32 };
-    Ok(Push { streams: vec![stream], entries: Entries { body, refs, ..Entries::default() }, imported: false })
+    for (line, timestamp) in pieces(&body, max_bytes).zip(first_timestamp..) {
+        refs.push(entry(timestamp, line));
+    }
+
+    let labels = PushLabels::Set(context.mapping.labels.clone());
+    let stream = PushStream { labels, entries: 0..count as u32 };
+    let entries = Entries { body, refs, ..Entries::default() };
+    Ok(Push { streams: vec![stream], entries, imported: false })
 }
 
 /// Returns the size above which a line is split. Lines stay whole if the tenant prefers truncation.
@@ -38,7 +41,7 @@ fn max_piece_bytes(limits: &Limits) -> usize {
         return usize::MAX;
     }
     // A piece must have space for any UTF-8 character.
-    limits.max_line_size.max(4)
+    limits.max_line_size.max(MAX_CHAR_BYTES)
 }
 
 fn pieces(body: &[u8], max_bytes: usize) -> impl Iterator<Item = Range<u32>> {

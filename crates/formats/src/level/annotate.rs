@@ -4,18 +4,19 @@ use skald_model::labels::pack_pair;
 use skald_model::{Batch, LabelsRef};
 
 use super::{DETECTED_LEVEL, Level, LevelDetector};
+use crate::metadata::MetadataSpan;
 
-/// Offset and length, per level, of metadata that contains only `detected_level`. It is stored once per push
+/// The span, per level, of metadata that contains only `detected_level`. It is stored once per push
 /// and shared by all entries that have no other metadata.
 #[derive(Default)]
-struct SharedMetadata([Option<(u32, u32)>; Level::COUNT]);
+struct SharedMetadata([Option<MetadataSpan>; Level::COUNT]);
 
 impl SharedMetadata {
-    fn get_or_append(&mut self, level: Level, metadata: &mut Vec<u8>) -> (u32, u32) {
+    fn get_or_append(&mut self, level: Level, metadata: &mut Vec<u8>) -> MetadataSpan {
         *self.0[level as usize].get_or_insert_with(|| {
             let start = metadata.len();
             pack_pair(metadata, DETECTED_LEVEL, level.as_str());
-            (start as u32, (metadata.len() - start) as u32)
+            MetadataSpan::new(start..metadata.len())
         })
     }
 }
@@ -27,15 +28,17 @@ pub fn add_detected_levels(batch: &mut Batch, stream_levels: &[Option<Level>], d
     let mut refs = std::mem::take(&mut entries.refs);
     let mut metadata = Vec::with_capacity(entries.metadata.len() * 5 / 4 + 64);
     let mut shared = SharedMetadata::default();
+
     for (stream, stream_level) in batch.streams.iter().zip(stream_levels) {
-        for e in &mut refs[stream.entries.start as usize..stream.entries.end as usize] {
-            let existing = entries.metadata(e);
+        for entry in &mut refs[stream.entries.start as usize..stream.entries.end as usize] {
+            let existing = entries.metadata(entry);
             let detect = || {
                 stream_level
                     .or_else(|| detector.detect_in_metadata(existing))
-                    .unwrap_or_else(|| detector.detect_in_line(entries.line(e)))
+                    .unwrap_or_else(|| detector.detect_in_line(entries.line(entry)))
             };
-            (e.metadata_start, e.metadata_len) = if existing.is_empty() {
+
+            let span = if existing.is_empty() {
                 shared.get_or_append(detect(), &mut metadata)
             } else {
                 let start = metadata.len();
@@ -43,10 +46,13 @@ pub fn add_detected_levels(batch: &mut Batch, stream_levels: &[Option<Level>], d
                     Some(_) => metadata.extend_from_slice(existing.packed()),
                     None => pack_with_level(existing, detect(), &mut metadata),
                 }
-                (start as u32, (metadata.len() - start) as u32)
+                MetadataSpan::new(start..metadata.len())
             };
+            entry.metadata_start = span.start;
+            entry.metadata_len = span.len;
         }
     }
+
     entries.refs = refs;
     entries.metadata = metadata.into();
 }

@@ -45,20 +45,37 @@ pub(super) struct LevelFields {
     messages: FieldFinder,
 }
 
+/// How a field states its level, in order of precedence.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Notation {
+    Name,
+    Number,
+}
+
+/// The level in one of several fields.
+struct Candidate {
+    level: Level,
+    notation: Notation,
+    /// An index into [`LevelFields::scales`].
+    field: usize,
+}
+
 impl LevelFields {
     pub(super) fn new(limits: &Limits) -> Self {
-        let built_in_scale = |name: &str| BUILT_IN_FIELDS.iter().find(|field| field.0 == name)?.1;
         let configured = limits.log_level_fields.iter().filter(|name| !name.is_empty());
         let (names, scales): (Vec<&str>, Vec<_>) = configured
             .map(|name| (name.as_str(), built_in_scale(name).or(Some(Scale::Bunyan))))
             .chain(BUILT_IN_FIELDS)
             .unzip();
-        // In reverse, so that the first of two equal names remains.
-        let labels =
-            names.iter().enumerate().rev().map(|(i, name)| (label_name(name).into_bytes().into(), i));
+
+        let mut labels = FxHashMap::default();
+        for (index, name) in names.iter().enumerate() {
+            labels.entry(label_name(name).into_bytes().into_boxed_slice()).or_insert(index);
+        }
+
         Self {
             scales,
-            labels: labels.collect(),
+            labels,
             levels: FieldFinder::new(&names, limits.log_level_from_json_max_depth),
             names: FieldFinder::new(&["name"], 1),
             messages: FieldFinder::new(&MESSAGE_FIELDS, 1),
@@ -68,25 +85,35 @@ impl LevelFields {
     /// Returns the level in structured metadata. OpenTelemetry's severity takes precedence, because the other
     /// fields are then attributes, which can mean anything.
     pub(super) fn find_in_metadata(&self, metadata: LabelsRef<'_>) -> Option<Level> {
-        let field = |name: &str| {
-            metadata.get(name).filter(|_| self.labels.contains_key(name.as_bytes())).map(str::as_bytes)
-        };
-        field("severity_text")
+        self.level_field(metadata, "severity_text")
             .and_then(names::parse_value)
-            .or_else(|| Scale::OpenTelemetry.parse(field("severity_number")?))
+            .or_else(|| Scale::OpenTelemetry.parse(self.level_field(metadata, "severity_number")?))
             .or_else(|| self.find_in_labels(metadata))
+    }
+
+    /// Returns the value of `name`, provided that it is one of the tenant's level fields.
+    #[inline]
+    fn level_field<'a>(&self, metadata: LabelsRef<'a>, name: &str) -> Option<&'a [u8]> {
+        let value = metadata.get(name)?;
+        self.labels.contains_key(name.as_bytes()).then_some(value.as_bytes())
     }
 
     /// Returns the level in stream labels or structured metadata.
     pub(super) fn find_in_labels(&self, labels: LabelsRef<'_>) -> Option<Level> {
-        let candidates = labels.iter_bytes().filter_map(|(name, value)| {
-            let index = *self.labels.get(name)?;
-            match names::parse_value(value) {
-                Some(level) => Some(((false, index), level)),
-                None => Some(((true, index), self.scales[index]?.parse(value)?)),
-            }
-        });
-        candidates.min_by_key(|(rank, _)| *rank).map(|(_, level)| level)
+        let candidates = labels.iter_bytes().filter_map(|(name, value)| self.candidate(name, value));
+        let best = candidates.min_by_key(|candidate| (candidate.notation, candidate.field))?;
+        Some(best.level)
+    }
+
+    #[inline]
+    fn candidate(&self, name: &[u8], value: &[u8]) -> Option<Candidate> {
+        let field = *self.labels.get(name)?;
+        if let Some(level) = names::parse_value(value) {
+            return Some(Candidate { level, notation: Notation::Name, field });
+        }
+
+        let level = self.scales[field]?.parse(value)?;
+        Some(Candidate { level, notation: Notation::Number, field })
     }
 
     /// Returns the level of a JSON object. A nested field may describe something other than the entry, so it
@@ -124,6 +151,11 @@ impl LevelFields {
     pub(super) fn json_message<'a>(&self, object: &'a [u8]) -> Option<&'a [u8]> {
         self.messages.json_fields(object).find_map(|field| field.rest.strip_prefix(b"\""))
     }
+}
+
+fn built_in_scale(name: &str) -> Option<Scale> {
+    let (_, scale) = BUILT_IN_FIELDS.iter().find(|(built_in, _)| *built_in == name)?;
+    *scale
 }
 
 /// Returns the name that a field has as a label.

@@ -14,7 +14,7 @@
 use super::Level;
 use super::fields::LevelFields;
 use super::names::{self, Emphasis, Name, Scale};
-use super::tokens::{Shape, Token, Tokens, is_json_object, strip_ansi};
+use super::tokens::{ESCAPE, Shape, Token, Tokens, is_json_object, strip_ansi};
 
 /// Maximum length of a header. A Python warning starts with a path, which can take half of it.
 const MAX_HEADER_BYTES: usize = 512;
@@ -28,25 +28,29 @@ pub(super) fn find_level(line: &[u8], fields: &LevelFields) -> Option<Level> {
     if is_json_object(line) {
         return find_in_json(line, fields);
     }
-    if memchr::memchr(0x1b, prefix(line)).is_none() {
+    if memchr::memchr(ESCAPE, prefix(line)).is_none() {
         return Header::default().scan(line, fields);
     }
+
     let mut buffer = [0; MAX_HEADER_BYTES];
-    let header = Header { is_colored: line[0] == 0x1b, ..Header::default() };
+    let header = Header { is_colored: line[0] == ESCAPE, ..Header::default() };
     header.scan(strip_ansi(line, &mut buffer).trim_ascii_start(), fields)
 }
 
 /// Returns the level in the fields of a JSON object, or else in the header of its message.
 fn find_in_json(object: &[u8], fields: &LevelFields) -> Option<Level> {
-    fields.find_in_json(object).or_else(|| {
-        // Serilog's compact format omits the level `Information`.
-        if object.starts_with(br#"{"@t":"#) {
-            return Some(Level::Info);
-        }
-        // Without its quotes, the message cannot contain another object, which bounds the recursion.
-        let message = prefix(fields.json_message(object)?);
-        Header::default().scan(&message[..memchr::memchr(b'"', message).unwrap_or(message.len())], fields)
-    })
+    if let Some(level) = fields.find_in_json(object) {
+        return Some(level);
+    }
+    // Serilog's compact format omits the level `Information`.
+    if object.starts_with(br#"{"@t":"#) {
+        return Some(Level::Info);
+    }
+
+    // Without its quotes, the message cannot contain another object, which bounds the recursion.
+    let message = prefix(fields.json_message(object)?);
+    let len = memchr::memchr(b'"', message).unwrap_or(message.len());
+    Header::default().scan(&message[..len], fields)
 }
 
 fn prefix(line: &[u8]) -> &[u8] {
@@ -66,15 +70,18 @@ struct Header<'a> {
 
 impl<'a> Header<'a> {
     fn scan(mut self, line: &'a [u8], fields: &LevelFields) -> Option<Level> {
-        // A level field may lie beyond the header's length limit.
+        // A level field may lie beyond the header's length limit, so fields are searched in `line`.
         let header = prefix(line);
-        let line_from = |rest_len: usize| &line[header.len() - rest_len..];
         let mut tokens = Tokens::new(header);
         let mut searched_pairs = false;
+
         for _ in 0..MAX_HEADER_TOKENS {
             let Some(mut token) = tokens.next() else {
-                let object = tokens.json_object().filter(|_| self.plain_words <= 1)?;
-                return find_in_json(line_from(object.len()), fields);
+                if self.plain_words > 1 {
+                    return None;
+                }
+                let object_start = header.len() - tokens.json_object()?.len();
+                return find_in_json(&line[object_start..], fields);
             };
             if token.gap != b" " {
                 self.plain_words = 0;
@@ -83,12 +90,14 @@ impl<'a> Header<'a> {
                 self = Header::default();
                 continue;
             }
+
             if tokens.skip_value() {
                 // After a timestamp, one word can be a host. Otherwise the pair is part of a sentence.
-                if !searched_pairs && self.plain_words <= usize::from(self.has_timestamp) {
+                let max_words = if self.has_timestamp { 1 } else { 0 };
+                if !searched_pairs && self.plain_words <= max_words {
                     searched_pairs = true;
-                    let pairs = line_from(token.text.len() + token.rest.len());
-                    if let Some(level) = fields.find_in_logfmt(pairs) {
+                    let key_start = header.len() - token.rest.len() - token.text.len();
+                    if let Some(level) = fields.find_in_logfmt(&line[key_start..]) {
                         return Some(level);
                     }
                 }
@@ -96,6 +105,7 @@ impl<'a> Header<'a> {
             } else if let Some(level) = self.declared_level(&token) {
                 return Some(level);
             }
+
             if is_plain_word(&token) {
                 self.plain_words += 1;
                 if self.plain_words > MAX_PLAIN_WORDS || is_function_word(&token) {
@@ -132,7 +142,7 @@ impl<'a> Header<'a> {
 
     /// Returns the previous token if only a space separates it from `token`.
     fn adjacent(&self, token: &Token<'_>) -> Option<&Token<'a>> {
-        self.previous.as_ref().filter(|_| token.gap == b" ")
+        if token.gap == b" " { self.previous.as_ref() } else { None }
     }
 
     /// Accepts a level name. The less emphasis it has, the more its position must suggest a level.
@@ -142,12 +152,16 @@ impl<'a> Header<'a> {
         if emphasis < name.min_emphasis {
             return None;
         }
+
         let adjacent = self.adjacent(token).map(|previous| previous.shape);
         let follows_word = matches!(adjacent, Some(Shape::Lowercase | Shape::Uppercase | Shape::MixedCase));
         // `status: ERROR`, `BUILD SUCCESS`
         let is_value = is_line_end(token.rest) && (follows_word || token.gap.contains(&b':'));
+        if is_value {
+            return None;
+        }
+
         let accepted = match emphasis {
-            _ if is_value => false,
             // `NCCL INFO` and `npm WARN`, but not `Using DEBUG build`.
             Emphasis::Uppercase if name.min_emphasis < Emphasis::Brackets => {
                 let fits = match self.plain_words {
@@ -183,6 +197,7 @@ impl<'a> Header<'a> {
         if token.shape == Shape::Uppercase {
             return Emphasis::Uppercase;
         }
+
         // `counts[error]`
         let is_index =
             token.gap.len() == 1 && token.gap != b"|" && self.previous.is_some_and(|p| is_word(&p));
@@ -201,6 +216,7 @@ impl<'a> Header<'a> {
     fn is_bare_level(&self, token: &Token<'_>, level: Level) -> bool {
         let Some(message) = token.rest.strip_prefix(b" ") else { return false };
         let previous = self.previous.map(|previous| previous.shape);
+
         // `1 error`, `(debug build)`, `error 0.01`, `error rate 0.01`
         if (previous == Some(Shape::Number) && token.gap == b" ")
             || matches!(token.gap.last(), Some(b'[' | b'(' | b'{' | b','))
@@ -209,10 +225,12 @@ impl<'a> Header<'a> {
         {
             return false;
         }
+
         let is_column = self.has_timestamp && !token.gap.contains(&b':') && !token.gap.contains(&b',');
         if is_column || (self.is_colored && previous.is_none()) || token.text == b"warn" {
             return true;
         }
+
         // The name opens the message. It is a level unless it is the start of a noun phrase: `error rate`.
         match first_word(message) {
             [b'A'..=b'Z' | b'0'..=b'9', ..] => is_problem(level) || token.shape == Shape::Lowercase,
@@ -237,26 +255,20 @@ impl<'a> Header<'a> {
         if !self.has_timestamp || self.plain_words > 1 || !token.text[0].is_ascii_alphabetic() {
             return None;
         }
+
         let mut parts = token.text.split(|b| matches!(b, b'.' | b'/' | b'-'));
         if token.gap.is_empty() || token.rest.starts_with(b":") || token.rest.starts_with(b"]") {
-            let is_uppercase = |part: &&[u8]| part.iter().all(u8::is_ascii_uppercase);
-            let name = parts.take(3).filter(is_uppercase).find_map(Name::parse)?;
+            let mut uppercase_parts = parts.take(3).filter(|part| part.iter().all(u8::is_ascii_uppercase));
+            let name = uppercase_parts.find_map(Name::parse)?;
             return (name.min_emphasis < Emphasis::Brackets).then_some(name.level);
         }
-        match parts.next()? {
-            b"kern"
-            | b"user"
-            | b"daemon"
-            | b"auth"
-            | b"authpriv"
-            | b"cron"
-            | b"syslog"
-            | b"mail"
-            | [b'l', b'o', b'c', b'a', b'l', b'0'..=b'7'] => {
-                Some(Name::parse(parts.next()?).filter(|_| parts.next().is_none())?.level)
-            }
-            _ => None,
+
+        let facility = parts.next()?;
+        if !is_syslog_facility(facility) {
+            return None;
         }
+        let severity = Name::parse(parts.next()?)?;
+        parts.next().is_none().then_some(severity.level)
     }
 
     /// Accepts `<PRI>` at the start of a line, which is 8 times the facility plus the severity (RFC 5424).
@@ -264,6 +276,7 @@ impl<'a> Header<'a> {
         if self.previous.is_some() || token.gap != b"<" || !token.rest.starts_with(b">") {
             return None;
         }
+
         let priority: u8 = std::str::from_utf8(token.text).ok()?.parse().ok().filter(|p| *p < 192)?;
         Scale::Syslog.level(i64::from(priority % 8))
     }
@@ -271,14 +284,18 @@ impl<'a> Header<'a> {
     /// Accepts a single letter before a source location, a tag or a time: `[W socket.cpp:464]`,
     /// `10:11:12: W tensorflow/a.cc:64]`, `[NeMo I 2024-03-12`. Also accepts `[W]` and Telegraf's `W!`.
     fn level_letter(&self, token: &Token<'_>) -> Option<Level> {
+        if self.plain_words > 0 {
+            return None;
+        }
+
         let level = names::parse_letter(token.text[0])?;
         let opens_bracket = token.gap.ends_with(b"[") && (token.gap.len() > 1 || self.previous.is_none());
         let follows_time_or_id = self.has_timestamp
             && self
                 .previous
                 .is_some_and(|previous| matches!(previous.shape, Shape::Timestamp | Shape::Number));
+
         let accepted = match token.rest {
-            _ if self.plain_words > 0 => false,
             [b']', b' ' | b'[', ..] => {
                 opens_bracket && matches!(level, Level::Info | Level::Warn | Level::Error)
             }
@@ -299,6 +316,7 @@ impl<'a> Header<'a> {
         if self.plain_words > 0 {
             return None;
         }
+
         let continues = |phrase: &str| token.rest.starts_with(phrase.as_bytes());
         let (is_report, level) = match token.text {
             b"Traceback" => (continues(" (most recent call last)"), Level::Error),
@@ -328,13 +346,21 @@ impl<'a> Header<'a> {
     }
 }
 
+fn is_syslog_facility(word: &[u8]) -> bool {
+    matches!(word, b"kern" | b"user" | b"daemon" | b"auth" | b"authpriv" | b"cron" | b"syslog" | b"mail")
+        || matches!(word.strip_prefix(b"local"), Some([b'0'..=b'7']))
+}
+
 /// Accepts glog's `Lmmdd hh:mm:ss`. PyTorch omits the month's leading zero, and newer glog adds the year.
 fn glog_level(token: &Token<'_>) -> Option<Level> {
-    let ([letter, date @ ..], [b' ', b'0'..=b'9', b'0'..=b'9', b':', ..]) = (token.text, token.rest) else {
+    let [letter, date @ ..] = token.text else { return None };
+    let precedes_time = matches!(token.rest, [b' ', b'0'..=b'9', b'0'..=b'9', b':', ..]);
+    if !precedes_time {
         return None;
-    };
+    }
+
     let is_date = matches!(date.len(), 3 | 4 | 8) && date.iter().all(u8::is_ascii_digit);
-    names::parse_letter(*letter).filter(|_| is_date)
+    if is_date { names::parse_letter(*letter) } else { None }
 }
 
 /// Accepts a class name such as `ValueError` or `java.io.IOException`, before a colon or alone.
@@ -346,12 +372,14 @@ fn exception_level(token: &Token<'_>) -> Option<Level> {
         class if token.rest.starts_with(b": ") && is_in_exception_module(class) => Level::Error,
         _ => return None,
     };
+
     let class = token.text.rsplit(|b| *b == b'.').next()?;
     let accepted = match token.rest {
         // `KeyError: 3` is an exception, but `MeanSquaredError: 0.3` is a metric.
         [b':', message @ ..] => !starts_with_fraction(message) && !is_key(token.rest, is_null),
         rest => is_line_end(rest),
     };
+
     // `Error` and `Warning` alone are level names, and `lastError` is a field.
     let is_class = !matches!(token.text, b"Error" | b"Warning")
         && (class[0].is_ascii_uppercase() || class.len() < token.text.len());
@@ -373,7 +401,9 @@ fn level_after_logger(rest: &[u8]) -> Option<Level> {
     if logger.split(|b| !b.is_ascii_alphabetic()).any(|word| uppercase_level(word).is_some()) {
         return None;
     }
-    uppercase_level(split_field(rest)?.0.trim_ascii())
+
+    let (level, _) = split_field(rest)?;
+    uppercase_level(level.trim_ascii())
 }
 
 /// Splits `text` at the first ` - ` in its first line.
@@ -460,5 +490,6 @@ fn starts_with_fraction(text: &[u8]) -> bool {
 }
 
 fn first_word(text: &[u8]) -> &[u8] {
-    &text[..text.iter().position(|b| b.is_ascii_whitespace() || *b == b',').unwrap_or(text.len())]
+    let len = text.iter().position(|b| b.is_ascii_whitespace() || *b == b',').unwrap_or(text.len());
+    &text[..len]
 }

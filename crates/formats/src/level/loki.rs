@@ -27,6 +27,7 @@ const KEYWORDS: [(&str, Level); 14] = [
     ("critical", Level::Critical),
     ("fatal", Level::Fatal),
 ];
+const MAX_KEYWORD_BYTES: usize = "information".len();
 
 #[derive(Debug)]
 pub(super) struct LokiDetector {
@@ -40,15 +41,12 @@ pub(super) struct LokiDetector {
 impl LokiDetector {
     pub(super) fn new(limits: &Limits) -> Self {
         let names: Vec<&str> = limits.log_level_fields.iter().map(String::as_str).collect();
-        let spelling = |keyword: &str, uppercase_bits: u8| {
-            let letter =
-                |(i, c): (usize, char)| if uppercase_bits >> i & 1 == 1 { c.to_ascii_uppercase() } else { c };
-            keyword.char_indices().take(3).map(letter).collect()
-        };
+
         let mut prefixes: Vec<String> =
-            KEYWORDS.iter().flat_map(|(keyword, _)| [0, 1, 7].map(|bits| spelling(keyword, bits))).collect();
+            KEYWORDS.iter().flat_map(|(keyword, _)| spellings(&keyword[..3])).collect();
         prefixes.sort_unstable();
         prefixes.dedup();
+
         Self {
             label_names: names.iter().copied().map(label_name).collect(),
             fields: FieldFinder::new(&names, limits.log_level_from_json_max_depth),
@@ -58,19 +56,25 @@ impl LokiDetector {
 
     /// Returns the value of the level label that comes first in `log_level_fields`.
     fn level_label<'a>(&self, labels: LabelsRef<'a>) -> Option<&'a str> {
-        let rank = |name: &str| self.label_names.iter().position(|field| field == name);
-        labels.iter().filter_map(|(name, value)| Some((rank(name)?, value))).min().map(|(_, value)| value)
+        let ranked = labels.iter().filter_map(|(name, value)| {
+            let rank = self.label_names.iter().position(|field| field == name)?;
+            Some((rank, value))
+        });
+        ranked.min().map(|(_, value)| value)
     }
 
     pub(super) fn detect_in_labels(&self, labels: LabelsRef<'_>) -> Option<Level> {
-        Some(parse_value(self.level_label(labels)?.as_bytes()).unwrap_or(Level::Unknown))
+        let value = self.level_label(labels)?;
+        Some(parse_value(value.as_bytes()).unwrap_or(Level::Unknown))
     }
 
     pub(super) fn detect_in_metadata(&self, metadata: LabelsRef<'_>) -> Option<Level> {
-        self.detect_in_labels(metadata).or_else(|| {
-            let Ok(number) = metadata.get("severity_number")?.parse() else { return Some(Level::Info) };
-            Some(Scale::OpenTelemetry.level(number).unwrap_or(Level::Unknown))
-        })
+        if let Some(level) = self.detect_in_labels(metadata) {
+            return Some(level);
+        }
+
+        let Ok(number) = metadata.get("severity_number")?.parse() else { return Some(Level::Info) };
+        Some(Scale::OpenTelemetry.level(number).unwrap_or(Level::Unknown))
     }
 
     pub(super) fn detect_in_line(&self, line: &[u8]) -> Option<Level> {
@@ -82,14 +86,12 @@ impl LokiDetector {
     }
 
     fn first_keyword(&self, line: &[u8]) -> Option<Level> {
-        let is_word_byte = |b: &u8| b.is_ascii_alphanumeric() || *b == b'_';
         let mut from = 0;
         loop {
             let start = self.keyword_prefixes.as_ref()?.find(line, from)?.start();
             let (before, rest) = line.split_at(start);
-            if !before.last().is_some_and(is_word_byte) {
-                // One more than the longest keyword.
-                let len = rest.iter().take(12).take_while(|b| is_word_byte(b)).count();
+            if !before.last().copied().is_some_and(is_word_byte) {
+                let len = rest.iter().take(MAX_KEYWORD_BYTES + 1).take_while(|&&b| is_word_byte(b)).count();
                 if let Some(level) = parse_value(&rest[..len]) {
                     return Some(level);
                 }
@@ -97,6 +99,17 @@ impl LokiDetector {
             from = start + 1;
         }
     }
+}
+
+/// Returns a lowercase word as it is, in title case and in uppercase.
+fn spellings(word: &str) -> [String; 3] {
+    let (initial, rest) = word.split_at(1);
+    [word.to_owned(), initial.to_ascii_uppercase() + rest, word.to_ascii_uppercase()]
+}
+
+#[inline]
+fn is_word_byte(byte: u8) -> bool {
+    byte.is_ascii_alphanumeric() || byte == b'_'
 }
 
 fn parse_value(value: &[u8]) -> Option<Level> {

@@ -35,6 +35,7 @@ impl Name {
         for (to, from) in lowercase.iter_mut().zip(word) {
             *to = from.to_ascii_lowercase();
         }
+
         let (level, min_emphasis) = match &*lowercase {
             b"trace" => (Level::Trace, Emphasis::None),
             b"trc" | b"trce" => (Level::Trace, Emphasis::Separator),
@@ -101,11 +102,13 @@ pub(super) enum Scale {
 
 impl Scale {
     pub(super) fn parse(self, digits: &[u8]) -> Option<Level> {
-        self.level(std::str::from_utf8(digits).ok()?.parse().ok()?)
+        let number = std::str::from_utf8(digits).ok()?.parse().ok()?;
+        self.level(number)
     }
 
     pub(super) fn level(self, number: i64) -> Option<Level> {
         use Scale::{Bunyan, OpenTelemetry, Python, Syslog};
+
         Some(match (self, number) {
             (OpenTelemetry, 1..=4) | (Python, 1..=9) | (Bunyan, 10) => Level::Trace,
             (OpenTelemetry, 5..=8) | (Syslog, 7) | (Python, 10..=19) | (Bunyan, 20) => Level::Debug,

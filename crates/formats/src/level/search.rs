@@ -8,6 +8,8 @@ use aho_corasick::{AhoCorasick, Match, Span};
 
 /// Maximum number of matches to verify per line. Each costs a pass over the text before it.
 const MAX_MATCHES: usize = 16;
+/// A longer value is not a level, and is cut off.
+const MAX_SCALAR_BYTES: usize = 32;
 
 /// Finds the fields that have one of a list of names.
 #[derive(Debug)]
@@ -37,7 +39,8 @@ impl<'a> Field<'a> {
             Some(unquoted) => (unquoted, b"\""),
             None => (self.rest, b" ,}]\t\r\n"),
         };
-        &rest[..rest.iter().take(32).take_while(|b| !terminators.contains(b)).count()]
+        let len = rest.iter().take(MAX_SCALAR_BYTES).take_while(|b| !terminators.contains(b)).count();
+        &rest[..len]
     }
 }
 
@@ -57,6 +60,7 @@ impl FieldFinder {
             if !matches!(before.trim_ascii_end().last(), Some(b'{' | b',')) {
                 return None;
             }
+
             let rest = after.trim_ascii_start().strip_prefix(b":")?.trim_ascii_start();
             let depth = json_depth(before).filter(|depth| self.max_depth == 0 || *depth <= self.max_depth)?;
             Some(Field { name: found.pattern().as_usize(), depth, rest })
@@ -76,12 +80,12 @@ impl FieldFinder {
 
 fn matches(searcher: Option<&MultiSearcher>, line: &[u8]) -> impl Iterator<Item = Match> {
     let mut from = 0;
-    let next = move || {
+    let all = std::iter::from_fn(move || {
         let found = searcher?.find(line, from)?;
         from = found.end();
         Some(found)
-    };
-    std::iter::from_fn(next).take(MAX_MATCHES)
+    });
+    all.take(MAX_MATCHES)
 }
 
 /// Multi-pattern substring search with leftmost-longest semantics.
@@ -98,15 +102,17 @@ impl MultiSearcher {
         if patterns.is_empty() {
             return None;
         }
+
         let packed = Config::new().match_kind(MatchKind::LeftmostLongest).builder().extend(patterns).build();
-        match packed {
-            Some(searcher) => Some(Self::Packed(searcher)),
-            None => AhoCorasick::builder()
-                .match_kind(aho_corasick::MatchKind::LeftmostLongest)
-                .build(patterns)
-                .ok()
-                .map(|a| Self::Automaton(Box::new(a))),
+        if let Some(searcher) = packed {
+            return Some(Self::Packed(searcher));
         }
+
+        let automaton = AhoCorasick::builder()
+            .match_kind(aho_corasick::MatchKind::LeftmostLongest)
+            .build(patterns)
+            .ok()?;
+        Some(Self::Automaton(Box::new(automaton)))
     }
 
     /// Returns the first match at or after the offset `from`.
@@ -134,33 +140,39 @@ fn json_depth(prefix: &[u8]) -> Option<usize> {
     // The fast path counts all braces and brackets, including those inside strings, where they are usually
     // balanced. Its result is trusted only in the common case: a depth of 1 or 2, outside any array. In all
     // other cases, `exact_depth` counts again and skips the strings.
-    let (objects, arrays) = bracket_balance(prefix);
+    let Balance { objects, arrays } = bracket_balance(prefix);
     if arrays == 0 && (1..=2).contains(&objects) { Some(objects as usize) } else { exact_depth(prefix) }
 }
 
-/// Returns the number of opening minus closing braces, and the same for brackets, including those inside
-/// strings. The loop is written to be auto-vectorized.
-fn bracket_balance(bytes: &[u8]) -> (i32, i32) {
-    let mut objects = 0;
-    let mut arrays = 0;
-    // An `i8` counter cannot overflow within 127 bytes.
-    for chunk in bytes.chunks(127) {
-        let mut o = 0i8;
-        let mut a = 0i8;
-        for b in chunk {
-            o += i8::from(*b == b'{') - i8::from(*b == b'}');
-            a += i8::from(*b == b'[') - i8::from(*b == b']');
+/// The number of opening minus closing brackets of each kind.
+struct Balance {
+    objects: i32,
+    arrays: i32,
+}
+
+/// Counts all brackets, including those inside strings. The loop is written to be auto-vectorized.
+fn bracket_balance(bytes: &[u8]) -> Balance {
+    let mut balance = Balance { objects: 0, arrays: 0 };
+
+    // The `i8` counters cannot overflow within a chunk.
+    for chunk in bytes.chunks(i8::MAX as usize) {
+        let mut objects = 0i8;
+        let mut arrays = 0i8;
+        for &byte in chunk {
+            objects += i8::from(byte == b'{') - i8::from(byte == b'}');
+            arrays += i8::from(byte == b'[') - i8::from(byte == b']');
         }
-        objects += i32::from(o);
-        arrays += i32::from(a);
+        balance.objects += i32::from(objects);
+        balance.arrays += i32::from(arrays);
     }
-    (objects, arrays)
+    balance
 }
 
 fn exact_depth(prefix: &[u8]) -> Option<usize> {
     let mut objects = 0usize;
     let mut arrays = 0usize;
     let mut pos = 0;
+
     while let Some(b) = prefix.get(pos) {
         pos += 1;
         match b {

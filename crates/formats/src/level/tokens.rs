@@ -5,6 +5,9 @@
 
 use super::search::string_len;
 
+/// Starts an ANSI control sequence.
+pub(super) const ESCAPE: u8 = 0x1b;
+
 // Byte classes. A token's shape follows from the union of the classes of its bytes.
 const LOWER: u8 = 1;
 const UPPER: u8 = 1 << 1;
@@ -84,6 +87,7 @@ impl<'a> Tokens<'a> {
             [b'=', value @ ..] | [b' ', b'=', b' ', value @ ..] => value,
             _ => return false,
         };
+
         let len = match value {
             [b'"', string @ ..] => string_len(string).map(|len| len + 1),
             _ => value.iter().position(|b| matches!(b, b' ' | b'\t' | b'\n' | b']' | b')' | b'|')),
@@ -106,11 +110,12 @@ impl<'a> Iterator for Tokens<'a> {
     #[inline]
     fn next(&mut self) -> Option<Token<'a>> {
         let (gap, text) = self.rest.split_at(run_len(self.rest, GAP));
-        let (len, shape) = match class(*text.first()?) {
+        let Scanned { len, shape } = match class(*text.first()?) {
             STOP => return None,
             first if first & DIGIT != 0 => scan_number(text),
             _ => scan_word(text),
         };
+
         let (text, rest) = text.split_at(len);
         self.rest = rest;
         Some(Token { gap, text, rest, shape })
@@ -122,26 +127,33 @@ pub(super) fn is_json_object(text: &[u8]) -> bool {
     text.strip_prefix(b"{").is_some_and(|rest| rest.trim_ascii_start().starts_with(b"\""))
 }
 
+/// The token at the start of a text.
+struct Scanned {
+    len: usize,
+    shape: Shape,
+}
+
 #[inline]
-fn scan_word(text: &[u8]) -> (usize, Shape) {
+fn scan_word(text: &[u8]) -> Scanned {
     let mut len = 0;
     let mut classes = 0;
     while len < text.len() && class(text[len]) & (GAP | STOP) == 0 {
         classes |= class(text[len]);
         len += 1;
     }
+
     let shape = match classes {
         LOWER => Shape::Lowercase,
         UPPER => Shape::Uppercase,
         _ if classes == LOWER | UPPER => Shape::MixedCase,
         _ => Shape::Other,
     };
-    (len, shape)
+    Scanned { len, shape }
 }
 
 /// Scans a token that starts with a digit. A timestamp is one token despite its colons.
 #[inline]
-fn scan_number(text: &[u8]) -> (usize, Shape) {
+fn scan_number(text: &[u8]) -> Scanned {
     let mut len = run_len(text, NUMERIC);
     if let [b'T', b'0'..=b'9', ..] = text[len..] {
         len += 1 + run_len(&text[len + 1..], NUMERIC);
@@ -150,15 +162,17 @@ fn scan_number(text: &[u8]) -> (usize, Shape) {
     while matches!(text[len - 1], b':' | b',') {
         len -= 1;
     }
+
     let is_timestamp = is_timestamp(&text[..len]);
-    match scan_word(&text[len..]).0 {
-        0 => (len, if is_timestamp { Shape::Timestamp } else { Shape::Number }),
-        1 if is_timestamp && text[len] == b'Z' => (len + 1, Shape::Timestamp),
-        2 if is_timestamp && matches!(&text[len..len + 2], b"AM" | b"PM") => (len + 2, Shape::Timestamp),
+    let suffix_len = scan_word(&text[len..]).len;
+    let shape = match &text[len..len + suffix_len] {
+        b"" | b"Z" | b"AM" | b"PM" if is_timestamp => Shape::Timestamp,
+        b"" => Shape::Number,
         // Fields that are joined by dashes: `10:11:12-root-INFO-text`.
-        _ if is_timestamp && text[len - 1] == b'-' => (len, Shape::Timestamp),
-        suffix => (len + suffix, Shape::Other),
-    }
+        _ if is_timestamp && text[len - 1] == b'-' => return Scanned { len, shape: Shape::Timestamp },
+        _ => Shape::Other,
+    };
+    Scanned { len: len + suffix_len, shape }
 }
 
 #[inline]
@@ -187,11 +201,11 @@ pub(super) fn strip_ansi<'a>(mut text: &[u8], buffer: &'a mut [u8]) -> &'a [u8] 
     while len < buffer.len() {
         text = match text {
             [] => break,
-            [0x1b, b'[', sequence @ ..] => {
+            [ESCAPE, b'[', sequence @ ..] => {
                 let last = sequence.iter().position(|b| (0x40..=0x7e).contains(b));
                 last.map_or(&[], |last| &sequence[last + 1..])
             }
-            [0x1b, b'(', _, rest @ ..] => rest,
+            [ESCAPE, b'(', _, rest @ ..] => rest,
             [byte, rest @ ..] => {
                 buffer[len] = *byte;
                 len += 1;

@@ -1,12 +1,14 @@
 //! The timestamp syntaxes. Each parser consumes a prefix of its input, and may do so even if it fails.
 
-use std::ops::RangeInclusive;
+use std::ops::{Range, RangeInclusive};
 
 use chrono::NaiveTime;
 use skald_model::Timestamp;
 
-use super::{LEVELS, LineTime, PLAUSIBLE_TIMES};
+use super::{LineTime, PLAUSIBLE_TIMES, is_level};
 
+/// Other four-digit numbers next to a date are not its year.
+const PLAUSIBLE_YEARS: Range<u32> = 1970..2100;
 const MONTHS: [&str; 12] =
     ["Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec"];
 const WEEKDAYS: [&str; 7] = ["Mon", "Tue", "Wed", "Thu", "Fri", "Sat", "Sun"];
@@ -29,24 +31,26 @@ const ZONES: [(&str, i32); 12] = [
 
 /// Parses any syntax that is distinctive enough to be recognized without a key.
 pub(super) fn line_start(scanner: &mut Scanner<'_>) -> Option<LineTime> {
-    scanner.attempt(date_time).or_else(|| scanner.attempt(glog)).or_else(|| scanner.attempt(numeric)).or_else(
-        || {
-            // A whole number could be an ID or a size, so require a fraction, as in Squid's log.
-            (scanner.rest.get(10) == Some(&b'.')).then(|| plausible_unix(scanner))?
-        },
-    )
+    scanner
+        .attempt(date_time)
+        .or_else(|| scanner.attempt(glog))
+        .or_else(|| scanner.attempt(numeric))
+        .or_else(|| fractional_unix(scanner))
 }
 
 /// Parses a date with a time of day.
 pub(super) fn date_time(scanner: &mut Scanner<'_>) -> Option<LineTime> {
-    scanner.attempt(year_first).or_else(|| scanner.attempt(compact)).or_else(|| {
-        scanner.attempt(|scanner| {
-            scanner.name(&WEEKDAYS)?;
-            scanner.eat(b',');
-            scanner.spaces()
-        });
-        scanner.attempt(day_first).or_else(|| month_first(scanner))
-    })
+    scanner.attempt(year_first).or_else(|| scanner.attempt(compact)).or_else(|| with_month_name(scanner))
+}
+
+/// [`day_first`] or [`month_first`], after an optional weekday.
+fn with_month_name(scanner: &mut Scanner<'_>) -> Option<LineTime> {
+    scanner.attempt(|scanner| {
+        scanner.name(&WEEKDAYS)?;
+        scanner.eat(b',');
+        scanner.spaces()
+    });
+    scanner.attempt(day_first).or_else(|| month_first(scanner))
 }
 
 /// `2026-01-15`, `2026/1/15` or `2026.01.15`, at midnight.
@@ -62,7 +66,9 @@ pub(super) fn date(scanner: &mut Scanner<'_>) -> Option<LineTime> {
 fn year_first(scanner: &mut Scanner<'_>) -> Option<LineTime> {
     let date = date(scanner)?;
     scanner.eat(b',');
-    scanner.one_of(b"Tt_-").map(drop).or_else(|| scanner.spaces())?;
+    if scanner.one_of(b"Tt_-").is_none() {
+        scanner.spaces()?;
+    }
     Some(LineTime { time: time_of_day(scanner)?, offset: scanner.attempt(zone), ..date })
 }
 
@@ -71,6 +77,7 @@ fn compact(scanner: &mut Scanner<'_>) -> Option<LineTime> {
     let date = scanner.number(8..=8)?;
     scanner.one_of(b"T")?;
     let time = scanner.number(6..=6)?;
+
     let time = NaiveTime::from_hms_nano_opt(time / 10_000, time / 100 % 100, time % 100, fraction(scanner))?;
     let year = Some(date as i32 / 10_000);
     Some(LineTime { year, month: date / 100 % 100, day: date % 100, time, offset: scanner.attempt(zone) })
@@ -93,11 +100,12 @@ fn month_first(scanner: &mut Scanner<'_>) -> Option<LineTime> {
     scanner.spaces()?;
     let day = scanner.number(1..=2)?;
     scanner.spaces()?;
+
     let time = time_of_day(scanner)?;
     let offset = scanner.attempt(zone);
     let year = scanner.attempt(|scanner| {
         scanner.spaces()?;
-        let year = scanner.number(4..=4).filter(|year| (1970..2100).contains(year))?;
+        let year = scanner.number(4..=4).filter(|year| PLAUSIBLE_YEARS.contains(year))?;
         scanner.rest.first().is_none_or(|byte| b" ]:\"".contains(byte)).then_some(year as i32)
     });
     Some(LineTime { year, month, day, time, offset })
@@ -108,6 +116,7 @@ fn glog(scanner: &mut Scanner<'_>) -> Option<LineTime> {
     scanner.one_of(b"IWEFVD")?;
     let date = scanner.attempt(|scanner| scanner.number(4..=4)).or_else(|| scanner.number(8..=8))?;
     scanner.one_of(b" ")?;
+
     let year = Some(date as i32 / 10_000).filter(|year| *year > 0);
     Some(LineTime {
         year,
@@ -128,20 +137,26 @@ fn numeric(scanner: &mut Scanner<'_>) -> Option<LineTime> {
     let separator = scanner.one_of(b"/-")?;
     let second = scanner.number(1..=2)?;
     let is_padded = start - scanner.rest.len() == "01/15".len();
+
     let (year, month, day) = if !scanner.eat(separator) {
         (None, first, second)
     } else if let Some(year) = scanner.attempt(|scanner| scanner.number(4..=4)) {
         if first > 12 { (Some(year), second, first) } else { (Some(year), first, second) }
     } else {
-        let third = scanner.number(2..=2).filter(|_| is_padded)?;
+        if !is_padded {
+            return None;
+        }
+        let third = scanner.number(2..=2)?;
         if first > 12 { (Some(2000 + first), second, third) } else { (Some(2000 + third), first, second) }
     };
+
     scanner.one_of(b" ")?;
     let has_seconds = matches!(scanner.rest, [_, _, b':', _, _, b':', ..]);
     let time = time_of_day(scanner)?;
+
     // Without a year, this could be a counter and a duration, as in `12/25 00:00:01`.
     let is_date = match year {
-        Some(year) => (1970..2100).contains(&year),
+        Some(year) => PLAUSIBLE_YEARS.contains(&year),
         None => is_padded && has_seconds && (separator == b'-' || continues_header(scanner.rest)),
     };
     if !is_date || !(1..=12).contains(&month) || !(1..=31).contains(&day) {
@@ -154,10 +169,17 @@ fn numeric(scanner: &mut Scanner<'_>) -> Option<LineTime> {
 fn continues_header(rest: &[u8]) -> bool {
     let head = &rest[..rest.len().min(64)];
     let has_logger = head.split(|byte| *byte == b' ').nth(1).is_some_and(|name| name.ends_with(b"]:"));
-    has_logger
-        || head
-            .split(|byte| !byte.is_ascii_uppercase())
-            .any(|word| LEVELS.iter().any(|level| word.eq_ignore_ascii_case(level.as_bytes())))
+    has_logger || head.split(|byte| !byte.is_ascii_uppercase()).any(is_level)
+}
+
+/// Unix seconds with a fraction, as in Squid's log. A whole number could be an ID or a size.
+fn fractional_unix(scanner: &mut Scanner<'_>) -> Option<LineTime> {
+    const SECONDS_DIGITS: usize = 10;
+
+    if scanner.rest.get(SECONDS_DIGITS) != Some(&b'.') {
+        return None;
+    }
+    plausible_unix(scanner)
 }
 
 /// Like [`unix`], but only for a recent time that is not followed by a unit.
@@ -175,13 +197,17 @@ pub(super) fn unix(scanner: &mut Scanner<'_>) -> Option<LineTime> {
 /// Shifts decimal digits, because an `f64` cannot represent nanoseconds since 1970.
 fn unix_nanos(scanner: &mut Scanner<'_>) -> Option<Timestamp> {
     let sign = if scanner.eat(b'-') { -1 } else { 1 };
-    let whole = Some(scanner.digits()).filter(|digits| !digits.is_empty())?;
+    let whole = scanner.digits();
+    if whole.is_empty() {
+        return None;
+    }
     let fraction = if scanner.eat(b'.') { scanner.digits() } else { &[] };
     let exponent = scanner.attempt(|scanner| {
         scanner.one_of(b"eE")?;
         scanner.eat(b'+');
         scanner.number(1..=2)
     });
+
     let whole_digits = whole.len() + exponent.unwrap_or(0) as usize;
     let unit_digits = match whole_digits {
         ..=11 => 9,
@@ -189,6 +215,7 @@ fn unix_nanos(scanner: &mut Scanner<'_>) -> Option<Timestamp> {
         15..=17 => 3,
         _ => 0,
     };
+
     let mut digits =
         whole.iter().chain(fraction).chain(std::iter::repeat(&b'0')).take(whole_digits + unit_digits);
     digits.try_fold(0i64, |nanos, digit| nanos.checked_mul(10)?.checked_add(sign * i64::from(digit - b'0')))
@@ -197,16 +224,32 @@ fn unix_nanos(scanner: &mut Scanner<'_>) -> Option<Timestamp> {
 /// `01:00`, `01:00:00` or `01:00:00.5`. A leap second counts as the second before it.
 fn time_of_day(scanner: &mut Scanner<'_>) -> Option<NaiveTime> {
     let mut hour = scanner.number(1..=2)?;
-    scanner.one_of(b":")?;
-    let minute = scanner.number(2..=2)?;
-    let second = scanner.attempt(|scanner| scanner.one_of(b":").and_then(|_| scanner.number(2..=2)));
+    let minute = colon_and_two_digits(scanner)?;
+    let second = scanner.attempt(colon_and_two_digits);
     let nanos = if second.is_some() { fraction(scanner) } else { 0 };
-    let half = scanner.attempt(|scanner| scanner.one_of(b" ").and_then(|_| scanner.name(&["AM", "PM"])));
-    if let Some(half) = half.filter(|_| hour <= 12) {
+
+    let half = scanner.attempt(|scanner| {
+        scanner.one_of(b" ")?;
+        scanner.name(&["AM", "PM"])
+    });
+    if let Some(half) = half
+        && hour <= 12
+    {
         hour = hour % 12 + 12 * half as u32;
     }
-    let second = second.map_or(0, |second| if second == 60 { 59 } else { second });
+
+    let second = match second {
+        None => 0,
+        Some(60) => 59,
+        Some(second) => second,
+    };
     NaiveTime::from_hms_nano_opt(hour, minute, second, nanos)
+}
+
+#[inline]
+fn colon_and_two_digits(scanner: &mut Scanner<'_>) -> Option<u32> {
+    scanner.one_of(b":")?;
+    scanner.number(2..=2)
 }
 
 /// Returns the nanoseconds of an optional `.5` or `,5`, truncating further digits.
@@ -224,6 +267,7 @@ fn zone(scanner: &mut Scanner<'_>) -> Option<i32> {
     if scanner.one_of(b"Zz").is_some() {
         return Some(0);
     }
+
     let is_detached = scanner.eat(b' ');
     if let Some(offset) = scanner.attempt(|scanner| offset(scanner, is_detached)) {
         scanner.attempt(|scanner| {
@@ -232,6 +276,7 @@ fn zone(scanner: &mut Scanner<'_>) -> Option<i32> {
         });
         return Some(offset);
     }
+
     let name = scanner.take_while(|byte| byte.is_ascii_alphanumeric());
     let (_, hours) = ZONES.iter().find(|(zone, _)| zone.as_bytes() == name)?;
     Some(scanner.attempt(|scanner| offset(scanner, false)).unwrap_or(hours * 3600))
@@ -240,11 +285,17 @@ fn zone(scanner: &mut Scanner<'_>) -> Option<i32> {
 /// `+01:00`, `+0100` or `+01`. After a space, the short form would more likely be a number in the message.
 fn offset(scanner: &mut Scanner<'_>, is_detached: bool) -> Option<i32> {
     let sign = if scanner.one_of(b"+-")? == b'-' { -1 } else { 1 };
-    let digits = scanner.attempt(|scanner| scanner.number(4..=4)).or_else(|| {
+    let digits = if let Some(digits) = scanner.attempt(|scanner| scanner.number(4..=4)) {
+        digits
+    } else {
         let hours = scanner.number(2..=2)?;
-        let minutes = scanner.attempt(|scanner| scanner.one_of(b":").and_then(|_| scanner.number(2..=2)));
-        Some(hours * 100 + minutes.or((!is_detached).then_some(0))?)
-    })?;
+        match scanner.attempt(colon_and_two_digits) {
+            Some(minutes) => hours * 100 + minutes,
+            None if is_detached => return None,
+            None => hours * 100,
+        }
+    };
+
     let hours = digits as i32 / 100;
     let minutes = digits as i32 % 100;
     (hours < 24 && minutes < 60).then_some(sign * (hours * 3600 + minutes * 60))
@@ -274,7 +325,9 @@ impl<'a> Scanner<'a> {
     }
 
     pub(super) fn eat_text(&mut self, text: &[u8]) -> bool {
-        self.rest.strip_prefix(text).map(|rest| self.rest = rest).is_some()
+        let Some(rest) = self.rest.strip_prefix(text) else { return false };
+        self.rest = rest;
+        true
     }
 
     /// Skips a terminal escape sequence such as `ESC[32m`.
@@ -296,12 +349,13 @@ impl<'a> Scanner<'a> {
     /// Runs `parser`, and consumes nothing if it fails.
     fn attempt<T>(&mut self, parser: impl FnOnce(&mut Self) -> Option<T>) -> Option<T> {
         let mut scanner = self.clone();
-        parser(&mut scanner).inspect(|_| *self = scanner)
+        let parsed = parser(&mut scanner)?;
+        *self = scanner;
+        Some(parsed)
     }
 
     fn one_of(&mut self, bytes: &[u8]) -> Option<u8> {
-        self.rest.first().filter(|byte| bytes.contains(byte))?;
-        self.next_byte()
+        if bytes.contains(self.rest.first()?) { self.next_byte() } else { None }
     }
 
     fn spaces(&mut self) -> Option<()> {
@@ -315,7 +369,10 @@ impl<'a> Scanner<'a> {
     /// Parses a run of digits whose length is in `lengths`, which must not exceed 9.
     fn number(&mut self, lengths: RangeInclusive<usize>) -> Option<u32> {
         let digits = self.digits();
-        lengths.contains(&digits.len()).then(|| digits.iter().fold(0, |n, d| n * 10 + u32::from(d - b'0')))
+        if !lengths.contains(&digits.len()) {
+            return None;
+        }
+        Some(digits.iter().fold(0, |number, digit| number * 10 + u32::from(digit - b'0')))
     }
 
     /// Returns the index of the next word in `names`, ignoring case.

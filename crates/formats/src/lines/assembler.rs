@@ -1,14 +1,16 @@
 //! Assembles a byte stream into lines of bounded size.
 
+use std::time::Duration;
+
 use memchr::{memchr, memchr2, memrchr};
 use skald_model::Timestamp;
-use skald_model::time::SECOND;
+use skald_model::time::TimestampExt;
 
 use super::{split, split_point};
 use crate::utf8;
 
 /// How long the updates of a progress bar are collected into one entry.
-const PROGRESS_INTERVAL: i64 = 10 * SECOND;
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 /// Within a line, this many NUL bytes are a hole, which ends the line. Programs do log shorter runs.
 const MIN_HOLE_BYTES: usize = 16;
 
@@ -62,24 +64,19 @@ impl LineAssembler {
             if bytes.is_empty() {
                 break;
             }
-            let nul_bytes = std::mem::take(&mut self.nul_bytes);
-            if self.is_continued || !self.pending.is_empty() {
-                if nul_bytes < MIN_HOLE_BYTES {
-                    self.pending.resize(self.pending.len() + nul_bytes, 0);
-                } else {
-                    self.end_line(out);
-                }
-            }
+            self.end_nul_run(out);
+
             let (text, rest) = bytes.split_at(memchr2(b'\n', 0, bytes).unwrap_or(bytes.len()));
             self.pending.extend_from_slice(text);
             bytes = rest;
+
             if let Some(rest) = rest.strip_prefix(b"\n") {
                 self.end_line(out);
                 bytes = rest;
             } else {
                 self.split_oversized(out);
                 if memchr(b'\r', text).is_some() {
-                    self.progress_deadline.get_or_insert(now + PROGRESS_INTERVAL);
+                    self.progress_deadline.get_or_insert(now.plus(PROGRESS_INTERVAL));
                 }
             }
         }
@@ -98,17 +95,37 @@ impl LineAssembler {
         if self.progress_deadline.is_none_or(|deadline| now < deadline) {
             return;
         }
+
         let is_stalled = !std::mem::take(&mut self.has_grown);
         let length = if is_stalled { self.pending.len() } else { memrchr(b'\r', &self.pending).unwrap_or(0) };
         if self.pending[..length].iter().any(|byte| *byte != b'\r') {
             self.emit(length, out);
         }
-        self.progress_deadline = (!is_stalled).then_some(now + PROGRESS_INTERVAL);
+        self.progress_deadline = (!is_stalled).then_some(now.plus(PROGRESS_INTERVAL));
     }
 
     /// Emits the last line if it has no terminator.
     pub fn finish(&mut self, out: &mut Vec<Line>) {
-        if self.is_continued || !self.pending.is_empty() {
+        if self.is_in_line() {
+            self.end_line(out);
+        }
+    }
+
+    fn is_in_line(&self) -> bool {
+        self.is_continued || !self.pending.is_empty()
+    }
+
+    /// Keeps a short run of NUL bytes within a line, and ends the line at a hole. Skips runs between lines.
+    #[inline]
+    fn end_nul_run(&mut self, out: &mut Vec<Line>) {
+        let nul_bytes = std::mem::take(&mut self.nul_bytes);
+        if !self.is_in_line() {
+            return;
+        }
+
+        if nul_bytes < MIN_HOLE_BYTES {
+            self.pending.resize(self.pending.len() + nul_bytes, 0);
+        } else {
             self.end_line(out);
         }
     }
@@ -118,7 +135,8 @@ impl LineAssembler {
         if !self.pending.is_empty() || !self.is_continued {
             self.emit(self.pending.len(), out);
         }
-        (self.is_continued, self.progress_deadline) = (false, None);
+        self.is_continued = false;
+        self.progress_deadline = None;
     }
 
     /// Emits the pieces of an unterminated line that further input cannot change.
@@ -151,6 +169,8 @@ impl LineAssembler {
 
 #[cfg(test)]
 mod tests {
+    use skald_model::time::nanos;
+
     use proptest::prelude::*;
 
     use super::*;
@@ -197,10 +217,10 @@ mod tests {
         let mut assembler = LineAssembler::new(100);
         let mut lines = Vec::new();
         assembler.push(b"\r1%\r2%\r3%ERROR loss", 0, &mut lines);
-        assembler.flush_progress(PROGRESS_INTERVAL - 1, &mut lines);
+        assembler.flush_progress(nanos(PROGRESS_INTERVAL) - 1, &mut lines);
         assert_eq!(lines, []);
-        assembler.flush_progress(PROGRESS_INTERVAL, &mut lines);
-        assembler.push(b" is nan\n", PROGRESS_INTERVAL, &mut lines);
+        assembler.flush_progress(nanos(PROGRESS_INTERVAL), &mut lines);
+        assembler.push(b" is nan\n", nanos(PROGRESS_INTERVAL), &mut lines);
         assert_eq!(texts(lines), ["\r1%\r2%", "\r3%ERROR loss is nan"]);
         assert_eq!(assembler.progress_deadline(), None);
     }

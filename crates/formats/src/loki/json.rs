@@ -55,6 +55,7 @@ pub fn decode(
     if body.is_empty() {
         return Err(Error::invalid("EOF").into());
     }
+
     let body = match simdutf8::basic::from_utf8(body) {
         Ok(_) => Cow::Borrowed(body),
         Err(_) => {
@@ -68,6 +69,7 @@ pub fn decode(
     if body.len() > u32::MAX as usize {
         return Err(SizeLimit::ENTRY_OFFSETS.error(body.len() as u64).into());
     }
+
     // Even short entries take about 100 bytes, including JSON syntax.
     let entries = body.len() / 100 + 1;
     budget.try_reserve(body.len() + entries * size_of::<EntryRef>())?;
@@ -132,6 +134,7 @@ impl Decoder<'_> {
         if self.reader.consume_null()? {
             return Ok(());
         }
+
         let mut first = true;
         self.reader.expect_byte(b'{', "an object")?;
         while self.next_key(&mut first)? {
@@ -139,6 +142,7 @@ impl Decoder<'_> {
                 self.reader.skip_value()?;
                 continue;
             }
+
             // If the key is repeated, Loki discards all values but the last.
             if self.malformed.is_none() {
                 self.streams.clear();
@@ -147,6 +151,7 @@ impl Decoder<'_> {
             if self.reader.consume_null()? {
                 continue;
             }
+
             let mut first = true;
             self.reader.expect_byte(b'[', "an array of streams")?;
             while self.reader.next_element(b']', &mut first)? {
@@ -167,27 +172,39 @@ impl Decoder<'_> {
         Ok(true)
     }
 
-    /// Runs `decode` on the next value. If it is malformed, skips the value and returns `false`.
+    /// Runs `decode` on the next value. If it is malformed, skips the value and returns `None`.
     #[inline]
-    fn decode_or_skip(
+    fn decode_or_skip<T>(
         &mut self,
-        decode: impl FnOnce(&mut Self) -> Result<(), RecordError>,
-    ) -> Result<bool, DecodeError> {
+        decode: impl FnOnce(&mut Self) -> Result<T, RecordError>,
+    ) -> Result<Option<T>, DecodeError> {
         let start = self.reader.clone();
-        let Err(error) = decode(self) else { return Ok(true) };
+        let error = match decode(self) {
+            Ok(decoded) => return Ok(Some(decoded)),
+            Err(error) => error,
+        };
+
         self.reader = start;
-        match (&mut self.malformed, error) {
-            (Some(malformed), RecordError::Syntax(e)) if self.reader.skip_value().is_ok() => {
-                malformed.add_error(&e)
-            }
-            (Some(malformed), RecordError::Limit(e)) if self.reader.skip_value().is_ok() => {
-                malformed.add_error(&e)
-            }
-            (_, RecordError::Syntax(error)) => return Err(error.into()),
-            (_, RecordError::Limit(error)) => return Err(DecodeError::Invalid(error)),
-            (_, RecordError::Fatal(error)) => return Err(error),
+        self.skip_malformed(error)?;
+        Ok(None)
+    }
+
+    /// Skips the value that caused `error`, or returns the error if it fails the whole request.
+    #[cold]
+    fn skip_malformed(&mut self, error: RecordError) -> Result<(), DecodeError> {
+        let reason: &dyn std::fmt::Display = match &error {
+            RecordError::Syntax(reason) => reason,
+            RecordError::Limit(reason) => reason,
+            RecordError::Fatal(_) => return Err(error.into()),
+        };
+
+        if let Some(malformed) = &mut self.malformed
+            && self.reader.skip_value().is_ok()
+        {
+            malformed.add_error(reason);
+            return Ok(());
         }
-        Ok(false)
+        Err(error.into())
     }
 
     /// Counts skipped entries of the current stream.
@@ -204,16 +221,16 @@ impl Decoder<'_> {
         {
             return Err(SyntaxError::new(self.reader.offset(), "fewer streams in a push of this size").into());
         }
+
         let start = self.refs.len();
-        let mut labels = None;
-        self.decode_or_skip(|decoder| decoder.decode_stream().map(|decoded| labels = decoded))?;
-        let labels = labels.unwrap_or_else(|| {
-            let bytes =
-                self.refs[start..].iter().map(|e| e.line_len as usize + e.metadata_len as usize).sum();
-            self.count_skipped(self.refs.len() - start, bytes);
-            self.refs.truncate(start);
-            PushLabels::Set(Labels::empty())
-        });
+        let labels = match self.decode_or_skip(Self::decode_stream)?.flatten() {
+            Some(labels) => labels,
+            None => {
+                self.discard_entries_from(start);
+                PushLabels::Set(Labels::empty())
+            }
+        };
+
         let label_bytes = match &labels {
             PushLabels::Text(text) => text.len(),
             PushLabels::Set(labels) => labels.packed().len(),
@@ -224,12 +241,20 @@ impl Decoder<'_> {
         Ok(())
     }
 
+    fn discard_entries_from(&mut self, start: usize) {
+        let discarded = &self.refs[start..];
+        let bytes = discarded.iter().map(|entry| entry.line_len as usize + entry.metadata_len as usize).sum();
+        self.count_skipped(discarded.len(), bytes);
+        self.refs.truncate(start);
+    }
+
     /// Decodes the entries of a stream and returns its labels, or `None` if they are malformed.
     fn decode_stream(&mut self) -> Result<Option<PushLabels>, RecordError> {
         let (labels_key, entries_key, mut labels) = match self.version {
             ApiVersion::V1 => ("stream", "values", Some(PushLabels::Set(Labels::empty()))),
             ApiVersion::Legacy => ("labels", "entries", Some(PushLabels::Text(Bytes::new()))),
         };
+
         let mut first = true;
         self.reader.expect_byte(b'{', "a stream object")?;
         while self.next_key(&mut first)? {
@@ -237,8 +262,7 @@ impl Decoder<'_> {
                 self.key.make_ascii_lowercase();
             }
             if self.key == labels_key.as_bytes() {
-                labels = None;
-                self.decode_or_skip(|decoder| decoder.decode_labels().map(|decoded| labels = Some(decoded)))?;
+                labels = self.decode_or_skip(Self::decode_labels)?;
             } else if self.key != entries_key.as_bytes() {
                 self.reader.skip_value()?;
             } else if !self.reader.consume_null()? {
@@ -249,13 +273,22 @@ impl Decoder<'_> {
     }
 
     fn decode_entries(&mut self) -> Result<(), RecordError> {
-        let is_v1 = self.version == ApiVersion::V1;
+        let expected = match self.version {
+            ApiVersion::V1 => "an array of values",
+            ApiVersion::Legacy => "an array of entries",
+        };
+        self.reader.expect_byte(b'[', expected)?;
+
         let mut first = true;
-        self.reader.expect_byte(b'[', if is_v1 { "an array of values" } else { "an array of entries" })?;
         while self.reader.next_element(b']', &mut first)? {
             let offset = self.reader.offset();
             let line_start = self.lines.len();
-            if !self.decode_or_skip(|d| if is_v1 { d.decode_entry() } else { d.decode_legacy_entry() })? {
+            let decoded = match self.version {
+                ApiVersion::V1 => self.decode_or_skip(Self::decode_entry)?,
+                ApiVersion::Legacy => self.decode_or_skip(Self::decode_legacy_entry)?,
+            };
+
+            if decoded.is_none() {
                 self.lines.truncate(line_start);
                 // Keeps the entry's pairs out of the next entry.
                 self.metadata.finish_entry();
@@ -272,26 +305,30 @@ impl Decoder<'_> {
             self.reader.read_string(&mut self.value, "a label set string")?;
             return Ok(PushLabels::Text(Bytes::copy_from_slice(&self.value)));
         }
+
         let mut pairs = BTreeMap::new();
         let mut first = true;
         self.reader.expect_byte(b'{', "an object of labels")?;
         while self.next_key(&mut first)? {
             self.value.clear();
-            if self.reader.is_at_string()? {
+            if self.reader.is_at_string() {
                 self.reader.read_string(&mut self.value, "a label value")?;
             } else {
                 let raw = self.reader.read_raw()?;
                 self.value.extend_from_slice(raw);
             }
-            let to_string = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-            pairs.insert(to_string(&self.key), to_string(&self.value));
+
+            let name = String::from_utf8_lossy(&self.key).into_owned();
+            let value = String::from_utf8_lossy(&self.value).into_owned();
+            pairs.insert(name, value);
             self.budget.check_label_names(pairs.len()).map_err(|e| RecordError::Limit(e.into()))?;
         }
+
         if pairs.keys().all(|name| is_label_name(name)) {
-            return Ok(PushLabels::Set(Labels::from_pairs(
-                pairs.iter().map(|(n, v)| (n.as_str(), v.as_str())),
-            )));
+            let pairs = pairs.iter().map(|(name, value)| (name.as_str(), value.as_str()));
+            return Ok(PushLabels::Set(Labels::from_pairs(pairs)));
         }
+
         // `Labels` cannot hold an invalid name. The label parser converts it, or rejects it with Loki's message.
         if self.malformed.is_some() {
             pairs = pairs.into_iter().map(|(name, value)| (quoted(&name), value)).collect();
@@ -306,6 +343,7 @@ impl Decoder<'_> {
         let mut has_line = false;
         let mut first = true;
         let mut index = 0;
+
         self.reader.expect_byte(b'[', "an entry as an array")?;
         while self.reader.next_element(b']', &mut first)? {
             match index {
@@ -347,9 +385,10 @@ impl Decoder<'_> {
     #[inline]
     fn decode_line(&mut self) -> Result<(), SyntaxError> {
         const EXPECTED: &str = "a log line string";
-        if self.reader.is_at_string()? || self.malformed.is_none() {
+        if self.reader.is_at_string() || self.malformed.is_none() {
             return self.reader.read_string(&mut self.lines, EXPECTED);
         }
+
         let offset = self.reader.offset();
         match self.reader.read_raw()? {
             b"null" => return Err(SyntaxError::new(offset, EXPECTED)),
@@ -363,11 +402,12 @@ impl Decoder<'_> {
         if is_lenient && self.reader.consume_null()? {
             return Ok(());
         }
+
         let mut first = true;
         self.reader.expect_byte(b'{', "structured metadata as an object")?;
         while self.next_key(&mut first)? {
             self.value.clear();
-            if self.reader.is_at_string()? || !is_lenient {
+            if self.reader.is_at_string() || !is_lenient {
                 self.reader.read_string(&mut self.value, "a structured metadata value string")?;
             } else if !self.reader.consume_null()? {
                 self.value.extend_from_slice(self.reader.read_raw()?);
@@ -382,6 +422,7 @@ impl Decoder<'_> {
     fn decode_legacy_entry(&mut self) -> Result<(), RecordError> {
         let start = self.lines.len();
         let mut timestamp = NO_TIMESTAMP;
+
         let mut first = true;
         self.reader.expect_byte(b'{', "an entry as an object")?;
         while self.next_key(&mut first)? {
@@ -404,17 +445,18 @@ impl Decoder<'_> {
 
     /// Adds an entry whose line is `self.lines[start..]`.
     fn add_entry(&mut self, timestamp: Timestamp, start: usize) -> Result<(), RecordError> {
-        let (metadata_start, metadata_len) = self.metadata.finish_entry();
+        let metadata = self.metadata.finish_entry();
         self.metadata.reserve_growth(&mut self.budget)?;
         if self.refs.len() == self.refs.capacity() {
             self.budget.try_reserve(2 * size_of_val(&self.refs[..]))?;
         }
+
         self.refs.push(EntryRef {
             timestamp,
             line_start: start as u32,
             line_len: (self.lines.len() - start) as u32,
-            metadata_start,
-            metadata_len,
+            metadata_start: metadata.start,
+            metadata_len: metadata.len,
         });
         Ok(())
     }
@@ -438,6 +480,16 @@ impl From<BudgetExceeded> for RecordError {
     }
 }
 
+impl From<RecordError> for DecodeError {
+    fn from(error: RecordError) -> Self {
+        match error {
+            RecordError::Syntax(error) => error.into(),
+            RecordError::Limit(error) => Self::Invalid(error),
+            RecordError::Fatal(error) => error,
+        }
+    }
+}
+
 impl From<SyntaxError> for DecodeError {
     fn from(error: SyntaxError) -> Self {
         Error::invalid(error.to_string()).into()
@@ -456,7 +508,9 @@ fn read_rfc3339(reader: &mut Reader<'_>, scratch: &mut Vec<u8>) -> Result<Timest
 fn format_labels(pairs: &BTreeMap<String, String>) -> String {
     let mut out = String::from("{");
     for (i, (name, value)) in pairs.iter().enumerate() {
-        out.push_str(if i > 0 { ", " } else { "" });
+        if i > 0 {
+            out.push_str(", ");
+        }
         out.push_str(name);
         out.push('=');
         out.push_str(&quoted(value));

@@ -39,9 +39,13 @@ impl MalformedRecords {
         let stream = stream as u32;
         let entries = entries as u64;
         let bytes = bytes as u64;
-        match self.skipped.last_mut().filter(|last| last.stream == stream) {
-            Some(last) => (last.entries, last.bytes) = (last.entries + entries, last.bytes + bytes),
-            None => self.skipped.push(SkippedEntries { stream, entries, bytes }),
+
+        match self.skipped.last_mut() {
+            Some(last) if last.stream == stream => {
+                last.entries += entries;
+                last.bytes += bytes;
+            }
+            _ => self.skipped.push(SkippedEntries { stream, entries, bytes }),
         }
     }
 
@@ -52,6 +56,7 @@ impl MalformedRecords {
             [one] => one.clone(),
             many => format!("{} errors: {}", self.error_count, many.join("; ")),
         };
+
         Some(match rejection {
             None => Error::invalid(message),
             Some(error) if error.kind == Kind::LimitExceeded => error,

@@ -9,6 +9,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use skald_model::batch::Entries;
+use skald_model::time::SECOND;
 use skald_model::{EntryRef, Error, Push, PushLabels, PushStream, Timestamp};
 
 use super::malformed::MalformedRecords;
@@ -18,7 +19,7 @@ use crate::budget::{
 };
 use crate::compression::snappy;
 use crate::metadata::MetadataPacker;
-use crate::protobuf::{FieldReader, ProtobufError};
+use crate::protobuf::{FieldKey, FieldReader, ProtobufError};
 use crate::utf8;
 
 /// Estimates the memory to decode a typical message of `message_len` bytes, including the message.
@@ -62,34 +63,45 @@ pub fn decode(
         ProtobufError::BudgetExceeded => DecodeError::BudgetExceeded,
         error => Error::invalid(error.to_string()).into(),
     })?;
+
     let Decoder { refs, streams, metadata, repaired_lines, mut budget, .. } = decoder;
     if body.len() + repaired_lines.len() > u32::MAX as usize || metadata.len() > u32::MAX as usize {
         return Err(SizeLimit::ENTRY_OFFSETS.error(body.len() as u64).into());
     }
+
     let streams = streams
         .into_iter()
-        .map(|(labels, entries)| PushStream { labels: PushLabels::Text(body.slice(labels)), entries })
+        .map(|stream| PushStream {
+            labels: PushLabels::Text(body.slice(stream.labels)),
+            entries: stream.entries,
+        })
         .collect();
-    let (body, compressed) = if repaired_lines.is_empty() {
-        (body, compressed)
-    } else {
-        budget.try_reserve(body.len() + repaired_lines.len())?;
-        (Bytes::from([&body[..], &repaired_lines].concat()), None)
-    };
-    let metadata = Bytes::from(metadata.into_packed());
-    Ok(Push { streams, entries: Entries { body, compressed, metadata, refs }, imported: false })
+    let mut entries = Entries { body, compressed, metadata: metadata.into_packed().into(), refs };
+
+    if !repaired_lines.is_empty() {
+        budget.try_reserve(entries.body.len() + repaired_lines.len())?;
+        entries.body = [&entries.body[..], &repaired_lines].concat().into();
+        entries.compressed = None;
+    }
+    Ok(Push { streams, entries, imported: false })
 }
 
 struct Decoder<'a> {
     body: &'a [u8],
     refs: Vec<EntryRef>,
-    /// For each stream, the range of its labels in `body` and of its entries in `refs`.
-    streams: Vec<(Range<usize>, Range<u32>)>,
+    streams: Vec<StreamRanges>,
     metadata: MetadataPacker,
     /// Repaired copies of lines with invalid UTF-8. They are appended to the body.
     repaired_lines: Vec<u8>,
     malformed: Option<&'a mut MalformedRecords>,
     budget: DecodeBudget,
+}
+
+struct StreamRanges {
+    /// A range of [`Decoder::body`].
+    labels: Range<usize>,
+    /// A range of [`Decoder::refs`].
+    entries: Range<u32>,
 }
 
 impl<'a> Decoder<'a> {
@@ -114,7 +126,7 @@ impl<'a> Decoder<'a> {
 
     fn decode_request(&mut self) -> Result<(), ProtobufError> {
         let mut fields = FieldReader::new(self.body, 0..self.body.len(), "PushRequest");
-        while let Some((field_number, wire_type)) = fields.next_field()? {
+        while let Some(FieldKey { field_number, wire_type }) = fields.next_field()? {
             match field_number {
                 1 => self.add_stream(fields.read_length_delimited(wire_type, "Streams")?)?,
                 _ => fields.skip(field_number, wire_type)?,
@@ -127,6 +139,7 @@ impl<'a> Decoder<'a> {
         if self.streams.len() == self.streams.capacity() {
             self.check_overhead()?;
         }
+
         let first = self.refs.len();
         let labels = match self.decode_stream(range.clone()) {
             Ok(labels) => labels,
@@ -136,9 +149,10 @@ impl<'a> Decoder<'a> {
                 0..0
             }
         };
+
         // Covers growth of `self.streams`, and the final `PushStream`.
-        self.budget.try_reserve(3 * size_of::<(Range<usize>, Range<u32>)>() + size_of::<PushStream>())?;
-        self.streams.push((labels, first as u32..self.refs.len() as u32));
+        self.budget.try_reserve(3 * size_of::<StreamRanges>() + size_of::<PushStream>())?;
+        self.streams.push(StreamRanges { labels, entries: first as u32..self.refs.len() as u32 });
         Ok(())
     }
 
@@ -146,7 +160,7 @@ impl<'a> Decoder<'a> {
     fn decode_stream(&mut self, range: Range<usize>) -> Result<Range<usize>, ProtobufError> {
         let mut labels = 0..0;
         let mut fields = FieldReader::new(self.body, range, "StreamAdapter");
-        while let Some((field_number, wire_type)) = fields.next_field()? {
+        while let Some(FieldKey { field_number, wire_type }) = fields.next_field()? {
             match field_number {
                 1 => labels = fields.read_length_delimited(wire_type, "Labels")?,
                 2 => {
@@ -158,6 +172,7 @@ impl<'a> Decoder<'a> {
                 _ => fields.skip(field_number, wire_type)?,
             }
         }
+
         // Unless the decoder emulates Loki, it leaves invalid UTF-8 for the distributor to replace.
         if self.malformed.is_none()
             && let Err(e) = std::str::from_utf8(&self.body[labels.clone()])
@@ -176,9 +191,14 @@ impl<'a> Decoder<'a> {
         bytes: usize,
     ) -> Result<(), ProtobufError> {
         let is_fatal = matches!(error, ProtobufError::BudgetExceeded | ProtobufError::ExcessiveOverhead);
-        let Some(malformed) = self.malformed.as_mut().filter(|_| !is_fatal) else { return Err(error) };
+        if is_fatal {
+            return Err(error);
+        }
+        let Some(malformed) = &mut self.malformed else { return Err(error) };
+
         malformed.add_error(&error);
         malformed.add_entries(self.streams.len(), entries, bytes);
+
         // Keeps the pairs of an incomplete entry out of the next one.
         self.metadata.finish_entry();
         Ok(self.metadata.reserve_growth(&mut self.budget)?)
@@ -199,37 +219,59 @@ impl<'a> Decoder<'a> {
             self.check_overhead()?;
             self.budget.try_reserve(2 * size_of_val(&self.refs[..]))?;
         }
-        let mut time = None;
+
+        let mut time: Option<WireTimestamp> = None;
         let mut line = 0..0;
         let mut fields = FieldReader::new(self.body, range, "EntryAdapter");
-        while let Some((field_number, wire_type)) = fields.next_field()? {
+        while let Some(FieldKey { field_number, wire_type }) = fields.next_field()? {
             match field_number {
                 1 => {
-                    let time = time.get_or_insert((0, 0));
-                    merge_timestamp(self.body, fields.read_length_delimited(wire_type, "Timestamp")?, time)?;
+                    let range = fields.read_length_delimited(wire_type, "Timestamp")?;
+                    time.get_or_insert_default().merge(self.body, range)?;
                 }
                 2 => line = fields.read_length_delimited(wire_type, "Line")?,
                 3 => {
                     let range = fields.read_length_delimited(wire_type, "StructuredMetadata")?;
-                    let (name, value) = decode_pair(self.body, range)?;
-                    self.metadata.add(&self.body[name], &self.body[value]);
-                    self.metadata.reserve_growth(&mut self.budget)?;
+                    self.decode_pair(range)?;
                 }
                 _ => fields.skip(field_number, wire_type)?,
             }
         }
-        let timestamp = time.map_or(Ok(NO_TIMESTAMP), |(seconds, nanos)| to_nanoseconds(seconds, nanos))?;
+
+        let timestamp = match time {
+            Some(time) => time.to_nanoseconds()?,
+            None => NO_TIMESTAMP,
+        };
         let line = self.repair_line(line)?;
-        let (metadata_start, metadata_len) = self.metadata.finish_entry();
+        let metadata = self.metadata.finish_entry();
         self.metadata.reserve_growth(&mut self.budget)?;
+
         self.refs.push(EntryRef {
             timestamp,
             line_start: line.start as u32,
             line_len: line.len() as u32,
-            metadata_start,
-            metadata_len,
+            metadata_start: metadata.start,
+            metadata_len: metadata.len,
         });
         Ok(())
+    }
+
+    /// Adds a pair of structured metadata to the current entry.
+    #[inline]
+    fn decode_pair(&mut self, range: Range<usize>) -> Result<(), ProtobufError> {
+        let mut name = 0..0;
+        let mut value = 0..0;
+        let mut fields = FieldReader::new(self.body, range, "LabelPairAdapter");
+        while let Some(FieldKey { field_number, wire_type }) = fields.next_field()? {
+            match field_number {
+                1 => name = fields.read_length_delimited(wire_type, "Name")?,
+                2 => value = fields.read_length_delimited(wire_type, "Value")?,
+                _ => fields.skip(field_number, wire_type)?,
+            }
+        }
+
+        self.metadata.add(&self.body[name], &self.body[value]);
+        Ok(self.metadata.reserve_growth(&mut self.budget)?)
     }
 
     /// Returns `line` unchanged if it is valid UTF-8, and otherwise the range of a repaired copy.
@@ -238,6 +280,7 @@ impl<'a> Decoder<'a> {
         if simdutf8::basic::from_utf8(bytes).is_ok() {
             return Ok(line);
         }
+
         // Each invalid byte expands to three, and the buffer grows by doubling.
         self.budget.try_reserve(6 * bytes.len())?;
         let start = self.repaired_lines.len();
@@ -246,50 +289,51 @@ impl<'a> Decoder<'a> {
     }
 }
 
-fn decode_pair(body: &[u8], range: Range<usize>) -> Result<(Range<usize>, Range<usize>), ProtobufError> {
-    let mut name = 0..0;
-    let mut value = 0..0;
-    let mut fields = FieldReader::new(body, range, "LabelPairAdapter");
-    while let Some((field_number, wire_type)) = fields.next_field()? {
-        match field_number {
-            1 => name = fields.read_length_delimited(wire_type, "Name")?,
-            2 => value = fields.read_length_delimited(wire_type, "Value")?,
-            _ => fields.skip(field_number, wire_type)?,
-        }
-    }
-    Ok((name, value))
+/// A `google.protobuf.Timestamp`.
+#[derive(Clone, Copy, Default)]
+struct WireTimestamp {
+    seconds: i64,
+    nanos: i32,
 }
 
-/// Decodes a timestamp into `time`, as `(seconds, nanos)`. Protobuf merges a message field that is repeated.
-fn merge_timestamp(body: &[u8], range: Range<usize>, time: &mut (i64, i32)) -> Result<(), ProtobufError> {
-    let mut fields = FieldReader::new(body, range, "Timestamp");
-    while let Some((field_number, wire_type)) = fields.next_field()? {
-        match field_number {
-            1 => time.0 = fields.read_integer(wire_type, "Seconds")? as i64,
-            2 => time.1 = fields.read_integer(wire_type, "Nanos")? as i32,
-            _ => fields.skip(field_number, wire_type)?,
-        }
-    }
-    Ok(())
-}
-
-/// Converts a protobuf timestamp to nanoseconds. Values outside the `i64` range saturate; the entry age
-/// limits reject them later.
-fn to_nanoseconds(seconds: i64, nanos: i32) -> Result<Timestamp, ProtobufError> {
-    // 0001-01-01 and 10000-01-01.
+impl WireTimestamp {
+    /// 0001-01-01.
     const MIN_SECONDS: i64 = -62_135_596_800;
+    /// 10000-01-01.
     const MAX_SECONDS: i64 = 253_402_300_800;
-    let error = |reason| Err(ProtobufError::InvalidTimestamp(seconds, nanos, reason));
-    if seconds < MIN_SECONDS {
-        return error("before 0001-01-01");
+
+    /// Decodes the message at `range` into `self`. Protobuf merges a message field that is repeated.
+    fn merge(&mut self, body: &[u8], range: Range<usize>) -> Result<(), ProtobufError> {
+        let mut fields = FieldReader::new(body, range, "Timestamp");
+        while let Some(FieldKey { field_number, wire_type }) = fields.next_field()? {
+            match field_number {
+                1 => self.seconds = fields.read_integer(wire_type, "Seconds")? as i64,
+                2 => self.nanos = fields.read_integer(wire_type, "Nanos")? as i32,
+                _ => fields.skip(field_number, wire_type)?,
+            }
+        }
+        Ok(())
     }
-    if seconds >= MAX_SECONDS {
-        return error("after 10000-01-01");
+
+    /// Values outside the `i64` range saturate; the entry age limits reject them later.
+    fn to_nanoseconds(self) -> Result<Timestamp, ProtobufError> {
+        if self.seconds < Self::MIN_SECONDS {
+            return Err(self.error("before 0001-01-01"));
+        }
+        if self.seconds >= Self::MAX_SECONDS {
+            return Err(self.error("after 10000-01-01"));
+        }
+
+        let nanos = i64::from(self.nanos);
+        if !(0..SECOND).contains(&nanos) {
+            return Err(self.error("nanos not in range [0, 1e9)"));
+        }
+        Ok(self.seconds.saturating_mul(SECOND).saturating_add(nanos))
     }
-    if !(0..1_000_000_000).contains(&nanos) {
-        return error("nanos not in range [0, 1e9)");
+
+    fn error(self, reason: &'static str) -> ProtobufError {
+        ProtobufError::InvalidTimestamp(self.seconds, self.nanos, reason)
     }
-    Ok(seconds.saturating_mul(1_000_000_000).saturating_add(i64::from(nanos)))
 }
 
 #[cfg(test)]

@@ -19,7 +19,7 @@ use super::rules::OtlpRules;
 use super::value::{Attribute, TextWriter, Value, for_each_element, repair};
 use crate::arrival::{NO_TIMESTAMP, is_missing};
 use crate::budget::{BudgetExceeded, DecodeBudget, DecodeError, max_overhead_bytes, overhead_bytes};
-use crate::metadata::MetadataPacker;
+use crate::metadata::{MetadataPacker, MetadataSpan};
 use crate::protobuf::{ProtobufError, WireValue, for_each_field};
 use crate::ties::separate_repetitions;
 
@@ -67,6 +67,7 @@ pub fn decode(
             &transcoded
         }
     };
+
     let mut lines = Vec::new();
     budget.reserve_capacity(&mut lines, message.len())?;
     let mut decoder = Decoder {
@@ -81,14 +82,8 @@ pub fn decode(
         stream_indexes: HashMap::new(),
         budget,
     };
-    for_each_field(message, "ExportLogsServiceRequest", |number, field| match (number, field) {
-        (1, WireValue::Bytes(resource)) => {
-            let result = decoder.add_resource_logs(resource);
-            decoder.reject_on_error(result, "ResourceLogs")
-        }
-        _ => Ok(()),
-    })
-    .map_err(|error| match error {
+
+    decoder.add_request(message).map_err(|error| match error {
         ProtobufError::BudgetExceeded => DecodeError::BudgetExceeded,
         error => Error::invalid(format!("failed to decode OTLP request: {error}")).into(),
     })?;
@@ -108,8 +103,20 @@ struct Decoder<'a> {
     metadata: MetadataPacker,
     /// Scratch buffer for a formatted value.
     text: Vec<u8>,
-    streams: Vec<(Labels, Vec<EntryRef>)>,
+    streams: Vec<Stream>,
     stream_indexes: HashMap<Labels, usize>,
+}
+
+struct Stream {
+    labels: Labels,
+    entries: Vec<EntryRef>,
+}
+
+/// Where a pair is stored.
+#[derive(Clone, Copy)]
+enum Target {
+    Labels,
+    Metadata,
 }
 
 /// What a resource or scope passes on to its records.
@@ -124,6 +131,16 @@ struct Inherited {
 type Rule = fn(&OtlpRules, &[u8]) -> OtlpAction;
 
 impl Decoder<'_> {
+    fn add_request(&mut self, message: &[u8]) -> Result<(), ProtobufError> {
+        for_each_field(message, "ExportLogsServiceRequest", |number, field| match (number, field) {
+            (1, WireValue::Bytes(resource)) => {
+                let result = self.add_resource_logs(resource);
+                self.reject_on_error(result, "ResourceLogs")
+            }
+            _ => Ok(()),
+        })
+    }
+
     fn add_resource_logs(&mut self, message: &[u8]) -> Result<(), ProtobufError> {
         self.add_header(message, "resource", |decoder, number, field| match (number, field) {
             (1, WireValue::Bytes(attribute)) => decoder.add_attribute(attribute, OtlpRules::resource_action),
@@ -131,6 +148,7 @@ impl Decoder<'_> {
             _ => Ok(()),
         })?;
         let resource = self.take_inherited(LabelsRef::EMPTY, LabelsRef::EMPTY)?;
+
         for_each_field(message, "ResourceLogs", |number, field| match (number, field) {
             (2, WireValue::Bytes(scope)) => {
                 let result = self.add_scope_logs(scope, &resource);
@@ -149,6 +167,7 @@ impl Decoder<'_> {
             _ => Ok(()),
         })?;
         let mut scope = self.take_inherited(resource.labels.as_ref(), resource.metadata.as_ref())?;
+
         for_each_field(message, "ScopeLogs", |number, field| match (number, field) {
             (2, WireValue::Bytes(record)) => {
                 self.has_records = true;
@@ -192,7 +211,9 @@ impl Decoder<'_> {
         })
     }
 
-    fn add_record(&mut self, message: &[u8], scope: &mut Inherited) -> Result<(), ProtobufError> {
+    /// Adds the attributes of a `LogRecord` to the current entry, and returns its other fields.
+    #[inline]
+    fn parse_record<'m>(&mut self, message: &'m [u8]) -> Result<Record<'m>, ProtobufError> {
         let mut record = Record::default();
         for_each_field(message, "LogRecord", |number, field| {
             match (number, field) {
@@ -214,16 +235,26 @@ impl Decoder<'_> {
             }
             Ok(())
         })?;
+        Ok(record)
+    }
+
+    fn add_record(&mut self, message: &[u8], scope: &mut Inherited) -> Result<(), ProtobufError> {
+        let record = self.parse_record(message)?;
+
         let line_start = self.lines.len();
         TextWriter { out: &mut self.lines, budget: &mut self.budget }.write(Value::parse(record.body)?)?;
+
         self.add_record_fields(&record)?;
-        let (metadata_start, metadata_len) = self.metadata.finish_entry_over(scope.metadata.as_ref());
+        let MetadataSpan { start: metadata_start, len: metadata_len } =
+            self.metadata.finish_entry_over(scope.metadata.as_ref());
         self.metadata.reserve_growth(&mut self.budget)?;
+
         // Loki accepts an empty record, but does not store it.
         if self.rules.loki_strict && self.lines.len() == line_start && metadata_len == 0 {
             self.labels.discard_entry();
             return Ok(());
         }
+
         let entry = EntryRef {
             timestamp: record.timestamp(),
             line_start: line_start as u32,
@@ -231,8 +262,9 @@ impl Decoder<'_> {
             metadata_start,
             metadata_len,
         };
+
         let stream = self.stream_index(scope)?;
-        let entries = &mut self.streams[stream].1;
+        let entries = &mut self.streams[stream].entries;
         self.budget.reserve_capacity(entries, 1)?;
         entries.push(entry);
         Ok(())
@@ -247,9 +279,11 @@ impl Decoder<'_> {
         if record.time != 0 {
             self.add_number("observed_timestamp", to_timestamp(record.observed_time))?;
         }
+
         self.add_number("severity_number", record.severity_number.into())?;
-        let is_label = self.rules.severity_text_as_label;
-        self.add_pair(is_label, b"severity_text", Value::String(record.severity_text))?;
+        let target = if self.rules.severity_text_as_label { Target::Labels } else { Target::Metadata };
+        self.add_pair(target, b"severity_text", Value::String(record.severity_text))?;
+
         self.add_id("span_id", record.span_id)?;
         self.add_id("trace_id", record.trace_id)
     }
@@ -262,13 +296,15 @@ impl Decoder<'_> {
             Some(index) => return Ok(index),
             None => scope.labels.clone(),
         };
+
         let index = *self.stream_indexes.entry(labels.clone()).or_insert(self.streams.len());
         if index == self.streams.len() {
             // Covers the hash table, and the final `PushStream`.
             self.budget.try_reserve(4 * size_of::<(Labels, usize)>() + size_of::<PushStream>())?;
             self.budget.reserve_capacity(&mut self.streams, 1)?;
-            self.streams.push((labels, Vec::new()));
+            self.streams.push(Stream { labels, entries: Vec::new() });
         }
+
         if !has_own_labels {
             scope.stream = Some(index);
         }
@@ -279,7 +315,8 @@ impl Decoder<'_> {
         let result =
             Attribute::parse(message).and_then(|Attribute { key, value }| match rule(self.rules, key) {
                 OtlpAction::Drop => Ok(()),
-                action => self.add_flattened(action == OtlpAction::IndexLabel, key, value, 0),
+                OtlpAction::IndexLabel => self.add_flattened(Target::Labels, key, value, 0),
+                OtlpAction::StructuredMetadata => self.add_flattened(Target::Metadata, key, value, 0),
             });
         self.warn_on_error(result, "attribute")
     }
@@ -287,25 +324,29 @@ impl Decoder<'_> {
     /// Adds a pair, or the pairs of a map with their keys appended to `name`.
     fn add_flattened(
         &mut self,
-        is_label: bool,
+        target: Target,
         name: &[u8],
         value: Value<'_>,
         depth: u32,
     ) -> Result<(), ProtobufError> {
-        let Value::Map(list) = value else { return self.add_pair(is_label, name, value) };
+        let Value::Map(list) = value else { return self.add_pair(target, name, value) };
         for_each_element(list, depth, |element| {
             let Attribute { key, value } = Attribute::parse(element)?;
             // This also bounds the time spent on copying a long prefix.
             self.budget.try_reserve(name.len() + 1 + key.len())?;
             let name = if name.is_empty() { key.to_vec() } else { [name, b"_", key].concat() };
-            self.add_flattened(is_label, &name, value, depth + 1)
+            self.add_flattened(target, &name, value, depth + 1)
         })
     }
 
     /// Adds a label or a pair of metadata, unless the value is empty.
     #[inline]
-    fn add_pair(&mut self, is_label: bool, name: &[u8], value: Value<'_>) -> Result<(), ProtobufError> {
-        let packer = if is_label { &mut self.labels } else { &mut self.metadata };
+    fn add_pair(&mut self, target: Target, name: &[u8], value: Value<'_>) -> Result<(), ProtobufError> {
+        let packer = match target {
+            Target::Labels => &mut self.labels,
+            Target::Metadata => &mut self.metadata,
+        };
+
         match value {
             Value::Empty | Value::String([]) => return Ok(()),
             _ if name.is_empty() => self.partial.warn(format_args!("dropped an attribute without a name")),
@@ -320,23 +361,28 @@ impl Decoder<'_> {
     }
 
     fn add_metadata(&mut self, name: &str, text: &[u8]) -> Result<(), ProtobufError> {
-        self.add_pair(false, name.as_bytes(), Value::String(text))
+        self.add_pair(Target::Metadata, name.as_bytes(), Value::String(text))
     }
 
     /// Adds a number as metadata. Zero means "absent".
     fn add_number(&mut self, name: &str, number: i64) -> Result<(), ProtobufError> {
-        if number == 0 { Ok(()) } else { self.add_pair(false, name.as_bytes(), Value::Int(number)) }
+        if number == 0 {
+            Ok(())
+        } else {
+            self.add_pair(Target::Metadata, name.as_bytes(), Value::Int(number))
+        }
     }
 
     /// Adds a trace or span ID as metadata, in hexadecimal. All zeros mean "absent".
     fn add_id(&mut self, name: &str, id: &[u8]) -> Result<(), ProtobufError> {
-        if id.iter().any(|byte| *byte != 0) {
-            let digit = |n: u8| b"0123456789abcdef"[usize::from(n)];
-            self.text.clear();
-            self.budget.reserve_capacity(&mut self.text, 2 * id.len())?;
-            self.text.extend(id.iter().flat_map(|byte| [digit(byte >> 4), digit(byte & 15)]));
-            self.metadata.add(name.as_bytes(), &self.text);
+        if id.iter().all(|byte| *byte == 0) {
+            return Ok(());
         }
+
+        self.text.clear();
+        self.budget.reserve_capacity(&mut self.text, 2 * id.len())?;
+        self.text.extend(id.iter().flat_map(|&byte| hex_digits(byte)));
+        self.metadata.add(name.as_bytes(), &self.text);
         Ok(())
     }
 
@@ -367,19 +413,22 @@ impl Decoder<'_> {
         if lines.len().max(metadata.len()) > u32::MAX as usize {
             return Err(Error::new(Kind::TooLarge, "decoded log records exceed 4 GiB").into());
         }
-        let records = streams.iter().map(|(_, entries)| entries.len()).sum();
+        let records = streams.iter().map(|stream| stream.entries.len()).sum();
         if overhead_bytes(records, streams.len()) > max_overhead_bytes(message_len) {
             return Err(Error::new(Kind::TooLarge, "request has too many records for its size").into());
         }
+
         let body = freeze(lines);
         let metadata = freeze(metadata.into_packed());
         let mut push = Push { entries: Entries { body, metadata, ..Entries::default() }, ..Push::default() };
         budget.reserve_capacity(&mut push.entries.refs, records)?;
-        for (labels, entries) in streams {
+
+        for Stream { labels, entries } in streams {
             if let Err(error) = budget.check_label_names(labels.len()) {
                 partial.reject(entries.len() as u64, format_args!("{error}"));
                 continue;
             }
+
             let first = push.entries.refs.len() as u32;
             push.entries.refs.extend(entries);
             let entries = first..push.entries.refs.len() as u32;
@@ -416,6 +465,12 @@ impl Record<'_> {
             (0, time) | (time, _) => to_timestamp(time),
         }
     }
+}
+
+#[inline]
+fn hex_digits(byte: u8) -> [u8; 2] {
+    const DIGITS: &[u8; 16] = b"0123456789abcdef";
+    [DIGITS[usize::from(byte >> 4)], DIGITS[usize::from(byte & 0x0f)]]
 }
 
 /// Saturates, so that the distributor rejects a time after the year 2262 as too new.

@@ -7,7 +7,7 @@
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD_NO_PAD;
 use skald_model::Error;
-use skald_model::varint::put_varint;
+use skald_model::varint::{MAX_VARINT_BYTES, put_varint};
 
 use super::response::PartialSuccess;
 use super::value::MAX_DEPTH;
@@ -19,8 +19,18 @@ use crate::protobuf::{FIXED64, LENGTH_DELIMITED, VARINT};
 /// The size of a length that is filled in later: a varint, padded to hold 35 bits.
 const LENGTH_BYTES: usize = 5;
 
-/// The fields that hold the string of an `AnyValue`, and the attributes of a `LogRecord`.
+/// Exceeds the length of all known keys and enum names.
+const NAME_BUFFER_BYTES: usize = 24;
+/// The longest text that is parsed as a trace or span ID.
+const MAX_ID_BYTES: usize = 64;
+/// How much of an invalid value a warning quotes.
+const MAX_QUOTED_BYTES: usize = 64;
+
+// Numbers of the fields that the transcoder also writes on its own.
 const STRING_VALUE: u8 = 1;
+const ATTRIBUTE_KEY: u8 = 1;
+const ATTRIBUTE_VALUE: u8 = 2;
+const RECORD_BODY: u8 = 5;
 const RECORD_ATTRIBUTES: u8 = 6;
 
 /// The message types of OTLP logs.
@@ -70,7 +80,7 @@ impl Message {
             (Self::LogRecord, b"timeunixnano") => (1, FieldType::Timestamp),
             (Self::LogRecord, b"severitynumber") => (2, FieldType::Severity),
             (Self::LogRecord, b"severitytext") => (3, FieldType::String),
-            (Self::LogRecord, b"body") => (5, FieldType::Message(Self::AnyValue)),
+            (Self::LogRecord, b"body") => (RECORD_BODY, FieldType::Message(Self::AnyValue)),
             (Self::LogRecord, b"attributes") => (RECORD_ATTRIBUTES, FieldType::Repeated(Self::KeyValue)),
             (Self::LogRecord, b"droppedattributescount") => (7, FieldType::Integer),
             (Self::LogRecord, b"flags") => (8, FieldType::Integer),
@@ -78,8 +88,8 @@ impl Message {
             (Self::LogRecord, b"spanid") => (10, FieldType::Id("span_id")),
             (Self::LogRecord, b"observedtimeunixnano") => (11, FieldType::Timestamp),
             (Self::LogRecord, b"eventname") => (12, FieldType::String),
-            (Self::KeyValue, b"key") => (1, FieldType::String),
-            (Self::KeyValue, b"value") => (2, FieldType::Message(Self::AnyValue)),
+            (Self::KeyValue, b"key") => (ATTRIBUTE_KEY, FieldType::String),
+            (Self::KeyValue, b"value") => (ATTRIBUTE_VALUE, FieldType::Message(Self::AnyValue)),
             // Bytes are stored as base64, so they need no decoding.
             (Self::AnyValue, b"stringvalue" | b"bytesvalue") => (STRING_VALUE, FieldType::String),
             (Self::AnyValue, b"boolvalue") => (2, FieldType::Bool),
@@ -107,6 +117,7 @@ pub(super) fn transcode(
 ) -> Result<Vec<u8>, DecodeError> {
     let mut out = Vec::new();
     budget.reserve_capacity(&mut out, input.len())?;
+
     let mut transcoder = Transcoder { reader: Reader::lenient(input), out, depth: 0, budget, partial };
     while !transcoder.reader.rest().is_empty() {
         if !transcoder.reader.consume(b"{") {
@@ -138,6 +149,20 @@ impl<'a> Token<'a> {
             Self::Raw(text) => text,
         }
     }
+
+    /// Returns the text without quotes and surrounding whitespace, or nothing if it is invalid UTF-8.
+    #[inline]
+    fn trimmed(self) -> &'a str {
+        str::from_utf8(self.bytes()).unwrap_or_default().trim_ascii()
+    }
+}
+
+/// Whether a JSON object is the message that was expected.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Object {
+    Recognized,
+    /// It has keys, but none of that message.
+    Unknown,
 }
 
 struct Transcoder<'a> {
@@ -150,25 +175,28 @@ struct Transcoder<'a> {
 }
 
 impl<'a> Transcoder<'a> {
-    /// Transcodes an object whose opening brace has been consumed. Returns `true` if it has keys, but none of
-    /// `message`.
-    fn transcode_fields(&mut self, message: Message) -> Result<bool, DecodeError> {
+    /// Transcodes an object whose opening brace has been consumed.
+    fn transcode_fields(&mut self, message: Message) -> Result<Object, DecodeError> {
         let mut first = true;
         let mut has_known = false;
         let mut has_unknown = false;
+
         while self.next_element(b'}', &mut first)? {
             let key = self.read_key()?;
-            let Some((number, field_type)) = message.field(normalize(key, &mut [0; 24])) else {
+            let Some((number, field_type)) = message.field(normalize(key, &mut [0; NAME_BUFFER_BYTES]))
+            else {
                 has_unknown = true;
                 self.read_token()?;
                 continue;
             };
+
             has_known = true;
             if !self.reader.consume(b"null") {
                 self.transcode_field(message, number, field_type)?;
             }
         }
-        Ok(has_unknown && !has_known)
+
+        Ok(if has_unknown && !has_known { Object::Unknown } else { Object::Recognized })
     }
 
     fn transcode_field(&mut self, parent: Message, number: u8, field: FieldType) -> Result<(), DecodeError> {
@@ -192,10 +220,7 @@ impl<'a> Transcoder<'a> {
             }
             _ => {
                 let token = self.read_token()?;
-                if !self.put_scalar(number, field, token)? {
-                    self.put_invalid_scalar(parent, field, token)?;
-                }
-                Ok(())
+                Ok(self.put_scalar(parent, number, field, token)?)
             }
         }
     }
@@ -209,11 +234,12 @@ impl<'a> Transcoder<'a> {
             }
             return Ok(());
         }
+
         let input = self.reader.rest();
         let start = self.begin(number)?;
         if message == Message::AnyValue {
             self.transcode_any_value()?;
-        } else if self.reader.consume(b"{") && self.transcode_fields(message)? {
+        } else if self.reader.consume(b"{") && self.transcode_fields(message)? == Object::Unknown {
             let text = Token::Raw(self.reader.consumed_since(input));
             self.put_unknown_object(message, text)?;
         }
@@ -225,7 +251,7 @@ impl<'a> Transcoder<'a> {
         let input = self.reader.rest();
         if self.depth < MAX_DEPTH && self.reader.consume(b"{") {
             self.depth += 1;
-            if self.transcode_fields(Message::AnyValue)? {
+            if self.transcode_fields(Message::AnyValue)? == Object::Unknown {
                 self.put_text(STRING_VALUE, Token::Raw(self.reader.consumed_since(input)))?;
             }
             self.depth -= 1;
@@ -239,7 +265,7 @@ impl<'a> Transcoder<'a> {
     /// Handles an object that has none of the fields of `message`.
     fn put_unknown_object(&mut self, message: Message, text: Token<'_>) -> Result<(), BudgetExceeded> {
         if message == Message::LogRecord {
-            let body = self.begin(5)?;
+            let body = self.begin(RECORD_BODY)?;
             self.put_text(STRING_VALUE, text)?;
             self.end(body);
         } else if matches!(message, Message::KeyValue | Message::ArrayValue | Message::KeyValueList) {
@@ -248,29 +274,37 @@ impl<'a> Transcoder<'a> {
         Ok(())
     }
 
-    /// Writes a field. Returns `false` if `token` is not valid for its type.
-    fn put_scalar(&mut self, number: u8, field: FieldType, token: Token<'_>) -> Result<bool, BudgetExceeded> {
-        let text = || str::from_utf8(token.bytes()).unwrap_or_default().trim_ascii();
+    /// Writes `token` as the field `number` of `parent`, if it is valid for the type of that field.
+    fn put_scalar(
+        &mut self,
+        parent: Message,
+        number: u8,
+        field: FieldType,
+        token: Token<'_>,
+    ) -> Result<(), BudgetExceeded> {
         let (wire_type, value) = match field {
-            FieldType::Bool => (VARINT, text().parse::<bool>().ok().map(u64::from)),
-            FieldType::Integer => (VARINT, text().parse::<i64>().ok().map(i64::cast_unsigned)),
-            FieldType::Double => (FIXED64, text().parse().ok().map(f64::to_bits)),
-            FieldType::Timestamp => (FIXED64, parse_timestamp(text())),
-            FieldType::Severity => (VARINT, parse_severity(text())),
+            FieldType::Bool => (VARINT, token.trimmed().parse::<bool>().ok().map(u64::from)),
+            FieldType::Integer => (VARINT, token.trimmed().parse::<i64>().ok().map(i64::cast_unsigned)),
+            FieldType::Double => (FIXED64, token.trimmed().parse().ok().map(f64::to_bits)),
+            FieldType::Timestamp => (FIXED64, parse_timestamp(token.trimmed())),
+            FieldType::Severity => (VARINT, parse_severity(token.trimmed())),
             FieldType::Id(_) => {
-                let Some(id) = parse_id(token.bytes()) else { return Ok(false) };
-                return self.put_text(number, Token::Raw(&id)).map(|()| true);
+                return match parse_id(token.bytes()) {
+                    Some(id) => self.put_text(number, Token::Raw(&id)),
+                    None => self.put_invalid_scalar(parent, field, token),
+                };
             }
-            _ => return self.put_text(number, token).map(|()| true),
+            _ => return self.put_text(number, token),
         };
-        let Some(value) = value else { return Ok(false) };
-        self.budget.reserve_capacity(&mut self.out, 11)?;
+        let Some(value) = value else { return self.put_invalid_scalar(parent, field, token) };
+
+        self.budget.reserve_capacity(&mut self.out, 1 + MAX_VARINT_BYTES)?;
         self.out.push(number << 3 | wire_type);
         match wire_type {
             FIXED64 => self.out.extend_from_slice(&value.to_le_bytes()),
             _ => put_varint(&mut self.out, value),
         }
-        Ok(true)
+        Ok(())
     }
 
     /// Keeps an invalid value or ID as text, and drops any other field.
@@ -285,14 +319,15 @@ impl<'a> Transcoder<'a> {
             _ if token.bytes().is_empty() => {}
             FieldType::Id(name) => {
                 let attribute = self.begin(RECORD_ATTRIBUTES)?;
-                self.put_text(1, Token::Raw(name.as_bytes()))?;
-                let value = self.begin(2)?;
+                self.put_text(ATTRIBUTE_KEY, Token::Raw(name.as_bytes()))?;
+                let value = self.begin(ATTRIBUTE_VALUE)?;
                 self.put_text(STRING_VALUE, token)?;
                 self.end(value);
                 self.end(attribute);
             }
             _ => {
-                let text = String::from_utf8_lossy(token.bytes().get(..64).unwrap_or(token.bytes()));
+                let text =
+                    String::from_utf8_lossy(token.bytes().get(..MAX_QUOTED_BYTES).unwrap_or(token.bytes()));
                 self.partial.warn(format_args!("ignored the invalid value {text:?} in a {parent:?}"));
             }
         }
@@ -354,8 +389,8 @@ impl<'a> Transcoder<'a> {
     }
 }
 
-/// Returns the start of `name` in lower case and without underscores. `buffer` exceeds all known names.
-fn normalize<'a>(name: &[u8], buffer: &'a mut [u8; 24]) -> &'a [u8] {
+/// Returns the start of `name` in lower case and without underscores.
+fn normalize<'a>(name: &[u8], buffer: &'a mut [u8; NAME_BUFFER_BYTES]) -> &'a [u8] {
     let mut len = 0;
     for (slot, byte) in buffer.iter_mut().zip(name.iter().filter(|byte| **byte != b'_')) {
         *slot = byte.to_ascii_lowercase();
@@ -372,34 +407,50 @@ fn parse_timestamp(text: &str) -> Option<u64> {
 /// Parses a `SeverityNumber`: `17`, `SEVERITY_NUMBER_ERROR`, or a short name such as `WARN2`.
 fn parse_severity(text: &str) -> Option<u64> {
     const NAMES: [&[u8]; 6] = [b"trace", b"debug", b"info", b"warn", b"error", b"fatal"];
+    const STEPS_PER_NAME: u64 = 4;
+
     if let Ok(number) = text.parse::<f64>() {
         return Some(number as u64);
     }
-    let mut buffer = [0; 24];
+
+    let mut buffer = [0; NAME_BUFFER_BYTES];
     let name = normalize(text.strip_prefix("SEVERITY_NUMBER_").unwrap_or(text).as_bytes(), &mut buffer);
     let (name, step) = match name {
         b"unspecified" => return Some(0),
         [name @ .., digit @ b'2'..=b'4'] => (name, digit - b'0'),
         name => (name, 1),
     };
-    Some(4 * NAMES.iter().position(|known| *known == name)? as u64 + u64::from(step))
+    let index = NAMES.iter().position(|known| *known == name)?;
+    Some(STEPS_PER_NAME * index as u64 + u64::from(step))
 }
 
 /// Parses a trace or span ID: hexadecimal as in OTLP, or base64 as in protobuf's standard JSON mapping.
 fn parse_id(text: &[u8]) -> Option<Vec<u8>> {
-    if text.len() > 64 {
+    if text.len() > MAX_ID_BYTES {
         return None;
     }
-    let digit = |byte: &u8| char::from(*byte).to_digit(16).map(|digit| digit as u8);
-    let hex = text.chunks(2).map(|pair| Some(digit(pair.first()?)? << 4 | digit(pair.get(1)?)?));
-    hex.collect::<Option<_>>().or_else(|| {
-        // Some encoders escape slashes, or use the URL-safe alphabet.
-        let standard = text.iter().filter(|byte| !b"=\\".contains(byte)).map(|byte| match byte {
-            b'-' => b'+',
-            b'_' => b'/',
-            byte => *byte,
-        });
-        let id = BASE64_STANDARD_NO_PAD.decode(standard.collect::<Vec<_>>()).ok();
-        id.filter(|id| matches!(id.len(), 8 | 16))
-    })
+    let hex: Option<Vec<u8>> = text.chunks(2).map(parse_hex_byte).collect();
+    hex.or_else(|| parse_base64_id(text))
+}
+
+#[inline]
+fn parse_hex_byte(digits: &[u8]) -> Option<u8> {
+    let &[high, low] = digits else { return None };
+    let high = char::from(high).to_digit(16)?;
+    let low = char::from(low).to_digit(16)?;
+    Some((high << 4 | low) as u8)
+}
+
+fn parse_base64_id(text: &[u8]) -> Option<Vec<u8>> {
+    const SPAN_ID_BYTES: usize = 8;
+    const TRACE_ID_BYTES: usize = 16;
+
+    // Some encoders escape slashes, or use the URL-safe alphabet.
+    let standard = text.iter().filter(|byte| !b"=\\".contains(byte)).map(|byte| match byte {
+        b'-' => b'+',
+        b'_' => b'/',
+        byte => *byte,
+    });
+    let id = BASE64_STANDARD_NO_PAD.decode(standard.collect::<Vec<_>>()).ok()?;
+    matches!(id.len(), SPAN_ID_BYTES | TRACE_ID_BYTES).then_some(id)
 }

@@ -42,7 +42,7 @@ impl PartialSuccess {
 
     /// Encodes an `ExportLogsServiceResponse`, which is empty if everything was stored.
     pub fn into_export_response(self, format: Format) -> Vec<u8> {
-        let partial_success = Some(self).filter(|partial| *partial != Self::default());
+        let partial_success = if self == Self::default() { None } else { Some(self) };
         match (format, partial_success) {
             (Format::Protobuf, partial_success) => ExportResponse { partial_success }.encode_to_vec(),
             (Format::Json, None) => b"{}".to_vec(),

@@ -54,7 +54,6 @@ impl OtlpRules {
     /// Compiles the rules. Invalid regexes are ignored; config validation has already rejected them.
     pub(super) fn new(limits: &Limits) -> Self {
         let config = &limits.otlp_config;
-        let compile = |rules: &[AttributeRule]| rules.iter().map(CompiledRule::new).collect();
         Self {
             resource: compile(&config.resource_attributes.attributes_config),
             ignore_defaults: config.resource_attributes.ignore_defaults,
@@ -81,8 +80,12 @@ impl OtlpRules {
     }
 }
 
+fn compile(rules: &[AttributeRule]) -> Vec<CompiledRule> {
+    rules.iter().map(CompiledRule::new).collect()
+}
+
 fn first_match(rules: &[CompiledRule], attribute: &[u8]) -> Option<OtlpAction> {
-    rules.iter().find(|r| r.matches(attribute)).map(|r| r.action)
+    rules.iter().find(|rule| rule.matches(attribute)).map(|rule| rule.action)
 }
 
 impl CompiledRule {
@@ -100,7 +103,13 @@ impl CompiledRule {
 
 /// FIFO cache of compiled rules, keyed by the address of the `Arc<Limits>`. Most tenants share one.
 #[derive(Debug, Default)]
-pub struct RuleCache(Mutex<Vec<(Arc<Limits>, Arc<OtlpRules>)>>);
+pub struct RuleCache(Mutex<Vec<CachedRules>>);
+
+#[derive(Debug)]
+struct CachedRules {
+    limits: Arc<Limits>,
+    rules: Arc<OtlpRules>,
+}
 
 /// Capacity of a [`RuleCache`], in entries.
 const MAX_CACHED: usize = 32;
@@ -109,14 +118,15 @@ impl RuleCache {
     /// Returns the compiled rules for `limits`, compiling them on a cache miss.
     pub fn get_or_compile(&self, limits: &Arc<Limits>) -> Arc<OtlpRules> {
         let mut cache = self.0.lock();
-        if let Some((_, rules)) = cache.iter().find(|(l, _)| Arc::ptr_eq(l, limits)) {
-            return rules.clone();
+        if let Some(cached) = cache.iter().find(|cached| Arc::ptr_eq(&cached.limits, limits)) {
+            return cached.rules.clone();
         }
+
         let rules = Arc::new(OtlpRules::new(limits));
         if cache.len() == MAX_CACHED {
             cache.remove(0);
         }
-        cache.push((limits.clone(), rules.clone()));
+        cache.push(CachedRules { limits: limits.clone(), rules: rules.clone() });
         rules
     }
 }

@@ -85,6 +85,7 @@ pub(super) fn for_each_element<'a>(
     if depth >= MAX_DEPTH {
         return Err(ProtobufError::ValueTooDeep(MAX_DEPTH));
     }
+
     for_each_field(list, "AnyValue", |number, field| match (number, field) {
         (1, WireValue::Bytes(element)) => visit(element),
         _ => Ok(()),
@@ -97,6 +98,7 @@ pub(super) fn repair<'a>(text: &'a [u8], budget: &mut DecodeBudget) -> Result<Co
     if text.is_ascii() || simdutf8::basic::from_utf8(text).is_ok() {
         return Ok(Cow::Borrowed(text));
     }
+
     let mut repaired = Vec::new();
     budget.reserve_capacity(&mut repaired, 3 * text.len())?;
     utf8::replace_invalid(text, &mut repaired);
@@ -123,8 +125,10 @@ impl TextWriter<'_> {
             Value::Double(v) => self.append(format_double(v).as_bytes()),
             Value::Bytes(bytes) => {
                 // Groups of three bytes are encoded independently.
-                let mut chunks = bytes.chunks(3 << 10);
-                chunks.try_for_each(|chunk| self.append(BASE64_STANDARD.encode(chunk).as_bytes()))
+                for chunk in bytes.chunks(3 << 10) {
+                    self.append(BASE64_STANDARD.encode(chunk).as_bytes())?;
+                }
+                Ok(())
             }
             Value::Array(_) | Value::Map(_) => self.write_json(value, 0),
         }
@@ -142,17 +146,20 @@ impl TextWriter<'_> {
                 self.write(value)?;
                 self.append(b"\"")
             }
-            Value::Array(list) => {
-                self.append(b"[")?;
-                let mut separator: &[u8] = b"";
-                for_each_element(list, depth, |element| {
-                    self.append(std::mem::replace(&mut separator, b","))?;
-                    self.write_json(Value::parse(element)?, depth + 1)
-                })?;
-                self.append(b"]")
-            }
+            Value::Array(list) => self.write_json_array(list, depth),
             Value::Map(list) => self.write_json_object(list, depth),
         }
+    }
+
+    fn write_json_array(&mut self, list: &[u8], depth: u32) -> Result<(), ProtobufError> {
+        self.append(b"[")?;
+        let mut separator: &[u8] = b"";
+        for_each_element(list, depth, |element| {
+            self.append(separator)?;
+            separator = b",";
+            self.write_json(Value::parse(element)?, depth + 1)
+        })?;
+        self.append(b"]")
     }
 
     /// Sorts by key, as Go does. For duplicate keys, the last value wins.
@@ -165,17 +172,21 @@ impl TextWriter<'_> {
             Ok(())
         })?;
         let pairs_bytes = available - self.budget.remaining_bytes;
+
         pairs.reverse();
         pairs.sort_by_key(|pair| pair.key);
         pairs.dedup_by_key(|pair| pair.key);
+
         self.append(b"{")?;
-        let mut separator: &[u8] = b"";
-        for pair in pairs {
-            self.append(std::mem::replace(&mut separator, b","))?;
+        for (index, pair) in pairs.into_iter().enumerate() {
+            if index > 0 {
+                self.append(b",")?;
+            }
             self.write_json_string(pair.key)?;
             self.append(b":")?;
             self.write_json(pair.value, depth + 1)?;
         }
+
         self.budget.remaining_bytes += pairs_bytes;
         self.append(b"}")
     }
@@ -185,6 +196,7 @@ impl TextWriter<'_> {
         // An escape takes at most five more bytes than its character.
         let escapes = text.iter().filter(|byte| matches!(byte, ..0x20 | b'"' | b'\\')).count();
         self.budget.reserve_capacity(self.out, text.len() + 5 * escapes + 2)?;
+
         serde_json::to_writer(&mut *self.out, &String::from_utf8_lossy(&text))
             .expect("writing a string to a vector cannot fail");
         Ok(())
@@ -200,16 +212,19 @@ impl TextWriter<'_> {
 
 /// Formats a float like Go's JSON encoder: as a decimal, unless its magnitude is below 1e-6 or at least 1e21.
 /// NaN and infinity are spelled as in protobuf's JSON mapping.
-fn format_double(v: f64) -> String {
-    let magnitude = v.abs();
-    if v.is_infinite() {
-        return if v > 0.0 { "Infinity" } else { "-Infinity" }.to_owned();
+fn format_double(value: f64) -> String {
+    if value.is_infinite() {
+        let text = if value > 0.0 { "Infinity" } else { "-Infinity" };
+        return text.to_owned();
     }
-    if magnitude != 0.0 && !(1e-6..1e21).contains(&magnitude) {
-        let text = format!("{v:e}");
-        return if magnitude >= 1e21 { text.replace('e', "e+") } else { text };
+
+    let magnitude = value.abs();
+    if magnitude == 0.0 || (1e-6..1e21).contains(&magnitude) {
+        return value.to_string();
     }
-    v.to_string()
+
+    let text = format!("{value:e}");
+    if magnitude >= 1e21 { text.replace('e', "e+") } else { text }
 }
 
 #[cfg(test)]

@@ -146,11 +146,14 @@ pub fn split_datagram(datagram: &[u8]) -> Vec<Frame> {
         return frames;
     }
 
-    let starts = memmem::find_iter(datagram, b"\n<").map(|offset| offset + 1);
+    let later_starts = memmem::find_iter(datagram, b"\n<")
+        .map(|offset| offset + 1)
+        .filter(|&start| Priority::parse(&datagram[start..]).is_some());
+
     let mut start = 0;
-    for end in starts.filter(|start| Priority::parse(&datagram[*start..]).is_some()).chain([datagram.len()]) {
-        frames
-            .push(Frame { bytes: trim_terminators(&datagram[start..end]).to_vec(), is_continuation: false });
+    for end in later_starts.chain([datagram.len()]) {
+        let bytes = trim_terminators(&datagram[start..end]).to_vec();
+        frames.push(Frame { bytes, is_continuation: false });
         start = end;
     }
     frames
@@ -161,7 +164,10 @@ fn is_terminator(byte: u8) -> bool {
 }
 
 fn trim_terminators(message: &[u8]) -> &[u8] {
-    &message[..message.iter().rposition(|byte| !is_terminator(*byte)).map_or(0, |last| last + 1)]
+    match message.iter().rposition(|byte| !is_terminator(*byte)) {
+        Some(last) => &message[..=last],
+        None => &[],
+    }
 }
 
 #[cfg(test)]

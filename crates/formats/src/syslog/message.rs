@@ -1,8 +1,10 @@
 //! Best-effort parsers for RFC 5424 and RFC 3164 syslog messages.
 
+use std::time::Duration;
+
 use chrono::TimeZone;
 use skald_model::Timestamp;
-use skald_model::time::{DAY, SECOND};
+use skald_model::time::{DAY, TimestampExt};
 
 use crate::line_time;
 
@@ -38,8 +40,8 @@ const FACILITIES: [&str; 24] = [
 ];
 
 /// The server's default `creation_grace_period` and `reject_old_samples_max_age`.
-const MAX_FUTURE_NANOS: i64 = 600 * SECOND;
-const MAX_AGE_NANOS: i64 = 7 * DAY;
+const MAX_FUTURE: Duration = Duration::from_secs(600);
+const MAX_AGE: Duration = Duration::from_secs(7 * 24 * 3600);
 /// A clock that was never set starts in 1970 or 2000.
 const UNSET_CLOCK_UNTIL: Timestamp = 32 * 365 * DAY;
 
@@ -136,7 +138,9 @@ impl<'a> Message<'a> {
         let (_, rest) = message.split_once('>')?;
         let mut parsed = parse_rfc5424(header.clone(), rest)
             .unwrap_or_else(|| parse_rfc3164(header.clone(), rest, zone, now));
-        parsed.header.timestamp.take_if(|time| !(UNSET_CLOCK_UNTIL..=now + MAX_FUTURE_NANOS).contains(time));
+
+        let plausible = UNSET_CLOCK_UNTIL..=now.plus(MAX_FUTURE);
+        parsed.header.timestamp.take_if(|time| !plausible.contains(time));
 
         let Header { hostname, app_name, proc_id, msg_id, .. } = &parsed.header;
         let is_oversized =
@@ -160,49 +164,57 @@ fn parse_rfc5424(mut header: Header, text: &str) -> Option<Message<'_>> {
         .strip_prefix('-')
         .or_else(|| parse_structured_data(rest, &mut header.structured_data))
         .unwrap_or(rest);
-    Some(Message { header, text: text.strip_prefix(' ').unwrap_or(text).trim_start_matches('\u{feff}') })
+    let text = text.strip_prefix(' ').unwrap_or(text).trim_start_matches('\u{feff}');
+    Some(Message { header, text })
 }
 
 /// Parses `[id name="value" …]…` into `parameters`, and returns the remaining input.
 fn parse_structured_data<'t>(mut text: &'t str, parameters: &mut Vec<Parameter>) -> Option<&'t str> {
     while let Some(element) = text.strip_prefix('[') {
-        let end = element.find([' ', ']']).filter(|len| *len <= MAX_FIELD_BYTES)?;
-        let (id, mut rest) = element.split_at(end);
-        loop {
-            rest = rest.trim_start_matches(' ');
-            if let Some(after) = rest.strip_prefix(']') {
-                text = after;
-                break;
-            }
-            if parameters.len() == MAX_PARAMETERS {
-                return None;
-            }
-            let (name, after) = rest.split_once("=\"")?;
-            let mut value = String::new();
-            let mut escaped = false;
-            let mut end = None;
-            for (index, c) in after.char_indices() {
-                match c {
-                    _ if escaped => {
-                        if !matches!(c, '"' | '\\' | ']') {
-                            value.push('\\');
-                        }
-                        value.push(c);
-                        escaped = false;
-                    }
-                    '\\' => escaped = true,
-                    '"' => {
-                        end = Some(index + 1);
-                        break;
-                    }
-                    c => value.push(c),
-                }
-            }
-            parameters.push(Parameter { id: id.to_owned(), name: name.to_owned(), value });
-            rest = &after[end?..];
-        }
+        text = parse_element(element, parameters)?;
     }
     Some(text)
+}
+
+/// Parses `id name="value" …]` into `parameters`, and returns the remaining input.
+fn parse_element<'t>(element: &'t str, parameters: &mut Vec<Parameter>) -> Option<&'t str> {
+    let id_len = element.find([' ', ']']).filter(|len| *len <= MAX_FIELD_BYTES)?;
+    let (id, mut rest) = element.split_at(id_len);
+
+    loop {
+        rest = rest.trim_start_matches(' ');
+        if let Some(after) = rest.strip_prefix(']') {
+            return Some(after);
+        }
+        if parameters.len() == MAX_PARAMETERS {
+            return None;
+        }
+
+        let (name, quoted) = rest.split_once("=\"")?;
+        let mut value = String::new();
+        let after_value = unescape_value(quoted, &mut value);
+        // A value without its closing quote is kept too.
+        parameters.push(Parameter { id: id.to_owned(), name: name.to_owned(), value });
+        rest = after_value?;
+    }
+}
+
+/// Appends `text` up to the closing quote to `value`. Returns the input after that quote, if there is one.
+fn unescape_value<'t>(text: &'t str, value: &mut String) -> Option<&'t str> {
+    let mut chars = text.chars();
+    loop {
+        match chars.next()? {
+            '"' => return Some(chars.as_str()),
+            '\\' => {
+                let escaped = chars.next()?;
+                if !matches!(escaped, '"' | '\\' | ']') {
+                    value.push('\\');
+                }
+                value.push(escaped);
+            }
+            other => value.push(other),
+        }
+    }
 }
 
 fn parse_rfc3164<'a>(
@@ -216,7 +228,7 @@ fn parse_rfc3164<'a>(
         && let Some(time) = line_time::find(&text.as_bytes()[..len])
     {
         header.timestamp =
-            time.resolve(zone, now).filter(|resolved| time.has_zone() || *resolved > now - MAX_AGE_NANOS);
+            time.resolve(zone, now).filter(|resolved| time.has_zone() || *resolved > now.minus(MAX_AGE));
         has_time = true;
         text = text[len..].trim_start_matches(' ');
 
@@ -234,6 +246,7 @@ fn parse_rfc3164<'a>(
     let (name, after) = text.split_at(tag_len);
     let (proc_id, after) =
         after.strip_prefix('[').and_then(|inside| inside.split_once(']')).unwrap_or(("", after));
+
     if let Some(content) = after.strip_prefix(':')
         && !name.is_empty()
     {
@@ -256,6 +269,7 @@ fn time_len(text: &str) -> Option<usize> {
     if !is_time {
         return None;
     }
+
     let colon = text.bytes().take("Mmm dd yyyy hh:".len()).position(|byte| byte == b':')?;
     Some(colon + text[colon..].find(' ')?)
 }

@@ -75,7 +75,7 @@ fn oracle(body: &[u8]) -> Option<Normalized> {
             let entries = s.entries.into_iter().map(|e| {
                 let time = match e.timestamp {
                     None => NO_TIMESTAMP,
-                    Some(t) => to_nanoseconds(t.seconds, t.nanos).ok()?,
+                    Some(t) => WireTimestamp { seconds: t.seconds, nanos: t.nanos }.to_nanoseconds().ok()?,
                 };
                 let mut line = Vec::new();
                 utf8::replace_invalid(&e.line, &mut line);
