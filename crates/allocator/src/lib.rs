@@ -30,6 +30,7 @@
 mod pool;
 
 use std::alloc::{GlobalAlloc, Layout};
+use std::ops::RangeInclusive;
 use std::ptr::NonNull;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -60,8 +61,8 @@ const ARENA_EAGER_COMMIT: libmimalloc_sys::mi_option_t = 4;
 /// mimalloc option ID: allow transparent huge pages.
 const ALLOW_THP: libmimalloc_sys::mi_option_t = 43;
 
-/// Allocation sizes that share 4 MiB pages in mimalloc, in bytes: (exclusive minimum, inclusive maximum).
-const SHARED_PAGE_SIZES: (usize, usize) = (64 << 10, 512 << 10);
+/// Allocation sizes that share 4 MiB pages in mimalloc, in bytes.
+const SHARED_PAGE_SIZES: RangeInclusive<usize> = ((64 << 10) + 1)..=(512 << 10);
 
 /// Configures mimalloc to return freed memory promptly, and disables transparent huge pages.
 ///
@@ -149,7 +150,7 @@ pub struct Allocator;
 
 /// Pads `size` past [`SHARED_PAGE_SIZES`] if it falls in that range.
 fn padded_size(size: usize) -> usize {
-    if size > SHARED_PAGE_SIZES.0 && size <= SHARED_PAGE_SIZES.1 { SHARED_PAGE_SIZES.1 + 1 } else { size }
+    if SHARED_PAGE_SIZES.contains(&size) { SHARED_PAGE_SIZES.end() + 1 } else { size }
 }
 
 /// Returns `None` if allocations with this size and alignment are not pooled.
@@ -164,6 +165,7 @@ fn allocate_buffer(class: SizeClass) -> *mut u8 {
     if let Some(buffer) = pool().take(class) {
         return buffer.0.as_ptr();
     }
+
     #[expect(unsafe_code, reason = "allocates memory")]
     // SAFETY: the alignment is a power of two.
     unsafe {
@@ -204,6 +206,7 @@ unsafe impl GlobalAlloc for Allocator {
         {
             return;
         }
+
         // SAFETY: the caller upholds the contract.
         unsafe { MiMalloc.dealloc(ptr, layout) }
     }
@@ -211,6 +214,7 @@ unsafe impl GlobalAlloc for Allocator {
     unsafe fn realloc(&self, ptr: *mut u8, layout: Layout, new_size: usize) -> *mut u8 {
         let old_class = size_class(layout.size(), layout.align());
         let new_class = size_class(new_size, layout.align());
+
         match (old_class, new_class) {
             // SAFETY: the caller upholds the contract.
             (None, None) => unsafe { MiMalloc.realloc(ptr, layout, new_size) },

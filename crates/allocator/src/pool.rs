@@ -46,9 +46,11 @@ impl SizeClass {
         if size <= MIN_BYTES || size > MAX_BYTES {
             return None;
         }
+
         let doublings = ((size - 1) / MIN_BYTES).ilog2() as usize;
         let floor = MIN_BYTES << doublings;
-        Some(Self(doublings * STEPS + (size - 1 - floor) / (floor / STEPS)))
+        let step = (size - 1 - floor) / (floor / STEPS);
+        Some(Self(doublings * STEPS + step))
     }
 
     pub(crate) fn all() -> impl Iterator<Item = Self> {
@@ -57,8 +59,11 @@ impl SizeClass {
 
     /// Returns the largest size in the class.
     pub(crate) fn bytes(self) -> usize {
-        let floor = MIN_BYTES << (self.0 / STEPS);
-        floor + (self.0 % STEPS + 1) * (floor / STEPS)
+        let doublings = self.0 / STEPS;
+        let step = self.0 % STEPS;
+
+        let floor = MIN_BYTES << doublings;
+        floor + (step + 1) * (floor / STEPS)
     }
 }
 
