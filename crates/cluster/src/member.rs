@@ -41,7 +41,7 @@ impl Role {
 
     /// Returns the role with this name.
     pub fn from_name(name: &str) -> Option<Self> {
-        Self::ALL.into_iter().find(|r| r.name() == name)
+        Self::ALL.into_iter().find(|role| role.name() == name)
     }
 }
 
@@ -75,7 +75,7 @@ impl State {
     }
 
     fn from_name(name: &str) -> Option<Self> {
-        Self::ALL.into_iter().find(|s| s.name() == name)
+        Self::ALL.into_iter().find(|state| state.name() == name)
     }
 
     /// Returns `true` if the process has not shut down.
@@ -124,7 +124,7 @@ impl MemberInfo {
     /// ingester incarnation.
     pub(crate) fn has_not_discovered(&self, incarnation: &str) -> bool {
         let is_known =
-            self.known_ingesters.as_ref().is_none_or(|known| known.iter().any(|k| k == incarnation));
+            self.known_ingesters.as_ref().is_none_or(|known| known.iter().any(|other| other == incarnation));
         self.has_role(Role::QueryFrontend) && self.state.is_running() && !is_known
     }
 
@@ -136,7 +136,7 @@ impl MemberInfo {
     /// Encodes the metadata as gossip key-values. The name, generation and gossip address are omitted,
     /// because they are part of the node ID in `chitchat`, the gossip library.
     pub(crate) fn to_key_values(&self) -> Vec<(String, String)> {
-        let roles: Vec<_> = self.roles.iter().map(|r| r.name()).collect();
+        let roles: Vec<_> = self.roles.iter().map(|role| role.name()).collect();
         let known_ingesters = self.known_ingesters.as_deref().unwrap_or_default();
 
         [

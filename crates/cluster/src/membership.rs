@@ -344,7 +344,7 @@ impl Membership {
                 }
             }
 
-            let peer_count = self.members.borrow().iter().filter(|n| n.name != self.name).count();
+            let peer_count = self.members.borrow().iter().filter(|member| member.name != self.name).count();
             if peer_count > 0 && !joined {
                 joined = true;
                 tracing::info!(members = peer_count + 1, "joined the cluster");
@@ -466,7 +466,7 @@ async fn bind_address(
     }
 
     // The port must be advertised before the socket is bound, so port 0 (used in tests) is resolved up front.
-    let free = tokio::net::UdpSocket::bind((ip, 0)).await.and_then(|s| s.local_addr());
+    let free = tokio::net::UdpSocket::bind((ip, 0)).await.and_then(|socket| socket.local_addr());
     free.map_err(|error| StartError::NoFreePort(ip, error))
 }
 

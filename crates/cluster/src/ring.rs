@@ -75,7 +75,7 @@ impl Ring {
     /// Returns the first `factor` distinct members clockwise from the stream's position. Members in distinct
     /// zones are preferred; a zone is reused only if there are too few zones.
     pub fn replicas(&self, stream: StreamId, factor: usize) -> Vec<&RingMember> {
-        self.replica_indices(stream, factor, None).into_iter().map(|m| &self.members[m]).collect()
+        self.replica_indices(stream, factor, None).into_iter().map(|index| &self.members[index]).collect()
     }
 
     /// Like [`Ring::replicas`], but returns indices into [`Ring::members`] and considers only members of
@@ -142,19 +142,19 @@ impl Ring {
     /// chosen by rendezvous hashing, so a join or leave replaces at most one of them.
     pub fn shuffle_shard(&self, tenant: &TenantId, size: usize) -> Option<ShuffleShard> {
         let candidates: Vec<usize> =
-            (0..self.members.len()).filter(|m| !self.members[*m].tokens.is_empty()).collect();
+            (0..self.members.len()).filter(|index| !self.members[*index].tokens.is_empty()).collect();
         if size == 0 || size >= candidates.len() {
             return None;
         }
 
-        let zones: BTreeSet<&str> = candidates.iter().map(|m| &*self.members[*m].zone).collect();
+        let zones: BTreeSet<&str> = candidates.iter().map(|index| &*self.members[*index].zone).collect();
         let per_zone = size.div_ceil(zones.len());
 
         let mut chosen = vec![false; self.members.len()];
         for zone in zones {
             let zone_members: Vec<usize> =
-                candidates.iter().copied().filter(|m| self.members[*m].zone == zone).collect();
-            let names = zone_members.iter().map(|m| &*self.members[*m].name);
+                candidates.iter().copied().filter(|index| self.members[*index].zone == zone).collect();
+            let names = zone_members.iter().map(|index| &*self.members[*index].name);
             for index in rank(tenant.as_str(), names).take(per_zone) {
                 chosen[zone_members[index]] = true;
             }

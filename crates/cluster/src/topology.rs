@@ -152,7 +152,7 @@ impl View {
 
     /// Returns the number of ingesters that accept pushes, that is, those with ring tokens.
     pub fn writable_count(&self) -> usize {
-        self.ring.members().iter().filter(|m| !m.tokens.is_empty()).count()
+        self.ring.members().iter().filter(|member| !member.tokens.is_empty()).count()
     }
 
     /// Returns the expected fraction of a tenant's streams of which the ingester `name` holds a replica.
@@ -164,7 +164,7 @@ impl View {
         let mut count = zones.len();
         // Each zone receives the same number of replicas, however many ingesters it has.
         if self.is_zone_aware()
-            && let Some(own) = self.ingesters.iter().position(|m| m.name == name)
+            && let Some(own) = self.ingesters.iter().position(|member| member.name == name)
         {
             let in_own_zone = zones.iter().filter(|&&zone| zone == self.zone(own)).count();
             let distinct_zones: HashSet<_> = zones.iter().collect();
@@ -233,7 +233,7 @@ impl View {
 
     fn has_zones(&self, count: usize) -> bool {
         let zones: HashSet<&String> = self.zones.iter().collect();
-        zones.len() >= count && self.zones.iter().all(|z| !z.is_empty())
+        zones.len() >= count && self.zones.iter().all(|zone| !zone.is_empty())
     }
 
     /// Returns the tenant's shuffle shard: `size` ingesters or slightly more, and at least the replication
@@ -292,7 +292,7 @@ impl View {
         match &self.queriers[..] {
             [] => None,
             [one] => Some(one),
-            many => choose(key, many.iter().map(|m| m.name.as_str())).map(|i| &many[i]),
+            many => choose(key, many.iter().map(|member| member.name.as_str())).map(|i| &many[i]),
         }
     }
 }

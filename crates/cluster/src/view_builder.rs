@@ -1,7 +1,7 @@
 //! Builds a [`View`], this process's snapshot of the cluster, in two steps: a pure plan of the reachable
 //! members, then the clients for them.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 
 use skald_rpc::grpc::{
@@ -16,6 +16,19 @@ use crate::ring::{RingMember, generate_tokens};
 use crate::topology::{AbsentIngester, Member, View};
 use crate::transport::PeerTokens;
 
+/// A member's name and gRPC address.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct Endpoint {
+    name: String,
+    address: String,
+}
+
+impl Endpoint {
+    fn new(name: &str, address: &str) -> Self {
+        Self { name: name.to_owned(), address: address.to_owned() }
+    }
+}
+
 /// The contents of a [`View`], with addresses instead of clients.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ViewPlan {
@@ -24,10 +37,10 @@ pub struct ViewPlan {
     pub ingesters: Vec<(RingMember, String)>,
     /// Unreachable ingesters that may hold unflushed entries.
     pub absent: Vec<AbsentIngester>,
-    /// Name and gRPC address of each active querier.
-    pub queriers: Vec<(String, String)>,
-    /// Name and gRPC address of each active query frontend.
-    pub frontends: Vec<(String, String)>,
+    /// The active queriers.
+    pub queriers: Vec<Endpoint>,
+    /// The active query frontends.
+    pub frontends: Vec<Endpoint>,
     /// Names of the active members, by role.
     pub active: BTreeMap<Role, Vec<String>>,
 }
@@ -64,10 +77,10 @@ impl ViewPlan {
             self.ingesters.push((ring_member, info.grpc_addr.clone()));
         }
         if is_active && info.has_role(Role::Querier) {
-            self.queriers.push((info.name.clone(), info.grpc_addr.clone()));
+            self.queriers.push(Endpoint::new(&info.name, &info.grpc_addr));
         }
         if is_active && info.has_role(Role::QueryFrontend) {
-            self.frontends.push((info.name.clone(), info.grpc_addr.clone()));
+            self.frontends.push(Endpoint::new(&info.name, &info.grpc_addr));
         }
     }
 
@@ -85,15 +98,14 @@ pub struct LocalServices {
     pub services: Services,
 }
 
-/// Builds views. Caches one connection per member and address, until a plan no longer contains that pair.
+/// Builds views. Caches one connection per endpoint, until a plan no longer contains it.
 pub struct ViewBuilder {
     config: ClientConfig,
     limits: MessageLimits,
     tls: Option<ClientTls>,
     tokens: PeerTokens,
     replication_factor: usize,
-    /// Keyed by member name and address.
-    connections: HashMap<(String, String), Clients>,
+    connections: HashMap<Endpoint, Clients>,
 }
 
 /// Clients that share a connection.
@@ -129,15 +141,14 @@ impl ViewBuilder {
         let mut absent = plan.absent.clone();
         let mut ingesters = Vec::with_capacity(plan.ingesters.len());
         for (member, address) in &plan.ingesters {
-            match self.ingester(&member.name, address, local) {
+            match self.ingester(&Endpoint::new(&member.name, address), local) {
                 Some(service) => ingesters.push((member.clone(), service)),
                 None => absent.push(AbsentIngester { name: member.name.clone(), zone: member.zone.clone() }),
             }
         }
-        let queriers =
-            plan.queriers.iter().filter_map(|(name, address)| self.querier(name, address, local)).collect();
-        let frontends =
-            plan.frontends.iter().filter_map(|(name, address)| self.frontend(name, address, local)).collect();
+
+        let queriers = plan.queriers.iter().filter_map(|endpoint| self.querier(endpoint, local)).collect();
+        let frontends = plan.frontends.iter().filter_map(|endpoint| self.frontend(endpoint, local)).collect();
 
         let mut view = View::new(ingesters, queriers, self.replication_factor)
             .with_absent(absent)
@@ -149,46 +160,41 @@ impl ViewBuilder {
     }
 
     fn close_unused_connections(&mut self, plan: &ViewPlan) {
-        let ingesters = plan.ingesters.iter().map(|(ring_member, address)| (&ring_member.name, address));
-        let readers = plan.queriers.iter().chain(&plan.frontends).map(|(name, address)| (name, address));
-        let in_use: BTreeSet<(&String, &String)> = ingesters.chain(readers).collect();
-        self.connections.retain(|(name, address), _| in_use.contains(&(name, address)));
+        let ingesters = plan.ingesters.iter().map(|(member, address)| Endpoint::new(&member.name, address));
+        let readers = plan.queriers.iter().chain(&plan.frontends).cloned();
+        let in_use: HashSet<Endpoint> = ingesters.chain(readers).collect();
+        self.connections.retain(|endpoint, _| in_use.contains(endpoint));
     }
 
-    fn ingester(&mut self, name: &str, address: &str, local: &LocalServices) -> Option<Arc<dyn Ingester>> {
+    fn ingester(&mut self, endpoint: &Endpoint, local: &LocalServices) -> Option<Arc<dyn Ingester>> {
         match &local.services.ingester {
-            Some(service) if name == local.name => Some(service.clone()),
-            _ => Some(self.get_or_connect(name, address)?.ingester),
+            Some(service) if endpoint.name == local.name => Some(service.clone()),
+            _ => Some(self.get_or_connect(endpoint)?.ingester),
         }
     }
 
-    fn querier(&mut self, name: &str, address: &str, local: &LocalServices) -> Option<Member<dyn Querier>> {
+    fn querier(&mut self, endpoint: &Endpoint, local: &LocalServices) -> Option<Member<dyn Querier>> {
         let service = match &local.services.querier {
-            Some(service) if name == local.name => service.clone(),
-            _ => self.get_or_connect(name, address)?.querier,
+            Some(service) if endpoint.name == local.name => service.clone(),
+            _ => self.get_or_connect(endpoint)?.querier,
         };
-        Some(Member { name: name.to_owned(), service })
+        Some(Member { name: endpoint.name.clone(), service })
     }
 
-    fn frontend(
-        &mut self,
-        name: &str,
-        address: &str,
-        local: &LocalServices,
-    ) -> Option<Member<dyn QueryFrontend>> {
+    fn frontend(&mut self, endpoint: &Endpoint, local: &LocalServices) -> Option<Member<dyn QueryFrontend>> {
         let service = match &local.services.frontend {
-            Some(service) if name == local.name => service.clone(),
-            _ => self.get_or_connect(name, address)?.frontend,
+            Some(service) if endpoint.name == local.name => service.clone(),
+            _ => self.get_or_connect(endpoint)?.frontend,
         };
-        Some(Member { name: name.to_owned(), service })
+        Some(Member { name: endpoint.name.clone(), service })
     }
 
-    fn get_or_connect(&mut self, name: &str, address: &str) -> Option<Clients> {
-        let key = (name.to_owned(), address.to_owned());
-        if let Some(cached) = self.connections.get(&key) {
+    fn get_or_connect(&mut self, endpoint: &Endpoint) -> Option<Clients> {
+        if let Some(cached) = self.connections.get(endpoint) {
             return Some(cached.clone());
         }
 
+        let Endpoint { name, address } = endpoint;
         let connection = match Connection::new(address, &self.config, self.limits, self.tls.as_ref()) {
             Ok(connection) => connection.with_token(self.tokens.own()),
             Err(error) => {
@@ -202,7 +208,7 @@ impl ViewBuilder {
             querier: Arc::new(QuerierClient::new(connection.clone())),
             frontend: Arc::new(QueryFrontendClient::new(connection)),
         };
-        self.connections.insert(key, clients.clone());
+        self.connections.insert(endpoint.clone(), clients.clone());
         Some(clients)
     }
 }

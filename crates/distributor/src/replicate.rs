@@ -92,7 +92,8 @@ impl Replicator {
         }
 
         let shuffle_shard = view.shuffle_shard(tenant, shard_size);
-        let replicas = batch.streams.iter().map(|s| view.replicas(s.id, shuffle_shard.as_ref())).collect();
+        let replicas =
+            batch.streams.iter().map(|stream| view.replicas(stream.id, shuffle_shard.as_ref())).collect();
         let task = ReplicationTask {
             quorum: Quorum::new(view.clone(), &batch.streams, replicas, self.write_through),
             view: view.clone(),

@@ -172,7 +172,10 @@ fn parse(tenant: &TenantId, labels: &PushLabels, prepared: &PreparedLimits) -> R
         id: StreamId::new(tenant, labels.as_ref()),
         discard_reason,
         pushed_label_count,
-        level: prepared.level_detector.as_ref().and_then(|d| d.detect_in_labels(labels.as_ref())),
+        level: prepared
+            .level_detector
+            .as_ref()
+            .and_then(|detector| detector.detect_in_labels(labels.as_ref())),
         policy,
         labels,
     })

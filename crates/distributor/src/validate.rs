@@ -82,7 +82,7 @@ struct Validator<'a> {
     window: TimeWindow,
     /// The buffers of the push, without `refs`.
     entries: Entries,
-    /// The first `kept` are the accepted entries. Stream ranges are ascending, so they never overwrite an unread one.
+    /// The first `kept` are the accepted entries. Stream ranges ascend, so none overwrites an unread entry.
     refs: Vec<EntryRef>,
     kept: usize,
     kept_bytes: u64,

@@ -108,8 +108,8 @@ fn split_by_receive_time(segment: &Segment, boundaries: &[i64]) -> Vec<Arc<Segme
 
 fn without_deleted(segment: &Arc<Segment>, rules: &FlushRules) -> Arc<Segment> {
     let verdicts: Vec<Verdict<RowRules>> =
-        segment.streams().iter().map(|s| stream_verdict(&rules.applied, segment, s)).collect();
-    if verdicts.iter().all(|v| *v == Verdict::Keep) {
+        segment.streams().iter().map(|stream| stream_verdict(&rules.applied, segment, stream)).collect();
+    if verdicts.iter().all(|verdict| *verdict == Verdict::Keep) {
         return segment.clone();
     }
 

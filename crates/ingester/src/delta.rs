@@ -201,7 +201,8 @@ impl DeltaTable {
     /// Checkpoints the table if there is no active compactor to do so. A failure does not affect the
     /// preceding commit.
     async fn maintain(&self, tenant: &TenantId) {
-        if self.topology.as_ref().is_some_and(|t| !t.view().active(Role::Compactor).is_empty()) {
+        if self.topology.as_ref().is_some_and(|topology| !topology.view().active(Role::Compactor).is_empty())
+        {
             return;
         }
         if let Err(error) = self.catalog.maintain(tenant).await {
@@ -318,7 +319,7 @@ fn encode_blocks(
             delete_generation: rules.map_or(0, |rules| rules.applied.generation()),
             run: 0,
         };
-        let ids = streams.iter().map(|s| segment.streams()[s.stream].id.0 as i64);
+        let ids = streams.iter().map(|day| segment.streams()[day.stream].id.0 as i64);
         let stream_ids = ids.clone().min().zip(ids.max());
 
         let meta = NewBlock { path, date, summary, origin, stream_ids };
@@ -385,7 +386,7 @@ fn encode_block(
     options: &BlockOptions,
     fields: Option<&FieldOptions>,
 ) -> block::Result<EncodedBlock> {
-    let line_bytes: u64 = streams.iter().map(|s| segment.streams()[s.stream].bytes).sum();
+    let line_bytes: u64 = streams.iter().map(|day| segment.streams()[day.stream].bytes).sum();
     // Logs compress to a fifth or less. Preallocating that much avoids regrowing a large buffer.
     let output = Vec::with_capacity((line_bytes / 5) as usize + 4096);
     let mut writer = BlockWriter::with_output(output, options)?;

@@ -59,7 +59,8 @@ impl FlushLimiter {
     }
 
     async fn acquire(&self, part: &FlushPart) -> Option<SemaphorePermit<'_>> {
-        let bytes: u64 = part.segment.streams().iter().map(|s| s.bytes + s.metadata_bytes).sum();
+        let bytes: u64 =
+            part.segment.streams().iter().map(|stream| stream.bytes + stream.metadata_bytes).sum();
         let permits = if bytes < self.small_part_bytes { 1 } else { PERMITS_PER_LARGE_FLUSH };
         // The semaphore is never closed.
         self.semaphore.acquire_many(permits).await.ok()

@@ -264,7 +264,8 @@ impl TableCache {
         core: &Arc<Core>,
         tenants: impl Iterator<Item = &TenantId>,
     ) -> Result<()> {
-        let missing: BTreeSet<&TenantId> = tenants.filter(|t| !self.bounds.contains_key(*t)).collect();
+        let missing: BTreeSet<&TenantId> =
+            tenants.filter(|tenant| !self.bounds.contains_key(*tenant)).collect();
         let mut missing = missing.into_iter().cloned();
         let failures = &self.failures;
         let load = |tenant: TenantId| async move {

@@ -153,9 +153,10 @@ impl BufferedBatch {
 
     /// Returns a copy with the LSN, stamp and stream IDs, but no entries.
     fn without_entries(&self) -> Self {
-        let streams = self.batch.streams.iter().filter(|s| !s.entries.is_empty());
+        let streams = self.batch.streams.iter().filter(|stream| !stream.entries.is_empty());
         // The entry range is a placeholder: it only has to be non-empty for the stream to count as pushed.
-        let streams = streams.map(|s| BatchStream { id: s.id, labels: Labels::empty(), entries: 0..1 });
+        let streams =
+            streams.map(|stream| BatchStream { id: stream.id, labels: Labels::empty(), entries: 0..1 });
         let batch = Batch { streams: streams.collect(), ..Batch::default() };
         Self { batch, lsn: self.lsn, stamp: self.stamp, reservation: None, latest_duplicate: OnceLock::new() }
     }
@@ -287,8 +288,8 @@ impl StreamRows {
 
     /// Returns the indexes of the rows whose timestamps are in `range`.
     pub fn row_range(&self, range: &TimeRange) -> Range<usize> {
-        let start = self.rows.partition_point(|r| r.timestamp < range.start);
-        let end = self.rows.partition_point(|r| r.timestamp < range.end);
+        let start = self.rows.partition_point(|row| row.timestamp < range.start);
+        let end = self.rows.partition_point(|row| row.timestamp < range.end);
         start..end.max(start)
     }
 
@@ -319,7 +320,7 @@ impl Segment {
         let mut inserted = InsertStats::default();
         // Counts the duplicates that advance the receive time of an existing entry.
         let mut refreshed = 0;
-        for pushed in buffered.batch.streams.iter().filter(|s| !s.entries.is_empty()) {
+        for pushed in buffered.batch.streams.iter().filter(|stream| !stream.entries.is_empty()) {
             let position = self.get_or_insert_stream(pushed.id, &pushed.labels);
             let stream = &mut self.streams[position];
             let rows = pushed.entries.clone().map(|entry| Row {
@@ -372,7 +373,7 @@ impl Segment {
             && !buffered.stamp.partial
             && let Some(id) = buffered.stamp.push_id()
         {
-            let streams: Vec<StreamId> = buffered.batch.streams.iter().map(|s| s.id).collect();
+            let streams: Vec<StreamId> = buffered.batch.streams.iter().map(|stream| stream.id).collect();
             self.unreserved_bytes += size_of::<DuplicatePush>() + size_of_val(&*streams);
             self.duplicate_pushes.push(DuplicatePush { id, streams });
         }
@@ -482,8 +483,8 @@ impl Segment {
         if rows.len() == stream.rows.len() {
             *target = StreamRows { next_collision: target.next_collision, ..stream.read_view() };
         } else {
-            target.bytes = rows.iter().map(|r| self.batches.line_len(r)).sum();
-            target.metadata_bytes = rows.iter().map(|r| self.batches.metadata_text_len(r)).sum();
+            target.bytes = rows.iter().map(|row| self.batches.line_len(row)).sum();
+            target.metadata_bytes = rows.iter().map(|row| self.batches.metadata_text_len(row)).sum();
             if self.has_digests {
                 for row in &rows {
                     target.digest.add(self.batches.identity(row));
@@ -498,7 +499,7 @@ impl Segment {
     pub(crate) fn filter(&self, mut predicate: impl FnMut(usize, &Row) -> bool) -> Segment {
         let mut subset = Segment { received_range: None, ..self.without_streams() };
         for (index, stream) in self.streams.iter().enumerate() {
-            let rows: Vec<Row> = stream.rows.iter().filter(|r| predicate(index, r)).copied().collect();
+            let rows: Vec<Row> = stream.rows.iter().filter(|row| predicate(index, row)).copied().collect();
             for row in &rows {
                 subset.extend_received_range(self.batches.received_second(row, Lsn::MAX));
             }
@@ -587,7 +588,7 @@ impl Segment {
             while let Some(first) = rows.get(start) {
                 let day = epoch_day(first.timestamp);
                 let day_end = (i64::from(day) + 1).saturating_mul(DAY);
-                let len = rows[start..].partition_point(|r| r.timestamp < day_end).max(1);
+                let len = rows[start..].partition_point(|row| row.timestamp < day_end).max(1);
                 days.entry(day).or_default().push(DayRows { stream, rows: start..start + len });
                 start += len;
             }
@@ -603,7 +604,8 @@ pub fn memory_cost(batch: &Batch) -> usize {
 
     let compressed = batch.entries.compressed.as_ref().map_or(0, bytes::Bytes::len);
     let rows = batch.entries.refs.len() * (size_of::<Row>() * 3 / 2 + size_of::<AtomicU32>());
-    let streams: usize = batch.streams.iter().map(|s| STREAM_OVERHEAD_BYTES + s.labels.packed().len()).sum();
+    let streams: usize =
+        batch.streams.iter().map(|stream| STREAM_OVERHEAD_BYTES + stream.labels.packed().len()).sum();
     let bytes = batch.entries.memory_bytes() - compressed + rows + streams + size_of::<BufferedBatch>();
 
     let allocator_overhead = bytes / 16;

@@ -178,7 +178,7 @@ impl Drop for Subscription {
         self.metrics.tails.dec();
         let mut by_tenant = self.tails.by_tenant.write();
         let Some(inboxes) = by_tenant.get_mut(&self.tenant) else { return };
-        let Some(index) = inboxes.iter().position(|i| i.id == self.id) else { return };
+        let Some(index) = inboxes.iter().position(|inbox| inbox.id == self.id) else { return };
 
         inboxes.swap_remove(index);
         if inboxes.is_empty() {
@@ -423,8 +423,11 @@ impl TailEvaluator {
     /// sample matches, and becomes 0 otherwise. With a label policy, only the samples are counted, because
     /// the total includes hidden streams.
     fn filter_dropped(&self, dropped: DroppedEntries) -> DroppedEntries {
-        let listed: Vec<DroppedEntry> =
-            dropped.samples.into_iter().filter(|d| self.query.selector.matches(d.labels.as_ref())).collect();
+        let listed: Vec<DroppedEntry> = dropped
+            .samples
+            .into_iter()
+            .filter(|sample| self.query.selector.matches(sample.labels.as_ref()))
+            .collect();
         let uses_total = !listed.is_empty() && self.query.selector.policy.is_unrestricted();
         DroppedEntries {
             count: if uses_total { dropped.count } else { listed.len() as u64 },

@@ -96,8 +96,11 @@ impl Quorum {
             write_through_timed_out: false,
             deliveries: Vec::new(),
             stream_deliveries: vec![Vec::new(); streams.len()],
-            streams: streams.iter().map(|s| s.id).collect(),
-            entries: streams.iter().map(|s| s.entries.start as usize..s.entries.end as usize).collect(),
+            streams: streams.iter().map(|stream| stream.id).collect(),
+            entries: streams
+                .iter()
+                .map(|stream| stream.entries.start as usize..stream.entries.end as usize)
+                .collect(),
             rejections: BTreeMap::new(),
             failure: None,
         }
@@ -176,7 +179,7 @@ impl Quorum {
     /// rearmed.
     pub(super) fn age_pending(&mut self) -> bool {
         let mut any_slow = false;
-        for delivery in self.deliveries.iter_mut().filter(|d| !d.write_through) {
+        for delivery in self.deliveries.iter_mut().filter(|delivery| !delivery.write_through) {
             delivery.state = match delivery.state {
                 DeliveryState::Pending => DeliveryState::Slow,
                 DeliveryState::Slow => DeliveryState::Unresponsive,
@@ -365,8 +368,10 @@ impl Quorum {
         let mut out = Vec::with_capacity(masks.len());
         for (Destination { ingester, write_through }, stream_mask) in masks {
             let id = self.deliveries.len();
-            let is_retry =
-                self.deliveries.iter().any(|d| d.ingester == ingester && d.state == DeliveryState::Failed);
+            let is_retry = self
+                .deliveries
+                .iter()
+                .any(|delivery| delivery.ingester == ingester && delivery.state == DeliveryState::Failed);
 
             self.deliveries.push(DeliveryRecord { ingester, write_through, state: DeliveryState::Pending });
             for (ids, &is_included) in self.stream_deliveries.iter_mut().zip(&stream_mask) {
@@ -397,7 +402,9 @@ impl Quorum {
         states: &'a [DeliveryState],
     ) -> impl Iterator<Item = &'a str> {
         let deliveries = ids.iter().map(|id| self.deliveries[*id]);
-        deliveries.filter(|d| states.contains(&d.state)).map(|d| self.failure_domain(d.ingester))
+        deliveries
+            .filter(|delivery| states.contains(&delivery.state))
+            .map(|delivery| self.failure_domain(delivery.ingester))
     }
 
     /// Returns the ingester's zone if replication is zone-aware, and its name otherwise.

@@ -18,6 +18,10 @@ use crate::ties::separate_repetitions;
 const ON_ARRIVAL: Timestamp = Timestamp::MIN;
 /// Structured metadata key for the ID that a client gave to a document.
 const ID: &str = "_id";
+/// Memory per stream besides its labels: the stream, and its slot in a map that grows by doubling.
+const STREAM_OVERHEAD_BYTES: usize = 3 * size_of::<PushStream>() + 200;
+/// The name and the two lengths that are packed with an ID.
+const ID_OVERHEAD_BYTES: usize = 10;
 
 /// Builds a push whose entries are documents within `body`.
 pub(super) struct PushBuilder<'a> {
@@ -100,8 +104,8 @@ impl<'a> PushBuilder<'a> {
         if let Some(id) = id
             && self.context.limits.allow_structured_metadata
         {
-            // Covers the name and the lengths, in a buffer that grows by doubling.
-            budget.try_reserve(2 * (id.len() + 10))?;
+            // The buffer grows by doubling.
+            budget.try_reserve(2 * (id.len() + ID_OVERHEAD_BYTES))?;
             pack_pair(&mut self.metadata, ID, id);
         }
 
@@ -126,8 +130,7 @@ impl<'a> PushBuilder<'a> {
             return Ok(stream);
         }
 
-        // Covers the labels, the stream, and its slot in a map that grows by doubling.
-        budget.try_reserve(labels.packed().len() + 3 * size_of::<PushStream>() + 200)?;
+        budget.try_reserve(labels.packed().len() + STREAM_OVERHEAD_BYTES)?;
         let stream = self.streams.len() as u32;
         self.streams.insert(labels.into_owned(), stream);
         Ok(stream)

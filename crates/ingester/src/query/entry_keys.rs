@@ -29,11 +29,11 @@ pub(crate) fn entry_keys(
     let mut found = Vec::new();
     'scan: for segment in segments {
         let batches = segment.batches();
-        for stream in segment.streams().iter().filter(|s| stream_ids.contains(&s.id)) {
+        for stream in segment.streams().iter().filter(|stream| stream_ids.contains(&stream.id)) {
             cancellation.check()?;
 
             let rows = removals::retained_rows(&mut delete_filter, segment, stream, &task.range, read_lsn);
-            for row in rows.iter().filter(|r| batches.get(r.batch).lsn <= read_lsn) {
+            for row in rows.iter().filter(|row| batches.get(row.batch).lsn <= read_lsn) {
                 found.push(EntryKey {
                     stream: stream.id,
                     timestamp: row.timestamp,

@@ -53,14 +53,11 @@ pub(crate) fn query_logs(
     stages.set_bounds(reservation.bounds(), cancellation);
     let budget = ScanBudget { max_bytes: task.max_bytes, cancellation };
 
-    let mut entries = Vec::new();
-    let mut sizer = EntrySizer::default();
-    let mut bytes = 0;
-    let mut reserved = 0;
+    let mut result = ResultBuffer::default();
     let cursors = sources.list.iter().map(Source::cursor).collect();
     let mut merge = Merge::new(cursors, task.direction);
 
-    while entries.len() < task.limit {
+    while result.entries.len() < task.limit {
         let next = merge.next(|index, row| prefilter.may_match(sources.list[index].segment, row));
         let Some((index, row)) = next else { break };
         let source = &sources.list[index];
@@ -73,11 +70,11 @@ pub(crate) fn query_logs(
         if !query.predicate.matches(line) {
             continue;
         }
-        let stream = source.stream;
         if !source.retains(&mut delete_filter, segment, row, Lsn::MAX) {
             continue;
         }
 
+        let stream = source.stream;
         let processed = stages.process(row.timestamp, &batches.line_bytes(row), &stream.labels, metadata)?;
         let Some(processed) = processed else { continue };
         let identity = EntryHash::new(row.timestamp, line, metadata);
@@ -98,17 +95,34 @@ pub(crate) fn query_logs(
             // Unflushed entries sort after those of all blocks.
             sequence: u32::MAX,
         };
-        bytes += sizer.add(&entry);
-        entries.push(entry);
-
-        if bytes - reserved >= RESERVATION_STEP_BYTES {
-            reserved = bytes;
-            reservation.grow_to(bytes)?;
-        }
+        result.push(entry, reservation)?;
     }
 
     record_step(&mut stats, started);
-    Ok(LogResult { entries, stats })
+    Ok(LogResult { entries: result.entries, stats })
+}
+
+/// The matching entries, and the memory that they take.
+#[derive(Default)]
+struct ResultBuffer {
+    entries: Vec<LogEntry>,
+    sizer: EntrySizer,
+    bytes: usize,
+    reserved_bytes: usize,
+}
+
+impl ResultBuffer {
+    #[inline]
+    fn push(&mut self, entry: LogEntry, reservation: &mut QueryReservation) -> Result<()> {
+        self.bytes += self.sizer.add(&entry);
+        self.entries.push(entry);
+
+        if self.bytes - self.reserved_bytes >= RESERVATION_STEP_BYTES {
+            self.reserved_bytes = self.bytes;
+            reservation.grow_to(self.bytes)?;
+        }
+        Ok(())
+    }
 }
 
 /// Detects duplicates: finds the entries of a segment that an older segment also contains.

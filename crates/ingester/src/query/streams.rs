@@ -53,7 +53,7 @@ fn stream_stats(
     let bytes = if rows.len() == stream.rows.len() {
         stream.bytes
     } else {
-        rows.iter().map(|r| segment.batches().line_len(r)).sum()
+        rows.iter().map(|row| segment.batches().line_len(row)).sum()
     };
     Some(StreamStats {
         id: stream.id,

@@ -77,7 +77,7 @@ fn step_volumes(
             stream.bytes + stream.metadata_bytes
         } else {
             let batches = segment.batches();
-            step_rows.iter().map(|r| batches.line_len(r) + batches.metadata_text_len(r)).sum()
+            step_rows.iter().map(|row| batches.line_len(row) + batches.metadata_text_len(row)).sum()
         };
 
         steps.push(StepVolume {

@@ -46,7 +46,7 @@ impl PendingPushes {
     pub(crate) fn new(segment: &Segment) -> Self {
         let streams: Vec<_> =
             segment.streams().iter().map(|stream| PendingStream::new(segment, stream)).collect();
-        let pending_count = streams.iter().filter(|s| !s.batches.is_empty()).count();
+        let pending_count = streams.iter().filter(|stream| !stream.batches.is_empty()).count();
         Self { streams, pending_count, index: None }
     }
 
@@ -56,7 +56,7 @@ impl PendingPushes {
         for (stream, pushes) in list.streams() {
             let Some(stream_indexes) = index.streams.get(&stream) else { continue };
             let mut batches: Vec<u32> =
-                pushes.filter_map(|p| index.batches.get(&p)).flatten().copied().collect();
+                pushes.filter_map(|push| index.batches.get(&push)).flatten().copied().collect();
             batches.sort_unstable();
             for stream_index in stream_indexes {
                 self.remove_batches(*stream_index, &batches);
@@ -145,7 +145,7 @@ pub(super) fn push_list(segment: &Segment, selection: &[StreamSelection]) -> Pus
     let mut by_stream: FxHashMap<StreamId, Vec<u32>> = FxHashMap::default();
     for batch_index in 0..segment.batches().len() as u32 {
         let buffered = segment.batches().get(batch_index);
-        for stream in buffered.batch.streams.iter().filter(|s| !s.entries.is_empty()) {
+        for stream in buffered.batch.streams.iter().filter(|stream| !stream.entries.is_empty()) {
             by_stream.entry(stream.id).or_default().push(batch_index);
         }
     }

@@ -153,27 +153,31 @@ impl SealedSegments {
 
     /// Returns the bytes that the segments had reserved when they were sealed.
     pub(crate) fn bytes(&self) -> usize {
-        self.queue.iter().map(|s| s.bytes).sum()
+        self.queue.iter().map(|sealed| sealed.bytes).sum()
     }
 
     /// Returns the first LSN of the oldest sealed segment.
     pub(super) fn first_lsn(&self) -> Option<Lsn> {
-        self.queue.front().map(|s| s.lsn_range.min)
+        self.queue.front().map(|sealed| sealed.lsn_range.min)
     }
 
     /// Returns the last LSN of the newest sealed segment.
     pub(crate) fn last_lsn(&self) -> Option<Lsn> {
-        self.queue.back().map(|s| s.lsn_range.max)
+        self.queue.back().map(|sealed| sealed.lsn_range.max)
     }
 
     /// Returns the earliest receive time in the sealed segments, in Unix seconds.
     pub(super) fn oldest_second(&self) -> Option<i64> {
-        self.queue.iter().filter_map(|s| s.segment.received_range()).map(|received| received.min).min()
+        self.queue
+            .iter()
+            .filter_map(|sealed| sealed.segment.received_range())
+            .map(|received| received.min)
+            .min()
     }
 
     /// Returns how long ago the oldest segment was sealed.
     pub(crate) fn age(&self, now: Timestamp) -> Option<Duration> {
-        self.queue.front().map(|s| s.age(now))
+        self.queue.front().map(|sealed| sealed.age(now))
     }
 
     /// Shortens the takeover delay of all sealed segments.
@@ -192,7 +196,7 @@ impl SealedSegments {
 
     /// Returns `true` if a write-through is pending for any segment.
     pub(super) fn is_written_through(&self) -> bool {
-        self.queue.iter().any(|s| s.is_written_through)
+        self.queue.iter().any(|sealed| sealed.is_written_through)
     }
 
     /// Returns the segments with entries that are not in table `version`, oldest first. Returns `None` if the
@@ -212,7 +216,7 @@ impl SealedSegments {
         if has_unconfirmed_commit && version > observed {
             return Ok(None);
         }
-        Ok(Some(self.queue.iter().map(|s| s.visible().clone()).collect()))
+        Ok(Some(self.queue.iter().map(|sealed| sealed.visible().clone()).collect()))
     }
 
     /// Takes the cached push lists, so that a table refresh can extend them without holding the tenant lock.
@@ -308,7 +312,7 @@ impl SealedSegments {
             return self.release_flushed(TableWatermark { version, flushed_lsn: Some(last) });
         }
 
-        if let Some(sealed) = self.queue.iter_mut().find(|s| s.lsn_range == due.lsn_range) {
+        if let Some(sealed) = self.queue.iter_mut().find(|sealed| sealed.lsn_range == due.lsn_range) {
             sealed.first_attempt_at = None;
             sealed.pending.mark_selection_flushed(&due.selection);
         }

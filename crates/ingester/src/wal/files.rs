@@ -202,14 +202,14 @@ impl SegmentFiles {
 
     /// Returns the total size of all files in bytes.
     pub(crate) fn bytes(&self) -> u64 {
-        self.state.lock().files.values().map(|f| f.bytes).sum()
+        self.state.lock().files.values().map(|file| file.bytes).sum()
     }
 
     /// Returns the tenants that pin the oldest files, considering only as many files as must be deleted to
     /// shrink the WAL to `max_bytes`.
     pub(crate) fn tenants_pinning_excess(&self, max_bytes: u64) -> Vec<TenantId> {
         let state = self.state.lock();
-        let mut excess = state.files.values().map(|f| f.bytes).sum::<u64>().saturating_sub(max_bytes);
+        let mut excess = state.files.values().map(|file| file.bytes).sum::<u64>().saturating_sub(max_bytes);
 
         let mut tenants = Vec::new();
         for file in state.files.values() {
@@ -250,7 +250,7 @@ impl State {
     /// Evicts the watermarks that precede all remaining files. The highest one always stays, so that the next
     /// process can continue above that LSN even if all segment files are lost.
     fn evict_obsolete_watermarks(&mut self) {
-        let first = self.files.values().map(|f| f.first_lsn).min().unwrap_or(0);
+        let first = self.files.values().map(|file| file.first_lsn).min().unwrap_or(0);
         let flushed = &mut self.watermarks.flushed;
         let highest = flushed.values().map(|watermark| watermark.lsn).max();
         flushed.retain(|_, watermark| watermark.lsn >= first || Some(watermark.lsn) == highest);

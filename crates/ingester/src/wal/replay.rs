@@ -104,7 +104,7 @@ impl Replay {
             let header = read_header_bytes(&mut file).map_err(io_error)?;
 
             let header = FileHeader::decode(&header).ok();
-            files.add(sequence, len, header.as_ref().map_or(0, |h| h.first_lsn));
+            files.add(sequence, len, header.as_ref().map_or(0, |header| header.first_lsn));
             replay.headers.push(header);
             replay.pending_files.push_back(PendingFile { sequence, len });
         }
@@ -114,7 +114,7 @@ impl Replay {
     /// Rereads the files with sequence numbers below `end`. Skips corruption, which the first pass handled.
     pub(super) fn restart(files: &Arc<SegmentFiles>, end: u64, metrics: &WalMetrics) -> Result<Self> {
         let mut replay = Self::empty(files, CorruptAction::Skip, metrics);
-        for sequence in list(files.dir())?.into_iter().filter(|s| *s < end) {
+        for sequence in list(files.dir())?.into_iter().filter(|sequence| *sequence < end) {
             let path = files.path(sequence);
             let len = std::fs::metadata(&path).map_err(|e| Error::io(Operation::Open, &path, e))?.len();
             replay.pending_files.push_back(PendingFile { sequence, len });
