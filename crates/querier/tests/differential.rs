@@ -1,15 +1,20 @@
 //! Differential test of the read path: random tasks over random tables must return what a plain scan returns,
-//! whichever optimizations and caches serve them. `crates/sim/tests/differential.rs` covers the query frontend
+//! whichever optimizations and caches serve them. `crates/sim/tests/differential/main.rs` covers the query frontend
 //! and the ingesters.
 //!
 //! `SKALD_SEEDS=N` runs N tables per test. A failure names its seed and its query.
 #![allow(clippy::unwrap_used, clippy::panic, reason = "tests fail by panicking")]
 
-mod model;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use skald_query_oracle::compare::{compare_logs, compare_samples};
+use skald_query_oracle::random::{Generator, seeds};
+use skald_query_oracle::{
+    Entry, Samples, Table, compile_metric, log_task, merge_results, metric_task, rewrite_options, scan_logs,
+    scan_metric, tenant,
+};
 use skald_logql::Steps;
 use skald_model::removal::RemovalSpec;
 use skald_model::time::SECOND;
@@ -20,12 +25,6 @@ use skald_rpc::Querier as _;
 use skald_rpc::querier::BlockRef;
 use skald_rpc::tasks::{EntryKey, FindEntriesTask, LogTask, MetricTask, StreamsTask, VolumesTask};
 
-use model::compare::{compare_logs, compare_samples};
-use model::random::{Generator, seeds};
-use model::{
-    Entry, Samples, Table, compile_metric, log_task, merge_results, metric_task, rewrite_options, scan_logs,
-    scan_metric, tenant,
-};
 
 const QUERIES_PER_TABLE: usize = 40;
 

@@ -35,7 +35,11 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ),
     ("distributor", &["model", "config", "formats", "rpc", "cluster", "runtime"]),
     ("ingester", &["model", "config", "logql", "rpc", "storage", "removal", "cluster", "runtime", "regex"]),
-    ("querier", &["model", "logql", "rpc", "storage", "removal", "cluster", "runtime", "regex"]),
+    (
+        "querier",
+        &["model", "logql", "rpc", "storage", "removal", "cluster", "runtime", "regex", "query-oracle"],
+    ),
+    ("query-oracle", &["model", "logql", "querier", "rpc", "storage"]),
     ("frontend", &["model", "config", "logql", "rpc", "cluster", "runtime", "storage", "removal", "regex"]),
     ("compactor", &["model", "config", "logql", "rpc", "storage", "removal", "cluster", "runtime"]),
     (

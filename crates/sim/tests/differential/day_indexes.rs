@@ -3,6 +3,8 @@
 use std::time::Duration;
 
 use object_store::ObjectStoreExt as _;
+use skald_query_oracle::random::seeds;
+use skald_query_oracle::tenant;
 use skald_logql::Steps;
 use skald_model::time::{MINUTE, SECOND};
 use skald_model::{LabelPolicy, Step, TimeRange};
@@ -12,8 +14,6 @@ use skald_sim::compaction::push_list_retention;
 use skald_sim::simulate;
 use skald_storage::day_index::{DayIndexName, DayIndexes};
 
-use crate::model::random::seeds;
-use crate::model::tenant;
 use crate::{Fixture, MAX_PRINTED_FAILURES, Report, range_query};
 
 const SELECTORS: [&str; 4] =

@@ -5,6 +5,9 @@
 
 use std::time::Duration;
 
+use skald_query_oracle::compare::compare_samples;
+use skald_query_oracle::random::{Generator, seeds};
+use skald_query_oracle::{Entry, Samples, tenant};
 use skald_logql::{PartialAggregate, Steps};
 use skald_model::time::SECOND;
 use skald_model::{LabelPolicy, Result, SummarySpec, TenantId, TimeRange};
@@ -14,9 +17,6 @@ use skald_rpc::frontend::{
 };
 use skald_sim::{Cluster, simulate};
 
-use crate::model::compare::compare_samples;
-use crate::model::random::{Generator, seeds};
-use crate::model::{Entry, Samples, tenant};
 use crate::{BATCHES, Fixture, Report, build_push, range_query, samples, without_ties_between_streams};
 
 /// Most of these names are also structured metadata and fields, which must not satisfy a policy. Rollups

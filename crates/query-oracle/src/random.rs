@@ -11,7 +11,7 @@ use skald_model::{Labels, TimeRange, Timestamp};
 use skald_storage::block::{BlockOptions, FieldOptions};
 use skald_storage::rewrite::RewriteOptions;
 
-use super::{Entry, Table, field_options, rewrite_options};
+use crate::{Entry, Table, field_options, rewrite_options};
 
 const MINUTE: i64 = 60 * SECOND;
 /// Entries have timestamps from here to about 40 minutes later.
@@ -75,8 +75,10 @@ const ODD_PAIRS: &[&str] = &[
     r#"level="\u0065rror""#,
 ];
 
-pub(crate) struct Generator {
-    pub(crate) rng: Rng,
+/// Generates tables, queries and removal rules from a seed.
+pub struct Generator {
+    /// The source of all randomness.
+pub rng: Rng,
     /// The percentage of lines and values that are irregular. It is often 0, because the querier has fast
     /// paths that only regular data exercises.
     odd_percent: u32,
@@ -89,7 +91,8 @@ pub(crate) struct Generator {
 }
 
 impl Generator {
-    pub(crate) fn new(seed: u64) -> Self {
+    /// Creates a generator. Equal seeds generate equal values.
+pub fn new(seed: u64) -> Self {
         let odd_percent = [0, 1, 5, 25][seed as usize % 4];
         Self {
             rng: Rng::with_seed(seed),
@@ -100,16 +103,18 @@ impl Generator {
         }
     }
 
-    pub(crate) fn pick<T: Copy>(&mut self, options: &[T]) -> T {
+    /// Returns one of `options`, which must not be empty.
+pub fn pick<T: Copy>(&mut self, options: &[T]) -> T {
         options[self.rng.usize(..options.len())]
     }
 
-    pub(crate) fn chance(&mut self, percent: u32) -> bool {
+    /// Returns `true` with a probability of `percent`.
+pub fn chance(&mut self, percent: u32) -> bool {
         self.rng.u32(..100) < percent
     }
 
     /// Returns a table of flushed and compacted blocks, some of which overlap.
-    pub(crate) async fn table(&mut self) -> Table {
+    pub async fn table(&mut self) -> Table {
         let mut table = Table::new();
         let mut written = Vec::<Entry>::new();
         let flushes = self.rng.i64(2..=5);
@@ -140,7 +145,7 @@ impl Generator {
 
     /// Returns the entries of one of `batches` consecutive time ranges. With a probability of `late_percent`, they
     /// also overlap `written`.
-    pub(crate) fn batch(
+    pub fn batch(
         &mut self,
         index: i64,
         batches: i64,
@@ -176,7 +181,7 @@ impl Generator {
 
     /// Returns random settings for which `json` and `logfmt` fields a block stores as columns, or `None` for
     /// a block without such columns.
-    pub(crate) fn fields(&mut self) -> Option<FieldOptions> {
+    pub fn fields(&mut self) -> Option<FieldOptions> {
         let mut names =
             |percent| NAMES.iter().filter(|_| self.chance(percent)).map(|n| n.to_string()).collect();
         let queried = names(10);
@@ -306,7 +311,7 @@ impl Generator {
 
     /// Returns up to two delete requests, and retention cutoffs for one stream selector and for all other
     /// streams.
-    pub(crate) fn removals(&mut self) -> Arc<RemovalSpec> {
+    pub fn removals(&mut self) -> Arc<RemovalSpec> {
         let generation = self.rng.u64(..3);
         let deletes = (1..=generation).map(|generation| self.delete_rule(generation)).collect();
         let mut cutoff = || if self.chance(50) { NEVER } else { START + self.rng.i64(0..900) * SECOND };
@@ -314,14 +319,16 @@ impl Generator {
         Arc::new(RemovalSpec { generation, deletes, cutoffs, cutoff: cutoff() })
     }
 
-    pub(crate) fn delete_rule(&mut self, generation: u64) -> DeleteRule {
+    /// Returns a delete request with the given generation.
+pub fn delete_rule(&mut self, generation: u64) -> DeleteRule {
         let selector = self.pick(&[r#"{app=~".+"}"#, r#"{app="json"}"#, r#"{pod="1"}"#]);
         let filter = self.pick(&["", "", r#"|= "secret""#, r#"| json | user="eve""#, r#"| level="error""#]);
         let query = format!("{selector} {filter}").into();
         DeleteRule { generation, accepted: self.rng.i64(0..7), range: self.range(), query }
     }
 
-    pub(crate) fn range(&mut self) -> TimeRange {
+    /// Returns a time range to query.
+pub fn range(&mut self) -> TimeRange {
         if self.chance(40) {
             return TimeRange::new(0, 2 * START);
         }
@@ -330,7 +337,8 @@ impl Generator {
         TimeRange::new(start, start + self.rng.i64(1..=20 * MINUTE / unit) * unit + self.pick(&[0, 1]))
     }
 
-    pub(crate) fn log_query(&mut self) -> String {
+    /// Returns the text of a log query.
+pub fn log_query(&mut self) -> String {
         let selector = self.pick(&[
             r#"{app=~".+"}"#,
             r#"{app=~".+"}"#,
@@ -476,13 +484,14 @@ impl Generator {
         }
     }
 
-    pub(crate) fn name(&mut self) -> &'static str {
+    /// Returns the name of a label or a field.
+pub fn name(&mut self) -> &'static str {
         let names = self.pick(&[NAMES, NAMES, &NAMES[..2], &NAMES[..2], RARE_NAMES]);
         self.pick(names)
     }
 
     /// Returns a metric query and its steps. Their edges are multiples of a second, a minute or five minutes.
-    pub(crate) fn metric_query(&mut self) -> (String, Steps) {
+    pub fn metric_query(&mut self) -> (String, Steps) {
         let unit = self.pick(&[7 * SECOND, MINUTE, MINUTE, 5 * MINUTE]);
         let mut query = self.aggregation(unit);
         if self.chance(5) {
@@ -554,8 +563,9 @@ impl Generator {
     }
 }
 
+/// Returns the seeds to test: 16, or as many as `SKALD_SEEDS` says.
 #[expect(clippy::disallowed_methods, reason = "longer runs set the number of seeds")]
-pub(crate) fn seeds() -> std::ops::Range<u64> {
+pub fn seeds() -> std::ops::Range<u64> {
     0..std::env::var("SKALD_SEEDS").map_or(16, |count| count.parse().unwrap())
 }
 

@@ -1,24 +1,23 @@
 //! Differential test of the query frontend: random queries must return what a plain scan returns, whether the
 //! entries are in memory, partly flushed, re-sent or partly deleted.
 //!
-//! A *plain scan* is the reference implementation in `model`, which evaluates a query over a list of entries.
+//! A *plain scan* is the reference implementation in `skald-query-oracle`, which evaluates a query row by row.
 //! A *layout* is the way the entries are spread over ingester memory and blocks (Parquet files). It is
 //! described by the operations that led to it.
 //!
 //! `SKALD_SEEDS=N` runs N clusters per test. A failure shows its seed, query, layout and both results.
 #![allow(clippy::unwrap_used, clippy::panic, reason = "tests fail by panicking")]
 
-#[path = "differential/day_indexes.rs"]
 mod day_indexes;
-#[path = "differential/label_policy.rs"]
 mod label_policy;
-#[path = "../../querier/tests/model/mod.rs"]
-mod model;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
 use std::time::Duration;
 
+use skald_query_oracle::compare::{compare_logs, compare_samples};
+use skald_query_oracle::random::{Generator, seeds};
+use skald_query_oracle::{Entry, Samples, compile_metric, log_task, scan_logs, scan_metric, tenant};
 use skald_logql::{PartialAggregate, Steps};
 use skald_model::batch::{PushLabels, PushStream};
 use skald_model::removal::DeleteRule;
@@ -30,9 +29,6 @@ use skald_rpc::frontend::{InstantQuery, QueryData, QueryResponse, RangeQuery, Su
 use skald_rpc::tasks::{EntryKey, LogTask};
 use skald_sim::{Cluster, ClusterConfig, simulate};
 
-use model::compare::{compare_logs, compare_samples};
-use model::random::{Generator, seeds};
-use model::{Entry, Samples, compile_metric, log_task, scan_logs, scan_metric, tenant};
 
 const BATCHES: i64 = 4;
 /// The number of log queries, and of metric queries, per layout.

@@ -1,9 +1,10 @@
-//! Writes entries to blocks, and evaluates queries on the same entries with a plain row-by-row scan.
-//! `crates/sim/tests/differential.rs` also includes this module.
-#![allow(dead_code, reason = "each test binary uses a subset of this module")]
+//! The oracle of the differential tests in `skald-querier` and `skald-sim`.
+//!
+//! It writes entries to blocks, and evaluates queries on the same entries with a plain row-by-row scan.
+#![allow(clippy::unwrap_used, clippy::panic, reason = "tests fail by panicking")]
 
-pub(crate) mod compare;
-pub(crate) mod random;
+pub mod compare;
+pub mod random;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -29,42 +30,49 @@ use skald_storage::reader::{BlockReader, BucketReadConfig};
 use skald_storage::rewrite::{KeepAll, Removal, RewriteOptions, rewrite};
 use skald_storage::table::{BlockEntry, BlockOrigin, Catalog, CatalogConfig, block_path};
 
+/// A log entry, as it was pushed.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Entry {
-    pub(crate) stream: Labels,
-    pub(crate) timestamp: Timestamp,
-    pub(crate) line: Bytes,
-    pub(crate) metadata: Labels,
+pub struct Entry {
+    /// The labels of the entry's stream.
+pub stream: Labels,
+    /// The timestamp, in nanoseconds.
+pub timestamp: Timestamp,
+    /// The log line.
+pub line: Bytes,
+    /// The structured metadata.
+pub metadata: Labels,
 }
 
 /// The output of one flush or compaction.
 #[derive(Clone)]
-pub(crate) struct Run {
+pub struct Run {
     /// Sorted by stream and timestamp, as in a block.
-    pub(crate) entries: Vec<Entry>,
-    pub(crate) blocks: Vec<Arc<BlockEntry>>,
+    pub entries: Vec<Entry>,
+    /// The blocks that store the entries.
+pub blocks: Vec<Arc<BlockEntry>>,
 }
 
 /// A tenant's table.
-pub(crate) struct Table {
+pub struct Table {
     store: Arc<InMemory>,
     catalog: Arc<Catalog>,
     /// In arrival order.
-    pub(crate) runs: Vec<Run>,
+    pub runs: Vec<Run>,
     /// The number of flushes. It also serves as a clock: the block of the nth flush is received at second n.
     flushes: i64,
 }
 
 /// The values of a metric query, by series and timestamp.
-pub(crate) type Samples = BTreeMap<(String, Timestamp), f64>;
+pub type Samples = BTreeMap<(String, Timestamp), f64>;
 
-pub(crate) fn tenant() -> TenantId {
+/// Returns the tenant that owns all test data.
+pub fn tenant() -> TenantId {
     TenantId::new("t").unwrap()
 }
 
 impl Entry {
     /// Returns an entry of the stream `{app="a"}`, without structured metadata.
-    pub(crate) fn new(seconds: i64, line: &str) -> Self {
+    pub fn new(seconds: i64, line: &str) -> Self {
         Self {
             stream: Labels::from_pairs([("app", "a")]),
             timestamp: seconds * SECOND,
@@ -73,7 +81,8 @@ impl Entry {
         }
     }
 
-    pub(crate) fn key(&self) -> EntryKey {
+    /// Returns the key by which copies of the entry are deduplicated.
+pub fn key(&self) -> EntryKey {
         EntryKey {
             stream: StreamId::new(&tenant(), self.stream.as_ref()),
             timestamp: self.timestamp,
@@ -82,15 +91,18 @@ impl Entry {
     }
 }
 
+impl Default for Table { fn default() -> Self { Self::new() } }
+
 impl Table {
-    pub(crate) fn new() -> Self {
+    /// Creates an empty table in an in-memory store.
+pub fn new() -> Self {
         let store = Arc::new(InMemory::new());
         let catalog = Catalog::new(&CatalogConfig::default(), store.clone(), "", &Registry::new());
         Self { store, catalog: Arc::new(catalog.unwrap()), runs: Vec::new(), flushes: 0 }
     }
 
     /// Writes a block with the default options.
-    pub(crate) async fn flush(&mut self, entries: impl IntoIterator<Item = Entry>) {
+    pub async fn flush(&mut self, entries: impl IntoIterator<Item = Entry>) {
         self.flush_with(entries, &BlockOptions::default(), Some(field_options()), 0).await;
     }
 
@@ -98,7 +110,7 @@ impl Table {
     ///
     /// `fields` selects the `json` and `logfmt` fields that are stored as columns. Delete requests are
     /// numbered by *generation*, and those up to `delete_generation` count as already applied to the block.
-    pub(crate) async fn flush_with(
+    pub async fn flush_with(
         &mut self,
         entries: impl IntoIterator<Item = Entry>,
         options: &BlockOptions,
@@ -126,7 +138,7 @@ impl Table {
     }
 
     /// Merges the last `count` runs into one.
-    pub(crate) async fn compact(&mut self, count: usize, options: &RewriteOptions) {
+    pub async fn compact(&mut self, count: usize, options: &RewriteOptions) {
         let runs = self.runs.split_off(self.runs.len() - count);
         let inputs: Vec<_> = runs.iter().map(|run| run.blocks.clone()).collect();
         let removal: Arc<dyn Removal> = Arc::new(KeepAll::default());
@@ -139,14 +151,14 @@ impl Table {
     }
 
     /// Inverts one byte of a block.
-    pub(crate) async fn corrupt(&self, block: &BlockRef, offset: u64) {
+    pub async fn corrupt(&self, block: &BlockRef, offset: u64) {
         let mut file = self.catalog.read_range(&tenant(), &block.path, 0..block.size).await.unwrap().to_vec();
         file[offset as usize] ^= 0xff;
         self.store.put(&self.catalog.location(&tenant(), &block.path), file.into()).await.unwrap();
     }
 
     /// Returns the blocks in arrival order.
-    pub(crate) fn blocks(&self) -> Vec<BlockRef> {
+    pub fn blocks(&self) -> Vec<BlockRef> {
         let to_ref = |(block, sequence): (&Arc<BlockEntry>, u32)| BlockRef {
             path: block.path.as_str().into(),
             size: block.summary.file_size,
@@ -164,14 +176,15 @@ impl Table {
         self.runs.iter().flat_map(|run| &run.blocks).zip(0..).map(to_ref).collect()
     }
 
-    pub(crate) fn querier(&self, config: &Config) -> Querier {
+    /// Returns a querier for the table, with empty caches.
+pub fn querier(&self, config: &Config) -> Querier {
         let registry = Registry::new();
         let caches = CacheMetrics::new(&registry).unwrap();
         Querier::new(config, QueryMemory::default(), self.catalog.clone(), &caches, &registry).unwrap()
     }
 
     /// Returns a querier that treats the store as remote, so that it coalesces requests, reads ahead and caches pages.
-    pub(crate) async fn bucket_querier(&self, config: &Config) -> Querier {
+    pub async fn bucket_querier(&self, config: &Config) -> Querier {
         let registry = Registry::new();
         let caches = CacheMetrics::new(&registry).unwrap();
         let reads = BucketReadConfig {
@@ -193,7 +206,7 @@ impl Table {
     }
 
     /// Returns the entries that are neither deleted nor expired in arrival order, each only once.
-    pub(crate) fn entries(&self, removals: Option<&RemovalSpec>) -> Vec<&Entry> {
+    pub fn entries(&self, removals: Option<&RemovalSpec>) -> Vec<&Entry> {
         let mut seen = BTreeSet::new();
         let retained = self.runs.iter().flat_map(|run| run.retained(removals));
         retained.filter(|entry| seen.insert(*entry)).collect()
@@ -204,7 +217,7 @@ impl Run {
     /// Returns the entries that are neither deleted nor expired. A delete request applies if it is newer than
     /// those already applied to the blocks (its `generation` is higher), and was accepted after they were
     /// received.
-    pub(crate) fn retained(&self, removals: Option<&RemovalSpec>) -> Vec<&Entry> {
+    pub fn retained(&self, removals: Option<&RemovalSpec>) -> Vec<&Entry> {
         let mut entries = self.entries.iter().collect::<Vec<_>>();
         let origin = &self.blocks[0].origin;
         let Some(spec) = removals else { return entries };
@@ -232,7 +245,8 @@ fn storage_order(entries: impl IntoIterator<Item = Entry>) -> Vec<Entry> {
     entries
 }
 
-pub(crate) fn field_options() -> FieldOptions {
+/// Returns options that store the cheapest fields as columns.
+pub fn field_options() -> FieldOptions {
     FieldOptions {
         readers: skald_logql::field_readers(),
         budget_percent: 15,
@@ -242,7 +256,8 @@ pub(crate) fn field_options() -> FieldOptions {
     }
 }
 
-pub(crate) fn rewrite_options() -> RewriteOptions {
+/// Returns options that merge all inputs into one block.
+pub fn rewrite_options() -> RewriteOptions {
     RewriteOptions {
         block: BlockOptions::default(),
         fields: Some(field_options()),
@@ -258,7 +273,7 @@ pub(crate) fn rewrite_options() -> RewriteOptions {
 }
 
 /// Returns a backward task over all time.
-pub(crate) fn log_task(query: &str, limit: usize) -> LogTask {
+pub fn log_task(query: &str, limit: usize) -> LogTask {
     LogTask {
         tenant: tenant(),
         query: query.into(),
@@ -270,7 +285,8 @@ pub(crate) fn log_task(query: &str, limit: usize) -> LogTask {
     }
 }
 
-pub(crate) fn metric_task(query: &str, steps: Steps) -> MetricTask {
+/// Returns a task without a byte limit, retention or delete requests.
+pub fn metric_task(query: &str, steps: Steps) -> MetricTask {
     MetricTask {
         summary: None,
         tenant: tenant(),
@@ -312,7 +328,7 @@ fn processor(query: &str) -> impl FnMut(&Entry) -> Option<LogEntry> + use<> {
 }
 
 /// Returns all results of a log task in its direction, ignoring its limit.
-pub(crate) fn scan_logs(entries: &[&Entry], task: &LogTask) -> Vec<LogEntry> {
+pub fn scan_logs(entries: &[&Entry], task: &LogTask) -> Vec<LogEntry> {
     let in_range = entries.iter().copied().filter(|entry| task.range.contains(entry.timestamp));
     let mut results: Vec<_> = in_range.filter_map(processor(&task.query)).collect();
     results.sort_by_key(|entry| entry.timestamp);
@@ -322,14 +338,15 @@ pub(crate) fn scan_logs(entries: &[&Entry], task: &LogTask) -> Vec<LogEntry> {
     results
 }
 
-pub(crate) fn compile_metric(query: &str) -> MetricQuery {
+/// Compiles a metric query, which must be valid.
+pub fn compile_metric(query: &str) -> MetricQuery {
     let Expr::Metric(expr) = parse(query) else { panic!("expected a metric query: {query}") };
     MetricQuery::compile(&expr).unwrap()
 }
 
 /// Evaluates a metric query on the lines of `entries`. Each *leaf* is one of the query's range aggregations,
 /// and its *observer* accumulates the entries.
-pub(crate) fn scan_metric(entries: &[&Entry], query: &MetricQuery, steps: Steps) -> Result<Samples> {
+pub fn scan_metric(entries: &[&Entry], query: &MetricQuery, steps: Steps) -> Result<Samples> {
     let mut partials = Vec::new();
     for leaf in query.leaves() {
         let mut observer = leaf.observer(steps).unwrap();
@@ -344,7 +361,7 @@ pub(crate) fn scan_metric(entries: &[&Entry], query: &MetricQuery, steps: Steps)
 }
 
 /// Merges the results of a query's tasks and evaluates it, as a query frontend does.
-pub(crate) fn merge_results(query: &MetricQuery, results: &[MetricResult], steps: Steps) -> Result<Samples> {
+pub fn merge_results(query: &MetricQuery, results: &[MetricResult], steps: Steps) -> Result<Samples> {
     let mut partials: Vec<_> = query.leaves().iter().map(|leaf| leaf.empty_aggregate()).collect();
     for result in results {
         let encoded = MetricResult::unpack(&result.partials).unwrap();
