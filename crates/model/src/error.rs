@@ -4,9 +4,6 @@ use std::time::Duration;
 
 use skald_cancellation::Cancelled;
 
-/// The message prefix by which [`Error::corrupt_block_path`] recognizes an [`Error::corrupt_block`].
-const CORRUPT_BLOCK: &str = "failed to read block ";
-
 /// The category of an [`Error`]. Determines the HTTP status and whether the caller should retry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Kind {
@@ -49,38 +46,53 @@ pub struct Error {
     pub message: String,
     /// How long to wait before retrying, if known.
     pub retry_after: Option<Duration>,
+    /// The block that could not be read, if that is the cause. Boxed to keep every `Result` small.
+    pub corrupt_block: Option<Box<CorruptBlock>>,
+}
+
+/// A block that is missing or corrupt.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct CorruptBlock {
+    /// The path of the block, relative to the table root.
+    pub path: String,
 }
 
 impl Error {
     /// Creates an error of the given kind.
     pub fn new(kind: Kind, message: impl Into<String>) -> Self {
-        Self { kind, message: message.into(), retry_after: None }
+        Self { kind, message: message.into(), retry_after: None, corrupt_block: None }
     }
+
     /// Creates a [`Kind::InvalidArgument`] error.
     pub fn invalid(message: impl Into<String>) -> Self {
         Self::new(Kind::InvalidArgument, message)
     }
+
     /// Creates a [`Kind::Internal`] error.
     pub fn internal(message: impl Into<String>) -> Self {
         Self::new(Kind::Internal, message)
     }
+
     /// Creates a [`Kind::Unavailable`] error.
     pub fn unavailable(message: impl Into<String>) -> Self {
         Self::new(Kind::Unavailable, message)
     }
+
     /// Creates a [`Kind::LimitExceeded`] error with a retry delay.
     pub fn limit(message: impl Into<String>, retry_after: Duration) -> Self {
-        Self { kind: Kind::LimitExceeded, message: message.into(), retry_after: Some(retry_after) }
-    }
-    /// Creates the error for a missing or corrupt block. `path` is relative to the table root.
-    pub fn corrupt_block(path: &str, reason: impl std::fmt::Display) -> Self {
-        Self::internal(format!("{CORRUPT_BLOCK}{path}: {reason}; see `skald table check`"))
+        Self { retry_after: Some(retry_after), ..Self::new(Kind::LimitExceeded, message) }
     }
 
-    /// Returns the path given to [`Error::corrupt_block`], parsed from the message to survive RPCs.
+    /// Creates the error for a missing or corrupt block. `path` is relative to the table root.
+    pub fn corrupt_block(path: &str, reason: impl std::fmt::Display) -> Self {
+        let message = format!("failed to read block {path}: {reason}; see `skald table check`");
+        let block = CorruptBlock { path: path.to_owned() };
+        Self { corrupt_block: Some(Box::new(block)), ..Self::internal(message) }
+    }
+
+    /// Returns the path of the missing or corrupt block that caused the error, if any.
     pub fn corrupt_block_path(&self) -> Option<&str> {
-        let (_, rest) = self.message.split_once(CORRUPT_BLOCK).filter(|_| self.kind == Kind::Internal)?;
-        Some(rest.split_once(": ")?.0)
+        self.corrupt_block.as_ref().map(|block| block.path.as_str())
     }
 
     /// Prefixes the message with `context` and a colon.

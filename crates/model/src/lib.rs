@@ -54,7 +54,7 @@ pub use columns::{
     ColumnBatch, ColumnProjection, ColumnSource, DictionaryColumn, FieldRef, LabelProjection, RequiredValue,
 };
 pub use digest::{Digest, EntryHash};
-pub use error::{Error, Kind, Result};
+pub use error::{CorruptBlock, Error, Kind, Result};
 pub use explain::{Explain, Step, StepStats};
 pub use interner::{PREFETCH_BATCH, StringInterner};
 pub use label_policy::LabelPolicy;

@@ -1,20 +1,25 @@
 //! Conversion between [`Error`] and gRPC status. The status code approximates the error kind; metadata
 //! carries it exactly.
 
+use std::str::FromStr;
 use std::time::Duration;
 
-use skald_model::{Error, Kind};
-use tonic::metadata::MetadataValue;
+use skald_model::{CorruptBlock, Error, Kind};
+use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::{Code, Status, TimeoutExpired};
 
 /// Metadata key for the error kind. A status without it comes from a proxy or the transport, not from Skald.
 const KIND_KEY: &str = "skald-error-kind";
 /// Metadata key for the retry delay, in nanoseconds.
 const RETRY_AFTER_KEY: &str = "skald-retry-after-ns";
+/// Metadata key for the path of a [`CorruptBlock`]. The value is binary, because a path need not be ASCII.
+const CORRUPT_BLOCK_KEY: &str = "skald-corrupt-block-bin";
 /// Metadata key for the HTTP status of [`Kind::Blocked`].
 const HTTP_STATUS_KEY: &str = "skald-http-status";
 /// The wire name of [`Kind::Blocked`].
 const BLOCKED: &str = "blocked";
+/// The default of `block_ingestion_status_code`.
+const DEFAULT_BLOCKED_STATUS: u16 = 260;
 /// Metadata key for the second of [`Kind::StaleStamp`].
 const FENCE_KEY: &str = "skald-fence";
 /// The wire name of [`Kind::StaleStamp`].
@@ -40,25 +45,40 @@ const KINDS: [(Kind, Code, &str); 11] = [
 
 /// Encodes an error as a gRPC status.
 pub(super) fn to_status(error: Error) -> Status {
-    let Error { kind, message, retry_after } = error;
-    let (_, code, name) = match kind {
-        Kind::Blocked(_) => (kind, Code::FailedPrecondition, BLOCKED),
-        Kind::StaleStamp(_) => (kind, Code::Unavailable, STALE_STAMP),
-        _ => KINDS.iter().find(|(k, ..)| *k == kind).copied().unwrap_or(KINDS[10]),
-    };
-    let mut status = Status::new(code, truncate_message(message));
-    status.metadata_mut().insert(KIND_KEY, MetadataValue::from_static(name));
-    if let Kind::Blocked(http_status) = kind {
-        status.metadata_mut().insert(HTTP_STATUS_KEY, MetadataValue::from(http_status));
-    }
-    if let Kind::StaleStamp(fence) = kind {
-        status.metadata_mut().insert(FENCE_KEY, MetadataValue::from(fence));
-    }
+    let Error { kind, message, retry_after, corrupt_block } = error;
+    let mut status = status_for_kind(kind, truncate_message(message));
+
+    let metadata = status.metadata_mut();
     if let Some(after) = retry_after {
         let nanos = u64::try_from(after.as_nanos()).unwrap_or(u64::MAX);
-        status.metadata_mut().insert(RETRY_AFTER_KEY, MetadataValue::from(nanos));
+        metadata.insert(RETRY_AFTER_KEY, MetadataValue::from(nanos));
+    }
+    if let Some(block) = corrupt_block {
+        metadata.insert_bin(CORRUPT_BLOCK_KEY, MetadataValue::from_bytes(block.path.as_bytes()));
     }
     status
+}
+
+fn status_for_kind(kind: Kind, message: String) -> Status {
+    let mut metadata = MetadataMap::new();
+    let (code, name) = match kind {
+        Kind::Blocked(http_status) => {
+            metadata.insert(HTTP_STATUS_KEY, MetadataValue::from(http_status));
+            (Code::FailedPrecondition, BLOCKED)
+        }
+        Kind::StaleStamp(fence) => {
+            metadata.insert(FENCE_KEY, MetadataValue::from(fence));
+            (Code::Unavailable, STALE_STAMP)
+        }
+        _ => {
+            let [.., fallback] = KINDS;
+            let (_, code, name) = KINDS.into_iter().find(|(listed, ..)| *listed == kind).unwrap_or(fallback);
+            (code, name)
+        }
+    };
+
+    metadata.insert(KIND_KEY, MetadataValue::from_static(name));
+    Status::with_metadata(code, message, metadata)
 }
 
 /// Truncates `message` to [`MAX_MESSAGE_BYTES`], marking the truncation with an ellipsis.
@@ -72,21 +92,37 @@ pub(super) fn truncate_message(mut message: String) -> String {
 
 /// Decodes the error that `peer` sent. For a transport failure, returns an error that names the peer.
 pub(super) fn from_status(status: &Status, peer: &str) -> Error {
-    let metadata = |key| status.metadata().get(key).and_then(|v| v.to_str().ok());
-    // 260 is the default of `block_ingestion_status_code`.
-    let http_status = || metadata(HTTP_STATUS_KEY).and_then(|v| v.parse().ok()).unwrap_or(260);
-    let remote_kind = match metadata(KIND_KEY) {
-        Some(BLOCKED) => Some(Kind::Blocked(http_status())),
-        Some(STALE_STAMP) => metadata(FENCE_KEY).and_then(|v| v.parse().ok()).map(Kind::StaleStamp),
-        name => name.and_then(|name| KINDS.iter().find(|(.., n)| *n == name)).map(|(kind, ..)| *kind),
-    };
-    if let Some(kind) = remote_kind {
-        return Error {
-            kind,
-            message: status.message().to_owned(),
-            retry_after: metadata(RETRY_AFTER_KEY).and_then(|v| v.parse().ok()).map(Duration::from_nanos),
-        };
+    let metadata = status.metadata();
+    let Some(kind) = decode_kind(metadata) else { return transport_error(status, peer) };
+    Error {
+        kind,
+        message: status.message().to_owned(),
+        retry_after: parse_value(metadata, RETRY_AFTER_KEY).map(Duration::from_nanos),
+        corrupt_block: decode_corrupt_block(metadata).map(Box::new),
     }
+}
+
+fn decode_kind(metadata: &MetadataMap) -> Option<Kind> {
+    match metadata.get(KIND_KEY)?.to_str().ok()? {
+        BLOCKED => {
+            Some(Kind::Blocked(parse_value(metadata, HTTP_STATUS_KEY).unwrap_or(DEFAULT_BLOCKED_STATUS)))
+        }
+        STALE_STAMP => parse_value(metadata, FENCE_KEY).map(Kind::StaleStamp),
+        name => KINDS.iter().find(|(.., listed)| *listed == name).map(|(kind, ..)| *kind),
+    }
+}
+
+fn decode_corrupt_block(metadata: &MetadataMap) -> Option<CorruptBlock> {
+    let path = metadata.get_bin(CORRUPT_BLOCK_KEY)?.to_bytes().ok()?;
+    Some(CorruptBlock { path: String::from_utf8(path.into()).ok()? })
+}
+
+fn parse_value<T: FromStr>(metadata: &MetadataMap, key: &str) -> Option<T> {
+    metadata.get(key)?.to_str().ok()?.parse().ok()
+}
+
+/// Converts a status that comes from a proxy or the transport.
+fn transport_error(status: &Status, peer: &str) -> Error {
     let (kind, hint) = match status.code() {
         Code::DeadlineExceeded => (Kind::Timeout, ""),
         // Tonic reports an expired request deadline as `Cancelled`.
@@ -102,6 +138,7 @@ pub(super) fn from_status(status: &Status, peer: &str) -> Error {
         // The connection failed or broke. The peer may or may not have processed the call.
         _ => (Kind::Unavailable, ""),
     };
+
     let mut cause = status.message().to_owned();
     let mut source = std::error::Error::source(status);
     while let Some(error) = source {
@@ -119,12 +156,31 @@ mod tests {
     proptest! {
         #[test]
         fn errors_round_trip(kind in 0..KINDS.len(), message in ".{0,80}", after in proptest::option::of(any::<u64>())) {
-            let error = Error { kind: KINDS[kind].0, message, retry_after: after.map(Duration::from_nanos) };
+            let error = Error { retry_after: after.map(Duration::from_nanos), ..Error::new(KINDS[kind].0, message) };
             let decoded = from_status(&to_status(error.clone()), "peer");
             prop_assert_eq!(decoded.kind, error.kind);
             prop_assert_eq!(decoded.message, error.message);
             prop_assert_eq!(decoded.retry_after, error.retry_after);
         }
+    }
+
+    #[test]
+    fn corrupt_block_path_round_trips() {
+        for path in ["date=2026-01-01/a.parquet", "née: 1.parquet"] {
+            let error = Error::corrupt_block(path, "checksum mismatch").context("querier");
+            let response = to_status(error.clone()).into_http::<()>();
+
+            let decoded = from_status(&Status::from_header_map(response.headers()).unwrap(), "peer");
+            assert_eq!(decoded.corrupt_block_path(), Some(path));
+            assert_eq!(decoded.kind, Kind::Internal);
+            assert_eq!(decoded.message, error.message);
+        }
+    }
+
+    #[test]
+    fn message_alone_names_no_corrupt_block() {
+        let error = Error::internal(Error::corrupt_block("a.parquet", "checksum mismatch").message);
+        assert_eq!(from_status(&to_status(error), "peer").corrupt_block_path(), None);
     }
 
     #[test]
