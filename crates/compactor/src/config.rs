@@ -69,6 +69,38 @@ pub struct Config {
     pub vacuum_interval: Duration,
 }
 
+/// An invalid setting in the `compactor` section.
+#[derive(Clone, Debug, PartialEq, thiserror::Error)]
+pub enum ConfigError {
+    /// The interval with this key is zero.
+    #[error("compactor.{0} is 0; it must be greater than 0")]
+    ZeroInterval(&'static str),
+    /// The memory budget is too small for the number of concurrent compactions.
+    #[error(
+        "compactor.memory_budget is {bytes} bytes with compactor.max_compaction_parallelism of {parallelism}; it \
+         must be at least 32MB per concurrent compaction"
+    )]
+    MemoryBudget {
+        /// The configured budget.
+        bytes: u64,
+        /// The number of compactions that share it.
+        parallelism: usize,
+    },
+    /// The target block size is too small.
+    #[error("compactor.target_block_bytes is {0} bytes; it must be at least 1MB")]
+    TargetBlockBytes(u64),
+    /// A day is not a whole number of slices.
+    #[error("compactor.slice_duration is {0:?}; it must divide 24h evenly, such as 1h, 4h or 6h")]
+    SliceDuration(Duration),
+    /// The budget for ID filters is not a percentage.
+    #[error("compactor.id_filter_percent is {0}; it must be between 0 and 100")]
+    IdFilterPercent(f64),
+    /// A merge would have fewer than two inputs.
+    #[error("compactor.min_blocks is {0}; it must be at least 2")]
+    MinBlocks(usize),
+}
+
+const MIN_TARGET_BLOCK_BYTES: u64 = 1 << 20;
 /// A rewrite needs this much memory for its upload parts and a useful fan-in.
 const MIN_REWRITE_BUDGET: u64 = 32 << 20;
 /// With this much memory, a rewrite merges an entire slice into blocks of the largest size.
@@ -133,50 +165,40 @@ impl Config {
     /// Validates the settings.
     ///
     /// # Errors
-    /// Returns a message with the key, the value and the limit of the first invalid setting.
-    pub fn validate(&self) -> Result<(), String> {
+    /// Returns the first invalid setting.
+    pub fn validate(&self) -> Result<(), ConfigError> {
         if self.compaction_interval.is_zero() {
-            return Err("compactor.compaction_interval is 0; it must be greater than 0".into());
+            return Err(ConfigError::ZeroInterval("compaction_interval"));
         }
-        let budget_per_rewrite = self.memory_budget / self.parallelism() as u64;
+
+        let parallelism = self.parallelism();
+        let budget_per_rewrite = self.memory_budget / parallelism as u64;
         if budget_per_rewrite < MIN_REWRITE_BUDGET {
-            return Err(format!(
-                "compactor.memory_budget is {} bytes with compactor.max_compaction_parallelism of {}; it must be at least \
-                 32MB per concurrent compaction",
-                self.memory_budget,
-                self.parallelism()
-            ));
+            return Err(ConfigError::MemoryBudget { bytes: self.memory_budget, parallelism });
         }
-        if self.target_block_bytes < 1 << 20 {
-            return Err(format!(
-                "compactor.target_block_bytes is {} bytes; it must be at least 1MB",
-                self.target_block_bytes
-            ));
+        if self.target_block_bytes < MIN_TARGET_BLOCK_BYTES {
+            return Err(ConfigError::TargetBlockBytes(self.target_block_bytes));
         }
-        let slice = self.slice_duration.as_nanos();
-        if slice == 0 || !(DAY as u128).is_multiple_of(slice) {
-            return Err(format!(
-                "compactor.slice_duration is {:?}; it must divide 24h evenly, such as 1h, 4h or 6h",
-                self.slice_duration
-            ));
+
+        let slice_nanos = self.slice_duration.as_nanos();
+        if slice_nanos == 0 || !(DAY as u128).is_multiple_of(slice_nanos) {
+            return Err(ConfigError::SliceDuration(self.slice_duration));
         }
+
         if !(0.0..=100.0).contains(&self.id_filter_percent) {
-            return Err(format!(
-                "compactor.id_filter_percent is {}; it must be between 0 and 100",
-                self.id_filter_percent
-            ));
+            return Err(ConfigError::IdFilterPercent(self.id_filter_percent));
         }
         if self.min_blocks < 2 {
-            return Err(format!("compactor.min_blocks is {}; it must be at least 2", self.min_blocks));
+            return Err(ConfigError::MinBlocks(self.min_blocks));
         }
         if self.vacuum_interval.is_zero() {
-            return Err("compactor.vacuum_interval is 0; it must be greater than 0".into());
+            return Err(ConfigError::ZeroInterval("vacuum_interval"));
         }
         Ok(())
     }
 
     /// Returns how long an uploaded file may stay uncommitted. Vacuum may mistake an older one for an orphan.
-    pub(crate) fn commit_timeout(&self) -> std::time::Duration {
+    pub(crate) fn commit_timeout(&self) -> Duration {
         self.retention_delete_delay / 4
     }
 
@@ -217,7 +239,7 @@ mod tests {
         let check = |expected: &str, change: fn(&mut Config)| {
             let mut config = Config::default();
             change(&mut config);
-            let error = config.validate().unwrap_err();
+            let error = config.validate().unwrap_err().to_string();
             assert!(error.contains(expected), "{error}");
         };
         check("compactor.compaction_interval", |c| c.compaction_interval = Duration::ZERO);

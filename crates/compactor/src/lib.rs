@@ -61,7 +61,7 @@ use skald_storage::table::Catalog;
 use tokio::sync::{Notify, Semaphore};
 use tokio::time::Instant;
 
-pub use config::Config;
+pub use config::{Config, ConfigError};
 use metrics::Metrics;
 use pass::{Duty, SettledDays};
 pub use policy::RetentionAndDeletes;

@@ -16,11 +16,10 @@ use object_store::{ObjectStore, ObjectStoreExt as _};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use skald_model::Timestamp;
+use skald_model::time::{SECOND, TimestampExt as _, duration, nanos};
 use skald_storage::checksum;
 use skald_storage::store::read_if_exists;
 use skald_storage::table::Catalog;
-
-use crate::requests::nanos;
 
 const PATH: &str = "_skald/clock.json";
 
@@ -28,16 +27,30 @@ const PATH: &str = "_skald/clock.json";
 #[derive(Debug)]
 pub struct ClockGuard {
     store: Arc<dyn ObjectStore>,
-    /// Nanoseconds; 0 disables the guard.
-    max_jump: i64,
+    /// Zero disables the guard.
+    max_jump: Duration,
     state: Mutex<State>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 struct State {
     trusted: Timestamp,
-    /// Nanoseconds of uptime for which the wall clock has been too far ahead.
-    ahead_for: i64,
+    /// The uptime for which the wall clock has been too far ahead.
+    #[serde(rename = "ahead_for")]
+    ahead_for_nanos: i64,
+}
+
+impl State {
+    fn trusting(time: Timestamp) -> Self {
+        Self { trusted: time, ahead_for_nanos: 0 }
+    }
+
+    fn after_uptime(self, elapsed: Duration) -> Self {
+        Self {
+            trusted: self.trusted.plus(elapsed),
+            ahead_for_nanos: self.ahead_for_nanos.saturating_add(nanos(elapsed)),
+        }
+    }
 }
 
 impl ClockGuard {
@@ -49,41 +62,39 @@ impl ClockGuard {
         let store = catalog.store().clone();
         let state = match read_state(&store).await? {
             Some(state) => state,
-            None if max_jump.is_zero() => State { trusted: now, ahead_for: 0 },
-            None => State { trusted: last_flush_time(catalog).await.unwrap_or(now), ahead_for: 0 },
+            None if max_jump.is_zero() => State::trusting(now),
+            None => State::trusting(last_flush_time(catalog).await.unwrap_or(now)),
         };
-        Ok(Self { store, max_jump: nanos(max_jump), state: Mutex::new(state) })
+        Ok(Self { store, max_jump, state: Mutex::new(state) })
     }
 
     /// Returns `now`, or the trusted time if `now` is too far ahead of it.
     pub fn clamp(&self, now: Timestamp) -> Timestamp {
-        let State { trusted, ahead_for } = *self.state.lock();
-        let is_plausible =
-            self.max_jump == 0 || now.saturating_sub(trusted) <= self.max_jump.saturating_add(ahead_for);
+        let State { trusted, ahead_for_nanos } = *self.state.lock();
+        let allowed_jump = self.max_jump.saturating_add(duration(ahead_for_nanos));
+        let is_plausible = self.max_jump.is_zero() || now.since(trusted) <= allowed_jump;
         if is_plausible { now } else { trusted }
     }
 
     /// Advances the trusted time after at least `elapsed` of uptime. Returns how far `now` is ahead of the
-    /// clamped time, in nanoseconds.
-    pub async fn advance(&self, now: Timestamp, elapsed: Duration) -> i64 {
+    /// clamped time.
+    pub async fn advance(&self, now: Timestamp, elapsed: Duration) -> Duration {
         // The trusted time does not follow a large backward jump. If it did, the later correction of the
         // clock would look like a forward jump.
-        let is_far_behind =
-            self.max_jump > 0 && self.state.lock().trusted.saturating_sub(now) > self.max_jump;
+        let is_far_behind = !self.max_jump.is_zero() && self.state.lock().trusted.since(now) > self.max_jump;
         let next = if self.clamp(now) == now && !is_far_behind {
-            State { trusted: now, ahead_for: 0 }
+            State::trusting(now)
         } else {
-            let local = *self.state.lock();
-            let elapsed = nanos(elapsed);
-            let local = State {
-                trusted: local.trusted.saturating_add(elapsed),
-                ahead_for: local.ahead_for.saturating_add(elapsed),
-            };
+            let local = self.state.lock().after_uptime(elapsed);
             // Another process may have accepted the jump already.
-            read_state(&self.store).await.ok().flatten().map_or(local, |stored| stored.max(local))
+            match read_state(&self.store).await {
+                Ok(Some(stored)) => stored.max(local),
+                Ok(None) | Err(_) => local,
+            }
         };
+
         *self.state.lock() = next;
-        now.saturating_sub(self.clamp(now))
+        now.since(self.clamp(now))
     }
 
     /// Persists the trusted time.
@@ -92,7 +103,8 @@ impl ClockGuard {
     /// Fails if the object store request fails.
     pub async fn save(&self) -> object_store::Result<()> {
         let file = checksum::to_json(&*self.state.lock(), 0).expect("clock state is serializable");
-        self.store.put(&Path::from(PATH), file.into()).await.map(drop)
+        self.store.put(&Path::from(PATH), file.into()).await?;
+        Ok(())
     }
 }
 
@@ -103,11 +115,12 @@ async fn last_flush_time(catalog: &Catalog) -> Option<Timestamp> {
         let Ok(table) = catalog.view(&tenant).await else { continue };
         newest = newest.max(table.max_received());
     }
-    (newest > 0).then(|| newest.saturating_mul(skald_model::time::SECOND))
+    (newest > 0).then(|| newest.saturating_mul(SECOND))
 }
 
 async fn read_state(store: &dyn ObjectStore) -> object_store::Result<Option<State>> {
-    Ok(read_if_exists(store, &Path::from(PATH)).await?.and_then(|file| checksum::from_json(&file, 0).ok()))
+    let file = read_if_exists(store, &Path::from(PATH)).await?;
+    Ok(file.and_then(|file| checksum::from_json(&file, 0).ok()))
 }
 
 #[cfg(test)]
@@ -131,22 +144,22 @@ mod tests {
     async fn ignores_jump_of_one_year() {
         let guard = restarted_at(365 * DAY).await;
         assert_eq!(guard.clamp(365 * DAY), 0);
-        assert_eq!(guard.advance(366 * DAY, ONE_DAY).await, 365 * DAY);
+        assert_eq!(nanos(guard.advance(366 * DAY, ONE_DAY).await), 365 * DAY);
         assert_eq!(guard.clamp(366 * DAY), DAY);
-        assert_eq!(guard.advance(2 * DAY, ONE_DAY).await, 0);
+        assert_eq!(nanos(guard.advance(2 * DAY, ONE_DAY).await), 0);
     }
 
     #[tokio::test]
     async fn accepts_correction_of_slow_clock() {
         let guard = restarted_at(-3000 * DAY).await;
-        assert_eq!(guard.advance(-3000 * DAY, Duration::ZERO).await, 0);
-        assert_eq!(guard.advance(1, Duration::ZERO).await, 0);
+        assert_eq!(nanos(guard.advance(-3000 * DAY, Duration::ZERO).await), 0);
+        assert_eq!(nanos(guard.advance(1, Duration::ZERO).await), 0);
     }
 
     #[tokio::test]
     async fn accepts_downtime_after_equal_uptime() {
         let guard = restarted_at(3 * DAY).await;
-        assert_eq!(guard.advance(4 * DAY, ONE_DAY).await, 3 * DAY);
-        assert_eq!(guard.advance(5 * DAY, ONE_DAY).await, 0);
+        assert_eq!(nanos(guard.advance(4 * DAY, ONE_DAY).await), 3 * DAY);
+        assert_eq!(nanos(guard.advance(5 * DAY, ONE_DAY).await), 0);
     }
 }

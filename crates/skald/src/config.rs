@@ -371,7 +371,7 @@ impl Config {
     }
 
     fn validate_compactor(&self) -> Result<(), Error> {
-        self.compactor.compaction.validate().map_err(Error)?;
+        self.compactor.compaction.validate().map_err(|error| Error(error.to_string()))?;
         if let Some(archive) = self.compactor.archive() {
             archive.validate("compactor.archive").map_err(Error)?;
             let archive_location = archive.location();

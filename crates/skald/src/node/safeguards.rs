@@ -7,7 +7,6 @@ use std::time::Duration;
 use anyhow::Result;
 use skald_compactor::Compactor;
 use skald_ingester::Ingester;
-use skald_model::time::SECOND;
 use skald_rpc::Ingester as _;
 use skald_runtime::{LogThrottle, MetricFactory};
 use skald_storage::presence::Presence;
@@ -76,7 +75,7 @@ fn watch_clock(context: &NodeContext) -> Result<()> {
     context.tasks.spawn_cancellable("clock-guard", async move {
         for tick in 0u64.. {
             let elapsed = if tick == 0 { Duration::ZERO } else { CLOCK_CHECK_INTERVAL };
-            let ahead_seconds = guard.advance(clock.now(), elapsed).await / SECOND;
+            let ahead_seconds = guard.advance(clock.now(), elapsed).await.as_secs() as i64;
             let is_due = tick.is_multiple_of(CLOCK_CHECKS_PER_SAVE);
             if ahead_seconds > 0 && (is_due || gauge.get() == 0) {
                 tracing::error!(
