@@ -13,22 +13,35 @@ use skald_storage::table::{BlockEntry, TableView};
 use crate::delete::CompiledDelete;
 use crate::rules::RemovalRules;
 
+/// The range of the retention cutoffs of the streams that a block may contain.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct CutoffBounds {
+    pub(crate) earliest: Timestamp,
+    pub(crate) latest: Timestamp,
+}
+
+impl CutoffBounds {
+    const EMPTY: Self = Self { earliest: Timestamp::MAX, latest: Timestamp::MIN };
+
+    fn including(self, cutoff: Timestamp) -> Self {
+        Self { earliest: self.earliest.min(cutoff), latest: self.latest.max(cutoff) }
+    }
+}
+
 impl RemovalRules {
     /// Returns the verdict for a block from its summary alone. [`Verdict::Check`] means that its streams must
     /// be checked individually.
     pub fn block_verdict(&self, block: &BlockEntry) -> Verdict {
         let summary = &block.summary;
-        let (earliest, latest) = self.cutoff_bounds(summary);
+        let CutoffBounds { earliest, latest } = self.cutoff_bounds(summary);
         let exceeds_size_limit = summary.max_ts <= self.size_cutoff && self.size_cutoff != NEVER;
         if earliest > summary.max_ts || exceeds_size_limit {
             return Verdict::Drop;
         }
+
         let mut verdict = if latest > summary.min_ts { Verdict::Check(()) } else { Verdict::Keep };
         for delete in self.deletes.iter().filter(|d| d.is_due(block)) {
-            let covers = delete.is_selector_only()
-                && delete.rule.range.covers(summary.min_ts, summary.max_ts)
-                && summary.matches_all(&delete.compiled.query.selector);
-            if covers {
+            if delete.covers_block(summary) {
                 return Verdict::Drop;
             }
             verdict = Verdict::Check(());
@@ -36,25 +49,18 @@ impl RemovalRules {
         verdict
     }
 
-    /// Returns the minimum and maximum retention cutoff over the streams that the block may contain.
-    pub(crate) fn cutoff_bounds(&self, summary: &BlockSummary) -> (Timestamp, Timestamp) {
-        let mut earliest = Timestamp::MAX;
-        let mut latest = Timestamp::MIN;
-        let mut include = |cutoff: Timestamp| {
-            earliest = earliest.min(cutoff);
-            latest = latest.max(cutoff);
-        };
+    pub(crate) fn cutoff_bounds(&self, summary: &BlockSummary) -> CutoffBounds {
+        let mut bounds = CutoffBounds::EMPTY;
         for (selector, cutoff) in &*self.cutoffs {
             if summary.may_contain(selector, TimeRange::ALL) {
-                include(*cutoff);
+                bounds = bounds.including(*cutoff);
             }
             if summary.matches_all(selector) {
                 // This rule matches every stream, so rules of lower precedence never apply.
-                return (earliest, latest);
+                return bounds;
             }
         }
-        include(self.default_cutoff);
-        (earliest, latest)
+        bounds.including(self.default_cutoff)
     }
 
     /// Adds size-based retention: a block is dropped if the blocks newer than it total at least `max_bytes`.
@@ -115,8 +121,10 @@ fn size_cutoff<'a>(blocks: impl Iterator<Item = &'a BlockEntry>, max_bytes: u64)
     if max_bytes == 0 {
         return NEVER;
     }
+
     let mut blocks: Vec<(Timestamp, u64)> = blocks.map(|b| (b.summary.max_ts, b.size())).collect();
     blocks.sort_unstable_by_key(|(max_ts, _)| std::cmp::Reverse(*max_ts));
+
     let mut newer_bytes = 0u64;
     let mut oldest_kept = Timestamp::MAX;
     for (max_ts, size) in blocks {
@@ -142,6 +150,13 @@ impl CompiledDelete {
         !self.is_quarantined
             && block.origin.min_received <= self.rule.accepted
             && block.summary.may_contain(&self.compiled.query.selector, self.rule.range)
+    }
+
+    /// Returns whether the summary proves that the request matches every entry of the block.
+    fn covers_block(&self, summary: &BlockSummary) -> bool {
+        self.is_selector_only()
+            && self.rule.range.covers(summary.min_ts, summary.max_ts)
+            && summary.matches_all(&self.compiled.query.selector)
     }
 }
 

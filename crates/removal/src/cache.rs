@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use skald_model::{RemovalSpec, Result, TenantId};
-use skald_runtime::pool::{Cancellation, WorkPool};
+use skald_runtime::pool::WorkPool;
 
 use crate::query_cache::CompiledQueryCache;
 use crate::rules::RemovalRules;
@@ -45,10 +45,11 @@ impl RulesCache {
         if let Some(cached) = self.cache.get(spec) {
             return Ok(cached);
         }
+
         let owned_spec = spec.clone();
         let queries = self.queries.clone();
-        let compile = move |_: &Cancellation| RemovalRules::compile_with(&owned_spec, &queries);
-        let (compiled, _) = pool.run_for(tenant, compile).await?;
+        let (compiled, _) =
+            pool.run_for(tenant, move |_| RemovalRules::compile_with(&owned_spec, &queries)).await?;
         self.cache.insert(spec.clone(), compiled.clone());
         Ok(compiled)
     }

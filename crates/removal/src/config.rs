@@ -31,7 +31,7 @@ impl Default for Config {
         let day = Duration::from_secs(24 * 3600);
         Self {
             retention_enabled: false,
-            max_clock_jump: Duration::from_secs(24 * 3600),
+            max_clock_jump: day,
             delete_request_cancel_period: day,
             delete_max_interval: day,
         }

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use skald_model::removal::DeleteRule;
-use skald_model::{LabelsRef, Result};
+use skald_model::{LabelsRef, Result, TimeRange, Timestamp};
 
 use crate::query_cache::{CompiledQuery, CompiledQueryCache};
 use crate::source::EntrySource;
@@ -48,6 +48,21 @@ impl CompiledDelete {
     /// and time range.
     pub(crate) fn is_selector_only(&self) -> bool {
         self.compiled.query.predicate.is_trivial() && self.compiled.query.pipeline.is_none()
+    }
+
+    /// Returns whether a block's indexes may locate the matching entries.
+    pub(crate) fn is_searchable(&self) -> bool {
+        !self.compiled.keys.is_empty() || !self.compiled.query.required_values.is_empty()
+    }
+
+    pub(crate) fn overlaps(&self, range: TimeRange) -> bool {
+        self.rule.range.start < range.end && range.start < self.rule.range.end
+    }
+
+    /// Returns whether the request may remove any entry of `source` in `min..=max`.
+    #[inline]
+    pub(crate) fn may_affect(&self, source: &EntrySource, min: Timestamp, max: Timestamp) -> bool {
+        self.applies_to(source) && self.rule.range.overlaps(min, max)
     }
 
     /// Returns whether `source` may contain entries that were received before the request and not yet

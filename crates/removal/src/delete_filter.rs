@@ -69,6 +69,7 @@ impl DeleteFilter {
         {
             return false;
         }
+
         let Some(pipeline) = &query.pipeline else { return true };
         if self.pipelines.len() <= index {
             self.pipelines.resize_with(index + 1, || None);
@@ -78,6 +79,7 @@ impl DeleteFilter {
             task.set_bounds(EVALUATION_BOUNDS, &self.cancellation);
             task
         });
+
         // An entry that exceeds the evaluation bounds is kept.
         task.accepts(entry.timestamp, entry.line, labels, entry.metadata).unwrap_or(false)
     }

@@ -27,7 +27,8 @@ pub(crate) async fn after_unflushed(view: &View, tenant: &TenantId, now: i64) ->
 /// Ensures that all pushes from now on are stamped after `fence`. The request must be committed, so that
 /// ingesters that start later find it.
 pub(crate) async fn raise(view: &View, tenant: &TenantId, fence: i64) -> Result<()> {
-    call_read_quorum(view, tenant, Some(fence)).await.map(drop)
+    call_read_quorum(view, tenant, Some(fence)).await?;
+    Ok(())
 }
 
 async fn call_read_quorum(view: &View, tenant: &TenantId, fence: Option<i64>) -> Result<Vec<ReceiveTimes>> {

@@ -15,6 +15,7 @@ use skald_model::{Limits, Timestamp};
 
 use crate::delete::CompiledDelete;
 use crate::lists::CompiledList;
+use crate::requests::FinalPrefix;
 use crate::rules::RemovalRules;
 
 /// The delete requests of a tenant, for one flush.
@@ -31,15 +32,13 @@ pub struct FlushRules {
 impl FlushRules {
     /// Partitions the requests of a list by whether they can still be cancelled at `now`.
     pub fn new(compiled: &CompiledList, limits: &Limits, now: Timestamp, cancel_period: Duration) -> Self {
-        let (applied_count, generation) = match limits.deletion_mode {
-            DeletionMode::FilterAndDelete => {
-                let (final_requests, generation) = compiled.list.final_prefix(now, cancel_period);
-                (final_requests.len(), generation)
-            }
+        let FinalPrefix { requests, generation } = match limits.deletion_mode {
+            DeletionMode::FilterAndDelete => compiled.list.final_prefix(now, cancel_period),
             // No request is applied now, but all take effect if the tenant's mode changes.
-            DeletionMode::Disabled | DeletionMode::FilterOnly => (0, 0),
+            DeletionMode::Disabled | DeletionMode::FilterOnly => FinalPrefix::default(),
         };
-        let (applied, pending) = compiled.deletes.split_at(applied_count);
+
+        let (applied, pending) = compiled.deletes.split_at(requests.len());
         let applied = RemovalRules { generation, deletes: applied.into(), ..RemovalRules::default() };
         Self { generation: compiled.list.generation, applied, pending: pending.to_vec() }
     }
@@ -48,7 +47,10 @@ impl FlushRules {
     /// earliest and the latest receive time of the entries that it flushes, so each returned request has
     /// entries on both sides of it.
     pub fn pending_between(&self, first: i64, last: i64) -> Vec<&CompiledDelete> {
-        let between = |d: &&CompiledDelete| first <= d.rule.accepted && d.rule.accepted < last;
-        self.pending.iter().map(|d| &**d).filter(between).collect()
+        self.pending
+            .iter()
+            .map(Arc::as_ref)
+            .filter(|delete| (first..last).contains(&delete.rule.accepted))
+            .collect()
     }
 }

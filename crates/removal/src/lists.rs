@@ -49,8 +49,8 @@ pub struct DeleteLists {
     catalog: Arc<Catalog>,
     cache: moka::sync::Cache<(TenantId, u64), Arc<CompiledList>>,
     queries: CompiledQueryCache,
-    /// The updates of a tenant take turns, so that they conflict only with those of other processes.
-    turns: moka::sync::Cache<TenantId, Arc<tokio::sync::Mutex<()>>>,
+    /// Serializes the updates of a tenant, so that they conflict only with those of other processes.
+    update_locks: moka::sync::Cache<TenantId, Arc<tokio::sync::Mutex<()>>>,
 }
 
 /// A delete list with its requests compiled.
@@ -72,12 +72,11 @@ impl CompiledList {
 impl DeleteLists {
     /// Creates a handle to the delete lists of the tables in `catalog`.
     pub fn new(catalog: Arc<Catalog>) -> Self {
-        let cache = moka::sync::Cache::new(CACHE_CAPACITY);
         Self {
             catalog,
-            cache,
+            cache: moka::sync::Cache::new(CACHE_CAPACITY),
             queries: CompiledQueryCache::default(),
-            turns: moka::sync::Cache::new(CACHE_CAPACITY),
+            update_locks: moka::sync::Cache::new(CACHE_CAPACITY),
         }
     }
 
@@ -107,20 +106,20 @@ impl DeleteLists {
         }
     }
 
-    /// Updates a tenant's list and returns the value that `change` produces.
+    /// Updates a tenant's list.
     ///
-    /// `change` receives the latest list and its snapshot. It returns the next list, or `None` for no change.
+    /// `change` receives the latest list. It returns the next list, or `None` for no change.
     /// It is called again after a conflict, and must be idempotent: the list may already have its change.
     ///
     /// # Errors
     /// Fails if `change` or the object store fails, or if every attempt conflicts.
-    pub async fn update<T>(
+    pub async fn update(
         &self,
         tenant: &TenantId,
-        mut change: impl FnMut(&CompiledList) -> Result<(Option<DeleteList>, T)>,
-    ) -> Result<T> {
-        let turns = self.turns.get_with_by_ref(tenant, Arc::default);
-        let _turn = turns.lock().await;
+        mut change: impl FnMut(&CompiledList) -> Result<Option<DeleteList>>,
+    ) -> Result<()> {
+        let lock = self.update_locks.get_with_by_ref(tenant, Arc::default);
+        let _guard = lock.lock().await;
 
         for conflicts in 0..MAX_ATTEMPTS {
             if conflicts > 0 {
@@ -129,20 +128,19 @@ impl DeleteLists {
 
             let snapshot = self.catalog.view(tenant).await?;
             let loaded = self.for_snapshot(tenant, &snapshot).await?.unwrap_or_default();
-            let (next, value) = change(&loaded)?;
-            let Some(next) = next else { return Ok(value) };
+            let Some(next) = change(&loaded)? else { return Ok(()) };
             let Some(next) = self.create(tenant, next).await? else { continue };
-            let base = loaded.list.generation;
-            let generation = next.generation;
-            match self.catalog.commit_deletes(tenant, base, generation).await {
+
+            match self.catalog.commit_deletes(tenant, loaded.list.generation, next.generation).await {
                 Ok(_) => {
                     self.insert_cached(tenant, self.compile(tenant, next).await?);
-                    return Ok(value);
+                    return Ok(());
                 }
                 Err(table::Error::Conflict { .. }) => {}
                 Err(error) => return Err(error.into()),
             }
         }
+
         Err(Error::unavailable(format!(
             "failed to update the delete requests of tenant {tenant}: too many concurrent updates; nothing was changed, try again"
         )))
@@ -150,12 +148,12 @@ impl DeleteLists {
 
     /// Purges requests that were processed long ago, because their queries may quote the deleted text.
     pub async fn expire(&self, tenant: &TenantId, now: Timestamp) -> Result<()> {
-        self.update(tenant, |loaded| Ok((loaded.list.without_expired(now), ()))).await
+        self.update(tenant, |loaded| Ok(loaded.list.without_expired(now))).await
     }
 
     /// Marks the requests with `ids` as processed.
     pub async fn mark_processed(&self, tenant: &TenantId, ids: &[String], now: Timestamp) -> Result<()> {
-        self.update(tenant, |loaded| Ok((loaded.list.with_processed(ids, now), ()))).await
+        self.update(tenant, |loaded| Ok(loaded.list.with_processed(ids, now))).await
     }
 
     async fn load(&self, tenant: &TenantId, generation: u64) -> Result<Arc<CompiledList>> {
@@ -163,6 +161,7 @@ impl DeleteLists {
         if let Some(cached) = self.cache.get(&key) {
             return Ok(cached);
         }
+
         let bytes = self.catalog.read_delete_list(tenant, generation).await?;
         let list = DeleteList::parse(&bytes).map_err(|e| {
             Error::internal(format!("invalid delete list of tenant {tenant}: {e}; see `skald table check`"))
@@ -176,9 +175,9 @@ impl DeleteLists {
     async fn compile(&self, tenant: &TenantId, list: DeleteList) -> Result<Arc<CompiledList>> {
         let tenant = tenant.clone();
         let queries = self.queries.clone();
-        let compile = move || Arc::new(CompiledList::new(&tenant, list, &queries));
-        let compiled = skald_runtime::blocking(compile).await;
-        compiled.map_err(|e| Error::internal(format!("failed to compile delete requests: {e}")))
+        skald_runtime::blocking(move || Arc::new(CompiledList::new(&tenant, list, &queries)))
+            .await
+            .map_err(|e| Error::internal(format!("failed to compile delete requests: {e}")))
     }
 
     fn insert_cached(&self, tenant: &TenantId, loaded: Arc<CompiledList>) {
@@ -191,8 +190,9 @@ impl DeleteLists {
         if self.put_if_absent(tenant, &list).await? {
             return Ok(Some(list));
         }
-        let highest =
-            self.catalog.delete_list_generations(tenant).await?.into_keys().fold(list.generation, u64::max);
+
+        let existing = self.catalog.delete_list_generations(tenant).await?;
+        let highest = existing.into_keys().fold(list.generation, u64::max);
         let list = list.renumbered(highest + 1);
         Ok(self.put_if_absent(tenant, &list).await?.then_some(list))
     }

@@ -4,9 +4,10 @@
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 
+use skald_config::units::{format_bytes, format_nanos};
 use skald_model::removal::NEVER;
 use skald_model::retention::{Retention, cutoff};
-use skald_model::{Error, Limits, Result, Selector, StreamId, TenantId, Timestamp, Verdict};
+use skald_model::{Error, LabelsRef, Limits, Result, StreamId, TenantId, Timestamp, Verdict};
 use skald_storage::block::{self, StreamInfo};
 use skald_storage::table::{BlockEntry, Catalog, Snapshot};
 
@@ -44,40 +45,61 @@ pub struct RetentionPlan {
     pub kept_bytes: u64,
 }
 
-/// A tenant's retention rules, with their display names and cutoffs.
-struct NamedRules {
-    /// In order of precedence.
-    stream_rules: Vec<(String, Selector, Timestamp)>,
-    /// The rule for streams that no other rule matches.
-    default_rule: (String, Timestamp),
+impl RetentionPlan {
+    fn add_block(&mut self, verdict: &Verdict, bytes: u64) {
+        match verdict {
+            Verdict::Keep => {
+                self.kept_blocks += 1;
+                self.kept_bytes += bytes;
+            }
+            Verdict::Check(()) => {
+                self.rewritten_blocks += 1;
+                self.rewritten_bytes += bytes;
+            }
+            Verdict::Drop => {
+                self.dropped_blocks += 1;
+                self.dropped_bytes += bytes;
+            }
+        }
+    }
 }
 
-impl NamedRules {
-    fn new(retention: &Retention, now: Timestamp) -> Self {
-        let format_period = |period| skald_config::units::format_nanos(period);
-        let stream_rules = retention.rules().iter().map(|r| {
-            let name = format!("retention_stream {} period {}", r.selector, format_period(r.period));
-            (name, r.selector.clone(), cutoff(now, r.period))
-        });
-        let default_rule = (
-            format!("retention_period {}", format_period(retention.period())),
-            cutoff(now, retention.period()),
-        );
-        Self { stream_rules: stream_rules.collect(), default_rule }
+/// One of a tenant's retention rules. Rules sort in the order of [`RetentionPlan::by_rule`].
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Rule {
+    /// The `retention_stream` rule at this position in the order of precedence.
+    Stream(usize),
+    /// `retention_period`, for the streams that no other rule matches.
+    DefaultPeriod,
+    /// `retention_bytes`.
+    SizeLimit,
+}
+
+impl Rule {
+    fn for_stream(retention: &Retention, labels: LabelsRef<'_>) -> Self {
+        let position = retention.rules().iter().position(|rule| rule.selector.matches(labels));
+        position.map_or(Self::DefaultPeriod, Self::Stream)
     }
 
-    /// Returns the index of the rule for a stream. The default rule has the last index.
-    fn rule_index(&self, labels: skald_model::LabelsRef<'_>) -> usize {
-        let found = self.stream_rules.iter().position(|(_, selector, _)| selector.matches(labels));
-        found.unwrap_or(self.stream_rules.len())
+    /// Returns the time before which entries are too old for the rule.
+    fn cutoff(self, retention: &Retention, now: Timestamp) -> Timestamp {
+        match self {
+            Self::Stream(index) => cutoff(now, retention.rules()[index].period),
+            Self::DefaultPeriod => cutoff(now, retention.period()),
+            Self::SizeLimit => NEVER,
+        }
     }
 
-    fn cutoff(&self, index: usize) -> Timestamp {
-        self.stream_rules.get(index).map_or(self.default_rule.1, |(_, _, cutoff)| *cutoff)
-    }
-
-    fn name(&self, index: usize) -> &str {
-        self.stream_rules.get(index).map_or(&self.default_rule.0, |(name, ..)| name)
+    /// Formats the rule like its setting.
+    fn describe(self, retention: &Retention, limits: &Limits) -> String {
+        match self {
+            Self::Stream(index) => {
+                let rule = &retention.rules()[index];
+                format!("retention_stream {} period {}", rule.selector, format_nanos(rule.period))
+            }
+            Self::DefaultPeriod => format!("retention_period {}", format_nanos(retention.period())),
+            Self::SizeLimit => format!("retention_bytes {}", format_bytes(limits.retention_bytes)),
+        }
     }
 }
 
@@ -94,44 +116,29 @@ pub async fn plan(
 ) -> Result<RetentionPlan> {
     let snapshot: Arc<Snapshot> = catalog.snapshot(tenant).await?;
     let retention = Retention::from_limits(limits).map_err(|error| Error::invalid(error.to_string()))?;
-    let rules = NamedRules::new(&retention, now);
     let age_rules = RemovalRules::new(0, Arc::default(), &retention, now);
     let size_rules =
         RemovalRules::default().with_size_limit(snapshot.blocks.iter().map(|b| &**b), limits.retention_bytes);
-    let mut totals: BTreeMap<usize, RuleTotals> = BTreeMap::new();
-    // `totals` is keyed by rule: first the stream rules, then the default period, then the size limit.
-    let size_index = rules.stream_rules.len() + 1;
+
+    let mut totals: BTreeMap<Rule, RuleTotals> = BTreeMap::new();
     let mut plan = RetentionPlan::default();
     for entry in snapshot.blocks.iter() {
-        if size_rules.block_verdict(entry) == Verdict::Drop {
-            let rule_totals = totals.entry(size_index).or_default();
+        let verdict = if size_rules.block_verdict(entry) == Verdict::Drop {
+            let rule_totals = totals.entry(Rule::SizeLimit).or_default();
             for_each_stream(catalog, tenant, entry, |stream| rule_totals.add_all(&stream)).await?;
-            plan.dropped_blocks += 1;
-            plan.dropped_bytes += entry.size();
-            continue;
-        }
-        let verdict = match age_rules.block_verdict(entry) {
-            Verdict::Keep => Verdict::Keep,
-            Verdict::Drop | Verdict::Check(()) => {
-                count_expired(catalog, tenant, entry, &rules, &mut totals).await?
-            }
+            Verdict::Drop
+        } else if age_rules.block_verdict(entry) == Verdict::Keep {
+            Verdict::Keep
+        } else {
+            count_expired(catalog, tenant, entry, &retention, now, &mut totals).await?
         };
-        let (blocks, bytes) = match verdict {
-            Verdict::Keep => (&mut plan.kept_blocks, &mut plan.kept_bytes),
-            Verdict::Check(()) => (&mut plan.rewritten_blocks, &mut plan.rewritten_bytes),
-            Verdict::Drop => (&mut plan.dropped_blocks, &mut plan.dropped_bytes),
-        };
-        *blocks += 1;
-        *bytes += entry.size();
+        plan.add_block(&verdict, entry.size());
     }
-    let size_name = format!("retention_bytes {}", skald_config::units::format_bytes(limits.retention_bytes));
-    plan.by_rule = totals
-        .into_iter()
-        .map(|(index, RuleTotals { streams, entries, bytes })| {
-            let rule = if index == size_index { size_name.clone() } else { rules.name(index).to_owned() };
-            RuleImpact { rule, streams: streams.len() as u64, entries, bytes }
-        })
-        .collect();
+
+    for (rule, RuleTotals { streams, entries, bytes }) in totals {
+        let rule = rule.describe(&retention, limits);
+        plan.by_rule.push(RuleImpact { rule, streams: streams.len() as u64, entries, bytes });
+    }
     Ok(plan)
 }
 
@@ -146,6 +153,13 @@ struct RuleTotals {
 impl RuleTotals {
     fn add_all(&mut self, stream: &StreamInfo) {
         self.add(stream, stream.rows.len() as u64, stream.bytes);
+    }
+
+    /// Adds an estimate for a stream whose first entry is before `cutoff`, and whose last one is not.
+    fn add_before(&mut self, stream: &StreamInfo, cutoff: Timestamp) {
+        let rows = stream.rows.len() as u64;
+        let entries = estimate_before(rows, stream, cutoff).clamp(1, (rows - 1).max(1));
+        self.add(stream, entries, estimate_before(stream.bytes, stream, cutoff));
     }
 
     fn add(&mut self, stream: &StreamInfo, entries: u64, bytes: u64) {
@@ -166,8 +180,10 @@ pub async fn has_expired_stream(
     rules: &RemovalRules,
 ) -> Result<bool> {
     let mut expired = false;
-    let visit = |stream: StreamInfo| expired |= stream.max_ts < rules.cutoff_for(stream.labels.as_ref());
-    for_each_stream(catalog, tenant, entry, visit).await?;
+    for_each_stream(catalog, tenant, entry, |stream| {
+        expired |= stream.max_ts < rules.cutoff_for(stream.labels.as_ref());
+    })
+    .await?;
     Ok(expired)
 }
 
@@ -191,32 +207,31 @@ async fn count_expired(
     catalog: &Catalog,
     tenant: &TenantId,
     entry: &BlockEntry,
-    rules: &NamedRules,
-    totals: &mut BTreeMap<usize, RuleTotals>,
+    retention: &Retention,
+    now: Timestamp,
+    totals: &mut BTreeMap<Rule, RuleTotals>,
 ) -> Result<Verdict> {
     let mut any_expired = false;
     let mut all_expired = true;
     for_each_stream(catalog, tenant, entry, |stream| {
-        let index = rules.rule_index(stream.labels.as_ref());
-        let cutoff = rules.cutoff(index);
+        let rule = Rule::for_stream(retention, stream.labels.as_ref());
+        let cutoff = rule.cutoff(retention, now);
         if cutoff == NEVER || stream.min_ts >= cutoff {
             all_expired = false;
             return;
         }
+
         any_expired = true;
-        let is_fully_expired = stream.max_ts < cutoff;
-        all_expired &= is_fully_expired;
-        let rule_totals = totals.entry(index).or_default();
-        if is_fully_expired {
+        let rule_totals = totals.entry(rule).or_default();
+        if stream.max_ts < cutoff {
             rule_totals.add_all(&stream);
         } else {
-            // At least the first entry has expired, and at least the last one has not.
-            let rows = stream.rows.len() as u64;
-            let entries = estimate_before(rows, &stream, cutoff).clamp(1, (rows - 1).max(1));
-            rule_totals.add(&stream, entries, estimate_before(stream.bytes, &stream, cutoff));
+            all_expired = false;
+            rule_totals.add_before(&stream, cutoff);
         }
     })
     .await?;
+
     Ok(match (any_expired, all_expired) {
         (false, _) => Verdict::Keep,
         (true, true) => Verdict::Drop,

@@ -74,22 +74,26 @@ impl CompiledQueryCache {
         rules: impl Iterator<Item = DeleteRule>,
     ) -> Arc<[Arc<CompiledDelete>]> {
         let mut remaining_bytes = MAX_TENANT_BYTES;
-        let compile = |rule: DeleteRule| {
-            let delete = self.compile(rule.clone()).and_then(|delete| {
-                remaining_bytes = remaining_bytes
-                    .checked_sub(delete.compiled.regex_bytes)
-                    .ok_or_else(tenant_budget_error)?;
-                Ok(delete)
-            });
-            Arc::new(delete.unwrap_or_else(|_| {
-                self.quarantined.with_label_values(&[tenant.as_str()]).inc();
-                let generation = rule.generation;
-                // The query and the error are omitted, because both can quote the text to be deleted.
-                tracing::error!(%tenant, generation, "delete request is invalid or over a limit, not applying it");
-                CompiledDelete::quarantined(rule)
-            }))
-        };
-        rules.map(compile).collect()
+        let mut deletes = Vec::new();
+        for rule in rules {
+            let delete = match self.compile(rule.clone()) {
+                Ok(delete) if delete.compiled.regex_bytes <= remaining_bytes => {
+                    remaining_bytes -= delete.compiled.regex_bytes;
+                    delete
+                }
+                Ok(_) | Err(_) => self.quarantine(tenant, rule),
+            };
+            deletes.push(Arc::new(delete));
+        }
+        deletes.into()
+    }
+
+    fn quarantine(&self, tenant: &TenantId, rule: DeleteRule) -> CompiledDelete {
+        self.quarantined.with_label_values(&[tenant.as_str()]).inc();
+        let generation = rule.generation;
+        // The query and the error are omitted, because both can quote the text to be deleted.
+        tracing::error!(%tenant, generation, "delete request is invalid or over a limit, not applying it");
+        CompiledDelete::quarantined(rule)
     }
 
     /// Checks that `new` fits into the tenant's regex memory budget together with `deletes`.
@@ -111,6 +115,7 @@ impl CompiledQueryCache {
         if let Some(compiled) = cached {
             return Ok(CompiledDelete { rule, compiled, is_quarantined: false });
         }
+
         let compiled = Arc::new(CompiledQuery::compile(&rule.query)?);
         let mut entries = self.entries.lock();
         // Purge dead entries only when the map would have to grow, which amortizes the scan.
@@ -129,9 +134,12 @@ fn tenant_budget_error() -> Error {
     ))
 }
 
+fn invalid_query(reason: impl std::fmt::Display) -> Error {
+    Error::invalid(format!("invalid query expression: {reason}"))
+}
+
 impl CompiledQuery {
     fn compile(query: &str) -> Result<Self> {
-        let invalid = |e: &dyn std::fmt::Display| Error::invalid(format!("invalid query expression: {e}"));
         let options = ParseOptions { loki_strict: false };
         let mut regex_budget = RegexBudget::new(MAX_REQUEST_BYTES);
         let parsed = parse_with_budget(query, options, &mut regex_budget);
@@ -141,22 +149,20 @@ impl CompiledQuery {
                  or simpler ones"
             )));
         }
-        let log = match parsed.map_err(|e| invalid(&e))? {
-            Expr::Log(log) => log,
-            Expr::Metric(_) => return Err(invalid(&"only log selector is supported")),
+
+        let Expr::Log(log) = parsed.map_err(invalid_query)? else {
+            return Err(invalid_query("only log selector is supported"));
         };
         if log.range.is_some() {
-            return Err(invalid(&"a range is not allowed; use the start and end parameters"));
+            return Err(invalid_query("a range is not allowed; use the start and end parameters"));
         }
+
         let query = LogQuery::compile(&log);
-        match &query.deferred_error {
-            Some(e) => Err(invalid(e)),
-            None => Ok(Self {
-                keys: Arc::new(LineIndexKeys::new(&query.predicate)),
-                query,
-                regex_bytes: regex_budget.used(),
-            }),
+        if let Some(error) = &query.deferred_error {
+            return Err(invalid_query(error));
         }
+        let keys = Arc::new(LineIndexKeys::new(&query.predicate));
+        Ok(Self { query, keys, regex_bytes: regex_budget.used() })
     }
 
     /// Returns a query that matches no entry.

@@ -11,17 +11,17 @@ pub(crate) fn subtract(min: Timestamp, max: Timestamp, mut removed: Ranges) -> R
     removed.sort_unstable_by_key(|r| (r.start, r.end));
     // Range ends are exclusive, so `Timestamp::MAX` is never in a range.
     let end = max.saturating_add(1);
+
     let mut position = min;
     let mut remaining = Ranges::new();
     for range in removed {
-        if range.start > position {
-            let gap_end = range.start.min(end);
-            if position < gap_end {
-                remaining.push(TimeRange::new(position, gap_end));
-            }
+        let gap_end = range.start.min(end);
+        if position < gap_end {
+            remaining.push(TimeRange::new(position, gap_end));
         }
         position = position.max(range.end);
     }
+
     if position < end {
         remaining.push(TimeRange::new(position, end));
     }

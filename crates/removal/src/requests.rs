@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use skald_model::removal::DeleteRule;
-use skald_model::time::SECOND;
+use skald_model::time::{SECOND, TimestampExt as _};
 use skald_model::{Error, Kind, Result, TimeRange, Timestamp};
 
 /// How long processed requests stay in the list. An ingester that replays an old WAL can bring back entries
@@ -15,8 +15,8 @@ pub const PROCESSED_RETENTION: Duration = Duration::from_secs(35 * 24 * 3600);
 pub const MAX_PENDING: usize = 1000;
 /// The maximum length of a request's query, in bytes.
 pub const MAX_QUERY_BYTES: usize = 16 << 10;
-/// How far the clocks of senders may be ahead, in nanoseconds: the default of `creation_grace_period`.
-pub const OPEN_END_ALLOWANCE: i64 = 600 * SECOND;
+/// How far the clocks of senders may be ahead: the default of `creation_grace_period`.
+pub const OPEN_END_ALLOWANCE: Duration = Duration::from_secs(600);
 
 const FORMAT_VERSION: u32 = 1;
 
@@ -60,6 +60,26 @@ pub struct DeleteList {
     pub forgotten: i64,
 }
 
+/// The leading requests of a list that can no longer be cancelled.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct FinalPrefix<'a> {
+    /// The requests, in list order.
+    pub requests: &'a [DeleteRequest],
+    /// The highest generation up to which all requests are in the prefix.
+    pub generation: u64,
+}
+
+/// The reason why a stored list cannot be parsed.
+#[derive(Debug, thiserror::Error)]
+pub enum ParseError {
+    /// The file is not a list in JSON.
+    #[error(transparent)]
+    Malformed(#[from] serde_json::Error),
+    /// The list has this unknown format version.
+    #[error("unsupported format {0}, this version reads format {FORMAT_VERSION}")]
+    UnsupportedFormat(u32),
+}
+
 impl Default for DeleteList {
     fn default() -> Self {
         Self { format: FORMAT_VERSION, generation: 0, requests: Vec::new(), forgotten: 0 }
@@ -70,7 +90,7 @@ impl DeleteRequest {
     /// Returns the request in the form that queries apply.
     pub fn rule(&self) -> DeleteRule {
         let end = if self.is_open_ended {
-            self.end.max(self.accepted().saturating_mul(SECOND)).saturating_add(OPEN_END_ALLOWANCE)
+            self.end.max(self.accepted().saturating_mul(SECOND)).plus(OPEN_END_ALLOWANCE)
         } else {
             self.end
         };
@@ -94,7 +114,11 @@ impl DeleteRequest {
 
     /// Returns the time at which the cancel period ends.
     pub fn final_at(&self, cancel_period: Duration) -> Timestamp {
-        self.created.saturating_add(nanos(cancel_period))
+        self.created.plus(cancel_period)
+    }
+
+    fn is_unprocessed_among(&self, ids: &[String]) -> bool {
+        self.processed.is_none() && ids.contains(&self.id)
     }
 }
 
@@ -103,11 +127,11 @@ impl DeleteList {
     ///
     /// # Errors
     /// Fails if the list is corrupt or has an unsupported format version.
-    pub fn parse(bytes: &[u8]) -> std::result::Result<Self, String> {
-        let list: Self = serde_json::from_slice(bytes).map_err(|e| e.to_string())?;
+    pub fn parse(bytes: &[u8]) -> std::result::Result<Self, ParseError> {
+        let list: Self = serde_json::from_slice(bytes)?;
         match list.format {
             FORMAT_VERSION => Ok(list),
-            other => Err(format!("unsupported format {other}, this version reads format {FORMAT_VERSION}")),
+            other => Err(ParseError::UnsupportedFormat(other)),
         }
     }
 
@@ -119,7 +143,9 @@ impl DeleteList {
     /// Returns the next list without the requests that were processed more than [`PROCESSED_RETENTION`] ago;
     /// `None` if there are none.
     pub fn without_expired(&self, now: Timestamp) -> Option<Self> {
-        Some(self.next(now)).filter(|next| next.requests.len() < self.requests.len())
+        let next = self.next(now);
+        let has_purged = next.requests.len() < self.requests.len();
+        has_purged.then_some(next)
     }
 
     /// Returns the request with `id`.
@@ -135,6 +161,7 @@ impl DeleteList {
         if self.find(&request.id).is_some() {
             return Ok(None);
         }
+
         let pending = self.requests.iter().filter(|r| r.processed.is_none()).count();
         if pending >= MAX_PENDING {
             let message = format!(
@@ -143,6 +170,7 @@ impl DeleteList {
             );
             return Err(Error::limit(message, Duration::from_secs(60)));
         }
+
         let mut next = self.next(now);
         next.requests.push(DeleteRequest { generation: next.generation, ..request });
         Ok(Some(next))
@@ -174,6 +202,7 @@ impl DeleteList {
                 "Unable to cancel partially completed delete request. To force, use the ?force query parameter",
             ));
         }
+
         let mut next = self.next(now);
         next.requests.retain(|r| r.id != id);
         Ok(next)
@@ -181,33 +210,38 @@ impl DeleteList {
 
     /// Returns the next list with the requests `ids` marked as processed; `None` if that changes nothing.
     pub fn with_processed(&self, ids: &[String], now: Timestamp) -> Option<Self> {
-        let should_mark = |r: &DeleteRequest| r.processed.is_none() && ids.contains(&r.id);
-        if !self.requests.iter().any(should_mark) {
+        if !self.requests.iter().any(|request| request.is_unprocessed_among(ids)) {
             return None;
         }
+
         let mut next = self.next(now);
-        for request in next.requests.iter_mut().filter(|r| should_mark(r)) {
+        for request in next.requests.iter_mut().filter(|request| request.is_unprocessed_among(ids)) {
             request.processed = Some(now);
         }
         Some(next)
     }
 
-    /// Returns the longest prefix of requests that are final at `now`, and the highest generation up to which
-    /// all requests are in that prefix.
-    pub fn final_prefix(&self, now: Timestamp, cancel_period: Duration) -> (&[DeleteRequest], u64) {
+    /// Returns the longest prefix of requests that are final at `now`.
+    pub fn final_prefix(&self, now: Timestamp, cancel_period: Duration) -> FinalPrefix<'_> {
         // Stop at the first cancellable request: a block records a single generation, up to which all
         // requests have been applied.
         match self.requests.iter().position(|r| !r.is_final(now, cancel_period)) {
-            Some(first) => (&self.requests[..first], self.requests[first].generation - 1),
-            None => (&self.requests, self.generation),
+            Some(first) => FinalPrefix {
+                requests: &self.requests[..first],
+                generation: self.requests[first].generation - 1,
+            },
+            None => FinalPrefix { requests: &self.requests, generation: self.generation },
         }
     }
 
     /// Gives the list a later generation, for use when another writer has already stored a list under the
     /// current one. The requests that this list added move to the new generation too.
     pub fn renumbered(mut self, generation: u64) -> Self {
-        let added = self.requests.iter_mut().filter(|r| r.generation == self.generation);
-        added.for_each(|r| r.generation = generation);
+        for request in &mut self.requests {
+            if request.generation == self.generation {
+                request.generation = generation;
+            }
+        }
         Self { generation, ..self }
     }
 
@@ -215,20 +249,14 @@ impl DeleteList {
     fn next(&self, now: Timestamp) -> Self {
         let mut next = self.clone();
         next.generation += 1;
-        let oldest = now.saturating_sub(nanos(PROCESSED_RETENTION));
-        next.requests.retain(|r| {
-            let keep = r.processed.is_none_or(|at| at >= oldest);
-            if !keep {
-                next.forgotten = next.forgotten.max(r.accepted());
-            }
-            keep
-        });
+
+        let oldest = now.minus(PROCESSED_RETENTION);
+        for purged in next.requests.extract_if(.., |request| request.processed.is_some_and(|at| at < oldest))
+        {
+            next.forgotten = next.forgotten.max(purged.accepted());
+        }
         next
     }
-}
-
-pub(crate) fn nanos(duration: Duration) -> i64 {
-    i64::try_from(duration.as_nanos()).unwrap_or(i64::MAX)
 }
 
 #[cfg(test)]

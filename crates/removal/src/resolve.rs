@@ -78,11 +78,13 @@ impl Resolver {
                 self.lists.for_snapshot(tenant, table).await?
             }
         };
+
         let retention = self.retention(tenant, &limits)?;
         let has_size_limit = self.retention_enabled && limits.retention_bytes > 0;
         if loaded.is_none() && retention.is_empty() && !has_size_limit {
             return Ok(RemovalRules::default());
         }
+
         let CompiledList { list, deletes } = &*loaded.unwrap_or_default();
         let rules = RemovalRules::new(list.generation, deletes.clone(), &retention, self.retention_time(now));
         if has_size_limit {

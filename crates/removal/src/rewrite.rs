@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use skald_model::limits::DeletionMode;
+use skald_model::removal::DeleteRule;
 use skald_model::time::DAY;
 use skald_model::{LabelsRef, Result, TenantId, Timestamp, Verdict};
 use skald_rpc::deletes::DeleteProgress;
@@ -18,7 +19,6 @@ use skald_storage::table::{BlockEntry, BlockOrigin, TableView};
 use crate::delete::CompiledDelete;
 use crate::delete_filter::{DeleteFilter, Entry};
 use crate::flush::FlushRules;
-
 use crate::resolve::Resolver;
 use crate::rows::RowRules;
 use crate::rules::RemovalRules;
@@ -49,6 +49,26 @@ pub enum RewriteReason {
     Expiry,
 }
 
+/// How a block relates to a pending delete request; see [`RewriteRules::merge_key`].
+#[derive(Clone, Copy)]
+enum MergeClass {
+    AlreadyApplied,
+    ReceivedBefore,
+    ReceivedAfter,
+}
+
+impl MergeClass {
+    fn new(origin: &BlockOrigin, rule: &DeleteRule) -> Self {
+        if origin.delete_generation >= rule.generation {
+            Self::AlreadyApplied
+        } else if origin.min_received <= rule.accepted {
+            Self::ReceivedBefore
+        } else {
+            Self::ReceivedAfter
+        }
+    }
+}
+
 impl RewriteRules {
     /// Returns whether to keep, drop or rewrite a block for which no merge is due.
     ///
@@ -57,12 +77,11 @@ impl RewriteRules {
     /// retention rule instead of every time that the cutoff advances. Queries hide the expired entries until
     /// then.
     pub fn block_verdict(&self, block: &BlockEntry) -> Verdict<RewriteReason> {
-        // `cutoff_bounds` returns the earliest and the latest cutoff among the block's streams.
         if self.applied.block_verdict(block) == Verdict::Drop {
             Verdict::Drop
         } else if self.applied.deletes.iter().any(|d| d.is_due(block)) {
             Verdict::Check(RewriteReason::Deletes)
-        } else if self.applied.cutoff_bounds(&block.summary).1 > block.summary.max_ts {
+        } else if self.applied.cutoff_bounds(&block.summary).latest > block.summary.max_ts {
             Verdict::Check(RewriteReason::Expiry)
         } else {
             Verdict::Keep
@@ -77,8 +96,7 @@ impl RewriteRules {
 
     /// Returns whether the block may contain expired entries.
     pub fn may_expire(&self, block: &BlockEntry) -> bool {
-        // Compare the latest cutoff among the block's streams with its oldest entry.
-        self.applied.cutoff_bounds(&block.summary).1 > block.summary.min_ts
+        self.applied.cutoff_bounds(&block.summary).latest > block.summary.min_ts
     }
 
     /// Returns the merge key of a block. Only blocks of the same day with equal keys may be merged.
@@ -88,19 +106,16 @@ impl RewriteRules {
     /// merged, the result would count as received before it, and queries would wrongly hide the later
     /// entries.
     ///
-    /// The key therefore has one element for each pending request that overlaps the block's day: 0 if the
-    /// request has already been applied to the block, 1 if the block was received before the request, and 2
-    /// if it was received afterwards.
+    /// The key therefore has one element for each pending request that overlaps the block's day. It tells whether
+    /// the request has already been applied to the block, and otherwise which of the two was received first.
     pub fn merge_key(&self, block: &BlockEntry) -> Vec<u64> {
-        let day = i64::from(block.date).saturating_mul(DAY);
-        let overlaps_day =
-            |d: &&Arc<CompiledDelete>| d.rule().range.overlaps(day, day.saturating_add(DAY - 1));
-        let classify = |d: &Arc<CompiledDelete>| match d.rule() {
-            rule if block.origin.delete_generation >= rule.generation => 0,
-            rule if block.origin.min_received <= rule.accepted => 1,
-            _ => 2,
-        };
-        self.pending.iter().filter(overlaps_day).map(classify).collect()
+        let day_start = i64::from(block.date).saturating_mul(DAY);
+        let day_end = day_start.saturating_add(DAY - 1);
+        self.pending
+            .iter()
+            .filter(|delete| delete.rule.range.overlaps(day_start, day_end))
+            .map(|delete| MergeClass::new(&block.origin, &delete.rule) as u64)
+            .collect()
     }
 }
 
@@ -120,6 +135,7 @@ impl Removal for RemovalRules {
         if let Some(range) = rules.range() {
             return Verdict::Check(RowFilter::new(move |timestamp, _, _| range.contains(timestamp)));
         }
+
         let keys = self.removal_keys(&rules, min_ts, max_ts);
         let mut delete_filter = DeleteFilter::new(self.clone());
         let labels = labels.to_owned();
@@ -147,10 +163,15 @@ impl RemovalRules {
         min: Timestamp,
         max: Timestamp,
     ) -> Option<Vec<Arc<LineIndexKeys>>> {
-        let covers_stream = rules.kept_ranges.iter().any(|range| range.start <= min && max < range.end);
-        let keys =
-            || rules.delete_indexes.iter().map(|index| self.deletes[*index as usize].compiled.keys.clone());
-        (covers_stream && keys().all(|keys| !keys.is_empty())).then(|| keys().collect())
+        if !rules.kept_ranges.iter().any(|range| range.covers(min, max)) {
+            return None;
+        }
+
+        let keys = rules.delete_indexes.iter().map(|index| &self.deletes[*index as usize].compiled.keys);
+        if keys.clone().any(|keys| keys.is_empty()) {
+            return None;
+        }
+        Some(keys.cloned().collect())
     }
 }
 
@@ -174,6 +195,7 @@ impl Resolver {
     ) -> Result<RewriteRules> {
         let limits = self.limits.for_tenant(tenant);
         let retention = self.retention(tenant, &limits)?;
+
         let mut rules = RewriteRules::default();
         let mut deletes = Arc::default();
         let mut generation = 0;
@@ -183,6 +205,7 @@ impl Resolver {
             deletes = flush.applied.deletes;
             generation = flush.applied.generation;
             rules.pending = flush.pending;
+
             let progress = progress(&compiled, table, now, cancel_period).await?;
             let requests = compiled.list.requests.iter().zip(&progress);
             let unprocessed = requests.filter(|(_, progress)| **progress != DeleteProgress::Processed);
@@ -191,6 +214,7 @@ impl Resolver {
                 rules.completed = completed_ids(&compiled, &progress, now, cancel_period, flush_drain_time);
             }
         }
+
         let mut applied = RemovalRules::new(generation, deletes, &retention, self.retention_time(now));
         if self.retention_enabled {
             applied = applied.with_table_size_limit(table, limits.retention_bytes).await?;

@@ -37,7 +37,9 @@ impl RowRules {
 
     /// Returns the inclusive bounds of the rows that may be kept, for a stream whose last row is at `max`.
     pub fn bounds(&self, max: Timestamp) -> Option<(Timestamp, Timestamp)> {
-        Some((self.kept_ranges.first()?.start, self.kept_ranges.last()?.end.saturating_sub(1).min(max)))
+        let first = self.kept_ranges.first()?;
+        let last = self.kept_ranges.last()?;
+        Some((first.start, last.end.saturating_sub(1).min(max)))
     }
 }
 
@@ -50,8 +52,9 @@ pub fn estimate_remaining(verdict: &Verdict<RowRules>, chunk: Chunk) -> Option<C
         Verdict::Check(rules) => rules,
     };
     let (min_ts, max_ts) = rules.bounds(chunk.max_ts)?;
-    let length = |r: &TimeRange| i128::from(r.end) - i128::from(r.start);
-    let kept_nanos: i128 = rules.kept_ranges.iter().map(length).sum();
+
+    let kept_nanos: i128 =
+        rules.kept_ranges.iter().map(|range| i128::from(range.end) - i128::from(range.start)).sum();
     let total_nanos = i128::from(chunk.max_ts) - i128::from(chunk.min_ts) + 1;
     let scale = |total: u64| u64::try_from(i128::from(total) * kept_nanos / total_nanos).unwrap_or(0);
     Some(Chunk {

@@ -40,8 +40,13 @@ pub struct RemovalRules {
 
 impl Default for RemovalRules {
     fn default() -> Self {
-        let (deletes, cutoffs) = Default::default();
-        Self { generation: 0, deletes, cutoffs, default_cutoff: NEVER, size_cutoff: NEVER }
+        Self {
+            generation: 0,
+            deletes: Arc::default(),
+            cutoffs: Arc::default(),
+            default_cutoff: NEVER,
+            size_cutoff: NEVER,
+        }
     }
 }
 
@@ -53,11 +58,11 @@ impl RemovalRules {
         retention: &Retention,
         now: Timestamp,
     ) -> Self {
-        let rule = |r: &skald_model::retention::RetentionRule| (r.selector.clone(), cutoff(now, r.period));
+        let cutoffs = retention.rules().iter().map(|rule| (rule.selector.clone(), cutoff(now, rule.period)));
         Self {
             generation,
             deletes,
-            cutoffs: retention.rules().iter().map(rule).collect(),
+            cutoffs: cutoffs.collect(),
             default_cutoff: cutoff(now, retention.period()),
             size_cutoff: NEVER,
         }
@@ -75,14 +80,11 @@ impl RemovalRules {
     pub(crate) fn compile_with(spec: &RemovalSpec, queries: &CompiledQueryCache) -> Result<Self> {
         let RemovalSpec { generation, deletes, cutoffs, cutoff } = spec;
         let deletes = deletes.iter().map(|rule| queries.compile(rule.clone()).map(Arc::new));
-        let rule = |r: &CutoffRule| match parse_selector(&r.selector) {
-            Ok(selector) => Ok((selector, r.cutoff)),
-            Err(e) => Err(Error::invalid(format!("invalid retention selector {}: {e}", r.selector))),
-        };
+        let cutoffs = cutoffs.iter().map(|rule| Ok((retention_selector(rule)?, rule.cutoff)));
         Ok(Self {
             generation: *generation,
             deletes: deletes.collect::<Result<_>>()?,
-            cutoffs: cutoffs.iter().map(rule).collect::<Result<_>>()?,
+            cutoffs: cutoffs.collect::<Result<_>>()?,
             default_cutoff: *cutoff,
             size_cutoff: NEVER,
         })
@@ -95,14 +97,15 @@ impl RemovalRules {
         if self.deletes.is_empty() && self.latest_cutoff() == NEVER {
             return None;
         }
-        let rule = |(selector, cutoff): &(Selector, Timestamp)| CutoffRule {
-            selector: selector.to_string().into(),
-            cutoff: *cutoff,
-        };
+
+        let cutoffs = self
+            .cutoffs
+            .iter()
+            .map(|(selector, cutoff)| CutoffRule { selector: selector.to_string().into(), cutoff: *cutoff });
         Some(Arc::new(RemovalSpec {
             generation: self.generation,
             deletes: self.deletes.iter().filter(|d| !d.is_quarantined).map(|d| d.rule.clone()).collect(),
-            cutoffs: self.cutoffs.iter().map(rule).collect(),
+            cutoffs: cutoffs.collect(),
             cutoff: self.default_cutoff,
         }))
     }
@@ -120,33 +123,31 @@ impl RemovalRules {
     /// Returns only the rules that can affect entries in `range`.
     #[must_use]
     pub fn within(&self, range: TimeRange) -> Self {
-        let is_relevant = |d: &&Arc<CompiledDelete>| ranges_overlap(&d.rule.range, &range);
-        let deletes = if self.deletes.iter().all(|d| is_relevant(&d)) {
-            self.deletes.clone()
-        } else {
-            self.deletes.iter().filter(is_relevant).cloned().collect()
-        };
-        let (cutoffs, cutoff) = if self.latest_cutoff() > range.start {
-            (self.cutoffs.clone(), self.default_cutoff)
-        } else {
-            (Arc::default(), NEVER)
-        };
-        let size_cutoff = if self.size_cutoff >= range.start { self.size_cutoff } else { NEVER };
-        Self { generation: self.generation, deletes, cutoffs, default_cutoff: cutoff, size_cutoff }
+        let mut rules = self.clone();
+        if !self.deletes.iter().all(|delete| delete.overlaps(range)) {
+            rules.deletes = self.deletes.iter().filter(|delete| delete.overlaps(range)).cloned().collect();
+        }
+        if self.latest_cutoff() <= range.start {
+            rules.cutoffs = Arc::default();
+            rules.default_cutoff = NEVER;
+        }
+        if self.size_cutoff < range.start {
+            rules.size_cutoff = NEVER;
+        }
+        rules
     }
 
     /// Also removes the entries of all streams before `cutoff`.
     #[must_use]
     pub fn with_min_cutoff(self, cutoff: Timestamp) -> Self {
-        let raise = |(selector, own): &(Selector, Timestamp)| (selector.clone(), cutoff.max(*own));
-        let cutoffs = self.cutoffs.iter().map(raise).collect();
+        let cutoffs =
+            self.cutoffs.iter().map(|(selector, own)| (selector.clone(), cutoff.max(*own))).collect();
         Self { cutoffs, default_cutoff: self.default_cutoff.max(cutoff), ..self }
     }
 
     /// Returns whether the rules may remove any entry of `source` in `min..=max`.
     pub fn may_affect(&self, source: &EntrySource, min: Timestamp, max: Timestamp) -> bool {
-        self.latest_cutoff() > min
-            || self.deletes.iter().any(|d| d.applies_to(source) && d.rule.range.overlaps(min, max))
+        self.latest_cutoff() > min || self.deletes.iter().any(|delete| delete.may_affect(source, min, max))
     }
 
     /// Returns the position and the query of the delete requests that apply to the entries of `source` in
@@ -158,12 +159,10 @@ impl RemovalRules {
         max: Timestamp,
         is_relevant: impl Fn(usize, &LogQuery) -> bool,
     ) -> Vec<(usize, &LogQuery)> {
-        let searchable = self.deletes.iter().enumerate().filter(move |(_, delete)| {
-            let has_keys =
-                !delete.compiled.keys.is_empty() || !delete.compiled.query.required_values.is_empty();
-            has_keys && delete.applies_to(&source) && delete.rule.range.overlaps(min, max)
-        });
-        searchable
+        self.deletes
+            .iter()
+            .enumerate()
+            .filter(|(_, delete)| delete.is_searchable() && delete.may_affect(&source, min, max))
             .map(|(position, delete)| (position, &delete.compiled.query))
             .filter(|(position, query)| is_relevant(*position, query))
             .take(MAX_SEARCHED_DELETES)
@@ -179,10 +178,10 @@ impl RemovalRules {
         max: Timestamp,
         state: &mut impl Hasher,
     ) {
-        let is_relevant = |d: &&Arc<CompiledDelete>| d.applies_to(source) && d.rule.range.overlaps(min, max);
-        for delete in self.deletes.iter().filter(is_relevant) {
+        for delete in self.deletes.iter().filter(|delete| delete.may_affect(source, min, max)) {
             delete.rule.hash(state);
         }
+
         if self.latest_cutoff() > min {
             // All cutoffs before the range have the same effect on it, as do all cutoffs after it. Clamping
             // them keeps the hash stable while time advances.
@@ -218,12 +217,10 @@ impl RemovalRules {
         if cutoff > min {
             removed.push(TimeRange::new(NEVER, cutoff));
         }
+
         let mut delete_indexes = SmallVec::new();
         for (index, delete) in self.deletes.iter().enumerate() {
-            let is_relevant = delete.applies_to(source)
-                && delete.rule.range.overlaps(min, max)
-                && delete.matches_stream(labels);
-            if !is_relevant {
+            if !delete.may_affect(source, min, max) || !delete.matches_stream(labels) {
                 continue;
             }
             // A request without filters removes its whole time range, so no row needs to be evaluated. The
@@ -234,6 +231,7 @@ impl RemovalRules {
                 delete_indexes.push(index as u32);
             }
         }
+
         if removed.is_empty() && delete_indexes.is_empty() {
             return Verdict::Keep;
         }
@@ -246,8 +244,9 @@ impl RemovalRules {
     }
 }
 
-fn ranges_overlap(a: &TimeRange, b: &TimeRange) -> bool {
-    a.start < b.end && b.start < a.end
+fn retention_selector(rule: &CutoffRule) -> Result<Selector> {
+    parse_selector(&rule.selector)
+        .map_err(|e| Error::invalid(format!("invalid retention selector {}: {e}", rule.selector)))
 }
 
 #[cfg(test)]

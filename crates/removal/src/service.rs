@@ -13,8 +13,8 @@ use std::time::Duration;
 use async_trait::async_trait;
 use prometheus::Registry;
 use skald_cluster::Topology;
-use skald_model::time::{DAY, SECOND};
-use skald_model::{Error, Result, TenantId, TimeRange, rfc3339};
+use skald_model::time::{DAY, SECOND, TimestampExt as _};
+use skald_model::{Error, Result, TenantId, TimeRange, Timestamp, rfc3339};
 use skald_rpc::deletes::{DeleteProgress, DeleteRequests, DeleteStatus, NewDeleteRequest};
 use skald_runtime::Clock;
 use skald_storage::table::{ARCHIVE_APP_ID, Catalog, TableView};
@@ -24,7 +24,7 @@ use crate::fence;
 use crate::lists::{CompiledList, DeleteLists};
 use crate::metrics::Metrics;
 use crate::query_cache::CompiledQueryCache;
-use crate::requests::{DeleteRequest, MAX_QUERY_BYTES, nanos};
+use crate::requests::{DeleteRequest, MAX_QUERY_BYTES};
 
 /// How far a request's fence may be ahead of the clock. Later pushes are stamped after the fence, and the final
 /// compaction of their blocks waits until the clock has passed it.
@@ -83,8 +83,14 @@ impl Service {
     /// Sleeps until `second` has passed, but for at most a second. Pushes that follow a request are stamped
     /// after it, so a quick series of requests would otherwise drive the stamps ahead of the clocks.
     async fn sleep_until_next_second(&self, second: i64) {
-        let remaining = second.saturating_add(1).saturating_mul(SECOND).saturating_sub(self.clock.now());
-        tokio::time::sleep(Duration::from_nanos(remaining.clamp(0, SECOND) as u64)).await;
+        let remaining = second.saturating_add(1).saturating_mul(SECOND).since(self.clock.now());
+        tokio::time::sleep(remaining.min(Duration::from_secs(1))).await;
+    }
+
+    /// Returns what each request may match in the archive, or `None` if there is no readable archive.
+    async fn archived_bytes(&self, tenant: &TenantId, compiled: &CompiledList) -> Option<Vec<MatchedBytes>> {
+        let table = self.archive.as_ref()?.view(tenant).await.ok()?;
+        matched_bytes(compiled, &table, |_| true).await.ok()
     }
 }
 
@@ -106,10 +112,8 @@ impl DeleteRequests for Service {
         // Choose the fence before writing. A client may time out and carry on pushing while this call is
         // still writing the request, and the request must not cover those entries.
         let created = self.clock.now();
-        let now = created.div_euclid(SECOND);
-        let fence = self
-            .choose_fence(&tenant, TimeRange::inclusive(start, end.unwrap_or(created + DAY)), now)
-            .await?;
+        let range = TimeRange::inclusive(start, end.unwrap_or(created + DAY));
+        let fence = self.choose_fence(&tenant, range, created.div_euclid(SECOND)).await?;
         let request = DeleteRequest {
             id: id.clone(),
             query,
@@ -127,7 +131,7 @@ impl DeleteRequests for Service {
         self.lists
             .update(&tenant, |compiled| {
                 CompiledQueryCache::check_regex_budget(&compiled.deletes, &new)?;
-                Ok((compiled.list.with_request(request.clone(), created)?, ()))
+                compiled.list.with_request(request.clone(), created)
             })
             .await?;
         self.metrics.received.with_label_values(&[tenant.as_str()]).inc();
@@ -145,12 +149,7 @@ impl DeleteRequests for Service {
         let table = self.lists.catalog().view(tenant).await?;
         let compiled = self.lists.for_snapshot(tenant, &table).await?.unwrap_or_default();
         let progress = progress(&compiled, &table, self.clock.now(), self.cancel_period).await?;
-        let archived = match &self.archive {
-            Some(archive) => {
-                async { matched_bytes(&compiled, &archive.view(tenant).await?, |_| true).await }.await.ok()
-            }
-            None => None,
-        };
+        let archived = self.archived_bytes(tenant, &compiled).await;
 
         let mut statuses = Vec::new();
         for (index, (request, progress)) in compiled.list.requests.iter().zip(progress).enumerate() {
@@ -178,16 +177,18 @@ impl DeleteRequests for Service {
             statuses.iter().any(|status| status.id == id && status.progress != DeleteProgress::Received);
 
         let mut is_retry = false;
-        let change = |compiled: &CompiledList| {
-            // `update` calls this closure again after a write conflict. If the request is gone by then, the
-            // cancellation has already been stored, and there is nothing to change.
-            if std::mem::replace(&mut is_retry, true) && compiled.list.find(id).is_none() {
-                return Ok((None, ()));
-            }
-            let has_started = |request: &DeleteRequest| has_started || request.processed.is_some();
-            Ok((Some(compiled.list.without_request(id, force, now, has_started)?), ()))
-        };
-        self.lists.update(tenant, change).await?;
+        self.lists
+            .update(tenant, |compiled| {
+                // `update` calls this closure again after a write conflict. If the request is gone by then, the
+                // cancellation has already been stored, and there is nothing to change.
+                if is_retry && compiled.list.find(id).is_none() {
+                    return Ok(None);
+                }
+                is_retry = true;
+                compiled.list.without_request(id, force, now, |_| has_started).map(Some)
+            })
+            .await?;
+
         self.metrics.cancelled.with_label_values(&[tenant.as_str()]).inc();
         tracing::info!(%tenant, delete_request_id = id, "delete request cancelled");
         Ok(())
@@ -210,6 +211,16 @@ struct MatchedBytes {
     total: u128,
     /// The blocks to which the request has been applied.
     done: u128,
+}
+
+impl MatchedBytes {
+    fn progress(self) -> DeleteProgress {
+        match (self.done * 100).checked_div(self.total) {
+            Some(0) => DeleteProgress::Received,
+            None | Some(100) => DeleteProgress::Processed,
+            Some(percent) => DeleteProgress::Percent(percent as u8),
+        }
+    }
 }
 
 /// Returns one value per request, which is 0 unless `is_wanted` selects it. Reads one day at a time.
@@ -235,7 +246,9 @@ async fn matched_bytes(
             for block in blocks.iter().filter(|block| delete.may_match_block(block)) {
                 let size = u128::from(block.size().max(1));
                 matched[index].total += size;
-                matched[index].done += if delete.is_due(block) { 0 } else { size };
+                if !delete.is_due(block) {
+                    matched[index].done += size;
+                }
             }
         }
     }
@@ -251,21 +264,22 @@ async fn matched_bytes(
 pub(crate) async fn progress(
     compiled: &CompiledList,
     table: &TableView,
-    now: i64,
+    now: Timestamp,
     cancel_period: Duration,
 ) -> Result<Vec<DeleteProgress>> {
-    let is_running =
-        |request: &DeleteRequest| request.processed.is_none() && request.is_final(now, cancel_period);
-    let matched = matched_bytes(compiled, table, is_running).await?;
+    let matched = matched_bytes(compiled, table, |request| {
+        request.processed.is_none() && request.is_final(now, cancel_period)
+    })
+    .await?;
 
     let mut progress = Vec::with_capacity(matched.len());
     for ((request, delete), bytes) in compiled.list.requests.iter().zip(&*compiled.deletes).zip(matched) {
-        progress.push(match (bytes.done * 100).checked_div(bytes.total) {
-            _ if request.processed.is_some() => DeleteProgress::Processed,
-            _ if delete.is_quarantined || !is_running(request) => DeleteProgress::Received,
-            Some(0) => DeleteProgress::Received,
-            None | Some(100) => DeleteProgress::Processed,
-            Some(percent) => DeleteProgress::Percent(percent as u8),
+        progress.push(if request.processed.is_some() {
+            DeleteProgress::Processed
+        } else if delete.is_quarantined || !request.is_final(now, cancel_period) {
+            DeleteProgress::Received
+        } else {
+            bytes.progress()
         });
     }
     Ok(progress)
@@ -278,18 +292,19 @@ pub(crate) async fn progress(
 pub(crate) fn completed_ids(
     compiled: &CompiledList,
     progress: &[DeleteProgress],
-    now: i64,
+    now: Timestamp,
     cancel_period: Duration,
     flush_drain_time: Duration,
 ) -> Vec<String> {
-    let (final_requests, _) = compiled.list.final_prefix(now, cancel_period);
-    let is_completed = |(request, progress): &(&DeleteRequest, &DeleteProgress)| {
-        request.processed.is_none()
-            && **progress == DeleteProgress::Processed
-            && now >= request.final_at(cancel_period).saturating_add(nanos(flush_drain_time))
-    };
-    let completed = final_requests.iter().zip(progress).filter(is_completed);
-    completed.map(|(request, _)| request.id.clone()).collect()
+    let final_requests = compiled.list.final_prefix(now, cancel_period).requests;
+    let mut ids = Vec::new();
+    for (request, progress) in final_requests.iter().zip(progress) {
+        let is_drained = now >= request.final_at(cancel_period).plus(flush_drain_time);
+        if request.processed.is_none() && *progress == DeleteProgress::Processed && is_drained {
+            ids.push(request.id.clone());
+        }
+    }
+    ids
 }
 
 #[cfg(test)]

@@ -44,7 +44,7 @@ fn request(id: &str) -> DeleteRequest {
 }
 
 async fn add(lists: &DeleteLists, id: &str) -> Result<()> {
-    lists.update(&tenant(), |loaded| Ok((loaded.list.with_request(request(id), 5)?, ()))).await
+    lists.update(&tenant(), |loaded| loaded.list.with_request(request(id), 5)).await
 }
 
 async fn ids(lists: &DeleteLists) -> Vec<String> {

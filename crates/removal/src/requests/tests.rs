@@ -69,7 +69,7 @@ fn final_prefix_stops_at_cancellable_request() {
     // Returns the number of leading requests that are final, and the highest generation up to which all
     // requests are final.
     let final_prefix = |now| {
-        let (requests, generation) = list.final_prefix(now, CANCEL_PERIOD);
+        let FinalPrefix { requests, generation } = list.final_prefix(now, CANCEL_PERIOD);
         (requests.len(), generation)
     };
     assert_eq!(final_prefix(DAY - 1), (0, 0));
@@ -77,12 +77,12 @@ fn final_prefix_stops_at_cancellable_request() {
     assert_eq!(final_prefix(DAY * 3 / 2), (1, 1), "c is final, but the earlier b is not");
     assert_eq!(final_prefix(2 * DAY), (3, 3));
     // Without a cancel period, `a` (generation 1) is final as soon as it is created.
-    assert_eq!(list.final_prefix(0, Duration::ZERO).1, 1);
+    assert_eq!(list.final_prefix(0, Duration::ZERO).generation, 1);
     // Marking `a` as processed creates generation 4, which adds no request. Once all requests are final,
     // `final_prefix` reports this generation rather than that of the last request.
     let processed = list.with_processed(&["a".into()], DAY).unwrap();
-    assert_eq!(processed.final_prefix(DAY, CANCEL_PERIOD).1, 1);
-    let (_, generation) = processed.final_prefix(2 * DAY, CANCEL_PERIOD);
+    assert_eq!(processed.final_prefix(DAY, CANCEL_PERIOD).generation, 1);
+    let FinalPrefix { generation, .. } = processed.final_prefix(2 * DAY, CANCEL_PERIOD);
     assert_eq!(generation, 4, "all requests are final, so the list's generation applies");
 }
 
@@ -117,6 +117,6 @@ fn limits_pending_requests() {
 fn rejects_newer_format() {
     let json = |format| format!(r#"{{"format":{format},"generation":1,"requests":[]}}"#);
     assert!(DeleteList::parse(json(1).as_bytes()).is_ok());
-    assert!(DeleteList::parse(json(2).as_bytes()).unwrap_err().contains("format 2"));
+    assert!(DeleteList::parse(json(2).as_bytes()).unwrap_err().to_string().contains("format 2"));
     assert!(DeleteList::parse(b"{").is_err());
 }
