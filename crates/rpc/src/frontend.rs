@@ -85,6 +85,12 @@ pub struct Series {
     pub samples: Vec<(Timestamp, f64)>,
 }
 
+impl Series {
+    fn memory_bytes(&self) -> usize {
+        size_of::<Self>() + self.labels.packed().len() + size_of_val(self.samples.as_slice())
+    }
+}
+
 /// The result data of a query.
 #[derive(Clone, Debug)]
 pub enum QueryData {
@@ -101,11 +107,9 @@ pub enum QueryData {
 impl QueryData {
     /// Returns the approximate memory usage, in bytes.
     pub fn memory_bytes(&self) -> usize {
-        let series_bytes =
-            |s: &Series| size_of::<Series>() + s.labels.packed().len() + size_of_val(s.samples.as_slice());
         match self {
             Self::Streams(entries) => entries.iter().map(LogEntry::memory_bytes).sum(),
-            Self::Matrix(all) | Self::Vector(all) => all.iter().map(series_bytes).sum(),
+            Self::Matrix(all) | Self::Vector(all) => all.iter().map(Series::memory_bytes).sum(),
             Self::Scalar(..) => 0,
         }
     }

@@ -1,7 +1,7 @@
 //! gRPC transport for the service traits. Each trait has a server adapter that wraps an `Arc<dyn Trait>`, and
 //! a client that implements the trait over a [`Connection`].
 //!
-//! * An [`Error`] keeps its kind, message and retry delay across the wire.
+//! * An [`Error`] keeps its kind, message, retry delay and corrupt block across the wire.
 //! * Responses of unbounded size are streamed in bounded chunks. A push is a single message, encoded from its
 //!   two buffers without concatenating them first.
 //! * Every call has a deadline. Cancellation propagates: dropping a call cancels it on the server.
@@ -65,6 +65,12 @@ type Channel = InterceptedService<tonic::transport::Channel, AttachToken>;
 type GrpcResult<T> = std::result::Result<T, Status>;
 type Reply<T> = GrpcResult<Response<T>>;
 
+const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(10);
+const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(10);
+/// The flow-control window of one call. It is large, so that a response of several megabytes does not stall.
+const STREAM_WINDOW_BYTES: u32 = 4 << 20;
+const CONNECTION_WINDOW_BYTES: u32 = 16 << 20;
+
 /// Timeouts for calls to other processes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -115,26 +121,26 @@ impl Connection {
         limits: MessageLimits,
         tls: Option<&ClientTls>,
     ) -> Result<Self> {
-        let uri = |scheme: &str| {
-            Uri::try_from(format!("{scheme}://{peer}"))
-                .map_err(|e| Error::invalid(format!("invalid gRPC address {peer:?}: {e}")))
-        };
-        let endpoint = Endpoint::from(uri("http")?)
+        let endpoint = Endpoint::from(peer_uri("http", peer)?)
             .connect_timeout(config.connect_timeout)
             .tcp_nodelay(true)
-            .http2_keep_alive_interval(Duration::from_secs(10))
-            .keep_alive_timeout(Duration::from_secs(10))
-            // Large flow-control windows, so that a response of several megabytes does not stall.
-            .initial_stream_window_size(4 << 20)
-            .initial_connection_window_size(16 << 20)
+            .http2_keep_alive_interval(KEEP_ALIVE_INTERVAL)
+            .keep_alive_timeout(KEEP_ALIVE_TIMEOUT)
+            .initial_stream_window_size(STREAM_WINDOW_BYTES)
+            .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
             .http2_max_header_list_size(MAX_HEADER_BYTES);
         let channel = match tls {
             None => endpoint.connect_lazy(),
-            Some(tls) => tls::channel(endpoint, uri("https")?, tls.clone()),
+            Some(tls) => tls::channel(endpoint, peer_uri("https", peer)?, tls.clone()),
         };
-        let token = AttachToken::default();
-        let config = Arc::new(config.clone());
-        Ok(Self { channel, token, peer: peer.into(), config, limits })
+
+        Ok(Self {
+            channel,
+            token: AttachToken::default(),
+            peer: peer.into(),
+            config: Arc::new(config.clone()),
+            limits,
+        })
     }
 
     /// Sends `token` with each call, under [`TOKEN_KEY`].
@@ -194,6 +200,11 @@ impl Connection {
             )),
         }
     }
+}
+
+fn peer_uri(scheme: &str, peer: &str) -> Result<Uri> {
+    Uri::try_from(format!("{scheme}://{peer}"))
+        .map_err(|e| Error::invalid(format!("invalid gRPC address {peer:?}: {e}")))
 }
 
 /// Creates a request that carries a deadline and the current trace context, if any.

@@ -68,7 +68,14 @@ pub struct QueryReservation {
     memory: QueryMemory,
     global: Reservation,
     /// The same bytes, charged to the tenant's budget.
-    tenant: Option<(Reservation, Arc<MemoryBudget>)>,
+    tenant: Option<TenantReservation>,
+}
+
+#[derive(Debug)]
+struct TenantReservation {
+    reservation: Reservation,
+    /// Keeps the tenant's entry in [`Inner::tenant_budgets`] alive.
+    _budget: Arc<MemoryBudget>,
 }
 
 impl Default for QueryMemory {
@@ -87,10 +94,14 @@ impl QueryMemory {
     pub fn with_slow_clients(config: &QueryMemoryConfig, slow_clients: SlowClients) -> Self {
         let budget = MemoryBudget::new(config.budget as usize);
         let max_query_bytes = (config.max_query_bytes as usize).min(max_tenant_bytes(&budget));
-        let wait = config.wait;
-        let bounds = config.bounds;
-        let tenant_budgets = Mutex::default();
-        Self(Arc::new(Inner { budget, max_query_bytes, wait, slow_clients, bounds, tenant_budgets }))
+        Self(Arc::new(Inner {
+            budget,
+            max_query_bytes,
+            wait: config.wait,
+            slow_clients,
+            bounds: config.bounds,
+            tenant_budgets: Mutex::default(),
+        }))
     }
 
     /// Returns the resource limits for query expressions.
@@ -113,7 +124,9 @@ impl QueryMemory {
             tenant_budgets.insert(tenant.clone(), Arc::downgrade(&budget));
             budget
         });
-        QueryReservation { tenant: Some((budget.empty_reservation(), budget)), ..self.new_reservation() }
+
+        let tenant = TenantReservation { reservation: budget.empty_reservation(), _budget: budget };
+        QueryReservation { tenant: Some(tenant), ..self.new_reservation() }
     }
 
     /// Creates a collector whose groups are charged to `tenant`.
@@ -164,7 +177,8 @@ impl QueryReservation {
     /// budget is exhausted.
     pub fn grow_to(&mut self, bytes: usize) -> Result<()> {
         self.check_query_limit(bytes)?;
-        let fits = self.tenant.as_mut().is_none_or(|(reservation, _)| reservation.try_grow_to(bytes));
+
+        let fits = self.tenant.as_mut().is_none_or(|tenant| tenant.reservation.try_grow_to(bytes));
         if !fits || !self.global.try_grow_to(bytes) {
             self.memory.0.slow_clients.evict_slowest();
             return Err(self.memory.out_of_memory());
@@ -179,8 +193,9 @@ impl QueryReservation {
     /// As for [`Self::grow_to`], but `LimitExceeded` is returned only after the wait times out.
     pub async fn resize(&mut self, bytes: usize) -> Result<()> {
         self.check_query_limit(bytes)?;
+
         let Inner { slow_clients, wait, .. } = &*self.memory.0;
-        let tenant = self.tenant.iter_mut().map(|(reservation, _)| reservation);
+        let tenant = self.tenant.iter_mut().map(|tenant| &mut tenant.reservation);
         for reservation in tenant.chain([&mut self.global]) {
             if bytes <= reservation.bytes() {
                 reservation.shrink_to(bytes);

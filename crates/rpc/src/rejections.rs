@@ -52,7 +52,11 @@ impl Rejections {
 
     /// Reports the entries that were rejected for `reason` as stored.
     pub fn suppress(&mut self, reason: DiscardReason) {
-        self.reasons.iter_mut().filter(|r| **r == Some(reason)).for_each(|r| *r = None);
+        for slot in &mut self.reasons {
+            if *slot == Some(reason) {
+                *slot = None;
+            }
+        }
     }
 
     /// Returns why the entry at `index` was rejected, or `None` if it was stored.
@@ -76,11 +80,16 @@ impl Rejections {
     /// throttled entries again.
     pub fn to_error(&self) -> Option<Error> {
         if let Some((_, reason)) = self.iter().find(|(_, reason)| reason.is_retryable()) {
-            let fallback = || Error::limit(reason.description(), Duration::from_secs(1));
-            return Some(self.retryable_error.as_deref().cloned().unwrap_or_else(fallback));
+            return match self.retryable_error.as_deref() {
+                Some(error) => Some(error.clone()),
+                None => Some(Error::limit(reason.description(), Duration::from_secs(1))),
+            };
         }
-        let fallback = || self.iter().next().map(|(_, reason)| Error::invalid(reason.description()));
-        self.permanent_error.as_deref().cloned().or_else(fallback)
+
+        match self.permanent_error.as_deref() {
+            Some(error) => Some(error.clone()),
+            None => self.iter().next().map(|(_, reason)| Error::invalid(reason.description())),
+        }
     }
 
     /// Treats any rejection as a failure of the push, like Loki's push API.

@@ -105,14 +105,7 @@ const ENTRY_OVERHEAD_BYTES: usize = size_of::<LogEntry>() + 64;
 
 /// Creates a single-reader buffer that holds at most `max_bytes` bytes, or one oversized entry.
 pub fn buffer(max_bytes: usize) -> (TailWriter, TailReader) {
-    let state = State {
-        entries: VecDeque::new(),
-        bytes: 0,
-        dropped: DroppedEntries::default(),
-        closed: None,
-        waker: None,
-    };
-    let shared = Arc::new(Shared { state: Mutex::new(state), max_bytes });
+    let shared = Arc::new(Shared { state: Mutex::default(), max_bytes });
     (TailWriter(shared.clone()), TailReader(shared))
 }
 
@@ -121,12 +114,15 @@ struct Shared {
     max_bytes: usize,
 }
 
+#[derive(Default)]
 struct State {
     entries: VecDeque<LogEntry>,
     bytes: usize,
     dropped: DroppedEntries,
-    /// Set when the writer closes the buffer, with its error if it failed.
-    closed: Option<Option<Error>>,
+    /// Whether the writer has closed the buffer.
+    is_closed: bool,
+    /// The error with which the writer failed, until the reader takes it.
+    error: Option<Error>,
     waker: Option<Waker>,
 }
 
@@ -150,6 +146,7 @@ impl TailWriter {
     pub fn write(&self, entries: impl IntoIterator<Item = LogEntry>) -> u64 {
         let mut state = self.0.state.lock();
         let before = state.dropped.count;
+
         for entry in entries {
             let bytes = entry_bytes(&entry);
             if state.bytes + bytes > self.0.max_bytes && !state.entries.is_empty() {
@@ -159,6 +156,7 @@ impl TailWriter {
             state.bytes += bytes;
             state.entries.push_back(entry);
         }
+
         let dropped = state.dropped.count - before;
         state.wake();
         dropped
@@ -178,14 +176,15 @@ impl TailWriter {
 
     /// Ends the stream with an error.
     pub fn fail(self, error: Error) {
-        self.0.state.lock().closed = Some(Some(error));
+        // Dropping `self` closes the buffer.
+        self.0.state.lock().error = Some(error);
     }
 }
 
 impl Drop for TailWriter {
     fn drop(&mut self) {
         let mut state = self.0.state.lock();
-        state.closed.get_or_insert(None);
+        state.is_closed = true;
         state.wake();
     }
 }
@@ -201,6 +200,7 @@ impl State {
         if self.entries.is_empty() && self.dropped.is_empty() {
             return None;
         }
+
         let mut batch = TailBatch { entries: Vec::new(), dropped: std::mem::take(&mut self.dropped) };
         let mut batch_bytes = 0;
         while batch_bytes < MAX_BATCH_BYTES && batch.entries.len() < MAX_BATCH_ENTRIES {
@@ -221,13 +221,12 @@ impl Stream for TailReader {
         if let Some(batch) = state.take_batch() {
             return Poll::Ready(Some(Ok(batch)));
         }
-        match &mut state.closed {
-            Some(error) => Poll::Ready(error.take().map(Err)),
-            None => {
-                state.waker = Some(cx.waker().clone());
-                Poll::Pending
-            }
+        if state.is_closed {
+            return Poll::Ready(state.error.take().map(Err));
         }
+
+        state.waker = Some(cx.waker().clone());
+        Poll::Pending
     }
 }
 

@@ -72,9 +72,9 @@ pub struct MetricTask {
     /// Set if the task computes a summary.
     pub summary: Option<SummaryTask>,
     /// The first evaluation time, in nanoseconds.
-    pub start: i64,
+    pub start: Timestamp,
     /// The last evaluation time, in nanoseconds, inclusive.
-    pub end: i64,
+    pub end: Timestamp,
     /// The evaluation step, in nanoseconds; 0 for an instant query (`start == end`).
     pub step: i64,
     /// The maximum uncompressed line bytes to read. Beyond it, the task fails with `max_query_bytes_read`.
@@ -105,10 +105,11 @@ pub struct MetricResult {
 impl MetricResult {
     /// Encodes partial aggregates in the format of [`MetricResult::partials`].
     pub fn pack(aggregates: &[Vec<u8>]) -> bytes::Bytes {
-        let mut out = Vec::with_capacity(aggregates.iter().map(|s| s.len() + 4).sum());
-        for s in aggregates {
-            out.extend_from_slice(&(s.len() as u32).to_le_bytes());
-            out.extend_from_slice(s);
+        let total_bytes = aggregates.iter().map(|aggregate| size_of::<u32>() + aggregate.len()).sum();
+        let mut out = Vec::with_capacity(total_bytes);
+        for aggregate in aggregates {
+            out.extend_from_slice(&(aggregate.len() as u32).to_le_bytes());
+            out.extend_from_slice(aggregate);
         }
         out.into()
     }

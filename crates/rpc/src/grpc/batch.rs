@@ -65,7 +65,8 @@ fn decompress(compressed: &[u8], len: usize) -> Option<Vec<u8>> {
         return None;
     }
     let mut out = vec![0; len];
-    snap::raw::Decoder::new().decompress(compressed, &mut out).ok().map(|_| out)
+    snap::raw::Decoder::new().decompress(compressed, &mut out).ok()?;
+    Some(out)
 }
 
 impl prost::Message for EncodedBatch {

@@ -3,7 +3,7 @@
 //! A chunk here is one message of a gRPC response stream, not a Loki chunk. Each `chunk_*` function runs on
 //! the server, and its `receive_*` counterpart on the client.
 
-use skald_model::{Error, GroupVolume, Result};
+use skald_model::{Error, GroupVolume, LogEntry, Result};
 use tonic::{Response, Streaming};
 
 use super::entries::{CHUNK_BYTES, EntryReader, EntryWriter};
@@ -28,16 +28,8 @@ where
     Ok(Response::new(tokio_stream::iter(boxed)))
 }
 
-/// Calls `on_chunk` for every chunk of a response.
-async fn receive<T>(mut stream: Streaming<T>, mut on_chunk: impl FnMut(T) -> Result<()>) -> GrpcResult<()> {
-    while let Some(chunk) = stream.message().await? {
-        on_chunk(chunk).map_err(to_status)?;
-    }
-    Ok(())
-}
-
 /// Concatenates the items that `decode` extracts from each chunk of a response.
-pub(super) async fn receive_list<C, T>(
+async fn receive_list<C, T>(
     mut stream: Streaming<C>,
     decode: impl Fn(C) -> Result<Vec<T>>,
 ) -> GrpcResult<Vec<T>> {
@@ -48,16 +40,16 @@ pub(super) async fn receive_list<C, T>(
     Ok(items)
 }
 
-/// Yields items from `next` up to and including the one that it flags as last.
-fn until_last<T>(mut next: impl FnMut() -> (T, bool)) -> impl Iterator<Item = T> {
-    let mut done = false;
+/// Yields the chunks that `next` builds, up to and including the last one.
+fn until_last<T>(mut next: impl FnMut() -> T, is_last: fn(&T) -> bool) -> impl Iterator<Item = T> {
+    let mut is_done = false;
     std::iter::from_fn(move || {
-        if done {
+        if is_done {
             return None;
         }
-        let (item, is_last) = next();
-        done = is_last;
-        Some(item)
+        let chunk = next();
+        is_done = is_last(&chunk);
+        Some(chunk)
     })
 }
 
@@ -85,43 +77,48 @@ pub(super) fn split_by_size<T: Send + 'static>(
 pub(super) fn chunk_logs(result: LogResult) -> impl Iterator<Item = proto::LogChunk> + Send {
     let LogResult { entries, stats } = result;
     let mut writer = EntryWriter::new(entries);
-    until_last(move || {
-        let (entries, is_last) = writer.next_chunk();
-        let stats = is_last.then(|| convert::stats_to_proto(&stats));
-        (proto::LogChunk { entries: Some(entries), stats }, is_last)
-    })
+    until_last(
+        move || {
+            let entries = Some(writer.next_chunk());
+            let stats = writer.is_finished().then(|| convert::stats_to_proto(&stats));
+            proto::LogChunk { entries, stats }
+        },
+        |chunk| chunk.stats.is_some(),
+    )
 }
 
-pub(super) async fn receive_logs(stream: Streaming<proto::LogChunk>) -> GrpcResult<LogResult> {
+pub(super) async fn receive_logs(mut stream: Streaming<proto::LogChunk>) -> GrpcResult<LogResult> {
     let mut reader = EntryReader::default();
     let mut stats = None;
-    receive(stream, |chunk| {
+    while let Some(chunk) = stream.message().await? {
         stats = chunk.stats;
-        chunk.entries.map_or(Ok(()), |entries| reader.add(entries))
-    })
-    .await?;
+        if let Some(entries) = chunk.entries {
+            reader.add(entries).map_err(to_status)?;
+        }
+    }
     Ok(LogResult { entries: reader.finish(), stats: require_stats(stats)? })
 }
 
 pub(super) fn chunk_metric(result: MetricResult) -> impl Iterator<Item = proto::MetricChunk> + Send {
     let MetricResult { mut partials, stats } = result;
-    until_last(move || {
-        let part = partials.split_to(partials.len().min(CHUNK_BYTES));
-        let is_last = partials.is_empty();
-        let stats = is_last.then(|| convert::stats_to_proto(&stats));
-        (proto::MetricChunk { partials: part, stats }, is_last)
-    })
+    until_last(
+        move || {
+            let part = partials.split_to(partials.len().min(CHUNK_BYTES));
+            let stats = partials.is_empty().then(|| convert::stats_to_proto(&stats));
+            proto::MetricChunk { partials: part, stats }
+        },
+        |chunk| chunk.stats.is_some(),
+    )
 }
 
-pub(super) async fn receive_metric(stream: Streaming<proto::MetricChunk>) -> GrpcResult<MetricResult> {
+pub(super) async fn receive_metric(mut stream: Streaming<proto::MetricChunk>) -> GrpcResult<MetricResult> {
     let mut parts = Vec::new();
     let mut stats = None;
-    receive(stream, |chunk| {
+    while let Some(chunk) = stream.message().await? {
         stats = chunk.stats;
         parts.push(chunk.partials);
-        Ok(())
-    })
-    .await?;
+    }
+
     // Avoid a copy in the common case of a single chunk.
     let partials = if parts.len() == 1 { parts.swap_remove(0) } else { parts.concat().into() };
     Ok(MetricResult { partials, stats: require_stats(stats)? })
@@ -138,23 +135,22 @@ pub(super) fn chunk_ingester_streams(
     result: IngesterStreams,
 ) -> impl Iterator<Item = proto::IngesterStreamChunk> + Send {
     let IngesterStreams { read_lsn, streams } = result;
-    let chunk = move |streams| proto::IngesterStreamChunk { streams, read_lsn };
-    std::iter::once(chunk(Vec::new())).chain(chunk_streams(streams).map(move |c| chunk(c.streams)))
+    std::iter::once(proto::StreamChunk::default())
+        .chain(chunk_streams(streams))
+        .map(move |chunk| proto::IngesterStreamChunk { streams: chunk.streams, read_lsn })
 }
 
 pub(super) async fn receive_ingester_streams(
-    stream: Streaming<proto::IngesterStreamChunk>,
+    mut stream: Streaming<proto::IngesterStreamChunk>,
 ) -> GrpcResult<IngesterStreams> {
     let mut result = IngesterStreams::default();
-    receive(stream, |chunk| {
+    while let Some(chunk) = stream.message().await? {
         result.read_lsn = chunk.read_lsn;
         result.streams.reserve(chunk.streams.len());
-        chunk.streams.iter().try_for_each(|s| {
-            result.streams.push(convert::stream_from_proto(s)?);
-            Ok(())
-        })
-    })
-    .await?;
+        for info in &chunk.streams {
+            result.streams.push(convert::stream_from_proto(info).map_err(to_status)?);
+        }
+    }
     Ok(result)
 }
 
@@ -190,14 +186,16 @@ pub(super) fn chunk_stored_volumes(
 }
 
 pub(super) async fn receive_stored_volumes(
-    stream: Streaming<proto::VolumeChunk>,
+    mut stream: Streaming<proto::VolumeChunk>,
 ) -> GrpcResult<StoredVolumes> {
-    let decode = |chunk: proto::VolumeChunk| {
-        let groups = chunk.groups.iter().map(volumes::group_from_proto).collect::<Result<Vec<_>>>()?;
-        Ok(vec![(groups, chunk.warnings)])
-    };
-    let (groups, warnings): (Vec<_>, Vec<_>) = receive_list(stream, decode).await?.into_iter().unzip();
-    Ok(StoredVolumes { groups: groups.concat(), warnings: warnings.concat() })
+    let mut result = StoredVolumes::default();
+    while let Some(chunk) = stream.message().await? {
+        for group in &chunk.groups {
+            result.groups.push(volumes::group_from_proto(group).map_err(to_status)?);
+        }
+        result.warnings.extend(chunk.warnings);
+    }
+    Ok(result)
 }
 
 pub(super) fn chunk_labels(labels: Vec<DetectedLabel>) -> impl Iterator<Item = DetectedLabelChunk> + Send {
@@ -230,17 +228,8 @@ pub(super) fn chunk_query_response(response: QueryResponse) -> Box<dyn Iterator<
     let QueryResponse { data, stats, warnings, memory } = response;
     // The statistics and warnings are only sent with the last chunk.
     let trailer = QueryChunk { stats: Some(convert::stats_to_proto(&stats)), warnings, ..Default::default() };
-    let chunks: Box<dyn Iterator<Item = QueryChunk> + Send> = match data {
-        QueryData::Streams(entries) => {
-            let mut writer = EntryWriter::new(entries);
-            let mut trailer = Some(trailer);
-            Box::new(until_last(move || {
-                let (entries, is_last) = writer.next_chunk();
-                let rest = if is_last { trailer.take().unwrap_or_default() } else { Default::default() };
-                let kind = ResultKind::Streams.into();
-                (QueryChunk { kind, entries: Some(entries), ..rest }, is_last)
-            }))
-        }
+    let chunks = match data {
+        QueryData::Streams(entries) => chunk_entries(entries, trailer),
         QueryData::Matrix(series) => chunk_series(ResultKind::Matrix, series, trailer),
         QueryData::Vector(series) => chunk_series(ResultKind::Vector, series, trailer),
         QueryData::Scalar(time, value) => {
@@ -248,11 +237,29 @@ pub(super) fn chunk_query_response(response: QueryResponse) -> Box<dyn Iterator<
             chunk_series(ResultKind::Scalar, vec![Series { labels, samples: vec![(time, value)] }], trailer)
         }
     };
+
     // Move the response's memory reservation into the iterator, so that the memory stays accounted for until
     // the response has been sent.
     Box::new(chunks.inspect(move |_| {
         let _held_until_sent = &memory;
     }))
+}
+
+/// Splits `entries` into chunks, the last of which also has the fields of `trailer`.
+fn chunk_entries(
+    entries: Vec<LogEntry>,
+    mut trailer: QueryChunk,
+) -> Box<dyn Iterator<Item = QueryChunk> + Send> {
+    let mut writer = EntryWriter::new(entries);
+    Box::new(until_last(
+        move || {
+            let entries = Some(writer.next_chunk());
+            let rest =
+                if writer.is_finished() { std::mem::take(&mut trailer) } else { QueryChunk::default() };
+            QueryChunk { kind: ResultKind::Streams.into(), entries, ..rest }
+        },
+        |chunk| chunk.stats.is_some(),
+    ))
 }
 
 /// Splits `series` into chunks, followed by `trailer`. A single series is never split, because it has at most
@@ -270,22 +277,25 @@ fn chunk_series(
     Box::new(chunks.chain(std::iter::once(QueryChunk { kind, ..trailer })))
 }
 
-pub(super) async fn receive_query_response(stream: Streaming<QueryChunk>) -> GrpcResult<QueryResponse> {
+pub(super) async fn receive_query_response(mut stream: Streaming<QueryChunk>) -> GrpcResult<QueryResponse> {
     let mut reader = EntryReader::default();
     let mut series = Vec::new();
     let mut kind = ResultKind::Streams;
     let mut stats = None;
     let mut warnings = Vec::new();
-    receive(stream, |chunk| {
+
+    while let Some(chunk) = stream.message().await? {
         kind = chunk.kind();
         stats = chunk.stats;
         warnings.extend(chunk.warnings);
-        for s in &chunk.series {
-            series.push(convert::series_from_proto(s)?);
+        for encoded in &chunk.series {
+            series.push(convert::series_from_proto(encoded).map_err(to_status)?);
         }
-        chunk.entries.map_or(Ok(()), |entries| reader.add(entries))
-    })
-    .await?;
+        if let Some(entries) = chunk.entries {
+            reader.add(entries).map_err(to_status)?;
+        }
+    }
+
     let data = match kind {
         ResultKind::Streams => QueryData::Streams(reader.finish()),
         ResultKind::Matrix => QueryData::Matrix(series),

@@ -12,6 +12,12 @@ use super::proto;
 use crate::frontend::{InstantQuery, MetadataRequest, RangeQuery, Series};
 use crate::tasks::{EntryKey, StreamStats};
 
+/// The data that a request to a query frontend may read.
+pub(super) struct Scope {
+    pub(super) tenant: TenantId,
+    pub(super) policy: LabelPolicy,
+}
+
 /// Encodes the `tenant` field of a request to a query frontend. It also carries the label policy, so that a
 /// member that does not know about policies rejects a restricted request.
 pub(super) fn scope_to_proto(tenant: &TenantId, policy: &LabelPolicy) -> String {
@@ -19,9 +25,10 @@ pub(super) fn scope_to_proto(tenant: &TenantId, policy: &LabelPolicy) -> String 
 }
 
 /// The inverse of [`scope_to_proto`]. The tenant ID may list several tenants separated by `|`.
-pub(super) fn scope_from_proto(scope: &str) -> Result<(TenantId, LabelPolicy)> {
+pub(super) fn scope_from_proto(scope: &str) -> Result<Scope> {
     let (policy, id) = LabelPolicy::split_prefix(scope, &mut RegexBudget::standalone())?;
-    Ok((TenantId::parse_multi(id).map_err(|e| e.context("malformed request"))?, policy))
+    let tenant = TenantId::parse_multi(id).map_err(|e| e.context("malformed request"))?;
+    Ok(Scope { tenant, policy })
 }
 
 pub(super) fn parse_tenant(id: &str) -> Result<TenantId> {
@@ -68,12 +75,12 @@ pub(super) fn decode_entry_keys<C: FromIterator<EntryKey>>(bytes: &[u8]) -> Resu
     if !bytes.len().is_multiple_of(ENTRY_KEY_BYTES) {
         return Err(Error::invalid("truncated list of entry keys"));
     }
-    let decode = |mut key: &[u8]| EntryKey {
+    let keys = bytes.chunks_exact(ENTRY_KEY_BYTES).map(|mut key| EntryKey {
         stream: StreamId(key.get_u64_le()),
         timestamp: key.get_i64_le(),
         hash: EntryHash(key.get_u128_le()),
-    };
-    Ok(bytes.chunks_exact(ENTRY_KEY_BYTES).map(decode).collect())
+    });
+    Ok(keys.collect())
 }
 
 pub(super) fn ids_to_proto<'a>(ids: impl Iterator<Item = &'a StreamId>) -> Vec<u64> {
@@ -94,16 +101,12 @@ fn encode_digest(digest: &Digest) -> bytes::Bytes {
     }
 }
 
-fn decode_digest(bytes: &[u8]) -> Result<Digest> {
-    match bytes {
-        [] => Ok(Digest::default()),
-        _ => match bytes.split_first_chunk::<8>() {
-            Some((count, sum)) if sum.len() == 16 => Ok(Digest {
-                count: u64::from_le_bytes(*count),
-                sum: u128::from_le_bytes(sum.try_into().unwrap_or_default()),
-            }),
-            _ => Err(Error::internal("peer sent a digest with an invalid length")),
-        },
+fn decode_digest(mut bytes: &[u8]) -> Result<Digest> {
+    const DIGEST_BYTES: usize = size_of::<u64>() + size_of::<u128>();
+    match bytes.len() {
+        0 => Ok(Digest::default()),
+        DIGEST_BYTES => Ok(Digest { count: bytes.get_u64_le(), sum: bytes.get_u128_le() }),
+        _ => Err(Error::internal("peer sent a digest with an invalid length")),
     }
 }
 
@@ -118,7 +121,7 @@ pub(super) fn metadata_to_proto(request: MetadataRequest) -> proto::MetadataRequ
 
 pub(super) fn metadata_from_proto(request: proto::MetadataRequest) -> Result<MetadataRequest> {
     let proto::MetadataRequest { tenant: id, range, selectors } = request;
-    let (tenant, policy) = scope_from_proto(&id)?;
+    let Scope { tenant, policy } = scope_from_proto(&id)?;
     Ok(MetadataRequest { tenant, policy, range: range_from_proto(range)?, selectors })
 }
 
@@ -140,7 +143,7 @@ pub(super) fn range_query_to_proto(query: RangeQuery) -> proto::RangeQueryReques
 }
 
 pub(super) fn range_query_from_proto(query: proto::RangeQueryRequest) -> Result<RangeQuery> {
-    let (tenant, policy) = scope_from_proto(&query.tenant)?;
+    let Scope { tenant, policy } = scope_from_proto(&query.tenant)?;
     Ok(RangeQuery {
         tenant,
         policy,
@@ -169,7 +172,7 @@ pub(super) fn instant_query_to_proto(query: InstantQuery) -> proto::InstantQuery
 }
 
 pub(super) fn instant_query_from_proto(query: proto::InstantQueryRequest) -> Result<InstantQuery> {
-    let (tenant, policy) = scope_from_proto(&query.tenant)?;
+    let Scope { tenant, policy } = scope_from_proto(&query.tenant)?;
     Ok(InstantQuery {
         tenant,
         policy,
@@ -185,7 +188,7 @@ pub(super) fn stream_to_proto(stream: &StreamStats) -> proto::StreamInfo {
     let StreamStats { id, labels, min_ts, max_ts, entries, bytes, digest } = stream;
     proto::StreamInfo {
         id: id.0,
-        labels: bytes::Bytes::copy_from_slice(labels.packed()),
+        labels: encode_labels(labels),
         min_ts: *min_ts,
         max_ts: *max_ts,
         entries: *entries,
@@ -208,15 +211,9 @@ pub(super) fn stream_from_proto(stream: &proto::StreamInfo) -> Result<StreamStat
 }
 
 pub(super) fn series_to_proto(series: &Series) -> proto::Series {
-    let mut previous = 0;
-    let delta = |(time, _): &(i64, f64)| {
-        let delta = time.wrapping_sub(previous);
-        previous = *time;
-        delta
-    };
     proto::Series {
-        labels: bytes::Bytes::copy_from_slice(series.labels.packed()),
-        timestamp_deltas: series.samples.iter().map(delta).collect(),
+        labels: encode_labels(&series.labels),
+        timestamp_deltas: encode_deltas(series.samples.iter().map(|(time, _)| *time)),
         values: series.samples.iter().map(|(_, value)| *value).collect(),
     }
 }
@@ -226,90 +223,126 @@ pub(super) fn series_from_proto(series: &proto::Series) -> Result<Series> {
     if timestamp_deltas.len() != values.len() {
         return Err(Error::internal("peer sent a malformed series"));
     }
-    let mut time = 0i64;
-    let sample = |(delta, value): (&i64, &f64)| {
-        time = time.wrapping_add(*delta);
-        (time, *value)
-    };
-    let samples = timestamp_deltas.iter().zip(values).map(sample).collect();
+    let samples = decode_deltas(timestamp_deltas).zip(values.iter().copied()).collect();
     Ok(Series { labels: decode_labels(labels)?, samples })
+}
+
+/// Replaces each value with its difference from the previous one, which makes a shorter varint.
+pub(super) fn encode_deltas(values: impl Iterator<Item = i64>) -> Vec<i64> {
+    let mut previous = 0;
+    values
+        .map(|value| {
+            let delta = value.wrapping_sub(previous);
+            previous = value;
+            delta
+        })
+        .collect()
+}
+
+pub(super) fn decode_deltas(deltas: &[i64]) -> impl Iterator<Item = i64> {
+    let mut value = 0i64;
+    deltas.iter().map(move |delta| {
+        value = value.wrapping_add(*delta);
+        value
+    })
+}
+
+pub(super) fn encode_labels(labels: &Labels) -> bytes::Bytes {
+    bytes::Bytes::copy_from_slice(labels.packed())
 }
 
 pub(super) fn decode_labels(packed: &[u8]) -> Result<Labels> {
     Labels::from_packed(packed).ok_or_else(|| Error::internal("peer sent malformed labels"))
 }
 
-pub(super) fn stats_to_proto(s: &QueryStats) -> proto::QueryStats {
-    let cache = |CacheStats { requested, found }| Some(proto::CacheStats { requested, found });
-    let step = |&(step, StepStats { blocks, pages, rows, bytes, seconds }): &(Step, StepStats)| {
-        proto::StepStats { step: step.name().to_owned(), blocks, pages, rows, bytes, seconds }
-    };
-    let rejection = |r: &Rejection| proto::Rejection {
-        step: r.step.name().to_owned(),
-        reason: r.reason.clone(),
-        blocks: r.blocks,
-    };
+pub(super) fn stats_to_proto(stats: &QueryStats) -> proto::QueryStats {
     proto::QueryStats {
-        blocks: s.blocks,
-        blocks_pruned: s.blocks_pruned,
-        block_bytes: s.block_bytes,
-        block_lines: s.block_lines,
-        compressed_bytes: s.compressed_bytes,
-        head_bytes: s.head_bytes,
-        head_lines: s.head_lines,
-        structured_metadata_bytes: s.structured_metadata_bytes,
-        post_filter_lines: s.post_filter_lines,
-        duplicates: s.duplicates,
-        entries_returned: s.entries_returned,
-        ingesters: s.ingesters,
-        streams: s.streams,
-        subqueries: s.subqueries,
-        exec_seconds: s.exec_seconds,
-        queue_seconds: s.queue_seconds,
-        results_cache: cache(s.results_cache),
-        section_cache: cache(s.section_cache),
-        page_cache: cache(s.page_cache),
-        steps: s.explain.steps.iter().map(step).collect(),
-        rejections: s.explain.rejections.iter().map(rejection).collect(),
+        blocks: stats.blocks,
+        blocks_pruned: stats.blocks_pruned,
+        block_bytes: stats.block_bytes,
+        block_lines: stats.block_lines,
+        compressed_bytes: stats.compressed_bytes,
+        head_bytes: stats.head_bytes,
+        head_lines: stats.head_lines,
+        structured_metadata_bytes: stats.structured_metadata_bytes,
+        post_filter_lines: stats.post_filter_lines,
+        duplicates: stats.duplicates,
+        entries_returned: stats.entries_returned,
+        ingesters: stats.ingesters,
+        streams: stats.streams,
+        subqueries: stats.subqueries,
+        exec_seconds: stats.exec_seconds,
+        queue_seconds: stats.queue_seconds,
+        results_cache: Some(cache_to_proto(stats.results_cache)),
+        section_cache: Some(cache_to_proto(stats.section_cache)),
+        page_cache: Some(cache_to_proto(stats.page_cache)),
+        steps: stats.explain.steps.iter().map(|(step, stats)| step_to_proto(*step, stats)).collect(),
+        rejections: stats.explain.rejections.iter().map(rejection_to_proto).collect(),
     }
 }
 
-pub(super) fn stats_from_proto(s: &proto::QueryStats) -> QueryStats {
-    let cache = |c: Option<proto::CacheStats>| {
-        c.map(|c| CacheStats { requested: c.requested, found: c.found }).unwrap_or_default()
-    };
-    // A step is a stage of query execution, as shown by EXPLAIN, and a rejection says why a query could not
-    // use a step. A newer peer may report steps that this version does not know, and those are skipped.
-    let parse_step = |name: &str| Step::ALL.into_iter().find(|step| step.name() == name);
-    let step = |&proto::StepStats { ref step, blocks, pages, rows, bytes, seconds }: &_| {
-        Some((parse_step(step)?, StepStats { blocks, pages, rows, bytes, seconds }))
-    };
-    let rejection = |r: &proto::Rejection| {
-        Some(Rejection { step: parse_step(&r.step)?, reason: r.reason.clone(), blocks: r.blocks })
-    };
+pub(super) fn stats_from_proto(stats: &proto::QueryStats) -> QueryStats {
     QueryStats {
-        blocks: s.blocks,
-        blocks_pruned: s.blocks_pruned,
-        block_bytes: s.block_bytes,
-        block_lines: s.block_lines,
-        compressed_bytes: s.compressed_bytes,
-        head_bytes: s.head_bytes,
-        head_lines: s.head_lines,
-        structured_metadata_bytes: s.structured_metadata_bytes,
-        post_filter_lines: s.post_filter_lines,
-        duplicates: s.duplicates,
-        entries_returned: s.entries_returned,
-        ingesters: s.ingesters,
-        streams: s.streams,
-        subqueries: s.subqueries,
-        exec_seconds: s.exec_seconds,
-        queue_seconds: s.queue_seconds,
-        results_cache: cache(s.results_cache),
-        section_cache: cache(s.section_cache),
-        page_cache: cache(s.page_cache),
-        explain: Explain {
-            steps: s.steps.iter().filter_map(step).collect(),
-            rejections: s.rejections.iter().filter_map(rejection).collect(),
-        },
+        blocks: stats.blocks,
+        blocks_pruned: stats.blocks_pruned,
+        block_bytes: stats.block_bytes,
+        block_lines: stats.block_lines,
+        compressed_bytes: stats.compressed_bytes,
+        head_bytes: stats.head_bytes,
+        head_lines: stats.head_lines,
+        structured_metadata_bytes: stats.structured_metadata_bytes,
+        post_filter_lines: stats.post_filter_lines,
+        duplicates: stats.duplicates,
+        entries_returned: stats.entries_returned,
+        ingesters: stats.ingesters,
+        streams: stats.streams,
+        subqueries: stats.subqueries,
+        exec_seconds: stats.exec_seconds,
+        queue_seconds: stats.queue_seconds,
+        results_cache: cache_from_proto(stats.results_cache),
+        section_cache: cache_from_proto(stats.section_cache),
+        page_cache: cache_from_proto(stats.page_cache),
+        explain: explain_from_proto(stats),
     }
+}
+
+fn cache_to_proto(cache: CacheStats) -> proto::CacheStats {
+    let CacheStats { requested, found } = cache;
+    proto::CacheStats { requested, found }
+}
+
+fn cache_from_proto(cache: Option<proto::CacheStats>) -> CacheStats {
+    let proto::CacheStats { requested, found } = cache.unwrap_or_default();
+    CacheStats { requested, found }
+}
+
+fn step_to_proto(step: Step, stats: &StepStats) -> proto::StepStats {
+    let StepStats { blocks, pages, rows, bytes, seconds } = *stats;
+    proto::StepStats { step: step.name().to_owned(), blocks, pages, rows, bytes, seconds }
+}
+
+fn rejection_to_proto(rejection: &Rejection) -> proto::Rejection {
+    let Rejection { step, reason, blocks } = rejection;
+    proto::Rejection { step: step.name().to_owned(), reason: reason.clone(), blocks: *blocks }
+}
+
+/// Decodes the steps of query execution, as shown by EXPLAIN, and the reasons why a query could not use a step.
+/// A newer peer may report steps that this version does not know, and those are skipped.
+fn explain_from_proto(stats: &proto::QueryStats) -> Explain {
+    let mut explain = Explain::default();
+    for &proto::StepStats { ref step, blocks, pages, rows, bytes, seconds } in &stats.steps {
+        if let Some(step) = parse_step(step) {
+            explain.steps.push((step, StepStats { blocks, pages, rows, bytes, seconds }));
+        }
+    }
+    for proto::Rejection { step, reason, blocks } in &stats.rejections {
+        if let Some(step) = parse_step(step) {
+            explain.rejections.push(Rejection { step, reason: reason.clone(), blocks: *blocks });
+        }
+    }
+    explain
+}
+
+fn parse_step(name: &str) -> Option<Step> {
+    Step::ALL.into_iter().find(|step| step.name() == name)
 }

@@ -34,11 +34,14 @@ impl DistributorClient {
 #[async_trait]
 impl Distributor for DistributorClient {
     async fn push(&self, tenant: &TenantId, push: Push) -> Result<Rejections> {
-        let deadline = self.connection.config.remote_timeout;
-        let imported = push.imported;
-        let push = Some(EncodedBatch::from_push(&push));
-        let message = PushRequest { tenant: tenant.as_str().to_owned(), push, imported };
+        let message = PushRequest {
+            tenant: tenant.as_str().to_owned(),
+            push: Some(EncodedBatch::from_push(&push)),
+            imported: push.imported,
+        };
         self.connection.check_push_size(&message)?;
+
+        let deadline = self.connection.config.remote_timeout;
         let mut client = self.client.clone();
         let request = request_with_deadline(message, deadline);
         let response = self.connection.call("push", deadline, client.push(request)).await?;
@@ -58,12 +61,13 @@ pub(super) struct Adapter(Arc<dyn Distributor>);
 impl distributor_server::Distributor for Adapter {
     async fn push(&self, request: Request<PushRequest>) -> Reply<PushResponse> {
         let PushRequest { tenant, push, imported } = request.into_inner();
-        let result = async {
-            let tenant = convert::parse_tenant(&tenant)?;
-            let push = push.ok_or_else(|| Error::invalid("request is missing the push"))?.into_push()?;
-            self.0.push(&tenant, Push { imported, ..push }).await
-        };
-        let rejections = Some(rejections::to_proto(&result.await.map_err(to_status)?));
-        Ok(Response::new(PushResponse { rejections }))
+        let tenant = convert::parse_tenant(&tenant).map_err(to_status)?;
+        let push = push
+            .ok_or_else(|| Error::invalid("request is missing the push"))
+            .and_then(EncodedBatch::into_push)
+            .map_err(to_status)?;
+
+        let rejections = self.0.push(&tenant, Push { imported, ..push }).await.map_err(to_status)?;
+        Ok(Response::new(PushResponse { rejections: Some(rejections::to_proto(&rejections)) }))
     }
 }

@@ -135,9 +135,9 @@ fn label_request_to_proto(metadata: MetadataRequest, name: &str) -> proto::Label
     proto::LabelValuesRequest { request: Some(convert::metadata_to_proto(metadata)), name: name.to_owned() }
 }
 
-fn label_request_from_proto(message: proto::LabelValuesRequest) -> Result<(MetadataRequest, String)> {
-    let request = message.request.ok_or_else(|| Error::invalid("request is missing the time range"))?;
-    Ok((convert::metadata_from_proto(request)?, message.name))
+fn required_metadata(request: Option<proto::MetadataRequest>) -> Result<MetadataRequest> {
+    let request = request.ok_or_else(|| Error::invalid("request is missing the time range"))?;
+    convert::metadata_from_proto(request)
 }
 
 pub(super) fn server(service: Arc<dyn QueryFrontend>, limits: MessageLimits) -> QueryFrontendServer<Adapter> {
@@ -179,7 +179,8 @@ impl query_frontend_server::QueryFrontend for Adapter {
     }
 
     async fn label_values(&self, req: Request<proto::LabelValuesRequest>) -> Reply<Self::LabelValuesStream> {
-        let (metadata, name) = label_request_from_proto(req.into_inner()).map_err(to_status)?;
+        let proto::LabelValuesRequest { request, name } = req.into_inner();
+        let metadata = required_metadata(request).map_err(to_status)?;
         chunks::send(self.0.label_values(metadata, &name).await, chunks::chunk_strings)
     }
 
@@ -213,7 +214,8 @@ impl query_frontend_server::QueryFrontend for Adapter {
         &self,
         req: Request<proto::LabelValuesRequest>,
     ) -> Reply<Self::StoredVolumesStream> {
-        let (metadata, label) = label_request_from_proto(req.into_inner()).map_err(to_status)?;
+        let proto::LabelValuesRequest { request, name: label } = req.into_inner();
+        let metadata = required_metadata(request).map_err(to_status)?;
         chunks::send(self.0.stored_volumes(metadata, &label).await, chunks::chunk_stored_volumes)
     }
 
@@ -229,7 +231,7 @@ impl query_frontend_server::QueryFrontend for Adapter {
         &self,
         req: Request<proto::DetectedFieldsRequest>,
     ) -> Reply<Self::DetectedFieldsStream> {
-        let (query, _) = volumes::fields_query_from_proto(req.into_inner()).map_err(to_status)?;
+        let query = volumes::fields_query_from_proto(req.into_inner()).map_err(to_status)?;
         chunks::send(self.0.detected_fields(query).await, chunks::chunk_fields)
     }
 
@@ -237,7 +239,8 @@ impl query_frontend_server::QueryFrontend for Adapter {
         &self,
         req: Request<proto::DetectedFieldsRequest>,
     ) -> Reply<Self::DetectedFieldValuesStream> {
-        let (query, name) = volumes::fields_query_from_proto(req.into_inner()).map_err(to_status)?;
+        let name = req.get_ref().name.clone();
+        let query = volumes::fields_query_from_proto(req.into_inner()).map_err(to_status)?;
         chunks::send(self.0.detected_field_values(query, &name).await, chunks::chunk_strings)
     }
 

@@ -14,6 +14,7 @@ use super::error::to_status;
 use super::ingester_name::{AttachIngesterName, VerifyIngesterName};
 use super::proto::ingester_client::IngesterClient as Generated;
 use super::proto::ingester_server::{self, IngesterServer};
+use super::tasks::IngesterTask;
 use super::{
     Channel, Connection, EncodedBatch, Reply, convert, proto, rejections, request_with_deadline, tail, tasks,
     volumes,
@@ -46,22 +47,15 @@ impl IngesterClient {
 #[async_trait]
 impl Ingester for IngesterClient {
     async fn push(&self, push: IngesterPush) -> Result<Rejections> {
-        let deadline = self.connection.config.remote_timeout;
-        let IngesterPush { tenant, stamp, batch, write_through, write_quorum } = push;
-        // The stamp is the push's ID and receive time. Its `partial` flag says that the ingester rejected
-        // some of the entries, so only the ingester sets it, and it is not sent.
-        let PushStamp { origin, sequence, second, partial: _, imported } = stamp;
-        let message = proto::IngesterPushRequest {
-            tenant: tenant.as_str().to_owned(),
-            stamp: Some(proto::PushStamp { origin, sequence, second, imported }),
-            batch: Some(EncodedBatch::from_batch(&batch)),
-            write_through,
-            write_quorum: u32::try_from(write_quorum).unwrap_or(u32::MAX),
-        };
+        let write_through = push.write_through;
+        let message = push_to_proto(&push);
         self.connection.check_push_size(&message)?;
+
+        let deadline = self.connection.config.remote_timeout;
         let mut client = self.client.clone();
         let req = request_with_deadline(message, deadline);
         let response = self.connection.call("push", deadline, client.push(req)).await?.into_inner();
+
         // `write_through` asks the ingester to commit the entries to the table before it responds. An older
         // ingester ignores the flag, which the client detects because `written` is unset.
         if write_through && !response.written {
@@ -141,6 +135,37 @@ impl Ingester for IngesterClient {
     }
 }
 
+fn push_to_proto(push: &IngesterPush) -> proto::IngesterPushRequest {
+    let IngesterPush { tenant, stamp, batch, write_through, write_quorum } = push;
+    // The stamp is the push's ID and receive time. Its `partial` flag says that the ingester rejected
+    // some of the entries, so only the ingester sets it, and it is not sent.
+    let PushStamp { origin, sequence, second, partial: _, imported } = *stamp;
+    proto::IngesterPushRequest {
+        tenant: tenant.as_str().to_owned(),
+        stamp: Some(proto::PushStamp { origin, sequence, second, imported }),
+        batch: Some(EncodedBatch::from_batch(batch)),
+        write_through: *write_through,
+        write_quorum: u32::try_from(*write_quorum).unwrap_or(u32::MAX),
+    }
+}
+
+fn push_from_proto(message: proto::IngesterPushRequest) -> Result<IngesterPush> {
+    let proto::IngesterPushRequest { tenant, stamp, batch, write_through, write_quorum } = message;
+    let tenant = convert::parse_tenant(&tenant)?;
+    let batch = batch.ok_or_else(|| Error::invalid("request is missing the batch"))?.into_batch()?;
+    let proto::PushStamp { origin, sequence, second, imported } =
+        stamp.ok_or_else(|| Error::invalid("request is missing the stamp"))?;
+
+    Ok(IngesterPush {
+        tenant,
+        stamp: PushStamp { origin, sequence, second, partial: false, imported },
+        batch: Arc::new(batch),
+        write_through,
+        // A distributor that does not state its quorum is trusted.
+        write_quorum: if write_quorum == 0 { usize::MAX } else { write_quorum as usize },
+    })
+}
+
 pub(super) fn server(
     service: Arc<dyn Ingester>,
     limits: MessageLimits,
@@ -164,22 +189,12 @@ impl ingester_server::Ingester for Adapter {
     type VolumesStream = ChunkStream<proto::VolumeChunk>;
 
     async fn push(&self, req: Request<proto::IngesterPushRequest>) -> Reply<proto::IngesterPushResponse> {
-        let proto::IngesterPushRequest { tenant, stamp, batch, write_through, write_quorum } =
-            req.into_inner();
-        let result = async {
-            let tenant = convert::parse_tenant(&tenant)?;
-            let batch = batch.ok_or_else(|| Error::invalid("request is missing the batch"))?.into_batch()?;
-            let proto::PushStamp { origin, sequence, second, imported } =
-                stamp.ok_or_else(|| Error::invalid("request is missing the stamp"))?;
-            let stamp = PushStamp { origin, sequence, second, partial: false, imported };
-            // A distributor that does not state its quorum is trusted.
-            let write_quorum = if write_quorum == 0 { usize::MAX } else { write_quorum as usize };
-            self.0
-                .push(IngesterPush { tenant, stamp, batch: Arc::new(batch), write_through, write_quorum })
-                .await
-        };
-        let rejections = Some(rejections::to_proto(&result.await.map_err(to_status)?));
-        Ok(Response::new(proto::IngesterPushResponse { written: write_through, rejections }))
+        let push = push_from_proto(req.into_inner()).map_err(to_status)?;
+        let written = push.write_through;
+
+        let rejections = self.0.push(push).await.map_err(to_status)?;
+        let rejections = Some(rejections::to_proto(&rejections));
+        Ok(Response::new(proto::IngesterPushResponse { written, rejections }))
     }
 
     async fn query_logs(&self, req: Request<proto::LogTask>) -> Reply<Self::QueryLogsStream> {
@@ -197,12 +212,14 @@ impl ingester_server::Ingester for Adapter {
     }
 
     async fn streams(&self, req: Request<proto::IngesterStreamsRequest>) -> Reply<Self::StreamsStream> {
-        let (task, version) = tasks::ingester_streams_from_proto(req.into_inner()).map_err(to_status)?;
+        let IngesterTask { task, version } =
+            tasks::ingester_streams_from_proto(req.into_inner()).map_err(to_status)?;
         chunks::send(self.0.streams(task, version).await, chunks::chunk_ingester_streams)
     }
 
     async fn entry_keys(&self, req: Request<proto::EntryKeysRequest>) -> Reply<Self::EntryKeysStream> {
-        let (task, version, read_lsn) = tasks::entry_keys_from_proto(req.into_inner()).map_err(to_status)?;
+        let proto::EntryKeysRequest { version, read_lsn, .. } = *req.get_ref();
+        let task = tasks::entry_keys_from_proto(req.into_inner()).map_err(to_status)?;
         chunks::send(self.0.entry_keys(task, version, read_lsn).await, chunks::chunk_entry_keys)
     }
 
@@ -225,17 +242,19 @@ impl ingester_server::Ingester for Adapter {
     }
 
     async fn volumes(&self, req: Request<proto::IngesterVolumesRequest>) -> Reply<Self::VolumesStream> {
-        let (task, version, skip) =
+        let skip = convert::ids_from_proto(&req.get_ref().skip);
+        let IngesterTask { task, version } =
             volumes::ingester_volumes_from_proto(req.into_inner()).map_err(to_status)?;
         chunks::send(self.0.volumes(task, version, Arc::new(skip)).await, chunks::chunk_volumes)
     }
 
     async fn flush(&self, req: Request<proto::FlushRequest>) -> Reply<proto::FlushResponse> {
         let proto::FlushRequest { tenant } = req.into_inner();
-        let result = async {
-            let tenant = if tenant.is_empty() { None } else { Some(convert::parse_tenant(&tenant)?) };
-            self.0.flush(tenant).await
+        let tenant = match tenant.as_str() {
+            "" => None,
+            id => Some(convert::parse_tenant(id).map_err(to_status)?),
         };
-        result.await.map(|()| Response::new(proto::FlushResponse {})).map_err(to_status)
+        self.0.flush(tenant).await.map_err(to_status)?;
+        Ok(Response::new(proto::FlushResponse {}))
     }
 }

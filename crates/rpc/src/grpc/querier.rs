@@ -11,6 +11,7 @@ use super::chunks::{self, ChunkStream};
 use super::error::to_status;
 use super::proto::querier_client::QuerierClient as Generated;
 use super::proto::querier_server::{self, QuerierServer};
+use super::tasks::QuerierTask;
 use super::{Channel, Connection, Reply, convert, proto, request_with_deadline, tasks, volumes};
 use crate::Querier;
 use crate::querier::BlockRef;
@@ -120,17 +121,20 @@ impl querier_server::Querier for Adapter {
     }
 
     async fn streams(&self, req: Request<proto::BlockStreamsRequest>) -> Reply<Self::StreamsStream> {
-        let (task, blocks) = tasks::querier_streams_from_proto(req.into_inner()).map_err(to_status)?;
+        let QuerierTask { task, blocks } =
+            tasks::querier_streams_from_proto(req.into_inner()).map_err(to_status)?;
         chunks::send(self.0.streams(task, blocks).await, chunks::chunk_streams)
     }
 
     async fn find_entries(&self, req: Request<proto::FindEntriesRequest>) -> Reply<Self::FindEntriesStream> {
-        let (task, blocks) = tasks::find_entries_from_proto(req.into_inner()).map_err(to_status)?;
+        let QuerierTask { task, blocks } =
+            tasks::find_entries_from_proto(req.into_inner()).map_err(to_status)?;
         chunks::send(self.0.find_entries(task, blocks).await, chunks::chunk_entry_keys)
     }
 
     async fn volumes(&self, req: Request<proto::BlockVolumesRequest>) -> Reply<Self::VolumesStream> {
-        let (task, blocks) = volumes::querier_volumes_from_proto(req.into_inner()).map_err(to_status)?;
+        let QuerierTask { task, blocks } =
+            volumes::querier_volumes_from_proto(req.into_inner()).map_err(to_status)?;
         chunks::send(self.0.volumes(task, blocks).await, chunks::chunk_volumes)
     }
 

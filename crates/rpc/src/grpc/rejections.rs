@@ -8,12 +8,16 @@ use super::error::truncate_message;
 use super::proto;
 use crate::{DiscardReason, Rejections};
 
+/// The reason code of an entry that was not rejected.
+const STORED: u8 = 0;
+
 pub(super) fn to_proto(rejections: &Rejections) -> proto::Rejections {
     let mut reasons = Vec::new();
     for (index, reason) in rejections.iter() {
-        reasons.resize(index, 0);
+        reasons.resize(index, STORED);
         reasons.push(reason as u8);
     }
+
     let mut message = proto::Rejections { reasons: reasons.into(), ..proto::Rejections::default() };
     for error in rejections.errors() {
         let text = truncate_message(error.message.clone());
@@ -28,26 +32,37 @@ pub(super) fn to_proto(rejections: &Rejections) -> proto::Rejections {
     message
 }
 
+/// Decodes rejections. A missing message means that all entries were stored.
+///
 /// # Errors
 /// Fails on an unknown reason, because the caller cannot tell whether to send that entry again.
 pub(super) fn from_proto(message: Option<proto::Rejections>) -> Result<Rejections> {
     let proto::Rejections { reasons, permanent_error, blocked_status, retryable_error, retry_after_ms } =
         message.unwrap_or_default();
+
     let mut rejections = Rejections::default();
-    for (index, code) in reasons.iter().enumerate().filter(|(_, code)| **code != 0) {
-        let reason = DiscardReason::ALL.iter().find(|reason| **reason as u8 == *code);
-        let unknown = || Error::internal(format!("peer rejected an entry for the unknown reason {code}"));
-        rejections.reject(index..index + 1, *reason.ok_or_else(unknown)?);
+    for (index, &code) in reasons.iter().enumerate() {
+        if code != STORED {
+            rejections.reject(index..index + 1, decode_reason(code)?);
+        }
     }
+
     if !permanent_error.is_empty() {
-        let status = u16::try_from(blocked_status).ok().filter(|status| *status != 0);
-        rejections
-            .set_error(Error::new(status.map_or(Kind::InvalidArgument, Kind::Blocked), permanent_error));
+        let kind = match u16::try_from(blocked_status) {
+            Ok(0) | Err(_) => Kind::InvalidArgument,
+            Ok(status) => Kind::Blocked(status),
+        };
+        rejections.set_error(Error::new(kind, permanent_error));
     }
     if !retryable_error.is_empty() {
         rejections.set_error(Error::limit(retryable_error, Duration::from_millis(retry_after_ms)));
     }
     Ok(rejections)
+}
+
+fn decode_reason(code: u8) -> Result<DiscardReason> {
+    let reason = DiscardReason::ALL.iter().copied().find(|reason| *reason as u8 == code);
+    reason.ok_or_else(|| Error::internal(format!("peer rejected an entry for the unknown reason {code}")))
 }
 
 #[cfg(test)]

@@ -11,33 +11,46 @@ use super::proto;
 
 pub(super) fn removals_to_proto(removals: Option<Arc<RemovalSpec>>) -> Option<proto::RemovalSpec> {
     let spec = removals?;
-    let delete = |DeleteRule { generation, accepted, range, query }: &DeleteRule| proto::DeleteRule {
-        generation: *generation,
-        accepted: *accepted,
-        range: range_to_proto(*range),
-        query: query.to_string(),
-    };
-    let cutoff = |CutoffRule { selector, cutoff }: &CutoffRule| proto::CutoffRule {
-        selector: selector.to_string(),
-        cutoff: *cutoff,
-    };
     let RemovalSpec { generation, deletes, cutoffs, cutoff: default_cutoff } = &*spec;
     Some(proto::RemovalSpec {
         generation: *generation,
-        deletes: deletes.iter().map(delete).collect(),
-        cutoffs: cutoffs.iter().map(cutoff).collect(),
+        deletes: deletes.iter().map(delete_to_proto).collect(),
+        cutoffs: cutoffs.iter().map(cutoff_to_proto).collect(),
         cutoff: *default_cutoff,
     })
 }
 
 pub(super) fn removals_from_proto(removals: Option<proto::RemovalSpec>) -> Result<Option<Arc<RemovalSpec>>> {
     let Some(proto::RemovalSpec { generation, deletes, cutoffs, cutoff }) = removals else { return Ok(None) };
-    let delete = |proto::DeleteRule { generation, accepted, range, query }| {
-        let range = range.ok_or_else(|| Error::invalid("delete rule is missing the time range"))?;
-        Ok(DeleteRule { generation, accepted, range: range_from_proto(Some(range))?, query: query.into() })
-    };
-    let deletes = deletes.into_iter().map(delete).collect::<Result<_>>()?;
-    let rule = |proto::CutoffRule { selector, cutoff }| CutoffRule { selector: selector.into(), cutoff };
-    let cutoffs = cutoffs.into_iter().map(rule).collect();
+    let deletes = deletes.into_iter().map(delete_from_proto).collect::<Result<_>>()?;
+    let cutoffs = cutoffs.into_iter().map(cutoff_from_proto).collect();
     Ok(Some(Arc::new(RemovalSpec { generation, deletes, cutoffs, cutoff })))
+}
+
+fn delete_to_proto(rule: &DeleteRule) -> proto::DeleteRule {
+    let DeleteRule { generation, accepted, range, query } = rule;
+    proto::DeleteRule {
+        generation: *generation,
+        accepted: *accepted,
+        range: range_to_proto(*range),
+        query: query.to_string(),
+    }
+}
+
+fn delete_from_proto(rule: proto::DeleteRule) -> Result<DeleteRule> {
+    let proto::DeleteRule { generation, accepted, range, query } = rule;
+    if range.is_none() {
+        return Err(Error::invalid("delete rule is missing the time range"));
+    }
+    Ok(DeleteRule { generation, accepted, range: range_from_proto(range)?, query: query.into() })
+}
+
+fn cutoff_to_proto(rule: &CutoffRule) -> proto::CutoffRule {
+    let CutoffRule { selector, cutoff } = rule;
+    proto::CutoffRule { selector: selector.to_string(), cutoff: *cutoff }
+}
+
+fn cutoff_from_proto(rule: proto::CutoffRule) -> CutoffRule {
+    let proto::CutoffRule { selector, cutoff } = rule;
+    CutoffRule { selector: selector.into(), cutoff }
 }

@@ -3,7 +3,7 @@
 use skald_model::{Result, SummarySpec};
 use tonic::Streaming;
 
-use super::chunks::receive_list;
+use super::convert::Scope;
 use super::entries::CHUNK_BYTES;
 use super::{GrpcResult, convert, proto};
 use crate::frontend::{SummaryQuery, SummaryResponse};
@@ -27,11 +27,12 @@ pub(super) fn query_to_proto(query: SummaryQuery) -> proto::SummaryRequest {
 
 pub(super) fn query_from_proto(request: proto::SummaryRequest) -> Result<SummaryQuery> {
     let proto::SummaryRequest { tenant, query, range, spec, tags } = request;
-    let (tenant, policy) = convert::scope_from_proto(&tenant)?;
+    let Scope { tenant, policy } = convert::scope_from_proto(&tenant)?;
     let range = convert::range_from_proto(range)?;
     Ok(SummaryQuery { tenant, policy, query, range, spec: spec_from_proto(spec.unwrap_or_default()), tags })
 }
 
+/// Yields at least one chunk. The first one carries the warnings.
 pub(super) fn chunk_summary(response: SummaryResponse) -> impl Iterator<Item = proto::SummaryChunk> + Send {
     let SummaryResponse { aggregate, mut warnings, memory } = response;
     (0..aggregate.len().max(1)).step_by(CHUNK_BYTES).map(move |start| {
@@ -41,8 +42,14 @@ pub(super) fn chunk_summary(response: SummaryResponse) -> impl Iterator<Item = p
     })
 }
 
-pub(super) async fn receive_summary(stream: Streaming<proto::SummaryChunk>) -> GrpcResult<SummaryResponse> {
-    let chunks = receive_list(stream, |chunk| Ok(vec![(chunk.aggregate, chunk.warnings)])).await?;
-    let (parts, warnings): (Vec<_>, Vec<_>) = chunks.into_iter().unzip();
-    Ok(SummaryResponse { aggregate: parts.concat().into(), warnings: warnings.concat(), memory: None })
+pub(super) async fn receive_summary(
+    mut stream: Streaming<proto::SummaryChunk>,
+) -> GrpcResult<SummaryResponse> {
+    let mut parts = Vec::new();
+    let mut warnings = Vec::new();
+    while let Some(chunk) = stream.message().await? {
+        parts.push(chunk.aggregate);
+        warnings.extend(chunk.warnings);
+    }
+    Ok(SummaryResponse { aggregate: parts.concat().into(), warnings, memory: None })
 }

@@ -9,6 +9,7 @@ use futures::{Stream, StreamExt as _};
 use skald_model::Result;
 use tonic::{Response, Streaming};
 
+use super::convert::Scope;
 use super::entries::{EntryReader, EntryWriter};
 use super::error::{from_status, to_status};
 use super::{Connection, GrpcResult, Reply, convert, proto};
@@ -23,8 +24,7 @@ impl Stream for TailChunkStream {
     type Item = GrpcResult<proto::TailChunk>;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        let next = self.0.poll_next_unpin(cx);
-        next.map(|item| item.map(|batch| batch.map(batch_to_proto).map_err(to_status)))
+        self.0.poll_next_unpin(cx).map_ok(batch_to_proto).map_err(to_status)
     }
 }
 
@@ -49,32 +49,32 @@ pub(super) async fn open(
 fn batch_to_proto(batch: TailBatch) -> proto::TailChunk {
     let TailBatch { entries, dropped: DroppedEntries { count: dropped_entries, samples } } = batch;
     let mut chunks = Vec::new();
-    if !entries.is_empty() {
-        let mut writer = EntryWriter::new(entries);
-        loop {
-            let (chunk, is_last) = writer.next_chunk();
-            chunks.push(chunk);
-            if is_last {
-                break;
-            }
-        }
+    let mut writer = EntryWriter::new(entries);
+    while !writer.is_finished() {
+        chunks.push(writer.next_chunk());
     }
-    let dropped = |d: DroppedEntry| proto::DroppedEntry {
-        timestamp: d.timestamp,
-        labels: bytes::Bytes::copy_from_slice(d.labels.packed()),
-    };
-    proto::TailChunk { entries: chunks, dropped_entries, dropped: samples.into_iter().map(dropped).collect() }
+
+    let dropped = samples.iter().map(dropped_to_proto).collect();
+    proto::TailChunk { entries: chunks, dropped_entries, dropped }
 }
 
 fn batch_from_proto(chunk: proto::TailChunk) -> Result<TailBatch> {
     let proto::TailChunk { entries, dropped_entries, dropped } = chunk;
     let mut reader = EntryReader::default();
-    entries.into_iter().try_for_each(|chunk| reader.add(chunk))?;
-    let decode = |d: proto::DroppedEntry| -> Result<DroppedEntry> {
-        Ok(DroppedEntry { timestamp: d.timestamp, labels: convert::decode_labels(&d.labels)? })
-    };
-    let samples = dropped.into_iter().map(decode).collect::<Result<_>>()?;
+    for chunk in entries {
+        reader.add(chunk)?;
+    }
+
+    let samples = dropped.iter().map(dropped_from_proto).collect::<Result<_>>()?;
     Ok(TailBatch { entries: reader.finish(), dropped: DroppedEntries { count: dropped_entries, samples } })
+}
+
+fn dropped_to_proto(entry: &DroppedEntry) -> proto::DroppedEntry {
+    proto::DroppedEntry { timestamp: entry.timestamp, labels: convert::encode_labels(&entry.labels) }
+}
+
+fn dropped_from_proto(entry: &proto::DroppedEntry) -> Result<DroppedEntry> {
+    Ok(DroppedEntry { timestamp: entry.timestamp, labels: convert::decode_labels(&entry.labels)? })
 }
 
 pub(super) fn task_to_proto(task: TailTask) -> proto::TailTask {
@@ -96,7 +96,7 @@ pub(super) fn query_to_proto(query: TailQuery) -> proto::TailRequest {
 
 pub(super) fn query_from_proto(request: proto::TailRequest) -> Result<TailQuery> {
     let proto::TailRequest { tenant, query, start, limit, delay_nanos } = request;
-    let (tenant, policy) = convert::scope_from_proto(&tenant)?;
+    let Scope { tenant, policy } = convert::scope_from_proto(&tenant)?;
     let limit = limit as usize;
     Ok(TailQuery { tenant, policy, query, start, limit, delay: Duration::from_nanos(delay_nanos) })
 }

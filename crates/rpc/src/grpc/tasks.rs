@@ -20,40 +20,58 @@ use crate::ingester::MemorySource;
 use crate::querier::BlockRef;
 use crate::tasks::{EntryKeysTask, FindEntriesTask, LogTask, MetricTask, StreamsTask, SummaryTask};
 
+/// A task, and the blocks that a querier runs it on.
+pub(super) struct QuerierTask<T> {
+    pub(super) task: T,
+    pub(super) blocks: Vec<BlockRef>,
+}
+
+/// A task, and the table version whose entries an ingester skips.
+pub(super) struct IngesterTask<T> {
+    pub(super) task: T,
+    pub(super) version: i64,
+}
+
 pub(super) fn blocks_to_proto(blocks: Vec<BlockRef>) -> Vec<proto::BlockRef> {
-    let block = |b: BlockRef| proto::BlockRef {
-        path: b.path.to_string(),
-        size: b.size,
-        footer_offset: b.tail_offset,
-        min_received: b.min_received,
-        max_received: b.max_received,
-        delete_generation: b.delete_generation,
-        min_ts: b.min_ts,
-        max_ts: b.max_ts,
-        sections: b.sections.to_string(),
-        run: b.run,
-        part: b.part,
-        sequence: b.sequence,
-    };
-    blocks.into_iter().map(block).collect()
+    blocks.into_iter().map(|block| block_to_proto(&block)).collect()
+}
+
+fn block_to_proto(block: &BlockRef) -> proto::BlockRef {
+    proto::BlockRef {
+        path: block.path.to_string(),
+        size: block.size,
+        footer_offset: block.tail_offset,
+        min_received: block.min_received,
+        max_received: block.max_received,
+        delete_generation: block.delete_generation,
+        min_ts: block.min_ts,
+        max_ts: block.max_ts,
+        sections: block.sections.to_string(),
+        run: block.run,
+        part: block.part,
+        sequence: block.sequence,
+    }
 }
 
 pub(super) fn blocks_from_proto(blocks: &[proto::BlockRef]) -> Vec<BlockRef> {
-    let block = |b: &proto::BlockRef| BlockRef {
-        path: b.path.as_str().into(),
-        size: b.size,
-        tail_offset: b.footer_offset,
-        sections: b.sections.as_str().into(),
-        run: b.run,
-        part: b.part,
-        sequence: b.sequence,
-        min_received: b.min_received,
-        max_received: b.max_received,
-        delete_generation: b.delete_generation,
-        min_ts: b.min_ts,
-        max_ts: b.max_ts,
-    };
-    blocks.iter().map(block).collect()
+    blocks.iter().map(block_from_proto).collect()
+}
+
+fn block_from_proto(block: &proto::BlockRef) -> BlockRef {
+    BlockRef {
+        path: block.path.as_str().into(),
+        size: block.size,
+        tail_offset: block.footer_offset,
+        sections: block.sections.as_str().into(),
+        run: block.run,
+        part: block.part,
+        sequence: block.sequence,
+        min_received: block.min_received,
+        max_received: block.max_received,
+        delete_generation: block.delete_generation,
+        min_ts: block.min_ts,
+        max_ts: block.max_ts,
+    }
 }
 
 /// Leaves `version` and `blocks` unset; the caller fills in the one that its service reads.
@@ -171,7 +189,7 @@ pub(super) fn querier_streams_to_proto(
 
 pub(super) fn querier_streams_from_proto(
     req: proto::BlockStreamsRequest,
-) -> Result<(StreamsTask, Vec<BlockRef>)> {
+) -> Result<QuerierTask<StreamsTask>> {
     let proto::BlockStreamsRequest { tenant: id, blocks, range, selectors, removals } = req;
     let task = StreamsTask {
         tenant: parse_tenant(&id)?,
@@ -179,7 +197,7 @@ pub(super) fn querier_streams_from_proto(
         selectors: selectors_from_proto(&selectors)?,
         removals: removals_from_proto(removals)?,
     };
-    Ok((task, blocks_from_proto(&blocks)))
+    Ok(QuerierTask { task, blocks: blocks_from_proto(&blocks) })
 }
 
 pub(super) fn ingester_streams_to_proto(task: StreamsTask, version: i64) -> proto::IngesterStreamsRequest {
@@ -193,7 +211,9 @@ pub(super) fn ingester_streams_to_proto(task: StreamsTask, version: i64) -> prot
     }
 }
 
-pub(super) fn ingester_streams_from_proto(req: proto::IngesterStreamsRequest) -> Result<(StreamsTask, i64)> {
+pub(super) fn ingester_streams_from_proto(
+    req: proto::IngesterStreamsRequest,
+) -> Result<IngesterTask<StreamsTask>> {
     let proto::IngesterStreamsRequest { tenant: id, version, range, selectors, removals } = req;
     let task = StreamsTask {
         tenant: parse_tenant(&id)?,
@@ -201,7 +221,7 @@ pub(super) fn ingester_streams_from_proto(req: proto::IngesterStreamsRequest) ->
         selectors: selectors_from_proto(&selectors)?,
         removals: removals_from_proto(removals)?,
     };
-    Ok((task, version))
+    Ok(IngesterTask { task, version })
 }
 
 pub(super) fn find_entries_to_proto(
@@ -219,14 +239,14 @@ pub(super) fn find_entries_to_proto(
 
 pub(super) fn find_entries_from_proto(
     req: proto::FindEntriesRequest,
-) -> Result<(FindEntriesTask, Vec<BlockRef>)> {
+) -> Result<QuerierTask<FindEntriesTask>> {
     let proto::FindEntriesRequest { tenant: id, blocks, entries, removals } = req;
     let task = FindEntriesTask {
         tenant: parse_tenant(&id)?,
         entries: decode_entry_keys(&entries)?,
         removals: removals_from_proto(removals)?,
     };
-    Ok((task, blocks_from_proto(&blocks)))
+    Ok(QuerierTask { task, blocks: blocks_from_proto(&blocks) })
 }
 
 pub(super) fn entry_keys_to_proto(
@@ -246,14 +266,14 @@ pub(super) fn entry_keys_to_proto(
     }
 }
 
-pub(super) fn entry_keys_from_proto(req: proto::EntryKeysRequest) -> Result<(EntryKeysTask, i64, u64)> {
-    let proto::EntryKeysRequest { tenant: id, version, read_lsn, range, streams, limit, removals } = req;
-    let tenant = parse_tenant(&id)?;
-    let range = range_from_proto(range)?;
-    let streams = ids_from_proto(&streams);
-    let limit = limit.and_then(|limit| usize::try_from(limit).ok()).unwrap_or(usize::MAX);
-    let task = EntryKeysTask { tenant, range, streams, limit, removals: removals_from_proto(removals)? };
-    Ok((task, version, read_lsn))
+pub(super) fn entry_keys_from_proto(req: proto::EntryKeysRequest) -> Result<EntryKeysTask> {
+    Ok(EntryKeysTask {
+        tenant: parse_tenant(&req.tenant)?,
+        range: range_from_proto(req.range)?,
+        streams: ids_from_proto(&req.streams),
+        limit: req.limit.and_then(|limit| usize::try_from(limit).ok()).unwrap_or(usize::MAX),
+        removals: removals_from_proto(req.removals)?,
+    })
 }
 
 fn selectors_to_proto(selectors: &[Selector]) -> Vec<String> {

@@ -749,7 +749,8 @@ fn deduplicates_label_sets_and_bounds_chunks() {
     let mut chunks = 0;
     let mut sets = 0;
     loop {
-        let (chunk, is_last) = writer.next_chunk();
+        let chunk = writer.next_chunk();
+        let is_last = writer.is_finished();
         chunks += 1;
         sets += chunk.labels.len();
         assert!(chunk.encoded_len() < CHUNK_BYTES + (64 << 10));
@@ -772,7 +773,7 @@ fn holds_memory_reservation_while_sending_series() {
 
 #[test]
 fn rejects_malformed_entries() {
-    let chunk = || EntryWriter::new(entries(3)).next_chunk().0;
+    let chunk = || EntryWriter::new(entries(3)).next_chunk();
     let corruptions: [fn(&mut proto::EntryChunk); 4] = [
         |c| c.label_rows[0] = 99,
         |c| c.identities = c.identities.slice(1..),
@@ -831,7 +832,8 @@ proptest! {
         let mut writer = EntryWriter::new(entries.clone());
         let mut reader = EntryReader::default();
         loop {
-            let (chunk, is_last) = writer.next_chunk();
+            let chunk = writer.next_chunk();
+            let is_last = writer.is_finished();
             reader.add(proto::EntryChunk::decode(chunk.encode_to_vec().as_slice()).unwrap()).unwrap();
             if is_last {
                 break;

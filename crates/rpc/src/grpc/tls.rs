@@ -24,8 +24,9 @@ async fn connect(uri: Uri, tls: ClientTls) -> io::Result<TokioIo<TlsStream<TcpSt
     let unbracketed = host.trim_start_matches('[').trim_end_matches(']');
     let stream = TcpStream::connect((unbracketed, uri.port_u16().unwrap_or(443))).await?;
     stream.set_nodelay(true)?;
-    let stream = tls.connect(unbracketed, stream).await;
-    stream
+
+    tls.connect(unbracketed, stream)
+        .await
         .map(TokioIo::new)
         .map_err(|e| io::Error::new(e.kind(), format!("TLS handshake with {host} failed: {e}")))
 }

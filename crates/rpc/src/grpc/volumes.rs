@@ -6,8 +6,9 @@ use std::collections::HashSet;
 
 use skald_model::{Error, GroupVolume, Result, StepVolume, StreamId, VolumeGroups, VolumeSpec};
 
-use super::convert::{self, decode_labels, scope_from_proto, scope_to_proto};
-use super::{proto, tasks};
+use super::convert::{self, Scope, decode_labels, encode_labels, scope_from_proto, scope_to_proto};
+use super::proto;
+use super::tasks::{self, IngesterTask, QuerierTask};
 use crate::frontend::{DetectedField, DetectedFieldsQuery, DetectedLabel, IndexStats, VolumeQuery};
 use crate::querier::BlockRef;
 use crate::tasks::{FieldColumnStats, VolumesTask};
@@ -25,11 +26,12 @@ pub(super) fn ingester_volumes_to_proto(
 
 pub(super) fn ingester_volumes_from_proto(
     request: proto::IngesterVolumesRequest,
-) -> Result<(VolumesTask, i64, HashSet<StreamId>)> {
-    let proto::IngesterVolumesRequest { streams, spec, skip } = request;
-    let (streams, version) = tasks::ingester_streams_from_proto(streams.ok_or_else(missing_field)?)?;
+) -> Result<IngesterTask<VolumesTask>> {
+    let proto::IngesterVolumesRequest { streams, spec, skip: _ } = request;
+    let IngesterTask { task: streams, version } =
+        tasks::ingester_streams_from_proto(streams.ok_or_else(missing_field)?)?;
     let task = VolumesTask { streams, spec: spec_from_proto(spec.ok_or_else(missing_field)?) };
-    Ok((task, version, convert::ids_from_proto(&skip)))
+    Ok(IngesterTask { task, version })
 }
 
 pub(super) fn querier_volumes_to_proto(
@@ -43,10 +45,12 @@ pub(super) fn querier_volumes_to_proto(
 
 pub(super) fn querier_volumes_from_proto(
     request: proto::BlockVolumesRequest,
-) -> Result<(VolumesTask, Vec<BlockRef>)> {
+) -> Result<QuerierTask<VolumesTask>> {
     let proto::BlockVolumesRequest { streams, spec } = request;
-    let (streams, blocks) = tasks::querier_streams_from_proto(streams.ok_or_else(missing_field)?)?;
-    Ok((VolumesTask { streams, spec: spec_from_proto(spec.ok_or_else(missing_field)?) }, blocks))
+    let QuerierTask { task: streams, blocks } =
+        tasks::querier_streams_from_proto(streams.ok_or_else(missing_field)?)?;
+    let task = VolumesTask { streams, spec: spec_from_proto(spec.ok_or_else(missing_field)?) };
+    Ok(QuerierTask { task, blocks })
 }
 
 fn missing_field() -> Error {
@@ -80,15 +84,9 @@ fn spec_from_proto(spec: proto::VolumeSpec) -> VolumeSpec {
 
 pub(super) fn group_to_proto(group: &GroupVolume) -> proto::GroupVolume {
     let GroupVolume { labels, steps } = group;
-    let mut previous = 0;
-    let delta = |s: &StepVolume| {
-        let delta = s.step.wrapping_sub(previous);
-        previous = s.step;
-        delta
-    };
     proto::GroupVolume {
-        labels: bytes::Bytes::copy_from_slice(labels.packed()),
-        step_deltas: steps.iter().map(delta).collect(),
+        labels: encode_labels(labels),
+        step_deltas: convert::encode_deltas(steps.iter().map(|s| s.step)),
         chunks: steps.iter().map(|s| s.chunks).collect(),
         entries: steps.iter().map(|s| s.entries).collect(),
         bytes: steps.iter().map(|s| s.bytes).collect(),
@@ -100,23 +98,19 @@ pub(super) fn group_to_proto(group: &GroupVolume) -> proto::GroupVolume {
 pub(super) fn group_from_proto(group: &proto::GroupVolume) -> Result<GroupVolume> {
     let proto::GroupVolume { labels, step_deltas, chunks, entries, bytes, stored_bytes, estimated_bytes } =
         group;
-    let n = step_deltas.len();
-    if [chunks.len(), entries.len(), bytes.len()] != [n; 3] {
+    if [chunks.len(), entries.len(), bytes.len()] != [step_deltas.len(); 3] {
         return Err(Error::internal("peer sent a volume with mismatched column lengths"));
     }
-    let mut step = 0i64;
-    let steps = (0..n).map(|i| {
-        step = step.wrapping_add(step_deltas[i]);
-        // A peer of an older version sends no stored bytes.
-        let [stored_bytes, estimated_bytes] =
-            [stored_bytes, estimated_bytes].map(|column| column.get(i).copied().unwrap_or(0));
+
+    let steps = convert::decode_deltas(step_deltas).enumerate().map(|(i, step)| {
         StepVolume {
             step,
             chunks: chunks[i],
             entries: entries[i],
             bytes: bytes[i],
-            stored_bytes,
-            estimated_bytes,
+            // A peer of an older version sends no stored bytes.
+            stored_bytes: stored_bytes.get(i).copied().unwrap_or(0),
+            estimated_bytes: estimated_bytes.get(i).copied().unwrap_or(0),
         }
     });
     Ok(GroupVolume { steps: steps.collect(), labels: decode_labels(labels)? })
@@ -141,7 +135,7 @@ pub(super) fn volume_query_to_proto(query: VolumeQuery) -> proto::VolumeRequest 
 
 pub(super) fn volume_query_from_proto(query: proto::VolumeRequest) -> Result<VolumeQuery> {
     let proto::VolumeRequest { tenant: id, query, start, end, step, limit, target_labels, by_name } = query;
-    let (tenant, policy) = scope_from_proto(&id)?;
+    let Scope { tenant, policy } = scope_from_proto(&id)?;
     let limit = limit as usize;
     Ok(VolumeQuery { tenant, policy, query, start, end, step, limit, target_labels, by_name })
 }
@@ -167,14 +161,12 @@ pub(super) fn fields_query_to_proto(query: DetectedFieldsQuery, name: &str) -> p
     }
 }
 
-pub(super) fn fields_query_from_proto(
-    query: proto::DetectedFieldsRequest,
-) -> Result<(DetectedFieldsQuery, String)> {
-    let proto::DetectedFieldsRequest { tenant: id, query, start, end, line_limit, limit, name } = query;
-    let (tenant, policy) = scope_from_proto(&id)?;
+pub(super) fn fields_query_from_proto(query: proto::DetectedFieldsRequest) -> Result<DetectedFieldsQuery> {
+    let proto::DetectedFieldsRequest { tenant: id, query, start, end, line_limit, limit, name: _ } = query;
+    let Scope { tenant, policy } = scope_from_proto(&id)?;
     let line_limit = line_limit as usize;
     let limit = limit as usize;
-    Ok((DetectedFieldsQuery { tenant, policy, query, start, end, line_limit, limit }, name))
+    Ok(DetectedFieldsQuery { tenant, policy, query, start, end, line_limit, limit })
 }
 
 pub(super) fn field_to_proto(field: DetectedField) -> proto::DetectedField {
