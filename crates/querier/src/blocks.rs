@@ -38,8 +38,7 @@ const MIN_INDEX_MEMORY_BYTES: u64 = 32 << 20;
 #[derive(Clone)]
 pub(crate) struct BlockLoader {
     catalog: Arc<Catalog>,
-    /// Keyed by tenant, path and section name.
-    cache: ByteCache<(TenantId, Arc<str>, &'static str), CachedSection>,
+    cache: ByteCache<SectionKey, CachedSection>,
     /// Limits the fetched bytes held in memory.
     memory: MemoryBudget,
     /// Limits the large line indexes that are in use. The cache does not count those that it has evicted.
@@ -53,6 +52,19 @@ pub(crate) struct Block {
     pub(crate) meta: BlockMeta,
     /// The entire converted file, if another tool rewrote the block in a foreign layout.
     converted: Option<Bytes>,
+}
+
+/// A block from [`BlockLoader::open_all`].
+pub(crate) struct OpenedBlock<'a> {
+    pub(crate) reference: &'a BlockRef,
+    pub(crate) block: Arc<Block>,
+}
+
+#[derive(Clone, PartialEq, Eq, Hash)]
+struct SectionKey {
+    tenant: TenantId,
+    path: Arc<str>,
+    name: &'static str,
 }
 
 /// A decoded part of a block. The section name determines its type.
@@ -94,6 +106,7 @@ impl BlockLoader {
             let bytes = block.meta.memory_bytes() + block.converted.as_ref().map_or(0, Bytes::len);
             Ok(CachedSection { value: block, bytes })
         };
+
         let opened = self.cached(tenant, block, "tail", tail_bytes(block), load, stats).await?;
         opened.ok_or_else(|| Error::internal("section cache key collision"))
     }
@@ -118,8 +131,11 @@ impl BlockLoader {
     ) -> Result<Option<Arc<LoadedIndex>>> {
         let name = location.kind.header.name;
         let ranges = location.initial_ranges(self.is_remote());
-        let decode = move |fetched: &_| location.load(fetched).map(|index| (index.memory_bytes(), index));
-        self.section(tenant, block, name, ranges, decode, stats).await
+        self.section(tenant, block, name, ranges, stats, move |fetched| {
+            let index = location.load(fetched)?;
+            Ok(CachedSection { bytes: index.memory_bytes(), value: Arc::new(index) })
+        })
+        .await
     }
 
     /// Returns the rollup (pre-aggregated counts) of a block, or `None` if it is corrupt.
@@ -130,21 +146,22 @@ impl BlockLoader {
         section: Section,
         stats: &mut QueryStats,
     ) -> Result<Option<Arc<Rollup>>> {
-        let decode = move |fetched: &_| {
-            Rollup::read(&section.read(ROLLUP, fetched)?).map(|rollup| (rollup.memory_bytes(), rollup))
-        };
-        self.section(tenant, block, ROLLUP.name, vec![section.byte_range()], decode, stats).await
+        self.section(tenant, block, ROLLUP.name, vec![section.byte_range()], stats, move |fetched| {
+            let rollup = Rollup::read(&section.read(ROLLUP, fetched)?)?;
+            Ok(CachedSection { bytes: rollup.memory_bytes(), value: Arc::new(rollup) })
+        })
+        .await
     }
 
-    /// Returns an optional section, or `None` if it is corrupt. `decode` also returns its size in memory.
+    /// Returns an optional section, or `None` if it is corrupt. `decode` must yield a `T`.
     async fn section<T: Any + Send + Sync>(
         &self,
         tenant: &TenantId,
         block: &BlockRef,
         name: &'static str,
         ranges: Vec<Range<u64>>,
-        decode: impl FnOnce(&FetchedBytes) -> block::Result<(usize, T)> + Send + 'static,
         stats: &mut QueryStats,
+        decode: impl FnOnce(&FetchedBytes) -> block::Result<CachedSection> + Send + 'static,
     ) -> Result<Option<Arc<T>>> {
         let loader = self.clone();
         let owned_tenant = tenant.clone();
@@ -156,13 +173,13 @@ impl BlockLoader {
             let decoded = if length <= MAX_INLINE_SECTION_BYTES {
                 decode(&pages.fetched)
             } else {
-                let decoded = skald_runtime::blocking(move || decode(&pages.fetched)).await;
-                decoded
+                skald_runtime::blocking(move || decode(&pages.fetched))
+                    .await
                     .map_err(|e| Error::internal(format!("failed to decode an index of block {path}: {e}")))?
             };
-            let (bytes, value) = decoded.map_err(|e| block_error(&path, &e))?;
-            Ok(CachedSection { value: Arc::new(value), bytes })
+            decoded.map_err(|e| block_error(&path, &e))
         };
+
         match self.cached(tenant, block, name, length, load, stats).await {
             Err(error) if error.corrupt_block_path().is_some() => {
                 tracing::warn!(%tenant, %error, section = name, "ignoring a corrupt index");
@@ -182,11 +199,15 @@ impl BlockLoader {
         load: impl Future<Output = Result<CachedSection>> + Send + 'static,
         stats: &mut QueryStats,
     ) -> Result<Option<Arc<T>>> {
-        let loaded = self.cache.get_or_spawn_load((tenant.clone(), block.path.clone(), name), load).await;
+        let key = SectionKey { tenant: tenant.clone(), path: block.path.clone(), name };
+        let loaded = self.cache.get_or_spawn_load(key, load).await;
         let Lookup { value: section, is_hit } =
             loaded.map_err(|e| Error::internal(format!("failed to open block {}: {e}", block.path)))?;
+
         stats.section_cache.record(is_hit);
-        stats.compressed_bytes += if is_hit { 0 } else { length };
+        if !is_hit {
+            stats.compressed_bytes += length;
+        }
         Ok(section.map_err(|e| (*e).clone())?.value.downcast().ok())
     }
 
@@ -201,11 +222,14 @@ impl BlockLoader {
         &'a self,
         tenant: &'a TenantId,
         blocks: &'a [BlockRef],
-    ) -> impl Stream<Item = Result<(&'a BlockRef, Arc<Block>)>> + Send + Unpin + 'a {
-        let open = async |block: &'a BlockRef| {
-            Ok((block, self.open(tenant, block, &mut QueryStats::default()).await?))
-        };
-        stream::iter(blocks).map(move |block| Box::pin(open(block))).buffered(self.max_concurrency(blocks))
+    ) -> impl Stream<Item = Result<OpenedBlock<'a>>> + Send + Unpin + 'a {
+        let opens = stream::iter(blocks).map(move |reference| {
+            Box::pin(async move {
+                let block = self.open(tenant, reference, &mut QueryStats::default()).await?;
+                Ok(OpenedBlock { reference, block })
+            })
+        });
+        opens.buffered(self.max_concurrency(blocks))
     }
 
     /// Returns `true` if the object store is remote, so that prefetching pages hides latency.
@@ -270,11 +294,12 @@ async fn load(catalog: Arc<Catalog>, tenant: TenantId, block: BlockRef) -> Resul
         Ok(meta) => (meta, None),
         Err(block::Error::Foreign(_)) => {
             let file = catalog.read_range(&tenant, &block.path, 0..block.size).await?;
-            let (file, meta) = convert(&block.path, file).await?;
+            let ConvertedFile { file, meta } = convert(&block.path, file).await?;
             (meta, Some(file))
         }
         Err(e) => return Err(block_error(&block.path, &e)),
     };
+
     let totals = meta.streams().totals();
     if totals.min_ts < block.min_ts || totals.max_ts > block.max_ts {
         let reason = "the file and the Delta log disagree on the time range";
@@ -287,18 +312,24 @@ async fn load(catalog: Arc<Catalog>, tenant: TenantId, block: BlockRef) -> Resul
     Ok(Arc::new(Block { name: block.path, tenant, meta, converted }))
 }
 
+struct ConvertedFile {
+    file: Bytes,
+    meta: BlockMeta,
+}
+
 /// Converts a Parquet file from another tool to the block format, in memory.
-async fn convert(name: &Arc<str>, file: Bytes) -> Result<(Bytes, BlockMeta)> {
-    let name = name.clone();
-    let work = move || {
-        let options = BlockOptions::default();
-        let block = block::convert_foreign(file, MAX_CONVERTED_BYTES, &options)
-            .map_err(|e| block_error(&name, &e))?;
+async fn convert(name: &str, file: Bytes) -> Result<ConvertedFile> {
+    let converted = skald_runtime::blocking(move || -> block::Result<_> {
+        let block = block::convert_foreign(file, MAX_CONVERTED_BYTES, &BlockOptions::default())?;
         let file = Bytes::from(block.output);
-        let meta = BlockMeta::parse(&file, file.len() as u64).map_err(|e| block_error(&name, &e))?;
-        Ok((file, meta))
-    };
-    skald_runtime::blocking(work).await.unwrap_or_else(|_| Err(Error::internal("failed to convert block")))
+        let meta = BlockMeta::parse(&file, file.len() as u64)?;
+        Ok(ConvertedFile { file, meta })
+    });
+
+    match converted.await {
+        Ok(result) => result.map_err(|e| block_error(name, &e)),
+        Err(_) => Err(Error::internal("failed to convert block")),
+    }
 }
 
 impl Block {
@@ -325,9 +356,7 @@ impl Block {
             };
             let Chunk { min_ts, max_ts, entries, bytes, .. } = chunk;
             if range.overlaps(min_ts, max_ts) {
-                let id = info.id;
-                let labels = info.labels;
-                let digest = info.digest;
+                let block::StreamInfo { id, labels, digest, .. } = info;
                 collector.add(StreamStats { id, labels, min_ts, max_ts, entries, bytes, digest });
             }
         }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use rustc_hash::{FxHashMap, FxHashSet};
 use skald_model::{EntryHash, Result, Selector, Step, StreamId, TimeRange, Timestamp};
-use skald_removal::RemovalRules;
+use skald_removal::{EntrySource, RemovalRules};
 use skald_rpc::querier::BlockRef;
 use skald_rpc::tasks::EntryKey;
 use skald_storage::block::{PreparedPredicate, RowRun, RowSelection};
@@ -31,6 +31,27 @@ struct Collisions {
     /// The distinct timestamps of `rows`.
     timestamps: Probes,
     delete_filter: Option<BlockDeleteFilter>,
+}
+
+/// The rows of a block that may collide with probes, according to its stream index.
+struct Candidates {
+    rows: RowSelection,
+    /// The probes that remain after retention and delete requests.
+    probes: Probes,
+    delete_filter: Option<BlockDeleteFilter>,
+}
+
+struct HashedRow {
+    stream: u32,
+    row: u32,
+    key: EntryKey,
+}
+
+/// A stream of a block. Sorts by ID.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct BlockStream {
+    id: StreamId,
+    ordinal: u32,
 }
 
 /// Returns `true` if two blocks may have an entry in common.
@@ -55,61 +76,95 @@ impl BlockTask<'_> {
         if earlier.is_empty() {
             return Ok(Vec::new());
         }
+
         // The scans below use their own `BlockTask`, so that EXPLAIN reports them as deduplication and they
         // do not count toward the query's limit on bytes read.
         let started = Instant::now();
         let mut task = BlockTask::new(self.querier, self.tenant, u64::MAX);
-        let opened = self.querier.blocks.open(self.tenant, block, &mut task.stats).await?;
-        let shared_range = |other: &BlockRef| {
-            range.intersect(&TimeRange::inclusive(
-                block.min_ts.max(other.min_ts),
-                block.max_ts.min(other.max_ts),
-            ))
-        };
-        let hull = earlier.iter().map(|other| shared_range(other)).reduce(|a, b| a.hull(&b)).unwrap_or(range);
+        let duplicates = task.compare_blocks(block, earlier, selector, range, rules).await?;
+
+        let count = duplicates.iter().map(RowSelection::row_count).sum();
+        self.stats.compressed_bytes += task.stats.compressed_bytes;
+        self.stats.duplicates += count;
+
+        let step = self.stats.explain.step(Step::Deduplication);
+        step.blocks = 1;
+        step.rows = count;
+        step.bytes = task.stats.compressed_bytes;
+        step.seconds = started.elapsed().as_secs_f64();
+        Ok(duplicates)
+    }
+
+    async fn compare_blocks(
+        &mut self,
+        block: &BlockRef,
+        earlier: &[&BlockRef],
+        selector: &Selector,
+        range: TimeRange,
+        rules: &RemovalRules,
+    ) -> Result<Vec<RowSelection>> {
+        let opened = self.querier.blocks.open(self.tenant, block, &mut self.stats).await?;
+        let shared_ranges = earlier.iter().map(|other| shared_range(block, other, range));
+        let hull = shared_ranges.reduce(|a, b| a.hull(&b)).unwrap_or(range);
         let own = opened.clone();
         let own_selector = selector.clone();
         let is_small = opened.meta.streams().len() <= MAX_INLINE_STREAMS;
         let streams =
-            Arc::new(task.compute(is_small, move |_| select_by_id(&own, &own_selector, hull)).await?);
+            Arc::new(self.compute(is_small, move |_| select_by_id(&own, &own_selector, hull)).await?);
+
         // `streams` decides which rows count. In the other blocks, the matchers only narrow the search for
         // these streams, so the label policy is not evaluated again for each of them.
         let candidates = Arc::new(Selector::new(selector.matchers.clone()));
         let mut duplicates = Vec::new();
         for other in earlier {
-            let other_opened = self.querier.blocks.open(self.tenant, other, &mut task.stats).await?;
-            let range = shared_range(other);
+            let other_opened = self.querier.blocks.open(self.tenant, other, &mut self.stats).await?;
+            let range = shared_range(block, other, range);
             let is_short = is_small && other_opened.meta.streams().len() <= MAX_INLINE_STREAMS;
             let own = opened.clone();
             let streams = streams.clone();
             let candidates = candidates.clone();
-            let overlap = task
+            let overlap = self
                 .compute(is_short, move |_| {
                     overlapping_rows(&own, &streams, &other_opened, &candidates, range)
                 })
                 .await?;
+
             // One row group at a time, which bounds the memory.
             for (_, rows) in overlap.split_by_row_group(&opened.meta) {
-                // Narrow both blocks to the timestamps that they share, and only then read and hash lines.
-                let probes = task.collect_probes(&opened, &rows).await?;
-                let Some(theirs) = task.rows_at(other, probes, rules).await? else { continue };
-                let own = task.match_probes(&opened, &rows, theirs.timestamps.clone()).await?;
-                let own = task.hash_rows(own, None).await?;
-                let shared = task.find_keys(theirs, own.iter().map(|(_, key)| *key).collect()).await?;
-                let mut found = RowSelection::default();
-                for (run, _) in own.into_iter().filter(|(_, key)| shared.contains(key)) {
-                    found.push(run.stream, run.rows);
+                let found = self.rows_also_in(&opened, &rows, other, rules).await?;
+                if !found.is_empty() {
+                    duplicates.push(found);
                 }
-                duplicates.extend((!found.is_empty()).then_some(found));
             }
         }
-        let count = duplicates.iter().map(RowSelection::row_count).sum();
-        self.stats.compressed_bytes += task.stats.compressed_bytes;
-        self.stats.duplicates += count;
-        let step = self.stats.explain.step(Step::Deduplication);
-        (step.blocks, step.rows, step.bytes, step.seconds) =
-            (1, count, task.stats.compressed_bytes, started.elapsed().as_secs_f64());
         Ok(duplicates)
+    }
+
+    /// Returns those of the `rows` of `block` whose entries `other` retains.
+    async fn rows_also_in(
+        &mut self,
+        block: &Arc<Block>,
+        rows: &RowSelection,
+        other: &BlockRef,
+        rules: &RemovalRules,
+    ) -> Result<RowSelection> {
+        // Narrow both blocks to the timestamps that they share, and only then read and hash lines.
+        let probes = self.collect_probes(block, rows).await?;
+        let Some(theirs) = self.rows_at(other, probes, rules).await? else {
+            return Ok(RowSelection::default());
+        };
+        let own = self.match_probes(block, rows, theirs.timestamps.clone()).await?;
+
+        let own = self.hash_rows(own, None).await?;
+        let shared = self.find_keys(theirs, own.iter().map(|row| row.key).collect()).await?;
+
+        let mut found = RowSelection::default();
+        for HashedRow { stream, row, key } in own {
+            if shared.contains(&key) {
+                found.push(stream, row..row + 1);
+            }
+        }
+        Ok(found)
     }
 
     /// Returns those of `entries` that a block retains.
@@ -137,31 +192,16 @@ impl BlockTask<'_> {
         probes: Probes,
         rules: &RemovalRules,
     ) -> Result<Option<Collisions>> {
-        let Some(range) =
-            probes.values().filter_map(|timestamps| bounds(timestamps)).reduce(|a, b| a.hull(&b))
-        else {
-            return Ok(None);
-        };
+        let probed_ranges = probes.values().filter_map(|timestamps| bounds(timestamps));
+        let Some(range) = probed_ranges.reduce(|a, b| a.hull(&b)) else { return Ok(None) };
+
         let opened = self.querier.blocks.open(self.tenant, block, &mut self.stats).await?;
-        let (block, source, rules) = (opened.clone(), entry_source(block), rules.clone());
-        let select = move |_: &_| {
-            let index = block.meta.streams();
-            let mut rows = RowSelection::default();
-            let mut streams = block.check(index.select(&Selector::default(), range))?;
-            streams.retain(|stream| index.id(*stream).is_ok_and(|id| probes.contains_key(&id)));
-            let RemainingStreams { streams, range, delete_filter } =
-                RemainingStreams::new(&rules, &block, &source, streams, range)?;
-            let mut retained = Probes::default();
-            for stream in streams {
-                let id = block.check(index.id(stream))?;
-                let timestamps = &probes[&id][range.index_range(&probes[&id])];
-                bounds(timestamps)
-                    .map_or(Ok(()), |range| block.check(rows.add_stream(&block.meta, stream, range)))?;
-                retained.insert(id, timestamps.to_vec());
-            }
-            Ok((rows, retained, delete_filter))
-        };
-        let (rows, probes, delete_filter) = self.compute(false, select).await?;
+        let source = entry_source(block);
+        let block = opened.clone();
+        let rules = rules.clone();
+        let Candidates { rows, probes, delete_filter } =
+            self.compute_on_pool(move |_| select_candidates(&block, &source, &rules, &probes, range)).await?;
+
         let collisions = self.match_probes(&opened, &rows, probes).await?;
         Ok((!collisions.rows.is_empty()).then_some(Collisions { delete_filter, ..collisions }))
     }
@@ -194,7 +234,8 @@ impl BlockTask<'_> {
         rows: Collisions,
         keys: FxHashSet<EntryKey>,
     ) -> Result<FxHashSet<EntryKey>> {
-        Ok(self.hash_rows(rows, Some(keys)).await?.into_iter().map(|(_, key)| key).collect())
+        let hashed = self.hash_rows(rows, Some(keys)).await?;
+        Ok(hashed.into_iter().map(|row| row.key).collect())
     }
 
     /// Hashes the rows that pass the delete filter. If `wanted` is given, returns one row for each of its keys at most.
@@ -202,24 +243,57 @@ impl BlockTask<'_> {
         &mut self,
         Collisions { block, rows, delete_filter, .. }: Collisions,
         wanted: Option<FxHashSet<EntryKey>>,
-    ) -> Result<Vec<(RowRun, EntryKey)>> {
-        let to_unit = |(group, rows): (usize, RowSelection)| Unit {
-            group,
-            ranges: rows.entry_ranges(&block.meta),
-            rows,
-            stage: (),
-        };
-        let queue = rows.split_by_row_group(&block.meta).into_iter().map(to_unit).collect();
-        Ok(self.scan(&block, HashRows { delete_filter, wanted, entries: Vec::new() }, queue).await?.0.entries)
+    ) -> Result<Vec<HashedRow>> {
+        let mut queue = Queue::new();
+        for (group, rows) in rows.split_by_row_group(&block.meta) {
+            let ranges = rows.entry_ranges(&block.meta);
+            queue.push_back(Unit { group, rows, ranges, stage: () });
+        }
+
+        let operator = HashRows { delete_filter, wanted, entries: Vec::new() };
+        Ok(self.scan(&block, operator, queue).await?.value.entries)
     }
 }
 
-/// Returns the IDs and ordinals of the streams of `block` that match `selector` and overlap `range`, sorted.
-fn select_by_id(block: &Block, selector: &Selector, range: TimeRange) -> Result<Vec<(StreamId, u32)>> {
+/// Returns the part of `range` that both blocks span.
+fn shared_range(a: &BlockRef, b: &BlockRef, range: TimeRange) -> TimeRange {
+    range.intersect(&TimeRange::inclusive(a.min_ts.max(b.min_ts), a.max_ts.min(b.max_ts)))
+}
+
+/// Selects the rows of each probed stream between its first and its last probe. `range` spans all probes.
+fn select_candidates(
+    block: &Block,
+    source: &EntrySource,
+    rules: &RemovalRules,
+    probes: &Probes,
+    range: TimeRange,
+) -> Result<Candidates> {
+    let index = block.meta.streams();
+    let mut streams = block.check(index.select(&Selector::default(), range))?;
+    streams.retain(|stream| index.id(*stream).is_ok_and(|id| probes.contains_key(&id)));
+    let RemainingStreams { streams, range, delete_filter } =
+        RemainingStreams::new(rules, block, source, streams, range)?;
+
+    let mut rows = RowSelection::default();
+    let mut retained = Probes::default();
+    for stream in streams {
+        let id = block.check(index.id(stream))?;
+        let probed = &probes[&id];
+        let timestamps = &probed[range.index_range(probed)];
+        if let Some(span) = bounds(timestamps) {
+            block.check(rows.add_stream(&block.meta, stream, span))?;
+        }
+        retained.insert(id, timestamps.to_vec());
+    }
+    Ok(Candidates { rows, probes: retained, delete_filter })
+}
+
+/// Returns the streams of `block` that match `selector` and overlap `range`, sorted.
+fn select_by_id(block: &Block, selector: &Selector, range: TimeRange) -> Result<Vec<BlockStream>> {
     let index = block.meta.streams();
     let mut streams = Vec::new();
     for stream in block.check(index.select(selector, range))? {
-        streams.push((block.check(index.id(stream))?, stream));
+        streams.push(BlockStream { id: block.check(index.id(stream))?, ordinal: stream });
     }
     streams.sort_unstable();
     Ok(streams)
@@ -229,7 +303,7 @@ fn select_by_id(block: &Block, selector: &Selector, range: TimeRange) -> Result<
 /// `candidates` must match all of `streams`.
 fn overlapping_rows(
     block: &Block,
-    streams: &[(StreamId, u32)],
+    streams: &[BlockStream],
     other: &Block,
     candidates: &Selector,
     range: TimeRange,
@@ -239,25 +313,31 @@ fn overlapping_rows(
     for stream in other.check(index.select(candidates, range))? {
         let id = other.check(index.id(stream))?;
         // IDs can collide, so either block may have several streams with this one.
-        let first = streams.partition_point(|(own_id, _)| *own_id < id);
-        for (_, own) in streams[first..].iter().take_while(|(own_id, _)| *own_id == id) {
+        let first = streams.partition_point(|own| own.id < id);
+        for own in streams[first..].iter().take_while(|own| own.id == id) {
             let (min, max) = other.check(index.time_bounds(stream))?;
-            spans.push((*own, range.intersect(&TimeRange::inclusive(min, max))));
+            spans.push((own.ordinal, range.intersect(&TimeRange::inclusive(min, max))));
         }
     }
+
     spans.sort_unstable_by_key(|(stream, _)| *stream);
     let mut rows = RowSelection::default();
-    for spans in spans.chunk_by(|a, b| a.0 == b.0) {
-        let hull = spans.iter().fold(spans[0].1, |hull, (_, span)| hull.hull(span));
-        block.check(rows.add_stream(&block.meta, spans[0].0, hull))?;
+    for spans in spans.chunk_by(|(a, _), (b, _)| a == b) {
+        let (stream, first_span) = spans[0];
+        let hull = spans.iter().fold(first_span, |hull, (_, span)| hull.hull(span));
+        block.check(rows.add_stream(&block.meta, stream, hull))?;
     }
     Ok(rows)
 }
 
 fn to_probes<'k>(keys: impl Iterator<Item = &'k EntryKey>) -> Probes {
     let mut probes = Probes::default();
-    keys.for_each(|key| probes.entry(key.stream).or_default().push(key.timestamp));
-    probes.values_mut().for_each(|timestamps| timestamps.sort_unstable());
+    for key in keys {
+        probes.entry(key.stream).or_default().push(key.timestamp);
+    }
+    for timestamps in probes.values_mut() {
+        timestamps.sort_unstable();
+    }
     probes
 }
 
@@ -293,7 +373,9 @@ impl TimestampVisitor for MatchProbes {
             if probes.peek() == Some(&timestamp) {
                 self.found.rows.push(run.stream, row..row + 1);
                 let found = self.found.timestamps.entry(id).or_default();
-                found.extend((found.last() != Some(timestamp)).then_some(timestamp));
+                if found.last() != Some(timestamp) {
+                    found.push(*timestamp);
+                }
             }
         }
         Ok(())
@@ -304,8 +386,7 @@ impl TimestampVisitor for MatchProbes {
 struct HashRows {
     delete_filter: Option<BlockDeleteFilter>,
     wanted: Option<FxHashSet<EntryKey>>,
-    /// Each [`RowRun`] is a single row.
-    entries: Vec<(RowRun, EntryKey)>,
+    entries: Vec<HashedRow>,
 }
 
 impl Operator for HashRows {
@@ -320,12 +401,14 @@ impl Operator for HashRows {
                 let labels = scan.stream_labels(stream)?;
                 for index in rows {
                     let row = block.check(scan.decoder.row(stream, index))?;
-                    if self.delete_filter.as_mut().is_none_or(|filter| filter.keeps(&labels, &row)) {
-                        let hash = EntryHash::new(row.timestamp, row.line, row.metadata);
-                        let key = EntryKey { stream: id, timestamp: row.timestamp, hash };
-                        if self.wanted.as_mut().is_none_or(|wanted| wanted.remove(&key)) {
-                            self.entries.push((RowRun { stream, rows: index..index + 1 }, key));
-                        }
+                    if self.delete_filter.as_mut().is_some_and(|filter| !filter.keeps(&labels, &row)) {
+                        continue;
+                    }
+
+                    let hash = EntryHash::new(row.timestamp, row.line, row.metadata);
+                    let key = EntryKey { stream: id, timestamp: row.timestamp, hash };
+                    if self.wanted.as_mut().is_none_or(|wanted| wanted.remove(&key)) {
+                        self.entries.push(HashedRow { stream, row: index, key });
                     }
                 }
             }

@@ -18,13 +18,14 @@ use skald_rpc::memory::{QueryReservation, SCAN_HEADROOM_BYTES};
 use skald_storage::block::{BlockDecoder, PreparedPredicate, RowGroupColumns, RowSelection, ScanBuffers};
 use tokio::time::Instant;
 
-use crate::blocks::{Block, Pages};
+use crate::blocks::{Block, BlockLoader, Pages};
 use crate::{Optimizations, Querier};
 
 /// A fetch ends after this many bytes.
 const FETCH_BYTES: u64 = 4 << 20;
 /// The number of units in the first fetch. It doubles as long as all fetched units are used.
 const INITIAL_FETCH_UNITS: usize = 16;
+const MAX_FETCH_UNITS: usize = 1 << 16;
 /// A scan that fetches at most this much at a time needs no permit from the querier's scan queue, which
 /// limits the number of concurrent scans. A search for a rare term reads a little from each of many blocks,
 /// and those reads then run in parallel instead of waiting for permits.
@@ -38,6 +39,16 @@ pub(crate) struct Unit<S> {
     /// The byte ranges that processing the unit reads.
     pub(crate) ranges: Vec<Range<u64>>,
     pub(crate) stage: S,
+}
+
+impl<S> Unit<S> {
+    fn is_fetched(&self, pages: &Pages) -> bool {
+        self.ranges.iter().all(|range| pages.fetched.contains(range))
+    }
+
+    fn memory_bytes(&self) -> usize {
+        self.rows.memory_bytes() + size_of_val(&self.ranges[..])
+    }
 }
 
 /// The pending units of a scan, next first.
@@ -68,8 +79,26 @@ pub(crate) struct ScanContext<'a> {
     pub(crate) cancellation: &'a Cancellation,
     pub(crate) stats: &'a mut QueryStats,
     pub(crate) reservation: &'a mut QueryReservation,
-    /// The ordinal and labels of the stream that was looked up last.
-    stream: &'a mut Option<(u32, Labels)>,
+    /// The stream that was looked up last.
+    stream: &'a mut Option<CachedStream>,
+}
+
+struct CachedStream {
+    ordinal: u32,
+    labels: Labels,
+}
+
+/// A value, and the reservation that covers its memory.
+pub(crate) struct Reserved<T> {
+    pub(crate) value: T,
+    pub(crate) reservation: QueryReservation,
+}
+
+impl<T> Reserved<T> {
+    /// Converts the value and keeps the reservation.
+    pub(crate) fn map<U>(self, convert: impl FnOnce(T) -> U) -> Reserved<U> {
+        Reserved { value: convert(self.value), reservation: self.reservation }
+    }
 }
 
 /// The statistics, memory and limits of a task's work on one block.
@@ -87,14 +116,36 @@ struct Scan<O: Operator> {
     operator: O,
     queue: Queue<O::Stage>,
     buffers: ScanBuffers,
-    stream: Option<(u32, Labels)>,
+    stream: Option<CachedStream>,
     stats: QueryStats,
     reservation: QueryReservation,
+    /// The number of units that were processed with the pages of the last fetch.
+    processed: usize,
+}
+
+/// Consecutive units of a queue that are fetched together.
+struct FetchPlan {
+    units: usize,
+    ranges: Vec<Range<u64>>,
+}
+
+/// Pages that were fetched while the previous ones were being processed.
+struct ReadAhead {
+    ranges: Vec<Range<u64>>,
+    pages: Pages,
 }
 
 impl<'q> BlockTask<'q> {
     pub(crate) fn new(querier: &'q Querier, tenant: &'q TenantId, max_bytes: u64) -> Self {
         Self { querier, tenant, stats: QueryStats::default(), max_bytes }
+    }
+
+    /// Runs CPU-bound `work` on the pool.
+    pub(crate) async fn compute_on_pool<T: Send + 'static>(
+        &mut self,
+        work: impl FnOnce(&Cancellation) -> Result<T> + Send + 'static,
+    ) -> Result<T> {
+        self.compute(false, work).await
     }
 
     /// Runs CPU-bound `work` on the pool, or inline if it is short.
@@ -114,7 +165,7 @@ impl<'q> BlockTask<'q> {
         block: &Arc<Block>,
         operator: O,
         queue: Queue<O::Stage>,
-    ) -> Result<(O, QueryReservation)> {
+    ) -> Result<Reserved<O>> {
         let Self { querier, tenant, .. } = *self;
         let mut scan = Box::new(Scan {
             block: block.clone(),
@@ -124,78 +175,84 @@ impl<'q> BlockTask<'q> {
             stream: None,
             stats: std::mem::take(&mut self.stats),
             reservation: querier.memory.new_tenant_reservation(tenant),
+            processed: 0,
         });
-        // `is_sequential` is set while the operator consumes units in the order in which they were fetched.
+
         let mut permit = None;
         let mut max_units = INITIAL_FETCH_UNITS;
+        // Set while the operator consumes units in the order in which they were fetched.
         let mut is_sequential = false;
-        let mut read_ahead: Option<(Vec<Range<u64>>, Pages)> = None;
+        let mut read_ahead = None;
         while !scan.queue.is_empty() {
-            let (units, ranges) = plan_fetch(&scan.queue, 0, max_units);
+            let FetchPlan { units, ranges } = plan_fetch(&scan.queue, 0, max_units);
             if permit.is_none() && total_bytes(ranges.iter().cloned()) > SMALL_FETCH_BYTES {
                 let acquired = querier.scan_queue.acquire(tenant, querier.max_scans()).await?;
                 let waited = acquired.waited();
                 permit = Some(acquired);
                 scan.stats.queue_seconds += waited.as_secs_f64();
             }
-            // Fetched pages count against a budget that all scans share, so a scan that waited while holding
-            // pages could block the scans that it waits for. The pages that were read ahead are therefore
-            // dropped unless the memory is available immediately. For the same reason, a scan reads ahead
-            // only once it has a permit.
-            let needed_bytes = scan.memory_bytes() + SCAN_HEADROOM_BYTES;
-            read_ahead = read_ahead
-                .filter(|(fetched, _)| *fetched == ranges && scan.reservation.grow_to(needed_bytes).is_ok());
-            let pages = match read_ahead.take() {
-                Some((_, pages)) => pages,
-                None => {
-                    scan.reservation.resize(needed_bytes).await?;
-                    querier.blocks.fetch(block, ranges, &mut scan.stats).await?
-                }
-            };
+            let pages = scan.fetch(&querier.blocks, ranges, read_ahead.take()).await?;
 
-            let next_ranges = plan_fetch(&scan.queue, units, 2 * max_units).1;
+            // A scan must not wait while it holds pages, so it reads ahead only once it has a permit.
+            let reads_ahead = permit.is_some() && is_sequential && querier.blocks.is_remote();
+            let next_ranges =
+                if reads_ahead { plan_fetch(&scan.queue, units, 2 * max_units).ranges } else { Vec::new() };
             let mut read_ahead_stats = QueryStats::default();
-            let fetch_next = async {
-                if permit.is_none() || !is_sequential || !querier.blocks.is_remote() || next_ranges.is_empty()
-                {
-                    return Ok(None);
-                }
-                let pages = querier.blocks.fetch(block, next_ranges.clone(), &mut read_ahead_stats).await?;
-                Ok(Some((next_ranges, pages)))
-            };
+            let fetch_next = ReadAhead::fetch(&querier.blocks, block, next_ranges, &mut read_ahead_stats);
+
             let bounds = querier.memory.bounds();
-            let process =
-                move |cancellation: &Cancellation| Ok((scan.process(&pages, bounds, cancellation)?, scan));
-            let (processed, queue_seconds);
-            (((processed, scan), queue_seconds), read_ahead) =
-                try_join(querier.pool.run_for(tenant, process), fetch_next).await?;
+            let process = querier.pool.run_for(tenant, move |cancellation| {
+                scan.process(&pages, bounds, cancellation)?;
+                Ok(scan)
+            });
+            let ((advanced, queue_seconds), next_pages) = try_join(process, fetch_next).await?;
+            scan = advanced;
+            read_ahead = next_pages;
+
             scan.stats.merge(&QueryStats { queue_seconds, ..read_ahead_stats });
             if scan.stats.block_bytes > self.max_bytes {
                 return Err(crate::bytes_limit_error());
             }
+
             // If the operator stopped early to ask for other bytes, the rest of this fetch was wasted. The
             // next fetch then shrinks to the number of units that were used.
-            is_sequential = processed >= units;
+            is_sequential = scan.processed >= units;
             max_units =
-                if is_sequential { max_units.saturating_mul(2).min(1 << 16) } else { processed.max(1) };
+                if is_sequential { MAX_FETCH_UNITS.min(2 * max_units) } else { scan.processed.max(1) };
         }
+
         let Scan { operator, stats, mut reservation, .. } = *scan;
         self.stats = stats;
         reservation.resize(operator.memory_bytes()).await?;
-        Ok((operator, reservation))
+        Ok(Reserved { value: operator, reservation })
     }
 }
 
-/// Returns the number of units to fetch together after the first `skip`, and their byte ranges.
-fn plan_fetch<S>(queue: &Queue<S>, skip: usize, max_units: usize) -> (usize, Vec<Range<u64>>) {
-    let mut count = 0;
+impl ReadAhead {
+    async fn fetch(
+        loader: &BlockLoader,
+        block: &Block,
+        ranges: Vec<Range<u64>>,
+        stats: &mut QueryStats,
+    ) -> Result<Option<Self>> {
+        if ranges.is_empty() {
+            return Ok(None);
+        }
+        let pages = loader.fetch(block, ranges.clone(), stats).await?;
+        Ok(Some(Self { ranges, pages }))
+    }
+}
+
+/// Plans a fetch of the units after the first `skip`.
+fn plan_fetch<S>(queue: &Queue<S>, skip: usize, max_units: usize) -> FetchPlan {
+    let mut units = 0;
     let mut bytes = 0;
     let mut ranges = Vec::new();
     // The units of a row group share its metadata slots and some timestamp pages.
     let mut planned = FxHashSet::default();
 
     for unit in queue.iter().skip(skip).take(max_units) {
-        count += 1;
+        units += 1;
         for range in unit.ranges.iter().filter(|range| planned.insert(*range)) {
             bytes += range.end - range.start;
             ranges.push(range.clone());
@@ -204,7 +261,7 @@ fn plan_fetch<S>(queue: &Queue<S>, skip: usize, max_units: usize) -> (usize, Vec
             break;
         }
     }
-    (count, ranges)
+    FetchPlan { units, ranges }
 }
 
 pub(crate) fn total_bytes(ranges: impl Iterator<Item = Range<u64>>) -> u64 {
@@ -212,28 +269,49 @@ pub(crate) fn total_bytes(ranges: impl Iterator<Item = Range<u64>>) -> u64 {
 }
 
 impl<O: Operator> Scan<O> {
-    /// Processes units as long as `pages` has their bytes. Returns their number.
-    fn process(&mut self, pages: &Pages, bounds: QueryBounds, cancellation: &Cancellation) -> Result<usize> {
-        let Self { block, operator, queue, buffers, stream, stats, reservation } = self;
+    /// Reserves memory for the next units, and returns the pages at `ranges`.
+    ///
+    /// Fetched pages count against a budget that all scans share, so a scan that waited while holding pages could
+    /// block the scans that it waits for. The pages that were read ahead are therefore dropped unless the memory
+    /// is available immediately.
+    async fn fetch(
+        &mut self,
+        loader: &BlockLoader,
+        ranges: Vec<Range<u64>>,
+        read_ahead: Option<ReadAhead>,
+    ) -> Result<Pages> {
+        let needed_bytes = self.memory_bytes() + SCAN_HEADROOM_BYTES;
+        if let Some(read_ahead) = read_ahead {
+            if read_ahead.ranges == ranges && self.reservation.grow_to(needed_bytes).is_ok() {
+                return Ok(read_ahead.pages);
+            }
+            drop(read_ahead);
+        }
+
+        self.reservation.resize(needed_bytes).await?;
+        loader.fetch(&self.block, ranges, &mut self.stats).await
+    }
+
+    /// Processes units as long as `pages` has their bytes.
+    fn process(&mut self, pages: &Pages, bounds: QueryBounds, cancellation: &Cancellation) -> Result<()> {
+        let Self { block, operator, queue, buffers, stream, stats, reservation, processed } = self;
         let decoder = BlockDecoder::new(&block.meta, &pages.fetched, buffers);
         let mut context = ScanContext { block, decoder, bounds, cancellation, stats, reservation, stream };
-        let is_fetched =
-            |unit: &Unit<O::Stage>| unit.ranges.iter().all(|range| pages.fetched.contains(range));
-        let mut processed = 0;
+
+        *processed = 0;
         // The first unit always runs, so a truncated file causes an error instead of an endless loop.
-        while let Some(unit) = queue.pop_front_if(|unit| processed == 0 || is_fetched(unit)) {
+        while let Some(unit) = queue.pop_front_if(|unit| *processed == 0 || unit.is_fetched(pages)) {
             cancellation.check()?;
             operator.process(unit, queue, &mut context)?;
-            processed += 1;
+            *processed += 1;
         }
-        Ok(processed)
+        Ok(())
     }
 
     fn memory_bytes(&self) -> usize {
-        let unit_bytes = |unit: &Unit<O::Stage>| unit.rows.memory_bytes() + size_of_val(&unit.ranges[..]);
         // The headroom covers buffers of the usual size.
         let buffer_bytes = self.buffers.memory_bytes().saturating_sub(SCAN_HEADROOM_BYTES / 2);
-        self.operator.memory_bytes() + buffer_bytes + self.queue.iter().map(unit_bytes).sum::<usize>()
+        self.operator.memory_bytes() + buffer_bytes + self.queue.iter().map(Unit::memory_bytes).sum::<usize>()
     }
 }
 
@@ -252,7 +330,7 @@ pub(crate) fn plan_filters(
                 usable.push(index);
                 ranges.extend(columns.byte_ranges(filter.projection()));
             }
-            Err(reason) => stats.explain.reject(Step::ColumnFilter, &reason),
+            Err(reason) => stats.explain.reject(Step::ColumnFilter, &reason.to_string()),
         }
     }
     usable
@@ -278,11 +356,15 @@ impl ScanContext<'_> {
 
     /// Returns the labels of a stream. Rows are grouped by stream, so only the last is cached.
     pub(crate) fn stream_labels(&mut self, stream: u32) -> Result<Labels> {
-        if let Some((_, labels)) = self.stream.as_ref().filter(|(cached, _)| *cached == stream) {
-            return Ok(labels.clone());
+        if let Some(cached) = &self.stream
+            && cached.ordinal == stream
+        {
+            return Ok(cached.labels.clone());
         }
+
         let info = self.block.check(self.block.meta.streams().get(stream))?;
-        Ok(self.stream.insert((stream, info.labels)).1.clone())
+        *self.stream = Some(CachedStream { ordinal: stream, labels: info.labels.clone() });
+        Ok(info.labels)
     }
 
     /// Adds the columns of `projection` to the batch of a row group. Returns their compressed size.
@@ -295,7 +377,9 @@ impl ScanContext<'_> {
     ) -> Result<u64> {
         self.block.check(self.decoder.read_columns(group, rows, projection, batch))?;
         self.reservation.grow_to(batch.memory_bytes())?;
-        Ok(total_bytes(self.block.check(self.block.meta.row_group_columns(group))?.byte_ranges(projection)))
+
+        let columns = self.block.check(self.block.meta.row_group_columns(group))?;
+        Ok(total_bytes(columns.byte_ranges(projection)))
     }
 
     /// Removes the rows of a row group that fail one of `filters`.
@@ -309,11 +393,13 @@ impl ScanContext<'_> {
         if filters.len() == 0 {
             return Ok(());
         }
+
         let started = Instant::now();
         let base = self.block.meta.row_group_rows(group).start;
         let mut indexes = rows.to_indexes(base);
         let mut bytes = 0;
         let candidates = indexes.len();
+
         for filter in filters {
             if !indexes.is_empty() {
                 bytes += self.read_columns(group, rows, filter.projection(), batch)?;
@@ -323,6 +409,7 @@ impl ScanContext<'_> {
         if indexes.len() < candidates {
             *rows = rows.with_indexes(base, &indexes);
         }
+
         self.stats.block_lines += (candidates - indexes.len()) as u64;
         self.record(Step::ColumnFilter, started, indexes.len() as u64, bytes);
         Ok(self.cancellation.check()?)

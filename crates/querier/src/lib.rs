@@ -50,6 +50,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use futures::stream::TryStreamExt;
 use prometheus::Registry;
+use rustc_hash::FxHashSet;
 use serde::{Deserialize, Serialize};
 use skald_model::{Error, GroupVolume, Result, TenantId};
 use skald_rpc::memory::QueryMemory;
@@ -59,11 +60,11 @@ use skald_rpc::tasks::{
     StreamsTask, VolumesTask,
 };
 use skald_runtime::FairQueue;
-use skald_runtime::pool::{Cancellation, WorkPool};
+use skald_runtime::pool::WorkPool;
 use skald_storage::cache::CacheMetrics;
 use skald_storage::table::Catalog;
 
-use crate::blocks::BlockLoader;
+use crate::blocks::{BlockLoader, OpenedBlock};
 use crate::executor::BlockTask;
 use crate::metrics::Metrics;
 pub use crate::planner::Optimizations;
@@ -181,15 +182,18 @@ impl skald_rpc::Querier for Querier {
         let rules = self.rules.compile(&self.pool, &tenant, removals.as_ref()).await?;
         let mut collector = StreamCollector::default();
         let mut reservation = self.memory.new_tenant_reservation(&tenant);
+
         let mut opened = self.blocks.open_all(&tenant, &blocks);
-        while let Some((reference, block)) = opened.try_next().await? {
+        while let Some(OpenedBlock { reference, block }) = opened.try_next().await? {
             let selectors = selectors.clone();
             let rules = rules.clone();
             let source = entry_source(reference);
-            let collect = move |_: &Cancellation| {
-                block.add_streams(&selectors, range, &rules, &source, &mut collector).map(|()| collector)
-            };
-            (collector, _) = self.pool.run_for(&tenant, collect).await?;
+            collector = BlockTask::new(self, &tenant, u64::MAX)
+                .compute_on_pool(move |_| {
+                    block.add_streams(&selectors, range, &rules, &source, &mut collector)?;
+                    Ok(collector)
+                })
+                .await?;
             reservation.resize(collector.memory_bytes()).await?;
         }
         Ok(collector.finish())
@@ -198,13 +202,17 @@ impl skald_rpc::Querier for Querier {
     async fn find_entries(&self, task: FindEntriesTask, blocks: Vec<BlockRef>) -> Result<Vec<EntryKey>> {
         let FindEntriesTask { tenant, entries, removals } = task;
         let rules = self.rules.compile(&self.pool, &tenant, removals.as_ref()).await?;
-        let (mut missing, mut found): (rustc_hash::FxHashSet<_>, _) =
-            (entries.into_iter().collect(), Vec::new());
+        let mut missing: FxHashSet<_> = entries.into_iter().collect();
+        let mut found = Vec::new();
+
         let mut opened = self.blocks.open_all(&tenant, &blocks);
-        while let Some((block, _)) = opened.try_next().await? {
-            let entries =
-                BlockTask::new(self, &tenant, u64::MAX).find_entries(block, &missing, &rules).await?;
-            found.extend(entries.into_iter().filter(|key| missing.remove(key)));
+        while let Some(OpenedBlock { reference, .. }) = opened.try_next().await? {
+            let mut task = BlockTask::new(self, &tenant, u64::MAX);
+            for key in task.find_entries(reference, &missing, &rules).await? {
+                if missing.remove(&key) {
+                    found.push(key);
+                }
+            }
         }
         Ok(found)
     }
@@ -213,8 +221,9 @@ impl skald_rpc::Querier for Querier {
         let StreamsTask { tenant, range, removals, .. } = &task.streams;
         let rules = self.rules.compile(&self.pool, tenant, removals.as_ref()).await?;
         let mut collector = self.memory.volume_collector(tenant, task.spec.clone(), *range);
+
         let mut opened = self.blocks.open_all(tenant, &blocks);
-        while let Some((reference, block)) = opened.try_next().await? {
+        while let Some(OpenedBlock { reference, block }) = opened.try_next().await? {
             collector = BlockTask::new(self, tenant, u64::MAX)
                 .add_volumes(reference, block, &task, &rules, collector)
                 .await?;
@@ -225,12 +234,13 @@ impl skald_rpc::Querier for Querier {
     async fn field_columns(&self, tenant: TenantId, blocks: Vec<BlockRef>) -> Result<FieldColumnStats> {
         let mut columns = FieldColumnStats::default();
         let mut opened = self.blocks.open_all(&tenant, &blocks);
-        while let Some((_, block)) = opened.try_next().await? {
-            let merge = move |_: &Cancellation| {
-                columns.merge(block.field_columns()?);
-                Ok(columns)
-            };
-            (columns, _) = self.pool.run_for(&tenant, merge).await?;
+        while let Some(OpenedBlock { block, .. }) = opened.try_next().await? {
+            columns = BlockTask::new(self, &tenant, u64::MAX)
+                .compute_on_pool(move |_| {
+                    columns.merge(block.field_columns()?);
+                    Ok(columns)
+                })
+                .await?;
         }
         Ok(columns)
     }

@@ -19,7 +19,7 @@ use tracing::Instrument as _;
 
 use crate::Querier;
 use crate::empty_blocks::EmptyBlocks;
-use crate::executor::BlockTask;
+use crate::executor::{BlockTask, Reserved};
 use crate::query_cache::CompiledLogQuery;
 
 /// The result of searching one block.
@@ -57,25 +57,28 @@ pub(crate) async fn run(querier: &Querier, task: LogTask, blocks: Vec<BlockRef>)
             if !range.overlaps(block.min_ts, block.max_ts) {
                 continue;
             }
+
             let is_known_empty = empty.contains(block);
             stats.results_cache.record(is_known_empty);
             if is_known_empty {
                 stats.explain.step(Step::ResultsCache).blocks += 1;
                 continue;
             }
-            let block_task =
-                BlockTask::new(querier, &task.tenant, task.max_bytes.saturating_sub(stats.block_bytes));
+
+            let remaining_bytes = task.max_bytes.saturating_sub(stats.block_bytes);
+            let block_task = BlockTask::new(querier, &task.tenant, remaining_bytes);
             let search = search_block(block_task, &task, &compiled, &rules, block, range);
-            running.push_back(Box::pin(
-                search.instrument(tracing::info_span!("search_block", path = &*block.path)),
-            ));
+            let span = tracing::info_span!("search_block", path = &*block.path);
+            running.push_back(Box::pin(search.instrument(span)));
         }
+
         let Some(output) = running.try_next().await? else { break };
         concurrency = max_concurrency.min(2 * concurrency);
         stats.merge(&output.stats);
         if stats.block_bytes > task.max_bytes {
             return Err(crate::bytes_limit_error());
         }
+
         if output.entries.is_empty() && output.range.covers(output.block.min_ts, output.block.max_ts) {
             empty.insert(output.block);
         }
@@ -83,6 +86,7 @@ pub(crate) async fn run(querier: &Querier, task: LogTask, blocks: Vec<BlockRef>)
         drop(output.reservation);
         reservation.resize(merger.memory_bytes()).await?;
     }
+
     empty.store().await;
     stats.blocks_pruned = blocks.len() as u64 - stats.blocks;
     let MergedEntries { entries, duplicates } = merger.finish_partial();
@@ -99,13 +103,21 @@ async fn search_block<'b>(
     block: &'b BlockRef,
     range: TimeRange,
 ) -> Result<SearchOutput<'b>> {
-    let mut entries = Vec::new();
-    let mut reservation = None;
-    if let Some(selected) = block_task.select_rows(block, &compiled.filter, range, rules).await? {
-        // As in Loki, an invalid stage fails the query only once a stream matches.
-        compiled.query.deferred_error.clone().map_or(Ok(()), Err)?;
-        let found = top_k::first_entries(&mut block_task, selected, compiled, task, block.sequence).await?;
-        (entries, reservation) = (found.0, Some(found.1));
+    let Some(selected) = block_task.select_rows(block, &compiled.filter, range, rules).await? else {
+        return Ok(SearchOutput {
+            block,
+            range,
+            entries: Vec::new(),
+            stats: block_task.stats,
+            reservation: None,
+        });
+    };
+    // As in Loki, an invalid stage fails the query only once a stream matches.
+    if let Some(error) = &compiled.query.deferred_error {
+        return Err(error.clone().into());
     }
-    Ok(SearchOutput { block, range, entries, stats: block_task.stats, reservation })
+
+    let Reserved { value: entries, reservation } =
+        top_k::first_entries(&mut block_task, selected, compiled, task, block.sequence).await?;
+    Ok(SearchOutput { block, range, entries, stats: block_task.stats, reservation: Some(reservation) })
 }

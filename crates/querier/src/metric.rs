@@ -10,10 +10,11 @@ use std::sync::Arc;
 
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use skald_logql::{Expr, MetricQuery, PartialAggregate, RangeLeaf, Steps};
-use skald_model::{Cancellation, Error, Kind, QueryBounds, QueryStats, Result, Step, TenantId, TimeRange};
+use skald_model::{
+    Cancellation, Error, Kind, QueryBounds, QueryStats, Result, Step, TenantId, TimeRange, Timestamp,
+};
 use skald_regex::RegexBudget;
 use skald_removal::RemovalRules;
-use skald_rpc::memory::QueryReservation;
 use skald_rpc::querier::BlockRef;
 use skald_rpc::tasks::{MetricResult, MetricTask, SummaryTask};
 use skald_runtime::pool::MAX_INLINE_BYTES;
@@ -25,8 +26,8 @@ use tracing::Instrument as _;
 use cache::{BlockInput, CacheUse};
 
 use crate::Querier;
-use crate::executor::BlockTask;
-use crate::planner::check_rollup_labels;
+use crate::executor::{BlockTask, Reserved};
+use crate::planner::{Unusable, check_rollup_labels};
 use crate::results::{BlockAggregate, CacheKey, CachedResult, hash128};
 use crate::select::RowFilter;
 
@@ -41,6 +42,7 @@ pub(crate) async fn run(
     let MetricTask { tenant, query, summary, start, end, step, max_bytes, removals } = task;
     let key =
         CacheKey::new(tenant, (query, summary, (start, end, step), max_bytes, removals, blocks, others));
+
     let mut stats = None;
     let compute = async {
         let result = compute(querier, task, blocks, others).await?;
@@ -51,6 +53,7 @@ pub(crate) async fn run(
     let CachedResult::Task(partials) = result.map_err(|e: Arc<Error>| (*e).clone())? else {
         return Err(Error::internal("results cache key collision"));
     };
+
     let stats = stats.unwrap_or_else(|| {
         let mut stats = QueryStats::default();
         stats.results_cache.record(true);
@@ -69,12 +72,14 @@ async fn compute(
     let text = task.query.clone();
     let summary = task.summary.clone();
     let bounds = querier.memory.bounds();
-    let ((query, compiled_bytes), _) =
+    let (CompiledMetricQuery { query, regex_bytes }, _) =
         querier.pool.run_for(&task.tenant, move |_| compile(&text, summary, bounds)).await?;
     let rules = querier.rules.compile(&querier.pool, &task.tenant, task.removals.as_ref()).await?;
+
     // Covers the compiled query and the encoded aggregates.
     let mut reservation = querier.memory.new_tenant_reservation(&task.tenant);
-    reservation.resize(compiled_bytes).await?;
+    reservation.resize(regex_bytes).await?;
+
     let mut encoded = Vec::new();
     let mut stats = QueryStats::default();
     for (leaf_index, leaf) in query.leaves().iter().enumerate() {
@@ -90,20 +95,23 @@ async fn compute(
             row_scans: Semaphore::new(querier.max_scans()),
         };
         let merged = Box::pin(aggregation.run(blocks, others, &mut stats)).await?;
+
         // The aggregate's own reservation is held while it is encoded. The encoding is the smaller of the
         // two, so it is added to the task's reservation only afterwards.
-        let is_short = merged.as_ref().is_none_or(|(partial, _)| partial.memory_bytes() <= MAX_INLINE_BYTES);
-        let encode = move |_: &Cancellation| {
-            Ok(merged.map_or_else(Vec::new, |(partial, _reservation)| partial.encode()))
-        };
-        encoded.push(querier.pool.run_inline_if(is_short, &task.tenant, encode).await?.0);
-        reservation.resize(compiled_bytes + 2 * encoded.iter().map(Vec::len).sum::<usize>()).await?;
+        encoded.push(aggregation.encode(merged).await?);
+        let encoded_bytes: usize = encoded.iter().map(Vec::len).sum();
+        reservation.resize(regex_bytes + 2 * encoded_bytes).await?;
     }
     Ok(MetricResult { partials: MetricResult::pack(&encoded), stats })
 }
 
-/// Compiles a metric query. Also returns the size of its regular expressions in bytes.
-fn compile(text: &str, summary: Option<SummaryTask>, bounds: QueryBounds) -> Result<(MetricQuery, usize)> {
+struct CompiledMetricQuery {
+    query: MetricQuery,
+    /// The memory used by its regular expressions.
+    regex_bytes: usize,
+}
+
+fn compile(text: &str, summary: Option<SummaryTask>, bounds: QueryBounds) -> Result<CompiledMetricQuery> {
     let mut regex_budget = RegexBudget::new(bounds.expression_bytes);
     let query = match (skald_logql::parse_canonical(text, &mut regex_budget)?, summary) {
         (Expr::Metric(metric), None) => MetricQuery::compile(&metric)?,
@@ -114,7 +122,7 @@ fn compile(text: &str, summary: Option<SummaryTask>, bounds: QueryBounds) -> Res
             ));
         }
     };
-    Ok((query, regex_budget.used()))
+    Ok(CompiledMetricQuery { query, regex_bytes: regex_budget.used() })
 }
 
 /// One range aggregation of a task.
@@ -133,45 +141,52 @@ struct Aggregation<'q> {
 }
 
 /// A partial aggregate with a reservation for its memory, or `None` if no row matches.
-type Partial = Option<(PartialAggregate, QueryReservation)>;
+type Partial = Option<Reserved<PartialAggregate>>;
 
 impl Aggregation<'_> {
     async fn run(&self, blocks: &[BlockRef], others: &[BlockRef], stats: &mut QueryStats) -> Result<Partial> {
         let inputs = self.resolve_inputs(blocks, others, stats).await;
         stats.blocks_pruned += (blocks.len() - inputs.len()) as u64;
+
         // Counts mostly come from rollups, which take a request each but hardly any CPU time or memory.
         let uses_rollups = self.querier.blocks.is_remote()
             && self.leaf.predicate.is_trivial()
             && self.leaf.is_line_independent();
         let max_blocks = if uses_rollups { usize::MAX } else { self.querier.max_scans() };
         let concurrency = self.querier.blocks.max_concurrency(blocks).min(max_blocks);
-        let merged = match self.merge_blocks(&inputs, concurrency, stats.block_bytes).await {
+
+        match self.merge_blocks(&inputs, concurrency, stats).await {
             // To fill the cache, a block is sometimes scanned beyond the query's time range. An error in
             // those extra entries must not fail the query, so retry without scanning them.
             Err(e) if e.kind == Kind::InvalidArgument && self.disable_speculative_fills(&inputs).await => {
                 let inputs = self.resolve_inputs(blocks, others, stats).await;
-                self.merge_blocks(&inputs, concurrency, stats.block_bytes).await
+                self.merge_blocks(&inputs, concurrency, stats).await
             }
             // The task may have exhausted the memory itself by scanning several blocks at once, so retry with
             // one block at a time.
             Err(e) if e.kind == Kind::LimitExceeded && concurrency.min(inputs.len()) > 1 => {
-                self.merge_blocks(&inputs, 1, stats.block_bytes).await
+                self.merge_blocks(&inputs, 1, stats).await
             }
             result => result,
-        };
-        merged.map(|(partial, block_stats)| {
-            stats.merge(&block_stats);
-            partial
-        })
+        }
     }
 
-    /// Merges the blocks' partial aggregates in order. The task has already read `bytes_read` bytes of lines.
+    async fn encode(&self, partial: Partial) -> Result<Vec<u8>> {
+        let is_short =
+            partial.as_ref().is_none_or(|partial| partial.value.memory_bytes() <= MAX_INLINE_BYTES);
+        BlockTask::new(self.querier, self.tenant, self.max_bytes)
+            .compute(is_short, move |_| Ok(partial.map_or_else(Vec::new, |partial| partial.value.encode())))
+            .await
+    }
+
+    /// Merges the blocks' partial aggregates in order. Adds to `task_stats` only if it succeeds.
     async fn merge_blocks(
         &self,
         inputs: &[BlockInput<'_>],
         concurrency: usize,
-        bytes_read: u64,
-    ) -> Result<(Partial, QueryStats)> {
+        task_stats: &mut QueryStats,
+    ) -> Result<Partial> {
+        let bytes_read = task_stats.block_bytes;
         let mut aggregates = Vec::with_capacity(inputs.len());
         for input in inputs {
             aggregates.push(async move {
@@ -183,36 +198,35 @@ impl Aggregation<'_> {
             });
         }
         let mut aggregates = stream::iter(aggregates).buffered(concurrency);
-        let (mut merged, mut stats): (Partial, _) = (None, QueryStats::default());
+
+        let mut merged: Partial = None;
+        let mut stats = QueryStats::default();
         while let Some((input, partial, block_stats)) = aggregates.try_next().await? {
             stats.merge(&block_stats);
             if bytes_read + stats.block_bytes > self.max_bytes {
                 return Err(crate::bytes_limit_error());
             }
-            let Some((mut partial, block_reservation)) = partial else { continue };
-            partial.set_sequence(input.block.sequence);
-            let (merged, reservation) = merged.get_or_insert_with(|| {
-                (self.leaf.empty_aggregate(), self.querier.memory.new_tenant_reservation(self.tenant))
-            });
-            match &input.cache_use {
-                CacheUse::Hit(_, alignment) | CacheUse::Fill(_, alignment) => {
-                    merged.merge_aligned(partial, alignment)
-                }
-                CacheUse::Bypass => merged.merge(partial),
+            if let Some(partial) = partial {
+                let merged =
+                    merged.get_or_insert_with(|| self.with_empty_reservation(self.leaf.empty_aggregate()));
+                merge_block(&mut merged.value, input, partial);
+                merged.reservation.resize(merged.value.memory_bytes()).await?;
             }
-            drop(block_reservation);
-            reservation.resize(merged.memory_bytes()).await?;
         }
-        Ok((merged, stats))
+
+        task_stats.merge(&stats);
+        Ok(merged)
+    }
+
+    fn with_empty_reservation(&self, value: PartialAggregate) -> Reserved<PartialAggregate> {
+        Reserved { value, reservation: self.querier.memory.new_tenant_reservation(self.tenant) }
     }
 
     async fn cached_aggregate(&self, task: &mut BlockTask<'_>, input: &BlockInput<'_>) -> Result<Partial> {
         match &input.cache_use {
             CacheUse::Hit(cached, _) => {
                 task.stats.explain.step(Step::ResultsCache).blocks = 1;
-                Ok(cached
-                    .decode()?
-                    .map(|partial| (partial, self.querier.memory.new_tenant_reservation(self.tenant))))
+                Ok(cached.decode()?.map(|partial| self.with_empty_reservation(partial)))
             }
             CacheUse::Bypass => {
                 self.aggregate_block(task, input, self.steps, self.leaf.time_range(self.steps)).await
@@ -220,7 +234,7 @@ impl Aggregation<'_> {
             CacheUse::Fill(key, alignment) => {
                 let range = TimeRange::inclusive(input.block.min_ts, input.block.max_ts);
                 let partial = self.aggregate_block(task, input, alignment.steps, range).await?;
-                let cached = BlockAggregate::encode(partial.as_ref().map(|(partial, _)| partial));
+                let cached = BlockAggregate::encode(partial.as_ref().map(|partial| &partial.value));
                 if cached.has_error && !alignment.covers_block {
                     return Err(Error::invalid(
                         "pipeline error in an entry that may be outside the query's time range",
@@ -245,12 +259,12 @@ impl Aggregation<'_> {
         let selector = &self.leaf.selector;
         let mut duplicates = None;
         if let Some(rollup) = self.load_rollup(task, block, steps).await? {
-            let found = duplicates
-                .insert(task.find_duplicate_rows(block, earlier, selector, range, &self.rules).await?);
+            let found = task.find_duplicate_rows(block, earlier, selector, range, &self.rules).await?;
             if found.is_empty() {
                 return self.aggregate_rollup(task, block, rollup, steps).await;
             }
             task.stats.explain.reject(Step::Rollup, "the block has duplicates of entries in another block");
+            duplicates = Some(found);
         }
 
         // The semaphore is never closed.
@@ -262,11 +276,14 @@ impl Aggregation<'_> {
         if selected.delete_filter.is_some() && self.leaf.predicate.is_trivial() {
             Box::pin(task.narrow_delete_filter(block, &mut selected)).await?;
         }
+
         let duplicates = match duplicates {
             Some(found) => found,
             None => task.find_duplicate_rows(block, earlier, selector, range, &self.rules).await?,
         };
-        duplicates.iter().for_each(|rows| selected.rows.subtract(rows));
+        for rows in &duplicates {
+            selected.rows.subtract(rows);
+        }
         aggregate::aggregate_rows(task, selected, &self.leaf, &self.filter, steps).await.map(Some)
     }
 
@@ -277,15 +294,20 @@ impl Aggregation<'_> {
         block: &BlockRef,
         steps: Steps,
     ) -> Result<Option<Arc<Rollup>>> {
-        let rollup = match self.querier.optimizations.plan_rollup(&self.leaf, steps, block, &self.rules) {
+        let decision = match self.querier.optimizations.plan_rollup(&self.leaf, steps, block, &self.rules) {
             Ok(section) => {
-                let rollup = self.querier.blocks.rollup(self.tenant, block, section, &mut task.stats).await?;
-                rollup.ok_or_else(|| "the rollup is corrupt".to_owned())
+                match self.querier.blocks.rollup(self.tenant, block, section, &mut task.stats).await? {
+                    Some(rollup) => check_rollup_labels(&self.leaf, &rollup).map(|()| rollup),
+                    None => Err(Unusable::CorruptRollup),
+                }
             }
             Err(reason) => Err(reason),
         };
-        let rollup = rollup.and_then(|rollup| check_rollup_labels(&self.leaf, &rollup).map(|()| rollup));
-        Ok(rollup.inspect_err(|reason| task.stats.explain.reject(Step::Rollup, reason)).ok())
+
+        if let Err(reason) = &decision {
+            task.stats.explain.reject(Step::Rollup, &reason.to_string());
+        }
+        Ok(decision.ok())
     }
 
     async fn aggregate_rollup(
@@ -298,43 +320,96 @@ impl Aggregation<'_> {
         let started = Instant::now();
         let leaf = self.leaf.clone();
         let bounds = self.querier.memory.bounds();
+
         // The rollup gives each count the timestamp at which its time unit, such as a minute, ends. That can
         // be later than the block's last entry. If the whole block lies between two window edges, the edges
         // need not be aligned to the unit, so such a timestamp could fall into the wrong window. In that case
         // all counts take the block's first timestamp instead.
         let only_timestamp =
             leaf.window_granularity(steps, block.min_ts, block.max_ts).is_none().then_some(block.min_ts);
-        let is_short = rollup.is_small();
-        let aggregate = move |cancellation: &Cancellation| {
-            let mut observer = None;
-            let mut streams = 0;
-            let mut rows = 0;
-            // A class is the set of rows with equal values for all labels that the rollup distinguishes.
-            for class in rollup.classes().iter().filter(|class| leaf.selector.matches(class.labels.as_ref()))
-            {
-                let observer = match &mut observer {
-                    Some(observer) => observer,
-                    none => none.insert(leaf.observer(steps)?),
-                };
-                observer.set_bounds(bounds, cancellation);
-                let sums = rollup.sums(class, leaf.needs_line_length());
-                let sums = sums.map(|(timestamp, sum)| (only_timestamp.unwrap_or(timestamp), sum));
-                observer.observe_sums(&class.labels, class.metadata.as_ref(), sums)?;
-                (streams, rows) = (streams + class.streams, rows + rollup.rows(class));
-            }
-            Ok((observer.map(|observer| observer.finish()), streams, rows))
-        };
-        let (partial, streams, rows) = task.compute(is_short, aggregate).await?;
-        let stats = &mut task.stats;
-        (stats.streams, stats.block_lines, stats.post_filter_lines) = (streams, rows, rows);
-        (stats.blocks, stats.blocks_pruned) = (partial.is_some().into(), partial.is_none().into());
-        let bytes =
-            stats.compressed_bytes - stats.explain.get(Step::Deduplication).map_or(0, |step| step.bytes);
-        let step = stats.explain.step(Step::Rollup);
-        (step.blocks, step.rows, step.bytes, step.seconds) =
-            (1, rows, bytes, started.elapsed().as_secs_f64());
+        let sums = task
+            .compute(rollup.is_small(), move |cancellation| {
+                RollupSums::compute(&rollup, &leaf, steps, only_timestamp, bounds, cancellation)
+            })
+            .await?;
+        sums.record(started, &mut task.stats);
+
         let mut reservation = self.querier.memory.new_tenant_reservation(self.tenant);
-        reservation.resize(partial.as_ref().map_or(0, PartialAggregate::memory_bytes)).await?;
-        Ok(partial.map(|partial| (partial, reservation)))
+        reservation.resize(sums.partial.as_ref().map_or(0, PartialAggregate::memory_bytes)).await?;
+        Ok(sums.partial.map(|value| Reserved { value, reservation }))
+    }
+}
+
+/// Merges the aggregate of one block into `merged`, and then releases its reservation.
+fn merge_block(
+    merged: &mut PartialAggregate,
+    input: &BlockInput<'_>,
+    mut partial: Reserved<PartialAggregate>,
+) {
+    partial.value.set_sequence(input.block.sequence);
+    match &input.cache_use {
+        CacheUse::Hit(_, alignment) | CacheUse::Fill(_, alignment) => {
+            merged.merge_aligned(partial.value, alignment)
+        }
+        CacheUse::Bypass => merged.merge(partial.value),
+    }
+}
+
+/// The aggregate of the matching streams of a rollup.
+struct RollupSums {
+    /// `None` if no stream matches.
+    partial: Option<PartialAggregate>,
+    streams: u64,
+    rows: u64,
+}
+
+impl RollupSums {
+    /// Aggregates a rollup. If `only_timestamp` is set, it replaces the timestamps of all counts.
+    fn compute(
+        rollup: &Rollup,
+        leaf: &Arc<RangeLeaf>,
+        steps: Steps,
+        only_timestamp: Option<Timestamp>,
+        bounds: QueryBounds,
+        cancellation: &Cancellation,
+    ) -> Result<Self> {
+        let mut observer = None;
+        let mut streams = 0;
+        let mut rows = 0;
+
+        // A class is the set of rows with equal values for all labels that the rollup distinguishes.
+        for class in rollup.classes().iter().filter(|class| leaf.selector.matches(class.labels.as_ref())) {
+            let observer = match &mut observer {
+                Some(observer) => observer,
+                none => none.insert(leaf.observer(steps)?),
+            };
+            observer.set_bounds(bounds, cancellation);
+
+            let sums = rollup.sums(class, leaf.needs_line_length());
+            let sums = sums.map(|(timestamp, sum)| (only_timestamp.unwrap_or(timestamp), sum));
+            observer.observe_sums(&class.labels, class.metadata.as_ref(), sums)?;
+            streams += class.streams;
+            rows += rollup.rows(class);
+        }
+        Ok(Self { partial: observer.map(|observer| observer.finish()), streams, rows })
+    }
+
+    /// Records the work that began at `started` in the statistics of the block.
+    fn record(&self, started: Instant, stats: &mut QueryStats) {
+        stats.streams = self.streams;
+        stats.block_lines = self.rows;
+        stats.post_filter_lines = self.rows;
+        if self.partial.is_some() {
+            stats.blocks = 1;
+        } else {
+            stats.blocks_pruned = 1;
+        }
+
+        let deduplication_bytes = stats.explain.get(Step::Deduplication).map_or(0, |step| step.bytes);
+        let step = stats.explain.step(Step::Rollup);
+        step.blocks = 1;
+        step.rows = self.rows;
+        step.bytes = stats.compressed_bytes - deduplication_bytes;
+        step.seconds = started.elapsed().as_secs_f64();
     }
 }

@@ -20,6 +20,7 @@ impl Metrics {
         let seconds =
             CounterVec::new(Opts::new("skald_querier_step_seconds_total", "Time in each query step."), step)?;
         registry.register(Box::new(seconds.clone()))?;
+
         Ok(Self {
             blocks: factory.counter_vec(
                 "skald_querier_step_blocks_total",

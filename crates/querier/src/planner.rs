@@ -17,7 +17,6 @@ use crate::removals::entry_source;
 /// An index is loaded if it is at most this many times as large as the pages that it could prune. It is cached, so
 /// it also serves later queries.
 const MAX_INDEX_TO_PAGES_RATIO: u64 = 8;
-const DISABLED: &str = "disabled";
 
 /// The optimizations that a querier may use. None of them changes a result, which tests verify by disabling them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,10 +39,40 @@ impl Default for Optimizations {
 }
 
 /// A chosen access path, or the reason why it was rejected.
-pub(crate) type Decision<T = ()> = Result<T, String>;
+pub(crate) type Decision<T = ()> = Result<T, Unusable>;
 
-fn require(condition: bool, reason: &str) -> Decision {
-    if condition { Ok(()) } else { Err(reason.to_owned()) }
+/// The reason why an access path cannot be used. EXPLAIN shows the message after the name of the path.
+#[derive(Clone, Debug, thiserror::Error)]
+pub(crate) enum Unusable {
+    #[error("disabled")]
+    Disabled,
+    #[error("the query reads lines or unwraps a label")]
+    ReadsLines,
+    #[error("a delete request or retention applies to the block")]
+    RemovalsApply,
+    #[error("windows are not aligned to minutes (five minutes for bytes)")]
+    UnalignedWindows,
+    #[error("the block has none")]
+    MissingSection,
+    #[error("the rollup is corrupt")]
+    CorruptRollup,
+    #[error("it does not have the label {0}")]
+    MissingLabel(String),
+    #[error("the selected pages are cheaper to read")]
+    IndexTooLarge,
+    #[error("field {0} has no column")]
+    MissingFieldColumn(String),
+    #[error("structured metadata {0} has no column")]
+    MissingMetadataColumn(String),
+    #[error("the block was written without field columns")]
+    NoFieldColumns,
+    /// The query's pipeline cannot run on columns, for the reason that its compiler gives.
+    #[error("{0}")]
+    Pipeline(String),
+}
+
+fn require(condition: bool, otherwise: Unusable) -> Decision {
+    if condition { Ok(()) } else { Err(otherwise) }
 }
 
 impl Optimizations {
@@ -56,28 +85,25 @@ impl Optimizations {
         block: &BlockRef,
         rules: &RemovalRules,
     ) -> Decision<Section> {
-        require(self.rollup, DISABLED)?;
-        require(
-            leaf.predicate.is_trivial() && leaf.is_line_independent(),
-            "the query reads lines or unwraps a label",
-        )?;
+        require(self.rollup, Unusable::Disabled)?;
+        require(leaf.predicate.is_trivial() && leaf.is_line_independent(), Unusable::ReadsLines)?;
         let is_affected = rules.may_affect(&entry_source(block), block.min_ts, block.max_ts);
-        require(!is_affected, "a delete request or retention applies to the block")?;
+        require(!is_affected, Unusable::RemovalsApply)?;
+
         // A pre-aggregated count cannot be split between two windows, so every window edge within the block
         // must be a multiple of the rollup's time unit. `granularity` is `None` if there is no such edge.
         let granularity = leaf.window_granularity(steps, block.min_ts, block.max_ts);
         let is_aligned = granularity.is_none_or(|nanos| nanos % Rollup::unit(leaf.needs_line_length()) == 0);
-        require(is_aligned, "windows are not aligned to minutes (five minutes for bytes)")?;
-        SectionDirectory::from(block.sections.clone())
-            .get(ROLLUP)
-            .ok_or_else(|| "the block has none".to_owned())
+        require(is_aligned, Unusable::UnalignedWindows)?;
+
+        SectionDirectory::from(block.sections.clone()).get(ROLLUP).ok_or(Unusable::MissingSection)
     }
 
     /// Locates a line index of a block. Indexes and the rollup are *sections*, parts that Skald adds to the
     /// Parquet file, and `block.sections` lists their positions.
     pub(crate) fn plan_index(self, kind: &'static IndexKind, block: &BlockRef) -> Decision<IndexLocation> {
-        require(self.line_indexes, DISABLED)?;
-        kind.locate(&block.sections.clone().into()).ok_or_else(|| "the block has none".to_owned())
+        require(self.line_indexes, Unusable::Disabled)?;
+        kind.locate(&block.sections.clone().into()).ok_or(Unusable::MissingSection)
     }
 
     /// Checks that a row group has all columns that a filter reads.
@@ -86,7 +112,7 @@ impl Optimizations {
         projection: &ColumnProjection,
         columns: &RowGroupColumns,
     ) -> Decision {
-        require(self.column_filters, DISABLED)?;
+        require(self.column_filters, Unusable::Disabled)?;
         check_columns(projection, columns)?;
         check_fields(projection, columns)
     }
@@ -97,44 +123,42 @@ impl Optimizations {
         leaf: &'l RangeLeaf,
         columns: &RowGroupColumns,
     ) -> Decision<&'l ColumnProjection> {
-        require(self.columns, DISABLED)?;
-        let projection = leaf.columns()?;
-        check_columns(projection, columns).map(|()| projection)
+        require(self.columns, Unusable::Disabled)?;
+        let projection = leaf.columns().map_err(|reason| Unusable::Pipeline(reason.to_string()))?;
+        check_columns(projection, columns)?;
+        Ok(projection)
     }
 }
 
 /// Checks that a rollup distinguishes all labels that the aggregation reads.
 pub(crate) fn check_rollup_labels(leaf: &RangeLeaf, rollup: &Rollup) -> Decision {
-    let is_read = |name: &&String| leaf.labels().includes(name) || leaf.selector.reads(name);
-    rollup
-        .excluded_names()
-        .iter()
-        .find(is_read)
-        .map_or(Ok(()), |name| Err(format!("it does not have the label {name}")))
+    for name in rollup.excluded_names() {
+        if leaf.labels().includes(name) || leaf.selector.reads(name) {
+            return Err(Unusable::MissingLabel(name.clone()));
+        }
+    }
+    Ok(())
 }
 
 /// Checks that an index is worth loading to prune pages with `page_bytes` of compressed lines.
 pub(crate) fn check_index_cost(index: &IndexLocation, page_bytes: u64) -> Decision {
-    require(
-        index.header_bytes() <= MAX_INDEX_TO_PAGES_RATIO * page_bytes,
-        "the selected pages are cheaper to read",
-    )
+    require(index.header_bytes() <= MAX_INDEX_TO_PAGES_RATIO * page_bytes, Unusable::IndexTooLarge)
 }
 
 /// Checks that each `json` or `logfmt` field that `projection` reads has a column.
 pub(crate) fn check_fields(projection: &ColumnProjection, columns: &RowGroupColumns) -> Decision {
-    columns
-        .unavailable_fields(projection)
-        .next()
-        .map_or(Ok(()), |field| Err(format!("field {} has no column", field.name)))
+    match columns.unavailable_fields(projection).next() {
+        Some(field) => Err(Unusable::MissingFieldColumn(field.name.to_string())),
+        None => Ok(()),
+    }
 }
 
 fn check_columns(projection: &ColumnProjection, columns: &RowGroupColumns) -> Decision {
     if let Some(name) = columns.unavailable_metadata(projection) {
-        return Err(format!("structured metadata {name} has no column"));
+        return Err(Unusable::MissingMetadataColumn(name.to_string()));
     }
     if projection.fields.is_some() && !columns.has_fields() {
-        return Err("the block was written without field columns".to_owned());
+        return Err(Unusable::NoFieldColumns);
     }
     Ok(())
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use skald_logql::{Expr, LogQuery, parse_canonical};
-use skald_model::{Error, QueryBounds, Result, TenantId};
+use skald_model::{Error, Result, TenantId};
 use skald_regex::RegexBudget;
 use skald_rpc::memory::{QueryMemory, QueryReservation};
 use skald_runtime::pool::WorkPool;
@@ -23,7 +23,7 @@ pub(crate) struct CompiledLogQuery {
     pub(crate) query: LogQuery,
     pub(crate) filter: Arc<RowFilter>,
     bytes: usize,
-    _reservation: QueryReservation,
+    reservation: QueryReservation,
 }
 
 /// Compiled log queries of recent tasks, keyed by query string.
@@ -35,10 +35,12 @@ pub(crate) struct LogQueryCache {
 impl LogQueryCache {
     /// Creates a cache whose entries are reserved from `memory`.
     pub(crate) fn new(memory: QueryMemory) -> Self {
-        let weigh = |_: &Arc<str>, q: &Arc<CompiledLogQuery>| u32::try_from(q.bytes).unwrap_or(u32::MAX);
-        let builder =
-            moka::future::Cache::builder().max_capacity(MAX_BYTES).weigher(weigh).time_to_idle(MAX_IDLE);
-        Self { memory, cache: builder.build() }
+        let cache = moka::future::Cache::builder()
+            .max_capacity(MAX_BYTES)
+            .weigher(|_, query: &Arc<CompiledLogQuery>| u32::try_from(query.bytes).unwrap_or(u32::MAX))
+            .time_to_idle(MAX_IDLE)
+            .build();
+        Self { memory, cache }
     }
 
     /// Returns the compiled query, compiling it on `pool` on a cache miss.
@@ -53,29 +55,26 @@ impl LogQueryCache {
     ) -> Result<Arc<CompiledLogQuery>> {
         let compiled = async {
             let owned_text = text.clone();
-            let bounds = self.memory.bounds();
-            let ((query, filter, bytes), _) =
-                pool.run_for(tenant, move |_| compile(&owned_text, bounds)).await?;
-            let mut reservation = self.memory.new_tenant_reservation(tenant);
-            reservation.resize(bytes).await?;
-            Ok(Arc::new(CompiledLogQuery { query, filter, bytes, _reservation: reservation }))
+            let reservation = self.memory.new_tenant_reservation(tenant);
+            let (mut compiled, _) = pool.run_for(tenant, move |_| compile(&owned_text, reservation)).await?;
+            compiled.reservation.resize(compiled.bytes).await?;
+            Ok(Arc::new(compiled))
         };
         self.cache.try_get_with(text.clone(), compiled).await.map_err(|e: Arc<Error>| (*e).clone())
     }
 }
 
-/// Compiles a log query. Also returns its estimated size in bytes.
-fn compile(text: &str, bounds: QueryBounds) -> Result<(LogQuery, Arc<RowFilter>, usize)> {
-    let mut regex_budget = RegexBudget::new(bounds.expression_bytes);
-    let log = match parse_canonical(text, &mut regex_budget)? {
-        Expr::Log(log) => log,
-        Expr::Metric(_) => {
-            return Err(Error::invalid("invalid log task: expected a log query, got a metric query"));
-        }
+/// Compiles a log query. The caller must grow its `reservation`, because that may have to wait.
+fn compile(text: &str, reservation: QueryReservation) -> Result<CompiledLogQuery> {
+    let mut regex_budget = RegexBudget::new(reservation.bounds().expression_bytes);
+    let Expr::Log(log) = parse_canonical(text, &mut regex_budget)? else {
+        return Err(Error::invalid("invalid log task: expected a log query, got a metric query"));
     };
+
     let query = LogQuery::compile(&log);
     let filter = Arc::new(RowFilter::new(&query.selector, &query.predicate, &query.required_values));
-    Ok((query, filter, QUERY_OVERHEAD_BYTES + text.len() + regex_budget.used()))
+    let bytes = QUERY_OVERHEAD_BYTES + text.len() + regex_budget.used();
+    Ok(CompiledLogQuery { query, filter, bytes, reservation })
 }
 
 #[cfg(test)]

@@ -65,12 +65,39 @@ struct DeleteMatches {
     bytes_read: u64,
 }
 
-/// The removal verdict for a stream that has remaining entries.
+/// The removal verdict for a stream whose rows are in `min..=max`.
 struct StreamVerdict {
     ordinal: u32,
     min: Timestamp,
     max: Timestamp,
     verdict: Verdict<RowRules>,
+}
+
+impl StreamVerdict {
+    /// Returns `true` if any entry in `range` may remain.
+    fn may_remain_in(&self, range: TimeRange) -> bool {
+        match &self.verdict {
+            Verdict::Keep => range.overlaps(self.min, self.max),
+            Verdict::Drop => false,
+            Verdict::Check(rules) => {
+                rules.bounds(self.max).is_some_and(|(min, max)| range.overlaps(min, max))
+            }
+        }
+    }
+
+    /// Returns the remaining range, if the rules do nothing but cut off the ends of the stream.
+    fn retained_range(&self) -> Option<TimeRange> {
+        match &self.verdict {
+            Verdict::Check(rules) => rules.range(),
+            Verdict::Keep | Verdict::Drop => None,
+        }
+    }
+
+    /// Returns `true` if `range` cuts off the same ends of the stream as its rules do.
+    fn fits(&self, range: TimeRange) -> bool {
+        let all = TimeRange::inclusive(self.min, self.max);
+        all.intersect(&range) == self.retained_range().unwrap_or(all)
+    }
 }
 
 impl RemainingStreams {
@@ -90,31 +117,31 @@ impl RemainingStreams {
         if !rules.may_affect(source, totals.min_ts, totals.max_ts) {
             return Ok(Self { streams, range, delete_filter: None });
         }
+
         let mut verdicts = Vec::with_capacity(streams.len());
         for ordinal in streams {
             let info = block.check(block.meta.streams().get(ordinal))?;
             let verdict = rules.stream_verdict(source, info.labels.as_ref(), info.min_ts, info.max_ts);
-            let bounds = match &verdict {
-                Verdict::Keep => Some((info.min_ts, info.max_ts)),
-                Verdict::Drop => None,
-                // The first and last timestamp that may remain.
-                Verdict::Check(row_rules) => row_rules.bounds(info.max_ts),
-            };
-            if bounds.is_some_and(|(min, max)| range.overlaps(min, max)) {
-                verdicts.push(StreamVerdict { ordinal, min: info.min_ts, max: info.max_ts, verdict });
+            let stream = StreamVerdict { ordinal, min: info.min_ts, max: info.max_ts, verdict };
+            if stream.may_remain_in(range) {
+                verdicts.push(stream);
             }
         }
+
         let common = common_range(&verdicts);
         let streams = verdicts.iter().map(|v| v.ordinal).collect();
+
         // A stream's rules have a `range` if they do nothing but cut off its ends. If there is a common range, the
         // scan applies those rules by reading only that range. All other rules must check each row.
-        let row_rules = |v: StreamVerdict| match v.verdict {
-            Verdict::Check(rules) if common.is_none() || rules.range().is_none() => {
-                Some((v.ordinal, FilteredStream { min: v.min, max: v.max, rules }))
+        let mut row_rules = FxHashMap::default();
+        for StreamVerdict { ordinal, min, max, verdict } in verdicts {
+            if let Verdict::Check(rules) = verdict
+                && (common.is_none() || rules.range().is_none())
+            {
+                row_rules.insert(ordinal, FilteredStream { min, max, rules });
             }
-            _ => None,
-        };
-        let row_rules: FxHashMap<_, _> = verdicts.into_iter().filter_map(row_rules).collect();
+        }
+
         let delete_filter = (!row_rules.is_empty())
             .then(|| BlockDeleteFilter { filter: DeleteFilter::new(rules.clone()), streams: row_rules });
         Ok(Self { streams, range: common.map_or(range, |c| range.intersect(&c)), delete_filter })
@@ -124,28 +151,20 @@ impl RemainingStreams {
 /// Returns a time range that cuts off the removed start or end of every stream and nothing else, or `None` if
 /// the streams need different ranges.
 fn common_range(verdicts: &[StreamVerdict]) -> Option<TimeRange> {
-    let retained_range = |v: &StreamVerdict| match &v.verdict {
-        Verdict::Check(rules) => rules.range(),
-        Verdict::Keep | Verdict::Drop => None,
-    };
     let mut common = TimeRange::ALL;
-    for v in verdicts {
-        if let Some(retained) = retained_range(v) {
-            if retained.start > v.min {
-                common.start = common.start.max(retained.start);
-            }
-            if retained.end <= v.max {
-                common.end = common.end.min(retained.end);
-            }
+    for stream in verdicts {
+        let Some(retained) = stream.retained_range() else { continue };
+        if retained.start > stream.min {
+            common.start = common.start.max(retained.start);
+        }
+        if retained.end <= stream.max {
+            common.end = common.end.min(retained.end);
         }
     }
+
     // The range must not exclude retained entries of any stream. If it does, delete filters enforce the time
     // bounds instead.
-    let fits = |v: &StreamVerdict| {
-        let all = TimeRange::inclusive(v.min, v.max);
-        all.intersect(&common) == retained_range(v).unwrap_or(all)
-    };
-    verdicts.iter().all(fits).then_some(common)
+    verdicts.iter().all(|stream| stream.fits(common)).then_some(common)
 }
 
 impl BlockTask<'_> {

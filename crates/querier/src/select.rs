@@ -10,7 +10,8 @@ use skald_removal::RemovalRules;
 use skald_rpc::querier::BlockRef;
 use skald_runtime::pool::MAX_INLINE_BYTES;
 use skald_storage::block::{
-    IndexLocation, LINE_INDEXES, LineIndexKeys, PageProbe, PreparedPredicate, RowSelection,
+    BlockMeta, IndexKind, IndexLocation, LINE_INDEXES, LineIndexKeys, PageProbe, PreparedPredicate,
+    RowSelection,
 };
 use tokio::time::Instant;
 
@@ -64,6 +65,30 @@ impl RowFilter {
     pub(crate) fn requires_id(&self) -> bool {
         self.searches.iter().any(|search| search.keys.requires_id())
     }
+
+    /// Returns `true` if an index of this kind serves a search that applies to all streams.
+    fn can_prune_block(&self, kind: &'static IndexKind) -> bool {
+        self.searches.iter().any(|search| search.keys.uses(kind) && search.unless_label.is_none())
+    }
+
+    /// Returns `true` if the probe of a search that applies to all streams has ruled out every page.
+    fn rules_out_block(&self, probes: &[PageProbe]) -> bool {
+        self.searches.iter().zip(probes).any(|(search, probe)| {
+            search.unless_label.is_none() && probe.pages().is_some_and(|pages| pages.is_empty())
+        })
+    }
+}
+
+impl Search {
+    /// Returns `true` if the entries of `stream` match only if they contain the strings.
+    #[inline]
+    fn applies_to(&self, meta: &BlockMeta, stream: u32) -> bool {
+        let Some(value) = &self.unless_label else { return true };
+        match &value.name {
+            Some(name) => matches!(meta.streams().label_value(stream, name), Ok(None)),
+            None => meta.streams().get(stream).is_ok_and(|info| !value.may_be_label(info.labels.as_ref())),
+        }
+    }
 }
 
 impl BlockTask<'_> {
@@ -77,6 +102,7 @@ impl BlockTask<'_> {
     ) -> Result<Option<SelectedRows>> {
         let mut probes: Vec<PageProbe> =
             filter.searches.iter().map(|search| PageProbe::new(&search.keys)).collect();
+
         // Indexes to consult after the stream index, if enough pages remain to justify loading them.
         let mut deferred = Vec::new();
         for kind in LINE_INDEXES {
@@ -86,18 +112,15 @@ impl BlockTask<'_> {
                 }
                 continue;
             }
-            let can_prune_block =
-                filter.searches.iter().any(|search| search.keys.uses(kind) && search.unless_label.is_none());
+
             match self.querier.optimizations.plan_index(kind, block) {
-                Err(reason) => self.stats.explain.reject(kind.step, &reason),
+                Err(reason) => self.stats.explain.reject(kind.step, &reason.to_string()),
                 // Opening a block reads its tail, the end of the file with the stream index and the Parquet
                 // footer. A line index that is no larger than the tail is consulted first, because it may
                 // rule out the whole block and save that read.
-                Ok(index) if can_prune_block && index.header_bytes() <= tail_bytes(block) => {
+                Ok(index) if filter.can_prune_block(kind) && index.header_bytes() <= tail_bytes(block) => {
                     probes = self.probe(block, index, filter, probes).await?;
-                    let mut line_probes =
-                        filter.searches.iter().zip(&probes).filter(|(s, _)| s.unless_label.is_none());
-                    if line_probes.any(|(_, probe)| probe.pages().is_some_and(|pages| pages.is_empty())) {
+                    if filter.rules_out_block(&probes) {
                         return Ok(None);
                     }
                 }
@@ -105,35 +128,14 @@ impl BlockTask<'_> {
             }
         }
 
-        let started = Instant::now();
-        let opened = self.querier.blocks.open(self.tenant, block, &mut self.stats).await?;
-        let is_short = opened.meta.streams().len() <= MAX_INLINE_STREAMS;
-        let source = entry_source(block);
-        let rules = rules.clone();
-        let shared = filter.clone();
-        let select = move |_: &_| {
-            let streams = opened.check(opened.meta.streams().select(&shared.selector, range))?;
-            let RemainingStreams { streams, range, delete_filter } =
-                RemainingStreams::new(&rules, &opened, &source, streams, range)?;
-            let rows = opened.check(RowSelection::for_streams(&opened.meta, &streams, range))?;
-            Ok((SelectedRows { block: opened, rows, range, delete_filter }, streams.len()))
-        };
-        let (mut selected, streams) = self.compute(is_short, select).await?;
-        self.stats.streams += streams as u64;
-        let step = self.stats.explain.step(Step::StreamIndex);
-        (step.blocks, step.rows, step.seconds) =
-            (1, selected.rows.row_count(), started.elapsed().as_secs_f64());
-
+        let mut selected = self.select_streams(block, filter, range, rules).await?;
         selected.prune(filter, &probes);
         for index in deferred {
             if selected.rows.is_empty() {
                 break;
             }
-            let meta = &selected.block.meta;
-            let page_bytes =
-                total_bytes(selected.rows.line_ranges(meta).chain(selected.rows.metadata_ranges(meta)));
-            match check_index_cost(&index, page_bytes) {
-                Err(reason) => self.stats.explain.reject(index.kind.step, &reason),
+            match check_index_cost(&index, selected.page_bytes()) {
+                Err(reason) => self.stats.explain.reject(index.kind.step, &reason.to_string()),
                 Ok(()) => {
                     probes = self.probe(block, index, filter, probes).await?;
                     selected.prune(filter, &probes);
@@ -141,6 +143,39 @@ impl BlockTask<'_> {
             }
         }
         Ok((!selected.rows.is_empty()).then_some(selected))
+    }
+
+    /// Opens a block, and selects the rows of the matching streams that are not entirely deleted or expired.
+    async fn select_streams(
+        &mut self,
+        block: &BlockRef,
+        filter: &Arc<RowFilter>,
+        range: TimeRange,
+        rules: &RemovalRules,
+    ) -> Result<SelectedRows> {
+        let started = Instant::now();
+        let source = entry_source(block);
+        let block = self.querier.blocks.open(self.tenant, block, &mut self.stats).await?;
+
+        let is_short = block.meta.streams().len() <= MAX_INLINE_STREAMS;
+        let rules = rules.clone();
+        let filter = filter.clone();
+        let (selected, stream_count) = self
+            .compute(is_short, move |_| {
+                let streams = block.check(block.meta.streams().select(&filter.selector, range))?;
+                let RemainingStreams { streams, range, delete_filter } =
+                    RemainingStreams::new(&rules, &block, &source, streams, range)?;
+                let rows = block.check(RowSelection::for_streams(&block.meta, &streams, range))?;
+                Ok((SelectedRows { block, rows, range, delete_filter }, streams.len()))
+            })
+            .await?;
+
+        self.stats.streams += stream_count as u64;
+        let step = self.stats.explain.step(Step::StreamIndex);
+        step.blocks = 1;
+        step.rows = selected.rows.row_count();
+        step.seconds = started.elapsed().as_secs_f64();
+        Ok(selected)
     }
 
     /// Narrows the probe of each search with one index. A corrupt index prunes nothing.
@@ -162,44 +197,44 @@ impl BlockTask<'_> {
         };
         let ranges = filter.searches.iter().flat_map(|search| index.missing_ranges(&search.keys)).collect();
         let data = blocks.read(self.tenant, &block.path, ranges, &mut self.stats).await?;
+
         let is_short = index.memory_bytes() <= MAX_INLINE_BYTES;
         let pages = index.pages();
         let filter = filter.clone();
-        let apply = move |_: &_| {
-            filter
-                .searches
-                .iter()
-                .zip(&mut probes)
-                .for_each(|(search, probe)| probe.apply(&search.keys, &index, &data.fetched));
-            Ok(probes)
-        };
-        let probes = self.compute(is_short, apply).await?;
+        let probes = self
+            .compute(is_short, move |_| {
+                for (search, probe) in filter.searches.iter().zip(&mut probes) {
+                    probe.apply(&search.keys, &index, &data.fetched);
+                }
+                Ok(probes)
+            })
+            .await?;
+
         let candidates =
             probes.iter().filter_map(PageProbe::pages).map(|pages| pages.len()).min().unwrap_or(pages);
-        let bytes = self.stats.compressed_bytes - bytes_before;
         let step = self.stats.explain.step(location.kind.step);
-        (step.blocks, step.pages, step.bytes, step.seconds) =
-            (1, candidates as u64, bytes, started.elapsed().as_secs_f64());
+        step.blocks = 1;
+        step.pages = candidates as u64;
+        step.bytes = self.stats.compressed_bytes - bytes_before;
+        step.seconds = started.elapsed().as_secs_f64();
         Ok(probes)
     }
 }
 
 impl SelectedRows {
+    /// Returns the compressed size of the pages with the lines and the structured metadata of the rows.
+    pub(crate) fn page_bytes(&self) -> u64 {
+        let meta = &self.block.meta;
+        total_bytes(self.rows.line_ranges(meta).chain(self.rows.metadata_ranges(meta)))
+    }
+
     /// Drops the rows in pages that a probe has ruled out.
     fn prune(&mut self, filter: &RowFilter, probes: &[PageProbe]) {
         let meta = &self.block.meta;
-        for (search, pages) in
-            filter.searches.iter().zip(probes).filter_map(|(s, probe)| Some((s, probe.pages()?)))
-        {
-            let lacks_label = |stream, value: &RequiredValue| match &value.name {
-                Some(name) => matches!(meta.streams().label_value(stream, name), Ok(None)),
-                None => {
-                    meta.streams().get(stream).is_ok_and(|info| !value.may_be_label(info.labels.as_ref()))
-                }
-            };
-            self.rows.retain_pages(meta, &pages, |stream| {
-                search.unless_label.iter().all(|value| lacks_label(stream, value))
-            });
+        for (search, probe) in filter.searches.iter().zip(probes) {
+            if let Some(pages) = probe.pages() {
+                self.rows.retain_pages(meta, &pages, |stream| search.applies_to(meta, stream));
+            }
         }
     }
 }

@@ -31,14 +31,14 @@ impl BlockTask<'_> {
         rows: &RowSelection,
         visitor: V,
     ) -> Result<V> {
-        let to_unit = |(group, rows): (usize, RowSelection)| Unit {
-            group,
-            ranges: rows.timestamp_ranges(&block.meta).collect(),
-            rows,
-            stage: (),
-        };
-        let queue = rows.split_by_row_group(&block.meta).into_iter().map(to_unit).collect();
-        Ok(self.scan(block, TimestampScan { visitor, timestamps: Vec::new() }, queue).await?.0.visitor)
+        let mut queue = Queue::new();
+        for (group, rows) in rows.split_by_row_group(&block.meta) {
+            let ranges = rows.timestamp_ranges(&block.meta).collect();
+            queue.push_back(Unit { group, rows, ranges, stage: () });
+        }
+
+        let operator = TimestampScan { visitor, timestamps: Vec::new() };
+        Ok(self.scan(block, operator, queue).await?.value.visitor)
     }
 }
 
@@ -48,13 +48,13 @@ impl<V: TimestampVisitor> Operator for TimestampScan<V> {
     fn process(&mut self, unit: Unit<()>, _: &mut Queue<()>, scan: &mut ScanContext<'_>) -> Result<()> {
         let base = scan.block.meta.row_group_rows(unit.group).start;
         scan.block.check(scan.decoder.read_timestamps(&unit.rows, base, &mut self.timestamps))?;
-        let visit = |run: &RowRun| {
-            self.visitor.visit(
-                run,
-                &self.timestamps[(run.rows.start - base) as usize..(run.rows.end - base) as usize],
-            )
-        };
-        unit.rows.runs().iter().try_for_each(visit)
+
+        for run in unit.rows.runs() {
+            let start = (run.rows.start - base) as usize;
+            let end = (run.rows.end - base) as usize;
+            self.visitor.visit(run, &self.timestamps[start..end])?;
+        }
+        Ok(())
     }
 
     fn memory_bytes(&self) -> usize {

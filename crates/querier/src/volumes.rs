@@ -6,9 +6,12 @@
 //! in the same way. Long queries [prorate](VolumeSpec::prorates_block) large blocks instead.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::Arc;
 
-use skald_model::{Cancellation, Result, StepVolume, TimeRange, Timestamp, VolumeCollector, VolumeSpec};
+use skald_model::{
+    Cancellation, Result, Selector, StepVolume, TimeRange, Timestamp, VolumeCollector, VolumeSpec,
+};
 use skald_removal::RemovalRules;
 use skald_rpc::querier::BlockRef;
 use skald_rpc::tasks::VolumesTask;
@@ -27,42 +30,10 @@ impl BlockTask<'_> {
         block: Arc<Block>,
         task: &VolumesTask,
         rules: &RemovalRules,
-        mut collector: VolumeCollector,
+        collector: VolumeCollector,
     ) -> Result<VolumeCollector> {
-        let streams = task.streams.clone();
-        let spec = task.spec.clone();
-        let rules = rules.clone();
-        let source = entry_source(reference);
-        let stored = if spec.stored { self.stream_sizes(reference, &block).await? } else { Vec::new() };
-        let span = TimeRange::inclusive(reference.min_ts, reference.max_ts);
-        let is_prorated = spec.prorates_block(streams.range, block.meta.rows().into(), span);
-        let opened = block.clone();
-        let add_totals = move |cancellation: &Cancellation| {
-            let index = opened.meta.streams();
-            let mut split_rows = RowSelection::default();
-            for stream in opened.check(index.select_any(&streams.selectors, streams.range))? {
-                cancellation.check()?;
-                let info = opened.check(index.get(stream))?;
-                let bytes = info.bytes + info.metadata_bytes;
-                let stored_bytes = stream_size(&stored, stream);
-                let Some(chunk) = remaining_chunk(&rules, &source, &info, bytes, stored_bytes) else {
-                    continue;
-                };
-                let is_split = !streams.range.covers(info.min_ts, info.max_ts)
-                    || spec.step_index(info.min_ts) != spec.step_index(info.max_ts);
-                // `add_chunk` does not read timestamps: like Loki, it spreads the totals evenly over the
-                // stream's time span. That is exact for a stream that is not split. It also serves as an
-                // estimate for a prorated block, or if some of the entries are deleted or expired.
-                if is_split && !is_prorated && chunk.entries == info.rows.len() as u64 {
-                    opened.check(split_rows.add_stream(&opened.meta, stream, streams.range))?;
-                } else {
-                    collector.add_chunk(&info.labels, &chunk)?;
-                }
-            }
-            Ok((collector, split_rows, stored))
-        };
-        let (collector, split_rows, stored) = self.compute(false, add_totals).await?;
-        let counter = StepCounter {
+        let stored = if task.spec.stored { self.stream_sizes(reference, &block).await? } else { Vec::new() };
+        let mut counter = StepCounter {
             block: block.clone(),
             range: task.streams.range,
             spec: task.spec.clone(),
@@ -71,6 +42,17 @@ impl BlockTask<'_> {
             stream: 0,
             counts: BTreeMap::new(),
         };
+
+        let reference = reference.clone();
+        let selectors = task.streams.selectors.clone();
+        let rules = rules.clone();
+        let (counter, split_rows) = self
+            .compute_on_pool(move |cancellation| {
+                let split_rows = counter.add_totals(&reference, &selectors, &rules, cancellation)?;
+                Ok((counter, split_rows))
+            })
+            .await?;
+
         let mut counter = self.scan_timestamps(&block, &split_rows, counter).await?;
         counter.finish_stream()?;
         Ok(counter.collector)
@@ -79,24 +61,21 @@ impl BlockTask<'_> {
     /// Returns each stream's share of the size of the block, by ordinal.
     async fn stream_sizes(&mut self, reference: &BlockRef, block: &Arc<Block>) -> Result<Vec<u64>> {
         let opened = block.clone();
-        let plan = self.compute(false, move |_| opened.check(StreamSizes::plan(&opened.meta))).await?;
+        let plan = self.compute_on_pool(move |_| opened.check(StreamSizes::plan(&opened.meta))).await?;
         let pages = self.querier.blocks.fetch(block, plan.ranges(&block.meta), &mut self.stats).await?;
+
         let block = block.clone();
         let file_size = reference.size;
-        let apportion = move |_: &_| {
+        self.compute_on_pool(move |_| {
             // Capturing all of `pages` holds their share of the fetch budget.
             let pages = pages;
             block.check(plan.compute(&block.meta, &pages.fetched, file_size))
-        };
-        self.compute(false, apportion).await
+        })
+        .await
     }
 }
 
-fn stream_size(stored: &[u64], stream: u32) -> u64 {
-    stored.get(stream as usize).copied().unwrap_or(0)
-}
-
-/// Counts the entries per time step of the streams that a step or the time range splits.
+/// Counts the entries of a block per time step.
 struct StepCounter {
     block: Arc<Block>,
     range: TimeRange,
@@ -115,6 +94,7 @@ impl TimestampVisitor for StepCounter {
             self.finish_stream()?;
             self.stream = run.stream;
         }
+
         let mut rest = &timestamps[self.range.index_range(timestamps)];
         while let Some(first) = rest.first() {
             let step = self.spec.step_index(*first);
@@ -127,25 +107,74 @@ impl TimestampVisitor for StepCounter {
 }
 
 impl StepCounter {
+    /// Adds the streams whose totals suffice. Returns the rows of the others, which a step or the time range splits.
+    fn add_totals(
+        &mut self,
+        reference: &BlockRef,
+        selectors: &[Selector],
+        rules: &RemovalRules,
+        cancellation: &Cancellation,
+    ) -> Result<RowSelection> {
+        let block = &self.block;
+        let index = block.meta.streams();
+        let source = entry_source(reference);
+        let span = TimeRange::inclusive(reference.min_ts, reference.max_ts);
+        let is_prorated = self.spec.prorates_block(self.range, block.meta.rows().into(), span);
+
+        let mut split_rows = RowSelection::default();
+        for stream in block.check(index.select_any(selectors, self.range))? {
+            cancellation.check()?;
+            let info = block.check(index.get(stream))?;
+            let bytes = info.bytes + info.metadata_bytes;
+            let Some(chunk) = remaining_chunk(rules, &source, &info, bytes, self.stored_bytes(stream)) else {
+                continue;
+            };
+
+            let is_split = !self.range.covers(info.min_ts, info.max_ts)
+                || self.spec.step_index(info.min_ts) != self.spec.step_index(info.max_ts);
+            // `add_chunk` does not read timestamps: like Loki, it spreads the totals evenly over the
+            // stream's time span. That is exact for a stream that is not split. It also serves as an
+            // estimate for a prorated block, or if some of the entries are deleted or expired.
+            if is_split && !is_prorated && chunk.entries == info.rows.len() as u64 {
+                block.check(split_rows.add_stream(&block.meta, stream, self.range))?;
+            } else {
+                self.collector.add_chunk(&info.labels, &chunk)?;
+            }
+        }
+        Ok(split_rows)
+    }
+
+    /// Adds the counts of the current stream to the collector.
     fn finish_stream(&mut self) -> Result<()> {
         if self.counts.is_empty() {
             return Ok(());
         }
         let info = self.block.check(self.block.meta.streams().get(self.stream))?;
-        // Prorate cumulatively and take differences, so that rounding errors do not accumulate over the
-        // steps.
-        let prefix = |total: u64, entries: u64| {
-            (u128::from(total) * u128::from(entries) / info.rows.len() as u128) as u64
-        };
-        let stored_bytes = stream_size(&self.stored, self.stream);
+        let total_bytes = info.bytes + info.metadata_bytes;
+        let total_stored_bytes = self.stored_bytes(self.stream);
+
+        let mut steps = Vec::with_capacity(self.counts.len());
         let mut seen = 0;
-        let steps = std::mem::take(&mut self.counts).into_iter().map(|(step, entries)| {
-            seen += entries;
-            let part = |total| prefix(total, seen) - prefix(total, seen - entries);
-            let bytes = part(info.bytes + info.metadata_bytes);
-            let stored_bytes = part(stored_bytes);
-            StepVolume { step, chunks: 1, entries, bytes, stored_bytes, estimated_bytes: 0 }
-        });
-        self.collector.add_exact(&info.labels, steps.collect())
+        for (step, entries) in std::mem::take(&mut self.counts) {
+            let rows = seen..seen + entries;
+            let bytes = prorate(total_bytes, &rows, info.rows.len());
+            let stored_bytes = prorate(total_stored_bytes, &rows, info.rows.len());
+            steps.push(StepVolume { step, chunks: 1, entries, bytes, stored_bytes, estimated_bytes: 0 });
+            seen = rows.end;
+        }
+        self.collector.add_exact(&info.labels, steps)
     }
+
+    fn stored_bytes(&self, stream: u32) -> u64 {
+        self.stored.get(stream as usize).copied().unwrap_or(0)
+    }
+}
+
+/// Returns the part of `total` that falls to `rows` out of `row_count`. It is the difference of two cumulative
+/// values, so that rounding errors do not accumulate over the steps.
+#[inline]
+fn prorate(total: u64, rows: &Range<u64>, row_count: usize) -> u64 {
+    let before = u128::from(total) * u128::from(rows.start) / row_count as u128;
+    let through = u128::from(total) * u128::from(rows.end) / row_count as u128;
+    (through - before) as u64
 }

@@ -13,16 +13,15 @@ use std::collections::BinaryHeap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use skald_logql::{PipelineTask, PlainLabels, ProcessedEntry};
+use skald_logql::{ColumnFilter, PipelineTask, PlainLabels, ProcessedEntry};
 use skald_model::{
     ColumnBatch, Direction, EntryHash, EntrySizer, Labels, LogEntry, Result, Step, TimeRange, Timestamp,
 };
-use skald_rpc::memory::QueryReservation;
 use skald_rpc::tasks::LogTask;
 use skald_storage::block::{BlockMeta, RowRun, RowSelection};
 use tokio::time::Instant;
 
-use crate::executor::{BlockTask, Operator, Queue, ScanContext, Unit, plan_filters, total_bytes};
+use crate::executor::{BlockTask, Operator, Queue, Reserved, ScanContext, Unit, plan_filters, total_bytes};
 use crate::query_cache::CompiledLogQuery;
 use crate::removals::BlockDeleteFilter;
 use crate::select::{MAX_INLINE_STREAMS, SelectedRows};
@@ -71,7 +70,10 @@ struct RankedPage {
 /// The sort key of a row, from its timestamp and row number; greater is better. Ties follow storage order,
 /// reversed for backward queries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Rank(i64, u32);
+struct Rank {
+    time: i64,
+    row: u32,
+}
 
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Candidate {
@@ -85,43 +87,24 @@ struct Candidate {
 /// Returns the first `task.limit` entries among the selected rows, and a reservation for their memory.
 pub(super) async fn first_entries(
     block_task: &mut BlockTask<'_>,
-    SelectedRows { block, mut rows, mut range, delete_filter }: SelectedRows,
+    mut selected: SelectedRows,
     compiled: &Arc<CompiledLogQuery>,
     task: &LogTask,
     sequence: u32,
-) -> Result<(Vec<LogEntry>, QueryReservation)> {
-    let direction = task.direction;
-    let limit = task.limit;
+) -> Result<Reserved<Vec<LogEntry>>> {
+    let LogTask { direction, limit, .. } = *task;
     let query = &compiled.query;
     let is_unfiltered = query.predicate.is_trivial()
-        && delete_filter.is_none()
+        && selected.delete_filter.is_none()
         && !query.pipeline.as_ref().is_some_and(|p| p.has_filters());
     if is_unfiltered {
-        // Every selected row is a result, so page statistics bound the time range that has the first ones.
-        let block = block.clone();
-        let is_short = rows.runs().len() <= MAX_INLINE_STREAMS;
-        let narrow = move |_: &_| {
-            let range = block.check(rows.range_of_first_rows(&block.meta, range, direction, limit))?;
-            let streams: Vec<u32> =
-                rows.runs().chunk_by(|a, b| a.stream == b.stream).map(|runs| runs[0].stream).collect();
-            Ok((block.check(RowSelection::for_streams(&block.meta, &streams, range))?, range))
-        };
-        (rows, range) = block_task.compute(is_short, narrow).await?;
+        let is_short = selected.rows.runs().len() <= MAX_INLINE_STREAMS;
+        selected =
+            block_task.compute(is_short, move |_| narrow_to_first_rows(selected, direction, limit)).await?;
     }
 
-    let meta = &block.meta;
-    let prefetches_pages =
-        total_bytes(rows.line_ranges(meta).chain(rows.metadata_ranges(meta))) <= MAX_PREFETCH_BYTES;
-    let mut queue = Queue::new();
-    for (group, rows) in rows.split_by_row_group(meta) {
-        let mut ranges =
-            if prefetches_pages { rows.entry_ranges(meta) } else { rows.timestamp_ranges(meta).collect() };
-        let columns = block.check(meta.row_group_columns(group))?;
-        let optimizations = block_task.querier.optimizations;
-        let filters =
-            plan_filters(&query.column_filters, columns, optimizations, &mut block_task.stats, &mut ranges);
-        queue.push_back(Unit { group, rows, ranges, stage: Stage::Rank { filters } });
-    }
+    let queue = plan_ranking(block_task, &selected, &query.column_filters)?;
+    let SelectedRows { block, range, delete_filter, .. } = selected;
     let operator = TopK {
         compiled: compiled.clone(),
         direction,
@@ -137,8 +120,40 @@ pub(super) async fn first_entries(
         entries: Vec::new(),
         bytes: 0,
     };
-    let (operator, reservation) = block_task.scan(&block, operator, queue).await?;
-    Ok((operator.entries, reservation))
+    let scanned = block_task.scan(&block, operator, queue).await?;
+    Ok(scanned.map(|operator| operator.entries))
+}
+
+/// Narrows a selection in which every row is a result. Page statistics bound the time range of the first ones.
+fn narrow_to_first_rows(selected: SelectedRows, direction: Direction, limit: usize) -> Result<SelectedRows> {
+    let SelectedRows { block, rows, range, delete_filter } = selected;
+    let range = block.check(rows.range_of_first_rows(&block.meta, range, direction, limit))?;
+
+    let runs_by_stream = rows.runs().chunk_by(|a, b| a.stream == b.stream);
+    let streams: Vec<u32> = runs_by_stream.map(|runs| runs[0].stream).collect();
+    let rows = block.check(RowSelection::for_streams(&block.meta, &streams, range))?;
+    Ok(SelectedRows { block, rows, range, delete_filter })
+}
+
+/// Returns one [`Stage::Rank`] unit per row group.
+fn plan_ranking(
+    task: &mut BlockTask<'_>,
+    selected: &SelectedRows,
+    column_filters: &[ColumnFilter],
+) -> Result<Queue<Stage>> {
+    let meta = &selected.block.meta;
+    let optimizations = task.querier.optimizations;
+    let prefetches_pages = selected.page_bytes() <= MAX_PREFETCH_BYTES;
+
+    let mut queue = Queue::new();
+    for (group, rows) in selected.rows.split_by_row_group(meta) {
+        let mut ranges =
+            if prefetches_pages { rows.entry_ranges(meta) } else { rows.timestamp_ranges(meta).collect() };
+        let columns = selected.block.check(meta.row_group_columns(group))?;
+        let filters = plan_filters(column_filters, columns, optimizations, &mut task.stats, &mut ranges);
+        queue.push_back(Unit { group, rows, ranges, stage: Stage::Rank { filters } });
+    }
+    Ok(queue)
 }
 
 impl Operator for TopK {
@@ -153,6 +168,7 @@ impl Operator for TopK {
         if let Some(pipeline) = &mut self.pipeline {
             pipeline.set_bounds(scan.bounds, scan.cancellation);
         }
+
         match unit.stage {
             Stage::Rank { filters } => {
                 self.rank_pages(unit.group, unit.rows, &filters, scan)?;
@@ -162,9 +178,14 @@ impl Operator for TopK {
             }
             Stage::Search { page, .. } => self.search_page(page, unit.rows, scan)?,
         }
+
         // Rounds are queued best first, so no later one can contribute if the current one cannot.
-        if queue.front().is_none_or(|next| next.stage.round_best().is_some_and(|best| !self.qualifies(best)))
-        {
+        let is_done = match queue.front().map(|next| &next.stage) {
+            Some(Stage::Rank { .. }) => false,
+            Some(Stage::Search { round_best, .. }) => !self.qualifies(*round_best),
+            None => true,
+        };
+        if is_done {
             queue.clear();
             self.finish(scan)?;
         }
@@ -176,12 +197,6 @@ impl Operator for TopK {
     }
 }
 
-impl Stage {
-    fn round_best(&self) -> Option<Rank> {
-        if let Stage::Search { round_best, .. } = self { Some(*round_best) } else { None }
-    }
-}
-
 impl Candidate {
     fn memory_bytes(&self) -> usize {
         size_of::<Self>() + self.line.len() + self.metadata.packed().len()
@@ -190,17 +205,23 @@ impl Candidate {
 
 impl TopK {
     fn rank(&self, timestamp: Timestamp, row: u32) -> Rank {
-        // Bitwise negation reverses the order.
-        if self.direction == Direction::Backward { Rank(timestamp, row) } else { Rank(!timestamp, !row) }
+        match self.direction {
+            Direction::Backward => Rank { time: timestamp, row },
+            // Bitwise negation reverses the order.
+            Direction::Forward => Rank { time: !timestamp, row: !row },
+        }
     }
 
     fn timestamp(&self, rank: Rank) -> Timestamp {
-        if self.direction == Direction::Backward { rank.0 } else { !rank.0 }
+        if self.direction == Direction::Backward { rank.time } else { !rank.time }
     }
 
     /// Returns the row that a better one would evict, once there are enough.
     fn worst(&self) -> Option<&Candidate> {
-        self.heap.peek().filter(|_| self.heap.len() == self.limit).map(|Reverse(worst)| worst)
+        if self.heap.len() != self.limit {
+            return None;
+        }
+        self.heap.peek().map(|Reverse(worst)| worst)
     }
 
     fn qualifies(&self, rank: Rank) -> bool {
@@ -232,10 +253,8 @@ impl TopK {
             // Timestamps ascend, so the best row of a `RowRun` (consecutive rows of one stream) is its first
             // or its last.
             let ends = rows.runs().iter().flat_map(|run| [run.rows.start, run.rows.end - 1]);
-            let Some(best) = ends.map(|row| self.rank(batch.timestamps[(row - base) as usize], row)).max()
-            else {
-                continue;
-            };
+            let ranks = ends.map(|row| self.rank(batch.timestamps[(row - base) as usize], row));
+            let Some(best) = ranks.max() else { continue };
             self.bytes += rows.memory_bytes();
             self.pages.push(RankedPage { group, page, rows, best });
         }
@@ -291,8 +310,8 @@ impl TopK {
     /// Returns the time range of the rows that may be at least as good as `rank`.
     fn range_until(&self, rank: Rank) -> TimeRange {
         match self.direction {
-            Direction::Backward => TimeRange::new(rank.0, self.range.end),
-            Direction::Forward => TimeRange::inclusive(self.range.start, !rank.0),
+            Direction::Backward => TimeRange::new(rank.time, self.range.end),
+            Direction::Forward => TimeRange::inclusive(self.range.start, !rank.time),
         }
     }
 
@@ -326,7 +345,9 @@ impl TopK {
             }
         }
         ranked.sort_unstable();
-        while let Some((rank, stream, row)) = ranked.pop().filter(|(rank, ..)| self.qualifies(*rank)) {
+        while let Some((rank, stream, row)) = ranked.pop()
+            && self.qualifies(rank)
+        {
             self.offer(rank, stream, row, scan)?;
         }
         scan.record(Step::Lines, started, match_count, bytes);
@@ -336,7 +357,7 @@ impl TopK {
     /// Adds a row to the heap if it passes the delete filter and the pipeline's filters.
     fn offer(&mut self, rank: Rank, stream: u32, row: u32, scan: &mut ScanContext<'_>) -> Result<()> {
         let is_filtered = self.pipeline.is_some() || self.delete_filter.is_some();
-        let labels = is_filtered.then(|| scan.stream_labels(stream)).transpose()?;
+        let labels = if is_filtered { Some(scan.stream_labels(stream)?) } else { None };
         let row = scan.block.check(scan.decoder.row_with_timestamp(stream, row, self.timestamp(rank)))?;
         if let Some(labels) = &labels {
             if self.delete_filter.as_mut().is_some_and(|filter| !filter.keeps(labels, &row)) {
@@ -348,13 +369,16 @@ impl TopK {
                 return Ok(());
             }
         }
+
         let line = Bytes::copy_from_slice(row.line);
         let metadata = row.metadata.to_owned();
         let candidate = Candidate { rank, stream, timestamp: row.timestamp, line, metadata };
         self.bytes += candidate.memory_bytes();
         self.heap.push(Reverse(candidate));
-        if self.heap.len() > self.limit {
-            self.bytes -= self.heap.pop().map_or(0, |Reverse(evicted)| evicted.memory_bytes());
+        if self.heap.len() > self.limit
+            && let Some(Reverse(evicted)) = self.heap.pop()
+        {
+            self.bytes -= evicted.memory_bytes();
         }
         scan.reserve(self.bytes)
     }
@@ -367,11 +391,13 @@ impl TopK {
         let mut candidates: Vec<_> = self.heap.drain().map(|Reverse(candidate)| candidate).collect();
         // Labels are decoded once per stream.
         candidates.sort_unstable_by_key(|candidate| candidate.stream);
+
         let mut entries = Vec::with_capacity(candidates.len());
         let mut sizer = EntrySizer::default();
         for candidate in candidates {
             self.bytes -= candidate.memory_bytes();
             let Candidate { rank, stream, timestamp, line, metadata } = candidate;
+
             let labels = scan.stream_labels(stream)?;
             let identity = EntryHash::new(timestamp, &line, metadata.as_ref());
             let processed = match &mut self.pipeline {
@@ -379,12 +405,14 @@ impl TopK {
                 None => Some(ProcessedEntry { line, labels: plain.labels(&labels, metadata.as_ref()) }),
             };
             let Some(ProcessedEntry { line, labels }) = processed else { continue };
+
             let stream = block.check(block.meta.streams().id(stream))?;
             let entry = LogEntry { timestamp, line, labels, stream, identity, sequence: self.sequence };
             self.bytes += sizer.add(&entry);
             scan.reserve(self.bytes)?;
             entries.push((rank, entry));
         }
+
         entries.sort_unstable_by_key(|(rank, _)| Reverse(*rank));
         self.entries = entries.into_iter().map(|(_, entry)| entry).collect();
         if !self.entries.is_empty() {

@@ -9,13 +9,12 @@ use std::sync::Arc;
 
 use skald_logql::{PartialAggregate, RangeLeaf, RangeObserver, Steps};
 use skald_model::{ColumnBatch, ColumnProjection, ColumnSource, QueryStats, Result, Step, TimeRange};
-use skald_rpc::memory::QueryReservation;
 use skald_storage::block::{RowRun, RowSelection};
 use tokio::time::Instant;
 
 use crate::Optimizations;
 use crate::blocks::Block;
-use crate::executor::{BlockTask, Operator, Queue, ScanContext, Unit, plan_filters, total_bytes};
+use crate::executor::{BlockTask, Operator, Queue, Reserved, ScanContext, Unit, plan_filters, total_bytes};
 use crate::planner::check_fields;
 use crate::removals::BlockDeleteFilter;
 use crate::select::{RowFilter, SelectedRows};
@@ -51,7 +50,7 @@ pub(super) async fn aggregate_rows(
     leaf: &Arc<RangeLeaf>,
     filter: &Arc<RowFilter>,
     steps: Steps,
-) -> Result<(PartialAggregate, QueryReservation)> {
+) -> Result<Reserved<PartialAggregate>> {
     let totals = block.meta.streams().totals();
     let operator = Aggregate {
         observer: leaf.observer(steps)?,
@@ -64,12 +63,14 @@ pub(super) async fn aggregate_rows(
         range,
         delete_filter,
     };
+
     let mut queue = Queue::new();
     for (group, rows) in rows.split_by_row_group(&block.meta) {
         queue.push_back(operator.plan(&block, group, rows, task.querier.optimizations, &mut task.stats)?);
     }
-    let (operator, reservation) = task.scan(&block, operator, queue).await?;
-    Ok((operator.observer.finish(), reservation))
+
+    let scanned = task.scan(&block, operator, queue).await?;
+    Ok(scanned.map(|operator| operator.observer.finish()))
 }
 
 impl Aggregate {
@@ -87,11 +88,13 @@ impl Aggregate {
         let mut filter_ranges = Vec::new();
         let filters =
             plan_filters(&self.leaf.column_filters, columns, optimizations, stats, &mut filter_ranges);
+
         let projection = optimizations.plan_columns(&self.leaf, columns);
         let coverage = projection.clone().and_then(|projection| check_fields(projection, columns));
         if let Err(reason) = &coverage {
-            stats.explain.reject(Step::Columns, reason);
+            stats.explain.reject(Step::Columns, &reason.to_string());
         }
+
         // If there are column filters, lines are not fetched yet. The unit is queued again once the filters
         // have run, and then fetches only the pages of the rows that passed.
         let has_lines = filters.is_empty() && (coverage.is_err() || self.filters_lines(&rows));
@@ -106,6 +109,7 @@ impl Aggregate {
     fn unit(&self, block: &Block, group: usize, rows: RowSelection, stage: Stage) -> Result<Unit<Stage>> {
         let meta = &block.meta;
         let columns = block.check(block.meta.row_group_columns(group))?;
+
         let mut ranges: Vec<_> = columns.byte_ranges(self.projection(&stage)).collect();
         if stage.has_lines || !self.is_timeless {
             ranges.extend(rows.timestamp_ranges(meta));
@@ -129,7 +133,10 @@ impl Aggregate {
     }
 
     fn projection(&self, stage: &Stage) -> &ColumnProjection {
-        self.leaf.columns().ok().filter(|_| stage.uses_columns).unwrap_or(&self.labels)
+        match self.leaf.columns() {
+            Ok(columns) if stage.uses_columns => columns,
+            _ => &self.labels,
+        }
     }
 
     fn applies_deletes(&self, rows: &RowSelection) -> bool {
@@ -179,12 +186,8 @@ impl Aggregate {
             }
         }
 
-        scan.record(
-            Step::Lines,
-            started,
-            matches.row_count(),
-            total_bytes(rows.line_ranges(&scan.block.meta)),
-        );
+        let bytes = total_bytes(rows.line_ranges(&scan.block.meta));
+        scan.record(Step::Lines, started, matches.row_count(), bytes);
         Ok(matches)
     }
 
@@ -266,10 +269,8 @@ impl Aggregate {
                     let row = block.check(scan.decoder.row(stream, row))?;
                     (row.line, row.metadata)
                 } else {
-                    (
-                        scan.decoder.line(row),
-                        batch.pack_labels(ColumnSource::Metadata, row - base, &mut buffer),
-                    )
+                    let metadata = batch.pack_labels(ColumnSource::Metadata, row - base, &mut buffer);
+                    (scan.decoder.line(row), metadata)
                 };
                 self.observer.observe(batch.timestamps[(row - base) as usize], line, &labels, metadata)?;
                 // Labels that the query extracts can be long, so the reservation is checked for every row.
@@ -328,16 +329,12 @@ impl Operator for Aggregate {
     ) -> Result<()> {
         let Unit { group, mut rows, stage, .. } = unit;
         let block = scan.block;
-        let leaf = self.leaf.clone();
-        let mut batch = ColumnBatch::default();
         scan.stats.blocks = 1;
         self.observer.set_bounds(scan.bounds, scan.cancellation);
-        scan.apply_filters(
-            stage.filters.iter().map(|index| &leaf.column_filters[*index]),
-            group,
-            &mut rows,
-            &mut batch,
-        )?;
+
+        let mut batch = ColumnBatch::default();
+        let filters = stage.filters.iter().map(|index| &self.leaf.column_filters[*index]);
+        scan.apply_filters(filters, group, &mut rows, &mut batch)?;
 
         if self.is_timeless && !stage.has_lines {
             batch.timestamps =
@@ -345,15 +342,14 @@ impl Operator for Aggregate {
         } else {
             self.read_timestamps(group, &mut rows, &mut batch, scan)?;
         }
-
-        let reads_lines_first = !stage.uses_columns || self.filters_lines(&rows);
         if rows.is_empty() {
             return Ok(());
-        } else if reads_lines_first && !stage.has_lines {
-            self.requeue(
-                queue,
-                self.unit(block, group, rows, Stage { filters: Vec::new(), has_lines: true, ..stage })?,
-            );
+        }
+
+        let reads_lines_first = !stage.uses_columns || self.filters_lines(&rows);
+        if reads_lines_first && !stage.has_lines {
+            let with_lines = Stage { filters: Vec::new(), has_lines: true, ..stage };
+            self.requeue(queue, self.unit(block, group, rows, with_lines)?);
             return Ok(());
         }
         if reads_lines_first && stage.uses_columns {
@@ -364,18 +360,18 @@ impl Operator for Aggregate {
         let rows = self.observe_columns(group, rows, &stage, &mut batch, scan)?;
         scan.stats.block_lines += candidates - rows.row_count();
         scan.stats.post_filter_lines += candidates - rows.row_count();
-
-        if stage.has_lines && !rows.is_empty() {
-            self.observe_lines(group, &rows, &batch, scan)?;
-        } else if !rows.is_empty() {
-            if scan.stats.explain.rejections.iter().all(|rejection| rejection.step != Step::Columns) {
-                scan.stats.explain.reject(Step::Columns, "some rows have an error or another format");
-            }
-            self.requeue(
-                queue,
-                self.unit(block, group, rows, Stage { has_lines: true, ..Stage::default() })?,
-            );
+        if rows.is_empty() {
+            return Ok(());
         }
+        if stage.has_lines {
+            return self.observe_lines(group, &rows, &batch, scan);
+        }
+
+        if scan.stats.explain.rejections.iter().all(|rejection| rejection.step != Step::Columns) {
+            scan.stats.explain.reject(Step::Columns, "some rows have an error or another format");
+        }
+        let only_lines = Stage { has_lines: true, ..Stage::default() };
+        self.requeue(queue, self.unit(block, group, rows, only_lines)?);
         Ok(())
     }
 

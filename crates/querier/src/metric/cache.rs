@@ -34,6 +34,14 @@ pub(super) enum CacheUse {
     Bypass,
 }
 
+/// A block in the query's time range.
+struct QueriedBlock<'a> {
+    block: &'a BlockRef,
+    /// Whether this task aggregates the block.
+    is_own: bool,
+    fingerprint: u128,
+}
+
 impl Aggregation<'_> {
     /// Looks up those of `blocks` that overlap the query's time range in the results cache, oldest first. `others`
     /// are blocks that other tasks aggregate.
@@ -43,56 +51,55 @@ impl Aggregation<'_> {
         others: &'b [BlockRef],
         stats: &mut QueryStats,
     ) -> Vec<BlockInput<'b>> {
-        let range = self.leaf.time_range(self.steps);
-        // The flag is `true` for this task's own blocks.
-        let mut all: Vec<_> = blocks
-            .iter()
-            .map(|block| (block, true))
-            .chain(others.iter().map(|block| (block, false)))
-            .collect();
-        all.retain(|(block, _)| range.overlaps(block.min_ts, block.max_ts));
-        // New blocks sort last, so they do not change the cache keys of older blocks.
-        all.sort_by_key(|(block, _)| block.arrival());
-        let hashes: Vec<u128> = all.iter().map(|(block, _)| block_fingerprint(&self.rules, block)).collect();
-
-        // Sweep over the blocks by start time; `active` holds those that have not ended yet. Of two
-        // overlapping blocks, the one with the lower index in `all` is the earlier one.
-        let mut earlier = vec![Vec::new(); all.len()];
-        let (mut by_start, mut active): (Vec<usize>, Vec<usize>) = ((0..all.len()).collect(), Vec::new());
-        by_start.sort_unstable_by_key(|index| all[*index].0.min_ts);
-        for a in by_start {
-            active.retain(|b| all[*b].0.max_ts >= all[a].0.min_ts);
-            let overlapping =
-                active.iter().filter(|b| all[a.max(**b)].1 && may_share_entries(all[a].0, all[**b].0));
-            overlapping.for_each(|b| earlier[a.max(*b)].push(a.min(*b)));
-            active.push(a);
-        }
+        let queried = self.queried_blocks(blocks, others);
 
         let mut inputs = Vec::with_capacity(blocks.len());
-        for ((&(block, is_own), hash), earlier) in all.iter().zip(&hashes).zip(earlier) {
-            if !is_own {
-                continue;
+        for (input, earlier) in queried.iter().zip(earlier_overlaps(&queried)) {
+            if input.is_own {
+                let cache_use = self.cache_use(input, &earlier, stats).await;
+                let earlier = earlier.iter().map(|other| other.block).collect();
+                inputs.push(BlockInput { block: input.block, earlier, cache_use });
             }
-            let alignment = self.leaf.align_block(self.steps, block.min_ts, block.max_ts);
-            let cache_use = match alignment.filter(|_| self.querier.has_results_cache) {
-                Some(alignment) => {
-                    let earlier_hash =
-                        earlier.iter().fold(0u128, |sum, index| sum.wrapping_add(hashes[*index]));
-                    let key =
-                        CacheKey::new(self.tenant, (self.fingerprint, alignment.steps, hash, earlier_hash));
-                    let cache_use = self.lookup_cache(block, key, alignment).await;
-                    stats.results_cache.record(matches!(cache_use, CacheUse::Hit(..)));
-                    cache_use
-                }
-                None => CacheUse::Bypass,
-            };
-            inputs.push(BlockInput {
-                block,
-                earlier: earlier.into_iter().map(|index| all[index].0).collect(),
-                cache_use,
-            });
         }
         inputs
+    }
+
+    /// Returns the blocks that overlap the query's time range, in arrival order.
+    fn queried_blocks<'b>(&self, own: &'b [BlockRef], others: &'b [BlockRef]) -> Vec<QueriedBlock<'b>> {
+        let range = self.leaf.time_range(self.steps);
+        let mut queried = Vec::new();
+        for (index, block) in own.iter().chain(others).enumerate() {
+            if range.overlaps(block.min_ts, block.max_ts) {
+                let fingerprint = block_fingerprint(&self.rules, block);
+                queried.push(QueriedBlock { block, is_own: index < own.len(), fingerprint });
+            }
+        }
+
+        // New blocks sort last, so they do not change the cache keys of older blocks.
+        queried.sort_by_key(|queried| queried.block.arrival());
+        queried
+    }
+
+    async fn cache_use(
+        &self,
+        input: &QueriedBlock<'_>,
+        earlier: &[&QueriedBlock<'_>],
+        stats: &mut QueryStats,
+    ) -> CacheUse {
+        if !self.querier.has_results_cache {
+            return CacheUse::Bypass;
+        }
+        let Some(alignment) = self.leaf.align_block(self.steps, input.block.min_ts, input.block.max_ts)
+        else {
+            return CacheUse::Bypass;
+        };
+
+        let earlier_hash = earlier.iter().map(|other| other.fingerprint).fold(0, u128::wrapping_add);
+        let key =
+            CacheKey::new(self.tenant, (self.fingerprint, alignment.steps, input.fingerprint, earlier_hash));
+        let cache_use = self.lookup_cache(input.block, key, alignment).await;
+        stats.results_cache.record(matches!(cache_use, CacheUse::Hit(..)));
+        cache_use
     }
 
     /// Decides how one block uses the cache, and records the cost if it is scanned only in part.
@@ -107,6 +114,7 @@ impl Aggregation<'_> {
             Some(CachedResult::ScannedFraction(fraction)) => fraction,
             Some(CachedResult::Task(_) | CachedResult::EmptyBlocks(_)) | None => 0.0,
         };
+
         // Once partial scans have cost as much as one full scan, scan the whole block and cache it.
         let fraction = scanned + covered_fraction(self.leaf.time_range(self.steps), block);
         if alignment.covers_block || fraction >= 1.0 {
@@ -136,6 +144,30 @@ impl Aggregation<'_> {
         }
         any
     }
+}
+
+/// Returns, for each block, the earlier ones that may share entries with it. The list is empty for the blocks of
+/// other tasks. `queried` must be in arrival order.
+fn earlier_overlaps<'a, 'b>(queried: &'a [QueriedBlock<'b>]) -> Vec<Vec<&'a QueriedBlock<'b>>> {
+    let mut by_start: Vec<usize> = (0..queried.len()).collect();
+    by_start.sort_unstable_by_key(|&index| queried[index].block.min_ts);
+
+    // Sweep over the blocks by start time; `active` holds those that have not ended yet.
+    let mut overlaps = vec![Vec::new(); queried.len()];
+    let mut active: Vec<usize> = Vec::new();
+    for current in by_start {
+        let block = queried[current].block;
+        active.retain(|&other| queried[other].block.max_ts >= block.min_ts);
+        for &other in &active {
+            let earlier = current.min(other);
+            let later = current.max(other);
+            if queried[later].is_own && may_share_entries(block, queried[other].block) {
+                overlaps[later].push(&queried[earlier]);
+            }
+        }
+        active.push(current);
+    }
+    overlaps
 }
 
 /// Returns the fraction of a block's time span that is within `range`.
