@@ -6,25 +6,31 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::Mutex;
 use prometheus::Registry;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use skald_config::expand::{Dialect, Expanded, expand};
 use skald_runtime::http::{ConnectionLimits, Server, ServerMetrics};
 use skald_runtime::telemetry::{Format, LogConfig, Telemetry, TracingConfig};
-use skald_runtime::tls::{MinVersion, ServerTls, ServerTlsConfig, TlsPolicy};
+use skald_runtime::tls::{MinVersion, ServerTls, ServerTlsConfig, TlsError, TlsPolicy};
 use skald_runtime::{CancellationToken, Tasks};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 
 use crate::cli::{Arguments, usage};
 use crate::clients::Clients;
-use crate::config::{Config, explain_foreign_file, unexpanded_warnings};
+use crate::config::{Config, ConfigError, ServerConfig, explain_foreign_file, unexpanded_warnings};
+use crate::error::Error;
 use crate::http_server::{ActiveConfig, ReloadRequest, StatusPages, router};
 use crate::metrics::Metrics;
 use crate::pipeline::{NameInterner, Pipeline};
 use crate::service::{ProcessContext, RunOptions, Service, ServicePlan};
 use crate::status;
+
+/// How long an HTTP server waits for its open requests when it stops.
+pub(crate) const SERVER_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Short, because some blocking tasks never return, such as a read of standard input.
+const RUNTIME_SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// Looks up an environment variable by name. Returns `None` if it is not set.
 pub type EnvLookup = fn(&str) -> Option<String>;
@@ -43,6 +49,7 @@ pub fn run(arguments: impl IntoIterator<Item = String>, environment: EnvLookup) 
     if arguments.next_if(|argument| argument == "status").is_some() {
         return status::run(arguments);
     }
+
     let arguments = match Arguments::parse(arguments) {
         Ok(arguments) => arguments,
         Err(error) => {
@@ -50,6 +57,7 @@ pub fn run(arguments: impl IntoIterator<Item = String>, environment: EnvLookup) 
             return ExitCode::from(2);
         }
     };
+
     if arguments.help {
         println!("{}", usage());
         return ExitCode::SUCCESS;
@@ -58,55 +66,20 @@ pub fn run(arguments: impl IntoIterator<Item = String>, environment: EnvLookup) 
         println!("skald-collector, version {}", env!("CARGO_PKG_VERSION"));
         return ExitCode::SUCCESS;
     }
-    let app = App { arguments, environment };
-    let (config, config_text) = match app.load_config() {
-        Ok(loaded) => loaded,
-        Err(error) => {
-            println!("{error}");
-            return ExitCode::FAILURE;
-        }
-    };
-    if app.arguments.print_config {
-        eprintln!("---\n# Loki Config\n{}", config.to_yaml());
-    }
-    let check_syntax = app.arguments.check_syntax;
-    let validated =
-        config.validate().and_then(|()| if check_syntax { validate_components(&config) } else { Ok(()) });
-    if let Err(error) = validated {
-        println!("Unable to parse config: {}: {error}", app.arguments.config_files.join(","));
-        return ExitCode::FAILURE;
-    }
-    if check_syntax {
-        println!("Valid config file! No syntax issues found");
-        return ExitCode::SUCCESS;
-    }
-    raise_file_limit();
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build();
-    let result = match runtime {
-        Ok(runtime) => {
-            let result = runtime.block_on(app.serve(config, config_text));
-            // Do not wait for blocking tasks that may never return, such as a read of standard input.
-            runtime.shutdown_timeout(Duration::from_millis(100));
-            result
-        }
-        Err(error) => Err(format!("failed to start the runtime: {error}")),
-    };
-    match result {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(error) => {
-            eprintln!("error creating promtail: {error}");
-            ExitCode::FAILURE
-        }
-    }
+
+    App { arguments, environment }.run()
 }
 
 /// Validates the clients and pipelines, which a normal start does while it creates them.
-fn validate_components(config: &Config) -> Result<(), String> {
-    config.clients.iter().try_for_each(|client| client.validate().map(drop))?;
-    let metrics = Metrics::new().map_err(|e| e.to_string())?;
+fn validate_components(config: &Config) -> Result<(), Error> {
+    for client in &config.clients {
+        client.validate()?;
+    }
+
+    let metrics = Metrics::new()?;
     for scrape in &config.scrape_configs {
         Pipeline::compile(&scrape.pipeline_stages, &NameInterner::default(), &metrics, false)
-            .map_err(|e| format!("pipeline_stages of job {:?}: {e}", scrape.job_name))?;
+            .map_err(|error| ConfigError::Pipeline { job: scrape.job_name.clone(), error })?;
     }
     Ok(())
 }
@@ -124,22 +97,60 @@ struct App {
     environment: EnvLookup,
 }
 
+#[derive(Clone)]
+struct LoadedConfig {
+    config: Config,
+    /// The raw text of the file, by which a reload detects changes.
+    text: String,
+}
+
 impl App {
-    /// Loads the first configuration file that exists. Returns the parsed configuration and the raw text.
-    fn load_config(&self) -> Result<(Config, String), String> {
+    #[expect(clippy::print_stdout, clippy::print_stderr, reason = "the same streams as Promtail")]
+    fn run(&self) -> ExitCode {
+        let loaded = match self.load_config() {
+            Ok(loaded) => loaded,
+            Err(error) => {
+                println!("{error}");
+                return ExitCode::FAILURE;
+            }
+        };
+        if self.arguments.print_config {
+            eprintln!("---\n# Loki Config\n{}", loaded.config.to_yaml());
+        }
+
+        if let Err(error) = self.validate(&loaded.config) {
+            println!("Unable to parse config: {}: {error}", self.arguments.config_files.join(","));
+            return ExitCode::FAILURE;
+        }
+        if self.arguments.check_syntax {
+            println!("Valid config file! No syntax issues found");
+            return ExitCode::SUCCESS;
+        }
+
+        if let Err(error) = self.serve_blocking(loaded) {
+            eprintln!("error creating promtail: {error}");
+            return ExitCode::FAILURE;
+        }
+        ExitCode::SUCCESS
+    }
+
+    /// Loads the first configuration file that exists.
+    fn load_config(&self) -> Result<LoadedConfig, Error> {
         let files = &self.arguments.config_files;
-        let file = files.iter().find(|file| fs::metadata(file).is_ok());
-        let file = file.ok_or_else(|| {
-            format!("{} does not exist, set config.file for custom config path", files.join(","))
-        })?;
-        let error = |e: String| format!("Unable to parse config: {file}: {e}");
-        let config_text = fs::read_to_string(file).map_err(|e| error(e.to_string()))?;
+        let Some(file) = files.iter().find(|file| fs::metadata(file).is_ok()) else {
+            return Err(Error::NoConfigFile(files.clone()));
+        };
+        self.read_config(file).map_err(|error| Error::ConfigFile { file: file.clone(), error })
+    }
+
+    fn read_config(&self, file: &str) -> Result<LoadedConfig, ConfigError> {
+        let config_text = fs::read_to_string(file)?;
         if let Some(explanation) = explain_foreign_file(&config_text) {
-            return Err(error(explanation));
+            return Err(ConfigError::Foreign(explanation));
         }
 
         let Expanded { text, warnings } = if self.arguments.expand_env {
-            expand(&config_text, Dialect::Collector, &self.environment).map_err(|e| error(e.to_string()))?
+            expand(&config_text, Dialect::Collector, &self.environment)?
         } else {
             Expanded { text: config_text.clone(), warnings: unexpanded_warnings(&config_text) }
         };
@@ -147,37 +158,63 @@ impl App {
         for warning in warnings {
             eprintln!("warning: {file}: {warning}");
         }
-        Ok((Config::parse(&text, &self.arguments.overrides).map_err(error)?, config_text))
+
+        let config = Config::parse(&text, &self.arguments.overrides)?;
+        Ok(LoadedConfig { config, text: config_text })
+    }
+
+    fn validate(&self, config: &Config) -> Result<(), Error> {
+        config.validate()?;
+        if self.arguments.check_syntax {
+            validate_components(config)?;
+        }
+        Ok(())
+    }
+
+    fn serve_blocking(&self, loaded: LoadedConfig) -> Result<(), Error> {
+        raise_file_limit();
+        let runtime = tokio::runtime::Builder::new_multi_thread()
+            .worker_threads(1)
+            .enable_all()
+            .build()
+            .map_err(Error::Runtime)?;
+
+        let result = runtime.block_on(self.serve(loaded.config, loaded.text));
+        runtime.shutdown_timeout(RUNTIME_SHUTDOWN_TIMEOUT);
+        result
     }
 
     /// Runs until a shutdown signal arrives or standard input ends.
-    async fn serve(&self, config: Config, config_text: String) -> Result<(), String> {
+    async fn serve(&self, config: Config, config_text: String) -> Result<(), Error> {
         let registry = Registry::new();
         let format = if config.server.log_format == "json" { Format::Json } else { Format::Logfmt };
         let log = LogConfig { level: config.server.log_level.clone(), format };
-        let _telemetry =
-            Telemetry::start(&log, &TracingConfig::default(), &registry).map_err(|e| e.to_string())?;
+        let _telemetry = Telemetry::start(&log, &TracingConfig::default(), &registry)?;
         if self.arguments.log_config {
-            config.to_yaml().lines().rev().for_each(|line| tracing::info!(line, "configuration"));
+            for line in config.to_yaml().lines().rev() {
+                tracing::info!(line, "configuration");
+            }
         }
-        let metrics = Metrics::new().map_err(|e| e.to_string())?;
+
+        let metrics = Metrics::new()?;
         let clients = self.build_clients(&config, &metrics)?;
         let host_name = skald_runtime::host_name();
         if self.arguments.stdin || config.target_config.stdin {
             return Box::pin(self.serve_stdin(config, clients, &metrics, host_name)).await;
         }
-        let server_metrics = ServerMetrics::new(&registry).map_err(|e| e.to_string())?;
+
+        let server_metrics = ServerMetrics::new(&registry)?;
         // As in Promtail, `HOSTNAME` overrides the host name. In Kubernetes it is set to the node name.
         let name = (self.environment)("HOSTNAME").filter(|name| !name.is_empty()).unwrap_or(host_name);
         let process = ProcessContext { metrics, server_metrics, host_name: name };
         Box::pin(self.serve_jobs(config, config_text, clients, process)).await
     }
 
-    fn build_clients(&self, config: &Config, metrics: &Metrics) -> Result<Clients, String> {
+    fn build_clients(&self, config: &Config, metrics: &Metrics) -> Result<Clients, Error> {
         if self.arguments.dry_run {
             Clients::dry_run(&config.clients)
         } else {
-            Clients::new(&config.clients, &metrics.clients)
+            Ok(Clients::new(&config.clients, &metrics.clients)?)
         }
     }
 
@@ -188,13 +225,14 @@ impl App {
         clients: Clients,
         metrics: &Metrics,
         host_name: String,
-    ) -> Result<(), String> {
+    ) -> Result<(), Error> {
         config.scrape_configs.truncate(1);
         let options = RunOptions { keep_internal_labels: true, inspect: self.arguments.inspect };
         let labels = match config.scrape_configs.first() {
             Some(scrape) => scrape.static_configs.iter().flat_map(|group| group.labels.clone()).collect(),
             None => BTreeMap::from([("job".into(), "stdin".into()), ("hostname".into(), host_name)]),
         };
+
         let plan = ServicePlan::new(config, clients, metrics, options)?;
         Box::pin(plan.run_stdin(labels.into_iter().collect())).await
     }
@@ -205,46 +243,26 @@ impl App {
         config_text: String,
         clients: Clients,
         process: ProcessContext,
-    ) -> Result<(), String> {
-        let error = |e: std::io::Error| format!("failed to install signal handler: {e}");
-        let mut terminate = signal(SignalKind::terminate()).map_err(error)?;
-        let mut interrupt = signal(SignalKind::interrupt()).map_err(error)?;
-        let mut hang_up = signal(SignalKind::hangup()).map_err(error)?;
+    ) -> Result<(), Error> {
+        let mut terminate = signal(SignalKind::terminate()).map_err(Error::SignalHandler)?;
+        let mut interrupt = signal(SignalKind::interrupt()).map_err(Error::SignalHandler)?;
+        let mut hang_up = signal(SignalKind::hangup()).map_err(Error::SignalHandler)?;
 
         let server = config.server.clone();
         let (reloads, mut reload_requests) = mpsc::channel::<ReloadRequest>(1);
-        let prefix = server.http_path_prefix.trim_matches('/');
-        let pages = Arc::new(StatusPages {
-            active_config: Mutex::default(),
-            metrics: process.metrics.clone(),
-            reloads,
-            prefix: if prefix.is_empty() { String::new() } else { format!("/{prefix}") },
-            health_check_target: server.health_check_target.unwrap_or(true),
-        });
-        let listener = if server.disable {
-            None
-        } else {
-            let address = &server.http_listen_address;
-            let port = server.http_listen_port;
-            let listener = Server::bind("http", address, port, "server.http_listen_port").await;
-            let listener = listener.map_err(|e| e.to_string())?;
-            let tls = load_server_tls(
-                "server.http_tls_config",
-                server.http_tls_config.as_ref(),
-                server.tls_min_version,
-            )?;
-            Some(listener.with_tls(tls))
-        };
-        let inspect = self.arguments.inspect;
+        let pages = Arc::new(StatusPages::new(&server, process.metrics.clone(), reloads));
+        let listener = bind_server(&server).await?;
+
         let mut supervisor = Supervisor {
             process,
             pages: pages.clone(),
             config: config.clone(),
             config_text,
             service: None,
-            inspect,
+            inspect: self.arguments.inspect,
         };
         Box::pin(supervisor.start(config, clients)).await?;
+
         let tasks = Tasks::new();
         tasks
             .spawn_every("allocator", skald_allocator::PURGE_INTERVAL, || async { skald_allocator::purge() });
@@ -254,24 +272,44 @@ impl App {
             tracing::info!(address = %listener.address(), "server listening");
             tasks.spawn("http server", move |stop: CancellationToken| async move {
                 let limits = ConnectionLimits::default();
-                listener.serve(routes, limits, metrics, stop, Duration::from_secs(1)).await;
+                listener.serve(routes, limits, metrics, stop, SERVER_SHUTDOWN_TIMEOUT).await;
             });
         }
+
         loop {
-            tokio::select! {
+            let reply = tokio::select! {
                 _ = terminate.recv() => break,
                 _ = interrupt.recv() => break,
-                _ = hang_up.recv() => drop(Box::pin(supervisor.reload(self)).await),
-                Some(reply) = reload_requests.recv() => drop(reply.send(Box::pin(supervisor.reload(self)).await)),
+                _ = hang_up.recv() => None,
+                Some(reply) = reload_requests.recv() => Some(reply),
+            };
+            let result = Box::pin(supervisor.reload(self)).await;
+            if let Some(reply) = reply {
+                // The client may have disconnected.
+                let _ = reply.send(result);
             }
         }
+
         tracing::info!("stopping");
         if let Some(service) = supervisor.service.take() {
             service.stop().await;
         }
-        tasks.shutdown(Duration::from_secs(1)).await;
+        tasks.shutdown(SERVER_SHUTDOWN_TIMEOUT).await;
         Ok(())
     }
+}
+
+/// Binds the collector's own HTTP server, unless it is disabled.
+async fn bind_server(config: &ServerConfig) -> Result<Option<Server>, Error> {
+    if config.disable {
+        return Ok(None);
+    }
+
+    let address = &config.http_listen_address;
+    let server = Server::bind("http", address, config.http_listen_port, "server.http_listen_port").await?;
+    let tls =
+        load_server_tls("server.http_tls_config", config.http_tls_config.as_ref(), config.tls_min_version)?;
+    Ok(Some(server.with_tls(tls)))
 }
 
 /// Loads a server's TLS certificates, if configured. `section` names the setting in error messages.
@@ -279,10 +317,9 @@ pub(crate) fn load_server_tls(
     section: &'static str,
     config: Option<&ServerTlsConfig>,
     min_version: MinVersion,
-) -> Result<Option<ServerTls>, String> {
+) -> Result<Option<ServerTls>, TlsError> {
     let config = config.cloned().unwrap_or_default();
     ServerTls::load(section, &config, &TlsPolicy { min_version, ..TlsPolicy::default() })
-        .map_err(|e| e.to_string())
 }
 
 /// Owns the running [`Service`] and replaces it on a configuration reload.
@@ -299,15 +336,17 @@ struct Supervisor {
 }
 
 impl Supervisor {
-    async fn start(&mut self, config: Config, clients: Clients) -> Result<(), String> {
+    async fn start(&mut self, config: Config, clients: Clients) -> Result<(), Error> {
         let yaml = config.to_yaml();
         let options = RunOptions { inspect: self.inspect, ..RunOptions::default() };
         let plan = ServicePlan::new(config, clients, &self.process.metrics, options)?;
+
         // Stop the old service first: two services must not tail the same files.
         if let Some(previous) = self.service.take() {
             previous.stop().await;
         }
         let service = Box::pin(plan.start(&self.process)).await?;
+
         let registries = service.registries.clone();
         let has_receivers = service.has_receivers;
         *self.pages.active_config.lock() = ActiveConfig { yaml, registries, has_receivers };
@@ -316,7 +355,7 @@ impl Supervisor {
     }
 
     /// Reloads the configuration. If the new one is invalid or fails to start, the old one stays active.
-    async fn reload(&mut self, app: &App) -> Result<(), String> {
+    async fn reload(&mut self, app: &App) -> Result<(), Error> {
         let result = Box::pin(self.try_reload(app)).await;
         match &result {
             Ok(()) => {
@@ -325,33 +364,36 @@ impl Supervisor {
             }
             Err(error) => {
                 self.process.metrics.reload_failures.inc();
-                tracing::error!(error, "failed to reload configuration");
+                tracing::error!(%error, "failed to reload configuration");
             }
         }
         result
     }
 
-    async fn try_reload(&mut self, app: &App) -> Result<(), String> {
-        let (config, config_text) = app.load_config()?;
+    async fn try_reload(&mut self, app: &App) -> Result<(), Error> {
+        let LoadedConfig { config, text: config_text } = app.load_config()?;
         if config_text == self.config_text && self.service.is_some() {
-            return Err("config has not changed".into());
+            return Err(Error::ConfigUnchanged);
         }
+
         config.validate()?;
         let clients = app.build_clients(&config, &self.process.metrics)?;
         if let Err(error) = Box::pin(self.start(config.clone(), clients)).await {
             // Some errors, such as a port in use, show only after the old service has stopped.
-            if self.service.is_none() {
-                let restored = Box::pin(self.restore(app)).await;
-                restored
-                    .map_err(|e| format!("{error}; failed to restore the previous configuration: {e}"))?;
+            if self.service.is_none()
+                && let Err(restore) = Box::pin(self.restore(app)).await
+            {
+                return Err(Error::RestoreFailed { reload: Box::new(error), restore: Box::new(restore) });
             }
             return Err(error);
         }
-        (self.config, self.config_text) = (config, config_text);
+
+        self.config = config;
+        self.config_text = config_text;
         Ok(())
     }
 
-    async fn restore(&mut self, app: &App) -> Result<(), String> {
+    async fn restore(&mut self, app: &App) -> Result<(), Error> {
         let clients = app.build_clients(&self.config, &self.process.metrics)?;
         Box::pin(self.start(self.config.clone(), clients)).await
     }

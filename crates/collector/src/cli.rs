@@ -3,8 +3,38 @@
 use std::collections::BTreeMap;
 
 use skald_config::flags::{Flag, parse_bool};
+use skald_config::units::ParseUnitError;
+use skald_secret::SecretUrl;
 
 use crate::config::{Overrides, Period};
+
+/// Invalid command-line arguments. The messages are those of Go's `flag` package.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ArgumentError {
+    #[error("unexpected argument {0:?}")]
+    Unexpected(SecretUrl),
+    #[error("flag provided but not defined: -{0}")]
+    UnknownFlag(String),
+    #[error("flag needs an argument: -{0}")]
+    MissingValue(String),
+    #[error("invalid value {value:?} for flag -{name}: {reason}")]
+    InvalidValue { name: String, value: String, reason: ValueError },
+}
+
+/// What is wrong with the value of a flag.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ValueError {
+    #[error("parse error")]
+    Syntax,
+    #[error("expected a=b,c=d")]
+    Labels,
+    #[error(transparent)]
+    Duration(#[from] ParseUnitError),
+    #[error("unrecognized log level {0:?}")]
+    LogLevel(String),
+    #[error("unrecognized log format {0:?}")]
+    LogFormat(String),
+}
 
 /// Parsed command-line arguments.
 #[derive(Clone, Debug, Default)]
@@ -85,59 +115,55 @@ const OTHER_FLAGS: &[(&str, &str)] = &[
 
 impl Arguments {
     /// Parses `arguments`, which must not include the binary name.
-    pub(crate) fn parse(arguments: impl IntoIterator<Item = String>) -> Result<Self, String> {
+    pub(crate) fn parse(arguments: impl IntoIterator<Item = String>) -> Result<Self, ArgumentError> {
         let mut parsed = Self::default();
         let mut arguments = arguments.into_iter();
         while let Some(argument) = arguments.next() {
             let Some(flag) = Flag::parse(&argument) else {
-                return Err(format!(
-                    "unexpected argument {:?}",
-                    skald_secret::SecretUrl::new(argument.as_str())
-                ));
+                return Err(ArgumentError::Unexpected(SecretUrl::new(argument.as_str())));
             };
             if flag.name.is_empty() {
                 break;
             }
-            parsed.set_flag(flag.name, flag.value.map(str::to_owned), &mut arguments)?;
+
+            let value = match flag.value {
+                Some(value) => value.to_owned(),
+                None if needs_value(flag.name) => {
+                    arguments.next().ok_or_else(|| ArgumentError::MissingValue(flag.name.to_owned()))?
+                }
+                None => "true".to_owned(),
+            };
+            parsed.set_flag(flag.name, &value)?;
         }
+
         if parsed.config_files.is_empty() {
             parsed.config_files = vec!["config.yaml".into(), "config/config.yaml".into()];
         }
         Ok(parsed)
     }
 
-    fn set_flag(
-        &mut self,
-        name: &str,
-        value: Option<String>,
-        rest: &mut impl Iterator<Item = String>,
-    ) -> Result<(), String> {
-        let mut take_value = |value: Option<String>| {
-            value.or_else(|| rest.next()).ok_or_else(|| format!("flag needs an argument: -{name}"))
-        };
-        match name {
-            "config.file" => {
-                self.config_files = take_value(value)?.split(',').map(str::to_owned).collect();
-                return Ok(());
-            }
-            "client.external-labels" => {
-                let labels = take_value(value)?;
-                self.overrides.external_labels =
-                    parse_labels(&labels).ok_or_else(|| invalid_value(name, &labels, "expected a=b,c=d"))?;
-                return Ok(());
-            }
-            _ => {}
+    fn set_flag(&mut self, name: &str, value: &str) -> Result<(), ArgumentError> {
+        let invalid =
+            |reason| ArgumentError::InvalidValue { name: name.to_owned(), value: value.to_owned(), reason };
+
+        if name == "config.file" {
+            self.config_files = value.split(',').map(str::to_owned).collect();
+        } else if name == "client.external-labels" {
+            self.overrides.external_labels =
+                parse_labels(value).ok_or_else(|| invalid(ValueError::Labels))?;
+        } else if let Some((_, flag_type, path)) = CONFIG_FLAGS.iter().find(|(flag, ..)| *flag == name) {
+            validate(*flag_type, value).map_err(invalid)?;
+            self.overrides.values.push((*path, value.to_owned()));
+        } else if let Some(switch) = self.switch(name) {
+            *switch = parse_bool(value).ok_or_else(|| invalid(ValueError::Syntax))?;
+        } else {
+            return Err(ArgumentError::UnknownFlag(name.to_owned()));
         }
-        if let Some((_, flag_type, path)) = CONFIG_FLAGS.iter().find(|(flag, ..)| *flag == name) {
-            let value = if *flag_type == FlagType::Bool {
-                value.unwrap_or_else(|| "true".into())
-            } else {
-                take_value(value)?
-            };
-            validate(*flag_type, &value).map_err(|reason| invalid_value(name, &value, &reason))?;
-            self.overrides.values.push((*path, value));
-            return Ok(());
-        }
+        Ok(())
+    }
+
+    /// Returns the field that a boolean flag sets.
+    fn switch(&mut self, name: &str) -> Option<&mut bool> {
         let switch = match name {
             "config.expand-env" => &mut self.expand_env,
             "check-syntax" => &mut self.check_syntax,
@@ -148,29 +174,33 @@ impl Arguments {
             "log-config-reverse-order" => &mut self.log_config,
             "version" => &mut self.version,
             "help" | "h" => &mut self.help,
-            _ => return Err(format!("flag provided but not defined: -{name}")),
+            _ => return None,
         };
-        let value = value.unwrap_or_else(|| "true".into());
-        *switch = parse_bool(&value).ok_or_else(|| invalid_value(name, &value, "parse error"))?;
-        Ok(())
+        Some(switch)
     }
 }
 
-fn invalid_value(name: &str, value: &str, reason: &str) -> String {
-    format!("invalid value {value:?} for flag -{name}: {reason}")
+/// Returns `true` if a flag without `=` takes the next argument as its value.
+fn needs_value(name: &str) -> bool {
+    matches!(name, "config.file" | "client.external-labels")
+        || CONFIG_FLAGS.iter().any(|(flag, flag_type, _)| *flag == name && *flag_type != FlagType::Bool)
 }
 
-fn validate(flag_type: FlagType, value: &str) -> Result<(), String> {
-    let parse_error = || "parse error".to_owned();
+fn validate(flag_type: FlagType, value: &str) -> Result<(), ValueError> {
     match flag_type {
-        FlagType::String => Ok(()),
-        FlagType::Bool => parse_bool(value).map(drop).ok_or_else(parse_error),
-        FlagType::Number => value.parse::<f64>().map(drop).map_err(|_| parse_error()),
-        FlagType::Duration => Period::parse(value).map(drop).map_err(|error| error.to_string()),
-        FlagType::LogLevel if ["debug", "info", "warn", "error"].contains(&value) => Ok(()),
-        FlagType::LogLevel => Err(format!("unrecognized log level {value:?}")),
-        FlagType::LogFormat if ["logfmt", "json"].contains(&value) => Ok(()),
-        FlagType::LogFormat => Err(format!("unrecognized log format {value:?}")),
+        FlagType::Bool if parse_bool(value).is_none() => Err(ValueError::Syntax),
+        FlagType::Number if value.parse::<f64>().is_err() => Err(ValueError::Syntax),
+        FlagType::LogLevel if !matches!(value, "debug" | "info" | "warn" | "error") => {
+            Err(ValueError::LogLevel(value.to_owned()))
+        }
+        FlagType::LogFormat if !matches!(value, "logfmt" | "json") => {
+            Err(ValueError::LogFormat(value.to_owned()))
+        }
+        FlagType::Duration => {
+            Period::parse(value)?;
+            Ok(())
+        }
+        _ => Ok(()),
     }
 }
 
@@ -181,10 +211,14 @@ fn parse_labels(input: &str) -> Option<BTreeMap<String, String>> {
 
 /// Returns the `-help` output.
 pub(crate) fn usage() -> String {
-    let mut out = "Usage of skald-collector:\n  status [ADDRESS]\n    \tshows the progress of a running collector (default http://127.0.0.1:9080)\n".to_owned();
-    let settings = CONFIG_FLAGS.iter().map(|(name, _, path)| (*name, format!("sets {}", path.join("."))));
-    for (name, help) in OTHER_FLAGS.iter().map(|(name, help)| (*name, (*help).to_owned())).chain(settings) {
+    let mut out = "Usage of skald-collector:\n  status [ADDRESS]\n".to_owned();
+    out.push_str("    \tshows the progress of a running collector (default http://127.0.0.1:9080)\n");
+
+    for (name, help) in OTHER_FLAGS {
         out.push_str(&format!("  -{name}\n    \t{help}\n"));
+    }
+    for (name, _, path) in CONFIG_FLAGS {
+        out.push_str(&format!("  -{name}\n    \tsets {}\n", path.join(".")));
     }
     out
 }

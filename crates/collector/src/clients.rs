@@ -19,9 +19,10 @@ use skald_push::{
 use skald_runtime::{Backoff, Clock as _, LogThrottle, SystemClock};
 use tokio::time::Instant;
 
-use crate::config::ClientConfig;
+use crate::config::{ClientConfig, ClientConfigError};
+use crate::error::Error;
 use crate::feed::ClientLabels;
-use crate::metrics::{ClientMetrics, DROP_REASONS, LastError};
+use crate::metrics::{ClientMetrics, DROP_REASONS, LastError, Metrics};
 
 /// Minimum interval between a client's log messages about retries. Thousands of streams may be retrying.
 const RETRY_LOG_INTERVAL: Duration = Duration::from_secs(2);
@@ -42,23 +43,27 @@ struct Client {
     retry_logged_at: Mutex<Option<Instant>>,
     eviction_log: LogThrottle,
     /// This client's share of the backlog gauges, which clients with the same host have in common.
-    backlog: Mutex<[i64; 2]>,
+    backlog: Mutex<Backlog>,
+}
+
+#[derive(Clone, Copy, Default)]
+struct Backlog {
+    entries: i64,
+    spool_bytes: i64,
 }
 
 impl Clients {
     /// Creates one client per configuration. Fails if there is none, or if one is invalid or a duplicate.
-    pub(crate) fn new(configs: &[ClientConfig], metrics: &ClientMetrics) -> Result<Self, String> {
+    pub(crate) fn new(configs: &[ClientConfig], metrics: &ClientMetrics) -> Result<Self, ClientConfigError> {
         if configs.is_empty() {
-            return Err("at least one client config should be provided".into());
+            return Err(ClientConfigError::NoClients);
         }
         for (index, config) in configs.iter().enumerate() {
             if configs[..index].contains(config) {
-                return Err(format!(
-                    "duplicate client configs are not allowed, found duplicate for the client with the URL {}",
-                    config.url
-                ));
+                return Err(ClientConfigError::Duplicate(config.url.clone()));
             }
         }
+
         let clients = configs
             .iter()
             .map(|config| Client::new(config, metrics).map(Arc::new))
@@ -67,8 +72,8 @@ impl Clients {
     }
 
     /// Creates clients that print entries instead of sending them, and prints their configuration.
-    pub(crate) fn dry_run(configs: &[ClientConfig]) -> Result<Self, String> {
-        let metrics = crate::metrics::Metrics::new().map_err(|e| e.to_string())?;
+    pub(crate) fn dry_run(configs: &[ClientConfig]) -> Result<Self, Error> {
+        let metrics = Metrics::new()?;
         let clients = Self::new(configs, &metrics.clients)?;
         dry_run::print_clients(configs);
         Ok(Self { is_dry_run: true, ..clients })
@@ -90,9 +95,13 @@ impl Clients {
             // Every client receives the same entries, so print only the first client's.
             return Sender::open(vec![(Arc::new(dry_run::Printer), SendSettings::default())]);
         }
-        let spool_dir =
-            spool_dir.map(|dir| dir.join("clients")).filter(|dir| max_spool_bytes > 0 || dir.exists());
-        let mut dirs = spool_dir.into_iter().flat_map(|dir| spool_dirs::assign(&dir, &self.configs));
+
+        let dirs = match spool_dir.map(|dir| dir.join("clients")) {
+            Some(root) if max_spool_bytes > 0 || root.exists() => spool_dirs::assign(&root, &self.configs),
+            _ => vec![],
+        };
+        let mut dirs = dirs.into_iter();
+
         let destinations = self.clients.iter().zip(&self.configs).map(|(client, config)| {
             let backoff = config.backoff_config;
             let settings = SendSettings {
@@ -125,18 +134,20 @@ impl Clients {
 }
 
 impl Client {
-    fn new(config: &ClientConfig, metrics: &ClientMetrics) -> Result<Self, String> {
-        let mut url = config.validate()?.ok_or("client needs target URL")?;
+    fn new(config: &ClientConfig, metrics: &ClientMetrics) -> Result<Self, ClientConfigError> {
+        let mut url = config.validate()?.ok_or(ClientConfigError::MissingUrl)?;
         let http = config.http();
         let host = printable_host(&url).to_owned();
         let authorization = http.authorization(&url, config.timeout.0)?;
         // The credentials are sent in a header, and those of the configuration take precedence.
         let _ = url.set_username("").and_then(|()| url.set_password(None));
-        let mut headers = parse_headers(&config.headers).map_err(|e| format!("client {e}"))?;
+
+        let mut headers = parse_headers(&config.headers).map_err(ClientConfigError::Headers)?;
         if !config.tenant_id.is_empty() {
             headers.remove("x-scope-orgid");
         }
         let client = http.client(headers, config.timeout.0)?;
+
         Ok(Self {
             labels: ClientLabels {
                 host,
@@ -160,6 +171,7 @@ impl Client {
     async fn send_once(&self, push: &Push) -> PushResponse {
         let tenant = self.tenant(&push.tenant);
         self.create_series(tenant);
+
         let mut headers = HeaderMap::new();
         if !tenant.is_empty() {
             match HeaderValue::from_str(tenant) {
@@ -178,10 +190,12 @@ impl Client {
 
         let start = Instant::now();
         let response = self.push_client.push_once(&push.batch, headers).await;
+
         // As in Promtail, -1 means that there was no response.
         let status = response.status.map_or(-1, i32::from).to_string();
         let seconds = start.elapsed().as_secs_f64();
         self.metrics.request_duration.with_label_values(&[&status, &self.labels.host]).observe(seconds);
+
         if response.status == Some(401)
             && let Some(authorization) = &self.authorization
         {
@@ -194,15 +208,17 @@ impl Client {
     fn create_series(&self, tenant: &str) {
         let host = self.labels.host.as_str();
         let metrics = &self.metrics;
-        let _ = metrics.retries.with_label_values(&[host, tenant]);
+        metrics.retries.with_label_values(&[host, tenant]);
+
+        let by_reason = [
+            &metrics.dropped_bytes,
+            &metrics.dropped_entries,
+            &metrics.mutated_bytes,
+            &metrics.mutated_entries,
+        ];
         for reason in DROP_REASONS {
-            for counters in [
-                &metrics.dropped_bytes,
-                &metrics.dropped_entries,
-                &metrics.mutated_bytes,
-                &metrics.mutated_entries,
-            ] {
-                let _ = counters.with_label_values(&[host, reason, tenant]);
+            for counters in by_reason {
+                counters.with_label_values(&[host, reason, tenant]);
             }
         }
     }
@@ -217,9 +233,11 @@ impl Client {
             DropReason::SpoolFull => "spool_full",
             DropReason::SpoolCorrupt => "spool_corrupt",
         };
+
         self.metrics.dropped_entries.with_label_values(&[host, reason, tenant]).inc_by(entries);
         self.metrics.dropped_bytes.with_label_values(&[host, reason, tenant]).inc_by(bytes);
         self.record_error(error);
+
         if dropped.reason != DropReason::SpoolFull {
             tracing::error!(
                 host,
@@ -243,13 +261,11 @@ impl Client {
         self.metrics.last_errors.lock().insert(self.labels.host.clone(), error);
     }
 
-    fn record_backlog(&self, current: [i64; 2]) {
+    fn record_backlog(&self, current: Backlog) {
         let previous = std::mem::replace(&mut *self.backlog.lock(), current);
-        for (index, gauge) in
-            [&self.metrics.backlog_entries, &self.metrics.spool_bytes].into_iter().enumerate()
-        {
-            gauge.with_label_values(&[&self.labels.host]).add(current[index] - previous[index]);
-        }
+        let labels = [&self.labels.host];
+        self.metrics.backlog_entries.with_label_values(&labels).add(current.entries - previous.entries);
+        self.metrics.spool_bytes.with_label_values(&labels).add(current.spool_bytes - previous.spool_bytes);
     }
 }
 
@@ -271,6 +287,7 @@ impl Destination for Client {
                 let tenant = self.tenant(tenant);
                 metrics.retries.with_label_values(&[host, tenant]).inc();
                 self.record_error(error);
+
                 let mut logged_at = self.retry_logged_at.lock();
                 if logged_at.is_none_or(|time| time.elapsed() >= RETRY_LOG_INTERVAL) {
                     *logged_at = Some(Instant::now());
@@ -281,7 +298,10 @@ impl Destination for Client {
                 tracing::error!(host, dir = %dir.display(), %error, "spool error")
             }
             Event::Backlog { entries, spool_bytes } => {
-                self.record_backlog([entries, spool_bytes].map(u64::cast_signed))
+                self.record_backlog(Backlog {
+                    entries: entries.cast_signed(),
+                    spool_bytes: spool_bytes.cast_signed(),
+                });
             }
         }
     }
@@ -290,6 +310,6 @@ impl Destination for Client {
 impl Drop for Client {
     fn drop(&mut self) {
         // The gauges outlive a reload.
-        self.record_backlog([0, 0]);
+        self.record_backlog(Backlog::default());
     }
 }

@@ -12,21 +12,55 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
-use skald_config::expand::{Reference, find_references};
+use skald_config::expand::{self, Reference, find_references};
 use skald_config::yaml::{self, Options, Schema};
+use skald_relabel::RelabelError;
 
+use crate::pipeline::PipelineError;
+use discovery::{DnsConfigError, KubernetesConfigError};
 use ignored::Ignored;
-use skald_relabel::Relabeling;
 
-pub(crate) use client::ClientConfig;
+pub(crate) use client::{ClientConfig, ClientConfigError};
 pub(crate) use discovery::{
     ConsulDiscovery, DnsDiscovery, DockerDiscovery, KubernetesDiscovery, KubernetesEvents, KubernetesRole,
 };
 pub(crate) use foreign::explain_foreign_file;
 pub(crate) use http::{HttpConfig, TlsConfig};
-pub(crate) use scrape::{FileDiscovery, Gelf, Journal, PushApi, ScrapeConfig, Syslog, TargetGroup};
+pub(crate) use scrape::{
+    FileDiscovery, Gelf, Journal, PushApi, ScrapeConfig, Syslog, TargetGroup, Unsupported,
+};
 pub(crate) use server::ServerConfig;
 pub(crate) use skald_config::units::{Period, Size};
+
+/// A configuration file is unreadable or invalid.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ConfigError {
+    #[error(transparent)]
+    Unreadable(#[from] std::io::Error),
+    /// Holds the result of [`explain_foreign_file`].
+    #[error("{0}")]
+    Foreign(String),
+    #[error(transparent)]
+    Expansion(#[from] expand::Error),
+    #[error(transparent)]
+    Yaml(#[from] yaml::Error),
+    #[error("client headers: invalid header name; is a space missing after a colon?")]
+    InvalidHeaderName,
+    #[error("scrape config is missing job_name")]
+    MissingJobName,
+    #[error("found multiple scrape configs with job name {0:?}")]
+    DuplicateJobName(String),
+    #[error("relabel_configs of job {job:?}: {error}")]
+    Relabeling { job: String, error: RelabelError },
+    #[error("pipeline_stages of job {job:?}: {error}")]
+    Pipeline { job: String, error: PipelineError },
+    #[error("dns_sd_configs of job {job:?}: {error}")]
+    Dns { job: String, error: DnsConfigError },
+    #[error("kubernetes_sd_configs of job {job:?}: {error}")]
+    Kubernetes { job: String, error: KubernetesConfigError },
+    #[error("path name {0:?} is not valid for file discovery")]
+    InvalidDiscoveryPath(String),
+}
 
 /// The root of the configuration file.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
@@ -142,7 +176,8 @@ impl Default for LimitsConfig {
 pub(crate) struct SpoolConfig {
     /// The spool directory. Defaults to `<positions file>.spool` if empty.
     pub(crate) directory: String,
-    /// The maximum size of each client's spool, and of each job's spool of received lines. If 0, lines are buffered in memory only.
+    /// The maximum size of each client's spool, and of each job's spool of received lines. If 0, lines are
+    /// buffered in memory only.
     pub(crate) max_size: Size,
 }
 
@@ -191,18 +226,21 @@ impl Config {
     }
 
     /// Parses a YAML configuration and applies `overrides`.
-    pub(crate) fn parse(text: &str, overrides: &Overrides) -> Result<Self, String> {
-        let mut node = yaml::parse_first(text, Options { schema: Schema::Legacy, ..Options::default() })
-            .map_err(|e| e.to_string())?;
+    pub(crate) fn parse(text: &str, overrides: &Overrides) -> Result<Self, ConfigError> {
+        let mut node = yaml::parse_first(text, Options { schema: Schema::Legacy, ..Options::default() })?;
         for (path, value) in &overrides.values {
             node.set(path, value);
         }
-        let mut config = Config::deserialize(&node).map_err(|e| e.to_string())?;
-        config.clients.splice(0..0, config.client.take());
+
+        let mut config = Config::deserialize(&node)?;
+        if let Some(client) = config.client.take() {
+            config.clients.insert(0, client);
+        }
+
         for client in &mut config.clients {
             // In YAML, `{name:secret}` is a name without a value. Refuse it before anything can print it.
             if client.headers.keys().any(|name| ::http::HeaderName::try_from(name).is_err()) {
-                return Err("client headers: invalid header name; is a space missing after a colon?".into());
+                return Err(ConfigError::InvalidHeaderName);
             }
             for (name, value) in &overrides.external_labels {
                 client.external_labels.entry(name.clone()).or_insert_with(|| value.clone());
@@ -212,29 +250,17 @@ impl Config {
     }
 
     /// Validates the scrape configs. Pipeline stages are validated later, when they are compiled.
-    pub(crate) fn validate(&self) -> Result<(), String> {
+    pub(crate) fn validate(&self) -> Result<(), ConfigError> {
         let mut names = BTreeSet::new();
         for scrape in &self.scrape_configs {
             let name = &scrape.job_name;
             if name.is_empty() {
-                return Err("scrape config is missing job_name".into());
+                return Err(ConfigError::MissingJobName);
             }
             if !names.insert(name) {
-                return Err(format!("found multiple scrape configs with job name {name:?}"));
+                return Err(ConfigError::DuplicateJobName(name.clone()));
             }
-            Relabeling::compile(&scrape.relabel_configs)
-                .map_err(|e| format!("relabel_configs of job {name:?}: {e}"))?;
-            for dns in &scrape.dns_sd_configs {
-                dns.validate().map_err(|e| format!("dns_sd_configs of job {name:?}: {e}"))?;
-            }
-            for kubernetes in &scrape.kubernetes_sd_configs {
-                kubernetes.validate().map_err(|e| format!("kubernetes_sd_configs of job {name:?}: {e}"))?;
-            }
-            for file in scrape.file_sd_configs.iter().flat_map(|discovery| &discovery.files) {
-                if ![".json", ".yml", ".yaml"].iter().any(|extension| file.ends_with(extension)) {
-                    return Err(format!("path name {file:?} is not valid for file discovery"));
-                }
-            }
+            scrape.validate()?;
         }
         Ok(())
     }

@@ -5,28 +5,40 @@ mod dns;
 mod files;
 mod kubernetes;
 
-use std::future::Future;
-use std::pin::Pin;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::join_all;
+use futures::future::{BoxFuture, join_all};
 use parking_lot::Mutex;
 use prometheus::IntGauge;
+use skald_relabel::{Relabeling, TargetLabels};
 use skald_runtime::{CancellationToken, blocking};
 use tokio::sync::Notify;
 
 use crate::config::{ScrapeConfig, TargetGroup};
+use crate::kubernetes::ApiServerError;
 use crate::targets::TargetRegistry;
-use consul::ConsulDiscoverer;
+use consul::{ConsulDiscoverer, ConsulError};
 use dns::DnsDiscoverer;
 use files::FileDiscoverer;
 use kubernetes::KubernetesDiscoverer;
 pub(crate) use kubernetes::pod_labels;
-use skald_relabel::Relabeling;
 
 /// Minimum time between publications. Updates within this interval are coalesced.
 const MIN_PUBLISH_INTERVAL: Duration = Duration::from_millis(50);
+
+/// The lower bound of `refresh_interval` for discoverers that query a server.
+const MIN_REFRESH_INTERVAL: Duration = Duration::from_secs(1);
+
+/// A discoverer cannot be created.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum DiscoveryError {
+    #[error("kubernetes_sd_configs: {0}")]
+    Kubernetes(#[from] ApiServerError),
+    #[error("consul_sd_configs: {0}")]
+    Consul(#[from] ConsulError),
+}
 
 /// Discovers the targets of one job and publishes them to its [`TargetRegistry`].
 pub(crate) struct Discovery {
@@ -53,6 +65,15 @@ struct SharedGroups {
     changed: Notify,
 }
 
+impl SharedGroups {
+    /// Adds an empty list for a discoverer.
+    fn new_sink(self: &Arc<Self>) -> GroupSink {
+        let mut groups = self.groups.lock();
+        groups.push(vec![]);
+        GroupSink { shared: self.clone(), index: groups.len() - 1 }
+    }
+}
+
 /// A discoverer's handle for updating its list in [`SharedGroups`].
 struct GroupSink {
     shared: Arc<SharedGroups>,
@@ -75,7 +96,7 @@ impl Discovery {
         host: &str,
         registry: Arc<TargetRegistry>,
         active_targets: IntGauge,
-    ) -> Result<Self, String> {
+    ) -> Result<Self, DiscoveryError> {
         let kubernetes =
             scrape.kubernetes_sd_configs.iter().map(|config| KubernetesDiscoverer::new(config, host));
         Ok(Self {
@@ -83,7 +104,7 @@ impl Discovery {
             files: FileDiscoverer::new(scrape.file_sd_configs.clone()),
             kubernetes: kubernetes.collect::<Result<_, _>>()?,
             consul: scrape.consul_sd_configs.iter().map(ConsulDiscoverer::new).collect::<Result<_, _>>()?,
-            dns: scrape.dns_sd_configs.iter().cloned().map(DnsDiscoverer).collect(),
+            dns: scrape.dns_sd_configs.iter().cloned().map(DnsDiscoverer::new).collect(),
             publisher: Publisher { relabeling, host: host.to_owned(), registry, active_targets },
         })
     }
@@ -92,24 +113,21 @@ impl Discovery {
     pub(crate) async fn run(self, wake: Arc<Notify>, stop: CancellationToken) {
         let shared = Arc::new(SharedGroups::default());
         shared.groups.lock().push(self.static_groups);
-        let new_sink = || {
-            let mut groups = shared.groups.lock();
-            groups.push(vec![]);
-            GroupSink { shared: shared.clone(), index: groups.len() - 1 }
-        };
-        let mut discoverers: Vec<Pin<Box<dyn Future<Output = ()> + Send>>> = vec![];
+
+        let mut discoverers: Vec<BoxFuture<'_, ()>> = vec![];
         if !self.files.is_empty() {
-            discoverers.push(Box::pin(self.files.run(new_sink())));
+            discoverers.push(Box::pin(self.files.run(shared.new_sink())));
         }
         for kubernetes in self.kubernetes {
-            discoverers.push(Box::pin(kubernetes.run(new_sink())));
+            discoverers.push(Box::pin(kubernetes.run(shared.new_sink())));
         }
         for consul in self.consul {
-            discoverers.push(Box::pin(consul.run(new_sink())));
+            discoverers.push(Box::pin(consul.run(shared.new_sink())));
         }
         for dns in self.dns {
-            discoverers.push(Box::pin(dns.run(new_sink())));
+            discoverers.push(Box::pin(dns.run(shared.new_sink())));
         }
+
         shared.changed.notify_one();
         let publish = self.publisher.run(&shared, &wake);
         tokio::select! {
@@ -127,6 +145,7 @@ impl Publisher {
         loop {
             shared.changed.notified().await;
             let groups: Vec<_> = shared.groups.lock().iter().flatten().cloned().collect();
+
             let publisher = publisher.clone();
             let published = blocking(move || {
                 publisher.registry.sync(
@@ -139,8 +158,32 @@ impl Publisher {
             if published.await.is_err() {
                 return;
             }
+
             wake.notify_one();
             tokio::time::sleep(MIN_PUBLISH_INTERVAL).await;
+        }
+    }
+}
+
+/// Sets meta labels whose names share a prefix, such as `__meta_docker_`.
+pub(crate) struct MetaLabels<'l> {
+    labels: &'l mut TargetLabels,
+    prefix: &'static str,
+}
+
+impl<'l> MetaLabels<'l> {
+    pub(crate) fn new(labels: &'l mut TargetLabels, prefix: &'static str) -> Self {
+        Self { labels, prefix }
+    }
+
+    pub(crate) fn set(&mut self, name: &str, value: &str) {
+        self.labels.insert(format!("{}{name}", self.prefix), value.to_owned());
+    }
+
+    /// Sets `KIND_NAME` for each pair. The names need not be valid label names.
+    pub(crate) fn set_all(&mut self, kind: &str, pairs: &BTreeMap<String, String>) {
+        for (name, value) in pairs {
+            self.set(&format!("{kind}_{}", sanitize_label_name(name)), value);
         }
     }
 }

@@ -14,7 +14,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use rustc_hash::FxHashMap;
+use rustc_hash::{FxHashMap, FxHashSet};
 use skald_model::Timestamp;
 use skald_push::Push;
 
@@ -23,12 +23,11 @@ use crate::pipeline::{
     Buffers, Context, Entry, EntryTime, Extent, LabelSet, NameInterner, Origin, Pipeline, RateLimiter,
     Release, TimeSource,
 };
-use batch::Batch;
+use batch::{Batch, SealedBatch};
 use progress::{BufferedRange, FileProgress};
 use timestamps::Timestamps;
 
-pub(crate) use batch::FALLBACK_LEVEL;
-pub(crate) use batch::{BatchConfig, ClientLabels};
+pub(crate) use batch::{BatchConfig, ClientLabels, FALLBACK_LEVEL};
 pub(crate) use checkpoint::{Checkpoint, CheckpointUpdate, FeedState};
 
 /// Number of queued deliveries at which the feed applies backpressure to the source.
@@ -51,7 +50,7 @@ pub(crate) struct Delivery {
 impl Delivery {
     /// Takes over the checkpoints of the next delivery, so that both are acknowledged together.
     pub(crate) fn absorb(&mut self, next: Self) {
-        let superseded: rustc_hash::FxHashSet<_> =
+        let superseded: FxHashSet<_> =
             next.checkpoints.iter().map(|update| Arc::as_ptr(&update.checkpoint)).collect();
         self.checkpoints.retain(|update| !superseded.contains(&Arc::as_ptr(&update.checkpoint)));
         self.checkpoints.extend(next.checkpoints);
@@ -63,14 +62,21 @@ impl Delivery {
     }
 }
 
+/// The limit on the line rate of all jobs together. Clones share the limiter.
+#[derive(Clone)]
+pub(crate) struct LineLimit {
+    pub(crate) limiter: Arc<Mutex<RateLimiter>>,
+    /// Whether excess lines are dropped. Otherwise the source is throttled.
+    pub(crate) drops_excess: bool,
+}
+
 /// Turns the lines of one job into deliveries. The job's source writes to it through a [`LineWriter`].
 pub(crate) struct Feed {
     pipeline: Pipeline,
     pub(crate) names: NameInterner,
     batch: Batch,
     metrics: Metrics,
-    /// The line rate limiter shared by all jobs, and whether it drops excess lines instead of throttling.
-    line_limit: Option<(Arc<Mutex<RateLimiter>>, bool)>,
+    line_limit: Option<LineLimit>,
     files: FxHashMap<u32, FileProgress>,
     /// The timestamp state for lines that belong to no registered file.
     untracked: Timestamps,
@@ -89,7 +95,7 @@ impl Feed {
         pipeline: Pipeline,
         names: NameInterner,
         config: Arc<BatchConfig>,
-        line_limit: Option<(Arc<Mutex<RateLimiter>>, bool)>,
+        line_limit: Option<LineLimit>,
         metrics: Metrics,
     ) -> Self {
         let batch = Batch::new(config, names.clone(), metrics.clients.clone());
@@ -178,9 +184,10 @@ impl Feed {
     /// Flushes buffered entries whose timeout has expired, and seals the batch if its deadline has passed.
     pub(crate) fn tick(&mut self, now: Timestamp) {
         self.clock.advance(now);
-        if self.pipeline.next_deadline().is_some_and(|deadline| deadline <= self.clock.elapsed) {
-            while self.flush_pipeline(Release::Expired(self.clock.elapsed), now) {}
+        if self.pipeline.next_deadline().is_some_and(|deadline| deadline <= self.clock.elapsed_nanos) {
+            while self.flush_pipeline(Release::Expired(self.clock.elapsed_nanos), now) {}
         }
+
         if self.batch.deadline().is_some_and(|time| time <= now) && !self.is_full() {
             self.seal_batch();
         }
@@ -197,9 +204,11 @@ impl Feed {
 
     /// Returns the earliest deadline that [`Feed::tick`] acts on.
     pub(crate) fn next_tick(&self) -> Option<Timestamp> {
-        let batch = self.batch.deadline().filter(|_| !self.is_full());
         let flush = self.pipeline.next_deadline().map(|deadline| self.clock.wall_time(deadline));
-        flush.into_iter().chain(batch).min()
+        if self.is_full() {
+            return flush;
+        }
+        flush.into_iter().chain(self.batch.deadline()).min()
     }
 
     /// Flushes the buffered entries and seals the batch.
@@ -230,13 +239,19 @@ impl Feed {
         run: impl FnOnce(&mut Pipeline, &mut Context<'_>, &mut dyn FnMut(&Entry<'_>, &mut Context<'_>)),
     ) {
         let Self { pipeline, batch, files, untracked, .. } = self;
-        let mut ctx = Context::new(now, self.clock.elapsed, &self.metrics.lines);
+        let mut ctx = Context::new(now, self.clock.elapsed_nanos, &self.metrics.lines);
         run(pipeline, &mut ctx, &mut |entry, ctx| {
-            let file = files.get_mut(&entry.extent.file());
-            batch.add(entry, file.map_or(&mut *untracked, |file| &mut file.timestamps), ctx);
+            let timestamps = match files.get_mut(&entry.extent.file()) {
+                Some(file) => &mut file.timestamps,
+                None => &mut *untracked,
+            };
+            batch.add(entry, timestamps, ctx);
         });
+
         for (file_id, hash) in ctx.started_streams {
-            files.get_mut(&file_id).into_iter().for_each(|file| file.add_started_stream(hash));
+            if let Some(file) = files.get_mut(&file_id) {
+                file.add_started_stream(hash);
+            }
         }
         self.throttled_until = self.throttled_until.max(ctx.throttled_until);
         if self.batch.is_full() {
@@ -247,34 +262,42 @@ impl Feed {
     /// Runs a line through the pipeline, unless it is already acknowledged or the rate limit drops it.
     fn push(&mut self, entry: &mut Entry<'_>, origin: Origin, next_position: u64, now: Timestamp) {
         self.batch.start_timer(now);
+
         let mut restored_time = None;
         if let Some(file) = self.files.get_mut(&origin.file) {
-            if !std::mem::replace(&mut file.is_listed, true) {
+            if !file.is_listed {
+                file.is_listed = true;
                 self.advanced_files.push(origin.file);
             }
             let Some(offsets) = file.consume(&(origin.start..next_position)) else { return };
-            (entry.extent.offsets, restored_time) = (offsets, file.timestamps.restored());
+            entry.extent.offsets = offsets;
+            restored_time = file.timestamps.restored();
         }
         if !self.apply_rate_limit(now) {
             return;
         }
+
         self.with_pipeline(now, |pipeline, ctx, emit| {
             ctx.restored_time = restored_time;
             pipeline.run(entry, ctx, emit);
         });
-        while self.pipeline.buffered_bytes() > MAX_BUFFERED_BYTES
-            && self.flush_pipeline(Release::Largest, now)
-        {}
+
+        while self.pipeline.buffered_bytes() > MAX_BUFFERED_BYTES {
+            if !self.flush_pipeline(Release::Largest, now) {
+                break;
+            }
+        }
     }
 
     /// Applies the global line rate limit. Returns `false` if the line must be dropped.
     fn apply_rate_limit(&mut self, now: Timestamp) -> bool {
-        let Some((limit, drop_excess)) = &self.line_limit else { return true };
-        if !drop_excess {
-            self.throttled_until = self.throttled_until.max(limit.lock().reserve(now));
+        let Some(LineLimit { limiter, drops_excess }) = &self.line_limit else { return true };
+        if !drops_excess {
+            self.throttled_until = self.throttled_until.max(limiter.lock().reserve(now));
             return true;
         }
-        let is_allowed = limit.lock().try_acquire(now);
+
+        let is_allowed = limiter.lock().try_acquire(now);
         if !is_allowed {
             self.metrics.lines.record_dropped("global_rate_limiter_drop");
         }
@@ -287,9 +310,11 @@ impl Feed {
         self.pipeline.for_each_buffered(&mut |extent| {
             let mut offsets = extent.offsets;
             for (file_id, range) in extent.ranges() {
-                buffered.entry(*file_id).or_default().push((range.clone(), std::mem::take(&mut offsets)));
+                let lines = BufferedRange { range: range.clone(), offsets: std::mem::take(&mut offsets) };
+                buffered.entry(*file_id).or_default().push(lines);
             }
         });
+
         let mut checkpoints = vec![];
         self.advanced_files.retain(|file_id| {
             let Some(file) = self.files.get_mut(file_id) else { return false };
@@ -297,7 +322,8 @@ impl Feed {
             file.is_listed = !file.is_batched();
             file.is_listed
         });
-        let (pushes, has_generated_timestamps) = self.batch.seal();
+
+        let SealedBatch { pushes, has_generated_timestamps } = self.batch.seal();
         if !checkpoints.is_empty() || pushes.iter().any(|pushes| !pushes.is_empty()) {
             self.ready.push_back(Delivery { pushes, checkpoints, has_generated_timestamps });
         }
@@ -307,7 +333,7 @@ impl Feed {
 /// The clock for the timeouts of buffered entries. See [`Context::clock`].
 #[derive(Default)]
 struct TimeoutClock {
-    elapsed: i64,
+    elapsed_nanos: i64,
     /// The wall time of the last update.
     updated_at: Option<Timestamp>,
     is_paused: bool,
@@ -315,14 +341,17 @@ struct TimeoutClock {
 
 impl TimeoutClock {
     fn advance(&mut self, now: Timestamp) {
-        if let Some(previous) = self.updated_at.replace(now).filter(|_| !self.is_paused) {
-            self.elapsed += now.saturating_sub(previous).max(0);
+        if let Some(previous) = self.updated_at
+            && !self.is_paused
+        {
+            self.elapsed_nanos += now.saturating_sub(previous).max(0);
         }
+        self.updated_at = Some(now);
     }
 
     /// Returns the wall time at which the clock reaches `deadline`, unless it is paused.
     fn wall_time(&self, deadline: i64) -> Timestamp {
-        self.updated_at.unwrap_or(0).saturating_add(deadline - self.elapsed)
+        self.updated_at.unwrap_or(0).saturating_add(deadline - self.elapsed_nanos)
     }
 }
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use http::HeaderMap;
-use skald_http_client::settings::CredentialSettings;
+use skald_http_client::settings::{CredentialSettings, SettingsError};
 use skald_http_client::{Authorization, HttpClient};
 use url::Url;
 
@@ -11,9 +11,8 @@ use crate::config::HttpConfig;
 
 impl HttpConfig {
     /// Creates a client. `timeout` limits the wait for the response and for each chunk of its body.
-    pub(crate) fn client(&self, headers: HeaderMap, timeout: Duration) -> Result<HttpClient, String> {
+    pub(crate) fn client(&self, headers: HeaderMap, timeout: Duration) -> Result<HttpClient, SettingsError> {
         HttpClient::from_settings(headers, &self.tls_config, &self.proxy_url, timeout)
-            .map_err(|e| e.to_string())
     }
 
     /// Returns the credentials for `url`. At most one method may be set, including user info in the URL.
@@ -21,8 +20,8 @@ impl HttpConfig {
         &self,
         url: &Url,
         timeout: Duration,
-    ) -> Result<Option<Authorization>, String> {
-        self.credentials().authorization(url, timeout).map_err(|e| e.to_string())
+    ) -> Result<Option<Authorization>, SettingsError> {
+        self.credentials().authorization(url, timeout)
     }
 
     /// Returns the authentication settings.

@@ -10,19 +10,20 @@ use axum::routing::get;
 use http::{HeaderMap, StatusCode, header};
 use parking_lot::Mutex;
 use serde_json::{Value as Json, json};
+use skald_model::Timestamp;
+use skald_model::time::SECOND;
 use skald_relabel::TargetLabels;
 use skald_runtime::{Clock as _, SystemClock};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::config::ServerConfig;
-use crate::metrics::{LastError, Metrics};
+use crate::error::Error;
+use crate::metrics::Metrics;
 use crate::status::{ClientError, FileStatus, Status};
-use crate::targets::{FileProgress, TargetRegistry};
-
-const NANOS_PER_SECOND: i64 = 1_000_000_000;
+use crate::targets::{TailedFile, TargetRegistry};
 
 /// A request to reload the configuration. The result is sent back through the channel.
-pub(crate) type ReloadRequest = oneshot::Sender<Result<(), String>>;
+pub(crate) type ReloadRequest = oneshot::Sender<Result<(), Error>>;
 
 /// The active configuration and the target registries of its jobs, by job name. Replaced on reload.
 #[derive(Default)]
@@ -44,6 +45,19 @@ pub(crate) struct StatusPages {
     pub(crate) health_check_target: bool,
 }
 
+impl StatusPages {
+    pub(crate) fn new(config: &ServerConfig, metrics: Metrics, reloads: mpsc::Sender<ReloadRequest>) -> Self {
+        let prefix = config.http_path_prefix.trim_matches('/');
+        Self {
+            active_config: Mutex::default(),
+            metrics,
+            reloads,
+            prefix: if prefix.is_empty() { String::new() } else { format!("/{prefix}") },
+            health_check_target: config.health_check_target.unwrap_or(true),
+        }
+    }
+}
+
 /// Builds the router with the endpoints that `config` enables.
 pub(crate) fn router(pages: &Arc<StatusPages>, config: &ServerConfig) -> Router {
     let mut routes = Router::new()
@@ -53,12 +67,14 @@ pub(crate) fn router(pages: &Arc<StatusPages>, config: &ServerConfig) -> Router 
         .route("/targets", get(targets))
         .route("/service-discovery", get(service_discovery))
         .route("/config", get(show_config));
+
     if config.register_instrumentation {
         routes = routes.route("/metrics", get(metrics));
     }
     if config.enable_runtime_reload {
         routes = routes.route("/reload", get(reload).post(reload));
     }
+
     let routes = routes.with_state(pages.clone());
     if pages.prefix.is_empty() { routes } else { Router::new().nest(&pages.prefix, routes) }
 }
@@ -72,6 +88,7 @@ async fn ready(State(pages): State<Arc<StatusPages>>) -> Response {
     let is_ready = !pages.health_check_target
         || active_config.has_receivers
         || active_config.registries.iter().any(|(_, registry)| registry.is_ready());
+
     if is_ready {
         (StatusCode::OK, "Ready").into_response()
     } else {
@@ -83,35 +100,46 @@ async fn ready(State(pages): State<Arc<StatusPages>>) -> Response {
 async fn metrics(State(pages): State<Arc<StatusPages>>) -> Response {
     let content_type = [(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")];
     let now = SystemClock.now();
-    let oldest =
-        pages.active_config.lock().registries.iter().filter_map(|(_, r)| r.unacknowledged_since()).min();
-    pages.metrics.oldest_unacknowledged.set(oldest.map_or(0, |since| (now - since) / NANOS_PER_SECOND));
+    let oldest = pages
+        .active_config
+        .lock()
+        .registries
+        .iter()
+        .filter_map(|(_, registry)| registry.unacknowledged_since())
+        .min();
+    pages.metrics.oldest_unacknowledged.set(oldest.map_or(0, |since| (now - since) / SECOND));
     (content_type, pages.metrics.encode_text(now)).into_response()
 }
 
 /// Reports the delivery lag of each file and the last error of each client.
 async fn status(State(pages): State<Arc<StatusPages>>) -> Response {
     let now = SystemClock.now();
-    let seconds_since = move |time: i64| ((now - time) / NANOS_PER_SECOND).unsigned_abs();
+    let mut status = Status::default();
+
     let registries = pages.active_config.lock().registries.clone();
-    let files = registries.iter().flat_map(|(job, registry)| {
-        let file = move |(_, path, file): (u64, Arc<str>, FileProgress)| FileStatus {
-            job: job.clone(),
-            behind_bytes: file.size.saturating_sub(file.position),
-            behind_seconds: file.unacknowledged_since.map_or(0, seconds_since),
-            path,
-        };
-        registry.snapshot().files.into_iter().map(file)
-    });
+    for (job, registry) in registries {
+        for TailedFile { path, progress, .. } in registry.snapshot().files {
+            status.files.push(FileStatus {
+                job: job.clone(),
+                path,
+                behind_bytes: progress.size.saturating_sub(progress.position),
+                behind_seconds: progress.unacknowledged_since.map_or(0, |since| seconds_between(since, now)),
+            });
+        }
+    }
+
     let errors = pages.metrics.clients.last_errors.lock().clone();
-    let error = |(client, last): (String, LastError)| ClientError {
-        client,
-        seconds_ago: seconds_since(last.time),
-        error: last.message,
-    };
-    let status = Status { files: files.collect(), errors: errors.into_iter().map(error).collect() };
+    for (client, last) in errors {
+        let seconds_ago = seconds_between(last.time, now);
+        status.errors.push(ClientError { client, seconds_ago, error: last.message });
+    }
+
     let body = serde_json::to_string(&status).unwrap_or_default();
     ([(header::CONTENT_TYPE, "application/json")], body).into_response()
+}
+
+fn seconds_between(earlier: Timestamp, later: Timestamp) -> u64 {
+    ((later - earlier) / SECOND).unsigned_abs()
 }
 
 async fn reload(State(pages): State<Arc<StatusPages>>) -> Response {
@@ -140,36 +168,50 @@ async fn targets(State(pages): State<Arc<StatusPages>>, headers: HeaderMap) -> R
     let registries = pages.active_config.lock().registries.clone();
     let mut body = String::new();
     let mut jobs = vec![];
+
     for (job, registry) in registries {
         let snapshot = registry.snapshot();
         let table_header = "<table><tr><th>Labels</th><th>Path</th><th>Files</th></tr>";
         let _ = write!(body, "<h2>{}</h2>{table_header}", escape_html(&job));
+
         let mut json_targets = vec![];
         for target in snapshot.targets.iter() {
             let files = snapshot.files_for_target(target.hash);
-            let lines = files.iter().map(|(_, path, file)| {
-                format!("{}: {} of {} bytes", escape_html(path), file.position, file.size)
-            });
-            let lines = lines.collect::<Vec<_>>().join("<br>");
-            body += &render_row(&[render_labels(&target.labels), escape_html(&target.path), lines]);
-            let file = |(_, path, file): &(u64, Arc<str>, FileProgress)| json!({"path": path, "position": file.position, "size": file.size});
-            let files: Vec<_> = files.iter().map(file).collect();
+            body +=
+                &render_row(&[render_labels(&target.labels), escape_html(&target.path), render_files(files)]);
+
+            let files: Vec<_> = files.iter().map(file_to_json).collect();
             json_targets.push(json!({"labels": target.labels, "path": target.path, "files": files}));
         }
+
         body.push_str("</table>");
         jobs.push(json!({"job": job, "targets": json_targets}));
     }
+
     html_or_json("Targets", &body, jobs, &headers)
+}
+
+fn render_files(files: &[TailedFile]) -> String {
+    let lines = files.iter().map(|TailedFile { path, progress, .. }| {
+        format!("{}: {} of {} bytes", escape_html(path), progress.position, progress.size)
+    });
+    lines.collect::<Vec<_>>().join("<br>")
+}
+
+fn file_to_json(file: &TailedFile) -> Json {
+    json!({"path": file.path, "position": file.progress.position, "size": file.progress.size})
 }
 
 async fn service_discovery(State(pages): State<Arc<StatusPages>>, headers: HeaderMap) -> Response {
     let registries = pages.active_config.lock().registries.clone();
     let mut body = String::new();
     let mut jobs = vec![];
+
     for (job, registry) in registries {
         let snapshot = registry.snapshot();
         let table_header = "<table><tr><th>Discovered labels</th><th>Target labels</th></tr>";
         let _ = write!(body, "<h2>{}</h2>{table_header}", escape_html(&job));
+
         let mut json_targets = vec![];
         for (hash, discovered) in &snapshot.discovered {
             let target = snapshot.targets.iter().find(|target| target.hash == *hash);
@@ -181,9 +223,11 @@ async fn service_discovery(State(pages): State<Arc<StatusPages>>, headers: Heade
             body += &render_row(&[render_labels(&dropped.discovered), escape_html(&dropped.reason)]);
             json_targets.push(json!({"discovered": dropped.discovered, "dropped": dropped.reason}));
         }
+
         body.push_str("</table>");
         jobs.push(json!({"job": job, "targets": json_targets}));
     }
+
     html_or_json("Service discovery", &body, jobs, &headers)
 }
 

@@ -14,6 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use skald_model::Timestamp;
+use skald_model::time::TimestampExt as _;
 use skald_push::Producer;
 use skald_runtime::{CancellationToken, Clock, SystemClock, blocking};
 use tokio::sync::{Notify, mpsc};
@@ -22,6 +23,11 @@ use tokio::time::Instant;
 use crate::clients::Clients;
 use crate::feed::{Delivery, Feed};
 use crate::files::Positions;
+
+/// Polling continues at this interval under backpressure, so that rotations are detected.
+const BACKPRESSURE_POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+const MIN_POLL_DELAY: Duration = Duration::from_millis(1);
 
 /// A source of log lines.
 pub(crate) trait Source: Send + 'static {
@@ -75,6 +81,7 @@ pub(crate) async fn run<S: Source>(
     let produce = produce(Box::new(job), SystemClock, deliveries, &context.wake, stop);
     let deliver = acknowledge::run(queue, producer, &context);
     let (job, ()) = tokio::join!(produce, deliver);
+
     if let Some(mut job) = job {
         let _ = blocking(move || job.source.finish()).await;
     }
@@ -98,28 +105,20 @@ async fn produce<S: Source>(
     let mut last_poll = 0;
     loop {
         let is_last = stop.is_cancelled() || poll_result == PollResult::End;
-        let (now, started) = (clock.now(), Instant::now());
+        let now = clock.now();
+        let started = Instant::now();
+
         let task = blocking(move || {
             if now < last_poll {
-                job.source.on_clock_rollback(now);
-                job.feed.on_clock_rollback(now);
+                job.on_clock_rollback(now);
             }
-            let poll_result = if is_last { PollResult::End } else { job.source.poll(&mut job.feed, now) };
-            if is_last {
-                job.source.drain(&mut job.feed, now);
-                job.feed.finish(now);
-            } else {
-                job.feed.tick(now);
-            }
+            let poll_result = if is_last { job.drain(now) } else { job.poll(now) };
             (job, poll_result)
         });
-        match task.await {
-            Ok((polled_job, next)) => (job, poll_result, last_poll) = (polled_job, next, now),
-            Err(error) => {
-                tracing::error!(%error, "job failed, stopping it");
-                return None;
-            }
-        }
+        (job, poll_result) =
+            task.await.inspect_err(|error| tracing::error!(%error, "job failed, stopping it")).ok()?;
+        last_poll = now;
+
         if is_last {
             while let Some(delivery) = job.feed.pop_delivery() {
                 let _ = deliveries.send(delivery).await;
@@ -130,23 +129,52 @@ async fn produce<S: Source>(
             let Some(delivery) = job.feed.pop_delivery() else { break };
             permit.send(delivery);
         }
-        let throttled_until = job.feed.throttled_until();
-        let until = match poll_result {
-            _ if throttled_until > now => throttled_until,
-            // Keep polling every 250 ms under backpressure, so that rotations are detected.
-            _ if job.feed.is_full() => now + 250_000_000,
-            PollResult::More | PollResult::End => continue,
-            PollResult::Idle(until) => job.feed.next_tick().map_or(until, |tick| tick.min(until)),
-        };
-        let wait = Duration::from_nanos(u64::try_from(until - now).unwrap_or(0));
-        let delay = wait.saturating_sub(started.elapsed()).max(Duration::from_millis(1));
+
+        let Some(next_poll) = job.next_poll(poll_result, now) else { continue };
+        let delay = next_poll.since(now).saturating_sub(started.elapsed()).max(MIN_POLL_DELAY);
+        let is_throttled = job.feed.throttled_until() > now;
         let has_ready = job.feed.has_ready();
         tokio::select! {
             biased;
             () = stop.cancelled() => {}
             Ok(_) = deliveries.reserve(), if has_ready => {}
-            () = wake.notified(), if throttled_until <= now => {}
+            () = wake.notified(), if !is_throttled => {}
             () = tokio::time::sleep(delay) => {}
+        }
+    }
+}
+
+impl<S: Source> Job<S> {
+    fn on_clock_rollback(&mut self, now: Timestamp) {
+        self.source.on_clock_rollback(now);
+        self.feed.on_clock_rollback(now);
+    }
+
+    fn poll(&mut self, now: Timestamp) -> PollResult {
+        let result = self.source.poll(&mut self.feed, now);
+        self.feed.tick(now);
+        result
+    }
+
+    /// The last poll, which flushes the source and the feed.
+    fn drain(&mut self, now: Timestamp) -> PollResult {
+        self.source.drain(&mut self.feed, now);
+        self.feed.finish(now);
+        PollResult::End
+    }
+
+    /// Returns the time of the next poll, or `None` if it is due at once.
+    fn next_poll(&self, last_result: PollResult, now: Timestamp) -> Option<Timestamp> {
+        if self.feed.throttled_until() > now {
+            return Some(self.feed.throttled_until());
+        }
+        if self.feed.is_full() {
+            return Some(now.plus(BACKPRESSURE_POLL_INTERVAL));
+        }
+
+        match last_result {
+            PollResult::More | PollResult::End => None,
+            PollResult::Idle(until) => Some(self.feed.next_tick().map_or(until, |tick| tick.min(until))),
         }
     }
 }

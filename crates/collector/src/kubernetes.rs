@@ -8,12 +8,15 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use axum::body::HttpBody;
+use bytes::Bytes;
 use http::HeaderMap;
 use http::header::AUTHORIZATION;
 use http_body_util::BodyExt as _;
 use kube::Client;
 use kube::client::Body;
-use skald_http_client::settings::parse_url;
+use skald_http_client::settings::{SettingsError, parse_url};
+use skald_http_client::{Authorization, HttpClient};
 use skald_secret::SecretUrl;
 use tower::BoxError;
 
@@ -21,6 +24,15 @@ use crate::config::HttpConfig;
 
 /// Read timeout for an explicit `api_server`. Longer than the five minutes for which a watch can be idle.
 const READ_TIMEOUT: Duration = Duration::from_secs(660);
+
+/// The client for an API server cannot be created.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ApiServerError {
+    #[error(transparent)]
+    Kubeconfig(#[from] skald_kubernetes::Error),
+    #[error(transparent)]
+    Settings(#[from] SettingsError),
+}
 
 /// The settings for connecting to an API server.
 pub(crate) struct ApiServerConfig<'c> {
@@ -31,50 +43,69 @@ pub(crate) struct ApiServerConfig<'c> {
 
 impl ApiServerConfig<'_> {
     /// Creates a client from `kubeconfig_file`, or else `api_server`, or else the in-cluster configuration.
-    pub(crate) fn client(&self) -> Result<Client, String> {
+    pub(crate) fn client(&self) -> Result<Client, ApiServerError> {
         let kubeconfig = match (self.kubeconfig_file, self.api_server.expose()) {
             ("", "") => None,
             ("", _) => return self.explicit_client(),
             (file, _) => Some(Path::new(file)),
         };
-        skald_kubernetes::connect(kubeconfig).map_err(|e| e.to_string())
+        Ok(skald_kubernetes::connect(kubeconfig)?)
     }
 
     /// Runs `kube` over our own HTTP client, because Promtail's settings (OAuth 2.0, password files) have no
     /// equivalent in a kubeconfig.
-    fn explicit_client(&self) -> Result<Client, String> {
-        let server = parse_url("api_server", self.api_server).map_err(|e| e.to_string())?;
-        let authorization = Arc::new(self.http.authorization(&server, READ_TIMEOUT)?);
-        let http = self.http.client(HeaderMap::new(), READ_TIMEOUT)?.with_base_url(&server);
-        let base =
-            format!("{}{}", server.origin().ascii_serialization(), server.path().trim_end_matches('/'));
-        let send = move |request: http::Request<Body>| {
-            let http = http.clone();
-            let authorization = authorization.clone();
-            let url = format!("{base}{}", request.uri());
-            async move {
-                let (http::request::Parts { method, mut headers, .. }, body) = request.into_parts();
-                if let Some(authorization) = &*authorization {
-                    headers.insert(AUTHORIZATION, authorization.header().await?);
-                }
-                let body = body.collect().await?.to_bytes();
-                let request = skald_http_client::Request { method, url: url.parse()?, headers, body };
-                let response = http.send(&request).await?;
-                if response.status() == http::StatusCode::UNAUTHORIZED
-                    && let Some(authorization) = &*authorization
-                {
-                    authorization.invalidate_token().await;
-                }
-                let status = response.status();
-                if status.is_success() {
-                    return Ok::<_, BoxError>(http::Response::from(response));
-                }
-                // `kube` quotes an error response in its errors and logs.
-                let text =
-                    http.redact(&request, String::from_utf8_lossy(&response.bytes().await?).into_owned());
-                Ok(http::Response::builder().status(status).body(text.into())?)
-            }
-        };
-        Ok(Client::new(tower::service_fn(send), "default"))
+    fn explicit_client(&self) -> Result<Client, ApiServerError> {
+        let server = parse_url("api_server", self.api_server)?;
+        let transport = Arc::new(Transport {
+            authorization: self.http.authorization(&server, READ_TIMEOUT)?,
+            http: self.http.client(HeaderMap::new(), READ_TIMEOUT)?.with_base_url(&server),
+            base_url: format!(
+                "{}{}",
+                server.origin().ascii_serialization(),
+                server.path().trim_end_matches('/')
+            ),
+        });
+
+        let service = tower::service_fn(move |request| transport.clone().send(request));
+        Ok(Client::new(service, "default"))
+    }
+}
+
+/// Sends the requests of a `kube` client to an explicit `api_server`.
+struct Transport {
+    http: HttpClient,
+    authorization: Option<Authorization>,
+    base_url: String,
+}
+
+impl Transport {
+    async fn send(
+        self: Arc<Self>,
+        request: http::Request<Body>,
+    ) -> Result<http::Response<impl HttpBody<Data = Bytes, Error: Into<BoxError>>>, BoxError> {
+        let url = format!("{}{}", self.base_url, request.uri());
+        let (http::request::Parts { method, mut headers, .. }, body) = request.into_parts();
+        if let Some(authorization) = &self.authorization {
+            headers.insert(AUTHORIZATION, authorization.header().await?);
+        }
+        let body = body.collect().await?.to_bytes();
+        let request = skald_http_client::Request { method, url: url.parse()?, headers, body };
+
+        let response = self.http.send(&request).await?;
+        if response.status() == http::StatusCode::UNAUTHORIZED
+            && let Some(authorization) = &self.authorization
+        {
+            authorization.invalidate_token().await;
+        }
+
+        let status = response.status();
+        if status.is_success() {
+            return Ok(http::Response::from(response));
+        }
+
+        // `kube` quotes an error response in its errors and logs.
+        let text = String::from_utf8_lossy(&response.bytes().await?).into_owned();
+        let text = self.http.redact(&request, text);
+        Ok(http::Response::builder().status(status).body(text.into())?)
     }
 }

@@ -34,6 +34,7 @@ mod clients;
 mod config;
 mod dirty;
 mod discovery;
+mod error;
 mod feed;
 mod files;
 mod http_client;

@@ -13,7 +13,9 @@ fn main() -> ExitCode {
     skald_allocator::configure();
     #[cfg(all(target_env = "gnu", target_feature = "crt-static"))]
     disable_nss_plugins();
-    match std::env::args_os().skip(1).map(OsString::into_string).collect::<Result<Vec<_>, _>>() {
+
+    let arguments: Result<Vec<_>, _> = std::env::args_os().skip(1).map(OsString::into_string).collect();
+    match arguments {
         Ok(arguments) => skald_collector::run(arguments, |name| std::env::var(name).ok()),
         Err(argument) => {
             let _ = writeln!(std::io::stderr(), "error: argument {argument:?} is not valid UTF-8");

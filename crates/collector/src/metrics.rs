@@ -5,12 +5,14 @@ mod files;
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::sync::Arc;
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use prometheus::{
     Encoder as _, HistogramVec, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Registry, TextEncoder,
 };
 use skald_model::Timestamp;
+use skald_model::time::nanos;
 use skald_runtime::MetricFactory;
 
 pub(crate) use files::{FileCounters, FileMetrics};
@@ -76,16 +78,16 @@ pub(crate) struct LastError {
 pub(crate) const DROP_REASONS: [&str; 6] =
     ["ingester_error", "rate_limited", "stream_limited", "line_too_long", "spool_full", "spool_corrupt"];
 
+/// The default histogram buckets of Prometheus.
+pub(crate) const DEFAULT_BUCKETS: [f64; 11] = [0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0];
+
 impl Metrics {
     /// Creates and registers all metrics.
     pub(crate) fn new() -> prometheus::Result<Self> {
         let registry = Registry::new();
         skald_runtime::metrics::register_process(&registry)?;
         let factory = MetricFactory(&registry);
-        let counter = |name, help| factory.counter(name, help);
-        let by_host = |name, help| factory.counter_vec(name, help, &["host"]);
-        let by_tenant = |name, help| factory.counter_vec(name, help, &["host", "tenant"]);
-        let by_reason = |name, help| factory.counter_vec(name, help, &["host", "reason", "tenant"]);
+
         let info = factory.gauge_vec(
             "promtail_build_info",
             "Build information; the value is always 1.",
@@ -93,78 +95,40 @@ impl Metrics {
         )?;
         info.with_label_values(&[env!("CARGO_PKG_VERSION"), "skald-collector"]).set(1);
         // Registered for compatibility with Promtail, but never incremented.
-        let _ = factory.counter_vec("promtail_targets_failed_total", "Failed targets.", &["reason"])?;
-        let duration_buckets = [0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0];
+        factory.counter_vec("promtail_targets_failed_total", "Failed targets.", &["reason"])?;
+
         Ok(Self {
-            lines: LineMetrics {
-                dropped: factory.counter_vec(
-                    "logentry_dropped_lines_total",
-                    "Lines dropped by pipeline stages.",
-                    &["reason"],
-                )?,
-                dropped_by_label: factory.counter_vec(
-                    "logentry_dropped_lines_by_label_total",
-                    "Lines dropped by a per-label rate limit.",
-                    &["label_name", "label_value"],
-                )?,
-                split: counter(
-                    "skald_collector_split_entries_total",
-                    "Entries that were split because of their size.",
-                )?,
-            },
+            lines: LineMetrics::new(&factory)?,
             files: FileMetrics::new(factory.gauge("promtail_files_active_total", "Files being tailed.")?),
-            clients: ClientMetrics {
-                encoded_bytes: by_host("promtail_encoded_bytes_total", "Bytes encoded and ready to send.")?,
-                sent_bytes: by_host("promtail_sent_bytes_total", "Bytes sent.")?,
-                sent_entries: by_host("promtail_sent_entries_total", "Entries sent.")?,
-                dropped_bytes: by_reason("promtail_dropped_bytes_total", "Bytes dropped.")?,
-                dropped_entries: by_reason("promtail_dropped_entries_total", "Entries dropped.")?,
-                mutated_bytes: by_reason(
-                    "promtail_mutated_bytes_total",
-                    "Bytes removed by line truncation.",
-                )?,
-                mutated_entries: by_reason("promtail_mutated_entries_total", "Entries truncated.")?,
-                retries: by_tenant("promtail_batch_retries_total", "Batch retries.")?,
-                backlog_entries: factory.gauge_vec(
-                    "skald_collector_backlog_entries",
-                    "Unsent entries, in memory and in the spool.",
-                    &["host"],
-                )?,
-                spool_bytes: factory.gauge_vec(
-                    "skald_collector_spool_bytes",
-                    "Size of the client's spool.",
-                    &["host"],
-                )?,
-                last_errors: Arc::default(),
-                request_duration: factory.histogram_vec(
-                    "promtail_request_duration_seconds",
-                    "Duration of push requests.",
-                    &["status_code", "host"],
-                    &duration_buckets,
-                )?,
-            },
+            clients: ClientMetrics::new(&factory)?,
             custom: CustomMetrics::default(),
             oldest_unacknowledged: factory.gauge(
                 "skald_collector_oldest_unacknowledged_seconds",
                 "Age of the oldest unacknowledged line in a tailed file.",
             )?,
             targets_active: factory.gauge("promtail_targets_active_total", "Active targets.")?,
-            reloads: counter("promtail_config_reload_success_total", "Successful configuration reloads.")?,
-            reload_failures: counter("promtail_config_reload_fail_total", "Failed configuration reloads.")?,
-            syslog_entries: counter("promtail_syslog_target_entries_total", "Syslog messages received.")?,
-            syslog_errors: counter(
+            reloads: factory
+                .counter("promtail_config_reload_success_total", "Successful configuration reloads.")?,
+            reload_failures: factory
+                .counter("promtail_config_reload_fail_total", "Failed configuration reloads.")?,
+            syslog_entries: factory
+                .counter("promtail_syslog_target_entries_total", "Syslog messages received.")?,
+            syslog_errors: factory.counter(
                 "promtail_syslog_target_parsing_errors_total",
                 "Syslog messages that failed to parse.",
             )?,
-            syslog_empty: counter("promtail_syslog_empty_messages_total", "Empty syslog messages.")?,
-            journal_lines: counter("promtail_journal_target_lines_total", "Entries read from the journal.")?,
-            journal_errors: counter(
+            syslog_empty: factory
+                .counter("promtail_syslog_empty_messages_total", "Empty syslog messages.")?,
+            journal_lines: factory
+                .counter("promtail_journal_target_lines_total", "Entries read from the journal.")?,
+            journal_errors: factory.counter(
                 "promtail_journal_target_parsing_errors_total",
                 "Journal entries without a message or without labels.",
             )?,
-            docker_entries: counter("promtail_docker_target_entries_total", "Lines read from Docker.")?,
-            gelf_entries: counter("promtail_gelf_target_entries_total", "GELF messages received.")?,
-            gelf_errors: counter(
+            docker_entries: factory
+                .counter("promtail_docker_target_entries_total", "Lines read from Docker.")?,
+            gelf_entries: factory.counter("promtail_gelf_target_entries_total", "GELF messages received.")?,
+            gelf_errors: factory.counter(
                 "promtail_gelf_target_parsing_errors_total",
                 "GELF messages that failed to parse.",
             )?,
@@ -178,6 +142,7 @@ impl Metrics {
         if let Err(error) = TextEncoder::new().encode(&self.registry.gather(), &mut out) {
             tracing::warn!(%error, "failed to encode metrics");
         }
+
         let mut out = String::from_utf8_lossy(&out).into_owned();
         self.files.write(&mut out);
         self.custom.write(&mut out, now);
@@ -185,7 +150,82 @@ impl Metrics {
     }
 }
 
+impl ClientMetrics {
+    fn new(factory: &MetricFactory<'_>) -> prometheus::Result<Self> {
+        let by_host = &["host"];
+        let by_tenant = &["host", "tenant"];
+        let by_reason = &["host", "reason", "tenant"];
+
+        Ok(Self {
+            encoded_bytes: factory.counter_vec(
+                "promtail_encoded_bytes_total",
+                "Bytes encoded and ready to send.",
+                by_host,
+            )?,
+            sent_bytes: factory.counter_vec("promtail_sent_bytes_total", "Bytes sent.", by_host)?,
+            sent_entries: factory.counter_vec("promtail_sent_entries_total", "Entries sent.", by_host)?,
+            dropped_bytes: factory.counter_vec(
+                "promtail_dropped_bytes_total",
+                "Bytes dropped.",
+                by_reason,
+            )?,
+            dropped_entries: factory.counter_vec(
+                "promtail_dropped_entries_total",
+                "Entries dropped.",
+                by_reason,
+            )?,
+            mutated_bytes: factory.counter_vec(
+                "promtail_mutated_bytes_total",
+                "Bytes removed by line truncation.",
+                by_reason,
+            )?,
+            mutated_entries: factory.counter_vec(
+                "promtail_mutated_entries_total",
+                "Entries truncated.",
+                by_reason,
+            )?,
+            retries: factory.counter_vec("promtail_batch_retries_total", "Batch retries.", by_tenant)?,
+            backlog_entries: factory.gauge_vec(
+                "skald_collector_backlog_entries",
+                "Unsent entries, in memory and in the spool.",
+                by_host,
+            )?,
+            spool_bytes: factory.gauge_vec(
+                "skald_collector_spool_bytes",
+                "Size of the client's spool.",
+                by_host,
+            )?,
+            request_duration: factory.histogram_vec(
+                "promtail_request_duration_seconds",
+                "Duration of push requests.",
+                &["status_code", "host"],
+                &DEFAULT_BUCKETS,
+            )?,
+            last_errors: Arc::default(),
+        })
+    }
+}
+
 impl LineMetrics {
+    fn new(factory: &MetricFactory<'_>) -> prometheus::Result<Self> {
+        Ok(Self {
+            dropped: factory.counter_vec(
+                "logentry_dropped_lines_total",
+                "Lines dropped by pipeline stages.",
+                &["reason"],
+            )?,
+            dropped_by_label: factory.counter_vec(
+                "logentry_dropped_lines_by_label_total",
+                "Lines dropped by a per-label rate limit.",
+                &["label_name", "label_value"],
+            )?,
+            split: factory.counter(
+                "skald_collector_split_entries_total",
+                "Entries that were split because of their size.",
+            )?,
+        })
+    }
+
     /// Counts a line dropped by a stage.
     pub(crate) fn record_dropped(&self, reason: &str) {
         self.dropped.with_label_values(&[reason]).inc();
@@ -222,8 +262,8 @@ const MAX_SERIES: usize = 10_000;
 pub(crate) struct CustomMetric {
     description: String,
     kind: CustomKind,
-    /// Nanoseconds without an update after which a series expires.
-    max_idle: i64,
+    /// Time without an update after which a series expires.
+    max_idle: Duration,
     series: Mutex<BTreeMap<String, Series>>,
 }
 
@@ -236,6 +276,21 @@ struct Series {
     updated_at: Timestamp,
 }
 
+impl Series {
+    /// Adds a value to a histogram whose buckets have these upper bounds.
+    fn observe(&mut self, value: f64, bounds: &[f64]) {
+        self.value += value;
+        self.count += 1;
+
+        self.buckets.resize(bounds.len(), 0);
+        for (bound, count) in bounds.iter().zip(&mut self.buckets) {
+            if value <= *bound {
+                *count += 1;
+            }
+        }
+    }
+}
+
 impl CustomMetrics {
     /// Returns the metric with this name and kind, or registers a new one, replacing any of another kind.
     pub(crate) fn get_or_register(
@@ -243,12 +298,13 @@ impl CustomMetrics {
         name: String,
         description: String,
         kind: CustomKind,
-        max_idle: i64,
+        max_idle: Duration,
     ) -> Arc<CustomMetric> {
         let mut metrics = self.0.lock();
         if let Some(existing) = metrics.get(&name).filter(|existing| existing.kind == kind) {
             return existing.clone();
         }
+
         let metric = Arc::new(CustomMetric { description, kind, max_idle, series: Mutex::default() });
         metrics.insert(name, metric.clone());
         metric
@@ -271,6 +327,7 @@ impl CustomMetric {
             }
             all_series.insert(labels.to_owned(), Series::default());
         }
+
         let Some(series) = all_series.get_mut(labels) else { return };
         series.updated_at = now;
         match &self.kind {
@@ -278,11 +335,7 @@ impl CustomMetric {
             CustomKind::Histogram(bounds) => {
                 let mut value = 0.0;
                 apply(&mut value);
-                series.value += value;
-                series.count += 1;
-                series.buckets.resize(bounds.len(), 0);
-                let matching = bounds.iter().zip(&mut series.buckets).filter(|(bound, _)| value <= **bound);
-                matching.for_each(|(_, count)| *count += 1);
+                series.observe(value, bounds);
             }
         }
     }
@@ -290,10 +343,11 @@ impl CustomMetric {
     /// Expires idle series and appends the rest to `out`. Writing to a `String` cannot fail.
     fn write(&self, name: &str, out: &mut String, now: Timestamp) {
         let mut all_series = self.series.lock();
-        all_series.retain(|_, series| now.saturating_sub(series.updated_at) < self.max_idle);
+        all_series.retain(|_, series| now.saturating_sub(series.updated_at) < nanos(self.max_idle));
         if all_series.is_empty() {
             return;
         }
+
         let kind = match &self.kind {
             CustomKind::Counter => "counter",
             CustomKind::Gauge => "gauge",
@@ -301,11 +355,13 @@ impl CustomMetric {
         };
         let _ =
             writeln!(out, "# HELP {name} {}\n# TYPE {name} {kind}", self.description.replace('\n', "\\n"));
+
         for (labels, series) in &*all_series {
             let CustomKind::Histogram(bounds) = &self.kind else {
                 let _ = writeln!(out, "{name}{{{labels}}} {}", series.value);
                 continue;
             };
+
             let comma = if labels.is_empty() { "" } else { "," };
             for (bound, count) in bounds.iter().zip(&series.buckets) {
                 let _ = writeln!(out, "{name}_bucket{{{labels}{comma}le=\"{bound}\"}} {count}");

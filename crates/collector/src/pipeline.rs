@@ -12,6 +12,7 @@ mod buffer;
 mod capture;
 mod cri;
 mod entry;
+mod error;
 mod extent;
 mod filter;
 mod fragments;
@@ -35,10 +36,12 @@ use crate::metrics::Metrics;
 use buffer::BufferView;
 use entry::BufferedEntry;
 use inspect::InspectedStage;
-use stage::{Flow, Stage};
+use labels::LabelFilter;
+use stage::{Flow, Inputs, Stage};
 
-pub(crate) use buffer::Release;
+pub(crate) use buffer::{ClockTime, Release};
 pub(crate) use entry::{Buffers, Entry, EntryTime, LabelSet, NameId, NameInterner, TimeSource};
+pub(crate) use error::PipelineError;
 pub(crate) use extent::{Extent, Offsets, Origin};
 pub(crate) use filter::RateLimiter;
 pub(crate) use labels::TENANT_LABEL;
@@ -64,15 +67,14 @@ impl Pipeline {
     ) -> Result<Self, String> {
         let mut compiler = Compiler { stages: vec![], names, metrics, inspect };
         compiler.add_all(stages, 0)?;
-        let mut needed = FxHashSet::default();
-        let mut inputs_known = true;
-        for stage in &compiler.stages {
-            inputs_known &= stage.visit_inputs(&mut |name| needed.extend([name]));
+
+        let mut stages = compiler.stages;
+        if let Some(needed) = needed_keys(&stages) {
+            for stage in &mut stages {
+                stage.prune_outputs(&needed);
+            }
         }
-        if inputs_known {
-            compiler.stages.iter_mut().for_each(|stage| stage.prune_outputs(&needed));
-        }
-        let stages = compiler.stages;
+
         let buffering = (0..stages.len()).filter(|index| stages[*index].buffer().is_some()).collect();
         Ok(Self { stages, buffering })
     }
@@ -101,10 +103,13 @@ impl Pipeline {
             if !ctx.flushed.is_empty() {
                 // The released entries come first, and reuse `entry`.
                 let mut flushed = std::mem::take(&mut ctx.flushed);
-                flushed.extend((flow == Flow::Next).then(|| entry.to_buffered()));
+                if flow == Flow::Next {
+                    flushed.push(entry.to_buffered());
+                }
                 self.resume(index + 1, &flushed, entry, ctx, emit);
                 return;
             }
+
             match flow {
                 Flow::Next => index += 1,
                 Flow::Skip(stages) => index += 1 + stages,
@@ -138,9 +143,11 @@ impl Pipeline {
         emit: &mut dyn FnMut(&Entry<'_>, &mut Context<'_>),
     ) -> bool {
         let largest = self.buffers().max_by_key(|(_, buffer)| buffer.bytes()).map(|(index, _)| index);
-        for index in
-            (0..self.stages.len()).filter(|index| release != Release::Largest || largest == Some(*index))
-        {
+        for index in 0..self.stages.len() {
+            if release == Release::Largest && largest != Some(index) {
+                continue;
+            }
+
             let flushed = self.stages[index].release(release);
             if !flushed.is_empty() {
                 self.resume(index + 1, &flushed, entry, ctx, emit);
@@ -150,8 +157,8 @@ impl Pipeline {
         false
     }
 
-    /// Returns the earliest deadline of any buffered entry, as a value of [`Context::clock`].
-    pub(crate) fn next_deadline(&self) -> Option<i64> {
+    /// Returns the earliest deadline of any buffered entry.
+    pub(crate) fn next_deadline(&self) -> Option<ClockTime> {
         self.buffers().filter_map(|(_, buffer)| buffer.next_deadline()).min()
     }
 
@@ -162,17 +169,35 @@ impl Pipeline {
 
     /// Calls `visit` with the extent of each buffered entry.
     pub(crate) fn for_each_buffered(&self, visit: &mut dyn FnMut(&Extent)) {
-        self.buffers().for_each(|(_, buffer)| buffer.for_each_entry(&mut |entry| visit(&entry.extent)));
+        for (_, buffer) in self.buffers() {
+            buffer.for_each_entry(&mut |entry| visit(&entry.extent));
+        }
     }
 
     /// Restores the [`Context::started_streams`] of a file.
     pub(crate) fn restore_started_streams(&mut self, hashes: &[u64]) {
-        self.stages.iter_mut().for_each(|stage| stage.restore_started_streams(hashes));
+        for stage in &mut self.stages {
+            stage.restore_started_streams(hashes);
+        }
     }
 
     fn buffers(&self) -> impl Iterator<Item = (usize, &dyn BufferView)> {
         self.buffering.iter().filter_map(|index| Some((*index, self.stages[*index].buffer()?)))
     }
+}
+
+/// Returns the keys of the extracted map that the stages read, or `None` if one may read arbitrary keys.
+fn needed_keys(stages: &[Box<dyn Stage>]) -> Option<FxHashSet<NameId>> {
+    let mut needed = FxHashSet::default();
+    for stage in stages {
+        let inputs = stage.visit_inputs(&mut |name| {
+            needed.insert(name);
+        });
+        if inputs == Inputs::Arbitrary {
+            return None;
+        }
+    }
+    Some(needed)
 }
 
 struct Compiler<'c> {
@@ -187,15 +212,18 @@ impl Compiler<'_> {
         if depth > MAX_DEPTH {
             return Err(format!("match stages are nested deeper than {MAX_DEPTH} levels"));
         }
+
         for stage in stages {
             let Yaml::Object(stage) = stage else {
                 return Err("pipeline stage must be a map with the stage name as its only key".into());
             };
-            let mut keys = stage.iter();
-            let (Some((name, value)), None) = (keys.next(), keys.next()) else {
-                return Err("pipeline stage must contain only one key".into());
+            let (name, value) = match stage.iter().next() {
+                Some(pair) if stage.len() == 1 => pair,
+                _ => return Err("pipeline stage must contain only one key".into()),
             };
-            self.add(name, value.clone(), depth).map_err(|e| format!("invalid {name} stage config: {e}"))?;
+
+            self.add(name, value.clone(), depth)
+                .map_err(|error| PipelineError::InStage { name: name.clone(), error: Box::new(error) })?;
         }
         Ok(())
     }
@@ -221,18 +249,18 @@ impl Compiler<'_> {
             "logfmt" => Box::new(capture::LogfmtStage::new(value, names)?),
             "json" => Box::new(json::JsonStage::new(value, names)?),
             "template" => Box::new(template::TemplateStage::new(value, names)?),
-            "timestamp" => Box::new(timestamp_stage(value, names)?),
+            "timestamp" => Box::new(timestamp::TimestampStage::new(value, names)?),
             "output" => Box::new(labels::OutputStage::new(value, names)?),
             "labels" => Box::new(labels::LabelsStage::new(value, names)?),
             "static_labels" => Box::new(labels::StaticLabelsStage::new(value, names)?),
-            "labeldrop" => Box::new(labels::LabelFilterStage::new(value, names, false)?),
-            "labelallow" => Box::new(labels::LabelFilterStage::new(value, names, true)?),
+            "labeldrop" => Box::new(labels::LabelFilterStage::new(value, names, LabelFilter::Drop)?),
+            "labelallow" => Box::new(labels::LabelFilterStage::new(value, names, LabelFilter::Allow)?),
             "structured_metadata" | "non_indexed_labels" => {
                 Box::new(labels::StructuredMetadataStage::new(value, names)?)
             }
             "tenant" => Box::new(labels::TenantStage::new(value, names)?),
             "pack" => Box::new(labels::PackStage::new(value, names)?),
-            "decolorize" => Box::new(labels::DecolorizeStage::new()?),
+            "decolorize" => Box::new(labels::DecolorizeStage::new()),
             "eventlogmessage" => Box::new(labels::EventLogMessageStage::new(value, names)?),
             "metrics" => Box::new(metrics::MetricsStage::new(value, names, &self.metrics.custom)?),
             "multiline" => Box::new(multiline::MultilineStage::new(value, names)?),
@@ -243,8 +271,9 @@ impl Compiler<'_> {
             "traceback" => Box::new(traceback::TracebackStage::new(value, names)?),
             "sampling" => Box::new(filter::SamplingStage::new(value)?),
             "geoip" => Box::new(geoip::GeoipStage::new(value, names)?),
-            other => return Err(format!("unknown stage type: {other}")),
+            other => return Err(PipelineError::UnknownStage(other.to_owned())),
         };
+
         self.push(name, stage);
         Ok(())
     }
@@ -260,10 +289,12 @@ impl Compiler<'_> {
     /// Adds a `match` stage followed by its nested stages, which non-matching entries skip.
     fn add_match(&mut self, config: &filter::MatchConfig, depth: usize) -> Result<(), String> {
         let mut stage = filter::MatchStage::new(config, self.names)?;
+
         let outer = std::mem::take(&mut self.stages);
         let inner = self.add_all(config.stages.as_deref().unwrap_or_default(), depth + 1);
         let inner_stages = std::mem::replace(&mut self.stages, outer);
         inner?;
+
         stage.nested_stages = inner_stages.len();
         self.push("match", Box::new(stage));
         self.stages.extend(inner_stages);
@@ -279,41 +310,6 @@ fn docker_stages() -> Vec<Yaml> {
         - timestamp: {source: timestamp, format: RFC3339Nano}
         - output: {source: output}";
     skald_config::yaml::from_str(STAGES).expect("STAGES is valid YAML")
-}
-
-#[derive(Default, serde::Deserialize)]
-#[serde(default)]
-struct TimestampConfig {
-    source: String,
-    format: String,
-    fallback_formats: Vec<String>,
-    location: Option<String>,
-    action_on_failure: Option<String>,
-}
-
-fn timestamp_stage(value: Yaml, names: &NameInterner) -> Result<timestamp::TimestampStage, String> {
-    let config: TimestampConfig = stage::parse_config(value)?;
-    if config.source.is_empty() {
-        return Err("timestamp source value is required if timestamp is specified".into());
-    }
-    if config.format.is_empty() {
-        return Err("timestamp format is required".into());
-    }
-    let location = config.location.unwrap_or_default();
-    let zone = skald_gotext::layout::load_zone(&location)
-        .ok_or_else(|| format!("invalid location specified: {location}"))?;
-    let fudge = match config.action_on_failure.as_deref() {
-        None | Some("fudge") => true,
-        Some("skip") => false,
-        Some(other) => return Err(format!("invalid action on failure: {other}; use skip or fudge")),
-    };
-    let formats = std::iter::once(&config.format).chain(&config.fallback_formats);
-    Ok(timestamp::TimestampStage {
-        source: names.intern(&config.source),
-        formats: formats.map(|name| timestamp::TimeFormat::new(name, zone)).collect(),
-        fudge,
-        last_timestamps: timestamp::LastTimestamps::default(),
-    })
 }
 
 #[cfg(test)]

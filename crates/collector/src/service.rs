@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use skald_push::{InputKind, Sender};
+use skald_relabel::Relabeling;
 use skald_runtime::http::ServerMetrics;
 use skald_runtime::{CancellationToken, Tasks, blocking};
 use tokio::sync::Notify;
@@ -20,19 +21,22 @@ use tokio::sync::Notify;
 use crate::clients::Clients;
 use crate::config::{Config, ScrapeConfig};
 use crate::discovery::Discovery;
-use crate::feed::{BatchConfig, Feed};
+use crate::error::Error;
+use crate::feed::{BatchConfig, Feed, LineLimit};
 use crate::files::{FileSource, Positions};
 use crate::job::{Job, JobContext, Source};
 use crate::metrics::Metrics;
 use crate::pipeline::{NameInterner, Pipeline, RateLimiter};
-use crate::sources::spool::{self, ReceiverSpool};
+use crate::sources::spool::{self, Orphan, ReceiverSpool};
 use crate::sources::{channel, stdin};
 use crate::targets::TargetRegistry;
 use receivers::Receivers;
-use skald_relabel::Relabeling;
 
 /// Time allowed for pending deliveries at shutdown. The next start rereads any unacknowledged lines.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The lower bound of `positions.sync_period`.
+const MIN_SAVE_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Process-wide state that survives configuration reloads.
 #[derive(Clone)]
@@ -57,7 +61,13 @@ pub(crate) struct ServicePlan {
     config: Config,
     clients: Arc<Clients>,
     batch_config: Arc<BatchConfig>,
-    jobs: Vec<(ScrapeConfig, Relabeling, Feed)>,
+    jobs: Vec<JobPlan>,
+}
+
+struct JobPlan {
+    scrape: ScrapeConfig,
+    relabeling: Relabeling,
+    feed: Feed,
 }
 
 /// The running jobs and background tasks of one configuration.
@@ -81,102 +91,107 @@ impl ServicePlan {
         clients: Clients,
         metrics: &Metrics,
         options: RunOptions,
-    ) -> Result<Self, String> {
+    ) -> Result<Self, Error> {
         let limits = &config.limits_config;
         let batch_config = Arc::new(BatchConfig {
             clients: clients.labels(),
             max_bytes: config.clients.iter().map(|client| client.batchsize).min().unwrap_or(1 << 20).max(1),
-            max_wait: config.clients.iter().map(|c| c.batchwait.0.as_nanos() as i64).min().unwrap_or(0),
+            max_wait: config.clients.iter().map(|client| client.batchwait.0).min().unwrap_or_default(),
             max_streams: limits.max_streams as usize,
             max_line_bytes: limits.max_line_size.0,
             truncate_lines: limits.max_line_size_truncate,
             keep_internal_labels: options.keep_internal_labels,
         });
         let line_limit = limits.readline_rate_enabled.then(|| {
-            let limit = RateLimiter::new(limits.readline_rate, f64::from(limits.readline_burst));
-            (Arc::new(Mutex::new(limit)), limits.readline_rate_drop)
+            let limiter = RateLimiter::new(limits.readline_rate, f64::from(limits.readline_burst));
+            LineLimit { limiter: Arc::new(Mutex::new(limiter)), drops_excess: limits.readline_rate_drop }
         });
-        let job = |scrape: &ScrapeConfig| {
-            let error = |e: String| format!("failed to create job {:?}: {e}", scrape.job_name);
-            if let Some((name, hint)) = scrape.unsupported().next() {
-                return Err(error(format!("{name} is not supported; {hint}")));
+
+        let mut jobs = vec![];
+        for scrape in &config.scrape_configs {
+            let job = &scrape.job_name;
+            if let Some(unsupported) = scrape.unsupported().next() {
+                return Err(Error::create_job(job, unsupported));
             }
+
             let relabeling =
-                Relabeling::compile(&scrape.relabel_configs).map_err(|e| error(e.to_string()))?;
+                Relabeling::compile(&scrape.relabel_configs).map_err(|e| Error::create_job(job, e))?;
             let names = NameInterner::default();
-            let stages = &scrape.pipeline_stages;
-            let pipeline = Pipeline::compile(stages, &names, metrics, options.inspect).map_err(error)?;
+            let pipeline = Pipeline::compile(&scrape.pipeline_stages, &names, metrics, options.inspect)
+                .map_err(|e| Error::create_job(job, e))?;
             let feed = Feed::new(pipeline, names, batch_config.clone(), line_limit.clone(), metrics.clone());
-            Ok((scrape.clone(), relabeling, feed))
-        };
-        let jobs = config.scrape_configs.iter().map(job).collect::<Result<_, _>>()?;
+            jobs.push(JobPlan { scrape: scrape.clone(), relabeling, feed });
+        }
+
         Ok(Self { clients: Arc::new(clients), batch_config, jobs, config })
     }
 
     /// Starts all jobs.
-    pub(crate) async fn start(self, process: &ProcessContext) -> Result<Service, String> {
-        for (scrape, ..) in &self.jobs {
-            if !scrape.has_source() {
-                return Err(format!("no valid target scrape config defined for {:?}", scrape.job_name));
-            }
+    pub(crate) async fn start(self, process: &ProcessContext) -> Result<Service, Error> {
+        if let Some(job) = self.jobs.iter().find(|job| !job.scrape.has_source()) {
+            return Err(Error::NoSource { job: job.scrape.job_name.clone() });
         }
+
         let positions = Positions::load(&self.config.positions, self.clients.is_dry_run())?;
         let spool_dir = (!self.clients.is_dry_run()).then(|| self.config.spool_dir());
         let max_spool_bytes = self.config.spool.max_size.0 as u64;
         let metrics = process.metrics.clone();
         let mut service =
-            Service::new(self.clients, positions.clone(), metrics, spool_dir.clone(), max_spool_bytes)
-                .await?;
-        for dir in spool_dir.iter().flat_map(|root| legacy_spools(root)) {
-            tracing::warn!(dir = %dir.display(), "ignoring spool in an earlier format; send its lines with the previous build, or delete it");
+            Service::new(self.clients, positions, metrics, spool_dir.clone(), max_spool_bytes).await?;
+        if let Some(dir) = &spool_dir {
+            warn_about_legacy_spools(dir);
         }
+
         let receiver_dir = spool_dir.map(|dir| dir.join("receivers"));
         let mut spooling_jobs = vec![];
-        for (scrape, relabeling, feed) in self.jobs {
-            let spool_dir =
-                receiver_dir.as_ref().filter(|_| scrape.has_push_sources() && max_spool_bytes > 0);
-            let spool = spool_dir.and_then(|dir| ReceiverSpool::create(dir, &scrape, max_spool_bytes));
-            spooling_jobs.extend(spool.as_ref().map(|_| scrape.job_name.clone()));
-            let started = service.start_job(&self.config, scrape, relabeling, feed, spool, process);
+        for job in self.jobs {
+            let spool = match &receiver_dir {
+                Some(dir) if job.scrape.has_push_sources() && max_spool_bytes > 0 => {
+                    ReceiverSpool::create(dir, &job.scrape, max_spool_bytes)
+                }
+                _ => None,
+            };
+            if spool.is_some() {
+                spooling_jobs.push(job.scrape.job_name.clone());
+            }
+
+            let started = service.start_job(&self.config, job, spool, process);
             if let Err(error) = Box::pin(started).await {
                 service.stop().await;
                 return Err(error);
             }
         }
-        for orphan in receiver_dir.iter().flat_map(|dir| spool::orphans(dir, &spooling_jobs)) {
-            if let Err(error) = service.drain_orphan(&orphan, &self.batch_config) {
-                tracing::error!(error, dir = %orphan.display(), "failed to send spooled lines of a removed job, keeping them");
-            }
+
+        if let Some(dir) = &receiver_dir {
+            service.drain_orphans(dir, &spooling_jobs, &self.batch_config);
         }
-        let period = self.config.positions.sync_period.0.max(Duration::from_millis(10));
-        service.tasks.spawn_every("positions", period, move || {
-            let positions = positions.clone();
-            async move {
-                let _ = blocking(move || positions.save()).await;
-            }
-        });
+        service.save_positions_every(self.config.positions.sync_period.0.max(MIN_SAVE_INTERVAL));
         Ok(service)
     }
 
     /// Ships standard input through the first job's pipeline until EOF.
-    pub(crate) async fn run_stdin(self, labels: Vec<(String, String)>) -> Result<(), String> {
+    pub(crate) async fn run_stdin(self, labels: Vec<(String, String)>) -> Result<(), Error> {
         let Self { clients, batch_config, jobs, .. } = self;
         let feed = match jobs.into_iter().next() {
-            Some((.., feed)) => feed,
+            Some(job) => job.feed,
             None => {
-                let metrics = Metrics::new().map_err(|e| e.to_string())?;
+                let metrics = Metrics::new()?;
                 let names = NameInterner::default();
                 let pipeline = Pipeline::compile(&[], &names, &metrics, false)?;
                 Feed::new(pipeline, names, batch_config, None, metrics)
             }
         };
+
         let wake = Arc::new(Notify::new());
         let (outbox, inbox) = channel(&wake, None);
-        let metrics = Metrics::new().map_err(|e| e.to_string())?;
+        let metrics = Metrics::new()?;
         let service = Service::new(clients, Positions::in_memory(), metrics, None, 0).await?;
+
         let runtime = tokio::runtime::Handle::current();
-        let send = move |batch| runtime.block_on(outbox.send(batch));
-        let reader = blocking(move || stdin::send_lines(std::io::stdin().lock(), &labels, send));
+        let reader = blocking(move || {
+            stdin::send_lines(std::io::stdin().lock(), &labels, |batch| runtime.block_on(outbox.send(batch)))
+        });
+
         let producer = service.sender.producer("stdin", InputKind::Rereadable(Arc::default()));
         let job = Job { source: inbox, feed };
         let (read, ()) = tokio::join!(
@@ -184,7 +199,7 @@ impl ServicePlan {
             crate::job::run(job, service.job_context(wake), producer, CancellationToken::new())
         );
         service.stop().await;
-        read.map_err(|e| e.to_string())?.map_err(|e| format!("failed to read standard input: {e}"))
+        read?.map_err(Error::Stdin)
     }
 }
 
@@ -196,10 +211,11 @@ impl Service {
         metrics: Metrics,
         spool_dir: Option<PathBuf>,
         max_spool_bytes: u64,
-    ) -> Result<Self, String> {
+    ) -> Result<Self, Error> {
         let destinations = clients.clone();
         let opened = blocking(move || destinations.open_sender(spool_dir.as_deref(), max_spool_bytes));
-        let (sender, worker) = opened.await.map_err(|e| format!("failed to open the spool: {e}"))?;
+        let (sender, worker) = opened.await.map_err(Error::OpenSpool)?;
+
         let sender_task = Tasks::new();
         sender_task.spawn("sender", async move |stop| match worker.run(stop).await {
             Ok(unsent) if unsent.spooled > 0 => {
@@ -208,31 +224,39 @@ impl Service {
             Ok(_) => {}
             Err(error) => tracing::error!(%error, "sender failed, no further entries are sent"),
         });
-        let tasks = Tasks::new();
-        let registries = vec![];
-        Ok(Self { tasks, sender_task, sender, clients, positions, metrics, registries, has_receivers: false })
+
+        Ok(Self {
+            tasks: Tasks::new(),
+            sender_task,
+            sender,
+            clients,
+            positions,
+            metrics,
+            registries: vec![],
+            has_receivers: false,
+        })
     }
 
     async fn start_job(
         &mut self,
         config: &Config,
-        scrape: ScrapeConfig,
-        relabeling: Relabeling,
-        feed: Feed,
+        job: JobPlan,
         spool: Option<Arc<ReceiverSpool>>,
         process: &ProcessContext,
-    ) -> Result<(), String> {
+    ) -> Result<(), Error> {
+        let JobPlan { scrape, relabeling, feed } = job;
         let name = scrape.job_name.clone();
         let wake = Arc::new(Notify::new());
+
         if scrape.has_receivers() {
             let (outbox, inbox) = channel(&wake, spool);
             let is_at_risk = inbox.is_at_risk.clone();
             self.spawn_job(&name, Job { source: inbox, feed }, wake, is_at_risk);
             self.has_receivers = true;
-            return Receivers { service: self, process, job_name: &name, relabeling, outbox }
-                .start(scrape)
-                .await;
+            let receivers = Receivers { service: self, process, job_name: &name, relabeling, outbox };
+            return receivers.start(scrape).await;
         }
+
         let registry = Arc::new(TargetRegistry::default());
         let files = process.metrics.files.clone();
         let files_at_risk = Arc::new(AtomicBool::new(false));
@@ -244,21 +268,44 @@ impl Service {
             files,
             files_at_risk.clone(),
         )?;
+
         let active = process.metrics.targets_active.clone();
         let discovery = Discovery::new(&scrape, relabeling, &process.host_name, registry.clone(), active);
-        let discovery = discovery.map_err(|e| format!("job {name:?}: {e}"))?;
+        let discovery = discovery.map_err(|e| Error::start_job(&name, e))?;
+
         self.registries.push((name.clone(), registry));
         self.spawn_job(&name, Job { source, feed }, wake.clone(), files_at_risk);
         self.tasks.spawn(format!("discovery for {name}"), move |stop| discovery.run(wake, stop));
         Ok(())
     }
 
+    fn save_positions_every(&self, period: Duration) {
+        let positions = self.positions.clone();
+        self.tasks.spawn_every("positions", period, move || {
+            let positions = positions.clone();
+            async move {
+                let _ = blocking(move || positions.save()).await;
+            }
+        });
+    }
+
+    /// Drains the spools below `root` that belong to none of `jobs`.
+    fn drain_orphans(&self, root: &Path, jobs: &[String], batch_config: &Arc<BatchConfig>) {
+        for dir in spool::orphans(root, jobs) {
+            if let Err(error) = self.drain_orphan(&dir, batch_config) {
+                let dir = dir.display();
+                tracing::error!(%error, %dir, "failed to send spooled lines of a removed job, keeping them");
+            }
+        }
+    }
+
     /// Sends the lines that a renamed or removed job received, through the pipeline that the job had.
-    fn drain_orphan(&self, dir: &Path, batch_config: &Arc<BatchConfig>) -> Result<(), String> {
-        let (spool, job) = ReceiverSpool::open_orphan(dir)?;
+    fn drain_orphan(&self, dir: &Path, batch_config: &Arc<BatchConfig>) -> Result<(), Error> {
+        let Orphan { spool, job } = ReceiverSpool::open_orphan(dir)?;
         let names = NameInterner::default();
         let pipeline = Pipeline::compile(&job.pipeline_stages, &names, &self.metrics, false)?;
         let feed = Feed::new(pipeline, names, batch_config.clone(), None, self.metrics.clone());
+
         let wake = Arc::default();
         let (_, inbox) = channel(&wake, Some(spool));
         tracing::info!(job = job.job_name, "sending spooled lines of a removed job");
@@ -285,6 +332,7 @@ impl Service {
     /// Shuts down gracefully: stops all jobs, drains pending deliveries, and saves the positions.
     pub(crate) async fn stop(self) {
         let Self { tasks, sender_task, positions, metrics, registries, .. } = self;
+
         // The extra time lets the jobs finish after their deliveries are aborted.
         let stopped = tasks.shutdown(DRAIN_TIMEOUT + Duration::from_secs(2));
         let mut stopped = std::pin::pin!(stopped);
@@ -296,22 +344,36 @@ impl Service {
             }
         }
         sender_task.shutdown(DRAIN_TIMEOUT).await;
-        registries
-            .iter()
-            .for_each(|(_, registry)| registry.close(&metrics.targets_active, &metrics.files.active));
+
+        for (_, registry) in &registries {
+            registry.close(&metrics.targets_active, &metrics.files.active);
+        }
         let _ = blocking(move || positions.save_final()).await;
+    }
+}
+
+fn warn_about_legacy_spools(root: &Path) {
+    for dir in legacy_spools(root) {
+        tracing::warn!(
+            dir = %dir.display(),
+            "ignoring spool in an earlier format; send its lines with the previous build, or delete it"
+        );
     }
 }
 
 /// Returns the directories in `root` that hold data of the earlier spool format, which had one directory of
 /// numbered files per job.
 fn legacy_spools(root: &Path) -> Vec<PathBuf> {
-    let list = |dir: &Path| fs::read_dir(dir).into_iter().flatten().flatten();
-    let has_data = |file: fs::DirEntry| {
-        file.file_name().to_str().is_some_and(|name| name.parse::<u64>().is_ok())
-            && file.metadata().is_ok_and(|metadata| metadata.len() > 0)
-    };
-    list(root).map(|entry| entry.path()).filter(|dir| list(dir.as_path()).any(has_data)).collect()
+    let Ok(entries) = fs::read_dir(root) else { return vec![] };
+    entries.flatten().map(|entry| entry.path()).filter(|dir| has_legacy_data(dir)).collect()
+}
+
+fn has_legacy_data(dir: &Path) -> bool {
+    let Ok(files) = fs::read_dir(dir) else { return false };
+    files.flatten().any(|file| {
+        let is_numbered = file.file_name().to_str().is_some_and(|name| name.parse::<u64>().is_ok());
+        is_numbered && file.metadata().is_ok_and(|metadata| metadata.len() > 0)
+    })
 }
 
 #[cfg(test)]

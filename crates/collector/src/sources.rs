@@ -17,10 +17,13 @@ pub(crate) mod syslog;
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use skald_model::Timestamp;
+use skald_model::time::TimestampExt as _;
 use skald_runtime::{Clock as _, SystemClock};
 use tokio::net::UdpSocket;
+use tokio::sync::mpsc::error::TryRecvError;
 use tokio::sync::{Notify, mpsc};
 
 use crate::feed::{Checkpoint, Feed};
@@ -41,14 +44,17 @@ const MAX_CACHED_LABEL_SETS: usize = 10_000;
 
 const MAX_BATCHES_PER_POLL: usize = 64;
 
-/// Interval in nanoseconds at which acknowledged batches are released from the spool while no lines arrive.
-const RELEASE_INTERVAL: i64 = 100_000_000;
+/// Interval at which acknowledged batches are released from the spool while no lines arrive.
+const RELEASE_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Interval in nanoseconds at which an empty inbox is polled. This is only a fallback: the outbox wakes the job.
-const IDLE_INTERVAL: i64 = 3_600_000_000_000;
+/// Interval at which an empty inbox is polled. This is only a fallback: the outbox wakes the job.
+const IDLE_INTERVAL: Duration = Duration::from_hours(1);
 
 /// The receive buffer that a UDP socket asks for. Linux caps it at `net.core.rmem_max`.
 const UDP_BUFFER_BYTES: usize = 8 << 20;
+
+/// The largest size that a UDP datagram can have.
+const MAX_DATAGRAM_BYTES: usize = 64 << 10;
 
 /// Binds a socket with a large buffer, because the kernel drops the part of a burst that does not fit.
 async fn bind_udp(address: &str) -> std::io::Result<UdpSocket> {
@@ -140,10 +146,15 @@ pub(crate) struct Inbox {
     /// Set once lines have arrived through memory. They may be gone from their source when an outage ends.
     pub(crate) is_at_risk: Arc<AtomicBool>,
     label_sets: LabelSetCache,
-    /// The ID under which each source is registered with the feed, by the address of its checkpoint. The weak
-    /// reference prevents reuse of that address.
-    source_ids: HashMap<usize, (u32, Weak<Checkpoint>)>,
+    /// The sources that are registered with the feed, by the address of their checkpoint.
+    sources: HashMap<usize, RegisteredSource>,
     last_source_id: u32,
+}
+
+struct RegisteredSource {
+    id: u32,
+    /// Prevents reuse of the checkpoint's address.
+    checkpoint: Weak<Checkpoint>,
 }
 
 /// Creates a bounded queue. The job ends when all outboxes have been dropped and all lines have been read.
@@ -154,7 +165,7 @@ pub(crate) fn channel(wake: &Arc<Notify>, spool: Option<Arc<ReceiverSpool>>) -> 
         spool: spool.clone().map(SpoolReader::new),
         is_at_risk: Arc::default(),
         label_sets: LabelSetCache::default(),
-        source_ids: HashMap::new(),
+        sources: HashMap::new(),
         last_source_id: 0,
     };
     (Outbox { sender, spool, wake: WakeOnDrop(wake.clone()) }, inbox)
@@ -175,6 +186,7 @@ impl LabelSetCache {
             tracing::error!(names = MAX_LABEL_NAMES, "too many distinct label names, dropping lines");
             return None;
         }
+
         if self.0.len() >= MAX_CACHED_LABEL_SETS {
             self.0.clear();
         }
@@ -189,17 +201,21 @@ impl Inbox {
     /// Returns `false` if the batch was dropped.
     fn push_to_feed(&mut self, batch: LineBatch, feed: &mut Feed, now: Timestamp) -> bool {
         let Some(labels) = self.label_sets.get_or_insert(batch.labels, feed) else { return false };
-        let mut origin = Origin::default();
-        if let Some(AckPosition { checkpoint, position }) = batch.ack {
-            origin = Origin { file: self.source_id(&checkpoint, feed), start: position };
-        }
+        let origin = match batch.ack {
+            Some(ack) => Origin { file: self.source_id(&ack.checkpoint, feed), start: ack.position },
+            None => Origin::default(),
+        };
+
         for (index, line) in batch.lines.iter().enumerate() {
             // Only the last line advances the position past the batch.
-            let next_position = origin.start + u64::from(index + 1 == batch.lines.len());
+            let is_last = index + 1 == batch.lines.len();
+            let next_position = if is_last { origin.start + 1 } else { origin.start };
+            let time = match line.timestamp {
+                Some(timestamp) => EntryTime::new(timestamp, batch.time_source),
+                None => EntryTime::new(now, TimeSource::Generated),
+            };
+
             let mut writer = feed.line_writer(&line.text, &labels, now);
-            let generated = EntryTime::new(now, TimeSource::Generated);
-            let time =
-                line.timestamp.map_or(generated, |timestamp| EntryTime::new(timestamp, batch.time_source));
             writer.push_with_metadata(time, &line.metadata, origin, next_position);
         }
         true
@@ -208,21 +224,25 @@ impl Inbox {
     /// Returns the feed's ID for the source that owns `checkpoint`, registering it if it is new.
     fn source_id(&mut self, checkpoint: &Arc<Checkpoint>, feed: &mut Feed) -> u32 {
         let address = Arc::as_ptr(checkpoint).addr();
-        if let Some((id, _)) = self.source_ids.get(&address) {
-            return *id;
+        if let Some(source) = self.sources.get(&address) {
+            return source.id;
         }
+
         // If only the feed refers to a checkpoint, its source has ended.
-        let ended = self.source_ids.extract_if(|_, (_, checkpoint)| checkpoint.strong_count() <= 1);
-        ended.for_each(|(_, (id, _))| feed.unregister_file(id));
+        for (_, ended) in self.sources.extract_if(|_, source| source.checkpoint.strong_count() <= 1) {
+            feed.unregister_file(ended.id);
+        }
+
         // ID 0 is for lines without a source.
-        self.last_source_id = self.last_source_id.wrapping_add(1).max(1);
-        feed.register_source(self.last_source_id, checkpoint.clone());
-        self.source_ids.insert(address, (self.last_source_id, Arc::downgrade(checkpoint)));
-        self.last_source_id
+        let id = self.last_source_id.wrapping_add(1).max(1);
+        self.last_source_id = id;
+        feed.register_source(id, checkpoint.clone());
+        self.sources.insert(address, RegisteredSource { id, checkpoint: Arc::downgrade(checkpoint) });
+        id
     }
 
     /// Pushes one batch from memory into the feed.
-    fn read_memory(&mut self, feed: &mut Feed, now: Timestamp) -> Result<(), mpsc::error::TryRecvError> {
+    fn read_memory(&mut self, feed: &mut Feed, now: Timestamp) -> Result<(), TryRecvError> {
         let batch = self.receiver.try_recv()?;
         self.is_at_risk.store(true, Ordering::Relaxed);
         self.push_to_feed(batch, feed, now);
@@ -232,8 +252,9 @@ impl Inbox {
     /// Pushes one batch from the spool into the feed. Returns `false` if there is none.
     fn read_spool(&mut self, feed: &mut Feed, now: Timestamp) -> bool {
         let Some(batch) = self.spool.as_mut().and_then(SpoolReader::read) else { return false };
-        if !self.push_to_feed(batch, feed, now) {
-            self.spool.iter_mut().for_each(SpoolReader::discard_last);
+        let is_pushed = self.push_to_feed(batch, feed, now);
+        if !is_pushed && let Some(spool) = &mut self.spool {
+            spool.discard_last();
         }
         true
     }
@@ -241,19 +262,28 @@ impl Inbox {
 
 impl Source for Inbox {
     fn poll(&mut self, feed: &mut Feed, now: Timestamp) -> PollResult {
-        self.spool.iter_mut().for_each(SpoolReader::release_acknowledged);
+        if let Some(spool) = &mut self.spool {
+            spool.release_acknowledged();
+        }
+
         for _ in 0..MAX_BATCHES_PER_POLL {
             if feed.is_full() || feed.throttled_until() > now {
                 return PollResult::More;
             }
-            match (self.read_memory(feed, now), self.read_spool(feed, now)) {
-                (Ok(()), _) | (_, true) => {}
-                _ if self.spool.as_ref().is_some_and(SpoolReader::has_batches) => {
-                    return PollResult::Idle(now + RELEASE_INTERVAL);
-                }
-                (Err(mpsc::error::TryRecvError::Empty), _) => return PollResult::Idle(now + IDLE_INTERVAL),
-                (Err(mpsc::error::TryRecvError::Disconnected), _) => return PollResult::End,
+
+            let from_memory = self.read_memory(feed, now);
+            let has_read_spool = self.read_spool(feed, now);
+            if from_memory.is_ok() || has_read_spool {
+                continue;
             }
+
+            return if self.spool.as_ref().is_some_and(SpoolReader::has_batches) {
+                PollResult::Idle(now.plus(RELEASE_INTERVAL))
+            } else if from_memory == Err(TryRecvError::Disconnected) {
+                PollResult::End
+            } else {
+                PollResult::Idle(now.plus(IDLE_INTERVAL))
+            };
         }
         PollResult::More
     }
@@ -264,7 +294,9 @@ impl Source for Inbox {
     }
 
     fn finish(&mut self) {
-        self.spool.iter_mut().for_each(SpoolReader::release_acknowledged);
+        if let Some(spool) = &mut self.spool {
+            spool.release_acknowledged();
+        }
     }
 }
 

@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::{HeaderMap, Method};
 use serde::{Deserialize, Serialize};
+use skald_http_client::settings::SettingsError;
 use skald_http_client::{Request, RetryPolicy};
 use skald_secret::SecretUrl;
 use url::Url;
@@ -15,6 +16,8 @@ use crate::config::HttpConfig;
 
 /// A local collector on the default port.
 const DEFAULT_ADDRESS: &str = "http://127.0.0.1:9080";
+
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The delivery lag and client errors of a running collector.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -41,6 +44,20 @@ pub(crate) struct ClientError {
     pub(crate) error: String,
 }
 
+#[derive(Debug, thiserror::Error)]
+enum FetchError {
+    #[error(transparent)]
+    InvalidAddress(#[from] url::ParseError),
+    #[error(transparent)]
+    Runtime(#[from] std::io::Error),
+    #[error(transparent)]
+    Client(#[from] SettingsError),
+    #[error(transparent)]
+    Request(#[from] skald_http_client::Error),
+    #[error("unexpected response, expected a collector status: {0}")]
+    InvalidResponse(serde_json::Error),
+}
+
 /// Fetches and prints a collector's status. The optional first argument is its base URL.
 #[expect(clippy::print_stdout, clippy::print_stderr, reason = "command output")]
 pub(crate) fn run(mut arguments: impl Iterator<Item = String>) -> ExitCode {
@@ -57,16 +74,15 @@ pub(crate) fn run(mut arguments: impl Iterator<Item = String>) -> ExitCode {
     }
 }
 
-fn fetch_status(address: &str) -> Result<Status, String> {
-    let url: Url = format!("{}/status", address.trim_end_matches('/')).parse().map_err(|e| format!("{e}"))?;
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    runtime.map_err(|e| e.to_string())?.block_on(async {
-        let client = HttpConfig::default().client(HeaderMap::new(), Duration::from_secs(10))?;
+fn fetch_status(address: &str) -> Result<Status, FetchError> {
+    let url: Url = format!("{}/status", address.trim_end_matches('/')).parse()?;
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+
+    runtime.block_on(async {
+        let client = HttpConfig::default().client(HeaderMap::new(), REQUEST_TIMEOUT)?;
         let request = Request { method: Method::GET, url, headers: HeaderMap::new(), body: Bytes::new() };
-        let body =
-            client.fetch(&request, &RetryPolicy::NO_RETRY, |_, _| {}).await.map_err(|e| e.to_string())?;
-        serde_json::from_slice(&body)
-            .map_err(|e| format!("unexpected response, expected a collector status: {e}"))
+        let body = client.fetch(&request, &RetryPolicy::NO_RETRY, |_, _| {}).await?;
+        serde_json::from_slice(&body).map_err(FetchError::InvalidResponse)
     })
 }
 
@@ -74,6 +90,7 @@ fn fetch_status(address: &str) -> Result<Status, String> {
 fn format_status(status: &Status) -> String {
     let mut files: Vec<_> = status.files.iter().collect();
     files.sort_by_key(|file| std::cmp::Reverse((file.behind_seconds, file.behind_bytes)));
+
     let mut out = format!("{:>14} {:>10}  {:<20} FILE\n", "BYTES BEHIND", "SECONDS", "JOB");
     for file in files {
         let FileStatus { job, path, behind_bytes, behind_seconds } = file;

@@ -27,15 +27,17 @@ pub(crate) struct FileTarget {
 }
 
 impl FileTarget {
-    fn new(labels: &TargetLabels) -> Result<Self, String> {
-        let path = labels.get("__path__").cloned().ok_or("no path for target")?;
+    fn new(labels: &TargetLabels) -> Result<Self, DropReason> {
+        let path = labels.get("__path__").cloned().ok_or(DropReason::NoPath)?;
         let excluded = labels.get("__path_exclude__");
         let exclude = excluded.map(|pattern| ExcludePattern::new(pattern)).transpose()?;
+
         let mut labels = labels.clone();
         labels.retain(|name, _| !name.starts_with("__"));
         // `FxHasher` has no random seed, so the hash is stable across restarts.
         let mut hasher = FxHasher::default();
         (&labels, &path, excluded).hash(&mut hasher);
+
         let labels = Arc::new(labels);
         let pattern = GlobPattern::new(&path)?;
         Ok(Self { hash: hasher.finish(), labels, pattern, path, exclude })
@@ -74,6 +76,19 @@ impl FileTarget {
         files.retain(|file| self.exclude.as_ref().is_none_or(|exclude| !exclude.matches(file)));
         files
     }
+}
+
+/// Why a discovered target is not tailed.
+#[derive(Debug, thiserror::Error)]
+enum DropReason {
+    #[error("dropped by relabeling")]
+    Relabeling,
+    #[error("ignoring target, wrong host (want {0:?})")]
+    WrongHost(String),
+    #[error("no path for target")]
+    NoPath,
+    #[error(transparent)]
+    InvalidPattern(#[from] globset::Error),
 }
 
 /// A discovered target that is not tailed, and the reason.
@@ -117,8 +132,27 @@ struct RelabeledGroup {
     targets: Arc<Vec<RelabeledTarget>>,
 }
 
-/// A target or the reason it was dropped, and its labels before relabeling.
-type RelabeledTarget = (Result<Arc<FileTarget>, String>, TargetLabels);
+struct RelabeledTarget {
+    target: Result<Arc<FileTarget>, DropReason>,
+    /// The labels before relabeling.
+    labels: TargetLabels,
+}
+
+/// The targets of a job after one sync.
+pub(crate) struct TargetSet {
+    /// Increases with every sync.
+    pub(crate) version: u64,
+    pub(crate) targets: Arc<Vec<Arc<FileTarget>>>,
+}
+
+/// A file as one target tails it.
+#[derive(Clone)]
+pub(crate) struct TailedFile {
+    /// The hash of the target.
+    target: u64,
+    pub(crate) path: Arc<str>,
+    pub(crate) progress: FileProgress,
+}
 
 /// A point-in-time copy of a [`TargetRegistry`], for the status pages.
 #[derive(Clone, Default)]
@@ -127,24 +161,23 @@ pub(crate) struct RegistrySnapshot {
     /// The hash of each target and its labels before relabeling.
     pub(crate) discovered: Vec<(u64, TargetLabels)>,
     pub(crate) dropped: Vec<DroppedTarget>,
-    /// The target hash, path and progress of each file, sorted by target hash.
-    pub(crate) files: Vec<(u64, Arc<str>, FileProgress)>,
+    /// Sorted by target hash.
+    pub(crate) files: Vec<TailedFile>,
 }
 
 impl RegistrySnapshot {
     /// Returns the files of the target with the given hash.
-    pub(crate) fn files_for_target(&self, target: u64) -> &[(u64, Arc<str>, FileProgress)] {
-        let first = self.files.partition_point(|(other, ..)| *other < target);
-        let len = self.files[first..].partition_point(|(other, ..)| *other == target);
+    pub(crate) fn files_for_target(&self, target: u64) -> &[TailedFile] {
+        let first = self.files.partition_point(|file| file.target < target);
+        let len = self.files[first..].partition_point(|file| file.target == target);
         &self.files[first..first + len]
     }
 }
 
 impl TargetRegistry {
-    /// Returns a version number, which increases with every sync, and the targets.
-    pub(crate) fn targets(&self) -> (u64, Arc<Vec<Arc<FileTarget>>>) {
+    pub(crate) fn targets(&self) -> TargetSet {
         let state = self.0.lock();
-        (state.version, state.targets.clone())
+        TargetSet { version: state.version, targets: state.targets.clone() }
     }
 
     /// Replaces the targets with the relabeled `groups`. Deduplicates targets with equal labels and path.
@@ -161,11 +194,13 @@ impl TargetRegistry {
         let mut dropped = vec![];
         let mut relabel_cache = HashMap::new();
         let mut seen_hashes = HashSet::new();
+
         for group in groups {
             let address = Arc::as_ptr(group).addr();
             let relabeled = previous_cache.get(&address).cloned();
             let relabeled = relabeled.unwrap_or_else(|| RelabeledGroup::new(group.clone(), relabeling, host));
-            for (target, labels) in relabeled.targets.iter() {
+
+            for RelabeledTarget { target, labels } in relabeled.targets.iter() {
                 match target {
                     Ok(target) if seen_hashes.insert(target.hash) => {
                         discovered.push((target.hash, labels.clone()));
@@ -173,12 +208,14 @@ impl TargetRegistry {
                     }
                     Ok(_) => {}
                     Err(reason) => {
-                        dropped.push(DroppedTarget { reason: reason.clone(), discovered: labels.clone() });
+                        dropped
+                            .push(DroppedTarget { reason: reason.to_string(), discovered: labels.clone() });
                     }
                 }
             }
             relabel_cache.insert(address, relabeled);
         }
+
         let mut state = self.0.lock();
         active.add(targets.len() as i64 - state.targets.len() as i64);
         state.version += 1;
@@ -225,11 +262,16 @@ impl TargetRegistry {
 
     pub(crate) fn snapshot(&self) -> RegistrySnapshot {
         let state = self.0.lock();
+        let files = state.files.iter().map(|((target, path), progress)| TailedFile {
+            target: *target,
+            path: path.clone(),
+            progress: *progress,
+        });
         RegistrySnapshot {
             targets: state.targets.clone(),
             discovered: state.discovered.clone(),
             dropped: state.dropped.clone(),
-            files: state.files.iter().map(|((target, path), file)| (*target, path.clone(), *file)).collect(),
+            files: files.collect(),
         }
     }
 
@@ -244,33 +286,41 @@ impl TargetRegistry {
 
 impl RelabeledGroup {
     fn new(group: Arc<TargetGroup>, relabeling: &Relabeling, host: &str) -> Self {
-        let target = |labels: TargetLabels| {
-            let mut relabeled = labels.clone();
-            let is_kept = relabeling.apply(&mut relabeled);
-            let is_other_host = relabeled.get("__host__").is_some_and(|target_host| target_host != host);
-            let target = match (is_kept, is_other_host) {
-                (false, _) => Err("dropped by relabeling".to_owned()),
-                (_, true) => Err(format!("ignoring target, wrong host (want {host:?})")),
-                _ => FileTarget::new(&relabeled).map(Arc::new),
-            };
-            (target, labels)
-        };
-        let targets = Arc::new(expand_group(&group).into_iter().map(target).collect());
-        Self { _group: group, targets }
+        let targets = expand_group(&group)
+            .into_iter()
+            .map(|labels| RelabeledTarget { target: relabel(labels.clone(), relabeling, host), labels })
+            .collect();
+        Self { _group: group, targets: Arc::new(targets) }
     }
+}
+
+fn relabel(
+    mut labels: TargetLabels,
+    relabeling: &Relabeling,
+    host: &str,
+) -> Result<Arc<FileTarget>, DropReason> {
+    if !relabeling.apply(&mut labels) {
+        return Err(DropReason::Relabeling);
+    }
+    if labels.get("__host__").is_some_and(|target_host| target_host != host) {
+        return Err(DropReason::WrongHost(host.to_owned()));
+    }
+    FileTarget::new(&labels).map(Arc::new)
 }
 
 /// Returns the labels of each target in a group. A group without addresses has one target, `localhost`.
 fn expand_group(group: &TargetGroup) -> Vec<TargetLabels> {
     let localhost = ["localhost".to_owned()];
     let addresses = if group.targets.is_empty() { &localhost[..] } else { &group.targets };
-    let labels = |address: &String| {
+
+    let mut targets = vec![];
+    for address in addresses {
         let mut labels = group.labels.clone();
         labels.retain(|_, value| !value.is_empty());
         labels.entry("__address__".into()).or_insert_with(|| address.clone());
-        labels
-    };
-    addresses.iter().map(labels).collect()
+        targets.push(labels);
+    }
+    targets
 }
 
 #[cfg(test)]

@@ -55,23 +55,15 @@ impl From<kube::Error> for Error {
 /// # Errors
 /// Fails if the file is invalid, or if there is none and the process does not run in a pod.
 pub fn connect(kubeconfig: Option<&Path>) -> Result<Client, Error> {
-    let load = || -> Result<Connection, BoxError> {
-        let mut config = match kubeconfig {
-            Some(path) => Config::try_from(read_kubeconfig(path)?)?,
-            None => Config::incluster()?,
-        };
-        // Callers retry with their own backoff.
-        config.default_retry = false;
-        let client = config.auth_info.exec.is_none().then(|| authenticate(config.clone())).transpose()?;
-        Ok(Connection { config, client: Mutex::new(client.map(|client| (client, None))) })
-    };
-    let connection = Arc::new(load().map_err(|error| {
+    let connection = Connection::load(kubeconfig).map_err(|error| {
         let origin = match kubeconfig {
             Some(path) => format!("kubeconfig {}", path.display()),
             None => "the in-cluster configuration (outside a pod, set a kubeconfig file)".to_owned(),
         };
         Error::new(format!("failed to load {origin}: {}", format_error_chain(error.as_ref())))
-    })?);
+    })?;
+
+    let connection = Arc::new(connection);
     let namespace = connection.config.default_namespace.clone();
     Ok(Client::new(tower::service_fn(move |request| connection.clone().send(request)), namespace))
 }
@@ -90,35 +82,59 @@ fn read_kubeconfig(path: &Path) -> Result<Kubeconfig, BoxError> {
 /// Reloads credentials after a 401, as client-go does. `kube` would use them until they expire.
 struct Connection {
     config: Config,
-    /// The client, and when its credentials expire.
-    client: Mutex<Option<(Client, Option<Timestamp>)>>,
+    client: Mutex<Option<CachedClient>>,
+}
+
+struct CachedClient {
+    client: Client,
+    /// When the client's credentials expire.
+    expires_at: Option<Timestamp>,
 }
 
 impl Connection {
-    async fn send(self: Arc<Self>, request: Request<Body>) -> Result<Response<Body>, BoxError> {
-        let client = {
-            let mut cached = self.client.lock().await;
-            match &*cached {
-                Some((client, expiry)) if expiry.is_none_or(|expiry| SystemClock.now() < expiry) => {
-                    client.clone()
-                }
-                _ => {
-                    let mut config = self.config.clone();
-                    let expiry = crate::exec::resolve(&mut config.auth_info).await?;
-                    cached
-                        .insert((skald_runtime::blocking(|| authenticate(config)).await??, expiry))
-                        .0
-                        .clone()
-                }
-            }
+    fn load(kubeconfig: Option<&Path>) -> Result<Self, BoxError> {
+        let mut config = match kubeconfig {
+            Some(path) => Config::try_from(read_kubeconfig(path)?)?,
+            None => Config::incluster()?,
         };
-        let response = client.send(request).await;
-        let server = || SecretUrl::new(self.config.cluster_url.to_string());
-        let response = response.map_err(|e| format!("request to {} failed: {}", server(), Error::from(e)))?;
+        // Callers retry with their own backoff.
+        config.default_retry = false;
+
+        let client = if config.auth_info.exec.is_none() {
+            Some(CachedClient { client: authenticate(config.clone())?, expires_at: None })
+        } else {
+            None
+        };
+        Ok(Self { config, client: Mutex::new(client) })
+    }
+
+    async fn send(self: Arc<Self>, request: Request<Body>) -> Result<Response<Body>, BoxError> {
+        let client = self.authenticated_client().await?;
+        let response = client.send(request).await.map_err(|error| {
+            let server = SecretUrl::new(self.config.cluster_url.to_string());
+            format!("request to {server} failed: {}", Error::from(error))
+        })?;
+
         if response.status() == StatusCode::UNAUTHORIZED {
             *self.client.lock().await = None;
         }
         Ok(response)
+    }
+
+    /// Returns the cached client, or builds one if its credentials have expired or were rejected.
+    async fn authenticated_client(&self) -> Result<Client, BoxError> {
+        let mut cache = self.client.lock().await;
+        if let Some(cached) = &*cache
+            && cached.expires_at.is_none_or(|expiry| SystemClock.now() < expiry)
+        {
+            return Ok(cached.client.clone());
+        }
+
+        let mut config = self.config.clone();
+        let expires_at = crate::exec::resolve(&mut config.auth_info).await?;
+        let client = skald_runtime::blocking(|| authenticate(config)).await??;
+        *cache = Some(CachedClient { client: client.clone(), expires_at });
+        Ok(client)
     }
 }
 
@@ -139,8 +155,10 @@ fn authenticate(mut config: Config) -> Result<Client, Error> {
 /// # Errors
 /// Fails if the request fails or times out.
 pub async fn with_timeout<T>(request: impl Future<Output = kube::Result<T>>) -> Result<T, Error> {
-    let response = tokio::time::timeout(REQUEST_TIMEOUT, request).await;
-    Ok(response.map_err(|_| Error::new(format!("request timed out after {REQUEST_TIMEOUT:?}")))??)
+    match tokio::time::timeout(REQUEST_TIMEOUT, request).await {
+        Ok(response) => Ok(response?),
+        Err(_) => Err(Error::new(format!("request timed out after {REQUEST_TIMEOUT:?}"))),
+    }
 }
 
 #[cfg(test)]

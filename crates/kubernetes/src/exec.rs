@@ -3,8 +3,9 @@
 //! `kube` can run them too, but it does so three times per client, cannot kill one that hangs, and quotes their
 //! output, which may be a token, in its errors.
 
+use std::io;
 use std::os::fd::OwnedFd;
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::Duration;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
@@ -14,11 +15,36 @@ use serde_json::json;
 use skald_model::{Timestamp, rfc3339};
 use tokio::io::AsyncReadExt as _;
 use tokio::net::unix::pipe;
-use tower::BoxError;
 
 /// Shorter than the request timeout, so that the error names the plugin.
 const TIMEOUT: Duration = Duration::from_secs(45);
 const MAX_OUTPUT_BYTES: u64 = 1 << 20;
+const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(5);
+
+/// A plugin did not issue a credential.
+#[derive(Debug, thiserror::Error)]
+#[error("failed to authenticate with credential plugin {command}: {failure}")]
+pub(crate) struct PluginError {
+    command: String,
+    failure: Failure,
+}
+
+#[derive(Debug, thiserror::Error)]
+enum Failure {
+    #[error("the kubeconfig has no command")]
+    NoCommand,
+    #[error("{error}; {install_hint}")]
+    NotInstalled { error: io::Error, install_hint: String },
+    #[error(transparent)]
+    Io(#[from] io::Error),
+    #[error("timed out after {TIMEOUT:?}")]
+    Timeout,
+    #[error("{status}: {stderr}")]
+    Exited { status: ExitStatus, stderr: String },
+    /// Omits the parser's error, which may quote a token.
+    #[error("its output is not an ExecCredential")]
+    InvalidOutput,
+}
 
 #[derive(Deserialize)]
 struct ExecCredential {
@@ -44,16 +70,13 @@ impl Drop for Process {
 }
 
 /// Replaces the plugin in `auth`, if any, by the credential that it issues. Returns when that expires.
-pub(crate) async fn resolve(auth: &mut AuthInfo) -> Result<Option<Timestamp>, String> {
+pub(crate) async fn resolve(auth: &mut AuthInfo) -> Result<Option<Timestamp>, PluginError> {
     let Some(plugin) = auth.exec.take() else { return Ok(None) };
-    let result = tokio::time::timeout(TIMEOUT, run(&plugin)).await;
-    let credential =
-        result.unwrap_or_else(|_| Err(format!("timed out after {TIMEOUT:?}").into())).map_err(|error| {
-            format!(
-                "failed to authenticate with credential plugin {}: {error}",
-                plugin.command.unwrap_or_default()
-            )
-        })?;
+    let credential = tokio::time::timeout(TIMEOUT, run(&plugin))
+        .await
+        .unwrap_or(Err(Failure::Timeout))
+        .map_err(|failure| PluginError { command: plugin.command.unwrap_or_default(), failure })?;
+
     if let Some(token) = credential.token {
         auth.token = Some(token.into());
     }
@@ -64,46 +87,53 @@ pub(crate) async fn resolve(auth: &mut AuthInfo) -> Result<Option<Timestamp>, St
     Ok(credential.expiration_timestamp.as_deref().and_then(rfc3339::parse_saturating))
 }
 
-async fn run(plugin: &ExecConfig) -> Result<Credential, BoxError> {
+async fn run(plugin: &ExecConfig) -> Result<Credential, Failure> {
+    let mut process = spawn(plugin)?;
+    let (stdout, stderr) = tokio::try_join!(read(process.0.stdout.take()), read(process.0.stderr.take()))?;
+
+    // A process closes its pipes shortly before it exits.
+    let status = loop {
+        match process.0.try_wait()? {
+            Some(status) => break status,
+            None => tokio::time::sleep(EXIT_POLL_INTERVAL).await,
+        }
+    };
+    if !status.success() {
+        let stderr = String::from_utf8_lossy(&stderr).trim().to_owned();
+        return Err(Failure::Exited { status, stderr });
+    }
+
+    let output: ExecCredential = serde_json::from_slice(&stdout).map_err(|_| Failure::InvalidOutput)?;
+    Ok(output.status)
+}
+
+fn spawn(plugin: &ExecConfig) -> Result<Process, Failure> {
+    let command = plugin.command.as_deref().ok_or(Failure::NoCommand)?;
+    let variables =
+        plugin.env.iter().flatten().filter_map(|variable| variable.get("name").zip(variable.get("value")));
+
     let mut spec = json!({"interactive": false});
     if plugin.provide_cluster_info {
         spec["cluster"] = json!(plugin.cluster);
     }
     let info = json!({"apiVersion": plugin.api_version, "kind": "ExecCredential", "spec": spec});
-    let spawned = Command::new(plugin.command.as_deref().ok_or("the kubeconfig has no command")?)
+
+    let child = Command::new(command)
         .args(plugin.args.iter().flatten())
-        .envs(
-            plugin
-                .env
-                .iter()
-                .flatten()
-                .filter_map(|variable| variable.get("name").zip(variable.get("value"))),
-        )
+        .envs(variables)
         .env("KUBERNETES_EXEC_INFO", info.to_string())
         .stdin(Stdio::null())
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
-        .spawn();
-    let hint = plugin.install_hint.as_ref().map_or_else(String::new, |hint| format!("; {hint}"));
-    let mut process = Process(spawned.map_err(|error| format!("{error}{hint}"))?);
-    let (stdout, stderr) = tokio::try_join!(read(process.0.stdout.take()), read(process.0.stderr.take()))?;
-    // A process closes its pipes shortly before it exits.
-    let status = loop {
-        match process.0.try_wait()? {
-            Some(status) => break status,
-            None => tokio::time::sleep(Duration::from_millis(5)).await,
-        }
-    };
-    if !status.success() {
-        return Err(format!("{status}: {}", String::from_utf8_lossy(&stderr).trim()).into());
-    }
-    // The parser's error may quote the output.
-    let output: ExecCredential =
-        serde_json::from_slice(&stdout).map_err(|_| "its output is not an ExecCredential")?;
-    Ok(output.status)
+        .spawn()
+        .map_err(|error| match plugin.install_hint.clone() {
+            Some(install_hint) => Failure::NotInstalled { error, install_hint },
+            None => Failure::Io(error),
+        })?;
+    Ok(Process(child))
 }
 
-async fn read(pipe: Option<impl Into<OwnedFd>>) -> std::io::Result<Vec<u8>> {
+async fn read(pipe: Option<impl Into<OwnedFd>>) -> io::Result<Vec<u8>> {
     let mut output = Vec::new();
     if let Some(pipe) = pipe {
         pipe::Receiver::from_owned_fd(pipe.into())?.take(MAX_OUTPUT_BYTES).read_to_end(&mut output).await?;

@@ -29,13 +29,21 @@ struct Objects {
     version: u64,
     /// The objects by path: `/api/v1/namespaces/a/pods/b`.
     by_path: BTreeMap<String, Value>,
-    /// Resource version, event type, path and object.
-    history: Vec<(u64, &'static str, String, Value)>,
+    history: Vec<Event>,
     /// The oldest resource version that a watch can resume from.
     oldest: u64,
     /// Incremented to close all open watches.
     disconnects: u64,
     requests: Vec<String>,
+}
+
+/// A change to one object.
+struct Event {
+    version: u64,
+    /// `ADDED`, `MODIFIED` or `DELETED`.
+    kind: &'static str,
+    path: String,
+    object: Value,
 }
 
 impl TestServer {
@@ -83,7 +91,8 @@ impl TestServer {
     pub fn compact(&self) {
         self.change(|objects| {
             objects.version += 1;
-            (objects.oldest, objects.history) = (objects.version, vec![]);
+            objects.oldest = objects.version;
+            objects.history.clear();
         });
     }
 
@@ -114,44 +123,133 @@ impl TestServer {
     fn watch(&self, collection: Collection, parameters: &BTreeMap<String, String>) -> Response {
         let since = parameters.get("resourceVersion").and_then(|text| text.parse().ok()).unwrap_or(0);
         let seconds = parameters.get("timeoutSeconds").and_then(|text| text.parse().ok()).unwrap_or(60);
-        let disconnects = self.objects.lock().disconnects;
-        let state = (self.clone(), self.changes.subscribe(), since, collection);
-        let stream = futures::stream::unfold(
-            state,
-            move |(server, mut changes, since, collection)| async move {
-                loop {
-                    let mut text = String::new();
-                    let mut last = since;
-                    {
-                        let objects = server.objects.lock();
-                        if objects.disconnects != disconnects {
-                            return None;
-                        }
-                        if since < objects.oldest {
-                            let status = json!({"kind": "Status", "code": 410, "reason": "Expired", "message": "too old"});
-                            text = format!("{}\n", json!({"type": "ERROR", "object": status}));
-                            // Suppress all further events.
-                            last = u64::MAX;
-                        }
-                        for (version, kind, path, object) in &objects.history {
-                            if *version > since && collection.contains(path, object) {
-                                text += &format!("{}\n", json!({"type": kind, "object": object}));
-                            }
-                            last = last.max(*version);
-                        }
-                    }
-                    if !text.is_empty() {
-                        let part = Ok::<_, std::io::Error>(Bytes::from(text));
-                        return Some((part, (server, changes, last, collection)));
-                    }
-                    let changed = tokio::time::timeout(Duration::from_secs(seconds), changes.changed()).await;
-                    if !matches!(changed, Ok(Ok(()))) {
-                        return None;
-                    }
-                }
-            },
-        );
+        let watch = OpenWatch {
+            objects: self.objects.clone(),
+            disconnects: self.objects.lock().disconnects,
+            changes: self.changes.subscribe(),
+            collection,
+            since,
+            idle_timeout: Duration::from_secs(seconds),
+        };
+
+        let stream = futures::stream::unfold(watch, |mut watch| async move {
+            let lines = watch.next_lines().await?;
+            Some((Ok::<_, std::io::Error>(Bytes::from(lines)), watch))
+        });
         Body::from_stream(stream).into_response()
+    }
+
+    /// Serves a get, list or watch request.
+    fn read(&self, uri: &Uri) -> Response {
+        let path = uri.path();
+        let query = uri.query().unwrap_or_default();
+        let parameters: BTreeMap<_, _> = url::form_urlencoded::parse(query.as_bytes()).into_owned().collect();
+        let collection = Collection::new(path, &parameters);
+        if parameters.get("watch").is_some_and(|text| text == "true") {
+            return self.watch(collection, &parameters);
+        }
+
+        let objects = self.objects.lock();
+        if is_object_path(path) {
+            return match objects.by_path.get(path) {
+                Some(object) => respond(object),
+                None => reject(StatusCode::NOT_FOUND),
+            };
+        }
+
+        let selected = objects.by_path.iter().filter(|(path, object)| collection.contains(path, object));
+        let items: Vec<_> = selected.map(|(_, object)| object).collect();
+        respond(&json!({"metadata": {"resourceVersion": objects.version.to_string()}, "items": items}))
+    }
+
+    /// Patches the status subresource, the only one that can be patched.
+    fn patch_status(&self, path: &str, patch: &Value) -> Response {
+        let path = path.trim_end_matches("/status");
+        let Some(mut object) = self.objects.lock().by_path.get(path).cloned() else {
+            return reject(StatusCode::NOT_FOUND);
+        };
+
+        object["status"] = patch["status"].clone();
+        respond(&self.change(|objects| objects.put(path.to_owned(), object)))
+    }
+
+    fn create(&self, collection_path: &str, object: Value) -> Response {
+        let path = format!("{collection_path}/{}", metadata_field(&object, "name"));
+        self.change(|objects| {
+            if objects.by_path.contains_key(&path) {
+                return reject(StatusCode::CONFLICT);
+            }
+            respond(&objects.put(path, object))
+        })
+    }
+
+    fn replace(&self, path: &str, object: Value) -> Response {
+        self.change(|objects| {
+            let stored_version =
+                objects.by_path.get(path).map(|stored| &stored["metadata"]["resourceVersion"]);
+            if stored_version != Some(&object["metadata"]["resourceVersion"]) {
+                return reject(StatusCode::CONFLICT);
+            }
+            respond(&objects.put(path.to_owned(), object))
+        })
+    }
+}
+
+/// The state of one watch request.
+struct OpenWatch {
+    objects: Arc<Mutex<Objects>>,
+    /// The value of [`Objects::disconnects`] when the watch started.
+    disconnects: u64,
+    changes: watch::Receiver<u64>,
+    collection: Collection,
+    /// The resource version up to which events were sent.
+    since: u64,
+    idle_timeout: Duration,
+}
+
+impl OpenWatch {
+    /// Waits for events. Returns `None` when the watch ends.
+    async fn next_lines(&mut self) -> Option<String> {
+        loop {
+            let lines = self.take_lines()?;
+            if !lines.is_empty() {
+                return Some(lines);
+            }
+
+            let changed = tokio::time::timeout(self.idle_timeout, self.changes.changed()).await;
+            if !matches!(changed, Ok(Ok(()))) {
+                return None;
+            }
+        }
+    }
+
+    /// Returns the unsent events, or `None` if the watch was disconnected.
+    fn take_lines(&mut self) -> Option<String> {
+        let objects = self.objects.lock();
+        if objects.disconnects != self.disconnects {
+            return None;
+        }
+
+        let mut lines = String::new();
+        let mut last_version = self.since;
+        if self.since < objects.oldest {
+            let status = json!({"kind": "Status", "code": 410, "reason": "Expired", "message": "too old"});
+            lines = format!("{}\n", json!({"type": "ERROR", "object": status}));
+            // Suppress all further events.
+            last_version = u64::MAX;
+        }
+
+        for event in &objects.history {
+            if event.version > self.since && self.collection.contains(&event.path, &event.object) {
+                lines += &format!("{}\n", json!({"type": event.kind, "object": event.object}));
+            }
+            last_version = last_version.max(event.version);
+        }
+
+        if !lines.is_empty() {
+            self.since = last_version;
+        }
+        Some(lines)
     }
 }
 
@@ -160,7 +258,7 @@ impl Objects {
         self.version += 1;
         object["metadata"]["resourceVersion"] = self.version.to_string().into();
         let kind = if self.by_path.contains_key(&path) { "MODIFIED" } else { "ADDED" };
-        self.history.push((self.version, kind, path.clone(), object.clone()));
+        self.history.push(Event { version: self.version, kind, path: path.clone(), object: object.clone() });
         self.by_path.insert(path, object.clone());
         object
     }
@@ -169,16 +267,20 @@ impl Objects {
         let Some(mut object) = self.by_path.remove(path) else { return };
         self.version += 1;
         object["metadata"]["resourceVersion"] = self.version.to_string().into();
-        self.history.push((self.version, "DELETED", path.to_owned(), object));
+        self.history.push(Event { version: self.version, kind: "DELETED", path: path.to_owned(), object });
     }
 }
 
 fn object_path(api: &str, plural: &str, object: &Value) -> String {
-    let text = |name: &str| object["metadata"][name].as_str().unwrap_or_default();
-    match text("namespace") {
-        "" => format!("{api}/{plural}/{}", text("name")),
-        namespace => format!("{api}/namespaces/{namespace}/{plural}/{}", text("name")),
+    let name = metadata_field(object, "name");
+    match metadata_field(object, "namespace") {
+        "" => format!("{api}/{plural}/{name}"),
+        namespace => format!("{api}/namespaces/{namespace}/{plural}/{name}"),
     }
+}
+
+fn metadata_field<'o>(object: &'o Value, name: &str) -> &'o str {
+    object["metadata"][name].as_str().unwrap_or_default()
 }
 
 /// The objects that a list or watch request selects.
@@ -195,20 +297,20 @@ impl Collection {
     fn new(path: &str, parameters: &BTreeMap<String, String>) -> Self {
         let (start, plural) = path.rsplit_once('/').unwrap_or((path, ""));
         let fields = parameters.get("fieldSelector").map(String::as_str).unwrap_or_default();
-        let field = |term: &str| term.split_once('=').map(|(path, text)| (path.to_owned(), text.to_owned()));
+        let terms = fields.split(',').filter_map(|term| term.split_once('='));
         Self {
             start: start.into(),
             plural: format!("/{plural}/"),
-            fields: fields.split(',').filter_map(field).collect(),
+            fields: terms.map(|(path, value)| (path.to_owned(), value.to_owned())).collect(),
         }
     }
 
     fn contains(&self, path: &str, object: &Value) -> bool {
-        let has_field = |(path, text): &(String, String)| {
-            let pointer = format!("/{}", path.replace('.', "/"));
-            object.pointer(&pointer).and_then(Value::as_str).unwrap_or_default() == text
-        };
-        path.starts_with(&self.start) && path.contains(&self.plural) && self.fields.iter().all(has_field)
+        let has_fields = self.fields.iter().all(|(field, value)| {
+            let pointer = format!("/{}", field.replace('.', "/"));
+            object.pointer(&pointer).and_then(Value::as_str).unwrap_or_default() == value
+        });
+        path.starts_with(&self.start) && path.contains(&self.plural) && has_fields
     }
 }
 
@@ -216,7 +318,8 @@ impl Collection {
 fn is_object_path(path: &str) -> bool {
     let mut parts: Vec<&str> = path.split('/').filter(|part| !part.is_empty()).collect();
     // Skip `/apis/GROUP/VERSION` or `/api/VERSION`.
-    parts.drain(..if parts.first() == Some(&"apis") { 3 } else { 2 }.min(parts.len()));
+    let api_len = if parts.first() == Some(&"apis") { 3 } else { 2 };
+    parts.drain(..api_len.min(parts.len()));
     if parts.first() == Some(&"namespaces") && parts.len() > 2 {
         parts.drain(..2);
     }
@@ -224,58 +327,27 @@ fn is_object_path(path: &str) -> bool {
 }
 
 async fn handle(State(server): State<TestServer>, method: Method, uri: Uri, body: Bytes) -> Response {
-    let path = uri.path().to_owned();
-    let pairs = url::form_urlencoded::parse(uri.query().unwrap_or_default().as_bytes());
-    let parameters: BTreeMap<String, String> = pairs.into_owned().collect();
     server.objects.lock().requests.push(format!("{method} {uri}"));
-    let reject = |status: StatusCode| {
-        let reason = status.canonical_reason().unwrap_or_default().replace(' ', "");
-        let object = json!({"kind": "Status", "code": status.as_u16(), "reason": reason, "message": status.to_string()});
-        (status, object.to_string()).into_response()
-    };
     if method == Method::GET {
-        if parameters.get("watch").is_some_and(|text| text == "true") {
-            return server.watch(Collection::new(&path, &parameters), &parameters);
-        }
-        let objects = server.objects.lock();
-        if is_object_path(&path) {
-            return objects
-                .by_path
-                .get(&path)
-                .map_or_else(|| reject(StatusCode::NOT_FOUND), |o| o.to_string().into_response());
-        }
-        let collection = Collection::new(&path, &parameters);
-        let items: Vec<_> =
-            objects.by_path.iter().filter(|(path, o)| collection.contains(path, o)).map(|(_, o)| o).collect();
-        let version = objects.version.to_string();
-        return json!({"metadata": {"resourceVersion": version}, "items": items}).to_string().into_response();
+        return server.read(&uri);
     }
+
     let Ok(object) = serde_json::from_slice::<Value>(&body) else { return reject(StatusCode::BAD_REQUEST) };
-    if method == Method::PATCH {
-        // Only the status subresource can be patched.
-        let path = path.trim_end_matches("/status");
-        let Some(mut changed) = server.objects.lock().by_path.get(path).cloned() else {
-            return reject(StatusCode::NOT_FOUND);
-        };
-        changed["status"] = object["status"].clone();
-        return server.change(|objects| objects.put(path.to_owned(), changed)).to_string().into_response();
+    match method {
+        Method::PATCH => server.patch_status(uri.path(), &object),
+        Method::POST => server.create(uri.path(), object),
+        Method::PUT => server.replace(uri.path(), object),
+        _ => reject(StatusCode::METHOD_NOT_ALLOWED),
     }
-    let (path, is_new) = match method {
-        Method::POST => {
-            let name = object["metadata"]["name"].as_str().unwrap_or_default();
-            (format!("{path}/{name}"), true)
-        }
-        Method::PUT => (path, false),
-        _ => return reject(StatusCode::METHOD_NOT_ALLOWED),
-    };
-    let stored = server.change(|objects| {
-        let existing =
-            objects.by_path.get(&path).map(|existing| existing["metadata"]["resourceVersion"].clone());
-        let is_allowed = match existing {
-            None => is_new,
-            Some(version) => !is_new && version == object["metadata"]["resourceVersion"],
-        };
-        is_allowed.then(|| objects.put(path, object))
-    });
-    stored.map_or_else(|| reject(StatusCode::CONFLICT), |object| object.to_string().into_response())
+}
+
+fn respond(object: &Value) -> Response {
+    object.to_string().into_response()
+}
+
+fn reject(status: StatusCode) -> Response {
+    let reason = status.canonical_reason().unwrap_or_default().replace(' ', "");
+    let object =
+        json!({"kind": "Status", "code": status.as_u16(), "reason": reason, "message": status.to_string()});
+    (status, object.to_string()).into_response()
 }

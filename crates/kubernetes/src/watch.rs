@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use futures::stream::BoxStream;
 use futures::{FutureExt as _, StreamExt as _};
+use http::StatusCode;
 use kube::api::{ApiResource, DynamicObject, GroupVersionKind};
 use kube::core::DynamicResourceScope;
 use kube::runtime::watcher::{self, Event};
@@ -96,11 +97,14 @@ impl<T: Object> Watch<T> {
         // An unpaginated list of any version is served from the API server's cache instead of etcd. Later lists
         // are consistent, so that they cannot go back in time.
         let cached = watcher::Config { page_size: None, ..config.clone().any_semantic() };
+
         let api = selection.api(client);
-        let start = move |config| watcher::watcher(api.clone(), config).boxed();
-        let events = start(cached);
-        let watcher =
-            Watcher { events, relist: Box::new(move || start(config.clone())), resource: selection.plural };
+        let watcher = Watcher {
+            events: watcher::watcher(api.clone(), cached).boxed(),
+            relist: Box::new(move || watcher::watcher(api.clone(), config.clone()).boxed()),
+            resource: selection.plural,
+        };
+
         let changes = futures::stream::unfold(watcher, |mut watcher| async move {
             Some((watcher.next_change().await?, watcher))
         });
@@ -136,6 +140,7 @@ impl<T> Watcher<T> {
         // idle.
         let mut listed: Option<Vec<T>> = None;
         let mut failures = 0;
+
         loop {
             let timeout = if listed.is_some() { REQUEST_TIMEOUT } else { Duration::MAX };
             let Ok(event) = tokio::time::timeout(timeout, self.events.next()).await else {
@@ -143,6 +148,7 @@ impl<T> Watcher<T> {
                 self.events = (self.relist)();
                 continue;
             };
+
             match event? {
                 Ok(Event::Init) => listed = Some(vec![]),
                 Ok(Event::InitApply(versioned)) => listed.get_or_insert_default().push(versioned.object),
@@ -153,13 +159,14 @@ impl<T> Watcher<T> {
                     failures += 1;
                     let error = to_error(error);
                     // `410 Gone` arrives either as an event or as the status of the watch request.
-                    if error.status == Some(410) {
+                    if error.status == Some(StatusCode::GONE.as_u16()) {
                         self.events = (self.relist)();
                         if failures == 1 {
                             tracing::info!(resource, "resource version expired, listing again");
                             continue;
                         }
                     }
+
                     let delay = BACKOFF.delay(failures);
                     tracing::warn!(resource, %error, ?delay, "failed to watch Kubernetes objects, will retry");
                     tokio::time::sleep(delay).await;

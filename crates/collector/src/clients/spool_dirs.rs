@@ -12,69 +12,118 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::config::ClientConfig;
 
-/// Positions of the fields in a directory name.
-const INDEX: usize = 0;
-const NAME: usize = 1;
-const URL: usize = 2;
-const TENANT: usize = 3;
-
 /// Stands for an unnamed client.
 const NO_NAME: &str = "_";
 
-/// The fields that must be equal in each round of matching.
-const ROUNDS: [&[usize]; 5] = [&[INDEX, NAME, URL, TENANT], &[NAME], &[URL, TENANT], &[URL], &[]];
+/// The name of a spool directory.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct DirName {
+    index: String,
+    name: String,
+    url: String,
+    tenant: String,
+}
+
+/// What a client and a directory must have in common, strongest first.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Round {
+    Exact,
+    Name,
+    UrlAndTenant,
+    Url,
+    Any,
+}
 
 /// Returns the spool directory of each client, below `root`.
 pub(super) fn assign(root: &Path, clients: &[ClientConfig]) -> Vec<PathBuf> {
-    let wanted: Vec<_> = clients.iter().enumerate().map(|(index, client)| fields(index, client)).collect();
-    let names = fs::read_dir(root)
-        .into_iter()
-        .flatten()
-        .filter_map(|entry| entry.ok()?.file_name().into_string().ok());
-    let mut unclaimed: Vec<Vec<String>> =
-        names.map(|name| name.split('-').map(str::to_owned).collect()).collect();
-    unclaimed.retain(|fields| fields.len() == 4);
-    let path = |fields: &[String]| root.join(fields.join("-"));
-    unclaimed.sort();
-    let mut previous = vec![None; wanted.len()];
-    for round in ROUNDS {
+    let wanted: Vec<_> =
+        clients.iter().enumerate().map(|(index, client)| DirName::new(index, client)).collect();
+    let mut unclaimed = list_sorted(root);
+    let mut inherited: Vec<Option<PathBuf>> = vec![None; wanted.len()];
+
+    for round in [Round::Exact, Round::Name, Round::UrlAndTenant, Round::Url, Round::Any] {
         // The remaining clients inherit in order. If some were removed, those with batches go first.
-        if round.is_empty()
-            && unclaimed.len() > previous.iter().filter(|dir: &&Option<_>| dir.is_none()).count()
-        {
-            unclaimed.sort_by_cached_key(|fields| !Spool::exists(&path(fields)));
+        let remaining_clients = inherited.iter().filter(|dir| dir.is_none()).count();
+        if round == Round::Any && unclaimed.len() > remaining_clients {
+            unclaimed.sort_by_cached_key(|dir| !Spool::exists(&dir.path(root)));
         }
-        for (fields, previous) in wanted.iter().zip(&mut previous) {
-            if previous.is_none() && (round != [NAME] || fields[NAME] != NO_NAME) {
-                let is_match =
-                    |other: &Vec<String>| round.iter().all(|field| other[*field] == fields[*field]);
-                *previous = unclaimed.iter().position(is_match).map(|index| path(&unclaimed.remove(index)));
+
+        for (wanted, inherited) in wanted.iter().zip(&mut inherited) {
+            if inherited.is_none()
+                && let Some(index) = unclaimed.iter().position(|dir| wanted.matches(dir, round))
+            {
+                *inherited = Some(unclaimed.remove(index).path(root));
             }
         }
     }
-    for dir in unclaimed.iter().map(|fields| path(fields)) {
-        if fs::remove_dir(&dir).is_err() && Spool::exists(&dir) {
-            let dir = dir.display();
-            tracing::warn!(%dir, "keeping spooled batches of a removed client; add a client to send them, or delete them");
-        }
+
+    for dir in unclaimed {
+        remove_if_empty(&dir.path(root));
     }
-    let claim = |(fields, previous): (&Vec<String>, Option<PathBuf>)| {
-        let dir = path(fields);
-        match previous {
-            Some(previous) if fs::rename(&previous, &dir).is_err() => return previous,
-            Some(_) => {}
-            // The spool reports the error if it is ever needed.
-            None => drop(skald_runtime::create_dir_durably(&dir)),
-        }
-        dir
-    };
-    wanted.iter().zip(previous).map(claim).collect()
+    wanted.iter().zip(inherited).map(|(dir, inherited)| claim(dir.path(root), inherited)).collect()
 }
 
-fn fields(index: usize, client: &ClientConfig) -> Vec<String> {
-    let hash = |text: &str| format!("{:08x}", xxh3_64(text.as_bytes()) as u32);
-    let name = if client.name.is_empty() { NO_NAME.to_owned() } else { hash(&client.name) };
-    vec![index.to_string(), name, hash(client.url.expose()), hash(&client.tenant_id)]
+fn list_sorted(root: &Path) -> Vec<DirName> {
+    let Ok(entries) = fs::read_dir(root) else { return vec![] };
+    let mut dirs: Vec<_> =
+        entries.flatten().filter_map(|entry| DirName::parse(entry.file_name().to_str()?)).collect();
+    dirs.sort();
+    dirs
+}
+
+fn remove_if_empty(dir: &Path) {
+    if fs::remove_dir(dir).is_err() && Spool::exists(dir) {
+        tracing::warn!(
+            dir = %dir.display(),
+            "keeping spooled batches of a removed client; add a client to send them, or delete them"
+        );
+    }
+}
+
+/// Renames the inherited directory to `dir`, or else creates that. Returns the directory to use.
+fn claim(dir: PathBuf, inherited: Option<PathBuf>) -> PathBuf {
+    let Some(inherited) = inherited else {
+        // The spool reports the error if it is ever needed.
+        let _ = skald_runtime::create_dir_durably(&dir);
+        return dir;
+    };
+    if fs::rename(&inherited, &dir).is_ok() { dir } else { inherited }
+}
+
+impl DirName {
+    fn new(index: usize, client: &ClientConfig) -> Self {
+        Self {
+            index: index.to_string(),
+            name: if client.name.is_empty() { NO_NAME.to_owned() } else { short_hash(&client.name) },
+            url: short_hash(client.url.expose()),
+            tenant: short_hash(&client.tenant_id),
+        }
+    }
+
+    fn parse(text: &str) -> Option<Self> {
+        let fields: Vec<_> = text.split('-').map(str::to_owned).collect();
+        let [index, name, url, tenant] = fields.try_into().ok()?;
+        Some(Self { index, name, url, tenant })
+    }
+
+    fn path(&self, root: &Path) -> PathBuf {
+        let Self { index, name, url, tenant } = self;
+        root.join(format!("{index}-{name}-{url}-{tenant}"))
+    }
+
+    fn matches(&self, other: &Self, round: Round) -> bool {
+        match round {
+            Round::Exact => self == other,
+            Round::Name => self.name != NO_NAME && self.name == other.name,
+            Round::UrlAndTenant => self.url == other.url && self.tenant == other.tenant,
+            Round::Url => self.url == other.url,
+            Round::Any => true,
+        }
+    }
+}
+
+fn short_hash(text: &str) -> String {
+    format!("{:08x}", xxh3_64(text.as_bytes()) as u32)
 }
 
 #[cfg(test)]

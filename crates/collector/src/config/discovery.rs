@@ -116,15 +116,27 @@ impl Default for DnsDiscovery {
     }
 }
 
+/// An invalid [`DnsDiscovery`].
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum DnsConfigError {
+    #[error("must contain at least one SRV record name")]
+    NoNames,
+    #[error("a port is required for this record type")]
+    MissingPort,
+    #[error("invalid DNS-SD records type {0:?}: use SRV, A or AAAA")]
+    UnknownRecordType(String),
+}
+
 impl DnsDiscovery {
     /// Validates the names, the record type and the port.
-    pub(crate) fn validate(&self) -> Result<(), String> {
+    pub(crate) fn validate(&self) -> Result<(), DnsConfigError> {
+        if self.names.is_empty() {
+            return Err(DnsConfigError::NoNames);
+        }
         match self.kind.as_str() {
-            _ if self.names.is_empty() => Err("must contain at least one SRV record name".into()),
-            "SRV" => Ok(()),
-            "A" | "AAAA" if self.port == 0 => Err("a port is required for this record type".into()),
-            "A" | "AAAA" => Ok(()),
-            other => Err(format!("invalid DNS-SD records type {other:?}: use SRV, A or AAAA")),
+            "A" | "AAAA" if self.port == 0 => Err(DnsConfigError::MissingPort),
+            "SRV" | "A" | "AAAA" => Ok(()),
+            other => Err(DnsConfigError::UnknownRecordType(other.to_owned())),
         }
     }
 }
@@ -170,24 +182,35 @@ pub(crate) struct AttachedMetadata {
     pub(crate) namespace: bool,
 }
 
+/// An invalid [`KubernetesDiscovery`].
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum KubernetesConfigError {
+    #[error("role missing (one of: pod, service, endpoints, endpointslice, node, ingress)")]
+    MissingRole,
+    #[error("cannot use 'kubeconfig_file' and 'api_server' simultaneously")]
+    KubeconfigWithApiServer,
+    #[error("to use custom HTTP client configuration please provide the 'api_server' URL explicitly")]
+    HttpSettingsWithoutApiServer,
+    #[error("selectors: at most one selector per role is allowed")]
+    DuplicateSelector,
+}
+
 impl KubernetesDiscovery {
     /// Validates the settings without contacting the API server.
-    pub(crate) fn validate(&self) -> Result<(), String> {
+    pub(crate) fn validate(&self) -> Result<(), KubernetesConfigError> {
         if self.role == KubernetesRole::Unset {
-            return Err("role missing (one of: pod, service, endpoints, endpointslice, node, ingress)".into());
+            return Err(KubernetesConfigError::MissingRole);
         }
         if !self.api_server.is_empty() && !self.kubeconfig_file.is_empty() {
-            return Err("cannot use 'kubeconfig_file' and 'api_server' simultaneously".into());
+            return Err(KubernetesConfigError::KubeconfigWithApiServer);
         }
         if self.api_server.is_empty() && self.http() != super::HttpConfig::default() {
-            return Err(
-                "to use custom HTTP client configuration please provide the 'api_server' URL explicitly"
-                    .into(),
-            );
+            return Err(KubernetesConfigError::HttpSettingsWithoutApiServer);
         }
+
         for (index, selector) in self.selectors.iter().enumerate() {
             if self.selectors[..index].iter().any(|other| other.role == selector.role) {
-                return Err("selectors: at most one selector per role is allowed".into());
+                return Err(KubernetesConfigError::DuplicateSelector);
             }
         }
         Ok(())

@@ -5,13 +5,13 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use skald_relabel::RelabelConfig;
+use skald_relabel::{RelabelConfig, Relabeling};
 
 use super::discovery::{
     ConsulDiscovery, DnsDiscovery, DockerDiscovery, KubernetesDiscovery, KubernetesEvents,
 };
 use super::server::ServerConfig;
-use super::{Ignored, Period, Size};
+use super::{ConfigError, Ignored, Period, Size};
 
 /// One element of `scrape_configs`: a job's targets and the pipeline that processes their lines.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
@@ -86,7 +86,35 @@ pub(crate) struct ScrapeConfig {
     pub(crate) serverset_sd_configs: Vec<Ignored>,
 }
 
+/// A source or service discovery of Promtail that the collector lacks.
+#[derive(Debug, thiserror::Error)]
+#[error("{setting} is not supported; {alternative}")]
+pub(crate) struct Unsupported {
+    setting: &'static str,
+    alternative: &'static str,
+}
+
 impl ScrapeConfig {
+    /// Validates the relabeling rules and the service discoveries.
+    pub(super) fn validate(&self) -> Result<(), ConfigError> {
+        let job = &self.job_name;
+        Relabeling::compile(&self.relabel_configs)
+            .map_err(|error| ConfigError::Relabeling { job: job.clone(), error })?;
+
+        for dns in &self.dns_sd_configs {
+            dns.validate().map_err(|error| ConfigError::Dns { job: job.clone(), error })?;
+        }
+        for kubernetes in &self.kubernetes_sd_configs {
+            kubernetes.validate().map_err(|error| ConfigError::Kubernetes { job: job.clone(), error })?;
+        }
+        for file in self.file_sd_configs.iter().flat_map(|discovery| &discovery.files) {
+            if ![".json", ".yml", ".yaml"].iter().any(|extension| file.ends_with(extension)) {
+                return Err(ConfigError::InvalidDiscoveryPath(file.clone()));
+            }
+        }
+        Ok(())
+    }
+
     /// Returns `true` if any source or service discovery is configured.
     pub(crate) fn has_source(&self) -> bool {
         !self.static_configs.is_empty()
@@ -114,34 +142,34 @@ impl ScrapeConfig {
     }
 
     /// Returns the configured but unsupported sources and service discoveries, each with an alternative.
-    pub(crate) fn unsupported(&self) -> impl Iterator<Item = (&'static str, &'static str)> {
+    pub(crate) fn unsupported(&self) -> impl Iterator<Item = Unsupported> {
         const USE_OTEL: &str =
             "the OpenTelemetry Collector, which sends to Skald over OTLP, has a receiver for it";
         const USE_WINDOWS_AGENT: &str = "Grafana Alloy or Fluent Bit can send Windows events to Skald";
         const USE_FILE_SD: &str = "write its targets to files and use file_sd_configs";
-        let is_set = |value: &Option<Ignored>| value.is_some();
-        let is_nonempty = |values: &Vec<Ignored>| !values.is_empty();
+
         [
-            ("kafka", is_set(&self.kafka), USE_OTEL),
-            ("gcplog", is_set(&self.gcplog), USE_OTEL),
-            ("azure_event_hubs", is_set(&self.azure_event_hubs), USE_OTEL),
-            ("cloudflare", is_set(&self.cloudflare), USE_OTEL),
-            ("heroku_drain", is_set(&self.heroku_drain), USE_OTEL),
-            ("windows_events", is_set(&self.windows_events), USE_WINDOWS_AGENT),
-            ("consulagent_sd_configs", is_nonempty(&self.consulagent_sd_configs), USE_FILE_SD),
-            ("dockerswarm_sd_configs", is_nonempty(&self.dockerswarm_sd_configs), USE_FILE_SD),
-            ("marathon_sd_configs", is_nonempty(&self.marathon_sd_configs), USE_FILE_SD),
-            ("ec2_sd_configs", is_nonempty(&self.ec2_sd_configs), USE_FILE_SD),
-            ("gce_sd_configs", is_nonempty(&self.gce_sd_configs), USE_FILE_SD),
-            ("azure_sd_configs", is_nonempty(&self.azure_sd_configs), USE_FILE_SD),
-            ("openstack_sd_configs", is_nonempty(&self.openstack_sd_configs), USE_FILE_SD),
-            ("digitalocean_sd_configs", is_nonempty(&self.digitalocean_sd_configs), USE_FILE_SD),
-            ("triton_sd_configs", is_nonempty(&self.triton_sd_configs), USE_FILE_SD),
-            ("nerve_sd_configs", is_nonempty(&self.nerve_sd_configs), USE_FILE_SD),
-            ("serverset_sd_configs", is_nonempty(&self.serverset_sd_configs), USE_FILE_SD),
+            ("kafka", self.kafka.is_some(), USE_OTEL),
+            ("gcplog", self.gcplog.is_some(), USE_OTEL),
+            ("azure_event_hubs", self.azure_event_hubs.is_some(), USE_OTEL),
+            ("cloudflare", self.cloudflare.is_some(), USE_OTEL),
+            ("heroku_drain", self.heroku_drain.is_some(), USE_OTEL),
+            ("windows_events", self.windows_events.is_some(), USE_WINDOWS_AGENT),
+            ("consulagent_sd_configs", !self.consulagent_sd_configs.is_empty(), USE_FILE_SD),
+            ("dockerswarm_sd_configs", !self.dockerswarm_sd_configs.is_empty(), USE_FILE_SD),
+            ("marathon_sd_configs", !self.marathon_sd_configs.is_empty(), USE_FILE_SD),
+            ("ec2_sd_configs", !self.ec2_sd_configs.is_empty(), USE_FILE_SD),
+            ("gce_sd_configs", !self.gce_sd_configs.is_empty(), USE_FILE_SD),
+            ("azure_sd_configs", !self.azure_sd_configs.is_empty(), USE_FILE_SD),
+            ("openstack_sd_configs", !self.openstack_sd_configs.is_empty(), USE_FILE_SD),
+            ("digitalocean_sd_configs", !self.digitalocean_sd_configs.is_empty(), USE_FILE_SD),
+            ("triton_sd_configs", !self.triton_sd_configs.is_empty(), USE_FILE_SD),
+            ("nerve_sd_configs", !self.nerve_sd_configs.is_empty(), USE_FILE_SD),
+            ("serverset_sd_configs", !self.serverset_sd_configs.is_empty(), USE_FILE_SD),
         ]
         .into_iter()
-        .filter_map(|(name, is_configured, alternative)| is_configured.then_some((name, alternative)))
+        .filter(|(_, is_configured, _)| *is_configured)
+        .map(|(setting, _, alternative)| Unsupported { setting, alternative })
     }
 }
 

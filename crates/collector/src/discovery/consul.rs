@@ -8,16 +8,25 @@ use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Method};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
-use skald_http_client::settings::parse_url;
+use skald_http_client::settings::{SettingsError, parse_url};
 use skald_http_client::{Authorization, Error, HttpClient, Request, RetryPolicy, SecretSource};
 use skald_kubernetes::or_default;
 use skald_relabel::TargetLabels;
 use url::Url;
 
-use super::{GroupSink, sanitize_label_name};
+use super::{GroupSink, MIN_REFRESH_INTERVAL, MetaLabels};
 use crate::config::{ConsulDiscovery, TargetGroup};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The client for a Consul server cannot be created.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ConsulError {
+    #[error("token: {0}")]
+    InvalidToken(http::header::InvalidHeaderValue),
+    #[error(transparent)]
+    Settings(#[from] SettingsError),
+}
 
 /// Polls the Consul catalog for services.
 pub(super) struct ConsulDiscoverer {
@@ -70,25 +79,25 @@ struct HealthCheck {
 }
 
 impl ConsulDiscoverer {
-    pub(super) fn new(config: &ConsulDiscovery) -> Result<Self, String> {
-        let config_error = |e: String| format!("consul_sd_configs: {e}");
+    pub(super) fn new(config: &ConsulDiscovery) -> Result<Self, ConsulError> {
         let address = format!("{}://{}", config.scheme, config.server.expose());
-        let server = parse_url("server", &address.into()).map_err(|e| config_error(e.to_string()))?;
+        let server = parse_url("server", &address.into())?;
+
         let mut headers = HeaderMap::new();
         if !config.token.is_empty() {
-            let mut token = HeaderValue::from_str(config.token.expose())
-                .map_err(|e| config_error(format!("token: {e}")))?;
+            let mut token =
+                HeaderValue::from_str(config.token.expose()).map_err(ConsulError::InvalidToken)?;
             token.set_sensitive(true);
             headers.insert("x-consul-token", token);
         }
+
         let http = config.http();
         let basic_auth = (!config.username.is_empty()).then(|| Authorization::Basic {
             username: SecretSource::Inline(config.username.clone()),
             password: SecretSource::Inline(config.password.expose().to_owned()),
         });
-        let authorization =
-            http.authorization(&server, REQUEST_TIMEOUT).map_err(config_error)?.or(basic_auth);
-        let http = http.client(headers, REQUEST_TIMEOUT).map_err(config_error)?.with_base_url(&server);
+        let authorization = http.authorization(&server, REQUEST_TIMEOUT)?.or(basic_auth);
+        let http = http.client(headers, REQUEST_TIMEOUT)?.with_base_url(&server);
         Ok(Self { config: config.clone(), http, server, authorization })
     }
 
@@ -99,18 +108,20 @@ impl ConsulDiscoverer {
                 Ok(groups) => sink.update(groups),
                 Err(error) => tracing::warn!(%error, "failed to refresh Consul services"),
             }
-            tokio::time::sleep(self.config.refresh_interval.0.max(Duration::from_secs(1))).await;
+            tokio::time::sleep(self.config.refresh_interval.0.max(MIN_REFRESH_INTERVAL)).await;
         }
     }
 
     async fn refresh(&self) -> Result<Vec<Arc<TargetGroup>>, Error> {
         let services: BTreeMap<String, Vec<String>> = self.get("/v1/catalog/services", &[]).await?;
+
         let mut groups = vec![];
         for (name, tags) in services {
             let is_selected = self.config.services.is_empty() || self.config.services.contains(&name);
             if !is_selected || !self.config.tags.iter().all(|tag| tags.contains(tag)) {
                 continue;
             }
+
             let tags: Vec<_> = self.config.tags.iter().map(|tag| ("tag", tag.as_str())).collect();
             let entries: Vec<ServiceEntry> = self.get(&format!("/v1/health/service/{name}"), &tags).await?;
             groups.extend(entries.iter().map(|entry| Arc::new(self.target_group(entry))));
@@ -126,38 +137,47 @@ impl ConsulDiscoverer {
         let health = states.iter().find(|state| checks.iter().any(|check| check.status == **state));
         // Separators at both ends let a relabeling regex match a tag regardless of its position.
         let tags = format!("{separator}{}{separator}", service.tags.join(separator));
+
         let mut labels = TargetLabels::new();
-        let mut set =
-            |name: &str, value: &str| drop(labels.insert(format!("__meta_consul_{name}"), value.to_owned()));
-        set("address", &node.address);
-        set("node", &node.node);
-        set("dc", &node.datacenter);
-        set("partition", &node.partition);
-        set("namespace", &service.namespace);
-        set("service", &service.service);
-        set("service_id", &service.id);
-        set("service_address", &service.address);
-        set("service_port", &service.port.to_string());
-        set("health", health.unwrap_or(&"passing"));
-        set("tags", if service.tags.is_empty() { "" } else { &tags });
-        for (kind, pairs) in [
-            ("metadata", &node.meta),
-            ("tagged_address", &node.tagged_addresses),
-            ("service_metadata", &service.meta),
-        ] {
-            for (name, value) in pairs {
-                set(&format!("{kind}_{}", sanitize_label_name(name)), value);
-            }
-        }
+        let mut meta = MetaLabels::new(&mut labels, "__meta_consul_");
+        meta.set("address", &node.address);
+        meta.set("node", &node.node);
+        meta.set("dc", &node.datacenter);
+        meta.set("partition", &node.partition);
+        meta.set("namespace", &service.namespace);
+        meta.set("service", &service.service);
+        meta.set("service_id", &service.id);
+        meta.set("service_address", &service.address);
+        meta.set("service_port", &service.port.to_string());
+        meta.set("health", health.unwrap_or(&"passing"));
+        meta.set("tags", if service.tags.is_empty() { "" } else { &tags });
+        meta.set_all("metadata", &node.meta);
+        meta.set_all("tagged_address", &node.tagged_addresses);
+        meta.set_all("service_metadata", &service.meta);
+
         let host = if service.address.is_empty() { &node.address } else { &service.address };
         TargetGroup { targets: vec![super::join_host_port(host, service.port)], labels }
     }
 
     async fn get<T: DeserializeOwned>(&self, path: &str, parameters: &[(&str, &str)]) -> Result<T, Error> {
-        let invalid_response = |reason: String| Error::InvalidResponse { path: path.to_owned(), reason };
+        let mut headers = HeaderMap::new();
+        if let Some(authorization) = &self.authorization {
+            let header = authorization.header().await.map_err(|e| invalid_response(path, &e))?;
+            headers.insert(http::header::AUTHORIZATION, header);
+        }
+
+        let url = self.url(path, parameters);
+        let request = Request { method: Method::GET, url, headers, body: Bytes::new() };
+        let body = self.http.fetch(&request, &RetryPolicy::NO_RETRY, |_, _| {}).await?;
+        serde_json::from_slice(&body).map_err(|e| invalid_response(path, &e))
+    }
+
+    /// Returns the URL of a request, with the query parameters that the configuration adds to all.
+    fn url(&self, path: &str, parameters: &[(&str, &str)]) -> Url {
         let config = &self.config;
         let mut url = self.server.clone();
         url.set_path(&format!("{}{path}", config.path_prefix.trim_end_matches('/')));
+
         let config_parameters = [
             ("dc", config.datacenter.as_str()),
             ("ns", &config.namespace),
@@ -166,21 +186,19 @@ impl ConsulDiscoverer {
         ];
         let config_parameters = config_parameters.into_iter().filter(|(_, value)| !value.is_empty());
         url.query_pairs_mut().extend_pairs(config_parameters.chain(parameters.iter().copied()));
+
         for (name, value) in &config.node_meta {
             url.query_pairs_mut().append_pair("node-meta", &format!("{name}:{value}"));
         }
         if config.allow_stale {
             url.query_pairs_mut().append_key_only("stale");
         }
-        let mut headers = HeaderMap::new();
-        if let Some(authorization) = &self.authorization {
-            let header = authorization.header().await.map_err(|e| invalid_response(e.to_string()))?;
-            headers.insert(http::header::AUTHORIZATION, header);
-        }
-        let request = Request { method: Method::GET, url, headers, body: Bytes::new() };
-        let body = self.http.fetch(&request, &RetryPolicy::NO_RETRY, |_, _| {}).await?;
-        serde_json::from_slice(&body).map_err(|e| invalid_response(e.to_string()))
+        url
     }
+}
+
+fn invalid_response(path: &str, reason: &impl ToString) -> Error {
+    Error::InvalidResponse { path: path.to_owned(), reason: reason.to_string() }
 }
 
 #[cfg(test)]

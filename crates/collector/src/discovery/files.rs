@@ -12,6 +12,8 @@ use super::GroupSink;
 use crate::config::{FileDiscovery, TargetGroup};
 use crate::files::{DirCache, GlobPattern};
 
+const MIN_REFRESH_INTERVAL: Duration = Duration::from_millis(100);
+
 /// Upper bound on `refresh_interval`: files are polled at least this often.
 const MAX_REFRESH_INTERVAL: Duration = Duration::from_secs(2);
 
@@ -29,6 +31,15 @@ struct CachedFile {
     groups: Vec<Arc<TargetGroup>>,
 }
 
+#[derive(Debug, thiserror::Error)]
+enum TargetFileError {
+    /// The file is probably being rewritten, which must not remove its targets.
+    #[error("file is empty")]
+    Empty,
+    #[error(transparent)]
+    Yaml(#[from] yaml::Error),
+}
+
 impl FileDiscoverer {
     pub(super) fn new(configs: Vec<FileDiscovery>) -> Self {
         Self { configs, cache: vec![] }
@@ -42,7 +53,8 @@ impl FileDiscoverer {
     pub(super) async fn run(mut self, sink: GroupSink) {
         let intervals = self.configs.iter().map(|config| config.refresh_interval.0);
         let interval = intervals.min().unwrap_or(MAX_REFRESH_INTERVAL);
-        let interval = interval.clamp(Duration::from_millis(100), MAX_REFRESH_INTERVAL);
+        let interval = interval.clamp(MIN_REFRESH_INTERVAL, MAX_REFRESH_INTERVAL);
+
         loop {
             let refreshed = blocking(move || {
                 let changed = self.refresh();
@@ -50,6 +62,7 @@ impl FileDiscoverer {
             });
             let Ok((discoverer, changed)) = refreshed.await else { return };
             self = discoverer;
+
             if changed {
                 sink.update(self.groups());
             }
@@ -67,40 +80,41 @@ impl FileDiscoverer {
         for pattern in self.configs.iter().flat_map(|config| &config.files) {
             let Ok(glob) = GlobPattern::new(pattern) else { continue };
             let paths = glob.find_files(Path::new(pattern).is_absolute(), &mut DirCache::default());
-            for file in paths {
-                let name = file.to_string_lossy().into_owned();
-                let previous = self.cache.iter().find(|cached| cached.name == name);
-                let Ok(content) = fs::read_to_string(&file) else { continue };
-                if let Some(previous) = previous.filter(|cached| cached.content == content) {
-                    current.push(previous.clone());
-                    continue;
-                }
-                let groups = match parse_groups(&content) {
-                    Ok(groups) => {
-                        groups.into_iter().map(|group| Arc::new(with_filepath_label(group, &name))).collect()
-                    }
-                    Err(error) => {
-                        tracing::error!(
-                            file = name,
-                            error,
-                            "invalid target file, keeping its previous targets"
-                        );
-                        previous.map(|cached| cached.groups.clone()).unwrap_or_default()
-                    }
-                };
-                current.push(CachedFile { name, content, groups });
-            }
+            current.extend(paths.iter().filter_map(|path| self.load(path)));
         }
+
         let changed = current != self.cache;
         self.cache = current;
         changed
     }
+
+    /// Reads a file, and parses it if it has changed. Returns `None` if it is unreadable.
+    fn load(&self, path: &Path) -> Option<CachedFile> {
+        let name = path.to_string_lossy().into_owned();
+        let content = fs::read_to_string(path).ok()?;
+        let previous = self.cache.iter().find(|cached| cached.name == name);
+        if let Some(previous) = previous
+            && previous.content == content
+        {
+            return Some(previous.clone());
+        }
+
+        let groups = match parse_groups(&content) {
+            Ok(groups) => {
+                groups.into_iter().map(|group| Arc::new(with_filepath_label(group, &name))).collect()
+            }
+            Err(error) => {
+                tracing::error!(file = name, %error, "invalid target file, keeping its previous targets");
+                previous.map(|cached| cached.groups.clone()).unwrap_or_default()
+            }
+        };
+        Some(CachedFile { name, content, groups })
+    }
 }
 
-fn parse_groups(content: &str) -> Result<Vec<TargetGroup>, String> {
-    // A file that is being rewritten must not remove its targets.
-    let groups: Option<_> = yaml::from_str(content).map_err(|e| e.to_string())?;
-    groups.ok_or_else(|| "file is empty".to_owned())
+fn parse_groups(content: &str) -> Result<Vec<TargetGroup>, TargetFileError> {
+    let groups: Option<_> = yaml::from_str(content)?;
+    groups.ok_or(TargetFileError::Empty)
 }
 
 fn with_filepath_label(mut group: TargetGroup, file: &str) -> TargetGroup {

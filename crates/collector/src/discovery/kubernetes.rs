@@ -12,15 +12,15 @@ use std::sync::Arc;
 
 use kube::Client;
 use skald_kubernetes::{Metadata, Object, Selection, Watch};
+use skald_relabel::TargetLabels;
 
 use super::{GroupSink, join_host_port, sanitize_label_name};
 use crate::config::{KubernetesDiscovery, KubernetesRole as Role, TargetGroup};
-use crate::kubernetes::ApiServerConfig;
 use crate::kubernetes::informer::Informer;
 use crate::kubernetes::objects::{EndpointSlice, Endpoints, Namespace, Node, Pod, Service};
+use crate::kubernetes::{ApiServerConfig, ApiServerError};
 use pod::PodTargets;
 pub(crate) use pod::pod_labels;
-use skald_relabel::TargetLabels;
 
 /// Watches the objects of one role, and the related objects whose labels are attached to their targets.
 pub(super) struct KubernetesDiscoverer {
@@ -31,34 +31,16 @@ pub(super) struct KubernetesDiscoverer {
 }
 
 impl KubernetesDiscoverer {
-    pub(super) fn new(config: &KubernetesDiscovery, node: &str) -> Result<Self, String> {
+    pub(super) fn new(config: &KubernetesDiscovery, node: &str) -> Result<Self, ApiServerError> {
         let KubernetesDiscovery { api_server, kubeconfig_file, .. } = config;
-        let client = ApiServerConfig { api_server, kubeconfig_file, http: config.http() }.client();
-        let client = client.map_err(|e| format!("kubernetes_sd_configs: {e}"))?;
+        let client = ApiServerConfig { api_server, kubeconfig_file, http: config.http() }.client()?;
         Ok(Self { config: config.clone(), client, node: node.to_owned() })
     }
 
     /// Publishes target groups to `sink` until the future is dropped.
     pub(super) async fn run(self, sink: GroupSink) {
-        let attach_metadata = self.config.attach_metadata;
-        let mut nodes = self.informer::<Node>("v1", "nodes", Role::Node, attach_metadata.node);
-        // Namespaces have no role of their own, so they use `Role::Unset`.
-        let mut namespaces =
-            self.informer::<Namespace>("v1", "namespaces", Role::Unset, attach_metadata.namespace);
         match self.config.role {
-            Role::Pod | Role::Unset => {
-                let mut pods = Informer::new(self.watches("v1", "pods", Role::Pod), PodTargets::new);
-                loop {
-                    tokio::select! {
-                        () = pods.changed() => {}
-                        () = nodes.changed() => {}
-                        () = namespaces.changed() => {}
-                    }
-                    let labels =
-                        |pod: &PodTargets| attached_labels(&nodes, &namespaces, &pod.node, &pod.namespace);
-                    sink.update(pods.values().flat_map(|pod| pod.groups_with_labels(&labels(pod))).collect());
-                }
-            }
+            Role::Pod | Role::Unset => self.discover_pods(&sink).await,
             Role::Node => {
                 let watches = self.watches("v1", "nodes", Role::Node);
                 discover(watches, roles::node_groups, &sink).await;
@@ -83,15 +65,40 @@ impl KubernetesDiscoverer {
         }
     }
 
+    /// Discovers pods, and attaches the labels of their nodes and namespaces if configured.
+    async fn discover_pods(&self, sink: &GroupSink) {
+        let attached = self.config.attach_metadata;
+        let mut nodes = self.informer::<Node>("v1", "nodes", Role::Node, attached.node);
+        // Namespaces have no role of their own, so they use `Role::Unset`.
+        let mut namespaces = self.informer::<Namespace>("v1", "namespaces", Role::Unset, attached.namespace);
+        let mut pods = Informer::new(self.watches("v1", "pods", Role::Pod), PodTargets::new);
+
+        loop {
+            tokio::select! {
+                () = pods.changed() => {}
+                () = nodes.changed() => {}
+                () = namespaces.changed() => {}
+            }
+
+            let mut groups = vec![];
+            for pod in pods.values() {
+                let labels = attached_labels(&nodes, &namespaces, &pod.node, &pod.namespace);
+                groups.extend(pod.groups_with_labels(&labels));
+            }
+            sink.update(groups);
+        }
+    }
+
     /// Discovers endpoints and joins them with their services, pods and nodes.
     async fn discover_endpoints<T: Object>(
         &self,
         mut endpoints: Informer<T, endpoints::ServiceEndpoints>,
         sink: &GroupSink,
     ) {
-        let mut services = self.informer::<Service>("v1", "services", Role::Service, true);
-        let mut pods = self.informer::<Pod>("v1", "pods", Role::Pod, true);
+        let mut services = Informer::new(self.watches("v1", "services", Role::Service), Service::clone);
+        let mut pods = Informer::new(self.watches("v1", "pods", Role::Pod), Pod::clone);
         let mut nodes = self.informer::<Node>("v1", "nodes", Role::Node, self.config.attach_metadata.node);
+
         loop {
             tokio::select! {
                 () = endpoints.changed() => {}
@@ -99,6 +106,7 @@ impl KubernetesDiscoverer {
                 () = pods.changed() => {}
                 () = nodes.changed() => {}
             }
+
             let related = endpoints::RelatedObjects {
                 services: index_by_name(&services),
                 pods: index_by_name(&pods),
@@ -132,17 +140,22 @@ impl KubernetesDiscoverer {
         let selector = self.config.selectors.iter().find(|selector| selector.role == role);
         let mut selection = Selection::new(api_version, resource);
         if let Some(selector) = selector {
-            (selection.fields, selection.labels) = (selector.field.clone(), selector.label.clone());
+            selection.fields = selector.field.clone();
+            selection.labels = selector.label.clone();
         }
         // Watch only local pods: log files on other nodes are not accessible.
         if role == Role::Pod {
             let separator = if selection.fields.is_empty() { "" } else { "," };
             selection.fields += &format!("{separator}spec.nodeName={}", self.node);
         }
+
         let namespaces = &self.config.namespaces;
-        let own_namespace = namespaces.own_namespace.then(|| self.client.default_namespace().to_owned());
-        let mut names: Vec<String> = namespaces.names.iter().cloned().chain(own_namespace).collect();
+        let mut names = namespaces.names.clone();
+        if namespaces.own_namespace {
+            names.push(self.client.default_namespace().to_owned());
+        }
         names.dedup();
+
         if names.is_empty() || matches!(resource, "nodes" | "namespaces") {
             return vec![Watch::new(self.client.clone(), &selection)];
         }

@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
+use std::time::Duration;
 
 use prometheus::IntCounterVec;
 use rustc_hash::FxHashMap;
@@ -10,6 +11,7 @@ use skald_formats::lines::{self, MAX_LINE_BYTES};
 use skald_formats::utf8;
 use skald_model::Timestamp;
 use skald_model::labels::write_go_quoted;
+use skald_model::time::TimestampExt as _;
 use skald_push::{Compressor, EncodedEntries};
 use smallvec::SmallVec;
 
@@ -29,6 +31,9 @@ const MIN_CACHED_STREAMS: usize = 1_000;
 /// Maximum buffer capacity that a stream retains between batches.
 const MAX_RETAINED_STREAM_BYTES: usize = 64 << 10;
 
+/// The names and values of an entry's structured metadata.
+type Metadata<'a> = SmallVec<[(&'a [u8], &'a [u8]); 8]>;
+
 /// The labels and the tenant that a client adds to entries.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ClientLabels {
@@ -45,8 +50,8 @@ pub(crate) struct BatchConfig {
     pub(crate) clients: Vec<ClientLabels>,
     /// Size of lines and metadata at which a batch is sealed.
     pub(crate) max_bytes: u64,
-    /// Age in nanoseconds at which a batch is sealed.
-    pub(crate) max_wait: i64,
+    /// Age at which a batch is sealed.
+    pub(crate) max_wait: Duration,
     /// Maximum number of streams; 0 means unlimited.
     pub(crate) max_streams: usize,
     /// Maximum line length; 0 means unlimited.
@@ -85,15 +90,28 @@ pub(super) struct Batch {
     compressor: Compressor,
 }
 
+pub(super) struct SealedBatch {
+    /// The pushes of each client.
+    pub(super) pushes: Vec<Vec<Push>>,
+    pub(super) has_generated_timestamps: bool,
+}
+
 struct Stream {
-    /// The tenant and the formatted labels for each client.
-    client_labels: Vec<(Arc<str>, String)>,
+    /// One element per client.
+    client_labels: Vec<SentLabels>,
     entries: EncodedEntries,
     entry_count: u64,
     bytes: u64,
     timestamps: StreamTimestamps,
     /// Whether a label has one of [`LEVEL_NAMES`].
     has_level: bool,
+}
+
+/// How one client identifies a stream to its server.
+struct SentLabels {
+    tenant: Arc<str>,
+    /// The labels, in the form `{a="b"}`.
+    formatted: String,
 }
 
 impl Batch {
@@ -128,7 +146,7 @@ impl Batch {
 
     /// Returns the time at which the batch must be sealed.
     pub(super) fn deadline(&self) -> Option<Timestamp> {
-        self.opened_at.map(|opened_at| opened_at.saturating_add(self.config.max_wait))
+        self.opened_at.map(|opened_at| opened_at.plus(self.config.max_wait))
     }
 
     /// Returns `true` if the batch has reached its size limit. Labels have a looser limit of their own, which
@@ -141,29 +159,23 @@ impl Batch {
     /// Adds an entry, enforcing the line length and stream limits. `timestamps` is the state of its file.
     pub(super) fn add(&mut self, entry: &Entry<'_>, timestamps: &mut Timestamps, ctx: &Context<'_>) {
         self.start_timer(ctx.now);
-        let mut line = entry.line();
-        let max_line = self.config.max_line_bytes;
-        if max_line > 0 && line.len() > max_line {
-            if !self.config.truncate_lines {
-                return self.count_dropped("line_too_long", line.len());
-            }
-            let ClientMetrics { mutated_entries, mutated_bytes, .. } = &self.metrics;
-            self.count(mutated_entries, mutated_bytes, "line_too_long", line.len() - max_line);
-            line = &line[..max_line];
-        }
+        let Some(line) = self.limit_line_length(entry.line()) else { return };
         let Some(index) = self.stream_index(entry) else {
-            return self.count_dropped("stream_limited", line.len());
+            self.count_dropped("stream_limited", line.len());
+            return;
         };
+
         let stream = &mut self.streams[index];
         if stream.entry_count == 0 {
             self.active_streams.push(index);
             self.label_bytes +=
-                stream.client_labels.iter().map(|(_, formatted)| formatted.len() as u64).sum::<u64>();
+                stream.client_labels.iter().map(|labels| labels.formatted.len() as u64).sum::<u64>();
         }
+
         for (name, _) in entry.metadata() {
             self.metadata_names.entry(name).or_insert_with(|| self.names.resolve(name));
         }
-        let mut metadata = SmallVec::<[(&[u8], &[u8]); 8]>::new();
+        let mut metadata = Metadata::new();
         for (name, value) in entry.metadata() {
             let name = self.metadata_names[&name].as_bytes();
             // If a name is repeated, its first value wins.
@@ -175,27 +187,42 @@ impl Batch {
 
         let metadata_bytes: usize = metadata.iter().map(|(name, value)| name.len() + value.len()).sum();
         let mut add = |text: &[u8], piece: Option<u32>| {
-            stream.entries.add(
-                timestamps.assign(entry, text, piece, &mut stream.timestamps),
-                text,
-                &metadata,
-            );
+            let timestamp = timestamps.assign(entry, text, piece, &mut stream.timestamps);
+            stream.entries.add(timestamp, text, &metadata);
             stream.entry_count += 1;
             stream.bytes += (text.len() + metadata_bytes) as u64;
             self.bytes += (text.len() + metadata_bytes) as u64;
         };
+
         // A larger `max_line_size` shows that the server accepts such lines.
-        let max_piece = max_line.max(MAX_LINE_BYTES);
+        let max_piece = self.config.max_line_bytes.max(MAX_LINE_BYTES);
         match oversized_text(line, max_piece) {
             None => add(line, None),
             Some(text) => {
                 ctx.metrics.split.inc();
-                lines::split(text.as_bytes(), max_piece)
-                    .zip(0..)
-                    .for_each(|(text, piece)| add(text, Some(piece)));
+                for (text, piece) in lines::split(text.as_bytes(), max_piece).zip(0..) {
+                    add(text, Some(piece));
+                }
             }
         }
         self.has_generated_timestamps |= entry.time.source == TimeSource::Generated;
+    }
+
+    /// Applies `max_line_size`. Returns `None` if the line is dropped.
+    #[inline]
+    fn limit_line_length<'l>(&self, line: &'l [u8]) -> Option<&'l [u8]> {
+        let max_bytes = self.config.max_line_bytes;
+        if max_bytes == 0 || line.len() <= max_bytes {
+            return Some(line);
+        }
+        if !self.config.truncate_lines {
+            self.count_dropped("line_too_long", line.len());
+            return None;
+        }
+
+        let ClientMetrics { mutated_entries, mutated_bytes, .. } = &self.metrics;
+        self.count(mutated_entries, mutated_bytes, "line_too_long", line.len() - max_bytes);
+        Some(&line[..max_bytes])
     }
 
     fn count_dropped(&self, reason: &str, size: usize) {
@@ -216,6 +243,7 @@ impl Batch {
         if self.last_stream.is_some() && self.key == self.last_key {
             return self.last_stream;
         }
+
         let index = match self.by_key.get(self.key.as_slice()) {
             Some(index) => *index,
             None => {
@@ -230,53 +258,65 @@ impl Batch {
     }
 
     fn find_or_create_stream(&mut self, entry: &Entry<'_>) -> Option<usize> {
-        let to_owned = |(name, value)| {
-            (self.names.resolve(name).to_string(), String::from_utf8_lossy(value).into_owned())
-        };
-        let mut labels: Vec<_> = entry.labels().map(to_owned).collect();
+        let mut labels: Vec<_> = entry
+            .labels()
+            .map(|(name, value)| {
+                (self.names.resolve(name).to_string(), String::from_utf8_lossy(value).into_owned())
+            })
+            .collect();
         labels.sort();
+
         if let Some(index) = self.by_labels.get(&labels) {
             return Some(*index);
         }
         if self.config.max_streams > 0 && self.by_labels.len() >= self.config.max_streams {
             return None;
         }
+
         let BatchConfig { clients, keep_internal_labels, .. } = &*self.config;
         let client_labels =
             clients.iter().map(|client| format_for_client(client, &labels, *keep_internal_labels)).collect();
-        let entries = EncodedEntries::default();
+        let index = self.streams.len();
         self.streams.push(Stream {
             client_labels,
-            entries,
+            entries: EncodedEntries::default(),
             entry_count: 0,
             bytes: 0,
             timestamps: StreamTimestamps::new(&labels),
             has_level: labels.iter().any(|(name, _)| LEVEL_NAMES.contains(&name.as_bytes())),
         });
-        self.by_labels.insert(labels, self.streams.len() - 1);
-        Some(self.streams.len() - 1)
+        self.by_labels.insert(labels, index);
+        Some(index)
     }
 
-    /// Seals and resets the batch. Returns each client's pushes, and whether any timestamp was generated.
-    pub(super) fn seal(&mut self) -> (Vec<Vec<Push>>, bool) {
+    /// Seals and resets the batch.
+    pub(super) fn seal(&mut self) -> SealedBatch {
         let clients = 0..self.config.clients.len();
         let pushes = clients.map(|client| self.encode_pushes(client)).collect();
+
         let max_cached = MIN_CACHED_STREAMS.max(8 * self.active_streams.len());
         for index in self.active_streams.drain(..) {
             let stream = &mut self.streams[index];
             stream.entries.clear(MAX_RETAINED_STREAM_BYTES);
-            (stream.entry_count, stream.bytes) = (0, 0);
+            stream.entry_count = 0;
+            stream.bytes = 0;
         }
+
         if self.by_key.len() > max_cached {
             // This batch used few of the cached streams. Start over, so that the map stays small and fast.
-            (self.by_key, self.last_stream) = (FxHashMap::default(), None);
+            self.by_key = FxHashMap::default();
+            self.last_stream = None;
             // `max_streams` counts every stream ever seen, so streams can be evicted only if it is disabled.
             if self.config.max_streams == 0 {
-                (self.by_labels, self.streams) = (HashMap::new(), vec![]);
+                self.by_labels = HashMap::new();
+                self.streams = vec![];
             }
         }
-        (self.bytes, self.label_bytes, self.opened_at) = (0, 0, None);
-        (pushes, std::mem::take(&mut self.has_generated_timestamps))
+
+        self.bytes = 0;
+        self.label_bytes = 0;
+        self.opened_at = None;
+        SealedBatch { pushes, has_generated_timestamps: std::mem::take(&mut self.has_generated_timestamps) }
     }
 
     /// Encodes one push per tenant for a client.
@@ -285,28 +325,29 @@ impl Batch {
         let mut tenants: BTreeMap<&str, Vec<&Stream>> = BTreeMap::new();
         for index in active_streams.iter() {
             let stream = &streams[*index];
-            tenants.entry(&stream.client_labels[client].0).or_default().push(stream);
+            tenants.entry(&stream.client_labels[client].tenant).or_default().push(stream);
         }
-        let push = |(tenant, streams): (&str, Vec<&Stream>)| {
-            let encoded_streams: Vec<_> =
-                streams.iter().map(|s| (s.client_labels[client].1.as_str(), &s.entries)).collect();
+
+        let mut pushes = vec![];
+        for (tenant, streams) in tenants {
+            let encoded_streams: Vec<_> = streams
+                .iter()
+                .map(|stream| (stream.client_labels[client].formatted.as_str(), &stream.entries))
+                .collect();
             let entries = streams.iter().map(|stream| stream.entry_count).sum();
+            let bytes = streams.iter().map(|stream| stream.bytes).sum();
             match compressor.encode(entries, &encoded_streams) {
-                Ok(batch) => {
-                    let bytes = streams.iter().map(|stream| stream.bytes).sum();
-                    Some(Push { tenant: tenant.to_owned(), batch, bytes })
-                }
+                Ok(batch) => pushes.push(Push { tenant: tenant.to_owned(), batch, bytes }),
                 Err(error) => {
-                    tracing::error!(%error, entries, "failed to encode batch, dropping its entries");
-                    None
+                    tracing::error!(%error, entries, "failed to encode batch, dropping its entries")
                 }
             }
-        };
-        tenants.into_iter().filter_map(push).collect()
+        }
+        pushes
     }
 }
 
-fn resolve_fallback_level(metadata: &mut SmallVec<[(&[u8], &[u8]); 8]>, has_level_label: bool) {
+fn resolve_fallback_level(metadata: &mut Metadata<'_>, has_level_label: bool) {
     let Some(index) = metadata.iter().position(|(name, _)| *name == FALLBACK_LEVEL.as_bytes()) else {
         return;
     };
@@ -328,15 +369,12 @@ fn oversized_text(line: &[u8], max_bytes: usize) -> Option<Cow<'_, str>> {
 }
 
 /// Returns the tenant and the formatted labels that `client` sends for a stream.
-fn format_for_client(
-    client: &ClientLabels,
-    labels: &[(String, String)],
-    keep_internal: bool,
-) -> (Arc<str>, String) {
+fn format_for_client(client: &ClientLabels, labels: &[(String, String)], keep_internal: bool) -> SentLabels {
     let mut merged: BTreeMap<&str, &str> =
-        client.external.iter().map(|(n, v)| (n.as_str(), v.as_str())).collect();
-    merged.extend(labels.iter().map(|(n, v)| (n.as_str(), v.as_str())));
+        client.external.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();
+    merged.extend(labels.iter().map(|(name, value)| (name.as_str(), value.as_str())));
     let tenant = merged.remove(TENANT_LABEL).unwrap_or(&client.tenant).into();
+
     let mut formatted = "{".to_owned();
     for (name, value) in merged.iter().filter(|(name, _)| keep_internal || !name.starts_with("__")) {
         if formatted.len() > 1 {
@@ -348,5 +386,5 @@ fn format_for_client(
         let _ = write_go_quoted(&mut formatted, value);
     }
     formatted.push('}');
-    (tenant, formatted)
+    SentLabels { tenant, formatted }
 }

@@ -21,6 +21,13 @@ pub(crate) struct Checkpoint {
     flag: Option<DirtyFlag>,
 }
 
+/// The value of a [`Checkpoint`].
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Snapshot {
+    pub(crate) position: u64,
+    pub(crate) state: FeedState,
+}
+
 /// What the feed needs, apart from the position, to produce the same entries after a restart.
 ///
 /// Opaque to sources, which persist it together with the position and pass both to [`Checkpoint::restore`].
@@ -80,9 +87,9 @@ impl Checkpoint {
     }
 
     /// Returns the position and the state of the same acknowledgment.
-    pub(crate) fn snapshot(&self) -> (u64, FeedState) {
+    pub(crate) fn snapshot(&self) -> Snapshot {
         let state = self.state.lock();
-        (self.position(), state.clone())
+        Snapshot { position: self.position(), state: state.clone() }
     }
 
     pub(crate) fn flag(&self) -> Option<&DirtyFlag> {
@@ -106,6 +113,9 @@ impl CheckpointUpdate {
         *state = self.state.clone();
         position.store(self.position, Ordering::Release);
         drop(state);
-        flag.iter().for_each(DirtyFlag::set);
+
+        if let Some(flag) = flag {
+            flag.set();
+        }
     }
 }

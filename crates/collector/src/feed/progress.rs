@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::Arc;
 
-use super::checkpoint::{Checkpoint, CheckpointUpdate, FeedState, SavedState};
+use super::checkpoint::{Checkpoint, CheckpointUpdate, FeedState, SavedState, Snapshot};
 use super::timestamps::Timestamps;
 use crate::pipeline::Offsets;
 
@@ -25,7 +25,7 @@ pub(super) struct FileProgress {
     /// The position up to which lines have entered the pipeline or were skipped.
     consumed: u64,
     /// The value that the checkpoint takes once all batches sealed so far have been acknowledged.
-    batched: (u64, FeedState),
+    batched: Snapshot,
     /// Whether the file is in the feed's list of files whose checkpoint may have to be updated.
     pub(super) is_listed: bool,
     /// The restored ranges to skip that end after `consumed`.
@@ -36,12 +36,17 @@ pub(super) struct FileProgress {
     pub(super) timestamps: Timestamps,
 }
 
-/// Lines that a stage buffers. The offsets apply to the first one.
-pub(super) type BufferedRange = (Range<u64>, Offsets);
+/// Lines that a stage buffers.
+#[derive(Clone)]
+pub(super) struct BufferedRange {
+    pub(super) range: Range<u64>,
+    /// Where the buffered text starts within the first line.
+    pub(super) offsets: Offsets,
+}
 
 impl FileProgress {
     pub(super) fn new(checkpoint: Arc<Checkpoint>) -> Self {
-        let (position, state) = checkpoint.snapshot();
+        let Snapshot { position, state } = checkpoint.snapshot();
         let empty = SavedState::default();
         let saved = state.saved().unwrap_or(&empty);
         Self {
@@ -52,7 +57,7 @@ impl FileProgress {
             divided: saved.divided.iter().copied().collect(),
             started_streams: saved.started_streams.clone(),
             timestamps: Timestamps::restore(saved.timestamps.clone()),
-            batched: (position, state),
+            batched: Snapshot { position, state },
         }
     }
 
@@ -60,8 +65,8 @@ impl FileProgress {
     /// otherwise the offsets at which its unacknowledged text starts.
     pub(super) fn consume(&mut self, line: &Range<u64>) -> Option<Offsets> {
         self.consumed = self.consumed.max(line.end);
+
         let mut is_acknowledged = false;
-        let mut offsets = Offsets::default();
         while let Some(range) = self.acknowledged.front() {
             is_acknowledged |= range.start <= line.start && line.end <= range.end;
             if range.end > line.end {
@@ -69,6 +74,8 @@ impl FileProgress {
             }
             self.acknowledged.pop_front();
         }
+
+        let mut offsets = Offsets::default();
         while let Some((start, restored)) = self.divided.pop_front_if(|(start, _)| *start < line.end) {
             if start == line.start {
                 offsets = restored;
@@ -88,17 +95,18 @@ impl FileProgress {
 
     /// Returns `true` if the last update covers every line that was read.
     pub(super) fn is_batched(&self) -> bool {
-        self.batched.0 >= self.consumed
+        self.batched.position >= self.consumed
     }
 
     /// Returns the update for the batch that is being sealed, or `None` if the checkpoint stays the same.
     pub(super) fn next_update(&mut self, mut buffered: Vec<BufferedRange>) -> Option<CheckpointUpdate> {
-        buffered.sort_by_key(|(range, offsets)| (range.start, *offsets));
-        let position = buffered.first().map_or(self.consumed, |(first, _)| first.start.min(self.consumed));
+        buffered.sort_by_key(|lines| (lines.range.start, lines.offsets));
+        let position = buffered.first().map_or(self.consumed, |first| first.range.start.min(self.consumed));
+
         let mut acknowledged = vec![];
         let mut divided = vec![];
         let mut end = position;
-        for (range, offsets) in buffered {
+        for BufferedRange { range, offsets } in buffered {
             // If an earlier range covers the line too, more of its text is unacknowledged.
             if range.start >= end && offsets != Offsets::default() {
                 divided.push((range.start, offsets));
@@ -106,20 +114,22 @@ impl FileProgress {
             acknowledged.push(end..range.start);
             end = end.max(range.end);
         }
+
         acknowledged.push(end..self.consumed);
         acknowledged.extend(self.acknowledged.iter().map(|range| range.start.max(self.consumed)..range.end));
         acknowledged.retain(|range| !range.is_empty());
         acknowledged.truncate(MAX_ACKNOWLEDGED_RANGES);
         divided.extend(&self.divided);
         divided.truncate(MAX_ACKNOWLEDGED_RANGES);
+
         let started_streams = self.started_streams.clone();
         let timestamps = self.timestamps.saved();
         let state =
             FeedState::new(SavedState { position, acknowledged, divided, started_streams, timestamps });
-        if position == self.batched.0 && state == self.batched.1 {
+        if position == self.batched.position && state == self.batched.state {
             return None;
         }
-        self.batched = (position, state.clone());
+        self.batched = Snapshot { position, state: state.clone() };
         Some(CheckpointUpdate { checkpoint: self.checkpoint.clone(), position, state })
     }
 }

@@ -6,7 +6,8 @@ use std::sync::Arc;
 use skald_model::time::SECOND;
 use skald_model::{Timestamp, rfc3339};
 
-use super::{BatchConfig, Checkpoint, ClientLabels, Delivery, Feed, FeedState};
+use super::checkpoint::Snapshot;
+use super::{BatchConfig, Checkpoint, ClientLabels, Delivery, Feed};
 use crate::metrics::Metrics;
 use crate::pipeline::{LabelSet, NameInterner, Origin, Pipeline};
 use crate::sources::{SentEntry, decode_batch};
@@ -72,7 +73,9 @@ impl Harness {
 
     /// Appends lines to the file number 0, and reads them.
     pub(crate) fn write<T: AsRef<[u8]>>(&mut self, lines: impl IntoIterator<Item = T>) {
-        lines.into_iter().for_each(|line| self.write_to(0, line.as_ref()));
+        for line in lines {
+            self.write_to(0, line.as_ref());
+        }
     }
 
     pub(crate) fn write_to(&mut self, number: usize, line: &[u8]) {
@@ -116,19 +119,21 @@ impl Harness {
     pub(crate) fn restart(&mut self) {
         self.feed = new_feed(&self.stages, &self.metrics);
         for number in 0..self.files.len() {
-            let (position, state) = self.snapshot(number);
+            let Snapshot { position, state } = self.snapshot(number);
             let state = serde_json::from_str(&serde_json::to_string(&state).unwrap()).unwrap();
+
             let file = &mut self.files[number];
             file.checkpoint = Checkpoint::restore(position, state, None);
             file.labels = self.feed.new_label_set([("filename", file.name.as_str())]);
             self.feed.register_file(number as u32 + 1, file.checkpoint.clone());
+
             for (start, line) in file.lines.clone().into_iter().filter(|(start, _)| *start >= position) {
                 self.read(number, start, &line);
             }
         }
     }
 
-    pub(crate) fn snapshot(&self, number: usize) -> (u64, FeedState) {
+    pub(crate) fn snapshot(&self, number: usize) -> Snapshot {
         self.files[number].checkpoint.snapshot()
     }
 

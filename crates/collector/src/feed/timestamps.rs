@@ -18,7 +18,7 @@ const COARSE_NANOS: i64 = 1_000_000;
 const STEP_STRIDE_NANOS: i64 = 10_000;
 
 /// The tie breaker is discarded when precise timestamps have advanced this far since its last use.
-const TIE_BREAKER_LIFETIME: i64 = 60 * SECOND;
+const TIE_BREAKER_LIFETIME_NANOS: i64 = 60 * SECOND;
 
 /// Maximum number of [`Runs`].
 const MAX_RUNS: usize = 16;
@@ -86,18 +86,44 @@ struct StreamTail {
 impl StreamTimestamps {
     pub(super) fn new(labels: &[(String, String)]) -> Self {
         let texts = labels.iter().flat_map(|(name, value)| [name, value]);
-        Self { labels_hash: texts.fold(0, |hash, text| xxh3_64_with_seed(text.as_bytes(), hash)), tail: None }
+        let labels_hash = texts.fold(0, |hash, text| xxh3_64_with_seed(text.as_bytes(), hash));
+        Self { labels_hash, tail: None }
+    }
+
+    /// Returns `true` if a target other than `target` has written to the stream.
+    #[inline]
+    fn is_shared(&self, target: u64) -> bool {
+        self.tail.is_some_and(|tail| tail.is_shared || tail.target != target)
+    }
+
+    /// Returns the [`LoggedTimestamps::shift`] for a file whose first timestamp is `logged`.
+    fn initial_shift(&self, target: u64, logged: Timestamp) -> i64 {
+        match self.tail {
+            // The file continues a rotated one.
+            Some(tail) if tail.logged == logged && tail.target == target => tail.assigned - logged + 1,
+            // Several files are written at once, and a stage has removed their `filename` labels.
+            _ if self.is_shared(target) => 1 + (target % (COARSE_NANOS as u64 - 1)) as i64,
+            _ => 0,
+        }
+    }
+
+    #[inline]
+    fn advance_tail(&mut self, target: u64, logged: Timestamp, assigned: Timestamp) {
+        let assigned = match self.tail {
+            Some(tail) if tail.logged == logged => tail.assigned.max(assigned),
+            _ => assigned,
+        };
+        self.tail = Some(StreamTail { target, is_shared: self.is_shared(target), logged, assigned });
     }
 }
 
 impl Timestamps {
     pub(super) fn restore(logged: Option<LoggedTimestamps>) -> Self {
-        let time = |(base, step)| {
-            let mut time = EntryTime::new(base, TimeSource::Logged);
-            time.step = step;
-            time
-        };
-        Self { restored: logged.as_ref().map(|logged| time(logged.last)), logged, generated: Runs::default() }
+        Self {
+            restored: logged.as_ref().map(LoggedTimestamps::last_time),
+            logged,
+            generated: Runs::default(),
+        }
     }
 
     /// Returns the state for a source that repeats its last lines when it reconnects, and so is never shifted.
@@ -123,59 +149,58 @@ impl Timestamps {
         stream: &mut StreamTimestamps,
     ) -> Timestamp {
         let EntryTime { base, step, source, .. } = entry.time;
-        let StreamTimestamps { labels_hash, tail } = stream;
-        let key = entry.metadata().fold(*labels_hash, |hash, (_, value)| xxh3_64_with_seed(value, hash));
         // Pieces are 1 ns apart, which keeps them in order.
         let offset = i64::from(step) + i64::from(piece.unwrap_or(0));
-        let stride = if step > 0 || piece.is_some() { STEP_STRIDE_NANOS } else { 1 };
-        let hash = || xxh3_64_with_seed(text, key ^ offset.unsigned_abs());
-        let add = |shift: i64, repetitions: i64| base.saturating_add(shift + offset + repetitions * stride);
-        match source {
-            TimeSource::Distinct | TimeSource::Upstream => add(0, 0),
-            TimeSource::Generated => add(0, self.generated.get(key).repetitions(base, hash())),
-            TimeSource::Logged => {
-                let is_shared = tail.is_some_and(|tail| tail.is_shared || tail.target != entry.target_hash());
-                let logged = self.logged.get_or_insert_with(|| {
-                    let shift = match *tail {
-                        // The file continues a rotated one.
-                        Some(tail) if tail.logged == base && tail.target == entry.target_hash() => {
-                            tail.assigned - base + 1
-                        }
-                        // Several files are written at once, and a stage has removed their `filename` labels.
-                        _ if is_shared => 1 + (entry.target_hash() % (COARSE_NANOS as u64 - 1)) as i64,
-                        _ => 0,
-                    };
-                    LoggedTimestamps { shift, ..LoggedTimestamps::default() }
-                });
-                let shift = if base % COARSE_NANOS == 0 { logged.shift } else { 0 };
-                let assigned = add(shift, logged.repetitions(key, base, hash()));
-                logged.last = (base, step);
-                self.restored = self.restored.filter(|_| step > 0);
-                let latest = tail
-                    .filter(|tail| tail.logged == base)
-                    .map_or(assigned, |tail| tail.assigned.max(assigned));
-                *tail = Some(StreamTail {
-                    target: entry.target_hash(),
-                    is_shared,
-                    logged: base,
-                    assigned: latest,
-                });
-                assigned
-            }
+        if matches!(source, TimeSource::Distinct | TimeSource::Upstream) {
+            return base.saturating_add(offset);
         }
+
+        let stride = if step > 0 || piece.is_some() { STEP_STRIDE_NANOS } else { 1 };
+        let key =
+            entry.metadata().fold(stream.labels_hash, |hash, (_, value)| xxh3_64_with_seed(value, hash));
+        let hash = xxh3_64_with_seed(text, key ^ offset.unsigned_abs());
+        if source == TimeSource::Generated {
+            let repetitions = self.generated.get(key).repetitions(base, hash);
+            return base.saturating_add(offset + repetitions * stride);
+        }
+
+        let target = entry.target_hash();
+        let logged = self.logged.get_or_insert_with(|| LoggedTimestamps {
+            shift: stream.initial_shift(target, base),
+            ..LoggedTimestamps::default()
+        });
+        let shift = if base % COARSE_NANOS == 0 { logged.shift } else { 0 };
+        let repetitions = logged.repetitions(key, base, hash);
+        let assigned = base.saturating_add(shift + offset + repetitions * stride);
+
+        logged.last = (base, step);
+        if step == 0 {
+            self.restored = None;
+        }
+        stream.advance_tail(target, base, assigned);
+        assigned
     }
 }
 
 impl LoggedTimestamps {
+    fn last_time(&self) -> EntryTime {
+        let (base, step) = self.last;
+        let mut time = EntryTime::new(base, TimeSource::Logged);
+        time.step = step;
+        time
+    }
+
     /// Returns a number that differs between entries with the same timestamp and hash, and is usually 0.
     fn repetitions(&mut self, key: u64, timestamp: Timestamp, hash: u64) -> i64 {
         if timestamp % COARSE_NANOS != 0 {
             let run = self.newest.get(key);
             if timestamp >= run.timestamp {
-                self.ties.take_if(|(_, latest)| timestamp.saturating_sub(*latest) > TIE_BREAKER_LIFETIME);
+                self.ties
+                    .take_if(|(_, latest)| timestamp.saturating_sub(*latest) > TIE_BREAKER_LIFETIME_NANOS);
                 return run.repetitions(timestamp, hash);
             }
         }
+
         let (ties, latest) = self.ties.get_or_insert_default();
         *latest = timestamp.max(*latest);
         ties.assign(timestamp, &hash.to_le_bytes()) - timestamp
@@ -184,24 +209,30 @@ impl LoggedTimestamps {
 
 impl Runs {
     fn get(&mut self, key: u64) -> &mut Run {
-        let index = self.0.iter().position(|run| run.key == key).unwrap_or_else(|| {
-            if self.0.len() >= MAX_RUNS {
-                let oldest = (0..self.0.len()).min_by_key(|index| self.0[*index].timestamp);
-                self.0.swap_remove(oldest.unwrap_or(0));
-            }
-            self.0.push(Run { key, timestamp: Timestamp::MIN, first: 0, ties: None });
-            self.0.len() - 1
-        });
+        let index = self.0.iter().position(|run| run.key == key).unwrap_or_else(|| self.insert(key));
         &mut self.0[index]
+    }
+
+    /// Adds an empty run, evicting the oldest if necessary. Returns its index.
+    fn insert(&mut self, key: u64) -> usize {
+        if self.0.len() >= MAX_RUNS {
+            let oldest = (0..self.0.len()).min_by_key(|index| self.0[*index].timestamp);
+            self.0.swap_remove(oldest.unwrap_or(0));
+        }
+        self.0.push(Run { key, timestamp: Timestamp::MIN, first: 0, ties: None });
+        self.0.len() - 1
     }
 }
 
 impl Run {
     fn repetitions(&mut self, timestamp: Timestamp, hash: u64) -> i64 {
         if timestamp != self.timestamp {
-            (self.timestamp, self.first, self.ties) = (timestamp, hash, None);
+            self.timestamp = timestamp;
+            self.first = hash;
+            self.ties = None;
             return 0;
         }
+
         let ties = self.ties.get_or_insert_with(|| {
             let mut ties = TieBreaker::default();
             ties.assign(timestamp, &self.first.to_le_bytes());

@@ -10,19 +10,20 @@ use memchr::memchr_iter;
 use rustix::fs::OFlags;
 use skald_formats::compression::{self, Compression, MAX_LAYERS};
 
+use super::FileFormatError;
 use super::identity::{Comparison, FileId, Fingerprint, Prefix, WINDOW_BYTES};
 
 /// Size of the blocks in which content is skipped.
 const BLOCK_BYTES: usize = 64 << 10;
 
 /// Parses the `decompression.format` setting.
-pub(super) fn parse_format(name: &str) -> Result<Compression, String> {
+pub(super) fn parse_format(name: &str) -> Result<Compression, FileFormatError> {
     match name {
         "gz" => Ok(Compression::Gzip),
         "z" => Ok(Compression::Zlib),
         "bz2" => Ok(Compression::Bzip2),
         "zst" => Ok(Compression::Zstd),
-        _ => Err(format!("unsupported compression {name:?}: use one of gz, z, bz2 or zst")),
+        _ => Err(FileFormatError::UnsupportedCompression(name.to_owned())),
     }
 }
 
@@ -41,19 +42,11 @@ pub(super) struct Content {
 impl Content {
     /// Opens the file at `path`. Fails with `NotFound` if that is no longer the inode `id`.
     pub(super) fn open(path: &Path, id: FileId, format: Option<Compression>) -> io::Result<Self> {
-        // `O_NONBLOCK` keeps a named pipe that has replaced the file from blocking the job.
-        let open = |flags: OFlags| {
-            let flags = (flags | OFlags::NONBLOCK).bits().cast_signed();
-            fs::OpenOptions::new().read(true).custom_flags(flags).open(path)
-        };
-        // Updating the access time costs as much as reading a line. Only the owner and root may skip it.
-        #[cfg(target_os = "linux")]
-        let file = open(OFlags::NOATIME).or_else(|_| open(OFlags::empty()))?;
-        #[cfg(not(target_os = "linux"))]
-        let file = open(OFlags::empty())?;
+        let file = open_for_tailing(path)?;
         if FileId::from_metadata(&file.metadata()?) != id {
             return Err(io::ErrorKind::NotFound.into());
         }
+
         let mut content = Self { file: Arc::new(file), format, layers: vec![], head: vec![], decoder: None };
         content.reload()?;
         Ok(content)
@@ -74,6 +67,7 @@ impl Content {
                 }
             }
         };
+
         // A file without content is never read, so nothing else would report it.
         if len == 0
             && let Some(error) = self.corruption()
@@ -125,13 +119,10 @@ impl Content {
 
     /// Returns the error that has ended a compressed stream, unless the stream is just incomplete.
     pub(super) fn corruption(&self) -> Option<&io::Error> {
-        self.decoder
-            .as_ref()?
-            .end
-            .as_ref()?
-            .as_ref()
-            .err()
-            .filter(|error| error.kind() != io::ErrorKind::UnexpectedEof)
+        match &self.decoder.as_ref()?.end {
+            Some(Err(error)) if error.kind() != io::ErrorKind::UnexpectedEof => Some(error),
+            _ => None,
+        }
     }
 
     /// Frees the decompression state. The next read decompresses from the start.
@@ -214,6 +205,7 @@ impl Content {
                     break;
                 }
             }
+
             offset += end as u64;
             if len == 0 {
                 break;
@@ -233,6 +225,21 @@ impl Content {
     }
 }
 
+fn open_for_tailing(path: &Path) -> io::Result<File> {
+    // Updating the access time costs as much as reading a line. Only the owner and root may skip it.
+    #[cfg(target_os = "linux")]
+    if let Ok(file) = open_nonblocking(path, OFlags::NOATIME) {
+        return Ok(file);
+    }
+    open_nonblocking(path, OFlags::empty())
+}
+
+/// `O_NONBLOCK` keeps a named pipe that has replaced the file from blocking the job.
+fn open_nonblocking(path: &Path, flags: OFlags) -> io::Result<File> {
+    let flags = (flags | OFlags::NONBLOCK).bits().cast_signed();
+    fs::OpenOptions::new().read(true).custom_flags(flags).open(path)
+}
+
 /// Reads a shared file sequentially.
 struct FileCursor {
     file: Arc<File>,
@@ -243,8 +250,12 @@ impl Read for FileCursor {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         loop {
             match self.file.read_at(buffer, self.offset) {
+                Ok(len) => {
+                    self.offset += len as u64;
+                    return Ok(len);
+                }
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                result => return result.inspect(|len| self.offset += *len as u64),
+                Err(error) => return Err(error),
             }
         }
     }
@@ -274,6 +285,7 @@ impl Decoder {
             let discarded = (offset - self.offset).min(self.buffer.len() as u64);
             self.buffer.drain(..discarded as usize);
             self.offset += discarded;
+
             let wanted = if self.offset < offset { BLOCK_BYTES } else { buffer.len() };
             let missing = wanted.saturating_sub(self.buffer.len());
             if missing == 0 || self.end.is_some() {
@@ -281,8 +293,10 @@ impl Decoder {
                 buffer[..len].copy_from_slice(&self.buffer[..len]);
                 return len;
             }
+
             self.end = match (&mut self.stream).take(missing as u64).read_to_end(&mut self.buffer) {
-                Ok(len) => (len < missing).then_some(Ok(())),
+                Ok(len) if len < missing => Some(Ok(())),
+                Ok(_) => None,
                 Err(error) => Some(Err(error)),
             };
         }

@@ -25,9 +25,14 @@ struct Listing {
     /// The directory's mtime, or `None` if it was so recent that a later change might not alter it.
     modified: Option<SystemTime>,
     /// Sorted by name.
-    entries: Arc<Vec<(OsString, FileType)>>,
+    entries: Arc<Vec<DirEntry>>,
     /// The round in which the listing was last used.
     round: u64,
+}
+
+pub(super) struct DirEntry {
+    pub(super) name: OsString,
+    pub(super) file_type: FileType,
 }
 
 impl DirCache {
@@ -58,30 +63,45 @@ impl DirCache {
     /// Returns `true` if the directory has definitely not changed since it was listed.
     pub(super) fn is_unchanged(&self, path: &Path) -> bool {
         let cached_mtime = self.listings.get(path).and_then(|listing| listing.modified);
-        cached_mtime.is_some()
-            && fs::metadata(path).and_then(|metadata| metadata.modified()).ok() == cached_mtime
+        cached_mtime.is_some() && mtime(path) == cached_mtime
     }
 
     /// Returns the entries of a directory, sorted by name. A missing or unreadable directory has none.
-    pub(super) fn list(&mut self, path: &Path) -> Arc<Vec<(OsString, FileType)>> {
-        let modified = fs::metadata(path).and_then(|metadata| metadata.modified()).ok();
+    pub(super) fn list(&mut self, path: &Path) -> Arc<Vec<DirEntry>> {
+        let modified = mtime(path);
         if let Some(listing) = self.listings.get_mut(path)
             && (listing.round == self.round || modified.is_some() && listing.modified == modified)
         {
             listing.round = self.round;
             return listing.entries.clone();
         }
-        let dir_entries = fs::read_dir(path).into_iter().flatten().flatten();
-        let entries = dir_entries.filter_map(|entry| Some((entry.file_name(), entry.file_type().ok()?)));
-        let mut entries: Vec<_> = entries.collect();
-        entries.sort_by(|(name, _), (other, _)| name.cmp(other));
-        let entries = Arc::new(entries);
-        let listing =
-            Listing { modified: modified.filter(|time| is_settled(*time)), entries, round: self.round };
-        let entries = listing.entries.clone();
+
+        let entries = Arc::new(read_sorted(path));
+        let listing = Listing {
+            modified: modified.filter(|time| is_settled(*time)),
+            entries: entries.clone(),
+            round: self.round,
+        };
         self.listings.insert(path.to_owned(), listing);
         entries
     }
+}
+
+fn read_sorted(dir: &Path) -> Vec<DirEntry> {
+    let Ok(listing) = fs::read_dir(dir) else { return vec![] };
+
+    let mut entries = vec![];
+    for entry in listing.flatten() {
+        if let Ok(file_type) = entry.file_type() {
+            entries.push(DirEntry { name: entry.file_name(), file_type });
+        }
+    }
+    entries.sort_by(|a, b| a.name.cmp(&b.name));
+    entries
+}
+
+pub(super) fn mtime(path: &Path) -> Option<SystemTime> {
+    fs::metadata(path).and_then(|metadata| metadata.modified()).ok()
 }
 
 /// Returns `true` if an mtime is so old that any further change alters it.

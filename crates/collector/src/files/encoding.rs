@@ -2,7 +2,9 @@
 
 use std::borrow::Cow;
 
-use encoding_rs::{Encoding, UTF_16BE, UTF_16LE};
+use encoding_rs::{Encoding, UTF_8, UTF_16BE, UTF_16LE};
+
+use super::FileFormatError;
 
 /// The character encoding of a tailed file.
 #[derive(Clone, Debug)]
@@ -12,17 +14,33 @@ pub(crate) struct LineEncoding {
     newline: &'static [u8],
 }
 
+/// The offsets of one line.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct LineSpan {
+    pub(super) start: usize,
+    /// The end of the text, before the newline.
+    pub(super) end: usize,
+    /// The start of the next line.
+    pub(super) next: usize,
+}
+
 impl LineEncoding {
     /// Looks up an encoding by its WHATWG label. Returns `None` for UTF-8, which needs no decoding.
-    pub(crate) fn from_name(name: &str) -> Result<Option<Self>, String> {
-        let found = Encoding::for_label(name.to_lowercase().as_bytes());
-        let encoding = found.ok_or_else(|| format!("failed to get encoding {name:?}: unknown encoding"))?;
-        let newline: &[u8] = match encoding {
-            e if e == UTF_16BE => b"\0\n",
-            e if e == UTF_16LE => b"\n\0",
-            _ => b"\n",
+    pub(crate) fn from_name(name: &str) -> Result<Option<Self>, FileFormatError> {
+        let encoding = Encoding::for_label(name.to_lowercase().as_bytes())
+            .ok_or_else(|| FileFormatError::UnknownEncoding(name.to_owned()))?;
+        if encoding == UTF_8 {
+            return Ok(None);
+        }
+
+        let newline: &[u8] = if encoding == UTF_16BE {
+            b"\0\n"
+        } else if encoding == UTF_16LE {
+            b"\n\0"
+        } else {
+            b"\n"
         };
-        Ok((encoding != encoding_rs::UTF_8).then_some(Self { encoding, newline }))
+        Ok(Some(Self { encoding, newline }))
     }
 
     pub(super) fn newline(&self) -> &'static [u8] {
@@ -41,20 +59,18 @@ impl LineEncoding {
         offsets.filter(|offset| offset % width == 0).map(|offset| offset + width).collect()
     }
 
-    /// Returns the start offset, the end offset and the next line's start offset for each line.
-    pub(super) fn split_lines(&self, bytes: &[u8]) -> Vec<(usize, usize, usize)> {
-        let mut from = 0;
-        let mut lines: Vec<_> = self
-            .line_ends(bytes)
-            .into_iter()
-            .map(|next| {
-                let line = (from, next - self.newline.len(), next);
-                from = next;
-                line
-            })
-            .collect();
-        if from < bytes.len() {
-            lines.push((from, bytes.len(), bytes.len()));
+    /// Returns all lines, including an unterminated last one.
+    pub(super) fn split_lines(&self, bytes: &[u8]) -> Vec<LineSpan> {
+        let line_ends = self.line_ends(bytes);
+        let mut lines = Vec::with_capacity(line_ends.len());
+        let mut start = 0;
+        for next in line_ends {
+            lines.push(LineSpan { start, end: next - self.newline.len(), next });
+            start = next;
+        }
+
+        if start < bytes.len() {
+            lines.push(LineSpan { start, end: bytes.len(), next: bytes.len() });
         }
         lines
     }

@@ -70,10 +70,14 @@ impl FileWatcher {
     pub(super) fn take_events(&mut self) -> FileEvents {
         let mut events = FileEvents::default();
         let Self { inotify, dirs, files } = self;
+
         inotify.read_events(&mut |event| match event {
             sys::Event::Changed(descriptor, name) => {
-                let paths = dirs.get(&descriptor).into_iter().flatten();
-                events.paths.extend(paths.filter_map(|path| Some(path.join(name?))));
+                if let Some(name) = name
+                    && let Some(paths) = dirs.get(&descriptor)
+                {
+                    events.paths.extend(paths.iter().map(|path| path.join(name)));
+                }
                 events.files.extend(files.remove(&descriptor).into_iter().flatten());
             }
             sys::Event::WatchRemoved(descriptor) => {
@@ -140,32 +144,39 @@ mod sys {
         }
 
         pub(super) fn watch_dir(&self, path: &Path) -> Option<i32> {
-            let flags = WatchFlags::CREATE | WatchFlags::MOVED_TO | WatchFlags::ONLYDIR;
-            let inotify = self.0.as_ref().filter(|_| is_local(path))?;
-            inotify::add_watch(inotify, path, flags).ok()
+            self.add_watch(path, WatchFlags::CREATE | WatchFlags::MOVED_TO | WatchFlags::ONLYDIR)
         }
 
         /// Adds a one-shot watch, so that any number of writes produces a single event.
         pub(super) fn watch_file(&self, path: &Path) -> Option<i32> {
             let changes =
                 WatchFlags::MODIFY | WatchFlags::ATTRIB | WatchFlags::MOVE_SELF | WatchFlags::DELETE_SELF;
-            let inotify = self.0.as_ref().filter(|_| is_local(path))?;
-            inotify::add_watch(inotify, path, changes | WatchFlags::ONESHOT).ok()
+            self.add_watch(path, changes | WatchFlags::ONESHOT)
+        }
+
+        fn add_watch(&self, path: &Path, flags: WatchFlags) -> Option<i32> {
+            let inotify = self.0.as_ref()?;
+            if !is_local(path) {
+                return None;
+            }
+            inotify::add_watch(inotify, path, flags).ok()
         }
 
         pub(super) fn read_events(&self, on_event: &mut dyn FnMut(Event<'_>)) {
             let Some(inotify) = &self.0 else { return };
             let mut buffer = [MaybeUninit::uninit(); 16 << 10];
             let mut reader = inotify::Reader::new(inotify, &mut buffer);
+
             while let Ok(raw) = reader.next() {
-                on_event(match raw.events() {
-                    flags if flags.contains(ReadFlags::QUEUE_OVERFLOW) => Event::Overflow,
-                    flags if flags.contains(ReadFlags::IGNORED) => Event::WatchRemoved(raw.wd()),
-                    _ => Event::Changed(
-                        raw.wd(),
-                        raw.file_name().map(|name| OsStr::from_bytes(name.to_bytes())),
-                    ),
-                });
+                let event = if raw.events().contains(ReadFlags::QUEUE_OVERFLOW) {
+                    Event::Overflow
+                } else if raw.events().contains(ReadFlags::IGNORED) {
+                    Event::WatchRemoved(raw.wd())
+                } else {
+                    let name = raw.file_name().map(|name| OsStr::from_bytes(name.to_bytes()));
+                    Event::Changed(raw.wd(), name)
+                };
+                on_event(event);
             }
         }
     }

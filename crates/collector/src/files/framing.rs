@@ -33,10 +33,12 @@ pub(super) fn next_frame(before: &[u8], bytes: &[u8], encoding: Option<&LineEnco
     {
         return Frame::Terminator(terminator.len());
     }
+
     // NUL bytes are normal in UTF-16.
     let is_wide = newline.len() > 1;
     let hole = if is_wide { None } else { find_hole(bytes) };
     let text = &bytes[..hole.unwrap_or(bytes.len())];
+
     let end = match encoding {
         Some(encoding) => encoding.last_line_end(text),
         None => memrchr(b'\n', text).map(|offset| offset + 1),

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use globset::{GlobBuilder, GlobMatcher};
 
-use super::dir_cache::DirCache;
+use super::dir_cache::{DirCache, DirEntry};
 
 /// Maximum directory depth that `**` descends to.
 const MAX_DEPTH: usize = 100;
@@ -25,11 +25,13 @@ enum Segment {
 }
 
 impl GlobPattern {
-    pub(crate) fn new(pattern: &str) -> Result<Self, String> {
-        let parse = |alternative: &String| {
-            alternative.split('/').filter(|segment| !segment.is_empty()).map(parse_segment).collect()
-        };
-        expand_braces(pattern).iter().map(parse).collect::<Result<_, _>>().map(Self)
+    pub(crate) fn new(pattern: &str) -> Result<Self, globset::Error> {
+        let mut alternatives = vec![];
+        for alternative in expand_braces(pattern) {
+            let segments = alternative.split('/').filter(|segment| !segment.is_empty());
+            alternatives.push(segments.map(parse_segment).collect::<Result<_, _>>()?);
+        }
+        Ok(Self(alternatives))
     }
 
     /// Returns the matching files, sorted. Directories never match.
@@ -51,10 +53,12 @@ impl GlobPattern {
     /// Returns the matching files whose paths start with the components in `prefix`.
     fn find_along(&self, is_absolute: bool, prefix: &[&OsStr], dir_cache: &mut DirCache) -> Vec<PathBuf> {
         let root = Path::new(if is_absolute { "/" } else { "" });
-        let mut found = vec![];
+        let mut walker = Walker { dir_cache, found: vec![] };
         for segments in &self.0 {
-            walk(root, segments, 0, prefix, dir_cache, &mut found);
+            walker.walk(root, segments, 0, prefix);
         }
+
+        let mut found = walker.found;
         found.sort();
         found.dedup();
         found
@@ -62,14 +66,16 @@ impl GlobPattern {
 }
 
 fn names(path: &Path) -> Vec<&OsStr> {
-    let is_name = |part: &Component<'_>| !matches!(part, Component::RootDir | Component::CurDir);
-    path.components().filter(is_name).map(Component::as_os_str).collect()
+    path.components()
+        .filter(|part| !matches!(part, Component::RootDir | Component::CurDir))
+        .map(Component::as_os_str)
+        .collect()
 }
 
 fn matches_names(segments: &[Segment], names: &[&OsStr]) -> bool {
-    let (Some((segment, rest)), Some((name, below))) = (segments.split_first(), names.split_first()) else {
-        return segments.is_empty() && names.is_empty();
-    };
+    let Some((segment, rest)) = segments.split_first() else { return names.is_empty() };
+    let Some((name, below)) = names.split_first() else { return false };
+
     match segment {
         Segment::Literal(literal) if literal == "." => matches_names(rest, names),
         Segment::Literal(literal) => *name == literal.as_str() && matches_names(rest, below),
@@ -78,7 +84,7 @@ fn matches_names(segments: &[Segment], names: &[&OsStr]) -> bool {
     }
 }
 
-fn parse_segment(pattern: &str) -> Result<Segment, String> {
+fn parse_segment(pattern: &str) -> Result<Segment, globset::Error> {
     if pattern == "**" {
         return Ok(Segment::Recursive);
     }
@@ -88,8 +94,8 @@ fn parse_segment(pattern: &str) -> Result<Segment, String> {
     compile_glob(pattern).map(Segment::Wildcard)
 }
 
-fn compile_glob(pattern: &str) -> Result<GlobMatcher, String> {
-    let glob = GlobBuilder::new(pattern).literal_separator(true).build().map_err(|e| e.to_string())?;
+fn compile_glob(pattern: &str) -> Result<GlobMatcher, globset::Error> {
+    let glob = GlobBuilder::new(pattern).literal_separator(true).build()?;
     Ok(glob.compile_matcher())
 }
 
@@ -98,6 +104,7 @@ fn expand_braces(pattern: &str) -> Vec<String> {
     let Some(open) = pattern.find('{') else { return vec![pattern.into()] };
     let mut depth = 0;
     let mut delimiters = vec![open];
+
     for (index, byte) in pattern.bytes().enumerate().skip(open) {
         match byte {
             b'{' => depth += 1,
@@ -116,76 +123,109 @@ fn expand_braces(pattern: &str) -> Vec<String> {
     vec![pattern.into()]
 }
 
-/// Collects the files below `dir` that match `segments`.
-///
-/// `prefix_names` restricts the search to one subtree: while any remain, only the entry with the first name
-/// is visited and `dir` is not listed. `depth` counts the directories that `**` has descended into.
-fn walk(
-    dir: &Path,
-    segments: &[Segment],
-    depth: usize,
-    prefix_names: &[&OsStr],
-    dir_cache: &mut DirCache,
-    found: &mut Vec<PathBuf>,
-) {
-    let Some((segment, rest)) = segments.split_first() else { return };
-    let (next, remaining_names) =
-        prefix_names.split_first().map_or((None, prefix_names), |(next, below)| (Some(*next), below));
-    if let Segment::Literal(name) = segment
-        && !rest.is_empty()
-    {
-        // `prefix_names` contains no `.` components, so `.` consumes none of them.
-        let remaining_names = if name == "." { prefix_names } else { remaining_names };
-        let path = dir.join(name);
-        if name != "." && next.is_some_and(|next| next != name.as_str()) {
-            return;
+/// One traversal of the file system.
+struct Walker<'a> {
+    dir_cache: &'a mut DirCache,
+    found: Vec<PathBuf>,
+}
+
+impl Walker<'_> {
+    /// Collects the files below `dir` that match `segments`.
+    ///
+    /// `prefix` restricts the search to one subtree: while any of its names remain, only the entry with the first
+    /// one is visited and `dir` is not listed. `depth` counts the directories that `**` has descended into.
+    fn walk(&mut self, dir: &Path, segments: &[Segment], depth: usize, prefix: &[&OsStr]) {
+        let Some((segment, rest)) = segments.split_first() else { return };
+        let prefix_below = prefix.get(1..).unwrap_or_default();
+
+        match segment {
+            Segment::Literal(name) if rest.is_empty() => self.visit_literal_file(dir, name, prefix),
+            // `prefix` contains no `.` components, so `.` consumes none of them.
+            Segment::Literal(name) if name == "." => self.enter_literal_dir(dir, name, rest, depth, prefix),
+            Segment::Literal(name) => {
+                if prefix.first().is_none_or(|next| *next == name.as_str()) {
+                    self.enter_literal_dir(dir, name, rest, depth, prefix_below);
+                }
+            }
+            Segment::Wildcard(glob) => {
+                let entries = self.list(dir, prefix);
+                for entry in entries.iter().filter(|entry| glob.is_match(Path::new(&entry.name))) {
+                    if rest.is_empty() {
+                        self.visit_entry(dir, entry);
+                    } else {
+                        self.walk(&dir.join(&entry.name), rest, depth, prefix_below);
+                    }
+                }
+            }
+            Segment::Recursive => {
+                let entries = self.list(dir, prefix);
+                // `**` also matches zero directories.
+                self.walk(dir, rest, depth, prefix);
+
+                for entry in entries.iter() {
+                    // `**` does not follow symlinks, which could form a cycle.
+                    if entry.file_type.is_dir() && depth < MAX_DEPTH {
+                        self.walk(&dir.join(&entry.name), segments, depth + 1, prefix_below);
+                    } else if rest.is_empty() {
+                        self.visit_entry(dir, entry);
+                    }
+                }
+            }
         }
+    }
+
+    fn enter_literal_dir(
+        &mut self,
+        dir: &Path,
+        name: &str,
+        rest: &[Segment],
+        depth: usize,
+        prefix: &[&OsStr],
+    ) {
+        let path = dir.join(name);
         if fs::symlink_metadata(&path).is_err_and(|error| error.kind() == io::ErrorKind::NotFound) {
             // List the parent so that it gets watched and the creation of `path` is detected.
-            dir_cache.list(or_current_dir(dir));
+            self.dir_cache.list(or_current_dir(dir));
+        } else {
+            self.walk(&path, rest, depth, prefix);
+        }
+    }
+
+    fn visit_literal_file(&mut self, dir: &Path, name: &str, prefix: &[&OsStr]) {
+        if prefix.is_empty() {
+            // List the parent so that it gets watched for the file's creation.
+            self.dir_cache.list(or_current_dir(dir));
+        } else if prefix[0] != name {
             return;
         }
-        return walk(&path, rest, depth, remaining_names, dir_cache, found);
-    }
-    let entries = match next {
-        Some(name) => {
-            let metadata = fs::symlink_metadata(dir.join(name));
-            Arc::new(metadata.iter().map(|metadata| (name.to_owned(), metadata.file_type())).collect())
-        }
-        // The parent of a literal file name is listed too, so that it gets watched for the file's creation.
-        None => dir_cache.list(or_current_dir(dir)),
-    };
-    let is_match = |name: &OsStr| match segment {
-        Segment::Literal(_) => false,
-        Segment::Wildcard(glob) => glob.is_match(Path::new(name)),
-        Segment::Recursive => true,
-    };
-    if let Segment::Literal(name) = segment
-        && next.is_none_or(|next| next == name.as_str())
-    {
+
         let path = dir.join(name);
         if path.is_file() {
-            found.push(path);
+            self.found.push(path);
         } else if path.is_symlink() {
-            dir_cache.add_dangling_link(path);
+            self.dir_cache.add_dangling_link(path);
         }
     }
-    // `**` also matches zero directories.
-    if matches!(segment, Segment::Recursive) {
-        walk(dir, rest, depth, prefix_names, dir_cache, found);
+
+    /// Collects an entry that matches the whole pattern, if it leads to a file.
+    fn visit_entry(&mut self, dir: &Path, entry: &DirEntry) {
+        let path = dir.join(&entry.name);
+        let is_symlink = entry.file_type.is_symlink();
+        if entry.file_type.is_file() || (is_symlink && path.is_file()) {
+            self.found.push(path);
+        } else if is_symlink && !path.exists() {
+            self.dir_cache.add_dangling_link(path);
+        }
     }
-    for (name, file_type) in entries.iter().filter(|(name, _)| is_match(name)) {
-        let path = dir.join(name);
-        match segment {
-            // `**` does not follow symlinks, which could form a cycle.
-            Segment::Recursive if file_type.is_dir() && depth < MAX_DEPTH => {
-                walk(&path, segments, depth + 1, remaining_names, dir_cache, found);
+
+    /// Returns the entries of `dir` that `prefix` allows.
+    fn list(&mut self, dir: &Path, prefix: &[&OsStr]) -> Arc<Vec<DirEntry>> {
+        let Some(&name) = prefix.first() else { return self.dir_cache.list(or_current_dir(dir)) };
+        match fs::symlink_metadata(dir.join(name)) {
+            Ok(metadata) => {
+                Arc::new(vec![DirEntry { name: name.to_owned(), file_type: metadata.file_type() }])
             }
-            Segment::Recursive if !rest.is_empty() => {}
-            _ if !rest.is_empty() => walk(&path, rest, depth, remaining_names, dir_cache, found),
-            _ if file_type.is_file() || file_type.is_symlink() && path.is_file() => found.push(path),
-            _ if file_type.is_symlink() && !path.exists() => dir_cache.add_dangling_link(path),
-            _ => {}
+            Err(_) => Arc::default(),
         }
     }
 }
@@ -200,7 +240,7 @@ pub(super) fn or_current_dir(dir: &Path) -> &Path {
 pub(crate) struct ExcludePattern(Vec<GlobMatcher>);
 
 impl ExcludePattern {
-    pub(crate) fn new(pattern: &str) -> Result<Self, String> {
+    pub(crate) fn new(pattern: &str) -> Result<Self, globset::Error> {
         expand_braces(pattern).iter().map(|glob| compile_glob(glob)).collect::<Result<_, _>>().map(Self)
     }
 

@@ -8,12 +8,12 @@ use std::fs::Metadata;
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use memchr::{memchr, memmem};
 use serde::{Deserialize, Serialize};
 use skald_model::Timestamp;
-use skald_model::time::{MINUTE, SECOND};
+use skald_model::time::{SECOND, TimestampExt as _};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::rotation::{RotatedName, uncompressed_path};
@@ -26,7 +26,7 @@ const MAX_PREFIX_BYTES: u64 = 1 << 20;
 
 /// A copy's mtime may precede the last write to its original by this much, because the original may be
 /// written between the copy and the truncation.
-const MAX_COPY_AGE: i64 = MINUTE;
+const MAX_COPY_AGE: Duration = Duration::from_mins(1);
 
 /// Identifies an inode. It does not change when the file is renamed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -68,7 +68,7 @@ impl Stat {
     }
 }
 
-/// The length and hash of some bytes.
+/// The length and hash of some bytes. The sidecar stores it as a pair.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct Checksum(usize, u64);
 
@@ -77,8 +77,12 @@ impl Checksum {
         Self(bytes.len(), xxh3_64(bytes))
     }
 
+    fn len(self) -> usize {
+        self.0
+    }
+
     fn matches(self, bytes: Option<&[u8]>) -> bool {
-        self.0 == 0 || bytes.is_some_and(|bytes| Self::new(bytes) == self)
+        self.len() == 0 || bytes.is_some_and(|bytes| Self::new(bytes) == self)
     }
 }
 
@@ -94,10 +98,9 @@ impl Prefix {
     /// Adds the blocks that directly follow the prefix in `bytes`, the content at `offset`. Stops at a NUL
     /// byte, which may belong to a hole.
     pub(super) fn extend(&mut self, offset: u64, bytes: &[u8]) {
-        let Some(mut rest) = self.len.checked_sub(offset).and_then(|known| bytes.get(known as usize..))
-        else {
-            return;
-        };
+        let Some(already_hashed) = self.len.checked_sub(offset) else { return };
+        let Some(mut rest) = bytes.get(already_hashed as usize..) else { return };
+
         while let Some((block, after)) = rest.split_at_checked(WINDOW_BYTES) {
             if self.len >= MAX_PREFIX_BYTES || memchr(0, block).is_some() {
                 break;
@@ -146,23 +149,24 @@ impl Fingerprint {
     pub(super) fn set_tail(&mut self, offset: u64, before: &[u8]) {
         let window = &before[before.len().saturating_sub(WINDOW_BYTES)..];
         let text = &window[memmem::rfind(window, b"\0\0").map_or(0, |hole| hole + 2)..];
-        (self.offset, self.tail) = (offset, Checksum::new(text.strip_prefix(b"\0").unwrap_or(text)));
+        self.offset = offset;
+        self.tail = Checksum::new(text.strip_prefix(b"\0").unwrap_or(text));
     }
 
     /// Returns `true` if the fingerprint covers no bytes, and thus says nothing about a file.
     pub(super) fn is_empty(&self) -> bool {
-        self.head.0 == 0 && self.tail.0 == 0
+        self.head.len() == 0 && self.tail.len() == 0
     }
 
     pub(super) fn matches_tail(&self, before: &[u8]) -> bool {
-        self.tail.matches(before.len().checked_sub(self.tail.0).map(|start| &before[start..]))
+        self.tail.matches(before.len().checked_sub(self.tail.len()).map(|start| &before[start..]))
     }
 
     /// Compares only the first bytes of some content.
     pub(super) fn compare_head(&self, head: &[u8]) -> Comparison {
-        if self.head.matches(head.get(..self.head.0)) {
+        if self.head.matches(head.get(..self.head.len())) {
             Comparison::Same
-        } else if head.len() < self.head.0 && first_line_hash(head) == self.first_line {
+        } else if head.len() < self.head.len() && first_line_hash(head) == self.first_line {
             Comparison::Shorter
         } else {
             Comparison::Different
@@ -180,6 +184,7 @@ impl Fingerprint {
         if comparison != Comparison::Same || self.offset == 0 {
             return Ok(comparison);
         }
+
         Ok(match read_before(self.offset)? {
             Some(before) if self.matches_tail(&before) => Comparison::Same,
             Some(_) => Comparison::Different,
@@ -189,7 +194,11 @@ impl Fingerprint {
 }
 
 fn first_line_hash(head: &[u8]) -> Option<u64> {
-    (!head.is_empty()).then(|| xxh3_64(&head[..memchr(b'\n', head).unwrap_or(head.len())]))
+    if head.is_empty() {
+        return None;
+    }
+    let end = memchr(b'\n', head).unwrap_or(head.len());
+    Some(xxh3_64(&head[..end]))
 }
 
 /// What is known about a tracked file's last location.
@@ -264,7 +273,9 @@ impl Original<'_> {
         let is_sibling = [self.origin, self.location].iter().any(|known| known.parent() == path.parent());
         let is_rotated = is_sibling && RotatedName::parse(self.origin, path).is_some();
         let is_selected = selection == Selection::Selected;
-        if stat.id == id || (has_same_name && (stat.id.inode, stat.id.born) == (id.inode, id.born)) {
+
+        let is_remounted = has_same_name && stat.id.inode == id.inode && stat.id.born == id.born;
+        if stat.id == id || is_remounted {
             // Without content and birth time, a reused inode number looks like a renamed file.
             let is_safe = !self.is_empty || has_same_name || is_rotated || is_selected;
             return (is_safe && !is_truncated).then_some(Evidence::SameInode);
@@ -272,6 +283,7 @@ impl Original<'_> {
         if self.is_empty {
             return None;
         }
+
         // `cp -a`, `rsync` and `mv` across file systems preserve the mtime.
         let is_preserved = has_same_name && stat.modified == self.stat.modified && !is_truncated;
         if path == self.location {
@@ -282,7 +294,8 @@ impl Original<'_> {
             let is_replaced = self.presence == Presence::Present && !is_rerun;
             return (is_replaced || is_preserved).then_some(Evidence::Replaced);
         }
-        if stat.modified < self.written_at.saturating_sub(MAX_COPY_AGE) {
+
+        if stat.modified < self.written_at.minus(MAX_COPY_AGE) {
             return None;
         }
         let uncompressed = uncompressed_path(path);
@@ -293,6 +306,7 @@ impl Original<'_> {
             let is_early = stat.modified < self.written_at;
             return Some(if is_early { Evidence::RotatedEarly } else { Evidence::Rotated });
         }
+
         let may_be_copy = is_truncated || uncompressed.is_some();
         let is_copy = match selection {
             Selection::Selected => may_be_copy || is_preserved,

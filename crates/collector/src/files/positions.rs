@@ -28,7 +28,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::descriptors::DescriptorBudget;
 use super::identity::unix_nanos;
 use super::record::{Key, Record, SharedRecord};
-use super::sidecar::{Commit, Cursors, Saved, Sidecar, push_line, write_atomically};
+use super::sidecar::{Commit, Cursors, LoadedSidecar, Saved, Sidecar, push_line, write_atomically};
 use crate::config::PositionsConfig;
 use crate::dirty::DirtyKeys;
 
@@ -46,6 +46,27 @@ const STARTUP_PERIOD: Duration = Duration::from_secs(60);
 
 /// Minimum interval between warnings about failed saves.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
+
+/// The positions file cannot be loaded.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum PositionsError {
+    #[error("failed to read positions file {filename}: {error}")]
+    Unreadable { filename: String, error: io::Error },
+    #[error("invalid yaml positions file [{filename}]: {error}")]
+    Invalid { filename: String, error: ParseError },
+}
+
+/// What is wrong with the content of a positions file.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ParseError {
+    /// The typical state of a file that was not synced before a power failure.
+    #[error("the file is empty or contains NUL bytes")]
+    Zeroed,
+    #[error(transparent)]
+    Yaml(#[from] yaml::Error),
+    #[error("invalid position for {path}: expected an integer, got {position:?}")]
+    InvalidPosition { path: Arc<str>, position: String },
+}
 
 /// The checkpoint store, shared by all jobs.
 pub(crate) struct Positions {
@@ -96,6 +117,19 @@ enum Scope {
     Always,
 }
 
+/// What one save writes. It is encoded under the locks, and written without them.
+struct PendingSave {
+    /// The sidecar lines that hold the changes, if there are any.
+    changed_lines: Option<Vec<u8>>,
+    /// The entire sidecar, if a rewrite is due.
+    all_lines: Option<Vec<u8>>,
+    /// The positions file, if it is due.
+    yaml: Option<String>,
+    /// The hash of the positions file after this save.
+    hash: u64,
+    unread_since: Option<Timestamp>,
+}
+
 #[derive(Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 struct PositionsFile {
@@ -107,24 +141,23 @@ impl Positions {
     ///
     /// # Errors
     /// Fails if the positions file is unreadable or invalid, and there is no sidecar to recover from.
-    pub(crate) fn load(config: &PositionsConfig, is_read_only: bool) -> Result<Arc<Self>, String> {
+    pub(crate) fn load(config: &PositionsConfig, is_read_only: bool) -> Result<Arc<Self>, PositionsError> {
         let path = PathBuf::from(&config.filename);
         let filename = &config.filename;
-        let (sidecar, saved) = Sidecar::load(&path);
+        let LoadedSidecar { sidecar, saved } = Sidecar::load(&path);
         let is_first_run = saved.is_none();
+
         let bytes = match fs::read(&path) {
             Ok(bytes) => Some(bytes),
             Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => None,
-            Err(error) => return Err(format!("failed to read positions file {filename}: {error}")),
+            Err(error) => return Err(PositionsError::Unreadable { filename: filename.clone(), error }),
         };
-        // After a power failure, a file that was not synced is empty or full of NUL bytes.
-        let is_zeroed = bytes.as_ref().is_some_and(|bytes| bytes.is_empty() || bytes.contains(&0));
         let entries = match &bytes {
+            Some(bytes) => parse_positions(bytes),
             None => Ok(BTreeMap::new()),
-            Some(_) if is_zeroed => Err("the file is empty or contains NUL bytes".to_owned()),
-            Some(bytes) => parse_positions(&String::from_utf8_lossy(bytes)),
         };
         let written_hash = bytes.map_or(0, |bytes| xxh3_64(&bytes));
+
         let mut saved = saved.unwrap_or_else(|| Saved { unread_since: system_now(), ..Saved::default() });
         let mut unsaved = BTreeSet::new();
         match entries {
@@ -134,17 +167,20 @@ impl Positions {
                 apply_entries(&mut saved, entries);
                 unsaved.extend(saved.records.keys());
             }
-            Err(error) if !is_first_run || is_zeroed || config.ignore_invalid_yaml => {
+            Err(error)
+                if !is_first_run || matches!(error, ParseError::Zeroed) || config.ignore_invalid_yaml =>
+            {
                 let records = saved.records.len();
                 tracing::warn!(
-                    path = filename,
-                    error,
-                    records,
-                    "invalid positions file, using the sidecar's records"
-                );
+                                    path = filename,
+                %error,
+                                    records,
+                                    "invalid positions file, using the sidecar's records"
+                                );
             }
-            Err(error) => return Err(format!("invalid yaml positions file [{filename}]: {error}")),
+            Err(error) => return Err(PositionsError::Invalid { filename: filename.clone(), error }),
         }
+
         let last_key = saved.records.keys().chain(&unsaved).max();
         let state = State {
             next_key: last_key.map_or(0, |key| key + 1),
@@ -153,17 +189,10 @@ impl Positions {
             dormant: saved.records,
             ..State::default()
         };
-        let writer = Writer {
-            path,
-            sidecar,
-            unsaved,
-            is_stale: true,
-            has_unsaved_cursor: false,
-            written_hash,
-            written_at: None,
-            warned_at: None,
-        };
-        let positions = Self::new(saved.unread_since, state, (!is_read_only).then_some(writer));
+        let writer =
+            if is_read_only { None } else { Some(Writer::new(path, sidecar, unsaved, written_hash)) };
+        let positions = Self::new(saved.unread_since, state, writer);
+
         if is_first_run {
             // Persist `unread_since` now, so the next run finds rotated files even if this one exits at once.
             positions.save();
@@ -207,11 +236,14 @@ impl Positions {
         let State { dormant, claimed, .. } = &mut *state;
         let mut records: Vec<&Record> =
             dormant.values().chain(&*claimed).filter(|record| is_wanted(record)).collect();
+
         let own = Some((job.clone(), target));
+        // The last record of a path determines its owner.
         records.sort_by_key(|record| (record.owner == own, record.key));
         let owned = records.iter().filter(|record| record.owner.is_some());
         let owners: FxHashMap<_, _> = owned.map(|record| (&record.path, &record.owner)).collect();
         records.retain(|record| record.owner.is_none() || owners.get(&record.path) == Some(&&record.owner));
+
         let records: Vec<Record> = records.into_iter().cloned().collect();
         for record in &records {
             claimed.extend(dormant.remove(&record.key));
@@ -224,7 +256,9 @@ impl Positions {
     pub(super) fn track(&self, mut record: Record) -> Arc<SharedRecord> {
         let mut state = self.state.lock();
         let key = state.next_key;
-        (record.key, state.next_key) = (key, key + 1);
+        state.next_key += 1;
+
+        record.key = key;
         let record = Arc::new(SharedRecord::new(record, self.changed.new_flag(key)));
         state.tracked.insert(key, record.clone());
         record
@@ -283,10 +317,12 @@ impl Positions {
         if scope != Scope::Never {
             self.clean_up();
         }
+
         let Some(mut writer) = self.writer.as_ref().map(Mutex::lock) else {
             self.changed.take();
             return true;
         };
+
         let Err(error) = self.try_write(&mut writer, scope) else { return true };
         if writer.warned_at.is_none_or(|time| time.elapsed() >= WARNING_INTERVAL) {
             writer.warned_at = Some(Instant::now());
@@ -297,49 +333,52 @@ impl Positions {
     }
 
     fn try_write(&self, writer: &mut Writer, scope: Scope) -> io::Result<()> {
-        let update_guard = self.update_lock.write();
+        let save = self.prepare_save(writer, scope);
+
+        // The sidecar is written first, so that it knows the hash of every positions file that can exist.
+        writer.write_sidecar(&save)?;
+        if scope != Scope::Never {
+            writer.sidecar.sync()?;
+        }
+        writer.write_positions_file(&save)
+    }
+
+    fn prepare_save(&self, writer: &mut Writer, scope: Scope) -> PendingSave {
+        let _update_guard = self.update_lock.write();
         let mut state = self.state.lock();
+
         writer.unsaved.extend(self.changed.take());
         writer.has_unsaved_cursor |= std::mem::take(&mut state.has_new_cursor);
         let has_changes = !writer.unsaved.is_empty() || writer.has_unsaved_cursor;
         writer.is_stale |= has_changes;
-        let excess = (state.tracked.len() + state.dormant.len()).saturating_sub(THROTTLE_THRESHOLD);
-        let delay = SAVE_DELAY_PER_POSITION.saturating_mul(excess as u32).min(MAX_SAVE_DELAY);
-        let is_due = scope == Scope::Always
-            || (scope == Scope::Throttled && writer.written_at.is_none_or(|time| time.elapsed() >= delay));
+
+        let is_due = match scope {
+            Scope::Never => false,
+            Scope::Throttled => writer.written_at.is_none_or(|time| time.elapsed() >= state.save_delay()),
+            Scope::Always => true,
+        };
         let yaml = (is_due && writer.is_stale).then(|| state.to_yaml());
         let hash = yaml.as_ref().map_or(writer.written_hash, |yaml| xxh3_64(yaml.as_bytes()));
         // This run may not have seen all files yet, so the next one must look as far back.
         let unread_since = (self.started.elapsed() < STARTUP_PERIOD).then_some(self.unread_since);
-        let commit = || Commit { hashes: [writer.written_hash, hash], unread_since, ..Commit::default() };
-        let changes = (has_changes || hash != writer.written_hash)
-            .then(|| state.encode(&writer.unsaved, writer.has_unsaved_cursor, commit()));
-        let everything = (changes.is_some() && writer.sidecar.is_rewrite_due())
-            .then(|| state.encode(state.tracked.keys().chain(state.dormant.keys()), true, commit()));
-        drop((state, update_guard));
-        if let Some(changes) = changes {
-            // If a rewrite fails, as on a nearly full disk, appending may still work.
-            match everything.map(|lines| writer.sidecar.rewrite(&lines)) {
-                Some(Ok(())) => {}
-                failed => writer.sidecar.append(&changes).or(failed).unwrap_or(Ok(()))?,
-            }
-            (writer.unsaved, writer.has_unsaved_cursor) = (BTreeSet::new(), false);
+
+        let mut save = PendingSave { changed_lines: None, all_lines: None, yaml, hash, unread_since };
+        if !has_changes && hash == writer.written_hash {
+            return save;
         }
-        if scope != Scope::Never {
-            writer.sidecar.sync()?;
+
+        let hashes = [writer.written_hash, hash];
+        let cursors = writer.has_unsaved_cursor.then(|| state.cursors.clone());
+        let commit = Commit { hashes, unread_since, cursors, removed: vec![] };
+        save.changed_lines = Some(state.encode(&writer.unsaved, commit));
+
+        if writer.sidecar.is_rewrite_due() {
+            let keys = state.tracked.keys().chain(state.dormant.keys());
+            let commit =
+                Commit { hashes, unread_since, cursors: Some(state.cursors.clone()), removed: vec![] };
+            save.all_lines = Some(state.encode(keys, commit));
         }
-        // The sidecar is written first, so that it knows the hash of every positions file that can exist.
-        if let Some(yaml) = yaml {
-            if hash != writer.written_hash {
-                write_atomically(&writer.path, yaml.as_bytes())?;
-                // From now on, the previous content can only come back through another program.
-                let mut line = vec![];
-                push_line(&mut line, &Commit { hashes: [hash; 2], unread_since, ..Commit::default() });
-                writer.sidecar.append(&line);
-            }
-            (writer.written_hash, writer.written_at, writer.is_stale) = (hash, Some(Instant::now()), false);
-        }
-        Ok(())
+        save
     }
 
     /// Removes the dormant records of deleted files.
@@ -348,14 +387,17 @@ impl Positions {
         if state.cleaned_at.is_some_and(|time| time.elapsed() < STARTUP_PERIOD) {
             return;
         }
+
         // At first, a file may just have been renamed, and its job has yet to search for it.
         let is_startup = state.cleaned_at.replace(Instant::now()).is_none();
         if !is_startup {
             state.claimed = vec![];
         }
+
         let records = state.dormant.values().filter(|record| !is_startup || record.is_bare());
         let locations: Vec<_> = records.map(|record| (record.key, record.location().clone())).collect();
         drop(state);
+
         for (key, _) in locations.into_iter().filter(|(_, location)| !Path::new(&**location).exists()) {
             self.state.lock().dormant.remove(&key);
             self.changed.push(key);
@@ -363,14 +405,67 @@ impl Positions {
     }
 }
 
+impl Writer {
+    fn new(path: PathBuf, sidecar: Sidecar, unsaved: BTreeSet<Key>, written_hash: u64) -> Self {
+        Self {
+            path,
+            sidecar,
+            unsaved,
+            is_stale: true,
+            has_unsaved_cursor: false,
+            written_hash,
+            written_at: None,
+            warned_at: None,
+        }
+    }
+
+    fn write_sidecar(&mut self, save: &PendingSave) -> io::Result<()> {
+        let Some(changed_lines) = &save.changed_lines else { return Ok(()) };
+
+        if let Some(all_lines) = &save.all_lines {
+            // If a rewrite fails, as on a nearly full disk, appending may still work.
+            if let Err(error) = self.sidecar.rewrite(all_lines) {
+                self.sidecar.append(changed_lines).unwrap_or(Err(error))?;
+            }
+        } else {
+            self.sidecar.append(changed_lines).transpose()?;
+        }
+
+        self.unsaved.clear();
+        self.has_unsaved_cursor = false;
+        Ok(())
+    }
+
+    fn write_positions_file(&mut self, save: &PendingSave) -> io::Result<()> {
+        let Some(yaml) = &save.yaml else { return Ok(()) };
+
+        if save.hash != self.written_hash {
+            write_atomically(&self.path, yaml.as_bytes())?;
+
+            // From now on, the previous content can only come back through another program.
+            let commit =
+                Commit { hashes: [save.hash; 2], unread_since: save.unread_since, ..Commit::default() };
+            let mut line = vec![];
+            push_line(&mut line, &commit);
+            self.sidecar.append(&line);
+        }
+
+        self.written_hash = save.hash;
+        self.written_at = Some(Instant::now());
+        self.is_stale = false;
+        Ok(())
+    }
+}
+
 impl State {
+    /// Returns the minimum interval between throttled saves.
+    fn save_delay(&self) -> Duration {
+        let excess = (self.tracked.len() + self.dormant.len()).saturating_sub(THROTTLE_THRESHOLD);
+        SAVE_DELAY_PER_POSITION.saturating_mul(excess as u32).min(MAX_SAVE_DELAY)
+    }
+
     /// Returns the sidecar lines that save the records with these keys.
-    fn encode<'a>(
-        &self,
-        keys: impl IntoIterator<Item = &'a Key>,
-        has_cursors: bool,
-        mut commit: Commit,
-    ) -> Vec<u8> {
+    fn encode<'a>(&self, keys: impl IntoIterator<Item = &'a Key>, mut commit: Commit) -> Vec<u8> {
         let mut lines = vec![];
         for key in keys {
             match (self.tracked.get(key), self.dormant.get(key)) {
@@ -379,7 +474,7 @@ impl State {
                 (None, None) => commit.removed.push(*key),
             }
         }
-        commit.cursors = has_cursors.then(|| self.cursors.clone());
+
         push_line(&mut lines, &commit);
         lines
     }
@@ -390,11 +485,13 @@ impl State {
         // Later entries replace earlier ones. If several targets read a file, the lowest position wins.
         tracked.sort_by_key(|(_, position)| std::cmp::Reverse(*position));
         let positions = self.dormant.values().filter_map(entry).chain(tracked);
+
         let mut entries = self.cursors.clone();
         entries.extend(positions.map(|(path, position)| (path, position.to_string())));
         if entries.is_empty() {
             return "positions: {}\n".into();
         }
+
         let mut text = "positions:\n".to_owned();
         for (path, position) in &entries {
             text.extend(["  ", &*yaml_key(path), ": \"", position, "\"\n"]);
@@ -410,6 +507,7 @@ impl State {
 fn apply_entries(saved: &mut Saved, entries: BTreeMap<Arc<str>, String>) {
     let (cursors, entries): (Cursors, _) = entries.into_iter().partition(|(key, _)| is_cursor(key));
     saved.cursors = cursors;
+
     let first_key = saved.records.last_key_value().map_or(0, |(key, _)| key + 1);
     let mut known = FxHashSet::default();
     saved.records.retain(|key, record| {
@@ -418,7 +516,9 @@ fn apply_entries(saved: &mut Saved, entries: BTreeMap<Arc<str>, String>) {
             return false;
         };
         known.insert(record.location().clone());
-        if position > record.lines.map_or(record.fingerprint.offset, |_| own) {
+
+        let read_until = if record.lines.is_some() { own } else { record.fingerprint.offset };
+        if position > read_until {
             *record = Record {
                 owner: record.owner.take(),
                 ..Record::bare(*key, record.location().clone(), position)
@@ -426,8 +526,11 @@ fn apply_entries(saved: &mut Saved, entries: BTreeMap<Arc<str>, String>) {
         }
         true
     });
-    for (key, (path, position)) in (first_key..).zip(entries).filter(|(_, (path, _))| !known.contains(path)) {
-        saved.records.insert(key, Record::bare(key, path, position.parse().unwrap_or(0)));
+
+    for (key, (path, position)) in (first_key..).zip(entries) {
+        if !known.contains(&path) {
+            saved.records.insert(key, Record::bare(key, path, position.parse().unwrap_or(0)));
+        }
     }
 }
 
@@ -441,22 +544,24 @@ fn is_cursor(key: &str) -> bool {
     key.starts_with("cursor-") || key.starts_with("journal-")
 }
 
-fn parse_positions(text: &str) -> Result<BTreeMap<Arc<str>, String>, String> {
-    let file: PositionsFile = yaml::from_str(text).map_err(|e| e.to_string())?;
-    let is_position =
-        |(path, position): (&Arc<str>, &String)| is_cursor(path) || position.parse::<u64>().is_ok();
-    match file.positions.iter().find(|entry| !is_position(*entry)) {
-        Some((path, position)) => {
-            Err(format!("invalid position for {path}: expected an integer, got {position:?}"))
-        }
-        None => Ok(file.positions),
+fn parse_positions(bytes: &[u8]) -> Result<BTreeMap<Arc<str>, String>, ParseError> {
+    if bytes.is_empty() || bytes.contains(&0) {
+        return Err(ParseError::Zeroed);
     }
+
+    let file: PositionsFile = yaml::from_str(&String::from_utf8_lossy(bytes))?;
+    for (path, position) in &file.positions {
+        if !is_cursor(path) && position.parse::<u64>().is_err() {
+            return Err(ParseError::InvalidPosition { path: path.clone(), position: position.clone() });
+        }
+    }
+    Ok(file.positions)
 }
 
 /// Formats a path as a YAML key, quoting it if necessary.
 fn yaml_key(path: &str) -> Cow<'_, str> {
-    let is_plain = |c: char| c.is_alphanumeric() || "/._-+=@%".contains(c);
-    if path.starts_with('/') && path.chars().all(is_plain) {
+    let is_plain = path.chars().all(|c| c.is_alphanumeric() || "/._-+=@%".contains(c));
+    if path.starts_with('/') && is_plain {
         path.into()
     } else {
         serde_json::to_string(path).unwrap_or_default().into()

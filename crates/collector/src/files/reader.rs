@@ -6,14 +6,15 @@
 
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
 use memchr::memchr_iter;
 use skald_model::Timestamp;
-use skald_model::time::{MINUTE, SECOND};
+use skald_model::time::TimestampExt as _;
 use skald_relabel::TargetLabels;
 
 use super::content::Content;
-use super::encoding::LineEncoding;
+use super::encoding::{LineEncoding, LineSpan};
 use super::framing::{Frame, MAX_UNCUT_BYTES, is_record, next_frame, redrawn_len};
 use super::identity::{Comparison, Fingerprint, WINDOW_BYTES};
 use super::record::{Chunk, Record, SharedRecord};
@@ -27,22 +28,25 @@ const READ_BYTES: usize = 256 << 10;
 pub(super) const BUFFER_BYTES: usize = WINDOW_BYTES + MAX_UNCUT_BYTES + 2;
 
 /// How long a line must stop growing to be sent without a newline. A buffered writer pauses within lines.
-const QUIET_WAIT: i64 = 45 * SECOND;
+const QUIET_WAIT: Duration = Duration::from_secs(45);
 
 /// Replaces [`QUIET_WAIT`] if the writer has probably finished.
-const FINISHED_WAIT: i64 = 3 * SECOND;
+const FINISHED_WAIT: Duration = Duration::from_secs(3);
 
 /// Interval at which the states of a running progress bar are sent.
-const REDRAW_INTERVAL: i64 = 10 * SECOND;
+const REDRAW_INTERVAL: Duration = Duration::from_secs(10);
 
 /// How long a hole must persist to be skipped. NFS shows NUL bytes in place of writes that are in transit.
-const HOLE_WAIT: i64 = 5 * SECOND;
+const HOLE_WAIT: Duration = Duration::from_secs(5);
+
+/// Interval at which a preallocated file is read. Its writer may fill it through `mmap`, which causes no file event.
+const PREALLOCATED_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// An unterminated line up to this size is kept in memory, in case the file is truncated.
 const MAX_RETAINED_BYTES: usize = 16 << 10;
 
 /// Generated timestamps follow a clock that is set back by more than this, or the server would reject them.
-const MAX_TIMESTAMP_LEAD: i64 = 5 * MINUTE;
+const MAX_TIMESTAMP_LEAD: Duration = Duration::from_mins(5);
 
 /// What the readers of a job share.
 pub(super) struct ReadContext<'a> {
@@ -54,7 +58,7 @@ pub(super) struct ReadContext<'a> {
     /// The wall clock.
     pub(super) now: Timestamp,
     /// The job's monotonic clock, which all timers use.
-    pub(super) uptime: i64,
+    pub(super) uptime: Duration,
 }
 
 /// The file to read from.
@@ -80,19 +84,25 @@ pub(super) struct Reader {
     /// Whether the next read can make progress.
     pub(super) has_more: bool,
     /// When to read again even if the file does not change.
-    pub(super) retry_at: Option<i64>,
+    pub(super) retry_at: Option<Duration>,
     partial: Option<Box<Partial>>,
     hole: Option<Box<Hole>>,
     /// The label set for replaying chunks that were sent with other labels.
-    former_labels: Option<(Arc<TargetLabels>, Arc<LabelSet>)>,
+    former_labels: Option<FormerLabels>,
+}
+
+#[derive(Debug)]
+struct FormerLabels {
+    target_labels: Arc<TargetLabels>,
+    label_set: Arc<LabelSet>,
 }
 
 /// An unterminated line at the reader's offset.
 #[derive(Debug)]
 struct Partial {
     end: u64,
-    started_at: i64,
-    grown_at: i64,
+    started_at: Duration,
+    grown_at: Duration,
     /// The line and the window before it, or nothing if the line exceeds [`MAX_RETAINED_BYTES`].
     retained: Vec<u8>,
 }
@@ -105,7 +115,7 @@ struct Hole {
     end: u64,
     /// Holes before `aged_size` may be skipped from `aged_at` on. Many holes thus share one wait.
     aged_size: u64,
-    aged_at: i64,
+    aged_at: Duration,
 }
 
 impl Reader {
@@ -116,12 +126,15 @@ impl Reader {
 
     /// Goes back to `offset` if it has read further, and forgets what it has seen beyond.
     pub(super) fn rewind(&mut self, offset: u64) {
-        (self.offset, self.partial, self.hole) = (self.offset.min(offset), None, None);
+        self.offset = self.offset.min(offset);
+        self.partial = None;
+        self.hole = None;
     }
 
-    fn skip(&mut self, bytes: u64) -> Option<usize> {
-        (self.offset, self.partial, self.has_more) = (self.offset + bytes, None, true);
-        None
+    fn skip(&mut self, bytes: u64) {
+        self.offset += bytes;
+        self.partial = None;
+        self.has_more = true;
     }
 
     /// Reads one chunk. Returns the number of lines.
@@ -129,19 +142,25 @@ impl Reader {
     /// # Errors
     /// Fails with `InvalidData` if the content no longer matches the file's fingerprint.
     pub(super) fn read(&mut self, mut input: Input<'_>, ctx: &mut ReadContext<'_>) -> io::Result<u64> {
-        (self.has_more, self.retry_at) = (false, None);
+        self.has_more = false;
+        self.retry_at = None;
+
         let record = input.record.get();
-        let replayed = record.chunks.get(record.chunks.partition_point(|chunk| chunk.end <= self.offset));
-        let replayed = replayed.cloned();
+        let next_chunk = record.chunks.partition_point(|chunk| chunk.end <= self.offset);
+        let replayed = record.chunks.get(next_chunk).cloned();
         let fingerprint = record.fingerprint;
         let size = record.stat.size;
         drop(record);
-        self.offset = self.offset.max(replayed.as_ref().map_or(0, |chunk| chunk.start));
+        if let Some(chunk) = &replayed {
+            self.offset = self.offset.max(chunk.start);
+        }
+
         // Stop at the size of the last check, so that the recorded mtime is never older than a line.
         let is_compressed = input.content.as_ref().is_some_and(|content| content.is_compressed());
         let size = if is_compressed { u64::MAX } else { size };
         let available = replayed.as_ref().map_or(size, |chunk| chunk.end).saturating_sub(self.offset);
         let window = self.offset.min(WINDOW_BYTES as u64) as usize;
+
         let mut len = 0;
         let mut frame = Frame::Partial;
         for limit in [READ_BYTES, BUFFER_BYTES - WINDOW_BYTES] {
@@ -156,13 +175,18 @@ impl Reader {
                 break;
             }
         }
+
         let is_complete = input.content.as_ref().is_some_and(|content| content.is_complete());
         let end = match frame {
             Frame::Lines(end) => Some(end),
-            Frame::Terminator(end) => self.skip(end as u64),
+            Frame::Terminator(end) => {
+                self.skip(end as u64);
+                None
+            }
             // Nothing can fill a hole in a compressed file.
             Frame::Hole(0) if is_compressed => {
-                self.skip(count_zeros(&ctx.buffer[window..window + len]) as u64)
+                self.skip(count_zeros(&ctx.buffer[window..window + len]) as u64);
+                None
             }
             Frame::Hole(end) if is_compressed => Some(end),
             Frame::Hole(end) => self.wait_for_hole(window, end, size, &mut input, ctx)?,
@@ -170,10 +194,13 @@ impl Reader {
             Frame::Partial if is_complete && len > 0 => Some(len),
             Frame::Partial => self.wait_for_newline(window, len, &input, ctx),
         };
+
         if is_complete && len == 0 {
             input.record.update(|record| record.is_complete = true);
         }
-        let lines = end.map_or(0, |end| self.push(window, end, replayed.as_ref(), &input, ctx));
+        let Some(end) = end else { return Ok(0) };
+
+        let lines = self.push(window, end, replayed.as_ref(), &input, ctx);
         self.has_more |= lines > 0 && self.offset < size;
         Ok(lines)
     }
@@ -194,6 +221,7 @@ impl Reader {
             return Ok(len.saturating_sub(window));
         };
         let len = content.read(self.offset - window as u64, buffer)?;
+
         // The file may have been rewritten since the last check.
         let is_unchanged = if self.offset == 0 && fingerprint.offset == 0 {
             fingerprint.compare_head(&buffer[..len]) == Comparison::Same
@@ -202,7 +230,10 @@ impl Reader {
         } else {
             content.is_compressed() || content.compare(fingerprint)? == Comparison::Same
         };
-        len.checked_sub(window).filter(|_| is_unchanged).ok_or_else(|| io::ErrorKind::InvalidData.into())
+        if len < window || !is_unchanged {
+            return Err(io::ErrorKind::InvalidData.into());
+        }
+        Ok(len - window)
     }
 
     /// Handles an unterminated line of `len` bytes. Returns how much of it to send now.
@@ -217,22 +248,34 @@ impl Reader {
         if len == 0 {
             return None;
         }
+
         let end = self.offset + len as u64;
         let line = &ctx.buffer[window..window + len];
         let started_at = previous.as_ref().map_or(ctx.uptime, |partial| partial.started_at);
-        let grown_at = previous.filter(|partial| partial.end == end).map_or(ctx.uptime, |same| same.grown_at);
+        let grown_at = match previous {
+            Some(partial) if partial.end == end => partial.grown_at,
+            _ => ctx.uptime,
+        };
+
         let wait = match input.content {
-            None => 0,
+            None => Duration::ZERO,
             Some(_) if input.is_finished || (input.is_old && !is_record(line)) => FINISHED_WAIT,
             Some(_) => QUIET_WAIT,
         };
-        let is_wide = ctx.encoding.is_some_and(|encoding| encoding.newline().len() > 1);
-        let redrawn = redrawn_len(line).filter(|_| !is_wide).map(|len| (started_at + REDRAW_INTERVAL, len));
-        let deadlines = [Some((grown_at + wait, len)), redrawn].into_iter().flatten();
-        if let Some((_, len)) = deadlines.clone().find(|(deadline, _)| *deadline <= ctx.uptime) {
+        let mut deadline = grown_at + wait;
+        if deadline <= ctx.uptime {
             return Some(len);
         }
-        self.retry_at = deadlines.map(|(deadline, _)| deadline).min();
+
+        let is_wide = ctx.encoding.is_some_and(|encoding| encoding.newline().len() > 1);
+        if !is_wide && let Some(redrawn) = redrawn_len(line) {
+            deadline = deadline.min(started_at + REDRAW_INTERVAL);
+            if deadline <= ctx.uptime {
+                return Some(redrawn);
+            }
+        }
+
+        self.retry_at = Some(deadline);
         let retained = if len <= MAX_RETAINED_BYTES { ctx.buffer[..window + len].to_vec() } else { vec![] };
         self.partial = Some(Box::new(Partial { end, started_at, grown_at, retained }));
         None
@@ -251,34 +294,47 @@ impl Reader {
         let start = self.offset + len as u64;
         let hole = self.hole.get_or_insert_default();
         if hole.start != start {
-            (hole.start, hole.end) = (start, start);
+            hole.start = start;
+            hole.end = start;
         }
+
         hole.end = content.skip_sparse(hole.end);
         let mut block = vec![0; size.saturating_sub(hole.end).min(READ_BYTES as u64) as usize];
         let read = content.read(hole.end, &mut block)?;
         let zeros = count_zeros(&block[..read]);
         hole.end += zeros as u64;
+
         if read == 0 {
-            // The file is preallocated. Its writer may fill it through `mmap`, which causes no file event.
+            // The hole extends to the end, so the file is preallocated.
             let end = self.wait_for_newline(window, len, input, ctx);
-            self.retry_at = if input.is_finished { self.retry_at } else { Some(ctx.uptime + SECOND) };
+            if !input.is_finished {
+                self.retry_at = Some(ctx.uptime + PREALLOCATED_POLL_INTERVAL);
+            }
             return Ok(end);
         }
         if zeros == read {
             self.has_more = true;
             return Ok(None);
         }
+
         self.partial = None;
         if hole.end >= hole.aged_size {
-            (hole.aged_size, hole.aged_at) = (size, ctx.uptime + HOLE_WAIT);
+            hole.aged_size = size;
+            hole.aged_at = ctx.uptime + HOLE_WAIT;
         }
         if ctx.uptime < hole.aged_at {
             // Any part of the hole may be filled in the meantime.
-            (hole.end, self.retry_at) = (start, Some(hole.aged_at));
+            hole.end = start;
+            self.retry_at = Some(hole.aged_at);
             return Ok(None);
         }
+
+        if len > 0 {
+            return Ok(Some(len));
+        }
         let hole_len = hole.end - start;
-        Ok(if len > 0 { Some(len) } else { self.skip(hole_len) })
+        self.skip(hole_len);
+        Ok(None)
     }
 
     /// Pushes the lines in the `len` bytes behind `window` into the feed, until it applies backpressure.
@@ -295,49 +351,44 @@ impl Reader {
         let bytes = &ctx.buffer[window..window + len];
         let time = match replayed {
             Some(chunk) => chunk.time.saturating_add((first - chunk.start) as i64),
-            None if *ctx.next_timestamp > ctx.now + MAX_TIMESTAMP_LEAD => ctx.now,
+            None if *ctx.next_timestamp > ctx.now.plus(MAX_TIMESTAMP_LEAD) => ctx.now,
             None => ctx.now.max(*ctx.next_timestamp),
         };
         let labels = match replayed.and_then(|chunk| chunk.labels.as_ref()) {
             Some(former) => self.former_label_set(former, input, ctx.feed),
             None => input.labels.clone(),
         };
-        // Promtail strips the `\r` of `\r\n` only in `decompression` jobs.
-        let strips_return = input.record.get().lines.is_some();
-        let origin = |from: usize| Origin { file: input.feed_id, start: first + from as u64 };
-        let mut lines = 0;
-        let mut from = 0;
-        if let Some(encoding) = ctx.encoding {
-            for (start, to, next) in encoding.split_lines(bytes) {
-                let text = encoding.decode(&bytes[start..to]);
-                let end = text.len() - usize::from(strips_return && text.ends_with('\r'));
-                (lines, from) = (lines + 1, next);
-                let mut writer = ctx.feed.line_writer(text.as_bytes(), &labels, ctx.now);
-                if !writer.push(0, end, time + start as i64, origin(start), first + next as u64) {
-                    break;
-                }
-            }
-        } else {
-            let mut writer = ctx.feed.line_writer(bytes, &labels, ctx.now);
-            for to in memchr_iter(b'\n', bytes).chain((!bytes.ends_with(b"\n")).then_some(len)) {
-                let start = std::mem::replace(&mut from, (to + 1).min(len));
-                let end = to - usize::from(strips_return && bytes[start..to].ends_with(b"\r"));
-                lines += 1;
-                if !writer.push(start, end, time + start as i64, origin(start), first + from as u64) {
-                    break;
-                }
-            }
-        }
-        let end = first + from as u64;
-        (self.offset, self.pushed, self.partial) = (end, end, None);
+
+        let chunk = ChunkLines {
+            bytes,
+            labels: &labels,
+            feed_id: input.feed_id,
+            offset: first,
+            time,
+            // Promtail strips the `\r` of `\r\n` only in `decompression` jobs.
+            strips_return: input.record.get().lines.is_some(),
+        };
+        let Pushed { lines, bytes: pushed_bytes } = match ctx.encoding {
+            Some(encoding) => chunk.push_decoded(encoding, ctx.feed, ctx.now),
+            None => chunk.push(ctx.feed, ctx.now),
+        };
+
+        let end = first + pushed_bytes as u64;
+        self.offset = end;
+        self.pushed = end;
+        self.partial = None;
+
+        let next_timestamp = time + pushed_bytes as i64;
         if replayed.is_some() {
-            *ctx.next_timestamp = (time + from as i64).max(*ctx.next_timestamp);
+            *ctx.next_timestamp = next_timestamp.max(*ctx.next_timestamp);
             return lines;
         }
-        *ctx.next_timestamp = time + from as i64;
+        *ctx.next_timestamp = next_timestamp;
+
+        let consumed = &ctx.buffer[..window + pushed_bytes];
         input.record.update(|record| {
-            record.fingerprint.set_tail(end, &ctx.buffer[..window + from]);
-            record.fingerprint.prefix.extend(first - window as u64, &ctx.buffer[..window + from]);
+            record.fingerprint.set_tail(end, consumed);
+            record.fingerprint.prefix.extend(first - window as u64, consumed);
             record.chunks.push(Chunk { start: first, end, time, lines, labels: None });
         });
         lines
@@ -349,9 +400,84 @@ impl Reader {
         input: &Input<'_>,
         feed: &mut Feed,
     ) -> Arc<LabelSet> {
-        let cached = self.former_labels.take().filter(|(cached, _)| cached == labels);
-        let new = || (labels.clone(), new_label_set(labels, &input.record.get().path, feed));
-        self.former_labels.insert(cached.unwrap_or_else(new)).1.clone()
+        if let Some(cached) = self.former_labels.take()
+            && cached.target_labels == *labels
+        {
+            return self.former_labels.insert(cached).label_set.clone();
+        }
+
+        let label_set = new_label_set(labels, &input.record.get().path, feed);
+        self.former_labels =
+            Some(FormerLabels { target_labels: labels.clone(), label_set: label_set.clone() });
+        label_set
+    }
+}
+
+/// The lines of one chunk, on their way into the feed.
+struct ChunkLines<'a> {
+    bytes: &'a [u8],
+    labels: &'a Arc<LabelSet>,
+    feed_id: u32,
+    /// The offset of `bytes` in the file.
+    offset: u64,
+    /// The timestamp of the first line.
+    time: Timestamp,
+    strips_return: bool,
+}
+
+/// How much of a chunk the feed took before it applied backpressure.
+#[derive(Default)]
+struct Pushed {
+    lines: u64,
+    bytes: usize,
+}
+
+impl ChunkLines<'_> {
+    #[inline]
+    fn push(&self, feed: &mut Feed, now: Timestamp) -> Pushed {
+        let bytes = self.bytes;
+        let unterminated_end = (!bytes.ends_with(b"\n")).then_some(bytes.len());
+        let mut writer = feed.line_writer(bytes, self.labels, now);
+
+        let mut pushed = Pushed::default();
+        for line_end in memchr_iter(b'\n', bytes).chain(unterminated_end) {
+            let start = pushed.bytes;
+            pushed.lines += 1;
+            pushed.bytes = (line_end + 1).min(bytes.len());
+
+            let end = start + self.text_len(&bytes[start..line_end]);
+            let next_offset = self.offset + pushed.bytes as u64;
+            if !writer.push(start, end, self.time + start as i64, self.origin(start), next_offset) {
+                break;
+            }
+        }
+        pushed
+    }
+
+    fn push_decoded(&self, encoding: &LineEncoding, feed: &mut Feed, now: Timestamp) -> Pushed {
+        let mut pushed = Pushed::default();
+        for LineSpan { start, end, next } in encoding.split_lines(self.bytes) {
+            pushed.lines += 1;
+            pushed.bytes = next;
+
+            let text = encoding.decode(&self.bytes[start..end]);
+            let len = self.text_len(text.as_bytes());
+            let mut writer = feed.line_writer(text.as_bytes(), self.labels, now);
+            if !writer.push(0, len, self.time + start as i64, self.origin(start), self.offset + next as u64) {
+                break;
+            }
+        }
+        pushed
+    }
+
+    #[inline]
+    fn text_len(&self, line: &[u8]) -> usize {
+        if self.strips_return && line.ends_with(b"\r") { line.len() - 1 } else { line.len() }
+    }
+
+    #[inline]
+    fn origin(&self, start: usize) -> Origin {
+        Origin { file: self.feed_id, start: self.offset + start as u64 }
     }
 }
 

@@ -96,9 +96,11 @@ impl Record {
     pub(super) fn assign(&mut self, job: &Arc<str>, target: &FileTarget) {
         self.owner = Some((job.clone(), target.hash));
         self.is_selected = target.selects(Path::new(&**self.location()));
+
         let former = self.labels.replace(target.labels.clone()).filter(|labels| *labels != target.labels);
-        let unlabeled = self.chunks.iter_mut().filter(|chunk| chunk.labels.is_none());
-        unlabeled.for_each(|chunk| chunk.labels.clone_from(&former));
+        for chunk in self.chunks.iter_mut().filter(|chunk| chunk.labels.is_none()) {
+            chunk.labels.clone_from(&former);
+        }
     }
 
     /// Returns the offset from which reading resumes after a restart.
@@ -108,8 +110,10 @@ impl Record {
 
     /// Returns the file's entry in the positions file, if Promtail would have one.
     pub(super) fn promtail_position(&self) -> Option<u64> {
-        let is_listed = self.is_selected && self.presence == Presence::Present;
-        is_listed.then(|| self.lines.unwrap_or_else(|| self.resume_offset()))
+        if !self.is_selected || self.presence != Presence::Present {
+            return None;
+        }
+        Some(self.lines.unwrap_or_else(|| self.resume_offset()))
     }
 }
 
@@ -144,16 +148,26 @@ impl SharedRecord {
     /// Changes the record and schedules it for the next save.
     pub(super) fn update<T>(&self, update: impl FnOnce(&mut Record) -> T) -> T {
         let result = update(&mut self.get());
-        self.checkpoint.flag().into_iter().for_each(DirtyFlag::set);
+        if let Some(flag) = self.checkpoint.flag() {
+            flag.set();
+        }
         result
     }
 
     /// Returns the record as it is saved. Only later changes schedule it for another save.
     pub(super) fn snapshot(&self) -> Record {
-        self.checkpoint.flag().into_iter().for_each(DirtyFlag::clear);
+        if let Some(flag) = self.checkpoint.flag() {
+            flag.clear();
+        }
+
         let mut record = self.get().clone();
-        (record.position, record.feed_state) = self.checkpoint.snapshot();
-        record.labels = record.labels.filter(|_| !record.chunks.is_empty());
+        let checkpoint = self.checkpoint.snapshot();
+        record.position = checkpoint.position;
+        record.feed_state = checkpoint.state;
+
+        if record.chunks.is_empty() {
+            record.labels = None;
+        }
         record.lookahead = record.lookahead.filter(|ahead| ahead.offset > record.fingerprint.offset);
         record
     }

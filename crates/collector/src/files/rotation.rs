@@ -30,6 +30,13 @@ pub(super) struct RotatedName<'a> {
     is_compressed: bool,
 }
 
+/// Sorts the names of one scheme oldest first: counts descend and dates ascend.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Age {
+    count: Reverse<u64>,
+    date: Vec<u64>,
+}
+
 impl<'a> RotatedName<'a> {
     /// Parses the file name of `path` as a rotation of the file name of `origin`.
     pub(super) fn parse(origin: &Path, path: &'a Path) -> Option<Self> {
@@ -38,34 +45,43 @@ impl<'a> RotatedName<'a> {
         let split = name.rsplit_once('.').filter(|(_, extension)| COMPRESSION_EXTENSIONS.contains(extension));
         let name = split.map_or(name, |(name, _)| name);
         let is_compressed = split.is_some();
+
         let (stem, extension) = base.split_at(base.rfind('.').unwrap_or(base.len()));
         let appended = name.strip_prefix(base);
         let inserted = appended.or_else(|| name.strip_prefix(stem)?.strip_suffix(extension))?;
         let marker = inserted.strip_prefix(['.', '-', '_'])?;
-        let is_numeric = marker.starts_with(|c: char| c.is_ascii_digit())
-            && marker.chars().all(|c| c.is_ascii_digit() || "-_.:+TZ".contains(c));
+        if !is_marker(marker) {
+            return None;
+        }
+
         let separator = inserted.chars().next()?;
-        let is_appended = appended.is_some();
-        (is_numeric || marker == "old").then_some(Self { separator, marker, is_appended, is_compressed })
+        Some(Self { separator, marker, is_appended: appended.is_some(), is_compressed })
     }
 
     fn is_dated(&self) -> bool {
         self.marker.bytes().filter(u8::is_ascii_digit).count() >= MIN_DATE_DIGITS
     }
 
-    fn scheme(&self) -> (char, bool, bool) {
-        (self.separator, self.is_appended, self.is_dated())
+    fn has_same_scheme(&self, other: &RotatedName<'_>) -> bool {
+        self.separator == other.separator
+            && self.is_appended == other.is_appended
+            && self.is_dated() == other.is_dated()
     }
 
-    /// Returns a key that sorts the names of one scheme oldest first: dates ascend and counts descend.
-    pub(super) fn age(&self) -> (Reverse<u64>, Vec<u64>) {
+    pub(super) fn age(&self) -> Age {
         let numbers = self.marker.split(|c: char| !c.is_ascii_digit());
         let numbers: Vec<u64> = numbers.filter_map(|number| number.parse().ok()).collect();
         match numbers[..] {
-            [count] if !self.is_dated() => (Reverse(count), vec![]),
-            _ => (Reverse(0), numbers),
+            [count] if !self.is_dated() => Age { count: Reverse(count), date: vec![] },
+            _ => Age { count: Reverse(0), date: numbers },
         }
     }
+}
+
+fn is_marker(text: &str) -> bool {
+    let is_numeric = text.starts_with(|c: char| c.is_ascii_digit())
+        && text.chars().all(|c| c.is_ascii_digit() || "-_.:+TZ".contains(c));
+    is_numeric || text == "old"
 }
 
 /// A tracked file that was found under a rotated name.
@@ -92,7 +108,8 @@ pub(super) fn is_missed_generation(
     if known.is_empty() {
         return name.is_appended && name.is_dated() && unobserved_since.is_some_and(|since| modified > since);
     }
-    known.iter().filter(|known| known.name.scheme() == name.scheme()).any(|known| {
+
+    known.iter().filter(|known| known.name.has_same_scheme(&name)).any(|known| {
         let has_newer_name = name.age() > known.name.age();
         if name.is_dated() {
             return has_newer_name;

@@ -49,10 +49,12 @@ impl Scanner {
     pub(super) fn set_targets(&mut self, targets: Targets) -> Vec<Arc<FileTarget>> {
         let target_hashes = targets.iter().map(|target| target.hash).collect();
         let previous = std::mem::replace(&mut self.target_hashes, target_hashes);
+
         let added: Vec<_> =
             targets.iter().filter(|target| !previous.contains(&target.hash)).cloned().collect();
         let removed = self.targets.iter().filter(|target| !self.target_hashes.contains(&target.hash));
         self.changed_targets.extend(added.iter().chain(removed).cloned());
+
         self.needs_scan |= !self.changed_targets.is_empty();
         self.targets = targets;
         added
@@ -76,7 +78,8 @@ impl Scanner {
 
     /// Makes the next scan a full scan.
     pub(super) fn request_full_scan(&mut self) {
-        (self.periods_left, self.needs_scan) = (0, true);
+        self.periods_left = 0;
+        self.needs_scan = true;
     }
 
     /// Returns `true` if the next scan will visit all directories.
@@ -94,40 +97,62 @@ impl Scanner {
 
     /// Returns the files that may have appeared since the last scan, and watches the visited directories.
     pub(super) fn scan(&mut self, watcher: &mut FileWatcher) -> Vec<Match> {
-        let dirty_paths = std::mem::take(&mut self.dirty_paths);
-        let changed_targets = std::mem::take(&mut self.changed_targets);
         self.needs_scan = false;
         self.dir_cache.start_round();
-        let mut found = vec![];
-        let mut add = |paths: Vec<PathBuf>, target: &Arc<FileTarget>, is_initial: bool| {
-            found.extend(paths.into_iter().map(|path| Match { path, target: target.clone(), is_initial }));
-        };
-        for target in &changed_targets {
-            add(target.find_files(&mut self.dir_cache), target, true);
-        }
-        let is_full_scan = self.is_full_scan_due();
-        let changed: FxHashSet<u64> = changed_targets.iter().map(|target| target.hash).collect();
-        for target in self.targets.iter().filter(|target| !changed.contains(&target.hash)) {
-            if is_full_scan {
-                add(target.find_files(&mut self.dir_cache), target, false);
-                continue;
-            }
-            for dirty_path in outermost_paths(&dirty_paths) {
-                add(target.find_files_under(dirty_path, &mut self.dir_cache), target, false);
-            }
-        }
-        let dirs: FxHashSet<&Path> = self.dir_cache.visited_dirs().collect();
-        if is_full_scan {
-            let paths = found.len() + dirs.len() + self.targets.len();
+        let found = self.find_matches();
+
+        if self.is_full_scan_due() {
+            let paths = found.len() + self.dir_cache.visited_dirs().count() + self.targets.len();
             self.periods_left = paths.div_ceil(PATHS_PER_PERIOD).clamp(1, MAX_FULL_SCAN_PERIODS);
             self.roots.clear();
         }
+
+        self.watch_visited_dirs(watcher);
+        self.dirty_paths.extend(self.dir_cache.dangling_links().iter().cloned());
+        found
+    }
+
+    fn find_matches(&mut self) -> Vec<Match> {
+        let dirty_paths = std::mem::take(&mut self.dirty_paths);
+        let changed_targets = std::mem::take(&mut self.changed_targets);
+
+        let mut found = vec![];
+        for target in &changed_targets {
+            let paths = target.find_files(&mut self.dir_cache);
+            found.extend(paths.into_iter().map(|path| Match {
+                path,
+                target: target.clone(),
+                is_initial: true,
+            }));
+        }
+
+        let changed: FxHashSet<u64> = changed_targets.iter().map(|target| target.hash).collect();
+        for target in self.targets.iter().filter(|target| !changed.contains(&target.hash)) {
+            let paths = if self.is_full_scan_due() {
+                target.find_files(&mut self.dir_cache)
+            } else {
+                outermost_paths(&dirty_paths)
+                    .flat_map(|path| target.find_files_under(path, &mut self.dir_cache))
+                    .collect()
+            };
+            found.extend(paths.into_iter().map(|path| Match {
+                path,
+                target: target.clone(),
+                is_initial: false,
+            }));
+        }
+        found
+    }
+
+    /// Watches the directories of this scan, and schedules those whose changes an event may not report.
+    fn watch_visited_dirs(&mut self, watcher: &mut FileWatcher) {
+        let dirs: FxHashSet<&Path> = self.dir_cache.visited_dirs().collect();
         for &dir in &dirs {
             let status = watcher.watch_dir(dir);
-            let is_root = || dir.parent().is_none_or(|parent| !dirs.contains(parent)) || dir.is_symlink();
-            if status != WatchStatus::Unsupported && is_root() {
+            if status != WatchStatus::Unsupported && is_root(dir, &dirs) {
                 self.roots.insert(dir.to_owned(), dir_id(dir));
             }
+
             match status {
                 WatchStatus::Existing => continue,
                 WatchStatus::Added if self.dir_cache.is_unchanged(dir) => continue,
@@ -138,9 +163,12 @@ impl Scanner {
             }
             self.dirty_paths.insert(dir.to_owned());
         }
-        self.dirty_paths.extend(self.dir_cache.dangling_links().iter().cloned());
-        found
     }
+}
+
+/// Returns `true` if no watch on `watched_dirs` reports that `dir` was replaced.
+fn is_root(dir: &Path, watched_dirs: &FxHashSet<&Path>) -> bool {
+    dir.parent().is_none_or(|parent| !watched_dirs.contains(parent)) || dir.is_symlink()
 }
 
 fn dir_id(path: &Path) -> Option<FileId> {
@@ -187,7 +215,7 @@ mod tests {
             let active = IntGauge::new("a", "a").unwrap();
             registry.sync(&[Arc::new(group)], &Relabeling::default(), "", &active);
             let mut scanner = Scanner::default();
-            scanner.set_targets(registry.targets().1);
+            scanner.set_targets(registry.targets().targets);
             Self { dir, scanner, watcher: FileWatcher::new() }
         }
 

@@ -9,7 +9,7 @@ use std::time::SystemTime;
 
 use rustc_hash::FxHashMap;
 
-use super::dir_cache::is_settled;
+use super::dir_cache::{is_settled, mtime};
 use super::glob::or_current_dir;
 use super::identity::Stat;
 use super::table::{Table, Term};
@@ -39,12 +39,24 @@ impl Sibling {
         *self.stat.get_or_init(|| stat_file(&self.path))
     }
 
-    pub(super) fn with_stat(&self) -> Option<(PathBuf, Stat)> {
-        self.stat().map(|stat| (self.path.clone(), stat))
+    pub(super) fn to_found_file(&self) -> Option<FoundFile> {
+        self.stat().map(|stat| FoundFile { path: self.path.clone(), stat })
     }
 
     fn name(&self) -> &[u8] {
         self.path.file_name().unwrap_or_default().as_encoded_bytes()
+    }
+}
+
+/// A regular file on disk.
+pub(super) struct FoundFile {
+    pub(super) path: PathBuf,
+    pub(super) stat: Stat,
+}
+
+impl FoundFile {
+    pub(super) fn at(path: PathBuf) -> Option<Self> {
+        stat_file(&path).map(|stat| Self { path, stat })
     }
 }
 
@@ -57,21 +69,9 @@ impl Siblings {
     /// Returns the untracked entries next to `path` whose names start with `prefix`.
     pub(super) fn list(&mut self, table: &Table, target: u64, path: &Path, prefix: &OsStr) -> &[Sibling] {
         let Some(dir) = path.parent() else { return &[] };
-        let listing = self.0.entry((target, dir.to_owned())).or_insert_with(|| {
-            let modified = dir_modified(dir).filter(|time| is_settled(*time));
-            let mut siblings = vec![];
-            let mut entries = 0;
-            for entry in fs::read_dir(or_current_dir(dir)).into_iter().flatten().flatten() {
-                entries += 1;
-                let path = dir.join(entry.file_name());
-                let mut tracked = table.find(target, Term::Location(&path));
-                if !tracked.any(|file| file.is_admitted() && file.stat().id.inode() == entry.ino()) {
-                    siblings.push(Sibling { path, stat: OnceCell::new() });
-                }
-            }
-            siblings.sort_by(|a, b| a.name().cmp(b.name()));
-            Listing { siblings, modified: modified.filter(|_| entries > MAX_UNCROWDED_ENTRIES) }
-        });
+        let listing =
+            self.0.entry((target, dir.to_owned())).or_insert_with(|| Listing::read(table, target, dir));
+
         let siblings = &listing.siblings;
         let prefix = prefix.as_encoded_bytes();
         let rest = &siblings[siblings.partition_point(|sibling| sibling.name() < prefix)..];
@@ -80,14 +80,38 @@ impl Siblings {
 
     /// Discards the listing of the directory that contains `path`, unless that is crowded and unchanged.
     pub(super) fn invalidate(&mut self, target: u64, path: &Path) {
-        let key = (target, path.parent().unwrap_or(path).to_owned());
+        let dir = path.parent().unwrap_or(path);
+        let key = (target, dir.to_owned());
         let listed = self.0.get(&key).and_then(|listing| listing.modified);
-        if listed.is_none() || listed != dir_modified(&key.1) {
+        if listed.is_none() || listed != dir_modified(dir) {
             self.0.remove(&key);
         }
     }
 }
 
+impl Listing {
+    fn read(table: &Table, target: u64, dir: &Path) -> Self {
+        let modified = dir_modified(dir).filter(|time| is_settled(*time));
+
+        let mut siblings = vec![];
+        let mut entries = 0;
+        for entry in fs::read_dir(or_current_dir(dir)).into_iter().flatten().flatten() {
+            entries += 1;
+            let path = dir.join(entry.file_name());
+            let is_tracked = table
+                .find(target, Term::Location(&path))
+                .any(|file| file.is_admitted() && file.stat().id.inode() == entry.ino());
+            if !is_tracked {
+                siblings.push(Sibling { path, stat: OnceCell::new() });
+            }
+        }
+        siblings.sort_by(|a, b| a.name().cmp(b.name()));
+
+        let is_crowded = entries > MAX_UNCROWDED_ENTRIES;
+        Self { siblings, modified: if is_crowded { modified } else { None } }
+    }
+}
+
 fn dir_modified(dir: &Path) -> Option<SystemTime> {
-    fs::metadata(or_current_dir(dir)).and_then(|metadata| metadata.modified()).ok()
+    mtime(or_current_dir(dir))
 }

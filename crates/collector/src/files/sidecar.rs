@@ -47,6 +47,28 @@ pub(super) struct Saved {
     pub(super) unread_since: Timestamp,
 }
 
+impl Saved {
+    /// Applies a commit of a sidecar whose mtime is `modified`.
+    fn apply(&mut self, commit: Commit, modified: Timestamp) {
+        for key in commit.removed {
+            self.records.remove(&key);
+        }
+        if let Some(cursors) = commit.cursors {
+            self.cursors = cursors;
+        }
+        self.hashes = commit.hashes;
+        self.unread_since = commit.unread_since.unwrap_or(modified);
+    }
+}
+
+/// The result of [`Sidecar::load`].
+pub(super) struct LoadedSidecar {
+    pub(super) sidecar: Sidecar,
+    /// `None` if the file has no commit.
+    pub(super) saved: Option<Saved>,
+}
+
+/// Writes the sidecar.
 pub(super) struct Sidecar {
     path: PathBuf,
     /// Whether the file ends with a commit.
@@ -59,11 +81,12 @@ pub(super) struct Sidecar {
 }
 
 impl Sidecar {
-    /// Reads the sidecar of a positions file up to the first corrupt line. Returns no content if it has no commit.
-    pub(super) fn load(positions_path: &Path) -> (Self, Option<Saved>) {
+    /// Reads the sidecar of a positions file up to the first corrupt line.
+    pub(super) fn load(positions_path: &Path) -> LoadedSidecar {
         let path = with_suffix(positions_path, ".files");
         let bytes = fs::read(&path).unwrap_or_default();
         let modified = fs::metadata(&path).map_or(0, |metadata| Stat::from_metadata(&metadata).modified);
+
         let mut saved = None::<Saved>;
         let mut uncommitted = vec![];
         let mut can_append = false;
@@ -73,17 +96,17 @@ impl Sidecar {
                 uncommitted.push((record.key, record));
                 continue;
             }
+
             let Ok(commit) = serde_json::from_slice::<Commit>(line) else { break };
             let saved = saved.get_or_insert_default();
             saved.records.extend(uncommitted.drain(..));
-            for key in commit.removed {
-                saved.records.remove(&key);
-            }
-            saved.cursors = commit.cursors.unwrap_or_else(|| std::mem::take(&mut saved.cursors));
-            (saved.hashes, saved.unread_since) = (commit.hashes, commit.unread_since.unwrap_or(modified));
+            saved.apply(commit, modified);
             can_append = line.ends_with(b"\n");
         }
-        (Self { path, can_append, base_bytes: 0, appended_bytes: bytes.len(), is_unsynced: false }, saved)
+
+        let sidecar =
+            Self { path, can_append, base_bytes: 0, appended_bytes: bytes.len(), is_unsynced: false };
+        LoadedSidecar { sidecar, saved }
     }
 
     /// Returns `true` if the next save should rewrite the file.
@@ -93,16 +116,23 @@ impl Sidecar {
 
     pub(super) fn rewrite(&mut self, lines: &[u8]) -> io::Result<()> {
         write_atomically(&self.path, lines)?;
-        (self.can_append, self.base_bytes, self.appended_bytes, self.is_unsynced) =
-            (true, lines.len(), 0, false);
+
+        self.can_append = true;
+        self.base_bytes = lines.len();
+        self.appended_bytes = 0;
+        self.is_unsynced = false;
         Ok(())
     }
 
     /// Appends to the file. Returns `None` if its end is not intact.
     pub(super) fn append(&mut self, lines: &[u8]) -> Option<io::Result<()>> {
-        let open = || fs::OpenOptions::new().append(true).open(&self.path);
-        let result = self.can_append.then(|| open()?.write_all(lines))?;
-        (self.can_append, self.is_unsynced) = (result.is_ok(), result.is_ok());
+        if !self.can_append {
+            return None;
+        }
+
+        let result = File::options().append(true).open(&self.path).and_then(|mut file| file.write_all(lines));
+        self.can_append = result.is_ok();
+        self.is_unsynced = result.is_ok();
         self.appended_bytes += lines.len();
         Some(result)
     }
@@ -129,10 +159,12 @@ pub(super) fn write_atomically(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let dir = or_current_dir(path.parent().unwrap_or(path));
     let temp_path = with_suffix(path, "-new");
     skald_runtime::create_dir_durably(dir)?;
+
     let mut file =
         fs::OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&temp_path)?;
     file.write_all(bytes)?;
     file.sync_data()?;
+
     fs::rename(&temp_path, path)?;
     skald_runtime::sync_dir(dir)
 }

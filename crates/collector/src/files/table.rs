@@ -40,8 +40,20 @@ impl Term<'_> {
     }
 }
 
-/// A target hash and a `filename` label.
-pub(super) type StreamKey = (u64, Arc<str>);
+#[derive(Clone, PartialEq, Eq, Hash)]
+pub(super) struct StreamKey {
+    /// The hash of the target.
+    pub(super) target: u64,
+    /// The `filename` label.
+    pub(super) path: Arc<str>,
+}
+
+/// Sorts the generations of a stream, oldest first.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct GenerationOrder {
+    is_current: bool,
+    key: Key,
+}
 
 /// The files that one target has discovered at one path. They are generations of the same log.
 #[derive(Default)]
@@ -70,8 +82,14 @@ pub(super) struct Table {
 
 impl Table {
     pub(super) fn new(registry: Arc<TargetRegistry>, metrics: FileMetrics) -> Self {
-        let (rows, streams) = Default::default();
-        Self { rows, active: BTreeSet::new(), index: BTreeSet::new(), streams, registry, metrics }
+        Self {
+            rows: FxHashMap::default(),
+            active: BTreeSet::new(),
+            index: BTreeSet::new(),
+            streams: FxHashMap::default(),
+            registry,
+            metrics,
+        }
     }
 
     pub(super) fn get(&self, key: Key) -> Option<&TrackedFile> {
@@ -91,6 +109,10 @@ impl Table {
         self.active.iter().filter_map(|key| self.get(*key))
     }
 
+    pub(super) fn undrained_files(&self) -> impl Iterator<Item = &TrackedFile> {
+        self.active_files().filter(|file| !file.is_drained())
+    }
+
     pub(super) fn find(&self, target: u64, term: Term<'_>) -> impl Iterator<Item = &TrackedFile> + use<'_> {
         let hash = term.hash_for(target);
         self.index.range((hash, 0)..=(hash, Key::MAX)).filter_map(|(_, key)| self.get(*key))
@@ -106,6 +128,18 @@ impl Table {
 
     pub(super) fn generations(&self, stream: &StreamKey) -> impl Iterator<Item = &TrackedFile> + use<'_> {
         self.streams.get(stream).into_iter().flat_map(|stream| &stream.keys).filter_map(|key| self.get(*key))
+    }
+
+    pub(super) fn generation_keys(
+        &self,
+        stream: &StreamKey,
+        is_wanted: impl Fn(&TrackedFile) -> bool,
+    ) -> Vec<Key> {
+        self.generations(stream).filter(|file| is_wanted(file)).map(|file| file.key).collect()
+    }
+
+    pub(super) fn has_stream(&self, stream: &StreamKey) -> bool {
+        self.generations(stream).next().is_some()
     }
 
     pub(super) fn insert(&mut self, file: TrackedFile) {
@@ -124,10 +158,11 @@ impl Table {
         for term in terms.into_iter().flatten() {
             self.index.remove(&(term, key));
         }
+
         let stream = file.stream();
         self.streams.get_mut(&stream)?.keys.retain(|other| *other != key);
         self.publish(&stream);
-        if self.generations(&stream).next().is_none() {
+        if !self.has_stream(&stream) {
             self.streams.remove(&stream);
         }
         Some(file)
@@ -146,12 +181,15 @@ impl Table {
             (record.presence != Presence::Truncated).then_some(Term::Inode(record.stat.id.inode())),
             record.fingerprint.first_line.map(by_first_line),
         ];
+
         for (indexed, term) in terms.iter_mut().zip(current) {
             let term = term.map(|term| term.hash_for(file.target.hash));
             if let Some(stale) = std::mem::replace(indexed, term) {
                 self.index.remove(&(stale, key));
             }
-            self.index.extend(term.map(|term| (term, key)));
+            if let Some(term) = term {
+                self.index.insert((term, key));
+            }
         }
     }
 
@@ -174,10 +212,10 @@ impl Table {
 
     /// Returns `true` if an older generation has unread lines. They go first, to keep the stream in order.
     pub(super) fn is_behind_older(&self, file: &TrackedFile) -> bool {
-        let is_unread = |other: &&TrackedFile| other.reader.has_more && other.admission != Admission::Pending;
-        let mut others =
-            self.generations(&file.stream()).filter(|other| other.key != file.key).filter(is_unread);
-        others.any(|other| other.order() < file.order())
+        self.generations(&file.stream()).any(|other| {
+            let is_unread = other.reader.has_more && other.admission != Admission::Pending;
+            other.key != file.key && is_unread && other.order() < file.order()
+        })
     }
 
     /// Reads one chunk of a file. Returns the number of lines.
@@ -186,28 +224,20 @@ impl Table {
         let Some(stream) = self.streams.get_mut(&file.stream()) else { return 0 };
         let labels =
             stream.labels.get_or_insert_with(|| new_label_set(&file.target.labels, &file.path, ctx.feed));
+
         let lines = file.read(labels, ctx);
-        stream.counters.iter().for_each(|counters| counters.add_lines(lines));
+        if let Some(counters) = &stream.counters {
+            counters.add_lines(lines);
+        }
         lines
     }
 
     /// Publishes the progress of a stream's newest file to the status pages and the metrics.
-    pub(super) fn publish(&mut self, stream_key @ (target, path): &StreamKey) {
-        let is_listed =
-            |file: &&TrackedFile| !file.is_drained() || file.record.get().promtail_position().is_some();
-        let newest = self.generations(stream_key).filter(is_listed).max_by_key(|file| file.order());
-        let progress = newest.map(|file| {
-            let size = file.stat().size;
-            let position = if file.is_compressed && file.is_drained() {
-                size
-            } else {
-                file.record.get().resume_offset()
-            };
-            let unacknowledged_since =
-                self.generations(stream_key).filter_map(TrackedFile::unacknowledged_since).min();
-            FileProgress { position: position.min(size), size, unacknowledged_since }
-        });
+    pub(super) fn publish(&mut self, stream_key: &StreamKey) {
+        let StreamKey { target, path } = stream_key;
+        let progress = self.progress(stream_key);
         let Some(stream) = self.streams.get_mut(stream_key) else { return };
+
         if let Some(progress) = progress {
             let counters = stream.counters.get_or_insert_with(|| self.metrics.for_path(path));
             counters.set_bytes(progress.position, progress.size);
@@ -217,21 +247,41 @@ impl Table {
             self.registry.remove_file(*target, path, &self.metrics.active);
         }
     }
+
+    /// Returns `None` if the stream has no file to list: all are drained, and none has a position.
+    fn progress(&self, stream: &StreamKey) -> Option<FileProgress> {
+        let newest = self
+            .generations(stream)
+            .filter(|file| !file.is_drained() || file.record.get().promtail_position().is_some())
+            .max_by_key(|file| file.order())?;
+
+        let size = newest.stat().size;
+        let position = if newest.is_compressed && newest.is_drained() {
+            size
+        } else {
+            newest.record.get().resume_offset().min(size)
+        };
+        let unacknowledged_since =
+            self.generations(stream).filter_map(TrackedFile::unacknowledged_since).min();
+        Some(FileProgress { position, size, unacknowledged_since })
+    }
 }
 
 impl TrackedFile {
     pub(super) fn stream(&self) -> StreamKey {
-        (self.target.hash, self.path.clone())
+        StreamKey { target: self.target.hash, path: self.path.clone() }
     }
 
-    /// Sorts the generations of a stream, oldest first.
-    pub(super) fn order(&self) -> (bool, Key) {
-        (self.is_current(), self.key)
+    pub(super) fn order(&self) -> GenerationOrder {
+        GenerationOrder { is_current: self.is_current(), key: self.key }
     }
 
     /// Returns when the oldest unacknowledged line was first observed.
     pub(super) fn unacknowledged_since(&self) -> Option<Timestamp> {
         let read_at = self.record.get().chunks.first().map(|chunk| chunk.time);
-        read_at.filter(|_| !self.is_drained()).into_iter().chain(self.unread_since).min()
+        if read_at.is_none() || self.is_drained() {
+            return self.unread_since;
+        }
+        read_at.into_iter().chain(self.unread_since).min()
     }
 }

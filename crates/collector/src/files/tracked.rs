@@ -5,10 +5,10 @@ use std::io::{self, ErrorKind};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 use skald_formats::compression::Compression;
 use skald_model::Timestamp;
-use skald_model::time::SECOND;
 
 use super::content::Content;
 use super::descriptors::{DescriptorBudget, Permit};
@@ -23,13 +23,16 @@ use crate::targets::FileTarget;
 
 /// Interval between `stat` calls on the location of an open file. Checks in between use `fstat`, because path
 /// lookup dominates their cost. A file event usually reports a rename sooner.
-const PATH_CHECK_INTERVAL: i64 = SECOND;
+const PATH_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Delay before a read is retried that found the file moved or rewritten.
+const READ_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// A prefix up to this size is compared at every change.
 const SMALL_PREFIX_BYTES: u64 = 64 << 10;
 
 /// Growth after a pause of this length may be the output of another run.
-const RERUN_PAUSE: i64 = 10 * SECOND;
+const RERUN_PAUSE: Duration = Duration::from_secs(10);
 
 /// The content of a file, which one target reads once, wherever it moves. Times refer to the job's uptime.
 pub(super) struct TrackedFile {
@@ -48,12 +51,12 @@ pub(super) struct TrackedFile {
     pub(super) is_compressed: bool,
     /// Whether the file has not changed since long before it was discovered.
     pub(super) is_old: bool,
-    pub(super) changed_at: i64,
-    pub(super) next_check: i64,
+    pub(super) changed_at: Duration,
+    pub(super) next_check: Duration,
     /// When to repeat a search of the directory, which may have raced with a rotation.
-    pub(super) search_at: Option<i64>,
+    pub(super) search_at: Option<Duration>,
     /// When the file's target was removed.
-    pub(super) draining_since: Option<i64>,
+    pub(super) draining_since: Option<Duration>,
     /// The wall clock time since which the file has had unread lines.
     pub(super) unread_since: Option<Timestamp>,
     format: Option<Compression>,
@@ -61,7 +64,7 @@ pub(super) struct TrackedFile {
     permit: Option<Permit>,
     /// Whether the feed knows the file.
     is_registered: bool,
-    next_path_check: i64,
+    next_path_check: Duration,
     /// Whether the next check compares the content even if size and mtime are unchanged.
     must_verify: bool,
     /// Whether a check by this process has found the file.
@@ -77,7 +80,7 @@ pub(super) enum Admission {
     Pending,
     /// The file may be a copy whose original is about to disappear. It had `size` when the wait began.
     Held {
-        until: i64,
+        until: Duration,
         size: u64,
     },
     Admitted,
@@ -110,12 +113,13 @@ impl TrackedFile {
         target: Arc<FileTarget>,
         location: Arc<Path>,
         format: Option<Compression>,
-        uptime: i64,
+        uptime: Duration,
     ) -> Self {
         let saved = record.get();
         let origin = match (&saved.link_target, &saved.moved_to) {
+            (Some(link_target), _) => Path::new(&**link_target).into(),
+            (None, Some(_)) => Path::new(&*saved.path).into(),
             (None, None) => location.clone(),
-            (link_target, _) => Path::new(&**link_target.as_ref().unwrap_or(&saved.path)).into(),
         };
         let admission = if saved.fingerprint.offset > 0 { Admission::Admitted } else { Admission::Pending };
         let key = saved.key;
@@ -123,6 +127,7 @@ impl TrackedFile {
         let reader = Reader::new(&saved);
         let search_at = (saved.presence != Presence::Present).then_some(uptime);
         drop(saved);
+
         Self {
             key,
             target,
@@ -136,7 +141,7 @@ impl TrackedFile {
             is_compressed: false,
             is_old: false,
             changed_at: uptime,
-            next_check: 0,
+            next_check: Duration::ZERO,
             search_at,
             draining_since: None,
             unread_since: None,
@@ -144,7 +149,7 @@ impl TrackedFile {
             content: None,
             permit: None,
             is_registered: false,
-            next_path_check: 0,
+            next_path_check: Duration::ZERO,
             must_verify: true,
             was_seen: false,
             error: None,
@@ -186,11 +191,13 @@ impl TrackedFile {
 
     /// Makes the next check immediate and thorough.
     pub(super) fn request_check(&mut self) {
-        (self.next_check, self.next_path_check, self.must_verify) = (0, 0, true);
+        self.next_check = Duration::ZERO;
+        self.next_path_check = Duration::ZERO;
+        self.must_verify = true;
     }
 
     /// Compares the file with its record, and records growth.
-    pub(super) fn check(&mut self, uptime: i64) -> Change {
+    pub(super) fn check(&mut self, uptime: Duration) -> Change {
         match self.try_check(uptime) {
             Ok(change) => change,
             Err(error) if is_gone(&error) && self.is_present() => Change::Left,
@@ -201,7 +208,7 @@ impl TrackedFile {
         }
     }
 
-    fn try_check(&mut self, uptime: i64) -> io::Result<Change> {
+    fn try_check(&mut self, uptime: Duration) -> io::Result<Change> {
         let is_present = self.is_present();
         let known = self.stat();
         let open = self.content.as_ref().and_then(|content| content.metadata().ok());
@@ -209,6 +216,7 @@ impl TrackedFile {
         if !is_open {
             self.close();
         }
+
         let metadata = match open {
             Some(metadata) => metadata,
             None if is_present => fs::metadata(&self.location)?,
@@ -219,11 +227,13 @@ impl TrackedFile {
             self.close();
             return Err(ErrorKind::NotFound.into());
         }
+
         // Verifying a compressed file means decompressing it, which is too expensive without a reason.
         let is_decoding = self.content.as_ref().is_some_and(Content::has_decoder);
         let is_stale = stat != known || (self.must_verify && !self.record.get().is_complete);
         let change = if is_stale && !is_decoding { self.verify(stat, uptime)? } else { Change::None };
         self.was_seen = true;
+
         let is_path_check_due = metadata.nlink() == 0 || uptime >= self.next_path_check;
         if is_open && is_present && is_path_check_due && change != Change::Truncated {
             self.next_path_check = uptime + PATH_CHECK_INTERVAL;
@@ -235,7 +245,7 @@ impl TrackedFile {
     }
 
     /// Compares the content with the fingerprint, and records `stat` if it matches.
-    fn verify(&mut self, stat: Stat, uptime: i64) -> io::Result<Change> {
+    fn verify(&mut self, stat: Stat, uptime: Duration) -> io::Result<Change> {
         let record = self.record.get();
         let known = record.stat;
         let written_at = record.written_at;
@@ -244,13 +254,15 @@ impl TrackedFile {
         if let Some(content) = &mut self.content {
             content.reload()?;
         }
+
         // Beyond the head, the tail tells a rewritten file from one that has only lost preallocated space.
         let has_shrunk = stat.size < known.size;
         let is_cut =
             has_shrunk && fingerprint.offset <= WINDOW_BYTES as u64 && self.reader.retry_at.is_none();
         let is_behind = stat.size > fingerprint.offset && (self.reader.has_more || fingerprint.offset == 0);
-        let is_growing = self.was_seen && stat.size > known.size && uptime - self.changed_at < RERUN_PAUSE;
-        let is_in_doubt = stat != known && (!is_growing || fingerprint.prefix.len <= SMALL_PREFIX_BYTES);
+        let is_in_doubt =
+            stat != known && self.may_be_rewritten(&fingerprint, stat.size > known.size, uptime);
+
         let content = self.open()?;
         let comparison =
             if is_in_doubt { content.compare_fully(&fingerprint)? } else { content.compare(&fingerprint)? };
@@ -260,28 +272,45 @@ impl TrackedFile {
         if !is_same || (is_cut && !was_empty) {
             return Ok(Change::Truncated);
         }
+
         let previous = fingerprint;
         fingerprint.set_head(content.head());
         let lookahead =
             if is_behind && !content.is_compressed() { content.fingerprint(stat.size)? } else { None };
         self.is_compressed = content.is_compressed();
-        (self.must_verify, self.error, self.reader.has_more) = (false, None, true);
+        self.must_verify = false;
+        self.error = None;
+        self.reader.has_more = true;
         if has_shrunk {
             self.reader.rewind(fingerprint.offset);
         }
+
         if stat == known {
             if fingerprint != previous || is_behind {
-                self.record
-                    .update(|record| (record.fingerprint, record.lookahead) = (fingerprint, lookahead));
+                self.record.update(|record| {
+                    record.fingerprint = fingerprint;
+                    record.lookahead = lookahead;
+                });
             }
             return Ok(Change::None);
         }
-        (self.changed_at, self.is_old) = (uptime, false);
+
+        self.changed_at = uptime;
+        self.is_old = false;
         self.record.update(|record| {
-            (record.stat, record.written_at) = (stat, stat.modified);
-            (record.fingerprint, record.lookahead, record.is_complete) = (fingerprint, lookahead, false);
+            record.stat = stat;
+            record.written_at = stat.modified;
+            record.fingerprint = fingerprint;
+            record.lookahead = lookahead;
+            record.is_complete = false;
         });
         Ok(if was_empty { Change::Filled(written_at) } else { Change::None })
+    }
+
+    /// Returns `true` if a change calls for comparing the prefix. Only a large one of a steadily growing file is trusted.
+    fn may_be_rewritten(&self, fingerprint: &Fingerprint, has_grown: bool, uptime: Duration) -> bool {
+        let is_growing = self.was_seen && has_grown && uptime < self.changed_at + RERUN_PAUSE;
+        !is_growing || fingerprint.prefix.len <= SMALL_PREFIX_BYTES
     }
 
     /// Reads one chunk into the feed. Returns the number of lines.
@@ -290,13 +319,14 @@ impl TrackedFile {
             self.reader.has_more = false;
             // If the file has moved or was rewritten, the next check deals with it.
             if is_gone(&error) || error.kind() == ErrorKind::InvalidData {
-                self.reader.retry_at = Some(ctx.uptime + SECOND);
+                self.reader.retry_at = Some(ctx.uptime + READ_RETRY_DELAY);
                 self.request_check();
             } else {
                 self.fail(&error);
             }
             0
         });
+
         if !self.reader.has_more {
             self.unread_since = None;
             if let Some(content) = &mut self.content {
@@ -314,18 +344,26 @@ impl TrackedFile {
         if is_present {
             self.open()?;
         }
+
         // A file whose directory was renamed is probably still being written.
         let has_same_name = self.location.file_name() == Path::new(&*self.path).file_name();
         let is_in_place = is_present && has_same_name && self.record.get().is_selected;
+
         let feed_id = self.feed_id();
-        if !std::mem::replace(&mut self.is_registered, true) {
+        if !self.is_registered {
+            self.is_registered = true;
             ctx.feed.register_file(feed_id, self.record.checkpoint.clone());
         }
-        let is_finished = !is_in_place || self.draining_since.is_some();
-        let content = self.content.as_mut();
-        let record = &*self.record;
-        let is_old = self.is_old;
-        self.reader.read(Input { content, record, labels, feed_id, is_finished, is_old }, ctx)
+
+        let input = Input {
+            content: self.content.as_mut(),
+            record: &self.record,
+            labels,
+            feed_id,
+            is_finished: !is_in_place || self.draining_since.is_some(),
+            is_old: self.is_old,
+        };
+        self.reader.read(input, ctx)
     }
 
     /// Makes the feed forget the file until its next read. All lines must have been acknowledged.
@@ -349,7 +387,8 @@ impl TrackedFile {
     }
 
     pub(super) fn close(&mut self) {
-        (self.content, self.permit) = (None, None);
+        self.content = None;
+        self.permit = None;
     }
 
     /// Closes the file unless the budget allows it to stay open.
@@ -405,37 +444,48 @@ impl TrackedFile {
     pub(super) fn final_fingerprint(&mut self) -> Fingerprint {
         let size = self.stat().size;
         let record = self.record.get();
-        let is_usable = |ahead: &Fingerprint| {
-            ahead.offset > record.fingerprint.offset && record.presence != Presence::Truncated
+        let is_truncated = record.presence == Presence::Truncated;
+        let mut fingerprint = match record.lookahead {
+            Some(ahead) if ahead.offset > record.fingerprint.offset && !is_truncated => ahead,
+            _ => record.fingerprint,
         };
-        let recorded = record.lookahead.filter(is_usable).unwrap_or(record.fingerprint);
         let prefix = record.fingerprint.prefix;
         drop(record);
-        let content = self.content.as_mut().filter(|content| !content.is_compressed());
-        let mut fingerprint = content.and_then(|content| content.fingerprint(size).ok()?).unwrap_or(recorded);
+
+        if let Some(content) = &mut self.content
+            && !content.is_compressed()
+            && let Ok(Some(at_end)) = content.fingerprint(size)
+        {
+            fingerprint = at_end;
+        }
         fingerprint.prefix = prefix;
         fingerprint
     }
 
     /// Continues at `candidate`. `content` is `None` if that is the same, unchanged inode.
-    pub(super) fn move_to(&mut self, candidate: &Candidate<'_>, mut content: Option<Content>, uptime: i64) {
+    pub(super) fn move_to(&mut self, candidate: &Candidate<'_>, content: Option<Content>, uptime: Duration) {
         let offset = self.record.get().fingerprint.offset;
         let mut is_complete = self.record.get().is_complete;
-        if let Some(content) = &mut content {
+        if let Some(mut content) = content {
             self.is_compressed = content.is_compressed();
             is_complete = content.is_complete_at(offset);
             content.release_decoder();
             self.watch = Watch::None;
+            self.content = Some(content);
         }
-        self.content = content.or(self.content.take());
+
         let location: Arc<str> = candidate.path.to_string_lossy().into();
         self.record.update(|record| {
-            record.moved_to = Some(location).filter(|location| *location != record.path);
-            (record.presence, record.stat, record.is_complete) =
-                (Presence::Present, candidate.stat, is_complete);
+            record.moved_to = (location != record.path).then_some(location);
+            record.presence = Presence::Present;
+            record.stat = candidate.stat;
+            record.is_complete = is_complete;
             record.is_selected = candidate.selection == Selection::Selected;
         });
-        (self.location, self.changed_at, self.search_at) = (candidate.path.into(), uptime, None);
+
+        self.location = candidate.path.into();
+        self.changed_at = uptime;
+        self.search_at = None;
         self.reader.has_more = !is_complete || self.reader.offset < offset;
         self.request_check();
     }
@@ -444,11 +494,15 @@ impl TrackedFile {
     pub(super) fn shorten_to(&mut self, copy: &mut Content) -> io::Result<()> {
         let end = copy.len()?.min(self.record.get().fingerprint.offset);
         let fingerprint = copy.fingerprint(end)?.ok_or(ErrorKind::UnexpectedEof)?;
+
         self.reader.rewind(end);
         self.record.update(|record| {
-            (record.fingerprint, record.lookahead) = (fingerprint, None);
+            record.fingerprint = fingerprint;
+            record.lookahead = None;
             record.chunks.retain(|chunk| chunk.start < end);
-            record.chunks.iter_mut().for_each(|chunk| chunk.end = chunk.end.min(end));
+            for chunk in &mut record.chunks {
+                chunk.end = chunk.end.min(end);
+            }
         });
         Ok(())
     }

@@ -20,6 +20,12 @@ const SAVE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Delay between attempts to save positions.
 const SAVE_RETRY_DELAY: Duration = Duration::from_millis(100);
 
+/// A delivery that the clients have accepted. The receipt resolves when all have finished with it.
+struct Submitted {
+    receipt: Receipt,
+    delivery: Delivery,
+}
+
 /// Runs until `queue` is closed and all its deliveries are acknowledged, or until the clients stop.
 pub(super) async fn run(queue: mpsc::Receiver<Delivery>, producer: Producer, context: &JobContext) {
     let submitter = Submitter { queue, producer, context, save_deadline: None };
@@ -27,15 +33,20 @@ pub(super) async fn run(queue: mpsc::Receiver<Delivery>, producer: Producer, con
     let submitted =
         futures::stream::unfold(submitter, async |mut submitter| Some((submitter.next().await?, submitter)));
     let mut submitted = pin!(submitted.fuse());
-    let mut pending: VecDeque<(Receipt, Delivery)> = VecDeque::new();
+
+    let mut pending: VecDeque<Submitted> = VecDeque::new();
     loop {
         let has_pending = !pending.is_empty();
         tokio::select! {
             biased;
-            result = async { (&mut pending[0].0).await }, if has_pending => {
+            result = async { (&mut pending[0].receipt).await }, if has_pending => {
                 // No later delivery may be acknowledged while this one is not.
-                let Some((_, delivery)) = pending.pop_front().filter(|_| result.is_ok()) else { return };
-                delivery.acknowledge();
+                if result.is_err() {
+                    return;
+                }
+                if let Some(oldest) = pending.pop_front() {
+                    oldest.delivery.acknowledge();
+                }
             }
             Some(next) = submitted.next() => {
                 if !merge_finished(&mut pending) {
@@ -50,11 +61,13 @@ pub(super) async fn run(queue: mpsc::Receiver<Delivery>, producer: Producer, con
 
 /// Merges each finished delivery into the unfinished one before it. The clients' memory budget bounds the
 /// unfinished ones, and therefore `pending`. Returns `false` if the clients have stopped.
-fn merge_finished(pending: &mut VecDeque<(Receipt, Delivery)>) -> bool {
+fn merge_finished(pending: &mut VecDeque<Submitted>) -> bool {
     for index in (1..pending.len()).rev() {
-        match pending[index].0.try_recv() {
+        match pending[index].receipt.try_recv() {
             Ok(()) => {
-                pending.remove(index).into_iter().for_each(|(_, later)| pending[index - 1].1.absorb(later))
+                if let Some(finished) = pending.remove(index) {
+                    pending[index - 1].delivery.absorb(finished.delivery);
+                }
             }
             Err(TryRecvError::Empty) => {}
             Err(TryRecvError::Closed) => return false,
@@ -72,14 +85,16 @@ struct Submitter<'c> {
 }
 
 impl Submitter<'_> {
-    async fn next(&mut self) -> Option<(Receipt, Delivery)> {
+    async fn next(&mut self) -> Option<Submitted> {
         let mut delivery = self.queue.recv().await?;
         // The records of files also determine the labels and the cuts of lines that are sent again.
         if delivery.has_generated_timestamps || self.context.positions.has_changed_records() {
             self.save_read_times().await;
         }
+
         let pushes = self.context.clients.prepare(std::mem::take(&mut delivery.pushes));
-        Some((self.producer.submit(pushes).await?, delivery))
+        let receipt = self.producer.submit(pushes).await?;
+        Some(Submitted { receipt, delivery })
     }
 
     /// Saves the times at which lines were read, before they are sent.
@@ -94,6 +109,7 @@ impl Submitter<'_> {
                 self.save_deadline = None;
                 return;
             }
+
             let deadline = *self.save_deadline.get_or_insert_with(|| Instant::now() + SAVE_TIMEOUT);
             if Instant::now() >= deadline {
                 return;

@@ -34,14 +34,15 @@ impl<T: Object, K> Informer<T, K> {
         if self.watches.is_empty() {
             return std::future::pending().await;
         }
+
         let next_expiry = self.store.values().filter_map(|entry| entry.expires_at).min();
-        let next = self.watches.iter_mut().enumerate();
-        let next =
-            next.map(|(watch_index, watch)| Box::pin(async move { (watch_index, watch.next().await) }));
+        let expired = tokio::time::sleep_until(next_expiry.unwrap_or_else(Instant::now));
+        let changes = self.watches.iter_mut().map(|watch| Box::pin(watch.next()));
         let change = tokio::select! {
-            (change, ..) = select_all(next) => Some(change),
-            () = tokio::time::sleep_until(next_expiry.unwrap_or_else(Instant::now)), if next_expiry.is_some() => None,
+            (change, watch_index, _) = select_all(changes) => Some((watch_index, change)),
+            () = expired, if next_expiry.is_some() => None,
         };
+
         let now = Instant::now();
         if let Some((watch_index, change)) = change {
             self.apply(watch_index, change, now);
@@ -60,7 +61,9 @@ impl<T: Object, K> Informer<T, K> {
                 for (_, entry) in self.store.iter_mut().filter(|((index, _), _)| *index == watch_index) {
                     entry.expires_at = entry.expires_at.or(expires_at);
                 }
-                objects.iter().for_each(|object| self.insert(watch_index, object, None));
+                for object in &objects {
+                    self.insert(watch_index, object, None);
+                }
             }
             Change::Applied(object) => self.insert(watch_index, &object, None),
             Change::Deleted(object) => self.insert(watch_index, &object, expires_at),

@@ -32,36 +32,50 @@ pub(crate) struct LeaderElector {
     pub(crate) identity: String,
 }
 
+/// A version of the lease, and when this process first saw it. Measuring expiry from there tolerates clock skew.
+struct Observation {
+    lease: Lease,
+    since: Instant,
+}
+
+/// The outcome of one attempt to become the leader.
+enum Attempt {
+    Acquired { watermark: Option<Timestamp> },
+    HeldByOther,
+}
+
 impl LeaderElector {
     /// Waits until this collector is the leader. Returns the previous leaders' watermark. Cancel safe.
     pub(crate) async fn acquire(&self) -> Option<Timestamp> {
-        // To tolerate clock skew, expiry is measured locally, from when this process last observed a change.
-        let mut observed: Option<(Lease, Instant)> = None;
+        let mut observed = None;
         loop {
-            match self.get_lease().await {
-                Ok(None) => match self.create_lease().await {
-                    Ok(()) => return None,
-                    Err(error) => self.log_error(&error),
-                },
-                Ok(Some(lease)) => {
-                    let observed_at = match &observed {
-                        Some((previous, observed_at)) if *previous == lease => *observed_at,
-                        _ => Instant::now(),
-                    };
-                    if can_acquire(&lease, &self.identity, observed_at.elapsed()) {
-                        let watermark = lease.annotations().get(WATERMARK_ANNOTATION);
-                        let watermark = watermark.and_then(|value| value.parse().ok());
-                        match self.update_lease(lease.clone(), watermark).await {
-                            Ok(()) => return watermark,
-                            Err(error) => self.log_error(&error),
-                        }
-                    }
-                    observed = Some((lease, observed_at));
-                }
+            match self.try_acquire(&mut observed).await {
+                Ok(Attempt::Acquired { watermark }) => return watermark,
+                Ok(Attempt::HeldByOther) => {}
                 Err(error) => self.log_error(&error),
             }
             tokio::time::sleep(RETRY_PERIOD).await;
         }
+    }
+
+    async fn try_acquire(&self, observed: &mut Option<Observation>) -> Result<Attempt, Error> {
+        let Some(lease) = self.get_lease().await? else {
+            self.create_lease().await?;
+            return Ok(Attempt::Acquired { watermark: None });
+        };
+
+        let since = match observed {
+            Some(previous) if previous.lease == lease => previous.since,
+            _ => Instant::now(),
+        };
+        *observed = Some(Observation { lease: lease.clone(), since });
+        if !can_acquire(&lease, &self.identity, since.elapsed()) {
+            return Ok(Attempt::HeldByOther);
+        }
+
+        let watermark = lease.annotations().get(WATERMARK_ANNOTATION).and_then(|value| value.parse().ok());
+        self.update_lease(lease, watermark).await?;
+        Ok(Attempt::Acquired { watermark })
     }
 
     /// Renews the lease until leadership is lost. Each renewal stores the current result of `watermark`.
@@ -70,6 +84,7 @@ impl LeaderElector {
         // Step down one retry period before the lease expires for the other candidates.
         while last_renewal.elapsed() < LEASE_DURATION - RETRY_PERIOD {
             tokio::time::sleep(RETRY_PERIOD).await;
+
             let result = match self.get_lease().await {
                 Ok(Some(lease)) if is_held_by(&lease, &self.identity) => {
                     self.update_lease(lease, watermark()).await
@@ -82,12 +97,13 @@ impl LeaderElector {
                 Err(error) => self.log_error(&error),
             }
         }
+
         tracing::warn!(lease = self.lease_name, "lost leadership for collecting Kubernetes events");
     }
 
     fn log_error(&self, error: &Error) {
         // A conflict is expected: another candidate won the race.
-        if error.status != Some(409) {
+        if error.status != Some(http::StatusCode::CONFLICT.as_u16()) {
             tracing::warn!(lease = self.lease_name, %error, "failed to acquire or renew lease, will retry");
         }
     }
@@ -100,13 +116,15 @@ impl LeaderElector {
         let mut lease = Lease::default();
         lease.metadata.name = Some(self.lease_name.clone());
         set_holder(&mut lease, &self.identity, None);
-        with_timeout(self.leases.create(&PostParams::default(), &lease)).await.map(drop)
+        with_timeout(self.leases.create(&PostParams::default(), &lease)).await?;
+        Ok(())
     }
 
     /// Updates the lease with this collector as its holder. A concurrent modification causes a conflict.
     async fn update_lease(&self, mut lease: Lease, watermark: Option<Timestamp>) -> Result<(), Error> {
         set_holder(&mut lease, &self.identity, watermark);
-        with_timeout(self.leases.replace(&self.lease_name, &PostParams::default(), &lease)).await.map(drop)
+        with_timeout(self.leases.replace(&self.lease_name, &PostParams::default(), &lease)).await?;
+        Ok(())
     }
 }
 
@@ -125,6 +143,7 @@ fn can_acquire(lease: &Lease, identity: &str, unchanged_for: Duration) -> bool {
 fn set_holder(lease: &mut Lease, identity: &str, watermark: Option<Timestamp>) {
     let now = jiff::Timestamp::from_nanosecond(SystemClock.now().into()).ok().map(MicroTime);
     let is_transition = !is_held_by(lease, identity);
+
     let spec = lease.spec.get_or_insert_default();
     if is_transition {
         spec.acquire_time = now.clone();
@@ -133,6 +152,7 @@ fn set_holder(lease: &mut Lease, identity: &str, watermark: Option<Timestamp>) {
     spec.renew_time = now;
     spec.holder_identity = Some(identity.to_owned());
     spec.lease_duration_seconds = Some(LEASE_DURATION.as_secs() as i32);
+
     if let Some(watermark) = watermark {
         lease.annotations_mut().insert(WATERMARK_ANNOTATION.into(), watermark.to_string());
     }

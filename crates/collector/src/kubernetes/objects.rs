@@ -19,14 +19,36 @@ macro_rules! objects {
 
 objects! {
     /// A `core/v1` Pod.
-    Pod { metadata: Metadata, spec: PodSpec, status: PodStatus, }
-    PodSpec { node_name: String, containers: Vec<Container>, init_containers: Vec<Container>, }
-    Container { name: String, image: String, ports: Vec<ContainerPort>, }
-    ContainerPort { name: String, container_port: u16, protocol: String, }
+    Pod {
+        metadata: Metadata,
+        spec: PodSpec,
+        status: PodStatus,
+    }
+
+    PodSpec {
+        node_name: String,
+        containers: Vec<Container>,
+        init_containers: Vec<Container>,
+    }
+
+    Container {
+        name: String,
+        image: String,
+        ports: Vec<ContainerPort>,
+    }
+
+    ContainerPort {
+        name: String,
+        container_port: u16,
+        protocol: String,
+    }
+
     PodStatus {
         phase: String,
-        #[serde(rename = "podIP")] pod_ip: String,
-        #[serde(rename = "hostIP")] host_ip: String,
+        #[serde(rename = "podIP")]
+        pod_ip: String,
+        #[serde(rename = "hostIP")]
+        host_ip: String,
         reason: String,
         message: String,
         conditions: Vec<Condition>,
@@ -34,15 +56,26 @@ objects! {
         init_container_statuses: Vec<ContainerStatus>,
         ephemeral_container_statuses: Vec<ContainerStatus>,
     }
-    Condition { #[serde(rename = "type")] kind: String, status: String, }
+
+    Condition {
+        #[serde(rename = "type")]
+        kind: String,
+        status: String,
+    }
+
     ContainerStatus {
         name: String,
-        #[serde(rename = "containerID")] container_id: String,
+        #[serde(rename = "containerID")]
+        container_id: String,
         restart_count: u64,
         state: ContainerState,
         last_state: ContainerState,
     }
-    ContainerState { terminated: Option<Termination>, }
+
+    ContainerState {
+        terminated: Option<Termination>,
+    }
+
     /// The state of a terminated container (`ContainerStateTerminated`).
     Termination {
         exit_code: i64,
@@ -50,7 +83,8 @@ objects! {
         reason: String,
         message: String,
         finished_at: String,
-        #[serde(rename = "containerID")] container_id: String,
+        #[serde(rename = "containerID")]
+        container_id: String,
     }
 
     /// A `core/v1` Event.
@@ -65,49 +99,143 @@ objects! {
         event_time: String,
         count: u64,
         series: EventSeries,
-        #[serde(rename = "type")] kind: String,
+        #[serde(rename = "type")]
+        kind: String,
         reporting_component: String,
     }
-    EventOrigin { component: String, }
-    EventSeries { count: u64, last_observed_time: String, }
+
+    EventOrigin {
+        component: String,
+    }
+
+    EventSeries {
+        count: u64,
+        last_observed_time: String,
+    }
 
     /// A `core/v1` Node.
-    Node { metadata: Metadata, spec: NodeSpec, status: NodeStatus, }
-    NodeSpec { #[serde(rename = "providerID")] provider_id: String, }
-    NodeStatus { addresses: Vec<NodeAddress>, daemon_endpoints: DaemonEndpoints, }
-    NodeAddress { #[serde(rename = "type")] kind: String, address: String, }
-    DaemonEndpoints { kubelet_endpoint: KubeletEndpoint, }
-    KubeletEndpoint { #[serde(rename = "Port")] port: u16, }
+    Node {
+        metadata: Metadata,
+        spec: NodeSpec,
+        status: NodeStatus,
+    }
+
+    NodeSpec {
+        #[serde(rename = "providerID")]
+        provider_id: String,
+    }
+
+    NodeStatus {
+        addresses: Vec<NodeAddress>,
+        daemon_endpoints: DaemonEndpoints,
+    }
+
+    NodeAddress {
+        #[serde(rename = "type")]
+        kind: String,
+        address: String,
+    }
+
+    DaemonEndpoints {
+        kubelet_endpoint: KubeletEndpoint,
+    }
+
+    KubeletEndpoint {
+        #[serde(rename = "Port")]
+        port: u16,
+    }
 
     /// A `core/v1` Namespace.
-    Namespace { metadata: Metadata, }
+    Namespace {
+        metadata: Metadata,
+    }
 
     /// A `core/v1` Service.
-    Service { metadata: Metadata, spec: ServiceSpec, }
+    Service {
+        metadata: Metadata,
+        spec: ServiceSpec,
+    }
+
     ServiceSpec {
-        #[serde(rename = "type")] kind: String,
-        #[serde(rename = "clusterIP")] cluster_ip: String,
+        #[serde(rename = "type")]
+        kind: String,
+        #[serde(rename = "clusterIP")]
+        cluster_ip: String,
         external_name: String,
-        #[serde(rename = "loadBalancerIP")] load_balancer_ip: String,
+        #[serde(rename = "loadBalancerIP")]
+        load_balancer_ip: String,
         ports: Vec<ServicePort>,
     }
-    ServicePort { name: String, port: u16, protocol: String, }
+
+    ServicePort {
+        name: String,
+        port: u16,
+        protocol: String,
+    }
 
     /// A `networking.k8s.io/v1` Ingress.
-    Ingress { metadata: Metadata, spec: IngressSpec, }
-    IngressSpec { ingress_class_name: String, tls: Vec<IngressTls>, rules: Vec<IngressRule>, }
-    IngressTls { hosts: Vec<String>, }
-    IngressRule { host: String, http: IngressHttp, }
-    IngressHttp { paths: Vec<IngressPath>, }
-    IngressPath { path: String, }
+    Ingress {
+        metadata: Metadata,
+        spec: IngressSpec,
+    }
+
+    IngressSpec {
+        ingress_class_name: String,
+        tls: Vec<IngressTls>,
+        rules: Vec<IngressRule>,
+    }
+
+    IngressTls {
+        hosts: Vec<String>,
+    }
+
+    IngressRule {
+        host: String,
+        http: IngressHttp,
+    }
+
+    IngressHttp {
+        paths: Vec<IngressPath>,
+    }
+
+    IngressPath {
+        path: String,
+    }
 
     /// A `core/v1` Endpoints object: the addresses that back a service.
-    Endpoints { metadata: Metadata, subsets: Vec<Subset>, }
-    Subset { addresses: Vec<EndpointAddress>, not_ready_addresses: Vec<EndpointAddress>, ports: Vec<EndpointPort>, }
-    EndpointAddress { ip: String, hostname: String, node_name: String, target_ref: Reference, }
-    EndpointPort { name: String, port: u16, protocol: String, app_protocol: String, }
+    Endpoints {
+        metadata: Metadata,
+        subsets: Vec<Subset>,
+    }
+
+    Subset {
+        addresses: Vec<EndpointAddress>,
+        not_ready_addresses: Vec<EndpointAddress>,
+        ports: Vec<EndpointPort>,
+    }
+
+    EndpointAddress {
+        ip: String,
+        hostname: String,
+        node_name: String,
+        target_ref: Reference,
+    }
+
+    EndpointPort {
+        name: String,
+        port: u16,
+        protocol: String,
+        app_protocol: String,
+    }
+
     /// A `core/v1` ObjectReference.
-    Reference { kind: String, namespace: String, name: String, uid: String, field_path: String, }
+    Reference {
+        kind: String,
+        namespace: String,
+        name: String,
+        uid: String,
+        field_path: String,
+    }
 
     /// A `discovery.k8s.io/v1` EndpointSlice: a subset of the addresses that back a service.
     EndpointSlice {
@@ -116,6 +244,7 @@ objects! {
         endpoints: Vec<SliceEndpoint>,
         ports: Vec<EndpointPort>,
     }
+
     SliceEndpoint {
         addresses: Vec<String>,
         conditions: EndpointConditions,
@@ -125,7 +254,12 @@ objects! {
         target_ref: Reference,
         deprecated_topology: BTreeMap<String, String>,
     }
-    EndpointConditions { ready: Option<bool>, serving: Option<bool>, terminating: Option<bool>, }
+
+    EndpointConditions {
+        ready: Option<bool>,
+        serving: Option<bool>,
+        terminating: Option<bool>,
+    }
 }
 
 macro_rules! impl_object {

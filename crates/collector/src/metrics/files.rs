@@ -26,13 +26,32 @@ pub(crate) struct FileCounters {
     size: AtomicU64,
 }
 
-/// Name, help text, type and value accessor of a per-file metric.
-type FileMetric = (&'static str, &'static str, &'static str, fn(&FileCounters) -> &AtomicU64);
+struct FileMetric {
+    name: &'static str,
+    description: &'static str,
+    kind: &'static str,
+    value: fn(&FileCounters) -> &AtomicU64,
+}
 
 const METRICS: [FileMetric; 3] = [
-    ("promtail_file_bytes_total", "File size in bytes.", "gauge", |file| &file.size),
-    ("promtail_read_bytes_total", "Bytes read and acknowledged.", "gauge", |file| &file.position),
-    ("promtail_read_lines_total", "Lines read.", "counter", |file| &file.lines),
+    FileMetric {
+        name: "promtail_file_bytes_total",
+        description: "File size in bytes.",
+        kind: "gauge",
+        value: |file| &file.size,
+    },
+    FileMetric {
+        name: "promtail_read_bytes_total",
+        description: "Bytes read and acknowledged.",
+        kind: "gauge",
+        value: |file| &file.position,
+    },
+    FileMetric {
+        name: "promtail_read_lines_total",
+        description: "Lines read.",
+        kind: "counter",
+        value: |file| &file.lines,
+    },
 ];
 
 impl FileCounters {
@@ -68,7 +87,11 @@ impl FileMetrics {
     /// Appends the metrics to `out` in the text exposition format. Writing to a `String` cannot fail.
     pub(super) fn write(&self, out: &mut String) {
         let files = self.files.lock();
-        for (name, description, kind, value) in METRICS.into_iter().filter(|_| !files.is_empty()) {
+        if files.is_empty() {
+            return;
+        }
+
+        for FileMetric { name, description, kind, value } in METRICS {
             let _ = writeln!(out, "# HELP {name} {description}\n# TYPE {name} {kind}");
             for (path, file) in &*files {
                 let path = escape_label_value(path);

@@ -1,9 +1,11 @@
 //! Blocks: consecutive lines that the `multiline` and `traceback` stages merge into one entry.
 
-use skald_gotext::units;
-use skald_model::time::SECOND;
+use std::time::Duration;
 
-use super::buffer::{Buffer, Pending, Release};
+use skald_gotext::units;
+use skald_model::time::{TimestampExt as _, duration};
+
+use super::buffer::{Buffer, ClockTime, Pending, Release};
 use super::entry::{BufferedEntry, Entry, EntryTime};
 use super::stage::WeakString;
 
@@ -12,7 +14,7 @@ const MAX_BLOCK_BYTES: usize = 1 << 20;
 
 /// Promtail's default `max_wait_time`. Also the shortest gap between timestamps that ends a block, because a
 /// shorter one may be due to coarse timestamps.
-const DEFAULT_MAX_WAIT: i64 = 3 * SECOND;
+const DEFAULT_MAX_WAIT: Duration = Duration::from_secs(3);
 
 /// Merged lines, and the state `S` that the stage keeps for them.
 pub(super) struct Block<S> {
@@ -21,21 +23,21 @@ pub(super) struct Block<S> {
     /// Blank lines that become part of the block if another line is appended, and entries otherwise.
     blanks: Vec<BufferedEntry>,
     last_time: EntryTime,
-    max_wait: i64,
-    deadline: i64,
+    max_wait: Duration,
+    deadline: ClockTime,
     pub(super) state: S,
 }
 
-/// Parses the `max_wait_time` setting into nanoseconds.
-pub(super) fn parse_max_wait(setting: Option<WeakString>) -> Result<i64, String> {
-    let max_wait = setting.map_or(Ok(DEFAULT_MAX_WAIT), |text| units::parse_go_duration(&text.0));
-    max_wait.map_err(|e| format!("invalid max_wait_time: {e}"))
+/// Parses the `max_wait_time` setting.
+pub(super) fn parse_max_wait(setting: Option<WeakString>) -> Result<Duration, String> {
+    let Some(WeakString(text)) = setting else { return Ok(DEFAULT_MAX_WAIT) };
+    units::parse_go_duration(&text).map(duration).map_err(PipelineError::InvalidMaxWait)
 }
 
 impl<S> Block<S> {
-    /// Starts a block that expires `max_wait` nanoseconds after its last line.
-    pub(super) fn new(entry: BufferedEntry, state: S, max_wait: i64, clock: i64) -> Box<Self> {
-        let deadline = clock.saturating_add(max_wait);
+    /// Starts a block that expires `max_wait` after its last line.
+    pub(super) fn new(entry: BufferedEntry, state: S, max_wait: Duration, clock: ClockTime) -> Box<Self> {
+        let deadline = clock.plus(max_wait);
         Box::new(Self { last_time: entry.time, entry, blanks: vec![], max_wait, deadline, state })
     }
 
@@ -56,16 +58,19 @@ impl<S> Block<S> {
         self.blanks.len()
     }
 
-    pub(super) fn append(&mut self, next: &Entry<'_>, clock: i64) {
+    pub(super) fn append(&mut self, next: &Entry<'_>, clock: ClockTime) {
         for blank in self.blanks.drain(..) {
             self.entry.line.push(b'\n');
             self.entry.line.extend_from_slice(&blank.line);
             self.entry.extent.append(&blank.extent);
         }
+
         self.entry.line.push(b'\n');
         self.entry.line.extend_from_slice(next.line());
         self.entry.extent.append(&next.extent);
-        (self.last_time, self.deadline) = (next.time, clock.saturating_add(self.max_wait));
+
+        self.last_time = next.time;
+        self.deadline = clock.plus(self.max_wait);
     }
 
     /// Holds back a blank line until the next line shows whether the block continues.
@@ -79,7 +84,7 @@ impl<S> Block<S> {
 }
 
 impl<S> Pending for Block<S> {
-    fn deadline(&self) -> i64 {
+    fn deadline(&self) -> ClockTime {
         self.deadline
     }
 

@@ -13,21 +13,33 @@ use super::entry::BufferedEntry;
 /// Approximate size of the entries that one call of [`Buffer::release`] returns. Keeps batches small.
 const MAX_RELEASED_BYTES: usize = 512 << 10;
 
+/// A reading of [`Context::clock`](super::Context::clock), in nanoseconds.
+pub(crate) type ClockTime = i64;
+
 /// The reason for releasing buffered entries, which determines the ones to release.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Release {
-    /// The entries whose deadline has passed at this value of [`Context::clock`](super::Context::clock).
-    Expired(i64),
+    /// The entries whose deadline has passed at this time.
+    Expired(ClockTime),
     /// The largest entries, because the pipeline exceeds its memory budget.
     Largest,
     /// All entries that a restart cannot complete, because the job stops.
     Final,
 }
 
+impl Release {
+    fn is_due(self, value: &impl Pending) -> bool {
+        match self {
+            Self::Expired(clock) => value.deadline() <= clock,
+            Self::Largest | Self::Final => true,
+        }
+    }
+}
+
 /// A value that a [`Buffer`] holds.
 pub(super) trait Pending {
     /// Returns the clock value at which the value expires.
-    fn deadline(&self) -> i64;
+    fn deadline(&self) -> ClockTime;
 
     /// Calls `visit` with each entry that the value holds.
     fn for_each_entry(&self, visit: &mut dyn FnMut(&BufferedEntry));
@@ -46,7 +58,7 @@ pub(crate) trait BufferView {
     fn bytes(&self) -> usize;
 
     /// Returns the earliest deadline.
-    fn next_deadline(&self) -> Option<i64>;
+    fn next_deadline(&self) -> Option<ClockTime>;
 
     /// Calls `visit` with each buffered entry.
     fn for_each_entry(&self, visit: &mut dyn FnMut(&BufferedEntry));
@@ -79,7 +91,9 @@ impl<T: Pending> Buffer<T> {
     }
 
     pub(super) fn take(&mut self, key: &[u8]) -> Option<Keyed<T>> {
-        self.values.remove_entry(key).inspect(|(_, value)| self.bytes -= value.bytes())
+        let (key, value) = self.values.remove_entry(key)?;
+        self.bytes -= value.bytes();
+        Some((key, value))
     }
 
     /// Adds a value under a key that has none.
@@ -91,13 +105,14 @@ impl<T: Pending> Buffer<T> {
 
     /// Takes some of the values that `release` selects and `filter` accepts. Call it until it returns none.
     pub(super) fn release(&mut self, release: Release, filter: impl Fn(&T) -> bool) -> Vec<Keyed<T>> {
-        let is_due = |value: &T| !matches!(release, Release::Expired(clock) if value.deadline() > clock);
-        let mut selected: Vec<_> = self.iter().filter(|(_, value)| is_due(value) && filter(value)).collect();
+        let mut selected: Vec<_> =
+            self.iter().filter(|(_, value)| release.is_due(*value) && filter(value)).collect();
         if release == Release::Largest {
             selected.sort_by_cached_key(|(_, value)| Reverse(value.bytes()));
         } else {
             selected.sort_by_key(|(_, value)| value.deadline());
         }
+
         let mut keys = vec![];
         let mut bytes = 0;
         for (key, value) in selected {
@@ -107,6 +122,7 @@ impl<T: Pending> Buffer<T> {
                 break;
             }
         }
+
         let released = keys.iter().filter_map(|key| self.take(key)).collect();
         self.values.shrink_to(4 * self.values.len() + 16);
         released
@@ -118,11 +134,13 @@ impl<T: Pending> BufferView for Buffer<T> {
         self.bytes
     }
 
-    fn next_deadline(&self) -> Option<i64> {
+    fn next_deadline(&self) -> Option<ClockTime> {
         self.values.values().map(|value| value.deadline()).min()
     }
 
     fn for_each_entry(&self, visit: &mut dyn FnMut(&BufferedEntry)) {
-        self.values.values().for_each(|value| value.for_each_entry(visit));
+        for value in self.values.values() {
+            value.for_each_entry(visit);
+        }
     }
 }

@@ -4,6 +4,7 @@
 //! later stages.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use regex_automata::util::captures::Captures;
 use rustc_hash::FxHashSet;
@@ -25,24 +26,24 @@ struct RegexConfig {
 }
 
 impl RegexConfig {
-    fn parse(value: Yaml, names: &NameInterner) -> Result<(Self, Regex, Option<NameId>), String> {
-        let config: RegexConfig = parse_config(value)?;
-        if config.expression.is_empty() {
+    /// Validates the settings and compiles the expression.
+    fn compile(&self) -> Result<Regex, String> {
+        if self.expression.is_empty() {
             return Err("expression is required".into());
         }
-        if config.source.as_deref() == Some("") {
+        if self.source.as_deref() == Some("") {
             return Err("empty source".into());
         }
-        let regex = Regex::new(&config.expression, Mode::Search)
-            .map_err(|e| format!("could not compile regular expression: {e}"))?;
-        let source = config.source.as_ref().map(|name| names.intern(name));
-        Ok((config, regex, source))
+        Regex::new(&self.expression, Mode::Search).map_err(PipelineError::InvalidRegex)
     }
 }
 
 /// Returns a stage's input: the extracted value `source` if one is configured, otherwise the line.
 fn input_span(entry: &mut Entry<'_>, source: Option<NameId>) -> Option<Span> {
-    source.map_or(Some(entry.line_span()), |source| entry.value_span(source))
+    match source {
+        Some(source) => entry.value_span(source),
+        None => Some(entry.line_span()),
+    }
 }
 
 /// The `regex` stage: stores named capture groups in the extracted map.
@@ -52,17 +53,21 @@ pub(super) struct RegexStage {
     /// The index and name of each capture group that some stage reads.
     groups: Vec<(usize, NameId)>,
     captures: Captures,
-    /// Caches the last input and whether it matched. Sources such as the file name repeat for many lines.
-    last_match: Option<(Vec<u8>, bool)>,
+    /// The value of `source` that `captures` belongs to. Sources such as the file name repeat for many lines.
+    last_input: Option<Vec<u8>>,
 }
 
 impl RegexStage {
     pub(super) fn new(value: Yaml, names: &NameInterner) -> Result<Self, String> {
-        let (_, regex, source) = RegexConfig::parse(value, names)?;
-        let named = regex.groups().iter().enumerate();
-        let groups = named.filter_map(|(i, name)| Some((i + 1, names.intern(name.as_deref()?)))).collect();
+        let config: RegexConfig = parse_config(value)?;
+        let regex = config.compile()?;
+        let source = config.source.map(|name| names.intern(&name));
+
+        let numbered = (1..).zip(regex.groups());
+        let groups =
+            numbered.filter_map(|(index, name)| Some((index, names.intern(name.as_deref()?)))).collect();
         let captures = regex.engine().create_captures();
-        Ok(Self { regex, source, groups, captures, last_match: None })
+        Ok(Self { regex, source, groups, captures, last_input: None })
     }
 
     /// Returns `true` if `text` matches, and leaves the groups in `self.captures`. Skips the search if no
@@ -71,25 +76,14 @@ impl RegexStage {
         if self.groups.is_empty() {
             return false;
         }
-        match &mut self.last_match {
-            Some((last_input, matched)) if self.source.is_some() => {
-                if last_input != text {
-                    last_input.clear();
-                    last_input.extend_from_slice(text);
-                    self.regex.engine().captures(text, &mut self.captures);
-                    *matched = self.captures.is_match();
-                }
-                *matched
-            }
-            _ => {
-                self.regex.engine().captures(text, &mut self.captures);
-                let matched = self.captures.is_match();
-                if self.source.is_some() {
-                    self.last_match = Some((text.to_vec(), matched));
-                }
-                matched
+
+        if self.last_input.as_deref() != Some(text) {
+            self.regex.engine().captures(text, &mut self.captures);
+            if self.source.is_some() {
+                text.clone_into(self.last_input.get_or_insert_default());
             }
         }
+        self.captures.is_match()
     }
 }
 
@@ -126,7 +120,10 @@ pub(super) struct ReplaceStage {
 
 impl ReplaceStage {
     pub(super) fn new(value: Yaml, names: &NameInterner) -> Result<Self, String> {
-        let (config, regex, source) = RegexConfig::parse(value, names)?;
+        let config: RegexConfig = parse_config(value)?;
+        let regex = config.compile()?;
+        let source = config.source.map(|name| names.intern(&name));
+
         let groups = regex.groups().iter().map(|name| Some(names.intern(name.as_deref()?))).collect();
         let template = StageTemplate::new(&config.replace, names)?;
         Ok(Self { regex, source, groups, template })
@@ -139,24 +136,29 @@ impl ReplaceStage {
         let mut written = 0;
         let mut replacement = vec![];
         let mut matched = false;
+
         for captures in self.regex.engine().captures_iter(text) {
-            let is_first_match = !std::mem::replace(&mut matched, true);
+            let is_first_match = !matched;
+            matched = true;
+
             for (group, name) in self.groups.iter().enumerate() {
                 let Some(span) = captures.get_group(group + 1) else { continue };
                 let old = &text[span.start..span.end];
                 replacement.clear();
                 self.template.execute(entry, Some(ValueRef::Text(old)), &mut replacement).ok()?;
+
                 // Skip groups nested in one that was already replaced.
                 if span.start >= written {
                     out.extend_from_slice(&text[written..span.start]);
                     out.extend_from_slice(&replacement);
                     written = span.end;
                 }
-                if let Some(name) = name.filter(|_| is_first_match) {
+                if is_first_match && let Some(name) = *name {
                     named.push((name, replacement.clone()));
                 }
             }
         }
+
         out.extend_from_slice(&text[written..]);
         matched.then_some(out)
     }
@@ -167,6 +169,7 @@ impl Stage for ReplaceStage {
         let Some(input) = input_span(entry, self.source) else { return Flow::Next };
         let mut named = vec![];
         let Some(out) = self.replace(entry, entry.bytes(input), &mut named) else { return Flow::Next };
+
         let out = entry.alloc(&out);
         match self.source {
             Some(source) => entry.set_value(source, Some(Value::Text(out))),
@@ -207,6 +210,7 @@ impl LogfmtStage {
         if config.source.as_deref() == Some("") {
             return Err("empty source".into());
         }
+
         let mapping = config.mapping.into_iter().map(|(name, key)| {
             let key = key.filter(|key| !key.is_empty()).unwrap_or_else(|| name.clone());
             (key.into_bytes().into(), names.intern(&name))
@@ -220,9 +224,10 @@ impl Stage for LogfmtStage {
         let Some(input) = input_span(entry, self.source) else { return Flow::Next };
         let mut offset = 0;
         while let Some(pair) = next_pair(entry.bytes(input), &mut offset) {
-            let key = &entry.bytes(input)[pair.key.0..pair.key.1];
+            let key = &entry.bytes(input)[pair.key];
             let Some((_, name)) = self.mapping.iter().find(|(mapped, _)| **mapped == *key) else { continue };
-            let value = input.slice(pair.value.0, pair.value.1);
+
+            let value = input.slice(pair.value.start, pair.value.end);
             let value = if pair.is_escaped {
                 let quoted = format!("\"{}\"", String::from_utf8_lossy(entry.bytes(value)));
                 let Ok(unescaped) = serde_json::from_str::<String>(&repair_surrogates(&quoted)) else {
@@ -249,48 +254,67 @@ impl Stage for LogfmtStage {
 
 /// The start and end offsets of a key and its value.
 struct LogfmtPair {
-    key: (usize, usize),
-    value: (usize, usize),
+    key: Range<usize>,
+    value: Range<usize>,
     is_escaped: bool,
 }
 
 /// Parses the pair at `offset` and advances past it. Like Go's decoder, stops at the first malformed pair.
 fn next_pair(text: &[u8], offset: &mut usize) -> Option<LogfmtPair> {
-    let scan_while = |from: usize, predicate: fn(u8) -> bool| {
-        from + text[from..].iter().take_while(|b| predicate(**b)).count()
-    };
-    let start = scan_while(*offset, |b| b <= b' ');
-    let end = scan_while(start, |b| b > b' ' && b != b'=' && b != b'"');
-    if end == start {
+    let key_start = skip_while(text, *offset, |byte| byte <= b' ');
+    let key = key_start..skip_while(text, key_start, is_bare);
+    if key.is_empty() {
         return None;
     }
-    let key = (start, end);
-    match text.get(end) {
-        Some(b'=') => {}
-        Some(b'"') => return None,
+
+    match text[key.end..] {
+        [b'=', b'"', ..] => {
+            let pair = with_quoted_value(text, key)?;
+            *offset = pair.value.end + 1;
+            Some(pair)
+        }
+        [b'=', ..] => {
+            let value = key.end + 1..skip_while(text, key.end + 1, is_bare);
+            if text.get(value.end).is_some_and(|byte| *byte > b' ') {
+                return None;
+            }
+            *offset = value.end;
+            Some(LogfmtPair { key, value, is_escaped: false })
+        }
+        [b'"', ..] => None,
         _ => {
-            *offset = end;
-            return Some(LogfmtPair { key, value: (end, end), is_escaped: false });
+            *offset = key.end;
+            Some(LogfmtPair { value: key.end..key.end, key, is_escaped: false })
         }
     }
-    let from = end + 1;
-    if text.get(from) != Some(&b'"') {
-        let to = scan_while(from, |b| b > b' ' && b != b'=' && b != b'"');
-        if text.get(to).is_some_and(|b| *b > b' ') {
-            return None;
-        }
-        *offset = to;
-        return Some(LogfmtPair { key, value: (from, to), is_escaped: false });
-    }
-    let mut to = from + 1;
+}
+
+/// Completes the pair whose key is followed by `="`. Returns `None` if the closing quote is missing.
+#[inline]
+fn with_quoted_value(text: &[u8], key: Range<usize>) -> Option<LogfmtPair> {
+    let start = key.end + 2;
+    let mut end = start;
     let mut is_escaped = false;
     loop {
-        match text.get(to)? {
-            b'"' => break,
-            b'\\' => (to, is_escaped) = (to + 2, true),
-            _ => to += 1,
+        match text.get(end)? {
+            b'"' => return Some(LogfmtPair { key, value: start..end, is_escaped }),
+            b'\\' => {
+                is_escaped = true;
+                end += 2;
+            }
+            _ => end += 1,
         }
     }
-    *offset = to + 1;
-    Some(LogfmtPair { key, value: (from + 1, to), is_escaped })
+}
+
+/// Returns the first offset from `from` on whose byte does not satisfy `predicate`.
+#[inline]
+fn skip_while(text: &[u8], from: usize, predicate: impl Fn(u8) -> bool) -> usize {
+    from + text[from..].iter().take_while(|byte| predicate(**byte)).count()
+}
+
+/// Returns `true` if the byte may occur in a key or in an unquoted value.
+#[inline]
+fn is_bare(byte: u8) -> bool {
+    byte > b' ' && byte != b'=' && byte != b'"'
 }

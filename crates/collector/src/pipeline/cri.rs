@@ -49,13 +49,19 @@ pub(super) struct DockerJoinStage {
 impl CriStage {
     pub(super) fn new(value: Yaml, names: &NameInterner) -> Result<Self, String> {
         let config: CriConfig = parse_config(value)?;
+
         let mut joiner = Joiner::new();
         if let Some(text) = config.max_partial_lines {
-            joiner.max_lines =
-                Some(text.parse("max_partial_lines")?).filter(|max| *max > 0).unwrap_or(usize::MAX);
+            let max_lines = text.parse("max_partial_lines")?;
+            if max_lines > 0 {
+                joiner.max_lines = max_lines;
+            }
         }
         let size: usize = config.max_partial_line_size.parse("max_partial_line_size")?;
-        joiner.truncate_at = (config.max_partial_line_size_truncate.is_true() && size > 0).then_some(size);
+        if config.max_partial_line_size_truncate.is_true() && size > 0 {
+            joiner.truncate_at = Some(size);
+        }
+
         let extracted = ["time", "stream", "flags", "content"].iter().enumerate();
         Ok(Self {
             stream: names.intern("stream"),
@@ -73,8 +79,8 @@ fn field_ends(line: &[u8]) -> Option<[usize; 3]> {
     if !rest.starts_with(b"stdout ") && !rest.starts_with(b"stderr ") {
         return None;
     }
-    // A space and the six letters of the stream name.
-    let stream = time + 7;
+
+    let stream = time + " stdout".len();
     let flags = memchr(b' ', &line[stream + 1..]).filter(|len| *len > 0)?;
     Some([time, stream, stream + 1 + flags])
 }
@@ -83,22 +89,26 @@ impl Stage for CriStage {
     fn run(&mut self, entry: &mut Entry<'_>, ctx: &mut Context<'_>) -> Flow {
         let line = entry.line_span();
         let bytes = entry.line();
-        let Some([time, stream, flags]) = field_ends(bytes) else {
+        let Some([time_end, stream_end, flags_end]) = field_ends(bytes) else {
             self.last_timestamps.fudge(entry, None);
             return Flow::Next;
         };
-        let is_partial = &bytes[stream + 1..flags] == b"P";
-        let timestamp = rfc3339::parse(&bytes[..time]);
-        let ranges = [(0, time), (time + 1, stream), (stream + 1, flags), (flags + 1, bytes.len())];
+        let is_partial = &bytes[stream_end + 1..flags_end] == b"P";
+        let timestamp = rfc3339::parse(&bytes[..time_end]);
+
+        let stream = line.slice(time_end + 1, stream_end);
+        let content = line.slice(flags_end + 1, bytes.len());
+        let fields = [line.slice(0, time_end), stream, line.slice(stream_end + 1, flags_end), content];
         for (name, index) in &self.extracted {
-            entry.set_value(*name, Some(Value::Text(line.slice(ranges[*index].0, ranges[*index].1))));
+            entry.set_value(*name, Some(Value::Text(fields[*index])));
         }
-        entry.set_label(self.stream, Some(line.slice(time + 1, stream)));
+        entry.set_label(self.stream, Some(stream));
+
         match timestamp {
             Some(timestamp) => self.last_timestamps.set(entry, timestamp),
             None => self.last_timestamps.fudge(entry, None),
         }
-        entry.set_line(line.slice(flags + 1, ranges[3].1));
+        entry.set_line(content);
         self.joiner.join(entry, is_partial, ctx)
     }
 

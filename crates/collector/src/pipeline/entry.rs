@@ -8,9 +8,11 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use parking_lot::RwLock;
 use skald_model::Timestamp;
+use skald_model::time::nanos;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::extent::Extent;
@@ -35,6 +37,7 @@ impl NameInterner {
         if let Some(name) = self.0.read().ids.get(text) {
             return *name;
         }
+
         let mut table = self.0.write();
         let name = NameId(table.strings.len() as u32);
         let text: Arc<str> = text.into();
@@ -69,12 +72,13 @@ impl LabelSet {
         pairs: impl IntoIterator<Item = (&'a str, &'a str)>,
     ) -> Self {
         let mut hash = 0;
-        let intern = |(name, value): (&str, &str)| {
+        let pairs = pairs.into_iter();
+        let mut interned = Vec::with_capacity(pairs.size_hint().0);
+        for (name, value) in pairs {
             hash ^= xxh3_64_with_seed(value.as_bytes(), xxh3_64(name.as_bytes()));
-            (names.intern(name), value.as_bytes().into())
-        };
-        let pairs = pairs.into_iter().map(intern).collect();
-        Self { id, hash, pairs }
+            interned.push((names.intern(name), value.as_bytes().into()));
+        }
+        Self { id, hash, pairs: interned }
     }
 
     fn get(&self, name: NameId) -> Option<&[u8]> {
@@ -90,7 +94,7 @@ pub(crate) struct EntryTime {
     pub(crate) step: u32,
     pub(crate) source: TimeSource,
     /// How long after `base` a timeout released the entry to the next stage, in nanoseconds.
-    pub(super) delay: i64,
+    pub(super) delay_nanos: i64,
     /// The generated timestamp that the line was read with, even if a stage has replaced it. For a file, it is
     /// the same when the line is read again.
     pub(super) read_at: Option<Timestamp>,
@@ -112,18 +116,28 @@ pub(crate) enum TimeSource {
 
 impl EntryTime {
     pub(crate) fn new(base: Timestamp, source: TimeSource) -> Self {
-        Self { base, step: 0, source, delay: 0, read_at: (source == TimeSource::Generated).then_some(base) }
+        Self {
+            base,
+            step: 0,
+            source,
+            delay_nanos: 0,
+            read_at: (source == TimeSource::Generated).then_some(base),
+        }
     }
 
     pub(crate) fn timestamp(self) -> Timestamp {
         self.base.saturating_add(i64::from(self.step))
     }
 
-    /// Returns `true` if the log shows that `later` arrived more than `nanos` after this time.
-    pub(super) fn is_older_by(self, nanos: i64, later: Self) -> bool {
-        self.source != TimeSource::Generated
-            && later.source != TimeSource::Generated
-            && later.base.saturating_sub(self.base).saturating_add(later.delay - self.delay) > nanos
+    /// Returns `true` if the log shows that `later` arrived more than `gap` after this time.
+    #[inline]
+    pub(super) fn is_older_by(self, gap: Duration, later: Self) -> bool {
+        if self.source == TimeSource::Generated || later.source == TimeSource::Generated {
+            return false;
+        }
+
+        let logged_nanos = later.base.saturating_sub(self.base);
+        logged_nanos.saturating_add(later.delay_nanos - self.delay_nanos) > nanos(gap)
     }
 }
 
@@ -174,6 +188,9 @@ struct Slot<T> {
 /// Maximum capacity that the arena retains after a long line.
 const MAX_RETAINED_ARENA_BYTES: usize = 512 << 10;
 
+/// The approximate memory use of a buffered label or value, apart from its text.
+const FIELD_OVERHEAD_BYTES: usize = 64;
+
 /// Buffers that are reused from line to line to avoid allocation.
 #[derive(Debug, Default)]
 pub(crate) struct Buffers {
@@ -212,11 +229,17 @@ pub(crate) struct Entry<'s> {
 impl<'s> Entry<'s> {
     /// Creates an entry for the lines in `source`. Call [`Entry::start_line`] for each line.
     pub(crate) fn new(source: &'s [u8], target: Arc<LabelSet>, buffers: Buffers) -> Self {
-        let line = Span::default();
-        let base = target.clone();
-        let extent = Extent::default();
-        let time = EntryTime::new(0, TimeSource::Generated);
-        Self { source, target, base, line, buffers, time, extent, is_segment: false, is_overwritten: false }
+        Self {
+            source,
+            base: target.clone(),
+            target,
+            line: Span::default(),
+            buffers,
+            time: EntryTime::new(0, TimeSource::Generated),
+            extent: Extent::default(),
+            is_segment: false,
+            is_overwritten: false,
+        }
     }
 
     /// Returns the buffers for reuse.
@@ -237,15 +260,19 @@ impl<'s> Entry<'s> {
         if !Arc::ptr_eq(&self.base, &self.target) {
             self.base = self.target.clone();
         }
+
         self.line = Span { start: from as u32, len: (to - from) as u32 };
-        (self.time, self.extent, self.is_segment, self.is_overwritten) = (time, extent, false, false);
+        self.time = time;
+        self.extent = extent;
+        self.is_segment = false;
+        self.is_overwritten = false;
     }
 
     /// Sets a timestamp that was taken from the log.
     pub(super) fn set_logged_time(&mut self, base: Timestamp, step: u32) {
         let source =
             if self.time.source == TimeSource::Upstream { TimeSource::Upstream } else { TimeSource::Logged };
-        self.time = EntryTime { base, step, source, delay: 0, read_at: self.time.read_at };
+        self.time = EntryTime { base, step, source, delay_nanos: 0, read_at: self.time.read_at };
     }
 
     fn clear(&mut self) {
@@ -259,10 +286,8 @@ impl<'s> Entry<'s> {
 
     /// Resolves a span to its bytes.
     pub(crate) fn bytes(&self, span: Span) -> &[u8] {
-        let (buffer, start) = match span.start & ARENA_BIT {
-            0 => (self.source, span.start),
-            _ => (self.buffers.arena.as_slice(), span.start & !ARENA_BIT),
-        };
+        let buffer = if span.start & ARENA_BIT == 0 { self.source } else { &self.buffers.arena };
+        let start = span.start & !ARENA_BIT;
         &buffer[start as usize..][..span.len as usize]
     }
 
@@ -315,6 +340,7 @@ impl<'s> Entry<'s> {
                 return base.get(name).map(|value| self.alloc(value));
             }
         };
+
         match value {
             Value::Null => None,
             Value::Text(span) => Some(span),
@@ -358,19 +384,24 @@ impl<'s> Entry<'s> {
 
     /// Returns the labels in arbitrary order.
     pub(crate) fn labels(&self) -> impl Iterator<Item = (NameId, &[u8])> {
-        let Buffers { labels, generation, .. } = &self.buffers;
-        let is_changed = move |name: NameId| {
-            labels.get(name.0 as usize).is_some_and(|slot| slot.generation == *generation)
-        };
-        let base = self.base.pairs.iter().filter(move |(name, _)| !is_changed(*name));
-        base.map(|(name, value)| (*name, &**value))
-            .chain(self.buffers.changed_labels.iter().filter_map(|name| Some((*name, self.label(*name)?))))
+        let unchanged = self.base.pairs.iter().filter(|(name, _)| !self.is_label_changed(*name));
+        let changed = self.buffers.changed_labels.iter().filter_map(|name| Some((*name, self.label(*name)?)));
+        unchanged.map(|(name, value)| (*name, &**value)).chain(changed)
+    }
+
+    #[inline]
+    fn is_label_changed(&self, name: NameId) -> bool {
+        self.buffers
+            .labels
+            .get(name.0 as usize)
+            .is_some_and(|slot| slot.generation == self.buffers.generation)
     }
 
     /// Replaces `out` with a map key for the labels: the ID of the base label set, followed by the changes.
     pub(crate) fn write_label_key(&self, out: &mut Vec<u8>) {
         out.clear();
         out.extend_from_slice(&self.base.id.to_le_bytes());
+
         for name in &self.buffers.changed_labels {
             out.extend_from_slice(&name.0.to_le_bytes());
             match self.buffers.labels[name.0 as usize].value {
@@ -406,6 +437,7 @@ impl<'s> Entry<'s> {
                 self.set_value(name, value);
             }
         }
+
         for index in 0..self.buffers.changed_labels.len() {
             let name = self.buffers.changed_labels[index];
             if let Some(span) = self.buffers.labels[name.0 as usize].value {
@@ -438,16 +470,11 @@ impl<'s> Entry<'s> {
 
     /// Returns an owned copy that a stage can buffer across lines.
     pub(crate) fn to_buffered(&self) -> BufferedEntry {
-        let to_vec = |span: Span| self.bytes(span).to_vec();
         let labels = self.buffers.changed_labels.iter();
         let values = self.buffers.extracted.iter();
-        let texts =
-            self.extracted().map(|(_, value)| if let ValueRef::Text(text) = value { text } else { &[] });
-        let texts = texts
-            .chain(labels.clone().filter_map(|name| self.label(*name)))
-            .chain(self.metadata().map(|(_, value)| value));
+
         BufferedEntry {
-            field_bytes: texts.map(|text| 64 + text.len()).sum(),
+            field_bytes: self.field_bytes(),
             line: self.line().to_vec(),
             time: self.time,
             extent: self.extent.clone(),
@@ -456,8 +483,19 @@ impl<'s> Entry<'s> {
             base: self.base.clone(),
             labels: labels.map(|name| (*name, self.label(*name).map(<[u8]>::to_vec))).collect(),
             values: values.map(|name| (*name, self.value(*name).map(OwnedValue::from_ref))).collect(),
-            metadata: self.buffers.metadata.iter().map(|(name, value)| (*name, to_vec(*value))).collect(),
+            metadata: self.metadata().map(|(name, value)| (name, value.to_vec())).collect(),
         }
+    }
+
+    /// Returns the approximate size of a copy of the extracted values, changed labels and structured metadata.
+    fn field_bytes(&self) -> usize {
+        let values = self.extracted().map(|(_, value)| match value {
+            ValueRef::Text(text) => text.len(),
+            _ => 0,
+        });
+        let labels = self.buffers.changed_labels.iter().filter_map(|name| self.label(*name)).map(<[u8]>::len);
+        let metadata = self.metadata().map(|(_, value)| value.len());
+        values.chain(labels).chain(metadata).map(|len| FIELD_OVERHEAD_BYTES + len).sum()
     }
 
     /// Replaces the current entry with a buffered one.
@@ -465,9 +503,11 @@ impl<'s> Entry<'s> {
         self.clear();
         self.base = buffered.base.clone();
         self.line = self.alloc(&buffered.line);
-        (self.time, self.extent, self.is_segment) =
-            (buffered.time, buffered.extent.clone(), buffered.is_segment);
+        self.time = buffered.time;
+        self.extent = buffered.extent.clone();
+        self.is_segment = buffered.is_segment;
         self.is_overwritten = buffered.is_overwritten;
+
         for (name, value) in &buffered.labels {
             let value = value.as_ref().map(|value| self.alloc(value));
             self.set_label(*name, value);

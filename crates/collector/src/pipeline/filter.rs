@@ -1,5 +1,6 @@
 //! Filtering stages: `drop`, `limit`, `sampling` and `match`.
 
+use memchr::memmem::Finder;
 use rustc_hash::FxHashMap;
 use serde::Deserialize;
 use serde_json::Value as Yaml;
@@ -8,8 +9,14 @@ use skald_model::{Timestamp, label_text};
 use skald_regex::{Mode, Regex};
 
 use super::entry::{Entry, NameId, NameInterner};
+use super::error::MatchSelectorError;
 use super::stage::{Context, Flow, Stage, WeakString, parse_config};
 use crate::config::Size;
+
+/// The `reason` label of the entries that a `limit` stage drops.
+const RATE_LIMIT_REASON: &str = "ratelimit_drop_stage";
+
+const DEFAULT_MAX_DISTINCT_LABELS: usize = 10_000;
 
 #[derive(Clone, Debug, Deserialize)]
 #[serde(untagged)]
@@ -37,8 +44,8 @@ pub(super) struct DropStage {
     separator: String,
     regex: Option<Regex>,
     value: Option<String>,
-    /// In nanoseconds.
-    older_than: Option<i64>,
+    /// May be negative, as in Promtail.
+    older_than_nanos: Option<i64>,
     /// In bytes.
     longer_than: Option<usize>,
     /// Scratch buffer for the values of `sources`, joined by `separator`.
@@ -57,6 +64,7 @@ impl DropStage {
             Some(StringOrList::String(text)) => vec![text.0],
             Some(StringOrList::List(list)) => list.into_iter().map(|text| text.0).collect(),
         };
+
         let has_no_criteria = sources.is_empty()
             && config.expression.is_none()
             && config.value.is_none()
@@ -71,6 +79,7 @@ impl DropStage {
         if config.value.is_some() && sources.is_empty() {
             return Err("drop stage: `value` requires `source`".into());
         }
+
         let regex = config.expression.map(|text| Regex::new(&text.0, Mode::Search)).transpose();
         let older_than = config.older_than.map(|text| units::parse_go_duration(&text.0)).transpose();
         let longer_than = config.longer_than.map(|text| Size::parse(&text.0).map(|size| size.0)).transpose();
@@ -78,10 +87,10 @@ impl DropStage {
             reason: non_empty_or(config.drop_counter_reason, "drop_stage"),
             sources: sources.iter().map(|name| names.intern(name)).collect(),
             separator: non_empty_or(config.separator, ";"),
-            regex: regex.map_err(|e| format!("drop stage regex compilation error: {e}"))?,
+            regex: regex.map_err(PipelineError::InvalidDropRegex)?,
             value: config.value.map(|text| text.0),
-            older_than: older_than.map_err(|e| format!("drop stage: invalid `older_than`: {e}"))?,
-            longer_than: longer_than.map_err(|e| format!("drop stage: invalid `longer_than`: {e}"))?,
+            older_than_nanos: older_than.map_err(PipelineError::InvalidOlderThan)?,
+            longer_than: longer_than.map_err(PipelineError::InvalidLongerThan)?,
             joined: vec![],
         })
     }
@@ -90,15 +99,17 @@ impl DropStage {
         if self.longer_than.is_some_and(|bytes| entry.line().len() <= bytes) {
             return false;
         }
-        if self.older_than.is_some_and(|age| entry.time.timestamp() >= now.saturating_sub(age)) {
+        if self.older_than_nanos.is_some_and(|age| entry.time.timestamp() >= now.saturating_sub(age)) {
             return false;
         }
+
         if self.sources.is_empty() {
             return self.regex.as_ref().is_none_or(|regex| regex.is_match(entry.line()));
         }
         if self.regex.is_none() && self.value.is_none() {
             return self.sources.iter().all(|source| entry.value(*source).is_some());
         }
+
         self.joined.clear();
         let mut separator = "";
         for source in &self.sources {
@@ -110,6 +121,7 @@ impl DropStage {
                 separator = &self.separator;
             }
         }
+
         self.regex.as_ref().is_none_or(|regex| regex.is_match(&self.joined))
             && self.value.as_ref().is_none_or(|value| value.as_bytes() == self.joined)
     }
@@ -125,7 +137,7 @@ impl Stage for DropStage {
     }
 
     fn visit_inputs(&self, visit: &mut dyn FnMut(NameId)) -> bool {
-        self.sources.iter().for_each(|name| visit(*name));
+        self.sources.iter().copied().for_each(visit);
         true
     }
 }
@@ -154,7 +166,9 @@ impl RateLimiter {
     pub(crate) fn try_acquire(&mut self, now: Timestamp) -> bool {
         self.refill(now);
         let acquired = self.tokens >= 1.0;
-        self.tokens -= f64::from(u8::from(acquired));
+        if acquired {
+            self.tokens -= 1.0;
+        }
         acquired
     }
 
@@ -185,9 +199,14 @@ pub(super) struct LimitStage {
     limiter: RateLimiter,
     drop_excess: bool,
     /// The `by_label_name` label. If set, each of its values has its own limiter, a copy of `limiter`.
-    label: Option<(String, NameId)>,
+    label: Option<LimitLabel>,
     limiters_by_value: FxHashMap<Box<[u8]>, RateLimiter>,
     max_distinct_labels: usize,
+}
+
+struct LimitLabel {
+    name: String,
+    id: NameId,
 }
 
 impl LimitStage {
@@ -198,49 +217,60 @@ impl LimitStage {
         if rate <= 0.0 || burst == 0 {
             return Err("limit stage failed to parse rate or burst: both must be greater than 0".into());
         }
+
         let drop_excess = config.drop.is_true();
         let label = config.by_label_name.0;
         if !label.is_empty() && !drop_excess {
             return Err("limit stage: `by_label_name` can only be used with `drop`".into());
         }
+
         let max_distinct_labels: usize = config.max_distinct_labels.parse("max_distinct_labels")?;
         Ok(Self {
             limiter: RateLimiter::new(rate, f64::from(burst)),
             drop_excess,
-            label: (!label.is_empty()).then(|| (label.clone(), names.intern(&label))),
+            label: (!label.is_empty()).then(|| LimitLabel { id: names.intern(&label), name: label }),
             limiters_by_value: FxHashMap::default(),
-            max_distinct_labels: if max_distinct_labels == 0 { 10_000 } else { max_distinct_labels },
+            max_distinct_labels: if max_distinct_labels == 0 {
+                DEFAULT_MAX_DISTINCT_LABELS
+            } else {
+                max_distinct_labels
+            },
         })
+    }
+
+    /// Takes a token from the limiter that applies to the entry. Without the `by_label_name` label, none does.
+    fn try_acquire(&mut self, entry: &Entry<'_>, ctx: &Context<'_>) -> bool {
+        let Some(label) = &self.label else { return self.limiter.try_acquire(ctx.now) };
+        let Some(value) = entry.label(label.id) else { return true };
+
+        if !self.limiters_by_value.contains_key(value) {
+            if self.limiters_by_value.len() >= self.max_distinct_labels {
+                self.limiters_by_value.clear();
+            }
+            let fresh = RateLimiter { tokens: self.limiter.burst, ..self.limiter };
+            self.limiters_by_value.insert(value.into(), fresh);
+        }
+
+        let acquired =
+            self.limiters_by_value.get_mut(value).is_some_and(|limiter| limiter.try_acquire(ctx.now));
+        if !acquired {
+            ctx.metrics.record_dropped_by_label(&label.name, &String::from_utf8_lossy(value));
+        }
+        acquired
     }
 }
 
 impl Stage for LimitStage {
     fn run(&mut self, entry: &mut Entry<'_>, ctx: &mut Context<'_>) -> Flow {
-        const REASON: &str = "ratelimit_drop_stage";
-        if let Some((label, name)) = &self.label {
-            let Some(value) = entry.label(*name) else { return Flow::Next };
-            if !self.limiters_by_value.contains_key(value) {
-                if self.limiters_by_value.len() >= self.max_distinct_labels {
-                    self.limiters_by_value.clear();
-                }
-                let fresh = RateLimiter { tokens: self.limiter.burst, ..self.limiter };
-                self.limiters_by_value.insert(value.into(), fresh);
-            }
-            if self.limiters_by_value.get_mut(value).is_some_and(|limiter| limiter.try_acquire(ctx.now)) {
-                return Flow::Next;
-            }
-            ctx.metrics.record_dropped(REASON);
-            ctx.metrics.record_dropped_by_label(label, &String::from_utf8_lossy(value));
-            return Flow::Stop;
-        }
         if !self.drop_excess {
             ctx.throttled_until = ctx.throttled_until.max(self.limiter.reserve(ctx.now));
             return Flow::Next;
         }
-        if self.limiter.try_acquire(ctx.now) {
+
+        if self.try_acquire(entry, ctx) {
             return Flow::Next;
         }
-        ctx.metrics.record_dropped(REASON);
+        ctx.metrics.record_dropped(RATE_LIMIT_REASON);
         Flow::Stop
     }
 }
@@ -298,10 +328,35 @@ pub(super) struct MatchStage {
     pub(super) nested_stages: usize,
 }
 
-/// A LogQL line filter. The flag is `false` for the negated operators.
-enum LineFilter {
-    Contains(Box<memchr::memmem::Finder<'static>>, bool),
-    Matches(Regex, bool),
+/// A LogQL line filter.
+struct LineFilter {
+    pattern: LinePattern,
+    is_negated: bool,
+}
+
+enum LinePattern {
+    Substring(Box<Finder<'static>>),
+    Regex(Regex),
+}
+
+impl LineFilter {
+    fn new(operator: &str, value: &str) -> Result<Self, MatchSelectorError> {
+        let pattern = match operator {
+            "|=" | "!=" => LinePattern::Substring(Box::new(Finder::new(value).into_owned())),
+            "|~" | "!~" => LinePattern::Regex(Regex::new(value, Mode::Search)?),
+            _ => return Err(MatchSelectorError::UnknownOperator(operator.to_owned())),
+        };
+        Ok(Self { pattern, is_negated: operator.starts_with('!') })
+    }
+
+    #[inline]
+    fn accepts(&self, line: &[u8]) -> bool {
+        let is_match = match &self.pattern {
+            LinePattern::Substring(finder) => finder.find(line).is_some(),
+            LinePattern::Regex(regex) => regex.is_match(line),
+        };
+        is_match != self.is_negated
+    }
 }
 
 impl MatchStage {
@@ -309,11 +364,13 @@ impl MatchStage {
         if config.selector.trim().is_empty() {
             return Err("selector statement required for match stage".into());
         }
+
         let drop_reason_label = match config.action.as_str() {
             "" | "keep" => None,
             "drop" => Some(non_empty_or(config.drop_counter_reason.clone(), "match_stage")),
             _ => return Err("match stage action should be 'keep' or 'drop'".into()),
         };
+
         let has_stages = config.stages.as_ref().is_some_and(|stages| !stages.is_empty());
         if drop_reason_label.is_some() && has_stages {
             return Err("match stage configured to drop entries cannot contains stages".into());
@@ -323,38 +380,38 @@ impl MatchStage {
                 "match stage requires at least one additional stage to be defined in '- stages'".into()
             );
         }
-        let invalid = |e: String| format!("invalid selector syntax for match stage: {e}");
-        let end = find_selector_end(&config.selector).ok_or_else(|| invalid(config.selector.clone()))?;
-        let selector =
-            label_text::parse_selector(&config.selector[..end]).map_err(|e| invalid(e.to_string()))?;
-        let matchers = selector.matchers.into_iter().map(|m| (names.intern(&m.name), m)).collect();
-        let filters = parse_line_filters(&config.selector[end..]).map_err(invalid)?;
+
+        let end = find_selector_end(&config.selector)
+            .ok_or_else(|| MatchSelectorError::Unclosed(config.selector.clone()))?;
+        let (selector, filters) = config.selector.split_at(end);
+        let selector = label_text::parse_selector(selector).map_err(MatchSelectorError::Matchers)?;
+        let matchers =
+            selector.matchers.into_iter().map(|matcher| (names.intern(&matcher.name), matcher)).collect();
+        let filters = parse_line_filters(filters)?;
         Ok(Self { matchers, filters, drop_reason_label, nested_stages: 0 })
     }
 
     fn matches(&self, entry: &Entry<'_>) -> bool {
-        let label = |name| entry.label(name).map_or("".into(), String::from_utf8_lossy);
-        self.matchers.iter().all(|(name, matcher)| matcher.matches(&label(*name)))
-            && self.filters.iter().all(|filter| match filter {
-                LineFilter::Contains(finder, expected) => finder.find(entry.line()).is_some() == *expected,
-                LineFilter::Matches(regex, expected) => regex.is_match(entry.line()) == *expected,
-            })
+        let has_labels = self.matchers.iter().all(|(name, matcher)| {
+            let value = entry.label(*name).unwrap_or_default();
+            matcher.matches(&String::from_utf8_lossy(value))
+        });
+        has_labels && self.filters.iter().all(|filter| filter.accepts(entry.line()))
     }
 }
 
 impl Stage for MatchStage {
     fn run(&mut self, entry: &mut Entry<'_>, ctx: &mut Context<'_>) -> Flow {
-        match (self.matches(entry), &self.drop_reason_label) {
-            (true, None) => {
-                entry.extract_labels();
-                Flow::Next
-            }
-            (false, _) => Flow::Skip(self.nested_stages),
-            (true, Some(reason)) => {
-                ctx.metrics.record_dropped(reason);
-                Flow::Stop
-            }
+        if !self.matches(entry) {
+            return Flow::Skip(self.nested_stages);
         }
+        if let Some(reason) = &self.drop_reason_label {
+            ctx.metrics.record_dropped(reason);
+            return Flow::Stop;
+        }
+
+        entry.extract_labels();
+        Flow::Next
     }
 }
 
@@ -375,37 +432,35 @@ fn find_selector_end(text: &str) -> Option<usize> {
 }
 
 /// Parses the line filters that follow a selector.
-fn parse_line_filters(text: &str) -> Result<Vec<LineFilter>, String> {
+fn parse_line_filters(text: &str) -> Result<Vec<LineFilter>, MatchSelectorError> {
     let mut filters = vec![];
     let mut rest = text.trim_start();
     while !rest.is_empty() {
-        let (operator, after) = rest.split_at_checked(2).ok_or_else(|| format!("unexpected {rest:?}"))?;
-        let literal = after.trim_start();
-        let end = literal.strip_prefix('"').and_then(|inside| {
-            let mut escaped = false;
-            inside.bytes().position(|b| {
-                let is_closing_quote = b == b'"' && !escaped;
-                escaped = b == b'\\' && !escaped;
-                is_closing_quote
-            })
-        });
-        // The length of the literal, including both quotes.
-        let end = end.ok_or_else(|| format!("expected a double-quoted string after {operator}"))? + 2;
-        let value = strings::unquote(&literal[..end])
-            .ok_or_else(|| format!("invalid string literal {}", &literal[..end]))?;
-        let contains = || Box::new(memchr::memmem::Finder::new(value.as_bytes()).into_owned());
-        filters.push(match operator {
-            "|=" => LineFilter::Contains(contains(), true),
-            "!=" => LineFilter::Contains(contains(), false),
-            "|~" => LineFilter::Matches(Regex::new(&value, Mode::Search).map_err(|e| e.to_string())?, true),
-            "!~" => LineFilter::Matches(Regex::new(&value, Mode::Search).map_err(|e| e.to_string())?, false),
-            _ => {
-                return Err(format!(
-                    "unexpected {operator:?}; only line filters may follow the stream selector"
-                ));
-            }
-        });
-        rest = literal[end..].trim_start();
+        let (operator, operand) =
+            rest.split_at_checked(2).ok_or_else(|| MatchSelectorError::Unexpected(rest.to_owned()))?;
+        let (literal, after) = split_string_literal(operand.trim_start())
+            .ok_or_else(|| MatchSelectorError::MissingString(operator.to_owned()))?;
+        let value =
+            strings::unquote(literal).ok_or_else(|| MatchSelectorError::InvalidString(literal.to_owned()))?;
+
+        filters.push(LineFilter::new(operator, &value)?);
+        rest = after.trim_start();
     }
     Ok(filters)
+}
+
+/// Splits `text` after the double-quoted string that it starts with.
+fn split_string_literal(text: &str) -> Option<(&str, &str)> {
+    if !text.starts_with('"') {
+        return None;
+    }
+
+    let mut escaped = false;
+    for (offset, byte) in text.bytes().enumerate().skip(1) {
+        if byte == b'"' && !escaped {
+            return Some(text.split_at(offset + 1));
+        }
+        escaped = byte == b'\\' && !escaped;
+    }
+    None
 }

@@ -3,21 +3,23 @@
 //! A progress bar is a single line that can grow for hours. Such a line is released in pieces, which end
 //! before a carriage return, so that the bar is visible while it runs and its last state stays whole.
 
+use std::time::Duration;
+
 use memchr::memrchr;
 use skald_formats::lines::MAX_LINE_BYTES;
-use skald_model::time::SECOND;
+use skald_model::time::{TimestampExt as _, nanos};
 
-use super::buffer::{Buffer, BufferView, Pending, Release};
+use super::buffer::{Buffer, BufferView, ClockTime, Keyed, Pending, Release};
 use super::entry::{BufferedEntry, Entry, EntryTime};
 use super::extent::{Extent, Offsets};
 use super::stage::{Context, Flow};
 
 /// A partial line is flushed this long after its last fragment. A container that is killed mid-line may never
 /// write the final fragment.
-const PARTIAL_LINE_TIMEOUT: i64 = 60 * SECOND;
+const PARTIAL_LINE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The text before a carriage return is released after this time.
-const PROGRESS_INTERVAL: i64 = 10 * SECOND;
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The text before a carriage return is released at this size.
 const MAX_PROGRESS_BYTES: usize = MAX_LINE_BYTES / 2;
@@ -40,11 +42,18 @@ struct PartialLine {
     /// Has the timestamp of the last fragment.
     entry: BufferedEntry,
     /// The clock value at the last fragment.
-    updated_at: i64,
-    /// The timestamp and clock value of the first fragment since the last piece was released.
-    since: Option<(EntryTime, i64)>,
+    updated_at: ClockTime,
+    /// The first fragment since the last piece was released.
+    since: Option<Arrival>,
     /// Where to end the next piece: before the last carriage return, or else within the last fragment.
     cut: Option<Cut>,
+}
+
+/// When a fragment was written, and when it was read.
+#[derive(Clone, Copy)]
+struct Arrival {
+    time: EntryTime,
+    clock: ClockTime,
 }
 
 struct Cut {
@@ -65,35 +74,29 @@ impl Joiner {
         if !is_partial && self.lines.is_empty() {
             return Flow::Next;
         }
+
         entry.write_label_key(&mut self.key);
-        let mut open = self.lines.take(&self.key);
-        if let Some((_, line)) = &mut open {
-            if line.since.is_some_and(|(time, _)| time.is_older_by(PROGRESS_INTERVAL, entry.time)) {
-                ctx.flushed.extend(line.take_expired_progress());
-            }
-            if line.entry.time.is_older_by(PARTIAL_LINE_TIMEOUT, entry.time) || line.is_released() {
-                ctx.flushed.extend(open.take().and_then(|(_, line)| line.into_expired_entry()));
-            }
-        }
-        let (key, mut line) = match open {
+        let (key, mut line) = match self.take_open_line(entry.time, ctx) {
             Some((key, mut line)) => {
                 line.append(entry, ctx.clock, self.truncate_at);
                 (key, line)
             }
             None if !is_partial => return Flow::Next,
             None => {
-                while self.lines.len() >= self.max_lines.max(1) {
+                if self.lines.len() >= self.max_lines.max(1) {
                     self.flush_all(ctx);
                 }
                 (self.key.as_slice().into(), PartialLine::new(entry, ctx.clock, self.truncate_at))
             }
         };
+
         if !is_partial {
             let joined = entry.alloc(&line.entry.line);
             entry.set_line(joined);
             entry.extent = line.entry.extent;
             return Flow::Next;
         }
+
         if line.entry.line.len() >= MAX_PROGRESS_BYTES {
             ctx.flushed.extend(line.take_progress());
         }
@@ -104,6 +107,20 @@ impl Joiner {
             self.lines.put(key, line);
         }
         Flow::Stop
+    }
+
+    /// Takes the line of the current stream, after flushing what had expired when the next fragment was written.
+    fn take_open_line(&mut self, next: EntryTime, ctx: &mut Context<'_>) -> Option<Keyed<PartialLine>> {
+        let (key, mut line) = self.lines.take(&self.key)?;
+        if line.since.is_some_and(|since| since.time.is_older_by(PROGRESS_INTERVAL, next)) {
+            ctx.flushed.extend(line.take_expired_progress());
+        }
+
+        if line.entry.time.is_older_by(PARTIAL_LINE_TIMEOUT, next) || line.is_released() {
+            ctx.flushed.extend(line.into_expired_entry());
+            return None;
+        }
+        Some((key, line))
     }
 
     fn flush_all(&mut self, ctx: &mut Context<'_>) {
@@ -120,36 +137,40 @@ impl Joiner {
     /// Implements [`Stage::release`](super::stage::Stage::release).
     pub(super) fn release(&mut self, release: Release) -> Vec<BufferedEntry> {
         // A restart reads the fragments of a tracked source again, with the rest of their line.
-        let filter = |line: &PartialLine| release != Release::Final || line.entry.extent.file() == 0;
+        let released =
+            self.lines.release(release, |line| release != Release::Final || line.entry.extent.file() == 0);
+
         let mut entries = vec![];
-        for (key, mut line) in self.lines.release(release, filter) {
+        for (key, mut line) in released {
             let piece = match release {
                 Release::Expired(_) => line.take_expired_progress(),
                 Release::Largest => line.take_progress().or_else(|| line.take_piece()),
                 Release::Final => None,
             };
-            if piece.is_none() {
-                entries.extend(if matches!(release, Release::Expired(_)) {
-                    line.into_expired_entry()
-                } else {
-                    line.into_entry()
-                });
-            } else if !line.is_released() {
-                self.lines.put(key, line);
+
+            if let Some(piece) = piece {
+                entries.push(piece);
+                if !line.is_released() {
+                    self.lines.put(key, line);
+                }
+            } else if matches!(release, Release::Expired(_)) {
+                entries.extend(line.into_expired_entry());
+            } else {
+                entries.extend(line.into_entry());
             }
-            entries.extend(piece);
         }
         entries
     }
 }
 
 impl PartialLine {
-    fn new(first: &mut Entry<'_>, clock: i64, truncate_at: Option<usize>) -> Box<Self> {
+    fn new(first: &mut Entry<'_>, clock: ClockTime, truncate_at: Option<usize>) -> Box<Self> {
         // After a restart, the head of the fragment may already be part of an acknowledged piece.
         let len = first.line().len();
         let released = first.extent.offsets.fragment;
         first.set_line(first.line_span().slice(released.unwrap_or(0).min(len), len));
-        let since = released.is_none().then_some((first.time, clock));
+
+        let since = released.is_none().then_some(Arrival { time: first.time, clock });
         let mut line = Box::new(Self { entry: first.to_buffered(), updated_at: clock, since, cut: None });
         if released.is_none() && truncate_at.is_none() {
             line.update_cut(first);
@@ -158,11 +179,13 @@ impl PartialLine {
         line
     }
 
-    fn append(&mut self, fragment: &Entry<'_>, clock: i64, truncate_at: Option<usize>) {
+    fn append(&mut self, fragment: &Entry<'_>, clock: ClockTime, truncate_at: Option<usize>) {
         self.entry.line.extend_from_slice(fragment.line());
         self.entry.extent.append(&fragment.extent);
-        (self.entry.time, self.updated_at) = (fragment.time, clock);
-        self.since.get_or_insert((fragment.time, clock));
+        self.entry.time = fragment.time;
+        self.updated_at = clock;
+        self.since.get_or_insert(Arrival { time: fragment.time, clock });
+
         match truncate_at {
             Some(len) => self.entry.line.truncate(len),
             None => self.update_cut(fragment),
@@ -177,12 +200,11 @@ impl PartialLine {
         if carriage_return.is_none()
             && let Some(cut) = self.cut.as_mut().filter(|cut| cut.is_at_carriage_return)
         {
-            return cut.rest.append(&fragment.extent);
+            cut.rest.append(&fragment.extent);
+            return;
         }
-        // The next fragment may continue the last word or character.
-        let word = || memrchr(b' ', text).map(|offset| offset + 1);
-        let character = || text.iter().rposition(|byte| byte & 0xc0 != 0x80);
-        let offset = carriage_return.or_else(word).or_else(character).unwrap_or(0);
+
+        let offset = carriage_return.unwrap_or_else(|| last_word_start(text));
         let mut rest = fragment.extent.clone();
         rest.offsets = Offsets { fragment: Some(offset), segment: 0 };
         let cut = Cut { len: start + offset, is_at_carriage_return: carriage_return.is_some(), rest };
@@ -199,10 +221,11 @@ impl PartialLine {
     }
 
     fn take_expired_progress(&mut self) -> Option<BufferedEntry> {
-        let (since, _) = self.since?;
+        let since = self.since?.time;
         let mut piece = self.take_progress()?;
-        piece.time.delay =
-            PROGRESS_INTERVAL - piece.time.base.saturating_sub(since.base).clamp(0, PROGRESS_INTERVAL);
+
+        let waited = piece.time.base.since(since.base);
+        piece.time.delay_nanos = nanos(PROGRESS_INTERVAL.saturating_sub(waited));
         Some(piece)
     }
 
@@ -214,9 +237,14 @@ impl PartialLine {
             // The program writes the carriage return after each state. Alone, it would be an empty entry.
             len += 1;
         }
+
         let mut piece = self.entry.clone();
-        (self.entry.line, self.entry.extent, self.since) = (text.split_off(len), rest, None);
-        (piece.line, piece.is_overwritten) = (text, is_at_carriage_return);
+        self.entry.line = text.split_off(len);
+        self.entry.extent = rest;
+        self.since = None;
+
+        piece.line = text;
+        piece.is_overwritten = is_at_carriage_return;
         Some(piece)
     }
 
@@ -226,7 +254,7 @@ impl PartialLine {
     }
 
     fn into_expired_entry(mut self) -> Option<BufferedEntry> {
-        self.entry.time.delay = PARTIAL_LINE_TIMEOUT;
+        self.entry.time.delay_nanos = nanos(PARTIAL_LINE_TIMEOUT);
         self.into_entry()
     }
 
@@ -236,14 +264,26 @@ impl PartialLine {
 }
 
 impl Pending for PartialLine {
-    fn deadline(&self) -> i64 {
+    fn deadline(&self) -> ClockTime {
         match self.since {
-            Some((_, clock)) if self.has_progress() => clock + PROGRESS_INTERVAL,
-            _ => self.updated_at + PARTIAL_LINE_TIMEOUT,
+            Some(since) if self.has_progress() => since.clock.plus(PROGRESS_INTERVAL),
+            _ => self.updated_at.plus(PARTIAL_LINE_TIMEOUT),
         }
     }
 
     fn for_each_entry(&self, visit: &mut dyn FnMut(&BufferedEntry)) {
         visit(&self.entry);
     }
+}
+
+/// Returns the offset of the last word, or else of the last character. The next fragment may continue either.
+fn last_word_start(text: &[u8]) -> usize {
+    match memrchr(b' ', text) {
+        Some(space) => space + 1,
+        None => text.iter().rposition(|byte| !is_utf8_continuation(*byte)).unwrap_or(0),
+    }
+}
+
+fn is_utf8_continuation(byte: u8) -> bool {
+    byte & 0xc0 == 0x80
 }

@@ -10,6 +10,7 @@ use serde_json::{Value as Json, Value as Yaml};
 use skald_model::label_text::is_label_name;
 
 use super::entry::{Entry, NameId, NameInterner, format_number};
+use super::json::compile_expression;
 use super::stage::{Context, Flow, Stage, parse_config};
 
 /// A label name and the path to its value in a database record.
@@ -64,21 +65,22 @@ impl GeoipStage {
         if config.source.is_empty() {
             return Err("source cannot be empty".into());
         }
+
         let label_paths = match config.db_type.as_str() {
             "city" => [&CITY[..], &COUNTRY].concat(),
             "country" => COUNTRY.to_vec(),
             "asn" => ASN.to_vec(),
-            other => return Err(format!("db_type {other:?} must be one of city, country or asn")),
+            other => return Err(PipelineError::InvalidGeoipType(other.to_owned())),
         };
-        let compile_lookup = |(name, text): (String, String)| {
+
+        let mut lookups = vec![];
+        for (name, text) in config.custom_lookups {
             if !is_label_name(&name) {
                 return Err(format!("invalid label name: {name}"));
             }
-            let expression = jmespath::compile(&text)
-                .map_err(|e| format!("could not compile JMES expression {text:?}: {}", e.reason))?;
-            Ok((names.intern(&name), expression))
-        };
-        let lookups = config.custom_lookups.into_iter().map(compile_lookup).collect::<Result<_, _>>()?;
+            lookups.push((names.intern(&name), compile_expression(&text)?));
+        }
+
         #[expect(
             unsafe_code,
             reason = "mmap avoids loading a database larger than the rest of the collector's memory"
@@ -86,11 +88,19 @@ impl GeoipStage {
         // SAFETY: the documentation requires that databases are replaced by new files, never modified in place.
         let database = unsafe { Reader::open_mmap(&config.db) };
         Ok(Self {
-            database: database.map_err(|e| format!("failed to open GeoIP database {}: {e}", config.db))?,
+            database: database
+                .map_err(|error| PipelineError::GeoipDatabase { path: config.db, error: Box::new(error) })?,
             source: names.intern(&config.source),
             label_paths: label_paths.into_iter().map(|(label, path)| (names.intern(label), path)).collect(),
             lookups,
         })
+    }
+
+    /// Returns the database record for the address in the entry's `source` value.
+    fn lookup(&self, entry: &mut Entry<'_>) -> Option<LookupResult<'_, Mmap>> {
+        let text = entry.value_span(self.source)?;
+        let address: IpAddr = String::from_utf8_lossy(entry.bytes(text)).trim().parse().ok()?;
+        self.database.lookup(address).ok()
     }
 }
 
@@ -115,11 +125,8 @@ fn custom_lookup(record: &LookupResult<'_, Mmap>, expression: &jmespath::Express
 
 impl Stage for GeoipStage {
     fn run(&mut self, entry: &mut Entry<'_>, _: &mut Context<'_>) -> Flow {
-        let address = entry.value_span(self.source).map(|text| String::from_utf8_lossy(entry.bytes(text)));
-        let address: Option<IpAddr> = address.and_then(|text| text.trim().parse().ok());
-        let Some(record) = address.and_then(|address| self.database.lookup(address).ok()) else {
-            return Flow::Next;
-        };
+        let Some(record) = self.lookup(entry) else { return Flow::Next };
+
         for (label, path) in &self.label_paths {
             if let Ok(Some(value)) = record.decode_path::<Json>(path) {
                 set_label_from_json(entry, *label, &value);

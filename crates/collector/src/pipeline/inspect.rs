@@ -29,7 +29,7 @@ impl Stage for InspectedStage {
     fn visit_inputs(&self, visit: &mut dyn FnMut(NameId)) -> bool {
         self.stage.visit_inputs(visit);
         // Disable output pruning, so that the diff also shows values that no stage reads.
-        false
+        Inputs::Arbitrary
     }
 
     fn prune_outputs(&mut self, needed: &FxHashSet<NameId>) {
@@ -51,14 +51,15 @@ impl Stage for InspectedStage {
 
 /// Returns the line, timestamp, labels, extracted values and structured metadata, keyed by display name.
 fn snapshot(entry: &Entry<'_>, names: &NameInterner) -> BTreeMap<String, String> {
-    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     let time = Time::from_nanos(i128::from(entry.time.timestamp()));
     let mut fields = BTreeMap::from([
         ("line".to_owned(), text(entry.line())),
         ("time".to_owned(), layout::format(&time, "2006-01-02T15:04:05.999999999Z07:00")),
     ]);
-    fields
-        .extend(entry.labels().map(|(name, value)| (format!("label {}", names.resolve(name)), text(value))));
+
+    for (name, value) in entry.labels() {
+        fields.insert(format!("label {}", names.resolve(name)), text(value));
+    }
     for (name, value) in entry.extracted() {
         let value = match value {
             ValueRef::Null => "null".to_owned(),
@@ -68,9 +69,14 @@ fn snapshot(entry: &Entry<'_>, names: &NameInterner) -> BTreeMap<String, String>
         };
         fields.insert(format!("value {}", names.resolve(name)), value);
     }
-    let metadata = entry.metadata();
-    fields.extend(metadata.map(|(name, value)| (format!("metadata {}", names.resolve(name)), text(value))));
+    for (name, value) in entry.metadata() {
+        fields.insert(format!("metadata {}", names.resolve(name)), text(value));
+    }
     fields
+}
+
+fn text(bytes: &[u8]) -> String {
+    String::from_utf8_lossy(bytes).into_owned()
 }
 
 #[expect(clippy::print_stderr, reason = "output requested with -inspect")]
@@ -91,10 +97,14 @@ fn format_diff(
     let Some(after) = after else {
         return out + &format!("  {red}entry dropped or buffered:{reset} {}\n", before["line"]);
     };
+
     let fields: BTreeSet<&String> = before.keys().chain(after.keys()).collect();
     for field in fields.into_iter().filter(|field| before.get(*field) != after.get(*field)) {
-        for (sign, color, value) in [("-", red, before.get(field)), ("+", green, after.get(field))] {
-            out.extend(value.map(|value| format!("  {color}{sign} {field}: {value}{reset}\n")));
+        if let Some(value) = before.get(field) {
+            out += &format!("  {red}- {field}: {value}{reset}\n");
+        }
+        if let Some(value) = after.get(field) {
+            out += &format!("  {green}+ {field}: {value}{reset}\n");
         }
     }
     out

@@ -5,6 +5,7 @@
 //! later stages read their inputs.
 
 use std::borrow::Cow;
+use std::collections::BTreeMap;
 use std::{fmt, io};
 
 use rustc_hash::FxHashSet;
@@ -15,10 +16,13 @@ use serde_json::{Value as Json, Value as Yaml};
 use super::entry::{Entry, NameId, NameInterner, Value, ValueRef};
 use super::stage::{Context, Flow, Stage, parse_config};
 
+/// The length of `\uXXXX`.
+const UNICODE_ESCAPE_BYTES: usize = 6;
+
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct JsonConfig {
-    expressions: std::collections::BTreeMap<String, Option<String>>,
+    expressions: BTreeMap<String, Option<String>>,
     source: Option<String>,
     drop_malformed: bool,
 }
@@ -54,18 +58,19 @@ impl JsonStage {
         if config.expressions.is_empty() {
             return Err("JMES expression is required".into());
         }
+
         let mut paths = PathTrie::default();
         let mut expressions = vec![];
         for (name, text) in config.expressions {
             let text = text.filter(|text| !text.is_empty()).unwrap_or_else(|| name.clone());
             let name = names.intern(&name);
-            let compiled = jmespath::compile(&text)
-                .map_err(|e| format!("could not compile JMES expression {text:?}: {}", e.reason))?;
+            let compiled = compile_expression(&text)?;
             match parse_simple_path(&text) {
                 Some(path) => paths.insert(&path, name),
                 None => expressions.push((name, compiled)),
             }
         }
+
         if config.source.as_deref() == Some("") {
             return Err("empty source".into());
         }
@@ -73,17 +78,26 @@ impl JsonStage {
         Ok(Self { source, drop_malformed: config.drop_malformed, paths, expressions, extracted: vec![] })
     }
 
+    /// Like [`JsonStage::extract`], after replacing invalid UTF-8 and unpaired surrogates. Go does that, whereas
+    /// `serde_json` rejects them.
+    fn extract_repaired(&mut self, text: &[u8]) -> bool {
+        let lossy = String::from_utf8_lossy(text);
+        let repaired = repair_surrogates(&lossy);
+        repaired.as_bytes() != text && self.extract(repaired.as_bytes())
+    }
+
     /// Fills `self.extracted`. Returns `false` if `text` is neither a JSON object nor null.
     fn extract(&mut self, text: &[u8]) -> bool {
         self.extracted.clear();
         let mut reader = serde_json::Deserializer::from_slice(text);
-        let visitor = ObjectVisitor(&self.paths, &mut self.extracted);
+        let visitor = ObjectVisitor { paths: &self.paths, extracted: &mut self.extracted };
         if visitor.deserialize(&mut reader).and_then(|()| reader.end()).is_err() {
             return false;
         }
         if self.expressions.is_empty() {
             return true;
         }
+
         let Ok(tree) = serde_json::from_slice::<jmespath::Variable>(text) else { return false };
         let tree = jmespath::Rcvar::new(tree);
         for (name, expression) in &self.expressions {
@@ -104,15 +118,12 @@ impl Stage for JsonStage {
                 Some(ValueRef::Null | ValueRef::Bool(_) | ValueRef::Number(_)) | None => return Flow::Next,
             },
         };
-        // Go replaces invalid UTF-8 and unpaired surrogates, which `serde_json` rejects.
-        let is_json = self.extract(text) || {
-            let lossy = String::from_utf8_lossy(text);
-            let repaired = repair_surrogates(&lossy);
-            repaired.as_bytes() != text && self.extract(repaired.as_bytes())
-        };
+
+        let is_json = self.extract(text) || self.extract_repaired(text);
         if !is_json {
             return if self.drop_malformed { Flow::Stop } else { Flow::Next };
         }
+
         for (name, value) in self.extracted.drain(..) {
             let value = match value {
                 ExtractedValue::Null => Value::Null,
@@ -136,6 +147,13 @@ impl Stage for JsonStage {
     }
 }
 
+pub(super) fn compile_expression(text: &str) -> Result<jmespath::Expression<'static>, String> {
+    jmespath::compile(text).map_err(|error| PipelineError::InvalidJmesExpression {
+        text: text.to_owned(),
+        reason: Box::new(error.reason),
+    })
+}
+
 /// Returns the keys of a simple path, or `None` for any other expression.
 fn parse_simple_path(text: &str) -> Option<Vec<String>> {
     let mut path = vec![];
@@ -149,6 +167,7 @@ fn parse_simple_path(text: &str) -> Option<Vec<String>> {
         if key.is_empty() || rest.starts_with(|c: char| c.is_ascii_digit()) {
             return None;
         }
+
         path.push(key.to_owned());
         rest = &rest[len..];
         match rest.strip_prefix('.') {
@@ -160,7 +179,11 @@ fn parse_simple_path(text: &str) -> Option<Vec<String>> {
 
 impl PathTrie {
     fn insert(&mut self, path: &[String], name: NameId) {
-        let Some((key, rest)) = path.split_first() else { return self.names.push(name) };
+        let Some((key, rest)) = path.split_first() else {
+            self.names.push(name);
+            return;
+        };
+
         let index = self.children.iter().position(|(child, _)| **child == **key).unwrap_or_else(|| {
             self.children.push((key.as_str().into(), PathTrie::default()));
             self.children.len() - 1
@@ -170,14 +193,18 @@ impl PathTrie {
 
     fn retain(&mut self, needed: &FxHashSet<NameId>) {
         self.names.retain(|name| needed.contains(name));
-        self.children.iter_mut().for_each(|(_, paths)| paths.retain(needed));
+        for (_, child) in &mut self.children {
+            child.retain(needed);
+        }
         self.children.retain(|(_, paths)| !paths.names.is_empty() || !paths.children.is_empty());
     }
 
     /// Extracts null for this node and all its descendants.
     fn extract_nulls(&self, extracted: &mut Vec<(NameId, ExtractedValue)>) {
         extracted.extend(self.names.iter().map(|name| (*name, ExtractedValue::Null)));
-        self.children.iter().for_each(|(_, paths)| paths.extract_nulls(extracted));
+        for (_, child) in &self.children {
+            child.extract_nulls(extracted);
+        }
     }
 
     fn extract_from(&self, value: &Json, extracted: &mut Vec<(NameId, ExtractedValue)>) {
@@ -189,10 +216,14 @@ impl PathTrie {
 }
 
 /// Deserializes an object or null, and extracts the values that the trie selects.
-struct ObjectVisitor<'p>(&'p PathTrie, &'p mut Vec<(NameId, ExtractedValue)>);
+struct ObjectVisitor<'p> {
+    paths: &'p PathTrie,
+    extracted: &'p mut Vec<(NameId, ExtractedValue)>,
+}
 
 impl<'de> DeserializeSeed<'de> for ObjectVisitor<'_> {
     type Value = ();
+
     fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<(), D::Error> {
         deserializer.deserialize_any(self)
     }
@@ -206,17 +237,18 @@ impl<'de> Visitor<'de> for ObjectVisitor<'_> {
     }
 
     fn visit_unit<E>(self) -> Result<(), E> {
-        self.0.extract_nulls(self.1);
+        self.paths.extract_nulls(self.extracted);
         Ok(())
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<(), A::Error> {
         // Missing keys yield null. For duplicate keys, the last value wins.
-        self.0.extract_nulls(self.1);
-        while let Some(child) = map.next_key_seed(KeyVisitor(self.0))? {
-            match child {
-                Some(paths) => map.next_value_seed(ValueVisitor(paths, self.1))?,
-                None => drop(map.next_value::<IgnoredAny>()?),
+        self.paths.extract_nulls(self.extracted);
+        while let Some(child) = map.next_key_seed(KeyVisitor { paths: self.paths })? {
+            if let Some(paths) = child {
+                map.next_value_seed(ValueVisitor { paths, extracted: self.extracted })?;
+            } else {
+                map.next_value::<IgnoredAny>()?;
             }
         }
         Ok(())
@@ -224,10 +256,13 @@ impl<'de> Visitor<'de> for ObjectVisitor<'_> {
 }
 
 /// Deserializes an object key and returns the matching child of the trie, if any.
-struct KeyVisitor<'p>(&'p PathTrie);
+struct KeyVisitor<'p> {
+    paths: &'p PathTrie,
+}
 
 impl<'de, 'p> DeserializeSeed<'de> for KeyVisitor<'p> {
     type Value = Option<&'p PathTrie>;
+
     fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<Self::Value, D::Error> {
         deserializer.deserialize_str(self)
     }
@@ -235,26 +270,34 @@ impl<'de, 'p> DeserializeSeed<'de> for KeyVisitor<'p> {
 
 impl<'p> Visitor<'_> for KeyVisitor<'p> {
     type Value = Option<&'p PathTrie>;
+
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("a key")
     }
+
     fn visit_str<E>(self, key: &str) -> Result<Self::Value, E> {
-        Ok(self.0.children.iter().find(|(name, _)| **name == *key).map(|(_, paths)| paths))
+        Ok(self.paths.children.iter().find(|(name, _)| **name == *key).map(|(_, paths)| paths))
     }
 }
 
 /// Deserializes the value at a trie node.
-struct ValueVisitor<'p>(&'p PathTrie, &'p mut Vec<(NameId, ExtractedValue)>);
+struct ValueVisitor<'p> {
+    paths: &'p PathTrie,
+    extracted: &'p mut Vec<(NameId, ExtractedValue)>,
+}
 
 impl ValueVisitor<'_> {
     fn extract_scalar(self, make_value: impl Fn() -> ExtractedValue) {
-        self.1.extend(self.0.names.iter().map(|name| (*name, make_value())));
-        self.0.children.iter().for_each(|(_, paths)| paths.extract_nulls(self.1));
+        self.extracted.extend(self.paths.names.iter().map(|name| (*name, make_value())));
+        for (_, child) in &self.paths.children {
+            child.extract_nulls(self.extracted);
+        }
     }
 }
 
 impl<'de> DeserializeSeed<'de> for ValueVisitor<'_> {
     type Value = ();
+
     fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<(), D::Error> {
         deserializer.deserialize_any(self)
     }
@@ -266,41 +309,49 @@ impl<'de> Visitor<'de> for ValueVisitor<'_> {
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("a value")
     }
+
     fn visit_unit<E>(self) -> Result<(), E> {
-        self.0.extract_nulls(self.1);
+        self.paths.extract_nulls(self.extracted);
         Ok(())
     }
+
     fn visit_bool<E>(self, b: bool) -> Result<(), E> {
         self.extract_scalar(|| ExtractedValue::Bool(b));
         Ok(())
     }
+
     fn visit_i64<E>(self, n: i64) -> Result<(), E> {
         self.extract_scalar(|| ExtractedValue::Number(n as f64));
         Ok(())
     }
+
     fn visit_u64<E>(self, n: u64) -> Result<(), E> {
         self.extract_scalar(|| ExtractedValue::Number(n as f64));
         Ok(())
     }
+
     fn visit_f64<E>(self, n: f64) -> Result<(), E> {
         self.extract_scalar(|| ExtractedValue::Number(n));
         Ok(())
     }
+
     fn visit_str<E>(self, text: &str) -> Result<(), E> {
         self.extract_scalar(|| ExtractedValue::Text(text.to_owned()));
         Ok(())
     }
+
     fn visit_seq<A: SeqAccess<'de>>(self, seq: A) -> Result<(), A::Error> {
         let value = Json::deserialize(serde::de::value::SeqAccessDeserializer::new(seq))?;
-        self.0.extract_from(&value, self.1);
+        self.paths.extract_from(&value, self.extracted);
         Ok(())
     }
+
     fn visit_map<A: MapAccess<'de>>(self, map: A) -> Result<(), A::Error> {
-        if self.0.names.is_empty() {
-            return ObjectVisitor(self.0, self.1).visit_map(map);
+        if self.paths.names.is_empty() {
+            return ObjectVisitor { paths: self.paths, extracted: self.extracted }.visit_map(map);
         }
         let value = Json::deserialize(serde::de::value::MapAccessDeserializer::new(map))?;
-        self.0.extract_from(&value, self.1);
+        self.paths.extract_from(&value, self.extracted);
         Ok(())
     }
 }
@@ -329,36 +380,37 @@ pub(super) fn to_go_json(value: &impl serde::Serialize) -> String {
 struct GoFormatter;
 
 impl serde_json::ser::Formatter for GoFormatter {
-    fn write_string_fragment<W: ?Sized + io::Write>(&mut self, w: &mut W, text: &str) -> io::Result<()> {
+    fn write_string_fragment<W: ?Sized + io::Write>(&mut self, out: &mut W, text: &str) -> io::Result<()> {
         let mut rest = text;
         while let Some(offset) = rest.find(['<', '>', '&', '\u{2028}', '\u{2029}']) {
-            w.write_all(&rest.as_bytes()[..offset])?;
+            out.write_all(&rest.as_bytes()[..offset])?;
             let c = rest[offset..].chars().next().unwrap_or_default();
-            write!(w, "\\u{:04x}", c as u32)?;
+            write!(out, "\\u{:04x}", c as u32)?;
             rest = &rest[offset + c.len_utf8()..];
         }
-        w.write_all(rest.as_bytes())
+        out.write_all(rest.as_bytes())
     }
+
     // Go holds every number as a float.
-    fn write_i64<W: ?Sized + io::Write>(&mut self, w: &mut W, number: i64) -> io::Result<()> {
-        self.write_f64(w, number as f64)
+    fn write_i64<W: ?Sized + io::Write>(&mut self, out: &mut W, number: i64) -> io::Result<()> {
+        self.write_f64(out, number as f64)
     }
-    fn write_u64<W: ?Sized + io::Write>(&mut self, w: &mut W, number: u64) -> io::Result<()> {
-        self.write_f64(w, number as f64)
+
+    fn write_u64<W: ?Sized + io::Write>(&mut self, out: &mut W, number: u64) -> io::Result<()> {
+        self.write_f64(out, number as f64)
     }
-    fn write_f64<W: ?Sized + io::Write>(&mut self, w: &mut W, number: f64) -> io::Result<()> {
+
+    fn write_f64<W: ?Sized + io::Write>(&mut self, out: &mut W, number: f64) -> io::Result<()> {
         if number == 0.0 || (1e-6..1e21).contains(&number.abs()) {
-            write!(w, "{number}")
+            write!(out, "{number}")
         } else {
-            w.write_all(skald_gotext::units::format_float_short(number).as_bytes())
+            out.write_all(skald_gotext::units::format_float_short(number).as_bytes())
         }
     }
 }
 
 /// Replaces each `\u` escape of an unpaired UTF-16 surrogate with that of U+FFFD.
 pub(super) fn repair_surrogates(json: &str) -> Cow<'_, str> {
-    let unit =
-        |offset: usize| u16::from_str_radix(json.get(offset..offset + 6)?.strip_prefix("\\u")?, 16).ok();
     let mut repaired = Cow::Borrowed(json);
     let mut next = 0;
     for offset in memchr::memchr_iter(b'\\', json.as_bytes()) {
@@ -366,11 +418,22 @@ pub(super) fn repair_surrogates(json: &str) -> Cow<'_, str> {
             continue;
         }
         next = offset + 2;
-        match unit(offset) {
-            Some(0xd800..0xdc00) if matches!(unit(offset + 6), Some(0xdc00..0xe000)) => next = offset + 12,
-            Some(0xd800..0xe000) => repaired.to_mut().replace_range(offset..offset + 6, "\\ufffd"),
+
+        let end = offset + UNICODE_ESCAPE_BYTES;
+        match escaped_code_unit(json, offset) {
+            // A high surrogate and a low one form a pair.
+            Some(0xd800..0xdc00) if matches!(escaped_code_unit(json, end), Some(0xdc00..0xe000)) => {
+                next = end + UNICODE_ESCAPE_BYTES;
+            }
+            Some(0xd800..0xe000) => repaired.to_mut().replace_range(offset..end, "\\ufffd"),
             _ => {}
         }
     }
     repaired
+}
+
+/// Returns the value of the `\u` escape at `offset`, if there is one.
+fn escaped_code_unit(json: &str, offset: usize) -> Option<u16> {
+    let digits = json.get(offset..offset + UNICODE_ESCAPE_BYTES)?.strip_prefix("\\u")?;
+    u16::from_str_radix(digits, 16).ok()
 }

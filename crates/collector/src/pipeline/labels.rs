@@ -12,7 +12,9 @@ use skald_logql::pipeline::ANSI_ESCAPE_PATTERN;
 use skald_model::label_text::is_label_name;
 use skald_regex::{Mode, Regex};
 
-use super::entry::{Entry, EntryTime, NameId, NameInterner, Span, TimeSource, ValueRef, format_number};
+use super::entry::{
+    Entry, EntryTime, NameId, NameInterner, Span, TimeSource, Value, ValueRef, format_number,
+};
 use super::json;
 use super::stage::{Context, Flow, Stage, parse_config};
 
@@ -22,24 +24,32 @@ pub(crate) const TENANT_LABEL: &str = "__tenant_id__";
 /// Pairs of a target name and its source key in the extracted map. The key defaults to the name.
 type Sources = Vec<(NameId, NameId)>;
 
-fn parse_sources(value: Yaml, names: &NameInterner, stage_name: &str) -> Result<Sources, String> {
+fn parse_sources(value: Yaml, names: &NameInterner, stage_name: &'static str) -> Result<Sources, String> {
     let pairs: BTreeMap<String, Option<String>> = parse_config(value)?;
     if pairs.is_empty() {
-        return Err(format!("{stage_name} stage config cannot be empty"));
+        return Err(PipelineError::EmptyConfig(stage_name));
     }
-    let pair = |(name, source): (String, Option<String>)| {
+
+    let mut sources = vec![];
+    for (name, source) in pairs {
         if !is_label_name(&name) {
             return Err(format!("invalid label name: {name}"));
         }
-        let source = source.filter(|source| !source.is_empty()).unwrap_or_else(|| name.clone());
-        Ok((names.intern(&name), names.intern(&source)))
-    };
-    pairs.into_iter().map(pair).collect()
+        let source = non_empty(source).unwrap_or_else(|| name.clone());
+        sources.push((names.intern(&name), names.intern(&source)));
+    }
+    Ok(sources)
 }
 
-fn visit_sources(sources: &[(NameId, NameId)], visit: &mut dyn FnMut(NameId)) -> bool {
-    sources.iter().for_each(|(_, source)| visit(*source));
-    true
+fn non_empty(setting: Option<String>) -> Option<String> {
+    setting.filter(|text| !text.is_empty())
+}
+
+fn visit_sources(sources: &[(NameId, NameId)], visit: &mut dyn FnMut(NameId)) -> Inputs {
+    for (_, source) in sources {
+        visit(*source);
+    }
+    Inputs::Listed
 }
 
 /// Returns an extracted value, unless it is not UTF-8 and therefore not a valid label value.
@@ -108,8 +118,9 @@ impl StaticLabelsStage {
     pub(super) fn new(value: Yaml, names: &NameInterner) -> Result<Self, String> {
         let pairs: BTreeMap<String, Option<Yaml>> = parse_config(value)?;
         if pairs.is_empty() {
-            return Err("static_labels stage config cannot be empty".into());
+            return Err(PipelineError::EmptyConfig("static_labels"));
         }
+
         let mut labels = vec![];
         for (name, value) in pairs {
             if !is_label_name(&name) {
@@ -121,7 +132,7 @@ impl StaticLabelsStage {
                 Some(Yaml::Bool(b)) => b.to_string(),
                 Some(Yaml::Number(n)) => n.as_f64().map_or_else(|| n.to_string(), format_number),
                 Some(Yaml::Array(_) | Yaml::Object(_)) => {
-                    return Err(format!("invalid value for static label {name}: expected a string"));
+                    return Err(PipelineError::InvalidStaticLabel(name));
                 }
             };
             if !value.is_empty() {
@@ -145,33 +156,48 @@ impl Stage for StaticLabelsStage {
 /// The `labeldrop` and `labelallow` stages: remove the listed labels or all unlisted ones, respectively.
 pub(super) struct LabelFilterStage {
     names: FxHashSet<NameId>,
-    is_allowlist: bool,
+    filter: LabelFilter,
+}
+
+/// What a [`LabelFilterStage`] does with the listed labels.
+#[derive(Clone, Copy)]
+pub(super) enum LabelFilter {
+    Drop,
+    Allow,
 }
 
 impl LabelFilterStage {
-    pub(super) fn new(value: Yaml, names: &NameInterner, is_allowlist: bool) -> Result<Self, String> {
+    pub(super) fn new(value: Yaml, names: &NameInterner, filter: LabelFilter) -> Result<Self, String> {
         let listed: Vec<String> = parse_config(value)?;
         if listed.is_empty() {
-            let stage = if is_allowlist { "labelallow" } else { "labeldrop" };
-            return Err(format!("{stage} stage config cannot be empty"));
+            let stage = match filter {
+                LabelFilter::Drop => "labeldrop",
+                LabelFilter::Allow => "labelallow",
+            };
+            return Err(PipelineError::EmptyConfig(stage));
         }
-        Ok(Self { names: listed.iter().map(|name| names.intern(name)).collect(), is_allowlist })
+        Ok(Self { names: listed.iter().map(|name| names.intern(name)).collect(), filter })
     }
 }
 
 impl Stage for LabelFilterStage {
     fn run(&mut self, entry: &mut Entry<'_>, _: &mut Context<'_>) -> Flow {
-        if !self.is_allowlist {
-            for name in &self.names {
-                if entry.label(*name).is_some() {
-                    entry.set_label(*name, None);
+        match self.filter {
+            LabelFilter::Drop => {
+                for name in &self.names {
+                    if entry.label(*name).is_some() {
+                        entry.set_label(*name, None);
+                    }
                 }
             }
-            return Flow::Next;
+            LabelFilter::Allow => {
+                let unlisted: Vec<NameId> =
+                    entry.labels().map(|(name, _)| name).filter(|name| !self.names.contains(name)).collect();
+                for name in unlisted {
+                    entry.set_label(name, None);
+                }
+            }
         }
-        let unlisted: Vec<NameId> =
-            entry.labels().map(|(name, _)| name).filter(|name| !self.names.contains(name)).collect();
-        unlisted.into_iter().for_each(|name| entry.set_label(name, None));
         Flow::Next
     }
 }
@@ -199,7 +225,6 @@ pub(super) struct TenantStage {
 impl TenantStage {
     pub(super) fn new(value: Yaml, names: &NameInterner) -> Result<Self, String> {
         let config: TenantConfig = parse_config(value)?;
-        let non_empty = |text: Option<String>| text.filter(|text| !text.is_empty());
         let source = match (non_empty(config.label), non_empty(config.source), non_empty(config.value)) {
             (Some(label), None, None) => TenantSource::Label(names.intern(&label)),
             (None, Some(source), None) => TenantSource::Source(names.intern(&source)),
@@ -221,6 +246,7 @@ impl Stage for TenantStage {
                 value.map(|value| entry.alloc(&value))
             }
         };
+
         if tenant.is_some_and(|tenant| !entry.bytes(tenant).is_empty()) {
             entry.set_label(self.label, tenant);
         }
@@ -294,18 +320,17 @@ impl PackStage {
 
 impl Stage for PackStage {
     fn run(&mut self, entry: &mut Entry<'_>, ctx: &mut Context<'_>) -> Flow {
-        let to_json =
-            |entry: &Entry<'_>, span: Span| json::to_go_json(&String::from_utf8_lossy(entry.bytes(span)));
         let mut out = "{".to_owned();
         for (key, name) in &self.names {
             if let Some(value) = entry.value_span(*name) {
-                out.push_str(&format!("{}:{},", json::to_go_json(key), to_json(entry, value)));
+                out.push_str(&format!("{}:{},", json::to_go_json(key), json_string(entry, value)));
                 if entry.label(*name).is_some() {
                     entry.set_label(*name, None);
                 }
             }
         }
-        out.push_str(&format!("\"_entry\":{}}}", to_json(entry, entry.line_span())));
+        out.push_str(&format!("\"_entry\":{}}}", json_string(entry, entry.line_span())));
+
         let line = entry.alloc(out.as_bytes());
         entry.set_line(line);
         if self.ingest_timestamp {
@@ -316,17 +341,23 @@ impl Stage for PackStage {
     }
 
     fn visit_inputs(&self, visit: &mut dyn FnMut(NameId)) -> bool {
-        self.names.iter().for_each(|(_, name)| visit(*name));
+        for (_, name) in &self.names {
+            visit(*name);
+        }
         true
     }
+}
+
+fn json_string(entry: &Entry<'_>, span: Span) -> String {
+    json::to_go_json(&String::from_utf8_lossy(entry.bytes(span)))
 }
 
 /// The `decolorize` stage: strips ANSI escape sequences from the line.
 pub(super) struct DecolorizeStage(Regex);
 
 impl DecolorizeStage {
-    pub(super) fn new() -> Result<Self, String> {
-        Regex::new(ANSI_ESCAPE_PATTERN, Mode::Search).map(Self).map_err(|e| e.to_string())
+    pub(super) fn new() -> Self {
+        Self(Regex::new(ANSI_ESCAPE_PATTERN, Mode::Search).expect("the pattern is valid"))
     }
 }
 
@@ -374,22 +405,28 @@ impl EventLogMessageStage {
             drop_invalid_labels: config.drop_invalid_labels,
         })
     }
+
+    /// Converts the name of a field to a valid key. Returns `None` if the field is skipped.
+    fn key_for(&self, name: &str) -> Option<String> {
+        if is_label_name(name) {
+            Some(name.to_owned())
+        } else if self.drop_invalid_labels || name.is_empty() {
+            None
+        } else {
+            Some(name.replace(|c: char| !c.is_ascii_alphanumeric() && c != '_', "_"))
+        }
+    }
 }
 
 impl Stage for EventLogMessageStage {
     fn run(&mut self, entry: &mut Entry<'_>, _: &mut Context<'_>) -> Flow {
         let Some(ValueRef::Text(message)) = entry.value(self.source) else { return Flow::Next };
         let message = String::from_utf8_lossy(message).into_owned();
+
         for line in message.split("\r\n") {
             let Some((name, value)) = line.split_once(':') else { continue };
-            let name = name.trim();
-            let mut name = if is_label_name(name) {
-                name.to_owned()
-            } else if self.drop_invalid_labels || name.is_empty() {
-                continue;
-            } else {
-                name.replace(|c: char| !c.is_ascii_alphanumeric() && c != '_', "_")
-            };
+            let Some(mut name) = self.key_for(name.trim()) else { continue };
+
             if self.names.len() >= MAX_INTERNED_NAMES {
                 break;
             }
@@ -397,7 +434,7 @@ impl Stage for EventLogMessageStage {
                 name.push_str("_extracted");
             }
             let value = entry.alloc(value.trim().as_bytes());
-            entry.set_value(self.names.intern(&name), Some(super::entry::Value::Text(value)));
+            entry.set_value(self.names.intern(&name), Some(Value::Text(value)));
         }
         Flow::Next
     }

@@ -10,13 +10,16 @@ use memchr::memmem::Finder;
 use serde::Deserialize;
 use serde_json::Value as Yaml;
 
-use super::entry::{Entry, NameId, NameInterner, Value};
+use super::entry::{Entry, NameId, NameInterner, Span, Value};
 use super::stage::{Context, Flow, Stage, parse_config};
 
 /// The name of the structured metadata that holds the rank.
 pub(super) const RANK: &str = "rank";
 
 const MAX_RANK_DIGITS: usize = 6;
+
+/// A longer number in brackets is more likely a process ID than a rank of MPICH.
+const MAX_MPICH_RANK_DIGITS: usize = 3;
 
 /// Maximum length of a host or job name in a prefix.
 const MAX_NAME_BYTES: usize = 96;
@@ -63,14 +66,12 @@ impl LauncherStage {
         for start in self.run_finder.find_iter(line) {
             let before = &line[..start];
             let mut cursor = Cursor { line, offset: start };
+
             if cursor.eat(b"run_id") {
-                cursor.eat_while(1, |byte| b"\"'".contains(&byte));
-                let has_separator = cursor.eat_while(usize::MAX, |byte| b" =:".contains(&byte)) > 0;
-                cursor.eat_while(1, |byte| b"\"'".contains(&byte));
-                let id = cursor.run_id(b"_.-:+").filter(|_| has_separator);
-                if id.is_some()
-                    && !before.last().is_some_and(|byte| byte.is_ascii_alphanumeric() || *byte == b'_')
-                {
+                let id = cursor.assigned_run_id();
+                let is_longer_key =
+                    before.last().is_some_and(|byte| byte.is_ascii_alphanumeric() || *byte == b'_');
+                if id.is_some() && !is_longer_key {
                     return id;
                 }
                 fallback = fallback.or(id);
@@ -89,20 +90,29 @@ impl Stage for LauncherStage {
         let text = entry.line();
         let prefix = Prefix::parse(text);
         let run_id = self.find_run_id(text);
-        if let Some(Prefix { len, .. }) = prefix.as_ref().filter(|_| self.strip) {
-            let start = len + usize::from(text.get(*len) == Some(&b' '));
+
+        if self.strip
+            && let Some(Prefix { len, .. }) = prefix
+        {
+            let start = if text.get(len) == Some(&b' ') { len + 1 } else { len };
             entry.set_line(line.slice(start, text.len()));
         }
-        for (name, found) in [(self.rank_name, prefix.map(|prefix| prefix.rank)), (self.run_id_name, run_id)]
-        {
-            if let Some(range) = found {
-                let span = line.slice(range.start, range.end);
-                entry.add_metadata(name, span);
-                entry.set_value(name, Some(Value::Text(span)));
-            }
+
+        if let Some(Prefix { rank, .. }) = prefix {
+            add_field(entry, self.rank_name, line.slice(rank.start, rank.end));
+        }
+        if let Some(run_id) = run_id {
+            add_field(entry, self.run_id_name, line.slice(run_id.start, run_id.end));
         }
         Flow::Next
     }
+}
+
+/// Adds a value as structured metadata, and to the extracted map.
+#[inline]
+fn add_field(entry: &mut Entry<'_>, name: NameId, value: Span) {
+    entry.add_metadata(name, value);
+    entry.set_value(name, Some(Value::Text(value)));
 }
 
 impl Prefix {
@@ -122,19 +132,27 @@ impl Prefix {
 
     /// Parses only the prefix of the outermost launcher.
     pub(super) fn parse_outermost(line: &[u8]) -> Option<Self> {
-        let attempt = |parse: fn(&mut Cursor<'_>) -> Option<Range<usize>>| {
-            let mut cursor = Cursor { line, offset: 0 };
-            parse(&mut cursor).map(|rank| Self { rank, len: cursor.offset })
-        };
         match line.first()? {
-            b'[' => attempt(|c| c.role_prefix())
-                .or_else(|| attempt(|c| c.script_prefix()))
-                .or_else(|| attempt(|c| c.mpi_prefix())),
-            b' ' | b'0'..=b'9' => attempt(|c| c.srun_prefix()).or_else(|| attempt(|c| c.host_prefix())),
-            b'r' | b'R' => attempt(|c| c.script_prefix()).or_else(|| attempt(|c| c.host_prefix())),
-            b'a'..=b'z' => attempt(|c| c.host_prefix()),
+            b'[' => Self::parse_with(line, Cursor::role_prefix)
+                .or_else(|| Self::parse_with(line, Cursor::script_prefix))
+                .or_else(|| Self::parse_with(line, Cursor::mpi_prefix)),
+            b' ' | b'0'..=b'9' => Self::parse_with(line, Cursor::srun_prefix)
+                .or_else(|| Self::parse_with(line, Cursor::host_prefix)),
+            b'r' | b'R' => Self::parse_with(line, Cursor::script_prefix)
+                .or_else(|| Self::parse_with(line, Cursor::host_prefix)),
+            b'a'..=b'z' => Self::parse_with(line, Cursor::host_prefix),
             _ => None,
         }
+    }
+
+    #[inline]
+    fn parse_with<'l>(
+        line: &'l [u8],
+        format: impl FnOnce(&mut Cursor<'l>) -> Option<Range<usize>>,
+    ) -> Option<Self> {
+        let mut cursor = Cursor { line, offset: 0 };
+        let rank = format(&mut cursor)?;
+        Some(Self { rank, len: cursor.offset })
     }
 }
 
@@ -147,9 +165,15 @@ struct Cursor<'l> {
 impl Cursor<'_> {
     /// torchrun's `[default0]:`, and PyTorch's own `[rank0]:`.
     fn role_prefix(&mut self) -> Option<Range<usize>> {
-        let has_role =
-            self.eat(b"[") && self.eat_while(MAX_NAME_BYTES, |b| b.is_ascii_alphabetic() || b == b'_') > 0;
-        self.rank().filter(|_| has_role && self.eat(b"]:"))
+        self.require(b"[")?;
+        let role_len = self.eat_while(MAX_NAME_BYTES, |byte| byte.is_ascii_alphabetic() || byte == b'_');
+        if role_len == 0 {
+            return None;
+        }
+
+        let rank = self.rank()?;
+        self.require(b"]:")?;
+        Some(rank)
     }
 
     /// Open MPI's `[1,0]<stdout>:` and `[job@1,0]<stdout>:`, horovodrun's `[0]<stderr>:`, and MPICH's `[0] `.
@@ -157,26 +181,29 @@ impl Cursor<'_> {
         self.eat(b"[");
         let head = &self.line[..self.line.len().min(MAX_NAME_BYTES)];
         let comma = memchr(b',', &head[..memchr(b']', head)?]);
-        self.offset = comma.map_or(self.offset, |comma| comma + 1);
-        let rank = self.rank().filter(|_| self.eat(b"]"))?;
-        // A longer number in brackets is more likely a process ID.
-        let is_mpich = comma.is_none() && rank.len() <= 3 && self.is_at_space();
+        if let Some(comma) = comma {
+            self.offset = comma + 1;
+        }
+        let rank = self.rank()?;
+        self.require(b"]")?;
+
+        let is_mpich = comma.is_none() && rank.len() <= MAX_MPICH_RANK_DIGITS && self.is_at_space();
         (is_mpich || self.eat(b"<stdout>:") || self.eat(b"<stderr>:")).then_some(rank)
     }
 
     /// `srun --label`, which pads the rank to the width of the highest one: `12: `, ` 3: `.
     fn srun_prefix(&mut self) -> Option<Range<usize>> {
         let padding = self.eat_while(3, |byte| byte == b' ');
-        let rank = self.rank().filter(|_| self.eat(b":") && self.is_at_space())?;
+        let rank = self.rank()?;
+        self.require(b":")?;
+        if !self.is_at_space() {
+            return None;
+        }
+
         // The frames of a Rust backtrace are numbered in the same way, with a width of four.
-        let text = self.line[self.offset..].trim_ascii_start();
-        let word = &text[..memchr(b' ', text).unwrap_or(text.len())];
-        let is_symbol = || {
-            word.windows(2).any(|pair| pair == b"::")
-                || [&b"0x"[..], b"<", b"_", b"rust_"].iter().any(|start| word.starts_with(start))
-                || text == b"main"
-        };
-        (padding == 0 || rank.end != 4 || !is_symbol()).then_some(rank)
+        let is_backtrace_frame =
+            padding > 0 && rank.end == 4 && is_rust_symbol(self.line[self.offset..].trim_ascii_start());
+        if is_backtrace_frame { None } else { Some(rank) }
     }
 
     /// pdsh, which DeepSpeed uses, names the host: `worker-1: [rank8]:`.
@@ -193,6 +220,7 @@ impl Cursor<'_> {
         if !(self.eat(b"rank") || self.eat(b"Rank") || self.eat(b"RANK")) {
             return None;
         }
+
         self.eat_while(2, |byte| b" =:".contains(&byte));
         let rank = self.rank()?;
         // The world size, as in `[rank 0/8]`.
@@ -207,15 +235,32 @@ impl Cursor<'_> {
     fn rank(&mut self) -> Option<Range<usize>> {
         let start = self.offset;
         let digits = self.eat_while(MAX_RANK_DIGITS + 1, |byte| byte.is_ascii_digit());
-        (1..=MAX_RANK_DIGITS).contains(&digits).then(|| {
-            let zeros = self.line[start..self.offset - 1].iter().take_while(|byte| **byte == b'0').count();
-            start + zeros..self.offset
-        })
+        if !(1..=MAX_RANK_DIGITS).contains(&digits) {
+            return None;
+        }
+
+        let zeros = self.line[start..self.offset - 1].iter().take_while(|byte| **byte == b'0').count();
+        Some(start + zeros..self.offset)
+    }
+
+    /// The value after the key `run_id`, as in `=ID` or `": "ID`.
+    fn assigned_run_id(&mut self) -> Option<Range<usize>> {
+        self.eat_while(1, is_quote);
+        let separator_len = self.eat_while(usize::MAX, |byte| b" =:".contains(&byte));
+        if separator_len == 0 {
+            return None;
+        }
+
+        self.eat_while(1, is_quote);
+        self.run_id(b"_.-:+")
     }
 
     fn run_id(&mut self, punctuation: &[u8]) -> Option<Range<usize>> {
         let start = self.offset;
-        self.line.get(start).filter(|byte| byte.is_ascii_alphanumeric())?;
+        if !self.line.get(start)?.is_ascii_alphanumeric() {
+            return None;
+        }
+
         self.eat_while(RUN_ID_BYTES.end, |byte| byte.is_ascii_alphanumeric() || punctuation.contains(&byte));
         let len = self.line[start..self.offset].iter().rposition(|byte| !b".:".contains(byte))? + 1;
         RUN_ID_BYTES.contains(&len).then_some(start..start + len)
@@ -225,9 +270,16 @@ impl Cursor<'_> {
         self.line.get(self.offset).is_none_or(|byte| *byte == b' ')
     }
 
+    #[inline]
+    fn require(&mut self, text: &[u8]) -> Option<()> {
+        self.eat(text).then_some(())
+    }
+
     fn eat(&mut self, text: &[u8]) -> bool {
         let is_match = self.line[self.offset..].starts_with(text);
-        self.offset += if is_match { text.len() } else { 0 };
+        if is_match {
+            self.offset += text.len();
+        }
         is_match
     }
 
@@ -237,4 +289,16 @@ impl Cursor<'_> {
         self.offset += count;
         count
     }
+}
+
+fn is_quote(byte: u8) -> bool {
+    matches!(byte, b'"' | b'\'')
+}
+
+/// Returns `true` if `text` starts like a symbol or an address in a Rust backtrace.
+fn is_rust_symbol(text: &[u8]) -> bool {
+    let word = &text[..memchr(b' ', text).unwrap_or(text.len())];
+    word.windows(2).any(|pair| pair == b"::")
+        || [&b"0x"[..], b"<", b"_", b"rust_"].iter().any(|start| word.starts_with(start))
+        || text == b"main"
 }

@@ -2,14 +2,18 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use serde::Deserialize;
 use serde_json::Value as Yaml;
 use skald_gotext::units;
+use skald_model::time::duration;
 
 use super::entry::{Entry, NameId, NameInterner, ValueRef, format_number};
 use super::stage::{Context, Flow, Stage, parse_config};
-use crate::metrics::{CustomKind, CustomMetric, CustomMetrics, escape_label_value};
+use crate::metrics::{CustomKind, CustomMetric, CustomMetrics, DEFAULT_BUCKETS, escape_label_value};
+
+const DEFAULT_MAX_IDLE: Duration = Duration::from_mins(5);
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
@@ -65,6 +69,7 @@ impl MetricsStage {
         if metrics.is_empty() {
             return Err("empty metric stage configuration".into());
         }
+
         let rules =
             metrics.into_iter().map(|(name, definition)| compile_rule(&name, definition, names, custom));
         Ok(Self { rules: rules.collect::<Result<_, _>>()?, names: names.clone() })
@@ -78,45 +83,34 @@ fn compile_rule(
     custom: &CustomMetrics,
 ) -> Result<MetricRule, String> {
     let config = definition.config.unwrap_or_default();
+    let kind = match definition.kind.to_lowercase().as_str() {
+        "counter" => CustomKind::Counter,
+        "gauge" => CustomKind::Gauge,
+        "histogram" if config.buckets.is_empty() => CustomKind::Histogram(DEFAULT_BUCKETS.to_vec()),
+        "histogram" => CustomKind::Histogram(config.buckets),
+        other => return Err(PipelineError::InvalidMetricType(other.to_owned())),
+    };
     let action_name = config.action.to_lowercase();
-    let action = match action_name.as_str() {
-        "inc" => Some(Action::Inc),
-        "dec" => Some(Action::Dec),
-        "add" => Some(Action::Add),
-        "sub" => Some(Action::Sub),
-        "set" => Some(Action::Set),
-        _ => None,
+    let Some(action) = parse_action(&kind, &action_name) else {
+        return Err(PipelineError::InvalidMetricAction { metric: name.to_owned(), action: action_name });
     };
-    let invalid_action = || format!("action {action_name:?} is not valid for metric {name}");
-    let (kind, action) = match definition.kind.to_lowercase().as_str() {
-        "counter" => {
-            let action = action.filter(|action| matches!(action, Action::Inc | Action::Add));
-            (CustomKind::Counter, action.ok_or_else(invalid_action)?)
-        }
-        "gauge" => (CustomKind::Gauge, action.ok_or_else(invalid_action)?),
-        "histogram" => {
-            let mut buckets = config.buckets.clone();
-            if buckets.is_empty() {
-                buckets = vec![0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0];
-            }
-            (CustomKind::Histogram(buckets), Action::Observe)
-        }
-        other => {
-            return Err(format!("metric type {other:?} must be one of 'counter', 'gauge' or 'histogram'"));
-        }
-    };
+
     let match_all = config.match_all.unwrap_or(false);
     let count_entry_bytes = config.count_entry_bytes.unwrap_or(false);
     if match_all && config.value.is_some() {
-        return Err(format!("metric {name}: `match_all` cannot be combined with `value`"));
+        return Err(PipelineError::MatchAllWithValue(name.to_owned()));
     }
     if count_entry_bytes && (!match_all || action != Action::Add) {
-        return Err(format!("metric {name}: `count_entry_bytes` requires `match_all` and action `add`"));
+        return Err(PipelineError::InvalidCountEntryBytes(name.to_owned()));
     }
-    // Defaults to five minutes.
-    let max_idle =
-        definition.max_idle_duration.map_or(Ok(300_000_000_000), |text| units::parse_go_duration(&text));
-    let max_idle = max_idle.map_err(|e| format!("metric {name}: invalid max_idle_duration: {e}"))?;
+
+    let max_idle = match definition.max_idle_duration {
+        Some(text) => units::parse_go_duration(&text)
+            .map(duration)
+            .map_err(|error| PipelineError::InvalidMaxIdle { metric: name.to_owned(), error })?,
+        None => DEFAULT_MAX_IDLE,
+    };
+
     let prefix = if definition.prefix.is_empty() { "promtail_custom_" } else { &definition.prefix };
     let source = definition.source.filter(|source| !source.is_empty()).unwrap_or_else(|| name.to_owned());
     let metric = custom.get_or_register(format!("{prefix}{name}"), definition.description, kind, max_idle);
@@ -124,15 +118,31 @@ fn compile_rule(
     Ok(MetricRule { metric, source, value: config.value, action, match_all, count_entry_bytes })
 }
 
+/// Returns `None` if a metric of this kind has no such action.
+fn parse_action(kind: &CustomKind, name: &str) -> Option<Action> {
+    match (kind, name) {
+        (CustomKind::Histogram(_), _) => Some(Action::Observe),
+        (CustomKind::Counter | CustomKind::Gauge, "inc") => Some(Action::Inc),
+        (CustomKind::Counter | CustomKind::Gauge, "add") => Some(Action::Add),
+        (CustomKind::Gauge, "dec") => Some(Action::Dec),
+        (CustomKind::Gauge, "sub") => Some(Action::Sub),
+        (CustomKind::Gauge, "set") => Some(Action::Set),
+        _ => None,
+    }
+}
+
 /// Converts a value to a number. Strings may be numbers or durations (in seconds). Booleans become 1 or 0.
 fn to_number(value: ValueRef<'_>) -> Option<f64> {
     match value {
         ValueRef::Number(n) => Some(n),
-        ValueRef::Bool(b) => Some(f64::from(u8::from(b))),
+        ValueRef::Bool(flag) => Some(if flag { 1.0 } else { 0.0 }),
         ValueRef::Text(text) => {
             let text = std::str::from_utf8(text).ok()?;
-            let seconds = || units::parse_go_duration(text).ok().map(|nanos| nanos as f64 / 1e9);
-            text.parse().ok().or_else(seconds)
+            if let Ok(number) = text.parse() {
+                return Some(number);
+            }
+            let nanos = units::parse_go_duration(text).ok()?;
+            Some(nanos as f64 / 1e9)
         }
         ValueRef::Null => None,
     }
@@ -144,6 +154,7 @@ impl MetricRule {
         if self.match_all {
             return Some(if self.count_entry_bytes { entry.line().len() as f64 } else { 1.0 });
         }
+
         let value = entry.value(self.source)?;
         if let Some(expected) = &self.value {
             let equal = match value {
@@ -176,7 +187,9 @@ impl Stage for MetricsStage {
     }
 
     fn visit_inputs(&self, visit: &mut dyn FnMut(NameId)) -> bool {
-        self.rules.iter().for_each(|rule| visit(rule.source));
+        for rule in &self.rules {
+            visit(rule.source);
+        }
         true
     }
 }
@@ -189,6 +202,7 @@ fn format_labels(entry: &Entry<'_>, names: &NameInterner) -> String {
         .filter(|(name, _)| !name.starts_with("__"))
         .collect();
     labels.sort();
+
     let pairs = labels.iter().map(|(name, value)| format!("{name}=\"{}\"", escape_label_value(value)));
     pairs.collect::<Vec<_>>().join(",")
 }

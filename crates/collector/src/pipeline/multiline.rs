@@ -1,19 +1,24 @@
 //! The `multiline` stage, which merges consecutive lines, such as a stack trace, into one entry.
 
+use std::time::Duration;
+
 use rustc_hash::{FxHashMap, FxHashSet};
 use serde::Deserialize;
 use serde_json::Value as Yaml;
-use skald_model::time::SECOND;
+use skald_model::time::TimestampExt as _;
 use skald_regex::{Mode, Regex};
 
 use super::block::{Block, parse_max_wait};
-use super::buffer::{Buffer, BufferView, Release};
+use super::buffer::{Buffer, BufferView, ClockTime, Release};
 use super::entry::{BufferedEntry, Entry, NameId, NameInterner};
 use super::launcher::RANK;
 use super::stage::{Context, Flow, Stage, WeakString, parse_config};
 
+/// Promtail's default for `max_lines`.
+const DEFAULT_MAX_LINES: usize = 128;
+
 /// Interval at which the first lines of idle streams are evicted.
-const EVICTION_INTERVAL: i64 = 600 * SECOND;
+const EVICTION_INTERVAL: Duration = Duration::from_mins(10);
 
 /// All first lines are evicted when they exceed this size.
 const MAX_FIRST_LINES_BYTES: usize = 4 << 20;
@@ -33,7 +38,7 @@ struct MultilineConfig {
 pub(super) struct MultilineStage {
     first_line: Regex,
     max_lines: usize,
-    max_wait: i64,
+    max_wait: Duration,
     rank: NameId,
     /// The state of a block is its number of lines.
     blocks: Buffer<Block<usize>>,
@@ -51,7 +56,7 @@ pub(super) struct MultilineStage {
 struct FirstLines {
     by_key: FxHashMap<Box<[u8]>, FirstLine>,
     bytes: usize,
-    next_eviction: i64,
+    next_eviction: ClockTime,
 }
 
 struct FirstLine {
@@ -67,10 +72,14 @@ impl MultilineStage {
         if config.firstline.0.is_empty() {
             return Err("multiline stage: firstline is required".into());
         }
-        let first_line = Regex::new(&config.firstline.0, Mode::Search)
-            .map_err(|e| format!("multiline stage first line regex compilation error: {e}"))?;
-        // Promtail's default.
-        let max_lines: usize = config.max_lines.map_or(Ok(128), |text| text.parse("max_lines"))?;
+
+        let first_line =
+            Regex::new(&config.firstline.0, Mode::Search).map_err(PipelineError::InvalidFirstLine)?;
+        let max_lines = match config.max_lines {
+            Some(text) => text.parse("max_lines")?,
+            None => DEFAULT_MAX_LINES,
+        };
+
         Ok(Self {
             first_line,
             max_lines,
@@ -93,12 +102,17 @@ impl MultilineStage {
     ) -> Option<BufferedEntry> {
         self.first_lines.evict(ctx.clock);
         let previous = self.first_lines.by_key.get_mut(self.key.as_slice());
-        if previous.as_ref().is_none_or(|previous| previous.entry.extent.file() != entry.extent.file()) {
-            if !is_first && self.started.is_empty() && previous.is_none() {
-                return None;
-            }
+        let is_known_to_be_started = is_first || previous.is_some();
+        if !is_known_to_be_started && self.started.is_empty() {
+            return None;
+        }
+
+        // The checkpoint of each file of the stream records that the stream has started.
+        let is_new_file =
+            previous.as_ref().is_none_or(|previous| previous.entry.extent.file() != entry.extent.file());
+        if is_new_file {
             let hash = entry.stream_hash(self.seed, self.rank);
-            if !is_first && previous.is_none() && !self.started.contains(&hash) {
+            if !is_known_to_be_started && !self.started.contains(&hash) {
                 return None;
             }
             if self.started.len() >= MAX_STARTED_STREAMS {
@@ -107,14 +121,11 @@ impl MultilineStage {
             self.started.insert(hash);
             ctx.started_streams.push((entry.extent.file(), hash));
         }
-        if let Some(first) = previous.filter(|_| !is_first) {
-            first.is_used = true;
-            // Promtail also takes the timestamp from the first line, which may be hours old.
-            let mut buffered = first.entry.clone();
-            (buffered.line, buffered.time, buffered.extent) =
-                (entry.line().to_vec(), entry.time, entry.extent.clone());
-            return Some(buffered);
+
+        if !is_first && let Some(first) = previous {
+            return Some(first.continue_with(entry));
         }
+
         let mut buffered = entry.to_buffered();
         let line = std::mem::take(&mut buffered.line);
         self.first_lines.insert(&self.key, buffered.clone());
@@ -128,10 +139,12 @@ impl Stage for MultilineStage {
         entry.write_label_key(&mut self.key);
         self.key.extend_from_slice(entry.metadata_value(self.rank).unwrap_or_default());
         let is_first = self.first_line.is_match(entry.line());
+
         let mut open = self.blocks.take(&self.key);
         if let Some((_, block)) = open.take_if(|(_, block)| is_first || block.has_expired_before(entry)) {
             ctx.flushed.extend(block.into_entries());
         }
+
         let (key, block) = match open {
             Some((key, mut block)) => {
                 block.append(entry, ctx.clock);
@@ -143,6 +156,7 @@ impl Stage for MultilineStage {
                 (self.key.as_slice().into(), Block::new(first, 1, self.max_wait, ctx.clock))
             }
         };
+
         if block.state >= self.max_lines || block.is_full() {
             ctx.flushed.extend(block.into_entries());
         } else {
@@ -164,23 +178,40 @@ impl Stage for MultilineStage {
     }
 }
 
+impl FirstLine {
+    /// Returns the line of `entry`, with the extracted values and structured metadata of this one.
+    fn continue_with(&mut self, entry: &Entry<'_>) -> BufferedEntry {
+        self.is_used = true;
+
+        let mut buffered = self.entry.clone();
+        buffered.line = entry.line().to_vec();
+        // Promtail also takes the timestamp from the first line, which may be hours old.
+        buffered.time = entry.time;
+        buffered.extent = entry.extent.clone();
+        buffered
+    }
+}
+
 impl FirstLines {
     fn insert(&mut self, key: &[u8], entry: BufferedEntry) {
         self.bytes += entry.bytes();
         let first = FirstLine { entry, is_used: true };
-        match self.by_key.get_mut(key) {
-            Some(stored) => self.bytes -= std::mem::replace(stored, first).entry.bytes(),
-            None => drop(self.by_key.insert(key.into(), first)),
+        if let Some(stored) = self.by_key.get_mut(key) {
+            self.bytes -= stored.entry.bytes();
+            *stored = first;
+        } else {
+            self.by_key.insert(key.into(), first);
         }
     }
 
-    fn evict(&mut self, clock: i64) {
+    fn evict(&mut self, clock: ClockTime) {
         if self.bytes > MAX_FIRST_LINES_BYTES {
-            (self.by_key, self.bytes) = (FxHashMap::default(), 0);
+            self.by_key = FxHashMap::default();
+            self.bytes = 0;
         } else if clock >= self.next_eviction {
             self.by_key.retain(|_, first| std::mem::take(&mut first.is_used));
             self.bytes = self.by_key.values().map(|first| first.entry.bytes()).sum();
-            self.next_eviction = clock + EVICTION_INTERVAL;
+            self.next_eviction = clock.plus(EVICTION_INTERVAL);
         }
     }
 }

@@ -5,12 +5,13 @@
 //! state of it, and makes an entry of each remaining segment.
 
 use std::ops::Range;
+use std::time::Duration;
 
 use memchr::{memchr, memchr_iter, memchr2, memchr2_iter, memmem};
-use skald_model::time::SECOND;
+use skald_model::time::TimestampExt as _;
 use smallvec::{SmallVec, smallvec};
 
-use super::buffer::{Buffer, BufferView, Pending, Release};
+use super::buffer::{Buffer, BufferView, ClockTime, Pending, Release};
 use super::entry::{BufferedEntry, Entry, EntryTime};
 use super::launcher::Prefix;
 use super::stage::{Context, Flow, Stage};
@@ -33,7 +34,7 @@ const CURSOR_UP: &[u8] = b"\x1b[A";
 const MAX_PARTS: usize = 1000;
 
 /// Interval at which a state of a nested bar is passed on.
-const NESTED_INTERVAL: i64 = 10 * SECOND;
+const NESTED_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Drops the overwritten states of progress bars.
 pub(super) struct ProgressStage {
@@ -46,7 +47,7 @@ struct NestedState {
     entry: BufferedEntry,
     /// The timestamp of the first state that this one has replaced.
     since: EntryTime,
-    deadline: i64,
+    deadline: ClockTime,
 }
 
 /// A segment that becomes an entry.
@@ -57,6 +58,13 @@ struct Part {
 }
 
 type Parts = SmallVec<[Part; 2]>;
+
+/// A segment without the control sequences at its ends.
+struct Trimmed {
+    range: Range<usize>,
+    /// Whether a sequence at the end moves the cursor up, as after a nested bar.
+    moves_up: bool,
+}
 
 #[derive(Clone, Copy)]
 struct Bar {
@@ -76,16 +84,20 @@ impl ProgressStage {
     fn hold_nested(&mut self, entry: &Entry<'_>, description: &[u8], ctx: &mut Context<'_>) {
         entry.write_label_key(&mut self.key);
         self.key.extend(words(description).flatten());
+
         let mut state = NestedState {
             entry: entry.to_buffered(),
             since: entry.time,
-            deadline: ctx.clock + NESTED_INTERVAL,
+            deadline: ctx.clock.plus(NESTED_INTERVAL),
         };
         match self.nested.take(&self.key) {
             Some((_, old)) if old.since.is_older_by(NESTED_INTERVAL, entry.time) => {
                 ctx.flushed.push(old.entry)
             }
-            Some((_, old)) => (state.since, state.deadline) = (old.since, old.deadline),
+            Some((_, old)) => {
+                state.since = old.since;
+                state.deadline = old.deadline;
+            }
             None => {}
         }
         self.nested.put(self.key.as_slice().into(), Box::new(state));
@@ -99,19 +111,23 @@ impl Stage for ProgressStage {
         if memchr2(b'\r', b'|', text).is_none() || entry.is_segment {
             return Flow::Next;
         }
-        let text = &text[..text.iter().rposition(|byte| *byte != b'\r').map_or(0, |last| last + 1)];
+
+        let text = trim_trailing_returns(text);
         let first_len = memchr(b'\r', text);
         let mut parts = if first_len.is_some() { select_parts(text) } else { split_after_bar(text) };
         // A launcher writes its prefix once per line, before the first carriage return.
-        let prefix =
-            first_len.map(|len| &text[..len]).filter(|first| is_prefix(first)).unwrap_or_default().to_vec();
+        let prefix = match first_len {
+            Some(len) if is_prefix(&text[..len]) => text[..len].to_vec(),
+            _ => vec![],
+        };
+
+        // The prefix is no entry of its own.
+        if !prefix.is_empty() && parts.len() > 1 {
+            parts.retain(|part| part.range.end > prefix.len());
+        }
         // After a restart, the first parts may already be acknowledged.
-        let min_end = entry.extent.offsets.segment.max(if prefix.is_empty() || parts.len() == 1 {
-            0
-        } else {
-            prefix.len() + 1
-        });
-        parts.retain(|part| part.range.end >= min_end);
+        parts.retain(|part| part.range.end >= entry.extent.offsets.segment);
+
         entry.is_segment = true;
         let is_overwritten = entry.is_overwritten;
         let mut parts = parts.into_iter().peekable();
@@ -122,9 +138,11 @@ impl Stage for ProgressStage {
             }
             entry.set_line(span);
             entry.is_overwritten = is_overwritten || parts.peek().is_some();
+
             match bar.filter(|bar| bar.is_nested) {
                 Some(bar) => {
-                    self.hold_nested(entry, &entry.bytes(line)[range.start..][..bar.description_len], ctx)
+                    let description = &entry.bytes(line)[range.start..][..bar.description_len];
+                    self.hold_nested(entry, description, ctx);
                 }
                 None if parts.peek().is_none() => return Flow::Next,
                 None => ctx.flushed.push(entry.to_buffered()),
@@ -144,7 +162,7 @@ impl Stage for ProgressStage {
 }
 
 impl Pending for NestedState {
-    fn deadline(&self) -> i64 {
+    fn deadline(&self) -> ClockTime {
         self.deadline
     }
 
@@ -153,18 +171,27 @@ impl Pending for NestedState {
     }
 }
 
+#[inline]
+fn trim_trailing_returns(mut text: &[u8]) -> &[u8] {
+    while let [rest @ .., b'\r'] = text {
+        text = rest;
+    }
+    text
+}
+
 fn is_prefix(text: &[u8]) -> bool {
     Prefix::parse(text).is_some_and(|prefix| text[prefix.len..].trim_ascii().is_empty())
 }
 
 /// Splits a line without carriage returns if a traceback or another process continues the line of a bar.
 fn split_after_bar(line: &[u8]) -> Parts {
-    let is_start =
-        |end: &usize| Prefix::parse(&line[*end..]).is_some() || strip_header(&line[*end..]).is_some();
-    match Bar::parse(line).map(|bar| bar.len).filter(is_start) {
-        Some(end) => smallvec![Part::text(0..end), Part::text(end..line.len())],
-        None => smallvec![Part::text(0..line.len())],
+    if let Some(Bar { len, .. }) = Bar::parse(line) {
+        let rest = &line[len..];
+        if Prefix::parse(rest).is_some() || strip_header(rest).is_some() {
+            return smallvec![Part::text(0..len), Part::text(len..line.len())];
+        }
     }
+    smallvec![Part::text(0..line.len())]
 }
 
 /// Returns the parts of `line` that become entries.
@@ -172,32 +199,19 @@ fn select_parts(line: &[u8]) -> Parts {
     let mut parts = Parts::new();
     let mut start = 0;
     let mut has_progress = false;
+
     // A carriage return before a line feed is a line ending.
     let ends = memchr_iter(b'\r', line).filter(|end| line.get(end + 1) != Some(&b'\n'));
     for end in ends.chain([line.len()]) {
-        let (range, is_nested) = trim_controls(line, start..end);
+        let Trimmed { range, moves_up } = trim_controls(line, start..end);
         start = end + 1;
         if parts.len() > MAX_PARTS {
             return smallvec![Part::text(0..line.len())];
         }
+
         if let Some(bar) = Bar::parse(&line[range.clone()]) {
-            let bar_end = range.start + bar.len;
-            let state = Part { range: range.start..bar_end, bar: Some(Bar { is_nested, ..bar }) };
-            let previous =
-                parts.iter().rposition(|part| part.bar.is_some_and(|bar| bar.is_nested == is_nested));
-            if let Some(index) = previous.filter(|index| parts[*index].is_replaced_by(&state, line)) {
-                parts.remove(index);
-            }
-            parts.push(state);
+            push_bar(&mut parts, line, range, Bar { is_nested: moves_up, ..bar });
             has_progress = true;
-            // Whatever is written next continues the line of the bar.
-            let (rest, _) = trim_controls(line, bar_end..range.end);
-            let text = line[rest.clone()].trim_ascii_start();
-            if !text.is_empty() {
-                // Indentation matters to a traceback. Other spaces are the padding of a shortened bar.
-                let start = if text.starts_with(b"+ ") { rest.start } else { rest.end - text.len() };
-                parts.push(Part::text(start..rest.end));
-            }
         } else if !line[range.clone()].trim_ascii().is_empty() {
             let part = Part::text(range);
             if parts.last().is_some_and(|last| last.bar.is_none() && last.is_replaced_by(&part, line)) {
@@ -207,6 +221,7 @@ fn select_parts(line: &[u8]) -> Parts {
             parts.push(part);
         }
     }
+
     match (parts.first(), parts.last()) {
         // An ordinary line stays one entry.
         (Some(first), Some(last)) if !has_progress && !line.starts_with(b"\r") => {
@@ -216,11 +231,35 @@ fn select_parts(line: &[u8]) -> Parts {
     }
 }
 
+/// Adds the segment at `range`, which starts with `bar`, and removes the previous state of that bar.
+#[inline]
+fn push_bar(parts: &mut Parts, line: &[u8], range: Range<usize>, bar: Bar) {
+    let bar_end = range.start + bar.len;
+    let state = Part { range: range.start..bar_end, bar: Some(bar) };
+    let previous =
+        parts.iter().rposition(|part| part.bar.is_some_and(|other| other.is_nested == bar.is_nested));
+    if let Some(index) = previous
+        && parts[index].is_replaced_by(&state, line)
+    {
+        parts.remove(index);
+    }
+    parts.push(state);
+
+    // Whatever is written next continues the line of the bar.
+    let rest = trim_controls(line, bar_end..range.end).range;
+    let text = line[rest.clone()].trim_ascii_start();
+    if !text.is_empty() {
+        // Indentation matters to a traceback. Other spaces are the padding of a shortened bar.
+        let start = if text.starts_with(b"+ ") { rest.start } else { rest.end - text.len() };
+        parts.push(Part::text(start..rest.end));
+    }
+}
+
 /// Removes backspaces, and the escape sequences that move the cursor or erase, from both ends of a segment.
-/// Also returns whether one at the end moves the cursor up.
-fn trim_controls(line: &[u8], mut range: Range<usize>) -> (Range<usize>, bool) {
+fn trim_controls(line: &[u8], mut range: Range<usize>) -> Trimmed {
     const CONTROLS: [&[u8]; 8] =
         [b"\x08", CURSOR_UP, b"\x1b[1A", b"\x1b[K", b"\x1b[0K", b"\x1b[2K", b"\x1b[?25l", b"\x1b[?25h"];
+
     let mut moves_up = false;
     if memchr2(0x1b, 0x08, &line[range.clone()]).is_some() {
         while let Some(control) = CONTROLS.iter().find(|control| line[range.clone()].ends_with(control)) {
@@ -231,25 +270,22 @@ fn trim_controls(line: &[u8], mut range: Range<usize>) -> (Range<usize>, bool) {
             range.start += control.len();
         }
     }
-    (range, moves_up)
+    Trimmed { range, moves_up }
 }
 
 impl Bar {
     /// Recognizes tqdm's output by its statistics, as in `5/9 [00:05<00:04, 1.00it/s]` or `5it [00:05, ?it/s]`.
     fn parse(text: &[u8]) -> Option<Self> {
-        let open = memchr_iter(b'[', text).find(|open| {
-            let rest = &text[open + 1..];
-            let time = rest.iter().take_while(|byte| byte.is_ascii_digit() || **byte == b':').count();
-            time >= 5 && rest[time - 3] == b':' && matches!(rest[time..], [b'<', ..] | [b',', b' ', ..])
-        })?;
-        let mut depth = 0;
-        let close = open
-            + memchr2_iter(b'[', b']', &text[open..]).find(|offset| {
-                depth += if text[open + offset] == b'[' { 1 } else { -1 };
-                depth == 0
-            })?;
-        memchr_iter(b'/', &text[open..close])
-            .find(|slash| text[open + slash - 1] == b's' || text[open + slash + 1] == b's')?;
+        let open = memchr_iter(b'[', text).find(|open| starts_with_elapsed_time(&text[open + 1..]))?;
+        let close = open + find_closing_bracket(&text[open..])?;
+
+        // The unit of the rate is `it/s` or `s/it`.
+        let has_rate = memchr_iter(b'/', &text[open..close])
+            .any(|slash| text[open + slash - 1] == b's' || text[open + slash + 1] == b's');
+        if !has_rate {
+            return None;
+        }
+
         let head = &text[..memchr(b'|', &text[..open]).unwrap_or(open)];
         let description_len = head
             .iter()
@@ -257,6 +293,27 @@ impl Bar {
             .map_or(0, |last| last + 1);
         Some(Self { description_len, len: close + 1, is_nested: false })
     }
+}
+
+/// Returns `true` if `text` starts like `00:05<` or `1:00:05, `.
+#[inline]
+fn starts_with_elapsed_time(text: &[u8]) -> bool {
+    let len = text.iter().take_while(|byte| byte.is_ascii_digit() || **byte == b':').count();
+    let (time, rest) = text.split_at(len);
+    matches!(time, [.., _, _, b':', _, _]) && matches!(rest, [b'<', ..] | [b',', b' ', ..])
+}
+
+/// Returns the offset of the bracket that closes the one at the start of `text`.
+#[inline]
+fn find_closing_bracket(text: &[u8]) -> Option<usize> {
+    let mut depth = 0;
+    for offset in memchr2_iter(b'[', b']', text) {
+        depth += if text[offset] == b'[' { 1 } else { -1 };
+        if depth == 0 {
+            return Some(offset);
+        }
+    }
+    None
 }
 
 impl Part {
@@ -268,18 +325,24 @@ impl Part {
     fn is_replaced_by(&self, next: &Self, line: &[u8]) -> bool {
         let old = &line[self.range.clone()];
         let new = &line[next.range.clone()];
-        let has_alarm = |text: &[u8]| ALARMS.iter().any(|alarm| memmem::find(text, alarm).is_some());
-        let (Some(old_bar), Some(new_bar)) = (self.bar, next.bar) else {
-            return words(old).eq(words(new)) && !has_alarm(old) && memchr(b'\n', old).is_none();
+        let Some((old_bar, new_bar)) = self.bar.zip(next.bar) else {
+            return words(old).eq(words(new)) && !is_message(old);
         };
+
         let old = &old[..old_bar.description_len];
         let new = &new[..new_bar.description_len];
+        if old == new {
+            return true;
+        }
         // A description may change freely, but text that was on the line before the bar is not a description.
-        old == new
-            || memchr(b'\n', old).is_none()
-                && !has_alarm(old)
-                && (self.range.start > 0 || words(old).eq(words(new)))
+        !is_message(old) && (self.range.start > 0 || words(old).eq(words(new)))
     }
+}
+
+/// Returns `true` if `text` must be kept, however much it resembles the next segment.
+#[inline]
+fn is_message(text: &[u8]) -> bool {
+    memchr(b'\n', text).is_some() || ALARMS.iter().any(|alarm| memmem::find(text, alarm).is_some())
 }
 
 /// Returns what stays the same between the states of a counter: its words, without numbers and units.

@@ -10,7 +10,7 @@ use serde_json::Value as Yaml;
 use skald_config::yaml::Node;
 use skald_model::Timestamp;
 
-use super::buffer::{BufferView, Release};
+use super::buffer::{BufferView, ClockTime, Release};
 use super::entry::{BufferedEntry, Entry, EntryTime, NameId};
 use crate::metrics::LineMetrics;
 
@@ -19,8 +19,7 @@ pub(crate) trait Stage: Send {
     /// Processes one entry in place.
     fn run(&mut self, entry: &mut Entry<'_>, ctx: &mut Context<'_>) -> Flow;
 
-    /// Calls the visitor with each key that the stage reads from the extracted map. Returns `false` if the
-    /// stage may read arbitrary keys.
+    /// Calls the visitor with each key that the stage reads from the extracted map.
     fn visit_inputs(&self, _visit: &mut dyn FnMut(NameId)) -> bool {
         true
     }
@@ -42,6 +41,15 @@ pub(crate) trait Stage: Send {
     fn restore_started_streams(&mut self, _hashes: &[u64]) {}
 }
 
+/// The result of [`Stage::visit_inputs`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Inputs {
+    /// The stage reads only the visited keys.
+    Listed,
+    /// The stage may read any key.
+    Arbitrary,
+}
+
 /// Control flow after a stage has processed an entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Flow {
@@ -59,7 +67,7 @@ pub(crate) struct Context<'c> {
     pub(crate) now: Timestamp,
     /// The clock for the timeouts of buffered entries, in nanoseconds. It is monotonic, and stands still under
     /// backpressure, when the rest of an entry may be waiting in its file.
-    pub(crate) clock: i64,
+    pub(crate) clock: ClockTime,
     /// The timestamp of the file's last entry before a restart, until a line has a timestamp of its own.
     pub(crate) restored_time: Option<EntryTime>,
     /// The streams in which a `multiline` stage has seen a first line: a file ID and a hash of the stream.
@@ -72,7 +80,7 @@ pub(crate) struct Context<'c> {
 }
 
 impl<'c> Context<'c> {
-    pub(crate) fn new(now: Timestamp, clock: i64, metrics: &'c LineMetrics) -> Self {
+    pub(crate) fn new(now: Timestamp, clock: ClockTime, metrics: &'c LineMetrics) -> Self {
         Self {
             now,
             clock,
@@ -89,7 +97,7 @@ impl<'c> Context<'c> {
 pub(super) fn parse_config<T: DeserializeOwned + Default>(value: Yaml) -> Result<T, String> {
     match value {
         Yaml::Null => Ok(T::default()),
-        value => T::deserialize(&Node::from_json(&value)).map_err(|e| e.to_string()),
+        value => T::deserialize(&Node::from_json(&value)).map_err(PipelineError::Yaml),
     }
 }
 
@@ -101,7 +109,8 @@ impl<'de> Deserialize<'de> for WeakString {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         Ok(Self(match Yaml::deserialize(deserializer)? {
             Yaml::Null => String::new(),
-            Yaml::Bool(b) => if b { "1" } else { "0" }.into(),
+            Yaml::Bool(true) => "1".to_owned(),
+            Yaml::Bool(false) => "0".to_owned(),
             Yaml::Number(n) => n.to_string(),
             Yaml::String(text) => text,
             Yaml::Array(_) | Yaml::Object(_) => {
@@ -113,12 +122,11 @@ impl<'de> Deserialize<'de> for WeakString {
 
 impl WeakString {
     /// Parses the value of the setting `name`. An empty string yields the default.
-    pub(super) fn parse<T: std::str::FromStr + Default>(&self, name: &str) -> Result<T, String> {
-        let text = match self.0.as_str() {
-            "" => return Ok(T::default()),
-            text => text,
-        };
-        text.parse().map_err(|_| format!("invalid value for '{name}': {text:?}"))
+    pub(super) fn parse<T: std::str::FromStr + Default>(&self, name: &'static str) -> Result<T, String> {
+        if self.0.is_empty() {
+            return Ok(T::default());
+        }
+        self.0.parse().map_err(|_| PipelineError::InvalidValue { name, value: self.0.clone() })
     }
 
     pub(super) fn is_true(&self) -> bool {

@@ -64,7 +64,8 @@ pub(super) struct StageTemplate {
 
 impl StageTemplate {
     pub(super) fn new(text: &str, names: &NameInterner) -> Result<Self, String> {
-        let template = Template::parse("pipeline_template", text, FUNCTIONS).map_err(|e| e.to_string())?;
+        let template =
+            Template::parse("pipeline_template", text, FUNCTIONS).map_err(PipelineError::Template)?;
         let fields = template
             .fields()
             .map(|fields| fields.iter().map(|field| (field.clone(), names.intern(field))).collect());
@@ -78,20 +79,32 @@ impl StageTemplate {
         entry: &Entry<'_>,
         value: Option<ValueRef<'_>>,
         out: &mut Vec<u8>,
-    ) -> Result<(), String> {
+    ) -> Result<(), TemplateError> {
         if let Some(text) = &self.constant {
             out.extend_from_slice(text);
             return Ok(());
         }
+
         let data = TemplateData { template: self, entry, value };
-        self.template
-            .execute(&GoValue::Record(&data), &SystemHost, &mut Meter::new(BUDGET), out)
-            .map_err(|e| e.to_string())
+        let mut meter = Meter::new(BUDGET);
+        self.template.execute(&GoValue::Record(&data), &SystemHost, &mut meter, out)
     }
 
     pub(super) fn visit_inputs(&self, visit: &mut dyn FnMut(NameId)) -> bool {
-        self.fields.iter().flatten().for_each(|(_, name)| visit(*name));
-        self.fields.is_some()
+        let Some(fields) = &self.fields else { return Inputs::Arbitrary };
+        for (_, name) in fields {
+            visit(*name);
+        }
+        Inputs::Listed
+    }
+
+    /// Returns the ID of a key. Tries `fields` first, because interning takes a lock.
+    #[inline]
+    fn name_id(&self, key: &str) -> NameId {
+        match self.fields.iter().flatten().find(|(field, _)| field == key) {
+            Some((_, id)) => *id,
+            None => self.names.intern(key),
+        }
     }
 }
 
@@ -110,21 +123,26 @@ impl fmt::Debug for TemplateData<'_> {
 
 impl Record for TemplateData<'_> {
     fn field(&self, name: &str) -> Option<GoValue<'_>> {
-        let cached_id =
-            || self.template.fields.iter().flatten().find(|(field, _)| field == name).map(|(_, name)| *name);
         let value = match name {
             "Value" => self.value,
             "Entry" => Some(ValueRef::Text(self.entry.line())),
-            name => self.entry.value(cached_id().unwrap_or_else(|| self.template.names.intern(name))),
+            name => self.entry.value(self.template.name_id(name)),
         };
         Some(value.map_or(GoValue::Nil, to_go_value))
     }
 
     fn fields(&self) -> BTreeMap<String, GoValue<'_>> {
         let names = self.entry.value_names().map(|name| self.template.names.resolve(name).to_string());
-        let names = names.chain(["Entry".to_owned()]).chain(self.value.map(|_| "Value".to_owned()));
-        let fields = names.filter_map(|name| Some((name.clone(), self.field(&name)?)));
-        fields.filter(|(_, value)| !matches!(value, GoValue::Nil)).collect()
+
+        let mut fields = BTreeMap::new();
+        for name in names.chain(["Entry".to_owned(), "Value".to_owned()]) {
+            if let Some(value) = self.field(&name)
+                && !matches!(value, GoValue::Nil)
+            {
+                fields.insert(name, value);
+            }
+        }
+        fields
     }
 
     fn type_name(&self) -> &'static str {
@@ -191,6 +209,7 @@ impl Stage for TemplateStage {
         if self.template.execute(entry, entry.value(self.source), &mut self.output).is_err() {
             return Flow::Next;
         }
+
         let value = (!self.output.is_empty()).then(|| Value::Text(entry.alloc(&self.output)));
         entry.set_value(self.source, value);
         Flow::Next

@@ -5,14 +5,19 @@
 
 use chrono_tz::Tz;
 use rustc_hash::FxHashMap;
-use skald_gotext::layout;
+use serde::Deserialize;
+use serde_json::Value as Yaml;
+use skald_gotext::{Time, layout};
 use skald_model::Timestamp;
 use skald_model::rfc3339;
+use skald_model::time::SECOND;
 
-use super::entry::{Entry, EntryTime, NameId, TimeSource, ValueRef};
-use super::stage::{Context, Flow, Stage};
+use super::entry::{Entry, EntryTime, NameId, NameInterner, TimeSource, ValueRef, format_number};
+use super::stage::{Context, Flow, Stage, parse_config};
 
-const NANOS_PER_SECOND: i64 = 1_000_000_000;
+/// Elements of a Go time layout.
+const YEAR_LAYOUT: &str = "2006";
+const MONTH_LAYOUT: &str = "1";
 
 /// Go's predefined time layouts, which a config may refer to by name.
 const NAMED_LAYOUTS: [(&str, &str); 8] = [
@@ -51,6 +56,7 @@ impl TimeFormat {
             "UnixNs" => return Self::UnixUnits(1),
             _ => {}
         }
+
         match NAMED_LAYOUTS.iter().find(|(layout_name, _)| *layout_name == name) {
             Some((_, layout)) => Self::Layout { layout: (*layout).into(), zone: Tz::UTC, has_year: true },
             // `06` occurs in both of Go's year elements, `2006` and `06`.
@@ -77,37 +83,40 @@ impl TimeFormat {
 
 /// Parses Unix seconds with an optional fraction of up to 18 digits, the most that always fit in an `i64`.
 fn parse_unix(text: &str) -> Option<Timestamp> {
-    let (seconds, fraction) = match text.split_once('.') {
-        Some((seconds, fraction)) => (seconds, fraction),
-        None => return text.parse::<i64>().ok()?.checked_mul(NANOS_PER_SECOND),
+    let Some((seconds, fraction)) = text.split_once('.') else {
+        return text.parse::<i64>().ok()?.checked_mul(SECOND);
     };
     let digits = fraction.len();
     if !(1..=18).contains(&digits) || !fraction.bytes().all(|b| b.is_ascii_digit()) {
         return None;
     }
-    let nanos =
-        fraction.parse::<i64>().ok()? as i128 * i128::from(NANOS_PER_SECOND) / 10i128.pow(digits as u32);
-    seconds.parse::<i64>().ok()?.checked_mul(NANOS_PER_SECOND)?.checked_add(nanos as i64)
+
+    let nanos = fraction.parse::<i64>().ok()? as i128 * i128::from(SECOND) / 10i128.pow(digits as u32);
+    seconds.parse::<i64>().ok()?.checked_mul(SECOND)?.checked_add(nanos as i64)
 }
 
 /// Parses a timestamp whose layout has no year. Assumes the current year, except that a December timestamp
 /// read in January is in the previous year, and a January timestamp read in December is in the next.
 fn parse_without_year(layout: &str, text: &str, zone: Tz, now: Timestamp) -> Option<Timestamp> {
-    let current = skald_gotext::Time::from_nanos(i128::from(now));
-    let number = |layout: &str| layout::format(&current, layout).parse::<i32>().ok();
-    let year = number("2006")?;
-    let month = number("1")?;
+    let current = Time::from_nanos(i128::from(now));
+    let year = date_element(&current, YEAR_LAYOUT)?;
+    let month = date_element(&current, MONTH_LAYOUT)?;
+
     // Parse the year together with the rest, so that February 29 is accepted in leap years.
-    let parse_in_year = |year: i32| {
-        let time = layout::parse(&format!("2006 {layout}"), &format!("{year:04} {text}"), zone)?;
-        Some((Timestamp::try_from(time.unix_nanos()).ok()?, layout::format(&time, "1").parse::<i32>().ok()?))
+    let layout = format!("{YEAR_LAYOUT} {layout}");
+    let parse_in_year = |year: i32| layout::parse(&layout, &format!("{year:04} {text}"), zone);
+    let parsed = parse_in_year(year).or_else(|| parse_in_year(year - 1))?;
+
+    let time = match (month, date_element(&parsed, MONTH_LAYOUT)?) {
+        (1, 12) => parse_in_year(year - 1)?,
+        (12, 1) => parse_in_year(year + 1)?,
+        _ => parsed,
     };
-    let (time, parsed_month) = parse_in_year(year).or_else(|| parse_in_year(year - 1))?;
-    match (month, parsed_month) {
-        (1, 12) => parse_in_year(year - 1).map(|(time, _)| time),
-        (12, 1) => parse_in_year(year + 1).map(|(time, _)| time),
-        _ => Some(time),
-    }
+    Timestamp::try_from(time.unix_nanos()).ok()
+}
+
+fn date_element(time: &Time, element: &str) -> Option<i32> {
+    layout::format(time, element).parse().ok()
 }
 
 /// The maximum number of label sets in [`LastTimestamps`]. All are evicted when the limit is reached.
@@ -146,42 +155,96 @@ impl LastTimestamps {
         if self.scratch == self.current_key {
             return;
         }
+
         if let Some(time) = self.current.take() {
             if self.by_label_set.len() >= MAX_TRACKED_LABEL_SETS {
                 // Drop the map instead of clearing it: a large, sparse map would be slow.
                 self.by_label_set = FxHashMap::default();
             }
-            match self.by_label_set.get_mut(self.current_key.as_slice()) {
-                Some(stored) => *stored = time,
-                None => drop(self.by_label_set.insert(self.current_key.as_slice().into(), time)),
+            if let Some(stored) = self.by_label_set.get_mut(self.current_key.as_slice()) {
+                *stored = time;
+            } else {
+                self.by_label_set.insert(self.current_key.as_slice().into(), time);
             }
         }
+
         std::mem::swap(&mut self.scratch, &mut self.current_key);
         self.current = self.by_label_set.get(self.current_key.as_slice()).copied();
     }
 }
 
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct TimestampConfig {
+    source: String,
+    format: String,
+    fallback_formats: Vec<String>,
+    location: Option<String>,
+    action_on_failure: Option<String>,
+}
+
+/// What happens to an entry without a valid timestamp.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum ActionOnFailure {
+    Fudge,
+    /// The entry keeps its timestamp.
+    Skip,
+}
+
 /// Sets the entry's timestamp from an extracted value.
 pub(super) struct TimestampStage {
-    pub(super) source: NameId,
-    pub(super) formats: Vec<TimeFormat>,
-    /// Whether `action_on_failure` is `fudge`. With `skip`, the entry keeps its timestamp.
-    pub(super) fudge: bool,
-    pub(super) last_timestamps: LastTimestamps,
+    source: NameId,
+    formats: Vec<TimeFormat>,
+    action_on_failure: ActionOnFailure,
+    last_timestamps: LastTimestamps,
+}
+
+impl TimestampStage {
+    pub(super) fn new(value: Yaml, names: &NameInterner) -> Result<Self, String> {
+        let config: TimestampConfig = parse_config(value)?;
+        if config.source.is_empty() {
+            return Err("timestamp source value is required if timestamp is specified".into());
+        }
+        if config.format.is_empty() {
+            return Err("timestamp format is required".into());
+        }
+
+        let location = config.location.unwrap_or_default();
+        let zone = layout::load_zone(&location).ok_or(PipelineError::InvalidLocation(location))?;
+        let action_on_failure = match config.action_on_failure.as_deref() {
+            None | Some("fudge") => ActionOnFailure::Fudge,
+            Some("skip") => ActionOnFailure::Skip,
+            Some(other) => return Err(PipelineError::InvalidActionOnFailure(other.to_owned())),
+        };
+
+        let formats = std::iter::once(&config.format).chain(&config.fallback_formats);
+        Ok(Self {
+            source: names.intern(&config.source),
+            formats: formats.map(|name| TimeFormat::new(name, zone)).collect(),
+            action_on_failure,
+            last_timestamps: LastTimestamps::default(),
+        })
+    }
+
+    #[inline]
+    fn parse(&self, text: &[u8], now: Timestamp) -> Option<Timestamp> {
+        self.formats.iter().find_map(|format| format.parse(text, now))
+    }
 }
 
 impl Stage for TimestampStage {
     fn run(&mut self, entry: &mut Entry<'_>, ctx: &mut Context<'_>) -> Flow {
-        let parse = |text: &[u8]| self.formats.iter().find_map(|format| format.parse(text, ctx.now));
         let time = match entry.value(self.source) {
-            Some(ValueRef::Text(text)) => parse(text),
-            Some(ValueRef::Number(number)) => parse(super::entry::format_number(number).as_bytes()),
+            Some(ValueRef::Text(text)) => self.parse(text, ctx.now),
+            Some(ValueRef::Number(number)) => self.parse(format_number(number).as_bytes(), ctx.now),
             Some(ValueRef::Null | ValueRef::Bool(_)) | None => None,
         };
+
         match time {
             Some(time) => self.last_timestamps.set(entry, time),
-            None if self.fudge => {
-                let restored = ctx.restored_time.filter(|_| entry.time.source == TimeSource::Generated);
+            None if self.action_on_failure == ActionOnFailure::Fudge => {
+                let is_generated = entry.time.source == TimeSource::Generated;
+                let restored = if is_generated { ctx.restored_time } else { None };
                 self.last_timestamps.fudge(entry, restored);
             }
             None => {}

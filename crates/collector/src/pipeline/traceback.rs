@@ -5,13 +5,14 @@
 //! continues the message only if it is indented or is one that PyTorch is known to write.
 
 use std::borrow::Cow;
+use std::time::Duration;
 
 use memchr::{memchr, memmem};
 use serde::Deserialize;
 use serde_json::Value as Yaml;
 
 use super::block::{Block, parse_max_wait};
-use super::buffer::{Buffer, BufferView, Keyed, Release};
+use super::buffer::{Buffer, BufferView, ClockTime, Keyed, Release};
 use super::entry::{BufferedEntry, Entry, NameId, NameInterner};
 use super::launcher::{Prefix, RANK};
 use super::stage::{Context, Flow, Stage, WeakString, parse_config};
@@ -60,7 +61,7 @@ struct TracebackConfig {
 
 /// Merges Python tracebacks.
 pub(super) struct TracebackStage {
-    max_wait: i64,
+    max_wait: Duration,
     rank: NameId,
     /// By label key, rank and [process tag](process_tag_len).
     blocks: Buffer<Block<Traceback>>,
@@ -136,20 +137,62 @@ impl TracebackStage {
                 && !block.has_expired_before(blank)
                 && !matches!(block.state.section, Section::Header | Section::Frames)
         });
-        let key = candidates.max_by_key(|(_, block)| block.state.last_line)?.0.to_vec();
+
+        let (key, _) = candidates.max_by_key(|(_, block)| block.state.last_line)?;
+        let key = key.to_vec();
         self.blocks.take(&key)
     }
 
-    fn start_block(&mut self, entry: &Entry<'_>, lead: &[u8], label_key_len: usize, clock: i64) {
+    /// Adds a line to `block` if it belongs there. `text` is the line without its prefixes and colors.
+    #[inline]
+    fn continue_block(
+        &self,
+        block: &mut Block<Traceback>,
+        entry: &Entry<'_>,
+        text: &[u8],
+        clock: ClockTime,
+    ) -> Step {
+        if block.is_full() || block.has_expired_before(entry) {
+            return Step::End;
+        }
+        // Python ends each line of a traceback with a line feed.
+        if entry.is_overwritten {
+            return Step::Unrelated;
+        }
+
+        let step = block.state.step(text, block.blank_count());
+        match step {
+            Step::Append(section) => {
+                block.append(entry, clock);
+                block.state.section = section;
+                block.state.last_line = self.line_count;
+            }
+            Step::Blank => {
+                // loguru writes a blank line after the header, and two around each of `CHAIN_LINES`.
+                if block.state.section == Section::Header {
+                    block.state.max_blanks = 2;
+                }
+                block.hold_blank(entry);
+            }
+            Step::Unrelated | Step::End => {}
+        }
+        step
+    }
+
+    fn start_block(&mut self, entry: &Entry<'_>, lead: &[u8], label_key_len: usize, clock: ClockTime) {
         let line = entry.line();
-        let (section, lead) =
-            lead.strip_suffix(GROUP_MARKER).map_or((Section::Header, lead), |lead| (Section::Group, lead));
-        let outer = Prefix::parse_outermost(line).filter(|outer| Prefix::parse(line).as_ref() != Some(outer));
+        let section = if lead.ends_with(GROUP_MARKER) { Section::Group } else { Section::Header };
+        let lead = lead.strip_suffix(GROUP_MARKER).unwrap_or(lead);
+        let outer_prefix = match Prefix::parse_outermost(line) {
+            Some(outer) if Prefix::parse(line).as_ref() != Some(&outer) => &line[..outer.len],
+            _ => &[],
+        };
+
         let state = Traceback {
             section,
             lead: lead[..lead.len().min(MAX_LEAD_BYTES)].into(),
             label_key_len,
-            outer_prefix: outer.map_or(&[][..], |outer| &line[..outer.len]).into(),
+            outer_prefix: outer_prefix.into(),
             last_line: self.line_count,
             max_blanks: 1,
         };
@@ -164,55 +207,44 @@ impl Stage for TracebackStage {
         if self.blocks.is_empty() && strip_header(line).is_none() {
             return Flow::Next;
         }
+
         let prefix = Prefix::parse(line);
         let (prefix_text, text) = line.split_at(prefix.as_ref().map_or(0, |prefix| prefix.len));
         let plain = strip_colors(text);
         let (tag, text) = plain.split_at(process_tag_len(&plain));
+
         entry.write_label_key(&mut self.key);
         let label_key_len = self.key.len();
         let rank = entry.metadata_value(self.rank).or_else(|| prefix.map(|prefix| &line[prefix.rank]));
         self.key.extend_from_slice(rank.unwrap_or_default());
         self.key.extend_from_slice(tag);
         self.line_count += 1;
-        let for_blank = !entry.is_overwritten
+
+        let is_untagged_blank = !entry.is_overwritten
             && tag.is_empty()
             && text.trim_ascii().is_empty()
             && self.key.len() - label_key_len <= prefix_text.len();
-        let open = for_blank.then(|| self.take_block_for_blank(entry, label_key_len, prefix_text)).flatten();
+        let open = if is_untagged_blank {
+            self.take_block_for_blank(entry, label_key_len, prefix_text)
+        } else {
+            None
+        };
         if let Some((key, mut block)) = open.or_else(|| self.blocks.take(&self.key)) {
-            let is_over = block.is_full() || block.has_expired_before(entry);
-            let step = if is_over {
-                Step::End
-            } else if entry.is_overwritten {
-                // Python ends each line of a traceback with a line feed.
-                Step::Unrelated
-            } else {
-                block.state.step(text, block.blank_count())
-            };
-            match step {
-                Step::Append(section) => {
-                    block.append(entry, ctx.clock);
-                    (block.state.section, block.state.last_line) = (section, self.line_count);
-                }
-                Step::Blank => {
-                    // loguru writes a blank line after the header, and two around each of `CHAIN_LINES`.
-                    if block.state.section == Section::Header {
-                        block.state.max_blanks = 2;
-                    }
-                    block.hold_blank(entry);
-                }
-                Step::Unrelated | Step::End => {}
-            }
-            if step == Step::End {
-                ctx.flushed.extend(block.into_entries());
-            } else {
+            let step = self.continue_block(&mut block, entry, text, ctx.clock);
+            if step != Step::End {
                 self.blocks.put(key, block);
                 return if step == Step::Unrelated { Flow::Next } else { Flow::Stop };
             }
+            ctx.flushed.extend(block.into_entries());
         }
-        let Some(lead) = strip_header(text).filter(|_| !entry.is_overwritten) else { return Flow::Next };
-        self.start_block(entry, lead, label_key_len, ctx.clock);
-        Flow::Stop
+
+        if !entry.is_overwritten
+            && let Some(lead) = strip_header(text)
+        {
+            self.start_block(entry, lead, label_key_len, ctx.clock);
+            return Flow::Stop;
+        }
+        Flow::Next
     }
 
     fn buffer(&self) -> Option<&dyn BufferView> {
@@ -228,12 +260,12 @@ impl Traceback {
     /// Classifies a line, given without its prefixes and colors. `blanks` blank lines precede it.
     fn step(&self, line: &[u8], blanks: usize) -> Step {
         let after_blank = blanks > 0;
-        let space = || line.strip_prefix(b" ").filter(|_| self.lead.starts_with(b" "));
-        let line = line.strip_prefix(&*self.lead).or_else(space).unwrap_or(line);
+        let line = self.strip_lead(line);
         let text = line.trim_ascii();
         if text.is_empty() {
             return if blanks < self.max_blanks { Step::Blank } else { Step::End };
         }
+
         let is_indented = (line.starts_with(b" ") || line.starts_with(b"\t")) && !is_percentage(text);
         let header = strip_header(line);
         match (self.section, header) {
@@ -242,15 +274,18 @@ impl Traceback {
             (Section::Chain, None) if is_exception(text) => Step::Append(Section::Message),
             (Section::Chain, None) => Step::Unrelated,
             _ if CHAIN_LINES.contains(&text) => Step::Append(Section::Chain),
+
             (Section::Group, _) if is_indented && !after_blank && is_group_line(text) => {
                 Step::Append(Section::Group)
             }
             (Section::Group, _) => Step::End,
+
             // A DataLoader repeats the traceback of its worker.
             (Section::Message, Some(b"Original ")) => Step::Append(Section::Header),
             (Section::Report, _) if text.starts_with(REPORT_RULE) => Step::Append(Section::Message),
             (Section::Report, _) => Step::Append(Section::Report),
             (_, Some(_)) => Step::End,
+
             (Section::Header | Section::Frames, None) if is_indented => Step::Append(Section::Frames),
             // loguru marks the frame that caught the exception.
             (Section::Header | Section::Frames, None) if text.starts_with(b"> File \"") => {
@@ -262,12 +297,23 @@ impl Traceback {
                 Step::Append(if is_open { Section::OpenMessage } else { Section::Message })
             }
             (Section::Header | Section::Frames, None) => Step::Unrelated,
+
             (Section::OpenMessage, None) if text.starts_with(REPORT_RULE) => Step::Append(Section::Report),
             (Section::OpenMessage, None) if !after_blank => Step::Append(Section::Message),
             _ if text == b"Last error:" => Step::Append(Section::OpenMessage),
             _ if MESSAGE_LINES.iter().any(|start| text.starts_with(start)) => Step::Append(Section::Message),
             _ if is_indented && !after_blank => Step::Append(Section::Message),
             _ => Step::End,
+        }
+    }
+
+    /// Removes the lead from a line, or else only the space that the lead starts with.
+    #[inline]
+    fn strip_lead<'l>(&self, line: &'l [u8]) -> &'l [u8] {
+        match line.strip_prefix(&*self.lead) {
+            Some(rest) => rest,
+            None if self.lead.starts_with(b" ") => line.strip_prefix(b" ").unwrap_or(line),
+            None => line,
         }
     }
 }
@@ -284,19 +330,25 @@ fn strip_colors(line: &[u8]) -> Cow<'_, [u8]> {
     if memchr(0x1b, line).is_none() {
         return Cow::Borrowed(line);
     }
+
     let mut plain = Vec::with_capacity(line.len());
     let mut rest = line;
     while let Some((first, tail)) = rest.split_first() {
-        let after_color = rest.strip_prefix(b"\x1b[").and_then(|codes| {
-            let len = codes.iter().take_while(|byte| byte.is_ascii_digit() || **byte == b';').count();
-            codes[len..].strip_prefix(b"m")
-        });
-        if after_color.is_none() {
+        if let Some(after_color) = strip_color_prefix(rest) {
+            rest = after_color;
+        } else {
             plain.push(*first);
+            rest = tail;
         }
-        rest = after_color.unwrap_or(tail);
     }
     Cow::Owned(plain)
+}
+
+#[inline]
+fn strip_color_prefix(text: &[u8]) -> Option<&[u8]> {
+    let codes = text.strip_prefix(b"\x1b[")?;
+    let len = codes.iter().take_while(|byte| byte.is_ascii_digit() || **byte == b';').count();
+    codes[len..].strip_prefix(b"m")
 }
 
 /// Returns the length of a leading tag that identifies a process without giving its rank, or 0: Ray's and vLLM's
@@ -331,5 +383,6 @@ fn is_group_line(text: &[u8]) -> bool {
 
 /// Returns `true` for a progress bar without a description, which pads its percentage with spaces.
 fn is_percentage(text: &[u8]) -> bool {
-    text[text.iter().take_while(|byte| byte.is_ascii_digit()).count()..].starts_with(b"%|")
+    let digits = text.iter().take_while(|byte| byte.is_ascii_digit()).count();
+    text[digits..].starts_with(b"%|")
 }

@@ -2,15 +2,15 @@
 //! Kubernetes event readers.
 
 use std::future::Future;
-use std::time::Duration;
 
 use skald_relabel::Relabeling;
 use skald_runtime::CancellationToken;
 use skald_runtime::http::{ConnectionLimits, Server};
 
 use super::{ProcessContext, Service};
-use crate::app::load_server_tls;
-use crate::config::{PushApi, ScrapeConfig, Syslog};
+use crate::app::{SERVER_SHUTDOWN_TIMEOUT, load_server_tls};
+use crate::config::{DockerDiscovery, Gelf, Journal, KubernetesEvents, PushApi, ScrapeConfig, Syslog};
+use crate::error::{Error, JobError};
 use crate::sources::Outbox;
 use crate::sources::docker::DockerSource;
 use crate::sources::gelf::GelfServer;
@@ -30,9 +30,7 @@ pub(super) struct Receivers<'s> {
 
 impl Receivers<'_> {
     /// Starts every receiver that `scrape` configures.
-    pub(super) async fn start(self, scrape: ScrapeConfig) -> Result<(), String> {
-        let positions = &self.service.positions;
-        let metrics = &self.process.metrics;
+    pub(super) async fn start(self, scrape: ScrapeConfig) -> Result<(), Error> {
         if let Some(api) = scrape.loki_push_api {
             self.start_push(api).await?;
         }
@@ -40,39 +38,22 @@ impl Receivers<'_> {
             self.start_syslog(syslog).await?;
         }
         if let Some(config) = scrape.gelf {
-            let relabeling = self.relabeling.clone();
-            let outbox = self.outbox.clone();
-            let server = GelfServer { config, relabeling, outbox, metrics: metrics.clone() };
-            let socket = server.bind().await.map_err(|e| self.job_error(&e))?;
-            self.spawn("gelf server", move |stop| server.serve(socket, stop));
+            self.start_gelf(config).await?;
         }
+
         if let Some(config) = scrape.journal {
-            let positions = positions.clone();
-            let metrics = metrics.clone();
-            let journal =
-                JournalSource::new(self.job_name, config, self.relabeling.clone(), positions, metrics);
-            let outbox = self.outbox.clone();
-            self.spawn("journal", move |stop| journal.run(outbox, stop));
+            self.start_journal(config);
         }
         for config in scrape.docker_sd_configs {
-            let relabeling = self.relabeling.clone();
-            let outbox = self.outbox.clone();
-            let docker = DockerSource::new(config, relabeling, outbox, positions.clone(), metrics.clone());
-            let docker = docker.map_err(|e| self.job_error(&e))?;
-            self.spawn("containers", move |stop| docker.run(stop));
+            self.start_docker(config)?;
         }
         if let Some(config) = scrape.kubernetes_events {
-            let rules = self.relabeling.clone();
-            let outbox = self.outbox.clone();
-            let events =
-                EventSource::new(self.job_name, config, self.process, rules, outbox, positions.clone());
-            let events = events.map_err(|e| self.job_error(&format!("kubernetes_events: {e}")))?;
-            self.spawn("events", move |stop| events.run(stop));
+            self.start_kubernetes_events(config)?;
         }
         Ok(())
     }
 
-    async fn start_push(&self, api: PushApi) -> Result<(), String> {
+    async fn start_push(&self, api: PushApi) -> Result<(), Error> {
         let address = api.server.http_listen_address.clone();
         let port = api.server.http_listen_port;
         let server = Server::bind("http", &address, port, "loki_push_api.server.http_listen_port").await;
@@ -81,22 +62,79 @@ impl Receivers<'_> {
             api.server.http_tls_config.as_ref(),
             api.server.tls_min_version,
         );
-        let server = server.map_err(|e| self.job_error(&e.to_string()))?.with_tls(tls?);
+        let server = server.map_err(|e| self.job_error(e))?.with_tls(tls?);
+
         let push = PushServer::new(api, self.relabeling.clone(), self.outbox.clone());
         let router = push.router();
         let metrics = self.process.server_metrics.clone();
         self.spawn("push server", move |stop| async move {
-            server.serve(router, ConnectionLimits::default(), metrics, stop, Duration::from_secs(1)).await;
+            server.serve(router, ConnectionLimits::default(), metrics, stop, SERVER_SHUTDOWN_TIMEOUT).await;
         });
         Ok(())
     }
 
-    async fn start_syslog(&self, config: Syslog) -> Result<(), String> {
-        let socket = Socket::bind(&config).await.map_err(|e| self.job_error(&e))?;
+    async fn start_syslog(&self, config: Syslog) -> Result<(), Error> {
+        let socket = Socket::bind(&config).await.map_err(|e| self.job_error(e))?;
         let relabeling = self.relabeling.clone();
         let outbox = self.outbox.clone();
         let server = SyslogServer::new(config, relabeling, outbox, self.process.metrics.clone());
+
         self.spawn("syslog server", move |stop| server.serve(socket, stop));
+        Ok(())
+    }
+
+    async fn start_gelf(&self, config: Gelf) -> Result<(), Error> {
+        let server = GelfServer {
+            config,
+            relabeling: self.relabeling.clone(),
+            outbox: self.outbox.clone(),
+            metrics: self.process.metrics.clone(),
+        };
+        let socket = server.bind().await.map_err(|e| self.job_error(e))?;
+
+        self.spawn("gelf server", move |stop| server.serve(socket, stop));
+        Ok(())
+    }
+
+    fn start_journal(&self, config: Journal) {
+        let journal = JournalSource::new(
+            self.job_name,
+            config,
+            self.relabeling.clone(),
+            self.service.positions.clone(),
+            self.process.metrics.clone(),
+        );
+
+        let outbox = self.outbox.clone();
+        self.spawn("journal", move |stop| journal.run(outbox, stop));
+    }
+
+    fn start_docker(&self, config: DockerDiscovery) -> Result<(), Error> {
+        let docker = DockerSource::new(
+            config,
+            self.relabeling.clone(),
+            self.outbox.clone(),
+            self.service.positions.clone(),
+            self.process.metrics.clone(),
+        )
+        .map_err(|e| self.job_error(e))?;
+
+        self.spawn("containers", move |stop| docker.run(stop));
+        Ok(())
+    }
+
+    fn start_kubernetes_events(&self, config: KubernetesEvents) -> Result<(), Error> {
+        let events = EventSource::new(
+            self.job_name,
+            config,
+            self.process,
+            self.relabeling.clone(),
+            self.outbox.clone(),
+            self.service.positions.clone(),
+        )
+        .map_err(|e| self.job_error(JobError::KubernetesEvents(e)))?;
+
+        self.spawn("events", move |stop| events.run(stop));
         Ok(())
     }
 
@@ -108,7 +146,7 @@ impl Receivers<'_> {
         self.service.tasks.spawn(format!("{kind} for {}", self.job_name), task);
     }
 
-    fn job_error(&self, message: &str) -> String {
-        format!("job {:?}: {message}", self.job_name)
+    fn job_error(&self, error: impl Into<JobError>) -> Error {
+        Error::start_job(self.job_name, error)
     }
 }

@@ -14,21 +14,22 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::{HeaderMap, Method};
 use serde::de::DeserializeOwned;
-use skald_http_client::settings::parse_url;
+use skald_http_client::settings::{SettingsError, parse_url};
 use skald_http_client::{Error, HttpClient, HttpResponse, HttpSettings, Request, RetryPolicy};
+use skald_model::time::SECOND;
+use skald_relabel::{Relabeling, TargetLabels};
 use skald_runtime::CancellationToken;
-use skald_runtime::tls::{Trust, client_config};
+use skald_runtime::tls::{TlsError, Trust, client_config};
 use tokio::task::JoinSet;
 use url::Url;
 
 use super::{AckPosition, IncomingLine, LineBatch, Outbox};
-use crate::config::DockerDiscovery;
+use crate::config::{DockerDiscovery, TlsConfig};
 use crate::feed::Checkpoint;
 use crate::files::Positions;
 use crate::metrics::Metrics;
 use containers::{Container, Network, container_labels};
 use decoder::{LogDecoder, LogLine};
-use skald_relabel::{Relabeling, TargetLabels};
 
 /// Long, because a log stream may be idle for hours. TCP detects broken connections.
 const READ_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
@@ -44,6 +45,25 @@ const ACK_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Maximum number of containers tailed concurrently.
 const MAX_CONTAINERS: usize = 10_000;
+
+/// The client for a Docker daemon cannot be created.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum DockerError {
+    #[error("docker_sd_configs: {0}")]
+    InvalidHost(SettingsError),
+    #[error("docker_sd_configs: {0}")]
+    Socket(Error),
+    #[error(transparent)]
+    Settings(#[from] SettingsError),
+    #[error(transparent)]
+    Tls(#[from] TlsError),
+}
+
+/// The labels of a container's output streams. `None` if relabeling drops the stream.
+struct OutputLabels {
+    stdout: Option<Vec<(String, String)>>,
+    stderr: Option<Vec<(String, String)>>,
+}
 
 /// Tails the containers of one Docker daemon.
 pub(crate) struct DockerSource {
@@ -63,8 +83,9 @@ impl DockerSource {
         outbox: Outbox,
         positions: Arc<Positions>,
         metrics: Metrics,
-    ) -> Result<Self, String> {
-        let (http, server) = build_client(&config)?;
+    ) -> Result<Self, DockerError> {
+        let http = build_client(&config)?;
+        let server = parse_url("host", &daemon_address(&config).into()).map_err(DockerError::InvalidHost)?;
         Ok(Self { config, http: http.with_base_url(&server), server, relabeling, outbox, positions, metrics })
     }
 
@@ -73,21 +94,22 @@ impl DockerSource {
         let source = Arc::new(self);
         let mut readers = JoinSet::new();
         let mut tailed_ids = HashSet::new();
+
         loop {
-            match source.list_containers().await {
-                Ok(containers) => {
-                    for (id, labels) in containers {
-                        if tailed_ids.len() < MAX_CONTAINERS && tailed_ids.insert(id.clone()) {
-                            let source = source.clone();
-                            readers.spawn(async move {
-                                source.tail_container(&id, labels).await;
-                                id
-                            });
-                        }
-                    }
+            let containers = source.list_containers().await.unwrap_or_else(|error| {
+                tracing::warn!(%error, "failed to list Docker containers");
+                vec![]
+            });
+            for (id, labels) in containers {
+                if tailed_ids.len() < MAX_CONTAINERS && tailed_ids.insert(id.clone()) {
+                    let source = source.clone();
+                    readers.spawn(async move {
+                        source.tail_container(&id, labels).await;
+                        id
+                    });
                 }
-                Err(error) => tracing::warn!(%error, "failed to list Docker containers"),
             }
+
             tokio::select! {
                 biased;
                 () = stop.cancelled() => break,
@@ -131,11 +153,15 @@ impl DockerSource {
 
     /// Forwards a container's lines until its log stream ends.
     async fn tail_container(&self, id: &str, discovered: TargetLabels) {
-        let streams = ["stdout", "stderr"].map(|stream| self.stream_labels(&discovered, stream));
-        if streams.iter().all(Option::is_none) {
+        let streams = OutputLabels {
+            stdout: self.stream_labels(&discovered, "stdout"),
+            stderr: self.stream_labels(&discovered, "stderr"),
+        };
+        if streams.stdout.is_none() && streams.stderr.is_none() {
             // Dropped by relabeling. Stay pending, so that the container is not picked up again.
             return std::future::pending().await;
         }
+
         tracing::info!(container = id, "tailing container logs");
         if let Err(error) = self.read_logs(id, &streams).await {
             tracing::warn!(container = id, %error, "failed to read container logs");
@@ -143,27 +169,21 @@ impl DockerSource {
         }
     }
 
-    async fn read_logs(&self, id: &str, streams: &[Option<Vec<(String, String)>>; 2]) -> Result<(), Error> {
+    async fn read_logs(&self, id: &str, streams: &OutputLabels) -> Result<(), Error> {
         let details: containers::Details = self.get(&format!("/containers/{id}/json"), &[]).await?;
+
         // The cursor has the same key and format as in Promtail, which stores whole seconds. Resuming
         // therefore repeats the lines of the last second. They keep their timestamps, so Skald deduplicates
         // them.
         let key = format!("cursor-{id}");
-        let since = self.positions.cursor(&key).unwrap_or_else(|| "0".into());
-        let parameters = [
-            ("follow", "1"),
-            ("stdout", "1"),
-            ("stderr", "1"),
-            ("timestamps", "1"),
-            ("since", since.as_str()),
-        ];
-        let mut response = self.get_streaming(&format!("/containers/{id}/logs"), &parameters).await?;
+        let mut response = self.open_logs(id, &key).await?;
+
         let mut decoder = LogDecoder::new(details.config.tty);
         // The checkpoint's position is the timestamp, in nanoseconds, up to which lines are acknowledged.
         let checkpoint = Checkpoint::new(0);
         let mut last_timestamp = 0;
         loop {
-            let seconds = checkpoint.position() / 1_000_000_000;
+            let seconds = checkpoint.position() / SECOND as u64;
             if seconds > 0 {
                 self.positions.set_cursor(&key, &seconds.to_string());
             }
@@ -171,12 +191,15 @@ impl DockerSource {
                 chunk = response.next_chunk() => chunk?,
                 () = tokio::time::sleep(CURSOR_UPDATE_INTERVAL) => continue,
             };
+
             let is_eof = chunk.is_none();
             for line in decoder.decode(&chunk.unwrap_or_default(), is_eof) {
                 let LogLine { is_stderr, timestamp, text } = line;
-                let Some(labels) = &streams[usize::from(is_stderr)] else { continue };
+                let labels = if is_stderr { &streams.stderr } else { &streams.stdout };
+                let Some(labels) = labels else { continue };
                 last_timestamp = last_timestamp.max(timestamp.unwrap_or_default().unsigned_abs());
                 self.metrics.docker_entries.inc();
+
                 let line = IncomingLine { timestamp, text, metadata: vec![] };
                 let ack = AckPosition { checkpoint: checkpoint.clone(), position: last_timestamp };
                 let batch = LineBatch {
@@ -187,17 +210,33 @@ impl DockerSource {
                 };
                 self.outbox.send(batch).await;
             }
+
             if is_eof {
-                // The container may be listed again or restart. Store the final cursor to resume from.
-                while checkpoint.position() < last_timestamp {
-                    tokio::time::sleep(ACK_POLL_INTERVAL).await;
-                }
-                if last_timestamp > 0 {
-                    self.positions.set_cursor(&key, &(last_timestamp / 1_000_000_000).to_string());
-                }
-                return Ok(());
+                break;
             }
         }
+
+        // The container may be listed again or restart. Store the final cursor to resume from.
+        while checkpoint.position() < last_timestamp {
+            tokio::time::sleep(ACK_POLL_INTERVAL).await;
+        }
+        if last_timestamp > 0 {
+            self.positions.set_cursor(&key, &(last_timestamp / SECOND as u64).to_string());
+        }
+        Ok(())
+    }
+
+    /// Opens a container's log stream at its cursor.
+    async fn open_logs(&self, id: &str, cursor_key: &str) -> Result<HttpResponse, Error> {
+        let since = self.positions.cursor(cursor_key).unwrap_or_else(|| "0".into());
+        let parameters = [
+            ("follow", "1"),
+            ("stdout", "1"),
+            ("stderr", "1"),
+            ("timestamps", "1"),
+            ("since", since.as_str()),
+        ];
+        self.get_streaming(&format!("/containers/{id}/logs"), &parameters).await
     }
 
     /// Returns the labels for a container's `stdout` or `stderr`, or `None` if relabeling leaves none.
@@ -212,9 +251,8 @@ impl DockerSource {
     async fn get<T: DeserializeOwned>(&self, path: &str, parameters: &[(&str, &str)]) -> Result<T, Error> {
         let request = self.request(path, parameters);
         let body = self.http.fetch(&request, &RetryPolicy::NO_RETRY, |_, _| {}).await?;
-        let invalid_response =
-            |e: serde_json::Error| Error::InvalidResponse { path: path.to_owned(), reason: e.to_string() };
-        serde_json::from_slice(&body).map_err(invalid_response)
+        serde_json::from_slice(&body)
+            .map_err(|e| Error::InvalidResponse { path: path.to_owned(), reason: e.to_string() })
     }
 
     async fn get_streaming(&self, path: &str, parameters: &[(&str, &str)]) -> Result<HttpResponse, Error> {
@@ -231,23 +269,27 @@ impl DockerSource {
     }
 }
 
-/// Returns an HTTP client and the base URL for the configured daemon.
-fn build_client(config: &DockerDiscovery) -> Result<(HttpClient, Url), String> {
-    let parse =
-        |address: &str| parse_url("host", &address.into()).map_err(|e| format!("docker_sd_configs: {e}"));
-    if let Some(socket) = config.host.expose().strip_prefix("unix://") {
-        let tls = client_config(Trust::SkipVerification, None).map_err(|e| e.to_string())?;
-        let settings =
-            HttpSettings { headers: HeaderMap::new(), tls, accept_gzip: false, timeout: READ_TIMEOUT };
-        let http = HttpClient::with_unix_socket(settings, Path::new(socket));
-        return Ok((http.map_err(|e| format!("docker_sd_configs: {e}"))?, parse("http://docker")?));
+fn build_client(config: &DockerDiscovery) -> Result<HttpClient, DockerError> {
+    let Some(socket) = config.host.expose().strip_prefix("unix://") else {
+        return Ok(config.http().client(HeaderMap::new(), READ_TIMEOUT)?);
+    };
+
+    let tls = client_config(Trust::SkipVerification, None)?;
+    let settings = HttpSettings { headers: HeaderMap::new(), tls, accept_gzip: false, timeout: READ_TIMEOUT };
+    HttpClient::with_unix_socket(settings, Path::new(socket)).map_err(DockerError::Socket)
+}
+
+/// Returns the base URL of requests to the daemon.
+fn daemon_address(config: &DockerDiscovery) -> String {
+    let host = config.host.expose();
+    if host.starts_with("unix://") {
+        return "http://docker".to_owned();
     }
-    let http = config.http();
-    let has_tls = http.tls_config != crate::config::TlsConfig::default();
-    let address = match config.host.expose().strip_prefix("tcp://") {
+
+    let has_tls = config.http().tls_config != TlsConfig::default();
+    match host.strip_prefix("tcp://") {
         Some(rest) if has_tls => format!("https://{rest}"),
         Some(rest) => format!("http://{rest}"),
-        None => config.host.expose().to_owned(),
-    };
-    Ok((http.client(HeaderMap::new(), READ_TIMEOUT)?, parse(&address)?))
+        None => host.to_owned(),
+    }
 }

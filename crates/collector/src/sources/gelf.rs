@@ -13,14 +13,19 @@ use skald_model::Timestamp;
 use skald_relabel::{Relabeling, TargetLabels};
 use skald_runtime::{CancellationToken, blocking};
 use tokio::net::UdpSocket;
+use tokio::task::JoinError;
 use tokio::time::Instant;
 
-use super::{IncomingLine, LineBatch, Outbox, bind_udp};
+use super::{IncomingLine, LineBatch, MAX_DATAGRAM_BYTES, Outbox, bind_udp};
 use crate::config::Gelf;
+use crate::discovery::MetaLabels;
 use crate::metrics::Metrics;
 
 /// The magic bytes at the start of a chunk.
 const CHUNK_MAGIC: [u8; 2] = [0x1e, 0x0f];
+
+/// zlib has no signature, but JSON cannot start with its usual first byte.
+const ZLIB_FIRST_BYTE: u8 = 0x78;
 
 /// Maximum number of chunks per message, from the GELF specification.
 const MAX_CHUNKS: usize = 128;
@@ -33,6 +38,34 @@ const REASSEMBLY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Maximum size of a decompressed message.
 const MESSAGE_LIMIT: SizeLimit = SizeLimit::fixed(8 << 20);
+
+/// The configured address cannot be bound.
+#[derive(Debug, thiserror::Error)]
+#[error("error setting up gelf target on {address}: {error}")]
+pub(crate) struct GelfBindError {
+    address: String,
+    error: std::io::Error,
+}
+
+#[derive(Debug, thiserror::Error)]
+enum DecodeError {
+    #[error("{}", .0.message)]
+    Decompression(#[from] skald_model::Error),
+    #[error(transparent)]
+    Json(#[from] serde_json::Error),
+    #[error("expected a JSON object")]
+    NotAnObject,
+    #[error(transparent)]
+    Task(#[from] JoinError),
+}
+
+/// A decompressed message.
+#[derive(Debug)]
+struct Message {
+    /// The JSON text, which becomes the line.
+    text: String,
+    fields: Value,
+}
 
 /// Receives GELF messages and forwards them to a job.
 pub(crate) struct GelfServer {
@@ -53,16 +86,16 @@ struct PartialMessage {
 
 impl GelfServer {
     /// Binds the configured address.
-    pub(crate) async fn bind(&self) -> Result<UdpSocket, String> {
+    pub(crate) async fn bind(&self) -> Result<UdpSocket, GelfBindError> {
         let address = &self.config.listen_address;
-        let bound = bind_udp(address).await;
-        bound.map_err(|e| format!("error setting up gelf target on {address}: {e}"))
+        bind_udp(address).await.map_err(|error| GelfBindError { address: address.clone(), error })
     }
 
     /// Receives messages until `stop` is cancelled.
     pub(crate) async fn serve(self, socket: UdpSocket, stop: CancellationToken) {
-        let mut buffer = vec![0; 64 << 10];
+        let mut buffer = vec![0; MAX_DATAGRAM_BYTES];
         let mut reassembler = Reassembler::default();
+
         loop {
             let received = tokio::select! {
                 biased;
@@ -77,43 +110,49 @@ impl GelfServer {
                 }
             };
             let Some(bytes) = bytes else { continue };
+
             // A small message can be expensive to decompress.
             let message = blocking(move || decode(&bytes)).await;
-            match message.unwrap_or_else(|error| Err(error.to_string())) {
-                Ok((text, message)) => {
+            match message.unwrap_or_else(|error| Err(error.into())) {
+                Ok(message) => {
                     self.metrics.gelf_entries.inc();
-                    self.outbox.send(self.build_batch(text, &message)).await;
+                    self.outbox.send(self.build_batch(message)).await;
                 }
                 Err(error) => {
                     self.metrics.gelf_errors.inc();
-                    tracing::warn!(error, "failed to decode GELF message");
+                    tracing::warn!(%error, "failed to decode GELF message");
                 }
             }
         }
     }
 
-    fn build_batch(&self, text: String, message: &Value) -> LineBatch {
-        let field = |name: &str| message[name].as_str().unwrap_or_default().to_owned();
-        let level = message["level"].as_u64().and_then(|level| SEVERITIES.get(level as usize));
-        let mut labels: TargetLabels = self.config.labels.clone();
-        let meta_labels = [
-            ("level", level.map(|name| (*name).to_owned()).unwrap_or_default()),
-            ("host", field("host")),
-            ("version", field("version")),
-            ("facility", field("facility")),
-        ];
-        labels.extend(meta_labels.map(|(name, value)| (format!("__gelf_message_{name}"), value)));
-        // As in Promtail, an entry dropped by relabeling is still sent, without labels.
-        let labels = if self.relabeling.apply(&mut labels) { labels } else { TargetLabels::new() };
-        let is_public = |(name, value): &(String, String)| !name.starts_with("__") && !value.is_empty();
-        let seconds = message["timestamp"].as_f64().filter(|_| self.config.use_incoming_timestamp);
-        // Senders use millisecond precision. Further digits are floating-point error.
-        let timestamp = seconds.map(|seconds| (seconds * 1000.0).round() as Timestamp * 1_000_000);
-        LineBatch {
-            labels: labels.into_iter().filter(is_public).collect(),
-            lines: vec![IncomingLine { timestamp, text: text.into_bytes(), metadata: vec![] }],
-            ..LineBatch::default()
+    fn build_batch(&self, Message { text, fields }: Message) -> LineBatch {
+        let mut line = IncomingLine { text: text.into_bytes(), ..IncomingLine::default() };
+        if self.config.use_incoming_timestamp
+            && let Some(seconds) = fields["timestamp"].as_f64()
+        {
+            // Senders use millisecond precision. Further digits are floating-point error.
+            let millis = (seconds * 1000.0).round() as Timestamp;
+            line.timestamp = Some(millis * 1_000_000);
         }
+
+        LineBatch { labels: self.labels(&fields), lines: vec![line], ..LineBatch::default() }
+    }
+
+    fn labels(&self, fields: &Value) -> Vec<(String, String)> {
+        let mut labels: TargetLabels = self.config.labels.clone();
+        let mut meta = MetaLabels::new(&mut labels, "__gelf_message_");
+        let level = fields["level"].as_u64().and_then(|level| SEVERITIES.get(level as usize));
+        meta.set("level", level.copied().unwrap_or_default());
+        for name in ["host", "version", "facility"] {
+            meta.set(name, fields[name].as_str().unwrap_or_default());
+        }
+
+        // As in Promtail, an entry dropped by relabeling is still sent, without labels.
+        if !self.relabeling.apply(&mut labels) {
+            return vec![];
+        }
+        labels.into_iter().filter(|(name, value)| !name.starts_with("__") && !value.is_empty()).collect()
     }
 }
 
@@ -121,6 +160,7 @@ impl Reassembler {
     /// Adds a datagram. Returns the message if it is unchunked or now complete.
     fn push(&mut self, datagram: &[u8], now: Instant) -> Option<Vec<u8>> {
         let Some(chunk) = datagram.strip_prefix(&CHUNK_MAGIC) else { return Some(datagram.to_vec()) };
+
         // The magic is followed by an 8-byte message ID, the chunk index and the chunk count.
         let (id, rest) = chunk.split_first_chunk::<8>()?;
         let ([index, count], payload) = rest.split_first_chunk::<2>()?;
@@ -129,39 +169,48 @@ impl Reassembler {
         if count == 0 || count > MAX_CHUNKS || index >= count {
             return None;
         }
+
         self.0.retain(|_, message| now - message.first_seen < REASSEMBLY_TIMEOUT);
         if self.0.len() >= MAX_PARTIAL_MESSAGES && !self.0.contains_key(id) {
-            let oldest = self.0.iter().min_by_key(|(_, message)| message.first_seen).map(|(id, _)| *id);
-            oldest.and_then(|id| self.0.remove(&id));
+            self.evict_oldest();
         }
-        let empty = || PartialMessage { chunks: vec![None; count], first_seen: now };
-        let message = self.0.entry(*id).or_insert_with(empty);
+
+        let message = self
+            .0
+            .entry(*id)
+            .or_insert_with(|| PartialMessage { chunks: vec![None; count], first_seen: now });
         *message.chunks.get_mut(index)? = Some(payload.to_vec());
         if message.chunks.iter().any(Option::is_none) {
             return None;
         }
         self.0.remove(id).map(|message| message.chunks.into_iter().flatten().flatten().collect())
     }
+
+    fn evict_oldest(&mut self) {
+        if let Some((&id, _)) = self.0.iter().min_by_key(|(_, message)| message.first_seen) {
+            self.0.remove(&id);
+        }
+    }
 }
 
-/// Decompresses a message. Returns its JSON text and the parsed object.
-fn decode(bytes: &[u8]) -> Result<(String, Value), String> {
-    // zlib has no signature, but JSON cannot start with its usual first byte.
-    let compression = if bytes.starts_with(&[0x78]) {
+fn decode(bytes: &[u8]) -> Result<Message, DecodeError> {
+    let compression = if bytes.starts_with(&[ZLIB_FIRST_BYTE]) {
         Some(Compression::Zlib)
     } else {
         Compression::detect(bytes).unwrap_or(None)
     };
+
     let mut bytes = Bytes::copy_from_slice(bytes);
     if let Some(compression) = compression {
-        bytes = Decompressor::new(bytes, compression, MESSAGE_LIMIT)
-            .and_then(Decompressor::finish)
-            .map_err(|e| e.message)?;
+        bytes = Decompressor::new(bytes, compression, MESSAGE_LIMIT)?.finish()?;
     }
 
     let text = utf8::repair(&bytes).trim_end_matches('\0').trim().to_owned();
-    let message: Value = serde_json::from_str(&text).map_err(|e| e.to_string())?;
-    if message.is_object() { Ok((text, message)) } else { Err("expected a JSON object".into()) }
+    let fields: Value = serde_json::from_str(&text)?;
+    if !fields.is_object() {
+        return Err(DecodeError::NotAnObject);
+    }
+    Ok(Message { text, fields })
 }
 
 #[cfg(test)]

@@ -12,13 +12,13 @@
 mod file;
 
 use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
-use std::fmt::Write as _;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use skald_model::Timestamp;
+use skald_relabel::{Relabeling, TargetLabels};
 use skald_runtime::{CancellationToken, Clock as _, SystemClock, blocking};
 
 use super::{AckPosition, IncomingLine, LineBatch, Outbox};
@@ -27,7 +27,6 @@ use crate::feed::Checkpoint;
 use crate::files::{FileId, Positions};
 use crate::metrics::Metrics;
 use file::{EntryHeader, Header, Id128, JournalFile};
-use skald_relabel::{Relabeling, TargetLabels};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -62,11 +61,22 @@ pub(crate) struct JournalSource {
     start_cursor: Cursor,
     /// Entries older than this timestamp, in microseconds, are skipped (`max_age`).
     min_realtime: u64,
-    /// The batch ID and cursor of each unacknowledged entry, oldest first.
-    in_flight: VecDeque<(u64, String)>,
+    /// The unacknowledged entries, oldest first.
+    in_flight: VecDeque<InFlightEntry>,
     last_batch_id: u64,
     /// All batches with an ID below its position are acknowledged.
     checkpoint: Arc<Checkpoint>,
+}
+
+struct InFlightEntry {
+    batch_id: u64,
+    cursor: String,
+}
+
+/// An unread entry, and the index of its file.
+struct NextEntry {
+    file_index: usize,
+    entry: EntryHeader,
 }
 
 /// The position of an entry in the journal.
@@ -89,6 +99,7 @@ impl JournalSource {
         let min_realtime = SystemClock.now() / 1000 - config.max_age.0.as_micros() as i64;
         let start_cursor =
             positions.cursor(&cursor_key).as_deref().and_then(Cursor::parse).unwrap_or_default();
+
         Self {
             config,
             relabeling,
@@ -116,6 +127,7 @@ impl JournalSource {
             });
             let Ok((source, batches)) = polled.await else { return };
             self = source;
+
             let delay = if batches.is_empty() { POLL_INTERVAL } else { Duration::ZERO };
             let send = async {
                 for batch in batches {
@@ -147,10 +159,10 @@ impl JournalSource {
     /// Stores the cursor of the last acknowledged entry in the positions.
     fn commit_cursor(&mut self) {
         let mut last = None;
-        while let Some((_, cursor)) =
-            self.in_flight.pop_front_if(|(batch_id, _)| *batch_id < self.checkpoint.position())
+        while let Some(entry) =
+            self.in_flight.pop_front_if(|entry| entry.batch_id < self.checkpoint.position())
         {
-            last = Some(cursor);
+            last = Some(entry.cursor);
         }
         if let Some(cursor) = last {
             self.positions.set_cursor(&self.cursor_key, &cursor);
@@ -160,54 +172,55 @@ impl JournalSource {
     /// Returns the next entries in write order, one batch per entry.
     fn poll(&mut self) -> Vec<LineBatch> {
         self.refresh_files();
-        let headers: Vec<_> = self.files.iter().map(|file| file.header().ok()).collect();
+
         // journald may append while the headers are being read, so one pass could see an entry in one file
         // but miss an earlier entry in another. To preserve order, take the highest sequence number from a
         // first pass, reread the headers, and accept only entries up to that number.
-        let mut max_seqnums: HashMap<Id128, u64> = HashMap::new();
-        for (file, header) in self.files.iter().zip(&headers) {
-            let tail_seqnum = header.map_or(0, |header| header.tail_seqnum);
-            let max_seqnum = max_seqnums.entry(file.seqnum_id).or_default();
-            *max_seqnum = tail_seqnum.max(*max_seqnum);
-        }
+        let max_seqnums = self.max_seqnums();
         let headers: Vec<_> = self.files.iter().map(|file| file.header().ok()).collect();
-        let mut batches: Vec<LineBatch> = vec![];
+
+        let mut batches = vec![];
         for _ in 0..MAX_ENTRIES_PER_POLL {
-            let mut next: Option<(usize, EntryHeader)> = None;
-            for (index, (file, header)) in self.files.iter_mut().zip(&headers).enumerate() {
-                let entry = header.filter(|_| !file.is_corrupt).and_then(|header| {
-                    file.peek(&header).unwrap_or_else(|error| {
-                        let path = file.path.display();
-                        tracing::warn!(%path, %error, "failed to read journal file, skipping its remaining entries");
-                        file.is_corrupt = true;
-                        None
-                    })
-                });
-                let Some(entry) = entry.filter(|entry| entry.seqnum <= max_seqnums[&file.seqnum_id]) else {
-                    continue;
-                };
-                let is_older = |(_, other): &(usize, EntryHeader)| {
-                    (entry.realtime, entry.seqnum) < (other.realtime, other.seqnum)
-                };
-                if next.as_ref().is_none_or(is_older) {
-                    next = Some((index, entry));
-                }
-            }
-            let Some((index, entry)) = next else { break };
-            self.files[index].advance();
-            let file = &self.files[index];
-            if self.is_skipped(file.seqnum_id, entry.seqnum, entry.realtime) {
+            let Some(NextEntry { file_index, entry }) = self.oldest_entry(&headers, &max_seqnums) else {
+                break;
+            };
+            self.files[file_index].advance();
+
+            let seqnum_id = self.files[file_index].seqnum_id;
+            if self.is_skipped(seqnum_id, entry.seqnum, entry.realtime) {
                 continue;
             }
-            match self.files[index].read_fields(&entry) {
-                Ok(fields) => {
-                    let seqnum_id = self.files[index].seqnum_id;
-                    batches.extend(self.build_batch(&seqnum_id, &entry, &fields));
-                }
+            match self.files[file_index].read_fields(&entry) {
+                Ok(fields) => batches.extend(self.build_batch(&seqnum_id, &entry, &fields)),
                 Err(error) => tracing::warn!(%error, "failed to read journal entry"),
             }
         }
         batches
+    }
+
+    /// Returns the highest sequence number of each series.
+    fn max_seqnums(&self) -> HashMap<Id128, u64> {
+        let mut max_seqnums = HashMap::new();
+        for file in &self.files {
+            let tail_seqnum = file.header().map_or(0, |header| header.tail_seqnum);
+            let max_seqnum = max_seqnums.entry(file.seqnum_id).or_default();
+            *max_seqnum = tail_seqnum.max(*max_seqnum);
+        }
+        max_seqnums
+    }
+
+    /// Returns the oldest unread entry of all files, up to `max_seqnums`.
+    fn oldest_entry(
+        &mut self,
+        headers: &[Option<Header>],
+        max_seqnums: &HashMap<Id128, u64>,
+    ) -> Option<NextEntry> {
+        let files = self.files.iter_mut().zip(headers).enumerate();
+        let next_entries = files.filter_map(|(file_index, (file, header))| {
+            let entry = peek_unless_corrupt(file, header.as_ref()?)?;
+            (entry.seqnum <= max_seqnums[&file.seqnum_id]).then_some(NextEntry { file_index, entry })
+        });
+        next_entries.min_by_key(|next| (next.entry.realtime, next.entry.seqnum))
     }
 
     /// Opens new files and closes finished ones.
@@ -216,6 +229,7 @@ impl JournalSource {
             "" => DEFAULT_DIRS.map(PathBuf::from).to_vec(),
             path => vec![PathBuf::from(path)],
         };
+
         self.files.retain(|file| {
             let is_finished = file.is_finished();
             if is_finished && file.is_archived() {
@@ -224,35 +238,38 @@ impl JournalSource {
             }
             !is_finished
         });
+
         for path in dirs.iter().flat_map(|dir| list_journal_files(dir)) {
             let Ok(metadata) = fs::metadata(&path) else { continue };
             let id = FileId::from_metadata(&metadata);
             if let Some(open_file) = self.files.iter_mut().find(|file| file.id == id) {
                 open_file.path = path;
-                continue;
+            } else if !self.finished_paths.contains(&path) {
+                self.open_file(path);
             }
-            if self.finished_paths.contains(&path) {
-                continue;
-            }
-            match JournalFile::open(&path) {
-                Ok(file) => {
-                    self.unreadable_paths.remove(&path);
-                    let is_skipped = |header: Header| {
-                        self.is_skipped(file.seqnum_id, header.tail_seqnum, header.tail_realtime)
-                    };
-                    if file.is_archived() && file.header().is_ok_and(is_skipped) {
-                        self.finished_paths.insert(path);
-                    } else {
-                        self.files.push(file);
-                    }
+        }
+    }
+
+    fn open_file(&mut self, path: PathBuf) {
+        let file = match JournalFile::open(&path) {
+            Ok(file) => file,
+            // journald may have just created the file and not yet written its header.
+            Err(error) => {
+                if self.unreadable_paths.insert(path.clone()) {
+                    tracing::warn!(path = %path.display(), %error, "failed to open journal file");
                 }
-                // journald may have just created the file and not yet written its header.
-                Err(error) => {
-                    if self.unreadable_paths.insert(path.clone()) {
-                        tracing::warn!(path = %path.display(), %error, "failed to open journal file");
-                    }
-                }
+                return;
             }
+        };
+        self.unreadable_paths.remove(&path);
+
+        if file.is_archived()
+            && let Ok(header) = file.header()
+            && self.is_skipped(file.seqnum_id, header.tail_seqnum, header.tail_realtime)
+        {
+            self.finished_paths.insert(path);
+        } else {
+            self.files.push(file);
         }
     }
 
@@ -268,31 +285,32 @@ impl JournalSource {
         entry: &EntryHeader,
         fields: &[Arc<[u8]>],
     ) -> Option<LineBatch> {
-        let fields: BTreeMap<String, String> = fields
-            .iter()
-            .filter_map(|field| {
-                let separator = field.iter().position(|byte| *byte == b'=')?;
-                let to_string = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-                Some((to_string(&field[..separator]), to_string(&field[separator + 1..])))
-            })
-            .collect();
+        let fields = parse_fields(fields);
         let mut matches = self.config.matches.split_whitespace().filter_map(|pair| pair.split_once('='));
         if !matches.all(|(name, value)| fields.get(name).is_some_and(|text| text == value)) {
             return None;
         }
+
         let labels = self.labels(&fields);
-        let text = if self.config.json {
+        let text = if labels.is_empty() {
+            None
+        } else if self.config.json {
             serde_json::to_string(&fields).ok()
         } else {
             fields.get("MESSAGE").cloned()
         };
-        let Some(text) = text.filter(|_| !labels.is_empty()) else {
+        let Some(text) = text else {
             self.metrics.journal_errors.inc();
             return None;
         };
+
         self.metrics.journal_lines.inc();
         self.last_batch_id += 1;
-        self.in_flight.push_back((self.last_batch_id, format_cursor(seqnum_id, entry)));
+        self.in_flight.push_back(InFlightEntry {
+            batch_id: self.last_batch_id,
+            cursor: format_cursor(seqnum_id, entry),
+        });
+
         let timestamp = Timestamp::try_from(entry.realtime.saturating_mul(1000)).ok();
         Some(LineBatch {
             labels,
@@ -311,6 +329,7 @@ impl JournalSource {
         if let Some(keyword) = priority.and_then(|priority| PRIORITIES.get(priority)) {
             labels.insert("__journal_priority_keyword".into(), (*keyword).to_owned());
         }
+
         if !self.relabeling.apply(&mut labels) {
             return vec![];
         }
@@ -318,14 +337,41 @@ impl JournalSource {
     }
 }
 
+/// Returns the next entry of a file. A read error marks the file as corrupt.
+fn peek_unless_corrupt(file: &mut JournalFile, header: &Header) -> Option<EntryHeader> {
+    if file.is_corrupt {
+        return None;
+    }
+    file.peek(header).unwrap_or_else(|error| {
+        let path = file.path.display();
+        tracing::warn!(%path, %error, "failed to read journal file, skipping its remaining entries");
+        file.is_corrupt = true;
+        None
+    })
+}
+
+/// Splits `NAME=value` fields. If a name is repeated, its last value wins.
+fn parse_fields(fields: &[Arc<[u8]>]) -> BTreeMap<String, String> {
+    let mut parsed = BTreeMap::new();
+    for field in fields {
+        if let Some((name, value)) = String::from_utf8_lossy(field).split_once('=') {
+            parsed.insert(name.to_owned(), value.to_owned());
+        }
+    }
+    parsed
+}
+
 /// Lists the journal files in `dir` and in its per-machine subdirectories.
 fn list_journal_files(dir: &Path) -> Vec<PathBuf> {
-    let entries = |dir: &Path| {
-        let entries = fs::read_dir(dir).into_iter().flatten().flatten();
-        entries.map(|entry| entry.path()).collect::<Vec<_>>()
-    };
-    let (subdirs, files): (Vec<_>, Vec<_>) = entries(dir).into_iter().partition(|path| path.is_dir());
-    let mut files: Vec<_> = files.into_iter().chain(subdirs.iter().flat_map(|dir| entries(dir))).collect();
+    let mut files = vec![];
+    for path in list_dir(dir) {
+        if path.is_dir() {
+            files.extend(list_dir(&path));
+        } else {
+            files.push(path);
+        }
+    }
+
     files.retain(|path| {
         path.extension().is_some_and(|extension| extension == "journal" || extension == "journal~")
     });
@@ -333,27 +379,27 @@ fn list_journal_files(dir: &Path) -> Vec<PathBuf> {
     files
 }
 
+fn list_dir(dir: &Path) -> Vec<PathBuf> {
+    let Ok(entries) = fs::read_dir(dir) else { return vec![] };
+    entries.flatten().map(|entry| entry.path()).collect()
+}
+
 /// Formats an entry's cursor in systemd's format.
 fn format_cursor(seqnum_id: &Id128, entry: &EntryHeader) -> String {
-    let hex = |id: &Id128| {
-        id.iter().fold(String::new(), |mut text, byte| {
-            // Writing to a `String` cannot fail.
-            let _ = write!(text, "{byte:02x}");
-            text
-        })
-    };
     let EntryHeader { seqnum, realtime, monotonic, boot_id, xor_hash, .. } = entry;
-    let seqnum_id = hex(seqnum_id);
-    let boot_id = hex(boot_id);
-    format!("s={seqnum_id};i={seqnum:x};b={boot_id};m={monotonic:x};t={realtime:x};x={xor_hash:x}")
+    let seqnum_id = u128::from_be_bytes(*seqnum_id);
+    let boot_id = u128::from_be_bytes(*boot_id);
+    format!("s={seqnum_id:032x};i={seqnum:x};b={boot_id:032x};m={monotonic:x};t={realtime:x};x={xor_hash:x}")
 }
 
 impl Cursor {
     fn parse(text: &str) -> Option<Self> {
         let parts: HashMap<&str, &str> = text.split(';').filter_map(|part| part.split_once('=')).collect();
-        let parse_hex = |name: &str| u64::from_str_radix(parts.get(name)?, 16).ok();
-        let seqnum_id = u128::from_str_radix(parts.get("s")?, 16).ok()?;
-        Some(Self { seqnum_id: seqnum_id.to_be_bytes(), seqnum: parse_hex("i")?, realtime: parse_hex("t")? })
+        Some(Self {
+            seqnum_id: u128::from_str_radix(parts.get("s")?, 16).ok()?.to_be_bytes(),
+            seqnum: u64::from_str_radix(parts.get("i")?, 16).ok()?,
+            realtime: u64::from_str_radix(parts.get("t")?, 16).ok()?,
+        })
     }
 
     /// Returns `true` if the cursor precedes the entry. Sequence numbers compare only within a `seqnum_id`.

@@ -17,6 +17,7 @@ use std::time::Duration;
 use kube::{Api, Client};
 use skald_kubernetes::{Change, Metadata, Selection, Watch};
 use skald_model::Timestamp;
+use skald_model::time::TimestampExt as _;
 use skald_relabel::{RelabelConfig, Relabeling, TargetLabels};
 use skald_runtime::{CancellationToken, Clock as _, SystemClock};
 
@@ -25,17 +26,17 @@ use crate::config::KubernetesEvents;
 use crate::discovery::pod_labels;
 use crate::feed::Checkpoint;
 use crate::files::Positions;
-use crate::kubernetes::ApiServerConfig;
 use crate::kubernetes::leader_election::LeaderElector;
 use crate::kubernetes::objects::{Event, Pod};
+use crate::kubernetes::{ApiServerConfig, ApiServerError};
 use crate::pipeline::TimeSource;
 use crate::service::ProcessContext;
 
-/// How far back to start if there is no saved watermark (1 hour).
-const LOOKBACK_NANOS: i64 = 3_600_000_000_000;
+/// How far back to start if there is no saved watermark.
+const LOOKBACK: Duration = Duration::from_hours(1);
 
-/// How far before the watermark to resume, because Kubernetes reports events out of order (5 minutes).
-const MAX_OUT_OF_ORDER_NANOS: i64 = 300_000_000_000;
+/// How far before the watermark to resume, because Kubernetes reports events out of order.
+const MAX_OUT_OF_ORDER: Duration = Duration::from_mins(5);
 
 /// The pod label cache is cleared when it reaches this size.
 const MAX_CACHED_PODS: usize = 10_000;
@@ -63,15 +64,15 @@ impl EventSource {
         rules: Relabeling,
         outbox: Outbox,
         positions: Arc<Positions>,
-    ) -> Result<Self, String> {
+    ) -> Result<Self, ApiServerError> {
         let server = ApiServerConfig {
             api_server: &config.api_server,
             kubeconfig_file: &config.kubeconfig_file,
             http: config.http(),
         };
         let client = server.client()?;
-        let relabeling =
-            if rules.is_empty() { Relabeling::compile(&default_relabel_configs()).map_err(|e| e.to_string())? } else { rules };
+
+        let relabeling = if rules.is_empty() { default_relabeling() } else { rules };
         let cursor_key = format!("cursor-{job}-container-ends");
         let node = process.host_name.clone();
         Ok(Self { client, config, node, relabeling, outbox, positions, cursor_key })
@@ -88,13 +89,13 @@ impl EventSource {
 
     /// Emits the exits of containers on this node.
     async fn watch_container_exits(&self) {
-        let now = SystemClock.now();
         let watermark = self.positions.cursor(&self.cursor_key).and_then(|text| text.parse::<i64>().ok());
-        let since = watermark.map_or(now - LOOKBACK_NANOS, |watermark| watermark - MAX_OUT_OF_ORDER_NANOS);
-        let mut emitter = Emitter::new(since);
+        let mut emitter = Emitter::resume(watermark);
+
         let fields = format!("spec.nodeName={}", self.node);
         let selection = Selection { fields, ..Selection::new("v1", "pods") };
         let mut watch: Watch<Pod> = Watch::new(self.client.clone(), &selection);
+
         let mut seen_exits: HashMap<String, HashSet<String>> = HashMap::new();
         loop {
             let change = tokio::select! {
@@ -106,6 +107,7 @@ impl EventSource {
                     continue;
                 }
             };
+
             let pods = match change {
                 Change::All(pods) => {
                     let uids: HashSet<&str> = pods.iter().map(|pod| pod.metadata.uid.as_str()).collect();
@@ -136,6 +138,7 @@ impl EventSource {
         if exits.is_empty() {
             return;
         }
+
         let seen_ids = seen_exits.entry(pod.metadata.uid.clone()).or_default();
         // The pod status holds only the last two exits of each container.
         seen_ids.retain(|id| exits.iter().any(|exit| exit.container_id == *id));
@@ -156,17 +159,16 @@ impl EventSource {
         let identity = format!("{}-{:08x}", self.node, skald_runtime::random() as u32);
         let lease_name = self.config.lease_name.clone();
         let elector = LeaderElector { leases, lease_name, identity };
+
         loop {
             let watermark = elector.acquire().await;
             tracing::info!(lease = elector.lease_name, "elected leader for collecting Kubernetes events");
-            let since = watermark
-                .map_or(SystemClock.now() - LOOKBACK_NANOS, |watermark| watermark - MAX_OUT_OF_ORDER_NANOS);
-            let mut emitter = Emitter::new(since);
+
+            let mut emitter = Emitter::resume(watermark);
             let checkpoint = emitter.checkpoint.clone();
-            let current_watermark = || read_watermark(&checkpoint).or(watermark);
             tokio::select! {
                 () = self.watch_events(&mut emitter) => {}
-                () = elector.renew_until_lost(current_watermark) => {}
+                () = elector.renew_until_lost(|| read_watermark(&checkpoint).or(watermark)) => {}
             }
         }
     }
@@ -181,6 +183,7 @@ impl EventSource {
         };
         let mut watches: Vec<Watch<Event>> =
             selections.iter().map(|selection| Watch::new(self.client.clone(), selection)).collect();
+
         let mut pod_cache = HashMap::new();
         while !watches.is_empty() {
             let next = watches.iter_mut().map(|watch| Box::pin(watch.next()));
@@ -191,6 +194,7 @@ impl EventSource {
                 // Kubernetes deletes events after an hour. The deletion is not worth reporting.
                 Change::Deleted(_) => continue,
             };
+
             let now = SystemClock.now();
             events.sort_by_cached_key(|event| lines::event_timestamp(event, now));
             for event in &events {
@@ -224,6 +228,7 @@ impl EventSource {
             }
             labels = pod_cache[&key].clone();
         }
+
         labels.extend(lines::event_labels(event));
         self.relabel(labels)
     }
@@ -231,19 +236,19 @@ impl EventSource {
     /// Fetches a pod's meta labels. If the pod is unavailable, builds them from its namespace, name and UID.
     async fn fetch_pod_labels(&self, namespace: &str, name: &str, uid: &str) -> TargetLabels {
         let pods = Selection::new("v1", "pods").in_namespace(namespace);
-        let response = pods.get::<Pod>(self.client.clone(), name).await;
-        let response = response.inspect_err(|error| tracing::warn!(%error, "failed to get pod for event"));
-        let pod = response
-            .ok()
-            .flatten()
-            .filter(|pod| uid.is_empty() || pod.metadata.uid == uid)
-            .unwrap_or_else(|| {
-                let namespace = namespace.to_owned();
-                let name = name.to_owned();
-                let uid = uid.to_owned();
-                Pod { metadata: Metadata { namespace, name, uid, ..Metadata::default() }, ..Pod::default() }
-            });
-        pod_labels(&pod, "")
+        match pods.get::<Pod>(self.client.clone(), name).await {
+            Ok(Some(pod)) if uid.is_empty() || pod.metadata.uid == uid => return pod_labels(&pod, ""),
+            Ok(_) => {}
+            Err(error) => tracing::warn!(%error, "failed to get pod for event"),
+        }
+
+        let metadata = Metadata {
+            namespace: namespace.to_owned(),
+            name: name.to_owned(),
+            uid: uid.to_owned(),
+            ..Metadata::default()
+        };
+        pod_labels(&Pod { metadata, ..Pod::default() }, "")
     }
 
     /// Relabels, then adds the configured static labels. Returns no labels if relabeling drops the entry.
@@ -259,22 +264,27 @@ impl EventSource {
 }
 
 /// The rules for a job without `relabel_configs`.
-fn default_relabel_configs() -> Vec<RelabelConfig> {
-    let rule = |sources: &[&str], regex: &str, target: &str| RelabelConfig {
-        source_labels: sources.iter().map(|name| format!("__meta_kubernetes_{name}")).collect(),
-        separator: "/".into(),
-        regex: regex.into(),
-        target_label: target.into(),
-        ..RelabelConfig::default()
-    };
-    vec![
+fn default_relabeling() -> Relabeling {
+    let rules = [
         rule(&["namespace"], "(.*)", "namespace"),
         rule(&["pod_name"], "(.*)", "pod"),
         rule(&["pod_container_name"], "(.*)", "container"),
         rule(&["pod_label_app"], "(.*)", "app"),
         rule(&["namespace", "pod_name"], "(.+/.+)", "job"),
         rule(&["event_kind", "event_name"], "Job/(.+)", "job"),
-    ]
+    ];
+    Relabeling::compile(&rules).expect("the default rules are valid")
+}
+
+/// Returns a rule that joins Kubernetes meta labels with `/`, and stores the first group of `regex` in `target`.
+fn rule(sources: &[&str], regex: &str, target: &str) -> RelabelConfig {
+    RelabelConfig {
+        source_labels: sources.iter().map(|name| format!("__meta_kubernetes_{name}")).collect(),
+        separator: "/".into(),
+        regex: regex.into(),
+        target_label: target.into(),
+        ..RelabelConfig::default()
+    }
 }
 
 /// Sends lines and tracks the watermark up to which they are acknowledged.
@@ -288,7 +298,11 @@ struct Emitter {
 }
 
 impl Emitter {
-    fn new(since: Timestamp) -> Self {
+    fn resume(watermark: Option<Timestamp>) -> Self {
+        let since = match watermark {
+            Some(watermark) => watermark.minus(MAX_OUT_OF_ORDER),
+            None => SystemClock.now().minus(LOOKBACK),
+        };
         Self { checkpoint: Checkpoint::new(0), since, max_timestamp: 0 }
     }
 
@@ -303,13 +317,14 @@ impl Emitter {
         if timestamp < self.since || labels.is_empty() {
             return;
         }
+
         self.max_timestamp = self.max_timestamp.max(timestamp.unsigned_abs());
         let ack = AckPosition { checkpoint: self.checkpoint.clone(), position: self.max_timestamp };
         let line = IncomingLine { timestamp: Some(timestamp), text: line.into_bytes(), metadata: vec![] };
         // Listing the events again, or a new leader, repeats some of them.
-        outbox
-            .send(LineBatch { labels, lines: vec![line], ack: Some(ack), time_source: TimeSource::Upstream })
-            .await;
+        let batch =
+            LineBatch { labels, lines: vec![line], ack: Some(ack), time_source: TimeSource::Upstream };
+        outbox.send(batch).await;
     }
 
     fn watermark(&self) -> Option<Timestamp> {

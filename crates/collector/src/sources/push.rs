@@ -85,9 +85,13 @@ impl PushServer {
             let mut time_source = TimeSource::Upstream;
             if !self.config.use_incoming_timestamp {
                 time_source = TimeSource::Generated;
-                lines.iter_mut().for_each(|line| line.timestamp = None);
+                for line in &mut lines {
+                    line.timestamp = None;
+                }
             }
-            if !self.outbox.send(LineBatch { labels: labels.to_vec(), lines, ack: None, time_source }).await {
+
+            let batch = LineBatch { labels: labels.to_vec(), lines, ack: None, time_source };
+            if !self.outbox.send(batch).await {
                 return Err(Error::new(Kind::Unavailable, "the collector is stopping"));
             }
         }
@@ -109,7 +113,11 @@ impl PushServer {
                 Err(error) => label_error = Some(error),
             }
         }
-        malformed.to_error(label_error).map_or(Ok(()), Err)
+
+        match malformed.to_error(label_error) {
+            Some(error) => Err(error),
+            None => Ok(()),
+        }
     }
 
     /// Forwards plain text. As in Promtail, empty lines are skipped, and the others get the static labels without relabeling.
@@ -171,16 +179,15 @@ fn parse_labels(stream: &PushStream) -> Result<Labels, Error> {
 
 fn stream_lines(push: &Push, stream: &PushStream) -> impl Iterator<Item = IncomingLine> + Send {
     let entries = &push.entries;
-    entries.refs[stream.entries.start as usize..stream.entries.end as usize].iter().map(|entry| {
-        IncomingLine {
-            timestamp: (!arrival::is_missing(entry)).then_some(entry.timestamp),
-            text: entries.line(entry).to_vec(),
-            metadata: entries
-                .metadata(entry)
-                .iter()
-                .map(|(name, value)| (name.to_owned(), value.to_owned()))
-                .collect(),
-        }
+    let range = stream.entries.start as usize..stream.entries.end as usize;
+    entries.refs[range].iter().map(|entry| IncomingLine {
+        timestamp: (!arrival::is_missing(entry)).then_some(entry.timestamp),
+        text: entries.line(entry).to_vec(),
+        metadata: entries
+            .metadata(entry)
+            .iter()
+            .map(|(name, value)| (name.to_owned(), value.to_owned()))
+            .collect(),
     })
 }
 

@@ -16,6 +16,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use prost::Message as _;
 use serde::{Deserialize, Serialize};
+use skald_config::yaml;
 use skald_formats::arrival::ArrivalClock;
 use skald_formats::ties::TieBreaker;
 use skald_model::Timestamp;
@@ -56,6 +57,28 @@ pub(crate) struct SpooledJob {
     pub(crate) pipeline_stages: Vec<serde_json::Value>,
 }
 
+/// The spool of a job that is no longer configured.
+pub(crate) struct Orphan {
+    pub(crate) spool: Arc<ReceiverSpool>,
+    pub(crate) job: SpooledJob,
+}
+
+/// An [`Orphan`] cannot be opened.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum OrphanError {
+    #[error("{JOB_FILE}: {0}")]
+    UnreadableJob(io::Error),
+    #[error("{JOB_FILE}: {0}")]
+    InvalidJob(yaml::Error),
+    #[error(transparent)]
+    Spool(io::Error),
+}
+
+enum AppendOutcome {
+    Appended,
+    SpoolFull,
+}
+
 /// Reads a spool in order. Its positions count the batches that it has returned.
 pub(super) struct SpoolReader {
     spool: Arc<ReceiverSpool>,
@@ -70,38 +93,32 @@ impl ReceiverSpool {
     /// Opens or creates the spool of a job below `root`. Logs the error and returns `None` if that fails.
     pub(crate) fn create(root: &Path, scrape: &ScrapeConfig, max_bytes: u64) -> Option<Arc<Self>> {
         let dir = root.join(dir_name(&scrape.job_name));
-        let create = || {
-            let job = SpooledJob {
-                job_name: scrape.job_name.clone(),
-                pipeline_stages: scrape.pipeline_stages.clone(),
-            };
-            let text = skald_config::yaml::to_string(&job).map_err(io::Error::other)?;
-            // A full disk must not prevent reading the spool that may have filled it.
-            if fs::read_to_string(dir.join(JOB_FILE)).ok().as_ref() != Some(&text) {
-                create_dir_durably(&dir)?;
-                replace_file(&dir.join(JOB_FILE), text.as_bytes())?;
+        match write_job_file(&dir, scrape).and_then(|()| Self::open(&dir, max_bytes)) {
+            Ok(spool) => Some(spool),
+            Err(error) => {
+                let dir = dir.display();
+                tracing::warn!(%error, %dir, "failed to open spool, buffering received lines in memory only");
+                None
             }
-            Self::open(&dir, max_bytes)
-        };
-        let warn = |error: &io::Error| {
-            tracing::warn!(%error, dir = %dir.display(), "failed to open spool, buffering received lines in memory only");
-        };
-        create().inspect_err(warn).ok()
+        }
     }
 
     /// Opens a directory that [`orphans`] returned.
-    pub(crate) fn open_orphan(dir: &Path) -> Result<(Arc<Self>, SpooledJob), String> {
-        let text = fs::read_to_string(dir.join(JOB_FILE)).map_err(|e| format!("{JOB_FILE}: {e}"))?;
-        let job = skald_config::yaml::from_str(&text).map_err(|e| format!("{JOB_FILE}: {e}"))?;
-        Ok((Self::open(dir, 0).map_err(|e| e.to_string())?, job))
+    pub(crate) fn open_orphan(dir: &Path) -> Result<Orphan, OrphanError> {
+        let text = fs::read_to_string(dir.join(JOB_FILE)).map_err(OrphanError::UnreadableJob)?;
+        let job = yaml::from_str(&text).map_err(OrphanError::InvalidJob)?;
+        let spool = Self::open(dir, 0).map_err(OrphanError::Spool)?;
+        Ok(Orphan { spool, job })
     }
 
     fn open(dir: &Path, max_bytes: u64) -> io::Result<Arc<Self>> {
         let mut records = VecDeque::new();
         let spool = Spool::open(dir, max_bytes, |id, _| records.push_back(id))?;
-        if let bytes @ 1.. = spool.corrupt_bytes() {
+        let bytes = spool.corrupt_bytes();
+        if bytes > 0 {
             tracing::warn!(bytes, dir = %dir.display(), "skipped torn or corrupt records in spool");
         }
+
         let state = Mutex::new(State { spool, records });
         Ok(Arc::new(Self {
             state,
@@ -124,13 +141,14 @@ impl ReceiverSpool {
         let arrival = self.arrival.reserve(batch.lines.len(), now);
         let batch = SpooledBatch::new(batch, arrival);
         let record = bytes::Bytes::from(batch.encode_to_vec());
+
         loop {
             let space_freed = self.space_freed.notified();
             let spool = self.clone();
             let record = record.clone();
             match blocking(move || spool.try_append(&record)).await.map_err(io::Error::other).flatten() {
-                Ok(true) => return Ok(()),
-                Ok(false) => space_freed.await,
+                Ok(AppendOutcome::Appended) => return Ok(()),
+                Ok(AppendOutcome::SpoolFull) => space_freed.await,
                 Err(error) => {
                     if let Some(batches) = self.error_log.record() {
                         tracing::error!(%error, batches, "failed to write to spool, buffering received lines in memory");
@@ -163,24 +181,40 @@ impl ReceiverSpool {
         }
     }
 
-    /// Returns `false` if the spool is full.
-    fn try_append(&self, record: &[u8]) -> io::Result<bool> {
+    fn try_append(&self, record: &[u8]) -> io::Result<AppendOutcome> {
         let State { spool, records } = &mut *self.state.lock();
         if spool.is_full() {
-            return Ok(false);
+            return Ok(AppendOutcome::SpoolFull);
         }
         records.push_back(spool.append(record)?);
-        Ok(true)
+        Ok(AppendOutcome::Appended)
     }
 
     /// Releases the record at `index`, counted from the oldest.
     fn release(&self, index: usize) {
         let State { spool, records } = &mut *self.state.lock();
-        records.remove(index).into_iter().for_each(|id| spool.release(id));
+        if let Some(id) = records.remove(index) {
+            spool.release(id);
+        }
         if !spool.is_full() {
             self.space_freed.notify_waiters();
         }
     }
+}
+
+fn write_job_file(dir: &Path, scrape: &ScrapeConfig) -> io::Result<()> {
+    let job =
+        SpooledJob { job_name: scrape.job_name.clone(), pipeline_stages: scrape.pipeline_stages.clone() };
+    let text = yaml::to_string(&job).map_err(io::Error::other)?;
+
+    // A full disk must not prevent reading the spool that may have filled it.
+    let path = dir.join(JOB_FILE);
+    if fs::read_to_string(&path).is_ok_and(|current| current == text) {
+        return Ok(());
+    }
+
+    create_dir_durably(dir)?;
+    replace_file(&path, text.as_bytes())
 }
 
 /// Returns the spools below `root` that hold lines and belong to none of `jobs`. Deletes the empty ones.
@@ -188,6 +222,7 @@ pub(crate) fn orphans(root: &Path, jobs: &[String]) -> Vec<PathBuf> {
     let dirs = fs::read_dir(root).into_iter().flatten().flatten().map(|entry| entry.path());
     let unclaimed = dirs.filter(|dir| !jobs.iter().any(|job| dir.ends_with(dir_name(job))));
     let (orphans, empty): (Vec<_>, Vec<_>) = unclaimed.partition(|dir| Spool::exists(dir));
+
     for dir in empty {
         let _ = fs::remove_file(dir.join(JOB_FILE)).and_then(|()| fs::remove_dir(dir));
     }
@@ -218,6 +253,7 @@ impl SpoolReader {
                 let State { spool, records } = &mut *self.spool.state.lock();
                 spool.read(*records.get(self.in_flight)?)
             };
+
             match record.and_then(|record| Ok(SpooledBatch::decode(record.as_slice())?)) {
                 Ok(batch) => {
                     let position = self.released + self.in_flight as u64;

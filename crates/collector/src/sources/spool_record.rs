@@ -1,6 +1,7 @@
 //! The record format of the receiver spool.
 
 use skald_model::Timestamp;
+use skald_model::time::SECOND;
 
 use super::{IncomingLine, LineBatch};
 use crate::pipeline::TimeSource;
@@ -32,9 +33,19 @@ struct SpooledLabel {
 }
 
 impl SpooledEntry {
+    fn new(line: IncomingLine, arrival: Timestamp) -> Self {
+        let timestamp = line.timestamp.unwrap_or(arrival);
+        let time = SpooledTimestamp {
+            seconds: timestamp.div_euclid(SECOND),
+            nanos: timestamp.rem_euclid(SECOND) as i32,
+        };
+        let metadata = line.metadata.into_iter().map(SpooledLabel::from).collect();
+        Self { time: Some(time), line: line.text, metadata }
+    }
+
     fn timestamp(&self) -> Timestamp {
         let time = self.time.unwrap_or_default();
-        time.seconds.saturating_mul(1_000_000_000).saturating_add(i64::from(time.nanos))
+        time.seconds.saturating_mul(SECOND).saturating_add(i64::from(time.nanos))
     }
 }
 
@@ -45,24 +56,18 @@ pub(super) struct SpooledBatch {
     labels: Vec<SpooledLabel>,
     #[prost(message, repeated, tag = "2")]
     entries: Vec<SpooledEntry>,
-    #[prost(bool, tag = "3")]
     /// Whether the timestamps are the sender's. Otherwise the spool has made them distinct.
+    #[prost(bool, tag = "3")]
     is_upstream: bool,
 }
 
 impl SpooledBatch {
     /// Lines without a timestamp get `now` plus their index in nanoseconds, so that equal lines stay distinct.
     pub(super) fn new(batch: LineBatch, now: Timestamp) -> Self {
-        let to_entry = |(line, arrival): (IncomingLine, Timestamp)| {
-            let time = line.timestamp.unwrap_or(arrival);
-            let seconds = time.div_euclid(1_000_000_000);
-            let nanos = time.rem_euclid(1_000_000_000) as i32;
-            let metadata = line.metadata.into_iter().map(SpooledLabel::from).collect();
-            SpooledEntry { time: Some(SpooledTimestamp { seconds, nanos }), line: line.text, metadata }
-        };
+        let arrivals = batch.lines.into_iter().zip(now..);
         Self {
             labels: batch.labels.into_iter().map(SpooledLabel::from).collect(),
-            entries: batch.lines.into_iter().zip(now..).map(to_entry).collect(),
+            entries: arrivals.map(|(line, arrival)| SpooledEntry::new(line, arrival)).collect(),
             is_upstream: batch.time_source == TimeSource::Upstream,
         }
     }

@@ -9,14 +9,17 @@ use super::{IncomingLine, LineBatch};
 /// Longer lines are split before the pipeline.
 const MAX_UNCUT_BYTES: usize = 1 << 20;
 
+const READ_BYTES: usize = 64 << 10;
+
 /// Sends the lines of `input` until EOF or until `send` fails. Strips line endings and skips empty lines.
 pub(crate) fn send_lines(
     input: impl Read,
     labels: &[(String, String)],
     mut send: impl FnMut(LineBatch) -> bool,
 ) -> std::io::Result<()> {
-    let mut input = BufReader::with_capacity(64 << 10, input);
+    let mut input = BufReader::with_capacity(READ_BYTES, input);
     let mut assembler = LineAssembler::new(MAX_UNCUT_BYTES);
+
     loop {
         let bytes = input.fill_buf()?;
         let len = bytes.len();
@@ -34,6 +37,7 @@ pub(crate) fn send_lines(
             .into_iter()
             .map(|line| IncomingLine { text: line.text.into_bytes(), ..IncomingLine::default() });
         let batch = LineBatch { labels: labels.to_vec(), lines: lines.collect(), ..LineBatch::default() };
+
         let is_open = batch.lines.is_empty() || send(batch);
         if len == 0 || !is_open {
             return Ok(());

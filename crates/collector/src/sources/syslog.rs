@@ -7,8 +7,9 @@ use std::time::Duration;
 use skald_formats::lines::MAX_LINE_BYTES;
 use skald_formats::syslog::{Frame, Framer, Header, Message, Parameter, split_datagram};
 use skald_formats::utf8;
+use skald_http_client::settings::{SettingsError, tls_versions};
 use skald_relabel::{Relabeling, TargetLabels};
-use skald_runtime::tls::{ClientAuth, MinVersion, ServerTls, ServerTlsConfig};
+use skald_runtime::tls::{ClientAuth, MinVersion, ServerTls, ServerTlsConfig, TlsError};
 use skald_runtime::{CancellationToken, Clock as _, LogThrottle, SystemClock};
 use tokio::io::{AsyncBufReadExt as _, AsyncRead, BufReader};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
@@ -16,7 +17,7 @@ use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use super::{IncomingLine, LineBatch, Outbox, bind_udp};
+use super::{IncomingLine, LineBatch, MAX_DATAGRAM_BYTES, Outbox, bind_udp};
 use crate::app::load_server_tls;
 use crate::config::Syslog;
 use crate::discovery::sanitize_label_name;
@@ -27,6 +28,9 @@ use crate::metrics::Metrics;
 const MAX_CONNECTIONS: usize = 1000;
 
 const TLS_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Avoids a busy loop if `accept` keeps failing, as when file descriptors run out.
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// How long a connection may be silent if `idle_timeout` is unset.
 const DEFAULT_IDLE_TIMEOUT: Duration = Duration::from_secs(120);
@@ -39,6 +43,21 @@ const MIN_MESSAGE_BYTES: usize = 480;
 
 /// Datagrams that are already waiting are forwarded together, up to this many bytes.
 const MAX_BURST_BYTES: usize = 256 << 10;
+
+/// The syslog server cannot be started.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum SyslogError {
+    #[error("error setting up syslog target on {address}: {error}")]
+    Bind { address: String, error: std::io::Error },
+    #[error("invalid listen protocol {0:?} for syslog: use tcp or udp")]
+    InvalidProtocol(String),
+    #[error("syslog over UDP does not support TLS; use listen_protocol: tcp")]
+    TlsOverUdp,
+    #[error(transparent)]
+    TlsVersion(#[from] SettingsError),
+    #[error(transparent)]
+    Tls(#[from] TlsError),
+}
 
 /// Receives syslog messages and forwards them to a job.
 pub(crate) struct SyslogServer {
@@ -77,37 +96,39 @@ pub(crate) enum Socket {
 
 impl Socket {
     /// Binds the configured address and protocol.
-    pub(crate) async fn bind(config: &Syslog) -> Result<Self, String> {
+    pub(crate) async fn bind(config: &Syslog) -> Result<Self, SyslogError> {
         let address = match config.listen_address.strip_prefix(':') {
             Some(port) => format!("0.0.0.0:{port}"),
             None => config.listen_address.clone(),
         };
-        let tls = config.tls_config.as_ref().map_or_else(ServerTlsConfig::default, |tls| ServerTlsConfig {
-            cert_file: tls.cert_file.clone(),
-            key_file: tls.key_file.clone(),
-            client_ca_file: tls.ca_file.clone(),
-            client_auth_type: if tls.ca_file.as_os_str().is_empty() {
-                ClientAuth::NoClientCert
-            } else {
-                ClientAuth::RequireAndVerifyClientCert
-            },
-        });
-        let min_version = config.tls_config.as_ref().map_or("", |tls| &tls.min_version);
-        skald_http_client::settings::tls_versions(min_version, "").map_err(|e| e.to_string())?;
-        let min_version = if min_version == "TLS13" { MinVersion::Tls13 } else { MinVersion::Tls12 };
-        let tls = load_server_tls("syslog.tls_config", Some(&tls), min_version)?.map(Arc::new);
-        let error = |e: std::io::Error| format!("error setting up syslog target on {address}: {e}");
-        match config.listen_protocol.as_str() {
-            "tcp" => {
-                TcpListener::bind(&address).await.map(|listener| Self::Tcp(listener, tls)).map_err(error)
-            }
-            "udp" if tls.is_some() => {
-                Err("syslog over UDP does not support TLS; use listen_protocol: tcp".into())
-            }
-            "udp" => bind_udp(&address).await.map(Self::Udp).map_err(error),
-            other => Err(format!("invalid listen protocol {other:?} for syslog: use tcp or udp")),
-        }
+        let tls = load_tls(config)?.map(Arc::new);
+
+        let bound = match config.listen_protocol.as_str() {
+            "tcp" => TcpListener::bind(&address).await.map(|listener| Self::Tcp(listener, tls)),
+            "udp" if tls.is_some() => return Err(SyslogError::TlsOverUdp),
+            "udp" => bind_udp(&address).await.map(Self::Udp),
+            other => return Err(SyslogError::InvalidProtocol(other.to_owned())),
+        };
+        bound.map_err(|error| SyslogError::Bind { address, error })
     }
+}
+
+fn load_tls(config: &Syslog) -> Result<Option<ServerTls>, SyslogError> {
+    let tls = config.tls_config.as_ref().map_or_else(ServerTlsConfig::default, |tls| ServerTlsConfig {
+        cert_file: tls.cert_file.clone(),
+        key_file: tls.key_file.clone(),
+        client_ca_file: tls.ca_file.clone(),
+        client_auth_type: if tls.ca_file.as_os_str().is_empty() {
+            ClientAuth::NoClientCert
+        } else {
+            ClientAuth::RequireAndVerifyClientCert
+        },
+    });
+
+    let min_version = config.tls_config.as_ref().map_or("", |tls| &tls.min_version);
+    tls_versions(min_version, "")?;
+    let min_version = if min_version == "TLS13" { MinVersion::Tls13 } else { MinVersion::Tls12 };
+    Ok(load_server_tls("syslog.tls_config", Some(&tls), min_version)?)
 }
 
 impl SyslogServer {
@@ -132,7 +153,7 @@ impl SyslogServer {
     }
 
     async fn serve_udp(&self, socket: UdpSocket, stop: CancellationToken) {
-        let mut buffer = vec![0; 64 << 10];
+        let mut buffer = vec![0; MAX_DATAGRAM_BYTES];
         loop {
             let received = tokio::select! {
                 biased;
@@ -174,6 +195,7 @@ impl SyslogServer {
                     (permit, listener.accept().await)
                 } => accepted,
             };
+
             match accepted {
                 (Ok(permit), Ok((stream, from))) => {
                     let server = self.clone();
@@ -192,8 +214,7 @@ impl SyslogServer {
                 }
                 (_, Err(error)) => {
                     tracing::warn!(%error, "failed to accept syslog connection");
-                    // Avoid a busy loop if the error persists, as when file descriptors run out.
-                    tokio::time::sleep(Duration::from_millis(100)).await;
+                    tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
                 }
                 (Err(_), _) => break,
             }
@@ -318,15 +339,19 @@ impl SyslogServer {
             ("__syslog_message_proc_id", header.proc_id.clone()),
             ("__syslog_message_msg_id", header.msg_id.clone()),
         ];
-        labels.extend(
-            fields.into_iter().filter(|(_, v)| !v.is_empty()).map(|(name, value)| (name.to_owned(), value)),
-        );
+        for (name, value) in fields {
+            if !value.is_empty() {
+                labels.insert(name.to_owned(), value);
+            }
+        }
+
         if self.config.label_structured_data {
             for Parameter { id, name, value } in &header.structured_data {
                 let name = format!("__syslog_message_sd_{id}_{name}");
                 labels.insert(sanitize_label_name(&name), value.clone());
             }
         }
+
         // As in Promtail, an entry dropped by relabeling is still sent, without labels.
         if !self.relabeling.apply(&mut labels) {
             return vec![];

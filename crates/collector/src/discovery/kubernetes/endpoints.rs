@@ -7,6 +7,7 @@ use skald_relabel::TargetLabels;
 use super::roles::add_service_labels;
 use super::{add_metadata_labels, join_host_port, pod, sanitize_label_name, set_meta_label};
 use crate::config::TargetGroup;
+use crate::discovery::MetaLabels;
 use crate::kubernetes::objects::{
     EndpointAddress, EndpointPort, EndpointSlice, Endpoints, Node, Pod, Reference, Service, SliceEndpoint,
 };
@@ -39,6 +40,7 @@ pub(super) fn from_endpoints(object: &Endpoints) -> ServiceEndpoints {
     let mut common_labels = TargetLabels::new();
     set_meta_label(&mut common_labels, "endpoints_name", &object.metadata.name);
     add_metadata_labels(&mut common_labels, "endpoints", &object.metadata);
+
     let mut endpoints = vec![];
     for subset in &object.subsets {
         let ready = subset.addresses.iter().map(|address| (address, true));
@@ -47,6 +49,7 @@ pub(super) fn from_endpoints(object: &Endpoints) -> ServiceEndpoints {
             endpoints.extend(subset.ports.iter().map(|port| build_endpoint(address, is_ready, port)));
         }
     }
+
     let namespace = object.metadata.namespace.clone();
     let service = object.metadata.name.clone();
     ServiceEndpoints { namespace, service, common_labels, endpoints }
@@ -61,6 +64,7 @@ fn build_endpoint(address: &EndpointAddress, is_ready: bool, port: &EndpointPort
     set_meta_label(&mut labels, "endpoint_hostname", &address.hostname);
     set_meta_label(&mut labels, "endpoint_address_target_kind", &address.target_ref.kind);
     set_meta_label(&mut labels, "endpoint_address_target_name", &address.target_ref.name);
+
     let node = address.node_name.clone();
     let target = address.target_ref.clone();
     Endpoint { address: address.ip.clone(), port: port.port, labels, node, target }
@@ -71,6 +75,7 @@ pub(super) fn from_endpoint_slice(slice: &EndpointSlice) -> ServiceEndpoints {
     set_meta_label(&mut common_labels, "endpointslice_name", &slice.metadata.name);
     set_meta_label(&mut common_labels, "endpointslice_address_type", &slice.address_type);
     add_metadata_labels(&mut common_labels, "endpointslice", &slice.metadata);
+
     let mut endpoints = vec![];
     for endpoint in &slice.endpoints {
         for port in &slice.ports {
@@ -84,18 +89,19 @@ pub(super) fn from_endpoint_slice(slice: &EndpointSlice) -> ServiceEndpoints {
             }));
         }
     }
+
     let service = slice.metadata.labels.get("kubernetes.io/service-name").cloned().unwrap_or_default();
     ServiceEndpoints { namespace: slice.metadata.namespace.clone(), service, common_labels, endpoints }
 }
 
 fn slice_labels(endpoint: &SliceEndpoint, port: &EndpointPort) -> TargetLabels {
     let mut labels = TargetLabels::new();
-    let mut set =
-        |name: &str, value: &str| set_meta_label(&mut labels, &format!("endpointslice_{name}"), value);
-    set("port_name", &port.name);
-    set("port_protocol", &port.protocol);
-    set("port", &port.port.to_string());
-    set("port_app_protocol", &port.app_protocol);
+    let mut meta = MetaLabels::new(&mut labels, "__meta_kubernetes_endpointslice_");
+    meta.set("port_name", &port.name);
+    meta.set("port_protocol", &port.protocol);
+    meta.set("port", &port.port.to_string());
+    meta.set("port_app_protocol", &port.app_protocol);
+
     let conditions = &endpoint.conditions;
     let conditions = [
         ("ready", conditions.ready),
@@ -104,17 +110,19 @@ fn slice_labels(endpoint: &SliceEndpoint, port: &EndpointPort) -> TargetLabels {
     ];
     for (name, condition) in conditions {
         let value = condition.map(|condition| condition.to_string()).unwrap_or_default();
-        set(&format!("endpoint_conditions_{name}"), &value);
+        meta.set(&format!("endpoint_conditions_{name}"), &value);
     }
-    set("endpoint_hostname", &endpoint.hostname);
-    set("endpoint_node_name", &endpoint.node_name);
-    set("endpoint_zone", &endpoint.zone);
-    set("address_target_kind", &endpoint.target_ref.kind);
-    set("address_target_name", &endpoint.target_ref.name);
+
+    meta.set("endpoint_hostname", &endpoint.hostname);
+    meta.set("endpoint_node_name", &endpoint.node_name);
+    meta.set("endpoint_zone", &endpoint.zone);
+    meta.set("address_target_kind", &endpoint.target_ref.kind);
+    meta.set("address_target_name", &endpoint.target_ref.name);
+
     for (name, value) in &endpoint.deprecated_topology {
         let name = sanitize_label_name(name);
-        set(&format!("endpoint_topology_{name}"), value);
-        set(&format!("endpoint_topology_present_{name}"), "true");
+        meta.set(&format!("endpoint_topology_{name}"), value);
+        meta.set(&format!("endpoint_topology_present_{name}"), "true");
     }
     labels
 }
@@ -127,30 +135,38 @@ impl ServiceEndpoints {
         if let Some(service) = related.services.get(&(self.namespace.as_str(), self.service.as_str())) {
             add_service_labels(&mut common_labels, service);
         }
-        let group = |endpoint: &Endpoint| {
-            let mut labels = common_labels.clone();
-            labels.extend(endpoint.labels.clone());
-            if let Some(node) = related.nodes.get(&("", endpoint.node.as_str())) {
-                set_meta_label(&mut labels, "node_name", &node.metadata.name);
-                add_metadata_labels(&mut labels, "node", &node.metadata);
-            }
-            let target = &endpoint.target;
-            let pod = related.pods.get(&(target.namespace.as_str(), target.name.as_str()));
-            if let Some(pod) = pod.filter(|_| target.kind == "Pod") {
-                add_backing_pod(&mut labels, pod, endpoint.port);
-            }
-            TargetGroup { targets: vec![join_host_port(&endpoint.address, endpoint.port)], labels }
-        };
-        self.endpoints.iter().map(group).collect()
+
+        self.endpoints.iter().map(|endpoint| endpoint.target_group(&common_labels, related)).collect()
+    }
+}
+
+impl Endpoint {
+    fn target_group(&self, common_labels: &TargetLabels, related: &RelatedObjects<'_>) -> TargetGroup {
+        let mut labels = common_labels.clone();
+        labels.extend(self.labels.clone());
+
+        if let Some(node) = related.nodes.get(&("", self.node.as_str())) {
+            set_meta_label(&mut labels, "node_name", &node.metadata.name);
+            add_metadata_labels(&mut labels, "node", &node.metadata);
+        }
+
+        let Reference { kind, namespace, name, .. } = &self.target;
+        if kind == "Pod"
+            && let Some(pod) = related.pods.get(&(namespace.as_str(), name.as_str()))
+        {
+            add_backing_pod(&mut labels, pod, self.port);
+        }
+
+        TargetGroup { targets: vec![join_host_port(&self.address, self.port)], labels }
     }
 }
 
 /// Adds the labels of a pod, and of its container that exposes `port_number`.
 fn add_backing_pod(labels: &mut TargetLabels, pod: &Pod, port_number: u16) {
     pod::add_pod_labels(labels, pod);
-    for (container, is_init) in pod::containers(pod) {
+    for (container, kind) in pod::containers(pod) {
         if let Some(port) = container.ports.iter().find(|port| port.container_port == port_number) {
-            pod::add_container_labels(labels, pod, container, is_init);
+            pod::add_container_labels(labels, pod, container, kind);
             pod::add_port_labels(labels, port);
             return;
         }

@@ -15,10 +15,18 @@ pub(super) struct PodTargets {
     groups: Vec<Arc<TargetGroup>>,
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum ContainerKind {
+    Regular,
+    Init,
+}
+
 impl PodTargets {
     pub(super) fn new(pod: &Pod) -> Self {
-        let group = |labels| Arc::new(TargetGroup { targets: vec![], labels });
-        let groups = target_labels(pod).into_iter().map(group).collect();
+        let groups = target_labels(pod)
+            .into_iter()
+            .map(|labels| Arc::new(TargetGroup { targets: vec![], labels }))
+            .collect();
         Self { groups, namespace: pod.metadata.namespace.clone(), node: pod.spec.node_name.clone() }
     }
 
@@ -27,29 +35,32 @@ impl PodTargets {
         if extra_labels.is_empty() {
             return self.groups.clone();
         }
-        let add = |group: &Arc<TargetGroup>| {
-            let mut group = TargetGroup::clone(group);
-            group.labels.extend(extra_labels.clone());
-            Arc::new(group)
-        };
-        self.groups.iter().map(add).collect()
+
+        let mut groups = self.groups.clone();
+        for group in &mut groups {
+            Arc::make_mut(group).labels.extend(extra_labels.clone());
+        }
+        groups
     }
 }
 
 /// Returns the labels of each target of a pod.
 ///
-/// Unlike in Prometheus, a pod has targets as soon as it is scheduled. A busy kubelet reports the status so late that the
-/// log of a first attempt, or the whole pod, may be gone by then.
+/// Unlike in Prometheus, a pod has targets as soon as it is scheduled. A busy kubelet reports the status so
+/// late that the log of a first attempt, or the whole pod, may be gone by then.
 fn target_labels(pod: &Pod) -> Vec<TargetLabels> {
     if pod.spec.node_name.is_empty() && pod.status.pod_ip.is_empty() {
         return vec![];
     }
+
     let mut common_labels = TargetLabels::new();
     add_pod_labels(&mut common_labels, pod);
+
     let mut targets = vec![];
-    for (container, is_init) in containers(pod) {
+    for (container, kind) in containers(pod) {
         let mut labels = common_labels.clone();
-        add_container_labels(&mut labels, pod, container, is_init);
+        add_container_labels(&mut labels, pod, container, kind);
+
         for port in &container.ports {
             let mut labels = labels.clone();
             add_port_labels(&mut labels, port);
@@ -68,16 +79,15 @@ fn target_labels(pod: &Pod) -> Vec<TargetLabels> {
 pub(crate) fn pod_labels(pod: &Pod, container: &str) -> TargetLabels {
     let mut labels = TargetLabels::new();
     add_pod_labels(&mut labels, pod);
-    if let Some((container, is_init)) = containers(pod).find(|(other, _)| other.name == container) {
-        add_container_labels(&mut labels, pod, container, is_init);
+    if let Some((container, kind)) = containers(pod).find(|(other, _)| other.name == container) {
+        add_container_labels(&mut labels, pod, container, kind);
     }
     labels
 }
 
-/// Iterates over all containers. The flag is `true` for init containers.
-pub(super) fn containers(pod: &Pod) -> impl Iterator<Item = (&Container, bool)> {
-    let containers = pod.spec.containers.iter().map(|container| (container, false));
-    containers.chain(pod.spec.init_containers.iter().map(|container| (container, true)))
+pub(super) fn containers(pod: &Pod) -> impl Iterator<Item = (&Container, ContainerKind)> {
+    let containers = pod.spec.containers.iter().map(|container| (container, ContainerKind::Regular));
+    containers.chain(pod.spec.init_containers.iter().map(|container| (container, ContainerKind::Init)))
 }
 
 fn container_statuses(pod: &Pod) -> impl Iterator<Item = &ContainerStatus> {
@@ -98,7 +108,10 @@ pub(super) fn add_pod_labels(labels: &mut TargetLabels, pod: &Pod) {
         ("pod_phase", &pod.status.phase),
         ("pod_ready", &ready),
     ];
-    pairs.into_iter().for_each(|(name, value)| set_meta_label(labels, name, value));
+    for (name, value) in pairs {
+        set_meta_label(labels, name, value);
+    }
+
     if let Some(owner) = pod.metadata.owner_references.iter().find(|owner| owner.controller) {
         set_meta_label(labels, "pod_controller_kind", &owner.kind);
         set_meta_label(labels, "pod_controller_name", &owner.name);
@@ -110,7 +123,7 @@ pub(super) fn add_container_labels(
     labels: &mut TargetLabels,
     pod: &Pod,
     container: &Container,
-    is_init: bool,
+    kind: ContainerKind,
 ) {
     let id = container_statuses(pod)
         .find(|status| status.name == container.name)
@@ -118,7 +131,7 @@ pub(super) fn add_container_labels(
     set_meta_label(labels, "pod_container_name", &container.name);
     set_meta_label(labels, "pod_container_id", id.cloned().unwrap_or_default());
     set_meta_label(labels, "pod_container_image", &container.image);
-    set_meta_label(labels, "pod_container_init", is_init.to_string());
+    set_meta_label(labels, "pod_container_init", (kind == ContainerKind::Init).to_string());
 }
 
 pub(super) fn add_port_labels(labels: &mut TargetLabels, port: &ContainerPort) {

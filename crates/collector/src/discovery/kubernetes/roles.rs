@@ -6,28 +6,28 @@ use super::{add_metadata_labels, join_host_port, sanitize_label_name, set_meta_l
 use crate::config::TargetGroup;
 use crate::kubernetes::objects::{Ingress, Node, Service, ServicePort};
 
-fn target_group(address: String, labels: TargetLabels) -> TargetGroup {
-    TargetGroup { targets: vec![address], labels }
-}
-
 /// Node address types, in order of preference.
 const NODE_ADDRESS_TYPES: [&str; 6] =
     ["InternalIP", "InternalDNS", "ExternalIP", "ExternalDNS", "LegacyHostIP", "Hostname"];
 
 /// Returns the target for a node's kubelet, or no target if the node has no address.
 pub(super) fn node_groups(node: &Node) -> Vec<TargetGroup> {
-    let find = |kind: &str| node.status.addresses.iter().find(|address| address.kind == kind);
-    let Some(host) = NODE_ADDRESS_TYPES.iter().find_map(|kind| find(kind)) else { return vec![] };
+    let addresses = &node.status.addresses;
+    let preferred =
+        NODE_ADDRESS_TYPES.iter().find_map(|kind| addresses.iter().find(|address| address.kind == *kind));
+    let Some(host) = preferred else { return vec![] };
+
     let mut labels = TargetLabels::new();
     set_meta_label(&mut labels, "node_name", &node.metadata.name);
     set_meta_label(&mut labels, "node_provider_id", &node.spec.provider_id);
     add_metadata_labels(&mut labels, "node", &node.metadata);
     // Iterate in reverse, so that the first address of each type wins.
-    for address in node.status.addresses.iter().rev() {
+    for address in addresses.iter().rev() {
         let name = format!("node_address_{}", sanitize_label_name(&address.kind));
         set_meta_label(&mut labels, &name, &address.address);
     }
     labels.insert("instance".into(), node.metadata.name.clone());
+
     let port = node.status.daemon_endpoints.kubelet_endpoint.port;
     vec![target_group(join_host_port(&host.address, port), labels)]
 }
@@ -41,26 +41,28 @@ pub(super) fn add_service_labels(labels: &mut TargetLabels, service: &Service) {
 
 /// Returns one target per service port.
 pub(super) fn service_groups(service: &Service) -> Vec<TargetGroup> {
+    service.spec.ports.iter().map(|port| service_port_group(service, port)).collect()
+}
+
+fn service_port_group(service: &Service, port: &ServicePort) -> TargetGroup {
+    let mut labels = TargetLabels::new();
+    add_service_labels(&mut labels, service);
+    set_meta_label(&mut labels, "service_port_name", &port.name);
+    set_meta_label(&mut labels, "service_port_number", port.port.to_string());
+    set_meta_label(&mut labels, "service_port_protocol", &port.protocol);
+    set_meta_label(&mut labels, "service_type", &service.spec.kind);
+
+    if service.spec.kind == "ExternalName" {
+        set_meta_label(&mut labels, "service_external_name", &service.spec.external_name);
+    } else {
+        set_meta_label(&mut labels, "service_cluster_ip", &service.spec.cluster_ip);
+    }
+    if service.spec.kind == "LoadBalancer" {
+        set_meta_label(&mut labels, "service_loadbalancer_ip", &service.spec.load_balancer_ip);
+    }
+
     let host = format!("{}.{}.svc", service.metadata.name, service.metadata.namespace);
-    let target = |port: &ServicePort| {
-        let mut labels = TargetLabels::new();
-        add_service_labels(&mut labels, service);
-        set_meta_label(&mut labels, "service_port_name", &port.name);
-        set_meta_label(&mut labels, "service_port_number", port.port.to_string());
-        set_meta_label(&mut labels, "service_port_protocol", &port.protocol);
-        set_meta_label(&mut labels, "service_type", &service.spec.kind);
-        match service.spec.kind.as_str() {
-            "ExternalName" => {
-                set_meta_label(&mut labels, "service_external_name", &service.spec.external_name)
-            }
-            _ => set_meta_label(&mut labels, "service_cluster_ip", &service.spec.cluster_ip),
-        }
-        if service.spec.kind == "LoadBalancer" {
-            set_meta_label(&mut labels, "service_loadbalancer_ip", &service.spec.load_balancer_ip);
-        }
-        target_group(join_host_port(&host, port.port), labels)
-    };
-    service.spec.ports.iter().map(target).collect()
+    target_group(join_host_port(&host, port.port), labels)
 }
 
 /// Returns one target per path of each ingress rule.
@@ -70,24 +72,37 @@ pub(super) fn ingress_groups(ingress: &Ingress) -> Vec<TargetGroup> {
     set_meta_label(&mut common_labels, "ingress_name", &ingress.metadata.name);
     set_meta_label(&mut common_labels, "ingress_class_name", &ingress.spec.ingress_class_name);
     add_metadata_labels(&mut common_labels, "ingress", &ingress.metadata);
+
     let mut groups = vec![];
     for rule in &ingress.spec.rules {
         let host = if rule.host.is_empty() { "*" } else { &rule.host };
-        let matches_host = |name: &String| match name.strip_prefix("*.") {
-            Some(domain) => host.split_once('.').is_some_and(|(_, rest)| rest == domain),
-            None => name == host,
-        };
-        let has_tls = ingress.spec.tls.iter().any(|tls| tls.hosts.iter().any(matches_host));
-        let paths: Vec<&str> = rule.http.paths.iter().map(|path| path.path.as_str()).collect();
-        for path in if paths.is_empty() { &["/"][..] } else { &paths[..] } {
+        let has_tls = ingress.spec.tls.iter().flat_map(|tls| &tls.hosts).any(|name| covers_host(name, host));
+        let mut paths: Vec<&str> = rule.http.paths.iter().map(|path| path.path.as_str()).collect();
+        if paths.is_empty() {
+            paths.push("/");
+        }
+
+        for path in paths {
             let mut labels = common_labels.clone();
             set_meta_label(&mut labels, "ingress_scheme", if has_tls { "https" } else { "http" });
             set_meta_label(&mut labels, "ingress_host", host);
-            set_meta_label(&mut labels, "ingress_path", if path.is_empty() { "/" } else { *path });
+            set_meta_label(&mut labels, "ingress_path", if path.is_empty() { "/" } else { path });
             groups.push(target_group(host.to_owned(), labels));
         }
     }
     groups
+}
+
+/// Returns `true` if a TLS host name, which may start with a wildcard, applies to `host`.
+fn covers_host(tls_name: &str, host: &str) -> bool {
+    match tls_name.strip_prefix("*.") {
+        Some(domain) => host.split_once('.').is_some_and(|(_, rest)| rest == domain),
+        None => tls_name == host,
+    }
+}
+
+fn target_group(address: String, labels: TargetLabels) -> TargetGroup {
+    TargetGroup { targets: vec![address], labels }
 }
 
 #[cfg(test)]

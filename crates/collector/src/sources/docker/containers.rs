@@ -7,7 +7,7 @@ use skald_kubernetes::or_default;
 use skald_relabel::TargetLabels;
 
 use crate::config::DockerDiscovery;
-use crate::discovery::sanitize_label_name;
+use crate::discovery::MetaLabels;
 
 /// Defines deserializable structs in which missing and `null` fields take their default values.
 macro_rules! objects {
@@ -30,10 +30,31 @@ objects! {
         host_config: HostConfig,
         network_settings: NetworkSettings,
     }
-    Port { #[serde(rename = "IP")] ip: String, private_port: u16, public_port: u16, #[serde(rename = "Type")] kind: String, }
-    HostConfig { network_mode: String, }
-    NetworkSettings { networks: BTreeMap<String, Endpoint>, }
-    Endpoint { #[serde(rename = "NetworkID")] network_id: String, #[serde(rename = "IPAddress")] ip_address: String, }
+
+    Port {
+        #[serde(rename = "IP")]
+        ip: String,
+        private_port: u16,
+        public_port: u16,
+        #[serde(rename = "Type")]
+        kind: String,
+    }
+
+    HostConfig {
+        network_mode: String,
+    }
+
+    NetworkSettings {
+        networks: BTreeMap<String, Endpoint>,
+    }
+
+    Endpoint {
+        #[serde(rename = "NetworkID")]
+        network_id: String,
+        #[serde(rename = "IPAddress")]
+        ip_address: String,
+    }
+
     Network {
         id: String,
         name: String,
@@ -42,9 +63,15 @@ objects! {
         ingress: bool,
         labels: BTreeMap<String, String>,
     }
+
     /// The response of the container inspect endpoint, `/containers/{id}/json`.
-    Details { config: DetailsConfig, }
-    DetailsConfig { tty: bool, }
+    Details {
+        config: DetailsConfig,
+    }
+
+    DetailsConfig {
+        tty: bool,
+    }
 }
 
 /// Returns a container's meta labels, using its first network and its lowest private TCP port.
@@ -54,34 +81,32 @@ pub(super) fn container_labels(
     config: &DockerDiscovery,
 ) -> TargetLabels {
     let mut labels = TargetLabels::new();
-    let mut set =
-        |name: &str, value: &str| drop(labels.insert(format!("__meta_docker_{name}"), value.to_owned()));
-    set("container_id", &container.id);
-    set("container_name", container.names.first().map(String::as_str).unwrap_or_default());
-    set("container_network_mode", &container.host_config.network_mode);
-    for (name, value) in &container.labels {
-        set(&format!("container_label_{}", sanitize_label_name(name)), value);
-    }
+    let mut meta = MetaLabels::new(&mut labels, "__meta_docker_");
+    meta.set("container_id", &container.id);
+    meta.set("container_name", container.names.first().map(String::as_str).unwrap_or_default());
+    meta.set("container_network_mode", &container.host_config.network_mode);
+    meta.set_all("container_label", &container.labels);
+
     let endpoint = container.network_settings.networks.values().next().cloned().unwrap_or_default();
     if let Some(network) = networks.iter().find(|network| network.id == endpoint.network_id) {
-        set("network_id", &network.id);
-        set("network_name", &network.name);
-        set("network_scope", &network.scope);
-        set("network_internal", &network.internal.to_string());
-        set("network_ingress", &network.ingress.to_string());
-        set("network_ip", &endpoint.ip_address);
-        for (name, value) in &network.labels {
-            set(&format!("network_label_{}", sanitize_label_name(name)), value);
-        }
+        meta.set("network_id", &network.id);
+        meta.set("network_name", &network.name);
+        meta.set("network_scope", &network.scope);
+        meta.set("network_internal", &network.internal.to_string());
+        meta.set("network_ingress", &network.ingress.to_string());
+        meta.set("network_ip", &endpoint.ip_address);
+        meta.set_all("network_label", &network.labels);
     }
+
     let port = container.ports.iter().filter(|port| port.kind == "tcp").min_by_key(|port| port.private_port);
     if let Some(port) = port {
-        set("port_private", &port.private_port.to_string());
+        meta.set("port_private", &port.private_port.to_string());
         if port.public_port > 0 {
-            set("port_public", &port.public_port.to_string());
-            set("port_public_ip", &port.ip);
+            meta.set("port_public", &port.public_port.to_string());
+            meta.set("port_public_ip", &port.ip);
         }
     }
+
     let host = match container.host_config.network_mode.as_str() {
         "host" => &config.host_networking_host,
         _ => &endpoint.ip_address,

@@ -12,6 +12,9 @@ const MAX_LINE_BYTES: usize = 16 << 20;
 
 const FRAME_HEADER_BYTES: usize = 8;
 
+/// The stream type of stderr in a frame header.
+const STDERR: u8 = 2;
+
 /// A line written by a container.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct LogLine {
@@ -38,37 +41,53 @@ impl LogDecoder {
     pub(super) fn decode(&mut self, bytes: &[u8], is_eof: bool) -> Vec<LogLine> {
         self.buffer.extend_from_slice(bytes);
         let buffer = std::mem::take(&mut self.buffer);
-        let mut rest = buffer.as_slice();
         let mut lines = vec![];
-        while self.is_multiplexed
-            && let Some(header) = rest.first_chunk::<FRAME_HEADER_BYTES>()
-        {
-            let len = u32::from_be_bytes([header[4], header[5], header[6], header[7]]) as usize;
-            let Some(message) = rest.get(FRAME_HEADER_BYTES..FRAME_HEADER_BYTES + len) else { break };
-            // Stream type 1 is stdout and 2 is stderr.
-            self.push_message(header[0] == 2, message, &mut lines);
-            rest = &rest[FRAME_HEADER_BYTES + len..];
-        }
-        while !self.is_multiplexed
-            && let Some(end) = rest.iter().position(|byte| *byte == b'\n')
-        {
-            self.push_message(false, &rest[..=end], &mut lines);
-            rest = &rest[end + 1..];
-        }
+
+        let rest = if self.is_multiplexed {
+            self.decode_frames(&buffer, &mut lines)
+        } else {
+            self.decode_raw(&buffer, &mut lines)
+        };
         self.buffer = rest.to_vec();
+
         if is_eof {
             lines.extend(self.partial_lines.iter_mut().filter_map(Option::take));
         }
         lines
     }
 
+    /// Decodes the complete frames of `bytes`. Returns the rest.
+    fn decode_frames<'b>(&mut self, mut bytes: &'b [u8], lines: &mut Vec<LogLine>) -> &'b [u8] {
+        while let Some((header, payload)) = bytes.split_first_chunk::<FRAME_HEADER_BYTES>() {
+            let [stream_type, _, _, _, len @ ..] = *header;
+            let Some((message, rest)) = payload.split_at_checked(u32::from_be_bytes(len) as usize) else {
+                break;
+            };
+            self.push_message(stream_type == STDERR, message, lines);
+            bytes = rest;
+        }
+        bytes
+    }
+
+    /// Decodes the complete lines of a TTY's output. Returns the rest.
+    fn decode_raw<'b>(&mut self, mut bytes: &'b [u8], lines: &mut Vec<LogLine>) -> &'b [u8] {
+        while let Some(end) = memchr::memchr(b'\n', bytes) {
+            self.push_message(false, &bytes[..=end], lines);
+            bytes = &bytes[end + 1..];
+        }
+        bytes
+    }
+
     fn push_message(&mut self, is_stderr: bool, message: &[u8], lines: &mut Vec<LogLine>) {
         let end = message.iter().position(|byte| *byte == b' ').unwrap_or_default();
         let timestamp = rfc3339::parse(&message[..end]);
         let text = if timestamp.is_some() { &message[end + 1..] } else { message };
-        let partial = &mut self.partial_lines[usize::from(is_stderr)];
+
+        let [stdout, stderr] = &mut self.partial_lines;
+        let partial = if is_stderr { stderr } else { stdout };
         let line = partial.get_or_insert_with(|| LogLine { is_stderr, timestamp, text: vec![] });
         line.text.extend_from_slice(text);
+
         let is_complete = line.text.last() == Some(&b'\n');
         if is_complete || line.text.len() > MAX_LINE_BYTES {
             let text = &mut line.text;

@@ -4,8 +4,7 @@
 //! references the data objects that hold its fields. Files are append-only, and the header counts an entry
 //! only after it is completely written.
 //!
-//! Numeric offsets in this file are those of the specification's structs. The fixed part of an entry array is
-//! 24 bytes, that of an entry 64, and that of a data object 64 (72 in compact mode).
+//! Numeric offsets in this file are those of the specification's structs.
 
 use std::collections::HashMap;
 use std::fs::File;
@@ -37,6 +36,17 @@ const FLAG_COMPACT: u32 = 1 << 4;
 const OBJECT_DATA: u8 = 1;
 const OBJECT_ENTRY: u8 = 3;
 const OBJECT_ENTRY_ARRAY: u8 = 6;
+
+/// Sizes of the fixed part of each object type.
+const ENTRY_ARRAY_HEADER_BYTES: u64 = 24;
+const ENTRY_HEADER_BYTES: u64 = 64;
+const DATA_HEADER_BYTES: u64 = 64;
+const COMPACT_DATA_HEADER_BYTES: u64 = 72;
+
+/// The flags of a data object that select its compression. The remaining one is XZ.
+const COMPRESSION_MASK: u8 = 0b111;
+const COMPRESSED_LZ4: u8 = 0b010;
+const COMPRESSED_ZSTD: u8 = 0b100;
 
 /// A 128-bit ID (`sd_id128_t`), such as a boot ID or a sequence number ID.
 pub(super) type Id128 = [u8; 16];
@@ -89,6 +99,7 @@ impl JournalFile {
         let file = File::open(path)?;
         let mut header = [0; HEADER_BYTES];
         file.read_exact_at(&mut header, 0)?;
+
         if &header[..8] != b"LPKSHHRH" {
             return Err(invalid_data("invalid journal file signature"));
         }
@@ -98,6 +109,7 @@ impl JournalFile {
                 "unsupported journal file flags: XZ compression, or a feature of a newer journald",
             ));
         }
+
         Ok(Self {
             id: FileId::from_metadata(&file.metadata()?),
             file,
@@ -115,9 +127,15 @@ impl JournalFile {
 
     /// Returns `true` if no readable entries remain and none will be appended.
     pub(super) fn is_finished(&self) -> bool {
-        let is_deleted = || self.file.metadata().is_ok_and(|metadata| metadata.nlink() == 0);
-        let is_fully_read = || self.header().is_ok_and(|header| self.entries_read >= header.entry_count);
-        (self.is_archived() || is_deleted()) && (self.is_corrupt || is_fully_read())
+        (self.is_archived() || self.is_deleted()) && (self.is_corrupt || self.is_fully_read())
+    }
+
+    fn is_deleted(&self) -> bool {
+        self.file.metadata().is_ok_and(|metadata| metadata.nlink() == 0)
+    }
+
+    fn is_fully_read(&self) -> bool {
+        self.header().is_ok_and(|header| self.entries_read >= header.entry_count)
     }
 
     /// Returns `true` if the file has been rotated: to `system@….journal`, or to `….journal~` after a crash.
@@ -129,12 +147,11 @@ impl JournalFile {
     pub(super) fn header(&self) -> io::Result<Header> {
         let mut header = [0; HEADER_BYTES];
         self.file.read_exact_at(&mut header, 0)?;
-        let u64_at = |position: usize| u64::from_le_bytes(array_at(&header, position));
         Ok(Header {
-            entry_count: u64_at(152),
-            tail_seqnum: u64_at(160),
-            tail_realtime: u64_at(192),
-            entry_array_offset: u64_at(176),
+            entry_count: u64_at(&header, 152),
+            tail_seqnum: u64_at(&header, 160),
+            tail_realtime: u64_at(&header, 192),
+            entry_array_offset: u64_at(&header, 176),
         })
     }
 
@@ -150,27 +167,30 @@ impl JournalFile {
         if self.array_offset == 0 {
             self.array_offset = header.entry_array_offset;
         }
-        let item_bytes: u64 = if self.is_compact { 4 } else { 8 };
+
+        let item_bytes = self.offset_bytes() as u64;
         loop {
-            let array = self.read_object(self.array_offset, OBJECT_ENTRY_ARRAY, 24)?;
-            if self.array_index < (array.size - 24) / item_bytes {
+            let array = self.read_object(self.array_offset, OBJECT_ENTRY_ARRAY, ENTRY_ARRAY_HEADER_BYTES)?;
+            if self.array_index < (array.size - ENTRY_ARRAY_HEADER_BYTES) / item_bytes {
                 break;
             }
-            let next = u64::from_le_bytes(array_at(&array.header, 16));
+            let next = u64_at(&array.header, 16);
             if next <= self.array_offset {
                 return Err(invalid_data("entry array chain ends prematurely"));
             }
-            (self.array_offset, self.array_index) = (next, 0);
+            self.array_offset = next;
+            self.array_index = 0;
         }
-        let offset = self.read_offset(self.array_offset + 24 + self.array_index * item_bytes)?;
-        let entry = self.read_object(offset, OBJECT_ENTRY, 64)?;
-        let u64_at = |position: usize| u64::from_le_bytes(array_at(&entry.header, position));
+
+        let offset =
+            self.read_offset(self.array_offset + ENTRY_ARRAY_HEADER_BYTES + self.array_index * item_bytes)?;
+        let entry = self.read_object(offset, OBJECT_ENTRY, ENTRY_HEADER_BYTES)?;
         Ok(EntryHeader {
-            seqnum: u64_at(16),
-            realtime: u64_at(24),
-            monotonic: u64_at(32),
+            seqnum: u64_at(&entry.header, 16),
+            realtime: u64_at(&entry.header, 24),
+            monotonic: u64_at(&entry.header, 32),
             boot_id: array_at(&entry.header, 40),
-            xor_hash: u64_at(56),
+            xor_hash: u64_at(&entry.header, 56),
             offset,
             size: entry.size,
         })
@@ -187,78 +207,72 @@ impl JournalFile {
     pub(super) fn read_fields(&mut self, entry: &EntryHeader) -> io::Result<Vec<Arc<[u8]>>> {
         // An item is the offset of a data object. In the regular format, a hash follows it.
         let item_bytes = if self.is_compact { 4 } else { 16 };
-        let items = ((entry.size - 64) / item_bytes).min(MAX_FIELDS as u64);
+        let items = ((entry.size - ENTRY_HEADER_BYTES) / item_bytes).min(MAX_FIELDS as u64);
         let mut item_data = vec![0; (items * item_bytes) as usize];
-        self.file.read_exact_at(&mut item_data, entry.offset + 64)?;
+        self.file.read_exact_at(&mut item_data, entry.offset + ENTRY_HEADER_BYTES)?;
+
         let mut fields = vec![];
         for item in item_data.chunks_exact(item_bytes as usize) {
-            let offset = if self.is_compact {
-                u32::from_le_bytes(array_at(item, 0)).into()
-            } else {
-                u64::from_le_bytes(array_at(item, 0))
-            };
-            if let Some(cached) = self.field_cache.get(&offset) {
-                fields.push(cached.clone());
-                continue;
-            }
-            let field: Arc<[u8]> = self.read_field(offset)?.into();
-            if field.len() <= MAX_CACHED_FIELD_BYTES {
-                if self.field_cache.len() >= MAX_CACHED_FIELDS {
-                    self.field_cache.clear();
-                }
-                self.field_cache.insert(offset, field.clone());
-            }
-            fields.push(field);
+            let offset =
+                if self.is_compact { u32::from_le_bytes(array_at(item, 0)).into() } else { u64_at(item, 0) };
+            fields.push(self.cached_field(offset)?);
         }
         Ok(fields)
     }
 
+    fn cached_field(&mut self, offset: u64) -> io::Result<Arc<[u8]>> {
+        if let Some(cached) = self.field_cache.get(&offset) {
+            return Ok(cached.clone());
+        }
+
+        let field: Arc<[u8]> = self.read_field(offset)?.into();
+        if field.len() <= MAX_CACHED_FIELD_BYTES {
+            if self.field_cache.len() >= MAX_CACHED_FIELDS {
+                self.field_cache.clear();
+            }
+            self.field_cache.insert(offset, field.clone());
+        }
+        Ok(field)
+    }
+
     fn read_field(&self, offset: u64) -> io::Result<Vec<u8>> {
-        let start = if self.is_compact { 72 } else { 64 };
-        let object = self.read_object(offset, OBJECT_DATA, start as usize)?;
+        let start = if self.is_compact { COMPACT_DATA_HEADER_BYTES } else { DATA_HEADER_BYTES };
+        let object = self.read_object(offset, OBJECT_DATA, start)?;
         let payload_size = object.size - start;
         if payload_size > MAX_FIELD_BYTES {
             return Err(invalid_data("field too large"));
         }
+
         let mut payload = vec![0; payload_size as usize];
         self.file.read_exact_at(&mut payload, offset + start)?;
-        // The object's flags select the compression: 1 is XZ, 2 is LZ4 and 4 is Zstandard.
-        match object.header[1] & 0b111 {
+
+        let flags = object.header[1];
+        match flags & COMPRESSION_MASK {
             0 => Ok(payload),
-            0b10 => {
-                let Some((len, compressed)) = payload.split_first_chunk() else {
-                    return Err(invalid_data("truncated LZ4 field"));
-                };
-                let len = u64::from_le_bytes(*len);
-                if len > MAX_FIELD_BYTES {
-                    return Err(invalid_data("field too large"));
-                }
-                lz4_flex::block::decompress(compressed, len as usize)
-                    .map_err(|e| invalid_data(&e.to_string()))
-            }
-            0b100 => {
-                let mut decompressed = vec![];
-                let reader = zstd::Decoder::new(payload.as_slice())?;
-                reader.take(MAX_FIELD_BYTES).read_to_end(&mut decompressed)?;
-                Ok(decompressed)
-            }
+            COMPRESSED_LZ4 => decompress_lz4(&payload),
+            COMPRESSED_ZSTD => decompress_zstd(&payload),
             _ => Err(invalid_data("unsupported field compression: XZ")),
         }
     }
 
-    /// Reads the offset stored at `position`: 32 bits in compact mode, otherwise 64.
+    fn offset_bytes(&self) -> usize {
+        if self.is_compact { 4 } else { 8 }
+    }
+
+    /// Reads the offset stored at `position`.
     fn read_offset(&self, position: u64) -> io::Result<u64> {
         let mut offset = [0; 8];
-        self.file.read_exact_at(&mut offset[..if self.is_compact { 4 } else { 8 }], position)?;
+        self.file.read_exact_at(&mut offset[..self.offset_bytes()], position)?;
         Ok(u64::from_le_bytes(offset))
     }
 
     /// Reads the first `header_bytes` of an object, and validates its type and size.
-    fn read_object(&self, offset: u64, object_type: u8, header_bytes: usize) -> io::Result<Object> {
-        let mut header = [0; 72];
-        self.file.read_exact_at(&mut header[..header_bytes], offset)?;
-        let size = u64::from_le_bytes(array_at(&header, 8));
-        if header[0] != object_type || size < header_bytes as u64 {
+    fn read_object(&self, offset: u64, object_type: u8, header_bytes: u64) -> io::Result<Object> {
+        let mut header = [0; COMPACT_DATA_HEADER_BYTES as usize];
+        self.file.read_exact_at(&mut header[..header_bytes as usize], offset)?;
+
+        let size = u64_at(&header, 8);
+        if header[0] != object_type || size < header_bytes {
             return Err(invalid_data("corrupt object header"));
         }
         Ok(Object { header, size })
@@ -266,8 +280,28 @@ impl JournalFile {
 }
 
 struct Object {
-    header: [u8; 72],
+    /// Has room for the largest fixed part.
+    header: [u8; COMPACT_DATA_HEADER_BYTES as usize],
     size: u64,
+}
+
+fn decompress_lz4(payload: &[u8]) -> io::Result<Vec<u8>> {
+    let (len, compressed) = payload.split_first_chunk().ok_or_else(|| invalid_data("truncated LZ4 field"))?;
+    let len = u64::from_le_bytes(*len);
+    if len > MAX_FIELD_BYTES {
+        return Err(invalid_data("field too large"));
+    }
+    lz4_flex::block::decompress(compressed, len as usize).map_err(|e| invalid_data(&e.to_string()))
+}
+
+fn decompress_zstd(payload: &[u8]) -> io::Result<Vec<u8>> {
+    let mut decompressed = vec![];
+    zstd::Decoder::new(payload)?.take(MAX_FIELD_BYTES).read_to_end(&mut decompressed)?;
+    Ok(decompressed)
+}
+
+fn u64_at(bytes: &[u8], offset: usize) -> u64 {
+    u64::from_le_bytes(array_at(bytes, offset))
 }
 
 fn array_at<const N: usize>(bytes: &[u8], offset: usize) -> [u8; N] {

@@ -20,11 +20,11 @@ pub(super) fn container_exits(pod: &Pod) -> Vec<ContainerExit<'_>> {
     let status = &pod.status;
     let statuses = status.container_statuses.iter().chain(&status.init_container_statuses);
     let statuses = statuses.chain(&status.ephemeral_container_statuses);
+
     let mut exits: Vec<ContainerExit<'_>> = vec![];
     for container in statuses {
-        for termination in
-            [&container.last_state.terminated, &container.state.terminated].into_iter().flatten()
-        {
+        let terminations = [&container.last_state.terminated, &container.state.terminated];
+        for termination in terminations.into_iter().flatten() {
             let Some(timestamp) = rfc3339::parse(termination.finished_at.as_bytes()) else { continue };
             if exits.iter().all(|other| other.container_id != termination.container_id) {
                 let line = format_exit(&pod.metadata.name, &container.name, termination);
@@ -38,6 +38,7 @@ pub(super) fn container_exits(pod: &Pod) -> Vec<ContainerExit<'_>> {
 
 fn format_exit(pod: &str, container: &str, termination: &Termination) -> String {
     let level = if termination.exit_code == 0 && termination.signal == 0 { "info" } else { "error" };
+
     let mut line = String::new();
     push_pair(&mut line, "level", level);
     push_pair(&mut line, "msg", &format!("container {container} ended"));
@@ -69,6 +70,7 @@ pub(super) fn format_event(event: &Event) -> String {
         component => component,
     };
     let count = event.count.max(event.series.count);
+
     let mut line = String::new();
     push_pair(&mut line, "level", if event.kind == "Warning" { "warn" } else { "info" });
     push_pair(&mut line, "msg", &event.message);
@@ -109,13 +111,15 @@ fn push_pair(line: &mut String, name: &str, value: &str) {
     if value.is_empty() {
         return;
     }
+
     if !line.is_empty() {
         line.push(' ');
     }
     line.push_str(name);
     line.push('=');
-    let is_plain = |c: char| !c.is_whitespace() && !c.is_control() && !"\"=\\".contains(c);
-    if value.chars().all(is_plain) {
+
+    let is_plain = value.chars().all(|c| !c.is_whitespace() && !c.is_control() && !"\"=\\".contains(c));
+    if is_plain {
         line.push_str(value);
     } else {
         // Writing to a `String` cannot fail.
