@@ -154,7 +154,8 @@ impl App {
         } else {
             Expanded { text: config_text.clone(), warnings: unexpanded_warnings(&config_text) }
         };
-        // The log is not set up before the configuration is known, and a warning may explain the error that follows.
+        // The log is not set up before the configuration is known, and a warning may explain the error that
+        // follows.
         for warning in warnings {
             eprintln!("warning: {file}: {warning}");
         }
@@ -419,11 +420,11 @@ mod tests {
         ));
         let arguments = Arguments { config_files: vec![file.display().to_string()], ..Arguments::default() };
         let app = App { arguments, environment: |_| None };
-        let (config, config_text) = app.load_config().unwrap();
+        let LoadedConfig { config, text: config_text } = app.load_config().unwrap();
         let metrics = Metrics::new().unwrap();
         let clients = app.build_clients(&config, &metrics).unwrap();
         let pages = Arc::new(StatusPages {
-            active_config: Mutex::default(),
+            active_config: parking_lot::Mutex::default(),
             metrics: metrics.clone(),
             reloads: mpsc::channel(1).0,
             prefix: String::new(),
@@ -440,7 +441,7 @@ mod tests {
         let server = format!("{{http_listen_address: 127.0.0.1, http_listen_port: {port}}}");
         write_config(format!("{{job_name: new, loki_push_api: {{server: {server}}}}}"));
         let error = Box::pin(supervisor.reload(&app)).await.unwrap_err();
-        assert!(error.starts_with(r#"job "new""#), "{error}");
+        assert!(error.to_string().starts_with(r#"job "new""#), "{error}");
         let service = supervisor.service.take().unwrap();
         assert_eq!(service.registries[0].0, "old");
         service.stop().await;

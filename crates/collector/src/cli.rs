@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use skald_config::flags::{Flag, parse_bool};
-use skald_config::units::ParseUnitError;
+use skald_config::units::ParseError;
 use skald_secret::SecretUrl;
 
 use crate::config::{Overrides, Period};
@@ -29,7 +29,7 @@ pub(crate) enum ValueError {
     #[error("expected a=b,c=d")]
     Labels,
     #[error(transparent)]
-    Duration(#[from] ParseUnitError),
+    Duration(#[from] ParseError),
     #[error("unrecognized log level {0:?}")]
     LogLevel(String),
     #[error("unrecognized log format {0:?}")]
@@ -228,7 +228,7 @@ mod tests {
     use super::*;
 
     fn parse(arguments: &[&str]) -> Result<Arguments, String> {
-        Arguments::parse(arguments.iter().map(|a| (*a).to_owned()))
+        Arguments::parse(arguments.iter().map(|a| (*a).to_owned())).map_err(|e| e.to_string())
     }
 
     #[test]

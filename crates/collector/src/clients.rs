@@ -89,7 +89,8 @@ impl Clients {
         self.clients.iter().map(|client| client.labels.clone()).collect()
     }
 
-    /// Creates the sender for these clients, and recovers their spools below `spool_dir`. This function blocks.
+    /// Creates the sender for these clients, and recovers their spools below `spool_dir`. This function
+    /// blocks.
     pub(crate) fn open_sender(&self, spool_dir: Option<&Path>, max_spool_bytes: u64) -> (Sender, Worker) {
         if self.is_dry_run {
             // Every client receives the same entries, so print only the first client's.
@@ -185,7 +186,8 @@ impl Client {
                 Err(error) => return PushResponse::unavailable(error.to_string()),
             };
         }
-        // Repeated lines have distinct timestamps by now, so equal entries come from a source that sent them twice.
+        // Repeated lines have distinct timestamps by now, so equal entries come from a source that sent them
+        // twice.
         headers.insert(DEDUPLICATE_HEADER, HeaderValue::from_static("true"));
 
         let start = Instant::now();

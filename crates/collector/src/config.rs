@@ -285,8 +285,8 @@ mod tests {
     use super::*;
 
     fn parse_and_validate(text: &str) -> Result<Config, String> {
-        let config = Config::parse(text, &Overrides::default())?;
-        config.validate().map(|()| config)
+        let config = Config::parse(text, &Overrides::default()).map_err(|e| e.to_string())?;
+        config.validate().map(|()| config).map_err(|e| e.to_string())
     }
 
     #[test]
@@ -302,7 +302,7 @@ mod tests {
 
     #[test]
     fn refuses_invalid_header_name_without_printing_it() {
-        let parse = |text| Config::parse(text, &Overrides::default()).map(drop);
+        let parse = |text| Config::parse(text, &Overrides::default()).map(drop).map_err(|e| e.to_string());
         assert_eq!(parse("clients: [{headers: {X-Key: hush}}]"), Ok(()));
         for text in ["clients: [{headers: {X-Key:hush}}]", "client: {headers: {X-Key:hush}}"] {
             let error = parse(text).unwrap_err();

@@ -232,7 +232,8 @@ impl FileSource {
             false
         });
 
-        // The lines of recently modified files matter most. A file is named after itself rather than a symlink.
+        // The lines of recently modified files matter most. A file is named after itself rather than a
+        // symlink.
         found.sort_by_cached_key(|found| {
             let metadata = fs::symlink_metadata(&found.path).ok();
             metadata.map(|metadata| (metadata.is_symlink(), Reverse(metadata.modified().ok())))

@@ -73,8 +73,8 @@ pub(crate) struct LastError {
     pub(crate) message: String,
 }
 
-/// Values of the `reason` label for dropped and truncated entries. Their series start at 0, because `increase` does
-/// not count the first sample of a series, and so an alert would miss the first drop.
+/// Values of the `reason` label for dropped and truncated entries. Their series start at 0, because
+/// `increase` does not count the first sample of a series, and so an alert would miss the first drop.
 pub(crate) const DROP_REASONS: [&str; 6] =
     ["ingester_error", "rate_limited", "stream_limited", "line_too_long", "spool_full", "spool_corrupt"];
 

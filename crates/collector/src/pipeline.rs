@@ -64,7 +64,7 @@ impl Pipeline {
         names: &NameInterner,
         metrics: &Metrics,
         inspect: bool,
-    ) -> Result<Self, String> {
+    ) -> Result<Self, PipelineError> {
         let mut compiler = Compiler { stages: vec![], names, metrics, inspect };
         compiler.add_all(stages, 0)?;
 
@@ -208,18 +208,18 @@ struct Compiler<'c> {
 }
 
 impl Compiler<'_> {
-    fn add_all(&mut self, stages: &[Yaml], depth: usize) -> Result<(), String> {
+    fn add_all(&mut self, stages: &[Yaml], depth: usize) -> Result<(), PipelineError> {
         if depth > MAX_DEPTH {
-            return Err(format!("match stages are nested deeper than {MAX_DEPTH} levels"));
+            return Err(PipelineError::TooDeep);
         }
 
         for stage in stages {
             let Yaml::Object(stage) = stage else {
-                return Err("pipeline stage must be a map with the stage name as its only key".into());
+                return Err(PipelineError::NotAMap);
             };
             let (name, value) = match stage.iter().next() {
                 Some(pair) if stage.len() == 1 => pair,
-                _ => return Err("pipeline stage must contain only one key".into()),
+                _ => return Err(PipelineError::NotOneKey),
             };
 
             self.add(name, value.clone(), depth)
@@ -228,7 +228,7 @@ impl Compiler<'_> {
         Ok(())
     }
 
-    fn add(&mut self, name: &str, value: Yaml, depth: usize) -> Result<(), String> {
+    fn add(&mut self, name: &str, value: Yaml, depth: usize) -> Result<(), PipelineError> {
         let names = self.names;
         let stage: Box<dyn Stage> = match name {
             "docker" => {
@@ -287,7 +287,7 @@ impl Compiler<'_> {
     }
 
     /// Adds a `match` stage followed by its nested stages, which non-matching entries skip.
-    fn add_match(&mut self, config: &filter::MatchConfig, depth: usize) -> Result<(), String> {
+    fn add_match(&mut self, config: &filter::MatchConfig, depth: usize) -> Result<(), PipelineError> {
         let mut stage = filter::MatchStage::new(config, self.names)?;
 
         let outer = std::mem::take(&mut self.stages);

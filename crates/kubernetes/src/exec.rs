@@ -1,7 +1,7 @@
 //! Runs `exec` credential plugins.
 //!
-//! `kube` can run them too, but it does so three times per client, cannot kill one that hangs, and quotes their
-//! output, which may be a token, in its errors.
+//! `kube` can run them too, but it does so three times per client, cannot kill one that hangs, and quotes
+//! their output, which may be a token, in its errors.
 
 use std::io;
 use std::os::fd::OwnedFd;
@@ -147,7 +147,7 @@ mod tests {
 
     async fn resolve_script(script: &str) -> Result<Option<Timestamp>, String> {
         let exec = serde_json::from_value(json!({"command": "sh", "args": ["-c", script]})).unwrap();
-        resolve(&mut AuthInfo { exec: Some(exec), ..AuthInfo::default() }).await
+        resolve(&mut AuthInfo { exec: Some(exec), ..AuthInfo::default() }).await.map_err(|e| e.to_string())
     }
 
     #[tokio::test]

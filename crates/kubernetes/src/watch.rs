@@ -94,8 +94,8 @@ impl<T: Object> Watch<T> {
     pub fn new(client: Client, selection: &Selection) -> Self {
         let mut config = watcher::Config::default().fields(&selection.fields).labels(&selection.labels);
         config.timeout = Some(WATCH_TIMEOUT_SECONDS);
-        // An unpaginated list of any version is served from the API server's cache instead of etcd. Later lists
-        // are consistent, so that they cannot go back in time.
+        // An unpaginated list of any version is served from the API server's cache instead of etcd. Later
+        // lists are consistent, so that they cannot go back in time.
         let cached = watcher::Config { page_size: None, ..config.clone().any_semantic() };
 
         let api = selection.api(client);

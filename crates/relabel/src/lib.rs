@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use md5::{Digest as _, Md5};
 use serde::{Deserialize, Serialize};
 use skald_model::label_text::is_label_name;
-use skald_regex::{Mode, Regex};
+use skald_regex::{Mode, Regex, RegexError};
 
 /// The mutable label set that rules operate on, including `__`-prefixed labels.
 pub type TargetLabels = BTreeMap<String, String>;
@@ -17,8 +17,8 @@ pub enum RelabelError {
     #[error("unknown relabel action {0:?}")]
     UnknownAction(String),
     /// `regex` does not compile.
-    #[error("{0}")]
-    InvalidRegex(String),
+    #[error(transparent)]
+    InvalidRegex(#[from] RegexError),
     /// The named action requires `target_label`, which is empty.
     #[error("relabel configuration for {0} action requires 'target_label' value")]
     MissingTargetLabel(&'static str),
@@ -151,8 +151,7 @@ impl Rule {
             .into_iter()
             .find(|(name, _)| *name == action_name)
             .ok_or_else(|| RelabelError::UnknownAction(config.action.clone()))?;
-        let regex = Regex::new(&config.regex, Mode::Anchored)
-            .map_err(|e| RelabelError::InvalidRegex(e.to_string()))?;
+        let regex = Regex::new(&config.regex, Mode::Anchored)?;
 
         if action.needs_target_label() {
             let target = &config.target_label;

@@ -98,7 +98,7 @@ mod tests {
             ("tls_config: {min_version: SSL3}", "unknown TLS version"),
         ] {
             let error = skald_config::yaml::from_str::<ClientConfig>(yaml).unwrap().validate().unwrap_err();
-            assert!(error.contains(expected), "{yaml}: {error}");
+            assert!(error.to_string().contains(expected), "{yaml}: {error}");
         }
     }
 }

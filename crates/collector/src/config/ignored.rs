@@ -3,8 +3,8 @@
 use serde::{Deserialize, Serialize, Serializer};
 use skald_secret::REDACTED;
 
-/// The value of a setting that is accepted but not used. Its schema is unknown, so it may hold credentials. Only a
-/// number or a boolean is printed.
+/// The value of a setting that is accepted but not used. Its schema is unknown, so it may hold credentials.
+/// Only a number or a boolean is printed.
 #[derive(Clone, PartialEq, Deserialize)]
 #[serde(transparent)]
 pub(crate) struct Ignored(Box<serde_json::Value>);

@@ -20,7 +20,8 @@ use super::timestamps::{StreamTimestamps, Timestamps};
 use crate::metrics::ClientMetrics;
 use crate::pipeline::{Context, Entry, NameId, NameInterner, TENANT_LABEL, TimeSource};
 
-/// Structured metadata of a source that is sent as `detected_level`, unless relabeling or the pipeline sets a level.
+/// Structured metadata of a source that is sent as `detected_level`, unless relabeling or the pipeline sets a
+/// level.
 pub(crate) const FALLBACK_LEVEL: &str = "__level";
 
 const LEVEL_NAMES: [&[u8]; 3] = [b"detected_level", b"level", b"severity"];

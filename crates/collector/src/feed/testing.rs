@@ -61,7 +61,8 @@ impl Harness {
         harness
     }
 
-    /// Adds a file and returns its number. One with the name of an earlier file continues that after a rotation.
+    /// Adds a file and returns its number. One with the name of an earlier file continues that after a
+    /// rotation.
     pub(crate) fn add_file(&mut self, name: &str) -> usize {
         let same_name = self.files.iter().find(|file| file.name == name).map(|file| file.labels.clone());
         let labels = same_name.unwrap_or_else(|| self.feed.new_label_set([("filename", name)]));

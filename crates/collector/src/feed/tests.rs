@@ -47,7 +47,7 @@ fn plain_file_has_no_state() {
     let mut harness = Harness::new("[progress: , launcher: , traceback: ]");
     harness.write(["same", "same"]);
     assert_eq!(harness.finish(), ["same", "same"]);
-    assert_eq!(harness.snapshot(0), (10, FeedState::default()));
+    assert_eq!(harness.snapshot(0), checkpoint::Snapshot { position: 10, state: FeedState::default() });
 }
 
 #[test]
@@ -101,7 +101,8 @@ fn separates_equal_received_lines_unless_sender_may_resend() {
 #[test]
 fn rate_limit_applies_to_received_lines() {
     let mut harness = Harness::new("[]");
-    harness.feed.line_limit = Some((Arc::new(Mutex::new(RateLimiter::new(1.0, 1.0))), true));
+    harness.feed.line_limit =
+        Some(LineLimit { limiter: Arc::new(Mutex::new(RateLimiter::new(1.0, 1.0))), drops_excess: true });
     let labels = harness.feed.new_label_set([("job", "a")]);
     for line in ["first", "second"] {
         let time = EntryTime::new(SECOND, TimeSource::Logged);
@@ -211,7 +212,7 @@ fn joins_line_across_rotation() {
     let next = harness.add_file("a");
     harness.write_to(next, cri(START, "stdout P middle-").as_bytes());
     harness.wait(0);
-    assert_eq!((harness.snapshot(0).0, harness.snapshot(next).0), (0, 0));
+    assert_eq!((harness.snapshot(0).position, harness.snapshot(next).position), (0, 0));
     harness.write_to(next, cri(START, "stdout F tail").as_bytes());
     assert_eq!(harness.finish(), ["head-middle-tail"]);
     assert!(harness.is_acknowledged());

@@ -90,7 +90,7 @@ mod tests {
         // The encoding of the first character, U+0A00, contains the byte 0x0A (`\n`).
         let bytes: Vec<u8> = "\u{a00}a\nü\n".encode_utf16().flat_map(u16::to_be_bytes).collect();
         let ranges = encoding.split_lines(&bytes);
-        let lines: Vec<_> = ranges.iter().map(|(from, to, _)| encoding.decode(&bytes[*from..*to])).collect();
+        let lines: Vec<_> = ranges.iter().map(|line| encoding.decode(&bytes[line.start..line.end])).collect();
         assert_eq!(lines, ["\u{a00}a", "ü"]);
         assert!(LineEncoding::from_name("utf-8").unwrap().is_none());
         assert!(LineEncoding::from_name("klingon").is_err());

@@ -132,8 +132,9 @@ struct Walker<'a> {
 impl Walker<'_> {
     /// Collects the files below `dir` that match `segments`.
     ///
-    /// `prefix` restricts the search to one subtree: while any of its names remain, only the entry with the first
-    /// one is visited and `dir` is not listed. `depth` counts the directories that `**` has descended into.
+    /// `prefix` restricts the search to one subtree: while any of its names remain, only the entry with the
+    /// first one is visited and `dir` is not listed. `depth` counts the directories that `**` has descended
+    /// into.
     fn walk(&mut self, dir: &Path, segments: &[Segment], depth: usize, prefix: &[&OsStr]) {
         let Some((segment, rest)) = segments.split_first() else { return };
         let prefix_below = prefix.get(1..).unwrap_or_default();

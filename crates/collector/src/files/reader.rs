@@ -39,7 +39,8 @@ const REDRAW_INTERVAL: Duration = Duration::from_secs(10);
 /// How long a hole must persist to be skipped. NFS shows NUL bytes in place of writes that are in transit.
 const HOLE_WAIT: Duration = Duration::from_secs(5);
 
-/// Interval at which a preallocated file is read. Its writer may fill it through `mmap`, which causes no file event.
+/// Interval at which a preallocated file is read. Its writer may fill it through `mmap`, which causes no file
+/// event.
 const PREALLOCATED_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// An unterminated line up to this size is kept in memory, in case the file is truncated.
@@ -118,6 +119,16 @@ struct Hole {
     aged_at: Duration,
 }
 
+/// The content of the shared buffer after a read.
+struct FramedBytes {
+    /// The number of bytes that precede the reader's offset.
+    window: usize,
+    /// The number of unread bytes after them.
+    len: usize,
+    /// What the unread bytes start with.
+    frame: Frame,
+}
+
 impl Reader {
     pub(super) fn new(record: &Record) -> Self {
         let has_more = !record.is_complete || !record.chunks.is_empty();
@@ -158,23 +169,8 @@ impl Reader {
         // Stop at the size of the last check, so that the recorded mtime is never older than a line.
         let is_compressed = input.content.as_ref().is_some_and(|content| content.is_compressed());
         let size = if is_compressed { u64::MAX } else { size };
-        let available = replayed.as_ref().map_or(size, |chunk| chunk.end).saturating_sub(self.offset);
-        let window = self.offset.min(WINDOW_BYTES as u64) as usize;
-
-        let mut len = 0;
-        let mut frame = Frame::Partial;
-        for limit in [READ_BYTES, BUFFER_BYTES - WINDOW_BYTES] {
-            let buffer = &mut ctx.buffer[..window + available.min(limit as u64) as usize];
-            len = self.fill(input.content.as_deref_mut(), &fingerprint, window, buffer)?;
-            frame = match replayed {
-                Some(_) if len > 0 && len as u64 == available => Frame::Lines(len),
-                Some(_) => Frame::Partial,
-                None => next_frame(&buffer[..window], &buffer[window..window + len], ctx.encoding),
-            };
-            if frame != Frame::Partial || len < limit {
-                break;
-            }
-        }
+        let FramedBytes { window, len, frame } =
+            self.read_frame(&mut input, &fingerprint, replayed.as_ref(), size, ctx)?;
 
         let is_complete = input.content.as_ref().is_some_and(|content| content.is_complete());
         let end = match frame {
@@ -203,6 +199,36 @@ impl Reader {
         let lines = self.push(window, end, replayed.as_ref(), &input, ctx);
         self.has_more |= lines > 0 && self.offset < size;
         Ok(lines)
+    }
+
+    /// Reads into the shared buffer, up to the end of `replayed` or else to `size`, and finds the first frame.
+    fn read_frame(
+        &self,
+        input: &mut Input<'_>,
+        fingerprint: &Fingerprint,
+        replayed: Option<&Chunk>,
+        size: u64,
+        ctx: &mut ReadContext<'_>,
+    ) -> io::Result<FramedBytes> {
+        let available = replayed.map_or(size, |chunk| chunk.end).saturating_sub(self.offset);
+        let window = self.offset.min(WINDOW_BYTES as u64) as usize;
+
+        // The second, larger read is needed only for a long line.
+        let mut len = 0;
+        let mut frame = Frame::Partial;
+        for limit in [READ_BYTES, BUFFER_BYTES - WINDOW_BYTES] {
+            let buffer = &mut ctx.buffer[..window + available.min(limit as u64) as usize];
+            len = self.fill(input.content.as_deref_mut(), fingerprint, window, buffer)?;
+            frame = match replayed {
+                Some(_) if len > 0 && len as u64 == available => Frame::Lines(len),
+                Some(_) => Frame::Partial,
+                None => next_frame(&buffer[..window], &buffer[window..window + len], ctx.encoding),
+            };
+            if frame != Frame::Partial || len < limit {
+                break;
+            }
+        }
+        Ok(FramedBytes { window, len, frame })
     }
 
     /// Fills `buffer` with the `window` bytes before the offset and the bytes after it. Returns the number of

@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use prometheus::IntGauge;
+use skald_model::time::{MINUTE, SECOND};
 use skald_relabel::Relabeling;
 
 use super::descriptors::DescriptorBudget;

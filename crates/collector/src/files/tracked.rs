@@ -16,7 +16,7 @@ use super::identity::{
     Candidate, Comparison, Fingerprint, Original, Presence, Selection, Stat, WINDOW_BYTES,
 };
 use super::reader::{Input, ReadContext, Reader};
-use super::record::{Key, SharedRecord};
+use super::record::{Key, Record, SharedRecord};
 use crate::feed::Feed;
 use crate::pipeline::LabelSet;
 use crate::targets::FileTarget;
@@ -247,41 +247,28 @@ impl TrackedFile {
     /// Compares the content with the fingerprint, and records `stat` if it matches.
     fn verify(&mut self, stat: Stat, uptime: Duration) -> io::Result<Change> {
         let record = self.record.get();
-        let known = record.stat;
-        let written_at = record.written_at;
-        let mut fingerprint = record.fingerprint;
+        let Record { stat: known, written_at, fingerprint: previous, .. } = *record;
         drop(record);
         if let Some(content) = &mut self.content {
             content.reload()?;
         }
 
-        // Beyond the head, the tail tells a rewritten file from one that has only lost preallocated space.
-        let has_shrunk = stat.size < known.size;
-        let is_cut =
-            has_shrunk && fingerprint.offset <= WINDOW_BYTES as u64 && self.reader.retry_at.is_none();
-        let is_behind = stat.size > fingerprint.offset && (self.reader.has_more || fingerprint.offset == 0);
-        let is_in_doubt =
-            stat != known && self.may_be_rewritten(&fingerprint, stat.size > known.size, uptime);
-
-        let content = self.open()?;
-        let comparison =
-            if is_in_doubt { content.compare_fully(&fingerprint)? } else { content.compare(&fingerprint)? };
-        let is_same = comparison == Comparison::Same;
-        content.release_decoder();
-        let was_empty = fingerprint.is_empty();
-        if !is_same || (is_cut && !was_empty) {
+        if !self.has_same_content(&previous, known, stat, uptime)? {
             return Ok(Change::Truncated);
         }
 
-        let previous = fingerprint;
+        let is_behind = stat.size > previous.offset && (self.reader.has_more || previous.offset == 0);
+        let content = self.open()?;
+        let mut fingerprint = previous;
         fingerprint.set_head(content.head());
         let lookahead =
             if is_behind && !content.is_compressed() { content.fingerprint(stat.size)? } else { None };
+
         self.is_compressed = content.is_compressed();
         self.must_verify = false;
         self.error = None;
         self.reader.has_more = true;
-        if has_shrunk {
+        if stat.size < known.size {
             self.reader.rewind(fingerprint.offset);
         }
 
@@ -304,13 +291,32 @@ impl TrackedFile {
             record.lookahead = lookahead;
             record.is_complete = false;
         });
-        Ok(if was_empty { Change::Filled(written_at) } else { Change::None })
+        Ok(if previous.is_empty() { Change::Filled(written_at) } else { Change::None })
     }
 
-    /// Returns `true` if a change calls for comparing the prefix. Only a large one of a steadily growing file is trusted.
-    fn may_be_rewritten(&self, fingerprint: &Fingerprint, has_grown: bool, uptime: Duration) -> bool {
-        let is_growing = self.was_seen && has_grown && uptime < self.changed_at + RERUN_PAUSE;
-        !is_growing || fingerprint.prefix.len <= SMALL_PREFIX_BYTES
+    /// Returns `true` if the file, whose `stat` was `known`, still holds the content of `fingerprint`.
+    fn has_same_content(
+        &mut self,
+        fingerprint: &Fingerprint,
+        known: Stat,
+        stat: Stat,
+        uptime: Duration,
+    ) -> io::Result<bool> {
+        // A change calls for comparing the prefix, unless that is large and the file is growing steadily.
+        let is_growing = self.was_seen && stat.size > known.size && uptime < self.changed_at + RERUN_PAUSE;
+        let is_in_doubt = stat != known && (!is_growing || fingerprint.prefix.len <= SMALL_PREFIX_BYTES);
+
+        let content = self.open()?;
+        let comparison =
+            if is_in_doubt { content.compare_fully(fingerprint)? } else { content.compare(fingerprint)? };
+        content.release_decoder();
+
+        // Beyond the head, the tail tells a rewritten file from one that has only lost preallocated space.
+        let is_cut = stat.size < known.size
+            && fingerprint.offset <= WINDOW_BYTES as u64
+            && self.reader.retry_at.is_none()
+            && !fingerprint.is_empty();
+        Ok(comparison == Comparison::Same && !is_cut)
     }
 
     /// Reads one chunk into the feed. Returns the number of lines.

@@ -32,7 +32,8 @@ pub(crate) struct LeaderElector {
     pub(crate) identity: String,
 }
 
-/// A version of the lease, and when this process first saw it. Measuring expiry from there tolerates clock skew.
+/// A version of the lease, and when this process first saw it. Measuring expiry from there tolerates clock
+/// skew.
 struct Observation {
     lease: Lease,
     since: Instant,

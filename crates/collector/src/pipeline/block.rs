@@ -7,6 +7,7 @@ use skald_model::time::{TimestampExt as _, duration};
 
 use super::buffer::{Buffer, ClockTime, Pending, Release};
 use super::entry::{BufferedEntry, Entry, EntryTime};
+use super::error::PipelineError;
 use super::stage::WeakString;
 
 /// A block is flushed when it reaches this size.
@@ -29,7 +30,7 @@ pub(super) struct Block<S> {
 }
 
 /// Parses the `max_wait_time` setting.
-pub(super) fn parse_max_wait(setting: Option<WeakString>) -> Result<Duration, String> {
+pub(super) fn parse_max_wait(setting: Option<WeakString>) -> Result<Duration, PipelineError> {
     let Some(WeakString(text)) = setting else { return Ok(DEFAULT_MAX_WAIT) };
     units::parse_go_duration(&text).map(duration).map_err(PipelineError::InvalidMaxWait)
 }

@@ -2,7 +2,8 @@
 //!
 //! Whether lines are joined should not depend on when they are read. Otherwise, lines that are read again
 //! after a crash form different entries, which the server cannot deduplicate. Stages therefore apply each
-//! timeout twice: by the clock, and by the timestamps of the lines (see [`super::entry::EntryTime::is_older_by`]).
+//! timeout twice: by the clock, and by the timestamps of the lines (see
+//! [`super::entry::EntryTime::is_older_by`]).
 
 use std::cmp::Reverse;
 

@@ -13,8 +13,9 @@ use serde_json::Value as Yaml;
 use skald_regex::{Mode, Regex};
 
 use super::entry::{Entry, NameId, NameInterner, Span, Value, ValueRef};
+use super::error::PipelineError;
 use super::json::repair_surrogates;
-use super::stage::{Context, Flow, Stage, parse_config};
+use super::stage::{Context, Flow, Inputs, Stage, parse_config};
 use super::template::StageTemplate;
 
 #[derive(Default, Deserialize)]
@@ -27,12 +28,12 @@ struct RegexConfig {
 
 impl RegexConfig {
     /// Validates the settings and compiles the expression.
-    fn compile(&self) -> Result<Regex, String> {
+    fn compile(&self) -> Result<Regex, PipelineError> {
         if self.expression.is_empty() {
-            return Err("expression is required".into());
+            return Err(PipelineError::MissingRegex);
         }
         if self.source.as_deref() == Some("") {
-            return Err("empty source".into());
+            return Err(PipelineError::EmptySource);
         }
         Regex::new(&self.expression, Mode::Search).map_err(PipelineError::InvalidRegex)
     }
@@ -58,7 +59,7 @@ pub(super) struct RegexStage {
 }
 
 impl RegexStage {
-    pub(super) fn new(value: Yaml, names: &NameInterner) -> Result<Self, String> {
+    pub(super) fn new(value: Yaml, names: &NameInterner) -> Result<Self, PipelineError> {
         let config: RegexConfig = parse_config(value)?;
         let regex = config.compile()?;
         let source = config.source.map(|name| names.intern(&name));
@@ -100,9 +101,11 @@ impl Stage for RegexStage {
         Flow::Next
     }
 
-    fn visit_inputs(&self, visit: &mut dyn FnMut(NameId)) -> bool {
-        self.source.into_iter().for_each(visit);
-        true
+    fn visit_inputs(&self, visit: &mut dyn FnMut(NameId)) -> Inputs {
+        if let Some(source) = self.source {
+            visit(source);
+        }
+        Inputs::Listed
     }
 
     fn prune_outputs(&mut self, needed: &FxHashSet<NameId>) {
@@ -119,7 +122,7 @@ pub(super) struct ReplaceStage {
 }
 
 impl ReplaceStage {
-    pub(super) fn new(value: Yaml, names: &NameInterner) -> Result<Self, String> {
+    pub(super) fn new(value: Yaml, names: &NameInterner) -> Result<Self, PipelineError> {
         let config: RegexConfig = parse_config(value)?;
         let regex = config.compile()?;
         let source = config.source.map(|name| names.intern(&name));
@@ -182,8 +185,10 @@ impl Stage for ReplaceStage {
         Flow::Next
     }
 
-    fn visit_inputs(&self, visit: &mut dyn FnMut(NameId)) -> bool {
-        self.source.into_iter().for_each(&mut *visit);
+    fn visit_inputs(&self, visit: &mut dyn FnMut(NameId)) -> Inputs {
+        if let Some(source) = self.source {
+            visit(source);
+        }
         self.template.visit_inputs(visit)
     }
 }
@@ -202,13 +207,13 @@ pub(super) struct LogfmtStage {
 }
 
 impl LogfmtStage {
-    pub(super) fn new(value: Yaml, names: &NameInterner) -> Result<Self, String> {
+    pub(super) fn new(value: Yaml, names: &NameInterner) -> Result<Self, PipelineError> {
         let config: LogfmtConfig = parse_config(value)?;
         if config.mapping.is_empty() {
-            return Err("logfmt mapping is required".into());
+            return Err(PipelineError::MissingLogfmtMapping);
         }
         if config.source.as_deref() == Some("") {
-            return Err("empty source".into());
+            return Err(PipelineError::EmptySource);
         }
 
         let mapping = config.mapping.into_iter().map(|(name, key)| {
@@ -242,9 +247,11 @@ impl Stage for LogfmtStage {
         Flow::Next
     }
 
-    fn visit_inputs(&self, visit: &mut dyn FnMut(NameId)) -> bool {
-        self.source.into_iter().for_each(visit);
-        true
+    fn visit_inputs(&self, visit: &mut dyn FnMut(NameId)) -> Inputs {
+        if let Some(source) = self.source {
+            visit(source);
+        }
+        Inputs::Listed
     }
 
     fn prune_outputs(&mut self, needed: &FxHashSet<NameId>) {

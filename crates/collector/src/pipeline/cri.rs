@@ -12,6 +12,7 @@ use skald_model::rfc3339;
 
 use super::buffer::{BufferView, Release};
 use super::entry::{BufferedEntry, Entry, NameId, NameInterner, Value, ValueRef};
+use super::error::PipelineError;
 use super::fragments::Joiner;
 use super::stage::{Context, Flow, Stage, WeakString, parse_config};
 use super::timestamp::LastTimestamps;
@@ -47,7 +48,7 @@ pub(super) struct DockerJoinStage {
 }
 
 impl CriStage {
-    pub(super) fn new(value: Yaml, names: &NameInterner) -> Result<Self, String> {
+    pub(super) fn new(value: Yaml, names: &NameInterner) -> Result<Self, PipelineError> {
         let config: CriConfig = parse_config(value)?;
 
         let mut joiner = Joiner::new();

@@ -325,8 +325,8 @@ impl<'s> Entry<'s> {
     fn resolve_value(&self, value: Value) -> ValueRef<'_> {
         match value {
             Value::Null => ValueRef::Null,
-            Value::Bool(b) => ValueRef::Bool(b),
-            Value::Number(n) => ValueRef::Number(n),
+            Value::Bool(flag) => ValueRef::Bool(flag),
+            Value::Number(number) => ValueRef::Number(number),
             Value::Text(span) => ValueRef::Text(self.bytes(span)),
         }
     }
@@ -344,7 +344,7 @@ impl<'s> Entry<'s> {
         match value {
             Value::Null => None,
             Value::Text(span) => Some(span),
-            Value::Bool(b) => Some(self.alloc(if b { b"true" } else { b"false" })),
+            Value::Bool(flag) => Some(self.alloc(if flag { b"true" } else { b"false" })),
             Value::Number(number) => Some(self.alloc(format_number(number).as_bytes())),
         }
     }
@@ -559,8 +559,8 @@ impl OwnedValue {
     fn from_ref(value: ValueRef<'_>) -> Self {
         match value {
             ValueRef::Null => Self::Scalar(Value::Null),
-            ValueRef::Bool(b) => Self::Scalar(Value::Bool(b)),
-            ValueRef::Number(n) => Self::Scalar(Value::Number(n)),
+            ValueRef::Bool(flag) => Self::Scalar(Value::Bool(flag)),
+            ValueRef::Number(number) => Self::Scalar(Value::Number(number)),
             ValueRef::Text(text) => Self::Text(text.to_vec()),
         }
     }

@@ -9,8 +9,8 @@ use skald_model::{Timestamp, label_text};
 use skald_regex::{Mode, Regex};
 
 use super::entry::{Entry, NameId, NameInterner};
-use super::error::MatchSelectorError;
-use super::stage::{Context, Flow, Stage, WeakString, parse_config};
+use super::error::{MatchSelectorError, PipelineError};
+use super::stage::{Context, Flow, Inputs, Stage, WeakString, parse_config};
 use crate::config::Size;
 
 /// The `reason` label of the entries that a `limit` stage drops.
@@ -57,7 +57,7 @@ fn non_empty_or(configured: Option<WeakString>, default: &str) -> String {
 }
 
 impl DropStage {
-    pub(super) fn new(value: Yaml, names: &NameInterner) -> Result<Self, String> {
+    pub(super) fn new(value: Yaml, names: &NameInterner) -> Result<Self, PipelineError> {
         let config: DropConfig = parse_config(value)?;
         let sources: Vec<String> = match config.source {
             None => vec![],
@@ -71,13 +71,13 @@ impl DropStage {
             && config.older_than.is_none()
             && config.longer_than.is_none();
         if has_no_criteria {
-            return Err("drop stage config must contain at least one of `source`, `expression`, `older_than` or `longer_than`".into());
+            return Err(PipelineError::NoDropCriteria);
         }
         if config.value.is_some() && config.expression.is_some() {
-            return Err("drop stage: `value` and `expression` cannot be used together".into());
+            return Err(PipelineError::DropValueWithExpression);
         }
         if config.value.is_some() && sources.is_empty() {
-            return Err("drop stage: `value` requires `source`".into());
+            return Err(PipelineError::DropValueWithoutSource);
         }
 
         let regex = config.expression.map(|text| Regex::new(&text.0, Mode::Search)).transpose();
@@ -136,9 +136,9 @@ impl Stage for DropStage {
         Flow::Stop
     }
 
-    fn visit_inputs(&self, visit: &mut dyn FnMut(NameId)) -> bool {
+    fn visit_inputs(&self, visit: &mut dyn FnMut(NameId)) -> Inputs {
         self.sources.iter().copied().for_each(visit);
-        true
+        Inputs::Listed
     }
 }
 
@@ -210,18 +210,18 @@ struct LimitLabel {
 }
 
 impl LimitStage {
-    pub(super) fn new(value: Yaml, names: &NameInterner) -> Result<Self, String> {
+    pub(super) fn new(value: Yaml, names: &NameInterner) -> Result<Self, PipelineError> {
         let config: LimitConfig = parse_config(value)?;
         let rate: f64 = config.rate.parse("rate")?;
         let burst: u32 = config.burst.parse("burst")?;
         if rate <= 0.0 || burst == 0 {
-            return Err("limit stage failed to parse rate or burst: both must be greater than 0".into());
+            return Err(PipelineError::InvalidRateLimit);
         }
 
         let drop_excess = config.drop.is_true();
         let label = config.by_label_name.0;
         if !label.is_empty() && !drop_excess {
-            return Err("limit stage: `by_label_name` can only be used with `drop`".into());
+            return Err(PipelineError::LimitByLabelWithoutDrop);
         }
 
         let max_distinct_labels: usize = config.max_distinct_labels.parse("max_distinct_labels")?;
@@ -289,11 +289,11 @@ pub(super) struct SamplingStage {
 }
 
 impl SamplingStage {
-    pub(super) fn new(value: Yaml) -> Result<Self, String> {
+    pub(super) fn new(value: Yaml) -> Result<Self, PipelineError> {
         let config: SamplingConfig = parse_config(value)?;
         let rate = config.rate.parse("rate")?;
         if !(0.0..=1.0).contains(&rate) {
-            return Err("sampling stage failed to parse rate: it must be between 0.0 and 1.0".into());
+            return Err(PipelineError::InvalidSamplingRate);
         }
         Ok(Self { rate, reason: non_empty_or(config.drop_counter_reason, "sampling_stage") })
     }
@@ -360,25 +360,23 @@ impl LineFilter {
 }
 
 impl MatchStage {
-    pub(super) fn new(config: &MatchConfig, names: &NameInterner) -> Result<Self, String> {
+    pub(super) fn new(config: &MatchConfig, names: &NameInterner) -> Result<Self, PipelineError> {
         if config.selector.trim().is_empty() {
-            return Err("selector statement required for match stage".into());
+            return Err(PipelineError::MissingSelector);
         }
 
         let drop_reason_label = match config.action.as_str() {
             "" | "keep" => None,
             "drop" => Some(non_empty_or(config.drop_counter_reason.clone(), "match_stage")),
-            _ => return Err("match stage action should be 'keep' or 'drop'".into()),
+            _ => return Err(PipelineError::InvalidMatchAction),
         };
 
         let has_stages = config.stages.as_ref().is_some_and(|stages| !stages.is_empty());
         if drop_reason_label.is_some() && has_stages {
-            return Err("match stage configured to drop entries cannot contains stages".into());
+            return Err(PipelineError::DropWithNestedStages);
         }
         if drop_reason_label.is_none() && !has_stages {
-            return Err(
-                "match stage requires at least one additional stage to be defined in '- stages'".into()
-            );
+            return Err(PipelineError::MissingNestedStages);
         }
 
         let end = find_selector_end(&config.selector)

@@ -109,7 +109,8 @@ impl Joiner {
         Flow::Stop
     }
 
-    /// Takes the line of the current stream, after flushing what had expired when the next fragment was written.
+    /// Takes the line of the current stream, after flushing what had expired when the next fragment was
+    /// written.
     fn take_open_line(&mut self, next: EntryTime, ctx: &mut Context<'_>) -> Option<Keyed<PartialLine>> {
         let (key, mut line) = self.lines.take(&self.key)?;
         if line.since.is_some_and(|since| since.time.is_older_by(PROGRESS_INTERVAL, next)) {

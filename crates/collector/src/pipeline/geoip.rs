@@ -10,8 +10,9 @@ use serde_json::{Value as Json, Value as Yaml};
 use skald_model::label_text::is_label_name;
 
 use super::entry::{Entry, NameId, NameInterner, format_number};
+use super::error::PipelineError;
 use super::json::compile_expression;
-use super::stage::{Context, Flow, Stage, parse_config};
+use super::stage::{Context, Flow, Inputs, Stage, parse_config};
 
 /// A label name and the path to its value in a database record.
 type LabelPath = (&'static str, &'static [PathElement<'static>]);
@@ -57,13 +58,13 @@ pub(super) struct GeoipStage {
 }
 
 impl GeoipStage {
-    pub(super) fn new(value: Yaml, names: &NameInterner) -> Result<Self, String> {
+    pub(super) fn new(value: Yaml, names: &NameInterner) -> Result<Self, PipelineError> {
         let config: GeoipConfig = parse_config(value)?;
         if config.db.is_empty() {
-            return Err("db path cannot be empty".into());
+            return Err(PipelineError::MissingGeoipDatabase);
         }
         if config.source.is_empty() {
-            return Err("source cannot be empty".into());
+            return Err(PipelineError::MissingGeoipSource);
         }
 
         let label_paths = match config.db_type.as_str() {
@@ -76,7 +77,7 @@ impl GeoipStage {
         let mut lookups = vec![];
         for (name, text) in config.custom_lookups {
             if !is_label_name(&name) {
-                return Err(format!("invalid label name: {name}"));
+                return Err(PipelineError::InvalidLabelName(name));
             }
             lookups.push((names.intern(&name), compile_expression(&text)?));
         }
@@ -85,7 +86,8 @@ impl GeoipStage {
             unsafe_code,
             reason = "mmap avoids loading a database larger than the rest of the collector's memory"
         )]
-        // SAFETY: the documentation requires that databases are replaced by new files, never modified in place.
+        // SAFETY: the documentation requires that databases are replaced by new files, never modified in
+        // place.
         let database = unsafe { Reader::open_mmap(&config.db) };
         Ok(Self {
             database: database
@@ -109,7 +111,7 @@ fn set_label_from_json(entry: &mut Entry<'_>, label: NameId, value: &Json) {
     let text = match value {
         Json::String(text) => text.clone(),
         Json::Number(number) => number.as_f64().map_or_else(|| number.to_string(), format_number),
-        Json::Bool(b) => b.to_string(),
+        Json::Bool(flag) => flag.to_string(),
         Json::Null | Json::Array(_) | Json::Object(_) => return,
     };
     if !text.is_empty() {
@@ -140,9 +142,9 @@ impl Stage for GeoipStage {
         Flow::Next
     }
 
-    fn visit_inputs(&self, visit: &mut dyn FnMut(NameId)) -> bool {
+    fn visit_inputs(&self, visit: &mut dyn FnMut(NameId)) -> Inputs {
         visit(self.source);
-        true
+        Inputs::Listed
     }
 }
 

@@ -8,7 +8,7 @@ use skald_gotext::{Time, layout};
 
 use super::buffer::{BufferView, Release};
 use super::entry::{BufferedEntry, Entry, NameId, NameInterner, ValueRef};
-use super::stage::{Context, Flow, Stage};
+use super::stage::{Context, Flow, Inputs, Stage};
 
 /// Wraps a stage and prints its changes to stderr.
 pub(super) struct InspectedStage {
@@ -26,7 +26,7 @@ impl Stage for InspectedStage {
         flow
     }
 
-    fn visit_inputs(&self, visit: &mut dyn FnMut(NameId)) -> bool {
+    fn visit_inputs(&self, visit: &mut dyn FnMut(NameId)) -> Inputs {
         self.stage.visit_inputs(visit);
         // Disable output pruning, so that the diff also shows values that no stage reads.
         Inputs::Arbitrary
@@ -63,8 +63,8 @@ fn snapshot(entry: &Entry<'_>, names: &NameInterner) -> BTreeMap<String, String>
     for (name, value) in entry.extracted() {
         let value = match value {
             ValueRef::Null => "null".to_owned(),
-            ValueRef::Bool(b) => b.to_string(),
-            ValueRef::Number(n) => n.to_string(),
+            ValueRef::Bool(flag) => flag.to_string(),
+            ValueRef::Number(number) => number.to_string(),
             ValueRef::Text(bytes) => text(bytes),
         };
         fields.insert(format!("value {}", names.resolve(name)), value);

@@ -14,7 +14,8 @@ use serde::de::{DeserializeSeed, Deserializer, IgnoredAny, MapAccess, SeqAccess,
 use serde_json::{Value as Json, Value as Yaml};
 
 use super::entry::{Entry, NameId, NameInterner, Value, ValueRef};
-use super::stage::{Context, Flow, Stage, parse_config};
+use super::error::PipelineError;
+use super::stage::{Context, Flow, Inputs, Stage, parse_config};
 
 /// The length of `\uXXXX`.
 const UNICODE_ESCAPE_BYTES: usize = 6;
@@ -53,10 +54,10 @@ enum ExtractedValue {
 }
 
 impl JsonStage {
-    pub(super) fn new(value: Yaml, names: &NameInterner) -> Result<Self, String> {
+    pub(super) fn new(value: Yaml, names: &NameInterner) -> Result<Self, PipelineError> {
         let config: JsonConfig = parse_config(value)?;
         if config.expressions.is_empty() {
-            return Err("JMES expression is required".into());
+            return Err(PipelineError::MissingJmesExpression);
         }
 
         let mut paths = PathTrie::default();
@@ -72,14 +73,14 @@ impl JsonStage {
         }
 
         if config.source.as_deref() == Some("") {
-            return Err("empty source".into());
+            return Err(PipelineError::EmptySource);
         }
         let source = config.source.map(|name| names.intern(&name));
         Ok(Self { source, drop_malformed: config.drop_malformed, paths, expressions, extracted: vec![] })
     }
 
-    /// Like [`JsonStage::extract`], after replacing invalid UTF-8 and unpaired surrogates. Go does that, whereas
-    /// `serde_json` rejects them.
+    /// Like [`JsonStage::extract`], after replacing invalid UTF-8 and unpaired surrogates. Go does that,
+    /// whereas `serde_json` rejects them.
     fn extract_repaired(&mut self, text: &[u8]) -> bool {
         let lossy = String::from_utf8_lossy(text);
         let repaired = repair_surrogates(&lossy);
@@ -127,8 +128,8 @@ impl Stage for JsonStage {
         for (name, value) in self.extracted.drain(..) {
             let value = match value {
                 ExtractedValue::Null => Value::Null,
-                ExtractedValue::Bool(b) => Value::Bool(b),
-                ExtractedValue::Number(n) => Value::Number(n),
+                ExtractedValue::Bool(flag) => Value::Bool(flag),
+                ExtractedValue::Number(number) => Value::Number(number),
                 ExtractedValue::Text(text) => Value::Text(entry.alloc(text.as_bytes())),
             };
             entry.set_value(name, Some(value));
@@ -136,9 +137,11 @@ impl Stage for JsonStage {
         Flow::Next
     }
 
-    fn visit_inputs(&self, visit: &mut dyn FnMut(NameId)) -> bool {
-        self.source.into_iter().for_each(visit);
-        true
+    fn visit_inputs(&self, visit: &mut dyn FnMut(NameId)) -> Inputs {
+        if let Some(source) = self.source {
+            visit(source);
+        }
+        Inputs::Listed
     }
 
     fn prune_outputs(&mut self, needed: &FxHashSet<NameId>) {
@@ -147,7 +150,7 @@ impl Stage for JsonStage {
     }
 }
 
-pub(super) fn compile_expression(text: &str) -> Result<jmespath::Expression<'static>, String> {
+pub(super) fn compile_expression(text: &str) -> Result<jmespath::Expression<'static>, PipelineError> {
     jmespath::compile(text).map_err(|error| PipelineError::InvalidJmesExpression {
         text: text.to_owned(),
         reason: Box::new(error.reason),
@@ -315,23 +318,23 @@ impl<'de> Visitor<'de> for ValueVisitor<'_> {
         Ok(())
     }
 
-    fn visit_bool<E>(self, b: bool) -> Result<(), E> {
-        self.extract_scalar(|| ExtractedValue::Bool(b));
+    fn visit_bool<E>(self, flag: bool) -> Result<(), E> {
+        self.extract_scalar(|| ExtractedValue::Bool(flag));
         Ok(())
     }
 
-    fn visit_i64<E>(self, n: i64) -> Result<(), E> {
-        self.extract_scalar(|| ExtractedValue::Number(n as f64));
+    fn visit_i64<E>(self, number: i64) -> Result<(), E> {
+        self.extract_scalar(|| ExtractedValue::Number(number as f64));
         Ok(())
     }
 
-    fn visit_u64<E>(self, n: u64) -> Result<(), E> {
-        self.extract_scalar(|| ExtractedValue::Number(n as f64));
+    fn visit_u64<E>(self, number: u64) -> Result<(), E> {
+        self.extract_scalar(|| ExtractedValue::Number(number as f64));
         Ok(())
     }
 
-    fn visit_f64<E>(self, n: f64) -> Result<(), E> {
-        self.extract_scalar(|| ExtractedValue::Number(n));
+    fn visit_f64<E>(self, number: f64) -> Result<(), E> {
+        self.extract_scalar(|| ExtractedValue::Number(number));
         Ok(())
     }
 
@@ -360,8 +363,8 @@ impl ExtractedValue {
     fn from_json(value: Json) -> Self {
         match value {
             Json::Null => Self::Null,
-            Json::Bool(b) => Self::Bool(b),
-            Json::Number(n) => Self::Number(n.as_f64().unwrap_or_default()),
+            Json::Bool(flag) => Self::Bool(flag),
+            Json::Number(number) => Self::Number(number.as_f64().unwrap_or_default()),
             Json::String(text) => Self::Text(text),
             Json::Array(_) | Json::Object(_) => Self::Text(to_go_json(&value)),
         }

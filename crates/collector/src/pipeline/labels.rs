@@ -15,8 +15,9 @@ use skald_regex::{Mode, Regex};
 use super::entry::{
     Entry, EntryTime, NameId, NameInterner, Span, TimeSource, Value, ValueRef, format_number,
 };
+use super::error::PipelineError;
 use super::json;
-use super::stage::{Context, Flow, Stage, parse_config};
+use super::stage::{Context, Flow, Inputs, Stage, parse_config};
 
 /// The internal label that carries the tenant ID until the entry is batched.
 pub(crate) const TENANT_LABEL: &str = "__tenant_id__";
@@ -24,7 +25,11 @@ pub(crate) const TENANT_LABEL: &str = "__tenant_id__";
 /// Pairs of a target name and its source key in the extracted map. The key defaults to the name.
 type Sources = Vec<(NameId, NameId)>;
 
-fn parse_sources(value: Yaml, names: &NameInterner, stage_name: &'static str) -> Result<Sources, String> {
+fn parse_sources(
+    value: Yaml,
+    names: &NameInterner,
+    stage_name: &'static str,
+) -> Result<Sources, PipelineError> {
     let pairs: BTreeMap<String, Option<String>> = parse_config(value)?;
     if pairs.is_empty() {
         return Err(PipelineError::EmptyConfig(stage_name));
@@ -33,7 +38,7 @@ fn parse_sources(value: Yaml, names: &NameInterner, stage_name: &'static str) ->
     let mut sources = vec![];
     for (name, source) in pairs {
         if !is_label_name(&name) {
-            return Err(format!("invalid label name: {name}"));
+            return Err(PipelineError::InvalidLabelName(name));
         }
         let source = non_empty(source).unwrap_or_else(|| name.clone());
         sources.push((names.intern(&name), names.intern(&source)));
@@ -61,7 +66,7 @@ fn text_value(entry: &mut Entry<'_>, name: NameId) -> Option<Span> {
 pub(super) struct LabelsStage(Sources);
 
 impl LabelsStage {
-    pub(super) fn new(value: Yaml, names: &NameInterner) -> Result<Self, String> {
+    pub(super) fn new(value: Yaml, names: &NameInterner) -> Result<Self, PipelineError> {
         parse_sources(value, names, "label").map(Self)
     }
 }
@@ -76,7 +81,7 @@ impl Stage for LabelsStage {
         Flow::Next
     }
 
-    fn visit_inputs(&self, visit: &mut dyn FnMut(NameId)) -> bool {
+    fn visit_inputs(&self, visit: &mut dyn FnMut(NameId)) -> Inputs {
         visit_sources(&self.0, visit)
     }
 }
@@ -86,7 +91,7 @@ impl Stage for LabelsStage {
 pub(super) struct StructuredMetadataStage(Sources);
 
 impl StructuredMetadataStage {
-    pub(super) fn new(value: Yaml, names: &NameInterner) -> Result<Self, String> {
+    pub(super) fn new(value: Yaml, names: &NameInterner) -> Result<Self, PipelineError> {
         parse_sources(value, names, "structured_metadata").map(Self)
     }
 }
@@ -106,7 +111,7 @@ impl Stage for StructuredMetadataStage {
         Flow::Next
     }
 
-    fn visit_inputs(&self, visit: &mut dyn FnMut(NameId)) -> bool {
+    fn visit_inputs(&self, visit: &mut dyn FnMut(NameId)) -> Inputs {
         visit_sources(&self.0, visit)
     }
 }
@@ -115,7 +120,7 @@ impl Stage for StructuredMetadataStage {
 pub(super) struct StaticLabelsStage(Vec<(NameId, Vec<u8>)>);
 
 impl StaticLabelsStage {
-    pub(super) fn new(value: Yaml, names: &NameInterner) -> Result<Self, String> {
+    pub(super) fn new(value: Yaml, names: &NameInterner) -> Result<Self, PipelineError> {
         let pairs: BTreeMap<String, Option<Yaml>> = parse_config(value)?;
         if pairs.is_empty() {
             return Err(PipelineError::EmptyConfig("static_labels"));
@@ -124,13 +129,15 @@ impl StaticLabelsStage {
         let mut labels = vec![];
         for (name, value) in pairs {
             if !is_label_name(&name) {
-                return Err(format!("invalid label name: {name}"));
+                return Err(PipelineError::InvalidLabelName(name));
             }
             let value = match value {
                 None | Some(Yaml::Null) => continue,
                 Some(Yaml::String(text)) => text,
-                Some(Yaml::Bool(b)) => b.to_string(),
-                Some(Yaml::Number(n)) => n.as_f64().map_or_else(|| n.to_string(), format_number),
+                Some(Yaml::Bool(flag)) => flag.to_string(),
+                Some(Yaml::Number(number)) => {
+                    number.as_f64().map_or_else(|| number.to_string(), format_number)
+                }
                 Some(Yaml::Array(_) | Yaml::Object(_)) => {
                     return Err(PipelineError::InvalidStaticLabel(name));
                 }
@@ -167,7 +174,7 @@ pub(super) enum LabelFilter {
 }
 
 impl LabelFilterStage {
-    pub(super) fn new(value: Yaml, names: &NameInterner, filter: LabelFilter) -> Result<Self, String> {
+    pub(super) fn new(value: Yaml, names: &NameInterner, filter: LabelFilter) -> Result<Self, PipelineError> {
         let listed: Vec<String> = parse_config(value)?;
         if listed.is_empty() {
             let stage = match filter {
@@ -223,14 +230,14 @@ pub(super) struct TenantStage {
 }
 
 impl TenantStage {
-    pub(super) fn new(value: Yaml, names: &NameInterner) -> Result<Self, String> {
+    pub(super) fn new(value: Yaml, names: &NameInterner) -> Result<Self, PipelineError> {
         let config: TenantConfig = parse_config(value)?;
         let source = match (non_empty(config.label), non_empty(config.source), non_empty(config.value)) {
             (Some(label), None, None) => TenantSource::Label(names.intern(&label)),
             (None, Some(source), None) => TenantSource::Source(names.intern(&source)),
             (None, None, Some(value)) => TenantSource::Value(value),
-            (None, None, None) => return Err("label, source or value config are required".into()),
-            _ => return Err("label, source and value are mutually exclusive: you should set source, value or label but not all".into()),
+            (None, None, None) => return Err(PipelineError::MissingTenant),
+            _ => return Err(PipelineError::AmbiguousTenant),
         };
         Ok(Self { label: names.intern(TENANT_LABEL), source })
     }
@@ -253,11 +260,11 @@ impl Stage for TenantStage {
         Flow::Next
     }
 
-    fn visit_inputs(&self, visit: &mut dyn FnMut(NameId)) -> bool {
+    fn visit_inputs(&self, visit: &mut dyn FnMut(NameId)) -> Inputs {
         if let TenantSource::Source(source) = self.source {
             visit(source);
         }
-        true
+        Inputs::Listed
     }
 }
 
@@ -271,10 +278,10 @@ struct OutputConfig {
 pub(super) struct OutputStage(NameId);
 
 impl OutputStage {
-    pub(super) fn new(value: Yaml, names: &NameInterner) -> Result<Self, String> {
+    pub(super) fn new(value: Yaml, names: &NameInterner) -> Result<Self, PipelineError> {
         let config: OutputConfig = parse_config(value)?;
         if config.source.is_empty() {
-            return Err("output source value is required if output is specified".into());
+            return Err(PipelineError::MissingOutputSource);
         }
         Ok(Self(names.intern(&config.source)))
     }
@@ -288,9 +295,9 @@ impl Stage for OutputStage {
         Flow::Next
     }
 
-    fn visit_inputs(&self, visit: &mut dyn FnMut(NameId)) -> bool {
+    fn visit_inputs(&self, visit: &mut dyn FnMut(NameId)) -> Inputs {
         visit(self.0);
-        true
+        Inputs::Listed
     }
 }
 
@@ -309,7 +316,7 @@ pub(super) struct PackStage {
 }
 
 impl PackStage {
-    pub(super) fn new(value: Yaml, names: &NameInterner) -> Result<Self, String> {
+    pub(super) fn new(value: Yaml, names: &NameInterner) -> Result<Self, PipelineError> {
         let mut config: PackConfig = parse_config(value)?;
         config.labels.sort();
         config.labels.dedup();
@@ -340,11 +347,11 @@ impl Stage for PackStage {
         Flow::Next
     }
 
-    fn visit_inputs(&self, visit: &mut dyn FnMut(NameId)) -> bool {
+    fn visit_inputs(&self, visit: &mut dyn FnMut(NameId)) -> Inputs {
         for (_, name) in &self.names {
             visit(*name);
         }
-        true
+        Inputs::Listed
     }
 }
 
@@ -395,7 +402,7 @@ struct EventLogMessageConfig {
 const MAX_INTERNED_NAMES: usize = 10_000;
 
 impl EventLogMessageStage {
-    pub(super) fn new(value: Yaml, names: &NameInterner) -> Result<Self, String> {
+    pub(super) fn new(value: Yaml, names: &NameInterner) -> Result<Self, PipelineError> {
         let config: EventLogMessageConfig = parse_config(value)?;
         let source = config.source.unwrap_or_else(|| "message".into());
         Ok(Self {
@@ -439,8 +446,8 @@ impl Stage for EventLogMessageStage {
         Flow::Next
     }
 
-    fn visit_inputs(&self, visit: &mut dyn FnMut(NameId)) -> bool {
+    fn visit_inputs(&self, visit: &mut dyn FnMut(NameId)) -> Inputs {
         visit(self.source);
-        true
+        Inputs::Listed
     }
 }

@@ -11,6 +11,7 @@ use serde::Deserialize;
 use serde_json::Value as Yaml;
 
 use super::entry::{Entry, NameId, NameInterner, Span, Value};
+use super::error::PipelineError;
 use super::stage::{Context, Flow, Stage, parse_config};
 
 /// The name of the structured metadata that holds the rank.
@@ -52,7 +53,7 @@ pub(super) struct Prefix {
 }
 
 impl LauncherStage {
-    pub(super) fn new(value: Yaml, names: &NameInterner) -> Result<Self, String> {
+    pub(super) fn new(value: Yaml, names: &NameInterner) -> Result<Self, PipelineError> {
         let LauncherConfig { strip } = parse_config(value)?;
         let rank_name = names.intern(RANK);
         let run_id_name = names.intern("run_id");

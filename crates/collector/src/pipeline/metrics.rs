@@ -10,7 +10,8 @@ use skald_gotext::units;
 use skald_model::time::duration;
 
 use super::entry::{Entry, NameId, NameInterner, ValueRef, format_number};
-use super::stage::{Context, Flow, Stage, parse_config};
+use super::error::PipelineError;
+use super::stage::{Context, Flow, Inputs, Stage, parse_config};
 use crate::metrics::{CustomKind, CustomMetric, CustomMetrics, DEFAULT_BUCKETS, escape_label_value};
 
 const DEFAULT_MAX_IDLE: Duration = Duration::from_mins(5);
@@ -64,10 +65,14 @@ pub(super) struct MetricsStage {
 }
 
 impl MetricsStage {
-    pub(super) fn new(value: Yaml, names: &NameInterner, custom: &CustomMetrics) -> Result<Self, String> {
+    pub(super) fn new(
+        value: Yaml,
+        names: &NameInterner,
+        custom: &CustomMetrics,
+    ) -> Result<Self, PipelineError> {
         let metrics: BTreeMap<String, MetricDefinition> = parse_config(value)?;
         if metrics.is_empty() {
-            return Err("empty metric stage configuration".into());
+            return Err(PipelineError::NoMetrics);
         }
 
         let rules =
@@ -81,7 +86,7 @@ fn compile_rule(
     definition: MetricDefinition,
     names: &NameInterner,
     custom: &CustomMetrics,
-) -> Result<MetricRule, String> {
+) -> Result<MetricRule, PipelineError> {
     let config = definition.config.unwrap_or_default();
     let kind = match definition.kind.to_lowercase().as_str() {
         "counter" => CustomKind::Counter,
@@ -134,7 +139,7 @@ fn parse_action(kind: &CustomKind, name: &str) -> Option<Action> {
 /// Converts a value to a number. Strings may be numbers or durations (in seconds). Booleans become 1 or 0.
 fn to_number(value: ValueRef<'_>) -> Option<f64> {
     match value {
-        ValueRef::Number(n) => Some(n),
+        ValueRef::Number(number) => Some(number),
         ValueRef::Bool(flag) => Some(if flag { 1.0 } else { 0.0 }),
         ValueRef::Text(text) => {
             let text = std::str::from_utf8(text).ok()?;
@@ -159,8 +164,8 @@ impl MetricRule {
         if let Some(expected) = &self.value {
             let equal = match value {
                 ValueRef::Text(text) => text == expected.as_bytes(),
-                ValueRef::Number(n) => format_number(n) == *expected,
-                ValueRef::Bool(b) => b.to_string() == *expected,
+                ValueRef::Number(number) => format_number(number) == *expected,
+                ValueRef::Bool(flag) => flag.to_string() == *expected,
                 ValueRef::Null => false,
             };
             if !equal {
@@ -186,11 +191,11 @@ impl Stage for MetricsStage {
         Flow::Next
     }
 
-    fn visit_inputs(&self, visit: &mut dyn FnMut(NameId)) -> bool {
+    fn visit_inputs(&self, visit: &mut dyn FnMut(NameId)) -> Inputs {
         for rule in &self.rules {
             visit(rule.source);
         }
-        true
+        Inputs::Listed
     }
 }
 

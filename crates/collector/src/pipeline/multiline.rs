@@ -11,6 +11,7 @@ use skald_regex::{Mode, Regex};
 use super::block::{Block, parse_max_wait};
 use super::buffer::{Buffer, BufferView, ClockTime, Release};
 use super::entry::{BufferedEntry, Entry, NameId, NameInterner};
+use super::error::PipelineError;
 use super::launcher::RANK;
 use super::stage::{Context, Flow, Stage, WeakString, parse_config};
 
@@ -67,10 +68,10 @@ struct FirstLine {
 }
 
 impl MultilineStage {
-    pub(super) fn new(value: Yaml, names: &NameInterner) -> Result<Self, String> {
+    pub(super) fn new(value: Yaml, names: &NameInterner) -> Result<Self, PipelineError> {
         let config: MultilineConfig = parse_config(value)?;
         if config.firstline.0.is_empty() {
-            return Err("multiline stage: firstline is required".into());
+            return Err(PipelineError::MissingFirstLine);
         }
 
         let first_line =

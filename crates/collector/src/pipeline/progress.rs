@@ -274,7 +274,8 @@ fn trim_controls(line: &[u8], mut range: Range<usize>) -> Trimmed {
 }
 
 impl Bar {
-    /// Recognizes tqdm's output by its statistics, as in `5/9 [00:05<00:04, 1.00it/s]` or `5it [00:05, ?it/s]`.
+    /// Recognizes tqdm's output by its statistics, as in `5/9 [00:05<00:04, 1.00it/s]` or
+    /// `5it [00:05, ?it/s]`.
     fn parse(text: &[u8]) -> Option<Self> {
         let open = memchr_iter(b'[', text).find(|open| starts_with_elapsed_time(&text[open + 1..]))?;
         let close = open + find_closing_bracket(&text[open..])?;

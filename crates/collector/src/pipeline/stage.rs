@@ -12,6 +12,7 @@ use skald_model::Timestamp;
 
 use super::buffer::{BufferView, ClockTime, Release};
 use super::entry::{BufferedEntry, Entry, EntryTime, NameId};
+use super::error::PipelineError;
 use crate::metrics::LineMetrics;
 
 /// A pipeline stage, which transforms, buffers or drops entries.
@@ -20,8 +21,8 @@ pub(crate) trait Stage: Send {
     fn run(&mut self, entry: &mut Entry<'_>, ctx: &mut Context<'_>) -> Flow;
 
     /// Calls the visitor with each key that the stage reads from the extracted map.
-    fn visit_inputs(&self, _visit: &mut dyn FnMut(NameId)) -> bool {
-        true
+    fn visit_inputs(&self, _visit: &mut dyn FnMut(NameId)) -> Inputs {
+        Inputs::Listed
     }
 
     /// Stops extracting keys that are not in the given set, because no stage reads them.
@@ -94,7 +95,7 @@ impl<'c> Context<'c> {
 }
 
 /// Deserializes a stage config. Unknown fields are ignored, as in Promtail.
-pub(super) fn parse_config<T: DeserializeOwned + Default>(value: Yaml) -> Result<T, String> {
+pub(super) fn parse_config<T: DeserializeOwned + Default>(value: Yaml) -> Result<T, PipelineError> {
     match value {
         Yaml::Null => Ok(T::default()),
         value => T::deserialize(&Node::from_json(&value)).map_err(PipelineError::Yaml),
@@ -111,7 +112,7 @@ impl<'de> Deserialize<'de> for WeakString {
             Yaml::Null => String::new(),
             Yaml::Bool(true) => "1".to_owned(),
             Yaml::Bool(false) => "0".to_owned(),
-            Yaml::Number(n) => n.to_string(),
+            Yaml::Number(number) => number.to_string(),
             Yaml::String(text) => text,
             Yaml::Array(_) | Yaml::Object(_) => {
                 return Err(D::Error::custom("expected a string"));
@@ -122,7 +123,10 @@ impl<'de> Deserialize<'de> for WeakString {
 
 impl WeakString {
     /// Parses the value of the setting `name`. An empty string yields the default.
-    pub(super) fn parse<T: std::str::FromStr + Default>(&self, name: &'static str) -> Result<T, String> {
+    pub(super) fn parse<T: std::str::FromStr + Default>(
+        &self,
+        name: &'static str,
+    ) -> Result<T, PipelineError> {
         if self.0.is_empty() {
             return Ok(T::default());
         }

@@ -18,7 +18,8 @@ use skald_gotext::{
 use skald_logql::template::REGEX_FUNCTIONS;
 
 use super::entry::{Entry, NameId, NameInterner, Value, ValueRef, format_number};
-use super::stage::{Context, Flow, Stage, parse_config};
+use super::error::PipelineError;
+use super::stage::{Context, Flow, Inputs, Stage, parse_config};
 
 /// Template functions that are specific to Promtail.
 ///
@@ -63,7 +64,7 @@ pub(super) struct StageTemplate {
 }
 
 impl StageTemplate {
-    pub(super) fn new(text: &str, names: &NameInterner) -> Result<Self, String> {
+    pub(super) fn new(text: &str, names: &NameInterner) -> Result<Self, PipelineError> {
         let template =
             Template::parse("pipeline_template", text, FUNCTIONS).map_err(PipelineError::Template)?;
         let fields = template
@@ -90,7 +91,7 @@ impl StageTemplate {
         self.template.execute(&GoValue::Record(&data), &SystemHost, &mut meter, out)
     }
 
-    pub(super) fn visit_inputs(&self, visit: &mut dyn FnMut(NameId)) -> bool {
+    pub(super) fn visit_inputs(&self, visit: &mut dyn FnMut(NameId)) -> Inputs {
         let Some(fields) = &self.fields else { return Inputs::Arbitrary };
         for (_, name) in fields {
             visit(*name);
@@ -154,8 +155,8 @@ impl Record for TemplateData<'_> {
 fn to_go_value(value: ValueRef<'_>) -> GoValue<'_> {
     match value {
         ValueRef::Null => GoValue::Nil,
-        ValueRef::Bool(b) => GoValue::text(if b { "true" } else { "false" }),
-        ValueRef::Number(n) => GoValue::text(format_number(n)),
+        ValueRef::Bool(flag) => GoValue::text(if flag { "true" } else { "false" }),
+        ValueRef::Number(number) => GoValue::text(format_number(number)),
         ValueRef::Text(text) => GoValue::bytes(text),
     }
 }
@@ -193,10 +194,10 @@ pub(super) struct TemplateStage {
 }
 
 impl TemplateStage {
-    pub(super) fn new(value: Yaml, names: &NameInterner) -> Result<Self, String> {
+    pub(super) fn new(value: Yaml, names: &NameInterner) -> Result<Self, PipelineError> {
         let config: TemplateConfig = parse_config(value)?;
         if config.source.is_empty() {
-            return Err("template source value is required".into());
+            return Err(PipelineError::MissingTemplateSource);
         }
         let template = StageTemplate::new(&config.template, names)?;
         Ok(Self { source: names.intern(&config.source), template, output: vec![] })
@@ -215,7 +216,7 @@ impl Stage for TemplateStage {
         Flow::Next
     }
 
-    fn visit_inputs(&self, visit: &mut dyn FnMut(NameId)) -> bool {
+    fn visit_inputs(&self, visit: &mut dyn FnMut(NameId)) -> Inputs {
         visit(self.source);
         self.template.visit_inputs(visit)
     }

@@ -13,7 +13,8 @@ use skald_model::rfc3339;
 use skald_model::time::SECOND;
 
 use super::entry::{Entry, EntryTime, NameId, NameInterner, TimeSource, ValueRef, format_number};
-use super::stage::{Context, Flow, Stage, parse_config};
+use super::error::PipelineError;
+use super::stage::{Context, Flow, Inputs, Stage, parse_config};
 
 /// Elements of a Go time layout.
 const YEAR_LAYOUT: &str = "2006";
@@ -200,13 +201,13 @@ pub(super) struct TimestampStage {
 }
 
 impl TimestampStage {
-    pub(super) fn new(value: Yaml, names: &NameInterner) -> Result<Self, String> {
+    pub(super) fn new(value: Yaml, names: &NameInterner) -> Result<Self, PipelineError> {
         let config: TimestampConfig = parse_config(value)?;
         if config.source.is_empty() {
-            return Err("timestamp source value is required if timestamp is specified".into());
+            return Err(PipelineError::MissingTimestampSource);
         }
         if config.format.is_empty() {
-            return Err("timestamp format is required".into());
+            return Err(PipelineError::MissingTimestampFormat);
         }
 
         let location = config.location.unwrap_or_default();
@@ -252,9 +253,9 @@ impl Stage for TimestampStage {
         Flow::Next
     }
 
-    fn visit_inputs(&self, visit: &mut dyn FnMut(NameId)) -> bool {
+    fn visit_inputs(&self, visit: &mut dyn FnMut(NameId)) -> Inputs {
         visit(self.source);
-        true
+        Inputs::Listed
     }
 }
 

@@ -14,6 +14,7 @@ use serde_json::Value as Yaml;
 use super::block::{Block, parse_max_wait};
 use super::buffer::{Buffer, BufferView, ClockTime, Keyed, Release};
 use super::entry::{BufferedEntry, Entry, NameId, NameInterner};
+use super::error::PipelineError;
 use super::launcher::{Prefix, RANK};
 use super::stage::{Context, Flow, Stage, WeakString, parse_config};
 
@@ -115,7 +116,7 @@ enum Step {
 }
 
 impl TracebackStage {
-    pub(super) fn new(value: Yaml, names: &NameInterner) -> Result<Self, String> {
+    pub(super) fn new(value: Yaml, names: &NameInterner) -> Result<Self, PipelineError> {
         let config: TracebackConfig = parse_config(value)?;
         let max_wait = parse_max_wait(config.max_wait_time)?;
         let rank = names.intern(RANK);
@@ -351,8 +352,9 @@ fn strip_color_prefix(text: &[u8]) -> Option<&[u8]> {
     codes[len..].strip_prefix(b"m")
 }
 
-/// Returns the length of a leading tag that identifies a process without giving its rank, or 0: Ray's and vLLM's
-/// `(Worker pid=1)`, or pdsh's `node0:`. A host name must end with a digit, to tell it from an exception's name.
+/// Returns the length of a leading tag that identifies a process without giving its rank, or 0: Ray's and
+/// vLLM's `(Worker pid=1)`, or pdsh's `node0:`. A host name must end with a digit, to tell it from an
+/// exception's name.
 fn process_tag_len(text: &[u8]) -> usize {
     let head = &text[..text.len().min(MAX_LEAD_BYTES)];
     let end = if head.starts_with(b"(") {

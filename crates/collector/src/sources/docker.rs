@@ -52,7 +52,7 @@ pub(crate) enum DockerError {
     #[error("docker_sd_configs: {0}")]
     InvalidHost(SettingsError),
     #[error("docker_sd_configs: {0}")]
-    Socket(Error),
+    Socket(tower::BoxError),
     #[error(transparent)]
     Settings(#[from] SettingsError),
     #[error(transparent)]
@@ -276,7 +276,7 @@ fn build_client(config: &DockerDiscovery) -> Result<HttpClient, DockerError> {
 
     let tls = client_config(Trust::SkipVerification, None)?;
     let settings = HttpSettings { headers: HeaderMap::new(), tls, accept_gzip: false, timeout: READ_TIMEOUT };
-    HttpClient::with_unix_socket(settings, Path::new(socket)).map_err(DockerError::Socket)
+    HttpClient::with_unix_socket(settings, Path::new(socket)).map_err(|e| DockerError::Socket(e.into()))
 }
 
 /// Returns the base URL of requests to the daemon.

@@ -230,7 +230,7 @@ mod tests {
         let now = Instant::now();
         assert_eq!(reassembler.push(&chunk(1, second), now), None);
         let reassembled = reassembler.push(&chunk(0, first), now).unwrap();
-        assert_eq!(decode(&reassembled).unwrap().1["host"], "a");
+        assert_eq!(decode(&reassembled).unwrap().fields["host"], "a");
         assert!(reassembler.0.is_empty());
     }
 

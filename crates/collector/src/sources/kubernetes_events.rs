@@ -276,7 +276,8 @@ fn default_relabeling() -> Relabeling {
     Relabeling::compile(&rules).expect("the default rules are valid")
 }
 
-/// Returns a rule that joins Kubernetes meta labels with `/`, and stores the first group of `regex` in `target`.
+/// Returns a rule that joins Kubernetes meta labels with `/`, and stores the first group of `regex` in
+/// `target`.
 fn rule(sources: &[&str], regex: &str, target: &str) -> RelabelConfig {
     RelabelConfig {
         source_labels: sources.iter().map(|name| format!("__meta_kubernetes_{name}")).collect(),

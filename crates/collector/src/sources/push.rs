@@ -120,7 +120,8 @@ impl PushServer {
         }
     }
 
-    /// Forwards plain text. As in Promtail, empty lines are skipped, and the others get the static labels without relabeling.
+    /// Forwards plain text. As in Promtail, empty lines are skipped, and the others get the static labels
+    /// without relabeling.
     async fn receive_raw(&self, headers: HeaderMap, body: Bytes) -> Result<(), Error> {
         let body = run_decoder(move || decompress(Compression::for_request(&headers, &body)?, body)).await?;
         let labels: Vec<_> = self.config.labels.clone().into_iter().collect();

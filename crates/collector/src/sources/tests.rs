@@ -112,7 +112,7 @@ async fn tracks_each_source_separately_until_it_ends() {
         let ack = Some(AckPosition { checkpoint: checkpoint.clone(), position });
         outbox.send(LineBatch { ack, ..batch(&["x"]) }).await;
         acknowledge_all(&mut inbox, &mut feed);
-        assert_eq!((checkpoint.position(), inbox.source_ids.len()), (position + 1, 1));
+        assert_eq!((checkpoint.position(), inbox.sources.len()), (position + 1, 1));
     }
 }
 

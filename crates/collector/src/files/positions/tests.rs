@@ -72,7 +72,7 @@ fn recovers_either_file_from_the_other() {
 fn rejects_corrupt_file_without_sidecar_unless_ignored() {
     let mut fixture = Fixture::new();
     write_atomically(Path::new(&fixture.path("")), b": : broken\n\t-").unwrap();
-    assert!(Positions::load(&fixture.config, false).err().unwrap().contains("positions"));
+    assert!(Positions::load(&fixture.config, false).err().unwrap().to_string().contains("positions"));
     fixture.config.ignore_invalid_yaml = true;
     assert_eq!(fixture.resume(), []);
 }

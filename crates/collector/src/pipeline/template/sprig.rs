@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use aws_lc_rs::digest;
 use skald_gotext::Parameter::{Any, Int, Text};
 use skald_gotext::functions::{NativeFn, VARIADIC};
-use skald_gotext::{Arguments, Call, Function, FunctionResult, TemplateError, Value, layout, strings};
+use skald_gotext::{Call, Function, FunctionResult, TemplateError, Value, layout, strings};
 
 pub(super) use collections::COLLECTIONS;
 pub(super) use text::TEXT;
@@ -23,36 +23,43 @@ pub(super) use time::TIME;
 /// Each entry gives the name, the minimum and maximum argument count, the argument types, and the body.
 pub(super) const SPRIG: &[Function] = &[
     // Strings.
-    Function::new("quote", 0, VARIADIC, &[Any], |call, a| {
-        join_args(call, a, " ", |text| strings::quote(&text))
+    Function::new("quote", 0, VARIADIC, &[Any], |call, args| {
+        join_values(call, &args, " ", |text| strings::quote(&text))
     }),
-    Function::new("squote", 0, VARIADIC, &[Any], |call, a| {
-        join_args(call, a, " ", |text| format!("'{text}'"))
+    Function::new("squote", 0, VARIADIC, &[Any], |call, args| {
+        join_values(call, &args, " ", |text| format!("'{text}'"))
     }),
-    Function::new("cat", 0, VARIADIC, &[Any], |call, a| join_args(call, a, " ", |text| text)),
-    Function::new("nospace", 1, 1, &[Text], |_, a| text(a.text(0).split_whitespace().collect::<String>())),
-    Function::new("initials", 1, 1, &[Text], |_, a| {
-        text(a.text(0).split_whitespace().filter_map(|word| word.chars().next()).collect::<String>())
+    Function::new("cat", 0, VARIADIC, &[Any], |call, args| join_values(call, &args, " ", |text| text)),
+    Function::new("nospace", 1, 1, &[Text], |_, args| {
+        text(args.text(0).split_whitespace().collect::<String>())
     }),
-    Function::new("untitle", 1, 1, &[Text], |_, a| {
-        let words = a.text(0).split(' ').map(|word| with_first_letter_case(word, false));
+    Function::new("initials", 1, 1, &[Text], |_, args| {
+        text(args.text(0).split_whitespace().filter_map(|word| word.chars().next()).collect::<String>())
+    }),
+    Function::new("untitle", 1, 1, &[Text], |_, args| {
+        let words = args.text(0).split(' ').map(lowercase_first);
         text(words.collect::<Vec<_>>().join(" "))
     }),
-    Function::new("swapcase", 1, 1, &[Text], |_, a| {
-        let swap = |c: char| {
-            if c.is_uppercase() { c.to_lowercase().to_string() } else { c.to_uppercase().to_string() }
-        };
-        text(a.text(0).chars().map(swap).collect::<String>())
+    Function::new("swapcase", 1, 1, &[Text], |_, args| {
+        let mut swapped = String::new();
+        for letter in args.text(0).chars() {
+            if letter.is_uppercase() {
+                swapped.extend(letter.to_lowercase());
+            } else {
+                swapped.extend(letter.to_uppercase());
+            }
+        }
+        text(swapped)
     }),
-    Function::new("snakecase", 1, 1, &[Text], |_, a| text(split_words(a.text(0)).join("_"))),
-    Function::new("kebabcase", 1, 1, &[Text], |_, a| text(split_words(a.text(0)).join("-"))),
-    Function::new("camelcase", 1, 1, &[Text], |_, a| {
-        let words = a.text(0).split(|c: char| c == '-' || c == '_' || c.is_whitespace());
-        text(words.map(|word| with_first_letter_case(word, true)).collect::<String>())
+    Function::new("snakecase", 1, 1, &[Text], |_, args| text(split_words(args.text(0)).join("_"))),
+    Function::new("kebabcase", 1, 1, &[Text], |_, args| text(split_words(args.text(0)).join("-"))),
+    Function::new("camelcase", 1, 1, &[Text], |_, args| {
+        let words = args.text(0).split(is_word_separator);
+        text(words.map(uppercase_first).collect::<String>())
     }),
-    Function::new("abbrev", 2, 2, &[Int, Text], |_, a| {
-        let width = usize::try_from(a.int(0)).unwrap_or(0);
-        let input = a.text(1);
+    Function::new("abbrev", 2, 2, &[Int, Text], |_, args| {
+        let width = usize::try_from(args.int(0)).unwrap_or(0);
+        let input = args.text(1);
         if width < 4 || input.chars().count() <= width {
             text(input)
         } else {
@@ -60,129 +67,123 @@ pub(super) const SPRIG: &[Function] = &[
         }
     }),
     // `plural ONE MANY COUNT`
-    Function::new("plural", 3, 3, &[Text, Text, Int], |_, a| text(a.text(usize::from(a.int(2) != 1)))),
-    Function::new("toString", 1, 1, &[Any], |call, a| text(stringify(call, &a[0])?)),
-    Function::new("trimall", 2, 2, &[Text], |_, a| {
-        text(a.text(1).trim_matches(|c| a.text(0).contains(c)).to_owned())
+    Function::new("plural", 3, 3, &[Text, Text, Int], |_, args| {
+        text(if args.int(2) == 1 { args.text(0) } else { args.text(1) })
+    }),
+    Function::new("toString", 1, 1, &[Any], |call, args| text(stringify(call, &args[0])?)),
+    Function::new("trimall", 2, 2, &[Text], |_, args| {
+        text(args.text(1).trim_matches(|c| args.text(0).contains(c)).to_owned())
     }),
     // Lists.
-    Function::new("list", 0, VARIADIC, &[Any], |call, a| list(call, a.iter().cloned())),
-    Function::new("splitList", 2, 2, &[Text], |call, a| list(call, split(a.text(1), a.text(0), -1))),
-    Function::new("split", 2, 2, &[Text], |call, a| numbered(call, split(a.text(1), a.text(0), -1))),
-    Function::new("splitn", 3, 3, &[Text, Int, Text], |call, a| {
-        numbered(call, split(a.text(2), a.text(0), a.int(1)))
+    Function::new("list", 0, VARIADIC, &[Any], |call, args| list(call, args.iter().cloned())),
+    Function::new("splitList", 2, 2, &[Text], |call, args| list(call, split(args.text(1), args.text(0), -1))),
+    Function::new("split", 2, 2, &[Text], |call, args| numbered(call, split(args.text(1), args.text(0), -1))),
+    Function::new("splitn", 3, 3, &[Text, Int, Text], |call, args| {
+        numbered(call, split(args.text(2), args.text(0), args.int(1)))
     }),
-    Function::new("join", 2, 2, &[Text, Any], |call, a| {
-        let parts: Result<Vec<_>, _> = to_items(&a[1])
-            .iter()
-            .filter(|item| !matches!(item, Value::Nil))
-            .map(|item| stringify(call, item))
-            .collect();
-        text(parts?.join(a.text(0)))
+    Function::new("join", 2, 2, &[Text, Any], |call, args| {
+        join_values(call, &to_items(&args[1]), args.text(0), |text| text)
     }),
-    Function::new("toStrings", 1, 1, &[Any], |call, a| {
-        let strings: Result<Vec<_>, _> =
-            to_items(&a[0]).iter().map(|item| stringify(call, item).map(Value::text)).collect();
-        list(call, strings?)
+    Function::new("toStrings", 1, 1, &[Any], |call, args| {
+        let strings = stringify_all(call, &to_items(&args[0]))?;
+        list(call, strings.into_iter().map(Value::text))
     }),
-    Function::new("sortAlpha", 1, 1, &[Any], |call, a| {
-        let strings: Result<Vec<_>, _> = to_items(&a[0]).iter().map(|item| stringify(call, item)).collect();
-        let mut strings = strings?;
+    Function::new("sortAlpha", 1, 1, &[Any], |call, args| {
+        let mut strings = stringify_all(call, &to_items(&args[0]))?;
         strings.sort();
-        list(call, strings.into_iter().map(Value::text).collect::<Vec<_>>())
+        list(call, strings.into_iter().map(Value::text))
     }),
-    Function::new("uniq", 1, 1, &[Any], |call, a| {
+    Function::new("uniq", 1, 1, &[Any], |call, args| {
         let mut seen = BTreeSet::new();
         let mut values = vec![];
-        for item in to_items(&a[0]) {
+        for item in to_items(&args[0]) {
             if seen.insert(stringify(call, &item)?) {
                 values.push(item);
             }
         }
         list(call, values)
     }),
-    Function::new("first", 1, 1, &[Any], |_, a| Ok(to_items(&a[0]).first().cloned().unwrap_or(Value::Nil))),
-    Function::new("last", 1, 1, &[Any], |_, a| Ok(to_items(&a[0]).last().cloned().unwrap_or(Value::Nil))),
-    Function::new("rest", 1, 1, &[Any], |call, a| {
-        list(call, to_items(&a[0]).into_iter().skip(1).collect::<Vec<_>>())
+    Function::new("first", 1, 1, &[Any], |_, args| {
+        Ok(to_items(&args[0]).first().cloned().unwrap_or(Value::Nil))
     }),
-    Function::new("initial", 1, 1, &[Any], |call, a| {
-        let mut values = to_items(&a[0]);
+    Function::new("last", 1, 1, &[Any], |_, args| {
+        Ok(to_items(&args[0]).last().cloned().unwrap_or(Value::Nil))
+    }),
+    Function::new("rest", 1, 1, &[Any], |call, args| list(call, to_items(&args[0]).into_iter().skip(1))),
+    Function::new("initial", 1, 1, &[Any], |call, args| {
+        let mut values = to_items(&args[0]);
         values.pop();
         list(call, values)
     }),
-    Function::new("reverse", 1, 1, &[Any], |call, a| {
-        list(call, to_items(&a[0]).into_iter().rev().collect::<Vec<_>>())
+    Function::new("reverse", 1, 1, &[Any], |call, args| list(call, to_items(&args[0]).into_iter().rev())),
+    Function::new("compact", 1, 1, &[Any], |call, args| {
+        list(call, to_items(&args[0]).into_iter().filter(Value::is_truthy))
     }),
-    Function::new("compact", 1, 1, &[Any], |call, a| {
-        list(call, to_items(&a[0]).into_iter().filter(Value::is_truthy).collect::<Vec<_>>())
-    }),
-    Function::new("has", 2, 2, &[Any], |_, a| {
-        let needle = to_json(&a[0]);
-        Ok(Value::Bool(to_items(&a[1]).iter().any(|item| to_json(item) == needle)))
+    Function::new("has", 2, 2, &[Any], |_, args| {
+        let needle = to_json(&args[0]);
+        Ok(Value::Bool(to_items(&args[1]).iter().any(|item| to_json(item) == needle)))
     }),
     // Maps.
-    Function::new("dict", 0, VARIADIC, &[Any], |call, a| {
+    Function::new("dict", 0, VARIADIC, &[Any], |call, args| {
         let mut pairs = vec![];
-        for pair in a.chunks(2) {
-            pairs.push((stringify(call, &pair[0])?, pair.get(1).cloned().unwrap_or_else(|| Value::text(""))));
+        for pair in args.chunks(2) {
+            let key = stringify(call, &pair[0])?;
+            let value = pair.get(1).cloned().unwrap_or_else(|| Value::text(""));
+            pairs.push((key, value));
         }
         Value::map(pairs)
     }),
-    Function::new("get", 2, 2, &[Any, Text], |_, a| {
-        Ok(get_field(&a[0], a.text(1)).unwrap_or_else(|| Value::text("")))
+    Function::new("get", 2, 2, &[Any, Text], |_, args| {
+        Ok(get_field(&args[0], args.text(1)).unwrap_or_else(|| Value::text("")))
     }),
-    Function::new("hasKey", 2, 2, &[Any, Text], |_, a| {
-        Ok(Value::Bool(get_field(&a[0], a.text(1)).is_some()))
+    Function::new("hasKey", 2, 2, &[Any, Text], |_, args| {
+        Ok(Value::Bool(get_field(&args[0], args.text(1)).is_some()))
     }),
-    Function::new("keys", 0, VARIADIC, &[Any], |call, a| {
-        list(call, a.iter().flat_map(|map| to_fields(map).into_keys()).map(Value::text))
+    Function::new("keys", 0, VARIADIC, &[Any], |call, args| {
+        list(call, args.iter().flat_map(|map| to_fields(map).into_keys()).map(Value::text))
     }),
     // Defaults and flow control.
-    Function::new("default", 1, VARIADIC, &[Any], |_, a| {
-        Ok(a.get(1).filter(|value| value.is_truthy()).unwrap_or(&a[0]).clone())
+    Function::new("default", 1, VARIADIC, &[Any], |_, args| {
+        Ok(args.get(1).filter(|value| value.is_truthy()).unwrap_or(&args[0]).clone())
     }),
-    Function::new("empty", 1, 1, &[Any], |_, a| Ok(Value::Bool(!a[0].is_truthy()))),
-    Function::new("coalesce", 0, VARIADIC, &[Any], |_, a| {
-        Ok(a.iter().find(|value| value.is_truthy()).cloned().unwrap_or(Value::Nil))
+    Function::new("empty", 1, 1, &[Any], |_, args| Ok(Value::Bool(!args[0].is_truthy()))),
+    Function::new("coalesce", 0, VARIADIC, &[Any], |_, args| {
+        Ok(args.iter().find(|value| value.is_truthy()).cloned().unwrap_or(Value::Nil))
     }),
     // `ternary IF_TRUE IF_FALSE CONDITION`
-    Function::new("ternary", 3, 3, &[Any], |_, a| Ok(a[usize::from(!a[2].is_truthy())].clone())),
-    Function::new("fail", 1, 1, &[Text], |_, a| Err(TemplateError::new(a.text(0)))),
-    Function::new("typeOf", 1, 1, &[Any], |_, a| text(a[0].type_name())),
-    // Numbers.
-    Function::new("atoi", 1, 1, &[Text], |_, a| Ok(Value::Int(a.text(0).parse().unwrap_or(0)))),
-    Function::new("int64", 1, 1, &[Any], |_, a| Ok(Value::Int(a.int(0)))),
-    Function::new("add1", 1, 1, &[Any], |_, a| Ok(Value::Int(a.int(0).wrapping_add(1)))),
-    Function::new("add1f", 1, 1, &[Any], |_, a| Ok(Value::Float(a.float(0) + 1.0))),
-    Function::new("biggest", 1, VARIADIC, &[Any], |_, a| {
-        Ok(Value::Int((0..a.len()).map(|index| a.int(index)).max().unwrap_or(0)))
+    Function::new("ternary", 3, 3, &[Any], |_, args| {
+        Ok(if args[2].is_truthy() { args[0].clone() } else { args[1].clone() })
     }),
-    Function::new("toDecimal", 1, 1, &[Any], |call, a| {
-        Ok(Value::Int(i64::from_str_radix(&stringify(call, &a[0])?, 8).unwrap_or(0)))
+    Function::new("fail", 1, 1, &[Text], |_, args| Err(TemplateError::new(args.text(0)))),
+    Function::new("typeOf", 1, 1, &[Any], |_, args| text(args[0].type_name())),
+    // Numbers.
+    Function::new("atoi", 1, 1, &[Text], |_, args| Ok(Value::Int(args.text(0).parse().unwrap_or(0)))),
+    Function::new("int64", 1, 1, &[Any], |_, args| Ok(Value::Int(args.int(0)))),
+    Function::new("add1", 1, 1, &[Any], |_, args| Ok(Value::Int(args.int(0).wrapping_add(1)))),
+    Function::new("add1f", 1, 1, &[Any], |_, args| Ok(Value::Float(args.float(0) + 1.0))),
+    Function::new("biggest", 1, VARIADIC, &[Any], |_, args| {
+        Ok(Value::Int((0..args.len()).map(|index| args.int(index)).max().unwrap_or(0)))
+    }),
+    Function::new("toDecimal", 1, 1, &[Any], |call, args| {
+        Ok(Value::Int(i64::from_str_radix(&stringify(call, &args[0])?, 8).unwrap_or(0)))
     }),
     // Hashes and encodings.
-    Function::new("sha1sum", 1, 1, &[Text], |_, a| {
-        text(hex_digest(&digest::SHA1_FOR_LEGACY_USE_ONLY, a.bytes(0)))
+    Function::new("sha1sum", 1, 1, &[Text], |_, args| {
+        text(hex_digest(&digest::SHA1_FOR_LEGACY_USE_ONLY, args.bytes(0)))
     }),
-    Function::new("sha256sum", 1, 1, &[Text], |_, a| text(hex_digest(&digest::SHA256, a.bytes(0)))),
-    Function::new("sha512sum", 1, 1, &[Text], |_, a| text(hex_digest(&digest::SHA512, a.bytes(0)))),
-    Function::new("adler32sum", 1, 1, &[Text], |_, a| {
-        let step = |(low, high): (u32, u32), byte: &u8| {
-            let low = (low + u32::from(*byte)) % 65521;
-            (low, (high + low) % 65521)
-        };
-        let (low, high) = a.bytes(0).iter().fold((1, 0), step);
-        text((high << 16 | low).to_string())
-    }),
+    Function::new("sha256sum", 1, 1, &[Text], |_, args| text(hex_digest(&digest::SHA256, args.bytes(0)))),
+    Function::new("sha512sum", 1, 1, &[Text], |_, args| text(hex_digest(&digest::SHA512, args.bytes(0)))),
+    Function::new("adler32sum", 1, 1, &[Text], |_, args| text(adler32(args.bytes(0)).to_string())),
     Function::new("toJson", 1, 1, &[Any], TO_JSON),
     Function::new("mustToJson", 1, 1, &[Any], TO_JSON),
-    Function::new("toRawJson", 1, 1, &[Any], |_, a| text(to_json(&a[0]).to_string())),
-    Function::new("toPrettyJson", 1, 1, &[Any], |_, a| {
-        text(escape_html(&serde_json::to_string_pretty(&to_json(&a[0])).unwrap_or_default()))
+    Function::new("toRawJson", 1, 1, &[Any], |_, args| text(to_json(&args[0]).to_string())),
+    Function::new("toPrettyJson", 1, 1, &[Any], |_, args| {
+        text(escape_html(&serde_json::to_string_pretty(&to_json(&args[0])).unwrap_or_default()))
     }),
-    Function::new("mustFromJson", 1, 1, &[Text], |_, a| {
-        Value::from_json(serde_json::from_slice(a.bytes(0)).map_err(|e| TemplateError::new(e.to_string()))?)
+    Function::new("mustFromJson", 1, 1, &[Text], |_, args| {
+        Value::from_json(
+            serde_json::from_slice(args.bytes(0)).map_err(|e| TemplateError::new(e.to_string()))?,
+        )
     }),
     // Paths.
     Function::new("base", 1, 1, &[Text], BASE),
@@ -191,27 +192,30 @@ pub(super) const SPRIG: &[Function] = &[
     Function::new("osDir", 1, 1, &[Text], DIR),
     Function::new("ext", 1, 1, &[Text], EXT),
     Function::new("osExt", 1, 1, &[Text], EXT),
-    Function::new("clean", 1, 1, &[Text], |_, a| text(clean_path(a.text(0)))),
-    Function::new("osClean", 1, 1, &[Text], |_, a| text(clean_path(a.text(0)))),
-    Function::new("isAbs", 1, 1, &[Text], |_, a| Ok(Value::Bool(a.text(0).starts_with('/')))),
-    Function::new("osIsAbs", 1, 1, &[Text], |_, a| Ok(Value::Bool(a.text(0).starts_with('/')))),
+    Function::new("clean", 1, 1, &[Text], |_, args| text(clean_path(args.text(0)))),
+    Function::new("osClean", 1, 1, &[Text], |_, args| text(clean_path(args.text(0)))),
+    Function::new("isAbs", 1, 1, &[Text], |_, args| Ok(Value::Bool(args.text(0).starts_with('/')))),
+    Function::new("osIsAbs", 1, 1, &[Text], |_, args| Ok(Value::Bool(args.text(0).starts_with('/')))),
 ];
 
-const TO_JSON: NativeFn = |_, a| text(escape_html(&to_json(&a[0]).to_string()));
+const TO_JSON: NativeFn = |_, args| text(escape_html(&to_json(&args[0]).to_string()));
 
-const BASE: NativeFn = |_, a| {
-    text(match a.text(0).trim_end_matches('/') {
-        "" if a.text(0).is_empty() => ".",
+const BASE: NativeFn = |_, args| {
+    text(match args.text(0).trim_end_matches('/') {
+        "" if args.text(0).is_empty() => ".",
         "" => "/",
         path => path.rsplit('/').next().unwrap_or(path),
     })
 };
 
-const DIR: NativeFn =
-    |_, a| text(clean_path(&a.text(0)[..a.text(0).rfind('/').map_or(0, |slash| slash + 1)]));
+const DIR: NativeFn = |_, args| {
+    let path = args.text(0);
+    let dir_len = path.rfind('/').map_or(0, |slash| slash + 1);
+    text(clean_path(&path[..dir_len]))
+};
 
-const EXT: NativeFn = |_, a| {
-    let name = a.text(0).rsplit('/').next().unwrap_or_default();
+const EXT: NativeFn = |_, args| {
+    let name = args.text(0).rsplit('/').next().unwrap_or_default();
     text(name.rfind('.').map_or("", |index| &name[index..]))
 };
 
@@ -224,11 +228,18 @@ fn escape_html(json: &str) -> String {
 fn clean_path(path: &str) -> String {
     let root = if path.starts_with('/') { "/" } else { "" };
     let mut names = vec![];
-    for name in path.split('/').filter(|name| !matches!(*name, "" | ".")) {
-        if name != ".." || names.pop_if(|last| *last != "..").is_none() && root.is_empty() {
-            names.push(name);
+    for name in path.split('/') {
+        match name {
+            "" | "." => {}
+            ".." if names.last().is_some_and(|last| *last != "..") => {
+                names.pop();
+            }
+            // The root is its own parent.
+            ".." if !root.is_empty() => {}
+            _ => names.push(name),
         }
     }
+
     if root.is_empty() && names.is_empty() { ".".into() } else { root.to_owned() + &names.join("/") }
 }
 
@@ -295,14 +306,19 @@ fn stringify(call: &mut Call<'_>, value: &Value<'_>) -> Result<String, TemplateE
     Ok(String::from_utf8_lossy(out.as_bytes()).into_owned())
 }
 
-fn join_args<'a>(
+fn stringify_all(call: &mut Call<'_>, values: &[Value<'_>]) -> Result<Vec<String>, TemplateError> {
+    values.iter().map(|value| stringify(call, value)).collect()
+}
+
+/// Joins the values other than nil, after applying `decorate` to the text of each.
+fn join_values<'a>(
     call: &mut Call<'_>,
-    a: Arguments<'_, 'a>,
+    values: &[Value<'a>],
     separator: &str,
-    map: fn(String) -> String,
+    decorate: fn(String) -> String,
 ) -> FunctionResult<'a> {
-    let values = a.iter().filter(|value| !matches!(value, Value::Nil));
-    let strings: Result<Vec<_>, _> = values.map(|value| stringify(call, value).map(map)).collect();
+    let values = values.iter().filter(|value| !matches!(value, Value::Nil));
+    let strings: Result<Vec<_>, _> = values.map(|value| stringify(call, value).map(decorate)).collect();
     text(strings?.join(separator))
 }
 
@@ -317,7 +333,7 @@ fn get_field<'a>(value: &Value<'a>, name: &str) -> Option<Value<'a>> {
 /// Splits an identifier into lowercase words at `-`, `_`, whitespace and camel case boundaries.
 fn split_words(name: &str) -> Vec<String> {
     let mut words = vec![];
-    for part in name.split(|c: char| c == '-' || c == '_' || c.is_whitespace()) {
+    for part in name.split(is_word_separator) {
         let chars = part.chars().collect::<Vec<_>>();
         let mut word = String::new();
         for (index, c) in chars.iter().enumerate() {
@@ -334,12 +350,32 @@ fn split_words(name: &str) -> Vec<String> {
     words
 }
 
-fn with_first_letter_case(word: &str, is_upper: bool) -> String {
-    let mut rest = word.chars();
-    let first = rest
-        .next()
-        .map(|c| if is_upper { c.to_uppercase().to_string() } else { c.to_lowercase().to_string() });
-    first.unwrap_or_default() + rest.as_str()
+fn is_word_separator(character: char) -> bool {
+    character == '-' || character == '_' || character.is_whitespace()
+}
+
+fn uppercase_first(word: &str) -> String {
+    let mut letters = word.chars();
+    let Some(first) = letters.next() else { return String::new() };
+    first.to_uppercase().chain(letters).collect()
+}
+
+fn lowercase_first(word: &str) -> String {
+    let mut letters = word.chars();
+    let Some(first) = letters.next() else { return String::new() };
+    first.to_lowercase().chain(letters).collect()
+}
+
+fn adler32(bytes: &[u8]) -> u32 {
+    const MODULUS: u32 = 65_521;
+
+    let mut low = 1;
+    let mut high = 0;
+    for byte in bytes {
+        low = (low + u32::from(*byte)) % MODULUS;
+        high = (high + low) % MODULUS;
+    }
+    high << 16 | low
 }
 
 fn hex_digest(algorithm: &'static digest::Algorithm, bytes: &[u8]) -> String {
@@ -350,12 +386,12 @@ fn to_json(value: &Value<'_>) -> serde_json::Value {
     use serde_json::Value as Json;
     match value {
         Value::Nil => Json::Null,
-        Value::Bool(b) => (*b).into(),
-        Value::Int(i) => (*i).into(),
+        Value::Bool(flag) => (*flag).into(),
+        Value::Int(number) => (*number).into(),
         Value::Named(named) => named.number.into(),
         // Go prints integral floats without a fraction. Below 9e15 (about 2^53) the conversion is exact.
-        Value::Float(f) if f.fract() == 0.0 && f.abs() < 9e15 => (*f as i64).into(),
-        Value::Float(f) => (*f).into(),
+        Value::Float(number) if number.fract() == 0.0 && number.abs() < 9e15 => (*number as i64).into(),
+        Value::Float(number) => (*number).into(),
         Value::Text(text) => String::from_utf8_lossy(text.bytes()).into(),
         Value::Time(time) => layout::format(time, "2006-01-02T15:04:05.999999999Z07:00").into(),
         Value::List(list) => list.iter().map(to_json).collect(),
