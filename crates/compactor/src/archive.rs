@@ -12,7 +12,7 @@ use skald_storage::table::{self, BlockEntry, BlockOrigin, Catalog, NewBlock, Sna
 use tokio::time::Instant;
 
 use crate::Compactor;
-use crate::outbox::Outbox;
+use crate::outbox::{ManifestId, Outbox};
 use crate::removal::ArchiveSelector;
 
 /// The maximum number of blocks that one commit drops when archiving is enabled.
@@ -64,7 +64,7 @@ impl Compactor {
     /// Uploads the expired entries of `blocks` to the archive, if there is one, and writes a *manifest*,
     /// which lists the uploaded files.
     ///
-    /// Returns the `txn` action (application ID and version) that the caller must add to the commit that
+    /// Returns the ID of the manifest, which the caller must add as a `txn` action to the commit that
     /// drops or rewrites `blocks` on top of `snapshot`. [`publish_to_archive`](Self::publish_to_archive) then
     /// commits the uploaded files to the archive table.
     ///
@@ -76,21 +76,18 @@ impl Compactor {
         snapshot: &Snapshot,
         blocks: impl Iterator<Item = &'a Arc<BlockEntry>>,
         selector: &ArchiveSelector,
-    ) -> table::Result<Option<(String, i64)>> {
+    ) -> table::Result<Option<ManifestId>> {
         let Some(archive) = &self.deps.archive else { return Ok(None) };
-        let blocks = blocks.map(|block| (block, selector(block)));
-        let selected: Vec<_> = blocks.filter(|(_, verdict)| !matches!(verdict, Verdict::Drop)).collect();
-        if selected.is_empty() {
-            return Ok(None);
-        }
+
         let started = Instant::now();
         let mut copies = Vec::new();
-        for (block, verdict) in selected {
-            copies.extend(self.copy_to_archive(archive, tenant, block, verdict).await?);
+        for block in blocks {
+            copies.extend(self.copy_to_archive(archive, tenant, block, selector(block)).await?);
         }
         if copies.is_empty() {
             return Ok(None);
         }
+
         self.check_commit_timeout(tenant, started)?;
         Outbox::new(archive, tenant).put(snapshot, &copies).await.map(Some)
     }
@@ -104,19 +101,20 @@ impl Compactor {
         verdict: Verdict<Arc<dyn Removal>>,
     ) -> table::Result<Vec<NewBlock>> {
         let catalog = &self.deps.catalog;
-        let writer = &self.deps.name;
-        let removal = match verdict {
-            Verdict::Drop => return Ok(Vec::new()),
+        match verdict {
+            Verdict::Drop => Ok(Vec::new()),
             Verdict::Keep => {
                 // The copy gets a random name, so that no other attempt writes or commits the same file. If
                 // the caller's commit conflicts, the file stays unreferenced and vacuum deletes it.
-                let origin = BlockOrigin { writer: writer.clone(), ..block.origin.clone() };
+                let origin = BlockOrigin { writer: self.deps.name.clone(), ..block.origin.clone() };
                 let path = block_path(block.date, &block_name(&origin, skald_runtime::random(), 0));
-                return Ok(vec![catalog.copy_block(tenant, block, archive, &path).await?]);
+                Ok(vec![catalog.copy_block(tenant, block, archive, &path).await?])
             }
-            Verdict::Check(removal) => removal,
-        };
-        let options = self.single_block_options(block);
-        Ok(rewrite_into(catalog, archive, tenant, &[vec![block.clone()]], &removal, &options).await?.blocks)
+            Verdict::Check(removal) => {
+                let options = self.single_block_options(block);
+                let runs = [vec![block.clone()]];
+                Ok(rewrite_into(catalog, archive, tenant, &runs, &removal, &options).await?.blocks)
+            }
+        }
     }
 }

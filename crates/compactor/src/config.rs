@@ -222,6 +222,11 @@ impl Config {
     }
 }
 
+/// Converts a setting for arithmetic with Unix seconds. An excessive value leaves room to add to it.
+pub(crate) fn whole_seconds(duration: Duration) -> i64 {
+    i64::try_from(duration.as_secs()).unwrap_or(i64::MAX / 4)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

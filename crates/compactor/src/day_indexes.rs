@@ -70,9 +70,10 @@ impl Compactor {
     ) -> Option<Arc<Listing>> {
         let indexes = DayIndexes::new(&self.deps.catalog, tenant);
         let listed = async {
-            let listing =
-                indexes.list(self.config.compaction_interval.saturating_mul(LISTING_INTERVALS)).await?;
+            let max_age = self.config.compaction_interval.saturating_mul(LISTING_INTERVALS);
+            let listing = indexes.list(max_age).await?;
             indexes.remove_legacy(&listing).await?;
+
             let obsolete: Vec<_> = listing.names().filter(|name| !days.contains_key(&name.date)).collect();
             for name in obsolete {
                 indexes.remove(name).await?;
@@ -164,6 +165,7 @@ impl Compactor {
             })
             .collect();
         let ratio = if is_complete { CLOSED_DAY_RATIO } else { OPEN_DAY_RATIO };
+
         let mut replaced = Vec::new();
         for position in select_absorbed(&candidates, new_blocks, ratio) {
             blocks.extend_from_slice(&existing[position].blocks);
@@ -181,11 +183,14 @@ impl Compactor {
 
     /// Returns `true` if an index is stale, and either old or largely useless.
     fn must_rewrite(&self, Coverage { index, blocks }: &Coverage) -> bool {
-        let dead = index.block_count() - blocks.len();
+        let removed_blocks = index.block_count() - blocks.len();
+        let is_largely_useless = 4 * removed_blocks >= index.block_count();
+
         // An index from the future counts as old, so that a faulty clock does not delay erasure.
-        let is_old = self.now_seconds().abs_diff(index.name().created)
-            >= self.config.retention_delete_delay.as_secs() / 4 * 3;
-        dead > 0 && (is_old || 4 * dead >= index.block_count())
+        let age_seconds = self.now_seconds().abs_diff(index.name().created);
+        let is_old = age_seconds >= self.config.retention_delete_delay.as_secs() / 4 * 3;
+
+        removed_blocks > 0 && (is_old || is_largely_useless)
     }
 
     pub(crate) async fn write_day_index(&self, tenant: &TenantId, task: &IndexTask) -> table::Result<()> {

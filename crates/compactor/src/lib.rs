@@ -170,8 +170,10 @@ impl Compactor {
         let ownership = &self.deps.ownership;
         if ownership.owns(tenant.as_str()) {
             Some(Duty::Owner)
+        } else if ownership.peers() > 0 {
+            Some(Duty::Assistant)
         } else {
-            (ownership.peers() > 0).then_some(Duty::Assistant)
+            None
         }
     }
 

@@ -16,11 +16,13 @@ fn status_label(is_success: bool) -> &'static str {
 #[derive(Clone, Debug)]
 pub(crate) struct Metrics {
     pub(crate) removal: RemovalMetrics,
+
     pub(crate) rounds: IntCounterVec,
     /// Duration of the last round.
     pub(crate) round_seconds: Gauge,
     pub(crate) last_success: Gauge,
     pub(crate) running: IntGauge,
+
     pub(crate) rewrites: IntCounterVec,
     pub(crate) conflicts: IntCounter,
     pub(crate) failures: IntCounter,
@@ -35,10 +37,12 @@ pub(crate) struct Metrics {
     pub(crate) rows_archived: IntCounter,
     pub(crate) blocks_unchanged: IntCounter,
     pub(crate) blocks_dropped: IntCounter,
+
     pub(crate) files_removed: IntCounter,
     pub(crate) file_bytes_removed: IntCounter,
     pub(crate) files_pending: IntGauge,
     pub(crate) files_quarantined: IntGauge,
+
     pub(crate) tenants: IntGauge,
     pub(crate) pending_merges: IntGauge,
 }
@@ -57,6 +61,7 @@ impl Metrics {
         let factory = MetricFactory(registry);
         Ok(Self {
             removal: RemovalMetrics::new(&factory)?,
+
             rounds: factory.counter_vec(
                 "loki_boltdb_shipper_compact_tables_operation_total",
                 "Total number of tables compaction done by status.",
@@ -74,6 +79,7 @@ impl Metrics {
                 "loki_boltdb_shipper_compactor_running",
                 "Value will be 1 if compactor is currently running on this instance.",
             )?,
+
             rewrites: factory.counter_vec(
                 "skald_compactor_rewrites_total",
                 "Committed block rewrites, by reason.",
@@ -115,6 +121,7 @@ impl Metrics {
                 "skald_compactor_blocks_dropped_total",
                 "Blocks dropped entirely because all their entries were deleted or expired.",
             )?,
+
             files_removed: factory
                 .counter("skald_compactor_vacuumed_files_total", "Unreferenced files deleted by vacuum.")?,
             file_bytes_removed: factory
@@ -127,6 +134,7 @@ impl Metrics {
                 "skald_compactor_quarantined_files",
                 "Unreferenced blocks that may contain entries missing from their table.",
             )?,
+
             tenants: factory.gauge("skald_compactor_tenants", "Tenants owned by this compactor.")?,
             pending_merges: factory.gauge("skald_compactor_pending_merges", "Merges that are due.")?,
         })

@@ -28,6 +28,17 @@ const DIRECTORY: &str = "_skald/archive";
 /// IDs advance by a random step of at most this size, so that concurrent compactors choose different IDs.
 const MAX_ID_STEP: u64 = 1 << 32;
 
+/// Identifies a manifest of a tenant. Later manifests have higher IDs.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ManifestId(i64);
+
+impl ManifestId {
+    /// Returns the application ID and the version of the `txn` action that records the manifest.
+    pub(crate) fn into_txn(self) -> (String, i64) {
+        (APP.to_owned(), self.0)
+    }
+}
+
 /// The archive manifests of one tenant.
 pub(crate) struct Outbox<'a> {
     archive: &'a Catalog,
@@ -39,22 +50,25 @@ impl<'a> Outbox<'a> {
         Self { archive, tenant }
     }
 
-    /// Writes a manifest for `blocks`, which are already uploaded to the archive. Returns the `txn` action
+    /// Writes a manifest for `blocks`, which are already uploaded to the archive. Returns its ID,
     /// for the commit on top of `base`.
-    pub(crate) async fn put(&self, base: &TableHeader, blocks: &[NewBlock]) -> Result<(String, i64)> {
+    pub(crate) async fn put(&self, base: &TableHeader, blocks: &[NewBlock]) -> Result<ManifestId> {
         let step = 1 + skald_runtime::random() % MAX_ID_STEP;
         let id = base.txn(APP).unwrap_or(0).saturating_add_unsigned(step);
+
         let json = serde_json::to_vec(blocks).map_err(|e| self.corruption_error(id, &e.to_string()))?;
         let written = self.store().put(&self.path(id), json.into()).await;
         written.map_err(|e| self.store_error("write the archive manifest", e))?;
-        Ok((APP.to_owned(), id))
+        Ok(ManifestId(id))
     }
 
     async fn get(&self, id: i64) -> Result<Option<Vec<NewBlock>>> {
         let json = read_if_exists(self.store(), &self.path(id)).await;
         let json = json.map_err(|e| self.store_error("read the archive manifest", e))?;
-        match json.as_deref().map(serde_json::from_slice).transpose() {
-            Ok(blocks) => Ok(blocks),
+        let Some(json) = json else { return Ok(None) };
+
+        match serde_json::from_slice(&json) {
+            Ok(blocks) => Ok(Some(blocks)),
             // Treat a corrupt manifest as missing. Its files are not lost: vacuum keeps unreferenced files
             // that may hold the only copy of an entry, and `skald table repair` adds them to the archive
             // table.
@@ -78,19 +92,23 @@ impl<'a> Outbox<'a> {
         if manifests.is_empty() {
             return Ok(());
         }
+
         // List the files after the manifests. A compactor uploads its files before it writes their manifest,
         // so the listing includes every remaining file of the manifests found above.
         let files = self.archive.data_files(self.tenant).await?;
         let archived = self.archive.view(self.tenant).await?;
+
         for manifest in manifests {
             let stem = manifest.location.filename().and_then(|name| name.strip_suffix(".json"));
             let Some(id) = stem.and_then(|stem| i64::from_str_radix(stem, 16).ok()) else { continue };
+
             let blocks = self.get(id).await?.unwrap_or_default();
             let committed = archived.load(blocks.iter().map(|block| block.date)).await?;
             let has_files = blocks.iter().any(|block| {
                 committed.block(&block.path).is_none() && files.iter().any(|file| file.path == block.path)
             });
-            if Some(id) < snapshot.txn(APP) || !has_files {
+            let is_superseded = snapshot.txn(APP).is_some_and(|recorded| id < recorded);
+            if is_superseded || !has_files {
                 self.remove(&self.path(id)).await?;
             }
         }
@@ -121,10 +139,12 @@ impl<'a> Outbox<'a> {
 impl Compactor {
     /// Commits the files of the manifest that `snapshot` records to the archive table. Idempotent.
     pub(crate) async fn publish_to_archive(&self, tenant: &TenantId, snapshot: &TableHeader) -> Result<()> {
-        let (Some(archive), Some(id)) = (&self.deps.archive, snapshot.txn(APP)) else { return Ok(()) };
+        let Some(archive) = &self.deps.archive else { return Ok(()) };
+        let Some(id) = snapshot.txn(APP) else { return Ok(()) };
         if self.published_manifests.lock().get(tenant) == Some(&id) {
             return Ok(());
         }
+
         let outbox = Outbox::new(archive, tenant);
         if let Some(blocks) = outbox.get(id).await? {
             let rows = blocks.iter().map(|b| b.summary.rows).sum::<u64>();
@@ -135,6 +155,7 @@ impl Compactor {
             }
             outbox.remove(&outbox.path(id)).await?;
         }
+
         self.published_manifests.lock().insert(tenant.clone(), id);
         Ok(())
     }

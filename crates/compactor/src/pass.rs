@@ -84,6 +84,20 @@ struct Pass {
     corruption: Option<table::Error>,
 }
 
+impl Pass {
+    /// Returns `true` if stopping at the deadline would leave workers idle while large merges finish.
+    fn may_renew(&self) -> bool {
+        self.has_large_merges && !self.claims.is_empty() && self.renewals < MAX_RENEWALS
+    }
+
+    /// Lets the next task set a new deadline, with a new removal plan.
+    fn renew(&mut self) {
+        self.renewals += 1;
+        self.deadline = None;
+        self.planned_generation = None;
+    }
+}
+
 /// Something that only one task at a time may use.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 enum Claim {
@@ -185,13 +199,11 @@ impl Compactor {
         if self.duty(tenant) != Some(pass.duty) {
             return Ok(Next::Stop(PassOutcome::NotOwned));
         }
+
         let mut is_out_of_time = pass.deadline.is_some_and(|deadline| Instant::now() >= deadline);
-        if is_out_of_time && pass.has_large_merges && !pass.claims.is_empty() && pass.renewals < MAX_RENEWALS
-        {
+        if is_out_of_time && pass.may_renew() {
             self.maintain(tenant, pass).await?;
-            pass.renewals += 1;
-            pass.deadline = None;
-            pass.planned_generation = None;
+            pass.renew();
             is_out_of_time = false;
         }
 
@@ -207,16 +219,7 @@ impl Compactor {
             }
         }
 
-        // A delete request applies only to entries that were received before it, so a merge must not mix entries
-        // from before and after a request. The removal plan keeps them apart only for the requests that it knows,
-        // so it is recomputed whenever the table has a new generation. A request that is newer than this version is
-        // harmless, because all entries of the version precede it.
-        let generation = table.delete_generation();
-        if pass.planned_generation.replace(generation) != Some(generation) {
-            pass.removals = Arc::new(self.plan_removals(tenant, &table).await?);
-            pass.processed.clear();
-        }
-
+        self.refresh_removals(tenant, &table, pass).await?;
         let tasks = self.plan_tasks(tenant, &table, &days, pass).await?;
         pass.has_large_merges |= tasks.iter().any(|task| self.is_shared(task, &pass.removals));
         if pass.duty == Duty::Owner {
@@ -238,6 +241,21 @@ impl Compactor {
         })
     }
 
+    /// Plans the removals again if the table has a new generation.
+    ///
+    /// A delete request applies only to entries that were received before it, so a merge must not mix entries
+    /// from before and after a request. The removal plan keeps them apart only for the requests that it knows.
+    /// A request that is newer than `table` is harmless, because all entries of that version precede it.
+    async fn refresh_removals(&self, tenant: &TenantId, table: &TableView, pass: &mut Pass) -> Result<()> {
+        let generation = Some(table.delete_generation());
+        if pass.planned_generation != generation {
+            pass.planned_generation = generation;
+            pass.removals = Arc::new(self.plan_removals(tenant, table).await?);
+            pass.processed.clear();
+        }
+        Ok(())
+    }
+
     /// Returns the latest version, or `None` if the directory is not the tenant's own Skald table.
     async fn open_table(&self, tenant: &TenantId, pass: &mut Pass) -> Result<Option<TableView>> {
         let catalog = &self.deps.catalog;
@@ -247,6 +265,7 @@ impl Compactor {
             Ok(_) | Err(table::Error::Foreign { .. }) => return Ok(None),
             Err(error) => return Err(error.into()),
         };
+
         if !pass.has_table && catalog.is_copy(tenant).await? {
             tracing::debug!(%tenant, "skipping a copy of another tenant's table");
             return Ok(None);
@@ -309,8 +328,12 @@ impl Compactor {
         if let Task::Index(index) = task {
             return vec![Claim::Indexes(index.date)];
         }
-        let archive = self.may_archive(task, removals).then_some(Claim::Archive);
-        task.paths().into_iter().map(Claim::Block).chain(archive).collect()
+
+        let mut claims: Vec<_> = task.paths().into_iter().map(Claim::Block).collect();
+        if self.may_archive(task, removals) {
+            claims.push(Claim::Archive);
+        }
+        claims
     }
 
     /// Waits for memory and a turn, and runs a task. The outer error means that the turn timed out.
@@ -366,8 +389,9 @@ impl Compactor {
                 self.metrics.failures.inc();
                 tracing::error!(%tenant, %error, "failed to compact an unreadable block; see `skald table check`");
                 self.deps.catalog.count_corruption(ObjectKind::Block);
-                pass.skipped
-                    .extend(self.turns.run(tenant, || self.find_corrupt(tenant, task).boxed()).await?);
+
+                let corrupt = self.turns.run(tenant, || self.find_corrupt(tenant, task).boxed()).await?;
+                pass.skipped.extend(corrupt);
                 pass.corruption = Some(error);
             }
             (Err(error), _) => {
@@ -384,13 +408,14 @@ impl Compactor {
         let metrics = &self.metrics.removal;
         metrics.record_request_load(removals.is_ok());
         let removals = removals?;
+
         if removals.completed_requests > 0 {
             let processed = metrics.requests_processed.with_label_values(&[tenant.as_str()]);
             processed.inc_by(removals.completed_requests as u64);
         }
-        self.status.update(tenant, |s| {
-            s.pending_delete_requests = removals.pending_requests.len() as u64;
-            s.oldest_delete_request = removals.pending_requests.iter().min().copied();
+        self.status.update(tenant, |status| {
+            status.pending_delete_requests = removals.pending_requests.len() as u64;
+            status.oldest_delete_request = removals.pending_requests.iter().min().copied();
         });
         Ok(removals)
     }
@@ -402,9 +427,9 @@ impl Compactor {
         days: &BTreeMap<i32, DaySummary>,
         tasks: &[Task],
     ) {
-        let rewrites = || tasks.iter().filter(|task| matches!(task, Task::Rewrite(_)));
+        let rewrites = tasks.iter().filter(|task| matches!(task, Task::Rewrite(_)));
         let removals = tasks.iter().filter(|task| task.priority() <= Priority::Removal);
-        let merges = rewrites().filter(|task| task.priority() > Priority::Removal).count() as u64;
+        let merges = rewrites.clone().filter(|task| task.priority() > Priority::Removal).count() as u64;
 
         self.status.update(tenant, |status| {
             status.version = table.version;
@@ -412,7 +437,7 @@ impl Compactor {
             // A pass can take minutes, so the gauge does not wait for its end.
             self.metrics.pending_merges.add(merges as i64 - status.pending_merges as i64);
             status.pending_merges = merges;
-            status.pending_bytes = rewrites().map(Task::input_bytes).sum();
+            status.pending_bytes = rewrites.map(Task::input_bytes).sum();
             status.pending_removals = removals.map(|task| task.inputs().len() as u64).sum();
         });
     }

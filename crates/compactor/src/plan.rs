@@ -27,15 +27,22 @@
 #[cfg(test)]
 mod tests;
 
-use std::cmp::Reverse;
+use std::cmp::{Ordering, Reverse};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 use std::sync::Arc;
+use std::time::Duration;
 
 use skald_model::time::{DAY, SECOND};
+use skald_rpc::querier::Arrival;
 use skald_storage::block::Compression;
 use skald_storage::rewrite::{FINAL_LEVEL, compression_for_level, slice_index, slices};
 use skald_storage::table::BlockEntry;
+
+use crate::config::whole_seconds;
+
+const FLUSHED_LEVEL: u8 = 0;
+const GATHERED_LEVEL: u8 = 1;
 
 /// A merge of late runs must produce a run at least this many times as large as its largest input.
 const MIN_GROWTH_FACTOR: u64 = 4;
@@ -63,11 +70,10 @@ pub struct PlanSettings {
     pub min_blocks: usize,
     /// The maximum number of runs in one merge (the fan-in).
     pub max_runs: usize,
-
-    /// Seconds after the end of a slice, and after its last entry arrived, until it closes.
-    pub close_after: i64,
-    /// Seconds for which a small amount of late entries may stay outside the final blocks.
-    pub late_after: i64,
+    /// The time after the end of a slice, and after its last entry arrived, until it closes.
+    pub close_after: Duration,
+    /// How long a small amount of late entries may stay outside the final blocks.
+    pub late_after: Duration,
 }
 
 /// The reason for a merge.
@@ -143,62 +149,52 @@ struct SliceRuns {
     finals: Vec<Run>,
 }
 
+/// Identifies the run of a compacted block.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct RunKey<'a> {
+    slice: i64,
+    id: u64,
+    /// Blocks written by older versions have no run ID, so each is its own run.
+    legacy_path: Option<&'a str>,
+}
+
 impl<'a> DayPlanner<'a> {
     fn new(blocks: &[Arc<BlockEntry>], now: i64, settings: &'a PlanSettings) -> Self {
         let date = blocks.first().map_or(0, |b| b.date);
         let slice_nanos = choose_slice_length(blocks, date, now, settings);
+
         let mut flushed = Vec::new();
         let mut unaligned = Vec::new();
         let mut active_slices = BTreeSet::new();
-        let mut runs: BTreeMap<(i64, u64, &str), Run> = BTreeMap::new();
+        let mut compacted = Vec::new();
         for block in blocks {
-            let origin = &block.origin;
-            if origin.level == 0 {
-                if origin.max_received + settings.close_after > now {
+            if block.origin.level == FLUSHED_LEVEL {
+                if block.origin.max_received + whole_seconds(settings.close_after) > now {
                     active_slices.extend(slice_range(block, slice_nanos));
                 }
                 flushed.push(block.clone());
-                continue;
+            } else if slice_nanos >= settings.slice_nanos || slice_range(block, slice_nanos).count() <= 1 {
+                compacted.push(block);
+            } else if needs_split(block, blocks) {
+                unaligned.push(block.clone());
             }
-            if slice_nanos < settings.slice_nanos && slice_range(block, slice_nanos).count() > 1 {
-                // A final block can stay as it is until late entries have to be merged with it.
-                let is_unmerged_overlap = |other: &Arc<BlockEntry>| {
-                    other.origin.level < FINAL_LEVEL
-                        && other.summary.min_ts <= block.summary.max_ts
-                        && block.summary.min_ts <= other.summary.max_ts
-                };
-                if origin.level < FINAL_LEVEL || blocks.iter().any(is_unmerged_overlap) {
-                    unaligned.push(block.clone());
-                }
-                continue;
-            }
-            // Blocks written by older versions have no run ID, so each is its own run.
-            let name = if origin.run == 0 { block.path.as_str() } else { "" };
-            let index = slice_index(block.summary.min_ts, slice_nanos);
-            runs.entry((index, origin.run, name)).or_default().push(block.clone());
         }
-        let mut slices: BTreeMap<i64, SliceRuns> = BTreeMap::new();
-        for ((slice, ..), mut run) in runs {
-            run.sort_by(|a, b| (a.origin.part, &a.path).cmp(&(b.origin.part, &b.path)));
-            let SliceRuns { gathered, finals } = slices.entry(slice).or_default();
-            if run.iter().all(|b| b.origin.level >= FINAL_LEVEL) { finals } else { gathered }.push(run);
-        }
+
         flushed.sort_by(|a, b| arrival_key(a).cmp(&arrival_key(b)));
-        for SliceRuns { gathered, finals } in slices.values_mut() {
-            sort_by_arrival(gathered);
-            sort_by_arrival(finals);
-        }
+        let slices = group_into_runs(compacted, slice_nanos);
         Self { date, now, settings, slice_nanos, flushed, active_slices, slices, unaligned }
     }
 
     fn plan(mut self) -> Vec<Job> {
         let mut jobs = self.gather_flushed();
+
         // Rewriting an unaligned block on its own splits it, because every rewrite starts a new output block
         // at each slice boundary.
         for block in &self.unaligned {
-            let split = self.job(Reason::Gather, vec![vec![block.clone()]], 1);
+            let split = self.job(Reason::Gather, vec![vec![block.clone()]], GATHERED_LEVEL);
             jobs.push(Job { compression: compression_for_level(block.origin.level), ..split });
         }
+
         let gathering: BTreeSet<i64> =
             jobs.iter().flat_map(Job::inputs).flat_map(|b| slice_range(b, self.slice_nanos)).collect();
         let slices = std::mem::take(&mut self.slices);
@@ -218,6 +214,7 @@ impl<'a> DayPlanner<'a> {
             self.flushed.iter().cloned().partition(|b| self.is_in_closing_slice(b));
         let mut jobs = self.batch_into_jobs(closing, 1);
         let flushed_by_slice = self.count_by_slice(&self.flushed);
+
         for job in &mut jobs {
             // The only run of a closed slice is not merged again.
             let has_whole_slice = self.count_by_slice(job.inputs()).iter().any(|(slice, count)| {
@@ -249,6 +246,7 @@ impl<'a> DayPlanner<'a> {
     /// Splits `blocks` into jobs that each have at least `min_count` blocks or reach the target size.
     fn batch_into_jobs(&self, blocks: Vec<Arc<BlockEntry>>, min_count: usize) -> Vec<Job> {
         let PlanSettings { max_runs, target_bytes, .. } = *self.settings;
+
         let mut jobs = Vec::new();
         let mut batch = Vec::new();
         let mut bytes = 0;
@@ -260,12 +258,13 @@ impl<'a> DayPlanner<'a> {
             bytes += block.size();
             batch.push(vec![block]);
         }
+
         // All jobs but the last one are full.
         if batch.len() >= min_count || (batch.len() > 1 && bytes >= target_bytes) {
             jobs.push(batch);
         }
         let jobs = jobs.into_iter().filter(|runs| !runs.is_empty());
-        jobs.map(|runs| self.job(Reason::Gather, runs, 1)).collect()
+        jobs.map(|runs| self.job(Reason::Gather, runs, GATHERED_LEVEL)).collect()
     }
 
     /// Returns whether a flushed block overlaps a slice that closes now.
@@ -274,34 +273,37 @@ impl<'a> DayPlanner<'a> {
     }
 
     fn is_closing(&self, slice: i64) -> bool {
-        self.seconds_since_end(slice) >= self.settings.close_after && !self.active_slices.contains(&slice)
+        self.seconds_since_end(slice) >= whole_seconds(self.settings.close_after)
+            && !self.active_slices.contains(&slice)
+    }
+
+    /// Returns whether the final merge of a slice may run. A slice that stays active is eventually closed by force.
+    fn is_closed(&self, slice: i64) -> bool {
+        let force_after_seconds = whole_seconds(self.settings.close_after).saturating_mul(FORCE_CLOSE_FACTOR);
+        self.is_closing(slice) || self.seconds_since_end(slice) >= force_after_seconds
     }
 
     /// Returns the job for the compacted blocks of a slice, if one is due.
     fn plan_slice(&self, slice: i64, gathered: Vec<Run>, finals: Vec<Run>) -> Option<Job> {
-        let PlanSettings { max_runs, min_blocks, close_after, late_after, .. } = *self.settings;
+        let PlanSettings { max_runs, min_blocks, .. } = *self.settings;
         if gathered.len() + finals.len() > max_runs {
             let runs = gathered.into_iter().chain(finals).collect();
-            return select_cheapest_window(runs, max_runs).map(|runs| self.job(Reason::Gather, runs, 1));
+            return select_cheapest_window(runs, max_runs)
+                .map(|runs| self.job(Reason::Gather, runs, GATHERED_LEVEL));
         }
-        let seconds_since_end = self.seconds_since_end(slice);
-        let is_closed = seconds_since_end >= close_after
-            && (!self.active_slices.contains(&slice)
-                || seconds_since_end >= close_after * FORCE_CLOSE_FACTOR);
-        // With final blocks, `gathered` holds late entries. Until a merge into the final blocks is due, they
-        // are only merged with each other.
-        if !finals.is_empty() {
-            let total_bytes = |runs: &[Run]| runs.iter().map(|r| run_bytes(r)).sum::<u64>();
-            // Waiting until the late entries are as large as the final blocks means that each merge doubles
-            // the slice. All these merges together then write at most twice the slice's eventual size.
-            let has_doubled = total_bytes(&gathered) >= total_bytes(&finals) && !gathered.is_empty();
-            let is_idle = !gathered.is_empty() && self.now - max_received(&gathered) >= late_after;
-            if !(is_closed && (has_doubled || is_idle || finals.len() > 1)) {
-                return select_size_tier(gathered, min_blocks).map(|runs| self.job(Reason::Gather, runs, 1));
+
+        let is_closed = self.is_closed(slice);
+        if finals.is_empty() {
+            if !is_closed {
+                return None;
             }
-        } else if !is_closed {
-            return None;
+        } else if !is_closed || !self.is_late_merge_due(&gathered, &finals) {
+            // With final blocks, `gathered` holds late entries. Until a merge into the final blocks is due, they
+            // are only merged with each other.
+            return select_size_tier(gathered, min_blocks)
+                .map(|runs| self.job(Reason::Gather, runs, GATHERED_LEVEL));
         }
+
         let is_late = !finals.is_empty() && !gathered.is_empty();
         let reason = if is_late { Reason::Late } else { Reason::Close };
         let mut runs = finals;
@@ -310,10 +312,26 @@ impl<'a> DayPlanner<'a> {
         (runs.len() > 1).then(|| self.job(reason, runs, FINAL_LEVEL))
     }
 
+    /// Returns whether the final runs of a slice must be merged again, with each other or with `late` entries.
+    fn is_late_merge_due(&self, late: &[Run], finals: &[Run]) -> bool {
+        if finals.len() > 1 {
+            return true;
+        }
+        if late.is_empty() {
+            return false;
+        }
+
+        // Waiting until the late entries are as large as the final blocks means that each merge doubles
+        // the slice. All these merges together then write at most twice the slice's eventual size.
+        let has_doubled = total_bytes(late) >= total_bytes(finals);
+        let is_idle = self.now - max_received(late) >= whole_seconds(self.settings.late_after);
+        has_doubled || is_idle
+    }
+
     fn job(&self, reason: Reason, runs: Vec<Run>, level: u8) -> Job {
         let base_bytes = self.settings.target_bytes;
         let target_bytes = match level {
-            FINAL_LEVEL => (runs.iter().map(|r| run_bytes(r)).sum::<u64>() / TARGET_BLOCKS_PER_SLICE)
+            FINAL_LEVEL => (total_bytes(&runs) / TARGET_BLOCKS_PER_SLICE)
                 .clamp(base_bytes, base_bytes.saturating_mul(MAX_TARGET_SIZE_FACTOR)),
             _ => base_bytes,
         };
@@ -333,6 +351,48 @@ impl<'a> DayPlanner<'a> {
     }
 }
 
+/// Returns whether a compacted block that spans several slices must be split now. A final block can stay as it is
+/// until late entries have to be merged with it.
+fn needs_split(block: &BlockEntry, day: &[Arc<BlockEntry>]) -> bool {
+    if block.origin.level < FINAL_LEVEL {
+        return true;
+    }
+    let mut unmerged = day.iter().filter(|other| other.origin.level < FINAL_LEVEL);
+    unmerged.any(|other| {
+        other.summary.min_ts <= block.summary.max_ts && block.summary.min_ts <= other.summary.max_ts
+    })
+}
+
+/// Groups compacted blocks by slice and run.
+fn group_into_runs(blocks: Vec<&Arc<BlockEntry>>, slice_nanos: i64) -> BTreeMap<i64, SliceRuns> {
+    let mut runs: BTreeMap<RunKey<'_>, Run> = BTreeMap::new();
+    for block in blocks {
+        let key = RunKey {
+            slice: slice_index(block.summary.min_ts, slice_nanos),
+            id: block.origin.run,
+            legacy_path: (block.origin.run == 0).then_some(block.path.as_str()),
+        };
+        runs.entry(key).or_default().push(block.clone());
+    }
+
+    let mut slices: BTreeMap<i64, SliceRuns> = BTreeMap::new();
+    for (key, mut run) in runs {
+        run.sort_by(|a, b| (a.origin.part, &a.path).cmp(&(b.origin.part, &b.path)));
+        let slice = slices.entry(key.slice).or_default();
+        if run.iter().all(|block| block.origin.level >= FINAL_LEVEL) {
+            slice.finals.push(run);
+        } else {
+            slice.gathered.push(run);
+        }
+    }
+
+    for SliceRuns { gathered, finals } in slices.values_mut() {
+        sort_by_arrival(gathered);
+        sort_by_arrival(finals);
+    }
+    slices
+}
+
 /// Returns the indexes of the slices that a block overlaps.
 fn slice_range(block: &BlockEntry, slice_nanos: i64) -> RangeInclusive<i64> {
     slice_index(block.summary.min_ts, slice_nanos)..=slice_index(block.summary.max_ts, slice_nanos)
@@ -341,25 +401,37 @@ fn slice_range(block: &BlockEntry, slice_nanos: i64) -> RangeInclusive<i64> {
 /// Returns the slice length for a day: the configured one, a shorter one if a slice is too large, or a longer one
 /// if the day has ended and its slices are too small. Coalesced slices are split again only if one is too large.
 fn choose_slice_length(blocks: &[Arc<BlockEntry>], date: i32, now: i64, settings: &PlanSettings) -> i64 {
-    let is_too_large =
-        |halvings: &u32| max_slice_raw_bytes(blocks, settings.slice_nanos >> halvings) > MAX_SLICE_RAW_BYTES;
-    let halvings = (0..MAX_SLICE_HALVINGS).take_while(is_too_large).count();
+    let mut halvings = 0;
+    while halvings < MAX_SLICE_HALVINGS
+        && max_slice_raw_bytes(blocks, settings.slice_nanos >> halvings) > MAX_SLICE_RAW_BYTES
+    {
+        halvings += 1;
+    }
     if halvings > 0 {
         return settings.slice_nanos >> halvings;
     }
+
     let end = slices(date, DAY).last().map_or(i64::MAX, |day| day.end.div_euclid(SECOND));
-    if now.saturating_sub(end) < settings.close_after {
+    if now.saturating_sub(end) < whole_seconds(settings.close_after) {
         return settings.slice_nanos;
     }
-    let bytes: u64 = blocks.iter().map(|b| b.size()).sum();
-    let is_large_enough =
-        |slice_nanos: i64| bytes >= settings.min_slice_bytes.saturating_mul((DAY / slice_nanos) as u64);
-    let is_aligned = |block: &Arc<BlockEntry>, slice_nanos: i64| {
+
+    let bytes: u64 = blocks.iter().map(|block| block.size()).sum();
+    for slice_nanos in slice_lengths(settings.slice_nanos) {
+        let slice_count = (DAY / slice_nanos) as u64;
+        let is_large_enough = bytes >= settings.min_slice_bytes.saturating_mul(slice_count);
+        if is_large_enough && !splits_final_block(blocks, slice_nanos) {
+            return slice_nanos;
+        }
+    }
+    DAY
+}
+
+fn splits_final_block(blocks: &[Arc<BlockEntry>], slice_nanos: i64) -> bool {
+    blocks.iter().any(|block| {
         let slices = slice_range(block, slice_nanos);
-        block.origin.level < FINAL_LEVEL || slices.start() == slices.end()
-    };
-    let fits = |&len: &i64| is_large_enough(len) && blocks.iter().all(|b| is_aligned(b, len));
-    slice_lengths(settings.slice_nanos).find(fits).unwrap_or(DAY)
+        block.origin.level >= FINAL_LEVEL && slices.start() != slices.end()
+    })
 }
 
 /// Estimates the uncompressed size of the largest slice. A block counts equally toward each slice that it overlaps.
@@ -369,7 +441,9 @@ fn max_slice_raw_bytes(blocks: &[Arc<BlockEntry>], slice_nanos: i64) -> f64 {
         let slices = slice_range(block, slice_nanos);
         let share =
             (block.summary.raw_bytes + block.summary.metadata_bytes) as f64 / slices.clone().count() as f64;
-        slices.for_each(|slice| *bytes.entry(slice).or_default() += share);
+        for slice in slices {
+            *bytes.entry(slice).or_default() += share;
+        }
     }
     bytes.into_values().fold(0.0, f64::max)
 }
@@ -377,11 +451,11 @@ fn max_slice_raw_bytes(blocks: &[Arc<BlockEntry>], slice_nanos: i64) -> f64 {
 /// Returns the possible slice lengths, from `slice_nanos` up to a day. Each is a multiple of the previous
 /// one, so coalescing never splits a block.
 fn slice_lengths(slice_nanos: i64) -> impl Iterator<Item = i64> {
-    let next_length = |slice_nanos: &i64| {
-        let count = DAY / slice_nanos;
-        (2..=count).find(|factor| count % factor == 0).map(|factor| slice_nanos * factor)
-    };
-    std::iter::successors(Some(slice_nanos.clamp(1, DAY)), next_length)
+    std::iter::successors(Some(slice_nanos.clamp(1, DAY)), |length| {
+        let slice_count = DAY / length;
+        let smallest_factor = (2..=slice_count).find(|factor| slice_count % factor == 0)?;
+        Some(length * smallest_factor)
+    })
 }
 
 /// Selects runs for a partial merge when a slice has more than `max_runs`.
@@ -393,22 +467,22 @@ fn select_cheapest_window(mut runs: Vec<Run>, max_runs: usize) -> Option<Vec<Run
     sort_by_arrival(&mut runs);
     let sizes: Vec<u64> = runs.iter().map(|run| run_bytes(run)).collect();
     let windows = (2..=max_runs.min(runs.len())).flat_map(|length| sizes.windows(length).enumerate());
-    let cheapest = windows.min_by(|(_, a), (_, b)| {
-        // Compares `bytes / (length - 1)` of both windows by cross-multiplying.
-        let cost = |window: &[u64], other: &[u64]| {
-            u128::from(window.iter().sum::<u64>()) * (other.len() as u128 - 1)
-        };
-        // On a tie, prefer the longer window, which needs fewer merges.
-        cost(a, b).cmp(&cost(b, a)).then(b.len().cmp(&a.len()))
-    });
-    let (start, window) = cheapest?;
+    let (start, window) = windows.min_by(|(_, a), (_, b)| compare_cost(a, b))?;
     sorted_if_enough(runs.drain(start..start + window.len()).collect(), 2)
+}
+
+/// Compares `bytes / (length - 1)` of two windows of run sizes, by cross-multiplying.
+fn compare_cost(a: &[u64], b: &[u64]) -> Ordering {
+    let a_cost = u128::from(a.iter().sum::<u64>()) * (b.len() as u128 - 1);
+    let b_cost = u128::from(b.iter().sum::<u64>()) * (a.len() as u128 - 1);
+    // On a tie, prefer the longer window, which needs fewer merges.
+    a_cost.cmp(&b_cost).then(b.len().cmp(&a.len()))
 }
 
 /// Selects at least `min_count` runs of similar size, so that each grows by `MIN_GROWTH_FACTOR` or more.
 fn select_size_tier(mut runs: Vec<Run>, min_count: usize) -> Option<Vec<Run>> {
     runs.sort_by_key(|run| run_bytes(run));
-    let mut total: u64 = runs.iter().map(|r| run_bytes(r)).sum();
+    let mut total = total_bytes(&runs);
     while runs.len() >= min_count
         && let Some(largest) = runs.last().map(|r| run_bytes(r))
         && largest * MIN_GROWTH_FACTOR > total
@@ -426,12 +500,20 @@ fn sorted_if_enough(mut runs: Vec<Run>, min_count: usize) -> Option<Vec<Run>> {
 }
 
 /// Returns a sort key that orders blocks by arrival, oldest first.
-fn arrival_key(block: &BlockEntry) -> (i64, i64, &str) {
-    (block.origin.min_received, block.origin.max_received, &block.path)
+fn arrival_key(block: &BlockEntry) -> Arrival<'_> {
+    Arrival {
+        min_received: block.origin.min_received,
+        max_received: block.origin.max_received,
+        path: &block.path,
+    }
 }
 
 fn sort_by_arrival(runs: &mut [Run]) {
     runs.sort_by(|a, b| arrival_key(&a[0]).cmp(&arrival_key(&b[0])));
+}
+
+fn total_bytes(runs: &[Run]) -> u64 {
+    runs.iter().map(|run| run_bytes(run)).sum()
 }
 
 fn run_bytes(run: &[Arc<BlockEntry>]) -> u64 {

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use skald_model::time::TimestampExt as _;
 use skald_model::{Result, TenantId, TenantLimits, Timestamp, Verdict};
 use skald_removal::{ClockGuard, EntrySource, Resolver, RewriteReason, RewriteRules};
 use skald_runtime::Clock;
@@ -20,6 +21,8 @@ use crate::removal::{ArchiveSelector, RemovalPlan, RemovalPolicy};
 
 /// The maximum number of blocks cached as having no expired stream.
 const EXPIRY_CACHE_CAPACITY: u64 = 100_000;
+/// How long a block without an expired stream is not checked again.
+const EXPIRY_CHECK_INTERVAL: Duration = Duration::from_secs(3600);
 
 /// Removes entries that have expired under a tenant's retention limits or that match a delete request.
 pub struct RetentionAndDeletes {
@@ -69,7 +72,7 @@ impl RetentionAndDeletes {
             next_expiry_check: moka::sync::Cache::new(EXPIRY_CACHE_CAPACITY),
             clean_days: moka::sync::Cache::builder()
                 .max_capacity(EXPIRY_CACHE_CAPACITY)
-                .time_to_live(Duration::from_nanos(EXPIRY_CHECK_INTERVAL.unsigned_abs()))
+                .time_to_live(EXPIRY_CHECK_INTERVAL)
                 .build(),
         }
     }
@@ -79,6 +82,20 @@ impl RetentionAndDeletes {
     #[must_use]
     pub fn with_clock_guard(self, guard: Arc<ClockGuard>) -> Self {
         Self { resolver: self.resolver.with_clock_guard(guard), ..self }
+    }
+
+    /// Removes the requests that were processed long ago from the tenant's list, unless vacuum has quarantined a
+    /// block. Such a block is not in the table, but may hold entries that the table lacks. A repair may add it to
+    /// the table later, and the old requests must then still apply to it.
+    async fn purge_old_requests(&self, tenant: &TenantId, table: &TableView, now: Timestamp) -> Result<()> {
+        let lists = self.resolver.lists();
+        let Some(loaded) = lists.for_snapshot(tenant, table).await? else { return Ok(()) };
+
+        let has_old_requests = loaded.list.without_expired(now).is_some();
+        if has_old_requests && !crate::vacuum::load_state(&self.catalog, tenant).await?.has_quarantined() {
+            lists.expire(tenant, now).await?;
+        }
+        Ok(())
     }
 
     /// Checks the days that a rule may affect, except for those that were recently found to be clean.
@@ -108,7 +125,7 @@ impl RetentionAndDeletes {
                 self.check_block(tenant, block, rules, &mut due).await;
             }
             if due.count() == due_before {
-                self.clean_days.insert(key, now.saturating_add(EXPIRY_CHECK_INTERVAL));
+                self.clean_days.insert(key, now.plus(EXPIRY_CHECK_INTERVAL));
             }
         }
         Ok(due)
@@ -146,17 +163,15 @@ impl RetentionAndDeletes {
         if self.next_expiry_check.get(&key).is_some_and(|until| now < until) {
             return Ok(false);
         }
+
         let expired =
             skald_removal::plan::has_expired_stream(&self.catalog, tenant, block, &rules.applied).await?;
         if !expired {
-            self.next_expiry_check.insert(key, now.saturating_add(EXPIRY_CHECK_INTERVAL));
+            self.next_expiry_check.insert(key, now.plus(EXPIRY_CHECK_INTERVAL));
         }
         Ok(expired)
     }
 }
-
-/// How long a block without an expired stream is not checked again, in nanoseconds.
-const EXPIRY_CHECK_INTERVAL: i64 = 3600 * skald_model::time::SECOND;
 
 #[async_trait]
 impl RemovalPolicy for RetentionAndDeletes {
@@ -170,21 +185,12 @@ impl RemovalPolicy for RetentionAndDeletes {
             .resolver
             .rewrite_rules(tenant, table, now, self.cancel_period, self.flush_drain_time)
             .await?;
+
         if !rules.completed.is_empty() {
             self.resolver.lists().mark_processed(tenant, &rules.completed, now).await?;
             tracing::info!(%tenant, requests = rules.completed.join(","), "delete requests processed");
         }
-        let lists = self.resolver.lists();
-        let trusted_now = self.trusted_time(now);
-        // Requests that were processed long ago are removed from the tenant's list, unless vacuum has
-        // quarantined a block. Such a block is not in the table, but may hold entries that the table lacks. A
-        // repair may add it to the table later, and the old requests must then still apply to it.
-        let loaded = lists.for_snapshot(tenant, table).await?;
-        if loaded.is_some_and(|loaded| loaded.list.without_expired(trusted_now).is_some())
-            && !crate::vacuum::load_state(&self.catalog, tenant).await?.has_quarantined()
-        {
-            lists.expire(tenant, trusted_now).await?;
-        }
+        self.purge_old_requests(tenant, table, self.trusted_time(now)).await?;
 
         let DueBlocks { drop, rewrite } = self.find_due_blocks(tenant, table, &rules).await?;
         let removal: Arc<dyn Removal> = Arc::new(rules.applied.clone());
@@ -207,6 +213,7 @@ fn archive_selector(rules: Arc<RewriteRules>, removal: Arc<dyn Removal>) -> Arc<
     let all_deletes = rules.all_deletes();
     let deletes: Arc<dyn Removal> = Arc::new(all_deletes.clone());
     let expired: Arc<dyn Removal> = Arc::new(ExpiredRows { deletes: deletes.clone(), removal });
+
     Arc::new(move |block| {
         let BlockSummary { min_ts, max_ts, .. } = block.summary;
         // The result says what the archive keeps, so a block that the table drops yields `Keep`.

@@ -10,7 +10,6 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use skald_model::TenantId;
-use skald_model::time::SECOND;
 use skald_storage::field_usage::FieldUsageStore;
 use tokio::time::Instant;
 
@@ -43,15 +42,16 @@ impl Compactor {
         {
             return cached.fields.clone();
         }
+
         let usage_store = FieldUsageStore::new(self.deps.catalog.store().clone());
-        let fields: Arc<[String]> =
-            match usage_store.load(tenant, self.deps.clock.now().div_euclid(SECOND)).await {
-                Ok(usage) => usage.into_iter().map(|(name, _)| name).collect(),
-                Err(error) => {
-                    tracing::warn!(%tenant, %error, "failed to load field usage");
-                    return Arc::default();
-                }
-            };
+        let fields: Arc<[String]> = match usage_store.load(tenant, self.now_seconds()).await {
+            Ok(usage) => usage.into_iter().map(|(name, _)| name).collect(),
+            Err(error) => {
+                tracing::warn!(%tenant, %error, "failed to load field usage");
+                return Arc::default();
+            }
+        };
+
         let cached = CachedFields { loaded_at: Instant::now(), fields: fields.clone() };
         self.queried_fields.0.lock().insert(tenant.clone(), cached);
         fields

@@ -1,8 +1,11 @@
 //! Restores a table to an earlier version by undoing rewrites.
 
+use std::time::Duration;
+
 use skald_model::{Error, Result, TenantId};
 use skald_storage::table::{Catalog, NewBlock, RewriteCommit};
 
+use crate::config::whole_seconds;
 use crate::vacuum::load_state;
 
 /// The outcome of a restore.
@@ -19,7 +22,7 @@ pub struct RestoreOutcome {
 /// Undoes every rewrite (compaction, retention, deletion or restore) committed after `version`. Entries
 /// flushed since then are kept. The restore is itself a rewrite, so it can be undone too.
 ///
-/// `now` is in Unix seconds, and `delay` is `retention_delete_delay` in seconds. Vacuum deletes unreferenced
+/// `now` is in Unix seconds, and `delay` is `retention_delete_delay`. Vacuum deletes unreferenced
 /// files after that delay. A restore fails if it needs a file that is in the last eighth of its delay,
 /// because vacuum might delete that file before the restore commits.
 ///
@@ -31,7 +34,7 @@ pub async fn restore(
     tenant: &TenantId,
     version: i64,
     now: i64,
-    delay: i64,
+    delay: Duration,
 ) -> Result<RestoreOutcome> {
     let base = catalog.snapshot(tenant).await?;
     if version < 0 || version > base.version {
@@ -45,33 +48,38 @@ pub async fn restore(
             "the Delta log of tenant {tenant} no longer contains version {version} (table.log_retention)"
         ))
     })?;
-    let missing = target.blocks.iter().filter(|b| base.block(&b.path).is_none());
-    let adds: Vec<_> = missing.map(|b| NewBlock::from(&**b)).collect();
-    let removes: Vec<String> =
-        base.blocks.iter().filter(|b| target.block(&b.path).is_none()).map(|b| b.path.clone()).collect();
+
+    let missing = target.blocks.iter().filter(|block| base.block(&block.path).is_none());
+    let adds: Vec<_> = missing.map(|block| NewBlock::from(&**block)).collect();
+    let surplus = base.blocks.iter().filter(|block| target.block(&block.path).is_none());
+    let removes: Vec<_> = surplus.map(|block| block.path.clone()).collect();
     if adds.is_empty() && removes.is_empty() {
         return Ok(RestoreOutcome { version: base.version, added: 0, removed: 0 });
     }
+
     let files = catalog.data_files(tenant).await?;
     let vacuum_state = load_state(catalog, tenant).await?;
-    for block in &adds {
-        let path = &block.path;
-        if files.binary_search_by(|f| f.path.as_str().cmp(path)).is_err() {
-            return Err(Error::invalid(format!(
-                "version {version} of the table of tenant {tenant} needs {path}, which vacuum has removed \
-                 (compactor.retention_delete_delay)"
-            )));
+    let delay_seconds = whole_seconds(delay);
+    let safe_seconds = delay_seconds - delay_seconds / 8;
+    for NewBlock { path, .. } in &adds {
+        if files.binary_search_by(|file| file.path.cmp(path)).is_err() {
+            return Err(vacuumed_error(tenant, version, path, "has removed"));
         }
-        if vacuum_state.marked_at(path).is_some_and(|marked_at| marked_at + delay - delay / 8 <= now) {
-            return Err(Error::invalid(format!(
-                "version {version} of the table of tenant {tenant} needs {path}, which vacuum is about to remove \
-                 (compactor.retention_delete_delay)"
-            )));
+        if vacuum_state.marked_at(path).is_some_and(|marked_at| marked_at + safe_seconds <= now) {
+            return Err(vacuumed_error(tenant, version, path, "is about to remove"));
         }
     }
+
     let added = adds.len();
     let removed = removes.len();
     let commit = RewriteCommit { base, removes, adds, data_change: true, extra_txn: None };
     let committed = catalog.commit_restore(tenant, &commit).await?;
     Ok(RestoreOutcome { version: committed.table.version, added, removed })
+}
+
+fn vacuumed_error(tenant: &TenantId, version: i64, path: &str, action: &str) -> Error {
+    Error::invalid(format!(
+        "version {version} of the table of tenant {tenant} needs {path}, which vacuum {action} \
+         (compactor.retention_delete_delay)"
+    ))
 }

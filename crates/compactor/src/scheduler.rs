@@ -4,7 +4,6 @@
 use std::collections::HashSet;
 use std::pin::pin;
 use std::sync::Arc;
-
 use std::time::Duration;
 
 use futures::stream::{self, FuturesUnordered};
@@ -29,6 +28,33 @@ struct Round {
     is_success: bool,
 }
 
+impl Round {
+    fn new(tenants: &[TenantId]) -> Self {
+        Self { started: Instant::now(), remaining: tenants.iter().cloned().collect(), is_success: true }
+    }
+
+    /// Stops waiting for the tenants that are no longer listed.
+    fn retain(&mut self, tenants: &[TenantId]) {
+        let listed: HashSet<&TenantId> = tenants.iter().collect();
+        self.remaining.retain(|tenant| listed.contains(tenant));
+    }
+
+    /// Counts a pass, unless it started before the round.
+    fn record(&mut self, pass: &FinishedPass) {
+        if self.started <= pass.started {
+            self.remaining.remove(&pass.tenant);
+            self.is_success &= pass.outcome.is_some();
+        }
+    }
+}
+
+struct FinishedPass {
+    tenant: TenantId,
+    started: Instant,
+    /// `None` if the pass failed.
+    outcome: Option<PassOutcome>,
+}
+
 impl Compactor {
     /// Runs passes until cancelled. Cancellation is safe at any point: commits are atomic, and vacuum deletes
     /// files that were uploaded but not committed.
@@ -42,40 +68,31 @@ impl Compactor {
         let mut passes = FuturesUnordered::new();
         let mut running = HashSet::new();
         let mut round: Option<Round> = None;
-        let new_pass = |tenant: TenantId, delay: Duration| {
-            let started = Instant::now() + delay;
-            async move {
-                tokio::time::sleep_until(started).await;
-                (self.run_and_record_pass(&tenant).await, tenant, started)
-            }
-        };
+
         loop {
             tokio::select! {
                 biased;
                 Some(tenants) = listings.next() => {
-                    let round = round.get_or_insert_with(|| {
-                        Round { started: Instant::now(), remaining: tenants.iter().cloned().collect(), is_success: true }
-                    });
-                    let owned: HashSet<&TenantId> = tenants.iter().collect();
-                    round.remaining.retain(|tenant| owned.contains(tenant));
-                    let idle = tenants.into_iter().filter(|tenant| running.insert(tenant.clone()));
-                    passes.extend(idle.map(|tenant| new_pass(tenant, Duration::ZERO)));
+                    round.get_or_insert_with(|| Round::new(&tenants)).retain(&tenants);
+                    for tenant in tenants {
+                        if running.insert(tenant.clone()) {
+                            passes.push(self.run_pass_at(tenant, Instant::now()));
+                        }
+                    }
                     self.update_gauges();
                 }
-                Some((outcome, tenant, started)) = passes.next() => {
-                    if let Some(round) = round.as_mut().filter(|round| round.started <= started) {
-                        round.remaining.remove(&tenant);
-                        round.is_success &= outcome.is_some();
+                Some(pass) = passes.next() => {
+                    if let Some(round) = &mut round {
+                        round.record(&pass);
                     }
-                    match outcome {
-                        Some(PassOutcome::OutOfTime) => passes.push(new_pass(tenant, Duration::ZERO)),
-                        Some(PassOutcome::Busy) => passes.push(new_pass(tenant, self.config.busy_interval())),
-                        _ => {
-                            running.remove(&tenant);
-                        }
+                    if let Some(delay) = self.follow_up_delay(&pass) {
+                        passes.push(self.run_pass_at(pass.tenant, Instant::now() + delay));
+                    } else {
+                        running.remove(&pass.tenant);
                     }
                 }
             }
+
             self.metrics.running.set(i64::from(!running.is_empty()));
             if let Some(round) = round.take_if(|round| round.remaining.is_empty()) {
                 self.update_gauges();
@@ -84,11 +101,28 @@ impl Compactor {
         }
     }
 
+    async fn run_pass_at(&self, tenant: TenantId, start: Instant) -> FinishedPass {
+        tokio::time::sleep_until(start).await;
+        let outcome = self.run_and_record_pass(&tenant).await;
+        FinishedPass { tenant, started: start, outcome }
+    }
+
+    /// Returns how soon the table needs another pass, or `None` if that can wait for the next listing.
+    fn follow_up_delay(&self, pass: &FinishedPass) -> Option<Duration> {
+        match pass.outcome? {
+            PassOutcome::OutOfTime => Some(Duration::ZERO),
+            PassOutcome::Busy => Some(self.config.busy_interval()),
+            PassOutcome::Done | PassOutcome::NotOwned | PassOutcome::NoTable => None,
+        }
+    }
+
     /// Yields the tenants every `compaction_interval`, and early on disk pressure.
     fn listings(&self) -> impl Stream<Item = Vec<TenantId>> {
         let interval = self.config.compaction_interval;
         // Jitter keeps compactors that start together from working at the same time.
-        let first = Instant::now() + interval.mul_f64((skald_runtime::random() % 1000) as f64 / 1000.0);
+        let jitter = (skald_runtime::random() % 1000) as f64 / 1000.0;
+        let first = Instant::now() + interval.mul_f64(jitter);
+
         let listings = stream::unfold(first, move |due| async move {
             // The timeout is the usual outcome.
             let _ = tokio::time::timeout_at(due, self.wakeup.notified()).await;
@@ -102,7 +136,8 @@ impl Compactor {
     pub async fn run_round(&self) -> bool {
         let tenants = self.list_tenants().await.unwrap_or_default();
         let passes = tenants.iter().map(|tenant| self.run_and_record_pass(tenant));
-        !futures::future::join_all(passes).await.contains(&Some(PassOutcome::OutOfTime))
+        let outcomes = futures::future::join_all(passes).await;
+        !outcomes.contains(&Some(PassOutcome::OutOfTime))
     }
 
     /// Returns the tenants to work on, and evicts the state of all others. Returns `None` if the listing failed.
@@ -117,6 +152,7 @@ impl Compactor {
             }
         };
         tenants.retain(|tenant| self.duty(tenant).is_some());
+
         let listed: HashSet<&TenantId> = tenants.iter().collect();
         let owned: HashSet<&TenantId> =
             tenants.iter().filter(|tenant| self.duty(tenant) == Some(Duty::Owner)).collect();
@@ -139,12 +175,14 @@ impl Compactor {
         let metrics = &self.metrics;
         metrics.pending_merges.set(tables.iter().map(|s| s.pending_merges as i64).sum());
         metrics.tenants.set(tables.len() as i64);
+
         metrics.files_quarantined.set(tables.iter().map(|s| s.files_quarantined as i64).sum());
         let pending_files = tables.iter().map(|s| s.files_pending_vacuum as i64).sum();
         metrics.files_pending.set(pending_files);
         metrics.removal.files_pending.set(pending_files);
         let since = tables.iter().filter_map(|s| s.vacuum_pending_since).min();
         metrics.removal.pending_since.set(since.unwrap_or(0) as f64 / 1e9);
+
         metrics.removal.requests_pending.set(tables.iter().map(|s| s.pending_delete_requests as i64).sum());
         let oldest = tables.iter().filter_map(|s| s.oldest_delete_request).min();
         let age = oldest.map_or(0, |at| self.deps.clock.now().saturating_sub(at).max(0));
@@ -155,11 +193,7 @@ impl Compactor {
     async fn run_and_record_pass(&self, tenant: &TenantId) -> Option<PassOutcome> {
         if self.duty(tenant) != Some(Duty::Owner) {
             // The owner reports the state of the table.
-            let result = self.run_pass(tenant, Duty::Assistant).await;
-            let result = result.inspect_err(
-                |error| tracing::warn!(%tenant, %error, "failed to assist in compacting a table"),
-            );
-            return Some(result.unwrap_or(PassOutcome::NotOwned));
+            return Some(self.assist(tenant).await);
         }
 
         let started = Instant::now();
@@ -168,6 +202,7 @@ impl Compactor {
         if matches!(result, Ok(PassOutcome::NoTable)) {
             return Some(PassOutcome::NoTable);
         }
+
         let status = self.status.get(tenant);
         let action = match status.rows_removed - removed_before {
             0 => Action::None,
@@ -175,9 +210,14 @@ impl Compactor {
             _ => Action::Modified,
         };
         self.metrics.removal.record_pass(started.elapsed(), result.is_ok().then_some(action));
+
         let now = self.deps.clock.now();
         let error = result.as_ref().err().map(ToString::to_string);
-        self.status.update(tenant, |s| (s.last_run, s.last_error) = (Some(now), error));
+        self.status.update(tenant, |status| {
+            status.last_run = Some(now);
+            status.last_error = error;
+        });
+
         match result {
             Ok(outcome) => Some(outcome),
             Err(error) => {
@@ -185,5 +225,12 @@ impl Compactor {
                 None
             }
         }
+    }
+
+    async fn assist(&self, tenant: &TenantId) -> PassOutcome {
+        self.run_pass(tenant, Duty::Assistant).await.unwrap_or_else(|error| {
+            tracing::warn!(%tenant, %error, "failed to assist in compacting a table");
+            PassOutcome::NotOwned
+        })
     }
 }

@@ -56,13 +56,13 @@ impl Turns {
         // The semaphores are never closed.
         let _slow_permit = if is_slow { self.slow_permits.acquire().await.ok() } else { None };
         let _permit = self.permits.acquire().await.ok();
+
         let started = Instant::now();
         let result = tokio::time::timeout(self.timeout, work()).await;
         if started.elapsed() >= LONG_TURN {
-            let (now, mut slow_until) = (Instant::now(), self.slow_until.lock());
-            slow_until.retain(|_, until| now < *until);
-            slow_until.insert(tenant.clone(), now + started.elapsed() * SLOW_FACTOR);
+            self.mark_slow(tenant, started.elapsed() * SLOW_FACTOR);
         }
+
         result.unwrap_or_else(|_| {
             let message = format!(
                 "a compaction job timed out after {:?} (half of compactor.retention_delete_delay, at least \
@@ -71,6 +71,13 @@ impl Turns {
             );
             Err(Error::new(Kind::Timeout, message))
         })
+    }
+
+    fn mark_slow(&self, tenant: &TenantId, duration: Duration) {
+        let now = Instant::now();
+        let mut slow_until = self.slow_until.lock();
+        slow_until.retain(|_, until| now < *until);
+        slow_until.insert(tenant.clone(), now + duration);
     }
 }
 

@@ -17,6 +17,7 @@
 //! A day whose files are exactly its blocks is recognized by their fingerprint, and is not loaded.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use futures::{StreamExt as _, stream};
 use object_store::ObjectStoreExt as _;
@@ -33,6 +34,7 @@ use skald_storage::table::{
 use tokio::time::Instant;
 
 use crate::Compactor;
+use crate::config::whole_seconds;
 use crate::outbox::Outbox;
 use crate::pass::store_error;
 
@@ -68,25 +70,39 @@ impl VacuumState {
     }
 
     /// Marks the unreferenced `files` and unmarks all others. Returns the files that have been marked and
-    /// unmodified for `delay`. `now` and `delay` are in seconds.
+    /// unmodified for `delay`. `now` is in Unix seconds.
     pub fn mark<'a>(
         &mut self,
         files: &'a [DataFile],
         is_referenced: impl Fn(&str) -> bool,
         now: i64,
-        delay: i64,
+        delay: Duration,
     ) -> Vec<&'a DataFile> {
         let previous = std::mem::take(&mut self.files);
         let mut due = Vec::new();
         for file in files.iter().filter(|f| !is_referenced(&f.path)) {
             let marked_at = previous.get(&file.path).copied().unwrap_or(now);
             self.files.insert(file.path.clone(), marked_at);
-            if marked_at.max(file.modified).saturating_add(delay) <= now {
+            if marked_at.max(file.modified).saturating_add(whole_seconds(delay)) <= now {
                 due.push(file);
             }
         }
+
         self.quarantined.retain(|path| self.files.contains_key(path));
         due
+    }
+
+    /// Keeps an orphan, and restarts its delay so that it is not checked on every run.
+    fn quarantine(&mut self, tenant: &TenantId, path: &str, now: i64) {
+        self.files.insert(path.to_owned(), now);
+        if self.quarantined.insert(path.to_owned()) {
+            tracing::error!(
+                %tenant,
+                path,
+                "quarantined an unreferenced block that may contain entries missing from the table; see \
+                 `skald table check`"
+            );
+        }
     }
 }
 
@@ -101,9 +117,16 @@ pub async fn load_state(catalog: &Catalog, tenant: &TenantId) -> Result<VacuumSt
         .map_err(|e| store_error("read the vacuum state", tenant, &e))?;
     let Some(file) = file else { return Ok(VacuumState::default()) };
     Ok(checksum::from_json(&file, 0).unwrap_or_else(|error| {
-        tracing::warn!(%tenant, %path, error = error.to_string(), "corrupt vacuum state, resetting it");
+        tracing::warn!(%tenant, %path, %error, "corrupt vacuum state, resetting it");
         VacuumState::default()
     }))
+}
+
+async fn save_state(catalog: &Catalog, tenant: &TenantId, state: &VacuumState) -> Result<()> {
+    let file = checksum::to_json(state, 0).map_err(|e| Error::internal(e.to_string()))?;
+    let written = catalog.store().put(&state_path(tenant), file.into()).await;
+    written.map_err(|e| store_error("write the vacuum state", tenant, &e))?;
+    Ok(())
 }
 
 fn state_path(tenant: &TenantId) -> Path {
@@ -121,6 +144,7 @@ impl Compactor {
         if !is_due && !self.has_disk_pressure() {
             return Ok(());
         }
+
         let catalog = &self.deps.catalog;
         let state = Box::pin(self.vacuum(catalog, tenant, removal)).await?;
         self.last_vacuum.lock().insert(tenant.clone(), Instant::now());
@@ -130,8 +154,9 @@ impl Compactor {
             status.files_pending_vacuum = pending.clone().count() as u64;
             status.vacuum_pending_since = pending.map(|(_, second)| second.saturating_mul(SECOND)).min();
         });
+
         let snapshot = catalog.view(tenant).await?;
-        let cutoff = self.now_seconds() - self.delay_seconds();
+        let cutoff = self.now_seconds() - whole_seconds(self.deletion_delay());
         // A repair moves corrupt files to the directory `_skald/quarantine`, and this step deletes the old
         // ones. Despite the name, they are unrelated to quarantined orphans, which stay in place. Their age
         // is measured with the same clock as retention, which guards against jumps of the wall clock.
@@ -139,6 +164,7 @@ impl Compactor {
         catalog.vacuum_quarantine(tenant, retention_now / SECOND).await?;
         // Delete superseded versions of the tenant's list of delete requests.
         catalog.vacuum_delete_lists(tenant, snapshot.delete_generation(), cutoff).await?;
+
         if let Some(archive) = &self.deps.archive {
             // Commit pending uploads to the archive table first, or vacuum would treat them as orphans.
             self.publish_to_archive(tenant, &snapshot).await?;
@@ -177,14 +203,19 @@ impl Compactor {
         });
 
         let mut state = previous.clone();
-        let mut due = state.mark(&files, |path| referenced.contains(path), now, self.delay_seconds());
+        let mut due = state.mark(&files, |path| referenced.contains(path), now, self.deletion_delay());
         if self.has_disk_pressure() {
             // Skip the delay for files with a tombstone. The exception is a file that was modified after its
             // tombstone was written: a writer has uploaded it again, and may be about to commit it.
-            let is_removed =
-                |f: &&DataFile| tombstones.get(&f.path).is_some_and(|ms| f.modified <= ms / 1000);
-            due.extend(files.iter().filter(is_removed));
+            for file in &files {
+                if let Some(removed_millis) = tombstones.get(&file.path)
+                    && file.modified <= removed_millis / 1000
+                {
+                    due.push(file);
+                }
+            }
         }
+
         let mut obsolete = BTreeMap::new();
         for file in due {
             let has_tombstone = tombstones.contains_key(&file.path);
@@ -194,19 +225,14 @@ impl Compactor {
                 has_tombstone && partition_date(&file.path).is_none_or(|day| !incomplete_days.contains(&day));
             if is_obsolete || Box::pin(is_redundant(catalog, tenant, file, &table, removal)).await? {
                 obsolete.insert(&file.path, file.size);
-                continue;
-            }
-            // Restart the delay, so that the file is not checked on every run.
-            state.files.insert(file.path.clone(), now);
-            if state.quarantined.insert(file.path.clone()) {
-                tracing::error!(%tenant, path = file.path, "quarantined an unreferenced block that may contain entries missing from the table; see `skald table check`");
+            } else {
+                state.quarantine(tenant, &file.path, now);
             }
         }
+
         let deleted = self.delete_files(catalog, tenant, obsolete, &mut state).await;
         if state != previous {
-            let file = checksum::to_json(&state, 0).map_err(|e| Error::internal(e.to_string()))?;
-            let written = catalog.store().put(&state_path(tenant), file.into()).await;
-            written.map_err(|e| store_error("write the vacuum state", tenant, &e))?;
+            save_state(catalog, tenant, &state).await?;
         }
         deleted.map(|()| state)
     }
@@ -226,9 +252,8 @@ impl Compactor {
         let mut lost = Vec::new();
         for (date, summary) in table.day_summaries().await? {
             let files = by_date.entry(Some(date)).or_default();
-            if DaySummary::fingerprint(files.values().map(|file| (&*file.path, file.size)))
-                == summary.fingerprint
-            {
+            let fingerprint = DaySummary::fingerprint(files.values().map(|file| (&*file.path, file.size)));
+            if fingerprint == summary.fingerprint {
                 files.clear();
                 continue;
             }
@@ -260,6 +285,7 @@ impl Compactor {
         if files.is_empty() {
             return Ok(());
         }
+
         // A restore or a repair may have added some of them again.
         let referenced =
             referenced_paths(&catalog.view(tenant).await?, files.keys().copied().collect()).await?;
@@ -289,6 +315,7 @@ impl Compactor {
             }
             result = result.and(removed);
         }
+
         self.metrics.files_removed.inc_by(count);
         self.metrics.file_bytes_removed.inc_by(bytes);
         self.status.update(tenant, |status| status.files_removed += count);
@@ -300,9 +327,9 @@ impl Compactor {
         self.deps.clock.now().div_euclid(SECOND)
     }
 
-    fn delay_seconds(&self) -> i64 {
+    fn deletion_delay(&self) -> Duration {
         // Times are truncated to seconds, so add one to guarantee the full delay.
-        i64::try_from(self.config.retention_delete_delay.as_secs()).unwrap_or(i64::MAX / 4) + 1
+        self.config.retention_delete_delay.saturating_add(Duration::from_secs(1))
     }
 }
 
@@ -311,9 +338,11 @@ async fn referenced_paths(table: &TableView, paths: BTreeSet<&String>) -> Result
     let dates: BTreeSet<i32> = paths.iter().filter_map(|path| partition_date(path)).collect();
     let mut referenced = BTreeSet::new();
     for date in dates {
-        let blocks = table.day(date).await?;
-        referenced
-            .extend(blocks.iter().map(|block| &block.path).filter(|path| paths.contains(path)).cloned());
+        for block in table.day(date).await?.iter() {
+            if paths.contains(&block.path) {
+                referenced.insert(block.path.clone());
+            }
+        }
     }
     Ok(referenced)
 }
@@ -348,7 +377,7 @@ mod tests {
     /// Returns the paths of the files whose delay has passed.
     #[track_caller]
     fn due_paths(state: &mut VacuumState, files: &[DataFile], referenced: &[&str], now: i64) -> Vec<String> {
-        let due = state.mark(files, |p| referenced.contains(&p), now, 100);
+        let due = state.mark(files, |p| referenced.contains(&p), now, Duration::from_secs(100));
         due.into_iter().map(|f| f.path.clone()).collect()
     }
 

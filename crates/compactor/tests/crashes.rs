@@ -47,6 +47,7 @@ use skald_storage::table::{
 const HOUR: i64 = 3600;
 /// `retention_delete_delay` in seconds: how long vacuum keeps unreferenced files.
 const DELAY: i64 = 24 * HOUR;
+const RESTORE_DELAY: Duration = Duration::from_secs(DELAY as u64);
 
 /// Returns the number of seeds per test.
 fn seed_count() -> u64 {
@@ -590,14 +591,14 @@ fn restore_undoes_rewrites_and_keeps_later_flushes() {
         sim.flush().await;
         let catalog = sim.catalog();
         let now = sim.now();
-        let restored = restore(&catalog, &sim.tenant, before.version, now, DELAY).await.unwrap();
+        let restored = restore(&catalog, &sim.tenant, before.version, now, RESTORE_DELAY).await.unwrap();
         let after = catalog.snapshot(&sim.tenant).await.unwrap();
         assert_eq!(after.version, restored.version);
         assert!(before.blocks.iter().all(|b| after.block(&b.path).is_some()));
         assert_eq!(after.blocks.len(), before.blocks.len() + 1);
         sim.check_invariants().await;
         // The restore is a rewrite too, and can be undone.
-        restore(&catalog, &sim.tenant, compacted.version, now, DELAY).await.unwrap();
+        restore(&catalog, &sim.tenant, compacted.version, now, RESTORE_DELAY).await.unwrap();
         let undone = catalog.snapshot(&sim.tenant).await.unwrap();
         assert!(compacted.blocks.iter().all(|b| undone.block(&b.path).is_some()));
         sim.check_invariants().await;
@@ -606,13 +607,13 @@ fn restore_undoes_rewrites_and_keeps_later_flushes() {
         assert!(sim.compactor(sim.catalog()).run_round().await);
         // The files still exist, but a restore is rejected in the last eighth of the delay.
         sim.advance_clock(DELAY * 15 / 16);
-        let error = restore(&catalog, &sim.tenant, before.version, sim.now(), DELAY).await.unwrap_err();
+        let error = restore(&catalog, &sim.tenant, before.version, sim.now(), RESTORE_DELAY).await.unwrap_err();
         assert!(error.to_string().contains("about to remove"), "{error}");
         sim.advance_clock(DELAY);
         assert!(sim.compactor(sim.catalog()).run_round().await);
-        let error = restore(&catalog, &sim.tenant, before.version, sim.now(), DELAY).await.unwrap_err();
+        let error = restore(&catalog, &sim.tenant, before.version, sim.now(), RESTORE_DELAY).await.unwrap_err();
         assert!(error.to_string().contains("vacuum has removed"), "{error}");
-        let unknown = restore(&catalog, &sim.tenant, 1000, sim.now(), DELAY).await.unwrap_err();
+        let unknown = restore(&catalog, &sim.tenant, 1000, sim.now(), RESTORE_DELAY).await.unwrap_err();
         assert!(unknown.to_string().contains("invalid version"), "{unknown}");
     });
 }

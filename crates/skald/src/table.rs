@@ -124,9 +124,9 @@ async fn list_fields(args: &TableArgs) -> Result<()> {
 
 async fn restore(args: &TableArgs, version: i64) -> Result<()> {
     let TableContext { config, catalog, tenant } = TableContext::open(args, Access::Write).await?;
-    // Vacuum deletes a removed file after this many seconds, which limits how far back a restore can go.
+    // Vacuum deletes a removed file after this delay, which limits how far back a restore can go.
     let delay =
-        i64::try_from(config.compactor.compaction.retention_delete_delay.as_secs()).unwrap_or(i64::MAX / 4);
+        config.compactor.compaction.retention_delete_delay;
     let now = SystemClock.now().div_euclid(SECOND);
     let restored = skald_compactor::restore(&catalog, &tenant, version, now, delay).await?;
     println!(

@@ -16,16 +16,20 @@ pub(crate) struct RemovalMetrics {
     pub(crate) blocks_marked: IntCounterVec,
     tables_processed: IntCounterVec,
     table_seconds: HistogramVec,
+
     file_seconds: HistogramVec,
     /// Unreferenced files whose deletion delay has not passed yet.
     pub(crate) files_pending: IntGauge,
     /// Unix time at which the oldest of those files was marked.
     pub(crate) pending_since: Gauge,
+
     rounds: IntCounterVec,
     round_seconds: Gauge,
     last_success: Gauge,
+
     pub(crate) lines_removed: IntCounterVec,
     pub(crate) bytes_removed: IntCounter,
+
     pub(crate) requests_processed: IntCounterVec,
     pub(crate) requests_pending: IntGauge,
     /// Seconds since the oldest pending delete request was accepted.
@@ -73,6 +77,7 @@ impl RemovalMetrics {
                 "Duration of passes over a table in seconds, including merges.",
                 0.01,
             )?,
+
             file_seconds: duration_histogram(
                 factory,
                 "loki_boltdb_shipper_retention_sweeper_chunk_deleted_duration_seconds",
@@ -87,6 +92,7 @@ impl RemovalMetrics {
                 "loki_boltdb_shipper_retention_sweeper_marker_file_processing_current_time",
                 "Unix timestamp at which the oldest file pending deletion was marked; 0 if there is none.",
             )?,
+
             rounds: factory.counter_vec(
                 "loki_compactor_apply_retention_operation_total",
                 "Rounds over all tables to apply retention and delete requests, by status.",
@@ -100,6 +106,7 @@ impl RemovalMetrics {
                 "loki_compactor_apply_retention_last_successful_run_timestamp_seconds",
                 "Unix timestamp of the last successful retention round.",
             )?,
+
             lines_removed: factory.counter_vec(
                 "loki_compactor_deleted_lines",
                 "Lines removed by retention and delete requests, by tenant.",
@@ -109,6 +116,7 @@ impl RemovalMetrics {
                 "skald_compactor_removed_bytes_total",
                 "Bytes of lines removed by retention and delete requests.",
             )?,
+
             requests_processed: factory.counter_vec(
                 "loki_compactor_delete_requests_processed_total",
                 "Delete requests that were fully processed, by tenant.",
@@ -135,6 +143,7 @@ impl RemovalMetrics {
         self.table_seconds
             .with_label_values(&[status_label(action.is_some())])
             .observe(duration.as_secs_f64());
+
         let action = match action {
             None => return,
             Some(Action::None) => "none",

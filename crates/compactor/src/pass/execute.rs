@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use skald_model::{Result, TenantId};
-use skald_storage::rewrite::{RewriteResult, rewrite};
+use skald_storage::block::BlockSummary;
+use skald_storage::rewrite::{RewriteOptions, RewriteResult, rewrite};
 use skald_storage::table::{
     self, BlockEntry, DeletesAppliedCommit, NewBlock, RewriteCommit, Snapshot, TableView, VerifyDepth,
     format_date,
@@ -12,7 +13,28 @@ use tokio::time::Instant;
 
 use super::tasks::{RewriteTask, Task};
 use crate::Compactor;
+use crate::outbox::ManifestId;
 use crate::removal::RemovalPlan;
+
+/// The total size of some blocks.
+#[derive(Default)]
+struct Totals {
+    rows: u64,
+    raw_bytes: u64,
+    file_bytes: u64,
+}
+
+impl Totals {
+    fn new<'a>(summaries: impl Iterator<Item = &'a BlockSummary>) -> Self {
+        let mut totals = Self::default();
+        for summary in summaries {
+            totals.rows += summary.rows;
+            totals.raw_bytes += summary.raw_bytes;
+            totals.file_bytes += summary.file_size;
+        }
+        totals
+    }
+}
 
 impl Compactor {
     /// Runs a task that was planned on `table`.
@@ -34,7 +56,8 @@ impl Compactor {
     /// Records that `rows` rows with `bytes` bytes of lines were removed from `blocks`.
     fn record_removed_rows(&self, tenant: &TenantId, blocks: &[Arc<BlockEntry>], rows: u64, bytes: u64) {
         self.metrics.rows_removed.inc_by(rows);
-        self.status.update(tenant, |s| s.rows_removed += rows);
+        self.status.update(tenant, |status| status.rows_removed += rows);
+
         let metrics = &self.metrics.removal;
         metrics.lines_removed.with_label_values(&[tenant.as_str()]).inc_by(rows);
         metrics.bytes_removed.inc_by(bytes);
@@ -65,17 +88,21 @@ impl Compactor {
         removals: &RemovalPlan,
         blocks: &[Arc<BlockEntry>],
     ) -> table::Result<()> {
-        let count = blocks.len();
-        let removes = blocks.iter().map(|block| block.path.clone()).collect();
-        let extra_txn =
+        let manifest =
             self.stage_for_archive(tenant, snapshot, blocks.iter(), &*removals.archive_selector).await?;
-        let rows: u64 = blocks.iter().map(|b| b.summary.rows).sum();
-        let commit =
-            RewriteCommit { base: snapshot.clone(), removes, adds: Vec::new(), data_change: true, extra_txn };
+        let commit = RewriteCommit {
+            base: snapshot.clone(),
+            removes: blocks.iter().map(|block| block.path.clone()).collect(),
+            adds: Vec::new(),
+            data_change: true,
+            extra_txn: manifest.map(ManifestId::into_txn),
+        };
         let committed = self.deps.catalog.commit_rewrite(tenant, &commit).await?;
+
+        let count = blocks.len();
+        let Totals { rows, raw_bytes, .. } = Totals::new(blocks.iter().map(|block| &block.summary));
         self.metrics.blocks_dropped.inc_by(count as u64);
-        let bytes = blocks.iter().map(|b| b.summary.raw_bytes).sum();
-        self.record_removed_rows(tenant, blocks, rows, bytes);
+        self.record_removed_rows(tenant, blocks, rows, raw_bytes);
         tracing::info!(%tenant, blocks = count, rows, version = committed.table.version, "removed blocks");
         Ok(())
     }
@@ -99,37 +126,52 @@ impl Compactor {
     ) -> table::Result<()> {
         let catalog = &self.deps.catalog;
         let started = Instant::now();
-        let runs = &task.runs;
-        let reason = task.kind.label();
-        let mut options = task.options.clone();
-        if let Some(fields) = &mut options.fields {
-            let queried = self.queried_fields(tenant).await;
-            fields.queried = fields.queried.iter().chain(&*queried).cloned().collect();
-        }
-        let extra_txn = self
-            .stage_for_archive(tenant, snapshot, runs.iter().flatten(), &*removals.archive_selector)
-            .await?;
-        let written = rewrite(catalog, tenant, runs, &removals.removal, &options).await?;
+        let options = self.with_queried_fields(tenant, task.options.clone()).await;
+
+        let inputs = task.runs.iter().flatten();
+        let manifest = self.stage_for_archive(tenant, snapshot, inputs, &*removals.archive_selector).await?;
+        let written = rewrite(catalog, tenant, &task.runs, &removals.removal, &options).await?;
         if let Err(timeout) = self.check_commit_timeout(tenant, started) {
             catalog.discard(tenant, &written.blocks).await;
             return Err(timeout);
         }
-        if let Some(block) = written.unchanged {
-            return self.commit_unchanged(tenant, snapshot, block, started).await;
+
+        match written.unchanged {
+            Some(block) => self.commit_unchanged(tenant, snapshot, block, started).await,
+            None => self.commit_rewritten(tenant, snapshot, task, &written, manifest, started).await,
         }
-        let inputs = || runs.iter().flatten();
-        let rows_before: u64 = inputs().map(|b| b.summary.rows).sum();
-        let rows_after: u64 = written.blocks.iter().map(|b| b.summary.rows).sum();
-        let removed = rows_before.saturating_sub(rows_after + written.stats.duplicates);
-        let raw_before: u64 = inputs().map(|b| b.summary.raw_bytes).sum();
-        let raw_after: u64 = written.blocks.iter().map(|b| b.summary.raw_bytes).sum();
-        let removed_bytes = raw_before.saturating_sub(raw_after + written.stats.duplicate_bytes);
+    }
+
+    async fn with_queried_fields(&self, tenant: &TenantId, mut options: RewriteOptions) -> RewriteOptions {
+        if let Some(fields) = &mut options.fields {
+            let queried = self.queried_fields(tenant).await;
+            fields.queried = fields.queried.iter().chain(&*queried).cloned().collect();
+        }
+        options
+    }
+
+    /// Replaces the inputs of `task` with the blocks that it has written.
+    async fn commit_rewritten(
+        &self,
+        tenant: &TenantId,
+        snapshot: &Arc<Snapshot>,
+        task: &RewriteTask,
+        written: &RewriteResult,
+        manifest: Option<ManifestId>,
+        started: Instant,
+    ) -> table::Result<()> {
+        let catalog = &self.deps.catalog;
+        let inputs = task.runs.concat();
+        let before = Totals::new(inputs.iter().map(|block| &block.summary));
+        let after = Totals::new(written.blocks.iter().map(|block| &block.summary));
+        let removed = before.rows.saturating_sub(after.rows + written.stats.duplicates);
+
         let commit = RewriteCommit {
             base: snapshot.clone(),
-            removes: inputs().map(|b| b.path.clone()).collect(),
+            removes: inputs.iter().map(|block| block.path.clone()).collect(),
             adds: written.blocks.clone(),
             data_change: removed > 0,
-            extra_txn,
+            extra_txn: manifest.map(ManifestId::into_txn),
         };
         let committed = match catalog.commit_rewrite(tenant, &commit).await {
             Ok(committed) => committed,
@@ -141,21 +183,23 @@ impl Compactor {
                 return Err(error);
             }
         };
-        self.record_rewrite(tenant, reason, inputs().count(), &written);
+
+        let reason = task.kind.label();
+        self.record_rewrite(tenant, reason, inputs.len(), written);
         if removed > 0 {
-            let blocks: Vec<_> = inputs().cloned().collect();
-            self.record_removed_rows(tenant, &blocks, removed, removed_bytes);
+            let removed_bytes =
+                before.raw_bytes.saturating_sub(after.raw_bytes + written.stats.duplicate_bytes);
+            self.record_removed_rows(tenant, &inputs, removed, removed_bytes);
         }
-        let bytes_before: u64 = inputs().map(|b| b.size()).sum();
-        let bytes_after: u64 = written.blocks.iter().map(|b| b.summary.file_size).sum();
+
         tracing::info!(
             %tenant,
             reason,
-            blocks = inputs().count(),
-            bytes = bytes_before,
+            blocks = inputs.len(),
+            bytes = before.file_bytes,
             into = written.blocks.len(),
-            into_bytes = bytes_after,
-            rows = rows_after,
+            into_bytes = after.file_bytes,
+            rows = after.rows,
             copied = written.stats.rows_copied,
             duplicates = written.stats.duplicates,
             removed,
@@ -178,6 +222,7 @@ impl Compactor {
         let deletes = block.origin.delete_generation;
         let commit = DeletesAppliedCommit { base: snapshot.clone(), blocks: vec![block] };
         let committed = self.deps.catalog.commit_deletes_applied(tenant, &commit).await?;
+
         self.metrics.blocks_unchanged.inc();
         let took = started.elapsed();
         let version = committed.table.version;
@@ -196,9 +241,10 @@ impl Compactor {
         metrics.rows_written.inc_by(written.stats.rows_written);
         metrics.rows_copied.inc_by(written.stats.rows_copied);
         metrics.rows_deduplicated.inc_by(written.stats.duplicates);
-        self.status.update(tenant, |s| {
-            s.rewritten_bytes_read += written.bytes_read;
-            s.rewritten_bytes_written += bytes_written;
+
+        self.status.update(tenant, |status| {
+            status.rewritten_bytes_read += written.bytes_read;
+            status.rewritten_bytes_written += bytes_written;
         });
     }
 }

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use skald_model::time::{duration, nanos};
 use skald_model::{Result, TenantId, TimeRange};
 use skald_storage::block::BlockOptions;
 use skald_storage::day_index::DayIndexName;
@@ -131,17 +132,26 @@ struct DueBlocks<'a> {
     rewrite: BTreeSet<&'a str>,
 }
 
+impl DueBlocks<'_> {
+    /// Returns `true` if an input of `job` has entries to remove.
+    fn affects(&self, job: &Job) -> bool {
+        job.inputs().any(|block| self.rewrite.contains(&*block.path))
+    }
+}
+
 fn due_blocks(pass: &Pass) -> BTreeMap<i32, DueBlocks<'_>> {
-    let pending_date =
-        |path: &String| if pass.processed.contains(path) { None } else { partition_date(path) };
     let mut days: BTreeMap<i32, DueBlocks<'_>> = BTreeMap::new();
     for path in &pass.removals.drop {
-        if let Some(date) = pending_date(path) {
+        if !pass.processed.contains(path)
+            && let Some(date) = partition_date(path)
+        {
             days.entry(date).or_default().drop.insert(path);
         }
     }
     for path in &pass.removals.rewrite {
-        if let Some(date) = pending_date(path) {
+        if !pass.processed.contains(path)
+            && let Some(date) = partition_date(path)
+        {
             days.entry(date).or_default().rewrite.insert(path);
         }
     }
@@ -184,17 +194,15 @@ impl Compactor {
             let day_tasks = self.plan_day(&usable, &due.unwrap_or_default(), &pass.removals);
             let rewritten: BTreeSet<String> = day_tasks.iter().flat_map(Task::paths).collect();
             tasks.extend(day_tasks);
+
             let index_work = match &listing {
                 Some(listing) => self.plan_day_index(tenant, listing, date, &usable, &rewritten).await,
                 None => IndexWork::None,
             };
+            let is_idle = rewritten.is_empty() && usable.len() == all.len();
             match index_work {
                 IndexWork::Due(task) => tasks.push(Task::Index(task)),
-                IndexWork::None
-                    if rewritten.is_empty()
-                        && usable.len() == all.len()
-                        && plan(&all, FAR_FUTURE, &self.plan_settings()).is_empty() =>
-                {
+                IndexWork::None if is_idle && self.is_fully_merged(&all) => {
                     self.settled_days.with(tenant, |settled| settled.insert(date, version));
                 }
                 IndexWork::None | IndexWork::Later => {}
@@ -205,6 +213,11 @@ impl Compactor {
         Ok(tasks)
     }
 
+    /// Returns `true` if no merge of `blocks` will become due, however much time passes.
+    fn is_fully_merged(&self, blocks: &[Arc<BlockEntry>]) -> bool {
+        plan(blocks, FAR_FUTURE, &self.plan_settings()).is_empty()
+    }
+
     /// Returns the drops and rewrites that are due for the `blocks` of one day. No block is in two of them.
     fn plan_day(&self, blocks: &[Arc<BlockEntry>], due: &DueBlocks<'_>, removals: &RemovalPlan) -> Vec<Task> {
         let (dropped, usable): (Vec<_>, Vec<_>) =
@@ -213,25 +226,16 @@ impl Compactor {
         let mut tasks: Vec<Task> =
             dropped.chunks(max_drops).map(|blocks| Task::Drop(blocks.to_vec())).collect();
 
-        let now = self.now_seconds();
-        let settings = self.plan_settings();
-        // Only blocks with the same merge key may be merged. The key separates the blocks received before a
-        // pending delete request from those received after it. Each group keeps the order of the blocks.
-        let mut groups: BTreeMap<Vec<u64>, Vec<Arc<BlockEntry>>> = BTreeMap::new();
-        for block in &usable {
-            groups.entry((removals.merge_key)(block)).or_default().push(block.clone());
-        }
-        let mut jobs: Vec<_> = groups.values().flat_map(|blocks| plan(blocks, now, &settings)).collect();
-        let removes_entries = |job: &Job| job.inputs().any(|block| due.rewrite.contains(&*block.path));
+        let mut jobs = self.plan_merges(&usable, removals);
         if self.has_disk_pressure() {
             // Rewriting one block at a time needs the least free space.
-            jobs.retain(|job| !removes_entries(job));
+            jobs.retain(|job| !due.affects(job));
         }
 
         // A merge also removes entries. Any other block is rewritten on its own.
         let merged: BTreeSet<&str> = jobs.iter().flat_map(Job::inputs).map(|b| b.path.as_str()).collect();
-        for block in usable.iter().filter(|block| !merged.contains(&*block.path)) {
-            if due.rewrite.contains(&*block.path) {
+        for block in &usable {
+            if due.rewrite.contains(&*block.path) && !merged.contains(&*block.path) {
                 tasks.push(self.removal_task(block));
             }
         }
@@ -240,11 +244,24 @@ impl Compactor {
             tasks.push(Task::Rewrite(Box::new(RewriteTask {
                 kind: RewriteKind::Merge(job.reason),
                 options: self.merge_options(&job),
-                removes_entries: removes_entries(&job),
+                removes_entries: due.affects(&job),
                 runs: job.runs,
             })));
         }
         tasks
+    }
+
+    fn plan_merges(&self, blocks: &[Arc<BlockEntry>], removals: &RemovalPlan) -> Vec<Job> {
+        // Only blocks with the same merge key may be merged. The key separates the blocks received before a
+        // pending delete request from those received after it. Each group keeps the order of the blocks.
+        let mut groups: BTreeMap<Vec<u64>, Vec<Arc<BlockEntry>>> = BTreeMap::new();
+        for block in blocks {
+            groups.entry((removals.merge_key)(block)).or_default().push(block.clone());
+        }
+
+        let now = self.now_seconds();
+        let settings = self.plan_settings();
+        groups.values().flat_map(|blocks| plan(blocks, now, &settings)).collect()
     }
 
     /// Returns `true` if `task` is *large*: it takes a share of the memory budget, and is worth sharing with peers.
@@ -253,17 +270,15 @@ impl Compactor {
     }
 
     fn plan_settings(&self) -> PlanSettings {
-        let seconds = |d: std::time::Duration| i64::try_from(d.as_secs()).unwrap_or(i64::MAX / 4);
         let config = &self.config;
         PlanSettings {
-            slice_nanos: i64::try_from(config.slice_duration.as_nanos()).unwrap_or(0),
+            slice_nanos: nanos(config.slice_duration),
             min_slice_bytes: config.min_block_bytes,
             target_bytes: config.target_block_bytes,
             min_blocks: config.min_blocks,
             max_runs: RewriteOptions::max_runs(self.rewrite_memory_bytes()).max(2),
-
-            close_after: seconds(config.close_after),
-            late_after: seconds(config.late_after),
+            close_after: config.close_after,
+            late_after: config.late_after,
         }
     }
 
@@ -274,7 +289,7 @@ impl Compactor {
             target_bytes: job.target_bytes,
             memory_bytes: self.rewrite_memory_bytes(),
             range: TimeRange::ALL,
-            slice: skald_model::time::duration(job.slice_nanos),
+            slice: duration(job.slice_nanos),
             level: job.level,
             run_position: None,
             keep_pushes_since: self

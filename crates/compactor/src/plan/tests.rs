@@ -28,8 +28,8 @@ fn settings() -> PlanSettings {
         min_blocks: 8,
         max_runs: 32,
 
-        close_after: HOUR,
-        late_after: 24 * HOUR,
+        close_after: Duration::from_hours(1),
+        late_after: Duration::from_hours(24),
     }
 }
 
