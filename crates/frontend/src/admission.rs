@@ -1,14 +1,16 @@
 //! Admission control: rejects queries that exceed a limit before any entries are read, and limits the bytes that they read.
 
+use std::sync::Arc;
+
 use skald_cluster::View;
 use skald_logql::ast::{Expr, Stage};
+use skald_logql::units::format_bytes;
 use skald_model::limits::BlockedQuery;
 use skald_model::{Error, Limits, QueryStats, Result, Selector, TenantId, TimeRange};
 use skald_regex::{Mode, Regex};
 use skald_removal::RemovalRules;
 use skald_rpc::tasks::{StreamStats, StreamsTask};
 use skald_storage::table::TableView;
-use std::sync::Arc;
 
 use crate::replicas::Replicas;
 use crate::{Frontend, metadata};
@@ -49,16 +51,13 @@ impl Frontend {
         let selectors = Arc::from([selector.clone()]);
         let mut bytes = 0;
         for dates in crate::batches::largest(snapshot, range) {
-            bytes += snapshot
-                .load(dates)
-                .await?
-                .select(range, &selectors)
-                .map(|block| block.summary.raw_bytes)
-                .sum::<u64>();
+            let batch = snapshot.load(dates).await?;
+            bytes += batch.select(range, &selectors).map(|block| block.summary.raw_bytes).sum::<u64>();
         }
         if check_bytes(bytes, &limits).is_ok() {
             return Ok(());
         }
+
         let task = StreamsTask { tenant: tenant.clone(), range, selectors, removals: None };
         let found =
             metadata::find_streams_at(self, &task, replicas.clone(), snapshot.clone(), rules.clone()).await?;
@@ -137,9 +136,7 @@ pub(crate) fn check_bytes(bytes: u64, limits: &Limits) -> Result<()> {
         return Ok(());
     }
 
-    let format_bytes = skald_logql::units::format_bytes;
     let max_query = limits.max_query_bytes_read;
-    let max_querier = limits.max_querier_bytes_read;
     if max_query > 0 && bytes > max_query {
         return Err(Error::invalid(format!(
             "the query would read too many bytes (query: {}, limit: {}); consider adding more specific stream selectors or \
@@ -148,6 +145,8 @@ pub(crate) fn check_bytes(bytes: u64, limits: &Limits) -> Result<()> {
             format_bytes(max_query)
         )));
     }
+
+    let max_querier = limits.max_querier_bytes_read;
     if max_querier > 0 && bytes > max_querier {
         return Err(Error::invalid(format!(
             "query too large to execute on a single querier: (query: {}, limit: {}); consider adding more specific stream \
@@ -162,14 +161,17 @@ pub(crate) fn check_bytes(bytes: u64, limits: &Limits) -> Result<()> {
 /// Returns `true` if the first rule that matches the query applies to its query type.
 fn is_blocked(text: &str, expr: &Expr, rules: &[BlockedQuery]) -> bool {
     let text = text.trim();
-    let matches_query = |rule: &&BlockedQuery| {
-        let pattern = rule.pattern.trim();
-        (rule.hash != 0 && rule.hash == fnv1_32(text))
-            || (!pattern.is_empty() && pattern == text)
-            || (rule.regex && Regex::new(pattern, Mode::Search).is_ok_and(|r| r.is_match(text.as_bytes())))
-    };
-    let Some(rule) = rules.iter().find(matches_query) else { return false };
+    let Some(rule) = rules.iter().find(|rule| matches_query(rule, text)) else { return false };
     rule.types.is_empty() || rule.types.iter().any(|kind| kind == query_type(expr))
+}
+
+/// Returns `true` if a rule names the query by its hash, its exact text or a regular expression.
+fn matches_query(rule: &BlockedQuery, text: &str) -> bool {
+    let pattern = rule.pattern.trim();
+    (rule.hash != 0 && rule.hash == fnv1_32(text))
+        || (!pattern.is_empty() && pattern == text)
+        || (rule.regex
+            && Regex::new(pattern, Mode::Search).is_ok_and(|regex| regex.is_match(text.as_bytes())))
 }
 
 /// Returns the query type as Loki names it.
@@ -183,7 +185,9 @@ fn query_type(expr: &Expr) -> &'static str {
 
 /// Returns the 32-bit FNV-1 hash, which Loki logs as the query hash.
 fn fnv1_32(text: &str) -> u32 {
-    text.bytes().fold(0x811c_9dc5, |hash, b| hash.wrapping_mul(0x0100_0193) ^ u32::from(b))
+    const OFFSET_BASIS: u32 = 0x811c_9dc5;
+    const PRIME: u32 = 0x0100_0193;
+    text.bytes().fold(OFFSET_BASIS, |hash, byte| hash.wrapping_mul(PRIME) ^ u32::from(byte))
 }
 
 #[cfg(test)]

@@ -88,6 +88,13 @@ pub(crate) struct Resolved<T> {
     output_bytes: usize,
 }
 
+impl<T> Resolved<T> {
+    /// Returns `true` if this result of `index` makes it unnecessary to read `block`.
+    fn includes(&self, index: &DayIndex, block: &BlockEntry) -> bool {
+        index.ordinal(&block.path).is_some_and(|ordinal| self.ordinals.binary_search(&ordinal).is_ok())
+    }
+}
+
 pub(crate) enum Failure {
     CorruptIndex(block::Error),
     Query(Error),
@@ -144,22 +151,15 @@ impl Input {
 
     /// Clamps `range` to the blocks, so that queries that differ only outside of them share a cache entry.
     fn clamp(&self, range: TimeRange) -> TimeRange {
-        crate::metadata::clamp_to_blocks(
-            range,
-            self.blocks.iter().map(|block| (block.entry.summary.min_ts, block.entry.summary.max_ts)),
-        )
+        crate::metadata::clamp_to_blocks(range, self.blocks.iter().map(|block| &block.entry))
     }
 
     fn hash_into(&self, mut hasher: Xxh3) -> u128 {
         self.index.name().hash(&mut hasher);
         for CoveredBlock { ordinal, entry } in &self.blocks {
             ordinal.hash(&mut hasher);
-            self.rules.hash_relevant(
-                &EntrySource::from(&entry.origin),
-                entry.summary.min_ts,
-                entry.summary.max_ts,
-                &mut hasher,
-            );
+            let source = EntrySource::from(&entry.origin);
+            self.rules.hash_relevant(&source, entry.summary.min_ts, entry.summary.max_ts, &mut hasher);
         }
         hasher.digest128()
     }
@@ -207,10 +207,9 @@ impl<O: Operator> Executor<'_, O> {
         let mut outcome = Outcome::unresolved(Vec::new());
         let mut reservation = self.frontend.memory.new_tenant_reservation(self.tenant);
         while let Some(day) = days.try_next().await? {
+            let output_bytes: usize = day.results.iter().map(|result| result.output_bytes).sum();
             // This must not wait, because the days in progress hold memory and are not polled meanwhile.
-            reservation.grow_to(
-                reservation.bytes() + day.results.iter().map(|result| result.output_bytes).sum::<usize>(),
-            )?;
+            reservation.grow_to(reservation.bytes() + output_bytes)?;
             outcome.remaining.extend(day.remaining);
             outcome.results.extend(day.results);
             outcome.bytes_read += day.bytes_read;
@@ -231,8 +230,13 @@ impl<O: Operator> Executor<'_, O> {
     }
 
     async fn list(&self) -> Option<Arc<Listing>> {
-        let listing = self.indexes.list(MAX_LISTING_AGE).await;
-        listing.inspect_err(|error| tracing::warn!(tenant = %self.tenant, %error, "reading blocks instead of day indexes")).ok()
+        match self.indexes.list(MAX_LISTING_AGE).await {
+            Ok(listing) => Some(listing),
+            Err(error) => {
+                tracing::warn!(tenant = %self.tenant, %error, "reading blocks instead of day indexes");
+                None
+            }
+        }
     }
 
     /// Resolves the blocks of one day. Tries once more with a new listing if an index was unreadable.
@@ -252,11 +256,7 @@ impl<O: Operator> Executor<'_, O> {
 
         for lookup in lookups {
             let Lookup::Done { result, index, bytes_read } = lookup else { continue };
-            outcome.remaining.retain(|block| {
-                index
-                    .ordinal(&block.path)
-                    .is_none_or(|ordinal| result.ordinals.binary_search(&ordinal).is_err())
-            });
+            outcome.remaining.retain(|block| !result.includes(&index, block));
             outcome.results.push(result);
             outcome.bytes_read += bytes_read;
         }
@@ -305,7 +305,7 @@ impl<O: Operator> Executor<'_, O> {
     }
 
     async fn consult(&self, input: Input) -> Result<Lookup<O::Output>> {
-        let Frontend { table_cache, memory, pool, .. } = self.frontend;
+        let Frontend { table_cache, memory, .. } = self.frontend;
         let index = input.index.clone();
         let key = self
             .operator
@@ -328,8 +328,9 @@ impl<O: Operator> Executor<'_, O> {
         let Ok(fetched) = self.indexes.fetch(&index, ranges).await else { return Ok(Lookup::Unreadable) };
 
         let operator = self.operator.clone();
-        let (evaluation, _) = pool
-            .run_for(self.tenant, move |cancellation| Ok(operator.evaluate(&input, &fetched, cancellation)))
+        let evaluation = self
+            .frontend
+            .compute(self.tenant, move |cancellation| Ok(operator.evaluate(&input, &fetched, cancellation)))
             .await?;
         let result = match evaluation {
             Ok(result) => Arc::new(result),

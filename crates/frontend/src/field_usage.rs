@@ -11,13 +11,13 @@ use futures::stream::{self, StreamExt as _};
 use parking_lot::Mutex;
 use skald_logql::ast::Expr;
 use skald_logql::used_fields;
-use skald_model::TenantId;
 use skald_model::time::SECOND;
+use skald_model::{Direction, Error, Result, TenantId, TimeRange};
 use skald_runtime::CancellationToken;
 use skald_storage::field_usage::{FieldUsageStore, MAX_FIELDS};
 use skald_storage::table::Snapshot;
 
-use crate::Frontend;
+use crate::{Frontend, batches};
 
 const SAVE_INTERVAL: Duration = Duration::from_secs(15 * 60);
 /// Timeout of the save at shutdown.
@@ -44,11 +44,13 @@ impl FieldUsage {
         if fields.is_empty() {
             return;
         }
+
         let mut tenants = self.0.lock();
         for tenant in tenant.tenants() {
             if tenants.len() >= MAX_TENANTS && !tenants.contains_key(&tenant) {
                 continue;
             }
+
             let counts = tenants.entry(tenant).or_default();
             for field in &fields {
                 if let Some(count) = counts.get_mut(*field) {
@@ -80,32 +82,33 @@ impl Frontend {
     /// Saves and resets the counts. Counts that fail to save are discarded, because later queries yield
     /// similar ones.
     async fn save_field_usage(&self, name: &str) {
-        let save = |(tenant, counts)| async move {
-            if let Err(error) = self.save_counts(name, &tenant, counts).await {
-                tracing::warn!(%tenant, error, "failed to save field usage");
-            }
-        };
-        stream::iter(self.field_usage.take()).for_each_concurrent(SAVE_CONCURRENCY, save).await;
+        stream::iter(self.field_usage.take())
+            .for_each_concurrent(SAVE_CONCURRENCY, |(tenant, counts)| async move {
+                if let Err(error) = self.save_counts(name, &tenant, counts).await {
+                    tracing::warn!(%tenant, %error, "failed to save field usage");
+                }
+            })
+            .await;
     }
 
-    async fn save_counts(&self, name: &str, tenant: &TenantId, mut counts: Counts) -> Result<(), String> {
-        let table = self.catalog.view_for_query(tenant).await.map_err(|e| e.to_string())?;
-        let recent_dates =
-            crate::batches::growing(&table, skald_model::TimeRange::ALL, skald_model::Direction::Backward)
-                .into_iter()
-                .next();
-        let snapshot = table.load(recent_dates.unwrap_or_default()).await.map_err(|e| e.to_string())?;
+    async fn save_counts(&self, name: &str, tenant: &TenantId, mut counts: Counts) -> Result<()> {
+        let table = self.catalog.view_for_query(tenant).await?;
+        let newest_first = batches::growing(&table, TimeRange::ALL, Direction::Backward);
+        let recent_dates = newest_first.into_iter().next().unwrap_or_default();
+        let snapshot = table.load(recent_dates).await?;
         // Clients can query arbitrary tenant IDs. Do not create objects for tenants without data.
         if snapshot.blocks.is_empty() {
             return Ok(());
         }
+
         counts.retain(|field, _| !is_label(&snapshot, field));
         if counts.is_empty() {
             return Ok(());
         }
+
         let store = FieldUsageStore::new(self.catalog.store().clone());
         let now = self.clock.now().div_euclid(SECOND);
-        store.record(tenant, name, counts, now).await.map_err(|e| e.to_string())
+        store.record(tenant, name, counts, now).await.map_err(|error| Error::unavailable(error.to_string()))
     }
 }
 

@@ -15,14 +15,17 @@ pub(crate) async fn detected_fields(
 ) -> Result<Vec<DetectedField>> {
     let limit = query.limit;
     let detected = analyze_entries(frontend, query, move |entries| fields::detect(&entries, limit)).await?;
-    let to_detected_field = |f: Field| DetectedField {
-        name: f.name,
-        kind: f.kind.name().to_owned(),
-        cardinality: f.cardinality,
-        parsers: f.parsers.into_iter().map(String::from).collect(),
-        json_path: f.json_path,
-    };
     Ok(detected.into_iter().map(to_detected_field).collect())
+}
+
+fn to_detected_field(field: Field) -> DetectedField {
+    DetectedField {
+        name: field.name,
+        kind: field.kind.name().to_owned(),
+        cardinality: field.cardinality,
+        parsers: field.parsers.into_iter().map(String::from).collect(),
+        json_path: field.json_path,
+    }
 }
 
 pub(crate) async fn detected_field_values(
@@ -43,10 +46,7 @@ async fn analyze_entries<T: Send + 'static>(
 ) -> Result<T> {
     // Reject metric queries before planning: with a step of 1 ns they could exceed the step limit.
     let limits = frontend.limits.for_query(&query.tenant);
-    if matches!(
-        frontend.parse(&query.tenant, &query.policy, &query.query, &limits).await?.expr,
-        Expr::Metric(_)
-    ) {
+    if let Expr::Metric(_) = frontend.parse(&query.tenant, &query.policy, &query.query, &limits).await?.expr {
         return Err(not_a_log_query());
     }
 
@@ -73,11 +73,12 @@ async fn analyze_entries<T: Send + 'static>(
 
     // The work holds the reservations until it finishes, even if this future is dropped.
     let reservations = (response.memory, working_memory);
-    let work = move |_: &_| {
-        let _reservations = reservations;
-        Ok(analyze(entries))
-    };
-    Ok(frontend.pool.run_for(&tenant, work).await?.0)
+    frontend
+        .compute(&tenant, move |_| {
+            let _reservations = reservations;
+            Ok(analyze(entries))
+        })
+        .await
 }
 
 fn not_a_log_query() -> Error {

@@ -75,7 +75,7 @@ use skald_rpc::frontend::{
 use skald_rpc::memory::QueryMemory;
 use skald_rpc::tail::{TailQuery, TailStream};
 use skald_rpc::tasks::{FieldColumnStats, StreamStats};
-use skald_runtime::pool::WorkPool;
+use skald_runtime::pool::{Cancellation, WorkPool};
 use skald_runtime::{Clock, FairQueue};
 use skald_storage::table::{Catalog, ObjectKind, TableView};
 use tokio::time::Instant;
@@ -115,6 +115,15 @@ pub struct Frontend {
     pool: Arc<WorkPool>,
 }
 
+/// Which version of a table a read needs.
+#[derive(Clone, Copy)]
+enum Freshness {
+    /// The catalog may serve a cached version.
+    Cached,
+    /// The object store is checked for new commits.
+    Latest,
+}
+
 impl Frontend {
     /// Creates a frontend that queries the members of `topology` and the tables of `catalog`. Query results
     /// reserve their memory in `memory`.
@@ -133,10 +142,12 @@ impl Frontend {
     ) -> std::result::Result<Self, prometheus::Error> {
         skald_logql::syntax::init_tables();
         let metrics = Metrics::new(registry)?;
+
         let queue_length = Some(metrics.queue_length.clone());
         // With overcommit, a tenant that has no running task may start one even if all queriers are busy, so
         // the long tasks of other tenants cannot starve it.
         let queue = FairQueue::new(config.max_outstanding_per_tenant, queue_length).with_overcommit();
+
         Ok(Self {
             topology,
             resolver: Arc::new(Resolver::new(catalog.clone(), limits.clone(), config.retention_enabled)),
@@ -171,16 +182,36 @@ impl Frontend {
         Self { uses_day_indexes: false, table_cache: TableCache::new(0), ..self }
     }
 
-    /// Returns the latest snapshot of the tenant's table. `force_refresh` always checks the object store for
-    /// new commits.
-    async fn snapshot(&self, tenant: &TenantId, force_refresh: bool) -> Result<TableView> {
+    /// Runs CPU-heavy `work` on the pool.
+    async fn compute<T: Send + 'static>(
+        &self,
+        tenant: &TenantId,
+        work: impl FnOnce(&Cancellation) -> Result<T> + Send + 'static,
+    ) -> Result<T> {
+        let (result, _queue_seconds) = self.pool.run_for(tenant, work).await?;
+        Ok(result)
+    }
+
+    /// Runs `work` inline if it is short, and otherwise on the pool.
+    async fn compute_inline_if<T: Send + 'static>(
+        &self,
+        is_short: bool,
+        tenant: &TenantId,
+        work: impl FnOnce(&Cancellation) -> Result<T> + Send + 'static,
+    ) -> Result<T> {
+        let (result, _queue_seconds) = self.pool.run_inline_if(is_short, tenant, work).await?;
+        Ok(result)
+    }
+
+    /// Returns a snapshot of the tenant's table.
+    async fn snapshot(&self, tenant: &TenantId, freshness: Freshness) -> Result<TableView> {
         if tenant.is_multi_tenant() {
             return Err(Error::invalid(format!("this request supports only one tenant, got {tenant}")));
         }
-        let snapshot = if force_refresh {
-            self.catalog.view(tenant).await
-        } else {
-            self.catalog.view_for_query(tenant).await
+
+        let snapshot = match freshness {
+            Freshness::Cached => self.catalog.view_for_query(tenant).await,
+            Freshness::Latest => self.catalog.view(tenant).await,
         };
         snapshot.map_err(|e| Error::unavailable(e.to_string()))
     }
@@ -208,19 +239,21 @@ impl Frontend {
         let mut skipped_blocks = Vec::new();
         loop {
             let replicas = self.replicas(tenant, self.topology.view(), warnings);
-            let mut snapshot = self.snapshot(tenant, stale_attempts > 0).await?;
+            let freshness = if stale_attempts == 0 { Freshness::Cached } else { Freshness::Latest };
+            let mut snapshot = self.snapshot(tenant, freshness).await?;
             // Delete requests depend on the table version, so resolve the rules again on each attempt.
             let rules = self.query_rules(tenant, &snapshot).await?;
             if !skipped_blocks.is_empty() {
                 snapshot = snapshot.without_blocks(skipped_blocks.clone());
             }
+
             let error = match attempt(replicas, snapshot, rules).await {
                 Ok(result) => return Ok(result),
                 Err(error) => error,
             };
             match error.corrupt_block_path() {
                 // The corrupt block is still in the latest table version, so a plain retry would fail again.
-                Some(path) if self.snapshot(tenant, true).await?.contains(path).await? => {
+                Some(path) if self.snapshot(tenant, Freshness::Latest).await?.contains(path).await? => {
                     self.catalog.count_corruption(ObjectKind::Block);
                     let allows_partial = self.limits.for_tenant(tenant).query_partial_data;
                     if !allows_partial || skipped_blocks.len() == MAX_SKIPPED_BLOCKS {
@@ -235,6 +268,7 @@ impl Frontend {
                 None if error.kind == Kind::SnapshotTooOld => self.metrics.snapshot_too_old.inc(),
                 None => return Err(error),
             }
+
             stale_attempts += 1;
             if stale_attempts == MAX_SNAPSHOT_ATTEMPTS {
                 let message = format!("table snapshot became stale on every query attempt: {error}");
@@ -273,9 +307,8 @@ impl skald_rpc::QueryFrontend for Frontend {
         let started = Instant::now();
         let limits = self.limits.for_query(&query.tenant);
         let ParsedQuery { expr, memory: _memory } =
-            self.parse(&query.tenant, &query.policy, &query.query, &limits).await?;
-        self.admit(&query.tenant, &query.query, &expr, &limits)?;
-        self.field_usage.record(&query.tenant, &expr);
+            self.parse_and_admit(&query.tenant, &query.policy, &query.query, &limits).await?;
+
         let text = canonical(&expr);
         let result = match &expr {
             Expr::Log(log) if query.tenant.is_multi_tenant() => {
@@ -293,15 +326,15 @@ impl skald_rpc::QueryFrontend for Frontend {
         let started = Instant::now();
         let limits = self.limits.for_query(&query.tenant);
         let ParsedQuery { expr, memory: _memory } =
-            self.parse(&query.tenant, &query.policy, &query.query, &limits).await?;
-        self.admit(&query.tenant, &query.query, &expr, &limits)?;
-        self.field_usage.record(&query.tenant, &expr);
+            self.parse_and_admit(&query.tenant, &query.policy, &query.query, &limits).await?;
+
         let text = canonical(&expr);
         let Expr::Metric(metric) = expr else {
             return Err(Error::invalid(
                 "log queries are not supported as an instant query type, please change your query to a range query type",
             ));
         };
+
         let result =
             with_timeout(&limits, metric_query::run_instant(self, &query, &metric, &text, &limits)).await;
         self.finish_query(result, started, &query.policy, &query.query, &query.tags, "instant")
@@ -334,16 +367,16 @@ impl skald_rpc::QueryFrontend for Frontend {
         // Analyses add stages that use Skald's extensions.
         let limits = Limits { loki_strict: false, ..Limits::clone(&limits) };
         let ParsedQuery { expr, memory: _memory } =
-            self.parse(&query.tenant, &query.policy, &query.query, &limits).await?;
-        self.admit(&query.tenant, &query.query, &expr, &limits)?;
-        self.field_usage.record(&query.tenant, &expr);
+            self.parse_and_admit(&query.tenant, &query.policy, &query.query, &limits).await?;
+
         let Expr::Log(log) = &expr else {
             return Err(Error::invalid("expected a log query, got a metric query"));
         };
+
         let result = with_timeout(&limits, metric_query::summarize(self, &query, log, &limits)).await;
-        let outcome = result.as_ref().map(|(_, stats)| ("summary", stats));
+        let outcome = result.as_ref().map(|summary| ("summary", &summary.stats));
         self.record_query(outcome, started, &query.query, &query.tags, "range");
-        Ok(result?.0)
+        Ok(result?.response)
     }
 
     async fn tail(&self, query: TailQuery) -> Result<TailStream> {
@@ -386,6 +419,20 @@ impl skald_rpc::QueryFrontend for Frontend {
 }
 
 impl Frontend {
+    /// Parses a query, checks the limits that depend only on its text, and counts the fields that it uses.
+    async fn parse_and_admit(
+        &self,
+        tenant: &TenantId,
+        policy: &LabelPolicy,
+        query: &str,
+        limits: &Limits,
+    ) -> Result<ParsedQuery> {
+        let parsed = self.parse(tenant, policy, query, limits).await?;
+        self.admit(tenant, query, &parsed.expr, limits)?;
+        self.field_usage.record(tenant, &parsed.expr);
+        Ok(parsed)
+    }
+
     /// Records the query's latency in the response and the metrics, and writes the query log line.
     fn finish_query(
         &self,
@@ -396,9 +443,9 @@ impl Frontend {
         tags: &str,
         range_type: &'static str,
     ) -> Result<QueryResponse> {
-        let kind = |data: &QueryData| if matches!(data, QueryData::Streams(_)) { "filter" } else { "metric" };
-        let outcome = result.as_ref().map(|response| (kind(&response.data), &response.stats));
+        let outcome = result.as_ref().map(|response| (query_type(&response.data), &response.stats));
         let seconds = self.record_query(outcome, started, query, tags, range_type);
+
         let mut response = result?;
         if !policy.is_unrestricted() {
             // Streams share blocks, pages and indexes. What a query pruned or read would therefore reveal
@@ -421,11 +468,12 @@ impl Frontend {
         range_type: &'static str,
     ) -> f64 {
         let seconds = started.elapsed().as_secs_f64();
-        let (kind, status) = match outcome {
-            Ok((kind, _)) => (kind, "200"),
-            Err(e) if matches!(e.kind, Kind::Internal | Kind::Unavailable) => ("unknown", "500"),
-            Err(e) if e.kind == Kind::Timeout => ("unknown", "504"),
-            Err(_) => ("unknown", "400"),
+        let kind = outcome.map_or("unknown", |(kind, _)| kind);
+        let status = match outcome.map_err(|error| error.kind) {
+            Ok(_) => "200",
+            Err(Kind::Internal | Kind::Unavailable) => "500",
+            Err(Kind::Timeout) => "504",
+            Err(_) => "400",
         };
         self.metrics.query_seconds.with_label_values(&[kind, range_type, status]).observe(seconds);
 
@@ -450,6 +498,14 @@ impl Frontend {
             ),
         }
         seconds
+    }
+}
+
+/// Returns the `type` label of the latency metric.
+fn query_type(data: &QueryData) -> &'static str {
+    match data {
+        QueryData::Streams(_) => "filter",
+        QueryData::Matrix(_) | QueryData::Vector(_) | QueryData::Scalar(..) => "metric",
     }
 }
 

@@ -4,11 +4,14 @@
 mod dedup;
 mod search;
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 use skald_logql::PushdownFilters;
 use skald_logql::ast::{LogExpr, Stage};
-use skald_model::{Direction, EntrySizer, Error, Kind, Limits, LogEntry, QueryStats, Result, TimeRange};
+use skald_model::{
+    Direction, EntrySizer, Error, Kind, Limits, LogEntry, QueryStats, Result, TimeRange, Timestamp,
+};
 use skald_rpc::frontend::{QueryData, QueryResponse, RangeQuery};
 use skald_rpc::memory::QueryReservation;
 use skald_rpc::querier::{Arrival, BlockRef};
@@ -35,7 +38,7 @@ pub(crate) async fn run(
         plan_scan(expr)
     } else {
         let expr = expr.clone();
-        frontend.pool.run_for(&query.tenant, move |_| Ok(plan_scan(&expr))).await?.0
+        frontend.compute(&query.tenant, move |_| Ok(plan_scan(&expr))).await?
     };
     let plan = Plan {
         waves: WaveSchedule::new(&scan, limits.max_query_parallelism),
@@ -76,6 +79,7 @@ async fn run_plan(
     let Some(range) = effective_range(frontend, query, expr, limits)? else {
         return Ok(QueryResponse::new(QueryData::Streams(Vec::new()), QueryStats::default()));
     };
+
     let task = LogTask {
         tenant: query.tenant.clone(),
         query: canonical_query.into(),
@@ -87,39 +91,8 @@ async fn run_plan(
         removals: None,
     };
     let warnings = Warnings::default();
-    let fetch_page = |task: LogTask| {
-        frontend.with_snapshot(&query.tenant, &warnings, move |replicas, snapshot, rules| {
-            let task = task.clone();
-            async move {
-                let selector = &expr.selector;
-                let range = task.range;
-                let rules = rules.within(range);
-                frontend.check_log_bytes(&task.tenant, selector, range, &replicas, &snapshot, &rules).await?;
-                let task = LogTask { removals: rules.to_spec(), ..task };
-                let read_limit = ReadLimit::new(limits, replicas.view());
-                let search = Search {
-                    frontend,
-                    plan,
-                    replicas: &replicas,
-                    table: &snapshot,
-                    rules: &rules,
-                    read_limit,
-                };
-                let (mut page, ambiguous_cutoff) = search.run(task.clone()).await?;
-                if let Some(timestamp) = ambiguous_cutoff {
-                    let range = TimeRange::inclusive(timestamp, timestamp);
-                    let limit = task.limit.saturating_add(MAX_EXTRA_TIES);
-                    let (tied, _) = Box::pin(search.run(LogTask { range, limit, ..task })).await?;
-                    page.replace_last_ties(tied).await?;
-                }
-                Ok(page)
-            }
-        })
-    };
-    // These stages can make entries of different streams identical. Loki returns only one of them, and so
-    // does Skald if the tenant has `loki_strict` set.
-    let changes_labels =
-        |stage: &Stage| matches!(stage, Stage::LabelFormat(_) | Stage::Drop(_) | Stage::Keep(_));
+    let fetch_page = |task| read_page(frontend, plan, limits, &warnings, task);
+
     let page = if query.interval > 0 {
         fetch_with_interval(task, query.interval, fetch_page).await?
     } else if query.with_ties {
@@ -129,11 +102,40 @@ async fn run_plan(
     } else {
         fetch_page(task).await?
     };
+
     let LogPage { entries, mut stats, reservation } = page;
     stats.entries_returned = entries.len() as u64;
     let memory = Some(Arc::new(reservation));
     let warnings = warnings.to_vec();
     Ok(QueryResponse { memory, warnings, ..QueryResponse::new(QueryData::Streams(entries), stats) })
+}
+
+/// Returns `true` if a stage can make entries of different streams identical. Loki returns only one of them.
+fn changes_labels(stage: &Stage) -> bool {
+    matches!(stage, Stage::LabelFormat(_) | Stage::Drop(_) | Stage::Keep(_))
+}
+
+/// Runs `task` on the latest version of the table.
+async fn read_page(
+    frontend: &Frontend,
+    plan: &Plan,
+    limits: &Limits,
+    warnings: &Warnings,
+    task: LogTask,
+) -> Result<LogPage> {
+    let task = &task;
+    frontend
+        .with_snapshot(&task.tenant, warnings, |replicas, table, rules| async move {
+            let selector = &plan.scan.selector;
+            let rules = rules.within(task.range);
+            frontend.check_log_bytes(&task.tenant, selector, task.range, &replicas, &table, &rules).await?;
+
+            let read_limit = ReadLimit::new(limits, replicas.view());
+            let search =
+                Search { frontend, plan, replicas: &replicas, table: &table, rules: &rules, read_limit };
+            search.run(LogTask { removals: rules.to_spec(), ..task.clone() }).await
+        })
+        .await
 }
 
 /// The entries of a log query result, with their memory reservation.
@@ -146,18 +148,16 @@ struct LogPage {
 impl LogPage {
     /// Replaces the entries that have the last timestamp with as many of the first entries of `tied`.
     async fn replace_last_ties(&mut self, tied: LogPage) -> Result<()> {
-        let count =
-            self.entries.chunk_by(|a, b| a.timestamp == b.timestamp).next_back().map_or(0, <[_]>::len);
+        let last_ties = self.entries.chunk_by(|a, b| a.timestamp == b.timestamp).next_back();
+        let count = last_ties.unwrap_or_default().len();
         self.entries.truncate(self.entries.len() - count);
         self.entries.extend(tied.entries.into_iter().take(count));
+
         self.stats.merge(&tied.stats);
         drop(tied.reservation);
         self.reservation.resize(EntrySizer::total(&self.entries)).await
     }
 }
-
-/// How many entries beyond the limit are read to resolve an [ambiguous cutoff](skald_model::LogMerger::ambiguous_cutoff).
-const MAX_EXTRA_TIES: usize = 5000;
 
 /// Maximum number of blocks in a [grouped](WaveSchedule::is_grouped) wave, across all queriers.
 const MAX_WAVE_BLOCKS: usize = 1024;
@@ -173,13 +173,13 @@ pub(crate) const MIN_SAMPLING_PAGE_ENTRIES: usize = 1000;
 /// long before this one.
 const MAX_TIED_ENTRIES: usize = u32::MAX as usize;
 
-/// Samples the result so that returned entries are at least `interval` nanoseconds apart.
+/// Samples the result so that returned entries are at least `interval_nanos` apart.
 ///
 /// Each page starts at the next eligible timestamp. Only one page is in memory, however many entries are
 /// discarded.
 async fn fetch_with_interval<F>(
     mut task: LogTask,
-    interval: i64,
+    interval_nanos: i64,
     fetch_page: impl Fn(LogTask) -> F,
 ) -> Result<LogPage>
 where
@@ -189,9 +189,11 @@ where
     let mut sampled = Vec::<LogEntry>::new();
     let mut stats = QueryStats::default();
     task.limit = limit.max(MIN_SAMPLING_PAGE_ENTRIES);
+
     loop {
         let LogPage { entries, stats: page_stats, mut reservation } = fetch_page(task.clone()).await?;
         stats.merge(&page_stats);
+
         let is_full = entries.len() >= task.limit;
         for entry in entries {
             if sampled.len() == limit || !task.range.contains(entry.timestamp) {
@@ -200,12 +202,13 @@ where
             // Narrow the range to the timestamps that are still eligible.
             match task.direction {
                 Direction::Backward => {
-                    task.range.end = entry.timestamp.saturating_sub(interval).saturating_add(1)
+                    task.range.end = entry.timestamp.saturating_sub(interval_nanos).saturating_add(1)
                 }
-                Direction::Forward => task.range.start = entry.timestamp.saturating_add(interval),
+                Direction::Forward => task.range.start = entry.timestamp.saturating_add(interval_nanos),
             }
             sampled.push(entry);
         }
+
         reservation.resize(EntrySizer::total(&sampled)).await?;
         if !is_full || sampled.len() == limit || task.range.is_empty() {
             return Ok(LogPage { entries: sampled, stats, reservation });
@@ -227,10 +230,12 @@ where
     if entries.last().is_some_and(|last| last.timestamp != next_timestamp) {
         return Ok(page);
     }
+
     entries.truncate(entries.partition_point(|e| e.timestamp != next_timestamp));
     let range = TimeRange::new(next_timestamp, next_timestamp.saturating_add(1));
     let LogPage { entries: tied, stats, reservation } =
         fetch_page(LogTask { range, limit: MAX_TIED_ENTRIES, ..task }).await?;
+
     page.entries.extend(tied);
     page.stats.merge(&stats);
     drop(reservation);
@@ -249,7 +254,9 @@ fn effective_range(
     let mut range = TimeRange::new(query.start, query.end);
     // With `with_ties`, this query is one page of a larger result, and `query.end` is only the end of that
     // page. The trailing range counts from the end of the whole result, so the caller applies it instead.
-    if let Some(trailing) = expr.range.filter(|_| !query.with_ties) {
+    if !query.with_ties
+        && let Some(trailing) = expr.range
+    {
         range.start = range.start.max(query.end.saturating_sub(trailing));
     }
     // If start equals end, select that single timestamp.
@@ -264,7 +271,7 @@ fn effective_range(
 pub(crate) fn apply_range_limits(
     mut range: TimeRange,
     limits: &Limits,
-    now: i64,
+    now: Timestamp,
 ) -> Result<Option<TimeRange>> {
     if limits.max_query_lookback > 0 {
         let oldest = now.saturating_sub(limits.max_query_lookback);
@@ -273,6 +280,7 @@ pub(crate) fn apply_range_limits(
         }
         range.start = range.start.max(oldest);
     }
+
     let length = range.end.saturating_sub(range.start);
     if limits.max_query_length > 0 && length > limits.max_query_length {
         return Err(skald_logql::limits::refusal(
@@ -343,7 +351,7 @@ pub(crate) fn block_ref(block: &BlockEntry) -> BlockRef {
 
 /// Candidate blocks in read order: by newest entry for backward queries, by oldest entry for forward queries.
 struct BlockQueue {
-    blocks: std::collections::VecDeque<Arc<BlockEntry>>,
+    blocks: VecDeque<Arc<BlockEntry>>,
     order: ArrivalOrder,
 }
 

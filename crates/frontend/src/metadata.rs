@@ -13,27 +13,30 @@ use futures::future::{try_join, try_join_all};
 use skald_cluster::View;
 use skald_logql::ParseOptions;
 use skald_model::time::epoch_day;
-use skald_model::{Error, Labels, Limits, Result, TenantId, TimeRange, Timestamp, VolumeGroups, VolumeSpec};
+use skald_model::{Error, Labels, Limits, Result, TenantId, TimeRange, VolumeGroups, VolumeSpec};
 use skald_removal::RemovalRules;
+use skald_rpc::Querier;
 use skald_rpc::frontend::{DetectedLabel, MetadataRequest};
 use skald_rpc::memory::QueryReservation;
 use skald_rpc::querier::BlockRef;
 use skald_rpc::tasks::{FieldColumnStats, StreamStats, StreamsTask, VolumesTask};
-use skald_rpc::{Ingester, Querier};
 use skald_storage::table::{BlockEntry, TableView};
 
 use crate::log_query::block_ref;
+use crate::parse::{EmptySelector, Parsed};
 use crate::queriers::Route;
 use crate::removals::RemainingBlocks;
-use crate::replicas::{Replicas, Warnings};
+use crate::replicas::{Replicas, TimeBounds, Warnings};
 use crate::table_cache::{TableKey, TableResult};
-use crate::{Frontend, batches, replicas, with_timeout};
+use crate::{Freshness, Frontend, batches, replicas, with_timeout};
 
 pub(crate) use days::DayStreams;
 pub(crate) use labels::{label_names, label_values};
 
 /// Maximum number of blocks sampled to determine which fields have columns.
 const MAX_SAMPLED_BLOCKS: usize = 32;
+/// The approximate size of a [`StreamStats`] without its labels.
+const STREAM_OVERHEAD_BYTES: usize = 96;
 
 /// The streams of a table, sorted by labels.
 pub(crate) struct TableStreams(Vec<StreamStats>);
@@ -50,16 +53,15 @@ impl TableStreams {
     }
 
     /// Returns the first and last timestamp of `stream` in the table, or `None` if it is absent.
-    pub(crate) fn time_bounds(&self, stream: &StreamStats) -> Option<(Timestamp, Timestamp)> {
-        let index = self.0.binary_search_by(|t| t.labels.cmp(&stream.labels)).ok()?;
-        Some((self.0[index].min_ts, self.0[index].max_ts))
+    pub(crate) fn time_bounds(&self, stream: &StreamStats) -> Option<TimeBounds> {
+        let index = self.0.binary_search_by(|stored| stored.labels.cmp(&stream.labels)).ok()?;
+        Some(TimeBounds::from(&self.0[index]))
     }
 }
 
 /// Returns the approximate memory usage of `streams` in bytes.
 pub(crate) fn streams_memory_bytes(streams: &[StreamStats]) -> usize {
-    // 96 bytes approximate the fixed size of a `StreamStats`.
-    streams.iter().map(|s| s.labels.packed().len() + 96).sum()
+    streams.iter().map(|stream| stream.labels.packed().len() + STREAM_OVERHEAD_BYTES).sum()
 }
 
 /// The matching streams of one table snapshot, and those with ingester entries that are not in the snapshot.
@@ -86,13 +88,12 @@ pub(crate) async fn detected_labels(
     let limits = frontend.limits.for_tenant(&tenant);
     let matched = find_streams(frontend, request).await?;
 
-    let detect = move |_: &_| {
-        Ok(detect_labels(
-            matched.table_streams().iter().chain(&matched.in_memory).map(|s| &s.labels),
-            &limits,
-        ))
-    };
-    Ok(frontend.pool.run_for(&tenant, detect).await?.0)
+    frontend
+        .compute(&tenant, move |_| {
+            let streams = matched.table_streams().iter().chain(&matched.in_memory);
+            Ok(detect_labels(streams.map(|stream| &stream.labels), &limits))
+        })
+        .await
 }
 
 /// Returns the labels that are useful for grouping, with their cardinalities.
@@ -104,14 +105,14 @@ pub(crate) fn detect_labels<'a>(
     for (name, value) in streams.flat_map(|labels| labels.iter()) {
         values.entry(name).or_default().insert(value);
     }
-    let should_report = |(name, values): &(&str, HashSet<&str>)| {
-        ALWAYS_REPORTED_LABELS.contains(name) || !values.iter().all(|v| is_id(v, limits))
-    };
-    let label = |(name, values): (&str, HashSet<&str>)| DetectedLabel {
-        name: name.to_owned(),
-        cardinality: values.len() as u64,
-    };
-    values.into_iter().filter(should_report).map(label).collect()
+
+    let mut detected = Vec::new();
+    for (name, values) in values {
+        if ALWAYS_REPORTED_LABELS.contains(&name) || !values.iter().all(|value| is_id(value, limits)) {
+            detected.push(DetectedLabel { name: name.to_owned(), cardinality: values.len() as u64 });
+        }
+    }
+    detected
 }
 
 /// Labels that are reported even if all their values are IDs.
@@ -123,9 +124,16 @@ fn is_id(value: &str, limits: &Limits) -> bool {
 }
 
 fn is_uuid(value: &str) -> bool {
+    const LENGTH: usize = 36;
     const DASHES: [usize; 4] = [8, 13, 18, 23];
-    let is_valid = |(i, b): (usize, u8)| if DASHES.contains(&i) { b == b'-' } else { b.is_ascii_hexdigit() };
-    value.len() == 36 && value.bytes().enumerate().all(is_valid)
+
+    if value.len() != LENGTH {
+        return false;
+    }
+    value
+        .bytes()
+        .enumerate()
+        .all(|(index, byte)| if DASHES.contains(&index) { byte == b'-' } else { byte.is_ascii_hexdigit() })
 }
 
 /// Returns the matching streams of the table and the ingesters, each once.
@@ -142,14 +150,16 @@ pub(crate) async fn series(frontend: &Frontend, request: MetadataRequest) -> Res
 /// Returns the field columns (stored values of `json` and `logfmt` fields) in a sample of the blocks that may
 /// contain the requested streams.
 pub(crate) async fn field_columns(frontend: &Frontend, request: MetadataRequest) -> Result<FieldColumnStats> {
-    let (task, _reservation) = streams_task(frontend, request).await?;
+    let Parsed { value: task, memory: _memory } = streams_task(frontend, request).await?;
     if task.selectors.iter().any(|selector| !selector.policy.is_unrestricted()) {
         return Ok(FieldColumnStats::default());
     }
+
     let view = frontend.topology.view();
-    let snapshot = frontend.snapshot(&task.tenant, false).await?;
+    let snapshot = frontend.snapshot(&task.tenant, Freshness::Cached).await?;
     let rules = frontend.query_rules(&task.tenant, &snapshot).await?;
     let limits = frontend.limits.for_tenant(&task.tenant);
+
     let dates = snapshot.dates(task.range);
     let stride = dates.len().div_ceil(MAX_SAMPLED_BLOCKS).max(1);
     let snapshot = snapshot.load(dates.into_iter().rev().step_by(stride)).await?;
@@ -160,39 +170,35 @@ pub(crate) async fn field_columns(frontend: &Frontend, request: MetadataRequest)
         let oldest = frontend.clock.now().saturating_sub(limits.max_query_lookback);
         blocks.retain(|block| block.summary.min_ts >= oldest);
     }
+
     // Blocks are sorted by day, so a fixed stride samples the whole time range.
     let sample = blocks.iter().copied().step_by(blocks.len().div_ceil(MAX_SAMPLED_BLOCKS).max(1));
-    let send = |querier: Arc<dyn Querier>, blocks| {
+    let requests = fan_out_to_queriers(frontend, &view, &task.tenant, sample, |querier, blocks| {
         let tenant = task.tenant.clone();
         async move { querier.field_columns(tenant, blocks).await }
-    };
-    let responses =
-        with_timeout(&limits, fan_out_to_queriers(frontend, &view, &task.tenant, sample, send)).await?;
+    });
+
     let mut all = FieldColumnStats::default();
-    responses.into_iter().for_each(|columns| all.merge(columns));
+    for columns in with_timeout(&limits, requests).await? {
+        all.merge(columns);
+    }
     Ok(all)
 }
 
 async fn find_streams(frontend: &Frontend, request: MetadataRequest) -> Result<MatchedStreams> {
-    let (task, _reservation) = streams_task(frontend, request).await?;
+    let Parsed { value: task, memory: _memory } = streams_task(frontend, request).await?;
     let task = &task;
-    let attempt = |replicas: Arc<Replicas>, snapshot: TableView, rules: RemovalRules| async move {
+    with_snapshot_and_timeout(frontend, task, |replicas, snapshot, rules| async move {
         let mut matched =
             find_streams_at(frontend, task, replicas.clone(), snapshot.clone(), rules.clone()).await?;
         if !frontend.limits.for_tenant(&task.tenant).loki_strict {
-            matched.table = Box::pin(without_idle_streams(
-                frontend,
-                task,
-                replicas.view(),
-                &snapshot,
-                &rules,
-                matched.table,
-            ))
-            .await?;
+            let active =
+                without_idle_streams(frontend, task, replicas.view(), &snapshot, &rules, matched.table);
+            matched.table = Box::pin(active).await?;
         }
         Ok(matched)
-    };
-    with_snapshot_and_timeout(frontend, task, attempt).await
+    })
+    .await
 }
 
 /// Removes the streams that a block has only before and after the task's range. Only their timestamps tell.
@@ -205,9 +211,10 @@ async fn without_idle_streams(
     table: Arc<TableStreams>,
 ) -> Result<Arc<TableStreams>> {
     let range = task.range;
-    let may_be_idle = |stream: &StreamStats| stream.min_ts < range.start && range.end <= stream.max_ts;
     // No block spans two days.
-    if epoch_day(range.start) != epoch_day(range.end) || !table.0.iter().any(may_be_idle) {
+    if epoch_day(range.start) != epoch_day(range.end)
+        || !table.0.iter().any(|stream| may_be_idle(stream, range))
+    {
         return Ok(table);
     }
 
@@ -219,9 +226,16 @@ async fn without_idle_streams(
     }
 
     let active = active_groups(frontend, task, view, remaining, VolumeGroups::Streams).await?;
-    let streams =
-        table.0.iter().filter(|stream| !may_be_idle(stream) || active.binary_search(&stream.labels).is_ok());
+    let streams = table
+        .0
+        .iter()
+        .filter(|stream| !may_be_idle(stream, range) || active.binary_search(&stream.labels).is_ok());
     Ok(Arc::new(TableStreams(streams.cloned().collect())))
+}
+
+/// Returns `true` if a stream starts before `range` and ends after it, so it need not have an entry within it.
+fn may_be_idle(stream: &StreamStats, range: TimeRange) -> bool {
+    stream.min_ts < range.start && range.end <= stream.max_ts
 }
 
 fn encloses(block: &BlockEntry, range: TimeRange) -> bool {
@@ -248,10 +262,7 @@ async fn active_groups(
 }
 
 /// Validates `request` and converts it to a task. The reservation covers the compiled selectors.
-async fn streams_task(
-    frontend: &Frontend,
-    request: MetadataRequest,
-) -> Result<(StreamsTask, QueryReservation)> {
+async fn streams_task(frontend: &Frontend, request: MetadataRequest) -> Result<Parsed<StreamsTask>> {
     if request.range.end < request.range.start {
         let limits = frontend.limits.for_tenant(&request.tenant);
         return Err(Error::invalid(format!(
@@ -259,11 +270,12 @@ async fn streams_task(
             skald_logql::units::format_go_duration(limits.max_query_lookback)
         )));
     }
+
     let MetadataRequest { tenant, policy, range, selectors } = request;
     let options = ParseOptions { loki_strict: frontend.limits.for_tenant(&tenant).loki_strict };
-    let (selectors, reservation) =
-        frontend.parse_selectors(&tenant, &policy, &selectors, options, true).await?;
-    Ok((StreamsTask { tenant, range, selectors: selectors.into(), removals: None }, reservation))
+    let parsed =
+        frontend.parse_selectors(&tenant, &policy, &selectors, options, EmptySelector::Allow).await?;
+    Ok(parsed.map(|selectors| StreamsTask { tenant, range, selectors: selectors.into(), removals: None }))
 }
 
 /// Runs `attempt` with [`Frontend::with_snapshot`], under the tenant's query timeout.
@@ -292,6 +304,7 @@ pub(crate) async fn find_streams_at(
 ) -> Result<MatchedStreams> {
     let table = table_streams(frontend, task, replicas.view(), &snapshot, &rules);
     let (in_memory, table) = try_join(ingester_streams(task, &replicas, &snapshot, &rules), table).await?;
+
     let mut reservation = frontend.memory.new_tenant_reservation(&task.tenant);
     // Reserve twice the size of the streams, because the response is built from a copy of them.
     reservation.resize(2 * (table.memory_bytes() + streams_memory_bytes(&in_memory))).await?;
@@ -306,12 +319,7 @@ async fn ingester_streams(
     rules: &RemovalRules,
 ) -> Result<Vec<StreamStats>> {
     let task = StreamsTask { removals: rules.within(task.range).to_spec(), ..task.clone() };
-    let send = |ingester: Arc<dyn Ingester>| {
-        let task = task.clone();
-        let version = snapshot.version;
-        async move { ingester.streams(task, version).await }
-    };
-    let responses = replicas.query_all(send).await?;
+    let responses = replicas.list_streams(&task, snapshot.version).await?;
     Ok(replicas::dedup_streams(responses.into_iter().map(|(_, response)| response.streams).collect()))
 }
 
@@ -348,12 +356,12 @@ async fn streams_in_blocks(
     view: &View,
     remaining: RemainingBlocks<'_>,
 ) -> Result<Arc<TableStreams>> {
-    let bounds = remaining.blocks.iter().map(|b| (b.summary.min_ts, b.summary.max_ts));
-    let range = clamp_to_blocks(task.range, bounds);
+    let range = clamp_to_blocks(task.range, remaining.blocks.iter().copied());
     let key = TableKey::new(&task.tenant, range, &task.selectors, None, &remaining);
     if let Some(TableResult::Streams(table)) = frontend.table_cache.get(&key) {
         return Ok(table);
     }
+
     let RemainingBlocks { blocks, removals, rules } = remaining;
     let task = StreamsTask { range, removals, ..task.clone() };
     let table = Arc::new(TableStreams(days::find_streams(frontend, &task, view, blocks, &rules).await?));
@@ -392,7 +400,7 @@ where
         let route = Route { tenant, key: &blocks[0].path };
         async move { frontend.queriers.run(view, route, |querier| send(querier, refs.clone())).await }
     });
-    Ok(try_join_all(requests).await?.into_iter().map(|(response, _)| response).collect())
+    Ok(try_join_all(requests).await?.into_iter().map(|completed| completed.result).collect())
 }
 
 /// Extends `range` to day boundaries, unless it is reversed.
@@ -407,8 +415,17 @@ pub(crate) fn whole_days(range: TimeRange) -> TimeRange {
 
 /// Clamps `range` to the time bounds of `blocks`. Requests that differ only outside these bounds then share a
 /// cache entry.
-pub(crate) fn clamp_to_blocks(range: TimeRange, blocks: impl Iterator<Item = (i64, i64)>) -> TimeRange {
-    let (min, max) = blocks.fold((i64::MAX, i64::MIN), |(a, b), (min, max)| (a.min(min), b.max(max)));
+pub(crate) fn clamp_to_blocks<'a>(
+    range: TimeRange,
+    blocks: impl Iterator<Item = &'a Arc<BlockEntry>>,
+) -> TimeRange {
+    let mut min = i64::MAX;
+    let mut max = i64::MIN;
+    for block in blocks {
+        min = min.min(block.summary.min_ts);
+        max = max.max(block.summary.max_ts);
+    }
+
     if min > max {
         return TimeRange::new(0, 0);
     }

@@ -17,12 +17,11 @@ use std::sync::Arc;
 use futures::future::{try_join, try_join_all};
 use parking_lot::Mutex;
 use skald_logql::ast::{Expr, LogExpr, MetricExpr};
-use skald_logql::metric::{MetricQuery, PartialAggregate, QueryLimits, QueryValue, RangeLeaf, Sample, Steps};
+use skald_logql::metric::{MetricQuery, PartialAggregate, QueryLimits, QueryValue, RangeLeaf, Steps};
 use skald_logql::syntax::canonical;
 use skald_logql::tenants::{log_for_tenant, metric_for_tenant};
 use skald_model::{Error, Limits, QueryStats, Result, Selector, StreamId, TenantId, TimeRange};
 use skald_removal::RemovalRules;
-use skald_rpc::Ingester;
 use skald_rpc::frontend::{
     InstantQuery, QueryData, QueryResponse, RangeQuery, Series, SummaryQuery, SummaryResponse,
     allows_partial_results,
@@ -30,7 +29,6 @@ use skald_rpc::frontend::{
 use skald_rpc::ingester::{IngesterStreams, MemorySource};
 use skald_rpc::memory::QueryReservation;
 use skald_rpc::tasks::{MetricResult, MetricTask, StreamStats, StreamsTask, SummaryTask};
-use skald_runtime::pool::Cancellation;
 use skald_storage::table::TableView;
 
 use self::merge::Merged;
@@ -53,6 +51,7 @@ pub(crate) async fn run_range(
         return Ok(build_response(QueryValue::Matrix(Vec::new()), QueryStats::default()));
     }
     check_representable(query)?;
+
     let steps = if limits.split_queries_by_interval <= 0 {
         Steps::range(query.start, query.end, query.step)
     } else if limits.loki_strict {
@@ -66,13 +65,19 @@ pub(crate) async fn run_range(
 
 /// Checks that the time range and its length fit into nanoseconds, also when they are aligned to the step.
 fn check_representable(query: &RangeQuery) -> Result<()> {
-    let aligned = query.start.checked_sub(query.step).zip(query.end.checked_add(query.step));
-    if aligned.is_none_or(|(start, end)| end.checked_sub(start).is_none()) {
+    if padded_length(query).is_none() {
         return Err(Error::invalid(
             "the time range is too large: its steps must lie between the years 1678 and 2261, and span less than 292 years",
         ));
     }
     Ok(())
+}
+
+/// Returns the length of the time range with one more step at each end, or `None` on overflow.
+fn padded_length(query: &RangeQuery) -> Option<i64> {
+    let start = query.start.checked_sub(query.step)?;
+    let end = query.end.checked_add(query.step)?;
+    end.checked_sub(start)
 }
 
 /// Runs an instant metric query.
@@ -86,45 +91,50 @@ pub(crate) async fn run_instant(
     run(frontend, &query.tenant, text, &query.tags, expr, Steps::instant(query.time), limits).await
 }
 
+/// The result of [`summarize`].
+pub(crate) struct Summary {
+    pub(crate) response: SummaryResponse,
+    pub(crate) stats: QueryStats,
+}
+
 /// Summarizes the entries of a log query, as an instant query whose window is the time range.
 pub(crate) async fn summarize(
     frontend: &Frontend,
     query: &SummaryQuery,
     log: &LogExpr,
     limits: &Limits,
-) -> Result<(SummaryResponse, QueryStats)> {
+) -> Result<Summary> {
     let range =
         apply_range_limits(query.range, limits, frontend.clock.now())?.filter(|range| !range.is_empty());
     let interval = range.map_or(1, |range| range.end.saturating_sub(range.start));
-    let log = Arc::new(log.clone());
     let summary = SummaryTask { spec: query.spec.clone(), interval };
-    let plan = move |tenant: Option<&TenantId>| {
-        let log = tenant.map_or_else(|| LogExpr::clone(&log), |tenant| log_for_tenant(&log, tenant));
-        let query = Arc::new(MetricQuery::summary(&log, &summary.spec, interval));
-        Ok(TenantQuery { query, text: canonical(&Expr::Log(log)).into(), summary: Some(summary.clone()) })
-    };
-    let for_all = plan.clone();
-    let (whole, _) = frontend.pool.run_for(&query.tenant, move |_| for_all(None)).await?;
+    let source = Arc::new(QuerySource::Summary { log: log.clone(), summary: summary.clone() });
+    let log = log.clone();
+    let whole = frontend.compute(&query.tenant, move |_| Ok(TenantQuery::for_summary(log, summary))).await?;
+
     let warnings = Warnings::default();
-    let (partials, stats, mut reservation) = match range {
+    let Aggregates { partials, stats, mut reservation } = match range {
         Some(range) => {
-            let for_tenant = move |tenant: &TenantId| plan(Some(tenant));
             let steps = Steps::instant(range.end - 1);
-            aggregate(frontend, &query.tenant, whole, for_tenant, steps, limits, &warnings).await?
+            aggregate(frontend, &query.tenant, whole, source, steps, limits, &warnings).await?
         }
-        None => {
-            let empty = whole.query.leaves().iter().map(|leaf| leaf.empty_aggregate()).collect();
-            (empty, QueryStats::default(), frontend.memory.new_tenant_reservation(&query.tenant))
-        }
+        None => Aggregates::empty(frontend, &query.tenant, &whole.query),
     };
+
+    // The aggregate and its encoding are in memory at the same time.
     reservation.resize(2 * reservation.bytes()).await?;
-    let encode =
-        move |_: &Cancellation| Ok(partials.first().map(PartialAggregate::encode).unwrap_or_default());
-    let aggregate = frontend.pool.run_for(&query.tenant, encode).await?.0.into();
-    Ok((
-        SummaryResponse { aggregate, warnings: warnings.to_vec(), memory: Some(Arc::new(reservation)) },
-        stats,
-    ))
+    let encoded = frontend
+        .compute(&query.tenant, move |_| {
+            Ok(partials.first().map(PartialAggregate::encode).unwrap_or_default())
+        })
+        .await?;
+
+    let response = SummaryResponse {
+        aggregate: encoded.into(),
+        warnings: warnings.to_vec(),
+        memory: Some(Arc::new(reservation)),
+    };
+    Ok(Summary { response, stats })
 }
 
 async fn run(
@@ -138,51 +148,99 @@ async fn run(
 ) -> Result<QueryResponse> {
     // Compiling parses the regular expressions again, which can take too long for an async worker.
     let expr = expr.clone();
-    let compile = move |_: &Cancellation| Ok((Arc::new(MetricQuery::compile(&expr)?), Arc::new(expr)));
-    let ((query, expr), _) = frontend.pool.run_for(tenant, compile).await?;
+    let (query, expr) =
+        frontend.compute(tenant, move |_| Ok((Arc::new(MetricQuery::compile(&expr)?), expr))).await?;
+
     // A range selector reads before the start of the query, so `max_query_length` applies to it as well.
     for leaf in query.leaves() {
         apply_range_limits(leaf.time_range(Steps::instant(steps.end())), limits, frontend.clock.now())?;
     }
+
+    let warnings = Warnings::default();
+    // The *leaves* of a query are its range aggregations. A query without any, such as `vector(1)`, reads no
+    // entries.
+    let aggregates = if query.leaves().is_empty() {
+        Aggregates::empty(frontend, tenant, &query)
+    } else {
+        let whole = TenantQuery { query: query.clone(), text: text.into(), summary: None };
+        let source = Arc::new(QuerySource::Metric(expr));
+        aggregate(frontend, tenant, whole, source, steps, limits, &warnings).await?
+    };
+
+    let mut response = evaluate(frontend, tenant, query, aggregates, steps, tags, limits).await?;
+    response.warnings = [warnings.to_vec(), response.warnings].concat();
+    Ok(response)
+}
+
+/// Evaluates the expression above the range aggregations, and enforces `max_query_series`.
+async fn evaluate(
+    frontend: &Frontend,
+    tenant: &TenantId,
+    query: Arc<MetricQuery>,
+    aggregates: Aggregates,
+    steps: Steps,
+    tags: &str,
+    limits: &Limits,
+) -> Result<QueryResponse> {
     let allows_partial = allows_partial_results(tags);
     // The evaluator's error is Loki's, which does not name the setting.
     let fails_like_loki = limits.loki_strict && !allows_partial;
     let query_limits = QueryLimits { max_series: if fails_like_loki { limits.max_query_series } else { 0 } };
-    let warnings = Warnings::default();
-    let finish = async |merged: Vec<PartialAggregate>, stats, mut reservation: QueryReservation| {
-        reservation.resize(reservation.bytes() + query.estimate_evaluation_bytes(&merged, steps)).await?;
-        let query = query.clone();
-        let base_bytes = reservation.bytes();
-        let evaluate = move |cancellation: &Cancellation| {
+
+    let Aggregates { partials, stats, mut reservation } = aggregates;
+    reservation.resize(reservation.bytes() + query.estimate_evaluation_bytes(&partials, steps)).await?;
+    let base_bytes = reservation.bytes();
+    let (mut response, mut reservation) = frontend
+        .compute(tenant, move |cancellation| {
             let reserve = &mut |result_bytes| reservation.grow_to(base_bytes + result_bytes);
-            let value = query.evaluate_cancellable(&merged, steps, query_limits, cancellation, reserve)?;
+            let value = query.evaluate_cancellable(&partials, steps, query_limits, cancellation, reserve)?;
             Ok((build_response(value, stats), reservation))
-        };
-        let ((mut response, mut reservation), _) = frontend.pool.run_for(tenant, evaluate).await?;
-        response.warnings = warnings.to_vec();
-        if allows_partial {
-            truncate_series(&mut response, limits.max_query_series);
-        }
-        check_series(&response.data, limits.max_query_series)?;
-        reservation.resize(response.data.memory_bytes()).await?;
-        response.memory = Some(Arc::new(reservation));
-        Ok(response)
-    };
-    // The *leaves* of a query are its range aggregations. A query without any, such as `vector(1)`, reads no
-    // entries.
-    if query.leaves().is_empty() {
-        return finish(Vec::new(), QueryStats::default(), frontend.memory.new_tenant_reservation(tenant))
-            .await;
+        })
+        .await?;
+
+    if allows_partial {
+        truncate_series(&mut response, limits.max_query_series);
     }
-    let for_tenant = move |tenant: &TenantId| {
-        let expr = metric_for_tenant(&expr, tenant);
-        let query = Arc::new(MetricQuery::compile(&expr)?);
-        Ok(TenantQuery { query, text: canonical(&Expr::Metric(expr)).into(), summary: None })
-    };
-    let whole = TenantQuery { query: query.clone(), text: text.into(), summary: None };
-    let (partials, stats, reservation) =
-        aggregate(frontend, tenant, whole, for_tenant, steps, limits, &warnings).await?;
-    finish(partials, stats, reservation).await
+    check_series(&response.data, limits.max_query_series)?;
+
+    reservation.resize(response.data.memory_bytes()).await?;
+    response.memory = Some(Arc::new(reservation));
+    Ok(response)
+}
+
+/// One merged partial aggregate per range aggregation.
+struct Aggregates {
+    partials: Vec<PartialAggregate>,
+    stats: QueryStats,
+    /// The memory reserved for `partials`.
+    reservation: QueryReservation,
+}
+
+impl Aggregates {
+    fn empty(frontend: &Frontend, tenant: &TenantId, query: &MetricQuery) -> Self {
+        Self {
+            partials: query.leaves().iter().map(|leaf| leaf.empty_aggregate()).collect(),
+            stats: QueryStats::default(),
+            reservation: frontend.memory.new_tenant_reservation(tenant),
+        }
+    }
+}
+
+/// A parsed query, from which each tenant of a multi-tenant request gets its own.
+enum QuerySource {
+    Metric(MetricExpr),
+    Summary { log: LogExpr, summary: SummaryTask },
+}
+
+impl QuerySource {
+    fn compile_for(&self, tenant: &TenantId) -> Result<TenantQuery> {
+        match self {
+            Self::Metric(expr) => TenantQuery::for_metric(metric_for_tenant(expr, tenant)),
+            Self::Summary { log, summary } => {
+                Ok(TenantQuery::for_summary(log_for_tenant(log, tenant), summary.clone()))
+            }
+        }
+    }
 }
 
 /// A query for one tenant: compiled, and as queriers and ingesters receive it.
@@ -192,43 +250,61 @@ struct TenantQuery {
     summary: Option<SummaryTask>,
 }
 
+impl TenantQuery {
+    fn for_metric(expr: MetricExpr) -> Result<Self> {
+        let query = Arc::new(MetricQuery::compile(&expr)?);
+        Ok(Self { query, text: canonical(&Expr::Metric(expr)).into(), summary: None })
+    }
+
+    fn for_summary(log: LogExpr, summary: SummaryTask) -> Self {
+        let query = Arc::new(MetricQuery::summary(&log, &summary.spec, summary.interval));
+        Self { query, text: canonical(&Expr::Log(log)).into(), summary: Some(summary) }
+    }
+}
+
 /// Returns one merged partial aggregate per range aggregation of `whole`. For several tenants, it merges the
-/// results of the queries that `for_tenant` returns.
+/// results of the queries that `source` compiles for each.
 async fn aggregate(
     frontend: &Frontend,
     tenant: &TenantId,
     whole: TenantQuery,
-    for_tenant: impl Fn(&TenantId) -> Result<TenantQuery> + Clone + Send + 'static,
+    source: Arc<QuerySource>,
     steps: Steps,
     limits: &Limits,
     warnings: &Warnings,
-) -> Result<(Vec<PartialAggregate>, QueryStats, QueryReservation)> {
+) -> Result<Aggregates> {
     if !tenant.is_multi_tenant() {
         return aggregate_tenant(frontend, tenant, whole, steps, limits, warnings).await;
     }
+
     let mut merged = Vec::<PartialAggregate>::new();
     let mut stats = QueryStats::default();
     let mut reservation = frontend.memory.new_tenant_reservation(tenant);
     for tenant in tenant.tenants() {
-        let for_tenant = for_tenant.clone();
+        let source = source.clone();
         let id = tenant.clone();
-        let (query, _) = frontend.pool.run_for(&tenant, move |_| for_tenant(&id)).await?;
-        let (partials, tenant_stats, tenant_reservation) =
+        let query = frontend.compute(&tenant, move |_| source.compile_for(&id)).await?;
+        let Aggregates { partials, stats: tenant_stats, reservation: tenant_reservation } =
             aggregate_tenant(frontend, &tenant, query, steps, limits, warnings).await?;
+
         stats.merge(&tenant_stats);
         if merged.is_empty() {
             merged = partials;
         } else {
-            let merge = move |_: &Cancellation| {
-                merged.iter_mut().zip(partials).for_each(|(total, partial)| total.merge(partial));
-                Ok(merged)
-            };
-            merged = frontend.pool.run_for(&tenant, merge).await?.0;
+            merged = frontend
+                .compute(&tenant, move |_| {
+                    for (total, partial) in merged.iter_mut().zip(partials) {
+                        total.merge(partial);
+                    }
+                    Ok(merged)
+                })
+                .await?;
         }
+
         drop(tenant_reservation);
         reservation.resize(merged.iter().map(PartialAggregate::memory_bytes).sum()).await?;
     }
-    Ok((merged, stats, reservation))
+    Ok(Aggregates { partials: merged, stats, reservation })
 }
 
 /// Returns one merged partial aggregate per range aggregation, over the entries of one tenant.
@@ -239,7 +315,7 @@ async fn aggregate_tenant(
     steps: Steps,
     limits: &Limits,
     warnings: &Warnings,
-) -> Result<(Vec<PartialAggregate>, QueryStats, QueryReservation)> {
+) -> Result<Aggregates> {
     let task = MetricTask {
         tenant: tenant.clone(),
         query: text,
@@ -251,15 +327,17 @@ async fn aggregate_tenant(
         max_bytes: 0,
         removals: None,
     };
+
     let query = &*query;
-    let attempt = |replicas: Arc<Replicas>, snapshot, rules: RemovalRules| {
-        let range = read_range(query, steps);
-        let rules = rules.within(range);
-        let max_bytes = ReadLimit::new(limits, replicas.view()).bytes();
-        let task = MetricTask { removals: rules.to_spec(), max_bytes, ..task.clone() };
-        execute(Attempt { frontend, query, task, steps, limits, replicas, snapshot, rules })
-    };
-    frontend.with_snapshot(tenant, warnings, attempt).await
+    frontend
+        .with_snapshot(tenant, warnings, |replicas, snapshot, rules| {
+            let range = read_range(query, steps);
+            let rules = rules.within(range);
+            let max_bytes = ReadLimit::new(limits, replicas.view()).bytes();
+            let task = MetricTask { removals: rules.to_spec(), max_bytes, ..task.clone() };
+            execute(Attempt { frontend, query, task, steps, limits, replicas, snapshot, rules })
+        })
+        .await
 }
 
 /// Fails if the result has more than `max` series. A `max` of 0 means unlimited.
@@ -292,8 +370,11 @@ fn build_response(value: QueryValue, stats: QueryStats) -> QueryResponse {
     let data = match value {
         QueryValue::Scalar(time, value) => QueryData::Scalar(time, value),
         QueryValue::Vector(samples) => {
-            let series = |s: Sample| Series { labels: s.labels, samples: vec![(s.timestamp, s.value)] };
-            QueryData::Vector(samples.into_iter().map(series).collect())
+            let series = samples.into_iter().map(|sample| Series {
+                labels: sample.labels,
+                samples: vec![(sample.timestamp, sample.value)],
+            });
+            QueryData::Vector(series.collect())
         }
         QueryValue::Matrix(series) => QueryData::Matrix(
             series.into_iter().map(|s| Series { labels: s.labels, samples: s.points }).collect(),
@@ -311,7 +392,7 @@ fn build_response(value: QueryValue, stats: QueryStats) -> QueryResponse {
 /// The listings are requested before any slow work. The longer the query waits, the more likely it is that an
 /// ingester flushes entries to a newer table version and drops them from memory, which forces the query to
 /// restart.
-async fn execute(attempt: Attempt<'_>) -> Result<(Vec<PartialAggregate>, QueryStats, QueryReservation)> {
+async fn execute(attempt: Attempt<'_>) -> Result<Aggregates> {
     let mut stats = QueryStats::default();
     // The results of blocks precede those of ingesters, whose entries were received later. This order breaks
     // ties between equal timestamps in `first_over_time` and `last_over_time`.
@@ -320,7 +401,8 @@ async fn execute(attempt: Attempt<'_>) -> Result<(Vec<PartialAggregate>, QuerySt
         let speculative = attempt.aggregate_speculatively(&listings);
         let (speculative, tables) =
             try_join(speculative, attempt.check_limits_and_list_table(&listings)).await?;
-        let unflushed = attempt.aggregate_ingesters(listings, tables, Some(speculative));
+
+        let unflushed = attempt.aggregate_ingesters(ListedStreams { listings, tables }, Some(speculative));
         let (unflushed, blocks) = try_join(unflushed, attempt.aggregate_blocks(&mut stats)).await?;
         // `None` means that the ingester became unreachable, which is tolerated only with
         // `query_partial_data`.
@@ -331,24 +413,37 @@ async fn execute(attempt: Attempt<'_>) -> Result<(Vec<PartialAggregate>, QuerySt
         let initial = Mutex::new(Some(attempt.list_streams().await?));
         let unflushed = attempt.replicas.retry_on_ingester_loss(|| async {
             let initial = initial.lock().take();
-            let (listings, tables) = match initial {
+            let listed = match initial {
                 Some(initial) => initial,
                 None => attempt.list_streams().await?,
             };
-            attempt.aggregate_ingesters(listings, tables, None).await
+            attempt.aggregate_ingesters(listed, None).await
         });
         let (unflushed, blocks) = try_join(unflushed, attempt.aggregate_blocks(&mut stats)).await?;
         [blocks, unflushed].concat()
     };
+
     let mut merged = Merged::new(&attempt, stats);
     merged.add(results).await?;
     ReadLimit::new(attempt.limits, attempt.replicas.view()).remaining(&merged.stats)?;
-    Ok((merged.partials, merged.stats, merged.reservation))
+    Ok(Aggregates { partials: merged.partials, stats: merged.stats, reservation: merged.reservation })
 }
 
 /// The stream listing of each responding ingester, with its position in the view (this attempt's list of
 /// cluster members).
 type StreamsByIngester = Vec<(usize, IngesterStreams)>;
+
+/// The streams from which the work of the ingesters is planned.
+struct ListedStreams {
+    listings: StreamsByIngester,
+    /// For each range aggregation, the table streams that may overlap ingester entries.
+    tables: Vec<Arc<TableStreams>>,
+}
+
+/// Iterates over the streams of all ingesters, once per replica.
+fn all_streams(listings: &StreamsByIngester) -> impl Iterator<Item = &StreamStats> {
+    listings.iter().flat_map(|(_, listing)| &listing.streams)
+}
 
 /// One attempt to execute a query against one table snapshot.
 struct Attempt<'a> {
@@ -364,7 +459,7 @@ struct Attempt<'a> {
 
 /// Returns the smallest time range that covers all range aggregations of the query.
 fn read_range(query: &MetricQuery, steps: Steps) -> TimeRange {
-    let ranges = query.leaves().iter().map(|l| l.time_range(steps));
+    let ranges = query.leaves().iter().map(|leaf| leaf.time_range(steps));
     ranges.reduce(|a, b| a.hull(&b)).unwrap_or(TimeRange::new(0, 0))
 }
 
@@ -372,12 +467,12 @@ impl Attempt<'_> {
     /// Aggregates all entries of the single ingester, on the assumption that the table has none of them.
     async fn aggregate_speculatively(&self, listings: &StreamsByIngester) -> Result<Vec<MetricResult>> {
         let read_lsn = listings.first().map(|(_, listing)| listing.read_lsn);
-        let send = |ingester: Arc<dyn Ingester>| {
+        let responses = self.replicas.query_all(|ingester| {
             let task = self.task.clone();
             let source = MemorySource { read_lsn, ..MemorySource::at_version(self.snapshot.version) };
             async move { ingester.query_metric(task, source).await }
-        };
-        Ok(self.replicas.query_all(send).await?.into_iter().map(|(_, result)| result).collect())
+        });
+        Ok(responses.await?.into_iter().map(|(_, result)| result).collect())
     }
 
     /// Returns selectors for the streams that any of the query's range aggregations reads.
@@ -388,6 +483,7 @@ impl Attempt<'_> {
                 all.push(leaf.selector.clone());
             }
         }
+
         // They all have the same policy, which a task should carry only once.
         let policy = all.first().map(|selector| selector.policy.clone()).unwrap_or_default();
         policy.apply(&self.task.tenant, all)
@@ -401,19 +497,14 @@ impl Attempt<'_> {
             selectors: self.selectors().into(),
             removals: self.task.removals.clone(),
         };
-        let send = |ingester: Arc<dyn Ingester>| {
-            let task = task.clone();
-            let version = self.snapshot.version;
-            async move { ingester.streams(task, version).await }
-        };
-        self.replicas.query_all(send).await
+        self.replicas.list_streams(&task, self.snapshot.version).await
     }
 
     /// Lists the streams of the ingesters, then those of the table.
-    async fn list_streams(&self) -> Result<(StreamsByIngester, Vec<Arc<TableStreams>>)> {
+    async fn list_streams(&self) -> Result<ListedStreams> {
         let listings = self.list_ingester_streams().await?;
         let tables = self.check_limits_and_list_table(&listings).await?;
-        Ok((listings, tables))
+        Ok(ListedStreams { listings, tables })
     }
 
     /// Checks the query against the tenant's limits. Returns, for each range aggregation, the table streams
@@ -426,12 +517,12 @@ impl Attempt<'_> {
         listings: &StreamsByIngester,
     ) -> Result<Vec<Arc<TableStreams>>> {
         if self.is_within_limits(listings).await? {
-            let streams = || listings.iter().flat_map(|(_, listing)| &listing.streams);
-            let Some(start) = streams().map(|s| s.min_ts).min() else { return Ok(Vec::new()) };
-            let end = streams().map(|s| s.max_ts).max().unwrap_or(start);
-            let unflushed = TimeRange::inclusive(start, end);
+            let spans =
+                all_streams(listings).map(|stream| TimeRange::inclusive(stream.min_ts, stream.max_ts));
+            let Some(unflushed) = spans.reduce(|a, b| a.hull(&b)) else { return Ok(Vec::new()) };
             return self.table_streams_in(|leaf| leaf.time_range(self.steps).intersect(&unflushed)).await;
         }
+
         // First list the streams of whole days. This overestimates what the query reads, but the result
         // stays cached while a dashboard's time range slides. The exact range is needed only if the
         // overestimate exceeds a limit.
@@ -439,6 +530,7 @@ impl Attempt<'_> {
         if self.check_limits(listings, &tables).is_ok() {
             return Ok(tables);
         }
+
         let tables = self.table_streams_in(|leaf| leaf.time_range(self.steps)).await?;
         self.check_limits(listings, &tables)?;
         Ok(tables)
@@ -469,17 +561,16 @@ impl Attempt<'_> {
             return Ok(true);
         }
 
-        let ingester_streams = listings.iter().flat_map(|(_, listing)| &listing.streams);
-        let (stream_count, ingester_bytes) =
-            ingester_streams.fold((0, 0), |(n, bytes), s| (n + 1, bytes + s.bytes));
+        let stream_count = all_streams(listings).count();
+        let ingester_bytes: u64 = all_streams(listings).map(|stream| stream.bytes).sum();
+
         let mut bytes = 0;
         for leaf in self.query.leaves() {
             let range = leaf.time_range(self.steps);
             let mut streams = 0;
             for dates in batches::largest(&self.snapshot, range) {
-                for block in
-                    self.snapshot.load(dates).await?.select(range, std::slice::from_ref(&leaf.selector))
-                {
+                let batch = self.snapshot.load(dates).await?;
+                for block in batch.select(range, std::slice::from_ref(&leaf.selector)) {
                     streams += block.summary.streams as usize;
                     bytes += block.summary.raw_bytes;
                 }
@@ -495,22 +586,28 @@ impl Attempt<'_> {
     /// Checks the streams and bytes that the query would read against the tenant's limits.
     fn check_limits(&self, listings: &StreamsByIngester, tables: &[Arc<TableStreams>]) -> Result<()> {
         let mut by_id: HashMap<StreamId, &StreamStats> = HashMap::new();
-        for s in listings.iter().flat_map(|(_, listing)| &listing.streams) {
-            let largest = by_id.entry(s.id).or_insert(s);
-            if s.entries > largest.entries {
-                *largest = s;
+        for stream in all_streams(listings) {
+            let largest = by_id.entry(stream.id).or_insert(stream);
+            if stream.entries > largest.entries {
+                *largest = stream;
             }
         }
+
         let mut bytes = 0;
         for (leaf, table) in self.query.leaves().iter().zip(tables) {
             let range = leaf.time_range(self.steps);
-            let is_selected = |s: &&&StreamStats| {
-                range.overlaps(s.min_ts, s.max_ts) && leaf.selector.matches(s.labels.as_ref())
-            };
-            let (streams, ingester_bytes) =
-                by_id.values().filter(is_selected).fold((0, 0), |(n, bytes), s| (n + 1, bytes + s.bytes));
-            check_cardinality(&leaf.selector, table.streams().len().max(streams), self.limits)?;
-            bytes += ingester_bytes + total_bytes(table.streams());
+            let mut ingester_streams = 0;
+            for stream in by_id.values() {
+                if range.overlaps(stream.min_ts, stream.max_ts)
+                    && leaf.selector.matches(stream.labels.as_ref())
+                {
+                    ingester_streams += 1;
+                    bytes += stream.bytes;
+                }
+            }
+            bytes += total_bytes(table.streams());
+
+            check_cardinality(&leaf.selector, table.streams().len().max(ingester_streams), self.limits)?;
             check_bytes(bytes, self.limits)?;
         }
         Ok(())

@@ -14,10 +14,10 @@ use skald_model::{
     QueryStats, Result, Selector, TenantId, page_length,
 };
 use skald_rpc::frontend::{DetectedLabel, IndexStats, MetadataRequest, QueryData, QueryResponse, RangeQuery};
-use skald_rpc::memory::RequestMemory;
+use skald_rpc::memory::{QueryReservation, RequestMemory};
 use skald_rpc::tasks::StreamStats;
 
-use crate::parse::MAX_INLINE_TEXT_BYTES;
+use crate::parse::{EmptySelector, MAX_INLINE_TEXT_BYTES};
 use crate::{Frontend, log_query, metadata, volume};
 
 /// Maximum number of tenants queried concurrently.
@@ -56,6 +56,7 @@ async fn sample_logs(
     }
     // A query whose start equals its end selects the entries at exactly that timestamp.
     page.end = page.end.max(page.start.saturating_add(1));
+
     let mut reservation = frontend.memory.new_tenant_reservation(&query.tenant);
     let mut sampled = Vec::new();
     let mut stats = QueryStats::default();
@@ -64,6 +65,7 @@ async fn sample_logs(
         let response = merge_logs(frontend, &page, expr, limits).await?;
         stats.merge(&response.stats);
         warnings.extend(response.warnings);
+
         let QueryData::Streams(entries) = response.data else { break };
         let is_full = entries.len() >= page.limit;
         for entry in entries {
@@ -76,16 +78,14 @@ async fn sample_logs(
             }
             sampled.push(entry);
         }
+
         drop(response.memory);
         reservation.resize(EntrySizer::total(&sampled)).await?;
         if !is_full {
             break;
         }
     }
-    stats.entries_returned = sampled.len() as u64;
-    let memory = Some(Arc::new(reservation));
-    let warnings = warnings.into_iter().collect();
-    Ok(QueryResponse { memory, warnings, ..QueryResponse::new(QueryData::Streams(sampled), stats) })
+    Ok(log_response(sampled, stats, warnings, reservation))
 }
 
 /// Runs a log query without `interval` for each tenant, and merges the results.
@@ -96,19 +96,12 @@ async fn merge_logs(
     limits: &Limits,
 ) -> Result<QueryResponse> {
     let is_short = query.query.len() <= MAX_INLINE_TEXT_BYTES;
-    let shared = &Arc::new(expr.clone());
-    let queries = query.tenant.tenants().map(|tenant| async move {
-        let tenant_query = RangeQuery { tenant: tenant.clone(), ..query.clone() };
-        let shared = shared.clone();
-        let prepare = move |_: &_| {
-            let expr = log_for_tenant(&shared, &tenant);
-            Ok((canonical(&Expr::Log(expr.clone())), expr))
-        };
-        let ((canonical_query, expr), _) = frontend.pool.run_for(&query.tenant, prepare).await?;
-        log_query::run(frontend, &tenant_query, &expr, &canonical_query, limits).await
-    });
+    let expr = Arc::new(expr.clone());
+    let queries =
+        query.tenant.tenants().map(|tenant| tenant_logs(frontend, query, tenant, expr.clone(), limits));
     // Each tenant gets its own copy of the query.
     let mut queries = stream::iter(queries).buffered(if is_short { TENANT_CONCURRENCY } else { 1 });
+
     // `with_ties` extends a page past `limit` to include all entries that share the last entry's timestamp.
     // The merger must not cut those off, so it keeps everything and the page is truncated afterwards.
     let max_entries = if query.with_ties { usize::MAX } else { query.limit };
@@ -116,25 +109,59 @@ async fn merge_logs(
     let mut reservation = frontend.memory.new_tenant_reservation(&query.tenant);
     let mut stats = QueryStats::default();
     let mut warnings = BTreeSet::new();
+
     while let Some(response) = queries.try_next().await? {
         stats.merge(&response.stats);
         warnings.extend(response.warnings);
         if let QueryData::Streams(entries) = response.data {
             let memory = RequestMemory::new(frontend.memory.new_tenant_reservation(&query.tenant));
-            let promote = move |_: &_| promote_tenant_label(entries, &memory);
-            merger.add(frontend.pool.run_for(&query.tenant, promote).await?.0);
+            let promoted =
+                frontend.compute(&query.tenant, move |_| promote_tenant_label(entries, &memory)).await?;
+            merger.add(promoted);
         }
         drop(response.memory);
         reservation.resize(merger.memory_bytes()).await?;
     }
+
     let mut entries = merger.finish().entries;
     if query.with_ties {
         entries.truncate(page_length(&entries, query.limit));
     }
+    Ok(log_response(entries, stats, warnings, reservation))
+}
+
+/// Runs a multi-tenant log query for one of its tenants.
+async fn tenant_logs(
+    frontend: &Frontend,
+    query: &RangeQuery,
+    tenant: TenantId,
+    expr: Arc<LogExpr>,
+    limits: &Limits,
+) -> Result<QueryResponse> {
+    let tenant_query = RangeQuery { tenant: tenant.clone(), ..query.clone() };
+    let (canonical_query, expr) = frontend
+        .compute(&query.tenant, move |_| {
+            let expr = log_for_tenant(&expr, &tenant);
+            Ok((canonical(&Expr::Log(expr.clone())), expr))
+        })
+        .await?;
+
+    log_query::run(frontend, &tenant_query, &expr, &canonical_query, limits).await
+}
+
+fn log_response(
+    entries: Vec<LogEntry>,
+    mut stats: QueryStats,
+    warnings: BTreeSet<String>,
+    reservation: QueryReservation,
+) -> QueryResponse {
     stats.entries_returned = entries.len() as u64;
-    let memory = Some(Arc::new(reservation));
-    let warnings = warnings.into_iter().collect();
-    Ok(QueryResponse { memory, warnings, ..QueryResponse::new(QueryData::Streams(entries), stats) })
+    QueryResponse {
+        data: QueryData::Streams(entries),
+        stats,
+        warnings: warnings.into_iter().collect(),
+        memory: Some(Arc::new(reservation)),
+    }
 }
 
 /// Turns the tenant label into a stream label. `log_for_tenant` adds the label with a pipeline stage, so the
@@ -158,24 +185,25 @@ fn promote_tenant_label(mut entries: Vec<LogEntry>, memory: &RequestMemory) -> R
             }
         };
 
-        let promote = || {
+        let replacement = promoted.entry(Arc::as_ptr(labels)).or_insert_with(|| {
             let parsed = Labels::from_pairs(labels.parsed.iter().filter(|(name, _)| *name != TENANT_LABEL));
             Arc::new(EntryLabels {
                 stream: stream.clone(),
                 structured_metadata: labels.structured_metadata.clone(),
                 parsed,
             })
-        };
-        entry.labels = promoted.entry(Arc::as_ptr(labels)).or_insert_with(promote).clone();
+        });
+        entry.labels = replacement.clone();
     }
     Ok(entries)
 }
 
 /// Returns the label names across all tenants.
 pub(crate) async fn label_names(frontend: &Frontend, request: &MetadataRequest) -> Result<Vec<String>> {
-    let queries =
-        split_by_tenant(frontend, request).await?.into_iter().map(|r| metadata::label_names(frontend, r));
+    let requests = split_by_tenant(frontend, request).await?;
+    let queries = requests.into_iter().map(|request| metadata::label_names(frontend, request));
     let results: Vec<_> = stream::iter(queries).buffered(TENANT_CONCURRENCY).try_collect().await?;
+
     let mut names: BTreeSet<String> = results.into_iter().flatten().collect();
     if !names.is_empty() {
         names.insert(TENANT_LABEL.to_owned());
@@ -191,9 +219,10 @@ pub(crate) async fn label_values(
 ) -> Result<Vec<String>> {
     let requests = split_by_tenant(frontend, request).await?;
     if name == TENANT_LABEL {
-        return Ok(requests.into_iter().map(|r| r.tenant.to_string()).collect());
+        return Ok(requests.into_iter().map(|request| request.tenant.to_string()).collect());
     }
-    let queries = requests.into_iter().map(|r| metadata::label_values(frontend, r, name));
+
+    let queries = requests.into_iter().map(|request| metadata::label_values(frontend, request, name));
     let mut results = stream::iter(queries).buffered(TENANT_CONCURRENCY);
 
     let memory = RequestMemory::new(frontend.memory.new_tenant_reservation(&request.tenant));
@@ -211,9 +240,9 @@ pub(crate) async fn label_values(
 
 /// Returns the streams of all tenants.
 pub(crate) async fn series(frontend: &Frontend, request: &MetadataRequest) -> Result<Vec<StreamStats>> {
-    let queries = split_by_tenant(frontend, request).await?.into_iter().map(|r| async move {
-        let tenant = r.tenant.clone();
-        Ok::<_, skald_model::Error>((tenant, metadata::series(frontend, r).await?))
+    let queries = split_by_tenant(frontend, request).await?.into_iter().map(|request| async move {
+        let tenant = request.tenant.clone();
+        Ok::<_, skald_model::Error>((tenant, metadata::series(frontend, request).await?))
     });
     let mut results = stream::iter(queries).buffered(TENANT_CONCURRENCY);
 
@@ -221,9 +250,9 @@ pub(crate) async fn series(frontend: &Frontend, request: &MetadataRequest) -> Re
     let mut labeled = Vec::new();
     while let Some((tenant, streams)) = results.try_next().await? {
         reservation.grow_to(reservation.bytes() + metadata::streams_memory_bytes(&streams))?;
-        labeled.extend(
-            streams.into_iter().map(|s| StreamStats { labels: with_tenant_label(&s.labels, &tenant), ..s }),
-        );
+        for stream in streams {
+            labeled.push(StreamStats { labels: with_tenant_label(&stream.labels, &tenant), ..stream });
+        }
     }
     Ok(StreamStats::merge_all(labeled))
 }
@@ -241,15 +270,19 @@ pub(crate) async fn detected_labels(
 ) -> Result<Vec<DetectedLabel>> {
     let streams = series(frontend, request).await?;
     let limits = frontend.limits.for_query(&request.tenant);
-    let detect = move |_: &_| Ok(metadata::detect_labels(streams.iter().map(|s| &s.labels), &limits));
-    Ok(frontend.pool.run_for(&request.tenant, detect).await?.0)
+    frontend
+        .compute(&request.tenant, move |_| {
+            Ok(metadata::detect_labels(streams.iter().map(|stream| &stream.labels), &limits))
+        })
+        .await
 }
 
 /// Returns the index statistics summed over all tenants.
 pub(crate) async fn index_stats(frontend: &Frontend, request: &MetadataRequest) -> Result<IndexStats> {
-    let queries =
-        split_by_tenant(frontend, request).await?.into_iter().map(|r| volume::index_stats(frontend, r));
+    let requests = split_by_tenant(frontend, request).await?;
+    let queries = requests.into_iter().map(|request| volume::index_stats(frontend, request));
     let results: Vec<_> = stream::iter(queries).buffered(TENANT_CONCURRENCY).try_collect().await?;
+
     Ok(results.into_iter().fold(IndexStats::default(), |total, stats| IndexStats {
         streams: total.streams + stats.streams,
         chunks: total.chunks + stats.chunks,
@@ -269,18 +302,19 @@ pub(crate) fn selector_for(selector: &Selector, tenant: &TenantId) -> Option<Sel
 /// Splits `request` into one request per tenant that at least one selector matches.
 async fn split_by_tenant(frontend: &Frontend, request: &MetadataRequest) -> Result<Vec<MetadataRequest>> {
     // The policy is applied when each of the resulting requests is parsed.
-    let (parsed, _reservation) = frontend
+    let parsed = frontend
         .parse_selectors(
             &request.tenant,
             &LabelPolicy::default(),
             &request.selectors,
             ParseOptions::default(),
-            true,
+            EmptySelector::Allow,
         )
         .await?;
+
     let mut requests = Vec::new();
     for tenant in request.tenant.tenants() {
-        let tenant_selectors = parsed.iter().filter_map(|selector| selector_for(selector, &tenant));
+        let tenant_selectors = parsed.value.iter().filter_map(|selector| selector_for(selector, &tenant));
         let selectors: Vec<String> = tenant_selectors.map(|selector| selector.to_string()).collect();
         if request.selectors.is_empty() || !selectors.is_empty() {
             let policy = request.policy.clone();

@@ -11,7 +11,6 @@ use skald_logql::{
 use skald_model::{LabelPolicy, Limits, Result, Selector, TenantId};
 use skald_regex::RegexBudget;
 use skald_rpc::memory::QueryReservation;
-use skald_runtime::pool::Cancellation;
 
 use crate::Frontend;
 
@@ -26,6 +25,26 @@ pub(crate) struct ParsedQuery {
     pub(crate) memory: QueryReservation,
 }
 
+/// A value with compiled regular expressions, and the reservation for their memory.
+pub(crate) struct Parsed<T> {
+    pub(crate) value: T,
+    pub(crate) memory: QueryReservation,
+}
+
+impl<T> Parsed<T> {
+    /// Converts the value and keeps the reservation.
+    pub(crate) fn map<U>(self, convert: impl FnOnce(T) -> U) -> Parsed<U> {
+        Parsed { value: convert(self.value), memory: self.memory }
+    }
+}
+
+/// Whether a request may have a selector that matches all streams, such as `{}`.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum EmptySelector {
+    Allow,
+    Reject,
+}
+
 impl Frontend {
     /// Parses a query with the tenant's parser options. With `loki_strict`, also rewrites it to reproduce
     /// Loki's bugs.
@@ -38,11 +57,12 @@ impl Frontend {
     ) -> Result<ParsedQuery> {
         let options = ParseOptions { loki_strict: limits.loki_strict };
         let text = query.to_owned();
-        let parse = move |budget: &mut RegexBudget| {
+        let parsing = self.parse_within_budget(tenant, query.len(), move |budget| {
             let expr = parse_with_budget(&text, options, budget)?;
             if options.loki_strict { emulate_loki_bugs(expr, budget) } else { Ok(expr) }
-        };
-        let (mut expr, memory) = self.parse_within_budget(tenant, query.len(), parse).await?;
+        });
+
+        let Parsed { value: mut expr, memory } = parsing.await?;
         skald_logql::restrict(&mut expr, &policy.for_tenant(tenant));
         Ok(ParsedQuery { expr, memory })
     }
@@ -55,18 +75,19 @@ impl Frontend {
         policy: &LabelPolicy,
         selectors: &[String],
         options: ParseOptions,
-        allow_empty: bool,
-    ) -> Result<(Vec<Selector>, QueryReservation)> {
+        empty: EmptySelector,
+    ) -> Result<Parsed<Vec<Selector>>> {
+        let allow_empty = empty == EmptySelector::Allow;
         let text_bytes = selectors.iter().map(String::len).sum();
         let selectors = selectors.to_vec();
-        let parse = move |budget: &mut RegexBudget| {
+
+        let parsing = self.parse_within_budget(tenant, text_bytes, move |budget| {
             selectors
                 .iter()
                 .map(|selector| parse_selector_with_budget(selector, options, allow_empty, budget))
                 .collect()
-        };
-        let (selectors, memory) = self.parse_within_budget(tenant, text_bytes, parse).await?;
-        Ok((policy.apply(tenant, selectors), memory))
+        });
+        Ok(parsing.await?.map(|selectors| policy.apply(tenant, selectors)))
     }
 
     /// Runs `parse` inline with a small regex budget. If it exceeds that or the text is long, runs it on the work
@@ -76,27 +97,29 @@ impl Frontend {
         tenant: &TenantId,
         text_bytes: usize,
         parse: impl Fn(&mut RegexBudget) -> std::result::Result<T, ParseError> + Send + 'static,
-    ) -> Result<(T, QueryReservation)> {
+    ) -> Result<Parsed<T>> {
         let mut memory = self.memory.new_tenant_reservation(tenant);
         if text_bytes <= MAX_INLINE_TEXT_BYTES {
             let mut budget = RegexBudget::for_inline();
             let parsed = parse(&mut budget);
             if !budget.is_exceeded() {
-                return Ok((parsed?, memory));
+                return Ok(Parsed { value: parsed?, memory });
             }
         }
 
         memory.resize(text_bytes.min(MAX_INPUT_BYTES) * BYTES_PER_TEXT_BYTE).await?;
         let bounds = self.memory.bounds();
-        let parse = move |_: &Cancellation| {
-            let mut budget = RegexBudget::new(bounds.expression_bytes);
-            match parse(&mut budget) {
-                Err(_) if budget.is_exceeded() => Err(bounds.regex_memory_error()),
-                parsed => Ok((parsed?, budget.used())),
-            }
-        };
-        let ((parsed, bytes), _) = self.pool.run_for(tenant, parse).await?;
-        memory.resize(memory.bytes() + bytes).await?;
-        Ok((parsed, memory))
+        let (value, regex_bytes) = self
+            .compute(tenant, move |_| {
+                let mut budget = RegexBudget::new(bounds.expression_bytes);
+                match parse(&mut budget) {
+                    Err(_) if budget.is_exceeded() => Err(bounds.regex_memory_error()),
+                    parsed => Ok((parsed?, budget.used())),
+                }
+            })
+            .await?;
+
+        memory.resize(memory.bytes() + regex_bytes).await?;
+        Ok(Parsed { value, memory })
     }
 }

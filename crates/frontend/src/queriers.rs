@@ -7,6 +7,7 @@
 use std::collections::HashMap;
 use std::future::Future;
 use std::sync::Arc;
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use skald_cluster::View;
@@ -37,13 +38,20 @@ pub(crate) struct Route<'a> {
     pub(crate) key: &'a str,
 }
 
+/// A task that has succeeded.
+#[derive(Debug)]
+pub(crate) struct Completed<T> {
+    pub(crate) result: T,
+    /// How long it waited in the fair queue.
+    pub(crate) queue_time: Duration,
+}
+
 impl QuerierPool {
     pub(crate) fn new(queue: FairQueue<TenantId>, max_tasks: usize) -> Self {
         Self { queue, running: Arc::default(), max_tasks: max_tasks.max(1) }
     }
 
-    /// Runs a task on one of the queriers in `view`, the current list of cluster members. Returns its result
-    /// and the seconds it spent in the queue.
+    /// Runs a task on one of the queriers in `view`, the current list of cluster members.
     ///
     /// If a querier is unavailable, the task is retried on another one. Tasks are read-only, so a retry is
     /// safe even if the first querier had already started.
@@ -52,7 +60,7 @@ impl QuerierPool {
         view: &View,
         route: Route<'_>,
         task: impl Fn(Arc<dyn Querier>) -> F,
-    ) -> Result<(T, f64)>
+    ) -> Result<Completed<T>>
     where
         F: Future<Output = Result<T>>,
     {
@@ -60,6 +68,7 @@ impl QuerierPool {
         if untried.is_empty() {
             return Err(Error::unavailable("no querier is available yet; retry the query"));
         }
+
         let count = untried.len();
         let acquired = self.queue.acquire(route.tenant, self.max_tasks.saturating_mul(count)).await;
         let permit = acquired.map_err(name_queue_setting)?;
@@ -78,16 +87,19 @@ impl QuerierPool {
                 _ => break,
             }
         }
-        result.map(|value| (value, queue_time.as_secs_f64()))
+        Ok(Completed { result: result?, queue_time })
     }
 
     /// Returns the index of the first member below the task limit, or else of the least loaded one.
     fn choose(&self, members: &[&Member<dyn Querier>]) -> usize {
         let running = self.running.lock();
-        let tasks = |m: &&Member<dyn Querier>| running.get(&m.name).copied().unwrap_or(0);
-        let available = members.iter().position(|m| tasks(m) < self.max_tasks);
-        let least_loaded = || (0..members.len()).min_by_key(|i| tasks(&members[*i]));
-        available.or_else(least_loaded).unwrap_or(0)
+        let loads = members.iter().map(|member| running.get(&member.name).copied().unwrap_or(0));
+        if let Some(available) = loads.clone().position(|tasks| tasks < self.max_tasks) {
+            return available;
+        }
+
+        let least_loaded = loads.enumerate().min_by_key(|(_, tasks)| *tasks);
+        least_loaded.map_or(0, |(index, _)| index)
     }
 }
 

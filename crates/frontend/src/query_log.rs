@@ -31,7 +31,8 @@ fn string_len(text: &[u8]) -> usize {
     let quote = text[0];
     let mut position = 1;
     while position < text.len() && text[position] != quote {
-        position += if quote == b'"' && text[position] == b'\\' { 2 } else { 1 };
+        let is_escape = quote == b'"' && text[position] == b'\\';
+        position += if is_escape { 2 } else { 1 };
     }
     text.len().min(position + 1)
 }

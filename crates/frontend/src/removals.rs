@@ -56,6 +56,7 @@ impl<'a> RemainingBlocks<'a> {
                 }
             }
         }
+
         let removals = if needs_filter { rules.to_spec() } else { None };
         Self { blocks: remaining, removals, rules }
     }
@@ -64,7 +65,10 @@ impl<'a> RemainingBlocks<'a> {
     /// cache keys.
     pub(crate) fn fingerprint(&self) -> u64 {
         let mut hasher = DefaultHasher::new();
-        self.blocks.iter().for_each(|b| (&b.path, b.origin.delete_generation).hash(&mut hasher));
+        for block in &self.blocks {
+            block.path.hash(&mut hasher);
+            block.origin.delete_generation.hash(&mut hasher);
+        }
         hasher.finish()
     }
 }

@@ -23,10 +23,12 @@ use skald_cluster::View;
 use skald_model::{Error, Kind, Result};
 use skald_rpc::Ingester;
 use skald_rpc::frontend::PARTIAL_RESULT_WARNING;
+use skald_rpc::ingester::IngesterStreams;
+use skald_rpc::tasks::StreamsTask;
 use tokio::time::Instant;
 
-pub(crate) use self::dedup::{KeysBySource, exclusions, group_requests};
-pub(crate) use self::plan::{Plan, Source, dedup_streams, plan, streams_to_skip};
+pub(crate) use self::dedup::{KeysBySource, KeysRequest, exclusions, group_requests};
+pub(crate) use self::plan::{Plan, Source, TimeBounds, dedup_streams, plan, streams_to_skip};
 
 /// Minimum time that stragglers get once a read quorum has responded. If the quorum took longer than this,
 /// they get as long as it took.
@@ -101,6 +103,15 @@ impl Replicas {
         self.view.has_read_quorum_without(unreachable.chain(absent))
     }
 
+    /// Lists the streams whose entries are not in the table at `version`, with [`Self::query_all`].
+    pub(crate) async fn list_streams(
+        &self,
+        task: &StreamsTask,
+        version: i64,
+    ) -> Result<Vec<(usize, IngesterStreams)>> {
+        self.query_all(|ingester| async move { ingester.streams(task.clone(), version).await }).await
+    }
+
     /// Sends a request to all ingesters that are not missing. Returns the responses with their positions in
     /// the view, in that order.
     pub(crate) async fn query_all<T, F>(
@@ -111,18 +122,22 @@ impl Replicas {
         F: Future<Output = Result<T>>,
     {
         self.check_quorum()?;
-        let targets: Vec<_> = {
-            let missing = self.missing.lock();
-            let is_reachable = |i: &usize| !missing.contains_key(i);
-            (0..self.view.ingesters().len()).filter(is_reachable).collect()
-        };
+
         let already_missing: Vec<usize> = self.missing.lock().keys().copied().collect();
-        let requests = targets.into_iter().map(|i| (i, request(self.view.ingesters()[i].service.clone())));
-        let has_quorum_without =
-            |pending: &[usize]| self.is_quorum_met(already_missing.iter().chain(pending));
-        let results =
-            gather_responses(requests, self.options.timeout, has_quorum_without, self.options.allows_partial)
-                .await;
+        let mut requests = Vec::new();
+        for (position, member) in self.view.ingesters().iter().enumerate() {
+            if !already_missing.contains(&position) {
+                requests.push((position, request(member.service.clone())));
+            }
+        }
+        let results = gather_responses(
+            requests,
+            self.options.timeout,
+            |pending| self.is_quorum_met(already_missing.iter().chain(pending)),
+            self.options.allows_partial,
+        )
+        .await;
+
         let mut responses = Vec::with_capacity(results.len());
         let mut failed = Vec::new();
         for (position, result) in results {
@@ -132,6 +147,7 @@ impl Replicas {
                 Err(error) => return Err(error),
             }
         }
+
         self.mark_missing(failed)?;
         responses.sort_by_key(|(position, _)| *position);
         Ok(responses)
@@ -158,6 +174,7 @@ impl Replicas {
                 }
             })
             .collect();
+
         let mut responses = Vec::new();
         while let Some((position, result)) = in_flight.next().await {
             match result {
@@ -169,6 +186,7 @@ impl Replicas {
                 Err(error) => return Err(error),
             }
         }
+
         responses.sort_by_key(|(position, _)| *position);
         Ok(Some(responses))
     }
@@ -197,6 +215,7 @@ impl Replicas {
             if !self.options.allows_partial && !self.has_read_quorum_without(&[position]) {
                 continue;
             }
+
             // Any cheap call serves as the probe. Its response is not used.
             match tokio::time::timeout(PROBE_TIMEOUT, member.service.flush_progress()).await {
                 Ok(Err(error)) if is_unreachable(&error) => return error,
@@ -221,6 +240,7 @@ impl Replicas {
         if self.has_read_quorum_without(&[]) {
             return Ok(());
         }
+
         let missing = self.describe_missing();
         if !self.options.allows_partial {
             return Err(Error::unavailable(format!(
@@ -234,12 +254,17 @@ impl Replicas {
     }
 
     fn describe_missing(&self) -> String {
-        let missing = self.missing.lock();
-        let describe = |(i, error): (&usize, &Error)| format!("{} ({error})", self.view.ingesters()[*i].name);
-        let absent = self.view.absent().iter().map(|a| format!("{} (absent)", a.name));
-        let unknown = "unknown ingesters (ingester registry not loaded yet)".to_owned();
-        let unknown = (!self.view.is_complete()).then_some(unknown);
-        missing.iter().map(describe).chain(absent).chain(unknown).collect::<Vec<_>>().join(", ")
+        let mut descriptions = Vec::new();
+        for (position, error) in self.missing.lock().iter() {
+            descriptions.push(format!("{} ({error})", self.view.ingesters()[*position].name));
+        }
+        for absent in self.view.absent() {
+            descriptions.push(format!("{} (absent)", absent.name));
+        }
+        if !self.view.is_complete() {
+            descriptions.push("unknown ingesters (ingester registry not loaded yet)".to_owned());
+        }
+        descriptions.join(", ")
     }
 }
 
@@ -274,6 +299,7 @@ where
         pending.push(position);
         in_flight.push(async move { (position, request.await) });
     }
+
     let mut results = Vec::with_capacity(pending.len());
     let mut failed = Vec::new();
     let mut grace_deadline: Option<Instant> = None;
@@ -283,12 +309,14 @@ where
         if has_quorum && grace_deadline.is_none() && !results.is_empty() {
             grace_deadline = Some(Instant::now() + started.elapsed().max(MIN_GRACE_PERIOD));
         }
+
         let timeout_deadline = started + timeout;
         let deadline = if has_quorum {
             Some(grace_deadline.map_or(timeout_deadline, |grace| grace.min(timeout_deadline)))
         } else {
             allows_partial.then_some(timeout_deadline)
         };
+
         tokio::select! {
             biased;
             Some((position, result)) = in_flight.next() => {
@@ -303,7 +331,9 @@ where
                 }
             }
             () = tokio::time::sleep_until(deadline.unwrap_or(started)), if deadline.is_some() => {
-                results.extend(pending.drain(..).map(|p| (p, Err(timeout_error(started.elapsed())))));
+                for position in pending.drain(..) {
+                    results.push((position, Err(timeout_error(started.elapsed()))));
+                }
             }
         }
     }

@@ -12,6 +12,11 @@ use skald_rpc::tasks::StreamsTask;
 use crate::metadata::{DayStreams, TableStreams};
 use crate::removals::RemainingBlocks;
 
+/// The approximate size of a key and of the cache's own data for an entry.
+const ENTRY_OVERHEAD_BYTES: usize = 256;
+/// The approximate size of a [`GroupVolume`] without its labels and steps.
+const GROUP_OVERHEAD_BYTES: usize = 64;
+
 /// A cache with a capacity in bytes. Clones share the same entries.
 #[derive(Clone)]
 pub(crate) struct TableCache(moka::sync::Cache<TableKey, TableResult>);
@@ -109,15 +114,16 @@ impl TableResult {
     }
 }
 
-/// Estimates the size of `groups` in bytes. The constant stands for the fixed size of a group.
+/// Estimates the size of `groups` in bytes.
 pub(crate) fn volumes_memory_bytes(groups: &[GroupVolume]) -> usize {
-    groups.iter().map(|group| group.labels.packed().len() + 64 + size_of_val(&group.steps[..])).sum()
+    groups
+        .iter()
+        .map(|group| group.labels.packed().len() + GROUP_OVERHEAD_BYTES + size_of_val(&group.steps[..]))
+        .sum()
 }
 
 impl TableCache {
     pub(crate) fn new(capacity_bytes: u64) -> Self {
-        // 256 bytes approximate the key and the cache's own overhead per entry.
-        let weigh = |_: &TableKey, v: &TableResult| u32::try_from(v.memory_bytes() + 256).unwrap_or(u32::MAX);
         Self(moka::sync::Cache::builder().max_capacity(capacity_bytes).weigher(weigh).build())
     }
 
@@ -128,4 +134,8 @@ impl TableCache {
     pub(crate) fn insert(&self, key: TableKey, result: TableResult) {
         self.0.insert(key, result);
     }
+}
+
+fn weigh(_: &TableKey, result: &TableResult) -> u32 {
+    u32::try_from(result.memory_bytes() + ENTRY_OVERHEAD_BYTES).unwrap_or(u32::MAX)
 }

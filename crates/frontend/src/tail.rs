@@ -21,11 +21,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::{BoxFuture, FutureExt as _};
-use futures::stream::{self, BoxStream, FuturesUnordered, SelectAll, StreamExt as _};
+use futures::stream::{self, BoxStream, FuturesUnordered, SelectAll, Stream, StreamExt as _};
 use prometheus::IntGauge;
 use skald_logql::ast::Expr;
 use skald_logql::syntax::canonical;
-use skald_model::time::SECOND;
+use skald_model::time::{SECOND, TimestampExt as _};
 use skald_model::{Direction, Error, Kind, LogEntry, Result, Timestamp};
 use skald_rpc::frontend::{QueryData, RangeQuery};
 use skald_rpc::tail::{DroppedEntries, TailBatch, TailQuery, TailStream, TailTask};
@@ -47,8 +47,8 @@ pub(crate) struct Settings {
 
 /// Interval between attempts to subscribe to an unreachable ingester.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
-/// A catch-up query starts this many nanoseconds before the tail noticed the missing subscription.
-const CATCH_UP_MARGIN: i64 = 2 * SECOND;
+/// A catch-up query starts this long before the tail noticed the missing subscription.
+const CATCH_UP_MARGIN: Duration = Duration::from_secs(2);
 /// Maximum number of entries that a catch-up query returns.
 const CATCH_UP_LIMIT: usize = 1000;
 
@@ -59,30 +59,26 @@ pub(crate) async fn start(frontend: Frontend, query: TailQuery) -> Result<TailSt
     if !matches!(expr, Expr::Log(_)) {
         return Err(Error::invalid("only log selector is supported"));
     }
+
     let deadline = Instant::now() + frontend.tail.max_duration;
     let task = TailTask { tenant: query.tenant.clone(), query: canonical(&expr).into() };
     let reorder_buffer = ReorderBuffer::new(query.delay, frontend.tail.max_buffered_bytes);
     let view_changes = frontend.topology.subscribe();
     let guard = ActiveTailGuard::new(&frontend.metrics.active_tails);
     let context = TailContext { view_changes, frontend, query, task, deadline, _guard: guard };
+
     let mut subscriptions = Subscriptions::default();
     context.subscribe_all(&mut subscriptions).await?;
-    let first = context.query_recent(context.query.start, context.query.limit).await?;
+    let mut entries = context.query_recent(context.query.start, context.query.limit).await?;
     let mut sent = SentEntries::default();
-    let mut first = TailBatch { entries: first, ..TailBatch::default() };
-    first.entries.retain(|e| sent.insert(e));
+    entries.retain(|entry| sent.insert(entry));
+    let first =
+        if entries.is_empty() { None } else { Some(Ok(TailBatch { entries, ..TailBatch::default() })) };
+
     let mut retry = interval_at(Instant::now() + RETRY_INTERVAL, RETRY_INTERVAL);
     retry.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let running = RunningTail { context, subscriptions, sent, reorder_buffer, retry };
-    let first = (!first.entries.is_empty()).then_some(Ok(first));
-    let rest = stream::unfold(Some(running), |running| async {
-        let mut running = running?;
-        match running.next().await {
-            Ok(batch) => Some((Ok(batch), Some(running))),
-            Err(error) => Some((Err(error), None)),
-        }
-    });
-    Ok(stream::iter(first).chain(rest).boxed())
+    Ok(stream::iter(first).chain(running.into_stream()).boxed())
 }
 
 /// The state of a tail that is fixed when it starts.
@@ -121,7 +117,7 @@ struct Subscriptions {
 /// A batch from an ingester, or the end of its stream with the ingester's name and an optional error.
 enum IngesterEvent {
     Batch(TailBatch),
-    End(String, Option<Error>),
+    End { name: String, error: Option<Error> },
 }
 
 /// The result of an attempt to subscribe to an ingester.
@@ -154,16 +150,24 @@ impl TailContext {
         let view = self.frontend.topology.view();
         let since = self.catch_up_start();
         subscriptions.catch_up_starts.extend(view.ingesters().iter().map(|m| (m.name.clone(), since)));
+
         let replicas = self.frontend.replicas(&self.task.tenant, view.clone(), &Warnings::default());
-        let requests = view.ingesters().iter().enumerate().map(|(position, m)| {
+        let requests = view.ingesters().iter().enumerate().map(|(position, member)| {
             let task = self.task.clone();
-            (position, async move { m.service.tail(task).await })
+            (position, async move { member.service.tail(task).await })
         });
-        let has_quorum_without = |missing: &[usize]| replicas.has_read_quorum_without(missing);
+        let timeout = self.frontend.ingester_timeout;
+        let allows_partial = true;
+        let results = gather_responses(
+            requests,
+            timeout,
+            |missing| replicas.has_read_quorum_without(missing),
+            allows_partial,
+        )
+        .await;
+
         let mut last_error = None;
-        for (position, result) in
-            gather_responses(requests, self.frontend.ingester_timeout, has_quorum_without, true).await
-        {
+        for (position, result) in results {
             match result {
                 Ok(stream) => subscriptions.add(view.ingesters()[position].name.clone(), stream),
                 // The query is invalid or the tail limit is reached. The other ingesters would reject it too.
@@ -171,6 +175,7 @@ impl TailContext {
                 Err(error) => last_error = Some(error),
             }
         }
+
         match last_error {
             Some(error) if subscriptions.names.is_empty() => {
                 Err(error.context("failed to tail any ingester"))
@@ -181,7 +186,7 @@ impl TailContext {
 
     /// Returns the start of the catch-up query for a subscription that is missing as of now.
     fn catch_up_start(&self) -> Timestamp {
-        self.frontend.clock.now().saturating_sub(CATCH_UP_MARGIN)
+        self.frontend.clock.now().minus(CATCH_UP_MARGIN)
     }
 
     /// Removes entries that are already past retention or the lookback on arrival. Delete requests are
@@ -215,6 +220,7 @@ impl TailContext {
         if limits.max_query_length > 0 {
             end = end.min(start.saturating_add(limits.max_query_length)).max(now);
         }
+
         RangeQuery {
             tenant: self.query.tenant.clone(),
             policy: self.query.policy.clone(),
@@ -245,31 +251,41 @@ impl Subscriptions {
     fn add(&mut self, name: String, stream: TailStream) {
         self.names.insert(name.clone());
         self.catch_up_starts.remove(&name);
+
         // Emit exactly one `End`, at the first error or at the end of the stream.
-        let items = stream.map(Some).chain(stream::iter([None]));
-        let items = items.scan(false, move |ended, item| {
-            let item = match item {
-                _ if *ended => None,
-                Some(Ok(batch)) => Some(IngesterEvent::Batch(batch)),
-                Some(Err(error)) => Some(IngesterEvent::End(name.clone(), Some(error))),
-                None => Some(IngesterEvent::End(name.clone(), None)),
-            };
-            *ended |= matches!(item, Some(IngesterEvent::End(..)));
-            futures::future::ready(item)
+        let events = stream::unfold(Some((name, stream)), |open| async {
+            let (name, mut stream) = open?;
+            match stream.next().await {
+                Some(Ok(batch)) => Some((IngesterEvent::Batch(batch), Some((name, stream)))),
+                Some(Err(error)) => Some((IngesterEvent::End { name, error: Some(error) }, None)),
+                None => Some((IngesterEvent::End { name, error: None }, None)),
+            }
         });
-        self.streams.push(items.boxed());
+        self.streams.push(events.boxed());
     }
 
     fn subscribe(&mut self, name: &str, service: Arc<dyn Ingester>, task: TailTask, since: Timestamp) {
         self.names.insert(name.to_owned());
         let name = name.to_owned();
         let since = *self.catch_up_starts.entry(name.clone()).or_insert(since);
-        self.connecting
-            .push(async move { SubscribeAttempt { name, since, result: service.tail(task).await } }.boxed());
+
+        let attempt = async move { SubscribeAttempt { name, since, result: service.tail(task).await } };
+        self.connecting.push(attempt.boxed());
     }
 }
 
 impl RunningTail {
+    /// Yields batches up to and including the first error.
+    fn into_stream(self) -> impl Stream<Item = Result<TailBatch>> {
+        stream::unfold(Some(self), |running| async {
+            let mut running = running?;
+            match running.next().await {
+                Ok(batch) => Some((Ok(batch), Some(running))),
+                Err(error) => Some((Err(error), None)),
+            }
+        })
+    }
+
     /// Waits for the next batch. Cancellation safe: dropping the future loses no entries.
     async fn next(&mut self) -> Result<TailBatch> {
         loop {
@@ -278,6 +294,7 @@ impl RunningTail {
                 self.context.frontend.metrics.tail_bytes.inc_by(bytes as u64);
                 return Ok(batch);
             }
+
             let due = self.reorder_buffer.due_at();
             let Self { context, subscriptions, retry, .. } = self;
             let Subscriptions { names, catch_up_starts, streams, connecting, catch_ups } = subscriptions;
@@ -287,7 +304,7 @@ impl RunningTail {
                 }
                 Some(item) = streams.next(), if !streams.is_empty() => match item {
                     IngesterEvent::Batch(batch) => self.enqueue(batch),
-                    IngesterEvent::End(name, error) => {
+                    IngesterEvent::End { name, error } => {
                         tracing::debug!(ingester = name, ?error, "ingester closed the tail stream");
                         names.remove(&name);
                         catch_up_starts.insert(name, context.catch_up_start());
@@ -317,18 +334,11 @@ impl RunningTail {
     fn subscribe_missing(&mut self) {
         let view = self.context.frontend.topology.view();
         let since = self.context.catch_up_start();
-        for member in view
-            .ingesters()
-            .iter()
-            .filter(|m| !self.subscriptions.names.contains(&m.name))
-            .collect::<Vec<_>>()
-        {
-            self.subscriptions.subscribe(
-                &member.name,
-                member.service.clone(),
-                self.context.task.clone(),
-                since,
-            );
+        for member in view.ingesters() {
+            if !self.subscriptions.names.contains(&member.name) {
+                let task = self.context.task.clone();
+                self.subscriptions.subscribe(&member.name, member.service.clone(), task, since);
+            }
         }
     }
 
@@ -339,11 +349,11 @@ impl RunningTail {
         match result {
             Ok(stream) => {
                 self.subscriptions.add(name, stream);
+
                 let frontend = self.context.frontend.clone();
                 let query = self.context.range_query(since, CATCH_UP_LIMIT);
-                self.subscriptions
-                    .catch_ups
-                    .push(async move { fetch_entries(&frontend, query).await }.boxed());
+                let catch_up = async move { fetch_entries(&frontend, query).await };
+                self.subscriptions.catch_ups.push(catch_up.boxed());
             }
             Err(error) => {
                 tracing::debug!(ingester = name, %error, "failed to tail ingester");

@@ -15,19 +15,18 @@ use skald_model::{
     StreamId, TenantId, TimeRange, Timestamp, VolumeCollector, VolumeGroups, VolumeSpec,
 };
 use skald_removal::RemovalRules;
+use skald_rpc::Ingester;
 use skald_rpc::frontend::{
     IndexStats, MetadataRequest, QueryData, QueryResponse, Series, StoredVolumes, VolumeQuery,
 };
-use skald_rpc::ingester::IngesterStreams;
-use skald_rpc::memory::QueryReservation;
 use skald_rpc::tasks::{StreamsTask, VolumesTask};
-use skald_rpc::{Ingester, Querier};
 use skald_runtime::pool::MAX_INLINE_BYTES;
 use skald_storage::table::TableView;
 
 use crate::day_index::{self, SumVolumes};
 use crate::log_query::apply_range_limits;
 use crate::metadata::{clamp_to_blocks, fan_out_to_queriers};
+use crate::parse::{EmptySelector, Parsed};
 use crate::removals::RemainingBlocks;
 use crate::replicas::{Replicas, Warnings};
 use crate::table_cache::{TableKey, TableResult, volumes_memory_bytes};
@@ -52,8 +51,10 @@ pub(crate) async fn index_stats(frontend: &Frontend, request: MetadataRequest) -
     let [text] = &request.selectors[..] else {
         return Err(Error::invalid("index stats require exactly one selector"));
     };
-    let (selector, _reservation) =
-        parse_selector(frontend, &request.tenant, &request.policy, text, &limits, false).await?;
+    let Parsed { value: selector, memory: _memory } =
+        parse_selector(frontend, &request.tenant, &request.policy, text, &limits, EmptySelector::Reject)
+            .await?;
+
     let spec =
         VolumeSpec { step: 0, origin: 0, groups: VolumeGroups::Streams, round_to_kib: false, stored: false };
     let Some(range) = apply_range_limits(request.range, &limits, frontend.clock.now())? else {
@@ -61,6 +62,7 @@ pub(crate) async fn index_stats(frontend: &Frontend, request: MetadataRequest) -
     };
     let Volumes { groups, .. } =
         tenant_volumes(frontend, &limits, &request.tenant, &selector, range, spec).await?;
+
     let mut stats = IndexStats { streams: groups.len() as u64, ..IndexStats::default() };
     for step in groups.iter().flat_map(|g| &g.steps) {
         stats.chunks += step.chunks;
@@ -75,19 +77,16 @@ pub(crate) async fn volume(frontend: &Frontend, query: VolumeQuery) -> Result<Qu
     if !limits.volume_enabled {
         return Err(Error::invalid("volume queries are disabled (limits_config.volume_enabled)"));
     }
-    let (mut selector, _reservation) =
-        parse_selector(frontend, &query.tenant, &query.policy, &query.query, &limits, true).await?;
+
+    let Parsed { value: mut selector, memory: _memory } =
+        parse_selector(frontend, &query.tenant, &query.policy, &query.query, &limits, EmptySelector::Allow)
+            .await?;
     let groups = grouping(&query, &selector);
     let tenants = split_tenants(&query.tenant, &mut selector);
-    // Exclude streams that are missing any target label.
     if !query.by_name {
-        for name in query.target_labels.iter().filter(|name| !(tenants.has_label && *name == TENANT_LABEL)) {
-            if !selector.matchers.iter().any(|m| *m.name == **name) {
-                let present = Matcher::new(name, MatchOp::Match, ".+");
-                selector.matchers.push(present.map_err(|error| Error::internal(error.to_string()))?);
-            }
-        }
+        require_labels(&mut selector, &query.target_labels, &tenants)?;
     }
+
     let range = apply_range_limits(TimeRange::new(query.start, query.end), &limits, frontend.clock.now())?;
     let spec = VolumeSpec {
         step: query.step,
@@ -102,10 +101,24 @@ pub(crate) async fn volume(frontend: &Frontend, query: VolumeQuery) -> Result<Qu
         }
         None => Default::default(),
     };
+
     let limit = if query.limit == 0 { DEFAULT_LIMIT } else { query.limit };
     let limit = if limits.volume_max_series == 0 { limit } else { limit.min(limits.volume_max_series) };
     let data = build_result(&query, &spec, top_by_bytes(groups, limit));
     Ok(QueryResponse { warnings, ..QueryResponse::new(data, QueryStats { blocks, ..QueryStats::default() }) })
+}
+
+/// Makes `selector` exclude the streams that lack any of the labels `names`.
+fn require_labels(selector: &mut Selector, names: &[String], tenants: &Tenants) -> Result<()> {
+    for name in names {
+        let is_tenant_label = tenants.has_label && name == TENANT_LABEL;
+        let has_matcher = selector.matchers.iter().any(|matcher| *matcher.name == **name);
+        if !is_tenant_label && !has_matcher {
+            let present = Matcher::new(name, MatchOp::Match, ".+");
+            selector.matchers.push(present.map_err(|error| Error::internal(error.to_string()))?);
+        }
+    }
+    Ok(())
 }
 
 pub(crate) async fn stored_volumes(
@@ -117,12 +130,14 @@ pub(crate) async fn stored_volumes(
     let [text] = &request.selectors[..] else {
         return Err(Error::invalid("stored volumes require exactly one selector"));
     };
-    let (mut selector, _reservation) =
-        parse_selector(frontend, &request.tenant, &request.policy, text, &limits, true).await?;
+    let Parsed { value: mut selector, memory: _memory } =
+        parse_selector(frontend, &request.tenant, &request.policy, text, &limits, EmptySelector::Allow)
+            .await?;
     let tenants = split_tenants(&request.tenant, &mut selector);
     let Some(range) = apply_range_limits(request.range, &limits, frontend.clock.now())? else {
         return Ok(StoredVolumes::default());
     };
+
     let groups = VolumeGroups::Labels(vec![label.to_owned()]);
     let spec = VolumeSpec { step: 0, origin: 0, groups, round_to_kib: false, stored: true };
     let Volumes { groups, warnings, .. } =
@@ -136,12 +151,11 @@ async fn parse_selector(
     policy: &LabelPolicy,
     text: &str,
     limits: &Limits,
-    allow_empty: bool,
-) -> Result<(Selector, QueryReservation)> {
+    empty: EmptySelector,
+) -> Result<Parsed<Selector>> {
     let options = ParseOptions { loki_strict: limits.loki_strict };
-    let (mut selectors, memory) =
-        frontend.parse_selectors(tenant, policy, &[text.to_owned()], options, allow_empty).await?;
-    Ok((selectors.pop().unwrap_or_default(), memory))
+    let parsed = frontend.parse_selectors(tenant, policy, &[text.to_owned()], options, empty).await?;
+    Ok(parsed.map(|mut selectors| selectors.pop().unwrap_or_default()))
 }
 
 /// Returns the first step boundary from the Unix epoch on. The boundaries are the points of a metric query with the
@@ -159,6 +173,7 @@ fn grouping(query: &VolumeQuery, selector: &Selector) -> VolumeGroups {
     if query.by_name {
         return VolumeGroups::Names(query.target_labels.clone());
     }
+
     let mut names = query.target_labels.clone();
     if names.is_empty() {
         names = selector.matchers.iter().map(|m| m.name.to_string()).collect();
@@ -170,9 +185,11 @@ fn grouping(query: &VolumeQuery, selector: &Selector) -> VolumeGroups {
 
 /// Returns the `limit` largest groups in descending order of bytes.
 fn top_by_bytes(mut groups: Vec<GroupVolume>, limit: usize) -> Vec<GroupVolume> {
-    let total = |g: &GroupVolume| g.steps.iter().map(|s| s.bytes).sum::<u64>();
     // The input is sorted by labels and the sort is stable, so ties stay in label order.
-    groups.sort_by_cached_key(|g| std::cmp::Reverse(total(g)));
+    groups.sort_by_cached_key(|group| {
+        let total_bytes: u64 = group.steps.iter().map(|step| step.bytes).sum();
+        std::cmp::Reverse(total_bytes)
+    });
     groups.truncate(limit);
     groups
 }
@@ -183,12 +200,13 @@ fn build_result(query: &VolumeQuery, spec: &VolumeSpec, groups: Vec<GroupVolume>
     let last_step = spec.step_index(query.end.saturating_sub(1));
     let is_single_step = spec.step_index(query.start) >= last_step;
     let is_vector = is_single_step || groups.is_empty();
+
     let timestamp = |step: i64| {
         if step >= last_step { query.end } else { spec.step_end(step).saturating_sub(MILLISECOND) }
     };
-    let series = groups.into_iter().map(|g| Series {
-        labels: if query.by_name { name_only(&g) } else { g.labels },
-        samples: g.steps.iter().map(|s| (timestamp(s.step), s.bytes as f64)).collect(),
+    let series = groups.into_iter().map(|group| Series {
+        labels: if query.by_name { name_only(&group) } else { group.labels },
+        samples: group.steps.iter().map(|volume| (timestamp(volume.step), volume.bytes as f64)).collect(),
     });
     if is_vector { QueryData::Vector(series.collect()) } else { QueryData::Matrix(series.collect()) }
 }
@@ -258,10 +276,9 @@ async fn labeled_volumes(
     spec: &VolumeSpec,
 ) -> Result<Volumes> {
     let mut volumes = tenant_volumes(frontend, limits, tenant, selector, range, spec.clone()).await?;
-    let has_tenant = |names: &[String]| names.iter().any(|name| name == TENANT_LABEL);
 
     match &spec.groups {
-        VolumeGroups::Names(names) if names.is_empty() || has_tenant(names) => {
+        VolumeGroups::Names(names) if names.is_empty() || has_tenant_label(names) => {
             // No stored stream has the label, so grouping by it yields the total.
             let spec =
                 VolumeSpec { groups: VolumeGroups::Labels(vec![TENANT_LABEL.to_owned()]), ..spec.clone() };
@@ -273,7 +290,7 @@ async fn labeled_volumes(
             }
         }
         VolumeGroups::Names(_) => {}
-        VolumeGroups::Labels(names) if !has_tenant(names) => {}
+        VolumeGroups::Labels(names) if !has_tenant_label(names) => {}
         VolumeGroups::Labels(_) | VolumeGroups::Streams => {
             for group in &mut volumes.groups {
                 group.labels = multi_tenant::with_tenant_label(&group.labels, tenant);
@@ -281,6 +298,10 @@ async fn labeled_volumes(
         }
     }
     Ok(volumes)
+}
+
+fn has_tenant_label(names: &[String]) -> bool {
+    names.iter().any(|name| name == TENANT_LABEL)
 }
 
 /// Returns the volumes of one tenant.
@@ -296,6 +317,7 @@ async fn tenant_volumes(
     let tenant = tenant.clone();
     let selectors = [selector].into();
     let task = VolumesTask { streams: StreamsTask { tenant, range, selectors, removals: None }, spec };
+
     let warnings = Warnings::default();
     let query = frontend.with_snapshot(&task.streams.tenant, &warnings, |replicas, snapshot, rules| {
         volumes_at(frontend, &task, replicas, snapshot, rules, &warnings)
@@ -318,9 +340,10 @@ async fn volumes_at(
 
     let mut collector = frontend.memory.volume_collector(&streams.tenant, spec.clone(), streams.range);
     let ingester_task = narrow_task(task, streams.range, rules.within(streams.range).to_spec());
-    let attempt = || ingester_volumes(&replicas, &ingester_task, snapshot.version);
-    collector =
-        merge(frontend, &streams.tenant, collector, replicas.retry_on_ingester_loss(attempt).await?).await?;
+    let unflushed = replicas
+        .retry_on_ingester_loss(|| ingester_volumes(&replicas, &ingester_task, snapshot.version))
+        .await?;
+    collector = merge(frontend, &streams.tenant, collector, unflushed).await?;
 
     let mut blocks = 0;
     for dates in batches::largest(&snapshot, streams.range) {
@@ -342,9 +365,14 @@ async fn merge(
     groups: Vec<GroupVolume>,
 ) -> Result<VolumeCollector> {
     let is_short = volumes_memory_bytes(&groups) <= MAX_INLINE_BYTES;
-    let work =
-        move |_: &_| groups.into_iter().try_for_each(|group| collector.merge(group)).map(|()| collector);
-    Ok(frontend.pool.run_inline_if(is_short, tenant, work).await?.0)
+    frontend
+        .compute_inline_if(is_short, tenant, move |_| {
+            for group in groups {
+                collector.merge(group)?;
+            }
+            Ok(collector)
+        })
+        .await
 }
 
 fn narrow_task(
@@ -364,8 +392,7 @@ pub(crate) async fn block_volumes(
     warnings: &Warnings,
 ) -> Result<Arc<Vec<GroupVolume>>> {
     let VolumesTask { streams, spec } = task;
-    let range =
-        clamp_to_blocks(streams.range, remaining.blocks.iter().map(|b| (b.summary.min_ts, b.summary.max_ts)));
+    let range = clamp_to_blocks(streams.range, remaining.blocks.iter().copied());
     let key = TableKey::new(&streams.tenant, range, &streams.selectors, Some(spec), &remaining);
     let RemainingBlocks { blocks, removals, rules } = remaining;
 
@@ -385,11 +412,12 @@ pub(crate) async fn block_volumes(
     let indexed =
         day_index::apply(frontend, &streams.tenant, operator, blocks, &rules, &mut QueryStats::default())
             .await?;
-    let send = |querier: Arc<dyn Querier>, blocks| {
-        let task = task.clone();
-        async move { querier.volumes(task, blocks).await }
-    };
-    let responses = fan_out_to_queriers(frontend, view, &streams.tenant, indexed.remaining, send).await?;
+    let responses =
+        fan_out_to_queriers(frontend, view, &streams.tenant, indexed.remaining, |querier, blocks| {
+            let task = task.clone();
+            async move { querier.volumes(task, blocks).await }
+        })
+        .await?;
 
     let mut collector = frontend.memory.volume_collector(&streams.tenant, spec.clone(), range);
     let from_indexes = indexed.results.iter().flat_map(|result| &result.output).cloned();
@@ -411,24 +439,25 @@ async fn ingester_volumes(
         let task = task.clone();
         async move { ingester.volumes(task, version, Arc::new(skip)).await }
     };
+
     let responses = if replicas.is_single() {
         Some(replicas.query_all(|ingester| send(ingester, HashSet::new())).await?)
     } else {
-        let streams = |ingester: Arc<dyn Ingester>| {
-            let task = task.streams.clone();
-            async move { ingester.streams(task, version).await }
-        };
-        let listings = replicas.query_all(streams).await?;
-        let entry_counts =
-            |listing: &IngesterStreams| listing.streams.iter().map(|s| (s.id, s.entries)).collect::<Vec<_>>();
-        let counts: Vec<_> = listings.iter().map(|(_, listing)| entry_counts(listing)).collect();
-        let assignments = listings.iter().zip(replicas::streams_to_skip(&counts));
-        let non_empty = assignments.filter(|((_, listing), skip)| listing.streams.len() > skip.len());
-        let requests = non_empty.map(|((position, _), skip)| {
-            let ingester = replicas.view().ingesters()[*position].service.clone();
-            (*position, send(ingester, skip))
-        });
+        let listings = replicas.list_streams(&task.streams, version).await?;
+        let entry_counts: Vec<Vec<_>> = listings
+            .iter()
+            .map(|(_, listing)| listing.streams.iter().map(|stream| (stream.id, stream.entries)).collect())
+            .collect();
+
+        let mut requests = Vec::new();
+        for ((position, listing), skip) in listings.iter().zip(replicas::streams_to_skip(&entry_counts)) {
+            if listing.streams.len() > skip.len() {
+                let ingester = replicas.view().ingesters()[*position].service.clone();
+                requests.push((*position, send(ingester, skip)));
+            }
+        }
         replicas.query_assigned(requests).await?
     };
+
     Ok(responses.map(|all| all.into_iter().flat_map(|(_, groups)| groups).collect()))
 }

@@ -208,10 +208,11 @@ impl Count {
 
         let mut sums_by_class: Vec<Sums> = vec![Vec::new(); classes.len()];
         let mut sums_by_stream: Vec<Sums> = vec![Vec::new(); sections.streams().len()];
-        for block in blocks
-            .iter()
-            .filter(|block| range.overlaps(block.entry.summary.min_ts, block.entry.summary.max_ts))
-        {
+        for block in blocks {
+            if !range.overlaps(block.entry.summary.min_ts, block.entry.summary.max_ts) {
+                continue;
+            }
+
             match &block.sources[leaf_index] {
                 Source::Classes(positions) => {
                     for class in positions.iter().map(|position| &block.rollup.classes[*position]) {

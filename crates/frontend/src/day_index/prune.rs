@@ -65,27 +65,17 @@ impl Scan {
         streams: Option<&StreamTable>,
         fetched: &FetchedBytes,
     ) -> block::Result<Vec<bool>> {
-        let mut candidates = vec![true; input.blocks.len()];
         let all_streams = streams.map_or(&[][..], StreamTable::streams);
         let selected: Vec<bool> =
             all_streams.iter().map(|stream| self.selector.matches(stream.labels.as_ref())).collect();
-        if let Some(streams) = streams {
-            candidates = blocks_with(&selected, streams, input)?;
-        }
+        let mut candidates = match streams {
+            Some(streams) => blocks_with(&selected, streams, input)?,
+            None => vec![true; input.blocks.len()],
+        };
 
         for search in &self.searches {
             let found = input.index.search(&search.keys, fetched)?;
-            let exempt: Vec<bool> = match streams.zip(search.unless_label.as_ref()) {
-                Some((streams, value)) => {
-                    let labeled = all_streams.iter().zip(&selected).map(|(stream, is_selected)| {
-                        *is_selected && value.may_be_label(stream.labels.as_ref())
-                    });
-                    blocks_with(&labeled.collect::<Vec<_>>(), streams, input)?
-                }
-                None => {
-                    input.blocks.iter().map(|block| !search.applies_to_all_streams(&block.entry)).collect()
-                }
-            };
+            let exempt = search.exempt_blocks(input, streams, &selected)?;
             for (position, block) in input.blocks.iter().enumerate() {
                 candidates[position] &= exempt[position] || found.contains(block.ordinal);
             }
@@ -98,20 +88,38 @@ impl Scan {
 fn blocks_with(wanted: &[bool], streams: &StreamTable, input: &Input) -> block::Result<Vec<bool>> {
     // Every block has a stream, so its chunks matter only if the streams differ.
     if let Some(first) = wanted.first()
-        && !wanted.contains(&!first)
+        && wanted.iter().all(|is_wanted| is_wanted == first)
     {
         return Ok(vec![*first; input.blocks.len()]);
     }
-    input
-        .blocks
-        .iter()
-        .map(|block| {
-            Ok(streams.chunks(block.ordinal, &block.entry)?.iter().any(|chunk| wanted[chunk.stream]))
-        })
-        .collect()
+
+    let mut has_wanted = Vec::with_capacity(input.blocks.len());
+    for block in &input.blocks {
+        let chunks = streams.chunks(block.ordinal, &block.entry)?;
+        has_wanted.push(chunks.iter().any(|chunk| wanted[chunk.stream]));
+    }
+    Ok(has_wanted)
 }
 
 impl Search {
+    /// Returns for each block of `input` whether the labels of one of its `selected` streams may satisfy the filter.
+    fn exempt_blocks(
+        &self,
+        input: &Input,
+        streams: Option<&StreamTable>,
+        selected: &[bool],
+    ) -> block::Result<Vec<bool>> {
+        if let Some(streams) = streams
+            && let Some(value) = &self.unless_label
+        {
+            let labeled: Vec<bool> = std::iter::zip(streams.streams(), selected)
+                .map(|(stream, is_selected)| *is_selected && value.may_be_label(stream.labels.as_ref()))
+                .collect();
+            return blocks_with(&labeled, streams, input);
+        }
+        Ok(input.blocks.iter().map(|block| !self.applies_to_all_streams(&block.entry)).collect())
+    }
+
     /// Returns `true` if the summary proves that no label of `block` satisfies the filter.
     fn applies_to_all_streams(&self, block: &BlockEntry) -> bool {
         let Some(required) = &self.unless_label else { return true };
@@ -147,10 +155,9 @@ impl Operator for Prune {
         for scan in &self.0 {
             cancellation.check()?;
             let candidates = scan.candidates(input, streams.as_ref(), fetched)?;
-            needed
-                .iter_mut()
-                .zip(candidates)
-                .for_each(|(is_needed, is_candidate)| *is_needed |= is_candidate);
+            for (is_needed, is_candidate) in needed.iter_mut().zip(candidates) {
+                *is_needed |= is_candidate;
+            }
         }
 
         let pruned = input.blocks.iter().zip(needed).filter(|(_, is_needed)| !is_needed);

@@ -86,6 +86,7 @@ impl Operator for ListStreams {
         let Some(selection) = Selection::new(&self.0, input, fetched)? else {
             return Ok(Resolved::default());
         };
+
         let mut found: Vec<Option<StreamStats>> = vec![None; selection.is_selected.len()];
         for block in &input.blocks {
             cancellation.check()?;

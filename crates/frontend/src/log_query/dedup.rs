@@ -29,14 +29,17 @@ where
         let mut page = fetch_page(task.clone()).await?;
         let fetched = page.entries.len();
         dedup_across_streams(&mut page.entries);
+
         let remaining = page.entries.len();
         if remaining >= limit || fetched < task.limit {
             page.entries.truncate(limit);
             return Ok(page);
         }
+
         // The additional entries may contain as many duplicates again.
         task.limit += 2 * (fetched - remaining);
     }
+
     let mut page = fetch_page(task).await?;
     dedup_across_streams(&mut page.entries);
     page.entries.truncate(limit);
@@ -52,8 +55,10 @@ fn dedup_across_streams(entries: &mut Vec<LogEntry>) {
             current_timestamp = Some(entry.timestamp);
             first_stream.clear();
         }
-        *first_stream.entry((entry.line.clone(), entry.labels.clone())).or_insert(entry.stream)
-            == entry.stream
+
+        let content = (entry.line.clone(), entry.labels.clone());
+        let first = *first_stream.entry(content).or_insert(entry.stream);
+        first == entry.stream
     });
 }
 

@@ -17,13 +17,17 @@ use super::{ArrivalOrder, BlockQueue, LogPage, MAX_WAVE_BYTES_PER_QUERIER, WaveS
 use crate::admission::ReadLimit;
 use crate::day_index::{self, Prune, Scan};
 use crate::metadata::{fan_out_to_queriers, group_by_querier};
-use crate::queriers::Route;
+use crate::queriers::{Completed, Route};
 use crate::removals::RemainingBlocks;
 use crate::replicas::Replicas;
 use crate::{Frontend, batches};
 
 /// The number of leading blocks whose streams can [narrow](Search::narrow_by_streams) the time range.
 const MAX_LEADING_BLOCKS: usize = 16;
+/// Listing more streams than this for each result would cost more than narrowing saves.
+const MAX_STREAMS_PER_RESULT: usize = 64;
+/// How many entries beyond the limit are read to resolve an [ambiguous cutoff](LogMerger::ambiguous_cutoff).
+const MAX_EXTRA_TIES: usize = 5000;
 
 /// What all tasks of a log query have in common.
 pub(super) struct Plan {
@@ -95,9 +99,26 @@ impl Running {
     }
 }
 
+struct SearchOutput {
+    page: LogPage,
+    /// See [`LogMerger::ambiguous_cutoff`].
+    ambiguous_cutoff: Option<Timestamp>,
+}
+
 impl Search<'_> {
-    /// Executes `task`. Also returns the [`LogMerger::ambiguous_cutoff`].
-    pub(super) async fn run(&self, task: LogTask) -> Result<(LogPage, Option<Timestamp>)> {
+    /// Executes `task`. If it is unclear which entries of the last timestamp come first, searches that one again.
+    pub(super) async fn run(&self, task: LogTask) -> Result<LogPage> {
+        let SearchOutput { mut page, ambiguous_cutoff } = self.search(task.clone()).await?;
+        if let Some(timestamp) = ambiguous_cutoff {
+            let range = TimeRange::inclusive(timestamp, timestamp);
+            let limit = task.limit.saturating_add(MAX_EXTRA_TIES);
+            let tied = Box::pin(self.search(LogTask { range, limit, ..task })).await?;
+            page.replace_last_ties(tied.page).await?;
+        }
+        Ok(page)
+    }
+
+    async fn search(&self, task: LogTask) -> Result<SearchOutput> {
         let mut running = Running {
             waves: self.plan.waves,
             merger: LogMerger::new(task.direction, task.limit),
@@ -122,7 +143,7 @@ impl Search<'_> {
         let ambiguous_cutoff = merger.ambiguous_cutoff();
         let MergedEntries { entries, duplicates } = merger.finish();
         stats.duplicates += duplicates;
-        Ok((LogPage { entries, stats, reservation }, ambiguous_cutoff))
+        Ok(SearchOutput { page: LogPage { entries, stats, reservation }, ambiguous_cutoff })
     }
 
     async fn search_ingesters(&self, running: &mut Running) -> Result<()> {
@@ -181,9 +202,10 @@ impl Search<'_> {
                 && self.rules.block_verdict(block) == Verdict::Keep
         });
         let leading: Vec<_> = leading.collect();
+
         let streams: usize = leading.iter().map(|block| block.summary.streams as usize).sum();
-        // Listing many more streams than results would cost more than it saves.
-        let is_worthwhile = leading.len() > 1 && (*limit..=limit.saturating_mul(64)).contains(&streams);
+        let is_worthwhile =
+            leading.len() > 1 && (*limit..=limit.saturating_mul(MAX_STREAMS_PER_RESULT)).contains(&streams);
         if !self.plan.is_unfiltered || !is_worthwhile {
             return Ok(());
         }
@@ -249,6 +271,7 @@ impl Search<'_> {
             if blocks.iter().all(|block| self.rules.block_verdict(block) == Verdict::Keep) {
                 task.removals = None;
             }
+
             let refs: Vec<_> = blocks.iter().map(|block| order.block_ref(block)).collect();
             tasks.push_back(async move {
                 let route = Route { tenant: &task.tenant, key: &blocks[0].path };
@@ -261,9 +284,9 @@ impl Search<'_> {
             });
         }
 
-        while let Some((result, queue_seconds)) = tasks.try_next().await? {
+        while let Some(Completed { result, queue_time }) = tasks.try_next().await? {
             running.stats.subqueries += 1;
-            running.stats.queue_seconds += queue_seconds;
+            running.stats.queue_seconds += queue_time.as_secs_f64();
             running.add(result).await?;
         }
         Ok(())

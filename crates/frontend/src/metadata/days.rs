@@ -10,7 +10,6 @@ use futures::stream::{self, StreamExt as _, TryStreamExt as _};
 use skald_cluster::View;
 use skald_model::{QueryStats, RemovalSpec, Result, TimeRange};
 use skald_removal::RemovalRules;
-use skald_rpc::Querier;
 use skald_rpc::tasks::{StreamStats, StreamsTask};
 use skald_storage::table::BlockEntry;
 
@@ -19,11 +18,13 @@ use crate::Frontend;
 use crate::day_index::{self, ListStreams, MAX_CONCURRENT_DAYS};
 use crate::table_cache::{TableKey, TableResult};
 
+/// The approximate memory of a [`BlockVersion`] in a set, without its path.
+const BLOCK_OVERHEAD_BYTES: usize = 64;
+
 /// The matching streams of a set of blocks from one day.
 pub(crate) struct DayStreams {
-    /// The blocks that `streams` was computed from. Each is identified by its path and by the version of the
-    /// tenant's list of delete requests that the compactor last applied to it.
-    blocks: BTreeSet<(String, u64)>,
+    /// The blocks that `streams` was computed from.
+    blocks: BTreeSet<BlockVersion>,
     /// Sorted by labels.
     streams: Vec<StreamStats>,
 }
@@ -32,7 +33,20 @@ impl DayStreams {
     /// Returns the approximate memory usage in bytes.
     pub(crate) fn memory_bytes(&self) -> usize {
         streams_memory_bytes(&self.streams)
-            + self.blocks.iter().map(|(path, _)| path.len() + 64).sum::<usize>()
+            + self.blocks.iter().map(|block| block.path.len() + BLOCK_OVERHEAD_BYTES).sum::<usize>()
+    }
+}
+
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct BlockVersion {
+    path: String,
+    /// The version of the tenant's list of delete requests that the compactor last applied to the block.
+    delete_generation: u64,
+}
+
+impl BlockVersion {
+    fn new(block: &BlockEntry) -> Self {
+        Self { path: block.path.clone(), delete_generation: block.origin.delete_generation }
     }
 }
 
@@ -45,16 +59,20 @@ pub(super) async fn find_streams(
     rules: &RemovalRules,
 ) -> Result<Vec<StreamStats>> {
     // If the range covers a block, that block's result is independent of the range and can be cached per day.
-    let covers = |b: &&Arc<BlockEntry>| task.range.covers(b.summary.min_ts, b.summary.max_ts);
-    let (covered, partial): (Vec<_>, Vec<_>) = blocks.into_iter().partition(covers);
     let mut days: BTreeMap<i32, Vec<&Arc<BlockEntry>>> = BTreeMap::new();
-    for block in covered {
-        days.entry(block.date).or_default().push(block);
+    let mut partial = Vec::new();
+    for block in blocks {
+        if task.range.covers(block.summary.min_ts, block.summary.max_ts) {
+            days.entry(block.date).or_default().push(block);
+        } else {
+            partial.push(block);
+        }
     }
-    let lookups = days
+
+    let lookups: Vec<_> = days
         .into_iter()
-        .map(|(date, blocks)| streams_for_day(frontend, task, view, date, rules, blocks).boxed());
-    let lookups: Vec<_> = lookups.collect();
+        .map(|(date, blocks)| streams_for_day(frontend, task, view, date, rules, blocks).boxed())
+        .collect();
     let mut lookups = stream::iter(lookups).buffer_unordered(MAX_CONCURRENT_DAYS);
 
     let mut reservation = frontend.memory.new_tenant_reservation(&task.tenant);
@@ -64,7 +82,9 @@ pub(super) async fn find_streams(
         streams.extend_from_slice(&day.streams);
         // Most streams recur every day. Merging whenever the list has tripled bounds both the copies and the work.
         if streams.len() > 3 * merged_count {
-            streams = if merged_count == 0 { streams } else { StreamStats::merge_all(streams) };
+            if merged_count > 0 {
+                streams = StreamStats::merge_all(streams);
+            }
             merged_count = streams.len();
             reservation.grow_to(streams_memory_bytes(&streams))?;
         }
@@ -86,31 +106,34 @@ async fn streams_for_day(
 ) -> Result<Arc<DayStreams>> {
     // Cutoffs advance with the clock, so a key that contains them is never used twice. Leave them out if they
     // precede the day.
-    let affects_day = |spec: &Arc<RemovalSpec>| {
-        let cutoff = spec.cutoffs.iter().map(|rule| rule.cutoff).fold(spec.cutoff, i64::max);
-        !spec.deletes.is_empty() || blocks.iter().any(|block| block.summary.min_ts < cutoff)
-    };
-    let removals = task.removals.clone().filter(affects_day);
+    let removals = task.removals.clone().filter(|spec| may_affect(spec, &blocks));
     let task = StreamsTask { range: TimeRange::ALL, removals, ..task.clone() };
+
     let key = TableKey::for_day(&task, date);
-    let block_keys: BTreeSet<_> =
-        blocks.iter().map(|b| (b.path.clone(), b.origin.delete_generation)).collect();
+    let block_keys: BTreeSet<_> = blocks.iter().map(|block| BlockVersion::new(block)).collect();
     let cached = match frontend.table_cache.get(&key) {
         Some(TableResult::Day(cached)) if cached.blocks.is_subset(&block_keys) => Some(cached),
         _ => None,
     };
     if let Some(cached) = &cached {
-        blocks.retain(|b| !cached.blocks.contains(&(b.path.clone(), b.origin.delete_generation)));
+        blocks.retain(|block| !cached.blocks.contains(&BlockVersion::new(block)));
         if blocks.is_empty() {
             return Ok(cached.clone());
         }
     }
+
     let base: Vec<StreamStats> = cached.iter().flat_map(|cached| cached.streams.iter().cloned()).collect();
     let new = query_streams(frontend, &task, view, rules, blocks).await?;
     let streams = if new.is_empty() { base } else { StreamStats::merge_all(base.into_iter().chain(new)) };
+
     let day = Arc::new(DayStreams { blocks: block_keys, streams });
     frontend.table_cache.insert(key, TableResult::Day(day.clone()));
     Ok(day)
+}
+
+fn may_affect(spec: &RemovalSpec, blocks: &[&Arc<BlockEntry>]) -> bool {
+    let latest_cutoff = spec.cutoffs.iter().map(|rule| rule.cutoff).fold(spec.cutoff, i64::max);
+    !spec.deletes.is_empty() || blocks.iter().any(|block| block.summary.min_ts < latest_cutoff)
 }
 
 /// Asks the day indexes and then the queriers for the matching streams in `blocks`. A stream may occur repeatedly.
@@ -125,11 +148,13 @@ async fn query_streams(
     let indexed =
         day_index::apply(frontend, &task.tenant, operator, blocks, rules, &mut QueryStats::default()).await?;
 
-    let send = |querier: Arc<dyn Querier>, blocks| {
-        let task = task.clone();
-        async move { querier.streams(task, blocks).await }
-    };
-    let responses = fan_out_to_queriers(frontend, view, &task.tenant, indexed.remaining, send).await?;
+    let responses =
+        fan_out_to_queriers(frontend, view, &task.tenant, indexed.remaining, |querier, blocks| {
+            let task = task.clone();
+            async move { querier.streams(task, blocks).await }
+        })
+        .await?;
+
     let from_indexes = indexed.results.iter().flat_map(|result| &result.output).cloned();
     Ok(responses.into_iter().flatten().chain(from_indexes).collect())
 }

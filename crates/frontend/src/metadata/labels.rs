@@ -22,6 +22,7 @@ use super::{
 };
 use crate::Frontend;
 use crate::day_index::MAX_CONCURRENT_DAYS;
+use crate::parse::Parsed;
 use crate::removals::RemainingBlocks;
 use crate::replicas::Replicas;
 
@@ -55,9 +56,11 @@ async fn run(
         request.range = whole_days(request.range);
     }
 
-    let (task, _reservation) = streams_task(frontend, request).await?;
-    let attempt = |replicas, snapshot, rules| run_at(frontend, &task, query, replicas, snapshot, rules);
-    with_snapshot_and_timeout(frontend, &task, attempt).await
+    let Parsed { value: task, memory: _memory } = streams_task(frontend, request).await?;
+    with_snapshot_and_timeout(frontend, &task, |replicas, snapshot, rules| {
+        run_at(frontend, &task, query, replicas, snapshot, rules)
+    })
+    .await
 }
 
 /// Runs the query against one table snapshot.
@@ -74,6 +77,7 @@ async fn run_at(
         let days = stream::iter(table.dates(task.range))
             .map(|date| run_on_day(frontend, task, query, replicas.view(), &table, date, &rules).boxed());
         let mut days = days.buffer_unordered(MAX_CONCURRENT_DAYS);
+
         let mut results = HashSet::new();
         let mut bytes = 0;
         while let Some(found) = days.try_next().await? {
@@ -97,12 +101,14 @@ async fn run_at(
     reservation.grow_to(reservation.bytes() + unflushed.iter().map(|text| text.len()).sum::<usize>())?;
     results.extend(unflushed.into_iter().map(String::from));
 
-    let sort = move |_: &_| {
-        let mut results = Vec::from_iter(results);
-        results.sort_unstable();
-        Ok(results)
-    };
-    Ok(frontend.pool.run_inline_if(reservation.bytes() <= MAX_INLINE_BYTES, &task.tenant, sort).await?.0)
+    let is_short = reservation.bytes() <= MAX_INLINE_BYTES;
+    frontend
+        .compute_inline_if(is_short, &task.tenant, move |_| {
+            let mut results = Vec::from_iter(results);
+            results.sort_unstable();
+            Ok(results)
+        })
+        .await
 }
 
 /// Returns the results in the blocks of one day, so that a query never holds the streams of its entire range.

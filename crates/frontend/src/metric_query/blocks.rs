@@ -14,8 +14,9 @@ use crate::batches;
 use crate::day_index::{self, Count, Prune, Scan};
 use crate::log_query::{ArrivalOrder, block_ref};
 use crate::metadata::group_by_querier;
-use crate::queriers::Route;
+use crate::queriers::{Completed, Route};
 use crate::removals::RemainingBlocks;
+use crate::replicas::TimeBounds;
 
 impl Attempt<'_> {
     /// Returns the partial aggregates of the table's entries.
@@ -28,10 +29,10 @@ impl Attempt<'_> {
         for dates in batches::largest(&self.snapshot, read_range(self.query, self.steps)) {
             reservation.resize(results.iter().map(|result| result.partials.len()).sum()).await?;
             let bytes_read = results.iter().map(|result| result.stats.block_bytes).sum();
+            let max_bytes = self.task.max_bytes.saturating_sub(bytes_read);
+
             let days = self.snapshot.load(dates).await?;
-            results.extend(
-                self.aggregate_days(&days, self.task.max_bytes.saturating_sub(bytes_read), stats).await?,
-            );
+            results.extend(self.aggregate_days(&days, max_bytes, stats).await?);
         }
         Ok(results)
     }
@@ -72,8 +73,8 @@ impl Attempt<'_> {
         stats.blocks_pruned += (uncounted - blocks.len()) as u64;
 
         let task = MetricTask { removals, max_bytes, ..task.clone() };
-        for (result, queue_seconds) in self.query_queriers(&task, &blocks, &candidates).await? {
-            stats.queue_seconds += queue_seconds;
+        for Completed { result, queue_time } in self.query_queriers(&task, &blocks, &candidates).await? {
+            stats.queue_seconds += queue_time.as_secs_f64();
             results.push(result);
         }
         Ok(results)
@@ -85,7 +86,7 @@ impl Attempt<'_> {
         task: &MetricTask,
         blocks: &[&Arc<BlockEntry>],
         candidates: &[&Arc<BlockEntry>],
-    ) -> Result<Vec<(MetricResult, f64)>> {
+    ) -> Result<Vec<Completed<MetricResult>>> {
         let view = self.replicas.view();
         let is_ordered = self.query.leaves().iter().any(|leaf| leaf.is_order_sensitive());
         let ordered = if is_ordered { blocks } else { &[] };
@@ -114,13 +115,22 @@ fn overlapping_others<'a>(
     all: &'a [&Arc<BlockEntry>],
 ) -> impl Iterator<Item = &'a BlockEntry> + use<'a> {
     let paths: HashSet<&str> = group.iter().map(|block| &*block.path).collect();
+
     // Sort the group's time spans by start, and replace each end with the running maximum. One binary search
     // then tells whether any span overlaps a block.
-    let mut spans: Vec<_> = group.iter().map(|block| (block.summary.min_ts, block.summary.max_ts)).collect();
-    spans.sort_unstable();
-    (1..spans.len()).for_each(|i| spans[i].1 = spans[i].1.max(spans[i - 1].1));
-    all.iter().map(|block| &***block).filter(move |block| {
-        let started = &spans[..spans.partition_point(|(start, _)| *start <= block.summary.max_ts)];
-        started.last().is_some_and(|(_, end)| *end >= block.summary.min_ts) && !paths.contains(&*block.path)
+    let mut spans: Vec<_> = group
+        .iter()
+        .map(|block| TimeBounds { min: block.summary.min_ts, max: block.summary.max_ts })
+        .collect();
+    spans.sort_unstable_by_key(|span| span.min);
+    let mut latest_end = i64::MIN;
+    for span in &mut spans {
+        latest_end = latest_end.max(span.max);
+        span.max = latest_end;
+    }
+
+    all.iter().copied().map(Arc::as_ref).filter(move |block| {
+        let started = &spans[..spans.partition_point(|span| span.min <= block.summary.max_ts)];
+        started.last().is_some_and(|span| span.max >= block.summary.min_ts) && !paths.contains(&*block.path)
     })
 }

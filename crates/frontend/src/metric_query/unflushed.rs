@@ -13,19 +13,17 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use skald_cluster::rendezvous::rank;
+use skald_model::time::epoch_day;
 use skald_model::{QueryStats, Result, StreamId, TimeRange, Timestamp};
-use skald_rpc::Querier;
 use skald_rpc::ingester::MemorySource;
 use skald_rpc::memory::QueryReservation;
 use skald_rpc::tasks::{EntryKey, EntryKeysTask, FindEntriesTask, MetricResult, MetricTask, StreamStats};
-use skald_runtime::pool::Cancellation;
-use skald_storage::table::BlockEntry;
 
 use super::merge::Merged;
-use super::{Attempt, StreamsByIngester};
-use crate::metadata::{self, TableStreams};
+use super::{Attempt, ListedStreams, StreamsByIngester};
+use crate::metadata;
 use crate::removals::RemainingBlocks;
-use crate::replicas::{self, KeysBySource, Plan, Source};
+use crate::replicas::{self, KeysBySource, KeysRequest, Plan, Source, TimeBounds};
 
 /// Maximum number of times that the ingesters' streams are listed again because too many entries diverge.
 const MAX_DIVERGENCE_RETRIES: usize = 2;
@@ -67,13 +65,19 @@ struct Evaluator {
 }
 
 impl Evaluator {
+    fn new(index: usize, skip: HashSet<StreamId>) -> Self {
+        Self { index, skip: Arc::new(skip), is_counted: false, streams: 0, bytes_read: 0 }
+    }
+
     /// Adjusts the `stats` of one window, so that the sum over all windows counts this ingester and its
     /// streams only once. Windows mostly contain the same streams, so the total stream count is taken to be
     /// the largest count of any window.
     fn record(&mut self, stats: &mut QueryStats) {
-        if std::mem::replace(&mut self.is_counted, true) {
+        if self.is_counted {
             stats.ingesters = 0;
         }
+        self.is_counted = true;
+
         stats.streams = stats.streams.saturating_sub(self.streams);
         self.streams += stats.streams;
         self.bytes_read += stats.head_bytes;
@@ -88,36 +92,39 @@ impl Attempt<'_> {
     /// unreachable during the attempt.
     pub(super) async fn aggregate_ingesters(
         &self,
-        mut listings: StreamsByIngester,
-        mut tables: Vec<Arc<TableStreams>>,
+        mut listed: ListedStreams,
         speculative: Option<Vec<MetricResult>>,
     ) -> Result<Option<Vec<MetricResult>>> {
-        let mut plan = self.plan(&listings, &tables);
+        let mut plan = self.plan(&listed);
         // Replicas usually diverge only because a push is in flight, so a new listing often agrees.
         for _ in 0..MAX_DIVERGENCE_RETRIES {
             if plan.divergent_entries > MAX_DIVERGENT_ENTRIES {
-                (listings, tables) = self.list_streams().await?;
-                plan = self.plan(&listings, &tables);
+                listed = self.list_streams().await?;
+                plan = self.plan(&listed);
             }
         }
-        self.aggregate_windows(&listings, plan, speculative).await
+        self.aggregate_windows(&listed.listings, plan, speculative).await
     }
 
     /// Assigns the streams to ingesters. The plan identifies an ingester by its index in `listings`.
-    fn plan(&self, listings: &StreamsByIngester, tables: &[Arc<TableStreams>]) -> Plan {
+    fn plan(&self, ListedStreams { listings, tables }: &ListedStreams) -> Plan {
         let view = self.replicas.view();
         let streams: Vec<&[StreamStats]> = listings.iter().map(|(_, listing)| &listing.streams[..]).collect();
-        let table_bounds = |s: &StreamStats| {
-            let bounds = tables.iter().filter_map(|t| t.time_bounds(s));
-            bounds.reduce(|a, b| (a.0.min(b.0), a.1.max(b.1)))
-        };
-        let positions = |indexes: &[usize]| indexes.iter().map(|n| listings[*n].0).collect::<Vec<_>>();
-        let has_quorum_without =
-            |indexes: &[usize]| self.replicas.has_read_quorum_without(&positions(indexes));
+
         // Rendezvous hashing on the query text spreads different queries across the ingesters.
         let names = listings.iter().map(|(position, _)| &*view.ingesters()[*position].name);
         let preference: Vec<usize> = rank(&self.task.query, names).collect();
-        replicas::plan(&streams, table_bounds, view.write_quorum(), has_quorum_without, &preference)
+
+        replicas::plan(
+            &streams,
+            |stream| tables.iter().filter_map(|table| table.time_bounds(stream)).reduce(TimeBounds::hull),
+            view.write_quorum(),
+            |indexes| {
+                let positions: Vec<_> = indexes.iter().map(|index| listings[*index].0).collect();
+                self.replicas.has_read_quorum_without(&positions)
+            },
+            &preference,
+        )
     }
 
     /// Executes `plan` window by window. See [`Self::aggregate_ingesters`].
@@ -128,14 +135,9 @@ impl Attempt<'_> {
         mut speculative: Option<Vec<MetricResult>>,
     ) -> Result<Option<Vec<MetricResult>>> {
         let Plan { evaluators, compared, .. } = plan;
-        let new_evaluator = |(index, skip)| Evaluator {
-            index,
-            skip: Arc::new(skip),
-            is_counted: false,
-            streams: 0,
-            bytes_read: 0,
-        };
-        let mut evaluators: Vec<_> = evaluators.into_iter().map(new_evaluator).collect();
+        let mut evaluators: Vec<_> =
+            evaluators.into_iter().map(|(index, skip)| Evaluator::new(index, skip)).collect();
+
         // The entries before `start` are aggregated, and their results are in `merged`.
         let mut start = TimeRange::ALL.start;
         let mut merged = None;
@@ -145,12 +147,13 @@ impl Attempt<'_> {
             let keys = match self.fetch_keys(listings, &compared, window, &mut reservation).await? {
                 Some(WindowKeys::Complete(keys)) => keys,
                 Some(WindowKeys::SplitAt(middle)) => {
-                    windows
-                        .extend([TimeRange::new(middle, window.end), TimeRange::new(window.start, middle)]);
+                    windows.push(TimeRange::new(middle, window.end));
+                    windows.push(TimeRange::new(window.start, middle));
                     continue;
                 }
                 None => return Ok(None),
             };
+
             let exclude = self.find_exclusions(keys, &compared, &evaluators, &mut reservation).await?;
             if !exclude.is_empty() {
                 speculative = None;
@@ -159,6 +162,7 @@ impl Attempt<'_> {
                 // window cover it, because they begin at `start`, or the speculative result does.
                 continue;
             }
+
             let range = TimeRange::new(start, window.end);
             let Some(results) = self.evaluate(listings, &mut evaluators, range, exclude).await? else {
                 return Ok(None);
@@ -166,10 +170,12 @@ impl Attempt<'_> {
             if range == TimeRange::ALL {
                 return Ok(Some(results));
             }
+
             drop(reservation);
             merged.get_or_insert_with(|| Merged::new(self, QueryStats::default())).add(results).await?;
             start = window.end;
         }
+
         match merged {
             Some(merged) => Ok(Some(vec![merged.into_result().await?])),
             None => Ok(speculative),
@@ -192,30 +198,23 @@ impl Attempt<'_> {
         } else {
             (MAX_WINDOW_KEYS / ingesters.max(1)).max(MIN_INGESTER_KEYS)
         };
+
         let reservation = &Mutex::new(reservation);
-        let requests = listings.iter().enumerate().map(|(n, (position, listing))| {
-            let ingester = self.replicas.view().ingesters()[*position].service.clone();
-            let streams = compared.get(&Source::Ingester(n)).into_iter().flatten();
+        let requests = listings.iter().enumerate().map(|(index, (position, listing))| {
+            let source = Source::Ingester(index);
+            let streams = compared.get(&source).into_iter().flatten();
             let mut streams: Vec<_> = streams.map(|(id, range)| (*id, range.intersect(&window))).collect();
             streams.retain(|(_, range)| !range.is_empty());
+
             let fetch = async move {
-                let mut keys = Vec::new();
-                for (range, streams) in replicas::group_requests(&streams) {
-                    let tenant = self.task.tenant.clone();
-                    let removals = self.task.removals.clone();
-                    let task = EntryKeysTask { tenant, range, streams, limit: limit - keys.len(), removals };
-                    let received = ingester.entry_keys(task, self.snapshot.version, listing.read_lsn).await?;
-                    reserve_keys(&mut reservation.lock(), &received)?;
-                    keys.extend(received);
-                    if keys.len() >= limit {
-                        break;
-                    }
-                }
-                Ok((Source::Ingester(n), keys))
+                let keys =
+                    self.ingester_keys(*position, listing.read_lsn, &streams, limit, reservation).await?;
+                Ok((source, keys))
             };
             (*position, fetch)
         });
         let Some(responses) = self.replicas.query_assigned(requests).await? else { return Ok(None) };
+
         let mut keys: KeysBySource = responses.into_iter().map(|(_, response)| response).collect();
         if let Some(truncated) = keys.values_mut().find(|keys| keys.len() >= limit) {
             let middle = truncated.len() / 2;
@@ -223,6 +222,36 @@ impl Attempt<'_> {
             return Ok(Some(WindowKeys::SplitAt(median.timestamp.max(window.start + 1))));
         }
         Ok(Some(WindowKeys::Complete(keys)))
+    }
+
+    /// Fetches up to `limit` keys of `streams` from the ingester at `position` in the view.
+    async fn ingester_keys(
+        &self,
+        position: usize,
+        read_lsn: u64,
+        streams: &[(StreamId, TimeRange)],
+        limit: usize,
+        reservation: &Mutex<&mut QueryReservation>,
+    ) -> Result<Vec<EntryKey>> {
+        let ingester = &self.replicas.view().ingesters()[position].service;
+        let mut keys = Vec::new();
+        for KeysRequest { range, streams } in replicas::group_requests(streams) {
+            let task = EntryKeysTask {
+                tenant: self.task.tenant.clone(),
+                range,
+                streams,
+                limit: limit - keys.len(),
+                removals: self.task.removals.clone(),
+            };
+            let received = ingester.entry_keys(task, self.snapshot.version, read_lsn).await?;
+
+            reserve_keys(&mut reservation.lock(), &received)?;
+            keys.extend(received);
+            if keys.len() >= limit {
+                break;
+            }
+        }
+        Ok(keys)
     }
 
     /// Looks up the ingesters' `keys` in the table, and returns the duplicates. The cost thus depends on the
@@ -234,31 +263,30 @@ impl Attempt<'_> {
         evaluators: &[Evaluator],
         reservation: &mut QueryReservation,
     ) -> Result<Exclusions> {
-        let in_table: HashMap<StreamId, TimeRange> =
-            compared.get(&Source::Table).into_iter().flatten().copied().collect();
-        let may_be_in_table =
-            |key: &&EntryKey| in_table.get(&key.stream).is_some_and(|range| range.contains(key.timestamp));
-        let mut candidates: Vec<EntryKey> =
-            keys.values().flatten().filter(may_be_in_table).copied().collect();
-        let pool = &self.frontend.pool;
+        let mut candidates = keys_overlapping_table(&keys, compared);
         let tenant = &self.task.tenant;
         let is_short = candidates.len() < MAX_INLINE_KEYS;
-        let sort = move |_: &Cancellation| {
-            candidates.sort_unstable();
-            candidates.dedup();
-            Ok(candidates)
-        };
-        let (candidates, _) = pool.run_inline_if(is_short, tenant, sort).await?;
+        let candidates = self
+            .frontend
+            .compute_inline_if(is_short, tenant, move |_| {
+                candidates.sort_unstable();
+                candidates.dedup();
+                Ok(candidates)
+            })
+            .await?;
+
         for entries in candidates.chunks(MAX_LOOKUP_ENTRIES) {
             let found = self.find_in_table(entries).await?;
             reserve_keys(reservation, &found)?;
             keys.entry(Source::Table).or_default().extend(found);
         }
         drop(candidates);
+
         let order: Vec<_> = evaluators.iter().map(|evaluator| evaluator.index).collect();
         let is_short = keys.values().map(Vec::len).sum::<usize>() < MAX_INLINE_KEYS;
-        let compare = move |_: &Cancellation| Ok(replicas::exclusions(keys, &order));
-        Ok(pool.run_inline_if(is_short, tenant, compare).await?.0)
+        self.frontend
+            .compute_inline_if(is_short, tenant, move |_| Ok(replicas::exclusions(keys, &order)))
+            .await
     }
 
     /// Returns those of `entries` that the table has.
@@ -266,29 +294,33 @@ impl Attempt<'_> {
         let mut timestamps: Vec<_> = entries.iter().map(|key| key.timestamp).collect();
         timestamps.sort_unstable();
         let Some((first, last)) = timestamps.first().zip(timestamps.last()) else { return Ok(Vec::new()) };
+
         // The entries match the query's selectors, so the selectors can prune blocks here too.
         let range = TimeRange::inclusive(*first, *last);
         let selectors = self.selectors();
-        let has_timestamp = |block: &&Arc<BlockEntry>| {
-            !TimeRange::inclusive(block.summary.min_ts, block.summary.max_ts)
-                .index_range(&timestamps)
-                .is_empty()
-        };
-        let days = self.snapshot.load(timestamps.iter().copied().map(skald_model::time::epoch_day)).await?;
-        let blocks = days.select(range, &selectors).filter(has_timestamp);
+        let days = self.snapshot.load(timestamps.iter().copied().map(epoch_day)).await?;
+        let blocks = days.select(range, &selectors).filter(|block| {
+            let span = TimeRange::inclusive(block.summary.min_ts, block.summary.max_ts);
+            !span.index_range(&timestamps).is_empty()
+        });
         let RemainingBlocks { blocks, removals, .. } = RemainingBlocks::new(blocks, &self.rules, range);
-        let send = |querier: Arc<dyn Querier>, blocks| {
-            let task = FindEntriesTask {
-                tenant: self.task.tenant.clone(),
-                entries: entries.to_vec(),
-                removals: removals.clone(),
-            };
-            async move { querier.find_entries(task, blocks).await }
-        };
+
         let view = self.replicas.view();
-        Ok(metadata::fan_out_to_queriers(self.frontend, view, &self.task.tenant, blocks, send)
-            .await?
-            .concat())
+        let responses = metadata::fan_out_to_queriers(
+            self.frontend,
+            view,
+            &self.task.tenant,
+            blocks,
+            |querier, blocks| {
+                let task = FindEntriesTask {
+                    tenant: self.task.tenant.clone(),
+                    entries: entries.to_vec(),
+                    removals: removals.clone(),
+                };
+                async move { querier.find_entries(task, blocks).await }
+            },
+        );
+        Ok(responses.await?.concat())
     }
 
     /// Runs the metric task on each evaluator, over its entries in `range`. Returns `None` if an ingester
@@ -311,6 +343,7 @@ impl Attempt<'_> {
             };
             let max_bytes = self.task.max_bytes.saturating_sub(evaluator.bytes_read);
             let task = MetricTask { max_bytes, ..self.task.clone() };
+
             let ingester = self.replicas.view().ingesters()[*position].service.clone();
             let run = async move {
                 let mut result = ingester.query_metric(task, source).await?;
@@ -319,9 +352,21 @@ impl Attempt<'_> {
             };
             (*position, run)
         });
+
         let results = self.replicas.query_assigned(tasks).await?;
         Ok(results.map(|all| all.into_iter().map(|(_, result)| result).collect()))
     }
+}
+
+/// Returns those of `keys` that are in a time range in which the table also has their stream.
+fn keys_overlapping_table(keys: &KeysBySource, compared: &ComparedRanges) -> Vec<EntryKey> {
+    let in_table: HashMap<StreamId, TimeRange> =
+        compared.get(&Source::Table).into_iter().flatten().copied().collect();
+    keys.values()
+        .flatten()
+        .filter(|key| in_table.get(&key.stream).is_some_and(|range| range.contains(key.timestamp)))
+        .copied()
+        .collect()
 }
 
 /// Adds `keys` to `reservation` twice, because computing the exclusions may copy them.

@@ -43,8 +43,59 @@ pub(crate) struct Plan {
     pub(crate) divergent_entries: u64,
 }
 
-/// An ingester's index and its statistics for one stream.
-type Holder<'a> = (usize, &'a StreamStats);
+/// The first and the last timestamp of some entries.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct TimeBounds {
+    pub(crate) min: Timestamp,
+    pub(crate) max: Timestamp,
+}
+
+impl TimeBounds {
+    /// Returns the smallest bounds that contain both.
+    pub(crate) fn hull(self, other: Self) -> Self {
+        Self { min: self.min.min(other.min), max: self.max.max(other.max) }
+    }
+
+    fn intersection(self, other: Self) -> Option<Self> {
+        let min = self.min.max(other.min);
+        let max = self.max.min(other.max);
+        (min <= max).then_some(Self { min, max })
+    }
+}
+
+impl From<&StreamStats> for TimeBounds {
+    fn from(stream: &StreamStats) -> Self {
+        Self { min: stream.min_ts, max: stream.max_ts }
+    }
+}
+
+/// An ingester that holds a stream.
+#[derive(Clone, Copy)]
+struct Holder<'a> {
+    /// The ingester's index in the listings.
+    ingester: usize,
+    stats: &'a StreamStats,
+}
+
+impl Holder<'_> {
+    /// Returns `true` if both are known to have the same entries.
+    fn agrees_with(&self, other: &Self) -> bool {
+        self.stats.digest == other.stats.digest && self.stats.digest != Digest::default()
+    }
+}
+
+/// The rank of each ingester. The lowest is preferred.
+struct Ranks(HashMap<usize, usize>);
+
+impl Ranks {
+    fn new(preference: &[usize]) -> Self {
+        Self(preference.iter().enumerate().map(|(rank, ingester)| (*ingester, rank)).collect())
+    }
+
+    fn get(&self, ingester: usize) -> usize {
+        self.0.get(&ingester).copied().unwrap_or(usize::MAX)
+    }
+}
 
 /// Assigns streams to ingesters, given the stream listing of each ingester.
 ///
@@ -53,7 +104,7 @@ type Holder<'a> = (usize, &'a StreamStats);
 /// ingesters can evaluate a stream, the first one in `preference` does.
 pub(crate) fn plan(
     listings: &[&[StreamStats]],
-    table_bounds: impl Fn(&StreamStats) -> Option<(Timestamp, Timestamp)>,
+    table_bounds: impl Fn(&StreamStats) -> Option<TimeBounds>,
     quorum: usize,
     has_quorum_without: impl Fn(&[usize]) -> bool,
     preference: &[usize],
@@ -61,9 +112,8 @@ pub(crate) fn plan(
     if let [only] = listings {
         return plan_single(only, table_bounds);
     }
-    let rank: HashMap<usize, usize> =
-        preference.iter().enumerate().map(|(position, i)| (*i, position)).collect();
-    let by_preference = |i: &usize| rank.get(i).copied().unwrap_or(usize::MAX);
+
+    let ranks = Ranks::new(preference);
     let mut plan = Plan::default();
     let mut evaluators: HashMap<StreamId, Vec<Holder<'_>>> = HashMap::new();
     // Streams that any one of several ingesters can evaluate.
@@ -74,34 +124,33 @@ pub(crate) fn plan(
             Choice::OneOf(only) => {
                 evaluators.insert(stream, only);
             }
-            Choice::All(mut divergent) => {
-                // Keep only the most preferred replica of each digest.
-                divergent.sort_by_key(|(i, _)| by_preference(i));
-                let mut seen = Vec::new();
-                divergent
-                    .retain(|(_, s)| s.digest == Digest::default() || !is_duplicate(&mut seen, s.digest));
-                plan.divergent_entries += divergent.iter().map(|(_, s)| s.entries).sum::<u64>();
-                evaluators.insert(stream, divergent);
+            Choice::All(divergent) => {
+                let distinct = distinct_replicas(divergent, &ranks);
+                plan.divergent_entries += distinct.iter().map(|holder| holder.stats.entries).sum::<u64>();
+                evaluators.insert(stream, distinct);
             }
         }
     }
+
     // Minimize the fan-out: assign these streams to ingesters that are already selected, then to the others
     // in order of preference.
-    let mut selected: HashSet<usize> = evaluators.values().flatten().map(|(i, _)| *i).collect();
+    let mut selected: HashSet<usize> = evaluators.values().flatten().map(|holder| holder.ingester).collect();
     let mut order: Vec<usize> = (0..listings.len()).collect();
-    order.sort_by_key(|i| (!selected.contains(i), by_preference(i)));
-    for next in order {
-        unassigned.retain(|(stream, matching)| {
-            let Some(holder) = matching.iter().find(|(i, _)| *i == next) else { return true };
-            evaluators.insert(*stream, vec![*holder]);
-            selected.insert(next);
-            false
-        });
+    order.sort_by_key(|ingester| (!selected.contains(ingester), ranks.get(*ingester)));
+    let final_ranks = Ranks::new(&order);
+    for (stream, matching) in unassigned {
+        if let Some(holder) = matching.into_iter().min_by_key(|holder| final_ranks.get(holder.ingester)) {
+            evaluators.insert(stream, vec![holder]);
+            selected.insert(holder.ingester);
+        }
     }
-    for i in selected {
-        let is_skipped = |s: &&StreamStats| !evaluators[&s.id].iter().any(|(e, _)| *e == i);
-        plan.evaluators.insert(i, listings[i].iter().filter(is_skipped).map(|s| s.id).collect());
+
+    for ingester in selected {
+        let held = listings[ingester].iter().map(|stream| stream.id);
+        let skipped = held.filter(|id| !includes(&evaluators[id], ingester));
+        plan.evaluators.insert(ingester, skipped.collect());
     }
+
     for (stream, evaluators) in &evaluators {
         add_overlaps(*stream, evaluators, &table_bounds, &mut plan.compared);
     }
@@ -112,25 +161,22 @@ pub(crate) fn plan(
 }
 
 /// Plans for a single ingester, which evaluates all its streams.
-fn plan_single(
-    streams: &[StreamStats],
-    table_bounds: impl Fn(&StreamStats) -> Option<(Timestamp, Timestamp)>,
-) -> Plan {
+fn plan_single(streams: &[StreamStats], table_bounds: impl Fn(&StreamStats) -> Option<TimeBounds>) -> Plan {
     let mut plan = Plan::default();
     if !streams.is_empty() {
         plan.evaluators.insert(0, HashSet::new());
     }
-    for s in streams {
-        add_overlaps(s.id, &[(0, s)], &table_bounds, &mut plan.compared);
+    for stats in streams {
+        add_overlaps(stats.id, &[Holder { ingester: 0, stats }], &table_bounds, &mut plan.compared);
     }
     plan
 }
 
 fn holders_by_stream<'a>(listings: &[&'a [StreamStats]]) -> BTreeMap<StreamId, Vec<Holder<'a>>> {
     let mut by_stream: BTreeMap<StreamId, Vec<Holder<'a>>> = BTreeMap::new();
-    for (i, streams) in listings.iter().enumerate() {
-        for s in *streams {
-            by_stream.entry(s.id).or_default().push((i, s));
+    for (ingester, streams) in listings.iter().enumerate() {
+        for stats in *streams {
+            by_stream.entry(stats.id).or_default().push(Holder { ingester, stats });
         }
     }
     by_stream
@@ -149,16 +195,17 @@ fn choose_evaluators<'a>(
     quorum: usize,
     has_quorum_without: &impl Fn(&[usize]) -> bool,
 ) -> Choice<'a> {
-    let agree = |digest: Digest, s: &StreamStats| s.digest == digest && digest != Digest::default();
-    if holders.len() == 1 || holders.iter().all(|(_, s)| agree(holders[0].1.digest, s)) {
+    if holders.len() == 1 || holders.iter().all(|holder| holder.agrees_with(&holders[0])) {
         return Choice::OneOf(holders.to_vec());
     }
-    let holders_with = |digest| holders.iter().filter(|(_, s)| agree(digest, s)).copied().collect::<Vec<_>>();
-    let largest =
-        holders.iter().map(|(_, s)| holders_with(s.digest)).max_by_key(Vec::len).unwrap_or_default();
+
+    let groups = holders
+        .iter()
+        .map(|holder| holders.iter().copied().filter(|other| other.agrees_with(holder)).collect());
+    let largest: Vec<_> = groups.max_by_key(Vec::len).unwrap_or_default();
     if largest.len() >= quorum.max(2) {
-        let others = |(i, _): &Holder<'a>| (!largest.iter().any(|(l, _)| l == i)).then_some(*i);
-        let others: Vec<usize> = holders.iter().filter_map(others).collect();
+        let ingesters = holders.iter().map(|holder| holder.ingester);
+        let others: Vec<usize> = ingesters.filter(|ingester| !includes(&largest, *ingester)).collect();
         if has_quorum_without(&others) {
             return Choice::OneOf(largest);
         }
@@ -166,36 +213,45 @@ fn choose_evaluators<'a>(
     Choice::All(holders.to_vec())
 }
 
-/// Returns `true` if `seen` has `digest`, and otherwise adds it.
-fn is_duplicate(seen: &mut Vec<Digest>, digest: Digest) -> bool {
-    let is_duplicate = seen.contains(&digest);
-    if !is_duplicate {
-        seen.push(digest);
+/// Keeps only the most preferred replica of each digest.
+fn distinct_replicas<'a>(mut holders: Vec<Holder<'a>>, ranks: &Ranks) -> Vec<Holder<'a>> {
+    holders.sort_by_key(|holder| ranks.get(holder.ingester));
+
+    let mut distinct = Vec::new();
+    for holder in holders {
+        if !distinct.iter().any(|kept| holder.agrees_with(kept)) {
+            distinct.push(holder);
+        }
     }
-    is_duplicate
+    distinct
+}
+
+fn includes(holders: &[Holder<'_>], ingester: usize) -> bool {
+    holders.iter().any(|holder| holder.ingester == ingester)
 }
 
 /// Adds to `compared`, for each source of a stream, the time range in which it overlaps the other sources.
 fn add_overlaps(
     stream: StreamId,
     evaluators: &[Holder<'_>],
-    table_bounds: &impl Fn(&StreamStats) -> Option<(Timestamp, Timestamp)>,
+    table_bounds: &impl Fn(&StreamStats) -> Option<TimeBounds>,
     compared: &mut BTreeMap<Source, Vec<(StreamId, TimeRange)>>,
 ) {
-    let ingester_sources = evaluators.iter().map(|(i, s)| (Source::Ingester(*i), (s.min_ts, s.max_ts)));
-    let table_source =
-        evaluators.first().and_then(|(_, s)| table_bounds(s)).map(|bounds| (Source::Table, bounds));
-    let sources: Vec<_> = table_source.into_iter().chain(ingester_sources).collect();
-    for (source, (min, max)) in &sources {
-        let overlap = |(other, (a, b)): &(Source, (Timestamp, Timestamp))| {
-            let from = (*min).max(*a);
-            let to = (*max).min(*b);
-            (other != source && from <= to).then_some((from, to))
-        };
-        let hull = sources.iter().filter_map(overlap).reduce(|x, y| (x.0.min(y.0), x.1.max(y.1)));
-        if let Some((from, to)) = hull {
-            let range = TimeRange::inclusive(from, to);
-            compared.entry(*source).or_default().push((stream, range));
+    let mut sources = Vec::new();
+    if let Some(holder) = evaluators.first()
+        && let Some(bounds) = table_bounds(holder.stats)
+    {
+        sources.push((Source::Table, bounds));
+    }
+    for holder in evaluators {
+        sources.push((Source::Ingester(holder.ingester), TimeBounds::from(holder.stats)));
+    }
+
+    for (source, bounds) in &sources {
+        let others = sources.iter().filter(|(other, _)| other != source);
+        let overlaps = others.filter_map(|(_, other_bounds)| bounds.intersection(*other_bounds));
+        if let Some(TimeBounds { min, max }) = overlaps.reduce(TimeBounds::hull) {
+            compared.entry(*source).or_default().push((stream, TimeRange::inclusive(min, max)));
         }
     }
 }
@@ -207,14 +263,16 @@ pub(crate) fn dedup_streams(listings: Vec<Vec<StreamStats>>) -> Vec<StreamStats>
         Ok([only]) => return only,
         Err(several) => several,
     };
+
     let mut by_labels: BTreeMap<_, StreamStats> = BTreeMap::new();
-    for s in listings.into_iter().flatten() {
-        let best = by_labels.entry(s.labels.clone()).or_insert_with(|| s.clone());
-        let bounds = (best.min_ts.min(s.min_ts), best.max_ts.max(s.max_ts));
-        if s.entries > best.entries {
-            *best = s;
+    for stream in listings.into_iter().flatten() {
+        let best = by_labels.entry(stream.labels.clone()).or_insert_with(|| stream.clone());
+        let bounds = TimeBounds::from(&*best).hull(TimeBounds::from(&stream));
+        if stream.entries > best.entries {
+            *best = stream;
         }
-        (best.min_ts, best.max_ts) = bounds;
+        best.min_ts = bounds.min;
+        best.max_ts = bounds.max;
     }
     by_labels.into_values().collect()
 }
@@ -224,18 +282,25 @@ pub(crate) fn dedup_streams(listings: Vec<Vec<StreamStats>>) -> Vec<StreamStats>
 pub(crate) fn streams_to_skip<T: Copy + Ord>(
     counts: &[impl AsRef<[(StreamId, T)]>],
 ) -> Vec<HashSet<StreamId>> {
-    let mut best: HashMap<StreamId, (T, usize)> = HashMap::new();
-    for (i, counts) in counts.iter().enumerate() {
-        for (stream, count) in counts.as_ref() {
-            let entry = best.entry(*stream).or_insert((*count, i));
-            if *count > entry.0 {
-                *entry = (*count, i);
+    struct Leader<T> {
+        ingester: usize,
+        count: T,
+    }
+
+    let mut leaders = HashMap::new();
+    for (ingester, counts) in counts.iter().enumerate() {
+        for &(stream, count) in counts.as_ref() {
+            let leader = leaders.entry(stream).or_insert(Leader { ingester, count });
+            if count > leader.count {
+                *leader = Leader { ingester, count };
             }
         }
     }
-    let skipped = |(i, counts): (usize, &_)| {
-        let counts: &[(StreamId, T)] = AsRef::as_ref(counts);
-        counts.iter().map(|c| c.0).filter(|s| best[s].1 != i).collect()
-    };
-    counts.iter().enumerate().map(skipped).collect()
+
+    let mut skipped = Vec::with_capacity(counts.len());
+    for (ingester, counts) in counts.iter().enumerate() {
+        let streams = counts.as_ref().iter().map(|(stream, _)| *stream);
+        skipped.push(streams.filter(|stream| leaders[stream].ingester != ingester).collect());
+    }
+    skipped
 }

@@ -105,7 +105,7 @@ fn compares_only_overlap_with_table() {
     let slices: Vec<&[StreamStats]> = listings.iter().map(|h| &h[..]).collect();
     // The table has only stream 1, at timestamps 0 to 6. The single ingester is the write quorum, and a read
     // cannot do without it.
-    let plan = plan(&slices, |s| (s.id.0 == 1).then_some((0, 6)), 1, |_| false, &[0]);
+    let plan = plan(&slices, |s| (s.id.0 == 1).then_some(TimeBounds { min: 0, max: 6 }), 1, |_| false, &[0]);
     let overlap = vec![(StreamId(1), TimeRange::new(5, 7))];
     let both = [(Source::Table, overlap.clone()), (Source::Ingester(0), overlap)];
     assert_eq!(plan.compared, BTreeMap::from(both));
@@ -135,7 +135,7 @@ proptest! {
             .collect();
         let requests = group_requests(&streams);
         let mut requested = 0;
-        for (hull, ids) in &requests {
+        for KeysRequest { range: hull, streams: ids } in &requests {
             requested += ids.len();
             for id in ids {
                 let own = streams[id.0 as usize].1;

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use skald_model::LogEntry;
+use skald_model::{LogEntry, Timestamp};
 use skald_rpc::tail::{DroppedEntries, TailBatch, entry_bytes};
 use tokio::time::Instant;
 
@@ -12,9 +12,15 @@ use tokio::time::Instant;
 pub(super) struct ReorderBuffer {
     delay: Duration,
     max_bytes: usize,
-    batches: VecDeque<(Instant, Vec<LogEntry>)>,
+    batches: VecDeque<DelayedBatch>,
     bytes: usize,
     dropped: DroppedEntries,
+}
+
+#[derive(Debug)]
+struct DelayedBatch {
+    due_at: Instant,
+    entries: Vec<LogEntry>,
 }
 
 impl ReorderBuffer {
@@ -24,14 +30,14 @@ impl ReorderBuffer {
 
     /// Adds a batch that arrived at `now`.
     pub(super) fn add(&mut self, batch: TailBatch, now: Instant) {
-        self.bytes += batch.entries.iter().map(entry_bytes).sum::<usize>();
+        self.bytes += total_bytes(&batch.entries);
         self.dropped.merge(batch.dropped);
-        self.batches.push_back((now + self.delay, batch.entries));
+        self.batches.push_back(DelayedBatch { due_at: now + self.delay, entries: batch.entries });
     }
 
     /// Returns the time at which the first batch is due.
     pub(super) fn due_at(&self) -> Option<Instant> {
-        self.batches.front().map(|b| b.0)
+        self.batches.front().map(|batch| batch.due_at)
     }
 
     /// Removes and returns the due entries, oldest first. A batch is due after the delay, or earlier if the
@@ -39,25 +45,35 @@ impl ReorderBuffer {
     /// newest due entry.
     pub(super) fn take_due(&mut self, now: Instant) -> Option<TailBatch> {
         let mut entries = Vec::new();
-        while self.due_at().is_some_and(|at| at <= now || self.bytes > self.max_bytes) {
-            let Some((_, due)) = self.batches.pop_front() else { break };
-            self.bytes -= due.iter().map(entry_bytes).sum::<usize>();
-            entries.extend(due);
+        while let Some(batch) =
+            self.batches.pop_front_if(|batch| batch.due_at <= now || self.bytes > self.max_bytes)
+        {
+            self.bytes -= total_bytes(&batch.entries);
+            entries.extend(batch.entries);
         }
-        let newest = entries.iter().map(|e| e.timestamp).max();
-        if let Some(newest) = newest {
-            for (_, batch) in &mut self.batches {
-                let early = batch.extract_if(.., |e| e.timestamp <= newest);
-                let before = entries.len();
-                entries.extend(early);
-                self.bytes -= entries[before..].iter().map(entry_bytes).sum::<usize>();
-            }
-            self.batches.retain(|(_, batch)| !batch.is_empty());
+        if let Some(newest) = entries.iter().map(|entry| entry.timestamp).max() {
+            self.take_until(newest, &mut entries);
         }
+
         if entries.is_empty() && self.dropped.is_empty() {
             return None;
         }
         entries.sort_by_key(|e| e.timestamp);
         Some(TailBatch { entries, dropped: std::mem::take(&mut self.dropped) })
     }
+
+    /// Moves the entries up to the timestamp `newest` to `taken`, whether or not they are due.
+    fn take_until(&mut self, newest: Timestamp, taken: &mut Vec<LogEntry>) {
+        for batch in &mut self.batches {
+            for entry in batch.entries.extract_if(.., |entry| entry.timestamp <= newest) {
+                self.bytes -= entry_bytes(&entry);
+                taken.push(entry);
+            }
+        }
+        self.batches.retain(|batch| !batch.entries.is_empty());
+    }
+}
+
+fn total_bytes(entries: &[LogEntry]) -> usize {
+    entries.iter().map(entry_bytes).sum()
 }

@@ -85,24 +85,12 @@ pub(super) struct SourcePlanner<'a> {
 
 impl<'a> SourcePlanner<'a> {
     pub(super) fn new(leaf: &'a RangeLeaf, steps: Steps, input: &'a Input, sections: &'a Sections) -> Self {
-        let selector = &leaf.selector;
-        Self {
-            leaf,
-            steps,
-            input,
-            sections,
-            is_selected_stream: sections
-                .streams()
-                .iter()
-                .map(|stream| selector.matches(stream.labels.as_ref()))
-                .collect(),
-            is_selected_class: sections
-                .counts
-                .classes()
-                .iter()
-                .map(|class| selector.matches(class.labels.as_ref()))
-                .collect(),
-        }
+        let streams = sections.streams().iter();
+        let is_selected_stream =
+            streams.map(|stream| leaf.selector.matches(stream.labels.as_ref())).collect();
+        let classes = sections.counts.classes().iter();
+        let is_selected_class = classes.map(|class| leaf.selector.matches(class.labels.as_ref())).collect();
+        Self { leaf, steps, input, sections, is_selected_stream, is_selected_class }
     }
 
     /// Returns the source for the block at `position` in the input, or `None` if its rows must be read.
@@ -129,10 +117,15 @@ impl<'a> SourcePlanner<'a> {
         let mut counted = Vec::new();
         let mut ignored = Vec::new();
         for chunk in chunks {
-            if self.is_selected_stream[chunk.stream] && (is_intact || self.is_kept(position, chunk)?) {
-                counted.push(*chunk);
-            } else {
+            if !self.is_selected_stream[chunk.stream] {
                 ignored.push(*chunk);
+                continue;
+            }
+            let verdict = if is_intact { Verdict::Keep } else { self.chunk_verdict(position, chunk) };
+            match verdict {
+                Verdict::Keep => counted.push(*chunk),
+                Verdict::Drop => ignored.push(*chunk),
+                Verdict::Check(()) => return None,
             }
         }
 
@@ -147,20 +140,21 @@ impl<'a> SourcePlanner<'a> {
         has_totals.then_some(Source::Chunks(counted))
     }
 
-    /// Returns whether a chunk keeps all of its entries or none, and `None` if it may keep only some.
-    fn is_kept(&self, position: usize, chunk: &StreamChunk) -> Option<bool> {
+    /// Returns whether a chunk keeps all of its entries, none, or possibly only some.
+    fn chunk_verdict(&self, position: usize, chunk: &StreamChunk) -> Verdict {
         let source = EntrySource::from(&self.input.blocks[position].entry.origin);
         let Chunk { min_ts, max_ts, .. } = chunk.totals;
         let candidates = &self.sections.delete_candidates;
 
         match self.input.rules.stream_verdict(&source, self.labels(chunk).as_ref(), min_ts, max_ts) {
-            Verdict::Keep => Some(true),
-            Verdict::Drop => Some(false),
-            Verdict::Check(rules) => rules
-                .keeps_all(min_ts, max_ts, |delete| {
+            Verdict::Keep => Verdict::Keep,
+            Verdict::Drop => Verdict::Drop,
+            Verdict::Check(rules) => {
+                let keeps_all = rules.keeps_all(min_ts, max_ts, |delete| {
                     candidates.get(&delete).is_none_or(|blocks| blocks[position])
-                })
-                .then_some(true),
+                });
+                if keeps_all { Verdict::Keep } else { Verdict::Check(()) }
+            }
         }
     }
 
@@ -200,11 +194,8 @@ impl<'a> SourcePlanner<'a> {
     fn reads_metadata(&self, rollup: &BlockCounts<'_>, chunks: &[StreamChunk]) -> bool {
         let LabelProjection::Names(names) = self.leaf.labels() else { return true };
         names.iter().any(|name| {
-            self.sections.counts.may_have_metadata(
-                rollup,
-                chunks.iter().map(|chunk| self.labels(chunk)),
-                name,
-            )
+            let stream_labels = chunks.iter().map(|chunk| self.labels(chunk));
+            self.sections.counts.may_have_metadata(rollup, stream_labels, name)
         })
     }
 
