@@ -55,8 +55,7 @@ impl Fixture {
             generation: 0,
             processed: None,
         };
-        let change =
-            |loaded: &skald_removal::CompiledList| Ok((loaded.list.with_request(request.clone(), 0)?, ()));
+        let change = |loaded: &skald_removal::CompiledList| loaded.list.with_request(request.clone(), 0);
         self.frontend.resolver.lists().update(&tenant(), change).await.unwrap();
     }
 
@@ -64,7 +63,7 @@ impl Fixture {
         let change = |loaded: &skald_removal::CompiledList| {
             // The arguments after `id` force the cancellation, set the current time to 0, and report that
             // processing of the request has not started.
-            Ok((Some(loaded.list.without_request(id, true, 0, |_| false)?), ()))
+            loaded.list.without_request(id, true, 0, |_| false).map(Some)
         };
         self.frontend.resolver.lists().update(&tenant(), change).await.unwrap();
     }
