@@ -17,7 +17,7 @@ use prometheus::Registry;
 use skald_logql::{
     Expr, LogQuery, MetricQuery, PartialAggregate, PlainLabels, QueryLimits, QueryValue, Steps,
 };
-use skald_model::removal::{DeleteRule, RemovalSpec};
+use skald_model::removal::RemovalSpec;
 use skald_model::time::SECOND;
 use skald_model::{Direction, EntryHash, Labels, LogEntry, Result, StreamId, TenantId, TimeRange, Timestamp};
 use skald_querier::{Config, Querier};
@@ -34,13 +34,13 @@ use skald_storage::table::{BlockEntry, BlockOrigin, Catalog, CatalogConfig, bloc
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Entry {
     /// The labels of the entry's stream.
-pub stream: Labels,
+    pub stream: Labels,
     /// The timestamp, in nanoseconds.
-pub timestamp: Timestamp,
+    pub timestamp: Timestamp,
     /// The log line.
-pub line: Bytes,
+    pub line: Bytes,
     /// The structured metadata.
-pub metadata: Labels,
+    pub metadata: Labels,
 }
 
 /// The output of one flush or compaction.
@@ -49,7 +49,7 @@ pub struct Run {
     /// Sorted by stream and timestamp, as in a block.
     pub entries: Vec<Entry>,
     /// The blocks that store the entries.
-pub blocks: Vec<Arc<BlockEntry>>,
+    pub blocks: Vec<Arc<BlockEntry>>,
 }
 
 /// A tenant's table.
@@ -82,7 +82,7 @@ impl Entry {
     }
 
     /// Returns the key by which copies of the entry are deduplicated.
-pub fn key(&self) -> EntryKey {
+    pub fn key(&self) -> EntryKey {
         EntryKey {
             stream: StreamId::new(&tenant(), self.stream.as_ref()),
             timestamp: self.timestamp,
@@ -91,11 +91,15 @@ pub fn key(&self) -> EntryKey {
     }
 }
 
-impl Default for Table { fn default() -> Self { Self::new() } }
+impl Default for Table {
+    fn default() -> Self {
+        Self::new()
+    }
+}
 
 impl Table {
     /// Creates an empty table in an in-memory store.
-pub fn new() -> Self {
+    pub fn new() -> Self {
         let store = Arc::new(InMemory::new());
         let catalog = Catalog::new(&CatalogConfig::default(), store.clone(), "", &Registry::new());
         Self { store, catalog: Arc::new(catalog.unwrap()), runs: Vec::new(), flushes: 0 }
@@ -128,10 +132,12 @@ pub fn new() -> Self {
                 writer.add_row(entry.timestamp, &entry.line, entry.metadata.as_ref()).unwrap();
             }
         }
+
         self.flushes += 1;
         let block = writer.finish().unwrap();
         let path = block_path(0, &self.flushes.to_string());
         self.catalog.put_block(&tenant(), &path, block.output.into()).await.unwrap();
+
         let origin = BlockOrigin { min_received: self.flushes, delete_generation, ..BlockOrigin::default() };
         let block = BlockEntry { path, date: 0, summary: block.summary, origin };
         self.runs.push(Run { entries, blocks: vec![Arc::new(block)] });
@@ -143,6 +149,7 @@ pub fn new() -> Self {
         let inputs: Vec<_> = runs.iter().map(|run| run.blocks.clone()).collect();
         let removal: Arc<dyn Removal> = Arc::new(KeepAll::default());
         let result = rewrite(&self.catalog, &tenant(), &inputs, &removal, options).await.unwrap();
+
         let blocks = result.blocks.into_iter().chain(result.unchanged).map(|block| {
             Arc::new(BlockEntry { path: block.path, date: 0, summary: block.summary, origin: block.origin })
         });
@@ -159,25 +166,28 @@ pub fn new() -> Self {
 
     /// Returns the blocks in arrival order.
     pub fn blocks(&self) -> Vec<BlockRef> {
-        let to_ref = |(block, sequence): (&Arc<BlockEntry>, u32)| BlockRef {
-            path: block.path.as_str().into(),
-            size: block.summary.file_size,
-            tail_offset: block.summary.tail_offset,
-            sections: block.summary.sections.clone().into(),
-            run: block.origin.run,
-            part: block.origin.part,
-            sequence,
-            min_received: block.origin.min_received,
-            max_received: block.origin.max_received,
-            delete_generation: block.origin.delete_generation,
-            min_ts: block.summary.min_ts,
-            max_ts: block.summary.max_ts,
-        };
-        self.runs.iter().flat_map(|run| &run.blocks).zip(0..).map(to_ref).collect()
+        let blocks = self.runs.iter().flat_map(|run| &run.blocks);
+        blocks
+            .zip(0..)
+            .map(|(block, sequence)| BlockRef {
+                path: block.path.as_str().into(),
+                size: block.summary.file_size,
+                tail_offset: block.summary.tail_offset,
+                sections: block.summary.sections.clone().into(),
+                run: block.origin.run,
+                part: block.origin.part,
+                sequence,
+                min_received: block.origin.min_received,
+                max_received: block.origin.max_received,
+                delete_generation: block.origin.delete_generation,
+                min_ts: block.summary.min_ts,
+                max_ts: block.summary.max_ts,
+            })
+            .collect()
     }
 
     /// Returns a querier for the table, with empty caches.
-pub fn querier(&self, config: &Config) -> Querier {
+    pub fn querier(&self, config: &Config) -> Querier {
         let registry = Registry::new();
         let caches = CacheMetrics::new(&registry).unwrap();
         Querier::new(config, QueryMemory::default(), self.catalog.clone(), &caches, &registry).unwrap()
@@ -194,6 +204,7 @@ pub fn querier(&self, config: &Config) -> Querier {
             disk: None,
         };
         let reader = BlockReader::for_bucket(self.store.clone(), reads, &caches).await;
+
         let catalog = Catalog::new(&CatalogConfig::default(), self.store.clone(), "", &registry).unwrap();
         Querier::new(
             config,
@@ -221,13 +232,14 @@ impl Run {
         let mut entries = self.entries.iter().collect::<Vec<_>>();
         let origin = &self.blocks[0].origin;
         let Some(spec) = removals else { return entries };
-        let applies = |rule: &&DeleteRule| {
-            rule.generation > origin.delete_generation && origin.min_received <= rule.accepted
-        };
-        for rule in spec.deletes.iter().filter(applies) {
-            let mut process = processor(&rule.query);
-            entries.retain(|entry| !rule.range.contains(entry.timestamp) || process(entry).is_none());
+
+        for rule in &spec.deletes {
+            if rule.generation > origin.delete_generation && origin.min_received <= rule.accepted {
+                let mut process = processor(&rule.query);
+                entries.retain(|entry| !rule.range.contains(entry.timestamp) || process(entry).is_none());
+            }
         }
+
         let mut cutoffs: Vec<_> =
             spec.cutoffs.iter().map(|rule| (processor(&rule.selector), rule.cutoff)).collect();
         entries.retain(|entry| {

@@ -78,7 +78,7 @@ const ODD_PAIRS: &[&str] = &[
 /// Generates tables, queries and removal rules from a seed.
 pub struct Generator {
     /// The source of all randomness.
-pub rng: Rng,
+    pub rng: Rng,
     /// The percentage of lines and values that are irregular. It is often 0, because the querier has fast
     /// paths that only regular data exercises.
     odd_percent: u32,
@@ -92,7 +92,7 @@ pub rng: Rng,
 
 impl Generator {
     /// Creates a generator. Equal seeds generate equal values.
-pub fn new(seed: u64) -> Self {
+    pub fn new(seed: u64) -> Self {
         let odd_percent = [0, 1, 5, 25][seed as usize % 4];
         Self {
             rng: Rng::with_seed(seed),
@@ -104,12 +104,12 @@ pub fn new(seed: u64) -> Self {
     }
 
     /// Returns one of `options`, which must not be empty.
-pub fn pick<T: Copy>(&mut self, options: &[T]) -> T {
+    pub fn pick<T: Copy>(&mut self, options: &[T]) -> T {
         options[self.rng.usize(..options.len())]
     }
 
     /// Returns `true` with a probability of `percent`.
-pub fn chance(&mut self, percent: u32) -> bool {
+    pub fn chance(&mut self, percent: u32) -> bool {
         self.rng.u32(..100) < percent
     }
 
@@ -121,14 +121,17 @@ pub fn chance(&mut self, percent: u32) -> bool {
         let late_percent = self.pick(&[0, 60, 100, 100]);
         // If not 0, compaction splits its output at multiples of this duration.
         let slice = self.pick(&[0, 0, 15 * MINUTE]);
+
         for flush in 0..flushes {
             let entries = self.batch(flush, flushes, &written, late_percent);
             written.extend_from_slice(&entries);
+
             // With `generation` 1, the block is marked as having the first delete request already applied.
             let options = self.block_options();
             let fields = self.fields();
             let generation = self.pick(&[0, 0, 1]);
             table.flush_with(entries, &options, fields, generation).await;
+
             if self.chance(35) {
                 let options = RewriteOptions {
                     block: self.block_options(),
@@ -145,17 +148,12 @@ pub fn chance(&mut self, percent: u32) -> bool {
 
     /// Returns the entries of one of `batches` consecutive time ranges. With a probability of `late_percent`, they
     /// also overlap `written`.
-    pub fn batch(
-        &mut self,
-        index: i64,
-        batches: i64,
-        written: &[Entry],
-        late_percent: u32,
-    ) -> Vec<Entry> {
+    pub fn batch(&mut self, index: i64, batches: i64, written: &[Entry], late_percent: u32) -> Vec<Entry> {
         let span = 40 * MINUTE / batches;
         let range = TimeRange::new(START + index * span, START + (index + 1) * span);
         let count = self.pick(&[3, 60, 250, 600]);
         let mut entries = self.entries(count, range);
+
         if !written.is_empty() && self.chance(late_percent) {
             // Repeat some entries that were already written, as the flush of another replica would. Then add
             // late entries, which have the stream and timestamp of an earlier entry but a new line.
@@ -182,11 +180,20 @@ pub fn chance(&mut self, percent: u32) -> bool {
     /// Returns random settings for which `json` and `logfmt` fields a block stores as columns, or `None` for
     /// a block without such columns.
     pub fn fields(&mut self) -> Option<FieldOptions> {
-        let mut names =
-            |percent| NAMES.iter().filter(|_| self.chance(percent)).map(|n| n.to_string()).collect();
-        let queried = names(10);
-        let excluded = names(7);
+        let queried = self.some_names(10);
+        let excluded = self.some_names(7);
         self.chance(90).then(|| FieldOptions { queried, excluded, ..field_options() })
+    }
+
+    /// Returns each name with a probability of `percent`.
+    fn some_names(&mut self, percent: u32) -> Arc<[String]> {
+        let mut names = Vec::new();
+        for name in NAMES {
+            if self.chance(percent) {
+                names.push(name.to_string());
+            }
+        }
+        names.into()
     }
 
     fn entries(&mut self, count: usize, range: TimeRange) -> Vec<Entry> {
@@ -203,6 +210,7 @@ pub fn chance(&mut self, percent: u32) -> bool {
                 let trace = ("trace", "00000000000000000000000000000000");
                 labels.push(self.pick(&[("status", "500"), ("user", "eve"), ("req_ms", "3"), trace]));
             }
+
             // Many entries are on or next to the edge of a window, or share their timestamp.
             let unit = self.pick(&[1, SECOND, SECOND, MINUTE]);
             let timestamp = self.rng.i64(range.start..range.end) / unit * unit + self.pick(&[0, 0, 0, 1]);
@@ -219,6 +227,7 @@ pub fn chance(&mut self, percent: u32) -> bool {
         if format == "mixed" || self.chance(self.odd_percent / 2) {
             format = self.pick(&["json", "logfmt", "text"]);
         }
+
         let mut line = match format {
             "json" => self.json_line(),
             "logfmt" => self.logfmt_line(),
@@ -228,6 +237,7 @@ pub fn chance(&mut self, percent: u32) -> bool {
             line.truncate(line.floor_char_boundary(self.rng.usize(..line.len())));
         }
         self.lines.push(line.clone());
+
         let mut metadata = Vec::new();
         let shares = [("level", 30), ("trace", 40), ("user", 10), ("status", 5), ("req_ms", 15), ("pod", 3)];
         for (name, percent) in shares.into_iter().chain([("level_extracted", self.odd_percent / 4)]) {
@@ -239,28 +249,40 @@ pub fn chance(&mut self, percent: u32) -> bool {
         if self.has_unique_names {
             metadata.push((&unique_name, "1".to_owned()));
         }
+
         let metadata = Labels::from_pairs(metadata.iter().map(|(name, value)| (*name, value.as_str())));
         Entry { stream, timestamp, line: line.into(), metadata }
     }
 
     fn json_line(&mut self) -> String {
-        let mut member = |key: &str, name: &str| {
-            let value = self.value(name);
-            let is_bare = value.parse::<f64>().is_ok() && name != "trace" && self.chance(90);
-            if is_bare { format!(r#""{key}":{value}"#) } else { format!(r#""{key}":"{}""#, escape(&value)) }
-        };
-        let mut members: Vec<_> = NAMES[..8].iter().map(|name| member(name, name)).collect();
-        members.push(format!(r#""req": {{{}, {}}}"#, member("ms", "req_ms"), member("path", "req_path")));
+        let mut members: Vec<_> = NAMES[..8].iter().map(|name| self.json_member(name, name)).collect();
+        members.push(format!(
+            r#""req": {{{}, {}}}"#,
+            self.json_member("ms", "req_ms"),
+            self.json_member("path", "req_path")
+        ));
         format!("{{{}}}", self.vary(members, ODD_MEMBERS).join(","))
     }
 
+    /// Returns a member `key` with a value that suits the field `name`.
+    fn json_member(&mut self, key: &str, name: &str) -> String {
+        let value = self.value(name);
+        let is_bare = value.parse::<f64>().is_ok() && name != "trace" && self.chance(90);
+        if is_bare { format!(r#""{key}":{value}"#) } else { format!(r#""{key}":"{}""#, escape(&value)) }
+    }
+
     fn logfmt_line(&mut self) -> String {
-        let pair = |name: &&str| match self.value(name) {
-            value if value.contains([' ', '"', '=']) => format!(r#"{name}="{}""#, escape(&value)),
-            value => format!("{name}={value}"),
-        };
-        let pairs = NAMES[..8].iter().chain(&["req_ms"]).map(pair).collect();
+        let pairs = NAMES[..8].iter().chain(&["req_ms"]).map(|name| self.logfmt_pair(name)).collect();
         format!("{} ", self.vary(pairs, ODD_PAIRS).join(" "))
+    }
+
+    fn logfmt_pair(&mut self, name: &str) -> String {
+        let value = self.value(name);
+        if value.contains([' ', '"', '=']) {
+            format!(r#"{name}="{}""#, escape(&value))
+        } else {
+            format!("{name}={value}")
+        }
     }
 
     /// Omits some fields, and may insert odd ones.
@@ -314,13 +336,16 @@ pub fn chance(&mut self, percent: u32) -> bool {
     pub fn removals(&mut self) -> Arc<RemovalSpec> {
         let generation = self.rng.u64(..3);
         let deletes = (1..=generation).map(|generation| self.delete_rule(generation)).collect();
-        let mut cutoff = || if self.chance(50) { NEVER } else { START + self.rng.i64(0..900) * SECOND };
-        let cutoffs = vec![CutoffRule { selector: r#"{app="logfmt"}"#.into(), cutoff: cutoff() }];
-        Arc::new(RemovalSpec { generation, deletes, cutoffs, cutoff: cutoff() })
+        let cutoffs = vec![CutoffRule { selector: r#"{app="logfmt"}"#.into(), cutoff: self.cutoff() }];
+        Arc::new(RemovalSpec { generation, deletes, cutoffs, cutoff: self.cutoff() })
+    }
+
+    fn cutoff(&mut self) -> Timestamp {
+        if self.chance(50) { NEVER } else { START + self.rng.i64(0..900) * SECOND }
     }
 
     /// Returns a delete request with the given generation.
-pub fn delete_rule(&mut self, generation: u64) -> DeleteRule {
+    pub fn delete_rule(&mut self, generation: u64) -> DeleteRule {
         let selector = self.pick(&[r#"{app=~".+"}"#, r#"{app="json"}"#, r#"{pod="1"}"#]);
         let filter = self.pick(&["", "", r#"|= "secret""#, r#"| json | user="eve""#, r#"| level="error""#]);
         let query = format!("{selector} {filter}").into();
@@ -328,7 +353,7 @@ pub fn delete_rule(&mut self, generation: u64) -> DeleteRule {
     }
 
     /// Returns a time range to query.
-pub fn range(&mut self) -> TimeRange {
+    pub fn range(&mut self) -> TimeRange {
         if self.chance(40) {
             return TimeRange::new(0, 2 * START);
         }
@@ -338,7 +363,7 @@ pub fn range(&mut self) -> TimeRange {
     }
 
     /// Returns the text of a log query.
-pub fn log_query(&mut self) -> String {
+    pub fn log_query(&mut self) -> String {
         let selector = self.pick(&[
             r#"{app=~".+"}"#,
             r#"{app=~".+"}"#,
@@ -348,6 +373,7 @@ pub fn log_query(&mut self) -> String {
             r#"{app=~".+", level=""}"#,
             r#"{pod="1"}"#,
         ]);
+
         let mut query = selector.to_owned();
         if self.chance(30) {
             query += &self.line_filter();
@@ -427,6 +453,7 @@ pub fn log_query(&mut self) -> String {
         let text = escape(&text);
         let name = self.name();
         let op = self.pick(&["|=", "|=", "|=", "!="]);
+
         match self.rng.u32(..15) {
             0 => format!(r#" != "{text}""#),
             10 => format!(r#" {op} anywhere("{text}")"#),
@@ -485,7 +512,7 @@ pub fn log_query(&mut self) -> String {
     }
 
     /// Returns the name of a label or a field.
-pub fn name(&mut self) -> &'static str {
+    pub fn name(&mut self) -> &'static str {
         let names = self.pick(&[NAMES, NAMES, &NAMES[..2], &NAMES[..2], RARE_NAMES]);
         self.pick(names)
     }
@@ -512,12 +539,14 @@ pub fn name(&mut self) -> &'static str {
         }
         let grouping = self.grouping();
         let outer = self.pick(&["sum", "sum", "sum", "sum", "max", "min", "count"]);
+
         if self.chance(15) {
             // These queries can be answered from a block's rollup, its pre-aggregated counts.
             let name = self.pick(&["app", "pod", "level"]);
             let function = self.pick(&["rate", "bytes_rate"]);
             return format!(r#"sum by ({name}) ({function}({{app=~".+"}} {range}))"#);
         }
+
         if self.chance(45) {
             log += ignore_errors;
             let function =
@@ -529,6 +558,7 @@ pub fn name(&mut self) -> &'static str {
                 _ => format!("{outer} {grouping} ({function}({log} {range}))"),
             };
         }
+
         let label =
             ["status", "req_ms", "req_ms", "duration(took)", "bytes(size)", "a", "status_extracted", "pod"];
         log += &format!(" | unwrap {}", self.pick(&label));
@@ -538,6 +568,7 @@ pub fn name(&mut self) -> &'static str {
         if !ignore_errors.is_empty() {
             log += r#" | __error__="""#;
         }
+
         match self.rng.u32(..10) {
             0 => format!("quantile_over_time(0.9, {log} {range}) {grouping}"),
             1..=4 => {
