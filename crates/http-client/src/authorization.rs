@@ -6,11 +6,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::Method;
 use http::header::{AUTHORIZATION, CONTENT_TYPE, HeaderMap, HeaderValue};
+use serde_json::Value;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 use url::Url;
 
-use crate::{Credentials, HttpClient, Request, RetryPolicy};
+use crate::{Credentials, Error, HttpClient, Request, RetryPolicy};
 
 /// A secret that is given inline or read from a file on every use.
 #[derive(Clone)]
@@ -69,6 +70,13 @@ struct CachedToken {
     expires_at: Instant,
 }
 
+/// Where a token request carries the client ID and secret.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum SecretLocation {
+    Header,
+    Body,
+}
+
 /// A failure to build the `Authorization` header.
 #[derive(Debug, thiserror::Error)]
 pub enum AuthorizationError {
@@ -85,7 +93,21 @@ pub enum AuthorizationError {
     InvalidHeaderValue(#[from] http::header::InvalidHeaderValue),
     /// The token request failed.
     #[error("failed to fetch OAuth2 token: {0}")]
-    Token(String),
+    Token(TokenError),
+}
+
+/// A failed OAuth 2.0 token request.
+#[derive(Debug, thiserror::Error)]
+pub enum TokenError {
+    /// The authorization server is unreachable or refused the request.
+    #[error(transparent)]
+    Request(#[from] Error),
+    /// The response is not JSON.
+    #[error(transparent)]
+    Malformed(#[from] serde_json::Error),
+    /// The response contains no token.
+    #[error("response has no access_token")]
+    MissingToken,
 }
 
 /// A token is refreshed this long before it expires.
@@ -114,7 +136,8 @@ impl Authorization {
     pub async fn header(&self) -> Result<HeaderValue, AuthorizationError> {
         match self {
             Self::Basic { username, password } => {
-                let (username, password) = (username.read().await?, password.read().await?);
+                let username = username.read().await?;
+                let password = password.read().await?;
                 Ok(Credentials::Basic { username, password }.header()?)
             }
             Self::Token { scheme, token } => sensitive_header(&format!("{scheme} {}", token.read().await?)),
@@ -137,11 +160,15 @@ impl OAuth2 {
     }
 
     async fn header(&self) -> Result<HeaderValue, AuthorizationError> {
-        let mut token = self.token.lock().await;
-        match &*token {
-            Some(token) if Instant::now() < token.expires_at => Ok(token.header.clone()),
-            _ => Ok(token.insert(self.settings.fetch_token().await?).header.clone()),
+        let mut cached = self.token.lock().await;
+        if let Some(token) = &*cached
+            && Instant::now() < token.expires_at
+        {
+            return Ok(token.header.clone());
         }
+
+        let token = cached.insert(self.settings.fetch_token().await?);
+        Ok(token.header.clone())
     }
 }
 
@@ -149,8 +176,8 @@ impl OAuth2Settings {
     async fn fetch_token(&self) -> Result<CachedToken, AuthorizationError> {
         let secret = self.client_secret.read().await?;
         // Most servers expect the secret in the `Authorization` header, but some accept it only in the body.
-        match self.request_token(&secret, true).await {
-            Err(AuthorizationError::Token(_)) => self.request_token(&secret, false).await,
+        match self.request_token(&secret, SecretLocation::Header).await {
+            Err(AuthorizationError::Token(_)) => self.request_token(&secret, SecretLocation::Body).await,
             result => result,
         }
     }
@@ -158,47 +185,59 @@ impl OAuth2Settings {
     async fn request_token(
         &self,
         secret: &str,
-        use_basic_auth: bool,
+        location: SecretLocation,
     ) -> Result<CachedToken, AuthorizationError> {
         let mut headers = HeaderMap::new();
         headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/x-www-form-urlencoded"));
-        if use_basic_auth {
+        if location == SecretLocation::Header {
             let username = self.client_id.clone();
             let password = secret.to_owned();
             headers.insert(AUTHORIZATION, Credentials::Basic { username, password }.header()?);
         }
-        let body = Bytes::from(self.encode_form(if use_basic_auth { None } else { Some(secret) }));
+        let body = Bytes::from(self.encode_form(secret, location));
         let request = Request { method: Method::POST, url: self.url.clone(), headers, body };
-        let response = self.http.fetch(&request, &RetryPolicy::NO_RETRY, |_, _| {}).await;
-        let response = response.map_err(|e| AuthorizationError::Token(e.to_string()))?;
-        let response: serde_json::Value =
-            serde_json::from_slice(&response).map_err(|e| AuthorizationError::Token(e.to_string()))?;
-        let string_field = |key: &str| response.get(key).and_then(serde_json::Value::as_str);
-        let token = string_field("access_token")
-            .ok_or_else(|| AuthorizationError::Token("response has no access_token".into()))?;
-        let scheme = string_field("token_type")
-            .filter(|scheme| !scheme.eq_ignore_ascii_case("bearer"))
-            .unwrap_or("Bearer");
-        let lifetime = response
-            .get("expires_in")
-            .and_then(serde_json::Value::as_u64)
-            .map_or(DEFAULT_TOKEN_LIFETIME, |seconds| Duration::from_secs(seconds.min(u32::MAX.into())));
-        let header = sensitive_header(&format!("{scheme} {token}"))?;
-        Ok(CachedToken { header, expires_at: Instant::now() + lifetime.saturating_sub(TOKEN_EXPIRY_MARGIN) })
+
+        let response = self.fetch_json(&request).await.map_err(AuthorizationError::Token)?;
+        CachedToken::from_response(&response)
     }
 
-    /// Encodes the body of a token request. It includes the client ID and secret if `secret` is given.
-    fn encode_form(&self, secret: Option<&str>) -> String {
+    async fn fetch_json(&self, request: &Request) -> Result<Value, TokenError> {
+        let body = self.http.fetch(request, &RetryPolicy::NO_RETRY, |_, _| {}).await?;
+        Ok(serde_json::from_slice(&body)?)
+    }
+
+    /// Encodes the body of a token request.
+    fn encode_form(&self, secret: &str, location: SecretLocation) -> String {
         let mut form = url::form_urlencoded::Serializer::new(String::new());
         form.append_pair("grant_type", "client_credentials");
         if !self.scopes.is_empty() {
             form.append_pair("scope", &self.scopes.join(" "));
         }
         form.extend_pairs(&self.parameters);
-        if let Some(secret) = secret {
+        if location == SecretLocation::Body {
             form.append_pair("client_id", &self.client_id).append_pair("client_secret", secret);
         }
         form.finish()
+    }
+}
+
+impl CachedToken {
+    fn from_response(response: &Value) -> Result<Self, AuthorizationError> {
+        let Some(token) = response["access_token"].as_str() else {
+            return Err(AuthorizationError::Token(TokenError::MissingToken));
+        };
+        let scheme = match response["token_type"].as_str() {
+            Some(scheme) if !scheme.eq_ignore_ascii_case("bearer") => scheme,
+            _ => "Bearer",
+        };
+        let header = sensitive_header(&format!("{scheme} {token}"))?;
+
+        let lifetime = match response["expires_in"].as_u64() {
+            Some(seconds) => Duration::from_secs(seconds.min(u32::MAX.into())),
+            None => DEFAULT_TOKEN_LIFETIME,
+        };
+        let expires_at = Instant::now() + lifetime.saturating_sub(TOKEN_EXPIRY_MARGIN);
+        Ok(Self { header, expires_at })
     }
 }
 

@@ -103,6 +103,19 @@ pub struct HttpSettings {
     pub timeout: Duration,
 }
 
+impl HttpSettings {
+    fn apply_to(&self, builder: ClientBuilder) -> ClientBuilder {
+        builder
+            .user_agent(USER_AGENT)
+            .default_headers(self.headers.clone())
+            .tls_backend_preconfigured(self.tls.clone())
+            .connect_timeout(CONNECT_TIMEOUT)
+            .read_timeout(self.timeout)
+            // The `Referer` header would disclose the URL to the target of a redirect.
+            .referer(false)
+    }
+}
+
 /// A request that can be retried.
 #[derive(Clone, Debug)]
 pub struct Request {
@@ -142,14 +155,10 @@ impl HttpClient {
     /// Fails if `proxy` or the system proxy settings are invalid.
     pub fn with_proxy(settings: HttpSettings, proxy: Option<&Url>) -> Result<Self, reqwest::Error> {
         let redaction = Redaction::new(&settings.headers, proxy);
-        let proxy = proxy
-            .map(|url| reqwest::Proxy::all(url.clone()).map_err(reqwest::Error::without_url))
-            .transpose()?;
-        Self::build(
-            || proxy.iter().cloned().fold(reqwest::Client::builder(), ClientBuilder::proxy),
-            settings,
-            redaction,
-        )
+        let Some(url) = proxy else { return Self::build(reqwest::Client::builder, settings, redaction) };
+
+        let proxy = reqwest::Proxy::all(url.clone()).map_err(reqwest::Error::without_url)?;
+        Self::build(|| reqwest::Client::builder().proxy(proxy.clone()), settings, redaction)
     }
 
     /// Creates a client that sends all requests to a Unix domain socket, regardless of the host in their URL.
@@ -171,32 +180,22 @@ impl HttpClient {
 
     fn build(
         builder: impl Fn() -> ClientBuilder,
-        settings: HttpSettings,
+        mut settings: HttpSettings,
         redaction: Redaction,
     ) -> Result<Self, reqwest::Error> {
-        let HttpSettings { mut headers, tls, accept_gzip, timeout } = settings;
-        if accept_gzip {
-            headers.insert(ACCEPT_ENCODING, HeaderValue::from_static("gzip"));
+        if settings.accept_gzip {
+            settings.headers.insert(ACCEPT_ENCODING, HeaderValue::from_static("gzip"));
         }
-        let build = |redirects| {
-            builder()
-                .user_agent(USER_AGENT)
-                .default_headers(headers.clone())
-                .tls_backend_preconfigured(tls.clone())
-                .connect_timeout(CONNECT_TIMEOUT)
-                .read_timeout(timeout)
-                .redirect(redirects)
-                // The `Referer` header would disclose the URL to the target of a redirect.
-                .referer(false)
-                .build()
-        };
-        let keep_body = Policy::custom(|attempt| match attempt.status().as_u16() {
-            307 | 308 => Policy::default().redirect(attempt),
+
+        let keep_body = Policy::custom(|attempt| match attempt.status() {
+            StatusCode::TEMPORARY_REDIRECT | StatusCode::PERMANENT_REDIRECT => {
+                Policy::default().redirect(attempt)
+            }
             _ => attempt.stop(),
         });
         Ok(Self {
-            reads: build(Policy::default())?,
-            writes: build(keep_body)?,
+            reads: settings.apply_to(builder()).redirect(Policy::default()).build()?,
+            writes: settings.apply_to(builder()).redirect(keep_body).build()?,
             redaction: Arc::new(redaction),
         })
     }
@@ -221,6 +220,7 @@ impl HttpClient {
                 Ok(body) => return Ok(body),
                 Err(error) => error,
             };
+
             failures += 1;
             let Some(delay) = policy.next_delay(failures, &error) else { return Err(error) };
             on_retry(&error, delay);
@@ -262,8 +262,10 @@ impl HttpClient {
         if status.is_success() && status.as_u16() != STATUS_INGESTION_BLOCKED {
             return Ok(response);
         }
+
         let path = response.path.clone();
-        let message = self.redact(request, parse_error_body(&response.into_bytes().await?));
+        let body = response.into_bytes().await?;
+        let message = self.redact(request, parse_error_body(&body));
         Err(Error::Status { path, status, message, retry_after })
     }
 }
@@ -298,6 +300,7 @@ impl HttpResponse {
             }
             body.extend_from_slice(&chunk);
         }
+
         let is_gzip = self.inner.headers().get(CONTENT_ENCODING).is_some_and(|encoding| encoding == "gzip");
         if is_gzip { gunzip(&self.path, &body) } else { Ok(body.into()) }
     }
@@ -327,6 +330,7 @@ fn gunzip(path: &str, body: &[u8]) -> Result<Bytes, Error> {
         path: path.to_owned(),
         reason: format!("failed to decompress gzip response: {error}"),
     })?;
+
     if decompressed.len() > MAX_RESPONSE_BYTES {
         return Err(response_too_large(path));
     }
@@ -336,16 +340,21 @@ fn gunzip(path: &str, body: &[u8]) -> Result<Bytes, Error> {
 /// Extracts the message from an error response body: plain text, or JSON with a `message` or `error` field.
 /// Truncates it to about 2,000 bytes.
 pub fn parse_error_body(body: &[u8]) -> String {
-    let json: Option<serde_json::Value> = serde_json::from_slice(body).ok();
-    let json_message = ["message", "error"].iter().find_map(|key| json.as_ref()?.get(key)?.as_str());
-    let text = json_message.map_or_else(|| String::from_utf8_lossy(body).trim().to_owned(), str::to_owned);
+    let text = json_error_message(body).unwrap_or_else(|| String::from_utf8_lossy(body).trim().to_owned());
     if text.is_empty() {
         return "(no reason given)".into();
     }
+
     match text.char_indices().find(|(offset, _)| *offset >= MAX_ERROR_MESSAGE_BYTES) {
         Some((offset, _)) => format!("{}…", &text[..offset]),
         None => text,
     }
+}
+
+fn json_error_message(body: &[u8]) -> Option<String> {
+    let json: serde_json::Value = serde_json::from_slice(body).ok()?;
+    let message = json["message"].as_str().or(json["error"].as_str())?;
+    Some(message.to_owned())
 }
 
 #[cfg(test)]

@@ -32,6 +32,7 @@ async fn lookup_with(resolver: &TokioResolver, name: &str) -> io::Result<Vec<Srv
         Err(error) if error.is_no_records_found() => return Ok(Vec::new()),
         Err(error) => return Err(io::Error::other(error)),
     };
+
     let records = lookup.answers().iter().filter_map(|record| match &record.data {
         RData::SRV(srv) => Some(SrvRecord { host: srv.target.to_ascii(), port: srv.port }),
         _ => None,

@@ -30,7 +30,9 @@ pub mod settings;
 #[cfg(any(test, feature = "test-util"))]
 pub mod test_server;
 
-pub use authorization::{Authorization, AuthorizationError, OAuth2, OAuth2Settings, SecretSource};
+pub use authorization::{
+    Authorization, AuthorizationError, OAuth2, OAuth2Settings, SecretSource, TokenError,
+};
 pub use client::{
     CONNECT_TIMEOUT, Error, HttpClient, HttpResponse, HttpSettings, Request, STATUS_INGESTION_BLOCKED,
     USER_AGENT, parse_error_body, transport_error,

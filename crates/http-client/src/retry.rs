@@ -38,20 +38,29 @@ impl RetryPolicy {
     /// Returns the delay before the next attempt after `failures` failed attempts, or `None` if the request
     /// should not be retried.
     pub fn next_delay(&self, failures: u32, error: &Error) -> Option<Duration> {
-        let is_retryable = match error {
+        if !self.is_retryable(error) || failures > self.max_retries_after(error) {
+            return None;
+        }
+        Some(self.delay(failures, error.retry_after()))
+    }
+
+    fn is_retryable(&self, error: &Error) -> bool {
+        match error {
             Error::Status { status, .. } => is_retryable_status(*status),
             Error::Connect { .. } => self.waits_for_server,
             Error::IncompleteResponse { .. } => true,
             Error::InvalidResponse { .. } => false,
-        };
+        }
+    }
+
+    fn max_retries_after(&self, error: &Error) -> u32 {
         // A server that is only rate limiting is healthy, so it gets more retries.
         let is_rate_limited = error.status() == Some(StatusCode::TOO_MANY_REQUESTS);
-        let max_retries = if is_rate_limited && self.waits_for_server {
+        if is_rate_limited && self.waits_for_server {
             self.max_retries.saturating_mul(RATE_LIMIT_RETRY_FACTOR)
         } else {
             self.max_retries
-        };
-        (is_retryable && failures <= max_retries).then(|| self.delay(failures, error.retry_after()))
+        }
     }
 
     /// Returns the delay after `failures` consecutive failures. The server's `retry_after`, capped at five
@@ -72,14 +81,18 @@ pub fn is_retryable_status(status: StatusCode) -> bool {
 /// Parses the `Retry-After` header (RFC 9110, section 10.2.3). A date is interpreted relative to the `Date`
 /// header, so clock skew has no effect.
 pub fn retry_after(headers: &HeaderMap) -> Option<Duration> {
-    let header = |name: HeaderName| headers.get(name).and_then(|value| value.to_str().ok()).map(str::trim);
-    let after = header(RETRY_AFTER)?;
+    let after = header_text(headers, RETRY_AFTER)?;
     if let Ok(seconds) = after.parse() {
         return Some(Duration::from_secs(seconds));
     }
+
     let until = DateTime::parse_from_rfc2822(after).ok()?;
-    let now = DateTime::parse_from_rfc2822(header(DATE)?).ok()?;
+    let now = DateTime::parse_from_rfc2822(header_text(headers, DATE)?).ok()?;
     Some((until - now).to_std().unwrap_or_default())
+}
+
+fn header_text(headers: &HeaderMap, name: HeaderName) -> Option<&str> {
+    headers.get(name)?.to_str().ok().map(str::trim)
 }
 
 #[cfg(test)]

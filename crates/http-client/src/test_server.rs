@@ -49,8 +49,8 @@ pub fn scripted_router(statuses: &'static [u16]) -> (Router, Arc<AtomicUsize>) {
     let handler = any(move || async move {
         let attempt = counter.fetch_add(1, Ordering::SeqCst);
         let Some(status) = statuses.get(attempt) else { return "done".into_response() };
-        (StatusCode::from_u16(*status).expect("the status is valid"), [("Retry-After", "0")], "not now\n")
-            .into_response()
+        let status = StatusCode::from_u16(*status).expect("the status is valid");
+        (status, [("Retry-After", "0")], "not now\n").into_response()
     });
     (Router::new().route("/x", handler), calls)
 }

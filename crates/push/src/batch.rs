@@ -1,14 +1,6 @@
 //! Encoding of Loki's `PushRequest`: protobuf, compressed in the Snappy block format.
 //!
-//! The messages are written by hand, with these field numbers:
-//!
-//! | Message | Fields |
-//! |---|---|
-//! | request | 1: stream (repeated) |
-//! | stream | 1: labels, 2: entry (repeated) |
-//! | entry | 1: timestamp, 2: line, 3: metadata pair (repeated) |
-//! | timestamp | 1: seconds, 2: nanoseconds |
-//! | metadata pair | 1: name, 2: value |
+//! The messages are written by hand, so that each line is copied only once.
 
 use std::collections::HashMap;
 
@@ -17,6 +9,30 @@ use skald_model::time::SECOND;
 use skald_model::varint::{put_varint, varint_len};
 use skald_model::{Labels, Timestamp};
 use tokio::time::Instant;
+
+/// Protobuf field numbers, named after their message and field.
+pub(crate) mod field {
+    pub(crate) const REQUEST_STREAM: u64 = 1;
+
+    pub(crate) const STREAM_LABELS: u64 = 1;
+    pub(crate) const STREAM_ENTRY: u64 = 2;
+
+    pub(crate) const ENTRY_TIMESTAMP: u64 = 1;
+    pub(crate) const ENTRY_LINE: u64 = 2;
+    pub(crate) const ENTRY_METADATA: u64 = 3;
+
+    pub(crate) const TIMESTAMP_SECONDS: u64 = 1;
+    pub(crate) const TIMESTAMP_NANOS: u64 = 2;
+
+    pub(crate) const PAIR_NAME: u64 = 1;
+    pub(crate) const PAIR_VALUE: u64 = 2;
+}
+
+/// A protobuf tag is the field number, followed by this many bits for the wire type.
+pub(crate) const WIRE_TYPE_BITS: u32 = 3;
+
+/// The wire type of strings and nested messages. That of varints is 0.
+const LENGTH_DELIMITED: u64 = 2;
 
 /// A borrowed log entry to add to a [`Batch`].
 #[derive(Clone, Copy, Debug)]
@@ -105,6 +121,7 @@ impl Batch {
                 self.streams.entry(labels.clone()).or_default()
             }
         };
+
         let before = stream.bytes();
         stream.add(entry.timestamp, entry.line.as_bytes(), entry.metadata);
         self.bytes += stream.bytes() - before;
@@ -143,16 +160,18 @@ impl Compressor {
         entries: u64,
         streams: impl Iterator<Item = (&'s [u8], &'s [u8])> + Clone,
     ) -> Result<EncodedBatch, BatchTooLarge> {
-        let stream_len = |labels: &[u8], entries: &[u8]| field_len(labels.len()) + entries.len();
-        let total = streams.clone().map(|(labels, entries)| field_len(stream_len(labels, entries))).sum();
         let Self { message, compressed, encoder } = self;
+
+        let total =
+            streams.clone().map(|(labels, entries)| field_len(stream_message_len(labels, entries))).sum();
         message.clear();
         message.reserve(total);
         for (labels, entries) in streams {
-            put_field_header(message, 1, stream_len(labels, entries));
-            put_bytes_field(message, 1, labels);
+            put_field_header(message, field::REQUEST_STREAM, stream_message_len(labels, entries));
+            put_bytes_field(message, field::STREAM_LABELS, labels);
             message.extend_from_slice(entries);
         }
+
         let max_compressed = snap::raw::max_compress_len(total);
         if compressed.len() < max_compressed {
             compressed.resize(max_compressed, 0);
@@ -160,8 +179,10 @@ impl Compressor {
         let length = encoder.compress(message, compressed).map_err(|_| BatchTooLarge(total))?;
         // Bodies can stay queued throughout an outage, so allocate exactly the required size.
         let body = Bytes::copy_from_slice(&compressed[..length]);
+
         if total > MAX_RETAINED_BUFFER_BYTES {
-            (*message, *compressed) = (vec![], vec![]);
+            *message = vec![];
+            *compressed = vec![];
         }
         Ok(EncodedBatch { entries, body })
     }
@@ -184,18 +205,21 @@ impl EncodedEntries {
         let out = &mut self.0;
         let message_len = entry_message_len(timestamp, line, metadata);
         out.reserve(field_len(message_len));
-        put_field_header(out, 2, message_len);
+        put_field_header(out, field::STREAM_ENTRY, message_len);
+
         let [seconds, nanoseconds] = split_timestamp(timestamp);
-        put_field_header(out, 1, timestamp_len(timestamp));
-        put_varint_field(out, 1, seconds);
-        put_varint_field(out, 2, nanoseconds);
-        put_bytes_field(out, 2, line);
+        put_field_header(out, field::ENTRY_TIMESTAMP, timestamp_len(timestamp));
+        put_varint_field(out, field::TIMESTAMP_SECONDS, seconds);
+        put_varint_field(out, field::TIMESTAMP_NANOS, nanoseconds);
+
+        put_bytes_field(out, field::ENTRY_LINE, line);
+
         for (name, value) in metadata {
             let name = name.as_ref();
             let value = value.as_ref();
-            put_field_header(out, 3, field_len(name.len()) + field_len(value.len()));
-            put_bytes_field(out, 1, name);
-            put_bytes_field(out, 2, value);
+            put_field_header(out, field::ENTRY_METADATA, pair_message_len(name, value));
+            put_bytes_field(out, field::PAIR_NAME, name);
+            put_bytes_field(out, field::PAIR_VALUE, value);
         }
     }
 }
@@ -207,10 +231,19 @@ impl Entry<'_> {
     }
 }
 
+fn stream_message_len(labels: &[u8], encoded_entries: &[u8]) -> usize {
+    field_len(labels.len()) + encoded_entries.len()
+}
+
 fn entry_message_len<T: AsRef<[u8]>>(timestamp: Timestamp, line: &[u8], metadata: &[(T, T)]) -> usize {
-    let pair_len =
-        |(name, value): &(T, T)| field_len(field_len(name.as_ref().len()) + field_len(value.as_ref().len()));
-    field_len(timestamp_len(timestamp)) + field_len(line.len()) + metadata.iter().map(pair_len).sum::<usize>()
+    let metadata_len: usize =
+        metadata.iter().map(|(name, value)| field_len(pair_message_len(name.as_ref(), value.as_ref()))).sum();
+    field_len(timestamp_len(timestamp)) + field_len(line.len()) + metadata_len
+}
+
+#[inline]
+fn pair_message_len(name: &[u8], value: &[u8]) -> usize {
+    field_len(name.len()) + field_len(value.len())
 }
 
 /// Splits a timestamp into the `seconds` and `nanos` fields of `google.protobuf.Timestamp`.
@@ -223,20 +256,20 @@ fn timestamp_len(timestamp: Timestamp) -> usize {
 }
 
 /// Writes a protobuf varint field.
-fn put_varint_field(out: &mut Vec<u8>, tag: u64, value: u64) {
-    put_varint(out, tag << 3);
+fn put_varint_field(out: &mut Vec<u8>, number: u64, value: u64) {
+    put_varint(out, number << WIRE_TYPE_BITS);
     put_varint(out, value);
 }
 
 /// Writes a length-delimited protobuf field.
-fn put_bytes_field(out: &mut Vec<u8>, tag: u64, bytes: &[u8]) {
-    put_field_header(out, tag, bytes.len());
+fn put_bytes_field(out: &mut Vec<u8>, number: u64, bytes: &[u8]) {
+    put_field_header(out, number, bytes.len());
     out.extend_from_slice(bytes);
 }
 
-/// Writes the tag and length of a length-delimited protobuf field (wire type 2, in the low three bits).
-fn put_field_header(out: &mut Vec<u8>, tag: u64, length: usize) {
-    put_varint(out, tag << 3 | 2);
+/// Writes the tag and length of a length-delimited protobuf field.
+fn put_field_header(out: &mut Vec<u8>, number: u64, length: usize) {
+    put_varint(out, number << WIRE_TYPE_BITS | LENGTH_DELIMITED);
     put_varint(out, length as u64);
 }
 

@@ -4,8 +4,7 @@ use std::time::Duration;
 
 use http::header::{ACCEPT, ACCEPT_ENCODING, CONTENT_TYPE, HeaderMap, HeaderValue};
 use http::{Method, StatusCode};
-use skald_http_client::{Error, HttpClient, Request, RetryPolicy};
-use skald_http_client::{STATUS_INGESTION_BLOCKED, transport_error};
+use skald_http_client::{Error, HttpClient, Request, RetryPolicy, STATUS_INGESTION_BLOCKED, transport_error};
 use skald_model::push_report::PUSH_REPORT_MEDIA_TYPE;
 use url::Url;
 
@@ -69,23 +68,25 @@ impl PushClient {
         headers.insert(ACCEPT, HeaderValue::from_static(PUSH_REPORT_MEDIA_TYPE));
         headers.insert(ACCEPT_ENCODING, HeaderValue::from_static("identity"));
         let request = self.request(batch, headers);
-        let mut response = match self.http.send(&request).await {
-            Ok(response) => response,
-            Err(error) => return PushResponse::from_error(&error),
-        };
+
+        self.send(&request).await.unwrap_or_else(|error| PushResponse::from_error(&error))
+    }
+
+    async fn send(&self, request: &Request) -> Result<PushResponse, Error> {
+        let mut response = self.http.send(request).await?;
+
         let mut body = vec![];
         while body.len() < MAX_RESPONSE_BYTES {
-            match response.chunk().await {
-                Ok(Some(chunk)) => body.extend_from_slice(&chunk),
-                Ok(None) => break,
-                Err(error) => return PushResponse::from_error(&transport_error(&self.url, error)),
-            }
+            let chunk = response.chunk().await.map_err(|error| transport_error(&self.url, error))?;
+            let Some(chunk) = chunk else { break };
+            body.extend_from_slice(&chunk);
         }
+
         let mut response = PushResponse::new(response.status().as_u16(), response.headers(), &body);
         if response.failure().is_some() {
-            response.message = self.http.redact(&request, response.message);
+            response.message = self.http.redact(request, response.message);
         }
-        response
+        Ok(response)
     }
 
     fn request(&self, batch: &EncodedBatch, mut headers: HeaderMap) -> Request {

@@ -4,8 +4,7 @@ use std::time::Duration;
 
 use http::header::{CONTENT_TYPE, HeaderMap};
 use skald_config::units::parse_bytes;
-use skald_http_client::STATUS_INGESTION_BLOCKED;
-use skald_http_client::{Error, parse_error_body, retry_after};
+use skald_http_client::{Error, STATUS_INGESTION_BLOCKED, parse_error_body, retry_after};
 use skald_model::push_report::PushReport;
 use skald_runtime::format_error_chain;
 
@@ -37,8 +36,10 @@ pub struct PushResponse {
     pub(crate) verdict: Verdict,
     pub(crate) message: String,
     pub(crate) retry_after: Option<Duration>,
+    ignored: Option<IgnoredEntries>,
 }
 
+/// What a response means for the batch.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Verdict {
     Stored,
@@ -70,6 +71,29 @@ pub(crate) enum SizeHint {
     Rate(u64),
 }
 
+impl SizeHint {
+    /// Finds the rate in a server's message, as in `(limit: 4194304 bytes/sec)` or `(limit: 3.0 MB/sec)`.
+    pub(crate) fn from_rate_limit(message: &str) -> Self {
+        parse_rate(message).map_or(Self::None, Self::Rate)
+    }
+}
+
+/// Loki's `total ignored: N out of M`, which describes only one stream of the batch.
+#[derive(Clone, Copy, Debug)]
+struct IgnoredEntries {
+    count: u64,
+    stream_entries: u64,
+}
+
+impl IgnoredEntries {
+    fn parse(message: &str) -> Option<Self> {
+        let (_, rest) = message.rsplit_once("total ignored: ")?;
+        let (count, rest) = rest.split_once(" out of ")?;
+        let stream_entries = rest.split(' ').next()?;
+        Some(Self { count: count.parse().ok()?, stream_entries: stream_entries.parse().ok()? })
+    }
+}
+
 impl PushResponse {
     /// Classifies an HTTP response.
     pub fn new(status: u16, headers: &HeaderMap, body: &[u8]) -> Self {
@@ -81,13 +105,15 @@ impl PushResponse {
             }
             _ => format!("server returned {status}: {}", parse_error_body(body)),
         };
-        Self { status: Some(status), verdict, message, retry_after: retry_after(headers) }
+
+        let ignored = IgnoredEntries::parse(&message);
+        Self { status: Some(status), verdict, message, retry_after: retry_after(headers), ignored }
     }
 
     /// Returns the result of a request that could not be made now, but should be retried.
     pub fn unavailable(message: String) -> Self {
         let verdict = Verdict::Retry(Scope::Server, SizeHint::None);
-        Self { status: None, verdict, message, retry_after: None }
+        Self { status: None, verdict, message, retry_after: None, ignored: None }
     }
 
     /// Returns the result of a request that can never be made.
@@ -106,52 +132,82 @@ impl PushResponse {
         Self { verdict: Verdict::Retry(Scope::Server, hint), ..Self::unavailable(format_error_chain(error)) }
     }
 
-    /// Returns `N` from Loki's `total ignored: N out of M`. Loki reports only one stream, so the number
-    /// is complete only if that stream holds all `entries` of the batch.
+    /// Returns how many of the batch's `entries` Loki ignored, if the stream that it reports holds them all.
     pub(crate) fn ignored_entries(&self, entries: u64) -> Option<u64> {
-        let (_, rest) = self.message.rsplit_once("total ignored: ")?;
-        let (ignored, rest) = rest.split_once(" out of ")?;
-        let total: u64 = rest.split(' ').next()?.parse().ok()?;
-        ignored.parse().ok().filter(|ignored| total == entries && *ignored <= total)
+        let IgnoredEntries { count, stream_entries } = self.ignored?;
+        (stream_entries == entries && count <= entries).then_some(count)
     }
 }
 
 fn classify(status: u16, headers: &HeaderMap, body: &[u8]) -> Verdict {
-    let text = String::from_utf8_lossy(body).trim().to_ascii_lowercase();
-    let mentions = |phrases: &[&str]| phrases.iter().any(|phrase| text.contains(phrase));
-    // Gateways may replace the content type, so both web pages and reports are recognized by their content.
-    let has_html_type =
-        headers.get(CONTENT_TYPE).is_some_and(|kind| kind.as_bytes().starts_with(b"text/html"));
-    let is_web_page = ["<!doctype", "<html"].iter().any(|tag| text.starts_with(tag))
-        || has_html_type && text.starts_with('<');
     // The status of blocked ingestion is configurable, so a report can have any status.
     if let Ok(report) = serde_json::from_slice(body) {
         return Verdict::Reported(report);
     }
-    let json = serde_json::from_slice::<serde_json::Map<String, serde_json::Value>>(body).ok();
-    // The store quotes labels in braces, and a label value could contain any phrase.
-    let is_transport_error = mentions(&TRANSPORT_ERRORS) && !text.contains('{');
-    // The store always gives a specific reason, in plain text.
-    let is_gateway_error = is_transport_error || matches!(&*text, "" | "bad request") || json.is_some();
-    let has_error_field = json.is_some_and(|object| object.get("error").is_some_and(|e| !e.is_null()));
-    let rate = || parse_rate(&text).map_or(SizeHint::None, SizeHint::Rate);
+
+    let body = Body::new(headers, body);
     match status {
         STATUS_INGESTION_BLOCKED => Verdict::Invalid,
-        200..=299 if !is_web_page && !has_error_field => Verdict::Stored,
+        200..=299 if !body.is_web_page() && !body.has_error_field() => Verdict::Stored,
         413 => Verdict::TooLarge,
-        400.. if mentions(&SIZE_ERRORS) => Verdict::TooLarge,
+        400.. if body.mentions(&SIZE_ERRORS) => Verdict::TooLarge,
         // A stream with both throttled and invalid entries gets the status of the last one.
-        400 | 429 if mentions(&STREAM_LIMITS) => Verdict::Retry(Scope::Streams, rate()),
-        400 | 422 if !is_web_page && !is_gateway_error => Verdict::Invalid,
-        429 => Verdict::Retry(Scope::Tenant, rate()),
+        400 | 429 if body.mentions(&STREAM_LIMITS) => {
+            Verdict::Retry(Scope::Streams, SizeHint::from_rate_limit(&body.text))
+        }
+        400 | 422 if !body.is_web_page() && !body.is_gateway_error() => Verdict::Invalid,
+        429 => Verdict::Retry(Scope::Tenant, SizeHint::from_rate_limit(&body.text)),
         401 | 403 => Verdict::Retry(Scope::Tenant, SizeHint::None),
         _ => Verdict::Retry(Scope::Server, SizeHint::None),
     }
 }
 
-/// Parses the rate in `(limit: 4194304 bytes/sec)` or `(limit: 3.0 MB/sec)`.
-pub(crate) fn parse_rate(message: &str) -> Option<u64> {
-    let (rate, _) = message.split_once("(limit: ")?.1.split_once("/sec)")?;
+/// A response body. Gateways may replace the content type, so it is recognized by its content.
+struct Body {
+    /// Trimmed and in lowercase.
+    text: String,
+    json: Option<serde_json::Map<String, serde_json::Value>>,
+    has_html_type: bool,
+}
+
+impl Body {
+    fn new(headers: &HeaderMap, body: &[u8]) -> Self {
+        let content_type = headers.get(CONTENT_TYPE);
+        Self {
+            text: String::from_utf8_lossy(body).trim().to_ascii_lowercase(),
+            json: serde_json::from_slice(body).ok(),
+            has_html_type: content_type.is_some_and(|kind| kind.as_bytes().starts_with(b"text/html")),
+        }
+    }
+
+    fn is_web_page(&self) -> bool {
+        if self.has_html_type {
+            return self.text.starts_with('<');
+        }
+        self.text.starts_with("<!doctype") || self.text.starts_with("<html")
+    }
+
+    fn has_error_field(&self) -> bool {
+        let error = self.json.as_ref().and_then(|object| object.get("error"));
+        error.is_some_and(|error| !error.is_null())
+    }
+
+    /// Returns `true` unless the error is from the store, which always gives a specific reason in plain text.
+    fn is_gateway_error(&self) -> bool {
+        // The store quotes labels in braces, and a label value could contain any phrase.
+        let is_transport_error = self.mentions(&TRANSPORT_ERRORS) && !self.text.contains('{');
+        let is_unspecific = matches!(self.text.as_str(), "" | "bad request");
+        is_transport_error || is_unspecific || self.json.is_some()
+    }
+
+    fn mentions(&self, phrases: &[&str]) -> bool {
+        phrases.iter().any(|phrase| self.text.contains(phrase))
+    }
+}
+
+fn parse_rate(message: &str) -> Option<u64> {
+    let (_, rest) = message.split_once("(limit: ")?;
+    let (rate, _) = rest.split_once("/sec)")?;
     parse_bytes(&rate.trim_end_matches("bytes").replace(' ', "")).ok()
 }
 

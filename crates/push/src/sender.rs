@@ -200,7 +200,9 @@ impl Sender {
         let scheduler = Box::new(Scheduler::open(destinations, Instant::now()));
         let (submissions, receiver) = mpsc::channel(1);
         let (backlog_sender, backlog) = watch::channel(scheduler.entries());
-        (Self { submissions, backlog }, Worker { scheduler, submissions: receiver, backlog: backlog_sender })
+
+        let worker = Worker { scheduler, submissions: receiver, backlog: backlog_sender };
+        (Self { submissions, backlog }, worker)
     }
 
     /// Creates a producer. Its batches are sent after those that an earlier run spooled under the same `name`.
@@ -251,15 +253,20 @@ impl Worker {
         let Self { mut scheduler, mut submissions, backlog } = self;
         let mut requests = FuturesUnordered::new();
         let mut completed = None;
+
         loop {
             let now = Instant::now();
             let step;
             (step, scheduler) = blocking(move || (scheduler.step(completed, now), scheduler)).await?;
+
             // Publish first, so that `drained` never sees a count from before a completed `submit`.
             backlog.send_replace(scheduler.entries());
-            step.admitted.into_iter().for_each(admission::Admitted::reply);
+            for admitted in step.admitted {
+                admitted.reply();
+            }
             requests.extend(step.attempts.into_iter().map(attempts::Attempt::send));
             completed = None;
+
             if stop.is_cancelled() {
                 break;
             }
@@ -271,6 +278,7 @@ impl Worker {
                 () = tokio::time::sleep_until(step.deadline.unwrap_or(now)), if step.deadline.is_some() => {}
             }
         }
+
         drop(requests);
         submissions.close();
         while let Ok(submission) = submissions.try_recv() {

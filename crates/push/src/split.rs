@@ -2,7 +2,8 @@
 
 use skald_model::varint::take_varint;
 
-use crate::batch::{Compressor, EncodedBatch};
+use crate::batch::field::{ENTRY_LINE, ENTRY_METADATA};
+use crate::batch::{Compressor, EncodedBatch, WIRE_TYPE_BITS};
 
 /// One tenant's encoded batch.
 #[derive(Clone, Debug)]
@@ -42,41 +43,65 @@ impl Push {
 
     /// Returns a push of the same tenant that holds `streams`, which must be a part of this push.
     pub(crate) fn with_streams(&self, streams: &[Stream<'_>], compressor: &mut Compressor) -> Self {
-        let entries = streams.iter().flat_map(|stream| fields(stream.entries));
-        let (count, bytes) =
-            entries.fold((0, 0), |(count, bytes), entry| (count + 1, bytes + payload_bytes(entry.value)));
-        let batch =
-            compressor.encode_raw(count, streams.iter().map(|stream| (stream.labels, stream.entries)));
-        Self { tenant: self.tenant.clone(), batch: batch.expect("a part is no larger than its batch"), bytes }
+        let mut entries = 0;
+        let mut bytes = 0;
+        for entry in streams.iter().flat_map(|stream| fields(stream.entries)) {
+            entries += 1;
+            bytes += payload_bytes(entry.value);
+        }
+
+        let batch = compressor
+            .encode_raw(entries, streams.iter().map(|stream| (stream.labels, stream.entries)))
+            .expect("a part is no larger than its batch");
+        Self { tenant: self.tenant.clone(), batch, bytes }
     }
 
     /// Splits the push into two of about equal size. Returns `None` if it has fewer than two entries.
     pub(crate) fn halve(&self, compressor: &mut Compressor) -> Option<[Self; 2]> {
         let message = self.message();
         let mut first = streams(&message);
-        let mut cut = None;
-        let mut position = 0;
-        'search: for (index, stream) in first.iter().enumerate() {
-            position += stream.labels.len();
-            let mut offset = 0;
-            for entry in fields(stream.entries) {
-                if index > 0 || offset > 0 {
-                    cut = Some((index, offset));
-                    if position + offset >= message.len() / 2 {
-                        break 'search;
-                    }
-                }
-                offset += entry.encoded_len;
-            }
-            position += offset;
+        let cut = find_cut(&first, message.len() / 2)?;
+
+        let mut second = first.split_off(cut.stream);
+        let (before, after) = second[0].entries.split_at(cut.offset);
+        if !before.is_empty() {
+            first.push(Stream { entries: before, ..second[0] });
         }
-        let (index, offset) = cut?;
-        let mut second = first.split_off(index);
-        let (before, after) = second[0].entries.split_at(offset);
-        first.extend((offset > 0).then_some(Stream { entries: before, ..second[0] }));
         second[0].entries = after;
+
         Some([self.with_streams(&first, compressor), self.with_streams(&second, compressor)])
     }
+}
+
+/// A boundary between two entries of a request.
+struct Cut {
+    /// The index of the second entry's stream.
+    stream: usize,
+    /// The byte offset of that entry among the stream's entries.
+    offset: usize,
+}
+
+/// Returns the first boundary after about `target_bytes`, or else the last one.
+fn find_cut(streams: &[Stream<'_>], target_bytes: usize) -> Option<Cut> {
+    let mut cut = None;
+    let mut position = 0;
+    for (index, stream) in streams.iter().enumerate() {
+        position += stream.labels.len();
+
+        let mut offset = 0;
+        for entry in fields(stream.entries) {
+            let is_first_entry = index == 0 && offset == 0;
+            if !is_first_entry {
+                cut = Some(Cut { stream: index, offset });
+                if position + offset >= target_bytes {
+                    return cut;
+                }
+            }
+            offset += entry.encoded_len;
+        }
+        position += offset;
+    }
+    cut
 }
 
 /// Returns the streams of a request that [`Compressor`] encoded, which writes the labels before the entries.
@@ -88,14 +113,14 @@ pub(crate) fn streams(message: &[u8]) -> Vec<Stream<'_>> {
     streams.collect()
 }
 
-/// Returns the size of an entry's line (field 2) and metadata pairs (field 3).
+/// Returns the size of an entry's line and metadata pairs.
 fn payload_bytes(entry: &[u8]) -> u64 {
-    let size = |field: Field<'_>| match field.number {
-        2 => field.value.len(),
-        3 => fields(field.value).map(|text| text.value.len()).sum(),
+    let sizes = fields(entry).map(|field| match field.number {
+        ENTRY_LINE => field.value.len(),
+        ENTRY_METADATA => fields(field.value).map(|text| text.value.len()).sum(),
         _ => 0,
-    };
-    fields(entry).map(size).sum::<usize>() as u64
+    });
+    sizes.sum::<usize>() as u64
 }
 
 struct Field<'m> {
@@ -109,7 +134,7 @@ struct Field<'m> {
 fn fields(mut rest: &[u8]) -> impl Iterator<Item = Field<'_>> {
     std::iter::from_fn(move || {
         let before = rest.len();
-        let number = take_varint(&mut rest)? >> 3;
+        let number = take_varint(&mut rest)? >> WIRE_TYPE_BITS;
         let length = usize::try_from(take_varint(&mut rest)?).ok()?;
         let value = rest.split_off(..length)?;
         Some(Field { number, value, encoded_len: before - rest.len() })

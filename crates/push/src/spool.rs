@@ -42,9 +42,9 @@ pub struct Spool {
     segments: BTreeMap<u32, Segment>,
     next_segment: u32,
     /// The segment that is appended to.
-    writer: Option<(u32, File)>,
+    writer: Option<OpenSegment>,
     /// The segment that was last read or marked.
-    reader: Option<(u32, File)>,
+    reader: Option<OpenSegment>,
     bytes: u64,
     records: u64,
     corrupt_bytes: u64,
@@ -58,6 +58,12 @@ struct Segment {
     live_bytes: u64,
     live_records: u64,
     needs_sync: bool,
+}
+
+#[derive(Debug)]
+struct OpenSegment {
+    number: u32,
+    file: File,
 }
 
 /// The location of a record in a [`Spool`].
@@ -89,33 +95,40 @@ impl Spool {
             corrupt_bytes: 0,
             has_unsynced_names: false,
         };
+
         for number in existing {
-            let data = fs::read(spool.path(number))?;
-            let mut segment = Segment { bytes: data.len() as u64, ..Segment::default() };
-            let mut offset = 0;
-            while offset < data.len() {
-                let Some((state, payload)) = parse_record(&data[offset..]) else {
-                    spool.corrupt_bytes += 1;
-                    offset += 1;
-                    continue;
-                };
-                let bytes = HEADER_BYTES + payload.len();
-                if state != RELEASED {
-                    segment.live_records += 1;
-                    segment.live_bytes += bytes as u64;
-                    recover(
-                        RecordId { segment: number, offset: offset as u32, bytes: bytes as u32 },
-                        payload,
-                    );
-                }
-                offset += bytes;
-            }
-            spool.bytes += segment.bytes;
-            spool.records += segment.live_records;
-            spool.segments.insert(number, segment);
-            spool.remove_if_unused(number);
+            spool.recover_segment(number, &mut recover)?;
         }
         Ok(spool)
+    }
+
+    fn recover_segment(&mut self, number: u32, mut recover: impl FnMut(RecordId, &[u8])) -> io::Result<()> {
+        let data = fs::read(self.path(number))?;
+        let mut segment = Segment { bytes: data.len() as u64, ..Segment::default() };
+
+        let mut offset = 0;
+        while offset < data.len() {
+            let Some(record) = parse_record(&data[offset..]) else {
+                self.corrupt_bytes += 1;
+                offset += 1;
+                continue;
+            };
+
+            let bytes = HEADER_BYTES + record.payload.len();
+            if !record.is_released {
+                segment.live_records += 1;
+                segment.live_bytes += bytes as u64;
+                let id = RecordId { segment: number, offset: offset as u32, bytes: bytes as u32 };
+                recover(id, record.payload);
+            }
+            offset += bytes;
+        }
+
+        self.bytes += segment.bytes;
+        self.records += segment.live_records;
+        self.segments.insert(number, segment);
+        self.remove_if_unused(number);
+        Ok(())
     }
 
     /// Returns `true` if `dir` holds records, or cannot be read.
@@ -145,10 +158,9 @@ impl Spool {
     /// Fails if the write fails. The spool remains usable.
     pub fn append(&mut self, payload: &[u8]) -> io::Result<RecordId> {
         let bytes = u32::try_from(HEADER_BYTES + payload.len()).map_err(io::Error::other)?;
-        let length = payload.len() as u32;
-        let checksum = crc32fast::hash(payload);
-        let record = [&MAGIC[..], &[LIVE], &length.to_le_bytes(), &checksum.to_le_bytes(), payload].concat();
-        let (number, file) = match self.writer.take() {
+        let record = encode_record(payload);
+
+        let OpenSegment { number, file } = match self.writer.take() {
             Some(writer) => writer,
             None => self.create_segment()?,
         };
@@ -160,14 +172,16 @@ impl Spool {
             self.remove_if_unused(number);
             return Err(error);
         }
+
         segment.bytes += u64::from(bytes);
         segment.live_bytes += u64::from(bytes);
         segment.live_records += 1;
         segment.needs_sync = true;
         self.bytes += u64::from(bytes);
         self.records += 1;
+
         if segment.bytes < (self.max_bytes / MIN_SEGMENTS).min(MAX_SEGMENT_BYTES) {
-            self.writer = Some((number, file));
+            self.writer = Some(OpenSegment { number, file });
         }
         Ok(RecordId { segment: number, offset: offset as u32, bytes })
     }
@@ -215,6 +229,7 @@ impl Spool {
         segment.live_records -= 1;
         segment.live_bytes -= u64::from(id.bytes);
         self.records -= 1;
+
         if !self.remove_if_unused(id.segment) {
             let state_offset = u64::from(id.offset) + MAGIC.len() as u64;
             let _ = self.file(id.segment).and_then(|file| file.write_all_at(&[RELEASED], state_offset));
@@ -228,12 +243,12 @@ impl Spool {
 
     /// Returns the segments that a few records keep alive. Moving those records frees most of the segment.
     pub(crate) fn sparse_segments(&self) -> Vec<u32> {
-        let active = self.writer.as_ref().map(|(number, _)| *number);
+        let active = self.writer.as_ref().map(|writer| writer.number);
         let sparse = self.segments.iter().filter(|(_, segment)| segment.live_bytes < segment.bytes / 4);
         sparse.map(|(number, _)| *number).filter(|number| Some(*number) != active).collect()
     }
 
-    fn create_segment(&mut self) -> io::Result<(u32, File)> {
+    fn create_segment(&mut self) -> io::Result<OpenSegment> {
         if !self.dir.exists() {
             skald_runtime::create_dir_durably(&self.dir)?;
             // Some file systems have no permissions.
@@ -243,19 +258,21 @@ impl Spool {
         self.has_unsynced_names = true;
         let number = self.next_segment;
         self.next_segment = number.wrapping_add(1);
-        Ok((number, OpenOptions::new().write(true).create_new(true).mode(0o600).open(self.path(number))?))
+
+        let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(self.path(number))?;
+        Ok(OpenSegment { number, file })
     }
 
     fn file(&mut self, number: u32) -> io::Result<&File> {
         let file = match self.reader.take() {
-            Some((cached, file)) if cached == number => file,
+            Some(cached) if cached.number == number => cached.file,
             _ => {
                 let path = self.path(number);
                 // Records on a read-only file system can still be sent.
                 OpenOptions::new().read(true).write(true).open(&path).or_else(|_| File::open(&path))?
             }
         };
-        Ok(&self.reader.insert((number, file)).1)
+        Ok(&self.reader.insert(OpenSegment { number, file }).file)
     }
 
     /// Deletes a segment if it has no unreleased records. Returns `true` if it did.
@@ -263,9 +280,10 @@ impl Spool {
         if self.live_records(number) > 0 {
             return false;
         }
+
         self.bytes -= self.segments.remove(&number).map_or(0, |segment| segment.bytes);
-        self.writer.take_if(|(open, _)| *open == number);
-        self.reader.take_if(|(open, _)| *open == number);
+        self.writer.take_if(|open| open.number == number);
+        self.reader.take_if(|open| open.number == number);
         let _ = fs::remove_file(self.path(number));
         true
     }
@@ -283,23 +301,44 @@ fn list_segments(dir: &Path) -> io::Result<Vec<u32>> {
         }
         entries => entries?,
     };
+
     let mut numbers = vec![];
     for entry in entries {
-        let name = entry?.file_name();
-        let stem = name.to_str().and_then(|name| name.strip_suffix(EXTENSION)?.strip_suffix('.'));
-        numbers.extend(stem.and_then(|stem| stem.parse::<u32>().ok()));
+        if let Some(number) = entry?.file_name().to_str().and_then(segment_number) {
+            numbers.push(number);
+        }
     }
+
     numbers.sort_unstable();
     Ok(numbers)
 }
 
-/// Returns the state and the payload of the record at the start of `data`, if it is valid.
-fn parse_record(data: &[u8]) -> Option<(u8, &[u8])> {
+fn segment_number(file_name: &str) -> Option<u32> {
+    file_name.strip_suffix(EXTENSION)?.strip_suffix('.')?.parse().ok()
+}
+
+fn encode_record(payload: &[u8]) -> Vec<u8> {
+    let length = payload.len() as u32;
+    let checksum = crc32fast::hash(payload);
+    [&MAGIC[..], &[LIVE], &length.to_le_bytes(), &checksum.to_le_bytes(), payload].concat()
+}
+
+struct Record<'d> {
+    is_released: bool,
+    payload: &'d [u8],
+}
+
+/// Returns the record at the start of `data`, if it is valid.
+fn parse_record(data: &[u8]) -> Option<Record<'_>> {
     let (state, rest) = data.strip_prefix(&MAGIC)?.split_first()?;
     let (length, rest) = rest.split_first_chunk()?;
     let (checksum, rest) = rest.split_first_chunk()?;
     let payload = rest.get(..u32::from_le_bytes(*length) as usize)?;
-    (crc32fast::hash(payload) == u32::from_le_bytes(*checksum)).then_some((*state, payload))
+
+    if crc32fast::hash(payload) != u32::from_le_bytes(*checksum) {
+        return None;
+    }
+    Some(Record { is_released: *state == RELEASED, payload })
 }
 
 #[cfg(test)]

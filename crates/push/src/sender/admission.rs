@@ -8,11 +8,11 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use super::attempts::{Attempt, Dispatcher};
-use super::backlog::{Backlog, Item, Lane, LaneKey, Origin};
+use super::attempts::{Attempt, CompletedAttempt, Dispatcher};
+use super::backlog::{Backlog, EvictionLimit, Item, Lane, LaneKey, Origin, SpillMode};
 use super::{Destination, Event, InputKind, Receipt, SendSettings, Unsent};
+use crate::Push;
 use crate::response::Scope;
-use crate::{Push, PushResponse};
 
 /// The number of batches, beyond those in flight, at which a lane applies backpressure.
 const WINDOW: usize = 2;
@@ -75,10 +75,18 @@ impl Admitted {
 
 impl Scheduler {
     pub(super) fn open(destinations: Vec<(Arc<dyn Destination>, SendSettings)>, now: Instant) -> Self {
-        let open = |(destination, settings)| Dispatcher::new(Backlog::open(destination, settings, now), now);
-        let dispatchers: Vec<_> = destinations.into_iter().map(open).collect();
-        let lanes = dispatchers.iter().flat_map(|dispatcher| dispatcher.backlog.lanes.values());
-        let next_sequence = lanes.filter_map(|lane| Some(lane.items.back()?.sequence + 1)).max().unwrap_or(0);
+        let dispatchers: Vec<_> = destinations
+            .into_iter()
+            .map(|(destination, settings)| Dispatcher::new(Backlog::open(destination, settings, now), now))
+            .collect();
+
+        let next_sequence = dispatchers
+            .iter()
+            .flat_map(|dispatcher| dispatcher.backlog.lanes.values())
+            .filter_map(|lane| lane.items.back())
+            .map(|newest| newest.sequence + 1)
+            .max()
+            .unwrap_or(0);
         Self { dispatchers, producers: BTreeMap::new(), waiting: vec![], next_sequence }
     }
 
@@ -97,15 +105,27 @@ impl Scheduler {
             let first = producer.first_tenant.get_or_insert_with(|| push.tenant.clone());
             producer.has_several_tenants |= *first != push.tenant;
         }
+
         self.waiting.push(submission);
     }
 
     /// Applies a response, if there is one, and then does everything that is due.
-    pub(super) fn step(&mut self, completed: Option<(Attempt, PushResponse)>, now: Instant) -> Step {
-        if let Some((attempt, response)) = completed {
+    pub(super) fn step(&mut self, completed: Option<CompletedAttempt>, now: Instant) -> Step {
+        if let Some(CompletedAttempt { attempt, response }) = completed {
             self.dispatchers[attempt.destination_index].complete(&attempt, &response, now);
         }
-        (0..self.dispatchers.len()).for_each(|index| self.overflow(index, now));
+
+        for index in 0..self.dispatchers.len() {
+            self.overflow(index, now);
+        }
+
+        let admitted = self.admit_waiting(now);
+        let attempts = self.start_attempts(now);
+        Step { admitted, attempts, deadline: self.deadline(now) }
+    }
+
+    /// Admits the submissions whose producers have capacity.
+    fn admit_waiting(&mut self, now: Instant) -> Vec<Admitted> {
         let mut admitted = vec![];
         for submission in std::mem::take(&mut self.waiting) {
             if self.has_capacity(&submission.producer, now) {
@@ -114,17 +134,30 @@ impl Scheduler {
                 self.waiting.push(submission);
             }
         }
+        admitted
+    }
+
+    /// Starts all requests that are due, and reports each destination's backlog.
+    fn start_attempts(&mut self, now: Instant) -> Vec<Attempt> {
         let mut attempts = vec![];
         for (index, dispatcher) in self.dispatchers.iter_mut().enumerate() {
-            attempts.extend(std::iter::from_fn(|| dispatcher.next_attempt(index, now)));
+            while let Some(attempt) = dispatcher.next_attempt(index, now) {
+                attempts.push(attempt);
+            }
+
             let backlog = &dispatcher.backlog;
             let entries = backlog.entries;
             let spool_bytes = backlog.spool_bytes();
             backlog.destination.observe(Event::Backlog { entries, spool_bytes });
         }
-        let check_at = (self.entries() > 0 || !self.waiting.is_empty()).then(|| now + CHECK_INTERVAL);
+        attempts
+    }
+
+    fn deadline(&self, now: Instant) -> Option<Instant> {
+        let has_work = self.entries() > 0 || !self.waiting.is_empty();
+        let check_at = has_work.then(|| now + CHECK_INTERVAL);
         let retries = self.dispatchers.iter().filter_map(|dispatcher| dispatcher.deadline(now));
-        Step { admitted, attempts, deadline: retries.chain(check_at).min() }
+        retries.chain(check_at).min()
     }
 
     /// Spools what could not be read again after a restart, and discards the rest of the memory.
@@ -132,15 +165,18 @@ impl Scheduler {
         for submission in std::mem::take(&mut self.waiting) {
             self.admit(submission, now).reply();
         }
+
         let mut total = Unsent::default();
         for index in 0..self.dispatchers.len() {
             let keys = self.lanes_in_memory(index, |key, lane| {
                 self.is_at_risk(&key.producer) || self.overflows(index, key, lane, now)
             });
             let backlog = &mut self.dispatchers[index].backlog;
-            backlog.spill(&keys, true, now);
-            let Unsent { spooled, discarded } = backlog.unsent();
-            total = Unsent { spooled: total.spooled + spooled, discarded: total.discarded + discarded };
+            backlog.spill(&keys, SpillMode::Final, now);
+
+            let unsent = backlog.unsent();
+            total.spooled += unsent.spooled;
+            total.discarded += unsent.discarded;
         }
         total
     }
@@ -149,14 +185,18 @@ impl Scheduler {
         let Submission { producer, pushes, reply, .. } = submission;
         let (complete, receipt) = oneshot::channel();
         let origin = Arc::new(Origin::Producer(complete));
+
         for (dispatcher, pushes) in self.dispatchers.iter_mut().zip(pushes) {
             for push in pushes {
                 let key =
                     LaneKey { producer: producer.clone(), tenant: push.tenant.as_str().into(), stream: None };
-                dispatcher.backlog.append(key, Item::new(push, self.next_sequence, origin.clone(), now), now);
+                let item = Item::new(push, self.next_sequence, origin.clone(), now);
+                dispatcher.backlog.append(key, item, now);
             }
         }
         self.next_sequence += 1;
+
+        // No item holds the origin of an empty submission, so its receipt completes at once.
         if let Some(Origin::Producer(complete)) = Arc::into_inner(origin) {
             let _ = complete.send(());
         }
@@ -183,11 +223,14 @@ impl Scheduler {
                 (is_memory_full || lags(lane, now)) && self.overflows(index, key, lane, now)
             });
             let backlog = &mut self.dispatchers[index].backlog;
-            backlog.spill(&keys, false, now);
+            backlog.spill(&keys, SpillMode::WithinBudget, now);
+
             let is_blocked = keys.iter().any(|key| backlog.lanes[key].memory_bytes > 0);
-            if !is_blocked || !backlog.is_spool_full() && !backlog.is_memory_full() {
+            let is_full = backlog.is_spool_full() || backlog.is_memory_full();
+            if !is_blocked || !is_full {
                 return;
             }
+
             let limits = self.eviction_limits(index, now);
             if !self.dispatchers[index].backlog.evict(&limits, now) {
                 return;
@@ -201,20 +244,32 @@ impl Scheduler {
         if self.is_deferred(key, lane, now) {
             return true;
         }
-        let is_idle = |other: &Dispatcher| {
-            producer_lanes(&other.backlog, &key.producer).all(|(key, lane)| self.is_deferred(key, lane, now))
-        };
-        lags(lane, now) && (self.is_at_risk(&key.producer) || self.others(index).any(is_idle))
+        if !lags(lane, now) {
+            return false;
+        }
+        self.is_at_risk(&key.producer)
+            || self.others(index).any(|other| self.is_idle(other, &key.producer, now))
+    }
+
+    /// Returns `true` if a destination has sent all it can of a producer's batches.
+    fn is_idle(&self, dispatcher: &Dispatcher, producer: &Arc<str>, now: Instant) -> bool {
+        producer_lanes(&dispatcher.backlog, producer).all(|(key, lane)| self.is_deferred(key, lane, now))
     }
 
     /// Returns `true` if the server refuses only this lane's stream or tenant.
     fn is_deferred(&self, key: &LaneKey, lane: &Lane, now: Instant) -> bool {
-        let has_several_tenants = || self.producers.get(&key.producer).is_some_and(|p| p.has_several_tenants);
-        key.stream.is_some()
-            || lane.scope == Scope::Tenant
-                && (now >= lane.progress_at + TENANT_STALL || has_several_tenants())
+        if key.stream.is_some() {
+            return true;
+        }
+        if lane.scope != Scope::Tenant {
+            return false;
+        }
+
+        let is_stalled = now >= lane.progress_at + TENANT_STALL;
+        is_stalled || self.producers.get(&key.producer).is_some_and(|producer| producer.has_several_tenants)
     }
 
+    /// Returns `true` if the producer may be unable to read its input again.
     fn is_at_risk(&self, producer: &str) -> bool {
         self.producers.get(producer).is_some_and(|producer| match &producer.kind {
             InputKind::Rereadable(is_at_risk) => is_at_risk.load(Ordering::Relaxed),
@@ -222,26 +277,36 @@ impl Scheduler {
         })
     }
 
-    /// Returns the lanes that are down, each with the sequence number below which its batches may be evicted.
+    /// Returns what may be evicted from the lanes that are down.
+    fn eviction_limits(&self, index: usize, now: Instant) -> Vec<EvictionLimit> {
+        let mut by_producer_and_tenant = BTreeMap::new();
+        let mut limits = vec![];
+        for (key, lane) in &self.dispatchers[index].backlog.lanes {
+            if now < lane.progress_at + DOWN {
+                continue;
+            }
+
+            let keep_from = *by_producer_and_tenant
+                .entry((&key.producer, &key.tenant))
+                .or_insert_with(|| self.first_sequence_to_keep(index, key));
+            if keep_from > 0 {
+                limits.push(EvictionLimit { lane: key.clone(), keep_from });
+            }
+        }
+        limits
+    }
+
     /// Except for a pipe, a batch is evicted only if a working destination has finished with it.
-    fn eviction_limits(&self, index: usize, now: Instant) -> Vec<(LaneKey, u64)> {
-        let mut limits: BTreeMap<(&str, &str), u64> = BTreeMap::new();
-        let lanes = self.dispatchers[index].backlog.lanes.iter();
-        let down = lanes.filter(|(_, lane)| now >= lane.progress_at + DOWN).map(|(key, _)| {
-            let limit = limits.entry((&key.producer, &key.tenant)).or_insert_with(|| {
-                if self.producers.get(&key.producer).is_some_and(|p| matches!(p.kind, InputKind::Pipe)) {
-                    return u64::MAX;
-                }
-                let first_unsent = |other: &Dispatcher| {
-                    let lanes = producer_lanes(&other.backlog, &key.producer);
-                    let lanes = lanes.filter(|(other, _)| other.tenant == key.tenant);
-                    lanes.filter_map(|(_, lane)| Some(lane.items.front()?.sequence)).min().unwrap_or(u64::MAX)
-                };
-                self.others(index).filter(|other| other.has_succeeded).map(first_unsent).max().unwrap_or(0)
-            });
-            (key.clone(), *limit)
-        });
-        down.filter(|(_, limit)| *limit > 0).collect()
+    fn first_sequence_to_keep(&self, index: usize, key: &LaneKey) -> u64 {
+        if let Some(ProducerState { kind: InputKind::Pipe, .. }) = self.producers.get(&key.producer) {
+            return u64::MAX;
+        }
+
+        self.others(index)
+            .filter(|other| other.has_succeeded)
+            .map(|other| first_unsent_sequence(&other.backlog, key))
+            .max()
+            .unwrap_or(0)
     }
 
     /// Returns the lanes of a destination that have batches in memory and satisfy `predicate`.
@@ -260,6 +325,16 @@ impl Scheduler {
 
 fn lags(lane: &Lane, now: Instant) -> bool {
     lane.items.front().is_some_and(|item| item.submitted_at().is_none_or(|time| now >= time + LAG))
+}
+
+/// Returns the oldest sequence number in `backlog` for the producer and tenant of `key`, or `u64::MAX`.
+fn first_unsent_sequence(backlog: &Backlog, key: &LaneKey) -> u64 {
+    producer_lanes(backlog, &key.producer)
+        .filter(|(other, _)| other.tenant == key.tenant)
+        .filter_map(|(_, lane)| lane.items.front())
+        .map(|oldest| oldest.sequence)
+        .min()
+        .unwrap_or(u64::MAX)
 }
 
 fn producer_lanes<'b>(

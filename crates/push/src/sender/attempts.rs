@@ -5,10 +5,11 @@ use std::io::ErrorKind;
 use std::sync::Arc;
 use std::time::Duration;
 
+use http::StatusCode;
 use skald_model::push_report::PushReport;
 use tokio::time::Instant;
 
-use super::backlog::{Backlog, Lane, LaneKey};
+use super::backlog::{Backlog, Lane, LaneKey, NO_REQUEST, Position};
 use super::{Destination, DropReason, Dropped, Event};
 use crate::response::{Scope, SizeHint, Verdict};
 use crate::split::{self, Stream};
@@ -46,14 +47,46 @@ pub(super) struct Dispatcher {
     pub(super) backlog: Backlog,
     /// Whether the server has stored any entry.
     pub(super) has_succeeded: bool,
-    /// The uncompressed size above which requests are split, and when that limit expires.
-    size_limit: Option<(usize, Instant)>,
-    /// The size of the smallest entry that was dropped as too large, and when that knowledge expires.
-    dropped_size: Option<(usize, Instant)>,
+    /// The size above which requests are split.
+    size_limit: Option<LearnedSize>,
+    /// The size of the smallest entry that was dropped as too large.
+    dropped_size: Option<LearnedSize>,
     /// The earliest time at which a stream that has failed repeatedly is retried.
     stream_retry_at: Instant,
     last_request: u32,
     requests_in_flight: usize,
+}
+
+/// An uncompressed request size that was learned from the server's refusals.
+#[derive(Clone, Copy)]
+struct LearnedSize {
+    bytes: usize,
+    expires_at: Instant,
+}
+
+impl LearnedSize {
+    fn new(bytes: usize, now: Instant) -> Self {
+        Self { bytes, expires_at: now + SIZE_LIMIT_LIFETIME }
+    }
+}
+
+/// The order in which ready lanes are served, lowest first.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Priority {
+    /// Main lanes take turns.
+    Main { ready_at: Instant },
+    /// Throttled streams that make progress go before those that keep failing.
+    Throttled { failures: u32, ready_at: Instant },
+}
+
+impl Priority {
+    fn new(key: &LaneKey, lane: &Lane) -> Self {
+        let Lane { failures, ready_at, .. } = *lane;
+        match key.stream {
+            None => Self::Main { ready_at },
+            Some(_) => Self::Throttled { failures, ready_at },
+        }
+    }
 }
 
 /// One request.
@@ -66,10 +99,16 @@ pub(super) struct Attempt {
     push: Push,
 }
 
+/// A request and its response.
+pub(super) struct CompletedAttempt {
+    pub(super) attempt: Attempt,
+    pub(super) response: PushResponse,
+}
+
 impl Attempt {
-    pub(super) async fn send(self) -> (Self, PushResponse) {
+    pub(super) async fn send(self) -> CompletedAttempt {
         let response = self.destination.send(&self.push).await;
-        (self, response)
+        CompletedAttempt { attempt: self, response }
     }
 }
 
@@ -93,88 +132,117 @@ impl Dispatcher {
     }
 
     fn ready_at(&self, key: &LaneKey, lane: &Lane) -> Instant {
-        let is_paced = key.stream.is_some() && lane.failures > 1;
-        if is_paced { lane.ready_at.max(self.stream_retry_at) } else { lane.ready_at }
+        if is_paced(key, lane) { lane.ready_at.max(self.stream_retry_at) } else { lane.ready_at }
     }
 
     /// Starts the next request that is due, if any.
     pub(super) fn next_attempt(&mut self, destination_index: usize, now: Instant) -> Option<Attempt> {
         loop {
-            let (key, index) = self.next_item(now)?;
-            let push = match self.backlog.load(&key, index) {
-                Ok(push) => push,
-                Err(error) if error.kind() == ErrorKind::InvalidData => {
-                    self.backlog.discard(&key, index, DropReason::SpoolCorrupt, &error.to_string(), now);
-                    continue;
-                }
-                Err(error) => {
-                    let response = PushResponse::unavailable(format!("failed to read the spool: {error}"));
-                    self.back_off(&key, Scope::Server, &response, now);
-                    continue;
-                }
-            };
-            let limit = self.size_limit.filter(|(_, expires_at)| now < *expires_at);
-            let is_too_large = limit.is_some_and(|(bytes, _)| push.message_bytes() > bytes);
-            if self.divert(&key, index, &push, now) || is_too_large && self.halve(&key, index, &push, now) {
+            let Position { key, index } = self.next_item(now)?;
+            let key = key.clone();
+            let Some(push) = self.load(&key, index, now) else { continue };
+
+            if self.divert(&key, index, &push, now) {
                 continue;
             }
-            self.last_request = self.last_request.wrapping_add(1).max(1);
-            self.requests_in_flight += 1;
-            let lane = self.backlog.lanes.get_mut(&key)?;
-            lane.items[index].request = self.last_request;
-            lane.requests_in_flight += 1;
-            lane.ready_at = now;
-            if key.stream.is_some() && lane.failures > 1 {
-                self.stream_retry_at = now + STREAM_RETRY_INTERVAL;
+            if self.exceeds_size_limit(&push, now) && self.halve(&key, index, &push, now) {
+                continue;
             }
+
+            let request = self.mark_in_flight(&key, index, now)?;
             let destination = self.backlog.destination.clone();
-            return Some(Attempt { destination_index, destination, key, request: self.last_request, push });
+            return Some(Attempt { destination_index, destination, key, request, push });
         }
     }
 
-    /// Returns the lane and index of the next item to send. Main lanes take turns and go first. Of the
-    /// throttled streams, those that make progress go before those that keep failing.
-    fn next_item(&self, now: Instant) -> Option<(LaneKey, usize)> {
+    /// Returns the next item to send, by [`Priority`].
+    fn next_item(&self, now: Instant) -> Option<Position<'_>> {
         let Backlog { lanes, settings, .. } = &self.backlog;
         if self.requests_in_flight >= MAX_REQUESTS.max(settings.parallel_requests) {
             return None;
         }
+
         // Throttled streams of spooled batches pass through memory. If they cannot be spooled again, reading
         // further records would exceed the budget.
-        let throttled = lanes.iter().filter(|(key, _)| key.stream.is_some());
-        let can_read =
-            throttled.map(|(_, lane)| lane.memory_bytes).sum::<u64>() < 2 * settings.max_memory_bytes;
+        let can_read_spool = self.backlog.throttled_memory_bytes() < 2 * settings.max_memory_bytes;
+
         let ready = lanes.iter().filter_map(|(key, lane)| {
-            let is_main = key.stream.is_none();
-            let parallel = if is_main && lane.failures == 0 { settings.parallel_requests } else { 1 };
-            let index = lane.items.iter().position(|item| item.request == 0)?;
-            let has_capacity = if is_main {
-                can_read || lane.items[index].submitted_at().is_some()
-            } else {
-                self.requests_in_flight < MAX_STREAM_REQUESTS
-            };
-            let is_ready =
-                has_capacity && lane.requests_in_flight < parallel && self.ready_at(key, lane) <= now;
-            is_ready.then_some((((!is_main).then_some(lane.failures), lane.ready_at), key, index))
+            let index = self.ready_index(key, lane, can_read_spool, now)?;
+            Some((Position { key, index }, lane))
         });
-        ready.min_by_key(|(priority, ..)| *priority).map(|(_, key, index)| (key.clone(), index))
+        let (next, _) = ready.min_by_key(|(position, lane)| Priority::new(position.key, lane))?;
+        Some(next)
+    }
+
+    /// Returns the index of a lane's first waiting item, if it may be sent now.
+    fn ready_index(&self, key: &LaneKey, lane: &Lane, can_read_spool: bool, now: Instant) -> Option<usize> {
+        let is_main = key.stream.is_none();
+        let max_requests =
+            if is_main && lane.failures == 0 { self.backlog.settings.parallel_requests } else { 1 };
+        if lane.requests_in_flight >= max_requests || now < self.ready_at(key, lane) {
+            return None;
+        }
+
+        let index = lane.items.iter().position(|item| item.request == NO_REQUEST)?;
+        let has_capacity = if is_main {
+            can_read_spool || lane.items[index].submitted_at().is_some()
+        } else {
+            self.requests_in_flight < MAX_STREAM_REQUESTS
+        };
+        has_capacity.then_some(index)
+    }
+
+    /// Loads an item. Drops it if it is corrupt, and delays its lane if the spool cannot be read.
+    fn load(&mut self, key: &LaneKey, index: usize, now: Instant) -> Option<Push> {
+        match self.backlog.load(key, index) {
+            Ok(push) => Some(push),
+            Err(error) if error.kind() == ErrorKind::InvalidData => {
+                self.backlog.discard(key, index, DropReason::SpoolCorrupt, &error.to_string(), now);
+                None
+            }
+            Err(error) => {
+                let response = PushResponse::unavailable(format!("failed to read the spool: {error}"));
+                self.back_off(key, Scope::Server, &response, now);
+                None
+            }
+        }
+    }
+
+    fn exceeds_size_limit(&self, push: &Push, now: Instant) -> bool {
+        self.size_limit.is_some_and(|limit| now < limit.expires_at && push.message_bytes() > limit.bytes)
+    }
+
+    /// Assigns a new request ID to an item, and returns it.
+    fn mark_in_flight(&mut self, key: &LaneKey, index: usize, now: Instant) -> Option<u32> {
+        self.last_request = self.last_request.wrapping_add(1).max(NO_REQUEST + 1);
+        self.requests_in_flight += 1;
+
+        let lane = self.backlog.lanes.get_mut(key)?;
+        lane.items[index].request = self.last_request;
+        lane.requests_in_flight += 1;
+        lane.ready_at = now;
+
+        if is_paced(key, lane) {
+            self.stream_retry_at = now + STREAM_RETRY_INTERVAL;
+        }
+        Some(self.last_request)
     }
 
     /// Moves the streams of an item that already have a lane to that lane, so that they stay in order.
     /// Returns `false` if there are none.
     fn divert(&mut self, key: &LaneKey, index: usize, push: &Push, now: Instant) -> bool {
-        let with_stream = |hash| LaneKey { stream: Some(hash), ..key.clone() };
-        let lanes = &self.backlog.lanes;
-        if key.stream.is_some() || lanes.range(with_stream(0)..=with_stream(u64::MAX)).next().is_none() {
+        if key.stream.is_some() || !self.backlog.has_throttled_streams(key) {
             return false;
         }
+
         let message = push.message();
-        let is_throttled = |stream: &Stream<'_>| lanes.contains_key(&stream_key(key, stream));
-        let (throttled, others): (Vec<_>, Vec<_>) =
-            split::streams(&message).into_iter().partition(is_throttled);
+        let (throttled, others): (Vec<_>, Vec<_>) = split::streams(&message)
+            .into_iter()
+            .partition(|stream| self.backlog.lanes.contains_key(&stream_key(key, stream)));
         if throttled.is_empty() {
             return false;
         }
+
         let mut parts = split_by_stream(key, push, &throttled);
         if !others.is_empty() {
             parts.push((key.clone(), push.with_streams(&others, &mut Compressor::default())));
@@ -194,11 +262,13 @@ impl Dispatcher {
     pub(super) fn complete(&mut self, attempt: &Attempt, response: &PushResponse, now: Instant) {
         let Attempt { key, push, request, .. } = attempt;
         self.requests_in_flight -= 1;
+
         let lane = self.backlog.lanes.get_mut(key).expect("an item in flight is never removed");
         let index = lane.items.iter().position(|item| item.request == *request);
         let index = index.expect("an item in flight is never removed");
         lane.requests_in_flight -= 1;
-        lane.items[index].request = 0;
+        lane.items[index].request = NO_REQUEST;
+
         let mut outcome = Outcome { dispatcher: self, key, index, push, response, now };
         match &response.verdict {
             Verdict::Stored => {
@@ -209,7 +279,7 @@ impl Dispatcher {
             Verdict::TooLarge => outcome.shrink(),
             Verdict::Reported(report) => outcome.apply_report(report),
             Verdict::Retry(Scope::Streams, _) if key.stream.is_none() => {
-                outcome.defer(&split::streams(&push.message()), false);
+                outcome.defer(&split::streams(&push.message()), Accuracy::UpperBound);
             }
             Verdict::Retry(scope, hint) => outcome.retry(*scope, *hint),
         }
@@ -218,14 +288,28 @@ impl Dispatcher {
     /// Delays the next request of a lane.
     fn back_off(&mut self, key: &LaneKey, scope: Scope, response: &PushResponse, now: Instant) {
         let Some(lane) = self.backlog.lanes.get_mut(key) else { return };
-        (lane.failures, lane.scope) = (lane.failures.saturating_add(1), scope);
-        // One `Retry-After` covers all streams of a response, so it is too long for most of them.
-        let requested = response.retry_after.filter(|_| key.stream.is_none()).unwrap_or_default();
+        lane.failures = lane.failures.saturating_add(1);
+        lane.scope = scope;
+
+        let requested = match key.stream {
+            None => response.retry_after.unwrap_or_default(),
+            // One `Retry-After` covers all streams of a response, so it is too long for most of them.
+            Some(_) => Duration::ZERO,
+        };
         let delay = self.backlog.settings.backoff.delay(lane.failures).max(requested.min(MAX_RETRY_AFTER));
         lane.ready_at = now + delay.max(Duration::from_millis(1));
+
         let event = Event::Retrying { tenant: &key.tenant, delay, message: &response.message };
         self.backlog.destination.observe(event);
     }
+}
+
+/// How well the number of dropped entries is known.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Accuracy {
+    Exact,
+    /// The server may have stored some of them.
+    UpperBound,
 }
 
 /// A response and the item that it is for.
@@ -246,7 +330,9 @@ impl Outcome<'_> {
         let entries = ignored.unwrap_or(total);
         // The message has no sizes, so assume that the entries are of average size.
         let bytes = self.push.bytes * entries / total.max(1);
-        self.report_dropped(DropReason::Invalid, entries, bytes, ignored.is_some() || total == 1);
+        let accuracy = if ignored.is_some() || total == 1 { Accuracy::Exact } else { Accuracy::UpperBound };
+
+        self.report_dropped(DropReason::Invalid, entries, bytes, accuracy);
         self.report_sent(total - entries);
         self.finish(vec![]);
     }
@@ -256,59 +342,66 @@ impl Outcome<'_> {
         if !self.dispatcher.halve(self.key, self.index, self.push, self.now) {
             return self.reject_oversized();
         }
+
         // The halves are only about equal, and the larger one deserves an attempt.
         let limit = self.push.message_bytes() / 4 * 3;
-        self.dispatcher.size_limit = Some((limit, self.now + SIZE_LIMIT_LIFETIME));
+        self.dispatcher.size_limit = Some(LearnedSize::new(limit, self.now));
     }
 
     /// Drops a single entry that is too large, once it is clear that the refusal is not a passing fault.
     fn reject_oversized(&mut self) {
         let Self { key, push, now, .. } = *self;
         let bytes = push.message_bytes();
-        let known =
-            self.dispatcher.dropped_size.filter(|(size, expires_at)| *size <= bytes && now < *expires_at);
+        let known = self.dispatcher.dropped_size.filter(|size| size.bytes <= bytes && now < size.expires_at);
         let lane = &self.dispatcher.backlog.lanes[key];
         let is_persistent = lane.failures > 0 && now >= lane.progress_at + TOO_LARGE_GRACE;
+
         if bytes > MIN_TOO_LARGE_BYTES && (known.is_some() || is_persistent) {
-            self.dispatcher.dropped_size = known.or(Some((bytes, now + SIZE_LIMIT_LIFETIME)));
+            self.dispatcher.dropped_size = Some(known.unwrap_or(LearnedSize::new(bytes, now)));
             return self.reject();
         }
+
         // The limit that splitting arrived at may be an artifact of the fault.
         self.dispatcher.size_limit = None;
         self.retry(Scope::Server, SizeHint::None);
     }
 
+    /// Accounts for the stored and invalid entries of a push report, and defers its throttled streams.
     fn apply_report(&mut self, report: &PushReport) {
         let message = if report.throttled_streams.is_empty() { vec![] } else { self.push.message() };
-        let streams = split::streams(&message).into_iter().zip(0..);
-        let throttled = streams.filter(|(_, index)| report.throttled_streams.binary_search(index).is_ok());
-        let throttled: Vec<_> = throttled.map(|(stream, _)| stream).collect();
+        let mut throttled = vec![];
+        for (index, stream) in (0..).zip(split::streams(&message)) {
+            if report.throttled_streams.binary_search(&index).is_ok() {
+                throttled.push(stream);
+            }
+        }
+
         if throttled.len() < report.throttled_streams.len() {
             // The report does not match the request, so it proves nothing.
             return self.retry(Scope::Server, SizeHint::None);
         }
         if self.key.stream.is_some() && !throttled.is_empty() {
-            let rate = crate::response::parse_rate(&report.message);
-            return self.retry(Scope::Streams, rate.map_or(SizeHint::None, SizeHint::Rate));
+            return self.retry(Scope::Streams, SizeHint::from_rate_limit(&report.message));
         }
+
         let finished = self.push.batch.entries.saturating_sub(throttled.iter().map(Stream::entries).sum());
         let invalid = report.invalid_entries.min(finished);
-        self.report_dropped(DropReason::Invalid, invalid, report.invalid_bytes, true);
+        self.report_dropped(DropReason::Invalid, invalid, report.invalid_bytes, Accuracy::Exact);
         self.report_sent(finished - invalid);
-        self.defer(&throttled, true);
+        self.defer(&throttled, Accuracy::Exact);
     }
 
-    /// Finishes the item except for `streams`, each of which moves to a lane of its own. `is_exact` is `false`
-    /// if some of them may have been stored.
-    fn defer(&mut self, streams: &[Stream<'_>], is_exact: bool) {
+    /// Finishes the item except for `streams`, each of which moves to a lane of its own.
+    fn defer(&mut self, streams: &[Stream<'_>], accuracy: Accuracy) {
         let mut parts = split_by_stream(self.key, self.push, streams);
         if !parts.is_empty()
             && let Some(reason) = self.count_failure()
         {
             let bytes = parts.iter().map(|(_, part)| part.bytes).sum();
-            self.report_dropped(reason, streams.iter().map(Stream::entries).sum(), bytes, is_exact);
+            self.report_dropped(reason, streams.iter().map(Stream::entries).sum(), bytes, accuracy);
             parts.clear();
         }
+
         let keys: Vec<_> = parts.iter().map(|(key, _)| key.clone()).collect();
         self.finish(parts);
         for key in keys {
@@ -327,10 +420,12 @@ impl Outcome<'_> {
         {
             return;
         }
+
         if let Some(reason) = self.count_failure() {
-            self.report_dropped(reason, push.batch.entries, push.bytes, true);
+            self.report_dropped(reason, push.batch.entries, push.bytes, Accuracy::Exact);
             return self.finish(vec![]);
         }
+
         let failures = self.dispatcher.backlog.lanes[key].failures + 1;
         let is_persistent = failures.is_multiple_of(FAILURES_PER_SPLIT);
         let should_split = match hint {
@@ -350,8 +445,9 @@ impl Outcome<'_> {
         let Backlog { lanes, settings, .. } = &mut self.dispatcher.backlog;
         let item = &mut lanes.get_mut(self.key)?.items[self.index];
         item.failed_attempts = item.failed_attempts.saturating_add(1);
-        let is_exhausted = (1..=item.failed_attempts).contains(&settings.max_attempts);
-        if self.response.status == Some(429) {
+
+        let is_exhausted = settings.max_attempts > 0 && item.failed_attempts >= settings.max_attempts;
+        if self.response.status == Some(StatusCode::TOO_MANY_REQUESTS.as_u16()) {
             (is_exhausted || settings.drop_rate_limited).then_some(DropReason::RateLimited)
         } else {
             is_exhausted.then_some(DropReason::RetriesExhausted)
@@ -363,7 +459,9 @@ impl Outcome<'_> {
         let backlog = &mut self.dispatcher.backlog;
         backlog.replace(self.key, self.index, remaining, self.now);
         if let Some(lane) = backlog.lanes.get_mut(self.key) {
-            (lane.failures, lane.scope, lane.progress_at) = (0, Scope::Server, self.now);
+            lane.failures = 0;
+            lane.scope = Scope::Server;
+            lane.progress_at = self.now;
         }
     }
 
@@ -375,26 +473,33 @@ impl Outcome<'_> {
         }
     }
 
-    fn report_dropped(&self, reason: DropReason, entries: u64, bytes: u64, is_exact: bool) {
+    fn report_dropped(&self, reason: DropReason, entries: u64, bytes: u64, accuracy: Accuracy) {
         if entries > 0 {
             let tenant = &*self.key.tenant;
             let message = self.response.message.as_str();
+            let is_exact = accuracy == Accuracy::Exact;
             let dropped = Dropped { tenant, reason, entries, bytes, is_exact, message };
             self.dispatcher.backlog.destination.observe(Event::Dropped(dropped));
         }
     }
 }
 
+/// Returns `true` for a throttled stream that keeps failing, to which [`STREAM_RETRY_INTERVAL`] applies.
+fn is_paced(key: &LaneKey, lane: &Lane) -> bool {
+    key.stream.is_some() && lane.failures > 1
+}
+
 /// Returns one push per stream, each with the key of the stream's own lane.
 fn split_by_stream(key: &LaneKey, push: &Push, streams: &[Stream<'_>]) -> Vec<(LaneKey, Push)> {
     let mut compressor = Compressor::default();
-    let part =
-        |stream: &Stream<'_>| (stream_key(key, stream), push.with_streams(&[*stream], &mut compressor));
-    streams.iter().map(part).collect()
+    streams
+        .iter()
+        .map(|stream| (stream_key(key, stream), push.with_streams(&[*stream], &mut compressor)))
+        .collect()
 }
 
 fn stream_key(key: &LaneKey, stream: &Stream<'_>) -> LaneKey {
     let mut hasher = DefaultHasher::new();
     hasher.write(stream.labels);
-    LaneKey { stream: Some(hasher.finish()), ..key.clone() }
+    key.with_stream(hasher.finish())
 }

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -23,6 +24,10 @@ const MAX_LANES: usize = 20_000;
 /// Delay before the spool is written to again after an error.
 const WRITE_RETRY_DELAY: Duration = Duration::from_secs(5);
 
+/// The request ID of an item that is not in flight.
+pub(super) const NO_REQUEST: u32 = 0;
+
+/// The lanes of one destination.
 pub(super) struct Backlog {
     pub(super) destination: Arc<dyn Destination>,
     pub(super) settings: SendSettings,
@@ -43,6 +48,14 @@ pub(super) struct LaneKey {
     pub(super) stream: Option<u64>,
 }
 
+impl LaneKey {
+    /// Returns the key of a throttled stream of the same producer and tenant.
+    pub(super) fn with_stream(&self, hash: u64) -> Self {
+        Self { stream: Some(hash), ..self.clone() }
+    }
+}
+
+/// A FIFO queue of batches that retries independently of the others.
 pub(super) struct Lane {
     /// Ordered by sequence number.
     pub(super) items: VecDeque<Item>,
@@ -64,7 +77,7 @@ pub(super) struct Item {
     pub(super) entries: u64,
     pub(super) bytes: u64,
     pub(super) failed_attempts: u32,
-    /// The ID of the request in flight, or 0.
+    /// The ID of the request in flight, or [`NO_REQUEST`].
     pub(super) request: u32,
     body: Body,
 }
@@ -88,6 +101,28 @@ pub(super) enum Origin {
     Record(RecordId),
 }
 
+/// The position of an item in a backlog.
+pub(super) struct Position<'k> {
+    pub(super) key: &'k LaneKey,
+    pub(super) index: usize,
+}
+
+/// Allows the eviction of a lane's older batches.
+pub(super) struct EvictionLimit {
+    pub(super) lane: LaneKey,
+    /// The first sequence number to keep.
+    pub(super) keep_from: u64,
+}
+
+/// How much [`Backlog::spill`] may write.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum SpillMode {
+    /// Only parts of a record may exceed the spool's budget, because writing them frees the record.
+    WithinBudget,
+    /// Everything, because the sender is stopping and the batches would be lost.
+    Final,
+}
+
 impl Item {
     pub(super) fn new(push: Push, sequence: u64, origin: Arc<Origin>, submitted_at: Instant) -> Self {
         let body = Body::Memory(Box::new(MemoryBody { compressed: push.batch.body, submitted_at, origin }));
@@ -96,7 +131,7 @@ impl Item {
             entries: push.batch.entries,
             bytes: push.bytes,
             failed_attempts: 0,
-            request: 0,
+            request: NO_REQUEST,
             body,
         }
     }
@@ -109,10 +144,11 @@ impl Item {
         }
     }
 
-    fn segment(&self) -> Option<u32> {
+    /// Returns `true` if the spool has neither the batch nor a record that it was split from.
+    fn is_only_in_memory(&self) -> bool {
         match &self.body {
-            Body::Memory(_) => None,
-            Body::Spooled(id) => Some(id.segment),
+            Body::Memory(body) => matches!(*body.origin, Origin::Producer(_)),
+            Body::Spooled(_) => false,
         }
     }
 
@@ -127,8 +163,6 @@ impl Item {
 impl Backlog {
     /// Recovers the spooled batches. They return to the main lanes, whether or not they were throttled.
     pub(super) fn open(destination: Arc<dyn Destination>, settings: SendSettings, now: Instant) -> Self {
-        let dir = settings.spool_dir.clone();
-        let max_bytes = settings.max_spool_bytes;
         let mut backlog = Self {
             destination,
             settings,
@@ -139,30 +173,47 @@ impl Backlog {
             memory_bytes: 0,
             entries: 0,
         };
-        let Some(dir) = dir else { return backlog };
-        let opened = Spool::open(&dir, max_bytes, |id, record| {
-            if let Some((key, item, _)) = decode_record(id, record) {
-                backlog.append(key, item, now);
-            }
-        });
-        match opened {
-            Ok(spool) => {
-                if let bytes @ 1.. = spool.corrupt_bytes() {
-                    backlog.report(&io::Error::other(format!(
-                        "skipped {bytes} bytes of torn or corrupt records"
-                    )));
-                }
-                backlog.spool = Some(spool);
-            }
-            Err(error) => {
-                backlog.report(&error);
-                (backlog.lanes, backlog.entries) = (BTreeMap::new(), 0);
-            }
-        }
-        for lane in backlog.lanes.values_mut() {
-            lane.items.make_contiguous().sort_by_key(|item| item.sequence);
+
+        if let Some(dir) = backlog.settings.spool_dir.clone() {
+            backlog.recover(&dir, now);
         }
         backlog
+    }
+
+    fn recover(&mut self, dir: &Path, now: Instant) {
+        let opened = Spool::open(dir, self.settings.max_spool_bytes, |id, record| {
+            if let Some(Record { key, item, .. }) = decode_record(id, record) {
+                self.append(key, item, now);
+            }
+        });
+        let spool = match opened {
+            Ok(spool) => spool,
+            Err(error) => {
+                self.report(&error);
+                self.lanes.clear();
+                self.entries = 0;
+                return;
+            }
+        };
+
+        if spool.corrupt_bytes() > 0 {
+            let message = format!("skipped {} bytes of torn or corrupt records", spool.corrupt_bytes());
+            self.report(&io::Error::other(message));
+        }
+        self.spool = Some(spool);
+
+        for lane in self.lanes.values_mut() {
+            lane.items.make_contiguous().sort_by_key(|item| item.sequence);
+        }
+    }
+
+    /// Returns `true` if any stream of the producer and tenant of `key` has a lane of its own.
+    pub(super) fn has_throttled_streams(&self, key: &LaneKey) -> bool {
+        self.lanes.range(key.with_stream(0)..=key.with_stream(u64::MAX)).next().is_some()
+    }
+
+    pub(super) fn throttled_memory_bytes(&self) -> u64 {
+        self.lanes.iter().filter(|(key, _)| key.stream.is_some()).map(|(_, lane)| lane.memory_bytes).sum()
     }
 
     pub(super) fn is_memory_full(&self) -> bool {
@@ -178,12 +229,12 @@ impl Backlog {
     }
 
     /// Adds an item to the end of a lane, which is created if necessary.
-    pub(super) fn append(&mut self, key: LaneKey, item: Item, now: Instant) -> &mut Lane {
-        self.insert(key, usize::MAX, item, now)
+    pub(super) fn append(&mut self, key: LaneKey, item: Item, now: Instant) {
+        self.insert(key, usize::MAX, item, now);
     }
 
     /// Adds an item at `index`, or at the end if the lane is shorter.
-    pub(super) fn insert(&mut self, key: LaneKey, index: usize, item: Item, now: Instant) -> &mut Lane {
+    fn insert(&mut self, key: LaneKey, index: usize, item: Item, now: Instant) {
         let lane = self.lanes.entry(key).or_insert_with(|| Lane {
             items: VecDeque::new(),
             memory_bytes: 0,
@@ -193,11 +244,11 @@ impl Backlog {
             ready_at: now,
             progress_at: now,
         });
+
         self.entries += item.entries;
         self.memory_bytes += item.memory_bytes();
         lane.memory_bytes += item.memory_bytes();
         lane.items.insert(index.min(lane.items.len()), item);
-        lane
     }
 
     /// Replaces an item with `parts` of it, which may be none. Parts for the same lane take the item's place,
@@ -208,17 +259,23 @@ impl Backlog {
         self.entries -= item.entries;
         self.memory_bytes -= item.memory_bytes();
         lane.memory_bytes -= item.memory_bytes();
+
         let (origin, submitted_at) = match item.body {
             Body::Memory(body) => (body.origin, body.submitted_at),
             Body::Spooled(id) => (Arc::new(Origin::Record(id)), now),
         };
-        let mut next_index = index..;
+        let mut next_index = index;
         for (part_key, push) in parts {
-            let part = Item::new(push, item.sequence, origin.clone(), submitted_at);
-            let index = if part_key == *key { next_index.next() } else { None };
-            let part = Item { failed_attempts: item.failed_attempts, ..part };
-            self.insert(part_key, index.unwrap_or(usize::MAX), part, now);
+            let mut part = Item::new(push, item.sequence, origin.clone(), submitted_at);
+            part.failed_attempts = item.failed_attempts;
+            if part_key == *key {
+                self.insert(part_key, next_index, part, now);
+                next_index += 1;
+            } else {
+                self.append(part_key, part, now);
+            }
         }
+
         self.release(origin);
         if self.lanes.get(key).is_some_and(|lane| lane.items.is_empty()) {
             self.lanes.remove(key);
@@ -243,8 +300,15 @@ impl Backlog {
     /// Gives up one reference to `origin`, and releases it if that was the last.
     pub(super) fn release(&mut self, origin: Arc<Origin>) {
         match Arc::into_inner(origin) {
-            Some(Origin::Producer(receipt)) => drop(receipt.send(())),
-            Some(Origin::Record(id)) => self.spool.iter_mut().for_each(|spool| spool.release(id)),
+            Some(Origin::Producer(receipt)) => {
+                // The producer may have stopped waiting.
+                let _ = receipt.send(());
+            }
+            Some(Origin::Record(id)) => {
+                if let Some(spool) = &mut self.spool {
+                    spool.release(id);
+                }
+            }
             None => {}
         }
     }
@@ -257,44 +321,65 @@ impl Backlog {
             Body::Spooled(id) => {
                 let spool = self.spool.as_mut().expect("spooled items have a spool");
                 let record = Bytes::from(spool.read(*id)?);
-                let (.., body) = decode_record(*id, &record).ok_or(io::ErrorKind::InvalidData)?;
-                record.slice_ref(body)
+                let decoded = decode_record(*id, &record).ok_or(io::ErrorKind::InvalidData)?;
+                record.slice_ref(decoded.body)
             }
         };
+
         let batch = EncodedBatch { entries: item.entries, body };
         Ok(Push { tenant: key.tenant.to_string(), batch, bytes: item.bytes })
     }
 
     /// Moves the batches of the given lanes from memory to the spool, as far as it has capacity.
-    ///
-    /// Parts of a record may exceed the budget, because writing them frees the record. So may all batches
-    /// if `is_final` is set, because they would be lost otherwise.
-    pub(super) fn spill(&mut self, keys: &[LaneKey], is_final: bool, now: Instant) {
-        let is_paused = self.write_failed_at.is_some_and(|time| now < time + WRITE_RETRY_DELAY);
-        let can_write = is_final || !is_paused && self.lanes.len() <= MAX_LANES;
-        if keys.is_empty() || !can_write || self.settings.max_spool_bytes == 0 {
+    pub(super) fn spill(&mut self, keys: &[LaneKey], mode: SpillMode, now: Instant) {
+        if keys.is_empty() || !self.can_write(mode, now) {
             return;
         }
+
         let mut origins = vec![];
-        let written = self.compact().and_then(|()| self.write_lanes(keys, is_final, &mut origins));
-        let result = written.and(self.spool.as_mut().map_or(Ok(()), Spool::sync));
-        if let (Err(error), None) = (&result, self.write_failed_at) {
-            self.report(error);
+        let written = self.compact().and_then(|()| self.write_lanes(keys, mode, &mut origins));
+        let synced = self.spool.as_mut().map_or(Ok(()), Spool::sync);
+        match written.and(synced) {
+            Ok(()) => self.write_failed_at = None,
+            Err(error) => {
+                if self.write_failed_at.is_none() {
+                    self.report(&error);
+                }
+                self.write_failed_at = Some(now);
+            }
         }
-        self.write_failed_at = result.err().map(|_| now);
-        origins.into_iter().for_each(|origin| self.release(origin));
-        if self.is_spool_full() && !std::mem::replace(&mut self.has_reported_full, true) {
+
+        for origin in origins {
+            self.release(origin);
+        }
+        self.report_if_full();
+    }
+
+    fn can_write(&self, mode: SpillMode, now: Instant) -> bool {
+        if self.settings.max_spool_bytes == 0 {
+            return false;
+        }
+        let is_paused = self.write_failed_at.is_some_and(|time| now < time + WRITE_RETRY_DELAY);
+        mode == SpillMode::Final || (!is_paused && self.lanes.len() <= MAX_LANES)
+    }
+
+    /// Reports a full spool once, and again only after it has been half empty.
+    fn report_if_full(&mut self) {
+        if self.is_spool_full() && !self.has_reported_full {
+            self.has_reported_full = true;
             let message = format!("spool has reached its limit of {} bytes", self.settings.max_spool_bytes);
             self.report(&io::Error::new(io::ErrorKind::StorageFull, message));
         }
-        self.has_reported_full &= self.spool_bytes() > self.settings.max_spool_bytes / 2;
+        if self.spool_bytes() <= self.settings.max_spool_bytes / 2 {
+            self.has_reported_full = false;
+        }
     }
 
     /// Writes batches to the spool. The caller must sync it before it releases `origins`.
     fn write_lanes(
         &mut self,
         keys: &[LaneKey],
-        is_final: bool,
+        mode: SpillMode,
         origins: &mut Vec<Arc<Origin>>,
     ) -> io::Result<()> {
         let Some(spool) = &mut self.spool else { return Ok(()) };
@@ -302,9 +387,10 @@ impl Backlog {
             let Some(lane) = self.lanes.get_mut(key) else { continue };
             for item in &mut lane.items {
                 let Body::Memory(body) = &item.body else { continue };
-                if spool.is_full() && !is_final && matches!(*body.origin, Origin::Producer(_)) {
+                if spool.is_full() && mode == SpillMode::WithinBudget && item.is_only_in_memory() {
                     continue;
                 }
+
                 let id = spool.append(&encode_record(key, item, &body.compressed))?;
                 origins.push(body.origin.clone());
                 self.memory_bytes -= item.memory_bytes();
@@ -322,6 +408,7 @@ impl Backlog {
         if sparse.is_empty() {
             return Ok(());
         }
+
         let mut moved = vec![];
         let mut items = self.lanes.values_mut().flat_map(|lane| &mut lane.items);
         let copied = items.try_for_each(|item| {
@@ -334,47 +421,67 @@ impl Backlog {
             }
             Ok(())
         });
-        let result = copied.and(spool.sync());
-        moved.into_iter().for_each(|id| spool.release(id));
-        result
+
+        let synced = spool.sync();
+        for id in moved {
+            spool.release(id);
+        }
+        copied.and(synced)
     }
 
     /// Evicts the oldest batches that free some capacity: one segment of a full spool, or else one batch if
-    /// memory is full. `limits` has the lanes to evict from, each with the first sequence number to keep.
-    /// Returns `false` if nothing was evicted.
-    pub(super) fn evict(&mut self, limits: &[(LaneKey, u64)], now: Instant) -> bool {
-        // The key and index of each candidate, grouped by segment. Batches in memory are under `None`.
-        let mut candidates: BTreeMap<Option<u32>, Vec<(&LaneKey, usize)>> = BTreeMap::new();
-        for (key, limit) in limits {
-            let items = self.lanes.get(key).into_iter().flat_map(|lane| lane.items.iter().enumerate());
-            for (index, item) in items.filter(|(_, item)| item.sequence < *limit && item.request == 0) {
-                candidates.entry(item.segment()).or_default().push((key, index));
-            }
-        }
-        let in_memory = candidates.remove(&None).filter(|_| self.is_memory_full()).into_iter().flatten();
-        let oldest = in_memory.min_by_key(|(key, index)| self.lanes[*key].items[*index].sequence);
-        let spool = self.spool.as_ref().filter(|spool| spool.is_full() && self.settings.max_spool_bytes > 0);
-        let segment = candidates.into_iter().find_map(|(segment, items)| {
-            (spool?.live_records(segment?) == items.len() as u64).then_some(items)
-        });
-        let Some(victims) = segment.or(oldest.map(|victim| vec![victim])) else { return false };
-        for (key, index) in victims.into_iter().rev() {
-            self.discard(
-                key,
-                index,
-                DropReason::SpoolFull,
-                "server is not accepting entries and the spool is full",
-                now,
-            );
+    /// memory is full. Returns `false` if nothing was evicted.
+    pub(super) fn evict(&mut self, limits: &[EvictionLimit], now: Instant) -> bool {
+        let Some(victims) = self.choose_victims(limits) else { return false };
+
+        let message = "server is not accepting entries and the spool is full";
+        // Removing from the back keeps the other indices valid.
+        for Position { key, index } in victims.into_iter().rev() {
+            self.discard(key, index, DropReason::SpoolFull, message, now);
         }
         true
+    }
+
+    fn choose_victims<'k>(&self, limits: &'k [EvictionLimit]) -> Option<Vec<Position<'k>>> {
+        let mut in_memory = vec![];
+        let mut by_segment: BTreeMap<u32, Vec<_>> = BTreeMap::new();
+        for EvictionLimit { lane: key, keep_from } in limits {
+            let Some(lane) = self.lanes.get(key) else { continue };
+            for (index, item) in lane.items.iter().enumerate() {
+                if item.sequence >= *keep_from || item.request != NO_REQUEST {
+                    continue;
+                }
+                let position = Position { key, index };
+                match &item.body {
+                    Body::Memory(_) => in_memory.push(position),
+                    Body::Spooled(id) => by_segment.entry(id.segment).or_default().push(position),
+                }
+            }
+        }
+
+        if let Some(spool) = &self.spool
+            && spool.is_full()
+            && self.settings.max_spool_bytes > 0
+        {
+            // A segment is freed only if all its records are evicted.
+            for (segment, candidates) in by_segment {
+                if spool.live_records(segment) == candidates.len() as u64 {
+                    return Some(candidates);
+                }
+            }
+        }
+
+        if !self.is_memory_full() {
+            return None;
+        }
+        let oldest = in_memory.into_iter().min_by_key(|at| self.lanes[at.key].items[at.index].sequence)?;
+        Some(vec![oldest])
     }
 
     /// Counts the unsent entries by where they are.
     pub(super) fn unsent(&self) -> Unsent {
         let items = self.lanes.values().flat_map(|lane| &lane.items);
-        let is_lost = |item: &&Item| matches!(&item.body, Body::Memory(body) if matches!(*body.origin, Origin::Producer(_)));
-        let discarded = items.filter(is_lost).map(|item| item.entries).sum();
+        let discarded = items.filter(|item| item.is_only_in_memory()).map(|item| item.entries).sum();
         Unsent { spooled: self.entries - discarded, discarded }
     }
 
@@ -400,19 +507,28 @@ fn encode_record(key: &LaneKey, item: &Item, body: &[u8]) -> Vec<u8> {
     record
 }
 
-fn decode_record(id: RecordId, mut record: &[u8]) -> Option<(LaneKey, Item, &[u8])> {
-    let rest = &mut record;
-    let sequence = take_varint(rest)?;
-    let entries = take_varint(rest)?;
-    let bytes = take_varint(rest)?;
-    let mut take_text = || {
-        let length = usize::try_from(take_varint(rest)?).ok()?;
-        std::str::from_utf8(rest.split_off(..length)?).ok().map(Arc::from)
-    };
-    let key = LaneKey { producer: take_text()?, tenant: take_text()?, stream: None };
-    Some((
-        key,
-        Item { sequence, entries, bytes, failed_attempts: 0, request: 0, body: Body::Spooled(id) },
-        record,
-    ))
+/// A decoded spool record.
+struct Record<'r> {
+    key: LaneKey,
+    item: Item,
+    body: &'r [u8],
+}
+
+fn decode_record(id: RecordId, mut rest: &[u8]) -> Option<Record<'_>> {
+    let sequence = take_varint(&mut rest)?;
+    let entries = take_varint(&mut rest)?;
+    let bytes = take_varint(&mut rest)?;
+    let producer = take_text(&mut rest)?;
+    let tenant = take_text(&mut rest)?;
+
+    let key = LaneKey { producer, tenant, stream: None };
+    let item =
+        Item { sequence, entries, bytes, failed_attempts: 0, request: NO_REQUEST, body: Body::Spooled(id) };
+    Some(Record { key, item, body: rest })
+}
+
+fn take_text(rest: &mut &[u8]) -> Option<Arc<str>> {
+    let length = usize::try_from(take_varint(rest)?).ok()?;
+    let bytes = rest.split_off(..length)?;
+    std::str::from_utf8(bytes).ok().map(Arc::from)
 }
