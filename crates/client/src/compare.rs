@@ -1,10 +1,11 @@
 //! `skald compare`: prints how the lines of a query differ from a baseline.
 
 use std::io::{self, Write};
+use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use serde::Deserialize;
-use skald_config::units::parse_nanos;
+use skald_config::units::parse_duration;
 use skald_logql::syntax::quote;
 use skald_model::rfc3339;
 
@@ -32,8 +33,8 @@ pub struct Args {
     #[arg(long, value_name = "TIME")]
     baseline_to: Option<String>,
     /// Compare with the same period this much earlier (1d, 7d)
-    #[arg(long, value_name = "DURATION", value_parser = parse_nanos, conflicts_with_all = ["baseline_from", "baseline_to"])]
-    baseline_offset: Option<i64>,
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration, conflicts_with_all = ["baseline_from", "baseline_to"])]
+    baseline_offset: Option<Duration>,
     #[command(flatten)]
     output: ReportFlags,
     #[command(flatten)]
@@ -113,82 +114,82 @@ struct Field {
 
 /// Prints the totals of both sides, then the patterns and fields that differ.
 pub(crate) async fn run(args: &Args, mut session: Session) -> Result<()> {
-    let mut parameters = args.times.to_parameters(session.now)?.to_vec();
-    parameters.push(("query", search::to_logql(&session, &args.query, RetryMode::FailFast).await?));
-    if let Some(baseline) = &args.baseline {
-        parameters.push(("baseline", search::to_logql(&session, baseline, RetryMode::FailFast).await?));
-    }
-    let bounds = [
-        ("baseline_start", "--baseline-from", &args.baseline_from),
-        ("baseline_end", "--baseline-to", &args.baseline_to),
-    ];
-    for (name, flag, text) in bounds {
-        if let Some(text) = text {
-            parameters.push((name, time::format_exact(time::parse_flag(flag, text, session.now)?)));
-        }
-    }
-    if let Some(offset) = args.baseline_offset {
-        parameters.push(("baseline_offset", format!("{}ms", offset / 1_000_000)));
-    }
+    let parameters = request_parameters(args, &session).await?;
     if let Some(report) = args.output.fetch::<Report>(&mut session, "/api/v1/compare", parameters).await? {
-        report.write(&mut session.out, args.output.queries).context("failed to write")?;
+        report.write(&mut session.out, &args.output).context("failed to write")?;
     }
     session.out.flush().context("failed to write")
 }
 
+async fn request_parameters(args: &Args, session: &Session) -> Result<Vec<(&'static str, String)>> {
+    let mut parameters = args.times.to_parameters(session.now)?.to_vec();
+    parameters.push(("query", search::to_logql(session, &args.query, RetryMode::FailFast).await?));
+    if let Some(baseline) = &args.baseline {
+        parameters.push(("baseline", search::to_logql(session, baseline, RetryMode::FailFast).await?));
+    }
+
+    if let Some(text) = &args.baseline_from {
+        let start = time::parse_flag("--baseline-from", text, session.now)?;
+        parameters.push(("baseline_start", time::format_exact(start)));
+    }
+    if let Some(text) = &args.baseline_to {
+        let end = time::parse_flag("--baseline-to", text, session.now)?;
+        parameters.push(("baseline_end", time::format_exact(end)));
+    }
+    if let Some(offset) = args.baseline_offset {
+        parameters.push(("baseline_offset", format!("{}ms", offset.as_millis())));
+    }
+    Ok(parameters)
+}
+
 impl Report {
-    fn write(&self, out: &mut impl Write, with_queries: bool) -> io::Result<()> {
+    fn write(&self, out: &mut impl Write, flags: &ReportFlags) -> io::Result<()> {
         let totals = [self.selection.row("selection"), self.baseline.row("baseline")];
         let align = [Align::Left, Align::Right, Align::Right, Align::Left, Align::Left];
         write_table(out, ["", "LINES", "PER MINUTE", "TIME", "QUERY"], &totals, align)?;
+
         if self.status == "compared" && self.patterns.is_empty() && self.fields.is_empty() {
             writeln!(out, "\nNo differences in patterns, labels or fields.")?;
         }
+        self.write_patterns(out, flags)?;
+        self.write_fields(out, flags)
+    }
+
+    fn write_patterns(&self, out: &mut impl Write, flags: &ReportFlags) -> io::Result<()> {
         let mut rows = Vec::new();
-        for Pattern { pattern, level, expected_lines, labels, settings, difference } in &self.patterns {
-            let change = match &*difference.change {
-                // The server rounds to hundredths, which can yield zero.
-                "more" => format!("{:.1}x more", difference.lines as f64 / expected_lines.max(0.01)),
-                "less" => format!("{:.1}x less", expected_lines / difference.lines as f64),
-                other => other.to_owned(),
-            };
-            let [lines, baseline] = [difference.lines, difference.baseline_lines].map(format_count);
-            rows.push([change, lines, baseline, cell(level), cell(pattern)]);
-            for Setting { name, value, baseline_value } in settings {
+        for pattern in &self.patterns {
+            rows.push(pattern.row());
+            for Setting { name, value, baseline_value } in &pattern.settings {
                 rows.push(continuation(format!("  {name}: {baseline_value} → {value}")));
             }
-            let labels: Vec<_> =
-                labels.iter().map(|label| format!("{}={}", label.name, quote(&label.value))).collect();
-            rows.extend((!labels.is_empty()).then(|| continuation(format!("  from {}", labels.join(", ")))));
-            rows.extend(with_queries.then(|| continuation(difference.command())));
+            if !pattern.labels.is_empty() {
+                rows.push(continuation(format!("  from {}", pattern.format_labels())));
+            }
+            if flags.queries {
+                rows.push(continuation(pattern.difference.command()));
+            }
         }
-        let header = ["CHANGE", "LINES", "BASELINE", "LEVEL", "PATTERN"];
-        write_section(out, header, &rows, align, self.omitted_patterns)?;
 
+        let header = ["CHANGE", "LINES", "BASELINE", "LEVEL", "PATTERN"];
+        let align = [Align::Left, Align::Right, Align::Right, Align::Left, Align::Left];
+        write_section(out, header, &rows, align, self.omitted_patterns)
+    }
+
+    fn write_fields(&self, out: &mut impl Write, flags: &ReportFlags) -> io::Result<()> {
         let mut rows = Vec::new();
-        for Field { name, operator, value, estimated, difference } in &self.fields {
-            let count = |lines, totals: &Totals| {
-                let mark = if *estimated { "~" } else { "" };
-                format!("{mark}{} ({})", format_count(lines), format_share(lines, totals.lines))
-            };
-            let condition = if operator == "=" {
-                format!("{name}={}", quote(value))
-            } else {
-                format!("{name} {operator} {value}")
-            };
-            let lines = count(difference.lines, &self.selection);
-            let baseline = count(difference.baseline_lines, &self.baseline);
-            rows.push([difference.change.clone(), lines, baseline, condition]);
-            rows.extend(with_queries.then(|| continuation(difference.command())));
+        for field in &self.fields {
+            let difference = &field.difference;
+            let lines = field.format_lines(difference.lines, &self.selection);
+            let baseline = field.format_lines(difference.baseline_lines, &self.baseline);
+            rows.push([difference.change.clone(), lines, baseline, field.condition()]);
+            if flags.queries {
+                rows.push(continuation(difference.command()));
+            }
         }
+
+        let header = ["CHANGE", "LINES", "BASELINE", "LABEL OR FIELD"];
         let align = [Align::Left, Align::Right, Align::Right, Align::Left];
-        write_section(
-            out,
-            ["CHANGE", "LINES", "BASELINE", "LABEL OR FIELD"],
-            &rows,
-            align,
-            self.omitted_fields,
-        )
+        write_section(out, header, &rows, align, self.omitted_fields)
     }
 }
 
@@ -211,12 +212,10 @@ fn write_section<const N: usize>(
 
 impl Totals {
     fn row(&self, name: &str) -> [String; 5] {
-        let seconds =
-            |text: &str| rfc3339::parse(text.as_bytes()).map_or_else(String::new, rfc3339::format_seconds);
         let ranges: Vec<_> = self
             .ranges
             .iter()
-            .map(|span| format!("{} to {}", seconds(&span.start), seconds(&span.end)))
+            .map(|span| format!("{} to {}", whole_seconds(&span.start), whole_seconds(&span.end)))
             .collect();
         let rate = if self.lines == 0 { 0.0 } else { self.lines as f64 * 60.0 / self.seconds };
         [
@@ -226,6 +225,47 @@ impl Totals {
             ranges.join(", "),
             cell(&self.query),
         ]
+    }
+}
+
+/// Removes the fraction from an RFC 3339 time.
+fn whole_seconds(time: &str) -> String {
+    rfc3339::parse(time.as_bytes()).map_or_else(String::new, rfc3339::format_seconds)
+}
+
+impl Pattern {
+    fn row(&self) -> [String; 5] {
+        let Difference { lines, baseline_lines, .. } = self.difference;
+        let change = match self.difference.change.as_str() {
+            // The server rounds to hundredths, which can yield zero.
+            "more" => format!("{:.1}x more", lines as f64 / self.expected_lines.max(0.01)),
+            "less" => format!("{:.1}x less", self.expected_lines / lines as f64),
+            other => other.to_owned(),
+        };
+        [change, format_count(lines), format_count(baseline_lines), cell(&self.level), cell(&self.pattern)]
+    }
+
+    fn format_labels(&self) -> String {
+        let labels: Vec<_> =
+            self.labels.iter().map(|label| format!("{}={}", label.name, quote(&label.value))).collect();
+        labels.join(", ")
+    }
+}
+
+impl Field {
+    /// Formats a line count with its percentage of `totals`.
+    fn format_lines(&self, lines: u64, totals: &Totals) -> String {
+        let mark = if self.estimated { "~" } else { "" };
+        format!("{mark}{} ({})", format_count(lines), format_share(lines, totals.lines))
+    }
+
+    fn condition(&self) -> String {
+        let Self { name, operator, value, .. } = self;
+        if operator == "=" {
+            format!("{name}={}", quote(value))
+        } else {
+            format!("{name} {operator} {value}")
+        }
     }
 }
 

@@ -90,23 +90,9 @@ impl Connection {
 
     /// Merges the flags with the environment variables that `env` looks up.
     pub(crate) fn resolve(&self, env: impl Fn(&str) -> Option<String>) -> Result<Settings> {
-        let mut headers = HeaderMap::new();
-        if let Some(tenant) = self.tenant.clone().or_else(|| prefixed_env_var(&env, "ORG_ID")) {
-            headers.insert("x-scope-orgid", header_value("tenant", &tenant)?);
-        }
-        if let Some(value) = self.credentials.header(&env)? {
-            headers.insert(AUTHORIZATION, value);
-        }
-        for header in &self.headers {
-            let (name, text) =
-                header.expose().split_once(':').context("invalid --header: expected NAME: VALUE")?;
-            let name: HeaderName = name.trim().parse().context("invalid --header: invalid header name")?;
-            let mut value = header_value("--header", text.trim())?;
-            value.set_sensitive(true);
-            headers.append(name, value);
-        }
-        let address = self.addr.clone().or_else(|| prefixed_env_var(&env, "ADDR").map(SecretUrl::new));
-        let address = address.unwrap_or_else(|| DEFAULT_ADDRESS.into());
+        let headers = self.resolve_headers(&env)?;
+        let address = flag_or_env(self.addr.as_ref(), &env, "ADDR").unwrap_or_else(|| DEFAULT_ADDRESS.into());
+
         Ok(Settings {
             address: parse_address(&address)?,
             headers,
@@ -116,6 +102,26 @@ impl Connection {
             timeout: self.timeout,
         })
     }
+
+    fn resolve_headers(&self, env: impl Fn(&str) -> Option<String>) -> Result<HeaderMap> {
+        let mut headers = HeaderMap::new();
+        if let Some(tenant) = flag_or_env(self.tenant.as_ref(), &env, "ORG_ID") {
+            headers.insert("x-scope-orgid", header_value("tenant", &tenant)?);
+        }
+        if let Some(value) = self.credentials.header(&env)? {
+            headers.insert(AUTHORIZATION, value);
+        }
+
+        for header in &self.headers {
+            let (name, text) =
+                header.expose().split_once(':').context("invalid --header: expected NAME: VALUE")?;
+            let name: HeaderName = name.trim().parse().context("invalid --header: invalid header name")?;
+            let mut value = header_value("--header", text.trim())?;
+            value.set_sensitive(true);
+            headers.append(name, value);
+        }
+        Ok(headers)
+    }
 }
 
 impl CredentialFlags {
@@ -124,33 +130,43 @@ impl CredentialFlags {
     /// # Errors
     /// Fails if the token file is unreadable, or if the credentials are invalid or of both kinds.
     pub fn header(&self, env: impl Fn(&str) -> Option<String>) -> Result<Option<HeaderValue>> {
-        let flag_or_env =
-            |flag: &Option<String>, name: &str| flag.clone().or_else(|| prefixed_env_var(&env, name));
-        let secret = |flag: &Option<Secret>, name: &str| {
-            flag_or_env(&flag.as_ref().map(|flag| flag.expose().to_owned()), name)
-        };
+        let token = self.resolve_token(&env)?;
+        let username = flag_or_env(self.username.as_ref(), &env, "USERNAME");
 
-        let mut token = secret(&self.bearer_token, "BEARER_TOKEN");
-        let env_file = || prefixed_env_var(&env, "BEARER_TOKEN_FILE").map(PathBuf::from);
-        if token.is_none()
-            && let Some(path) = self.bearer_token_file.clone().or_else(env_file)
-        {
-            let context = || format!("failed to read the bearer token from {}", path.display());
-            token = Some(std::fs::read_to_string(&path).with_context(context)?);
-        }
-        let user = flag_or_env(&self.username, "USERNAME");
-        let credentials = match (user, token) {
+        let credentials = match (username, token) {
             (Some(_), Some(_)) => bail!("basic authentication and a bearer token are mutually exclusive"),
             (Some(username), None) => {
-                let password = secret(&self.password, "PASSWORD").unwrap_or_default();
-                Some(Credentials::Basic { username, password })
+                let password = flag_or_env(self.password.as_ref(), &env, "PASSWORD").unwrap_or_default();
+                Credentials::Basic { username, password: password.expose().to_owned() }
             }
-            (None, Some(token)) => Some(Credentials::Bearer(token)),
-            (None, None) => None,
+            (None, Some(token)) => Credentials::Bearer(token),
+            (None, None) => return Ok(None),
         };
-        let Some(credentials) = credentials else { return Ok(None) };
         credentials.header().map(Some).with_context(|| invalid_header_message("credentials"))
     }
+
+    /// Returns the bearer token. An inline token takes precedence over a file.
+    fn resolve_token(&self, env: impl Fn(&str) -> Option<String>) -> Result<Option<String>> {
+        if let Some(token) = flag_or_env(self.bearer_token.as_ref(), &env, "BEARER_TOKEN") {
+            return Ok(Some(token.expose().to_owned()));
+        }
+        let Some(path) = flag_or_env(self.bearer_token_file.as_ref(), &env, "BEARER_TOKEN_FILE") else {
+            return Ok(None);
+        };
+
+        let token = std::fs::read_to_string(&path)
+            .with_context(|| format!("failed to read the bearer token from {}", path.display()))?;
+        Ok(Some(token))
+    }
+}
+
+/// Returns the value of a flag, falling back to [`prefixed_env_var`].
+pub(crate) fn flag_or_env<T: Clone + From<String>>(
+    flag: Option<&T>,
+    env: impl Fn(&str) -> Option<String>,
+    name: &str,
+) -> Option<T> {
+    flag.cloned().or_else(|| prefixed_env_var(env, name).map(T::from))
 }
 
 /// Returns the first non-empty value of the variables `SKALD_<name>` and `LOKI_<name>`.
@@ -168,10 +184,10 @@ fn invalid_header_message(source: &str) -> String {
 }
 
 fn parse_address(text: &SecretUrl) -> Result<Url> {
-    let url = Url::parse(text.expose())
-        .ok()
-        .filter(|url| matches!(url.scheme(), "http" | "https") && url.has_host());
-    url.with_context(|| format!("invalid server address {text}: expected a URL such as {DEFAULT_ADDRESS}"))
+    match Url::parse(text.expose()) {
+        Ok(url) if matches!(url.scheme(), "http" | "https") && url.has_host() => Ok(url),
+        _ => bail!("invalid server address {text}: expected a URL such as {DEFAULT_ADDRESS}"),
+    }
 }
 
 #[cfg(test)]

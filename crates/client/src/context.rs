@@ -2,21 +2,22 @@
 //! same stream, oldest first.
 
 use std::io::Write as _;
+use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use futures::stream::{self, StreamExt as _, TryStreamExt as _};
-use skald_model::time::{Direction, SECOND};
+use skald_model::time::{Direction, TimeRange, TimestampExt as _};
 
 use crate::flags::OutputFormat;
 use crate::http::{Client, RetryMode};
-use crate::output::{Printer, format_label_map};
+use crate::output::{EntryRole, Printer, format_label_map};
 use crate::pagination::Pager;
 use crate::query::fetch_next_page;
 use crate::response::{self, Entry, QueryResult};
 use crate::session::Session;
 
 /// How far before and after a match to search for context lines.
-const MAX_CONTEXT_NANOS: i64 = 6 * 3600 * SECOND;
+const MAX_CONTEXT_DISTANCE: Duration = Duration::from_secs(6 * 3600);
 /// Maximum number of matches whose context is fetched concurrently.
 const FETCH_CONCURRENCY: usize = 8;
 
@@ -35,11 +36,11 @@ pub(crate) struct ContextFlags {
 }
 
 impl ContextFlags {
-    /// Returns the line counts `(before, after)`, or `None` if both are zero.
-    fn line_counts(self) -> Option<(u64, u64)> {
-        let resolve = |flag: Option<u64>| flag.or(self.context).unwrap_or_default();
-        let counts = (resolve(self.before_context), resolve(self.after_context));
-        (counts != (0, 0)).then_some(counts)
+    /// Returns `None` if both counts are zero.
+    fn line_counts(self) -> Option<LineCounts> {
+        let before = self.before_context.or(self.context).unwrap_or(0);
+        let after = self.after_context.or(self.context).unwrap_or(0);
+        (before > 0 || after > 0).then_some(LineCounts { before, after })
     }
 
     pub(crate) fn is_enabled(self) -> bool {
@@ -47,8 +48,26 @@ impl ContextFlags {
     }
 }
 
-/// Consecutive entries of one stream. The flag is `true` for matches and `false` for context lines.
-type Window = Vec<(Entry, bool)>;
+/// The number of context lines on each side of a match.
+#[derive(Clone, Copy, Default)]
+struct LineCounts {
+    before: u64,
+    after: u64,
+}
+
+/// Consecutive entries of one stream.
+type Window = Vec<Row>;
+
+struct Row {
+    entry: Entry,
+    role: EntryRole,
+}
+
+impl Row {
+    fn context(entry: Entry) -> Self {
+        Self { entry, role: EntryRole::Context }
+    }
+}
 
 /// Fetches the context of each match and prints both.
 pub(crate) async fn write(
@@ -62,48 +81,62 @@ pub(crate) async fn write(
         matches.iter().all(|matched| !matched.labels.is_empty()),
         "cannot fetch context lines: the query drops the stream labels"
     );
-    let (before, after) = flags.line_counts().unwrap_or_default();
+
+    let counts = flags.line_counts().unwrap_or_default();
     matches.sort_by_key(|matched| matched.timestamp);
     let client = &session.client;
     let windows: Vec<Window> = stream::iter(matches)
-        .map(|matched| async move { fetch_window(client, matched, before, after).await })
+        .map(|matched| fetch_window(client, matched, counts))
         .buffered(FETCH_CONCURRENCY)
         .try_collect()
         .await?;
+
     let use_separator = matches!(format, OutputFormat::Default | OutputFormat::Raw);
     for (index, window) in merge_overlapping(windows).into_iter().enumerate() {
         if index > 0 && use_separator {
             session.out.write_all(b"--\n").context("failed to write")?;
         }
-        for (entry, is_match) in window {
-            printer.write_entry(&mut session.out, &entry, is_match).context("failed to write")?;
+        for Row { entry, role } in window {
+            printer.write_entry(&mut session.out, &entry, role).context("failed to write")?;
         }
     }
     session.out.flush().context("failed to write")
 }
 
-/// Returns `matched` with up to `before` preceding and `after` following entries.
-async fn fetch_window(client: &Client, matched: Entry, before: u64, after: u64) -> Result<Window> {
-    let time = matched.timestamp;
-    let mut window: Window = Vec::new();
-    if before > 0 {
-        let start = time - MAX_CONTEXT_NANOS;
-        let entries = fetch_entries(client, &matched, Direction::Backward, start, time, before).await?;
-        window.extend(entries.into_iter().rev().map(|entry| (entry, false)));
-    }
-    let end = time + MAX_CONTEXT_NANOS;
-    // The result includes the match itself, possibly after other entries with the same timestamp.
-    let mut rest = match after {
-        0 => Vec::new(),
-        after => fetch_entries(client, &matched, Direction::Forward, time, end, after + 1).await?,
-    };
-    if let Some(index) = rest.iter().position(|entry| entry.timestamp == time && entry.line == matched.line) {
-        rest.remove(index);
-    }
-    rest.truncate(after as usize);
-    window.push((matched, true));
-    window.extend(rest.into_iter().map(|entry| (entry, false)));
+/// Returns `matched` with its preceding and following entries.
+async fn fetch_window(client: &Client, matched: Entry, counts: LineCounts) -> Result<Window> {
+    let preceding = fetch_preceding(client, &matched, counts.before).await?;
+    let following = fetch_following(client, &matched, counts.after).await?;
+
+    let mut window: Window = preceding.into_iter().rev().map(Row::context).collect();
+    window.push(Row { entry: matched, role: EntryRole::Match });
+    window.extend(following.into_iter().map(Row::context));
     Ok(window)
+}
+
+/// Fetches up to `count` entries before `matched`, newest first.
+async fn fetch_preceding(client: &Client, matched: &Entry, count: u64) -> Result<Vec<Entry>> {
+    if count == 0 {
+        return Ok(Vec::new());
+    }
+    let range = TimeRange::new(matched.timestamp.minus(MAX_CONTEXT_DISTANCE), matched.timestamp);
+    fetch_entries(client, matched, Direction::Backward, range, count).await
+}
+
+/// Fetches up to `count` entries after `matched`, oldest first.
+async fn fetch_following(client: &Client, matched: &Entry, count: u64) -> Result<Vec<Entry>> {
+    if count == 0 {
+        return Ok(Vec::new());
+    }
+    let range = TimeRange::new(matched.timestamp, matched.timestamp.plus(MAX_CONTEXT_DISTANCE));
+
+    // The result includes the match itself, possibly after other entries with the same timestamp.
+    let mut entries = fetch_entries(client, matched, Direction::Forward, range, count + 1).await?;
+    if let Some(index) = entries.iter().position(|entry| is_same_line(entry, matched)) {
+        entries.remove(index);
+    }
+    entries.truncate(count as usize);
+    Ok(entries)
 }
 
 /// Fetches up to `limit` entries from the stream of `matched`.
@@ -111,18 +144,17 @@ async fn fetch_entries(
     client: &Client,
     matched: &Entry,
     direction: Direction,
-    start: i64,
-    end: i64,
+    range: TimeRange,
     limit: u64,
 ) -> Result<Vec<Entry>> {
     let stream = format_label_map(&matched.labels);
-    let mut pager = Pager::new(direction, start, end, limit, limit);
-    let Some((page, body)) = fetch_next_page(client, &mut pager, &stream, &[], RetryMode::FailFast).await?
-    else {
+    let mut pager = Pager::new(direction, range, limit, limit);
+    let Some(page) = fetch_next_page(client, &mut pager, &stream, &[], RetryMode::FailFast).await? else {
         return Ok(Vec::new());
     };
-    let QueryResult::Streams(streams) = response::parse(&body)?.data else { return Ok(Vec::new()) };
-    let mut entries = pager.accept(page, response::flatten_streams(streams));
+    let QueryResult::Streams(streams) = response::parse(&page.body)?.data else { return Ok(Vec::new()) };
+
+    let mut entries = pager.accept(page.request, response::flatten_streams(streams));
     // The selector also matches streams that have additional labels.
     entries.retain(|entry| entry.labels == matched.labels);
     Ok(entries)
@@ -132,27 +164,34 @@ async fn fetch_entries(
 fn merge_overlapping(windows: Vec<Window>) -> Vec<Window> {
     let mut merged: Vec<Window> = Vec::new();
     for window in windows {
-        let Some((first, _)) = window.first() else { continue };
-        let last_of_stream = merged.iter_mut().rev().find(|existing| existing[0].0.labels == first.labels);
-        match last_of_stream
-            .filter(|existing| existing.last().is_some_and(|(e, _)| e.timestamp >= first.timestamp))
+        let Some(Row { entry: first, .. }) = window.first() else { continue };
+        let last_of_stream = merged.iter_mut().rfind(|existing| existing[0].entry.labels == first.labels);
+
+        if let Some(existing) = last_of_stream
+            && existing.last().is_some_and(|last| last.entry.timestamp >= first.timestamp)
         {
-            Some(existing) => {
-                for (entry, is_match) in window {
-                    let is_same = |(other, _): &&mut (Entry, bool)| {
-                        (other.timestamp, &other.line) == (entry.timestamp, &entry.line)
-                    };
-                    match existing.iter_mut().find(is_same) {
-                        Some((_, was_match)) => *was_match |= is_match,
-                        None => existing.push((entry, is_match)),
-                    }
-                }
-                existing.sort_by_key(|(entry, _)| entry.timestamp);
-            }
-            None => merged.push(window),
+            merge_into(existing, window);
+        } else {
+            merged.push(window);
         }
     }
     merged
+}
+
+/// Adds the rows of `other` to `window`. A row of both is a match if it is one in either.
+fn merge_into(window: &mut Window, other: Window) {
+    for row in other {
+        match window.iter_mut().find(|existing| is_same_line(&existing.entry, &row.entry)) {
+            Some(existing) if row.role == EntryRole::Match => existing.role = EntryRole::Match,
+            Some(_) => {}
+            None => window.push(row),
+        }
+    }
+    window.sort_by_key(|row| row.entry.timestamp);
+}
+
+fn is_same_line(left: &Entry, right: &Entry) -> bool {
+    left.timestamp == right.timestamp && left.line == right.line
 }
 
 #[cfg(test)]
@@ -162,7 +201,8 @@ mod tests {
 
     fn window(app: &str, lines: &[(i64, bool)]) -> Window {
         let entry = |time: i64| Entry { labels: stream(&[("app", app)]), ..entry(time, time) };
-        lines.iter().map(|&(time, is_match)| (entry(time), is_match)).collect()
+        let role = |is_match| if is_match { EntryRole::Match } else { EntryRole::Context };
+        lines.iter().map(|&(time, is_match)| Row { entry: entry(time), role: role(is_match) }).collect()
     }
 
     #[test]
@@ -173,7 +213,8 @@ mod tests {
             window("x", &[(3, false), (4, true), (5, false)]),
             window("x", &[(8, false), (9, true)]),
         ];
-        let line = |(e, is_match): &(Entry, bool)| format!("{}{}", e.line, if *is_match { "!" } else { "" });
+        let line =
+            |row: &Row| format!("{}{}", row.entry.line, if row.role == EntryRole::Match { "!" } else { "" });
         let render = |window: &Window| window.iter().map(line).collect::<Vec<_>>().join(" ");
         let rendered: Vec<_> = merge_overlapping(windows).iter().map(render).collect();
         assert_eq!(rendered, ["1 2! 3 4! 5", "2! 9", "8 9!"]);
@@ -181,7 +222,11 @@ mod tests {
 
     #[test]
     fn context_flag_is_default_for_both_sides() {
-        let flags = |a, b, c| ContextFlags { after_context: a, before_context: b, context: c }.line_counts();
+        let flags = |a, b, c| {
+            ContextFlags { after_context: a, before_context: b, context: c }
+                .line_counts()
+                .map(|counts| (counts.before, counts.after))
+        };
         assert_eq!(flags(None, None, None), None);
         assert_eq!(flags(Some(1), None, None), Some((0, 1)));
         assert_eq!(flags(None, Some(3), Some(2)), Some((3, 2)));

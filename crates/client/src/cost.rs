@@ -85,39 +85,51 @@ pub(crate) async fn run(args: &Args, mut session: Session) -> Result<()> {
         ("group", args.group.clone().unwrap_or_default()),
         ("patterns", args.patterns.to_string()),
     ]);
+
     match args.output.fetch::<Report>(&mut session, "/api/v1/cost", parameters).await? {
         Some(report) if report.groups.is_empty() => session.reporter.info("no entries in the time range"),
-        Some(report) => {
-            write_report(&mut session.out, &report, args.output.queries).context("failed to write")?
-        }
+        Some(report) => write_report(&mut session.out, &report, &args.output).context("failed to write")?,
         None => {}
     }
     session.out.flush().context("failed to write")
 }
 
-fn write_report(out: &mut impl Write, report: &Report, with_queries: bool) -> io::Result<()> {
+fn write_report(out: &mut impl Write, report: &Report, flags: &ReportFlags) -> io::Result<()> {
     write_rows(
         out,
         &report.by.to_uppercase(),
         &report.groups,
         report.total_groups,
         report.stored_bytes,
-        with_queries,
+        flags,
     )?;
     if report.groups.iter().any(|group| group.estimated_bytes > 0) {
         writeln!(out, "~ includes an estimate for lines that are not flushed yet")?;
     }
+
     let Some(detail) = &report.detail else { return Ok(()) };
     writeln!(out, "\nPatterns of {}, estimated from a sample:", detail.query)?;
-    write_rows(out, "PATTERN", &detail.patterns, detail.total_patterns, detail.stored_bytes, with_queries)?;
-    let first = detail.patterns.first().map_or(&[][..], |pattern| &pattern.savings);
-    for (subject, savings) in [("First pattern", first), (detail.query.as_str(), &detail.savings)] {
-        for Saving { description, saved_bytes, snippet, cautions } in savings {
-            let saved = format!(" (saves about {})", format_bytes(*saved_bytes));
-            writeln!(out, "\n# {subject}: {description}{}", if *saved_bytes > 0 { &saved } else { "" })?;
-            cautions.iter().try_for_each(|caution| writeln!(out, "# Caution: {caution}"))?;
-            write!(out, "{snippet}")?;
+    write_rows(out, "PATTERN", &detail.patterns, detail.total_patterns, detail.stored_bytes, flags)?;
+
+    if let Some(first) = detail.patterns.first() {
+        write_savings(out, "First pattern", &first.savings)?;
+    }
+    write_savings(out, &detail.query, &detail.savings)
+}
+
+/// Writes each saving as a configuration snippet, with its description in comments.
+fn write_savings(out: &mut impl Write, subject: &str, savings: &[Saving]) -> io::Result<()> {
+    for Saving { description, saved_bytes, snippet, cautions } in savings {
+        write!(out, "\n# {subject}: {description}")?;
+        if *saved_bytes > 0 {
+            write!(out, " (saves about {})", format_bytes(*saved_bytes))?;
         }
+        writeln!(out)?;
+
+        for caution in cautions {
+            writeln!(out, "# Caution: {caution}")?;
+        }
+        write!(out, "{snippet}")?;
     }
     Ok(())
 }
@@ -128,19 +140,23 @@ fn write_rows(
     rows: &[Row],
     count: usize,
     total_bytes: u64,
-    with_queries: bool,
+    flags: &ReportFlags,
 ) -> io::Result<()> {
     let mut cells = Vec::new();
     for row in rows {
+        let estimate_mark = if row.estimated_bytes > 0 { "~" } else { "" };
         cells.push([
-            format!("{}{}", if row.estimated_bytes > 0 { "~" } else { "" }, format_bytes(row.stored_bytes)),
+            format!("{estimate_mark}{}", format_bytes(row.stored_bytes)),
             format_share(row.stored_bytes, total_bytes),
             format_bytes(row.raw_bytes),
             format_count(row.lines),
             if row.value.is_empty() { "(none)".to_owned() } else { cell(&row.value) },
         ]);
-        cells.extend(with_queries.then(|| continuation(row.query.clone())));
+        if flags.queries {
+            cells.push(continuation(row.query.clone()));
+        }
     }
+
     let align = [Align::Right, Align::Right, Align::Right, Align::Right, Align::Left];
     write_table(out, ["STORED", "SHARE", "RAW", "LINES", name], &cells, align)?;
     if count > rows.len() {

@@ -45,12 +45,18 @@ impl Plan {
                 None => self.steps.push(added),
             }
         }
+
         for added in other.rejections {
-            match self.rejections.iter_mut().find(|r| r.step == added.step && r.reason == added.reason) {
+            match self
+                .rejections
+                .iter_mut()
+                .find(|found| found.step == added.step && found.reason == added.reason)
+            {
                 Some(found) => found.blocks += added.blocks,
                 None => self.rejections.push(added),
             }
         }
+
         self.steps.sort_by_key(|executed| execution_order(&executed.step));
         self.rejections.sort_by_key(|rejection| execution_order(&rejection.step));
     }
@@ -63,27 +69,36 @@ impl Plan {
         if self.rejections.is_empty() {
             return Ok(());
         }
-        let to_row = |r: &Rejection| [r.step.clone(), format_count(r.blocks), r.reason.clone()];
-        let rows: Vec<_> = self.rejections.iter().map(to_row).collect();
+
+        let rows: Vec<_> = self.rejections.iter().map(Rejection::to_row).collect();
         writeln!(out)?;
         write_table(out, ["REJECTED", "BLOCKS", "REASON"], &rows, [Left, Right, Left])
     }
 }
 
 impl ExecutedStep {
-    /// Most steps report only some of the numbers, so a zero is shown as a dash.
     fn to_row(&self) -> [String; 6] {
         let StepStats { blocks, pages, rows, bytes, seconds } = self.stats;
-        let cell = |is_set: bool, text: String| if is_set { text } else { "-".to_owned() };
         [
             self.step.clone(),
-            cell(blocks > 0, format_count(blocks)),
-            cell(pages > 0, format_count(pages)),
-            cell(rows > 0, format_count(rows)),
-            cell(bytes > 0, format_bytes(bytes)),
-            cell(seconds > 0.0, format!("{:.1} ms", seconds * 1e3)),
+            format_nonzero(blocks, format_count),
+            format_nonzero(pages, format_count),
+            format_nonzero(rows, format_count),
+            format_nonzero(bytes, format_bytes),
+            format_nonzero(seconds, |seconds| format!("{:.1} ms", seconds * 1e3)),
         ]
     }
+}
+
+impl Rejection {
+    fn to_row(&self) -> [String; 3] {
+        [self.step.clone(), format_count(self.blocks), self.reason.clone()]
+    }
+}
+
+/// Most steps report only some of the numbers, so a zero is shown as a dash.
+fn format_nonzero<T: Default + PartialOrd>(number: T, format: impl Fn(T) -> String) -> String {
+    if number > T::default() { format(number) } else { "-".to_owned() }
 }
 
 /// Returns the position of a step in a plan. Unknown steps are last.

@@ -1,14 +1,16 @@
 //! Time range and output format flags shared by several subcommands.
 
 use std::str::FromStr;
+use std::time::Duration;
 
 use clap::ValueEnum;
-use skald_config::units::parse_nanos;
-use skald_model::time::TimeRange;
+use skald_config::units::{ParseError, parse_duration};
+use skald_model::Timestamp;
+use skald_model::time::{TimeRange, TimestampExt as _};
 
 use crate::time;
 
-const DEFAULT_SINCE: Since = Since::Duration(60 * skald_model::time::MINUTE);
+const DEFAULT_SINCE: Since = Since::Duration(Duration::from_secs(3600));
 
 /// Flags that select a time range.
 #[derive(Clone, Debug, clap::Args)]
@@ -30,17 +32,16 @@ impl TimeFlags {
     ///
     /// # Errors
     /// Returns an error if a time is invalid or the range is empty.
-    pub fn range(&self, now: i64) -> anyhow::Result<TimeRange> {
-        let end = self.to.as_deref().map_or(Ok(now), |text| time::parse_flag("--to", text, now))?;
+    pub fn range(&self, now: Timestamp) -> anyhow::Result<TimeRange> {
+        let end = match &self.to {
+            Some(text) => time::parse_flag("--to", text, now)?,
+            None => now,
+        };
         let start = match &self.from {
             Some(text) => time::parse_flag("--from", text, now)?,
-            None => self
-                .since
-                .as_ref()
-                .unwrap_or(&DEFAULT_SINCE)
-                .resolve(end, now)
-                .map_err(|error| anyhow::anyhow!("--since: {error}"))?,
+            None => self.since.as_ref().unwrap_or(&DEFAULT_SINCE).resolve(end, now)?,
         };
+
         anyhow::ensure!(
             start < end,
             "empty time range: start {} is not before end {}",
@@ -51,7 +52,7 @@ impl TimeFlags {
     }
 
     /// Returns the `start` and `end` query parameters.
-    pub(crate) fn to_parameters(&self, now: i64) -> anyhow::Result<[(&'static str, String); 2]> {
+    pub(crate) fn to_parameters(&self, now: Timestamp) -> anyhow::Result<[(&'static str, String); 2]> {
         let range = self.range(now)?;
         Ok([("start", range.start.to_string()), ("end", range.end.to_string())])
     }
@@ -60,33 +61,36 @@ impl TimeFlags {
 /// The value of `--since`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Since {
-    /// Lookback from the end of the range, in nanoseconds.
-    Duration(i64),
+    /// Lookback from the end of the range.
+    Duration(Duration),
     /// A start time. It is stored unparsed because it may be relative to the current time.
     Time(String),
 }
 
-impl FromStr for Since {
-    type Err = String;
+/// A `--since` value that is neither a duration nor a time.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}, or a time such as yesterday, 2026-03-01 or 14:30")]
+pub(crate) struct InvalidSince(ParseError);
 
-    fn from_str(text: &str) -> Result<Self, String> {
-        match parse_nanos(text) {
+impl FromStr for Since {
+    type Err = InvalidSince;
+
+    fn from_str(text: &str) -> Result<Self, InvalidSince> {
+        match parse_duration(text) {
             Ok(duration) => Ok(Self::Duration(duration)),
             // This only validates the syntax, so the value of `now` is irrelevant.
-            Err(error) => match time::parse(text, 0) {
-                Ok(_) => Ok(Self::Time(text.to_owned())),
-                Err(_) => Err(format!("{error}, or a time such as yesterday, 2026-03-01 or 14:30")),
-            },
+            Err(_) if time::parse(text, 0).is_ok() => Ok(Self::Time(text.to_owned())),
+            Err(error) => Err(InvalidSince(error)),
         }
     }
 }
 
 impl Since {
     /// Returns the start of a range that ends at `end`.
-    pub(crate) fn resolve(&self, end: i64, now: i64) -> Result<i64, String> {
+    pub(crate) fn resolve(&self, end: Timestamp, now: Timestamp) -> anyhow::Result<Timestamp> {
         match self {
-            Self::Duration(duration) => Ok(end.saturating_sub(*duration)),
-            Self::Time(text) => time::parse(text, now),
+            Self::Duration(duration) => Ok(end.minus(*duration)),
+            Self::Time(text) => time::parse_flag("--since", text, now),
         }
     }
 }
@@ -125,10 +129,13 @@ mod tests {
 
     #[test]
     fn parses_since_as_duration_or_time() {
-        let since = |text: &str| text.parse::<Since>();
-        assert_eq!(since("90m"), Ok(Since::Duration(5_400_000_000_000)));
+        let since = |text: &str| text.parse::<Since>().map_err(|error| error.to_string());
+        assert_eq!(since("90m"), Ok(Since::Duration(Duration::from_nanos(5_400_000_000_000))));
         assert_eq!(since("yesterday"), Ok(Since::Time("yesterday".into())));
-        assert_eq!(since("2023-11-14T00:00:00Z").unwrap().resolve(NOW, NOW), Ok(1_699_920_000_000_000_000));
+        assert_eq!(
+            since("2023-11-14T00:00:00Z").unwrap().resolve(NOW, NOW).unwrap(),
+            1_699_920_000_000_000_000
+        );
         assert!(since("soon").unwrap_err().contains("yesterday"));
     }
 

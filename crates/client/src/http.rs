@@ -15,7 +15,7 @@ use crate::connection::Settings;
 use crate::reporter::Reporter;
 
 /// Request header that makes Skald accept entries of any age. Other servers ignore it.
-const IMPORT_HEADER: &str = "x-skald-import";
+pub(crate) const IMPORT_HEADER: &str = "x-skald-import";
 const BACKOFF: Backoff = Backoff { min: Duration::from_millis(500), max: Duration::from_secs(30) };
 
 /// Which failures are retried.
@@ -72,8 +72,13 @@ impl Client {
     /// Returns a client whose pushes are imports.
     pub(crate) fn for_imports(&self) -> anyhow::Result<Self> {
         self.with_settings(|settings| {
-            drop(settings.headers.insert(IMPORT_HEADER, HeaderValue::from_static("true")))
+            settings.headers.insert(IMPORT_HEADER, HeaderValue::from_static("true"));
         })
+    }
+
+    /// Like [`Client::get`], but without retries.
+    pub(crate) async fn get_once(&self, path: &str, parameters: &[(&str, String)]) -> Result<Bytes, Error> {
+        self.get_with_headers(path, parameters, HeaderMap::new(), RetryMode::Never).await
     }
 
     /// Like [`Client::get`], but also retries if the server is unreachable.
@@ -152,8 +157,8 @@ impl Client {
             return self.fetch_until_timeout(&request).await;
         }
 
-        let on_retry = |error: &Error, delay| self.reporter.on_retry(error, delay);
-        self.http.fetch(&request, &self.retry_policy(mode), on_retry).await
+        let policy = self.retry_policy(mode);
+        self.http.fetch(&request, &policy, |error, delay| self.reporter.on_retry(error, delay)).await
     }
 
     /// Sends `request`, and retries transient failures other than timeouts and connection errors.
@@ -198,11 +203,6 @@ impl Client {
     /// Returns the connection settings.
     pub(crate) fn settings(&self) -> &Settings {
         &self.settings
-    }
-
-    /// Returns `true` if this client's pushes are imports.
-    pub(crate) fn is_importer(&self) -> bool {
-        self.settings.headers.contains_key(IMPORT_HEADER)
     }
 
     /// Returns the headers sent with every request.

@@ -18,12 +18,13 @@ mod verify;
 
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use skald_config::units::parse_nanos;
-use skald_model::Selector;
+use skald_config::units::parse_duration;
 use skald_model::label_text::parse_selector;
-use skald_model::time::{Direction, SECOND, TimeRange};
+use skald_model::time::{Direction, SECOND, TimeRange, TimestampExt as _, nanos};
+use skald_model::{Selector, Timestamp};
 use skald_secret::{Secret, SecretUrl};
 use tokio::task::JoinSet;
 
@@ -50,8 +51,8 @@ pub struct Args {
     #[arg(long, value_name = "TIME")]
     to: Option<String>,
     /// Lookback from --to, for example 24h or 90d
-    #[arg(long, value_name = "DURATION", value_parser = parse_nanos)]
-    since: Option<i64>,
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
+    since: Option<Duration>,
     /// Copy only streams that match this selector, for example '{namespace="prod"}'
     #[arg(long, value_parser = parse_selector_flag)]
     selector: Option<Selector>,
@@ -91,15 +92,46 @@ struct SourceFlags {
     from_headers: Vec<Secret>,
 }
 
-fn parse_selector_flag(text: &str) -> Result<Selector, String> {
-    parse_selector(text).map_err(|error| format!("{error}; expected only a stream selector in braces"))
+/// The values of `--from`.
+struct FromFlags {
+    address: SecretUrl,
+    start_time: Option<String>,
+}
+
+fn parse_selector_flag(text: &str) -> Result<Selector> {
+    parse_selector(text)
+        .map_err(|error| anyhow::anyhow!("{error}; expected only a stream selector in braces"))
 }
 
 /// Runs or resumes the import and prints a summary.
 pub(crate) async fn run(args: &Args, session: Session) -> Result<Outcome> {
-    let (address, start_time) = split_from_flags(&args.from)?;
-    ensure!(start_time.is_none() || args.since.is_none(), "--from TIME and --since are mutually exclusive");
-    let source = source_client(args, &address, &session)?;
+    let from = split_from_flags(&args.from)?;
+    ensure!(
+        from.start_time.is_none() || args.since.is_none(),
+        "--from TIME and --since are mutually exclusive"
+    );
+    let copier = create_copier(args, &from.address, &session)?;
+
+    let job = describe_job(args, &from, &session);
+    let state =
+        StateFile::open(args.state.as_deref(), &job, || resolve_range(args, &from, &copier, session.now))
+            .await?;
+    if state.done_count() > 0 {
+        session.reporter.info(&format!("resuming import from {}", state.path.display()));
+    }
+
+    let start = time::format_exact(state.range.start);
+    let end = time::format_exact(state.range.end);
+    session.reporter.info(&format!("copying {start} to {end} from {}", from.address));
+
+    let direction = if args.oldest_first { Direction::Forward } else { Direction::Backward };
+    let slices = SliceQueue::new(state.range, direction, |slice| state.is_done(slice));
+    let progress = Progress::new(session.reporter.clone(), slices.total, slices.done);
+    copy_all(args, &session, Arc::new(Import { copier, state, slices, progress })).await
+}
+
+fn create_copier(args: &Args, address: &SecretUrl, session: &Session) -> Result<Copier> {
+    let source = source_client(args, address, session)?;
     let target = session
         .client
         .for_imports()?
@@ -109,106 +141,102 @@ pub(crate) async fn run(args: &Args, session: Session) -> Result<Outcome> {
         "source and target are both {address}; set the target with --addr"
     );
 
-    let copier = Copier {
+    Ok(Copier {
         selector: args.selector.clone(),
         estimates: Mutex::default(),
         source: Reader::new(source).with_cross_check(),
         target: Reader::new(target),
-    };
-    // These arguments identify the import, so that a state file is resumed only by the same command.
-    let job = [
-        format!("{} to {}", identify(&address), identify(&session.client.url("/").as_str().into())),
+    })
+}
+
+/// Returns the arguments that identify the import, so that a state file is resumed only by the same command.
+fn describe_job(args: &Args, from: &FromFlags, session: &Session) -> [String; 4] {
+    let target = SecretUrl::new(session.client.url("/").as_str());
+    [
+        format!("{} to {}", identify(&from.address), identify(&target)),
         format!("tenants {:?} {:?}", args.source.from_tenant, args.connection.tenant),
-        format!("{:?} {:?} {:?}", start_time, args.since, args.to),
+        format!("{:?} {:?} {:?}", from.start_time, args.since.map(nanos), args.to),
         args.selector.as_ref().map(Selector::to_string).unwrap_or_default(),
-    ];
-    let resolve_range = || async {
-        let end = match &args.to {
-            Some(text) => time::parse_flag("--to", text, session.now)?,
-            None if args.since.is_some() => session.now,
-            // End at the newest entry, so that the empty range after it does not distort the progress.
-            None => copier
-                .first_timestamp(session.now, Direction::Backward)
-                .await?
-                .map_or(session.now, |newest| newest + 1),
-        };
-        let start = match (&start_time, args.since) {
-            (Some(text), _) => time::parse_flag("--from", text, session.now)?,
-            (None, Some(since)) => end.saturating_sub(since),
-            (None, None) => copier.first_timestamp(end, Direction::Forward).await?.unwrap_or(end),
-        };
-        // Round outward to whole seconds, the granularity of the verification queries.
-        let start = start.div_euclid(SECOND);
-        let end = end.div_euclid(SECOND) + i64::from(end % SECOND != 0);
-        anyhow::Ok(TimeRange::new(start * SECOND, end * SECOND))
+    ]
+}
+
+/// Returns the range to copy. The source's oldest and newest entries supply the bounds that no flag sets.
+async fn resolve_range(args: &Args, from: &FromFlags, copier: &Copier, now: Timestamp) -> Result<TimeRange> {
+    let end = match &args.to {
+        Some(text) => time::parse_flag("--to", text, now)?,
+        None if args.since.is_some() => now,
+        // End at the newest entry, so that the empty range after it does not distort the progress.
+        None => copier.first_timestamp(now, Direction::Backward).await?.map_or(now, |newest| newest + 1),
     };
-    let state = StateFile::open(args.state.as_deref(), &job, resolve_range).await?;
-    if state.done_count() > 0 {
-        session.reporter.info(&format!("resuming import from {}", state.path.display()));
-    }
-    let slices = SliceQueue::new(state.range, args.oldest_first, |slice| state.is_done(slice));
-    session.reporter.info(&format!(
-        "copying {} to {} from {address}",
-        time::format_exact(state.range.start),
-        time::format_exact(state.range.end)
-    ));
-    copy_all(args, &session, copier, state, slices).await
+    let start = match (&from.start_time, args.since) {
+        (Some(text), _) => time::parse_flag("--from", text, now)?,
+        (None, Some(since)) => end.minus(since),
+        (None, None) => copier.first_timestamp(end, Direction::Forward).await?.unwrap_or(end),
+    };
+
+    // Round outward to whole seconds, the granularity of the verification queries.
+    let start = start - start.rem_euclid(SECOND);
+    let end = match end.rem_euclid(SECOND) {
+        0 => end,
+        fraction => end - fraction + SECOND,
+    };
+    Ok(TimeRange::new(start, end))
 }
 
 /// Copies all pending slices with `--parallel` workers. The first error aborts the other workers.
-async fn copy_all(
-    args: &Args,
-    session: &Session,
+async fn copy_all(args: &Args, session: &Session, import: Arc<Import>) -> Result<Outcome> {
+    let mut workers: JoinSet<_> = (0..args.parallel).map(|_| import.clone().run_worker()).collect();
+    let result = tokio::select! {
+        biased;
+        () = session.interrupt.cancelled() => None,
+        result = join_workers(&mut workers) => Some(result),
+    };
+    import.progress.print_summary();
+
+    let hint = format!("rerun the same command to resume (state file: {})", import.state.path.display());
+    let Some(result) = result else {
+        session.reporter.info(&format!("import interrupted; {hint}"));
+        return Ok(Outcome::Interrupted);
+    };
+    result.with_context(|| format!("import failed; {hint}"))?;
+
+    if !import.progress.is_complete() {
+        return Ok(Outcome::Incomplete);
+    }
+    import.state.remove();
+    Ok(Outcome::Success)
+}
+
+async fn join_workers(workers: &mut JoinSet<Result<()>>) -> Result<()> {
+    while let Some(joined) = workers.join_next().await {
+        if let Err(error) | Ok(Err(error)) = joined.context("import worker panicked or was cancelled") {
+            workers.abort_all();
+            return Err(error);
+        }
+    }
+    Ok(())
+}
+
+/// The state that all workers share.
+struct Import {
     copier: Copier,
     state: StateFile,
     slices: SliceQueue,
-) -> Result<Outcome> {
-    let progress = Arc::new(Progress::new(session.reporter.clone(), slices.total_nanos, slices.done_nanos));
-    let copier = Arc::new(copier);
-    let state = Arc::new(state);
-    let slices = Arc::new(slices);
-    let mut workers = JoinSet::new();
-    for _ in 0..args.parallel {
-        let copier = copier.clone();
-        let state = state.clone();
-        let slices = slices.clone();
-        let progress = progress.clone();
-        workers.spawn(async move {
-            while let Some(slice) = slices.pop() {
-                let report = copier.copy_slice(slice, &progress).await?;
-                if report.is_complete() {
-                    state.mark_done(slice, &report)?;
-                }
-                progress.record_slice(slice, &report);
+    progress: Progress,
+}
+
+impl Import {
+    /// Copies slices until none is left.
+    async fn run_worker(self: Arc<Self>) -> Result<()> {
+        while let Some(slice) = self.slices.pop() {
+            let report = self.copier.copy_slice(slice, &self.progress).await?;
+            if report.is_complete() {
+                self.state.mark_done(slice, &report)?;
             }
-            anyhow::Ok(())
-        });
-    }
-    let hint = format!("rerun the same command to resume (state file: {})", state.path.display());
-    let interrupted = loop {
-        let joined = tokio::select! {
-            biased;
-            () = session.interrupt.cancelled() => break true,
-            joined = workers.join_next() => joined,
-        };
-        let Some(joined) = joined else { break false };
-        let result = joined.context("import worker panicked or was cancelled").and_then(|result| result);
-        if let Err(error) = result {
-            workers.abort_all();
-            progress.print_summary();
-            return Err(error.context(format!("import failed; {hint}")));
+            self.progress.record_slice(slice, &report);
         }
-    };
-    progress.print_summary();
-    if interrupted {
-        session.reporter.info(&format!("import interrupted; {hint}"));
-        return Ok(Outcome::Interrupted);
+        Ok(())
     }
-    if !progress.is_complete() {
-        return Ok(Outcome::Incomplete);
-    }
-    state.remove();
-    Ok(Outcome::Success)
 }
 
 /// Identifies a server in the state file. A hash distinguishes URLs that differ only in their redacted parts.
@@ -218,11 +246,12 @@ fn identify(url: &SecretUrl) -> String {
 }
 
 /// Splits the `--from` values into the source URL and an optional start time.
-fn split_from_flags(from: &[String]) -> Result<(SecretUrl, Option<String>)> {
+fn split_from_flags(from: &[String]) -> Result<FromFlags> {
     let (addresses, times): (Vec<_>, Vec<_>) = from.iter().cloned().partition(|text| text.contains("://"));
     match (&addresses[..], &times[..]) {
-        ([address], []) => Ok((address.as_str().into(), None)),
-        ([address], [time]) => Ok((address.as_str().into(), Some(time.clone()))),
+        ([address], [] | [_]) => {
+            Ok(FromFlags { address: address.as_str().into(), start_time: times.first().cloned() })
+        }
         _ => anyhow::bail!(
             "invalid --from: expected one server URL, such as http://loki:3100, and at most one time"
         ),
@@ -244,12 +273,17 @@ fn source_client(args: &Args, address: &SecretUrl, session: &Session) -> Result<
         headers: from_headers.clone(),
         ..args.connection.clone()
     };
-    // Read `SKALD_FROM_X` in place of `SKALD_X` and ignore `LOKI_X`, so that the target's credentials are
-    // never sent to the source.
-    let env = |name: &str| env_var(&format!("SKALD_FROM_{}", name.strip_prefix("SKALD_")?));
-    let mut settings = connection.resolve(env)?;
+
+    let mut settings = connection.resolve(source_env_var)?;
     settings.retries = settings.retries.max(MIN_RETRIES);
     Client::new(settings, session.reporter.clone())
+}
+
+/// Reads `SKALD_FROM_X` in place of `SKALD_X` and ignores `LOKI_X`, so that the target's credentials are never
+/// sent to the source.
+fn source_env_var(name: &str) -> Option<String> {
+    let setting = name.strip_prefix("SKALD_")?;
+    env_var(&format!("SKALD_FROM_{setting}"))
 }
 
 #[cfg(test)]
@@ -258,8 +292,10 @@ mod tests {
 
     #[test]
     fn splits_from_into_url_and_time() {
-        let from =
-            |values: &[&str]| split_from_flags(&values.iter().map(ToString::to_string).collect::<Vec<_>>());
+        let from = |values: &[&str]| {
+            split_from_flags(&values.iter().map(ToString::to_string).collect::<Vec<_>>())
+                .map(|from| (from.address, from.start_time))
+        };
         let loki = SecretUrl::new("http://loki:3100");
         assert_eq!(from(&["http://loki:3100"]).unwrap(), (loki.clone(), None));
         assert_eq!(from(&["now-1d", "http://loki:3100"]).unwrap(), (loki, Some("now-1d".into())));
@@ -270,6 +306,11 @@ mod tests {
     #[test]
     fn rejects_selector_with_pipeline() {
         assert!(parse_selector_flag(r#"{app="x"}"#).is_ok());
-        assert!(parse_selector_flag(r#"{app="x"} |= "y""#).unwrap_err().contains("selector in braces"));
+        assert!(
+            parse_selector_flag(r#"{app="x"} |= "y""#)
+                .unwrap_err()
+                .to_string()
+                .contains("selector in braces")
+        );
     }
 }

@@ -43,9 +43,11 @@ pub(crate) async fn run(args: &Args, mut session: Session) -> Result<()> {
     };
     let mut parameters = args.times.to_parameters(session.now)?.to_vec();
     parameters.extend(args.query.iter().map(|query| ("query", query.clone())));
+
     let body = session.client.get(&path, &parameters).await?;
     let response: LabelsResponse =
         serde_json::from_slice(&body).context("unexpected response: expected a Loki labels response")?;
+
     for name in response.data {
         writeln!(session.out, "{name}").context("failed to write")?;
     }

@@ -104,14 +104,7 @@ pub enum Command {
 ///
 /// It is 0 on success or a broken stdout pipe, 1 after an error or a rejected entry, and 130 after Ctrl-C.
 pub fn run(command: &Command) -> ExitCode {
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
-    let result = runtime.map_err(anyhow::Error::from).and_then(|runtime| {
-        let result = runtime.block_on(dispatch(command));
-        // Don't wait for blocking threads: a read from stdin may never return.
-        runtime.shutdown_background();
-        result
-    });
-    match result {
+    match run_on_new_runtime(command) {
         Ok(Outcome::Success) => ExitCode::SUCCESS,
         Ok(Outcome::Incomplete) => ExitCode::FAILURE,
         Ok(Outcome::Interrupted) => ExitCode::from(EXIT_INTERRUPTED),
@@ -133,51 +126,64 @@ enum Outcome {
     Interrupted,
 }
 
-async fn dispatch(command: &Command) -> anyhow::Result<Outcome> {
-    let connection = match command {
-        Command::Query(args) => &args.connection,
-        Command::Tail(args) => &args.connection,
-        Command::Labels(args) => &args.connection,
-        Command::Series(args) => &args.connection,
-        Command::Stats(args) => &args.connection,
-        Command::Patterns(args) => &args.connection,
-        Command::Compare(args) => &args.connection,
-        Command::Cost(args) => &args.connection,
-        Command::Runs(args) => &args.connection,
-        Command::Mcp(args) => &args.connection,
-        Command::Push(args) => &args.connection,
-        Command::Import(args) => &args.connection,
+fn run_on_new_runtime(command: &Command) -> anyhow::Result<Outcome> {
+    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
+    let result = runtime.block_on(run_until_interrupted(command));
+
+    // Don't wait for blocking threads: a read from stdin may never return.
+    runtime.shutdown_background();
+    result
+}
+
+async fn run_until_interrupted(command: &Command) -> anyhow::Result<Outcome> {
+    let session = match command {
+        Command::Push(args) => Session::without_signal_handler(&args.connection)?,
+        _ => Session::new(command.connection())?,
     };
-    let session = if matches!(command, Command::Push(_)) {
-        Session::for_push(connection)?
-    } else {
-        Session::new(connection)?
-    };
+
+    // These handle Ctrl-C themselves: `push` sends or spools its input, and the others report how to resume.
+    let handles_interrupt = matches!(command, Command::Query(_) | Command::Push(_) | Command::Import(_));
     let interrupt = session.interrupt.clone();
-    let work = async {
-        match command {
-            Command::Tail(args) => tail::run(args, session).await,
-            Command::Labels(args) => labels::run(args, session).await,
-            Command::Series(args) => series::run(args, session).await,
-            Command::Stats(args) => stats::run(args, session).await,
-            Command::Patterns(args) => patterns::run(args, session).await,
-            Command::Compare(args) => compare::run(args, session).await,
-            Command::Cost(args) => cost::run(args, session).await,
-            Command::Runs(args) => runs::run(args, session).await,
-            Command::Mcp(_) => mcp::run(session).await,
-            // These handle Ctrl-C themselves: `push` sends or spools its input, and the others report how to resume.
+    tokio::select! {
+        biased;
+        () = interrupt.cancelled(), if !handles_interrupt => Ok(Outcome::Interrupted),
+        result = command.execute(session) => result,
+    }
+}
+
+impl Command {
+    fn connection(&self) -> &Connection {
+        match self {
+            Command::Query(args) => &args.connection,
+            Command::Tail(args) => &args.connection,
+            Command::Labels(args) => &args.connection,
+            Command::Series(args) => &args.connection,
+            Command::Stats(args) => &args.connection,
+            Command::Patterns(args) => &args.connection,
+            Command::Compare(args) => &args.connection,
+            Command::Cost(args) => &args.connection,
+            Command::Runs(args) => &args.connection,
+            Command::Mcp(args) => &args.connection,
+            Command::Push(args) => &args.connection,
+            Command::Import(args) => &args.connection,
+        }
+    }
+
+    async fn execute(&self, session: Session) -> anyhow::Result<Outcome> {
+        match self {
+            Command::Tail(args) => tail::run(args, session).await?,
+            Command::Labels(args) => labels::run(args, session).await?,
+            Command::Series(args) => series::run(args, session).await?,
+            Command::Stats(args) => stats::run(args, session).await?,
+            Command::Patterns(args) => patterns::run(args, session).await?,
+            Command::Compare(args) => compare::run(args, session).await?,
+            Command::Cost(args) => cost::run(args, session).await?,
+            Command::Runs(args) => runs::run(args, session).await?,
+            Command::Mcp(_) => mcp::run(session).await?,
             Command::Query(args) => return query::run(args, session).await,
             Command::Push(args) => return push::run(args, session).await,
             Command::Import(args) => return import::run(args, session).await,
         }
-        .map(|()| Outcome::Success)
-    };
-    if matches!(command, Command::Query(_) | Command::Push(_) | Command::Import(_)) {
-        return work.await;
-    }
-    tokio::select! {
-        biased;
-        () = interrupt.cancelled() => Ok(Outcome::Interrupted),
-        result = work => result,
+        Ok(Outcome::Success)
     }
 }

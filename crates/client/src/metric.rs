@@ -16,6 +16,12 @@ struct JsonSample<'a> {
     value: &'a str,
 }
 
+/// One series of a matrix, vector or scalar result.
+struct Series<'a> {
+    labels: &'a LabelMap,
+    samples: &'a [Sample],
+}
+
 /// Writes the result of a metric query.
 pub(crate) fn write(
     out: &mut impl Write,
@@ -24,14 +30,20 @@ pub(crate) fn write(
     data: &QueryResult,
 ) -> io::Result<()> {
     let no_labels = LabelMap::new();
-    let series: Vec<(&LabelMap, &[Sample])> = match data {
+    let series = match data {
         QueryResult::Streams(_) => Vec::new(),
-        QueryResult::Matrix(series) => series.iter().map(|s| (&s.metric, &s.values[..])).collect(),
-        QueryResult::Vector(vector) => {
-            vector.iter().map(|s| (&s.metric, std::slice::from_ref(&s.value))).collect()
+        QueryResult::Matrix(matrix) => {
+            matrix.iter().map(|series| Series { labels: &series.metric, samples: &series.values }).collect()
         }
-        QueryResult::Scalar(sample) => vec![(&no_labels, std::slice::from_ref(sample))],
+        QueryResult::Vector(vector) => vector
+            .iter()
+            .map(|series| Series { labels: &series.metric, samples: std::slice::from_ref(&series.value) })
+            .collect(),
+        QueryResult::Scalar(sample) => {
+            vec![Series { labels: &no_labels, samples: std::slice::from_ref(sample) }]
+        }
     };
+
     match (format, data) {
         (OutputFormat::Jsonl, _) => write_jsonl(out, &series),
         (OutputFormat::Raw, _) => write_raw(out, &series),
@@ -41,11 +53,11 @@ pub(crate) fn write(
     }
 }
 
-fn write_jsonl(out: &mut impl Write, series: &[(&LabelMap, &[Sample])]) -> io::Result<()> {
-    for (labels, samples) in series {
+fn write_jsonl(out: &mut impl Write, series: &[Series<'_>]) -> io::Result<()> {
+    for Series { labels, samples } in series {
         for sample in *samples {
             let timestamp = time::format_exact(sample.timestamp());
-            let line = JsonSample { timestamp, labels, value: &sample.1 };
+            let line = JsonSample { timestamp, labels, value: &sample.value };
             serde_json::to_writer(&mut *out, &line).map_err(io::Error::from)?;
             out.write_all(b"\n")?;
         }
@@ -53,44 +65,46 @@ fn write_jsonl(out: &mut impl Write, series: &[(&LabelMap, &[Sample])]) -> io::R
     Ok(())
 }
 
-fn write_csv_samples(out: &mut impl Write, series: &[(&LabelMap, &[Sample])]) -> io::Result<()> {
+fn write_csv_samples(out: &mut impl Write, series: &[Series<'_>]) -> io::Result<()> {
     write_csv(out, ["timestamp", "labels", "value"].into_iter())?;
-    for (labels, samples) in series {
+    for Series { labels, samples } in series {
         let labels = format_label_map(labels);
         for sample in *samples {
-            write_csv(out, [&*time::format_exact(sample.timestamp()), &labels, &sample.1].into_iter())?;
+            write_csv(out, [&*time::format_exact(sample.timestamp()), &labels, &sample.value].into_iter())?;
         }
     }
     Ok(())
 }
 
-fn write_raw(out: &mut impl Write, series: &[(&LabelMap, &[Sample])]) -> io::Result<()> {
-    for (_, samples) in series {
+fn write_raw(out: &mut impl Write, series: &[Series<'_>]) -> io::Result<()> {
+    for Series { samples, .. } in series {
         for sample in *samples {
-            writeln!(out, "{}", sample.1)?;
+            writeln!(out, "{}", sample.value)?;
         }
     }
     Ok(())
 }
 
 /// Writes one row per series: its value and its labels.
-fn write_vector(out: &mut impl Write, series: &[(&LabelMap, &[Sample])]) -> io::Result<()> {
-    let rows: Vec<_> = series
-        .iter()
-        .flat_map(|(labels, samples)| samples.iter().map(|s| [s.1.clone(), format_label_map(labels)]))
-        .collect();
+fn write_vector(out: &mut impl Write, series: &[Series<'_>]) -> io::Result<()> {
+    let mut rows = Vec::new();
+    for Series { labels, samples } in series {
+        rows.extend(samples.iter().map(|sample| [sample.value.clone(), format_label_map(labels)]));
+    }
     write_table(out, ["VALUE", "LABELS"], &rows, [Align::Right, Align::Left])
 }
 
 /// Writes one table per series, with one row per sample.
-fn write_matrix(out: &mut impl Write, zone: Zone, series: &[(&LabelMap, &[Sample])]) -> io::Result<()> {
-    for (index, (labels, samples)) in series.iter().enumerate() {
+fn write_matrix(out: &mut impl Write, zone: Zone, series: &[Series<'_>]) -> io::Result<()> {
+    for (index, Series { labels, samples }) in series.iter().enumerate() {
         if index > 0 {
             writeln!(out)?;
         }
         writeln!(out, "{}", format_label_map(labels))?;
-        let rows: Vec<_> =
-            samples.iter().map(|s| [time::format_millis(s.timestamp(), zone), s.1.clone()]).collect();
+        let rows: Vec<_> = samples
+            .iter()
+            .map(|sample| [time::format_millis(sample.timestamp(), zone), sample.value.clone()])
+            .collect();
         write_table(out, ["TIME", "VALUE"], &rows, [Align::Left, Align::Right])?;
     }
     Ok(())
@@ -111,11 +125,16 @@ pub(crate) fn write_table<const N: usize>(
     align: [Align; N],
 ) -> io::Result<()> {
     let header = header.map(str::to_owned);
-    let width = |column: usize| {
-        rows.iter().chain([&header]).map(|row| row[column].chars().count()).max().unwrap_or_default()
-    };
-    let widths: [usize; N] = std::array::from_fn(width);
-    for row in std::iter::once(&header).chain(rows) {
+    let all_rows = std::iter::once(&header).chain(rows);
+
+    let mut widths = [0; N];
+    for row in all_rows.clone() {
+        for (width, cell) in widths.iter_mut().zip(row) {
+            *width = cell.chars().count().max(*width);
+        }
+    }
+
+    for row in all_rows {
         let mut line = String::new();
         for (column, cell) in row.iter().enumerate() {
             if column > 0 {

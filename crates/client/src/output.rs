@@ -1,7 +1,6 @@
 //! Output formatting for log entries: default, raw, JSON Lines and CSV.
 
 use std::collections::BTreeMap;
-use std::fmt::Write as _;
 use std::io::{self, Write};
 
 use serde::Serialize;
@@ -10,6 +9,18 @@ use skald_model::labels::write_go_quoted;
 use crate::flags::OutputFormat;
 use crate::response::{Entry, LabelMap};
 use crate::time::{self, Zone};
+
+/// ANSI escape codes.
+mod style {
+    pub(super) const RESET: &str = "\x1b[0m";
+    pub(super) const DIM: &str = "\x1b[2m";
+    pub(super) const BOLD_RED: &str = "\x1b[1;31m";
+    pub(super) const RED: &str = "\x1b[31m";
+    pub(super) const GREEN: &str = "\x1b[32m";
+    pub(super) const YELLOW: &str = "\x1b[33m";
+    pub(super) const BLUE: &str = "\x1b[34m";
+    pub(super) const CYAN: &str = "\x1b[36m";
+}
 
 /// Flags that select the displayed labels and time zone.
 #[derive(Clone, Debug, Default, clap::Args)]
@@ -41,6 +52,14 @@ impl DisplayFlags {
         let included = self.include_label.is_empty() || self.include_label.iter().any(|n| n == name);
         included && !self.exclude_label.iter().any(|n| n == name)
     }
+}
+
+/// Why an entry is printed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum EntryRole {
+    Match,
+    /// A neighbor of a match, which is dimmed if color is enabled.
+    Context,
 }
 
 /// Formats log entries. Keeps track of common labels and the CSV header across pages.
@@ -81,20 +100,23 @@ impl Printer {
         {
             return None;
         }
+
         let (first, rest) = entries.split_first()?;
         let is_first_page = self.common.is_none();
         let mut common = match self.common.take() {
             Some(common) => common,
-            None => first.all_labels().map(|(n, v)| (n.to_owned(), v.to_owned())).collect(),
+            None => first.all_labels().map(|(name, value)| (name.to_owned(), value.to_owned())).collect(),
         };
+
         let previous_len = common.len();
         let unchecked = if is_first_page { rest } else { entries };
         for entry in unchecked {
             if common.is_empty() {
                 break;
             }
-            common.retain(|name, value| entry.all_labels().any(|(n, v)| n == name && v == value));
+            common.retain(|name, value| entry.all_labels().any(|label| label == (name, value)));
         }
+
         let changed = if is_first_page { !common.is_empty() } else { common.len() < previous_len };
         let text = changed.then(|| format_label_map(&common));
         self.common = Some(common);
@@ -102,15 +124,14 @@ impl Printer {
     }
 
     pub(crate) fn write(&mut self, out: &mut impl Write, entries: &[Entry]) -> io::Result<()> {
-        entries.iter().try_for_each(|entry| self.write_entry(out, entry, true))
+        entries.iter().try_for_each(|entry| self.write_entry(out, entry, EntryRole::Match))
     }
 
-    /// Writes one entry. Context lines (`is_match == false`) are dimmed if color is enabled.
     pub(crate) fn write_entry(
         &mut self,
         out: &mut impl Write,
         entry: &Entry,
-        is_match: bool,
+        role: EntryRole,
     ) -> io::Result<()> {
         match self.format {
             OutputFormat::Raw => {
@@ -129,60 +150,66 @@ impl Printer {
                 out.write_all(b"\n")
             }
             OutputFormat::Csv => self.write_csv(out, entry),
-            OutputFormat::Default => self.write_default(out, entry, is_match),
+            OutputFormat::Default => self.write_default(out, entry, role),
         }
     }
 
     /// Writes the timestamp, labels and line as a CSV record. Each `--include-label` gets its own column.
     fn write_csv(&mut self, out: &mut impl Write, entry: &Entry) -> io::Result<()> {
-        let included = &self.display.include_label;
-        if !std::mem::replace(&mut self.wrote_csv_header, true) {
-            let labels: Vec<&str> = match &included[..] {
-                [] if self.display.no_labels => vec![],
-                [] => vec!["labels"],
-                included => included.iter().map(String::as_str).collect(),
-            };
-            write_csv(out, ["timestamp"].into_iter().chain(labels).chain(["line"]))?;
+        if !self.wrote_csv_header {
+            self.wrote_csv_header = true;
+            self.write_csv_header(out)?;
         }
+
         let time = time::format_exact(entry.timestamp);
         let label_set = format_labels(entry.all_labels().filter(|(name, _)| self.display.shows_label(name)));
-        let value =
-            |name: &String| entry.all_labels().find(|(n, _)| n == name).map_or("", |(_, value)| value);
-        let labels: Vec<&str> = match &included[..] {
+        let labels: Vec<&str> = match self.display.include_label.as_slice() {
             [] if self.display.no_labels => vec![],
             [] => vec![&label_set],
-            included => included.iter().map(value).collect(),
+            included => included.iter().map(|name| entry.label(name).unwrap_or_default()).collect(),
         };
         write_csv(out, [&*time].into_iter().chain(labels).chain([&*entry.line]))
     }
 
-    fn write_default(&mut self, out: &mut impl Write, entry: &Entry, is_match: bool) -> io::Result<()> {
+    fn write_csv_header(&self, out: &mut impl Write) -> io::Result<()> {
+        let labels = match self.display.include_label.as_slice() {
+            [] if self.display.no_labels => vec![],
+            [] => vec!["labels"],
+            included => included.iter().map(String::as_str).collect(),
+        };
+        write_csv(out, ["timestamp"].into_iter().chain(labels).chain(["line"]))
+    }
+
+    fn write_default(&mut self, out: &mut impl Write, entry: &Entry, role: EntryRole) -> io::Result<()> {
         self.buffer.clear();
         let timestamp = time::format_millis(entry.timestamp, self.display.zone());
         if self.use_color {
-            // The ANSI code `2m` dims the text, and `0m` resets it.
-            let _ = write!(self.buffer, "\x1b[2m{timestamp}\x1b[0m ");
+            self.buffer.extend([style::DIM, &timestamp, style::RESET, " "]);
         } else {
             self.buffer.extend([&*timestamp, " "]);
         }
+
         if !self.display.no_labels {
-            let common = self.common.as_ref();
-            let labels = format_labels(entry.all_labels().filter(|(name, _)| {
-                self.display.shows_label(name) && common.is_none_or(|s| !s.contains_key(*name))
-            }));
+            let labels = format_labels(entry.all_labels().filter(|(name, _)| self.shows_on_each_line(name)));
             if self.use_color {
-                let _ = write!(self.buffer, "{}{labels}\x1b[0m ", level_color(entry));
+                self.buffer.extend([level_color(entry), &labels, style::RESET, " "]);
             } else {
                 self.buffer.extend([&*labels, " "]);
             }
         }
-        if self.use_color && !is_match {
-            let _ = write!(self.buffer, "\x1b[2m{}\x1b[0m", entry.line);
+
+        if self.use_color && role == EntryRole::Context {
+            self.buffer.extend([style::DIM, &entry.line, style::RESET]);
         } else {
             self.buffer.push_str(&entry.line);
         }
         self.buffer.push('\n');
         out.write_all(self.buffer.as_bytes())
+    }
+
+    fn shows_on_each_line(&self, label: &str) -> bool {
+        let is_common = self.common.as_ref().is_some_and(|common| common.contains_key(label));
+        !is_common && self.display.shows_label(label)
     }
 }
 
@@ -191,14 +218,14 @@ const LEVEL_LABELS: [&str; 4] = ["detected_level", "level", "severity", "lvl"];
 
 /// Returns the ANSI color code for the log level of `entry`.
 fn level_color(entry: &Entry) -> &'static str {
-    let level = LEVEL_LABELS.iter().find_map(|label| entry.all_labels().find(|(name, _)| name == label));
-    match level.map(|(_, level)| level.to_ascii_lowercase()).as_deref() {
-        Some("critical" | "fatal" | "panic" | "alert" | "emergency") => "\x1b[1;31m",
-        Some("error" | "err") => "\x1b[31m",
-        Some("warn" | "warning") => "\x1b[33m",
-        Some("info" | "notice") => "\x1b[32m",
-        Some("debug" | "trace") => "\x1b[34m",
-        _ => "\x1b[36m",
+    let level = LEVEL_LABELS.iter().find_map(|name| entry.label(name)).unwrap_or_default();
+    match level.to_ascii_lowercase().as_str() {
+        "critical" | "fatal" | "panic" | "alert" | "emergency" => style::BOLD_RED,
+        "error" | "err" => style::RED,
+        "warn" | "warning" => style::YELLOW,
+        "info" | "notice" => style::GREEN,
+        "debug" | "trace" => style::BLUE,
+        _ => style::CYAN,
     }
 }
 

@@ -22,6 +22,9 @@ use crate::response::Entry;
 /// After a response of fewer bytes, a page size that had to shrink grows again.
 const SMALL_RESPONSE_BYTES: usize = 1 << 20;
 
+/// The `limit` of a [`Pager`] that yields all entries.
+pub(crate) const UNLIMITED: u64 = 0;
+
 /// The time range and entry limit of one request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct PageRequest {
@@ -84,15 +87,10 @@ pub(crate) struct TimestampOverflow {
 }
 
 impl Pager {
-    /// Creates a pager for `start <= t < end` that yields at most `limit` entries (0 means unlimited).
-    pub(crate) fn new(
-        direction: Direction,
-        start: Timestamp,
-        end: Timestamp,
-        page_size: u64,
-        limit: u64,
-    ) -> Self {
-        let remaining = if limit == 0 { u64::MAX } else { limit };
+    /// Creates a pager that yields at most `limit` entries of `range`. The limit may be [`UNLIMITED`].
+    pub(crate) fn new(direction: Direction, range: TimeRange, page_size: u64, limit: u64) -> Self {
+        let TimeRange { start, end } = range;
+        let remaining = if limit == UNLIMITED { u64::MAX } else { limit };
         Self {
             direction,
             start,
@@ -106,6 +104,11 @@ impl Pager {
             windows: None,
             exhausted: start >= end,
         }
+    }
+
+    /// Creates a pager that yields only the first entry of `range`.
+    pub(crate) fn single_entry(direction: Direction, range: TimeRange) -> Self {
+        Self::new(direction, range, 1, 1)
     }
 
     /// Limits each request to a time window. Only a log query can be split this way.
@@ -139,16 +142,19 @@ impl Pager {
         if self.exhausted || self.remaining == 0 {
             return Ok(None);
         }
+
         let seen = self.boundary.seen();
-        let max_limit = self.server_limit.min(self.max_page_size);
         // A page size that grows slowly would otherwise repeat a full page for every few new entries.
         if seen >= self.server_limit || seen > self.max_page_size / 2 {
             let timestamp = self.boundary.timestamp.unwrap_or_default();
             return Err(TimestampOverflow { entries: seen, timestamp });
         }
-        let limit = self.page_size.max(seen.saturating_mul(2)).min(self.remaining.saturating_add(seen));
+
+        let wanted = self.page_size.max(seen.saturating_mul(2));
+        let needed = self.remaining.saturating_add(seen);
+        let allowed = self.server_limit.min(self.max_page_size);
         let TimeRange { start, end } = self.next_window();
-        Ok(Some(PageRequest { start, end, limit: limit.min(max_limit) }))
+        Ok(Some(PageRequest { start, end, limit: wanted.min(needed).min(allowed) }))
     }
 
     fn next_window(&self) -> TimeRange {
@@ -215,6 +221,7 @@ impl Pager {
             Direction::Forward => entries.sort_by_key(|entry| entry.timestamp),
             Direction::Backward => entries.sort_by_key(|entry| std::cmp::Reverse(entry.timestamp)),
         }
+
         let mut new = self.boundary.deduplicate(entries);
         new.truncate(usize::try_from(self.remaining).unwrap_or(usize::MAX));
         self.remaining -= new.len() as u64;
@@ -263,9 +270,9 @@ impl Boundary {
     }
 
     /// Drops entries that were already emitted. Of identical entries, it drops only as many as were emitted.
-    fn deduplicate(&self, entries: Vec<Entry>) -> Vec<Entry> {
+    fn deduplicate(&self, mut entries: Vec<Entry>) -> Vec<Entry> {
         let mut duplicates = self.counts.clone();
-        let mut is_new = |entry: &Entry| {
+        entries.retain(|entry| {
             if Some(entry.timestamp) != self.timestamp {
                 return true;
             }
@@ -276,8 +283,8 @@ impl Boundary {
                 }
                 _ => true,
             }
-        };
-        entries.into_iter().filter(|entry| is_new(entry)).collect()
+        });
+        entries
     }
 
     /// Moves the boundary to the timestamp of the last emitted entry.
@@ -293,17 +300,32 @@ impl Boundary {
     }
 }
 
+/// A refusal by the server that a smaller page may avoid.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum PageRefusal {
+    /// The request exceeds this `max_entries_limit_per_query`.
+    EntryLimit(u64),
+    /// The query exceeds its memory limit.
+    MemoryLimit,
+}
+
+impl PageRefusal {
+    /// Classifies the error message of a server.
+    pub(crate) fn from_message(message: &str) -> Option<Self> {
+        if let Some(limit) = parse_entry_limit(message) {
+            return Some(Self::EntryLimit(limit));
+        }
+        message.contains("querier.max_query_memory").then_some(Self::MemoryLimit)
+    }
+}
+
 /// Extracts the server's limit from Loki's error `max entries limit per query exceeded … (5000 > 1000)`.
-pub(crate) fn parse_entry_limit(message: &str) -> Option<u64> {
+fn parse_entry_limit(message: &str) -> Option<u64> {
     let (_, rest) = message.split_once("max entries limit per query exceeded")?;
     let (_, rest) = rest.split_once('(')?;
     let (numbers, _) = rest.split_once(')')?;
-    numbers.split_once('>')?.1.trim().parse().ok()
-}
-
-/// Returns `true` if the server's error says that a query exceeds its memory limit.
-pub(crate) fn is_size_error(message: &str) -> bool {
-    message.contains("querier.max_query_memory")
+    let (_, limit) = numbers.split_once('>')?;
+    limit.trim().parse().ok()
 }
 
 #[cfg(test)]
@@ -389,7 +411,7 @@ mod tests {
             let direction = if forward { Direction::Forward } else { Direction::Backward };
             let mut server = FakeServer { entries: entries.clone(), requests: 0 };
             let range = TimeRange::new(TICK, 7 * TICK);
-            let mut pager = Pager::new(direction, range.start, range.end, page_size, limit);
+            let mut pager = Pager::new(direction, range, page_size, limit);
             if has_windows {
                 pager.enable_windows();
             }
@@ -425,7 +447,7 @@ mod tests {
     #[test]
     fn shrinks_pages_to_server_limit() {
         // The pager reads the range `0..10` in pages of 5000 entries, with no overall limit.
-        let mut pager = Pager::new(Direction::Backward, 0, 10, 5000, 0);
+        let mut pager = Pager::new(Direction::Backward, TimeRange::new(0, 10), 5000, 0);
         let message =
             "max entries limit per query exceeded, limit > max_entries_limit_per_query (5000 > 1000)";
         assert_eq!(parse_entry_limit(message), Some(1000));
@@ -446,7 +468,7 @@ mod tests {
 
     #[test]
     fn overflows_when_duplicates_would_fill_most_of_max_page() {
-        let mut pager = Pager::new(Direction::Forward, 0, 10, 10, 0);
+        let mut pager = Pager::new(Direction::Forward, TimeRange::new(0, 10), 10, 0);
         let page = pager.next_request().unwrap().unwrap();
         pager.accept(page, (0..10).map(|line| entry(3, line)).collect());
         pager.set_max_page_size(11);
@@ -457,6 +479,6 @@ mod tests {
 
     #[test]
     fn empty_range_sends_no_request() {
-        assert_eq!(Pager::new(Direction::Forward, 5, 5, 10, 0).next_request(), Ok(None));
+        assert_eq!(Pager::new(Direction::Forward, TimeRange::new(5, 5), 10, 0).next_request(), Ok(None));
     }
 }

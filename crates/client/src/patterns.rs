@@ -82,39 +82,44 @@ struct Pattern {
 pub(crate) async fn run(args: &Args, mut session: Session) -> Result<()> {
     let mut parameters = args.times.to_parameters(session.now)?.to_vec();
     parameters.push(("query", search::to_logql(&session, &args.query, RetryMode::FailFast).await?));
+
     if let Some(report) = args.output.fetch::<Report>(&mut session, "/api/v1/patterns", parameters).await? {
-        let lines = format_quantity(report.lines, "line", "lines");
-        let patterns = report.total_patterns;
-        let mut summary = format!(
-            "{lines} ({}) in {}",
-            format_bytes(report.bytes),
-            format_quantity(patterns, "pattern", "patterns")
-        );
-        if (report.patterns.len() as u64) < patterns {
-            summary += &format!("; showing the {} most frequent (--limit)", report.patterns.len());
-        }
-        session.reporter.info(&summary);
-        write_report(&mut session.out, &report, args.output.queries).context("failed to write")?;
+        session.reporter.info(&summarize(&report));
+        write_report(&mut session.out, &report, &args.output).context("failed to write")?;
     }
     session.out.flush().context("failed to write")
 }
 
-fn write_report(out: &mut impl Write, report: &Report, with_queries: bool) -> io::Result<()> {
+fn summarize(report: &Report) -> String {
+    let lines = format_quantity(report.lines, "line", "lines");
+    let patterns = format_quantity(report.total_patterns, "pattern", "patterns");
+    let mut summary = format!("{lines} ({}) in {patterns}", format_bytes(report.bytes));
+
+    if (report.patterns.len() as u64) < report.total_patterns {
+        summary += &format!("; showing the {} most frequent (--limit)", report.patterns.len());
+    }
+    summary
+}
+
+fn write_report(out: &mut impl Write, report: &Report, flags: &ReportFlags) -> io::Result<()> {
     let mut rows = Vec::new();
     for Pattern { pattern, query, level, lines, bytes } in &report.patterns {
         let share = format_share(*lines, report.lines);
         rows.push([format_count(*lines), share, format_bytes(*bytes), cell(level), cell(pattern)]);
-        rows.extend(with_queries.then(|| continuation(query.clone())));
+        if flags.queries {
+            rows.push(continuation(query.clone()));
+        }
     }
     if rows.is_empty() {
         return Ok(());
     }
+
     let align = [Align::Right, Align::Right, Align::Right, Align::Left, Align::Left];
     write_table(out, ["LINES", "SHARE", "BYTES", "LEVEL", "PATTERN"], &rows, align)
 }
 
 impl ReportFlags {
-    /// Calls [`fetch`] with the limit and the format of these flags.
+    /// Requests an analysis and prints its warnings. For JSON output, also prints the response, and returns `None`.
     pub(crate) async fn fetch<T: DeserializeOwned>(
         &self,
         session: &mut Session,
@@ -122,36 +127,36 @@ impl ReportFlags {
         mut parameters: Vec<(&str, String)>,
     ) -> Result<Option<T>> {
         parameters.push(("limit", self.limit.to_string()));
-        fetch(session, path, &parameters, self.output == ReportFormat::Json).await
+        let body = session.client.get(path, &parameters).await?;
+
+        let Warnings { warnings } = parse_response(path, &body)?;
+        for warning in warnings {
+            session.reporter.warn(&format!("warning: {warning}"));
+        }
+
+        if self.output == ReportFormat::Json {
+            session.out.write_all(&body).context("failed to write")?;
+            return Ok(None);
+        }
+        parse_response(path, &body)
     }
 }
 
-/// Requests an analysis and prints its warnings. With `as_json`, also prints the response, and returns `None`.
-pub(crate) async fn fetch<T: DeserializeOwned>(
-    session: &mut Session,
-    path: &str,
-    parameters: &[(&str, String)],
-    as_json: bool,
-) -> Result<Option<T>> {
-    let body = session.client.get(path, parameters).await?;
-    let unexpected = || format!("unexpected response from {path}");
-    for warning in serde_json::from_slice::<Warnings>(&body).with_context(unexpected)?.warnings {
-        session.reporter.warn(&format!("warning: {warning}"));
-    }
-    if as_json {
-        return session.out.write_all(&body).map(|()| None).context("failed to write");
-    }
-    serde_json::from_slice(&body).with_context(unexpected)
+fn parse_response<T: DeserializeOwned>(path: &str, body: &[u8]) -> Result<T> {
+    serde_json::from_slice(body).with_context(|| format!("unexpected response from {path}"))
 }
 
 /// Returns `text` as one line of limited length that cannot control the terminal.
 pub(crate) fn cell(text: &str) -> String {
     let mut cell = String::new();
     for (index, character) in text.chars().enumerate() {
-        match character {
-            _ if index == MAX_CELL_CHARS => return cell + "…",
-            _ if character.is_control() => cell.extend(character.escape_default()),
-            _ => cell.push(character),
+        if index == MAX_CELL_CHARS {
+            return cell + "…";
+        }
+        if character.is_control() {
+            cell.extend(character.escape_default());
+        } else {
+            cell.push(character);
         }
     }
     cell

@@ -22,8 +22,10 @@ use tokio::time::{Instant, sleep_until};
 
 use crate::Outcome;
 use crate::connection::Connection;
+use crate::files::decode::Medium;
 use crate::reporter::{Reporter, format_count};
 use crate::session::Session;
+use counts::PushCounts;
 use delivery::{Delivery, DeliveryFlags, Summary};
 use entry::InputEntry;
 use extent::shell_quote;
@@ -59,16 +61,18 @@ pub(crate) async fn run(args: &Args, session: Session) -> Result<Outcome> {
         Some(_) => None,
         None => Some(Input::open(&args.input, client, reporter, signals.input_ended.clone()).await?),
     };
+
     let client = args.input.push_client(client, reporter).await?;
-    let is_pipe = input.as_ref().is_some_and(Input::is_pipe);
+    let medium = input.as_ref().map_or(Medium::File, Input::medium);
     let delivery = Delivery::start(
         &args.delivery,
-        is_pipe,
+        medium,
         client.push_client(),
         reporter.clone(),
         interrupt.clone(),
         signals.stop_reading.clone(),
     )?;
+
     let rate_limiter = args.rate.map(RateLimiter::new);
     let mut pusher = Pusher { args, batch: Batch::default(), delivery, rate_limiter, reporter };
     let pushed = match &mut input {
@@ -78,45 +82,52 @@ pub(crate) async fn run(args: &Args, session: Session) -> Result<Outcome> {
     if pushed.is_ok() {
         pusher.delivery.drain().await;
     }
+
     let Summary { counts, spool_dir, error } = pusher.delivery.finish().await?;
+    print_summary(&counts, input.as_ref(), args, reporter);
+    if counts.unsent() > 0 && !interrupt.is_cancelled() {
+        let reason = error.as_deref().unwrap_or("no response from the server");
+        reporter.warn(&format!("error: gave up sending: {reason}"));
+    } else {
+        pushed?;
+    }
+    if let Some(dir) = spool_dir {
+        reporter.warn(&resume::instructions(&dir, &args.connection, client.settings()));
+    }
+
+    if interrupt.is_cancelled() {
+        return Ok(Outcome::Interrupted);
+    }
+    let is_complete = counts.is_complete() && input.is_none_or(|input| input.is_complete());
+    Ok(if is_complete { Outcome::Success } else { Outcome::Incomplete })
+}
+
+fn print_summary(counts: &PushCounts, input: Option<&Input>, args: &Args, reporter: &Reporter) {
     if counts.is_complete() {
         reporter.info(&counts.to_string());
     } else {
         reporter.warn(&counts.to_string());
     }
-    if let Some(input) = &input {
+    if let Some(input) = input {
         input.print_summary(&query_flags(&args.connection));
     }
-    if counts.unsent() > 0 && !interrupt.is_cancelled() {
-        reporter.warn(&format!(
-            "error: gave up sending: {}",
-            error.as_deref().unwrap_or("no response from the server")
-        ));
-    } else {
-        pushed?;
-    }
-    if let Some(dir) = spool_dir {
-        reporter.warn(&resume::instructions(&dir, &args.connection, client.settings(), client.is_importer()));
-    }
-    Ok(
-        match (
-            interrupt.is_cancelled(),
-            counts.is_complete() && input.is_none_or(|input| input.is_complete()),
-        ) {
-            (true, _) => Outcome::Interrupted,
-            (false, true) => Outcome::Success,
-            (false, false) => Outcome::Incomplete,
-        },
-    )
 }
 
 /// Returns the flags that direct a query to the same server and tenant. Credentials are omitted.
 fn query_flags(connection: &Connection) -> String {
-    let address = connection.addr.as_ref().filter(|address| address.is_public()).map(ToString::to_string);
-    let flags = [("--addr", address.as_ref()), ("--tenant", connection.tenant.as_ref())];
-    flags.iter().filter_map(|(flag, value)| Some(format!(" {flag} {}", shell_quote((*value)?)))).collect()
+    let mut flags = String::new();
+    if let Some(address) = &connection.addr
+        && address.is_public()
+    {
+        flags += &format!(" --addr {}", shell_quote(&address.to_string()));
+    }
+    if let Some(tenant) = &connection.tenant {
+        flags += &format!(" --tenant {}", shell_quote(tenant));
+    }
+    flags
 }
 
+/// Groups entries into batches, by size and by age.
 struct Pusher<'a> {
     args: &'a Args,
     batch: Batch,
@@ -145,6 +156,7 @@ impl Pusher<'_> {
                 }
                 entries = input.next() => entries,
             };
+
             let Some(entries) = entries else { return self.flush().await };
             self.push_entries(entries, input).await?;
         }
@@ -159,23 +171,31 @@ impl Pusher<'_> {
         for entry in entries {
             if let Some(rate_limiter) = &mut self.rate_limiter {
                 let ready_at = rate_limiter.reserve();
-                // Flush first if the batch deadline would pass during the wait.
-                if self.deadline().is_some_and(|deadline| deadline < ready_at) {
-                    self.flush().await?;
-                }
-                tokio::select! {
-                    // After a signal, the entries that were read must not wait for the rate limiter.
-                    () = self.delivery.stop_reading.cancelled() => {}
-                    () = sleep_until(ready_at) => {}
-                }
+                self.wait_until(ready_at).await?;
             }
+
             let unlabeled = entry.without_labels();
             let is_full = self.batch.bytes() + unlabeled.encoded_len() > self.args.batch_bytes as usize;
             if is_full && !self.batch.is_empty() {
                 self.flush().await?;
             }
+
             self.batch.add(&entry.labels, unlabeled);
             self.show_progress(input);
+        }
+        Ok(())
+    }
+
+    /// Waits for the rate limiter. Flushes first if the batch deadline would pass during the wait.
+    async fn wait_until(&mut self, ready_at: Instant) -> Result<()> {
+        if self.deadline().is_some_and(|deadline| deadline < ready_at) {
+            self.flush().await?;
+        }
+
+        tokio::select! {
+            // After a signal, the entries that were read must not wait for the rate limiter.
+            () = self.delivery.stop_reading.cancelled() => {}
+            () = sleep_until(ready_at) => {}
         }
         Ok(())
     }
@@ -193,8 +213,9 @@ impl Pusher<'_> {
         if self.args.input.tee {
             return;
         }
-        let message = || format!("{} entries", format_count(self.delivery.acknowledged()));
-        self.reporter.draw_progress(input.fraction_read(), message);
+        self.reporter.draw_progress(input.fraction_read(), || {
+            format!("{} entries", format_count(self.delivery.acknowledged()))
+        });
     }
 }
 

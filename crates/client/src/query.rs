@@ -5,6 +5,7 @@ mod range;
 
 use std::collections::HashSet;
 use std::io::Write as _;
+use std::ops::ControlFlow;
 
 use anyhow::{Context as _, Result, ensure};
 use skald_http_client::Error;
@@ -13,13 +14,13 @@ use skald_model::time::TimeRange;
 use skald_runtime::CancellationToken;
 
 use self::progress::Progress;
-use self::range::RangeQuery;
+use self::range::{Page, RangeQuery};
 use crate::connection::Connection;
 use crate::context::{self, ContextFlags};
 use crate::flags::{OutputFormat, TimeFlags};
 use crate::http::{Client, RetryMode, categorize_labels_header, is_timeout};
 use crate::output::{DisplayFlags, Printer};
-use crate::pagination::{PageRequest, Pager, TimestampOverflow, is_size_error, parse_entry_limit};
+use crate::pagination::{PageRefusal, PageRequest, Pager, TimestampOverflow};
 use crate::reporter::format_quantity;
 use crate::response::{self, Entry, QueryResponse, QueryResult, QueryStats};
 use crate::session::Session;
@@ -67,8 +68,14 @@ pub struct Args {
 impl Args {
     /// Returns the request parameters of `--step` and `--explain`.
     fn optional_parameters(&self) -> Vec<(&'static str, String)> {
-        let step = self.step.clone().map(|step| ("step", step));
-        step.into_iter().chain(self.explain.then(|| ("explain", "true".to_owned()))).collect()
+        let mut parameters = Vec::new();
+        if let Some(step) = &self.step {
+            parameters.push(("step", step.clone()));
+        }
+        if self.explain {
+            parameters.push(("explain", "true".to_owned()));
+        }
+        parameters
     }
 }
 
@@ -132,8 +139,10 @@ async fn run_instant(args: &Args, session: &mut Session, diagnostics: &mut Diagn
     let mut parameters =
         vec![("query", args.query.clone()), ("time", time.to_string()), ("limit", args.limit.to_string())];
     parameters.extend(args.optional_parameters());
+
     let body = session.client.get("/loki/api/v1/query", &parameters).await?;
     let response = parse_response(session, diagnostics, &body)?;
+
     if response.data.is_empty() {
         session.reporter.info(&format!("no results at {}", time::format_millis(time, args.display.zone())));
     }
@@ -157,24 +166,16 @@ async fn run_range(args: &Args, session: &mut Session, diagnostics: &mut Diagnos
     let mut printer = Printer::new(args.output, args.display.clone(), session.use_color);
     let mut matches = Vec::new();
     let ending = loop {
-        if let Some(progress) = query.progress() {
-            session.reporter.draw_progress(Some(progress.fraction()), || progress.line(args.display.zone()));
-        }
-        let fetched = interrupt.run_until_cancelled(query.fetch(&session.client)).await;
-        session.reporter.clear_progress();
-        let page = match fetched {
-            Some(Ok(Some(page))) => page,
-            Some(Ok(None)) => break Ending::Complete,
-            Some(Err(error)) if error.is::<TimestampOverflow>() => {
+        let page = match fetch_with_progress(session, args, &mut query).await {
+            ControlFlow::Continue(page) => page,
+            ControlFlow::Break(Ending::Failed(error)) if error.is::<TimestampOverflow>() => {
                 // A continuation would fail at the same timestamp.
                 if !with_context {
                     print_entries(session, &mut printer, &query.into_held_back())?;
                 }
                 return Err(error);
             }
-            Some(Err(error)) => break Ending::Failed(error),
-            None if query.is_complete() => break Ending::Complete,
-            None => break Ending::Interrupted,
+            ControlFlow::Break(ending) => break ending,
         };
 
         let streams = match parse_response(session, diagnostics, &page.body)?.data {
@@ -190,20 +191,57 @@ async fn run_range(args: &Args, session: &mut Session, diagnostics: &mut Diagnos
     };
 
     // An unfinished search prints its matches too, because its continuation will not find them again.
-    if !matches.is_empty() {
-        let write = context::write(session, &mut printer, args.output, args.context, matches.clone());
-        if interrupt.is_cancelled() {
-            write.await?;
-        } else if until_interrupted(&interrupt, write).await? == Outcome::Interrupted {
-            print_entries(session, &mut printer, &matches)?;
-            session
-                .reporter
-                .warn("interrupted while fetching context, so the matches are printed without it");
-            report_ending(session, args, range, &query, ending)?;
-            return Ok(Outcome::Interrupted);
-        }
+    let printed = print_with_context(session, args, &mut printer, &matches).await?;
+    let searched = report_ending(session, args, range, &query, ending)?;
+    Ok(if printed == Outcome::Interrupted { printed } else { searched })
+}
+
+/// Shows the progress line while it fetches the next page.
+async fn fetch_with_progress(
+    session: &Session,
+    args: &Args,
+    query: &mut RangeQuery<'_>,
+) -> ControlFlow<Ending, Page> {
+    if let Some(progress) = query.progress() {
+        session.reporter.draw_progress(Some(progress.fraction()), || progress.line(args.display.zone()));
     }
-    report_ending(session, args, range, &query, ending)
+    let fetched = session.interrupt.run_until_cancelled(query.fetch(&session.client)).await;
+    session.reporter.clear_progress();
+
+    match fetched {
+        Some(Ok(Some(page))) => ControlFlow::Continue(page),
+        Some(Ok(None)) => ControlFlow::Break(Ending::Complete),
+        Some(Err(error)) => ControlFlow::Break(Ending::Failed(error)),
+        None if query.is_complete() => ControlFlow::Break(Ending::Complete),
+        None => ControlFlow::Break(Ending::Interrupted),
+    }
+}
+
+/// Prints `matches` with their context lines, or without them if Ctrl-C comes while those are fetched.
+async fn print_with_context(
+    session: &mut Session,
+    args: &Args,
+    printer: &mut Printer,
+    matches: &[Entry],
+) -> Result<Outcome> {
+    if matches.is_empty() {
+        return Ok(Outcome::Success);
+    }
+
+    let interrupt = session.interrupt.clone();
+    let write = context::write(session, printer, args.output, args.context, matches.to_vec());
+    if interrupt.is_cancelled() {
+        // That Ctrl-C was meant for the search.
+        write.await?;
+        return Ok(Outcome::Success);
+    }
+
+    let outcome = until_interrupted(&interrupt, write).await?;
+    if outcome == Outcome::Interrupted {
+        print_entries(session, printer, matches)?;
+        session.reporter.warn("interrupted while fetching context, so the matches are printed without it");
+    }
+    Ok(outcome)
 }
 
 fn print_samples(session: &mut Session, args: &Args, range: TimeRange, samples: &QueryResult) -> Result<()> {
@@ -273,6 +311,12 @@ pub(crate) fn print_entries(session: &mut Session, printer: &mut Printer, entrie
     printer.write(&mut session.out, entries).and_then(|()| session.out.flush()).context("failed to write")
 }
 
+/// A request of a [`Pager`] and the raw response to it.
+pub(crate) struct FetchedPage {
+    pub(crate) request: PageRequest,
+    pub(crate) body: bytes::Bytes,
+}
+
 /// Requests the pager's next page and returns the raw body, or `None` after the last page. If the request
 /// exceeds the server's entry limit, retries with that limit, and if the entries are too large, with fewer.
 pub(crate) async fn fetch_next_page(
@@ -281,32 +325,36 @@ pub(crate) async fn fetch_next_page(
     query: &str,
     extra_parameters: &[(&str, String)],
     mode: RetryMode,
-) -> Result<Option<(PageRequest, bytes::Bytes)>> {
+) -> Result<Option<FetchedPage>> {
     while let Some(page) = pager.next_request()? {
         let mut parameters = page.to_parameters(query, pager.direction());
         parameters.extend_from_slice(extra_parameters);
         let headers = categorize_labels_header();
-        let result = client.get_with_headers("/loki/api/v1/query_range", &parameters, headers, mode).await;
-        let error = match result {
+
+        match client.get_with_headers("/loki/api/v1/query_range", &parameters, headers, mode).await {
             Ok(body) => {
                 pager.record_response_size(body.len());
-                return Ok(Some((page, body)));
+                return Ok(Some(FetchedPage { request: page, body }));
             }
-            Err(error) => error,
-        };
-        let Error::Status { message, .. } = &error else { return Err(error.into()) };
-        let should_retry = match parse_entry_limit(message) {
-            Some(limit) => pager.lower_server_limit(limit),
-            None => {
-                let is_metric_query = matches!(skald_logql::parse(query), Ok(skald_logql::Expr::Metric(_)));
-                is_size_error(message) && !is_metric_query && pager.shrink_page(page)
-            }
-        };
-        if !should_retry {
-            return Err(error.into());
+            Err(error) => shrink_refused_page(pager, page, query, error)?,
         }
     }
     Ok(None)
+}
+
+/// Makes the pager request fewer entries. Returns `error` if that cannot help.
+fn shrink_refused_page(pager: &mut Pager, page: PageRequest, query: &str, error: Error) -> Result<(), Error> {
+    let Error::Status { message, .. } = &error else { return Err(error) };
+
+    let has_shrunk = match PageRefusal::from_message(message) {
+        Some(PageRefusal::EntryLimit(limit)) => pager.lower_server_limit(limit),
+        Some(PageRefusal::MemoryLimit) => {
+            let is_metric_query = matches!(skald_logql::parse(query), Ok(skald_logql::Expr::Metric(_)));
+            !is_metric_query && pager.shrink_page(page)
+        }
+        None => false,
+    };
+    if has_shrunk { Ok(()) } else { Err(error) }
 }
 
 fn parse_response(session: &Session, diagnostics: &mut Diagnostics, body: &[u8]) -> Result<QueryResponse> {
@@ -341,6 +389,7 @@ fn print_stats(session: &Session, stats: &QueryStats) {
             stats.queue_time
         ),
     ];
+
     for line in lines {
         session.reporter.warn(&line);
     }

@@ -1,6 +1,7 @@
 //! Status messages and the progress line on stderr.
 
 use std::io::{IsTerminal as _, Write as _, stderr};
+use std::ops::Range;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -9,6 +10,8 @@ use tokio::time::Instant;
 
 /// Callers report progress per entry, which is too often to format a message.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
+/// The resolution of the progress bar.
+const PROGRESS_STEPS: u64 = 1000;
 /// Retries are reported once they have lasted this long.
 const REPORT_RETRIES_AFTER: Duration = Duration::from_secs(5);
 /// A retry streak ends after this long without a failure.
@@ -24,16 +27,30 @@ pub(crate) fn write_stderr(text: &str) {
 pub(crate) struct Reporter {
     quiet: bool,
     is_terminal: bool,
-    /// The progress line, and the earliest time of its next update.
-    progress_bar: Arc<Mutex<Option<(ProgressBar, Instant)>>>,
+    progress_line: Arc<Mutex<Option<ProgressLine>>>,
     retries: Arc<Mutex<RetryStreak>>,
+}
+
+#[derive(Debug)]
+struct ProgressLine {
+    bar: ProgressBar,
+    next_update_at: Instant,
+}
+
+impl ProgressLine {
+    fn new(fraction: Option<f64>) -> Self {
+        let template = if fraction.is_some() { "[{bar:20}] {percent:>3}% {wide_msg}" } else { "{wide_msg}" };
+        let style = ProgressStyle::with_template(template).expect("the template is valid");
+        let bar = ProgressBar::new(PROGRESS_STEPS).with_style(style.progress_chars("=> "));
+        Self { bar, next_update_at: Instant::now() }
+    }
 }
 
 /// Tracks a run of failed requests, so that it is reported only once.
 #[derive(Debug, Default)]
 struct RetryStreak {
-    /// The time of the first failure and the end of the latest backoff delay.
-    span: Option<(Instant, Instant)>,
+    /// From the first failure to the end of the latest backoff delay.
+    span: Option<Range<Instant>>,
     is_reported: bool,
 }
 
@@ -41,17 +58,21 @@ impl RetryStreak {
     /// Records a failure that is retried after `delay`. Returns `true` the first time that the streak reaches
     /// [`REPORT_RETRIES_AFTER`].
     fn record_failure(&mut self, now: Instant, delay: Duration) -> bool {
-        let since = match self.span {
-            Some((since, until)) if now < until + RETRY_RESET_AFTER => since,
+        let since = match &self.span {
+            Some(span) if now < span.end + RETRY_RESET_AFTER => span.start,
             _ => {
                 self.is_reported = false;
                 now
             }
         };
-        self.span = Some((since, now + delay));
-        let should_report = now + delay >= since + REPORT_RETRIES_AFTER && !self.is_reported;
-        self.is_reported |= should_report;
-        should_report
+        let retry_at = now + delay;
+        self.span = Some(since..retry_at);
+
+        if self.is_reported || retry_at < since + REPORT_RETRIES_AFTER {
+            return false;
+        }
+        self.is_reported = true;
+        true
     }
 }
 
@@ -92,35 +113,33 @@ impl Reporter {
         if self.quiet || !self.is_terminal {
             return;
         }
-        let mut progress_bar = self.progress_bar.lock().unwrap_or_else(PoisonError::into_inner);
-        let (bar, next_update) = progress_bar.get_or_insert_with(|| {
-            let template =
-                if fraction.is_some() { "[{bar:20}] {percent:>3}% {wide_msg}" } else { "{wide_msg}" };
-            let style = ProgressStyle::with_template(template).expect("the template is valid");
-            (ProgressBar::new(1000).with_style(style.progress_chars("=> ")), Instant::now())
-        });
-        if Instant::now() < *next_update {
+
+        let mut line = self.progress_line.lock().unwrap_or_else(PoisonError::into_inner);
+        let line = line.get_or_insert_with(|| ProgressLine::new(fraction));
+        if Instant::now() < line.next_update_at {
             return;
         }
-        *next_update = Instant::now() + PROGRESS_INTERVAL;
-        bar.set_position((fraction.unwrap_or(0.0) * 1000.0) as u64);
-        bar.set_message(message());
+
+        line.next_update_at = Instant::now() + PROGRESS_INTERVAL;
+        line.bar.set_position((fraction.unwrap_or(0.0) * PROGRESS_STEPS as f64) as u64);
+        line.bar.set_message(message());
     }
 
     /// Erases the progress line. Call this before writing other output.
     pub(crate) fn clear_progress(&self) {
-        if let Some((bar, _)) = self.progress_bar.lock().unwrap_or_else(PoisonError::into_inner).take() {
-            bar.finish_and_clear();
+        if let Some(line) = self.progress_line.lock().unwrap_or_else(PoisonError::into_inner).take() {
+            line.bar.finish_and_clear();
         }
     }
 }
 
 /// Strips Loki's advice to contact the administrator, since the user may be the administrator.
 fn strip_admin_advice(text: &str) -> &str {
-    let end = text
-        .find("contact your Loki administrator")
-        .map_or(text.len(), |index| text[..index].rfind([',', '.', ';']).unwrap_or(index));
-    text[..end].trim_end()
+    let Some((before, _)) = text.split_once("contact your Loki administrator") else {
+        return text.trim_end();
+    };
+    let clause_start = before.rfind([',', '.', ';']).unwrap_or(before.len());
+    before[..clause_start].trim_end()
 }
 
 /// Formats `number` with thousands separators.

@@ -71,14 +71,23 @@ pub(crate) struct InstantSeries {
     pub(crate) value: Sample,
 }
 
-/// A Unix timestamp in seconds and a value formatted as a string.
+/// One value of a series. On the wire, it is an array of the two fields.
 #[derive(Debug, Deserialize)]
-pub(crate) struct Sample(pub(crate) f64, pub(crate) String);
+pub(crate) struct Sample {
+    unix_seconds: f64,
+    pub(crate) value: String,
+}
 
 impl Sample {
     /// Returns the timestamp in nanoseconds. Servers send at most millisecond precision.
     pub(crate) fn timestamp(&self) -> Timestamp {
-        (self.0 * 1e3).round() as Timestamp * 1_000_000
+        let millis = (self.unix_seconds * 1e3).round() as i64;
+        millis * 1_000_000
+    }
+
+    /// Returns the value as a whole number, or 0 if it is not a number.
+    pub(crate) fn count(&self) -> u64 {
+        self.value.parse::<f64>().unwrap_or_default() as u64
     }
 }
 
@@ -106,19 +115,20 @@ impl Entry {
     /// Hashes all fields except the timestamp, for deduplication. Collision probability is 2^-128.
     pub(crate) fn fingerprint(&self) -> u128 {
         let mut hasher = Xxh3::new();
-        let mut write_str = |value: &str| {
-            hasher.update(&(value.len() as u64).to_le_bytes());
-            hasher.update(value.as_bytes());
-        };
-        write_str(&self.line);
+        hash_str(&mut hasher, &self.line);
         for labels in [&*self.labels, &self.metadata, &self.parsed] {
-            write_str(&labels.len().to_string());
+            hash_str(&mut hasher, &labels.len().to_string());
             for (name, value) in labels {
-                write_str(name);
-                write_str(value);
+                hash_str(&mut hasher, name);
+                hash_str(&mut hasher, value);
             }
         }
         hasher.digest128()
+    }
+
+    /// Returns the first value of `name` in [`Entry::all_labels`].
+    pub(crate) fn label(&self, name: &str) -> Option<&str> {
+        self.all_labels().find(|(label, _)| *label == name).map(|(_, value)| value)
     }
 
     /// Iterates over stream labels, structured metadata and parsed labels, in that order.
@@ -128,6 +138,12 @@ impl Entry {
             .flatten()
             .map(|(name, value)| (name.as_str(), value.as_str()))
     }
+}
+
+#[inline]
+fn hash_str(hasher: &mut Xxh3, text: &str) {
+    hasher.update(&(text.len() as u64).to_le_bytes());
+    hasher.update(text.as_bytes());
 }
 
 /// Parses the body of a query response.
@@ -168,26 +184,29 @@ struct CategorizedLabels {
 
 impl<'de> Deserialize<'de> for RawEntry {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        struct EntryVisitor;
-        impl<'de> Visitor<'de> for EntryVisitor {
-            type Value = RawEntry;
-
-            fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.write_str("an array of a nanosecond timestamp string and a log line")
-            }
-
-            fn visit_seq<A: SeqAccess<'de>>(self, mut seq: A) -> Result<RawEntry, A::Error> {
-                let time: String = seq.next_element()?.ok_or_else(|| A::Error::invalid_length(0, &self))?;
-                let line = seq.next_element()?.ok_or_else(|| A::Error::invalid_length(1, &self))?;
-                let categories = seq.next_element()?.unwrap_or_default();
-                while seq.next_element::<IgnoredAny>()?.is_some() {}
-                let timestamp = time.parse().map_err(|_| {
-                    A::Error::custom(format!("invalid timestamp {time:?}: expected nanoseconds"))
-                })?;
-                Ok(RawEntry { timestamp, line, categories })
-            }
-        }
         deserializer.deserialize_seq(EntryVisitor)
+    }
+}
+
+struct EntryVisitor;
+
+impl<'de> Visitor<'de> for EntryVisitor {
+    type Value = RawEntry;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("an array of a nanosecond timestamp string and a log line")
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, mut seq: A) -> Result<RawEntry, A::Error> {
+        let time: String = seq.next_element()?.ok_or_else(|| A::Error::invalid_length(0, &self))?;
+        let line = seq.next_element()?.ok_or_else(|| A::Error::invalid_length(1, &self))?;
+        let categories = seq.next_element()?.unwrap_or_default();
+        while seq.next_element::<IgnoredAny>()?.is_some() {}
+
+        let timestamp = time
+            .parse()
+            .map_err(|_| A::Error::custom(format!("invalid timestamp {time:?}: expected nanoseconds")))?;
+        Ok(RawEntry { timestamp, line, categories })
     }
 }
 
@@ -226,6 +245,7 @@ impl QueryStats {
             summary: QueryStats,
             explain: Option<Plan>,
         }
+
         let Ok(Body { data }) = serde_json::from_slice(body) else { return Self::default() };
         Self { plan: data.stats.explain, ..data.stats.summary }
     }
@@ -279,10 +299,13 @@ pub(crate) mod tests {
     fn parses_metric_results() {
         let json = r#"{"data":{"resultType":"matrix","result":[{"metric":{"a":"b"},"values":[[1.5,"2"],[3,"NaN"]]}]}}"#;
         let QueryResult::Matrix(series) = parse(json.as_bytes()).unwrap().data else { panic!() };
-        assert_eq!((series[0].values[0].timestamp(), series[0].values[1].1.as_str()), (1_500_000_000, "NaN"));
+        assert_eq!(
+            (series[0].values[0].timestamp(), series[0].values[1].value.as_str()),
+            (1_500_000_000, "NaN")
+        );
         let json = r#"{"data":{"resultType":"scalar","result":[1,"2"]}}"#;
         let data = parse(json.as_bytes()).unwrap().data;
-        assert!(matches!(data, QueryResult::Scalar(Sample(_, v)) if v == "2"));
+        assert!(matches!(data, QueryResult::Scalar(Sample { value, .. }) if value == "2"));
     }
 
     #[test]

@@ -67,7 +67,7 @@ pub struct Args {
 
 #[derive(Serialize)]
 #[serde(untagged)]
-enum Answer {
+enum Response {
     List(RunList),
     Diagnosis(Box<RunReport>),
 }
@@ -77,7 +77,7 @@ fn parse_variant<T: DeserializeOwned>(text: &str) -> Result<T, serde::de::value:
 }
 
 pub(crate) async fn run(args: &Args, mut session: Session) -> Result<()> {
-    let mut answer = match &args.targets[..] {
+    let mut response = match &args.targets[..] {
         [] => request(args, &session, args.run.as_deref()).await?,
         [name] if !is_path(name) => {
             let name = name.to_string_lossy();
@@ -88,27 +88,29 @@ pub(crate) async fn run(args: &Args, mut session: Session) -> Result<()> {
         _ => read_files(args, &session).await?,
     };
 
-    let warnings = match &mut answer {
-        Answer::List(list) => {
+    let warnings = match &mut response {
+        Response::List(list) => {
             list.runs.retain(|run| args.selects(run));
             &list.warnings
         }
-        Answer::Diagnosis(report) => &report.warnings,
+        Response::Diagnosis(report) => &report.warnings,
     };
-    warnings.iter().for_each(|warning| session.reporter.warn(&format!("warning: {warning}")));
+    for warning in warnings {
+        session.reporter.warn(&format!("warning: {warning}"));
+    }
 
     let out = &mut session.out;
     let zone = if args.utc { Zone::Utc } else { Zone::Local };
-    match &answer {
-        _ if args.json => writeln!(out, "{}", serde_json::to_string(&answer)?)?,
-        Answer::Diagnosis(report) => print::diagnosis(out, report, zone)?,
-        Answer::List(list) if list.runs.is_empty() => {}
-        Answer::List(list) if args.causes => print::causes(out, &list.runs)?,
-        Answer::List(list) => print::list(out, &list.runs, zone)?,
+    match &response {
+        _ if args.json => writeln!(out, "{}", serde_json::to_string(&response)?)?,
+        Response::Diagnosis(report) => print::diagnosis(out, report, zone)?,
+        Response::List(list) if list.runs.is_empty() => {}
+        Response::List(list) if args.causes => print::causes(out, &list.runs)?,
+        Response::List(list) => print::list(out, &list.runs, zone)?,
     }
     out.flush().context("failed to write")?;
 
-    if let Answer::List(list) = &answer {
+    if let Response::List(list) = &response {
         session.reporter.info(&print::totals(&list.runs));
     }
     Ok(())
@@ -123,9 +125,10 @@ fn is_path(target: &Path) -> bool {
 
 impl Args {
     fn selects(&self, run: &Run) -> bool {
-        (self.status.is_empty() || self.status.contains(&run.status))
-            && (self.category.is_empty()
-                || run.category.is_some_and(|category| self.category.contains(&category)))
+        let matches_status = self.status.is_empty() || self.status.contains(&run.status);
+        let matches_category = self.category.is_empty()
+            || run.category.is_some_and(|category| self.category.contains(&category));
+        matches_status && matches_category
     }
 
     fn has_start(&self) -> bool {
@@ -133,7 +136,7 @@ impl Args {
     }
 }
 
-async fn read_files(args: &Args, session: &Session) -> Result<Answer> {
+async fn read_files(args: &Args, session: &Session) -> Result<Response> {
     let paths = args.targets.clone();
     let wanted = args.run.clone();
     let now = session.now;
@@ -142,10 +145,12 @@ async fn read_files(args: &Args, session: &Session) -> Result<Answer> {
     let local::Reports { mut reports, warnings } = reading.await??;
 
     let range = args.times.range(now)?;
-    reports.retain(|RunReport { run, .. }| {
-        (!args.has_start() || run.last.0 >= range.start)
-            && (args.times.to.is_none() || run.first.0 < range.end)
-    });
+    if args.has_start() {
+        reports.retain(|report| report.run.last.0 >= range.start);
+    }
+    if args.times.to.is_some() {
+        reports.retain(|report| report.run.first.0 < range.end);
+    }
     if let Some(name) = &args.run
         && reports.is_empty()
     {
@@ -155,13 +160,13 @@ async fn read_files(args: &Args, session: &Session) -> Result<Answer> {
     // Scripts get a list however many runs there are.
     let wants_list = args.json || args.causes || !args.status.is_empty() || !args.category.is_empty();
     if reports.len() == 1 && (args.run.is_some() || !wants_list) {
-        return Ok(Answer::Diagnosis(Box::new(RunReport { warnings, ..reports.remove(0) })));
+        return Ok(Response::Diagnosis(Box::new(RunReport { warnings, ..reports.remove(0) })));
     }
     let runs: Vec<_> = reports.into_iter().map(|report| report.run).collect();
-    Ok(Answer::List(RunList { keys: vec![local::KEY.to_owned()], total_runs: runs.len(), runs, warnings }))
+    Ok(Response::List(RunList { keys: vec![local::KEY.to_owned()], total_runs: runs.len(), runs, warnings }))
 }
 
-async fn request(args: &Args, session: &Session, run: Option<&str>) -> Result<Answer> {
+async fn request(args: &Args, session: &Session, run: Option<&str>) -> Result<Response> {
     let mut range = args.times.range(session.now)?;
     if !args.has_start() {
         range = widen(args, session, range).await;
@@ -171,10 +176,10 @@ async fn request(args: &Args, session: &Session, run: Option<&str>) -> Result<An
 
     if let Some(run) = run {
         parameters.push(("run", run.to_owned()));
-        return get(session, "/api/v1/runs/diagnosis", &parameters).await.map(Answer::Diagnosis);
+        return get(session, "/api/v1/runs/diagnosis", &parameters).await.map(Response::Diagnosis);
     }
     parameters.push(("limit", args.limit.to_string()));
-    get(session, "/api/v1/runs", &parameters).await.map(Answer::List)
+    get(session, "/api/v1/runs", &parameters).await.map(Response::List)
 }
 
 /// Returns the longest time range that is quick to search and that the server permits.
@@ -187,19 +192,13 @@ async fn widen(args: &Args, session: &Session, mut range: TimeRange) -> TimeRang
     for days in DEFAULT_DAYS {
         let wider = TimeRange::new((range.end - days * DAY).max(0), range.end);
         let parameters = selection(args, wider);
-        let stats = session
-            .client
-            .get_with_headers(
-                "/loki/api/v1/index/stats",
-                &parameters,
-                http::HeaderMap::new(),
-                crate::http::RetryMode::Never,
-            )
-            .await;
-        if stats.as_ref().is_err_and(|error| error.status().is_none()) {
-            break;
-        }
-        let stats = stats.ok().and_then(|body| serde_json::from_slice::<Stats>(&body).ok());
+        let stats = match session.client.get_once("/loki/api/v1/index/stats", &parameters).await {
+            Ok(body) => serde_json::from_slice::<Stats>(&body).ok(),
+            Err(error) if error.status().is_some() => None,
+            // The request for the runs will report that the server is unreachable.
+            Err(_) => break,
+        };
+
         if stats.is_none_or(|stats| stats.bytes > MAX_DEFAULT_BYTES) {
             let start = crate::time::format_minutes(range.start, Zone::Local);
             session.reporter.info(&format!("searching from {start}; pass --since for older runs"));

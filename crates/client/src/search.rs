@@ -16,22 +16,29 @@ struct Translation {
 
 /// Returns the LogQL for `text`, and reports it if it differs. LogQL needs no request.
 pub(crate) async fn to_logql(session: &Session, text: &str, mode: RetryMode) -> Result<String> {
-    let is_logql = match skald_logql::parse(text) {
-        Ok(expr) => !matches!(expr, Expr::Metric(MetricExpr::Literal(_))),
-        Err(_) => text.starts_with('{') && text.contains("=\""),
-    };
-    if is_logql {
+    if is_logql(text) {
         return Ok(text.to_owned());
     }
+
     let parameters = [("text", text.to_owned())];
-    let body =
-        match session.client.get_with_headers("/api/v1/search", &parameters, HeaderMap::new(), mode).await {
-            // Loki has no such endpoint, and will report the syntax error.
-            Err(Error::Status { status: StatusCode::NOT_FOUND, .. }) => return Ok(text.to_owned()),
-            result => result?,
-        };
+    let response =
+        session.client.get_with_headers("/api/v1/search", &parameters, HeaderMap::new(), mode).await;
+    let body = match response {
+        // Loki has no such endpoint, and will report the syntax error.
+        Err(Error::Status { status: StatusCode::NOT_FOUND, .. }) => return Ok(text.to_owned()),
+        result => result?,
+    };
+
     let Translation { query } =
         serde_json::from_slice(&body).context("unexpected response from /api/v1/search")?;
     session.reporter.info(&format!("LogQL: {query}"));
     Ok(query)
+}
+
+/// Returns `true` if `text` is meant as LogQL. A bare number is a search, and a malformed selector is not.
+fn is_logql(text: &str) -> bool {
+    match skald_logql::parse(text) {
+        Ok(expr) => !matches!(expr, Expr::Metric(MetricExpr::Literal(_))),
+        Err(_) => text.starts_with('{') && text.contains("=\""),
+    }
 }

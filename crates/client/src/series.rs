@@ -1,5 +1,6 @@
 //! `skald series`: lists streams or analyzes their label cardinality.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write as _;
 
@@ -38,6 +39,7 @@ pub(crate) async fn run(args: &Args, mut session: Session) -> Result<()> {
     let body = session.client.get("/loki/api/v1/series", &parameters).await?;
     let response: SeriesResponse =
         serde_json::from_slice(&body).context("unexpected response: expected a Loki series response")?;
+
     if args.analyze_labels {
         session.reporter.info(&format!("{} streams", format_count(response.data.len() as u64)));
         let align = [Align::Left, Align::Right, Align::Right];
@@ -56,19 +58,26 @@ pub(crate) async fn run(args: &Args, mut session: Session) -> Result<()> {
     session.out.flush().context("failed to write")
 }
 
+#[derive(Default)]
+struct LabelUsage<'a> {
+    values: BTreeSet<&'a str>,
+    streams: u64,
+}
+
 /// Returns one `[label, distinct values, streams]` row per label, highest cardinality first.
 fn label_cardinality(streams: &[LabelMap]) -> Vec<[String; 3]> {
-    let mut labels: BTreeMap<&str, (BTreeSet<&str>, u64)> = BTreeMap::new();
+    let mut labels: BTreeMap<&str, LabelUsage<'_>> = BTreeMap::new();
     for (name, value) in streams.iter().flatten() {
-        let (values, streams) = labels.entry(name).or_default();
-        values.insert(value);
-        *streams += 1;
+        let usage = labels.entry(name).or_default();
+        usage.values.insert(value);
+        usage.streams += 1;
     }
+
     let mut rows: Vec<_> = labels.into_iter().collect();
-    rows.sort_by_key(|(name, (values, _))| (std::cmp::Reverse(values.len()), *name));
+    rows.sort_by_key(|(name, usage)| (Reverse(usage.values.len()), *name));
     rows.into_iter()
-        .map(|(name, (values, streams))| {
-            [name.to_owned(), format_count(values.len() as u64), format_count(streams)]
+        .map(|(name, usage)| {
+            [name.to_owned(), format_count(usage.values.len() as u64), format_count(usage.streams)]
         })
         .collect()
 }

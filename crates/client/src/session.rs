@@ -13,6 +13,8 @@ use crate::reporter::Reporter;
 /// How long a command may keep running after Ctrl-C before the process exits.
 const SHUTDOWN_GRACE_PERIOD: Duration = Duration::from_secs(5);
 
+const STDOUT_BUFFER_BYTES: usize = 64 << 10;
+
 /// The execution context of one command.
 pub struct Session {
     /// Client for the configured server.
@@ -33,33 +35,24 @@ impl Session {
     /// # Errors
     /// Returns an error if a setting is invalid, or if a token or TLS file cannot be read.
     pub fn new(args: &Connection) -> anyhow::Result<Self> {
-        Self::with_handler(args, handle_interrupts)
+        let session = Self::without_signal_handler(args)?;
+        #[expect(clippy::disallowed_methods, reason = "the handler runs for the lifetime of the process")]
+        tokio::spawn(handle_interrupts(session.interrupt.clone()));
+        Ok(session)
     }
 
-    /// Like [`Session::new`], but installs no handler, because `push` handles signals according to its input.
-    pub(crate) fn for_push(args: &Connection) -> anyhow::Result<Self> {
-        Self::with_handler(args, |_| std::future::ready(()))
-    }
-
-    fn with_handler<F>(
-        args: &Connection,
-        handler: impl FnOnce(CancellationToken) -> F,
-    ) -> anyhow::Result<Self>
-    where
-        F: Future<Output = ()> + Send + 'static,
-    {
+    /// Like [`Session::new`], for `push`, which handles signals according to its input.
+    pub(crate) fn without_signal_handler(args: &Connection) -> anyhow::Result<Self> {
         let reporter = Reporter::new(args.quiet);
         let client = Client::new(args.resolve(env_var)?, reporter.clone())?;
         let use_color = stdout().is_terminal() && env_var("NO_COLOR").is_none_or(|v| v.is_empty());
-        let interrupt = CancellationToken::new();
-        #[expect(clippy::disallowed_methods, reason = "the handler runs for the lifetime of the process")]
-        tokio::spawn(handler(interrupt.clone()));
+
         Ok(Self {
             client,
-            out: BufWriter::with_capacity(64 << 10, stdout()),
+            out: BufWriter::with_capacity(STDOUT_BUFFER_BYTES, stdout()),
             reporter,
             now: SystemClock.now(),
-            interrupt,
+            interrupt: CancellationToken::new(),
             use_color,
         })
     }
@@ -77,6 +70,7 @@ async fn handle_interrupts(interrupt: CancellationToken) {
         return;
     }
     interrupt.cancel();
+
     tokio::select! {
         _ = tokio::signal::ctrl_c() => {}
         () = tokio::time::sleep(SHUTDOWN_GRACE_PERIOD) => {}

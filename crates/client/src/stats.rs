@@ -50,6 +50,7 @@ pub(crate) async fn run(args: &Args, mut session: Session) -> Result<()> {
     let body = session.client.get("/loki/api/v1/index/stats", &parameters).await?;
     let stats: IndexStats =
         serde_json::from_slice(&body).context("unexpected response: expected a Loki index stats response")?;
+
     let rows = [
         ("streams", format_count(stats.streams)),
         ("chunks", format_count(stats.chunks)),
@@ -59,6 +60,7 @@ pub(crate) async fn run(args: &Args, mut session: Session) -> Result<()> {
     for (name, value) in rows {
         writeln!(session.out, "{name:<8} {value}")?;
     }
+
     if args.volume {
         writeln!(session.out)?;
         print_volume(args, &mut session, parameters).await?;
@@ -71,18 +73,17 @@ async fn print_volume(args: &Args, session: &mut Session, mut parameters: Vec<(&
     if !args.target_label.is_empty() {
         parameters.push(("targetLabels", args.target_label.join(",")));
     }
+
     let body = session.client.get("/loki/api/v1/index/volume", &parameters).await?;
     let response: QueryResponse =
         serde_json::from_slice(&body).context("unexpected response: expected a Loki volume response")?;
     let QueryResult::Vector(series) = response.data else {
         anyhow::bail!("unexpected volume result type: expected a vector")
     };
+
     let rows: Vec<_> = series
         .iter()
-        .map(|point| {
-            let bytes = point.value.1.parse::<f64>().unwrap_or_default() as u64;
-            [format_bytes(bytes), format_label_map(&point.metric)]
-        })
+        .map(|point| [format_bytes(point.value.count()), format_label_map(&point.metric)])
         .collect();
     write_table(&mut session.out, ["BYTES", "LABELS"], &rows, [Align::Right, Align::Left])
         .context("failed to write")

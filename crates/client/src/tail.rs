@@ -11,7 +11,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result};
 use skald_http_client::{Error, is_retryable_status};
 use skald_model::Timestamp;
-use skald_model::time::{Direction, SECOND};
+use skald_model::time::{Direction, SECOND, TimeRange, TimestampExt as _};
 use skald_runtime::{Clock as _, SystemClock};
 use tokio::time::Instant;
 
@@ -19,7 +19,7 @@ use crate::connection::Connection;
 use crate::flags::{OutputFormat, Since};
 use crate::http::{Client, RetryMode};
 use crate::output::{DisplayFlags, Printer};
-use crate::pagination::Pager;
+use crate::pagination::{Pager, UNLIMITED};
 use crate::query::fetch_next_page;
 use crate::reporter::{Reporter, format_count};
 use crate::response::{self, Entry, QueryResponse, QueryResult};
@@ -27,10 +27,13 @@ use crate::search;
 use crate::session::Session;
 use frame::Frame;
 use recent::RecentEntries;
-use socket::{Disconnect, Socket};
+use socket::{Disconnect, OpenError, Socket};
 
 /// Entries per request when backfilling after a disconnect.
 const BACKFILL_PAGE_SIZE: u64 = 5000;
+
+/// A backfill reaches this far into the future, because the server may have entries newer than the local time.
+const MAX_CLOCK_SKEW: Duration = Duration::from_secs(60);
 
 /// A connection that lasts this long resets the failure count.
 const STABLE_CONNECTION_AFTER: Duration = Duration::from_secs(10);
@@ -62,17 +65,19 @@ pub struct Args {
 pub(crate) async fn run(args: &Args, session: Session) -> Result<()> {
     let query = search::to_logql(&session, &args.query, RetryMode::WaitForServer).await?;
     let Session { client, mut out, reporter, now, use_color, .. } = session;
+
     // Don't omit common labels, because later entries may not share them.
     let display = DisplayFlags { include_common_labels: true, ..args.display.clone() };
     let mut printer = Printer::new(args.output, display, use_color);
+
     validate_query(&client, &query, now).await?;
     let tailer = Tailer {
         client,
         reporter,
         query,
         limit: args.limit,
-        delay_for: args.delay_for,
-        start: args.since.resolve(now, now).map_err(|error| anyhow::anyhow!("--since: {error}"))?,
+        delay_for: Duration::from_secs(args.delay_for),
+        start: args.since.resolve(now, now)?,
         recent: RecentEntries::default(),
         failures: 0,
     };
@@ -82,12 +87,12 @@ pub(crate) async fn run(args: &Args, session: Session) -> Result<()> {
 /// Rejects invalid and metric queries up front. Servers accept the WebSocket before they validate the query,
 /// so a rejection would otherwise look like a connection failure.
 async fn validate_query(client: &Client, query: &str, now: Timestamp) -> Result<()> {
-    let mut pager = Pager::new(Direction::Backward, now - SECOND, now, 1, 1);
-    let Some((_, body)) = fetch_next_page(client, &mut pager, query, &[], RetryMode::WaitForServer).await?
-    else {
+    let mut pager = Pager::single_entry(Direction::Backward, TimeRange::new(now - SECOND, now));
+    let Some(page) = fetch_next_page(client, &mut pager, query, &[], RetryMode::WaitForServer).await? else {
         return Ok(());
     };
-    match serde_json::from_slice::<QueryResponse>(&body) {
+
+    match serde_json::from_slice::<QueryResponse>(&page.body) {
         Ok(QueryResponse { data: QueryResult::Streams(_), .. }) | Err(_) => Ok(()),
         Ok(_) => anyhow::bail!("cannot tail a metric query: expected a log query"),
     }
@@ -99,7 +104,7 @@ struct Tailer {
     reporter: Reporter,
     query: String,
     limit: u64,
-    delay_for: u64,
+    delay_for: Duration,
     /// The `start` parameter of the next connection.
     start: Timestamp,
     recent: RecentEntries,
@@ -117,6 +122,7 @@ impl Tailer {
             if self.failures > policy.max_retries {
                 anyhow::bail!("connection lost {} times in a row: {disconnect}", self.failures);
             }
+
             let delay = if disconnect.is_graceful && self.failures == 1 {
                 Duration::ZERO
             } else {
@@ -138,16 +144,26 @@ impl Tailer {
             }
             self.start = self.recent.resume_from().unwrap_or(from);
         }
+
         let parameters = [
             ("query", self.query.clone()),
             ("start", self.start.to_string()),
             ("limit", self.limit.to_string()),
-            ("delay_for", self.delay_for.to_string()),
+            ("delay_for", self.delay_for.as_secs().to_string()),
         ];
-        let mut socket = match Socket::open(&self.client, "/loki/api/v1/tail", &parameters).await? {
-            Ok(socket) => socket,
-            Err(disconnect) => return Ok(disconnect),
-        };
+        match Socket::open(&self.client, "/loki/api/v1/tail", &parameters).await {
+            Ok(socket) => self.receive(socket, emit).await,
+            Err(OpenError::Transient(disconnect)) => Ok(disconnect),
+            Err(OpenError::Permanent(error)) => Err(error),
+        }
+    }
+
+    /// Emits the entries from `socket` until it disconnects.
+    async fn receive(
+        &mut self,
+        mut socket: Socket,
+        emit: &mut impl FnMut(&[Entry]) -> io::Result<()>,
+    ) -> Result<Disconnect> {
         self.recent.start_replay();
         let opened_at = Instant::now();
         let disconnect = loop {
@@ -156,15 +172,18 @@ impl Tailer {
                 Err(disconnect) => break disconnect,
             };
             self.failures = 0;
+
             let frame: Frame = serde_json::from_slice(&message)
                 .context("unexpected WebSocket message: expected a Loki tail response")?;
             if let Some(warning) = frame.dropped_warning() {
                 self.reporter.warn(&warning);
             }
+
             let mut entries = response::flatten_streams(frame.streams);
             entries.sort_by_key(|entry| entry.timestamp);
             emit(&self.recent.deduplicate(entries)).context("failed to write")?;
         };
+
         if opened_at.elapsed() > STABLE_CONNECTION_AFTER {
             self.failures = 0;
         }
@@ -177,34 +196,36 @@ impl Tailer {
         from: Timestamp,
         emit: &mut impl FnMut(&[Entry]) -> io::Result<()>,
     ) -> Result<Option<Disconnect>> {
-        // Allow for clock skew: the server may already have entries that are newer than the local time.
-        let until = SystemClock.now().saturating_add(60 * SECOND);
-        let mut pager = Pager::new(Direction::Forward, from, until, BACKFILL_PAGE_SIZE, 0);
+        let range = TimeRange::new(from, SystemClock.now().plus(MAX_CLOCK_SKEW));
+        let mut pager = Pager::new(Direction::Forward, range, BACKFILL_PAGE_SIZE, UNLIMITED);
         self.recent.start_replay();
+
         let mut fetched = 0;
         loop {
             let next =
                 fetch_next_page(&self.client, &mut pager, &self.query, &[], RetryMode::WaitForServer).await;
-            let (page, body) = match next {
-                Ok(Some(next)) => next,
+            let page = match next {
+                Ok(Some(page)) => page,
                 Ok(None) => break,
-                Err(error) => match error.downcast_ref::<Error>() {
-                    Some(cause) if cause.status().is_none_or(is_retryable_status) => {
-                        return Ok(Some(Disconnect::new(format!("{error:#}"))));
-                    }
-                    _ => return Err(error),
-                },
+                Err(error) if is_transient(&error) => return Ok(Some(Disconnect::new(format!("{error:#}")))),
+                Err(error) => return Err(error),
             };
-            let QueryResult::Streams(streams) = response::parse(&body)?.data else { break };
-            let new = self.recent.deduplicate(pager.accept(page, response::flatten_streams(streams)));
+
+            let QueryResult::Streams(streams) = response::parse(&page.body)?.data else { break };
+            let new = self.recent.deduplicate(pager.accept(page.request, response::flatten_streams(streams)));
             fetched += new.len() as u64;
             emit(&new).context("failed to write")?;
         }
+
         if fetched > 0 {
             self.reporter.info(&format!("backfilled {} entries after disconnect", format_count(fetched)));
         }
         Ok(None)
     }
+}
+
+fn is_transient(error: &anyhow::Error) -> bool {
+    error.downcast_ref::<Error>().is_some_and(|cause| cause.status().is_none_or(is_retryable_status))
 }
 
 #[cfg(test)]

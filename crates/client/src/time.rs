@@ -1,18 +1,22 @@
 //! Parsing and formatting of timestamps.
 
 use std::str::FromStr;
+use std::time::Duration;
 
 use chrono::{DateTime, FixedOffset, Local, SecondsFormat, Utc};
-use skald_config::time::parse_time;
+use skald_config::time::{InvalidTime, parse_time};
 use skald_formats::line_time::LineTime;
 use skald_model::Timestamp;
+use skald_model::time::TimestampExt as _;
+
+const HALF_YEAR: Duration = Duration::from_secs(182 * 86_400);
 
 /// Parses a time as [`parse_time`] does, in the local time zone.
 ///
 /// # Errors
-/// Returns a message with examples of valid input.
-pub(crate) fn parse(text: &str, now: Timestamp) -> Result<Timestamp, String> {
-    parse_time(text, &Local, now).map_err(|error| error.to_string())
+/// Fails with examples of valid input.
+pub(crate) fn parse(text: &str, now: Timestamp) -> Result<Timestamp, InvalidTime> {
+    parse_time(text, &Local, now)
 }
 
 /// Like [`parse`], but prefixes the error with the name of the command-line flag.
@@ -39,6 +43,25 @@ impl InputZone {
     }
 }
 
+#[derive(Debug, thiserror::Error)]
+#[error("expected local, UTC, a name such as Europe/Berlin, or an offset such as +05:30")]
+pub(crate) struct InvalidZone;
+
+impl FromStr for InputZone {
+    type Err = InvalidZone;
+
+    fn from_str(text: &str) -> Result<Self, InvalidZone> {
+        match text {
+            "local" => Ok(Self::Local),
+            "utc" => Ok(Self::Named(chrono_tz::UTC)),
+            _ => match text.parse() {
+                Ok(zone) => Ok(Self::Named(zone)),
+                Err(_) => text.parse().map(Self::Fixed).map_err(|_| InvalidZone),
+            },
+        }
+    }
+}
+
 /// Supplies the year to the timestamps of a file that lack one.
 #[derive(Debug, Default)]
 pub(crate) struct YearHint {
@@ -55,27 +78,12 @@ impl YearHint {
 
     /// Resolves the timestamp of the next line, to the year that is closest to that of the lines before it.
     pub(crate) fn resolve(&mut self, time: LineTime, zone: InputZone, now: Timestamp) -> Option<Timestamp> {
-        const HALF_YEAR: i64 = 182 * skald_model::time::DAY;
-        let bound = self.dated.map_or(Timestamp::MAX, |dated| dated.saturating_add(HALF_YEAR));
+        let bound = self.dated.map_or(Timestamp::MAX, |dated| dated.plus(HALF_YEAR));
         let timestamp = zone.resolve(time, bound.min(self.modified_at.unwrap_or(now)))?;
         if time.has_year() {
             self.dated = Some(timestamp);
         }
         Some(timestamp)
-    }
-}
-
-impl FromStr for InputZone {
-    type Err = &'static str;
-
-    fn from_str(text: &str) -> Result<Self, Self::Err> {
-        match text {
-            "local" => Ok(Self::Local),
-            "utc" => Ok(Self::Named(chrono_tz::UTC)),
-            _ => text.parse().map(Self::Named).or_else(|_| text.parse().map(Self::Fixed)).map_err(
-                |_| "expected local, UTC, a name such as Europe/Berlin, or an offset such as +05:30",
-            ),
-        }
     }
 }
 
@@ -172,7 +180,7 @@ mod tests {
             "1.",
             ".",
         ] {
-            let error = parse(text, NOW).unwrap_err();
+            let error = parse(text, NOW).unwrap_err().to_string();
             assert!(error.contains("expected for example"), "{text}: {error}");
         }
     }

@@ -6,7 +6,7 @@ use anyhow::{Result, bail};
 use rustls::ClientConfig;
 use skald_runtime::tls::{Identity, Pem, Trust, client_config, system_roots};
 
-use crate::connection::prefixed_env_var;
+use crate::connection::{flag_or_env, prefixed_env_var};
 
 /// TLS flags. Each falls back to a `SKALD_…` environment variable, then to logcli's `LOKI_…`.
 #[derive(Clone, Debug, Default, clap::Args)]
@@ -43,16 +43,13 @@ impl TlsFlags {
 
     /// Returns a copy in which unset flags are filled from environment variables.
     pub(crate) fn with_env_fallback(&self, env: impl Fn(&str) -> Option<String>) -> Self {
-        let path = |flag: &Option<PathBuf>, name: &str| {
-            flag.clone().or_else(|| prefixed_env_var(&env, name).map(PathBuf::from))
-        };
-        let skip = prefixed_env_var(&env, "TLS_SKIP_VERIFY");
+        let env_skips_verify =
+            matches!(prefixed_env_var(&env, "TLS_SKIP_VERIFY").as_deref(), Some("true" | "1"));
         Self {
-            ca_cert: path(&self.ca_cert, "CA_CERT_PATH"),
-            cert: path(&self.cert, "CLIENT_CERT_PATH"),
-            key: path(&self.key, "CLIENT_KEY_PATH"),
-            tls_skip_verify: self.tls_skip_verify
-                || skip.is_some_and(|text| matches!(text.as_str(), "true" | "1")),
+            ca_cert: flag_or_env(self.ca_cert.as_ref(), &env, "CA_CERT_PATH"),
+            cert: flag_or_env(self.cert.as_ref(), &env, "CLIENT_CERT_PATH"),
+            key: flag_or_env(self.key.as_ref(), &env, "CLIENT_KEY_PATH"),
+            tls_skip_verify: self.tls_skip_verify || env_skips_verify,
         }
     }
 
@@ -67,9 +64,11 @@ impl TlsFlags {
             (Some(_), None) => bail!("--cert requires --key (the certificate's private key)"),
             (None, Some(_)) => bail!("--key requires --cert (the matching certificate)"),
         };
+
         if tls_skip_verify {
             return Ok(client_config(Trust::SkipVerification, identity)?);
         }
+
         let mut roots = system_roots();
         if let Some(path) = &ca_cert {
             Pem::read("--ca-cert", path)?.add_to(&mut roots)?;

@@ -7,6 +7,15 @@ use skald_formats::compression::{Compression, Decoder, MAX_LAYERS, is_binary};
 /// The number of bytes that are examined, if they are available without waiting for a pipe.
 const SAMPLE_BYTES: usize = 4096;
 
+/// Whether all of an input is available without waiting.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Medium {
+    #[default]
+    File,
+    /// A program may be writing the text as it runs.
+    Pipe,
+}
+
 /// The text of an input.
 pub(crate) struct Decoded<'a> {
     pub(crate) text: Box<dyn Read + 'a>,
@@ -19,43 +28,48 @@ pub(crate) struct Decoded<'a> {
 ///
 /// # Errors
 /// Fails if the input is an unsupported archive or is binary.
-pub(crate) fn decode<'a>(mut input: Box<dyn Read + 'a>, is_pipe: bool) -> io::Result<Decoded<'a>> {
-    let unsupported = |message: String| Err(io::Error::new(ErrorKind::InvalidData, message));
+pub(crate) fn decode<'a>(mut input: Box<dyn Read + 'a>, medium: Medium) -> io::Result<Decoded<'a>> {
     for layer in 0..=MAX_LAYERS {
-        let is_raw_pipe = is_pipe && layer == 0;
         let mut sample = Vec::new();
-        let rest: Box<dyn Read> = match read_sample(&mut input, is_pipe, &mut sample) {
-            Ok(true) => input,
-            Ok(false) => Box::new(End(None)),
-            Err(error) => Box::new(End(Some(error))),
-        };
+        let rest = read_sample(input, medium, &mut sample);
 
         let format = Compression::detect(&sample)?;
         if let [0xff, 0xfe, ..] | [0xfe, 0xff, ..] = sample[..] {
-            return unsupported("UTF-16 files are not supported; convert it first".to_owned());
+            return Err(unsupported("UTF-16 files are not supported; convert it first"));
         }
+        let is_raw_pipe = medium == Medium::Pipe && layer == 0;
         if format.is_none() && !is_raw_pipe && is_binary(&sample) {
-            return unsupported("not a text file".to_owned());
+            return Err(unsupported("not a text file"));
         }
+
         let whole = Cursor::new(sample).chain(rest);
         input = match format {
             None => return Ok(Decoded { text: Box::new(whole), is_compressed: layer > 0 }),
             Some(format) => Box::new(Decoder::new(BufReader::new(whole), format)?),
         };
     }
-    unsupported(format!("compressed more than {MAX_LAYERS} times"))
+    Err(unsupported(&format!("compressed more than {MAX_LAYERS} times")))
 }
 
-/// Reads the start of `input`, from a pipe only until the format is certain. Returns `false` at the end.
-fn read_sample(input: &mut impl Read, is_pipe: bool, sample: &mut Vec<u8>) -> io::Result<bool> {
+fn unsupported(message: &str) -> io::Error {
+    io::Error::new(ErrorKind::InvalidData, message)
+}
+
+/// Reads the start of `input`, from a pipe only until the format is certain. Returns a reader of the rest.
+fn read_sample<'a>(
+    mut input: Box<dyn Read + 'a>,
+    medium: Medium,
+    sample: &mut Vec<u8>,
+) -> Box<dyn Read + 'a> {
     let mut buffer = [0; SAMPLE_BYTES];
-    while sample.len() < SAMPLE_BYTES && (!is_pipe || Compression::may_be_signature(sample)) {
-        match input.read(&mut buffer[..SAMPLE_BYTES - sample.len()])? {
-            0 => return Ok(false),
-            length => sample.extend_from_slice(&buffer[..length]),
+    while sample.len() < SAMPLE_BYTES && (medium == Medium::File || Compression::may_be_signature(sample)) {
+        match input.read(&mut buffer[..SAMPLE_BYTES - sample.len()]) {
+            Ok(0) => return Box::new(End(None)),
+            Ok(length) => sample.extend_from_slice(&buffer[..length]),
+            Err(error) => return Box::new(End(Some(error))),
         }
     }
-    Ok(true)
+    input
 }
 
 /// Stands in for a reader that ended or failed, and that must not be read again.
@@ -90,9 +104,9 @@ mod tests {
     }
 
     /// Decodes `input`, whose first byte arrives separately. Returns the text and the error, if any.
-    fn read(input: &[u8], is_pipe: bool) -> (Vec<u8>, Option<String>) {
+    fn read(input: &[u8], medium: Medium) -> (Vec<u8>, Option<String>) {
         let mut text = Vec::new();
-        let decoded = decode(Box::new(input[..1].chain(&input[1..])), is_pipe);
+        let decoded = decode(Box::new(input[..1].chain(&input[1..])), medium);
         let error = decoded.and_then(|mut decoded| decoded.text.read_to_end(&mut text)).err();
         (text, error.map(|error| error.to_string()))
     }
@@ -100,9 +114,9 @@ mod tests {
     #[test]
     fn decompresses_all_members() {
         for compress in [gzip, bzip2, zstd, |text: &[u8]| gzip(&gzip(text))] {
-            for is_pipe in [false, true] {
+            for medium in [Medium::File, Medium::Pipe] {
                 let input = [compress(b"one\n"), compress(b"two\n")].concat();
-                assert_eq!(read(&input, is_pipe), (b"one\ntwo\n".to_vec(), None));
+                assert_eq!(read(&input, medium), (b"one\ntwo\n".to_vec(), None));
             }
         }
     }
@@ -111,7 +125,7 @@ mod tests {
     fn yields_intact_part_of_truncated_stream_and_error() {
         for compress in [gzip, bzip2, zstd] {
             let input = [compress(b"one\n"), compress(b"two\n")].concat();
-            let (text, error) = read(&input[..input.len() - 9], false);
+            let (text, error) = read(&input[..input.len() - 9], Medium::File);
             assert!(text.starts_with(b"one\n") && error.is_some(), "{text:?} {error:?}");
         }
     }
@@ -122,7 +136,7 @@ mod tests {
         let binary: Vec<u8> = (0..=255).collect();
         for (input, expected) in [(gzip(&tar), "tar"), (b"\xfd7zXZ\0".to_vec(), "xz"), (binary, "not a text")]
         {
-            assert!(read(&input, false).1.unwrap().starts_with(expected), "{expected}");
+            assert!(read(&input, Medium::File).1.unwrap().starts_with(expected), "{expected}");
         }
     }
 
@@ -136,7 +150,7 @@ mod tests {
             b"gr\xf6\xdfe \xe4\xf6\xfc\n",
             b"P",
         ] {
-            assert_eq!(read(text, false), (text.to_vec(), None));
+            assert_eq!(read(text, Medium::File), (text.to_vec(), None));
         }
     }
 }

@@ -1,6 +1,7 @@
 //! Expands the command-line paths into the files to read.
 
 use std::collections::{HashSet, VecDeque};
+use std::fmt::Display;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
@@ -31,55 +32,93 @@ pub(crate) struct Problem {
 /// Each file is listed once. Symbolic links within a directory are followed last, so that a file is listed
 /// under its own name rather than as `latest.log`. Special files are read only if they are in `paths`.
 pub(crate) fn list(paths: &[PathBuf]) -> Listing {
-    let mut listing = Listing { total_bytes: Some(0), ..Listing::default() };
-    let mut visited = HashSet::new();
+    let mut walker =
+        Walker { listing: Listing { total_bytes: Some(0), ..Listing::default() }, ..Walker::default() };
     for root in paths {
         if root == Path::new(STDIN) {
-            listing.add(root.clone(), None);
-            continue;
+            walker.listing.add_special(root.clone());
+        } else {
+            walker.walk(root);
         }
-        let mut stack = vec![root.clone()];
-        let mut links = VecDeque::new();
-        while let Some(path) = stack.pop().or_else(|| links.pop_front()) {
-            let metadata = match fs::metadata(&path) {
-                Ok(metadata) => metadata,
-                Err(error) => {
-                    let is_broken_link = path.is_symlink() && error.kind() != io::ErrorKind::PermissionDenied;
-                    listing.skip(&path, &error, !is_broken_link);
-                    continue;
-                }
-            };
-            if !visited.insert((metadata.dev(), metadata.ino())) {
-                listing.skip(&path, &"already read under another path", false);
-            } else if metadata.is_dir() {
-                match sorted_children(&path) {
-                    Ok(children) => {
-                        let (linked, own): (Vec<_>, Vec<_>) =
-                            children.into_iter().partition(|path| path.is_symlink());
-                        links.extend(linked);
-                        stack.extend(own.into_iter().rev());
-                    }
-                    Err(error) => listing.skip(&path, &error, true),
-                }
-            } else if metadata.is_file() || path == *root {
-                listing.add(path, metadata.is_file().then_some(metadata.len()));
-            } else {
-                listing.skip(&path, &"not a regular file", false);
+    }
+    walker.listing
+}
+
+#[derive(Default)]
+struct Walker {
+    listing: Listing,
+    /// Device and inode numbers.
+    visited: HashSet<(u64, u64)>,
+    stack: Vec<PathBuf>,
+    /// Followed once the stack is empty.
+    links: VecDeque<PathBuf>,
+}
+
+impl Walker {
+    fn walk(&mut self, root: &Path) {
+        self.stack.push(root.to_owned());
+        while let Some(path) = self.stack.pop().or_else(|| self.links.pop_front()) {
+            match fs::metadata(&path) {
+                Ok(metadata) => self.visit(path, &metadata, root),
+                Err(error) if is_broken_link(&path, &error) => self.listing.skip(&path, error),
+                Err(error) => self.listing.skip_unreadable(&path, &error),
             }
         }
     }
-    listing
+
+    fn visit(&mut self, path: PathBuf, metadata: &fs::Metadata, root: &Path) {
+        if !self.visited.insert((metadata.dev(), metadata.ino())) {
+            self.listing.skip(&path, "already read under another path");
+        } else if metadata.is_dir() {
+            self.enter(&path);
+        } else if metadata.is_file() {
+            self.listing.add_file(path, metadata.len());
+        } else if path == root {
+            self.listing.add_special(path);
+        } else {
+            self.listing.skip(&path, "not a regular file");
+        }
+    }
+
+    fn enter(&mut self, directory: &Path) {
+        match sorted_children(directory) {
+            Ok(children) => {
+                let (linked, own): (Vec<_>, Vec<_>) =
+                    children.into_iter().partition(|path| path.is_symlink());
+                self.links.extend(linked);
+                self.stack.extend(own.into_iter().rev());
+            }
+            Err(error) => self.listing.skip_unreadable(directory, &error),
+        }
+    }
 }
 
 impl Listing {
-    fn add(&mut self, path: PathBuf, bytes: Option<u64>) {
+    fn add_file(&mut self, path: PathBuf, bytes: u64) {
         self.files.push(path);
-        self.total_bytes = self.total_bytes.zip(bytes).map(|(total, bytes)| total.saturating_add(bytes));
+        self.total_bytes = self.total_bytes.map(|total| total.saturating_add(bytes));
     }
 
-    fn skip(&mut self, path: &Path, reason: &dyn std::fmt::Display, is_loss: bool) {
-        self.skipped.push(Problem { message: format!("skipping {}: {reason}", path.display()), is_loss });
+    /// Adds an input of unknown size.
+    fn add_special(&mut self, path: PathBuf) {
+        self.files.push(path);
+        self.total_bytes = None;
     }
+
+    /// Skips a path that has no data of its own.
+    fn skip(&mut self, path: &Path, reason: impl Display) {
+        let message = format!("skipping {}: {reason}", path.display());
+        self.skipped.push(Problem { message, is_loss: false });
+    }
+
+    fn skip_unreadable(&mut self, path: &Path, error: &io::Error) {
+        let message = format!("skipping {}: {error}", path.display());
+        self.skipped.push(Problem { message, is_loss: true });
+    }
+}
+
+fn is_broken_link(path: &Path, error: &io::Error) -> bool {
+    path.is_symlink() && error.kind() != io::ErrorKind::PermissionDenied
 }
 
 fn sorted_children(directory: &Path) -> io::Result<Vec<PathBuf>> {

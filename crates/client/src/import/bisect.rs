@@ -1,5 +1,6 @@
 //! Divides the entries of one timestamp, which pagination by time cannot do, with a pair of LogQL filters.
 
+use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
 use skald_model::MatchOp;
@@ -17,49 +18,73 @@ const CONTEXT_BYTES: [(usize, usize); 5] = [(0, 0), (1, 0), (3, 0), (8, 8), (128
 ///
 /// Prefers stream labels, because that preserves the order within each stream, and then the line.
 pub(super) fn filters(entries: &[Entry]) -> Option<[String; 2]> {
-    let label_filters = |name: &str, substring: String| {
-        let mut regex = "(?s).*".to_owned();
-        escape_regex(&substring, &mut regex);
-        regex += ".*";
-        [MatchOp::Match, MatchOp::NotMatch].map(|op| format!("| {}", matcher(name, op, &regex)))
-    };
-    let by_label = |labels: fn(&Entry) -> &LabelMap| {
-        let names: BTreeSet<_> = entries.iter().flat_map(|entry| labels(entry).keys()).collect();
-        // Reserved labels such as `__stream_shard__` need not be visible to filters.
-        names.into_iter().filter(|name| !name.starts_with("__")).find_map(|name| {
-            let values = entries.iter().map(|entry| labels(entry).get(name).map_or("", String::as_str));
-            Some(label_filters(name, dividing_substring(values)?))
-        })
-    };
-    let by_line = || {
-        let mut quoted = String::new();
-        write_go_quoted(&mut quoted, &dividing_substring(entries.iter().map(|entry| &*entry.line))?).ok()?;
-        Some([format!("|= {quoted}"), format!("!= {quoted}")])
-    };
-    by_label(|entry| &entry.labels).or_else(by_line).or_else(|| by_label(|entry| &entry.metadata))
+    label_filters(entries, |entry| &entry.labels)
+        .or_else(|| line_filters(entries))
+        .or_else(|| label_filters(entries, |entry| &entry.metadata))
+}
+
+/// Returns filters on the first of `labels` whose values can be divided.
+fn label_filters(entries: &[Entry], labels: fn(&Entry) -> &LabelMap) -> Option<[String; 2]> {
+    let mut names: BTreeSet<_> = entries.iter().flat_map(|entry| labels(entry).keys()).collect();
+    // Reserved labels such as `__stream_shard__` need not be visible to filters.
+    names.retain(|name| !name.starts_with("__"));
+
+    names.into_iter().find_map(|name| {
+        let values = entries.iter().map(|entry| labels(entry).get(name).map_or("", String::as_str));
+        let regex = regex_containing(&dividing_substring(values)?);
+        Some([MatchOp::Match, MatchOp::NotMatch].map(|op| format!("| {}", matcher(name, op, &regex))))
+    })
+}
+
+fn regex_containing(substring: &str) -> String {
+    let mut regex = "(?s).*".to_owned();
+    escape_regex(substring, &mut regex);
+    regex + ".*"
+}
+
+fn line_filters(entries: &[Entry]) -> Option<[String; 2]> {
+    let substring = dividing_substring(entries.iter().map(|entry| entry.line.as_str()))?;
+
+    let mut quoted = String::new();
+    write_go_quoted(&mut quoted, &substring).ok()?;
+    Some([format!("|= {quoted}"), format!("!= {quoted}")])
 }
 
 /// Returns a substring that about half of the distinct `values` contain, and at least one does not.
 fn dividing_substring<'a>(values: impl Iterator<Item = &'a str>) -> Option<String> {
     let values: BTreeSet<_> = values.collect();
-    let sample: Vec<_> = values.iter().step_by(values.len().div_ceil(SAMPLE_ENTRIES).max(1)).collect();
-    // The candidates surround the first byte in which two adjacent values differ.
-    let candidates = sample.windows(2).flat_map(|pair| {
-        let at = pair[0].bytes().zip(pair[1].bytes()).take_while(|(a, b)| a == b).count();
-        pair.iter().flat_map(move |value| {
-            CONTEXT_BYTES.map(|(before, after)| {
-                &value[value.floor_char_boundary(at.saturating_sub(before))
-                    ..value.ceil_char_boundary(at + 1 + after)]
-            })
-        })
-    });
+    let stride = values.len().div_ceil(SAMPLE_ENTRIES).max(1);
+    let sample: Vec<_> = values.into_iter().step_by(stride).collect();
+
+    let best = candidates(&sample)
+        .into_iter()
+        .max_by_key(|candidate| (smaller_part(&sample, candidate), Reverse(candidate.len())))?;
+    (smaller_part(&sample, best) > 0).then(|| best.to_owned())
+}
+
+/// Returns the substrings around the first byte in which two adjacent values differ.
+fn candidates<'a>(sample: &[&'a str]) -> BTreeSet<&'a str> {
+    let mut candidates = BTreeSet::new();
+    for pair in sample.windows(2) {
+        let difference = pair[0].bytes().zip(pair[1].bytes()).take_while(|(a, b)| a == b).count();
+        for value in pair {
+            for (before, after) in CONTEXT_BYTES {
+                let start = value.floor_char_boundary(difference.saturating_sub(before));
+                let end = value.ceil_char_boundary(difference + 1 + after);
+                candidates.insert(&value[start..end]);
+            }
+        }
+    }
+
     // The server may hold invalid UTF-8 in place of a replacement character.
-    let candidates: BTreeSet<_> = candidates.filter(|candidate| !candidate.contains('\u{fffd}')).collect();
-    let scored = candidates.into_iter().map(|candidate| {
-        let matches = sample.iter().filter(|value| value.contains(candidate)).count();
-        (matches.min(sample.len() - matches), std::cmp::Reverse(candidate.len()), candidate)
-    });
-    scored.max().filter(|(smaller_part, ..)| *smaller_part > 0).map(|(.., candidate)| candidate.to_owned())
+    candidates.retain(|candidate| !candidate.contains(char::REPLACEMENT_CHARACTER));
+    candidates
+}
+
+/// Returns the size of the smaller of the two parts into which `substring` divides `sample`.
+fn smaller_part(sample: &[&str], substring: &str) -> usize {
+    let matches = sample.iter().filter(|value| value.contains(substring)).count();
+    matches.min(sample.len() - matches)
 }
 
 #[cfg(test)]

@@ -5,15 +5,16 @@
 
 use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
 
 use anyhow::{Context as _, Result};
-use skald_model::time::{Direction, SECOND, TimeRange};
+use skald_model::time::{Direction, TimeRange, TimestampExt as _};
 use skald_model::{Labels, Selector, Timestamp};
 use skald_push::{Batch, PushOutcome};
 
 use super::progress::Progress;
 use super::reader::Reader;
-use super::selectors::{covering_selectors, partition, split_by_weight};
+use super::selectors::{Group, covering_selectors, partition, split_by_weight};
 use super::{identity, verify};
 use crate::response::{Entry, LabelMap};
 
@@ -26,9 +27,9 @@ const ENTRY_OVERHEAD_BYTES: u64 = 64;
 /// A batch is pushed when it reaches this size. Loki's default limit is 4 MB.
 const PUSH_BATCH_BYTES: usize = 3 << 20;
 /// Time range of one probe for the oldest or newest entry. Loki limits queries to 30 days and 1 hour.
-const PROBE_WINDOW_NANOS: i64 = 30 * 86_400 * SECOND;
+const PROBE_WINDOW: Duration = Duration::from_secs(30 * 86_400);
 /// The probes cover five years.
-const MAX_PROBE_WINDOWS: i64 = 61;
+const MAX_PROBE_WINDOWS: u32 = 61;
 const SOURCE_FAILED: &str = "failed to read from the source";
 
 /// Copies slices from the source to the target. Shared by all workers.
@@ -63,6 +64,13 @@ fn response_bytes(entry: &Entry) -> u64 {
     (entry.line.len() + metadata) as u64 + ENTRY_OVERHEAD_BYTES
 }
 
+/// A selector that matches about one page of lines.
+struct PlannedScan {
+    selector: Selector,
+    /// The largest average entry size of its streams, if all are known.
+    entry_bytes: Option<u64>,
+}
+
 /// The result of copying one slice.
 #[derive(Debug, Default)]
 pub(super) struct CopyReport {
@@ -80,6 +88,12 @@ pub(super) struct CopyReport {
 }
 
 impl CopyReport {
+    fn record_read(&mut self, entry: &Entry) {
+        self.lines += 1;
+        self.bytes += entry.line.len() as u64;
+        self.volumes.entry(entry.labels.clone()).or_default().add(entry, 1);
+    }
+
     pub(super) fn is_complete(&self) -> bool {
         self.missing == 0 && self.rejection.is_none() && self.truncated.is_empty()
     }
@@ -92,18 +106,21 @@ impl Copier {
         end: Timestamp,
         direction: Direction,
     ) -> Result<Option<Timestamp>> {
-        for window in 0..MAX_PROBE_WINDOWS {
-            let window =
-                if direction == Direction::Forward { MAX_PROBE_WINDOWS - 1 - window } else { window };
-            let range =
-                TimeRange::new(end - (window + 1) * PROBE_WINDOW_NANOS, end - window * PROBE_WINDOW_NANOS);
+        for probe in 0..MAX_PROBE_WINDOWS {
+            let windows_back = match direction {
+                Direction::Forward => MAX_PROBE_WINDOWS - 1 - probe,
+                Direction::Backward => probe,
+            };
+            let window_end = end.minus(PROBE_WINDOW * windows_back);
+            let range = TimeRange::new(window_end.minus(PROBE_WINDOW), window_end);
+
             let streams = self.list_streams(range).await?;
             let mut timestamps = Vec::new();
-            for (selector, _) in self.group_streams(&streams) {
-                timestamps.extend(
-                    self.source.first_timestamp(&selector, range, direction).await.context(SOURCE_FAILED)?,
-                );
+            for group in self.group_streams(&streams) {
+                let first = self.source.first_timestamp(&group.selector(), range, direction).await;
+                timestamps.extend(first.context(SOURCE_FAILED)?);
             }
+
             let first = match direction {
                 Direction::Forward => timestamps.iter().min(),
                 Direction::Backward => timestamps.iter().max(),
@@ -119,7 +136,7 @@ impl Copier {
     pub(super) async fn copy_slice(&self, slice: TimeRange, progress: &Progress) -> Result<CopyReport> {
         let mut report = CopyReport::default();
         let streams = self.list_streams(slice).await?;
-        for (selector, entry_bytes) in self.plan_selectors(slice, &streams).await? {
+        for PlannedScan { selector, entry_bytes } in self.plan_scans(slice, &streams).await? {
             let mut scan = self.source.scan(&selector, slice, entry_bytes);
             while let Some(entries) = scan.next().await.context(SOURCE_FAILED)? {
                 self.copy_entries(entries, &mut report, progress).await?;
@@ -131,9 +148,11 @@ impl Copier {
                 )
             }));
         }
+
         if !report.volumes.is_empty() {
             *self.estimates.lock().unwrap_or_else(PoisonError::into_inner) = report.volumes.clone();
         }
+
         let copied = report.volumes.iter().map(|(stream, volume)| (&**stream, volume.lines));
         report.missing = verify::count_missing(&self.target.client, slice, copied).await?;
         Ok(report)
@@ -141,48 +160,41 @@ impl Copier {
 
     /// Partitions `streams` into disjoint selectors that each match about one page of lines. The source scans
     /// far less data for a few streams over the whole slice than for all streams over a short range.
-    ///
-    /// Each selector comes with the largest average entry size of its streams, if all are known.
-    async fn plan_selectors(
-        &self,
-        slice: TimeRange,
-        streams: &[Arc<LabelMap>],
-    ) -> Result<Vec<(Selector, Option<u64>)>> {
+    async fn plan_scans(&self, slice: TimeRange, streams: &[Arc<LabelMap>]) -> Result<Vec<PlannedScan>> {
         let mut estimates = self.estimates.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        let mut selectors = Vec::new();
-        for (selector, streams) in self.group_streams(streams) {
+        let mut scans = Vec::new();
+        for group in self.group_streams(streams) {
             // A single stream cannot be split, so it needs no estimate.
-            if estimates.is_empty() && streams.len() > 1 {
-                estimates = self.estimate_volumes(slice, &selector).await?;
+            if estimates.is_empty() && group.streams.len() > 1 {
+                estimates = self.estimate_volumes(slice, &group.selector()).await?;
             }
+
             // Aim for 80% of a page, so that a low estimate rarely costs a second request.
             let max_lines = self.source.max_entries().min(PLANNED_PAGE_LINES) * 4 / 5;
-            let weight = |stream: &Arc<LabelMap>| 1 + estimates.get(stream).map_or(0, |volume| volume.lines);
-            for (matchers, streams) in split_by_weight(streams, selector.matchers, &weight, max_lines) {
-                let entry_bytes = streams.iter().try_fold(0, |max: u64, stream| {
-                    let volume = estimates.get(*stream)?;
-                    Some(max.max(volume.bytes.checked_div(volume.lines)?))
-                });
-                selectors.push((Selector::new(matchers), entry_bytes));
+            for part in split_by_weight(group, &|stream| stream_weight(stream, &estimates), max_lines) {
+                let entry_bytes = largest_entry_bytes(&part, &estimates);
+                scans.push(PlannedScan { selector: part.selector(), entry_bytes });
             }
         }
-        Ok(selectors)
+        Ok(scans)
     }
 
     /// Estimates the volumes in `slice` by extrapolating from its first pages.
     async fn estimate_volumes(&self, slice: TimeRange, selector: &Selector) -> Result<Volumes> {
         let mut scan = self.source.scan(selector, slice, None);
         let mut sample = Vec::new();
-        let mut end = slice.end;
         for _ in 0..SAMPLE_PAGES {
             sample.extend(scan.next().await.context(SOURCE_FAILED)?.unwrap_or_default());
         }
-        if let Some(last) = sample.last().filter(|_| !scan.is_finished()) {
-            end = last.timestamp + 1;
-        }
-        // The sample covers `slice.start..end`. Assume the same rate for the rest of the slice.
-        let factor =
-            (((slice.end - slice.start) / (end - slice.start).max(1)) as u64).min(PLANNED_PAGE_LINES);
+
+        // Assume that the rest of the slice has the same rate as the sample.
+        let sample_end = match sample.last() {
+            Some(last) if !scan.is_finished() => last.timestamp + 1,
+            _ => slice.end,
+        };
+        let sample_nanos = (sample_end - slice.start).max(1);
+        let factor = (((slice.end - slice.start) / sample_nanos) as u64).min(PLANNED_PAGE_LINES);
+
         let mut estimates = Volumes::new();
         for entry in sample {
             estimates.entry(entry.labels.clone()).or_default().add(&entry, factor);
@@ -199,16 +211,16 @@ impl Copier {
     ) -> Result<()> {
         entries.retain(|entry| !identity::is_internal(&entry.labels));
         let absent = self.find_absent(&entries).await.context("failed to read from the target")?;
+
         let mut label_cache: HashMap<Arc<LabelMap>, Labels> = HashMap::new();
         let mut batch = Batch::default();
         for entry in entries {
-            report.lines += 1;
-            report.bytes += entry.line.len() as u64;
-            report.volumes.entry(entry.labels.clone()).or_default().add(&entry, 1);
+            report.record_read(&entry);
             if !absent.contains(&identity::fingerprint(&entry)) {
                 report.present += 1;
                 continue;
             }
+
             let Entry { timestamp, line, labels: stream, mut metadata, parsed: _ } = entry;
             let labels = label_cache.entry(stream).or_insert_with_key(|stream| {
                 Labels::from_pairs(stream.iter().map(|(name, value)| (name.as_str(), value.as_str())))
@@ -216,6 +228,7 @@ impl Copier {
             identity::remove_unknown_level(&mut metadata);
             let metadata: Vec<_> = metadata.into_iter().collect();
             batch.add(labels, skald_push::Entry { timestamp, line: &line, metadata: &metadata });
+
             if batch.bytes() >= PUSH_BATCH_BYTES {
                 self.send_batch(std::mem::take(&mut batch), report, progress).await?;
             }
@@ -229,11 +242,15 @@ impl Copier {
     /// the two servers added to an entry that was sent to both.
     async fn find_absent(&self, entries: &[Entry]) -> Result<HashSet<u128>> {
         let mut absent: HashSet<_> = entries.iter().map(identity::fingerprint).collect();
-        let (Some(first), Some(last)) = (entries.first(), entries.last()) else { return Ok(absent) };
-        let range = TimeRange::inclusive(first.timestamp, last.timestamp);
+        if entries.is_empty() {
+            return Ok(absent);
+        }
+
+        let range = TimeRange::inclusive(entries[0].timestamp, entries[entries.len() - 1].timestamp);
         let entry_bytes = entries.iter().map(response_bytes).sum::<u64>() / entries.len() as u64;
         let streams: HashSet<_> = entries.iter().map(|entry| &*entry.labels).collect();
         let streams: Vec<_> = streams.into_iter().map(identity::client_stream).collect();
+
         for selector in covering_selectors(&streams) {
             let mut scan = self.target.scan(&selector, range, Some(entry_bytes));
             while !absent.is_empty()
@@ -252,6 +269,7 @@ impl Copier {
             progress.record_push(0, 0);
             return Ok(());
         }
+
         let lines = batch.entries();
         let bytes = batch.bytes() as u64;
         match self.target.client.push(&batch.encode()?).await {
@@ -262,15 +280,14 @@ impl Copier {
         Ok(())
     }
 
-    /// Partitions `streams` into groups and returns a selector for each group.
-    fn group_streams<'a>(&self, streams: &'a [Arc<LabelMap>]) -> Vec<(Selector, Vec<&'a Arc<LabelMap>>)> {
+    /// Partitions `streams` into groups that one selector each can match.
+    fn group_streams<'a>(&self, streams: &'a [Arc<LabelMap>]) -> Vec<Group<'a>> {
         match &self.selector {
             Some(_) if streams.is_empty() => vec![],
-            Some(selector) => vec![(selector.clone(), streams.iter().collect())],
-            None => partition(streams)
-                .into_iter()
-                .map(|(matchers, streams)| (Selector::new(matchers), streams))
-                .collect(),
+            Some(selector) => {
+                vec![Group { matchers: selector.matchers.clone(), streams: streams.iter().collect() }]
+            }
+            None => partition(streams),
         }
     }
 
@@ -280,4 +297,18 @@ impl Copier {
         streams.retain(|stream| !identity::is_internal(stream));
         Ok(streams)
     }
+}
+
+/// Returns the estimated lines of a stream, plus one so that streams without an estimate count too.
+fn stream_weight(stream: &LabelMap, estimates: &Volumes) -> u64 {
+    1 + estimates.get(stream).map_or(0, |volume| volume.lines)
+}
+
+fn largest_entry_bytes(group: &Group<'_>, estimates: &Volumes) -> Option<u64> {
+    let mut largest = 0;
+    for stream in &group.streams {
+        let volume = estimates.get(*stream)?;
+        largest = largest.max(volume.bytes.checked_div(volume.lines)?);
+    }
+    Some(largest)
 }

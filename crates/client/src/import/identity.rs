@@ -18,6 +18,8 @@ const SHARD_LABELS: [&str; 2] = ["__stream_shard__", "__time_shard__"];
 const INTERNAL_LABELS: [&str; 2] = ["__aggregated_metric__", "__pattern__"];
 pub(super) const SERVICE_NAME: &str = "service_name";
 const DETECTED_LEVEL: &str = "detected_level";
+/// Delimits hashed strings. UTF-8 never contains this byte.
+const DELIMITER: &[u8] = &[0xff];
 
 /// Returns `stream` without shard labels.
 pub(super) fn unsharded(mut stream: Arc<LabelMap>) -> Arc<LabelMap> {
@@ -52,17 +54,27 @@ pub(super) fn client_stream(stream: &LabelMap) -> Arc<LabelMap> {
 pub(super) fn fingerprint(entry: &Entry) -> u128 {
     let mut hasher = Xxh3::new();
     hasher.update(&Timestamp::to_le_bytes(entry.timestamp));
-    let metadata = entry.metadata.iter().filter(|(name, _)| *name != DETECTED_LEVEL);
-    let labels = client_labels(&entry.labels).map(|pair| (b'l', pair));
-    // UTF-8 never contains the byte 0xff, so it delimits the strings.
-    for (kind, (name, value)) in labels.chain(metadata.map(|pair| (b'm', pair))) {
-        for bytes in [&[kind], name.as_bytes(), &[0xff], value.as_bytes(), &[0xff]] {
-            hasher.update(bytes);
+
+    for (name, value) in client_labels(&entry.labels) {
+        hash_pair(&mut hasher, b'l', name, value);
+    }
+    for (name, value) in &entry.metadata {
+        if name != DETECTED_LEVEL {
+            hash_pair(&mut hasher, b'm', name, value);
         }
     }
-    hasher.update(&[0xff]);
+
+    hasher.update(DELIMITER);
     hasher.update(entry.line.as_bytes());
     hasher.digest128()
+}
+
+/// `kind` distinguishes a label from equal metadata.
+#[inline]
+fn hash_pair(hasher: &mut Xxh3, kind: u8, name: &str, value: &str) {
+    for bytes in [&[kind], name.as_bytes(), DELIMITER, value.as_bytes(), DELIMITER] {
+        hasher.update(bytes);
+    }
 }
 
 /// Removes a level that says nothing, so that the target detects its own. Any other may be the client's.

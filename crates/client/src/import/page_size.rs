@@ -16,6 +16,8 @@ const GROWTH_FACTOR: u64 = 16;
 /// Half of Loki's limit, because entry sizes vary.
 const MAX_TARGET_BYTES: u64 = 2 << 20;
 const MIN_TARGET_BYTES: u64 = 128 << 10;
+/// After a large response, the target grows by one part in this many.
+const TARGET_RECOVERY_DIVISOR: u64 = 128;
 
 /// The response size to aim for. Shared by all queries to one server, whose limit is unknown.
 #[derive(Debug)]
@@ -66,12 +68,14 @@ impl<'a> PageSize<'a> {
     pub(super) fn record_response(&mut self, entries: u64, bytes: u64) {
         let target = self.target.get();
         if bytes >= target / 2 {
-            self.target.set(target + target / 128);
+            self.target.set(target + target / TARGET_RECOVERY_DIVISOR);
         }
+
         self.capped_entries = self.capped_entries.saturating_sub(entries);
         if self.capped_entries == 0 {
             self.cap = MAX_ENTRIES;
         }
+
         if entries > 0 {
             self.entry_bytes = bytes.div_ceil(entries).max(1);
             let fitting = (target / self.entry_bytes).min(self.entries * GROWTH_FACTOR);
@@ -84,12 +88,15 @@ impl<'a> PageSize<'a> {
         if limit <= MIN_ENTRIES {
             return false;
         }
+
         // Either the server's limit is lower than assumed, or the page has larger entries than expected.
         let target = self.target.get();
         if limit * self.entry_bytes >= target / 4 {
             self.target.set(target / 2);
         }
-        (self.cap, self.capped_entries) = ((limit / 4).max(MIN_ENTRIES), limit);
+
+        self.cap = (limit / 4).max(MIN_ENTRIES);
+        self.capped_entries = limit;
         self.entries = self.cap.min(SAFE_ENTRIES);
         true
     }

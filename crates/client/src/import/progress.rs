@@ -9,22 +9,20 @@ use std::time::Duration;
 
 use skald_config::units::format_nanos;
 use skald_logql::units::format_bytes;
-use skald_model::time::{SECOND, TimeRange};
+use skald_model::time::{SECOND, TimeRange, TimestampExt as _};
 use tokio::time::Instant;
 
 use super::copy::CopyReport;
 use crate::reporter::{Reporter, format_count};
 use crate::response::LabelMap;
+use crate::time::format_exact;
 
 /// Interval between progress messages if stderr is not a terminal.
 const REPORT_INTERVAL: Duration = Duration::from_secs(30);
 /// Further warnings are counted but not printed.
 const MAX_WARNINGS: usize = 10;
-
-/// Formats a duration as `1h2m3s`.
-fn format_seconds(seconds: u64) -> String {
-    format_nanos(seconds as i64 * SECOND)
-}
+/// Keeps rates finite at the start.
+const MIN_ELAPSED: Duration = Duration::from_millis(1);
 
 /// Import progress, shared by all workers.
 #[derive(Debug)]
@@ -32,9 +30,9 @@ pub(super) struct Progress {
     reporter: Reporter,
     started: Instant,
     /// Length of the entire time range.
-    total_nanos: i64,
+    total: Duration,
     /// Length of the slices that previous runs completed.
-    resumed_nanos: i64,
+    resumed: Duration,
     state: Mutex<Counts>,
 }
 
@@ -42,7 +40,7 @@ pub(super) struct Progress {
 struct Counts {
     lines: u64,
     bytes: u64,
-    done_nanos: i64,
+    done: Duration,
     present: u64,
     missing: u64,
     warnings: usize,
@@ -52,9 +50,9 @@ struct Counts {
 }
 
 impl Progress {
-    pub(super) fn new(reporter: Reporter, total_nanos: i64, resumed_nanos: i64) -> Self {
-        let state = Counts { done_nanos: resumed_nanos, ..Counts::default() };
-        Self { reporter, started: Instant::now(), total_nanos, resumed_nanos, state: Mutex::new(state) }
+    pub(super) fn new(reporter: Reporter, total: Duration, resumed: Duration) -> Self {
+        let state = Counts { done: resumed, ..Counts::default() };
+        Self { reporter, started: Instant::now(), total, resumed, state: Mutex::new(state) }
     }
 
     fn state(&self) -> MutexGuard<'_, Counts> {
@@ -66,8 +64,10 @@ impl Progress {
         let mut state = self.state();
         state.lines += lines;
         state.bytes += bytes;
-        let fraction = state.done_nanos as f64 / self.total_nanos.max(1) as f64;
+
+        let fraction = self.fraction(state.done);
         self.reporter.draw_progress(Some(fraction), || self.progress_line(&state));
+
         if !self.reporter.is_terminal() && self.started.elapsed() >= state.reported_at + REPORT_INTERVAL {
             state.reported_at = self.started.elapsed();
             self.reporter.info(&format!("{:.0}% {}", fraction * 100.0, self.progress_line(&state)));
@@ -77,20 +77,12 @@ impl Progress {
     /// Records a finished slice and warns about rejected, missing or unread entries.
     pub(super) fn record_slice(&self, slice: TimeRange, report: &CopyReport) {
         let mut state = self.state();
-        state.done_nanos += slice.end - slice.start;
+        state.done += slice.end.since(slice.start);
         state.present += report.present;
         state.missing += report.missing;
         state.streams.extend(report.volumes.keys().cloned());
-        let rejection = report.rejection.iter().map(|reason| format!("target rejected entries: {reason}"));
-        let missing = (report.missing > 0 && report.rejection.is_none()).then(|| {
-            format!(
-                "{} lines from {} to {} are missing from the target",
-                format_count(report.missing),
-                crate::time::format_exact(slice.start),
-                crate::time::format_exact(slice.end)
-            )
-        });
-        for warning in rejection.chain(missing).chain(report.truncated.iter().cloned()) {
+
+        for warning in slice_warnings(slice, report) {
             state.warnings += 1;
             if state.warnings <= MAX_WARNINGS {
                 self.reporter.warn(&warning);
@@ -107,46 +99,78 @@ impl Progress {
         let state = self.state();
         let elapsed = self.started.elapsed();
         self.reporter.clear_progress();
+
         let mut text = format!(
             "copied {} lines ({}) from {} streams in {} ({}/s)",
             format_count(state.lines),
             format_bytes(state.bytes),
             format_count(state.streams.len() as u64),
             format_seconds(elapsed.as_secs()),
-            format_bytes((state.bytes as f64 / elapsed.as_secs_f64().max(0.001)) as u64),
+            format_bytes(bytes_per_second(state.bytes, elapsed)),
         );
         if state.present > 0 {
             text += &format!("; skipped {} lines that the target already had", format_count(state.present));
         }
-        text += match (state.warnings, state.done_nanos >= self.total_nanos) {
-            (0, true) => "; all verified in the target",
-            (0, false) => "; import is incomplete",
-            _ => "",
-        };
+        if state.warnings == 0 {
+            let is_finished = state.done >= self.total;
+            text += if is_finished { "; all verified in the target" } else { "; import is incomplete" };
+        }
         if state.missing > 0 {
             text += &format!("; {} lines are missing", format_count(state.missing));
         }
         if state.warnings > MAX_WARNINGS {
             text += &format!("; {} more warnings suppressed", state.warnings - MAX_WARNINGS);
         }
+
         self.reporter.info(&text);
     }
 
     fn progress_line(&self, state: &Counts) -> String {
-        let elapsed = self.started.elapsed().as_secs_f64().max(0.001);
-        let fraction = |nanos: i64| nanos as f64 / self.total_nanos.max(1) as f64;
-        let this_run = fraction(state.done_nanos - self.resumed_nanos);
+        let elapsed = self.started.elapsed().max(MIN_ELAPSED);
+        let this_run = self.fraction(state.done - self.resumed);
         let eta = if this_run > 0.0 {
-            let seconds = elapsed * (1.0 - fraction(state.done_nanos)) / this_run;
+            let seconds = elapsed.as_secs_f64() * (1.0 - self.fraction(state.done)) / this_run;
             format!(", {} left", format_seconds(seconds as u64))
         } else {
             String::new()
         };
+
         format!(
             "{} lines, {}, {}/s{eta}",
             format_count(state.lines),
             format_bytes(state.bytes),
-            format_bytes((state.bytes as f64 / elapsed) as u64),
+            format_bytes(bytes_per_second(state.bytes, elapsed)),
         )
     }
+
+    /// Returns `length` as a fraction of the entire time range.
+    fn fraction(&self, length: Duration) -> f64 {
+        length.as_nanos() as f64 / self.total.as_nanos().max(1) as f64
+    }
+}
+
+fn slice_warnings(slice: TimeRange, report: &CopyReport) -> Vec<String> {
+    let mut warnings = Vec::new();
+    if let Some(reason) = &report.rejection {
+        warnings.push(format!("target rejected entries: {reason}"));
+    } else if report.missing > 0 {
+        warnings.push(format!(
+            "{} lines from {} to {} are missing from the target",
+            format_count(report.missing),
+            format_exact(slice.start),
+            format_exact(slice.end)
+        ));
+    }
+
+    warnings.extend_from_slice(&report.truncated);
+    warnings
+}
+
+fn bytes_per_second(bytes: u64, elapsed: Duration) -> u64 {
+    (bytes as f64 / elapsed.max(MIN_ELAPSED).as_secs_f64()) as u64
+}
+
+/// Formats a duration as `1h2m3s`.
+fn format_seconds(seconds: u64) -> String {
+    format_nanos(seconds as i64 * SECOND)
 }

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use anyhow::{Context as _, Result};
-use http::HeaderMap;
 use skald_http_client::Error;
 use skald_model::time::{Direction, MINUTE, TimeRange};
 use skald_model::{Selector, Timestamp};
@@ -13,12 +12,15 @@ use skald_model::{Selector, Timestamp};
 use super::page_size::{MAX_ENTRIES, PageSize, TargetBytes};
 use super::{bisect, identity};
 use crate::http::{Client, RetryMode};
-use crate::pagination::{PageRequest, Pager};
-use crate::query::fetch_next_page;
-use crate::response::{self, Entry, LabelMap, QueryResponse, QueryResult, SeriesResponse};
+use crate::pagination::{PageRequest, Pager, UNLIMITED};
+use crate::query::{FetchedPage, fetch_next_page};
+use crate::response::{self, Entry, LabelMap, QueryResult, SeriesResponse};
 
 /// No further filters are added to a query beyond this size, because proxies limit the length of URLs.
 const MAX_FILTER_BYTES: usize = 2000;
+
+/// Phrases in which Loki passes on gRPC's error for a message that is too large.
+const MESSAGE_SIZE_PHRASES: [&str; 2] = ["ResourceExhausted", "larger than"];
 
 /// A server, and what is known about its limits. Shared by all workers.
 #[derive(Debug)]
@@ -60,8 +62,7 @@ impl Reader {
             reader: self,
             selector: selector.to_string(),
             end: range.end,
-            // Reading forward preserves the order of entries with equal timestamps.
-            pager: self.pager(Direction::Forward, range),
+            pager: scan_pager(range),
             page_size: PageSize::new(&self.target_bytes, entry_bytes),
             ties: Vec::new(),
             dedup: Deduplicator::default(),
@@ -76,11 +77,9 @@ impl Reader {
         range: TimeRange,
         direction: Direction,
     ) -> Result<Option<Timestamp>> {
-        // The page size and the overall limit are both 1.
-        let mut pager = Pager::new(direction, range.start, range.end, 1, 1);
-        let entries = self
-            .fetch(&mut pager, &selector.to_string(), &mut PageSize::new(&self.target_bytes, None))
-            .await?;
+        let mut pager = Pager::single_entry(direction, range);
+        let mut page_size = PageSize::new(&self.target_bytes, None);
+        let entries = self.fetch(&mut pager, &selector.to_string(), &mut page_size).await?;
         Ok(entries.and_then(|entries| Some(entries.first()?.timestamp)))
     }
 
@@ -93,21 +92,14 @@ impl Reader {
         let mut ranges = vec![range];
         let mut streams = BTreeSet::new();
         let mut failures = 0;
+
         while let Some(range) = ranges.pop() {
             let mut parameters = vec![("start", range.start.to_string()), ("end", range.end.to_string())];
             parameters.extend(selector.map(|selector| ("match[]", selector.to_string())));
-            let request = self.client.get_with_headers(
-                "/loki/api/v1/series",
-                &parameters,
-                HeaderMap::new(),
-                RetryMode::Never,
-            );
-            match request.await {
+
+            match self.client.get_once("/loki/api/v1/series", &parameters).await {
                 Ok(body) => {
-                    let series: SeriesResponse = serde_json::from_slice(&body)
-                        .context("unexpected response: expected a Loki series response")?;
-                    streams
-                        .extend(series.data.into_iter().map(|stream| identity::unsharded(Arc::new(stream))));
+                    streams.extend(parse_streams(&body)?);
                     failures = 0;
                 }
                 Err(error) if may_be_too_large(&error) && range.end - range.start > MINUTE => {
@@ -124,11 +116,6 @@ impl Reader {
         Ok(streams.into_iter().collect())
     }
 
-    fn pager(&self, direction: Direction, range: TimeRange) -> Pager {
-        // `fetch` lowers the page size. The last argument is the overall limit, and 0 means unlimited.
-        Pager::new(direction, range.start, range.end, MAX_ENTRIES, 0)
-    }
-
     /// Fetches the next page. Returns `None` after the last page, and if the pager cannot advance.
     async fn fetch(
         &self,
@@ -142,8 +129,9 @@ impl Reader {
             pager.set_max_page_size(page_size.entries());
             let result = fetch_next_page(&self.client, pager, query, &[], RetryMode::Never).await;
             self.max_entries.fetch_min(pager.server_limit(), Ordering::Relaxed);
+
             let error = match result {
-                Ok(Some((page, body))) => {
+                Ok(Some(FetchedPage { request: page, body })) => {
                     let entries = parse_entries(&body)?;
                     match self.cross_check(query, page, pager.direction(), &entries).await {
                         Ok(bytes) => {
@@ -156,9 +144,11 @@ impl Reader {
                 Ok(None) => return Ok(None),
                 Err(error) => error,
             };
+
             let Ok(Some(page)) = pager.next_request() else { return Ok(None) };
             let error = error.downcast::<Error>()?;
-            if !(may_be_too_large(&error) && page_size.record_failure(page.limit)) {
+            let has_shrunk = may_be_too_large(&error) && page_size.record_failure(page.limit);
+            if !has_shrunk {
                 failures += 1;
                 self.client.back_off(failures, error).await?;
             }
@@ -177,14 +167,15 @@ impl Reader {
         if !self.is_cross_checked || page.limit == 1 {
             return Ok(0);
         }
+
         let path = "/loki/api/v1/query_range";
         let parameters = page.to_parameters(query, direction);
-        let body =
-            self.client.get_with_headers(path, &parameters, HeaderMap::new(), RetryMode::Never).await?;
+        let body = self.client.get_once(path, &parameters).await?;
         let expected = parse_entries(&body)?;
+
         // If other ingesters fill the page in place of the one that failed, the page ends too late.
-        let end = |entries: &[Entry]| entries.iter().map(|entry| entry.timestamp).max();
-        let has_gap = expected.len() as u64 >= page.limit && end(entries) > end(&expected);
+        let is_full = expected.len() as u64 >= page.limit;
+        let has_gap = is_full && newest_timestamp(entries) > newest_timestamp(&expected);
         if entries.len() < expected.len() || has_gap {
             let reason = "the server omitted entries without reporting an error".to_owned();
             return Err(Error::InvalidResponse { path: path.to_owned(), reason }.into());
@@ -193,10 +184,24 @@ impl Reader {
     }
 }
 
+/// Returns a pager over all of `range`, whose page size [`Reader::fetch`] lowers.
+fn scan_pager(range: TimeRange) -> Pager {
+    // Reading forward preserves the order of entries with equal timestamps.
+    Pager::new(Direction::Forward, range, MAX_ENTRIES, UNLIMITED)
+}
+
+fn newest_timestamp(entries: &[Entry]) -> Option<Timestamp> {
+    entries.iter().map(|entry| entry.timestamp).max()
+}
+
+fn parse_streams(body: &[u8]) -> Result<impl Iterator<Item = Arc<LabelMap>>> {
+    let series: SeriesResponse =
+        serde_json::from_slice(body).context("unexpected response: expected a Loki series response")?;
+    Ok(series.data.into_iter().map(Arc::new).map(identity::unsharded))
+}
+
 fn parse_entries(body: &[u8]) -> Result<Vec<Entry>> {
-    let response: QueryResponse =
-        serde_json::from_slice(body).context("unexpected response: expected a Loki query response")?;
-    let QueryResult::Streams(streams) = response.data else {
+    let QueryResult::Streams(streams) = response::parse(body)?.data else {
         anyhow::bail!("unexpected result type: expected streams")
     };
     Ok(response::flatten_streams(streams))
@@ -204,10 +209,14 @@ fn parse_entries(body: &[u8]) -> Result<Vec<Entry>> {
 
 /// Loki reports a response over its gRPC message size with status 500, or lets the request time out.
 fn may_be_too_large(error: &Error) -> bool {
-    let text = error.to_string();
-    matches!(error, Error::IncompleteResponse { .. } | Error::InvalidResponse { .. })
-        || error.status().is_some_and(|status| matches!(status.as_u16(), 413 | 500 | 504))
-        || ["ResourceExhausted", "larger than"].iter().any(|phrase| text.contains(phrase))
+    match error {
+        Error::Status { status, message, .. } => {
+            matches!(status.as_u16(), 413 | 500 | 504)
+                || MESSAGE_SIZE_PHRASES.iter().any(|phrase| message.contains(phrase))
+        }
+        Error::IncompleteResponse { .. } | Error::InvalidResponse { .. } => true,
+        Error::Connect { .. } => false,
+    }
 }
 
 /// Yields each entry of a selector once, in timestamp order and without shard labels.
@@ -232,23 +241,28 @@ struct TieQuery {
     filters: String,
 }
 
+impl TieQuery {
+    /// Returns two queries that each cover a part of `entries`, the full response to this one.
+    fn bisect(&self, entries: &[Entry]) -> Option<[Self; 2]> {
+        let halves = bisect::filters(entries)?;
+
+        // A server that ignores a filter would get the same one again, and double the queries each time.
+        let is_repeated = halves.iter().any(|half| self.filters.contains(half));
+        if is_repeated || self.filters.len() >= MAX_FILTER_BYTES {
+            return None;
+        }
+        Some(
+            halves
+                .map(|half| Self { timestamp: self.timestamp, filters: format!("{} {half}", self.filters) }),
+        )
+    }
+}
+
 impl Scan<'_> {
     /// Returns the next entries, which may be none, or `None` at the end.
     pub(super) async fn next(&mut self) -> Result<Option<Vec<Entry>>> {
-        let mut entries = if let Some(tie) = self.ties.pop() {
-            self.fetch_ties(tie).await?
-        } else if let Some(entries) =
-            self.reader.fetch(&mut self.pager, &self.selector, &mut self.page_size).await?
-        {
-            entries
-        } else if let Err(overflow) = self.pager.next_request() {
-            self.ties.push(TieQuery { timestamp: overflow.timestamp, filters: String::new() });
-            self.pager =
-                self.reader.pager(Direction::Forward, TimeRange::new(overflow.timestamp + 1, self.end));
-            Vec::new()
-        } else {
-            return Ok(None);
-        };
+        let Some(mut entries) = self.fetch().await? else { return Ok(None) };
+
         entries.retain_mut(|entry| {
             entry.labels = identity::unsharded(entry.labels.clone());
             self.dedup.insert(entry)
@@ -261,29 +275,39 @@ impl Scan<'_> {
         self.ties.is_empty() && matches!(self.pager.next_request(), Ok(None))
     }
 
+    async fn fetch(&mut self) -> Result<Option<Vec<Entry>>> {
+        if let Some(tie) = self.ties.pop() {
+            return self.fetch_ties(tie).await.map(Some);
+        }
+        if let Some(entries) = self.reader.fetch(&mut self.pager, &self.selector, &mut self.page_size).await?
+        {
+            return Ok(Some(entries));
+        }
+
+        // If the pager is stuck at a timestamp, query that separately and continue after it.
+        let Err(overflow) = self.pager.next_request() else { return Ok(None) };
+        self.ties.push(TieQuery { timestamp: overflow.timestamp, filters: String::new() });
+        self.pager = scan_pager(TimeRange::new(overflow.timestamp + 1, self.end));
+        Ok(Some(Vec::new()))
+    }
+
     /// Runs `tie`. If its response is full, queues queries that cover the same entries.
     async fn fetch_ties(&mut self, tie: TieQuery) -> Result<Vec<Entry>> {
-        let mut pager =
-            self.reader.pager(Direction::Forward, TimeRange::inclusive(tie.timestamp, tie.timestamp));
+        let mut pager = scan_pager(TimeRange::inclusive(tie.timestamp, tie.timestamp));
         let query = format!("{}{}", self.selector, tie.filters);
         let entries = self.reader.fetch(&mut pager, &query, &mut self.page_size).await?.unwrap_or_default();
         if matches!(pager.next_request(), Ok(None)) {
             return Ok(entries);
         }
+
         let next_limit = self.page_size.entries().min(self.reader.max_entries());
         if next_limit >= 2 * entries.len() as u64 {
+            // The page size is still growing, so the same query may fit next time.
             self.ties.push(tie);
-            return Ok(entries);
-        }
-        // A server that ignores a filter would get the same one again, and double the queries each time.
-        let is_useful = |halves: &[String; 2]| {
-            tie.filters.len() < MAX_FILTER_BYTES && halves.iter().all(|half| !tie.filters.contains(half))
-        };
-        match bisect::filters(&entries).filter(is_useful) {
-            Some(halves) => self
-                .ties
-                .extend(halves.map(|half| TieQuery { filters: format!("{} {half}", tie.filters), ..tie })),
-            None => drop(self.truncated.insert(tie.timestamp)),
+        } else if let Some(halves) = tie.bisect(&entries) {
+            self.ties.extend(halves);
+        } else {
+            self.truncated.insert(tie.timestamp);
         }
         Ok(entries)
     }

@@ -12,88 +12,128 @@ use crate::response::LabelMap;
 const MAX_REGEX_BYTES: usize = 3000;
 
 /// A list of matchers and the streams that they select.
-pub(super) type Group<'a> = (Vec<Matcher>, Vec<&'a Arc<LabelMap>>);
+pub(super) struct Group<'a> {
+    pub(super) matchers: Vec<Matcher>,
+    pub(super) streams: Vec<&'a Arc<LabelMap>>,
+}
+
+impl<'a> Group<'a> {
+    pub(super) fn selector(&self) -> Selector {
+        Selector::new(self.matchers.clone())
+    }
+
+    /// Returns the subgroup of `streams`, which the additional `matcher` selects.
+    fn narrow(&self, matcher: Matcher, streams: Vec<&'a Arc<LabelMap>>) -> Self {
+        let mut matchers = self.matchers.clone();
+        matchers.push(matcher);
+        Self { matchers, streams }
+    }
+
+    /// Returns the label of all streams that has the most values, if it has more than one.
+    fn most_diverse_label(&self) -> Option<&'a str> {
+        let names = self.streams.first()?.keys();
+        let (cardinality, name) = names.filter_map(|name| Some((self.values(name)?.len(), name))).max()?;
+        (cardinality > 1).then_some(name.as_str())
+    }
+
+    /// Returns the distinct values of a label, or `None` if any stream lacks it.
+    fn values(&self, name: &str) -> Option<BTreeSet<&'a String>> {
+        self.streams.iter().map(|stream| stream.get(name)).collect()
+    }
+}
+
+/// Returns the cost of one stream, such as its estimated number of lines.
+type Weigher<'w> = &'w dyn Fn(&LabelMap) -> u64;
 
 /// Partitions `streams` by greedily picking the most common label name. Usually all streams share a label,
 /// which yields a single group.
 pub(super) fn partition(streams: &[Arc<LabelMap>]) -> Vec<Group<'_>> {
     let mut remaining: Vec<&Arc<LabelMap>> = streams.iter().filter(|stream| !stream.is_empty()).collect();
-    // `absent` requires the names picked so far to be missing, which keeps the selectors disjoint.
     let mut groups = Vec::new();
+    // Requires the names picked so far to be missing, which keeps the selectors disjoint.
     let mut absent = Vec::new();
-    while !remaining.is_empty() {
-        let mut name_counts: BTreeMap<&str, usize> = BTreeMap::new();
-        for name in remaining.iter().flat_map(|stream| stream.keys()) {
-            *name_counts.entry(name).or_default() += 1;
-        }
-        let Some((name, _)) = name_counts.into_iter().max_by_key(|(_, streams)| *streams) else { break };
+
+    while let Some(name) = most_common_name(&remaining) {
         let mut matchers: Vec<Matcher> = absent.clone();
         matchers.push(matcher(name, MatchOp::Match, ".+"));
         absent.push(matcher(name, MatchOp::Equal, ""));
+
         let (with, without) = remaining.into_iter().partition(|stream| stream.contains_key(name));
-        groups.push((matchers, with));
+        groups.push(Group { matchers, streams: with });
         remaining = without;
     }
     groups
 }
 
+fn most_common_name<'a>(streams: &[&'a Arc<LabelMap>]) -> Option<&'a str> {
+    let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
+    for name in streams.iter().flat_map(|stream| stream.keys()) {
+        *counts.entry(name).or_default() += 1;
+    }
+    counts.into_iter().max_by_key(|(_, count)| *count).map(|(name, _)| name)
+}
+
 /// Splits a group on its highest-cardinality label into groups that weigh at most `max_weight`. A group is
 /// left intact if no label shared by all of its streams has more than one value.
-///
-/// `weight` returns the cost of one stream, such as its estimated number of lines.
-pub(super) fn split_by_weight<'a>(
-    streams: Vec<&'a Arc<LabelMap>>,
-    matchers: Vec<Matcher>,
-    weight: &dyn Fn(&Arc<LabelMap>) -> u64,
-    max_weight: u64,
-) -> Vec<Group<'a>> {
-    // A label that is missing from any stream counts as cardinality 0.
-    let cardinality = |name: &String| {
-        let values: Option<BTreeSet<_>> = streams.iter().map(|stream| stream.get(name)).collect();
-        values.map_or(0, |values| values.len())
-    };
-    let exceeds_weight =
-        |streams: &[&Arc<LabelMap>]| streams.iter().map(|s| weight(s)).sum::<u64>() > max_weight;
-    let names =
-        streams.first().filter(|_| exceeds_weight(&streams)).into_iter().flat_map(|stream| stream.keys());
-    let Some((_, name)) =
-        names.map(|name| (cardinality(name), name)).max().filter(|(cardinality, _)| *cardinality > 1)
-    else {
-        return vec![(matchers, streams)];
-    };
-    let mut by_value: BTreeMap<&str, Vec<&'a Arc<LabelMap>>> = BTreeMap::new();
-    for stream in &streams {
+pub(super) fn split_by_weight<'a>(group: Group<'a>, weigh: Weigher<'_>, max_weight: u64) -> Vec<Group<'a>> {
+    if total_weight(&group.streams, weigh) <= max_weight {
+        return vec![group];
+    }
+    let Some(name) = group.most_diverse_label() else { return vec![group] };
+
+    let mut by_value: BTreeMap<&str, Vec<_>> = BTreeMap::new();
+    for &stream in &group.streams {
         by_value.entry(&stream[name]).or_default().push(stream);
     }
-    let with_matcher =
-        |op, value: &str| matchers.iter().cloned().chain([matcher(name, op, value)]).collect::<Vec<_>>();
-    let mut groups = Vec::new();
+
     // Pack values into `name=~"a|b|…"` groups. A value that is too heavy by itself is split on another label.
-    let mut group = Vec::new();
-    let mut regex = String::new();
-    for (value, value_streams) in by_value {
-        if exceeds_weight(&value_streams) {
-            let matchers = with_matcher(MatchOp::Equal, value);
-            groups.extend(split_by_weight(value_streams, matchers, weight, max_weight));
+    let mut parts = Vec::new();
+    let mut packed = PackedValues::default();
+    for (value, streams) in by_value {
+        let weight = total_weight(&streams, weigh);
+        if weight > max_weight {
+            let heavy = group.narrow(matcher(name, MatchOp::Equal, value), streams);
+            parts.extend(split_by_weight(heavy, weigh, max_weight));
             continue;
         }
-        let combined = [&group[..], &value_streams].concat();
-        if exceeds_weight(&combined) || regex.len() + value.len() > MAX_REGEX_BYTES {
-            if !group.is_empty() {
-                groups.push((with_matcher(MatchOp::Match, &regex), std::mem::take(&mut group)));
-            }
-            regex.clear();
+
+        if packed.weight + weight > max_weight || packed.regex.len() + value.len() > MAX_REGEX_BYTES {
+            parts.extend(std::mem::take(&mut packed).into_subgroup(&group, name));
         }
-        if !group.is_empty() {
-            regex.push('|');
+        packed.add(value, streams, weight);
+    }
+    parts.extend(packed.into_subgroup(&group, name));
+    parts
+}
+
+fn total_weight(streams: &[&Arc<LabelMap>], weigh: Weigher<'_>) -> u64 {
+    streams.iter().map(|stream| weigh(stream)).sum()
+}
+
+/// Values of one label that share a matcher, and their streams.
+#[derive(Default)]
+struct PackedValues<'a> {
+    regex: String,
+    streams: Vec<&'a Arc<LabelMap>>,
+    weight: u64,
+}
+
+impl<'a> PackedValues<'a> {
+    fn add(&mut self, value: &str, streams: Vec<&'a Arc<LabelMap>>, weight: u64) {
+        if !self.streams.is_empty() {
+            self.regex.push('|');
         }
-        escape_regex(value, &mut regex);
-        group.extend(value_streams);
+        escape_regex(value, &mut self.regex);
+        self.streams.extend(streams);
+        self.weight += weight;
     }
-    if !group.is_empty() {
-        groups.push((with_matcher(MatchOp::Match, &regex), group));
+
+    fn into_subgroup(self, parent: &Group<'a>, name: &str) -> Option<Group<'a>> {
+        if self.streams.is_empty() {
+            return None;
+        }
+        Some(parent.narrow(matcher(name, MatchOp::Match, &self.regex), self.streams))
     }
-    groups
 }
 
 /// Appends a regular expression that matches `value` literally.
@@ -108,25 +148,30 @@ pub(super) fn escape_regex(value: &str, out: &mut String) {
 
 /// Returns a few selectors that together match `streams`, with any additional labels, and few others.
 pub(super) fn covering_selectors(streams: &[Arc<LabelMap>]) -> Vec<Selector> {
-    let cover = |(_, streams): Group<'_>| {
-        let mut remaining_bytes = MAX_REGEX_BYTES;
-        let matchers = streams[0].keys().filter_map(|name| {
-            let values: BTreeSet<_> = streams.iter().map(|stream| stream.get(name)).collect::<Option<_>>()?;
-            let mut regex = String::new();
-            for value in values {
-                escape_regex(value, &mut regex);
-                regex.push('|');
-            }
-            regex.pop();
-            let Some(rest) = remaining_bytes.checked_sub(regex.len()) else {
-                return Some(matcher(name, MatchOp::Match, ".+"));
-            };
-            remaining_bytes = rest;
-            Some(matcher(name, MatchOp::Match, &regex))
-        });
-        Selector::new(matchers.collect())
-    };
-    partition(streams).into_iter().map(cover).collect()
+    partition(streams).iter().map(covering_selector).collect()
+}
+
+/// Lists the values of each label that all streams have, as long as they fit in [`MAX_REGEX_BYTES`].
+fn covering_selector(group: &Group<'_>) -> Selector {
+    let mut remaining_bytes = MAX_REGEX_BYTES;
+    let mut matchers = Vec::new();
+    for name in group.streams[0].keys() {
+        let Some(values) = group.values(name) else { continue };
+        let mut regex = String::new();
+        for value in values {
+            escape_regex(value, &mut regex);
+            regex.push('|');
+        }
+        regex.pop();
+
+        if regex.len() <= remaining_bytes {
+            remaining_bytes -= regex.len();
+            matchers.push(matcher(name, MatchOp::Match, &regex));
+        } else {
+            matchers.push(matcher(name, MatchOp::Match, ".+"));
+        }
+    }
+    Selector::new(matchers)
 }
 
 /// Builds a matcher. Panics if `op` takes a regular expression and `value` is not a valid one.
@@ -144,10 +189,9 @@ mod tests {
         for stream in streams {
             let labels =
                 skald_model::Labels::from_pairs(stream.iter().map(|(n, v)| (n.as_str(), v.as_str())));
-            let matches =
-                |(matchers, _): &&Group<'_>| Selector::new(matchers.clone()).matches(labels.as_ref());
+            let matches = |group: &&Group<'_>| group.selector().matches(labels.as_ref());
             let matching: Vec<_> = groups.iter().filter(matches).collect();
-            assert!(matching.len() == 1 && matching[0].1.contains(&stream), "{labels}");
+            assert!(matching.len() == 1 && matching[0].streams.contains(&stream), "{labels}");
         }
     }
 
@@ -162,7 +206,7 @@ mod tests {
         assert_disjoint(&partition(&streams), &streams);
         let groups = partition(&streams[..2]);
         assert_eq!(groups.len(), 1);
-        assert_eq!(Selector::new(groups[0].0.clone()).to_string(), r#"{app=~".+"}"#);
+        assert_eq!(groups[0].selector().to_string(), r#"{app=~".+"}"#);
         assert!(partition(&[]).is_empty());
     }
 
@@ -186,12 +230,12 @@ mod tests {
             })
             .chain([stream(&[("pod", "p|1")])])
             .collect();
-        let (matchers, all) = partition(&streams).remove(0);
+        let all = partition(&streams).remove(0);
         // Each stream weighs 10 and a group may weigh 70, so a group holds at most seven streams.
-        let groups = split_by_weight(all, matchers, &|_| 10, 70);
+        let groups = split_by_weight(all, &|_| 10, 70);
         assert_disjoint(&groups, &streams);
-        assert!(groups.iter().all(|(_, streams)| streams.len() <= 7));
-        let single = split_by_weight(vec![&streams[0]], vec![], &|_| 10, 1);
+        assert!(groups.iter().all(|group| group.streams.len() <= 7));
+        let single = split_by_weight(Group { matchers: vec![], streams: vec![&streams[0]] }, &|_| 10, 1);
         assert_eq!(single.len(), 1, "a single stream cannot be split");
     }
 }

@@ -2,8 +2,9 @@
 
 use std::collections::VecDeque;
 use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
 
-use skald_model::time::{SECOND, TimeRange};
+use skald_model::time::{Direction, SECOND, TimeRange, TimestampExt as _};
 
 /// Candidate slice lengths, of which the longest that yields [`MIN_SLICES`] is used. Each divides an hour
 /// evenly, so slice boundaries are the same when an import is resumed.
@@ -16,23 +17,25 @@ const MIN_SLICES: i64 = 48;
 pub(super) struct SliceQueue {
     pending: Mutex<VecDeque<TimeRange>>,
     /// Length of the entire range.
-    pub(super) total_nanos: i64,
+    pub(super) total: Duration,
     /// Total length of the slices that previous runs completed.
-    pub(super) done_nanos: i64,
+    pub(super) done: Duration,
 }
 
 impl SliceQueue {
     /// Splits `range` into slices and skips those for which `is_done` returns `true`.
-    pub(super) fn new(range: TimeRange, oldest_first: bool, is_done: impl Fn(TimeRange) -> bool) -> Self {
+    pub(super) fn new(range: TimeRange, direction: Direction, is_done: impl Fn(TimeRange) -> bool) -> Self {
         let mut all = split_range(range);
-        if !oldest_first {
+        if direction == Direction::Backward {
             all.reverse();
         }
+
         let (done, pending): (Vec<_>, Vec<_>) = all.into_iter().partition(|slice| is_done(*slice));
-        let length = |slice: &TimeRange| slice.end - slice.start;
-        let done_nanos = done.iter().map(length).sum();
-        let total_nanos = range.end.saturating_sub(range.start).max(0);
-        Self { pending: Mutex::new(pending.into()), total_nanos, done_nanos }
+        Self {
+            pending: Mutex::new(pending.into()),
+            total: range.end.since(range.start),
+            done: done.iter().map(|slice| slice.end.since(slice.start)).sum(),
+        }
     }
 
     pub(super) fn pop(&self) -> Option<TimeRange> {
@@ -42,13 +45,14 @@ impl SliceQueue {
 
 /// Splits `range` at multiples of the chosen slice length. Returns the oldest slice first.
 fn split_range(range: TimeRange) -> Vec<TimeRange> {
-    let total = range.end.saturating_sub(range.start);
-    let fits = |length: &&i64| **length * SECOND * MIN_SLICES <= total;
-    let length = SLICE_SECONDS.iter().find(fits).unwrap_or(&1) * SECOND;
+    let total_seconds = range.end.saturating_sub(range.start) / SECOND;
+    let slice_seconds = SLICE_SECONDS.into_iter().find(|seconds| seconds * MIN_SLICES <= total_seconds);
+    let slice_nanos = slice_seconds.unwrap_or(1) * SECOND;
+
     let mut slices = Vec::new();
     let mut start = range.start;
     while start < range.end {
-        let boundary = (start.div_euclid(length) + 1).saturating_mul(length);
+        let boundary = (start.div_euclid(slice_nanos) + 1).saturating_mul(slice_nanos);
         let end = boundary.min(range.end);
         slices.push(TimeRange::new(start, end));
         start = end;
@@ -67,19 +71,19 @@ mod tests {
     #[test]
     fn aligns_slices_to_hour_boundaries() {
         let days = TimeRange::new(100 * SECOND, 3 * 86_400 * SECOND);
-        let slices = drain(&SliceQueue::new(days, true, |_| false));
+        let slices = drain(&SliceQueue::new(days, Direction::Forward, |_| false));
         assert_eq!((slices[0], slices[1]), ((100, 3600), (3600, 7200)));
         assert_eq!(slices.len(), 72);
         let minute = TimeRange::new(0, 60 * SECOND);
-        assert_eq!(drain(&SliceQueue::new(minute, true, |_| false)).len(), 60);
-        assert_eq!(drain(&SliceQueue::new(TimeRange::new(5, 5), true, |_| false)), []);
+        assert_eq!(drain(&SliceQueue::new(minute, Direction::Forward, |_| false)).len(), 60);
+        assert_eq!(drain(&SliceQueue::new(TimeRange::new(5, 5), Direction::Forward, |_| false)), []);
     }
 
     #[test]
     fn yields_newest_first_and_skips_completed() {
         let range = TimeRange::new(0, 3 * SECOND);
-        let slices = SliceQueue::new(range, false, |slice| slice.start == SECOND);
-        assert_eq!(slices.done_nanos, SECOND);
+        let slices = SliceQueue::new(range, Direction::Backward, |slice| slice.start == SECOND);
+        assert_eq!(slices.done, Duration::from_secs(1));
         assert_eq!(drain(&slices), [(2, 3), (0, 1)]);
     }
 }

@@ -6,12 +6,13 @@
 
 use std::collections::HashSet;
 use std::fs::{File, OpenOptions};
-use std::io::Write as _;
+use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
 use anyhow::{Context as _, Result, ensure};
 use serde::{Deserialize, Serialize};
+use skald_model::Timestamp;
 use skald_model::time::TimeRange;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -26,21 +27,21 @@ pub(super) struct StateFile {
     pub(super) path: PathBuf,
     /// The time range that the first run resolved.
     pub(super) range: TimeRange,
-    done: HashSet<(i64, i64)>,
+    done: HashSet<TimeRange>,
     file: Mutex<File>,
 }
 
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
 struct Header {
     job: String,
-    start: i64,
-    end: i64,
+    start: Timestamp,
+    end: Timestamp,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
 struct SliceRecord {
-    start: i64,
-    end: i64,
+    start: Timestamp,
+    end: Timestamp,
     lines: u64,
     bytes: u64,
 }
@@ -54,53 +55,45 @@ impl StateFile {
         resolve_range: impl FnOnce() -> F,
     ) -> Result<Self> {
         let job = job.join("\n");
-        let default_path =
-            || PathBuf::from(format!("skald-import-{:08x}.state", xxh3_64(job.as_bytes()) as u32));
-        let path = path.map_or_else(default_path, Path::to_owned);
-        let contents = match std::fs::read(&path) {
-            // A torn write can end within a character.
-            Ok(contents) => String::from_utf8_lossy(&contents).into_owned(),
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => String::new(),
-            Err(error) => return Err(error).with_context(|| format!("failed to read {}", path.display())),
-        };
-        let mut lines = contents.split_inclusive('\n').filter(|line| line.ends_with('\n'));
-        let (header, is_new) = match lines.next().map(serde_json::from_str::<Header>) {
-            Some(header) => {
-                (header.with_context(|| format!("invalid import state file {}", path.display()))?, false)
-            }
-            None => {
-                // A power failure can leave NUL bytes in place of the data.
-                let torn = contents.trim_end_matches('\0');
-                ensure!(
-                    torn.starts_with(HEADER_START) || HEADER_START.starts_with(torn),
-                    "invalid import state file {}",
-                    path.display()
-                );
-                let TimeRange { start, end } = resolve_range().await?;
-                (Header { job: job.clone(), start, end }, true)
-            }
-        };
+        let path = path.map_or_else(|| default_path(&job), Path::to_owned);
+        let contents = read_if_exists(&path)?;
+
+        if let Some(header_end) = contents.find('\n') {
+            let (header, records) = contents.split_at(header_end + 1);
+            return Self::resume(path, &job, header, records);
+        }
+        ensure!(is_torn_header(&contents), "invalid import state file {}", path.display());
+        Self::create(path, job, resolve_range().await?)
+    }
+
+    fn create(path: PathBuf, job: String, range: TimeRange) -> Result<Self> {
+        let header = Header { job, start: range.start, end: range.end };
+        let file = write_header(&path, &header).with_context(|| write_failed(&path))?;
+        Ok(Self { path, range, done: HashSet::new(), file: Mutex::new(file) })
+    }
+
+    /// Continues a file whose complete first line is `header`.
+    fn resume(path: PathBuf, job: &str, header: &str, records: &str) -> Result<Self> {
+        let header: Header = serde_json::from_str(header)
+            .with_context(|| format!("invalid import state file {}", path.display()))?;
         ensure!(
             header.job == job,
             "{} belongs to another import; delete it or choose a different file with --state",
             path.display()
         );
-        let records = lines.filter_map(|line| serde_json::from_str::<SliceRecord>(line).ok());
-        let done = records.map(|record| (record.start, record.end)).collect();
-        let open = || {
-            let mut file = OpenOptions::new().create(true).append(true).open(&path)?;
-            if is_new {
-                file.set_len(0)?;
-                file.write_all(format!("{}\n", serde_json::to_string(&header)?).as_bytes())?;
-                // Records are useless without the header, so it must reach the disk first.
-                file.sync_all()?;
-            } else if !contents.ends_with('\n') {
-                writeln!(file)?;
+
+        let mut file = open_for_append(&path).with_context(|| write_failed(&path))?;
+        let mut done = HashSet::new();
+        for line in records.split_inclusive('\n') {
+            if !line.ends_with('\n') {
+                // End the torn record, so that it does not corrupt the next one.
+                writeln!(file).with_context(|| write_failed(&path))?;
+            } else if let Ok(SliceRecord { start, end, .. }) = serde_json::from_str(line) {
+                done.insert(TimeRange::new(start, end));
             }
-            anyhow::Ok(file)
-        };
-        let file = open().with_context(|| format!("failed to write {}", path.display()))?;
-        Ok(Self { range: TimeRange::new(header.start, header.end), path, done, file: Mutex::new(file) })
+        }
+
+        Ok(Self { path, range: TimeRange::new(header.start, header.end), done, file: Mutex::new(file) })
     }
 
     /// Returns the number of slices that previous runs completed.
@@ -109,7 +102,7 @@ impl StateFile {
     }
 
     pub(super) fn is_done(&self, slice: TimeRange) -> bool {
-        self.done.contains(&(slice.start, slice.end))
+        self.done.contains(&slice)
     }
 
     /// Records that `slice` was copied and verified.
@@ -117,8 +110,9 @@ impl StateFile {
         let record =
             SliceRecord { start: slice.start, end: slice.end, lines: report.lines, bytes: report.bytes };
         let line = format!("{}\n", serde_json::to_string(&record)?);
+
         let mut file = self.file.lock().unwrap_or_else(PoisonError::into_inner);
-        file.write_all(line.as_bytes()).with_context(|| format!("failed to write {}", self.path.display()))
+        file.write_all(line.as_bytes()).with_context(|| write_failed(&self.path))
     }
 
     /// Deletes the file after a successful import.
@@ -126,6 +120,44 @@ impl StateFile {
         // A leftover file is harmless: the next run finds that all slices are done.
         let _ = std::fs::remove_file(&self.path);
     }
+}
+
+fn default_path(job: &str) -> PathBuf {
+    format!("skald-import-{:08x}.state", xxh3_64(job.as_bytes()) as u32).into()
+}
+
+fn read_if_exists(path: &Path) -> Result<String> {
+    match std::fs::read(path) {
+        // A torn write can end within a character.
+        Ok(contents) => Ok(String::from_utf8_lossy(&contents).into_owned()),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(String::new()),
+        Err(error) => Err(error).with_context(|| format!("failed to read {}", path.display())),
+    }
+}
+
+/// Returns `true` if `contents` is empty or the start of a header.
+fn is_torn_header(contents: &str) -> bool {
+    // A power failure can leave NUL bytes in place of the data.
+    let written = contents.trim_end_matches('\0');
+    written.starts_with(HEADER_START) || HEADER_START.starts_with(written)
+}
+
+/// Replaces the contents of the file with `header`.
+fn write_header(path: &Path, header: &Header) -> Result<File> {
+    let mut file = open_for_append(path)?;
+    file.set_len(0)?;
+    file.write_all(format!("{}\n", serde_json::to_string(header)?).as_bytes())?;
+    // Records are useless without the header, so it must reach the disk first.
+    file.sync_all()?;
+    Ok(file)
+}
+
+fn open_for_append(path: &Path) -> io::Result<File> {
+    OpenOptions::new().create(true).append(true).open(path)
+}
+
+fn write_failed(path: &Path) -> String {
+    format!("failed to write {}", path.display())
 }
 
 #[cfg(test)]

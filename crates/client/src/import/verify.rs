@@ -8,7 +8,7 @@ use skald_model::time::{SECOND, TimeRange};
 use skald_model::{MatchOp, Matcher, Selector};
 
 use super::identity::{SERVICE_NAME, client_stream};
-use super::selectors::{matcher, split_by_weight};
+use super::selectors::{Group, matcher, split_by_weight};
 use crate::http::Client;
 use crate::response::{LabelMap, QueryResponse, QueryResult};
 
@@ -23,6 +23,26 @@ struct CountQuery {
     expected: HashMap<Arc<LabelMap>, u64>,
 }
 
+impl CountQuery {
+    /// Returns the number of entries of each stream in `slice`.
+    async fn run(&self, target: &Client, slice: TimeRange) -> Result<HashMap<LabelMap, u64>> {
+        let seconds = (slice.end - slice.start) / SECOND;
+        let names = self.label_names.join(",");
+        let query = format!("sum by ({names}) (count_over_time({}[{seconds}s]))", self.selector);
+
+        // LogQL ranges are `(start, end]` and slices are `[start, end)`, so evaluate at `end - 1`.
+        let parameters = [("query", query), ("time", (slice.end - 1).to_string())];
+        let body = target.get_waiting_for_server("/loki/api/v1/query", &parameters).await?;
+
+        let response: QueryResponse = serde_json::from_slice(&body)
+            .context("unexpected response from target: expected a Loki query response")?;
+        let QueryResult::Vector(series) = response.data else {
+            anyhow::bail!("unexpected result type from target: expected a vector")
+        };
+        Ok(series.into_iter().map(|point| (point.metric, point.value.count())).collect())
+    }
+}
+
 /// Returns how many copied entries of `slice` are missing from the target. Extra entries are ignored.
 ///
 /// `lines_by_stream` has no shard labels. The queries sum over those, and over a derived `service_name`.
@@ -35,26 +55,10 @@ pub(super) async fn count_missing<'a>(
     for (stream, lines) in lines_by_stream {
         *copied.entry(client_stream(stream)).or_default() += lines;
     }
+
     let mut missing = 0;
     for count_query in plan_queries(&copied) {
-        // LogQL ranges are `(start, end]` and slices are `[start, end)`, so evaluate at `end - 1`.
-        let seconds = (slice.end - slice.start) / SECOND;
-        let query = format!(
-            "sum by ({}) (count_over_time({}[{seconds}s]))",
-            count_query.label_names.join(","),
-            count_query.selector
-        );
-        let parameters = [("query", query), ("time", (slice.end - 1).to_string())];
-        let body = target.get_waiting_for_server("/loki/api/v1/query", &parameters).await?;
-        let response: QueryResponse = serde_json::from_slice(&body)
-            .context("unexpected response from target: expected a Loki query response")?;
-        let QueryResult::Vector(series) = response.data else {
-            anyhow::bail!("unexpected result type from target: expected a vector")
-        };
-        let found: HashMap<LabelMap, u64> = series
-            .into_iter()
-            .map(|point| (point.metric, point.value.1.parse::<f64>().unwrap_or_default() as u64))
-            .collect();
+        let found = count_query.run(target, slice).await?;
         for (stream, expected) in &count_query.expected {
             missing += expected.saturating_sub(found.get(&**stream).copied().unwrap_or_default());
         }
@@ -70,6 +74,7 @@ fn plan_queries(copied: &HashMap<Arc<LabelMap>, u64>) -> Vec<CountQuery> {
     for stream in copied.keys() {
         by_names.entry(stream.keys().map(String::as_str).collect()).or_default().push(stream);
     }
+
     let mut queries = Vec::new();
     for (names, streams) in by_names {
         // The query groups by `names`, so it would count a stream with additional labels as if it were one of
@@ -79,9 +84,10 @@ fn plan_queries(copied: &HashMap<Arc<LabelMap>, u64>) -> Vec<CountQuery> {
         let present = names.iter().map(|name| matcher(name, MatchOp::NotEqual, ""));
         let matchers: Vec<Matcher> =
             present.chain(absent.map(|name| matcher(name, MatchOp::Equal, ""))).collect();
+
         // Every stream has a weight of 1, so the weight limit caps the number of streams in a query.
-        let groups = split_by_weight(streams, matchers, &|_| 1, MAX_STREAMS_PER_QUERY);
-        queries.extend(groups.into_iter().map(|(matchers, streams)| CountQuery {
+        let groups = split_by_weight(Group { matchers, streams }, &|_| 1, MAX_STREAMS_PER_QUERY);
+        queries.extend(groups.into_iter().map(|Group { matchers, streams }| CountQuery {
             selector: Selector::new(matchers),
             label_names: names.iter().map(|name| (*name).to_owned()).collect(),
             expected: streams.into_iter().map(|stream| (stream.clone(), copied[stream])).collect(),

@@ -15,6 +15,10 @@ const TARGET_RESPONSE_TIME: Duration = Duration::from_millis(1500);
 /// Without a minimum, windows would hardly grow if every response took almost the target time.
 const MIN_GROWTH: f64 = 1.25;
 const MAX_GROWTH: f64 = 8.0;
+/// A slow response at least halves the window.
+const MAX_SHRINK_FACTOR: f64 = 0.5;
+/// The last window may be this much longer, because a short remainder is not worth a request of its own.
+const MAX_STRETCH: f64 = 1.5;
 const TIMEOUT_DIVISOR: u32 = 8;
 /// After this many slow responses in a row, the time is taken to be a fixed cost per request.
 const MAX_SLOW_RESPONSES: usize = 3;
@@ -43,8 +47,7 @@ impl WindowSizer {
 
     /// Returns the length of the next window, which is at most the `remaining` length of the range.
     pub(super) fn next_length(&self, remaining: Duration) -> Duration {
-        // A short remainder is not worth a request of its own.
-        let longest = self.length.mul_f64(1.5).min(MAX_LENGTH);
+        let longest = self.length.mul_f64(MAX_STRETCH).min(MAX_LENGTH);
         if remaining <= longest { remaining } else { self.length }
     }
 
@@ -55,7 +58,7 @@ impl WindowSizer {
 
         let ratio = self.target.div_duration_f64(elapsed);
         let factor = if elapsed > self.target {
-            ratio.min(0.5)
+            ratio.min(MAX_SHRINK_FACTOR)
         } else if self.timed_out.is_zero() {
             ratio.clamp(MIN_GROWTH, MAX_GROWTH)
         } else {

@@ -86,18 +86,26 @@ impl fmt::Display for PushCounts {
         let entries = format_quantity(self.acknowledged, "entry", "entries");
         let requests = format_quantity(self.requests, "request", "requests");
         write!(f, "pushed {entries} in {requests}")?;
-        for (bound, count, outcome) in [
-            (if self.is_rejected_upper_bound { "up to " } else { "" }, self.rejected, "rejected"),
-            ("", self.dropped, "dropped"),
-            ("", self.spooled, "spooled"),
-            ("", self.unsent().saturating_sub(self.spooled), "not acknowledged"),
-        ] {
+
+        if self.rejected > 0 {
+            let bound = if self.is_rejected_upper_bound { "up to " } else { "" };
+            write!(f, "; {bound}{} rejected", entries_were(self.rejected))?;
+        }
+
+        let unacknowledged = self.unsent().saturating_sub(self.spooled);
+        let outcomes =
+            [(self.dropped, "dropped"), (self.spooled, "spooled"), (unacknowledged, "not acknowledged")];
+        for (count, outcome) in outcomes {
             if count > 0 {
-                write!(f, "; {bound}{} {outcome}", format_quantity(count, "entry was", "entries were"))?;
+                write!(f, "; {} {outcome}", entries_were(count))?;
             }
         }
         Ok(())
     }
+}
+
+fn entries_were(count: u64) -> String {
+    format_quantity(count, "entry was", "entries were")
 }
 
 #[cfg(test)]

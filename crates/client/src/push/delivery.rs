@@ -17,6 +17,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::counts::PushCounts;
+use crate::files::decode::Medium;
 use crate::reporter::Reporter;
 
 /// How long the last entries are sent after a signal.
@@ -24,6 +25,10 @@ const SEND_GRACE_PERIOD: Duration = Duration::from_secs(2);
 
 /// How long backpressure delays each batch once reading has stopped. Only buffered input remains by then.
 const FINAL_BATCH_WAIT: Duration = Duration::from_millis(100);
+
+/// Each concurrent request adds this much to the memory for unsent batches.
+const MEMORY_BYTES_PER_REQUEST: u64 = 1 << 20;
+const MIN_MEMORY_BYTES: u64 = 16 << 20;
 
 /// The flags that control sending.
 #[derive(Clone, Debug, clap::Args)]
@@ -45,12 +50,29 @@ pub(super) struct DeliveryFlags {
     pub(super) resume: Option<PathBuf>,
 }
 
+impl DeliveryFlags {
+    /// Returns the spool to resume, or else a new one for a pipe. Files need none, as they can be pushed again.
+    fn choose_spool_dir(&self, medium: Medium) -> Result<Option<PathBuf>> {
+        if let Some(dir) = &self.resume {
+            ensure!(Spool::exists(dir), "{} contains no spooled entries", dir.display());
+            return Ok(Some(dir.clone()));
+        }
+        if medium == Medium::File {
+            return Ok(None);
+        }
+
+        let parent = self.spool_dir.clone().unwrap_or_else(std::env::temp_dir);
+        let dir = parent.join(format!("skald-push-{:016x}", skald_runtime::random()));
+        Ok(Some(std::path::absolute(&dir).unwrap_or(dir)))
+    }
+}
+
 /// Sends batches to one server.
 pub(super) struct Delivery {
     server: Arc<Server>,
     sender: Sender,
     producer: Producer,
-    is_pipe: bool,
+    medium: Medium,
     retry_timeout: Duration,
     spool_dir: Option<PathBuf>,
     /// Cancelled by a signal.
@@ -87,51 +109,49 @@ struct State {
     error: Option<String>,
 }
 
+impl State {
+    fn record_progress(&mut self) {
+        self.progress_at = Instant::now();
+        self.failures = 0;
+    }
+}
+
 impl Delivery {
-    /// Starts the sender. Only a pipe gets a spool, because files can be pushed again.
+    /// Starts the sender.
     ///
     /// # Errors
     /// Fails if `--resume` names a directory without spooled entries.
     pub(super) fn start(
         flags: &DeliveryFlags,
-        is_pipe: bool,
+        medium: Medium,
         client: PushClient,
         reporter: Reporter,
         interrupt: CancellationToken,
         stop_reading: CancellationToken,
     ) -> Result<Self> {
-        if let Some(dir) = &flags.resume {
-            ensure!(Spool::exists(dir), "{} contains no spooled entries", dir.display());
-        }
-        let spool_dir = flags.resume.clone().or_else(|| {
-            let parent = flags.spool_dir.clone().unwrap_or_else(std::env::temp_dir);
-            let dir = parent.join(format!("skald-push-{:016x}", skald_runtime::random()));
-            is_pipe.then(|| std::path::absolute(&dir).unwrap_or(dir))
-        });
+        let spool_dir = flags.choose_spool_dir(medium)?;
         let settings = SendSettings {
             parallel_requests: flags.parallel as usize,
-            max_memory_bytes: u64::from(flags.parallel.max(16)) << 20,
+            max_memory_bytes: (u64::from(flags.parallel) * MEMORY_BYTES_PER_REQUEST).max(MIN_MEMORY_BYTES),
             spool_dir: spool_dir.clone(),
             max_spool_bytes: flags.spool_size,
             ..SendSettings::default()
         };
-        let state =
-            State { counts: PushCounts::default(), progress_at: Instant::now(), failures: 0, error: None };
-        let server = Arc::new(Server {
-            client,
-            reporter,
-            state: Mutex::new(state),
-            retries_exhausted: CancellationToken::new(),
-        });
+
+        let server = Arc::new(Server::new(client, reporter));
         let (sender, worker) = Sender::open(vec![(server.clone(), settings)]);
         server.state().counts.record_submitted(sender.backlog_entries());
-        let kind = if is_pipe { InputKind::Pipe } else { InputKind::Rereadable(Arc::default()) };
+
+        let kind = match medium {
+            Medium::Pipe => InputKind::Pipe,
+            Medium::File => InputKind::Rereadable(Arc::default()),
+        };
         let stop_worker = CancellationToken::new();
         Ok(Self {
             server,
             producer: sender.producer("", kind),
             sender,
-            is_pipe,
+            medium,
             retry_timeout: flags.retry_timeout,
             spool_dir,
             worker: JoinSet::from_iter([worker.run(stop_worker.clone())]),
@@ -153,16 +173,19 @@ impl Delivery {
     pub(super) async fn send(&mut self, batch: Batch) -> Result<()> {
         self.server.state().counts.record_submitted(batch.entries());
         let push = Push { tenant: String::new(), bytes: batch.bytes() as u64, batch: batch.encode()? };
+        let is_pipe = self.medium == Medium::Pipe;
+
         // The handover has no deadline, because abandoning it while the worker syncs the spool loses the batch.
         let Some(admitted) = self.producer.enqueue(vec![vec![push]]).await else {
-            ensure!(self.is_pipe, "sender has stopped");
+            ensure!(is_pipe, "sender has stopped");
             return Ok(());
         };
+
         tokio::select! {
             biased;
-            receipt = admitted => ensure!(receipt.is_ok() || self.is_pipe, "sender has stopped"),
+            receipt = admitted => ensure!(receipt.is_ok() || is_pipe, "sender has stopped"),
             () = delay_after(&self.stop_reading, FINAL_BATCH_WAIT) => {}
-            () = self.server.stalled(self.retry_timeout, true), if !self.is_pipe => bail!("server has stalled"),
+            () = self.server.stalled(self.retry_timeout, self.medium), if !is_pipe => bail!("server has stalled"),
         }
         Ok(())
     }
@@ -173,7 +196,7 @@ impl Delivery {
             biased;
             () = self.sender.drained() => {}
             () = delay_after(&self.interrupt, SEND_GRACE_PERIOD) => {}
-            () = self.server.stalled(self.retry_timeout, !self.is_pipe) => {}
+            () = self.server.stalled(self.retry_timeout, self.medium) => {}
         }
     }
 
@@ -183,9 +206,12 @@ impl Delivery {
     /// Fails if the sender has panicked.
     pub(super) async fn finish(mut self) -> Result<Summary> {
         self.stop_worker.cancel();
-        let unsent = self.worker.join_next().await.context("sender is not running")???;
+        let joined = self.worker.join_next().await.context("sender is not running")?;
+        let unsent = joined??;
+
         // This removes only an empty directory.
         let spool_dir = self.spool_dir.filter(|dir| std::fs::remove_dir(dir).is_err() && unsent.spooled > 0);
+
         let mut state = self.server.state();
         state.counts.record_spooled(unsent.spooled);
         Ok(Summary { counts: std::mem::take(&mut state.counts), spool_dir, error: state.error.take() })
@@ -198,18 +224,25 @@ async fn delay_after(token: &CancellationToken, delay: Duration) {
 }
 
 impl Server {
+    fn new(client: PushClient, reporter: Reporter) -> Self {
+        let state =
+            State { counts: PushCounts::default(), progress_at: Instant::now(), failures: 0, error: None };
+        Self { client, reporter, state: Mutex::new(state), retries_exhausted: CancellationToken::new() }
+    }
+
     fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Completes after `timeout` without progress, or optionally when the retries are exhausted.
-    async fn stalled(&self, timeout: Duration, limits_retries: bool) {
+    /// Completes after `timeout` without progress, and for files also when the retries are exhausted.
+    async fn stalled(&self, timeout: Duration, medium: Medium) {
         let mut since = Instant::now();
         loop {
             tokio::select! {
-                () = self.retries_exhausted.cancelled(), if limits_retries => return,
+                () = self.retries_exhausted.cancelled(), if medium == Medium::File => return,
                 () = sleep_until(since + timeout) => {}
             }
+
             let progress_at = self.state().progress_at;
             if progress_at <= since {
                 return;
@@ -224,6 +257,7 @@ impl Destination for Server {
         Box::pin(async move {
             let failures = self.state().failures;
             let response = self.client.push_once(&push.batch, HeaderMap::new()).await;
+
             let mut state = self.state();
             // A server that only throttles or limits sizes is working. Progress resets the count.
             if !matches!(response.status, Some(413 | 429)) && state.failures == failures {
@@ -239,21 +273,23 @@ impl Destination for Server {
             Event::Sent { entries, .. } => {
                 state.counts.record_accepted(entries);
                 state.error = None;
+                state.record_progress();
             }
-            Event::Dropped(dropped) => state.counts.record_dropped(&self.reporter, &dropped),
+            Event::Dropped(dropped) => {
+                state.counts.record_dropped(&self.reporter, &dropped);
+                state.record_progress();
+            }
             Event::Retrying { delay, message, .. } => {
                 self.reporter.on_retry(&message, delay);
                 state.error = Some(message.to_owned());
                 if state.failures > self.client.retry.max_retries {
                     self.retries_exhausted.cancel();
                 }
-                return;
             }
             Event::SpoolFailed { dir, error } => {
-                return state.counts.warn(&self.reporter, &format!("{}: {error}", dir.display()));
+                state.counts.warn(&self.reporter, &format!("{}: {error}", dir.display()));
             }
-            Event::Backlog { .. } => return,
+            Event::Backlog { .. } => {}
         }
-        (state.progress_at, state.failures) = (Instant::now(), 0);
     }
 }

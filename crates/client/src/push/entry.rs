@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use clap::ValueEnum;
 use serde::Deserialize;
 use serde_json::Value;
+use skald_config::time::InvalidTime;
 use skald_formats::documents::replace_lone_surrogates;
 use skald_formats::lines;
 use skald_model::label_text::{is_label_name, sanitized_name};
@@ -42,6 +43,7 @@ impl InputEntry {
         if self.line.len() <= max_bytes {
             return vec![self];
         }
+
         let pieces = lines::split(self.line.as_bytes(), max_bytes).zip(0..).map(|(piece, index)| Self {
             timestamp: self.timestamp.saturating_add(index),
             line: String::from_utf8_lossy(piece).into_owned(),
@@ -66,47 +68,68 @@ struct JsonLine {
     _parsed: BTreeMap<String, Value>,
 }
 
+/// Why a JSON record is not an entry.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum RecordError {
+    #[error("invalid JSON entry: expected an object with timestamp, line, labels and metadata: {0}")]
+    Malformed(#[from] serde_json::Error),
+    #[error(transparent)]
+    Timestamp(#[from] InvalidTime),
+    #[error("invalid label name \"\"")]
+    EmptyLabelName,
+    #[error("entry has no labels; add a \"labels\" object or pass --label")]
+    NoLabels,
+    #[error("invalid value of {0:?}: expected a string, number or boolean")]
+    NotScalar(String),
+}
+
 /// Parses one JSON record, adding `labels` and `metadata`. Its timestamp defaults to `now`.
 pub(super) fn parse_json(
     text: &str,
     now: Timestamp,
     labels: &Labels,
     metadata: &[(String, String)],
-) -> Result<InputEntry, String> {
-    let parsed = serde_json::from_str::<JsonLine>(text)
-        .or_else(|_| serde_json::from_slice::<JsonLine>(&replace_lone_surrogates(text.as_bytes())));
-    let json = parsed.map_err(|error| {
-        format!("invalid JSON entry: expected an object with timestamp, line, labels and metadata: {error}")
-    })?;
+) -> Result<InputEntry, RecordError> {
+    let json: JsonLine = serde_json::from_str(text)
+        .or_else(|_| serde_json::from_slice(&replace_lone_surrogates(text.as_bytes())))?;
+
     let timestamp = match &json.timestamp {
         None | Some(Value::Null) => now,
         Some(Value::String(text)) => time::parse(text, now)?,
         Some(other) => time::parse(&other.to_string(), now)?,
     };
-    let mut builder = LabelsBuilder::from_labels(labels);
-    let mut pairs = text_pairs(json.labels)?;
-    // As on the server, a valid name wins over one that is converted to it.
-    pairs.sort_by_key(|(name, _)| is_label_name(name));
-    for (name, value) in &pairs {
-        if name.is_empty() {
-            return Err(format!("invalid label name {name:?}"));
-        }
-        builder.set(&sanitized_name(name), value);
-    }
-    let labels = builder.build();
-    if labels.is_empty() {
-        return Err("entry has no labels; add a \"labels\" object or pass --label".into());
-    }
+    let labels = merge_labels(labels, json.labels)?;
     let metadata = metadata.iter().cloned().chain(text_pairs(json.metadata)?).collect();
     Ok(InputEntry { timestamp, line: json.line, labels, metadata })
 }
 
+/// Returns `base` with the labels of a record, which take precedence.
+fn merge_labels(base: &Labels, object: BTreeMap<String, Value>) -> Result<Labels, RecordError> {
+    let mut pairs = text_pairs(object)?;
+    // As on the server, a valid name wins over one that is converted to it.
+    pairs.sort_by_key(|(name, _)| is_label_name(name));
+
+    let mut builder = LabelsBuilder::from_labels(base);
+    for (name, value) in &pairs {
+        if name.is_empty() {
+            return Err(RecordError::EmptyLabelName);
+        }
+        builder.set(&sanitized_name(name), value);
+    }
+
+    let labels = builder.build();
+    if labels.is_empty() {
+        return Err(RecordError::NoLabels);
+    }
+    Ok(labels)
+}
+
 /// Converts numbers and booleans to text.
-fn text_pairs(object: BTreeMap<String, Value>) -> Result<Vec<(String, String)>, String> {
+fn text_pairs(object: BTreeMap<String, Value>) -> Result<Vec<(String, String)>, RecordError> {
     let pairs = object.into_iter().map(|(name, value)| match value {
         Value::String(text) => Ok((name, text)),
         Value::Number(_) | Value::Bool(_) => Ok((name, value.to_string())),
-        _ => Err(format!("invalid value of {name:?}: expected a string, number or boolean")),
+        _ => Err(RecordError::NotScalar(name)),
     });
     pairs.collect()
 }
@@ -115,7 +138,7 @@ fn text_pairs(object: BTreeMap<String, Value>) -> Result<Vec<(String, String)>, 
 mod tests {
     use super::*;
 
-    fn parse_jsonl(text: &str) -> Result<InputEntry, String> {
+    fn parse_jsonl(text: &str) -> Result<InputEntry, RecordError> {
         let labels = Labels::from_pairs([("job", "x")]);
         parse_json(text, 7, &labels, &[])
     }
@@ -145,17 +168,22 @@ mod tests {
         assert_eq!(entry.line, "\u{fffd} \u{1f600} \\ud83d\n\u{fffd}");
         assert_eq!(entry.labels.to_string(), r#"{job="x", rank="0"}"#);
         assert_eq!(entry.metadata, [("ok".to_owned(), "true".to_owned())]);
-        assert!(parse_jsonl(r#"{"line":"x","labels":{"a":[]}}"#).unwrap_err().contains("invalid value"));
+        assert!(
+            parse_jsonl(r#"{"line":"x","labels":{"a":[]}}"#)
+                .unwrap_err()
+                .to_string()
+                .contains("invalid value")
+        );
     }
 
     #[test]
     fn reports_invalid_json_entries() {
-        let error = |text: &str| parse_jsonl(text).unwrap_err();
+        let error = |text: &str| parse_jsonl(text).unwrap_err().to_string();
         assert!(error("plain").contains("invalid JSON entry"));
         assert!(error(r#"{"msg":"x"}"#).contains("msg"));
         assert!(error(r#"{"line":"x","labels":{"":"c"}}"#).contains("invalid label name"));
         assert!(error(r#"{"line":"x","timestamp":"noon"}"#).contains("invalid time"));
-        let error = parse_json(r#"{"line":"x"}"#, 7, &Labels::empty(), &[]).unwrap_err();
+        let error = parse_json(r#"{"line":"x"}"#, 7, &Labels::empty(), &[]).unwrap_err().to_string();
         assert!(error.contains("--label"), "{error}");
     }
 }

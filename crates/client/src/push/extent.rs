@@ -1,10 +1,12 @@
 //! Tracks the labels and time range of the pushed entries, to suggest a query for them.
 
-use skald_model::time::{DAY, SECOND};
+use std::time::Duration;
+
+use skald_model::time::TimestampExt as _;
 use skald_model::{Labels, Timestamp, rfc3339};
 
 /// Stays within Loki's default `max_query_length`.
-const MAX_QUERY_NANOS: i64 = 30 * DAY;
+const MAX_QUERY_LENGTH: Duration = Duration::from_secs(30 * 86_400);
 
 /// What all entries have in common. `None` before the first entry.
 #[derive(Debug, Default)]
@@ -27,7 +29,9 @@ impl Extent {
             common_labels: labels.clone(),
             previous_labels: labels.clone(),
         });
-        (bounds.oldest, bounds.newest) = (bounds.oldest.min(timestamp), bounds.newest.max(timestamp));
+        bounds.oldest = bounds.oldest.min(timestamp);
+        bounds.newest = bounds.newest.max(timestamp);
+
         if bounds.previous_labels != *labels {
             let common = bounds.common_labels.iter().filter(|(name, value)| labels.get(name) == Some(*value));
             bounds.common_labels = Labels::from_pairs(common);
@@ -43,14 +47,17 @@ impl Extent {
         } else {
             common_labels.to_string()
         };
-        let end = newest.saturating_add(SECOND);
-        let start = end.saturating_sub(MAX_QUERY_NANOS).max(*oldest);
+
+        let end = newest.plus(Duration::from_secs(1));
+        let start = end.minus(MAX_QUERY_LENGTH).max(*oldest);
         let scope = if start == *oldest {
             "them".to_owned()
         } else {
             format!("their last 30 days (they start at {})", rfc3339::format_seconds(*oldest))
         };
-        let [from, to] = [start, end].map(rfc3339::format_seconds);
+
+        let from = rfc3339::format_seconds(start);
+        let to = rfc3339::format_seconds(end);
         Some(format!(
             "to view {scope}: skald query {} --from {from} --to {to} --forward",
             shell_quote(&selector)

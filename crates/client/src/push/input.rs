@@ -12,7 +12,6 @@ mod reader;
 mod tests;
 mod timestamps;
 
-use std::fmt::Write as _;
 use std::fs::File;
 use std::os::fd::AsFd as _;
 use std::os::unix::ffi::OsStrExt as _;
@@ -20,9 +19,9 @@ use std::os::unix::fs::FileTypeExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
 
 use anyhow::{Context as _, Result};
+use skald_model::time::TimestampExt as _;
 use skald_model::{Labels, LabelsBuilder};
 use skald_runtime::{CancellationToken, Clock as _, SystemClock};
 use tokio::sync::mpsc;
@@ -30,6 +29,7 @@ use tokio::sync::mpsc;
 use super::entry::{InputEntry, InputFormat};
 use super::limits::{ServerLimits, is_import_forbidden};
 use super::signals::ReadMode;
+use crate::files::decode::Medium;
 use crate::files::walk;
 use crate::http::Client;
 use crate::reporter::{Reporter, format_count, format_quantity};
@@ -38,8 +38,8 @@ use parser::Parser;
 use reader::{Event, Reader};
 use timestamps::TimestampMode;
 
-/// Used if no `--label` is given, because a stream needs at least one label.
-const DEFAULT_LABEL: (&str, &str) = ("job", "skald-push");
+/// The `job` label if no `--label` is given, because a stream needs at least one label.
+const DEFAULT_JOB: &str = "skald-push";
 /// The label for the path of a file, as in the collector.
 const FILENAME_LABEL: &str = "filename";
 /// Chunks of up to 64 KiB to buffer before backpressure blocks the reader thread.
@@ -71,29 +71,16 @@ pub(super) struct InputFlags {
     pub(super) tee: bool,
 }
 
-fn parse_name_value(text: &str) -> Result<(String, String), String> {
-    let (name, value) = text.split_once('=').ok_or_else(|| format!("{text:?}: expected NAME=VALUE"))?;
+fn parse_name_value(text: &str) -> Result<(String, String)> {
+    let (name, value) = text.split_once('=').with_context(|| format!("{text:?}: expected NAME=VALUE"))?;
     Ok((name.trim().to_owned(), value.to_owned()))
 }
 
 impl InputFlags {
     /// Returns the mode of the input that must be read longest after a signal.
     pub(super) fn read_mode(&self) -> ReadMode {
-        let mode = |path: &Path| {
-            let is_stdin = path == Path::new(walk::STDIN);
-            let metadata = if is_stdin {
-                std::io::stdin().as_fd().try_clone_to_owned().and_then(|fd| File::from(fd).metadata())
-            } else {
-                path.metadata()
-            };
-            match metadata.map(|metadata| metadata.file_type()) {
-                Ok(kind) if kind.is_fifo() || kind.is_socket() => ReadMode::Pipe,
-                Ok(kind) if !is_stdin && (kind.is_file() || kind.is_dir()) => ReadMode::Files,
-                _ => ReadMode::Terminal,
-            }
-        };
-        let longest = self.paths.iter().map(|path| mode(path.as_path())).max();
-        longest.unwrap_or_else(|| mode(Path::new(walk::STDIN)))
+        let longest = self.paths.iter().map(|path| read_mode(path)).max();
+        longest.unwrap_or_else(|| read_mode(Path::new(walk::STDIN)))
     }
 
     /// Returns the client to push with, which sends imports if `--timestamps line` needs them and the server
@@ -102,10 +89,12 @@ impl InputFlags {
         if self.timestamps != TimestampMode::Line {
             return Ok(client.clone());
         }
+
         let importer = client.for_imports()?;
         if !is_import_forbidden(&importer).await {
             return Ok(importer);
         }
+
         reporter.warn(
             "the server does not permit imports and will reject entries older than \
              reject_old_samples_max_age; they need the import permission or auth.imports_open",
@@ -118,12 +107,13 @@ impl InputFlags {
         let mut labels = LabelsBuilder::default();
         if self.format == InputFormat::Lines {
             if self.labels.is_empty() {
-                labels.set(DEFAULT_LABEL.0, DEFAULT_LABEL.1);
+                labels.set("job", DEFAULT_JOB);
             }
             if let Some(path) = path {
                 labels.set(FILENAME_LABEL, &escape_path(path));
             }
         }
+
         for (name, value) in &self.labels {
             labels.set(name, value);
         }
@@ -131,13 +121,29 @@ impl InputFlags {
     }
 }
 
+fn read_mode(path: &Path) -> ReadMode {
+    let is_stdin = path == Path::new(walk::STDIN);
+    let metadata = if is_stdin {
+        std::io::stdin().as_fd().try_clone_to_owned().and_then(|fd| File::from(fd).metadata())
+    } else {
+        path.metadata()
+    };
+
+    match metadata.map(|metadata| metadata.file_type()) {
+        Ok(kind) if kind.is_fifo() || kind.is_socket() => ReadMode::Pipe,
+        Ok(kind) if !is_stdin && (kind.is_file() || kind.is_dir()) => ReadMode::Files,
+        _ => ReadMode::Terminal,
+    }
+}
+
 /// Escapes invalid UTF-8 as `\xff`. Replacing it could merge the streams of two files.
 fn escape_path(path: &Path) -> String {
-    let chunks = path.as_os_str().as_bytes().utf8_chunks();
-    chunks.fold(String::new(), |mut text, chunk| {
-        let _ = write!(text, "{}{}", chunk.valid(), chunk.invalid().escape_ascii());
-        text
-    })
+    let mut text = String::new();
+    for chunk in path.as_os_str().as_bytes().utf8_chunks() {
+        text.push_str(chunk.valid());
+        text.extend(chunk.invalid().escape_ascii().map(char::from));
+    }
+    text
 }
 
 /// A stream of entries from all inputs.
@@ -166,28 +172,23 @@ impl Input {
         }
         let stdin = [PathBuf::from(walk::STDIN)];
         let listing = walk::list(if flags.paths.is_empty() { &stdin } else { &flags.paths });
+
         let (sender, events) = mpsc::channel(CHANNEL_CAPACITY);
         let bytes_read = Arc::new(AtomicU64::new(0));
         let reader = Reader { events: sender, bytes_read: bytes_read.clone(), tee: flags.tee };
-        let read = move || {
-            reader.run(&listing.files);
-            ended.cancel();
-        };
-        let thread = std::thread::Builder::new().name("input".into());
-        #[expect(
-            clippy::disallowed_methods,
-            reason = "a read from stdin cannot be cancelled and must not block process exit"
-        )]
-        thread.spawn(read).context("failed to spawn reader thread")?;
+        reader.spawn(listing.files, ended).context("failed to spawn reader thread")?;
+
         let mut parser = Parser::new(flags.clone(), ServerLimits::fetch(client).await, reporter.clone());
-        listing.skipped.iter().for_each(|problem| parser.report(problem));
+        for problem in &listing.skipped {
+            parser.report(problem);
+        }
         Ok(Self { events, bytes_read, total_bytes: listing.total_bytes, parser })
     }
 
     /// Returns the next entries, or `None` at the end of the input. This method is cancel safe.
     pub(super) async fn next(&mut self) -> Option<Vec<InputEntry>> {
         while self.parser.entries.is_empty() {
-            let wait = self.parser.deadline().map(|deadline| (deadline - SystemClock.now()).max(0) as u64);
+            let wait = self.parser.deadline().map(|deadline| deadline.since(SystemClock.now()));
             tokio::select! {
                 biased;
                 event = self.events.recv() => match event {
@@ -197,27 +198,29 @@ impl Input {
                         break;
                     }
                 },
-                () = tokio::time::sleep(Duration::from_nanos(wait.unwrap_or(0))), if wait.is_some() => {
+                () = tokio::time::sleep(wait.unwrap_or_default()), if wait.is_some() => {
                     self.parser.handle_idle(SystemClock.now());
                 }
             }
         }
-        Some(std::mem::take(&mut self.parser.entries)).filter(|entries| !entries.is_empty())
+
+        let entries = std::mem::take(&mut self.parser.entries);
+        if entries.is_empty() { None } else { Some(entries) }
     }
 
     /// Stops reading. [`Input::next`] still returns what was read from a pipe, including a partial line.
     pub(super) fn close(&mut self) {
         self.events.close();
-        if self.total_bytes.is_some() {
+        if self.medium() == Medium::File {
             // Regular files can be pushed again, and a line that is cut here would then be stored twice.
             while self.events.try_recv().is_ok() {}
             self.parser.discard_source();
         }
     }
 
-    /// Returns `true` if any input is not a regular file, and therefore cannot be read again.
-    pub(super) fn is_pipe(&self) -> bool {
-        self.total_bytes.is_none()
+    /// Returns [`Medium::Pipe`] if any input is not a regular file, and therefore cannot be read again.
+    pub(super) fn medium(&self) -> Medium {
+        if self.total_bytes.is_some() { Medium::File } else { Medium::Pipe }
     }
 
     /// Returns the fraction of the input that was read, if its size is known.

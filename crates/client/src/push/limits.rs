@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use http::header::AUTHORIZATION;
 use http::{HeaderMap, Method, StatusCode};
 use serde_json::Value;
-use skald_config::units::{parse_bytes, parse_nanos};
-use skald_model::time::{MINUTE, TimeRange};
+use skald_config::units::{parse_bytes, parse_duration};
+use skald_model::time::{TimeRange, TimestampExt as _, duration};
 use skald_model::{Limits, Timestamp};
 use skald_push::PUSH_PATH;
 
@@ -18,16 +19,16 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 const MIN_LINE_BYTES: u64 = 16;
 const MAX_LINE_BYTES: u64 = 3 << 20;
 /// An entry must still be young enough after this long in transit.
-const MAX_DELIVERY_DELAY: i64 = 60 * MINUTE;
+const MAX_DELIVERY_DELAY: Duration = Duration::from_secs(3600);
 
 /// The tenant's limits on entries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct ServerLimits {
     pub(super) max_line_bytes: usize,
-    /// The age in nanoseconds from which an entry is rejected, expired or hidden from queries.
-    max_age: i64,
-    /// How far a timestamp may be in the future, in nanoseconds.
-    grace_period: i64,
+    /// The age from which an entry is rejected, expired or hidden from queries.
+    max_age: Duration,
+    /// How far a timestamp may be in the future.
+    grace_period: Duration,
 }
 
 impl Default for ServerLimits {
@@ -39,17 +40,7 @@ impl Default for ServerLimits {
 impl ServerLimits {
     /// Returns the limits that the server publishes, with Skald's defaults for the others.
     pub(super) async fn fetch(client: &Client) -> Self {
-        let get = |path: &'static str| client.get_with_headers(path, &[], HeaderMap::new(), RetryMode::Never);
-        let request = async {
-            // The limits need the `read` permission, and a refusal would appear in the server's audit log.
-            if client.settings().headers.contains_key(AUTHORIZATION)
-                && get("/api/v1/whoami").await.is_ok_and(|account| cannot_read(&account))
-            {
-                return None;
-            }
-            get("/config/tenant/v1/limits").await.ok()
-        };
-        match tokio::time::timeout(REQUEST_TIMEOUT, request).await {
+        match tokio::time::timeout(REQUEST_TIMEOUT, request_limits(client)).await {
             Ok(Some(body)) => Self::parse(&String::from_utf8_lossy(&body)),
             _ => Self::default(),
         }
@@ -57,36 +48,53 @@ impl ServerLimits {
 
     /// Reads the top-level scalars of a YAML document.
     fn parse(yaml: &str) -> Self {
-        let value = |key: &str| {
-            let text = yaml.lines().find_map(|line| line.strip_prefix(key)?.strip_prefix(':'))?;
-            Some(text.trim().trim_matches(['"', '\'']))
-        };
-        let nanos = |key: &str| value(key).and_then(|text| parse_nanos(text).ok());
         let defaults = Limits::default();
-        let rejected_from =
-            nanos("reject_old_samples_max_age").unwrap_or(defaults.reject_old_samples_max_age);
-        let ages = [
-            Some(rejected_from).filter(|_| value("reject_old_samples") != Some("false")),
-            nanos("retention_period"),
-            nanos("max_query_lookback"),
-        ];
-        let max_line_bytes = match value("max_line_size").and_then(|text| parse_bytes(text).ok()) {
+
+        let mut ages =
+            vec![duration_value(yaml, "retention_period"), duration_value(yaml, "max_query_lookback")];
+        if scalar(yaml, "reject_old_samples") != Some("false") {
+            let default = duration(defaults.reject_old_samples_max_age);
+            ages.push(duration_value(yaml, "reject_old_samples_max_age").or(Some(default)));
+        }
+        let max_age = ages.into_iter().flatten().filter(|age| !age.is_zero()).min().unwrap_or(Duration::MAX);
+
+        let max_line_bytes = match scalar(yaml, "max_line_size").and_then(|text| parse_bytes(text).ok()) {
             None => defaults.max_line_size,
             Some(0) => MAX_LINE_BYTES as usize,
             Some(bytes) => bytes.clamp(MIN_LINE_BYTES, MAX_LINE_BYTES) as usize,
         };
-        Self {
-            max_line_bytes,
-            max_age: ages.into_iter().flatten().filter(|age| *age > 0).min().unwrap_or(i64::MAX),
-            grace_period: nanos("creation_grace_period").unwrap_or(defaults.creation_grace_period),
-        }
+
+        let grace_period =
+            duration_value(yaml, "creation_grace_period").unwrap_or(duration(defaults.creation_grace_period));
+        Self { max_line_bytes, max_age, grace_period }
     }
 
     /// Returns the timestamps that are safe to send, with margins for delivery and clock skew.
     pub(super) fn time_range(&self, now: Timestamp) -> TimeRange {
         let max_age = self.max_age - MAX_DELIVERY_DELAY.min(self.max_age / 10);
-        TimeRange::inclusive(now.saturating_sub(max_age).max(0), now.saturating_add(self.grace_period / 2))
+        TimeRange::inclusive(now.minus(max_age).max(0), now.plus(self.grace_period / 2))
     }
+}
+
+fn duration_value(yaml: &str, key: &str) -> Option<Duration> {
+    parse_duration(scalar(yaml, key)?).ok()
+}
+
+/// Returns the unquoted value of a top-level key.
+fn scalar<'a>(yaml: &'a str, key: &str) -> Option<&'a str> {
+    let text = yaml.lines().find_map(|line| line.strip_prefix(key)?.strip_prefix(':'))?;
+    Some(text.trim().trim_matches(['"', '\'']))
+}
+
+async fn request_limits(client: &Client) -> Option<Bytes> {
+    // The limits need the `read` permission, and a refusal would appear in the server's audit log.
+    if client.settings().headers.contains_key(AUTHORIZATION)
+        && let Ok(account) = client.get_once("/api/v1/whoami", &[]).await
+        && cannot_read(&account)
+    {
+        return None;
+    }
+    client.get_once("/config/tenant/v1/limits", &[]).await.ok()
 }
 
 /// Returns `true` if a response of `/api/v1/whoami` lists tenants, and the account may read none of them.
@@ -106,9 +114,10 @@ pub(super) async fn is_import_forbidden(importer: &Client) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use skald_model::time::DAY;
-
     use super::*;
+
+    const MINUTE: Duration = Duration::from_secs(60);
+    const DAY: Duration = Duration::from_secs(86_400);
 
     #[test]
     fn recognizes_accounts_that_cannot_read() {

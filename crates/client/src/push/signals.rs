@@ -10,6 +10,7 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
+use crate::reporter::Reporter;
 use crate::session::Session;
 
 /// How long a [`ReadMode::Terminal`] is still read after a signal.
@@ -47,53 +48,84 @@ impl Signals {
     /// # Errors
     /// Fails if a handler cannot be installed.
     pub(super) fn install(mode: ReadMode, session: &Session) -> std::io::Result<Self> {
-        let mut terminate = signal(SignalKind::terminate())?;
-        let mut ctrl_c = signal(SignalKind::interrupt())?;
-        if mode == ReadMode::Pipe {
-            for kind in [
-                SignalKind::hangup(),
-                SignalKind::user_defined1(),
-                SignalKind::user_defined2(),
-                SignalKind::quit(),
-                SignalKind::alarm(),
-                SignalKind::from_raw(SIGXCPU),
-            ] {
-                // Tokio never restores the default action, so the signal has no effect from now on.
-                let _ignored = signal(kind)?;
-            }
-        }
         let stop_reading = CancellationToken::new();
         let input_ended = CancellationToken::new();
-        let stop = stop_reading.clone();
-        let ended = input_ended.clone();
-        let interrupt = session.interrupt.clone();
-        let reporter = session.reporter.clone();
-        let handler = async move {
-            let ctrl_c_at = tokio::select! {
-                _ = terminate.recv() => None,
-                _ = ctrl_c.recv() => Some(Instant::now()),
-            };
-            interrupt.cancel();
-            match mode {
-                ReadMode::Terminal => {
-                    let _ = timeout(READ_GRACE_PERIOD, ctrl_c.recv()).await;
-                }
-                ReadMode::Pipe if !ended.is_cancelled() => {
-                    reporter
-                        .info("interrupted; reading until the pipe is closed. To stop now, repeat Ctrl-C");
-                    // Schedulers repeat `SIGTERM` while the writer still runs, so it never ends the wait.
-                    tokio::select! {
-                        () = ended.cancelled() => {}
-                        () = wait_for_repetition(&mut ctrl_c, ctrl_c_at) => {}
-                    }
-                }
-                ReadMode::Files | ReadMode::Pipe => {}
-            }
-            stop.cancel();
-            sleep(EXIT_GRACE_PERIOD).await;
-            std::process::exit(i32::from(crate::EXIT_INTERRUPTED));
+        let handler = Handler {
+            mode,
+            terminate: signal(SignalKind::terminate())?,
+            ctrl_c: signal(SignalKind::interrupt())?,
+            interrupt: session.interrupt.clone(),
+            stop_reading: stop_reading.clone(),
+            input_ended: input_ended.clone(),
+            reporter: session.reporter.clone(),
         };
-        Ok(Self { stop_reading, input_ended, _handler: JoinSet::from_iter([handler]) })
+
+        if mode == ReadMode::Pipe {
+            ignore_scheduler_signals()?;
+        }
+        Ok(Self { stop_reading, input_ended, _handler: JoinSet::from_iter([handler.run()]) })
+    }
+}
+
+/// Ignores the other signals that a scheduler may send to the process group.
+fn ignore_scheduler_signals() -> std::io::Result<()> {
+    for kind in [
+        SignalKind::hangup(),
+        SignalKind::user_defined1(),
+        SignalKind::user_defined2(),
+        SignalKind::quit(),
+        SignalKind::alarm(),
+        SignalKind::from_raw(SIGXCPU),
+    ] {
+        // Tokio never restores the default action, so the signal has no effect from now on.
+        let _ignored = signal(kind)?;
+    }
+    Ok(())
+}
+
+/// The task that waits for signals.
+struct Handler {
+    mode: ReadMode,
+    terminate: Signal,
+    ctrl_c: Signal,
+    interrupt: CancellationToken,
+    stop_reading: CancellationToken,
+    input_ended: CancellationToken,
+    reporter: Reporter,
+}
+
+impl Handler {
+    async fn run(mut self) {
+        let ctrl_c_at = tokio::select! {
+            _ = self.terminate.recv() => None,
+            _ = self.ctrl_c.recv() => Some(Instant::now()),
+        };
+        self.interrupt.cancel();
+
+        match self.mode {
+            ReadMode::Files => {}
+            ReadMode::Terminal => {
+                let _ = timeout(READ_GRACE_PERIOD, self.ctrl_c.recv()).await;
+            }
+            ReadMode::Pipe => self.wait_for_end_of_pipe(ctrl_c_at).await,
+        }
+        self.stop_reading.cancel();
+
+        sleep(EXIT_GRACE_PERIOD).await;
+        std::process::exit(i32::from(crate::EXIT_INTERRUPTED));
+    }
+
+    async fn wait_for_end_of_pipe(&mut self, ctrl_c_at: Option<Instant>) {
+        if self.input_ended.is_cancelled() {
+            return;
+        }
+        self.reporter.info("interrupted; reading until the pipe is closed. To stop now, repeat Ctrl-C");
+
+        // Schedulers repeat `SIGTERM` while the writer still runs, so it never ends the wait.
+        tokio::select! {
+            () = self.input_ended.cancelled() => {}
+            () = wait_for_repetition(&mut self.ctrl_c, ctrl_c_at) => {}
+        }
     }
 }
 

@@ -11,7 +11,7 @@ use skald_model::time::{Direction, TimeRange};
 use tokio::time::Instant;
 
 use super::progress::Progress;
-use super::{Args, fetch_next_page};
+use super::{Args, FetchedPage, fetch_next_page};
 use crate::http::{Client, RetryMode, is_timeout};
 use crate::pagination::{PageRequest, Pager};
 use crate::response::Entry;
@@ -55,7 +55,7 @@ impl<'a> RangeQuery<'a> {
         }
 
         let direction = if args.forward { Direction::Forward } else { Direction::Backward };
-        let mut pager = Pager::new(direction, range.start, range.end, args.batch, args.limit);
+        let mut pager = Pager::new(direction, range, args.batch, args.limit);
         if log_query.is_some() {
             pager.enable_windows();
         }
@@ -73,14 +73,15 @@ impl<'a> RangeQuery<'a> {
         let mut refusals = 0;
         loop {
             let started = Instant::now();
-            let error =
-                match fetch_next_page(client, &mut self.pager, &self.args.query, &parameters, mode).await {
-                    Ok(None) => return Ok(None),
-                    Ok(Some((request, body))) => {
-                        return Ok(Some(Page { request, body, elapsed: started.elapsed() }));
-                    }
-                    Err(error) => error.downcast::<Error>()?,
-                };
+            let result = fetch_next_page(client, &mut self.pager, &self.args.query, &parameters, mode).await;
+            let error = match result {
+                Ok(None) => return Ok(None),
+                Ok(Some(FetchedPage { request, body })) => {
+                    return Ok(Some(Page { request, body, elapsed: started.elapsed() }));
+                }
+                Err(error) => error.downcast::<Error>()?,
+            };
+
             // The server has accepted the same query before, so this window has probably grown beyond one of its limits.
             let has_progressed = self.progress().is_some_and(|progress| !progress.searched().is_empty());
             if has_progressed && error.status() == Some(StatusCode::BAD_REQUEST) && refusals < MAX_REFUSALS {

@@ -5,7 +5,7 @@ use std::fs::{self, File};
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context as _, Result};
 use skald_diagnosis::identify::{Accounting, Content, RunFile, has_name, short_names};
@@ -15,10 +15,10 @@ use skald_diagnosis::{
 use skald_formats::level::LevelDetector;
 use skald_formats::line_time;
 use skald_formats::lines::{LineAssembler, MAX_LINE_BYTES};
-use skald_model::time::SECOND;
+use skald_model::time::TimestampExt as _;
 use skald_model::{Limits, Timestamp};
 
-use crate::files::decode::decode;
+use crate::files::decode::{Medium, decode};
 use crate::files::walk::{self, STDIN};
 use crate::time::{InputZone, YearHint};
 
@@ -32,7 +32,8 @@ const ERROR_CONTEXT_LINES: usize = 200;
 /// The files of a run share this budget for their last lines.
 const TAIL_BYTES: usize = 128 << 20;
 /// A file that was written within this time of its creation is a copy.
-const MAX_COPY_TIME: i64 = 2 * SECOND;
+const MAX_COPY_TIME: Duration = Duration::from_secs(2);
+const READ_BUFFER_BYTES: usize = 64 << 10;
 
 pub(super) struct Reports {
     /// In the order of their paths.
@@ -71,10 +72,8 @@ pub(super) fn diagnose(paths: &[PathBuf], wanted: Option<&str>, now: Timestamp) 
                 warnings.push(format!("failed to read {}: {error}", path.display()));
             }
         }
-        let Some(mut report) = reader.finish(files.values().find_map(|file| accounting.line(file, now)))
-        else {
-            continue;
-        };
+        let verdict = files.values().find_map(|file| accounting.line(file, now));
+        let Some(mut report) = reader.finish(verdict) else { continue };
 
         let files = files.keys().map(|path| path.display().to_string()).collect();
         report.run = Run { id: name.to_owned(), by: KEY.to_owned(), files, ..report.run };
@@ -88,6 +87,7 @@ impl Folder {
         for path in paths.iter().filter(|path| *path != Path::new(STDIN)) {
             path.metadata().with_context(|| format!("failed to open {}", path.display()))?;
         }
+
         let listing = walk::list(paths);
         let mut folder = Self::default();
         folder.warnings.extend(
@@ -102,7 +102,7 @@ impl Folder {
                 Content::Accounting => folder.read_accounting(&path, &file.source.file),
                 Content::Other if paths != [path.as_path()] => {}
                 Content::Log | Content::Other => {
-                    _ = folder.runs.entry(file.run.clone()).or_default().insert(path, file)
+                    folder.runs.entry(file.run.clone()).or_default().insert(path, file);
                 }
             }
         }
@@ -110,13 +110,20 @@ impl Folder {
         // Whoever names `7.out` wants to know about the crash in `7.err`.
         let directories: BTreeSet<_> =
             paths.iter().filter(|path| path.is_file()).filter_map(|path| path.parent()).collect();
-        directories.into_iter().for_each(|directory| folder.add_siblings(directory));
+        for directory in directories {
+            folder.add_siblings(directory);
+        }
         Ok(folder)
     }
 
     fn add_siblings(&mut self, directory: &Path) {
-        let entries = fs::read_dir(directory.join(".")).into_iter().flatten().flatten();
-        for path in entries.map(|entry| directory.join(entry.file_name())).filter(|path| path.is_file()) {
+        let Ok(entries) = fs::read_dir(directory.join(".")) else { return };
+        for entry in entries.flatten() {
+            let path = directory.join(entry.file_name());
+            if !path.is_file() {
+                continue;
+            }
+
             let file = identify(&path);
             if Content::from_path(&file.source.file) == Content::Accounting {
                 self.read_accounting(&path, &file.source.file);
@@ -143,9 +150,10 @@ fn identify(path: &Path) -> RunFile {
 fn for_each_line(path: &Path, mut visit: impl FnMut(&str)) -> io::Result<()> {
     let input: Box<dyn Read> =
         if path == Path::new(STDIN) { Box::new(io::stdin()) } else { Box::new(File::open(path)?) };
-    let mut text = decode(input, false)?.text;
+    let mut text = decode(input, Medium::File)?.text;
+
     let mut assembler = LineAssembler::new(MAX_LINE_BYTES);
-    let mut buffer = vec![0; 64 << 10];
+    let mut buffer = vec![0; READ_BUFFER_BYTES];
     let mut lines = Vec::new();
     loop {
         let length = text.read(&mut buffer)?;
@@ -153,7 +161,9 @@ fn for_each_line(path: &Path, mut visit: impl FnMut(&str)) -> io::Result<()> {
             0 => assembler.finish(&mut lines),
             _ => assembler.push(&buffer[..length], 0, &mut lines),
         }
-        lines.drain(..).for_each(|line| visit(&line.text));
+        for line in lines.drain(..) {
+            visit(&line.text);
+        }
         if length == 0 {
             return Ok(());
         }
@@ -190,8 +200,8 @@ impl<'a> RunReader<'a> {
         let modified_at =
             metadata.as_ref().and_then(|metadata| to_timestamp(metadata.modified())).unwrap_or(self.now);
         if let Some(metadata) = &metadata {
-            self.has_grown |=
-                to_timestamp(metadata.created()).is_none_or(|created| modified_at - created > MAX_COPY_TIME);
+            self.has_grown |= to_timestamp(metadata.created())
+                .is_none_or(|created| modified_at.since(created) > MAX_COPY_TIME);
         }
 
         let source = Arc::new(file.source.clone());
@@ -264,17 +274,21 @@ impl Excerpt {
             && let Some(oldest) = self.tail.pop_front()
         {
             self.tail_bytes -= oldest.text.len();
-            self.lines_to_keep = if oldest.level.is_error() {
-                ERROR_CONTEXT_LINES
-            } else {
-                self.lines_to_keep.saturating_sub(1)
-            };
-            if self.lines_to_keep > 0 {
-                self.errors.push_back(oldest);
-            }
-            if self.errors.len() > ERROR_LINES {
-                self.errors.pop_front();
-            }
+            self.keep_if_near_error(oldest);
+        }
+    }
+
+    /// Keeps a line that has left the tail, if it is an error or closely follows one.
+    #[inline]
+    fn keep_if_near_error(&mut self, line: Line) {
+        self.lines_to_keep =
+            if line.level.is_error() { ERROR_CONTEXT_LINES } else { self.lines_to_keep.saturating_sub(1) };
+
+        if self.lines_to_keep > 0 {
+            self.errors.push_back(line);
+        }
+        if self.errors.len() > ERROR_LINES {
+            self.errors.pop_front();
         }
     }
 
@@ -283,6 +297,7 @@ impl Excerpt {
         if count <= self.tail.len() as u64 {
             self.head.clear();
         }
+
         let head_lines = self.head.len();
         let mut lines: Vec<_> = self.head.into_iter().chain(self.errors).chain(self.tail).collect();
         assign_times(&mut lines, modified_at);
@@ -301,6 +316,7 @@ impl Excerpt {
                 activity.extent.last = line.time;
             }
         }
+
         evidence.activities.extend(self.activities.into_values());
         evidence.head.extend(lines.drain(..head_lines));
         evidence.lines.append(&mut lines);

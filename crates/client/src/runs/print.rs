@@ -28,6 +28,7 @@ pub(super) fn list(out: &mut impl Write, runs: &[Run], zone: Zone) -> io::Result
             printable(&run.cause),
         ]
     });
+
     let header = ["RUN", "STATUS", "CATEGORY", "LAST LINE", "DURATION", "LOSS", "CAUSE"];
     write_table(out, header, &rows.collect::<Vec<_>>(), [Left, Left, Left, Left, Right, Right, Left])
 }
@@ -62,8 +63,12 @@ pub(super) fn totals(runs: &[Run]) -> String {
     if runs.is_empty() {
         return "no runs found".to_owned();
     }
+
     let mut counts = BTreeMap::<Status, u64>::new();
-    runs.iter().for_each(|run| *counts.entry(run.status).or_default() += 1);
+    for run in runs {
+        *counts.entry(run.status).or_default() += 1;
+    }
+
     let counts: Vec<_> =
         counts.iter().map(|(status, count)| format!("{} {status}", format_count(*count))).collect();
     format!(
@@ -123,6 +128,7 @@ fn write_workers(out: &mut impl Write, workers: &[Worker], zone: Zone) -> io::Re
             format_count(worker.errors),
         ]
     });
+
     let header = ["WORKER", "STATE", "STEP", "LAST", "LINES", "ERRORS"];
     write_table(out, header, &rows.collect::<Vec<_>>(), [Left, Left, Right, Left, Right, Right])
 }

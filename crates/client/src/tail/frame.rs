@@ -19,10 +19,11 @@ pub(super) struct Frame {
 impl Frame {
     /// Returns a warning if the server dropped any entries.
     pub(super) fn dropped_warning(&self) -> Option<String> {
-        let dropped = self.dropped_entries.len() as u64;
-        (dropped > 0).then(|| {
-            format!("server dropped {} entries because the client was too slow", format_count(dropped))
-        })
+        if self.dropped_entries.is_empty() {
+            return None;
+        }
+        let dropped = format_count(self.dropped_entries.len() as u64);
+        Some(format!("server dropped {dropped} entries because the client was too slow"))
     }
 }
 

@@ -1,17 +1,24 @@
 //! Deduplicates tailed entries across reconnects.
 
 use std::collections::{HashMap, VecDeque};
+use std::time::Duration;
 
 use skald_model::Timestamp;
-use skald_model::time::SECOND;
+use skald_model::time::TimestampExt as _;
 
 use crate::response::Entry;
 
 /// A reconnect resumes this far before the newest entry, to pick up late arrivals.
-const RESUME_OVERLAP_NANOS: i64 = 300 * SECOND;
+const RESUME_OVERLAP: Duration = Duration::from_secs(300);
 
 /// The oldest entries are evicted beyond this count, which takes about 8 MB.
 const MAX_ENTRIES: usize = 50_000;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+struct EntryKey {
+    timestamp: Timestamp,
+    fingerprint: u128,
+}
 
 /// A bounded FIFO of the timestamps and fingerprints (content hashes) of recently emitted entries.
 #[derive(Debug, Default)]
@@ -19,10 +26,10 @@ pub(super) struct RecentEntries {
     newest: Option<Timestamp>,
     /// Every emitted entry at or after this timestamp is still tracked.
     complete_since: Timestamp,
-    order: VecDeque<(Timestamp, u128)>,
-    counts: HashMap<(Timestamp, u128), u32>,
+    order: VecDeque<EntryKey>,
+    counts: HashMap<EntryKey, u32>,
     /// How many more copies of an entry the current replay may contain.
-    duplicates: HashMap<(Timestamp, u128), u32>,
+    duplicates: HashMap<EntryKey, u32>,
     /// Overrides [`MAX_ENTRIES`] in tests.
     capacity: Option<usize>,
 }
@@ -31,7 +38,7 @@ impl RecentEntries {
     /// Returns the timestamp to resume from, or `None` before the first entry. The timestamp is later than
     /// every evicted entry, because an evicted entry would not be recognized if the server sent it again.
     pub(super) fn resume_from(&self) -> Option<Timestamp> {
-        self.newest.map(|newest| newest.saturating_sub(RESUME_OVERLAP_NANOS).max(self.complete_since))
+        self.newest.map(|newest| newest.minus(RESUME_OVERLAP).max(self.complete_since))
     }
 
     /// Starts a backfill or a connection, which may send every emitted entry once more.
@@ -47,9 +54,10 @@ impl RecentEntries {
             // purpose, so a reconnect must not resume before the oldest entry of this response.
             self.complete_since = entries.iter().map(|entry| entry.timestamp).min().unwrap_or_default();
         }
+
         let mut new = Vec::with_capacity(entries.len());
         for entry in entries {
-            let key = (entry.timestamp, entry.fingerprint());
+            let key = EntryKey { timestamp: entry.timestamp, fingerprint: entry.fingerprint() };
             let remaining = self
                 .duplicates
                 .entry(key)
@@ -60,25 +68,32 @@ impl RecentEntries {
             }
             new.push((key, entry));
         }
+
         for (key, _) in &new {
             self.insert(*key);
         }
         new.into_iter().map(|(_, entry)| entry).collect()
     }
 
-    fn insert(&mut self, key: (Timestamp, u128)) {
-        self.newest = Some(self.newest.map_or(key.0, |newest| newest.max(key.0)));
+    fn insert(&mut self, key: EntryKey) {
+        self.newest = self.newest.max(Some(key.timestamp));
         self.order.push_back(key);
         *self.counts.entry(key).or_default() += 1;
+
         while self.order.len() > self.capacity.unwrap_or(MAX_ENTRIES) {
-            let Some(oldest) = self.order.pop_front() else { break };
-            self.complete_since = self.complete_since.max(oldest.0.saturating_add(1));
-            if let Some(count) = self.counts.get_mut(&oldest) {
-                *count -= 1;
-                if *count == 0 {
-                    self.counts.remove(&oldest);
-                    self.duplicates.remove(&oldest);
-                }
+            self.evict_oldest();
+        }
+    }
+
+    fn evict_oldest(&mut self) {
+        let Some(oldest) = self.order.pop_front() else { return };
+        self.complete_since = self.complete_since.max(oldest.timestamp.saturating_add(1));
+
+        if let Some(count) = self.counts.get_mut(&oldest) {
+            *count -= 1;
+            if *count == 0 {
+                self.counts.remove(&oldest);
+                self.duplicates.remove(&oldest);
             }
         }
     }

@@ -14,6 +14,7 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::client::IntoClientRequest as _;
+use tokio_tungstenite::tungstenite::handshake::client::{Request, Response};
 use tokio_tungstenite::tungstenite::protocol::CloseFrame;
 use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
 use tokio_tungstenite::tungstenite::{self, Message};
@@ -41,6 +42,32 @@ impl Disconnect {
     }
 }
 
+/// Why a connection could not be opened.
+pub(super) enum OpenError {
+    Transient(Disconnect),
+    /// A retry would fail too, for example because the server rejected the request.
+    Permanent(anyhow::Error),
+}
+
+impl OpenError {
+    fn transient(reason: String) -> Self {
+        Self::Transient(Disconnect::new(reason))
+    }
+
+    /// Classifies a response that refuses the upgrade.
+    fn from_response(path: &str, response: &Response) -> Self {
+        let status = response.status();
+        let text = parse_error_body(response.body().as_deref().unwrap_or_default());
+        let reason = format!("{path}: server returned {status}: {text}");
+
+        if !is_retryable_status(status) {
+            return Self::Permanent(anyhow::Error::msg(reason));
+        }
+        let retry_after = retry_after(response.headers());
+        Self::Transient(Disconnect { retry_after, ..Disconnect::new(reason) })
+    }
+}
+
 trait Transport: AsyncRead + AsyncWrite + Unpin + Send {}
 impl<T: AsyncRead + AsyncWrite + Unpin + Send> Transport for T {}
 
@@ -50,48 +77,35 @@ pub(super) struct Socket {
 }
 
 impl Socket {
-    /// Connects and performs the WebSocket handshake. The outer error is permanent, such as a rejected
-    /// request. The inner error is retryable.
+    /// Connects and performs the WebSocket handshake.
     pub(super) async fn open(
         client: &Client,
         path: &str,
         parameters: &[(&str, String)],
-    ) -> Result<Result<Self, Disconnect>> {
+    ) -> Result<Self, OpenError> {
         let mut url = client.url(path);
         url.query_pairs_mut().extend_pairs(parameters);
         let origin = format!("{}://{}", url.scheme(), skald_http_client::printable_host(&url));
-        let disconnect = |reason: String| Ok(Err(Disconnect::new(reason)));
-        let transport = match timeout(CONNECT_TIMEOUT, connect(client, &url)).await {
-            Ok(Ok(transport)) => transport,
-            Ok(Err(error)) => return disconnect(format!("failed to connect to {origin}: {error:#}")),
-            Err(_) => {
-                return disconnect(format!("failed to connect to {origin} within {CONNECT_TIMEOUT:?}"));
-            }
+
+        let Ok(connected) = timeout(CONNECT_TIMEOUT, connect(client, &url)).await else {
+            let reason = format!("failed to connect to {origin} within {CONNECT_TIMEOUT:?}");
+            return Err(OpenError::transient(reason));
         };
-        let scheme = if url.scheme() == "https" { "wss" } else { "ws" };
-        let address = url.as_str().replacen(url.scheme(), scheme, 1);
-        let mut request = address.into_client_request().context("invalid WebSocket URL")?;
-        request.headers_mut().extend(client.headers().clone());
-        // Backfill queries send this header too. Their entries must look the same to be recognized as duplicates.
-        request.headers_mut().extend(categorize_labels_header());
-        let agent = HeaderValue::from_static(USER_AGENT);
-        request.headers_mut().insert(header::USER_AGENT, agent);
+        let transport = connected
+            .map_err(|error| OpenError::transient(format!("failed to connect to {origin}: {error:#}")))?;
+
+        let request = upgrade_request(client, &url).map_err(OpenError::Permanent)?;
         let handshake = tokio_tungstenite::client_async(request, transport);
-        match timeout(CONNECT_TIMEOUT, handshake).await {
-            Ok(Ok((stream, _))) => Ok(Ok(Self { stream })),
-            Ok(Err(tungstenite::Error::Http(response))) => {
-                let status = response.status();
-                let text = parse_error_body(response.body().as_deref().unwrap_or_default());
-                let reason = format!("{path}: server returned {status}: {text}");
-                if !is_retryable_status(status) {
-                    anyhow::bail!(reason);
-                }
-                let retry_after = retry_after(response.headers());
-                Ok(Err(Disconnect { retry_after, ..Disconnect::new(reason) }))
-            }
-            Ok(Err(error)) => disconnect(format!("WebSocket handshake with {origin} failed: {error}")),
-            Err(_) => {
-                disconnect(format!("WebSocket handshake with {origin} timed out after {CONNECT_TIMEOUT:?}"))
+        let Ok(upgraded) = timeout(CONNECT_TIMEOUT, handshake).await else {
+            let reason = format!("WebSocket handshake with {origin} timed out after {CONNECT_TIMEOUT:?}");
+            return Err(OpenError::transient(reason));
+        };
+
+        match upgraded {
+            Ok((stream, _)) => Ok(Self { stream }),
+            Err(tungstenite::Error::Http(response)) => Err(OpenError::from_response(path, &response)),
+            Err(error) => {
+                Err(OpenError::transient(format!("WebSocket handshake with {origin} failed: {error}")))
             }
         }
     }
@@ -115,6 +129,7 @@ impl Socket {
                     continue;
                 }
             };
+
             match message {
                 Message::Text(text) => return Ok(text.into()),
                 Message::Binary(bytes) => return Ok(bytes),
@@ -123,6 +138,19 @@ impl Socket {
             }
         }
     }
+}
+
+fn upgrade_request(client: &Client, url: &Url) -> Result<Request> {
+    let scheme = if url.scheme() == "https" { "wss" } else { "ws" };
+    let address = url.as_str().replacen(url.scheme(), scheme, 1);
+    let mut request = address.into_client_request().context("invalid WebSocket URL")?;
+
+    let headers = request.headers_mut();
+    headers.extend(client.headers().clone());
+    // Backfill queries send this header too. Their entries must look the same to be recognized as duplicates.
+    headers.extend(categorize_labels_header());
+    headers.insert(header::USER_AGENT, HeaderValue::from_static(USER_AGENT));
+    Ok(request)
 }
 
 fn close_frame_to_disconnect(frame: Option<CloseFrame>) -> Disconnect {
@@ -143,11 +171,13 @@ async fn connect(client: &Client, url: &Url) -> Result<Box<dyn Transport>> {
     let host = url.host_str().context("server URL has no host")?;
     let port = url.port_or_known_default().context("server URL has no port")?;
     let unbracketed = host.trim_start_matches('[').trim_end_matches(']');
+
     let tcp = TcpStream::connect((unbracketed, port)).await?;
     tcp.set_nodelay(true)?;
     if url.scheme() != "https" {
         return Ok(Box::new(tcp));
     }
+
     let name = ServerName::try_from(unbracketed.to_owned()).context("invalid TLS server name")?;
     let connector = tokio_rustls::TlsConnector::from(Arc::new(client.tls().clone()));
     Ok(Box::new(connector.connect(name, tcp).await?))

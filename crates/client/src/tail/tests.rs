@@ -96,7 +96,7 @@ fn tailer(address: String) -> Tailer {
         reporter: Reporter::new(true),
         query: r#"{app="x"}"#.into(),
         limit: 100,
-        delay_for: 0,
+        delay_for: Duration::ZERO,
         start: BASE_SECONDS * SECOND,
         recent: RecentEntries::default(),
         failures: 0,

@@ -7,7 +7,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::InputFlags;
 use super::reader::{Event, Source};
-use super::timestamps::{MAX_LIVE_OFFSET, Settings, Stamper, TimestampMode};
+use super::timestamps::{Liveness, MAX_LIVE_OFFSET_NANOS, Settings, StampedLine, Stamper, TimestampMode};
 use crate::files::walk::Problem;
 use crate::push::entry::{self, InputEntry, InputFormat};
 use crate::push::extent::Extent;
@@ -43,8 +43,13 @@ pub(super) struct Parser {
 
 impl Parser {
     pub(super) fn new(flags: InputFlags, limits: ServerLimits, reporter: Reporter) -> Self {
-        let is_json = flags.format == InputFormat::Jsonl;
-        let live_offset = (skald_runtime::random() % MAX_LIVE_OFFSET) as i64;
+        let max_record_bytes = match flags.format {
+            InputFormat::Lines => limits.max_line_bytes,
+            InputFormat::Jsonl => MAX_RECORD_BYTES,
+        };
+        let live_offset_nanos = (skald_runtime::random() % MAX_LIVE_OFFSET_NANOS) as i64;
+        let settings = Settings { mode: flags.timestamps, zone: flags.timezone, limits, live_offset_nanos };
+
         Self {
             max_line_bytes: limits.max_line_bytes,
             reporter,
@@ -52,13 +57,8 @@ impl Parser {
             labels: Labels::empty(),
             line_number: 0,
             ties: TiedRun::default(),
-            assembler: LineAssembler::new(if is_json { MAX_RECORD_BYTES } else { limits.max_line_bytes }),
-            stamper: Stamper::new(Settings {
-                mode: flags.timestamps,
-                zone: flags.timezone,
-                limits,
-                live_offset,
-            }),
+            assembler: LineAssembler::new(max_record_bytes),
+            stamper: Stamper::new(settings),
             entries: Vec::new(),
             extent: Extent::default(),
             incomplete_inputs: 0,
@@ -73,10 +73,7 @@ impl Parser {
         match event {
             Event::Start(source) => {
                 self.end_source(now);
-                let labels = self.flags.labels(source.path.as_deref());
-                self.stamper.start(source.modified_at, labels != self.labels);
-                (self.source, self.labels, self.line_number) = (source, labels, 0);
-                self.ties = TiedRun::default();
+                self.start_source(source);
             }
             Event::Data(bytes) => {
                 let mut lines = Vec::new();
@@ -87,11 +84,26 @@ impl Parser {
         }
     }
 
+    fn start_source(&mut self, source: Source) {
+        let labels = self.flags.labels(source.path.as_deref());
+        self.stamper.start_source(source.modified_at);
+        if labels != self.labels {
+            self.stamper.start_stream();
+        }
+
+        self.source = source;
+        self.labels = labels;
+        self.line_number = 0;
+        self.ties = TiedRun::default();
+    }
+
     /// Returns when to call [`Parser::handle_idle`] unless more input arrives.
     pub(super) fn deadline(&self) -> Option<Timestamp> {
-        let is_timed = self.source.may_be_live && self.flags.format == InputFormat::Lines;
+        if !self.source.may_be_live || self.flags.format != InputFormat::Lines {
+            return None;
+        }
         let deadlines = [self.assembler.progress_deadline(), self.stamper.sample_deadline()];
-        deadlines.into_iter().flatten().min().filter(|_| is_timed)
+        deadlines.into_iter().flatten().min()
     }
 
     /// Releases the text that a live pipe has held back for long enough.
@@ -100,7 +112,7 @@ impl Parser {
         self.assembler.flush_progress(now, &mut lines);
         self.add_lines(lines, now);
         if self.stamper.sample_deadline().is_some_and(|deadline| deadline <= now) {
-            self.end_sample(true, now);
+            self.end_sample(Liveness::Live, now);
         }
     }
 
@@ -108,17 +120,18 @@ impl Parser {
         let mut lines = Vec::new();
         self.assembler.finish(&mut lines);
         self.add_lines(lines, now);
-        self.end_sample(false, now);
+        self.end_sample(Liveness::Recorded, now);
     }
 
     pub(super) fn discard_source(&mut self) {
         self.assembler.finish(&mut Vec::new());
-        self.stamper.start(None, true);
+        self.stamper.start_source(None);
+        self.stamper.start_stream();
     }
 
-    fn end_sample(&mut self, is_live: bool, now: Timestamp) {
+    fn end_sample(&mut self, liveness: Liveness, now: Timestamp) {
         let mut stamped = Vec::new();
-        self.stamper.end_sample(is_live, now, &mut stamped);
+        self.stamper.end_sample(liveness, now, &mut stamped);
         self.add_stamped(stamped);
     }
 
@@ -135,13 +148,15 @@ impl Parser {
         self.add_stamped(stamped);
     }
 
-    fn add_stamped(&mut self, stamped: Vec<(Timestamp, String)>) {
-        for (timestamp, line) in stamped {
+    fn add_stamped(&mut self, stamped: Vec<StampedLine>) {
+        for StampedLine { timestamp, text: line } in stamped {
             let labels = self.labels.clone();
             let metadata = self.flags.metadata.clone();
             self.add_entry(InputEntry { timestamp, line, labels, metadata });
         }
-        if self.stamper.out_of_range > 0 && !std::mem::replace(&mut self.has_warned_of_range, true) {
+
+        if self.stamper.out_of_range > 0 && !self.has_warned_of_range {
+            self.has_warned_of_range = true;
             self.reporter.warn(&format!(
                 "{} has timestamps that are too old for the server or in the future. Such files are stored at \
                  the current time, and single such lines after the previous line. To keep the timestamps, pass \
@@ -156,6 +171,7 @@ impl Parser {
         if text.trim().is_empty() {
             return;
         }
+
         let now = self.stamper.clock.reserve(1, now);
         match entry::parse_json(text, now, &self.labels, &self.flags.metadata) {
             Ok(mut entry) => {
@@ -163,7 +179,9 @@ impl Parser {
                     entry.timestamp = now;
                 }
                 entry.timestamp = self.ties.assign(entry.timestamp, xxh3_64(text.as_bytes()));
-                entry.split(self.max_line_bytes).into_iter().for_each(|piece| self.add_entry(piece));
+                for piece in entry.split(self.max_line_bytes) {
+                    self.add_entry(piece);
+                }
             }
             Err(reason) => {
                 self.invalid_lines += 1;

@@ -1,8 +1,8 @@
 //! The reader thread: opens, copies and decompresses each input, and sends its bytes over a bounded channel.
 
-use std::fs::File;
+use std::fs::{File, Metadata};
 use std::io::{self, ErrorKind, Read, Write};
-use std::os::fd::AsFd as _;
+use std::os::fd::AsFd;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -10,10 +10,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use skald_model::Timestamp;
-use skald_model::time::SECOND;
+use skald_model::time::{DAY, SECOND};
+use skald_runtime::CancellationToken;
 use tokio::sync::mpsc;
 
-use crate::files::decode::decode;
+use crate::files::decode::{Medium, decode};
 use crate::files::walk::{Problem, STDIN};
 
 const CHUNK_BYTES: usize = 64 << 10;
@@ -42,6 +43,26 @@ pub(super) struct Source {
     pub(super) may_be_live: bool,
 }
 
+impl Source {
+    fn new(path: &Path, metadata: &Metadata) -> Self {
+        let name = display_name(path);
+        if !metadata.is_file() {
+            return Self { name, path: None, modified_at: None, may_be_live: true };
+        }
+
+        let path = if is_stdin(path) { None } else { std::path::absolute(path).ok() };
+        // Reproducible builds and some archives reset the modification time to 1970.
+        let modified_at = metadata.mtime().checked_mul(SECOND).filter(|time| *time > DAY);
+        Self { name, path, modified_at, may_be_live: false }
+    }
+}
+
+/// How much of an input was lost, and why.
+enum ReadError {
+    Skipped(io::Error),
+    Truncated(io::Error),
+}
+
 /// The state of the reader thread.
 pub(super) struct Reader {
     pub(super) events: mpsc::Sender<Event>,
@@ -52,69 +73,83 @@ pub(super) struct Reader {
 }
 
 impl Reader {
-    /// Reads all `files`. Stops early if the receiver is closed.
-    pub(super) fn run(&self, files: &[PathBuf]) {
-        for path in files.iter().take_while(|_| !self.events.is_closed()) {
-            let is_stdin = path == Path::new(STDIN);
-            let name = if is_stdin { "standard input".to_owned() } else { path.display().to_string() };
-            let file = if is_stdin {
-                io::stdin().as_fd().try_clone_to_owned().map(File::from)
-            } else {
-                File::open(path)
-            };
-            let (metadata, file) = match file.and_then(|file| Ok((file.metadata()?, file))) {
-                Ok(opened) => opened,
-                Err(error) => {
-                    self.report_loss(format!("skipping {name}: {error}"));
-                    continue;
+    /// Reads `files` on a new thread, and then cancels `ended`. Stops early if the receiver is closed.
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "a read from stdin cannot be cancelled and must not block process exit"
+    )]
+    pub(super) fn spawn(self, files: Vec<PathBuf>, ended: CancellationToken) -> io::Result<()> {
+        std::thread::Builder::new().name("input".into()).spawn(move || {
+            for path in &files {
+                if self.events.is_closed() {
+                    break;
                 }
-            };
-            let is_file = metadata.is_file();
-            let source = Source {
-                name,
-                path: std::path::absolute(path).ok().filter(|_| is_file && !is_stdin),
-                // Reproducible builds and some archives reset the modification time to 1970.
-                modified_at: metadata
-                    .mtime()
-                    .checked_mul(SECOND)
-                    .filter(|time| is_file && *time > 86_400 * SECOND),
-                may_be_live: !is_file,
-            };
-            let copy =
-                (is_stdin && self.tee).then(|| io::stdout().as_fd().try_clone_to_owned().map(File::from));
-            let mut input =
-                Tee { input: file, copy: copy.and_then(Result::ok), bytes_read: &self.bytes_read };
-            if let Err(message) = self.send_text(&mut input, source) {
-                self.report_loss(message);
-                if !is_file || input.copy.is_some() {
-                    // The writer must not get a broken pipe, and the copy must be complete.
-                    let _ = io::copy(&mut input, &mut io::sink());
+                if let Err(error) = self.read_file(path) {
+                    self.report_loss(path, ReadError::Skipped(error));
                 }
             }
-        }
+            ended.cancel();
+        })?;
+        Ok(())
     }
 
-    fn send_text(&self, input: &mut impl Read, mut source: Source) -> Result<(), String> {
-        let name = source.name.clone();
-        let mut decoded = decode(Box::new(input), source.may_be_live)
-            .map_err(|error| format!("skipping {name}: {error}"))?;
+    /// Fails only if the file cannot be opened. Later errors are reported at once, before the input is drained.
+    fn read_file(&self, path: &Path) -> io::Result<()> {
+        let file = if is_stdin(path) { duplicate(io::stdin())? } else { File::open(path)? };
+        let metadata = file.metadata()?;
+        let copy = if is_stdin(path) && self.tee { duplicate(io::stdout()).ok() } else { None };
+        let mut input = Tee { input: file, copy, bytes_read: &self.bytes_read };
+
+        if let Err(error) = self.send_text(&mut input, Source::new(path, &metadata)) {
+            self.report_loss(path, error);
+            if !metadata.is_file() || input.copy.is_some() {
+                // The writer must not get a broken pipe, and the copy must be complete.
+                let _ = io::copy(&mut input, &mut io::sink());
+            }
+        }
+        Ok(())
+    }
+
+    fn send_text(&self, input: &mut impl Read, mut source: Source) -> Result<(), ReadError> {
+        let medium = if source.may_be_live { Medium::Pipe } else { Medium::File };
+        let mut decoded = decode(Box::new(input), medium).map_err(ReadError::Skipped)?;
         source.may_be_live &= !decoded.is_compressed;
+
         let mut event = Event::Start(source);
         let mut buffer = vec![0; CHUNK_BYTES];
         while self.events.blocking_send(event).is_ok() {
             event = match decoded.text.read(&mut buffer) {
                 Ok(0) => break,
                 Ok(length) => Event::Data(buffer[..length].to_vec()),
-                Err(error) => return Err(format!("failed to read {name} to its end: {error}")),
+                Err(error) => return Err(ReadError::Truncated(error)),
             };
         }
         Ok(())
     }
 
-    fn report_loss(&self, message: String) {
+    fn report_loss(&self, path: &Path, error: ReadError) {
+        let name = display_name(path);
+        let message = match error {
+            ReadError::Skipped(cause) => format!("skipping {name}: {cause}"),
+            ReadError::Truncated(cause) => format!("failed to read {name} to its end: {cause}"),
+        };
+
         // If the receiver is closed, the push is over.
         let _ = self.events.blocking_send(Event::Problem(Problem { message, is_loss: true }));
     }
+}
+
+fn is_stdin(path: &Path) -> bool {
+    path == Path::new(STDIN)
+}
+
+fn display_name(path: &Path) -> String {
+    if is_stdin(path) { "standard input".to_owned() } else { path.display().to_string() }
+}
+
+/// Returns an unbuffered handle of a standard stream.
+fn duplicate(stream: impl AsFd) -> io::Result<File> {
+    stream.as_fd().try_clone_to_owned().map(File::from)
 }
 
 /// Counts the bytes that are read, and copies them without buffering until a write fails.
@@ -128,8 +163,11 @@ impl<R: Read, W: Write> Read for Tee<'_, R, W> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let length = retry(|| self.input.read(buffer))?;
         self.bytes_read.fetch_add(length as u64, Ordering::Relaxed);
+
         let mut rest = &buffer[..length];
-        while let Some(copy) = self.copy.as_mut().filter(|_| !rest.is_empty()) {
+        while !rest.is_empty()
+            && let Some(copy) = &mut self.copy
+        {
             match retry(|| copy.write(rest)) {
                 Ok(written @ 1..) => rest = &rest[written..],
                 _ => self.copy = None,

@@ -5,13 +5,15 @@
 //! timestamp are spaced one nanosecond apart, so that they keep their order and are not deduplicated. With
 //! their own timestamps, the lines of a file get the same result every time that it is pushed.
 
+use std::time::Duration;
+
 use clap::ValueEnum;
 use skald_formats::arrival::ArrivalClock;
 use skald_formats::line_time::{self, LineTime};
 use skald_formats::lines::Line;
 use skald_formats::ties::TieBreaker;
 use skald_model::Timestamp;
-use skald_model::time::SECOND;
+use skald_model::time::{SECOND, TimestampExt as _};
 
 use crate::push::limits::ServerLimits;
 use crate::time::{InputZone, YearHint};
@@ -19,12 +21,12 @@ use crate::time::{InputZone, YearHint};
 /// The size of the sample. A training log can have megabytes of setup output before its first timestamp.
 const MAX_SAMPLE_BYTES: usize = 8 << 20;
 /// A pipe is live if its sample is incomplete after this long.
-const SAMPLE_WAIT: i64 = SECOND / 2;
+const SAMPLE_WAIT: Duration = Duration::from_millis(500);
 /// In a live pipe, a line follows the previous timestamp only if it arrives this soon after it.
-const MAX_FOLLOW_DELAY: i64 = 2 * SECOND;
+const MAX_FOLLOW_DELAY: Duration = Duration::from_secs(2);
 const MILLISECOND: i64 = SECOND / 1000;
-/// The bound of [`Settings::live_offset`]. The rest of the millisecond is left for ties.
-pub(super) const MAX_LIVE_OFFSET: u64 = 900_000;
+/// The bound of [`Settings::live_offset_nanos`]. The rest of the millisecond is left for ties.
+pub(super) const MAX_LIVE_OFFSET_NANOS: u64 = 900_000;
 
 /// The value of `--timestamps`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -46,7 +48,22 @@ pub(super) struct Settings {
     pub(super) limits: ServerLimits,
     /// Nanoseconds added to the coarse timestamps of a live pipe. It differs between processes, so that the
     /// server does not deduplicate their equal lines.
-    pub(super) live_offset: i64,
+    pub(super) live_offset_nanos: i64,
+}
+
+/// Whether the lines of a source arrive as they are written.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Liveness {
+    Live,
+    /// The source ended or filled the sample without a pause.
+    Recorded,
+}
+
+/// A line whose timestamp is decided.
+#[derive(Debug)]
+pub(super) struct StampedLine {
+    pub(super) timestamp: Timestamp,
+    pub(super) text: String,
 }
 
 /// Assigns timestamps to the lines of one source at a time.
@@ -78,9 +95,15 @@ enum State {
 
 #[derive(Debug, Default)]
 struct Sample {
-    lines: Vec<(String, Option<OwnTime>)>,
+    lines: Vec<SampledLine>,
     bytes: usize,
     deadline: Option<Timestamp>,
+}
+
+#[derive(Debug)]
+struct SampledLine {
+    text: String,
+    own: Option<OwnTime>,
 }
 
 /// The timestamp found in a line.
@@ -94,43 +117,45 @@ struct OwnTime {
 
 impl Stamper {
     pub(super) fn new(settings: Settings) -> Self {
-        let (ties, clock) = Default::default();
         Self {
             settings,
             year: YearHint::default(),
             state: State::Arrival,
-            ties,
+            ties: TieBreaker::default(),
             has_fine_timestamps: false,
-            clock,
+            clock: ArrivalClock::default(),
             out_of_range: 0,
         }
     }
 
-    /// Starts the next source. Ties are broken across sources only if they share a stream.
-    pub(super) fn start(&mut self, modified_at: Option<Timestamp>, is_new_stream: bool) {
+    /// Starts the next source. Ties are broken across sources, until [`Stamper::start_stream`] is called.
+    pub(super) fn start_source(&mut self, modified_at: Option<Timestamp>) {
         self.year = YearHint::new(modified_at);
         if self.settings.mode != TimestampMode::Now {
             self.state = State::Sampling(Sample::default());
         }
-        if is_new_stream {
-            self.ties = TieBreaker::default();
-        }
+    }
+
+    /// Declares that the following lines belong to another stream.
+    pub(super) fn start_stream(&mut self) {
+        self.ties = TieBreaker::default();
     }
 
     /// Consumes `line`, and appends to `out` the lines whose timestamps are decided.
-    pub(super) fn push(&mut self, line: Line, now: Timestamp, out: &mut Vec<(Timestamp, String)>) {
-        let is_searched = !line.is_continuation && !matches!(self.state, State::Arrival);
-        let own = is_searched.then(|| line_time::find(line.text.as_bytes())).flatten();
-        let own = own.and_then(|time| self.resolve(time, now));
+    pub(super) fn push(&mut self, line: Line, now: Timestamp, out: &mut Vec<StampedLine>) {
+        let own = self.find_own_time(&line, now);
         self.has_fine_timestamps |= own.is_some_and(|own| own.timestamp % MILLISECOND != 0);
+
         let State::Sampling(sample) = &mut self.state else {
-            return out.push((self.assign(own, now), line.text));
+            out.push(StampedLine { timestamp: self.assign(own, now), text: line.text });
+            return;
         };
-        sample.bytes += line.text.len() + size_of::<(String, Option<OwnTime>)>();
-        sample.lines.push((line.text, own));
-        sample.deadline.get_or_insert(now + SAMPLE_WAIT);
+
+        sample.bytes += line.text.len() + size_of::<SampledLine>();
+        sample.lines.push(SampledLine { text: line.text, own });
+        sample.deadline.get_or_insert(now.plus(SAMPLE_WAIT));
         if sample.bytes >= MAX_SAMPLE_BYTES {
-            self.end_sample(false, now, out);
+            self.end_sample(Liveness::Recorded, now, out);
         }
     }
 
@@ -140,31 +165,56 @@ impl Stamper {
     }
 
     /// Decides which timestamps the source gets, unless that is decided, and releases the sample.
-    pub(super) fn end_sample(&mut self, is_live: bool, now: Timestamp, out: &mut Vec<(Timestamp, String)>) {
+    pub(super) fn end_sample(&mut self, liveness: Liveness, now: Timestamp, out: &mut Vec<StampedLine>) {
         let State::Sampling(sample) = &mut self.state else { return };
         let mut lines = std::mem::take(&mut sample.lines);
-        // The first year may have come after timestamps that lack one.
-        if let Some(dated) = lines.iter().filter_map(|(_, own)| *own).find(|own| own.written.has_year()) {
-            self.resolve(dated.written, now);
-            for (_, own) in &mut lines {
-                *own = own.and_then(|own| self.resolve(own.written, now));
-            }
+
+        self.infer_years(&mut lines, now);
+        self.state = self.decide(&lines, liveness, now);
+
+        for SampledLine { text, own } in lines {
+            out.push(StampedLine { timestamp: self.assign(own, now), text });
+        }
+    }
+
+    /// Resolves the sample again, because its first year may have come after timestamps that lack one.
+    fn infer_years(&mut self, lines: &mut [SampledLine], now: Timestamp) {
+        let Some(dated) = own_times(lines).find(|own| own.written.has_year()) else { return };
+        self.resolve(dated.written, now);
+        for line in lines {
+            line.own = line.own.and_then(|own| self.resolve(own.written, now));
+        }
+    }
+
+    /// Chooses between the lines' own timestamps and the current time.
+    fn decide(&mut self, lines: &[SampledLine], liveness: Liveness, now: Timestamp) -> State {
+        let is_live = liveness == Liveness::Live;
+        let arrived_at = is_live.then_some(now);
+        let first = own_times(lines).find(|own| own.is_in_range).map(|own| own.timestamp);
+        if self.settings.mode == TimestampMode::Line {
+            let previous = first.unwrap_or_else(|| self.clock.reserve(1, now));
+            return State::Own { previous, arrived_at };
         }
 
-        let times = || lines.iter().filter_map(|(_, own)| *own);
-        let first = times().find(|own| own.is_in_range).map(|own| own.timestamp);
-        let is_mostly_in_range = 2 * times().filter(|own| own.is_in_range).count() >= times().count();
+        let in_range = own_times(lines).filter(|own| own.is_in_range).count();
+        let is_mostly_in_range = 2 * in_range >= own_times(lines).count();
+
         // For a live pipe the current time is nearly right, whereas a wrong zone would be off by hours.
-        let is_reliable = !is_live || 2 * times().filter(|own| own.is_zone_known).count() >= lines.len();
-        let is_forced = self.settings.mode == TimestampMode::Line;
-        let arrived_at = is_live.then_some(now);
-        self.state = match first {
+        let with_zone = own_times(lines).filter(|own| own.is_zone_known).count();
+        let is_reliable = !is_live || 2 * with_zone >= lines.len();
+
+        match first {
             Some(previous) if is_mostly_in_range && is_reliable => State::Own { previous, arrived_at },
-            Some(previous) if is_forced => State::Own { previous, arrived_at },
-            None if is_forced => State::Own { previous: self.clock.reserve(1, now), arrived_at },
             _ => State::Arrival,
-        };
-        out.extend(lines.into_iter().map(|(text, own)| (self.assign(own, now), text)));
+        }
+    }
+
+    #[inline]
+    fn find_own_time(&mut self, line: &Line, now: Timestamp) -> Option<OwnTime> {
+        if line.is_continuation || matches!(self.state, State::Arrival) {
+            return None;
+        }
+        self.resolve(line_time::find(line.text.as_bytes())?, now)
     }
 
     fn resolve(&mut self, time: LineTime, now: Timestamp) -> Option<OwnTime> {
@@ -179,21 +229,33 @@ impl Stamper {
     }
 
     fn assign(&mut self, own: Option<OwnTime>, now: Timestamp) -> Timestamp {
-        self.out_of_range += u64::from(own.is_some_and(|own| !own.is_in_range));
+        if own.is_some_and(|own| !own.is_in_range) {
+            self.out_of_range += 1;
+        }
+
         let State::Own { previous, arrived_at } = &mut self.state else { return self.clock.reserve(1, now) };
         if let Some(own) = own.filter(|own| own.is_in_range) {
-            (*previous, *arrived_at) = (own.timestamp, arrived_at.map(|_| now));
-        } else if arrived_at.is_some_and(|arrived_at| now - arrived_at > MAX_FOLLOW_DELAY) {
+            *previous = own.timestamp;
+            if let Some(arrived_at) = arrived_at {
+                *arrived_at = now;
+            }
+        } else if arrived_at.is_some_and(|arrived_at| now.since(arrived_at) > MAX_FOLLOW_DELAY) {
             // Rounded down, so that the next line sorts after this one even if its timestamp has no fraction.
             *previous = now - now.rem_euclid(SECOND);
         }
+
         // A fine timestamp can be a whole millisecond by chance. The offset would move it past the next lines.
         let unit = if self.has_fine_timestamps { SECOND } else { MILLISECOND };
         let offset =
-            if arrived_at.is_some() && *previous % unit == 0 { self.settings.live_offset } else { 0 };
+            if arrived_at.is_some() && *previous % unit == 0 { self.settings.live_offset_nanos } else { 0 };
+
         // Every line counts as a repetition, because concurrent requests could reorder equal timestamps.
         self.ties.assign(*previous, b"").saturating_add(offset)
     }
+}
+
+fn own_times(lines: &[SampledLine]) -> impl Iterator<Item = OwnTime> {
+    lines.iter().filter_map(|line| line.own)
 }
 
 #[cfg(test)]
@@ -209,9 +271,13 @@ mod tests {
     const OLD: Timestamp = NOW - 30 * DAY;
 
     fn stamper(mode: TimestampMode) -> Stamper {
-        let mut stamper =
-            Stamper::new(Settings { mode, zone: None, limits: ServerLimits::default(), live_offset: 0 });
-        stamper.start(None, true);
+        let mut stamper = Stamper::new(Settings {
+            mode,
+            zone: None,
+            limits: ServerLimits::default(),
+            live_offset_nanos: 0,
+        });
+        stamper.start_source(None);
         stamper
     }
 
@@ -224,15 +290,15 @@ mod tests {
     fn stamp_file(stamper: &mut Stamper, times: &[Timestamp], now: Timestamp) -> Vec<Timestamp> {
         let mut out = Vec::new();
         times.iter().for_each(|time| stamper.push(line(*time), now, &mut out));
-        stamper.end_sample(false, now, &mut out);
-        out.into_iter().map(|(timestamp, _)| timestamp).collect()
+        stamper.end_sample(Liveness::Recorded, now, &mut out);
+        out.into_iter().map(|line| line.timestamp).collect()
     }
 
     fn stamp_live(stamper: &mut Stamper, line: Line, now: Timestamp) -> Timestamp {
         let mut out = Vec::new();
         stamper.push(line, now, &mut out);
-        stamper.end_sample(true, now, &mut out);
-        out[0].0
+        stamper.end_sample(Liveness::Live, now, &mut out);
+        out[0].timestamp
     }
 
     #[test]
@@ -277,7 +343,7 @@ mod tests {
     fn offsets_only_coarse_timestamps_of_live_pipe() {
         let mut live = stamper(TimestampMode::Auto);
         let mut file = stamper(TimestampMode::Auto);
-        (live.settings.live_offset, file.settings.live_offset) = (70, 70);
+        (live.settings.live_offset_nanos, file.settings.live_offset_nanos) = (70, 70);
         assert_eq!(stamp_file(&mut file, &[RECENT, RECENT], NOW), [RECENT, RECENT + 1]);
         let own = [0, 0, MILLISECOND, MILLISECOND + 1000, 2 * MILLISECOND, SECOND];
         let offsets = own.map(|time| stamp_live(&mut live, line(RECENT + time), NOW) - RECENT - time);
@@ -296,8 +362,8 @@ mod tests {
         ] {
             stamper.push(Line { text: text.to_owned(), is_continuation: false }, NOW, &mut out);
         }
-        stamper.end_sample(false, NOW, &mut out);
-        let years: Vec<_> = out.iter().map(|(time, _)| rfc3339::format(*time)[..4].to_owned()).collect();
+        stamper.end_sample(Liveness::Recorded, NOW, &mut out);
+        let years: Vec<_> = out.iter().map(|line| rfc3339::format(line.timestamp)[..4].to_owned()).collect();
         assert_eq!(years, ["2022", "2022", "2023"]);
     }
 
