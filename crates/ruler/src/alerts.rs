@@ -1,16 +1,21 @@
 //! Alert state machine: pending, firing, resolved. Callers pass in the time, so it is deterministic.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use skald_model::time::SECOND;
+use skald_model::time::TimestampExt as _;
 use skald_model::{Labels, Timestamp};
 
 use crate::memory::alert_bytes;
 use crate::rules::Pairs;
+use crate::state::OutputError;
 
-/// How long a resolved alert is retained and resent, in nanoseconds.
-const RESOLVED_RETENTION: i64 = 15 * 60 * SECOND;
+/// How long a resolved alert is retained and resent.
+const RESOLVED_RETENTION: Duration = Duration::from_secs(15 * 60);
+
+/// Allows for query frontends that see the commit of a delete request later than the ruler.
+const DELETE_VISIBILITY_MARGIN: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
@@ -76,15 +81,23 @@ pub(crate) struct Alert {
     pub(crate) sent_at: Option<Timestamp>,
 }
 
-/// Per-rule settings of the state machine. Durations are in nanoseconds.
+/// Per-rule settings of the state machine.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct AlertOptions {
     /// How long an alert stays pending before it fires (the rule's `for`).
-    pub(crate) hold_duration: i64,
+    pub(crate) hold_duration: Duration,
     /// How long an alert keeps firing after its series disappears.
-    pub(crate) keep_firing_for: i64,
+    pub(crate) keep_firing_for: Duration,
     /// Maximum number of pending and firing alerts; 0 means unlimited.
     pub(crate) limit: usize,
+}
+
+/// The part of an alert that changes on state transitions, but not when only its value changes.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct AlertSummary {
+    labels: Labels,
+    state: AlertState,
+    active_at: Timestamp,
 }
 
 /// The alerts of one rule, keyed by label set.
@@ -103,34 +116,32 @@ impl Alerts {
         candidates: Vec<AlertCandidate>,
         options: &AlertOptions,
         time: Timestamp,
-    ) -> Result<(), String> {
+    ) -> Result<(), OutputError> {
         let mut by_labels = BTreeMap::new();
         for candidate in candidates {
             if by_labels.insert(candidate.labels.clone(), candidate).is_some() {
-                return Err(
-                    "vector contains metrics with the same labelset after applying alert labels".into()
-                );
+                return Err(OutputError::DuplicateAlerts);
             }
         }
+
         self.0.retain(|labels, alert| by_labels.contains_key(labels) || alert.mark_absent(options, time));
         for (labels, AlertCandidate { annotations, value, .. }) in by_labels {
-            match self.0.get_mut(&labels) {
-                Some(alert) if alert.is_active() => {
-                    alert.annotations = annotations;
-                    alert.value = value;
-                    alert.keep_firing_since = None;
-                    alert.last_seen_at = time;
-                }
-                _ => drop(self.0.insert(labels, Alert::new(annotations, value, time))),
+            if let Some(alert) = self.0.get_mut(&labels)
+                && alert.is_active()
+            {
+                alert.mark_present(annotations, value, time);
+            } else {
+                self.0.insert(labels, Alert::new(annotations, value, time));
             }
         }
         for alert in self.0.values_mut() {
             alert.fire_if_held(options.hold_duration, time);
         }
+
         let active = self.active().count();
         if options.limit > 0 && active > options.limit {
             self.0.clear();
-            return Err(format!("exceeded limit of {} with {active} alerts", options.limit));
+            return Err(OutputError::TooManyAlerts { limit: options.limit, count: active });
         }
         Ok(())
     }
@@ -148,19 +159,14 @@ impl Alerts {
     /// the others, each annotation is replaced by a placeholder, unless it equals its unexpanded template in
     /// `templates` and therefore contains only fixed text. `Timestamp::MAX` stands for an unknown time.
     pub(crate) fn redact(&mut self, templates: &Pairs, created_at: Timestamp) {
-        // A request takes effect when it is committed, which can take long. The extra second allows for query
-        // frontends that see the commit later than the ruler.
-        let is_stale = |alert: &Alert| {
-            alert.known_delete < Some(created_at) || alert.last_seen_at <= created_at.saturating_add(SECOND)
-        };
-        self.0.retain(|_, alert| alert.is_active() || !is_stale(alert));
+        self.0.retain(|_, alert| alert.is_active() || !alert.predates_delete(created_at));
 
         let placeholder = if created_at == Timestamp::MAX {
             "<hidden while delete requests cannot be read>"
         } else {
             "<redacted after a delete request>"
         };
-        let stale = self.0.values_mut().filter(|alert| is_stale(alert));
+        let stale = self.0.values_mut().filter(|alert| alert.predates_delete(created_at));
         for (name, annotation) in stale.flat_map(|alert| &mut alert.annotations) {
             if templates.get(name) != Some(annotation) {
                 *annotation = placeholder.to_owned();
@@ -174,7 +180,7 @@ impl Alerts {
         &mut self,
         labels: &Labels,
         since: Timestamp,
-        hold_duration: i64,
+        hold_duration: Duration,
         time: Timestamp,
     ) {
         let Some(alert) = self.0.get_mut(labels) else { return };
@@ -195,7 +201,7 @@ impl Alerts {
     }
 
     /// Returns the alerts that are due for notification at `time`, and marks them as sent.
-    pub(crate) fn take_due(&mut self, time: Timestamp, resend_delay: i64) -> Vec<(Labels, Alert)> {
+    pub(crate) fn take_due(&mut self, time: Timestamp, resend_delay: Duration) -> Vec<(Labels, Alert)> {
         let mut due = vec![];
         for (labels, alert) in &mut self.0 {
             if alert.is_due(time, resend_delay) {
@@ -208,14 +214,26 @@ impl Alerts {
 
     /// Returns the rule's state: firing if any alert is, otherwise pending if any is, otherwise resolved.
     pub(crate) fn state(&self) -> AlertState {
-        let has = |state: &AlertState| self.0.values().any(|alert| alert.state == *state);
-        [AlertState::Firing, AlertState::Pending].into_iter().find(has).unwrap_or(AlertState::Resolved)
+        [AlertState::Firing, AlertState::Pending]
+            .into_iter()
+            .find(|state| self.0.values().any(|alert| alert.state == *state))
+            .unwrap_or(AlertState::Resolved)
     }
 
-    /// Returns each alert's labels, state and `active_at`. These change on state transitions, but not when
-    /// only the value changes.
-    pub(crate) fn state_summary(&self) -> impl Iterator<Item = (&Labels, AlertState, Timestamp)> {
-        self.0.iter().map(|(labels, alert)| (labels, alert.state, alert.active_at))
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Returns a value that differs after any state transition.
+    pub(crate) fn summarize(&self) -> Vec<AlertSummary> {
+        self.0
+            .iter()
+            .map(|(labels, alert)| AlertSummary {
+                labels: labels.clone(),
+                state: alert.state,
+                active_at: alert.active_at,
+            })
+            .collect()
     }
 }
 
@@ -235,8 +253,8 @@ impl Alert {
         }
     }
 
-    fn fire_if_held(&mut self, hold_duration: i64, time: Timestamp) {
-        if self.state == AlertState::Pending && time - self.active_at >= hold_duration {
+    fn fire_if_held(&mut self, hold_duration: Duration, time: Timestamp) {
+        if self.state == AlertState::Pending && time >= self.active_at.plus(hold_duration) {
             self.state = AlertState::Firing;
             self.fired_at = Some(time);
         }
@@ -246,30 +264,46 @@ impl Alert {
         self.state != AlertState::Resolved
     }
 
+    /// Returns `true` if the alert was last seen before the delete request of `created_at` took effect. That is
+    /// when the request is committed, which can take long.
+    fn predates_delete(&self, created_at: Timestamp) -> bool {
+        self.known_delete < Some(created_at) || self.last_seen_at <= created_at.plus(DELETE_VISIBILITY_MARGIN)
+    }
+
+    /// Records that the query returned the series at `time`.
+    fn mark_present(&mut self, annotations: Pairs, value: f64, time: Timestamp) {
+        self.annotations = annotations;
+        self.value = value;
+        self.keep_firing_since = None;
+        self.last_seen_at = time;
+    }
+
     /// Records that the series was absent at `time`. Returns `false` if the alert can be dropped.
     fn mark_absent(&mut self, options: &AlertOptions, time: Timestamp) -> bool {
-        match (self.state, self.resolved_at) {
-            (AlertState::Pending, _) => false,
-            (AlertState::Firing, _) => {
+        match self.state {
+            AlertState::Pending => false,
+            AlertState::Firing => {
                 let since = *self.keep_firing_since.get_or_insert(time);
-                if time - since >= options.keep_firing_for {
+                if time >= since.plus(options.keep_firing_for) {
                     self.state = AlertState::Resolved;
                     self.resolved_at = Some(time);
                 }
                 true
             }
-            (AlertState::Resolved, resolved_at) => {
-                resolved_at.is_some_and(|t| time - t <= RESOLVED_RETENTION)
+            AlertState::Resolved => {
+                self.resolved_at.is_some_and(|resolved_at| time.since(resolved_at) <= RESOLVED_RETENTION)
             }
         }
     }
 
-    fn is_due(&self, time: Timestamp, resend_delay: i64) -> bool {
-        match (self.state, self.sent_at) {
-            (AlertState::Pending, _) => false,
-            (_, None) => true,
-            (_, Some(sent)) => self.resolved_at.is_some_and(|t| t > sent) || time - sent > resend_delay,
+    fn is_due(&self, time: Timestamp, resend_delay: Duration) -> bool {
+        if self.state == AlertState::Pending {
+            return false;
         }
+        let Some(sent_at) = self.sent_at else { return true };
+
+        let is_newly_resolved = self.resolved_at.is_some_and(|resolved_at| resolved_at > sent_at);
+        is_newly_resolved || time.since(sent_at) > resend_delay
     }
 }
 

@@ -1,18 +1,30 @@
 //! Compiled rules: the parsed query, the templates, and the log query that fetches an alert's sample lines.
 
+use std::time::Duration;
+
+use skald_gotext::TemplateError;
 use skald_gotext::strings::quote;
 use skald_logql::syntax::try_for_each_range;
-use skald_logql::{Expr, canonical, format_one_line};
+use skald_logql::{Expr, ParseError, canonical, format_one_line};
+use skald_model::time::{TimestampExt as _, duration};
 use skald_model::{LabelPolicy, Labels, TimeRange, Timestamp};
 use xxhash_rust::xxh3::Xxh3;
 
 use crate::alerts::AlertOptions;
 use crate::rules::{Pairs, Rule, RuleGroup, parse_expression};
-use crate::schedule::nanos;
 use crate::template::NamedTemplate;
 
 /// The annotation that holds sample log lines when `alert_lines` is set.
 const LINES_ANNOTATION: &str = "lines";
+
+/// Why a rule does not compile.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum CompileError {
+    #[error(transparent)]
+    Query(#[from] ParseError),
+    #[error(transparent)]
+    Template(#[from] TemplateError),
+}
 
 /// A rule that is ready for evaluation.
 #[derive(Debug)]
@@ -37,34 +49,31 @@ impl CompiledRule {
     /// Compiles the rules of a group. Alerting rules get an annotation with up to `alert_lines` log lines.
     ///
     /// # Errors
-    /// Fails if a rule is invalid, which [`crate::rules::validate_group`] also detects.
-    pub(crate) fn compile_group(group: &RuleGroup, alert_lines: usize) -> Result<Vec<Self>, String> {
+    /// Fails if a rule is invalid, which [`crate::rules::validate_groups`] also detects.
+    pub(crate) fn compile_group(group: &RuleGroup, alert_lines: usize) -> Result<Vec<Self>, CompileError> {
         group.rules.iter().map(|rule| Self::new(rule, group, alert_lines)).collect()
     }
 
-    fn new(rule: &Rule, group: &RuleGroup, alert_lines: usize) -> Result<Self, String> {
-        let expr = parse_expression(&rule.expr).map_err(|e| e.to_string())?;
+    fn new(rule: &Rule, group: &RuleGroup, alert_lines: usize) -> Result<Self, CompileError> {
+        let expr = parse_expression(&rule.expr)?;
+
         let mut rule = rule.clone();
         for (name, value) in &group.labels {
             rule.labels.entry(name.clone()).or_insert_with(|| value.clone());
         }
+
         let mut annotations = rule.annotations.clone();
         if rule.is_alerting() && alert_lines > 0 {
             let template = format!("{{{{ samples {alert_lines} }}}}");
             annotations.entry(LINES_ANNOTATION.to_owned()).or_insert(template);
         }
-        let parse_templates = |pairs: &Pairs| -> Result<Vec<_>, String> {
-            if !rule.is_alerting() {
-                return Ok(vec![]);
-            }
-            pairs.iter().map(|(name, template)| NamedTemplate::parse(&rule.alert, name, template)).collect()
-        };
+
         Ok(Self {
             display_query: format_one_line(&expr),
             is_log_query: matches!(expr, Expr::Log(_)),
             line_source: LineSource::from_expr(&expr),
-            labels: parse_templates(&rule.labels)?,
-            annotations: parse_templates(&annotations)?,
+            labels: parse_templates(&rule, &rule.labels)?,
+            annotations: parse_templates(&rule, &annotations)?,
             key: state_key(&rule, &group.policy),
             rule,
         })
@@ -72,10 +81,22 @@ impl CompiledRule {
 
     /// Returns the state machine options for this rule. `limit` is the group's alert limit.
     pub(crate) fn alert_options(&self, limit: usize) -> AlertOptions {
-        let hold_duration = nanos(self.rule.hold_duration.unwrap_or_default());
-        let keep_firing_for = nanos(self.rule.keep_firing_for.unwrap_or_default());
-        AlertOptions { hold_duration, keep_firing_for, limit }
+        let keep_firing_for = self.rule.keep_firing_for.unwrap_or_default();
+        AlertOptions { hold_duration: self.hold_duration(), keep_firing_for, limit }
     }
+
+    /// Returns the rule's `for`.
+    pub(crate) fn hold_duration(&self) -> Duration {
+        self.rule.hold_duration.unwrap_or_default()
+    }
+}
+
+/// Parses the labels or annotations of `rule`. Those of a recording rule are not templates.
+fn parse_templates(rule: &Rule, pairs: &Pairs) -> Result<Vec<NamedTemplate>, TemplateError> {
+    if !rule.is_alerting() {
+        return Ok(vec![]);
+    }
+    pairs.iter().map(|(name, template)| NamedTemplate::parse(&rule.alert, name, template)).collect()
 }
 
 fn state_key(rule: &Rule, policy: &LabelPolicy) -> String {
@@ -93,9 +114,10 @@ fn state_key(rule: &Rule, policy: &LabelPolicy) -> String {
 #[derive(Debug, PartialEq)]
 pub(crate) struct LineSource {
     query: String,
-    /// The aggregation's range and `offset` modifier, in nanoseconds.
-    interval: i64,
-    offset: i64,
+    /// The aggregation's range.
+    interval: Duration,
+    /// Its `offset` modifier, which may be negative.
+    offset_nanos: i64,
 }
 
 impl LineSource {
@@ -104,20 +126,23 @@ impl LineSource {
         // Returning `Err` stops the traversal at the first range aggregation.
         let range = try_for_each_range(metric, &mut |range| Err(range)).err()?;
         let query = canonical(&Expr::Log(range.log.clone()));
-        Some(Self { query, interval: range.interval, offset: range.offset })
+        Some(Self { query, interval: duration(range.interval), offset_nanos: range.offset })
     }
 
     /// Returns the log query for the entries of one series.
     pub(crate) fn query(&self, series: &Labels) -> String {
-        let filters = series.iter().map(|(name, value)| format!(" | {name}={}", quote(value)));
-        filters.fold(self.query.clone(), |query, filter| query + &filter)
+        let mut query = self.query.clone();
+        for (name, value) in series.iter() {
+            query += &format!(" | {name}={}", quote(value));
+        }
+        query
     }
 
     /// Returns the time range that the aggregation covers when evaluated at `time`.
     pub(crate) fn range(&self, time: Timestamp) -> TimeRange {
-        let end = time - self.offset;
+        let end = time - self.offset_nanos;
         // The aggregation excludes its start and includes its end; `TimeRange` does the opposite.
-        TimeRange::new(end - self.interval + 1, end + 1)
+        TimeRange::new(end.minus(self.interval) + 1, end + 1)
     }
 }
 

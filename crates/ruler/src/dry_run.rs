@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use skald_model::time::{duration, nanos};
-use skald_model::{LabelPolicy, TenantId, Timestamp};
+use skald_model::time::{TimestampExt as _, nanos};
+use skald_model::{LabelPolicy, Result, TenantId, Timestamp};
 use skald_runtime::pool::WorkPool;
 
 use crate::alerts::AlertState;
@@ -77,57 +77,65 @@ impl DryRun {
         tenant: &TenantId,
         query_client: Arc<dyn QueryClient>,
         options: DryRunOptions,
-    ) -> Result<Self, String> {
-        let defaults = GroupDefaults { interval: nanos(options.interval), query_offset: 0, alert_lines: 0 };
+    ) -> Result<Self> {
+        let evaluator = Evaluator {
+            query_client,
+            tenant: tenant.clone(),
+            policy: LabelPolicy::default(),
+            external: Arc::new(ExternalConfig::new(options.external_labels, &options.external_url)),
+            pool: Arc::new(WorkPool::new(1)),
+        };
+
+        let defaults =
+            GroupDefaults { interval: options.interval, query_offset: Duration::ZERO, alert_lines: 0 };
         let memory = Budget::new(u64::MAX).tenant(tenant);
-        let compile = |definition: &RuleGroup| {
+        let mut compiled = vec![];
+        for definition in groups {
             let id =
                 GroupId { tenant: tenant.clone(), namespace: String::new(), name: definition.name.clone() };
-            Group::new(id, Arc::new(definition.clone()), defaults, None, memory.clone())
-        };
-        let external = ExternalConfig::new(options.external_labels, &options.external_url);
-        Ok(Self {
-            groups: groups.iter().map(compile).collect::<Result<_, _>>()?,
-            evaluator: Evaluator {
-                query_client,
-                tenant: tenant.clone(),
-                policy: LabelPolicy::default(),
-                external: Arc::new(external),
-                pool: Arc::new(WorkPool::new(1)),
-            },
-        })
+            compiled.push(Group::new(id, Arc::new(definition.clone()), defaults, None, memory.clone())?);
+        }
+
+        Ok(Self { groups: compiled, evaluator })
     }
 
     /// Returns the shortest evaluation interval, or zero if there are no groups.
     pub fn interval(&self) -> Duration {
-        self.groups.iter().map(|group| duration(group.interval)).min().unwrap_or_default()
+        self.groups.iter().map(|group| group.interval).min().unwrap_or_default()
     }
 
     /// Returns the first time after `time` at which a group is due, or `Timestamp::MAX` if there are no groups.
     pub fn next_evaluation(&self, start: Timestamp, time: Timestamp) -> Timestamp {
-        let next = |group: &Group| time.saturating_add(group.interval - (time - start) % group.interval);
-        self.groups.iter().map(next).min().unwrap_or(Timestamp::MAX)
+        let due_times = self.groups.iter().map(|group| {
+            let interval_nanos = nanos(group.interval);
+            time.saturating_add(interval_nanos - (time - start) % interval_nanos)
+        });
+        due_times.min().unwrap_or(Timestamp::MAX)
     }
 
     /// Evaluates the groups that are due at `time`, given that every group's schedule starts at `start`.
     pub async fn evaluate(&mut self, start: Timestamp, time: Timestamp) -> Vec<RuleOutcome> {
         let mut outcomes = vec![];
-        for group in self.groups.iter().filter(|group| (time - start) % group.interval == 0) {
+        for group in self.groups.iter().filter(|group| (time - start) % nanos(group.interval) == 0) {
             for (index, rule) in group.rules.iter().enumerate() {
-                let memory = group.memory.state.reservation();
-                let output = self.evaluator.evaluate(rule, time - group.query_offset, memory).await;
-                let mut state = group.state.lock();
-                let state = &mut state.rules[index];
-                let result = output
-                    .map_err(|error| error.message)
-                    .and_then(|output| state.update(rule, output, time, group.limit()));
-                let error = result.as_ref().err().cloned();
-                let group = group.id.name.clone();
-                let rule = rule.rule.name().to_owned();
-                outcomes.push(RuleOutcome { group, rule, samples: result.unwrap_or_default(), error });
+                let result = self.evaluate_rule(group, index, time).await;
+                outcomes.push(RuleOutcome {
+                    group: group.id.name.clone(),
+                    rule: rule.rule.name().to_owned(),
+                    error: result.as_ref().err().map(ToString::to_string),
+                    samples: result.unwrap_or_default(),
+                });
             }
         }
         outcomes
+    }
+
+    async fn evaluate_rule(&self, group: &Group, index: usize, time: Timestamp) -> Result<Vec<Sample>> {
+        let rule = &group.rules[index];
+        let memory = group.memory.state.reservation();
+        let output = self.evaluator.evaluate(rule, time.minus(group.query_offset), memory).await?;
+
+        Ok(group.state.lock().rules[index].update(rule, output, time, group.limit())?)
     }
 
     /// Returns the pending and firing alerts.

@@ -5,13 +5,13 @@ mod expander;
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use skald_model::{Error, Kind, LabelPolicy, Labels, LabelsBuilder, Result, TenantId, Timestamp};
+use skald_model::{Error, Kind, LabelPolicy, Labels, LabelsBuilder, Result, TenantId, TimeRange, Timestamp};
 use skald_runtime::pool::{Cancellation, WorkPool};
 
 use crate::alerts::AlertCandidate;
 use crate::compiled::CompiledRule;
 use crate::memory::{Reservation, series_bytes};
-use crate::query_client::{NOT_VECTOR_ERROR, QueryClient, Sample};
+use crate::query_client::{QueryClient, Sample, not_a_vector};
 use crate::rules::{Pairs, Rule};
 use crate::template::{ExternalConfig, QueryResult, TemplateLabels, TemplateQuery, TemplateSample};
 use expander::Expander;
@@ -23,8 +23,32 @@ const MAX_QUERIES_PER_RULE: usize = 100;
 const MAX_LINES: usize = 100;
 const MAX_LINE_BYTES: usize = 2048;
 
-/// The text of a template query and, for a log query, the number of lines.
-type CacheKey = (String, Option<usize>);
+/// A [`TemplateQuery`] that is resolved for one series.
+#[derive(PartialEq, Eq, Hash)]
+enum ResolvedQuery {
+    Metric { text: String },
+    Lines { text: String, range: TimeRange, count: usize },
+}
+
+impl ResolvedQuery {
+    /// Returns `None` if `query` requests the lines of a rule that reads none.
+    fn new(query: &TemplateQuery, rule: &CompiledRule, series: &Labels, time: Timestamp) -> Option<Self> {
+        match query {
+            TemplateQuery::Metric(text) => Some(Self::Metric { text: text.clone() }),
+            TemplateQuery::Lines(count) => rule.line_source.as_ref().map(|source| Self::Lines {
+                text: source.query(series),
+                range: source.range(time),
+                count: MAX_LINES.min(*count),
+            }),
+        }
+    }
+
+    fn text(&self) -> &str {
+        match self {
+            Self::Metric { text } | Self::Lines { text, .. } => text,
+        }
+    }
+}
 
 /// The output of one rule evaluation.
 #[derive(Debug, PartialEq)]
@@ -72,11 +96,13 @@ impl Evaluator {
     ) -> Result<RuleOutput> {
         let mut samples = self.query(rule, time).await?;
         memory.grow_to(samples.iter().map(|sample| series_bytes(&sample.labels)).sum())?;
+
         let mut meter = Meter { reservation: memory, bytes: 0 };
         if rule.rule.is_alerting() {
             let expander = Expander::new(rule.clone(), self.external.clone(), time, samples, meter);
             return self.expand_alerts(rule, expander, time).await.map(RuleOutput::Alerts);
         }
+
         for sample in &mut samples {
             sample.labels = recorded_labels(&rule.rule, &Pairs::new(), &sample.labels);
             meter.add(series_bytes(&sample.labels))?;
@@ -87,16 +113,14 @@ impl Evaluator {
     /// Runs the rule's query as an instant query at `time`.
     pub(crate) async fn query(&self, rule: &CompiledRule, time: Timestamp) -> Result<Vec<Sample>> {
         if rule.is_log_query {
-            return Err(Error::invalid(NOT_VECTOR_ERROR));
+            return Err(not_a_vector());
         }
-        let kind = if rule.rule.is_alerting() { "alerting" } else { "recording" };
-        let name: String =
-            rule.rule.name().chars().map(|c| if c.is_alphanumeric() { c } else { '_' }).collect();
-        let tags = format!("source=ruler,rule_name={name},rule_type={kind}");
-        let result =
-            self.query_client.samples(&self.tenant, &self.policy, &rule.rule.expr, time, &tags).await;
-        let is_verbatim = |e: &Error| is_retryable(e) || e.message == NOT_VECTOR_ERROR;
-        result.map_err(|e| if is_verbatim(&e) { e } else { e.context("rule evaluation failed") })
+
+        let tags = query_tags(&rule.rule);
+        match self.query_client.samples(&self.tenant, &self.policy, &rule.rule.expr, time, &tags).await {
+            Err(error) if !is_retryable(&error) => Err(error.context("rule evaluation failed")),
+            result => result,
+        }
     }
 
     /// Runs `expander` to completion on the work pool, and in between the queries that its templates request.
@@ -111,10 +135,15 @@ impl Evaluator {
             let advance = move |cancellation: &Cancellation| Ok((expander.advance(cancellation)?, expander));
             let ((queries, returned), _) = self.pool.run_for(&self.tenant, advance).await?;
             expander = returned;
+
             let Some(series) = expander.current_series().cloned() else { break };
             for query in queries {
-                let meter = &mut expander.meter;
-                let result = self.run_template_query(rule, &series, &query, time, &mut cache, meter).await?;
+                let result = match ResolvedQuery::new(&query, rule, &series, time) {
+                    Some(resolved) => {
+                        self.run_template_query(resolved, time, &mut cache, &mut expander.meter).await?
+                    }
+                    None => QueryResult::Lines(Arc::default()),
+                };
                 expander.query_results.insert(query, result);
             }
         }
@@ -127,53 +156,61 @@ impl Evaluator {
     /// Fails if the result exceeds the memory budget. A failed query is a result.
     async fn run_template_query(
         &self,
-        rule: &CompiledRule,
-        series: &Labels,
-        template_query: &TemplateQuery,
+        query: ResolvedQuery,
         time: Timestamp,
-        cache: &mut HashMap<CacheKey, QueryResult>,
+        cache: &mut HashMap<ResolvedQuery, QueryResult>,
         meter: &mut Meter,
     ) -> Result<QueryResult> {
-        let (query, lines) = match (template_query, &rule.line_source) {
-            (TemplateQuery::Metric(query), _) => (query.clone(), None),
-            (TemplateQuery::Lines(count), Some(source)) => {
-                (source.query(series), Some((source.range(time), (*count).min(MAX_LINES))))
-            }
-            (TemplateQuery::Lines(_), None) => return Ok(QueryResult::Lines(Arc::default())),
-        };
-        let key = (query.clone(), lines.map(|(_, count)| count));
-        if let Some(result) = cache.get(&key) {
+        if let Some(result) = cache.get(&query) {
             return Ok(result.clone());
         }
+
         // The text is a key of both the cache and the expansion's results.
-        meter.add(2 * query.len())?;
+        meter.add(2 * query.text().len())?;
         if cache.len() >= MAX_QUERIES_PER_RULE {
             let message = format!("rule templates exceed the limit of {MAX_QUERIES_PER_RULE} queries");
             return Ok(QueryResult::Failed(message.into()));
         }
-        let Self { query_client, tenant, policy, .. } = self;
-        let result = match lines {
-            None => {
-                let samples = query_client.samples(tenant, policy, &query, time, "source=ruler").await;
-                let convert = |s: Sample| TemplateSample { labels: TemplateLabels(s.labels), value: s.value };
-                samples.map(|samples| QueryResult::Samples(samples.into_iter().map(convert).collect()))
-            }
-            Some((_, 0)) => Ok(QueryResult::Lines(Arc::default())),
-            Some((range, count)) => {
-                let lines = query_client.lines(tenant, policy, &query, range, count).await;
-                lines.map(|lines| QueryResult::Lines(lines.into_iter().map(truncate_line).collect()))
-            }
-        };
-        let result = result.unwrap_or_else(|error| QueryResult::Failed(error.message.into()));
-        meter.add(match &result {
-            QueryResult::Samples(samples) => {
-                samples.iter().map(|sample| series_bytes(&sample.labels.0)).sum()
-            }
-            QueryResult::Lines(lines) => lines.iter().map(String::capacity).sum(),
-            QueryResult::Failed(error) => error.len(),
-        })?;
-        cache.insert(key, result.clone());
+
+        let result =
+            self.fetch(&query, time).await.unwrap_or_else(|error| QueryResult::Failed(error.message.into()));
+        meter.add(result_bytes(&result))?;
+        cache.insert(query, result.clone());
         Ok(result)
+    }
+
+    async fn fetch(&self, query: &ResolvedQuery, time: Timestamp) -> Result<QueryResult> {
+        let Self { query_client, tenant, policy, .. } = self;
+        match query {
+            ResolvedQuery::Metric { text } => {
+                let samples = query_client.samples(tenant, policy, text, time, "source=ruler").await?;
+                Ok(QueryResult::Samples(samples.into_iter().map(template_sample).collect()))
+            }
+            ResolvedQuery::Lines { count: 0, .. } => Ok(QueryResult::Lines(Arc::default())),
+            ResolvedQuery::Lines { text, range, count } => {
+                let lines = query_client.lines(tenant, policy, text, *range, *count).await?;
+                Ok(QueryResult::Lines(lines.into_iter().map(truncate_line).collect()))
+            }
+        }
+    }
+}
+
+/// Returns the `X-Query-Tags` that identify a rule's query.
+fn query_tags(rule: &Rule) -> String {
+    let kind = if rule.is_alerting() { "alerting" } else { "recording" };
+    let name = rule.name().replace(|c: char| !c.is_alphanumeric(), "_");
+    format!("source=ruler,rule_name={name},rule_type={kind}")
+}
+
+fn template_sample(sample: Sample) -> TemplateSample {
+    TemplateSample { labels: TemplateLabels(sample.labels), value: sample.value }
+}
+
+fn result_bytes(result: &QueryResult) -> usize {
+    match result {
+        QueryResult::Samples(samples) => samples.iter().map(|sample| series_bytes(&sample.labels.0)).sum(),
+        QueryResult::Lines(lines) => lines.iter().map(String::capacity).sum(),
+        QueryResult::Failed(error) => error.len(),
     }
 }
 

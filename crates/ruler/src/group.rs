@@ -6,18 +6,37 @@ mod watchdog;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use parking_lot::Mutex;
-use skald_model::TenantId;
+use skald_model::{Error, Result, TenantId};
 
 use crate::compiled::CompiledRule;
 use crate::memory::{Reservation, TenantMemory};
 use crate::rules::RuleGroup;
-use crate::schedule::{Schedule, nanos};
+use crate::schedule::Schedule;
 use crate::state::GroupState;
 
-pub(crate) use run::GroupContext;
+pub(crate) use run::{GroupContext, GroupRunner};
 use watchdog::Watchdog;
+
+/// The longest interval that timestamps can express. A stored group may claim a longer one.
+const MAX_INTERVAL: Duration = Duration::from_nanos(i64::MAX as u64);
+
+/// Identifies a rule group within its tenant. The Prometheus API lists groups in this order.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(crate) struct GroupName {
+    pub(crate) namespace: String,
+    pub(crate) group: String,
+}
+
+impl GroupName {
+    pub(crate) fn new(namespace: &str, group: &str) -> Self {
+        Self { namespace: namespace.to_owned(), group: group.to_owned() }
+    }
+}
+
+pub(crate) type GroupsByName<T> = BTreeMap<GroupName, T>;
 
 /// Identifies a rule group across tenants and namespaces.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -34,11 +53,11 @@ impl GroupId {
     }
 }
 
-/// Group settings from the ruler configuration and the tenant's limits. Durations are in nanoseconds.
+/// Group settings from the ruler configuration and the tenant's limits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct GroupDefaults {
-    pub(crate) interval: i64,
-    pub(crate) query_offset: i64,
+    pub(crate) interval: Duration,
+    pub(crate) query_offset: Duration,
     /// Number of log lines attached to each alert.
     pub(crate) alert_lines: usize,
 }
@@ -50,9 +69,9 @@ pub(crate) struct Group {
     pub(crate) defaults: GroupDefaults,
     pub(crate) rules: Vec<Arc<CompiledRule>>,
     pub(crate) schedule: Schedule,
-    /// The effective interval and query offset, in nanoseconds.
-    pub(crate) interval: i64,
-    pub(crate) query_offset: i64,
+    /// The effective interval and query offset.
+    pub(crate) interval: Duration,
+    pub(crate) query_offset: Duration,
     pub(crate) state: Mutex<GroupState>,
     watchdog: Mutex<Watchdog>,
     pub(crate) memory: Arc<TenantMemory>,
@@ -71,15 +90,18 @@ impl Group {
         defaults: GroupDefaults,
         previous: Option<&Self>,
         memory: Arc<TenantMemory>,
-    ) -> Result<Self, String> {
+    ) -> Result<Self> {
         let reservation =
             previous.map_or_else(|| memory.definitions.reservation(), |old| old.reservation.clone());
-        reservation.resize(definition.memory_bytes(&id.namespace)).map_err(|error| error.message)?;
+        reservation.resize(definition.memory_bytes(&id.namespace))?;
         let state = previous.map_or_else(GroupState::default, |old| old.state.lock().clone());
-        let interval = definition.interval.map_or(defaults.interval, nanos);
-        let query_offset = definition.query_offset.map_or(defaults.query_offset, nanos);
-        let rules = CompiledRule::compile_group(&definition, defaults.alert_lines)?;
+
+        let rules = CompiledRule::compile_group(&definition, defaults.alert_lines)
+            .map_err(|error| Error::invalid(error.to_string()))?;
         let rules: Vec<_> = rules.into_iter().map(Arc::new).collect();
+
+        let interval = definition.interval.unwrap_or(defaults.interval).min(MAX_INTERVAL);
+        let query_offset = definition.query_offset.unwrap_or(defaults.query_offset);
         Ok(Self {
             schedule: Schedule::new(interval, &id.key()),
             state: Mutex::new(state.align_with(&rules)),
@@ -125,5 +147,8 @@ impl Group {
     }
 }
 
-/// Groups keyed by `(namespace, name)`, which is also their order in the Prometheus API.
-pub(crate) type GroupsByName<T> = BTreeMap<(String, String), T>;
+/// A group with a copy of its state, to be listed or persisted.
+pub(crate) struct GroupSnapshot {
+    pub(crate) group: Arc<Group>,
+    pub(crate) state: GroupState,
+}

@@ -3,16 +3,17 @@
 mod never_fires;
 
 use std::collections::BTreeSet;
+use std::convert::Infallible;
 use std::time::Duration;
 
-use skald_logql::ast::{Binary, LineOp, LineOperand, RangeAggregation, Stage, VectorAggregation};
-use skald_logql::syntax::try_for_each_range;
+use skald_logql::ast::{Binary, BinaryOp, LineOp, LineOperand, RangeAggregation, Stage, VectorAggregation};
+use skald_logql::syntax::{try_for_each_range, try_for_each_selector};
 use skald_logql::units::format_prometheus_duration;
 use skald_logql::{Expr, MetricExpr};
 use skald_model::Selector;
+use skald_model::time::nanos;
 
 use crate::rules::{Rule, RuleGroup, parse_expression};
-use crate::schedule::nanos;
 
 /// A lint warning about one rule.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -30,14 +31,16 @@ pub struct Lint {
 pub fn lint_groups(groups: &[RuleGroup], default_interval: Duration) -> Vec<Lint> {
     let mut lints = vec![];
     for group in groups {
-        let interval = nanos(group.interval.unwrap_or(default_interval));
+        let interval = group.interval.unwrap_or(default_interval);
         for (index, rule) in group.rules.iter().enumerate() {
             let mut messages = lint_rule(rule, interval);
             if group.rules[..index].contains(rule) {
                 messages.push("duplicate rule in group".to_owned());
             }
-            let lint = |message| Lint { group: group.name.clone(), rule: rule.name().to_owned(), message };
-            lints.extend(messages.into_iter().map(lint));
+
+            for message in messages {
+                lints.push(Lint { group: group.name.clone(), rule: rule.name().to_owned(), message });
+            }
         }
     }
     lints
@@ -48,14 +51,14 @@ pub fn lint_groups(groups: &[RuleGroup], default_interval: Duration) -> Vec<Lint
 pub fn selectors(rule: &Rule) -> Vec<Selector> {
     let Ok(expr) = parse_expression(&rule.expr) else { return vec![] };
     let mut selectors = vec![];
-    let _ = skald_logql::syntax::try_for_each_selector(&expr, &mut |selector| {
+    let Ok(()) = try_for_each_selector(&expr, &mut |selector| {
         selectors.push(selector.clone());
-        Ok::<_, std::convert::Infallible>(())
+        Ok::<_, Infallible>(())
     });
     selectors
 }
 
-fn lint_rule(rule: &Rule, interval: i64) -> Vec<String> {
+fn lint_rule(rule: &Rule, interval: Duration) -> Vec<String> {
     let metric = match parse_expression(&rule.expr) {
         Ok(Expr::Metric(metric)) => metric,
         Ok(Expr::Log(_)) => {
@@ -67,10 +70,12 @@ fn lint_rule(rule: &Rule, interval: i64) -> Vec<String> {
         }
         Err(error) => return vec![error.to_string()],
     };
+
     let mut messages = vec![];
-    let _ = try_for_each_range(&metric, &mut |range| {
-        messages.extend(lint_range(range, interval));
-        Ok::<_, std::convert::Infallible>(())
+    let Ok(()) = try_for_each_range(&metric, &mut |range| {
+        messages.extend(lint_line_filters(range));
+        messages.extend(lint_range_length(range, interval));
+        Ok::<_, Infallible>(())
     });
     if rule.is_alerting() {
         messages.extend(never_fires::lint(&metric).or_else(|| lint_condition(&metric)));
@@ -79,7 +84,8 @@ fn lint_rule(rule: &Rule, interval: i64) -> Vec<String> {
     messages
 }
 
-fn lint_range(range: &RangeAggregation, interval: i64) -> Vec<String> {
+/// Reports literal line filters whose text is probably meant as a regular expression.
+fn lint_line_filters(range: &RangeAggregation) -> Vec<String> {
     let mut messages = vec![];
     for stage in &range.log.stages {
         let Stage::LineFilter(filter) = stage else { continue };
@@ -88,6 +94,7 @@ fn lint_range(range: &RangeAggregation, interval: i64) -> Vec<String> {
             LineOp::NotContains => "!~",
             _ => continue,
         };
+
         for text in filter.alternatives.iter().filter_map(as_literal).filter(|text| looks_like_regex(text)) {
             messages.push(format!(
                 "`{} {text:?}` matches a literal string; use `{regex_op} {text:?}` for a regular expression",
@@ -95,14 +102,18 @@ fn lint_range(range: &RangeAggregation, interval: i64) -> Vec<String> {
             ));
         }
     }
-    if range.interval < interval {
-        messages.push(format!(
-            "range {} is shorter than the evaluation interval {}, so some lines are never evaluated",
-            format_prometheus_duration(range.interval),
-            format_prometheus_duration(interval)
-        ));
-    }
     messages
+}
+
+fn lint_range_length(range: &RangeAggregation, interval: Duration) -> Option<String> {
+    if range.interval >= nanos(interval) {
+        return None;
+    }
+    Some(format!(
+        "range {} is shorter than the evaluation interval {}, so some lines are never evaluated",
+        format_prometheus_duration(range.interval),
+        format_prometheus_duration(nanos(interval))
+    ))
 }
 
 fn as_literal(operand: &LineOperand) -> Option<&str> {
@@ -122,8 +133,9 @@ fn looks_like_regex(text: &str) -> bool {
 fn lint_condition(metric: &MetricExpr) -> Option<String> {
     match metric {
         MetricExpr::Binary(binary) if binary.op.is_comparison() => lint_comparison(binary),
-        // `and`, `or` and `unless`.
-        MetricExpr::Binary(binary) if binary.op.as_str().bytes().all(|b| b.is_ascii_alphabetic()) => {
+        MetricExpr::Binary(binary)
+            if matches!(binary.op, BinaryOp::And | BinaryOp::Or | BinaryOp::Unless) =>
+        {
             lint_condition(&binary.left)
         }
         MetricExpr::Range(range) if range.function.name == "absent_over_time" => None,
@@ -142,6 +154,7 @@ fn lint_comparison(binary: &Binary) -> Option<String> {
             "a `bool` comparison returns 0 instead of no result, which also fires; remove `bool`".into(),
         );
     }
+
     let range = [&binary.left, &binary.right].into_iter().find_map(|side| match side {
         MetricExpr::Range(range) if range.grouping.is_none() && range.function.name != "absent_over_time" => {
             Some(range)
@@ -160,15 +173,17 @@ fn lint_template_labels(rule: &Rule, metric: &MetricExpr) -> Vec<String> {
     let Some(available) = result_labels(metric) else { return vec![] };
     let templates = rule.labels.iter().chain(&rule.annotations);
     let used: BTreeSet<_> = templates.flat_map(|(_, text)| referenced_labels(text)).collect();
+
     let names = available.iter().cloned().collect::<Vec<_>>().join(", ");
     let names = if names.is_empty() { "none" } else { names.as_str() };
-    let message = |name| {
+    let missing = used.into_iter().filter(|name| !available.contains(*name));
+    let messages = missing.map(|name| {
         format!(
             "template references label {name}, which the query does not return (available labels: \
              {names}); it expands to an empty string"
         )
-    };
-    used.into_iter().filter(|name| !available.contains(*name)).map(message).collect()
+    });
+    messages.collect()
 }
 
 /// Returns the label names that the query can return; `None` if they are not statically known.
@@ -183,7 +198,7 @@ fn result_labels(metric: &MetricExpr) -> Option<BTreeSet<String>> {
         MetricExpr::Binary(binary) if matches!(binary.left, MetricExpr::Literal(_)) => {
             result_labels(&binary.right)
         }
-        MetricExpr::Binary(binary) if binary.op.as_str() == "or" => {
+        MetricExpr::Binary(binary) if binary.op == BinaryOp::Or => {
             Some(&result_labels(&binary.left)? | &result_labels(&binary.right)?)
         }
         MetricExpr::Binary(binary) => {
@@ -201,8 +216,11 @@ fn result_labels(metric: &MetricExpr) -> Option<BTreeSet<String>> {
 
 fn aggregation_labels(vector: &VectorAggregation) -> Option<BTreeSet<String>> {
     let label_preserving = ["topk", "bottomk", "approx_topk", "sort", "sort_desc"];
+    if label_preserving.contains(&vector.function.name) {
+        return result_labels(&vector.inner);
+    }
+
     match &vector.grouping {
-        _ if label_preserving.contains(&vector.function.name) => result_labels(&vector.inner),
         None => Some(BTreeSet::new()),
         Some(grouping) if grouping.without => None,
         Some(grouping) => Some(grouping.labels.iter().cloned().collect()),
@@ -216,7 +234,9 @@ fn referenced_labels(text: &str) -> Vec<&str> {
         for (offset, _) in text.match_indices(prefix) {
             let rest = &text[offset + prefix.len()..];
             let end = rest.find(|c: char| !c.is_ascii_alphanumeric() && c != '_').unwrap_or(rest.len());
-            names.extend(Some(&rest[..end]).filter(|name| !name.is_empty()));
+            if end > 0 {
+                names.push(&rest[..end]);
+            }
         }
     }
     names

@@ -31,6 +31,11 @@ pub(crate) const ALERT_COPIES: usize = 8;
 /// The same for a recorded series, which is neither saved nor listed.
 const SERIES_COPIES: usize = 4;
 
+/// The fixed sizes of one copy of an alert, of a series, and of a label or annotation.
+const ALERT_OVERHEAD_BYTES: usize = 512;
+const SERIES_OVERHEAD_BYTES: usize = 64;
+const PAIR_OVERHEAD_BYTES: usize = 64;
+
 /// The memory of all rules. Clones share it.
 #[derive(Clone, Debug)]
 pub(crate) struct Budget(Arc<BudgetState>);
@@ -104,18 +109,23 @@ impl Budget {
     /// Returns the accounts of `tenant`, which exist as long as they are referenced.
     pub(crate) fn tenant(&self, tenant: &TenantId) -> Arc<TenantMemory> {
         let mut tenants = self.0.tenants.lock();
-        tenants.get(tenant).and_then(Weak::upgrade).unwrap_or_else(|| {
-            tenants.retain(|_, memory| memory.strong_count() > 0);
-            self.0.is_shared.fetch_or(!tenants.is_empty(), Ordering::Relaxed);
-            let memory = Arc::new(TenantMemory {
-                definitions: self.account("rule groups"),
-                state: self.account("alerts and series"),
-                changes: Arc::new(Semaphore::new(1)),
-                reads: Arc::new(Semaphore::new(1)),
-            });
-            tenants.insert(tenant.clone(), Arc::downgrade(&memory));
-            memory
-        })
+        if let Some(memory) = tenants.get(tenant).and_then(Weak::upgrade) {
+            return memory;
+        }
+
+        tenants.retain(|_, memory| memory.strong_count() > 0);
+        if !tenants.is_empty() {
+            self.0.is_shared.store(true, Ordering::Relaxed);
+        }
+
+        let memory = Arc::new(TenantMemory {
+            definitions: self.account("rule groups"),
+            state: self.account("alerts and series"),
+            changes: Arc::new(Semaphore::new(1)),
+            reads: Arc::new(Semaphore::new(1)),
+        });
+        tenants.insert(tenant.clone(), Arc::downgrade(&memory));
+        memory
     }
 
     /// Returns `true` if two tenants have ever had accounts at the same time. It stays `true`, because the
@@ -129,6 +139,7 @@ impl Budget {
     pub(crate) fn eviction_level(&self) -> Option<usize> {
         let mut sizes: Vec<usize> = self.0.usage.lock().accounts.values().copied().collect();
         sizes.sort_unstable();
+
         let mut remaining = self.0.total - self.fair_share(sizes.len());
         for (index, &size) in sizes.iter().enumerate() {
             let level = remaining / (sizes.len() - index);
@@ -154,7 +165,8 @@ impl Account {
     /// Reserves `bytes`. Fails like [`Reservation::resize`].
     pub(crate) fn reserve(&self, bytes: usize) -> Result<Reservation> {
         let reservation = self.reservation();
-        reservation.resize(bytes).map(|()| reservation)
+        reservation.resize(bytes)?;
+        Ok(reservation)
     }
 
     /// Checks that the account could hold `bytes` in total. Fails like [`Reservation::resize`].
@@ -175,6 +187,7 @@ impl Account {
         if new > old {
             self.check_share(&usage, after)?;
         }
+
         usage.bytes = usage.bytes - before + after;
         if after == 0 {
             usage.accounts.remove(&self.id);
@@ -188,10 +201,12 @@ impl Account {
         let total = self.budget.0.total;
         let held = usage.accounts.get(&self.id).copied();
         let available = total - usage.bytes + held.unwrap_or(0);
-        let fair_share = self.budget.fair_share(usage.accounts.len() + usize::from(held.is_none()));
+        let accounts = if held.is_some() { usage.accounts.len() } else { usage.accounts.len() + 1 };
+        let fair_share = self.budget.fair_share(accounts);
         if bytes <= fair_share.clamp(available / 2, available) {
             return Ok(());
         }
+
         // The message has no changing figures, because a rule's error is logged whenever it changes.
         Err(Error::invalid(format!(
             "the tenant's {} exceed their share of the ruler's memory, which is at most half of {} (setting \
@@ -242,12 +257,12 @@ impl Drop for ReservationState {
 /// Returns the charge for an alert.
 pub(crate) fn alert_bytes(labels: &Labels, annotations: &Pairs) -> usize {
     let labels: usize = labels.iter().map(|(name, value)| pair_bytes(name, value)).sum();
-    ALERT_COPIES * (512 + labels + pairs_bytes(annotations))
+    ALERT_COPIES * (ALERT_OVERHEAD_BYTES + labels + pairs_bytes(annotations))
 }
 
 /// Returns the charge for a series.
 pub(crate) fn series_bytes(labels: &Labels) -> usize {
-    SERIES_COPIES * (64 + labels.packed().len())
+    SERIES_COPIES * (SERIES_OVERHEAD_BYTES + labels.packed().len())
 }
 
 /// Returns the size of one copy of `pairs`.
@@ -257,7 +272,7 @@ pub(crate) fn pairs_bytes(pairs: &Pairs) -> usize {
 
 /// Returns the size of one copy of a label or annotation.
 pub(crate) fn pair_bytes(name: &str, value: &str) -> usize {
-    64 + text_bytes(name) + text_bytes(value)
+    PAIR_OVERHEAD_BYTES + text_bytes(name) + text_bytes(value)
 }
 
 /// Returns the length of `text` in JSON, the largest of its forms.
@@ -265,8 +280,8 @@ pub(crate) fn text_bytes(text: &str) -> usize {
     let mut bytes = 0;
     for byte in text.as_bytes() {
         bytes += match byte {
-            b'"' | b'\\' | b'\n' | b'\r' | b'\t' => 2,
-            0..0x20 => 6,
+            b'"' | b'\\' | b'\n' | b'\r' | b'\t' => r"\n".len(),
+            0..0x20 => r"\u0000".len(),
             _ => 1,
         };
     }

@@ -1,8 +1,14 @@
 //! Ruler metrics. Names follow Loki where an equivalent exists.
 
+use std::time::Duration;
+
 use prometheus::{Gauge, GaugeVec, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Opts, Registry, Result};
 use skald_runtime::MetricFactory;
 
+use crate::schedule::seconds;
+
+const ALERTMANAGER_LABELS: [&str; 2] = ["alertmanager", "user"];
+const REMOTE_LABELS: [&str; 3] = ["remote_name", "tenant", "url"];
 const GROUP_LABELS: [&str; 2] = ["rule_group", "user"];
 
 /// All ruler metrics. The private fields have one series per rule group.
@@ -52,6 +58,7 @@ pub(crate) struct WriteMetrics {
     pub(crate) dropped: IntCounterVec,
 }
 
+/// Alertmanager metrics.
 #[derive(Clone)]
 pub(crate) struct NotificationMetrics {
     pub(crate) sent: IntCounterVec,
@@ -63,12 +70,6 @@ pub(crate) struct NotificationMetrics {
 impl Metrics {
     pub(crate) fn new(registry: &Registry) -> Result<Self> {
         let factory = MetricFactory(registry);
-        let group_gauge =
-            |name: &str, help: &str| factory.register(GaugeVec::new(Opts::new(name, help), &GROUP_LABELS)?);
-        let group_counter = |name, help| factory.counter_vec(name, help, &GROUP_LABELS);
-        let remote_counter = |name, help| factory.counter_vec(name, help, &["remote_name", "tenant", "url"]);
-        let tenant_gauge = |name, help| factory.gauge_vec(name, help, &["tenant"]);
-        const ALERTMANAGER_LABELS: [&str; 2] = ["alertmanager", "user"];
         Ok(Self {
             rules: factory.gauge_vec(
                 "loki_prometheus_rule_group_rules",
@@ -76,30 +77,37 @@ impl Metrics {
                 &GROUP_LABELS,
             )?,
             interval: group_gauge(
+                factory,
                 "loki_prometheus_rule_group_interval_seconds",
                 "Evaluation interval of the rule group.",
             )?,
-            iterations: group_counter(
+            iterations: factory.counter_vec(
                 "loki_prometheus_rule_group_iterations_total",
                 "Total rule group evaluations.",
+                &GROUP_LABELS,
             )?,
-            missed: group_counter(
+            missed: factory.counter_vec(
                 "loki_prometheus_rule_group_iterations_missed_total",
                 "Total rule group evaluations skipped because they were too far overdue.",
+                &GROUP_LABELS,
             )?,
-            backfilled: group_counter(
+            backfilled: factory.counter_vec(
                 "skald_ruler_group_iterations_backfilled_total",
                 "Total missed rule group evaluations that were backfilled.",
+                &GROUP_LABELS,
             )?,
             last_evaluation: group_gauge(
+                factory,
                 "loki_prometheus_rule_group_last_evaluation_timestamp_seconds",
                 "Timestamp of the last rule group evaluation.",
             )?,
             last_duration: group_gauge(
+                factory,
                 "loki_prometheus_rule_group_last_duration_seconds",
                 "Duration of the last rule group evaluation.",
             )?,
             stalled: group_gauge(
+                factory,
                 "skald_ruler_group_stalled_seconds",
                 "How long the rule group has waited for any of its queries to be answered.",
             )?,
@@ -108,10 +116,15 @@ impl Metrics {
                 "Number of samples produced by the last rule group evaluation.",
                 &GROUP_LABELS,
             )?,
-            evaluations: group_counter("loki_prometheus_rule_evaluations_total", "Total rule evaluations.")?,
-            failures: group_counter(
+            evaluations: factory.counter_vec(
+                "loki_prometheus_rule_evaluations_total",
+                "Total rule evaluations.",
+                &GROUP_LABELS,
+            )?,
+            failures: factory.counter_vec(
                 "loki_prometheus_rule_evaluation_failures_total",
                 "Total failed rule evaluations.",
+                &GROUP_LABELS,
             )?,
             last_reload_successful: factory.gauge_vec(
                 "loki_ruler_config_last_reload_successful",
@@ -122,77 +135,23 @@ impl Metrics {
                 "skald_ruler_sync_failures_total",
                 "Total failed attempts to read rules or their state from the store.",
             )?,
-            writes: WriteMetrics {
-                appended: factory.counter_vec(
-                    "loki_ruler_wal_samples_appended_total",
-                    "Total samples appended to the ruler WAL.",
-                    &["tenant"],
-                )?,
-                ready: tenant_gauge(
-                    "loki_ruler_wal_appender_ready",
-                    "Whether the tenant's ruler WAL is ready for appends.",
-                )?,
-                series: tenant_gauge(
-                    "loki_ruler_wal_storage_active_series",
-                    "Number of active series written by the tenant's rules.",
-                )?,
-                disk_size: tenant_gauge(
-                    "loki_ruler_wal_disk_size",
-                    "Size of the tenant's ruler WAL in bytes.",
-                )?,
-                sent: remote_counter(
-                    "loki_ruler_wal_prometheus_remote_storage_samples_total",
-                    "Total samples sent by remote write, including rejected ones.",
-                )?,
-                failed: remote_counter(
-                    "loki_ruler_wal_prometheus_remote_storage_samples_failed_total",
-                    "Total samples that remote write failed to send with a non-retryable error.",
-                )?,
-                retried: remote_counter(
-                    "loki_ruler_wal_prometheus_remote_storage_samples_retried_total",
-                    "Total samples retried by remote write.",
-                )?,
-                dropped: remote_counter(
-                    "loki_ruler_wal_prometheus_remote_storage_samples_dropped_total",
-                    "Total unsent samples dropped because the WAL exceeded its age or size limit.",
-                )?,
-            },
-            notifications: NotificationMetrics {
-                sent: factory.counter_vec(
-                    "loki_prometheus_notifications_sent_total",
-                    "Total alerts accepted by Alertmanager.",
-                    &ALERTMANAGER_LABELS,
-                )?,
-                errors: factory.counter_vec(
-                    "loki_prometheus_notifications_errors_total",
-                    "Total alerts whose delivery to Alertmanager failed. They are retried.",
-                    &ALERTMANAGER_LABELS,
-                )?,
-                dropped: factory.counter_vec(
-                    "loki_prometheus_notifications_dropped_total",
-                    "Total alerts dropped because the queue was full or they expired.",
-                    &["user"],
-                )?,
-                queue_length: factory.gauge_vec(
-                    "loki_prometheus_notifications_queue_length",
-                    "Number of alerts in the notification queue.",
-                    &["user"],
-                )?,
-            },
+            writes: WriteMetrics::new(factory)?,
+            notifications: NotificationMetrics::new(factory)?,
         })
     }
 
-    /// Creates the metrics of a group and records its rule count and its interval in `seconds`.
+    /// Creates the metrics of a group and records its rule count and its interval.
     pub(crate) fn register_group(
         &self,
         group: &str,
         tenant: &str,
         rules: usize,
-        seconds: f64,
+        interval: Duration,
     ) -> GroupMetrics {
         let labels = [group, tenant];
         self.rules.with_label_values(&labels).set(rules as i64);
-        self.interval.with_label_values(&labels).set(seconds);
+        self.interval.with_label_values(&labels).set(seconds(interval));
+
         GroupMetrics {
             iterations: self.iterations.with_label_values(&labels),
             missed: self.missed.with_label_values(&labels),
@@ -220,4 +179,83 @@ impl Metrics {
             let _ = gauges.remove_label_values(&labels);
         }
     }
+}
+
+impl WriteMetrics {
+    fn new(factory: MetricFactory<'_>) -> Result<Self> {
+        Ok(Self {
+            appended: factory.counter_vec(
+                "loki_ruler_wal_samples_appended_total",
+                "Total samples appended to the ruler WAL.",
+                &["tenant"],
+            )?,
+            ready: factory.gauge_vec(
+                "loki_ruler_wal_appender_ready",
+                "Whether the tenant's ruler WAL is ready for appends.",
+                &["tenant"],
+            )?,
+            series: factory.gauge_vec(
+                "loki_ruler_wal_storage_active_series",
+                "Number of active series written by the tenant's rules.",
+                &["tenant"],
+            )?,
+            disk_size: factory.gauge_vec(
+                "loki_ruler_wal_disk_size",
+                "Size of the tenant's ruler WAL in bytes.",
+                &["tenant"],
+            )?,
+            sent: factory.counter_vec(
+                "loki_ruler_wal_prometheus_remote_storage_samples_total",
+                "Total samples sent by remote write, including rejected ones.",
+                &REMOTE_LABELS,
+            )?,
+            failed: factory.counter_vec(
+                "loki_ruler_wal_prometheus_remote_storage_samples_failed_total",
+                "Total samples that remote write failed to send with a non-retryable error.",
+                &REMOTE_LABELS,
+            )?,
+            retried: factory.counter_vec(
+                "loki_ruler_wal_prometheus_remote_storage_samples_retried_total",
+                "Total samples retried by remote write.",
+                &REMOTE_LABELS,
+            )?,
+            dropped: factory.counter_vec(
+                "loki_ruler_wal_prometheus_remote_storage_samples_dropped_total",
+                "Total unsent samples dropped because the WAL exceeded its age or size limit.",
+                &REMOTE_LABELS,
+            )?,
+        })
+    }
+}
+
+impl NotificationMetrics {
+    fn new(factory: MetricFactory<'_>) -> Result<Self> {
+        Ok(Self {
+            sent: factory.counter_vec(
+                "loki_prometheus_notifications_sent_total",
+                "Total alerts accepted by Alertmanager.",
+                &ALERTMANAGER_LABELS,
+            )?,
+            errors: factory.counter_vec(
+                "loki_prometheus_notifications_errors_total",
+                "Total alerts whose delivery to Alertmanager failed. They are retried.",
+                &ALERTMANAGER_LABELS,
+            )?,
+            dropped: factory.counter_vec(
+                "loki_prometheus_notifications_dropped_total",
+                "Total alerts dropped because the queue was full or they expired.",
+                &["user"],
+            )?,
+            queue_length: factory.gauge_vec(
+                "loki_prometheus_notifications_queue_length",
+                "Number of alerts in the notification queue.",
+                &["user"],
+            )?,
+        })
+    }
+}
+
+/// Registers a floating-point gauge with one series per rule group.
+fn group_gauge(factory: MetricFactory<'_>, name: &str, help: &str) -> Result<GaugeVec> {
+    factory.register(GaugeVec::new(Opts::new(name, help), &GROUP_LABELS)?)
 }

@@ -8,11 +8,13 @@ mod alertmanager;
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use chrono::{DateTime, SecondsFormat};
 use parking_lot::Mutex;
 use serde::Serialize;
 use skald_model::label_text::ascii_name;
+use skald_model::time::TimestampExt as _;
 use skald_model::{Labels, TenantId, TenantLimits, TimeRange, Timestamp};
 use skald_relabel::Relabeling;
 use skald_runtime::{CancellationToken, Clock, Tasks};
@@ -21,9 +23,16 @@ use crate::config::{AlertmanagerConfig, Config};
 use crate::memory::{Budget, pairs_bytes};
 use crate::metrics::NotificationMetrics;
 use crate::rules::Pairs;
+use crate::schedule::MILLISECOND;
 use crate::serde_helpers::labels_to_pairs;
 use crate::template::ExternalConfig;
 use alertmanager::Alertmanager;
+
+/// How long delivery of a resolved alert is attempted.
+const RESOLVED_TTL: Duration = Duration::from_secs(15 * 60);
+
+/// The fixed size of an alert in a queue and in a request body.
+const QUEUED_ALERT_OVERHEAD_BYTES: usize = 1536;
 
 /// A firing or resolved alert to send.
 #[derive(Clone, Debug, PartialEq)]
@@ -59,7 +68,7 @@ impl PostableAlert {
     /// Returns the charge for the alert in a queue and in a request body. `key` is its key in the queue.
     fn memory_bytes(&self, key: &Labels) -> usize {
         let text = pairs_bytes(&self.annotations) + pairs_bytes(&self.labels) + self.generator_url.len();
-        1536 + key.packed().len() + 2 * text
+        QUEUED_ALERT_OVERHEAD_BYTES + key.packed().len() + 2 * text
     }
 }
 
@@ -83,9 +92,6 @@ struct TenantNotifier {
     alertmanagers: Vec<Arc<Alertmanager>>,
     stop: CancellationToken,
 }
-
-/// How long delivery of a resolved alert is attempted, in nanoseconds.
-const RESOLVED_TTL: i64 = 15 * 60 * skald_model::time::SECOND;
 
 impl Notifier {
     pub(crate) fn new(
@@ -116,22 +122,23 @@ impl Notifier {
         if notifier.alertmanagers.is_empty() {
             return;
         }
-        let to_postable = |notification| self.to_postable(&notifier.relabeling, notification);
+
         // Each alert is charged before the next one is built.
-        for (labels, alert) in notifications.into_iter().filter_map(to_postable) {
+        for notification in notifications {
+            let labels = notification.labels.clone();
+            let Some(alert) = self.to_postable(&notifier.relabeling, notification) else { continue };
             for alertmanager in &notifier.alertmanagers {
                 alertmanager.enqueue(labels.clone(), alert.clone());
             }
         }
-        notifier.alertmanagers.iter().for_each(|alertmanager| alertmanager.flush());
+
+        for alertmanager in &notifier.alertmanagers {
+            alertmanager.flush();
+        }
     }
 
-    /// Applies external labels and relabeling. Returns the queue key and the alert, unless it is dropped.
-    fn to_postable(
-        &self,
-        relabeling: &Relabeling,
-        notification: Notification,
-    ) -> Option<(Labels, PostableAlert)> {
+    /// Applies external labels and relabeling. Returns `None` if that drops the alert.
+    fn to_postable(&self, relabeling: &Relabeling, notification: Notification) -> Option<PostableAlert> {
         let mut labels = labels_to_pairs(&notification.labels);
         for (name, value) in &self.external.labels {
             labels.entry(name.clone()).or_insert_with(|| value.clone());
@@ -139,20 +146,22 @@ impl Notifier {
         if !relabeling.apply(&mut labels) || labels.is_empty() {
             return None;
         }
-        let expires_at = notification.ends_at + if notification.is_resolved { RESOLVED_TTL } else { 0 };
+
+        let ends_at = notification.ends_at;
+        let expires_at = if notification.is_resolved { ends_at.plus(RESOLVED_TTL) } else { ends_at };
+
         // With a Grafana data source or without a base URL, the link is exactly Loki's, which has no time.
-        let range = notification
-            .trigger_range
-            .filter(|_| self.datasource_uid.is_empty() && !self.external.url.is_empty());
-        let alert = PostableAlert {
+        let links_to_web_ui = self.datasource_uid.is_empty() && !self.external.url.is_empty();
+        let range = if links_to_web_ui { notification.trigger_range } else { None };
+
+        Some(PostableAlert {
             annotations: notification.annotations,
-            ends_at: format_time(notification.ends_at),
+            ends_at: format_time(ends_at),
             starts_at: format_time(notification.starts_at),
             generator_url: explore_link(&self.external.url, &notification.query, &self.datasource_uid, range),
             labels: labels.into_iter().map(|(name, value)| (ascii_name(&name), value)).collect(),
             expires_at,
-        };
-        Some((notification.labels, alert))
+        })
     }
 
     /// Returns the tenant's notifier, restarting it if its configuration has changed.
@@ -162,6 +171,7 @@ impl Notifier {
         if let Some(existing) = tenants.get(tenant).filter(|existing| existing.config == config) {
             return existing.clone();
         }
+
         if let Some(old) = tenants.remove(tenant) {
             old.stop.cancel();
         }
@@ -183,25 +193,9 @@ impl Notifier {
             tracing::error!(%tenant, %error, "ignoring invalid alert_relabel_configs");
             Relabeling::default()
         });
+        let alertmanagers = self.create_clients(tenant, &config);
+
         let stop = CancellationToken::new();
-        let mut alertmanagers = vec![];
-        let mut names = HashSet::new();
-        for url in config.alertmanager_url.split_list() {
-            match Alertmanager::new(
-                &url,
-                &mut names,
-                tenant,
-                &config,
-                self.clock.clone(),
-                &self.metrics,
-                &self.memory,
-            ) {
-                Ok(alertmanager) => alertmanagers.push(Arc::new(alertmanager)),
-                Err(error) => {
-                    tracing::error!(%tenant, error = error.to_string(), "failed to create Alertmanager client")
-                }
-            }
-        }
         for alertmanager in &alertmanagers {
             let alertmanager = alertmanager.clone();
             let stop = stop.clone();
@@ -215,6 +209,23 @@ impl Notifier {
             });
         }
         TenantNotifier { config, relabeling, alertmanagers, stop }
+    }
+
+    /// Creates a client for each Alertmanager URL. Skips and logs those whose settings are invalid.
+    fn create_clients(&self, tenant: &TenantId, config: &AlertmanagerConfig) -> Vec<Arc<Alertmanager>> {
+        let Self { clock, metrics, memory, .. } = self;
+        let mut clients = vec![];
+        let mut names = HashSet::new();
+        for url in config.alertmanager_url.split_list() {
+            match Alertmanager::new(&url, &mut names, tenant, config, clock.clone(), metrics, memory) {
+                Ok(client) => clients.push(Arc::new(client)),
+                Err(error) => {
+                    let error = error.to_string();
+                    tracing::error!(%tenant, error, "failed to create Alertmanager client");
+                }
+            }
+        }
+        clients
     }
 
     /// Returns the global configuration with the tenant's overrides applied.
@@ -241,13 +252,15 @@ pub(crate) fn explore_link(
     if !datasource_uid.is_empty() {
         explore_query["datasource"] = serde_json::json!({ "type": "loki", "uid": datasource_uid });
     }
+
     let mut left = serde_json::json!({ "queries": [explore_query] });
     if let Some(range) = range {
         // Grafana takes Unix milliseconds. The range is rounded outward.
-        let [from, to] =
-            [range.start / 1_000_000, (range.end - 1) / 1_000_000 + 1].map(|millis| millis.to_string());
-        left["range"] = serde_json::json!({ "from": from, "to": to });
+        let from = range.start / MILLISECOND;
+        let to = (range.end - 1) / MILLISECOND + 1;
+        left["range"] = serde_json::json!({ "from": from.to_string(), "to": to.to_string() });
     }
+
     let left = left.to_string();
     let query = url::form_urlencoded::Serializer::new(String::new()).append_pair("left", &left).finish();
     format!("{}/explore?{query}", base.trim_end_matches('/'))

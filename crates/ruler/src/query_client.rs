@@ -49,9 +49,6 @@ pub trait QueryClient: Send + Sync + 'static {
     ) -> Result<Vec<String>>;
 }
 
-/// Prometheus' error message for a rule whose result has the wrong type.
-pub(crate) const NOT_VECTOR_ERROR: &str = "rule result is not a vector or scalar";
-
 /// Sends queries to the cluster's query frontends, local or remote.
 pub struct FrontendQueryClient(Arc<Topology>);
 
@@ -68,6 +65,7 @@ impl FrontendQueryClient {
     {
         let view = self.0.view();
         let frontends = view.frontends();
+
         let mut last_error = Error::unavailable("no query frontend available");
         let first = skald_runtime::random() as usize % frontends.len().max(1);
         for member in frontends.iter().cycle().skip(first).take(frontends.len()) {
@@ -99,6 +97,7 @@ impl QueryClient for FrontendQueryClient {
             direction: Direction::Backward,
             tags: tags.to_owned(),
         };
+
         let response = self.call_with_failover(|frontend| {
             let request = request.clone();
             async move { frontend.query(request).await }
@@ -127,10 +126,12 @@ impl QueryClient for FrontendQueryClient {
             tags: "source=ruler".to_owned(),
             with_ties: false,
         };
+
         let response = self.call_with_failover(|frontend| {
             let request = request.clone();
             async move { frontend.query_range(request).await }
         });
+
         match response.await?.data {
             QueryData::Streams(entries) => {
                 Ok(entries.iter().map(|entry| String::from_utf8_lossy(&entry.line).into_owned()).collect())
@@ -141,12 +142,19 @@ impl QueryClient for FrontendQueryClient {
 }
 
 fn into_samples(data: QueryData) -> Result<Vec<Sample>> {
-    let sample = |series: Series| {
-        series.samples.first().map(|(_, value)| Sample { labels: series.labels.clone(), value: *value })
-    };
     match data {
-        QueryData::Vector(series) => Ok(series.into_iter().filter_map(sample).collect()),
+        QueryData::Vector(series) => Ok(series.into_iter().filter_map(first_sample).collect()),
         QueryData::Scalar(_, value) => Ok(vec![Sample { labels: Labels::empty(), value }]),
-        QueryData::Streams(_) | QueryData::Matrix(_) => Err(Error::invalid(NOT_VECTOR_ERROR)),
+        QueryData::Streams(_) | QueryData::Matrix(_) => Err(not_a_vector()),
     }
+}
+
+fn first_sample(series: Series) -> Option<Sample> {
+    let (_, value) = *series.samples.first()?;
+    Some(Sample { labels: series.labels, value })
+}
+
+/// Returns Prometheus' error for a rule whose result has the wrong type.
+pub(crate) fn not_a_vector() -> Error {
+    Error::invalid("rule result is not a vector or scalar")
 }

@@ -9,9 +9,10 @@ mod proto;
 mod wal;
 
 use std::collections::{BTreeMap, HashMap};
+use std::io;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use parking_lot::Mutex;
 use prost::Message as _;
@@ -22,6 +23,7 @@ use crate::config::{RemoteWriteConfig, WalConfig, WriteClientConfig};
 use crate::memory::Budget;
 use crate::metrics::WriteMetrics;
 use crate::query_client::Sample;
+use crate::schedule::MILLISECOND;
 use client::WriteClient;
 use proto::{TimeSeries, WriteRequest};
 use wal::Wal;
@@ -82,35 +84,26 @@ impl RemoteWriter {
         for tenant in entries.filter_map(|entry| TenantId::new(entry.file_name().to_str()?).ok()) {
             self.tenant_writer(&tenant);
         }
+
         let writer = self.clone();
         self.tasks.spawn_every("ruler-wal-truncate", TRUNCATE_INTERVAL, move || {
             let writer = writer.clone();
-            async move { drop(skald_runtime::blocking(move || writer.truncate_wals()).await) }
+            async move {
+                // After a panic, the next run tries again.
+                let _ = skald_runtime::blocking(move || writer.truncate_wals()).await;
+            }
         });
     }
 
     /// Appends samples with timestamp `time` and syncs them to disk. On I/O errors, logs and drops them.
     pub(crate) async fn append(self: &Arc<Self>, tenant: &TenantId, samples: Vec<Sample>, time: Timestamp) {
-        let time_ms = time.div_euclid(1_000_000);
         let writer = self.clone();
         let tenant_id = tenant.clone();
-        let count = samples.len() as u64;
-        let append = move || {
-            let Some(tenant) = writer.tenant_writer(&tenant_id) else { return Ok(false) };
-            let mut record = vec![];
-            for (index, sample) in samples.iter().enumerate() {
-                // Concatenated messages decode as one.
-                let series = vec![TimeSeries::new(&sample.labels, &[(time_ms, sample.value)])];
-                record.extend(WriteRequest { series }.encode_to_vec());
-                if record.len() >= RECORD_BYTES || index + 1 == samples.len() {
-                    tenant.wal.append(&std::mem::take(&mut record))?;
-                }
-            }
-            Ok::<_, std::io::Error>(true)
-        };
-        match skald_runtime::blocking(append).await {
-            Ok(Ok(true)) => self.metrics.appended.with_label_values(&[tenant.as_str()]).inc_by(count),
-            Ok(Ok(false)) => {}
+        let result =
+            skald_runtime::blocking(move || writer.append_blocking(&tenant_id, &samples, time)).await;
+
+        match result {
+            Ok(Ok(())) => {}
             Ok(Err(error)) => {
                 if let Some(repeats) = self.error_throttle.record() {
                     tracing::error!(%tenant, %error, repeats, "failed to append to ruler WAL, dropping samples");
@@ -118,6 +111,24 @@ impl RemoteWriter {
             }
             Err(error) => tracing::error!(%tenant, %error, "ruler WAL append task failed, dropping samples"),
         }
+    }
+
+    fn append_blocking(&self, tenant: &TenantId, samples: &[Sample], time: Timestamp) -> io::Result<()> {
+        let Some(writer) = self.tenant_writer(tenant) else { return Ok(()) };
+        let time_ms = time.div_euclid(MILLISECOND);
+
+        let mut record = vec![];
+        for (index, sample) in samples.iter().enumerate() {
+            // Concatenated messages decode as one.
+            let series = vec![TimeSeries::new(&sample.labels, &[(time_ms, sample.value)])];
+            record.extend(WriteRequest { series }.encode_to_vec());
+            if record.len() >= RECORD_BYTES || index + 1 == samples.len() {
+                writer.wal.append(&std::mem::take(&mut record))?;
+            }
+        }
+
+        self.metrics.appended.with_label_values(&[tenant.as_str()]).inc_by(samples.len() as u64);
+        Ok(())
     }
 
     /// Updates the tenant's active series gauge.
@@ -135,22 +146,22 @@ impl RemoteWriter {
         if let Some(existing) = tenants.get(tenant).filter(|existing| existing.configs == configs) {
             return Some(existing.clone());
         }
-        let wal = tenants.remove(tenant).map(|old| {
+
+        let mut wal = None;
+        if let Some(old) = tenants.remove(tenant) {
             old.stop.cancel();
             self.metrics.ready.with_label_values(&[tenant.as_str()]).set(0);
-            old.wal.clone()
-        });
+            wal = Some(old.wal.clone());
+        }
         if configs.is_empty() {
             return None;
         }
+
         let directory = self.wal_config.dir.join(tenant.as_str());
-        let opened = wal.map_or_else(|| Wal::open(&directory).map(Arc::new), Ok);
-        self.metrics.ready.with_label_values(&[tenant.as_str()]).set(i64::from(opened.is_ok()));
-        let log = |error: &std::io::Error| {
-            tracing::error!(%tenant, directory = %directory.display(), %error, "failed to open ruler WAL");
-        };
-        let wal = opened.inspect_err(log).ok()?;
-        let writer = Arc::new(self.start_clients(tenant, wal, configs, &directory));
+        let wal = wal.or_else(|| open_wal(tenant, &directory));
+        self.metrics.ready.with_label_values(&[tenant.as_str()]).set(i64::from(wal.is_some()));
+
+        let writer = Arc::new(self.start_clients(tenant, wal?, configs, &directory));
         tenants.insert(tenant.clone(), writer.clone());
         Some(writer)
     }
@@ -171,10 +182,12 @@ impl RemoteWriter {
             match WriteClient::new(name, config, tenant.as_str(), add_org_id, position_file, &self.metrics) {
                 Ok(client) => clients.push(Arc::new(client)),
                 Err(error) => {
-                    tracing::error!(%tenant, client = name, error = error.to_string(), "failed to create remote write client")
+                    let error = error.to_string();
+                    tracing::error!(%tenant, client = name, error, "failed to create remote write client");
                 }
             }
         }
+
         for client in &clients {
             let client = client.clone();
             let wal = wal.clone();
@@ -198,6 +211,7 @@ impl RemoteWriter {
         if !self.config.enabled || limits.ruler_remote_write_disabled {
             return ClientConfigs::new();
         }
+
         let clients =
             crate::overrides::remote_write(self.config.clients.clone(), &limits.ruler_remote_write_config);
         clients.unwrap_or_else(|error| {
@@ -207,25 +221,43 @@ impl RemoteWriter {
     }
 
     fn truncate_wals(&self) {
-        let tenants: Vec<_> = self.tenants.lock().iter().map(|(t, w)| (t.clone(), w.clone())).collect();
+        let tenants = self.tenants.lock().clone();
         #[expect(clippy::disallowed_methods, reason = "compared with file modification times")]
-        let now = std::time::SystemTime::now();
+        let now = SystemTime::now();
         for (tenant, writer) in tenants {
-            let min_position =
-                writer.clients.iter().map(|client| client.position()).min().unwrap_or_default();
-            let mut samples = 0;
-            let count =
-                |record: Vec<u8>| samples += WriteRequest::decode(&record[..]).map_or(0, |r| r.series.len());
-            let WalConfig { max_age, max_size, .. } = self.wal_config;
-            match writer.wal.truncate(min_position, now, max_age, max_size, count) {
-                Ok(size) => self.metrics.disk_size.with_label_values(&[tenant.as_str()]).set(size as i64),
-                Err(error) => tracing::warn!(%tenant, %error, "failed to truncate ruler WAL"),
+            self.truncate_wal(&tenant, &writer, now);
+        }
+    }
+
+    /// Deletes obsolete segments, and counts their unsent samples as dropped by the slowest clients.
+    fn truncate_wal(&self, tenant: &TenantId, writer: &TenantWriter, now: SystemTime) {
+        let WalConfig { max_age, max_size, .. } = self.wal_config;
+        let min_position = writer.clients.iter().map(|client| client.position()).min().unwrap_or_default();
+
+        let mut samples = 0;
+        let result = writer.wal.truncate(min_position, now, max_age, max_size, |record| {
+            samples += WriteRequest::decode(&record[..]).map_or(0, |request| request.series.len());
+        });
+        match result {
+            Ok(size) => self.metrics.disk_size.with_label_values(&[tenant.as_str()]).set(size as i64),
+            Err(error) => tracing::warn!(%tenant, %error, "failed to truncate ruler WAL"),
+        }
+
+        if samples > 0 {
+            tracing::error!(%tenant, samples, "ruler WAL exceeded max_age or max_size, dropped unsent samples");
+            for client in writer.clients.iter().filter(|client| client.position() <= min_position) {
+                client.record_dropped(samples);
             }
-            if samples > 0 {
-                tracing::error!(%tenant, samples, "ruler WAL exceeded max_age or max_size, dropped unsent samples");
-                let slowest = writer.clients.iter().filter(|client| client.position() <= min_position);
-                slowest.for_each(|client| client.record_dropped(samples));
-            }
+        }
+    }
+}
+
+fn open_wal(tenant: &TenantId, directory: &Path) -> Option<Arc<Wal>> {
+    match Wal::open(directory) {
+        Ok(wal) => Some(Arc::new(wal)),
+        Err(error) => {
+            tracing::error!(%tenant, directory = %directory.display(), %error, "failed to open ruler WAL");
+            None
         }
     }
 }
@@ -243,10 +275,10 @@ pub struct BackfillSeries {
 ///
 /// # Errors
 /// Fails if the request exceeds Snappy's maximum input size.
-pub fn encode_remote_write(series: &[BackfillSeries]) -> Result<Vec<u8>, String> {
+pub fn encode_remote_write(series: &[BackfillSeries]) -> Result<Vec<u8>, snap::Error> {
     let series = series.iter().map(|series| TimeSeries::new(&series.labels, &series.samples)).collect();
     let request = WriteRequest { series }.encode_to_vec();
-    snap::raw::Encoder::new().compress_vec(&request).map_err(|e| e.to_string())
+    snap::raw::Encoder::new().compress_vec(&request)
 }
 
 fn sanitize_file_name(name: &str) -> String {

@@ -10,7 +10,8 @@ use crate::alerts::{Alert, Alerts};
 use crate::compiled::CompiledRule;
 use crate::group::Group;
 use crate::notifier::format_time;
-use crate::rules::Pairs;
+use crate::rules::{Pairs, Rule};
+use crate::schedule::seconds;
 use crate::serde_helpers::{labels_to_pairs, pairs_to_labels};
 use crate::state::{GroupState, RuleState};
 
@@ -82,6 +83,26 @@ struct Evaluation {
     evaluation_time: f64,
 }
 
+impl Evaluation {
+    fn new(rule: &Rule, state: &RuleState) -> Self {
+        let health = if !state.error.is_empty() {
+            "err"
+        } else if state.evaluated_at.is_some() {
+            "ok"
+        } else {
+            "unknown"
+        };
+
+        Self {
+            health,
+            last_error: state.error.clone(),
+            kind: if rule.is_alerting() { "alerting" } else { "recording" },
+            last_evaluation: time_or_never(state.evaluated_at),
+            evaluation_time: state.duration_seconds,
+        }
+    }
+}
+
 fn is_zero(number: &f64) -> bool {
     *number == 0.0
 }
@@ -109,60 +130,63 @@ pub(crate) fn group_response<'g>(
     filter: &RuleFilter,
     selectors: &[Option<Selector>],
 ) -> Option<GroupResponse<'g>> {
-    let is_allowed = |allowed: &[String], name: &str| allowed.is_empty() || allowed.iter().any(|a| a == name);
     if !is_allowed(&filter.groups, &group.id.name) || !is_allowed(&filter.namespaces, &group.id.namespace) {
         return None;
     }
-    let rules = group.rules.iter().zip(&state.rules).filter(|(rule, _)| {
-        let kind = if rule.rule.is_alerting() { RuleKind::Alerting } else { RuleKind::Recording };
-        filter.kind.is_none_or(|expected| expected == kind)
-            && is_allowed(&filter.names, rule.rule.name())
-            && matches_selectors(selectors, &rule.rule.labels)
-    });
-    let rules: Vec<_> =
-        rules.map(|(rule, state)| rule_response(rule, state, filter.exclude_alerts)).collect();
-    let response = GroupResponse {
+
+    let rules: Vec<_> = group
+        .rules
+        .iter()
+        .zip(&state.rules)
+        .filter(|(rule, _)| matches_filter(&rule.rule, filter, selectors))
+        .map(|(rule, state)| rule_response(rule, state, filter))
+        .collect();
+    if rules.is_empty() {
+        return None;
+    }
+
+    Some(GroupResponse {
         name: &group.id.name,
         file: &group.id.namespace,
-        interval: group.interval as f64 / 1e9,
-        query_offset: group.query_offset as f64 / 1e9,
+        interval: seconds(group.interval),
+        query_offset: seconds(group.query_offset),
         limit: group.definition.limit,
         last_evaluation: time_or_never(state.rules.iter().filter_map(|rule| rule.evaluated_at).max()),
         evaluation_time: state.duration_seconds,
         rules,
-    };
-    (!response.rules.is_empty()).then_some(response)
+    })
 }
 
-fn rule_response<'g>(rule: &'g CompiledRule, state: &'g RuleState, exclude_alerts: bool) -> RuleResponse<'g> {
-    let seconds = |duration: Option<std::time::Duration>| duration.unwrap_or_default().as_secs_f64();
-    let is_alerting = rule.rule.is_alerting();
+fn matches_filter(rule: &Rule, filter: &RuleFilter, selectors: &[Option<Selector>]) -> bool {
+    let kind = if rule.is_alerting() { RuleKind::Alerting } else { RuleKind::Recording };
+    filter.kind.is_none_or(|expected| expected == kind)
+        && is_allowed(&filter.names, rule.name())
+        && matches_selectors(selectors, &rule.labels)
+}
+
+/// An empty list allows every name.
+fn is_allowed(names: &[String], name: &str) -> bool {
+    names.is_empty() || names.iter().any(|allowed| allowed == name)
+}
+
+fn rule_response<'g>(rule: &'g CompiledRule, state: &'g RuleState, filter: &RuleFilter) -> RuleResponse<'g> {
     let name = rule.rule.name();
     let query = rule.display_query.as_str();
     let labels = &rule.rule.labels;
-    let evaluation = Evaluation {
-        health: match (state.evaluated_at, state.error.is_empty()) {
-            (_, false) => "err",
-            (Some(_), true) => "ok",
-            (None, true) => "unknown",
-        },
-        last_error: state.error.clone(),
-        kind: if is_alerting { "alerting" } else { "recording" },
-        last_evaluation: time_or_never(state.evaluated_at),
-        evaluation_time: state.duration_seconds,
-    };
-    if !is_alerting {
+    let evaluation = Evaluation::new(&rule.rule, state);
+    if !rule.rule.is_alerting() {
         return RuleResponse::Recording { name, query, labels, evaluation };
     }
+
     RuleResponse::Alerting {
         state: if state.evaluated_at.is_none() { "unknown" } else { state.alerts.state().as_str() },
         name,
         query,
-        duration: seconds(rule.rule.hold_duration),
-        keep_firing_for: seconds(rule.rule.keep_firing_for),
+        duration: rule.hold_duration().as_secs_f64(),
+        keep_firing_for: rule.rule.keep_firing_for.unwrap_or_default().as_secs_f64(),
         labels,
         annotations: &rule.rule.annotations,
-        alerts: (!exclude_alerts).then(|| alert_responses(&state.alerts)),
+        alerts: if filter.exclude_alerts { None } else { Some(alert_responses(&state.alerts)) },
         evaluation,
     }
 }
@@ -198,10 +222,13 @@ fn format_scientific(value: f64) -> String {
     if !value.is_finite() {
         return skald_gotext::units::format_float(value);
     }
+
     let text = format!("{value:e}");
     let (mantissa, exponent) = text.split_once('e').unwrap_or((&text, "0"));
-    let (sign, digits) = exponent.strip_prefix('-').map_or(('+', exponent), |digits| ('-', digits));
-    format!("{mantissa}e{sign}{digits:0>2}")
+    match exponent.strip_prefix('-') {
+        Some(digits) => format!("{mantissa}e-{digits:0>2}"),
+        None => format!("{mantissa}e+{exponent:0>2}"),
+    }
 }
 
 #[cfg(test)]

@@ -8,40 +8,52 @@ use std::ops::Range;
 use std::time::Duration;
 
 use skald_model::Timestamp;
-use skald_model::time::SECOND;
+use skald_model::time::{SECOND, TimestampExt as _, nanos};
 use xxhash_rust::xxh3::xxh3_64;
 
-/// Evaluations overdue by at most this many nanoseconds are never skipped, however short the interval.
-const MAX_CATCH_UP_LAG: i64 = 10 * SECOND;
+/// Nanoseconds in one millisecond.
+pub(crate) const MILLISECOND: i64 = SECOND / 1000;
 
-/// Converts a duration to nanoseconds, saturating.
-pub(crate) fn nanos(duration: Duration) -> i64 {
-    i64::try_from(duration.as_nanos()).unwrap_or(i64::MAX)
+const MIN_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Evaluations overdue by at most this long are never skipped, however short the interval.
+const MAX_CATCH_UP_LAG: Duration = Duration::from_secs(10);
+
+/// Returns `duration` in seconds. Unlike [`Duration::as_secs_f64`], it rounds once, so `1.14s` prints as 1.14.
+pub(crate) fn seconds(duration: Duration) -> f64 {
+    nanos(duration) as f64 / SECOND as f64
 }
 
 /// One evaluation per interval, at an offset hashed from the group's key to spread the load.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Schedule {
-    interval: i64,
-    offset: i64,
+    interval: Duration,
+    offset: Duration,
+}
+
+/// The next evaluation of a group.
+pub(crate) struct DueEvaluation {
+    pub(crate) time: Timestamp,
+    /// The number of evaluations that are skipped before it.
+    pub(crate) missed: u64,
 }
 
 impl Schedule {
-    /// Creates the schedule for the group `key`. `interval` is in nanoseconds, and raised to at least 100 ms.
-    pub(crate) fn new(interval: i64, key: &str) -> Self {
-        let interval = interval.max(SECOND / 10);
+    /// Creates the schedule for the group `key`. `interval` is raised to at least [`MIN_INTERVAL`].
+    pub(crate) fn new(interval: Duration, key: &str) -> Self {
+        let interval = interval.max(MIN_INTERVAL);
         // Prometheus samples have millisecond timestamps.
-        let millis = (interval / 1_000_000) as u64;
-        Self { interval, offset: (xxh3_64(key.as_bytes()) % millis) as i64 * 1_000_000 }
+        let offset_millis = xxh3_64(key.as_bytes()) % interval.as_millis() as u64;
+        Self { interval, offset: Duration::from_millis(offset_millis) }
     }
 
     /// Returns the first scheduled timestamp after `time`.
     pub(crate) fn next_after(&self, time: Timestamp) -> Timestamp {
-        let elapsed = (time - self.offset).rem_euclid(self.interval);
-        time - elapsed + self.interval
+        let elapsed_nanos = time.minus(self.offset).rem_euclid(nanos(self.interval));
+        (time - elapsed_nanos).plus(self.interval)
     }
 
-    /// Returns the next timestamp to evaluate and the number of evaluations skipped before it.
+    /// Returns the next evaluation to run.
     ///
     /// Evaluations missed during an outage, that is up to `backfill.until`, are backfilled unless they are
     /// older than `backfill.tolerance`. If evaluations are merely slower than the interval, the schedule
@@ -51,19 +63,22 @@ impl Schedule {
         last_evaluation: Option<Timestamp>,
         now: Timestamp,
         backfill: BackfillWindow,
-    ) -> (Timestamp, u64) {
+    ) -> DueEvaluation {
         let Some(last_evaluation) = last_evaluation.filter(|last_evaluation| *last_evaluation <= now) else {
-            return (self.next_after(now), 0);
+            return DueEvaluation { time: self.next_after(now), missed: 0 };
         };
+
         let next = self.next_after(last_evaluation);
-        let first = if next <= backfill.until {
-            self.next_after(now - backfill.tolerance.max(self.interval) - 1)
-        } else if now - next <= MAX_CATCH_UP_LAG {
+        let oldest_allowed = if next <= backfill.until {
+            self.next_after(now.minus(backfill.tolerance.max(self.interval)) - 1)
+        } else if now.since(next) <= MAX_CATCH_UP_LAG {
             next
         } else {
-            self.next_after(now) - self.interval
+            self.next_after(now).minus(self.interval)
         };
-        if first > next { (first, ((first - next) / self.interval) as u64) } else { (next, 0) }
+
+        let time = next.max(oldest_allowed);
+        DueEvaluation { time, missed: ((time - next) / nanos(self.interval)) as u64 }
     }
 }
 
@@ -72,8 +87,8 @@ impl Schedule {
 pub(crate) struct BackfillWindow {
     /// The end of the last outage, or of the catching up that followed it.
     pub(crate) until: Timestamp,
-    /// Maximum age of a backfilled evaluation, in nanoseconds.
-    pub(crate) tolerance: i64,
+    /// Maximum age of a backfilled evaluation.
+    pub(crate) tolerance: Duration,
 }
 
 impl BackfillWindow {
@@ -83,8 +98,8 @@ impl BackfillWindow {
     /// So if this evaluation was a backfill, the window is extended to the moment it finished. The exception
     /// is an evaluation that took a whole `interval` or longer, because at that pace the ruler would never
     /// catch up.
-    pub(crate) fn extend(&mut self, time: Timestamp, evaluation: Range<Timestamp>, interval: i64) {
-        if time <= self.until && evaluation.end - evaluation.start < interval {
+    pub(crate) fn extend(&mut self, time: Timestamp, evaluation: Range<Timestamp>, interval: Duration) {
+        if time <= self.until && evaluation.end.since(evaluation.start) < interval {
             self.until = evaluation.end;
         }
     }
@@ -98,12 +113,12 @@ mod tests {
 
     #[test]
     fn backfills_only_outages() {
-        let schedule = Schedule { interval: 10 * SECOND, offset: 3 * SECOND };
+        let schedule = Schedule { interval: Duration::from_secs(10), offset: Duration::from_secs(3) };
         // Evaluations are due at seconds 3, 13, 23 and so on. Returns the next one at second 100, and the
         // number skipped, if the last outage ended at `until`.
         let due = |last_evaluation: Option<i64>, until: i64| {
-            let backfill = BackfillWindow { until: until * SECOND, tolerance: 50 * SECOND };
-            let (time, missed) =
+            let backfill = BackfillWindow { until: until * SECOND, tolerance: Duration::from_secs(50) };
+            let DueEvaluation { time, missed } =
                 schedule.next_due(last_evaluation.map(|seconds| seconds * SECOND), 100 * SECOND, backfill);
             (time / SECOND, missed)
         };
@@ -121,15 +136,15 @@ mod tests {
 
     #[test]
     fn backfill_catches_up_unless_evaluations_are_slow() {
-        let schedule = Schedule { interval: 10 * SECOND, offset: 0 };
+        let schedule = Schedule { interval: Duration::from_secs(10), offset: Duration::ZERO };
         // Counts the skipped evaluations after a 1,000 s outage, if each evaluation takes `seconds`.
         let missed_with_duration = |seconds: i64| {
             let mut now = 1000 * SECOND;
             let mut last_evaluation = 0;
             let mut total_missed = 0;
-            let mut backfill = BackfillWindow { until: now, tolerance: 3600 * SECOND };
+            let mut backfill = BackfillWindow { until: now, tolerance: Duration::from_secs(3600) };
             while last_evaluation < 5000 * SECOND {
-                let (time, missed) = schedule.next_due(Some(last_evaluation), now, backfill);
+                let DueEvaluation { time, missed } = schedule.next_due(Some(last_evaluation), now, backfill);
                 now = now.max(time);
                 let end = now + seconds * SECOND;
                 backfill.extend(time, now..end, schedule.interval);
@@ -146,14 +161,14 @@ mod tests {
     proptest! {
         #[test]
         fn timestamps_are_evenly_spaced_and_independent_of_start(
-            seconds in 1i64..100_000,
+            seconds in 1u64..100_000,
             key in "[a-z]{0,9}",
             start in -1_000_000_000_000_000i64..1_000_000_000_000_000,
         ) {
-            let schedule = Schedule::new(seconds * SECOND, &key);
+            let schedule = Schedule::new(Duration::from_secs(seconds), &key);
             let first = schedule.next_after(start);
-            prop_assert!(first > start && first - start <= schedule.interval);
-            prop_assert_eq!(schedule.next_after(first), first + schedule.interval);
+            prop_assert!(first > start && first - start <= nanos(schedule.interval));
+            prop_assert_eq!(schedule.next_after(first), first + nanos(schedule.interval));
             prop_assert_eq!(schedule.next_after(first - 1), first);
             prop_assert_eq!(first % 1_000_000, 0);
         }

@@ -12,10 +12,10 @@ use skald_rpc::Rules;
 use skald_rpc::rules::{GroupFilter, RuleFilter};
 use tokio::sync::OwnedSemaphorePermit;
 
-use crate::group::Group;
+use crate::group::{Group, GroupName, GroupSnapshot};
 use crate::memory::{Reservation, TenantMemory};
 use crate::response::{alert_responses, group_response, parse_selectors};
-use crate::ruler::Ruler;
+use crate::ruler::{LoadedGroup, Ruler};
 use crate::rules::{
     RuleGroup, group_to_yaml, groups_to_yaml, parse_memory_bytes, parse_unvalidated_group, validate_groups,
 };
@@ -24,6 +24,8 @@ use crate::store::{NamespaceRules, group_not_found, namespace_not_found};
 
 /// How long a read waits for the store before it answers from what the ruler has loaded.
 const STORE_TIMEOUT: Duration = Duration::from_secs(2);
+/// How much longer it waits if the ruler has loaded nothing.
+const STORE_GRACE_PERIOD: Duration = Duration::from_secs(8);
 
 const UNKNOWN_STATE: &str =
     "the state of rules that another ruler evaluates cannot be read from the object store";
@@ -62,6 +64,23 @@ impl Request {
         let result = skald_runtime::blocking(move || work(&request)).await;
         result.map_err(|e| Error::internal(format!("failed to process rules: {e}")))?
     }
+
+    /// Parses and validates a group that is to run under `policy`, charging the work to this request.
+    fn parse_group(&self, yaml: &str, namespace: &str, policy: LabelPolicy) -> Result<RuleGroup> {
+        // The clauses of a policy were parsed separately, and together may exceed the regex budget. A group
+        // that cannot be read back would disable its namespace, including the groups of other teams.
+        policy.to_string().parse::<LabelPolicy>()?;
+
+        self.reservation.resize(parse_memory_bytes(yaml))?;
+        let group = RuleGroup { policy, ..parse_unvalidated_group(yaml)? };
+
+        // Validation compiles the rules.
+        self.reservation.resize(group.memory_bytes(namespace))?;
+        validate_groups(std::slice::from_ref(&group)).map_err(|errors| Error::invalid(errors.to_string()))?;
+
+        self.reservation.resize(0)?;
+        Ok(group)
+    }
 }
 
 #[async_trait]
@@ -77,8 +96,11 @@ impl Rules for Ruler {
         if by_namespace.values().all(Vec::is_empty) {
             return Err(Error::new(Kind::NotFound, "no rule groups found"));
         }
+
         if !filter.labels.is_empty() {
-            by_namespace.values_mut().for_each(|groups| retain_by_labels(groups, &filter.labels));
+            for groups in by_namespace.values_mut() {
+                retain_by_labels(groups, &filter.labels);
+            }
         }
         by_namespace.retain(|_, groups| !groups.is_empty());
         request.run(move |_| Ok(groups_to_yaml(&by_namespace))).await
@@ -109,22 +131,13 @@ impl Rules for Ruler {
     ) -> Result<String> {
         validate_namespace(namespace)?;
         let request = self.begin_request(tenant, Access::Change).await?;
+
         let yaml = yaml.to_owned();
         let owned_namespace = namespace.to_owned();
         let group_policy = policy.for_tenant(tenant);
-        let parse = move |request: &Request| {
-            // The clauses of a policy were parsed separately, and together may exceed the regex budget. A group
-            // that cannot be read back would disable its namespace, including the groups of other teams.
-            group_policy.to_string().parse::<LabelPolicy>()?;
-            request.reservation.resize(parse_memory_bytes(&yaml))?;
-            let group = RuleGroup { policy: group_policy, ..parse_unvalidated_group(&yaml)? };
-            // Validation compiles the rules.
-            request.reservation.resize(group.memory_bytes(&owned_namespace))?;
-            validate_groups(std::slice::from_ref(&group))
-                .map_err(|errors| Error::invalid(errors.to_string()))?;
-            request.reservation.resize(0).map(|()| group)
-        };
-        let mut group = request.run(parse).await?;
+        let mut group =
+            request.run(move |request| request.parse_group(&yaml, &owned_namespace, group_policy)).await?;
+
         if let Some(stored) = self.stored_policy(tenant, policy, namespace, &group.name).await? {
             if !policy.contains(tenant, &stored) {
                 let message =
@@ -135,6 +148,7 @@ impl Rules for Ruler {
             // streams that are hidden from the team.
             group.policy = stored;
         }
+
         self.check_limits(tenant, namespace, &group, &request.memory).await?;
         self.rules.set(tenant, namespace, &group).await?;
         self.notify_rules_changed(tenant);
@@ -149,22 +163,15 @@ impl Rules for Ruler {
         group: Option<&str>,
     ) -> Result<()> {
         let _request = self.begin_request(tenant, Access::Change).await?;
-        if let Some(name) = group
-            && is_restricted(tenant, policy)
-            && let Some(stored) = self.stored_policy(tenant, policy, namespace, name).await?
-            && !policy.contains(tenant, &stored)
-        {
-            return Err(group_not_found());
-        }
-        if group.is_some() || !is_restricted(tenant, policy) {
+
+        if !is_restricted(tenant, policy) {
             self.rules.delete(tenant, namespace, group).await?;
+        } else if let Some(name) = group {
+            self.delete_visible_group(tenant, policy, namespace, name).await?;
         } else {
-            let stored = self.rules.groups(tenant).await?;
-            let visible = Self::visible_groups(stored, tenant, policy, Some(namespace))?.remove(namespace);
-            for group in visible.filter(|groups| !groups.is_empty()).ok_or_else(namespace_not_found)? {
-                self.rules.delete(tenant, namespace, Some(&group.name)).await?;
-            }
+            self.delete_visible_groups(tenant, policy, namespace).await?;
         }
+
         self.notify_rules_changed(tenant);
         Ok(())
     }
@@ -177,24 +184,15 @@ impl Rules for Ruler {
     ) -> Result<String> {
         let request = self.begin_request(tenant, Access::Read).await?;
         let groups = self.groups_with_state(tenant, policy, &request, UnknownState::Show).await?;
+
         let filter = filter.clone();
-        let render = move |_: &Request| {
-            let selectors = parse_selectors(&filter.selectors)?;
-            to_json_array(
-                groups.iter().filter_map(|(group, state)| group_response(group, state, &filter, &selectors)),
-            )
-        };
-        request.run(render).await
+        request.run(move |_| render_groups(&groups, &filter)).await
     }
 
     async fn alerts(&self, tenant: &TenantId, policy: &LabelPolicy) -> Result<String> {
         let request = self.begin_request(tenant, Access::Read).await?;
         let groups = self.groups_with_state(tenant, policy, &request, UnknownState::Fail).await?;
-        let render = move |_: &Request| {
-            let rules = groups.iter().flat_map(|(_, state)| &state.rules);
-            to_json_array(rules.flat_map(|rule| alert_responses(&rule.alerts)))
-        };
-        request.run(render).await
+        request.run(move |_| render_alerts(&groups)).await
     }
 }
 
@@ -207,21 +205,58 @@ impl Ruler {
             Access::Change => &memory.changes,
         };
         let permit = queue.clone().acquire_owned().await.map_err(|e| Error::internal(e.to_string()))?;
+
         let reservation = self.memory.account("rule API requests").reservation();
         Ok(Arc::new(Request { memory, reservation, _permit: permit }))
+    }
+
+    /// Deletes a group, unless it is outside `policy`.
+    async fn delete_visible_group(
+        &self,
+        tenant: &TenantId,
+        policy: &LabelPolicy,
+        namespace: &str,
+        name: &str,
+    ) -> Result<()> {
+        if let Some(stored) = self.stored_policy(tenant, policy, namespace, name).await?
+            && !policy.contains(tenant, &stored)
+        {
+            return Err(group_not_found());
+        }
+        self.rules.delete(tenant, namespace, Some(name)).await
+    }
+
+    /// Deletes the groups of a namespace that are within `policy`.
+    async fn delete_visible_groups(
+        &self,
+        tenant: &TenantId,
+        policy: &LabelPolicy,
+        namespace: &str,
+    ) -> Result<()> {
+        let stored = self.rules.groups(tenant).await?;
+        let mut visible = Self::visible_groups(stored, tenant, policy, Some(namespace))?;
+        let groups = visible.remove(namespace).unwrap_or_default();
+        if groups.is_empty() {
+            return Err(namespace_not_found());
+        }
+
+        for group in groups {
+            self.rules.delete(tenant, namespace, Some(&group.name)).await?;
+        }
+        Ok(())
     }
 
     /// Returns the groups of the last sync, by namespace, or `None` if it found none.
     fn loaded_groups(&self, tenant: &TenantId) -> Option<BTreeMap<String, NamespaceRules>> {
         let mut by_namespace = BTreeMap::<String, Vec<_>>::new();
-        for ((namespace, _), loaded) in self.tenants.lock().get(tenant)? {
+        for (GroupName { namespace, .. }, loaded) in self.tenants.lock().get(tenant)? {
             by_namespace.entry(namespace.clone()).or_default().push(loaded.group.definition.clone());
         }
         Some(by_namespace.into_iter().map(|(namespace, groups)| (namespace, Ok(groups))).collect())
     }
 
     fn loaded_group(&self, tenant: &TenantId, namespace: &str, name: &str) -> Option<Arc<RuleGroup>> {
-        let key = (namespace.to_owned(), name.to_owned());
+        let key = GroupName::new(namespace, name);
         Some(self.tenants.lock().get(tenant)?.get(&key)?.group.definition.clone())
     }
 
@@ -234,12 +269,14 @@ impl Ruler {
     ) -> Result<BTreeMap<String, Vec<RuleGroup>>> {
         let mut by_namespace = BTreeMap::new();
         for (namespace, groups) in stored {
-            // The error of an invalid namespace can quote its rules.
-            if only.is_some_and(|only| only != namespace)
-                || (groups.is_err() && is_restricted(tenant, policy))
-            {
+            if only.is_some_and(|only| only != namespace) {
                 continue;
             }
+            // The error of an invalid namespace can quote its rules.
+            if groups.is_err() && is_restricted(tenant, policy) {
+                continue;
+            }
+
             let groups = groups.map_err(|error| {
                 let message =
                     format!("failed to list rule group for user {tenant} and namespace {namespace}: {error}");
@@ -276,34 +313,45 @@ impl Ruler {
         policy: &LabelPolicy,
         request: &Request,
         unknown: UnknownState,
-    ) -> Result<Vec<(Arc<Group>, GroupState)>> {
-        let mut groups: Vec<_> = {
-            let tenants = self.tenants.lock();
-            let loaded = tenants.get(tenant).into_iter().flatten();
-            loaded.map(|(_, entry)| (entry.group.clone(), entry.stop.is_some())).collect()
-        };
-        groups.retain(|(group, _)| policy.contains(tenant, &group.definition.policy));
-        let has_unowned = groups.iter().any(|(_, is_owned)| !is_owned);
-        let mut stored = if has_unowned {
-            let load = self.state_store.load(tenant, &request.reservation).map_ok(Some);
-            read_or_loaded(load, || matches!(unknown, UnknownState::Show).then_some(None)).await?
-        } else {
+    ) -> Result<Vec<GroupSnapshot>> {
+        let mut groups = self.tenant_groups(tenant);
+        groups.retain(|_, loaded| policy.contains(tenant, &loaded.group.definition.policy));
+
+        let mut stored = if groups.values().all(LoadedGroup::is_running) {
             Some(HashMap::new())
+        } else {
+            self.load_states(tenant, request, unknown).await?
         };
 
-        let state = |(group, is_owned): (Arc<Group>, bool)| {
-            let name = (group.id.namespace.clone(), group.id.name.clone());
-            let state = if is_owned {
-                group.reported_state()
+        let mut snapshots = vec![];
+        for (name, loaded) in groups {
+            let state = if loaded.is_running() {
+                loaded.group.reported_state()
             } else if let Some(stored) = &mut stored {
-                stored.remove(&name).unwrap_or_default().align_with(&group.rules)
+                stored.remove(&name).unwrap_or_default().align_with(&loaded.group.rules)
             } else {
-                unknown_state(&group)
+                unknown_state(&loaded.group)
             };
-            (group, state)
+            snapshots.push(GroupSnapshot { group: loaded.group, state });
+        }
+
+        self.redact_alerts(tenant, &mut snapshots, STORE_TIMEOUT).await;
+        Ok(snapshots)
+    }
+
+    /// Returns the persisted states, or `None` during an outage that the response can show.
+    async fn load_states(
+        &self,
+        tenant: &TenantId,
+        request: &Request,
+        unknown: UnknownState,
+    ) -> Result<Option<HashMap<GroupName, GroupState>>> {
+        let load = self.state_store.load(tenant, &request.reservation).map_ok(Some);
+        let fallback = match unknown {
+            UnknownState::Show => Some(None),
+            UnknownState::Fail => None,
         };
-        let groups = groups.into_iter().map(state).collect();
-        Ok(self.redact_alerts(tenant, groups, STORE_TIMEOUT).await)
+        read_or_loaded(load, || fallback).await
     }
 
     /// Checks that the tenant stays within its limits and its share of memory if it stores `group`.
@@ -315,13 +363,8 @@ impl Ruler {
         memory: &TenantMemory,
     ) -> Result<()> {
         let limits = self.limits.for_tenant(tenant);
-        let check = |name: &str, limit: usize, actual: usize| {
-            if limit == 0 || actual <= limit {
-                return Ok(());
-            }
-            Err(Error::invalid(format!("per-user {name} limit (limit: {limit} actual: {actual}) exceeded")))
-        };
-        check("rules per rule group", limits.ruler_max_rules_per_rule_group, group.rules.len())?;
+        check_limit("rules per rule group", limits.ruler_max_rules_per_rule_group, group.rules.len())?;
+
         let mut others = 0;
         let mut other_bytes = 0;
         let mut replaced_bytes = 0;
@@ -336,10 +379,19 @@ impl Ruler {
                 }
             }
         }
-        check("rule groups", limits.ruler_max_rule_groups_per_tenant, others + 1)?;
+        check_limit("rule groups", limits.ruler_max_rule_groups_per_tenant, others + 1)?;
+
         let bytes = group.memory_bytes(namespace);
         if bytes > replaced_bytes { memory.definitions.check_total(other_bytes + bytes) } else { Ok(()) }
     }
+}
+
+/// Checks a per-tenant limit, for which 0 means unlimited. The message is Loki's.
+fn check_limit(name: &str, limit: usize, actual: usize) -> Result<()> {
+    if limit == 0 || actual <= limit {
+        return Ok(());
+    }
+    Err(Error::invalid(format!("per-user {name} limit (limit: {limit} actual: {actual}) exceeded")))
 }
 
 /// Awaits `read`. If the store is unavailable or slow, returns what `loaded` has instead, if anything.
@@ -353,7 +405,7 @@ async fn read_or_loaded<T>(
         Ok(result) => result,
         Err(_) => match loaded() {
             Some(loaded) => Ok(loaded),
-            None => tokio::time::timeout(STORE_TIMEOUT * 4, read)
+            None => tokio::time::timeout(STORE_GRACE_PERIOD, read)
                 .await
                 .unwrap_or_else(|_| Err(Error::unavailable("the rule store does not respond"))),
         },
@@ -371,6 +423,19 @@ fn unknown_state(group: &Group) -> GroupState {
 
 fn is_restricted(tenant: &TenantId, policy: &LabelPolicy) -> bool {
     !policy.for_tenant(tenant).is_unrestricted()
+}
+
+fn render_groups(snapshots: &[GroupSnapshot], filter: &RuleFilter) -> Result<String> {
+    let selectors = parse_selectors(&filter.selectors)?;
+    let groups = snapshots
+        .iter()
+        .filter_map(|GroupSnapshot { group, state }| group_response(group, state, filter, &selectors));
+    to_json_array(groups)
+}
+
+fn render_alerts(snapshots: &[GroupSnapshot]) -> Result<String> {
+    let rules = snapshots.iter().flat_map(|snapshot| &snapshot.state.rules);
+    to_json_array(rules.flat_map(|rule| alert_responses(&rule.alerts)))
 }
 
 fn to_json_array(items: impl Iterator<Item = impl Serialize>) -> Result<String> {

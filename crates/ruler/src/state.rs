@@ -4,9 +4,10 @@
 use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
-use skald_model::{Labels, Timestamp};
+use skald_model::time::SECOND;
+use skald_model::{Error, Labels, Timestamp};
 
-use crate::alerts::Alerts;
+use crate::alerts::{Alert, Alerts};
 use crate::compiled::CompiledRule;
 use crate::evaluator::RuleOutput;
 use crate::memory::{ALERT_COPIES, Account, Reservation, series_bytes, text_bytes};
@@ -17,6 +18,33 @@ pub(crate) const STALE_NAN: f64 = f64::from_bits(0x7ff0_0000_0000_0002);
 
 /// An error of this length is covered by the charge for the rule itself.
 const PREPAID_ERROR_BYTES: usize = 256;
+
+/// Why the output of a rule is rejected. The messages are Prometheus'.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum OutputError {
+    #[error("vector contains metrics with the same labelset after applying alert labels")]
+    DuplicateAlerts,
+    #[error("vector contains metrics with the same labelset after applying rule labels")]
+    DuplicateSeries,
+    #[error("exceeded limit of {limit} with {count} alerts")]
+    TooManyAlerts { limit: usize, count: usize },
+    #[error("exceeded limit of {limit} with {count} series")]
+    TooManySeries { limit: usize, count: usize },
+}
+
+impl From<OutputError> for Error {
+    fn from(error: OutputError) -> Self {
+        Self::invalid(error.to_string())
+    }
+}
+
+/// The result of [`RuleState::charge`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ChargeOutcome {
+    Charged,
+    /// The alerts and series did not fit and were dropped. The rule's error says so.
+    Dropped,
+}
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
@@ -59,17 +87,26 @@ impl GroupState {
         let mut previous = std::mem::take(&mut self.rules);
         for rule in rules {
             let key = &rule.as_ref().key;
-            let state =
-                previous.iter().position(|state| state.key == *key).map(|index| previous.remove(index));
-            self.rules.push(state.unwrap_or_else(|| RuleState { key: key.clone(), ..RuleState::default() }));
+            let state = match previous.iter().position(|state| state.key == *key) {
+                Some(index) => previous.remove(index),
+                None => RuleState { key: key.clone(), ..RuleState::default() },
+            };
+            self.rules.push(state);
         }
         self
     }
 
     /// Returns the series that `self` wrote and that are absent from `next`.
     pub(crate) fn stale_series(&self, next: Option<&GroupState>) -> Vec<Labels> {
-        let retained = || next.into_iter().flat_map(|next| &next.rules).flat_map(|rule| &rule.series);
-        self.series().filter(|series| !retained().any(|set| set.contains(series))).cloned().collect()
+        self.series().filter(|series| next.is_none_or(|next| !next.has_series(series))).cloned().collect()
+    }
+
+    fn has_series(&self, labels: &Labels) -> bool {
+        self.rules.iter().flat_map(|rule| &rule.series).any(|series| series.contains(labels))
+    }
+
+    pub(crate) fn has_alerts(&self) -> bool {
+        self.rules.iter().any(|rule| !rule.alerts.is_empty())
     }
 
     /// Returns the series written by the last evaluation of each rule.
@@ -84,15 +121,17 @@ impl RuleState {
         self.memory.get_or_insert_with(|| account.reservation()).clone()
     }
 
-    /// Resizes the rule's reservation to its state. If that fails, drops the alerts and series, sets the rule's
-    /// error, and returns `false`.
-    pub(crate) fn charge(&mut self, account: &Account) -> bool {
+    /// Resizes the rule's reservation to its state.
+    pub(crate) fn charge(&mut self, account: &Account) -> ChargeOutcome {
         let reservation = self.reservation(account);
-        let Err(error) = reservation.resize(self.memory_bytes()) else { return true };
-        (self.alerts, self.series, self.error) = (Alerts::default(), Some(BTreeSet::new()), error.message);
+        let Err(error) = reservation.resize(self.memory_bytes()) else { return ChargeOutcome::Charged };
+
+        self.alerts = Alerts::default();
+        self.series = Some(BTreeSet::new());
+        self.error = error.message;
         // Shrinking cannot fail.
         let _ = reservation.resize(0);
-        false
+        ChargeOutcome::Dropped
     }
 
     /// Returns the charge for the state.
@@ -113,22 +152,14 @@ impl RuleState {
         output: RuleOutput,
         time: Timestamp,
         limit: usize,
-    ) -> Result<Vec<Sample>, String> {
+    ) -> Result<Vec<Sample>, OutputError> {
         let samples = match output {
             RuleOutput::Alerts(alerts) => {
                 self.alerts.update(alerts, &rule.alert_options(limit), time)?;
                 self.alert_series()
             }
             RuleOutput::Series(series) => {
-                let label_sets: BTreeSet<_> = series.iter().map(|sample| &sample.labels).collect();
-                if label_sets.len() < series.len() {
-                    return Err(
-                        "vector contains metrics with the same labelset after applying rule labels".into()
-                    );
-                }
-                if limit > 0 && series.len() > limit {
-                    return Err(format!("exceeded limit of {limit} with {} series", series.len()));
-                }
+                check_series(&series, limit)?;
                 series
             }
         };
@@ -137,18 +168,7 @@ impl RuleState {
 
     /// Returns the `ALERTS` and `ALERTS_FOR_STATE` samples of the active alerts, as Prometheus writes them.
     pub(crate) fn alert_series(&self) -> Vec<Sample> {
-        let series = |labels: &Labels, name: &str, extra: Option<(&str, &str)>| {
-            Labels::from_pairs(labels.iter().chain([("__name__", name)]).chain(extra))
-        };
-        let alert_samples = |(labels, alert): (&Labels, &crate::alerts::Alert)| {
-            let state = Some(("alertstate", alert.state.as_str()));
-            let active_at = alert.active_at.div_euclid(skald_model::time::SECOND) as f64;
-            [
-                Sample { labels: series(labels, "ALERTS", state), value: 1.0 },
-                Sample { labels: series(labels, "ALERTS_FOR_STATE", None), value: active_at },
-            ]
-        };
-        self.alerts.active().flat_map(alert_samples).collect()
+        self.alerts.active().flat_map(|(labels, alert)| alert_samples(labels, alert)).collect()
     }
 
     /// Records the series of `samples`, and appends a stale marker for each series that has disappeared.
@@ -160,6 +180,26 @@ impl RuleState {
         self.series = Some(current);
         samples
     }
+}
+
+fn check_series(series: &[Sample], limit: usize) -> Result<(), OutputError> {
+    let label_sets: BTreeSet<_> = series.iter().map(|sample| &sample.labels).collect();
+    if label_sets.len() < series.len() {
+        return Err(OutputError::DuplicateSeries);
+    }
+    if limit > 0 && series.len() > limit {
+        return Err(OutputError::TooManySeries { limit, count: series.len() });
+    }
+    Ok(())
+}
+
+fn alert_samples(labels: &Labels, alert: &Alert) -> [Sample; 2] {
+    let alerts = labels.iter().chain([("__name__", "ALERTS"), ("alertstate", alert.state.as_str())]);
+    let for_state = labels.iter().chain([("__name__", "ALERTS_FOR_STATE")]);
+    [
+        Sample { labels: Labels::from_pairs(alerts), value: 1.0 },
+        Sample { labels: Labels::from_pairs(for_state), value: alert.active_at.div_euclid(SECOND) as f64 },
+    ]
 }
 
 #[cfg(test)]
@@ -216,8 +256,8 @@ mod tests {
     fn rejects_duplicate_series_and_exceeded_limit() {
         let rule = &rules(&["r"])[0];
         let check = |samples, limit| RuleState::default().update(rule, RuleOutput::Series(samples), 0, limit);
-        assert!(check(vec![series("a"), series("a")], 0).unwrap_err().contains("same labelset"));
-        let error = check(vec![series("a"), series("b")], 1).unwrap_err();
+        assert!(check(vec![series("a"), series("a")], 0).unwrap_err().to_string().contains("same labelset"));
+        let error = check(vec![series("a"), series("b")], 1).unwrap_err().to_string();
         assert_eq!(error, "exceeded limit of 1 with 2 series");
     }
 }

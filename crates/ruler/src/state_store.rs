@@ -14,11 +14,13 @@ use object_store::path::Path;
 use object_store::{ObjectMeta, ObjectStore};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use skald_model::{Error, Result, TenantId};
+use skald_model::time::TimestampExt as _;
+use skald_model::{Error, Result, TenantId, Timestamp};
 use skald_runtime::Clock;
 use skald_storage::store::{delete_if_exists, put_object, read_if_exists};
 use tokio::time::Instant;
 
+use crate::group::{GroupName, GroupSnapshot};
 use crate::memory::Reservation;
 use crate::state::{GroupState, RuleState};
 
@@ -28,8 +30,13 @@ const STATE_PREFIX: &str = "_skald/ruler";
 const CHANGE_SAVE_DELAY: Duration = Duration::from_secs(1);
 const ROUTINE_SAVE_DELAY: Duration = Duration::from_secs(60);
 
-/// State that has not been written for this long, in nanoseconds, belongs to a departed ruler and expires.
-const STATE_TTL: i64 = 7 * 24 * 3600 * skald_model::time::SECOND;
+/// State that has not been written for this long belongs to a departed ruler and expires.
+const STATE_TTL: Duration = Duration::from_secs(7 * 24 * 3600);
+
+/// The charge for a rule's state includes copies that loaded state does not have, so it is divided by this.
+const LOADED_STATE_DIVISOR: usize = 4;
+/// The memory for reading and parsing an object, as a multiple of its size.
+const PARSING_SIZE_FACTOR: usize = 3;
 
 /// How often [`StateStore::delete_expired`] runs.
 pub(crate) const EXPIRY_INTERVAL: Duration = Duration::from_secs(3600);
@@ -40,6 +47,12 @@ pub(crate) struct StoredGroup {
     pub(crate) namespace: String,
     pub(crate) group: String,
     pub(crate) state: GroupState,
+}
+
+impl From<GroupSnapshot> for StoredGroup {
+    fn from(GroupSnapshot { group, state }: GroupSnapshot) -> Self {
+        Self { namespace: group.id.namespace.clone(), group: group.id.name.clone(), state }
+    }
 }
 
 /// Loads and saves group state, and tracks when each tenant's next save is due.
@@ -72,17 +85,23 @@ impl StateStore {
         deadlines.insert(tenant.clone(), earliest);
     }
 
-    /// Removes and returns the tenants whose save is due, or with `force`, scheduled at all.
-    pub(crate) fn take_due(&self, force: bool) -> Vec<TenantId> {
+    /// Removes and returns the tenants whose save is due.
+    pub(crate) fn take_due(&self) -> Vec<TenantId> {
         let now = Instant::now();
         let mut deadlines = self.deadlines.lock();
-        deadlines.extract_if(|_, deadline| force || *deadline <= now).map(|(tenant, _)| tenant).collect()
+        deadlines.extract_if(|_, deadline| *deadline <= now).map(|(tenant, _)| tenant).collect()
+    }
+
+    /// Removes and returns all tenants whose save is scheduled.
+    pub(crate) fn take_unsaved(&self) -> Vec<TenantId> {
+        self.deadlines.lock().drain().map(|(tenant, _)| tenant).collect()
     }
 
     /// Saves the state of the tenant's groups that this ruler owns. On failure, schedules another save.
     pub(crate) async fn save(&self, tenant: &TenantId, groups: &[StoredGroup]) -> Result<()> {
         let path = tenant_prefix(tenant).join(format!("{}.json", self.ruler_name));
         let json = serde_json::to_vec(groups).map_err(|e| Error::internal(e.to_string()))?;
+
         let result = if groups.is_empty() {
             delete_if_exists(&self.store, &path).await
         } else {
@@ -94,8 +113,7 @@ impl StateStore {
         })
     }
 
-    /// Returns the newest state of each of the tenant's groups across all rulers, keyed by
-    /// `(namespace, name)`. The result is charged to `memory`.
+    /// Returns the newest state of each of the tenant's groups across all rulers. It is charged to `memory`.
     ///
     /// # Errors
     /// Returns `Unavailable` if the store fails, and `LimitExceeded` if `memory` cannot grow.
@@ -103,28 +121,19 @@ impl StateStore {
         &self,
         tenant: &TenantId,
         memory: &Reservation,
-    ) -> Result<HashMap<(String, String), GroupState>> {
-        let prefix = tenant_prefix(tenant);
-        let read_error = |e: object_store::Error| {
-            Error::unavailable(format!("failed to read ruler state from {prefix}: {e}"))
-        };
-        let objects: Vec<_> = self.store.list(Some(&prefix)).try_collect().await.map_err(read_error)?;
-        let mut newest = HashMap::<(String, String), GroupState>::new();
+    ) -> Result<HashMap<GroupName, GroupState>> {
+        let listing = self.store.list(Some(&tenant_prefix(tenant)));
+        let objects: Vec<_> = listing.try_collect().await.map_err(|error| read_error(tenant, &error))?;
+
+        let mut newest = HashMap::<GroupName, GroupState>::new();
         for object in objects.iter().filter(|object| !self.is_expired(object)) {
-            // The charge for a rule's state includes copies that loaded state does not have.
             let loaded: usize =
                 newest.values().flat_map(|state| &state.rules).map(RuleState::memory_bytes).sum();
-            let bytes = loaded / 4 + 3 * object.size as usize;
+            let bytes = loaded / LOADED_STATE_DIVISOR + PARSING_SIZE_FACTOR * object.size as usize;
             memory.grow_to(bytes).map_err(|error| Error::limit(error.message, CHANGE_SAVE_DELAY))?;
-            let Some(json) = read_if_exists(&self.store, &object.location).await.map_err(read_error)? else {
-                continue;
-            };
-            let groups: Vec<StoredGroup> = serde_json::from_slice(&json).unwrap_or_else(|error| {
-                tracing::error!(%tenant, path = %object.location, %error, "corrupt ruler state, resetting its alerts");
-                vec![]
-            });
-            for StoredGroup { namespace, group, state } in groups {
-                let current = newest.entry((namespace, group)).or_default();
+
+            for StoredGroup { namespace, group, state } in self.read_groups(tenant, &object.location).await? {
+                let current = newest.entry(GroupName { namespace, group }).or_default();
                 if state.last_evaluation > current.last_evaluation {
                     *current = state;
                 }
@@ -133,25 +142,42 @@ impl StateStore {
         Ok(newest)
     }
 
+    /// Reads the state of one ruler. A missing or corrupt object has no groups.
+    async fn read_groups(&self, tenant: &TenantId, path: &Path) -> Result<Vec<StoredGroup>> {
+        let json = read_if_exists(&self.store, path).await.map_err(|error| read_error(tenant, &error))?;
+        let Some(json) = json else { return Ok(vec![]) };
+
+        Ok(serde_json::from_slice(&json).unwrap_or_else(|error| {
+            tracing::error!(%tenant, %path, %error, "corrupt ruler state, resetting its alerts");
+            vec![]
+        }))
+    }
+
     /// Deletes the state of departed rulers, because its annotations may quote since-deleted log lines.
     pub(crate) async fn delete_expired(self: Arc<Self>) {
-        let delete = async {
-            let objects: Vec<_> = self.store.list(Some(&Path::from(STATE_PREFIX))).try_collect().await?;
-            for object in
-                objects.iter().filter(|o| o.location.extension() == Some("json") && self.is_expired(o))
-            {
-                delete_if_exists(&self.store, &object.location).await?;
-            }
-            Ok::<_, object_store::Error>(())
-        };
-        if let Err(error) = delete.await {
+        if let Err(error) = self.try_delete_expired().await {
             tracing::warn!(%error, "failed to delete expired ruler states");
         }
     }
 
-    fn is_expired(&self, object: &ObjectMeta) -> bool {
-        self.clock.now() - object.last_modified.timestamp_nanos_opt().unwrap_or(i64::MAX) > STATE_TTL
+    async fn try_delete_expired(&self) -> object_store::Result<()> {
+        let objects: Vec<_> = self.store.list(Some(&Path::from(STATE_PREFIX))).try_collect().await?;
+        for object in &objects {
+            if object.location.extension() == Some("json") && self.is_expired(object) {
+                delete_if_exists(&self.store, &object.location).await?;
+            }
+        }
+        Ok(())
     }
+
+    fn is_expired(&self, object: &ObjectMeta) -> bool {
+        let modified_at = object.last_modified.timestamp_nanos_opt().unwrap_or(Timestamp::MAX);
+        self.clock.now().since(modified_at) > STATE_TTL
+    }
+}
+
+fn read_error(tenant: &TenantId, error: &object_store::Error) -> Error {
+    Error::unavailable(format!("failed to read ruler state from {}: {error}", tenant_prefix(tenant)))
 }
 
 fn tenant_prefix(tenant: &TenantId) -> Path {
@@ -185,11 +211,11 @@ mod tests {
         a.save(&tenant, &[stored("x", 5), stored("y", 5)]).await.unwrap();
         b.save(&tenant, &[stored("x", 7), stored("y", 3)]).await.unwrap();
         let states = a.load(&tenant, &memory()).await.unwrap();
-        let last_evaluation = |name: &str| states[&("ns".to_owned(), name.to_owned())].last_evaluation;
+        let last_evaluation = |name: &str| states[&GroupName::new("ns", name)].last_evaluation;
         assert_eq!((last_evaluation("x"), last_evaluation("y")), (Some(7), Some(5)));
         b.save(&tenant, &[]).await.unwrap();
         let states = a.load(&tenant, &memory()).await.unwrap();
-        assert_eq!(states[&("ns".to_owned(), "x".to_owned())].last_evaluation, Some(5));
+        assert_eq!(states[&GroupName::new("ns", "x")].last_evaluation, Some(5));
     }
 
     #[tokio::test]
@@ -213,10 +239,10 @@ mod tests {
         state_store.mark_evaluated(&a);
         state_store.mark_changed(&b);
         state_store.mark_evaluated(&b);
-        assert!(state_store.take_due(false).is_empty());
+        assert!(state_store.take_due().is_empty());
         tokio::time::advance(CHANGE_SAVE_DELAY).await;
-        assert_eq!(state_store.take_due(false), [b]);
-        assert_eq!(state_store.take_due(true), [a]);
-        assert!(state_store.take_due(true).is_empty());
+        assert_eq!(state_store.take_due(), [b]);
+        assert_eq!(state_store.take_unsaved(), [a]);
+        assert!(state_store.take_unsaved().is_empty());
     }
 }

@@ -6,6 +6,7 @@ mod kubernetes;
 mod proto;
 
 use std::collections::BTreeMap;
+use std::fmt::Display;
 use std::sync::Arc;
 
 use async_trait::async_trait;
@@ -17,10 +18,24 @@ pub use bucket::BucketRuleStore;
 pub use files::LocalRuleStore;
 pub use kubernetes::KubernetesRuleWatcher;
 pub(crate) use kubernetes::MergedRuleStore;
-pub use proto::decode as decode_group;
+pub use proto::{DecodeError, decode as decode_group};
 
 /// The rule groups of a namespace, or the error that prevented loading them.
-pub type NamespaceRules = std::result::Result<Vec<Arc<RuleGroup>>, String>;
+pub type NamespaceRules = std::result::Result<Vec<Arc<RuleGroup>>, NamespaceError>;
+
+/// Tells the author of a namespace why it cannot be loaded. The API and Kubernetes events show the message, which
+/// can quote the rules.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{message}")]
+pub struct NamespaceError {
+    message: String,
+}
+
+impl NamespaceError {
+    fn new(message: impl Display) -> Self {
+        Self { message: format!("{message}") }
+    }
+}
 
 /// Stores rule groups by tenant, namespace and name.
 #[async_trait]

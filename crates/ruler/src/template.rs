@@ -43,11 +43,10 @@ impl NamedTemplate {
     ///
     /// # Errors
     /// Returns the parse error, worded as in Go's `text/template`.
-    pub(crate) fn parse(alert: &str, name: &str, text: &str) -> Result<Self, String> {
+    pub(crate) fn parse(alert: &str, name: &str, text: &str) -> Result<Self, TemplateError> {
         let text = if text.contains("{{") {
             let template =
-                Template::parse(&format!("__alert_{alert}"), &format!("{PRELUDE}{text}"), FUNCTIONS)
-                    .map_err(|e| e.to_string())?;
+                Template::parse(&format!("__alert_{alert}"), &format!("{PRELUDE}{text}"), FUNCTIONS)?;
             TemplateText::Template(Box::new(template))
         } else {
             TemplateText::Plain(text.to_owned())
@@ -70,14 +69,16 @@ impl ExternalConfig {
     ///
     /// The URL is not parsed, so that it keeps its spelling and may be relative.
     pub(crate) fn new(labels: BTreeMap<String, String>, url: &str) -> Self {
-        let scheme = url.find("://").filter(|&end| url[..end].chars().all(char::is_alphanumeric));
-        let (scheme, rest) = url.split_at(scheme.map_or(0, |end| end + "://".len()));
-        let (authority, rest) = rest.split_at(rest.find(['/', '?', '#']).unwrap_or(rest.len()));
+        let (scheme, rest) = url.split_at(scheme_len(url));
+        let authority_len = rest.find(['/', '?', '#']).unwrap_or(rest.len());
+        let (authority, rest) = rest.split_at(authority_len);
+
         // A later `@` may end a password with an unescaped `/`, `?` or `#`, so no part is safe to show.
         if rest.contains('@') {
             tracing::warn!("ignoring external_url, which has an @ after its host; percent-encode it");
             return Self { labels, url: String::new() };
         }
+
         let host = authority.rsplit('@').next().unwrap_or_default();
         let path = rest.split(['?', '#']).next().unwrap_or_default();
         Self { labels, url: format!("{scheme}{host}{path}") }
@@ -85,8 +86,17 @@ impl ExternalConfig {
 
     /// Returns the URL's path without a trailing slash.
     fn path_prefix(&self) -> &str {
-        let rest = self.url.split_once("://").map_or("", |(_, rest)| rest);
-        rest.find('/').map_or("", |offset| &rest[offset..]).trim_end_matches('/')
+        let Some((_, rest)) = self.url.split_once("://") else { return "" };
+        let path_start = rest.find('/').unwrap_or(rest.len());
+        rest[path_start..].trim_end_matches('/')
+    }
+}
+
+/// Returns the length of a prefix such as `https://`, or 0 if `url` has none.
+fn scheme_len(url: &str) -> usize {
+    match url.split_once("://") {
+        Some((scheme, _)) if scheme.chars().all(char::is_alphanumeric) => scheme.len() + "://".len(),
+        _ => 0,
     }
 }
 
@@ -135,10 +145,12 @@ impl TemplateData<'_> {
             TemplateText::Plain(text) => return Expansion::Text(text.clone()),
             TemplateText::Template(template) => template,
         };
+
         let host = AlertHost { data: self, results, missing: RefCell::default() };
         let mut meter = Meter::new(BUDGET);
         let mut out = vec![];
         let result = template.execute(&Value::Record(self), &host, &mut meter, &mut out);
+
         let missing = host.missing.into_inner();
         if !missing.is_empty() && results.len() < MAX_QUERIES_PER_TEMPLATE {
             return Expansion::NeedsQueries(missing);
@@ -255,6 +267,7 @@ impl Host for AlertHost<'_> {
             functions::PATH_PREFIX => return Ok(Value::text(self.data.external.path_prefix())),
             _ => return Err(TemplateError::new(format!("function \"{function}\" not defined"))),
         };
+
         match self.results.get(&query) {
             Some(QueryResult::Samples(samples)) => {
                 call.charge_bytes(size_of_val(&samples[..]))?;

@@ -1,8 +1,10 @@
 use proptest::prelude::*;
+use skald_model::time::{SECOND, duration};
 
 use super::*;
 
-const OPTIONS: AlertOptions = AlertOptions { hold_duration: 10, keep_firing_for: 0, limit: 0 };
+const OPTIONS: AlertOptions =
+    AlertOptions { hold_duration: duration(10), keep_firing_for: duration(0), limit: 0 };
 
 fn labels(name: &str) -> Labels {
     Labels::from_pairs([("alertname", name)])
@@ -33,7 +35,7 @@ fn fires_after_hold_duration() {
 
 #[test]
 fn honors_keep_firing_for() {
-    let options = AlertOptions { hold_duration: 0, keep_firing_for: 5, limit: 0 };
+    let options = AlertOptions { hold_duration: duration(0), keep_firing_for: duration(5), limit: 0 };
     let seen = run_evaluations(&options, &[(0, true), (1, false), (5, false), (6, false)]);
     assert_eq!(seen, ["firing", "firing", "firing", "inactive"]);
     let seen = run_evaluations(&options, &[(0, true), (1, false), (5, true), (9, false), (13, false)]);
@@ -42,13 +44,15 @@ fn honors_keep_firing_for() {
 
 #[test]
 fn sends_on_transition_and_after_resend_delay() {
-    let options = AlertOptions { hold_duration: 2, ..OPTIONS };
+    let options = AlertOptions { hold_duration: duration(2), ..OPTIONS };
     let mut alerts = Alerts::default();
     let mut sent = vec![];
     for time in 0..20 {
         let candidates = if time < 10 { vec![candidate("a")] } else { vec![] };
         alerts.update(candidates, &options, time).unwrap();
-        sent.extend(alerts.take_due(time, 3).into_iter().map(|(_, alert)| (time, alert.state.as_str())));
+        sent.extend(
+            alerts.take_due(time, duration(3)).into_iter().map(|(_, alert)| (time, alert.state.as_str())),
+        );
     }
     assert_eq!(sent, [(2, "firing"), (6, "firing"), (10, "inactive"), (14, "inactive"), (18, "inactive")]);
 }
@@ -58,10 +62,10 @@ fn rejects_duplicate_labels_and_exceeded_limit() {
     let mut alerts = Alerts::default();
     let options = AlertOptions { limit: 1, ..OPTIONS };
     alerts.update(vec![candidate("a")], &options, 0).unwrap();
-    let error = alerts.update(vec![candidate("a"), candidate("a")], &options, 1).unwrap_err();
+    let error = alerts.update(vec![candidate("a"), candidate("a")], &options, 1).unwrap_err().to_string();
     assert!(error.contains("same labelset after applying alert labels"));
     assert_eq!(alerts.active().count(), 1);
-    let error = alerts.update(vec![candidate("a"), candidate("b")], &options, 1).unwrap_err();
+    let error = alerts.update(vec![candidate("a"), candidate("b")], &options, 1).unwrap_err().to_string();
     assert_eq!((error.as_str(), alerts.active().count()), ("exceeded limit of 1 with 2 alerts", 0));
 }
 
@@ -99,7 +103,7 @@ proptest! {
         results in proptest::collection::vec(any::<bool>(), 1..40),
         restart_at in 0usize..40,
     ) {
-        let options = AlertOptions { hold_duration: 3, keep_firing_for: 2, limit: 0 };
+        let options = AlertOptions { hold_duration: duration(3), keep_firing_for: duration(2), limit: 0 };
         let run = |restart_at: Option<usize>| {
             let mut alerts = Alerts::default();
             let mut history = vec![];

@@ -70,22 +70,20 @@ impl Expander {
         let deadline = Instant::now() + TIME_SLICE;
         while let Some(sample) = self.samples.front().cloned() {
             cancellation.check()?;
+
             if let Some(template) = rule.labels.iter().chain(&rule.annotations).nth(self.expanded.len()) {
                 let labels = TemplateLabels(sample.labels);
                 let data =
                     TemplateData { labels, value: sample.value, external: &self.external, now: self.time };
-                let text = match data.expand(template, &self.query_results) {
-                    Expansion::Text(text) => text,
+                match data.expand(template, &self.query_results) {
+                    Expansion::Text(text) => self.finish_template(&template.name, text)?,
                     Expansion::NeedsQueries(queries) => return Ok(queries),
-                };
-                self.query_results.clear();
-                self.expanded_bytes += ALERT_COPIES * pair_bytes(&template.name, &text);
-                self.meter.reservation.grow_to(self.meter.bytes + self.expanded_bytes)?;
-                self.expanded.push((template.name.clone(), text));
+                }
             } else {
                 self.samples.pop_front();
                 self.finish_alert(sample)?;
             }
+
             if Instant::now() >= deadline {
                 break;
             }
@@ -93,8 +91,17 @@ impl Expander {
         Ok(vec![])
     }
 
+    fn finish_template(&mut self, name: &str, text: String) -> Result<()> {
+        self.query_results.clear();
+        self.expanded_bytes += ALERT_COPIES * pair_bytes(name, &text);
+        self.meter.reservation.grow_to(self.meter.bytes + self.expanded_bytes)?;
+        self.expanded.push((name.to_owned(), text));
+        Ok(())
+    }
+
     fn finish_alert(&mut self, sample: Sample) -> Result<()> {
         let annotations = self.expanded.drain(self.rule.labels.len()..).collect();
+
         let mut builder = LabelsBuilder::from_labels(&sample.labels);
         builder.set("__name__", "");
         for (name, value) in self.expanded.drain(..) {
@@ -102,6 +109,7 @@ impl Expander {
         }
         builder.set("alertname", &self.rule.rule.alert);
         let labels = builder.build();
+
         self.expanded_bytes = 0;
         self.meter.add(alert_bytes(&labels, &annotations))?;
         self.alerts.push(AlertCandidate { series: sample.labels, labels, annotations, value: sample.value });

@@ -4,53 +4,39 @@
 //! To *look back* is to query the past when a rule is new, so that the time for which its condition has
 //! already held counts toward `for`.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use skald_model::{Error, Kind, Labels, TenantId, Timestamp};
+use skald_model::time::{SECOND, TimestampExt as _};
+use skald_model::{Kind, Labels, Result, TenantId, Timestamp};
 use skald_rpc::deletes::DeleteRequests;
 use skald_runtime::{Backoff, Clock, FairQueue};
 use tokio::time::Instant;
 
 use super::Group;
 use super::watchdog::Outcome;
+use crate::alerts::{Alert, AlertCandidate};
 use crate::compiled::CompiledRule;
 use crate::evaluator::{Evaluator, RuleOutput, is_retryable};
 use crate::metrics::GroupMetrics;
 use crate::notifier::Notifier;
+use crate::query_client::Sample;
 use crate::remote_write::RemoteWriter;
-use crate::schedule::BackfillWindow;
-use crate::state::RuleState;
+use crate::schedule::{BackfillWindow, DueEvaluation};
+use crate::state::ChargeOutcome;
 use crate::state_store::StateStore;
 
 /// Backoff between retries of a failed rule query.
 const BACKOFF: Backoff = Backoff { min: Duration::from_millis(200), max: Duration::from_secs(10) };
 
-/// How long Prometheus returns a series after its last sample, absent a stale marker. In nanoseconds.
-const PROMETHEUS_LOOKBACK_DELTA: i64 = 5 * 60 * skald_model::time::SECOND;
+/// How long Prometheus returns a series after its last sample, absent a stale marker.
+const PROMETHEUS_LOOKBACK_DELTA: Duration = Duration::from_secs(5 * 60);
 
-/// Maximum number of steps into which [`Group::look_back`] divides the `for` duration.
-const MAX_LOOKBACK_STEPS: i64 = 60;
+/// Maximum number of steps into which [`GroupRunner::look_back`] divides the `for` duration.
+const MAX_LOOKBACK_STEPS: u32 = 60;
 
-/// The outcome of one rule evaluation.
-struct RuleEvaluation {
-    /// Whether an alert changed state.
-    state_changed: bool,
-    /// Whether the query was retried because the query path was unavailable.
-    hit_outage: bool,
-    samples: usize,
-}
-
-/// What the rules of one group evaluation have in common.
-#[derive(Clone, Copy)]
-struct Iteration {
-    /// The scheduled timestamp.
-    time: Timestamp,
-    /// When the tenant's newest delete request was created, as known before the first query.
-    known_delete: Option<Timestamp>,
-}
-
-/// Services and settings shared by all rule groups. Durations are in nanoseconds.
+/// Services and settings shared by all rule groups.
 #[derive(Clone)]
 pub(crate) struct GroupContext {
     pub(crate) clock: Arc<dyn Clock>,
@@ -62,190 +48,234 @@ pub(crate) struct GroupContext {
     pub(crate) state_store: Arc<StateStore>,
     pub(crate) deletes: Option<Arc<dyn DeleteRequests>>,
     /// How far back missed evaluations are backfilled.
-    pub(crate) outage_tolerance: i64,
-    pub(crate) resend_delay: i64,
+    pub(crate) outage_tolerance: Duration,
+    pub(crate) resend_delay: Duration,
     /// A new rule only looks back if its `for` duration is at least this long.
-    pub(crate) grace_period: i64,
+    pub(crate) grace_period: Duration,
 }
 
-impl Group {
+/// The task that evaluates one group.
+pub(crate) struct GroupRunner {
+    pub(crate) group: Arc<Group>,
+    pub(crate) evaluator: Evaluator,
+    pub(crate) context: GroupContext,
+    pub(crate) metrics: GroupMetrics,
+}
+
+/// One evaluation of all rules of the group.
+#[derive(Default)]
+struct Iteration {
+    /// The scheduled timestamp.
+    time: Timestamp,
+    /// When the tenant's newest delete request was created, as known before the first query.
+    known_delete: Option<Timestamp>,
+    /// Whether an alert has changed state.
+    state_changed: bool,
+    /// Whether a query was retried because the query path was unavailable.
+    hit_outage: bool,
+    /// The number of samples written.
+    samples: usize,
+}
+
+/// What the queries of one rule returned.
+struct RuleResult {
+    output: Result<RuleOutput>,
+    /// From [`GroupRunner::look_back`].
+    active_since: BTreeMap<Labels, Timestamp>,
+    started: Instant,
+}
+
+/// What remains to be done after a rule's state was updated.
+struct RuleEffects {
+    outcome: Outcome,
+    samples: Vec<Sample>,
+    due_alerts: Vec<(Labels, Alert)>,
+}
+
+impl GroupRunner {
     /// Evaluates the group on its schedule until the future is dropped. Cancellation is safe at any point: an
     /// interrupted evaluation is repeated later with the same result.
-    pub(crate) async fn run(&self, evaluator: &Evaluator, context: &GroupContext, metrics: &GroupMetrics) {
-        self.watchdog.lock().reset(&self.state.lock(), context.clock.now() - context.outage_tolerance);
-        tokio::join!(
-            self.run_schedule(evaluator, context, metrics),
-            self.run_watchdog(evaluator, context, metrics)
-        );
+    pub(crate) async fn run(&self) {
+        let oldest = self.now().minus(self.context.outage_tolerance);
+        self.group.watchdog.lock().reset(&self.group.state.lock(), oldest);
+        tokio::join!(self.run_schedule(), self.run_watchdog());
     }
 
-    async fn run_schedule(&self, evaluator: &Evaluator, context: &GroupContext, metrics: &GroupMetrics) {
-        let mut last_evaluation = self.state.lock().last_evaluation;
+    async fn run_schedule(&self) {
+        let mut last_evaluation = self.group.state.lock().last_evaluation;
         // Treat the time before this call as an outage: the group was not being evaluated.
-        let mut backfill = BackfillWindow { until: context.clock.now(), tolerance: context.outage_tolerance };
+        let mut backfill = BackfillWindow { until: self.now(), tolerance: self.context.outage_tolerance };
+
         loop {
-            let now = context.clock.now();
-            let (time, missed) = self.schedule.next_due(last_evaluation, now, backfill);
-            metrics.missed.inc_by(missed);
-            if time > now {
-                tokio::time::sleep(Duration::from_nanos((time - now).unsigned_abs())).await;
-                // The sleep uses the monotonic clock, so check the wall clock again.
-                if context.clock.now() < time {
-                    continue;
-                }
-            } else if now - time >= self.interval {
-                metrics.backfilled.inc();
-            }
-            let start = context.clock.now();
-            let hit_outage = self.evaluate(evaluator, context, metrics, time).await;
+            let time = self.wait_until_due(last_evaluation, backfill).await;
+
+            let start = self.now();
+            let iteration = self.evaluate(time).await;
+            let end = self.now();
+
             last_evaluation = Some(time);
-            let end = context.clock.now();
-            if hit_outage {
+            if iteration.hit_outage {
                 backfill.until = end;
             } else {
-                // More evaluations fall due while the group catches up after an outage. If this one was a
-                // backfill that took less than an interval, extend the window so that those are backfilled
-                // too.
-                backfill.extend(time, start..end, self.interval);
+                backfill.extend(time, start..end, self.group.interval);
             }
         }
     }
 
-    /// Evaluates all rules at `time`. Returns `true` if a query had to wait out an outage.
-    async fn evaluate(
+    /// Returns the timestamp of the next evaluation once it has come.
+    async fn wait_until_due(
         &self,
-        evaluator: &Evaluator,
-        context: &GroupContext,
-        metrics: &GroupMetrics,
-        time: Timestamp,
-    ) -> bool {
-        let start = Instant::now();
-        let mut state_changed = false;
-        let mut hit_outage = false;
-        let mut samples = 0;
-        self.watchdog.lock().begin_waiting(start);
-        let has_annotations = self.rules.iter().any(|rule| !rule.annotations.is_empty());
-        let known_delete = match context.deletes.as_ref().filter(|_| has_annotations) {
-            // After an error, the annotations count as older than every request.
-            Some(deletes) => deletes.latest_created_at(&self.id.tenant).await.ok().flatten(),
-            None => None,
+        last_evaluation: Option<Timestamp>,
+        backfill: BackfillWindow,
+    ) -> Timestamp {
+        loop {
+            let now = self.now();
+            let DueEvaluation { time, missed } = self.group.schedule.next_due(last_evaluation, now, backfill);
+            self.metrics.missed.inc_by(missed);
+
+            if time <= now {
+                if now.since(time) >= self.group.interval {
+                    self.metrics.backfilled.inc();
+                }
+                return time;
+            }
+
+            tokio::time::sleep(time.since(now)).await;
+            // The sleep uses the monotonic clock, so check the wall clock again.
+            if self.now() >= time {
+                return time;
+            }
+        }
+    }
+
+    /// Evaluates all rules at `time`.
+    async fn evaluate(&self, time: Timestamp) -> Iteration {
+        let started = Instant::now();
+        self.group.watchdog.lock().begin_waiting(started);
+
+        let mut iteration =
+            Iteration { time, known_delete: self.known_delete().await, ..Iteration::default() };
+        for index in 0..self.group.rules.len() {
+            self.evaluate_rule(index, &mut iteration).await;
+        }
+
+        self.group.watchdog.lock().end_evaluation();
+        self.record_iteration(&iteration, started.elapsed());
+        iteration
+    }
+
+    /// Returns when the tenant's newest delete request was created, if any rule has annotations to redact.
+    async fn known_delete(&self) -> Option<Timestamp> {
+        if self.group.rules.iter().all(|rule| rule.annotations.is_empty()) {
+            return None;
+        }
+        // After an error, the annotations count as older than every request.
+        self.context.deletes.as_ref()?.latest_created_at(self.tenant()).await.unwrap_or(None)
+    }
+
+    /// Updates the group's state and metrics, and schedules a save.
+    fn record_iteration(&self, iteration: &Iteration, elapsed: Duration) {
+        let previous_evaluation = {
+            let mut state = self.group.state.lock();
+            state.duration_seconds = elapsed.as_secs_f64();
+            state.last_evaluation.replace(iteration.time)
         };
-        let iteration = Iteration { time, known_delete };
-        for (index, rule) in self.rules.iter().enumerate() {
-            let outcome = self.evaluate_rule(index, rule, evaluator, context, metrics, iteration).await;
-            state_changed |= outcome.state_changed;
-            hit_outage |= outcome.hit_outage;
-            samples += outcome.samples;
-        }
-        self.watchdog.lock().end_evaluation();
-        let seconds = start.elapsed().as_secs_f64();
-        {
-            let mut state = self.state.lock();
-            // Persist the first evaluation promptly, so that recovery after a crash can backfill from it.
-            state_changed |= state.last_evaluation.is_none();
-            state.last_evaluation = Some(time);
-            state.duration_seconds = seconds;
-        }
-        metrics.iterations.inc();
-        metrics.last_evaluation.set(context.clock.now() as f64 / 1e9);
-        metrics.last_duration.set(seconds);
-        metrics.last_samples.set(samples as i64);
-        if state_changed {
-            context.state_store.mark_changed(&self.id.tenant);
+
+        self.metrics.iterations.inc();
+        self.metrics.last_evaluation.set(self.now() as f64 / SECOND as f64);
+        self.metrics.last_duration.set(elapsed.as_secs_f64());
+        self.metrics.last_samples.set(iteration.samples as i64);
+
+        // Persist the first evaluation promptly, so that recovery after a crash can backfill from it.
+        if iteration.state_changed || previous_evaluation.is_none() {
+            self.context.state_store.mark_changed(self.tenant());
         } else {
-            context.state_store.mark_evaluated(&self.id.tenant);
+            self.context.state_store.mark_evaluated(self.tenant());
         }
-        hit_outage
     }
 
     /// Evaluates the rule at `index`, writes its samples, and sends the alerts that are due.
-    async fn evaluate_rule(
-        &self,
-        index: usize,
-        rule: &Arc<CompiledRule>,
-        evaluator: &Evaluator,
-        context: &GroupContext,
-        metrics: &GroupMetrics,
-        iteration: Iteration,
-    ) -> RuleEvaluation {
-        let Iteration { time, known_delete } = iteration;
-        let start = Instant::now();
-        let query_time = time - self.query_offset;
-        let restore_hit_outage = self.restore_series(index, rule, evaluator, context, time).await;
-        let (output, hit_outage) = self.query_with_retries(index, rule, evaluator, context, query_time).await;
-        let is_new = self.state.lock().rules[index].evaluated_at.is_none();
-        // `hold_duration` is the rule's `for`. The argument of `alert_options` is the alert limit, which does
-        // not affect it.
-        let should_look_back = is_new && rule.alert_options(0).hold_duration >= context.grace_period;
-        let backdated = match &output {
-            Ok(RuleOutput::Alerts(alerts)) if should_look_back && !alerts.is_empty() => {
-                let series = alerts.iter().map(|alert| (alert.series.clone(), alert.labels.clone()));
-                self.look_back(rule, evaluator, context, series.collect(), query_time).await
-            }
-            _ => vec![],
-        };
+    async fn evaluate_rule(&self, index: usize, iteration: &mut Iteration) {
+        let time = iteration.time;
+        let result = self.query_rule(index, iteration).await;
 
-        let mut notifications = vec![];
-        let mut samples_to_write = vec![];
-        let outcome;
-        let mut state_changed = false;
-        {
-            let mut group = self.state.lock();
-            let state = &mut group.rules[index];
-            let summarize = |state: &RuleState| -> Vec<_> {
-                let summary = state.alerts.state_summary();
-                summary.map(|(labels, state, active_at)| (labels.clone(), state, active_at)).collect()
-            };
-            let before = summarize(state);
-            let is_answered = !output.as_ref().is_err_and(|error| error.kind != Kind::InvalidArgument);
-            let result = output
-                .map_err(|error| error.message)
-                .and_then(|output| state.update(rule, output, time, self.limit()));
-            outcome = match &result {
-                Ok(_) => Outcome::Evaluated,
-                Err(_) if is_answered => Outcome::Invalid,
-                Err(_) => Outcome::Unanswered,
-            };
-            for (labels, active_at) in backdated {
-                // `look_back` returns query times, which are `query_offset` before the evaluation times.
-                let shift = time - query_time;
-                state.alerts.backdate(&labels, active_at + shift, rule.alert_options(0).hold_duration, time);
-            }
-            state.alerts.set_known_delete(known_delete, time);
-            state.evaluated_at = Some(context.clock.now());
-            state.duration_seconds = start.elapsed().as_secs_f64();
-            let error = result.as_ref().err().cloned().unwrap_or_default();
-            let previous_error = std::mem::replace(&mut state.error, error);
-            match (result, state.charge(&self.memory.state)) {
-                (Ok(samples), true) => {
-                    samples_to_write = samples;
-                    notifications = state.alerts.take_due(time, context.resend_delay);
-                }
-                _ => {
-                    if state.error != previous_error {
-                        let tenant = &self.id.tenant;
-                        let group = &self.id.name;
-                        let rule = rule.rule.name();
-                        tracing::warn!(%tenant, group, rule, error = state.error, "failed to evaluate rule");
-                    }
-                    metrics.failures.inc();
-                }
-            }
-            state_changed |= summarize(state) != before;
+        let RuleEffects { outcome, samples, due_alerts } = self.update_state(index, result, iteration);
+        self.group.watchdog.lock().record(index, outcome, Instant::now());
+        self.metrics.evaluations.inc();
+
+        iteration.samples += samples.len();
+        if !samples.is_empty() {
+            self.context.writer.append(self.tenant(), samples, self.query_time(time)).await;
         }
-        self.watchdog.lock().record(index, outcome, Instant::now());
-        metrics.evaluations.inc();
-        let count = samples_to_write.len();
-        if !samples_to_write.is_empty() {
-            context.writer.append(&self.id.tenant, samples_to_write, query_time).await;
-        }
-        if !notifications.is_empty() {
+
+        if !due_alerts.is_empty() {
             // Counted from a backfilled evaluation, the alerts could already have expired.
-            let now = context.clock.now();
-            let sent_at = if now - time >= self.interval { now } else { time };
-            self.notify(rule, notifications, sent_at, evaluator, context).await;
+            let now = self.now();
+            let sent_at = if now.since(time) >= self.group.interval { now } else { time };
+            self.notify(&self.group.rules[index], due_alerts, sent_at).await;
         }
-        RuleEvaluation { state_changed, hit_outage: restore_hit_outage || hit_outage, samples: count }
+    }
+
+    async fn query_rule(&self, index: usize, iteration: &mut Iteration) -> RuleResult {
+        let started = Instant::now();
+        self.restore_series(index, iteration).await;
+        let output = self.query_with_retries(index, iteration.time, iteration).await;
+
+        let rule = &self.group.rules[index];
+        let is_new = self.group.state.lock().rules[index].evaluated_at.is_none();
+        let active_since = match &output {
+            Ok(RuleOutput::Alerts(alerts)) if is_new && rule.hold_duration() >= self.context.grace_period => {
+                self.look_back(rule, alerts, iteration.time).await
+            }
+            _ => BTreeMap::new(),
+        };
+        RuleResult { output, active_since, started }
+    }
+
+    /// Applies `result` to the state of the rule at `index`.
+    fn update_state(&self, index: usize, result: RuleResult, iteration: &mut Iteration) -> RuleEffects {
+        let rule = &self.group.rules[index];
+        let time = iteration.time;
+        let mut group_state = self.group.state.lock();
+        let state = &mut group_state.rules[index];
+        let alerts_before = state.alerts.summarize();
+
+        let samples =
+            result.output.and_then(|output| Ok(state.update(rule, output, time, self.group.limit())?));
+        for (labels, since) in result.active_since {
+            state.alerts.backdate(&labels, since, rule.hold_duration(), time);
+        }
+        state.alerts.set_known_delete(iteration.known_delete, time);
+
+        state.evaluated_at = Some(self.now());
+        state.duration_seconds = result.started.elapsed().as_secs_f64();
+        let previous_error = std::mem::take(&mut state.error);
+        if let Err(error) = &samples {
+            state.error = error.message.clone();
+        }
+
+        let charge = state.charge(&self.group.memory.state);
+        iteration.state_changed |= state.alerts.summarize() != alerts_before;
+
+        let outcome = Outcome::from_result(&samples);
+        if let Ok(samples) = samples
+            && charge == ChargeOutcome::Charged
+        {
+            let due_alerts = state.alerts.take_due(time, self.context.resend_delay);
+            return RuleEffects { outcome, samples, due_alerts };
+        }
+        self.report_failure(rule, &state.error, &previous_error);
+        RuleEffects { outcome, samples: vec![], due_alerts: vec![] }
+    }
+
+    /// Counts a failed evaluation, and logs it unless that would repeat the last message.
+    fn report_failure(&self, rule: &CompiledRule, error: &str, previous_error: &str) {
+        if error != previous_error {
+            let tenant = self.tenant();
+            let group = &self.group.id.name;
+            tracing::warn!(%tenant, group, rule = rule.rule.name(), error, "failed to evaluate rule");
+        }
+        self.metrics.failures.inc();
     }
 
     /// Reconstructs the set of series that a previous process wrote in the rule's last evaluation. The set is
@@ -253,96 +283,109 @@ impl Group {
     ///
     /// The series of an alerting rule follow from its persisted alerts. For a recording rule, this repeats
     /// the last evaluation's query, unless that was so long ago that Prometheus already treats the series as
-    /// stale. Returns `true` if the query had to wait out an outage.
-    async fn restore_series(
-        &self,
-        index: usize,
-        rule: &Arc<CompiledRule>,
-        evaluator: &Evaluator,
-        context: &GroupContext,
-        time: Timestamp,
-    ) -> bool {
-        let last = {
-            let mut group = self.state.lock();
-            let last = group.last_evaluation.filter(|last| time - last < PROMETHEUS_LOOKBACK_DELTA);
-            let state = &mut group.rules[index];
+    /// stale.
+    async fn restore_series(&self, index: usize, iteration: &mut Iteration) {
+        let last_evaluation = {
+            let mut group_state = self.group.state.lock();
+            let state = &mut group_state.rules[index];
             if state.series.is_some() || state.evaluated_at.is_none() {
-                return false;
+                return;
             }
             state.series = Some(state.alert_series().into_iter().map(|sample| sample.labels).collect());
-            last
+            group_state.last_evaluation
         };
-        let Some(last) = last.filter(|_| !rule.rule.is_alerting()) else { return false };
-        let (output, hit_outage) =
-            self.query_with_retries(index, rule, evaluator, context, last - self.query_offset).await;
-        if let Ok(RuleOutput::Series(samples)) = output {
-            let series = samples.into_iter().map(|sample| sample.labels).collect();
-            self.state.lock().rules[index].series = Some(series);
+
+        let Some(last) = last_evaluation else { return };
+        if self.group.rules[index].rule.is_alerting()
+            || iteration.time.since(last) >= PROMETHEUS_LOOKBACK_DELTA
+        {
+            return;
         }
-        hit_outage
+
+        if let Ok(RuleOutput::Series(samples)) = self.query_with_retries(index, last, iteration).await {
+            let series = samples.into_iter().map(|sample| sample.labels).collect();
+            self.group.state.lock().rules[index].series = Some(series);
+        }
     }
 
-    /// Evaluates the rule's query, retrying transient errors with backoff. The flag is `true` if it had to
-    /// wait out an outage.
+    /// Runs the rule's query for the evaluation at `time`, retrying transient errors with backoff.
     async fn query_with_retries(
         &self,
         index: usize,
-        rule: &Arc<CompiledRule>,
-        evaluator: &Evaluator,
-        context: &GroupContext,
         time: Timestamp,
-    ) -> (Result<RuleOutput, Error>, bool) {
-        let start = context.clock.now();
+        iteration: &mut Iteration,
+    ) -> Result<RuleOutput> {
+        let start = self.now();
         let mut failures = 0;
-        let mut hit_outage = false;
         loop {
-            let memory = self.state.lock().rules[index].reservation(&self.memory.state);
-            let result = match context.queue.acquire(&self.id.tenant, context.max_concurrent).await {
-                Ok(_permit) => evaluator.evaluate(rule, time, memory).await,
-                Err(error) => Err(error),
+            let error = match self.query_once(index, time).await {
+                Err(error) if is_retryable(&error) => error,
+                result => return result,
             };
-            let error = match result {
-                Ok(output) => return (Ok(output), hit_outage),
-                Err(error) => error,
-            };
+
             // Retry through an outage for up to the outage tolerance. A rejected query may simply be too
             // expensive, so retry it for only one interval.
             let is_outage = error.kind == Kind::Unavailable;
-            let retry_timeout = if is_outage { context.outage_tolerance } else { self.interval };
-            if !is_retryable(&error) || context.clock.now() - start >= retry_timeout {
-                return (Err(error), hit_outage);
+            let retry_timeout = if is_outage { self.context.outage_tolerance } else { self.group.interval };
+            if self.now() >= start.plus(retry_timeout) {
+                return Err(error);
             }
+
             failures += 1;
-            hit_outage |= is_outage;
-            self.state.lock().rules[index].error = error.message;
+            iteration.hit_outage |= is_outage;
+            self.group.state.lock().rules[index].error = error.message;
             tokio::time::sleep(BACKOFF.delay(failures)).await;
         }
     }
 
-    /// Determines since when each alert's condition has held continuously, looking back at most the `for`
-    /// duration. Takes `(series labels, alert labels)` pairs and returns `(alert labels, start)` pairs.
+    async fn query_once(&self, index: usize, time: Timestamp) -> Result<RuleOutput> {
+        let memory = self.group.state.lock().rules[index].reservation(&self.group.memory.state);
+        let _permit = self.context.queue.acquire(self.tenant(), self.context.max_concurrent).await?;
+        self.evaluator.evaluate(&self.group.rules[index], self.query_time(time), memory).await
+    }
+
+    /// Determines since when each alert's condition has held continuously, looking back from the evaluation at
+    /// `time` by at most the `for` duration. The result is keyed by the alerts' labels.
     async fn look_back(
         &self,
         rule: &CompiledRule,
-        evaluator: &Evaluator,
-        context: &GroupContext,
-        mut alerts: Vec<(Labels, Labels)>,
+        alerts: &[AlertCandidate],
         time: Timestamp,
-    ) -> Vec<(Labels, Timestamp)> {
-        let hold_duration = rule.alert_options(0).hold_duration;
-        let step = self.interval.max(hold_duration / MAX_LOOKBACK_STEPS).min(hold_duration).max(1);
-        let mut active_since = std::collections::BTreeMap::new();
-        let mut lookback = 0;
-        while lookback < hold_duration && !alerts.is_empty() {
+    ) -> BTreeMap<Labels, Timestamp> {
+        let hold_duration = rule.hold_duration();
+        let step = self.group.interval.max(hold_duration / MAX_LOOKBACK_STEPS).max(Duration::from_nanos(1));
+
+        let mut holding: Vec<_> = alerts.iter().collect();
+        let mut active_since = BTreeMap::new();
+        let mut lookback = Duration::ZERO;
+        while lookback < hold_duration && !holding.is_empty() {
             lookback = (lookback + step).min(hold_duration);
-            let Ok(_permit) = context.queue.acquire(&self.id.tenant, context.max_concurrent).await else {
-                break;
-            };
-            let Ok(samples) = evaluator.query(rule, time - lookback).await else { break };
-            let series: std::collections::BTreeSet<_> = samples.into_iter().map(|s| s.labels).collect();
-            alerts.retain(|(alert_series, _)| series.contains(alert_series));
-            active_since.extend(alerts.iter().map(|(_, labels)| (labels.clone(), time - lookback)));
+            let earlier = time.minus(lookback);
+            let Ok(series) = self.query_series(rule, earlier).await else { break };
+
+            holding.retain(|alert| series.contains(&alert.series));
+            active_since.extend(holding.iter().map(|alert| (alert.labels.clone(), earlier)));
         }
-        active_since.into_iter().collect()
+        active_since
+    }
+
+    /// Returns the series that an evaluation of `rule` at `time` would have found.
+    async fn query_series(&self, rule: &CompiledRule, time: Timestamp) -> Result<BTreeSet<Labels>> {
+        let _permit = self.context.queue.acquire(self.tenant(), self.context.max_concurrent).await?;
+        let samples = self.evaluator.query(rule, self.query_time(time)).await?;
+        Ok(samples.into_iter().map(|sample| sample.labels).collect())
+    }
+
+    /// Returns the timestamp that the evaluation at `time` queries.
+    pub(super) fn query_time(&self, time: Timestamp) -> Timestamp {
+        time.minus(self.group.query_offset)
+    }
+
+    pub(super) fn tenant(&self) -> &TenantId {
+        &self.group.id.tenant
+    }
+
+    pub(super) fn now(&self) -> Timestamp {
+        self.context.clock.now()
     }
 }

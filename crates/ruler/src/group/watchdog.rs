@@ -4,13 +4,11 @@
 
 use std::time::Duration;
 
-use skald_model::Timestamp;
+use skald_model::{Kind, Result, Timestamp};
 use tokio::time::Instant;
 
-use super::{Group, GroupContext};
+use super::{Group, GroupRunner};
 use crate::alerts::AlertState;
-use crate::evaluator::Evaluator;
-use crate::metrics::GroupMetrics;
 use crate::state::GroupState;
 
 /// An alert with this label set to `true` is never renewed, because its absence is the signal.
@@ -28,6 +26,16 @@ pub(super) enum Outcome {
     Invalid,
     /// The query failed for another reason, so nothing is known about the rule's condition.
     Unanswered,
+}
+
+impl Outcome {
+    pub(super) fn from_result<T>(result: &Result<T>) -> Self {
+        match result {
+            Ok(_) => Self::Evaluated,
+            Err(error) if error.kind == Kind::InvalidArgument => Self::Invalid,
+            Err(_) => Self::Unanswered,
+        }
+    }
 }
 
 /// When a rule's firing alerts must be sent without an evaluation.
@@ -100,6 +108,7 @@ impl Watchdog {
         if waited < MIN_FAILURE_INTERVAL {
             return 0;
         }
+
         let count = waited.div_duration_f64(interval) as u32;
         *since += interval * count;
         count
@@ -131,7 +140,7 @@ impl Group {
     pub(crate) fn reported_state(&self) -> GroupState {
         let stalled_for = self.watchdog.lock().stalled_for(Instant::now());
         let mut state = self.state.lock().clone();
-        if stalled_for >= Duration::from_nanos(self.interval.unsigned_abs()).max(MIN_FAILURE_INTERVAL) {
+        if stalled_for >= self.interval.max(MIN_FAILURE_INTERVAL) {
             for rule in state.rules.iter_mut().filter(|rule| rule.error.is_empty()) {
                 rule.error = format!(
                     "not evaluated: the group's queries have had no answer for {} s",
@@ -141,55 +150,53 @@ impl Group {
         }
         state
     }
+}
 
+impl GroupRunner {
     /// Watches the group's evaluations until the future is dropped.
-    pub(super) async fn run_watchdog(
-        &self,
-        evaluator: &Evaluator,
-        context: &GroupContext,
-        metrics: &GroupMetrics,
-    ) {
-        let interval = Duration::from_nanos(self.interval.unsigned_abs()).max(MIN_CHECK_INTERVAL);
-        let period = Duration::from_nanos(self.resend_period(context).unsigned_abs());
+    pub(super) async fn run_watchdog(&self) {
+        let period = self.resend_period();
         let check_interval = (period / 4).clamp(MIN_CHECK_INTERVAL, MAX_CHECK_INTERVAL);
+
         loop {
             tokio::time::sleep(check_interval).await;
             let now = Instant::now();
+            self.report_stall(now);
 
-            metrics.stalled.set(self.watchdog.lock().stalled_for(now).as_secs_f64());
-            let failed_intervals = self.watchdog.lock().take_failed_intervals(interval, now);
-            let failures = u64::from(failed_intervals) * self.rules.len() as u64;
-            metrics.evaluations.inc_by(failures);
-            metrics.failures.inc_by(failures);
-
-            let due = self.watchdog.lock().take_renewals(period, now);
+            let due = self.group.watchdog.lock().take_renewals(period, now);
             if !due.is_empty() {
-                let latest_delete = self.latest_delete(context, check_interval).await;
+                let latest_delete = self.latest_delete(check_interval).await;
                 for index in due {
-                    self.renew(index, latest_delete, evaluator, context).await;
+                    self.renew(index, latest_delete).await;
                 }
             }
         }
     }
 
+    /// Counts each interval that the running query has waited through as a failed evaluation of every rule.
+    fn report_stall(&self, now: Instant) {
+        let mut watchdog = self.group.watchdog.lock();
+        self.metrics.stalled.set(watchdog.stalled_for(now).as_secs_f64());
+
+        let interval = self.group.interval.max(MIN_CHECK_INTERVAL);
+        let failed_intervals = watchdog.take_failed_intervals(interval, now);
+        let failures = u64::from(failed_intervals) * self.group.rules.len() as u64;
+        self.metrics.evaluations.inc_by(failures);
+        self.metrics.failures.inc_by(failures);
+    }
+
     /// Returns when the tenant's newest delete request was created. Returns `None` if the store does not answer
     /// within `timeout`, in which case it accepts no new request either.
-    async fn latest_delete(&self, context: &GroupContext, timeout: Duration) -> Option<Timestamp> {
-        let request = context.deletes.as_ref()?.latest_created_at(&self.id.tenant);
+    async fn latest_delete(&self, timeout: Duration) -> Option<Timestamp> {
+        let request = self.context.deletes.as_ref()?.latest_created_at(self.tenant());
         tokio::time::timeout(timeout, request).await.ok()?.ok()?
     }
 
     /// Sends the firing alerts of the rule at `index` again.
-    async fn renew(
-        &self,
-        index: usize,
-        latest_delete: Option<Timestamp>,
-        evaluator: &Evaluator,
-        context: &GroupContext,
-    ) {
-        let rule = &self.rules[index];
+    async fn renew(&self, index: usize, latest_delete: Option<Timestamp>) {
+        let rule = &self.group.rules[index];
         let firing: Vec<_> = {
-            let alerts = &mut self.state.lock().rules[index].alerts;
+            let alerts = &mut self.group.state.lock().rules[index].alerts;
             if let Some(created_at) = latest_delete {
                 alerts.redact(&rule.rule.annotations, created_at);
             }
@@ -203,8 +210,8 @@ impl Group {
         };
 
         if !firing.is_empty() {
-            let sent_at = self.schedule.next_after(context.clock.now());
-            self.notify(rule, firing, sent_at, evaluator, context).await;
+            let sent_at = self.group.schedule.next_after(self.now());
+            self.notify(rule, firing, sent_at).await;
         }
     }
 }

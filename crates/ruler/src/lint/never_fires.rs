@@ -32,14 +32,19 @@ fn is_always_empty(metric: &MetricExpr) -> bool {
 /// Returns `true` for a comparison with a constant that no value of the other operand satisfies.
 fn is_unsatisfiable(binary: &Binary) -> bool {
     use BinaryOp::{Equal, Greater, GreaterOrEqual, Less, LessOrEqual};
+
+    if binary.returns_bool {
+        return false;
+    }
     let (operand, threshold) = match (constant(&binary.left), binary.op, constant(&binary.right)) {
         (None, Equal | Less | LessOrEqual, Some(threshold)) => (&binary.left, threshold),
         (Some(threshold), Equal | Greater | GreaterOrEqual, None) => (&binary.right, threshold),
         _ => return false,
     };
+
+    let Some(bound) = lower_bound(operand) else { return false };
     let is_strict = matches!(binary.op, Less | Greater);
-    !binary.returns_bool
-        && lower_bound(operand).is_some_and(|bound| bound > threshold || (is_strict && bound == threshold))
+    if is_strict { bound >= threshold } else { bound > threshold }
 }
 
 fn constant(metric: &MetricExpr) -> Option<f64> {
@@ -66,19 +71,21 @@ fn lower_bound(metric: &MetricExpr) -> Option<f64> {
             _ => lower_bound(&vector.inner),
         },
         MetricExpr::LabelReplace(replace) => lower_bound(&replace.inner),
-        MetricExpr::Binary(binary) => {
-            let left = lower_bound(&binary.left)?;
-            let right = lower_bound(&binary.right);
-            match binary.op {
-                BinaryOp::And | BinaryOp::Unless => Some(left),
-                BinaryOp::Or => Some(left.min(right?)),
-                BinaryOp::Add => Some(left + right?),
-                BinaryOp::Mul => Some(left * right?),
-                BinaryOp::Div if constant(&binary.right).is_some() => Some(left / right?),
-                // A ratio can be arbitrarily small, but not 0.
-                BinaryOp::Div => right.map(|_| f64::MIN_POSITIVE),
-                _ => None,
-            }
-        }
+        MetricExpr::Binary(binary) => binary_lower_bound(binary),
+    }
+}
+
+fn binary_lower_bound(binary: &Binary) -> Option<f64> {
+    let left = lower_bound(&binary.left)?;
+    let right = lower_bound(&binary.right);
+    match binary.op {
+        BinaryOp::And | BinaryOp::Unless => Some(left),
+        BinaryOp::Or => Some(left.min(right?)),
+        BinaryOp::Add => Some(left + right?),
+        BinaryOp::Mul => Some(left * right?),
+        BinaryOp::Div if constant(&binary.right).is_some() => Some(left / right?),
+        // A ratio can be arbitrarily small, but not 0.
+        BinaryOp::Div => right.map(|_| f64::MIN_POSITIVE),
+        _ => None,
     }
 }

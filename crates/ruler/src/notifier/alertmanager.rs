@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, HashSet};
 use std::io;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,9 +11,10 @@ use http::header::{AUTHORIZATION, CONTENT_TYPE, HeaderMap, HeaderValue};
 use http::{Method, StatusCode};
 use parking_lot::Mutex;
 use prometheus::{IntCounter, IntGauge};
-use skald_http_client::settings::{BasicAuth, CredentialSettings, TlsConfig, parse_url};
+use skald_http_client::settings::{BasicAuth, CredentialSettings, SettingsError, TlsConfig, parse_url};
 use skald_http_client::{
-    Authorization, HttpClient, Request, RetryPolicy, SrvRecord, lookup_srv, printable_host,
+    Authorization, AuthorizationError, HttpClient, Request, RetryPolicy, SrvRecord, lookup_srv,
+    printable_host,
 };
 use skald_model::{Labels, TenantId};
 use skald_runtime::{Backoff, Clock, LogThrottle};
@@ -22,7 +24,7 @@ use tokio::time::Instant;
 use url::Url;
 
 use super::PostableAlert;
-use crate::config::AlertmanagerConfig;
+use crate::config::{AlertmanagerClient, AlertmanagerConfig};
 use crate::endpoint::{EndpointError, ORG_ID, org_id, strip_userinfo};
 use crate::memory::{Account, Budget, Reservation};
 use crate::metrics::NotificationMetrics;
@@ -31,8 +33,29 @@ const MAX_BATCH_SIZE: usize = 256;
 const BACKOFF: Backoff = Backoff { min: Duration::from_millis(500), max: Duration::from_secs(30) };
 /// Appended to the path of the configured URL.
 const ALERTS_PATH: &str = "/api/v2/alerts";
+const DEFAULT_PORT: u16 = 9093;
 
-type Queue = BTreeMap<Labels, (PostableAlert, Reservation)>;
+type Queue = BTreeMap<Labels, QueuedAlert>;
+
+struct QueuedAlert {
+    alert: PostableAlert,
+    _reservation: Reservation,
+}
+
+/// Why a batch of alerts was not delivered.
+#[derive(Debug, thiserror::Error)]
+enum SendError {
+    #[error(transparent)]
+    Authorization(#[from] AuthorizationError),
+    #[error(transparent)]
+    Request(#[from] skald_http_client::Error),
+    #[error("request timed out after {0:?} (notification_timeout)")]
+    Timeout(Duration),
+    #[error("no DNS records for {host}")]
+    NoRecords { host: String },
+    #[error("failed to resolve {host}: {cause}")]
+    Lookup { host: String, cause: io::Error },
+}
 
 /// Delivers one tenant's alerts to one Alertmanager URL.
 pub(super) struct Alertmanager {
@@ -73,46 +96,19 @@ impl Alertmanager {
         metrics: &NotificationMetrics,
         memory: &Budget,
     ) -> Result<Self, EndpointError> {
-        let mut url = parse_url("alertmanager_url", address)?;
         let timeout = config.notification_timeout;
-        let client = &config.alertmanager_client;
-        let basic = BasicAuth {
-            username: client.basic_auth_username.clone(),
-            password: client.basic_auth_password.clone(),
-            ..BasicAuth::default()
-        };
-        let header_auth = skald_http_client::settings::Authorization {
-            kind: if client.kind.is_empty() { "Bearer".to_owned() } else { client.kind.clone() },
-            credentials: client.credentials.clone(),
-            credentials_file: Some(client.credentials_file.clone()).filter(|f| !f.as_os_str().is_empty()),
-        };
-        let has_header_auth = !header_auth.credentials.is_empty() || header_auth.credentials_file.is_some();
-        let credentials = CredentialSettings {
-            basic_auth: (!basic.username.is_empty()).then_some(&basic),
-            authorization: has_header_auth.then_some(&header_auth),
-            ..CredentialSettings::default()
-        };
-        let authorization = credentials.authorization(&url, timeout)?;
+        let mut url = parse_url("alertmanager_url", address)?;
+        let authorization = authorization(&config.alertmanager_client, &url, timeout)?;
         strip_userinfo(&mut url);
         url.set_path(&format!("{}{ALERTS_PATH}", url.path().trim_end_matches('/')));
-        let tls = TlsConfig {
-            ca_file: client.tls_ca_path.clone(),
-            cert_file: client.tls_cert_path.clone(),
-            key_file: client.tls_key_path.clone(),
-            server_name: client.tls_server_name.clone(),
-            insecure_skip_verify: client.tls_insecure_skip_verify,
-            ..TlsConfig::default()
-        };
+
+        let tls = tls_config(&config.alertmanager_client);
         let headers = HeaderMap::from_iter([
             (CONTENT_TYPE, HeaderValue::from_static("application/json")),
             (ORG_ID, org_id(tenant.as_str())?),
         ]);
-        // URLs that differ only in their credentials print alike, but need separate series.
-        let mut name = SecretUrl::new(url.as_str()).to_string();
-        if names.contains(&name) {
-            name = format!("{name} ({})", names.len() + 1);
-        }
-        names.insert(name.clone());
+
+        let name = claim_name(&url, names);
         let labels = [name.as_str(), tenant.as_str()];
         Ok(Self {
             http: HttpClient::from_settings(headers, &tls, &SecretUrl::default(), timeout)?,
@@ -152,8 +148,11 @@ impl Alertmanager {
         let bytes = alert.memory_bytes(&labels);
         let mut queue = self.queue.lock();
         queue.remove(&labels);
+
         match self.memory.reserve(bytes) {
-            Ok(reservation) => drop(queue.insert(labels, (alert, reservation))),
+            Ok(_reservation) => {
+                queue.insert(labels, QueuedAlert { alert, _reservation });
+            }
             Err(error) => {
                 self.dropped.inc();
                 if let Some(repeats) = self.error_throttle.record() {
@@ -169,13 +168,14 @@ impl Alertmanager {
         let excess = queue.len().saturating_sub(self.capacity);
         if excess > 0 {
             let mut by_expiry: Vec<_> =
-                queue.iter().map(|(labels, (alert, _))| (alert.expires_at, labels.clone())).collect();
+                queue.iter().map(|(labels, queued)| (queued.alert.expires_at, labels.clone())).collect();
             by_expiry.sort_by_key(|(expires_at, _)| *expires_at);
             for (_, labels) in &by_expiry[..excess] {
                 queue.remove(labels);
             }
             self.dropped.inc_by(excess as u64);
         }
+
         self.queue_length.set(queue.len() as i64);
         drop(queue);
         self.wake.notify_one();
@@ -191,8 +191,9 @@ impl Alertmanager {
                 self.wake.notified().await;
                 continue;
             }
+
             let count = batch.len() as u64;
-            let alerts: Vec<_> = batch.values().map(|(alert, _)| alert).collect();
+            let alerts: Vec<_> = batch.values().map(|queued| &queued.alert).collect();
             let body = Bytes::from(serde_json::to_vec(&alerts).expect("alerts serialize to JSON"));
             match self.post_to_all(&mut dns_cache, body).await {
                 Ok(()) => {
@@ -201,12 +202,7 @@ impl Alertmanager {
                 }
                 Err(error) => {
                     failures += 1;
-                    self.errors.inc_by(count);
-                    if let Some(repeats) = self.error_throttle.record() {
-                        let tenant = &self.tenant;
-                        let url = self.name.as_str();
-                        tracing::warn!(%tenant, url, error, repeats, "failed to send alerts, retrying");
-                    }
+                    self.report_failure(count, &error);
                     self.requeue(batch);
                     tokio::time::sleep(BACKOFF.delay(failures)).await;
                 }
@@ -214,12 +210,23 @@ impl Alertmanager {
         }
     }
 
+    fn report_failure(&self, alerts: u64, error: &SendError) {
+        self.errors.inc_by(alerts);
+        if let Some(repeats) = self.error_throttle.record() {
+            let tenant = &self.tenant;
+            let error = error.to_string();
+            tracing::warn!(%tenant, url = self.name, error, repeats, "failed to send alerts, retrying");
+        }
+    }
+
+    /// Drops the expired alerts, and removes up to [`MAX_BATCH_SIZE`] of the others from the queue.
     fn take_batch(&self) -> Queue {
         let now = self.clock.now();
         let mut queue = self.queue.lock();
         let before = queue.len();
-        queue.retain(|_, (alert, _)| alert.expires_at > now);
+        queue.retain(|_, queued| queued.alert.expires_at > now);
         self.dropped.inc_by((before - queue.len()) as u64);
+
         let next = queue.keys().nth(MAX_BATCH_SIZE).cloned();
         let rest = next.map(|first| queue.split_off(&first)).unwrap_or_default();
         let batch = std::mem::replace(&mut *queue, rest);
@@ -237,37 +244,90 @@ impl Alertmanager {
     }
 
     /// Posts to all discovered hosts concurrently. One success is enough, because they form a cluster.
-    async fn post_to_all(&self, dns_cache: &mut DnsCache, body: Bytes) -> Result<(), String> {
+    async fn post_to_all(&self, dns_cache: &mut DnsCache, body: Bytes) -> Result<(), SendError> {
         let Some(refresh_interval) = self.discovery_interval else {
             return self.post(self.url.clone(), body).await;
         };
+
         let urls = dns_cache.resolve(&self.url, refresh_interval).await?;
         let posts = urls.into_iter().map(|url| self.post(url, body.clone()));
         let results = futures::future::join_all(posts).await;
-        let any_succeeded = results.iter().any(Result::is_ok);
-        // Return a success if there is one, and otherwise the first error.
-        results.into_iter().find(|result| result.is_ok() == any_succeeded).unwrap_or(Ok(()))
+        if results.iter().any(Result::is_ok) {
+            return Ok(());
+        }
+        results.into_iter().collect()
     }
 
-    async fn post(&self, url: Url, body: Bytes) -> Result<(), String> {
+    async fn post(&self, url: Url, body: Bytes) -> Result<(), SendError> {
         let mut headers = HeaderMap::new();
         if let Some(authorization) = &self.authorization {
-            headers.insert(AUTHORIZATION, authorization.header().await.map_err(|e| e.to_string())?);
+            headers.insert(AUTHORIZATION, authorization.header().await?);
         }
+
         let request = Request { method: Method::POST, url, headers, body };
         let post = self.http.fetch(&request, &RetryPolicy::NO_RETRY, |_, _| {});
-        match tokio::time::timeout(self.timeout, post).await {
-            Ok(Ok(_)) => Ok(()),
-            Ok(Err(error)) => {
-                if let (Some(StatusCode::UNAUTHORIZED), Some(source)) = (error.status(), &self.authorization)
-                {
-                    source.invalidate_token().await;
-                }
-                Err(error.to_string())
-            }
-            Err(_) => Err(format!("request timed out after {:?} (notification_timeout)", self.timeout)),
+        let response =
+            tokio::time::timeout(self.timeout, post).await.map_err(|_| SendError::Timeout(self.timeout))?;
+        let Err(error) = response else { return Ok(()) };
+
+        if error.status() == Some(StatusCode::UNAUTHORIZED)
+            && let Some(authorization) = &self.authorization
+        {
+            authorization.invalidate_token().await;
         }
+        Err(error.into())
     }
+}
+
+/// Translates Loki's flat credential settings, in which an empty value means unset.
+fn authorization(
+    client: &AlertmanagerClient,
+    url: &Url,
+    timeout: Duration,
+) -> Result<Option<Authorization>, SettingsError> {
+    let has_basic_auth = !client.basic_auth_username.is_empty();
+    let basic_auth = BasicAuth {
+        username: client.basic_auth_username.clone(),
+        password: client.basic_auth_password.clone(),
+        ..BasicAuth::default()
+    };
+
+    let has_file = !client.credentials_file.as_os_str().is_empty();
+    let has_header_auth = has_file || !client.credentials.is_empty();
+    let header_auth = skald_http_client::settings::Authorization {
+        kind: if client.kind.is_empty() { "Bearer".to_owned() } else { client.kind.clone() },
+        credentials: client.credentials.clone(),
+        credentials_file: has_file.then(|| client.credentials_file.clone()),
+    };
+
+    let settings = CredentialSettings {
+        basic_auth: has_basic_auth.then_some(&basic_auth),
+        authorization: has_header_auth.then_some(&header_auth),
+        ..CredentialSettings::default()
+    };
+    settings.authorization(url, timeout)
+}
+
+fn tls_config(client: &AlertmanagerClient) -> TlsConfig {
+    TlsConfig {
+        ca_file: client.tls_ca_path.clone(),
+        cert_file: client.tls_cert_path.clone(),
+        key_file: client.tls_key_path.clone(),
+        server_name: client.tls_server_name.clone(),
+        insecure_skip_verify: client.tls_insecure_skip_verify,
+        ..TlsConfig::default()
+    }
+}
+
+/// Returns a name for `url` that is not yet `taken`. URLs that differ only in their credentials print alike, but
+/// need separate series.
+fn claim_name(url: &Url, taken: &mut HashSet<String>) -> String {
+    let mut name = SecretUrl::new(url.as_str()).to_string();
+    if taken.contains(&name) {
+        name = format!("{name} ({})", taken.len() + 1);
+    }
+    taken.insert(name.clone());
+    name
 }
 
 #[derive(Default)]
@@ -278,10 +338,11 @@ struct DnsCache {
 
 impl DnsCache {
     /// Returns one URL per discovered host. Falls back to the cached result if the lookup fails or is empty.
-    async fn resolve(&mut self, url: &Url, refresh_interval: Duration) -> Result<Vec<Url>, String> {
+    async fn resolve(&mut self, url: &Url, refresh_interval: Duration) -> Result<Vec<Url>, SendError> {
         if self.resolved_at.is_some_and(|resolved_at| resolved_at.elapsed() < refresh_interval) {
             return Ok(self.urls.clone());
         }
+
         let host = url.host_str().unwrap_or_default();
         match discover(url, host).await {
             Ok(urls) if !urls.is_empty() => {
@@ -290,8 +351,8 @@ impl DnsCache {
                 Ok(self.urls.clone())
             }
             _ if !self.urls.is_empty() => Ok(self.urls.clone()),
-            Ok(_) => Err(format!("no DNS records for {}", printable_host(url))),
-            Err(error) => Err(format!("failed to resolve {}: {error}", printable_host(url))),
+            Ok(_) => Err(SendError::NoRecords { host: printable_host(url).to_owned() }),
+            Err(cause) => Err(SendError::Lookup { host: printable_host(url).to_owned(), cause }),
         }
     }
 }
@@ -301,20 +362,24 @@ async fn discover(url: &Url, host: &str) -> io::Result<Vec<Url>> {
     if host.starts_with('_') {
         return Ok(lookup_srv(host).await?.iter().filter_map(|record| srv_target_url(url, record)).collect());
     }
-    let port = url.port_or_known_default().unwrap_or(9093);
+
+    let port = url.port_or_known_default().unwrap_or(DEFAULT_PORT);
     let addresses = tokio::net::lookup_host((host.trim_matches(['[', ']']), port)).await?;
-    let with_address = |address: std::net::SocketAddr| {
-        let mut url = url.clone();
-        url.set_ip_host(address.ip()).ok().map(|()| url)
-    };
-    Ok(addresses.filter_map(with_address).collect())
+    Ok(addresses.filter_map(|address| ip_url(url, address.ip())).collect())
+}
+
+fn ip_url(url: &Url, ip: IpAddr) -> Option<Url> {
+    let mut url = url.clone();
+    url.set_ip_host(ip).ok()?;
+    Some(url)
 }
 
 /// Returns `url` with the host and port of an SRV record.
 fn srv_target_url(url: &Url, record: &SrvRecord) -> Option<Url> {
     let mut url = url.clone();
     url.set_host(Some(record.host.trim_end_matches('.'))).ok()?;
-    url.set_port(Some(record.port)).ok().map(|()| url)
+    url.set_port(Some(record.port)).ok()?;
+    Some(url)
 }
 
 #[cfg(test)]

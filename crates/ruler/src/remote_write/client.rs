@@ -1,6 +1,7 @@
 //! Remote write client: tails a tenant's WAL and sends its samples to one endpoint, in order, at least once.
 
-use std::path::PathBuf;
+use std::io;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,16 +19,48 @@ use skald_secret::SecretUrl;
 use url::Url;
 
 use super::proto::{Label, TimeSeries, WriteRequest};
-use super::wal::{Position, Wal};
+use super::wal::{Position, Records, Wal};
 use crate::config::{QueueConfig, WriteClientConfig};
 use crate::endpoint::{EndpointError, ORG_ID, org_id, strip_userinfo};
-use crate::memory::Account;
+use crate::memory::{Account, Reservation};
 use crate::metrics::WriteMetrics;
 
 /// Maximum bytes of WAL records that are read and decoded at once.
 const MAX_READ_BYTES: usize = 256 << 10;
 /// The memory for decoding and sending records, as a multiple of their size.
 const DECODED_SIZE_FACTOR: usize = 12;
+/// The minimum delay before a failed read of the WAL is retried.
+const MIN_READ_BACKOFF: Duration = Duration::from_secs(1);
+
+/// Phrases in which Prometheus rejects old or duplicate samples.
+const OUT_OF_ORDER_PHRASES: [&str; 4] = ["out of order", "duplicate sample", "out of bounds", "too old"];
+
+/// Why the next records of the WAL cannot be loaded.
+#[derive(Debug, thiserror::Error)]
+enum ReadError {
+    #[error(transparent)]
+    Task(#[from] tokio::task::JoinError),
+    #[error(transparent)]
+    Io(#[from] io::Error),
+    #[error(transparent)]
+    Memory(#[from] skald_model::Error),
+}
+
+/// Why an endpoint rejected a request for good.
+#[derive(PartialEq, Eq)]
+enum Rejection {
+    /// Some samples are old or duplicates. The others may be acceptable.
+    OutOfOrder,
+    Other,
+}
+
+impl Rejection {
+    fn classify(error: &Error) -> Self {
+        let Error::Status { message, .. } = error else { return Self::Other };
+        let is_out_of_order = OUT_OF_ORDER_PHRASES.iter().any(|phrase| message.contains(phrase));
+        if is_out_of_order { Self::OutOfOrder } else { Self::Other }
+    }
+}
 
 /// Sends one tenant's samples to one remote write endpoint.
 pub(crate) struct WriteClient {
@@ -49,6 +82,20 @@ struct Counters {
     failed: IntCounter,
     retried: IntCounter,
     dropped: IntCounter,
+}
+
+impl Counters {
+    fn new(metrics: &WriteMetrics, name: &str, tenant: &str, url: &Url) -> Self {
+        let remote_name = format!("{tenant}-rw-{name}");
+        let redacted_url = SecretUrl::new(url.as_str()).to_string();
+        let labels = [remote_name.as_str(), tenant, redacted_url.as_str()];
+        Self {
+            sent: metrics.sent.with_label_values(&labels),
+            failed: metrics.failed.with_label_values(&labels),
+            retried: metrics.retried.with_label_values(&labels),
+            dropped: metrics.dropped.with_label_values(&labels),
+        }
+    }
 }
 
 impl WriteClient {
@@ -73,6 +120,7 @@ impl WriteClient {
         };
         let authorization = credentials.authorization(&url, config.remote_timeout)?;
         strip_userinfo(&mut url);
+
         let mut headers = HeaderMap::from_iter([
             (CONTENT_TYPE, HeaderValue::from_static("application/x-protobuf")),
             (CONTENT_ENCODING, HeaderValue::from_static("snappy")),
@@ -84,30 +132,23 @@ impl WriteClient {
         headers.extend(parse_headers(&config.headers)?);
         let http =
             HttpClient::from_settings(headers, &config.tls_config, &config.proxy_url, config.remote_timeout)?;
+
         let relabeling = match config.write_relabel_configs.as_slice() {
             [] => None,
             rules => Some(Relabeling::compile(rules)?),
         };
+
         let display_name = if config.name.is_empty() { name } else { &config.name };
-        let remote_name = format!("{tenant}-rw-{display_name}");
-        let redacted_url = SecretUrl::new(url.as_str()).to_string();
-        let labels = [remote_name.as_str(), tenant, redacted_url.as_str()];
-        let text = std::fs::read_to_string(&position_file).unwrap_or_default();
         Ok(Self {
-            counters: Counters {
-                sent: metrics.sent.with_label_values(&labels),
-                failed: metrics.failed.with_label_values(&labels),
-                retried: metrics.retried.with_label_values(&labels),
-                dropped: metrics.dropped.with_label_values(&labels),
-            },
+            counters: Counters::new(metrics, display_name, tenant, &url),
             error_throttle: LogThrottle::default(),
             name: name.to_owned(),
             http,
             authorization,
             relabeling,
             queue: config.queue_config.clone(),
+            position: Mutex::new(load_position(&position_file)),
             position_file,
-            position: Mutex::new(parse_position(&text)),
             url,
         })
     }
@@ -130,6 +171,7 @@ impl WriteClient {
             // The WAL directory was wiped, so the saved position is invalid.
             *self.position.lock() = Position::default();
         }
+
         loop {
             let from = self.position();
             if *end.borrow_and_update() <= from {
@@ -139,30 +181,21 @@ impl WriteClient {
                 // Wait for more samples to fill the batch.
                 tokio::time::sleep(self.queue.batch_send_deadline).await;
             }
-            let reader = wal.clone();
-            let read = skald_runtime::blocking(move || reader.read(from, MAX_READ_BYTES)).await;
-            let result = read.map_err(|e| e.to_string()).and_then(|read| read.map_err(|e| e.to_string()));
-            let result = result.and_then(|(records, next)| {
-                let reservation =
-                    memory.reserve(DECODED_SIZE_FACTOR * records.len()).map_err(|e| e.message)?;
-                Ok((records, next, reservation))
-            });
-            let (records, next, _reservation) = match result {
-                Ok(read) => read,
+
+            let reservation = memory.reservation();
+            let records = match read_records(wal.clone(), from, &reservation).await {
+                Ok(records) => records,
                 Err(error) => {
+                    let error = error.to_string();
                     tracing::error!(client = self.name, error, "failed to read ruler WAL");
-                    tokio::time::sleep(self.queue.max_backoff.max(Duration::from_secs(1))).await;
+                    tokio::time::sleep(self.queue.max_backoff.max(MIN_READ_BACKOFF)).await;
                     continue;
                 }
             };
-            match WriteRequest::decode(&records[..]) {
-                Ok(request) => self.send_all(request).await,
-                Err(error) => {
-                    tracing::error!(client = self.name, %error, "skipping corrupt ruler WAL records")
-                }
-            }
-            self.advance(next).await;
-            if next == from {
+            self.send_records(&records.payloads).await;
+            self.advance(records.next).await;
+
+            if records.next == from {
                 // No progress although the WAL has more data: the rest of the segment is corrupt. Wait for
                 // the next append.
                 end.mark_unchanged();
@@ -176,18 +209,20 @@ impl WriteClient {
     async fn advance(&self, next: Position) {
         *self.position.lock() = next;
         let file = self.position_file.clone();
-        let text = format!("{} {}\n", next.segment, next.offset);
-        let write = move || {
-            let temp_file = file.with_extension("new");
-            std::fs::write(&temp_file, text).and_then(|()| std::fs::rename(&temp_file, &file))
-        };
-        if let Ok(Err(error)) = skald_runtime::blocking(write).await {
+        if let Ok(Err(error)) = skald_runtime::blocking(move || save_position(&file, next)).await {
             tracing::warn!(client = self.name, %error, "failed to save WAL position, samples may be resent");
         }
     }
 
-    async fn send_all(&self, request: WriteRequest) {
-        let mut series = request.series;
+    async fn send_records(&self, payloads: &[u8]) {
+        let mut series = match WriteRequest::decode(payloads) {
+            Ok(request) => request.series,
+            Err(error) => {
+                tracing::error!(client = self.name, %error, "skipping corrupt ruler WAL records");
+                return;
+            }
+        };
+
         if let Some(relabeling) = &self.relabeling {
             series = series.into_iter().filter_map(|series| relabel(relabeling, series)).collect();
         }
@@ -204,11 +239,12 @@ impl WriteClient {
     /// the new samples are still accepted.
     async fn send_batch(&self, series: &[TimeSeries]) {
         let Err(error) = self.send_with_retries(series).await else { return };
-        let timestamp = |series: &TimeSeries| series.samples.first().map(|sample| sample.timestamp);
-        let batches: Vec<_> = series.chunk_by(|a, b| timestamp(a) == timestamp(b)).collect();
-        if batches.len() == 1 || !is_out_of_order_error(&error) {
+
+        let batches: Vec<_> = series.chunk_by(|a, b| a.first_timestamp() == b.first_timestamp()).collect();
+        if batches.len() == 1 || Rejection::classify(&error) != Rejection::OutOfOrder {
             return self.record_rejected(series.len(), &error);
         }
+
         for batch in batches {
             if let Err(error) = self.send_with_retries(batch).await {
                 self.record_rejected(batch.len(), &error);
@@ -235,6 +271,7 @@ impl WriteClient {
         let request = WriteRequest { series: series.to_vec() }.encode_to_vec();
         let compressed = snap::raw::Encoder::new().compress_vec(&request);
         let body = Bytes::from(compressed.map_err(|e| self.request_error(&e))?);
+
         let backoff = Backoff { min: self.queue.min_backoff, max: self.queue.max_backoff };
         let mut failures = 0;
         loop {
@@ -246,11 +283,13 @@ impl WriteClient {
             if !self.is_retryable(&error) {
                 return Err(error);
             }
+
             self.counters.retried.inc_by(samples);
             if failures == 1 {
                 tracing::warn!(client = self.name, %error, "remote write failed, retrying");
             }
-            tokio::time::sleep(error.retry_after().unwrap_or_default().max(backoff.delay(failures))).await;
+            let delay = backoff.delay(failures).max(error.retry_after().unwrap_or_default());
+            tokio::time::sleep(delay).await;
         }
     }
 
@@ -259,14 +298,18 @@ impl WriteClient {
         if let Some(authorization) = &self.authorization {
             headers.insert(AUTHORIZATION, authorization.header().await.map_err(|e| self.request_error(&e))?);
         }
+
         let request = Request { method: Method::POST, url: self.url.clone(), headers, body };
-        let result = self.http.fetch(&request, &RetryPolicy::NO_RETRY, |_, _| {}).await.map(drop);
-        if let (Err(error), Some(authorization)) = (&result, &self.authorization)
-            && error.status() == Some(StatusCode::UNAUTHORIZED)
+        let Err(error) = self.http.fetch(&request, &RetryPolicy::NO_RETRY, |_, _| {}).await else {
+            return Ok(());
+        };
+
+        if error.status() == Some(StatusCode::UNAUTHORIZED)
+            && let Some(authorization) = &self.authorization
         {
             authorization.invalidate_token().await;
         }
-        result
+        Err(error)
     }
 
     fn request_error(&self, error: &impl ToString) -> Error {
@@ -285,13 +328,22 @@ impl WriteClient {
     }
 }
 
-/// Returns `true` if Prometheus rejected the request because of old or duplicate samples.
-fn is_out_of_order_error(error: &Error) -> bool {
-    let reason = error.to_string();
-    ["out of order", "duplicate sample", "out of bounds", "too old"].iter().any(|text| reason.contains(text))
+/// Reads the records after `from`, and sizes `memory` for decoding and sending them.
+async fn read_records(wal: Arc<Wal>, from: Position, memory: &Reservation) -> Result<Records, ReadError> {
+    let records = skald_runtime::blocking(move || wal.read(from, MAX_READ_BYTES)).await??;
+    memory.resize(DECODED_SIZE_FACTOR * records.payloads.len())?;
+    Ok(records)
 }
 
-fn parse_position(text: &str) -> Position {
+fn save_position(file: &Path, position: Position) -> io::Result<()> {
+    let temp_file = file.with_extension("new");
+    std::fs::write(&temp_file, format!("{} {}\n", position.segment, position.offset))?;
+    std::fs::rename(&temp_file, file)
+}
+
+/// Returns the start of the WAL if `file` cannot be read.
+fn load_position(file: &Path) -> Position {
+    let text = std::fs::read_to_string(file).unwrap_or_default();
     let mut numbers = text.split_whitespace().filter_map(|number| number.parse().ok());
     Position { segment: numbers.next().unwrap_or(0), offset: numbers.next().unwrap_or(0) }
 }
@@ -300,9 +352,12 @@ fn parse_position(text: &str) -> Position {
 fn relabel(relabeling: &Relabeling, series: TimeSeries) -> Option<TimeSeries> {
     let mut labels: TargetLabels =
         series.labels.into_iter().map(|Label { name, value }| (name, value)).collect();
-    let is_kept = relabeling.apply(&mut labels) && !labels.is_empty();
+    if !relabeling.apply(&mut labels) || labels.is_empty() {
+        return None;
+    }
+
     let labels = labels.into_iter().map(|(name, value)| Label { name, value }).collect();
-    is_kept.then_some(TimeSeries { labels, ..series })
+    Some(TimeSeries { labels, ..series })
 }
 
 #[cfg(test)]

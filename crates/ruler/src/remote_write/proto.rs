@@ -39,12 +39,18 @@ pub(crate) struct Sample {
 impl TimeSeries {
     /// Creates a series from `(timestamp in milliseconds, value)` pairs.
     pub(crate) fn new(labels: &Labels, samples: &[(i64, f64)]) -> Self {
-        let label = |(name, value): (&str, &str)| Label { name: ascii_name(name), value: value.to_owned() };
-        let sample = |(timestamp, value): &(i64, f64)| Sample { value: *value, timestamp: *timestamp };
-
-        let mut labels: Vec<_> = labels.iter().map(label).collect();
+        let mut labels: Vec<_> = labels
+            .iter()
+            .map(|(name, value)| Label { name: ascii_name(name), value: value.to_owned() })
+            .collect();
         // Escaping may change the order, which the protocol prescribes.
         labels.sort_by(|a, b| a.name.cmp(&b.name));
-        Self { labels, samples: samples.iter().map(sample).collect() }
+
+        let samples = samples.iter().map(|&(timestamp, value)| Sample { value, timestamp }).collect();
+        Self { labels, samples }
+    }
+
+    pub(crate) fn first_timestamp(&self) -> Option<i64> {
+        self.samples.first().map(|sample| sample.timestamp)
     }
 }

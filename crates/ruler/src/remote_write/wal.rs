@@ -15,6 +15,8 @@ use tokio::sync::watch;
 /// A segment is rotated once it reaches this size.
 const SEGMENT_BYTES: u64 = 4 << 20;
 const MAX_RECORD_BYTES: u32 = 64 << 20;
+/// The length and the checksum of a record.
+const HEADER_BYTES: usize = 8;
 const SEGMENT_SUFFIX: &str = ".log";
 
 /// A record boundary in the WAL. Positions are ordered by segment, then offset.
@@ -24,6 +26,43 @@ pub(crate) struct Position {
     pub(crate) segment: u64,
     /// Byte offset within the segment.
     pub(crate) offset: u64,
+}
+
+/// Consecutive records of the WAL.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Records {
+    /// Their concatenated payloads.
+    pub(crate) payloads: Vec<u8>,
+    /// The position after them.
+    pub(crate) next: Position,
+}
+
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Segment {
+    /// The sequence number.
+    id: u64,
+    path: PathBuf,
+}
+
+impl Segment {
+    fn bytes(&self) -> u64 {
+        fs::metadata(&self.path).map_or(0, |metadata| metadata.len())
+    }
+
+    /// Returns the time since the last write, or zero if that is unknown.
+    fn age(&self, now: SystemTime) -> io::Result<Duration> {
+        let modified = fs::metadata(&self.path)?.modified().unwrap_or(now);
+        Ok(now.duration_since(modified).unwrap_or_default())
+    }
+
+    /// Opens the segment at `position`, or at its start if `position` is in another segment.
+    fn open_at(&self, position: Position) -> io::Result<File> {
+        let mut file = File::open(&self.path)?;
+        if position.segment == self.id {
+            file.seek(SeekFrom::Start(position.offset))?;
+        }
+        Ok(file)
+    }
 }
 
 /// A WAL with one writing process and any number of readers.
@@ -38,7 +77,7 @@ impl Wal {
     /// Opens the WAL in `directory`, creating the directory if needed.
     pub(crate) fn open(directory: &Path) -> io::Result<Self> {
         skald_runtime::create_dir_durably(directory)?;
-        let last = list_segments(directory)?.last().map_or(0, |(id, _)| *id);
+        let last = list_segments(directory)?.last().map_or(0, |segment| segment.id);
         let end = Position { segment: last + 1, offset: 0 };
         let active_segment = Mutex::new(create_segment(directory, end.segment)?);
         Ok(Self { directory: directory.to_owned(), active_segment, end: watch::Sender::new(end) })
@@ -52,19 +91,15 @@ impl Wal {
             *active_segment = create_segment(&self.directory, end.segment + 1)?;
             end = Position { segment: end.segment + 1, offset: 0 };
         }
-        let mut bytes = Vec::with_capacity(record.len() + 8);
-        let length = u32::try_from(record.len()).ok().filter(|length| *length <= MAX_RECORD_BYTES);
-        let length =
-            length.ok_or_else(|| io::Error::other("WAL record too large: rule produced too many samples"))?;
-        bytes.extend_from_slice(&length.to_le_bytes());
-        bytes.extend_from_slice(&crc32fast::hash(record).to_le_bytes());
-        bytes.extend_from_slice(record);
+
+        let bytes = encode_record(record)?;
         if let Err(error) = active_segment.write_all(&bytes).and_then(|()| active_segment.sync_data()) {
             // Roll back the partial write, which would make later records unreadable.
             active_segment.set_len(end.offset)?;
             active_segment.seek(SeekFrom::Start(end.offset))?;
             return Err(error);
         }
+
         end.offset += bytes.len() as u64;
         self.end.send_replace(end);
         Ok(())
@@ -75,31 +110,33 @@ impl Wal {
         self.end.subscribe()
     }
 
-    /// Reads records starting at `from`. Returns their concatenated payloads and the position after them. The
-    /// result is limited to `max_bytes`, except that the first record is always included.
-    pub(crate) fn read(&self, from: Position, max_bytes: usize) -> io::Result<(Vec<u8>, Position)> {
+    /// Reads up to `max_bytes` of records starting at `from`. The first record is included whatever its size.
+    pub(crate) fn read(&self, from: Position, max_bytes: usize) -> io::Result<Records> {
         let end = *self.end.borrow();
-        let mut records = vec![];
-        let mut position = from;
-        for (id, path) in list_segments(&self.directory)?.into_iter().filter(|(id, _)| *id >= from.segment) {
-            if id != position.segment {
-                position = Position { segment: id, offset: 0 };
+        let mut payloads = vec![];
+        let mut next = from;
+
+        for segment in list_segments(&self.directory)?.iter().filter(|segment| segment.id >= from.segment) {
+            if segment.id != next.segment {
+                next = Position { segment: segment.id, offset: 0 };
             }
-            let mut file = File::open(path)?;
-            file.seek(SeekFrom::Start(position.offset))?;
-            while position < end {
-                let Some(record) = read_record(&mut file)? else { break };
-                if !records.is_empty() && records.len() + record.len() > max_bytes {
-                    return Ok((records, position));
+
+            let mut file = segment.open_at(next)?;
+            while next < end
+                && let Some(payload) = read_record(&mut file)?
+            {
+                if !payloads.is_empty() && payloads.len() + payload.len() > max_bytes {
+                    return Ok(Records { payloads, next });
                 }
-                records.extend_from_slice(&record);
-                position.offset += record.len() as u64 + 8;
+                payloads.extend_from_slice(&payload);
+                next.offset += (HEADER_BYTES + payload.len()) as u64;
             }
-            if id >= end.segment {
+
+            if segment.id >= end.segment {
                 break;
             }
         }
-        Ok((records, position))
+        Ok(Records { payloads, next })
     }
 
     /// Deletes the segments before `min_position`, the position up to which every reader has sent its
@@ -116,49 +153,57 @@ impl Wal {
     ) -> io::Result<u64> {
         let current = self.end.borrow().segment;
         let segments = list_segments(&self.directory)?;
-        let size = |path: &Path| fs::metadata(path).map_or(0, |metadata| metadata.len());
-        let mut total: u64 = segments.iter().map(|(_, path)| size(path)).sum();
-        for (id, path) in segments.iter().filter(|(id, _)| *id < current) {
-            let age = fs::metadata(path)?.modified().ok().and_then(|time| now.duration_since(time).ok());
-            let is_needed = *id >= min_position.segment;
-            if is_needed && total <= max_size && age.is_none_or(|age| age <= max_age) {
+        let mut total: u64 = segments.iter().map(Segment::bytes).sum();
+
+        for segment in segments.iter().filter(|segment| segment.id < current) {
+            let is_within_limits = segment.age(now)? <= max_age && total <= max_size;
+            let is_needed = segment.id >= min_position.segment;
+            if is_needed && is_within_limits {
                 break;
             }
+
             if is_needed {
-                let mut file = File::open(path)?;
-                if *id == min_position.segment {
-                    file.seek(SeekFrom::Start(min_position.offset))?;
-                }
+                let mut file = segment.open_at(min_position)?;
                 while let Some(record) = read_record(&mut file)? {
                     on_dropped(record);
                 }
             }
-            total -= size(path);
-            fs::remove_file(path)?;
+            total -= segment.bytes();
+            fs::remove_file(&segment.path)?;
         }
         Ok(total)
     }
 }
 
+fn encode_record(payload: &[u8]) -> io::Result<Vec<u8>> {
+    if payload.len() > MAX_RECORD_BYTES as usize {
+        return Err(io::Error::other("WAL record too large: rule produced too many samples"));
+    }
+
+    let length = payload.len() as u32;
+    let checksum = crc32fast::hash(payload);
+    Ok([&length.to_le_bytes()[..], &checksum.to_le_bytes(), payload].concat())
+}
+
 /// Reads the next record. Returns `None` at the end of the file, or at a torn or corrupt record.
 fn read_record(file: &mut File) -> io::Result<Option<Vec<u8>>> {
-    let mut header = [0; 8];
-    let mut fill = |buffer: &mut [u8]| match file.read_exact(buffer) {
-        Ok(()) => Ok(true),
-        Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Ok(false),
-        Err(error) => Err(error),
-    };
-    if !fill(&mut header)? {
-        return Ok(None);
+    match read_whole_record(file) {
+        Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Ok(None),
+        result => result,
     }
-    let read_u32 = |i: usize| u32::from_le_bytes([header[i], header[i + 1], header[i + 2], header[i + 3]]);
-    let length = read_u32(0);
-    let crc = read_u32(4);
+}
+
+fn read_whole_record(file: &mut File) -> io::Result<Option<Vec<u8>>> {
+    let mut header = [[0; size_of::<u32>()]; 2];
+    file.read_exact(header.as_flattened_mut())?;
+    let [length, checksum] = header.map(u32::from_le_bytes);
     if length > MAX_RECORD_BYTES {
         return Ok(None);
     }
-    let mut record = vec![0; length as usize];
-    Ok((fill(&mut record)? && crc32fast::hash(&record) == crc).then_some(record))
+
+    let mut payload = vec![0; length as usize];
+    file.read_exact(&mut payload)?;
+    Ok((crc32fast::hash(&payload) == checksum).then_some(payload))
 }
 
 fn create_segment(directory: &Path, id: u64) -> io::Result<File> {
@@ -168,16 +213,17 @@ fn create_segment(directory: &Path, id: u64) -> io::Result<File> {
     Ok(file)
 }
 
-/// Returns each segment's sequence number and path, oldest first.
-fn list_segments(directory: &Path) -> io::Result<Vec<(u64, PathBuf)>> {
+/// Returns the segments, oldest first.
+fn list_segments(directory: &Path) -> io::Result<Vec<Segment>> {
     let mut segments = vec![];
     for entry in fs::read_dir(directory)? {
         let path = entry?.path();
         let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
         if let Some(id) = name.strip_suffix(SEGMENT_SUFFIX).and_then(|id| id.parse().ok()) {
-            segments.push((id, path));
+            segments.push(Segment { id, path });
         }
     }
+
     segments.sort();
     Ok(segments)
 }
@@ -194,18 +240,18 @@ mod tests {
         let wal = Wal::open(directory.path()).unwrap();
         wal.append(b"one").unwrap();
         wal.append(b"two").unwrap();
-        let (records, after_one) = wal.read(Position::default(), 3).unwrap();
+        let Records { payloads: records, next: after_one } = wal.read(Position::default(), 3).unwrap();
         assert_eq!(records, b"one");
-        assert_eq!(wal.read(after_one, 100).unwrap().0, b"two");
+        assert_eq!(wal.read(after_one, 100).unwrap().payloads, b"two");
         drop(wal);
 
         let wal = Wal::open(directory.path()).unwrap();
         wal.append(b"three").unwrap();
-        let (records, end) = wal.read(after_one, 100).unwrap();
+        let Records { payloads: records, next: end } = wal.read(after_one, 100).unwrap();
         assert_eq!(records, b"twothree");
-        assert_eq!(wal.read(end, 100).unwrap(), (vec![], end));
+        assert_eq!(wal.read(end, 100).unwrap(), Records { payloads: vec![], next: end });
         wal.append(b"four").unwrap();
-        assert_eq!(wal.read(end, 100).unwrap().0, b"four");
+        assert_eq!(wal.read(end, 100).unwrap().payloads, b"four");
     }
 
     #[test]
@@ -215,12 +261,12 @@ mod tests {
         wal.append(b"one").unwrap();
         wal.append(b"two").unwrap();
         drop(wal);
-        let (_, path) = list_segments(directory.path()).unwrap().remove(0);
+        let Segment { path, .. } = list_segments(directory.path()).unwrap().remove(0);
         // Each record takes 11 bytes, so this cuts off the end of the second.
         File::options().write(true).open(path).unwrap().set_len(20).unwrap();
         let wal = Wal::open(directory.path()).unwrap();
         wal.append(b"three").unwrap();
-        assert_eq!(wal.read(Position::default(), 100).unwrap().0, b"onethree");
+        assert_eq!(wal.read(Position::default(), 100).unwrap().payloads, b"onethree");
     }
 
     #[test]

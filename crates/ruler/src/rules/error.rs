@@ -3,6 +3,7 @@
 use std::fmt;
 
 use skald_config::yaml;
+use skald_gotext::TemplateError;
 use skald_logql::ParseError;
 
 /// A rule file or Kubernetes manifest that cannot be loaded.
@@ -59,5 +60,5 @@ pub(super) enum ValidationError {
     #[error("invalid annotation name: {0}")]
     InvalidAnnotationName(String),
     #[error("{kind} \"{name}\": {cause}")]
-    InvalidTemplate { kind: &'static str, name: String, cause: String },
+    InvalidTemplate { kind: &'static str, name: String, cause: TemplateError },
 }

@@ -14,7 +14,8 @@ use parking_lot::Mutex;
 use skald_model::{Error, Result, TenantId};
 use skald_storage::store::{delete_if_exists, read_if_exists};
 
-use super::{NamespaceRules, RuleStore, group_not_found, namespace_not_found, proto};
+use super::{NamespaceError, NamespaceRules, RuleStore, group_not_found, namespace_not_found, proto};
+use crate::group::{GroupName, GroupsByName};
 use crate::rules::RuleGroup;
 
 const RULES_PREFIX: &str = "rules";
@@ -25,9 +26,16 @@ const MAX_CONCURRENT_READS: usize = 16;
 /// A [`RuleStore`] with one object per rule group.
 pub struct BucketRuleStore {
     store: Arc<dyn ObjectStore>,
-    /// Decoded groups, each with the version of the object it was read from.
-    cache: Mutex<HashMap<Path, (String, Arc<RuleGroup>)>>,
+    cache: Mutex<HashMap<Path, CachedGroup>>,
 }
+
+struct CachedGroup {
+    /// The version of the object that the group was decoded from.
+    version: String,
+    group: Arc<RuleGroup>,
+}
+
+type DecodedGroup = std::result::Result<Arc<RuleGroup>, NamespaceError>;
 
 impl BucketRuleStore {
     /// Creates a rule store under the `rules/` prefix of `store`.
@@ -35,27 +43,49 @@ impl BucketRuleStore {
         Self { store, cache: Mutex::default() }
     }
 
-    /// Returns an object's group, from the cache if the object is unchanged. Returns `None` if it was deleted
-    /// after it was listed.
-    async fn load(&self, object: &ObjectMeta) -> object_store::Result<Option<DecodedGroup>> {
-        let version = format!("{:?} {:?} {}", object.e_tag, object.last_modified, object.size);
-        let cached =
-            self.cache.lock().get(&object.location).filter(|(cached, _)| *cached == version).cloned();
-        if let Some((_, group)) = cached {
-            return Ok(Some(Ok(group)));
-        }
-        let Some(bytes) = read_if_exists(&self.store, &object.location).await? else { return Ok(None) };
-        let group = match proto::decode(&bytes) {
-            Ok(group) => Arc::new(group),
-            Err(e) => return Ok(Some(Err(format!("corrupt rule group at {}: {e}", object.location)))),
-        };
-        self.cache.lock().insert(object.location.clone(), (version, group.clone()));
-        Ok(Some(Ok(group)))
+    /// Evicts the tenant's cached groups that its full listing `objects` lacks.
+    fn evict_deleted(&self, tenant: &TenantId, objects: &[ObjectMeta]) {
+        let listed: HashSet<_> = objects.iter().map(|object| &object.location).collect();
+        let prefix = tenant_prefix(tenant);
+        self.cache.lock().retain(|path, _| listed.contains(path) || !path.prefix_matches(&prefix));
     }
 
-    async fn read(&self, path: &Path) -> Result<bytes::Bytes> {
-        let bytes = read_if_exists(&self.store, path).await.map_err(|e| store_error("read", path, &e))?;
-        bytes.ok_or_else(group_not_found)
+    /// Loads those of `objects` that are rule groups, concurrently.
+    async fn load_all(&self, objects: Vec<ObjectMeta>) -> Result<GroupsByName<Option<DecodedGroup>>> {
+        let mut loads = vec![];
+        for object in objects {
+            let Some(name) = parse_group_path(&object.location) else { continue };
+            loads.push((name, object));
+        }
+
+        futures::stream::iter(loads)
+            .map(|(name, object)| async move { Ok((name, self.load(&object).await?)) })
+            .buffer_unordered(MAX_CONCURRENT_READS)
+            .try_collect()
+            .await
+    }
+
+    /// Returns an object's group, from the cache if the object is unchanged. Returns `None` if it was deleted
+    /// after it was listed.
+    async fn load(&self, object: &ObjectMeta) -> Result<Option<DecodedGroup>> {
+        let path = &object.location;
+        let version = format!("{:?} {:?} {}", object.e_tag, object.last_modified, object.size);
+        if let Some(cached) = self.cache.lock().get(path)
+            && cached.version == version
+        {
+            return Ok(Some(Ok(cached.group.clone())));
+        }
+
+        let Some(bytes) = self.read(path).await? else { return Ok(None) };
+        let decoded = decode_object(path, &bytes);
+        if let Ok(group) = &decoded {
+            self.cache.lock().insert(path.clone(), CachedGroup { version, group: group.clone() });
+        }
+        Ok(Some(decoded))
+    }
+
+    async fn read(&self, path: &Path) -> Result<Option<bytes::Bytes>> {
+        read_if_exists(&self.store, path).await.map_err(|e| store_error("read", path, &e))
     }
 
     async fn list(&self, prefix: Path) -> Result<Vec<ObjectMeta>> {
@@ -63,36 +93,24 @@ impl BucketRuleStore {
     }
 }
 
-type DecodedGroup = std::result::Result<Arc<RuleGroup>, String>;
-
 #[async_trait]
 impl RuleStore for BucketRuleStore {
     async fn tenants(&self) -> Result<Vec<TenantId>> {
         let prefix = Path::from(RULES_PREFIX);
         let listed = self.store.list_with_delimiter(Some(&prefix)).await;
         let prefixes = listed.map_err(|e| store_error("list", &prefix, &e))?.common_prefixes;
-        let parse_tenant = |prefix: &Path| TenantId::new(prefix.parts().next_back()?.as_ref()).ok();
         Ok(prefixes.iter().filter_map(parse_tenant).collect())
     }
 
     async fn groups(&self, tenant: &TenantId) -> Result<BTreeMap<String, NamespaceRules>> {
         let objects = self.list(tenant_prefix(tenant)).await?;
-        let listed: HashSet<_> = objects.iter().map(|object| object.location.clone()).collect();
-        let prefix = tenant_prefix(tenant);
-        self.cache.lock().retain(|path, _| listed.contains(path) || !path.prefix_matches(&prefix));
-        let named: Vec<_> =
-            objects.into_iter().filter_map(|o| Some((parse_group_path(&o.location)?, o))).collect();
-        let loads = named.into_iter().map(|(names, object)| async move {
-            let group = self.load(&object).await.map_err(|e| store_error("read", &object.location, &e))?;
-            Ok::<_, Error>((names, group))
-        });
-        let loaded: Vec<_> =
-            futures::stream::iter(loads).buffer_unordered(MAX_CONCURRENT_READS).try_collect().await?;
-        let loaded: BTreeMap<_, _> = loaded.into_iter().collect();
+        self.evict_deleted(tenant, &objects);
+
         let mut namespaces = BTreeMap::<String, NamespaceRules>::new();
-        for ((namespace, _), group) in loaded {
+        for (GroupName { namespace, .. }, group) in self.load_all(objects).await? {
             let Some(group) = group else { continue };
             let groups = namespaces.entry(namespace).or_insert_with(|| Ok(vec![]));
+            // The first corrupt group makes its whole namespace invalid.
             match (groups.as_mut(), group) {
                 (Ok(groups), Ok(group)) => groups.push(group),
                 (Ok(_), Err(error)) => *groups = Err(error),
@@ -104,14 +122,15 @@ impl RuleStore for BucketRuleStore {
 
     async fn group(&self, tenant: &TenantId, namespace: &str, name: &str) -> Result<Arc<RuleGroup>> {
         let path = group_path(tenant, namespace, name)?;
-        let group = proto::decode(&self.read(&path).await?);
-        group.map(Arc::new).map_err(|e| Error::internal(format!("corrupt rule group at {path}: {e}")))
+        let bytes = self.read(&path).await?.ok_or_else(group_not_found)?;
+        decode_object(&path, &bytes).map_err(|error| Error::internal(error.message))
     }
 
     async fn set(&self, tenant: &TenantId, namespace: &str, group: &RuleGroup) -> Result<()> {
         let path = group_path(tenant, namespace, &group.name)?;
         let bytes = proto::encode(tenant.as_str(), namespace, group);
-        self.store.put(&path, bytes.into()).await.map(drop).map_err(|e| store_error("write", &path, &e))
+        self.store.put(&path, bytes.into()).await.map_err(|e| store_error("write", &path, &e))?;
+        Ok(())
     }
 
     async fn delete(&self, tenant: &TenantId, namespace: &str, group: Option<&str>) -> Result<()> {
@@ -119,24 +138,30 @@ impl RuleStore for BucketRuleStore {
             Some(name) => {
                 // The group is not decoded, so that a corrupt one can be deleted.
                 let path = group_path(tenant, namespace, name)?;
-                self.read(&path).await?;
+                self.read(&path).await?.ok_or_else(group_not_found)?;
                 vec![path]
             }
             None => {
-                let listed =
-                    self.list(tenant_prefix(tenant).join(encode_name("namespace", namespace)?)).await?;
-                let paths = listed.into_iter().map(|object| object.location);
+                let prefix = tenant_prefix(tenant).join(encode_name("namespace", namespace)?);
+                let paths = self.list(prefix).await?.into_iter().map(|object| object.location);
                 paths.filter(|path| parse_group_path(path).is_some()).collect()
             }
         };
         if objects.is_empty() {
             return Err(namespace_not_found());
         }
+
         for path in objects {
             delete_if_exists(&self.store, &path).await.map_err(|e| store_error("delete", &path, &e))?;
         }
         Ok(())
     }
+}
+
+fn decode_object(path: &Path, bytes: &[u8]) -> DecodedGroup {
+    proto::decode(bytes)
+        .map(Arc::new)
+        .map_err(|error| NamespaceError::new(format!("corrupt rule group at {path}: {error}")))
 }
 
 fn tenant_prefix(tenant: &TenantId) -> Path {
@@ -158,14 +183,19 @@ fn encode_name(kind: &str, name: &str) -> Result<String> {
     Ok(URL_SAFE.encode(name))
 }
 
-/// Decodes `(namespace, group name)` from an object path; `None` if the object is not a rule group.
-fn parse_group_path(location: &Path) -> Option<(String, String)> {
-    let decode = |part: Option<object_store::path::PathPart<'_>>| {
-        String::from_utf8(URL_SAFE.decode(part?.as_ref()).ok()?).ok()
-    };
-    let mut parts = location.parts().skip(2);
-    let names = (decode(parts.next())?, decode(parts.next())?);
-    parts.next().is_none().then_some(names)
+fn parse_tenant(prefix: &Path) -> Option<TenantId> {
+    TenantId::new(prefix.parts().next_back()?.as_ref()).ok()
+}
+
+/// The inverse of [`group_path`]. Returns `None` if the object is not a rule group.
+fn parse_group_path(location: &Path) -> Option<GroupName> {
+    let parts: Vec<_> = location.parts().collect();
+    let [_prefix, _tenant, namespace, group] = parts.as_slice() else { return None };
+    Some(GroupName { namespace: decode_name(namespace.as_ref())?, group: decode_name(group.as_ref())? })
+}
+
+fn decode_name(segment: &str) -> Option<String> {
+    String::from_utf8(URL_SAFE.decode(segment).ok()?).ok()
 }
 
 fn store_error(operation: &str, path: &Path, error: &object_store::Error) -> Error {
@@ -220,6 +250,6 @@ mod tests {
         assert_eq!(rules.groups(&tenant).await.unwrap()["m"].as_ref().unwrap()[0].limit, 7);
         store.put(&group_path(&tenant, "n", "y").unwrap(), "x".into()).await.unwrap();
         let groups = rules.groups(&tenant).await.unwrap();
-        assert!(groups["m"].is_ok() && groups["n"].as_ref().unwrap_err().contains("corrupt"));
+        assert!(groups["m"].is_ok() && groups["n"].as_ref().unwrap_err().message.contains("corrupt"));
     }
 }

@@ -1,6 +1,7 @@
 //! Read-only rule store on the local file system: one directory per tenant, one file per namespace.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Display;
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -10,11 +11,22 @@ use async_trait::async_trait;
 use parking_lot::Mutex;
 use skald_model::{Error, Result, TenantId};
 
-use super::{NamespaceRules, RuleStore};
-use crate::rules::{RuleGroup, parse_file};
+use super::{NamespaceError, NamespaceRules, RuleStore};
+use crate::rules::{DocumentError, RuleGroup, parse_file};
 
 /// Larger rule files are rejected.
 const MAX_FILE_BYTES: u64 = 16 << 20;
+
+/// Why a rule file cannot be loaded.
+#[derive(Debug, thiserror::Error)]
+enum FileError {
+    #[error(transparent)]
+    Io(#[from] io::Error),
+    #[error("rule file too large: {0} bytes, limit is {MAX_FILE_BYTES}")]
+    TooLarge(u64),
+    #[error(transparent)]
+    Invalid(#[from] DocumentError),
+}
 
 /// A read-only [`RuleStore`] that loads `<directory>/<tenant>/<namespace>`.
 pub struct LocalRuleStore {
@@ -58,12 +70,14 @@ impl LocalRuleStore {
         read: impl FnOnce(&Path) -> io::Result<T> + Send + 'static,
     ) -> Result<T> {
         let directory = self.directory.clone();
-        let display_path = directory.display().to_string();
-        let read_error = |error: &dyn std::fmt::Display| {
-            Error::unavailable(format!("failed to read rules from {display_path}: {error}"))
-        };
-        let result = skald_runtime::blocking(move || read(&directory)).await;
-        result.map_err(|e| read_error(&e))?.map_err(|e| read_error(&e))
+        match skald_runtime::blocking(move || read(&directory)).await {
+            Ok(result) => result.map_err(|error| self.read_error(error)),
+            Err(error) => Err(self.read_error(error)),
+        }
+    }
+
+    fn read_error(&self, error: impl Display) -> Error {
+        Error::unavailable(format!("failed to read rules from {}: {error}", self.directory.display()))
     }
 }
 
@@ -71,27 +85,12 @@ impl LocalRuleStore {
 impl RuleStore for LocalRuleStore {
     async fn tenants(&self) -> Result<Vec<TenantId>> {
         self.report_misplaced().await;
-        let read = |directory: &Path| {
-            let tenant_dirs = list_visible(directory)?.into_iter().filter(|path| path.is_dir());
-            Ok(tenant_dirs.filter_map(|path| TenantId::new(path.file_name()?.to_str()?).ok()).collect())
-        };
-        self.read_blocking(read).await
+        self.read_blocking(list_tenants).await
     }
 
     async fn groups(&self, tenant: &TenantId) -> Result<BTreeMap<String, NamespaceRules>> {
         let tenant = tenant.clone();
-        let read = move |directory: &Path| {
-            let files =
-                list_visible(&directory.join(tenant.as_str()))?.into_iter().filter(|path| path.is_file());
-            let load_namespace = |path: PathBuf| {
-                let name = path.file_name()?.to_string_lossy().into_owned();
-                let rules =
-                    read_file(&path).map_err(|error| format!("error parsing {}: {error}", path.display()));
-                Some((name, rules))
-            };
-            Ok(files.filter_map(load_namespace).collect())
-        };
-        self.read_blocking(read).await
+        self.read_blocking(move |directory| read_namespaces(&directory.join(tenant.as_str()))).await
     }
 
     async fn group(&self, _: &TenantId, _: &str, _: &str) -> Result<Arc<RuleGroup>> {
@@ -112,8 +111,7 @@ impl RuleStore for LocalRuleStore {
 fn find_misplaced(directory: &Path, only_tenant: Option<&str>) -> io::Result<BTreeSet<PathBuf>> {
     let mut misplaced = BTreeSet::new();
     for path in list_visible(directory)? {
-        let tenant = path.file_name().and_then(|name| TenantId::new(name.to_str()?).ok());
-        let has_logs = tenant.is_some_and(|tenant| {
+        let has_logs = parse_tenant(&path).is_some_and(|tenant| {
             tenant.is_audit() || only_tenant.is_none_or(|only| only == tenant.as_str())
         });
         if has_logs && path.is_dir() {
@@ -125,13 +123,34 @@ fn find_misplaced(directory: &Path, only_tenant: Option<&str>) -> io::Result<BTr
     Ok(misplaced)
 }
 
-fn read_file(path: &Path) -> NamespaceRules {
-    let length = fs::metadata(path).map_err(|e| e.to_string())?.len();
-    if length > MAX_FILE_BYTES {
-        return Err(format!("rule file too large: {length} bytes, limit is {MAX_FILE_BYTES}"));
+fn list_tenants(directory: &Path) -> io::Result<Vec<TenantId>> {
+    let tenant_dirs = list_visible(directory)?.into_iter().filter(|path| path.is_dir());
+    Ok(tenant_dirs.filter_map(|path| parse_tenant(&path)).collect())
+}
+
+fn parse_tenant(tenant_dir: &Path) -> Option<TenantId> {
+    TenantId::new(tenant_dir.file_name()?.to_str()?).ok()
+}
+
+fn read_namespaces(tenant_dir: &Path) -> io::Result<BTreeMap<String, NamespaceRules>> {
+    let mut namespaces = BTreeMap::new();
+    for path in list_visible(tenant_dir)?.iter().filter(|path| path.is_file()) {
+        let Some(name) = path.file_name() else { continue };
+        let rules = read_file(path)
+            .map_err(|error| NamespaceError::new(format!("error parsing {}: {error}", path.display())));
+        namespaces.insert(name.to_string_lossy().into_owned(), rules);
     }
-    let text = fs::read_to_string(path).map_err(|e| e.to_string())?;
-    Ok(parse_file(&text).map_err(|e| e.to_string())?.into_iter().map(Arc::new).collect())
+    Ok(namespaces)
+}
+
+fn read_file(path: &Path) -> std::result::Result<Vec<Arc<RuleGroup>>, FileError> {
+    let length = fs::metadata(path)?.len();
+    if length > MAX_FILE_BYTES {
+        return Err(FileError::TooLarge(length));
+    }
+
+    let groups = parse_file(&fs::read_to_string(path)?)?;
+    Ok(groups.into_iter().map(Arc::new).collect())
 }
 
 /// Lists a directory in sorted order; a missing directory is empty. Skips hidden entries, because Kubernetes
@@ -142,6 +161,7 @@ fn list_visible(directory: &Path) -> io::Result<Vec<PathBuf>> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(vec![]),
         Err(error) => return Err(error),
     };
+
     let mut paths = entries.map(|entry| entry.map(|entry| entry.path())).collect::<io::Result<Vec<_>>>()?;
     paths.retain(|path| {
         let name = path.file_name().unwrap_or_default().to_string_lossy();
@@ -174,7 +194,7 @@ mod tests {
         let groups = rules.groups(&tenants[0]).await.unwrap();
         assert_eq!(groups.keys().collect::<Vec<_>>(), ["a.yml", "b"]);
         assert_eq!(groups["a.yml"].as_ref().unwrap()[0].name, "g");
-        assert!(groups["b"].as_ref().unwrap_err().starts_with("error parsing /"));
+        assert!(groups["b"].as_ref().unwrap_err().message.starts_with("error parsing /"));
         assert!(rules.groups(&TenantId::new("u").unwrap()).await.unwrap().is_empty());
         assert!(LocalRuleStore::new("/none".into()).tenants().await.unwrap().is_empty());
     }

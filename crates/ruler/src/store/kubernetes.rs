@@ -20,7 +20,7 @@ use skald_kubernetes::{Change, Metadata, Object, Selection, Watch, with_timeout}
 use skald_model::{Result, TenantId};
 use skald_runtime::Clock;
 
-use super::{NamespaceRules, RuleStore};
+use super::{NamespaceError, NamespaceRules, RuleStore};
 use crate::rules::{RuleGroup, parse_object};
 
 /// A custom resource kind that contains rules.
@@ -62,8 +62,8 @@ static KINDS: [ObjectKind; 3] = [
 /// The annotation that sets an object's tenant, unless `spec.tenantID` does.
 const TENANT_ANNOTATION: &str = "skald/tenant";
 
-/// The label that declares all rules in an object to be LogQL.
-const LOGQL_LABEL: (&str, &str) = ("rules", "logql");
+/// With the value `logql`, this label declares all rules in an object to be LogQL.
+const LANGUAGE_LABEL: &str = "rules";
 
 /// How often to check whether a missing CRD has been installed.
 const DISCOVERY_INTERVAL: Duration = Duration::from_secs(300);
@@ -78,8 +78,28 @@ pub struct KubernetesRuleWatcher {
     objects: Mutex<BTreeMap<ObjectKey, CachedObject>>,
 }
 
-/// `(kind, namespace, name)`
-type ObjectKey = (&'static str, String, String);
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct ObjectKey {
+    kind: &'static str,
+    namespace: String,
+    name: String,
+}
+
+impl ObjectKey {
+    fn new(kind: &ObjectKind, object: &RuleObject) -> Self {
+        let Metadata { namespace, name, .. } = &object.metadata;
+        Self { kind: kind.name, namespace: namespace.clone(), name: name.clone() }
+    }
+
+    /// Returns the rule namespace of the object. Kubernetes names are unique only within a kind.
+    fn rule_namespace(&self) -> String {
+        let Self { kind, namespace, name } = self;
+        match *kind {
+            "PrometheusRule" => format!("{namespace}/{name}"),
+            _ => format!("{namespace}/{name}/{kind}"),
+        }
+    }
+}
 
 #[derive(Clone, Debug, PartialEq)]
 struct CachedObject {
@@ -99,12 +119,18 @@ struct RuleObject {
 impl RuleObject {
     /// Removes PromQL groups. Returns `false` if no LogQL group remains.
     fn retain_log_groups(&mut self) -> bool {
-        if self.metadata.labels.get(LOGQL_LABEL.0).is_some_and(|value| value == LOGQL_LABEL.1) {
+        if self.metadata.labels.get(LANGUAGE_LABEL).is_some_and(|value| value == "logql") {
             return true;
         }
         let Some(Value::Array(groups)) = self.spec.get_mut("groups") else { return false };
         groups.retain(language::has_log_query);
         !groups.is_empty()
+    }
+
+    fn parse_rules(&self) -> NamespaceRules {
+        let json = serde_json::to_value(self).map_err(NamespaceError::new)?;
+        let document = parse_object(&Node::from_json(&json)).map_err(NamespaceError::new)?;
+        Ok(document.groups.into_iter().map(Arc::new).collect())
     }
 }
 
@@ -137,9 +163,11 @@ impl KubernetesRuleWatcher {
         while !self.is_kind_served(kind).await {
             tokio::time::sleep(DISCOVERY_INTERVAL).await;
         }
+
         let labels = self.label_selector.clone();
         let selection = Selection { labels, ..Selection::new(kind.api_version, kind.plural) };
         let mut watch = Watch::<RuleObject>::new(self.client.clone(), &selection);
+
         loop {
             let tenants = match watch.next().await {
                 Change::All(objects) => {
@@ -150,10 +178,7 @@ impl KubernetesRuleWatcher {
                     tenants
                 }
                 Change::Applied(object) => self.apply(kind, object).await,
-                Change::Deleted(object) => {
-                    let cached = self.objects.lock().remove(&object_key(kind, &object));
-                    cached.into_iter().map(|cached| cached.tenant).collect()
-                }
+                Change::Deleted(object) => self.evict(&ObjectKey::new(kind, &object)),
             };
             tenants.iter().for_each(on_change);
         }
@@ -174,66 +199,61 @@ impl KubernetesRuleWatcher {
 
     /// Evicts cached objects of `kind` that the full listing `objects` lacks. Returns their tenants.
     fn evict_deleted(&self, kind: &'static ObjectKind, objects: &[RuleObject]) -> BTreeSet<TenantId> {
-        let keys: BTreeSet<_> = objects.iter().map(|object| object_key(kind, object)).collect();
+        let keys: BTreeSet<_> = objects.iter().map(|object| ObjectKey::new(kind, object)).collect();
         let mut cached = self.objects.lock();
-        let evicted = cached.extract_if(.., |key, _| key.0 == kind.name && !keys.contains(key));
+        let evicted = cached.extract_if(.., |key, _| key.kind == kind.name && !keys.contains(key));
         evicted.map(|(_, object)| object.tenant).collect()
+    }
+
+    /// Evicts one object. Returns its tenant, if it was cached.
+    fn evict(&self, key: &ObjectKey) -> BTreeSet<TenantId> {
+        self.objects.lock().remove(key).into_iter().map(|cached| cached.tenant).collect()
     }
 
     /// Handles a created or updated object and reports its status. Returns the tenants whose rules changed.
     async fn apply(&self, kind: &'static ObjectKind, mut object: RuleObject) -> BTreeSet<TenantId> {
-        let key = object_key(kind, &object);
+        let key = ObjectKey::new(kind, &object);
         if kind.may_have_promql && !object.retain_log_groups() {
-            return self.objects.lock().remove(&key).into_iter().map(|cached| cached.tenant).collect();
+            return self.evict(&key);
         }
+
         let next = self.parse(&object);
         let previous = self.objects.lock().insert(key, next.clone());
         if previous.as_ref() == Some(&next) {
             return BTreeSet::new();
         }
-        let error = next.rules.as_ref().err();
+
+        let error = next.rules.as_ref().err().map(|error| error.message.as_str());
         if kind.has_conditions {
             self.set_condition(kind, &object, error).await;
         }
         if let Some(error) = error {
             self.write_event(kind, &object.metadata, error).await;
         }
+
         previous.into_iter().map(|previous| previous.tenant).chain([next.tenant]).collect()
     }
 
     fn parse(&self, object: &RuleObject) -> CachedObject {
-        let document = serde_json::to_value(object)
-            .map_err(|e| e.to_string())
-            .and_then(|o| parse_object(&Node::from_json(&o)).map_err(|e| e.to_string()));
-        // Not taken from `document`, because an invalid object must stay with its tenant.
-        let annotated = object.metadata.annotations.get(TENANT_ANNOTATION).map(String::as_str);
-        let declared_tenant = object.spec["tenantID"].as_str().or(annotated);
-        let (tenant, tenant_error) = match declared_tenant.map(TenantId::new) {
-            None => (self.default_tenant.clone(), None),
-            // Whoever may create an object could otherwise read the audit log through its alerts.
-            Some(Ok(tenant)) if tenant.is_audit() => {
-                (self.default_tenant.clone(), Some(format!("the tenant {tenant} cannot have rules")))
-            }
-            Some(Ok(tenant)) => (tenant, None),
-            Some(Err(error)) => (self.default_tenant.clone(), Some(error.message)),
-        };
-        let rules = match (tenant_error, document) {
-            (Some(error), _) | (None, Err(error)) => Err(error),
-            (None, Ok(document)) => Ok(document.groups.into_iter().map(Arc::new).collect()),
-        };
-        CachedObject { tenant, rules }
+        match self.tenant(object) {
+            Ok(tenant) => CachedObject { tenant, rules: object.parse_rules() },
+            Err(error) => CachedObject { tenant: self.default_tenant.clone(), rules: Err(error) },
+        }
     }
-}
 
-fn object_key(kind: &'static ObjectKind, object: &RuleObject) -> ObjectKey {
-    (kind.name, object.metadata.namespace.clone(), object.metadata.name.clone())
-}
+    /// Returns the object's tenant without parsing its rules, because an invalid object must stay with its tenant.
+    fn tenant(&self, object: &RuleObject) -> std::result::Result<TenantId, NamespaceError> {
+        let annotated = object.metadata.annotations.get(TENANT_ANNOTATION).map(String::as_str);
+        let Some(declared) = object.spec["tenantID"].as_str().or(annotated) else {
+            return Ok(self.default_tenant.clone());
+        };
 
-/// Returns the rule namespace of an object. Kubernetes names are unique only within a kind.
-fn rule_namespace((kind, namespace, name): &ObjectKey) -> String {
-    match *kind {
-        "PrometheusRule" => format!("{namespace}/{name}"),
-        _ => format!("{namespace}/{name}/{kind}"),
+        let tenant = TenantId::new(declared).map_err(NamespaceError::new)?;
+        // Whoever may create an object could otherwise read the audit log through its alerts.
+        if tenant.is_audit() {
+            return Err(NamespaceError::new(format!("the tenant {tenant} cannot have rules")));
+        }
+        Ok(tenant)
     }
 }
 
@@ -255,7 +275,7 @@ impl RuleStore for MergedRuleStore {
         let mut namespaces = self.store.groups(tenant).await?;
         let objects = self.kubernetes.objects.lock();
         for (key, object) in objects.iter().filter(|(_, object)| object.tenant == *tenant) {
-            namespaces.insert(rule_namespace(key), object.rules.clone());
+            namespaces.insert(key.rule_namespace(), object.rules.clone());
         }
         Ok(namespaces)
     }
@@ -358,7 +378,7 @@ mod tests {
         kubernetes.apply(kind, invalid).await;
         let groups = rules.groups(&tenant).await.unwrap();
         assert!(groups["logging/one/AlertingRule"].is_ok());
-        let error = groups["logging/two/AlertingRule"].as_ref().unwrap_err();
+        let error = &groups["logging/two/AlertingRule"].as_ref().unwrap_err().message;
         assert!(error.starts_with("two: could not parse expression for alert 'A'"), "{error}");
         let events = server.find("/events/");
         assert_eq!(events[0]["message"], *error);

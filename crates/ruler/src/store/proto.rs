@@ -10,6 +10,23 @@ use crate::rules::{Pairs, Rule, RuleGroup};
 /// The tag of the leading `fixed32` field 2000, a CRC-32 of the rest. Loki skips the field and does not write it.
 const CHECKSUM_TAG: [u8; 2] = [0x85, 0x7d];
 
+/// A stored rule group that is corrupt.
+#[derive(Debug, thiserror::Error)]
+pub enum DecodeError {
+    /// The bytes do not match their checksum.
+    #[error("checksum mismatch")]
+    ChecksumMismatch,
+    /// The bytes are not a valid message.
+    #[error(transparent)]
+    Malformed(#[from] prost::DecodeError),
+    /// The group has no name, as in an empty object.
+    #[error("missing group name")]
+    MissingName,
+    /// The label policy does not parse.
+    #[error(transparent)]
+    InvalidPolicy(skald_model::Error),
+}
+
 #[derive(Clone, PartialEq, Message)]
 struct RuleGroupDesc {
     #[prost(string, tag = "1")]
@@ -71,15 +88,6 @@ struct ProtoDuration {
 /// Encodes a rule group, prefixed with its checksum.
 pub(super) fn encode(tenant: &str, namespace: &str, group: &RuleGroup) -> Vec<u8> {
     let RuleGroup { name, interval, query_offset, limit, labels, rules, policy } = group;
-    let encode_rule = |rule: &Rule| RuleDesc {
-        expr: rule.expr.clone(),
-        record: rule.record.clone(),
-        alert: rule.alert.clone(),
-        hold_duration: Some(encode_duration(rule.hold_duration.unwrap_or_default())),
-        labels: encode_pairs(&rule.labels),
-        annotations: encode_pairs(&rule.annotations),
-        keep_firing_for: rule.keep_firing_for.map(encode_duration),
-    };
     let message = RuleGroupDesc {
         name: name.clone(),
         namespace: namespace.to_owned(),
@@ -91,6 +99,7 @@ pub(super) fn encode(tenant: &str, namespace: &str, group: &RuleGroup) -> Vec<u8
         labels: encode_pairs(labels),
         policy: policy.to_string(),
     };
+
     let message = message.encode_to_vec();
     [&CHECKSUM_TAG[..], &crc32fast::hash(&message).to_le_bytes(), &message].concat()
 }
@@ -99,25 +108,18 @@ pub(super) fn encode(tenant: &str, namespace: &str, group: &RuleGroup) -> Vec<u8
 ///
 /// # Errors
 /// Fails on a checksum mismatch, malformed protobuf, a missing group name, or an invalid policy.
-pub fn decode(bytes: &[u8]) -> Result<RuleGroup, String> {
+pub fn decode(bytes: &[u8]) -> Result<RuleGroup, DecodeError> {
     if let Some((crc, rest)) = bytes.strip_prefix(&CHECKSUM_TAG).and_then(<[u8]>::split_first_chunk)
         && *crc != crc32fast::hash(rest).to_le_bytes()
     {
-        return Err("checksum mismatch".into());
+        return Err(DecodeError::ChecksumMismatch);
     }
-    let message = RuleGroupDesc::decode(bytes).map_err(|e| e.to_string())?;
+
+    let message = RuleGroupDesc::decode(bytes)?;
     if message.name.is_empty() {
-        return Err("missing group name".into());
+        return Err(DecodeError::MissingName);
     }
-    let decode_rule = |rule: RuleDesc| Rule {
-        record: rule.record,
-        alert: rule.alert,
-        expr: rule.expr,
-        hold_duration: decode_duration(rule.hold_duration),
-        keep_firing_for: decode_duration(rule.keep_firing_for),
-        labels: decode_pairs(rule.labels),
-        annotations: decode_pairs(rule.annotations),
-    };
+
     Ok(RuleGroup {
         name: message.name,
         interval: decode_duration(message.interval),
@@ -125,8 +127,32 @@ pub fn decode(bytes: &[u8]) -> Result<RuleGroup, String> {
         limit: message.limit,
         labels: decode_pairs(message.labels),
         rules: message.rules.into_iter().map(decode_rule).collect(),
-        policy: message.policy.parse().map_err(|error: skald_model::Error| error.message)?,
+        policy: message.policy.parse().map_err(DecodeError::InvalidPolicy)?,
     })
+}
+
+fn encode_rule(rule: &Rule) -> RuleDesc {
+    RuleDesc {
+        expr: rule.expr.clone(),
+        record: rule.record.clone(),
+        alert: rule.alert.clone(),
+        hold_duration: Some(encode_duration(rule.hold_duration.unwrap_or_default())),
+        labels: encode_pairs(&rule.labels),
+        annotations: encode_pairs(&rule.annotations),
+        keep_firing_for: rule.keep_firing_for.map(encode_duration),
+    }
+}
+
+fn decode_rule(rule: RuleDesc) -> Rule {
+    Rule {
+        record: rule.record,
+        alert: rule.alert,
+        expr: rule.expr,
+        hold_duration: decode_duration(rule.hold_duration),
+        keep_firing_for: decode_duration(rule.keep_firing_for),
+        labels: decode_pairs(rule.labels),
+        annotations: decode_pairs(rule.annotations),
+    }
 }
 
 fn encode_duration(duration: Duration) -> ProtoDuration {

@@ -31,30 +31,37 @@ const HOST_FUNCTIONS: &[Function] = &[
 
 /// Functions that operate on `query` results.
 const SAMPLE_FUNCTIONS: &[Function] = &[
-    Function::new("first", 1, 1, &[Any], |_, args| match &args[0] {
-        Value::List(list) if !list.is_empty() => Ok(list[0].clone()),
-        Value::List(_) => Err(TemplateError::new("first() called on vector with no elements")),
-        other => Err(TemplateError::new(format!("first() called on {}", other.type_name()))),
-    }),
+    Function::new("first", 1, 1, &[Any], |_, args| first(&args[0])),
     Function::new("value", 1, 1, &[Any], |_, args| sample_field(&args[0], "Value")),
     Function::new("label", 2, 2, &[Text, Any], |_, args| label(&args[1], args.text(0))),
     Function::new("strvalue", 1, 1, &[Any], |_, args| label(&args[0], "__value__")),
-    Function::new("sortByLabel", 2, 2, &[Text, Any], |_, args| {
-        let Value::List(list) = &args[1] else {
-            return Err(TemplateError::new(format!("sortByLabel() called on {}", args[1].type_name())));
-        };
-        let mut keyed = vec![];
-        for sample in list.iter() {
-            let key = match label(sample, args.text(0))? {
-                Value::Text(text) => text.bytes().to_vec(),
-                _ => vec![],
-            };
-            keyed.push((key, sample.clone()));
-        }
-        keyed.sort_by(|a, b| a.0.cmp(&b.0));
-        Value::list(keyed.into_iter().map(|(_, sample)| sample))
-    }),
+    Function::new("sortByLabel", 2, 2, &[Text, Any], |_, args| sort_by_label(&args[1], args.text(0))),
 ];
+
+fn first<'a>(samples: &Value<'a>) -> FunctionResult<'a> {
+    let Value::List(list) = samples else {
+        return Err(TemplateError::new(format!("first() called on {}", samples.type_name())));
+    };
+    list.first().cloned().ok_or_else(|| TemplateError::new("first() called on vector with no elements"))
+}
+
+fn sort_by_label<'a>(samples: &Value<'a>, name: &str) -> FunctionResult<'a> {
+    let Value::List(list) = samples else {
+        return Err(TemplateError::new(format!("sortByLabel() called on {}", samples.type_name())));
+    };
+
+    let mut keyed = vec![];
+    for sample in list.iter() {
+        let key = match label(sample, name)? {
+            Value::Text(text) => text.bytes().to_vec(),
+            _ => vec![],
+        };
+        keyed.push((key, sample.clone()));
+    }
+
+    keyed.sort_by(|(left, _), (right, _)| left.cmp(right));
+    Value::list(keyed.into_iter().map(|(_, sample)| sample))
+}
 
 /// Returns a field of a sample. A sample is a `Record` inside a list, but a `Map` when passed as an argument.
 fn sample_field<'a>(sample: &Value<'a>, name: &str) -> FunctionResult<'a> {

@@ -1,12 +1,15 @@
 //! Distinguishes LogQL from PromQL, because `PrometheusRule` objects may contain either.
 
+use std::str::Chars;
+
 use serde_json::Value;
 
 use crate::rules::parse_expression;
 
 /// Returns `true` if any rule in the JSON rule group has a LogQL query.
 pub(super) fn has_log_query(group: &Value) -> bool {
-    group["rules"].as_array().into_iter().flatten().filter_map(|rule| rule["expr"].as_str()).any(is_log_query)
+    let Some(rules) = group["rules"].as_array() else { return false };
+    rules.iter().filter_map(|rule| rule["expr"].as_str()).any(is_log_query)
 }
 
 /// PromQL has no `|`, so a pipe marks a query as LogQL even if it is invalid; its parse error is reported
@@ -15,29 +18,37 @@ pub(super) fn has_log_query(group: &Value) -> bool {
 /// both languages.
 fn is_log_query(expr: &str) -> bool {
     let code = strip_literals(expr);
-    code.contains('|') || code.contains('{') && !code.contains("__name__") && parse_expression(expr).is_ok()
+    if code.contains('|') {
+        return true;
+    }
+    let has_stream_selector = code.contains('{') && !code.contains("__name__");
+    has_stream_selector && parse_expression(expr).is_ok()
 }
 
 /// Removes string literals and comments.
 fn strip_literals(expr: &str) -> String {
     let mut code = String::new();
     let mut chars = expr.chars();
-    while let Some(c) = chars.next() {
-        let terminator = match c {
-            '"' | '\'' | '`' => c,
-            '#' => '\n',
-            _ => {
-                code.push(c);
-                continue;
-            }
-        };
-        while let Some(c) = chars.next().filter(|c| *c != terminator) {
-            if c == '\\' && matches!(terminator, '"' | '\'') {
-                chars.next();
-            }
+    while let Some(character) = chars.next() {
+        match character {
+            '"' | '\'' | '`' => skip_past(&mut chars, character),
+            '#' => skip_past(&mut chars, '\n'),
+            _ => code.push(character),
         }
     }
     code
+}
+
+/// Consumes the rest of a literal or comment, including its `terminator`.
+fn skip_past(chars: &mut Chars<'_>, terminator: char) {
+    let has_escapes = matches!(terminator, '"' | '\'');
+    while let Some(character) = chars.next()
+        && character != terminator
+    {
+        if has_escapes && character == '\\' {
+            chars.next();
+        }
+    }
 }
 
 #[cfg(test)]
