@@ -226,7 +226,7 @@ mod tests {
         let state_store = StateStore::new(store.clone(), Arc::new(clock.clone()), "a".into());
         state_store.save(&tenant, &[stored("x", 5)]).await.unwrap();
         assert_eq!(state_store.load(&tenant, &memory()).await.unwrap().len(), 1);
-        clock.set(clock.now() + STATE_TTL + 3600 * skald_model::time::SECOND);
+        clock.set(clock.now().plus(STATE_TTL) + 3600 * skald_model::time::SECOND);
         assert!(state_store.load(&tenant, &memory()).await.unwrap().is_empty());
         Arc::new(state_store).delete_expired().await;
         assert!(store.list(None).try_collect::<Vec<_>>().await.unwrap().is_empty());

@@ -72,6 +72,8 @@ pub(super) fn shell_quote(text: &str) -> String {
 
 #[cfg(test)]
 mod tests {
+    use skald_model::time::{DAY, SECOND};
+
     use super::*;
 
     #[test]

@@ -101,6 +101,8 @@ impl RecentEntries {
 
 #[cfg(test)]
 mod tests {
+    use skald_model::time::SECOND;
+
     use super::*;
     use crate::response::tests::entry;
 
