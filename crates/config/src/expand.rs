@@ -43,6 +43,7 @@ pub fn expand(
 ) -> Result<Expanded, Error> {
     let mut expander = Expander { dialect, lookup, unset: BTreeSet::new() };
     let text = expander.expand(text)?;
+
     let warnings = expander.unset.iter().map(|name| {
         format!("variable {name} is not set and expands to nothing; set it, or write ${{{name}:-default}}")
     });
@@ -88,12 +89,16 @@ impl Expander<'_> {
     fn expand(&mut self, text: &str) -> Result<String, Error> {
         let mut out = String::with_capacity(text.len());
         let mut rest = text;
+
         while let Some(offset) = rest.find(['$', '\\']) {
             out.push_str(&rest[..offset]);
             let tail = &rest[offset..];
             let before = &text[..text.len() - tail.len()];
-            rest =
-                self.expand_one(tail, &mut out).ok_or_else(|| Error { line: before.split('\n').count() })?;
+
+            let Some(after) = self.expand_one(tail, &mut out) else {
+                return Err(Error { line: before.split('\n').count() });
+            };
+            rest = after;
         }
         Ok(out + rest)
     }
@@ -132,6 +137,7 @@ impl Expander<'_> {
         if let Some(name) = expression.strip_prefix('#') {
             return Some((self.lookup)(name).unwrap_or_default().chars().count().to_string());
         }
+
         let (name, modifier) = split_name(expression);
         if name.is_empty() {
             return None;
@@ -144,8 +150,12 @@ impl Expander<'_> {
             Dialect::Collector => &[":-", ":=", "=", ":?"],
         };
         if let Some(default) = operators.iter().find_map(|operator| modifier.strip_prefix(operator)) {
-            return value.filter(|value| !value.is_empty()).or_else(|| self.expand(default).ok());
+            return match value {
+                Some(value) if !value.is_empty() => Some(value),
+                _ => self.expand(default).ok(),
+            };
         }
+
         if value.is_none() {
             self.unset.insert(name.to_owned());
         }
@@ -159,8 +169,10 @@ impl Expander<'_> {
     }
 }
 
+/// Splits `text` after the name of the variable with which it starts.
 fn split_name(text: &str) -> (&str, &str) {
-    text.split_at(text.bytes().take_while(|b| b.is_ascii_alphanumeric() || *b == b'_').count())
+    let length = text.bytes().take_while(|byte| byte.is_ascii_alphanumeric() || *byte == b'_').count();
+    text.split_at(length)
 }
 
 fn find_closing_brace(text: &str) -> Option<usize> {
@@ -212,14 +224,16 @@ fn map_first_char(text: &str, map: impl Fn(char) -> String) -> String {
 fn substring(text: &str, range: &str) -> String {
     let (from, length) = range.split_once(':').unwrap_or((range, ""));
     let Ok(from) = from.trim().parse::<i64>() else { return text.to_owned() };
+
     let chars: Vec<char> = text.chars().collect();
     let count = chars.len() as i64;
     let from = if from < 0 { (count + from).max(0) } else { from.min(count) };
     let to = match length.trim().parse::<i64>() {
         Ok(length) if length < 0 => (count + length).max(from),
-        Ok(length) => (from.saturating_add(length)).min(count),
+        Ok(length) => from.saturating_add(length).min(count),
         Err(_) => count,
     };
+
     chars[from as usize..to as usize].iter().collect()
 }
 

@@ -77,12 +77,14 @@ fn parse_local(text: &str, zone: &impl TimeZone, now: i64) -> Option<i64> {
     let local_time = parse_naive(text, local_now)?;
 
     // Around a DST change, an ambiguous time resolves to the earlier instant, and a skipped time moves forward one hour.
-    zone.from_local_datetime(&local_time)
-        .earliest()
-        .or_else(|| {
-            zone.from_local_datetime(&local_time.checked_add_signed(TimeDelta::hours(1))?).earliest()
-        })?
-        .timestamp_nanos_opt()
+    let time = match zone.from_local_datetime(&local_time).earliest() {
+        Some(time) => time,
+        None => {
+            let hour_later = local_time.checked_add_signed(TimeDelta::hours(1))?;
+            zone.from_local_datetime(&hour_later).earliest()?
+        }
+    };
+    time.timestamp_nanos_opt()
 }
 
 /// A bare date means midnight. A bare time means its most recent occurrence.

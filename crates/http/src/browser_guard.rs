@@ -25,7 +25,7 @@ use crate::error::ApiError;
 
 /// The original host, added by proxies that rewrite `Host`. A cross-origin script cannot set it without
 /// passing a CORS preflight.
-const X_FORWARDED_HOST: &str = "x-forwarded-host";
+const X_FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
 /// Fetch metadata header. Browsers send it, and scripts cannot change it.
 pub const SEC_FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
 const ANY_ORIGIN: &str = "*";
@@ -41,31 +41,28 @@ impl BrowserGuard {
     }
 
     fn validate(&self, request: &Request) -> Result<(), ApiError> {
-        let host = request_host(request);
-        if self.0.check_hosts && !host.is_none_or(|host| self.is_trusted_host(strip_port(host))) {
+        if self.0.check_hosts
+            && let Some(host) = request_host(request)
+            && !self.is_trusted_host(strip_port(host))
+        {
             return Err(forbidden(format!(
-                "host {:?} is not allowed (DNS rebinding protection); if it is a name of this server, add it to \
-                 server.http_allowed_hosts",
-                host.unwrap_or_default()
+                "host {host:?} is not allowed (DNS rebinding protection); if it is a name of this server, add it to \
+                 server.http_allowed_hosts"
             )));
         }
-        let headers = request.headers();
-        let Some(origin) = header_str(headers, &header::ORIGIN) else { return Ok(()) };
-        let is_read_only = matches!(*request.method(), Method::GET | Method::HEAD | Method::OPTIONS)
-            && !headers.contains_key(header::SEC_WEBSOCKET_KEY);
-        let authority = origin.split_once("://").map(|(_, authority)| authority);
-        let is_same_origin = |host: Option<&str>| authority.is_some() && host == authority;
-        if is_read_only
-            || is_same_origin(host)
-            || is_same_origin(header_str(headers, &HeaderName::from_static(X_FORWARDED_HOST)))
-            || self.0.allowed_origins.iter().any(|allowed| allowed == ANY_ORIGIN || allowed == origin)
-        {
+
+        let Some(origin) = header_str(request.headers(), &header::ORIGIN) else { return Ok(()) };
+        if is_plain_read(request) || is_same_origin(request, origin) || self.is_allowed_origin(origin) {
             return Ok(());
         }
         Err(forbidden(format!(
             "cross-origin request from {origin:?} is not allowed; to allow it, add the origin to \
              server.http_allowed_origins"
         )))
+    }
+
+    fn is_allowed_origin(&self, origin: &str) -> bool {
+        self.0.allowed_origins.iter().any(|allowed| allowed == ANY_ORIGIN || allowed == origin)
     }
 
     /// Returns `true` for allowed hosts and for names that an attacker cannot register: IP addresses,
@@ -117,18 +114,33 @@ pub fn accepts_html(headers: &HeaderMap) -> bool {
 /// Returns the CORS layer for the allowed origins, or `None` if none are configured.
 pub fn cors(config: &Config) -> Option<CorsLayer> {
     let origins = &config.allowed_origins;
+    if origins.is_empty() {
+        return None;
+    }
+
     let allowed = if origins.iter().any(|origin| origin == ANY_ORIGIN) {
         AllowOrigin::any()
     } else {
         AllowOrigin::list(origins.iter().filter_map(|origin| HeaderValue::from_str(origin).ok()))
     };
-    let methods = [Method::GET, Method::POST, Method::PUT, Method::DELETE];
-    (!origins.is_empty()).then(|| {
-        CorsLayer::new()
-            .allow_origin(allowed)
-            .allow_methods(methods)
-            .allow_headers(AllowHeaders::mirror_request())
-    })
+    let layer = CorsLayer::new()
+        .allow_origin(allowed)
+        .allow_methods([Method::GET, Method::POST, Method::PUT, Method::DELETE])
+        .allow_headers(AllowHeaders::mirror_request());
+    Some(layer)
+}
+
+/// A WebSocket handshake is a `GET` as well, but the same-origin policy does not hide its messages.
+fn is_plain_read(request: &Request) -> bool {
+    matches!(*request.method(), Method::GET | Method::HEAD | Method::OPTIONS)
+        && !request.headers().contains_key(header::SEC_WEBSOCKET_KEY)
+}
+
+/// Returns `true` if `origin` names this server, or the proxy in front of it.
+fn is_same_origin(request: &Request, origin: &str) -> bool {
+    let Some((_, authority)) = origin.split_once("://") else { return false };
+    let forwarded_host = header_str(request.headers(), &X_FORWARDED_HOST);
+    request_host(request) == Some(authority) || forwarded_host == Some(authority)
 }
 
 fn forbidden(message: String) -> ApiError {

@@ -66,24 +66,19 @@ pub fn http_status(kind: Kind) -> StatusCode {
 }
 
 impl From<Error> for ApiError {
-    fn from(e: Error) -> Self {
-        Self { status: http_status(e.kind), message: e.message, retry_after: e.retry_after }
+    fn from(error: Error) -> Self {
+        Self { status: http_status(error.kind), message: error.message, retry_after: error.retry_after }
     }
 }
 
 impl IntoResponse for ApiError {
     fn into_response(self) -> Response {
-        let mut message = self.message;
-        let is_refusal = matches!(self.status, StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN);
-        let reason = is_refusal.then(|| RefusalReason(message.clone()));
-        if !message.ends_with('\n') {
-            message.push('\n');
-        }
-        let mut response = Response::new(Body::from(message));
+        let mut response = Response::new(Body::empty());
         *response.status_mut() = self.status;
-        if let Some(reason) = reason {
-            response.extensions_mut().insert(reason);
+        if matches!(self.status, StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN) {
+            response.extensions_mut().insert(RefusalReason(self.message.clone()));
         }
+
         let headers = response.headers_mut();
         headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("text/plain; charset=utf-8"));
         headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
@@ -92,13 +87,19 @@ impl IntoResponse for ApiError {
         if is_retryable || self.retry_after.is_some() {
             headers.insert(header::RETRY_AFTER, retry_after_header(self.retry_after));
         }
+
+        let mut body = self.message;
+        if !body.ends_with('\n') {
+            body.push('\n');
+        }
+        *response.body_mut() = Body::from(body);
         response
     }
 }
 
 /// Formats `delay` as whole seconds, rounded up. The minimum is 1, because 0 makes clients retry immediately.
 fn retry_after_header(delay: Option<Duration>) -> HeaderValue {
-    let seconds = delay.map_or(1, |d| d.as_millis().div_ceil(1000).max(1));
+    let seconds = delay.unwrap_or_default().as_millis().div_ceil(1000).max(1);
     HeaderValue::from_str(&seconds.to_string()).unwrap_or(HeaderValue::from_static("1"))
 }
 

@@ -13,8 +13,10 @@ pub fn public_url(request: &Parts, config: &Config) -> Option<String> {
         .or(request.uri.authority().map(Authority::as_str))
         .or_else(|| first_value(request, "host"))?;
 
-    let is_tls = first_value(request, "x-forwarded-proto")
-        .map_or(config.is_tls, |scheme| matches!(scheme, "https" | "wss"));
+    let is_tls = match first_value(request, "x-forwarded-proto") {
+        Some(scheme) => matches!(scheme, "https" | "wss"),
+        None => config.is_tls,
+    };
     let scheme = if is_tls { "https" } else { "http" };
 
     let proxy_prefix = first_value(request, "x-forwarded-prefix").filter(|prefix| prefix.starts_with('/'));
@@ -24,5 +26,6 @@ pub fn public_url(request: &Parts, config: &Config) -> Option<String> {
 
 /// Each proxy may append a value to a header. The first is closest to the client.
 fn first_value<'a>(request: &'a Parts, name: &str) -> Option<&'a str> {
-    Some(request.headers.get(name)?.to_str().ok()?.split(',').next()?.trim())
+    let values = request.headers.get(name)?.to_str().ok()?;
+    values.split(',').next().map(str::trim)
 }

@@ -2,66 +2,97 @@
 
 use std::collections::BTreeSet;
 
-use http::{HeaderMap, header};
+use http::{HeaderMap, HeaderValue, header};
 use skald_model::Error;
+
+/// The printable characters that a token cannot contain (RFC 1521).
+const SPECIALS: &[u8] = b"()<>@,;:\\\"/[]?=";
+
+/// Why a `Content-Type` is malformed, in the words of Go's `mime` package.
+#[derive(Debug, thiserror::Error)]
+enum SyntaxError {
+    #[error("no media type")]
+    MissingType,
+    #[error("expected slash after first token")]
+    MissingSlash,
+    #[error("expected token after slash")]
+    MissingSubtype,
+    #[error("unexpected content after media subtype")]
+    TrailingContent,
+    #[error("invalid media parameter")]
+    InvalidParameter,
+    #[error("duplicate parameter name")]
+    DuplicateParameter,
+}
 
 /// Returns the media type of a request in lower case, without its parameters.
 ///
 /// # Errors
 /// Fails if `Content-Type` is missing or malformed, with the same messages as Go's `mime` package.
 pub fn media_type(headers: &HeaderMap) -> Result<String, Error> {
-    let value = headers.get(header::CONTENT_TYPE).map_or(&b""[..], |v| v.as_bytes());
+    let value = headers.get(header::CONTENT_TYPE).map(HeaderValue::as_bytes).unwrap_or_default();
     parse_media_type(&String::from_utf8_lossy(value)).map_err(|e| Error::invalid(format!("mime: {e}")))
 }
 
-fn parse_media_type(value: &str) -> Result<String, &'static str> {
-    let (base, parameters) = value.split_once(';').map_or((value, ""), |(b, p)| (b, p));
-    let base = base.trim();
-    let main_type = leading_token(base);
-    if main_type.is_empty() {
-        return Err("no media type");
-    }
-    if main_type.len() < base.len() {
-        let Some(rest) = base[main_type.len()..].strip_prefix('/') else {
-            return Err("expected slash after first token");
-        };
-        let subtype = leading_token(rest);
-        if subtype.is_empty() {
-            return Err("expected token after slash");
-        }
-        if subtype.len() < rest.len() {
-            return Err("unexpected content after media subtype");
-        }
-    }
+fn parse_media_type(value: &str) -> Result<String, SyntaxError> {
+    let (media_type, parameters) = value.split_once(';').unwrap_or((value, ""));
+    let media_type = media_type.trim();
+
+    check_type(media_type)?;
     check_parameters(parameters)?;
-    Ok(base.to_ascii_lowercase())
+    Ok(media_type.to_ascii_lowercase())
 }
 
-fn check_parameters(mut rest: &str) -> Result<(), &'static str> {
-    const INVALID: &str = "invalid media parameter";
+/// Checks for `type` or `type/subtype`.
+fn check_type(text: &str) -> Result<(), SyntaxError> {
+    let main_type = leading_token(text);
+    if main_type.is_empty() {
+        return Err(SyntaxError::MissingType);
+    }
+    if main_type.len() == text.len() {
+        return Ok(());
+    }
+
+    let rest = text[main_type.len()..].strip_prefix('/').ok_or(SyntaxError::MissingSlash)?;
+    let subtype = leading_token(rest);
+    if subtype.is_empty() {
+        return Err(SyntaxError::MissingSubtype);
+    }
+    if subtype.len() < rest.len() {
+        return Err(SyntaxError::TrailingContent);
+    }
+    Ok(())
+}
+
+/// Checks for a list of `name=value`, separated by semicolons.
+fn check_parameters(mut rest: &str) -> Result<(), SyntaxError> {
     let mut names = BTreeSet::new();
     loop {
         rest = rest.trim_start();
         if rest.is_empty() {
             return Ok(());
         }
+
         let name = leading_token(rest);
-        rest = rest[name.len()..].trim_start().strip_prefix('=').ok_or(INVALID)?.trim_start();
+        rest = rest[name.len()..].trim_start();
+        rest = rest.strip_prefix('=').ok_or(SyntaxError::InvalidParameter)?.trim_start();
         let value_len = match rest.strip_prefix('"') {
-            Some(quoted) => quoted_len(quoted).ok_or(INVALID)? + 1,
+            Some(quoted) => quoted_len(quoted).ok_or(SyntaxError::InvalidParameter)? + 1,
             None => leading_token(rest).len(),
         };
+
         if name.is_empty() || value_len == 0 {
-            return Err(INVALID);
+            return Err(SyntaxError::InvalidParameter);
         }
         if !names.insert(name.to_ascii_lowercase()) {
-            return Err("duplicate parameter name");
+            return Err(SyntaxError::DuplicateParameter);
         }
+
         rest = rest[value_len..].trim_start();
         match rest.strip_prefix(';') {
             Some(tail) => rest = tail,
             None if rest.is_empty() => {}
-            None => return Err(INVALID),
+            None => return Err(SyntaxError::InvalidParameter),
         }
     }
 }
@@ -69,11 +100,11 @@ fn check_parameters(mut rest: &str) -> Result<(), &'static str> {
 /// Returns the length of a quoted string, excluding the opening quote and including the closing one.
 fn quoted_len(input: &str) -> Option<usize> {
     let mut escaped = false;
-    for (i, b) in input.bytes().enumerate() {
-        match b {
+    for (offset, byte) in input.bytes().enumerate() {
+        match byte {
             _ if escaped => escaped = false,
             b'\\' => escaped = true,
-            b'"' => return Some(i + 1),
+            b'"' => return Some(offset + 1),
             _ => {}
         }
     }
@@ -82,7 +113,7 @@ fn quoted_len(input: &str) -> Option<usize> {
 
 /// Returns the longest prefix of `input` that is a token (RFC 1521).
 fn leading_token(input: &str) -> &str {
-    let len = input.bytes().take_while(|b| b.is_ascii_graphic() && !b"()<>@,;:\\\"/[]?=".contains(b)).count();
+    let len = input.bytes().take_while(|byte| byte.is_ascii_graphic() && !SPECIALS.contains(byte)).count();
     &input[..len]
 }
 
@@ -104,7 +135,8 @@ mod tests {
             ("a/b; c", Err("invalid media parameter")),
             ("a/b; c=1; C=2", Err("duplicate parameter name")),
         ] {
-            assert_eq!(parse_media_type(value), expected.map(str::to_owned), "{value}");
+            let parsed = parse_media_type(value).map_err(|error| error.to_string());
+            assert_eq!(parsed.as_deref().map_err(String::as_str), expected, "{value}");
         }
     }
 }

@@ -26,8 +26,10 @@ impl Params {
     /// # Errors
     /// See [`Self::from_uri`].
     pub fn parse(form: &[u8], uri: &http::Uri) -> Result<Self, Error> {
-        let pairs = parse(form, Vec::new())?;
-        Ok(Self { pairs: parse(uri.query().unwrap_or("").as_bytes(), pairs)? })
+        let mut params = Self::default();
+        params.append(form)?;
+        params.append(uri.query().unwrap_or("").as_bytes())?;
+        Ok(params)
     }
 
     /// Returns the first value of `name`, or an empty string. Empty and missing parameters are equivalent.
@@ -42,53 +44,69 @@ impl Params {
 
     /// Returns all values of `name`.
     pub fn all<'a>(&'a self, name: &str) -> impl Iterator<Item = &'a str> {
-        self.pairs.iter().filter(move |(n, _)| n == name).map(|(_, v)| v.as_str())
+        self.iter().filter(move |(key, _)| *key == name).map(|(_, value)| value)
+    }
+
+    /// Appends the parameters of the URL-encoded `query`.
+    fn append(&mut self, query: &[u8]) -> Result<(), Error> {
+        for part in query.split(|byte| *byte == b'&').filter(|part| !part.is_empty()) {
+            if self.pairs.len() == MAX_PARAMETERS {
+                return Err(Error::invalid(format!("too many request parameters (limit {MAX_PARAMETERS})")));
+            }
+            if part.contains(&b';') {
+                return Err(Error::invalid("invalid semicolon separator in query"));
+            }
+
+            let (name, value) = match part.iter().position(|byte| *byte == b'=') {
+                Some(index) => (&part[..index], &part[index + 1..]),
+                None => (part, &b""[..]),
+            };
+            self.pairs.push((unescape(name)?, unescape(value)?));
+        }
+        Ok(())
     }
 }
 
-/// Parses the URL-encoded `query` and appends its parameters to `pairs`.
-fn parse(query: &[u8], mut pairs: Vec<(String, String)>) -> Result<Vec<(String, String)>, Error> {
-    for part in query.split(|b| *b == b'&').filter(|p| !p.is_empty()) {
-        if pairs.len() == MAX_PARAMETERS {
-            return Err(Error::invalid(format!("too many request parameters (limit {MAX_PARAMETERS})")));
-        }
-        if part.contains(&b';') {
-            return Err(Error::invalid("invalid semicolon separator in query"));
-        }
-        let (name, value) = match part.iter().position(|b| *b == b'=') {
-            Some(index) => (&part[..index], &part[index + 1..]),
-            None => (part, &b""[..]),
-        };
-        pairs.push((unescape(name)?, unescape(value)?));
-    }
-    Ok(pairs)
-}
-
+/// Decodes `+` and `%XX`, and replaces invalid UTF-8.
 fn unescape(text: &[u8]) -> Result<String, Error> {
     let mut out = Vec::with_capacity(text.len());
     let mut rest = text;
-    while let Some((b, after)) = rest.split_first() {
+    while let Some((&byte, after)) = rest.split_first() {
         rest = after;
-        match b {
+        match byte {
             b'+' => out.push(b' '),
             b'%' => {
-                let digit = |i: usize| rest.get(i).and_then(|d| (*d as char).to_digit(16));
-                let (Some(high), Some(low)) = (digit(0), digit(1)) else {
-                    let bad = String::from_utf8_lossy(&rest[..rest.len().min(2)]);
-                    return Err(Error::invalid(format!("invalid URL escape \"%{bad}\"")));
-                };
-                out.push((high * 16 + low) as u8);
-                rest = &rest[2..];
+                let (digits, after) = rest.split_at(rest.len().min(2));
+                out.push(decode_escape(digits)?);
+                rest = after;
             }
-            b => out.push(*b),
+            _ => out.push(byte),
         }
     }
-    Ok(String::from_utf8(out).unwrap_or_else(|e| String::from_utf8_lossy(e.as_bytes()).into_owned()))
+
+    match String::from_utf8(out) {
+        Ok(text) => Ok(text),
+        Err(error) => Ok(String::from_utf8_lossy(error.as_bytes()).into_owned()),
+    }
+}
+
+/// Decodes the two hexadecimal digits after a `%`.
+fn decode_escape(digits: &[u8]) -> Result<u8, Error> {
+    if let [high, low] = *digits
+        && let Some(high) = char::from(high).to_digit(16)
+        && let Some(low) = char::from(low).to_digit(16)
+    {
+        return Ok((high * 16 + low) as u8);
+    }
+    Err(Error::invalid(format!("invalid URL escape \"%{}\"", String::from_utf8_lossy(digits))))
 }
 
 /// Percent-decodes a path segment a second time, because Loki clients encode a slash as `%252F`.
 pub fn decode_segment(segment: &str) -> String {
-    percent_decode_str(segment).decode_utf8().map_or_else(|_| segment.to_owned(), Into::into)
+    match percent_decode_str(segment).decode_utf8() {
+        Ok(decoded) => decoded.into_owned(),
+        Err(_) => segment.to_owned(),
+    }
 }
 
 #[cfg(test)]

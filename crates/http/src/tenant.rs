@@ -14,11 +14,14 @@ pub const TENANT_HEADER: &str = "x-scope-orgid";
 pub fn request_tenant(headers: &HeaderMap, config: &Config) -> Result<TenantId, Error> {
     if !config.auth_enabled {
         let named = headers.get(TENANT_HEADER).and_then(|id| TenantId::new(id.to_str().ok()?).ok());
-        return named.filter(TenantId::is_audit).map_or_else(|| TenantId::new(&config.no_auth_tenant), Ok);
+        return match named {
+            Some(tenant) if tenant.is_audit() => Ok(tenant),
+            _ => TenantId::new(&config.no_auth_tenant),
+        };
     }
-    let id = headers.get(TENANT_HEADER).ok_or_else(|| Error::new(Kind::Unauthenticated, "no org id"))?;
-    let id = id.to_str().map_err(|_| Error::invalid("tenant ID contains unsupported characters"))?;
-    if config.multi_tenant_queries_enabled && TenantId::parse_multi(id).is_ok_and(|t| t.is_multi_tenant()) {
+
+    let id = required_header(headers)?;
+    if config.multi_tenant_queries_enabled && TenantId::parse_multi(id).is_ok_and(|id| id.is_multi_tenant()) {
         return Err(Error::invalid("multiple org IDs present"));
     }
     TenantId::new(id)
@@ -29,15 +32,17 @@ pub fn query_tenant(headers: &HeaderMap, config: &Config) -> Result<TenantId, Er
     if !config.auth_enabled || !config.multi_tenant_queries_enabled {
         return request_tenant(headers, config);
     }
-    let ids = headers.get(TENANT_HEADER).ok_or_else(|| Error::new(Kind::Unauthenticated, "no org id"))?;
-    TenantId::parse_multi(
-        ids.to_str().map_err(|_| Error::invalid("tenant ID contains unsupported characters"))?,
-    )
+    TenantId::parse_multi(required_header(headers)?)
 }
 
 /// Returns the tenant name for logs and spans, or an empty string if it is missing or malformed.
 pub fn tenant_name(headers: &HeaderMap, config: &Config) -> String {
-    request_tenant(headers, config).map_or_else(|_| String::new(), |t| t.to_string())
+    request_tenant(headers, config).map(|tenant| tenant.to_string()).unwrap_or_default()
+}
+
+fn required_header(headers: &HeaderMap) -> Result<&str, Error> {
+    let value = headers.get(TENANT_HEADER).ok_or_else(|| Error::new(Kind::Unauthenticated, "no org id"))?;
+    value.to_str().map_err(|_| Error::invalid("tenant ID contains unsupported characters"))
 }
 
 #[cfg(test)]

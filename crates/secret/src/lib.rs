@@ -88,8 +88,9 @@ macro_rules! impl_redacted {
         impl<'de> Deserialize<'de> for $name {
             fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
                 // The original error quotes the input, as in "invalid type: integer `1234`".
-                let invalid = |_| serde::de::Error::custom("invalid type: expected a string");
-                String::deserialize(deserializer).map(Self).map_err(invalid)
+                String::deserialize(deserializer)
+                    .map(Self)
+                    .map_err(|_| serde::de::Error::custom("invalid type: expected a string"))
             }
         }
     };
@@ -113,17 +114,17 @@ impl SecretUrl {
     /// Splits a comma-separated list. A comma separates only if a scheme or nothing follows it, because a
     /// password or a query may contain commas.
     pub fn split_list(&self) -> Vec<Self> {
-        let is_padding = |c: char| c == ',' || c.is_whitespace();
         let mut urls = Vec::new();
         let mut start = 0;
         for (comma, _) in self.0.match_indices(',') {
-            let rest = self.0[comma..].trim_start_matches(is_padding);
-            if rest.is_empty() || !split_scheme(rest).0.is_empty() {
+            let rest = self.0[comma..].trim_start_matches(|c: char| c == ',' || c.is_whitespace());
+            if rest.is_empty() || scheme_prefix(rest).is_some() {
                 urls.push(&self.0[start..comma]);
                 start = comma + 1;
             }
         }
         urls.push(&self.0[start..]);
+
         urls.into_iter().map(str::trim).filter(|url| !url.is_empty()).map(Self::new).collect()
     }
 }
@@ -141,38 +142,69 @@ impl fmt::Display for SecretUrl {
 /// struct, as `invalid type: string "me:hunter2", expected struct BasicAuth`.
 pub fn omit_input(error: impl fmt::Display) -> String {
     let message = error.to_string();
-    let start = ["invalid type", "invalid value"]
+    let input_start = ["invalid type", "invalid value"]
         .into_iter()
-        .filter_map(|kind| Some(message.find(kind)? + kind.len()));
-    match (start.min(), message.rfind(", expected ")) {
+        .filter_map(|kind| Some(message.find(kind)? + kind.len()))
+        .min();
+    let input_end = message.rfind(", expected ");
+
+    match (input_start, input_end) {
         (Some(start), Some(end)) if start < end => format!("{}{}", &message[..start], &message[end..]),
         _ => message,
     }
 }
 
 fn redact_url(url: &str) -> String {
-    let (scheme, rest) = split_scheme(url);
-    let (authority, rest) = rest.split_at(rest.find(['/', '\\', '?', '#']).unwrap_or(rest.len()));
+    let scheme = scheme_prefix(url).unwrap_or_default();
+    let (authority, rest) = split_before(&url[scheme.len()..], &['/', '\\', '?', '#']);
+    let (path, query_or_fragment) = split_before(rest, &['?', '#']);
     let host = authority.rsplit('@').next().unwrap_or_default();
+
     // A later `@` may end a password with an unescaped `/`, `?` or `#`, so the host is uncertain.
     if rest.contains('@') || !is_host_and_port(host) {
         return format!("{scheme}{REDACTED}");
     }
-    let (path, suffix) = rest.split_at(rest.find(['?', '#']).unwrap_or(rest.len()));
-    let is_public = |segment: &str| {
-        scheme == "unix://" || segment.is_empty() || PUBLIC_SEGMENTS.split(' ').any(|known| known == segment)
-    };
-    let segments: Vec<_> =
-        path.split('/').map(|segment| if is_public(segment) { segment } else { REDACTED }).collect();
-    let user = if host.len() < authority.len() { format!("{REDACTED}@") } else { String::new() };
-    let suffix = suffix.chars().next().map(|delimiter| format!("{delimiter}{REDACTED}")).unwrap_or_default();
-    format!("{scheme}{user}{host}{}{suffix}", segments.join("/"))
+
+    let mut redacted = scheme.to_owned();
+    if authority.contains('@') {
+        redacted.push_str(REDACTED);
+        redacted.push('@');
+    }
+    redacted.push_str(host);
+
+    if scheme == "unix://" {
+        redacted.push_str(path);
+    } else {
+        let segments: Vec<_> = path.split('/').map(redact_segment).collect();
+        redacted.push_str(&segments.join("/"));
+    }
+
+    if let Some(delimiter) = query_or_fragment.chars().next() {
+        redacted.push(delimiter);
+        redacted.push_str(REDACTED);
+    }
+    redacted
 }
 
-/// Splits `url` after `scheme://`. The first part is empty if there is no scheme.
-fn split_scheme(url: &str) -> (&str, &str) {
-    let length = url.find(|c: char| !c.is_ascii_alphanumeric() && c != '+').unwrap_or(url.len());
-    url.split_at(if length > 0 && url[length..].starts_with("://") { length + 3 } else { 0 })
+fn redact_segment(segment: &str) -> &str {
+    let is_public = segment.is_empty() || PUBLIC_SEGMENTS.split(' ').any(|public| public == segment);
+    if is_public { segment } else { REDACTED }
+}
+
+/// Returns the `scheme://` with which `url` starts.
+fn scheme_prefix(url: &str) -> Option<&str> {
+    const SEPARATOR: &str = "://";
+
+    let name_len = url.find(|c: char| !c.is_ascii_alphanumeric() && c != '+')?;
+    if name_len == 0 || !url[name_len..].starts_with(SEPARATOR) {
+        return None;
+    }
+    Some(&url[..name_len + SEPARATOR.len()])
+}
+
+/// Splits `text` before the first of `delimiters`, or at its end.
+fn split_before<'a>(text: &'a str, delimiters: &[char]) -> (&'a str, &'a str) {
+    text.split_at(text.find(delimiters).unwrap_or(text.len()))
 }
 
 fn is_host_and_port(text: &str) -> bool {

@@ -8,6 +8,9 @@ use super::error::Error;
 use super::node::{Node, NodeKind};
 use super::scalar::Scalar;
 
+/// Below this magnitude, about 2^53, a float without a fraction converts to an integer exactly.
+const MAX_EXACT_FLOAT: f64 = 9e15;
+
 impl Node {
     fn type_error(&self, expected: &str) -> Error {
         let found = match &self.kind {
@@ -28,27 +31,24 @@ impl Node {
         }
     }
 
+    /// Returns the value as an integer of type `T`. Also accepts a float such as `1e3`.
+    fn to_integer<T: TryFrom<i64>>(&self) -> Result<T, Error> {
+        let integer = match self.resolve_scalar() {
+            Some(Scalar::Int(integer)) => integer,
+            Some(Scalar::Float(float)) if float.fract() == 0.0 && float.abs() < MAX_EXACT_FLOAT => {
+                float as i64
+            }
+            _ => return Err(self.type_error("an int")),
+        };
+        T::try_from(integer).map_err(|_| self.type_error("an int"))
+    }
+
     fn resolve_scalar(&self) -> Option<Scalar> {
         match &self.kind {
             NodeKind::Scalar { text, schema: Some(_) } => Some(Scalar::resolve(text)),
             _ => None,
         }
     }
-}
-
-macro_rules! deserialize_integers {
-    ($($method:ident => $visit:ident, $type:ty;)*) => {
-        $(fn $method<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
-            let invalid = || self.type_error("an int");
-            let number = match self.resolve_scalar() {
-                Some(Scalar::Int(i)) => i,
-                // Accept `1e3`. Below 9e15 (about 2^53) the conversion is exact.
-                Some(Scalar::Float(f)) if f.fract() == 0.0 && f.abs() < 9e15 => f as i64,
-                _ => return Err(invalid()),
-            };
-            visitor.$visit(<$type>::try_from(number).map_err(|_| invalid())?)
-        })*
-    };
 }
 
 impl<'de> Deserializer<'de> for &'de Node {
@@ -93,12 +93,24 @@ impl<'de> Deserializer<'de> for &'de Node {
         }
     }
 
-    deserialize_integers! {
-        deserialize_i32 => visit_i32, i32;
-        deserialize_i64 => visit_i64, i64;
-        deserialize_u16 => visit_u16, u16;
-        deserialize_u32 => visit_u32, u32;
-        deserialize_u64 => visit_u64, u64;
+    fn deserialize_i32<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
+        visitor.visit_i32(self.to_integer()?)
+    }
+
+    fn deserialize_i64<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
+        visitor.visit_i64(self.to_integer()?)
+    }
+
+    fn deserialize_u16<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
+        visitor.visit_u16(self.to_integer()?)
+    }
+
+    fn deserialize_u32<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
+        visitor.visit_u32(self.to_integer()?)
+    }
+
+    fn deserialize_u64<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
+        visitor.visit_u64(self.to_integer()?)
     }
 
     fn deserialize_f64<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
@@ -165,6 +177,7 @@ impl<'de> Deserializer<'de> for &'de Node {
 
 impl<'de> IntoDeserializer<'de, Error> for &'de Node {
     type Deserializer = Self;
+
     fn into_deserializer(self) -> Self {
         self
     }
@@ -181,7 +194,9 @@ impl<'de> MapAccess<'de> for MappingAccess<'de> {
 
     fn next_key_seed<K: DeserializeSeed<'de>>(&mut self, seed: K) -> Result<Option<K::Value>, Error> {
         let Some(((key, value), rest)) = self.rest.split_first() else { return Ok(None) };
-        (self.rest, self.value) = (rest, Some(value));
+        self.rest = rest;
+        self.value = Some(value);
+
         seed.deserialize(key).map(Some).map_err(|error| {
             // In `{password: a,b}` and `{password:a}`, a part of the secret is a key without a value.
             if value.is_null() {

@@ -42,10 +42,11 @@ impl Node {
         match value {
             Value::String(text) => Self::scalar(0, text, None),
             Value::Array(items) => Self::sequence(0, items.iter().map(Self::from_json).collect()),
-            Value::Object(map) => Self::mapping(
-                0,
-                map.iter().map(|(key, value)| (Self::scalar(0, key, None), Self::from_json(value))).collect(),
-            ),
+            Value::Object(map) => {
+                let pairs =
+                    map.iter().map(|(key, value)| (Self::scalar(0, key, None), Self::from_json(value)));
+                Self::mapping(0, pairs.collect())
+            }
             scalar => Self::scalar(0, &scalar.to_string(), Some(Schema::Core)),
         }
     }
@@ -91,16 +92,20 @@ impl Node {
             *self = Node::scalar(0, text, Some(Schema::Legacy));
             return;
         };
+
         if !matches!(self.kind, NodeKind::Mapping(_)) {
             *self = Node::mapping(self.line, vec![]);
         }
         let NodeKind::Mapping(pairs) = &mut self.kind else { return };
         let pairs = Arc::make_mut(pairs);
-        let index = pairs.iter().position(|(name, _)| name.as_str() == Some(key)).unwrap_or_else(|| {
-            pairs.push((Node::scalar(0, key, None), Node::mapping(0, vec![])));
-            pairs.len() - 1
-        });
-        pairs[index].1.set(rest, text);
+
+        if let Some((_, value)) = pairs.iter_mut().find(|(name, _)| name.as_str() == Some(key)) {
+            value.set(rest, text);
+        } else {
+            let mut value = Node::mapping(0, vec![]);
+            value.set(rest, text);
+            pairs.push((Node::scalar(0, key, None), value));
+        }
     }
 }
 

@@ -12,6 +12,8 @@ use super::scalar::Schema;
 const MAX_DEPTH: usize = 100;
 /// The approximate memory of a deserialized node, without its text.
 const NODE_BYTES: usize = 64;
+/// The parser's anchor ID for a node that has no anchor.
+const NO_ANCHOR: usize = 0;
 
 /// Settings of the parser.
 #[derive(Clone, Copy, Debug)]
@@ -71,7 +73,11 @@ pub fn documents(text: &str, options: Options) -> impl Iterator<Item = Result<No
         });
 
     let mut has_failed = false;
-    documents.take_while(move |document| !std::mem::replace(&mut has_failed, document.is_err()))
+    documents.take_while(move |document| {
+        let follows_error = has_failed;
+        has_failed = document.is_err();
+        !follows_error
+    })
 }
 
 struct TreeBuilder {
@@ -92,7 +98,7 @@ struct Subtree {
 /// A sequence or mapping that is still being parsed.
 struct OpenCollection {
     line: usize,
-    /// The parser's ID of the collection's anchor, or 0 if it has none.
+    /// The parser's ID of the collection's anchor, or [`NO_ANCHOR`].
     anchor: usize,
     items: Vec<Node>,
     bytes: usize,
@@ -111,6 +117,7 @@ impl TreeBuilder {
                     Some(tag) => ["null", "bool", "int", "float"].contains(&tag.suffix()),
                     None => style == ScalarStyle::Plain,
                 };
+
                 let node = Node::scalar(line, &text, is_plain.then_some(self.options.schema));
                 self.add(Subtree { node, bytes: NODE_BYTES + text.len(), depth: 0 }, anchor)
             }
@@ -128,34 +135,37 @@ impl TreeBuilder {
                 let Some(OpenCollection { line, anchor, items, bytes, depth }) = self.stack.pop() else {
                     return Ok(None);
                 };
+
                 let node = match event {
                     Event::MappingEnd => Node::mapping(line, collect_pairs(&items)?),
                     _ => Node::sequence(line, items),
                 };
                 self.add(Subtree { node, bytes, depth }, anchor)
             }
-            Event::Alias(anchor) => {
-                let Some(subtree) = self.anchors.get(&anchor).cloned() else {
-                    return Err(Error { line, kind: ErrorKind::Syntax("an anchor contains itself".into()) });
-                };
-                self.alias_bytes += subtree.bytes;
-                if self.alias_bytes > self.options.max_alias_bytes {
-                    return Err(Error {
-                        line,
-                        kind: ErrorKind::ExcessiveAliasing(self.options.max_alias_bytes),
-                    });
-                }
-                self.add(subtree, 0)
-            }
+            Event::Alias(anchor) => self.add_alias(anchor, line),
             _ => Ok(None),
         }
     }
 
+    /// Adds another copy of the subtree at `anchor`, and charges it to the budget for aliases.
+    fn add_alias(&mut self, anchor: usize, line: usize) -> Result<Option<Node>, Error> {
+        let Some(subtree) = self.anchors.get(&anchor).cloned() else {
+            return Err(Error { line, kind: ErrorKind::Syntax("an anchor contains itself".into()) });
+        };
+
+        self.alias_bytes += subtree.bytes;
+        if self.alias_bytes > self.options.max_alias_bytes {
+            return Err(Error { line, kind: ErrorKind::ExcessiveAliasing(self.options.max_alias_bytes) });
+        }
+        self.add(subtree, NO_ANCHOR)
+    }
+
+    /// Appends `subtree` to the innermost open collection. Without one, it is the root, and is returned.
     fn add(&mut self, subtree: Subtree, anchor: usize) -> Result<Option<Node>, Error> {
         if self.stack.len() + subtree.depth > MAX_DEPTH {
             return Err(Error { line: subtree.node.line, kind: ErrorKind::TooDeep });
         }
-        if anchor > 0 {
+        if anchor != NO_ANCHOR {
             self.anchors.insert(anchor, subtree.clone());
         }
 
@@ -172,6 +182,7 @@ fn collect_pairs(items: &[Node]) -> Result<Vec<(Node, Node)>, Error> {
     let mut pairs = Vec::with_capacity(items.len() / 2);
     let mut lines = HashMap::new();
     let mut merged = Vec::new();
+
     for [key, value] in items.as_chunks().0 {
         let NodeKind::Scalar { text, schema } = &key.kind else {
             return Err(Error::invalid(
@@ -179,7 +190,9 @@ fn collect_pairs(items: &[Node]) -> Result<Vec<(Node, Node)>, Error> {
                 "invalid key: expected a string; quote a value that starts with a brace",
             ));
         };
-        if &**text == "<<" && schema.is_some() {
+
+        let is_merge_key = &**text == "<<" && schema.is_some();
+        if is_merge_key {
             match &value.kind {
                 NodeKind::Sequence(maps) => merged.extend(maps.iter()),
                 _ => merged.push(value),

@@ -37,24 +37,30 @@ impl Scalar {
     /// Resolves a plain scalar by the rules of YAML 1.1.
     pub(super) fn resolve(text: &str) -> Self {
         match text {
-            "" | "~" | "null" | "Null" | "NULL" => return Scalar::Null,
+            "" | "~" | "null" | "Null" | "NULL" => Self::Null,
             "y" | "Y" | "yes" | "Yes" | "YES" | "true" | "True" | "TRUE" | "on" | "On" | "ON" => {
-                return Scalar::Bool(true);
+                Self::Bool(true)
             }
             "n" | "N" | "no" | "No" | "NO" | "false" | "False" | "FALSE" | "off" | "Off" | "OFF" => {
-                return Scalar::Bool(false);
+                Self::Bool(false)
             }
-            ".inf" | ".Inf" | ".INF" | "+.inf" | "+.Inf" | "+.INF" => return Scalar::Float(f64::INFINITY),
-            "-.inf" | "-.Inf" | "-.INF" => return Scalar::Float(f64::NEG_INFINITY),
-            ".nan" | ".NaN" | ".NAN" => return Scalar::Float(f64::NAN),
-            _ => {}
+            ".inf" | ".Inf" | ".INF" | "+.inf" | "+.Inf" | "+.INF" => Self::Float(f64::INFINITY),
+            "-.inf" | "-.Inf" | "-.INF" => Self::Float(f64::NEG_INFINITY),
+            ".nan" | ".NaN" | ".NAN" => Self::Float(f64::NAN),
+            _ => Self::parse_number(text).unwrap_or(Self::String),
         }
+    }
+
+    fn parse_number(text: &str) -> Option<Self> {
         if !text.starts_with(|c: char| c.is_ascii_digit() || matches!(c, '+' | '-' | '.')) {
-            return Scalar::String;
+            return None;
         }
+
         let number = text.replace('_', "");
-        let int = parse_int(&number).map(Scalar::Int);
-        int.or_else(|| parse_float(&number).map(Scalar::Float)).unwrap_or(Scalar::String)
+        match parse_int(&number) {
+            Some(integer) => Some(Self::Int(integer)),
+            None => parse_float(&number).map(Self::Float),
+        }
     }
 }
 
@@ -70,6 +76,7 @@ fn parse_int(text: &str) -> Option<i64> {
         [b'0', _, ..] => (8, &digits[1..]),
         _ => (10, digits),
     };
+
     if !digits.starts_with(|c: char| c.is_ascii_hexdigit()) {
         return None;
     }
@@ -77,10 +84,12 @@ fn parse_int(text: &str) -> Option<i64> {
 }
 
 fn parse_float(text: &str) -> Option<f64> {
-    let is_float_char = |c: char| c.is_ascii_digit() || matches!(c, '+' | '-' | '.' | 'e' | 'E');
-    (text.chars().all(is_float_char) && text.contains(|c: char| c.is_ascii_digit()))
-        .then(|| text.parse().ok())
-        .flatten()
+    // Rust would also accept `-inf` and `+nan`.
+    let is_numeric = text.chars().all(|c| c.is_ascii_digit() || matches!(c, '+' | '-' | '.' | 'e' | 'E'));
+    if !is_numeric {
+        return None;
+    }
+    text.parse().ok()
 }
 
 #[cfg(test)]
