@@ -3,7 +3,7 @@
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
-use skald_logql::ParseOptions;
+use skald_logql::{ParseError, ParseOptions};
 use skald_model::{Selector, TenantId};
 
 /// Stands for every tenant except that of the audit log, which a grant must name and can only allow reading.
@@ -38,6 +38,26 @@ pub struct Grant {
     permissions: Vec<Permission>,
     /// The grant covers the streams that match any of these, or all streams if there are none.
     selectors: Vec<Selector>,
+}
+
+/// Why a [`Grant`] is invalid. The message completes the sentence "NAME has …".
+#[derive(Debug, thiserror::Error)]
+pub enum GrantError {
+    /// The key `permissions` is missing.
+    #[error("no permissions")]
+    NoPermissions,
+    /// The key `tenants` is missing, although a permission needs it.
+    #[error("no tenants; use \"*\" for all tenants")]
+    NoTenants,
+    /// A tenant is not a valid ID.
+    #[error("an invalid tenant {0:?}: {1}")]
+    InvalidTenant(String, skald_model::Error),
+    /// A selector has no matchers.
+    #[error("an empty selector; omit selectors to grant all streams")]
+    EmptySelector,
+    /// A selector is not valid LogQL.
+    #[error("an invalid selector {0:?}: {1}")]
+    InvalidSelector(String, ParseError),
 }
 
 /// How an account authenticates. Names are unique only within a kind.
@@ -113,10 +133,12 @@ impl Account {
 
     /// Returns the named tenants in which the account has `permission`, sorted.
     pub fn tenants(&self, permission: Permission) -> Vec<TenantId> {
-        let named = self.grants.iter().flat_map(|grant| {
-            grant.tenants.iter().filter(move |tenant| grant.allows(tenant, permission)).cloned()
-        });
-        let mut tenants: Vec<_> = named.collect();
+        let mut tenants = Vec::new();
+        for grant in &self.grants {
+            let allowed = grant.tenants.iter().filter(|tenant| grant.allows(tenant, permission));
+            tenants.extend(allowed.cloned());
+        }
+
         tenants.sort();
         tenants.dedup();
         tenants
@@ -138,6 +160,7 @@ impl Account {
         if tenants.len() > 1 {
             tenants.retain(|tenant| !tenant.is_audit());
         }
+
         if tenants.len() == 1 && !self.has_all_tenants(permission) { tenants.pop() } else { None }
     }
 
@@ -155,17 +178,15 @@ impl Grant {
         tenants: &[String],
         mut permissions: Vec<Permission>,
         selectors: &[String],
-    ) -> Result<Self, String> {
+    ) -> Result<Self, GrantError> {
         if tenants.is_empty() {
             permissions.retain(|permission| *permission == Permission::Operate);
         }
 
         let named = tenants.iter().filter(|tenant| *tenant != WILDCARD);
-        let parse_tenant =
-            |id: &String| TenantId::new(id).map_err(|e| format!("an invalid tenant {id:?}: {e}"));
         Ok(Self {
             all_tenants: tenants.iter().any(|tenant| tenant == WILDCARD),
-            tenants: named.map(parse_tenant).collect::<Result<_, _>>()?,
+            tenants: named.map(|id| parse_tenant(id)).collect::<Result<_, _>>()?,
             permissions,
             selectors: selectors.iter().map(|text| parse_selector(text)).collect::<Result<_, _>>()?,
         })
@@ -207,13 +228,15 @@ fn selector_union<'a>(grants: impl Iterator<Item = &'a Grant>) -> Option<Vec<Sel
     Some(selectors)
 }
 
-fn parse_selector(text: &str) -> Result<Selector, String> {
+fn parse_tenant(id: &str) -> Result<TenantId, GrantError> {
+    TenantId::new(id).map_err(|error| GrantError::InvalidTenant(id.to_owned(), error))
+}
+
+fn parse_selector(text: &str) -> Result<Selector, GrantError> {
     match skald_logql::parse_selector(text, ParseOptions::default(), false) {
-        Ok(selector) if selector.matchers.is_empty() => {
-            Err("an empty selector; omit selectors to grant all streams".to_owned())
-        }
+        Ok(selector) if selector.matchers.is_empty() => Err(GrantError::EmptySelector),
         Ok(selector) => Ok(selector),
-        Err(e) => Err(format!("an invalid selector {text:?}: {e}")),
+        Err(error) => Err(GrantError::InvalidSelector(text.to_owned(), error)),
     }
 }
 

@@ -1,7 +1,7 @@
 //! The audit log: who read or changed what, and who was refused. See `docs/audit.md`.
 //!
 //! The outermost middleware, [`record`], puts a record into each request's extensions, and the inner layers add
-//! what they learn. Before its handler runs, a request must be [admitted](admit): it gets room in the queue, so that
+//! what they learn. Before its handler runs, a request must be [admitted](admit): it reserves queue capacity, so that
 //! nothing can displace its events, and a change also waits until it is stored. The outcome is recorded before the
 //! response headers are sent, or when the client disconnects.
 //!
@@ -13,6 +13,7 @@ mod log;
 mod quota;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::extract::{Request, State};
 use axum::middleware::Next;
@@ -30,7 +31,7 @@ use skald_runtime::telemetry::AUDIT_TARGET;
 use tokio::time::Instant;
 
 use self::event::{Details, Draft, Event, Outcome};
-use self::quota::{Class, Client, Quotas, Room, SHARE_BYTES};
+use self::quota::{Class, Client, QueuePermit, Quotas, SHARE_BYTES};
 use crate::route::Route;
 use crate::{Access, Account, Caller};
 
@@ -58,10 +59,8 @@ pub struct AuditConfig {
     /// Record reads, changes and refusals in the tenant `_audit` and in the process log.
     pub enabled: bool,
     /// Age at which events expire. `0s` means never. Requires `compactor.retention_enabled`.
-    ///
-    /// In nanoseconds.
-    #[serde(with = "skald_config::units::nanos")]
-    pub retention_period: i64,
+    #[serde(with = "skald_config::units::duration")]
+    pub retention_period: Duration,
     /// Bytes of events per second that one account may cause in one process, with a burst of 128 times that. Further
     /// requests get 429. 0 means no limit.
     #[serde(with = "skald_config::units::bytes")]
@@ -70,7 +69,7 @@ pub struct AuditConfig {
 
 impl Default for AuditConfig {
     fn default() -> Self {
-        Self { enabled: false, retention_period: 0, account_rate_limit: 256 << 10 }
+        Self { enabled: false, retention_period: Duration::ZERO, account_rate_limit: 256 << 10 }
     }
 }
 
@@ -94,7 +93,7 @@ struct Record {
 struct Unfinished {
     draft: Draft,
     /// Set once the request is admitted.
-    room: Option<Arc<Room>>,
+    permit: Option<Arc<QueuePermit>>,
 }
 
 /// Finishes the record of a request that ends without a response.
@@ -102,9 +101,10 @@ struct AbortGuard(Record);
 
 /// Middleware that records a request. It must enclose every layer that can refuse one.
 pub async fn record(State(auditor): State<Arc<Auditor>>, mut request: Request, next: Next) -> Response {
-    let state = Arc::new(Mutex::new(Some(Unfinished { draft: Draft::new(&request), room: None })));
+    let state = Arc::new(Mutex::new(Some(Unfinished { draft: Draft::new(&request), permit: None })));
     let guard = AbortGuard(Record { auditor, start: Instant::now(), state });
     request.extensions_mut().insert(guard.0.clone());
+
     let mut response = next.run(request).await;
     if let Some(RefusalReason(reason)) = response.extensions_mut().remove() {
         guard.0.update(|draft| {
@@ -112,6 +112,7 @@ pub async fn record(State(auditor): State<Arc<Auditor>>, mut request: Request, n
             draft.details.add("reason", &reason);
         });
     }
+
     guard.0.finish(response.status().as_u16());
     response
 }
@@ -162,22 +163,23 @@ pub async fn admit(extensions: &Extensions, params: &Params, document: &str) -> 
     draft.params = Some(Details::whole(params, document));
     let bytes = measure(draft.events(action, None, clock.now()))?;
 
-    let quota = quotas.get(draft.client(), if action.is_change() { Class::Change } else { Class::Read });
+    let class = if action.is_change() { Class::Change } else { Class::Read };
+    let quota = quotas.get(draft.client(), class);
     if log.rate.bytes_per_second > 0.0
         && let Err(delay) = quota.throttle(&log.rate, bytes, clock.now())
     {
         return Err(Error::limit("too many audited requests (setting audit.account_rate_limit)", delay));
     }
-    let room = quota.reserve(bytes).await?;
+    let permit = quota.reserve(bytes).await?;
 
-    let announcement = action
-        .is_change()
-        .then(|| write_to_process_log(&draft, action, draft.events(action, None, clock.now())));
-    *record.state.lock() = Some(Unfinished { draft, room: Some(room.clone()) });
-    match announcement {
-        Some(events) => log.store(events, room).await,
-        None => Ok(()),
+    if !action.is_change() {
+        record.set_admitted(draft, permit);
+        return Ok(());
     }
+
+    let announcement = write_to_process_log(&draft, action, draft.events(action, None, clock.now()));
+    record.set_admitted(draft, permit.clone());
+    log.store(announcement, permit).await
 }
 
 /// Returns the size of a request's `events` in bytes, and stops as soon as they exceed a limit.
@@ -218,7 +220,8 @@ fn write_to_process_log(draft: &Draft, action: Action, events: impl Iterator<Ite
 /// Notes who sent a request, whether or not it is allowed.
 pub(crate) fn note_caller(extensions: &Extensions, caller: &Caller) {
     update(extensions, |draft| {
-        (draft.account, draft.tenant) = (caller.account.clone(), caller.tenant.clone());
+        draft.account.clone_from(&caller.account);
+        draft.tenant.clone_from(&caller.tenant);
     });
 }
 
@@ -249,7 +252,7 @@ pub fn note(extensions: &Extensions, name: &'static str, value: &str) {
 /// Ends the record of a change that stops the ingester, after which its outcome could not be stored.
 pub fn omit_outcome(extensions: &Extensions) {
     if let Some(record) = extensions.get::<Record>() {
-        record.state.lock().take_if(|state| state.room.is_some());
+        record.state.lock().take_if(|state| state.permit.is_some());
     }
 }
 
@@ -272,8 +275,13 @@ impl Record {
         draft.action?.needs_admission().then(|| draft.clone())
     }
 
+    fn set_admitted(&self, draft: Draft, permit: Arc<QueuePermit>) {
+        *self.state.lock() = Some(Unfinished { draft, permit: Some(permit) });
+    }
+
     fn finish(&self, status: u16) {
-        let Some(Unfinished { mut draft, room }) = self.state.lock().take() else { return };
+        let Some(Unfinished { mut draft, permit }) = self.state.lock().take() else { return };
+
         if matches!(status, 401 | 403) {
             draft.action = Some(Action::Refused);
         }
@@ -281,9 +289,9 @@ impl Record {
         let outcome = Outcome { status, duration_ms: self.start.elapsed().as_millis() as u64 };
 
         match &self.auditor.log {
-            Some(log) if room.is_some() => {
+            Some(log) if permit.is_some() => {
                 let events = draft.events(action, Some(outcome), self.auditor.clock.now());
-                log.enqueue(write_to_process_log(&draft, action, events), room);
+                log.enqueue(write_to_process_log(&draft, action, events), permit);
             }
             Some(log) => self.auditor.record_unadmitted(log, draft, action, outcome),
             None => self.auditor.log_only(draft, action, outcome),
@@ -293,7 +301,11 @@ impl Record {
 
 impl Drop for AbortGuard {
     fn drop(&mut self) {
-        self.0.finish(if std::thread::panicking() { 500 } else { CLIENT_CLOSED_REQUEST });
+        if std::thread::panicking() {
+            self.0.finish(StatusCode::INTERNAL_SERVER_ERROR.as_u16());
+        } else {
+            self.0.finish(CLIENT_CLOSED_REQUEST);
+        }
     }
 }
 
@@ -310,8 +322,8 @@ impl Auditor {
         let bytes: usize = draft.events(action, Some(outcome), now).map(|event| event.bytes()).sum();
 
         let quota = self.quotas.get(draft.client(), Class::Refusal);
-        let Ok(suppressed) = quota.throttle(&REFUSAL_EVENT_RATE, bytes.div_ceil(REFUSAL_TOKEN_BYTES), now)
-        else {
+        let tokens = bytes.div_ceil(REFUSAL_TOKEN_BYTES);
+        let Ok(suppressed) = quota.throttle(&REFUSAL_EVENT_RATE, tokens, now) else {
             return;
         };
         if suppressed > 0 {

@@ -62,36 +62,46 @@ pub(super) fn authorize(
     tenant: Option<&TenantId>,
     is_import: bool,
 ) -> Result<(), ApiError> {
-    let forbidden = |reason: String| {
-        Err(ApiError::new(StatusCode::FORBIDDEN, format!("account {} has no {reason}", account.name())))
-    };
     // The web UI explains missing grants and offers to sign out, so it has to load.
     if !account.has_grants() && access != Access::Authenticated {
-        let reason = match account.kind() {
+        let missing = match account.kind() {
             AccountKind::Oidc => "grants: its token lists no group of auth.file and no tenant",
             AccountKind::User | AccountKind::Token => "grants",
         };
-        return forbidden(reason.to_owned());
+        return Err(forbidden(account, missing));
     }
+
     match access {
-        Access::Admin | Access::Operate | Access::Metrics if account.has_permission(Permission::Operate) => {
-            return Ok(());
-        }
-        Access::Operate | Access::Metrics => {
-            return forbidden(format!("permission to {}", Permission::Operate.verb()));
-        }
+        Access::Operate | Access::Metrics => return require(account, Permission::Operate, None),
+        Access::Admin if account.has_permission(Permission::Operate) => return Ok(()),
         _ => {}
     }
-    let import = (access == Access::Write && is_import).then_some(Permission::Import);
-    for permission in access.tenant_permissions().iter().copied().chain(import) {
-        let verb = permission.verb();
-        if !account.has_permission(permission) {
-            return forbidden(format!("permission to {verb}"));
-        }
-        let mut tenants = tenant.into_iter().flat_map(TenantId::tenants);
-        if let Some(tenant) = tenants.find(|tenant| !account.may(tenant, permission)) {
-            return forbidden(format!("access to tenant \"{tenant}\": no permission to {verb} there"));
+
+    for &permission in access.tenant_permissions() {
+        require(account, permission, tenant)?;
+    }
+    if access == Access::Write && is_import {
+        require(account, Permission::Import, tenant)?;
+    }
+    Ok(())
+}
+
+/// Checks that `account` has `permission` at all, and in each of `tenants`.
+fn require(account: &Account, permission: Permission, tenants: Option<&TenantId>) -> Result<(), ApiError> {
+    let verb = permission.verb();
+    if !account.has_permission(permission) {
+        return Err(forbidden(account, &format!("permission to {verb}")));
+    }
+
+    for tenant in tenants.into_iter().flat_map(TenantId::tenants) {
+        if !account.may(&tenant, permission) {
+            let missing = format!("access to tenant \"{tenant}\": no permission to {verb} there");
+            return Err(forbidden(account, &missing));
         }
     }
     Ok(())
+}
+
+fn forbidden(account: &Account, missing: &str) -> ApiError {
+    ApiError::new(StatusCode::FORBIDDEN, format!("account {} has no {missing}", account.name()))
 }

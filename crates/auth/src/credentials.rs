@@ -44,12 +44,14 @@ impl Credentials {
         let authorization = headers.get(header::AUTHORIZATION)?.to_str().ok()?;
         let (scheme, value) = authorization.split_once(' ')?;
         let value = value.trim();
+
         if scheme.eq_ignore_ascii_case("bearer") {
             return Some(Self::Token(value.to_owned()));
         }
         if !scheme.eq_ignore_ascii_case("basic") {
             return None;
         }
+
         let decoded = String::from_utf8(BASE64_STANDARD.decode(value).ok()?).ok()?;
         let (user, password) = decoded.split_once(':')?;
         Some(Self::Basic { user: user.to_owned(), password: password.to_owned() })
@@ -73,19 +75,31 @@ pub(super) struct PasswordVerifier {
 /// Keyed by a hash of user name, password and stored hash, so changing a password invalidates its entries.
 type FingerprintCache = moka::sync::Cache<[u8; 32], ()>;
 
-/// Client address and claimed user name. All unknown names map to `None`, because their number is unbounded.
-type QueueKey = (Option<PeerAddress>, Option<String>);
+/// Verifications with the same key wait behind each other.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+struct QueueKey {
+    peer: Option<PeerAddress>,
+    /// The claimed user name. All unknown names map to `None`, because their number is unbounded.
+    user: Option<String>,
+}
 
 impl PasswordVerifier {
     pub(super) fn new() -> Self {
-        let cache_builder = || moka::sync::Cache::builder().max_capacity(MAX_CACHED_PASSWORDS);
         let mut secret = [0; 32];
         OsRng.fill_bytes(&mut secret);
+
         // Password verification may use at most half of the cores.
         let max_concurrency = std::thread::available_parallelism().map_or(1, |cores| cores.get().div_ceil(2));
+
         Self {
-            valid: cache_builder().time_to_idle(VALID_CACHE_IDLE_TIMEOUT).build(),
-            invalid: cache_builder().time_to_live(INVALID_CACHE_TTL).build(),
+            valid: FingerprintCache::builder()
+                .max_capacity(MAX_CACHED_PASSWORDS)
+                .time_to_idle(VALID_CACHE_IDLE_TIMEOUT)
+                .build(),
+            invalid: FingerprintCache::builder()
+                .max_capacity(MAX_CACHED_PASSWORDS)
+                .time_to_live(INVALID_CACHE_TTL)
+                .build(),
             secret,
             queue: FairQueue::new(MAX_QUEUED_VERIFICATIONS, None),
             max_concurrency,
@@ -102,43 +116,50 @@ impl PasswordVerifier {
     pub(super) async fn verify(
         &self,
         users: &Users,
-        user: &str,
+        name: &str,
         password: String,
         peer: Option<PeerAddress>,
     ) -> Result<Option<Arc<Account>>, ApiError> {
-        let (hash, account) = match users.by_name(user) {
-            Some((hash, account)) => (hash, Some(account)),
-            None => (dummy_hash(), None),
-        };
-        let key = self.fingerprint(user, &password, &hash);
-        if self.valid.contains_key(&key) {
+        let user = users.by_name(name);
+        let account = user.map(|user| user.account.clone());
+        let hash = user.map_or_else(dummy_hash, |user| user.password.clone());
+
+        let fingerprint = self.fingerprint(name, &password, &hash);
+        if self.valid.contains_key(&fingerprint) {
             return Ok(account);
         }
-        let queue_key = (peer, account.as_ref().map(|_| user.to_owned()));
-        if self.invalid.contains_key(&key) {
+        if self.invalid.contains_key(&fingerprint) {
             return Ok(None);
         }
-        let permit = self.queue.acquire(&queue_key, self.max_concurrency).await.map_err(|_| {
+
+        let queue_key = QueueKey { peer, user: user.map(|user| user.account.name().to_owned()) };
+        let is_match = self.hash_and_compare(&queue_key, password, hash).await?;
+        if is_match && account.is_some() {
+            self.valid.insert(fingerprint, ());
+            Ok(account)
+        } else {
+            self.invalid.insert(fingerprint, ());
+            Ok(None)
+        }
+    }
+
+    /// Waits in the queue, and then returns `true` if `password` matches `hash`.
+    async fn hash_and_compare(
+        &self,
+        queue_key: &QueueKey,
+        password: String,
+        hash: PasswordHash,
+    ) -> Result<bool, ApiError> {
+        let permit = self.queue.acquire(queue_key, self.max_concurrency).await.map_err(|_| {
             ApiError::new(StatusCode::TOO_MANY_REQUESTS, "too many pending password verifications")
         })?;
+
         // The blocking task owns the permit, so it is held until hashing ends, even on cancellation.
-        let verified = skald_runtime::blocking(move || {
+        let comparison = skald_runtime::blocking(move || {
             let _permit = permit;
             hash.matches(&password)
         });
-        let verified = verified.await;
-        let is_valid =
-            verified.map_err(|_| Error::internal("failed to verify password; see the server log"))?;
-        match account.filter(|_| is_valid) {
-            Some(account) => {
-                self.valid.insert(key, ());
-                Ok(Some(account))
-            }
-            None => {
-                self.invalid.insert(key, ());
-                Ok(None)
-            }
-        }
+        comparison.await.map_err(|_| Error::internal("failed to verify password; see the server log").into())
     }
 
     fn fingerprint(&self, user: &str, password: &str, hash: &PasswordHash) -> [u8; 32] {

@@ -15,6 +15,7 @@ mod credentials;
 pub mod oidc;
 mod policy;
 mod reauthenticate;
+mod refusal;
 mod route;
 mod secrets;
 pub mod signin;
@@ -43,17 +44,17 @@ use skald_runtime::reload::FileWatcher;
 use skald_runtime::{Clock, SystemClock, Tasks};
 
 use credentials::{Credentials, PasswordVerifier};
-use oidc::{ID_TOKEN_HEADER, OidcConfig, Provider};
+use oidc::{ID_TOKEN_HEADER, OidcConfig, Provider, SetupError};
+use refusal::Refusal;
 use signin::SignIn;
 use users::UsersFile;
 
-pub use account::{Account, AccountKind, Grant, Permission};
-pub use caller::Access;
-pub use caller::Caller;
+pub use account::{Account, AccountKind, Grant, GrantError, Permission};
+pub use caller::{Access, Caller};
 pub use policy::label_policy;
 pub use reauthenticate::Reauthenticator;
 pub use route::Route;
-pub use secrets::{MIN_TOKEN_BYTES, hash_password, hash_token};
+pub use secrets::{HashError, MIN_TOKEN_BYTES, hash_password, hash_token};
 pub use skald_http::config::MetricsOpen;
 pub use users::UsersFileError;
 
@@ -108,7 +109,7 @@ pub enum LoadError {
     UsersFile(UsersFileError),
     /// A setting of `auth.oidc` is invalid. The message names it.
     #[error("{0}")]
-    Oidc(String),
+    Oidc(SetupError),
 }
 
 /// Authenticates requests against the users file and the OpenID Connect provider.
@@ -132,10 +133,12 @@ impl Auth {
         if !config.is_enabled() {
             return Ok(None);
         }
-        let users =
-            Arc::new(FileWatcher::load(UsersFile::new(config.file.clone())).map_err(LoadError::UsersFile)?);
+
+        let users = FileWatcher::load(UsersFile::new(config.file.clone())).map_err(LoadError::UsersFile)?;
         let oidc = Provider::new(&config.oidc, clock).map_err(LoadError::Oidc)?;
-        Ok(Some(Arc::new(Self { config: config.clone(), users, verifier: PasswordVerifier::new(), oidc })))
+        let auth =
+            Self { config: config.clone(), users: Arc::new(users), verifier: PasswordVerifier::new(), oidc };
+        Ok(Some(Arc::new(auth)))
     }
 
     /// Spawns the background tasks that reload the file when it changes, and fetch the provider's keys.
@@ -152,7 +155,10 @@ impl Auth {
     /// Fails if they are already registered.
     pub fn register_metrics(&self, registry: &Registry) -> prometheus::Result<()> {
         registry.register(Box::new(self.users.source().last_reload_successful.clone()))?;
-        self.oidc.as_ref().map_or(Ok(()), |provider| provider.register_metrics(registry))
+        if let Some(provider) = &self.oidc {
+            provider.register_metrics(registry)?;
+        }
+        Ok(())
     }
 
     /// Returns `true` if any grant in the users file is limited by selectors.
@@ -170,7 +176,8 @@ impl Auth {
     /// be a password that was typed into the wrong field.
     fn claimed_user(&self, headers: &HeaderMap) -> Option<String> {
         let Credentials::Basic { user, .. } = Credentials::from_headers(headers)? else { return None };
-        self.users.current().by_name(&user).map(|_| user)
+        let exists = self.users.current().by_name(&user).is_some();
+        exists.then_some(user)
     }
 
     /// Returns the account that matches the credentials in `headers`. `peer` is the client's address.
@@ -178,10 +185,9 @@ impl Auth {
         &self,
         headers: &HeaderMap,
         peer: Option<PeerAddress>,
-    ) -> Result<Arc<Account>, ApiError> {
+    ) -> Result<Arc<Account>, Refusal> {
         let users = self.users.current();
-        let credentials = Credentials::from_headers(headers);
-        let account = match credentials {
+        let account = match Credentials::from_headers(headers) {
             Some(Credentials::Token(token)) => match users.by_token(&token) {
                 Some(account) => Some(account),
                 None => self.authenticate_oidc(&token, headers.get(ID_TOKEN_HEADER)).await?,
@@ -191,7 +197,8 @@ impl Auth {
             }
             None => None,
         };
-        account.ok_or_else(|| ApiError::new(StatusCode::UNAUTHORIZED, "authentication required"))
+
+        account.ok_or_else(|| ApiError::new(StatusCode::UNAUTHORIZED, "authentication required").into())
     }
 }
 
@@ -211,15 +218,17 @@ pub async fn require_auth(State(guard): State<AuthGuard>, request: Request, next
     let (mut parts, body) = request.into_parts();
     let mut caller = Caller { account: None, tenant: None };
     let admitted = guard.admit(&mut caller, &mut parts).await;
+
     audit::note_caller(&parts.extensions, &caller);
     if let Some(user) = guard.required_auth().and_then(|auth| auth.claimed_user(&parts.headers)) {
         audit::note(&parts.extensions, "claimed_user", &user);
     }
+
     match admitted {
         Ok(()) => next.run(Request::from_parts(parts, body)).await,
-        Err(error) => match guard.sign_in() {
-            Some(sign_in) => sign_in.adapt_refusal(&parts, refusal(error)),
-            None => refusal(error),
+        Err(refusal) => match guard.sign_in() {
+            Some(sign_in) => sign_in.adapt_refusal(&parts, refusal.into_response()),
+            None => refusal.into_response(),
         },
     }
 }
@@ -227,35 +236,42 @@ pub async fn require_auth(State(guard): State<AuthGuard>, request: Request, next
 impl AuthGuard {
     /// Decides whether a request may proceed, and prepares it for its handler. Fills in `caller` step by
     /// step, so that it also describes a refused request.
-    async fn admit(&self, caller: &mut Caller, parts: &mut Parts) -> Result<(), ApiError> {
+    async fn admit(&self, caller: &mut Caller, parts: &mut Parts) -> Result<(), Refusal> {
         if let Some(auth) = self.required_auth() {
-            if let Some(sign_in) = self.sign_in() {
-                sign_in.adopt_session(parts);
-            }
-            let peer = parts.extensions.get().copied();
-            let account = auth.authenticate(&parts.headers, peer).await?;
-            if self.access == Access::Read {
-                let again = Reauthenticator::new(auth, &parts.headers, peer, &account);
-                parts.extensions.insert(again);
-            }
-            caller.account = Some(account);
-            parts.headers.remove(header::AUTHORIZATION);
-            parts.headers.remove(ID_TOKEN_HEADER);
+            caller.account = Some(self.take_credentials(auth, parts).await?);
         } else if self.access == Access::Metrics && self.auth.is_none() && !self.are_metrics_open() {
-            return Err(ApiError::new(
-                StatusCode::FORBIDDEN,
-                "/metrics is closed because lbac.enabled is set; block it at your proxy, then set auth.metrics_open to true",
-            ));
+            let message = "/metrics is closed because lbac.enabled is set; block it at your proxy, then set \
+                           auth.metrics_open to true";
+            return Err(ApiError::new(StatusCode::FORBIDDEN, message).into());
         }
+
         caller.tenant = self.resolve_tenant(caller.account.as_deref(), &mut parts.headers)?;
         if let Some(account) = &caller.account {
             let is_import = parts.headers.contains_key(IMPORT_HEADER);
             caller::authorize(account, self.access, caller.tenant.as_ref(), is_import)?;
         }
+
         let policy = policy::for_request(caller, self.access, &parts.headers, self.config.lbac_enabled)?;
         parts.extensions.insert(policy);
         parts.extensions.insert(caller.clone());
         Ok(())
+    }
+
+    /// Authenticates a request, and removes its credentials from the headers that the handler sees.
+    async fn take_credentials(&self, auth: &Arc<Auth>, parts: &mut Parts) -> Result<Arc<Account>, Refusal> {
+        if let Some(sign_in) = self.sign_in() {
+            sign_in.adopt_session(parts);
+        }
+
+        let peer = parts.extensions.get().copied();
+        let account = auth.authenticate(&parts.headers, peer).await?;
+        if self.access == Access::Read {
+            parts.extensions.insert(Reauthenticator::new(auth, &parts.headers, peer, &account));
+        }
+
+        parts.headers.remove(header::AUTHORIZATION);
+        parts.headers.remove(ID_TOKEN_HEADER);
+        Ok(account)
     }
 
     fn sign_in(&self) -> Option<SignIn> {
@@ -264,11 +280,11 @@ impl AuthGuard {
 
     /// Returns the authenticator, unless the route needs no credentials.
     fn required_auth(&self) -> Option<&Arc<Auth>> {
-        self.auth.as_ref().filter(|_| match self.access {
-            Access::Open => false,
-            Access::Metrics => !self.are_metrics_open(),
-            _ => true,
-        })
+        match self.access {
+            Access::Open => None,
+            Access::Metrics if self.are_metrics_open() => None,
+            _ => self.auth.as_ref(),
+        }
     }
 
     /// Decided for each request, because a reload of the users file can add or remove selectors.
@@ -295,30 +311,21 @@ impl AuthGuard {
             }
             return Ok(None);
         };
+
         let Some(account) = account else { return Ok(query_tenant(headers, &self.config).ok()) };
-        let invalid = || ApiError::bad_request("tenant ID contains unsupported characters");
+
         let tenant = match headers.get(TENANT_HEADER) {
-            Some(ids) => Some(TenantId::parse_multi(ids.to_str().map_err(|_| invalid())?)?),
+            Some(ids) => Some(TenantId::parse_multi(ids.to_str().map_err(|_| invalid_tenant())?)?),
             None => account.sole_tenant(permission),
         };
         if let Some(tenant) = &tenant {
-            headers.insert(TENANT_HEADER, HeaderValue::from_str(tenant.as_str()).map_err(|_| invalid())?);
+            headers
+                .insert(TENANT_HEADER, HeaderValue::from_str(tenant.as_str()).map_err(|_| invalid_tenant())?);
         }
         Ok(tenant)
     }
 }
 
-/// Returns the response to a refused request. A 401 names the token's fault or the supported schemes.
-fn refusal(error: ApiError) -> Response {
-    let needs_challenge = error.status == StatusCode::UNAUTHORIZED;
-    let token_challenge = oidc::challenge(&error);
-    let mut response = error.into_response();
-    if let Some(challenge) = token_challenge {
-        response.headers_mut().insert(header::WWW_AUTHENTICATE, challenge);
-    } else if needs_challenge {
-        for scheme in ["Basic realm=\"skald\", charset=\"UTF-8\"", "Bearer realm=\"skald\""] {
-            response.headers_mut().append(header::WWW_AUTHENTICATE, HeaderValue::from_static(scheme));
-        }
-    }
-    response
+fn invalid_tenant() -> ApiError {
+    ApiError::bad_request("tenant ID contains unsupported characters")
 }

@@ -7,6 +7,7 @@
 mod accounts;
 mod client;
 mod config;
+mod error;
 mod keys;
 #[cfg(test)]
 mod tests;
@@ -18,21 +19,24 @@ use std::time::Duration;
 use prometheus::{IntCounter, IntCounterVec, IntGauge, Opts, Registry};
 use sha2::{Digest as _, Sha256};
 use skald_model::Timestamp;
+use skald_model::time::SECOND;
 use skald_runtime::{Backoff, Clock, LogThrottle, Tasks};
 use skald_secret::Secret;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
+use error::RefreshError;
 use keys::KeySet;
 use token::UnverifiedToken;
 
-pub(super) use accounts::{ID_TOKEN_HEADER, challenge};
-pub use client::{Discovery, send};
+pub(super) use accounts::ID_TOKEN_HEADER;
+pub use client::{Discovery, ProviderResponse, send};
 pub use config::OidcConfig;
+pub use error::{ConfigError, RequestError, SetupError, UrlError};
 pub use token::{Claims, Identity, TokenError};
 
-/// Minimum interval between the refreshes that requests cause, in nanoseconds.
-const MIN_REFRESH_INTERVAL: u64 = 5_000_000_000;
+/// Minimum interval between the refreshes that requests cause.
+const MIN_REFRESH_INTERVAL: Duration = Duration::from_secs(5);
 /// Delay after a failed refresh.
 const RETRY: Backoff = Backoff { min: Duration::from_secs(2), max: Duration::from_secs(30) };
 /// Capacity of the cache of verified tokens, as the sum of their lengths.
@@ -60,9 +64,16 @@ struct State {
 struct Snapshot {
     discovery: Discovery,
     keys: KeySet,
-    /// The tokens that `keys` verified, by SHA-256, with their lengths. The cache is replaced together with
-    /// the keys, so a token never outlives its key.
-    verified: moka::sync::Cache<[u8; 32], (Arc<Identity>, u32)>,
+    /// The tokens that `keys` verified, by SHA-256. The cache is replaced together with the keys, so a token
+    /// never outlives its key.
+    verified: moka::sync::Cache<[u8; 32], VerifiedToken>,
+}
+
+#[derive(Clone)]
+struct VerifiedToken {
+    identity: Arc<Identity>,
+    /// The length of the token, which is its weight in the cache.
+    bytes: u32,
 }
 
 struct Metrics {
@@ -76,27 +87,19 @@ impl Provider {
     ///
     /// # Errors
     /// Fails if a setting is invalid, or if a file that it names is unreadable.
-    pub fn new(config: &OidcConfig, clock: Arc<dyn Clock>) -> Result<Option<Arc<Self>>, String> {
+    pub fn new(config: &OidcConfig, clock: Arc<dyn Clock>) -> Result<Option<Arc<Self>>, SetupError> {
         config.validate()?;
         if !config.is_enabled() {
             return Ok(None);
         }
-        let file = &config.client_secret_file;
-        let client_secret = if file.as_os_str().is_empty() {
-            config.client_secret.clone()
-        } else {
-            let secret = std::fs::read_to_string(file).map_err(|e| {
-                format!("auth.oidc.client_secret_file: failed to read {}: {e}", file.display())
-            })?;
-            Secret::new(secret.trim())
-        };
+
         Ok(Some(Arc::new(Self {
             config: config.clone(),
-            client_secret,
+            client_secret: read_client_secret(config)?,
             http: client::build(config)?,
             clock,
             state: watch::Sender::new(State { snapshot: None, is_refresh_pending: true, requested_at: None }),
-            metrics: Metrics::new().map_err(|e| e.to_string())?,
+            metrics: Metrics::new()?,
         })))
     }
 
@@ -107,7 +110,7 @@ impl Provider {
 
     /// Returns the client secret, from the setting or its file, unless the client is public.
     pub fn client_secret(&self) -> Option<&Secret> {
-        Some(&self.client_secret).filter(|secret| !secret.is_empty())
+        if self.client_secret.is_empty() { None } else { Some(&self.client_secret) }
     }
 
     /// Returns the client for requests to the provider. Use [`send`] to bound the response.
@@ -139,6 +142,7 @@ impl Provider {
             }
             result => result,
         }?;
+
         identity.check_time(self.clock.now())?;
         Ok(identity)
     }
@@ -151,14 +155,17 @@ impl Provider {
     fn verify_with_known_keys(&self, token: &str) -> Result<Arc<Identity>, TokenError> {
         let hash: [u8; 32] = Sha256::digest(token).into();
         let snapshot = self.snapshot();
-        if let Some((identity, _)) = snapshot.as_ref().ok().and_then(|snapshot| snapshot.verified.get(&hash))
+        if let Ok(snapshot) = &snapshot
+            && let Some(cached) = snapshot.verified.get(&hash)
         {
-            return Ok(identity);
+            return Ok(cached.identity);
         }
+
         let unverified = UnverifiedToken::parse(token, &self.config)?;
         let snapshot = snapshot?;
         let identity = Arc::new(unverified.verify(&snapshot.keys, &self.config)?);
-        snapshot.verified.insert(hash, (identity.clone(), token.len() as u32));
+        let verified = VerifiedToken { identity: identity.clone(), bytes: token.len() as u32 };
+        snapshot.verified.insert(hash, verified);
         Ok(identity)
     }
 
@@ -172,7 +179,8 @@ impl Provider {
     async fn request_refresh(&self) {
         let now = self.clock.now();
         self.state.send_if_modified(|state| {
-            let is_recent = state.requested_at.is_some_and(|at| now.abs_diff(at) < MIN_REFRESH_INTERVAL);
+            let age = state.requested_at.map(|time| Duration::from_nanos(now.abs_diff(time)));
+            let is_recent = age.is_some_and(|age| age < MIN_REFRESH_INTERVAL);
             let is_due = !is_recent && !state.is_refresh_pending;
             if is_due {
                 state.is_refresh_pending = true;
@@ -180,66 +188,74 @@ impl Provider {
             }
             is_due
         });
+
         let mut state = self.state.subscribe();
         let _ = timeout(client::TIMEOUT, state.wait_for(|state| !state.is_refresh_pending)).await;
     }
 
     /// Spawns the task that fetches the keys. Without it, no token is accepted.
     pub fn watch(self: Arc<Self>, tasks: &Tasks) {
-        tasks.spawn_cancellable("refresh auth.oidc", async move {
-            let mut state = self.state.subscribe();
-            let throttle = LogThrottle::default();
-            let mut failures = 0_u32;
-            loop {
-                let mut delay = self.config.keys_refresh_period;
-                match self.refresh().await {
-                    Ok(()) => failures = 0,
-                    Err(error) => {
-                        failures = failures.saturating_add(1);
-                        delay = delay.min(RETRY.delay(failures));
-                        if throttle.record().is_some() {
-                            let issuer = self.config.issuer.as_str();
-                            tracing::warn!(
-                                error,
-                                issuer,
-                                "failed to fetch the OpenID Connect provider's keys"
-                            );
-                        }
-                    }
-                }
-                let _ = timeout(delay, state.wait_for(|state| state.is_refresh_pending)).await;
-            }
-        });
+        tasks.spawn_cancellable("refresh auth.oidc", self.refresh_forever());
     }
 
-    async fn refresh(&self) -> Result<(), String> {
+    async fn refresh_forever(self: Arc<Self>) {
+        let mut state = self.state.subscribe();
+        let throttle = LogThrottle::default();
+        let mut failures = 0_u32;
+
+        loop {
+            let mut delay = self.config.keys_refresh_period;
+            if let Err(error) = self.refresh().await {
+                failures = failures.saturating_add(1);
+                delay = delay.min(RETRY.delay(failures));
+                if throttle.record().is_some() {
+                    let error = error.to_string();
+                    let issuer = self.config.issuer.as_str();
+                    tracing::warn!(error, issuer, "failed to fetch the OpenID Connect provider's keys");
+                }
+            } else {
+                failures = 0;
+            }
+
+            // A request for a refresh ends the delay early.
+            let _ = timeout(delay, state.wait_for(|state| state.is_refresh_pending)).await;
+        }
+    }
+
+    async fn refresh(&self) -> Result<(), RefreshError> {
         // A request that arrives during a periodic refresh gets another one, because its key may be newer.
         let was_requested = self.state.borrow().is_refresh_pending;
         let result = self.fetch().await.map(Arc::new);
+
         match result {
-            Ok(_) => self.metrics.last_refresh.set(self.clock.now() / 1_000_000_000),
+            Ok(_) => self.metrics.last_refresh.set(self.clock.now() / SECOND),
             Err(_) => self.metrics.refresh_failures.inc(),
         }
+
         self.state.send_modify(|state| {
             if let Ok(snapshot) = &result {
                 state.snapshot = Some(snapshot.clone());
             }
-            state.is_refresh_pending &= !was_requested;
+            if was_requested {
+                state.is_refresh_pending = false;
+            }
         });
+
         // A set without keys is applied nonetheless, because the provider may have revoked them all.
         if result?.keys.is_empty() {
-            return Err("the key set has no supported signing key".into());
+            return Err(RefreshError::NoSigningKey);
         }
         Ok(())
     }
 
-    async fn fetch(&self) -> Result<Snapshot, String> {
+    async fn fetch(&self) -> Result<Snapshot, RefreshError> {
         let discovery = Discovery::fetch(&self.http, &self.config).await?;
         let document = client::get_json(&self.http, discovery.jwks_uri.as_str()).await;
-        let keys = KeySet::new(&document.map_err(|e| format!("key set: {e}"))?);
+        let keys = KeySet::new(&document.map_err(RefreshError::KeySet)?);
+
         let verified = moka::sync::Cache::builder()
             .max_capacity(MAX_CACHED_TOKEN_BYTES)
-            .weigher(|_, (_, token_bytes): &(Arc<Identity>, u32)| *token_bytes)
+            .weigher(|_, token: &VerifiedToken| token.bytes)
             .build();
         Ok(Snapshot { discovery, keys, verified })
     }
@@ -249,6 +265,16 @@ impl Provider {
         registry.register(Box::new(self.metrics.last_refresh.clone()))?;
         registry.register(Box::new(self.metrics.rejected.clone()))
     }
+}
+
+fn read_client_secret(config: &OidcConfig) -> Result<Secret, SetupError> {
+    let file = &config.client_secret_file;
+    if file.as_os_str().is_empty() {
+        return Ok(config.client_secret.clone());
+    }
+
+    let text = std::fs::read_to_string(file).map_err(|error| SetupError::SecretFile(file.clone(), error))?;
+    Ok(Secret::new(text.trim()))
 }
 
 impl Metrics {

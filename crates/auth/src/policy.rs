@@ -9,7 +9,6 @@ use skald_logql::{ParseOptions, parse_selector_with_budget};
 use skald_model::{Error, LabelPolicy, Selector, TenantId};
 use skald_regex::RegexBudget;
 
-use super::account::Permission;
 use super::caller::{Access, Caller};
 
 const POLICY_HEADER: &str = "x-prom-label-policy";
@@ -34,16 +33,22 @@ pub(super) fn for_request(
     lbac_enabled: bool,
 ) -> Result<LabelPolicy, ApiError> {
     let mut policy = LabelPolicy::default();
-    let (Some(tenants), Access::Read | Access::Rules | Access::Delete) = (&caller.tenant, access) else {
+    let Some(tenants) = &caller.tenant else { return Ok(policy) };
+    if !matches!(access, Access::Read | Access::Rules | Access::Delete) {
         return Ok(policy);
-    };
+    }
+
     let mut requested = parse_header(headers, lbac_enabled)?;
     let count = tenants.tenants().count();
     for tenant in tenants.tenants() {
-        let granted = |permission: &Permission| caller.account.as_ref()?.selectors(&tenant, *permission);
-        for selectors in access.tenant_permissions().iter().filter_map(granted) {
-            policy.restrict(&tenant, selectors);
+        for &permission in access.tenant_permissions() {
+            if let Some(account) = &caller.account
+                && let Some(selectors) = account.selectors(&tenant, permission)
+            {
+                policy.restrict(&tenant, selectors);
+            }
         }
+
         if let Some(requested) = &mut requested {
             // A gateway that sets the header means to restrict the request, so an omission must not open a tenant.
             let selectors = requested.remove(&tenant).ok_or_else(|| {
@@ -52,6 +57,7 @@ pub(super) fn for_request(
             })?;
             policy.restrict(&tenant, selectors);
         }
+
         if count > MAX_RESTRICTED_TENANTS && !policy.is_unrestricted() {
             return Err(ApiError::bad_request(format!(
                 "a request that is limited by selectors may name {MAX_RESTRICTED_TENANTS} tenants, not {count}"
@@ -73,10 +79,12 @@ fn parse_header(
     if !lbac_enabled {
         return Err(invalid("label policies in headers are disabled (setting lbac.enabled)"));
     }
+
     let values = headers.get_all(POLICY_HEADER);
     if values.iter().map(|value| value.len()).sum::<usize>() > MAX_HEADER_BYTES {
         return Err(invalid(format!("it is longer than {MAX_HEADER_BYTES} bytes")));
     }
+
     let mut selectors = BTreeMap::<_, Vec<_>>::new();
     let mut budget = RegexBudget::for_inline();
     for value in values {
@@ -85,10 +93,8 @@ fn parse_header(
                 item.trim().split_once(':').ok_or_else(|| invalid("expected tenant:selector"))?;
             let selector =
                 parse_selector_with_budget(&decode(encoded)?, ParseOptions::default(), true, &mut budget);
-            selectors
-                .entry(TenantId::new(tenant).map_err(invalid)?)
-                .or_default()
-                .push(selector.map_err(invalid)?);
+            let tenant = TenantId::new(tenant).map_err(invalid)?;
+            selectors.entry(tenant).or_default().push(selector.map_err(invalid)?);
         }
     }
     Ok(Some(selectors))
@@ -102,6 +108,7 @@ fn decode(encoded: &str) -> Result<String, ApiError> {
     if !is_parameter && !encoded.contains('=') && encoded.contains('+') {
         return Err(invalid("'+' is ambiguous; write %2B for a plus sign and %20 for a space"));
     }
+
     let encoded = if is_parameter { encoded.replace('+', " ") } else { encoded.to_owned() };
     Ok(percent_decode_str(&encoded).decode_utf8().map_err(invalid)?.into_owned())
 }
@@ -115,6 +122,7 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
+    use crate::Permission;
     use crate::account::{Account, AccountKind, Grant};
 
     /// Returns the policy or the status for an account that may read `{ns="x"}` in `a`, and all of `b`.

@@ -27,13 +27,12 @@ impl Reauthenticator {
         peer: Option<PeerAddress>,
         account: &Arc<Account>,
     ) -> Self {
-        let auth = auth.clone();
-        let headers = headers.clone();
-        let account = account.clone();
-        Self(Some(Arc::new(Admitted { auth, headers, peer, account })))
+        let admitted =
+            Admitted { auth: auth.clone(), headers: headers.clone(), peer, account: account.clone() };
+        Self(Some(Arc::new(admitted)))
     }
 
-    /// Returns the one of a request. If authentication is disabled, its check always succeeds.
+    /// Returns the reauthenticator of a request. If authentication is disabled, its check always succeeds.
     pub fn from_extensions(extensions: &Extensions) -> Self {
         extensions.get().cloned().unwrap_or_default()
     }
@@ -50,6 +49,7 @@ impl Reauthenticator {
         if auth.authenticate(headers, *peer).await? == *account {
             return Ok(());
         }
+
         let message = format!("the permissions of account {} have changed", account.name());
         Err(ApiError::new(StatusCode::FORBIDDEN, message))
     }

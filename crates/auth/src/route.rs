@@ -27,10 +27,11 @@ impl Route {
     /// Derives the `route` metric label from the path as Loki does, for example
     /// `loki_api_v1_label_name_values`.
     pub fn metric_label(&self) -> String {
-        let words = self.path.split(|c: char| !c.is_ascii_alphanumeric()).filter(|word| !word.is_empty());
-        match words.collect::<Vec<_>>().join("_") {
-            root if root.is_empty() => "root".to_owned(),
-            name => name.to_ascii_lowercase(),
+        let words: Vec<_> =
+            self.path.split(|c: char| !c.is_ascii_alphanumeric()).filter(|word| !word.is_empty()).collect();
+        if words.is_empty() {
+            return "root".to_owned();
         }
+        words.join("_").to_ascii_lowercase()
     }
 }

@@ -8,6 +8,26 @@ use sha2::{Digest as _, Sha256};
 /// Minimum length of a token, in bytes. Tokens are stored under a fast hash, so they need high entropy.
 pub const MIN_TOKEN_BYTES: usize = 32;
 
+/// A secret cannot be hashed, or a stored hash cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub enum HashError {
+    /// The password is empty.
+    #[error("password is empty")]
+    EmptyPassword,
+    /// The token has only this many bytes.
+    #[error(
+        "token too short: expected at least {MIN_TOKEN_BYTES} random bytes, got {0}; generate one with \
+         `openssl rand -hex 32`"
+    )]
+    ShortToken(usize),
+    /// The stored hash is not from Argon2id.
+    #[error("unsupported algorithm: expected argon2id, got {0}")]
+    UnsupportedAlgorithm(String),
+    /// Hashing failed, or the stored hash is not in the PHC string format.
+    #[error("{0}")]
+    Argon2(argon2::password_hash::Error),
+}
+
 /// A salted Argon2id password hash (RFC 9106).
 #[derive(Clone, Debug)]
 pub(super) struct PasswordHash(PasswordHashString);
@@ -17,10 +37,10 @@ pub(super) struct PasswordHash(PasswordHashString);
 pub(super) struct TokenHash([u8; 32]);
 
 impl PasswordHash {
-    pub(super) fn parse(encoded: &str) -> Result<Self, String> {
-        let hash = PasswordHashString::new(encoded).map_err(|e| e.to_string())?;
+    pub(super) fn parse(encoded: &str) -> Result<Self, HashError> {
+        let hash = PasswordHashString::new(encoded).map_err(HashError::Argon2)?;
         if hash.algorithm() != argon2::ARGON2ID_IDENT {
-            return Err(format!("unsupported algorithm: expected argon2id, got {}", hash.algorithm()));
+            return Err(HashError::UnsupportedAlgorithm(hash.algorithm().to_string()));
         }
         Ok(Self(hash))
     }
@@ -41,11 +61,13 @@ impl TokenHash {
         Self(Sha256::digest(token.as_bytes()).into())
     }
 
+    /// Parses a hash in hexadecimal.
     pub(super) fn parse(encoded: &str) -> Option<Self> {
         let mut hash = [0; 32];
-        if encoded.len() != 64 || !encoded.is_ascii() {
+        if encoded.len() != 2 * hash.len() || !encoded.is_ascii() {
             return None;
         }
+
         for (i, byte) in hash.iter_mut().enumerate() {
             *byte = u8::from_str_radix(&encoded[2 * i..2 * i + 2], 16).ok()?;
         }
@@ -57,27 +79,25 @@ impl TokenHash {
 ///
 /// # Errors
 /// Fails if the password is empty or cannot be hashed.
-pub fn hash_password(password: &str) -> Result<String, String> {
+pub fn hash_password(password: &str) -> Result<String, HashError> {
     if password.is_empty() {
-        return Err("password is empty".into());
+        return Err(HashError::EmptyPassword);
     }
+
     let salt = SaltString::generate(&mut OsRng);
-    Argon2::default()
-        .hash_password(password.as_bytes(), &salt)
-        .map(|h| h.to_string())
-        .map_err(|e| e.to_string())
+    let hash = Argon2::default().hash_password(password.as_bytes(), &salt).map_err(HashError::Argon2)?;
+    Ok(hash.to_string())
 }
 
 /// Hashes a token for the users file. Returns its SHA-256 hash in hexadecimal.
 ///
 /// # Errors
 /// Fails if the token is shorter than [`MIN_TOKEN_BYTES`].
-pub fn hash_token(token: &str) -> Result<String, String> {
+pub fn hash_token(token: &str) -> Result<String, HashError> {
     if token.len() < MIN_TOKEN_BYTES {
-        return Err(format!(
-            "token too short: expected at least {MIN_TOKEN_BYTES} random bytes, got {}; generate one with `openssl rand -hex 32`",
-            token.len()
-        ));
+        return Err(HashError::ShortToken(token.len()));
     }
-    Ok(TokenHash::from_token(token).0.iter().map(|b| format!("{b:02x}")).collect())
+
+    let TokenHash(hash) = TokenHash::from_token(token);
+    Ok(hash.iter().map(|byte| format!("{byte:02x}")).collect())
 }

@@ -10,6 +10,7 @@ mod site;
 mod tests;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::response::{IntoResponse as _, Response};
 use http::request::Parts;
@@ -23,7 +24,7 @@ use tokio::sync::Semaphore;
 use url::{Url, form_urlencoded};
 
 use super::Auth;
-use super::oidc::{self, Identity, Provider};
+use super::oidc::{self, Identity, Provider, ProviderResponse};
 use crate::audit;
 use attempt::Attempt;
 use site::{Cookies, Site};
@@ -34,13 +35,13 @@ pub(super) use site::parse_redirect_url;
 const SESSION_COOKIE: &str = "session";
 /// Set by signing out. The next sign-in asks for credentials, although the provider still has a session.
 const SIGNED_OUT_COOKIE: &str = "signed_out";
-/// Counts the sign-ins that followed each other within [`RECENT_SECONDS`], to detect a redirect loop.
+/// Counts the sign-ins that followed each other within [`RECENT_PERIOD`], to detect a redirect loop.
 const RECENT_COOKIE: &str = "recent";
-const RECENT_SECONDS: u32 = 15;
+const RECENT_PERIOD: Duration = Duration::from_secs(15);
 /// Each sign-in takes four redirects, and browsers give up after 20 with an error that explains nothing.
 const MAX_RECENT_SIGN_INS: u32 = 3;
 /// Time for the user to enter credentials.
-const ATTEMPT_SECONDS: u32 = 900;
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(900);
 /// Abandoned attempts are discarded above this size, so that they cannot make requests too large.
 const MAX_ATTEMPT_BYTES: usize = 4096;
 
@@ -63,6 +64,7 @@ pub async fn login(sign_in: SignIn, request: Parts) -> HandlerResult {
     let site = sign_in.site(&request)?;
     let params = Params::from_uri(&request.uri)?;
     let mut cookies = Cookies::new(&site, &request.headers);
+
     let attempt = Attempt::new(params.first("next"));
     let response = match sign_in.start(&attempt, &site, &mut cookies).await {
         Ok(provider_url) => redirect(&provider_url),
@@ -76,6 +78,7 @@ pub async fn callback(sign_in: SignIn, request: Parts) -> HandlerResult {
     let site = sign_in.site(&request)?;
     let params = Params::from_uri(&request.uri)?;
     let mut cookies = Cookies::new(&site, &request.headers);
+
     let state = params.first("state");
     let stored = cookies.get(&attempt::cookie_name(state));
     // Nothing else in the URL is used or shown without a matching state, because anyone can craft such a link.
@@ -84,6 +87,7 @@ pub async fn callback(sign_in: SignIn, request: Parts) -> HandlerResult {
         return Ok(cookies.apply(page::failure(&site, "/", &ApiError::bad_request(message))));
     };
     cookies.remove(&attempt::cookie_name(state));
+
     let response = match sign_in.finish(&attempt, &params, &site, &mut cookies).await {
         Ok(identity) => {
             audit::note_account(&request.extensions, identity.to_account(Vec::new()));
@@ -100,11 +104,13 @@ pub async fn logout(sign_in: SignIn, request: Parts) -> HandlerResult {
     if !may_use_session(&request, &site) {
         return Err(ApiError::new(StatusCode::FORBIDDEN, "another origin may not sign out"));
     }
+
     if let Some(token) = sign_in.session_token(&request)
         && let Ok(identity) = sign_in.provider.verify(&token).await
     {
         audit::note_account(&request.extensions, identity.to_account(Vec::new()));
     }
+
     let mut cookies = Cookies::new(&site, &request.headers);
     cookies.remove(SESSION_COOKIE);
     cookies.remove(RECENT_COOKIE);
@@ -115,15 +121,18 @@ pub async fn logout(sign_in: SignIn, request: Parts) -> HandlerResult {
 impl SignIn {
     /// Returns `None` unless `auth.oidc.client_id` is set.
     pub fn new(auth: Option<&Auth>, config: &Arc<Config>) -> Option<Self> {
-        let provider = auth?.oidc().filter(|provider| !provider.config().client_id.is_empty())?.clone();
-        Some(Self { provider, config: config.clone() })
+        let provider = auth?.oidc()?;
+        if provider.config().client_id.is_empty() {
+            return None;
+        }
+        Some(Self { provider: provider.clone(), config: config.clone() })
     }
 
     /// Turns the session cookie into a bearer token, unless the request has credentials or may not use it.
     pub(super) fn adopt_session(&self, request: &mut Parts) {
-        let bearer =
-            self.session_token(request).map(|token| HeaderValue::try_from(format!("Bearer {token}")));
-        if let Some(Ok(mut bearer)) = bearer {
+        if let Some(token) = self.session_token(request)
+            && let Ok(mut bearer) = HeaderValue::try_from(format!("Bearer {token}"))
+        {
             bearer.set_sensitive(true);
             request.headers.insert(header::AUTHORIZATION, bearer);
             request.extensions.insert(Session);
@@ -135,25 +144,32 @@ impl SignIn {
         if headers.contains_key(header::AUTHORIZATION) || !headers.contains_key(header::COOKIE) {
             return None;
         }
-        let site = self.site(request).ok().filter(|site| may_use_session(request, site))?;
+
+        let site = self.site(request).ok()?;
+        if !may_use_session(request, &site) {
+            return None;
+        }
         Cookies::new(&site, headers).get(SESSION_COOKIE)
     }
 
     /// Adapts a 401 response for browsers: a navigation leads to the provider, and other requests do not open
     /// the password dialog. `?login=password` opts out, for the users in the users file.
     pub(super) fn adapt_refusal(&self, request: &Parts, mut response: Response) -> Response {
-        let wants_password = || Params::from_uri(&request.uri).is_ok_and(|p| p.first("login") == "password");
         let sent_credentials = request.headers.contains_key(header::AUTHORIZATION)
             && request.extensions.get::<Session>().is_none();
-        if response.status() != StatusCode::UNAUTHORIZED || sent_credentials || wants_password() {
+        if response.status() != StatusCode::UNAUTHORIZED || sent_credentials || wants_password(request) {
             return response;
         }
-        if let Some(site) = self.site(request).ok().filter(|_| is_navigation(request)) {
+
+        if is_navigation(request)
+            && let Ok(site) = self.site(request)
+        {
             let next = request.uri.path_and_query().map_or("/", |target| target.as_str());
             // The extensions tell the audit log that this is a refusal.
-            return (std::mem::take(response.extensions_mut()), redirect(&site.login_url(next)))
-                .into_response();
+            let extensions = std::mem::take(response.extensions_mut());
+            return (extensions, redirect(&site.login_url(next))).into_response();
         }
+
         if is_browser(&request.headers) {
             let challenge = HeaderValue::from_static("Bearer realm=\"skald\"");
             response.headers_mut().insert(header::WWW_AUTHENTICATE, challenge);
@@ -180,6 +196,7 @@ impl SignIn {
                  proxies pass on cookies, and that the servers have the same settings and time",
             ));
         }
+
         let endpoint = self.provider.discovery().await?.authorization_endpoint;
         let mut url = endpoint.ok_or_else(|| bad_gateway("the provider has no authorization endpoint"))?;
         let config = self.provider.config();
@@ -191,10 +208,13 @@ impl SignIn {
             .append_pair("state", &attempt.state())
             .append_pair("nonce", &attempt.nonce())
             .append_pair("code_challenge", &attempt::code_challenge(&attempt.code_verifier()))
-            .append_pair("code_challenge_method", "S256")
-            .extend_pairs(cookies.get(SIGNED_OUT_COOKIE).map(|_| ("prompt", "login")));
+            .append_pair("code_challenge_method", "S256");
+        if cookies.get(SIGNED_OUT_COOKIE).is_some() {
+            url.query_pairs_mut().append_pair("prompt", "login");
+        }
+
         cookies.limit(attempt::COOKIE_PREFIX, MAX_ATTEMPT_BYTES);
-        cookies.set(&attempt::cookie_name(&attempt.state()), &attempt.to_cookie(), Some(ATTEMPT_SECONDS))?;
+        cookies.set(&attempt::cookie_name(&attempt.state()), &attempt.to_cookie(), Some(ATTEMPT_TIMEOUT))?;
         Ok(url)
     }
 
@@ -210,18 +230,20 @@ impl SignIn {
             let message = provider_error(params.first("error"), params.first("error_description"));
             return Err(ApiError::new(StatusCode::FORBIDDEN, message));
         }
+
         let token = self.exchange(params.first("code"), attempt, site).await?;
         let identity = self.provider.verify(&token).await;
         let identity = identity.map_err(|e| bad_gateway(format!("the ID token was refused: {e}")))?;
         if !attempt.accepts(&identity.claims, &self.provider.config().client_id) {
             return Err(bad_gateway("the ID token has the nonce or audience of another sign-in"));
         }
+
         cookies.set(SESSION_COOKIE, &token, None).map_err(|e| {
             bad_gateway(format!("the ID token is too large, possibly because of its groups: {}", e.message))
         })?;
         cookies.remove(SIGNED_OUT_COOKIE);
         let count = recent_sign_ins(cookies).saturating_add(1);
-        cookies.set(RECENT_COOKIE, &count.to_string(), Some(RECENT_SECONDS))?;
+        cookies.set(RECENT_COOKIE, &count.to_string(), Some(RECENT_PERIOD))?;
         Ok(identity)
     }
 
@@ -232,25 +254,12 @@ impl SignIn {
             .map_err(|_| ApiError::new(StatusCode::TOO_MANY_REQUESTS, "too many sign-ins are in progress"))?;
         let endpoint = self.provider.discovery().await?.token_endpoint;
         let endpoint = endpoint.ok_or_else(|| bad_gateway("the provider has no token endpoint"))?;
-        let client_id = &self.provider.config().client_id;
-        let secret = self.provider.client_secret();
-        let form = form_urlencoded::Serializer::new(String::new())
-            .append_pair("grant_type", "authorization_code")
-            .append_pair("code", code)
-            .append_pair("redirect_uri", site.callback_url().as_str())
-            .append_pair("code_verifier", &attempt.code_verifier())
-            .extend_pairs(secret.is_none().then_some(("client_id", client_id)))
-            .finish();
-        let mut request = self.provider.http().post(endpoint).body(form);
-        request = request.header(header::CONTENT_TYPE, "application/x-www-form-urlencoded");
-        if let Some(secret) = secret {
-            // RFC 6749, section 2.3.1.
-            let encode = |text: &str| form_urlencoded::byte_serialize(text.as_bytes()).collect::<String>();
-            request = request.basic_auth(encode(client_id), Some(encode(secret.expose())));
-        }
-        let (status, body) = oidc::send(request)
+
+        let request = self.token_request(endpoint, code, attempt, site);
+        let ProviderResponse { status, body } = oidc::send(request)
             .await
             .map_err(|e| bad_gateway(format!("the server failed to reach the provider: {e}")))?;
+
         let body: Value = serde_json::from_slice(&body).unwrap_or_default();
         match (body["id_token"].as_str(), body["error"].as_str()) {
             (Some(token), None) if status.is_success() => Ok(token.to_owned()),
@@ -259,6 +268,41 @@ impl SignIn {
             _ => Err(bad_gateway(format!("the provider returned {status} without an ID token"))),
         }
     }
+
+    /// Builds the request of RFC 6749, section 4.1.3.
+    fn token_request(
+        &self,
+        endpoint: Url,
+        code: &str,
+        attempt: &Attempt,
+        site: &Site,
+    ) -> reqwest::RequestBuilder {
+        let mut form = form_urlencoded::Serializer::new(String::new());
+        form.append_pair("grant_type", "authorization_code")
+            .append_pair("code", code)
+            .append_pair("redirect_uri", site.callback_url().as_str())
+            .append_pair("code_verifier", &attempt.code_verifier());
+
+        let mut request = self.provider.http().post(endpoint);
+        request = request.header(header::CONTENT_TYPE, "application/x-www-form-urlencoded");
+
+        let client_id = &self.provider.config().client_id;
+        if let Some(secret) = self.provider.client_secret() {
+            // RFC 6749, section 2.3.1.
+            request = request.basic_auth(form_encode(client_id), Some(form_encode(secret.expose())));
+        } else {
+            form.append_pair("client_id", client_id);
+        }
+        request.body(form.finish())
+    }
+}
+
+fn form_encode(text: &str) -> String {
+    form_urlencoded::byte_serialize(text.as_bytes()).collect()
+}
+
+fn wants_password(request: &Parts) -> bool {
+    Params::from_uri(&request.uri).is_ok_and(|params| params.first("login") == "password")
 }
 
 /// Returns `true` if the request comes from this site or follows a link to it.

@@ -14,7 +14,7 @@ use super::*;
 
 const TOKEN: &str = "0123456789abcdef0123456789abcdef";
 
-/// Returns a users file with one user and one token. The token uses `rights`, the alias of `permissions`.
+/// Returns a users file with one user and one token.
 fn users_yaml() -> String {
     let password = hash_password("s3cret:with colon").unwrap();
     let token = hash_token(TOKEN).unwrap();
@@ -22,7 +22,7 @@ fn users_yaml() -> String {
         "users:\n\
          - {{name: grafana, password: '{password}', tenants: [a, b], permissions: [read]}}\n\
          tokens:\n\
-         - {{name: agent, sha256: {token}, tenants: [a], rights: [write]}}\n"
+         - {{name: agent, sha256: {token}, tenants: [a], permissions: [write]}}\n"
     )
 }
 
@@ -274,10 +274,10 @@ fn rejects_invalid_users_file() {
         ("groups: [&g {name: g, permissions: [operate]}, *g]".to_owned(), "duplicate group name g"),
         (format!("users: [{{name: a, sha256: {token}, permissions: [operate]}}]"), "must have a password"),
     ] {
-        let error = Users::parse(&yaml).err().unwrap_or_default();
+        let error = Users::parse(&yaml).err().map(|error| error.to_string()).unwrap_or_default();
         assert!(error.contains(fragment), "{yaml}: {error}");
     }
-    assert!(hash_token("short").unwrap_err().contains("32"));
+    assert!(hash_token("short").unwrap_err().to_string().contains("32"));
     assert!(hash_password("").is_err());
 }
 

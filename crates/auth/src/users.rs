@@ -8,22 +8,58 @@ use prometheus::IntGauge;
 use serde::{Deserialize, Deserializer};
 use skald_runtime::reload::FileSource;
 
-use super::account::{Account, AccountKind, Grant, Permission};
-use super::secrets::{PasswordHash, TokenHash};
+use super::account::{Account, AccountKind, Grant, GrantError, Permission};
+use super::secrets::{HashError, PasswordHash, TokenHash};
 
 /// The users file is unreadable or invalid. The message names the file and the offending entry.
 #[derive(Debug, thiserror::Error)]
 #[error("{}: {reason}", file.display())]
 pub struct UsersFileError {
     file: PathBuf,
-    reason: String,
+    reason: Box<Error>,
+}
+
+/// What is wrong with the users file. The strings are the names of entries.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Error {
+    #[error("failed to read file: {0}")]
+    Read(std::io::Error),
+    #[error(transparent)]
+    Yaml(#[from] skald_config::yaml::Error),
+    #[error("duplicate account name {0}")]
+    DuplicateAccount(String),
+    #[error("duplicate group name {0}")]
+    DuplicateGroup(String),
+    #[error("tokens {first} and {second} have the same sha256; give each its own token")]
+    DuplicateToken { first: String, second: String },
+    #[error("user {0} must have a password and no sha256")]
+    UserCredentials(String),
+    #[error("token {0} must have a sha256 and no password")]
+    TokenCredentials(String),
+    #[error("group {0} must have no password and no sha256")]
+    GroupCredentials(String),
+    #[error("invalid password of {0}: expected a hash from `skald auth hash`: {1}")]
+    InvalidPasswordHash(String, HashError),
+    #[error("invalid sha256 of {0}: expected a hash from `skald auth hash --token`")]
+    InvalidTokenHash(String),
+    #[error("{0} has both grants and its own tenants, permissions or selectors; move them into grants")]
+    MixedGrants(String),
+    #[error("{0} has {1}")]
+    InvalidGrant(String, Box<GrantError>),
 }
 
 /// All accounts, indexed by user name and by token hash, and the grants of each group.
+#[derive(Default)]
 pub(super) struct Users {
-    users: HashMap<String, (PasswordHash, Arc<Account>)>,
+    users: HashMap<String, User>,
     tokens: HashMap<TokenHash, Arc<Account>>,
     groups: HashMap<String, Vec<Grant>>,
+}
+
+/// An account that authenticates with a password.
+pub(super) struct User {
+    pub(super) password: PasswordHash,
+    pub(super) account: Arc<Account>,
 }
 
 /// The reloadable source of [`Users`]. An empty path stands for a file without entries.
@@ -41,8 +77,8 @@ impl UsersFile {
         Self { path, last_reload_successful: gauge.expect("the metric's name is valid") }
     }
 
-    fn error(&self, reason: String) -> UsersFileError {
-        UsersFileError { file: self.path.clone(), reason }
+    fn error(&self, reason: Error) -> UsersFileError {
+        UsersFileError { file: self.path.clone(), reason: Box::new(reason) }
     }
 }
 
@@ -59,7 +95,7 @@ impl FileSource for UsersFile {
         if self.path.as_os_str().is_empty() {
             return Ok("{}".to_owned());
         }
-        std::fs::read_to_string(&self.path).map_err(|e| self.error(format!("failed to read file: {e}")))
+        std::fs::read_to_string(&self.path).map_err(|error| self.error(Error::Read(error)))
     }
 
     fn build(&self, yaml: &String) -> Result<Users, UsersFileError> {
@@ -93,7 +129,6 @@ struct Entry {
     password: Option<String>,
     sha256: Option<String>,
     tenants: Option<Vec<String>>,
-    #[serde(default, alias = "rights")]
     permissions: Option<Vec<Permission>>,
     #[serde(default, deserialize_with = "deserialize_selectors")]
     selectors: Option<Vec<String>>,
@@ -104,7 +139,6 @@ struct Entry {
 #[serde(default, deny_unknown_fields)]
 struct GrantEntry {
     tenants: Option<Vec<String>>,
-    #[serde(alias = "rights")]
     permissions: Option<Vec<Permission>>,
     #[serde(deserialize_with = "deserialize_selectors")]
     selectors: Option<Vec<String>>,
@@ -121,10 +155,10 @@ fn deserialize_selectors<'de, D: Deserializer<'de>>(
 
 impl GrantEntry {
     /// An empty list allows nothing. It is not an error, because a failed reload would keep the wider grant in effect.
-    fn to_grant(&self) -> Result<Grant, String> {
-        let mut permissions = self.permissions.clone().ok_or("no permissions")?;
+    fn to_grant(&self) -> Result<Grant, GrantError> {
+        let mut permissions = self.permissions.clone().ok_or(GrantError::NoPermissions)?;
         if self.tenants.is_none() && permissions.iter().any(|permission| *permission != Permission::Operate) {
-            return Err("no tenants; use \"*\" for all tenants".to_owned());
+            return Err(GrantError::NoTenants);
         }
 
         if self.selectors.as_ref().is_some_and(Vec::is_empty) {
@@ -133,6 +167,7 @@ impl GrantEntry {
                 matches!(permission, Permission::Write | Permission::Import | Permission::Operate)
             });
         }
+
         Grant::new(
             self.tenants.as_deref().unwrap_or_default(),
             permissions,
@@ -142,78 +177,92 @@ impl GrantEntry {
 }
 
 impl Entry {
-    fn grants(&self) -> Result<Vec<Grant>, String> {
+    fn grants(&self) -> Result<Vec<Grant>, Error> {
         let inline = GrantEntry {
             tenants: self.tenants.clone(),
             permissions: self.permissions.clone(),
             selectors: self.selectors.clone(),
         };
+
         let grants = match &self.grants {
             None => inline.to_grant().map(|grant| vec![grant]),
             Some(grants) if inline == GrantEntry::default() => {
                 grants.iter().map(GrantEntry::to_grant).collect()
             }
-            Some(_) => {
-                Err("both grants and its own tenants, permissions or selectors; move them into grants"
-                    .to_owned())
-            }
+            Some(_) => return Err(Error::MixedGrants(self.name.clone())),
         };
-        grants.map_err(|reason| format!("{} has {reason}", self.name))
+        grants.map_err(|error| Error::InvalidGrant(self.name.clone(), Box::new(error)))
     }
 
-    fn account(&self, kind: AccountKind) -> Result<Arc<Account>, String> {
+    fn account(&self, kind: AccountKind) -> Result<Arc<Account>, Error> {
         Ok(Arc::new(Account::new(self.name.clone(), kind, self.grants()?)))
     }
 }
 
 impl Users {
-    pub(super) fn has_selectors(&self) -> bool {
-        let mut accounts = self.users.values().map(|(_, account)| account).chain(self.tokens.values());
-        accounts.any(|account| account.has_selectors())
-            || self.groups.values().flatten().any(Grant::has_selectors)
-    }
+    pub(super) fn parse(yaml: &str) -> Result<Self, Error> {
+        let file: File = skald_config::yaml::from_str(yaml)?;
 
-    pub(super) fn parse(yaml: &str) -> Result<Self, String> {
-        let file: File = skald_config::yaml::from_str(yaml).map_err(|e| e.to_string())?;
         let mut names = HashSet::new();
-        if let Some(entry) = file.users.iter().chain(&file.tokens).find(|entry| !names.insert(&entry.name)) {
-            return Err(format!("duplicate account name {}", entry.name));
+        for entry in file.users.iter().chain(&file.tokens) {
+            if !names.insert(&entry.name) {
+                return Err(Error::DuplicateAccount(entry.name.clone()));
+            }
         }
-        let mut users = HashMap::new();
-        let mut tokens = HashMap::new();
-        let mut groups = HashMap::new();
+
+        let mut users = Self::default();
         for entry in &file.users {
-            let Entry { name, password: Some(password), sha256: None, .. } = entry else {
-                return Err(format!("user {} must have a password and no sha256", entry.name));
-            };
-            let hash = PasswordHash::parse(password).map_err(|e| {
-                format!("invalid password of {name}: expected a hash from `skald auth hash`: {e}")
-            })?;
-            users.insert(name.clone(), (hash, entry.account(AccountKind::User)?));
+            users.add_user(entry)?;
         }
         for entry in &file.tokens {
-            let Entry { name, password: None, sha256: Some(sha256), .. } = entry else {
-                return Err(format!("token {} must have a sha256 and no password", entry.name));
-            };
-            let hash = TokenHash::parse(sha256).ok_or_else(|| {
-                format!("invalid sha256 of {name}: expected a hash from `skald auth hash --token`")
-            })?;
-            if let Some(first) = tokens.insert(hash, entry.account(AccountKind::Token)?) {
-                return Err(format!(
-                    "tokens {} and {name} have the same sha256; give each its own token",
-                    first.name()
-                ));
-            }
+            users.add_token(entry)?;
         }
         for entry in &file.groups {
-            let Entry { name, password: None, sha256: None, .. } = entry else {
-                return Err(format!("group {} must have no password and no sha256", entry.name));
-            };
-            if groups.insert(name.clone(), entry.grants()?).is_some() {
-                return Err(format!("duplicate group name {name}"));
-            }
+            users.add_group(entry)?;
         }
-        Ok(Self { users, tokens, groups })
+        Ok(users)
+    }
+
+    fn add_user(&mut self, entry: &Entry) -> Result<(), Error> {
+        let Entry { name, password: Some(password), sha256: None, .. } = entry else {
+            return Err(Error::UserCredentials(entry.name.clone()));
+        };
+
+        let password =
+            PasswordHash::parse(password).map_err(|error| Error::InvalidPasswordHash(name.clone(), error))?;
+        let account = entry.account(AccountKind::User)?;
+        self.users.insert(name.clone(), User { password, account });
+        Ok(())
+    }
+
+    fn add_token(&mut self, entry: &Entry) -> Result<(), Error> {
+        let Entry { name, password: None, sha256: Some(sha256), .. } = entry else {
+            return Err(Error::TokenCredentials(entry.name.clone()));
+        };
+
+        let hash = TokenHash::parse(sha256).ok_or_else(|| Error::InvalidTokenHash(name.clone()))?;
+        let account = entry.account(AccountKind::Token)?;
+        if let Some(first) = self.tokens.insert(hash, account) {
+            return Err(Error::DuplicateToken { first: first.name().to_owned(), second: name.clone() });
+        }
+        Ok(())
+    }
+
+    fn add_group(&mut self, entry: &Entry) -> Result<(), Error> {
+        let Entry { name, password: None, sha256: None, .. } = entry else {
+            return Err(Error::GroupCredentials(entry.name.clone()));
+        };
+
+        if self.groups.insert(name.clone(), entry.grants()?).is_some() {
+            return Err(Error::DuplicateGroup(name.clone()));
+        }
+        Ok(())
+    }
+
+    pub(super) fn has_selectors(&self) -> bool {
+        self.users.values().any(|user| user.account.has_selectors())
+            || self.tokens.values().any(|account| account.has_selectors())
+            || self.groups.values().flatten().any(Grant::has_selectors)
     }
 
     /// Returns the grants of a group, or none if it is unknown.
@@ -230,8 +279,7 @@ impl Users {
         self.tokens.get(&TokenHash::from_token(token)).cloned()
     }
 
-    /// Returns a user's password hash and account.
-    pub(super) fn by_name(&self, name: &str) -> Option<(PasswordHash, Arc<Account>)> {
-        self.users.get(name).cloned()
+    pub(super) fn by_name(&self, name: &str) -> Option<&User> {
+        self.users.get(name)
     }
 }

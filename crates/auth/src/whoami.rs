@@ -1,6 +1,6 @@
 //! Describes the caller's account, so that a client can offer only what the account may do.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use axum::response::Response;
 use http::request::Parts;
@@ -16,41 +16,29 @@ use super::{Account, Caller};
 
 const TENANT_PERMISSIONS: [Permission; 6] = [Write, Import, Read, Rules, Delete, Admin];
 
+/// What an account may do in one tenant.
+#[derive(Default)]
+struct TenantAccess {
+    permissions: Vec<Permission>,
+    /// The selectors that limit a permission, by its name.
+    selectors: Map<String, Value>,
+}
+
 /// `GET /api/v1/whoami`
 pub fn whoami(request: &Parts) -> Response {
     let body = match request.extensions.get::<Caller>().and_then(|caller| caller.account.as_deref()) {
         Some(account) => describe(account, request.extensions.get::<Session>().is_some()),
         None => json!({"name": "", "kind": "anonymous", "session": false, "operate": true, "tenants": []}),
     };
+
     let mut response = json_response(&body);
     response.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
     response
 }
 
 fn describe(account: &Account, is_session: bool) -> Value {
-    let mut tenants = BTreeMap::<String, (Vec<Permission>, Map<String, Value>)>::new();
-    let mut named: Vec<_> = TENANT_PERMISSIONS.iter().flat_map(|p| account.tenants(*p)).collect();
-    named.sort();
-    named.dedup();
-    for permission in TENANT_PERMISSIONS {
-        let mut add = |id: &str, selectors: Option<Vec<Selector>>| {
-            let (permissions, limits) = tenants.entry(id.to_owned()).or_default();
-            permissions.push(permission);
-            // Selectors do not limit pushes.
-            if let Some(selectors) = selectors.filter(|_| matches!(permission, Read | Rules | Delete)) {
-                let name = format!("{permission:?}").to_lowercase();
-                limits.insert(name, selectors.iter().map(ToString::to_string).collect());
-            }
-        };
-        if account.has_all_tenants(permission) {
-            add(WILDCARD, account.wildcard_selectors(permission));
-        }
-        for tenant in named.iter().filter(|tenant| account.may(tenant, permission)) {
-            add(tenant.as_str(), account.selectors(tenant, permission));
-        }
-    }
-    let tenants = tenants.into_iter().map(
-        |(id, (permissions, selectors))| json!({"id": id, "permissions": permissions, "selectors": selectors}),
+    let tenants = access_by_tenant(account).into_iter().map(
+        |(id, access)| json!({"id": id, "permissions": access.permissions, "selectors": access.selectors}),
     );
     json!({
         "name": account.name(),
@@ -59,6 +47,39 @@ fn describe(account: &Account, is_session: bool) -> Value {
         "operate": account.has_permission(Operate),
         "tenants": tenants.collect::<Value>(),
     })
+}
+
+/// Returns the access to each tenant that the account's grants name, and to all others as [`WILDCARD`].
+fn access_by_tenant(account: &Account) -> BTreeMap<String, TenantAccess> {
+    let named: BTreeSet<_> =
+        TENANT_PERMISSIONS.into_iter().flat_map(|permission| account.tenants(permission)).collect();
+
+    let mut tenants = BTreeMap::<String, TenantAccess>::new();
+    for permission in TENANT_PERMISSIONS {
+        if account.has_all_tenants(permission) {
+            let access = tenants.entry(WILDCARD.to_owned()).or_default();
+            access.add(permission, account.wildcard_selectors(permission));
+        }
+        for tenant in named.iter().filter(|tenant| account.may(tenant, permission)) {
+            let access = tenants.entry(tenant.as_str().to_owned()).or_default();
+            access.add(permission, account.selectors(tenant, permission));
+        }
+    }
+    tenants
+}
+
+impl TenantAccess {
+    fn add(&mut self, permission: Permission, selectors: Option<Vec<Selector>>) {
+        self.permissions.push(permission);
+
+        // Selectors do not limit pushes.
+        if matches!(permission, Read | Rules | Delete)
+            && let Some(selectors) = selectors
+        {
+            let name = format!("{permission:?}").to_lowercase();
+            self.selectors.insert(name, selectors.iter().map(ToString::to_string).collect());
+        }
+    }
 }
 
 #[cfg(test)]

@@ -111,7 +111,7 @@ const PRINCIPALS: &[Principal] = &[
     in_a("read-rules", "tenants: [a], permissions: [read, rules]", &[Read, ChangeRules]),
     in_a("delete", "tenants: [a], permissions: [delete]", &[Delete]),
     in_a("admin", "tenants: [a], permissions: [admin]", ADMIN),
-    in_a("owner", "tenants: [a], rights: [read, write, admin]", TENANT_OWNER),
+    in_a("owner", "tenants: [a], permissions: [read, write, admin]", TENANT_OWNER),
     in_a("restricted", "tenants: [a], permissions: [read], selectors: ['{app=\"x\"}']", &[Read]),
     Principal { name: "operator", grants: "permissions: [operate]", allowed: [OPERATOR; 4] },
     Principal {

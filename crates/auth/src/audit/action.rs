@@ -5,6 +5,9 @@ use http::Method;
 use crate::Access;
 use crate::route::Route;
 
+/// Words in the paths of `Read` routes that do not query entries.
+const INSPECTED: [&str; 5] = ["rules", "alerts", "limits", "active-queries", "format_query"];
+
 /// What a request did. This is the stream label `action`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Action {
@@ -45,10 +48,12 @@ impl Action {
         let path = route.path;
         let is_get = matches!(*method, Method::GET | Method::HEAD) && !route.has_mutating_get;
         let is_delete = method == Method::DELETE;
+
         Some(match route.access {
             Access::Open if path == "/auth/callback" => Self::SignIn,
             Access::Open if path == "/auth/logout" => Self::SignOut,
             Access::Open | Access::Metrics | Access::Authenticated | Access::Write => return None,
+
             // Clients probe this to detect the server.
             Access::Read if path.ends_with("/buildinfo") => return None,
             // Each request of a tool is recorded as well, with its query.
@@ -57,6 +62,7 @@ impl Action {
             Access::Read if path.ends_with("/tail") => Self::Tail,
             Access::Read if INSPECTED.iter().any(|word| path.contains(word)) => Self::Inspect,
             Access::Read => Self::Query,
+
             Access::Rules | Access::Delete | Access::Admin | Access::Operate if is_get => Self::Inspect,
             Access::Rules if is_delete => Self::DeleteRules,
             Access::Rules => Self::SetRules,
@@ -108,6 +114,3 @@ impl Action {
         }
     }
 }
-
-/// Words in the paths of `Read` routes that do not query entries.
-const INSPECTED: [&str; 5] = ["rules", "alerts", "limits", "active-queries", "format_query"];

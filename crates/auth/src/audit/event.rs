@@ -129,6 +129,31 @@ struct Line<'a> {
     truncated: bool,
 }
 
+impl Line<'_> {
+    fn encode(&self) -> String {
+        let mut text = serde_json::to_string(self).expect("an event has only string keys");
+        text.shrink_to_fit();
+        text
+    }
+
+    /// Encodes the line with `id` as its only detail.
+    fn encode_summary(&self) -> String {
+        let mut details = BTreeMap::new();
+        if let Some(id) = self.details.get("id") {
+            details.insert("id", id.clone());
+        }
+        Line { details: &details, ..*self }.encode()
+    }
+
+    /// Returns the labels of the event's stream.
+    fn labels(&self) -> Labels {
+        match self.tenant {
+            Some(tenant) => Labels::from_pairs([("tenant", tenant), ("action", self.action)]),
+            None => Labels::from_pairs([("action", self.action)]),
+        }
+    }
+}
+
 impl Draft {
     pub(super) fn new(request: &Request) -> Self {
         Self {
@@ -150,23 +175,27 @@ impl Draft {
 
     /// Returns whose quota the request uses.
     pub(super) fn client(&self) -> Client {
-        match (&self.account, &self.tenant, self.action) {
-            (Some(account), ..) => Client::Account(account.name().to_owned()),
-            (_, _, Some(Action::Refused | Action::SignIn | Action::SignOut)) | (_, None, _) => {
-                Client::Anonymous
-            }
-            (_, Some(tenant), _) => Client::Tenant(tenant.clone()),
+        if let Some(account) = &self.account {
+            return Client::Account(account.name().to_owned());
+        }
+
+        match &self.tenant {
+            Some(tenant) if self.action.is_none_or(Action::needs_admission) => Client::Tenant(tenant.clone()),
+            _ => Client::Anonymous,
         }
     }
 
     /// Gives a request that was not admitted a single event.
     pub(super) fn keep_one_tenant(&mut self) {
+        let Some(tenant) = &self.tenant else { return };
+
         // A refused client chooses its tenant freely. It must not create streams, nor write to the trail
         // of a tenant that it does not belong to.
         let is_refused = self.action == Some(Action::Refused);
-        let is_member =
-            |tenant: &TenantId| self.account.as_ref().is_some_and(|account| account.names_tenant(tenant));
-        self.tenant.take_if(|tenant| tenant.is_multi_tenant() || (is_refused && !is_member(tenant)));
+        let is_member = self.account.as_ref().is_some_and(|account| account.names_tenant(tenant));
+        if tenant.is_multi_tenant() || (is_refused && !is_member) {
+            self.tenant = None;
+        }
     }
 
     /// Returns one event for each tenant of the request, or a single one that belongs to no tenant. Without an
@@ -178,19 +207,19 @@ impl Draft {
         now: Timestamp,
     ) -> impl Iterator<Item = Event> {
         let details = self.shared_details();
+        let time = rfc3339::format(now);
+
         let mut tenants: Vec<_> = self.tenant.iter().flat_map(TenantId::tenants).map(Some).collect();
         if tenants.is_empty() {
             tenants.push(None);
         }
-        let time = rfc3339::format(now);
-        let id: BTreeMap<_, _> = details.fields.get("id").map(|id| ("id", id.clone())).into_iter().collect();
+
         tenants.into_iter().enumerate().map(move |(index, tenant)| {
             let policy = tenant.as_ref().map(|tenant| self.policy.for_tenant(tenant).to_string());
-            let tenant = tenant.as_ref().map(TenantId::as_str);
             let line = Line {
                 time: &time,
                 action: action.name(),
-                tenant,
+                tenant: tenant.as_ref().map(TenantId::as_str),
                 account: self.account.as_deref().map(Account::name),
                 account_kind: self.account.as_deref().map(Account::kind),
                 outcome,
@@ -199,44 +228,46 @@ impl Draft {
                 label_policy: policy.as_deref().unwrap_or_default(),
                 truncated: details.is_truncated,
             };
-            let labels =
-                tenant.map(|tenant| ("tenant", tenant)).into_iter().chain([("action", action.name())]);
-            let encode =
-                |line: &Line<'_>| serde_json::to_string(line).expect("an event has only string keys");
-            let mut text = encode(&line);
-            text.shrink_to_fit();
-            let summary = (index > 0 && text.len() > MAX_REPEATED_BYTES)
-                .then(|| encode(&Line { details: &id, ..line }));
-            Event { labels: Labels::from_pairs(labels), timestamp: now, line: text, summary }
+
+            let text = line.encode();
+            let is_long_repetition = index > 0 && text.len() > MAX_REPEATED_BYTES;
+            let summary = is_long_repetition.then(|| line.encode_summary());
+            Event { labels: line.labels(), timestamp: now, line: text, summary }
         })
     }
 
     /// Returns the fields that the events of all tenants share.
     fn shared_details(&self) -> Details {
-        let mut details = self.params.clone().unwrap_or_else(|| {
-            let max_bytes =
-                if self.client() == Client::Anonymous { MAX_VALUE_BYTES } else { MAX_EXCERPT_BYTES };
-            Details::from_params(&Params::from_uri(&self.uri).unwrap_or_default(), max_bytes)
-        });
+        let mut details = self.params.clone().unwrap_or_else(|| self.url_excerpts());
 
         // What the handler noted takes precedence over what the client sent.
         details.is_truncated |= self.details.is_truncated;
         details.fields.extend(self.details.fields.clone());
+
         details.add("id", &format!("{:016x}", self.id));
         details.add("method", self.method.as_str());
         details.add("path", self.uri.path());
         details.add("route", self.route.unwrap_or_default());
-        let addresses = [("client", self.client.map(|peer| peer.0)), ("forwarded_for", self.forwarded_for)];
-        for (name, address) in addresses {
-            details.add(name, &address.map(|address| address.to_string()).unwrap_or_default());
+
+        if let Some(PeerAddress(address)) = self.client {
+            details.add("client", &address.to_string());
         }
-        if let Some(header) = self.tenant_header.as_ref().filter(|_| self.tenant.is_none()) {
-            let header = String::from_utf8_lossy(header.as_bytes());
-            let mut seen = BTreeSet::new();
-            let tenants: Vec<_> = header.split('|').filter(|tenant| seen.insert(tenant.trim())).collect();
-            details.add("requested_tenant", &tenants.join("|"));
+        if let Some(address) = self.forwarded_for {
+            details.add("forwarded_for", &address.to_string());
+        }
+        if self.tenant.is_none()
+            && let Some(header) = &self.tenant_header
+        {
+            details.add("requested_tenant", &distinct_tenants(header));
         }
         details
+    }
+
+    /// Returns the start of each recorded parameter in the URL.
+    fn url_excerpts(&self) -> Details {
+        let params = Params::from_uri(&self.uri).unwrap_or_default();
+        let max_bytes = if self.client() == Client::Anonymous { MAX_VALUE_BYTES } else { MAX_EXCERPT_BYTES };
+        Details::from_params(&params, max_bytes)
     }
 }
 
@@ -262,6 +293,7 @@ impl Details {
                 "request_id" => "delete_request_id",
                 name => name,
             };
+
             // Handlers read only the first value of the other parameters.
             let count = if matches!(field, "query" | "match") { usize::MAX } else { 1 };
             for value in params.all(name).take(count) {
@@ -281,14 +313,24 @@ impl Details {
         if value.trim().is_empty() {
             return;
         }
+
         let field = self.fields.entry(name).or_default();
         if !field.is_empty() && field.len() < max_bytes {
             field.push('\n');
         }
+
         let end = value.floor_char_boundary(max_bytes.saturating_sub(field.len()));
         field.push_str(&value[..end]);
         self.is_truncated |= end < value.len();
     }
+}
+
+/// Returns the value of `X-Scope-OrgID` without repetitions, which could push a tenant out of the excerpt.
+fn distinct_tenants(header: &HeaderValue) -> String {
+    let header = String::from_utf8_lossy(header.as_bytes());
+    let mut seen = BTreeSet::new();
+    let tenants: Vec<_> = header.split('|').filter(|tenant| seen.insert(tenant.trim())).collect();
+    tenants.join("|")
 }
 
 /// Returns the last address in `X-Forwarded-For`. The nearest proxy adds it, and the client chooses the others.

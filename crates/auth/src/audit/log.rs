@@ -12,9 +12,9 @@ use skald_runtime::{Backoff, LogThrottle, MetricFactory, Tasks};
 use tokio::sync::{mpsc, oneshot};
 
 use super::event::{EVENT_OVERHEAD_BYTES, Event};
-use super::quota::{Class, QUEUE_BYTES, Room};
+use super::quota::{Class, QUEUE_BYTES, QueuePermit};
 
-/// Exceeds the number of messages that have room, which are two for a change, so that no class can fill the channel.
+/// Exceeds the number of messages with a permit, which are two for a change, so that no class can fill the channel.
 const CHANNEL_CAPACITY: usize = 5 * QUEUE_BYTES / EVENT_OVERHEAD_BYTES;
 /// A client may use its rate for this many seconds at once.
 const BURST_SECONDS: f64 = 128.0;
@@ -42,9 +42,16 @@ pub struct AuditLog {
 struct Message {
     events: Vec<Event>,
     /// Held until the events are stored.
-    room: Option<Arc<Room>>,
+    permit: Option<Arc<QueuePermit>>,
     /// Completed if all events are stored, and dropped otherwise.
     receipt: Option<oneshot::Sender<()>>,
+}
+
+/// An event in a batch of messages.
+struct BatchedEvent<'a> {
+    /// The index of its message in the batch.
+    position: usize,
+    event: &'a Event,
 }
 
 /// Reports the events that are only in the process log.
@@ -81,6 +88,7 @@ impl AuditLog {
         )?;
         let counters = ["change", "read", "refusal"].map(|class| dropped.with_label_values(&[class]));
         let drops = Arc::new(Drops { counters, throttle: LogThrottle::default() });
+
         let (sender, receiver) = mpsc::channel(CHANNEL_CAPACITY);
         let writer = Writer { distributor, stored, drops: drops.clone(), throttle: LogThrottle::default() };
         tasks.spawn_cancellable("audit-log", writer.run(receiver));
@@ -99,8 +107,8 @@ impl AuditLog {
     }
 
     /// Waits until `events` are durable. After an error, they may still be stored later.
-    pub(super) async fn store(&self, events: Vec<Event>, room: Arc<Room>) -> Result<(), Error> {
-        if self.send_and_wait(Message { events, room: Some(room), receipt: None }, STORE_TIMEOUT).await {
+    pub(super) async fn store(&self, events: Vec<Event>, permit: Arc<QueuePermit>) -> Result<(), Error> {
+        if self.send_and_wait(Message { events, permit: Some(permit), receipt: None }, STORE_TIMEOUT).await {
             return Ok(());
         }
         Err(Error::unavailable(
@@ -108,25 +116,29 @@ impl AuditLog {
         ))
     }
 
-    /// Queues `events`. Only a refusal can lack `room`, and is then dropped.
-    pub(super) fn enqueue(&self, events: Vec<Event>, room: Option<Arc<Room>>) {
-        let message = Message { events, room, receipt: None };
+    /// Queues `events`. Only a refusal can lack `permit`, and is then dropped.
+    pub(super) fn enqueue(&self, events: Vec<Event>, permit: Option<Arc<QueuePermit>>) {
+        let message = Message { events, permit, receipt: None };
         let class = message.class();
-        if message.room.is_none() || self.sender.try_send(message).is_err() {
+        if message.permit.is_none() || self.sender.try_send(message).is_err() {
             self.drops.record(class, "the queue is full");
         }
     }
 
+    /// Returns `true` if `message` was stored within `timeout`.
     async fn send_and_wait(&self, message: Message, timeout: Duration) -> bool {
         let (receipt, stored) = oneshot::channel();
-        self.sender.try_send(Message { receipt: Some(receipt), ..message }).is_ok()
-            && matches!(tokio::time::timeout(timeout, stored).await, Ok(Ok(())))
+        let message = Message { receipt: Some(receipt), ..message };
+        if self.sender.try_send(message).is_err() {
+            return false;
+        }
+        matches!(tokio::time::timeout(timeout, stored).await, Ok(Ok(())))
     }
 }
 
 impl Message {
     fn class(&self) -> Class {
-        self.room.as_ref().map_or(Class::Refusal, |room| room.class)
+        self.permit.as_ref().map_or(Class::Refusal, |permit| permit.class)
     }
 
     fn bytes(&self) -> usize {
@@ -163,12 +175,14 @@ impl Writer {
     }
 
     async fn store(&self, batch: Vec<Message>) {
-        let mut events = Vec::new();
+        let mut sorted = Vec::new();
         for (position, message) in batch.iter().enumerate() {
-            events.extend(message.events.iter().map(|event| (position, event)));
+            sorted.extend(message.events.iter().map(|event| BatchedEvent { position, event }));
         }
-        events.sort_by_key(|(_, event)| (event.labels.packed(), event.timestamp));
-        let (positions, events): (Vec<usize>, Vec<&Event>) = events.into_iter().unzip();
+        sorted.sort_by_key(|item| (item.event.labels.packed(), item.event.timestamp));
+
+        let positions: Vec<_> = sorted.iter().map(|item| item.position).collect();
+        let events: Vec<_> = sorted.iter().map(|item| item.event).collect();
         let result =
             if events.is_empty() { Ok(Rejections::default()) } else { self.push(to_push(&events)).await };
 
@@ -211,6 +225,7 @@ impl Writer {
                 }
                 Err(error) => error,
             };
+
             if let Some(attempts) = self.throttle.record() {
                 tracing::warn!(%error, attempts, "failed to store audit events, retrying");
             }
@@ -225,22 +240,23 @@ fn to_push(events: &[&Event]) -> Push {
     let mut streams = Vec::new();
     let mut refs = Vec::new();
     let mut body = Vec::new();
+
     for group in events.chunk_by(|a, b| a.labels == b.labels) {
         let start = refs.len() as u32;
         for Event { timestamp, line, .. } in group {
-            let line_start = body.len() as u32;
-            let line_len = line.len() as u32;
             refs.push(EntryRef {
                 timestamp: *timestamp,
-                line_start,
-                line_len,
+                line_start: body.len() as u32,
+                line_len: line.len() as u32,
                 metadata_start: 0,
                 metadata_len: 0,
             });
             body.extend_from_slice(line.as_bytes());
         }
+
         let labels = PushLabels::Set(group[0].labels.clone());
         streams.push(PushStream { labels, entries: start..refs.len() as u32 });
     }
+
     Push { streams, entries: Entries { body: body.into(), refs, ..Entries::default() }, imported: false }
 }

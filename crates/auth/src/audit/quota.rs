@@ -12,7 +12,7 @@ use skald_runtime::memory::{MemoryBudget, Reservation};
 pub(super) const SHARE_BYTES: usize = 4 << 20;
 /// The capacity of the queue of one [`Class`], in bytes.
 pub(super) const QUEUE_BYTES: usize = 4 * SHARE_BYTES;
-/// How long a request waits for room in the queue.
+/// How long a request waits for capacity in the queue.
 const MAX_WAIT: Duration = Duration::from_secs(2);
 const MAX_CLIENTS: u64 = 10_000;
 /// Every bucket is full again after this time.
@@ -61,8 +61,8 @@ struct Throttle {
     suppressed: u64,
 }
 
-/// Room in the queue for the events of one request.
-pub(super) struct Room {
+/// Reserves capacity in the queue for the events of one request.
+pub(super) struct QueuePermit {
     pub(super) class: Class,
     _reservations: [Reservation; 2],
 }
@@ -103,17 +103,19 @@ impl Quota {
         Ok(std::mem::take(&mut throttle.suppressed))
     }
 
-    pub(super) fn try_reserve(&self, bytes: usize) -> Option<Arc<Room>> {
+    pub(super) fn try_reserve(&self, bytes: usize) -> Option<Arc<QueuePermit>> {
         let reservations = [self.share.try_reserve(bytes)?, self.queue.try_reserve(bytes)?];
-        Some(Arc::new(Room { class: self.class, _reservations: reservations }))
+        Some(Arc::new(QueuePermit { class: self.class, _reservations: reservations }))
     }
 
-    /// Waits briefly for room.
-    pub(super) async fn reserve(&self, bytes: usize) -> Result<Arc<Room>> {
-        let full =
-            || Error::unavailable("the request was not run because the queue of the audit log is full");
-        let share = self.share.reserve(bytes, MAX_WAIT).await.ok_or_else(full)?;
-        let queue = self.queue.reserve(bytes, MAX_WAIT).await.ok_or_else(full)?;
-        Ok(Arc::new(Room { class: self.class, _reservations: [share, queue] }))
+    /// Waits briefly for capacity.
+    pub(super) async fn reserve(&self, bytes: usize) -> Result<Arc<QueuePermit>> {
+        let share = self.share.reserve(bytes, MAX_WAIT).await.ok_or_else(queue_full)?;
+        let queue = self.queue.reserve(bytes, MAX_WAIT).await.ok_or_else(queue_full)?;
+        Ok(Arc::new(QueuePermit { class: self.class, _reservations: [share, queue] }))
     }
+}
+
+fn queue_full() -> Error {
+    Error::unavailable("the request was not run because the queue of the audit log is full")
 }

@@ -16,9 +16,6 @@ pub(crate) const ID_TOKEN_HEADER: &str = "x-id-token";
 /// Starts the name of every account from the provider, where users may be able to choose their own names.
 const NAME_PREFIX: &str = "oidc:";
 
-/// Starts the message of a [`TokenError`].
-const INVALID_TOKEN: &str = "invalid token: ";
-
 impl Auth {
     /// Returns the OpenID Connect provider, if one is configured.
     pub fn oidc(&self) -> Option<&Arc<Provider>> {
@@ -28,8 +25,7 @@ impl Auth {
     /// Returns the account of a verified token. Its grants come from the current users file.
     pub fn oidc_account(&self, identity: &Identity) -> Account {
         let mut grants = self.group_grants(identity.groups.iter().map(String::as_str));
-        let is_ordinary = |id: &&String| *id != WILDCARD && TenantId::new(id).is_ok_and(|id| !id.is_audit());
-        let tenants: Vec<_> = identity.tenants.iter().filter(is_ordinary).cloned().collect();
+        let tenants: Vec<_> = identity.tenants.iter().filter(|id| is_ordinary_tenant(id)).cloned().collect();
         if !tenants.is_empty() {
             grants.extend(Grant::new(&tenants, self.config.oidc.tenant_permissions.clone(), &[]));
         }
@@ -46,17 +42,27 @@ impl Auth {
         id_token: Option<&HeaderValue>,
     ) -> Result<Option<Arc<Account>>, TokenError> {
         let Some(provider) = &self.oidc else { return Ok(None) };
+
         let mut result = provider.verify(bearer_token).await.map(|identity| self.oidc_account(&identity));
-        if let Some(id_token) = id_token.filter(|_| !result.as_ref().is_ok_and(Account::has_grants)) {
-            result = match (result, provider.verify(id_token.to_str().unwrap_or_default()).await) {
+        let has_grants = result.as_ref().is_ok_and(Account::has_grants);
+        if !has_grants && let Some(id_token) = id_token {
+            let id_result = provider.verify(id_token.to_str().unwrap_or_default()).await;
+            result = match (result, id_result) {
                 (_, Ok(identity)) => Ok(self.oidc_account(&identity)),
                 // The bearer token was not meant for us, so the ID token's error is the useful one.
                 (Err(TokenError::Malformed | TokenError::Issuer | TokenError::Audience), Err(e)) => Err(e),
                 (bearer, Err(_)) => bearer,
             };
         }
-        result.map(|account| Some(Arc::new(account))).inspect_err(|error| provider.record_rejection(*error))
+
+        let account = result.inspect_err(|error| provider.record_rejection(*error))?;
+        Ok(Some(Arc::new(account)))
     }
+}
+
+/// A claim can grant neither all tenants nor the audit log.
+fn is_ordinary_tenant(id: &str) -> bool {
+    id != WILDCARD && TenantId::new(id).is_ok_and(|tenant| !tenant.is_audit())
 }
 
 impl Identity {
@@ -70,13 +76,7 @@ impl From<TokenError> for ApiError {
         match error {
             // Log agents retry after 503, but drop their entries after 401.
             TokenError::Unavailable => Self::new(StatusCode::SERVICE_UNAVAILABLE, error.to_string()),
-            _ => Self::new(StatusCode::UNAUTHORIZED, format!("{INVALID_TOKEN}{error}")),
+            _ => Self::new(StatusCode::UNAUTHORIZED, format!("invalid token: {error}")),
         }
     }
-}
-
-/// Returns the `WWW-Authenticate` header (RFC 6750, section 3) if `error` is a [`TokenError`].
-pub(crate) fn challenge(error: &ApiError) -> Option<HeaderValue> {
-    let reason = error.message.strip_prefix(INVALID_TOKEN)?;
-    format!("Bearer realm=\"skald\", error=\"invalid_token\", error_description=\"{reason}\"").try_into().ok()
 }

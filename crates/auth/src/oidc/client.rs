@@ -7,16 +7,18 @@ use reqwest::RequestBuilder;
 use reqwest::redirect::Policy;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
-use skald_runtime::format_error_chain;
 use skald_runtime::tls::{Pem, Trust, client_config, system_roots};
 use url::Url;
 
 use super::OidcConfig;
+use super::error::{RefreshError, RequestError, SetupError};
 
 /// Deadline of a request, including its response body.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(5);
 /// Key sets, discovery documents and token responses have a few kilobytes.
 const MAX_RESPONSE_BYTES: usize = 1 << 20;
+/// How much of an unexpected issuer an error repeats.
+const MAX_QUOTED_ISSUER_CHARS: usize = 200;
 
 /// The provider's endpoints (OpenID Connect Discovery 1.0, section 3).
 ///
@@ -39,37 +41,54 @@ struct DiscoveryDocument {
     token_endpoint: Option<String>,
 }
 
+/// A response of the provider, read to its end.
+pub struct ProviderResponse {
+    /// The status code.
+    pub status: StatusCode,
+    /// The body, which may contain tokens.
+    pub body: Vec<u8>,
+}
+
 impl Discovery {
     /// Fetches the discovery document, and checks its issuer and URLs.
-    pub(super) async fn fetch(http: &reqwest::Client, config: &OidcConfig) -> Result<Self, String> {
+    pub(super) async fn fetch(http: &reqwest::Client, config: &OidcConfig) -> Result<Self, RefreshError> {
         let url = format!("{}/.well-known/openid-configuration", config.issuer.trim_end_matches('/'));
-        let document: DiscoveryDocument =
-            get_json(http, &url).await.map_err(|e| format!("discovery document: {e}"))?;
+        let document: DiscoveryDocument = get_json(http, &url).await.map_err(RefreshError::Discovery)?;
         if document.issuer != config.issuer {
-            return Err(format!(
-                "the provider calls itself {:?}, but auth.oidc.issuer is {:?}",
-                document.issuer.chars().take(200).collect::<String>(),
-                config.issuer
-            ));
+            return Err(RefreshError::WrongIssuer {
+                claimed: document.issuer.chars().take(MAX_QUOTED_ISSUER_CHARS).collect(),
+                configured: config.issuer.clone(),
+            });
         }
-        let parse = |name: &str, url: &str| config.parse_url(url).map_err(|e| format!("{name} {e}"));
-        let optional = |name: &str, url: Option<String>| url.map(|url| parse(name, &url)).transpose();
-        Ok(Self {
-            jwks_uri: parse("jwks_uri", &document.jwks_uri)?,
-            authorization_endpoint: optional("authorization_endpoint", document.authorization_endpoint)?,
-            token_endpoint: optional("token_endpoint", document.token_endpoint)?,
-        })
+
+        let mut discovery = Self {
+            jwks_uri: parse_endpoint(config, "jwks_uri", &document.jwks_uri)?,
+            authorization_endpoint: None,
+            token_endpoint: None,
+        };
+        if let Some(url) = &document.authorization_endpoint {
+            discovery.authorization_endpoint = Some(parse_endpoint(config, "authorization_endpoint", url)?);
+        }
+        if let Some(url) = &document.token_endpoint {
+            discovery.token_endpoint = Some(parse_endpoint(config, "token_endpoint", url)?);
+        }
+        Ok(discovery)
     }
 }
 
-pub(super) fn build(config: &OidcConfig) -> Result<reqwest::Client, String> {
+fn parse_endpoint(config: &OidcConfig, name: &'static str, url: &str) -> Result<Url, RefreshError> {
+    config.parse_url(url).map_err(|reason| RefreshError::InvalidEndpoint { name, reason })
+}
+
+/// Creates the client for all requests to the provider.
+pub(super) fn build(config: &OidcConfig) -> Result<reqwest::Client, SetupError> {
     let mut roots = system_roots();
     if !config.ca_file.as_os_str().is_empty() {
         roots.roots.clear();
-        let authorities = Pem::read("auth.oidc.ca_file", &config.ca_file);
-        authorities.and_then(|pem| pem.add_to(&mut roots)).map_err(|e| e.to_string())?;
+        Pem::read("auth.oidc.ca_file", &config.ca_file)?.add_to(&mut roots)?;
     }
-    let tls = client_config(Trust::SignedBy(roots), None).map_err(|e| e.to_string())?;
+    let tls = client_config(Trust::SignedBy(roots), None)?;
+
     let mut builder = reqwest::Client::builder()
         .user_agent(concat!("skald/", env!("CARGO_PKG_VERSION")))
         .tls_backend_preconfigured(tls)
@@ -79,32 +98,33 @@ pub(super) fn build(config: &OidcConfig) -> Result<reqwest::Client, String> {
     if config.is_local() {
         builder = builder.no_proxy();
     }
-    builder
-        .build()
-        .map_err(|e| format!("auth.oidc: failed to create HTTP client: {}", format_error_chain(&e)))
+    builder.build().map_err(SetupError::HttpClient)
 }
 
-pub(super) async fn get_json<T: DeserializeOwned>(http: &reqwest::Client, url: &str) -> Result<T, String> {
-    let (status, body) = send(http.get(url)).await?;
-    if status != StatusCode::OK {
-        return Err(format!("the provider returned {status}"));
+pub(super) async fn get_json<T: DeserializeOwned>(
+    http: &reqwest::Client,
+    url: &str,
+) -> Result<T, RequestError> {
+    let response = send(http.get(url)).await?;
+    if response.status != StatusCode::OK {
+        return Err(RequestError::Status(response.status));
     }
-    serde_json::from_slice(&body).map_err(|e| format!("invalid response: {e}"))
+    serde_json::from_slice(&response.body).map_err(RequestError::InvalidJson)
 }
 
-/// Sends a request to the provider, and returns the status and the body.
+/// Sends a request to the provider, and reads the response.
 ///
 /// # Errors
 /// Fails if the provider is unreachable or slow, or if the body exceeds 1 MiB.
-pub async fn send(request: RequestBuilder) -> Result<(StatusCode, Vec<u8>), String> {
-    let describe = |e: reqwest::Error| format_error_chain(&e.without_url());
-    let mut response = request.send().await.map_err(describe)?;
+pub async fn send(request: RequestBuilder) -> Result<ProviderResponse, RequestError> {
+    let mut response = request.send().await?;
+
     let mut body = Vec::new();
-    while let Some(chunk) = response.chunk().await.map_err(describe)? {
+    while let Some(chunk) = response.chunk().await? {
         if body.len() + chunk.len() > MAX_RESPONSE_BYTES {
-            return Err(format!("the response is larger than {MAX_RESPONSE_BYTES} bytes"));
+            return Err(RequestError::TooLarge(MAX_RESPONSE_BYTES));
         }
         body.extend_from_slice(&chunk);
     }
-    Ok((response.status(), body))
+    Ok(ProviderResponse { status: response.status(), body })
 }

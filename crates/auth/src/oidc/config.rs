@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use skald_secret::Secret;
 use url::{Host, Url};
 
+use super::error::{ConfigError, UrlError};
 use crate::Permission;
 use crate::signin::parse_redirect_url;
 
@@ -77,52 +78,64 @@ impl OidcConfig {
     /// Validates the settings without reading files or contacting the provider.
     ///
     /// # Errors
-    /// Returns a message that names the invalid setting.
-    pub fn validate(&self) -> Result<(), String> {
-        self.check().map_err(|reason| format!("auth.oidc.{reason}"))
+    /// Returns the first invalid setting.
+    pub fn validate(&self) -> Result<(), ConfigError> {
+        if *self == Self::default() {
+            return Ok(());
+        }
+
+        self.validate_issuer()?;
+        self.validate_client()?;
+
+        if self.keys_refresh_period < Duration::from_secs(1) {
+            return Err(ConfigError::ShortRefreshPeriod);
+        }
+        if self.tenant_permissions.is_empty() || self.tenant_permissions.contains(&Permission::Operate) {
+            return Err(ConfigError::InvalidTenantPermissions);
+        }
+        if self.name_claim.is_empty() {
+            return Err(ConfigError::EmptyNameClaim);
+        }
+        Ok(())
     }
 
-    fn check(&self) -> Result<(), String> {
-        let require = |condition: bool, reason: &str| if condition { Ok(()) } else { Err(reason.to_owned()) };
-        if !self.is_enabled() {
-            // An issuer from an unset environment variable must not silently disable authentication.
-            return require(
-                *self == Self::default(),
-                "issuer is required by the other settings of auth.oidc",
-            );
+    fn validate_issuer(&self) -> Result<(), ConfigError> {
+        // An issuer from an unset environment variable must not silently disable authentication.
+        if self.issuer.is_empty() {
+            return Err(ConfigError::MissingIssuer);
         }
-        let issuer = self.parse_url(&self.issuer).map_err(|reason| format!("issuer {reason}"))?;
-        require(
-            issuer.query().is_none() && issuer.fragment().is_none(),
-            "issuer must not have a query or a fragment",
-        )?;
-        require(
-            !self.audiences.is_empty() || !self.client_id.is_empty(),
-            "audiences or auth.oidc.client_id is required, so that tokens for other services are refused",
-        )?;
-        require(!self.audiences.iter().any(String::is_empty), "audiences must not contain an empty string")?;
-        require(
-            self.client_secret.is_empty() || self.client_secret_file.as_os_str().is_empty(),
-            "client_secret and auth.oidc.client_secret_file are mutually exclusive",
-        )?;
-        require(
-            self.redirect_url.is_empty() || parse_redirect_url(&self.redirect_url).is_some(),
-            "redirect_url must be an HTTP or HTTPS URL without credentials that ends with /auth/callback",
-        )?;
-        require(self.scopes.iter().any(|scope| scope == "openid"), "scopes must contain openid")?;
-        require(
-            self.keys_refresh_period >= Duration::from_secs(1),
-            "keys_refresh_period must be at least 1s",
-        )?;
-        require(
-            !self.tenant_permissions.is_empty() && !self.tenant_permissions.contains(&Permission::Operate),
-            "tenant_permissions must list permissions other than operate",
-        )?;
-        require(!self.name_claim.is_empty(), "name_claim must not be empty")
+
+        let issuer = self.parse_url(&self.issuer).map_err(ConfigError::InvalidIssuer)?;
+        if issuer.query().is_some() || issuer.fragment().is_some() {
+            return Err(ConfigError::IssuerWithQuery);
+        }
+        Ok(())
+    }
+
+    /// Validates the settings that identify this service to the provider.
+    fn validate_client(&self) -> Result<(), ConfigError> {
+        if self.audiences.is_empty() && self.client_id.is_empty() {
+            return Err(ConfigError::MissingAudience);
+        }
+        if self.audiences.iter().any(String::is_empty) {
+            return Err(ConfigError::EmptyAudience);
+        }
+
+        if !self.client_secret.is_empty() && !self.client_secret_file.as_os_str().is_empty() {
+            return Err(ConfigError::TwoClientSecrets);
+        }
+        if !self.redirect_url.is_empty() && parse_redirect_url(&self.redirect_url).is_none() {
+            return Err(ConfigError::InvalidRedirectUrl);
+        }
+        if !self.scopes.iter().any(|scope| scope == "openid") {
+            return Err(ConfigError::MissingOpenidScope);
+        }
+        Ok(())
     }
 
     pub(super) fn accepts_audience(&self, audience: &str) -> bool {
-        !audience.is_empty() && (audience == self.client_id || self.audiences.iter().any(|a| a == audience))
+        let is_listed = self.audiences.iter().any(|listed| listed == audience);
+        !audience.is_empty() && (is_listed || audience == self.client_id)
     }
 
     /// Returns `true` if the provider runs on this machine.
@@ -130,17 +143,17 @@ impl OidcConfig {
         Url::parse(&self.issuer).is_ok_and(|issuer| is_loopback(&issuer))
     }
 
-    /// Parses a URL of the provider, and checks that it is safe to use. The error omits the URL, which may
-    /// contain a password.
-    pub(super) fn parse_url(&self, text: &str) -> Result<Url, &'static str> {
-        let url = Url::parse(text).map_err(|_| "is not a valid URL")?;
+    /// Parses a URL of the provider, and checks that it is safe to use.
+    pub(super) fn parse_url(&self, text: &str) -> Result<Url, UrlError> {
+        let url = Url::parse(text).map_err(|_| UrlError::Malformed)?;
         if !url.username().is_empty() || url.password().is_some() {
-            return Err("must not contain credentials");
+            return Err(UrlError::HasCredentials);
         }
+
         match url.scheme() {
             "https" => Ok(url),
             "http" if self.insecure_allow_http || (self.is_local() && is_loopback(&url)) => Ok(url),
-            _ => Err("must use https, unless it is on loopback or auth.oidc.insecure_allow_http is set"),
+            _ => Err(UrlError::Insecure),
         }
     }
 }

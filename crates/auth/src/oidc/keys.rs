@@ -39,25 +39,21 @@ impl KeySet {
     /// Checks that a key of this set signed `token`. Keys that the token itself offers, in the headers `jwk`,
     /// `jku`, `x5c` and `x5u`, are never used.
     pub(super) fn verify(&self, token: &UnverifiedToken<'_>) -> Result<(), TokenError> {
-        // The library would check the claims against the system clock, so `token` checks them instead.
-        let mut signature_only = Validation::new(token.algorithm);
-        signature_only.required_spec_claims.clear();
-        signature_only.validate_exp = false;
-        signature_only.validate_aud = false;
-
-        let named = || self.0.iter().filter(|key| token.key_id.is_none() || key.id == token.key_id);
-        let suitable = || named().filter(|key| key.algorithms.contains(&token.algorithm));
-        let has_signed =
-            |key: &Key| jsonwebtoken::decode::<IgnoredAny>(token.text, &key.public, &signature_only).is_ok();
-        if suitable().take(MAX_KEYS_PER_TOKEN).any(has_signed) {
-            Ok(())
-        } else if suitable().next().is_some() {
-            Err(TokenError::Signature)
-        } else if named().next().is_some() {
-            Err(TokenError::Algorithm)
-        } else {
-            Err(TokenError::UnknownKey)
+        let mut candidates: Vec<&Key> = self.0.iter().collect();
+        if token.key_id.is_some() {
+            candidates.retain(|key| key.id == token.key_id);
         }
+        if candidates.is_empty() {
+            return Err(TokenError::UnknownKey);
+        }
+
+        candidates.retain(|key| key.algorithms.contains(&token.algorithm));
+        if candidates.is_empty() {
+            return Err(TokenError::Algorithm);
+        }
+
+        let is_signed = candidates.iter().take(MAX_KEYS_PER_TOKEN).any(|key| key.has_signed(token));
+        if is_signed { Ok(()) } else { Err(TokenError::Signature) }
     }
 }
 
@@ -65,29 +61,52 @@ impl Key {
     /// Returns `None` unless `value` is a supported public key for signatures.
     fn parse(value: &Value) -> Option<Self> {
         let jwk = Jwk::deserialize(value).ok()?;
-        let common = &jwk.common;
-        if common.public_key_use.as_ref().is_some_and(|usage| *usage != PublicKeyUse::Signature)
-            || common.key_operations.as_ref().is_some_and(|all| !all.contains(&KeyOperations::Verify))
-        {
+        if !is_for_signatures(&jwk) {
             return None;
         }
-        let mut algorithms = match &jwk.algorithm {
-            AlgorithmParameters::RSA(_) => AlgorithmFamily::Rsa.algorithms().to_vec(),
-            AlgorithmParameters::EllipticCurve(key) => match key.curve {
-                EllipticCurve::P256 => vec![Algorithm::ES256],
-                EllipticCurve::P384 => vec![Algorithm::ES384],
-                _ => return None,
-            },
-            AlgorithmParameters::OctetKeyPair(key) if key.curve == EllipticCurve::Ed25519 => {
-                vec![Algorithm::EdDSA]
-            }
-            // This includes symmetric keys: anyone who can fetch the set could sign with them.
-            _ => return None,
-        };
-        if let Some(only) = common.key_algorithm {
-            let only = Algorithm::try_from(only).ok()?;
-            algorithms.retain(|algorithm| *algorithm == only);
+
+        let mut algorithms = supported_algorithms(&jwk.algorithm)?.to_vec();
+        if let Some(declared) = jwk.common.key_algorithm {
+            let declared = Algorithm::try_from(declared).ok()?;
+            algorithms.retain(|algorithm| *algorithm == declared);
         }
-        Some(Self { id: common.key_id.clone(), algorithms, public: DecodingKey::from_jwk(&jwk).ok()? })
+
+        let public = DecodingKey::from_jwk(&jwk).ok()?;
+        Some(Self { id: jwk.common.key_id, algorithms, public })
+    }
+
+    fn has_signed(&self, token: &UnverifiedToken<'_>) -> bool {
+        // The library would check the claims against the system clock, so `token` checks them instead.
+        let mut signature_only = Validation::new(token.algorithm);
+        signature_only.required_spec_claims.clear();
+        signature_only.validate_exp = false;
+        signature_only.validate_aud = false;
+
+        jsonwebtoken::decode::<IgnoredAny>(token.text, &self.public, &signature_only).is_ok()
+    }
+}
+
+/// Returns `false` if `use` or `key_ops` reserves the key for another purpose.
+fn is_for_signatures(jwk: &Jwk) -> bool {
+    let usage = jwk.common.public_key_use.as_ref();
+    let operations = jwk.common.key_operations.as_ref();
+    usage.is_none_or(|usage| *usage == PublicKeyUse::Signature)
+        && operations.is_none_or(|operations| operations.contains(&KeyOperations::Verify))
+}
+
+/// Returns the algorithms that match a key's type and curve.
+fn supported_algorithms(parameters: &AlgorithmParameters) -> Option<&'static [Algorithm]> {
+    match parameters {
+        AlgorithmParameters::RSA(_) => Some(AlgorithmFamily::Rsa.algorithms()),
+        AlgorithmParameters::EllipticCurve(key) => match key.curve {
+            EllipticCurve::P256 => Some(&[Algorithm::ES256]),
+            EllipticCurve::P384 => Some(&[Algorithm::ES384]),
+            _ => None,
+        },
+        AlgorithmParameters::OctetKeyPair(key) if key.curve == EllipticCurve::Ed25519 => {
+            Some(&[Algorithm::EdDSA])
+        }
+        // This includes symmetric keys: anyone who can fetch the set could sign with them.
+        _ => None,
     }
 }

@@ -176,7 +176,7 @@ fn validates_settings() {
         (json!({"keys_refresh_period": "0s"}), "keys_refresh_period must"),
         (json!({"tenant_permissions": ["read", "operate"]}), "tenant_permissions must"),
     ] {
-        let error = validate(&changes).unwrap_err();
+        let error = validate(&changes).unwrap_err().to_string();
         assert!(error.starts_with(&format!("auth.oidc.{expected}")) && !error.contains("hunter2"), "{error}");
     }
 }
@@ -189,8 +189,10 @@ fn reads_files_of_settings() {
         let settings = json!({"issuer": "https://id.example.com", "client_id": "ui", setting: file});
         Provider::new(&serde_json::from_value(settings).unwrap(), Arc::new(skald_runtime::SystemClock))
     };
-    assert!(load("client_secret_file").err().unwrap().starts_with("auth.oidc.client_secret_file"));
+    assert!(
+        load("client_secret_file").err().unwrap().to_string().starts_with("auth.oidc.client_secret_file")
+    );
     std::fs::write(&file, "hunter2\n").unwrap();
     assert_eq!(load("client_secret_file").unwrap().unwrap().client_secret(), Some(&Secret::new("hunter2")));
-    assert!(load("ca_file").err().unwrap().contains("auth.oidc.ca_file"));
+    assert!(load("ca_file").err().unwrap().to_string().contains("auth.oidc.ca_file"));
 }

@@ -1,5 +1,7 @@
 //! JSON Web Tokens (RFC 7519): their claims, and the reasons to reject them. Pure.
 
+use std::time::Duration;
+
 use base64::Engine as _;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use jsonwebtoken::{Algorithm, AlgorithmFamily};
@@ -7,6 +9,7 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 use skald_model::Timestamp;
+use skald_model::time::{SECOND, TimestampExt as _};
 
 use super::OidcConfig;
 use super::keys::KeySet;
@@ -15,8 +18,8 @@ use super::keys::KeySet;
 const MAX_TOKEN_BYTES: usize = 32 << 10;
 /// OpenID Connect limits `sub` to this length.
 const MAX_NAME_BYTES: usize = 255;
-/// Tolerated difference between the provider's clock and ours, in nanoseconds.
-pub(super) const LEEWAY: Timestamp = 30_000_000_000;
+/// Tolerated difference between the provider's clock and ours.
+const LEEWAY: Duration = Duration::from_secs(30);
 
 /// The claims of a token.
 pub type Claims = Map<String, Value>;
@@ -119,12 +122,19 @@ impl<'a> UnverifiedToken<'a> {
         if text.len() > MAX_TOKEN_BYTES {
             return Err(TokenError::TooLarge);
         }
-        let [header, claims, _] = text.splitn(4, '.').collect::<Vec<_>>()[..] else {
+
+        let parts: Vec<_> = text.splitn(4, '.').collect();
+        let [header, claims, _signature] = parts[..] else {
             return Err(TokenError::Malformed);
         };
-        let (header, claims): (Header, Claims) = (decode_part(header)?, decode_part(claims)?);
-        let algorithm = header.alg.parse::<Algorithm>().ok().filter(|a| a.family() != AlgorithmFamily::Hmac);
-        let algorithm = algorithm.ok_or(TokenError::Algorithm)?;
+        let header: Header = decode_part(header)?;
+        let claims: Claims = decode_part(claims)?;
+
+        let algorithm: Algorithm = header.alg.parse().map_err(|_| TokenError::Algorithm)?;
+        if algorithm.family() == AlgorithmFamily::Hmac {
+            return Err(TokenError::Algorithm);
+        }
+
         if claims.get("iss").and_then(Value::as_str) != Some(&config.issuer) {
             return Err(TokenError::Issuer);
         }
@@ -135,31 +145,32 @@ impl<'a> UnverifiedToken<'a> {
         if claims.contains_key("events") {
             return Err(TokenError::Malformed);
         }
+
         Ok(Self { text, algorithm, key_id: header.kid, claims })
     }
 
     /// Checks the signature and reads the claims. The caller must call [`Identity::check_time`].
     pub(super) fn verify(&self, keys: &KeySet, config: &OidcConfig) -> Result<Identity, TokenError> {
         keys.verify(self)?;
+
         let claims = &self.claims;
-        let uses_email =
-            [&config.name_claim, &config.groups_claim, &config.tenants_claim].iter().any(|c| *c == "email");
-        // Some providers send the flag as a string.
-        let is_unverified = claims.get("email_verified").is_some_and(|flag| flag != true && flag != "true");
-        if uses_email && is_unverified {
+        if relies_on_unverified_email(claims, config) {
             return Err(TokenError::UnverifiedEmail);
         }
+
         let name = find_claim(claims, &config.name_claim).and_then(Value::as_str).unwrap_or_default();
         if name.is_empty() || name.len() > MAX_NAME_BYTES || name.contains(char::is_control) {
             return Err(TokenError::NoName);
         }
-        let list = |path: &str| strings(find_claim(claims, path)).map(str::to_owned).collect();
+
+        let expiry = time_claim(claims, "exp")?.ok_or(TokenError::NoExpiry)?;
+        let not_before = time_claim(claims, "nbf")?.unwrap_or(0);
         Ok(Identity {
             name: name.to_owned(),
-            groups: list(&config.groups_claim),
-            tenants: list(&config.tenants_claim),
-            expires_at: time_claim(claims, "exp")?.ok_or(TokenError::NoExpiry)?.saturating_add(LEEWAY),
-            not_before: time_claim(claims, "nbf")?.unwrap_or(0).saturating_sub(LEEWAY),
+            groups: list_claim(claims, &config.groups_claim),
+            tenants: list_claim(claims, &config.tenants_claim),
+            expires_at: expiry.plus(LEEWAY),
+            not_before: not_before.minus(LEEWAY),
             claims: claims.clone(),
         })
     }
@@ -182,11 +193,23 @@ fn decode_part<T: DeserializeOwned>(part: &str) -> Result<T, TokenError> {
     serde_json::from_slice(&json).map_err(|_| TokenError::Malformed)
 }
 
+fn relies_on_unverified_email(claims: &Claims, config: &OidcConfig) -> bool {
+    let used_claims = [&config.name_claim, &config.groups_claim, &config.tenants_claim];
+    let uses_email = used_claims.into_iter().any(|name| name == "email");
+    // Some providers send the flag as a string.
+    let is_unverified = claims.get("email_verified").is_some_and(|flag| flag != true && flag != "true");
+    uses_email && is_unverified
+}
+
+fn list_claim(claims: &Claims, path: &str) -> Vec<String> {
+    strings(find_claim(claims, path)).map(str::to_owned).collect()
+}
+
 /// Reads a claim in seconds since the Unix epoch. A value that is out of range saturates.
 fn time_claim(claims: &Claims, name: &str) -> Result<Option<Timestamp>, TokenError> {
     let Some(value) = claims.get(name) else { return Ok(None) };
     let seconds = value.as_f64().ok_or(TokenError::Malformed)? as Timestamp;
-    Ok(Some(seconds.saturating_mul(1_000_000_000)))
+    Ok(Some(seconds.saturating_mul(SECOND)))
 }
 
 /// Finds the claim at `path`, in which a dot either descends into an object or is part of a name, as in
@@ -195,8 +218,14 @@ fn find_claim<'a>(claims: &'a Claims, path: &str) -> Option<&'a Value> {
     if path.is_empty() {
         return None;
     }
-    let descend = |dot: usize| find_claim(claims.get(&path[..dot])?.as_object()?, &path[dot + 1..]);
-    claims.get(path).or_else(|| path.rmatch_indices('.').find_map(|(dot, _)| descend(dot)))
+    if let Some(claim) = claims.get(path) {
+        return Some(claim);
+    }
+
+    path.rmatch_indices('.').find_map(|(dot, _)| {
+        let nested = claims.get(&path[..dot])?.as_object()?;
+        find_claim(nested, &path[dot + 1..])
+    })
 }
 
 /// Returns the strings of a claim that is a string or an array.

@@ -3,6 +3,7 @@
 use argon2::password_hash::rand_core::{OsRng, RngCore as _};
 use base64::Engine as _;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD as BASE64;
+use serde_json::Value;
 use sha2::{Digest as _, Sha256};
 
 use crate::oidc::Claims;
@@ -22,7 +23,9 @@ impl Attempt {
     pub(super) fn new(next: &str) -> Self {
         let mut secret = [0; 32];
         OsRng.fill_bytes(&mut secret);
-        Self { secret, next: if next.len() <= MAX_NEXT_BYTES { next } else { "/" }.to_owned() }
+
+        let next = if next.len() <= MAX_NEXT_BYTES { next } else { "/" };
+        Self { secret, next: next.to_owned() }
     }
 
     /// Returns `None` unless `value` holds the attempt that has `state`.
@@ -56,10 +59,11 @@ impl Attempt {
 
     /// Returns `true` if the ID token with `claims` was issued for this attempt and client.
     pub(super) fn accepts(&self, claims: &Claims, client_id: &str) -> bool {
-        let is_for_client = claims.get("aud").is_some_and(|audience| match audience.as_array() {
-            Some(audiences) => audiences.iter().any(|audience| audience == client_id),
-            None => audience == client_id,
-        });
+        let is_for_client = match claims.get("aud") {
+            Some(Value::Array(audiences)) => audiences.iter().any(|audience| audience == client_id),
+            Some(audience) => audience == client_id,
+            None => false,
+        };
         is_for_client && claims.get("nonce").is_some_and(|nonce| nonce == self.nonce().as_str())
     }
 

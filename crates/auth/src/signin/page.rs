@@ -17,11 +17,12 @@ const STYLE: &str = "\
     h1 { font-size: 17px } p { overflow-wrap: anywhere } p::first-letter { text-transform: uppercase }\
     a { margin-right: 16px; color: light-dark(#155e63, #67c1b8) }";
 
-/// `next` is the page that the user had opened.
+/// Renders `error`, with a link that signs in again and then leads to `next`.
 pub(super) fn failure(site: &Site, next: &str, error: &ApiError) -> Response {
     let message = escape(&error.message);
     let retry = escape(site.login_url(next).as_str());
     let password = escape(site.page_url("/?login=password").as_str());
+
     let html = format!(
         r#"<!doctype html>
 <html lang="en">
@@ -37,6 +38,7 @@ pub(super) fn failure(site: &Site, next: &str, error: &ApiError) -> Response {
 </html>
 "#
     );
+
     // The URL of this page may contain an authorization code.
     let headers = [
         (header::CONTENT_SECURITY_POLICY, CONTENT_SECURITY_POLICY),

@@ -1,5 +1,7 @@
 //! This server as a browser sees it through reverse proxies: its URLs and its cookies. Pure.
 
+use std::time::Duration;
+
 use axum::response::Response;
 use http::request::Parts;
 use http::{HeaderMap, HeaderValue, header};
@@ -51,13 +53,18 @@ impl Site {
 
     /// Resolves a path and query that are relative to the path prefix. The result is always within this site.
     pub(super) fn page_url(&self, target: &str) -> Url {
-        let url = target.strip_prefix('/').and_then(|rest| Url::parse(&format!("{}{rest}", self.root)).ok());
-        let url = url.filter(|url| url.as_str().starts_with(self.root.as_str()));
-        let mut url = url.unwrap_or_else(|| self.root.clone());
+        let mut url = self.resolve(target).unwrap_or_else(|| self.root.clone());
         if self.has_own_prefix && url.path() == self.root.path() {
             url.set_path(self.path());
         }
         url
+    }
+
+    /// Returns `None` if `target` is not an absolute path, or leaves this site.
+    fn resolve(&self, target: &str) -> Option<Url> {
+        let relative = target.strip_prefix('/')?;
+        let url = Url::parse(&format!("{}{relative}", self.root)).ok()?;
+        url.as_str().starts_with(self.root.as_str()).then_some(url)
     }
 
     /// Returns the path prefix without a trailing slash, or `/` if there is none.
@@ -68,10 +75,16 @@ impl Site {
 
 /// Returns the root of the site whose callback is at `text`, or `None` if that is not such a URL.
 pub(crate) fn parse_redirect_url(text: &str) -> Option<Url> {
-    let url = Url::parse(text.strip_suffix(CALLBACK_PATH).filter(|root| root.ends_with('/'))?).ok()?;
+    let root = text.strip_suffix(CALLBACK_PATH)?;
+    if !root.ends_with('/') {
+        return None;
+    }
+
+    let url = Url::parse(root).ok()?;
+    let is_http = matches!(url.scheme(), "http" | "https");
     // Rules out credentials, a query and a fragment. A semicolon would end the `Path` of a cookie.
     let is_plain = url.as_str() == format!("{}{}", url.origin().ascii_serialization(), url.path());
-    (matches!(url.scheme(), "http" | "https") && is_plain && !url.path().contains(';')).then_some(url)
+    (is_http && is_plain && !url.path().contains(';')).then_some(url)
 }
 
 /// The cookies of a request, and the changes that its response makes. Reads do not see the changes.
@@ -79,9 +92,25 @@ pub(super) struct Cookies<'a> {
     /// Starts the name of each cookie.
     prefix: &'static str,
     attributes: String,
-    /// Names without `prefix`, and values.
-    received: Vec<(&'a str, &'a str)>,
+    received: Vec<Cookie<'a>>,
     changes: Vec<HeaderValue>,
+}
+
+/// A cookie of the request.
+#[derive(Clone, Copy)]
+struct Cookie<'a> {
+    /// Without the common prefix.
+    name: &'a str,
+    value: &'a str,
+}
+
+impl<'a> Cookie<'a> {
+    /// Parses `name=value`. Returns `None` unless the name starts with `prefix`.
+    fn parse(pair: &'a [u8], prefix: &str) -> Option<Self> {
+        let pair = str::from_utf8(pair).ok()?.trim();
+        let (name, value) = pair.strip_prefix(prefix)?.split_once('=')?;
+        Some(Self { name, value })
+    }
 }
 
 impl<'a> Cookies<'a> {
@@ -90,15 +119,16 @@ impl<'a> Cookies<'a> {
         // `__Host-` keeps sibling subdomains from planting a session. Browsers allow it only with `Path=/`.
         let prefix = if is_secure && site.path() == "/" { "__Host-skald_" } else { "skald_" };
         let secure = if is_secure { "; Secure" } else { "" };
-        // The cookies of other applications on the same host may not be ASCII.
-        let pairs = headers.get_all(header::COOKIE).iter().flat_map(|v| v.as_bytes().split(|&b| b == b';'));
-        let parse = |pair: &'a [u8]| str::from_utf8(pair).ok()?.trim().strip_prefix(prefix)?.split_once('=');
-        Self {
-            prefix,
-            attributes: format!("Path={}; HttpOnly; SameSite=Lax{secure}", site.path()),
-            received: pairs.filter_map(parse).collect(),
-            changes: Vec::new(),
+        let attributes = format!("Path={}; HttpOnly; SameSite=Lax{secure}", site.path());
+
+        let mut received = Vec::new();
+        for line in headers.get_all(header::COOKIE) {
+            // The cookies of other applications on the same host may not be ASCII.
+            let pairs = line.as_bytes().split(|&byte| byte == b';');
+            received.extend(pairs.filter_map(|pair| Cookie::parse(pair, prefix)));
         }
+
+        Self { prefix, attributes, received, changes: Vec::new() }
     }
 
     pub(super) fn get(&self, name: &str) -> Option<String> {
@@ -106,17 +136,18 @@ impl<'a> Cookies<'a> {
         (!value.is_empty()).then_some(value)
     }
 
-    /// Stores a value of URL-safe characters. Without `seconds`, it lasts until the browser is closed.
-    pub(super) fn set(&mut self, name: &str, value: &str, seconds: Option<u32>) -> Result<(), ApiError> {
+    /// Stores a value of URL-safe characters. Without `max_age`, it lasts until the browser is closed.
+    pub(super) fn set(&mut self, name: &str, value: &str, max_age: Option<Duration>) -> Result<(), ApiError> {
         let limit = CHUNK_BYTES * MAX_CHUNKS;
         if value.len() > limit {
             return Err(ApiError::bad_request(format!("{} bytes exceed the limit of {limit}", value.len())));
         }
+
         let mut chunks = value.as_bytes().chunks(CHUNK_BYTES);
         for name in chunk_names(name) {
             match chunks.next() {
-                Some(chunk) => self.write(&name, &String::from_utf8_lossy(chunk), seconds),
-                None if self.chunk(&name).is_some() => self.write(&name, "", Some(0)),
+                Some(chunk) => self.write(&name, &String::from_utf8_lossy(chunk), max_age),
+                None if self.chunk(&name).is_some() => self.expire(&name),
                 None => {}
             }
         }
@@ -126,17 +157,20 @@ impl<'a> Cookies<'a> {
     pub(super) fn remove(&mut self, name: &str) {
         for name in chunk_names(name) {
             if self.chunk(&name).is_some() {
-                self.write(&name, "", Some(0));
+                self.expire(&name);
             }
         }
     }
 
     /// Removes the cookies whose names start with `prefix`, if together they exceed `max_bytes`.
     pub(super) fn limit(&mut self, prefix: &str, max_bytes: usize) {
-        let matching: Vec<_> = self.received.iter().copied().filter(|(n, _)| n.starts_with(prefix)).collect();
-        if matching.iter().map(|(name, value)| name.len() + value.len()).sum::<usize>() > max_bytes {
-            for (name, _) in matching.into_iter().take(MAX_REMOVALS) {
-                self.write(name, "", Some(0));
+        let mut matching = self.received.clone();
+        matching.retain(|cookie| cookie.name.starts_with(prefix));
+
+        let bytes: usize = matching.iter().map(|cookie| cookie.name.len() + cookie.value.len()).sum();
+        if bytes > max_bytes {
+            for cookie in matching.iter().take(MAX_REMOVALS) {
+                self.expire(cookie.name);
             }
         }
     }
@@ -151,12 +185,18 @@ impl<'a> Cookies<'a> {
     }
 
     fn chunk(&self, name: &str) -> Option<&'a str> {
-        self.received.iter().find(|(other, _)| *other == name).map(|(_, value)| *value)
+        self.received.iter().find(|cookie| cookie.name == name).map(|cookie| cookie.value)
     }
 
-    fn write(&mut self, name: &str, value: &str, seconds: Option<u32>) {
-        let max_age = seconds.map(|seconds| format!("; Max-Age={seconds}")).unwrap_or_default();
-        let cookie = format!("{}{name}={value}; {}{max_age}", self.prefix, self.attributes);
+    fn expire(&mut self, name: &str) {
+        self.write(name, "", Some(Duration::ZERO));
+    }
+
+    fn write(&mut self, name: &str, value: &str, max_age: Option<Duration>) {
+        let mut cookie = format!("{}{name}={value}; {}", self.prefix, self.attributes);
+        if let Some(max_age) = max_age {
+            cookie += &format!("; Max-Age={}", max_age.as_secs());
+        }
         self.changes.extend(HeaderValue::try_from(cookie));
     }
 }

@@ -78,7 +78,7 @@ async fn keeps_keys_while_provider_fails() {
         let second = Signer::new("ES256", "second");
         fixture.publish(&[&second.jwk]);
         fault(&mut fixture.served.lock());
-        let error = fixture.provider.refresh().await.unwrap_err();
+        let error = fixture.provider.refresh().await.unwrap_err().to_string();
         assert!(error.contains(expected), "{error}");
         assert_eq!(fixture.provider.metrics.refresh_failures.get(), 1);
         let new = second.sign(&fixture.claims(&json!({})));
