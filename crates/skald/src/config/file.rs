@@ -1,5 +1,6 @@
 //! A parsed configuration file, which knows the line of each key.
 
+use std::fmt::Display;
 use std::path::Path;
 
 use serde::Deserialize as _;
@@ -9,9 +10,12 @@ use skald_config::yaml::{self, Node, Options};
 
 use super::{Error, Sources, read_file};
 
+/// A configuration file or a file of per-tenant overrides.
 pub(super) struct ConfigFile {
     pub(super) name: String,
     root: Node,
+    /// Whether references to environment variables were replaced.
+    pub(super) is_expanded: bool,
     /// About the variables that were expanded.
     pub(super) warnings: Vec<String>,
 }
@@ -24,26 +28,34 @@ impl ConfigFile {
             return Self::parse(path, &text);
         }
 
-        let lookup = |name: &str| {
-            sources.environment.iter().find(|(key, _)| key == name).map(|(_, value)| value.clone())
-        };
+        let environment = &sources.environment;
+        let expanded = expand(&text, Dialect::Server, &|name| {
+            environment.iter().find(|(key, _)| key == name).map(|(_, value)| value.clone())
+        });
         let Expanded { text, warnings } =
-            expand(&text, Dialect::Server, &lookup).map_err(|e| Error(format!("{}: {e}", path.display())))?;
-        Ok(Self { warnings, ..Self::parse(path, &text)? })
+            expanded.map_err(|error| Error::Expand { path: path.to_owned(), error })?;
+        Ok(Self { is_expanded: true, warnings, ..Self::parse(path, &text)? })
     }
 
     pub(super) fn parse(path: &Path, text: &str) -> Result<Self, Error> {
         let name = path.display().to_string();
-        let root = yaml::parse(text, Options::default()).map_err(|e| Error(format!("{name}: {e}")))?;
-        Ok(Self { name, root, warnings: Vec::new() })
+        let root = yaml::parse(text, Options::default())
+            .map_err(|error| Error::Yaml { file: name.clone(), error })?;
+        Ok(Self { name, root, is_expanded: false, warnings: Vec::new() })
     }
 
     /// Returns the top-level mapping, without the keys whose value is null.
     pub(super) fn to_tree(&self) -> Result<Value, Error> {
-        let mut tree =
-            Value::Object(Map::deserialize(&self.root).map_err(|e| Error(format!("{}: {e}", self.name)))?);
+        let map =
+            Map::deserialize(&self.root).map_err(|error| Error::Yaml { file: self.name.clone(), error })?;
+        let mut tree = Value::Object(map);
         remove_nulls(&mut tree);
         Ok(tree)
+    }
+
+    /// Returns `problem` as an error in this file, with the line of each key that it names.
+    pub(super) fn error(&self, problem: impl Display) -> Error {
+        self.locate(format_args!("{}: {problem}", self.name), |_| false)
     }
 
     /// Adds the file name and line number to each line of `error` that names a key of this file. Skips the dotted keys
@@ -51,9 +63,11 @@ impl ConfigFile {
     ///
     /// Settings are validated after the layers are merged, by crates that know nothing of files. All that their messages
     /// have in common is the key.
-    pub(super) fn locate(&self, error: &Error, is_overridden: impl Fn(&str) -> bool) -> Error {
+    pub(super) fn locate(&self, error: impl Display, is_overridden: impl Fn(&str) -> bool) -> Error {
         let prefix = format!("{}: ", self.name);
-        let lines = error.0.lines().map(|line| {
+        let text = error.to_string();
+
+        let lines = text.lines().map(|line| {
             let message = line.strip_prefix(&prefix).unwrap_or(line);
             match self.find_key(message) {
                 Some(key) if line.starts_with(&prefix) || !is_overridden(&key.path.join(".")) => {
@@ -62,7 +76,7 @@ impl ConfigFile {
                 _ => line.to_owned(),
             }
         });
-        Error(lines.collect::<Vec<_>>().join("\n"))
+        Error::Annotated(lines.collect())
     }
 
     /// Returns the first of the most deeply nested keys in `message`.
@@ -71,10 +85,12 @@ impl ConfigFile {
         let statement = message.split(';').next()?;
         let words: Vec<_> =
             statement.split(|c| " .:,()".contains(c)).filter(|word| !word.is_empty()).collect();
+
         let keys = (0..words.len()).rev().map(|start| self.descend(&words[start..]));
         keys.max_by_key(|key| key.path.len()).filter(|key| !key.path.is_empty())
     }
 
+    /// Follows `words` from the root for as long as they are keys.
     fn descend<'a>(&self, words: &[&'a str]) -> Key<'a> {
         let mut found = Key { path: Vec::new(), line: 0 };
         let mut node = &self.root;
@@ -94,13 +110,18 @@ impl ConfigFile {
         let applied = applied.to_string();
         for Reference { name, line } in find_references(&self.root) {
             if applied.contains(&format!("${{{name}")) {
-                return Err(Error(format!("{}: line {line}: unexpanded variable ${{{name}}}", self.name)));
+                return Err(Error::UnexpandedVariable {
+                    file: self.name.clone(),
+                    line,
+                    name: name.to_owned(),
+                });
             }
         }
         Ok(())
     }
 }
 
+/// A key of the file, with the sections that contain it.
 struct Key<'a> {
     path: Vec<&'a str>,
     line: usize,

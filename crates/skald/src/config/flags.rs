@@ -22,6 +22,14 @@ struct FlagMapping {
 }
 
 impl FlagMapping {
+    fn parse(line: &'static str) -> Self {
+        let (pattern, key) = match line.split_once(' ') {
+            Some((pattern, key)) => (pattern, Some(key.trim().trim_end_matches('*'))),
+            None => (line, None),
+        };
+        Self { name: pattern.trim_end_matches('*'), is_prefix: pattern.ends_with('*'), key }
+    }
+
     fn matches(&self, flag: &str) -> bool {
         if self.is_prefix { flag.starts_with(self.name) } else { flag == self.name }
     }
@@ -33,15 +41,7 @@ impl FlagMapping {
 }
 
 fn parse(table: &'static str) -> Vec<FlagMapping> {
-    let lines = table.lines().map(str::trim).filter(|l| !l.is_empty() && !l.starts_with('#'));
-    let entries = lines.map(|line| {
-        let (name, key) = match line.split_once(' ') {
-            Some((name, key)) => (name, Some(key.trim().trim_end_matches('*'))),
-            None => (line, None),
-        };
-        FlagMapping { name: name.trim_end_matches('*'), is_prefix: name.ends_with('*'), key }
-    });
-    entries.collect()
+    keys::table_lines(table).map(FlagMapping::parse).collect()
 }
 
 /// Returns the key that `flag` sets, or `None` for a Loki flag that Skald ignores. The returned key may be
@@ -51,18 +51,22 @@ fn parse(table: &'static str) -> Vec<FlagMapping> {
 /// then the longest matching prefix entry.
 pub(super) fn resolve_key(flag: &Flag, defaults: &Value) -> Option<String> {
     if let Some(key) = &flag.key {
-        return Some(super::renamed::resolve_key(key));
+        return Some(key.clone());
     }
+
     let name = flag.name.trim_start_matches('-');
-    let direct_key = super::renamed::resolve_key(&name.replace('-', "_"));
-    let matching = || FLAGS.iter().filter(|entry| entry.matches(name));
-    if let Some(exact) = matching().find(|entry| !entry.is_prefix) {
+    if let Some(exact) = find_exact(name) {
         return exact.map_to_key(name);
     }
+
+    let direct_key = name.replace('-', "_");
     if keys::is_known(&direct_key, defaults) {
         return Some(direct_key);
     }
-    match matching().max_by_key(|entry| entry.name.len()) {
+
+    let longest_prefix =
+        FLAGS.iter().filter(|entry| entry.matches(name)).max_by_key(|entry| entry.name.len());
+    match longest_prefix {
         Some(entry) => entry.map_to_key(name),
         None => Some(direct_key),
     }
@@ -70,7 +74,11 @@ pub(super) fn resolve_key(flag: &Flag, defaults: &Value) -> Option<String> {
 
 /// Returns `true` if `name` is treated as a Loki flag: it contains a dot, or `loki_flags.txt` lists it.
 pub(crate) fn is_known(name: &str) -> bool {
-    name.contains('.') || FLAGS.iter().any(|entry| !entry.is_prefix && entry.name == name)
+    name.contains('.') || find_exact(name).is_some()
+}
+
+fn find_exact(name: &str) -> Option<&'static FlagMapping> {
+    FLAGS.iter().find(|entry| !entry.is_prefix && entry.name == name)
 }
 
 #[cfg(test)]

@@ -28,46 +28,59 @@ pub(crate) struct IgnoredSummary {
     pub(crate) unneeded: String,
     /// Comma-separated names of the performance tuning settings.
     pub(crate) tuning: String,
-    /// The name and explanation of each unsupported setting.
-    pub(crate) unsupported: Vec<(String, &'static str)>,
+    pub(crate) unsupported: Vec<UnsupportedSetting>,
+}
+
+/// A setting whose feature is missing, or is configured by another key.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct UnsupportedSetting {
+    pub(crate) name: String,
+    pub(crate) explanation: &'static str,
 }
 
 impl IgnoredSummary {
     pub(crate) fn new(ignored: &[IgnoredSetting]) -> Self {
-        let names = |reason: IgnoreReason| {
-            let matching = ignored.iter().filter(|setting| setting.reason == reason);
-            join_by_section(matching.map(|setting| setting.name.as_str()))
-        };
-        let unsupported = ignored.iter().filter_map(|setting| match setting.reason {
-            IgnoreReason::Unsupported(message) => Some((setting.name.clone(), message)),
-            IgnoreReason::Unneeded | IgnoreReason::Tuning => None,
-        });
-        Self {
-            unneeded: names(IgnoreReason::Unneeded),
-            tuning: names(IgnoreReason::Tuning),
-            unsupported: unsupported.collect(),
+        let mut unneeded = Vec::new();
+        let mut tuning = Vec::new();
+        let mut unsupported = Vec::new();
+
+        for IgnoredSetting { name, reason } in ignored {
+            match reason {
+                IgnoreReason::Unneeded => unneeded.push(name.as_str()),
+                IgnoreReason::Tuning => tuning.push(name.as_str()),
+                IgnoreReason::Unsupported(explanation) => {
+                    unsupported.push(UnsupportedSetting { name: name.clone(), explanation });
+                }
+            }
         }
+
+        Self { unneeded: join_by_section(&unneeded), tuning: join_by_section(&tuning), unsupported }
     }
 
     /// Formats the summary as human-readable lines.
     pub(crate) fn lines(&self) -> Vec<String> {
-        let unsupported = self.unsupported.iter().map(|(name, message)| format!("{name}: {message}"));
-        let tuning = Some(&self.tuning).filter(|names| !names.is_empty());
-        let unneeded = Some(&self.unneeded).filter(|names| !names.is_empty());
-        unsupported
-            .chain(tuning.map(|names| format!("ignored (Skald has its own performance settings): {names}")))
-            .chain(unneeded.map(|names| format!("ignored (not needed by Skald): {names}")))
-            .collect()
+        let mut lines = Vec::new();
+        for UnsupportedSetting { name, explanation } in &self.unsupported {
+            lines.push(format!("{name}: {explanation}"));
+        }
+        if !self.tuning.is_empty() {
+            lines.push(format!("ignored (Skald has its own performance settings): {}", self.tuning));
+        }
+        if !self.unneeded.is_empty() {
+            lines.push(format!("ignored (not needed by Skald): {}", self.unneeded));
+        }
+        lines
     }
 }
 
 /// Joins names with commas and groups those in the same section: `a.{b, c}`.
-fn join_by_section<'a>(names: impl Iterator<Item = &'a str>) -> String {
+fn join_by_section(names: &[&str]) -> String {
     let mut sections: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     for name in names {
         let (section, key) = name.rsplit_once('.').unwrap_or(("", name));
         sections.entry(section).or_default().push(key);
     }
+
     let groups = sections.into_iter().map(|(section, keys)| match (section, &keys[..]) {
         ("", keys) => keys.join(", "),
         (section, [key]) => format!("{section}.{key}"),

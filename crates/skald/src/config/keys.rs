@@ -15,31 +15,63 @@ use super::storage::MovedSection;
 /// Loki's URL shorthand for an S3 section. It is expanded into individual keys before they are checked.
 const S3_URL: &str = "common.storage.s3.s3";
 
+/// The similarity above which an unknown key is taken for a misspelling of a known one.
+const MIN_KEY_SIMILARITY: f64 = 0.6;
+/// The same for an environment variable. It is higher, because many variables are not meant as settings.
+const MIN_VARIABLE_SIMILARITY: f64 = 0.72;
+
 /// The parsed `loki_keys.txt`, whose header describes the format.
 static LOKI_KEYS: LazyLock<LokiKeys> = LazyLock::new(|| LokiKeys::parse(include_str!("loki_keys.txt")));
 
+/// A key cannot be set.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum KeyError {
+    #[error("unknown key {0}; run `skald config show` to list all keys")]
+    Unknown(String),
+    #[error("unknown key {key}; did you mean {suggestion}?")]
+    Misspelled { key: String, suggestion: String },
+    #[error("{key}: {reason}")]
+    Rejected { key: String, reason: &'static str },
+    #[error("{0} is a section, not a key")]
+    IsSection(String),
+    #[error("{0} takes a comma-separated list without brackets, such as a,b")]
+    ListWithBrackets(String),
+}
+
+/// All keys of a file that cannot be set. Each has one line.
+#[derive(Debug, thiserror::Error)]
+#[error("{}", .0.iter().map(KeyError::to_string).collect::<Vec<_>>().join("\n"))]
+pub(super) struct KeyErrors(Vec<KeyError>);
+
 #[derive(Default)]
 struct LokiKeys {
-    /// Keys that Skald ignores, with the reason. A trailing `*` is a wildcard.
-    ignored: Vec<(&'static str, IgnoreReason)>,
-    /// Keys that prevent startup because ignoring them would be harmful, with the error message.
-    rejected: Vec<(&'static str, &'static str)>,
+    ignored: Vec<IgnoredKey>,
+    rejected: Vec<RejectedKey>,
+}
+
+/// A key of Loki that has no effect.
+struct IgnoredKey {
+    /// A trailing `*` is a wildcard.
+    pattern: &'static str,
+    reason: IgnoreReason,
+}
+
+/// A key or section of Loki that prevents startup, because ignoring it would be harmful.
+struct RejectedKey {
+    key: &'static str,
+    reason: &'static str,
 }
 
 impl LokiKeys {
     fn parse(table: &'static str) -> Self {
         let mut keys = Self::default();
-        for line in table.lines().map(str::trim).filter(|l| !l.is_empty() && !l.starts_with('#')) {
-            let key_and_message = || line[1..].split_once(' ').expect("`!` and `?` lines have a message");
-            // The first character classifies the key: `!` rejected, `?` unsupported, `~` performance tuning.
-            match line.as_bytes()[0] {
-                b'!' => keys.rejected.push(key_and_message()),
-                b'?' => {
-                    let (key, message) = key_and_message();
-                    keys.ignored.push((key, IgnoreReason::Unsupported(message)));
+        for line in table_lines(table) {
+            match line.strip_prefix('!') {
+                Some(rest) => {
+                    let (key, reason) = rest.split_once(' ').expect("`!` lines have a message");
+                    keys.rejected.push(RejectedKey { key, reason });
                 }
-                b'~' => keys.ignored.push((&line[1..], IgnoreReason::Tuning)),
-                _ => keys.ignored.push((line, IgnoreReason::Unneeded)),
+                None => keys.ignored.push(IgnoredKey::parse(line)),
             }
         }
         keys
@@ -48,35 +80,59 @@ impl LokiKeys {
     /// Returns why `path` is ignored, or `None` if it is not an ignored Loki key. The longest matching
     /// pattern wins.
     fn ignore_reason(&self, path: &str) -> Option<IgnoreReason> {
-        let path = &*listed_path(path);
-        let matches = |key: &str| match key.strip_suffix('*') {
-            Some(prefix) => path.starts_with(prefix) || prefix.strip_suffix('.') == Some(path),
-            None => key == path,
-        };
-        let matching = self.ignored.iter().filter(|(key, _)| matches(key));
-        matching.max_by_key(|(key, _)| key.len()).map(|(_, reason)| *reason)
+        let path = listed_path(path);
+        let matching = self.ignored.iter().filter(|key| key.matches(&path));
+        matching.max_by_key(|key| key.pattern.len()).map(|key| key.reason)
     }
 
     /// Returns the error message if `path` or one of its parent sections is rejected.
     fn rejection_reason(&self, path: &str) -> Option<&'static str> {
-        let path = &*listed_path(path);
-        let is_within =
-            |key: &str| path.strip_prefix(key).is_some_and(|rest| rest.is_empty() || rest.starts_with('.'));
-        self.rejected.iter().find(|(key, _)| is_within(key)).map(|(_, reason)| *reason)
+        let path = listed_path(path);
+        let rejected = self.rejected.iter().find(|rejected| strip_section(&path, rejected.key).is_some())?;
+        Some(rejected.reason)
     }
 
     /// Returns `true` if keys under `path` are listed individually, not just as `path.*`.
     fn has_children(&self, path: &str) -> bool {
-        let path = &*listed_path(path);
-        let is_child =
-            |key: &str| key.strip_prefix(path).is_some_and(|rest| rest.starts_with('.') && rest != ".*");
-        self.ignored.iter().any(|(key, _)| is_child(key))
+        let path = listed_path(path);
+        self.ignored
+            .iter()
+            .filter_map(|key| strip_section(key.pattern, &path))
+            .any(|rest| !matches!(rest, "" | ".*"))
     }
+}
+
+impl IgnoredKey {
+    fn parse(line: &'static str) -> Self {
+        if let Some(rest) = line.strip_prefix('?') {
+            let (pattern, message) = rest.split_once(' ').expect("`?` lines have a message");
+            Self { pattern, reason: IgnoreReason::Unsupported(message) }
+        } else if let Some(pattern) = line.strip_prefix('~') {
+            Self { pattern, reason: IgnoreReason::Tuning }
+        } else {
+            Self { pattern: line, reason: IgnoreReason::Unneeded }
+        }
+    }
+
+    fn matches(&self, path: &str) -> bool {
+        match self.pattern.strip_suffix('*') {
+            Some(prefix) => path.starts_with(prefix) || prefix.strip_suffix('.') == Some(path),
+            None => self.pattern == path,
+        }
+    }
+}
+
+/// Returns the lines of `loki_keys.txt` or `loki_flags.txt` that are neither blank nor comments.
+pub(super) fn table_lines(table: &str) -> impl Iterator<Item = &str> {
+    table.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#'))
 }
 
 /// Returns the path under which `loki_keys.txt` lists a key. The rule store has the keys of `common.storage`.
 fn listed_path(path: &str) -> String {
-    path.strip_prefix("ruler_storage.").map_or_else(|| path.to_owned(), |key| format!("common.storage.{key}"))
+    match path.strip_prefix("ruler_storage.") {
+        Some(key) => format!("common.storage.{key}"),
+        None => path.to_owned(),
+    }
 }
 
 /// Returns `true` if `value` is empty, zero or false. A section is off if its `enabled` key is, or if all its
@@ -102,13 +158,14 @@ pub(super) fn check(
     tree: &mut Value,
     defaults: &Value,
     moved: Option<&MovedSection>,
-) -> Result<Vec<IgnoredSetting>, String> {
+) -> Result<Vec<IgnoredSetting>, KeyErrors> {
     let mut checker = KeyChecker { root: defaults, moved, ignored: Vec::new(), errors: Vec::new() };
     if let Value::Object(map) = tree {
         checker.walk(map, defaults, "");
     }
+
     let KeyChecker { ignored, errors, .. } = checker;
-    if errors.is_empty() { Ok(ignored) } else { Err(errors.join("\n")) }
+    if errors.is_empty() { Ok(ignored) } else { Err(KeyErrors(errors)) }
 }
 
 /// The effect of a key.
@@ -124,20 +181,22 @@ pub(super) enum Effect {
 ///
 /// # Errors
 /// Fails if the key is unknown, names a section, or enables a rejected setting, or if a list has brackets.
-pub(super) fn effect(key: &str, value: &str, defaults: &Value) -> Result<Effect, String> {
+pub(super) fn effect(key: &str, value: &str, defaults: &Value) -> Result<Effect, KeyError> {
     match key.split('.').try_fold(defaults, |node, part| node.get(part)) {
-        Some(Value::Object(_)) => Err(format!("{key} is a section, not a key")),
-        Some(Value::Array(_)) if has_list_brackets(value) => {
-            Err(format!("{key} takes a comma-separated list without brackets, such as a,b"))
-        }
+        Some(Value::Object(_)) => Err(KeyError::IsSection(key.to_owned())),
+        Some(Value::Array(_)) if has_list_brackets(value) => Err(KeyError::ListWithBrackets(key.to_owned())),
         Some(_) => Ok(Effect::Applied),
         None if key == S3_URL => Ok(Effect::Applied),
-        None => match (LOKI_KEYS.rejection_reason(key), LOKI_KEYS.ignore_reason(key)) {
-            (Some(reason), _) if !is_off(&value.into()) => Err(format!("{key}: {reason}")),
-            (Some(_), _) => Ok(Effect::Ignored(IgnoreReason::Unneeded)),
-            (None, Some(reason)) => Ok(Effect::Ignored(reason)),
-            (None, None) => Err(unknown_key_message(key, defaults)),
-        },
+        None => check_loki_key(key, value, defaults).map(Effect::Ignored),
+    }
+}
+
+/// Returns why a key that Skald lacks may be ignored.
+fn check_loki_key(key: &str, value: &str, defaults: &Value) -> Result<IgnoreReason, KeyError> {
+    match LOKI_KEYS.rejection_reason(key) {
+        Some(_) if is_off(&value.into()) => Ok(IgnoreReason::Unneeded),
+        Some(reason) => Err(KeyError::Rejected { key: key.to_owned(), reason }),
+        None => LOKI_KEYS.ignore_reason(key).ok_or_else(|| unknown_key(key, defaults)),
     }
 }
 
@@ -173,25 +232,30 @@ pub(super) fn resolve_variable(name: &str, defaults: &Value) -> Variable {
     let mut keys = Vec::new();
     collect_paths(defaults, "", &mut keys);
     keys.retain(|key| is_known(key, defaults));
+
     let flat = dotted.replace('.', "_");
     let matching: Vec<_> = keys.iter().filter(|key| key.replace('.', "_") == flat).collect();
-    match matching[..] {
-        [key] => return Variable::Key(key.clone()),
-        _ if dotted.contains('.') => return Variable::Key(dotted),
-        _ => {}
+    if let [key] = matching[..] {
+        return Variable::Key(key.clone());
+    }
+    if dotted.contains('.') {
+        return Variable::Key(dotted);
     }
 
-    // The name either has a typo, or lacks its section.
-    let scores = keys.into_iter().map(|key| {
-        let flat_key = key.replace('.', "_");
-        let is_suffix =
-            name.contains('_') && flat_key.ends_with(&format!("_{name}")) && may_suggest(&key, &name);
-        (strsim::normalized_damerau_levenshtein(&flat_key, &name) + f64::from(is_suffix), key)
-    });
-    match scores.max_by(|a, b| a.0.total_cmp(&b.0)) {
-        Some((score, key)) if score > 0.72 => Variable::Resembles(key),
-        _ => Variable::Unrelated,
+    match most_similar(keys, MIN_VARIABLE_SIMILARITY, |key| variable_similarity(&name, key)) {
+        Some(key) => Variable::Resembles(key),
+        None => Variable::Unrelated,
     }
+}
+
+/// Scores a variable's `name` against `key`. A name that only lacks its section outranks every typo.
+fn variable_similarity(name: &str, key: &str) -> f64 {
+    let flat_key = key.replace('.', "_");
+    let score = strsim::normalized_damerau_levenshtein(&flat_key, name);
+
+    let lacks_section =
+        name.contains('_') && flat_key.ends_with(&format!("_{name}")) && may_suggest(key, name);
+    if lacks_section { score + 1.0 } else { score }
 }
 
 /// Kubernetes describes a service named `skald` or `skald-querier` in variables such as `SKALD_SERVICE_HOST`.
@@ -205,19 +269,21 @@ struct KeyChecker<'a> {
     root: &'a Value,
     moved: Option<&'a MovedSection>,
     ignored: Vec<IgnoredSetting>,
-    errors: Vec<String>,
+    errors: Vec<KeyError>,
 }
 
 impl KeyChecker<'_> {
+    /// Checks the section `map` at the path `parent`, and keeps only Skald's keys in it.
     fn walk(&mut self, map: &mut Map<String, Value>, defaults: &Value, parent: &str) {
         map.retain(|key, value| {
-            let path = if parent.is_empty() { key.clone() } else { format!("{parent}.{key}") };
+            let path = child_path(parent, key);
             if let Some(reason) = LOKI_KEYS.rejection_reason(&path) {
                 if !is_off(value) {
-                    self.errors.push(format!("{}: {reason}", self.original_path(&path)));
+                    self.errors.push(KeyError::Rejected { key: self.original_path(&path), reason });
                 }
                 return false;
             }
+
             match (defaults.get(key), value) {
                 // An empty default marks a map with user-defined keys.
                 (Some(Value::Object(default)), _) if default.is_empty() => true,
@@ -241,33 +307,41 @@ impl KeyChecker<'_> {
             value => match LOKI_KEYS.ignore_reason(path) {
                 Some(_) if is_off(value) => {}
                 Some(reason) => self.ignored.push(IgnoredSetting { name: self.original_path(path), reason }),
-                None => self.errors.push(unknown_key_message(&self.original_path(path), self.root)),
+                None => self.errors.push(unknown_key(&self.original_path(path), self.root)),
             },
         }
     }
 
     /// Returns `path` as the user wrote it, before its section was moved.
     fn original_path(&self, path: &str) -> String {
-        let moved = self.moved.and_then(|MovedSection { from, to }| {
-            let rest =
-                path.strip_prefix(to.as_str()).filter(|rest| rest.is_empty() || rest.starts_with('.'))?;
-            Some(format!("{from}{rest}"))
-        });
-        moved.unwrap_or_else(|| path.to_owned())
+        if let Some(MovedSection { from, to }) = self.moved
+            && let Some(rest) = strip_section(path, to)
+        {
+            return format!("{from}{rest}");
+        }
+        path.to_owned()
     }
 }
 
-/// Formats the error for an unknown key and suggests the closest known key, if any is close enough.
-fn unknown_key_message(path: &str, defaults: &Value) -> String {
+/// Returns the error for an unknown key, which suggests the closest known key if any is close enough.
+fn unknown_key(path: &str, defaults: &Value) -> KeyError {
     let mut known = Vec::new();
     collect_paths(defaults, "", &mut known);
-    known.extend(LOKI_KEYS.ignored.iter().map(|(key, _)| key.trim_end_matches(['*', '.', '_']).to_owned()));
+    known
+        .extend(LOKI_KEYS.ignored.iter().map(|key| key.pattern.trim_end_matches(['*', '.', '_']).to_owned()));
     known.retain(|key| may_suggest(key, path));
-    let nearest = known.iter().map(|k| (similarity(path, k), k)).max_by(|a, b| a.0.total_cmp(&b.0));
-    match nearest {
-        Some((score, nearest)) if score > 0.6 => format!("unknown key {path}; did you mean {nearest}?"),
-        _ => format!("unknown key {path}; run `skald config show` to list all keys"),
+
+    match most_similar(known, MIN_KEY_SIMILARITY, |key| similarity(path, key)) {
+        Some(suggestion) => KeyError::Misspelled { key: path.to_owned(), suggestion },
+        None => KeyError::Unknown(path.to_owned()),
     }
+}
+
+/// Returns the key with the highest `score`, if that exceeds `threshold`.
+fn most_similar(keys: Vec<String>, threshold: f64, score: impl Fn(&str) -> f64) -> Option<String> {
+    let scored = keys.into_iter().map(|key| (score(&key), key));
+    let (best_score, key) = scored.max_by(|(a, _), (b, _)| a.total_cmp(b))?;
+    (best_score > threshold).then_some(key)
 }
 
 /// A misplaced `retention_period` is meant for the logs, not for the audit log.
@@ -276,10 +350,9 @@ fn may_suggest(key: &str, given: &str) -> bool {
 }
 
 /// Scores similarity from 0 to 1. A key in the wrong section scores almost as high as one with a typo.
-fn similarity(a: &str, b: &str) -> f64 {
-    let last = |key: &str| key.rsplit('.').next().unwrap_or_default().to_owned();
-    let path_score = strsim::normalized_damerau_levenshtein(a, b);
-    let name_score = strsim::normalized_damerau_levenshtein(&last(a), &last(b));
+fn similarity(given: &str, key: &str) -> f64 {
+    let path_score = strsim::normalized_damerau_levenshtein(given, key);
+    let name_score = strsim::normalized_damerau_levenshtein(last_name(given), last_name(key));
     // The full path breaks ties between equally similar names.
     path_score.max(0.9 * name_score + 0.05 * path_score)
 }
@@ -287,10 +360,24 @@ fn similarity(a: &str, b: &str) -> f64 {
 fn collect_paths(tree: &Value, parent: &str, out: &mut Vec<String>) {
     let Value::Object(map) = tree else { return };
     for (key, value) in map {
-        let path = if parent.is_empty() { key.clone() } else { format!("{parent}.{key}") };
+        let path = child_path(parent, key);
         collect_paths(value, &path, out);
         out.push(path);
     }
+}
+
+/// Returns the dotted path of `key` in the section `parent`, which is empty at the top level.
+pub(super) fn child_path(parent: &str, key: &str) -> String {
+    if parent.is_empty() { key.to_owned() } else { format!("{parent}.{key}") }
+}
+
+/// Returns the rest of `path`, with its leading dot, if `path` is `section` or lies within it.
+fn strip_section<'a>(path: &'a str, section: &str) -> Option<&'a str> {
+    path.strip_prefix(section).filter(|rest| rest.is_empty() || rest.starts_with('.'))
+}
+
+fn last_name(path: &str) -> &str {
+    path.rsplit('.').next().unwrap_or_default()
 }
 
 /// Returns the section `key`, creating it if it is missing or not an object.

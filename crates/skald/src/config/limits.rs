@@ -2,13 +2,14 @@
 //! have units.
 
 use std::sync::Arc;
+use std::time::Duration;
 
+use anyhow::{Context as _, Result, anyhow, bail};
 use chrono::{DateTime, SecondsFormat};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::{Map, Value};
 use skald_config::units;
 use skald_model::label_text::parse_selector;
-use skald_model::limits::AttributeRule;
 use skald_model::{Limits, Retention};
 use skald_regex::{Mode, Regex};
 
@@ -57,7 +58,7 @@ pub(crate) struct LimitsSection {
     /// and on a tenant's overrides.
     explicit: Map<String, Value>,
     /// A copy of `audit.retention_period`.
-    pub(super) audit_retention: i64,
+    pub(super) audit_retention: Duration,
 }
 
 impl LimitsSection {
@@ -72,7 +73,7 @@ impl LimitsSection {
             // A retry could otherwise reach another shard, where it is not deduplicated.
             "shard_streams": {"enabled": false},
             "deletion_mode": "disabled",
-            "retention_period": units::format_nanos(self.audit_retention),
+            "retention_period": units::format_duration(self.audit_retention),
         }))
     }
 
@@ -80,12 +81,14 @@ impl LimitsSection {
     ///
     /// # Errors
     /// Fails if a value is invalid. The error names the limit.
-    pub(crate) fn with_overrides(&self, overrides: &Map<String, Value>) -> Result<Limits, String> {
+    pub(crate) fn with_overrides(&self, overrides: &Map<String, Value>) -> Result<Limits> {
         let mut map = self.explicit.clone();
         for (key, value) in overrides {
             match map.get_mut(key) {
                 Some(section) if SECTIONS.contains(&key.as_str()) => merge(section, value),
-                _ => drop(map.insert(key.clone(), value.clone())),
+                _ => {
+                    map.insert(key.clone(), value.clone());
+                }
             }
         }
         from_config_map(map)
@@ -109,7 +112,7 @@ impl<'de> Deserialize<'de> for LimitsSection {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let explicit = Map::<String, Value>::deserialize(deserializer)?;
         let limits = from_config_map(explicit.clone()).map_err(serde::de::Error::custom)?;
-        Ok(Self { limits: Arc::new(limits), explicit, audit_retention: 0 })
+        Ok(Self { limits: Arc::new(limits), explicit, audit_retention: Duration::ZERO })
     }
 }
 
@@ -136,6 +139,7 @@ fn get_path_mut<'a>(map: &'a mut Map<String, Value>, key: &str) -> Option<&'a mu
 /// Converts `limits` to the file format, with secrets redacted.
 pub(super) fn to_config_map(limits: &Limits) -> Map<String, Value> {
     let Ok(Value::Object(mut map)) = serde_json::to_value(limits) else { return Map::new() };
+
     for key in DURATIONS {
         if let Some(value) = get_path_mut(&mut map, key) {
             *value = value.as_i64().map(units::format_nanos).into();
@@ -149,9 +153,11 @@ pub(super) fn to_config_map(limits: &Limits) -> Map<String, Value> {
     for period in retention_periods_mut(&mut map) {
         *period = period.as_i64().map(units::format_nanos).into();
     }
+
     for (key, settings) in redacted_ruler_settings(limits) {
         map.insert(key.to_owned(), settings.unwrap_or_default());
     }
+
     for key in TIMESTAMPS {
         match map.get_mut(key) {
             Some(Value::Object(times)) => times.values_mut().for_each(format_timestamp),
@@ -165,7 +171,7 @@ pub(super) fn to_config_map(limits: &Limits) -> Map<String, Value> {
 /// Returns each of [`RULER_SETTINGS`] with its printable value, or the reason why it is invalid.
 fn redacted_ruler_settings(
     limits: &Limits,
-) -> impl Iterator<Item = (&'static str, Result<Value, skald_ruler::InvalidOverride>)> {
+) -> impl Iterator<Item = (&'static str, Result<Value, impl std::fmt::Display>)> {
     RULER_SETTINGS.into_iter().zip([
         skald_ruler::redacted_alertmanager_overrides(&limits.ruler_alertmanager_config),
         skald_ruler::redacted_remote_write_overrides(&limits.ruler_remote_write_config),
@@ -181,61 +187,79 @@ fn format_timestamp(value: &mut Value) {
     *value = text.into();
 }
 
-fn parse_timestamp(text: &str) -> Result<Value, String> {
-    let time = DateTime::parse_from_rfc3339(text.trim()).map_err(|_| {
+fn parse_timestamp(text: &str) -> Result<Value> {
+    let time = DateTime::parse_from_rfc3339(text.trim()).with_context(|| {
         format!("invalid timestamp {text:?}: expected RFC 3339, such as 2026-01-31T12:00:00Z")
     })?;
+
     if time.timestamp() <= 0 {
         return Ok(0.into());
     }
-    let nanos = time.timestamp_nanos_opt();
-    nanos.map(Value::from).ok_or_else(|| format!("{text:?} is after the year 2262"))
+    let nanos = time.timestamp_nanos_opt().with_context(|| format!("{text:?} is after the year 2262"))?;
+    Ok(nanos.into())
 }
 
 /// Converts the keys that a configuration sets, and fills in the defaults of the others.
-fn from_config_map(mut map: Map<String, Value>) -> Result<Limits, String> {
-    for key in DURATIONS {
-        parse_in_place(&mut map, key, |text| {
-            units::parse_nanos(text).map(Value::from).map_err(|e| e.to_string())
-        })?;
-    }
-    for key in SIZES {
-        parse_in_place(&mut map, key, |text| {
-            units::parse_bytes(text).map(Value::from).map_err(|e| e.to_string())
-        })?;
-    }
-    for key in RULER_SETTINGS {
-        let text = match map.get(key) {
-            // A string is already JSON, and is validated below.
-            None | Some(Value::String(_)) => continue,
-            Some(Value::Object(settings)) if settings.is_empty() => String::new(),
-            Some(settings @ Value::Object(_)) => settings.to_string(),
-            Some(_) => return Err(format!("{key}: expected a map")),
-        };
-        map[key] = text.into();
-    }
-    for period in retention_periods_mut(&mut map) {
-        if let Value::String(text) = &*period {
-            *period = parse_signed_nanos(text).map_err(|e| format!("{RETENTION_RULES}: period: {e}"))?.into();
-        }
-    }
-    for key in TIMESTAMPS {
-        match map.get_mut(key) {
-            Some(Value::Object(times)) => {
-                let policies: Vec<String> = times.keys().cloned().collect();
-                for policy in policies {
-                    parse_in_place(times, &policy, parse_timestamp).map_err(|e| format!("{key}.{e}"))?;
-                }
-            }
-            _ => parse_in_place(&mut map, key, parse_timestamp)?,
-        }
-    }
+fn from_config_map(mut map: Map<String, Value>) -> Result<Limits> {
+    parse_units(&mut map)?;
+    encode_ruler_settings(&mut map)?;
+    parse_retention_periods(&mut map)?;
+    parse_timestamps(&mut map)?;
+
     let mut limits = deserialize_limits(&map)?;
     if !limits.loki_strict {
         complete_rate_limits(&mut limits, |key| map.contains_key(key));
     }
     validate(&limits)?;
     Ok(limits)
+}
+
+fn parse_units(map: &mut Map<String, Value>) -> Result<()> {
+    for key in DURATIONS {
+        parse_in_place(map, key, |text| Ok(units::parse_nanos(text)?.into()))?;
+    }
+    for key in SIZES {
+        parse_in_place(map, key, |text| Ok(units::parse_bytes(text)?.into()))?;
+    }
+    Ok(())
+}
+
+fn encode_ruler_settings(map: &mut Map<String, Value>) -> Result<()> {
+    for key in RULER_SETTINGS {
+        let text = match map.get(key) {
+            // A string is already JSON, and is validated later.
+            None | Some(Value::String(_)) => continue,
+            Some(Value::Object(settings)) if settings.is_empty() => String::new(),
+            Some(settings @ Value::Object(_)) => settings.to_string(),
+            Some(_) => bail!("{key}: expected a map"),
+        };
+        map[key] = text.into();
+    }
+    Ok(())
+}
+
+fn parse_retention_periods(map: &mut Map<String, Value>) -> Result<()> {
+    for period in retention_periods_mut(map) {
+        if let Value::String(text) = &*period {
+            let nanos = parse_signed_nanos(text).map_err(|e| anyhow!("{RETENTION_RULES}: period: {e}"))?;
+            *period = nanos.into();
+        }
+    }
+    Ok(())
+}
+
+fn parse_timestamps(map: &mut Map<String, Value>) -> Result<()> {
+    for key in TIMESTAMPS {
+        if let Some(Value::Object(times)) = map.get_mut(key) {
+            let policies: Vec<String> = times.keys().cloned().collect();
+            for policy in policies {
+                parse_in_place(times, &policy, parse_timestamp).map_err(|e| anyhow!("{key}.{e}"))?;
+            }
+        } else {
+            parse_in_place(map, key, parse_timestamp)?;
+        }
+    }
+    Ok(())
 }
 
 /// Derives a rate from its burst size, or the reverse, if only one of them is set. The derived value is never
@@ -251,6 +275,7 @@ fn complete_rate_limits(limits: &mut Limits, is_set: impl Fn(&str) -> bool) {
         }
         _ => {}
     }
+
     match (is_set("per_stream_rate_limit"), is_set("per_stream_rate_limit_burst")) {
         (true, false) => {
             limits.per_stream_rate_limit_burst =
@@ -263,10 +288,11 @@ fn complete_rate_limits(limits: &mut Limits, is_set: impl Fn(&str) -> bool) {
     }
 }
 
-fn deserialize_limits(map: &Map<String, Value>) -> Result<Limits, String> {
+fn deserialize_limits(map: &Map<String, Value>) -> Result<Limits> {
     let is_strict = map.get("loki_strict").is_some_and(|strict| strict == true);
     let defaults = if is_strict { Limits::loki() } else { Limits::default() };
-    let defaults = serde_json::to_value(defaults).map_err(|e| e.to_string())?;
+    let defaults = serde_json::to_value(defaults)?;
+
     let mut merged = defaults.clone();
     for (key, value) in map {
         match merged.get_mut(key) {
@@ -278,16 +304,17 @@ fn deserialize_limits(map: &Map<String, Value>) -> Result<Limits, String> {
     if let Ok(limits) = Limits::deserialize(&merged) {
         return Ok(limits);
     }
+
     // Deserialize the limits one at a time so that the error can name the invalid one.
     for (key, value) in map {
         let mut candidate = defaults.clone();
         let Some(slot) = candidate.get_mut(key) else { continue };
         let default = std::mem::replace(slot, value.clone());
-        if let Err(e) = Limits::deserialize(&candidate) {
-            return Err(format!("invalid value {value} for {key}: {e}; expected a value like {default}"));
+        if let Err(error) = Limits::deserialize(&candidate) {
+            bail!("invalid value {value} for {key}: {error}; expected a value like {default}");
         }
     }
-    serde_json::from_value(merged).map_err(|e| e.to_string())
+    Ok(serde_json::from_value(merged)?)
 }
 
 /// Returns the `period` of each retention rule.
@@ -305,52 +332,63 @@ fn parse_signed_nanos(text: &str) -> Result<i64, units::ParseError> {
 }
 
 /// Checks the constraints that the types do not enforce.
-fn validate(limits: &Limits) -> Result<(), String> {
+fn validate(limits: &Limits) -> Result<()> {
     for (policy, selectors) in &limits.policy_stream_mapping {
-        for s in selectors {
-            parse_selector(&s.selector)
-                .map_err(|e| format!("policy_stream_mapping.{policy}: selector {}: {e}", s.selector))?;
+        for selector in selectors.iter().map(|mapping| &mapping.selector) {
+            parse_selector(selector)
+                .map_err(|e| anyhow!("policy_stream_mapping.{policy}: selector {selector}: {e}"))?;
         }
     }
-    Retention::from_limits(limits).map_err(|error| error.to_string())?;
+
+    Retention::from_limits(limits)?;
     let status = limits.block_ingestion_status_code;
     if !(200..600).contains(&status) {
-        return Err(format!("invalid block_ingestion_status_code: expected 200 to 599, got {status}"));
+        bail!("invalid block_ingestion_status_code: expected 200 to 599, got {status}");
     }
+
     for (key, settings) in redacted_ruler_settings(limits) {
-        settings.map_err(|e| format!("{key}: {e}"))?;
+        settings.map_err(|e| anyhow!("{key}: {e}"))?;
     }
+    validate_regexes(limits)
+}
+
+fn validate_regexes(limits: &Limits) -> Result<()> {
     let otlp = &limits.otlp_config;
-    let rules = |key: &'static str, rules: &[AttributeRule]| {
-        let regexes = rules.iter().filter(|r| !r.regex.is_empty());
-        regexes.map(move |r| (key, r.regex.clone())).collect::<Vec<_>>()
-    };
-    let mut regexes = rules(
-        "otlp_config.resource_attributes.attributes_config",
-        &otlp.resource_attributes.attributes_config,
-    );
-    regexes.extend(rules("otlp_config.scope_attributes", &otlp.scope_attributes));
-    regexes.extend(rules("otlp_config.log_attributes", &otlp.log_attributes));
-    let blocked = limits.blocked_queries.iter().filter(|b| b.regex);
-    regexes.extend(blocked.map(|b| ("blocked_queries", b.pattern.clone())));
-    for (key, regex) in regexes {
-        Regex::new(&regex, Mode::Anchored).map_err(|e| format!("{key}: regex {regex:?}: {e}"))?;
+    for (key, rules) in [
+        ("otlp_config.resource_attributes.attributes_config", &otlp.resource_attributes.attributes_config),
+        ("otlp_config.scope_attributes", &otlp.scope_attributes),
+        ("otlp_config.log_attributes", &otlp.log_attributes),
+    ] {
+        for rule in rules.iter().filter(|rule| !rule.regex.is_empty()) {
+            validate_regex(key, &rule.regex)?;
+        }
+    }
+
+    for query in limits.blocked_queries.iter().filter(|query| query.regex) {
+        validate_regex("blocked_queries", &query.pattern)?;
     }
     Ok(())
 }
 
+fn validate_regex(key: &str, regex: &str) -> Result<()> {
+    Regex::new(regex, Mode::Anchored).map_err(|e| anyhow!("{key}: regex {regex:?}: {e}"))?;
+    Ok(())
+}
+
+/// Replaces the string or number at `key`, if there is one, with the result of `parse`.
 fn parse_in_place(
     map: &mut Map<String, Value>,
     key: &str,
-    parse: impl Fn(&str) -> Result<Value, String>,
-) -> Result<(), String> {
+    parse: impl Fn(&str) -> Result<Value>,
+) -> Result<()> {
     let Some(value) = get_path_mut(map, key) else { return Ok(()) };
     let text = match &*value {
         Value::String(text) => text.clone(),
         Value::Number(number) => number.to_string(),
         _ => return Ok(()),
     };
-    *value = parse(&text).map_err(|e| format!("{key}: {e}"))?;
+
+    *value = parse(&text).map_err(|e| anyhow!("{key}: {e}"))?;
     Ok(())
 }
 
@@ -359,7 +397,7 @@ mod tests {
     use super::*;
     use serde_json::json;
 
-    fn apply_overrides(overrides: &Value) -> Result<Limits, String> {
+    fn apply_overrides(overrides: &Value) -> Result<Limits> {
         LimitsSection::default().with_overrides(overrides.as_object().unwrap())
     }
 
@@ -440,19 +478,19 @@ mod tests {
             (json!({"retention_period": "-1h"}), "retention_period"),
             (json!({"deletion_mode": "sometimes"}), "deletion_mode"),
         ] {
-            let error = apply_overrides(&invalid).unwrap_err();
+            let error = apply_overrides(&invalid).unwrap_err().to_string();
             assert!(error.contains(key), "{error}");
         }
     }
 
     #[test]
     fn type_error_shows_value_and_example() {
-        let error = apply_overrides(&json!({"max_query_parallelism": "many"})).unwrap_err();
+        let error = apply_overrides(&json!({"max_query_parallelism": "many"})).unwrap_err().to_string();
         assert!(
             error.contains("max_query_parallelism") && error.contains("many") && error.contains("32"),
             "{error}"
         );
-        let error = apply_overrides(&json!({"query_timeout": "soon"})).unwrap_err();
+        let error = apply_overrides(&json!({"query_timeout": "soon"})).unwrap_err().to_string();
         assert!(error.contains("query_timeout") && error.contains("30s"), "{error}");
     }
 

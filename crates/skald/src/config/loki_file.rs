@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use super::keys::{ensure_object, is_off};
 use super::rule_storage;
 use super::sections::{Common, Storage};
-use super::storage::{self, MovedSection};
+use super::storage::{self, LayoutError, MovedSection};
 
 /// Pairs of a current or legacy Loki key and the Skald key that it maps to. If a file sets several keys for
 /// one setting, the Skald key takes precedence, followed by the Loki keys in the order of this list.
@@ -35,22 +35,26 @@ const OTLP_LABELS: &str = "distributor.otlp_config.default_resource_attributes_a
 ///
 /// # Errors
 /// Fails if the file selects an unsupported object store.
-pub(super) fn normalize(tree: &mut Value) -> Result<Option<MovedSection>, String> {
+pub(super) fn normalize(tree: &mut Value) -> Result<Option<MovedSection>, LayoutError> {
     if is_loki_config(tree) {
         apply_loki_defaults(tree);
     }
+
     for (from, to) in KEY_ALIASES {
-        if let Some(value) = remove_path(tree, from).filter(|value| !is_off(value)) {
+        if let Some(value) = remove_path(tree, from)
+            && !is_off(&value)
+        {
             insert_if_absent(tree, to, value);
         }
     }
     if let Some(attributes) = remove_path(tree, OTLP_LABELS) {
         convert_otlp_labels(tree, &attributes);
     }
+
     rule_storage::normalize(tree)?;
     let moved = storage::normalize(tree)?;
     // Skald only needs the schema to select the object store, which is done by now.
-    drop(remove_path(tree, "schema_config"));
+    remove_path(tree, "schema_config");
     Ok(moved)
 }
 
@@ -68,12 +72,15 @@ pub(super) fn separate_tables(common: &mut Common, uses_data_flag: bool) {
     if !storage.is_configured() {
         return;
     }
+
     common.loki_storage = Some(storage.clone());
     if uses_data_flag && storage.directory().is_some() {
         *storage = Storage::default();
     } else {
-        storage.prefix =
-            format!("{}/skald", storage.prefix.trim_matches('/')).trim_start_matches('/').to_owned();
+        storage.prefix = match storage.prefix.trim_matches('/') {
+            "" => "skald".to_owned(),
+            prefix => format!("{prefix}/skald"),
+        };
     }
 }
 
@@ -86,17 +93,20 @@ fn apply_loki_defaults(tree: &mut Value) {
             *address = "0.0.0.0".into();
         }
     }
+
     // An OpenTelemetry Collector beside Loki may need the port.
     let otlp_port = &mut ensure_object(tree, "server")["otlp_grpc_listen_port"];
     if otlp_port.is_null() {
         *otlp_port = "off".into();
     }
+
     if tree["auth_enabled"].is_null() {
         tree["auth_enabled"] = true.into();
     }
+
     // In Loki, 0 is the default and disables rejoining. Skald always rejoins, to heal partitions.
     if is_off(&tree["memberlist"]["rejoin_interval"]) {
-        drop(remove_path(tree, "memberlist.rejoin_interval"));
+        remove_path(tree, "memberlist.rejoin_interval");
     }
 }
 
@@ -109,6 +119,7 @@ fn convert_otlp_labels(tree: &mut Value, attributes: &Value) {
     if resource["ignore_defaults"] == true {
         return;
     }
+
     resource["ignore_defaults"] = true.into();
     let rule = json!({"action": "index_label", "attributes": attributes});
     match &mut resource["attributes_config"] {
@@ -119,11 +130,10 @@ fn convert_otlp_labels(tree: &mut Value, attributes: &Value) {
 
 /// Removes the dotted key `path` and returns its value.
 fn remove_path(tree: &mut Value, path: &str) -> Option<Value> {
-    let (section, key) = match path.rsplit_once('.') {
-        Some((section, key)) => (tree.pointer_mut(&format!("/{}", section.replace('.', "/")))?, key),
-        None => (tree, path),
-    };
-    section.as_object_mut()?.remove(key)
+    match path.split_once('.') {
+        Some((section, rest)) => remove_path(tree.get_mut(section)?, rest),
+        None => tree.as_object_mut()?.remove(path),
+    }
 }
 
 /// Sets the dotted key `path` unless it already has a value.

@@ -4,6 +4,7 @@
 //! process's roles are scaled by a common factor, so that they fit in the memory left over by explicitly
 //! configured budgets.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 
 use serde_json::Value;
@@ -16,6 +17,11 @@ const OVERHEAD_BYTES: u64 = 150 * MIB;
 /// Below this factor, ordinary pushes and queries would be rejected.
 const MIN_FACTOR: f64 = 0.125;
 const MAX_FACTOR: f64 = 8.0;
+/// The compactor rejects a budget below this many MiB per concurrent merge.
+const MIN_MERGE_MIB: u64 = 32;
+/// The allocator's pool of freed buffers takes this fraction of the peak memory, up to [`MAX_POOL_BYTES`].
+const POOL_DIVISOR: u64 = 32;
+const MAX_POOL_BYTES: u64 = 48 * MIB;
 
 const QUERY_ROLES: &[Role] = &[Role::Querier, Role::QueryFrontend, Role::Ingester];
 
@@ -56,6 +62,21 @@ pub(super) enum MemoryLimit {
     Detected(u64),
 }
 
+impl MemoryLimit {
+    pub(super) fn bytes(self) -> u64 {
+        match self {
+            Self::Configured(bytes) | Self::Detected(bytes) => bytes,
+        }
+    }
+
+    fn max_factor(self) -> f64 {
+        match self {
+            Self::Configured(_) => MAX_FACTOR,
+            Self::Detected(_) => 1.0,
+        }
+    }
+}
+
 /// Returns scaled values for the budgets of `roles` in the configuration `tree`. Skips keys that the user set
 /// explicitly, as reported by `is_set`.
 pub(super) fn derive_budgets(
@@ -63,29 +84,30 @@ pub(super) fn derive_budgets(
     roles: &[Role],
     tree: &Value,
     is_set: impl Fn(&str) -> bool,
-) -> Vec<(&'static str, Value)> {
-    let (limit, max_factor) = match limit {
-        MemoryLimit::Configured(bytes) => (bytes, MAX_FACTOR),
-        MemoryLimit::Detected(bytes) => (bytes, 1.0),
-    };
+) -> BTreeMap<&'static str, Value> {
     let (fixed, mut scaled): (Vec<_>, Vec<_>) = budget_keys(roles).partition(|key| is_set(key));
-    let sum = |keys: &[&str]| keys.iter().map(|key| budget_bytes(tree, key)).fold(0, u64::saturating_add);
-    let available = limit.saturating_sub(OVERHEAD_BYTES).saturating_sub(sum(&fixed));
-    let factor = (available as f64 / sum(&scaled).max(1) as f64).clamp(MIN_FACTOR, max_factor);
 
-    let sub_limits =
-        SUB_LIMITS.iter().filter(|(sub_limit, budget)| scaled.contains(budget) && !is_set(sub_limit));
-    scaled.extend(sub_limits.map(|(sub_limit, _)| *sub_limit).collect::<Vec<_>>());
-    let scale = |key: &'static str| {
-        let mut mib = (budget_bytes(tree, key) as f64 * factor) as u64 / MIB;
-        if key == COMPACTOR_BUDGET {
-            let parallelism = tree["compactor"]["max_compaction_parallelism"].as_u64().unwrap_or(1).max(1);
-            // The compactor rejects a budget below 32 MiB per concurrent merge.
-            mib = mib.max(parallelism.saturating_mul(32));
+    let available = limit.bytes().saturating_sub(OVERHEAD_BYTES).saturating_sub(total_bytes(tree, &fixed));
+    let wanted = total_bytes(tree, &scaled).max(1);
+    let factor = (available as f64 / wanted as f64).clamp(MIN_FACTOR, limit.max_factor());
+
+    for (sub_limit, budget) in SUB_LIMITS {
+        if scaled.contains(&budget) && !is_set(sub_limit) {
+            scaled.push(sub_limit);
         }
-        (key, if key.ends_with("_mb") { mib.into() } else { format_bytes(mib.saturating_mul(MIB)).into() })
-    };
-    scaled.into_iter().map(scale).collect()
+    }
+    scaled.into_iter().map(|key| (key, scale_budget(tree, key, factor))).collect()
+}
+
+/// Returns the budget `key` times `factor`, in whole MiB and in the format of that key.
+fn scale_budget(tree: &Value, key: &str, factor: f64) -> Value {
+    let mut mib = (budget_bytes(tree, key) as f64 * factor) as u64 / MIB;
+    if key == COMPACTOR_BUDGET {
+        let parallelism = tree["compactor"]["max_compaction_parallelism"].as_u64().unwrap_or(1).max(1);
+        mib = mib.max(parallelism.saturating_mul(MIN_MERGE_MIB));
+    }
+
+    if key.ends_with("_mb") { mib.into() } else { format_bytes(mib.saturating_mul(MIB)).into() }
 }
 
 /// Returns the memory usage, in bytes, of a process with `roles` when all its budgets are exhausted.
@@ -96,12 +118,16 @@ pub(super) fn peak_bytes(roles: &[Role], tree: &Value) -> u64 {
 impl super::Config {
     /// Returns the size of the allocator's pool of freed buffers. It is smaller in a process with smaller budgets.
     pub(crate) fn buffer_pool_bytes(&self) -> usize {
-        (self.peak_memory_bytes() / 32).min(48 * MIB) as usize
+        (self.peak_memory_bytes() / POOL_DIVISOR).min(MAX_POOL_BYTES) as usize
     }
 }
 
 fn budget_keys(roles: &[Role]) -> impl Iterator<Item = &'static str> {
     BUDGETS.iter().filter(|(_, users)| users.iter().any(|role| roles.contains(role))).map(|(key, _)| *key)
+}
+
+fn total_bytes(tree: &Value, keys: &[&str]) -> u64 {
+    keys.iter().map(|key| budget_bytes(tree, key)).fold(0, u64::saturating_add)
 }
 
 /// Returns the value of the budget `key`, which is either a size with a unit or a number of MiB.
@@ -114,20 +140,33 @@ fn budget_bytes(tree: &Value, key: &str) -> u64 {
 
 /// Returns the lowest memory limit, in bytes, of this process's cgroup and its ancestors; `None` without cgroups.
 pub(crate) fn cgroup_limit() -> Option<u64> {
-    lowest_limit(&std::fs::read_to_string("/proc/self/cgroup").ok()?, Path::new("/sys/fs/cgroup"))
+    let memberships = std::fs::read_to_string("/proc/self/cgroup").ok()?;
+    lowest_limit(&memberships, Path::new("/sys/fs/cgroup"))
 }
 
-/// `memberships` has lines `ID:CONTROLLERS:PATH` (cgroups(7)). A container may see its own group at the root of the mount, which
-/// is an ancestor of every path.
 fn lowest_limit(memberships: &str, mount: &Path) -> Option<u64> {
-    let groups = memberships.lines().filter_map(|line| match line.split_once(':')?.1.split_once(":/")? {
-        ("", path) => Some((mount.to_owned(), Path::new(path), "memory.max")),
-        ("memory", path) => Some((mount.join("memory"), Path::new(path), "memory.limit_in_bytes")),
-        _ => None,
-    });
-    let files =
-        groups.flat_map(|(root, path, file)| path.ancestors().map(move |group| root.join(group).join(file)));
-    files.filter_map(|file| std::fs::read_to_string(file).ok()?.trim().parse().ok()).min()
+    memberships.lines().filter_map(|membership| membership_limit(membership, mount)).min()
+}
+
+/// Returns the limit of a `membership`, which has the form `ID:CONTROLLERS:PATH` (cgroups(7)).
+fn membership_limit(membership: &str, mount: &Path) -> Option<u64> {
+    let (_id, rest) = membership.split_once(':')?;
+    let (controllers, group) = rest.split_once(":/")?;
+    let limit_file = match controllers {
+        // Version 2 has a single hierarchy, which names no controllers.
+        "" => "memory.max",
+        "memory" => "memory.limit_in_bytes",
+        _ => return None,
+    };
+
+    // A container may see its own group at the root of the mount, which is an ancestor of every path.
+    let root = mount.join(controllers);
+    Path::new(group).ancestors().filter_map(|group| read_limit(&root.join(group).join(limit_file))).min()
+}
+
+/// Returns `None` if the file is missing, or sets no limit.
+fn read_limit(file: &Path) -> Option<u64> {
+    std::fs::read_to_string(file).ok()?.trim().parse().ok()
 }
 
 #[cfg(test)]

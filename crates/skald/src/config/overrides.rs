@@ -3,7 +3,7 @@
 mod retention_grace;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
@@ -19,6 +19,10 @@ use self::retention_grace::{GRACE_PERIOD, Paused, RetentionGrace, without_retent
 use super::file::ConfigFile;
 use super::limits::{RULER_SETTINGS, to_config_map};
 use super::{Config, Error, LimitsSection, RuntimeConfig, keys, read_file, to_tree, tree_to_yaml};
+
+/// The top-level keys of a file. Only the first has an effect: Loki's other runtime settings, such as
+/// per-tenant logging in `configs`, do not apply to Skald.
+const KNOWN_SECTIONS: [&str; 3] = ["overrides", "configs", "multi_kv_config"];
 
 /// Provides the limits of each tenant. If a reload fails, the last valid overrides stay in effect.
 pub(crate) struct Overrides(Arc<FileWatcher<OverrideFiles>>);
@@ -64,21 +68,21 @@ impl Overrides {
         config: &RuntimeConfig,
         registry: &Registry,
     ) -> Result<Arc<Self>, Error> {
-        let paths = config.paths();
-        let gauge = |name, help| MetricFactory(registry).gauge(name, help).map_err(|e| Error(e.to_string()));
-        let last_reload_successful = gauge(
+        let metrics = MetricFactory(registry);
+        let last_reload_successful = metrics.gauge(
             "loki_runtime_config_last_reload_successful",
             "Whether the last reload of runtime_config.file succeeded.",
         )?;
-        let invalid_tenants = gauge(
+        let invalid_tenants = metrics.gauge(
             "skald_runtime_config_invalid_tenants",
             "Number of tenants whose overrides in runtime_config.file were invalid at startup and are ignored.",
         )?;
-        let audit_base = base.for_audit().map_err(|e| Error(format!("audit.retention_period: {e}")))?;
+
+        let audit_base = base.for_audit().map_err(Error::AuditLimits)?;
         let files = FileWatcher::load(OverrideFiles {
             base,
             audit_base,
-            paths,
+            paths: config.paths(),
             last_reload_successful,
             invalid_tenants,
             grace: Mutex::default(),
@@ -92,7 +96,8 @@ impl Overrides {
     /// Fails if a file cannot be read, or with the first invalid limit.
     pub(crate) fn verify(&self) -> Result<(), Error> {
         let files = self.0.source();
-        files.build(&files.read()?).map(drop)
+        files.build(&files.read()?)?;
+        Ok(())
     }
 
     /// Polls the files every `period` and reloads them when they change, until `tasks` shuts down.
@@ -109,27 +114,28 @@ impl Overrides {
 
     /// Returns the limits of all tenants with overrides as YAML.
     pub(crate) fn to_yaml(&self, view: LimitsView) -> String {
-        let tenants = self.0.current();
-        let limits = |(tenant, overrides): (&TenantId, &LimitOverrides)| {
-            let all = to_config_map(&self.for_tenant(tenant));
-            let values = match view {
-                LimitsView::All => all,
-                LimitsView::Diff => {
-                    let mut diff = overrides.clone();
-                    for (key, value) in
-                        diff.iter_mut().filter(|(key, _)| RULER_SETTINGS.contains(&key.as_str()))
-                    {
-                        *value = all[key].clone();
-                    }
-                    diff
-                }
+        let mut tenants = Map::new();
+        for (tenant, overrides) in &self.0.current().overrides {
+            let effective = to_config_map(&self.for_tenant(tenant));
+            let shown = match view {
+                LimitsView::All => effective,
+                LimitsView::Diff => redact(overrides, &effective),
             };
-            (tenant.to_string(), Value::Object(values))
-        };
-        let overrides: Map<String, Value> = tenants.overrides.iter().map(limits).collect();
-        let tree = Map::from_iter([("overrides".to_owned(), Value::Object(overrides))]);
-        tree_to_yaml(&Value::Object(tree))
+            tenants.insert(tenant.to_string(), Value::Object(shown));
+        }
+        tree_to_yaml(&serde_json::json!({ "overrides": tenants }))
     }
+}
+
+/// Replaces the ruler's settings in `overrides`, which may contain secrets, with those in `redacted`.
+fn redact(overrides: &LimitOverrides, redacted: &Map<String, Value>) -> LimitOverrides {
+    let mut overrides = overrides.clone();
+    for key in RULER_SETTINGS {
+        if let Some(value) = overrides.get_mut(key) {
+            *value = redacted[key].clone();
+        }
+    }
+    overrides
 }
 
 impl FileSource for OverrideFiles {
@@ -142,7 +148,7 @@ impl FileSource for OverrideFiles {
     }
 
     fn read(&self) -> Result<Vec<String>, Error> {
-        self.paths.iter().map(|f| read_file(f)).collect()
+        self.paths.iter().map(|path| read_file(path)).collect()
     }
 
     fn build(&self, contents: &Vec<String>) -> Result<TenantOverrides, Error> {
@@ -159,6 +165,7 @@ impl FileSource for OverrideFiles {
             Ok(())
         })?;
         self.invalid_tenants.set(invalid.len() as i64);
+
         // Disable retention: the ignored overrides may specify longer periods than the defaults.
         for tenant in invalid.iter().filter_map(|tenant| TenantId::new(tenant).ok()) {
             let no_retention = without_retention(&self.base_for(&tenant).limits);
@@ -198,19 +205,26 @@ impl OverrideFiles {
         on_invalid: &mut dyn FnMut(&str, Error) -> Result<(), Error>,
     ) -> Result<TenantOverrides, Error> {
         let mut overrides = BTreeMap::<TenantId, LimitOverrides>::new();
-        for (file, text) in self.paths.iter().zip(contents) {
-            for (name, limits) in parse(file, text)? {
-                match limits {
-                    Ok((tenant, limits)) => overrides.entry(tenant).or_default().extend(limits),
+        let defaults = to_tree(&Config::default());
+        for (path, text) in self.paths.iter().zip(contents) {
+            let file = ConfigFile::parse(path, text)?;
+            for (name, section) in tenant_sections(&file)? {
+                match parse_tenant(&file, &name, &section, &defaults) {
+                    Ok(ParsedTenant { id, limits }) => overrides.entry(id).or_default().extend(limits),
                     Err(error) => on_invalid(&name, error)?,
                 }
             }
         }
+
         let mut limits = HashMap::new();
         for (tenant, tenant_overrides) in &overrides {
             match self.base_for(tenant).with_overrides(tenant_overrides) {
-                Ok(merged) => drop(limits.insert(tenant.clone(), Arc::new(merged))),
-                Err(e) => on_invalid(tenant.as_str(), Error(format!("overrides of tenant {tenant}: {e}")))?,
+                Ok(merged) => {
+                    limits.insert(tenant.clone(), Arc::new(merged));
+                }
+                Err(error) => {
+                    on_invalid(tenant.as_str(), Error::InvalidOverrides { tenant: tenant.clone(), error })?
+                }
             }
         }
 
@@ -242,8 +256,11 @@ impl TenantLimits for Overrides {
 /// One tenant's overrides, in the file format.
 type LimitOverrides = Map<String, Value>;
 
-/// A tenant's name as written in the file, and the result of parsing its overrides.
-type ParsedOverrides = (String, Result<(TenantId, LimitOverrides), Error>);
+/// A tenant of one file, with the overrides that have an effect.
+struct ParsedTenant {
+    id: TenantId,
+    limits: LimitOverrides,
+}
 
 /// Returns `true` if a file has no content, or ends with a key that has no value.
 fn looks_truncated(text: &str) -> bool {
@@ -252,41 +269,44 @@ fn looks_truncated(text: &str) -> bool {
     last.is_none_or(|line| line.ends_with(':'))
 }
 
-/// Parses the overrides of each tenant in a file.
-fn parse(file: &Path, text: &str) -> Result<Vec<ParsedOverrides>, Error> {
-    let file = ConfigFile::parse(file, text)?;
-    let name = &file.name;
-    let fail = |message: String| file.locate(&Error(format!("{name}: {message}")), |_| false);
-    let Value::Object(tree) = file.to_tree()? else { return Ok(Vec::new()) };
-    // Loki's other runtime settings, such as per-tenant logging in `configs`, do not apply to Skald.
-    let ignored_sections = ["configs", "multi_kv_config"];
-    if let Some(other) = tree.keys().find(|k| *k != "overrides" && !ignored_sections.contains(&k.as_str())) {
-        return Err(fail(format!("unknown key {other}; expected overrides")));
+/// Returns the section of each tenant in `file`, by the tenant's name as it is written there.
+fn tenant_sections(file: &ConfigFile) -> Result<Map<String, Value>, Error> {
+    let Value::Object(mut tree) = file.to_tree()? else { return Ok(Map::new()) };
+    if let Some(unknown) = tree.keys().find(|key| !KNOWN_SECTIONS.contains(&key.as_str())) {
+        return Err(file.error(format!("unknown key {unknown}; expected overrides")));
     }
-    let overrides = match tree.get("overrides") {
-        None => return Ok(Vec::new()),
-        Some(Value::Object(map)) => map,
-        Some(_) => return Err(fail("overrides: expected a map from tenant to limits".into())),
-    };
-    let defaults = to_tree(&Config::default());
-    let parse_tenant = |(tenant, limits): (&String, &Value)| {
-        let path = format!("overrides.{tenant}");
-        let id = TenantId::new(tenant).map_err(|e| fail(format!("{path}: {e}")))?;
-        // Overrides have the keys of `limits_config`, so check them under that name.
-        let mut limits = Value::Object(Map::from_iter([("limits_config".to_owned(), limits.clone())]));
-        let ignored = keys::check(&mut limits, &defaults, None)
-            .map_err(|e| fail(e.replace("limits_config.", &format!("{path}."))))?;
-        if !ignored.is_empty() {
-            let keys: Vec<_> = ignored.iter().map(|u| u.name.replace("limits_config.", "")).collect();
-            let keys = keys.join(", ");
-            tracing::warn!(file = %name, tenant, keys, "ignoring limits that have no effect in Skald");
-        }
-        match limits.get("limits_config") {
-            Some(Value::Object(map)) => Ok((id, map.clone())),
-            _ => Err(fail(format!("{path}: expected a map of limits"))),
-        }
-    };
-    Ok(overrides.iter().map(|tenant| (tenant.0.clone(), parse_tenant(tenant))).collect())
+
+    match tree.remove("overrides") {
+        None => Ok(Map::new()),
+        Some(Value::Object(sections)) => Ok(sections),
+        Some(_) => Err(file.error("overrides: expected a map from tenant to limits")),
+    }
+}
+
+/// Checks the name and the keys of one tenant's `section`.
+fn parse_tenant(
+    file: &ConfigFile,
+    tenant: &str,
+    section: &Value,
+    defaults: &Value,
+) -> Result<ParsedTenant, Error> {
+    let path = format!("overrides.{tenant}");
+    let id = TenantId::new(tenant).map_err(|error| file.error(format!("{path}: {error}")))?;
+
+    // Overrides have the keys of `limits_config`, so check them under that name.
+    let mut tree = serde_json::json!({ "limits_config": section });
+    let ignored = keys::check(&mut tree, defaults, None)
+        .map_err(|errors| file.error(errors.to_string().replace("limits_config.", &format!("{path}."))))?;
+    if !ignored.is_empty() {
+        let keys: Vec<_> = ignored.iter().map(|setting| setting.name.replace("limits_config.", "")).collect();
+        let keys = keys.join(", ");
+        tracing::warn!(file = %file.name, tenant, keys, "ignoring limits that have no effect in Skald");
+    }
+
+    match tree["limits_config"].take() {
+        Value::Object(limits) => Ok(ParsedTenant { id, limits }),
+        _ => Err(file.error(format!("{path}: expected a map of limits"))),
+    }
 }
 
 #[cfg(test)]
@@ -297,7 +317,7 @@ mod tests {
         TenantId::new(id).unwrap()
     }
 
-    fn load_overrides(file: &Path) -> Result<Arc<Overrides>, Error> {
+    fn load_overrides(file: &std::path::Path) -> Result<Arc<Overrides>, Error> {
         let config = RuntimeConfig { file: file.display().to_string(), ..RuntimeConfig::default() };
         Overrides::load(LimitsSection::default(), &config, &Registry::new())
     }
@@ -385,7 +405,7 @@ mod tests {
         let text = r#"{"loki_strict": true, "retention_period": "24h", "retention_bytes": "1MB"}"#;
         let mut config = Config { limits_config: serde_json::from_str(text).unwrap(), ..Config::default() };
         for period in [0, 400 * 86_400_000_000_000] {
-            config.audit.retention_period = period;
+            config.audit.retention_period = skald_model::time::duration(period);
             config.derive_defaults();
             let all = Overrides::load(config.limits_config.clone(), &config.runtime_config, &Registry::new());
             let limits = all.unwrap().for_tenant(&TenantId::audit());

@@ -7,33 +7,29 @@
 use serde_json::{Map, Value};
 
 use super::keys::{ensure_object, is_off};
-use super::storage::normalize_keys;
+use super::storage::{LayoutError, normalize_keys, take_key};
 
 /// Moves the rule storage settings to `ruler_storage`.
 ///
 /// # Errors
 /// Fails if the file selects an unsupported backend.
-pub(super) fn normalize(tree: &mut Value) -> Result<(), String> {
-    let mut legacy =
-        tree.get_mut("ruler").and_then(Value::as_object_mut).and_then(|ruler| ruler.remove("storage"));
-    let filesystem = tree.pointer_mut("/common/storage/filesystem").and_then(Value::as_object_mut);
-    let directory = filesystem.and_then(|filesystem| filesystem.remove("rules_directory"));
-    let directory = directory.filter(|directory| !is_off(directory));
+pub(super) fn normalize(tree: &mut Value) -> Result<(), LayoutError> {
+    let mut legacy = take_key(tree, "/ruler", "storage");
+    let directory =
+        take_key(tree, "/common/storage/filesystem", "rules_directory").filter(|path| !is_off(path));
     if let Some(Value::Object(legacy)) = &mut legacy {
         inherit_bucket(legacy, &tree["common"]["storage"])?;
     }
     let current = tree.get_mut("ruler_storage").map(Value::take);
+
     // Each layout has its own key for the backend. The current layout takes precedence.
-    let sections = [(current, "backend"), (legacy, "type")];
-    let configured = sections.into_iter().find_map(|(section, key)| match section {
-        Some(Value::Object(section)) if !section.is_empty() => Some((section, key)),
-        _ => None,
-    });
-    let mut section = match configured {
-        Some((section, key)) => normalize_section(section, key)?,
-        None if directory.is_some() => serde_json::json!({ "type": "local" }),
-        None => return Ok(()),
+    let mut section = match (current, legacy) {
+        (Some(Value::Object(current)), _) if !current.is_empty() => normalize_section(current, "backend")?,
+        (_, Some(Value::Object(legacy))) if !legacy.is_empty() => normalize_section(legacy, "type")?,
+        _ if directory.is_some() => serde_json::json!({ "type": "local" }),
+        _ => return Ok(()),
     };
+
     if let Some(directory) = directory
         && section["type"] == "local"
         && is_off(&section["local"]["directory"])
@@ -45,10 +41,12 @@ pub(super) fn normalize(tree: &mut Value) -> Result<(), String> {
 }
 
 /// Fills the unset keys of the bucket that `section` selects from the same backend in `common`.
-fn inherit_bucket(section: &mut Map<String, Value>, common: &Value) -> Result<(), String> {
-    let kind = ["s3", "gcs", "azure"].into_iter().find(|kind| section.get("type").is_some_and(|t| t == kind));
+fn inherit_bucket(section: &mut Map<String, Value>, common: &Value) -> Result<(), LayoutError> {
+    let selected = section.get("type").and_then(Value::as_str);
+    let kind = ["s3", "gcs", "azure"].into_iter().find(|kind| selected == Some(kind));
     let Some(kind) = kind else { return Ok(()) };
     let Value::Object(mut inherited) = common[kind].clone() else { return Ok(()) };
+
     normalize_keys(kind, &mut inherited)?;
     if let Some(Value::Object(mut own)) = section.remove(kind) {
         normalize_keys(kind, &mut own)?;
@@ -59,9 +57,10 @@ fn inherit_bucket(section: &mut Map<String, Value>, common: &Value) -> Result<()
 }
 
 /// Reduces `section` to the backend selected by `kind_key` and converts its keys to Skald's names.
-fn normalize_section(mut section: Map<String, Value>, kind_key: &str) -> Result<Value, String> {
+fn normalize_section(mut section: Map<String, Value>, kind_key: &'static str) -> Result<Value, LayoutError> {
     let kind = section.remove(kind_key).or_else(|| section.remove("type"));
     let kind = kind.as_ref().and_then(Value::as_str).unwrap_or_default();
+
     let mut normalized = Map::new();
     match kind {
         "" => normalized = section.clone(),
@@ -71,12 +70,9 @@ fn normalize_section(mut section: Map<String, Value>, kind_key: &str) -> Result<
                 normalized.insert(kind.into(), store.clone());
             }
         }
-        other => {
-            return Err(format!(
-                "unsupported ruler_storage.{kind_key} {other:?}: expected local, filesystem, s3, gcs or azure"
-            ));
-        }
+        other => return Err(LayoutError::UnsupportedRuleStore { key: kind_key, name: other.to_owned() }),
     }
+
     if let Some(prefix) = section.remove("storage_prefix") {
         normalized.remove("storage_prefix");
         normalized.insert("prefix".into(), prefix);

@@ -3,71 +3,105 @@
 use serde_json::{Map, Value};
 use skald_storage::store::S3Config;
 
-const INVALID_URL: &str = "invalid S3 URL in key s3: expected s3://key:secret@region/bucket or \
-                           http://key:secret@host:9000/bucket";
+/// The URL has no `s3`, `http` or `https` scheme. The message omits it, because it may contain a secret.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "invalid S3 URL in key s3: expected s3://key:secret@region/bucket or http://key:secret@host:9000/bucket"
+)]
+pub(crate) struct InvalidS3Url;
+
+/// The parts of the shorthand. An absent part is empty.
+struct S3Url<'a> {
+    scheme: &'a str,
+    /// `key:secret`, percent-encoded.
+    credentials: &'a str,
+    host_or_region: &'a str,
+    bucket: &'a str,
+}
 
 /// Replaces the `s3` URL in `section` with the equivalent individual keys. Keys that are already set take
 /// precedence.
 ///
 /// # Errors
 /// Fails if the URL has no `s3`, `http` or `https` scheme.
-pub(super) fn expand(section: &mut Map<String, Value>) -> Result<(), String> {
+pub(super) fn expand(section: &mut Map<String, Value>) -> Result<(), InvalidS3Url> {
     let Some(url) = section.remove("s3") else { return Ok(()) };
     let url = url.as_str().unwrap_or_default().trim();
     if url.is_empty() {
         return Ok(());
     }
-    let (scheme, rest) = url.split_once("://").ok_or(INVALID_URL)?;
-    if !["s3", "http", "https"].contains(&scheme) {
-        return Err(INVALID_URL.into());
+    let url = S3Url::parse(url)?;
+
+    if let Some((key, secret)) = url.credentials.split_once(':') {
+        set_if_empty(section, "access_key_id", &percent_decode(key));
+        set_if_empty(section, "secret_access_key", &percent_decode(secret));
     }
-    let (credentials, location) = match rest.rsplit_once('@') {
-        Some((credentials, location)) => (Some(credentials), location),
-        None => (None, rest),
-    };
-    let (host, bucket) = location.split_once('/').unwrap_or(("", location));
-    let has_tls_settings = has_tls_settings(section);
-    let mut set = |key: &str, value: &str| {
-        let slot = section.entry(key).or_insert(Value::Null);
-        if slot.is_null() || slot == "" {
-            *slot = Value::from(value);
+    if !url.bucket.is_empty() {
+        set_if_empty(section, "bucketnames", url.bucket);
+    }
+
+    if !url.host_or_region.is_empty() {
+        match url.endpoint(section) {
+            Some(endpoint) => set_if_empty(section, "endpoint", &endpoint),
+            None => set_if_empty(section, "region", url.host_or_region),
         }
-    };
-    if let Some((key, secret)) = credentials.and_then(|c| c.split_once(':')) {
-        set("access_key_id", &percent_decode(key));
-        set("secret_access_key", &percent_decode(secret));
-    }
-    let bucket = bucket.trim_matches('/');
-    if !bucket.is_empty() {
-        set("bucketnames", bucket);
-    }
-    match (scheme, host.rsplit_once(':')) {
-        (_, _) if host.is_empty() => {}
-        ("http" | "https", _) => set("endpoint", &format!("{scheme}://{host}")),
-        // Loki treats a host with a port as a self-hosted service that uses plain HTTP.
-        (_, Some((_, port))) if port != "443" && !has_tls_settings => {
-            set("endpoint", &format!("http://{host}"))
-        }
-        (_, Some(_)) => set("endpoint", &format!("https://{host}")),
-        (_, None) if host.contains('.') => set("endpoint", host),
-        (_, None) => set("region", host),
     }
     Ok(())
+}
+
+impl<'a> S3Url<'a> {
+    fn parse(url: &'a str) -> Result<Self, InvalidS3Url> {
+        let (scheme, rest) = url.split_once("://").ok_or(InvalidS3Url)?;
+        if !["s3", "http", "https"].contains(&scheme) {
+            return Err(InvalidS3Url);
+        }
+
+        let (credentials, location) = rest.rsplit_once('@').unwrap_or(("", rest));
+        let (host_or_region, bucket) = location.split_once('/').unwrap_or(("", location));
+        Ok(Self { scheme, credentials, host_or_region, bucket: bucket.trim_matches('/') })
+    }
+
+    /// Returns the endpoint, or `None` if the URL names a region. `section` contains the URL.
+    fn endpoint(&self, section: &Map<String, Value>) -> Option<String> {
+        let host = self.host_or_region;
+        if self.scheme != "s3" {
+            return Some(format!("{}://{host}", self.scheme));
+        }
+
+        match host.rsplit_once(':') {
+            // Loki treats a host with a port as a self-hosted service that uses plain HTTP.
+            Some((_, port)) if port != "443" && !has_tls_settings(section) => Some(format!("http://{host}")),
+            Some(_) => Some(format!("https://{host}")),
+            None if host.contains('.') => Some(host.to_owned()),
+            None => None,
+        }
+    }
+}
+
+fn set_if_empty(section: &mut Map<String, Value>, key: &str, value: &str) {
+    let slot = section.entry(key).or_insert(Value::Null);
+    if slot.is_null() || slot == "" {
+        *slot = Value::from(value);
+    }
 }
 
 /// Strips the credentials from the endpoint URL and uses them as the access key, unless one is already set.
 pub(super) fn extract_credentials(s3: &mut S3Config) {
     let endpoint = s3.endpoint.clone();
     let url = endpoint.expose();
-    let (scheme, rest) = url.split_at(url.find("://").map_or(0, |end| end + 3));
+    let scheme_len = url.find("://").map_or(0, |name_len| name_len + "://".len());
+    let (scheme, rest) = url.split_at(scheme_len);
+
     // A secret key may contain `/`. An `@` in a query does not end credentials.
-    let Some((credentials, location)) =
-        rest.rsplit_once('@').filter(|(start, _)| !start.contains(['?', '#']))
-    else {
+    let Some((credentials, location)) = rest.rsplit_once('@') else { return };
+    if credentials.contains(['?', '#']) {
         return;
-    };
+    }
+
     s3.endpoint = format!("{scheme}{location}").into();
-    if let Some((key, secret)) = credentials.split_once(':').filter(|_| s3.access_key_id.is_empty()) {
+    if s3.access_key_id.is_empty()
+        && let Some((key, secret)) = credentials.split_once(':')
+    {
         s3.access_key_id = percent_decode(key);
         s3.secret_access_key = percent_decode(secret).into();
     }
@@ -75,11 +109,8 @@ pub(super) fn extract_credentials(s3: &mut S3Config) {
 
 /// Returns `true` if the section has settings that imply TLS.
 fn has_tls_settings(section: &Map<String, Value>) -> bool {
-    let http = section.get("http_config").and_then(Value::as_object);
-    http.is_some_and(|http| {
-        http.get("ca_file").is_some_and(|file| file != "")
-            || http.get("insecure_skip_verify").is_some_and(|skip| skip == true)
-    })
+    let Some(http) = section.get("http_config") else { return false };
+    http.get("ca_file").is_some_and(|file| file != "") || http["insecure_skip_verify"] == true
 }
 
 /// Decodes percent escapes such as `%2F`.
@@ -155,7 +186,7 @@ mod tests {
     fn rejects_non_s3_url() {
         for url in ["logs", "inmemory:///logs", "gs://logs"] {
             let Value::Object(mut section) = json!({"s3": url}) else { panic!() };
-            assert_eq!(expand(&mut section), Err(INVALID_URL.to_owned()), "{url}");
+            assert_eq!(expand(&mut section), Err(InvalidS3Url), "{url}");
         }
     }
 }

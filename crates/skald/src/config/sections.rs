@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use anyhow::{Context as _, Result, bail, ensure};
 use serde::{Deserialize, Serialize};
 use skald_model::QueryBounds;
 use skald_rpc::memory::QueryMemoryConfig;
@@ -145,9 +146,9 @@ pub(crate) enum OtlpPort {
 }
 
 impl TryFrom<String> for OtlpPort {
-    type Error = String;
+    type Error = anyhow::Error;
 
-    fn try_from(text: String) -> Result<Self, String> {
+    fn try_from(text: String) -> Result<Self> {
         match text.as_str() {
             "auto" => Ok(Self::Auto),
             // YAML 1.1 tools rewrite `off` as `false`.
@@ -155,7 +156,7 @@ impl TryFrom<String> for OtlpPort {
             _ => text
                 .parse()
                 .map(Self::Number)
-                .map_err(|_| format!("expected auto, off or a port, found {text:?}")),
+                .with_context(|| format!("expected auto, off or a port, found {text:?}")),
         }
     }
 }
@@ -271,37 +272,46 @@ impl Storage {
         !self.filesystem.chunks_directory.as_os_str().is_empty() || !self.configured_buckets().is_empty()
     }
 
-    pub(crate) fn validate(&self, key: &str) -> Result<(), String> {
+    /// Checks that the settings select one usable store. `key` is the path of this section.
+    pub(crate) fn validate(&self, key: &str) -> Result<()> {
         let buckets = self.configured_buckets();
-        if buckets.len() > 1 {
-            let backends = buckets.join(", ");
-            return Err(format!("{key} configures multiple backends ({backends}); only one is supported"));
-        }
-        let names = [&self.s3.bucketnames, &self.gcs.bucket_name, &self.azure.container_name];
-        if names.iter().any(|name| name.contains(['@', '?']) || name.contains("://")) {
+        ensure!(
+            buckets.len() <= 1,
+            "{key} configures multiple backends ({}); only one is supported",
+            buckets.join(", ")
+        );
+
+        for name in [&self.s3.bucketnames, &self.gcs.bucket_name, &self.azure.container_name] {
             // The name is printed in many places, and a URL may contain credentials.
-            return Err(format!("invalid bucket name in {key}: expected a name, not a URL"));
+            let is_url = name.contains(['@', '?']) || name.contains("://");
+            ensure!(!is_url, "invalid bucket name in {key}: expected a name, not a URL");
         }
+
         if self.s3.bucketnames.contains(',') {
-            let names = &self.s3.bucketnames;
-            return Err(format!("invalid {key}.s3.bucketnames {names:?}: only one bucket is supported"));
+            bail!("invalid {key}.s3.bucketnames {:?}: only one bucket is supported", self.s3.bucketnames);
         }
         if !self.azure.container_name.is_empty() && self.azure.account_name.is_empty() {
-            return Err(format!("{key}.azure.account_name is not set"));
+            bail!("{key}.azure.account_name is not set");
         }
-        // A missing bucket name must not cause a silent fallback to a local directory.
-        match (self.kind.as_str(), buckets.first()) {
-            ("", _) | ("filesystem", None) => Ok(()),
-            (kind, Some(bucket_kind)) if kind == *bucket_kind => Ok(()),
-            (kind @ ("s3" | "gcs" | "azure" | "filesystem"), found) => {
-                let found = found.map(|found| format!("a bucket is configured for {found}"));
-                Err(format!(
-                    "{key} should be {kind} ({key}.type or schema_config.configs.object_store), but {}",
-                    found.as_deref().unwrap_or("no bucket is configured")
-                ))
-            }
-            (kind, _) => Err(format!("invalid {key}.type {kind:?}: expected s3, gcs, azure or filesystem")),
+
+        self.validate_kind(key, buckets.first().copied())
+    }
+
+    /// A missing bucket name must not cause a silent fallback to a local directory.
+    fn validate_kind(&self, key: &str, configured_backend: Option<&str>) -> Result<()> {
+        let kind = self.kind.as_str();
+        if kind.is_empty() || kind == configured_backend.unwrap_or("filesystem") {
+            return Ok(());
         }
+        if !matches!(kind, "s3" | "gcs" | "azure" | "filesystem") {
+            bail!("invalid {key}.type {kind:?}: expected s3, gcs, azure or filesystem");
+        }
+
+        let found = match configured_backend {
+            Some(backend) => format!("a bucket is configured for {backend}"),
+            None => "no bucket is configured".to_owned(),
+        };
+        bail!("{key} should be {kind} ({key}.type or schema_config.configs.object_store), but {found}")
     }
 
     /// Creates the settings for a local directory.
@@ -318,19 +328,24 @@ impl Storage {
     pub(crate) fn store_config(&self) -> StoreConfig {
         let Self { kind: _, filesystem: Filesystem { chunks_directory }, s3, gcs, azure, prefix } =
             self.clone();
-        let buckets = self.configured_buckets();
-        let is_selected = |section| buckets.first() == Some(&section);
-        let filesystem = buckets.is_empty().then_some(FilesystemConfig { directory: chunks_directory });
-        StoreConfig {
-            filesystem,
-            s3: is_selected("s3").then_some(s3),
-            gcs: is_selected("gcs").then_some(gcs),
-            azure: is_selected("azure").then_some(azure),
+        let mut config = StoreConfig {
+            filesystem: None,
+            s3: None,
+            gcs: None,
+            azure: None,
             prefix,
             hedging: HedgingConfig::default(),
             faults: None,
             read_only: false,
+        };
+
+        match self.configured_buckets().first() {
+            Some(&"s3") => config.s3 = Some(s3),
+            Some(&"gcs") => config.gcs = Some(gcs),
+            Some(_) => config.azure = Some(azure),
+            None => config.filesystem = Some(FilesystemConfig { directory: chunks_directory }),
         }
+        config
     }
 
     /// Returns the URL or path of the tables, including the prefix.
@@ -415,6 +430,7 @@ impl Default for DistributorSection {
             max_background_bytes,
         } = skald_distributor::Config::default();
         let api = skald_api::Config::default();
+
         Self {
             max_recv_msg_size: api.max_recv_msg_size,
             max_decompressed_size: api.max_decompressed_size,
@@ -483,6 +499,7 @@ impl Default for QuerierSection {
         } = skald_querier::Config::default();
         let frontend = skald_frontend::Config::default();
         let memory = QueryMemoryConfig::default();
+
         Self {
             max_concurrent,
             multi_tenant_queries_enabled: false,
@@ -518,6 +535,7 @@ impl QuerierSection {
             tail_max_duration: _,
             tail_buffer_bytes: _,
         } = self;
+
         let results_cache_bytes = query_range.results_cache_bytes();
         skald_querier::Config { max_concurrent, block_cache_bytes, max_fetch_bytes, results_cache_bytes }
     }
@@ -750,7 +768,8 @@ pub(crate) struct RuleFiles {
 impl RulerStorage {
     /// Returns the directory of the rule files, if one is configured.
     pub(crate) fn local_directory(&self) -> Option<&Path> {
-        Some(self.local.directory.as_path()).filter(|directory| !directory.as_os_str().is_empty())
+        let directory = &self.local.directory;
+        if directory.as_os_str().is_empty() { None } else { Some(directory) }
     }
 
     /// Returns the dedicated rule store, if one is configured.
@@ -758,15 +777,15 @@ impl RulerStorage {
         self.bucket.is_configured().then_some(&self.bucket)
     }
 
-    pub(crate) fn validate(&self) -> Result<(), String> {
+    pub(crate) fn validate(&self) -> Result<()> {
         match (self.local_directory(), self.bucket.kind.as_str()) {
             (Some(_), "" | "local") => Ok(()),
-            (None, "local") => Err("ruler_storage.local.directory is not set".into()),
+            (None, "local") => bail!("ruler_storage.local.directory is not set"),
             (Some(_), kind) => {
-                Err(format!("ruler_storage.type is {kind}, but ruler_storage.local.directory is set"))
+                bail!("ruler_storage.type is {kind}, but ruler_storage.local.directory is set")
             }
             (None, "filesystem") if self.bucket().is_none() => {
-                Err("ruler_storage.filesystem.chunks_directory is not set".into())
+                bail!("ruler_storage.filesystem.chunks_directory is not set")
             }
             (None, _) => self.bucket.validate("ruler_storage"),
         }

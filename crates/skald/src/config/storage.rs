@@ -9,7 +9,7 @@
 use serde_json::{Map, Value};
 
 use super::keys::{ensure_object, is_off};
-use super::s3_url;
+use super::s3_url::{self, InvalidS3Url};
 
 /// Pairs of a Loki backend name and the corresponding subsection of `common.storage`.
 const BACKENDS: [(&str, &str); 5] =
@@ -35,6 +35,28 @@ const AZURE_CLOUDS: [(&str, &str); 3] = [
     ("AzureUSGovernment", "blob.core.usgovcloudapi.net"),
 ];
 
+/// The file does not select exactly one supported store.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum LayoutError {
+    #[error(
+        "unsupported schema_config.configs.object_store {0:?}: expected a store in named_stores, or filesystem, \
+         s3, gcs or azure"
+    )]
+    UnsupportedStore(String),
+    #[error("unsupported ruler_storage.{key} {name:?}: expected local, filesystem, s3, gcs or azure")]
+    UnsupportedRuleStore { key: &'static str, name: String },
+    #[error("storage_config has multiple stores, and schema_config does not select one")]
+    AmbiguousStore,
+    #[error(
+        "storage_config.use_thanos_objstore is enabled, but storage_config.object_store does not define the \
+         store {}",
+        .0.as_deref().unwrap_or("to use")
+    )]
+    UndefinedObjectStore(Option<String>),
+    #[error(transparent)]
+    S3Url(#[from] InvalidS3Url),
+}
+
 /// The settings of one store in the file.
 struct StoreSection {
     /// The corresponding subsection of `common.storage`.
@@ -42,6 +64,23 @@ struct StoreSection {
     /// The dotted path within the parent section.
     path: String,
     keys: Map<String, Value>,
+}
+
+impl StoreSection {
+    /// Returns `None` unless `settings` is a map with at least one key.
+    fn new(kind: &'static str, path: &str, settings: Value) -> Option<Self> {
+        match settings {
+            Value::Object(keys) if !keys.is_empty() => Some(Self { kind, path: path.to_owned(), keys }),
+            _ => None,
+        }
+    }
+}
+
+/// The active store, once its settings are in `common.storage`.
+struct ResolvedStore {
+    /// The backend, if the file determines it.
+    kind: Option<&'static str>,
+    moved: Option<MovedSection>,
 }
 
 /// The original and new path of a relocated section, so that messages can use the path that the user wrote.
@@ -55,19 +94,19 @@ pub(super) struct MovedSection {
 ///
 /// # Errors
 /// Fails if the store is unsupported or ambiguous, or if an S3 URL is invalid.
-pub(super) fn normalize(tree: &mut Value) -> Result<Option<MovedSection>, String> {
+pub(super) fn normalize(tree: &mut Value) -> Result<Option<MovedSection>, LayoutError> {
     let active_store = active_store_name(tree);
-    let section = tree.get_mut("storage_config").and_then(Value::as_object_mut);
-    let use_object_store = section.and_then(|section| section.remove("use_thanos_objstore"));
-    let (kind, moved) = if use_object_store.as_ref().is_some_and(is_true) {
-        let (kind, moved) = resolve_object_store(tree, active_store.as_deref())?;
-        (Some(kind), Some(moved))
+    let use_object_store = take_key(tree, "/storage_config", "use_thanos_objstore");
+
+    let ResolvedStore { kind, moved } = if use_object_store.as_ref().is_some_and(is_true) {
+        resolve_object_store(tree, active_store.as_deref())?
     } else {
         resolve_storage_config(tree, active_store.as_deref())?
     };
     if let Some(kind) = kind {
         ensure_object(ensure_object(tree, "common"), "storage")["type"] = kind.into();
     }
+
     if let Some(storage) = tree.pointer_mut("/common/storage").and_then(Value::as_object_mut) {
         if active_store.is_some() {
             storage.retain(|name, section| kind == Some(name.as_str()) || !is_unused_backend(name, section));
@@ -84,19 +123,20 @@ pub(super) fn normalize(tree: &mut Value) -> Result<Option<MovedSection>, String
 /// Returns `true` if a backend that the schema does not select has no effect. The configuration that Loki prints
 /// has defaults for every backend, including the name of an Azure container.
 fn is_unused_backend(name: &str, section: &Value) -> bool {
-    UNSUPPORTED_BACKENDS.contains(&name) || name == "azure" && is_off(&section["account_name"])
+    UNSUPPORTED_BACKENDS.contains(&name) || (name == "azure" && is_off(&section["account_name"]))
 }
 
 /// Converts the keys of one backend's section to Skald's names and formats.
 ///
 /// # Errors
 /// Fails if an S3 URL is invalid.
-pub(super) fn normalize_keys(kind: &str, section: &mut Map<String, Value>) -> Result<(), String> {
+pub(super) fn normalize_keys(kind: &str, section: &mut Map<String, Value>) -> Result<(), InvalidS3Url> {
     for (_, from, to) in KEY_ALIASES.iter().filter(|(alias_kind, ..)| *alias_kind == kind) {
         if let Some(value) = remove_path(section, from) {
             insert_if_unset(section, to, value);
         }
     }
+
     if kind == "s3" {
         s3_url::expand(section)?;
         if let Some(style) = section.remove("bucket_lookup_type") {
@@ -106,6 +146,7 @@ pub(super) fn normalize_keys(kind: &str, section: &mut Map<String, Value>) -> Re
             insert_if_unset(section, "sse.type", "SSE-S3".into());
         }
     }
+
     if kind == "azure" {
         let cloud = section.get("environment").and_then(Value::as_str);
         if let Some((_, suffix)) = AZURE_CLOUDS.iter().find(|(name, _)| Some(*name) == cloud) {
@@ -118,6 +159,11 @@ pub(super) fn normalize_keys(kind: &str, section: &mut Map<String, Value>) -> Re
     Ok(())
 }
 
+/// Removes `key` from the section at the JSON pointer `section`, and returns its value.
+pub(super) fn take_key(tree: &mut Value, section: &str, key: &str) -> Option<Value> {
+    tree.pointer_mut(section)?.as_object_mut()?.remove(key)
+}
+
 /// Removes `key` or `inner.key` from `section`.
 fn remove_path(section: &mut Map<String, Value>, key: &str) -> Option<Value> {
     match key.split_once('.') {
@@ -128,74 +174,77 @@ fn remove_path(section: &mut Map<String, Value>, key: &str) -> Option<Value> {
 
 /// Sets `key` or `inner.key` if it is missing, empty, zero or false.
 fn insert_if_unset(section: &mut Map<String, Value>, key: &str, value: Value) {
-    let (inner, key) = match key.split_once('.') {
-        Some((inner, key)) => match section.entry(inner).or_insert_with(|| Value::Object(Map::new())) {
-            Value::Object(inner) => (inner, key),
-            _ => return,
-        },
-        None => (section, key),
-    };
-    let slot = inner.entry(key).or_insert(Value::Null);
+    if let Some((inner, key)) = key.split_once('.') {
+        if let Value::Object(inner) = section.entry(inner).or_insert_with(|| Value::Object(Map::new())) {
+            insert_if_unset(inner, key, value);
+        }
+        return;
+    }
+
+    let slot = section.entry(key).or_insert(Value::Null);
     if is_off(slot) {
         *slot = value;
     }
 }
 
 /// Replaces `common.storage` with the active store from `object_store`, because Loki ignores all other stores
-/// in this mode. Searches `storage_config` first, then `common.storage`. Also returns the backend.
-fn resolve_object_store(
-    tree: &mut Value,
-    active_store: Option<&str>,
-) -> Result<(&'static str, MovedSection), String> {
-    let mut sections = ["storage_config", "common.storage"].into_iter().filter_map(|path| {
-        let section = tree.pointer_mut(&format!("/{}", path.replace('.', "/")))?;
-        let section = section.as_object_mut()?.remove("object_store")?;
-        section.as_object().filter(|section| !section.is_empty()).map(|section| (path, section.clone()))
-    });
-    let found = sections.next();
-    drop(sections);
-    let (path, mut section) = found.unwrap_or(("storage_config", Map::new()));
+/// in this mode. Searches `storage_config` first, then `common.storage`.
+fn resolve_object_store(tree: &mut Value, active_store: Option<&str>) -> Result<ResolvedStore, LayoutError> {
+    let mut parent = "storage_config";
+    let mut section = take_object_store(tree, "/storage_config");
+    if section.is_empty() {
+        parent = "common.storage";
+        section = take_object_store(tree, "/common/storage");
+    }
+
     let prefix = section.remove("storage_prefix");
-    let Some(store) = take_active_store(&mut section, active_store)? else {
-        return Err(format!(
-            "storage_config.use_thanos_objstore is enabled, but storage_config.object_store does not define the store {}",
-            active_store.unwrap_or("to use")
-        ));
+    let Some(StoreSection { kind, path, keys }) = take_active_store(&mut section, active_store)? else {
+        return Err(LayoutError::UndefinedObjectStore(active_store.map(str::to_owned)));
     };
-    let StoreSection { kind, path: store_path, keys } = store;
+
     let storage = ensure_object(ensure_object(tree, "common"), "storage");
     *storage = Value::Object(Map::from_iter([(kind.to_owned(), Value::Object(keys))]));
     if let Some(prefix) = prefix {
         storage["prefix"] = prefix;
     }
-    let from = format!("{path}.object_store.{store_path}");
-    Ok((kind, MovedSection { from, to: format!("common.storage.{kind}") }))
+
+    let moved =
+        MovedSection { from: format!("{parent}.object_store.{path}"), to: format!("common.storage.{kind}") };
+    Ok(ResolvedStore { kind: Some(kind), moved: Some(moved) })
 }
 
-/// Merges the active store's keys from `storage_config`, if any, into `common.storage`. Also returns the
-/// backend, if the file determines it.
+fn take_object_store(tree: &mut Value, parent: &str) -> Map<String, Value> {
+    match take_key(tree, parent, "object_store") {
+        Some(Value::Object(section)) => section,
+        _ => Map::new(),
+    }
+}
+
+/// Merges the active store's keys from `storage_config`, if any, into `common.storage`.
 fn resolve_storage_config(
     tree: &mut Value,
     active_store: Option<&str>,
-) -> Result<(Option<&'static str>, Option<MovedSection>), String> {
+) -> Result<ResolvedStore, LayoutError> {
     let mut empty = Map::new();
     let section = tree.get_mut("storage_config").and_then(Value::as_object_mut).unwrap_or(&mut empty);
-    let active_kind = active_store.and_then(backend_kind);
     let Some(StoreSection { kind, path, mut keys }) = take_active_store(section, active_store)? else {
-        return Ok((active_kind, None));
+        return Ok(ResolvedStore { kind: active_store.and_then(backend_kind), moved: None });
     };
+
     let inherits_common = !path.starts_with("named_stores");
     let storage = ensure_object(ensure_object(tree, "common"), "storage");
-    let Value::Object(storage) = storage else { return Ok((Some(kind), None)) };
+    let Value::Object(storage) = storage else { return Ok(ResolvedStore { kind: Some(kind), moved: None }) };
     let common = storage.remove(kind).filter(|common| inherits_common && !is_off(common));
     if active_store.is_some() {
         // Other backends are configured for other purposes, such as rules.
         storage.retain(|name, _| !BACKENDS.iter().any(|(_, kind)| kind == name));
     }
+
     let moved = common.is_none().then(|| MovedSection {
         from: format!("storage_config.{path}"),
         to: format!("common.storage.{kind}"),
     });
+
     let mut merged = match common {
         Some(Value::Object(common)) => common,
         _ => Map::new(),
@@ -204,7 +253,8 @@ fn resolve_storage_config(
     normalize_keys(kind, &mut keys)?;
     merged.extend(keys.into_iter().filter(|(_, value)| !is_off(value)));
     storage.insert(kind.to_owned(), Value::Object(merged));
-    Ok((Some(kind), moved))
+
+    Ok(ResolvedStore { kind: Some(kind), moved })
 }
 
 /// Removes the active store from `section` and returns it, or `None` if it is not defined there.
@@ -212,42 +262,41 @@ fn resolve_storage_config(
 fn take_active_store(
     section: &mut Map<String, Value>,
     active_store: Option<&str>,
-) -> Result<Option<StoreSection>, String> {
-    let named_stores = section.remove("named_stores");
-    let mut named = named_stores.iter().filter_map(Value::as_object).flatten();
-    let found = match active_store {
-        Some(active) => match named.find_map(|(backend, stores)| Some((backend, stores.get(active)?))) {
-            Some((backend, store)) => {
-                Some((supported_kind(backend)?, format!("named_stores.{backend}.{active}"), store.clone()))
-            }
-            None => {
-                let kind = supported_kind(active)?;
-                let mut names = BACKENDS.iter().filter(|(_, k)| *k == kind);
-                names.find_map(|(name, _)| Some((kind, (*name).to_owned(), section.remove(*name)?)))
-            }
-        },
-        None => {
-            let is_configured = |name: &str| section.get(name).is_some_and(|store| !is_off(store));
-            match BACKENDS.iter().filter(|(name, _)| is_configured(name)).collect::<Vec<_>>()[..] {
-                [] => None,
-                [(name, kind)] => section.remove(*name).map(|store| (*kind, (*name).to_owned(), store)),
-                _ => {
-                    return Err(
-                        "storage_config has multiple stores, and schema_config does not select one".into()
-                    );
-                }
-            }
+) -> Result<Option<StoreSection>, LayoutError> {
+    let named_stores = section.remove("named_stores").unwrap_or_default();
+    let Some(active) = active_store else { return take_only_store(section) };
+
+    for (backend, stores) in named_stores.as_object().into_iter().flatten() {
+        if let Some(store) = stores.get(active) {
+            let path = format!("named_stores.{backend}.{active}");
+            return Ok(StoreSection::new(supported_kind(backend)?, &path, store.clone()));
         }
-    };
-    let Some((kind, path, Value::Object(keys))) = found else { return Ok(None) };
-    Ok((!keys.is_empty()).then_some(StoreSection { kind, path, keys }))
+    }
+
+    let active_kind = supported_kind(active)?;
+    for (name, kind) in BACKENDS {
+        if kind == active_kind
+            && let Some(store) = section.remove(name)
+        {
+            return Ok(StoreSection::new(kind, name, store));
+        }
+    }
+    Ok(None)
 }
 
-fn supported_kind(name: &str) -> Result<&'static str, String> {
-    let expected = "a store in named_stores, or filesystem, s3, gcs or azure";
-    backend_kind(name).ok_or_else(|| {
-        format!("unsupported schema_config.configs.object_store {name:?}: expected {expected}")
-    })
+fn take_only_store(section: &mut Map<String, Value>) -> Result<Option<StoreSection>, LayoutError> {
+    let mut configured = BACKENDS.to_vec();
+    configured.retain(|(name, _)| section.get(*name).is_some_and(|store| !is_off(store)));
+
+    match configured[..] {
+        [] => Ok(None),
+        [(name, kind)] => Ok(section.remove(name).and_then(|store| StoreSection::new(kind, name, store))),
+        _ => Err(LayoutError::AmbiguousStore),
+    }
+}
+
+fn supported_kind(name: &str) -> Result<&'static str, LayoutError> {
+    backend_kind(name).ok_or_else(|| LayoutError::UnsupportedStore(name.to_owned()))
 }
 
 fn backend_kind(store_name: &str) -> Option<&'static str> {
@@ -262,13 +311,16 @@ fn is_true(value: &Value) -> bool {
 /// all that very old files specify.
 fn active_store_name(tree: &Value) -> Option<String> {
     let periods = tree.pointer("/schema_config/configs")?.as_array()?;
-    let latest = periods.iter().max_by_key(|p| p.get("from").map(value_to_string))?;
-    let name = |key: &str| latest.get(key).and_then(Value::as_str).filter(|name| !name.is_empty());
-    name("object_store")
-        .or_else(|| name("store").filter(|name| backend_kind(name).is_some()))
-        .map(str::to_owned)
+    let latest = periods.iter().max_by_key(|period| period.get("from").map(value_to_string))?;
+
+    let object_store = latest["object_store"].as_str().filter(|name| !name.is_empty());
+    let index_store = latest["store"].as_str().filter(|name| backend_kind(name).is_some());
+    object_store.or(index_store).map(str::to_owned)
 }
 
 fn value_to_string(value: &Value) -> String {
-    value.as_str().map_or_else(|| value.to_string(), str::to_owned)
+    match value {
+        Value::String(text) => text.clone(),
+        other => other.to_string(),
+    }
 }

@@ -44,25 +44,6 @@ fn check_error(text: &str, fragments: &[&str]) {
 }
 
 #[test]
-fn accepts_old_names_of_renamed_settings() {
-    let defaults = serde_json::to_value(Config::default()).unwrap();
-    for (section, old, new) in renamed::RENAMED {
-        let value = match &defaults[section][new] {
-            Value::Bool(default) => (!default).to_string(),
-            Value::Array(_) => "[a]".to_owned(),
-            Value::String(text) if text.ends_with('s') => "77s".to_owned(),
-            _ => "77MB".to_owned(),
-        };
-        let expected = load_yaml(&format!("{section}: {{{new}: {value}}}")).unwrap().config;
-        assert_ne!(expected, load_yaml("").unwrap().config, "{new}");
-        assert_eq!(load_yaml(&format!("{section}: {{{old}: {value}}}")).unwrap().config, expected);
-        let variable = format!("SKALD_{section}__{old}").to_uppercase();
-        assert_eq!(load_environment(&[(&variable, value.trim_matches(['[', ']']))]).unwrap(), expected);
-        check_error(&format!("{section}: {{{old}: {value}, {new}: {value}}}"), &[old, new]);
-    }
-}
-
-#[test]
 fn errors_name_the_file_and_the_line() {
     for setting in [
         "server:\n  log_levle: info",
@@ -153,7 +134,9 @@ fn loads_loki_example() {
     let report = IgnoredSummary::new(&ignored);
     assert_eq!(report.unneeded, "common.ring, pattern_ingester.metric_aggregation");
     assert_eq!(report.tuning, "frontend.encoding");
-    assert!(report.unsupported.iter().any(|(key, _)| key == "limits_config.metric_aggregation_enabled"));
+    assert!(
+        report.unsupported.iter().any(|setting| setting.name == "limits_config.metric_aggregation_enabled")
+    );
 }
 
 #[test]

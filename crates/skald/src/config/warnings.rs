@@ -1,5 +1,7 @@
 //! Settings that are valid, but have no effect because of another one.
 
+use std::path::Path;
+
 use serde_json::Value;
 
 use super::file::ConfigFile;
@@ -18,6 +20,7 @@ pub(super) fn ineffective_settings(config: &Config) -> Vec<String> {
             ));
         }
     }
+
     if config.common.replication_factor > 1 && !config.is_clustered() {
         warnings.push(
             "common.replication_factor has no effect, because a standalone process stores a single replica; set \
@@ -39,17 +42,21 @@ fn retention_settings(config: &Config) -> Vec<String> {
         names.push("compactor.archive".to_owned());
     }
 
-    // Loading the overrides reports a file that is missing or invalid.
     for path in config.runtime_config.paths() {
-        let Ok(tree) = read_file(&path).and_then(|text| ConfigFile::parse(&path, &text)?.to_tree()) else {
-            continue;
-        };
-        let tenants = tree["overrides"].as_object().into_iter().flat_map(|tenants| tenants.values());
-        names.extend(
-            tenants.flat_map(retention_limits).next().map(|key| format!("{key} in {}", path.display())),
-        );
+        if let Some(key) = first_retention_override(&path) {
+            names.push(format!("{key} in {}", path.display()));
+        }
     }
     names
+}
+
+/// Returns a retention limit that a file of overrides sets for any tenant.
+fn first_retention_override(path: &Path) -> Option<&'static str> {
+    // Loading the overrides reports a file that is missing or invalid.
+    let text = read_file(path).ok()?;
+    let tree = ConfigFile::parse(path, &text).ok()?.to_tree().ok()?;
+
+    tree["overrides"].as_object()?.values().flat_map(retention_limits).next()
 }
 
 fn retention_limits(section: &Value) -> impl Iterator<Item = &'static str> {

@@ -16,9 +16,22 @@ use super::LimitOverrides;
 pub(super) const GRACE_PERIOD: Duration = Duration::from_secs(3600);
 const RETENTION_KEYS: [&str; 3] = ["retention_period", "retention_stream", "retention_bytes"];
 
-/// The retention overrides seen so far. A missing one has the end of its grace period.
+/// The retention overrides seen so far.
 #[derive(Default)]
-pub(super) struct RetentionGrace(BTreeMap<(TenantId, &'static str), Option<Instant>>);
+pub(super) struct RetentionGrace(BTreeMap<Override, Status>);
+
+/// One of [`RETENTION_KEYS`] for one tenant.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Override {
+    tenant: TenantId,
+    key: &'static str,
+}
+
+#[derive(Clone, Copy)]
+enum Status {
+    Present,
+    Missing { grace_ends: Instant },
+}
 
 impl RetentionGrace {
     /// Records the current `overrides`. Returns until when retention is paused, by tenant.
@@ -27,19 +40,31 @@ impl RetentionGrace {
         overrides: &BTreeMap<TenantId, LimitOverrides>,
         now: Instant,
     ) -> HashMap<TenantId, Instant> {
-        self.0.retain(|_, end| *end.get_or_insert(now + GRACE_PERIOD) > now);
+        // Every override counts as missing until it is found below.
+        self.0.retain(|_, status| match *status {
+            Status::Present => {
+                *status = Status::Missing { grace_ends: now + GRACE_PERIOD };
+                true
+            }
+            Status::Missing { grace_ends } => grace_ends > now,
+        });
+
         for (tenant, limits) in overrides {
             for key in RETENTION_KEYS.into_iter().filter(|key| limits.contains_key(*key)) {
-                self.0.insert((tenant.clone(), key), None);
+                self.0.insert(Override { tenant: tenant.clone(), key }, Status::Present);
             }
         }
 
         let mut paused = HashMap::new();
-        for ((tenant, key), end) in &self.0 {
-            let Some(end) = *end else { continue };
-            tracing::warn!(%tenant, key, "a retention override was removed, so the tenant's retention is paused for an hour");
-            let until = paused.entry(tenant.clone()).or_insert(end);
-            *until = end.max(*until);
+        for (Override { tenant, key }, status) in &self.0 {
+            let Status::Missing { grace_ends } = *status else { continue };
+            tracing::warn!(
+                %tenant,
+                key,
+                "a retention override was removed, so the tenant's retention is paused for an hour"
+            );
+            let until = paused.entry(tenant.clone()).or_insert(grace_ends);
+            *until = grace_ends.max(*until);
         }
         paused
     }

@@ -68,7 +68,7 @@ fn check_fixture(file: &Path) -> Vec<String> {
         }
     }
     let unsupported: Vec<String> =
-        IgnoredSummary::new(&loaded.ignored).unsupported.into_iter().map(|(key, _)| key).collect();
+        IgnoredSummary::new(&loaded.ignored).unsupported.into_iter().map(|setting| setting.name).collect();
     // Ruler settings are out of scope for this test.
     let unsupported: Vec<&str> =
         unsupported.iter().map(String::as_str).filter(|key| !key.starts_with("ruler")).collect();

@@ -1,0 +1,158 @@
+//! Reads the layers of the configuration, merges them, and derives the settings that none of them sets.
+
+use std::path::PathBuf;
+
+use figment::Figment;
+use figment::providers::Serialized;
+use serde_json::{Map, Value};
+
+use super::file::ConfigFile;
+use super::layer::{self, Layer, PREFIX_POINTER};
+use super::memory::{self, MemoryLimit};
+use super::{Config, Error, LoadedConfig, Sources, loki_file, to_tree, warnings};
+use crate::node::target_roles;
+
+impl Config {
+    /// Reads, merges and validates `sources`.
+    ///
+    /// # Errors
+    /// Fails if a file cannot be read, a key is unknown, or a value is invalid or conflicts with another.
+    pub(crate) fn load(sources: &Sources) -> Result<LoadedConfig, Error> {
+        read_and_merge(sources).map_err(|error| {
+            // Any kind of error can result from a reference, and then quotes it.
+            let quotes_reference = error.to_string().contains("${");
+            if quotes_reference && !sources.expand_env {
+                error.with_hint("variables in the file are only expanded with -config.expand-env=true")
+            } else {
+                error
+            }
+        })
+    }
+}
+
+fn read_and_merge(sources: &Sources) -> Result<LoadedConfig, Error> {
+    let defaults = to_tree(&Config::default());
+    let path = first_existing(&sources.files)?;
+    let file = path.as_ref().map(|path| ConfigFile::read(path, sources)).transpose()?;
+    let layers = Layers::read(sources, file.as_ref(), &defaults)?;
+
+    let loaded = layers.merge(sources, defaults).map_err(|error| match &file {
+        Some(file) => layers.locate(&error, file),
+        None => error,
+    })?;
+    Ok(LoadedConfig { file: path, ..loaded })
+}
+
+fn first_existing(files: &[PathBuf]) -> Result<Option<PathBuf>, Error> {
+    match files.iter().find(|file| file.exists()) {
+        Some(file) => Ok(Some(file.clone())),
+        None if files.is_empty() => Ok(None),
+        None => {
+            let candidates = files.iter().map(|file| file.display().to_string()).collect();
+            Err(Error::FileNotFound { candidates })
+        }
+    }
+}
+
+/// The layers of a configuration, in increasing precedence.
+struct Layers {
+    default_environment: Layer,
+    file: Option<Layer>,
+    environment: Layer,
+    flags: Layer,
+}
+
+impl Layers {
+    fn read(sources: &Sources, file: Option<&ConfigFile>, defaults: &Value) -> Result<Self, Error> {
+        Ok(Self {
+            default_environment: Layer::from_default_environment(&sources.environment, defaults)?,
+            file: file.map(|file| Layer::from_file(file, defaults)).transpose()?,
+            environment: Layer::from_environment(&sources.environment, defaults)?,
+            flags: Layer::from_flags(&sources.flags, defaults)?,
+        })
+    }
+
+    fn merge(&self, sources: &Sources, mut defaults: Value) -> Result<LoadedConfig, Error> {
+        // `LimitsSection` fills in its own defaults, because they depend on which keys are set.
+        defaults["limits_config"] = Value::Object(Map::new());
+        let figment = self.iter().fold(Figment::from(Serialized::defaults(defaults)), Figment::merge);
+        let mut config = extract(&figment)?;
+
+        let memory_limit = match config.common.memory_limit {
+            0 => sources.cgroup_limit.map(MemoryLimit::Detected),
+            bytes => Some(MemoryLimit::Configured(bytes)),
+        };
+        if let Some(limit) = memory_limit {
+            config = self.scale_budgets(figment, &config, limit)?;
+        }
+
+        if self.shares_loki_store() {
+            self.separate_from_loki(&mut config, sources);
+        }
+        config.derive_defaults();
+        config.validate().map_err(Error::Invalid)?;
+
+        let ignored = self.iter().flat_map(|layer| layer.ignored.clone()).collect();
+        let mut warnings: Vec<_> = self.iter().flat_map(|layer| layer.warnings.clone()).collect();
+        warnings.extend(warnings::ineffective_settings(&config));
+        Ok(LoadedConfig {
+            config,
+            ignored,
+            warnings,
+            file: None,
+            memory_limit: memory_limit.map(MemoryLimit::bytes),
+        })
+    }
+
+    /// Scales the memory budgets that no layer sets to `limit`, and merges them as a last layer.
+    fn scale_budgets(&self, figment: Figment, config: &Config, limit: MemoryLimit) -> Result<Config, Error> {
+        let roles = target_roles(&config.target);
+        let budgets = memory::derive_budgets(limit, &roles, &to_tree(config), |key| self.sets(key));
+        extract(&budgets.into_iter().fold(figment, Figment::merge))
+    }
+
+    /// Returns `true` if the file points at the store of Loki's own data, and no layer chooses a prefix in it.
+    fn shares_loki_store(&self) -> bool {
+        self.file.as_ref().is_some_and(|file| file.shares_loki_store) && !self.overrides(PREFIX_POINTER)
+    }
+
+    /// Moves Skald's files out of Loki's directories. Where these are local, `--data` provides the new location.
+    fn separate_from_loki(&self, config: &mut Config, sources: &Sources) {
+        let has_data_flag = sources.flags.iter().any(|flag| flag.name == "--data");
+        let moves_tables = has_data_flag && !self.overrides("/common/storage/filesystem/chunks_directory");
+        loki_file::separate_tables(&mut config.common, moves_tables);
+
+        // The file's WAL directories are Loki's too. `derive_defaults` replaces the cleared paths.
+        if has_data_flag && !self.overrides("/ingester/wal/dir") {
+            config.ingester.wal.dir.clear();
+        }
+        if has_data_flag && !self.overrides("/ruler/wal/dir") {
+            config.ruler.wal.dir.clear();
+        }
+    }
+
+    /// Adds to `error` the lines of the keys whose values come from `file`.
+    fn locate(&self, error: &Error, file: &ConfigFile) -> Error {
+        let located = file.locate(error, |key| self.environment.sets(key) || self.flags.sets(key));
+        // An unset variable is a likely cause.
+        file.warnings.iter().fold(located, Error::with_hint)
+    }
+
+    fn sets(&self, key: &str) -> bool {
+        self.iter().any(|layer| layer.sets(key))
+    }
+
+    fn overrides(&self, pointer: &str) -> bool {
+        self.iter().any(|layer| layer.overrides(pointer))
+    }
+
+    fn iter(&self) -> impl Iterator<Item = &Layer> {
+        std::iter::once(&self.default_environment).chain(&self.file).chain([&self.environment, &self.flags])
+    }
+}
+
+fn extract(figment: &Figment) -> Result<Config, Error> {
+    figment.extract().map_err(|errors| {
+        Error::WrongTypes(errors.into_iter().map(|error| layer::describe_error(&error)).collect())
+    })
+}
