@@ -18,6 +18,8 @@ use crate::{load_config, node};
 /// How much history is backfilled at startup.
 const HISTORY_SECONDS: i64 = 3 * 3600;
 const MAX_SECONDS_PER_PUSH: i64 = 120;
+/// How often to check whether another second has ended.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Runs the demo server. Without `--data`, it uses a temporary directory that is deleted on exit.
 pub(crate) fn run(mut args: ServeArgs) -> Result<()> {
@@ -30,6 +32,7 @@ pub(crate) fn run(mut args: ServeArgs) -> Result<()> {
 async fn serve(loaded: LoadedConfig) -> Result<()> {
     let client = build_client(&loaded.config)?;
     let ui_url = client.url.join("/")?;
+
     let generator = async {
         if let Err(error) = push_sample_logs(&client).await {
             let error = format!("{error:#}");
@@ -37,6 +40,7 @@ async fn serve(loaded: LoadedConfig) -> Result<()> {
         }
         std::future::pending::<()>().await;
     };
+
     println!("Browse the sample logs at {ui_url} once the server is ready. Press Ctrl-C to stop.");
     tokio::select! {
         result = Box::pin(node::run(loaded)) => result,
@@ -51,15 +55,18 @@ fn build_client(config: &Config) -> Result<PushClient> {
             "the demo requires a fixed HTTP port, and none of auth.file, auth.oidc and auth_enabled may be set"
         );
     }
+
     let host = match server.http_listen_address.as_str() {
         "" | "0.0.0.0" | "::" => "127.0.0.1",
         address => address,
     };
     let url = format!("http://{host}:{}{}{PUSH_PATH}", server.http_listen_port, server.http_path_prefix);
+
     // The closure looks up environment variables. The demo ignores them.
     let tls = skald_client::TlsFlags::default().config(|_| None)?;
     let timeout = Duration::from_secs(60);
     let settings = HttpSettings { headers: HeaderMap::new(), tls, accept_gzip: false, timeout };
+
     Ok(PushClient {
         http: HttpClient::new(settings)?,
         url: url.parse().with_context(|| format!("invalid push URL {url}"))?,
@@ -73,20 +80,22 @@ fn build_client(config: &Config) -> Result<PushClient> {
 
 /// Backfills the history, then pushes the logs of each second as it ends.
 async fn push_sample_logs(client: &PushClient) -> Result<()> {
-    let now = || SystemClock.now() / SECOND;
-    let demo_start = now();
+    let demo_start = unix_seconds();
     let mut next = demo_start - HISTORY_SECONDS;
+
     loop {
-        let end = now().min(next + MAX_SECONDS_PER_PUSH);
+        let end = unix_seconds().min(next + MAX_SECONDS_PER_PUSH);
         if next == end {
-            tokio::time::sleep(Duration::from_millis(200)).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
             continue;
         }
+
         let mut batch = Batch::default();
         for event in (next..end).flat_map(|second| platform::generate_events(second, demo_start)) {
             let entry = Entry { timestamp: event.timestamp, line: &event.line, metadata: &event.metadata };
             batch.add(&event.labels, entry);
         }
+
         match client.push(&batch.encode()?, |_, _| {}).await {
             PushOutcome::Accepted => {}
             PushOutcome::Rejected { status, reason } => bail!("push rejected with status {status}: {reason}"),
@@ -94,4 +103,8 @@ async fn push_sample_logs(client: &PushClient) -> Result<()> {
         }
         next = end;
     }
+}
+
+fn unix_seconds() -> i64 {
+    SystemClock.now() / SECOND
 }

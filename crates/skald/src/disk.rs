@@ -29,12 +29,17 @@ impl DiskUsageCollector {
     /// Updates the gauges. They keep their previous values if `statvfs` fails.
     fn refresh(&self) {
         let Ok(stats) = rustix::fs::statvfs(&self.directory) else { return };
-        let bytes = |blocks: u64| i64::try_from(blocks.saturating_mul(stats.f_frsize)).unwrap_or(i64::MAX);
-        let used = stats.f_blocks.saturating_sub(stats.f_bfree);
-        self.used.set(bytes(used));
+        let used_blocks = stats.f_blocks.saturating_sub(stats.f_bfree);
         // Exclude the blocks reserved for root, so that used / total is 1 on a full disk, as in `df`.
-        self.total.set(bytes(used.saturating_add(stats.f_bavail)));
+        let total_blocks = used_blocks.saturating_add(stats.f_bavail);
+
+        self.used.set(to_bytes(used_blocks, stats.f_frsize));
+        self.total.set(to_bytes(total_blocks, stats.f_frsize));
     }
+}
+
+fn to_bytes(blocks: u64, block_size: u64) -> i64 {
+    i64::try_from(blocks.saturating_mul(block_size)).unwrap_or(i64::MAX)
 }
 
 impl Collector for DiskUsageCollector {

@@ -14,6 +14,7 @@ pub(crate) fn run(files: &[PathBuf]) -> Result<()> {
         print!("{}", describe(file)?);
         return Ok(());
     }
+
     let mut failures = 0;
     for file in files {
         match describe(file) {
@@ -24,6 +25,7 @@ pub(crate) fn run(files: &[PathBuf]) -> Result<()> {
             }
         }
     }
+
     ensure!(failures == 0, "failed to inspect {failures} of {} files", files.len());
     Ok(())
 }
@@ -33,16 +35,22 @@ fn describe(path: &Path) -> Result<String> {
     let name = path.display();
     let mut reader = File::open(path).with_context(|| format!("failed to open {name}"))?;
     let size = reader.metadata().with_context(|| format!("failed to read {name}"))?.len();
+
     // The size of the metadata is not known in advance, so start with a guess. If that is too little,
     // `NeedTail` reports the offset from which to read.
     let mut start = size.saturating_sub(block::TAIL_SIZE_HINT);
     loop {
-        reader.seek(SeekFrom::Start(start)).with_context(|| format!("failed to read {name}"))?;
-        let mut tail = Vec::new();
-        reader.read_to_end(&mut tail).with_context(|| format!("failed to read {name}"))?;
-        match block::inspect(&Bytes::from(tail), size) {
+        let tail = read_tail(&mut reader, start).with_context(|| format!("failed to read {name}"))?;
+        match block::inspect(&tail, size) {
             Err(block::Error::NeedTail { offset }) if offset < start => start = offset,
             result => return result.with_context(|| format!("{name} is not a valid Skald block")),
         }
     }
+}
+
+fn read_tail(file: &mut File, start: u64) -> std::io::Result<Bytes> {
+    file.seek(SeekFrom::Start(start))?;
+    let mut tail = Vec::new();
+    file.read_to_end(&mut tail)?;
+    Ok(tail.into())
 }

@@ -19,6 +19,8 @@ use crate::stores::{self, Access, TableVersion};
 
 /// Stored in the WAL directory.
 const FILE_NAME: &str = "last-start.json";
+/// A checksum also covers the version of its file, and this file has none.
+const UNVERSIONED: i64 = 0;
 
 const MAX_CONCURRENT_TABLES: usize = 16;
 /// One table that does not respond must not hold up the start for all tenants.
@@ -47,6 +49,7 @@ impl Location {
         let Some(directory) = storage.directory() else {
             return Self::Bucket(stores::canonical_location(storage));
         };
+
         let directory = stores::absolute_path(&directory);
         let data = stores::absolute_path(&config.common.path_prefix);
         Self::Directory(directory.strip_prefix(data).unwrap_or(&directory).to_owned())
@@ -56,8 +59,8 @@ impl Location {
 impl LastStart {
     /// Returns `None` if the record is missing or corrupt.
     pub(crate) fn read(config: &Config) -> Option<Self> {
-        // The checksum also covers a file's version number, which is 0 because this file is not versioned.
-        checksum::from_json(&std::fs::read(config.ingester.wal.dir.join(FILE_NAME)).ok()?, 0).ok()
+        let file = std::fs::read(config.ingester.wal.dir.join(FILE_NAME)).ok()?;
+        checksum::from_json(&file, UNVERSIONED).ok()
     }
 
     /// Records the current settings. The process must hold the WAL lock.
@@ -67,7 +70,8 @@ impl LastStart {
         if !config.ingester.wal.enabled || Self::read(config).as_ref() == Some(&start) {
             return Ok(());
         }
-        skald_runtime::replace_file(&path, &checksum::to_json(&start, 0)?)
+
+        skald_runtime::replace_file(&path, &checksum::to_json(&start, UNVERSIONED)?)
             .with_context(|| format!("failed to write {}", path.display()))
     }
 }
@@ -76,59 +80,74 @@ impl LastStart {
 /// and `common.abandon_previous_storage` is not set.
 pub(crate) fn previous_directory(config: &Config) -> Option<Storage> {
     let location = LastStart::read(config)?.tables;
-    let has_moved = location != Location::from_config(config) && !config.common.abandon_previous_storage;
+    if location == Location::from_config(config) || config.common.abandon_previous_storage {
+        return None;
+    }
+
     let Location::Directory(directory) = location else { return None };
     let directory = config.common.path_prefix.join(directory);
-    (has_moved && directory.exists()).then(|| Storage::from_directory(directory))
+    directory.exists().then(|| Storage::from_directory(directory))
 }
 
 /// Fails if the previous storage location has a table or table version that is missing from `catalog`, or if
 /// the store was emptied.
 pub(crate) async fn check_storage(config: &Config, catalog: &Catalog) -> Result<()> {
-    let common = &config.common;
-    // The WAL records, for each tenant, the last table version that this ingester flushed.
-    let flushed = || {
-        let versions = flushed_versions(&config.ingester.wal.dir).into_iter();
-        versions.map(|(tenant, version)| TableVersion { tenant, id: None, version }).collect()
+    if config.common.abandon_previous_storage {
+        return Ok(());
+    }
+    let Some(last_start) = LastStart::read(config) else {
+        return check_likely_locations(config, catalog).await;
     };
-    match LastStart::read(config).map(|start| start.tables) {
-        _ if common.abandon_previous_storage => Ok(()),
-        Some(location) if location == Location::from_config(config) => {
-            ensure_not_emptied(config, catalog).await
-        }
+    if last_start.tables == Location::from_config(config) {
+        return ensure_not_emptied(config, catalog).await;
+    }
+
+    match last_start.tables {
         // The old bucket cannot be listed, because its credentials are no longer configured. Compare the new
         // store with the versions in the WAL instead.
-        Some(Location::Bucket(bucket)) => ensure_tables_present(config, catalog, &bucket, flushed()).await,
-        Some(Location::Directory(directory)) => {
-            let previous = Storage::from_directory(common.path_prefix.join(directory));
+        Location::Bucket(bucket) => {
+            ensure_tables_present(config, catalog, &bucket, flushed_tables(config)).await
+        }
+        Location::Directory(directory) => {
+            let previous = Storage::from_directory(config.common.path_prefix.join(directory));
             ensure_tables_copied(config, catalog, &previous).await?;
             ensure_rules_copied(config, catalog, &previous).await
-        }
-        // There is no record of the last start, so look for tables in the likely locations: the default
-        // directory, and then the store that a Loki configuration file names.
-        None => {
-            let default = Storage::from_directory(common.path_prefix.join("tables"));
-            ensure_tables_copied(config, catalog, &default).await?;
-            if !catalog.tenants().await?.is_empty() {
-                return Ok(());
-            }
-            if let Some(storage) = &common.loki_storage {
-                let hint = "with a Loki configuration, tables are stored apart from Loki's data unless common.storage.prefix is set (it may be empty)";
-                ensure_tables_copied(config, catalog, storage).await.context(hint)?;
-            }
-            ensure_tables_present(config, catalog, "the previous location", flushed()).await
         }
     }
 }
 
+/// Without a record of the last start, looks for tables in the default directory, and then in the store that a
+/// Loki configuration file names.
+async fn check_likely_locations(config: &Config, catalog: &Catalog) -> Result<()> {
+    let default = Storage::from_directory(config.common.path_prefix.join("tables"));
+    ensure_tables_copied(config, catalog, &default).await?;
+    if !catalog.tenants().await?.is_empty() {
+        return Ok(());
+    }
+
+    if let Some(storage) = &config.common.loki_storage {
+        let hint = "with a Loki configuration, tables are stored apart from Loki's data unless \
+                    common.storage.prefix is set (it may be empty)";
+        ensure_tables_copied(config, catalog, storage).await.context(hint)?;
+    }
+    ensure_tables_present(config, catalog, "the previous location", flushed_tables(config)).await
+}
+
+/// Returns the last version of each table that this ingester flushed, as its WAL records them.
+fn flushed_tables(config: &Config) -> Vec<TableVersion> {
+    let versions = flushed_versions(&config.ingester.wal.dir).into_iter();
+    versions.map(|(tenant, version)| TableVersion { tenant, id: None, version }).collect()
+}
+
 /// Reports tables whose version is older than the last flushed version recorded in the WAL.
 pub(crate) async fn report_lost_commits(config: &Config, catalog: &Catalog) {
-    // Ignore errors here: an unreadable table is reported when it is used.
-    let compare = |(tenant, version)| async move {
-        drop(tokio::time::timeout(TABLE_TIMEOUT, catalog.expect_version(&tenant, version)).await)
-    };
-    let flushed = flushed_versions(&config.ingester.wal.dir);
-    stream::iter(flushed).for_each_concurrent(MAX_CONCURRENT_TABLES, compare).await;
+    stream::iter(flushed_tables(config))
+        .for_each_concurrent(MAX_CONCURRENT_TABLES, |table| async move {
+            let comparison = catalog.expect_version(&table.tenant, table.version);
+            // Ignore errors here: an unreadable table is reported when it is used.
+            let _ = tokio::time::timeout(TABLE_TIMEOUT, comparison).await;
+        })
+        .await;
 }
 
 /// Fails if the store has no tables although this ingester has flushed to it.
@@ -162,11 +181,18 @@ async fn ensure_tables_copied(config: &Config, catalog: &Catalog, previous: &Sto
     if stores::canonical_location(previous) == stores::canonical_location(&config.common.storage) {
         return Ok(());
     }
-    let tables = async { stores::list_tables(&stores::open(config, previous, Access::Read).await?).await };
-    let tables = Box::pin(tables)
-        .await
-        .inspect_err(|error| tracing::debug!(%error, "found no tables at a previous location"));
-    ensure_tables_present(config, catalog, &previous.location(), tables.unwrap_or_default()).await
+
+    let listing = async {
+        let previous = stores::open(config, previous, Access::Read).await?;
+        stores::list_tables(&previous).await
+    };
+    match Box::pin(listing).await {
+        Ok(tables) => ensure_tables_present(config, catalog, &previous.location(), tables).await,
+        Err(error) => {
+            tracing::debug!(%error, "found no tables at a previous location");
+            Ok(())
+        }
+    }
 }
 
 /// Fails unless `catalog` contains each of `tables`, at the same or a later version.
@@ -188,9 +214,10 @@ async fn ensure_tables_present(
 
 fn storage_changed_error(config: &Config, previous: &str, missing: &str) -> anyhow::Error {
     anyhow::anyhow!(
-        "the storage location has changed to {}, which is missing {missing} from {previous}. Point common.storage at the old location, or \
-         copy the data: `skald restore --from OLD` with the new settings, or `skald backup --to NEW --allow-unflushed` with the old ones. To start \
-         without that data, set common.abandon_previous_storage=true",
+        "the storage location has changed to {}, which is missing {missing} from {previous}. Point \
+         common.storage at the old location, or copy the data: `skald restore --from OLD` with the new \
+         settings, or `skald backup --to NEW --allow-unflushed` with the old ones. To start without that data, \
+         set common.abandon_previous_storage=true",
         config.common.storage.location()
     )
 }

@@ -8,6 +8,7 @@ mod bootstrap;
 mod cluster;
 mod context;
 mod lifecycle;
+mod listeners;
 mod otlp;
 mod peers;
 mod process;
@@ -18,36 +19,31 @@ mod standalone;
 mod target;
 
 use std::net::SocketAddr;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
-use axum::Router;
-use axum::extract::{Request, State};
-use axum::response::{IntoResponse as _, Response};
 use prometheus::Registry;
 use skald_auth::{Auth, MetricsOpen};
 use skald_cluster::PeerTokens;
-use skald_rpc::grpc::Services;
 use skald_rpc::memory::QueryMemory;
-use skald_runtime::http::{ConnectionLimits, PublicPortLimits, Server, ServerMetrics, SettingNames};
+use skald_runtime::Tasks;
+use skald_runtime::http::{Server, ServerMetrics};
 use skald_runtime::slow_clients::SlowClients;
 use skald_runtime::telemetry::{LogConfig, LogLevel, Telemetry};
 use skald_runtime::tls::{ClientTls, ServerTls};
-use skald_runtime::{CancellationToken, Tasks};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::Notify;
-use tokio::task::JoinHandle;
 use tokio::time::Instant;
-use tower::ServiceExt as _;
 
-use crate::config::{self, Config, IgnoredSummary, LoadedConfig};
+use crate::build_info;
+use crate::config::{self, Config, IgnoredSetting, IgnoredSummary, LoadedConfig, UnsupportedSetting};
 use crate::last_start::LastStart;
-use crate::{build_info, fd_limit};
 use audit::Audit;
 use cluster::{Cluster, NetworkOptions};
 use context::NodeContext;
 use lifecycle::ShutdownHandler;
+use listeners::{ServerTask, StartupGate};
 use process::{Phase, ProcessStatus};
 use roles::Roles;
 use target::{Role, Targets};
@@ -62,13 +58,6 @@ const TASK_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 /// One sixth of `server.graceful_shutdown_timeout` is reserved for the steps after requests have drained.
 const POST_DRAIN_DIVISOR: u32 = 6;
 
-/// Maximum number of concurrent HTTP/2 streams per connection.
-const MAX_HTTP_STREAMS: u32 = 250;
-/// Extra time for a rejection to reach a slow client before its connection is closed.
-const REJECTION_GRACE_PERIOD: Duration = Duration::from_secs(5);
-/// Paths that are served even when the connection limit is reached.
-const PRIORITY_PATHS: [&str; 4] = ["/ready", "/metrics", "/flush", "/ingester/shutdown"];
-
 /// Runs the server until a signal or a shutdown request stops it.
 ///
 /// # Errors
@@ -76,6 +65,7 @@ const PRIORITY_PATHS: [&str; 4] = ["/ready", "/metrics", "/flush", "/ingester/sh
 pub(crate) async fn run(loaded: LoadedConfig) -> Result<()> {
     let start_time = Instant::now();
     let mut signals = Signals::new().context("failed to listen for signals")?;
+
     let registry = Registry::new();
     let log =
         LogConfig { level: loaded.config.server.log_level.clone(), format: loaded.config.server.log_format };
@@ -86,36 +76,34 @@ pub(crate) async fn run(loaded: LoadedConfig) -> Result<()> {
 
     let terminate = Arc::new(Notify::new());
     let mut node = Box::pin(Node::listen(&loaded.config, &registry, process)).await?;
-    let result = tokio::select! {
+    let stop_reason = tokio::select! {
         startup = Box::pin(node.start_roles(loaded.config, registry, terminate.clone())) => match startup {
             Ok(()) => {
                 tracing::info!(after = ?start_time.elapsed(), "ready");
-                tokio::select! {
-                    name = signals.next() => Ok(name),
-                    () = terminate.notified() => Ok("a request"),
-                }
+                Ok(wait_for_stop(&mut signals, &terminate).await)
             }
             Err(error) => Err(error),
         },
         // Startup is cancellation safe.
         name = signals.next() => Ok(name),
     };
-    if let Ok(signal) = &result {
+
+    if let Ok(signal) = &stop_reason {
         tracing::info!(signal, "shutting down; send a second signal to exit immediately");
-        #[expect(
-            clippy::disallowed_methods,
-            reason = "the signal listener must live as long as the process"
-        )]
-        tokio::spawn(async move {
-            let signal = signals.next().await;
-            tracing::error!(signal, "exiting before graceful shutdown completed");
-            std::process::exit(1);
-        });
+        signals.exit_on_next();
     }
     node.stop().await;
     tracing::info!("stopped");
     telemetry.shutdown(TRACE_FLUSH_TIMEOUT).await;
-    result.map(drop)
+    stop_reason.map(|_| ())
+}
+
+/// Waits for a signal or a shutdown request, and returns its name.
+async fn wait_for_stop(signals: &mut Signals, terminate: &Notify) -> &'static str {
+    tokio::select! {
+        name = signals.next() => name,
+        () = terminate.notified() => "a request",
+    }
 }
 
 /// Validates the roles, users, tenant overrides and certificates, without using stored data or the network.
@@ -127,6 +115,7 @@ pub(crate) fn verify(config: &Config) -> Result<()> {
     if !config.is_clustered() {
         targets.check_standalone(&config.target)?;
     }
+
     config::Overrides::load(config.limits_config.clone(), &config.runtime_config, &Registry::new())
         .and_then(|overrides| overrides.verify())
         .context("runtime_config.file")?;
@@ -136,6 +125,7 @@ pub(crate) fn verify(config: &Config) -> Result<()> {
     if config.memberlist.gossip_key_file.exists() {
         peers::load_tokens(config)?;
     }
+
     let server = &config.server;
     ServerTls::load(config::HTTP_TLS, &server.http_tls_config, &server.tls_policy())?;
     ServerTls::load(config::GRPC_TLS, &server.grpc_tls_config, &server.tls_policy())?;
@@ -153,6 +143,7 @@ pub(crate) async fn run_with<T>(loaded: LoadedConfig, work: impl AsyncFnOnce(Soc
     let process =
         Arc::new(ProcessStatus::new(&loaded.config, LogLevel::new(&loaded.config.server.log_level)?));
     let mut node = Box::pin(Node::listen(&loaded.config, &registry, process)).await?;
+
     let address = node.address;
     let result = match Box::pin(node.start_roles(loaded.config, registry, Arc::default())).await {
         Ok(()) => Ok(work(address).await),
@@ -169,11 +160,29 @@ fn log_startup(loaded: &LoadedConfig) {
         version = build_info::VERSION,
         revision = build_info::INFO.revision,
         target = config.target,
-        config_file = file.as_ref().map(|f| f.display().to_string()),
+        config_file = file.as_ref().map(|file| file.display().to_string()),
         pid = std::process::id(),
         "starting skald"
     );
     tracing::info!(changed = config.diff_to_line(), "non-default configuration");
+    log_ignored_settings(ignored);
+
+    let budgets_bytes = config.peak_memory_bytes();
+    if let Some(limit_bytes) = *memory_limit
+        && limit_bytes < budgets_bytes
+    {
+        tracing::warn!(
+            limit_bytes,
+            budgets_bytes,
+            "the memory budgets exceed the memory limit; the process may be killed under load"
+        );
+    }
+    for warning in warnings {
+        tracing::warn!("{warning}");
+    }
+}
+
+fn log_ignored_settings(ignored: &[IgnoredSetting]) {
     let summary = IgnoredSummary::new(ignored);
     if !summary.unneeded.is_empty() {
         tracing::info!(keys = summary.unneeded, "ignoring Loki settings that Skald does not need");
@@ -184,19 +193,8 @@ fn log_startup(loaded: &LoadedConfig) {
             "ignoring Loki performance settings; Skald has its own (docs/configuration.md)"
         );
     }
-    for (key, reason) in summary.unsupported {
-        tracing::warn!(key, reason, "ignoring unsupported Loki setting");
-    }
-    let budgets_bytes = config.peak_memory_bytes();
-    if let Some(limit_bytes) = memory_limit.filter(|limit| *limit < budgets_bytes) {
-        tracing::warn!(
-            limit_bytes,
-            budgets_bytes,
-            "the memory budgets exceed the memory limit; the process may be killed under load"
-        );
-    }
-    for warning in warnings {
-        tracing::warn!("{warning}");
+    for UnsupportedSetting { name, explanation } in summary.unsupported {
+        tracing::warn!(key = name, reason = explanation, "ignoring unsupported Loki setting");
     }
 }
 
@@ -211,8 +209,7 @@ struct Node {
     slow_readers: SlowClients,
     /// The bound gRPC listener. It is taken and served once the roles have started.
     grpc: Option<Server>,
-    /// Set once the roles have started. Until then, every request gets a 503 response.
-    router: Arc<OnceLock<Router>>,
+    gate: StartupGate,
     running: Option<RunningState>,
     /// Timeout for draining in-flight requests.
     drain_timeout: Duration,
@@ -230,12 +227,6 @@ struct RunningState {
     audit: Option<Audit>,
 }
 
-/// A running server and the task that owns its connections.
-struct ServerTask {
-    token: CancellationToken,
-    handle: JoinHandle<bool>,
-}
-
 impl Node {
     /// Binds the ports before anything on disk is modified, and starts serving "not ready" responses.
     async fn listen(config: &Config, registry: &Registry, process: Arc<ProcessStatus>) -> Result<Self> {
@@ -245,64 +236,29 @@ impl Node {
         skald_allocator::set_pool_bytes(config.buffer_pool_bytes());
         tasks
             .spawn_every("allocator", skald_allocator::PURGE_INTERVAL, || async { skald_allocator::purge() });
-        let load_tls = |section, config| -> Result<Option<ServerTls>> {
-            let tls = ServerTls::load(section, config, &server.tls_policy())?;
-            if let Some(tls) = &tls {
-                tls.watch(&tasks, server.tls_reload_period);
-            }
-            Ok(tls)
-        };
-        let setting = "--listen or server.http_listen_port";
-        let http =
-            Server::bind("http", &server.http_listen_address, server.http_listen_port, setting).await?;
-        let mut http = http.with_tls(load_tls(config::HTTP_TLS, &server.http_tls_config)?);
+
+        let mut http = listeners::bind_http(server, &tasks).await?;
         let otlp = if targets.has(Role::Distributor) { otlp::bind(server).await? } else { None };
-        let mut grpc = None;
-        if !targets.is_all() || config.is_clustered() {
-            let setting = "server.grpc_listen_port";
-            let bound =
-                Server::bind("grpc", &server.grpc_listen_address, server.grpc_listen_port, setting).await?;
-            grpc = Some(bound.with_tls(load_tls(config::GRPC_TLS, &server.grpc_tls_config)?));
-        }
+        let has_peers = !targets.is_all() || config.is_clustered();
+        let grpc = if has_peers { Some(listeners::bind_grpc(server, &tasks).await?) } else { None };
+
         let metrics = ServerMetrics::new(registry)?;
-        let router = Arc::new(OnceLock::new());
-        let gate = StartupGate { router: router.clone(), process: process.clone() };
-        let gate = Router::new().fallback(dispatch).with_state(gate);
+        let gate = StartupGate::new(process.clone());
         if let Some(otlp) = otlp {
-            let tls = http.has_tls().then_some(true);
-            let address = otlp.address();
-            tracing::info!(protocol = otlp.protocol(), tls, %address, "listening");
-            http = http.with_secondary(otlp, otlp::router(gate.clone()));
+            http = listeners::add_otlp(http, otlp, gate.router());
         }
-        let slow_readers = SlowClients::default();
-        let limits = ConnectionLimits {
-            // HTTP connections may use up to half of the file descriptors.
-            max_connections: max_connections(server.http_listen_conn_limit, 2),
-            first_byte_timeout: server.http_server_read_timeout,
-            idle_timeout: server.http_server_idle_timeout,
-            max_concurrent_streams: MAX_HTTP_STREAMS,
-            public_port: Some(PublicPortLimits {
-                // The request handler times out a slow body first, so that the client gets an error message.
-                max_lag: server.http_server_read_timeout + REJECTION_GRACE_PERIOD,
-                max_response_bytes: server.max_response_bytes,
-                slow_readers: slow_readers.clone(),
-                max_inflight_header_bytes: server.max_inflight_header_bytes,
-                priority_paths: &PRIORITY_PATHS,
-                setting_names: SettingNames {
-                    connections: "server.http_listen_conn_limit",
-                    response_bytes: "server.max_response_bytes",
-                    header_bytes: "server.max_inflight_header_bytes",
-                },
-            }),
-            ..ConnectionLimits::default()
-        };
+
         let mut shutdown_timeout = server.graceful_shutdown_timeout;
         let drain_timeout = shutdown_timeout - shutdown_timeout / POST_DRAIN_DIVISOR;
         if targets.has(Role::Ingester) && config.ingester.should_flush_on_shutdown() {
             shutdown_timeout += roles::ingester::STOP_TIMEOUT;
         }
+
         let address = http.address();
-        let http = serve(http, gate, limits, &metrics, drain_timeout);
+        let slow_readers = SlowClients::default();
+        let limits = listeners::http_limits(server, slow_readers.clone());
+        let http = ServerTask::spawn(http, gate.router(), limits, &metrics, drain_timeout);
+
         Ok(Self {
             process,
             metrics,
@@ -311,7 +267,7 @@ impl Node {
             http,
             slow_readers,
             grpc,
-            router,
+            gate,
             running: None,
             drain_timeout,
             shutdown_timeout,
@@ -325,19 +281,11 @@ impl Node {
         registry: Registry,
         terminate: Arc<Notify>,
     ) -> Result<()> {
-        let limits = config::Overrides::load(config.limits_config.clone(), &config.runtime_config, &registry)
-            .context("runtime_config.file")?;
-        limits.watch(&self.tasks, config.runtime_config.period);
-        self.process.set_limits(limits.clone());
+        let limits = self.load_limits(&config, &registry)?;
         let auth = self.load_auth(&config)?;
-        peers::check_protected(&config)?;
-        let client_tls = ClientTls::load(config::CLIENT_TLS, &config.ingester_client.grpc_client_config)?;
-        if let Some(tls) = &client_tls {
-            tls.watch(&self.tasks, config.server.tls_reload_period);
-        }
+        let network = self.load_network_options(&config)?;
+        let tokens = network.tokens.clone();
 
-        let tokens = peers::load_tokens(&config)?;
-        let network = NetworkOptions { http_port: self.address.port(), client_tls, tokens: tokens.clone() };
         let tasks = self.tasks.clone();
         let memory =
             QueryMemory::with_slow_clients(&config.querier.query_memory(), self.slow_readers.clone());
@@ -353,12 +301,16 @@ impl Node {
             LastStart::record(&config, self.address)?;
         }
         safeguards::start(&config, &context, ingester.as_ref())?;
+
         // In a cluster, the ingester rejects pushes until every query frontend has discovered it, because
-        // queries could otherwise miss its entries. `cluster.activate` below lifts that restriction.
-        if let Some(ingester) = ingester.as_ref().filter(|_| cluster.is_some()) {
+        // queries could otherwise miss its entries. `Cluster::activate` lifts that restriction.
+        if cluster.is_some()
+            && let Some(ingester) = &ingester
+        {
             ingester.begin_joining();
         }
         self.process.set_running(cluster.clone(), ingester.clone());
+
         let shutdown_handler =
             Arc::new(ShutdownHandler::new(ingester.clone(), cluster.clone(), &config.ingester, terminate));
         let router = routes::http_router(
@@ -370,20 +322,20 @@ impl Node {
             auth,
             shutdown_handler.clone(),
         )?;
-        let grpc = self.grpc.take().map(|server| {
-            let port = server.address().port();
-            let services = roles.handles.services.clone();
-            let task = self.serve_grpc(&config.server, server, services, context.member_name(), tokens);
-            if let Some(cluster) = cluster.clone() {
-                self.tasks.spawn("cluster-activate", move |token| cluster.activate(port, ingester, token));
-            }
-            task
-        });
+        let grpc = self.serve_peers(&config.server, &context, &roles, tokens);
+
         self.running = Some(RunningState { cluster, roles, grpc, shutdown_handler, audit: context.audit });
         self.process.set_phase(Phase::Running);
-        // This is the only writer, so `set` cannot fail.
-        let _ = self.router.set(router);
+        self.gate.open(router);
         Ok(())
+    }
+
+    fn load_limits(&self, config: &Config, registry: &Registry) -> Result<Arc<config::Overrides>> {
+        let limits = config::Overrides::load(config.limits_config.clone(), &config.runtime_config, registry)
+            .context("runtime_config.file")?;
+        limits.watch(&self.tasks, config.runtime_config.period);
+        self.process.set_limits(limits.clone());
+        Ok(limits)
     }
 
     fn load_auth(&self, config: &Config) -> Result<Option<Arc<Auth>>> {
@@ -394,6 +346,7 @@ impl Node {
                 "/metrics is open and reveals what label policies hide; unset auth.metrics_open, or block it at your proxy"
             );
         }
+
         let is_exposed =
             !self.address.ip().is_loopback() && !config.server.http_tls_config.requires_client_cert();
         match &auth {
@@ -407,22 +360,37 @@ impl Node {
         Ok(auth)
     }
 
-    fn serve_grpc(
-        &self,
+    fn load_network_options(&self, config: &Config) -> Result<NetworkOptions> {
+        peers::check_protected(config)?;
+
+        let client_tls = ClientTls::load(config::CLIENT_TLS, &config.ingester_client.grpc_client_config)?;
+        if let Some(tls) = &client_tls {
+            tls.watch(&self.tasks, config.server.tls_reload_period);
+        }
+        Ok(NetworkOptions { http_port: self.address.port(), client_tls, tokens: peers::load_tokens(config)? })
+    }
+
+    /// Serves the roles on the gRPC port, if it is bound, and then activates this member of the cluster.
+    fn serve_peers(
+        &mut self,
         config: &config::Server,
-        server: Server,
-        services: Services,
-        name: &str,
+        context: &NodeContext,
+        roles: &Roles,
         tokens: PeerTokens,
-    ) -> ServerTask {
-        let limits = ConnectionLimits {
-            // gRPC connections may use up to a quarter of the file descriptors.
-            max_connections: max_connections(config.grpc_listen_conn_limit, 4),
-            max_concurrent_streams: config.grpc_server_max_concurrent_streams,
-            ..ConnectionLimits::default()
-        };
-        let router = peers::require_token(routes::grpc_router(config, services, name), tokens);
-        serve(server, router, limits, &self.metrics, self.drain_timeout)
+    ) -> Option<ServerTask> {
+        let server = self.grpc.take()?;
+        let port = server.address().port();
+
+        let router = routes::grpc_router(config, roles.handles.services.clone(), context.member_name());
+        let router = peers::require_token(router, tokens);
+        let limits = listeners::grpc_limits(config);
+        let task = ServerTask::spawn(server, router, limits, &self.metrics, self.drain_timeout);
+
+        if let Some(cluster) = context.cluster.clone() {
+            let ingester = roles.handles.ingester.clone();
+            self.tasks.spawn("cluster-activate", move |token| cluster.activate(port, ingester, token));
+        }
+        Some(task)
     }
 
     /// Shuts down gracefully, in the order of the data flow: leave the cluster, stop accepting requests,
@@ -430,90 +398,69 @@ impl Node {
     async fn stop(self) {
         let Self { process, tasks, http, running, shutdown_timeout, .. } = self;
         process.set_phase(Phase::Stopping);
-        if let Some(RunningState { shutdown_handler, audit, .. }) = &running {
-            // The local ingester may reject pushes after the next step.
-            if let Some(audit) = audit {
-                audit.log.drain().await;
-            }
-            shutdown_handler.on_exit().await;
+        if let Some(running) = &running {
+            running.leave_cluster().await;
         }
+
         exit_after(shutdown_timeout);
-        http.token.cancel();
-        if let Some(RunningState { grpc, roles, .. }) = &running {
-            grpc.iter().for_each(|grpc| grpc.token.cancel());
-            roles.close_streams();
+        http.stop_accepting();
+        if let Some(running) = &running {
+            running.stop_accepting();
         }
+
         tracing::debug!("draining in-flight requests");
-        let _ = http.handle.await;
-        if let Some(RunningState { grpc, roles, cluster, audit, .. }) = running {
-            if let Some(audit) = audit {
-                audit.stop().await;
-            }
-            if let Some(grpc) = grpc {
-                let _ = grpc.handle.await;
-            }
-            roles.stop().await;
-            if let Some(cluster) = cluster {
-                cluster.stop();
-            }
+        http.drained().await;
+
+        if let Some(running) = running {
+            running.stop().await;
         }
         tasks.shutdown(TASK_SHUTDOWN_TIMEOUT).await;
     }
 }
 
-/// Caps the `configured` connection limit (0 means unlimited) at `1 / divisor` of the file descriptor limit.
-/// The remaining descriptors are left for tables, the WAL and outgoing connections.
-fn max_connections(configured: usize, divisor: usize) -> usize {
-    let available = fd_limit::soft_limit() / divisor;
-    if configured == 0 { available } else { configured.min(available) }
+impl RunningState {
+    async fn leave_cluster(&self) {
+        // The local ingester may reject pushes after the next step.
+        if let Some(audit) = &self.audit {
+            audit.log.drain().await;
+        }
+        self.shutdown_handler.on_exit().await;
+    }
+
+    fn stop_accepting(&self) {
+        if let Some(grpc) = &self.grpc {
+            grpc.stop_accepting();
+        }
+        self.roles.close_streams();
+    }
+
+    async fn stop(self) {
+        if let Some(audit) = self.audit {
+            audit.stop().await;
+        }
+        if let Some(grpc) = self.grpc {
+            grpc.drained().await;
+        }
+
+        self.roles.stop().await;
+        if let Some(cluster) = self.cluster {
+            cluster.stop();
+        }
+    }
 }
 
 /// Starts a watchdog thread that exits the process after `timeout`. The ingester then recovers from its WAL
 /// at the next start.
 fn exit_after(timeout: Duration) {
-    let exit = move || {
+    #[expect(clippy::disallowed_methods, reason = "the watchdog must run even if the runtime is stuck")]
+    std::thread::spawn(move || {
         std::thread::sleep(timeout);
         tracing::error!(?timeout, "graceful shutdown timed out, exiting (server.graceful_shutdown_timeout)");
         std::process::exit(1);
-    };
-    #[expect(clippy::disallowed_methods, reason = "the watchdog must run even if the runtime is stuck")]
-    std::thread::spawn(exit);
+    });
 }
 
-fn serve(
-    server: Server,
-    router: Router,
-    limits: ConnectionLimits,
-    metrics: &ServerMetrics,
-    drain_timeout: Duration,
-) -> ServerTask {
-    let address: SocketAddr = server.address();
-    tracing::info!(protocol = server.protocol(), tls = server.has_tls().then_some(true), %address, "listening");
-    let token = CancellationToken::new();
-    #[expect(clippy::disallowed_methods, reason = "`ServerTask` owns the task, and shutdown awaits it")]
-    let handle = tokio::spawn(server.serve(router, limits, metrics.clone(), token.clone(), drain_timeout));
-    ServerTask { token, handle }
-}
-
-/// Rejects HTTP requests until the roles have started.
-#[derive(Clone)]
-struct StartupGate {
-    router: Arc<OnceLock<Router>>,
-    process: Arc<ProcessStatus>,
-}
-
-/// Forwards the request to the roles' router, or responds with 503 during startup.
-async fn dispatch(State(gate): State<StartupGate>, request: Request) -> Response {
-    match gate.router.get() {
-        Some(router) => router.clone().oneshot(request).await.unwrap_or_else(|never| match never {}),
-        None => {
-            let reason = skald_api::Node::not_ready_reason(&*gate.process).unwrap_or_default();
-            let headers = [(http::header::RETRY_AFTER, "1")];
-            (http::StatusCode::SERVICE_UNAVAILABLE, headers, format!("{reason}\n")).into_response()
-        }
-    }
-}
-
+/// The signals that stop the process.
 struct Signals {
     terminate: Signal,
     interrupt: Signal,
@@ -529,5 +476,17 @@ impl Signals {
             _ = self.terminate.recv() => "SIGTERM",
             _ = self.interrupt.recv() => "SIGINT",
         }
+    }
+
+    fn exit_on_next(mut self) {
+        #[expect(
+            clippy::disallowed_methods,
+            reason = "the signal listener must live as long as the process"
+        )]
+        tokio::spawn(async move {
+            let signal = self.next().await;
+            tracing::error!(signal, "exiting before graceful shutdown completed");
+            std::process::exit(1);
+        });
     }
 }

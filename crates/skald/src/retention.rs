@@ -20,15 +20,18 @@ pub(crate) async fn describe(config: Config, tenants: &[String]) -> Result<Strin
     let limits = Overrides::load(config.limits_config.clone(), &config.runtime_config, &registry)
         .context("runtime_config.file")?;
     let catalog = stores::open(&config, &config.common.storage, Access::Read).await?;
+
     let tenants: Vec<TenantId> = match tenants {
         [] => stores::list_tables(&catalog).await?.into_iter().map(|table| table.tenant).collect(),
-        names => names.iter().map(|t| TenantId::new(t)).collect::<Result<_, _>>()?,
+        names => names.iter().map(|name| TenantId::new(name)).collect::<Result<_, _>>()?,
     };
+
     let now = SystemClock.now();
     let mut out = String::new();
     if !config.compactor.removal.retention_enabled {
         out += "retention is off (compactor.retention_enabled); enabling it would remove the following\n\n";
     }
+
     for tenant in tenants {
         let tenant_plan = plan(&catalog, &tenant, &limits.for_tenant(&tenant), now).await;
         let tenant_plan =
@@ -44,6 +47,7 @@ fn write_plan(out: &mut String, tenant: &TenantId, plan: &RetentionPlan) {
     if plan.by_rule.is_empty() {
         let _ = writeln!(out, "  nothing to remove");
     }
+
     for expired in &plan.by_rule {
         let rule = &expired.rule;
         let entries = expired.entries;
@@ -51,6 +55,7 @@ fn write_plan(out: &mut String, tenant: &TenantId, plan: &RetentionPlan) {
         let size = format_bytes(expired.bytes);
         let _ = writeln!(out, "  {rule}: {entries} entries in {streams} streams, {size} of lines");
     }
+
     for (action, blocks, bytes) in [
         ("delete", plan.dropped_blocks, plan.dropped_bytes),
         ("rewrite", plan.rewritten_blocks, plan.rewritten_bytes),

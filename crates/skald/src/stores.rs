@@ -50,6 +50,7 @@ pub(crate) async fn open(config: &Config, storage: &Storage, access: Access) -> 
     if read_only && storage.directory().is_some_and(|directory| !directory.exists()) {
         bail!("no tables found in {}: the directory does not exist", storage.location());
     }
+
     let store = store::open(&StoreConfig { read_only, ..storage.store_config() }, &registry).await?;
     Ok(Catalog::new(&config.table, store, "", &registry)?)
 }
@@ -81,41 +82,50 @@ pub(crate) fn resolve(config: &Config, location: Option<&str>, file: Option<&Pat
     let primary = &config.common.storage;
     let storage = match (location, file) {
         (Some(location), _) => parse_location(primary, location)?,
-        (None, Some(file)) => {
-            // Variables such as SKALD_COMMON__STORAGE__… configure the primary store, so ignore them here.
-            let environment =
-                environment().into_iter().filter(|(name, _)| !name.starts_with("SKALD_")).collect();
-            let sources =
-                Sources { files: vec![file.to_owned()], expand_env: true, environment, ..Sources::default() };
-            Config::load(&sources)?.config.common.storage
-        }
+        (None, Some(file)) => load_storage(file)?,
         (None, None) => bail!("no location specified"),
     };
+
     if canonical_location(&storage) == canonical_location(primary) {
         bail!("source and destination are the same location: {}", storage.location());
     }
     Ok(storage)
 }
 
+fn load_storage(file: &Path) -> Result<Storage> {
+    // Variables such as SKALD_COMMON__STORAGE__… configure the primary store, so ignore them here.
+    let environment = environment().into_iter().filter(|(name, _)| !name.starts_with("SKALD_")).collect();
+    let sources =
+        Sources { files: vec![file.to_owned()], expand_env: true, environment, ..Sources::default() };
+    Ok(Config::load(&sources)?.config.common.storage)
+}
+
 fn parse_location(primary: &Storage, location: &str) -> Result<Storage> {
     let Some((scheme, rest)) = location.split_once("://") else {
         return Ok(Storage::from_directory(location.into()));
     };
+    if scheme == "file" {
+        return Ok(Storage::from_directory(rest.into()));
+    }
+
+    if rest.contains(['@', '?']) {
+        let location = skald_secret::SecretUrl::new(location);
+        bail!("invalid location {location}: credentials belong in the configuration or the environment");
+    }
     let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
+    if bucket.is_empty() {
+        bail!("invalid location {location}: missing bucket name");
+    }
+
     let mut storage = Storage { prefix: prefix.trim_matches('/').into(), ..Storage::default() };
     match scheme {
-        "file" => return Ok(Storage::from_directory(rest.into())),
-        _ if rest.contains(['@', '?']) => {
-            bail!(
-                "invalid location {}: credentials belong in the configuration or the environment",
-                skald_secret::SecretUrl::new(location)
-            )
-        }
-        _ if bucket.is_empty() => bail!("invalid location {location}: missing bucket name"),
         "s3" => {
             storage.s3 = store::S3Config { bucketnames: bucket.into(), ..primary.s3.clone() };
-            if let Some(endpoint) = env_var("AWS_ENDPOINT_URL").filter(|_| primary.s3.endpoint.is_empty()) {
-                (storage.s3.endpoint, storage.s3.s3forcepathstyle) = (endpoint.into(), true);
+            if primary.s3.endpoint.is_empty()
+                && let Some(endpoint) = env_var("AWS_ENDPOINT_URL")
+            {
+                storage.s3.endpoint = endpoint.into();
+                storage.s3.s3forcepathstyle = true;
             }
         }
         "gs" => storage.gcs = store::GcsConfig { bucket_name: bucket.into(), ..primary.gcs.clone() },
@@ -136,13 +146,11 @@ pub(crate) fn canonical_location(storage: &Storage) -> String {
     if let Some(directory) = storage.directory() {
         return absolute_path(&directory).display().to_string();
     }
-    match [storage.s3.endpoint.expose(), &storage.azure.account_name]
-        .into_iter()
-        .find(|host| !host.is_empty())
-    {
-        Some(host) => format!("{} at {}", storage.location(), host.rsplit('@').next().unwrap_or(host)),
-        None => storage.location(),
-    }
+
+    let hosts = [storage.s3.endpoint.expose(), &storage.azure.account_name];
+    let Some(host) = hosts.into_iter().find(|host| !host.is_empty()) else { return storage.location() };
+    let without_credentials = host.rsplit('@').next().unwrap_or(host);
+    format!("{} at {without_credentials}", storage.location())
 }
 
 /// Returns the absolute form of `path`, with symlinks resolved if it exists.

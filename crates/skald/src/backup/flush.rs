@@ -1,6 +1,7 @@
 //! Gets all acknowledged entries into the tables before a backup, which copies nothing else.
 
-use std::net::{Ipv4Addr, Ipv6Addr};
+use std::collections::BTreeMap;
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
@@ -40,6 +41,7 @@ pub(super) async fn flush_servers(config: &Config, args: &BackupArgs, source: &C
     if let Some(last_start) = LastStart::read(config) {
         return flush_local_server(config, args, &last_start);
     }
+
     let identities = presence::identities(source.store()).await?;
     ensure!(
         !identities.iter().any(|identity| identity == STANDALONE_IDENTITY),
@@ -51,9 +53,10 @@ pub(super) async fn flush_servers(config: &Config, args: &BackupArgs, source: &C
 
 /// Returns a view of the registered ingesters, with the credentials of a member.
 fn connect(config: &Config, registered: Vec<Registration>) -> Result<View> {
-    let factors = registered.iter().map(|r| (r.name.clone(), r.written_factor.unwrap_or(1))).collect();
+    let mut factors = BTreeMap::new();
     let mut plan = ViewPlan::default();
-    for Registration { name, zone, address, .. } in registered {
+    for Registration { name, zone, address, written_factor, .. } in registered {
+        factors.insert(name.clone(), written_factor.unwrap_or(1));
         if address.is_empty() {
             plan.absent.push(AbsentIngester { name, zone });
         } else {
@@ -114,14 +117,8 @@ fn flush_local_server(config: &Config, args: &BackupArgs, last_start: &LastStart
         _ => {}
     }
 
-    let mut address = last_start.address;
-    if address.ip().is_unspecified() {
-        address.set_ip(if address.is_ipv4() {
-            Ipv4Addr::LOCALHOST.into()
-        } else {
-            Ipv6Addr::LOCALHOST.into()
-        });
-    }
+    let address = connectable_address(last_start.address);
+
     // A certificate rarely names the loopback address. The process that holds the WAL's lock has bound that port.
     let tls = if is_running && address.ip().is_loopback() {
         args.tls.without_verification()
@@ -134,4 +131,13 @@ fn flush_local_server(config: &Config, args: &BackupArgs, last_start: &LastStart
     let authorization = args.credentials.header(env_var)?;
     crate::health::request("POST", &url.into(), authorization.as_ref(), &tls, FLUSH_TIMEOUT)
         .context("failed to flush the server")
+}
+
+/// Returns the loopback address for a server that listens on all interfaces.
+fn connectable_address(listening: SocketAddr) -> SocketAddr {
+    if !listening.ip().is_unspecified() {
+        return listening;
+    }
+    let loopback = if listening.is_ipv4() { Ipv4Addr::LOCALHOST.into() } else { Ipv6Addr::LOCALHOST.into() };
+    SocketAddr::new(loopback, listening.port())
 }

@@ -28,6 +28,17 @@ const RELEASE_AGE_SECONDS: i64 = 1800;
 const STORE_OUTAGE_PERIOD_SECONDS: i64 = 1080;
 const STORE_OUTAGE_SECONDS: i64 = 75;
 const TRAINING_STEP_SECONDS: i64 = 4;
+/// When the GPU fails, in seconds since the start of an attempt.
+const GPU_FAILS_AFTER: i64 = GPU_FAILURE_PERIOD_SECONDS - 60;
+const RANKS: i64 = 4;
+const DAGS: [&str; 4] = ["embeddings_hourly", "train_ranker", "export_metrics", "clean_events"];
+/// How often a run of the next DAG starts.
+const DAG_PERIOD_SECONDS: i64 = 20;
+const AIRFLOW_TRACEBACK: &str = r#"ERROR - Task failed with exception
+Traceback (most recent call last):
+  File "/opt/dags/extract.py", line 41, in extract
+    table = catalog.load(name)
+TimeoutError: s3://events did not answer in 60 s"#;
 
 /// Returns the entries for the second `now`, sorted by timestamp. Both arguments are Unix seconds.
 ///
@@ -36,10 +47,12 @@ pub(super) fn generate_events(now: i64, demo_start: i64) -> Vec<Event> {
     let released_at = demo_start - RELEASE_AGE_SECONDS;
     let mut generator =
         Generator { now, released_at, rng: Rng::with_seed(now.unsigned_abs()), events: Vec::new() };
+
     generator.training();
     generator.serving();
     generator.pipelines();
     generator.experiments();
+
     generator.events.sort_by_key(|event| event.timestamp);
     generator.events
 }
@@ -76,92 +89,74 @@ impl Generator {
     }
 
     fn training(&mut self) {
-        // Each failure period is one attempt of the training job, and `elapsed` is the time since it started.
-        let attempt = self.now.div_euclid(GPU_FAILURE_PERIOD_SECONDS);
-        let elapsed = self.now.rem_euclid(GPU_FAILURE_PERIOD_SECONDS);
-        let run_id = format!("llama-ft-{:04x}", attempt.div_euclid(ATTEMPTS_PER_RUN) & 0xffff);
-        let restarts = attempt.rem_euclid(ATTEMPTS_PER_RUN);
-        let failing_rank = attempt.rem_euclid(4);
-        let pods: Vec<_> = (0..4).map(|rank| format!("llama-ft-{rank}")).collect();
-        let failure_at = GPU_FAILURE_PERIOD_SECONDS - 60;
-        for (rank, pod) in (0..).zip(&pods) {
-            let rank_text = rank.to_string();
-            let metadata = [("run_id", run_id.as_str()), ("rank", rank_text.as_str())];
-            let step = 8000 + attempt.rem_euclid(50) * 360 + elapsed / TRAINING_STEP_SECONDS;
-            // `extra_fields` holds JSON members, each preceded by a comma.
-            let mut log_rank = |level: &str, message: &str, extra_fields: &str| {
-                let line = format!(
-                    r#"{{"level":"{level}","msg":"{message}","rank":{rank},"step":{step}{extra_fields}}}"#
-                );
-                // Each container restart writes to a new file.
-                let file = format!("/var/log/pods/training_{pod}_{run_id}/trainer/{restarts}.log");
-                self.log_with_labels(&[("filename", &file)], "training", "llama-ft", pod, line, &metadata);
-            };
-            if elapsed == 0 {
-                let extra_fields = format!(r#","backend":"nccl","host":"gpu-{rank:02}""#);
-                log_rank("info", "starting, world size 4", &extra_fields);
-            } else if elapsed == 6 {
-                let checkpoint = format!("resumed from s3://ckpt/llama-ft/step-{}", step - step % 100);
-                log_rank("info", &checkpoint, "");
-            } else if elapsed == failure_at && rank == failing_rank {
-                log_rank("error", "CUDA error: uncorrectable ECC error encountered", r#","device":"cuda:0""#);
-            } else if elapsed == failure_at + 30 && rank != failing_rank {
-                let message = format!("NCCL watchdog: ALLREDUCE timed out, waiting for rank {failing_rank}");
-                log_rank("error", &message, r#","timeout_ms":30000"#);
-            } else if elapsed == failure_at + 32 {
-                log_rank("fatal", "process group aborted", r#","exit_code":1"#);
-            } else if elapsed > 8 && elapsed < failure_at && elapsed % TRAINING_STEP_SECONDS == 0 {
-                // The loss, in units of 0.0001, falls with the step. The remainders add deterministic noise.
-                let loss = 11_000 + 9_000_000 / step + step * 7919 % 97;
-                let extra_fields = format!(
-                    r#","loss":1.{:04},"tokens_per_s":{},"gpu":{{"mem_gb":71.5,"util":{}}}"#,
-                    loss % 10_000,
-                    11_400 + (step * 31 + rank * 57) % 400,
-                    97 + (step + rank) % 3,
-                );
-                log_rank("info", "step done", &extra_fields);
-            }
+        let attempt = Attempt::at(self.now);
+        let run_id = format!("llama-ft-{:04x}", attempt.number.div_euclid(ATTEMPTS_PER_RUN) & 0xffff);
+        let restarts = attempt.number.rem_euclid(ATTEMPTS_PER_RUN);
+
+        for rank in 0..RANKS {
+            let Some(line) = attempt.rank_line(rank) else { continue };
+            let pod = format!("llama-ft-{rank}");
+            // Each container restart writes to a new file.
+            let file = format!("/var/log/pods/training_{pod}_{run_id}/trainer/{restarts}.log");
+            let rank = rank.to_string();
+            let metadata = [("run_id", run_id.as_str()), ("rank", rank.as_str())];
+            self.log_with_labels(&[("filename", &file)], "training", "llama-ft", &pod, line, &metadata);
         }
-        let node = format!("gpu-{failing_rank:02}");
-        if elapsed == failure_at - 1 {
-            let line = "NVRM: Xid (PCI:0000:3b:00): 48, pid=71402, DBE (double bit error) detected on GPU";
-            self.log("kube-system", "kernel", &node, format!("error: {line}"), &[("unit", "kernel")]);
-        } else if elapsed > failure_at - 600 && elapsed < failure_at && elapsed % 90 == 0 {
-            let line = format!("warning: EDAC GPU 0: {} correctable memory errors since boot", elapsed / 9);
+
+        if let Some(line) = attempt.kernel_line() {
+            let node = format!("gpu-{:02}", attempt.failing_rank());
             self.log("kube-system", "kernel", &node, line, &[("unit", "kernel")]);
         }
     }
 
     fn serving(&mut self) {
-        let is_outage = self.now.rem_euclid(STORE_OUTAGE_PERIOD_SECONDS) < STORE_OUTAGE_SECONDS;
         // The request rate follows a sine wave.
-        let wave = (self.now as f64 / 700.0).sin().mul_add(2.0, 4.0);
-        for _ in 0..self.rng.usize(1..=wave as usize) {
-            let trace = format!("{:032x}", self.rng.u128(..));
-            let customer = self.rng.u32(1000..1040);
-            let pod = format!("gateway-{}", self.rng.u8(0..3));
-            let fails = is_outage && self.rng.u8(..) < 150;
-            let duration = if fails { 3000 + self.rng.u32(0..40) } else { 18 + self.rng.u32(0..90) };
-            let path = self.rng.choice(["/v1/embed", "/v1/complete", "/v1/rank"]).unwrap_or_default();
-            let status = if fails { 503 } else { 200 };
-            let level = if fails { "error" } else { "info" };
-            let line = format!(
-                r#"{{"level":"{level}","method":"POST","path":"{path}","status":{status},"duration_ms":{duration},"customer":{customer}}}"#
-            );
-            let metadata = [("trace_id", trace.as_str())];
-            self.log("serving", "gateway", &pod, line.to_string(), &metadata);
-            if fails {
-                let line = format!(
-                    "level=error msg=\"no connection to postgres: pool exhausted\" customer={customer} waited=3s pool=20"
-                );
-                self.log("serving", "feature-store", "feature-store-0", line, &metadata);
-            } else if self.rng.u8(..) < 60 {
-                let rows = self.rng.u32(5..400);
-                let line =
-                    format!("level=debug msg=\"features read\" customer={customer} rows={rows} duration=4ms");
-                self.log("serving", "feature-store", "feature-store-0", line, &metadata);
-            }
+        let max_requests = (self.now as f64 / 700.0).sin().mul_add(2.0, 4.0);
+        for _ in 0..self.rng.usize(1..=max_requests as usize) {
+            self.customer_request();
         }
+
+        self.gateway_release();
+
+        if self.now.rem_euclid(STORE_OUTAGE_PERIOD_SECONDS) == 0 {
+            let line =
+                r#"level=warn msg="slow query holds connections" query="SELECT * FROM events" duration=74s"#;
+            self.log("serving", "feature-store", "feature-store-0", line.into(), &[]);
+        }
+    }
+
+    /// Logs one request in the gateway and, for some, in the feature store.
+    fn customer_request(&mut self) {
+        let trace = format!("{:032x}", self.rng.u128(..));
+        let metadata = [("trace_id", trace.as_str())];
+        let customer = self.rng.u32(1000..1040);
+        let pod = format!("gateway-{}", self.rng.u8(0..3));
+
+        let is_outage = self.now.rem_euclid(STORE_OUTAGE_PERIOD_SECONDS) < STORE_OUTAGE_SECONDS;
+        let fails = is_outage && self.chance_in_256(150);
+        let duration = if fails { 3000 + self.rng.u32(0..40) } else { 18 + self.rng.u32(0..90) };
+        let path = self.rng.choice(["/v1/embed", "/v1/complete", "/v1/rank"]).unwrap_or_default();
+        let status = if fails { 503 } else { 200 };
+        let level = if fails { "error" } else { "info" };
+
+        let request =
+            format!(r#""method":"POST","path":"{path}","status":{status},"duration_ms":{duration}"#);
+        let line = format!(r#"{{"level":"{level}",{request},"customer":{customer}}}"#);
+        self.log("serving", "gateway", &pod, line, &metadata);
+
+        if fails {
+            let message = "no connection to postgres: pool exhausted";
+            let line = format!(r#"level=error msg="{message}" customer={customer} waited=3s pool=20"#);
+            self.log("serving", "feature-store", "feature-store-0", line, &metadata);
+        } else if self.chance_in_256(60) {
+            let rows = self.rng.u32(5..400);
+            let line =
+                format!(r#"level=debug msg="features read" customer={customer} rows={rows} duration=4ms"#);
+            self.log("serving", "feature-store", "feature-store-0", line, &metadata);
+        }
+    }
+
+    fn gateway_release(&mut self) {
         let age = self.now - self.released_at;
         if age == 0 {
             let line = r#"{"level":"info","msg":"gateway 2.4.0 is ready","port":8080}"#;
@@ -173,48 +168,139 @@ impl Generator {
             );
             self.log("serving", "gateway", "gateway-0", line, &[]);
         }
-        if self.now.rem_euclid(STORE_OUTAGE_PERIOD_SECONDS) == 0 {
-            let line =
-                "level=warn msg=\"slow query holds connections\" query=\"SELECT * FROM events\" duration=74s";
-            self.log("serving", "feature-store", "feature-store-0", line.into(), &[]);
-        }
     }
 
     fn pipelines(&mut self) {
-        // A DAG run starts every 20 seconds.
-        let dag = ["embeddings_hourly", "train_ranker", "export_metrics", "clean_events"]
-            [(self.now / 20).rem_euclid(4) as usize];
+        let dag_run = self.now / DAG_PERIOD_SECONDS;
+        let dag = DAGS[dag_run.rem_euclid(DAGS.len() as i64) as usize];
         let minute = self.now / 60;
         let run_id = format!("scheduled__{minute}");
         let metadata = [("dag_id", dag), ("run_id", run_id.as_str())];
-        let worker = format!("airflow-worker-{}", self.now / 20 % 2);
-        let (app, pod, line) = match self.now.rem_euclid(20) {
-            0 => ("airflow-scheduler", "airflow-scheduler-0", format!("INFO - Creating DagRun {dag} {run_id}")),
-            2 => ("airflow-worker", &*worker, format!("INFO - Executing <Task(PythonOperator): {dag}.extract>")),
+
+        let elapsed = self.now.rem_euclid(DAG_PERIOD_SECONDS);
+        if elapsed == 0 {
+            let line = format!("INFO - Creating DagRun {dag} {run_id}");
+            self.log("airflow", "airflow-scheduler", "airflow-scheduler-0", line, &metadata);
+        }
+
+        let line = match elapsed {
+            2 => format!("INFO - Executing <Task(PythonOperator): {dag}.extract>"),
             9 if minute % 7 == 0 => {
-                ("airflow-worker", &*worker, format!("WARNING - {dag}.extract: 3 rows without a timestamp were left out"))
+                format!("WARNING - {dag}.extract: 3 rows without a timestamp were left out")
             }
-            15 if minute % 11 == 0 => (
-                "airflow-worker",
-                &*worker,
-                "ERROR - Task failed with exception\nTraceback (most recent call last):\n  File \"/opt/dags/extract.py\", \
-                 line 41, in extract\n    table = catalog.load(name)\nTimeoutError: s3://events did not answer in 60 s"
-                    .into(),
-            ),
-            15 => ("airflow-worker", &*worker, format!("INFO - Marking task as SUCCESS. dag_id={dag}, task_id=extract")),
+            15 if minute % 11 == 0 => AIRFLOW_TRACEBACK.to_owned(),
+            15 => format!("INFO - Marking task as SUCCESS. dag_id={dag}, task_id=extract"),
             _ => return,
         };
-        self.log("airflow", app, pod, line, &metadata);
+        let worker = format!("airflow-worker-{}", dag_run % 2);
+        self.log("airflow", "airflow-worker", &worker, line, &metadata);
     }
 
     fn experiments(&mut self) {
-        if self.rng.u8(..) < 60 {
+        if self.chance_in_256(60) {
             let path =
                 self.rng.choice(["runs/log-batch", "runs/get", "experiments/search"]).unwrap_or_default();
             let line =
                 format!("INFO 10.2.0.{} \"POST /api/2.0/mlflow/{path} HTTP/1.1\" 200", self.rng.u8(2..30));
             self.log("mlflow", "mlflow", "mlflow-0", line, &[]);
         }
+    }
+
+    fn chance_in_256(&mut self, chances: u8) -> bool {
+        self.rng.u8(..) < chances
+    }
+}
+
+/// One second of an attempt of the training job. Each attempt lasts for one failure period.
+struct Attempt {
+    /// Counted from the Unix epoch.
+    number: i64,
+    /// Seconds since the attempt started.
+    elapsed: i64,
+}
+
+impl Attempt {
+    fn at(now: i64) -> Self {
+        Self {
+            number: now.div_euclid(GPU_FAILURE_PERIOD_SECONDS),
+            elapsed: now.rem_euclid(GPU_FAILURE_PERIOD_SECONDS),
+        }
+    }
+
+    fn failing_rank(&self) -> i64 {
+        self.number.rem_euclid(RANKS)
+    }
+
+    fn step(&self) -> i64 {
+        8000 + self.number.rem_euclid(50) * 360 + self.elapsed / TRAINING_STEP_SECONDS
+    }
+
+    /// Returns what `rank` logs in this second.
+    fn rank_line(&self, rank: i64) -> Option<String> {
+        match self.elapsed {
+            0 => {
+                let fields = format!(r#","backend":"nccl","host":"gpu-{rank:02}""#);
+                Some(self.format(rank, "info", "starting, world size 4", &fields))
+            }
+            6 => {
+                let checkpoint = self.step() / 100 * 100;
+                let message = format!("resumed from s3://ckpt/llama-ft/step-{checkpoint}");
+                Some(self.format(rank, "info", &message, ""))
+            }
+            9..GPU_FAILS_AFTER if self.elapsed % TRAINING_STEP_SECONDS == 0 => Some(self.step_line(rank)),
+            _ => self.failure_line(rank),
+        }
+    }
+
+    fn step_line(&self, rank: i64) -> String {
+        // The loss, in units of 0.0001, falls with the step. The remainders add deterministic noise.
+        let step = self.step();
+        let loss = 11_000 + 9_000_000 / step + step * 7919 % 97;
+        let tokens_per_second = 11_400 + (step * 31 + rank * 57) % 400;
+        let utilization = 97 + (step + rank) % 3;
+
+        let gpu = format!(r#"{{"mem_gb":71.5,"util":{utilization}}}"#);
+        let fields =
+            format!(r#","loss":1.{:04},"tokens_per_s":{tokens_per_second},"gpu":{gpu}"#, loss % 10_000);
+        self.format(rank, "info", "step done", &fields)
+    }
+
+    fn failure_line(&self, rank: i64) -> Option<String> {
+        let failing_rank = self.failing_rank();
+        match self.elapsed - GPU_FAILS_AFTER {
+            0 if rank == failing_rank => {
+                let message = "CUDA error: uncorrectable ECC error encountered";
+                Some(self.format(rank, "error", message, r#","device":"cuda:0""#))
+            }
+            30 if rank != failing_rank => {
+                let message = format!("NCCL watchdog: ALLREDUCE timed out, waiting for rank {failing_rank}");
+                Some(self.format(rank, "error", &message, r#","timeout_ms":30000"#))
+            }
+            32 => Some(self.format(rank, "fatal", "process group aborted", r#","exit_code":1"#)),
+            _ => None,
+        }
+    }
+
+    /// Returns what the kernel of the failing node logs in this second.
+    fn kernel_line(&self) -> Option<String> {
+        match GPU_FAILS_AFTER - self.elapsed {
+            1 => {
+                let report =
+                    "NVRM: Xid (PCI:0000:3b:00): 48, pid=71402, DBE (double bit error) detected on GPU";
+                Some(format!("error: {report}"))
+            }
+            2..600 if self.elapsed % 90 == 0 => {
+                let errors = self.elapsed / 9;
+                Some(format!("warning: EDAC GPU 0: {errors} correctable memory errors since boot"))
+            }
+            _ => None,
+        }
+    }
+
+    /// Formats a line of the trainer. `fields` holds further JSON members, each preceded by a comma.
+    fn format(&self, rank: i64, level: &str, message: &str, fields: &str) -> String {
+        let step = self.step();
+        format!(r#"{{"level":"{level}","msg":"{message}","rank":{rank},"step":{step}{fields}}}"#)
     }
 }
 

@@ -38,11 +38,14 @@ impl Audit {
             write_through: config.distributor.write_through,
             max_background_bytes: 4 << 20,
         };
+
         // The metrics are not exported, because their names would collide with those of the distributor role.
         let distributor =
             Distributor::new(&config, clock.clone(), limits.clone(), topology.clone(), &Registry::new())?;
         let distributor = Arc::new(distributor);
-        Ok(Self { log: AuditLog::start(distributor.clone(), rate_limit, tasks, registry)?, distributor })
+
+        let log = AuditLog::start(distributor.clone(), rate_limit, tasks, registry)?;
+        Ok(Self { log, distributor })
     }
 
     /// Stores the queued events. Called after requests have drained, and before the roles stop.

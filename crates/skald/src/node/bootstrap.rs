@@ -32,17 +32,16 @@ pub(super) async fn run(config: &Config, catalog: &Catalog, process: &ProcessSta
     Ok(())
 }
 
-/// Runs on the bootstrap member: copies its previous table directory, if any, and writes the marker. A store
-/// that is already initialized only receives a copy if it lacks data from that directory.
+/// Runs on the bootstrap member: copies its previous table directory, if any, and writes the marker.
 async fn initialize(config: &Config, catalog: &Catalog, process: &ProcessStatus) -> Result<()> {
     if let Some(previous) = last_start::previous_directory(config)
-        && (!is_initialized(catalog).await?
-            || Box::pin(last_start::check_storage(config, catalog)).await.is_err())
+        && needs_copy(config, catalog).await?
     {
         let from = previous.location();
         let to = config.common.storage.location();
         tracing::info!(from, to, "copying tables and rules to the new store");
         process.set_waiting_for(Some(format!("the copy of {from} to {to}")));
+
         let copied = Box::pin(backup::copy_store(config, &previous, &[])).await;
         copied.with_context(|| format!("failed to copy {from} to {to}"))?;
         tracing::warn!(
@@ -50,16 +49,26 @@ async fn initialize(config: &Config, catalog: &Catalog, process: &ProcessStatus)
             "this directory is no longer used, and retention and deletes do not apply to it"
         );
     }
+
     if !has_marker(catalog).await? {
         catalog.store().put(&Path::from(MARKER), config.memberlist.node_name.clone().into()).await?;
     }
     Ok(())
 }
 
+/// A store that is already initialized only receives a copy if it lacks data from the previous directory.
+async fn needs_copy(config: &Config, catalog: &Catalog) -> Result<bool> {
+    if !is_initialized(catalog).await? {
+        return Ok(true);
+    }
+    Ok(Box::pin(last_start::check_storage(config, catalog)).await.is_err())
+}
+
 async fn wait_for(member: &str, catalog: &Catalog, process: &ProcessStatus) -> Result<()> {
     let reason = format!(
         "{member} to initialize the store; restart {member} if it still runs with the previous storage"
     );
+
     let throttle = LogThrottle::default();
     while !is_initialized(catalog).await? {
         if throttle.record().is_some() {
@@ -74,8 +83,8 @@ async fn wait_for(member: &str, catalog: &Catalog, process: &ProcessStatus) -> R
 async fn is_initialized(catalog: &Catalog) -> Result<bool> {
     // A copy marks the store as restoring before it writes the first table. Checking for tables first
     // therefore ensures that, if they come from an unfinished copy, the second check sees that mark.
-    Ok((has_marker(catalog).await? || !stores::list_tables(catalog).await?.is_empty())
-        && !backup::is_restoring(catalog).await?)
+    let has_content = has_marker(catalog).await? || !stores::list_tables(catalog).await?.is_empty();
+    Ok(has_content && !backup::is_restoring(catalog).await?)
 }
 
 async fn has_marker(catalog: &Catalog) -> Result<bool> {

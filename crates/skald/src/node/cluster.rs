@@ -26,8 +26,10 @@ use parking_lot::Mutex;
 use prometheus::Registry;
 use skald_cluster::membership::{Identity, ListenAddresses, random_name};
 use skald_cluster::view_builder::{LocalServices, ViewBuilder, ViewPlan};
-use skald_cluster::{LifecyclerConfig, Membership, PeerTokens, Role, State, Topology, View};
+use skald_cluster::{LifecyclerConfig, MemberInfo, Membership, PeerTokens, Role, State, Topology, View};
 use skald_ingester::Ingester;
+use skald_model::Timestamp;
+use skald_model::time::TimestampExt as _;
 use skald_rpc::grpc::Services;
 use skald_runtime::grpc::MessageLimits;
 use skald_runtime::tls::ClientTls;
@@ -54,6 +56,15 @@ pub(super) struct NetworkOptions {
     pub(super) client_tls: Option<ClientTls>,
     /// Authenticate outgoing gRPC calls.
     pub(super) tokens: PeerTokens,
+}
+
+/// What a process leaves behind when it leaves the cluster.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Departure {
+    /// Nothing that queries need.
+    Flushed,
+    /// Its ingester stays registered, and may have unflushed entries.
+    Unflushed,
 }
 
 /// This process's membership in the cluster.
@@ -88,33 +99,21 @@ impl Cluster {
         registry: &Registry,
         tasks: &Tasks,
     ) -> Result<Arc<Self>> {
-        let NetworkOptions { http_port, client_tls: tls, tokens } = network;
-        let roles = Targets::parse(&config.target)?.roles();
-        let lifecycler = config.ingester.lifecycler.clone();
-        let configured = Some(config.memberlist.node_name.clone()).filter(|n| !n.is_empty());
-        let generation = if roles.contains(&Role::Ingester) && config.ingester.wal.enabled {
-            generation::next(&config.ingester.wal.dir, clock.now())
-        } else {
-            clock.now().unsigned_abs()
-        };
-        let identity = Identity {
-            generation,
-            name: name.or(configured).unwrap_or_else(random_name),
-            roles: roles.clone(),
-            zone: lifecycler.availability_zone.clone(),
-            num_tokens: NUM_TOKENS,
-        };
+        let identity = identity(config, name, clock.now())?;
+        let roles = identity.roles.clone();
+        let local = LocalServices { name: identity.name.clone(), ..LocalServices::default() };
+
         let addresses = ListenAddresses {
             instance_addr: config.common.instance_addr.clone(),
             grpc_listen_address: config.server.grpc_listen_address.clone(),
-            http_port,
+            http_port: network.http_port,
         };
-        let replication_factor = config.common.replication_factor;
-        let local = LocalServices { name: identity.name.clone(), ..LocalServices::default() };
         let membership =
             Membership::start(&config.memberlist, &addresses, identity, clock.clone(), registry, tasks)
                 .await
                 .context("failed to join the cluster")?;
+
+        let replication_factor = config.common.replication_factor;
         let registry_watcher = Arc::new(RegistryWatcher::new(ingester_registry, membership.members()));
         let cluster = Arc::new(Self {
             membership,
@@ -122,7 +121,7 @@ impl Cluster {
             topology: Topology::new(View::new(Vec::new(), Vec::new(), replication_factor).into_incomplete()),
             clock,
             roles,
-            lifecycler,
+            lifecycler: config.ingester.lifecycler.clone(),
             min_writable: if config.distributor.write_through { 1 } else { replication_factor / 2 + 1 },
             local: watch::Sender::new(local),
             plan: Mutex::new(ViewPlan::default()),
@@ -130,26 +129,25 @@ impl Cluster {
             was_ready: AtomicBool::new(false),
             metrics: ViewMetrics::new(registry)?,
         });
-        // A client's limits mirror those of the servers that it calls.
-        let limits = MessageLimits {
-            receive: config.server.grpc_server_max_send_msg_size,
-            send: config.server.grpc_server_max_recv_msg_size,
-        };
-        let view_builder =
-            ViewBuilder::new(config.ingester_client.rpc.clone(), limits, tls, replication_factor)
-                .with_tokens(tokens);
-        let this = cluster.clone();
+
+        cluster.spawn_tasks(config, view_builder(config, network), tasks);
+        Ok(cluster)
+    }
+
+    fn spawn_tasks(self: &Arc<Self>, config: &Config, view_builder: ViewBuilder, tasks: &Tasks) {
+        let this = self.clone();
         tasks.spawn("cluster-view", move |token| this.run_view_updater(view_builder, token));
-        let registry_watcher = cluster.registry_watcher.clone();
+
+        let registry_watcher = self.registry_watcher.clone();
         tasks.spawn("registry-watcher", move |token| registry_watcher.run(token));
-        if cluster.roles.contains(&Role::Ingester) {
+
+        if self.roles.contains(&Role::Ingester) {
             // A dead ingester is deregistered once its peers have flushed all pushes received up to `margin`
             // after its death. The margin allows for clock skew, and for pushes that were still in flight.
             let margin = config.ingester.flush_interval * 2 + config.ingester_client.rpc.remote_timeout * 3;
-            let this = cluster.clone();
+            let this = self.clone();
             tasks.spawn("cluster-forget", move |token| this.run_dead_ingester_cleanup(margin, token));
         }
-        Ok(cluster)
     }
 
     /// Adds the local services to the view once they are running.
@@ -174,6 +172,7 @@ impl Cluster {
             }
             None => self.membership.set_grpc_port(grpc_port).await,
         }
+
         let activated = self.state.send_if_modified(|state| {
             let is_joining = *state == State::Joining;
             if is_joining {
@@ -223,16 +222,19 @@ impl Cluster {
         let previous = retry_forever(|| self.registry_watcher.store.find(name)).await;
         // Each start on a WAL gets a random ID (its incarnation), and the WAL records them (its lineage). If
         // the registered ID is not among them, the disk was wiped or rolled back.
-        if let Some(lost) = previous.as_ref().filter(|p| !lineage.descends_from(&p.incarnation)) {
-            self.register_lost_wal(lost).await;
+        if let Some(previous) = &previous
+            && !lineage.descends_from(&previous.incarnation)
+        {
+            self.register_lost_wal(previous).await;
         }
 
         let configured = self.topology.view().replication_factor();
-        let written_factor =
-            ingester.written_factor(previous.as_ref().map(|p| p.written_factor.unwrap_or(configured)));
+        let previous_factor = previous.as_ref().map(|previous| previous.written_factor.unwrap_or(configured));
+        let written_factor = ingester.written_factor(previous_factor);
         // Gossip delivers keys in order, so whoever discovers the ingester also knows its factor.
         self.membership.set_written_factor(written_factor).await;
         self.membership.set_grpc_port(grpc_port).await;
+
         let registration = Registration {
             name: name.to_owned(),
             zone: self.lifecycler.availability_zone.clone(),
@@ -242,22 +244,34 @@ impl Cluster {
             written_factor: Some(written_factor),
         };
         retry_forever(|| self.registry_watcher.register(registration.clone())).await;
+
         // `join_after` counts from the first registration, so a later restart does not wait again.
-        let registered_for =
-            previous.as_ref().map_or(0, |previous| self.clock.now().saturating_sub(previous.started_at));
-        let elapsed = Duration::from_nanos(registered_for.max(0).unsigned_abs());
-        tokio::time::sleep(self.lifecycler.join_after.saturating_sub(elapsed)).await;
+        let registered_for = match &previous {
+            Some(previous) => self.clock.now().since(previous.started_at),
+            None => Duration::ZERO,
+        };
+        tokio::time::sleep(self.lifecycler.join_after.saturating_sub(registered_for)).await;
         self.membership.wait_until_discovered().await;
-        let view = self.topology.view();
-        if previous.is_some() && view.write_quorum() > 1 {
-            // The disk may have been restored from a snapshot taken during the previous run. The lineage
-            // check above cannot detect that, although the WAL then lacks the newest entries. Ask the other
-            // replicas to flush, so that those entries reach the tables. Their flushes continue after the
-            // timeout.
-            let others = view.ingesters().iter().filter(|member| member.name != name);
-            let flushes = join_all(others.map(|member| member.service.flush(None)));
-            drop(tokio::time::timeout(PEER_FLUSH_TIMEOUT, flushes).await);
+
+        if previous.is_some() {
+            self.flush_peers().await;
         }
+    }
+
+    /// Makes the other replicas flush after a restart of this ingester.
+    ///
+    /// The disk may have been restored from a snapshot taken during the previous run. The lineage cannot show
+    /// that, although the WAL then lacks the newest entries. The flushes get those entries into the tables.
+    async fn flush_peers(&self) {
+        let view = self.topology.view();
+        if view.write_quorum() <= 1 {
+            return;
+        }
+
+        let peers = view.ingesters().iter().filter(|member| member.name != self.name());
+        let flushes = join_all(peers.map(|member| member.service.flush(None)));
+        // The flushes continue after the timeout.
+        let _ = tokio::time::timeout(PEER_FLUSH_TIMEOUT, flushes).await;
     }
 
     /// Registers this ingester's lost WAL as an absent replica until the other replicas have flushed. Must be
@@ -279,15 +293,13 @@ impl Cluster {
         let mut members = self.membership.members();
         let mut registered = self.registry_watcher.subscribe();
         let mut local = self.local.subscribe();
+
         loop {
             let current = members.borrow_and_update().clone();
             // The registry watcher may not have seen these members yet.
             let mut ingesters = registered.borrow_and_update().clone();
             ingesters.apply_members(&current);
             let plan = ViewPlan::new(&current, &ingesters.to_absent());
-            let joining = current.iter().filter(|m| m.has_role(Role::Ingester) && m.state == State::Joining);
-            let joining: Vec<String> =
-                joining.filter(|m| !m.grpc_addr.is_empty()).map(|m| m.incarnation()).collect();
 
             let services = local.borrow_and_update().clone();
             tracing::debug!(
@@ -300,9 +312,11 @@ impl Cluster {
             self.metrics.update(&view);
             self.topology.publish(if ingesters.is_complete() { view } else { view.into_incomplete() });
             *self.plan.lock() = plan;
+
             // A joining ingester accepts pushes once the frontends announce that they have discovered it.
             // Announce that only after publishing the view, so that every new query includes the ingester.
-            self.membership.set_known_ingesters(&joining).await;
+            self.membership.set_known_ingesters(&joining_ingesters(&current)).await;
+
             let changed = tokio::select! {
                 changed = members.changed() => changed,
                 changed = registered.changed() => changed,
@@ -326,6 +340,7 @@ impl Cluster {
         if self.was_ready.load(Ordering::Acquire) {
             return None;
         }
+
         let reason = self.missing_dependency();
         if reason.is_none() {
             self.was_ready.store(true, Ordering::Release);
@@ -341,6 +356,7 @@ impl Cluster {
         if self.roles.contains(&Role::Distributor) && writable < needed {
             return Some(format!("too few active ingesters for writes: need {needed}, have {writable}"));
         }
+
         if self.roles.contains(&Role::QueryFrontend) {
             if plan.queriers.is_empty() {
                 return Some("no querier has been discovered yet".into());
@@ -363,10 +379,12 @@ impl Cluster {
         self.registry_watcher.deregister(self.name()).await.context("failed to deregister this ingester")
     }
 
-    /// Announces the final state and waits for gossip to propagate it: `Stopped` if the ingester may have
-    /// unflushed entries, otherwise `Left`.
-    pub(super) async fn finish_leaving(&self, has_unflushed: bool) {
-        self.announce(if has_unflushed { State::Stopped } else { State::Left }).await;
+    /// Announces the final state and waits for gossip to propagate it.
+    pub(super) async fn finish_leaving(&self, departure: Departure) {
+        match departure {
+            Departure::Flushed => self.announce(State::Left).await,
+            Departure::Unflushed => self.announce(State::Stopped).await,
+        }
     }
 
     async fn announce(&self, state: State) {
@@ -390,6 +408,45 @@ impl Cluster {
     }
 }
 
+/// Returns how this process presents itself to the other members.
+fn identity(config: &Config, ingester_name: Option<String>, now: Timestamp) -> Result<Identity> {
+    let roles = Targets::parse(&config.target)?.roles();
+    let generation = if roles.contains(&Role::Ingester) && config.ingester.wal.enabled {
+        generation::next(&config.ingester.wal.dir, now)
+    } else {
+        now.unsigned_abs()
+    };
+
+    let name = match ingester_name {
+        Some(name) => name,
+        None if config.memberlist.node_name.is_empty() => random_name(),
+        None => config.memberlist.node_name.clone(),
+    };
+    let zone = config.ingester.lifecycler.availability_zone.clone();
+    Ok(Identity { generation, name, roles, zone, num_tokens: NUM_TOKENS })
+}
+
+fn view_builder(config: &Config, network: NetworkOptions) -> ViewBuilder {
+    // A client's limits mirror those of the servers that it calls.
+    let limits = MessageLimits {
+        receive: config.server.grpc_server_max_send_msg_size,
+        send: config.server.grpc_server_max_recv_msg_size,
+    };
+    let client = config.ingester_client.rpc.clone();
+    ViewBuilder::new(client, limits, network.client_tls, config.common.replication_factor)
+        .with_tokens(network.tokens)
+}
+
+/// Returns the incarnations of the ingesters that are reachable, and wait to be discovered.
+fn joining_ingesters(members: &[MemberInfo]) -> Vec<String> {
+    members
+        .iter()
+        .filter(|member| member.has_role(Role::Ingester) && member.state == State::Joining)
+        .filter(|member| !member.grpc_addr.is_empty())
+        .map(MemberInfo::incarnation)
+        .collect()
+}
+
 /// Retries a registry request until it succeeds, because no push may be acknowledged before registration.
 async fn retry_forever<T, F: Future<Output = skald_storage::registry::Result<T>>>(
     request: impl Fn() -> F,
@@ -400,6 +457,7 @@ async fn retry_forever<T, F: Future<Output = skald_storage::registry::Result<T>>
             Ok(value) => return value,
             Err(error) => error,
         };
+
         failures += 1;
         let delay = REGISTER_BACKOFF.delay(failures);
         tracing::warn!(%error, retry_in = ?delay, "failed to register this ingester");

@@ -75,21 +75,11 @@ impl NodeContext {
         if !config.is_clustered() {
             targets.check_standalone(&config.target)?;
         }
+
         let clock: Arc<dyn Clock> = Arc::new(SystemClock);
         let caches = CacheMetrics::new(&registry)?;
-        let catalog = open_catalog(config, process, targets.has(Role::Querier), &caches, &registry).await?;
-        // Wait until the store has received the tables of a formerly standalone member, if there is one.
-        Box::pin(bootstrap::run(config, &catalog, process)).await?;
-        // Refuse to start if a changed storage setting would hide existing data.
-        Box::pin(last_start::check_storage(config, &catalog)).await?;
-        // If the store is a backup, turn it into a live store.
-        backup::take_over(&catalog, &config.common.storage.location()).await?;
-        if targets.has(Role::Ingester) {
-            Box::pin(last_start::report_lost_commits(config, &catalog)).await;
-        }
-        if config.common.storage.directory().is_some() {
-            Box::pin(check_local_tables(&catalog, &config.no_auth_tenant)).await?;
-        }
+        let catalog = open_catalog(config, process, &targets, &caches, &registry).await?;
+        prepare_store(config, process, &targets, &catalog).await?;
         if targets.has(Role::QueryFrontend) && !config.common.storage.store_config().is_directory() {
             tasks.spawn_cancellable("snapshot-prefetch", prefetch_snapshots(catalog.clone()));
         }
@@ -100,8 +90,12 @@ impl NodeContext {
             "opened storage"
         );
         disk::register(&registry, data_directory(config))?;
-        let resolve_name = || ingester::resolve_name(&config.ingester, &config.memberlist.node_name);
-        let ingester_name = targets.has(Role::Ingester).then(resolve_name).transpose()?;
+
+        let mut ingester_name = None;
+        if targets.has(Role::Ingester) {
+            ingester_name = Some(ingester::resolve_name(&config.ingester, &config.memberlist.node_name)?);
+        }
+
         let mut cluster = None;
         if config.is_clustered() {
             let ingester_registry = skald_storage::registry::Registry::new(catalog.store().clone());
@@ -115,23 +109,30 @@ impl NodeContext {
             Some(cluster) => cluster.topology.clone(),
             None => Topology::new(View::new(Vec::new(), Vec::new(), 1)),
         };
+
         let delete_lists = Arc::new(DeleteLists::new(catalog.clone()));
         registry.register(Box::new(delete_lists.quarantined_counter().clone()))?;
         let removal = &config.compactor.removal;
         let archive = Box::pin(open_archive(config, &targets)).await?;
-        let cancel_period = removal.delete_request_cancel_period;
         let deletes = skald_removal::Service::new(
             delete_lists.clone(),
             clock.clone(),
             topology.clone(),
-            cancel_period,
+            removal.delete_request_cancel_period,
             &registry,
         )?;
+
         let max_jump = if removal.retention_enabled { removal.max_clock_jump } else { Duration::ZERO };
         let clock_guard = Box::pin(ClockGuard::load(&catalog, max_jump, clock.now())).await?;
-        let start_audit = || Audit::start(config, &clock, &limits, &topology, &tasks, &registry);
+
+        let audit = if config.audit.enabled {
+            Some(Audit::start(config, &clock, &limits, &topology, &tasks, &registry)?)
+        } else {
+            None
+        };
+
         Ok(Self {
-            audit: config.audit.enabled.then(start_audit).transpose()?,
+            audit,
             deletes: Arc::new(deletes.with_archive(archive.clone())),
             clock_guard: Arc::new(clock_guard),
             archive,
@@ -170,21 +171,24 @@ impl NodeContext {
 /// Returns the directory whose disk usage is monitored: the table directory, or the data directory if tables
 /// are in a bucket.
 fn data_directory(config: &Config) -> PathBuf {
-    let tables = config.common.storage.store_config().filesystem;
-    tables.map_or_else(|| config.common.path_prefix.clone(), |tables| tables.directory)
+    match config.common.storage.store_config().filesystem {
+        Some(tables) => tables.directory,
+        None => config.common.path_prefix.clone(),
+    }
 }
 
-/// Waits for the object store and opens the catalog. With `reads_blocks`, reads from a bucket are cached.
+/// Waits for the object store and opens the catalog. A querier caches what it reads from a bucket.
 async fn open_catalog(
     config: &Config,
     process: &ProcessStatus,
-    reads_blocks: bool,
+    targets: &Targets,
     caches: &CacheMetrics,
     registry: &Registry,
 ) -> Result<Arc<Catalog>> {
     let faults = store::fault::FaultConfig::from_env().map_err(anyhow::Error::msg)?;
     let hedging = config.storage_config.hedging;
     let store_config = StoreConfig { faults, hedging, ..config.common.storage.store_config() };
+
     let throttle = LogThrottle::default();
     let opening = store::open_when_usable(&store_config, registry, |error| {
         if let Some(attempts) = throttle.record() {
@@ -194,22 +198,53 @@ async fn open_catalog(
     });
     let store = opening.await?;
     process.set_waiting_for(None);
+
     let mut catalog = Catalog::new(&config.table, store.clone(), "", registry)?;
-    if reads_blocks && !store_config.is_directory() {
+    if targets.has(Role::Querier) && !store_config.is_directory() {
         let reads = config.chunk_store_config.chunk_cache_config.bucket_read_config(&config.storage_config);
         catalog = catalog.with_reader(BlockReader::for_bucket(store, reads, caches).await);
     }
+
     // A standalone process is the only writer, so its catalog may serve cached snapshots and repair a corrupt
     // Delta log. The codec lets such a repair read the stored delete requests.
-    Ok(Arc::new(if config.is_clustered() { catalog } else { catalog.into_standalone(DELETE_LIST_CODEC) }))
+    if !config.is_clustered() {
+        catalog = catalog.into_standalone(DELETE_LIST_CODEC);
+    }
+    Ok(Arc::new(catalog))
+}
+
+/// Makes sure that the store is complete and fit for serving.
+async fn prepare_store(
+    config: &Config,
+    process: &ProcessStatus,
+    targets: &Targets,
+    catalog: &Catalog,
+) -> Result<()> {
+    // Wait until the store has received the tables of a formerly standalone member, if there is one.
+    Box::pin(bootstrap::run(config, catalog, process)).await?;
+    // Refuse to start if a changed storage setting would hide existing data.
+    Box::pin(last_start::check_storage(config, catalog)).await?;
+    // If the store is a backup, turn it into a live store.
+    backup::take_over(catalog, &config.common.storage.location()).await?;
+
+    if targets.has(Role::Ingester) {
+        Box::pin(last_start::report_lost_commits(config, catalog)).await;
+    }
+    if config.common.storage.directory().is_some() {
+        Box::pin(check_local_tables(catalog, &config.no_auth_tenant)).await?;
+    }
+    Ok(())
 }
 
 async fn open_archive(config: &Config, targets: &Targets) -> Result<Option<Arc<Catalog>>> {
-    let Some(storage) = config.compactor.archive().filter(|_| targets.has(Role::Compactor)) else {
+    if !targets.has(Role::Compactor) {
         return Ok(None);
-    };
+    }
+    let Some(storage) = config.compactor.archive() else { return Ok(None) };
+
     tracing::info!(location = storage.location(), "archiving expired entries");
-    Ok(Some(Arc::new(stores::open(config, storage, Access::Write).await.context("compactor.archive")?)))
+    let archive = stores::open(config, storage, Access::Write).await.context("compactor.archive")?;
+    Ok(Some(Arc::new(archive)))
 }
 
 /// Loads the local tables and logs the unusable ones. Fails if the only table belongs to the default tenant
@@ -220,6 +255,7 @@ async fn check_local_tables(catalog: &Catalog, default_tenant: &str) -> Result<(
     let tenants = catalog.tenants().await.context("failed to list the tables")?;
     let loads = tenants.iter().take(MAX_STARTUP_TABLES).map(|tenant| catalog.view(tenant));
     let results: Vec<_> = stream::iter(loads).buffered(TABLE_LOAD_CONCURRENCY).collect().await;
+
     for (tenant, result) in tenants.iter().zip(results) {
         match result {
             Err(error @ table::Error::Foreign { .. })
@@ -241,10 +277,12 @@ async fn check_local_tables(catalog: &Catalog, default_tenant: &str) -> Result<(
 /// Errors are ignored: queries load missing snapshots on demand.
 async fn prefetch_snapshots(catalog: Arc<Catalog>) {
     let Ok(tenants) = catalog.tenants().await else { return };
-    let read = |tenant| {
-        let catalog = catalog.clone();
-        async move { drop(catalog.view(&tenant).await) }
-    };
-    let reads = stream::iter(tenants.into_iter().take(MAX_STARTUP_TABLES).map(read));
-    reads.buffer_unordered(TABLE_LOAD_CONCURRENCY).for_each(|()| async {}).await;
+
+    let catalog = &catalog;
+    stream::iter(tenants)
+        .take(MAX_STARTUP_TABLES)
+        .for_each_concurrent(TABLE_LOAD_CONCURRENCY, |tenant| async move {
+            let _ = catalog.view(&tenant).await;
+        })
+        .await;
 }

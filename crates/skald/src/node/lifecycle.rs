@@ -14,12 +14,21 @@ use skald_model::{Error, Result};
 use skald_rpc::Ingester as _;
 use tokio::sync::{Mutex, Notify};
 
-use super::cluster::Cluster;
+use super::cluster::{Cluster, Departure};
 
 /// A marker file in the WAL directory. If it exists, the next shutdown flushes and deregisters the ingester.
 const SHUTDOWN_MARKER: &str = "shutdown-prepared";
 /// Delay between flush attempts.
 const FLUSH_RETRY_DELAY: Duration = Duration::from_millis(200);
+
+/// What the ingester does with its unflushed entries when the process leaves.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum LeaveMode {
+    /// Flush them and deregister, so that the process need not return.
+    Permanent,
+    /// Keep them in the WAL.
+    Restart,
+}
 
 /// Removes this process from the cluster, at exit or on a request to the shutdown API.
 pub(super) struct ShutdownHandler {
@@ -53,40 +62,36 @@ impl ShutdownHandler {
     /// Leaves the cluster at process exit. Flushes first if `unregister_on_shutdown` is set or the marker
     /// file exists.
     pub(super) async fn on_exit(&self) {
-        let unregister = self.cluster.as_ref().is_some_and(|c| c.lifecycler().unregister_on_shutdown);
-        self.leave(unregister || self.is_shutdown_prepared()).await;
+        let unregisters =
+            self.cluster.as_ref().is_some_and(|cluster| cluster.lifecycler().unregister_on_shutdown);
+        if unregisters || self.is_shutdown_prepared() {
+            self.leave(LeaveMode::Permanent).await;
+        } else {
+            self.leave(LeaveMode::Restart).await;
+        }
     }
 
-    /// Leaves the cluster and, with `flush`, flushes all entries. Queries are still served meanwhile. Only
-    /// the first call has an effect.
-    async fn leave(&self, flush: bool) {
+    /// Leaves the cluster. Queries are still served meanwhile. Only the first call has an effect.
+    async fn leave(&self, mode: LeaveMode) {
         let mut has_left = self.has_left.lock().await;
-        if std::mem::replace(&mut *has_left, true) {
+        if *has_left {
             return;
         }
+        *has_left = true;
+
         if let Some(cluster) = &self.cluster {
             cluster.begin_leaving().await;
         }
-        let mut has_unflushed = false;
-        if let Some(ingester) = &self.ingester {
-            // A standalone process that does not flush can accept pushes until its server stops.
-            if flush || self.cluster.is_some() {
-                ingester.reject_pushes();
-            }
-            has_unflushed = !(flush && self.flush_all(ingester).await);
-        }
+        let departure = match &self.ingester {
+            Some(ingester) => self.retire_ingester(ingester, mode).await,
+            None => Departure::Flushed,
+        };
         if let Some(cluster) = &self.cluster {
-            if let Some(ingester) = &self.ingester
-                && !has_unflushed
-                && let Err(error) = deregister(cluster, ingester).await
-            {
-                tracing::warn!(error = format!("{error:#}"), "ingester remains registered in the cluster");
-                has_unflushed = true;
-            }
-            cluster.finish_leaving(has_unflushed).await;
+            cluster.finish_leaving(departure).await;
         }
-        if flush
-            && !has_unflushed
+
+        let has_left_for_good = mode == LeaveMode::Permanent && departure == Departure::Flushed;
+        if has_left_for_good
             && self.marker.exists()
             && let Err(error) = std::fs::remove_file(&self.marker)
         {
@@ -94,31 +99,54 @@ impl ShutdownHandler {
         }
     }
 
-    /// Flushes until no entries remain. Returns `false` on timeout or if the object store is unreachable.
-    async fn flush_all(&self, ingester: &Ingester) -> bool {
-        let flushing = async {
-            loop {
-                match ingester.flush(None).await {
-                    // A push that was accepted earlier may have been applied after the flush started.
-                    Ok(()) if is_fully_flushed(ingester).await => return,
-                    Ok(()) => {}
-                    Err(error) => tracing::warn!(%error, "failed to flush, retrying"),
-                }
-                tokio::time::sleep(FLUSH_RETRY_DELAY).await;
-            }
-        };
-        let reason = tokio::select! {
-            result = tokio::time::timeout(self.flush_timeout, flushing) => match result {
-                Ok(()) => return true,
-                Err(_) => format!("timed out after {:?} (ingester.lifecycler.shutdown_timeout)", self.flush_timeout),
-            },
-            error = ingester.wait_for_store_outage() => error.message,
-        };
-        tracing::error!(
-            reason,
-            "failed to flush all entries; restart this ingester with the same WAL to recover them"
-        );
-        false
+    /// Stops the pushes to `ingester` and, unless it is to restart, flushes and deregisters it.
+    async fn retire_ingester(&self, ingester: &Ingester, mode: LeaveMode) -> Departure {
+        // A standalone process that does not flush can accept pushes until its server stops.
+        if mode == LeaveMode::Permanent || self.cluster.is_some() {
+            ingester.reject_pushes();
+        }
+        if mode == LeaveMode::Restart {
+            return Departure::Unflushed;
+        }
+
+        if let Err(error) = self.flush_all(ingester).await {
+            tracing::error!(
+                reason = error.message,
+                "failed to flush all entries; restart this ingester with the same WAL to recover them"
+            );
+            return Departure::Unflushed;
+        }
+
+        if let Some(cluster) = &self.cluster
+            && let Err(error) = deregister(cluster, ingester).await
+        {
+            tracing::warn!(error = format!("{error:#}"), "ingester remains registered in the cluster");
+            return Departure::Unflushed;
+        }
+        Departure::Flushed
+    }
+
+    /// Flushes until no entries remain. Fails on timeout, or if the object store is unreachable.
+    async fn flush_all(&self, ingester: &Ingester) -> Result<()> {
+        let timeout = self.flush_timeout;
+        tokio::select! {
+            result = tokio::time::timeout(timeout, flush_until_empty(ingester)) => result.map_err(|_| {
+                Error::unavailable(format!("timed out after {timeout:?} (ingester.lifecycler.shutdown_timeout)"))
+            }),
+            error = ingester.wait_for_store_outage() => Err(error),
+        }
+    }
+}
+
+async fn flush_until_empty(ingester: &Ingester) {
+    loop {
+        match ingester.flush(None).await {
+            // A push that was accepted earlier may have been applied after the flush started.
+            Ok(()) if is_fully_flushed(ingester).await => return,
+            Ok(()) => {}
+            Err(error) => tracing::warn!(%error, "failed to flush, retrying"),
+        }
+        tokio::time::sleep(FLUSH_RETRY_DELAY).await;
     }
 }
 
@@ -155,7 +183,7 @@ impl Lifecycle for ShutdownHandler {
 
     async fn shutdown(&self, flush: bool, terminate: bool) -> Result<()> {
         tracing::info!(flush, terminate, "shutting down ingester on request");
-        self.leave(flush).await;
+        self.leave(if flush { LeaveMode::Permanent } else { LeaveMode::Restart }).await;
         if terminate {
             self.terminate.notify_one();
         }

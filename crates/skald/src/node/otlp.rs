@@ -15,18 +15,22 @@ const DEFAULT_PORT: u16 = 4317;
 /// # Errors
 /// Fails if a port that the configuration names cannot be bound.
 pub(super) async fn bind(config: &config::Server) -> Result<Option<Server>, BindError> {
-    let bind = |port| Server::bind("otlp", &config.http_listen_address, port, "server.otlp_grpc_listen_port");
     match config.otlp_grpc_listen_port {
-        OtlpPort::Number(port) => bind(port).await.map(Some),
+        OtlpPort::Number(port) => bind_port(config, port).await.map(Some),
         // A server on another HTTP port is often one of several, which must not compete for the port.
         OtlpPort::Auto if config.http_listen_port == config::Server::default().http_listen_port => {
-            let bound = bind(DEFAULT_PORT).await;
-            Ok(bound
-                .inspect_err(|error| tracing::warn!(%error, "serving OTLP/gRPC only on the HTTP port"))
-                .ok())
+            let bound = bind_port(config, DEFAULT_PORT).await;
+            if let Err(error) = &bound {
+                tracing::warn!(%error, "serving OTLP/gRPC only on the HTTP port");
+            }
+            Ok(bound.ok())
         }
         OtlpPort::Auto | OtlpPort::Off => Ok(None),
     }
+}
+
+async fn bind_port(config: &config::Server, port: u16) -> Result<Server, BindError> {
+    Server::bind("otlp", &config.http_listen_address, port, "server.otlp_grpc_listen_port").await
 }
 
 /// Returns a router that forwards only OTLP/gRPC to `api`. gRPC clients report its 404 for any other method

@@ -28,10 +28,12 @@ const REJECTION: [(&str, &str); 3] = [
 /// Loopback addresses are no exception: authentication also applies to the other users of the machine.
 pub(super) fn check_protected(config: &Config) -> Result<()> {
     const OR_ALLOW: &str = "If only Skald's processes can reach it, set auth.cluster_open: true instead";
+
     let has_key = !config.memberlist.gossip_key_file.as_os_str().is_empty();
     if !config.auth.is_enabled() || config.auth.cluster_open || has_key {
         return Ok(());
     }
+
     if config.is_clustered() {
         bail!(
             "authentication is enabled, but any process that reaches the gossip port can join the cluster and \
@@ -39,6 +41,7 @@ pub(super) fn check_protected(config: &Config) -> Result<()> {
              memberlist.gossip_key_file to this file on every member; the key also protects gRPC. {OR_ALLOW}"
         );
     }
+
     let targets = Targets::parse(&config.target)?;
     if !targets.is_all() && targets.has_services() && !config.server.grpc_tls_config.requires_client_cert() {
         bail!(

@@ -58,17 +58,16 @@ impl ProcessStatus {
 
     /// Records the components that readiness depends on, once the roles have started.
     pub(super) fn set_running(&self, cluster: Option<Arc<Cluster>>, ingester: Option<Arc<Ingester>>) {
-        // The roles start only once, so `set` cannot fail.
         if let Some(cluster) = cluster {
-            let _ = self.cluster.set(cluster);
+            self.cluster.get_or_init(|| cluster);
         }
         if let Some(ingester) = ingester {
-            let _ = self.ingester.set(ingester);
+            self.ingester.get_or_init(|| ingester);
         }
     }
 
     pub(super) fn set_limits(&self, limits: Arc<Overrides>) {
-        let _ = self.limits.set(limits);
+        self.limits.get_or_init(|| limits);
     }
 }
 
@@ -81,8 +80,9 @@ impl Node for ProcessStatus {
             }),
             Phase::Stopping => Some("stopping".into()),
             Phase::Running => {
-                let ingester_reason = self.ingester.get().and_then(|i| i.status().rejection_reason);
-                ingester_reason.or_else(|| self.cluster.get().and_then(|c| c.not_ready_reason()))
+                let ingester_reason =
+                    self.ingester.get().and_then(|ingester| ingester.status().rejection_reason);
+                ingester_reason.or_else(|| self.cluster.get()?.not_ready_reason())
             }
         }
     }
@@ -93,7 +93,7 @@ impl Node for ProcessStatus {
             Phase::Running => "Running",
             Phase::Stopping => "Stopping",
         };
-        self.config.target.split(',').map(|t| (t.trim().to_owned(), state.to_owned())).collect()
+        self.config.target.split(',').map(|target| (target.trim().to_owned(), state.to_owned())).collect()
     }
 
     fn config(&self, view: ConfigView) -> String {
@@ -105,12 +105,12 @@ impl Node for ProcessStatus {
     }
 
     fn tenant_limits(&self, tenant: &TenantId) -> String {
-        self.limits.get().map(|l| l.limits_to_yaml(tenant)).unwrap_or_default()
+        self.limits.get().map(|limits| limits.limits_to_yaml(tenant)).unwrap_or_default()
     }
 
     fn runtime_config(&self, diff_only: bool) -> String {
         let view = if diff_only { LimitsView::Diff } else { LimitsView::All };
-        self.limits.get().map(|l| l.to_yaml(view)).unwrap_or_default()
+        self.limits.get().map(|limits| limits.to_yaml(view)).unwrap_or_default()
     }
 
     fn log_level(&self) -> String {

@@ -85,27 +85,30 @@ impl Roles {
             ruler,
             ruler_storage,
         } = config;
-        let removal = &compactor.removal;
 
-        let mut starter = RoleStarter { targets: &context.targets, roles: Self::default() };
+        let is_multi_tenant = *auth_enabled || auth.is_enabled();
+        let only_tenant = if is_multi_tenant { None } else { Some(no_auth_tenant.clone()) };
+        let removal = &compactor.removal;
+        let storage = &common.storage;
+
         // Roles stop in reverse order.
-        let create = ingester::create(ingester, compactor, context);
-        starter.add(Role::Ingester, create).await?;
+        let mut starter = RoleStarter { targets: &context.targets, roles: Self::default() };
+        starter.add(Role::Ingester, ingester::create(ingester, compactor, context)).await?;
         starter.add(Role::Querier, querier::create(querier, query_range, context)).await?;
-        let create = compactor::create(compactor, &common.storage, table, ingester, context);
-        starter.add(Role::Compactor, create).await?;
+        starter.add(Role::Compactor, compactor::create(compactor, storage, table, ingester, context)).await?;
         starter.add(Role::Distributor, distributor::create(distributor, context)).await?;
         starter.add(Role::QueryFrontend, query_frontend::create(frontend, querier, removal, context)).await?;
-        let only_tenant =
-            if *auth_enabled || auth.is_enabled() { None } else { Some(no_auth_tenant.clone()) };
-        let create = ruler::create(ruler, ruler_storage, no_auth_tenant, only_tenant, context);
-        starter.add(Role::Ruler, create).await?;
+        starter
+            .add(Role::Ruler, ruler::create(ruler, ruler_storage, no_auth_tenant, only_tenant, context))
+            .await?;
         Ok(starter.roles)
     }
 
     /// Closes the unbounded streaming responses of all roles.
     pub(super) fn close_streams(&self) {
-        self.running.iter().for_each(|role| role.close_streams());
+        for role in &self.running {
+            role.close_streams();
+        }
     }
 
     /// Stops the roles in reverse start order.

@@ -38,35 +38,11 @@ pub(super) fn http_router(
 ) -> Result<Router> {
     let flush = flush_handler(context, &handles);
     let RoleHandles { services, ingester, compaction, rules } = handles;
+    let lifecycle: Option<Arc<dyn Lifecycle>> =
+        if ingester.is_some() { Some(shutdown_handler) } else { None };
+
     let deps = skald_api::ApiDeps {
-        config: skald_api::Config {
-            // An authenticated request always acts on behalf of a tenant.
-            auth_enabled: config.auth_enabled || auth.is_some(),
-            no_auth_tenant: config.no_auth_tenant.clone(),
-            max_recv_msg_size: config.distributor.max_recv_msg_size,
-            max_decompressed_size: config.distributor.max_decompressed_size,
-            max_inflight_bytes: config.distributor.max_inflight_bytes,
-            inflight_wait: config.distributor.inflight_wait,
-            // Checking the `Host` header protects an unauthenticated local server from DNS rebinding.
-            check_hosts: address.ip().is_loopback() && auth.is_none(),
-            allowed_hosts: config.server.http_allowed_hosts.clone(),
-            allowed_origins: config.server.http_allowed_origins.clone(),
-            max_inflight_form_bytes: config.server.max_inflight_form_bytes,
-            max_body_lag: config.server.http_server_read_timeout,
-            // An import (a push from `skald import`) bypasses most tenant limits. It is denied by default
-            // when tenants are identified by a header alone, because any client could then evade its limits.
-            imports_allowed: auth.is_some() || !config.auth_enabled || config.auth.imports_open,
-            multi_tenant_queries_enabled: config.querier.multi_tenant_queries_enabled,
-            lbac_enabled: config.lbac.enabled,
-            metrics_open: config.auth.metrics_open,
-            per_request_limits_enabled: config.querier.per_request_limits_enabled,
-            query_expression_bytes: config.querier.query_expression_bytes as usize,
-            compress_responses: config.frontend.compress_responses,
-            patterns_enabled: config.pattern_ingester.enabled,
-            ui_enabled: config.server.ui_enabled,
-            path_prefix: config.server.http_path_prefix.clone(),
-            is_tls: config.server.http_tls_config.is_enabled(),
-        },
+        config: api_config(config, address),
         clock: context.clock.clone(),
         registry: context.registry.clone(),
         node: process,
@@ -81,26 +57,67 @@ pub(super) fn http_router(
         }),
         flush,
         members: Some(members(context, address)),
-        lifecycle: ingester.map(|_| shutdown_handler as Arc<dyn Lifecycle>),
+        lifecycle,
         compaction,
         rules,
         auth,
         audit: context.audit.as_ref().map(|audit| audit.log.clone()),
         tasks: context.tasks.clone(),
     };
+
     let router = skald_api::router(deps).context("failed to register HTTP API metrics")?;
-    Ok(match config.server.http_path_prefix.as_str() {
-        "" => router,
-        prefix => {
-            // `nest` serves the start page only without a trailing slash.
-            let start_page = prefix.to_owned();
-            let redirect = get(move |RawQuery(query): RawQuery| {
-                let query = query.map(|query| format!("?{query}")).unwrap_or_default();
-                std::future::ready(Redirect::temporary(&format!("{start_page}{query}")))
-            });
-            super::otlp::router(router.clone()).route(&format!("{prefix}/"), redirect).nest(prefix, router)
-        }
-    })
+    Ok(nest_under_prefix(router, &config.server.http_path_prefix))
+}
+
+/// Collects the settings of the HTTP API from the sections in which Loki has them.
+fn api_config(config: &Config, address: SocketAddr) -> skald_api::Config {
+    let authenticates = config.auth.is_enabled();
+    skald_api::Config {
+        // An authenticated request always acts on behalf of a tenant.
+        auth_enabled: config.auth_enabled || authenticates,
+        no_auth_tenant: config.no_auth_tenant.clone(),
+        // An import (a push from `skald import`) bypasses most tenant limits. It is denied by default when
+        // tenants are identified by a header alone, because any client could then evade its limits.
+        imports_allowed: authenticates || !config.auth_enabled || config.auth.imports_open,
+        lbac_enabled: config.lbac.enabled,
+        metrics_open: config.auth.metrics_open,
+
+        // Checking the `Host` header protects an unauthenticated local server from DNS rebinding.
+        check_hosts: address.ip().is_loopback() && !authenticates,
+        allowed_hosts: config.server.http_allowed_hosts.clone(),
+        allowed_origins: config.server.http_allowed_origins.clone(),
+        max_inflight_form_bytes: config.server.max_inflight_form_bytes,
+        max_body_lag: config.server.http_server_read_timeout,
+        ui_enabled: config.server.ui_enabled,
+        path_prefix: config.server.http_path_prefix.clone(),
+        is_tls: config.server.http_tls_config.is_enabled(),
+
+        max_recv_msg_size: config.distributor.max_recv_msg_size,
+        max_decompressed_size: config.distributor.max_decompressed_size,
+        max_inflight_bytes: config.distributor.max_inflight_bytes,
+        inflight_wait: config.distributor.inflight_wait,
+
+        multi_tenant_queries_enabled: config.querier.multi_tenant_queries_enabled,
+        per_request_limits_enabled: config.querier.per_request_limits_enabled,
+        query_expression_bytes: config.querier.query_expression_bytes as usize,
+        compress_responses: config.frontend.compress_responses,
+        patterns_enabled: config.pattern_ingester.enabled,
+    }
+}
+
+/// Moves all routes below `prefix`. OTLP over gRPC also stays where it is, because its path is fixed.
+fn nest_under_prefix(router: Router, prefix: &str) -> Router {
+    if prefix.is_empty() {
+        return router;
+    }
+
+    // `nest` serves the start page only without a trailing slash.
+    let start_page = prefix.to_owned();
+    let redirect = get(move |RawQuery(query): RawQuery| {
+        let query = query.map(|query| format!("?{query}")).unwrap_or_default();
+        std::future::ready(Redirect::temporary(&format!("{start_page}{query}")))
+    });
+    super::otlp::router(router.clone()).route(&format!("{prefix}/"), redirect).nest(prefix, router)
 }
 
 /// Builds the gRPC router. `name` is the member name of this process.
@@ -128,11 +145,11 @@ fn members(context: &NodeContext, address: SocketAddr) -> Arc<dyn Members> {
 /// process flushes its local ingester, if it has one.
 fn flush_handler(context: &NodeContext, handles: &RoleHandles) -> Option<Arc<dyn Flush>> {
     let is_gateway = handles.services.distributor.is_some() || handles.services.frontend.is_some();
-    match &handles.ingester {
-        _ if is_gateway && context.cluster.is_some() => Some(Arc::new(FlushAll(context.topology.clone()))),
-        Some(ingester) => Some(ingester.clone()),
-        None => None,
+    if is_gateway && context.cluster.is_some() {
+        return Some(Arc::new(FlushAll(context.topology.clone())));
     }
+    let ingester = handles.ingester.clone()?;
+    Some(ingester)
 }
 
 /// Encodes query results as Parquet. Injected so that the API crate does not depend on the storage crate.
@@ -171,14 +188,17 @@ impl Flush for FlushAll {
         if view.ingesters().is_empty() {
             return Err(skald_model::Error::unavailable("no ingester has been discovered yet"));
         }
-        let flushes = view
-            .ingesters()
-            .iter()
-            .map(|m| async { m.service.flush(tenant.clone()).await.map_err(|e| e.context(&m.name)) });
-        // Wait for all flushes, even if one fails.
-        join_all(flushes).await.into_iter().collect::<skald_model::Result<()>>()?;
 
-        if !view.has_read_quorum_without(view.absent().iter().map(|absent| (&*absent.name, &*absent.zone))) {
+        let flushes = view.ingesters().iter().map(|member| async {
+            member.service.flush(tenant.clone()).await.map_err(|error| error.context(&member.name))
+        });
+        // Wait for all flushes, even if one fails.
+        for result in join_all(flushes).await {
+            result?;
+        }
+
+        let absent = view.absent().iter().map(|absent| (&*absent.name, &*absent.zone));
+        if !view.has_read_quorum_without(absent) {
             return Err(skald_model::Error::unavailable(
                 "some entries may be only on missing ingesters; see /ring",
             ));

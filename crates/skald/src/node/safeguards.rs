@@ -5,12 +5,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Result;
+use prometheus::IntGauge;
 use skald_compactor::Compactor;
 use skald_ingester::Ingester;
 use skald_rpc::Ingester as _;
 use skald_runtime::{LogThrottle, MetricFactory};
 use skald_storage::presence::Presence;
 use skald_storage::store::is_nearly_full;
+use skald_storage::table::Catalog;
 use tokio::time::{sleep, timeout};
 
 use super::context::NodeContext;
@@ -29,6 +31,11 @@ const BUCKET_PRESENCE_INTERVAL: Duration = Duration::from_secs(10);
 /// Timeout for deleting this process's heartbeat at shutdown.
 const WITHDRAW_TIMEOUT: Duration = Duration::from_secs(1);
 
+const DUPLICATE_INGESTER: &str =
+    "another ingester has this name, probably from a cloned volume; stop one of them";
+const DUPLICATE_STANDALONE: &str = "another standalone Skald uses this store; stop one of them, or form a \
+                                    cluster with memberlist.join_members";
+
 /// Starts the process-wide safeguards.
 pub(super) fn start(config: &Config, context: &NodeContext, ingester: Option<&Arc<Ingester>>) -> Result<()> {
     watch_clock(context)?;
@@ -37,8 +44,15 @@ pub(super) fn start(config: &Config, context: &NodeContext, ingester: Option<&Ar
     } else if context.targets.has(Role::Compactor) || context.cluster.is_some() {
         announce_presence(config, context);
     }
+    purge_disk_cache_periodically(config, context);
+    Ok(())
+}
+
+/// Removes the blocks that the vacuum has deleted from the disk cache too.
+fn purge_disk_cache_periodically(config: &Config, context: &NodeContext) {
     let catalog = context.catalog.clone();
     let period = config.compactor.compaction.vacuum_interval;
+
     context.tasks.spawn_cancellable("disk-cache-purge", async move {
         loop {
             sleep(period).await;
@@ -47,7 +61,6 @@ pub(super) fn start(config: &Config, context: &NodeContext, ingester: Option<&Ar
             }
         }
     });
-    Ok(())
 }
 
 /// Reports disk pressure to the compactor if the tables are in a local directory.
@@ -72,11 +85,13 @@ fn watch_clock(context: &NodeContext) -> Result<()> {
     let guard = context.clock_guard.clone();
     let clock = context.clock.clone();
     let should_save = context.targets.has(Role::Compactor);
+
     context.tasks.spawn_cancellable("clock-guard", async move {
         for tick in 0u64.. {
             let elapsed = if tick == 0 { Duration::ZERO } else { CLOCK_CHECK_INTERVAL };
             let ahead_seconds = guard.advance(clock.now(), elapsed).await.as_secs() as i64;
             let is_due = tick.is_multiple_of(CLOCK_CHECKS_PER_SAVE);
+
             if ahead_seconds > 0 && (is_due || gauge.get() == 0) {
                 tracing::error!(
                     ahead_seconds,
@@ -85,7 +100,11 @@ fn watch_clock(context: &NodeContext) -> Result<()> {
                 );
             }
             gauge.set(ahead_seconds);
-            if should_save && is_due && let Err(error) = guard.save().await {
+
+            if should_save
+                && is_due
+                && let Err(error) = guard.save().await
+            {
                 tracing::debug!(%error, "failed to store the trusted time");
             }
             sleep(CLOCK_CHECK_INTERVAL).await;
@@ -100,52 +119,70 @@ fn watch_clock(context: &NodeContext) -> Result<()> {
 fn watch_duplicates(config: &Config, context: &NodeContext, ingester: Arc<Ingester>) -> Result<()> {
     let help = "Other standalone processes on this store, or other ingesters with this name.";
     let gauge = MetricFactory(&context.registry).gauge("skald_duplicate_processes", help)?;
+
     let instance = ingester.instance();
-    let catalog = context.catalog.clone();
-    let (identity, problem) = if context.cluster.is_some() {
-        (
-            format!("ingester-{}", instance.id),
-            "another ingester has this name, probably from a cloned volume; stop one of them",
-        )
-    } else {
-        (
-            STANDALONE_IDENTITY.to_owned(),
-            "another standalone Skald uses this store; stop one of them, or form a cluster with memberlist.join_members",
-        )
+    let identity = match context.cluster {
+        Some(_) => format!("ingester-{}", instance.id),
+        None => STANDALONE_IDENTITY.to_owned(),
     };
     // Each start on a WAL has its own ID. Heartbeats of earlier starts on this WAL are not duplicates.
     let predecessors = instance.lineage.predecessors().map(str::to_owned).collect();
-    let mut presence =
-        Presence::new(catalog.store().clone(), &identity, instance.lineage.current(), predecessors);
+    let store = context.catalog.store().clone();
+    let presence = Presence::new(store, &identity, instance.lineage.current(), predecessors);
+
+    let mut watcher = DuplicateWatcher {
+        presence,
+        catalog: context.catalog.clone(),
+        ingester,
+        duplicates: gauge,
+        problem: if context.cluster.is_some() { DUPLICATE_INGESTER } else { DUPLICATE_STANDALONE },
+    };
     let period = presence_interval(&config.common.storage);
     context.tasks.spawn("duplicate-processes", move |token| async move {
-        let throttle = LogThrottle::default();
-        let watch = async {
-            loop {
-                match presence.poll().await {
-                    Ok(others) => gauge.set(others.len() as i64),
-                    Err(error) => tracing::debug!(%error, "failed to check for duplicate processes"),
-                }
-                // The duplicate also commits to the tables, so queries must not rely on cached snapshots.
-                catalog.set_shared(gauge.get() > 0);
-                if gauge.get() > 0 {
-                    if throttle.record().is_some() {
-                        tracing::error!(
-                            others = gauge.get(),
-                            problem,
-                            "duplicate process detected; queries may miss its newest entries"
-                        );
-                    }
-                    // The ingester logs a failed flush itself.
-                    drop(ingester.flush(None).await);
-                }
-                sleep(period).await;
-            }
-        };
-        token.run_until_cancelled(watch).await;
-        drop(timeout(WITHDRAW_TIMEOUT, presence.withdraw()).await);
+        token.run_until_cancelled(watcher.run(period)).await;
+        withdraw(watcher.presence).await;
     });
     Ok(())
+}
+
+/// The task of [`watch_duplicates`].
+struct DuplicateWatcher {
+    presence: Presence,
+    catalog: Arc<Catalog>,
+    ingester: Arc<Ingester>,
+    /// The number of duplicates at the last successful poll.
+    duplicates: IntGauge,
+    /// Explains a duplicate in the log.
+    problem: &'static str,
+}
+
+impl DuplicateWatcher {
+    async fn run(&mut self, period: Duration) {
+        let throttle = LogThrottle::default();
+        loop {
+            match self.presence.poll().await {
+                Ok(others) => self.duplicates.set(others.len() as i64),
+                Err(error) => tracing::debug!(%error, "failed to check for duplicate processes"),
+            }
+
+            let others = self.duplicates.get();
+            // The duplicate also commits to the tables, so queries must not rely on cached snapshots.
+            self.catalog.set_shared(others > 0);
+
+            if others > 0 {
+                if throttle.record().is_some() {
+                    tracing::error!(
+                        others,
+                        problem = self.problem,
+                        "duplicate process detected; queries may miss its newest entries"
+                    );
+                }
+                // The ingester logs a failed flush itself.
+                let _ = self.ingester.flush(None).await;
+            }
+            sleep(period).await;
+        }
+    }
 }
 
 /// Keeps a heartbeat of a process without an ingester in the store, where `skald restore` looks for it.
@@ -165,8 +202,13 @@ fn announce_presence(config: &Config, context: &NodeContext) {
             }
         };
         token.run_until_cancelled(refresh).await;
-        drop(timeout(WITHDRAW_TIMEOUT, presence.withdraw()).await);
+        withdraw(presence).await;
     });
+}
+
+/// Deletes the heartbeat if the store allows it in time. A heartbeat that is left behind is harmless.
+async fn withdraw(presence: Presence) {
+    let _ = timeout(WITHDRAW_TIMEOUT, presence.withdraw()).await;
 }
 
 /// Returns how often a process checks that its heartbeat is in `storage`.

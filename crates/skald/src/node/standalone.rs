@@ -25,10 +25,14 @@ pub(super) fn view(services: &Services, ingester_name: Option<&str>, roles: &[Ro
     let ingester = services.ingester.clone().map(|service| (ring_member, service));
     let querier = services.querier.clone().map(|service| Member { name: MEMBER_NAME.into(), service });
     let frontend = services.frontend.clone().map(|service| Member { name: MEMBER_NAME.into(), service });
-    // The last argument is the replication factor.
-    let view = View::new(ingester.into_iter().collect(), querier.into_iter().collect(), 1);
-    let view = view.with_frontends(frontend.into_iter().collect());
-    roles.iter().fold(view, |view, role| view.with_active(*role, vec![MEMBER_NAME.to_owned()]))
+
+    let replication_factor = 1;
+    let mut view = View::new(Vec::from_iter(ingester), Vec::from_iter(querier), replication_factor)
+        .with_frontends(Vec::from_iter(frontend));
+    for &role in roles {
+        view = view.with_active(role, vec![MEMBER_NAME.to_owned()]);
+    }
+    view
 }
 
 /// The member list of a standalone process.
@@ -46,7 +50,7 @@ impl Members for StandaloneMembers {
         let ring_member = view.ring().members().first();
         vec![MemberStatus {
             name: ring_member.map_or_else(|| MEMBER_NAME.to_owned(), |member| member.name.clone()),
-            roles: self.roles.iter().map(|r| r.name().to_owned()).collect(),
+            roles: self.roles.iter().map(|role| role.name().to_owned()).collect(),
             state: State::Active.name().to_owned(),
             is_alive: true,
             http: self.http.to_string(),

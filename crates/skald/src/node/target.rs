@@ -49,7 +49,7 @@ pub(crate) fn names() -> Vec<&'static str> {
 
 /// Returns `true` if `target` is valid and includes all roles required to serve pushes and queries.
 pub(crate) fn is_all(target: &str) -> bool {
-    Targets::parse(target).is_ok_and(|t| t.is_all())
+    Targets::parse(target).is_ok_and(|targets| targets.is_all())
 }
 
 /// Returns the roles of `target`, or none if it is invalid. Startup reports that error.
@@ -65,8 +65,8 @@ impl Targets {
     /// Parses a comma-separated list of target names.
     pub(super) fn parse(text: &str) -> Result<Self> {
         let mut roles = BTreeSet::new();
-        for name in text.split(',').map(str::trim).filter(|n| !n.is_empty()) {
-            match TARGETS.iter().find(|(n, _)| *n == name) {
+        for name in text.split(',').map(str::trim).filter(|name| !name.is_empty()) {
+            match TARGETS.iter().find(|(target, _)| *target == name) {
                 Some((_, target_roles)) => roles.extend(target_roles.iter().copied()),
                 None if LOKI_ONLY_TARGETS.contains(&name) => {
                     bail!("target {name} is a Loki component that Skald does not have; do not start it")
@@ -74,6 +74,7 @@ impl Targets {
                 None => bail!("unknown target {name:?}; expected {}", names().join(", ")),
             }
         }
+
         if roles.is_empty() {
             bail!("target is empty; expected {}", names().join(", "));
         }
@@ -83,7 +84,7 @@ impl Targets {
     /// Fails if a role depends on one that this process does not run.
     pub(super) fn check_standalone(&self, target: &str) -> Result<()> {
         for (role, dependencies) in ROLE_DEPENDENCIES.iter().filter(|(role, _)| self.has(*role)) {
-            if let Some(needed) = dependencies.iter().find(|n| !self.has(**n)) {
+            if let Some(needed) = dependencies.iter().find(|dependency| !self.has(**dependency)) {
                 let role = role.name();
                 let needed = needed.name();
                 bail!(
@@ -107,12 +108,12 @@ impl Targets {
 
     /// Returns `true` if this process runs a role that other processes can call over gRPC.
     pub(super) fn has_services(&self) -> bool {
-        SERVING_ROLES.iter().any(|r| self.has(*r))
+        SERVING_ROLES.iter().any(|role| self.has(*role))
     }
 
     /// Returns `true` if this process runs all roles required to serve pushes and queries.
     pub(super) fn is_all(&self) -> bool {
-        SERVING_ROLES.iter().all(|r| self.has(*r))
+        SERVING_ROLES.iter().all(|role| self.has(*role))
     }
 }
 

@@ -9,7 +9,7 @@ use skald_model::time::SECOND;
 use skald_model::{Labels, TenantId};
 use skald_removal::DELETE_LIST_CODEC;
 use skald_runtime::{Clock as _, SystemClock};
-use skald_storage::table::check::{CheckReport, Remedy};
+use skald_storage::table::check::{CheckReport, CorruptBlock, Remedy};
 use skald_storage::table::{self, BlockEntry, Catalog, QUARANTINE_DIR, RepairOptions, VerifyDepth};
 
 use crate::cli::{DepthArgs, TableArgs};
@@ -30,6 +30,7 @@ pub(super) async fn run(args: &TableArgs, depth: &DepthArgs, mode: Mode) -> Resu
     let config = crate::load_config(&args.config)?.config;
     let access = if mode == Mode::Repair { Access::Write } else { Access::Read };
     let catalog = stores::open(&config, &config.common.storage, access).await?;
+
     let depth = match depth {
         DepthArgs { rows: true, .. } => VerifyDepth::Rows(skald_logql::field_readers()),
         DepthArgs { quick: true, .. } => VerifyDepth::Footer,
@@ -39,6 +40,7 @@ pub(super) async fn run(args: &TableArgs, depth: &DepthArgs, mode: Mode) -> Resu
         Some(name) => vec![TenantId::new(name).map_err(|e| anyhow::anyhow!("--tenant: {e}"))?],
         None => catalog.tenants().await?,
     };
+
     let mut tables = 0;
     let mut problems = 0;
     let mut errors = 0;
@@ -56,9 +58,11 @@ pub(super) async fn run(args: &TableArgs, depth: &DepthArgs, mode: Mode) -> Resu
         tables += 1;
     }
     let corrupt_rules = crate::backup::check_rules(&config, &catalog, args.tenant.as_slice()).await?;
+
     let for_tenant = args.tenant.as_ref().map(|tenant| format!(" for tenant {tenant}")).unwrap_or_default();
     ensure!(tables > 0, "no table found{for_tenant} in {}", config.common.storage.location());
     ensure!(errors == 0, "failed to process {errors} of {tables} tables");
+
     match mode {
         Mode::Check => ensure!(
             problems == 0,
@@ -83,18 +87,21 @@ async fn process_table(
     let now = SystemClock.now() / SECOND;
     let options =
         RepairOptions { fields: compaction.field_options(), memory_bytes: compaction.memory_budget, now };
+
     let mut conflicts = 0;
     loop {
         let attempt = async {
             let Some(report) = Box::pin(catalog.check(tenant, depth, DELETE_LIST_CODEC)).await? else {
                 return Ok(None);
             };
+
             print_report(tenant, &report, mode);
             if mode == Mode::Repair {
                 Box::pin(catalog.repair(tenant, &report, &options)).await?;
             }
             Ok(Some(report.problem_count()))
         };
+
         match attempt.await {
             Err(table::Error::Conflict { .. }) if conflicts < MAX_CONFLICT_RETRIES => conflicts += 1,
             result => return result,
@@ -102,57 +109,25 @@ async fn process_table(
     }
 }
 
+/// A problem of a table, described for the user.
+struct Problem<'a> {
+    /// Relative to the table.
+    path: &'a str,
+    description: String,
+    remedy: String,
+}
+
 /// Prints each problem and a summary of the table. Unless `mode` is `Check`, also prints each remedy.
 fn print_report(tenant: &TenantId, report: &CheckReport, mode: Mode) {
-    let print_problem = |path: &str, description: &str, remedy: &str| {
+    for Problem { path, description, remedy } in
+        log_problems(report).into_iter().chain(block_problems(report))
+    {
         println!("{tenant}/{path}: {description}");
         if mode != Mode::Check {
             println!("  repair: {remedy}");
         }
-    };
-    for description in report.log_errors() {
-        print_problem("_delta_log", description, "write a checkpoint from Skald's intact commits and blocks");
     }
-    if let Some(list) = &report.delete_list {
-        let remedy = list.reverts_to.map_or_else(
-            || "restore them from the redundant copy".to_owned(),
-            |generation| format!(
-                "revert to generation {generation}. LOST: later delete requests. Entries that they deleted but that are still stored \
-                 become visible; resubmit the requests"
-            ),
-        );
-        print_problem(&list.path, "the delete requests are missing or corrupt", &remedy);
-    }
-    for block in &report.recoverable {
-        let description =
-            format!("unreferenced, but contains entries missing from the table ({})", describe_extent(block));
-        print_problem(&block.path, &description, "add the block to the table");
-    }
-    for corrupt in &report.corrupt {
-        let remedy = match &corrupt.remedy {
-            Remedy::Rewrite(_) => "rewrite the block from its rows, which are intact".to_owned(),
-            Remedy::Replace => "remove the block; the added blocks contain all its entries".to_owned(),
-            Remedy::Discard(streams) => {
-                // The loss is only an upper bound if an overlapping block may hold some of the same entries,
-                // or if the Delta log is too damaged to tell.
-                let mut blocks = report.recoverable.iter().chain(&*report.snapshot().blocks);
-                let may_be_elsewhere = !report.log_errors().is_empty()
-                    || blocks.any(|b| b.path != corrupt.block.path && b.overlaps(&corrupt.block));
-                let bound = if may_be_elsewhere { "at most " } else { "" };
-                format!(
-                    "discard the block. LOST: {bound}{}, in {}",
-                    describe_extent(&corrupt.block),
-                    describe_streams(&corrupt.block, streams)
-                )
-            }
-        };
-        print_problem(&corrupt.block.path, &corrupt.reason, &remedy);
-    }
-    for file in &report.unreadable {
-        let remedy =
-            format!("move the file to {QUARANTINE_DIR}. LOST: its entries, unless other blocks contain them");
-        print_problem(&file.path, &format!("unreferenced and unreadable: {}", file.reason), &remedy);
-    }
+
     let blocks = &report.snapshot().blocks;
     println!(
         "table of tenant {tenant} at version {}: {} blocks, {} rows, {} bytes; {} problems",
@@ -162,10 +137,87 @@ fn print_report(tenant: &TenantId, report: &CheckReport, mode: Mode) {
         blocks.iter().map(|block| block.size()).sum::<u64>(),
         report.problem_count()
     );
+
     if !report.obsolete.is_empty() {
         let bytes: u64 = report.obsolete.iter().map(|file| file.size).sum();
         println!("{} obsolete files ({bytes} bytes) await vacuum", report.obsolete.len());
     }
+}
+
+/// Returns the problems of the Delta log, and of the delete requests to which it refers.
+fn log_problems(report: &CheckReport) -> Vec<Problem<'_>> {
+    let mut problems = Vec::new();
+    for error in report.log_errors() {
+        problems.push(Problem {
+            path: "_delta_log",
+            description: error.to_string(),
+            remedy: "write a checkpoint from Skald's intact commits and blocks".to_owned(),
+        });
+    }
+
+    if let Some(list) = &report.delete_list {
+        let remedy = match list.reverts_to {
+            None => "restore them from the redundant copy".to_owned(),
+            Some(generation) => format!(
+                "revert to generation {generation}. LOST: later delete requests. Entries that they deleted but \
+                 that are still stored become visible; resubmit the requests"
+            ),
+        };
+        let description = "the delete requests are missing or corrupt".to_owned();
+        problems.push(Problem { path: &list.path, description, remedy });
+    }
+    problems
+}
+
+fn block_problems(report: &CheckReport) -> Vec<Problem<'_>> {
+    let mut problems = Vec::new();
+    for block in &report.recoverable {
+        let extent = describe_extent(block);
+        problems.push(Problem {
+            path: &block.path,
+            description: format!("unreferenced, but contains entries missing from the table ({extent})"),
+            remedy: "add the block to the table".to_owned(),
+        });
+    }
+
+    for corrupt in &report.corrupt {
+        problems.push(Problem {
+            path: &corrupt.block.path,
+            description: corrupt.reason.to_string(),
+            remedy: describe_remedy(corrupt, report),
+        });
+    }
+
+    for file in &report.unreadable {
+        problems.push(Problem {
+            path: &file.path,
+            description: format!("unreferenced and unreadable: {}", file.reason),
+            remedy: format!(
+                "move the file to {QUARANTINE_DIR}. LOST: its entries, unless other blocks contain them"
+            ),
+        });
+    }
+    problems
+}
+
+fn describe_remedy(corrupt: &CorruptBlock, report: &CheckReport) -> String {
+    match &corrupt.remedy {
+        Remedy::Rewrite(_) => "rewrite the block from its rows, which are intact".to_owned(),
+        Remedy::Replace => "remove the block; the added blocks contain all its entries".to_owned(),
+        Remedy::Discard(streams) => {
+            let bound = if may_have_copies(&corrupt.block, report) { "at most " } else { "" };
+            let extent = describe_extent(&corrupt.block);
+            let streams = describe_streams(&corrupt.block, streams);
+            format!("discard the block. LOST: {bound}{extent}, in {streams}")
+        }
+    }
+}
+
+/// Returns `true` if an overlapping block may hold some entries of `block`, or if the Delta log is too corrupt
+/// to tell.
+fn may_have_copies(block: &BlockEntry, report: &CheckReport) -> bool {
+    let mut others = report.recoverable.iter().chain(&*report.snapshot().blocks);
+    !report.log_errors().is_empty() || others.any(|other| other.path != block.path && other.overlaps(block))
 }
 
 fn describe_extent(block: &BlockEntry) -> String {
@@ -183,10 +235,12 @@ fn describe_streams(block: &BlockEntry, streams: &[Labels]) -> String {
         let lines: Vec<_> = streams.iter().map(ToString::to_string).collect();
         return format!("{count} streams:\n    {}", lines.join("\n    "));
     }
+
     let summary = &block.summary.label_values;
     let labels = summary.names().map(|name| match summary.values(name) {
         Some(values) => {
-            format!("{name}={}", values.map(|value| format!("{value:?}")).collect::<Vec<_>>().join(" or "))
+            let values: Vec<_> = values.map(|value| format!("{value:?}")).collect();
+            format!("{name}={}", values.join(" or "))
         }
         None => format!("{name}: too many values to record"),
     });

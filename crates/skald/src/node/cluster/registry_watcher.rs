@@ -44,17 +44,19 @@ impl RegisteredIngesters {
     /// Returns every registered ingester as a candidate for being absent. The caller passes them to
     /// `ViewPlan::new`, which discards those that are reachable.
     pub(super) fn to_absent(&self) -> Vec<AbsentIngester> {
-        self.iter().map(|r| AbsentIngester { name: r.name.clone(), zone: r.zone.clone() }).collect()
+        self.iter()
+            .map(|Registration { name, zone, .. }| AbsentIngester { name: name.clone(), zone: zone.clone() })
+            .collect()
     }
 
     /// Returns the known written factors, by ingester name.
     pub(super) fn written_factors(&self) -> BTreeMap<String, usize> {
-        self.iter().filter_map(|r| Some((r.name.clone(), r.written_factor?))).collect()
+        self.iter().filter_map(|ingester| Some((ingester.name.clone(), ingester.written_factor?))).collect()
     }
 
     /// Merges a registry listing with the current members, which may have registered since.
     pub(super) fn from_listing(listing: Vec<Registration>, members: &[MemberInfo]) -> Self {
-        let by_name = listing.into_iter().map(|r| (r.name.clone(), r)).collect();
+        let by_name = listing.into_iter().map(|ingester| (ingester.name.clone(), ingester)).collect();
         let mut registered = Self { by_name, is_complete: true };
         registered.apply_members(members);
         registered
@@ -63,7 +65,7 @@ impl RegisteredIngesters {
     /// Adds the ingesters that gossip reports, so that one that dies before the next poll counts as absent.
     /// Removes those in state `Left`, which have flushed all their entries and deregistered.
     pub(super) fn apply_members(&mut self, members: &[MemberInfo]) {
-        for info in members.iter().filter(|n| n.has_role(Role::Ingester)) {
+        for info in members.iter().filter(|member| member.has_role(Role::Ingester)) {
             if info.state == State::Left {
                 self.by_name.remove(&info.name);
             } else if !info.grpc_addr.is_empty() {
@@ -73,6 +75,7 @@ impl RegisteredIngesters {
                     address: info.grpc_addr.clone(),
                     ..Registration::default()
                 });
+
                 // Either source may be outdated, and the lower factor is the safe one.
                 registration.written_factor =
                     registration.written_factor.into_iter().chain(info.written_factor).min();
@@ -113,8 +116,9 @@ impl RegistryWatcher {
     /// Registers this process.
     pub(super) async fn register(&self, registration: Registration) -> registry::Result<()> {
         self.store.register(&registration).await?;
-        self.registered
-            .send_modify(|e| drop(e.by_name.insert(registration.name.clone(), registration.clone())));
+        self.registered.send_modify(|registered| {
+            registered.by_name.insert(registration.name.clone(), registration.clone());
+        });
         *self.registration.lock() = Some(registration);
         Ok(())
     }
@@ -144,7 +148,9 @@ impl RegistryWatcher {
     pub(super) async fn deregister(&self, name: &str) -> registry::Result<()> {
         let _guard = self.write_lock.acquire().await;
         self.store.deregister(name).await?;
-        self.registered.send_modify(|e| drop(e.by_name.remove(name)));
+        self.registered.send_modify(|registered| {
+            registered.by_name.remove(name);
+        });
         Ok(())
     }
 
@@ -153,45 +159,55 @@ impl RegistryWatcher {
         let mut members = self.members.clone();
         let mut fast_until = Instant::now() + FAST_POLL_DURATION;
         loop {
-            // Read this process's registration before listing. If the process registers during the listing,
-            // the listing may lack it, and `apply_listing` would conclude that it had been removed.
-            let registration = self.registration.lock().clone();
-            match self.store.list().await {
-                Ok(listing) => self.apply_listing(listing, registration).await,
-                Err(error) => tracing::warn!(%error, "failed to list the ingester registry"),
-            }
+            self.poll().await;
+
             let is_fast = Instant::now() < fast_until || self.has_absent_ingester();
             let period = if is_fast { FAST_POLL_INTERVAL } else { SLOW_POLL_INTERVAL };
-            let next = Instant::now() + period;
+            let next_poll = Instant::now() + period;
+
             loop {
-                tokio::select! {
+                let changed = tokio::select! {
                     () = token.cancelled() => return,
-                    () = tokio::time::sleep_until(next) => break,
-                    changed = members.changed() => {
-                        if changed.is_err() {
-                            return;
-                        }
-                        let current = members.borrow_and_update().clone();
-                        self.registered.send_if_modified(|registered| {
-                            let before = registered.clone();
-                            registered.apply_members(&current);
-                            *registered != before
-                        });
-                        fast_until = Instant::now() + FAST_POLL_DURATION;
-                        if next > Instant::now() + FAST_POLL_INTERVAL {
-                            break;
-                        }
-                    }
+                    () = tokio::time::sleep_until(next_poll) => break,
+                    changed = members.changed() => changed,
+                };
+                if changed.is_err() {
+                    return;
+                }
+
+                let current = members.borrow_and_update().clone();
+                self.apply_members(&current);
+                fast_until = Instant::now() + FAST_POLL_DURATION;
+                if next_poll > Instant::now() + FAST_POLL_INTERVAL {
+                    break;
                 }
             }
         }
+    }
+
+    async fn poll(&self) {
+        // Read this process's registration before listing. If the process registers during the listing, the
+        // listing may lack it, and `apply_listing` would conclude that it had been removed.
+        let registration = self.registration.lock().clone();
+        match self.store.list().await {
+            Ok(listing) => self.apply_listing(listing, registration).await,
+            Err(error) => tracing::warn!(%error, "failed to list the ingester registry"),
+        }
+    }
+
+    fn apply_members(&self, members: &[MemberInfo]) {
+        self.registered.send_if_modified(|registered| {
+            let before = registered.clone();
+            registered.apply_members(members);
+            *registered != before
+        });
     }
 
     /// Publishes `listing`. If this process's own `registration` is missing from it, registers again.
     async fn apply_listing(&self, listing: Vec<Registration>, registration: Option<Registration>) {
         if let Some(registration) = registration
             && !self.is_leaving.load(Ordering::Acquire)
-            && !listing.iter().any(|r| r.name == registration.name)
+            && !listing.iter().any(|listed| listed.name == registration.name)
         {
             // Another process considered this one dead.
             tracing::warn!(
@@ -202,6 +218,7 @@ impl RegistryWatcher {
                 tracing::warn!(%error, "failed to register this ingester");
             }
         }
+
         let new = RegisteredIngesters::from_listing(listing, &self.members.borrow());
         self.registered.send_if_modified(|registered| {
             let changed = *registered != new;
@@ -212,7 +229,11 @@ impl RegistryWatcher {
 
     fn has_absent_ingester(&self) -> bool {
         let members = self.members.borrow();
-        let is_running = |name: &str| members.iter().any(|n| n.name == name && n.state.is_running());
-        self.registered.borrow().iter().any(|r| !is_running(&r.name))
+        self.registered.borrow().iter().any(|ingester| !is_running(&members, &ingester.name))
     }
+}
+
+/// Returns `true` if one of `members` has this name and is running.
+pub(super) fn is_running(members: &[MemberInfo], name: &str) -> bool {
+    members.iter().any(|member| member.name == name && member.state.is_running())
 }

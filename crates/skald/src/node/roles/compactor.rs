@@ -20,6 +20,7 @@ pub(super) async fn create(
     context: &NodeContext,
 ) -> Result<Arc<Compactor>> {
     let CompactorSection { compaction, removal, archive: _ } = section;
+
     // Several ingesters hold replicas of each push. A flushed block has a *push list*, which names the pushes
     // that it contains, so that the other ingesters do not flush them again. A merge discards that list, so
     // the compactor must wait this long for those ingesters to flush.
@@ -29,25 +30,29 @@ pub(super) async fn create(
         ingester.flush_grace,
         ingester.takeover_after,
     );
+
     // A flush that started before a delete request may still commit entries that the request deletes. The
     // compactor waits this long for such flushes before it marks the request as processed.
     let max_request_visibility_delay = push_list_retention + table.commit_timeout * 2;
-    let catalog = context.catalog.clone();
-    let clock = context.clock.clone();
-    let limits = context.limits.clone();
+    let removal_policy = RetentionAndDeletes::new(
+        context.catalog.clone(),
+        context.limits.clone(),
+        context.clock.clone(),
+        removal,
+        max_request_visibility_delay,
+    );
+
     let name = context.member_name();
     let dependencies = Dependencies {
         name: sanitize_file_name(name),
-        clock: clock.clone(),
-        catalog: catalog.clone(),
+        clock: context.clock.clone(),
+        catalog: context.catalog.clone(),
         ownership: Ownership::new(context.topology.clone(), Role::Compactor, name.to_owned()),
-        removal_policy: Arc::new(
-            RetentionAndDeletes::new(catalog, limits, clock, removal, max_request_visibility_delay)
-                .with_clock_guard(context.clock_guard.clone()),
-        ),
+        removal_policy: Arc::new(removal_policy.with_clock_guard(context.clock_guard.clone())),
         archive: context.archive.clone(),
         push_list_retention,
     };
+
     let compactor = Compactor::new(compaction, dependencies, &context.registry)?;
     compactor.start(&context.tasks);
     crate::node::safeguards::watch_disk(storage, context, compactor.clone());
@@ -62,6 +67,5 @@ impl RunningRole for Compactor {
 
 /// Replaces characters that are unsafe in file names with `_`.
 pub(super) fn sanitize_file_name(name: &str) -> String {
-    let sanitize = |c: char| if c.is_ascii_alphanumeric() || "._-".contains(c) { c } else { '_' };
-    name.chars().map(sanitize).collect()
+    name.replace(|c: char| !c.is_ascii_alphanumeric() && !"._-".contains(c), "_")
 }

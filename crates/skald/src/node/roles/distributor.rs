@@ -23,10 +23,15 @@ pub(super) async fn create(section: &DistributorSection, context: &NodeContext) 
         max_background_bytes,
     } = *section;
     let config = Config { stream_cache_bytes, hedge_after, write_through, max_background_bytes };
-    let clock = context.clock.clone();
-    let limits = context.limits.clone();
-    let topology = context.topology.clone();
-    Ok(Arc::new(Distributor::new(&config, clock, limits, topology, &context.registry)?))
+
+    let distributor = Distributor::new(
+        &config,
+        context.clock.clone(),
+        context.limits.clone(),
+        context.topology.clone(),
+        &context.registry,
+    )?;
+    Ok(Arc::new(distributor))
 }
 
 #[async_trait]

@@ -6,7 +6,6 @@ use std::time::Duration;
 use anyhow::Result;
 use async_trait::async_trait;
 use skald_ingester::delta::{DeltaTable, FlushDeletes};
-use skald_ingester::table::Table;
 use skald_ingester::takeover::{ReplicaRanker, RingRanker};
 use skald_ingester::{Config, Ingester, Instance};
 use skald_storage::block::BlockOptions;
@@ -36,45 +35,62 @@ pub(super) async fn create(
 ) -> Result<Arc<Ingester>> {
     let mut config = config.clone();
     config.instance_id = context.ingester_name.clone().unwrap_or_default();
-    // Cap the WAL on small disks. A full disk would block the flush that truncates the WAL.
-    if let Ok(disk) = skald_storage::store::disk_space(&config.wal.dir)
-        && disk.total_bytes > 0
-    {
-        config.wal.size_target_bytes = config.wal.size_target_bytes.min(disk.total_bytes / 8);
-        config.wal.segment_bytes = config.wal.segment_bytes.min(disk.total_bytes / 32);
-    }
+    fit_wal_to_disk(&mut config);
+
     // A block can store JSON and logfmt fields in columns of their own, so that queries need not parse lines.
     // Flushes choose these fields with the compactor's settings.
-    let fields = compactor.compaction.field_options().filter(|_| config.field_columns);
-    let open_table = |instance: &Instance| -> Arc<dyn Table> {
-        // A flush omits the entries of delete requests that can no longer be canceled.
-        let deletes = FlushDeletes {
-            lists: context.delete_lists.clone(),
-            limits: context.limits.clone(),
-            clock: context.clock.clone(),
-            cancel_period: compactor.removal.delete_request_cancel_period,
-        };
-        let table = DeltaTable::new(context.catalog.clone(), BlockOptions::default(), instance);
-        let table = table.with_fields(fields.clone());
-        Arc::new(table.with_deletes(deletes).with_topology(context.topology.clone()))
-    };
-    // With replication, several ingesters hold each stream. The ranker orders them by the hash ring: the
-    // first one flushes the stream, and the others take over if it does not. Every member of a cluster must
-    // expect replicas, because a distributor's replication factor may be higher than its own.
-    let is_replicated = context.cluster.is_some();
-    let ranker = |instance: &Instance| -> Option<Arc<dyn ReplicaRanker>> {
-        let topology = context.topology.clone();
-        let limits = context.limits.clone();
-        let name = instance.id.clone();
-        is_replicated.then(|| Arc::new(RingRanker { topology, limits, name }) as Arc<dyn ReplicaRanker>)
-    };
-    let memory = context.query_memory.clone();
-    let clock = context.clock.clone();
-    let limits = context.limits.clone();
-    let starting = Ingester::start(config, memory, clock, limits, &context.registry, open_table, ranker);
+    let fields = if config.field_columns { compactor.compaction.field_options() } else { None };
+
+    let starting = Ingester::start(
+        config,
+        context.query_memory.clone(),
+        context.clock.clone(),
+        context.limits.clone(),
+        &context.registry,
+        |instance| Arc::new(open_table(instance, compactor, context).with_fields(fields.clone())),
+        |instance| replica_ranker(instance, context),
+    );
     let ingester = Box::pin(starting).await?;
     ingester.set_topology(context.topology.clone());
     Ok(ingester)
+}
+
+/// Caps the WAL on small disks. A full disk would block the flush that truncates the WAL.
+fn fit_wal_to_disk(config: &mut Config) {
+    let wal = &mut config.wal;
+    if let Ok(disk) = skald_storage::store::disk_space(&wal.dir)
+        && disk.total_bytes > 0
+    {
+        wal.size_target_bytes = wal.size_target_bytes.min(disk.total_bytes / 8);
+        wal.segment_bytes = wal.segment_bytes.min(disk.total_bytes / 32);
+    }
+}
+
+fn open_table(instance: &Instance, compactor: &CompactorSection, context: &NodeContext) -> DeltaTable {
+    // A flush omits the entries of delete requests that can no longer be canceled.
+    let deletes = FlushDeletes {
+        lists: context.delete_lists.clone(),
+        limits: context.limits.clone(),
+        clock: context.clock.clone(),
+        cancel_period: compactor.removal.delete_request_cancel_period,
+    };
+    DeltaTable::new(context.catalog.clone(), BlockOptions::default(), instance)
+        .with_deletes(deletes)
+        .with_topology(context.topology.clone())
+}
+
+/// With replication, several ingesters hold each stream. The ranker orders them by the hash ring: the first
+/// one flushes the stream, and the others take over if it does not.
+///
+/// Every member of a cluster must expect replicas, because a distributor's replication factor may be higher
+/// than its own.
+fn replica_ranker(instance: &Instance, context: &NodeContext) -> Option<Arc<dyn ReplicaRanker>> {
+    let cluster = context.cluster.as_ref()?;
+    Some(Arc::new(RingRanker {
+        topology: cluster.topology.clone(),
+        limits: context.limits.clone(),
+        name: instance.id.clone(),
+    }))
 }
 
 #[async_trait]

@@ -33,13 +33,18 @@ pub(super) async fn create(
         max_tasks_per_querier,
         retention_enabled: removal.retention_enabled,
     };
-    let clock = context.clock.clone();
-    let limits = context.limits.clone();
-    let memory = context.query_memory.clone();
-    let catalog = context.catalog.clone();
-    let topology = context.topology.clone();
-    let frontend = Frontend::new(&config, memory, clock, limits, catalog, topology, &context.registry)?;
-    let frontend = frontend.with_clock_guard(context.clock_guard.clone());
+
+    let frontend = Frontend::new(
+        &config,
+        context.query_memory.clone(),
+        context.clock.clone(),
+        context.limits.clone(),
+        context.catalog.clone(),
+        context.topology.clone(),
+        &context.registry,
+    )?
+    .with_clock_guard(context.clock_guard.clone());
+
     // Persist which JSON and logfmt fields queries use, so that the compactor gives them columns.
     let usage_saver = frontend.clone();
     let name = sanitize_file_name(context.member_name());

@@ -37,6 +37,7 @@ pub(super) async fn create(
         state_storage: context.catalog.store().clone(),
         deletes: Some(context.deletes.clone()),
     };
+
     let ruler = Ruler::new(config, dependencies, &context.tasks, &context.registry)?;
     ruler.start(&context.tasks);
     Ok(ruler)
@@ -64,9 +65,12 @@ fn open_kubernetes_rules(
     if !config.enabled {
         return Ok(None);
     }
-    let kubeconfig = Some(config.kubeconfig.as_path()).filter(|path| !path.as_os_str().is_empty());
+
     let tenant = if config.tenant.is_empty() { no_auth_tenant } else { &config.tenant };
     let tenant = TenantId::new(tenant).context("ruler.kubernetes.tenant")?;
+
+    let has_kubeconfig = !config.kubeconfig.as_os_str().is_empty();
+    let kubeconfig = has_kubeconfig.then_some(config.kubeconfig.as_path());
     let client = skald_kubernetes::connect(kubeconfig).context("ruler.kubernetes")?;
     let watcher = KubernetesRuleWatcher::new(client, context.clock.clone(), &config.rule_selector, tenant);
     Ok(Some(Arc::new(watcher)))
@@ -86,6 +90,7 @@ async fn open_rule_store(
         }
         return Ok(Arc::new(LocalRuleStore::new(directory.to_owned()).with_only_tenant(only_tenant)));
     }
+
     match storage.bucket() {
         Some(bucket) => {
             let store =

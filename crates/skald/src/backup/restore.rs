@@ -1,0 +1,210 @@
+//! `skald restore`: copies a backup into the configured store.
+//!
+//! The target has a manifest for as long as the copy is unfinished. It keeps servers from starting there, and
+//! lets a later run resume.
+
+use std::collections::BTreeSet;
+
+use anyhow::{Context as _, Result, bail, ensure};
+use skald_ingester::Instance;
+use skald_model::TenantId;
+use skald_storage::presence;
+use skald_storage::table::{Catalog, MirrorMode, NO_VERSION, Shrinkage};
+
+use super::manifest::{Manifest, ManifestState};
+use super::rules::{RuleGroups, discard_unverified_rules, open_rule_store, read_rules, restore_rules};
+use super::tables::{CopyOutcome, TableCopy, list_tenants, select_tenants};
+use crate::cli::RestoreArgs;
+use crate::config::{Config, Storage};
+use crate::stores::{self, Access, default_rule_store};
+
+/// How a successful [`copy_store`] ended.
+pub(crate) enum RestoreOutcome {
+    Restored,
+    /// The source has neither tables nor rules.
+    NothingFound,
+}
+
+/// Copies a backup, or any other store, into the configured store.
+pub(crate) async fn restore(args: &RestoreArgs) -> Result<()> {
+    let config = crate::load_config(&args.config)?.config;
+    let storage = stores::resolve(&config, args.from.as_deref(), args.from_config.as_deref())?;
+    Box::pin(ensure_servers_stopped(&config)).await?;
+
+    match Box::pin(copy_store(&config, &storage, &args.tenants)).await? {
+        RestoreOutcome::Restored => Ok(()),
+        RestoreOutcome::NothingFound => bail!("no backup found in {}", storage.location()),
+    }
+}
+
+/// Fails if a server uses the configured store. It would go on from the table version in its cache, and corrupt
+/// the Delta log of the restored table.
+async fn ensure_servers_stopped(config: &Config) -> Result<()> {
+    const REMEDY: &str = "stop all servers before a restore";
+    let storage = &config.common.storage;
+    ensure!(
+        !Instance::is_running(&config.ingester.wal.dir),
+        "a server is running on this data directory; {REMEDY}"
+    );
+
+    // The lock above covers a lone server. Others could have lost their heartbeats together with the tables.
+    if !config.is_clustered()
+        && let Some(directory) = storage.directory()
+        && directory.starts_with(&config.common.path_prefix)
+        && !directory.join("_skald").exists()
+    {
+        return Ok(());
+    }
+
+    println!("checking that no server uses {}", storage.location());
+    let target = stores::open(config, storage, Access::Write).await?;
+    let running = presence::find_running(target.store(), crate::node::presence_interval(storage)).await?;
+    ensure!(running.is_empty(), "{} servers use the store ({}); {REMEDY}", running.len(), running.join(", "));
+    Ok(())
+}
+
+/// Copies the `selected` tenants (all if empty) from `storage` into the configured store and prints progress.
+/// Resumes an interrupted copy.
+pub(crate) async fn copy_store(
+    config: &Config,
+    storage: &Storage,
+    selected: &[String],
+) -> Result<RestoreOutcome> {
+    let source = Source::open(config, storage, selected).await?;
+    if source.tenants.is_empty() && source.rules.is_empty() {
+        return Ok(RestoreOutcome::NothingFound);
+    }
+
+    // Validate the source first: once the target is marked as restoring, no server can start on it until the
+    // restore completes.
+    source.check_tables().await?;
+
+    let location = config.common.storage.location();
+    let target = stores::open(config, &config.common.storage, Access::Write).await?;
+    begin_restore(&target, &source.tenants, &location).await?;
+    let failures = source.copy_to(config, &target).await?;
+    Manifest::delete(&target).await?;
+
+    ensure!(
+        failures == 0,
+        "failed to restore the {failures} objects listed above; all others were restored. See \
+         `skald table check`"
+    );
+    println!("restore to {location} is complete");
+    Ok(RestoreOutcome::Restored)
+}
+
+/// The part of a backup that is to be restored.
+struct Source<'a> {
+    catalog: Catalog,
+    location: String,
+    manifest: Manifest,
+    /// The tenants that the user has selected, or none for all.
+    selected: &'a [String],
+    /// The tenants whose tables are restored.
+    tenants: BTreeSet<String>,
+    rules: RuleGroups,
+}
+
+impl<'a> Source<'a> {
+    async fn open(config: &Config, storage: &Storage, selected: &'a [String]) -> Result<Self> {
+        let catalog = stores::open(config, storage, Access::Read).await?;
+        let location = storage.location();
+        let manifest = Manifest::read_or(&catalog, ManifestState::Complete).await?;
+        ensure!(manifest.state == ManifestState::Complete, "the copy in {location} is unfinished");
+
+        let mut all_tenants = list_tenants(&catalog).await?;
+        all_tenants.extend(manifest.tables.keys().cloned());
+        let tenants = select_tenants(all_tenants, selected)?;
+
+        let rules = read_rules(&default_rule_store(&catalog), selected).await?;
+        Ok(Self { catalog, location, manifest, selected, tenants, rules })
+    }
+
+    async fn check_tables(&self) -> Result<()> {
+        for tenant in &self.tenants {
+            let min_version = self.manifest.tables.get(tenant).copied().unwrap_or(0);
+            check_restorable(&self.catalog, &TenantId::new(tenant)?, min_version).await.with_context(
+                || {
+                    format!(
+                        "the table of tenant {tenant} in {} cannot be restored, and nothing was changed; run \
+                     `skald table repair` on a copy of it, or select other tenants with --tenant",
+                        self.location
+                    )
+                },
+            )?;
+        }
+        Ok(())
+    }
+
+    /// Copies the tables and rules. Returns the number of single objects that failed.
+    ///
+    /// # Errors
+    /// Fails if the copy of a table was aborted, so that the restore has to be resumed.
+    async fn copy_to(mut self, config: &Config, target: &Catalog) -> Result<usize> {
+        let mut copy = TableCopy {
+            source: &self.catalog,
+            target,
+            mode: MirrorMode::Restore,
+            shrinkage: Shrinkage::Allowed,
+            failures: 0,
+        };
+        let mut is_finished = true;
+        for tenant in &self.tenants {
+            match copy.run(tenant).await {
+                CopyOutcome::Copied { .. } => {}
+                CopyOutcome::Shrunk | CopyOutcome::Aborted => is_finished = false,
+            }
+        }
+
+        let failed_rules = discard_unverified_rules(&mut self.rules, &self.manifest, self.selected)?;
+        if let Some(store) = open_rule_store(config, target, Access::Write).await? {
+            restore_rules(self.rules, &store, self.selected).await?;
+        }
+
+        ensure!(
+            is_finished,
+            "the restore is unfinished; fix the errors above and run it again, or select the other tenants \
+             with --tenant"
+        );
+        Ok(copy.failures + failed_rules)
+    }
+}
+
+/// Fails if a table's Delta log or delete requests are unreadable, or if its version is below `min_version`.
+async fn check_restorable(source: &Catalog, tenant: &TenantId, min_version: i64) -> Result<()> {
+    let snapshot = source.snapshot(tenant).await?;
+    let version = snapshot.version;
+    ensure!(version != NO_VERSION, "the table is missing");
+    ensure!(version >= min_version, "the table is at version {version}, expected {min_version}");
+
+    // The delete generation is the version of the tenant's list of delete requests; 0 means no list.
+    if snapshot.delete_generation() > 0 {
+        source.read_delete_list(tenant, snapshot.delete_generation()).await?;
+    }
+    Ok(())
+}
+
+/// Marks `target` as restoring. Fails if the restore would overwrite data, unless an interrupted restore
+/// wrote that data.
+async fn begin_restore(target: &Catalog, tenants: &BTreeSet<String>, location: &str) -> Result<()> {
+    let mut manifest = Manifest::read_or(target, ManifestState::Restoring).await?;
+    ensure!(manifest.state == ManifestState::Restoring, "cannot restore into {location}: it is a backup");
+
+    for name in tenants {
+        let tenant = TenantId::new(name)?;
+        // The manifest of a restore lists the tenants that it may have written to. Their versions are unused.
+        let is_resumed = manifest.tables.insert(name.clone(), 0).is_some();
+        if !is_resumed && has_data(target, &tenant).await? {
+            bail!(
+                "{location} already has data for tenant {tenant}; move the tenant's directory out of the store \
+                 or restore to another location"
+            );
+        }
+    }
+    manifest.write(target).await
+}
+
+async fn has_data(catalog: &Catalog, tenant: &TenantId) -> Result<bool> {
+    Ok(catalog.has_delta_log(tenant).await? || !catalog.data_files(tenant).await?.is_empty())
+}
