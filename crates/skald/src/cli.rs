@@ -1,20 +1,34 @@
 //! Command-line definition, and translation of Loki's Go-style flags.
 
+mod help;
+
 use std::ffi::OsString;
 use std::path::PathBuf;
 
-use clap::{Args, Parser, Subcommand};
+use anyhow::{Context as _, Result, ensure};
+use clap::{Arg, ArgAction, Args, CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 use skald_config::flags;
+use skald_secret::SecretUrl;
 
 use crate::config::{Flag, Sources, is_flag};
 use crate::rules::RulesCommand;
 
 /// Query, tail, push and store logs. The client commands work with Skald or any Loki-compatible server.
 #[derive(Debug, Parser)]
-#[command(name = "skald", version = crate::build_info::VERSION, about, arg_required_else_help = true, args_override_self = true, after_help = QUICK_START)]
+#[command(name = "skald", version = crate::build_info::VERSION, about, after_help = QUICK_START)]
+#[command(arg_required_else_help = true, args_override_self = true)]
 pub(crate) struct Cli {
     #[command(subcommand)]
     pub(crate) command: Command,
+}
+
+impl Cli {
+    /// Parses the arguments of this process. Exits after printing the help, the version or a usage error.
+    pub(crate) fn from_process() -> Self {
+        let arguments = normalize_args(std::env::args_os());
+        let matches = help::with_grouped_commands(Self::command()).get_matches_from(arguments);
+        Self::from_arg_matches(&matches).unwrap_or_else(|error| error.exit())
+    }
 }
 
 /// The most common commands, shown at the end of `--help`.
@@ -33,7 +47,9 @@ pub(crate) enum Command {
     Client(Box<skald_client::Command>),
     /// Start the server.
     Serve(ServeArgs),
-    /// Start a server that continuously generates sample logs. Without --data, they are discarded on exit.
+    /// Start a server that continuously generates sample logs.
+    ///
+    /// Without --data, they are discarded on exit.
     Demo(ServeArgs),
     /// Collect logs and push them to a server, using a Promtail configuration.
     #[command(disable_help_flag = true)]
@@ -52,12 +68,18 @@ pub(crate) enum Command {
     /// Preview the effect of retention.
     #[command(subcommand)]
     Retention(RetentionCommand),
-    /// Check, repair and export tables. Accesses the store directly, using the server's configuration.
+    /// Check, repair, roll back and export tables.
+    ///
+    /// Accesses the store directly, using the server's configuration.
     #[command(subcommand)]
     Table(TableCommand),
-    /// Copy tables, delete requests and rules to another directory or bucket. Incremental, verified, and safe while servers run.
+    /// Copy tables, delete requests and rules to another directory or bucket.
+    ///
+    /// Incremental, verified, and safe while servers run.
     Backup(BackupArgs),
-    /// Copy a backup into the configured storage and verify it. Existing tables are never overwritten.
+    /// Copy a backup into the configured storage and verify it.
+    ///
+    /// Existing tables are never overwritten.
     Restore(RestoreArgs),
     /// Lint, test, sync and backfill alerting and recording rules.
     #[command(subcommand)]
@@ -66,16 +88,12 @@ pub(crate) enum Command {
     #[command(subcommand)]
     Auth(AuthCommand),
     /// Check whether a running server is ready. Exits with 0 if it is.
-    Health {
-        /// The URL of the server's readiness endpoint.
-        #[arg(long, default_value = "http://127.0.0.1:3100/ready", alias = "health.url")]
-        url: skald_secret::SecretUrl,
-        #[command(flatten)]
-        tls: skald_client::TlsFlags,
-    },
+    Health(HealthArgs),
     /// Print the version.
     Version,
-    /// Print shell completions, for example: skald completions bash > /etc/bash_completion.d/skald
+    /// Print shell completions.
+    ///
+    /// For example: skald completions bash > /etc/bash_completion.d/skald
     Completions {
         /// The shell to generate completions for.
         shell: clap_complete::Shell,
@@ -87,6 +105,18 @@ pub(crate) enum Command {
     },
 }
 
+#[derive(Debug, Args)]
+pub(crate) struct HealthArgs {
+    /// Server URL, including any path prefix.
+    #[arg(long, value_name = "URL", default_value = "http://127.0.0.1:3100")]
+    pub(crate) addr: SecretUrl,
+    /// Loki's flag, which takes the URL of the readiness endpoint itself.
+    #[arg(long = "health.url", hide = true)]
+    pub(crate) readiness_url: Option<SecretUrl>,
+    #[command(flatten)]
+    pub(crate) tls: skald_client::TlsFlags,
+}
+
 #[derive(Debug, Subcommand)]
 pub(crate) enum ConfigCommand {
     /// Validate a configuration file.
@@ -94,7 +124,7 @@ pub(crate) enum ConfigCommand {
         /// The configuration file.
         file: PathBuf,
         /// Expand ${NAME} and ${NAME:-default} in the file using environment variables.
-        #[arg(long = "config.expand-env", action = clap::ArgAction::Set, num_args = 0..=1, default_missing_value = "true", default_value = "false", require_equals = true)]
+        #[arg(long = "config.expand-env", go_bool())]
         expand_env: bool,
     },
     /// Print the effective configuration as YAML, with secrets redacted.
@@ -140,7 +170,6 @@ pub(crate) enum TableCommand {
     Files(TableArgs),
     /// Fix the problems that `check` finds. Unrecoverable blocks are quarantined, and their streams and time
     /// ranges are reported.
-    #[command(aliases = ["mend", "rebuild"])]
     Repair {
         #[command(flatten)]
         tables: TableArgs,
@@ -152,7 +181,7 @@ pub(crate) enum TableCommand {
     },
     /// Roll back the compactions, retention and deletions committed after a version. Entries flushed since
     /// then are kept. Delete requests and retention rules that are still in effect are applied again.
-    Restore {
+    Rollback {
         #[command(flatten)]
         table: TableArgs,
         /// The version to roll back to.
@@ -253,7 +282,7 @@ pub(crate) struct RestoreArgs {
 pub(crate) struct TableArgs {
     /// The tenant. Defaults to all tenants for `check` and `repair`, and to no_auth_tenant for other
     /// commands.
-    #[arg(long)]
+    #[arg(long, value_name = "NAME")]
     pub(crate) tenant: Option<String>,
     #[command(flatten)]
     pub(crate) config: ServeArgs,
@@ -286,23 +315,39 @@ pub(crate) struct ServeArgs {
     #[arg(long = "config.file", value_name = "FILE", visible_alias = "config-file")]
     config_file: Option<String>,
     /// Expand ${NAME} and ${NAME:-default} in the file using environment variables.
-    #[arg(long = "config.expand-env", action = clap::ArgAction::Set, num_args = 0..=1, default_missing_value = "true", default_value = "false", require_equals = true)]
+    #[arg(long = "config.expand-env", go_bool())]
     expand_env: bool,
     /// Validate the configuration and exit.
-    #[arg(long = "verify-config", action = clap::ArgAction::Set, num_args = 0..=1, default_missing_value = "true", default_value = "false", require_equals = true)]
+    #[arg(long = "verify-config", go_bool())]
     pub(crate) verify_config: bool,
     /// Print the effective configuration to standard error before starting.
-    #[arg(long = "print-config-stderr", action = clap::ArgAction::Set, num_args = 0..=1, default_missing_value = "true", default_value = "false", require_equals = true)]
+    #[arg(long = "print-config-stderr", go_bool())]
     pub(crate) print_config: bool,
     /// List the valid values of --target and exit.
-    #[arg(long = "list-targets", action = clap::ArgAction::Set, num_args = 0..=1, default_missing_value = "true", default_value = "false", require_equals = true)]
+    #[arg(long = "list-targets", go_bool())]
     pub(crate) list_targets: bool,
     /// Accepted for Loki compatibility; has no effect.
-    #[arg(long = "log-config-reverse-order", hide = true, action = clap::ArgAction::Set, num_args = 0..=1, default_missing_value = "true", default_value = "false", require_equals = true)]
+    #[arg(long = "log-config-reverse-order", hide = true, go_bool())]
     log_config_reverse_order: bool,
     /// Set a configuration key, such as server.log_level=debug. Loki's flags are translated to this form.
     #[arg(long = "set", value_name = "KEY=VALUE")]
     set: Vec<String>,
+}
+
+/// Adds a method for `#[arg(…)]`.
+trait ArgExt {
+    /// Parses a boolean as Go does: `--flag`, `--flag=true` or `--flag=false`.
+    fn go_bool(self) -> Self;
+}
+
+impl ArgExt for Arg {
+    fn go_bool(self) -> Self {
+        self.action(ArgAction::Set)
+            .num_args(0..=1)
+            .require_equals(true)
+            .default_missing_value("true")
+            .default_value("false")
+    }
 }
 
 impl ServeArgs {
@@ -310,58 +355,67 @@ impl ServeArgs {
     ///
     /// # Errors
     /// Fails if `--set`, `--listen` or `--data` has an invalid value.
-    pub(crate) fn sources(&self) -> Result<Sources, String> {
-        let Self { listen, data, target, config_file, expand_env, set, .. } = self;
-        let mut flags = Vec::new();
-        let mut add_flag = |name: &str, key: &str, value: &str| {
-            // Loki's flags keep their leading dash (see `normalize_args`) and are mapped to keys later.
-            let key = (!key.starts_with('-')).then(|| key.to_owned());
-            flags.push(Flag { name: name.into(), key, value: value.into() });
-        };
-        for assignment in set {
-            // Whatever follows the key may be a secret, even if the `=` is missing.
-            let is_key = |c: char| c.is_ascii_alphanumeric() || "._-".contains(c);
-            let (name, rest) =
-                assignment.split_at(assignment.find(|c| !is_key(c)).unwrap_or(assignment.len()));
-            let value = rest.strip_prefix('=').ok_or_else(|| format!("--set {name}: expected KEY=VALUE"))?;
-            add_flag(name, name, value);
-        }
-        if let Some(listen) = listen {
-            let (address, port) = split_listen(listen)?;
-            if let Some(address) = address {
-                add_flag("--listen", "server.http_listen_address", address);
-            }
-            add_flag("--listen", "server.http_listen_port", port);
-        }
-        if let Some(data) = data {
-            let data = data.to_str().ok_or("--data is not valid UTF-8")?;
-            add_flag("--data", "common.path_prefix", data);
-        }
-        if let Some(target) = target {
-            add_flag("--target", "target", target);
-        }
-        let files = config_file.iter().flat_map(|f| f.split(',')).filter(|f| !f.is_empty());
+    pub(crate) fn sources(&self) -> Result<Sources> {
+        let files = self.config_file.as_deref().unwrap_or_default().split(',');
         Ok(Sources {
-            files: files.map(PathBuf::from).collect(),
-            expand_env: *expand_env,
+            files: files.filter(|file| !file.is_empty()).map(PathBuf::from).collect(),
+            expand_env: self.expand_env,
             environment: crate::config::environment(),
             cgroup_limit: crate::config::cgroup_limit(),
-            flags,
+            flags: self.flags()?,
         })
+    }
+
+    /// Returns the flags that set keys, in increasing precedence.
+    fn flags(&self) -> Result<Vec<Flag>> {
+        let mut flags = Vec::new();
+        for assignment in &self.set {
+            flags.push(parse_assignment(assignment)?);
+        }
+
+        if let Some(listen) = &self.listen {
+            let (address, port) = split_listen(listen)?;
+            if let Some(address) = address {
+                flags.push(Flag::for_key("--listen", "server.http_listen_address", address));
+            }
+            flags.push(Flag::for_key("--listen", "server.http_listen_port", port));
+        }
+
+        if let Some(data) = &self.data {
+            let data = data.to_str().context("--data is not valid UTF-8")?;
+            flags.push(Flag::for_key("--data", "common.path_prefix", data));
+        }
+        if let Some(target) = &self.target {
+            flags.push(Flag::for_key("--target", "target", target));
+        }
+        Ok(flags)
     }
 }
 
+/// Parses the value of `--set`.
+fn parse_assignment(assignment: &str) -> Result<Flag> {
+    // Whatever follows the key may be a secret, even if the `=` is missing.
+    let name_len = assignment.find(|c: char| !c.is_ascii_alphanumeric() && !"._-".contains(c));
+    let (name, rest) = assignment.split_at(name_len.unwrap_or(assignment.len()));
+    let value = rest.strip_prefix('=').with_context(|| format!("--set {name}: expected KEY=VALUE"))?;
+
+    // Loki's flags keep their leading dash (see `normalize_args`) and are mapped to keys later.
+    let key = if name.starts_with('-') { None } else { Some(name.to_owned()) };
+    Ok(Flag { name: name.into(), key, value: value.into() })
+}
+
 /// Splits `address:port`, `:port` (all interfaces) or a bare port.
-fn split_listen(listen: &str) -> Result<(Option<&str>, &str), String> {
+fn split_listen(listen: &str) -> Result<(Option<&str>, &str)> {
     let (address, port) = match listen.rsplit_once(':') {
         Some(("", port)) => (Some("0.0.0.0"), port),
         Some((address, port)) => (Some(address), port),
         None => (None, listen),
     };
-    match port.parse::<u16>() {
-        Ok(_) => Ok((address, port)),
-        Err(_) => Err(format!("--listen {listen}: expected ADDRESS:PORT, for example 127.0.0.1:3100")),
-    }
+    ensure!(
+        port.parse::<u16>().is_ok(),
+        "--listen {listen}: expected ADDRESS:PORT, for example 127.0.0.1:3100"
+    );
+    Ok((address, port))
 }
 
 /// Flags that clap parses directly although they contain a dot. All other dotted flags are Loki's and set
@@ -372,9 +426,10 @@ const NATIVE_FLAGS: [&str; 3] = ["config.file", "config.expand-env", "health.url
 ///
 /// `-flag` becomes `--flag`, Loki's configuration flags become `--set`, and `-version` and `-health` become
 /// subcommands. Flags without a subcommand imply `serve`.
-pub(crate) fn normalize_args(arguments: impl IntoIterator<Item = impl Into<OsString>>) -> Vec<OsString> {
+fn normalize_args(arguments: impl IntoIterator<Item = impl Into<OsString>>) -> Vec<OsString> {
     let mut arguments = arguments.into_iter().map(Into::<OsString>::into).peekable();
     let mut out: Vec<OsString> = arguments.next().into_iter().collect();
+
     let first = arguments.peek().map(|first| first.to_string_lossy().into_owned()).unwrap_or_default();
     if skald_client::Command::has_subcommand(&first) || first == "collect" {
         // Pass these through unchanged: Loki's server has no such commands, a query may start with a dash,
@@ -382,6 +437,7 @@ pub(crate) fn normalize_args(arguments: impl IntoIterator<Item = impl Into<OsStr
         out.extend(arguments);
         return out;
     }
+
     match first.trim_start_matches('-') {
         "version" if first.starts_with('-') => return [out, vec!["version".into()]].concat(),
         "health" if first.starts_with('-') => {
@@ -392,18 +448,31 @@ pub(crate) fn normalize_args(arguments: impl IntoIterator<Item = impl Into<OsStr
         _ if first.starts_with('-') => out.push("serve".into()),
         _ => {}
     }
+
+    out.extend(normalize_flags(arguments));
+    // In `--set -server.log-level=debug`, clap would parse the value as a separate flag.
+    join_set_flags(out)
+}
+
+/// Gives long flags two dashes, and turns Loki's configuration flags into `--set`.
+fn normalize_flags(arguments: impl Iterator<Item = OsString>) -> Vec<OsString> {
+    let mut arguments = arguments.peekable();
+    let mut out = Vec::new();
+
     while let Some(argument) = arguments.next() {
         // An argument that is not UTF-8 may be a path. Otherwise, clap reports it.
         let Some(flags::Flag { name, value }) = argument.to_str().and_then(flags::Flag::parse) else {
             out.push(argument);
             continue;
         };
+
         if !is_flag(name) || NATIVE_FLAGS.contains(&name) {
             let dashes = if name.len() < 2 { "-" } else { "--" };
             let value = value.map(|value| format!("={value}")).unwrap_or_default();
             out.push(format!("{dashes}{name}{value}").into());
             continue;
         }
+
         // In Go, a flag without a value is a boolean set to true.
         let value = match value {
             Some(value) => value.into(),
@@ -414,8 +483,7 @@ pub(crate) fn normalize_args(arguments: impl IntoIterator<Item = impl Into<OsStr
         out.push("--set".into());
         out.push(OsString::from_iter([format!("-{name}=").into(), value]));
     }
-    // In `--set -server.log-level=debug`, clap would parse the value as a separate flag.
-    join_set_flags(out)
+    out
 }
 
 fn join_set_flags(arguments: Vec<OsString>) -> Vec<OsString> {
@@ -468,6 +536,7 @@ mod tests {
             "serve --set=-legacy-read-mode=false --target=read",
         );
         assert_normalized("-health -health.url=http://x/ready", "health --health.url=http://x/ready");
+        assert_normalized("health --addr http://x", "health --addr http://x");
         assert_normalized("config check f.yaml", "config check f.yaml");
         assert_normalized("serve --set server.log_level=warn", "serve --set=server.log_level=warn");
         assert_normalized("query -n 5 --since 1h -- -1", "query -n 5 --since 1h -- -1");
@@ -495,9 +564,9 @@ mod tests {
 
     #[test]
     fn parses_listen_address() {
-        assert_eq!(split_listen("127.0.0.1:3100"), Ok((Some("127.0.0.1"), "3100")));
-        assert_eq!(split_listen("[::1]:3100"), Ok((Some("[::1]"), "3100")));
-        assert_eq!(split_listen("3100"), Ok((None, "3100")));
+        assert_eq!(split_listen("127.0.0.1:3100").unwrap(), (Some("127.0.0.1"), "3100"));
+        assert_eq!(split_listen("[::1]:3100").unwrap(), (Some("[::1]"), "3100"));
+        assert_eq!(split_listen("3100").unwrap(), (None, "3100"));
         assert!(split_listen("localhost").is_err() && split_listen("a:99999").is_err());
     }
 }

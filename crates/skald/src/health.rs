@@ -12,13 +12,20 @@ use rustls::{ClientConnection, StreamOwned};
 use skald_client::TlsFlags;
 use skald_secret::SecretUrl;
 
+use crate::cli::HealthArgs;
 use crate::config::env_var;
 
 const TIMEOUT: Duration = Duration::from_secs(5);
+/// The rest of a longer response is not read.
+const MAX_RESPONSE_BYTES: u64 = 64 << 10;
 
-/// Succeeds if a GET request to `url` returns 200 or 204.
-pub(crate) fn check(url: &SecretUrl, tls: &TlsFlags) -> Result<()> {
-    request("GET", url, None, tls, TIMEOUT)
+/// Succeeds if the server's readiness endpoint returns 200 or 204.
+pub(crate) fn check(args: &HealthArgs) -> Result<()> {
+    let url = match &args.readiness_url {
+        Some(url) => url.clone(),
+        None => format!("{}/ready", args.addr.expose().trim_end_matches('/')).into(),
+    };
+    request("GET", &url, None, &args.tls, TIMEOUT)
 }
 
 /// Sends a request without a body. Succeeds if the response is 200 or 204 and arrives within `timeout`.
@@ -29,34 +36,19 @@ pub(crate) fn request(
     tls: &TlsFlags,
     timeout: Duration,
 ) -> Result<()> {
-    let (rest, port, is_tls) = match url.expose().split_once("://") {
-        Some(("http", rest)) => (rest, 80, false),
-        Some(("https", rest)) => (rest, 443, true),
-        _ => bail!("invalid URL {url}: expected http:// or https://"),
-    };
-    let (host, path) = rest.split_once('/').unwrap_or((rest, "ready"));
-    let host_and_port = if host.contains(':') { host.to_owned() } else { format!("{host}:{port}") };
-    let address = host_and_port
-        .to_socket_addrs()
-        .with_context(|| format!("failed to resolve the host of {url}"))?
-        .next();
-    let address = address.with_context(|| format!("no address found for {url}"))?;
-    let stream = TcpStream::connect_timeout(&address, TIMEOUT)
-        .with_context(|| format!("failed to connect to {address}"))?;
+    let endpoint = Endpoint::parse(url)?;
+    let stream = endpoint.connect()?;
     stream.set_read_timeout(Some(timeout))?;
     stream.set_write_timeout(Some(TIMEOUT))?;
-    let mut request =
-        format!("{method} /{path} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n").into_bytes();
-    if let Some(value) = authorization {
-        request.extend([b"Authorization: ".as_slice(), value.as_bytes(), b"\r\n"].concat());
-    }
-    request.extend(b"\r\n");
-    let response = if is_tls {
-        send_request(wrap_tls(stream, &host_and_port, tls)?, &request)
+
+    let request = endpoint.encode_request(method, authorization);
+    let response = if endpoint.is_tls {
+        send_request(wrap_tls(stream, &endpoint.host_and_port(), tls)?, &request)
     } else {
         send_request(stream, &request)
     };
     let response = response.with_context(|| format!("no response from {url}"))?;
+
     let (headers, body) = response.split_once("\r\n\r\n").unwrap_or((&response, ""));
     let status_line = headers.lines().next().unwrap_or("(empty)");
     match headers.split_whitespace().nth(1) {
@@ -65,10 +57,61 @@ pub(crate) fn request(
     }
 }
 
+/// The parts of an HTTP or HTTPS URL.
+struct Endpoint<'a> {
+    url: &'a SecretUrl,
+    is_tls: bool,
+    /// The host, and the port if the URL has one.
+    authority: &'a str,
+    /// Without its leading slash.
+    path: &'a str,
+}
+
+impl<'a> Endpoint<'a> {
+    fn parse(url: &'a SecretUrl) -> Result<Self> {
+        let Some((scheme @ ("http" | "https"), rest)) = url.expose().split_once("://") else {
+            bail!("invalid URL {url}: expected http:// or https://");
+        };
+        let (authority, path) = rest.split_once('/').unwrap_or((rest, "ready"));
+        Ok(Self { url, is_tls: scheme == "https", authority, path })
+    }
+
+    fn host_and_port(&self) -> String {
+        if self.authority.contains(':') {
+            return self.authority.to_owned();
+        }
+        let default_port = if self.is_tls { 443 } else { 80 };
+        format!("{}:{default_port}", self.authority)
+    }
+
+    fn connect(&self) -> Result<TcpStream> {
+        let url = self.url;
+        let mut addresses = self
+            .host_and_port()
+            .to_socket_addrs()
+            .with_context(|| format!("failed to resolve the host of {url}"))?;
+        let address = addresses.next().with_context(|| format!("no address found for {url}"))?;
+
+        TcpStream::connect_timeout(&address, TIMEOUT)
+            .with_context(|| format!("failed to connect to {address}"))
+    }
+
+    fn encode_request(&self, method: &str, authorization: Option<&HeaderValue>) -> Vec<u8> {
+        let Self { authority, path, .. } = self;
+        let mut request =
+            format!("{method} /{path} HTTP/1.1\r\nHost: {authority}\r\nConnection: close\r\n").into_bytes();
+        if let Some(value) = authorization {
+            request.extend([b"Authorization: ".as_slice(), value.as_bytes(), b"\r\n"].concat());
+        }
+        request.extend(b"\r\n");
+        request
+    }
+}
+
 fn send_request(mut stream: impl Read + Write, request: &[u8]) -> io::Result<String> {
     stream.write_all(request)?;
     let mut response = String::new();
-    stream.take(64 << 10).read_to_string(&mut response)?;
+    stream.take(MAX_RESPONSE_BYTES).read_to_string(&mut response)?;
     Ok(response)
 }
 

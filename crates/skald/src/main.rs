@@ -21,10 +21,11 @@ mod stores;
 mod table;
 
 use std::io::Write as _;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use anyhow::Context as _;
-use clap::{CommandFactory as _, Parser as _};
+use clap::CommandFactory as _;
 
 use cli::{AuthCommand, BlockCommand, Cli, Command, ConfigCommand, RetentionCommand, ServeArgs};
 use config::{Config, IgnoredSummary, LoadedConfig, Sources};
@@ -36,16 +37,8 @@ static ALLOCATOR: skald_allocator::Allocator = skald_allocator::Allocator;
 
 fn main() -> ExitCode {
     skald_allocator::configure();
-    let cli = Cli::parse_from(cli::normalize_args(std::env::args_os()));
-    if let Command::Client(command) = &cli.command {
-        return skald_client::run(command);
-    }
-    let result = match cli.command {
-        Command::Collect { arguments } => return skald_collector::run(arguments, config::env_var),
-        Command::Rules(command) => rules::run(*command),
-        command => run(command).map(|()| ExitCode::SUCCESS),
-    };
-    match result {
+
+    match run(Cli::from_process().command) {
         Ok(code) => code,
         Err(error) => {
             #[expect(clippy::print_stderr, reason = "logging may not be initialized yet")]
@@ -57,74 +50,74 @@ fn main() -> ExitCode {
     }
 }
 
-fn run(command: Command) -> anyhow::Result<()> {
+fn run(command: Command) -> anyhow::Result<ExitCode> {
     match command {
-        Command::Serve(args) => serve(&args),
-        Command::Demo(args) => demo::run(args),
-        Command::Config(ConfigCommand::Check { file, expand_env }) => {
-            let environment = config::environment();
-            let sources = Sources { files: vec![file], expand_env, environment, ..Sources::default() };
-            println!("{}", validation_report(&Config::load(&sources)?));
-            Ok(())
+        // These commands have their own exit codes.
+        Command::Client(command) => return Ok(skald_client::run(&command)),
+        Command::Collect { arguments } => return Ok(skald_collector::run(arguments, config::env_var)),
+        Command::Rules(command) => return rules::run(*command),
+
+        Command::Serve(args) => serve(&args)?,
+        Command::Demo(args) => demo::run(args)?,
+        Command::Config(ConfigCommand::Check { file, expand_env }) => check_config(file, expand_env)?,
+        Command::Config(ConfigCommand::Show(args)) => print!("{}", load_config(&args)?.config.to_yaml()),
+        Command::Auth(AuthCommand::Hash { token: true }) => {
+            println!("sha256: \"{}\"", skald_auth::hash_token(&read_secret()?)?)
         }
-        Command::Config(ConfigCommand::Show(args)) => {
-            print!("{}", load_config(&args)?.config.to_yaml());
-            Ok(())
+        Command::Auth(AuthCommand::Hash { token: false }) => {
+            println!("password: \"{}\"", skald_auth::hash_password(&read_secret()?)?)
         }
-        Command::Block(BlockCommand::Inspect { files }) => inspect::run(&files),
+        Command::Health(args) => health::check(&args)?,
+
+        Command::Backup(args) => build_runtime()?.block_on(backup::backup(&args))?,
+        Command::Restore(args) => build_runtime()?.block_on(backup::restore(&args))?,
+        Command::Table(command) => build_runtime()?.block_on(table::run(command))?,
         Command::Retention(RetentionCommand::Plan { tenants, args }) => {
-            let plan =
-                build_runtime()?.block_on(retention::describe(load_config(&args)?.config, &tenants))?;
-            print!("{plan}");
-            Ok(())
+            let config = load_config(&args)?.config;
+            print!("{}", build_runtime()?.block_on(retention::describe(config, &tenants))?);
         }
-        Command::Table(command) => build_runtime()?.block_on(table::run(command)),
-        Command::Backup(args) => build_runtime()?.block_on(backup::backup(&args)),
-        Command::Restore(args) => build_runtime()?.block_on(backup::restore(&args)),
-        Command::Auth(AuthCommand::Hash { token }) => print_secret_hash(token),
-        Command::Health { url, tls } => health::check(&url, &tls),
-        Command::Completions { shell } => {
-            let mut script = Vec::new();
-            clap_complete::generate(shell, &mut Cli::command(), "skald", &mut script);
-            match std::io::stdout().write_all(&script) {
-                // The reader closed the pipe early, as `head` does.
-                Err(error) if error.kind() == std::io::ErrorKind::BrokenPipe => Ok(()),
-                result => Ok(result?),
-            }
-        }
-        Command::Man { directory } => {
-            let write = || {
-                std::fs::create_dir_all(&directory)?;
-                clap_mangen::generate_to(Cli::command(), &directory)
-            };
-            write().with_context(|| format!("failed to write to {}", directory.display()))
-        }
-        Command::Version => {
-            println!("{}", build_info::version_line());
-            Ok(())
-        }
-        // `main` dispatches these commands, because they have their own exit codes.
-        Command::Client(_) | Command::Collect { .. } | Command::Rules(_) => Ok(()),
+        Command::Block(BlockCommand::Inspect { files }) => inspect::run(&files)?,
+
+        Command::Version => println!("{}", build_info::version_line()),
+        Command::Completions { shell } => print_completions(shell)?,
+        Command::Man { directory } => write_man_pages(&directory)
+            .with_context(|| format!("failed to write to {}", directory.display()))?,
     }
+    Ok(ExitCode::SUCCESS)
 }
 
-/// Reads a password or token from the first line of standard input and prints its hash.
-fn print_secret_hash(is_token: bool) -> anyhow::Result<()> {
-    let mut secret = String::new();
-    std::io::stdin().read_line(&mut secret).map_err(|e| anyhow::anyhow!("failed to read the secret: {e}"))?;
-    let secret = secret.trim_end_matches(['\r', '\n']);
-    let (name, hash) = if is_token {
-        ("sha256", skald_auth::hash_token(secret))
-    } else {
-        ("password", skald_auth::hash_password(secret))
-    };
-    println!("{name}: \"{}\"", hash.map_err(anyhow::Error::msg)?);
+fn check_config(file: PathBuf, expand_env: bool) -> anyhow::Result<()> {
+    let environment = config::environment();
+    let sources = Sources { files: vec![file], expand_env, environment, ..Sources::default() };
+    println!("{}", validation_report(&Config::load(&sources)?));
     Ok(())
 }
 
+fn print_completions(shell: clap_complete::Shell) -> std::io::Result<()> {
+    let mut script = Vec::new();
+    clap_complete::generate(shell, &mut Cli::command(), "skald", &mut script);
+
+    match std::io::stdout().write_all(&script) {
+        // The reader closed the pipe early, as `head` does.
+        Err(error) if error.kind() == std::io::ErrorKind::BrokenPipe => Ok(()),
+        result => result,
+    }
+}
+
+fn write_man_pages(directory: &Path) -> std::io::Result<()> {
+    std::fs::create_dir_all(directory)?;
+    clap_mangen::generate_to(Cli::command(), directory)
+}
+
+/// Reads a password or token from the first line of standard input.
+fn read_secret() -> anyhow::Result<String> {
+    let mut line = String::new();
+    std::io::stdin().read_line(&mut line).context("failed to read the secret")?;
+    Ok(line.trim_end_matches(['\r', '\n']).to_owned())
+}
+
 pub(crate) fn load_config(args: &ServeArgs) -> anyhow::Result<LoadedConfig> {
-    let sources = args.sources().map_err(anyhow::Error::msg)?;
-    Ok(Config::load(&sources)?)
+    Ok(Config::load(&args.sources()?)?)
 }
 
 /// Formats the report for a valid configuration, which lists the keys that have no effect.
@@ -141,6 +134,7 @@ fn serve(args: &ServeArgs) -> anyhow::Result<()> {
         println!("{}", node::target_names().join("\n"));
         return Ok(());
     }
+
     let loaded = load_config(args)?;
     if args.verify_config {
         node::verify(&loaded.config)?;
@@ -153,6 +147,7 @@ fn serve(args: &ServeArgs) -> anyhow::Result<()> {
             eprint!("{}", loaded.config.to_yaml());
         }
     }
+
     fd_limit::raise_limit();
     let runtime = build_runtime()?;
     let result = runtime.block_on(node::run(loaded));
@@ -170,5 +165,5 @@ fn build_runtime() -> anyhow::Result<tokio::runtime::Runtime> {
         .enable_all()
         .thread_name("skald")
         .build()
-        .map_err(|e| anyhow::anyhow!("failed to start async runtime: {e}"))
+        .context("failed to start async runtime")
 }

@@ -12,6 +12,7 @@ mod unit;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
+use std::time::Duration;
 
 use anyhow::Result;
 use clap::{Args, Subcommand};
@@ -19,7 +20,7 @@ use clap::{Args, Subcommand};
 use report::{Report, ReportFormat};
 
 /// The evaluation interval for groups that do not set one.
-const DEFAULT_INTERVAL: std::time::Duration = std::time::Duration::from_secs(60);
+const DEFAULT_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Subcommands of `skald rules`.
 #[derive(Debug, Subcommand)]
@@ -50,30 +51,31 @@ struct RuleFiles {
 /// Report options.
 #[derive(Clone, Debug, Args)]
 struct ReportArgs {
-    /// The output format
-    #[arg(long, value_enum, default_value_t = ReportFormat::Text)]
-    format: ReportFormat,
+    /// Output format
+    #[arg(short, long, value_name = "FORMAT", value_enum, default_value_t = ReportFormat::Text)]
+    output: ReportFormat,
 }
 
 /// Runs a subcommand. The exit code is 0 on success, and 1 if a check or test fails.
 pub(crate) fn run(command: RulesCommand) -> Result<ExitCode> {
     let runtime = crate::build_runtime()?;
-    let is_success = runtime.block_on(async {
+    let exit_code = runtime.block_on(async {
         match command {
             RulesCommand::Check(args) => check::run(&args).await,
             RulesCommand::Test(args) => Box::pin(unit::run(&args)).await,
-            RulesCommand::Diff(args) => sync::run(&args, false).await,
-            RulesCommand::Sync(args) => sync::run(&args, true).await,
+            RulesCommand::Diff(args) => sync::run(&args, sync::Mode::Diff).await,
+            RulesCommand::Sync(args) => sync::run(&args, sync::Mode::Apply).await,
             RulesCommand::Eval(args) => eval::run(&args).await,
             RulesCommand::Backfill(args) => backfill::run(&args).await,
         }
     });
+
     runtime.shutdown_background();
-    Ok(if is_success? { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    exit_code
 }
 
-/// Prints a report. Returns `true` if it contains no errors.
-fn print_report(report: &Report, format: &ReportArgs) -> bool {
-    print!("{}", report.render(format.format));
-    report.is_success()
+/// Prints a report, and returns a failure if it contains an error.
+fn print_report(report: &Report, args: &ReportArgs) -> ExitCode {
+    print!("{}", report.render(args.output));
+    if report.is_success() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }

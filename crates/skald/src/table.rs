@@ -3,7 +3,7 @@
 mod check;
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::{Context as _, Result, bail};
@@ -15,7 +15,7 @@ use skald_removal::Resolver;
 use skald_runtime::{Clock as _, SystemClock};
 use skald_storage::field_usage::FieldUsageStore;
 use skald_storage::rewrite::ExportOptions;
-use skald_storage::table::Catalog;
+use skald_storage::table::{Catalog, Snapshot};
 
 use crate::cli::{TableArgs, TableCommand};
 use crate::config::{Config, Overrides};
@@ -32,12 +32,13 @@ pub(crate) async fn run(command: TableCommand) -> Result<()> {
         TableCommand::Fields(table) => list_fields(&table).await,
         TableCommand::Files(table) => list_files(&table).await,
         TableCommand::Repair { tables, depth, dry_run } => {
-            Box::pin(check::run(&tables, &depth, if dry_run { Mode::DryRun } else { Mode::Repair })).await
+            let mode = if dry_run { Mode::DryRun } else { Mode::Repair };
+            Box::pin(check::run(&tables, &depth, mode)).await
         }
-        TableCommand::Restore { table, version } => restore(&table, version).await,
+        TableCommand::Rollback { table, version } => roll_back(&table, version).await,
         TableCommand::Export { table, from, to, into, into_config } => {
             let range = parse_range(from.as_deref(), to.as_deref())?;
-            export(&table, range, into, into_config).await
+            export(&table, range, into.as_deref(), into_config.as_deref()).await
         }
     }
 }
@@ -54,6 +55,7 @@ impl TableContext {
     async fn open(args: &TableArgs, access: Access) -> Result<Self> {
         let config = crate::load_config(&args.config)?.config;
         let catalog = stores::open(&config, &config.common.storage, access).await?;
+
         let tenant = args.tenant.as_deref().unwrap_or(&config.no_auth_tenant);
         let tenant = TenantId::new(tenant).map_err(|e| anyhow::anyhow!("--tenant: {e}"))?;
         if !catalog.has_delta_log(&tenant).await? {
@@ -87,48 +89,60 @@ struct FieldStats {
 async fn list_fields(args: &TableArgs) -> Result<()> {
     let table = TableContext::open(args, Access::Read).await?;
     let snapshot = table.catalog.snapshot(&table.tenant).await?;
+
     let mut fields: BTreeMap<String, FieldStats> = BTreeMap::new();
     let usage_store = FieldUsageStore::new(table.catalog.store().clone());
     for (name, usage) in usage_store.load(&table.tenant, SystemClock.now().div_euclid(SECOND)).await? {
         fields.entry(name).or_default().usage = usage;
     }
-    let mut total_bytes = 0;
-    let mut compacted = 0;
+
     for block in snapshot.blocks.iter() {
         let meta = table.catalog.open_block(&table.tenant, block).await?;
         let meta = meta.with_context(|| format!("failed to read {}", block.path))?;
-        total_bytes += block.size();
-        // Blocks are flushed at level 0, and compaction writes higher levels.
-        compacted += usize::from(block.origin.level > 0);
         for (name, bytes) in meta.field_columns().with_context(|| format!("failed to read {}", block.path))? {
             let field = fields.entry(name.to_owned()).or_default();
             field.bytes += bytes;
             field.blocks += 1;
         }
     }
-    println!("{:<32} {:>8} {:>12} {:>9} {:>8}", "field", "usage", "bytes", "of table", "blocks");
-    let percent = |bytes: u64| bytes as f64 * 100.0 / (total_bytes as f64).max(1.0);
-    for (name, FieldStats { bytes, blocks, usage }) in &fields {
-        println!("{name:<32} {:>8} {bytes:>12} {:>8.2}% {blocks:>8}", usage.ceil(), percent(*bytes));
-    }
-    let bytes: u64 = fields.values().map(|field| field.bytes).sum();
-    println!(
-        "{} fields have columns, using {bytes} bytes ({:.2}% of the table). Compaction adds the columns of queried fields: {compacted} of {} blocks are \
-         compacted.",
-        fields.values().filter(|field| field.blocks > 0).count(),
-        percent(bytes),
-        snapshot.blocks.len()
-    );
+
+    print_fields(&fields, &snapshot);
     Ok(())
 }
 
-async fn restore(args: &TableArgs, version: i64) -> Result<()> {
+fn print_fields(fields: &BTreeMap<String, FieldStats>, snapshot: &Snapshot) {
+    let table_bytes = snapshot.blocks.iter().map(|block| block.size()).sum();
+
+    println!("{:<32} {:>8} {:>12} {:>9} {:>8}", "field", "usage", "bytes", "of table", "blocks");
+    for (name, FieldStats { bytes, blocks, usage }) in fields {
+        let percent = percentage(*bytes, table_bytes);
+        println!("{name:<32} {:>8} {bytes:>12} {percent:>8.2}% {blocks:>8}", usage.ceil());
+    }
+
+    let with_columns = fields.values().filter(|field| field.blocks > 0).count();
+    let bytes = fields.values().map(|field| field.bytes).sum();
+    let percent = percentage(bytes, table_bytes);
+    // Blocks are flushed at level 0, and compaction writes higher levels.
+    let compacted = snapshot.blocks.iter().filter(|block| block.origin.level > 0).count();
+    println!(
+        "{with_columns} fields have columns, using {bytes} bytes ({percent:.2}% of the table). Compaction adds \
+         the columns of queried fields: {compacted} of {} blocks are compacted.",
+        snapshot.blocks.len()
+    );
+}
+
+fn percentage(part: u64, total: u64) -> f64 {
+    part as f64 * 100.0 / total.max(1) as f64
+}
+
+async fn roll_back(args: &TableArgs, version: i64) -> Result<()> {
     let TableContext { config, catalog, tenant } = TableContext::open(args, Access::Write).await?;
     // Vacuum deletes a removed file after this delay, which limits how far back a restore can go.
     let delay =
         config.compactor.compaction.retention_delete_delay;
     let now = SystemClock.now().div_euclid(SECOND);
     let restored = skald_compactor::restore(&catalog, &tenant, version, now, delay).await?;
+
     println!(
         "table of tenant {tenant} is at version {}: {} blocks restored, {} removed",
         restored.version, restored.added, restored.removed
@@ -139,24 +153,27 @@ async fn restore(args: &TableArgs, version: i64) -> Result<()> {
 async fn export(
     args: &TableArgs,
     range: TimeRange,
-    into: Option<String>,
-    file: Option<PathBuf>,
+    into: Option<&str>,
+    into_config: Option<&Path>,
 ) -> Result<()> {
     let TableContext { config, catalog, tenant } = TableContext::open(args, Access::Read).await?;
-    let storage = stores::resolve(&config, into.as_deref(), file.as_deref())?;
+    let storage = stores::resolve(&config, into, into_config)?;
     let target = stores::open(&config, &storage, Access::Write).await?;
     let destination = storage.location();
+
     let limits = Overrides::load(config.limits_config.clone(), &config.runtime_config, &Registry::new())
         .context("runtime_config.file")?;
     let view = catalog.view(&tenant).await?;
     let snapshot = view.load_all().await?;
     let catalog = Arc::new(catalog);
+
     // Resolve the rules that remove entries from the export. The `false` turns retention off and leaves only
     // the delete requests, because operators use exports to archive expired entries manually.
     let rules =
         Resolver::new(catalog.clone(), limits, false).query_rules(&tenant, &view, SystemClock.now()).await?;
     // Pair each block with the effect of the delete requests on it, so that deleted entries are not exported.
     let blocks = snapshot.blocks.iter().map(|block| (block.clone(), rules.block_verdict(block))).collect();
+
     let compaction = &config.compactor.compaction;
     let options = ExportOptions {
         range,
@@ -164,6 +181,7 @@ async fn export(
         fields: compaction.field_options(),
         memory_bytes: compaction.memory_budget,
     };
+
     let exported = catalog.export(&tenant, blocks, &target, &options).await?;
     println!(
         "copied {} blocks, {} rows, {} bytes of tenant {tenant} to {destination}",
@@ -173,15 +191,18 @@ async fn export(
 }
 
 fn parse_range(from: Option<&str>, to: Option<&str>) -> Result<TimeRange> {
-    let parse_time = |flag: &str, text: Option<&str>, default: Timestamp| match text {
-        None => Ok(default),
-        Some(text) => rfc3339::parse_saturating(text).with_context(|| {
-            format!("{flag} {text}: expected an RFC 3339 timestamp, for example 2026-03-01T12:00:00Z")
-        }),
-    };
-    let range = TimeRange::new(parse_time("--from", from, i64::MIN)?, parse_time("--to", to, i64::MAX)?);
-    if range.is_empty() {
+    let start = parse_time("--from", from)?.unwrap_or(Timestamp::MIN);
+    let end = parse_time("--to", to)?.unwrap_or(Timestamp::MAX);
+    if start >= end {
         bail!("--from must be before --to");
     }
-    Ok(range)
+    Ok(TimeRange::new(start, end))
+}
+
+fn parse_time(flag: &str, text: Option<&str>) -> Result<Option<Timestamp>> {
+    let Some(text) = text else { return Ok(None) };
+    let time = rfc3339::parse_saturating(text).with_context(|| {
+        format!("{flag} {text}: expected an RFC 3339 timestamp, for example 2026-03-01T12:00:00Z")
+    })?;
+    Ok(Some(time))
 }

@@ -1,19 +1,24 @@
 //! `skald rules backfill`: evaluates recording rules over a past time range and sends the samples by
 //! Prometheus remote write.
 
-use anyhow::{Context as _, Error, Result};
+use std::process::ExitCode;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result};
 use http::Method;
 use http::header::{AUTHORIZATION, CONTENT_ENCODING, CONTENT_TYPE, HeaderMap, HeaderValue};
 use skald_client::{Connection, Session, TimeFlags};
 use skald_http_client::settings::{CredentialSettings, TlsConfig};
 use skald_http_client::{Authorization, HttpClient, Request, RetryPolicy};
 use skald_model::TimeRange;
+use skald_model::time::nanos;
+use skald_ruler::rules::{Rule, RuleGroup};
 use skald_ruler::{BackfillSeries, encode_remote_write};
 use skald_secret::SecretUrl;
 use url::Url;
 
 use super::files::read_groups;
-use super::queries::{HttpQueries, Series, parse_sample_value, series_labels};
+use super::queries::{HttpQueries, Series};
 use super::{DEFAULT_INTERVAL, RuleFiles};
 
 /// Arguments of `skald rules backfill`.
@@ -32,39 +37,66 @@ pub(crate) struct Args {
 }
 
 const MAX_STEPS_PER_QUERY: i64 = 1000;
+const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
 
-pub(super) async fn run(args: &Args) -> Result<bool> {
+pub(super) async fn run(args: &Args) -> Result<ExitCode> {
     let session = Session::new(&args.connection)?;
-    let range = args.times.range(session.now)?;
-    let queries = HttpQueries::new(session);
-    let remote_write = RemoteWriteClient::new(&args.to_url)?;
+    let backfill = Backfill {
+        range: args.times.range(session.now)?,
+        queries: HttpQueries::new(session),
+        remote_write: RemoteWriteClient::new(&args.to_url)?,
+    };
+
     let mut samples = 0;
-    for (_, group) in read_groups(&args.files.files)? {
-        let step = skald_model::time::nanos(group.interval.unwrap_or(DEFAULT_INTERVAL));
-        // Evaluate at multiples of the interval, starting after `range.start`.
-        let first = range.start - range.start.rem_euclid(step) + step;
+    for group in read_groups(&args.files.files)? {
         for rule in group.rules.iter().filter(|rule| !rule.is_alerting()) {
-            let mut start = first;
-            while start <= range.end {
-                let end = range.end.min(start + (MAX_STEPS_PER_QUERY - 1) * step);
-                let series = queries.series(&rule.expr, TimeRange::new(start, end), step).await;
-                let series = series.with_context(|| format!("{}: {}", group.name, rule.record))?;
-                let sample = |(secs, value): &(f64, String)| {
-                    ((secs * 1000.0).round() as i64, parse_sample_value(value))
-                };
-                let record = |series: &Series| BackfillSeries {
-                    labels: skald_ruler::recorded_labels(rule, &group.labels, &series_labels(series)),
-                    samples: series.values.iter().map(sample).collect(),
-                };
-                let series: Vec<_> = series.iter().map(record).collect();
-                samples += series.iter().map(|series| series.samples.len()).sum::<usize>();
-                remote_write.send(&series).await?;
-                start = end + step;
-            }
+            samples += backfill.write_rule(&group, rule).await?;
         }
     }
+
     println!("{samples} samples written");
-    Ok(true)
+    Ok(ExitCode::SUCCESS)
+}
+
+struct Backfill {
+    range: TimeRange,
+    queries: HttpQueries,
+    remote_write: RemoteWriteClient,
+}
+
+impl Backfill {
+    /// Evaluates `rule` at the multiples of its interval after the start of the range. Returns the number of
+    /// samples written.
+    async fn write_rule(&self, group: &RuleGroup, rule: &Rule) -> Result<usize> {
+        let step = group.interval.unwrap_or(DEFAULT_INTERVAL);
+        let step_nanos = nanos(step);
+        let mut start = self.range.start - self.range.start.rem_euclid(step_nanos) + step_nanos;
+
+        let mut samples = 0;
+        while start <= self.range.end {
+            let end = self.range.end.min(start + (MAX_STEPS_PER_QUERY - 1) * step_nanos);
+            let result = self
+                .queries
+                .series(&rule.expr, TimeRange::new(start, end), step)
+                .await
+                .with_context(|| format!("{}: {}", group.name, rule.record))?;
+
+            let recorded: Vec<_> = result.iter().map(|series| record(group, rule, series)).collect();
+            self.remote_write.send(&recorded).await?;
+
+            samples += recorded.iter().map(|series| series.samples.len()).sum::<usize>();
+            start = end + step_nanos;
+        }
+        Ok(samples)
+    }
+}
+
+/// Converts a series of the result of `rule` to the series that the rule records.
+fn record(group: &RuleGroup, rule: &Rule, series: &Series) -> BackfillSeries {
+    BackfillSeries {
+        labels: skald_ruler::recorded_labels(rule, &group.labels, &series.labels()),
+        samples: series.values.iter().map(|point| (point.unix_millis(), point.value())).collect(),
+    }
 }
 
 struct RemoteWriteClient {
@@ -76,16 +108,19 @@ struct RemoteWriteClient {
 
 impl RemoteWriteClient {
     fn new(url: &SecretUrl) -> Result<Self> {
-        let mut url = skald_http_client::settings::parse_url("--to-url", url).map_err(Error::msg)?;
-        let timeout = std::time::Duration::from_secs(60);
+        let mut url = skald_http_client::settings::parse_url("--to-url", url)?;
+
         let headers = HeaderMap::from_iter([
             (CONTENT_TYPE, HeaderValue::from_static("application/x-protobuf")),
             (CONTENT_ENCODING, HeaderValue::from_static("snappy")),
         ]);
-        let http = HttpClient::from_settings(headers, &TlsConfig::default(), &SecretUrl::default(), timeout)
-            .map_err(Error::msg)?;
-        let authorization = CredentialSettings::default().authorization(&url, timeout).map_err(Error::msg)?;
-        let _ = url.set_username("").and_then(|()| url.set_password(None));
+        let http =
+            HttpClient::from_settings(headers, &TlsConfig::default(), &SecretUrl::default(), WRITE_TIMEOUT)?;
+
+        let authorization = CredentialSettings::default().authorization(&url, WRITE_TIMEOUT)?;
+        // These fail only for a URL that cannot have credentials.
+        let _ = url.set_username("");
+        let _ = url.set_password(None);
         Ok(Self { http, url, authorization })
     }
 
@@ -93,13 +128,16 @@ impl RemoteWriteClient {
         if series.is_empty() {
             return Ok(());
         }
+
         let mut headers = HeaderMap::new();
         if let Some(authorization) = &self.authorization {
             headers.insert(AUTHORIZATION, authorization.header().await?);
         }
-        let body = encode_remote_write(series).map_err(Error::msg)?.into();
+
+        let body = encode_remote_write(series)?.into();
         let request = Request { method: Method::POST, url: self.url.clone(), headers, body };
         let response = self.http.fetch(&request, &RetryPolicy::NO_RETRY, |_, _| {}).await;
-        response.map(drop).context("failed to write samples to the remote write endpoint")
+        response.context("failed to write samples to the remote write endpoint")?;
+        Ok(())
     }
 }

@@ -1,8 +1,10 @@
 //! `skald rules check`: validates and lints rule files.
 
+use std::process::ExitCode;
+
 use anyhow::Result;
 use skald_client::{Connection, Session};
-use skald_ruler::rules::RuleDocument;
+use skald_ruler::rules::{Rule, RuleDocument};
 use skald_ruler::{lint_groups, selectors};
 
 use super::files::SourceFile;
@@ -27,9 +29,10 @@ pub(crate) struct Args {
     connection: Connection,
 }
 
-pub(super) async fn run(args: &Args) -> Result<bool> {
+pub(super) async fn run(args: &Args) -> Result<ExitCode> {
     let server =
         if args.with_server { Some(HttpQueries::new(Session::new(&args.connection)?)) } else { None };
+
     let mut report = Report::default();
     for path in &args.files.files {
         let source = SourceFile::read(path)?;
@@ -46,12 +49,16 @@ pub(super) async fn run(args: &Args) -> Result<bool> {
             }
         }
     }
+
     if args.strict {
-        report.cases.iter_mut().for_each(|case| case.errors.append(&mut case.warnings));
+        for case in &mut report.cases {
+            case.errors.append(&mut case.warnings);
+        }
     }
     Ok(print_report(&report, &args.report))
 }
 
+/// Adds a case to `report` for each rule of `document`.
 async fn check_document(
     file: &str,
     document: &RuleDocument,
@@ -61,22 +68,28 @@ async fn check_document(
     let lints = lint_groups(&document.groups, DEFAULT_INTERVAL);
     for group in &document.groups {
         for rule in &group.rules {
-            let is_for_rule =
-                |lint: &&skald_ruler::Lint| lint.group == group.name && lint.rule == rule.name();
-            let mut warnings: Vec<_> =
-                lints.iter().filter(is_for_rule).map(|lint| lint.message.clone()).collect();
+            let rule_lints = lints.iter().filter(|lint| lint.group == group.name && lint.rule == rule.name());
+            let mut warnings: Vec<_> = rule_lints.map(|lint| lint.message.clone()).collect();
             warnings.dedup();
-            for selector in selectors(rule) {
-                let selector = selector.to_string();
-                if let Some(server) = server
-                    && !server.has_streams(&selector).await?
-                {
-                    warnings.push(format!("no stream in the last 24 hours matches {selector}"));
-                }
+
+            if let Some(server) = server {
+                warnings.extend(check_selectors(rule, server).await?);
             }
+
             let name = format!("{}: {}", group.name, rule.name());
             report.cases.push(Case { file: file.to_owned(), name, errors: vec![], warnings });
         }
     }
     Ok(())
+}
+
+/// Returns a warning for each selector of `rule` that matches nothing on the server.
+async fn check_selectors(rule: &Rule, server: &HttpQueries) -> Result<Vec<String>> {
+    let mut warnings = Vec::new();
+    for selector in selectors(rule) {
+        if !server.has_streams(&selector.to_string()).await? {
+            warnings.push(format!("no stream in the last 24 hours matches {selector}"));
+        }
+    }
+    Ok(warnings)
 }

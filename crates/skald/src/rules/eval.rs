@@ -1,12 +1,15 @@
 //! `skald rules eval`: replays alerting rules against the historical logs of a server.
 
 use std::collections::BTreeMap;
+use std::process::ExitCode;
 use std::sync::Arc;
 
 use anyhow::Result;
 use serde::Serialize;
 use skald_client::{Connection, Session, TimeFlags, format_time};
-use skald_model::{TenantId, Timestamp};
+use skald_model::time::nanos;
+use skald_model::{TenantId, TimeRange, Timestamp};
+use skald_ruler::rules::RuleGroup;
 use skald_ruler::{DryRun, DryRunOptions};
 
 use super::files::read_groups;
@@ -21,13 +24,21 @@ pub(crate) struct Args {
     /// Evaluate only rules with this name; may be repeated
     #[arg(long = "rule", value_name = "NAME")]
     rules: Vec<String>,
-    /// Print one JSON object per alert
-    #[arg(long)]
-    json: bool,
+    /// Output format
+    #[arg(short, long, value_name = "FORMAT", default_value = "default")]
+    output: OutputFormat,
     #[command(flatten)]
     times: TimeFlags,
     #[command(flatten)]
     connection: Connection,
+}
+
+#[derive(Clone, Copy, Debug, clap::ValueEnum)]
+enum OutputFormat {
+    /// Human-readable text.
+    Default,
+    /// One JSON object per alert.
+    Jsonl,
 }
 
 /// The lifecycle of one alert, from pending to resolved.
@@ -47,27 +58,44 @@ struct AlertRecord {
 /// Limit on the number of evaluations per invocation.
 const MAX_EVALUATIONS: i64 = 100_000;
 
-pub(super) async fn run(args: &Args) -> Result<bool> {
+pub(super) async fn run(args: &Args) -> Result<ExitCode> {
     let session = Session::new(&args.connection)?;
     let range = args.times.range(session.now)?;
-    let mut groups: Vec<_> = read_groups(&args.files.files)?.into_iter().map(|(_, group)| group).collect();
+    let groups = read_alerting_rules(args)?;
+
+    let settings = DryRunOptions { interval: DEFAULT_INTERVAL, ..DryRunOptions::default() };
+    // A placeholder: the tenant that is sent to the server comes from the connection flags.
+    let tenant = TenantId::new("any")?;
+    let queries = Arc::new(HttpQueries::new(session));
+    let dry_run = DryRun::new(&groups, &tenant, queries, settings)?;
+
+    let history = replay(dry_run, range).await?;
+    print_history(&history, args.output)?;
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Returns the groups of the files, reduced to the alerting rules that `--rule` selects.
+fn read_alerting_rules(args: &Args) -> Result<Vec<RuleGroup>> {
+    let mut groups = read_groups(&args.files.files)?;
     for group in &mut groups {
         group.rules.retain(|rule| {
             rule.is_alerting() && (args.rules.is_empty() || args.rules.iter().any(|name| name == rule.name()))
         });
     }
+
     groups.retain(|group| !group.rules.is_empty());
     anyhow::ensure!(!groups.is_empty(), "no matching alerting rules found in the files");
-    let settings = DryRunOptions { interval: DEFAULT_INTERVAL, ..DryRunOptions::default() };
-    // A placeholder: the tenant that is sent to the server comes from the connection flags.
-    let tenant = TenantId::new("any")?;
-    let queries = Arc::new(HttpQueries::new(session));
-    let mut dry_run = DryRun::new(&groups, &tenant, queries, settings).map_err(anyhow::Error::msg)?;
-    let count = (range.end - range.start) / skald_model::time::nanos(dry_run.interval());
+    Ok(groups)
+}
+
+/// Runs every evaluation in `range`. Returns the alerts in the order in which they became active.
+async fn replay(mut dry_run: DryRun, range: TimeRange) -> Result<Vec<AlertRecord>> {
+    let count = (range.end - range.start) / nanos(dry_run.interval());
     anyhow::ensure!(
         count <= MAX_EVALUATIONS,
         "the range requires {count} evaluations, limit is {MAX_EVALUATIONS}; choose a shorter range (--since)"
     );
+
     let mut active = BTreeMap::new();
     let mut history = vec![];
     let mut time = range.start;
@@ -80,16 +108,30 @@ pub(super) async fn run(args: &Args) -> Result<bool> {
         update_history(&dry_run, time, &mut active, &mut history);
         time = dry_run.next_evaluation(range.start, time);
     }
+
     history.extend(active.into_values());
     history.sort_by(|a, b| a.active_at.cmp(&b.active_at));
-    for alert in &history {
-        println!("{}", if args.json { serde_json::to_string(alert)? } else { alert.describe() });
+    Ok(history)
+}
+
+fn print_history(history: &[AlertRecord], format: OutputFormat) -> Result<()> {
+    match format {
+        OutputFormat::Default => {
+            for alert in history {
+                println!("{}", alert.describe());
+            }
+
+            let fired = history.iter().filter(|alert| alert.fired_at.is_some()).count();
+            let pending = history.len() - fired;
+            println!("{fired} alerts would have fired; {pending} never left the pending state");
+        }
+        OutputFormat::Jsonl => {
+            for alert in history {
+                println!("{}", serde_json::to_string(alert)?);
+            }
+        }
     }
-    if !args.json {
-        let fired = history.iter().filter(|alert| alert.fired_at.is_some()).count();
-        println!("{fired} alerts would have fired; {} never left the pending state", history.len() - fired);
-    }
-    Ok(true)
+    Ok(())
 }
 
 /// Updates `active` after the evaluation at `time`, and moves resolved alerts to `history`.
@@ -101,36 +143,37 @@ fn update_history(
 ) {
     let mut ended = std::mem::take(active);
     for alert in dry_run.alerts() {
-        let new_record = || AlertRecord {
+        let mut record = ended.remove(&alert.labels).unwrap_or_else(|| AlertRecord {
             labels: alert.labels.clone(),
             annotations: BTreeMap::new(),
             active_at: format_time(alert.active_at),
             fired_at: None,
             ended_at: None,
-        };
-        let mut record = ended.remove(&alert.labels).unwrap_or_else(new_record);
+        });
+
         if alert.is_firing && record.fired_at.is_none() {
             record.fired_at = Some(format_time(time));
             record.annotations = alert.annotations;
         }
         active.insert(alert.labels, record);
     }
-    history
-        .extend(ended.into_values().map(|alert| AlertRecord { ended_at: Some(format_time(time)), ..alert }));
+
+    for record in ended.into_values() {
+        history.push(AlertRecord { ended_at: Some(format_time(time)), ..record });
+    }
 }
 
 impl AlertRecord {
     fn describe(&self) -> String {
         let labels: Vec<_> = self.labels.iter().map(|(name, value)| format!("{name}={value:?}")).collect();
-        let time_or =
-            |time: &Option<String>, fallback: &str| time.clone().unwrap_or_else(|| fallback.to_owned());
         let mut out = format!(
             "active {}, fired {}, ended {}: {{{}}}",
             self.active_at,
-            time_or(&self.fired_at, "never"),
-            time_or(&self.ended_at, "not yet"),
+            self.fired_at.as_deref().unwrap_or("never"),
+            self.ended_at.as_deref().unwrap_or("not yet"),
             labels.join(", ")
         );
+
         for (name, value) in &self.annotations {
             out += &format!("\n    {name}: {}", value.replace('\n', "\n        "));
         }

@@ -25,24 +25,39 @@ impl SourceFile {
 
     /// Returns the document's namespace, which defaults to the file name without its extension.
     pub(super) fn namespace(&self, document: &RuleDocument) -> String {
-        let file_stem = || self.path.file_stem().unwrap_or_default().to_string_lossy().into_owned();
-        document.namespace.clone().unwrap_or_else(file_stem)
+        match &document.namespace {
+            Some(namespace) => namespace.clone(),
+            None => self.path.file_stem().unwrap_or_default().to_string_lossy().into_owned(),
+        }
     }
+}
+
+/// A rule group, and the namespace that it has on a server.
+pub(super) struct NamespacedGroup {
+    pub(super) namespace: String,
+    pub(super) group: RuleGroup,
+}
+
+/// Like [`read_namespaced_groups`], without the namespaces.
+pub(super) fn read_groups(paths: &[PathBuf]) -> Result<Vec<RuleGroup>> {
+    Ok(read_namespaced_groups(paths)?.into_iter().map(|namespaced| namespaced.group).collect())
 }
 
 /// Returns all rule groups in `paths`, each with its namespace.
 ///
 /// # Errors
 /// Fails if a file cannot be read or parsed.
-pub(super) fn read_groups(paths: &[PathBuf]) -> Result<Vec<(String, RuleGroup)>> {
+pub(super) fn read_namespaced_groups(paths: &[PathBuf]) -> Result<Vec<NamespacedGroup>> {
     let mut groups = vec![];
     for path in paths {
         let file = SourceFile::read(path)?;
         let documents =
             file.documents.as_ref().map_err(|error| anyhow::anyhow!("{}: {error}", path.display()))?;
+
         for document in documents {
-            let namespace = file.namespace(document);
-            groups.extend(document.groups.iter().map(|group| (namespace.clone(), group.clone())));
+            for group in &document.groups {
+                groups.push(NamespacedGroup { namespace: file.namespace(document), group: group.clone() });
+            }
         }
     }
     Ok(groups)

@@ -1,12 +1,17 @@
 //! Runs rule queries against a server through Loki's HTTP API.
 
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
 use async_trait::async_trait;
 use http::{HeaderMap, HeaderValue, Method, StatusCode};
 use serde::Deserialize;
+use serde::de::DeserializeOwned;
 use serde_json::Value;
 use skald_client::{Client, Session};
 use skald_http_client::Error as HttpError;
-use skald_model::time::SECOND;
+use skald_model::time::DAY;
 use skald_model::{Error, Kind, LabelPolicy, Labels, Result, TenantId, TimeRange, Timestamp};
 use skald_ruler::{QueryClient, Sample};
 
@@ -31,19 +36,61 @@ struct QueryData {
     result: Value,
 }
 
-/// A series in a matrix (`values`) or vector (`value`) result. A sample is Unix seconds and a value.
+impl QueryData {
+    fn parse<T: DeserializeOwned>(self) -> Result<T> {
+        serde_json::from_value(self.result).map_err(|error| invalid_response(&error))
+    }
+}
+
+/// A series in a matrix (`values`) or vector (`value`) result.
 #[derive(Deserialize)]
 pub(super) struct Series {
     #[serde(default)]
-    pub(super) metric: std::collections::BTreeMap<String, String>,
+    metric: BTreeMap<String, String>,
     #[serde(default)]
-    pub(super) values: Vec<(f64, String)>,
-    value: Option<(f64, String)>,
+    pub(super) values: Vec<Point>,
+    value: Option<Point>,
+}
+
+impl Series {
+    pub(super) fn labels(&self) -> Labels {
+        Labels::from_pairs(self.metric.iter().map(|(name, value)| (name.as_str(), value.as_str())))
+    }
+
+    /// Returns the sample of a series in a vector.
+    fn to_sample(&self) -> Option<Sample> {
+        Some(Sample { labels: self.labels(), value: self.value.as_ref()?.value() })
+    }
+}
+
+/// A sample, which is an array of these two fields on the wire.
+#[derive(Deserialize)]
+pub(super) struct Point {
+    unix_seconds: f64,
+    value: String,
+}
+
+impl Point {
+    pub(super) fn unix_millis(&self) -> i64 {
+        (self.unix_seconds * 1000.0).round() as i64
+    }
+
+    /// Returns the value, or NaN if it is invalid.
+    pub(super) fn value(&self) -> f64 {
+        self.value.parse().unwrap_or(f64::NAN)
+    }
 }
 
 #[derive(Deserialize)]
 struct Stream {
-    values: Vec<(String, String)>,
+    values: Vec<Entry>,
+}
+
+/// A log entry, which is an array of these two fields on the wire.
+#[derive(Deserialize)]
+struct Entry {
+    unix_nanos: String,
+    line: String,
 }
 
 impl HttpQueries {
@@ -58,27 +105,29 @@ impl HttpQueries {
 
     /// Returns `true` if `selector` matches a stream in the last 24 hours.
     pub(super) async fn has_streams(&self, selector: &str) -> anyhow::Result<bool> {
-        let start = self.now - 24 * 3600 * SECOND;
+        let start = self.now - DAY;
         let params =
             [("match[]", selector.to_owned()), ("start", start.to_string()), ("end", self.now.to_string())];
+
         let body = self.client.get("/loki/api/v1/series", &params).await?;
         let response: Value = serde_json::from_slice(&body)?;
         Ok(response["data"].as_array().is_some_and(|streams| !streams.is_empty()))
     }
 
-    /// Runs a metric range query. `step` is in nanoseconds.
+    /// Runs a metric range query.
     pub(super) async fn series(
         &self,
         query: &str,
         range: TimeRange,
-        step: i64,
+        step: Duration,
     ) -> anyhow::Result<Vec<Series>> {
         let params = [
             ("query", query.to_owned()),
             ("start", range.start.to_string()),
             ("end", range.end.to_string()),
-            ("step", format!("{}ms", step / 1_000_000)),
+            ("step", format!("{}ms", step.as_millis())),
         ];
+
         let body = self.client.get("/loki/api/v1/query_range", &params).await?;
         let response: QueryResponse = serde_json::from_slice(&body)?;
         Ok(serde_json::from_value(response.data.result)?)
@@ -91,9 +140,14 @@ impl HttpQueries {
         {
             headers.insert("x-scope-orgid", tenant);
         }
-        let body = self.client.request(Method::GET, path, params, headers, Vec::new()).await;
-        let response: QueryResponse = serde_json::from_slice(&body.map_err(|e| convert_http_error(&e))?)
-            .map_err(|e| invalid_response(&e))?;
+
+        let body = self
+            .client
+            .request(Method::GET, path, params, headers, Vec::new())
+            .await
+            .map_err(|error| convert_http_error(&error))?;
+        let response: QueryResponse =
+            serde_json::from_slice(&body).map_err(|error| invalid_response(&error))?;
         Ok(response.data)
     }
 }
@@ -109,18 +163,15 @@ impl QueryClient for HttpQueries {
         _: &str,
     ) -> Result<Vec<Sample>> {
         let params = [("query", query.to_owned()), ("time", time.to_string())];
-        let QueryData { result_type, result } = self.fetch(tenant, "/loki/api/v1/query", &params).await?;
-        if result_type == "scalar" {
-            let (_, value): (f64, String) =
-                serde_json::from_value(result).map_err(|e| invalid_response(&e))?;
-            return Ok(vec![Sample { labels: Labels::empty(), value: parse_sample_value(&value) }]);
+        let data = self.fetch(tenant, "/loki/api/v1/query", &params).await?;
+
+        if data.result_type == "scalar" {
+            let point: Point = data.parse()?;
+            return Ok(vec![Sample { labels: Labels::empty(), value: point.value() }]);
         }
-        let series: Vec<Series> = serde_json::from_value(result).map_err(|e| invalid_response(&e))?;
-        let sample = |series: Series| {
-            let labels = series_labels(&series);
-            series.value.map(|(_, value)| Sample { labels, value: parse_sample_value(&value) })
-        };
-        Ok(series.into_iter().filter_map(sample).collect())
+
+        let series: Vec<Series> = data.parse()?;
+        Ok(series.iter().filter_map(Series::to_sample).collect())
     }
 
     async fn lines(
@@ -137,21 +188,12 @@ impl QueryClient for HttpQueries {
             ("end", range.end.to_string()),
             ("limit", limit.to_string()),
         ];
-        let data = self.fetch(tenant, "/loki/api/v1/query_range", &params).await?;
-        let streams: Vec<Stream> = serde_json::from_value(data.result).map_err(|e| invalid_response(&e))?;
+        let streams: Vec<Stream> = self.fetch(tenant, "/loki/api/v1/query_range", &params).await?.parse()?;
+
         let mut entries: Vec<_> = streams.into_iter().flat_map(|stream| stream.values).collect();
-        entries.sort_by_key(|(time, _)| std::cmp::Reverse(time.parse::<i64>().unwrap_or_default()));
-        Ok(entries.into_iter().take(limit).map(|(_, line)| line).collect())
+        entries.sort_by_key(|entry| Reverse(entry.unix_nanos.parse::<i64>().unwrap_or_default()));
+        Ok(entries.into_iter().take(limit).map(|entry| entry.line).collect())
     }
-}
-
-pub(super) fn series_labels(series: &Series) -> Labels {
-    Labels::from_pairs(series.metric.iter().map(|(name, value)| (name.as_str(), value.as_str())))
-}
-
-/// Parses a sample value. Invalid input yields NaN.
-pub(super) fn parse_sample_value(text: &str) -> f64 {
-    text.parse().unwrap_or(f64::NAN)
 }
 
 fn invalid_response(error: &serde_json::Error) -> Error {

@@ -9,6 +9,7 @@ use serde::Serialize;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(super) enum ReportFormat {
     /// Human-readable text.
+    #[value(name = "default")]
     Text,
     /// One JSON object.
     Json,
@@ -52,42 +53,61 @@ impl Report {
 
     fn render_text(&self) -> String {
         let mut out = String::new();
-        let mut failed = 0;
-        let mut warned = 0;
-        for Case { file, name, errors, warnings } in &self.cases {
-            let lines = errors.iter().map(|e| ("error", e)).chain(warnings.iter().map(|w| ("warning", w)));
-            for (kind, text) in lines {
-                let _ = writeln!(out, "{file}: {name}: {kind}: {}", text.replace('\n', "\n    "));
-            }
-            failed += usize::from(!errors.is_empty());
-            warned += usize::from(errors.is_empty() && !warnings.is_empty());
+        for case in &self.cases {
+            case.write_text(&mut out);
         }
-        let passed = self.cases.len() - failed - warned;
+
+        let failed = self.failures();
+        let passed =
+            self.cases.iter().filter(|case| case.errors.is_empty() && case.warnings.is_empty()).count();
+        let warned = self.cases.len() - failed - passed;
         let _ = writeln!(out, "{passed} passed, {warned} with warnings, {failed} with errors");
         out
     }
 
     fn render_junit(&self) -> String {
-        let failures = self.cases.iter().filter(|case| !case.errors.is_empty()).count();
-        let mut out = format!(
-            "<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n<testsuites>\n<testsuite name=\"skald rules\" tests=\"{}\" failures=\"{failures}\">\n",
-            self.cases.len()
-        );
-        for Case { file, name, errors, warnings } in &self.cases {
-            let _ =
-                write!(out, "<testcase classname=\"{}\" name=\"{}\">", escape_xml(file), escape_xml(name));
-            if !errors.is_empty() {
-                let message = escape_xml(&errors[0]);
-                let text = escape_xml(&errors.join("\n"));
-                let _ = write!(out, "<failure message=\"{message}\">{text}</failure>");
-            }
-            if !warnings.is_empty() {
-                let _ = write!(out, "<system-out>{}</system-out>", escape_xml(&warnings.join("\n")));
-            }
-            out.push_str("</testcase>\n");
+        let tests = self.cases.len();
+        let failures = self.failures();
+
+        let mut out = String::from("<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n<testsuites>\n");
+        let _ = writeln!(out, r#"<testsuite name="skald rules" tests="{tests}" failures="{failures}">"#);
+        for case in &self.cases {
+            case.write_junit(&mut out);
         }
         out.push_str("</testsuite>\n</testsuites>\n");
         out
+    }
+
+    fn failures(&self) -> usize {
+        self.cases.iter().filter(|case| !case.errors.is_empty()).count()
+    }
+}
+
+impl Case {
+    fn write_text(&self, out: &mut String) {
+        let Self { file, name, errors, warnings } = self;
+        for (severity, messages) in [("error", errors), ("warning", warnings)] {
+            for message in messages {
+                let _ = writeln!(out, "{file}: {name}: {severity}: {}", message.replace('\n', "\n    "));
+            }
+        }
+    }
+
+    fn write_junit(&self, out: &mut String) {
+        let file = escape_xml(&self.file);
+        let name = escape_xml(&self.name);
+        let _ = write!(out, r#"<testcase classname="{file}" name="{name}">"#);
+
+        if let Some(first) = self.errors.first() {
+            let message = escape_xml(first);
+            let text = escape_xml(&self.errors.join("\n"));
+            let _ = write!(out, r#"<failure message="{message}">{text}</failure>"#);
+        }
+        if !self.warnings.is_empty() {
+            let _ = write!(out, "<system-out>{}</system-out>", escape_xml(&self.warnings.join("\n")));
+        }
+
+        out.push_str("</testcase>\n");
     }
 }
 

@@ -25,8 +25,8 @@ pub(super) async fn with_server<T>(callback: impl AsyncFnOnce(SocketAddr) -> Res
     let temp_dir = crate::temp_dir("skald-rules-")?;
     let data = temp_dir.path().display().to_string();
     let settings = SETTINGS.into_iter().chain([("common.path_prefix", data.as_str())]);
-    let flag =
-        |(key, value): (&str, &str)| Flag { name: key.into(), key: Some(key.into()), value: value.into() };
-    let sources = Sources { flags: settings.map(flag).collect(), ..Sources::default() };
+    let flags = settings.map(|(key, value)| Flag::for_key(key, key, value)).collect();
+
+    let sources = Sources { flags, ..Sources::default() };
     node::run_with(Config::load(&sources)?, callback).await?
 }

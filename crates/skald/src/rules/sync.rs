@@ -1,6 +1,7 @@
 //! `skald rules diff` and `skald rules sync`: reconcile the rules on a server with rule files.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::process::ExitCode;
 
 use anyhow::{Context as _, Result};
 use http::{HeaderMap, Method, StatusCode};
@@ -10,7 +11,7 @@ use skald_http_client::Error;
 use skald_ruler::rules::{RuleGroup, group_to_yaml};
 
 use super::RuleFiles;
-use super::files::read_groups;
+use super::files::{NamespacedGroup, read_namespaced_groups};
 
 /// Arguments of `skald rules diff` and `skald rules sync`.
 #[derive(Clone, Debug, clap::Args)]
@@ -27,36 +28,56 @@ pub(crate) struct Args {
     connection: Connection,
 }
 
-/// Groups by namespace and name.
-type Groups = BTreeMap<(String, String), RuleGroup>;
+/// What to do with the differences, besides printing them.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Mode {
+    Diff,
+    Apply,
+}
+
+/// Identifies a group on the server.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct GroupId {
+    namespace: String,
+    name: String,
+}
+
+type Groups = BTreeMap<GroupId, RuleGroup>;
 
 /// A group to create (`before` is `None`), delete (`after` is `None`) or update.
 struct Change<'g> {
-    name: &'g (String, String),
+    id: &'g GroupId,
     before: Option<&'g RuleGroup>,
     after: Option<&'g RuleGroup>,
 }
 
-/// Prints the differences and, with `apply`, makes the changes. Returns `false` if `--exit-code` is set and
-/// differences remain.
-pub(super) async fn run(args: &Args, apply: bool) -> Result<bool> {
-    let files = read_groups(&args.files.files)?;
-    let desired: Groups = files.into_iter().map(|(ns, group)| ((ns, group.name.clone()), group)).collect();
+pub(super) async fn run(args: &Args, mode: Mode) -> Result<ExitCode> {
+    let mut desired = Groups::new();
+    for NamespacedGroup { namespace, group } in read_namespaced_groups(&args.files.files)? {
+        desired.insert(GroupId { namespace, name: group.name.clone() }, group);
+    }
+
     let client = Session::new(&args.connection)?.client;
     let current = fetch_groups(&client).await?;
-    let namespaces: BTreeSet<_> = desired.keys().map(|(namespace, _)| namespace).collect();
+
+    let namespaces: BTreeSet<_> = desired.keys().map(|id| &id.namespace).collect();
     let changes =
         diff_groups(&current, &desired, |namespace| !args.keep_others || namespaces.contains(namespace));
     for change in &changes {
         print!("{}", change.describe());
     }
-    if apply {
-        for change in &changes {
-            change.apply(&client).await?;
-        }
+
+    if mode == Mode::Diff {
+        println!("{} groups differ", changes.len());
+        let should_fail = args.exit_code && !changes.is_empty();
+        return Ok(if should_fail { ExitCode::FAILURE } else { ExitCode::SUCCESS });
     }
-    println!("{} groups {}", changes.len(), if apply { "changed" } else { "differ" });
-    Ok(apply || changes.is_empty() || !args.exit_code)
+
+    for change in &changes {
+        change.apply(&client).await?;
+    }
+    println!("{} groups changed", changes.len());
+    Ok(ExitCode::SUCCESS)
 }
 
 async fn fetch_groups(client: &Client) -> Result<Groups> {
@@ -65,13 +86,17 @@ async fn fetch_groups(client: &Client) -> Result<Groups> {
         Err(Error::Status { status: StatusCode::NOT_FOUND, .. }) => return Ok(Groups::new()),
         Err(error) => return Err(error).context("failed to fetch rules from the server"),
     };
-    let groups: BTreeMap<String, Vec<RuleGroup>> =
+    let namespaces: BTreeMap<String, Vec<RuleGroup>> =
         skald_config::yaml::from_str(&String::from_utf8_lossy(&body))
             .context("invalid response from server: expected rule groups")?;
-    let with_keys = |(namespace, groups): (String, Vec<RuleGroup>)| {
-        groups.into_iter().map(move |group| ((namespace.clone(), group.name.clone()), group))
-    };
-    Ok(groups.into_iter().flat_map(with_keys).collect())
+
+    let mut by_id = Groups::new();
+    for (namespace, groups) in namespaces {
+        for group in groups {
+            by_id.insert(GroupId { namespace: namespace.clone(), name: group.name.clone() }, group);
+        }
+    }
+    Ok(by_id)
 }
 
 /// Returns the changes that turn `current` into `desired`, in the namespaces for which `is_managed` is true.
@@ -80,10 +105,12 @@ fn diff_groups<'g>(
     desired: &'g Groups,
     is_managed: impl Fn(&String) -> bool,
 ) -> Vec<Change<'g>> {
-    let names: BTreeSet<_> = current.keys().chain(desired.keys()).collect();
-    let change = |name| Change { name, before: current.get(name), after: desired.get(name) };
-    let changes = names.into_iter().filter(|(namespace, _)| is_managed(namespace)).map(change);
-    changes.filter(|change| change.before != change.after).collect()
+    let ids: BTreeSet<_> = current.keys().chain(desired.keys()).collect();
+    ids.into_iter()
+        .filter(|id| is_managed(&id.namespace))
+        .map(|id| Change { id, before: current.get(id), after: desired.get(id) })
+        .filter(|change| change.before != change.after)
+        .collect()
 }
 
 impl Change<'_> {
@@ -93,40 +120,52 @@ impl Change<'_> {
             (_, None) => '-',
             _ => '~',
         };
-        let mut out = format!("{sign} {}/{}\n", self.name.0, self.name.1);
-        let lines = |group: Option<&RuleGroup>| group.map(group_to_yaml).unwrap_or_default();
-        let before = lines(self.before);
-        let after = lines(self.after);
-        let (old, new): (Vec<_>, Vec<_>) = (before.lines().collect(), after.lines().collect());
-        // Print only the lines between the common prefix and the common suffix.
-        let common_prefix = old.iter().zip(&new).take_while(|(a, b)| a == b).count();
-        let common_suffix = (old.len().min(new.len()) - common_prefix)
-            .min(old.iter().rev().zip(new.iter().rev()).take_while(|(a, b)| a == b).count());
-        for (sign, lines) in [('-', &old), ('+', &new)] {
-            for line in &lines[common_prefix..lines.len() - common_suffix] {
-                out += &format!("    {sign} {line}\n");
-            }
-        }
-        out
+        let before = self.before.map(group_to_yaml).unwrap_or_default();
+        let after = self.after.map(group_to_yaml).unwrap_or_default();
+        format!("{sign} {}/{}\n{}", self.id.namespace, self.id.name, diff_lines(&before, &after))
     }
 
     async fn apply(&self, client: &Client) -> Result<()> {
-        let (namespace, name) = self.name;
-        // Percent-encode names, so that a slash does not start a new path segment.
-        let encode = |segment: &str| utf8_percent_encode(segment, NON_ALPHANUMERIC).to_string();
-        let path = format!("/loki/api/v1/rules/{}", encode(namespace));
+        let GroupId { namespace, name } = self.id;
+        let path = format!("/loki/api/v1/rules/{}", encode_segment(namespace));
+
         let result = match self.after {
             Some(group) => {
                 let body = group_to_yaml(group).into_bytes();
                 client.request(Method::POST, &path, &[], HeaderMap::new(), body).await
             }
             None => {
-                let path = format!("{path}/{}", encode(name));
+                let path = format!("{path}/{}", encode_segment(name));
                 client.request(Method::DELETE, &path, &[], HeaderMap::new(), vec![]).await
             }
         };
-        result.map(drop).with_context(|| format!("failed to sync rule group {namespace}/{name}"))
+        result.with_context(|| format!("failed to sync rule group {namespace}/{name}"))?;
+        Ok(())
     }
+}
+
+/// Lists the lines between the common prefix and the common suffix of two texts.
+fn diff_lines(before: &str, after: &str) -> String {
+    let old: Vec<_> = before.lines().collect();
+    let new: Vec<_> = after.lines().collect();
+
+    let common_prefix = old.iter().zip(&new).take_while(|(a, b)| a == b).count();
+    let old = &old[common_prefix..];
+    let new = &new[common_prefix..];
+    let common_suffix = old.iter().rev().zip(new.iter().rev()).take_while(|(a, b)| a == b).count();
+
+    let mut out = String::new();
+    for (sign, lines) in [('-', old), ('+', new)] {
+        for line in &lines[..lines.len() - common_suffix] {
+            out += &format!("    {sign} {line}\n");
+        }
+    }
+    out
+}
+
+/// Percent-encodes a name, so that a slash does not start a new path segment.
+fn encode_segment(name: &str) -> String {
+    utf8_percent_encode(name, NON_ALPHANUMERIC).to_string()
 }
 
 #[cfg(test)]
@@ -137,7 +176,7 @@ mod tests {
     fn groups(names: &[(&str, i64)]) -> Groups {
         let group = |(name, limit): &(&str, i64)| {
             let group = RuleGroup { name: (*name).into(), limit: *limit, ..RuleGroup::default() };
-            (("ns".to_owned(), (*name).to_owned()), group)
+            (GroupId { namespace: "ns".to_owned(), name: (*name).to_owned() }, group)
         };
         names.iter().map(group).collect()
     }

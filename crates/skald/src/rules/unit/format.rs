@@ -2,10 +2,12 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::time::Duration;
 
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer};
 use skald_logql::units::{format_prometheus_duration, parse_prometheus_duration};
+use skald_model::time::{duration, nanos};
 
 /// The top level of a test file.
 #[derive(Debug, Deserialize)]
@@ -53,7 +55,7 @@ enum Value {
 }
 
 /// A repeated line.
-#[derive(Debug, Deserialize)]
+#[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Lines {
     /// The line, in which `{n}` is replaced by its index in the stream. If omitted, the steps are empty.
@@ -112,13 +114,13 @@ fn no_labels() -> String {
     "{}".to_owned()
 }
 
-/// A duration in nanoseconds. Defaults to one minute.
+/// A duration in Prometheus syntax. Defaults to one minute.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Period(pub(super) i64);
+pub(super) struct Period(pub(super) Duration);
 
 impl Default for Period {
     fn default() -> Self {
-        Self(60 * skald_model::time::SECOND)
+        Self(Duration::from_secs(60))
     }
 }
 
@@ -131,37 +133,56 @@ impl Period {
 
 impl fmt::Display for Period {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&format_prometheus_duration(self.0))
+        f.write_str(&format_prometheus_duration(nanos(self.0)))
     }
 }
 
 impl<'de> Deserialize<'de> for Period {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let text = String::deserialize(deserializer)?;
-        parse_prometheus_duration(&text).map(Self).map_err(D::Error::custom)
+        parse_prometheus_duration(&text).map(duration).map(Self).map_err(D::Error::custom)
     }
 }
 
+/// A line to push.
+pub(super) struct InputLine {
+    /// The time since the start of the test.
+    pub(super) offset: Duration,
+    pub(super) line: String,
+}
+
 impl InputSeries {
-    /// Expands the values into lines, each with its offset from the start of the test. Offsets and `interval`
-    /// are in nanoseconds.
-    pub(super) fn lines(&self, interval: i64) -> Vec<(i64, String)> {
+    /// Expands the values into lines. Each step lasts for `interval`.
+    pub(super) fn lines(&self, interval: Duration) -> Vec<InputLine> {
         let mut lines = vec![];
-        let mut step = 0;
-        for value in &self.values {
-            let (line, count, steps) = match value {
-                Value::Line(line) => (Some(line).filter(|line| *line != "_"), 1, 1),
-                Value::Lines(Lines { line, count, steps }) => (line.as_ref(), (*count).max(1), *steps),
+        let mut step_start = Duration::ZERO;
+
+        for Lines { line, count, steps } in self.values.iter().map(Value::to_lines) {
+            let Some(template) = line else {
+                step_start += interval * steps;
+                continue;
             };
+
             for _ in 0..steps {
-                for n in 0..i64::from(count) {
-                    let time = step * interval + n * interval / i64::from(count);
-                    lines.extend(line.map(|line| (time, line.replace("{n}", &lines.len().to_string()))));
+                for index in 0..count {
+                    let line = template.replace("{n}", &lines.len().to_string());
+                    lines.push(InputLine { offset: step_start + interval * index / count, line });
                 }
-                step += 1;
+                step_start += interval;
             }
         }
         lines
+    }
+}
+
+impl Value {
+    /// Returns the long form, with a `count` of at least 1.
+    fn to_lines(&self) -> Lines {
+        match self {
+            Self::Line(line) if line == "_" => Lines { line: None, count: 1, steps: 1 },
+            Self::Line(line) => Lines { line: Some(line.clone()), count: 1, steps: 1 },
+            Self::Lines(lines) => Lines { count: lines.count.max(1), ..lines.clone() },
+        }
     }
 }
 
@@ -174,8 +195,9 @@ mod tests {
         let text =
             "series: '{a=\"b\"}'\nvalues: [one, _, {line: 'n{n}', count: 2, steps: 2}, {steps: 3}, last]";
         let series: InputSeries = skald_config::yaml::from_str(text).unwrap();
-        let lines = series.lines(10);
-        let rendered: Vec<_> = lines.iter().map(|(time, line)| format!("{time}:{line}")).collect();
+        let lines = series.lines(Duration::from_nanos(10));
+        let rendered: Vec<_> =
+            lines.iter().map(|InputLine { offset, line }| format!("{}:{line}", offset.as_nanos())).collect();
         assert_eq!(rendered, ["0:one", "20:n1", "25:n2", "30:n3", "35:n4", "70:last"]);
     }
 }
