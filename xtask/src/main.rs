@@ -27,7 +27,7 @@ struct Cli {
 enum Command {
     /// Simulate a cluster with many seeds and check its invariants.
     Sim(sim::Args),
-    /// Check or regenerate the tables of docs/configuration.md.
+    /// Check or regenerate the tables of docs/configuration.md and docs/advanced-settings.md.
     ConfigDocs(config_docs::Args),
     /// Validate the Kubernetes manifests, the Docker Compose files and the configurations they contain.
     DeployCheck(deploy::Args),
