@@ -58,7 +58,7 @@ pub struct Config {
     /// How long a small number of late entries can remain unmerged with the final blocks of their slice.
     #[serde(with = "skald_config::units::duration")]
     pub late_after: Duration,
-    /// Delay before files that were removed from a table are deleted. It bounds how far back `skald table restore` can
+    /// Delay before files that were removed from a table are deleted. It bounds how far back `skald table rollback` can
     /// go and how long a query can run. A longer delay uses more storage, because compacted entries are stored twice in
     /// the meantime.
     #[serde(with = "skald_config::units::duration")]

@@ -9,7 +9,7 @@
 //! Files whose names Skald did not generate are ignored.
 //!
 //! Vacuum first *marks* an unreferenced file, and deletes it only after `retention_delete_delay`. During the
-//! delay, running queries can finish and `skald table restore` can undo a rewrite. The delay also protects
+//! delay, running queries can finish and `skald table rollback` can undo a rewrite. The delay also protects
 //! uploaded files that are not yet committed, because writers must commit within a quarter of it. When the
 //! disk is nearly full, files with a tombstone are deleted without the delay.
 //!

@@ -312,7 +312,7 @@ pub(crate) struct ServeArgs {
     #[arg(long)]
     target: Option<String>,
     /// The configuration file. Given a comma-separated list, the first existing file is used.
-    #[arg(long = "config.file", value_name = "FILE", visible_alias = "config-file")]
+    #[arg(long = "config.file", value_name = "FILE")]
     config_file: Option<String>,
     /// Expand ${NAME} and ${NAME:-default} in the file using environment variables.
     #[arg(long = "config.expand-env", go_bool())]

@@ -107,7 +107,7 @@ fn serves_status_endpoints() {
     assert_eq!(server.get("/services").1, "all => Running\n");
     assert!(server.post("/log_level?log_level=debug", "text/plain", "").1.contains("debug"));
     assert!(server.get("/log_level").1.contains("debug"));
-    assert!(run(&["health", "--url", &format!("http://{}/ready", server.address())]).status.success());
+    assert!(run(&["health", "--addr", &format!("http://{}", server.address())]).status.success());
 }
 
 #[test]
@@ -275,7 +275,7 @@ fn runs_offline_commands() {
     let fixture = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/docker-compose.yaml");
     assert!(stdout(&["config", "check", fixture]).contains("ingester.lifecycler.{address, ring}"));
     assert!(stdout(&[&format!("-config.file={fixture}"), "-verify-config"]).contains("is valid"));
-    assert!(expect_failure(&["health", "--url", "http://127.0.0.1:1/ready"]).contains("failed to connect"));
+    assert!(expect_failure(&["health", "--addr", "http://127.0.0.1:1"]).contains("failed to connect"));
 }
 
 #[test]

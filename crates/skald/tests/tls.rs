@@ -35,8 +35,7 @@ fn write_server_cert(authority: &Authority, dir: &Path, section: &str) -> Vec<St
 /// Runs a client command against the server with the given TLS flags.
 fn run_client(server: &Server, command: &[&str], tls: &[&str]) -> Output {
     let url = format!("https://{}", server.address());
-    let target = if command[0] == "health" { "--url" } else { "--addr" };
-    run(&[command, &[target, &url], tls].concat())
+    run(&[command, &["--addr", &url], tls].concat())
 }
 
 #[track_caller]

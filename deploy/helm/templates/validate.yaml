@@ -172,7 +172,7 @@
 {{- range $values.auth.users -}}
 {{- $isClient := eq .name $client.username -}}
 {{- range append (.grants | default list) . -}}
-{{- if and $isClient (has "write" (.permissions | default .rights)) (or (has $values.tenant .tenants) (has "*" .tenants)) }}{{ $canWrite = true }}{{ end -}}
+{{- if and $isClient (has "write" .permissions) (or (has $values.tenant .tenants) (has "*" .tenants)) }}{{ $canWrite = true }}{{ end -}}
 {{- end -}}
 {{- end -}}
 {{- if not $canWrite -}}

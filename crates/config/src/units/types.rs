@@ -31,8 +31,9 @@ impl Period {
     pub fn parse(text: &str) -> Result<Self, ParseError> {
         let nanos = match units::parse_go_duration(text) {
             Ok(nanos) => nanos,
-            Err(go_error) => units::parse_prometheus_duration(text)
-                .map_err(|_| ParseError::InvalidPeriod(go_error.to_string()))?,
+            Err(go_error) => {
+                units::parse_prometheus_duration(text).map_err(|_| ParseError::InvalidPeriod(go_error))?
+            }
         };
         let nanos = u64::try_from(nanos).map_err(|_| ParseError::NegativePeriod(text.to_owned()))?;
         Ok(Self(Duration::from_nanos(nanos)))

@@ -171,7 +171,7 @@ pub(super) fn to_config_map(limits: &Limits) -> Map<String, Value> {
 /// Returns each of [`RULER_SETTINGS`] with its printable value, or the reason why it is invalid.
 fn redacted_ruler_settings(
     limits: &Limits,
-) -> impl Iterator<Item = (&'static str, Result<Value, impl std::fmt::Display>)> {
+) -> impl Iterator<Item = (&'static str, Result<Value, skald_ruler::InvalidOverride>)> {
     RULER_SETTINGS.into_iter().zip([
         skald_ruler::redacted_alertmanager_overrides(&limits.ruler_alertmanager_config),
         skald_ruler::redacted_remote_write_overrides(&limits.ruler_remote_write_config),

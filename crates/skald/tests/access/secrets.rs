@@ -362,7 +362,7 @@ fn command_errors_omit_credentials() {
         &["labels", "--header", "K CANARY"],
         &["import", "--from", &url, "--addr", &url],
         &["import", "--from", &url, "--since", "1h", "--state", state.to_str().unwrap()],
-        &["health", "--url", &format!("ftp://me:CANARY@{}", receiver.host)],
+        &["health", "--addr", &format!("ftp://me:CANARY@{}", receiver.host)],
         &["collect", "status", &url],
     ] {
         assert!(!run_clean(arguments), "{arguments:?}");
