@@ -46,10 +46,10 @@ pub(crate) mod tests;
 mod thrift;
 mod writer;
 
-pub use columns::{DEFAULT_COLUMN_BUDGET_PERCENT, FieldOptions, RowGroupColumns};
 pub(crate) use columns::{
-    FIELD_PREFIX, METADATA_SLOTS, SLOT_NAMES_COLUMN, field_column_name, slot_column_name, verify_columns,
+    ColumnVerifier, FIELD_PREFIX, METADATA_SLOTS, SLOT_NAMES_COLUMN, field_column_name, slot_column_name,
 };
+pub use columns::{DEFAULT_COLUMN_BUDGET_PERCENT, FieldOptions, RowGroupColumns};
 pub use convert::convert_foreign;
 pub use decode::ScanBuffers;
 pub(crate) use error::corrupt;
@@ -57,6 +57,7 @@ pub use error::{Error, Result};
 pub use fetched::FetchedBytes;
 pub(crate) use fetched::{coalesce, sort_and_dedup};
 pub use inspect::inspect;
+pub use label_summary::LabelSummary;
 pub(crate) use line_index::{
     BlockFilter, Dictionaries, DictionariesBuilder, FilterMatrices, FilterShape, MAX_INDEX_PARTS, Matrix,
     Overflow, PerClass,
@@ -71,12 +72,10 @@ pub(crate) use rollup::LEVEL_NAMES;
 pub use rollup::{Rollup, RowClass};
 pub(crate) use scan::select_all;
 pub use scan::{BlockDecoder, Row, scan_all};
-pub use sections::{Section, SectionDirectory, SectionKind};
+pub use sections::{Section, SectionDirectory, SectionEntry, SectionKind};
 pub use selection::{RowRun, RowSelection};
-pub use stream_index::{BlockTotals, StreamIndex, StreamInfo};
-
-pub use label_summary::LabelSummary;
 pub(crate) use stream_index::StreamReader;
+pub use stream_index::{BlockTotals, StreamIndex, StreamInfo};
 pub use stream_sizes::StreamSizes;
 pub use summary::BlockSummary;
 pub(crate) use summary::is_zero;

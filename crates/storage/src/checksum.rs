@@ -15,6 +15,24 @@ const KEY: &str = r#""skaldChecksum":""#;
 /// The placeholder that [`seal`] replaces with the checksum.
 pub(crate) const UNSEALED: &str = "00000000";
 
+/// Why a file with a checksum cannot be read.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// The file is corrupt, or has another version number.
+    #[error("checksum mismatch")]
+    Mismatch,
+    /// The file is not the expected JSON.
+    #[error(transparent)]
+    Json(#[from] serde_json::Error),
+}
+
+/// Why [`verify`] accepts a file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Verification {
+    Matches,
+    NoChecksum,
+}
+
 /// Returns the field as JSON text, ready for [`seal`].
 pub(crate) fn unsealed_field() -> String {
     format!("{KEY}{UNSEALED}\"")
@@ -22,15 +40,23 @@ pub(crate) fn unsealed_field() -> String {
 
 /// Fills in the checksum field of `file`, if it has one.
 pub(crate) fn seal(file: &mut [u8], version: i64) {
-    if let Some((digits, checksum)) = compute(file, version) {
-        file[digits].copy_from_slice(checksum.as_bytes());
+    if let Some(field) = Field::locate(file, version) {
+        file[field.digits].copy_from_slice(field.expected.as_bytes());
     }
 }
 
-/// Verifies the checksum field of `file`. Returns false if there is no such field.
-pub(crate) fn verify(file: &[u8], version: i64) -> Result<bool, String> {
-    let Some((digits, checksum)) = compute(file, version) else { return Ok(false) };
-    if file[digits] == *checksum.as_bytes() { Ok(true) } else { Err("checksum mismatch".into()) }
+/// Verifies the checksum field of `file`, if it has one.
+pub(crate) fn verify(file: &[u8], version: i64) -> Result<Verification, Error> {
+    let Some(field) = Field::locate(file, version) else { return Ok(Verification::NoChecksum) };
+    if file[field.digits] != *field.expected.as_bytes() {
+        return Err(Error::Mismatch);
+    }
+    Ok(Verification::Matches)
+}
+
+/// Returns `true` if `file` has a checksum field, and it matches.
+pub(crate) fn is_sealed(file: &[u8], version: i64) -> bool {
+    matches!(verify(file, version), Ok(Verification::Matches))
 }
 
 /// Serializes a struct as a JSON object with a checksum field. Unversioned files use `version` 0.
@@ -45,6 +71,7 @@ pub fn to_json(value: &impl Serialize, version: i64) -> serde_json::Result<Bytes
         value: T,
         skald_checksum: &'static str,
     }
+
     let mut file = serde_json::to_vec(&Sealed { value, skald_checksum: UNSEALED })?;
     seal(&mut file, version);
     Ok(file.into())
@@ -53,22 +80,31 @@ pub fn to_json(value: &impl Serialize, version: i64) -> serde_json::Result<Bytes
 /// Parses a file written by [`to_json`].
 ///
 /// # Errors
-/// Returns the reason if the checksum does not match or the JSON is invalid.
-pub fn from_json<T: DeserializeOwned>(file: &[u8], version: i64) -> Result<T, String> {
+/// Fails if the checksum does not match or the JSON is invalid.
+pub fn from_json<T: DeserializeOwned>(file: &[u8], version: i64) -> Result<T, Error> {
     verify(file, version)?;
-    serde_json::from_slice(file).map_err(|e| e.to_string())
+    Ok(serde_json::from_slice(file)?)
 }
 
-/// Returns the position of the digits and their expected value. Quotes inside JSON strings are escaped, so
-/// user data cannot be mistaken for the key.
-fn compute(file: &[u8], version: i64) -> Option<(Range<usize>, String)> {
-    let start = memchr::memmem::rfind(file, KEY.as_bytes())? + KEY.len();
-    let end = start + UNSEALED.len();
-    let mut crc = crc32fast::Hasher::new();
-    crc.update(&version.to_le_bytes());
-    crc.update(&file[..start]);
-    crc.update(file.get(end..)?);
-    Some((start..end, format!("{:08x}", crc.finalize())))
+/// The checksum field of a file.
+struct Field {
+    digits: Range<usize>,
+    /// The digits of an intact file.
+    expected: String,
+}
+
+impl Field {
+    /// Quotes inside JSON strings are escaped, so user data cannot be mistaken for the key.
+    fn locate(file: &[u8], version: i64) -> Option<Self> {
+        let start = memchr::memmem::rfind(file, KEY.as_bytes())? + KEY.len();
+        let end = start + UNSEALED.len();
+
+        let mut crc = crc32fast::Hasher::new();
+        crc.update(&version.to_le_bytes());
+        crc.update(&file[..start]);
+        crc.update(file.get(end..)?);
+        Some(Self { digits: start..end, expected: format!("{:08x}", crc.finalize()) })
+    }
 }
 
 #[cfg(test)]

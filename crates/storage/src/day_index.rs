@@ -102,22 +102,19 @@ pub struct DayIndex {
 
 impl DayIndex {
     fn decode(name: DayIndexName, header: &[u8]) -> block::Result<Self> {
-        if checksum::verify(header, name.checksum_seed()) != Ok(true) {
+        if !checksum::is_sealed(header, name.checksum_seed()) {
             return Err(corrupt(SECTION.name, "checksum mismatch"));
         }
         let Header { blocks, streams, counts, terms, ids_offset } =
             serde_json::from_slice(header).map_err(|e| corrupt(SECTION.name, e.to_string()))?;
 
         let base = name.header_bytes;
-        let locate = |section: Option<Section>| {
-            section.map(|section| Section { offset: base + section.offset, ..section })
-        };
         Ok(Self {
             name,
-            streams: locate(streams),
-            counts: locate(counts),
+            streams: relocate(streams, base),
+            counts: relocate(counts, base),
             terms: Dictionaries {
-                sections: terms.map(locate),
+                sections: terms.map(|section| relocate(section, base)),
                 overflow: blocks.iter().map(|block| block.term_overflow).collect(),
             },
             ids: FilterMatrices::new(blocks.iter().map(|block| block.ids), base + ids_offset),
@@ -155,8 +152,11 @@ impl DayIndex {
     /// # Errors
     /// Fails if the section is corrupt.
     pub fn streams(&self, fetched: &FetchedBytes) -> block::Result<Option<StreamTable>> {
-        let section = self.streams.filter(|section| fetched.contains(&section.byte_range()));
-        section.map(|section| StreamTable::decode(&section.read(SECTION, fetched)?)).transpose()
+        let Some(section) = self.streams else { return Ok(None) };
+        if !fetched.contains(&section.byte_range()) {
+            return Ok(None);
+        }
+        StreamTable::decode(&section.read(SECTION, fetched)?).map(Some)
     }
 
     /// Returns the byte range of the counts, unless the index has none.
@@ -169,7 +169,8 @@ impl DayIndex {
     /// # Errors
     /// Fails if the section is corrupt, or if `fetched` lacks the [`Self::counts_range`].
     pub fn counts(&self, fetched: &FetchedBytes) -> block::Result<Option<CountTable>> {
-        self.counts.map(|section| CountTable::decode(&section.read(SECTION, fetched)?)).transpose()
+        let Some(section) = self.counts else { return Ok(None) };
+        CountTable::decode(&section.read(SECTION, fetched)?).map(Some)
     }
 
     /// Returns the byte ranges that a search for `keys` reads. They may repeat.
@@ -192,4 +193,9 @@ impl DayIndex {
         size_of::<Self>()
             + self.blocks.iter().map(|block| 2 * size_of::<IndexedBlock>() + block.path.len()).sum::<usize>()
     }
+}
+
+/// Converts the offset of a stored section, which counts from `base`, to a file offset.
+fn relocate(section: Option<Section>, base: u64) -> Option<Section> {
+    section.map(|section| Section { offset: base + section.offset, ..section })
 }

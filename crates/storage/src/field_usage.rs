@@ -10,6 +10,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures::stream::{self, StreamExt as _, TryStreamExt as _};
 use object_store::path::Path;
@@ -23,12 +24,12 @@ use crate::store::{delete_if_exists, read_if_exists};
 const DIRECTORY: &str = "_skald/fields";
 /// Maximum number of fields tracked per tenant.
 pub const MAX_FIELDS: usize = 64;
-const HALF_LIFE_SECONDS: f64 = 2.0 * 86_400.0;
+const HALF_LIFE: Duration = Duration::from_secs(2 * 86_400);
 /// Fields with a lower score are dropped.
 const MIN_SCORE: f64 = 0.1;
 /// Files that are not updated for this long are deleted. They would otherwise accumulate, because a
 /// frontend's name may change on every restart.
-const TTL_SECONDS: i64 = 14 * 86_400;
+const TTL: Duration = Duration::from_secs(14 * 86_400);
 const READ_CONCURRENCY: usize = 8;
 
 /// Decayed query count by field name.
@@ -52,7 +53,8 @@ impl UsageFile {
 
     /// Returns the scores decayed to `now` (Unix seconds).
     fn decayed(self, now: i64) -> impl Iterator<Item = (String, f64)> {
-        let weight = 0.5f64.powf(now.saturating_sub(self.at).max(0) as f64 / HALF_LIFE_SECONDS);
+        let age_seconds = now.saturating_sub(self.at).max(0) as f64;
+        let weight = 0.5f64.powf(age_seconds / HALF_LIFE.as_secs_f64());
         self.uses.into_iter().map(move |(name, score)| (name, score * weight))
     }
 }
@@ -81,17 +83,17 @@ impl FieldUsageStore {
         now: i64,
     ) -> Result<()> {
         let path = tenant_directory(tenant).join(format!("{frontend}.json"));
-        let previous = read_if_exists(&self.store, &path).await?;
+        let previous = self.read(&path).await?;
+
         let mut scores = Scores::new();
-        add_scores(
-            &mut scores,
-            previous.map_or_else(UsageFile::default, |bytes| UsageFile::parse(&path, &bytes)).decayed(now),
-        );
+        add_scores(&mut scores, previous.decayed(now));
         add_scores(&mut scores, counts.into_iter().map(|(name, count)| (name, count as f64)));
+
         let stored = UsageFile { at: now, uses: top_fields(scores).into_iter().collect() };
         let bytes = serde_json::to_vec(&stored)
             .map_err(|e| object_store::Error::Generic { store: "field usage", source: e.into() })?;
-        self.store.put(&path, bytes.into()).await.map(drop)
+        self.store.put(&path, bytes.into()).await?;
+        Ok(())
     }
 
     /// Returns the tenant's fields by descending score, and deletes expired files. `now` is in Unix seconds.
@@ -100,26 +102,34 @@ impl FieldUsageStore {
     /// Fails if the object store fails.
     pub async fn load(&self, tenant: &TenantId, now: i64) -> Result<Vec<(String, f64)>> {
         let objects: Vec<ObjectMeta> = self.store.list(Some(&tenant_directory(tenant))).try_collect().await?;
+        let expiry = now - TTL.as_secs() as i64;
         let (expired, current): (Vec<_>, Vec<_>) = objects
             .into_iter()
             .filter(|object| object.location.extension() == Some("json"))
-            .partition(|object| object.last_modified.timestamp() < now - TTL_SECONDS);
+            .partition(|object| object.last_modified.timestamp() < expiry);
+
         for ObjectMeta { location, .. } in expired {
             if let Err(error) = delete_if_exists(&self.store, &location).await {
                 tracing::warn!(%location, %error, "failed to delete expired field usage file");
             }
         }
-        let read = |object: ObjectMeta| async move {
-            let bytes = read_if_exists(&self.store, &object.location).await;
-            bytes.map(|bytes| bytes.map(|bytes| UsageFile::parse(&object.location, &bytes)))
-        };
-        let files: Vec<Option<UsageFile>> = stream::iter(current.into_iter().map(read))
-            .buffer_unordered(READ_CONCURRENCY)
-            .try_collect()
-            .await?;
+
+        let mut files = stream::iter(current)
+            .map(|object| async move { self.read(&object.location).await })
+            .buffer_unordered(READ_CONCURRENCY);
         let mut scores = Scores::new();
-        files.into_iter().flatten().for_each(|stored| add_scores(&mut scores, stored.decayed(now)));
+        while let Some(file) = files.try_next().await? {
+            add_scores(&mut scores, file.decayed(now));
+        }
         Ok(top_fields(scores))
+    }
+
+    /// Reads a file. One that is missing or corrupt has no scores.
+    async fn read(&self, path: &Path) -> Result<UsageFile> {
+        match read_if_exists(&self.store, path).await? {
+            Some(bytes) => Ok(UsageFile::parse(path, &bytes)),
+            None => Ok(UsageFile::default()),
+        }
     }
 }
 
@@ -128,7 +138,9 @@ fn tenant_directory(tenant: &TenantId) -> Path {
 }
 
 fn add_scores(scores: &mut Scores, other: impl Iterator<Item = (String, f64)>) {
-    other.for_each(|(name, score)| *scores.entry(name).or_default() += score);
+    for (name, score) in other {
+        *scores.entry(name).or_default() += score;
+    }
 }
 
 /// Returns up to [`MAX_FIELDS`] fields that reach [`MIN_SCORE`], by descending score.
@@ -146,6 +158,7 @@ mod tests {
     use super::*;
 
     const DAY: i64 = 86_400;
+    const TTL_SECONDS: i64 = TTL.as_secs() as i64;
 
     fn counts(fields: &[(&str, u64)]) -> Vec<(String, u64)> {
         fields.iter().map(|(name, count)| ((*name).to_owned(), *count)).collect()

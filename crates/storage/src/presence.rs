@@ -19,7 +19,7 @@ const DIRECTORY: &str = "_skald/processes";
 const SUFFIX: &str = ".alive";
 const HEARTBEAT_PERIOD: Duration = Duration::from_secs(30);
 /// A heartbeat this much older than the process's own belongs to a dead process.
-const EXPIRY_SECONDS: i64 = 75;
+const EXPIRY: Duration = Duration::from_secs(75);
 
 /// The heartbeat of one process.
 #[derive(Debug)]
@@ -66,21 +66,24 @@ impl Presence {
             self.last_refresh = Some(Instant::now());
             objects = self.list().await?;
         }
-        let now =
-            objects.iter().find(|o| o.location == self.path).map_or(0, |own| own.last_modified.timestamp());
+
+        let own = objects.iter().find(|object| object.location == self.path);
+        let now = own.map_or(0, |own| own.last_modified.timestamp());
+        let expired_before = now - EXPIRY.as_secs() as i64;
+
         let mut others = Vec::new();
         for object in objects.iter().filter(|object| object.location != self.path) {
             let Some(name) = object.location.filename().and_then(|name| name.strip_suffix(SUFFIX)) else {
                 continue;
             };
-            if self.predecessors.iter().any(|p| p == name)
-                || object.last_modified.timestamp() < now - EXPIRY_SECONDS
-            {
+            let is_predecessor = self.predecessors.iter().any(|predecessor| predecessor == name);
+            if is_predecessor || object.last_modified.timestamp() < expired_before {
                 delete_if_exists(&self.store, &object.location).await?;
             } else {
                 others.push(name.to_owned());
             }
         }
+
         self.predecessors.clear();
         Ok(others)
     }
@@ -104,10 +107,12 @@ impl Presence {
 /// Fails if the store fails.
 pub async fn identities(store: &dyn ObjectStore) -> Result<Vec<String>> {
     let heartbeats = list_all(store).await?;
-    Ok(heartbeats
-        .iter()
-        .filter_map(|object| Some(object.location.parts().nth(2)?.as_ref().to_owned()))
-        .collect())
+    Ok(heartbeats.iter().filter_map(|object| parse_identity(&object.location)).collect())
+}
+
+fn parse_identity(heartbeat: &Path) -> Option<String> {
+    let identity = heartbeat.parts().nth(DIRECTORY.split('/').count())?;
+    Some(identity.as_ref().to_owned())
 }
 
 /// Returns the identities of the running processes, which call [`Presence::poll`] every `poll_interval`. It

@@ -30,7 +30,7 @@ use crate::block::{BlockMeta, FetchedBytes, sort_and_dedup};
 use crate::cache::{ByteCache, CacheMetrics, run_in_task};
 use coalescing::CoalescePolicy;
 use disk::DiskCache;
-use inflight::InflightLoads;
+use inflight::{Claim, InflightLoads, SharedLoad};
 
 /// Concurrency and cache settings for reading from a bucket.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -119,6 +119,7 @@ impl BlockReader {
             Some(disk) => DiskCache::open(disk.directory, disk.max_bytes, metrics).await.map(Arc::new),
             None => None,
         };
+
         // The zero byte separates the store name from the path.
         let store_id = Sha256::new_with_prefix(store.to_string()).chain_update([0]);
         let permits = Some(Semaphore::new(max_requests.clamp(1, Semaphore::MAX_PERMITS)));
@@ -149,11 +150,12 @@ impl BlockReader {
         budget: &MemoryBudget,
     ) -> Result<ReadPages> {
         let file = self.0.file_id(location);
-        let (mut found, missing) = self.0.lookup_memory(file, sort_and_dedup(pages)).await;
+        let PageLookup { mut found, missing } = self.0.lookup_memory(file, sort_and_dedup(pages)).await;
         let requests = self.0.coalescing.requests(&missing);
-        let cached_bytes: usize = found.iter().map(|(_, bytes)| bytes.len()).sum();
+        let cached_bytes = total_bytes(&found);
         let bytes_read = cached_bytes as u64 + requests.iter().map(range_len).sum::<u64>();
         let reservation = budget.reserve_clamped(bytes_read as usize).await;
+
         let requested = if self.0.has_cache() { (found.len() + missing.len()) as u64 } else { 0 };
         let mut cache = CacheStats { requested, found: found.len() as u64 };
         if !missing.is_empty() {
@@ -163,17 +165,20 @@ impl BlockReader {
                 if inner.has_cache() {
                     inner.load(&location, file, missing).await
                 } else {
-                    Ok((inner.fetch(&location, &requests).await?, 0))
+                    Ok(Loaded { chunks: inner.fetch(&location, &requests).await?, disk_hits: 0 })
                 }
             };
             // Use a separate task, so that the request permits are released even if the caller stops polling.
-            let (loaded, disk_hits) = run_in_task(load).await??;
-            cache.found += disk_hits;
-            found.extend(loaded);
-            found.sort_unstable_by_key(|(start, _)| *start);
+            let loaded = run_in_task(load).await??;
+            cache.found += loaded.disk_hits;
+            found.extend(loaded.chunks);
+            found.sort_unstable_by_key(|chunk| chunk.start);
         }
+
         let mut fetched = FetchedBytes::new();
-        found.into_iter().for_each(|(start, bytes)| fetched.insert(start, bytes));
+        for chunk in found {
+            fetched.insert(chunk.start, chunk.bytes);
+        }
         Ok(ReadPages { fetched, bytes_read, cache, reservation })
     }
 
@@ -188,6 +193,7 @@ impl BlockReader {
         if let Some(bytes) = disk.read(&[(key, range_len(&range))]).await.pop().flatten() {
             return Ok(bytes);
         }
+
         let bytes = inner.request(location, range).await?;
         disk.write(vec![(key, bytes.clone())]);
         Ok(bytes)
@@ -210,20 +216,67 @@ impl BlockReader {
         let Some(disk) = &self.0.disk else { return };
         let id = self.0.file_id(location);
         let file = file.clone();
-        disk.spawn_write(file.len(), move || {
-            let Ok(meta) = BlockMeta::parse(&file, file.len() as u64) else { return Vec::new() };
-            let mut pages = meta.page_ranges();
-            pages.push(meta.tail_offset()..meta.file_size());
-            let page = |p: Range<u64>| {
-                (PageKey { file: id, start: p.start }, file.slice(p.start as usize..p.end as usize))
-            };
-            pages.into_iter().map(page).collect()
-        });
+
+        disk.spawn_write(file.len(), move || split_into_pages(id, &file));
     }
 }
 
-/// Byte ranges of a file as `(offset, data)`: single pages, or coalesced pages including the gaps.
-type Chunks = Vec<(u64, Bytes)>;
+/// Returns the pages and the tail of a block, as queries will request them.
+fn split_into_pages(id: FileId, file: &Bytes) -> Vec<(PageKey, Bytes)> {
+    let Ok(meta) = BlockMeta::parse(file, file.len() as u64) else { return Vec::new() };
+    let mut ranges = meta.page_ranges();
+    ranges.push(meta.tail_offset()..meta.file_size());
+
+    let mut pages = Vec::with_capacity(ranges.len());
+    for Range { start, end } in ranges {
+        pages.push((PageKey { file: id, start }, file.slice(start as usize..end as usize)));
+    }
+    pages
+}
+
+/// A byte range of a file: a single page, or coalesced pages including the gaps.
+#[derive(Clone, Debug)]
+struct Chunk {
+    start: u64,
+    bytes: Bytes,
+}
+
+impl Chunk {
+    fn end(&self) -> u64 {
+        self.start + self.bytes.len() as u64
+    }
+
+    fn key(&self, file: FileId) -> PageKey {
+        PageKey { file, start: self.start }
+    }
+}
+
+/// The result of looking up pages in one cache.
+#[derive(Default)]
+struct PageLookup {
+    found: Vec<Chunk>,
+    missing: Vec<Range<u64>>,
+}
+
+impl PageLookup {
+    fn all_missing(pages: Vec<Range<u64>>) -> Self {
+        Self { found: Vec::new(), missing: pages }
+    }
+
+    fn record(&mut self, page: Range<u64>, cached: Option<Bytes>) {
+        match cached {
+            Some(bytes) => self.found.push(Chunk { start: page.start, bytes }),
+            None => self.missing.push(page),
+        }
+    }
+}
+
+/// The pages that were loaded after they missed the memory cache.
+struct Loaded {
+    chunks: Vec<Chunk>,
+    /// The number of pages that came from the disk cache.
+    disk_hits: u64,
+}
 
 impl Inner {
     fn file_id(&self, location: &Path) -> FileId {
@@ -233,97 +286,95 @@ impl Inner {
         FileId(id)
     }
 
-    /// Looks up `pages` in the memory cache. Returns the hits and the missing ranges.
-    async fn lookup_memory(&self, file: FileId, pages: Vec<Range<u64>>) -> (Chunks, Vec<Range<u64>>) {
-        let Some(memory) = &self.memory else { return (Vec::new(), pages) };
-        let mut found = Vec::new();
-        let mut missing = Vec::new();
+    async fn lookup_memory(&self, file: FileId, pages: Vec<Range<u64>>) -> PageLookup {
+        let Some(memory) = &self.memory else { return PageLookup::all_missing(pages) };
+
+        let mut lookup = PageLookup::default();
         for page in pages {
-            let bytes = memory.get(&PageKey { file, start: page.start }).await;
-            match bytes.filter(|bytes| bytes.len() as u64 >= range_len(&page)) {
-                Some(bytes) => found.push((page.start, bytes)),
-                None => missing.push(page),
-            }
+            let cached = memory.get(&PageKey { file, start: page.start }).await;
+            let complete = cached.filter(|bytes| bytes.len() as u64 >= range_len(&page));
+            lookup.record(page, complete);
         }
-        (found, missing)
+        lookup
     }
 
     /// Loads and caches pages that missed the memory cache. Joins in-flight loads of the same pages, and
-    /// loads a page itself if the joined load fails. Also returns the number of disk cache hits.
-    async fn load(&self, location: &Path, file: FileId, pages: Vec<Range<u64>>) -> Result<(Chunks, u64)> {
-        let (guard, shared) = self.inflight.claim(file, pages);
-        let (mut loaded, disk_hits) = self.load_and_cache(location, file, guard.pages.clone()).await?;
-        guard.finish(&loaded);
+    /// loads a page itself if the joined load fails.
+    async fn load(&self, location: &Path, file: FileId, pages: Vec<Range<u64>>) -> Result<Loaded> {
+        let Claim { guard, shared } = self.inflight.claim(file, pages);
+        let mut loaded = self.load_and_cache(location, file, guard.pages.clone()).await?;
+        guard.finish(&loaded.chunks);
+
         let mut failed = Vec::new();
-        for (page, load) in shared {
+        for SharedLoad { page, load } in shared {
             match load.wait_for_page(&page).await {
-                Some(bytes) => loaded.push((page.start, bytes)),
+                Some(chunk) => loaded.chunks.push(chunk),
                 None => failed.push(page),
             }
         }
-        loaded.extend(self.load_and_cache(location, file, failed).await?.0);
-        Ok((loaded, disk_hits))
+
+        let retried = self.load_and_cache(location, file, failed).await?;
+        loaded.chunks.extend(retried.chunks);
+        Ok(loaded)
     }
 
-    /// Loads pages from the disk cache or the object store, and populates both caches. Also returns the
-    /// number of disk cache hits.
-    async fn load_and_cache(
-        &self,
-        location: &Path,
-        file: FileId,
-        pages: Vec<Range<u64>>,
-    ) -> Result<(Chunks, u64)> {
-        let (mut loaded, missing) = self.lookup_disk(file, pages).await;
-        let disk_hits = loaded.len() as u64;
-        let chunks = self.fetch(location, &self.coalescing.requests(&missing)).await?;
-        let bytes: usize = chunks.iter().map(|(_, chunk)| chunk.len()).sum();
-        let extract = move || extract_pages(&chunks, &missing);
-        let fetched =
-            if bytes <= MAX_INLINE_BYTES { extract() } else { skald_runtime::blocking(extract).await? };
-        let fetched = fetched.ok_or_else(|| Error::Generic {
-            store: "BlockReader",
-            source: format!("{location} is shorter than recorded in the Delta log").into(),
-        })?;
-        let with_key = |(start, page): &(u64, Bytes)| (PageKey { file, start: *start }, page.clone());
+    /// Loads pages from the disk cache or the object store, and populates both caches.
+    async fn load_and_cache(&self, location: &Path, file: FileId, pages: Vec<Range<u64>>) -> Result<Loaded> {
+        let PageLookup { found: mut chunks, missing } = self.lookup_disk(file, pages).await;
+        let disk_hits = chunks.len() as u64;
+
+        let fetched = self.fetch_pages(location, missing).await?;
         if let Some(disk) = &self.disk {
-            disk.write(fetched.iter().map(with_key).collect());
+            disk.write(fetched.iter().map(|page| (page.key(file), page.bytes.clone())).collect());
         }
-        loaded.extend(fetched);
+        chunks.extend(fetched);
+
         if let Some(memory) = &self.memory {
-            for (key, page) in loaded.iter().map(with_key) {
-                memory.insert(key, page).await;
+            for page in &chunks {
+                memory.insert(page.key(file), page.bytes.clone()).await;
             }
         }
-        Ok((loaded, disk_hits))
+        Ok(Loaded { chunks, disk_hits })
+    }
+
+    /// Fetches `pages` with coalesced requests, and returns one chunk per page.
+    async fn fetch_pages(&self, location: &Path, pages: Vec<Range<u64>>) -> Result<Vec<Chunk>> {
+        let chunks = self.fetch(location, &self.coalescing.requests(&pages)).await?;
+
+        let extracted = if total_bytes(&chunks) <= MAX_INLINE_BYTES {
+            extract_pages(&chunks, &pages)
+        } else {
+            skald_runtime::blocking(move || extract_pages(&chunks, &pages)).await?
+        };
+        extracted.ok_or_else(|| Error::Generic {
+            store: "BlockReader",
+            source: format!("{location} is shorter than recorded in the Delta log").into(),
+        })
     }
 
     /// Fetches ranges from the object store, concurrently up to the permit limit.
-    async fn fetch(&self, location: &Path, requests: &[Range<u64>]) -> Result<Chunks> {
-        let chunks = match &self.permits {
+    async fn fetch(&self, location: &Path, requests: &[Range<u64>]) -> Result<Vec<Chunk>> {
+        let responses = match &self.permits {
             None => self.store.get_ranges(location, requests).await?,
             Some(_) => try_join_all(requests.iter().map(|r| self.request(location, r.clone()))).await?,
         };
-        Ok(requests.iter().map(|r| r.start).zip(chunks).collect())
+        Ok(requests.iter().zip(responses).map(|(range, bytes)| Chunk { start: range.start, bytes }).collect())
     }
 
     fn has_cache(&self) -> bool {
         self.memory.is_some() || self.disk.is_some()
     }
 
-    /// Looks up `pages` in the disk cache. Returns the hits and the missing ranges.
-    async fn lookup_disk(&self, file: FileId, pages: Vec<Range<u64>>) -> (Chunks, Vec<Range<u64>>) {
-        let Some(disk) = &self.disk else { return (Vec::new(), pages) };
-        let lookups: Vec<_> =
-            pages.iter().map(|p| (PageKey { file, start: p.start }, range_len(p))).collect();
-        let mut found = Vec::new();
-        let mut missing = Vec::new();
-        for (page, bytes) in pages.into_iter().zip(disk.read(&lookups).await) {
-            match bytes {
-                Some(bytes) => found.push((page.start, bytes)),
-                None => missing.push(page),
-            }
+    async fn lookup_disk(&self, file: FileId, pages: Vec<Range<u64>>) -> PageLookup {
+        let Some(disk) = &self.disk else { return PageLookup::all_missing(pages) };
+        let keys: Vec<_> =
+            pages.iter().map(|page| (PageKey { file, start: page.start }, range_len(page))).collect();
+
+        let mut lookup = PageLookup::default();
+        for (page, cached) in pages.into_iter().zip(disk.read(&keys).await) {
+            lookup.record(page, cached);
         }
-        (found, missing)
+        lookup
     }
 
     /// Acquires a permit and sends one range request.
@@ -338,15 +389,23 @@ impl Inner {
 
 /// Copies each page out of its chunk, so that a small cached page does not pin a large buffer. Both slices
 /// must be sorted by offset. Returns `None` if a chunk is too short.
-fn extract_pages(chunks: &[(u64, Bytes)], pages: &[Range<u64>]) -> Option<Chunks> {
-    let mut chunks = chunks.iter().peekable();
-    let copy = |page: &Range<u64>| {
-        while chunks.next_if(|(start, chunk)| start + (chunk.len() as u64) <= page.start).is_some() {}
-        let (start, chunk) = chunks.peek()?;
-        let offset = page.start.checked_sub(*start)? as usize;
-        Some((page.start, Bytes::copy_from_slice(chunk.get(offset..offset + range_len(page) as usize)?)))
-    };
-    pages.iter().map(copy).collect()
+fn extract_pages(mut chunks: &[Chunk], pages: &[Range<u64>]) -> Option<Vec<Chunk>> {
+    let mut extracted = Vec::with_capacity(pages.len());
+    for page in pages {
+        while chunks.first()?.end() <= page.start {
+            chunks = &chunks[1..];
+        }
+
+        let chunk = &chunks[0];
+        let offset = page.start.checked_sub(chunk.start)? as usize;
+        let bytes = chunk.bytes.get(offset..offset + range_len(page) as usize)?;
+        extracted.push(Chunk { start: page.start, bytes: Bytes::copy_from_slice(bytes) });
+    }
+    Some(extracted)
+}
+
+fn total_bytes(chunks: &[Chunk]) -> usize {
+    chunks.iter().map(|chunk| chunk.bytes.len()).sum()
 }
 
 fn range_len(range: &Range<u64>) -> u64 {

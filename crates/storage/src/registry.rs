@@ -73,8 +73,15 @@ impl Registration {
 #[derive(Debug)]
 pub struct Registry {
     store: Arc<dyn ObjectStore>,
-    /// The last version and content read of each object.
-    cache: Mutex<HashMap<Path, (String, Registration)>>,
+    cache: Mutex<HashMap<Path, CachedRegistration>>,
+}
+
+/// The content of an object when it was last read.
+#[derive(Debug)]
+struct CachedRegistration {
+    /// Changes whenever the object is written.
+    version: String,
+    registration: Registration,
 }
 
 impl Registry {
@@ -90,7 +97,8 @@ impl Registry {
     pub async fn register(&self, registration: &Registration) -> Result<()> {
         let bytes = serde_json::to_vec(registration)
             .map_err(|e| object_store::Error::Generic { store: "registry", source: e.into() })?;
-        self.store.put(&path(&registration.name), bytes.into()).await.map(drop)
+        self.store.put(&path(&registration.name), bytes.into()).await?;
+        Ok(())
     }
 
     /// Deletes the registration of `name`. Idempotent.
@@ -118,25 +126,33 @@ impl Registry {
         let objects: Vec<ObjectMeta> = self.store.list(Some(&Path::from(DIRECTORY))).try_collect().await?;
         let mut registrations = Vec::with_capacity(objects.len());
         for object in objects {
-            let Some(name) = object.location.filename().and_then(|f| f.strip_suffix(SUFFIX)) else {
-                continue;
-            };
-            let version = format!("{:?} {:?} {}", object.e_tag, object.last_modified, object.size);
-            let cached = self.cache.lock().get(&object.location).filter(|(v, _)| *v == version).cloned();
-            let entry = match cached {
-                Some(entry) => entry.1,
-                None => match self.find(name).await? {
-                    Some(entry) => entry,
-                    // Deregistered since the listing.
-                    None => continue,
-                },
-            };
-            self.cache.lock().insert(object.location.clone(), (version, entry.clone()));
-            registrations.push(entry);
+            registrations.extend(self.read_listed(&object).await?);
         }
-        self.cache.lock().retain(|location, _| registrations.iter().any(|f| path(&f.name) == *location));
+
+        self.cache
+            .lock()
+            .retain(|location, _| registrations.iter().any(|listed| path(&listed.name) == *location));
         registrations.sort_by(|a, b| a.name.cmp(&b.name));
         Ok(registrations)
+    }
+
+    /// Reads a listed object through the cache. Returns `None` if it is no registration, or has been deleted since.
+    async fn read_listed(&self, object: &ObjectMeta) -> Result<Option<Registration>> {
+        let Some(name) = object.location.filename().and_then(|name| name.strip_suffix(SUFFIX)) else {
+            return Ok(None);
+        };
+
+        let version = format!("{:?} {:?} {}", object.e_tag, object.last_modified, object.size);
+        if let Some(cached) = self.cache.lock().get(&object.location)
+            && cached.version == version
+        {
+            return Ok(Some(cached.registration.clone()));
+        }
+
+        let Some(registration) = self.find(name).await? else { return Ok(None) };
+        let cached = CachedRegistration { version, registration: registration.clone() };
+        self.cache.lock().insert(object.location.clone(), cached);
+        Ok(Some(registration))
     }
 }
 

@@ -33,6 +33,7 @@ impl ParquetResponseWriter {
                {last_column}
              }}"
         );
+
         let compression = Compression::ZSTD(ZstdLevel::try_new(1)?);
         let properties = WriterProperties::builder().set_compression(compression).build();
         let schema = Arc::new(parse_message_type(&schema)?);
@@ -54,6 +55,7 @@ impl ParquetResponseWriter {
             }
             ResultCells::Values(values) => write_column::<DoubleType>(&mut group, values, None)?,
         }
+
         group.close()?;
         Ok(std::mem::take(self.writer.inner_mut()))
     }
@@ -68,16 +70,21 @@ impl ParquetResponseWriter {
 }
 
 /// Parquet definition and repetition levels, which assign nested values to rows.
-type Levels<'a> = (&'a [i16], &'a [i16]);
+struct Levels {
+    definition: Vec<i16>,
+    repetition: Vec<i16>,
+}
 
 fn write_column<T: DataType>(
     group: &mut SerializedRowGroupWriter<'_, Vec<u8>>,
     values: &[T::T],
-    levels: Option<Levels<'_>>,
+    levels: Option<&Levels>,
 ) -> Result<()> {
     let mut column =
         group.next_column()?.ok_or_else(|| ParquetError::General("schema has too few columns".into()))?;
-    column.typed::<T>().write_batch(values, levels.map(|l| l.0), levels.map(|l| l.1))?;
+    let definition = levels.map(|levels| &levels.definition[..]);
+    let repetition = levels.map(|levels| &levels.repetition[..]);
+    column.typed::<T>().write_batch(values, definition, repetition)?;
     column.close()
 }
 
@@ -85,23 +92,24 @@ fn write_labels(group: &mut SerializedRowGroupWriter<'_, Vec<u8>>, labels: &[Lab
     let pairs = labels.iter().map(Labels::len).sum();
     let mut names = Vec::with_capacity(pairs);
     let mut values = Vec::with_capacity(pairs);
-    let mut def_levels = Vec::with_capacity(pairs);
-    let mut rep_levels = Vec::with_capacity(pairs);
+    let mut levels = Levels { definition: Vec::with_capacity(pairs), repetition: Vec::with_capacity(pairs) };
+
     for set in labels {
         for (i, (name, value)) in set.iter().enumerate() {
             names.push(ByteArray::from(name));
             values.push(ByteArray::from(value));
-            def_levels.push(1);
-            rep_levels.push(i16::from(i > 0));
+            levels.definition.push(1);
+            // Repetition level 0 starts a row.
+            levels.repetition.push(if i == 0 { 0 } else { 1 });
         }
         if set.is_empty() {
-            def_levels.push(0);
-            rep_levels.push(0);
+            levels.definition.push(0);
+            levels.repetition.push(0);
         }
     }
-    let levels = Some((&def_levels[..], &rep_levels[..]));
-    write_column::<ByteArrayType>(group, &names, levels)?;
-    write_column::<ByteArrayType>(group, &values, levels)
+
+    write_column::<ByteArrayType>(group, &names, Some(&levels))?;
+    write_column::<ByteArrayType>(group, &values, Some(&levels))
 }
 
 #[cfg(test)]

@@ -28,7 +28,7 @@ use skald_runtime::BlockingThread;
 pub use crate::block::merge::MergeStats;
 use crate::block::merge::{Merge, MergeOptions, MergeStep, MergedBlock, Purge, Rewriter, StreamFilter};
 use crate::block::{self, BlockMeta, BlockOptions, Compression, FetchedBytes, FieldOptions, PushList};
-use crate::table::{BlockEntry, BlockOrigin, Catalog, Error, NewBlock, Result, block_path};
+use crate::table::{BlockEntry, BlockOrigin, Catalog, Error, Footer, NewBlock, Result, block_path};
 pub use export::{ExportOptions, ExportTotals};
 pub use removal::{KeepAll, Removal, RowFilter};
 pub use slices::{slice_index, slices};
@@ -36,8 +36,14 @@ pub use slices::{slice_index, slices};
 /// Memory per input in addition to its fetched bytes: one decoded page per column, the metadata slots of a row
 /// group, upcoming streams, and the page table.
 const INPUT_OVERHEAD_BYTES: u64 = 2 << 20;
-/// The smallest read from an input.
+/// Bounds on the size of a read from an input.
 const MIN_FETCH_BYTES: u64 = 256 << 10;
+const MAX_FETCH_BYTES: u64 = 8 << 20;
+/// Bounds on the size of an uploaded part. Multipart uploads require at least 5 MiB.
+const MIN_PART_BYTES: u64 = 5 << 20;
+const MAX_PART_BYTES: u64 = 8 << 20;
+/// The most runs that one merge reads, however large its budget.
+const MAX_RUNS: u64 = 64;
 
 /// The compaction level of the blocks that are kept until they expire.
 pub const FINAL_LEVEL: u8 = 2;
@@ -64,14 +70,22 @@ pub struct RewriteOptions {
     pub slice: Duration,
     /// Compaction level of the output blocks.
     pub level: u8,
-    /// The run ID and the position in that run of the block that the output replaces; see [`BlockOrigin`].
-    /// With `None`, the output blocks form a new run.
-    pub run_position: Option<(u64, u32)>,
+    /// The position of the block that the output replaces. With `None`, the output blocks form a new run.
+    pub run_position: Option<RunPosition>,
     /// The output inherits the *push lists* of the inputs with entries received in or after this Unix second. A
     /// list names the pushes in a block, so that other replicas do not flush them again.
     pub keep_pushes_since: i64,
     /// Name of the writing process.
     pub writer: String,
+}
+
+/// The position of a block in a run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct RunPosition {
+    /// See [`BlockOrigin::run`].
+    pub run: u64,
+    /// See [`BlockOrigin::part`].
+    pub part: u32,
 }
 
 /// Returns the file name of output block `index` of a rewrite. The random `rewrite_id` makes it unique.
@@ -118,7 +132,7 @@ impl RewriteOptions {
             range: TimeRange::ALL,
             slice: Duration::ZERO,
             level: block.origin.level,
-            run_position: Some((block.origin.run, block.origin.part)),
+            run_position: Some(RunPosition { run: block.origin.run, part: block.origin.part }),
             keep_pushes_since: i64::MIN,
             writer,
         }
@@ -127,7 +141,7 @@ impl RewriteOptions {
     /// Returns the maximum merge fan-in, in runs, for a budget of `memory_bytes`.
     pub fn max_runs(memory_bytes: u64) -> usize {
         // Half of the budget is for inputs.
-        (memory_bytes / 2 / (INPUT_OVERHEAD_BYTES + MIN_FETCH_BYTES)).clamp(2, 64) as usize
+        (memory_bytes / 2 / (INPUT_OVERHEAD_BYTES + MIN_FETCH_BYTES)).clamp(2, MAX_RUNS) as usize
     }
 
     fn merge_options(&self, runs: usize) -> MergeOptions {
@@ -142,15 +156,15 @@ impl RewriteOptions {
             range: TimeRange::ALL,
             target_bytes: self.target_bytes,
             // Fetched bytes are buffered twice while they are received.
-            fetch_bytes: (per_run.saturating_sub(INPUT_OVERHEAD_BYTES) / 2).clamp(MIN_FETCH_BYTES, 8 << 20),
+            fetch_bytes: (per_run.saturating_sub(INPUT_OVERHEAD_BYTES) / 2)
+                .clamp(MIN_FETCH_BYTES, MAX_FETCH_BYTES),
             output_bytes: self.part_bytes(),
             max_writer_bytes: half as usize,
         }
     }
 
     fn part_bytes(&self) -> usize {
-        // Multipart uploads require parts of at least 5 MiB.
-        (self.memory_bytes / 32).clamp(5 << 20, 8 << 20) as usize
+        (self.memory_bytes / 32).clamp(MIN_PART_BYTES, MAX_PART_BYTES) as usize
     }
 }
 
@@ -173,6 +187,9 @@ pub async fn rewrite(
 }
 
 /// Like [`rewrite()`], but writes the output to the tenant's table in `target`.
+///
+/// # Errors
+/// Same as [`rewrite()`].
 pub async fn rewrite_into(
     catalog: &Catalog,
     target: &Catalog,
@@ -181,23 +198,17 @@ pub async fn rewrite_into(
     removal: &Arc<dyn Removal>,
     options: &RewriteOptions,
 ) -> Result<RewriteResult> {
-    let inputs = || runs.iter().flatten();
-    let Some(date) = inputs().next().map(|b| b.date) else { return Ok(RewriteResult::default()) };
+    let Some(date) = runs.iter().flatten().next().map(|block| block.date) else {
+        return Ok(RewriteResult::default());
+    };
+
     // This ID may become the run ID of the output, so it must not be 0, which marks a flushed block.
     let id = skald_runtime::random().max(1);
-    let inherited = inputs().map(|b| b.origin.delete_generation).min().unwrap_or_default();
-    let origin = BlockOrigin {
-        level: options.level,
-        min_received: inputs().map(|b| b.origin.min_received).min().unwrap_or_default(),
-        max_received: inputs().map(|b| b.origin.max_received).max().unwrap_or_default(),
-        part: 0,
-        writer: options.writer.clone(),
-        pushes: None,
-        delete_generation: removal.generation().max(inherited),
-        run: options.run_position.map_or(id, |(run, _)| run),
-    };
-    let is_other_table = !std::ptr::eq(catalog, target);
-    let origin = if is_other_table { origin.for_other_table() } else { origin };
+    let mut origin = output_origin(runs, removal.generation(), options, id);
+    if !std::ptr::eq(catalog, target) {
+        origin = origin.for_other_table();
+    }
+
     let output = RewriteResult::default();
     let mut rewrite = Rewrite { catalog, target, tenant, removal, options, date, id, origin, output };
     if let Err(error) = rewrite.run(runs).await {
@@ -206,6 +217,36 @@ pub async fn rewrite_into(
         return Err(error);
     }
     Ok(rewrite.output)
+}
+
+/// Returns the origin that all output blocks of rewrite `id` share.
+fn output_origin(
+    runs: &[Vec<Arc<BlockEntry>>],
+    delete_generation: u64,
+    options: &RewriteOptions,
+    id: u64,
+) -> BlockOrigin {
+    let inputs = runs.iter().flatten().map(|block| &block.origin);
+    let inherited = inputs.clone().map(|input| input.delete_generation).min().unwrap_or_default();
+
+    BlockOrigin {
+        level: options.level,
+        min_received: inputs.clone().map(|input| input.min_received).min().unwrap_or_default(),
+        max_received: inputs.map(|input| input.max_received).max().unwrap_or_default(),
+        part: 0,
+        writer: options.writer.clone(),
+        pushes: None,
+        delete_generation: delete_generation.max(inherited),
+        run: options.run_position.map_or(id, |position| position.run),
+    }
+}
+
+/// What the footer of an input is read for.
+#[derive(Clone, Copy)]
+enum Purpose {
+    Merge,
+    /// Copying row groups also needs the line indexes.
+    Copy,
 }
 
 struct Rewrite<'a> {
@@ -230,10 +271,8 @@ impl Rewrite<'_> {
             if range.is_empty() {
                 continue;
             }
-            let in_range = |b: &&Arc<BlockEntry>| range.overlaps(b.summary.min_ts, b.summary.max_ts);
-            let slice_runs: Vec<Vec<Arc<BlockEntry>>> =
-                runs.iter().map(|run| run.iter().filter(in_range).cloned().collect()).collect();
-            let slice_runs: Vec<_> = slice_runs.into_iter().filter(|run| !run.is_empty()).collect();
+
+            let slice_runs = runs_in_range(runs, range);
             if !slice_runs.is_empty() {
                 self.rewrite_slice(&slice_runs, range, &pushes).await?;
             }
@@ -256,6 +295,7 @@ impl Rewrite<'_> {
             {
                 continue;
             }
+
             let list = match self.catalog.read_push_list(self.tenant, block).await {
                 Err(Error::Unreadable { .. }) => continue,
                 list => list?,
@@ -279,14 +319,16 @@ impl Rewrite<'_> {
         if self.output.blocks.is_empty() {
             merge.set_pushes(pushes.clone());
         }
+
         let thread = BlockingThread::start();
         let mut upload = None;
         loop {
             let (rewriter, next) = step(&thread, merge).await.map_err(|e| self.unreadable(&inputs, &e))?;
             merge = rewriter;
+
             match next {
                 MergeStep::Open { input } => {
-                    let meta = self.read_meta(&inputs[input], false).await?;
+                    let meta = self.read_meta(&inputs[input], Purpose::Merge).await?;
                     merge.supply_meta(input, meta);
                 }
                 MergeStep::Fetch { input, ranges } => {
@@ -314,6 +356,7 @@ impl Rewrite<'_> {
                 MergeStep::Done => break,
             }
         }
+
         self.output.stats.add(&merge.stats());
         Ok(())
     }
@@ -328,16 +371,18 @@ impl Rewrite<'_> {
         let is_covered = inputs.iter().all(|b| range.covers(b.summary.min_ts, b.summary.max_ts));
         let options = self.options.merge_options(runs.len());
         let options = MergeOptions { range: if is_covered { TimeRange::ALL } else { range }, ..options };
+
         if let [block] = inputs
             && is_covered
             && self.options.run_position.is_some()
         {
             // `Purge` copies the row groups that lose no rows, and encodes only the others.
-            let meta = self.read_meta(block, true).await?;
+            let meta = self.read_meta(block, Purpose::Copy).await?;
             if let Some(purge) = Purge::new(meta, self.stream_filter(block), self.is_in_place(), &options) {
                 return Ok(purge);
             }
         }
+
         let mut indexes = 0..inputs.len();
         let run_indexes = runs.iter().map(|run| indexes.by_ref().take(run.len()).collect()).collect();
         let filters = inputs.iter().map(|b| self.stream_filter(b)).collect();
@@ -362,7 +407,10 @@ impl Rewrite<'_> {
     }
 
     fn add_output(&mut self, path: String, block: MergedBlock) {
-        let part = self.options.run_position.map_or(self.output.blocks.len() as u32, |(_, part)| part);
+        let part = match self.options.run_position {
+            Some(position) => position.part,
+            None => self.output.blocks.len() as u32,
+        };
         self.output.blocks.push(NewBlock {
             path,
             date: self.date,
@@ -372,19 +420,18 @@ impl Rewrite<'_> {
         });
     }
 
-    /// Reads a block's footer. The line index is skipped unless `for_copy` is set, because only copying row
-    /// groups needs it.
-    async fn read_meta(&mut self, block: &BlockEntry, for_copy: bool) -> Result<BlockMeta> {
-        let parse = |fetched: &FetchedBytes, size| {
-            if for_copy {
-                // The only input may use most of the inputs' half of the budget for its line indexes.
-                BlockMeta::parse_for_copy(fetched, size, self.options.memory_bytes / 5 * 2)
-            } else {
-                BlockMeta::parse_fetched(fetched, size)
-            }
-        };
-        let (meta, bytes) = self.catalog.read_footer(self.tenant, &block.path, block.size(), parse).await?;
-        self.output.bytes_read += bytes;
+    /// Reads a block's footer, and checks it against the Delta log.
+    async fn read_meta(&mut self, block: &BlockEntry, purpose: Purpose) -> Result<BlockMeta> {
+        // The only input may use most of the inputs' half of the budget for its line indexes.
+        let max_index_bytes = self.options.memory_bytes / 5 * 2;
+        let read =
+            self.catalog.read_footer(self.tenant, &block.path, block.size(), |fetched, size| match purpose {
+                Purpose::Merge => BlockMeta::parse_fetched(fetched, size),
+                Purpose::Copy => BlockMeta::parse_for_copy(fetched, size, max_index_bytes),
+            });
+        let Footer { meta, bytes_read } = read.await?;
+        self.output.bytes_read += bytes_read;
+
         if meta.streams().totals().digest != block.summary.digest {
             let reason = "the file and the Delta log disagree on the digest";
             return Err(Error::unreadable(self.tenant, &block.path, reason));
@@ -404,7 +451,17 @@ impl Rewrite<'_> {
     }
 }
 
-/// Runs the next merge step on `thread`.
+/// Restricts each run to the blocks that overlap `range`, and omits the runs that have none.
+fn runs_in_range(runs: &[Vec<Arc<BlockEntry>>], range: TimeRange) -> Vec<Vec<Arc<BlockEntry>>> {
+    let mut runs = runs.to_vec();
+    for run in &mut runs {
+        run.retain(|block| range.overlaps(block.summary.min_ts, block.summary.max_ts));
+    }
+    runs.retain(|run| !run.is_empty());
+    runs
+}
+
+/// Runs the next merge step on `thread`, and hands the rewriter back.
 async fn step(
     thread: &BlockingThread,
     mut merge: Box<dyn Rewriter>,

@@ -59,6 +59,7 @@ pub use crate::block::BlockSummary;
 pub use delete_lists::DeleteListCodec;
 pub use error::{Error, Result};
 pub use files::DataFile;
+pub(crate) use files::Footer;
 pub use metrics::ObjectKind;
 pub use mirror::{MirrorMode, MirrorReport, Shrinkage, TableIdentity};
 pub(crate) use paths::parse_date;

@@ -19,12 +19,8 @@ pub(crate) fn compress_parts(parts: &[&[u8]]) -> Result<Vec<u8>> {
 
 /// Consumes and decompresses one of the parts that [`compress_parts`] wrote.
 pub(crate) fn take_decompressed(rest: &mut &[u8]) -> Result<Vec<u8>> {
-    let ((length, compressed), after) =
-        take_compressed(rest).ok_or_else(|| corrupt("section", "truncated"))?;
-    *rest = after;
-    let mut part = Vec::new();
-    Decompressor::default().decompress(compressed, length, &mut part)?;
-    Ok(part)
+    let compressed = take_compressed(rest).ok_or_else(|| corrupt("section", "truncated"))?;
+    compressed.decompress(&mut Decompressor::default())
 }
 
 /// Appends `bytes`, prefixed with their length as a varint.

@@ -29,7 +29,7 @@ use std::sync::OnceLock;
 
 use bytes::Bytes;
 use skald_model::varint::take_varint;
-use skald_model::{ColumnProjection, ColumnSource, FieldRef};
+use skald_model::{ColumnProjection, ColumnSource, FieldRef, LabelProjection};
 
 use super::codec::take_string;
 use super::error::{Error, Result, corrupt};
@@ -39,12 +39,15 @@ use super::row_group_parts::RowGroupParts;
 
 pub(crate) use build::{ColumnsBuilder, MAX_ROW_GROUP_ROWS};
 pub use build::{DEFAULT_COLUMN_BUDGET_PERCENT, FieldOptions};
-pub(crate) use check::verify_columns;
+pub(crate) use check::ColumnVerifier;
 pub(crate) use chunk::PackedColumn;
 pub(crate) use exposed::{FIELD_PREFIX, SLOT_NAMES_COLUMN, field_column_name, slot_column_name};
 
 /// The number of metadata slots. They are columns of every table, so this is part of the SQL schema.
 pub(crate) const METADATA_SLOTS: usize = 24;
+
+/// A decoded entry is about this many times larger than an encoded one.
+const DECODED_SIZE_FACTOR: usize = 6;
 
 /// The kinds of directory entries, indexed by their code.
 const ENTRY_KINDS: [(ColumnSource, Storage); 5] = [
@@ -104,6 +107,10 @@ fn corrupt_columns(detail: impl Into<String>) -> Error {
     corrupt("columns", detail)
 }
 
+fn malformed_directory() -> Error {
+    corrupt_columns("malformed directory")
+}
+
 impl ColumnDirectory {
     /// Opens a checksum-verified section. `base_offsets` has the file offset of each row group's `line` chunk.
     pub(crate) fn open(section: Bytes, base_offsets: Vec<u64>) -> Result<Self> {
@@ -125,52 +132,36 @@ impl ColumnDirectory {
     }
 
     pub(crate) fn memory_bytes(&self) -> usize {
-        // A decoded entry is several times larger than an encoded one.
-        let decoded = |part: &[u8]| take_compressed(part).map_or(0, |((raw_len, _), _)| 6 * raw_len);
-        self.parts.memory_bytes() + self.parts.iter().map(decoded).sum::<usize>()
+        let parts = self.parts.iter().filter_map(|mut part| take_compressed(&mut part));
+        let encoded_bytes: usize = parts.map(|part| part.uncompressed_size).sum();
+        self.parts.memory_bytes() + DECODED_SIZE_FACTOR * encoded_bytes
     }
 }
 
 impl RowGroupColumns {
-    fn decode(part: &[u8], base_offset: u64) -> Result<Self> {
-        let malformed = || corrupt_columns("malformed directory");
-        let ((raw_len, compressed), _) = take_compressed(part).ok_or_else(malformed)?;
-        let mut raw = Vec::new();
-        Decompressor::default().decompress(compressed, raw_len, &mut raw)?;
-        Self::parse(&raw, base_offset).ok_or_else(malformed)
+    fn decode(mut part: &[u8], base_offset: u64) -> Result<Self> {
+        let compressed = take_compressed(&mut part).ok_or_else(malformed_directory)?;
+        let raw = compressed.decompress(&mut Decompressor::default())?;
+        Self::parse(&raw, base_offset).ok_or_else(malformed_directory)
     }
 
     fn parse(mut raw: &[u8], base_offset: u64) -> Option<Self> {
         let rest = &mut raw;
         let lists_all_metadata = *rest.split_off_first()? == 1;
         let mut offset = base_offset.checked_add(take_varint(rest)?)?;
+
         let mut entries = Vec::new();
         for _ in 0..take_varint(rest)? {
-            let (source, storage) = *ENTRY_KINDS.get(usize::from(*rest.split_off_first()?))?;
-            let name = take_string(rest)?;
-            let json_path = if *rest.split_off_first()? == 1 { Some(take_string(rest)?) } else { None };
-            let range = offset..offset.checked_add(take_varint(rest)?)?;
-            offset = range.end;
-            let dictionary_len = take_varint(rest)?;
-            let uncompressed_len = take_varint(rest)?;
-            let non_null_count = take_varint(rest)?;
-            entries.push(ColumnEntry {
-                source,
-                storage,
-                name,
-                json_path,
-                range,
-                dictionary_len,
-                uncompressed_len,
-                non_null_count,
-            });
+            let entry = ColumnEntry::take(rest, offset)?;
+            offset = entry.range.end;
+            entries.push(entry);
+        }
+        if !rest.is_empty() {
+            return None;
         }
 
-        let uses_metadata_map = !lists_all_metadata
-            || entries
-                .iter()
-                .any(|entry| entry.source == ColumnSource::Metadata && entry.storage != Storage::Slot);
-        rest.is_empty().then_some(Self { lists_all_metadata, uses_metadata_map, entries })
+        let uses_metadata_map = !lists_all_metadata || entries.iter().any(ColumnEntry::is_in_metadata_map);
+        Some(Self { lists_all_metadata, uses_metadata_map, entries })
     }
 
     /// Returns the metadata slots in use, in name order.
@@ -187,16 +178,21 @@ impl RowGroupColumns {
     /// has no column. Returns `"*"` if the projection reads all names and the directory does not list them
     /// all.
     pub fn unavailable_metadata<'a>(&'a self, projection: &'a ColumnProjection) -> Option<&'a str> {
-        let metadata = || self.entries.iter().filter(|entry| entry.source == ColumnSource::Metadata);
-        if let Some(entry) = metadata().find(|e| !e.is_complete() && projection.labels.includes(&e.name)) {
-            return Some(&entry.name);
-        }
-        match &projection.labels {
-            _ if self.lists_all_metadata => None,
-            skald_model::LabelProjection::All => Some("*"),
-            skald_model::LabelProjection::Names(names) => {
-                names.iter().find(|name| metadata().all(|entry| entry.name != **name)).map(String::as_str)
+        for entry in self.entries.iter().filter(|entry| entry.source == ColumnSource::Metadata) {
+            if !entry.is_complete() && projection.labels.includes(&entry.name) {
+                return Some(&entry.name);
             }
+        }
+        if self.lists_all_metadata {
+            return None;
+        }
+
+        match &projection.labels {
+            LabelProjection::All => Some("*"),
+            LabelProjection::Names(names) => names
+                .iter()
+                .map(String::as_str)
+                .find(|name| self.entry(ColumnSource::Metadata, name).is_none()),
         }
     }
 
@@ -210,26 +206,26 @@ impl RowGroupColumns {
         &self,
         projection: &'p ColumnProjection,
     ) -> impl Iterator<Item = &'p FieldRef> {
-        projection.fields.iter().flatten().filter(|field| {
-            // A block may have been written with `_` for every character outside ASCII.
-            if !field.name.is_ascii()
-                && self
-                    .entry(ColumnSource::Field, &field.name.replace(|c: char| !c.is_ascii(), "_"))
-                    .is_some()
-            {
+        projection.fields.iter().flatten().filter(|field| self.is_unavailable(field))
+    }
+
+    fn is_unavailable(&self, field: &FieldRef) -> bool {
+        // A block may have been written with `_` for every character outside ASCII.
+        if !field.name.is_ascii() {
+            let ascii_name = field.name.replace(|c: char| !c.is_ascii(), "_");
+            if self.entry(ColumnSource::Field, &ascii_name).is_some() {
                 return true;
             }
+        }
 
-            self.entry(ColumnSource::Field, &field.name).is_some_and(|entry| {
-                // A query such as `json x="a.b"` requires the values to come from one JSON path, but
-                // different paths can yield the same field name. An empty path means that no JSON line has
-                // the field, so it cannot conflict with the query.
-                let has_same_path = field.json_path.is_none()
-                    || entry.json_path == field.json_path
-                    || entry.json_path.as_deref() == Some("");
-                entry.range.is_empty() || !has_same_path
-            })
-        })
+        let Some(entry) = self.entry(ColumnSource::Field, &field.name) else { return false };
+        // A query such as `json x="a.b"` requires the values to come from one JSON path, but different paths
+        // can yield the same field name. An empty path means that no JSON line has the field, so it cannot
+        // conflict with the query.
+        let has_same_path = field.json_path.is_none()
+            || entry.json_path == field.json_path
+            || entry.json_path.as_deref() == Some("");
+        entry.range.is_empty() || !has_same_path
     }
 
     /// Returns the byte ranges of the columns that `projection` reads.
@@ -261,6 +257,26 @@ impl RowGroupColumns {
 }
 
 impl ColumnEntry {
+    /// Consumes an entry from the start of `rest`. Its chunk starts at the file offset `offset`.
+    fn take(rest: &mut &[u8], offset: u64) -> Option<Self> {
+        let kind = usize::from(*rest.split_off_first()?);
+        let (source, storage) = *ENTRY_KINDS.get(kind)?;
+        let name = take_string(rest)?;
+        let has_json_path = *rest.split_off_first()? == 1;
+        let json_path = if has_json_path { Some(take_string(rest)?) } else { None };
+
+        Some(Self {
+            source,
+            storage,
+            name,
+            json_path,
+            range: offset..offset.checked_add(take_varint(rest)?)?,
+            dictionary_len: take_varint(rest)?,
+            uncompressed_len: take_varint(rest)?,
+            non_null_count: take_varint(rest)?,
+        })
+    }
+
     /// Decodes the column of a row group with `rows` rows.
     pub(crate) fn read(
         &self,
@@ -280,6 +296,11 @@ impl ColumnEntry {
     /// Returns `true` if the name has a column with all of its values.
     fn is_complete(&self) -> bool {
         !self.range.is_empty() && self.storage != Storage::PartialSlot
+    }
+
+    /// Returns `true` if the `metadata` map stores some of the values.
+    fn is_in_metadata_map(&self) -> bool {
+        self.source == ColumnSource::Metadata && self.storage != Storage::Slot
     }
 }
 

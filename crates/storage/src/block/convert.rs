@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use parquet::file::reader::{FileReader, SerializedFileReader};
-use parquet::record::{Field, Row};
+use parquet::record::{Field, Map, Row};
 use skald_model::{Labels, StreamId, Timestamp};
 
 use super::columns::{SLOT_NAMES_COLUMN, slot_column_name};
@@ -31,10 +31,42 @@ pub fn convert_foreign(
     if size as u64 > max_bytes {
         return Err(Error::TooLarge { what: "foreign file size", value: size as u64, limit: max_bytes });
     }
-    let mut streams: BTreeMap<(Labels, StreamId), Vec<ForeignRow>> = BTreeMap::new();
+
+    let streams = read_streams(&reader)?;
+
+    let mut writer = BlockWriter::new(options)?;
+    for ((labels, id), mut entries) in streams {
+        writer.begin_stream(&labels, id)?;
+        // A stable sort preserves the file order of rows with equal timestamps.
+        entries.sort_by_key(|entry| entry.timestamp);
+        for entry in entries {
+            writer.add_row(entry.timestamp, entry.line.as_bytes(), entry.metadata.as_ref())?;
+        }
+    }
+    writer.finish()
+}
+
+struct ForeignRow {
+    stream: StreamId,
+    labels_json: String,
+    entry: ForeignEntry,
+}
+
+struct ForeignEntry {
+    timestamp: Timestamp,
+    line: String,
+    metadata: Labels,
+}
+
+/// Groups all entries by stream, in the sort order of a block.
+fn read_streams(
+    reader: &SerializedFileReader<Bytes>,
+) -> Result<BTreeMap<(Labels, StreamId), Vec<ForeignEntry>>> {
+    let mut streams: BTreeMap<_, Vec<_>> = BTreeMap::new();
     let mut labels_cache: BTreeMap<String, Labels> = BTreeMap::new();
+
     for row in reader.get_row_iter(None)? {
-        let (stream, labels_json, row) = read_row(row?)?;
+        let ForeignRow { stream, labels_json, entry } = read_row(row?)?;
         let labels = match labels_cache.get(&labels_json) {
             Some(labels) => labels.clone(),
             None => {
@@ -43,28 +75,13 @@ pub fn convert_foreign(
                 labels
             }
         };
-        streams.entry((labels, stream)).or_default().push(row);
+        streams.entry((labels, stream)).or_default().push(entry);
     }
-    let mut writer = BlockWriter::new(options)?;
-    for ((labels, id), mut rows) in streams {
-        writer.begin_stream(&labels, id)?;
-        // A stable sort preserves the file order of rows with equal timestamps.
-        rows.sort_by_key(|r| r.timestamp);
-        for r in rows {
-            writer.add_row(r.timestamp, r.line.as_bytes(), r.metadata.as_ref())?;
-        }
-    }
-    writer.finish()
+    Ok(streams)
 }
 
-struct ForeignRow {
-    timestamp: Timestamp,
-    line: String,
-    metadata: Labels,
-}
-
-/// Converts a Parquet record into its stream ID, its labels as JSON, and the entry.
-fn read_row(row: Row) -> Result<(StreamId, String, ForeignRow)> {
+/// Converts a Parquet record.
+fn read_row(row: Row) -> Result<ForeignRow> {
     let mut timestamp = None;
     let mut nanos = 0;
     let mut id = None;
@@ -72,22 +89,17 @@ fn read_row(row: Row) -> Result<(StreamId, String, ForeignRow)> {
     let mut line = None;
     let mut metadata = Labels::empty();
     let mut strings = BTreeMap::new();
+
     for (name, field) in row.into_columns() {
         match (name.as_str(), field) {
             ("timestamp", Field::TimestampMicros(us)) => timestamp = us.checked_mul(1000),
             ("timestamp", Field::TimestampMillis(ms)) => timestamp = ms.checked_mul(1_000_000),
             ("timestamp", Field::Long(ns)) => timestamp = Some(ns),
-            ("nanos", Field::Int(n)) => nanos = i64::from(n),
-            ("stream_id", Field::Long(v)) => id = Some(StreamId(v as u64)),
+            ("nanos", Field::Int(value)) => nanos = i64::from(value),
+            ("stream_id", Field::Long(value)) => id = Some(StreamId(value as u64)),
             ("labels", Field::Str(text)) => labels = Some(text),
             ("line", Field::Str(text)) => line = Some(text),
-            ("metadata", Field::MapInternal(map)) => {
-                let pairs = map.entries().iter().filter_map(|entry| match entry {
-                    (Field::Str(k), Field::Str(v)) => Some((k.as_str(), v.as_str())),
-                    _ => None,
-                });
-                metadata = Labels::from_pairs(pairs);
-            }
+            ("metadata", Field::MapInternal(map)) => metadata = read_metadata_map(&map),
             (_, Field::Str(text)) => {
                 strings.insert(name, text);
             }
@@ -102,17 +114,26 @@ fn read_row(row: Row) -> Result<(StreamId, String, ForeignRow)> {
         metadata = Labels::from_pairs(metadata.iter().chain(pairs));
     }
 
-    let missing = Error::Foreign("row is missing timestamp, stream_id, labels or line");
-    match (timestamp, id, labels, line) {
-        (Some(t), Some(id), Some(labels), Some(line)) => {
-            Ok((id, labels, ForeignRow { timestamp: t.saturating_add(nanos), line, metadata }))
-        }
-        _ => Err(missing),
-    }
+    let timestamp = required(timestamp)?.saturating_add(nanos);
+    let entry = ForeignEntry { timestamp, line: required(line)?, metadata };
+    Ok(ForeignRow { stream: required(id)?, labels_json: required(labels)?, entry })
+}
+
+fn required<T>(column: Option<T>) -> Result<T> {
+    column.ok_or(Error::Foreign("row is missing timestamp, stream_id, labels or line"))
+}
+
+/// Returns the pairs of strings in `map`.
+fn read_metadata_map(map: &Map) -> Labels {
+    let pairs = map.entries().iter().filter_map(|entry| match entry {
+        (Field::Str(name), Field::Str(value)) => Some((name.as_str(), value.as_str())),
+        _ => None,
+    });
+    Labels::from_pairs(pairs)
 }
 
 fn parse_labels(json: &str) -> Result<Labels> {
     let pairs: BTreeMap<String, String> = serde_json::from_str(json)
         .map_err(|e| corrupt("labels", format!("expected a JSON object of strings, got {json:?}: {e}")))?;
-    Ok(Labels::from_pairs(pairs.iter().map(|(n, v)| (n.as_str(), v.as_str()))))
+    Ok(Labels::from_pairs(pairs.iter().map(|(name, value)| (name.as_str(), value.as_str()))))
 }

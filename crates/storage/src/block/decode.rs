@@ -14,13 +14,16 @@ use metadata::MetadataReader;
 use super::delta;
 use super::error::{Result, corrupt};
 use super::fetched::FetchedBytes;
-use super::format::{Column, Encoding};
+use super::format::{Column, Encoding, MAX_ROW_BYTES, NANOS_PER_MICRO};
 use super::hybrid;
 use super::meta::BlockMeta;
 use super::page::{self, Decompressor, PageHeader};
 
 /// Maximum bit width of `nanos` dictionary indices. The column has at most 1,000 distinct values.
 const NANOS_BIT_WIDTH: usize = 10;
+const MAX_NANOS_VALUES: usize = 1 << NANOS_BIT_WIDTH;
+/// The lines that [`LinePage::row_at`] tries before it resorts to a binary search.
+const LINEAR_SEARCH_ROWS: usize = 8;
 
 /// The decode buffers for scans of one block.
 #[derive(Default)]
@@ -54,8 +57,8 @@ impl LineLengths {
     pub(crate) fn byte_range(meta: &BlockMeta, page: usize) -> Range<u64> {
         let bytes = meta.pages.line.byte_range(page);
         let rows = meta.pages.line.rows(page).len() as u64;
-        bytes.start
-            ..bytes.end.min(bytes.start + page::MAX_HEADER_BYTES + delta::max_encoded_lengths_size(rows))
+        let max_len = page::MAX_HEADER_BYTES + delta::max_encoded_lengths_size(rows);
+        bytes.start..bytes.end.min(bytes.start + max_len)
     }
 
     /// Decodes the lengths of a page. The page checksum also covers the lines and cannot be verified.
@@ -70,18 +73,20 @@ impl LineLengths {
         let rows = meta.pages.line.rows(page);
         let (header, body) = page::read_header(fetched.get(Self::byte_range(meta, page))?)?;
         check_header(&header, Encoding::DeltaLengthByteArray, Some(rows.len()))?;
+
         let max_len =
             header.uncompressed_size.min(delta::max_encoded_lengths_size(rows.len() as u64) as usize);
         self.buffer.clear();
         decompressor.start_frame(body)?.fill(&mut self.buffer, max_len)?;
+
         self.decoded.clear();
         let lengths_size = delta::decode(&self.buffer, rows.len(), &mut self.decoded)?;
         self.lengths.clear();
         self.lengths.extend(self.decoded.iter().map(|length| *length as u32));
+
         let sum = self.decoded.iter().fold(lengths_size as i64, |sum, length| sum.saturating_add(*length));
-        let is_valid = |length: &i64| (0..=1 << 30).contains(length);
         if self.decoded.len() != rows.len()
-            || !self.decoded.iter().all(is_valid)
+            || !are_valid_lengths(&self.decoded)
             || sum != header.uncompressed_size as i64
         {
             return Err(corrupt("line page", "line lengths do not match the page size"));
@@ -154,7 +159,7 @@ impl LinePage {
 
         let sum = self.offsets.last().map_or(0, |e| *e as usize);
         if self.lengths.len() != rows
-            || self.lengths.iter().any(|l| *l < 0 || *l > 1 << 30)
+            || !are_valid_lengths(&self.lengths)
             || self.data_start + sum != page_bytes
         {
             return Err(corrupt("line page", "line lengths do not match the page size"));
@@ -174,8 +179,9 @@ impl LinePage {
 
     /// Returns the range of [`LinePage::data`] that contains the lines of `rows`.
     pub(crate) fn data_range(&self, rows: &Range<u32>) -> Range<usize> {
-        let end = |row: u32| self.offsets[(row - self.first_row) as usize] as usize;
-        end(rows.start)..end(rows.end)
+        let start = self.offsets[(rows.start - self.first_row) as usize];
+        let end = self.offsets[(rows.end - self.first_row) as usize];
+        start as usize..end as usize
     }
 
     pub(crate) fn line(&self, row: u32) -> &[u8] {
@@ -187,11 +193,19 @@ impl LinePage {
     pub(crate) fn row_at(&self, offset: usize, from: u32) -> u32 {
         let first = (from - self.first_row) as usize;
         let ends = &self.offsets[first + 1..];
+
         // The next match is often close, so try a linear search first.
-        let near = ends.iter().take(8).take_while(|e| **e as usize <= offset).count();
-        let i = if near < 8 { near } else { 8 + ends[8..].partition_point(|e| *e as usize <= offset) };
-        from + i as u32
+        let mut skipped =
+            ends.iter().take(LINEAR_SEARCH_ROWS).take_while(|end| **end as usize <= offset).count();
+        if skipped == LINEAR_SEARCH_ROWS {
+            skipped += ends[LINEAR_SEARCH_ROWS..].partition_point(|end| *end as usize <= offset);
+        }
+        from + skipped as u32
     }
+}
+
+fn are_valid_lengths(lengths: &[i64]) -> bool {
+    lengths.iter().all(|length| (0..=MAX_ROW_BYTES as i64).contains(length))
 }
 
 /// Replaces `offsets` with the start offsets of consecutive strings with `lengths`, the first of which is at
@@ -212,7 +226,7 @@ pub(crate) struct TimestampPage {
     rows: Range<u32>,
     values: Vec<i64>,
     nanos_indices: Vec<u32>,
-    dictionary: [i64; 1 << NANOS_BIT_WIDTH],
+    dictionary: [i64; MAX_NANOS_VALUES],
     dictionary_range: Range<u64>,
     /// The body of the page that was read last.
     body: Vec<u8>,
@@ -225,7 +239,7 @@ impl Default for TimestampPage {
             rows: 0..0,
             values: vec![],
             nanos_indices: vec![],
-            dictionary: [0; 1 << NANOS_BIT_WIDTH],
+            dictionary: [0; MAX_NANOS_VALUES],
             dictionary_range: 0..0,
             body: vec![],
         }
@@ -277,34 +291,51 @@ impl TimestampPage {
         let page = meta.pages.timestamp.page_for_row(row);
         self.is_loaded = false;
         self.rows = meta.pages.timestamp.rows(page);
-        let n = self.rows.len();
-        let header =
-            self.read_page(meta, fetched.get(meta.pages.timestamp.byte_range(page))?, decompressor)?;
-        check_header(&header, Encoding::DeltaBinaryPacked, Some(n))?;
-        self.values.clear();
-        delta::decode(&self.body, n, &mut self.values)?;
 
+        self.decode_micros(meta, fetched.get(meta.pages.timestamp.byte_range(page))?, decompressor)?;
         let dictionary = &meta.row_group_for_row(row).nanos_dictionary;
         if self.dictionary_range != *dictionary {
             self.load_dictionary(meta, fetched, dictionary, decompressor)?;
         }
-        let header = self.read_page(meta, fetched.get(meta.pages.nanos.byte_range(page))?, decompressor)?;
-        check_header(&header, Encoding::RleDictionary, Some(n))?;
-        let (width, body) = self.body.split_first().ok_or_else(|| corrupt("nanos page", "empty page"))?;
-        self.nanos_indices.clear();
-        if usize::from(*width) > NANOS_BIT_WIDTH {
-            return Err(corrupt("nanos page", format!("invalid bit width {width}")));
-        }
-        hybrid::decode(body, u32::from(*width), n, &mut self.nanos_indices)?;
-        if self.values.len() != n || self.nanos_indices.len() != n {
+        self.decode_nanos(meta, fetched.get(meta.pages.nanos.byte_range(page))?, decompressor)?;
+        if self.values.len() != self.rows.len() || self.nanos_indices.len() != self.rows.len() {
             return Err(corrupt("timestamp page", "too few values"));
         }
+
         for (value, index) in self.values.iter_mut().zip(&self.nanos_indices) {
-            let nanos = self.dictionary[*index as usize % (1 << NANOS_BIT_WIDTH)];
-            *value = value.wrapping_mul(1000).wrapping_add(nanos);
+            let nanos = self.dictionary[*index as usize % MAX_NANOS_VALUES];
+            *value = value.wrapping_mul(NANOS_PER_MICRO).wrapping_add(nanos);
         }
         self.is_loaded = true;
         Ok(())
+    }
+
+    /// Decodes a page of the `timestamp` column into `values`.
+    fn decode_micros(
+        &mut self,
+        meta: &BlockMeta,
+        page: &[u8],
+        decompressor: &mut Decompressor,
+    ) -> Result<()> {
+        let header = self.read_page(meta, page, decompressor)?;
+        check_header(&header, Encoding::DeltaBinaryPacked, Some(self.rows.len()))?;
+
+        self.values.clear();
+        delta::decode(&self.body, self.rows.len(), &mut self.values)?;
+        Ok(())
+    }
+
+    /// Decodes a page of the `nanos` column into `nanos_indices`.
+    fn decode_nanos(&mut self, meta: &BlockMeta, page: &[u8], decompressor: &mut Decompressor) -> Result<()> {
+        let header = self.read_page(meta, page, decompressor)?;
+        check_header(&header, Encoding::RleDictionary, Some(self.rows.len()))?;
+        let (width, body) = self.body.split_first().ok_or_else(|| corrupt("nanos page", "empty page"))?;
+        if usize::from(*width) > NANOS_BIT_WIDTH {
+            return Err(corrupt("nanos page", format!("invalid bit width {width}")));
+        }
+
+        self.nanos_indices.clear();
+        hybrid::decode(body, u32::from(*width), self.rows.len(), &mut self.nanos_indices)
     }
 
     fn read_page(
@@ -331,12 +362,13 @@ impl TimestampPage {
         self.dictionary_range = 0..0;
         let header = self.read_page(meta, fetched.get(range.clone())?, decompressor)?;
         let count = header.num_values;
-        if !header.is_dictionary || count > 1 << NANOS_BIT_WIDTH || self.body.len() != count * 4 {
+        if !header.is_dictionary || count > MAX_NANOS_VALUES || self.body.len() != count * 4 {
             return Err(corrupt("nanos dictionary", "page size does not match the value count"));
         }
-        self.dictionary = [0; 1 << NANOS_BIT_WIDTH];
-        for (slot, v) in self.dictionary.iter_mut().zip(self.body.as_chunks::<4>().0) {
-            *slot = i64::from(i32::from_le_bytes(*v));
+
+        self.dictionary = [0; MAX_NANOS_VALUES];
+        for (slot, bytes) in self.dictionary.iter_mut().zip(self.body.as_chunks::<4>().0) {
+            *slot = i64::from(i32::from_le_bytes(*bytes));
         }
         self.dictionary_range = range.clone();
         Ok(())

@@ -12,27 +12,35 @@ const BLOCK_SIZE: usize = 128;
 const MINIBLOCKS_PER_BLOCK: usize = 4;
 const MINIBLOCK_SIZE: usize = BLOCK_SIZE / MINIBLOCKS_PER_BLOCK;
 
+/// Limits on the layouts that the decoder accepts.
+const MAX_BLOCK_SIZE: usize = 1 << 16;
+const MAX_MINIBLOCKS: usize = 256;
+
+/// A miniblock of 64-bit values, and room to load past its end.
+const PADDED_MINIBLOCK_BYTES: usize = MINIBLOCK_SIZE * size_of::<u64>() + 16;
+
 /// Appends the encoding of `values` to `out`. Arithmetic wraps, so any `i64` sequence can be encoded.
-pub(crate) fn encode(values: impl ExactSizeIterator<Item = i64>, out: &mut Vec<u8>) {
+pub(crate) fn encode(mut values: impl ExactSizeIterator<Item = i64>, out: &mut Vec<u8>) {
     put_varint(out, BLOCK_SIZE as u64);
     put_varint(out, MINIBLOCKS_PER_BLOCK as u64);
     put_varint(out, values.len() as u64);
-    let mut values = values;
     let mut previous = values.next().unwrap_or(0);
     put_varint(out, zigzag(previous));
+
     let mut deltas = [0i64; BLOCK_SIZE];
     loop {
-        let mut n = 0;
+        let mut count = 0;
         for (slot, value) in deltas.iter_mut().zip(values.by_ref()) {
             *slot = value.wrapping_sub(previous);
             previous = value;
-            n += 1;
+            count += 1;
         }
-        if n == 0 {
+        if count == 0 {
             return;
         }
-        encode_block(&mut deltas, n, out);
-        if n < BLOCK_SIZE {
+
+        encode_block(&mut deltas, count, out);
+        if count < BLOCK_SIZE {
             return;
         }
     }
@@ -44,18 +52,21 @@ pub(crate) fn max_encoded_lengths_size(count: u64) -> u64 {
     4 * count + count / 8 + 256
 }
 
-fn encode_block(deltas: &mut [i64; BLOCK_SIZE], n: usize, out: &mut Vec<u8>) {
-    let min_delta = deltas[..n].iter().copied().min().unwrap_or(0);
+fn encode_block(deltas: &mut [i64; BLOCK_SIZE], count: usize, out: &mut Vec<u8>) {
+    let min_delta = deltas[..count].iter().copied().min().unwrap_or(0);
     put_varint(out, zigzag(min_delta));
     // Pad the last miniblock with zero bits.
-    deltas[n..].fill(min_delta);
+    deltas[count..].fill(min_delta);
+
     let widths_offset = out.len();
     out.extend_from_slice(&[0; MINIBLOCKS_PER_BLOCK]);
-    for (i, miniblock) in deltas.chunks_exact(MINIBLOCK_SIZE).enumerate().take(n.div_ceil(MINIBLOCK_SIZE)) {
-        let bits = miniblock.iter().fold(0u64, |bits, d| bits | d.wrapping_sub(min_delta) as u64);
-        let width = 64 - bits.leading_zeros();
+    let miniblocks = deltas.chunks_exact(MINIBLOCK_SIZE).take(count.div_ceil(MINIBLOCK_SIZE));
+    for (i, miniblock) in miniblocks.enumerate() {
+        let relative = miniblock.iter().map(|delta| delta.wrapping_sub(min_delta) as u64);
+        let used_bits = relative.clone().fold(0, |bits, delta| bits | delta);
+        let width = u64::BITS - used_bits.leading_zeros();
         out[widths_offset + i] = width as u8;
-        pack(miniblock.iter().map(|d| d.wrapping_sub(min_delta) as u64), width, out);
+        pack(relative, width, out);
     }
 }
 
@@ -63,17 +74,18 @@ fn encode_block(deltas: &mut [i64; BLOCK_SIZE], n: usize, out: &mut Vec<u8>) {
 pub(crate) fn pack(values: impl Iterator<Item = u64>, width: u32, out: &mut Vec<u8>) {
     let mut word = 0u64;
     let mut used = 0u32;
-    for v in values {
-        word |= v << used;
+    for value in values {
+        word |= value << used;
         let end = used + width;
         if end >= 64 {
             out.extend_from_slice(&word.to_le_bytes());
-            word = if used == 0 { 0 } else { v >> (64 - used) };
+            word = if used == 0 { 0 } else { value >> (64 - used) };
             used = end - 64;
         } else {
             used = end;
         }
     }
+
     let rest = word.to_le_bytes();
     out.extend_from_slice(&rest[..used.div_ceil(8) as usize]);
 }
@@ -86,28 +98,20 @@ pub(crate) fn decode(bytes: &[u8], limit: usize, out: &mut Vec<i64>) -> Result<u
     let miniblocks = cursor.size()?;
     let count = cursor.size()?;
     let mut value = unzigzag(cursor.varint()?);
+
     if count > limit {
         return Err(corrupt("delta page", format!("expected at most {limit} values, got {count}")));
     }
-    if miniblocks == 0
-        || miniblocks > 256
-        || block_size % miniblocks != 0
-        || block_size / miniblocks % 32 != 0
-        || block_size == 0
-        || block_size > 1 << 16
-    {
-        return Err(corrupt(
-            "delta page",
-            format!("invalid block size {block_size} for {miniblocks} miniblocks"),
-        ));
-    }
+    check_layout(block_size, miniblocks)?;
     if count == 0 {
         return Ok(cursor.offset);
     }
+
     let miniblock_size = block_size / miniblocks;
     let mut unpacker = Unpacker::default();
     out.reserve(count);
     out.push(value);
+
     let mut remaining = count - 1;
     while remaining > 0 {
         let min_delta = unzigzag(cursor.varint()?);
@@ -119,41 +123,54 @@ pub(crate) fn decode(bytes: &[u8], limit: usize, out: &mut Vec<i64>) -> Result<u
             if width > 64 {
                 return Err(corrupt("delta page", format!("invalid bit width {width}")));
             }
+
             let packed = &cursor.bytes[cursor.offset..];
             cursor.take(miniblock_size / 8 * usize::from(width))?;
-            let n = remaining.min(miniblock_size);
-            unpacker.unpack(packed, u32::from(width), n, |deltas| {
+            let count = remaining.min(miniblock_size);
+            unpacker.unpack(packed, u32::from(width), count, |deltas| {
                 out.extend(deltas.iter().map(|delta| {
                     value = value.wrapping_add(min_delta).wrapping_add(*delta as i64);
                     value
                 }));
             });
-            remaining -= n;
+            remaining -= count;
         }
     }
     Ok(cursor.offset)
 }
 
+/// Checks that a block divides into miniblocks whose size is a multiple of 32, as the specification requires.
+fn check_layout(block_size: usize, miniblocks: usize) -> Result<()> {
+    let is_valid = (1..=MAX_MINIBLOCKS).contains(&miniblocks)
+        && (1..=MAX_BLOCK_SIZE).contains(&block_size)
+        && block_size.is_multiple_of(miniblocks * MINIBLOCK_SIZE);
+    if !is_valid {
+        let detail = format!("invalid block size {block_size} for {miniblocks} miniblocks");
+        return Err(corrupt("delta page", detail));
+    }
+    Ok(())
+}
+
 /// Decodes bit-packed values.
 pub(crate) struct Unpacker {
     /// Zero-padded copy of the end of the input, so that an 8-byte load is in bounds at every value.
-    bytes: [u8; 64 * MINIBLOCK_SIZE / 8 + 16],
+    bytes: [u8; PADDED_MINIBLOCK_BYTES],
     values: [u64; MINIBLOCK_SIZE],
 }
 
 impl Default for Unpacker {
     fn default() -> Self {
-        Self { bytes: [0; 64 * MINIBLOCK_SIZE / 8 + 16], values: [0; MINIBLOCK_SIZE] }
+        Self { bytes: [0; PADDED_MINIBLOCK_BYTES], values: [0; MINIBLOCK_SIZE] }
     }
 }
 
 impl Unpacker {
-    /// Passes the first `n` values of `width` bits in `packed` to `emit`, in batches of up to 32. Missing
+    /// Passes the first `count` values of `width` bits in `packed` to `emit`, in batches of up to 32. Missing
     /// bits are read as zeros. The fast path requires 8 bytes of input after a batch.
     #[inline]
-    pub(crate) fn unpack(&mut self, packed: &[u8], width: u32, n: usize, mut emit: impl FnMut(&[u64])) {
+    pub(crate) fn unpack(&mut self, packed: &[u8], width: u32, count: usize, mut emit: impl FnMut(&[u64])) {
         let size = width as usize * MINIBLOCK_SIZE / 8;
-        for i in 0..n.div_ceil(MINIBLOCK_SIZE) {
+        for i in 0..count.div_ceil(MINIBLOCK_SIZE) {
             let packed = &packed[(i * size).min(packed.len())..];
             if packed.len() >= size + 8 {
                 unpack_32(packed, width, &mut self.values);
@@ -163,7 +180,7 @@ impl Unpacker {
                 self.bytes[len..size + 8].fill(0);
                 unpack_32(&self.bytes, width, &mut self.values);
             }
-            emit(&self.values[..(n - i * MINIBLOCK_SIZE).min(MINIBLOCK_SIZE)]);
+            emit(&self.values[..(count - i * MINIBLOCK_SIZE).min(MINIBLOCK_SIZE)]);
         }
     }
 }
@@ -180,6 +197,7 @@ fn unpack_32(packed: &[u8], width: u32, values: &mut [u64; MINIBLOCK_SIZE]) {
             }
         }
     }
+
     macro_rules! dispatch {
         ($($width:literal)*) => {
             match width {
@@ -228,18 +246,15 @@ impl<'a> Cursor<'a> {
     }
 
     fn size(&mut self) -> Result<usize> {
-        let v = self.varint()?;
-        u32::try_from(v).map(|v| v as usize).map_err(|_| corrupt("delta page", format!("invalid size {v}")))
+        let size = self.varint()?;
+        let size = u32::try_from(size).map_err(|_| corrupt("delta page", format!("invalid size {size}")))?;
+        Ok(size as usize)
     }
 
-    fn take(&mut self, n: usize) -> Result<&'a [u8]> {
-        let s = self
-            .offset
-            .checked_add(n)
-            .and_then(|end| self.bytes.get(self.offset..end))
-            .ok_or_else(|| corrupt("delta page", "truncated"))?;
-        self.offset += n;
-        Ok(s)
+    fn take(&mut self, len: usize) -> Result<&'a [u8]> {
+        let taken = self.bytes[self.offset..].get(..len).ok_or_else(|| corrupt("delta page", "truncated"))?;
+        self.offset += len;
+        Ok(taken)
     }
 }
 

@@ -10,7 +10,20 @@ use super::error::{Error, Result};
 #[derive(Clone, Debug, Default)]
 pub struct FetchedBytes {
     /// Sorted by offset.
-    buffers: Vec<(u64, Bytes)>,
+    buffers: Vec<Buffer>,
+}
+
+/// Consecutive bytes of the file.
+#[derive(Clone, Debug)]
+struct Buffer {
+    offset: u64,
+    bytes: Bytes,
+}
+
+impl Buffer {
+    fn covers(&self, range: &Range<u64>) -> bool {
+        self.offset <= range.start && range.end <= self.offset + self.bytes.len() as u64
+    }
 }
 
 impl FetchedBytes {
@@ -21,18 +34,18 @@ impl FetchedBytes {
 
     /// Wraps a complete file.
     pub fn from_file(file: Bytes) -> Self {
-        Self { buffers: vec![(0, file)] }
+        Self { buffers: vec![Buffer { offset: 0, bytes: file }] }
     }
 
     /// Adds `bytes`, which start at file offset `offset`.
     pub fn insert(&mut self, offset: u64, bytes: Bytes) {
-        let index = self.buffers.partition_point(|(o, _)| *o < offset);
-        self.buffers.insert(index, (offset, bytes));
+        let index = self.buffers.partition_point(|buffer| buffer.offset < offset);
+        self.buffers.insert(index, Buffer { offset, bytes });
     }
 
     /// Returns the total size of the buffers in bytes.
     pub fn len(&self) -> usize {
-        self.buffers.iter().map(|(_, b)| b.len()).sum()
+        self.buffers.iter().map(|buffer| buffer.bytes.len()).sum()
     }
 
     /// Returns `true` if there are no buffers.
@@ -50,23 +63,19 @@ impl FetchedBytes {
     /// # Errors
     /// Returns [`Error::NotFetched`] if no single buffer contains the range.
     pub fn get(&self, range: Range<u64>) -> Result<&[u8]> {
-        let start = range.start;
-        let end = range.end;
-        self.find(&range).ok_or(Error::NotFetched { start, end })
+        self.find(&range).ok_or(Error::NotFetched { start: range.start, end: range.end })
     }
 
     /// Like [`Self::get`], but returns a reference-counted slice that can outlive `self`.
     pub(crate) fn get_bytes(&self, range: &Range<u64>) -> Option<Bytes> {
-        let contains =
-            |(offset, b): &&(u64, Bytes)| *offset <= range.start && range.end <= offset + b.len() as u64;
-        let (offset, bytes) = self.buffers.iter().find(contains)?;
+        let Buffer { offset, bytes } = self.buffers.iter().find(|buffer| buffer.covers(range))?;
         Some(bytes.slice((range.start - offset) as usize..(range.end - offset) as usize))
     }
 
     fn find(&self, range: &Range<u64>) -> Option<&[u8]> {
-        let index = self.buffers.partition_point(|(o, _)| *o <= range.start);
+        let index = self.buffers.partition_point(|buffer| buffer.offset <= range.start);
         // Buffers may overlap, so an earlier one may extend further than the nearest one.
-        self.buffers[..index].iter().rev().find_map(|(offset, bytes)| {
+        self.buffers[..index].iter().rev().find_map(|Buffer { offset, bytes }| {
             let end = range.end.checked_sub(*offset)?;
             bytes.get((range.start - offset) as usize..end as usize)
         })
@@ -83,18 +92,20 @@ pub(crate) fn sort_and_dedup(mut pages: Vec<Range<u64>>) -> Vec<Range<u64>> {
 /// Coalesces sorted page ranges into fewer, larger requests. Pages at most `max_gap` bytes apart are merged
 /// unless the request would exceed `max_bytes`. A page is never split.
 pub(crate) fn coalesce(pages: &[Range<u64>], max_gap: u64, max_bytes: u64) -> Vec<Range<u64>> {
-    let should_merge = |last: &Range<u64>, page: &Range<u64>| {
-        let is_near = page.start <= last.end.saturating_add(max_gap);
-        page.start < last.end || (is_near && page.end - last.start <= max_bytes)
-    };
     let mut requests: Vec<Range<u64>> = Vec::new();
     for page in pages {
         match requests.last_mut() {
-            Some(last) if should_merge(last, page) => last.end = last.end.max(page.end),
+            Some(last) if should_merge(last, page, max_gap, max_bytes) => last.end = last.end.max(page.end),
             _ => requests.push(page.clone()),
         }
     }
     requests
+}
+
+fn should_merge(request: &Range<u64>, page: &Range<u64>, max_gap: u64, max_bytes: u64) -> bool {
+    let overlaps = page.start < request.end;
+    let is_near = page.start <= request.end.saturating_add(max_gap);
+    overlaps || (is_near && page.end - request.start <= max_bytes)
 }
 
 #[cfg(test)]

@@ -1,11 +1,19 @@
 //! Writes the Parquet page index and footer.
 //!
-//! Numeric field IDs and enum values are those of `parquet.thrift` in the Parquet format specification.
+//! Field IDs and enum values are those of `parquet.thrift` in the Parquet format specification.
 //!
 //! Every block has the same *fixed columns*. They are followed by *value columns*: metadata slots and parsed
 //! fields. The footer also locates the *sections*, which are the indexes that Skald adds to the file.
 //! One of them, the *column directory*, is Skald's own list of the value columns.
 
+mod field_ids;
+
+use std::ops::Range;
+
+use self::field_ids::{
+    column_chunk, column_index, column_metadata, column_order, file_metadata, key_value, logical_type,
+    offset_index, page_location, row_group, schema_element, statistics, time_unit, timestamp_type,
+};
 use super::format::{
     Column, Encoding, KEY_PAGES, KEY_SECTIONS, KEY_VERSION, MAGIC, PageIndexCrc, PhysicalType, READ_COLUMNS,
     VERSION,
@@ -13,6 +21,8 @@ use super::format::{
 use super::sections::SectionDirectory;
 use super::thrift::{ElementType, ListWriter, Writer};
 
+const PARQUET_VERSION: i32 = 2;
+const BOUNDARY_UNORDERED: i32 = 0;
 const CODEC_UNCOMPRESSED: i32 = 0;
 const CODEC_ZSTD: i32 = 6;
 const CREATED_BY: &str = concat!("skald version ", env!("CARGO_PKG_VERSION"));
@@ -37,6 +47,18 @@ pub(crate) struct Bounds {
     pub(crate) is_exact: bool,
 }
 
+impl Bounds {
+    /// Returns the minimum of an `INT64` column.
+    pub(crate) fn min_i64(&self) -> i64 {
+        i64::from_le_bytes(self.min[..].try_into().unwrap_or_default())
+    }
+
+    /// Returns the maximum of an `INT64` column.
+    pub(crate) fn max_i64(&self) -> i64 {
+        i64::from_le_bytes(self.max[..].try_into().unwrap_or_default())
+    }
+}
+
 /// Footer and page index metadata of a column chunk.
 #[derive(Clone, Debug)]
 pub(crate) struct ColumnChunkMeta {
@@ -46,8 +68,15 @@ pub(crate) struct ColumnChunkMeta {
     pub(crate) compressed_size: u64,
     pub(crate) dictionary_offset: Option<u64>,
     pub(crate) pages: Vec<PageLocation>,
-    /// Statistics of the chunk and of each page. Omitted for columns that are not useful for pruning.
-    pub(crate) bounds: Option<(Bounds, Vec<Bounds>)>,
+    /// Omitted for columns that are not useful for pruning.
+    pub(crate) bounds: Option<ChunkBounds>,
+}
+
+/// The statistics of a column chunk and of each of its pages.
+#[derive(Clone, Debug)]
+pub(crate) struct ChunkBounds {
+    pub(crate) chunk: Bounds,
+    pub(crate) pages: Vec<Bounds>,
 }
 
 /// Footer and page index metadata of a row group.
@@ -85,8 +114,13 @@ pub(crate) struct ValueChunk {
 }
 
 impl ValueChunk {
-    fn end(&self) -> u64 {
-        self.dictionary_offset.unwrap_or(self.data_page_offset) + self.compressed_size
+    fn data_page(&self) -> PageLocation {
+        let end = self.dictionary_offset.unwrap_or(self.data_page_offset) + self.compressed_size;
+        PageLocation {
+            offset: self.data_page_offset,
+            size: (end - self.data_page_offset) as u32,
+            first_row: 0,
+        }
     }
 }
 
@@ -99,81 +133,113 @@ pub(crate) fn write(
     values: &[ValueColumn],
     sections: &SectionDirectory,
 ) {
-    let mut locations = Vec::new();
-    let chunks = || groups.iter().flat_map(|g| &g.chunks);
-    for chunk in chunks() {
-        let start = out.len();
-        if let Some((_, pages)) = &chunk.bounds {
-            write_column_index(out, pages);
-        }
-        let column_index = index_location(position, start, out.len());
-        locations.push(PageIndexLocation { column_index, offset_index: (0, 0) });
-    }
-    for (chunk, location) in chunks().zip(&mut locations) {
-        let start = out.len();
-        write_offset_index(out, &chunk.pages);
-        location.offset_index = index_location(position, start, out.len());
-    }
-    let mut value_locations = Vec::with_capacity(groups.len());
-    for group in 0..groups.len() {
-        let locations = values.iter().map(|column| {
-            let start = out.len();
-            let chunk = &column.chunks[group];
-            let size = (chunk.end() - chunk.data_page_offset) as u32;
-            write_offset_index(out, &[PageLocation { offset: chunk.data_page_offset, size, first_row: 0 }]);
-            index_location(position, start, out.len())
-        });
-        value_locations.push(locations.collect());
-    }
+    let locations = write_page_indexes(out, position, groups);
+    let offset_indexes = write_value_offset_indexes(out, position, groups.len(), values);
+    let values = ValueColumnSet { columns: values, offset_indexes };
+
     let start = out.len();
-    let values = ValueColumnSet { columns: values, offset_indexes: value_locations };
     write_file_metadata(out, groups, &locations, &values, sections);
     out.extend_from_slice(&((out.len() - start) as u32).to_le_bytes());
     out.extend_from_slice(MAGIC);
 }
 
-/// The value columns, with the offset and length of each offset index, by row group.
+/// The value columns, with the location of each offset index, by row group.
 struct ValueColumnSet<'a> {
     columns: &'a [ValueColumn],
-    offset_indexes: Vec<Vec<(i64, i32)>>,
+    offset_indexes: Vec<Vec<IndexLocation>>,
 }
 
-/// Offset and length of a column chunk's column index and offset index.
+/// The locations of the two indexes of a column chunk.
 struct PageIndexLocation {
-    column_index: (i64, i32),
-    offset_index: (i64, i32),
+    /// Empty if the chunk has no statistics.
+    column_index: IndexLocation,
+    offset_index: IndexLocation,
 }
 
-fn index_location(position: u64, start: usize, end: usize) -> (i64, i32) {
-    ((position + start as u64) as i64, (end - start) as i32)
+/// The byte range of a column index or an offset index in the file.
+#[derive(Clone, Copy)]
+struct IndexLocation {
+    offset: i64,
+    length: i32,
 }
 
-/// Writes a `ColumnIndex`: 1 `null_pages`, 2 `min_values`, 3 `max_values`, 4 `boundary_order`.
+impl IndexLocation {
+    /// Locates `range` of a buffer that starts at the file offset `position`.
+    fn new(position: u64, range: Range<usize>) -> Self {
+        Self { offset: (position + range.start as u64) as i64, length: range.len() as i32 }
+    }
+}
+
+/// Appends all column indexes of the fixed columns, and then all their offset indexes.
+fn write_page_indexes(out: &mut Vec<u8>, position: u64, groups: &[RowGroupMeta]) -> Vec<PageIndexLocation> {
+    let chunks = groups.iter().flat_map(|group| &group.chunks);
+
+    let mut column_indexes = Vec::new();
+    for chunk in chunks.clone() {
+        let start = out.len();
+        if let Some(bounds) = &chunk.bounds {
+            write_column_index(out, &bounds.pages);
+        }
+        column_indexes.push(IndexLocation::new(position, start..out.len()));
+    }
+
+    let mut locations = Vec::new();
+    for (chunk, column_index) in chunks.zip(column_indexes) {
+        let start = out.len();
+        write_offset_index(out, &chunk.pages);
+        let offset_index = IndexLocation::new(position, start..out.len());
+        locations.push(PageIndexLocation { column_index, offset_index });
+    }
+    locations
+}
+
+/// Appends the offset indexes of the value columns. Returns their locations by row group.
+fn write_value_offset_indexes(
+    out: &mut Vec<u8>,
+    position: u64,
+    group_count: usize,
+    columns: &[ValueColumn],
+) -> Vec<Vec<IndexLocation>> {
+    let mut groups = vec![Vec::new(); group_count];
+    for (group, locations) in groups.iter_mut().enumerate() {
+        for column in columns {
+            let start = out.len();
+            write_offset_index(out, &[column.chunks[group].data_page()]);
+            locations.push(IndexLocation::new(position, start..out.len()));
+        }
+    }
+    groups
+}
+
+/// Writes a `ColumnIndex`.
 fn write_column_index(out: &mut Vec<u8>, pages: &[Bounds]) {
-    Writer::write(out, |w| {
-        w.list(1, ElementType::Bool, pages.iter(), |i, _| i.bool(false));
-        w.list(2, ElementType::Binary, pages.iter(), |i, p| i.binary(&p.min));
-        w.list(3, ElementType::Binary, pages.iter(), |i, p| i.binary(&p.max));
-        // `boundary_order` is `UNORDERED`, because values are only sorted within a stream.
-        w.i32(4, 0);
+    Writer::write(out, |writer| {
+        writer.list(column_index::NULL_PAGES, ElementType::Bool, pages.iter(), |list, _| list.bool(false));
+        writer.list(column_index::MIN_VALUES, ElementType::Binary, pages.iter(), |list, page| {
+            list.binary(&page.min)
+        });
+        writer.list(column_index::MAX_VALUES, ElementType::Binary, pages.iter(), |list, page| {
+            list.binary(&page.max)
+        });
+        // Values are only sorted within a stream.
+        writer.i32(column_index::BOUNDARY_ORDER, BOUNDARY_UNORDERED);
     });
 }
 
 /// Writes an `OffsetIndex`, which is a list of `PageLocation`s.
 fn write_offset_index(out: &mut Vec<u8>, pages: &[PageLocation]) {
-    Writer::write(out, |w| {
-        w.list(1, ElementType::Struct, pages.iter(), |i, p| {
-            i.structure(|w| {
-                w.i64(1, p.offset as i64);
-                w.i32(2, p.size as i32);
-                w.i64(3, p.first_row as i64);
+    Writer::write(out, |writer| {
+        writer.list(offset_index::PAGE_LOCATIONS, ElementType::Struct, pages.iter(), |list, page| {
+            list.structure(|writer| {
+                writer.i64(page_location::OFFSET, page.offset as i64);
+                writer.i32(page_location::COMPRESSED_PAGE_SIZE, page.size as i32);
+                writer.i64(page_location::FIRST_ROW_INDEX, page.first_row as i64);
             });
         });
     });
 }
 
-/// Writes the `FileMetaData`: 1 `version`, 2 `schema`, 3 `num_rows`, 4 `row_groups`, 5 `key_value_metadata`,
-/// 6 `created_by`, 7 `column_orders`.
+/// Writes the `FileMetaData`.
 fn write_file_metadata(
     out: &mut Vec<u8>,
     groups: &[RowGroupMeta],
@@ -181,33 +247,47 @@ fn write_file_metadata(
     values: &ValueColumnSet<'_>,
     sections: &SectionDirectory,
 ) {
-    let columns = values.columns.len();
     let pairs = [
         (KEY_VERSION, VERSION.to_string()),
         (KEY_PAGES, page_index_crc(groups).to_string()),
         (KEY_SECTIONS, sections.to_string()),
     ];
     let mut locations = locations.iter();
-    Writer::write(out, |w| {
-        w.i32(1, 2);
-        w.list(2, ElementType::Struct, 0..SCHEMA.len() + columns, |i, n| match n {
-            0 => write_schema_element(i, "schema", &group("schema", None, 6 + columns as i32)),
-            _ if n < SCHEMA.len() => write_schema_element(i, SCHEMA[n].name, &SCHEMA[n]),
-            _ => write_schema_element(i, &values.columns[n - SCHEMA.len()].name, &VALUE),
-        });
-        w.i64(3, groups.iter().map(|g| g.num_rows as i64).sum());
-        w.list(4, ElementType::Struct, groups.iter().enumerate(), |i, (ordinal, g)| {
-            i.structure(|w| write_row_group(w, ordinal, g, &mut locations, values));
-        });
-        w.list(5, ElementType::Struct, pairs.iter(), |i, (key, value)| {
-            i.structure(|w| {
-                w.binary(1, key.as_bytes());
-                w.binary(2, value.as_bytes());
-            });
-        });
-        w.binary(6, CREATED_BY.as_bytes());
-        let column_order = |i: &mut ListWriter<'_>, _| i.structure(|w| w.structure(1, |_| {}));
-        w.list(7, ElementType::Struct, 0..Column::ALL.len() + columns, column_order);
+
+    Writer::write(out, |writer| {
+        writer.i32(file_metadata::VERSION, PARQUET_VERSION);
+        write_schema(writer, values.columns);
+        writer.i64(file_metadata::NUM_ROWS, groups.iter().map(|group| group.num_rows as i64).sum());
+        writer.list(
+            file_metadata::ROW_GROUPS,
+            ElementType::Struct,
+            groups.iter().enumerate(),
+            |list, (ordinal, group)| {
+                list.structure(|writer| write_row_group(writer, ordinal, group, &mut locations, values));
+            },
+        );
+        writer.list(
+            file_metadata::KEY_VALUE_METADATA,
+            ElementType::Struct,
+            pairs.iter(),
+            |list, (key, value)| {
+                list.structure(|writer| {
+                    writer.binary(key_value::KEY, key.as_bytes());
+                    writer.binary(key_value::VALUE, value.as_bytes());
+                });
+            },
+        );
+        writer.binary(file_metadata::CREATED_BY, CREATED_BY.as_bytes());
+
+        // Each column has the order that its type defines.
+        writer.list(
+            file_metadata::COLUMN_ORDERS,
+            ElementType::Struct,
+            0..Column::ALL.len() + values.columns.len(),
+            |list, _| {
+                list.structure(|writer| writer.structure(column_order::TYPE_ORDER, |_| {}));
+            },
+        );
     });
 }
 
@@ -215,68 +295,84 @@ fn write_file_metadata(
 /// no checksum for its page index. The reader computes it from the same values in the same order.
 fn page_index_crc(groups: &[RowGroupMeta]) -> u32 {
     let mut crc = PageIndexCrc::default();
-    let chunks = |column: Column| groups.iter().map(move |g| &g.chunks[column as usize]);
     for column in READ_COLUMNS {
         let mut group_first_row = 0;
-        for (chunk, group) in chunks(column).zip(groups) {
-            let pages = chunk.pages.iter();
-            pages.for_each(|p| crc.add_page(p.offset, p.size, (group_first_row + p.first_row) as u32));
+        for group in groups {
+            for page in &group.chunks[column as usize].pages {
+                crc.add_page(page.offset, page.size, (group_first_row + page.first_row) as u32);
+            }
             group_first_row += group.num_rows;
         }
     }
-    let read_u64 = |b: &[u8]| u64::from_le_bytes(b.try_into().unwrap_or_default());
-    for bounds in chunks(Column::Timestamp).filter_map(|c| c.bounds.as_ref()) {
-        bounds.1.iter().for_each(|b| crc.add_values(&[read_u64(&b.min), read_u64(&b.max)]));
+
+    for group in groups {
+        let Some(bounds) = &group.chunks[Column::Timestamp as usize].bounds else { continue };
+        for page in &bounds.pages {
+            crc.add_values(&[page.min_i64() as u64, page.max_i64() as u64]);
+        }
     }
-    for start in chunks(Column::Nanos).filter_map(|c| c.dictionary_offset) {
-        crc.add_values(&[start]);
+
+    for group in groups {
+        if let Some(offset) = group.chunks[Column::Nanos as usize].dictionary_offset {
+            crc.add_values(&[offset]);
+        }
     }
     crc.finish()
 }
 
-/// Writes a `RowGroup`: 1 `columns`, 2 `total_byte_size`, 3 `num_rows`, 5 `file_offset`, 6
-/// `total_compressed_size`, 7 `ordinal`. Each `ColumnChunk` has 2 the deprecated `file_offset`, 3
-/// `meta_data`, and the offset and length of its offset index (4, 5) and column index (6, 7).
+/// Writes a `RowGroup`.
 fn write_row_group<'a>(
-    w: &mut Writer<'_>,
+    writer: &mut Writer<'_>,
     ordinal: usize,
     group: &RowGroupMeta,
     locations: &mut impl Iterator<Item = &'a PageIndexLocation>,
     values: &ValueColumnSet<'_>,
 ) {
-    let value_chunks = values.columns.iter().map(|column| &column.chunks[ordinal]);
-    let sizes = group.chunks.iter().map(|c| (c.uncompressed_size, c.compressed_size));
-    let sizes = sizes.chain(value_chunks.map(|c| (c.uncompressed_size, c.compressed_size)));
-    let (uncompressed, compressed) = sizes.fold((0, 0), |sum, size| (sum.0 + size.0, sum.1 + size.1));
+    let mut uncompressed: u64 = group.chunks.iter().map(|chunk| chunk.uncompressed_size).sum();
+    let mut compressed: u64 = group.chunks.iter().map(|chunk| chunk.compressed_size).sum();
+    for column in values.columns {
+        uncompressed += column.chunks[ordinal].uncompressed_size;
+        compressed += column.chunks[ordinal].compressed_size;
+    }
     let first = group.chunks.iter().map(first_offset).min().unwrap_or(0);
-    let columns = group.chunks.len();
-    w.list(1, ElementType::Struct, 0..columns + values.columns.len(), |i, index| {
-        let Some(chunk) = group.chunks.get(index) else {
-            let column = &values.columns[index - columns];
-            let location = values.offset_indexes[ordinal][index - columns];
-            return i.structure(|w| {
-                write_value_chunk(w, &column.name, &column.chunks[ordinal], group.num_rows, location)
-            });
-        };
-        let location = locations.next();
-        i.structure(|w| {
-            w.i64(2, 0);
-            w.structure(3, |w| write_column_metadata(w, chunk));
-            if let Some(p) = location {
-                w.i64(4, p.offset_index.0);
-                w.i32(5, p.offset_index.1);
-                if p.column_index.1 > 0 {
-                    w.i64(6, p.column_index.0);
-                    w.i32(7, p.column_index.1);
-                }
+
+    let fixed_count = group.chunks.len();
+    writer.list(
+        row_group::COLUMNS,
+        ElementType::Struct,
+        0..fixed_count + values.columns.len(),
+        |list, index| {
+            if index < fixed_count {
+                list.structure(|writer| write_fixed_chunk(writer, &group.chunks[index], locations.next()));
+            } else {
+                let column = &values.columns[index - fixed_count];
+                let location = values.offset_indexes[ordinal][index - fixed_count];
+                list.structure(|writer| {
+                    write_value_chunk(writer, &column.name, &column.chunks[ordinal], group.num_rows, location)
+                });
             }
-        });
-    });
-    w.i64(2, uncompressed as i64);
-    w.i64(3, group.num_rows as i64);
-    w.i64(5, first as i64);
-    w.i64(6, compressed as i64);
-    w.i16(7, ordinal as i16);
+        },
+    );
+
+    writer.i64(row_group::TOTAL_BYTE_SIZE, uncompressed as i64);
+    writer.i64(row_group::NUM_ROWS, group.num_rows as i64);
+    writer.i64(row_group::FILE_OFFSET, first as i64);
+    writer.i64(row_group::TOTAL_COMPRESSED_SIZE, compressed as i64);
+    writer.i16(row_group::ORDINAL, ordinal as i16);
+}
+
+/// Writes a fixed column's `ColumnChunk`.
+fn write_fixed_chunk(writer: &mut Writer<'_>, chunk: &ColumnChunkMeta, location: Option<&PageIndexLocation>) {
+    writer.i64(column_chunk::DEPRECATED_FILE_OFFSET, 0);
+    writer.structure(column_chunk::META_DATA, |writer| write_column_metadata(writer, chunk));
+
+    let Some(PageIndexLocation { column_index, offset_index }) = location else { return };
+    writer.i64(column_chunk::OFFSET_INDEX_OFFSET, offset_index.offset);
+    writer.i32(column_chunk::OFFSET_INDEX_LENGTH, offset_index.length);
+    if column_index.length > 0 {
+        writer.i64(column_chunk::COLUMN_INDEX_OFFSET, column_index.offset);
+        writer.i32(column_chunk::COLUMN_INDEX_LENGTH, column_index.length);
+    }
 }
 
 /// The fields of Parquet's `ColumnMetaData` that fixed columns and value columns share.
@@ -293,29 +389,40 @@ struct ColumnMetaData<'a> {
 }
 
 impl ColumnMetaData<'_> {
-    fn write(&self, w: &mut Writer<'_>) {
-        w.i32(1, self.physical_type as i32);
-        w.list(2, ElementType::I32, self.encodings.iter(), |i, e| i.i32(*e as i32));
-        w.list(3, ElementType::Binary, self.path.iter(), |i, p| i.binary(p.as_bytes()));
-        w.i32(4, self.codec);
-        w.i64(5, self.num_values as i64);
-        w.i64(6, self.uncompressed_size as i64);
-        w.i64(7, self.compressed_size as i64);
-        w.i64(9, self.data_page_offset as i64);
+    fn write(&self, writer: &mut Writer<'_>) {
+        writer.i32(column_metadata::TYPE, self.physical_type as i32);
+        writer.list(column_metadata::ENCODINGS, ElementType::I32, self.encodings.iter(), |list, encoding| {
+            list.i32(*encoding as i32)
+        });
+        writer.list(column_metadata::PATH_IN_SCHEMA, ElementType::Binary, self.path.iter(), |list, part| {
+            list.binary(part.as_bytes())
+        });
+        writer.i32(column_metadata::CODEC, self.codec);
+        writer.i64(column_metadata::NUM_VALUES, self.num_values as i64);
+        writer.i64(column_metadata::TOTAL_UNCOMPRESSED_SIZE, self.uncompressed_size as i64);
+        writer.i64(column_metadata::TOTAL_COMPRESSED_SIZE, self.compressed_size as i64);
+        writer.i64(column_metadata::DATA_PAGE_OFFSET, self.data_page_offset as i64);
         if let Some(offset) = self.dictionary_offset {
-            w.i64(11, offset as i64);
+            writer.i64(column_metadata::DICTIONARY_PAGE_OFFSET, offset as i64);
         }
     }
 }
 
 /// Writes a value column's `ColumnChunk` struct. `location` is the offset and length of its offset index.
-fn write_value_chunk(w: &mut Writer<'_>, name: &str, chunk: &ValueChunk, rows: u64, location: (i64, i32)) {
+fn write_value_chunk(
+    writer: &mut Writer<'_>,
+    name: &str,
+    chunk: &ValueChunk,
+    rows: u64,
+    location: IndexLocation,
+) {
     let encodings: &[Encoding] = match chunk.dictionary_offset {
         Some(_) => &[Encoding::Plain, Encoding::RleDictionary, Encoding::Rle],
         None => &[Encoding::Plain, Encoding::Rle],
     };
-    w.i64(2, 0);
-    w.structure(3, |w| {
+
+    writer.i64(column_chunk::DEPRECATED_FILE_OFFSET, 0);
+    writer.structure(column_chunk::META_DATA, |writer| {
         let metadata = ColumnMetaData {
             physical_type: PhysicalType::ByteArray,
             encodings,
@@ -327,46 +434,48 @@ fn write_value_chunk(w: &mut Writer<'_>, name: &str, chunk: &ValueChunk, rows: u
             data_page_offset: chunk.data_page_offset,
             dictionary_offset: chunk.dictionary_offset,
         };
-        metadata.write(w);
-        // `statistics.null_count`
-        w.structure(12, |w| w.i64(3, (rows - chunk.non_null_count) as i64));
+        metadata.write(writer);
+        writer.structure(column_metadata::STATISTICS, |writer| {
+            writer.i64(statistics::NULL_COUNT, (rows - chunk.non_null_count) as i64)
+        });
     });
-    w.i64(4, location.0);
-    w.i32(5, location.1);
+    writer.i64(column_chunk::OFFSET_INDEX_OFFSET, location.offset);
+    writer.i32(column_chunk::OFFSET_INDEX_LENGTH, location.length);
 }
 
 fn first_offset(chunk: &ColumnChunkMeta) -> u64 {
     chunk.dictionary_offset.unwrap_or_else(|| chunk.pages.first().map_or(0, |p| p.offset))
 }
 
-fn write_column_metadata(w: &mut Writer<'_>, chunk: &ColumnChunkMeta) {
-    let c = chunk.column;
-    let mut encodings = match c {
+fn write_column_metadata(writer: &mut Writer<'_>, chunk: &ColumnChunkMeta) {
+    let column = chunk.column;
+    let mut encodings = match column {
         Column::Timestamp => vec![Encoding::DeltaBinaryPacked],
-        _ if c.has_dictionary() => vec![Encoding::Plain, Encoding::RleDictionary],
+        _ if column.has_dictionary() => vec![Encoding::Plain, Encoding::RleDictionary],
         _ => vec![Encoding::DeltaLengthByteArray],
     };
     encodings.push(Encoding::Rle);
+
     let metadata = ColumnMetaData {
-        physical_type: c.physical_type(),
+        physical_type: column.physical_type(),
         encodings: &encodings,
-        path: c.path(),
-        codec: if c.is_compressed(VERSION) { CODEC_ZSTD } else { CODEC_UNCOMPRESSED },
+        path: column.path(),
+        codec: if column.is_compressed(VERSION) { CODEC_ZSTD } else { CODEC_UNCOMPRESSED },
         num_values: chunk.num_values,
         uncompressed_size: chunk.uncompressed_size,
         compressed_size: chunk.compressed_size,
         data_page_offset: chunk.pages.first().map_or(0, |p| p.offset),
         dictionary_offset: chunk.dictionary_offset,
     };
-    metadata.write(w);
-    // `statistics`: the null count, the maximum, the minimum, and whether each is exact.
-    if let Some((bounds, _)) = &chunk.bounds {
-        w.structure(12, |w| {
-            w.i64(3, 0);
-            w.binary(5, &bounds.max);
-            w.binary(6, &bounds.min);
-            w.bool(7, bounds.is_exact);
-            w.bool(8, bounds.is_exact);
+    metadata.write(writer);
+
+    if let Some(ChunkBounds { chunk: bounds, .. }) = &chunk.bounds {
+        writer.structure(column_metadata::STATISTICS, |writer| {
+            writer.i64(statistics::NULL_COUNT, 0);
+            writer.binary(statistics::MAX_VALUE, &bounds.max);
+            writer.binary(statistics::MIN_VALUE, &bounds.min);
+            writer.bool(statistics::IS_MAX_VALUE_EXACT, bounds.is_exact);
+            writer.bool(statistics::IS_MIN_VALUE_EXACT, bounds.is_exact);
         });
     }
 }
@@ -374,15 +483,19 @@ fn write_column_metadata(w: &mut Writer<'_>, chunk: &ColumnChunkMeta) {
 /// An element of the flattened schema.
 struct SchemaElement {
     name: &'static str,
-    /// Physical type of a leaf: 1 is `INT32`, 2 `INT64`, 6 `BYTE_ARRAY`.
-    physical_type: Option<i32>,
-    /// 0 is `REQUIRED`, 1 `OPTIONAL`, 2 `REPEATED`. `None` for the root.
-    repetition: Option<i32>,
+    /// `None` for a group.
+    physical_type: Option<PhysicalType>,
+    /// `None` for the root.
+    repetition: Option<Repetition>,
     num_children: Option<i32>,
-    /// The deprecated `ConvertedType`, written alongside `LogicalType` for older readers. 0 is `UTF8`, 1
-    /// `MAP`, 10 `TIMESTAMP_MICROS`.
-    converted_type: Option<i32>,
     logical_type: Option<LogicalType>,
+}
+
+#[derive(Clone, Copy)]
+enum Repetition {
+    Required = 0,
+    Optional = 1,
+    Repeated = 2,
 }
 
 #[derive(Clone, Copy)]
@@ -392,76 +505,104 @@ enum LogicalType {
     TimestampMicros,
 }
 
-const fn leaf(name: &'static str, physical_type: i32) -> SchemaElement {
+impl LogicalType {
+    /// Returns the deprecated `ConvertedType`, which is written alongside for older readers.
+    fn converted_type(self) -> i32 {
+        match self {
+            Self::String => 0,
+            Self::Map => 1,
+            Self::TimestampMicros => 10,
+        }
+    }
+}
+
+const fn leaf(name: &'static str, physical_type: PhysicalType) -> SchemaElement {
     SchemaElement {
         name,
         physical_type: Some(physical_type),
-        repetition: Some(0),
+        repetition: Some(Repetition::Required),
         num_children: None,
-        converted_type: None,
         logical_type: None,
     }
 }
 
 const fn string(name: &'static str) -> SchemaElement {
-    SchemaElement { converted_type: Some(0), logical_type: Some(LogicalType::String), ..leaf(name, 6) }
+    SchemaElement { logical_type: Some(LogicalType::String), ..leaf(name, PhysicalType::ByteArray) }
 }
 
-const fn group(name: &'static str, repetition: Option<i32>, num_children: i32) -> SchemaElement {
-    SchemaElement { physical_type: None, repetition, num_children: Some(num_children), ..leaf(name, 0) }
+const fn group(name: &'static str, repetition: Option<Repetition>, num_children: i32) -> SchemaElement {
+    SchemaElement {
+        name,
+        physical_type: None,
+        repetition,
+        num_children: Some(num_children),
+        logical_type: None,
+    }
 }
 
 /// Template for a value column: an optional string.
-const VALUE: SchemaElement = SchemaElement { repetition: Some(1), ..string("column") };
+const VALUE: SchemaElement = SchemaElement { repetition: Some(Repetition::Optional), ..string("column") };
 
-/// The columns that every block has. Value columns follow them.
-const SCHEMA: [SchemaElement; 10] = [
-    group("schema", None, 6),
+/// The columns that every block has, flattened depth-first. Value columns follow them.
+const FIXED_SCHEMA: [SchemaElement; 9] = [
     SchemaElement {
-        converted_type: Some(10),
         logical_type: Some(LogicalType::TimestampMicros),
-        ..leaf("timestamp", 2)
+        ..leaf("timestamp", PhysicalType::Int64)
     },
-    leaf("nanos", 1),
-    leaf("stream_id", 2),
+    leaf("nanos", PhysicalType::Int32),
+    leaf("stream_id", PhysicalType::Int64),
     string("labels"),
     string("line"),
     SchemaElement {
-        converted_type: Some(1),
         logical_type: Some(LogicalType::Map),
-        ..group("metadata", Some(0), 1)
+        ..group("metadata", Some(Repetition::Required), 1)
     },
-    group("key_value", Some(2), 2),
+    group("key_value", Some(Repetition::Repeated), 2),
     string("key"),
     string("value"),
 ];
 
-fn write_schema_element(items: &mut ListWriter<'_>, name: &str, e: &SchemaElement) {
-    items.structure(|w| {
-        if let Some(v) = e.physical_type {
-            w.i32(1, v);
+/// The elements of [`FIXED_SCHEMA`] that are children of the root.
+const FIXED_TOP_LEVEL_COLUMNS: i32 = 6;
+
+/// Writes the `schema` field of the `FileMetaData`.
+fn write_schema(writer: &mut Writer<'_>, values: &[ValueColumn]) {
+    let root = group("schema", None, FIXED_TOP_LEVEL_COLUMNS + values.len() as i32);
+    let mut elements = vec![(root.name, &root)];
+    elements.extend(FIXED_SCHEMA.iter().map(|element| (element.name, element)));
+    elements.extend(values.iter().map(|column| (column.name.as_str(), &VALUE)));
+
+    writer.list(file_metadata::SCHEMA, ElementType::Struct, elements.into_iter(), |list, (name, element)| {
+        write_schema_element(list, name, element);
+    });
+}
+
+fn write_schema_element(list: &mut ListWriter<'_>, name: &str, element: &SchemaElement) {
+    list.structure(|writer| {
+        if let Some(physical_type) = element.physical_type {
+            writer.i32(schema_element::TYPE, physical_type as i32);
         }
-        if let Some(v) = e.repetition {
-            w.i32(3, v);
+        if let Some(repetition) = element.repetition {
+            writer.i32(schema_element::REPETITION_TYPE, repetition as i32);
         }
-        w.binary(4, name.as_bytes());
-        if let Some(v) = e.num_children {
-            w.i32(5, v);
+        writer.binary(schema_element::NAME, name.as_bytes());
+        if let Some(num_children) = element.num_children {
+            writer.i32(schema_element::NUM_CHILDREN, num_children);
         }
-        if let Some(v) = e.converted_type {
-            w.i32(6, v);
-        }
-        match e.logical_type {
-            Some(LogicalType::String) => w.structure(10, |w| w.structure(1, |_| {})),
-            Some(LogicalType::Map) => w.structure(10, |w| w.structure(2, |_| {})),
-            // `TIMESTAMP` with `isAdjustedToUTC` and the unit `MICROS`.
-            Some(LogicalType::TimestampMicros) => w.structure(10, |w| {
-                w.structure(8, |w| {
-                    w.bool(1, true);
-                    w.structure(2, |w| w.structure(2, |_| {}));
-                });
-            }),
-            None => {}
+        if let Some(logical) = element.logical_type {
+            writer.i32(schema_element::CONVERTED_TYPE, logical.converted_type());
+            writer.structure(schema_element::LOGICAL_TYPE, |writer| write_logical_type(writer, logical));
         }
     });
+}
+
+fn write_logical_type(writer: &mut Writer<'_>, logical: LogicalType) {
+    match logical {
+        LogicalType::String => writer.structure(logical_type::STRING, |_| {}),
+        LogicalType::Map => writer.structure(logical_type::MAP, |_| {}),
+        LogicalType::TimestampMicros => writer.structure(logical_type::TIMESTAMP, |writer| {
+            writer.bool(timestamp_type::IS_ADJUSTED_TO_UTC, true);
+            writer.structure(timestamp_type::UNIT, |unit| unit.structure(time_unit::MICROS, |_| {}));
+        }),
+    }
 }

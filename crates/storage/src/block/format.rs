@@ -53,6 +53,11 @@ pub const PUSHES: SectionKind = SectionKind { name: "pushes", version: 1 };
 
 /// The magic bytes at the start and end of a Parquet file.
 pub(crate) const MAGIC: &[u8; 4] = b"PAR1";
+/// A file ends with the length of its footer and the magic, four bytes each.
+pub(crate) const TRAILER_BYTES: u64 = 8;
+
+/// Splits a timestamp into [`Column::Timestamp`] and [`Column::Nanos`].
+pub(crate) const NANOS_PER_MICRO: i64 = 1000;
 
 /// Maximum number of rows in a block. Row indices are `u32`.
 pub(crate) const MAX_BLOCK_ROWS: u64 = u32::MAX as u64;
@@ -161,7 +166,9 @@ impl PageIndexCrc {
     }
 
     pub(crate) fn add_values(&mut self, values: &[u64]) {
-        values.iter().for_each(|v| self.0.update(&v.to_le_bytes()));
+        for value in values {
+            self.0.update(&value.to_le_bytes());
+        }
     }
 
     pub(crate) fn finish(self) -> u32 {

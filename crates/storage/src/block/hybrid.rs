@@ -8,6 +8,9 @@ use skald_model::varint::{get_varint, put_varint};
 use super::delta::{Unpacker, pack};
 use super::error::{Result, corrupt};
 
+/// The bit of a run's header that is set if the run is bit-packed.
+const BIT_PACKED: u64 = 1;
+
 /// Returns the bit width for values up to `max`.
 pub(crate) fn bit_width(max: u32) -> u32 {
     32 - max.leading_zeros()
@@ -21,9 +24,11 @@ pub(crate) fn encode_run(value: u32, n: usize, width: u32, out: &mut Vec<u8>) {
 
 /// Appends the first `n` bits of `words`, padded with zeros, as values of width 1.
 pub(crate) fn encode_bitmap(words: &[u64], n: usize, out: &mut Vec<u8>) {
-    put_varint(out, (n.div_ceil(8) as u64) << 1 | 1);
+    put_varint(out, (n.div_ceil(8) as u64) << 1 | BIT_PACKED);
     let end = out.len() + n.div_ceil(8);
-    words.iter().for_each(|word| out.extend_from_slice(&word.to_le_bytes()));
+    for word in words {
+        out.extend_from_slice(&word.to_le_bytes());
+    }
     out.resize(end, 0);
 }
 
@@ -33,8 +38,9 @@ pub(crate) fn encode(values: &[u32], width: u32, out: &mut Vec<u8>) {
     if values.iter().all(|v| v == first) {
         return encode_run(*first, values.len(), width, out);
     }
+
     let groups = values.len().div_ceil(8);
-    put_varint(out, (groups as u64) << 1 | 1);
+    put_varint(out, (groups as u64) << 1 | BIT_PACKED);
     let padding = groups * 8 - values.len();
     let padded = values.iter().copied().chain(std::iter::repeat_n(0, padding));
     pack(padded.map(u64::from), width, out);
@@ -69,7 +75,7 @@ impl Run {
             return None;
         }
 
-        if header & 1 == 0 {
+        if header & BIT_PACKED == 0 {
             let value = read_word(data.get(..width.div_ceil(8) as usize)?);
             return (len >= n).then_some(Self::Repeated(value));
         }
@@ -118,37 +124,62 @@ pub(crate) fn decode(bytes: &[u8], width: u32, n: usize, out: &mut Vec<u32>) -> 
     if width > 32 {
         return Err(corrupt("RLE data", format!("invalid bit width {width}")));
     }
+
     let end = out.len() + n;
     out.reserve(n);
     let mut rest = bytes;
     let mut unpacker = Unpacker::default();
+
     while out.len() < end {
         let (header, after) = get_varint(rest).ok_or_else(|| corrupt("RLE data", "truncated"))?;
         let len = usize::try_from(header >> 1).map_err(|_| corrupt("RLE data", "invalid run length"))?;
         let remaining = end - out.len();
-        if header & 1 == 0 {
-            let size = width.div_ceil(8) as usize;
-            let value = after.get(..size).ok_or_else(|| corrupt("RLE data", "truncated"))?;
-            let mut word = [0u8; 4];
-            word[..size].copy_from_slice(value);
-            if len == 0 {
-                return Err(corrupt("RLE data", "empty run"));
-            }
-            out.extend(std::iter::repeat_n(u32::from_le_bytes(word), len.min(remaining)));
-            rest = &after[size..];
+        let consumed = if header & BIT_PACKED == 0 {
+            decode_repeated(after, width, len.min(remaining), out)?
         } else {
-            // Some writers omit the padding of the last group.
-            let size = len.checked_mul(width as usize).filter(|_| len > 0);
-            let size = size.ok_or_else(|| corrupt("RLE data", "invalid run length"))?;
-            let values = len.saturating_mul(8).min(remaining);
-            if after.len() < (values * width as usize).div_ceil(8) {
-                return Err(corrupt("RLE data", "truncated"));
-            }
-            unpacker.unpack(after, width, values, |batch| out.extend(batch.iter().map(|v| *v as u32)));
-            rest = &after[size.min(after.len())..];
-        }
+            decode_packed(after, width, len, remaining, &mut unpacker, out)?
+        };
+        rest = &after[consumed..];
     }
     Ok(())
+}
+
+/// Appends `count` copies of the value at the start of `bytes`. Returns the number of bytes consumed.
+#[inline]
+fn decode_repeated(bytes: &[u8], width: u32, count: usize, out: &mut Vec<u32>) -> Result<usize> {
+    let size = width.div_ceil(8) as usize;
+    let value = bytes.get(..size).ok_or_else(|| corrupt("RLE data", "truncated"))?;
+    if count == 0 {
+        return Err(corrupt("RLE data", "empty run"));
+    }
+
+    out.extend(std::iter::repeat_n(read_word(value), count));
+    Ok(size)
+}
+
+/// Appends up to `limit` values from `groups` bit-packed groups of eight. Returns the number of bytes consumed.
+#[inline]
+fn decode_packed(
+    bytes: &[u8],
+    width: u32,
+    groups: usize,
+    limit: usize,
+    unpacker: &mut Unpacker,
+    out: &mut Vec<u32>,
+) -> Result<usize> {
+    let size = match groups.checked_mul(width as usize) {
+        Some(size) if groups > 0 => size,
+        _ => return Err(corrupt("RLE data", "invalid run length")),
+    };
+
+    // Some writers omit the padding of the last group.
+    let count = groups.saturating_mul(8).min(limit);
+    if bytes.len() < (count * width as usize).div_ceil(8) {
+        return Err(corrupt("RLE data", "truncated"));
+    }
+
+    unpacker.unpack(bytes, width, count, |batch| out.extend(batch.iter().map(|value| *value as u32)));
+    Ok(size.min(bytes.len()))
 }
 
 #[cfg(test)]

@@ -72,8 +72,11 @@ impl LabelSummary {
         if has_all_names && self.names().ne(other.names()) {
             return false;
         }
-        self.names()
-            .all(|name| self.values(name).zip(other.values(name)).is_none_or(|(own, other)| own.eq(other)))
+
+        self.names().all(|name| match (self.values(name), other.values(name)) {
+            (Some(own), Some(other)) => own.eq(other),
+            _ => true,
+        })
     }
 
     /// Returns the size of the heap allocations in bytes.
@@ -110,10 +113,8 @@ impl From<LabelSummary> for LabelMap {
         let mut map = Self::new();
         for label in &summary.labels {
             let name = &summary.text[widen(&label.name)];
-            map.insert(
-                name.to_owned(),
-                summary.values(name).map(|values| values.map(str::to_owned).collect()),
-            );
+            let values = summary.values(name).map(|values| values.map(str::to_owned).collect());
+            map.insert(name.to_owned(), values);
         }
         map
     }
@@ -139,10 +140,11 @@ fn fit_to_budget(map: &mut LabelMap) {
         true
     });
 
-    let mut lists: Vec<(usize, _)> = map
-        .values_mut()
-        .map(|list| (list.iter().flatten().map(|value| json_bytes(value)).sum(), list))
-        .collect();
+    let mut lists = Vec::with_capacity(map.len());
+    for list in map.values_mut() {
+        let bytes: usize = list.iter().flatten().map(|value| json_bytes(value)).sum();
+        lists.push((bytes, list));
+    }
     lists.sort_by_key(|(bytes, _)| *bytes);
     for (bytes, list) in lists {
         used += bytes;
@@ -158,8 +160,12 @@ fn fit_to_budget(map: &mut LabelMap) {
 
 /// Returns an upper bound on the size of `text` as a JSON string, followed by a comma.
 fn json_bytes(text: &str) -> usize {
+    /// The longest escape, `\u0000`, replaces one byte with six.
+    const ESCAPE_BYTES: usize = 5;
+    const QUOTES_AND_COMMA_BYTES: usize = 3;
+
     let escaped = text.bytes().filter(|byte| matches!(byte, ..0x20 | b'"' | b'\\')).count();
-    text.len() + 5 * escaped + 3
+    text.len() + ESCAPE_BYTES * escaped + QUOTES_AND_COMMA_BYTES
 }
 
 /// Collects the labels of a block's streams, in bounded memory.

@@ -45,6 +45,10 @@ pub static LINE_INDEXES: [&IndexKind; 2] = [&ids::ID_FILTER, &terms::TERM_INDEX]
 /// The maximum number of parts of an index. Each has entries in the section directory, and so in the Delta log.
 pub(crate) const MAX_INDEX_PARTS: usize = 24;
 
+/// The data of an index is loaded with its header up to this size; see [`IndexLocation::initial_ranges`].
+const MAX_LOCAL_PRELOAD_BYTES: u64 = 64 << 10;
+const MAX_REMOTE_PRELOAD_BYTES: u64 = 1 << 20;
+
 /// Returns the section kind for an index with several parts. It has its own version, because a reader that does
 /// not know about parts must not mistake the first one for the entire index.
 pub(crate) fn multipart(kind: SectionKind) -> SectionKind {
@@ -96,8 +100,14 @@ pub(crate) trait IndexBuilder: Send {
     /// Returns the approximate memory use in bytes.
     fn memory_bytes(&self) -> usize;
 
-    /// Returns the encoded header and data.
-    fn finish(self: Box<Self>) -> Result<(Vec<u8>, Vec<u8>)>;
+    fn finish(self: Box<Self>) -> Result<EncodedIndex>;
+}
+
+/// The sections of an index, or of one of its parts.
+pub(crate) struct EncodedIndex {
+    pub(crate) header: Vec<u8>,
+    /// Empty for a kind of index that has no data.
+    pub(crate) data: Vec<u8>,
 }
 
 /// A decoded index header.
@@ -149,11 +159,10 @@ struct PartLocation {
 impl IndexKind {
     /// Returns the location of this index, if the block has it.
     pub fn locate(&'static self, directory: &SectionDirectory) -> Option<IndexLocation> {
-        let sections = |kind| directory.get_all(kind).chain(directory.get_all(multipart(kind)));
-        let mut data_sections = self.data.map(sections);
+        let mut data_sections = self.data.map(|kind| part_sections(directory, kind));
 
         let mut parts = Vec::new();
-        for header in sections(self.header) {
+        for header in part_sections(directory, self.header) {
             let data = match &mut data_sections {
                 Some(sections) => Some(sections.next()?),
                 None => None,
@@ -168,10 +177,18 @@ impl IndexKind {
     }
 }
 
+/// Iterates over the sections of this kind, whether the index has one part or several.
+fn part_sections(directory: &SectionDirectory, kind: SectionKind) -> impl Iterator<Item = Section> {
+    directory.get_all(kind).chain(directory.get_all(multipart(kind)))
+}
+
 impl PartLocation {
     fn full_range(&self) -> Range<u64> {
         let header = self.header.byte_range();
-        self.data.map_or(header.start, |data| data.offset.min(header.start))..header.end
+        match self.data {
+            Some(data) => data.offset.min(header.start)..header.end,
+            None => header,
+        }
     }
 }
 
@@ -194,7 +211,7 @@ impl IndexLocation {
     /// Returns the byte ranges to load and cache. They include the data if that is small, which saves a request
     /// per lookup. The limit is higher for a remote store, where requests are slower.
     pub fn initial_ranges(&self, is_remote: bool) -> Vec<Range<u64>> {
-        let max_data_bytes = if is_remote { 1 << 20 } else { 64 << 10 };
+        let max_data_bytes = if is_remote { MAX_REMOTE_PRELOAD_BYTES } else { MAX_LOCAL_PRELOAD_BYTES };
         if self.data_bytes() > max_data_bytes { self.header_ranges() } else { self.full_ranges() }
     }
 

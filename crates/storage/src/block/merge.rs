@@ -140,11 +140,49 @@ impl MergeStats {
     }
 }
 
+/// Tracks the minimum and maximum stream ID, compared as signed integers like the `stream_id` column.
+#[derive(Clone, Copy, Default)]
+struct StreamIdBounds(Option<(i64, i64)>);
+
+impl StreamIdBounds {
+    fn add(&mut self, id: StreamId) {
+        let signed = id.0 as i64;
+        let (min, max) = self.0.unwrap_or((signed, signed));
+        self.0 = Some((min.min(signed), max.max(signed)));
+    }
+
+    /// Returns zeros if there was no stream.
+    fn min_max(self) -> (i64, i64) {
+        self.0.unwrap_or_default()
+    }
+}
+
 /// The sort key of a stream within a block.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct StreamKey {
     labels: Labels,
     id: StreamId,
+}
+
+/// The stream being written.
+struct CurrentStream {
+    key: StreamKey,
+    /// The runs that have rows for it.
+    active_runs: Vec<usize>,
+}
+
+/// The next row of a run. On equal timestamps, the older run sorts first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct NextRow {
+    timestamp: Timestamp,
+    run: usize,
+}
+
+impl NextRow {
+    /// Returns the last timestamp at which the rows of this run still sort before `other`.
+    fn last_timestamp_before(self, other: Self) -> Timestamp {
+        if self.run < other.run { other.timestamp } else { other.timestamp - 1 }
+    }
 }
 
 /// Reads the blocks of one sorted run, one at a time.
@@ -187,8 +225,7 @@ pub struct Merge {
     unpositioned: Vec<usize>,
     /// Min-heap of the other runs, keyed by their next stream.
     heap: BinaryHeap<Reverse<(StreamKey, usize)>>,
-    /// The stream being written, and the runs that have rows for it.
-    current: Option<(StreamKey, Vec<usize>)>,
+    current: Option<CurrentStream>,
     output: Output,
     stats: MergeStats,
 }
@@ -218,16 +255,14 @@ impl Rewriter for Merge {
     }
 
     fn supply_meta(&mut self, input: usize, meta: BlockMeta) {
-        let reader = self.readers.iter_mut().find(|s| s.blocks.front() == Some(&input));
-        if let (Some(reader), Some(stream_filter)) =
-            (reader, self.stream_filters.get_mut(input).and_then(Option::take))
-        {
+        let Some(stream_filter) = self.stream_filters.get_mut(input).and_then(Option::take) else { return };
+        if let Some(reader) = self.readers.iter_mut().find(|reader| reader.blocks.front() == Some(&input)) {
             reader.cursor = Some(Cursor::new(input, meta, stream_filter, &self.options));
         }
     }
 
     fn supply_bytes(&mut self, input: usize, bytes: FetchedBytes) {
-        let mut cursors = self.readers.iter_mut().filter_map(|s| s.cursor.as_mut());
+        let mut cursors = self.readers.iter_mut().filter_map(|reader| reader.cursor.as_mut());
         if let Some(cursor) = cursors.find(|c| c.input() == input) {
             cursor.set_fetched(bytes);
         }
@@ -241,6 +276,7 @@ impl Rewriter for Merge {
             if let Some(step) = self.refill_heap()? {
                 return Ok(step);
             }
+
             if self.current.is_some() {
                 if let Some(step) = self.merge_rows()? {
                     return Ok(step);
@@ -263,25 +299,27 @@ impl Merge {
         while let Some(&run) = self.unpositioned.last() {
             let reader = &mut self.readers[run];
             let Some(cursor) = &mut reader.cursor else {
-                match reader.blocks.front() {
-                    Some(&input) if self.stream_filters[input].is_some() => {
-                        return Ok(Some(MergeStep::Open { input }));
-                    }
-                    Some(&input) => return Err(Error::OutOfOrder(format!("duplicate input {input}"))),
-                    None => drop(self.unpositioned.pop()),
+                let Some(&input) = reader.blocks.front() else {
+                    self.unpositioned.pop();
+                    continue;
+                };
+                if self.stream_filters[input].is_none() {
+                    return Err(Error::OutOfOrder(format!("duplicate input {input}")));
                 }
-                continue;
+                return Ok(Some(MergeStep::Open { input }));
             };
+
             let Some(span) = cursor.current_span()? else {
                 reader.cursor = None;
                 reader.blocks.pop_front();
                 continue;
             };
+
             let key = StreamKey { labels: span.labels.clone(), id: span.id };
             self.unpositioned.pop();
             match &mut self.current {
                 // A stream may continue from one block of a run into the next.
-                Some((current, active_runs)) if *current == key => active_runs.push(run),
+                Some(current) if current.key == key => current.active_runs.push(run),
                 _ => self.heap.push(Reverse((key, run))),
             }
         }
@@ -292,23 +330,25 @@ impl Merge {
     fn start_next_stream(&mut self) -> bool {
         let Some(Reverse((key, run))) = self.heap.pop() else { return false };
         let mut active_runs = vec![run];
-        while let Some(Reverse((next, _))) = self.heap.peek()
+        while let Some(Reverse((next, run))) = self.heap.peek()
             && *next == key
         {
-            active_runs.extend(self.heap.pop().map(|Reverse((_, run))| run));
+            active_runs.push(*run);
+            self.heap.pop();
         }
 
         let cursors = active_runs.iter().filter_map(|run| self.readers[*run].cursor.as_ref());
         self.output.start_stream(key.labels.clone(), key.id, cursors.map(Cursor::span_rows).sum());
-        self.current = Some((key, active_runs));
+        self.current = Some(CurrentStream { key, active_runs });
         true
     }
 
     /// Writes the current stream's rows from the run with the earliest row, until another has an earlier one.
     fn merge_rows(&mut self) -> Result<Option<MergeStep>> {
-        let Some((_, active_runs)) = &mut self.current else { return Ok(None) };
-        let mut min_row: Option<(Timestamp, usize)> = None;
-        let mut runner_up: Option<(Timestamp, usize)> = None;
+        let Some(CurrentStream { active_runs, .. }) = &mut self.current else { return Ok(None) };
+
+        let mut earliest: Option<NextRow> = None;
+        let mut runner_up: Option<NextRow> = None;
         for i in 0..active_runs.len() {
             let run = active_runs[i];
             let Some(cursor) = &mut self.readers[run].cursor else { continue };
@@ -323,29 +363,25 @@ impl Merge {
                     self.unpositioned.push(run);
                     return Ok(None);
                 }
-                Position::At(ts) => {
-                    let next_row = Some((ts, run));
-                    if min_row.is_none_or(|f| next_row < Some(f)) {
-                        runner_up = min_row;
-                        min_row = next_row;
-                    } else if runner_up.is_none_or(|s| next_row < Some(s)) {
-                        runner_up = next_row;
+                Position::At(timestamp) => {
+                    let row = NextRow { timestamp, run };
+                    if earliest.is_none_or(|earliest| row < earliest) {
+                        runner_up = earliest.replace(row);
+                    } else if runner_up.is_none_or(|runner_up| row < runner_up) {
+                        runner_up = Some(row);
                     }
                 }
             }
         }
-        let Some((_, run)) = min_row else {
+
+        let Some(earliest) = earliest else {
             self.current = None;
             return Ok(None);
         };
-        // On equal timestamps, the older run comes first.
-        let max_ts = match runner_up {
-            None => Timestamp::MAX,
-            Some((ts, other)) if run < other => ts,
-            Some((ts, _)) => ts - 1,
-        };
-        let Some(cursor) = &mut self.readers[run].cursor else { return Ok(None) };
-        cursor.emit_rows(max_ts, &mut self.output, &mut self.stats)?;
+        let max_ts = runner_up.map_or(Timestamp::MAX, |runner_up| earliest.last_timestamp_before(runner_up));
+        if let Some(cursor) = &mut self.readers[earliest.run].cursor {
+            cursor.emit_rows(max_ts, &mut self.output, &mut self.stats)?;
+        }
         Ok(None)
     }
 }

@@ -9,23 +9,24 @@
 //! and the `nanos` column has the remaining nanoseconds.
 
 use std::collections::BTreeMap;
-use std::ops::Range;
+use std::ops::{Range, RangeInclusive};
 
 use bytes::Bytes;
 use parquet::DecodeResult;
 use parquet::basic::Compression;
 use parquet::file::metadata::{
-    PageIndexPolicy, ParquetMetaData, ParquetMetaDataPushDecoder, ParquetMetaDataReader,
+    PageIndexPolicy, ParquetMetaData, ParquetMetaDataPushDecoder, ParquetMetaDataReader, RowGroupMetaData,
 };
 use parquet::file::page_index::column_index::ColumnIndexMetaData;
-use skald_model::{ColumnSource, TimeRange, Timestamp};
+use parquet::file::page_index::offset_index::{OffsetIndexMetaData, PageLocation};
+use skald_model::{ColumnSource, TimeRange};
 
 use super::columns::{ColumnDirectory, ColumnEntry, FIELD_PREFIX, RowGroupColumns};
 use super::error::{Error, Result, corrupt};
 use super::fetched::FetchedBytes;
 use super::format::{
-    COLUMNS, Column, KEY_PAGES, KEY_SECTIONS, KEY_VERSION, MAGIC, METADATA_SIZES, PageIndexCrc, ROLLUP,
-    STREAMS, VERSION, check_version,
+    COLUMNS, Column, KEY_PAGES, KEY_SECTIONS, KEY_VERSION, MAGIC, METADATA_SIZES, NANOS_PER_MICRO,
+    PageIndexCrc, READ_COLUMNS, ROLLUP, STREAMS, TRAILER_BYTES, VERSION, check_version,
 };
 use super::line_index::{LINE_INDEXES, LineIndexKeys, LoadedIndex, PageProbe, PageSet};
 use super::row_groups::{RowGroupLayout, row_group_layouts};
@@ -34,6 +35,10 @@ use super::stream_index::StreamIndex;
 
 /// Number of bytes to prefetch from the end of a file whose tail offset is unknown.
 pub const TAIL_SIZE_HINT: u64 = 1 << 20;
+/// Even an empty file has the leading magic and the trailer.
+const MIN_FILE_BYTES: u64 = MAGIC.len() as u64 + TRAILER_BYTES;
+/// A larger dictionary page of the `nanos` column is corrupt.
+const MAX_NANOS_DICTIONARY_BYTES: u64 = 1 << 20;
 
 /// The parsed footer, page index and stream index of a block. Immutable, so it can be shared and cached.
 #[derive(Debug)]
@@ -70,12 +75,19 @@ pub(crate) struct RowGroup {
     pub(crate) nanos_dictionary: Range<u64>,
 }
 
+/// The inclusive bounds of the timestamps in a page.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct TimeBounds {
+    pub(crate) min: i64,
+    pub(crate) max: i64,
+}
+
 /// Page locations of the columns that queries read.
 #[derive(Debug, Default)]
 pub(crate) struct ColumnPages {
     pub(crate) timestamp: PageLocations,
     /// Min and max of each timestamp page, in microseconds.
-    pub(crate) timestamp_bounds: Vec<(i64, i64)>,
+    pub(crate) timestamp_bounds: Vec<TimeBounds>,
     pub(crate) nanos: PageLocations,
     pub(crate) line: PageLocations,
     pub(crate) metadata_key: PageLocations,
@@ -97,17 +109,30 @@ impl ColumnPages {
         [&self.timestamp, &self.nanos, &self.line, &self.metadata_key, &self.metadata_value]
     }
 
+    fn columns_mut(&mut self) -> [&mut PageLocations; 5] {
+        [
+            &mut self.timestamp,
+            &mut self.nanos,
+            &mut self.line,
+            &mut self.metadata_key,
+            &mut self.metadata_value,
+        ]
+    }
+
     /// Returns the inclusive bounds of a timestamp page in nanoseconds. The upper bound is rounded up to the
     /// end of its microsecond.
-    pub(crate) fn time_bounds(&self, page: usize) -> (Timestamp, Timestamp) {
-        let (min, max) = self.timestamp_bounds[page];
-        (min.saturating_mul(1000), max.saturating_mul(1000).saturating_add(999))
+    pub(crate) fn time_bounds(&self, page: usize) -> TimeBounds {
+        let micros = self.timestamp_bounds[page];
+        TimeBounds {
+            min: micros.min.saturating_mul(NANOS_PER_MICRO),
+            max: micros.max.saturating_mul(NANOS_PER_MICRO).saturating_add(NANOS_PER_MICRO - 1),
+        }
     }
 
     /// Returns the subranges of `rows` whose timestamp pages overlap `range`.
     pub(crate) fn prune_by_time(&self, rows: &Range<u32>, range: TimeRange) -> Vec<Range<u32>> {
         self.timestamp.filter_rows(rows, |page| {
-            let (min, max) = self.time_bounds(page);
+            let TimeBounds { min, max } = self.time_bounds(page);
             range.overlaps(min, max)
         })
     }
@@ -133,6 +158,11 @@ impl PageLocations {
         self.rows.partition_point(|first| *first <= row) - 1
     }
 
+    /// Returns the pages that contain `rows`, which must not be empty.
+    pub(crate) fn pages_for_rows(&self, rows: &Range<u32>) -> RangeInclusive<usize> {
+        self.page_for_row(rows.start)..=self.page_for_row(rows.end - 1)
+    }
+
     /// Splits `rows` at page boundaries, and returns each part with its page.
     pub(crate) fn split(&self, rows: &Range<u32>) -> impl Iterator<Item = (usize, Range<u32>)> {
         let first = if rows.is_empty() { self.len() } else { self.page_for_row(rows.start) };
@@ -154,6 +184,23 @@ impl PageLocations {
             }
         }
         out
+    }
+
+    /// Adds a page of the row group with `group_rows`. It must end before the tail.
+    fn push(&mut self, location: &PageLocation, group_rows: &Range<u32>, tail_offset: u64) -> Result<()> {
+        if let Ok(offset) = u64::try_from(location.offset)
+            && let Ok(size) = u32::try_from(location.compressed_page_size)
+            && let Ok(row) = u32::try_from(location.first_row_index)
+            && size > 0
+            && offset + u64::from(size) <= tail_offset
+            && (row as usize) < group_rows.len()
+        {
+            self.offsets.push(offset);
+            self.sizes.push(size);
+            self.rows.push(group_rows.start + row);
+            return Ok(());
+        }
+        Err(corrupt("page index", "page location is out of bounds"))
     }
 
     fn memory_bytes(&self) -> usize {
@@ -185,20 +232,22 @@ impl BlockMeta {
 
     /// Parses the metadata needed to copy row groups, including the line indexes, unless they exceed
     /// `max_index_bytes`.
+    ///
+    /// # Errors
+    /// Same as [`Self::parse_fetched`].
     pub fn parse_for_copy(fetched: &FetchedBytes, file_size: u64, max_index_bytes: u64) -> Result<Self> {
         Self::read(&Tail { fetched: fetched.clone(), file_size }, LoadMode::Copy(max_index_bytes))
     }
 
     fn read(tail: &Tail, mode: LoadMode) -> Result<Self> {
         let metadata = tail.footer()?;
-        let footer_value = |key: &str| {
-            let pairs = metadata.file_metadata().key_value_metadata()?;
-            pairs.iter().find(|p| p.key == key).and_then(|p| p.value.as_deref())
-        };
-        let version = footer_value(KEY_VERSION).ok_or(Error::Foreign("footer has no format version"))?;
+        let version =
+            footer_value(&metadata, KEY_VERSION).ok_or(Error::Foreign("footer has no format version"))?;
         let version = check_version(version)?;
-        let pages_crc = footer_value(KEY_PAGES).and_then(|crc| crc.parse::<u32>().ok());
-        let sections = SectionDirectory::from(footer_value(KEY_SECTIONS).unwrap_or_default().to_owned());
+        let pages_crc = footer_value(&metadata, KEY_PAGES).and_then(|crc| crc.parse::<u32>().ok());
+        let sections = footer_value(&metadata, KEY_SECTIONS).unwrap_or_default();
+        let sections = SectionDirectory::from(sections.to_owned());
+
         let streams_section = sections.get(STREAMS).ok_or_else(|| corrupt("footer", "no stream index"))?;
         let tail_offset = streams_section.offset;
         let mut streams = StreamIndex::open(tail.section(streams_section, STREAMS)?)?;
@@ -209,52 +258,42 @@ impl BlockMeta {
         let columns = tail.section(columns, COLUMNS)?;
 
         let metadata = tail.with_page_index(metadata)?;
-        let (pages, row_groups) = read_page_locations(&metadata, version, tail_offset)?;
-        if pages_crc != Some(page_index_crc(&pages, &row_groups)) {
-            return Err(corrupt("page index", "checksum mismatch"));
-        }
-        let rows = pages.timestamp.rows.last().copied().unwrap_or(0);
-        let indexed_rows = streams.totals().rows;
-        if u64::from(rows) != indexed_rows {
-            return Err(corrupt(
-                "footer",
-                format!("row count is {rows}, but the stream index has {indexed_rows}"),
-            ));
-        }
-        let line_offset =
-            |g: &RowGroup| pages.line.offsets.get(pages.line.page_for_row(g.first_row)).copied().unwrap_or(0);
-        let columns = ColumnDirectory::open(columns, row_groups.iter().map(line_offset).collect())?;
-        let schema = metadata.file_metadata().schema_descr().columns().iter();
-        let exposed_fields =
-            schema.filter_map(|c| c.name().strip_prefix(FIELD_PREFIX)).map(str::to_owned).collect();
+        let layout = PageLayout::read(&metadata, version, tail_offset)?;
+        layout.verify(pages_crc, streams.totals().rows)?;
 
-        let mut line_indexes = Vec::new();
-        let mut layouts = Vec::new();
-        if let LoadMode::Copy(max_index_bytes) = mode {
-            line_indexes = tail.line_indexes(&sections, max_index_bytes)?;
-            if line_indexes.iter().any(|index| index.pages() != pages.line.len()) {
-                return Err(corrupt("line index", "page count does not match the page index"));
-            }
-            // The row groups of another version cannot be copied.
-            layouts = if version == VERSION {
-                row_group_layouts(&metadata, &columns, tail_offset)
-            } else {
-                vec![None; row_groups.len()]
-            };
-        }
-        Ok(Self {
+        let mut meta = Self {
             file_size: tail.file_size,
             tail_offset,
             version,
             sections,
             streams,
-            columns,
-            exposed_fields,
-            line_indexes,
-            pages,
-            row_groups,
-            row_group_layouts: layouts,
-        })
+            columns: ColumnDirectory::open(columns, layout.line_offsets())?,
+            exposed_fields: exposed_fields(&metadata),
+            line_indexes: Vec::new(),
+            pages: layout.pages,
+            row_groups: layout.row_groups,
+            row_group_layouts: Vec::new(),
+        };
+        if let LoadMode::Copy(max_index_bytes) = mode {
+            meta.load_for_copy(tail, &metadata, max_index_bytes)?;
+        }
+        Ok(meta)
+    }
+
+    /// Loads the line indexes and the row group layouts.
+    fn load_for_copy(&mut self, tail: &Tail, metadata: &ParquetMetaData, max_index_bytes: u64) -> Result<()> {
+        self.line_indexes = tail.line_indexes(&self.sections, max_index_bytes)?;
+        if self.line_indexes.iter().any(|index| index.pages() != self.line_pages()) {
+            return Err(corrupt("line index", "page count does not match the page index"));
+        }
+
+        // The row groups of another version cannot be copied.
+        self.row_group_layouts = if self.version == VERSION {
+            row_group_layouts(metadata, &self.columns, self.tail_offset)
+        } else {
+            vec![None; self.row_groups.len()]
+        };
+        Ok(())
     }
 
     /// Returns the file size in bytes.
@@ -336,7 +375,9 @@ impl BlockMeta {
     /// Returns the pages that may match `keys` according to the loaded line indexes, or `None` for all pages.
     pub(crate) fn probe(&self, keys: &LineIndexKeys) -> Option<PageSet> {
         let mut probe = PageProbe::new(keys);
-        self.line_indexes.iter().for_each(|index| probe.apply(keys, index, &FetchedBytes::new()));
+        for index in &self.line_indexes {
+            probe.apply(keys, index, &FetchedBytes::new());
+        }
         probe.pages()
     }
 
@@ -353,8 +394,8 @@ impl BlockMeta {
     /// Returns an upper bound on memory use in bytes, for cache accounting.
     pub fn memory_bytes(&self) -> usize {
         size_of::<Self>()
-            + self.pages.columns().iter().map(|p| p.memory_bytes()).sum::<usize>()
-            + self.pages.timestamp_bounds.capacity() * 16
+            + self.pages.columns().iter().map(|column| column.memory_bytes()).sum::<usize>()
+            + self.pages.timestamp_bounds.capacity() * size_of::<TimeBounds>()
             + self.row_groups.capacity() * size_of::<RowGroup>()
             + self.streams.memory_bytes()
             + self.columns.memory_bytes()
@@ -362,15 +403,23 @@ impl BlockMeta {
 
     /// Returns the byte ranges that queries fetch from a bucket, apart from the tail.
     pub(crate) fn page_ranges(&self) -> Vec<Range<u64>> {
-        let pages =
-            self.pages.columns().into_iter().flat_map(|p| (0..p.len()).map(|page| p.byte_range(page)));
-        let dictionaries = self.row_groups.iter().map(|g| g.nanos_dictionary.clone());
-        let groups = (0..self.row_groups.len()).filter_map(|group| self.row_group_columns(group).ok());
-        let columns = groups.flat_map(RowGroupColumns::stored).map(|entry| entry.range.clone());
-        let indexes = LINE_INDEXES.iter().filter_map(|kind| kind.locate(&self.sections));
-        let indexes = indexes.flat_map(|index| index.initial_ranges(true));
-        let rollup = self.sections.get(ROLLUP).map(Section::byte_range);
-        pages.chain(dictionaries).chain(columns).chain(indexes).chain(rollup).collect()
+        let mut ranges = Vec::new();
+        for column in self.pages.columns() {
+            ranges.extend((0..column.len()).map(|page| column.byte_range(page)));
+        }
+        ranges.extend(self.row_groups.iter().map(|group| group.nanos_dictionary.clone()));
+
+        for group in 0..self.row_groups.len() {
+            if let Ok(columns) = self.row_group_columns(group) {
+                ranges.extend(columns.stored().map(|entry| entry.range.clone()));
+            }
+        }
+
+        for index in LINE_INDEXES.iter().filter_map(|kind| kind.locate(&self.sections)) {
+            ranges.extend(index.initial_ranges(true));
+        }
+        ranges.extend(self.sections.get(ROLLUP).map(Section::byte_range));
+        ranges
     }
 
     /// Returns the rows of a row group.
@@ -388,6 +437,17 @@ impl BlockMeta {
     }
 }
 
+/// Looks up `key` in the key-value metadata of the footer.
+fn footer_value<'a>(metadata: &'a ParquetMetaData, key: &str) -> Option<&'a str> {
+    let pairs = metadata.file_metadata().key_value_metadata()?;
+    pairs.iter().find(|pair| pair.key == key)?.value.as_deref()
+}
+
+fn exposed_fields(metadata: &ParquetMetaData) -> Vec<String> {
+    let columns = metadata.file_metadata().schema_descr().columns();
+    columns.iter().filter_map(|column| column.name().strip_prefix(FIELD_PREFIX)).map(str::to_owned).collect()
+}
+
 /// Bounds-checked access to the fetched parts of a file's tail.
 struct Tail {
     fetched: FetchedBytes,
@@ -397,8 +457,7 @@ struct Tail {
 impl Tail {
     fn new(bytes: &Bytes, file_size: u64) -> Result<Self> {
         let len = bytes.len() as u64;
-        // Even an empty file has two magics and the footer length, four bytes each.
-        if len > file_size || file_size < 12 {
+        if len > file_size || file_size < MIN_FILE_BYTES {
             return Err(corrupt("file", format!("invalid size {file_size} for a tail of {len} bytes")));
         }
         let mut fetched = FetchedBytes::new();
@@ -410,24 +469,25 @@ impl Tail {
         if range.start > range.end || range.end > self.file_size {
             return Err(corrupt(what, format!("invalid range {range:?} for file size {}", self.file_size)));
         }
-        let start = range.start;
-        let end = range.end;
-        self.fetched.get_bytes(&range).ok_or(Error::NotFetched { start, end })
+        self.fetched.get_bytes(&range).ok_or(Error::NotFetched { start: range.start, end: range.end })
     }
 
     fn footer(&self) -> Result<ParquetMetaData> {
-        if self.file_size < 12 {
+        if self.file_size < MIN_FILE_BYTES {
             return Err(corrupt("file", format!("{} bytes is too short for a Parquet file", self.file_size)));
         }
-        let end = self.slice(self.file_size - 8..self.file_size, "footer")?;
-        if end[4..] != MAGIC[..] {
+
+        let trailer_start = self.file_size - TRAILER_BYTES;
+        let trailer = self.slice(trailer_start..self.file_size, "footer")?;
+        if !trailer.ends_with(MAGIC) {
             return Err(corrupt("file", "missing Parquet magic at the end"));
         }
-        let len = u64::from(u32::from_le_bytes([end[0], end[1], end[2], end[3]]));
-        if len + 12 > self.file_size {
+
+        let len = u64::from(u32::from_le_bytes([trailer[0], trailer[1], trailer[2], trailer[3]]));
+        if len + MIN_FILE_BYTES > self.file_size {
             return Err(corrupt("footer", format!("invalid length {len} for file size {}", self.file_size)));
         }
-        let footer = self.slice(self.file_size - 8 - len..self.file_size - 8, "footer")?;
+        let footer = self.slice(trailer_start - len..trailer_start, "footer")?;
         Ok(ParquetMetaDataReader::decode_metadata(&footer)?)
     }
 
@@ -438,20 +498,22 @@ impl Tail {
 
     /// Loads all line indexes with their data, or none if they exceed `max_bytes`.
     fn line_indexes(&self, sections: &SectionDirectory, max_bytes: u64) -> Result<Vec<LoadedIndex>> {
-        let indexes = || LINE_INDEXES.iter().filter_map(|kind| kind.locate(sections));
-        let ranges = super::sort_and_dedup(indexes().flat_map(|index| index.full_ranges()).collect());
+        let indexes: Vec<_> = LINE_INDEXES.iter().filter_map(|kind| kind.locate(sections)).collect();
+        let ranges = super::sort_and_dedup(indexes.iter().flat_map(|index| index.full_ranges()).collect());
         if ranges.iter().map(|range| range.end - range.start).sum::<u64>() > max_bytes {
             return Ok(Vec::new());
         }
+
         for range in super::coalesce(&ranges, 0, u64::MAX) {
             self.slice(range, "line index")?;
         }
-        indexes().map(|index| index.load(&self.fetched)).collect()
+        indexes.iter().map(|index| index.load(&self.fetched)).collect()
     }
 
     fn with_page_index(&self, metadata: ParquetMetaData) -> Result<ParquetMetaData> {
         let mut decoder = ParquetMetaDataPushDecoder::try_new_with_metadata(self.file_size, metadata)?
             .with_page_index_policy(PageIndexPolicy::Optional);
+
         // The decoder should request a single range. The bound guards against a decoder bug.
         for _ in 0..3 {
             match decoder.try_decode()? {
@@ -468,70 +530,100 @@ impl Tail {
     }
 }
 
-fn read_page_locations(
-    metadata: &ParquetMetaData,
-    version: u32,
-    tail_offset: u64,
-) -> Result<(ColumnPages, Vec<RowGroup>)> {
-    let mut pages = ColumnPages::default();
-    let mut row_groups = vec![];
-    let mut first_row = 0u32;
-    if metadata.file_metadata().schema_descr().num_columns() < Column::ALL.len() {
-        return Err(corrupt("footer", "schema has too few columns"));
-    }
-    for (i, group) in metadata.row_groups().iter().enumerate() {
-        let offset_index = metadata.offset_index().and_then(|o| o.get(i));
-        let locations = |c: Column| offset_index.and_then(|o| o.get(c as usize)).map(|o| o.page_locations());
-        let rows = u32::try_from(group.num_rows()).ok().filter(|r| first_row.checked_add(*r).is_some());
-        let rows = rows.ok_or_else(|| corrupt("footer", "row count exceeds the block limit"))?;
-        let p = &mut pages;
-        for (column, target) in [
-            (Column::Timestamp, &mut p.timestamp),
-            (Column::Nanos, &mut p.nanos),
-            (Column::Line, &mut p.line),
-            (Column::MetadataKey, &mut p.metadata_key),
-            (Column::MetadataValue, &mut p.metadata_value),
-        ] {
-            let chunk = group.columns().get(column as usize);
-            check_codec(column, version, chunk.map(|c| c.compression()))?;
-            let found = locations(column).ok_or_else(|| corrupt("page index", "missing offset index"))?;
-            for location in found {
-                let size = u32::try_from(location.compressed_page_size).unwrap_or(0);
-                let end = u64::try_from(location.offset).ok().and_then(|o| o.checked_add(u64::from(size)));
-                let row = u32::try_from(location.first_row_index).ok().filter(|r| *r < rows);
-                match (end, row) {
-                    (Some(end), Some(row)) if size > 0 && end <= tail_offset => {
-                        target.offsets.push(location.offset as u64);
-                        target.sizes.push(size);
-                        target.rows.push(first_row + row);
-                    }
-                    _ => return Err(corrupt("page index", "page location is out of bounds")),
-                }
-            }
-        }
-        let index = metadata.column_index().and_then(|c| c.get(i)).and_then(|c| c.first());
-        let Some(ColumnIndexMetaData::INT64(index)) = index else {
-            return Err(corrupt("page index", "missing timestamp column index"));
-        };
-        let bounds = index.min_values().iter().zip(index.max_values()).map(|(a, b)| (*a, *b));
-        p.timestamp_bounds.extend(bounds);
-        let nanos_dictionary = nanos_dictionary(group, &locations, tail_offset)?;
-        row_groups.push(RowGroup { first_row, nanos_dictionary });
-        first_row += rows;
-    }
-    finish_and_validate(&mut pages, first_row)?;
-    Ok((pages, row_groups))
+/// What queries need from the Parquet page index.
+#[derive(Default)]
+struct PageLayout {
+    pages: ColumnPages,
+    row_groups: Vec<RowGroup>,
+    rows: u32,
 }
 
-fn page_index_crc(pages: &ColumnPages, row_groups: &[RowGroup]) -> u32 {
-    let mut crc = PageIndexCrc::default();
-    for p in pages.columns() {
-        let locations = p.offsets.iter().zip(&p.sizes).zip(&p.rows);
-        locations.for_each(|((offset, size), row)| crc.add_page(*offset, *size, *row));
+impl PageLayout {
+    fn read(metadata: &ParquetMetaData, version: u32, tail_offset: u64) -> Result<Self> {
+        if metadata.file_metadata().schema_descr().num_columns() < Column::ALL.len() {
+            return Err(corrupt("footer", "schema has too few columns"));
+        }
+
+        let mut layout = Self::default();
+        for ordinal in 0..metadata.num_row_groups() {
+            layout.add_row_group(metadata, ordinal, version, tail_offset)?;
+        }
+        finish_and_validate(&mut layout.pages, layout.rows)?;
+        Ok(layout)
     }
-    pages.timestamp_bounds.iter().for_each(|(min, max)| crc.add_values(&[*min as u64, *max as u64]));
-    row_groups.iter().for_each(|g| crc.add_values(&[g.nanos_dictionary.start]));
-    crc.finish()
+
+    fn add_row_group(
+        &mut self,
+        metadata: &ParquetMetaData,
+        ordinal: usize,
+        version: u32,
+        tail_offset: u64,
+    ) -> Result<()> {
+        let group = metadata.row_group(ordinal);
+        let end_row = u32::try_from(group.num_rows()).ok().and_then(|rows| self.rows.checked_add(rows));
+        let end_row = end_row.ok_or_else(|| corrupt("footer", "row count exceeds the block limit"))?;
+        let rows = self.rows..end_row;
+
+        let offset_indexes = metadata.offset_index().and_then(|groups| groups.get(ordinal));
+        let offset_indexes = offset_indexes.map(Vec::as_slice).unwrap_or_default();
+        for (column, pages) in READ_COLUMNS.into_iter().zip(self.pages.columns_mut()) {
+            let chunk = group.columns().get(column as usize);
+            check_codec(column, version, chunk.map(|chunk| chunk.compression()))?;
+            let Some(index) = offset_indexes.get(column as usize) else {
+                return Err(corrupt("page index", "missing offset index"));
+            };
+            for location in index.page_locations() {
+                pages.push(location, &rows, tail_offset)?;
+            }
+        }
+
+        let timestamps = metadata.column_index().and_then(|groups| groups.get(ordinal)?.first());
+        let Some(ColumnIndexMetaData::INT64(timestamps)) = timestamps else {
+            return Err(corrupt("page index", "missing timestamp column index"));
+        };
+        let bounds = timestamps.min_values().iter().zip(timestamps.max_values());
+        self.pages.timestamp_bounds.extend(bounds.map(|(&min, &max)| TimeBounds { min, max }));
+
+        let nanos_dictionary = nanos_dictionary(group, offset_indexes, tail_offset)?;
+        self.row_groups.push(RowGroup { first_row: rows.start, nanos_dictionary });
+        self.rows = rows.end;
+        Ok(())
+    }
+
+    /// Compares the layout with the checksum in the footer, and with the row count of the stream index.
+    fn verify(&self, expected_crc: Option<u32>, indexed_rows: u64) -> Result<()> {
+        if expected_crc != Some(self.crc()) {
+            return Err(corrupt("page index", "checksum mismatch"));
+        }
+        if u64::from(self.rows) != indexed_rows {
+            let detail = format!("row count is {}, but the stream index has {indexed_rows}", self.rows);
+            return Err(corrupt("footer", detail));
+        }
+        Ok(())
+    }
+
+    fn crc(&self) -> u32 {
+        let mut crc = PageIndexCrc::default();
+        for column in self.pages.columns() {
+            for page in 0..column.len() {
+                crc.add_page(column.offsets[page], column.sizes[page], column.rows[page]);
+            }
+        }
+        for bounds in &self.pages.timestamp_bounds {
+            crc.add_values(&[bounds.min as u64, bounds.max as u64]);
+        }
+        for group in &self.row_groups {
+            crc.add_values(&[group.nanos_dictionary.start]);
+        }
+        crc.finish()
+    }
+
+    /// Returns the file offset of each row group's `line` chunk.
+    fn line_offsets(&self) -> Vec<u64> {
+        let lines = &self.pages.line;
+        let first_pages = self.row_groups.iter().map(|group| lines.page_for_row(group.first_row));
+        first_pages.map(|page| lines.offsets.get(page).copied().unwrap_or(0)).collect()
+    }
 }
 
 /// Checks that `column` uses its fixed codec. Files rewritten by other engines were already rejected.
@@ -543,15 +635,22 @@ fn check_codec(column: Column, version: u32, found: Option<Compression>) -> Resu
     }
 }
 
-fn nanos_dictionary<'a>(
-    group: &parquet::file::metadata::RowGroupMetaData,
-    locations: &impl Fn(Column) -> Option<&'a Vec<parquet::file::page_index::offset_index::PageLocation>>,
+/// Returns the byte range of the `nanos` dictionary page, which ends at the column's first data page.
+fn nanos_dictionary(
+    group: &RowGroupMetaData,
+    offset_indexes: &[OffsetIndexMetaData],
     tail_offset: u64,
 ) -> Result<Range<u64>> {
-    let start = group.columns().get(Column::Nanos as usize).and_then(|c| c.dictionary_page_offset());
-    let end = locations(Column::Nanos).and_then(|pages| pages.first()).map(|page| page.offset);
-    match (start.and_then(|s| u64::try_from(s).ok()), end.and_then(|e| u64::try_from(e).ok())) {
-        (Some(start), Some(end)) if start < end && end <= tail_offset && end - start < 1 << 20 => {
+    let chunk = group.columns().get(Column::Nanos as usize);
+    let start = chunk.and_then(|chunk| u64::try_from(chunk.dictionary_page_offset()?).ok());
+    let first_page =
+        offset_indexes.get(Column::Nanos as usize).and_then(|index| index.page_locations().first());
+    let end = first_page.and_then(|page| u64::try_from(page.offset).ok());
+
+    match (start, end) {
+        (Some(start), Some(end))
+            if start < end && end <= tail_offset && end - start < MAX_NANOS_DICTIONARY_BYTES =>
+        {
             Ok(start..end)
         }
         other => Err(corrupt("footer", format!("invalid nanos dictionary page range {other:?}"))),
@@ -560,19 +659,19 @@ fn nanos_dictionary<'a>(
 
 /// Appends the total row count to each column. Checks that first rows increase from 0, and that columns that
 /// are read together have the same page boundaries.
-fn finish_and_validate(p: &mut ColumnPages, rows: u32) -> Result<()> {
-    let columns = [&mut p.timestamp, &mut p.nanos, &mut p.line, &mut p.metadata_key, &mut p.metadata_value];
-    for column in columns {
+fn finish_and_validate(pages: &mut ColumnPages, rows: u32) -> Result<()> {
+    for column in pages.columns_mut() {
         column.rows.push(rows);
         let starts_at_zero = rows == 0 || column.rows[0] == 0;
         if !starts_at_zero || !column.rows.is_sorted_by(|a, b| a < b) {
             return Err(corrupt("page index", "pages are not in row order"));
         }
     }
-    if p.timestamp.rows != p.nanos.rows || p.metadata_key.rows != p.metadata_value.rows {
+
+    if pages.timestamp.rows != pages.nanos.rows || pages.metadata_key.rows != pages.metadata_value.rows {
         return Err(corrupt("page index", "page boundaries of paired columns differ"));
     }
-    if p.timestamp_bounds.len() != p.timestamp.len() {
+    if pages.timestamp_bounds.len() != pages.timestamp.len() {
         return Err(corrupt("page index", "timestamp bounds do not match the page count"));
     }
     Ok(())

@@ -1,8 +1,4 @@
 //! Parquet page framing (header and CRC) and zstd compression.
-//!
-//! The numeric field IDs are those of `PageHeader` in `parquet.thrift`: 1 type, 2 uncompressed size, 3
-//! compressed size, 4 CRC, 5 data page header, 7 dictionary page header. The last two start with 1 value
-//! count and 2 encoding.
 
 use zstd_safe::zstd_sys::ZSTD_EndDirective::{ZSTD_e_end, ZSTD_e_flush};
 use zstd_safe::{CCtx, CParameter, DCtx, InBuffer, OutBuffer, ResetDirective, Strategy};
@@ -10,6 +6,22 @@ use zstd_safe::{CCtx, CParameter, DCtx, InBuffer, OutBuffer, ResetDirective, Str
 use super::error::{Error, Result, corrupt};
 use super::format::Encoding;
 use super::thrift::{Reader, Writer};
+
+/// The field IDs of `PageHeader` in `parquet.thrift`.
+mod field_id {
+    pub(super) const TYPE: i16 = 1;
+    pub(super) const UNCOMPRESSED_SIZE: i16 = 2;
+    pub(super) const COMPRESSED_SIZE: i16 = 3;
+    pub(super) const CRC: i16 = 4;
+    pub(super) const DATA_PAGE_HEADER: i16 = 5;
+    pub(super) const DICTIONARY_PAGE_HEADER: i16 = 7;
+
+    // The fields of the two nested headers. Only a data page has levels.
+    pub(super) const NUM_VALUES: i16 = 1;
+    pub(super) const ENCODING: i16 = 2;
+    pub(super) const DEFINITION_LEVEL_ENCODING: i16 = 3;
+    pub(super) const REPETITION_LEVEL_ENCODING: i16 = 4;
+}
 
 const DATA_PAGE: i32 = 0;
 const DICTIONARY_PAGE: i32 = 2;
@@ -19,6 +31,13 @@ const MAX_PAGE_BYTES: usize = 1 << 31;
 
 /// Upper bound on the combined size of the page header and the zstd frame and first block headers.
 pub(crate) const MAX_HEADER_BYTES: u64 = 256;
+
+/// The types of pages that blocks have.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum PageType {
+    Data,
+    Dictionary,
+}
 
 /// The fields of Parquet's `PageHeader` that blocks use.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -37,24 +56,29 @@ pub(crate) struct PageHeader {
 /// Appends a page header and `body`, already compressed if applicable. Returns the number of bytes appended.
 pub(crate) fn write(
     out: &mut Vec<u8>,
-    is_dictionary: bool,
+    page_type: PageType,
     encoding: Encoding,
     num_values: usize,
     uncompressed_size: usize,
     body: &[u8],
 ) -> usize {
+    let (type_code, nested_header) = match page_type {
+        PageType::Data => (DATA_PAGE, field_id::DATA_PAGE_HEADER),
+        PageType::Dictionary => (DICTIONARY_PAGE, field_id::DICTIONARY_PAGE_HEADER),
+    };
+
     let start = out.len();
-    Writer::write(out, |w| {
-        w.i32(1, if is_dictionary { DICTIONARY_PAGE } else { DATA_PAGE });
-        w.i32(2, uncompressed_size as i32);
-        w.i32(3, body.len() as i32);
-        w.i32(4, crc32fast::hash(body) as i32);
-        w.structure(if is_dictionary { 7 } else { 5 }, |w| {
-            w.i32(1, num_values as i32);
-            w.i32(2, encoding as i32);
-            if !is_dictionary {
-                w.i32(3, Encoding::Rle as i32);
-                w.i32(4, Encoding::Rle as i32);
+    Writer::write(out, |header| {
+        header.i32(field_id::TYPE, type_code);
+        header.i32(field_id::UNCOMPRESSED_SIZE, uncompressed_size as i32);
+        header.i32(field_id::COMPRESSED_SIZE, body.len() as i32);
+        header.i32(field_id::CRC, crc32fast::hash(body) as i32);
+        header.structure(nested_header, |nested| {
+            nested.i32(field_id::NUM_VALUES, num_values as i32);
+            nested.i32(field_id::ENCODING, encoding as i32);
+            if page_type == PageType::Data {
+                nested.i32(field_id::DEFINITION_LEVEL_ENCODING, Encoding::Rle as i32);
+                nested.i32(field_id::REPETITION_LEVEL_ENCODING, Encoding::Rle as i32);
             }
         });
     });
@@ -78,33 +102,40 @@ pub(crate) fn read(bytes: &[u8]) -> Result<(PageHeader, &[u8])> {
 pub(crate) fn read_header(bytes: &[u8]) -> Result<(PageHeader, &[u8])> {
     let mut reader = Reader::new(bytes);
     let mut header = PageHeader { encoding: -1, ..PageHeader::default() };
+
     let mut last_id = 0;
     while let Some(field) = reader.field(last_id)? {
         last_id = field.id;
         match field.id {
-            1 => match reader.i32(field)? {
+            field_id::TYPE => match reader.i32(field)? {
                 DATA_PAGE => {}
                 DICTIONARY_PAGE => header.is_dictionary = true,
                 other => return Err(corrupt("page header", format!("unsupported page type {other}"))),
             },
-            2 => header.uncompressed_size = reader.size(field)?,
-            3 => header.compressed_size = reader.size(field)?,
-            4 => header.crc = Some(reader.i32(field)? as u32),
-            5 | 7 => {
-                let mut last_id = 0;
-                while let Some(field) = reader.field(last_id)? {
-                    last_id = field.id;
-                    match field.id {
-                        1 => header.num_values = reader.size(field)?,
-                        2 => header.encoding = reader.i32(field)?,
-                        _ => reader.skip(field)?,
-                    }
-                }
+            field_id::UNCOMPRESSED_SIZE => header.uncompressed_size = reader.size(field)?,
+            field_id::COMPRESSED_SIZE => header.compressed_size = reader.size(field)?,
+            field_id::CRC => header.crc = Some(reader.i32(field)? as u32),
+            field_id::DATA_PAGE_HEADER | field_id::DICTIONARY_PAGE_HEADER => {
+                read_nested_header(&mut reader, &mut header)?
             }
             _ => reader.skip(field)?,
         }
     }
     Ok((header, &bytes[reader.position()..]))
+}
+
+/// Reads the fields that `DataPageHeader` and `DictionaryPageHeader` have in common.
+fn read_nested_header(reader: &mut Reader<'_>, header: &mut PageHeader) -> Result<()> {
+    let mut last_id = 0;
+    while let Some(field) = reader.field(last_id)? {
+        last_id = field.id;
+        match field.id {
+            field_id::NUM_VALUES => header.num_values = reader.size(field)?,
+            field_id::ENCODING => header.encoding = reader.i32(field)?,
+            _ => reader.skip(field)?,
+        }
+    }
+    Ok(())
 }
 
 /// Parameters of zstd's match finder. `docs/decisions/compression.md` has the measurements.
@@ -163,8 +194,8 @@ impl Compressor {
     /// Compresses `raw` into the internal buffer.
     pub(crate) fn compress(&mut self, raw: &[u8]) -> Result<&[u8]> {
         self.reserve(raw.len());
-        let n = self.context.compress2(&mut self.buffer[..], raw).map_err(zstd_error)?;
-        Ok(&self.buffer[..n])
+        let written = self.context.compress2(&mut self.buffer[..], raw).map_err(zstd_error)?;
+        Ok(&self.buffer[..written])
     }
 
     /// Compresses up to three `parts` into one frame, starting a new zstd block for each. A reader can stop after any
@@ -174,14 +205,16 @@ impl Compressor {
         // Each flush may add a block header.
         self.reserve(uncompressed_size + 64);
         self.context.set_pledged_src_size(Some(uncompressed_size as u64)).map_err(zstd_error)?;
+
         let mut out = OutBuffer::around(&mut self.buffer[..]);
         for (index, part) in parts.iter().enumerate() {
             let directive = if index + 1 == parts.len() { ZSTD_e_end } else { ZSTD_e_flush };
             let mut part = InBuffer::around(part);
             while self.context.compress_stream2(&mut out, &mut part, directive).map_err(zstd_error)? > 0 {}
         }
-        let n = out.pos();
-        Ok(&self.buffer[..n])
+
+        let written = out.pos();
+        Ok(&self.buffer[..written])
     }
 
     fn reserve(&mut self, uncompressed_size: usize) {
@@ -213,6 +246,7 @@ impl Decompressor {
                 limit: MAX_PAGE_BYTES as u64,
             });
         }
+
         // Check the frame first, so that a corrupt page header cannot cause a huge allocation.
         let frame_size = zstd_safe::get_frame_content_size(compressed).ok().flatten();
         if frame_size.is_some_and(|n| n != len as u64) {
@@ -222,9 +256,9 @@ impl Decompressor {
 
         out.clear();
         out.reserve_exact(len);
-        let n = self.context.decompress(out, compressed).map_err(zstd_error)?;
-        if n != len {
-            return Err(corrupt("page", format!("expected {len} uncompressed bytes, got {n}")));
+        let written = self.context.decompress(out, compressed).map_err(zstd_error)?;
+        if written != len {
+            return Err(corrupt("page", format!("expected {len} uncompressed bytes, got {written}")));
         }
         Ok(())
     }
@@ -280,15 +314,27 @@ pub(crate) fn put_compressed(raw: &[u8], compressor: &mut Compressor, out: &mut 
     Ok(())
 }
 
-/// The uncompressed size and the compressed bytes of a buffer.
-pub(crate) type Compressed<'a> = (usize, &'a [u8]);
+/// A buffer written by [`put_compressed`].
+pub(crate) struct Compressed<'a> {
+    pub(crate) uncompressed_size: usize,
+    bytes: &'a [u8],
+}
 
-/// Splits `bytes` into a leading buffer written by [`put_compressed`] and the remainder.
-pub(crate) fn take_compressed(bytes: &[u8]) -> Option<(Compressed<'_>, &[u8])> {
-    let (uncompressed_size, rest) = bytes.split_first_chunk::<4>()?;
+impl Compressed<'_> {
+    pub(crate) fn decompress(&self, decompressor: &mut Decompressor) -> Result<Vec<u8>> {
+        let mut raw = Vec::new();
+        decompressor.decompress(self.bytes, self.uncompressed_size, &mut raw)?;
+        Ok(raw)
+    }
+}
+
+/// Consumes a compressed buffer from the start of `input`. Returns `None` if it is truncated.
+pub(crate) fn take_compressed<'a>(input: &mut &'a [u8]) -> Option<Compressed<'a>> {
+    let (uncompressed_size, rest) = input.split_first_chunk::<4>()?;
     let (compressed_size, rest) = rest.split_first_chunk::<4>()?;
-    let (compressed, rest) = rest.split_at_checked(u32::from_le_bytes(*compressed_size) as usize)?;
-    Some(((u32::from_le_bytes(*uncompressed_size) as usize, compressed), rest))
+    let (bytes, rest) = rest.split_at_checked(u32::from_le_bytes(*compressed_size) as usize)?;
+    *input = rest;
+    Some(Compressed { uncompressed_size: u32::from_le_bytes(*uncompressed_size) as usize, bytes })
 }
 
 fn zstd_error(code: usize) -> Error {
@@ -303,7 +349,7 @@ mod tests {
     #[test]
     fn round_trips_header_and_verifies_checksum() {
         let mut out = vec![];
-        let n = write(&mut out, false, Encoding::DeltaLengthByteArray, 7, 100, b"body");
+        let n = write(&mut out, PageType::Data, Encoding::DeltaLengthByteArray, 7, 100, b"body");
         assert_eq!(n, out.len());
         let (PageHeader { num_values, encoding, uncompressed_size, .. }, body) = read(&out).unwrap();
         assert_eq!((num_values, encoding, uncompressed_size, body), (7, 6, 100, &b"body"[..]));

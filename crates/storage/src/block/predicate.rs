@@ -2,10 +2,11 @@
 //!
 //! The lines of a page are searched for literals as a single buffer. Only hits are mapped back to lines.
 
+use std::ops::Range;
+
 use memchr::memmem::Finder;
 use skald_model::LinePredicate;
 use skald_model::line_filter::LineFilter;
-use std::ops::Range;
 
 use super::decode::LinePage;
 use super::line_index::LineIndexKeys;
@@ -28,12 +29,7 @@ pub struct PreparedPredicate {
 impl PreparedPredicate {
     /// Extracts the prefilter literals and line index keys from `predicate`.
     pub fn new(predicate: &LinePredicate) -> Self {
-        let clauses = predicate.required_needles();
-        // Clauses are ordered by selectivity, highest first.
-        let clause =
-            clauses.iter().find(|c| c.len() <= MAX_LITERALS && c.iter().all(|n| !n.bytes().is_empty()));
-        let literals: Vec<_> =
-            clause.map(|c| c.iter().map(|n| n.finder().clone()).collect()).unwrap_or_default();
+        let literals = prefilter_literals(predicate);
         let is_exact = matches!(&predicate.all[..], [LineFilter::Contains(_)]) && !literals.is_empty();
         Self {
             literals,
@@ -60,34 +56,67 @@ impl PreparedPredicate {
     }
 
     /// Calls `visit` with the `rows` of `page` that match, in order.
-    pub(crate) fn search(&self, page: &LinePage, mut rows: Range<u32>, mut visit: impl FnMut(Range<u32>)) {
+    pub(crate) fn search(&self, page: &LinePage, rows: Range<u32>, mut visit: impl FnMut(Range<u32>)) {
         if self.is_trivial {
-            return visit(rows);
+            visit(rows);
+        } else if self.literals.is_empty() {
+            for row in rows {
+                if self.predicate.matches(page.line(row)) {
+                    visit(row..row + 1);
+                }
+            }
+        } else {
+            self.search_literals(page, rows, visit);
         }
-        if self.literals.is_empty() {
-            return rows
-                .filter(|row| self.predicate.matches(page.line(*row)))
-                .for_each(|row| visit(row..row + 1));
-        }
-        let Range { start: mut offset, end } = page.data_range(&rows);
+    }
+
+    /// Like [`Self::search`], but tests only the lines in which a literal occurs.
+    #[inline]
+    fn search_literals(&self, page: &LinePage, mut rows: Range<u32>, mut visit: impl FnMut(Range<u32>)) {
+        let Range { start, end } = page.data_range(&rows);
         let data = &page.data()[..end];
-        let find =
-            |literal: &Finder<'_>, from: usize| literal.find(&data[from..]).map_or(end, |found| from + found);
+
         // The offset of each literal's next occurrence, or `end`.
         let mut hits = [end; MAX_LITERALS];
-        hits.iter_mut().zip(&self.literals).for_each(|(hit, literal)| *hit = find(literal, offset));
-        while let Some(hit) = hits[..self.literals.len()].iter().copied().min().filter(|hit| *hit < end) {
+        let hits = &mut hits[..self.literals.len()];
+        for (hit, literal) in hits.iter_mut().zip(&self.literals) {
+            *hit = find_from(literal, data, start);
+        }
+
+        while let Some(hit) = hits.iter().copied().min()
+            && hit < end
+        {
             let row = page.row_at(hit, rows.start);
-            offset = page.data_range(&(row..row + 1)).end;
+            let line_end = page.data_range(&(row..row + 1)).end;
             // A hit may extend into the next line.
-            let is_certain = self.is_exact && hit + self.literals[0].needle().len() <= offset;
+            let is_certain = self.is_exact && hit + self.literals[0].needle().len() <= line_end;
             if is_certain || self.predicate.matches(page.line(row)) {
                 visit(row..row + 1);
             }
+
             rows.start = row + 1;
-            for (hit, literal) in hits.iter_mut().zip(&self.literals).filter(|(hit, _)| **hit < offset) {
-                *hit = find(literal, offset);
+            for (hit, literal) in hits.iter_mut().zip(&self.literals) {
+                if *hit < line_end {
+                    *hit = find_from(literal, data, line_end);
+                }
             }
         }
     }
+}
+
+/// Returns the alternatives of the most selective clause that can serve as a prefilter, if there is one.
+fn prefilter_literals(predicate: &LinePredicate) -> Vec<Finder<'static>> {
+    // Clauses are ordered by selectivity, highest first.
+    for clause in predicate.required_needles() {
+        if clause.len() <= MAX_LITERALS && clause.iter().all(|needle| !needle.bytes().is_empty()) {
+            return clause.iter().map(|needle| needle.finder().clone()).collect();
+        }
+    }
+    Vec::new()
+}
+
+/// Returns the offset of the first occurrence of `literal` at or after `from`, or the length of `data`.
+#[inline]
+fn find_from(literal: &Finder<'_>, data: &[u8], from: usize) -> usize {
+    literal.find(&data[from..]).map_or(data.len(), |found| from + found)
 }

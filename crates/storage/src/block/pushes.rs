@@ -23,11 +23,14 @@ use skald_model::{PushId, StreamId};
 
 use super::error::{Result, corrupt};
 use super::page::Compressor;
+use super::sections::Section;
 
 /// Higher than the zstd level for lines, at no measurable cost.
 const ZSTD_LEVEL: i32 = 3;
 /// Larger lists are rejected as corrupt.
 const MAX_UNCOMPRESSED_BYTES: usize = 256 << 20;
+/// Estimated memory per stream, apart from its push indices.
+const STREAM_OVERHEAD_BYTES: usize = 40;
 
 /// Location and checksum of a block's push list.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -38,6 +41,12 @@ pub struct PushListLocation {
     pub length: u64,
     /// CRC-32 of the encoded list.
     pub crc: u32,
+}
+
+impl From<Section> for PushListLocation {
+    fn from(Section { offset, length, crc }: Section) -> Self {
+        Self { offset, length, crc }
+    }
 }
 
 /// The pushes that a block contains, by stream.
@@ -56,11 +65,14 @@ impl PushList {
         for (stream, pushes) in streams {
             merged.entry(stream).or_default().extend(pushes);
         }
+
         let all: BTreeSet<PushId> = merged.values().flatten().copied().collect();
         let pushes: Vec<PushId> = all.into_iter().collect();
-        let position = |p: &PushId| pushes.partition_point(|q| q < p) as u32;
-        let streams =
-            merged.into_iter().map(|(stream, ids)| (stream, ids.iter().map(position).collect())).collect();
+
+        let mut streams = Vec::with_capacity(merged.len());
+        for (stream, ids) in merged {
+            streams.push((stream, ids.into_iter().map(|id| position(&pushes, id)).collect()));
+        }
         Self { pushes, streams }
     }
 
@@ -72,7 +84,7 @@ impl PushList {
 
         let mut streams: BTreeMap<StreamId, Vec<u32>> = BTreeMap::new();
         for (stream, ids) in lists.iter().flat_map(Self::streams) {
-            let positions = ids.map(|id| pushes.partition_point(|other| *other < id) as u32);
+            let positions = ids.map(|id| position(&pushes, id));
             streams.entry(stream).or_default().extend(positions);
         }
         for positions in streams.values_mut() {
@@ -91,7 +103,7 @@ impl PushList {
     pub fn overlaps(&self, other: &Self) -> bool {
         other.streams().any(|(stream, mut pushes)| {
             let Ok(index) = self.streams.binary_search_by_key(&stream, |(id, _)| *id) else { return false };
-            let positions = &self.streams[index].1;
+            let (_, positions) = &self.streams[index];
             pushes.any(|push| positions.binary_search_by_key(&push, |p| self.pushes[*p as usize]).is_ok())
         })
     }
@@ -105,46 +117,56 @@ impl PushList {
 
     /// Returns the approximate memory use in bytes.
     pub fn memory_bytes(&self) -> usize {
-        self.pushes.len() * size_of::<PushId>()
-            + self.streams.iter().map(|(_, positions)| 40 + positions.len() * 4).sum::<usize>()
+        let streams =
+            self.streams.iter().map(|(_, positions)| STREAM_OVERHEAD_BYTES + size_of_val(&positions[..]));
+        size_of_val(&self.pushes[..]) + streams.sum::<usize>()
     }
 
     /// Encodes the list as a block section.
+    ///
+    /// # Errors
+    /// Fails if zstd fails.
     pub fn encode(&self) -> Result<Vec<u8>> {
         let mut raw = Vec::new();
-        let origins: BTreeSet<u64> = self.pushes.iter().map(|p| p.origin).collect();
-        put_varint(&mut raw, origins.len() as u64);
-        origins.iter().for_each(|o| raw.extend_from_slice(&o.to_le_bytes()));
-        put_varint(&mut raw, self.pushes.len() as u64);
-        let mut origin_index = 0u64;
-        let mut last = None;
-        for push in &self.pushes {
-            let previous = match last {
-                Some(PushId { origin, sequence }) if origin == push.origin => sequence,
-                Some(_) => {
-                    origin_index += 1;
-                    0
-                }
-                None => 0,
-            };
-            put_varint(&mut raw, origin_index);
-            put_varint(&mut raw, push.sequence - previous);
-            last = Some(*push);
-        }
-        put_varint(&mut raw, self.streams.len() as u64);
-        for (stream, positions) in &self.streams {
-            raw.extend_from_slice(&stream.0.to_le_bytes());
-            put_varint(&mut raw, positions.len() as u64);
-            let mut previous = 0;
-            for position in positions {
-                put_varint(&mut raw, u64::from(position - previous));
-                previous = *position;
-            }
-        }
+        self.encode_pushes(&mut raw);
+        self.encode_streams(&mut raw);
+
         let mut compressor = Compressor::new(ZSTD_LEVEL)?;
         let mut out = (raw.len() as u32).to_le_bytes().to_vec();
         out.extend_from_slice(compressor.compress(&raw)?);
         Ok(out)
+    }
+
+    fn encode_pushes(&self, out: &mut Vec<u8>) {
+        let origins: BTreeSet<u64> = self.pushes.iter().map(|push| push.origin).collect();
+        put_varint(out, origins.len() as u64);
+        for origin in origins {
+            out.extend_from_slice(&origin.to_le_bytes());
+        }
+
+        put_varint(out, self.pushes.len() as u64);
+        for (origin_index, pushes) in self.pushes.chunk_by(|a, b| a.origin == b.origin).enumerate() {
+            let mut previous = 0;
+            for push in pushes {
+                put_varint(out, origin_index as u64);
+                put_varint(out, push.sequence - previous);
+                previous = push.sequence;
+            }
+        }
+    }
+
+    fn encode_streams(&self, out: &mut Vec<u8>) {
+        put_varint(out, self.streams.len() as u64);
+        for (stream, positions) in &self.streams {
+            out.extend_from_slice(&stream.0.to_le_bytes());
+            put_varint(out, positions.len() as u64);
+
+            let mut previous = 0;
+            for position in positions {
+                put_varint(out, u64::from(position - previous));
+                previous = *position;
+            }
+        }
     }
 
     /// Decodes the output of [`PushList::encode`].
@@ -158,34 +180,13 @@ impl PushList {
             return Err(corrupt_list("uncompressed size exceeds the limit"));
         }
         let raw = zstd::bulk::decompress(compressed, len).map_err(|e| corrupt_list(&e.to_string()))?;
-        let mut raw = Reader(&raw);
-        let mut origins = Vec::new();
-        for _ in 0..raw.varint()? {
-            origins.push(raw.fixed_u64()?);
-        }
-        let count = raw.varint()?;
-        let mut pushes: Vec<PushId> = Vec::new();
-        for _ in 0..count {
-            let origin_index = raw.varint()?;
-            let delta = raw.varint()?;
-            let origin = usize::try_from(origin_index).ok().and_then(|n| origins.get(n));
-            let origin = *origin.ok_or_else(|| corrupt_list("origin index out of range"))?;
-            let previous = pushes.last().filter(|p| p.origin == origin).map_or(0, |p| p.sequence);
-            pushes.push(PushId { origin, sequence: previous.wrapping_add(delta) });
-        }
+
+        let mut reader = Reader(&raw);
+        let pushes = reader.pushes()?;
         let mut streams = Vec::new();
-        for _ in 0..raw.varint()? {
-            let stream = StreamId(raw.fixed_u64()?);
-            let mut positions = Vec::new();
-            let mut position = 0u64;
-            for _ in 0..raw.varint()? {
-                position = position.saturating_add(raw.varint()?);
-                if position >= count {
-                    return Err(corrupt_list("push index out of range"));
-                }
-                positions.push(position as u32);
-            }
-            streams.push((stream, positions));
+        for _ in 0..reader.varint()? {
+            let stream = StreamId(reader.fixed_u64()?);
+            streams.push((stream, reader.positions(pushes.len())?));
         }
         Ok(Self { pushes, streams })
     }
@@ -202,6 +203,11 @@ impl PushList {
     }
 }
 
+/// Returns the index of `id` in the sorted `pushes`.
+fn position(pushes: &[PushId], id: PushId) -> u32 {
+    pushes.partition_point(|other| *other < id) as u32
+}
+
 fn corrupt_list(reason: &str) -> super::Error {
     corrupt("push list", reason)
 }
@@ -210,6 +216,43 @@ fn corrupt_list(reason: &str) -> super::Error {
 struct Reader<'a>(&'a [u8]);
 
 impl Reader<'_> {
+    /// Reads the origins, and the pushes that refer to them.
+    fn pushes(&mut self) -> Result<Vec<PushId>> {
+        let mut origins = Vec::new();
+        for _ in 0..self.varint()? {
+            origins.push(self.fixed_u64()?);
+        }
+
+        let mut pushes: Vec<PushId> = Vec::new();
+        for _ in 0..self.varint()? {
+            let origin_index = self.varint()?;
+            let delta = self.varint()?;
+            let origin = usize::try_from(origin_index).ok().and_then(|index| origins.get(index));
+            let origin = *origin.ok_or_else(|| corrupt_list("origin index out of range"))?;
+
+            let previous = match pushes.last() {
+                Some(last) if last.origin == origin => last.sequence,
+                _ => 0,
+            };
+            pushes.push(PushId { origin, sequence: previous.wrapping_add(delta) });
+        }
+        Ok(pushes)
+    }
+
+    /// Reads the push indices of one stream.
+    fn positions(&mut self, push_count: usize) -> Result<Vec<u32>> {
+        let mut positions = Vec::new();
+        let mut position = 0u64;
+        for _ in 0..self.varint()? {
+            position = position.saturating_add(self.varint()?);
+            if position >= push_count as u64 {
+                return Err(corrupt_list("push index out of range"));
+            }
+            positions.push(position as u32);
+        }
+        Ok(positions)
+    }
+
     fn fixed_u64(&mut self) -> Result<u64> {
         let (bytes, rest) = self.0.split_first_chunk::<8>().ok_or_else(|| corrupt_list("truncated"))?;
         self.0 = rest;

@@ -20,6 +20,7 @@
 mod build;
 
 use skald_model::time::MINUTE;
+use skald_model::varint::take_varint;
 use skald_model::{Labels, Timestamp};
 
 pub(crate) use build::{LEVEL_NAMES, RollupBuilder};
@@ -27,7 +28,6 @@ pub(crate) use build::{LEVEL_NAMES, RollupBuilder};
 use super::codec::{take_length_prefixed, take_string};
 use super::error::{Error, Result, corrupt};
 use super::page::{Decompressor, take_compressed};
-use skald_model::varint::take_varint;
 
 /// The interval over which line bytes are summed. Sums per minute would take more than twice the space.
 const SUM_INTERVAL_MINUTES: i64 = 5;
@@ -36,6 +36,8 @@ const MAX_CLASSES: usize = 256;
 /// Maximum minutes in a block, which covers one day. A minute excludes its start, so an entry at exactly
 /// 00:00 falls into the last minute of the previous day, which adds one.
 const MINUTES_PER_BLOCK: usize = 24 * 60 + 1;
+/// A block must start within this many minutes of the Unix epoch, so that no timestamp overflows.
+const MAX_FIRST_MINUTE: u64 = i64::MAX as u64 / MINUTE as u64 - 2 * MINUTES_PER_BLOCK as u64;
 /// Counters of up to this size can be summed in under a millisecond.
 const SMALL_INDEX_BYTES: usize = 64 << 10;
 
@@ -87,15 +89,14 @@ impl Rollup {
     /// # Errors
     /// Returns [`Error::Corrupt`] if the section is malformed.
     pub fn read(section: &[u8]) -> Result<Self> {
-        let truncated = || corrupt_rollup("truncated");
         let mut rest = section;
         let mut decompressor = Decompressor::default();
         let mut buffers = [const { Vec::new() }; 3];
         for data in &mut buffers {
-            let ((uncompressed_len, compressed), after) = take_compressed(rest).ok_or_else(truncated)?;
-            decompressor.decompress(compressed, uncompressed_len, data)?;
-            rest = after;
+            let compressed = take_compressed(&mut rest).ok_or_else(|| corrupt_rollup("truncated"))?;
+            *data = compressed.decompress(&mut decompressor)?;
         }
+
         let [classes, rows, bytes] = buffers;
         Self::decode(&classes, rows, bytes).ok_or_else(|| corrupt_rollup("malformed"))
     }
@@ -103,24 +104,21 @@ impl Rollup {
     fn decode(mut classes: &[u8], rows: Vec<u8>, bytes: Vec<u8>) -> Option<Self> {
         let rest = &mut classes;
         let excluded_names = (0..take_varint(rest)?).map(|_| take_string(rest)).collect::<Option<_>>()?;
-        let (first_minute, after) = rest.split_first_chunk::<8>()?;
-        let first_minute = i64::from_le_bytes(*first_minute);
-        // Reject values that would overflow a timestamp.
-        let is_in_range =
-            first_minute.unsigned_abs() < i64::MAX as u64 / MINUTE as u64 - 2 * MINUTES_PER_BLOCK as u64;
-        *rest = after;
-        let minutes = usize::try_from(take_varint(rest)?)
-            .ok()
-            .filter(|n| is_in_range && (1..=MINUTES_PER_BLOCK).contains(n))?;
-        let count = usize::try_from(take_varint(rest)?).ok().filter(|n| *n <= MAX_CLASSES)?;
-        let class = |index| {
-            let labels = Labels::from_packed(take_length_prefixed(rest)?)?;
-            let metadata = Labels::from_packed(take_length_prefixed(rest)?)?;
-            Some(RowClass { labels, metadata, streams: take_varint(rest)?, index })
-        };
-        let classes = (0..count).map(class).collect::<Option<_>>()?;
-        let buckets =
-            bucket_for_minute(first_minute + minutes as i64 - 1) - bucket_for_minute(first_minute) + 1;
+
+        let first_minute = i64::from_le_bytes(rest.split_off(..size_of::<i64>())?.try_into().ok()?);
+        let minutes = usize::try_from(take_varint(rest)?).ok()?;
+        if first_minute.unsigned_abs() >= MAX_FIRST_MINUTE || !(1..=MINUTES_PER_BLOCK).contains(&minutes) {
+            return None;
+        }
+
+        let count = usize::try_from(take_varint(rest)?).ok()?;
+        if count > MAX_CLASSES {
+            return None;
+        }
+        let classes = (0..count).map(|index| RowClass::take(rest, index)).collect::<Option<_>>()?;
+
+        let last_minute = first_minute + minutes as i64 - 1;
+        let buckets = bucket_for_minute(last_minute) - bucket_for_minute(first_minute) + 1;
         let rows = ClassCounters::read(rows, count, minutes)?;
         let bytes = ClassCounters::read(bytes, count, buckets as usize)?;
         Some(Self { excluded_names, classes, first_minute, rows, bytes })
@@ -150,11 +148,8 @@ impl Rollup {
     /// Returns the approximate memory use in bytes.
     pub fn memory_bytes(&self) -> usize {
         let names: usize = self.excluded_names.iter().map(String::capacity).sum();
-        let labels = |class: &RowClass| class.labels.packed().len() + class.metadata.packed().len();
-        let classes: usize = self.classes.iter().map(|class| size_of::<RowClass>() + labels(class)).sum();
-        let counters_size =
-            |counters: &ClassCounters| counters.data.capacity() + 16 * counters.ends.capacity();
-        size_of::<Self>() + names + classes + counters_size(&self.rows) + counters_size(&self.bytes)
+        let classes: usize = self.classes.iter().map(RowClass::memory_bytes).sum();
+        size_of::<Self>() + names + classes + self.rows.memory_bytes() + self.bytes.memory_bytes()
     }
 
     /// Returns the resolution of [`Rollup::sums`] in nanoseconds. A query can use the rollup only if the
@@ -166,16 +161,28 @@ impl Rollup {
     /// Returns the end timestamp and row count of each non-empty [time unit](Rollup::unit) of `class`. If
     /// `line_bytes` is set, returns the line bytes instead of the row count.
     pub fn sums(&self, class: &RowClass, line_bytes: bool) -> impl Iterator<Item = (Timestamp, u64)> {
+        let counters = if line_bytes { &self.bytes } else { &self.rows };
+        let first = if line_bytes { bucket_for_minute(self.first_minute) } else { self.first_minute };
         // Line bytes are stored plus one, which distinguishes empty lines from no rows.
-        let (counters, first, bias) = if line_bytes {
-            (&self.bytes, bucket_for_minute(self.first_minute), 1)
-        } else {
-            (&self.rows, self.first_minute, 0)
-        };
+        let bias = if line_bytes { 1 } else { 0 };
+
         let mut rest = counters.get(class.index);
         let values = std::iter::from_fn(move || take_varint(&mut rest));
         let non_empty = (first..).zip(values).filter(|(_, value)| *value > 0);
         non_empty.map(move |(end, value)| (end * Self::unit(line_bytes), value - bias))
+    }
+}
+
+impl RowClass {
+    /// Consumes the class at `index` from the start of `rest`.
+    fn take(rest: &mut &[u8], index: usize) -> Option<Self> {
+        let labels = Labels::from_packed(take_length_prefixed(rest)?)?;
+        let metadata = Labels::from_packed(take_length_prefixed(rest)?)?;
+        Some(Self { labels, metadata, streams: take_varint(rest)?, index })
+    }
+
+    fn memory_bytes(&self) -> usize {
+        size_of::<Self>() + self.labels.packed().len() + self.metadata.packed().len()
     }
 }
 
@@ -199,6 +206,10 @@ impl ClassCounters {
     fn get(&self, class: usize) -> &[u8] {
         let start = if class == 0 { 0 } else { self.ends[class - 1] };
         &self.data[start..self.ends[class]]
+    }
+
+    fn memory_bytes(&self) -> usize {
+        self.data.capacity() + (size_of::<usize>() + size_of::<u64>()) * self.ends.capacity()
     }
 }
 

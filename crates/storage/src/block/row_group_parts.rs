@@ -10,6 +10,9 @@ use bytes::Bytes;
 
 use super::error::{Result, corrupt};
 
+/// The size of the count, and of each length.
+const WORD_BYTES: usize = size_of::<u32>();
+
 /// Provides the encoded parts of a section, so that they can be decoded lazily.
 #[derive(Debug)]
 pub(crate) struct RowGroupParts {
@@ -20,20 +23,22 @@ pub(crate) struct RowGroupParts {
 impl RowGroupParts {
     /// Parses the part lengths. `what` names the section in errors.
     pub(crate) fn open(section: Bytes, num_row_groups: usize, what: &'static str) -> Result<Self> {
-        let truncated = || corrupt(what, "truncated");
-        let (count, rest) = section.split_first_chunk::<4>().ok_or_else(truncated)?;
-        if u32::from_le_bytes(*count) as usize != num_row_groups || rest.len() / 4 < num_row_groups {
+        let (count, rest) =
+            section.split_first_chunk::<WORD_BYTES>().ok_or_else(|| corrupt(what, "truncated"))?;
+        if u32::from_le_bytes(*count) as usize != num_row_groups || rest.len() / WORD_BYTES < num_row_groups {
             return Err(corrupt(what, "row group count does not match the footer"));
         }
-        let mut offset = 4 + 4 * num_row_groups;
+
+        let mut offset = WORD_BYTES + WORD_BYTES * num_row_groups;
         let mut ranges = Vec::with_capacity(num_row_groups);
-        for length in rest.as_chunks::<4>().0.iter().take(num_row_groups) {
+        for length in rest.as_chunks::<WORD_BYTES>().0.iter().take(num_row_groups) {
             let range = offset..offset + u32::from_le_bytes(*length) as usize;
             offset = range.end;
             ranges.push(range);
         }
+
         if offset > section.len() {
-            return Err(truncated());
+            return Err(corrupt(what, "truncated"));
         }
         Ok(Self { section, ranges })
     }
@@ -71,21 +76,23 @@ impl RowGroupPartsBuilder {
     pub(crate) fn iter(&self) -> impl Iterator<Item = &[u8]> {
         let mut rest = &self.parts[..];
         self.lengths.iter().map(move |length| {
-            let part;
-            (part, rest) = rest.split_at(*length as usize);
+            let (part, after) = rest.split_at(*length as usize);
+            rest = after;
             part
         })
     }
 
     pub(crate) fn memory_bytes(&self) -> usize {
-        self.parts.capacity() + self.lengths.capacity() * 4
+        self.parts.capacity() + self.lengths.capacity() * WORD_BYTES
     }
 
     /// Returns the encoded section.
     pub(crate) fn finish(self) -> Vec<u8> {
-        let mut out = Vec::with_capacity(4 + 4 * self.lengths.len() + self.parts.len());
+        let mut out = Vec::with_capacity(WORD_BYTES + WORD_BYTES * self.lengths.len() + self.parts.len());
         out.extend_from_slice(&(self.lengths.len() as u32).to_le_bytes());
-        self.lengths.iter().for_each(|length| out.extend_from_slice(&length.to_le_bytes()));
+        for length in &self.lengths {
+            out.extend_from_slice(&length.to_le_bytes());
+        }
         out.extend_from_slice(&self.parts);
         out
     }

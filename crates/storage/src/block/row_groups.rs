@@ -7,7 +7,7 @@ use parquet::file::page_index::column_index::ColumnIndexMetaData;
 use parquet::file::statistics::Statistics;
 
 use super::columns::{ColumnDirectory, ColumnEntry};
-use super::footer::{Bounds, ColumnChunkMeta, PageLocation, RowGroupMeta};
+use super::footer::{Bounds, ChunkBounds, ColumnChunkMeta, PageLocation, RowGroupMeta};
 use super::format::Column;
 
 /// The layout of a row group that is stored contiguously.
@@ -33,10 +33,21 @@ impl RowGroupLayout {
             if let (Some(start), Some(first)) = (chunk.dictionary_offset, chunk.pages.first()) {
                 pages.push(start..first.offset);
             }
-            pages.extend(chunk.pages.iter().map(|p| p.offset..p.offset.saturating_add(u64::from(p.size))));
+            for page in &chunk.pages {
+                pages.push(page.offset..page.offset.saturating_add(u64::from(page.size)));
+            }
         }
         pages.extend_from_slice(&self.value_pages);
         pages
+    }
+
+    /// Returns the byte range of all pages, if they are contiguous and end before the tail.
+    fn contiguous_range(&self, tail_offset: u64) -> Option<Range<u64>> {
+        let pages = self.pages();
+        let range = pages.first()?.start..pages.last()?.end;
+        let is_contiguous = pages.windows(2).all(|pair| pair[0].end == pair[1].start);
+        let is_valid = pages.iter().all(|page| page.start < page.end) && range.end <= tail_offset;
+        (is_contiguous && is_valid).then_some(range)
     }
 }
 
@@ -48,30 +59,29 @@ pub(crate) fn row_group_layouts(
     tail_offset: u64,
 ) -> Vec<Option<RowGroupLayout>> {
     let Some(index) = metadata.offset_index() else { return Vec::new() };
+
     let mut line_page = 0;
     let groups = index.iter().enumerate().map(|(ordinal, columns)| {
         let line_pages = line_page..line_page + columns.get(Column::Line as usize)?.page_locations().len();
         line_page = line_pages.end;
+
         let meta = row_group_meta(metadata, ordinal)?;
         let value_pages =
             directory.row_group(ordinal).ok()?.stored().flat_map(ColumnEntry::page_ranges).collect();
         let mut group = RowGroupLayout { ordinal, bytes: 0..0, line_pages, meta, value_pages };
-        let pages = group.pages();
-        let is_contiguous = pages.windows(2).all(|w| w[0].end == w[1].start);
-        let first = pages.first()?;
-        let last = pages.last()?;
-        group.bytes = first.start..last.end;
-        let is_valid = pages.iter().all(|p| p.start < p.end) && last.end <= tail_offset;
-        (is_contiguous && is_valid).then_some(group)
+        group.bytes = group.contiguous_range(tail_offset)?;
+        Some(group)
     });
     groups.collect()
 }
 
 fn row_group_meta(metadata: &ParquetMetaData, ordinal: usize) -> Option<RowGroupMeta> {
     let group = metadata.row_group(ordinal);
-    let chunks = Column::ALL.into_iter().zip(group.columns());
-    let chunks = chunks.map(|(column, chunk)| column_chunk_meta(metadata, ordinal, column, chunk));
-    let chunks = chunks.collect::<Option<Vec<_>>>().filter(|chunks| chunks.len() == Column::ALL.len())?;
+    let mut chunks = Vec::with_capacity(Column::ALL.len());
+    for column in Column::ALL {
+        let chunk = group.columns().get(column as usize)?;
+        chunks.push(column_chunk_meta(metadata, ordinal, column, chunk)?);
+    }
     Some(RowGroupMeta { num_rows: group.num_rows().try_into().ok()?, chunks })
 }
 
@@ -82,21 +92,25 @@ fn column_chunk_meta(
     chunk: &ColumnChunkMetaData,
 ) -> Option<ColumnChunkMeta> {
     let locations = metadata.offset_index()?.get(group)?.get(column as usize)?.page_locations();
-    let pages = locations.iter().map(|p| {
-        let offset = p.offset.try_into().ok()?;
-        let first_row = p.first_row_index.try_into().ok()?;
-        Some(PageLocation { offset, size: p.compressed_page_size.try_into().ok()?, first_row })
-    });
-    let pages = pages.collect::<Option<Vec<_>>>()?;
+    let mut pages = Vec::with_capacity(locations.len());
+    for location in locations {
+        pages.push(PageLocation {
+            offset: location.offset.try_into().ok()?,
+            size: location.compressed_page_size.try_into().ok()?,
+            first_row: location.first_row_index.try_into().ok()?,
+        });
+    }
     let dictionary_offset =
         if column.has_dictionary() { Some(chunk.dictionary_page_offset()?.try_into().ok()?) } else { None };
+
     let bounds = match metadata.column_index()?.get(group)?.get(column as usize)? {
         ColumnIndexMetaData::NONE => None,
         index => {
             let per_page = page_bounds(index).filter(|bounds| bounds.len() == pages.len())?;
-            Some((chunk_bounds(chunk.statistics()?)?, per_page))
+            Some(ChunkBounds { chunk: chunk_bounds(chunk.statistics()?)?, pages: per_page })
         }
     };
+
     Some(ColumnChunkMeta {
         column,
         num_values: chunk.num_values().try_into().ok()?,
@@ -111,17 +125,21 @@ fn column_chunk_meta(
 /// Returns the min and max of each page. The column index does not record whether they are exact, and copying
 /// does not need it.
 fn page_bounds(index: &ColumnIndexMetaData) -> Option<Vec<Bounds>> {
-    let bounds = |min: &[u8], max: &[u8]| Bounds { min: min.into(), max: max.into(), is_exact: false };
     match index {
         ColumnIndexMetaData::INT64(index) => {
             let pairs = index.min_values().iter().zip(index.max_values());
-            Some(pairs.map(|(min, max)| bounds(&min.to_le_bytes(), &max.to_le_bytes())).collect())
+            Some(pairs.map(|(min, max)| inexact_bounds(&min.to_le_bytes(), &max.to_le_bytes())).collect())
         }
         ColumnIndexMetaData::BYTE_ARRAY(index) => {
-            index.min_values_iter().zip(index.max_values_iter()).map(|(a, b)| Some(bounds(a?, b?))).collect()
+            let pairs = index.min_values_iter().zip(index.max_values_iter());
+            pairs.map(|(min, max)| Some(inexact_bounds(min?, max?))).collect()
         }
         _ => None,
     }
+}
+
+fn inexact_bounds(min: &[u8], max: &[u8]) -> Bounds {
+    Bounds { min: min.into(), max: max.into(), is_exact: false }
 }
 
 fn chunk_bounds(statistics: &Statistics) -> Option<Bounds> {

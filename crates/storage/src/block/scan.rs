@@ -55,14 +55,11 @@ impl<'a> BlockDecoder<'a> {
         timestamps: &mut Vec<Timestamp>,
     ) -> Result<()> {
         timestamps.resize(selection_end(selection, base), 0);
+
+        let ScanBuffers { timestamps: page, decompressor, .. } = &mut *self.buffers;
         for mut rows in selection.runs().iter().map(|run| run.rows.clone()) {
             while !rows.is_empty() {
-                let decoded = self.buffers.timestamps.slice(
-                    self.meta,
-                    self.fetched,
-                    &rows,
-                    &mut self.buffers.decompressor,
-                )?;
+                let decoded = page.slice(self.meta, self.fetched, &rows, decompressor)?;
                 timestamps[(rows.start - base) as usize..][..decoded.len()].copy_from_slice(decoded);
                 rows.start += decoded.len() as u32;
             }
@@ -106,27 +103,43 @@ impl<'a> BlockDecoder<'a> {
         }
         batch.unavailable_fields.extend(columns.unavailable_fields(projection).cloned());
 
-        // Stream labels come from the stream index. All labels together form one column with an empty name.
-        let (source, names) = match &projection.labels {
-            LabelProjection::All => (ColumnSource::Stream, &[String::new()][..]),
-            LabelProjection::Names(names) => (ColumnSource::Label, &names[..]),
-        };
-        for name in names {
-            if batch.column(source, name).is_some() {
-                continue;
-            }
-            let mut column = DictionaryColumn::default();
-            let name_or_all = (source == ColumnSource::Label).then_some(&**name);
-            let streams = selection.runs().iter().map(|run| run.stream);
-            let codes = self.meta.streams().encode_labels(streams, name_or_all, &mut column)?;
-            // Code 0 is null, so a label that no selected stream has gets no column.
-            if column.code_count() > 1 {
-                column.codes = vec![0; rows.len()];
-                for (run, code) in selection.runs().iter().zip(codes) {
-                    column.codes[relative(&run.rows, rows.start)].fill(code);
+        match &projection.labels {
+            LabelProjection::All => self.read_labels(None, selection, &rows, batch)?,
+            LabelProjection::Names(names) => {
+                for name in names.iter() {
+                    self.read_labels(Some(name), selection, &rows, batch)?;
                 }
-                batch.insert(source, name, column);
             }
+        }
+        Ok(())
+    }
+
+    /// Adds the column of a stream label from the stream index, unless `batch` has it. Without a `label`, all
+    /// labels together form one column with an empty name. `rows` are those of the batch.
+    fn read_labels(
+        &self,
+        label: Option<&str>,
+        selection: &RowSelection,
+        rows: &Range<u32>,
+        batch: &mut ColumnBatch,
+    ) -> Result<()> {
+        let source = if label.is_some() { ColumnSource::Label } else { ColumnSource::Stream };
+        let name = label.unwrap_or_default();
+        if batch.column(source, name).is_some() {
+            return Ok(());
+        }
+
+        let mut column = DictionaryColumn::default();
+        let streams = selection.runs().iter().map(|run| run.stream);
+        let codes = self.meta.streams().encode_labels(streams, label, &mut column)?;
+
+        // Code 0 is null, so a label that no selected stream has gets no column.
+        if column.code_count() > 1 {
+            column.codes = vec![0; rows.len()];
+            for (run, code) in selection.runs().iter().zip(codes) {
+                column.codes[relative(&run.rows, rows.start)].fill(code);
+            }
+            batch.insert(source, name, column);
         }
         Ok(())
     }
@@ -157,9 +170,6 @@ impl<'a> BlockDecoder<'a> {
     pub fn retain_value(&mut self, selection: &mut RowSelection, required: &RequiredValue) -> Result<()> {
         let Some(name) = &required.name else { return Ok(()) };
         let value = Finder::new(&required.value);
-        // Escapes can hide the value of a field.
-        let may_have_field =
-            |text: &[u8]| value.find(text).is_some() || memchr::memchr(b'\\', text).is_some();
 
         let ScanBuffers { lines, metadata, decompressor, .. } = &mut *self.buffers;
         for run in std::mem::take(selection).runs() {
@@ -168,7 +178,7 @@ impl<'a> BlockDecoder<'a> {
                 continue;
             }
 
-            let is_in_lines = may_have_field(&lines.data()[lines.data_range(&run.rows)]);
+            let is_in_lines = may_have_field(&value, &lines.data()[lines.data_range(&run.rows)]);
             let found = metadata.find_value(
                 self.meta,
                 self.fetched,
@@ -177,7 +187,7 @@ impl<'a> BlockDecoder<'a> {
                 decompressor,
             )?;
             for (row, is_in_metadata) in run.rows.clone().zip(found) {
-                if is_in_metadata || (is_in_lines && may_have_field(lines.line(row))) {
+                if is_in_metadata || (is_in_lines && may_have_field(&value, lines.line(row))) {
                     selection.push(run.stream, row..row + 1);
                 }
             }
@@ -227,11 +237,19 @@ impl<'a> BlockDecoder<'a> {
         for (page, part) in selection.split_by_page(self.meta) {
             self.load_page(page, &part)?;
             for run in part.runs() {
-                run.rows.clone().try_for_each(|row| visit(self.row(run.stream, row)?))?;
+                for row in run.rows.clone() {
+                    visit(self.row(run.stream, row)?)?;
+                }
             }
         }
         Ok(())
     }
+}
+
+/// Returns `true` if a field of `text` may have `value`. Escapes can hide it.
+#[inline]
+fn may_have_field(value: &Finder<'_>, text: &[u8]) -> bool {
+    value.find(text).is_some() || memchr::memchr(b'\\', text).is_some()
 }
 
 fn relative(rows: &Range<u32>, base: u32) -> Range<usize> {

@@ -71,6 +71,25 @@ impl Section {
     }
 }
 
+/// An entry of a [`SectionDirectory`]. Its kind may be unknown to this build.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct SectionEntry<'a> {
+    /// The name of the kind of section.
+    pub name: &'a str,
+    /// The version of its encoding.
+    pub version: u32,
+    /// Its location.
+    pub section: Section,
+}
+
+impl<'a> SectionEntry<'a> {
+    fn parse(text: &'a str) -> Option<Self> {
+        let (name, rest) = text.split_once(':')?;
+        let (version, location) = rest.split_once(':')?;
+        Some(Self { name, version: version.parse().ok()?, section: Section::parse(location)? })
+    }
+}
+
 /// The sections of a block. It is kept in its encoded form, which the Delta log and query tasks pass on unchanged.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(from = "String", into = "String")]
@@ -78,10 +97,11 @@ pub struct SectionDirectory(Arc<str>);
 
 impl SectionDirectory {
     pub(crate) fn new(sections: &[(SectionKind, Section)]) -> Self {
-        let entry = |(kind, Section { offset, length, crc }): &(SectionKind, Section)| {
-            format!("{}:{}:{offset}:{length}:{crc}", kind.name, kind.version)
-        };
-        sections.iter().map(entry).collect::<Vec<_>>().join(",").into()
+        let mut entries = Vec::with_capacity(sections.len());
+        for (kind, Section { offset, length, crc }) in sections {
+            entries.push(format!("{}:{}:{offset}:{length}:{crc}", kind.name, kind.version));
+        }
+        entries.join(",").into()
     }
 
     /// Returns the section of this kind and version, if the block has one.
@@ -91,9 +111,9 @@ impl SectionDirectory {
 
     /// Iterates over the sections of this kind and version, in file order.
     pub(crate) fn get_all(&self, kind: SectionKind) -> impl Iterator<Item = Section> {
-        let matching =
-            self.iter().filter(move |(name, version, _)| *name == kind.name && *version == kind.version);
-        matching.map(|(.., section)| section)
+        self.iter()
+            .filter(move |entry| entry.name == kind.name && entry.version == kind.version)
+            .map(|entry| entry.section)
     }
 
     /// Returns the size of the heap allocation in bytes.
@@ -101,13 +121,9 @@ impl SectionDirectory {
         self.0.len()
     }
 
-    /// Iterates over the name, version and location of each well-formed entry.
-    pub fn iter(&self) -> impl Iterator<Item = (&str, u32, Section)> {
-        self.0.split(',').filter_map(|entry| {
-            let (name, rest) = entry.split_once(':')?;
-            let (version, location) = rest.split_once(':')?;
-            Some((name, version.parse().ok()?, Section::parse(location)?))
-        })
+    /// Iterates over the well-formed entries.
+    pub fn iter(&self) -> impl Iterator<Item = SectionEntry<'_>> {
+        self.0.split(',').filter_map(SectionEntry::parse)
     }
 
     /// Returns `true` if there are no sections.

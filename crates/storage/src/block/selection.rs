@@ -24,6 +24,15 @@ pub struct RowSelection {
     runs: Vec<RowRun>,
 }
 
+/// The rows of one stream in one timestamp page.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct PageSpan {
+    /// The timestamp that a scan must reach to see all of the rows. A backward scan stores `!min`, which reverses
+    /// the sort order like `-min` but cannot overflow.
+    reach: Timestamp,
+    rows: usize,
+}
+
 impl RowSelection {
     /// Selects the rows of `streams`, which must ascend, except for timestamp pages that lie outside `range`.
     ///
@@ -46,18 +55,19 @@ impl RowSelection {
         if range.covers(extent.min_ts, extent.max_ts) {
             self.push(stream, extent.rows);
         } else if range.overlaps(extent.min_ts, extent.max_ts) {
-            meta.pages
-                .prune_by_time(&extent.rows, range)
-                .into_iter()
-                .for_each(|rows| self.push(stream, rows));
+            for rows in meta.pages.prune_by_time(&extent.rows, range) {
+                self.push(stream, rows);
+            }
         }
         Ok(())
     }
 
     /// Appends rows that follow all selected rows.
     pub fn push(&mut self, stream: u32, rows: Range<u32>) {
+        if rows.is_empty() {
+            return;
+        }
         match self.runs.last_mut() {
-            _ if rows.is_empty() => {}
             Some(last) if last.stream == stream && last.rows.end == rows.start => last.rows.end = rows.end,
             _ => self.runs.push(RowRun { stream, rows }),
         }
@@ -81,7 +91,9 @@ impl RowSelection {
     /// Returns the selection vector for a batch that starts at row `base`.
     pub fn to_indexes(&self, base: u32) -> Vec<u32> {
         let mut indexes = Vec::with_capacity(self.row_count() as usize);
-        self.runs.iter().for_each(|run| indexes.extend(run.rows.start - base..run.rows.end - base));
+        for run in &self.runs {
+            indexes.extend(run.rows.start - base..run.rows.end - base);
+        }
         indexes
     }
 
@@ -90,9 +102,10 @@ impl RowSelection {
     pub fn with_indexes(&self, base: u32, mut indexes: &[u32]) -> Self {
         let mut selection = Self::default();
         for run in &self.runs {
-            let in_run;
-            (in_run, indexes) =
-                indexes.split_at(indexes.iter().take_while(|i| base + **i < run.rows.end).count());
+            let count = indexes.iter().take_while(|index| base + **index < run.rows.end).count();
+            let (in_run, rest) = indexes.split_at(count);
+            indexes = rest;
+
             for consecutive in in_run.chunk_by(|a, b| a + 1 == *b) {
                 let start = base + consecutive[0];
                 selection.push(run.stream, start..start + consecutive.len() as u32);
@@ -128,7 +141,9 @@ impl RowSelection {
             let kept = meta.pages.line.filter_rows(&rows, |page| pages.contains(page));
             // Call `applies_to` only if the run would lose rows.
             if kept.first() == Some(&rows) || applies_to(stream) {
-                kept.into_iter().for_each(|rows| self.push(stream, rows));
+                for rows in kept {
+                    self.push(stream, rows);
+                }
             } else {
                 self.push(stream, rows);
             }
@@ -156,67 +171,81 @@ impl RowSelection {
         direction: Direction,
         limit: usize,
     ) -> Result<TimeRange> {
-        // Each span describes the rows of one stream in one page, if all of them are in range. It holds the
-        // timestamp that a scan must reach to see them all, and their number. A backward scan stores `!min`,
-        // which reverses the sort order like `-min` but cannot overflow.
-        let mut spans: Vec<(Timestamp, usize)> = Vec::new();
-        for run in &self.runs {
-            let (stream_min, stream_max) = meta.streams().time_bounds(run.stream)?;
-            for (page, rows) in meta.pages.timestamp.split(&run.rows) {
-                let (min, max) = meta.pages.time_bounds(page);
-                let min = min.max(stream_min);
-                let max = max.min(stream_max);
-                if range.covers(min, max) {
-                    spans.push((if direction == Direction::Forward { max } else { !min }, rows.len()));
-                }
-            }
-        }
+        let mut spans = self.spans_within(meta, range, direction)?;
         if spans.len() > limit {
             spans.select_nth_unstable(limit);
             spans.truncate(limit);
         }
         spans.sort_unstable();
+
         let mut rows = 0;
-        let last = spans.into_iter().find(|(_, count)| {
-            rows += count;
-            rows >= limit
-        });
-        Ok(match (last, direction) {
-            (None, _) => range,
-            (Some((max, _)), Direction::Forward) => TimeRange::inclusive(range.start, max),
-            (Some((min, _)), Direction::Backward) => TimeRange::new(!min, range.end),
-        })
+        for span in spans {
+            rows += span.rows;
+            if rows >= limit {
+                return Ok(match direction {
+                    Direction::Forward => TimeRange::inclusive(range.start, span.reach),
+                    Direction::Backward => TimeRange::new(!span.reach, range.end),
+                });
+            }
+        }
+        Ok(range)
+    }
+
+    /// Returns the spans whose rows are all in `range`.
+    fn spans_within(
+        &self,
+        meta: &BlockMeta,
+        range: TimeRange,
+        direction: Direction,
+    ) -> Result<Vec<PageSpan>> {
+        let mut spans = Vec::new();
+        for run in &self.runs {
+            let stream = meta.streams().extent(run.stream)?;
+            for (page, rows) in meta.pages.timestamp.split(&run.rows) {
+                let bounds = meta.pages.time_bounds(page);
+                let min = bounds.min.max(stream.min_ts);
+                let max = bounds.max.min(stream.max_ts);
+
+                if range.covers(min, max) {
+                    let reach = if direction == Direction::Forward { max } else { !min };
+                    spans.push(PageSpan { reach, rows: rows.len() });
+                }
+            }
+        }
+        Ok(spans)
     }
 
     /// Splits the selection by row group.
     pub fn split_by_row_group(&self, meta: &BlockMeta) -> Vec<(usize, Self)> {
-        self.split(|row| {
-            let group = meta.row_group_index(row);
-            (group, meta.row_group_rows(group).end)
-        })
+        self.split(|row| meta.row_group_index(row), |group| meta.row_group_rows(group))
     }
 
     /// Splits the selection by line page.
     pub fn split_by_page(&self, meta: &BlockMeta) -> Vec<(usize, Self)> {
-        self.split(|row| {
-            let page = meta.pages.line.page_for_row(row);
-            (page, meta.pages.line.rows(page).end)
-        })
+        let lines = &meta.pages.line;
+        self.split(|row| lines.page_for_row(row), |page| lines.rows(page))
     }
 
-    /// `locate` returns the part that contains a row, and the row at which that part ends.
-    fn split(&self, locate: impl Fn(u32) -> (usize, u32)) -> Vec<(usize, Self)> {
+    /// Returns the index and the selected rows of each part that has any.
+    fn split(
+        &self,
+        part_for_row: impl Fn(u32) -> usize,
+        part_rows: impl Fn(usize) -> Range<u32>,
+    ) -> Vec<(usize, Self)> {
         let mut parts = Vec::<(usize, Self)>::new();
         let mut part_end = 0;
         for RowRun { stream, mut rows } in self.runs.iter().cloned() {
             while !rows.is_empty() {
                 if rows.start >= part_end {
-                    let part;
-                    (part, part_end) = locate(rows.start);
+                    let part = part_for_row(rows.start);
+                    part_end = part_rows(part).end;
                     parts.push((part, Self::default()));
                 }
+
                 let end = rows.end.min(part_end);
-                parts.last_mut().into_iter().for_each(|(_, part)| part.push(stream, rows.start..end));
+                if let Some((_, part)) = parts.last_mut() {
+                    part.push(stream, rows.start..end);
+                }
                 rows.start = end;
             }
         }

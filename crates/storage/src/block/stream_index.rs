@@ -31,7 +31,7 @@ use skald_model::{
 };
 use xxhash_rust::xxh3::xxh3_64;
 
-pub(crate) use build::{BuiltStream, MetadataSizes, StreamIndexBuilder};
+pub(crate) use build::{BuiltStream, FinishedStreamIndex, MetadataSizes, StreamIndexBuilder};
 use decode::DirectoryEntry;
 use page::StreamPage;
 
@@ -39,6 +39,9 @@ use super::error::{Result, corrupt};
 
 /// Maximum number of streams per index page. Only the last page may have fewer.
 pub(crate) const STREAMS_PER_PAGE: usize = 1024;
+/// The memory that decoding adds per stream. Measured: a stream with six labels takes 110 to 130 bytes, including
+/// its encoded form.
+const DECODED_STREAM_BYTES: usize = 96;
 
 /// Totals for an entire block.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -123,17 +126,16 @@ impl StreamIndex {
     /// # Errors
     /// Fails if an index page is corrupt.
     pub fn select(&self, selector: &Selector, range: TimeRange) -> Result<Vec<u32>> {
-        let is_exact = |m: &Matcher| m.op == MatchOp::Equal && !m.value.is_empty();
-        let exact = selector.matchers.iter().filter(|m| is_exact(m));
-        let required: Vec<u64> = exact.map(|m| pair_hash(&m.name, &m.value)).collect();
+        let required: Vec<u64> = selector.matchers.iter().filter_map(required_pair_hash).collect();
+
         let mut out = Vec::new();
-        for (i, entry) in self.directory.iter().enumerate() {
-            let may_contain = |hash| bloom_may_contain(&self.section[entry.filter.clone()], hash);
+        for (page, entry) in self.directory.iter().enumerate() {
+            let filter = &self.section[entry.filter.clone()];
             let may_match = range.overlaps(entry.min_ts, entry.max_ts)
-                && required.iter().all(|hash| may_contain(*hash))
-                && selector.policy.evaluate(|m| !is_exact(m) || may_contain(pair_hash(&m.name, &m.value)));
+                && required.iter().all(|hash| bloom_may_contain(filter, *hash))
+                && selector.policy.evaluate(|matcher| bloom_may_match(filter, matcher));
             if may_match {
-                self.page(i)?.select(selector, range, (i * STREAMS_PER_PAGE) as u32, &mut out);
+                self.page(page)?.select(selector, range, (page * STREAMS_PER_PAGE) as u32, &mut out);
             }
         }
         Ok(out)
@@ -147,6 +149,7 @@ impl StreamIndex {
         if selectors.is_empty() {
             return self.select(&Selector::default(), range);
         }
+
         let mut out = Vec::new();
         for selector in selectors {
             out.extend(self.select(selector, range)?);
@@ -161,8 +164,13 @@ impl StreamIndex {
     /// # Errors
     /// Fails if `ordinal` is out of range or its index page is corrupt.
     pub fn get(&self, ordinal: u32) -> Result<StreamInfo> {
-        let (page, i) = self.locate(ordinal)?;
-        Ok(self.with_metadata_bytes(page.info(i, ordinal)))
+        let page = self.page_for_stream(ordinal)?;
+        Ok(self.with_metadata_bytes(page.info(ordinal)))
+    }
+
+    /// Returns all streams, by ordinal.
+    pub(crate) fn decode_all(&self) -> Result<Vec<StreamInfo>> {
+        (0..self.totals.streams).map(|ordinal| self.get(ordinal)).collect()
     }
 
     /// Returns the stream at `ordinal` if it has these `labels`, which the result shares to avoid allocating.
@@ -170,8 +178,8 @@ impl StreamIndex {
     /// # Errors
     /// Same as [`Self::get`].
     pub fn get_with_labels(&self, ordinal: u32, labels: &Labels) -> Result<Option<StreamInfo>> {
-        let (page, i) = self.locate(ordinal)?;
-        Ok(page.info_if_labels_match(i, ordinal, labels).map(|info| self.with_metadata_bytes(info)))
+        let page = self.page_for_stream(ordinal)?;
+        Ok(page.info_if_labels_match(ordinal, labels).map(|info| self.with_metadata_bytes(info)))
     }
 
     fn with_metadata_bytes(&self, mut info: StreamInfo) -> StreamInfo {
@@ -180,9 +188,9 @@ impl StreamIndex {
     }
 
     pub(crate) fn set_metadata_sizes(&mut self, section: Bytes) -> Result<()> {
-        if section.len() != self.len() * 4 {
-            let expected = self.len() * 4;
-            let actual = section.len();
+        let expected = self.len() * size_of::<u32>();
+        let actual = section.len();
+        if actual != expected {
             let detail = format!("expected {expected} bytes for {} streams, got {actual}", self.len());
             return Err(corrupt("metadata sizes", detail));
         }
@@ -192,14 +200,15 @@ impl StreamIndex {
 
     /// Returns the size of the structured metadata of the stream at `ordinal`, which has `rows` rows.
     pub(crate) fn metadata_bytes(&self, ordinal: u32, rows: u64) -> u64 {
-        let totals = &self.totals;
-        let recorded = self.metadata_sizes.as_ref().and_then(|sizes| {
-            let offset = ordinal as usize * 4;
-            sizes.get(offset..offset + 4)?.first_chunk().map(|b| u64::from(u32::from_le_bytes(*b)))
-        });
-        recorded.unwrap_or_else(|| {
-            (u128::from(totals.metadata_bytes) * u128::from(rows) / u128::from(totals.rows.max(1))) as u64
-        })
+        if let Some(section) = &self.metadata_sizes {
+            let (sizes, _) = section.as_chunks();
+            if let Some(size) = sizes.get(ordinal as usize) {
+                return u32::from_le_bytes(*size).into();
+            }
+        }
+
+        let total_rows = u128::from(self.totals.rows.max(1));
+        (u128::from(self.totals.metadata_bytes) * u128::from(rows) / total_rows) as u64
     }
 
     /// Calls `visit` with the name and value of every label pair, once per index page that contains it.
@@ -215,8 +224,9 @@ impl StreamIndex {
 
     /// Returns the estimated memory usage with all pages decoded, in bytes.
     pub fn memory_bytes(&self) -> usize {
-        // Measured: a decoded stream with six labels takes 110 to 130 bytes, including its encoded form.
-        self.section_len() + self.len() * 96 + self.directory.len() * size_of::<DirectoryEntry>()
+        self.section_len()
+            + self.len() * DECODED_STREAM_BYTES
+            + self.directory.len() * size_of::<DirectoryEntry>()
     }
 
     fn section_len(&self) -> usize {
@@ -232,8 +242,8 @@ impl StreamIndex {
     }
 
     pub(crate) fn extent(&self, ordinal: u32) -> Result<StreamExtent> {
-        let (page, i) = self.locate(ordinal)?;
-        Ok(page.extent(i))
+        let page = self.page_for_stream(ordinal)?;
+        Ok(page.extent(ordinal))
     }
 
     /// Adds the values of label `name` in `streams` to the dictionary of `column`, and returns each stream's code.
@@ -246,10 +256,8 @@ impl StreamIndex {
     ) -> Result<Vec<u32>> {
         let streams = streams.collect::<Vec<_>>();
         let mut codes = Vec::new();
-        for in_page in
-            streams.chunk_by(|a, b| *a as usize / STREAMS_PER_PAGE == *b as usize / STREAMS_PER_PAGE)
-        {
-            let (page, _) = self.locate(in_page[in_page.len() - 1])?;
+        for in_page in streams.chunk_by(|a, b| page_index(*a) == page_index(*b)) {
+            let page = self.page_for_stream(in_page[in_page.len() - 1])?;
             page.encode_labels(in_page, name, column, &mut codes);
         }
         Ok(codes)
@@ -260,8 +268,8 @@ impl StreamIndex {
     /// # Errors
     /// Same as [`Self::get`].
     pub fn label_value(&self, ordinal: u32, name: &str) -> Result<Option<&str>> {
-        let (page, i) = self.locate(ordinal)?;
-        Ok(page.label_value(i, name))
+        let page = self.page_for_stream(ordinal)?;
+        Ok(page.label_value(ordinal, name))
     }
 
     /// Returns the ID of the stream at `ordinal`.
@@ -269,16 +277,21 @@ impl StreamIndex {
     /// # Errors
     /// Same as [`Self::get`].
     pub fn id(&self, ordinal: u32) -> Result<StreamId> {
-        let (page, i) = self.locate(ordinal)?;
-        Ok(page.id(i))
+        let page = self.page_for_stream(ordinal)?;
+        Ok(page.id(ordinal))
     }
 
-    fn locate(&self, ordinal: u32) -> Result<(&StreamPage, usize)> {
+    /// Returns the page with the stream at `ordinal`.
+    fn page_for_stream(&self, ordinal: u32) -> Result<&StreamPage> {
+        self.check_ordinal(ordinal)?;
+        self.page(page_index(ordinal))
+    }
+
+    fn check_ordinal(&self, ordinal: u32) -> Result<()> {
         if ordinal >= self.totals.streams {
             return Err(corrupt("stream index", format!("stream ordinal {ordinal} is out of range")));
         }
-        let page = self.page(ordinal as usize / STREAMS_PER_PAGE)?;
-        Ok((page, ordinal as usize % STREAMS_PER_PAGE))
+        Ok(())
     }
 
     fn page(&self, i: usize) -> Result<&StreamPage> {
@@ -304,25 +317,35 @@ pub(crate) struct StreamReader {
 
 impl StreamReader {
     pub(crate) fn extent(&mut self, index: &StreamIndex, ordinal: u32) -> Result<StreamExtent> {
-        Ok(self.page(index, ordinal)?.extent(ordinal as usize % STREAMS_PER_PAGE))
+        Ok(self.page(index, ordinal)?.extent(ordinal))
     }
 
     pub(crate) fn info(&mut self, index: &StreamIndex, ordinal: u32) -> Result<StreamInfo> {
-        let info = self.page(index, ordinal)?.info(ordinal as usize % STREAMS_PER_PAGE, ordinal);
+        let info = self.page(index, ordinal)?.info(ordinal);
         Ok(index.with_metadata_bytes(info))
     }
 
     fn page(&mut self, index: &StreamIndex, ordinal: u32) -> Result<&StreamPage> {
-        if ordinal >= index.totals.streams {
-            return Err(corrupt("stream index", format!("stream ordinal {ordinal} is out of range")));
-        }
-        let page_index = ordinal as usize / STREAMS_PER_PAGE;
+        index.check_ordinal(ordinal)?;
+
+        let page_index = page_index(ordinal);
         let page = match self.page.take() {
             Some((cached, page)) if cached == page_index => page,
             _ => index.decode_page(page_index)?,
         };
-        Ok(&self.page.insert((page_index, page)).1)
+        let (_, page) = self.page.insert((page_index, page));
+        Ok(page)
     }
+}
+
+fn page_index(ordinal: u32) -> usize {
+    ordinal as usize / STREAMS_PER_PAGE
+}
+
+/// Returns the hash of the label pair that a stream must have to match `matcher`, if there is such a pair.
+fn required_pair_hash(matcher: &Matcher) -> Option<u64> {
+    let is_exact = matcher.op == MatchOp::Equal && !matcher.value.is_empty();
+    is_exact.then(|| pair_hash(&matcher.name, &matcher.value))
 }
 
 /// Hashes a label pair for the bloom filters.
@@ -342,6 +365,10 @@ fn bloom_bits(hash: u64, len: usize) -> impl Iterator<Item = (usize, u8)> {
         let bit = hash.wrapping_add(step.wrapping_mul(i)) as u32 as usize % (len * 8);
         (bit / 8, 1 << (bit % 8))
     })
+}
+
+fn bloom_may_match(filter: &[u8], matcher: &Matcher) -> bool {
+    required_pair_hash(matcher).is_none_or(|hash| bloom_may_contain(filter, hash))
 }
 
 fn bloom_may_contain(filter: &[u8], hash: u64) -> bool {

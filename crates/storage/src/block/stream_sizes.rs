@@ -29,8 +29,14 @@ pub struct StreamSizes {
 /// A line page.
 struct Page {
     rows: RowSelection,
-    /// The compressed sizes of the lines, and of the structured metadata of the rows.
-    bytes: [f64; 2],
+    /// The compressed size of the rows.
+    bytes: Sizes,
+}
+
+/// The sizes of the two parts of some rows that are apportioned separately.
+struct Sizes {
+    lines: f64,
+    metadata: f64,
 }
 
 impl StreamSizes {
@@ -46,9 +52,9 @@ impl StreamSizes {
             let group_weight = raw_metadata_bytes(meta, &rows)?.max(1.0);
 
             for (page, rows) in rows.split_by_page(meta) {
-                let [lines, map] = page_bytes(meta, page);
-                let slots = slot_bytes * raw_metadata_bytes(meta, &rows)? / group_weight;
-                pages.push(Page { rows, bytes: [lines as f64, map as f64 + slots] });
+                let mut bytes = page_bytes(meta, page);
+                bytes.metadata += slot_bytes * raw_metadata_bytes(meta, &rows)? / group_weight;
+                pages.push(Page { rows, bytes });
             }
         }
         Ok(Self { pages })
@@ -69,6 +75,7 @@ impl StreamSizes {
         // The stream index grows with the number of streams, whatever their size.
         let index_bytes = meta.sections().get(STREAMS).map_or(1, |section| section.length);
         let mut sizes = vec![index_bytes as f64 / streams as f64; streams];
+
         let mut buffers = ScanBuffers::default();
         for page in &self.pages {
             let rows = &page.rows;
@@ -77,15 +84,7 @@ impl StreamSizes {
             } else {
                 rows.runs().iter().map(|run| raw_weights(meta, run)).collect::<Result<_>>()?
             };
-            for (column, bytes) in page.bytes.into_iter().enumerate() {
-                let total: f64 = weights.iter().map(|weight| weight[column]).sum();
-                for (run, weight) in rows.runs().iter().zip(&weights) {
-                    sizes[run.stream as usize] += bytes * weight[column] / total;
-                }
-            }
-            for run in rows.runs() {
-                sizes[run.stream as usize] += timestamp_bytes(meta, &run.rows);
-            }
+            page.apportion(meta, &weights, &mut sizes);
         }
         Ok(scale_to(&sizes, file_size))
     }
@@ -93,8 +92,21 @@ impl StreamSizes {
 
 impl Page {
     fn is_measured(&self, meta: &BlockMeta) -> bool {
-        let [lines, metadata] = self.bytes;
+        let Sizes { lines, metadata } = self.bytes;
         self.rows.runs().len() > 1 && (lines + metadata) as u64 * MAX_MEASURED_PAGES >= meta.file_size()
+    }
+
+    /// Adds each run's part of the page to the size of its stream. `weights` has one element per run.
+    fn apportion(&self, meta: &BlockMeta, weights: &[Sizes], sizes: &mut [f64]) {
+        let total_lines: f64 = weights.iter().map(|weight| weight.lines).sum();
+        let total_metadata: f64 = weights.iter().map(|weight| weight.metadata).sum();
+
+        for (run, weight) in self.rows.runs().iter().zip(weights) {
+            let size = &mut sizes[run.stream as usize];
+            *size += self.bytes.lines * weight.lines / total_lines;
+            *size += self.bytes.metadata * weight.metadata / total_metadata;
+            *size += timestamp_bytes(meta, &run.rows);
+        }
     }
 }
 
@@ -110,20 +122,21 @@ fn raw_metadata_bytes(meta: &BlockMeta, rows: &RowSelection) -> Result<f64> {
 }
 
 /// Returns the compressed sizes of a line page, and of the `metadata` map of its rows.
-fn page_bytes(meta: &BlockMeta, page: usize) -> [u64; 2] {
+fn page_bytes(meta: &BlockMeta, page: usize) -> Sizes {
     let pages = &meta.pages;
     let metadata = pages.metadata_key.page_for_row(pages.line.rows(page).start);
-    [size(&pages.line, page), size(&pages.metadata_key, metadata) + size(&pages.metadata_value, metadata)]
+    let map_bytes = size(&pages.metadata_key, metadata) + size(&pages.metadata_value, metadata);
+    Sizes { lines: size(&pages.line, page) as f64, metadata: map_bytes as f64 }
 }
 
 fn timestamp_bytes(meta: &BlockMeta, rows: &Range<u32>) -> f64 {
     let timestamps = &meta.pages.timestamp;
-    let nanos = &meta.pages.nanos;
-    let share = |(page, part): (usize, Range<u32>)| {
-        (size(timestamps, page) + size(nanos, page)) as f64 * part.len() as f64
-            / timestamps.rows(page).len() as f64
-    };
-    timestamps.split(rows).map(share).sum()
+    let mut bytes = 0.0;
+    for (page, part) in timestamps.split(rows) {
+        let page_bytes = size(timestamps, page) + size(&meta.pages.nanos, page);
+        bytes += page_bytes as f64 * part.len() as f64 / timestamps.rows(page).len() as f64;
+    }
+    bytes
 }
 
 fn size(column: &PageLocations, page: usize) -> u64 {
@@ -132,22 +145,22 @@ fn size(column: &PageLocations, page: usize) -> u64 {
 }
 
 /// Estimates the uncompressed sizes of the lines and the metadata of `run`. Both are positive.
-fn raw_weights(meta: &BlockMeta, run: &RowRun) -> Result<[f64; 2]> {
+fn raw_weights(meta: &BlockMeta, run: &RowRun) -> Result<Sizes> {
     let stream = meta.streams().get(run.stream)?;
     let fraction = run.rows.len() as f64 / stream.rows.len() as f64;
-    Ok([stream.bytes, stream.metadata_bytes].map(|bytes| 1.0 + bytes as f64 * fraction))
+    Ok(Sizes {
+        lines: 1.0 + stream.bytes as f64 * fraction,
+        metadata: 1.0 + stream.metadata_bytes as f64 * fraction,
+    })
 }
 
 /// Returns the compressed sizes of the lines and the metadata of each run. Both are positive. As in the page, a
 /// stream can refer to text of the preceding ones.
-fn compressed_weights(decoder: &mut BlockDecoder<'_>, rows: &RowSelection) -> Result<Vec<[f64; 2]>> {
-    let new_encoder = || zstd::Encoder::new(Vec::new(), FAST_ZSTD_LEVEL);
-    let mut lines = new_encoder()?;
-    let mut metadata = new_encoder()?;
+fn compressed_weights(decoder: &mut BlockDecoder<'_>, rows: &RowSelection) -> Result<Vec<Sizes>> {
+    let mut lines = zstd::Encoder::new(Vec::new(), FAST_ZSTD_LEVEL)?;
+    let mut metadata = zstd::Encoder::new(Vec::new(), FAST_ZSTD_LEVEL)?;
+
     let mut weights = Vec::new();
-    let flush = |encoder: &mut zstd::Encoder<'_, Vec<u8>>| {
-        encoder.flush().map(|()| 1.0 + std::mem::take(encoder.get_mut()).len() as f64)
-    };
     for run in rows.runs() {
         let mut selection = RowSelection::default();
         selection.push(run.stream, run.rows.clone());
@@ -155,9 +168,16 @@ fn compressed_weights(decoder: &mut BlockDecoder<'_>, rows: &RowSelection) -> Re
             lines.write_all(row.line)?;
             Ok(metadata.write_all(row.metadata.packed())?)
         })?;
-        weights.push([flush(&mut lines)?, flush(&mut metadata)?]);
+        weights.push(Sizes { lines: take_weight(&mut lines)?, metadata: take_weight(&mut metadata)? });
     }
     Ok(weights)
+}
+
+/// Returns one more than the compressed size of what was written since the last call.
+fn take_weight(encoder: &mut zstd::Encoder<'_, Vec<u8>>) -> Result<f64> {
+    encoder.flush()?;
+    let compressed = std::mem::take(encoder.get_mut());
+    Ok(1.0 + compressed.len() as f64)
 }
 
 /// Scales `weights` to integers that sum to `total`.
@@ -165,13 +185,16 @@ fn scale_to(weights: &[f64], total: u64) -> Vec<u64> {
     let sum = weights.iter().sum::<f64>();
     let mut prefix = 0.0;
     let mut assigned = 0;
+    let mut scaled = Vec::with_capacity(weights.len());
+
     // The last prefix equals `sum` exactly, because it adds the same numbers in the same order.
-    let next = |weight: &f64| {
+    for weight in weights {
         prefix += weight;
-        let previous = std::mem::replace(&mut assigned, (prefix / sum * total as f64) as u64);
-        assigned - previous
-    };
-    weights.iter().map(next).collect()
+        let scaled_prefix = (prefix / sum * total as f64) as u64;
+        scaled.push(scaled_prefix - assigned);
+        assigned = scaled_prefix;
+    }
+    scaled
 }
 
 #[cfg(test)]

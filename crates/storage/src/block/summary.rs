@@ -53,6 +53,7 @@ impl BlockSummary {
         for ordinal in 0..meta.streams().len() as u32 {
             values.add(meta.streams().get(ordinal)?.labels.as_ref());
         }
+
         Ok(Self {
             rows: totals.rows,
             raw_bytes: totals.raw_bytes,
@@ -72,11 +73,14 @@ impl BlockSummary {
 
     /// Returns `true` if the block may contain rows in `range` from streams that match `selector`.
     pub fn may_contain(&self, selector: &Selector, range: TimeRange) -> bool {
-        self.rows > 0
-            && range.overlaps(self.min_ts, self.max_ts)
-            && selector.evaluate(|m| {
-                self.label_values.values(&m.name).is_none_or(|mut values| values.any(|v| m.matches(v)))
-            })
+        if self.rows == 0 || !range.overlaps(self.min_ts, self.max_ts) {
+            return false;
+        }
+
+        selector.evaluate(|matcher| match self.label_values.values(&matcher.name) {
+            Some(mut values) => values.any(|value| matcher.matches(value)),
+            None => true,
+        })
     }
 
     /// Returns `true` if the summary lists the values of all labels that `selector` reads.
@@ -88,9 +92,9 @@ impl BlockSummary {
 
     /// Returns `true` if `selector` is guaranteed to match every stream of the block.
     pub fn matches_all(&self, selector: &Selector) -> bool {
-        selector.evaluate(|m| match self.label_values.values(&m.name) {
-            Some(mut values) => values.all(|v| m.matches(v)),
-            None => m.op == MatchOp::Match && &*m.value == ".*",
+        selector.evaluate(|matcher| match self.label_values.values(&matcher.name) {
+            Some(mut values) => values.all(|value| matcher.matches(value)),
+            None => matcher.op == MatchOp::Match && &*matcher.value == ".*",
         })
     }
 }

@@ -327,7 +327,7 @@ proptest! {
         let Ok(meta) = BlockMeta::parse(&file, file.len() as u64) else { return Ok(()) };
         prop_assert_eq!(file.len(), good.file.len(), "accepted a truncated file");
         // The footer has no checksum, so it may locate sections outside the file, which fails to fetch them.
-        prop_assume!(meta.sections().iter().all(|(.., section)| section.byte_range().end <= file.len() as u64));
+        prop_assume!(meta.sections().iter().all(|entry| entry.section.byte_range().end <= file.len() as u64));
         let opened = OpenedBlock { meta, file, streams: good.streams.clone() };
         if let Ok(rows) = opened.scan(&selector, range, &predicate) {
             prop_assert_eq!(rows, block.expected(&selector, range, &predicate));

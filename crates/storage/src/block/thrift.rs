@@ -17,6 +17,13 @@ const LIST: u8 = 9;
 const SET: u8 = 10;
 const STRUCT: u8 = 12;
 
+/// The byte that ends a struct.
+const STOP: u8 = 0;
+/// The low four bits of a field or list header are a type ID.
+const TYPE_MASK: u8 = 0x0f;
+/// The high four bits of a list header hold a short length. This value means that a varint follows.
+const LONG_LIST: u8 = 15;
+
 /// The list element types that the writer supports.
 #[derive(Clone, Copy)]
 pub(crate) enum ElementType {
@@ -35,9 +42,8 @@ pub(crate) struct Writer<'a> {
 impl<'a> Writer<'a> {
     /// Writes a struct to `out`.
     pub(crate) fn write(out: &'a mut Vec<u8>, fields: impl FnOnce(&mut Writer<'_>)) {
-        let mut w = Writer { out, last_id: 0 };
-        fields(&mut w);
-        w.out.push(0);
+        fields(&mut Writer { out, last_id: 0 });
+        out.push(STOP);
     }
 
     fn header(&mut self, id: i16, kind: u8) {
@@ -46,29 +52,29 @@ impl<'a> Writer<'a> {
         self.last_id = id;
     }
 
-    pub(crate) fn bool(&mut self, id: i16, v: bool) {
-        self.header(id, if v { TRUE } else { FALSE });
+    pub(crate) fn bool(&mut self, id: i16, value: bool) {
+        self.header(id, if value { TRUE } else { FALSE });
     }
 
-    pub(crate) fn i16(&mut self, id: i16, v: i16) {
+    pub(crate) fn i16(&mut self, id: i16, value: i16) {
         self.header(id, I16);
-        put_varint(self.out, zigzag(i64::from(v)));
+        put_varint(self.out, zigzag(i64::from(value)));
     }
 
-    pub(crate) fn i32(&mut self, id: i16, v: i32) {
+    pub(crate) fn i32(&mut self, id: i16, value: i32) {
         self.header(id, I32);
-        put_varint(self.out, zigzag(i64::from(v)));
+        put_varint(self.out, zigzag(i64::from(value)));
     }
 
-    pub(crate) fn i64(&mut self, id: i16, v: i64) {
+    pub(crate) fn i64(&mut self, id: i16, value: i64) {
         self.header(id, I64);
-        put_varint(self.out, zigzag(v));
+        put_varint(self.out, zigzag(value));
     }
 
-    pub(crate) fn binary(&mut self, id: i16, v: &[u8]) {
+    pub(crate) fn binary(&mut self, id: i16, value: &[u8]) {
         self.header(id, BINARY);
-        put_varint(self.out, v.len() as u64);
-        self.out.extend_from_slice(v);
+        put_varint(self.out, value.len() as u64);
+        self.out.extend_from_slice(value);
     }
 
     pub(crate) fn structure(&mut self, id: i16, fields: impl FnOnce(&mut Writer<'_>)) {
@@ -91,16 +97,19 @@ impl<'a> Writer<'a> {
             ElementType::Binary => BINARY,
             ElementType::Struct => STRUCT,
         };
-        let n = items.len();
-        // The high four bits hold a short length; 15 means that a varint follows.
-        if n < 15 {
-            self.out.push((n as u8) << 4 | kind);
+
+        let len = items.len();
+        if len < usize::from(LONG_LIST) {
+            self.out.push((len as u8) << 4 | kind);
         } else {
-            self.out.push(0xf0 | kind);
-            put_varint(self.out, n as u64);
+            self.out.push(LONG_LIST << 4 | kind);
+            put_varint(self.out, len as u64);
         }
+
         let mut writer = ListWriter { out: self.out };
-        items.for_each(|item| write_item(&mut writer, item));
+        for item in items {
+            write_item(&mut writer, item);
+        }
     }
 }
 
@@ -110,16 +119,19 @@ pub(crate) struct ListWriter<'a> {
 }
 
 impl ListWriter<'_> {
-    pub(crate) fn bool(&mut self, v: bool) {
-        self.out.push(if v { TRUE } else { FALSE });
+    pub(crate) fn bool(&mut self, value: bool) {
+        self.out.push(if value { TRUE } else { FALSE });
     }
-    pub(crate) fn i32(&mut self, v: i32) {
-        put_varint(self.out, zigzag(i64::from(v)));
+
+    pub(crate) fn i32(&mut self, value: i32) {
+        put_varint(self.out, zigzag(i64::from(value)));
     }
-    pub(crate) fn binary(&mut self, v: &[u8]) {
-        put_varint(self.out, v.len() as u64);
-        self.out.extend_from_slice(v);
+
+    pub(crate) fn binary(&mut self, value: &[u8]) {
+        put_varint(self.out, value.len() as u64);
+        self.out.extend_from_slice(value);
     }
+
     pub(crate) fn structure(&mut self, fields: impl FnOnce(&mut Writer<'_>)) {
         Writer::write(self.out, fields);
     }
@@ -152,9 +164,9 @@ impl<'a> Reader<'a> {
     }
 
     fn byte(&mut self) -> Result<u8> {
-        let b = *self.bytes.get(self.offset).ok_or_else(|| corrupt("page header", "truncated"))?;
+        let byte = *self.bytes.get(self.offset).ok_or_else(|| corrupt("page header", "truncated"))?;
         self.offset += 1;
-        Ok(b)
+        Ok(byte)
     }
 
     fn varint(&mut self) -> Result<u64> {
@@ -169,15 +181,16 @@ impl<'a> Reader<'a> {
 
     /// Reads the header of the field after `last_id`. Returns `None` at the end of the struct.
     pub(crate) fn field(&mut self, last_id: i16) -> Result<Option<Field>> {
-        let b = self.byte()?;
-        if b == 0 {
+        let header = self.byte()?;
+        if header == STOP {
             return Ok(None);
         }
-        let id = match b >> 4 {
+
+        let id = match header >> 4 {
             0 => unzigzag(self.varint()?) as i16,
             delta => last_id.wrapping_add(i16::from(delta)),
         };
-        Ok(Some(Field { id, kind: b & 0x0f }))
+        Ok(Some(Field { id, kind: header & TYPE_MASK }))
     }
 
     /// Reads an `i32` field that must be non-negative.
@@ -185,8 +198,9 @@ impl<'a> Reader<'a> {
         if field.kind != I32 {
             return Err(corrupt("page header", format!("field {} is not an i32", field.id)));
         }
-        let v = unzigzag(self.varint()?);
-        u32::try_from(v).map(|v| v as usize).map_err(|_| corrupt("page header", format!("invalid size {v}")))
+        let size = unzigzag(self.varint()?);
+        let size = u32::try_from(size).map_err(|_| corrupt("page header", format!("invalid size {size}")))?;
+        Ok(size as usize)
     }
 
     /// Reads an `i32` field.
@@ -210,30 +224,38 @@ impl<'a> Reader<'a> {
             I16 | I32 | I64 => self.varint().map(|_| ()),
             DOUBLE => self.advance(8),
             BINARY => {
-                let n = self.varint()?;
-                self.advance(n)
+                let len = self.varint()?;
+                self.advance(len)
             }
-            LIST | SET => {
-                let header = self.byte()?;
-                let n = if header >> 4 == 15 { self.varint()? } else { u64::from(header >> 4) };
-                for _ in 0..n {
-                    match header & 0x0f {
-                        TRUE | FALSE => self.advance(1)?,
-                        kind => self.skip_kind(kind, depth)?,
-                    }
-                }
-                Ok(())
-            }
-            STRUCT => {
-                let mut last_id = 0;
-                while let Some(field) = self.field(last_id)? {
-                    last_id = field.id;
-                    self.skip_kind(field.kind, depth)?;
-                }
-                Ok(())
-            }
+            LIST | SET => self.skip_list(depth),
+            STRUCT => self.skip_struct(depth),
             other => Err(corrupt("page header", format!("unknown field type {other}"))),
         }
+    }
+
+    fn skip_list(&mut self, depth: u32) -> Result<()> {
+        let header = self.byte()?;
+        let len = match header >> 4 {
+            LONG_LIST => self.varint()?,
+            len => u64::from(len),
+        };
+
+        for _ in 0..len {
+            match header & TYPE_MASK {
+                TRUE | FALSE => self.advance(1)?,
+                kind => self.skip_kind(kind, depth)?,
+            }
+        }
+        Ok(())
+    }
+
+    fn skip_struct(&mut self, depth: u32) -> Result<()> {
+        let mut last_id = 0;
+        while let Some(field) = self.field(last_id)? {
+            last_id = field.id;
+            self.skip_kind(field.kind, depth)?;
+        }
+        Ok(())
     }
 
     fn advance(&mut self, n: u64) -> Result<()> {
@@ -246,12 +268,12 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// ZigZag-encodes `v`, so that small magnitudes give short varints.
-pub(crate) fn zigzag(v: i64) -> u64 {
-    ((v << 1) ^ (v >> 63)) as u64
+/// ZigZag-encodes `value`, so that small magnitudes give short varints.
+pub(crate) fn zigzag(value: i64) -> u64 {
+    ((value << 1) ^ (value >> 63)) as u64
 }
 
 /// The inverse of [`zigzag`].
-pub(crate) fn unzigzag(v: u64) -> i64 {
-    (v >> 1) as i64 ^ -((v & 1) as i64)
+pub(crate) fn unzigzag(value: u64) -> i64 {
+    (value >> 1) as i64 ^ -((value & 1) as i64)
 }

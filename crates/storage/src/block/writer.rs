@@ -27,13 +27,13 @@ use super::footer::{self, RowGroupMeta};
 use super::format::{COLUMNS, MAGIC, MAX_BLOCK_ROWS, MAX_ROW_BYTES, METADATA_SIZES, PUSHES, ROLLUP, STREAMS};
 use super::label_summary::LabelSummaryBuilder;
 use super::line_index::{
-    IndexBuilder, LINE_INDEXES, MAX_INDEX_PARTS, MetadataText, PageMasks, PageText, multipart,
+    EncodedIndex, IndexBuilder, LINE_INDEXES, MAX_INDEX_PARTS, MetadataText, PageMasks, PageText, multipart,
 };
 use super::page::Compressor;
 use super::pushes::{PushList, PushListLocation};
 use super::rollup::RollupBuilder;
 use super::sections::{Section, SectionDirectory, SectionKind};
-use super::stream_index::{BuiltStream, MetadataSizes, StreamIndexBuilder};
+use super::stream_index::{BuiltStream, FinishedStreamIndex, MetadataSizes, StreamIndexBuilder};
 use super::summary::BlockSummary;
 
 /// Estimated memory for one page's location and statistics.
@@ -164,7 +164,7 @@ impl<W: Write> Output<W> {
         section_kind: fn(SectionKind) -> SectionKind,
     ) -> Result<()> {
         for (kind, builder) in LINE_INDEXES.iter().zip(builders) {
-            let (header, data) = builder.finish()?;
+            let EncodedIndex { header, data } = builder.finish()?;
             if let Some(data_kind) = kind.data {
                 self.write_section(section_kind(data_kind), &data)?;
             }
@@ -184,6 +184,9 @@ struct CurrentStream {
 
 impl BlockWriter<Vec<u8>> {
     /// Creates a writer that buffers the block in memory.
+    ///
+    /// # Errors
+    /// Fails if zstd cannot be set up.
     pub fn new(options: &BlockOptions) -> Result<Self> {
         Self::with_output(Vec::new(), options)
     }
@@ -201,10 +204,14 @@ impl BlockWriter<Vec<u8>> {
 
 impl<W: Write> BlockWriter<W> {
     /// Creates a writer that streams the block to `output`.
+    ///
+    /// # Errors
+    /// Fails if zstd cannot be set up, or if writing to `output` fails.
     pub fn with_output(output: W, options: &BlockOptions) -> Result<Self> {
         let mut output =
             Output { inner: output, position: 0, crc: crc32fast::Hasher::new(), sections: Vec::new() };
         output.write_all(MAGIC)?;
+
         Ok(Self {
             output,
             page_bytes: options.line_page_bytes,
@@ -254,6 +261,7 @@ impl<W: Write> BlockWriter<W> {
         {
             return Err(Error::OutOfOrder(format!("stream {labels} after {}", current.labels)));
         }
+
         self.end_stream()?;
         self.fixed.begin_stream();
         self.rollup.begin_stream(labels);
@@ -290,6 +298,7 @@ impl<W: Write> BlockWriter<W> {
         if self.starts_page(line) {
             self.flush_line_page()?;
         }
+
         let Some(stream) = &mut self.stream else {
             return Err(Error::OutOfOrder("row before the first stream".into()));
         };
@@ -298,15 +307,9 @@ impl<W: Write> BlockWriter<W> {
             let last = stream.totals.max_ts;
             return Err(Error::OutOfOrder(format!("timestamp {timestamp} after {last} in {labels}")));
         }
-        let bytes = line.len() + metadata.packed().len();
-        if bytes > MAX_ROW_BYTES || self.rows >= MAX_BLOCK_ROWS {
-            let (what, value, limit) = if bytes > MAX_ROW_BYTES {
-                ("row size", bytes as u64, MAX_ROW_BYTES as u64)
-            } else {
-                ("row count", self.rows + 1, MAX_BLOCK_ROWS)
-            };
-            return Err(Error::TooLarge { what, value, limit });
-        }
+        check_limit("row size", (line.len() + metadata.packed().len()) as u64, MAX_ROW_BYTES as u64)?;
+        check_limit("row count", self.rows + 1, MAX_BLOCK_ROWS)?;
+
         stream.totals.add_row(timestamp, line, metadata, hash);
         let unslotted = self.columns.add_row(line, metadata);
         self.fixed.add_row(timestamp, &stream.labels, stream.id, unslotted, &mut self.compressor)?;
@@ -316,6 +319,7 @@ impl<W: Write> BlockWriter<W> {
         self.metadata_bytes += metadata.packed().len() as u64;
         self.rows += 1;
         self.rows_in_group += 1;
+
         let is_full = self.rows_in_group == self.row_group_rows
             || self.data_bytes() >= ROW_GROUP_DATA_BYTES
             || self.columns.are_slots_full();
@@ -347,49 +351,53 @@ impl<W: Write> BlockWriter<W> {
     /// makes a copy. The line indexes count only once they can no longer be written out in parts.
     pub fn memory_bytes(&self) -> usize {
         let line_indexes = if self.is_last_index_part() { self.line_index_bytes() } else { 0 };
-        let pages =
-            |g: &RowGroupMeta| g.chunks.iter().map(|c| c.pages.len() * PAGE_METADATA_BYTES).sum::<usize>();
-        (line_indexes + self.stream_index.memory_bytes() + self.columns.memory_bytes()) * 2
-            + self.rollup.memory_bytes()
-            + self.row_groups.iter().map(pages).sum::<usize>()
-            + self.fixed.memory_bytes()
+        let indexes = line_indexes + self.stream_index.memory_bytes() + self.columns.memory_bytes();
+        let chunks = self.row_groups.iter().flat_map(|group| &group.chunks);
+        let pages: usize = chunks.map(|chunk| chunk.pages.len()).sum();
+
+        2 * indexes + self.rollup.memory_bytes() + pages * PAGE_METADATA_BYTES + self.fixed.memory_bytes()
     }
 
     /// Writes the remaining rows, the sections and the footer.
+    ///
+    /// # Errors
+    /// Fails if compression or writing to the output fails.
     pub fn finish(mut self) -> Result<FinishedBlock<W>> {
         self.end_stream()?;
         self.flush_row_group()?;
         let Self { mut output, mut compressor, .. } = self;
+
         if !self.pushes.is_empty() {
             output.write_section(PUSHES, &self.pushes.encode()?)?;
         }
-        let rollup = self
-            .columns
-            .metadata_names()
-            .map(|names| self.rollup.finish(output.position, names, &mut compressor));
+        let rollup = match self.columns.metadata_names() {
+            Some(names) => self.rollup.finish(output.position, names, &mut compressor)?,
+            None => None,
+        };
         let columns = self.columns.finish(&self.row_groups, output.position, &mut compressor)?;
         output.write_all(&columns.exposed.constant_chunks)?;
+
         let section_kind = if self.index_parts > 0 { multipart } else { std::convert::identity };
         output.write_line_indexes(self.line_indexes, section_kind)?;
-        if let Some(rollup) = rollup.transpose()?.flatten() {
+        if let Some(rollup) = rollup {
             output.write_section(ROLLUP, &rollup)?;
         }
 
         // The *tail* is the rest of the file. A reader fetches it in one request when it opens the block.
         let tail_offset = output.position;
-        let (streams, totals) = self.stream_index.finish(self.metadata_bytes)?;
-        output.write_section(STREAMS, &streams)?;
+        let FinishedStreamIndex { section, totals } = self.stream_index.finish(self.metadata_bytes)?;
+        output.write_section(STREAMS, &section)?;
         if let Some(sizes) = self.metadata_sizes.finish() {
             output.write_section(METADATA_SIZES, &sizes)?;
         }
         output.write_section(COLUMNS, &columns.directory)?;
+
         let sections = SectionDirectory::new(&output.sections);
         let mut footer = Vec::new();
         footer::write(&mut footer, output.position, &self.row_groups, &columns.exposed.columns, &sections);
         output.write_all(&footer)?;
 
-        let to_location = |Section { offset, length, crc }| PushListLocation { offset, length, crc };
-        let pushes = sections.get(PUSHES).map(to_location);
+        let pushes = sections.get(PUSHES).map(PushListLocation::from);
         let summary = BlockSummary {
             rows: totals.rows,
             raw_bytes: totals.raw_bytes,
@@ -454,13 +462,17 @@ impl<W: Write> BlockWriter<W> {
         if self.lines.is_empty() {
             return Ok(());
         }
+
         self.masks.fill(self.lines.data(), self.lines.lengths());
         let page = PageText {
             lines: self.lines.data(),
             masks: &self.masks,
             metadata: self.page_metadata.as_bytes(),
         };
-        self.line_indexes.iter_mut().for_each(|index| index.add_page(&page));
+        for index in &mut self.line_indexes {
+            index.add_page(&page);
+        }
+
         self.page_metadata.clear();
         self.fixed.flush_metadata(&mut self.compressor)?;
         self.lines.finish_page()
@@ -471,19 +483,32 @@ impl<W: Write> BlockWriter<W> {
             return Ok(());
         }
         self.flush_line_page()?;
+
         // The budget for columns follows this size, and a field must not lose its column to better compression.
         let data_bytes = match self.compression {
             Compression::Fast => self.data_bytes(),
             Compression::Strong => self.data_bytes() * 9 / 8,
         };
+
         let chunks =
             self.fixed.finish_row_group(&mut self.lines, self.output.position, &mut self.compressor)?;
         self.output.write_all(&chunks.bytes)?;
         let group = RowGroupMeta { num_rows: self.rows_in_group as u64, chunks: chunks.metadata };
+
         let offset = self.output.position - group.line_offset();
-        self.output.write_all(&self.columns.finish_row_group(data_bytes, offset, &mut self.compressor)?)?;
+        let value_chunks = self.columns.finish_row_group(data_bytes, offset, &mut self.compressor)?;
+        self.output.write_all(&value_chunks)?;
+
         self.row_groups.push(group);
         self.rows_in_group = 0;
         Ok(())
     }
+}
+
+#[inline]
+fn check_limit(what: &'static str, value: u64, limit: u64) -> Result<()> {
+    if value > limit {
+        return Err(Error::TooLarge { what, value, limit });
+    }
+    Ok(())
 }

@@ -107,6 +107,7 @@ impl IndexWriter<'_> {
             terms: PerClass::default(),
             ids_offset: 0,
         };
+
         let mut body = Body::default();
         self.add_streams(&mut header, &mut body).await?;
         self.add_counts(&mut header, &mut body).await?;
@@ -119,13 +120,26 @@ impl IndexWriter<'_> {
         let encoded = checksum::to_json(&header, name.checksum_seed()).map_err(|e| self.encode_error(e))?;
         name.header_bytes = encoded.len() as u64;
 
+        self.upload(name, encoded.into(), body, &header.blocks, &filters).await?;
+        Ok(name)
+    }
+
+    async fn upload(
+        &self,
+        name: DayIndexName,
+        header: Vec<u8>,
+        body: Body,
+        blocks: &[IndexedBlock],
+        filters: &[FilterSource],
+    ) -> Result<()> {
         let DayIndexes { catalog, tenant } = self.indexes;
         let mut upload = catalog.start_upload(tenant, self.indexes.path(name), UPLOAD_PART_BYTES);
-        upload.write(encoded.into()).await?;
+        upload.write(header).await?;
         upload.write(body.0).await?;
-        let layout = FilterMatrices::new(header.blocks.iter().map(|block| block.ids), 0);
+
+        let layout = FilterMatrices::new(blocks.iter().map(|block| block.ids), 0);
         for (rows, matrix) in &layout.matrices {
-            if let Err(error) = self.write_matrix(*rows, matrix, &filters, &mut upload).await {
+            if let Err(error) = self.write_matrix(*rows, matrix, filters, &mut upload).await {
                 upload.abort().await;
                 return Err(error);
             }
@@ -133,7 +147,8 @@ impl IndexWriter<'_> {
 
         let finished = upload.finish().await;
         self.indexes.invalidate_listing();
-        finished.map(|_| name)
+        finished?;
+        Ok(())
     }
 
     async fn add_streams(&self, header: &mut Header, body: &mut Body) -> Result<()> {
@@ -145,7 +160,12 @@ impl IndexWriter<'_> {
             match self.decode(block, move || builder.add_block(&entry, &meta, max_bytes)).await? {
                 Some(extended) => builder = extended,
                 None => {
-                    tracing::warn!(tenant = %self.indexes.tenant, block = block.path, "too many streams for a day index, so stream queries will open its blocks; raise compactor.memory_budget, and delete the index to rebuild it");
+                    tracing::warn!(
+                        tenant = %self.indexes.tenant,
+                        block = block.path,
+                        "too many streams for a day index, so stream queries will open its blocks; raise \
+                         compactor.memory_budget, and delete the index to rebuild it"
+                    );
                     return Ok(());
                 }
             }
@@ -153,7 +173,9 @@ impl IndexWriter<'_> {
 
         let (overlaps, section) =
             self.encode(move || Ok((builder.overlapping_blocks(), builder.finish()?))).await?;
-        header.blocks.iter_mut().zip(overlaps).for_each(|(block, overlaps)| block.overlaps = overlaps);
+        for (block, overlaps) in header.blocks.iter_mut().zip(overlaps) {
+            block.overlaps = overlaps;
+        }
         header.streams = Some(body.append(&section));
         Ok(())
     }
@@ -161,11 +183,10 @@ impl IndexWriter<'_> {
     async fn add_counts(&self, header: &mut Header, body: &mut Body) -> Result<()> {
         let mut records = RecordsBuilder::default();
         let mut rollups = read_ahead(self.blocks.iter().collect(), |block| {
-            self.fetch(
-                block,
-                block.summary.sections.get(ROLLUP).map(Section::byte_range).into_iter().collect(),
-            )
+            let range = block.summary.sections.get(ROLLUP).map(Section::byte_range);
+            self.fetch(block, Vec::from_iter(range))
         });
+
         while let Some((block, fetched)) = rollups.try_next().await? {
             let mut record = Vec::new();
             if let Some(section) = block.summary.sections.get(ROLLUP)
@@ -178,7 +199,8 @@ impl IndexWriter<'_> {
             records.push(&record);
         }
 
-        header.counts = Some(body.append(&self.encode(move || records.finish()).await?));
+        let section = self.encode(move || records.finish()).await?;
+        header.counts = Some(body.append(&section));
         Ok(())
     }
 
@@ -195,8 +217,11 @@ impl IndexWriter<'_> {
         let mut parts =
             read_ahead(parts, |(ordinal, part)| self.fetch(&self.blocks[*ordinal], vec![part.byte_range()]));
         while let Some(((ordinal, part), fetched)) = parts.try_next().await? {
-            let add_part = move || Ok((builder.add_part(ordinal, part, &fetched)?, builder));
-            let (overflow, extended) = self.decode(&self.blocks[ordinal], add_part).await?;
+            let added = self.decode(&self.blocks[ordinal], move || {
+                let overflow = builder.add_part(ordinal, part, &fetched)?;
+                Ok((overflow, builder))
+            });
+            let (overflow, extended) = added.await?;
             header.blocks[ordinal].term_overflow |= overflow;
             builder = extended;
         }
@@ -204,7 +229,11 @@ impl IndexWriter<'_> {
         let block_bytes: u64 = self.blocks.iter().map(|block| block.size()).sum();
         let max_bytes = BASE_DICTIONARY_BYTES + (block_bytes as f64 * MAX_DICTIONARY_FRACTION) as usize;
         let sections = self.encode(move || builder.finish()).await?;
-        header.terms = sections.map(|section| (section.len() <= max_bytes).then(|| body.append(&section)));
+        for (location, section) in header.terms.iter_mut().zip(sections) {
+            if section.len() <= max_bytes {
+                *location = Some(body.append(&section));
+            }
+        }
         Ok(())
     }
 
@@ -212,26 +241,38 @@ impl IndexWriter<'_> {
         let mut filters = Vec::with_capacity(self.blocks.len());
         let mut overloaded_blocks = 0;
         for (block, indexed) in self.blocks.iter().zip(&mut header.blocks) {
-            let covering = self
-                .previous
-                .iter()
-                .enumerate()
-                .find_map(|(index, previous)| Some((index, previous.ordinal(&block.path)?)));
-            if let Some((index, ordinal)) = covering {
+            if let Some(source @ FilterSource::Copied { index, ordinal }) = self.find_previous_filter(block) {
                 indexed.ids = self.previous[index].blocks[ordinal].ids;
-                filters.push(FilterSource::Copied { index, ordinal });
+                filters.push(source);
             } else {
                 let filter = self.scan(block, indexed.ids).await?;
                 indexed.ids = filter.shape;
-                overloaded_blocks += usize::from(filter.is_overloaded());
+                if filter.is_overloaded() {
+                    overloaded_blocks += 1;
+                }
                 filters.push(FilterSource::Scanned(filter));
             }
         }
 
         if overloaded_blocks > 0 {
-            tracing::warn!(tenant = %self.indexes.tenant, blocks = overloaded_blocks, "too many IDs for a day index, so ID searches will open more blocks; raise compactor.id_filter_percent");
+            tracing::warn!(
+                tenant = %self.indexes.tenant,
+                blocks = overloaded_blocks,
+                "too many IDs for a day index, so ID searches will open more blocks; raise \
+                 compactor.id_filter_percent"
+            );
         }
         Ok(filters)
+    }
+
+    /// Looks for the ID filter of `block` in the previous indexes.
+    fn find_previous_filter(&self, block: &BlockEntry) -> Option<FilterSource> {
+        for (index, previous) in self.previous.iter().enumerate() {
+            if let Some(ordinal) = previous.ordinal(&block.path) {
+                return Some(FilterSource::Copied { index, ordinal });
+            }
+        }
+        None
     }
 
     /// Builds the ID filter of a block from its lines, one row group at a time.
@@ -242,10 +283,8 @@ impl IndexWriter<'_> {
 
         let mut filter = BlockFilter::new(shape);
         let mut groups = read_ahead(groups, |(_, rows)| {
-            self.fetch(
-                block,
-                block::coalesce(&block::sort_and_dedup(rows.entry_ranges(&meta)), u64::MAX, u64::MAX),
-            )
+            let pages = block::sort_and_dedup(rows.entry_ranges(&meta));
+            self.fetch(block, block::coalesce(&pages, u64::MAX, u64::MAX))
         });
         while let Some(((_, rows), fetched)) = groups.try_next().await? {
             let meta = meta.clone();
@@ -301,9 +340,8 @@ impl IndexWriter<'_> {
     ) -> Result<Vec<bytes::Bytes>> {
         let Some(matrix) = matrix else { return Ok(Vec::new()) };
         let range = matrix.byte_range(rows.clone());
-        let read =
-            read_range_if_exists(self.indexes.catalog.store(), &self.indexes.path(index.name), range.clone())
-                .await;
+        let path = self.indexes.path(index.name);
+        let read = read_range_if_exists(self.indexes.catalog.store(), &path, range.clone()).await;
 
         if let Some(bytes) = read.map_err(|e| self.indexes.store_error("read a day index", e))? {
             let mut fetched = FetchedBytes::new();
@@ -329,6 +367,7 @@ impl IndexWriter<'_> {
             .read_block_meta_uncached(tenant, &block.path, block.size(), block.summary.tail_offset)
             .await?;
         let meta = parsed.map_err(|e| Error::unreadable(tenant, &block.path, e))?;
+
         if *meta.sections() != block.summary.sections
             || meta.streams().totals().min_ts != block.summary.min_ts
         {

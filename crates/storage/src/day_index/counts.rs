@@ -89,7 +89,9 @@ impl CountTable {
         let is_in_classes =
             block.classes.iter().any(|class| self.classes()[class.class].labels.get(name).is_some());
         let is_excluded_label = !is_in_classes && streams.any(|labels| labels.get(name).is_some());
-        LEVEL_NAMES.contains(&name) || listings > usize::from(is_excluded_label)
+        let label_listings = if is_excluded_label { 1 } else { 0 };
+
+        LEVEL_NAMES.contains(&name) || listings > label_listings
     }
 
     fn decode_record<'a>(&self, mut rest: &'a [u8], block_start: Timestamp) -> Option<BlockCounts<'a>> {
@@ -100,8 +102,12 @@ impl CountTable {
 
         let mut classes = Vec::new();
         while !rest.is_empty() {
+            let class = take_varint(&mut rest)?;
+            if class >= self.classes().len() as u64 {
+                return None;
+            }
             classes.push(ClassCounts {
-                class: take_varint(&mut rest).filter(|key| *key < self.classes().len() as u64)? as usize,
+                class: class as usize,
                 streams: take_varint(&mut rest)?,
                 rows: take_varint(&mut rest)?,
                 row_sums: take_length_prefixed(&mut rest)?,
@@ -138,9 +144,9 @@ pub(super) fn encode_record(block: &BlockEntry, rollup: &Rollup, records: &mut R
         let mut key = Vec::new();
         put_length_prefixed(&mut key, class.labels.packed());
         key.extend_from_slice(class.metadata.packed());
-        for value in [records.intern(&key).into(), class.streams, rollup.rows(class)] {
-            put_varint(&mut record, value);
-        }
+        put_varint(&mut record, records.intern(&key).into());
+        put_varint(&mut record, class.streams);
+        put_varint(&mut record, rollup.rows(class));
 
         for line_bytes in [false, true] {
             let sums =

@@ -25,13 +25,20 @@ impl DayIndexName {
     pub(crate) fn parse(name: &str) -> Option<Self> {
         let (date, rest) = name.strip_suffix(SUFFIX)?.split_at_checked(DATE_LEN)?;
         let ["", created, id, header_bytes] = rest.split('-').collect::<Vec<_>>()[..] else { return None };
+
         let parsed = Self {
             date: parse_date(date)?,
             created: created.parse().ok()?,
             id: u64::from_str_radix(id, 16).ok()?,
-            header_bytes: header_bytes.parse().ok().filter(|bytes| *bytes > 0)?,
+            header_bytes: header_bytes.parse().ok()?,
         };
-        (parsed.to_string() == name).then_some(parsed)
+        let is_canonical = parsed.header_bytes > 0 && parsed.to_string() == name;
+        is_canonical.then_some(parsed)
+    }
+
+    /// Returns a name that sorts before all indexes of `date`.
+    pub(super) fn lower_bound(date: i32) -> Self {
+        Self { date, created: i64::MIN, id: 0, header_bytes: 0 }
     }
 
     /// Ties the header's checksum to the name, so that an intact index under another name is rejected.
@@ -46,20 +53,14 @@ pub(super) fn is_legacy(name: &str) -> bool {
     if let Some(stem) = name.strip_suffix(PREVIOUS_SUFFIX) {
         return DayIndexName::parse(&format!("{stem}{SUFFIX}")).is_some();
     }
-    name.rsplit_once('-').is_some_and(|(date, hash)| {
-        parse_date(date).is_some() && hash.len() == 32 && u128::from_str_radix(hash, 16).is_ok()
-    })
+
+    let Some((date, hash)) = name.rsplit_once('-') else { return false };
+    parse_date(date).is_some() && hash.len() == 32 && u128::from_str_radix(hash, 16).is_ok()
 }
 
 impl fmt::Display for DayIndexName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(
-            f,
-            "{}-{}-{:016x}-{}{SUFFIX}",
-            format_date(self.date),
-            self.created,
-            self.id,
-            self.header_bytes
-        )
+        let Self { date, created, id, header_bytes } = *self;
+        write!(f, "{}-{created}-{id:016x}-{header_bytes}{SUFFIX}", format_date(date))
     }
 }

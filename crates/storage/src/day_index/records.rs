@@ -17,6 +17,7 @@ pub(super) fn malformed() -> Error {
     corrupt("day index", "malformed")
 }
 
+/// Builds a section of [`Records`].
 #[derive(Default)]
 pub(super) struct RecordsBuilder {
     keys: StringInterner,
@@ -47,6 +48,7 @@ impl RecordsBuilder {
     }
 }
 
+/// A section whose dictionary is decoded to keys of type `K`. The records stay encoded.
 #[derive(Debug)]
 pub(super) struct Records<K> {
     pub(super) keys: Vec<K>,
@@ -74,7 +76,9 @@ impl<K> Records<K> {
         Ok(Self { keys, data, positions })
     }
 
+    /// Returns the record of the block at `ordinal`.
     pub(super) fn record(&self, ordinal: usize) -> Result<&[u8]> {
-        Ok(&self.data[self.positions.get(ordinal).ok_or_else(malformed)?.clone()])
+        let position = self.positions.get(ordinal).ok_or_else(malformed)?;
+        Ok(&self.data[position.clone()])
     }
 }

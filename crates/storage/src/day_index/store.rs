@@ -23,6 +23,9 @@ use crate::table::{Catalog, Error, ObjectKind, Result};
 const DIRECTORY: &str = "_skald/days";
 /// The bytes that all reads of a process may have in flight.
 const MAX_FETCH_BYTES: usize = 64 << 20;
+/// Estimated memory of a cached listing, and of each object in it.
+const LISTING_OVERHEAD_BYTES: u32 = 256;
+const LISTED_OBJECT_BYTES: u32 = 64;
 
 /// The listings and headers that a process has read.
 #[derive(Debug)]
@@ -49,16 +52,20 @@ impl Listing {
 
     /// Returns the names of the indexes of one day, newest first.
     pub fn names_for_date(&self, date: i32) -> impl Iterator<Item = DayIndexName> {
-        let first = |date| DayIndexName { date, created: i64::MIN, id: 0, header_bytes: 0 };
-        self.sizes.range(first(date)..first(date + 1)).rev().map(|(name, _)| *name)
+        let day = DayIndexName::lower_bound(date)..DayIndexName::lower_bound(date + 1);
+        self.sizes.range(day).rev().map(|(name, _)| *name)
+    }
+
+    fn memory_bytes(&self) -> u32 {
+        LISTING_OVERHEAD_BYTES + LISTED_OBJECT_BYTES * (self.sizes.len() + self.legacy.len()) as u32
     }
 }
 
 impl DayIndexCache {
     pub(crate) fn new(capacity_bytes: u64) -> Self {
-        let listings = moka::sync::Cache::builder().max_capacity(capacity_bytes / 4).weigher(
-            |_, listing: &Arc<Listing>| 256 + 64 * (listing.sizes.len() + listing.legacy.len()) as u32,
-        );
+        let listings = moka::sync::Cache::builder()
+            .max_capacity(capacity_bytes / 4)
+            .weigher(|_, listing: &Arc<Listing>| listing.memory_bytes());
         let headers = moka::sync::Cache::builder()
             .max_capacity(capacity_bytes / 4 * 3)
             .eviction_policy(moka::policy::EvictionPolicy::lru())
@@ -89,8 +96,9 @@ impl<'a> DayIndexes<'a> {
     /// # Errors
     /// Fails if the object store fails.
     pub async fn list(&self, max_age: Duration) -> Result<Arc<Listing>> {
-        let cached = self.cache().listings.get(self.tenant);
-        if let Some(listing) = cached.filter(|listing| listing.listed_at.elapsed() < max_age) {
+        if let Some(listing) = self.cache().listings.get(self.tenant)
+            && listing.listed_at.elapsed() < max_age
+        {
             return Ok(listing);
         }
 
@@ -122,7 +130,9 @@ impl<'a> DayIndexes<'a> {
 
     async fn open(&self, name: DayIndexName, size: u64) -> Result<Option<Arc<DayIndex>>> {
         let key = (self.tenant.clone(), name);
-        if let Some(index) = self.cache().headers.get(&key).filter(|index| index.ids.end() == size) {
+        if let Some(index) = self.cache().headers.get(&key)
+            && index.ids.end() == size
+        {
             return Ok(Some(index));
         }
 
@@ -162,9 +172,19 @@ impl<'a> DayIndexes<'a> {
     /// Reports a corrupt index and deletes it, which makes the compactor write a new one.
     pub async fn discard(&self, name: DayIndexName, reason: &str) {
         self.catalog.count_corruption(ObjectKind::DayIndex);
-        tracing::warn!(tenant = %self.tenant, index = %name, reason, "deleting a corrupt day index, which the compactor will rebuild");
+        tracing::warn!(
+            tenant = %self.tenant,
+            index = %name,
+            reason,
+            "deleting a corrupt day index, which the compactor will rebuild"
+        );
         if let Err(error) = self.remove(name).await {
-            tracing::warn!(tenant = %self.tenant, index = %name, %error, "failed to delete a corrupt day index");
+            tracing::warn!(
+                tenant = %self.tenant,
+                index = %name,
+                %error,
+                "failed to delete a corrupt day index"
+            );
         }
     }
 

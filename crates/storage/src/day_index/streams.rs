@@ -9,7 +9,7 @@ use skald_model::varint::{put_varint, take_varint};
 use skald_model::{Chunk, Labels, StreamId, Timestamp};
 
 use super::records::{Records, RecordsBuilder, malformed};
-use crate::block::{BlockMeta, FetchedBytes, Result, StreamReader, StreamSizes};
+use crate::block::{BlockMeta, FetchedBytes, Result, StreamInfo, StreamReader, StreamSizes};
 use crate::table::BlockEntry;
 
 /// The streams of all blocks of an index.
@@ -62,13 +62,27 @@ impl StreamTable {
         let mut rest = self.0.record(ordinal)?;
         let mut chunks = Vec::with_capacity(rest.len().min(block.summary.streams as usize));
         while !rest.is_empty() {
-            let chunk = take_chunk(&mut rest, block.summary.min_ts);
-            chunks.push(chunk.filter(|chunk| chunk.stream < self.streams().len()).ok_or_else(malformed)?);
+            match take_chunk(&mut rest, block.summary.min_ts) {
+                Some(chunk) if chunk.stream < self.streams().len() => chunks.push(chunk),
+                _ => return Err(malformed()),
+            }
         }
         Ok(chunks)
     }
 }
 
+/// Appends the totals of the stream with dictionary key `stream`. Timestamps are stored relative to `base`.
+fn put_chunk(out: &mut Vec<u8>, stream: u32, info: &StreamInfo, stored_bytes: u64, base: Timestamp) {
+    put_varint(out, stream.into());
+    put_varint(out, info.rows.len() as u64);
+    put_varint(out, info.bytes);
+    put_varint(out, info.metadata_bytes);
+    put_varint(out, stored_bytes);
+    put_varint(out, info.min_ts.abs_diff(base));
+    put_varint(out, info.max_ts.abs_diff(info.min_ts));
+}
+
+/// Consumes what [`put_chunk`] wrote.
 fn take_chunk(rest: &mut &[u8], base: Timestamp) -> Option<StreamChunk> {
     let stream = take_varint(rest)? as usize;
     let entries = take_varint(rest)?;
@@ -120,20 +134,9 @@ impl StreamsBuilder {
         let mut record = Vec::new();
         for (ordinal, stored_bytes) in (0..).zip(stored) {
             let info = reader.info(index, ordinal)?;
-            let stream = self.records.intern(&[&info.id.0.to_le_bytes()[..], info.labels.packed()].concat());
-            let start = info.min_ts.abs_diff(block.summary.min_ts);
-            let length = info.max_ts.abs_diff(info.min_ts);
-            for value in [
-                stream.into(),
-                info.rows.len() as u64,
-                info.bytes,
-                info.metadata_bytes,
-                stored_bytes,
-                start,
-                length,
-            ] {
-                put_varint(&mut record, value);
-            }
+            let key = [&info.id.0.to_le_bytes()[..], info.labels.packed()].concat();
+            let stream = self.records.intern(&key);
+            put_chunk(&mut record, stream, &info, stored_bytes, block.summary.min_ts);
 
             self.spans.push(Span { stream, min_ts: info.min_ts, max_ts: info.max_ts, block: self.blocks });
             if self.records.memory_bytes() + size_of_val(&self.spans[..]) > max_bytes {
@@ -149,6 +152,7 @@ impl StreamsBuilder {
     /// Returns for each block whether one of its streams overlaps itself in another block.
     pub(super) fn overlapping_blocks(&mut self) -> Vec<bool> {
         self.spans.sort_unstable();
+
         let mut overlaps = vec![false; self.blocks as usize];
         for spans in self.spans.chunk_by(|a, b| a.stream == b.stream) {
             let mut latest = &spans[0];

@@ -24,15 +24,31 @@ pub(super) struct DiskCache {
     failures: LogThrottle,
 }
 
+/// The result of reading pages from the cache files.
+#[derive(Default)]
+struct DiskRead {
+    /// One element per lookup, `None` for a miss.
+    pages: Vec<Option<Bytes>>,
+    near_eviction: Vec<(PageKey, Bytes)>,
+}
+
 impl DiskCache {
     /// Opens the cache in `directory`. Returns `None` if it is unusable, which affects only performance.
     pub(super) async fn open(directory: PathBuf, max_bytes: u64, metrics: &CacheMetrics) -> Option<Self> {
         let display_path = directory.display().to_string();
         let opened = skald_runtime::blocking(move || CacheFiles::open(&directory, max_bytes)).await.ok()?;
-        let files = opened.inspect_err(|error| {
-            tracing::warn!(directory = display_path, %error, "failed to open disk cache, continuing without it");
-        });
-        let files = files.ok()?;
+        let files = match opened {
+            Ok(files) => files,
+            Err(error) => {
+                tracing::warn!(
+                    directory = display_path,
+                    %error,
+                    "failed to open disk cache, continuing without it"
+                );
+                return None;
+            }
+        };
+
         let instruments = metrics.instruments("disk");
         instruments.bytes.set(files.bytes() as i64);
         let pending_writes = MemoryBudget::new(MAX_PENDING_WRITE_BYTES);
@@ -46,20 +62,35 @@ impl DiskCache {
         if found.iter().all(Option::is_none) {
             return vec![None; lookups.len()];
         }
+
         let cache = self.clone();
-        let read = move || {
-            let read = |page: Option<FoundPage>| {
-                let page = page?;
-                let bytes = cache.files.read(&page)?;
-                Some((page.is_near_eviction.then(|| (page.key, bytes.clone())), bytes))
-            };
-            found.into_iter().map(read).collect::<Vec<_>>()
+        let Ok(read) = skald_runtime::blocking(move || cache.read_blocking(found)).await else {
+            return vec![None; lookups.len()];
         };
-        let Ok(read) = skald_runtime::blocking(read).await else { return vec![None; lookups.len()] };
-        self.instruments.hits.inc_by(read.iter().flatten().count() as u64);
+        self.instruments.hits.inc_by(read.pages.iter().flatten().count() as u64);
+
         // Promote pages that are close to eviction by appending them to the newest file.
-        self.write(read.iter().flatten().filter_map(|(promoted, _)| promoted.clone()).collect());
-        read.into_iter().map(|page| page.map(|(_, bytes)| bytes)).collect()
+        self.write(read.near_eviction);
+        read.pages
+    }
+
+    fn read_blocking(&self, found: Vec<Option<FoundPage>>) -> DiskRead {
+        let mut read = DiskRead::default();
+        for page in found {
+            let Some(page) = page else {
+                read.pages.push(None);
+                continue;
+            };
+
+            let bytes = self.files.read(&page);
+            if page.is_near_eviction
+                && let Some(bytes) = &bytes
+            {
+                read.near_eviction.push((page.key, bytes.clone()));
+            }
+            read.pages.push(bytes);
+        }
+        read
     }
 
     /// Writes pages in the background, or drops them if too many bytes are queued.
@@ -78,21 +109,25 @@ impl DiskCache {
     ) {
         let Some(reservation) = self.pending_writes.try_reserve(bytes) else { return };
         let cache = self.clone();
-        let write = move || {
-            let result = cache.files.write(&pages());
-            if let Err(error) = result
-                && let Some(failures) = cache.failures.record()
-            {
-                tracing::warn!(%error, failures, "failed to write to disk cache");
-            }
-            cache.instruments.bytes.set(cache.files.bytes() as i64);
+        let write = skald_runtime::blocking(move || {
+            cache.write_blocking(&pages());
             // Drop the cache first: a caller that waits for the reservation expects the directory lock to be
             // free.
             drop(cache);
             drop(reservation);
-        };
+        });
+
         // Dropping the handle detaches the write.
-        drop(skald_runtime::blocking(write));
+        drop(write);
+    }
+
+    fn write_blocking(&self, pages: &[(PageKey, Bytes)]) {
+        if let Err(error) = self.files.write(pages)
+            && let Some(failures) = self.failures.record()
+        {
+            tracing::warn!(%error, failures, "failed to write to disk cache");
+        }
+        self.instruments.bytes.set(self.files.bytes() as i64);
     }
 
     pub(super) fn is_empty(&self) -> bool {

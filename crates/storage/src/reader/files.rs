@@ -17,11 +17,12 @@ use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use bytes::Bytes;
+use bytes::{Buf as _, BufMut as _, Bytes};
 use parking_lot::Mutex;
 use rustc_hash::{FxHashMap, FxHashSet};
 
 use super::{FileId, PageKey};
+use crate::store::disk_space;
 
 /// Number of files in a full cache.
 const FILE_COUNT: u64 = 32;
@@ -98,22 +99,22 @@ impl CacheFiles {
         fs::create_dir_all(directory)?;
         let lock = File::create(directory.join("lock"))?;
         lock.try_lock().map_err(io::Error::from)?;
-        let mut ids = Vec::new();
-        for entry in fs::read_dir(directory)? {
-            let path = entry?.path();
-            let id = path.file_stem().and_then(|stem| stem.to_str()?.parse::<u32>().ok());
-            ids.extend(id.filter(|n| path == file_path(directory, *n, "pages")));
-        }
-        ids.sort_unstable();
+
+        let ids = list_file_ids(directory)?;
         let mut index = Index { next_id: ids.last().map_or(0, |n| n.wrapping_add(1)), ..Index::default() };
         for id in ids {
             if index.load(directory, id).is_err() {
                 remove_files(directory, id);
             }
         }
-        let index = Mutex::new(index);
-        let writer = Mutex::default();
-        let cache = Self { directory: directory.to_owned(), max_bytes, index, writer, _lock: lock };
+
+        let cache = Self {
+            directory: directory.to_owned(),
+            max_bytes,
+            index: Mutex::new(index),
+            writer: Mutex::default(),
+            _lock: lock,
+        };
         cache.evict(0)?;
         Ok(cache)
     }
@@ -121,10 +122,14 @@ impl CacheFiles {
     /// Looks up the page at `key`. A cached page shorter than `length` bytes is a miss.
     pub(super) fn find(&self, key: &PageKey, length: u64) -> Option<FoundPage> {
         let index = self.index.lock();
-        let location = *index.locations.get(key).filter(|p| u64::from(p.length) >= length)?;
-        let i = index.files.binary_search_by_key(&location.file, |f| f.id).ok()?;
-        let is_near_eviction = i < index.files.len() / 4;
-        Some(FoundPage { key: *key, location, file: index.files[i].pages.clone(), is_near_eviction })
+        let location = *index.locations.get(key)?;
+        if u64::from(location.length) < length {
+            return None;
+        }
+
+        let position = index.files.binary_search_by_key(&location.file, |file| file.id).ok()?;
+        let is_near_eviction = position < index.files.len() / 4;
+        Some(FoundPage { key: *key, location, file: index.files[position].pages.clone(), is_near_eviction })
     }
 
     /// Reads a page and verifies its checksum. A corrupt page is removed from the index.
@@ -134,6 +139,7 @@ impl CacheFiles {
         if result.is_ok() && crc32fast::hash(&bytes) == page.location.crc {
             return Some(bytes.into());
         }
+
         let mut index = self.index.lock();
         if index.locations.get(&page.key) == Some(&page.location) {
             index.locations.remove(&page.key);
@@ -147,15 +153,17 @@ impl CacheFiles {
     /// Fails on an I/O error. Some of the pages may have been written.
     pub(super) fn write(&self, pages: &[(PageKey, Bytes)]) -> io::Result<()> {
         let mut writer = self.writer.lock();
-        let result = pages.iter().try_for_each(|(key, bytes)| match self.find(key, bytes.len() as u64) {
-            Some(found) if !found.is_near_eviction => Ok(()),
-            _ => self.append(&mut writer, *key, bytes),
-        });
-        if result.is_err() {
-            // Abandon the active file. The next write creates a new one.
-            *writer = None;
+        for (key, bytes) in pages {
+            if self.find(key, bytes.len() as u64).is_some_and(|found| !found.is_near_eviction) {
+                continue;
+            }
+            if let Err(error) = self.append(&mut writer, *key, bytes) {
+                // Abandon the active file. The next write creates a new one.
+                *writer = None;
+                return Err(error);
+            }
         }
-        result
+        Ok(())
     }
 
     /// Overwrites the pages of all blocks that are not in `live` with zeros, including superseded copies of
@@ -170,19 +178,23 @@ impl CacheFiles {
             index.locations.retain(|key, _| live.contains(&key.file));
             index.files.iter().map(|file| file.id).collect()
         };
+
         for id in ids {
-            let open =
-                |extension| File::options().write(true).open(file_path(&self.directory, id, extension));
-            let pages = open("pages")?;
-            let index = open("index")?;
-            let records = fs::read(file_path(&self.directory, id, "index"))?;
-            for (position, record) in records.chunks_exact(RECORD_BYTES).enumerate() {
-                if let Some((_, location)) =
-                    decode_record(record, id).filter(|(key, _)| !live.contains(&key.file))
-                {
-                    pages.write_all_at(&vec![0; location.length as usize], u64::from(location.offset))?;
-                    index.write_all_at(&[0; RECORD_BYTES], (position * RECORD_BYTES) as u64)?;
-                }
+            self.erase_in_file(id, live)?;
+        }
+        Ok(())
+    }
+
+    fn erase_in_file(&self, id: u32, live: &FxHashSet<FileId>) -> io::Result<()> {
+        let index_path = file_path(&self.directory, id, "index");
+        let pages = File::options().write(true).open(file_path(&self.directory, id, "pages"))?;
+        let index = File::options().write(true).open(&index_path)?;
+
+        for (position, encoded) in fs::read(&index_path)?.chunks_exact(RECORD_BYTES).enumerate() {
+            let Some(Record { key, location }) = Record::decode(encoded, id) else { continue };
+            if !live.contains(&key.file) {
+                pages.write_all_at(&vec![0; location.length as usize], u64::from(location.offset))?;
+                index.write_all_at(&[0; RECORD_BYTES], (position * RECORD_BYTES) as u64)?;
             }
         }
         Ok(())
@@ -201,6 +213,7 @@ impl CacheFiles {
         if charged_bytes > file_bytes {
             return Ok(());
         }
+
         let writer = match slot {
             Some(writer) if writer.bytes + charged_bytes <= file_bytes => writer,
             _ => {
@@ -209,16 +222,22 @@ impl CacheFiles {
                 slot.insert(self.create_file()?)
             }
         };
+
         let offset = writer.length as u32;
         let length = bytes.len() as u32;
         let location = PageLocation { file: writer.id, offset, length, crc: crc32fast::hash(bytes) };
         writer.pages.write_all_at(bytes, writer.length)?;
-        writer.index.write_all_at(&encode_record(&key, &location), writer.records * RECORD_BYTES as u64)?;
+        writer
+            .index
+            .write_all_at(&Record { key, location }.encode(), writer.records * RECORD_BYTES as u64)?;
         writer.length += u64::from(length);
         writer.records += 1;
         writer.bytes += charged_bytes;
+
         let mut index = self.index.lock();
-        if let Some(file) = index.files.back_mut().filter(|f| f.id == writer.id) {
+        if let Some(file) = index.files.back_mut()
+            && file.id == writer.id
+        {
             file.bytes = writer.bytes;
             index.locations.insert(key, location);
         }
@@ -228,13 +247,12 @@ impl CacheFiles {
     fn create_file(&self) -> io::Result<Writer> {
         // Only the holder of the writer lock changes `next_id`, so the index need not be locked during I/O.
         let id = self.index.lock().next_id;
-        let create = |extension| {
-            let mut options = File::options();
-            options.read(true).write(true).create(true).truncate(true);
-            options.open(file_path(&self.directory, id, extension))
-        };
-        let pages = Arc::new(create("pages")?);
-        let records = create("index")?;
+
+        let mut options = File::options();
+        options.read(true).write(true).create(true).truncate(true);
+        let pages = Arc::new(options.open(file_path(&self.directory, id, "pages"))?);
+        let records = options.open(file_path(&self.directory, id, "index"))?;
+
         let mut index = self.index.lock();
         index.next_id = id.wrapping_add(1);
         index.files.push_back(CacheFile { id, pages: pages.clone(), bytes: 0 });
@@ -244,20 +262,22 @@ impl CacheFiles {
     /// Evicts the oldest files until `bytes` more fit within both the capacity and the free disk space.
     fn evict(&self, bytes: u64) -> io::Result<()> {
         loop {
-            let disk = rustix::fs::statvfs(&self.directory)?;
-            let headroom = (disk.f_blocks * disk.f_frsize / HEADROOM_DIVISOR).min(MAX_HEADROOM_BYTES);
-            let is_low_on_space = disk.f_bavail * disk.f_frsize < bytes + headroom;
+            let disk = disk_space(&self.directory)?;
+            let headroom = (disk.total_bytes / HEADROOM_DIVISOR).min(MAX_HEADROOM_BYTES);
+            let is_low_on_space = disk.free_bytes < bytes + headroom;
             if !is_low_on_space && self.bytes() + bytes <= self.max_bytes {
                 return Ok(());
             }
+
             let mut index = self.index.lock();
             let Some(oldest) = index.files.pop_front() else {
-                let message = "not enough free disk space for the cache";
-                return if bytes == 0 {
-                    Ok(())
-                } else {
-                    Err(io::Error::new(ErrorKind::StorageFull, message))
-                };
+                if bytes == 0 {
+                    return Ok(());
+                }
+                return Err(io::Error::new(
+                    ErrorKind::StorageFull,
+                    "not enough free disk space for the cache",
+                ));
             };
             index.locations.retain(|_, location| location.file != oldest.id);
             drop(index);
@@ -272,13 +292,16 @@ impl Index {
         let pages = File::open(file_path(directory, id, "pages"))?;
         let length = pages.metadata()?.len();
         let records = fs::read(file_path(directory, id, "index"))?;
+
         let mut bytes = 0;
-        for (key, location) in records.chunks_exact(RECORD_BYTES).filter_map(|r| decode_record(r, id)) {
+        for encoded in records.chunks_exact(RECORD_BYTES) {
+            let Some(Record { key, location }) = Record::decode(encoded, id) else { continue };
             if u64::from(location.offset) + u64::from(location.length) <= length {
                 bytes += u64::from(location.length).max(MIN_PAGE_BYTES);
                 self.locations.insert(key, location);
             }
         }
+
         self.files.push_back(CacheFile { id, pages: Arc::new(pages), bytes: bytes.max(length) });
         Ok(())
     }
@@ -287,26 +310,60 @@ impl Index {
 /// Record layout, little-endian: 16-byte file ID, `u64` offset in the block, `u32` offset in the cache file,
 /// `u32` length, `u32` CRC of the page, `u32` CRC of the record.
 const RECORD_BYTES: usize = 40;
+const RECORD_CRC_OFFSET: usize = RECORD_BYTES - size_of::<u32>();
 
-fn encode_record(key: &PageKey, location: &PageLocation) -> [u8; RECORD_BYTES] {
-    let mut record = [0; RECORD_BYTES];
-    record[..16].copy_from_slice(&key.file.0);
-    record[16..24].copy_from_slice(&key.start.to_le_bytes());
-    for (i, field) in [location.offset, location.length, location.crc].into_iter().enumerate() {
-        record[24 + 4 * i..][..4].copy_from_slice(&field.to_le_bytes());
-    }
-    let crc = crc32fast::hash(&record[..36]);
-    record[36..].copy_from_slice(&crc.to_le_bytes());
-    record
+/// An entry of an index file.
+struct Record {
+    key: PageKey,
+    location: PageLocation,
 }
 
-fn decode_record(record: &[u8], file: u32) -> Option<(PageKey, PageLocation)> {
-    let (id, rest) = record.split_first_chunk::<16>()?;
-    let (start, rest) = rest.split_first_chunk::<8>()?;
-    let field = |i: usize| Some(u32::from_le_bytes(*rest[4 * i..].first_chunk()?));
-    let key = PageKey { file: FileId(*id), start: u64::from_le_bytes(*start) };
-    let location = PageLocation { file, offset: field(0)?, length: field(1)?, crc: field(2)? };
-    (field(3)? == crc32fast::hash(&record[..36])).then_some((key, location))
+impl Record {
+    fn encode(&self) -> [u8; RECORD_BYTES] {
+        let mut record = [0; RECORD_BYTES];
+        let mut rest = &mut record[..];
+        rest.put_slice(&self.key.file.0);
+        rest.put_u64_le(self.key.start);
+        rest.put_u32_le(self.location.offset);
+        rest.put_u32_le(self.location.length);
+        rest.put_u32_le(self.location.crc);
+
+        let crc = crc32fast::hash(&record[..RECORD_CRC_OFFSET]);
+        record[RECORD_CRC_OFFSET..].copy_from_slice(&crc.to_le_bytes());
+        record
+    }
+
+    /// Decodes a record of the cache file with the ID `file`. Returns `None` if it is corrupt or erased.
+    fn decode(record: &[u8], file: u32) -> Option<Self> {
+        let (fields, crc) = record.split_at_checked(RECORD_CRC_OFFSET)?;
+        if crc != crc32fast::hash(fields).to_le_bytes() {
+            return None;
+        }
+
+        let (id, mut rest) = fields.split_first_chunk()?;
+        let key = PageKey { file: FileId(*id), start: rest.get_u64_le() };
+        let location = PageLocation {
+            file,
+            offset: rest.get_u32_le(),
+            length: rest.get_u32_le(),
+            crc: rest.get_u32_le(),
+        };
+        Some(Self { key, location })
+    }
+}
+
+/// Returns the IDs of the cache files in `directory`, oldest first.
+fn list_file_ids(directory: &Path) -> io::Result<Vec<u32>> {
+    let mut ids = Vec::new();
+    for entry in fs::read_dir(directory)? {
+        let path = entry?.path();
+        let Some(id) = path.file_stem().and_then(|stem| stem.to_str()?.parse().ok()) else { continue };
+        if path == file_path(directory, id, "pages") {
+            ids.push(id);
+        }
+    }
+    ids.sort_unstable();
+    Ok(ids)
 }
 
 fn file_path(directory: &Path, id: u32, extension: &str) -> PathBuf {

@@ -3,12 +3,11 @@
 use std::ops::Range;
 use std::sync::{Arc, OnceLock};
 
-use bytes::Bytes;
 use parking_lot::Mutex;
 use rustc_hash::FxHashMap;
 use skald_runtime::CancellationToken;
 
-use super::{Chunks, FileId, PageKey, range_len};
+use super::{Chunk, FileId, PageKey};
 
 /// The pages that are currently being loaded.
 #[derive(Debug, Default)]
@@ -18,13 +17,22 @@ pub(super) struct InflightLoads(Mutex<FxHashMap<PageKey, Arc<Load>>>);
 #[derive(Debug, Default)]
 pub(super) struct Load {
     /// The pages sorted by offset. Remains unset if the load fails or is cancelled.
-    pages: OnceLock<Chunks>,
+    pages: OnceLock<Vec<Chunk>>,
     /// Cancelled when the load ends, whether or not it succeeded.
     done: CancellationToken,
 }
 
-/// Pages that other readers are already loading, each with its load.
-pub(super) type SharedLoads = Vec<(Range<u64>, Arc<Load>)>;
+/// A page that another reader is already loading.
+pub(super) struct SharedLoad {
+    pub(super) page: Range<u64>,
+    pub(super) load: Arc<Load>,
+}
+
+/// Divides pages into those that the caller must load and those that it can wait for.
+pub(super) struct Claim<'a> {
+    pub(super) guard: LoadGuard<'a>,
+    pub(super) shared: Vec<SharedLoad>,
+}
 
 /// The pages that the caller must load. Dropping the guard deregisters them and wakes all waiters.
 #[derive(Debug)]
@@ -36,43 +44,45 @@ pub(super) struct LoadGuard<'a> {
 }
 
 impl InflightLoads {
-    /// Claims the pages that are not in flight yet. Returns the rest with the loads to wait for.
-    pub(super) fn claim(&self, file: FileId, pages: Vec<Range<u64>>) -> (LoadGuard<'_>, SharedLoads) {
+    /// Claims the pages that are not in flight yet.
+    pub(super) fn claim(&self, file: FileId, pages: Vec<Range<u64>>) -> Claim<'_> {
         let mut guard = LoadGuard { loads: self, load: Arc::default(), file, pages: Vec::new() };
         let mut shared = Vec::new();
+
         let mut loads = self.0.lock();
         for page in pages {
             let key = PageKey { file, start: page.start };
             match loads.get(&key) {
-                Some(load) if !Arc::ptr_eq(load, &guard.load) => shared.push((page, load.clone())),
+                Some(load) if !Arc::ptr_eq(load, &guard.load) => {
+                    shared.push(SharedLoad { page, load: load.clone() })
+                }
                 _ => {
                     loads.insert(key, guard.load.clone());
                     guard.pages.push(page);
                 }
             }
         }
-        drop(loads);
-        (guard, shared)
+        Claim { guard, shared }
     }
 }
 
 impl Load {
     /// Waits for the load to finish. Returns `None` if it did not produce `page`.
-    pub(super) async fn wait_for_page(&self, page: &Range<u64>) -> Option<Bytes> {
+    pub(super) async fn wait_for_page(&self, page: &Range<u64>) -> Option<Chunk> {
         self.done.cancelled().await;
         let pages = self.pages.get()?;
-        let i = pages.binary_search_by_key(&page.start, |(start, _)| *start).ok()?;
-        Some(pages[i].1.clone()).filter(|bytes| bytes.len() as u64 >= range_len(page))
+        let index = pages.binary_search_by_key(&page.start, |chunk| chunk.start).ok()?;
+        let chunk = &pages[index];
+        (chunk.end() >= page.end).then(|| chunk.clone())
     }
 }
 
 impl LoadGuard<'_> {
     /// Publishes the loaded pages to all waiters.
-    pub(super) fn finish(self, pages: &Chunks) {
-        let mut pages = pages.clone();
-        pages.sort_unstable_by_key(|(start, _)| *start);
-        // Cannot fail: this is the only writer.
-        let _ = self.load.pages.set(pages);
+    pub(super) fn finish(self, pages: &[Chunk]) {
+        let mut pages = pages.to_vec();
+        pages.sort_unstable_by_key(|chunk| chunk.start);
+        self.load.pages.set(pages).expect("only the guard sets the pages");
     }
 }
 

@@ -48,26 +48,29 @@ impl Catalog {
         options: &ExportOptions,
     ) -> Result<ExportTotals> {
         let ExportOptions { range, removal, fields, memory_bytes } = options;
+
         let mut blocks: Vec<NewBlock> = Vec::new();
         for (block, verdict) in inputs {
             let summary = &block.summary;
             if verdict == Verdict::Drop || !range.overlaps(summary.min_ts, summary.max_ts) {
                 continue;
             }
+
             if verdict == Verdict::Keep && range.covers(summary.min_ts, summary.max_ts) {
                 blocks.push(self.copy_block(tenant, &block, target, &block.path).await?);
-                continue;
+            } else {
+                let single_block =
+                    RewriteOptions::for_single_block(&block, fields.clone(), *memory_bytes, "export".into());
+                let options = RewriteOptions { range: *range, ..single_block };
+                let rewritten = rewrite_into(self, target, tenant, &[vec![block]], removal, &options).await?;
+                blocks.extend(rewritten.blocks);
             }
-            let single_block =
-                RewriteOptions::for_single_block(&block, fields.clone(), *memory_bytes, "export".into());
-            let options = RewriteOptions { range: *range, ..single_block };
-            blocks
-                .extend(rewrite_into(self, target, tenant, &[vec![block]], removal, &options).await?.blocks);
         }
+
         let totals = ExportTotals {
             blocks: blocks.len(),
-            rows: blocks.iter().map(|b| b.summary.rows).sum(),
-            bytes: blocks.iter().map(|b| b.summary.file_size).sum(),
+            rows: blocks.iter().map(|block| block.summary.rows).sum(),
+            bytes: blocks.iter().map(|block| block.summary.file_size).sum(),
         };
         if !blocks.is_empty() {
             let commit = AppendCommit { blocks, app_id: "skald-export".into(), app_version: None };
@@ -89,6 +92,7 @@ impl Catalog {
     ) -> Result<NewBlock> {
         let mut crc = crc32fast::Hasher::new();
         let mut upload = target.start_block_upload(tenant, path, PART_BYTES);
+
         let mut offset = 0;
         while offset < block.size() {
             let end = block.size().min(offset + PART_BYTES as u64);
@@ -97,6 +101,7 @@ impl Catalog {
             upload.write(part.into()).await?;
             offset = end;
         }
+
         if block.summary.crc32.is_some_and(|expected| expected != crc.finalize()) {
             upload.abort().await;
             return Err(Error::unreadable(tenant, &block.path, "checksum mismatch"));

@@ -3,25 +3,27 @@
 use skald_model::time::DAY;
 use skald_model::{TimeRange, Timestamp};
 
-/// Returns the slices of day `date`. Each is `slice` nanoseconds long; the last may be shorter. If `slice` is
-/// 0, the whole day is one slice.
-pub fn slices(date: i32, slice: i64) -> impl Iterator<Item = TimeRange> {
-    let slice = clamp_length(slice);
+/// Returns the slices of day `date`. Each is `slice_nanos` long; the last may be shorter. If `slice_nanos` is 0,
+/// the whole day is one slice.
+pub fn slices(date: i32, slice_nanos: i64) -> impl Iterator<Item = TimeRange> {
+    let slice_nanos = clamp_length(slice_nanos);
     let day_start = i64::from(date).saturating_mul(DAY);
     let day_end = day_start.saturating_add(DAY);
-    (0..DAY.div_euclid(slice) + i64::from(DAY % slice != 0)).map(move |n| {
-        let start = day_start.saturating_add(n * slice);
-        TimeRange::new(start, start.saturating_add(slice).min(day_end))
+    let last_index = slice_index(DAY - 1, slice_nanos);
+
+    (0..=last_index).map(move |index| {
+        let start = day_start.saturating_add(index * slice_nanos);
+        TimeRange::new(start, start.saturating_add(slice_nanos).min(day_end))
     })
 }
 
 /// Returns the index, within its day, of the slice that contains `ts`.
-pub fn slice_index(ts: Timestamp, slice: i64) -> i64 {
-    ts.rem_euclid(DAY) / clamp_length(slice)
+pub fn slice_index(ts: Timestamp, slice_nanos: i64) -> i64 {
+    ts.rem_euclid(DAY) / clamp_length(slice_nanos)
 }
 
-fn clamp_length(slice: i64) -> i64 {
-    if slice <= 0 { DAY } else { slice.min(DAY) }
+fn clamp_length(slice_nanos: i64) -> i64 {
+    if slice_nanos <= 0 { DAY } else { slice_nanos.min(DAY) }
 }
 
 #[cfg(test)]

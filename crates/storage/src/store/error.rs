@@ -18,7 +18,8 @@ pub enum Error {
 
     /// The local directory is unusable.
     #[error(
-        "data directory {path} is not usable: {source}; set common.storage.filesystem.chunks_directory (or --data) to a directory that this user can write"
+        "data directory {path} is not usable: {source}; set common.storage.filesystem.chunks_directory (or \
+         --data) to a directory that this user can write"
     )]
     Directory {
         /// The directory.
@@ -43,7 +44,8 @@ pub enum Error {
 
     /// The bucket does not enforce create-only puts.
     #[error(
-        "{bucket} does not support conditional put (If-None-Match): a second create of the same object {outcome}; commits rely on conditional put, so data would be lost"
+        "{bucket} does not support conditional put (If-None-Match): a second create of the same object \
+         {outcome}; commits rely on conditional put, so data would be lost"
     )]
     NoConditionalPut {
         /// The bucket or container.

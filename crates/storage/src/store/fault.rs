@@ -15,7 +15,7 @@ use std::fmt;
 use std::ops::Range;
 use std::str::FromStr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -53,6 +53,30 @@ pub struct FaultConfig {
     pub max_delay: Duration,
 }
 
+/// An error in the string form of a [`FaultConfig`].
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ParseFaultsError {
+    /// A setting has no colon.
+    #[error("expected name:value, got {0:?}")]
+    Syntax(String),
+    /// A value is not a number, or is out of range.
+    #[error("invalid value {value:?} for {key}")]
+    InvalidValue {
+        /// The name of the setting.
+        key: String,
+        /// The rejected value.
+        value: String,
+    },
+    /// No setting has this name.
+    #[error("unknown fault {0:?}")]
+    UnknownFault(String),
+}
+
+/// [`FAULTS_ENV_VAR`] has a malformed value.
+#[derive(Debug, thiserror::Error)]
+#[error("{FAULTS_ENV_VAR}: {0}")]
+pub struct FaultsEnvError(ParseFaultsError);
+
 impl Default for FaultConfig {
     fn default() -> Self {
         Self { seed: 0, error: 0.0, lost: 0.0, slow: 0.0, torn: 0.0, max_delay: Duration::from_millis(200) }
@@ -65,55 +89,85 @@ impl FaultConfig {
     /// # Errors
     /// Fails if the value is malformed.
     #[expect(clippy::disallowed_methods, reason = "crash tests set it for a real process")]
-    pub fn from_env() -> std::result::Result<Option<Self>, String> {
+    pub fn from_env() -> Result<Option<Self>, FaultsEnvError> {
         match std::env::var(FAULTS_ENV_VAR) {
-            Ok(spec) if !spec.is_empty() => {
-                spec.parse().map(Some).map_err(|e| format!("{FAULTS_ENV_VAR}: {e}"))
-            }
+            Ok(spec) if !spec.is_empty() => spec.parse().map(Some).map_err(FaultsEnvError),
             _ => Ok(None),
+        }
+    }
+
+    /// Maps a uniform random number in `0..1` to a fault, or to none.
+    fn fault_for_sample(&self, sample: f64) -> Option<Fault> {
+        if sample < self.error {
+            Some(Fault::Error)
+        } else if sample < self.error + self.lost {
+            Some(Fault::Lost)
+        } else if sample < self.error + self.lost + self.torn {
+            Some(Fault::Torn)
+        } else {
+            None
         }
     }
 }
 
 impl FromStr for FaultConfig {
-    type Err = String;
+    type Err = ParseFaultsError;
 
-    fn from_str(spec: &str) -> std::result::Result<Self, String> {
+    fn from_str(spec: &str) -> Result<Self, Self::Err> {
         let mut config = Self::default();
-        for part in spec.split(',').filter(|p| !p.trim().is_empty()) {
+        for part in spec.split(',').filter(|part| !part.trim().is_empty()) {
             let (key, value) =
-                part.split_once(':').ok_or_else(|| format!("expected name:value, got {part:?}"))?;
-            let key = key.trim();
-            let value = value.trim();
-            let invalid = || format!("invalid value {value:?} for {key}");
-            let probability =
-                || value.parse::<f64>().ok().filter(|p| (0.0..=1.0).contains(p)).ok_or_else(invalid);
-            match key {
-                "seed" => config.seed = value.parse().map_err(|_| invalid())?,
-                "error" => config.error = probability()?,
-                "lost" => config.lost = probability()?,
-                "slow" => config.slow = probability()?,
-                "torn" => config.torn = probability()?,
-                "slow_ms_max" => {
-                    config.max_delay = Duration::from_millis(value.parse().map_err(|_| invalid())?)
-                }
-                _ => return Err(format!("unknown fault {key:?}")),
+                part.split_once(':').ok_or_else(|| ParseFaultsError::Syntax(part.to_owned()))?;
+            let setting = Setting { key: key.trim(), value: value.trim() };
+
+            match setting.key {
+                "seed" => config.seed = setting.integer()?,
+                "error" => config.error = setting.probability()?,
+                "lost" => config.lost = setting.probability()?,
+                "slow" => config.slow = setting.probability()?,
+                "torn" => config.torn = setting.probability()?,
+                "slow_ms_max" => config.max_delay = Duration::from_millis(setting.integer()?),
+                other => return Err(ParseFaultsError::UnknownFault(other.to_owned())),
             }
         }
         Ok(config)
     }
 }
 
+/// One `key:value` of the string form.
+struct Setting<'a> {
+    key: &'a str,
+    value: &'a str,
+}
+
+impl Setting<'_> {
+    fn integer(&self) -> Result<u64, ParseFaultsError> {
+        self.value.parse().map_err(|_| self.invalid())
+    }
+
+    fn probability(&self) -> Result<f64, ParseFaultsError> {
+        match self.value.parse() {
+            Ok(probability @ 0.0..=1.0) => Ok(probability),
+            _ => Err(self.invalid()),
+        }
+    }
+
+    fn invalid(&self) -> ParseFaultsError {
+        ParseFaultsError::InvalidValue { key: self.key.to_owned(), value: self.value.to_owned() }
+    }
+}
+
 impl TryFrom<String> for FaultConfig {
-    type Error = String;
-    fn try_from(spec: String) -> std::result::Result<Self, String> {
+    type Error = ParseFaultsError;
+
+    fn try_from(spec: String) -> Result<Self, Self::Error> {
         spec.parse()
     }
 }
 
 impl From<FaultConfig> for String {
-    fn from(c: FaultConfig) -> String {
-        let FaultConfig { seed, error, lost, slow, torn, max_delay } = c;
+    fn from(config: FaultConfig) -> String {
+        let FaultConfig { seed, error, lost, slow, torn, max_delay } = config;
         let max_ms = max_delay.as_millis();
         format!("seed:{seed},error:{error},lost:{lost},slow:{slow},torn:{torn},slow_ms_max:{max_ms}")
     }
@@ -165,9 +219,17 @@ struct State {
     config: FaultConfig,
     enabled: AtomicBool,
     rng: Mutex<Rng>,
-    /// Indexed by [`Fault`], followed by the count of slow requests.
-    counts: [AtomicU64; 4],
-    armed: Mutex<Vec<(Request, String, Fault)>>,
+    counts: Mutex<FaultCounts>,
+    armed: Mutex<Vec<ArmedFault>>,
+}
+
+/// A one-shot fault for the next matching request.
+#[derive(Debug)]
+struct ArmedFault {
+    request: Request,
+    /// A substring of the request's path.
+    path: String,
+    fault: Fault,
 }
 
 impl FaultHandle {
@@ -178,13 +240,12 @@ impl FaultHandle {
 
     /// Arms a one-shot `fault` for the next `request` whose path contains `path`.
     pub fn arm(&self, request: Request, path: &str, fault: Fault) {
-        self.0.armed.lock().push((request, path.to_owned(), fault));
+        self.0.armed.lock().push(ArmedFault { request, path: path.to_owned(), fault });
     }
 
     /// Returns the number of faults injected so far.
     pub fn counts(&self) -> FaultCounts {
-        let [error, lost, torn, slow] = self.0.counts.each_ref().map(|c| c.load(Ordering::Relaxed));
-        FaultCounts { error, lost, torn, slow }
+        *self.0.counts.lock()
     }
 }
 
@@ -196,33 +257,36 @@ impl State {
 
     fn take_armed(&self, request: Request, path: &str) -> Option<Fault> {
         let mut armed = self.armed.lock();
-        let index = armed.iter().position(|(r, p, _)| *r == request && path.contains(p.as_str()))?;
-        Some(armed.remove(index).2)
+        let index = armed.iter().position(|armed| armed.request == request && path.contains(&armed.path))?;
+        Some(armed.remove(index).fault)
     }
 
     /// Applies any injected delay, then returns the fault for this request, if any.
     async fn next_fault(&self, request: Request, path: &str) -> Option<Fault> {
-        let config = &self.config;
-        let mut fault = self.take_armed(request, path);
-        if fault.is_none() && self.enabled.load(Ordering::SeqCst) {
-            if self.sample() < config.slow {
-                self.counts[3].fetch_add(1, Ordering::Relaxed);
-                tokio::time::sleep(config.max_delay.mul_f64(self.sample())).await;
-            }
-            let p = self.sample();
-            fault = [(config.error, Fault::Error), (config.lost, Fault::Lost), (config.torn, Fault::Torn)]
-                .into_iter()
-                .scan(0.0, |sum, (probability, fault)| {
-                    *sum += probability;
-                    Some((*sum, fault))
-                })
-                .find(|(sum, _)| p < *sum)
-                .map(|(_, fault)| fault);
+        let fault = match self.take_armed(request, path) {
+            Some(fault) => fault,
+            None => self.random_fault().await?,
+        };
+
+        let mut counts = self.counts.lock();
+        match fault {
+            Fault::Error => counts.error += 1,
+            Fault::Lost => counts.lost += 1,
+            Fault::Torn => counts.torn += 1,
         }
-        if let Some(fault) = fault {
-            self.counts[fault as usize].fetch_add(1, Ordering::Relaxed);
+        Some(fault)
+    }
+
+    async fn random_fault(&self) -> Option<Fault> {
+        if !self.enabled.load(Ordering::SeqCst) {
+            return None;
         }
-        fault
+
+        if self.sample() < self.config.slow {
+            self.counts.lock().slow += 1;
+            tokio::time::sleep(self.config.max_delay.mul_f64(self.sample())).await;
+        }
+        self.config.fault_for_sample(self.sample())
     }
 }
 
@@ -266,7 +330,9 @@ impl<S: ObjectStore> FaultStore<S> {
         let Some(fault) = self.handle.0.next_fault(request, path).await else { return operation.await };
         match fault {
             Fault::Error => {}
-            Fault::Lost => drop(operation.await?),
+            Fault::Lost => {
+                operation.await?;
+            }
             Fault::Torn => torn.await,
         }
         Err(injected_error(fault, path))
@@ -297,6 +363,7 @@ impl<S: ObjectStore> ObjectStore for FaultStore<S> {
                 let _ = self.inner.put_opts(location, half.into(), PutOptions::default()).await;
             }
         };
+
         let operation = self.inner.put_opts(location, payload, opts);
         self.run(Request::Put, location.as_ref(), operation, torn).await
     }

@@ -9,6 +9,8 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, timeout};
 
+const RATE_WINDOW: Duration = Duration::from_secs(1);
+
 /// Request hedging settings, named as in Loki.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -37,8 +39,15 @@ impl HedgingConfig {
 #[derive(Debug)]
 pub(super) struct Hedging {
     config: HedgingConfig,
-    /// Start of the current one-second rate limit window, and the hedges attempted in it.
-    window: Mutex<Option<(Instant, usize)>>,
+    window: Mutex<Option<RateWindow>>,
+}
+
+/// The current window of the rate limit.
+#[derive(Debug)]
+struct RateWindow {
+    start: Instant,
+    /// Includes the hedges that the limit refused.
+    attempts: usize,
 }
 
 impl Hedging {
@@ -52,6 +61,7 @@ impl Hedging {
         if at.is_zero() || up_to < 2 {
             return request().await;
         }
+
         let mut in_flight = FuturesUnordered::from_iter([request()]);
         let mut sent = 1;
         loop {
@@ -70,14 +80,14 @@ impl Hedging {
         }
     }
 
+    /// Returns `true` if the rate limit allows another hedged request.
     fn try_acquire(&self) -> bool {
         let mut window = self.window.lock();
-        let current = window.get_or_insert_with(|| (Instant::now(), 0));
-        if current.0.elapsed() >= Duration::from_secs(1) {
-            *current = (Instant::now(), 0);
-        }
-        current.1 += 1;
-        current.1 <= self.config.max_per_second
+        window.take_if(|window| window.start.elapsed() >= RATE_WINDOW);
+
+        let window = window.get_or_insert_with(|| RateWindow { start: Instant::now(), attempts: 0 });
+        window.attempts += 1;
+        window.attempts <= self.config.max_per_second
     }
 }
 

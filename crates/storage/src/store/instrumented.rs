@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::ops::Range;
+use std::sync::Arc;
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -12,7 +13,8 @@ use object_store::{
     CopyOptions, Error, GetOptions, GetResult, ListResult, MultipartUpload, ObjectMeta, ObjectStore,
     PutMultipartOptions, PutOptions, PutPayload, PutResult, RenameOptions, Result,
 };
-use prometheus::{Histogram, HistogramOpts, HistogramVec, IntCounter, IntCounterVec, Opts, Registry};
+use prometheus::{Histogram, HistogramOpts, HistogramVec, IntCounter, Registry};
+use skald_runtime::MetricFactory;
 use tokio::time::Instant;
 
 use super::service_error::clarify;
@@ -46,35 +48,56 @@ const OPERATIONS: [(Operation, &str); 7] = [
     (Operation::Exists, "exists"),
 ];
 
+/// The buckets of the latency histogram, in seconds.
+const LATENCY_BUCKETS: [f64; 15] =
+    [0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 30.0];
+
 /// Request count, failure count and latency per operation. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct StoreMetrics {
-    instruments: std::sync::Arc<[(IntCounter, IntCounter, Histogram)]>,
+    /// In the order of [`OPERATIONS`].
+    instruments: Arc<[Instruments]>,
+}
+
+/// The metrics of one operation.
+#[derive(Debug)]
+struct Instruments {
+    total: IntCounter,
+    failures: IntCounter,
+    seconds: Histogram,
 }
 
 impl StoreMetrics {
     /// Registers `loki_objstore_bucket_operations_total`, `…_operation_failures_total` and
-    /// `…_operation_duration_seconds`. Fails if they are registered there already.
+    /// `…_operation_duration_seconds`.
+    ///
+    /// # Errors
+    /// Fails if the metrics are already registered.
     pub fn new(registry: &Registry) -> prometheus::Result<Self> {
-        let name = |suffix: &str| format!("loki_objstore_bucket_{suffix}");
-        let label = &["operation"];
-        let counter = |suffix, help: &str| IntCounterVec::new(Opts::new(name(suffix), help), label);
-        let total = counter("operations_total", "Requests sent to the object store.")?;
-        let failures = counter(
-            "operation_failures_total",
-            "Failed object store requests, excluding not-found, already-exists and precondition errors.",
+        let factory = MetricFactory(registry);
+        let labels = &["operation"];
+        let total = factory.counter_vec(
+            "loki_objstore_bucket_operations_total",
+            "Requests sent to the object store.",
+            labels,
         )?;
-        let buckets =
-            vec![0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 30.0];
-        let help = "Latency of object store requests in seconds.";
-        let opts = HistogramOpts::new(name("operation_duration_seconds"), help).buckets(buckets);
-        let seconds = HistogramVec::new(opts, label)?;
-        registry.register(Box::new(total.clone()))?;
-        registry.register(Box::new(failures.clone()))?;
+        let failures = factory.counter_vec(
+            "loki_objstore_bucket_operation_failures_total",
+            "Failed object store requests, excluding not-found, already-exists and precondition errors.",
+            labels,
+        )?;
+
+        let options = HistogramOpts::new(
+            "loki_objstore_bucket_operation_duration_seconds",
+            "Latency of object store requests in seconds.",
+        );
+        let seconds = HistogramVec::new(options.buckets(LATENCY_BUCKETS.to_vec()), labels)?;
         registry.register(Box::new(seconds.clone()))?;
-        let instruments = OPERATIONS.iter().map(|(_, label)| {
-            let op = &[label];
-            (total.with_label_values(op), failures.with_label_values(op), seconds.with_label_values(op))
+
+        let instruments = OPERATIONS.iter().map(|(_, name)| Instruments {
+            total: total.with_label_values(&[name]),
+            failures: failures.with_label_values(&[name]),
+            seconds: seconds.with_label_values(&[name]),
         });
         Ok(Self { instruments: instruments.collect() })
     }
@@ -86,21 +109,21 @@ impl StoreMetrics {
 
     /// Returns the number of `operation` requests so far.
     pub fn requests(&self, operation: Operation) -> u64 {
-        self.for_operation(operation).0.get()
+        self.for_operation(operation).total.get()
     }
 
     /// Returns the number of requests so far, across all operations.
     pub fn requests_total(&self) -> u64 {
-        self.instruments.iter().map(|(total, _, _)| total.get()).sum()
+        self.instruments.iter().map(|instruments| instruments.total.get()).sum()
     }
 
-    fn for_operation(&self, operation: Operation) -> &(IntCounter, IntCounter, Histogram) {
+    fn for_operation(&self, operation: Operation) -> &Instruments {
         let index = OPERATIONS.iter().position(|(o, _)| *o == operation).unwrap_or(0);
         &self.instruments[index]
     }
 
     fn record<T>(&self, operation: Operation, start: Instant, result: &Result<T>) {
-        let (total, failures, seconds) = self.for_operation(operation);
+        let Instruments { total, failures, seconds } = self.for_operation(operation);
         total.inc();
         seconds.observe(start.elapsed().as_secs_f64());
         match result {
@@ -153,10 +176,12 @@ impl<S: ObjectStore> ObjectStore for InstrumentedStore<S> {
     }
 
     async fn get_opts(&self, location: &Path, options: GetOptions) -> Result<GetResult> {
-        let operation = match (options.head, &options.range) {
-            (true, _) => Operation::Attributes,
-            (_, Some(_)) => Operation::GetRange,
-            (_, None) => Operation::Get,
+        let operation = if options.head {
+            Operation::Attributes
+        } else if options.range.is_some() {
+            Operation::GetRange
+        } else {
+            Operation::Get
         };
         self.measure(operation, self.inner.get_opts(location, options)).await
     }
@@ -209,6 +234,7 @@ impl<S> InstrumentedStore<S> {
         // Fused, because `chain` polls an empty listing again after its end.
         let mut listing = listing.fuse();
         let metrics = self.metrics.clone();
+
         let measured = async move {
             let start = Instant::now();
             let first = listing.next().await;

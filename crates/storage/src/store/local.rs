@@ -7,7 +7,7 @@
 //! It also maintains the *reserve*, a ballast file that shrinks on a full disk to make room for the writes
 //! that retention needs in order to free space. See the `space` module.
 
-use std::fs::{self, File};
+use std::fs::{self, DirEntry, File};
 use std::io::{self, ErrorKind};
 use std::ops::Range;
 use std::os::unix::fs::FileExt as _;
@@ -19,7 +19,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::stream::BoxStream;
-use futures::{StreamExt, TryFutureExt, TryStreamExt};
+use futures::{FutureExt, StreamExt, TryFutureExt, TryStreamExt};
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
 use object_store::{
@@ -32,6 +32,7 @@ use tokio::time::Instant;
 
 use super::error::io_error_kind;
 use super::space::{Reserve, UseReserve};
+use crate::day_index::DayIndexName;
 use crate::table::BlockOrigin;
 
 const STORE: &str = "LocalStore";
@@ -84,7 +85,8 @@ impl LocalStore {
     }
 
     async fn before_write(&self) -> Result<()> {
-        if (self.writes.fetch_add(1, Ordering::Relaxed) + 1).is_multiple_of(WRITES_PER_HOUSEKEEPING) {
+        let writes = self.writes.fetch_add(1, Ordering::Relaxed) + 1;
+        if writes.is_multiple_of(WRITES_PER_HOUSEKEEPING) {
             let store = self.clone();
             blocking(move || store.housekeep()).await?;
         }
@@ -95,24 +97,59 @@ impl LocalStore {
 /// Deletes the old staging files of blocks below `dir`. `LocalFileSystem` can neither list nor delete them.
 /// Other staging files are small, and their names do not prove that they are Skald's.
 fn delete_abandoned_uploads(dir: &FsPath) {
-    for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
+    for entry in readable_entries(dir) {
         let path = entry.path();
-        let age = || entry.metadata().ok()?.modified().ok()?.elapsed().ok();
         if entry.file_type().is_ok_and(|file_type| file_type.is_dir()) {
             delete_abandoned_uploads(&path);
-        } else if is_staged_block(&path).unwrap_or(false) && age().is_some_and(|age| age > MAX_STAGING_AGE) {
+        } else if is_staged_block(&path) && age(&entry).is_some_and(|age| age > MAX_STAGING_AGE) {
             let _ = fs::remove_file(path);
         }
     }
 }
 
-/// Returns whether `path` is the staging file of a block or a day index, or `None` if it is no staging file at all.
-fn is_staged_block(path: &FsPath) -> Option<bool> {
-    let (name, suffix) = path.file_name()?.to_str()?.rsplit_once('#')?;
-    let partition = path.parent()?.file_name()?.to_str()?;
+/// Lists a directory, skipping whatever cannot be read.
+fn readable_entries(dir: &FsPath) -> impl Iterator<Item = DirEntry> {
+    fs::read_dir(dir).into_iter().flatten().flatten()
+}
+
+/// Returns the time since a file was last modified.
+fn age(entry: &DirEntry) -> Option<Duration> {
+    let modified = entry.metadata().ok()?.modified().ok()?;
+    modified.elapsed().ok()
+}
+
+/// Returns `true` if `path` is the staging file of a block or a day index.
+fn is_staged_block(path: &FsPath) -> bool {
+    let Some((name, suffix)) = file_name(path).and_then(|name| name.rsplit_once('#')) else { return false };
+    let Some(partition) = path.parent().and_then(file_name) else { return false };
+
     let is_block = BlockOrigin::from_path(&format!("{partition}/{name}")).is_some();
-    let is_index = crate::day_index::DayIndexName::parse(name).is_some();
-    Some(suffix.parse::<u64>().is_ok() && (is_block || is_index))
+    let is_index = DayIndexName::parse(name).is_some();
+    suffix.parse::<u64>().is_ok() && (is_block || is_index)
+}
+
+fn file_name(path: &FsPath) -> Option<&str> {
+    path.file_name()?.to_str()
+}
+
+fn read_ranges(path: &FsPath, ranges: &[Range<u64>]) -> io::Result<Vec<Bytes>> {
+    let file = File::open(path)?;
+    let mut buffers = Vec::with_capacity(ranges.len());
+    for range in ranges {
+        let length = usize::try_from(range.end.saturating_sub(range.start)).map_err(io::Error::other)?;
+        let mut buffer = vec![0; length];
+        file.read_exact_at(&mut buffer, range.start)?;
+        buffers.push(Bytes::from(buffer));
+    }
+    Ok(buffers)
+}
+
+fn read_error(path: &FsPath, error: io::Error) -> Error {
+    let path = path.display().to_string();
+    match error.kind() {
+        ErrorKind::NotFound => Error::NotFound { path, source: error.into() },
+        _ => Error::Generic { store: STORE, source: format!("failed to read {path}: {error}").into() },
+    }
 }
 
 /// Maps `EACCES` to [`Error::PermissionDenied`], which is not retried.
@@ -130,13 +167,7 @@ fn write_error(location: &Path, error: Error) -> Error {
 fn sync_tables(root: &FsPath) {
     // The directory may hold other files, and a table that cannot be synced affects only its tenant.
     let _ = sync_dir(root);
-    for table in fs::read_dir(root)
-        .into_iter()
-        .flatten()
-        .flatten()
-        .map(|entry| entry.path())
-        .filter(|path| path.is_dir())
-    {
+    for table in readable_entries(root).map(|entry| entry.path()).filter(|path| path.is_dir()) {
         let _ = sync_dir(&table).and_then(|()| sync_dir(&table.join("_delta_log")));
     }
 }
@@ -159,6 +190,7 @@ impl std::fmt::Display for LocalStore {
 impl ObjectStore for LocalStore {
     async fn put_opts(&self, location: &Path, payload: PutPayload, opts: PutOptions) -> Result<PutResult> {
         self.before_write().await?;
+
         let reserve = self.reserve.clone();
         let bytes = payload.content_length() as u64;
         let loan = opts.extensions.get::<UseReserve>().map(|_| Loan(reserve.clone()));
@@ -169,6 +201,7 @@ impl ObjectStore for LocalStore {
             // makes room for it. If that fails, the put below reports the full disk.
             let _ = blocking(move || reserve.release(bytes)).await?;
         }
+
         self.inner.put_opts(location, payload, opts).await.map_err(|error| write_error(location, error))
     }
 
@@ -181,6 +214,7 @@ impl ObjectStore for LocalStore {
         let loan = opts.extensions.get::<UseReserve>().map(|_| Loan(self.reserve.clone()));
         let inner =
             self.inner.put_multipart_opts(location, opts).await.map_err(|e| write_error(location, e))?;
+
         let mut staging_path = self.inner.path_to_filesystem(location)?.into_os_string();
         // `LocalFileSystem` numbers the staging files of a path from 1.
         staging_path.push("#1");
@@ -195,40 +229,15 @@ impl ObjectStore for LocalStore {
     async fn get_ranges(&self, location: &Path, ranges: &[Range<u64>]) -> Result<Vec<Bytes>> {
         let path = self.inner.path_to_filesystem(location)?;
         let ranges = ranges.to_vec();
-        blocking(move || {
-            let read = || {
-                let file = File::open(&path)?;
-                let read_range = |r: &Range<u64>| {
-                    let length = usize::try_from(r.end.saturating_sub(r.start)).map_err(io::Error::other)?;
-                    let mut buffer = vec![0; length];
-                    file.read_exact_at(&mut buffer, r.start)?;
-                    Ok(Bytes::from(buffer))
-                };
-                ranges.iter().map(read_range).collect::<io::Result<Vec<_>>>()
-            };
-            read().map_err(|e| match e.kind() {
-                ErrorKind::NotFound => Error::NotFound { path: path.display().to_string(), source: e.into() },
-                _ => Error::Generic {
-                    store: STORE,
-                    source: format!("failed to read {}: {e}", path.display()).into(),
-                },
-            })
-        })
-        .await?
+        blocking(move || read_ranges(&path, &ranges).map_err(|error| read_error(&path, error))).await?
     }
 
     fn delete_stream(&self, locations: BoxStream<'static, Result<Path>>) -> BoxStream<'static, Result<Path>> {
         let reserve = self.reserve.clone();
-        let reclaim = move |deleted| {
-            let reserve = reserve.clone();
-            async move {
-                if reserve.has_lent() {
-                    let _ = blocking(move || reserve.reclaim()).await;
-                }
-                deleted
-            }
-        };
-        self.inner.delete_stream(locations).then(reclaim).boxed()
+        self.inner
+            .delete_stream(locations)
+            .then(move |deleted| reclaim(reserve.clone()).map(|()| deleted))
+            .boxed()
     }
 
     fn list(&self, prefix: Option<&Path>) -> BoxStream<'static, Result<ObjectMeta>> {
@@ -253,6 +262,13 @@ impl ObjectStore for LocalStore {
 
     async fn rename_opts(&self, from: &Path, to: &Path, options: RenameOptions) -> Result<()> {
         self.inner.rename_opts(from, to, options).await
+    }
+}
+
+/// Gives the space that a deletion has freed back to the reserve. Best effort.
+async fn reclaim(reserve: Arc<Reserve>) {
+    if reserve.has_lent() {
+        let _ = blocking(move || reserve.reclaim()).await;
     }
 }
 
@@ -293,6 +309,7 @@ impl MultipartUpload for LocalUpload {
         let write = self.inner.put_part(data);
         let unwritten_parts = self.unwritten_parts.clone();
         unwritten_parts.fetch_add(1, Ordering::SeqCst);
+
         Box::pin(async move {
             if let Some(reserve) = reserve {
                 blocking(move || reserve.lend(bytes)).await?;
@@ -307,6 +324,7 @@ impl MultipartUpload for LocalUpload {
         if self.unwritten_parts.load(Ordering::SeqCst) > 0 {
             return Err(Error::Generic { store: STORE, source: "upload has unwritten parts".into() });
         }
+
         let result = self.inner.complete().await;
         if result.is_err() {
             // `LocalFileSystem` leaks the staging file if the sync or the rename fails, as on a full disk.

@@ -6,7 +6,8 @@ use bytes::Bytes;
 use futures::TryStreamExt as _;
 use object_store::path::Path;
 use object_store::{
-    Error, Extensions, ObjectStore, ObjectStoreExt as _, PutMultipartOptions, PutOptions, Result,
+    Error, Extensions, MultipartUpload, ObjectStore, ObjectStoreExt as _, PutMultipartOptions, PutOptions,
+    Result,
 };
 
 /// Larger objects use a multipart upload.
@@ -32,26 +33,31 @@ pub(crate) async fn put_object_with(
     let extensions = extensions.clone();
     if bytes.len() <= MAX_SINGLE_PUT_BYTES {
         let options = PutOptions { extensions, ..Default::default() };
-        return store.put_opts(path, bytes.clone().into(), options).await.map(drop);
+        store.put_opts(path, bytes.clone().into(), options).await?;
+        return Ok(());
     }
-    let mut upload =
-        store.put_multipart_opts(path, PutMultipartOptions { extensions, ..Default::default() }).await?;
-    let parts: Vec<_> = (0..bytes.len())
-        .step_by(PART_BYTES)
-        .map(|offset| upload.put_part(bytes.slice(offset..bytes.len().min(offset + PART_BYTES)).into()))
-        .collect();
-    let sent = futures::stream::iter(parts.into_iter().map(Ok))
-        .try_for_each_concurrent(MAX_CONCURRENT_PARTS, |part| part);
-    let result = match sent.await {
-        Ok(()) => upload.complete().await.map(drop),
-        Err(e) => Err(e),
-    };
+
+    let options = PutMultipartOptions { extensions, ..Default::default() };
+    let mut upload = store.put_multipart_opts(path, options).await?;
+    let result = upload_parts(&mut *upload, bytes).await;
     if result.is_err()
         && let Err(e) = upload.abort().await
     {
         tracing::debug!(%path, error = %e, "failed to abort multipart upload");
     }
     result
+}
+
+/// Sends `bytes` in parts, and completes the upload.
+async fn upload_parts(upload: &mut dyn MultipartUpload, bytes: &Bytes) -> Result<()> {
+    let mut parts = Vec::new();
+    for part in bytes.chunks(PART_BYTES) {
+        parts.push(Ok(upload.put_part(bytes.slice_ref(part).into())));
+    }
+
+    futures::stream::iter(parts).try_for_each_concurrent(MAX_CONCURRENT_PARTS, |part| part).await?;
+    upload.complete().await?;
+    Ok(())
 }
 
 /// Reads an object. Returns `None` if it does not exist.

@@ -10,12 +10,11 @@ use object_store::gcp::GoogleCloudStorageBuilder;
 use object_store::path::Path;
 use object_store::prefix::PrefixStore;
 use object_store::{
-    BackoffConfig, Certificate, ClientOptions, ObjectStore, ObjectStoreExt, PutMode, PutPayload, RetryConfig,
+    BackoffConfig, Certificate, ClientOptions, ObjectStore, ObjectStoreExt, PutMode, RetryConfig,
 };
 use prometheus::Registry;
 use skald_runtime::Backoff;
-use skald_secret::SecretUrl;
-use skald_secret::omit_input;
+use skald_secret::{SecretUrl, omit_input};
 
 use super::config::{AzureConfig, EncryptionConfig, GcsConfig, S3Config, S3TlsConfig, StoreConfig};
 use super::fault::FaultStore;
@@ -97,20 +96,30 @@ async fn open_backend(config: &StoreConfig) -> Result<Arc<dyn ObjectStore>> {
 }
 
 async fn open_directory(config: &FilesystemConfig, read_only: bool) -> Result<Arc<dyn ObjectStore>> {
-    let unusable = |source| Error::Directory { path: config.directory.display().to_string(), source };
     if read_only {
-        return Ok(Arc::new(LocalStore::open_existing(&config.directory).map_err(|e| unusable(e.into()))?));
+        let store = LocalStore::open_existing(&config.directory).map_err(|e| directory_error(config, e))?;
+        return Ok(Arc::new(store));
     }
+
     let directory = config.directory.clone();
     let opened = skald_runtime::blocking(move || LocalStore::open(&directory)).await;
-    let store = opened.map_err(|e| unusable(e.into()))?.map_err(|e| unusable(e.into()))?;
+    let opened = opened.map_err(|e| directory_error(config, e))?;
+    let store = opened.map_err(|e| directory_error(config, e))?;
+
     match probe(&store, "").await {
         Ok(()) => Ok(Arc::new(store)),
-        Err(ProbeError::Failed(e)) => Err(unusable(e.into())),
+        Err(ProbeError::Failed(error)) => Err(directory_error(config, error)),
         Err(ProbeError::NoConditionalPut(outcome)) => {
-            Err(unusable(format!("a second create of the same file {outcome}").into()))
+            Err(directory_error(config, format!("a second create of the same file {outcome}")))
         }
     }
+}
+
+fn directory_error(
+    config: &FilesystemConfig,
+    source: impl Into<Box<dyn std::error::Error + Send + Sync>>,
+) -> Error {
+    Error::Directory { path: config.directory.display().to_string(), source: source.into() }
 }
 
 async fn open_s3(config: &S3Config, store: &StoreConfig) -> Result<Arc<dyn ObjectStore>> {
@@ -120,6 +129,7 @@ async fn open_s3(config: &S3Config, store: &StoreConfig) -> Result<Arc<dyn Objec
             "s3.bucketnames must name one bucket, not several (got {bucket:?})"
         )));
     }
+
     let mut builder = AmazonS3Builder::from_env()
         .with_bucket_name(bucket)
         .with_conditional_put(S3ConditionalPut::ETagMatch)
@@ -128,6 +138,24 @@ async fn open_s3(config: &S3Config, store: &StoreConfig) -> Result<Arc<dyn Objec
     if !config.region.is_empty() {
         builder = builder.with_region(&config.region);
     }
+    builder = with_endpoint(builder, config, bucket)?;
+    builder = with_credentials(builder, config)?;
+    builder = with_encryption(builder, &config.sse)?;
+
+    let name = format!("bucket {bucket:?}");
+    match verify_bucket(name.clone(), "common.storage.s3", builder.clone().build(), store).await {
+        // Object Lock requires upload checksums, but some S3-compatible stores reject them. `object_store` reports
+        // the status only as text.
+        Err(Error::Unusable { cause, .. }) if cause.to_string().contains("400 Bad Request") => {
+            let builder = builder.with_checksum_algorithm(Checksum::SHA256);
+            verify_bucket(name, "common.storage.s3", builder.build(), store).await
+        }
+        opened => opened,
+    }
+}
+
+/// Configures the endpoint, and checks that it contains no secret.
+fn with_endpoint(mut builder: AmazonS3Builder, config: &S3Config, bucket: &str) -> Result<AmazonS3Builder> {
     if !config.endpoint.is_empty() {
         let endpoint = endpoint_url(config.endpoint.expose(), config.insecure);
         builder = builder.with_allow_http(endpoint.starts_with("http://"));
@@ -138,6 +166,7 @@ async fn open_s3(config: &S3Config, store: &StoreConfig) -> Result<Arc<dyn Objec
             builder.with_endpoint(host).with_virtual_hosted_style_request(true)
         };
     }
+
     // The errors of `object_store` quote the request URL. The endpoint may also come from the environment.
     let keys = [AmazonS3ConfigKey::Endpoint, AmazonS3ConfigKey::S3Endpoint];
     for endpoint in keys.iter().filter_map(|key| builder.get_config_value(key)).map(SecretUrl::new) {
@@ -148,6 +177,11 @@ async fn open_s3(config: &S3Config, store: &StoreConfig) -> Result<Arc<dyn Objec
             )));
         }
     }
+    Ok(builder)
+}
+
+/// Configures static credentials, and checks that they can be sent.
+fn with_credentials(mut builder: AmazonS3Builder, config: &S3Config) -> Result<AmazonS3Builder> {
     // A secret that was made from a file often ends with a line feed.
     if !config.access_key_id.is_empty() {
         builder = builder
@@ -157,6 +191,7 @@ async fn open_s3(config: &S3Config, store: &StoreConfig) -> Result<Arc<dyn Objec
     if !config.session_token.is_empty() {
         builder = builder.with_token(config.session_token.expose().trim());
     }
+
     // `object_store` panics if it cannot put these into a header.
     for key in [AmazonS3ConfigKey::AccessKeyId, AmazonS3ConfigKey::Token, AmazonS3ConfigKey::Region] {
         if builder.get_config_value(&key).is_some_and(|value| value.contains(char::is_control)) {
@@ -166,16 +201,7 @@ async fn open_s3(config: &S3Config, store: &StoreConfig) -> Result<Arc<dyn Objec
             )));
         }
     }
-    builder = with_encryption(builder, &config.sse)?;
-    let name = format!("bucket {bucket:?}");
-    match verify_bucket(name.clone(), "common.storage.s3", builder.clone().build(), store).await {
-        // Object Lock requires upload checksums, but some S3-compatible stores reject them.
-        Err(Error::Unusable { cause, .. }) if cause.to_string().contains("400 Bad Request") => {
-            let builder = builder.with_checksum_algorithm(Checksum::SHA256);
-            verify_bucket(name, "common.storage.s3", builder.build(), store).await
-        }
-        opened => opened,
-    }
+    Ok(builder)
 }
 
 /// Configures server-side encryption for all uploads.
@@ -199,12 +225,14 @@ fn s3_client_options(config: &S3TlsConfig) -> Result<ClientOptions> {
     if config.ca_file.as_os_str().is_empty() {
         return Ok(options);
     }
-    let invalid = |e: &dyn std::fmt::Display| {
-        Error::Config(format!("s3.http_config.ca_file {}: {e}", config.ca_file.display()))
-    };
-    let pem = std::fs::read(&config.ca_file).map_err(|e| invalid(&e))?;
-    let certificates = Certificate::from_pem_bundle(&pem).map_err(|e| invalid(&e))?;
+
+    let pem = std::fs::read(&config.ca_file).map_err(|e| ca_file_error(config, e))?;
+    let certificates = Certificate::from_pem_bundle(&pem).map_err(|e| ca_file_error(config, e))?;
     Ok(certificates.into_iter().fold(options, ClientOptions::with_root_certificate))
+}
+
+fn ca_file_error(config: &S3TlsConfig, error: impl std::fmt::Display) -> Error {
+    Error::Config(format!("s3.http_config.ca_file {}: {error}", config.ca_file.display()))
 }
 
 /// Returns `true` if the URL's host is an IP address, which rules out virtual-hosted-style requests.
@@ -234,6 +262,7 @@ async fn open_azure(config: &AzureConfig, store: &StoreConfig) -> Result<Arc<dyn
         .with_container_name(container)
         .with_client_options(client_options())
         .with_retry(client_retry_config());
+
     if !config.account_key.is_empty() {
         builder = builder.with_access_key(config.account_key.expose());
     } else if !config.client_secret.is_empty() {
@@ -245,6 +274,7 @@ async fn open_azure(config: &AzureConfig, store: &StoreConfig) -> Result<Arc<dyn
     if !config.endpoint_suffix.is_empty() {
         builder = builder.with_endpoint(format!("https://{account}.{}", config.endpoint_suffix));
     }
+
     verify_bucket(format!("container {container:?}"), "common.storage.azure", builder.build(), store).await
 }
 
@@ -258,6 +288,7 @@ async fn verify_bucket<S: ObjectStore>(
     if config.read_only {
         return Ok(Arc::new(store));
     }
+
     match probe(&store, &config.prefix).await {
         Ok(()) => Ok(Arc::new(store)),
         Err(ProbeError::Failed(cause)) => Err(Error::Unusable { bucket, setting, cause }),
@@ -274,11 +305,11 @@ fn required<'a>(name: &str, value: &'a str) -> Result<&'a str> {
 
 fn endpoint_url(endpoint: &str, insecure: bool) -> String {
     let endpoint = endpoint.trim_end_matches('/');
-    match (endpoint.contains("://"), insecure) {
-        (true, _) => endpoint.to_owned(),
-        (false, true) => format!("http://{endpoint}"),
-        (false, false) => format!("https://{endpoint}"),
+    if endpoint.contains("://") {
+        return endpoint.to_owned();
     }
+    let scheme = if insecure { "http" } else { "https" };
+    format!("{scheme}://{endpoint}")
 }
 
 fn client_options() -> ClientOptions {
@@ -312,14 +343,13 @@ enum ProbeError {
 async fn probe(store: &dyn ObjectStore, prefix: &str) -> std::result::Result<(), ProbeError> {
     let nonce = skald_runtime::random();
     let path = Path::from(format!("{prefix}/.skald-probe-{}-{nonce:016x}", std::process::id()));
-    let create = |content: &'static str| {
-        store.put_opts(&path, PutPayload::from_static(content.as_bytes()), PutMode::Create.into())
-    };
-    create("first").await.map_err(ProbeError::Failed)?;
-    let second = create("second").await;
+
+    store.put_opts(&path, "first".into(), PutMode::Create.into()).await.map_err(ProbeError::Failed)?;
+    let second = store.put_opts(&path, "second".into(), PutMode::Create.into()).await;
     if let Err(error) = store.delete(&path).await {
         tracing::warn!(%error, "failed to delete probe object, vacuum may be unable to reclaim space");
     }
+
     match second {
         Err(object_store::Error::AlreadyExists { .. }) => Ok(()),
         Err(object_store::Error::NotImplemented { .. }) => {

@@ -108,20 +108,29 @@ impl<S: ObjectStore> RetryStore<S> {
             }
         }
     }
+
+    /// Makes one attempt at a read, with hedging.
+    async fn try_get(&self, location: &Path, options: &GetOptions) -> Result<GetResult> {
+        let result = self.hedging.run(|| self.inner.get_opts(location, options.clone())).await?;
+        buffer_body(result).await
+    }
 }
 
 /// Detects transient errors. Rejections, missing objects, a full disk and invalid ranges are permanent.
-fn is_retryable(e: &Error) -> bool {
-    matches!(e, Error::Generic { .. } | Error::JoinError { .. }) && !is_full(e) && !is_out_of_range(e)
+fn is_retryable(error: &Error) -> bool {
+    matches!(error, Error::Generic { .. } | Error::JoinError { .. })
+        && !is_full(error)
+        && !is_out_of_range(error)
 }
 
 /// Buffers a small streamed body, so that it cannot fail outside the retry loop. File payloads pass through.
 async fn buffer_body(result: GetResult) -> Result<GetResult> {
     let length = result.range.end.saturating_sub(result.range.start);
-    let GetResult { payload: GetResultPayload::Stream(_), .. } = &result else { return Ok(result) };
-    if length > MAX_BUFFERED_BODY_BYTES {
+    let is_streamed = matches!(result.payload, GetResultPayload::Stream(_));
+    if !is_streamed || length > MAX_BUFFERED_BODY_BYTES {
         return Ok(result);
     }
+
     let meta = result.meta.clone();
     let range = result.range.clone();
     let attributes = result.attributes.clone();
@@ -157,8 +166,7 @@ impl<S: ObjectStore> ObjectStore for RetryStore<S> {
     }
 
     async fn get_opts(&self, location: &Path, options: GetOptions) -> Result<GetResult> {
-        let get = || self.inner.get_opts(location, options.clone());
-        self.retry(|| async { buffer_body(self.hedging.run(get).await?).await }).await
+        self.retry(|| self.try_get(location, &options)).await
     }
 
     async fn get_ranges(&self, location: &Path, ranges: &[Range<u64>]) -> Result<Vec<Bytes>> {

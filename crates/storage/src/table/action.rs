@@ -173,6 +173,7 @@ pub(super) fn encode(mut actions: Vec<Action>, version: i64) -> serde_json::Resu
     if let Some(Action::CommitInfo(info)) = actions.first_mut() {
         info.actions = count;
     }
+
     let mut out = Vec::with_capacity(1024 * actions.len());
     for action in &actions {
         serde_json::to_writer(&mut out, action)?;
@@ -188,25 +189,38 @@ pub(super) fn decode(commit: &[u8]) -> impl Iterator<Item = serde_json::Result<A
     lines.filter_map(|line| line.map(RawAction::into_action).transpose())
 }
 
+/// Why a commit file cannot be decoded.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum DecodeError {
+    #[error(transparent)]
+    Json(#[from] serde_json::Error),
+    #[error("file is empty")]
+    Empty,
+    #[error("expected {expected} actions, got {found}")]
+    ActionCount { expected: usize, found: usize },
+}
+
 /// Like [`decode`], but also verifies that the commit is not truncated.
-///
-/// # Errors
-/// Returns a description if the commit is empty, truncated or malformed.
-pub(super) fn decode_complete(commit: &[u8]) -> Result<Vec<Action>, String> {
+pub(super) fn decode_complete(commit: &[u8]) -> Result<Vec<Action>, DecodeError> {
     let mut actions = Vec::new();
     let mut lines = 0;
     let mut expected = None;
     for line in serde_json::Deserializer::from_slice(commit).into_iter::<RawAction>() {
-        let line = line.map_err(|e| e.to_string())?;
+        let line = line?;
         lines += 1;
         expected = expected.or(line.commit_info.as_ref().and_then(|info| info.actions));
         actions.extend(line.into_action());
     }
-    match expected.unwrap_or(lines) {
-        _ if lines == 0 => Err("file is empty".into()),
-        expected if expected != lines => Err(format!("expected {expected} actions, got {lines}")),
-        _ => Ok(actions),
+
+    if lines == 0 {
+        return Err(DecodeError::Empty);
     }
+    if let Some(expected) = expected
+        && expected != lines
+    {
+        return Err(DecodeError::ActionCount { expected, found: lines });
+    }
+    Ok(actions)
 }
 
 /// Decodes a checkpoint row. Returns `None` for action types that Skald ignores.
@@ -232,7 +246,7 @@ mod tests {
         for length in 0..commit.len() - 1 {
             assert!(decode_complete(&commit[..length]).is_err(), "{length}");
         }
-        assert_eq!(decode_complete(b"").unwrap_err(), "file is empty");
+        assert_eq!(decode_complete(b"").unwrap_err().to_string(), "file is empty");
         let foreign = b"{\"commitInfo\":{}}\n{\"txn\":{\"appId\":\"a\",\"version\":3}}\n";
         assert_eq!(decode_complete(foreign).unwrap().len(), 1);
     }

@@ -88,13 +88,9 @@ impl Catalog {
         let capacity_bytes = config.snapshot_cache_bytes / 8 * 3;
         let tables = moka::sync::Cache::builder()
             .max_capacity(capacity_bytes)
-            .weigher(move |_, table: &Arc<TenantTable>| {
-                let bytes = table.cached().map_or(0, |state| state.memory_bytes()) as u64;
-                // A state is that large only until its next checkpoint. Evicting it would save no memory, because
-                // every flush and query would load it again.
-                u32::try_from(bytes.min(capacity_bytes / 4) + TABLE_OVERHEAD_BYTES).unwrap_or(u32::MAX)
-            })
+            .weigher(move |_, table: &Arc<TenantTable>| table_weight(table, capacity_bytes))
             .build();
+
         Ok(Self {
             config,
             reader: BlockReader::new(Arc::clone(&store)),
@@ -134,11 +130,17 @@ impl Catalog {
     /// the table does not exist, it is empty and has version [`NO_VERSION`].
     ///
     /// Costs one small request if there are no new commits.
+    ///
+    /// # Errors
+    /// Fails if the store fails, or if the Delta log is corrupt or incompatible.
     pub async fn view(&self, tenant: &TenantId) -> Result<TableView> {
         self.view_with_max_staleness(tenant, Duration::ZERO).await
     }
 
     /// Like [`Self::view`], with all blocks loaded. Its cost grows with the table, so it is meant for tools.
+    ///
+    /// # Errors
+    /// Same as [`Self::view`].
     pub async fn snapshot(&self, tenant: &TenantId) -> Result<Arc<Snapshot>> {
         self.view(tenant).await?.load_all().await
     }
@@ -153,18 +155,21 @@ impl Catalog {
             let table = self.table(tenant);
             let before = table.cached();
             let mut refreshed = table.refresh_with_max_staleness(max_staleness).await;
+
             // If the first load finds no log, the table is either new or has lost its log. The listing below
             // tells these cases apart, because a new table has no data files.
             let may_be_corrupt = match &refreshed {
                 Ok(snapshot) => snapshot.version == NO_VERSION && before.is_none(),
                 Err(error) => matches!(error, Error::Corrupt { .. }),
             };
-            if let Some(codec) = self.standalone.filter(|_| may_be_corrupt)
+            if may_be_corrupt
+                && let Some(codec) = self.standalone
                 && (refreshed.is_err() || !self.data_files(tenant).await?.is_empty())
             {
                 self.repair_log_once(tenant, codec).boxed().await;
                 refreshed = table.refresh().await;
             }
+
             let state = refreshed?;
             self.update_cache_weight(&table, before.as_deref(), &state);
             Ok(table.view(state))
@@ -176,6 +181,9 @@ impl Catalog {
     ///
     /// In standalone mode the snapshot usually comes from the cache, and external commits become visible
     /// within 30 seconds.
+    ///
+    /// # Errors
+    /// Same as [`Self::view`].
     pub async fn view_for_query(&self, tenant: &TenantId) -> Result<TableView> {
         if self.standalone.is_none() || self.is_shared.load(Ordering::Relaxed) {
             return self.view(tenant).await;
@@ -195,6 +203,9 @@ impl Catalog {
     }
 
     /// Returns the latest committed transaction version of application `app_id` in the tenant's table.
+    ///
+    /// # Errors
+    /// Same as [`Self::view`].
     pub async fn txn_version(&self, tenant: &TenantId, app_id: &str) -> Result<Option<i64>> {
         Ok(self.view(tenant).await?.txn(app_id))
     }
@@ -204,6 +215,9 @@ impl Catalog {
     ///
     /// A file from an earlier attempt is overwritten, which is safe because the name determines the content.
     /// The upload is skipped if the block is already committed.
+    ///
+    /// # Errors
+    /// Fails if the table cannot be read, the store is full, or retries fail for `commit_timeout`.
     pub async fn put_block(&self, tenant: &TenantId, path: &str, bytes: Bytes) -> Result<()> {
         let table = self.table(tenant);
         if table.view(table.cached_or_load().await?).contains(path).await? {
@@ -223,20 +237,24 @@ impl Catalog {
         let table = self.table(tenant);
         let policy = RetryPolicy { max_elapsed: self.config.commit_timeout, ..Default::default() };
         let mut retries = RetryState::new(policy);
+
         loop {
-            match put_object_with(&self.store, location, &bytes, extensions).await {
-                Ok(()) => {
-                    self.reader.cache_block(location, &bytes);
-                    return Ok(());
-                }
-                Err(e) => {
-                    if let Some(failures) = self.upload_failures.record() {
-                        tracing::warn!(%tenant, path = %location, error = %e, failures, "failed to upload block, retrying");
-                    }
-                    if is_full(&e) || !retries.backoff().await {
-                        return Err(table.store_error("upload a block", e));
-                    }
-                }
+            let Err(error) = put_object_with(&self.store, location, &bytes, extensions).await else {
+                self.reader.cache_block(location, &bytes);
+                return Ok(());
+            };
+
+            if let Some(failures) = self.upload_failures.record() {
+                tracing::warn!(
+                    %tenant,
+                    path = %location,
+                    %error,
+                    failures,
+                    "failed to upload block, retrying"
+                );
+            }
+            if is_full(&error) || !retries.backoff().await {
+                return Err(table.store_error("upload a block", error));
             }
         }
     }
@@ -246,6 +264,9 @@ impl Catalog {
     ///
     /// Flushes of one application ID must be committed in version order. If the table already has this
     /// version or a later one, the call is a no-op and sets [`CommitReceipt::already_committed`].
+    ///
+    /// # Errors
+    /// [`Error::Unconfirmed`] if the outcome is unknown. Also fails if a block or the Delta log is invalid.
     pub fn commit_flush<'a>(
         &'a self,
         tenant: &'a TenantId,
@@ -257,6 +278,9 @@ impl Catalog {
     /// Adds the blocks not yet in the table, deduplicating by path. The files must already be uploaded.
     ///
     /// If the table has all of them, the call is a no-op and sets [`CommitReceipt::already_committed`].
+    ///
+    /// # Errors
+    /// Same as [`Self::commit_flush`].
     pub fn commit_append<'a>(
         &'a self,
         tenant: &'a TenantId,
@@ -284,6 +308,9 @@ impl Catalog {
     }
 
     /// Reads the list of pushes that a block's entries came from. It is empty if the block has no push list.
+    ///
+    /// # Errors
+    /// [`Error::Unreadable`] if the block is missing or corrupt; [`Error::Store`] if the store fails.
     pub async fn read_push_list(&self, tenant: &TenantId, block: &BlockEntry) -> Result<PushList> {
         let Some(section) = &block.origin.pushes else { return Ok(PushList::default()) };
         let range = section.offset..section.offset.saturating_add(section.length);
@@ -336,6 +363,7 @@ impl Catalog {
                 let detail = format!("shorter than the {size} bytes recorded in the Delta log");
                 return Ok(Err(block::Error::Corrupt { what: "file", detail }));
             }
+
             match BlockMeta::parse(&tail, size) {
                 Err(block::Error::NeedTail { offset }) if offset < from => from = offset,
                 parsed => return Ok(parsed),
@@ -380,8 +408,8 @@ impl Catalog {
     }
 
     /// Advances the tenant's delete request generation from `base` to `generation`, creating the table if
-    /// necessary. Later snapshots report it as [`delete_generation`](super::TableHeader::delete_generation). The generation is the version
-    /// number of the list of delete requests.
+    /// necessary. The generation is the version number of the list of delete requests. Later snapshots report
+    /// it as [`delete_generation`](super::TableHeader::delete_generation).
     ///
     /// # Errors
     /// [`Error::Conflict`] if the current generation is neither `base` nor `generation`.
@@ -392,8 +420,10 @@ impl Catalog {
         generation: u64,
     ) -> BoxFuture<'a, Result<CommitReceipt>> {
         Box::pin(async move {
-            let to_txn_version = |generation| i64::try_from(generation).unwrap_or(i64::MAX);
-            let commit = DeletesCommit { base: to_txn_version(base), generation: to_txn_version(generation) };
+            let commit = DeletesCommit {
+                base: i64::try_from(base).unwrap_or(i64::MAX),
+                generation: i64::try_from(generation).unwrap_or(i64::MAX),
+            };
             self.commit(tenant, &commit).await
         })
     }
@@ -401,23 +431,35 @@ impl Catalog {
     /// Replays the Delta log, skipping all rewrites (compaction, retention, deletion, restore) after
     /// `version`. The result has the blocks of that version plus those flushed since. Returns `None` if the
     /// log no longer covers `version`.
+    ///
+    /// # Errors
+    /// Same as [`Self::view`].
     pub async fn without_rewrites_since(&self, tenant: &TenantId, version: i64) -> Result<Option<Snapshot>> {
         self.table(tenant).without_rewrites_since(version).await
     }
 
     /// Returns true if the tenant's directory is a copy of another tenant's table and this tenant has never
     /// committed to it.
+    ///
+    /// # Errors
+    /// Fails if the store fails.
     pub async fn is_copy(&self, tenant: &TenantId) -> Result<bool> {
         self.table(tenant).is_copy().await
     }
 
     /// Returns true if the tenant's table has a Delta log, even an unreadable one.
+    ///
+    /// # Errors
+    /// Fails if the store fails.
     pub async fn has_delta_log(&self, tenant: &TenantId) -> Result<bool> {
         Ok(!self.table(tenant).list_log_files(None).await?.is_empty())
     }
 
     /// Writes a checkpoint if the checkpoint interval is reached, then deletes expired log files. One process
     /// per tenant should call this periodically.
+    ///
+    /// # Errors
+    /// Fails if the store fails, or if the Delta log is corrupt or incompatible.
     pub fn maintain<'a>(&'a self, tenant: &'a TenantId) -> BoxFuture<'a, Result<MaintenanceReport>> {
         Box::pin(async move { self.table(tenant).maintain().await })
     }
@@ -425,6 +467,9 @@ impl Catalog {
     /// Verifies the Delta log, writes a checkpoint if the log is corrupt or has been idle, and deletes
     /// expired log files. Returns at least the tombstones of the partitions `dates`, which vacuum uses to identify
     /// obsolete data files.
+    ///
+    /// # Errors
+    /// Fails if the table cannot be loaded, or has lost commits.
     pub fn vacuum_log<'a>(
         &'a self,
         tenant: &'a TenantId,
@@ -440,10 +485,14 @@ impl Catalog {
 
     /// Lists the top-level directories whose names are valid tenant IDs, sorted. In a shared store, some may
     /// not be Skald tables.
+    ///
+    /// # Errors
+    /// Fails if the store fails.
     pub async fn tenants(&self) -> Result<Vec<TenantId>> {
-        let root = (!self.root.as_ref().is_empty()).then_some(&self.root);
+        let root = if self.root.as_ref().is_empty() { None } else { Some(&self.root) };
         let listing = self.store.list_with_delimiter(root).await;
         let listing = listing.map_err(|e| Error::Listing { source: Arc::new(e) })?;
+
         let names = listing.common_prefixes.iter().filter_map(Path::filename);
         let mut tenants: Vec<_> = names.filter_map(|name| TenantId::new(name).ok()).collect();
         tenants.sort();
@@ -500,9 +549,9 @@ impl Catalog {
         before: Option<&TableState>,
         after: &TableState,
     ) {
-        if before
-            .is_none_or(|before| before.version != after.version || before.checkpoint != after.checkpoint)
-        {
+        let is_unchanged = before
+            .is_some_and(|before| before.version == after.version && before.checkpoint == after.checkpoint);
+        if !is_unchanged {
             self.tables.insert(table.tenant.clone(), Arc::clone(table));
         }
     }
@@ -513,4 +562,12 @@ impl Catalog {
         let path = if root.is_empty() { tenant.to_string() } else { format!("{root}/{tenant}") };
         Path::parse(&path).unwrap_or_else(|_| self.root.clone().join(tenant.as_str()))
     }
+}
+
+/// Returns the bytes that `table` is charged in a cache of `capacity_bytes`.
+fn table_weight(table: &TenantTable, capacity_bytes: u64) -> u32 {
+    let bytes = table.cached().map_or(0, |state| state.memory_bytes()) as u64;
+    // A state is that large only until its next checkpoint. Evicting it would save no memory, because every
+    // flush and query would load it again.
+    u32::try_from(bytes.min(capacity_bytes / 4) + TABLE_OVERHEAD_BYTES).unwrap_or(u32::MAX)
 }

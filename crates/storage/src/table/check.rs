@@ -19,10 +19,11 @@ use super::delete_lists::{DeleteListCodec, list_paths};
 use super::entry::{BlockEntry, BlockOrigin};
 use super::error::{Error, Result};
 use super::files::DataFile;
+use super::orphans::OpenedBlock;
 use super::paths::{HEAD_FILE, partition_date};
 use super::snapshot::{NO_VERSION, Snapshot};
 use super::tenant::LogScan;
-use super::verify::{UnreadableFile, VerifyDepth, split_corruption};
+use super::verify::{Checked, UnreadableFile, VerifyDepth, split_corruption};
 use crate::block::{self, BlockMeta, BlockSummary};
 use crate::rewrite::{KeepAll, Removal};
 
@@ -78,6 +79,13 @@ pub enum Remedy {
     Discard(Vec<Labels>),
 }
 
+impl CorruptBlock {
+    /// Returns `true` if a repair would lose the block's entries.
+    pub(super) fn is_lost(&self) -> bool {
+        matches!(self.remedy, Remedy::Discard(_))
+    }
+}
+
 impl CheckReport {
     /// Returns the table state reconstructed from the readable part of the Delta log.
     pub fn snapshot(&self) -> &Snapshot {
@@ -92,7 +100,8 @@ impl CheckReport {
     /// Returns the number of problems; 0 for a healthy table.
     pub fn problem_count(&self) -> usize {
         let files = self.corrupt.len() + self.recoverable.len() + self.unreadable.len();
-        files + self.log.errors.len() + usize::from(self.delete_list.is_some())
+        let delete_lists = if self.delete_list.is_some() { 1 } else { 0 };
+        files + self.log.errors.len() + delete_lists
     }
 
     fn intact_blocks(&self) -> Vec<Arc<BlockEntry>> {
@@ -100,22 +109,40 @@ impl CheckReport {
         self.log.snapshot.without_blocks(corrupt.collect()).blocks.to_vec()
     }
 
+    /// Discards false positives caused by concurrent flushes, compactions and vacuum, given a `later` scan.
+    fn discard_concurrent_changes(&mut self, later: &LogScan) {
+        self.corrupt.retain(|corrupt| later.snapshot.block(&corrupt.block.path).is_some());
+
+        self.recoverable.retain(|block| {
+            let tombstone = later.tombstones.get(&block.path);
+            let is_unchanged = later.snapshot.block(&block.path).is_none()
+                && tombstone == self.log.tombstones.get(&block.path);
+            let is_needed = tombstone.is_none() || !self.corrupt.is_empty();
+            is_unchanged && is_needed
+        });
+    }
+
     /// Marks lost blocks as [`Remedy::Replace`] where possible. Digests are additive, so equal sums prove
     /// that a day's recoverable blocks contain the same entries as its lost blocks.
     fn mark_replaced(&mut self) {
-        let is_lost = |corrupt: &CorruptBlock| matches!(corrupt.remedy, Remedy::Discard(_));
-        let lost: Vec<_> = self.corrupt.iter().filter(|c| is_lost(c)).map(|c| c.block.clone()).collect();
-        let found = self.recoverable.iter().filter(|block| lost.iter().any(|lost| lost.overlaps(block)));
-        let found: Vec<_> = found.cloned().collect();
-        let sum = |blocks: &[Arc<BlockEntry>], date| {
-            blocks.iter().filter(|b| b.date == date).map(|b| b.summary.digest.sum).fold(0, u128::wrapping_add)
-        };
-        for corrupt in self.corrupt.iter_mut().filter(|c| is_lost(c)) {
-            if sum(&lost, corrupt.block.date) == sum(&found, corrupt.block.date) {
+        let lost = self.corrupt.iter().filter(|corrupt| corrupt.is_lost());
+        let lost: Vec<_> = lost.map(|corrupt| corrupt.block.clone()).collect();
+        let mut found = self.recoverable.clone();
+        found.retain(|block| lost.iter().any(|lost| lost.overlaps(block)));
+
+        for corrupt in &mut self.corrupt {
+            let date = corrupt.block.date;
+            if corrupt.is_lost() && digest_sum(&lost, date) == digest_sum(&found, date) {
                 corrupt.remedy = Remedy::Replace;
             }
         }
     }
+}
+
+/// Adds up the digests of the `blocks` of one day.
+fn digest_sum(blocks: &[Arc<BlockEntry>], date: i32) -> u128 {
+    let day = blocks.iter().filter(|block| block.date == date);
+    day.map(|block| block.summary.digest.sum).fold(0, u128::wrapping_add)
 }
 
 impl Catalog {
@@ -137,6 +164,7 @@ impl Catalog {
             files.retain(|file| BlockOrigin::from_path(&file.path).is_some());
             let table = self.table(tenant);
             let mut log = table.scan_log().await?;
+
             // Without a table ID, a head file or a block of this tenant, nothing shows that the directory
             // ever held a table. It may instead be the root of another installation, or contain blocks that
             // were copied from another tenant.
@@ -150,6 +178,7 @@ impl Catalog {
                 log.errors.push("all commits are missing".into());
                 log.is_broken = true;
             }
+
             let mut report = CheckReport {
                 delete_generation: log.snapshot.delete_generation(),
                 corrupt: Box::pin(self.check_blocks(tenant, &log.snapshot, depth)).await?,
@@ -162,17 +191,11 @@ impl Catalog {
             };
             let removal = self.check_delete_list(tenant, &mut report, &files, codec).await?;
             Box::pin(self.check_orphans(tenant, &mut report, files, depth, &*removal)).await?;
+
             if report.log.is_broken {
                 report.superseded = Box::pin(self.find_superseded(tenant, &report, &*removal)).await?;
             } else if report.problem_count() > 0 {
-                // Discard false positives caused by concurrent flushes, compactions and vacuum.
-                let LogScan { snapshot, tombstones, .. } = table.scan_log().await?;
-                let is_unchanged = |path: &String| {
-                    snapshot.block(path).is_none() && tombstones.get(path) == report.log.tombstones.get(path)
-                };
-                report.corrupt.retain(|corrupt| snapshot.block(&corrupt.block.path).is_some());
-                let is_needed = |path: &String| !tombstones.contains_key(path) || !report.corrupt.is_empty();
-                report.recoverable.retain(|b| is_unchanged(&b.path) && is_needed(&b.path));
+                report.discard_concurrent_changes(&table.scan_log().await?);
             }
             report.mark_replaced();
             Ok(Some(report))
@@ -182,9 +205,10 @@ impl Catalog {
     /// Returns false if the stream IDs prove that all `files` were written for other tenants.
     async fn has_own_block(&self, tenant: &TenantId, files: &[DataFile]) -> Result<bool> {
         for file in files {
-            let streams = async { self.open_streams(tenant, &self.describe_file(tenant, file).await?).await };
-            let Ok((_, streams)) = split_corruption(streams.await)? else { return Ok(true) };
-            if streams.first().is_none_or(|s| s.id == StreamId::new(tenant, s.labels.as_ref())) {
+            let opened = async { self.open_streams(tenant, &self.describe_file(tenant, file).await?).await };
+            let Checked::Intact(block) = split_corruption(opened.await)? else { return Ok(true) };
+            let Some(stream) = block.streams.first() else { return Ok(true) };
+            if stream.id == StreamId::new(tenant, stream.labels.as_ref()) {
                 return Ok(true);
             }
         }
@@ -201,20 +225,26 @@ impl Catalog {
         let mut failures = Vec::new();
         let mut runs = BTreeMap::<u64, Vec<_>>::new();
         for block in snapshot.blocks.iter() {
-            let verified = split_corruption(self.verify_block(tenant, block, depth).await)?;
-            match verified.and_then(|meta| stream_bounds(&meta).map_err(|e| e.to_string())) {
-                Ok(Some(bounds)) if block.origin.run != 0 => {
-                    runs.entry(block.origin.run).or_default().push((block, bounds))
+            let verified = self.verify_block(tenant, block, depth).await;
+            let bounds = verified.and_then(|meta| {
+                BlockBounds::read(block, &meta).map_err(|e| Error::unreadable(tenant, &block.path, e))
+            });
+            match split_corruption(bounds)? {
+                Checked::Intact(Some(bounds)) if block.origin.run != 0 => {
+                    runs.entry(block.origin.run).or_default().push(bounds);
                 }
-                Ok(_) => {}
-                Err(reason) => failures.push((block.clone(), reason)),
+                Checked::Intact(_) => {}
+                Checked::Corrupt(reason) => failures.push(Failure { block: block.clone(), reason }),
             }
         }
         failures.extend(runs.into_values().flat_map(find_overlaps));
+
         let mut corrupt = Vec::new();
-        for (block, reason) in failures {
-            let remedy = split_corruption(self.choose_remedy(tenant, &block).await)?;
-            let remedy = remedy.unwrap_or(Remedy::Discard(Vec::new()));
+        for Failure { block, reason } in failures {
+            let remedy = match split_corruption(self.choose_remedy(tenant, &block).await)? {
+                Checked::Intact(remedy) => remedy,
+                Checked::Corrupt(_) => Remedy::Discard(Vec::new()),
+            };
             corrupt.push(CorruptBlock { block, reason, remedy });
         }
         Ok(corrupt)
@@ -228,26 +258,28 @@ impl Catalog {
         report: &CheckReport,
         removal: &dyn Removal,
     ) -> Result<Vec<String>> {
-        // Only higher-ranked blocks can supersede a block, so two blocks never supersede each other.
-        let rank =
-            |block: &BlockEntry| (block.origin.delete_generation, block.origin.level, block.summary.rows);
         let intact = report.intact_blocks();
         let mut superseded = Vec::new();
         for block in &intact {
-            let may_be_rewrite = |other: &&Arc<BlockEntry>| {
-                other.overlaps(block)
-                    && rank(other) > rank(block)
-                    && other.origin.min_received <= block.origin.min_received
-            };
-            let rewrites: Vec<_> =
-                intact.iter().chain(&report.recoverable).filter(may_be_rewrite).cloned().collect();
-            if !rewrites.is_empty()
-                && split_corruption(self.is_redundant(tenant, block, &rewrites, removal).await)? == Ok(true)
-            {
+            let others = intact.iter().chain(&report.recoverable);
+            let rewrites: Vec<_> = others.filter(|other| may_be_rewrite(other, block)).cloned().collect();
+            if !rewrites.is_empty() && self.is_provably_redundant(tenant, block, &rewrites, removal).await? {
                 superseded.push(block.path.clone());
             }
         }
         Ok(superseded)
+    }
+
+    /// Like [`Self::is_redundant`], but returns `false` if corruption prevents the comparison.
+    async fn is_provably_redundant(
+        &self,
+        tenant: &TenantId,
+        block: &BlockEntry,
+        others: &[Arc<BlockEntry>],
+        removal: &dyn Removal,
+    ) -> Result<bool> {
+        let is_redundant = Box::pin(self.is_redundant(tenant, block, others, removal)).await;
+        Ok(matches!(split_corruption(is_redundant)?, Checked::Intact(true)))
     }
 
     /// Chooses [`Remedy::Rewrite`] if the file is the block that the log describes and all its rows are
@@ -261,17 +293,21 @@ impl Catalog {
         if !is_log_trusted {
             file.summary.file_size = self.file_size(tenant, &block.path).await?.unwrap_or(0);
         }
-        let (meta, streams) = self.open_streams(tenant, &file).await?;
+
+        let OpenedBlock { meta, streams } = self.open_streams(tenant, &file).await?;
         file.summary =
             BlockSummary::from_footer(&meta).map_err(|e| Error::unreadable(tenant, &block.path, e))?;
         file.summary.fields.clone_from(&block.summary.fields);
+
         let has_same_min_ts = !is_log_trusted && file.summary.min_ts == block.summary.min_ts;
         if file.summary.digest != block.summary.digest && !has_same_min_ts {
             return Ok(Remedy::Discard(Vec::new()));
         }
-        Ok(match split_corruption(self.scan_rows(tenant, &block.path, &meta, None, |_, _| {}).await)? {
-            Ok(()) => Remedy::Rewrite(Arc::new(file)),
-            Err(_) => Remedy::Discard(streams.into_iter().map(|stream| stream.labels).collect()),
+
+        let scanned = self.scan_rows(tenant, &block.path, &meta, None, |_, _| {}).await;
+        Ok(match split_corruption(scanned)? {
+            Checked::Intact(()) => Remedy::Rewrite(Arc::new(file)),
+            Checked::Corrupt(_) => Remedy::Discard(streams.into_iter().map(|stream| stream.labels).collect()),
         })
     }
 
@@ -289,33 +325,50 @@ impl Catalog {
         let from_log = report.log.snapshot.blocks.iter().map(|b| b.origin.delete_generation);
         // The highest generation applied to any block. Requests up to it have already removed entries.
         let applied = from_names.chain(from_log).max().unwrap_or(0);
+
         if report.log.is_broken {
             // A lost commit may have activated a newer list.
             report.delete_generation = stored.keys().copied().fold(report.delete_generation, u64::max);
         }
         let current = report.delete_generation;
         let [primary, _] = list_paths(current);
-        let (mut removal, mut source): (Arc<dyn Removal>, _) = (Arc::new(KeepAll::default()), None);
-        'search: for (&generation, _) in stored.range(..=current).rev() {
-            for path in list_paths(generation) {
-                let Some(list) = self.read_list_copy(tenant, &path, generation).await? else { continue };
-                let Some(compiled) = (codec.compile)(&list, applied) else { continue };
-                if path == primary {
-                    return Ok(compiled);
-                }
-                (removal, source) = (compiled, Some((generation, list)));
-                break 'search;
-            }
-        }
-        if current > 0 {
-            let (generation, list) = source.unzip();
+
+        let generations = stored.range(..=current).rev().map(|(generation, _)| *generation).collect();
+        let intact = self.find_intact_list(tenant, generations, applied, codec).await?;
+        let is_primary_intact = intact.as_ref().is_some_and(|list| list.path == primary);
+        if current > 0 && !is_primary_intact {
+            let generation = intact.as_ref().map_or(0, |list| list.generation);
+            let content = intact.as_ref().map(|list| &list.content[..]);
             report.delete_list = Some(CorruptDeleteList {
                 path: primary,
-                reverts_to: Some(generation.unwrap_or(0)).filter(|generation| *generation != current),
-                replacement: (codec.renumber)(list.as_deref(), current),
+                reverts_to: (generation != current).then_some(generation),
+                replacement: (codec.renumber)(content, current),
             });
         }
-        Ok(removal)
+
+        match intact {
+            Some(list) => Ok(list.removal),
+            None => Ok(Arc::new(KeepAll::default())),
+        }
+    }
+
+    /// Returns the first copy of any of `generations` that can be read and compiled.
+    async fn find_intact_list(
+        &self,
+        tenant: &TenantId,
+        generations: Vec<u64>,
+        applied: u64,
+        codec: DeleteListCodec,
+    ) -> Result<Option<IntactList>> {
+        for generation in generations {
+            for path in list_paths(generation) {
+                let Some(content) = self.read_list_copy(tenant, &path, generation).await? else { continue };
+                if let Some(removal) = (codec.compile)(&content, applied) {
+                    return Ok(Some(IntactList { path, generation, content, removal }));
+                }
+            }
+        }
+        Ok(None)
     }
 
     /// Classifies unreferenced files as recoverable, unreadable or obsolete.
@@ -330,81 +383,153 @@ impl Catalog {
         files.retain(|file| report.log.snapshot.block(&file.path).is_none());
         // Examine the outputs of a rewrite first, so that its inputs are classified as redundant.
         files.sort_by_cached_key(|file| {
-            Reverse(BlockOrigin::from_path(&file.path).map(|o| (o.delete_generation, o.level, file.modified)))
+            let origin = BlockOrigin::from_path(&file.path);
+            Reverse(origin.map(|origin| (origin.delete_generation, origin.level, file.modified)))
         });
-        let mut intact = report.intact_blocks();
-        let mut lost = Vec::new();
+
+        let mut blocks = TableBlocks { intact: report.intact_blocks(), lost: Vec::new() };
         for corrupt in &report.corrupt {
             match &corrupt.remedy {
-                Remedy::Rewrite(file) => intact.push(file.clone()),
-                _ => lost.push(corrupt.block.clone()),
+                Remedy::Rewrite(file) => blocks.intact.push(file.clone()),
+                Remedy::Replace | Remedy::Discard(_) => blocks.lost.push(corrupt.block.clone()),
             }
         }
+
         for file in files {
-            // A file that a commit has removed is normally obsolete. But if it overlaps a lost block, it may
-            // be an input of the compaction that wrote that block, and can then replace it.
             let is_removed = report.log.tombstones.contains_key(&file.path);
-            let classify = async {
-                if is_removed && !lost.iter().any(|lost| Some(lost.date) == partition_date(&file.path)) {
-                    return Ok(None);
-                }
-                let mut orphan = self.describe_file(tenant, &file).await?;
-                if is_removed && !lost.iter().any(|lost| lost.overlaps(&orphan)) {
-                    return Ok(None);
-                }
-                // The file may come from a table with a higher generation, and would then appear to have this
-                // table's next delete requests applied already. Clamp its generation to prevent that.
-                orphan.origin.delete_generation =
-                    orphan.origin.delete_generation.min(report.delete_generation);
-                let is_redundant = Box::pin(self.is_redundant(tenant, &orphan, &intact, removal)).await;
-                if split_corruption(is_redundant)? == Ok(true) {
-                    return Ok(None);
-                }
-                self.verify_block(tenant, &orphan, depth).await?;
-                Ok(Some(Arc::new(orphan)))
-            };
-            match split_corruption(Box::pin(classify).await)? {
-                Ok(Some(orphan)) => {
-                    intact.push(orphan.clone());
+            let examined =
+                Box::pin(self.examine_orphan(tenant, &file, report, &blocks, depth, removal)).await;
+            match split_corruption(examined)? {
+                Checked::Intact(Orphan::Recoverable(orphan)) => {
+                    blocks.intact.push(orphan.clone());
                     report.recoverable.push(orphan);
                 }
-                Err(reason) if !is_removed && self.file_size(tenant, &file.path).await?.is_some() => {
+                Checked::Corrupt(reason)
+                    if !is_removed && self.file_size(tenant, &file.path).await?.is_some() =>
+                {
                     report.unreadable.push(UnreadableFile { path: file.path, reason });
                 }
-                _ => report.obsolete.push(file),
+                Checked::Intact(Orphan::Obsolete) | Checked::Corrupt(_) => report.obsolete.push(file),
             }
         }
         Ok(())
     }
+
+    /// Decides whether an unreferenced file has entries that the table needs.
+    async fn examine_orphan(
+        &self,
+        tenant: &TenantId,
+        file: &DataFile,
+        report: &CheckReport,
+        blocks: &TableBlocks,
+        depth: VerifyDepth,
+        removal: &dyn Removal,
+    ) -> Result<Orphan> {
+        // A file that a commit has removed is normally obsolete. But if it overlaps a lost block, it may be an
+        // input of the compaction that wrote that block, and can then replace it.
+        let is_removed = report.log.tombstones.contains_key(&file.path);
+        if is_removed && !blocks.lost.iter().any(|lost| Some(lost.date) == partition_date(&file.path)) {
+            return Ok(Orphan::Obsolete);
+        }
+        let mut orphan = self.describe_file(tenant, file).await?;
+        if is_removed && !blocks.lost.iter().any(|lost| lost.overlaps(&orphan)) {
+            return Ok(Orphan::Obsolete);
+        }
+
+        // The file may come from a table with a higher generation, and would then appear to have this table's
+        // next delete requests applied already. Clamp its generation to prevent that.
+        orphan.origin.delete_generation = orphan.origin.delete_generation.min(report.delete_generation);
+        if self.is_provably_redundant(tenant, &orphan, &blocks.intact, removal).await? {
+            return Ok(Orphan::Obsolete);
+        }
+
+        self.verify_block(tenant, &orphan, depth).await?;
+        Ok(Orphan::Recoverable(Arc::new(orphan)))
+    }
 }
 
-/// The sort keys (labels, stream ID, timestamp) of a block's first and last rows.
-struct StreamBounds {
-    first: (Labels, StreamId, Timestamp),
-    last: (Labels, StreamId, Timestamp),
+/// An intact copy of a delete request list.
+struct IntactList {
+    path: String,
+    generation: u64,
+    content: Bytes,
+    removal: Arc<dyn Removal>,
 }
 
-fn stream_bounds(meta: &BlockMeta) -> block::Result<Option<StreamBounds>> {
-    let Some(last) = meta.streams().len().checked_sub(1) else { return Ok(None) };
-    let first = meta.streams().get(0)?;
-    let last = meta.streams().get(last as u32)?;
-    Ok(Some(StreamBounds {
-        first: (first.labels, first.id, first.min_ts),
-        last: (last.labels, last.id, last.max_ts),
-    }))
+/// The blocks with which orphans are compared.
+struct TableBlocks {
+    intact: Vec<Arc<BlockEntry>>,
+    lost: Vec<Arc<BlockEntry>>,
+}
+
+enum Orphan {
+    /// It has entries that are missing from the table.
+    Recoverable(Arc<BlockEntry>),
+    Obsolete,
+}
+
+/// A corrupt block whose remedy is still to be chosen.
+struct Failure {
+    block: Arc<BlockEntry>,
+    reason: String,
+}
+
+/// Returns `true` if `other` may be an output of a rewrite of `block`.
+fn may_be_rewrite(other: &BlockEntry, block: &BlockEntry) -> bool {
+    other.overlaps(block)
+        && rank(other) > rank(block)
+        && other.origin.min_received <= block.origin.min_received
+}
+
+/// Only higher-ranked blocks can supersede a block, so two blocks never supersede each other.
+fn rank(block: &BlockEntry) -> impl Ord + use<> {
+    (block.origin.delete_generation, block.origin.level, block.summary.rows)
+}
+
+/// The sort key of a row.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct RowKey {
+    labels: Labels,
+    stream: StreamId,
+    timestamp: Timestamp,
+}
+
+/// A block with the keys of its first and last rows.
+struct BlockBounds {
+    block: Arc<BlockEntry>,
+    first: RowKey,
+    last: RowKey,
+}
+
+impl BlockBounds {
+    /// Returns `None` for an empty block.
+    fn read(block: &Arc<BlockEntry>, meta: &BlockMeta) -> block::Result<Option<Self>> {
+        let Some(last) = meta.streams().len().checked_sub(1) else { return Ok(None) };
+        let first = meta.streams().get(0)?;
+        let last = meta.streams().get(last as u32)?;
+
+        Ok(Some(Self {
+            block: block.clone(),
+            first: RowKey { labels: first.labels, stream: first.id, timestamp: first.min_ts },
+            last: RowKey { labels: last.labels, stream: last.id, timestamp: last.max_ts },
+        }))
+    }
 }
 
 /// Finds blocks that violate the ordering invariant: within a time slice, the blocks of one rewrite are
 /// sorted by stream and disjoint.
-fn find_overlaps(mut blocks: Vec<(&Arc<BlockEntry>, StreamBounds)>) -> Vec<(Arc<BlockEntry>, String)> {
-    blocks.sort_by(|a, b| (a.0.origin.part, &a.0.path).cmp(&(b.0.origin.part, &b.0.path)));
-    let mut findings = Vec::new();
-    for pair in blocks.windows(2) {
-        let [(previous, a), (next, b)] = pair else { continue };
-        if previous.overlaps(next) && previous.origin.part != next.origin.part && a.last > b.first {
-            let reason = format!("overlaps block {} of the same rewrite", previous.path);
-            findings.push((Arc::clone(next), reason));
+fn find_overlaps(mut run: Vec<BlockBounds>) -> Vec<Failure> {
+    run.sort_by(|a, b| (a.block.origin.part, &a.block.path).cmp(&(b.block.origin.part, &b.block.path)));
+
+    let mut failures = Vec::new();
+    for pair in run.windows(2) {
+        let [previous, next] = pair else { continue };
+        let must_be_ordered =
+            previous.block.overlaps(&next.block) && previous.block.origin.part != next.block.origin.part;
+        if must_be_ordered && previous.last > next.first {
+            let reason = format!("overlaps block {} of the same rewrite", previous.block.path);
+            failures.push(Failure { block: next.block.clone(), reason });
         }
     }
-    findings
+    failures
 }

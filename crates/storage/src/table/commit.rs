@@ -197,8 +197,12 @@ impl Commit for AppendCommit {
         let mut actions = vec![Operation::Flush.commit_info(now_ms)];
         let missing = self.blocks.iter().filter(|block| snapshot.block(&block.path).is_none());
         push_adds(&mut actions, missing, true, now_ms)?;
-        let is_newer = |version: &i64| snapshot.txn(&self.app_id).is_none_or(|current| current < *version);
-        actions.extend(self.app_version.filter(is_newer).map(|version| txn(&self.app_id, version, now_ms)));
+
+        if let Some(version) = self.app_version
+            && snapshot.txn(&self.app_id).is_none_or(|current| current < version)
+        {
+            actions.push(txn(&self.app_id, version, now_ms));
+        }
         Ok(actions)
     }
 }
@@ -261,11 +265,15 @@ impl Commit for RewriteCommit {
     fn actions(&self, snapshot: &Snapshot, now_ms: i64) -> serde_json::Result<Vec<Action>> {
         let operation = if self.data_change { Operation::Delete } else { Operation::Compact };
         let mut actions = vec![operation.commit_info(now_ms)];
-        let removed = self.removes.iter().filter_map(|path| snapshot.block(path));
-        actions.extend(removed.map(|block| Action::Remove(block.to_remove_action(self.data_change, now_ms))));
+        for block in self.removes.iter().filter_map(|path| snapshot.block(path)) {
+            actions.push(Action::Remove(block.to_remove_action(self.data_change, now_ms)));
+        }
         push_adds(&mut actions, &self.adds, self.data_change, now_ms)?;
+
         actions.push(rewrite_txn(snapshot, now_ms));
-        actions.extend(self.extra_txn.iter().map(|(app_id, version)| txn(app_id, *version, now_ms)));
+        if let Some((app_id, version)) = &self.extra_txn {
+            actions.push(txn(app_id, *version, now_ms));
+        }
         Ok(actions)
     }
 }
@@ -314,9 +322,7 @@ impl Commit for DeletesAppliedCommit {
     }
 
     fn state(&self, snapshot: &Snapshot) -> CommitState {
-        let is_recorded =
-            |b: &NewBlock| snapshot.block(&b.path).is_some_and(|current| current.origin == b.origin);
-        if self.blocks.iter().all(is_recorded) {
+        if self.blocks.iter().all(|block| has_same_origin(snapshot, block)) {
             return CommitState::Committed;
         }
         pending_rewrite_state(&self.base, snapshot, self.blocks.iter().map(|b| &b.path))
@@ -329,6 +335,11 @@ impl Commit for DeletesAppliedCommit {
         actions.push(rewrite_txn(snapshot, now_ms));
         Ok(actions)
     }
+}
+
+/// Returns `true` if `snapshot` has the file of `block`, with the same origin.
+fn has_same_origin(snapshot: &Snapshot, block: &NewBlock) -> bool {
+    snapshot.block(&block.path).is_some_and(|current| current.origin == block.origin)
 }
 
 impl Commit for DeletesCommit {
@@ -361,10 +372,15 @@ impl Commit for DataLossCommit {
     fn actions(&self, _: &Snapshot, now_ms: i64) -> serde_json::Result<Vec<Action>> {
         let mut actions =
             vec![Operation::Delete.commit_info(now_ms), txn(&self.fork_id, self.intact_versions, now_ms)];
-        // A `remove` with timestamp 0 leaves no tombstone, so vacuum keeps the file if it reappears.
-        let remove =
-            |path| Remove { path, deletion_timestamp: Some(0), data_change: true, ..Remove::default() };
-        actions.extend(self.paths.iter().cloned().map(remove).map(Action::Remove));
+        for path in &self.paths {
+            // A `remove` with timestamp 0 leaves no tombstone, so vacuum keeps the file if it reappears.
+            actions.push(Action::Remove(Remove {
+                path: path.clone(),
+                deletion_timestamp: Some(0),
+                data_change: true,
+                ..Remove::default()
+            }));
+        }
         Ok(actions)
     }
 }
@@ -431,6 +447,7 @@ enum Operation {
     DeletesApplied,
     /// Replaces the state of the table with a checkpoint.
     Reset,
+    /// Extends the schema.
     AddColumns,
 }
 
@@ -445,6 +462,7 @@ impl Operation {
             Self::AddColumns => ("ADD COLUMNS", &[]),
             Self::Reset => ("SKALD RESET", &[]),
         };
+
         Action::CommitInfo(CommitInfo {
             timestamp: now_ms,
             operation,

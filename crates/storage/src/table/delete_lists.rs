@@ -19,6 +19,8 @@ use crate::rewrite::Removal;
 use crate::store::read_if_exists;
 
 const DELETES_DIR: &str = "_skald/deletes";
+/// File names pad the generation to this many digits.
+const GENERATION_DIGITS: usize = 10;
 
 type CompiledRequests = Arc<dyn Removal>;
 
@@ -34,7 +36,16 @@ pub struct DeleteListCodec {
 
 /// Returns the paths of both copies of a list, relative to the table root.
 pub(super) fn list_paths(generation: u64) -> [String; 2] {
-    ["json", "copy"].map(|extension| format!("{DELETES_DIR}/{generation:010}.{extension}"))
+    ["json", "copy"].map(|extension| format!("{DELETES_DIR}/{generation:0GENERATION_DIGITS$}.{extension}"))
+}
+
+/// Returns the generation in the file name of either copy of a list.
+fn parse_generation(file_name: &str) -> Option<u64> {
+    let (digits, extension) = file_name.split_once('.')?;
+    if digits.len() != GENERATION_DIGITS || !matches!(extension, "json" | "copy") {
+        return None;
+    }
+    digits.parse().ok()
 }
 
 impl Catalog {
@@ -50,6 +61,7 @@ impl Catalog {
             }
             self.count_corruption(ObjectKind::DeleteList);
         }
+
         let reason = format!("delete requests in {} are missing or corrupt", paths[0]);
         Err(Error::Corrupt { table: self.table_root(tenant).to_string(), reason })
     }
@@ -72,11 +84,8 @@ impl Catalog {
     /// Fails if the store fails.
     pub async fn create_delete_list(&self, tenant: &TenantId, generation: u64, list: &Bytes) -> Result<bool> {
         for path in list_paths(generation) {
-            match self
-                .store
-                .put_opts(&self.location(tenant, &path), list.clone().into(), PutMode::Create.into())
-                .await
-            {
+            let location = self.location(tenant, &path);
+            match self.store.put_opts(&location, list.clone().into(), PutMode::Create.into()).await {
                 Ok(_) => {}
                 // The file may be this list, if the response to an earlier attempt was lost.
                 Err(object_store::Error::AlreadyExists { .. } | object_store::Error::Precondition { .. }) => {
@@ -111,12 +120,13 @@ impl Catalog {
     /// # Errors
     /// Fails if the store fails.
     pub async fn delete_list_generations(&self, tenant: &TenantId) -> Result<BTreeMap<u64, i64>> {
-        let objects = self.list_dir(tenant, DELETES_DIR).await?;
-        let lists = objects.iter().filter_map(|object| {
-            let (digits, "json" | "copy") = object.location.filename()?.split_once('.')? else { return None };
-            Some((digits.parse().ok().filter(|_| digits.len() == 10)?, object.last_modified.timestamp()))
-        });
-        Ok(lists.collect())
+        let mut generations = BTreeMap::new();
+        for object in self.list_dir(tenant, DELETES_DIR).await? {
+            if let Some(generation) = object.location.filename().and_then(parse_generation) {
+                generations.insert(generation, object.last_modified.timestamp());
+            }
+        }
+        Ok(generations)
     }
 
     /// Restores a lost copy of the `current` list, and deletes the lists that were superseded before the
@@ -128,11 +138,16 @@ impl Catalog {
         if current == 0 {
             return Ok(());
         }
-        self.replace_delete_list(tenant, current, &self.read_delete_list(tenant, current).await?).await?;
+        let list = self.read_delete_list(tenant, current).await?;
+        self.replace_delete_list(tenant, current, &list).await?;
+
         let lists = self.delete_list_generations(tenant).await?;
         // This generation was current at `before`, so only earlier ones are deleted.
-        let oldest_needed = lists.range(..=current).rfind(|(_, modified)| **modified < before);
-        for (generation, _) in lists.range(..oldest_needed.map_or(0, |(generation, _)| *generation)) {
+        let Some((oldest_needed, _)) = lists.range(..=current).rfind(|(_, modified)| **modified < before)
+        else {
+            return Ok(());
+        };
+        for (generation, _) in lists.range(..*oldest_needed) {
             for path in list_paths(*generation) {
                 self.remove_file(tenant, &path).await?;
             }

@@ -2,6 +2,7 @@
 
 use chrono::{DateTime, SecondsFormat};
 use serde::{Deserialize, Serialize};
+use skald_model::Timestamp;
 use skald_model::time::epoch_day;
 
 use super::action::{Add, Properties, Remove};
@@ -11,6 +12,11 @@ use crate::block::{BlockSummary, PushListLocation, is_zero};
 
 /// The key of the `add` action tag that holds a [`BlockTag`].
 const BLOCK_TAG: &str = "skald.block";
+/// The hexadecimal digits of the hash in a block's file name.
+const NAME_HASH_DIGITS: usize = 16;
+/// The size of the reference counts of an `Arc`.
+const ARC_OVERHEAD_BYTES: usize = 16;
+const NANOS_PER_MILLI: i64 = 1_000_000;
 
 /// The provenance of a block: when, how and by which process it was written.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -57,26 +63,28 @@ impl BlockOrigin {
     /// `<received>` is `min_received`, and `<deletes>` is `delete_generation`. `<generation>` is the version
     /// of the tenant's list of delete requests at the time of the flush, which this function ignores.
     pub fn from_path(path: &str) -> Option<Self> {
-        let parts: Vec<&str> = path.rsplit('/').next()?.strip_suffix(".parquet")?.split('-').collect();
-        let hash =
-            parts.iter().rposition(|part| part.len() == 16 && u64::from_str_radix(part, 16).is_ok())?;
+        let name = path.rsplit('/').next()?.strip_suffix(".parquet")?;
+        let parts: Vec<&str> = name.split('-').collect();
+
         // The writer may contain dashes, so parse outward from the hash. `kind` is `c<level>` or the attempt.
+        let hash = parts.iter().rposition(|part| is_name_hash(part))?;
         let [received, _, .., kind] = &parts[..hash] else { return None };
-        let parse_prefixed = |part: &str, prefix: &str| part.strip_prefix(prefix)?.parse::<u64>().ok();
         let level = parse_prefixed(kind, "c");
-        let mut suffix = &parts[hash + 1..];
-        if let [rest @ .., last] = suffix
-            && parse_prefixed(last, "p").is_some()
-        {
-            suffix = rest;
-        }
+        let suffix = match &parts[hash + 1..] {
+            [rest @ .., last] if parse_prefixed(last, "p").is_some() => rest,
+            suffix => suffix,
+        };
+
         let delete_generation = match (level, suffix) {
-            (Some(_), [part]) => parse_prefixed(part, "").and(Some(0)),
-            (Some(_), [part, deletes]) => parse_prefixed(part, "").and(parse_prefixed(deletes, "d")),
-            (None, []) => parse_prefixed(kind, "").and(Some(0)),
-            (None, [generation, deletes]) => parse_prefixed(generation, "d").and(parse_prefixed(deletes, "")),
-            _ => None,
-        }?;
+            (Some(_), [part]) if is_number(part) => 0,
+            (Some(_), [part, deletes]) if is_number(part) => parse_prefixed(deletes, "d")?,
+            (None, []) if is_number(kind) => 0,
+            (None, [generation, deletes]) if parse_prefixed(generation, "d").is_some() => {
+                deletes.parse().ok()?
+            }
+            _ => return None,
+        };
+
         let received = received.parse().ok()?;
         let level = level.unwrap_or(0).try_into().ok()?;
         Some(Self {
@@ -93,6 +101,19 @@ impl BlockOrigin {
     pub fn for_other_table(&self) -> Self {
         Self { pushes: None, delete_generation: 0, ..self.clone() }
     }
+}
+
+fn is_name_hash(part: &str) -> bool {
+    part.len() == NAME_HASH_DIGITS && u64::from_str_radix(part, 16).is_ok()
+}
+
+fn is_number(part: &str) -> bool {
+    part.parse::<u64>().is_ok()
+}
+
+/// Parses the number that follows `prefix`.
+fn parse_prefixed(part: &str, prefix: &str) -> Option<u64> {
+    part.strip_prefix(prefix)?.parse().ok()
 }
 
 /// A committed block: an active data file of the table.
@@ -125,11 +146,13 @@ impl BlockEntry {
         let Some(tag) = add.tags.as_ref().and_then(|tags| tags.get(BLOCK_TAG)?.as_deref()) else {
             return Err(LogError::Foreign(format!("file {path} was not written by Skald")));
         };
-        let corrupt = |reason: String| LogError::Corrupt(format!("file {path}: {reason}"));
-        let BlockTag { summary, origin } =
-            serde_json::from_str(tag).map_err(|e| corrupt(format!("tag {BLOCK_TAG}: {e}")))?;
-        let date = add.partition_values.get("date").and_then(|date| parse_date(date.as_deref()?));
-        let date = date.ok_or_else(|| corrupt("missing or invalid date partition value".into()))?;
+        let BlockTag { summary, origin } = serde_json::from_str(tag)
+            .map_err(|e| LogError::Corrupt(format!("file {path}: tag {BLOCK_TAG}: {e}")))?;
+
+        let Some(date) = add.partition_values.get("date").and_then(|date| parse_date(date.as_deref()?))
+        else {
+            return Err(LogError::Corrupt(format!("file {path}: missing or invalid date partition value")));
+        };
         Ok(Self { path, date, summary, origin })
     }
 
@@ -145,12 +168,12 @@ impl BlockEntry {
         }
     }
 
-    /// Estimates the memory usage in bytes. Includes 16 bytes for the reference counts of its `Arc`.
+    /// Estimates the memory usage in bytes, in an `Arc`.
     pub(super) fn memory_bytes(&self) -> usize {
         let fields = self.summary.fields.iter().map(|name| size_of::<String>() + string_heap_bytes(name));
         size_of::<Self>()
             + fields.sum::<usize>()
-            + 16
+            + ARC_OVERHEAD_BYTES
             + string_heap_bytes(&self.path)
             + string_heap_bytes(&self.origin.writer)
             + self.summary.sections.heap_bytes()
@@ -192,6 +215,19 @@ pub struct NewBlock {
     pub stream_ids: Option<(i64, i64)>,
 }
 
+/// An invariant that a [`NewBlock`] violates.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum InvalidBlock {
+    #[error("path does not match the partition date")]
+    Partition,
+    #[error("invalid file name: expected only the characters 0-9A-Za-z._-")]
+    FileName,
+    #[error("time range {min} to {max} is not within {date}")]
+    TimeRange { min: Timestamp, max: Timestamp, date: String },
+    #[error("invalid sizes (rows {rows}, bytes {file_size}, footer offset {tail_offset})")]
+    Sizes { rows: u64, file_size: u64, tail_offset: u64 },
+}
+
 impl NewBlock {
     /// Builds the block's `add` action. `data_change` is false if its entries are already in the table.
     pub(super) fn to_add_action(&self, data_change: bool, now_ms: i64) -> serde_json::Result<Add> {
@@ -212,8 +248,8 @@ impl NewBlock {
     /// millisecond precision, so the minimum is rounded down and the maximum up.
     fn stats(&self) -> String {
         let summary = &self.summary;
-        let min = format_stats_timestamp(summary.min_ts.div_euclid(1_000_000));
-        let max = format_stats_timestamp(-(-summary.max_ts).div_euclid(1_000_000));
+        let min = format_stats_timestamp(summary.min_ts.div_euclid(NANOS_PER_MILLI));
+        let max = format_stats_timestamp(-(-summary.max_ts).div_euclid(NANOS_PER_MILLI));
         let (min_id, max_id) = match self.stream_ids {
             Some((min, max)) => (format!(",\"stream_id\":{min}"), format!(",\"stream_id\":{max}")),
             None => Default::default(),
@@ -225,25 +261,20 @@ impl NewBlock {
     }
 
     /// Checks the invariants that snapshot ordering and block pruning rely on. Reports the first violation.
-    pub(super) fn validate(&self) -> Result<(), String> {
-        let summary = &self.summary;
+    pub(super) fn validate(&self) -> Result<(), InvalidBlock> {
         let date = format_date(self.date);
-        let name = self.path.strip_prefix(&format!("date={date}/"));
-        let name =
-            name.and_then(|n| n.strip_suffix(".parquet")).ok_or("path does not match the partition date")?;
-        if name.is_empty() || name.chars().any(|c| !(c.is_ascii_alphanumeric() || "._-".contains(c))) {
-            return Err("invalid file name: expected only the characters 0-9A-Za-z._-".into());
+        let file_name = self.path.strip_prefix(&format!("date={date}/")).ok_or(InvalidBlock::Partition)?;
+        let name = file_name.strip_suffix(".parquet").ok_or(InvalidBlock::Partition)?;
+        if name.is_empty() || !name.chars().all(|c| c.is_ascii_alphanumeric() || "._-".contains(c)) {
+            return Err(InvalidBlock::FileName);
         }
-        let min = summary.min_ts;
-        let max = summary.max_ts;
+
+        let BlockSummary { min_ts: min, max_ts: max, rows, file_size, tail_offset, .. } = self.summary;
         if min > max || epoch_day(min) != self.date || epoch_day(max) != self.date {
-            return Err(format!("time range {min} to {max} is not within {date}"));
+            return Err(InvalidBlock::TimeRange { min, max, date });
         }
-        if summary.rows == 0 || summary.file_size == 0 || summary.tail_offset > summary.file_size {
-            return Err(format!(
-                "invalid sizes (rows {}, bytes {}, footer offset {})",
-                summary.rows, summary.file_size, summary.tail_offset
-            ));
+        if rows == 0 || file_size == 0 || tail_offset > file_size {
+            return Err(InvalidBlock::Sizes { rows, file_size, tail_offset });
         }
         Ok(())
     }
@@ -315,14 +346,14 @@ mod tests {
     fn rejects_invalid_blocks() {
         block(5, 6).validate().unwrap();
         let mut spanning = block(5, DAY + 1);
-        assert!(spanning.validate().unwrap_err().contains("is not within 1970-01-01"));
+        assert!(spanning.validate().unwrap_err().to_string().contains("is not within 1970-01-01"));
         spanning.path = block_path(1, "a-1");
-        assert!(spanning.validate().unwrap_err().contains("does not match the partition date"));
+        assert!(spanning.validate().unwrap_err().to_string().contains("does not match the partition date"));
         let bad_name = NewBlock { path: block_path(0, "a b"), ..block(5, 6) };
-        assert!(bad_name.validate().unwrap_err().contains("characters"));
+        assert!(bad_name.validate().unwrap_err().to_string().contains("characters"));
         let mut empty = block(5, 6);
         empty.summary.rows = 0;
-        assert!(empty.validate().unwrap_err().contains("rows 0"));
+        assert!(empty.validate().unwrap_err().to_string().contains("rows 0"));
     }
 
     proptest! {

@@ -15,7 +15,8 @@ pub enum Error {
     /// The directory contains a table that was created by another Delta writer or a later Skald version.
     /// Nothing was changed.
     #[error(
-        "the table at {table} was not written by this version of Skald: {reason}; nothing was changed, move it away or choose another directory"
+        "the table at {table} was not written by this version of Skald: {reason}; nothing was changed, \
+         move it away or choose another directory"
     )]
     Foreign {
         /// The location of the table.
@@ -26,7 +27,8 @@ pub enum Error {
 
     /// Another Delta writer has modified a Skald table.
     #[error(
-        "the table at {table} was modified by another Delta writer: {reason}; `skald table repair` reverts the change"
+        "the table at {table} was modified by another Delta writer: {reason}; `skald table repair` reverts \
+         the change"
     )]
     Modified {
         /// The location of the table.
@@ -34,6 +36,7 @@ pub enum Error {
         /// A description of the change.
         reason: String,
     },
+
     /// The Delta log or another metadata file of the table is corrupt.
     #[error("the table at {table} is corrupt: {reason}; see `skald table check`")]
     Corrupt {
@@ -45,15 +48,20 @@ pub enum Error {
 
     /// Updating a backup would delete data that is missing from the source table.
     #[error(
-        "the backup of tenant {tenant} may contain data that is missing from the table, because the table was replaced, restored or rolled back, or has lost commits or blocks; keep this backup and choose another location"
+        "the backup of tenant {tenant} may contain data that is missing from the table, because the table \
+         was replaced, restored or rolled back, or has lost commits or blocks; keep this backup and choose \
+         another location"
     )]
     Diverged {
         /// The tenant.
         tenant: TenantId,
     },
+
     /// Updating a backup would remove half of its rows or more.
     #[error(
-        "the table of tenant {tenant} has shrunk to {kept_rows} of the {backup_rows} rows in its backup, which was left unchanged; check the retention settings and delete requests, and if this is intended, pass --tenant {tenant} --allow-shrink"
+        "the table of tenant {tenant} has shrunk to {kept_rows} of the {backup_rows} rows in its backup, \
+         which was left unchanged; check the retention settings and delete requests, and if this is \
+         intended, pass --tenant {tenant} --allow-shrink"
     )]
     Shrunk {
         /// The tenant.
@@ -63,6 +71,7 @@ pub enum Error {
         /// How many of them the table still has, at most.
         kept_rows: u64,
     },
+
     /// A block in a commit violates a table invariant.
     #[error("cannot commit invalid block {path}: {reason}")]
     InvalidBlock {
@@ -85,7 +94,8 @@ pub enum Error {
 
     /// A rewrite took so long that vacuum might have deleted its uncommitted files. Nothing was committed.
     #[error(
-        "a rewrite of the table of tenant {tenant} took longer than {limit:?}, a quarter of compactor.retention_delete_delay; nothing was changed"
+        "a rewrite of the table of tenant {tenant} took longer than {limit:?}, a quarter of \
+         compactor.retention_delete_delay; nothing was changed"
     )]
     RewriteTimeout {
         /// The tenant.
@@ -105,7 +115,8 @@ pub enum Error {
 
     /// The commit timed out and its outcome is unknown. Retry with the same application ID and version.
     #[error(
-        "commit to the table of tenant {tenant} was not confirmed within {limit:?} (setting commit_timeout): {reason}"
+        "commit to the table of tenant {tenant} was not confirmed within {limit:?} (setting \
+         commit_timeout): {reason}"
     )]
     Unconfirmed {
         /// The tenant.

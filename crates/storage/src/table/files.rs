@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::TryStreamExt as _;
+use object_store::path::Path;
 use object_store::{ObjectMeta, ObjectStore as _, ObjectStoreExt as _};
 use skald_model::TenantId;
 
@@ -32,31 +33,47 @@ pub struct DataFile {
     pub modified: i64,
 }
 
+impl DataFile {
+    /// Returns `None` unless `object` is in a partition of the table at `root`.
+    fn from_object(object: &ObjectMeta, root: &Path) -> Option<Self> {
+        let parts: Vec<String> =
+            object.location.prefix_match(root)?.map(|part| part.as_ref().to_owned()).collect();
+        let path = parts.join("/");
+        partition_date(&path)?;
+        Some(Self { path, size: object.size, modified: object.last_modified.timestamp() })
+    }
+}
+
+/// The result of [`Catalog::read_footer`].
+pub(crate) struct Footer {
+    pub(crate) meta: BlockMeta,
+    pub(crate) bytes_read: u64,
+}
+
 impl Catalog {
     /// Lists the `date=YYYY-MM-DD/*.parquet` files in a tenant's directory, sorted by path. Includes files
     /// from other writers.
+    ///
+    /// # Errors
+    /// Fails if the store cannot be listed.
     pub async fn data_files(&self, tenant: &TenantId) -> Result<Vec<DataFile>> {
-        let dir = self.table_root(tenant);
         let table = self.table(tenant);
-        let list_error = |e| table.store_error("list the files", e);
+        let listed = self.list_data_files(&self.table_root(tenant)).await;
+        listed.map_err(|e| table.store_error("list the files", e))
+    }
+
+    async fn list_data_files(&self, root: &Path) -> object_store::Result<Vec<DataFile>> {
         // Check the top level first: another application's directory may contain millions of files.
-        let top = self.store.list_with_delimiter(Some(&dir)).await.map_err(list_error)?;
-        if !top.common_prefixes.iter().filter_map(|p| p.filename()).any(|name| name.starts_with("date=")) {
+        let top = self.store.list_with_delimiter(Some(root)).await?;
+        if !top.common_prefixes.iter().filter_map(Path::filename).any(|name| name.starts_with("date=")) {
             return Ok(Vec::new());
         }
-        let listing = self.store.list(Some(&dir)).try_filter_map(|object| {
-            let path = object.location.prefix_match(&dir).map(|parts| {
-                let parts: Vec<String> = parts.map(|p| p.as_ref().to_owned()).collect();
-                parts.join("/")
-            });
-            let file = path.filter(|path| partition_date(path).is_some()).map(|path| DataFile {
-                path,
-                size: object.size,
-                modified: object.last_modified.timestamp(),
-            });
-            std::future::ready(Ok(file))
-        });
-        let mut files: Vec<DataFile> = listing.try_collect().await.map_err(list_error)?;
+
+        let mut files = Vec::new();
+        let mut listing = self.store.list(Some(root));
+        while let Some(object) = listing.try_next().await? {
+            files.extend(DataFile::from_object(&object, root));
+        }
         files.sort_by(|a, b| a.path.cmp(&b.path));
         Ok(files)
     }
@@ -67,17 +84,20 @@ impl Catalog {
     /// # Errors
     /// Fails if the store cannot be listed.
     pub async fn purge_disk_cache(&self) -> Result<()> {
-        if self.reader().has_pages_on_disk() {
-            let mut live = Vec::new();
-            for tenant in self.tenants().await? {
-                let files = self.data_files(&tenant).await?;
-                live.extend(files.iter().map(|file| self.location(&tenant, &file.path)));
-
-                let indexes = DayIndexes::new(self, &tenant);
-                live.extend(indexes.list(Duration::ZERO).await?.names().map(|name| indexes.path(name)));
-            }
-            self.reader().erase_except(&live).await;
+        if !self.reader().has_pages_on_disk() {
+            return Ok(());
         }
+
+        let mut live = Vec::new();
+        for tenant in self.tenants().await? {
+            let files = self.data_files(&tenant).await?;
+            live.extend(files.iter().map(|file| self.location(&tenant, &file.path)));
+
+            let indexes = DayIndexes::new(self, &tenant);
+            live.extend(indexes.list(Duration::ZERO).await?.names().map(|name| indexes.path(name)));
+        }
+
+        self.reader().erase_except(&live).await;
         Ok(())
     }
 
@@ -128,6 +148,7 @@ impl Catalog {
                 return Err(self.read_error(tenant, path, end, e).await);
             }
         };
+
         let mut fetched = FetchedBytes::new();
         for (range, bytes) in ranges.iter().zip(buffers) {
             if range.start + (bytes.len() as u64) < range.end {
@@ -150,21 +171,20 @@ impl Catalog {
         Ok(fetched.get_bytes(&range).unwrap_or_default())
     }
 
-    /// Fetches the byte ranges that `parse` requests from a file of `size` bytes. Returns the parsed footer
-    /// and the number of bytes read.
+    /// Parses the footer of a file of `size` bytes, fetching the byte ranges that `parse` requests.
     pub(crate) async fn read_footer(
         &self,
         tenant: &TenantId,
         path: &str,
         size: u64,
         parse: impl Fn(&FetchedBytes, u64) -> block::Result<BlockMeta>,
-    ) -> Result<(BlockMeta, u64)> {
+    ) -> Result<Footer> {
         let mut fetched = FetchedBytes::new();
         let mut range = size.saturating_sub(FOOTER_PREFETCH_BYTES)..size;
         for _ in 0..MAX_FOOTER_REQUESTS {
             fetched.insert(range.start, self.read_range(tenant, path, range).await?);
             match parse(&fetched, size) {
-                Ok(meta) => return Ok((meta, fetched.len() as u64)),
+                Ok(meta) => return Ok(Footer { meta, bytes_read: fetched.len() as u64 }),
                 Err(block::Error::NotFetched { start, end }) => range = start..end,
                 Err(e) => return Err(Error::unreadable(tenant, path, e)),
             }
@@ -174,6 +194,9 @@ impl Catalog {
 
     /// Permanently deletes a file. The caller must ensure that no retained table version and no in-flight
     /// commit references it.
+    ///
+    /// # Errors
+    /// Fails if the store fails.
     pub async fn remove_file(&self, tenant: &TenantId, path: &str) -> Result<()> {
         let removed = delete_if_exists(&self.store, &self.location(tenant, path)).await;
         removed.map_err(|e| self.table(tenant).store_error("remove a file", e))

@@ -31,31 +31,34 @@ pub(super) struct TableMetrics {
 }
 
 impl TableMetrics {
-    pub(super) fn count_corruption(&self, kind: ObjectKind) {
-        self.corruptions.with_label_values(&[KINDS[kind as usize]]).inc();
-    }
-
     pub(super) fn new(registry: &Registry) -> prometheus::Result<Self> {
-        let r = MetricFactory(registry);
+        let factory = MetricFactory(registry);
         let help = "Reads that found a missing or corrupt object, by kind.";
-        let corruptions = r.counter_vec("skald_storage_corruptions_total", help, &["kind"])?;
+        let corruptions = factory.counter_vec("skald_storage_corruptions_total", help, &["kind"])?;
         // Initialize every series to zero, so that alerts on `increase()` see the first increment.
-        KINDS.iter().for_each(|kind| corruptions.with_label_values(&[kind]).reset());
+        for kind in KINDS {
+            corruptions.with_label_values(&[kind]).reset();
+        }
+
         Ok(Self {
             corruptions,
-            commit_seconds: r.histogram(
+            commit_seconds: factory.histogram(
                 "skald_table_commit_duration_seconds",
                 "Time from the start of a table commit until it is confirmed.",
                 DEFAULT_BUCKETS,
             )?,
-            commit_retries: r.counter(
+            commit_retries: factory.counter(
                 "skald_table_commit_retries_total",
                 "Commit attempts that were retried after a version conflict or an error.",
             )?,
-            commits_unconfirmed: r.counter(
+            commits_unconfirmed: factory.counter(
                 "skald_table_commits_unconfirmed_total",
                 "Commits that timed out with an unknown outcome.",
             )?,
         })
+    }
+
+    pub(super) fn count_corruption(&self, kind: ObjectKind) {
+        self.corruptions.with_label_values(&[KINDS[kind as usize]]).inc();
     }
 }

@@ -11,7 +11,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use futures::{StreamExt as _, TryStreamExt as _, stream};
+use futures::{StreamExt as _, stream};
 use skald_model::TenantId;
 
 use super::catalog::Catalog;
@@ -19,7 +19,7 @@ use super::entry::{BlockEntry, BlockOrigin};
 use super::error::{Error, Result};
 use super::files::DataFile;
 use super::snapshot::{Changes, Snapshot, new_fork_id};
-use super::verify::{UnreadableFile, VerifyDepth, split_corruption};
+use super::verify::{Checked, UnreadableFile, VerifyDepth, split_corruption};
 
 /// Maximum number of blocks copied concurrently. Each buffers at most 24 MiB.
 const MAX_CONCURRENT_COPIES: usize = 4;
@@ -75,6 +75,12 @@ fn rows_by_day(snapshot: &Snapshot) -> BTreeMap<i32, u64> {
     rows
 }
 
+/// What it took to have an intact copy of a block in the target.
+enum CopyOutcome {
+    Copied,
+    AlreadyPresent,
+}
+
 /// The result of [`Catalog::mirror`].
 #[derive(Clone, Debug)]
 pub struct MirrorReport {
@@ -125,54 +131,53 @@ impl Catalog {
     ) -> Result<MirrorReport> {
         let previous = target.table(tenant).scan_log().await?;
         let files = target.data_files(tenant).await?;
-        let sizes: BTreeMap<_, _> = files.iter().map(|file| (&file.path, file.size)).collect();
-        let blocks = previous.snapshot.blocks.iter();
-        let present = blocks.filter(|b| mode == MirrorMode::Backup && sizes.get(&b.path) == Some(&b.size()));
-        let mut verified: BTreeSet<String> = present.map(|block| block.path.clone()).collect();
+        let mut verified = match mode {
+            MirrorMode::Backup => present_blocks(&previous.snapshot, &files),
+            MirrorMode::VerifiedBackup | MirrorMode::Restore => BTreeSet::new(),
+        };
+
         let snapshot = self.snapshot(tenant).await?;
         if mode != MirrorMode::Restore && !self.descends_from(tenant, &snapshot, &previous.snapshot).await? {
             return Err(Error::Diverged { tenant: tenant.clone() });
         }
+
         let mut report = MirrorReport { snapshot, copied_blocks: 0, copied_bytes: 0, failed: Vec::new() };
         // A block that failed and has since left the table was probably vacuumed: copy the newer version.
         for catch_ups in 0.. {
             shrinkage.check(tenant, &previous.snapshot, &report.snapshot)?;
             self.copy_version(tenant, target, &mut report, &mut verified, &progress).await?;
+
             let latest = self.snapshot(tenant).await?;
-            if catch_ups == MAX_CATCH_UPS
-                || report.failed.iter().all(|file| latest.block(&file.path).is_some())
-            {
+            let any_vacuumed = report.failed.iter().any(|file| latest.block(&file.path).is_none());
+            if !any_vacuumed || catch_ups == MAX_CATCH_UPS {
                 break;
             }
-            (report.snapshot, report.failed) = (latest, Vec::new());
+            report.snapshot = latest;
+            report.failed.clear();
         }
-        // Retain blocks of the previous copy that may contain the entries of a failed block.
-        let failed: Vec<_> =
-            report.failed.iter().filter_map(|file| report.snapshot.block(&file.path)).collect();
-        let is_retained = |old: &&Arc<BlockEntry>| {
-            report.snapshot.block(&old.path).is_none() && failed.iter().any(|block| block.overlaps(old))
-        };
-        let version = report.snapshot.version;
-        let snapshot = report.snapshot.apply(&[Changes {
-            version,
-            adds: previous.snapshot.blocks.iter().filter(is_retained).cloned().collect(),
-            txns: (mode == MirrorMode::Restore).then(|| (new_fork_id(), version + 1)).into_iter().collect(),
-            ..Changes::default()
-        }]);
+
+        let snapshot = target_snapshot(&report, &previous.snapshot, mode);
         if previous.snapshot != snapshot || !previous.errors.is_empty() {
             target.table(tenant).install(&Arc::new(snapshot)).await?;
         }
+
         // Reading the log back verifies it before anything is deleted.
         let installed = target.snapshot(tenant).await?;
         if report.failed.is_empty() {
-            for DataFile { path, .. } in target.data_files(tenant).await? {
-                if installed.block(&path).is_none() && BlockOrigin::from_path(&path).is_some() {
-                    target.remove_file(tenant, &path).await?;
-                }
-            }
+            target.remove_unreferenced_blocks(tenant, &installed).await?;
         }
         target.vacuum_delete_lists(tenant, installed.delete_generation(), i64::MAX).await?;
         Ok(report)
+    }
+
+    /// Deletes the block files that are not in `snapshot`, except those of other writers.
+    async fn remove_unreferenced_blocks(&self, tenant: &TenantId, snapshot: &Snapshot) -> Result<()> {
+        for DataFile { path, .. } in self.data_files(tenant).await? {
+            if snapshot.block(&path).is_none() && BlockOrigin::from_path(&path).is_some() {
+                self.remove_file(tenant, &path).await?;
+            }
+        }
+        Ok(())
     }
 
     /// Returns true if `snapshot` descends from `earlier` without data loss.
@@ -211,41 +216,84 @@ impl Catalog {
             let list = self.read_delete_list(tenant, generation).await?;
             target.replace_delete_list(tenant, generation, &list).await?;
         }
+
         let pending: Vec<_> =
             report.snapshot.blocks.iter().filter(|b| !verified.contains(&b.path)).cloned().collect();
         let mut done = 0;
         let total = pending.iter().map(|block| block.size()).sum();
+
         let copies = stream::iter(pending).map(|block| async move {
-            split_corruption(Box::pin(self.copy_verified(tenant, &block, target)).await)
-                .map(|outcome| (block, outcome))
+            let outcome = Box::pin(self.copy_verified(tenant, &block, target)).await;
+            (block, outcome)
         });
         let mut copies = copies.buffer_unordered(MAX_CONCURRENT_COPIES);
-        while let Some((block, outcome)) = copies.try_next().await? {
-            if outcome == Ok(true) {
-                report.copied_blocks += 1;
-                report.copied_bytes += block.size();
+
+        while let Some((block, outcome)) = copies.next().await {
+            let path = block.path.clone();
+            match split_corruption(outcome)? {
+                Checked::Intact(CopyOutcome::Copied) => {
+                    report.copied_blocks += 1;
+                    report.copied_bytes += block.size();
+                    verified.insert(path);
+                }
+                Checked::Intact(CopyOutcome::AlreadyPresent) => {
+                    verified.insert(path);
+                }
+                Checked::Corrupt(reason) => report.failed.push(UnreadableFile { path, reason }),
             }
-            match outcome {
-                Ok(_) => drop(verified.insert(block.path.clone())),
-                Err(reason) => report.failed.push(UnreadableFile { path: block.path.clone(), reason }),
-            }
+
             done += block.size();
             progress(done, total);
         }
         Ok(())
     }
 
-    /// Ensures that `target` has an intact copy of a block. Returns false if it already had one.
-    async fn copy_verified(&self, tenant: &TenantId, block: &BlockEntry, target: &Self) -> Result<bool> {
-        if split_corruption(target.verify_block(tenant, block, VerifyDepth::Checksum).await)?.is_ok() {
-            return Ok(false);
+    /// Ensures that `target` has an intact copy of a block.
+    async fn copy_verified(
+        &self,
+        tenant: &TenantId,
+        block: &BlockEntry,
+        target: &Self,
+    ) -> Result<CopyOutcome> {
+        if let Checked::Intact(_) =
+            split_corruption(target.verify_block(tenant, block, VerifyDepth::Checksum).await)?
+        {
+            return Ok(CopyOutcome::AlreadyPresent);
         }
+
         self.copy_block(tenant, block, target, &block.path).await?;
-        if let Err(error) = target.verify_block(tenant, block, VerifyDepth::Checksum).await.map(drop) {
-            // Delete the corrupt copy, because the next run would trust a file of the right size.
-            target.remove_file(tenant, &block.path).await?;
-            return Err(error);
-        }
-        Ok(true)
+        let Err(error) = target.verify_block(tenant, block, VerifyDepth::Checksum).await else {
+            return Ok(CopyOutcome::Copied);
+        };
+
+        // Delete the corrupt copy, because the next run would trust a file of the right size.
+        target.remove_file(tenant, &block.path).await?;
+        Err(error)
     }
+}
+
+/// Returns the paths of the blocks of `snapshot` that are among `files`, with the right size.
+fn present_blocks(snapshot: &Snapshot, files: &[DataFile]) -> BTreeSet<String> {
+    let sizes: BTreeMap<_, _> = files.iter().map(|file| (&file.path, file.size)).collect();
+    let present = snapshot.blocks.iter().filter(|block| sizes.get(&block.path) == Some(&block.size()));
+    present.map(|block| block.path.clone()).collect()
+}
+
+/// Returns the snapshot that replaces the `previous` one in the target.
+fn target_snapshot(report: &MirrorReport, previous: &Snapshot, mode: MirrorMode) -> Snapshot {
+    let copied = &report.snapshot;
+    let mut changes = Changes { version: copied.version, ..Changes::default() };
+
+    // Retain blocks of the previous copy that may contain the entries of a failed block.
+    let failed: Vec<_> = report.failed.iter().filter_map(|file| copied.block(&file.path)).collect();
+    for old in previous.blocks.iter() {
+        if copied.block(&old.path).is_none() && failed.iter().any(|block| block.overlaps(old)) {
+            changes.adds.push(old.clone());
+        }
+    }
+
+    if mode == MirrorMode::Restore {
+        changes.txns.push((new_fork_id(), copied.version + 1));
+    }
+    copied.apply(&[changes])
 }

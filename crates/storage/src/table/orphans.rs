@@ -15,12 +15,18 @@ use super::catalog::Catalog;
 use super::entry::{BlockEntry, BlockOrigin, NewBlock};
 use super::error::{Error, Result};
 use super::files::DataFile;
-use super::verify::split_corruption;
-use crate::block::{self, BlockMeta, BlockSummary, StreamInfo, TAIL_SIZE_HINT};
-use crate::rewrite::Removal;
+use super::verify::{Checked, split_corruption};
+use crate::block::{BlockMeta, BlockSummary, StreamInfo, TAIL_SIZE_HINT};
+use crate::rewrite::{Removal, RowFilter};
 
 /// Rows compared per pass over the blocks. Each row takes 17 bytes of memory.
 const ROWS_PER_PASS: u64 = 2 << 20;
+
+/// The footer of a block, with all its streams decoded.
+pub(super) struct OpenedBlock {
+    pub(super) meta: BlockMeta,
+    pub(super) streams: Vec<StreamInfo>,
+}
 
 impl Catalog {
     /// Reconstructs the Delta log entry of a block from its file name and footer.
@@ -28,19 +34,21 @@ impl Catalog {
     /// # Errors
     /// [`Error::Unreadable`] if the file is not a valid Skald block; [`Error::Store`] if the store fails.
     pub async fn describe_file(&self, tenant: &TenantId, file: &DataFile) -> Result<BlockEntry> {
-        let corrupt = |reason: String| Error::unreadable(tenant, &file.path, reason);
-        let origin =
-            BlockOrigin::from_path(&file.path).ok_or_else(|| corrupt("invalid block file name".into()))?;
+        let path = &file.path;
+        let Some(origin) = BlockOrigin::from_path(path) else {
+            return Err(Error::unreadable(tenant, path, "invalid block file name"));
+        };
         if file.size == 0 {
-            return Err(corrupt("the file is empty".into()));
+            return Err(Error::unreadable(tenant, path, "the file is empty"));
         }
-        let meta = self
-            .read_block_meta_uncached(tenant, &file.path, file.size, file.size.saturating_sub(TAIL_SIZE_HINT))
-            .await?;
-        let summary =
-            meta.and_then(|meta| BlockSummary::from_footer(&meta)).map_err(|e| corrupt(e.to_string()))?;
-        let entry = BlockEntry { path: file.path.clone(), date: epoch_day(summary.min_ts), summary, origin };
-        NewBlock::from(&entry).validate().map_err(corrupt)?;
+
+        let tail_offset = file.size.saturating_sub(TAIL_SIZE_HINT);
+        let meta = self.read_block_meta_uncached(tenant, path, file.size, tail_offset).await?;
+        let summary = meta.and_then(|meta| BlockSummary::from_footer(&meta));
+        let summary = summary.map_err(|e| Error::unreadable(tenant, path, e))?;
+
+        let entry = BlockEntry { path: path.clone(), date: epoch_day(summary.min_ts), summary, origin };
+        NewBlock::from(&entry).validate().map_err(|e| Error::unreadable(tenant, path, e))?;
         Ok(entry)
     }
 
@@ -56,25 +64,28 @@ impl Catalog {
         blocks: &[Arc<BlockEntry>],
         removal: &dyn Removal,
     ) -> Result<bool> {
-        let (meta, streams) = self.open_streams(tenant, orphan).await?;
-        let verdict = |s: &StreamInfo| removal.verdict(&orphan.origin, s.labels.as_ref(), s.min_ts, s.max_ts);
+        let opened = self.open_streams(tenant, orphan).await?;
 
         // Fast path: if the orphan has more rows of a stream than all overlapping blocks together, some of
         // those rows are missing from the table. This needs only the footers and decides most cases, which
         // keeps rebuilding a large table cheap.
-        let retained = streams.iter().filter(|stream| matches!(verdict(stream), Verdict::Keep));
-        let mut unmatched_rows: FxHashMap<StreamId, usize> =
-            retained.map(|stream| (stream.id, stream.rows.len())).collect();
+        let mut unmatched_rows: FxHashMap<StreamId, usize> = FxHashMap::default();
+        for stream in &opened.streams {
+            if matches!(stream_verdict(removal, orphan, stream), Verdict::Keep) {
+                unmatched_rows.insert(stream.id, stream.rows.len());
+            }
+        }
+
         let mut readable = Vec::new();
         for block in blocks.iter().filter(|block| block.overlaps(orphan)) {
-            let Ok((_, streams)) = split_corruption(self.open_streams(tenant, block).await)? else {
+            let Checked::Intact(other) = split_corruption(self.open_streams(tenant, block).await)? else {
                 continue;
             };
             readable.push(block);
-            for stream in streams {
-                unmatched_rows
-                    .entry(stream.id)
-                    .and_modify(|rows| *rows = rows.saturating_sub(stream.rows.len()));
+            for stream in other.streams {
+                if let Some(rows) = unmatched_rows.get_mut(&stream.id) {
+                    *rows = rows.saturating_sub(stream.rows.len());
+                }
             }
         }
         if unmatched_rows.values().any(|rows| *rows > 0) {
@@ -82,30 +93,49 @@ impl Catalog {
         }
 
         for pass in 0..orphan.summary.rows.div_ceil(ROWS_PER_PASS) {
-            // `current` caches the verdict of the last row's stream.
-            let mut keys = Vec::new();
-            let mut current = (u32::MAX, Verdict::Keep);
-            let collect = self.scan_rows(tenant, &orphan.path, &meta, None, |row, hash| {
-                if u64::from(row.row) / ROWS_PER_PASS != pass {
-                    return;
-                }
-                let stream = &streams[row.stream as usize];
-                if current.0 != row.stream {
-                    current = (row.stream, verdict(stream));
-                }
-                let is_retained = match &mut current.1 {
-                    Verdict::Keep => true,
-                    Verdict::Drop => false,
-                    Verdict::Check(filter) => filter.keeps(row.timestamp, row.line, row.metadata),
-                };
-                keys.extend(is_retained.then(|| entry_key(stream, hash)));
-            });
-            collect.await?;
+            let keys = self.retained_keys(tenant, orphan, &opened, removal, pass).await?;
             if !Box::pin(self.contains_all_entries(tenant, &readable, keys)).await? {
                 return Ok(false);
             }
         }
         Ok(true)
+    }
+
+    /// Returns the [`entry_key`] of each row of one `pass` over `orphan` that `removal` retains.
+    async fn retained_keys(
+        &self,
+        tenant: &TenantId,
+        orphan: &BlockEntry,
+        opened: &OpenedBlock,
+        removal: &dyn Removal,
+        pass: u64,
+    ) -> Result<Vec<u128>> {
+        let mut keys = Vec::new();
+        let mut current_stream = None;
+        let mut verdict = Verdict::Keep;
+
+        let scan = self.scan_rows(tenant, &orphan.path, &opened.meta, None, |row, hash| {
+            if u64::from(row.row) / ROWS_PER_PASS != pass {
+                return;
+            }
+
+            let stream = &opened.streams[row.stream as usize];
+            if current_stream != Some(row.stream) {
+                current_stream = Some(row.stream);
+                verdict = stream_verdict(removal, orphan, stream);
+            }
+
+            let is_retained = match &mut verdict {
+                Verdict::Keep => true,
+                Verdict::Drop => false,
+                Verdict::Check(filter) => filter.keeps(row.timestamp, row.line, row.metadata),
+            };
+            if is_retained {
+                keys.push(entry_key(stream, hash));
+            }
+        });
+        scan.await?;
+        Ok(keys)
     }
 
     /// Returns true if each of `keys` is the [`entry_key`] of a row in `blocks`.
@@ -117,12 +147,14 @@ impl Catalog {
     ) -> Result<bool> {
         keys.sort_unstable();
         keys.dedup();
+
         let mut found = vec![false; keys.len()];
         for block in blocks {
             if !found.contains(&false) {
                 break;
             }
-            let (meta, streams) = self.open_streams(tenant, block).await?;
+
+            let OpenedBlock { meta, streams } = self.open_streams(tenant, block).await?;
             let search = self.scan_rows(tenant, &block.path, &meta, None, |row, hash| {
                 if let Ok(position) = keys.binary_search(&entry_key(&streams[row.stream as usize], hash)) {
                     found[position] = true;
@@ -134,16 +166,15 @@ impl Catalog {
     }
 
     /// Reads the footer of a block and decodes all its streams.
-    pub(super) async fn open_streams(
-        &self,
-        tenant: &TenantId,
-        block: &BlockEntry,
-    ) -> Result<(BlockMeta, Vec<StreamInfo>)> {
+    pub(super) async fn open_streams(&self, tenant: &TenantId, block: &BlockEntry) -> Result<OpenedBlock> {
         let meta = self.open_for_scan(tenant, &block.path, block.size()).await?;
-        let streams: block::Result<_> =
-            (0..meta.streams().len() as u32).map(|n| meta.streams().get(n)).collect();
-        Ok((meta, streams.map_err(|e| Error::unreadable(tenant, &block.path, e))?))
+        let streams = meta.streams().decode_all().map_err(|e| Error::unreadable(tenant, &block.path, e))?;
+        Ok(OpenedBlock { meta, streams })
     }
+}
+
+fn stream_verdict(removal: &dyn Removal, block: &BlockEntry, stream: &StreamInfo) -> Verdict<RowFilter> {
+    removal.verdict(&block.origin, stream.labels.as_ref(), stream.min_ts, stream.max_ts)
 }
 
 /// Identifies an entry across streams. The entry hash alone does not cover the stream.

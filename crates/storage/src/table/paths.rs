@@ -1,6 +1,9 @@
 //! Table directory layout: the paths of data files and Delta log files.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use chrono::{Datelike, NaiveDate};
+use object_store::ObjectMeta;
 use object_store::path::Path;
 
 /// The Delta log directory, relative to the table root.
@@ -11,6 +14,9 @@ pub(super) const HEAD_FILE: &str = "_skald/head.json";
 
 /// Days from the first day of the common era to the Unix epoch.
 const UNIX_EPOCH_DAYS: i32 = 719_163;
+
+/// The name of every log file except `_last_checkpoint` starts with a version of this many digits.
+const VERSION_DIGITS: usize = 20;
 
 /// Returns a block's path in partition `date` (days since the Unix epoch, UTC), relative to the table root.
 ///
@@ -34,7 +40,10 @@ pub(crate) fn parse_date(date: &str) -> Option<i32> {
 /// `None` for any other path.
 pub fn partition_date(path: &str) -> Option<i32> {
     let (date, name) = path.strip_prefix("date=")?.split_once('/')?;
-    parse_date(date).filter(|_| name.ends_with(".parquet") && !name.contains('/'))
+    if !name.ends_with(".parquet") || name.contains('/') {
+        return None;
+    }
+    parse_date(date)
 }
 
 /// A commit or checkpoint file in the Delta log.
@@ -61,27 +70,37 @@ impl LogFile {
     /// Parses a file name in the Delta log directory. Returns `None` for other file types.
     pub(super) fn parse(name: &str) -> Option<Self> {
         let version = parse_version(name)?;
-        // Skip the 20 digits and the dot.
-        match &name[21..] {
+        let (_, suffix) = name.split_once('.')?;
+
+        match suffix {
             "json" => Some(Self::Commit { version }),
             "checkpoint.parquet" => Some(Self::Checkpoint { version, part: 1, parts: 1 }),
-            rest => {
-                let numbers = rest.strip_prefix("checkpoint.")?;
-                let parts = numbers.strip_suffix(".parquet").and_then(|n| n.split_once('.'));
-                let parts = parts.and_then(|(part, parts)| Some((part.parse().ok()?, parts.parse().ok()?)));
-                Some(match parts {
-                    Some((part, parts)) => Self::Checkpoint { version, part, parts },
-                    None => Self::UnknownCheckpoint { version },
-                })
+            _ => {
+                let rest = suffix.strip_prefix("checkpoint.")?;
+                Some(Self::parse_multipart(version, rest).unwrap_or(Self::UnknownCheckpoint { version }))
             }
         }
     }
+
+    /// Parses the `<part>.<parts>.parquet` of a multi-part checkpoint.
+    fn parse_multipart(version: i64, suffix: &str) -> Option<Self> {
+        let (part, parts) = suffix.strip_suffix(".parquet")?.split_once('.')?;
+        Some(Self::Checkpoint { version, part: part.parse().ok()?, parts: parts.parse().ok()? })
+    }
+
+    /// Like [`Self::parse`], for a listed object.
+    pub(super) fn from_object(object: &ObjectMeta) -> Option<Self> {
+        Self::parse(object.location.filename()?)
+    }
 }
 
-/// Parses the 20-digit version prefix of a log file name. Every log file except `_last_checkpoint` has one.
+/// Parses the version prefix of a log file name.
 fn parse_version(name: &str) -> Option<i64> {
     let (digits, _) = name.split_once('.')?;
-    (digits.len() == 20).then(|| digits.parse().ok()).flatten()
+    if digits.len() != VERSION_DIGITS {
+        return None;
+    }
+    digits.parse().ok()
 }
 
 /// Returns the path of the commit file for `version`.
@@ -110,7 +129,7 @@ pub(super) fn head_path(table: &Path) -> Path {
 }
 
 /// A complete checkpoint.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct CheckpointFiles {
     pub(super) version: i64,
     pub(super) parts: u32,
@@ -118,36 +137,39 @@ pub(super) struct CheckpointFiles {
 
 /// Returns the latest checkpoint at or before `max_version` for which all parts are present.
 pub(super) fn latest_checkpoint(files: &[LogFile], max_version: i64) -> Option<CheckpointFiles> {
-    let mut parts: Vec<(i64, u32, u32)> = files
-        .iter()
-        .filter_map(|f| match *f {
-            LogFile::Checkpoint { version, part, parts } if version <= max_version => {
-                Some((version, parts, part))
-            }
-            _ => None,
-        })
-        .collect();
-    parts.sort_unstable();
-    parts.dedup();
-    let mut complete = parts.chunk_by(|a, b| (a.0, a.1) == (b.0, b.1)).filter(|c| c.len() == c[0].1 as usize);
-    complete.next_back().map(|c| CheckpointFiles { version: c[0].0, parts: c[0].1 })
+    let mut found_parts: BTreeMap<CheckpointFiles, BTreeSet<u32>> = BTreeMap::new();
+    for file in files {
+        if let LogFile::Checkpoint { version, part, parts } = *file
+            && version <= max_version
+        {
+            found_parts.entry(CheckpointFiles { version, parts }).or_default().insert(part);
+        }
+    }
+
+    let (latest, _) =
+        found_parts.into_iter().rfind(|(checkpoint, found)| found.len() == checkpoint.parts as usize)?;
+    Some(latest)
 }
 
 /// Returns the commit versions after `base` in ascending order. If they have a gap, the error is the first
 /// missing version.
 pub(super) fn commits_after(files: &[LogFile], base: i64) -> Result<Vec<i64>, i64> {
-    let mut versions: Vec<i64> = files
-        .iter()
-        .filter_map(|f| match f {
-            LogFile::Commit { version } if *version > base => Some(*version),
-            _ => None,
-        })
-        .collect();
-    versions.sort_unstable();
-    match versions.iter().zip(base + 1..).find(|(version, expected)| *version != expected) {
-        Some((_, missing)) => Err(missing),
-        None => Ok(versions),
+    let mut versions = Vec::new();
+    for file in files {
+        if let LogFile::Commit { version } = *file
+            && version > base
+        {
+            versions.push(version);
+        }
     }
+    versions.sort_unstable();
+
+    for (version, expected) in versions.iter().zip(base + 1..) {
+        if *version != expected {
+            return Err(expected);
+        }
+    }
+    Ok(versions)
 }
 
 #[cfg(test)]

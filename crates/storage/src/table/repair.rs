@@ -5,16 +5,17 @@
 //! it.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use object_store::ObjectStoreExt as _;
 use skald_model::TenantId;
 
 use super::catalog::Catalog;
-use super::check::{CheckReport, Remedy};
+use super::check::{CheckReport, CorruptBlock, Remedy};
 use super::commit::{AppendCommit, DataLossCommit, RewriteCommit};
 use super::delete_lists::DeleteListCodec;
-use super::entry::NewBlock;
-use super::error::{Error, Result};
+use super::entry::{BlockEntry, NewBlock};
+use super::error::Result;
 use super::metrics::ObjectKind;
 use super::paths::partition_date;
 use super::snapshot::{Changes, DELETES_APP_ID, NO_VERSION, new_fork_id};
@@ -28,7 +29,7 @@ pub const QUARANTINE_DIR: &str = "_skald/quarantine";
 
 /// Quarantined files are deleted after 30 days, because they may contain entries that have since been deleted
 /// or have expired.
-const QUARANTINE_RETENTION_SECONDS: i64 = 30 * 24 * 3600;
+const QUARANTINE_RETENTION: Duration = Duration::from_secs(30 * 24 * 3600);
 
 const WRITER: &str = "repair";
 
@@ -48,8 +49,8 @@ impl Catalog {
     /// the check and the repair again.
     ///
     /// # Errors
-    /// [`Error::Conflict`] if a concurrent commit invalidated the report; [`Error::Store`] if the store
-    /// fails.
+    /// [`Error::Conflict`](super::Error::Conflict) if a concurrent commit invalidated the report;
+    /// [`Error::Store`](super::Error::Store) if the store fails.
     pub async fn repair(
         &self,
         tenant: &TenantId,
@@ -61,45 +62,87 @@ impl Catalog {
             self.replace_delete_list(tenant, report.delete_generation, &list.replacement).await?;
         }
         self.repair_log(tenant, report).await?;
+
         let (lost, salvageable): (Vec<_>, Vec<_>) =
-            report.corrupt.iter().partition(|corrupt| matches!(corrupt.remedy, Remedy::Discard(_)));
+            report.corrupt.iter().partition(|corrupt| corrupt.is_lost());
         let loses_requests = report.delete_list.as_ref().is_some_and(|list| list.reverts_to.is_some());
         if loses_requests || !lost.is_empty() || !report.unreadable.is_empty() {
-            // If a compaction wrote a lost block, the operator may restore that compaction's input files from
-            // a backup. Those files have tombstones, so vacuum would delete them again. The commit below
-            // therefore also clears the tombstones of each lost block's day.
-            let is_lost_day =
-                |path: &&String| lost.iter().any(|c| partition_date(path) == Some(c.block.date));
-            let removed = report.log.tombstones.keys().filter(is_lost_day);
-            let removed = removed.filter(|path| report.recoverable.iter().all(|block| block.path != **path));
-            let paths = lost.iter().map(|corrupt| &corrupt.block.path).chain(removed).cloned().collect();
-            let loss = DataLossCommit { paths, fork_id: new_fork_id(), intact_versions: 0 };
-            self.table(tenant).commit(&loss).await?;
+            self.commit_loss(tenant, report, &lost).await?;
         }
         for corrupt in salvageable {
-            let mut adds = Vec::new();
-            if let Remedy::Rewrite(file) = &corrupt.remedy {
-                let fields = options.fields.clone();
-                let memory_bytes = options.memory_bytes;
-                let defaults = RewriteOptions::for_single_block(file, fields, memory_bytes, WRITER.into());
-                // Without `run_position`, the rewrite decodes every row instead of copying whole row groups,
-                // so no corrupt bytes reach the new block.
-                let options = RewriteOptions { run_position: None, ..defaults };
-                let keep_all: Arc<dyn Removal> = Arc::new(KeepAll::default());
-                adds =
-                    Box::pin(rewrite(self, tenant, &[vec![file.clone()]], &keep_all, &options)).await?.blocks;
-            }
-            let base = self.snapshot(tenant).await?;
-            let path = &corrupt.block.path;
-            let commit =
-                RewriteCommit { base, removes: vec![path.clone()], adds, data_change: true, extra_txn: None };
-            self.commit_rewrite(tenant, &commit).await?;
+            self.salvage(tenant, corrupt, options).await?;
         }
+
         let unreadable = report.unreadable.iter().map(|file| &file.path);
         for path in lost.iter().map(|corrupt| &corrupt.block.path).chain(unreadable) {
             self.quarantine(tenant, path, options.now).await?;
         }
         Ok(())
+    }
+
+    /// Removes the `lost` blocks, and records a fork.
+    async fn commit_loss(
+        &self,
+        tenant: &TenantId,
+        report: &CheckReport,
+        lost: &[&CorruptBlock],
+    ) -> Result<()> {
+        let mut paths: Vec<_> = lost.iter().map(|corrupt| corrupt.block.path.clone()).collect();
+
+        // If a compaction wrote a lost block, the operator may restore that compaction's input files from a
+        // backup. Those files have tombstones, so vacuum would delete them again. The commit therefore also
+        // clears the tombstones of each lost block's day.
+        for path in report.log.tombstones.keys() {
+            let is_lost_day = lost.iter().any(|corrupt| partition_date(path) == Some(corrupt.block.date));
+            if is_lost_day && report.recoverable.iter().all(|block| block.path != *path) {
+                paths.push(path.clone());
+            }
+        }
+
+        let loss = DataLossCommit { paths, fork_id: new_fork_id(), intact_versions: 0 };
+        self.table(tenant).commit(&loss).await?;
+        Ok(())
+    }
+
+    /// Removes a corrupt block whose entries survive, either in its own rows or in recovered blocks.
+    async fn salvage(
+        &self,
+        tenant: &TenantId,
+        corrupt: &CorruptBlock,
+        options: &RepairOptions,
+    ) -> Result<()> {
+        let adds = match &corrupt.remedy {
+            Remedy::Rewrite(file) => self.reencode(tenant, file, options).await?,
+            Remedy::Replace | Remedy::Discard(_) => Vec::new(),
+        };
+
+        let commit = RewriteCommit {
+            base: self.snapshot(tenant).await?,
+            removes: vec![corrupt.block.path.clone()],
+            adds,
+            data_change: true,
+            extra_txn: None,
+        };
+        self.commit_rewrite(tenant, &commit).await?;
+        Ok(())
+    }
+
+    /// Writes the rows of `file` to new blocks.
+    async fn reencode(
+        &self,
+        tenant: &TenantId,
+        file: &Arc<BlockEntry>,
+        options: &RepairOptions,
+    ) -> Result<Vec<NewBlock>> {
+        let fields = options.fields.clone();
+        let defaults = RewriteOptions::for_single_block(file, fields, options.memory_bytes, WRITER.into());
+        // Without `run_position`, the rewrite decodes every row instead of copying whole row groups, so no
+        // corrupt bytes reach the new block.
+        let options = RewriteOptions { run_position: None, ..defaults };
+
+        let keep_all: Arc<dyn Removal> = Arc::new(KeepAll::default());
+        let rewritten = Box::pin(rewrite(self, tenant, &[vec![file.clone()]], &keep_all, &options)).await?;
+        Ok(rewritten.blocks)
     }
 
     /// Makes the Delta log readable and adds the recoverable blocks. This step never removes entries.
@@ -121,18 +164,16 @@ impl Catalog {
             };
             return table.reset(log.snapshot.apply(&[changes]), log.tombstones.clone()).await;
         }
+
         if !log.errors.is_empty() {
-            table
-                .checkpoint_snapshot(
-                    &table.view(table.refresh().await?).load_all().await?,
-                    log.tombstones.clone(),
-                )
-                .await?;
+            let snapshot = table.view(table.refresh().await?).load_all().await?;
+            table.checkpoint_snapshot(&snapshot, log.tombstones.clone()).await?;
         }
+
         if !report.recoverable.is_empty() {
             let blocks = report.recoverable.iter().map(|block| NewBlock::from(&**block)).collect();
-            self.commit_append(tenant, &AppendCommit { blocks, app_id: WRITER.into(), app_version: None })
-                .await?;
+            let commit = AppendCommit { blocks, app_id: WRITER.into(), app_version: None };
+            self.commit_append(tenant, &commit).await?;
         }
         Ok(())
     }
@@ -144,24 +185,31 @@ impl Catalog {
         if repaired.contains(tenant) {
             return;
         }
-        let repair = async {
-            let report = Box::pin(self.check(tenant, VerifyDepth::Footer, codec)).await?;
-            // Do not repair if an orphan is unreadable: the table would be silently incomplete.
-            let is_safe = |r: &CheckReport| r.log.is_broken && !r.log.is_modified && r.unreadable.is_empty();
-            if let Some(report) = report.filter(is_safe) {
-                self.repair_log(tenant, &report).await?;
-                tracing::error!(
-                    %tenant, faults = report.log.errors.join("; "), recovered_blocks = report.recoverable.len(),
-                    "repaired corrupt Delta log from the existing blocks; `skald table check` cannot detect blocks that were lost \
-                     together with their commits, restore those from a backup"
-                );
+
+        match Box::pin(self.repair_log_if_safe(tenant, codec)).await {
+            Ok(()) => {
+                repaired.insert(tenant.clone());
             }
-            Ok::<_, Error>(())
-        };
-        match Box::pin(repair).await {
-            Ok(()) => drop(repaired.insert(tenant.clone())),
             Err(error) => tracing::error!(%tenant, %error, "failed to repair the Delta log"),
         }
+    }
+
+    async fn repair_log_if_safe(&self, tenant: &TenantId, codec: DeleteListCodec) -> Result<()> {
+        let Some(report) = self.check(tenant, VerifyDepth::Footer, codec).await? else { return Ok(()) };
+        // Do not repair if an orphan is unreadable: the table would be silently incomplete.
+        if !report.log.is_broken || report.log.is_modified || !report.unreadable.is_empty() {
+            return Ok(());
+        }
+
+        self.repair_log(tenant, &report).await?;
+        tracing::error!(
+            %tenant,
+            faults = report.log.errors.join("; "),
+            recovered_blocks = report.recoverable.len(),
+            "repaired corrupt Delta log from the existing blocks; `skald table check` cannot detect blocks \
+             that were lost together with their commits, restore those from a backup"
+        );
+        Ok(())
     }
 
     /// Checks that the table has reached `version`, which the caller observed earlier, and reports lost
@@ -172,21 +220,29 @@ impl Catalog {
     /// Fails if the table cannot be read.
     pub async fn expect_version(&self, tenant: &TenantId, version: i64) -> Result<()> {
         let snapshot = self.snapshot(tenant).await?;
-        if snapshot.version < version {
-            self.count_corruption(ObjectKind::DeltaLog);
-            tracing::error!(%tenant, version = snapshot.version, expected = version, "the table has lost commits: the store was restored, emptied or is not mounted");
-            if self.standalone.is_some()
-                && self.data_files(tenant).await?.iter().any(|file| snapshot.block(&file.path).is_none())
-            {
-                // Record the expected version in the head file, which is stored outside the log. The next
-                // load then finds that commits are missing, and repairs the log.
-                self.table(tenant).advance_head(&snapshot, version).await;
-                self.snapshot(tenant).await?;
-            } else if snapshot.version != NO_VERSION {
-                let intact_versions = snapshot.version + 1;
-                let loss = DataLossCommit { paths: Vec::new(), fork_id: new_fork_id(), intact_versions };
-                self.table(tenant).commit(&loss).await?;
-            }
+        if snapshot.version >= version {
+            return Ok(());
+        }
+
+        self.count_corruption(ObjectKind::DeltaLog);
+        tracing::error!(
+            %tenant,
+            version = snapshot.version,
+            expected = version,
+            "the table has lost commits: the store was restored, emptied or is not mounted"
+        );
+
+        if self.standalone.is_some()
+            && self.data_files(tenant).await?.iter().any(|file| snapshot.block(&file.path).is_none())
+        {
+            // Record the expected version in the head file, which is stored outside the log. The next
+            // load then finds that commits are missing, and repairs the log.
+            self.table(tenant).advance_head(&snapshot, version).await;
+            self.snapshot(tenant).await?;
+        } else if snapshot.version != NO_VERSION {
+            let intact_versions = snapshot.version + 1;
+            let loss = DataLossCommit { paths: Vec::new(), fork_id: new_fork_id(), intact_versions };
+            self.table(tenant).commit(&loss).await?;
         }
         Ok(())
     }
@@ -206,14 +262,19 @@ impl Catalog {
     /// # Errors
     /// Fails if the store fails.
     pub async fn vacuum_quarantine(&self, tenant: &TenantId, now: i64) -> Result<()> {
+        let expiry = now - QUARANTINE_RETENTION.as_secs() as i64;
         for object in self.list_dir(tenant, QUARANTINE_DIR).await? {
             let name = object.location.filename().unwrap_or_default();
-            let quarantined_at =
-                name.strip_suffix(".corrupt").and_then(|name| name.split_once('-')?.0.parse::<i64>().ok());
-            if quarantined_at.is_some_and(|at| at < now - QUARANTINE_RETENTION_SECONDS) {
+            if quarantined_at(name).is_some_and(|at| at < expiry) {
                 self.remove_file(tenant, &format!("{QUARANTINE_DIR}/{name}")).await?;
             }
         }
         Ok(())
     }
+}
+
+/// Parses the Unix seconds in the name of a file in [`QUARANTINE_DIR`].
+fn quarantined_at(name: &str) -> Option<i64> {
+    let (seconds, _) = name.strip_suffix(".corrupt")?.split_once('-')?;
+    seconds.parse().ok()
 }

@@ -10,7 +10,7 @@ use super::action::{self, Action};
 use super::entry::{BlockEntry, decode_path};
 use super::error::LogError;
 use super::snapshot::Changes;
-use crate::checksum;
+use crate::checksum::{self, Verification};
 
 /// Validates and accumulates the actions of one commit or checkpoint.
 #[derive(Debug, Default)]
@@ -30,26 +30,26 @@ impl Replay {
 
     /// Verifies, decodes and replays a commit file.
     pub(super) fn from_commit(version: i64, commit: &[u8]) -> Result<Self, LogError> {
-        let mut replay = Self::new(version);
-        let corrupt = |reason| LogError::Corrupt(format!("commit {version}: {reason}"));
-        let has_checksum = checksum::verify(commit, version).map_err(corrupt)?;
-        let actions = action::decode_complete(commit).map_err(corrupt)?;
+        let verification = checksum::verify(commit, version).map_err(|e| corrupt(version, e))?;
+        let actions = action::decode_complete(commit).map_err(|e| corrupt(version, e))?;
+
         // Skald adds a checksum to its commits, so one without it may come from an external writer. Commit 0
         // is excluded because it creates the table: if it is incompatible, the table is `Foreign`.
-        let may_be_external = version > 0 && !has_checksum;
-        let modified = |reason: &str| LogError::Modified(format!("commit {version}: {reason}"));
-        match actions.into_iter().try_for_each(|action| replay.apply(action)) {
-            Err(LogError::Foreign(reason)) if may_be_external => return Err(modified(&reason)),
-            applied => applied?,
+        let may_be_external = version > 0 && verification == Verification::NoChecksum;
+        let mut replay = Self::new(version);
+        for action in actions {
+            match replay.apply(action) {
+                Err(LogError::Foreign(reason)) if may_be_external => return Err(modified(version, &reason)),
+                applied => applied?,
+            }
         }
-        // Vacuum permanently deletes the files that `remove` actions name, so the check below rejects such
-        // actions from an external writer.
-        let changes = &replay.changes;
-        // A commit without a checksum may also come from an earlier version of Skald. Such a commit is
-        // recognized by its `engineInfo`, or by the `txn` action that marks Skald's rewrites (`is_rewrite`).
-        let is_written_by_skald = || memchr::memmem::find(commit, br#""engineInfo":"skald/"#).is_some();
-        if may_be_external && !changes.removes.is_empty() && !changes.is_rewrite() && !is_written_by_skald() {
-            return Err(modified("contains remove actions"));
+
+        // Vacuum permanently deletes the files that `remove` actions name, so reject those of an external writer.
+        if may_be_external
+            && !replay.changes.removes.is_empty()
+            && !is_written_by_skald(commit, &replay.changes)
+        {
+            return Err(modified(version, "contains remove actions"));
         }
         Ok(replay)
     }
@@ -60,11 +60,11 @@ impl Replay {
             Action::CommitInfo(_) => {}
             Action::Protocol(protocol) => {
                 self.has_protocol = true;
-                protocol.validate().map_err(LogError::Foreign)?;
+                protocol.validate()?;
             }
             Action::MetaData(metadata) => {
                 self.has_metadata = true;
-                metadata.validate().map_err(LogError::Foreign)?;
+                metadata.validate()?;
                 self.changes.metadata = Some(Arc::new(metadata));
             }
             Action::Txn(txn) => self.changes.txns.push((txn.app_id, txn.version)),
@@ -73,6 +73,20 @@ impl Replay {
         }
         Ok(())
     }
+}
+
+/// Recognizes a commit of an earlier version of Skald, which has no checksum, by the `txn` action that marks a
+/// rewrite or by its `engineInfo`.
+fn is_written_by_skald(commit: &[u8], changes: &Changes) -> bool {
+    changes.is_rewrite() || memchr::memmem::find(commit, br#""engineInfo":"skald/"#).is_some()
+}
+
+fn corrupt(version: i64, reason: impl std::fmt::Display) -> LogError {
+    LogError::Corrupt(format!("commit {version}: {reason}"))
+}
+
+fn modified(version: i64, reason: &str) -> LogError {
+    LogError::Modified(format!("commit {version}: {reason}"))
 }
 
 #[cfg(test)]

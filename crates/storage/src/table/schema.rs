@@ -2,11 +2,13 @@
 //! and validated on read.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::action::{Format, Metadata, Protocol};
+use super::error::LogError;
 use crate::block::{FIELD_PREFIX, METADATA_SLOTS, SLOT_NAMES_COLUMN, field_column_name, slot_column_name};
 
 /// The table property that identifies a Skald table. Its value is the format version.
@@ -35,29 +37,55 @@ const SCHEMA: &str = concat!(
 /// Parquet files.
 const MAX_FIELDS: usize = 128;
 
+/// Why this version of Skald cannot use a table.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Incompatibility {
+    #[error(
+        "unsupported Delta protocol: reader {reader} and writer {writer}, expected at most reader {} and \
+         writer {}",
+        PROTOCOL.min_reader_version,
+        PROTOCOL.min_writer_version
+    )]
+    Protocol { reader: i32, writer: i32 },
+    #[error("missing table property {FORMAT_PROPERTY}")]
+    MissingFormat,
+    #[error("unsupported {FORMAT_PROPERTY}: expected {FORMAT:?}, got {0:?}")]
+    Format(String),
+    #[error("failed to parse schema: {0}")]
+    Schema(#[from] serde_json::Error),
+    #[error("invalid columns: expected ({}), got ({})", .expected.join(", "), .found.join(", "))]
+    Columns { expected: Vec<String>, found: Vec<String> },
+    #[error("invalid partition columns: expected {PARTITION_COLUMN:?}, got {0:?}")]
+    PartitionColumns(Vec<String>),
+}
+
+impl From<Incompatibility> for LogError {
+    fn from(incompatibility: Incompatibility) -> Self {
+        Self::Foreign(incompatibility.to_string())
+    }
+}
+
 impl Protocol {
     pub(super) fn for_new_table() -> Self {
         PROTOCOL
     }
 
     /// Checks that this version of Skald can read and write the table.
-    pub(super) fn validate(&self) -> Result<(), String> {
-        let reader = PROTOCOL.min_reader_version;
-        let writer = PROTOCOL.min_writer_version;
-        if self.min_reader_version > reader || self.min_writer_version > writer {
-            return Err(format!(
-                "unsupported Delta protocol: reader {} and writer {}, expected at most reader {reader} and writer {writer}",
-                self.min_reader_version, self.min_writer_version
-            ));
+    pub(super) fn validate(&self) -> Result<(), Incompatibility> {
+        let reader = self.min_reader_version;
+        let writer = self.min_writer_version;
+        if reader > PROTOCOL.min_reader_version || writer > PROTOCOL.min_writer_version {
+            return Err(Incompatibility::Protocol { reader, writer });
         }
         Ok(())
     }
 }
 
 impl Metadata {
-    /// Creates the metadata of a new table. `log_retention_hours` only affects other writers; Skald cleans up
-    /// the log itself.
-    pub(super) fn for_new_table(log_retention_hours: u64, now_ms: i64) -> Self {
+    /// Creates the metadata of a new table. `log_retention` only affects other writers; Skald cleans up the log
+    /// itself.
+    pub(super) fn for_new_table(log_retention: Duration, now_ms: i64) -> Self {
+        let log_retention_hours = log_retention.as_secs() / 3600;
         let properties = [
             (FORMAT_PROPERTY, FORMAT.to_owned()),
             // Statistics cover only `timestamp`, `nanos` and `stream_id`.
@@ -65,6 +93,7 @@ impl Metadata {
             ("delta.logRetentionDuration", format!("interval {log_retention_hours} hours")),
             ("delta.enableExpiredLogCleanup", "false".to_owned()),
         ];
+
         Self {
             id: random_uuid(),
             name: None,
@@ -83,28 +112,22 @@ impl Metadata {
     }
 
     /// Checks the format property, schema and partitioning. The error describes the first mismatch.
-    pub(super) fn validate(&self) -> Result<(), String> {
-        match self.configuration.get(FORMAT_PROPERTY).map(Option::as_deref) {
-            Some(Some(FORMAT)) => {}
-            Some(other) => {
-                let other = other.unwrap_or("null");
-                return Err(format!("unsupported {FORMAT_PROPERTY}: expected {FORMAT:?}, got {other:?}"));
-            }
-            None => return Err(format!("missing table property {FORMAT_PROPERTY}")),
+    pub(super) fn validate(&self) -> Result<(), Incompatibility> {
+        let format = self.configuration.get(FORMAT_PROPERTY).ok_or(Incompatibility::MissingFormat)?;
+        let format = format.as_deref().unwrap_or("null");
+        if format != FORMAT {
+            return Err(Incompatibility::Format(format.to_owned()));
         }
-        let columns = |schema| columns(schema).map_err(|e| format!("failed to parse schema: {e}"));
+
         let found = columns(&self.schema_string)?;
         let expected = columns(SCHEMA)?;
-        if !found.starts_with(&expected)
-            || !found[expected.len()..].iter().all(|column| is_value_column(column))
-        {
-            let found = found.join(", ");
-            let expected = expected.join(", ");
-            return Err(format!("invalid columns: expected ({expected}), got ({found})"));
+        let added = found.strip_prefix(&expected[..]);
+        if !added.is_some_and(|added| added.iter().all(|column| is_value_column(column))) {
+            return Err(Incompatibility::Columns { expected, found });
         }
+
         if self.partition_columns != [PARTITION_COLUMN] {
-            let columns = &self.partition_columns;
-            return Err(format!("invalid partition columns: expected {PARTITION_COLUMN:?}, got {columns:?}"));
+            return Err(Incompatibility::PartitionColumns(self.partition_columns.clone()));
         }
         Ok(())
     }
@@ -124,18 +147,21 @@ impl Metadata {
         if fields.peek().is_none() && self.has_slots() {
             return Ok(None);
         }
+
         let mut schema: Value = serde_json::from_str(&self.schema_string)?;
         let Some(columns) = schema["fields"].as_array_mut() else { return Ok(None) };
         let max_columns = self::columns(SCHEMA)?.len() + slot_columns().count() + MAX_FIELDS;
+
         // SQL column names are case-insensitive.
-        let lowercase_name = |column: &Value| column["name"].as_str().unwrap_or_default().to_lowercase();
-        let mut existing: BTreeSet<String> = columns.iter().map(lowercase_name).collect();
+        let names = columns.iter().map(|column| column["name"].as_str().unwrap_or_default());
+        let mut existing: BTreeSet<String> = names.map(str::to_lowercase).collect();
         let before = columns.len();
         for name in slot_columns().chain(fields.map(|field| field_column_name(field))) {
             if columns.len() < max_columns && existing.insert(name.to_lowercase()) {
                 columns.push(json!({"name": name, "type": "string", "nullable": true, "metadata": {}}));
             }
         }
+
         if columns.len() == before {
             return Ok(None);
         }
@@ -197,13 +223,15 @@ fn type_name(kind: &Value) -> String {
 mod tests {
     use super::*;
 
+    const LOG_RETENTION: Duration = Duration::from_secs(24 * 3600);
+
     #[test]
     fn validates_schema_and_reports_mismatch() {
-        let metadata = Metadata::for_new_table(24, 1);
+        let metadata = Metadata::for_new_table(LOG_RETENTION, 1);
         metadata.validate().unwrap();
         let schema_string =
             SCHEMA.replace("\"name\":\"line\",\"type\":\"string\"", "\"name\":\"line\",\"type\":\"binary\"");
-        let reason = Metadata { schema_string, ..metadata.clone() }.validate().unwrap_err();
+        let reason = Metadata { schema_string, ..metadata.clone() }.validate().unwrap_err().to_string();
         assert!(reason.contains("line binary, metadata map<string, string>, date date)"), "{reason}");
         let commented = SCHEMA.replace("\"metadata\":{}", "\"metadata\":{\"comment\":\"c\"}");
         Metadata { schema_string: commented, ..metadata }.validate().unwrap();
@@ -214,7 +242,7 @@ mod tests {
         let fields: String =
             (0..MAX_FIELDS).map(|n| format!(r#",{{"name":"field_{n}","type":"string"}}"#)).collect();
         let schema_string = SCHEMA.replace("]}", &format!("{fields}]}}"));
-        let old = Metadata { schema_string, ..Metadata::for_new_table(24, 1) };
+        let old = Metadata { schema_string, ..Metadata::for_new_table(LOG_RETENTION, 1) };
         old.validate().unwrap();
 
         let new = old.with_fields([]).unwrap().unwrap();
@@ -224,7 +252,7 @@ mod tests {
 
     #[test]
     fn deduplicates_and_caps_field_columns() {
-        let metadata = Metadata::for_new_table(24, 1).with_fields([]).unwrap().unwrap();
+        let metadata = Metadata::for_new_table(LOG_RETENTION, 1).with_fields([]).unwrap().unwrap();
         let names = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect::<Vec<_>>();
         assert_eq!(metadata.with_fields(&names(&[])).unwrap(), None);
         let extended = metadata.with_fields(&names(&["status", "Status", "level"])).unwrap().unwrap();

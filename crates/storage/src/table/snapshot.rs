@@ -1,5 +1,6 @@
 //! Table snapshots: the state of a Delta table at one version, used to plan queries and rewrites.
 
+use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::ops::Deref;
 use std::sync::Arc;
@@ -44,6 +45,9 @@ pub(super) fn new_fork_id() -> String {
 
 /// The prefix of ingester application IDs. Each process start uses a new ID, so checkpoints expire old ones.
 pub const INGESTER_APP_PREFIX: &str = "skald-ingester-";
+
+/// Estimated memory of a table's metadata, apart from its schema.
+const METADATA_OVERHEAD_BYTES: usize = 512;
 
 /// Everything about a version of a table except its blocks. Cheap to clone.
 #[derive(Clone, Debug, PartialEq)]
@@ -129,7 +133,10 @@ impl TableHeader {
     pub(super) fn memory_bytes(&self) -> usize {
         let txns = btree_heap_bytes(self.txns.len(), size_of::<String>() + size_of::<i64>());
         let names = self.txns.keys().map(|id| string_heap_bytes(id)).sum::<usize>();
-        let metadata = self.metadata.as_ref().map_or(0, |metadata| 512 + metadata.schema_string.len());
+        let metadata = self
+            .metadata
+            .as_ref()
+            .map_or(0, |metadata| METADATA_OVERHEAD_BYTES + metadata.schema_string.len());
         size_of::<Self>() + txns + names + metadata
     }
 }
@@ -149,21 +156,32 @@ impl Snapshot {
     /// Returns true if this snapshot descends from `earlier` without data loss, so that a backup of `earlier`
     /// can be overwritten.
     pub(super) fn supersedes(&self, earlier: &Self) -> bool {
-        // Returns the number of intact versions for each fork that `snapshot` has and `other` lacks.
-        let forks = |snapshot: &Self, other: &Self| -> Vec<i64> {
-            let unshared =
-                snapshot.txns.iter().filter(|(id, _)| id.starts_with(FORK_PREFIX) && other.txn(id).is_none());
-            unshared.map(|(_, shared_versions)| *shared_versions).collect()
-        };
-        let has_same_blocks = || self.blocks.iter().all(|block| earlier.block(&block.path).is_some());
-        // Both must be the same table, unless `earlier` has no ID because it is empty or its log is
-        // unreadable. This snapshot must be at least as new and must know every fork of `earlier`, and each
-        // later fork must leave the version of `earlier` intact.
-        earlier.table_id().is_none_or(|id| self.table_id() == Some(id))
-            && (self.version > earlier.version
-                || self.version == earlier.version && (earlier.blocks.is_empty() || has_same_blocks()))
-            && forks(earlier, self).is_empty()
-            && forks(self, earlier).iter().all(|shared_versions| *shared_versions > earlier.version)
+        // `earlier` has no ID if it is empty or its log is unreadable.
+        let is_same_table = earlier.table_id().is_none_or(|id| self.table_id() == Some(id));
+        let knows_all_forks = earlier.forks_unknown_to(self).next().is_none();
+        let forks_leave_intact = self.forks_unknown_to(earlier).all(|intact| intact > earlier.version);
+
+        is_same_table && knows_all_forks && forks_leave_intact && self.is_at_least_as_new(earlier)
+    }
+
+    /// Returns the number of intact versions for each fork that this snapshot has and `other` lacks.
+    fn forks_unknown_to(&self, other: &Self) -> impl Iterator<Item = i64> {
+        self.txns
+            .iter()
+            .filter(|(id, _)| id.starts_with(FORK_PREFIX) && other.txn(id).is_none())
+            .map(|(_, intact_versions)| *intact_versions)
+    }
+
+    /// Compares the versions. Equal ones must also agree on the blocks.
+    fn is_at_least_as_new(&self, earlier: &Self) -> bool {
+        match self.version.cmp(&earlier.version) {
+            Ordering::Less => false,
+            Ordering::Equal => {
+                earlier.blocks.is_empty()
+                    || self.blocks.iter().all(|block| earlier.block(&block.path).is_some())
+            }
+            Ordering::Greater => true,
+        }
     }
 
     /// Returns the same version without the blocks at `paths`.
@@ -192,11 +210,7 @@ impl Snapshot {
         range: TimeRange,
         selectors: &'a [Selector],
     ) -> impl Iterator<Item = &'a Arc<BlockEntry>> {
-        let may_contain = move |summary: &BlockSummary| match selectors {
-            [] => summary.may_contain(&Selector::default(), range),
-            selectors => selectors.iter().any(|s| summary.may_contain(s, range)),
-        };
-        self.blocks.iter().filter(move |b| may_contain(&b.summary))
+        self.blocks.iter().filter(move |block| may_contain_any(&block.summary, selectors, range))
     }
 
     /// Returns the snapshot that results from applying the commits in `log`, in order.
@@ -211,6 +225,13 @@ impl Snapshot {
     }
 }
 
+fn may_contain_any(summary: &BlockSummary, selectors: &[Selector], range: TimeRange) -> bool {
+    if selectors.is_empty() {
+        return summary.may_contain(&Selector::default(), range);
+    }
+    selectors.iter().any(|selector| summary.may_contain(selector, range))
+}
+
 /// Applies `changes` to `blocks`. Both are sorted by path. A change is `Some` for an add and `None` for a remove.
 pub(super) fn merge_changes<'a>(
     blocks: &[Arc<BlockEntry>],
@@ -218,6 +239,7 @@ pub(super) fn merge_changes<'a>(
 ) -> Arc<[Arc<BlockEntry>]> {
     let mut merged = Vec::with_capacity(blocks.len());
     let mut changes = changes.peekable();
+
     for block in blocks {
         while let Some((_, new)) = changes.next_if(|(path, _)| *path < block.path.as_str()) {
             merged.extend(new.cloned());
@@ -227,6 +249,7 @@ pub(super) fn merge_changes<'a>(
             None => merged.push(Arc::clone(block)),
         }
     }
+
     merged.extend(changes.filter_map(|(_, new)| new.cloned()));
     merged.into()
 }

@@ -110,9 +110,15 @@ impl TableState {
 
     /// Returns the days that overlap `range` and may have blocks, as ascending days since the Unix epoch.
     pub fn dates(&self, range: TimeRange) -> Vec<i32> {
-        // An empty range can still select the blocks that span it.
-        let overlaps = |day: TimeRange| range.overlaps(day.start, day.end - 1);
-        self.days.keys().copied().filter(|date| overlaps(TimeRange::for_day(*date))).collect()
+        let mut dates = Vec::new();
+        for date in self.days.keys() {
+            let day = TimeRange::for_day(*date);
+            // An empty range can still select the blocks that span it.
+            if range.overlaps(day.start, day.end - 1) {
+                dates.push(*date);
+            }
+        }
+        dates
     }
 
     /// Returns the days that may have entries received in or after the Unix second `since`.
@@ -132,9 +138,14 @@ impl TableState {
 
     /// Returns the number of blocks of a day. Blocks that changed since the checkpoint may be miscounted.
     pub fn estimated_blocks(&self, date: i32) -> usize {
-        self.days.get(&date).map_or(0, |day| {
-            day.stored.map_or(0, |stored| stored.summary.blocks as usize) + day.resident().count()
-        })
+        let Some(day) = self.days.get(&date) else { return 0 };
+        let stored = day.stored.map_or(0, |stored| stored.summary.blocks as usize);
+        stored + day.resident().count()
+    }
+
+    /// Returns `true` if this state has a later version than `other`, or builds on a later checkpoint.
+    pub(super) fn is_newer_than(&self, other: &Self) -> bool {
+        (self.version, self.checkpoint) > (other.version, other.checkpoint)
     }
 
     /// Returns the state that results from applying the commits in `log`, in order.

@@ -67,16 +67,32 @@ struct CachedState {
 }
 
 /// Simultaneous readings of the monotonic clock and the wall clock.
-type ClockReading = (Instant, SystemTime);
-
-/// Reads the local clocks. The wall clock is compared with log file modification times, set by other hosts.
-#[expect(clippy::disallowed_methods, reason = "object stores set modification times from the real clock")]
-fn now() -> ClockReading {
-    (Instant::now(), SystemTime::now())
+#[derive(Clone, Copy, Debug)]
+struct ClockReading {
+    monotonic: Instant,
+    /// Compared with the modification times of log files, which other hosts set.
+    wall: SystemTime,
 }
 
-fn unix_millis(time: SystemTime) -> i64 {
-    time.duration_since(UNIX_EPOCH).map_or(0, |d| d.as_millis() as i64)
+impl ClockReading {
+    #[expect(clippy::disallowed_methods, reason = "object stores set modification times from the real clock")]
+    fn now() -> Self {
+        Self { monotonic: Instant::now(), wall: SystemTime::now() }
+    }
+
+    fn unix_millis(self) -> i64 {
+        self.wall.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as i64
+    }
+
+    /// Returns the later reading of each clock.
+    fn latest(self, other: Self) -> Self {
+        Self { monotonic: self.monotonic.max(other.monotonic), wall: self.wall.max(other.wall) }
+    }
+
+    /// Checks both clocks, because the monotonic clock may stop during suspend and the wall clock may be set back.
+    fn elapsed(self) -> Duration {
+        self.monotonic.elapsed().max(self.wall.elapsed().unwrap_or_default())
+    }
 }
 
 impl TenantTable {
@@ -115,15 +131,22 @@ impl TenantTable {
 
     /// Returns the cached state unless it is stale.
     pub(super) fn cached(&self) -> Option<Arc<TableState>> {
-        self.cached.lock().as_ref().filter(|c| !self.is_stale(c)).map(|c| Arc::clone(&c.state))
+        let cached = self.cached.lock();
+        let entry = cached.as_ref()?;
+        if self.is_stale(entry) {
+            return None;
+        }
+        Some(Arc::clone(&entry.state))
     }
 
     /// Returns the cached state if it was validated against the store within `max_age`.
     pub(super) fn validated_within(&self, max_age: Duration) -> Option<Arc<TableState>> {
         let cached = self.cached.lock();
-        let cached =
-            cached.as_ref().filter(|c| !self.is_stale(c) && c.validated_at.0.elapsed() <= max_age)?;
-        Some(Arc::clone(&cached.state))
+        let entry = cached.as_ref()?;
+        if self.is_stale(entry) || entry.validated_at.monotonic.elapsed() > max_age {
+            return None;
+        }
+        Some(Arc::clone(&entry.state))
     }
 
     /// Returns the version of the latest known checkpoint, or [`NO_VERSION`].
@@ -159,6 +182,7 @@ impl TenantTable {
         Box::pin(async move {
             let started_before_call = self.last_started_refresh.load(Ordering::SeqCst);
             let _guard = self.refresh_lock.lock().await;
+
             if !max_staleness.is_zero()
                 && let Some(state) = self.validated_within(max_staleness)
             {
@@ -170,51 +194,49 @@ impl TenantTable {
             {
                 return Ok(state);
             }
+
             let sequence = self.last_started_refresh.fetch_add(1, Ordering::SeqCst) + 1;
-            let started_at = now();
-            let updated = match self.cached() {
-                Some(cached) => Some(self.catch_up(&cached).await),
-                None => None,
-            };
-            let state = match updated {
-                // Fall back to a full load: a checkpoint may have superseded the commit that cannot be
-                // applied.
-                None | Some(Err(Error::Corrupt { .. } | Error::Modified { .. })) => {
-                    Box::pin(self.load()).await?
-                }
-                Some(updated) => self.rebase_if_due(updated?).await,
-            };
-            let state = self.publish(state, started_at);
+            let started_at = ClockReading::now();
+            let state = self.publish(self.read_latest().await?, started_at);
             self.last_successful_refresh.store(sequence, Ordering::SeqCst);
             Ok(state)
         })
     }
 
+    /// Reads the latest state from the store, incrementally if possible.
+    async fn read_latest(&self) -> Result<Arc<TableState>> {
+        if let Some(cached) = self.cached() {
+            let updated = self.catch_up(&cached).await;
+            match updated {
+                Ok(state) => return Ok(self.rebase_if_due(state).await),
+                // Fall back to a full load: a checkpoint may have superseded the commit that cannot be applied.
+                Err(Error::Corrupt { .. } | Error::Modified { .. }) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Box::pin(self.load()).await
+    }
+
     /// Caches `state` unless a newer one is already cached. Returns the newer of the two.
     fn publish(&self, state: Arc<TableState>, validated_at: ClockReading) -> Arc<TableState> {
         let mut cached = self.cached.lock();
-        let age = |state: &TableState| (state.version, state.checkpoint);
-        match cached.as_mut() {
-            Some(entry) if !self.is_stale(entry) && age(&entry.state) >= age(&state) => {
-                entry.validated_at =
-                    (entry.validated_at.0.max(validated_at.0), entry.validated_at.1.max(validated_at.1));
-                Arc::clone(&entry.state)
-            }
-            _ => {
-                let checkpoint =
-                    state.checkpoint.max(cached.as_ref().map_or(NO_VERSION, |entry| entry.checkpoint));
-                *cached = Some(CachedState { state: Arc::clone(&state), validated_at, checkpoint });
-                state
-            }
+        if let Some(entry) = cached.as_mut()
+            && !self.is_stale(entry)
+            && !state.is_newer_than(&entry.state)
+        {
+            entry.validated_at = entry.validated_at.latest(validated_at);
+            return Arc::clone(&entry.state);
         }
+
+        let checkpoint = state.checkpoint.max(cached.as_ref().map_or(NO_VERSION, |entry| entry.checkpoint));
+        *cached = Some(CachedState { state: Arc::clone(&state), validated_at, checkpoint });
+        state
     }
 
     /// Returns true if the state must be reloaded instead of updated incrementally: log cleanup may have
-    /// deleted the commits after it, so their versions would look unused. Checks both clocks, because the
-    /// monotonic clock may stop during suspend and the wall clock may be set back.
+    /// deleted the commits after it, so their versions would look unused.
     fn is_stale(&self, cached: &CachedState) -> bool {
-        let wall_elapsed = cached.validated_at.1.elapsed().unwrap_or_default();
-        cached.validated_at.0.elapsed().max(wall_elapsed) > self.stale_after()
+        cached.validated_at.elapsed() > self.stale_after()
     }
 
     fn stale_after(&self) -> Duration {

@@ -24,6 +24,15 @@ pub struct BlockUpload<'a> {
     multipart: Option<Box<dyn MultipartUpload>>,
 }
 
+/// Where the buffered bytes are in the block.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Position {
+    /// More bytes are known to follow.
+    Middle,
+    /// They may be the last ones, so some remain buffered for [`BlockUpload::finish`].
+    MaybeEnd,
+}
+
 impl Catalog {
     /// Starts a streaming upload to `path`, which must come from [`block_path`](super::block_path) and be
     /// unique to this writer. A block of up to `2 * part_bytes` is uploaded with a single put, and a larger
@@ -63,7 +72,12 @@ impl Catalog {
         for block in blocks {
             let location = self.location(tenant, &block.path);
             if let Err(error) = delete_if_exists(&self.store, &location).await {
-                tracing::debug!(%tenant, path = block.path, %error, "failed to delete uncommitted block, leaving it for vacuum");
+                tracing::debug!(
+                    %tenant,
+                    path = block.path,
+                    %error,
+                    "failed to delete uncommitted block, leaving it for vacuum"
+                );
             }
         }
     }
@@ -75,26 +89,28 @@ impl BlockUpload<'_> {
     /// # Errors
     /// Fails, and aborts the upload, if the store fails.
     pub async fn write(&mut self, bytes: Vec<u8>) -> Result<()> {
-        let mut bytes: BytesMut = Bytes::from(bytes).into();
-        let outcome = async {
-            let fits_single_put =
-                self.multipart.is_none() && self.buffer.len() + bytes.len() <= 2 * self.part_bytes;
-            if !self.buffer.is_empty() && !fits_single_put {
-                // Copy only the bytes that complete the current part; the remainder may be large.
-                let missing = self.buffer.len().next_multiple_of(self.part_bytes) - self.buffer.len();
-                self.buffer.extend_from_slice(&bytes.split_to(missing.min(bytes.len())));
-                self.upload_full_parts(bytes.is_empty()).await?;
-            }
-            if self.buffer.is_empty() {
-                // Avoids a copy in the common case of a small block with a single write.
-                self.buffer = bytes;
-            } else {
-                self.buffer.extend_from_slice(&bytes);
-            }
-            self.upload_full_parts(true).await
-        };
-        let outcome = outcome.await;
+        let outcome = self.append(Bytes::from(bytes).into()).await;
         self.abort_on_error(outcome).await
+    }
+
+    async fn append(&mut self, mut bytes: BytesMut) -> object_store::Result<()> {
+        let fits_single_put =
+            self.multipart.is_none() && self.buffer.len() + bytes.len() <= 2 * self.part_bytes;
+        if !self.buffer.is_empty() && !fits_single_put {
+            // Copy only the bytes that complete the current part; the remainder may be large.
+            let missing = self.buffer.len().next_multiple_of(self.part_bytes) - self.buffer.len();
+            self.buffer.extend_from_slice(&bytes.split_to(missing.min(bytes.len())));
+            let position = if bytes.is_empty() { Position::MaybeEnd } else { Position::Middle };
+            self.upload_full_parts(position).await?;
+        }
+
+        if self.buffer.is_empty() {
+            // Avoids a copy in the common case of a small block with a single write.
+            self.buffer = bytes;
+        } else {
+            self.buffer.extend_from_slice(&bytes);
+        }
+        self.upload_full_parts(Position::MaybeEnd).await
     }
 
     /// Completes the upload and returns the block's path. The file is durable on return.
@@ -107,20 +123,15 @@ impl BlockUpload<'_> {
             self.catalog.upload_block(&self.tenant, &self.location, rest, &use_reserve()).await?;
             return Ok(self.path);
         };
-        let completed = async {
-            if !rest.is_empty() {
-                upload.put_part(rest.into()).await?;
-            }
-            upload.complete().await.map(drop)
-        };
-        let outcome = completed.await;
+
+        let outcome = complete(&mut **upload, rest).await;
         self.abort_on_error(outcome).await?;
         Ok(self.path)
     }
 
-    /// Uploads the full parts in the buffer. If these may be the last bytes of the block, some remain
-    /// buffered for [`Self::finish`].
-    async fn upload_full_parts(&mut self, may_be_last: bool) -> object_store::Result<()> {
+    /// Uploads the full parts in the buffer.
+    async fn upload_full_parts(&mut self, position: Position) -> object_store::Result<()> {
+        let may_be_last = position == Position::MaybeEnd;
         if self.multipart.is_none() {
             if may_be_last && self.buffer.len() <= 2 * self.part_bytes {
                 return Ok(());
@@ -129,6 +140,7 @@ impl BlockUpload<'_> {
             let options = PutMultipartOptions { extensions: use_reserve(), ..Default::default() };
             self.multipart = Some(self.catalog.store.put_multipart_opts(&self.location, options).await?);
         }
+
         let Some(upload) = &mut self.multipart else { return Ok(()) };
         while self.buffer.len() > self.part_bytes || (!may_be_last && self.buffer.len() == self.part_bytes) {
             let part = self.buffer.split_to(self.part_bytes).freeze();
@@ -152,6 +164,14 @@ impl BlockUpload<'_> {
             tracing::debug!(tenant = %self.tenant, path = self.path, %error, "failed to abort an upload");
         }
     }
+}
+
+async fn complete(upload: &mut dyn MultipartUpload, last_part: Bytes) -> object_store::Result<()> {
+    if !last_part.is_empty() {
+        upload.put_part(last_part.into()).await?;
+    }
+    upload.complete().await?;
+    Ok(())
 }
 
 #[cfg(test)]

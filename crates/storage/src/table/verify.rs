@@ -10,7 +10,7 @@ use super::catalog::Catalog;
 use super::entry::BlockEntry;
 use super::error::{Error, Result};
 use crate::block::{
-    self, BlockDecoder, BlockMeta, BlockSummary, Row, ScanBuffers, select_all, verify_columns,
+    self, BlockDecoder, BlockMeta, BlockSummary, ColumnVerifier, Row, ScanBuffers, SectionEntry, select_all,
 };
 
 /// Compressed bytes read per request.
@@ -37,11 +37,19 @@ pub struct UnreadableFile {
     pub reason: String,
 }
 
-/// Moves the reason of an [`Error::Unreadable`] into the inner result, and propagates all other errors.
-pub(super) fn split_corruption<T>(result: Result<T>) -> Result<std::result::Result<T, String>> {
+/// The outcome of reading a block, for callers that carry on if it is corrupt.
+pub(super) enum Checked<T> {
+    Intact(T),
+    /// The block is missing or corrupt, for this reason.
+    Corrupt(String),
+}
+
+/// Turns an [`Error::Unreadable`] into an outcome, and propagates all other errors.
+pub(super) fn split_corruption<T>(result: Result<T>) -> Result<Checked<T>> {
     match result {
-        Err(Error::Unreadable { reason, .. }) => Ok(Err(reason)),
-        other => other.map(Ok),
+        Ok(value) => Ok(Checked::Intact(value)),
+        Err(Error::Unreadable { reason, .. }) => Ok(Checked::Corrupt(reason)),
+        Err(error) => Err(error),
     }
 }
 
@@ -69,39 +77,53 @@ impl Catalog {
         block: &BlockEntry,
         depth: VerifyDepth,
     ) -> Result<BlockMeta> {
-        let path = &block.path;
-        let summary = &block.summary;
-        let corrupt = |reason: String| Error::unreadable(tenant, path, reason);
-        let size =
-            self.file_size(tenant, path).await?.ok_or_else(|| corrupt("the file is missing".into()))?;
-        if size != block.size() {
-            return Err(corrupt(format!("invalid file size: expected {} bytes, got {size}", block.size())));
-        }
-
-        let meta = match self.open_block(tenant, block).await? {
-            Ok(meta) => meta,
-            Err(error) => return Err(self.classify_open_error(tenant, block, &error).await?),
-        };
-        let found = BlockSummary::from_footer(&meta).map_err(|e| corrupt(e.to_string()))?;
-        if let Some(property) = first_mismatch(&found, summary) {
-            return Err(corrupt(format!("the file and the Delta log disagree on {property}")));
-        }
+        self.verify_size(tenant, block).await?;
+        let meta = self.verify_footer(tenant, block).await?;
         // A block may list the pushes that its entries came from. Reading that list verifies it.
         self.read_push_list(tenant, block).await?;
+
         let readers = match depth {
             VerifyDepth::Footer => return Ok(meta),
             VerifyDepth::Checksum => None,
             VerifyDepth::Rows(readers) => Some(readers),
         };
-        match summary.crc32 {
+        match block.summary.crc32 {
             Some(expected) if expected != self.checksum(tenant, block).await? => {
-                return Err(corrupt("checksum mismatch".into()));
+                return Err(Error::unreadable(tenant, &block.path, "checksum mismatch"));
             }
             Some(_) => {}
             None => Box::pin(self.verify_sections(tenant, block, &meta)).await?,
         }
-        if readers.is_some() || summary.crc32.is_none() {
-            Box::pin(self.scan_rows(tenant, path, &meta, readers, |_, _| {})).await?;
+
+        if readers.is_some() || block.summary.crc32.is_none() {
+            Box::pin(self.scan_rows(tenant, &block.path, &meta, readers, |_, _| {})).await?;
+        }
+        Ok(meta)
+    }
+
+    async fn verify_size(&self, tenant: &TenantId, block: &BlockEntry) -> Result<()> {
+        let Some(size) = self.file_size(tenant, &block.path).await? else {
+            return Err(Error::unreadable(tenant, &block.path, "the file is missing"));
+        };
+        if size != block.size() {
+            let reason = format!("invalid file size: expected {} bytes, got {size}", block.size());
+            return Err(Error::unreadable(tenant, &block.path, reason));
+        }
+        Ok(())
+    }
+
+    /// Reads the footer, and compares it with the block's entry in the Delta log.
+    async fn verify_footer(&self, tenant: &TenantId, block: &BlockEntry) -> Result<BlockMeta> {
+        let meta = match self.open_block(tenant, block).await? {
+            Ok(meta) => meta,
+            Err(error) => return Err(self.classify_open_error(tenant, block, &error).await?),
+        };
+
+        let found =
+            BlockSummary::from_footer(&meta).map_err(|e| Error::unreadable(tenant, &block.path, e))?;
+        if let Some(property) = first_mismatch(&found, &block.summary) {
+            let reason = format!("the file and the Delta log disagree on {property}");
+            return Err(Error::unreadable(tenant, &block.path, reason));
         }
         Ok(meta)
     }
@@ -136,17 +158,16 @@ impl Catalog {
 
     /// Verifies the checksums of the sections that [`Self::open_block`] does not read.
     async fn verify_sections(&self, tenant: &TenantId, block: &BlockEntry, meta: &BlockMeta) -> Result<()> {
-        let before_tail =
-            meta.sections().iter().filter(|(.., s)| s.length > 0 && s.offset < meta.tail_offset());
-        for (name, _, section) in before_tail.collect::<Vec<_>>() {
-            if crc32fast::hash(&self.read_range(tenant, &block.path, section.byte_range()).await?)
-                != section.crc
-            {
-                return Err(Error::unreadable(
-                    tenant,
-                    &block.path,
-                    format!("checksum mismatch in section {name}"),
-                ));
+        let entries: Vec<_> = meta.sections().iter().collect();
+        for SectionEntry { name, section, .. } in entries {
+            if section.length == 0 || section.offset >= meta.tail_offset() {
+                continue;
+            }
+
+            let bytes = self.read_range(tenant, &block.path, section.byte_range()).await?;
+            if crc32fast::hash(&bytes) != section.crc {
+                let reason = format!("checksum mismatch in section {name}");
+                return Err(Error::unreadable(tenant, &block.path, reason));
             }
         }
         Ok(())
@@ -155,7 +176,7 @@ impl Catalog {
     /// Reads only the footer sections that [`Catalog::scan_rows`] needs, so that corrupt line indexes do not
     /// prevent a scan.
     pub(super) async fn open_for_scan(&self, tenant: &TenantId, path: &str, size: u64) -> Result<BlockMeta> {
-        Ok(self.read_footer(tenant, path, size, BlockMeta::parse_fetched).await?.0)
+        Ok(self.read_footer(tenant, path, size, BlockMeta::parse_fetched).await?.meta)
     }
 
     /// Visits every row, and verifies that the rows match the digest in the footer. With `readers`, also
@@ -172,23 +193,35 @@ impl Catalog {
         let corrupt = |e: block::Error| Error::unreadable(tenant, path, e);
         let mut buffers = Box::<ScanBuffers>::default();
         let mut digest = Digest::default();
+
         for (group, selection) in select_all(meta).map_err(corrupt)?.split_by_row_group(meta) {
             let columns = meta.row_group_columns(group).map_err(corrupt)?;
             let mut ranges = selection.entry_ranges(meta);
-            ranges.extend(columns.stored().filter(|_| readers.is_some()).map(|entry| entry.range.clone()));
+            if readers.is_some() {
+                ranges.extend(columns.stored().map(|entry| entry.range.clone()));
+            }
             let requests = block::coalesce(&block::sort_and_dedup(ranges), 0, READ_CHUNK_BYTES);
             let fetched = self.fetch(tenant, path, &requests).await?;
+
             let rows = meta.row_group_rows(group).len();
-            let verify = readers.map(|readers| verify_columns(columns, rows, &fetched, readers));
-            let mut verify = verify.transpose().map_err(corrupt)?;
+            let mut verifier = match readers {
+                Some(readers) => {
+                    Some(ColumnVerifier::new(columns, rows, &fetched, readers).map_err(corrupt)?)
+                }
+                None => None,
+            };
             let scanned = BlockDecoder::new(meta, &fetched, &mut buffers).for_each_row(&selection, |row| {
                 let hash = EntryHash::new(row.timestamp, row.line, row.metadata);
                 digest.add(hash);
                 visit(&row, hash);
-                verify.as_mut().map_or(Ok(()), |verify| verify(row.line, row.metadata))
+                if let Some(verifier) = &mut verifier {
+                    verifier.verify_row(row.line, row.metadata)?;
+                }
+                Ok(())
             });
             scanned.map_err(corrupt)?;
         }
+
         if digest != meta.streams().totals().digest {
             return Err(Error::unreadable(tenant, path, "the rows do not match the digest in the footer"));
         }

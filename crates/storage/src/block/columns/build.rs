@@ -119,13 +119,21 @@ struct ColumnBuilder {
     value_bytes: usize,
     /// The dictionary index of each non-null value.
     indices: Vec<u16>,
-    /// The concatenated values that follow those of `indices` and await their lookup, and their ranges.
-    pending: (Vec<u8>, Vec<Range<usize>>),
+    /// The values that follow those of `indices`.
+    pending: PendingValues,
     /// One bit per row, set if it has a value. Trailing nulls are omitted.
     validity: Vec<u64>,
     priority: Option<usize>,
     storage: Storage,
     is_abandoned: bool,
+}
+
+/// Values that await their lookup in a dictionary.
+#[derive(Default)]
+struct PendingValues {
+    /// The concatenated values.
+    bytes: Vec<u8>,
+    ranges: Vec<Range<usize>>,
 }
 
 /// A metadata name or field of the finished row group, which gets a column if it fits the budget.
@@ -248,9 +256,10 @@ impl ColumnsBuilder {
         position: u64,
         compressor: &mut Compressor,
     ) -> Result<FinishedColumns> {
-        let decode =
-            |(part, group): (&[u8], &RowGroupMeta)| RowGroupColumns::decode(part, group.line_offset());
-        let columns = self.parts.iter().zip(groups).map(decode).collect::<Result<Vec<_>>>()?;
+        let mut columns = Vec::with_capacity(groups.len());
+        for (part, group) in self.parts.iter().zip(groups) {
+            columns.push(RowGroupColumns::decode(part, group.line_offset())?);
+        }
 
         let mut exposed = ExposedColumns::new(&columns, position);
         for (group, columns) in groups.iter().zip(&columns) {
@@ -282,11 +291,11 @@ impl Candidate {
         if let Some(path) = &self.json_path {
             put_length_prefixed(out, path.as_bytes());
         }
-        for value in
-            [chunk.bytes.len(), chunk.dictionary_len, chunk.uncompressed_len, self.builder.indices.len()]
-        {
-            put_varint(out, value as u64);
-        }
+
+        put_varint(out, chunk.bytes.len() as u64);
+        put_varint(out, chunk.dictionary_len as u64);
+        put_varint(out, chunk.uncompressed_len as u64);
+        put_varint(out, self.builder.indices.len() as u64);
     }
 }
 
@@ -321,6 +330,7 @@ impl CopyBudget {
         if chunk.bytes.len() > *remaining {
             return Ok(None);
         }
+
         *remaining -= chunk.bytes.len();
         self.columns -= 1;
         Ok(Some(chunk))
@@ -368,11 +378,13 @@ impl RowGroupBuilder {
         let reader = self.reader.get_or_insert_with(options.readers.0);
         let format = reader.read(line, values);
         self.formats.push(self.rows, &[format as u8], &mut 0);
+
         for field in &reader.fields()[self.fields.len()..] {
             let priority = options.priority(&field.name);
             let is_abandoned = options.excluded.contains(&field.name);
             self.fields.push(ColumnBuilder { priority, is_abandoned, ..ColumnBuilder::default() });
         }
+
         for (field, value) in values.iter() {
             let column = &mut self.fields[field as usize];
             column.push(self.rows, value, &mut self.dictionary_bytes);
@@ -386,15 +398,21 @@ impl RowGroupBuilder {
         for builder in self.metadata.iter_mut().chain(&mut self.fields) {
             builder.intern_pending(&mut self.dictionary_bytes);
         }
+
         let mut candidates = Vec::new();
         for (builder, id) in self.metadata.into_iter().zip(0..) {
             let name = String::from_utf8_lossy(self.metadata_names.get(id)).into_owned();
             candidates.push(Candidate { source: ColumnSource::Metadata, name, json_path: None, builder });
         }
+
         let Some(reader) = self.reader else { return candidates };
-        let source = ColumnSource::Format;
-        let name = String::new();
-        candidates.push(Candidate { source, name, json_path: None, builder: self.formats });
+        candidates.push(Candidate {
+            source: ColumnSource::Format,
+            name: String::new(),
+            json_path: None,
+            builder: self.formats,
+        });
+
         for (builder, field) in self.fields.into_iter().zip(reader.fields()) {
             // A field without values is normally left out, which tells queries that it is null. It is listed
             // if it has no `json_path`, as happens once it has held an object or an array: a query that looks
@@ -416,10 +434,12 @@ impl ColumnBuilder {
         if self.is_abandoned {
             return;
         }
+
         if self.validity.len() <= row / 64 {
             self.validity.resize(row / 64 + 1, 0);
         }
         self.validity[row / 64] |= 1 << (row % 64);
+
         if self.dictionary.len() < MIN_BATCHED_VALUES {
             return self.intern(value, dictionary_bytes);
         }
@@ -430,7 +450,8 @@ impl ColumnBuilder {
             }
             return;
         }
-        let (bytes, ranges) = &mut self.pending;
+
+        let PendingValues { bytes, ranges } = &mut self.pending;
         ranges.push(bytes.len()..bytes.len() + value.len());
         bytes.extend_from_slice(value);
         if ranges.len() == PREFETCH_BATCH {
@@ -439,7 +460,7 @@ impl ColumnBuilder {
     }
 
     fn intern_pending(&mut self, dictionary_bytes: &mut usize) {
-        let (mut bytes, mut ranges) = std::mem::take(&mut self.pending);
+        let PendingValues { mut bytes, mut ranges } = std::mem::take(&mut self.pending);
         self.dictionary.prefetch(ranges.iter().map(|range| &bytes[range.clone()]));
         for range in ranges.drain(..) {
             self.intern(&bytes[range], dictionary_bytes);
@@ -447,8 +468,9 @@ impl ColumnBuilder {
                 return;
             }
         }
+
         bytes.clear();
-        self.pending = (bytes, ranges);
+        self.pending = PendingValues { bytes, ranges };
     }
 
     /// Appends the dictionary index of `value`.
@@ -509,6 +531,7 @@ impl ColumnBuilder {
             new_indices[old as usize] = dictionary.len() as u32;
             dictionary.push(value);
         }
+
         let indices: Vec<u32> = self.indices.iter().map(|old| new_indices[usize::from(*old)]).collect();
         chunk::write(&dictionary, rows, &self.validity, &indices, compressor)
     }

@@ -3,75 +3,94 @@
 //! A value column is a copy of one structured metadata name or one parsed field, so it must agree with every
 //! row.
 
-use skald_model::{
-    ColumnBatch, ColumnSource, FieldReader, FieldReaderFactory, FieldValues, LabelsRef, LineFormat,
-};
+use skald_model::{ColumnBatch, ColumnSource, FieldReader, FieldReaderFactory, FieldValues, LabelsRef};
 
 use super::{RowGroupColumns, corrupt_columns};
-use crate::block::error::Result;
+use crate::block::error::{Error, Result};
 use crate::block::fetched::FetchedBytes;
 use crate::block::page::Decompressor;
 
-/// Returns a function that compares the next row of a row group with its columns. `fetched` must contain them.
-///
-/// # Errors
-/// Fails if the columns cannot be decoded. The function fails on a mismatch.
-pub(crate) fn verify_columns<'a>(
+/// Compares the rows of a row group with its columns, in order.
+pub(crate) struct ColumnVerifier<'a> {
     columns: &'a RowGroupColumns,
-    rows: usize,
-    fetched: &FetchedBytes,
-    readers: FieldReaderFactory,
-) -> Result<impl FnMut(&[u8], LabelsRef<'_>) -> Result<()> + Send + use<'a>> {
-    let mut batch = ColumnBatch::default();
-    let mut decompressor = Decompressor::default();
-    for entry in columns.complete() {
-        batch.insert(entry.source, &entry.name, entry.read(fetched, rows, &mut decompressor)?.unpack()?);
-    }
-    let mut reader = (readers.0)();
-    let mut values = FieldValues::default();
-    let mut next_row = 0;
-    Ok(move |line: &[u8], metadata: LabelsRef<'_>| {
-        let row = next_row;
-        next_row += 1;
-        match find_mismatch(columns, &batch, row, line, metadata, &mut *reader, &mut values) {
-            Some(name) => Err(corrupt_columns(format!("{name} does not match row {row} of its row group"))),
-            None => Ok(()),
-        }
-    })
+    /// The decoded columns.
+    batch: ColumnBatch,
+    reader: Box<dyn FieldReader>,
+    values: FieldValues,
+    next_row: u32,
 }
 
-/// Returns a description of a column that differs from the row, if there is one.
-fn find_mismatch(
-    columns: &RowGroupColumns,
-    batch: &ColumnBatch,
-    row: u32,
-    line: &[u8],
-    metadata: LabelsRef<'_>,
-    reader: &mut dyn FieldReader,
-    values: &mut FieldValues,
-) -> Option<String> {
-    let format = columns.has_fields().then(|| reader.read(line, values));
-    let format_value = [format.unwrap_or(LineFormat::Unknown) as u8];
-    let fields = values
-        .iter()
-        .map(|(field, value)| (ColumnSource::Field, &*reader.fields()[field as usize].name, value));
-    let mut expected: Vec<_> = metadata
-        .iter()
-        .map(|(name, value)| (ColumnSource::Metadata, name, value.as_bytes()))
-        .chain(fields)
-        .collect();
-    expected.extend(format.map(|_| (ColumnSource::Format, "", &format_value[..])));
+/// A value that a row has according to its line or structured metadata.
+struct ExpectedValue<'a> {
+    source: ColumnSource,
+    name: &'a str,
+    value: &'a [u8],
+}
 
-    let is_unlisted = |source: ColumnSource, name: &str| {
-        columns.entry(source, name).is_none()
-            && (source != ColumnSource::Metadata || columns.lists_all_metadata)
-    };
-    let unlisted =
-        expected.iter().map(|(source, name, _)| (*source, *name)).find(|(s, n)| is_unlisted(*s, n));
-    let different = batch.columns.iter().find(|named| {
-        let value = expected.iter().find(|(source, name, _)| *source == named.source && *name == named.name);
-        value.map(|(.., value)| *value) != named.column.get(row)
-    });
-    let (source, name) = unlisted.or(different.map(|named| (named.source, named.name.as_str())))?;
-    Some(format!("{source:?} column {name:?}"))
+impl<'a> ColumnVerifier<'a> {
+    /// Decodes the columns of a row group with `rows` rows. `fetched` must contain them.
+    pub(crate) fn new(
+        columns: &'a RowGroupColumns,
+        rows: usize,
+        fetched: &FetchedBytes,
+        readers: FieldReaderFactory,
+    ) -> Result<Self> {
+        let mut batch = ColumnBatch::default();
+        let mut decompressor = Decompressor::default();
+        for entry in columns.complete() {
+            let column = entry.read(fetched, rows, &mut decompressor)?.unpack()?;
+            batch.insert(entry.source, &entry.name, column);
+        }
+
+        Ok(Self { columns, batch, reader: (readers.0)(), values: FieldValues::default(), next_row: 0 })
+    }
+
+    /// Fails if the next row differs from the columns.
+    pub(crate) fn verify_row(&mut self, line: &[u8], metadata: LabelsRef<'_>) -> Result<()> {
+        let row = self.next_row;
+        self.next_row += 1;
+
+        let format = self.columns.has_fields().then(|| [self.reader.read(line, &mut self.values) as u8]);
+        let mut expected = Vec::new();
+        for (name, value) in metadata.iter() {
+            expected.push(ExpectedValue { source: ColumnSource::Metadata, name, value: value.as_bytes() });
+        }
+        for (field, value) in self.values.iter() {
+            let name = &self.reader.fields()[field as usize].name;
+            expected.push(ExpectedValue { source: ColumnSource::Field, name, value });
+        }
+        if let Some(value) = &format {
+            expected.push(ExpectedValue { source: ColumnSource::Format, name: "", value });
+        }
+
+        self.check_listed(&expected, row)?;
+        self.check_values(&expected, row)
+    }
+
+    /// Checks that the column directory has every name that it claims to list.
+    fn check_listed(&self, expected: &[ExpectedValue<'_>], row: u32) -> Result<()> {
+        for &ExpectedValue { source, name, .. } in expected {
+            let must_be_listed = source != ColumnSource::Metadata || self.columns.lists_all_metadata;
+            if must_be_listed && self.columns.entry(source, name).is_none() {
+                return Err(mismatch(source, name, row));
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks that each column has the expected value, or a null if there is none.
+    fn check_values(&self, expected: &[ExpectedValue<'_>], row: u32) -> Result<()> {
+        for named in &self.batch.columns {
+            let found =
+                expected.iter().find(|value| value.source == named.source && value.name == named.name);
+            if found.map(|found| found.value) != named.column.get(row) {
+                return Err(mismatch(named.source, &named.name, row));
+            }
+        }
+        Ok(())
+    }
+}
+
+fn mismatch(source: ColumnSource, name: &str, row: u32) -> Error {
+    corrupt_columns(format!("{source:?} column {name:?} does not match row {row} of its row group"))
 }

@@ -15,7 +15,7 @@ use super::corrupt_columns;
 use crate::block::error::{Error, Result};
 use crate::block::format::Encoding;
 use crate::block::hybrid::{self, Run};
-use crate::block::page::{self, Compressor, Decompressor, Tuning};
+use crate::block::page::{self, Compressor, Decompressor, PageType, Tuning};
 
 /// A dictionary is compressed as [`Tuning::SORTED_VALUES`] from this many values of at most this average size.
 const MIN_TUNED_VALUES: usize = 1024;
@@ -51,7 +51,8 @@ pub(super) fn write(
     let zstd =
         if has_many_short_values { &mut Compressor::tuned(Tuning::SORTED_VALUES)? } else { &mut *compressor };
     let mut bytes = Vec::new();
-    let dictionary_size = write_page(&mut bytes, true, Encoding::Plain, dictionary.len(), &raw, zstd)?;
+    let dictionary_size =
+        write_page(&mut bytes, PageType::Dictionary, Encoding::Plain, dictionary.len(), &raw, zstd)?;
     let dictionary_len = bytes.len();
 
     raw.clear();
@@ -62,12 +63,14 @@ pub(super) fn write(
             hybrid::encode_bitmap(validity, rows, out)
         }
     });
+
     // zstd's entropy coder works on bytes, so it compresses narrow indices only if they do not straddle two.
     let width = hybrid::bit_width(dictionary.len().saturating_sub(1) as u32);
     let width = if width < 8 { width.next_power_of_two() } else { width };
     raw.push(width as u8);
     hybrid::encode(indices, width, &mut raw);
-    let data_size = write_page(&mut bytes, false, Encoding::RleDictionary, rows, &raw, compressor)?;
+
+    let data_size = write_page(&mut bytes, PageType::Data, Encoding::RleDictionary, rows, &raw, compressor)?;
     Ok(EncodedChunk { bytes, dictionary_len, uncompressed_len: dictionary_size + data_size })
 }
 
@@ -84,21 +87,21 @@ pub(super) fn write_constant(
     let mut raw = Vec::new();
     hybrid::put_levels(&mut raw, |out| hybrid::encode_run(0, rows, 1, out));
     let mut bytes = Vec::new();
-    let uncompressed_len = write_page(&mut bytes, false, Encoding::Plain, rows, &raw, compressor)?;
+    let uncompressed_len = write_page(&mut bytes, PageType::Data, Encoding::Plain, rows, &raw, compressor)?;
     Ok(EncodedChunk { bytes, dictionary_len: 0, uncompressed_len })
 }
 
 /// Compresses and appends a page. Returns its uncompressed size, including the header.
 fn write_page(
     out: &mut Vec<u8>,
-    is_dictionary: bool,
+    page_type: PageType,
     encoding: Encoding,
     num_values: usize,
     raw: &[u8],
     compressor: &mut Compressor,
 ) -> Result<usize> {
     let compressed = compressor.compress(raw)?;
-    let size = page::write(out, is_dictionary, encoding, num_values, raw.len(), compressed);
+    let size = page::write(out, page_type, encoding, num_values, raw.len(), compressed);
     Ok(size - compressed.len() + raw.len())
 }
 
@@ -136,8 +139,9 @@ impl PackedColumn {
     }
 
     fn parse(dictionary: DictionaryColumn, data: Vec<u8>, rows: usize) -> Option<Self> {
-        let levels_end = 4 + u32::from_le_bytes(*data.first_chunk()?) as usize;
-        let levels = Run::parse(data.get(..levels_end)?, 4, 1, rows)?;
+        let levels_start = size_of::<u32>();
+        let levels_end = levels_start + u32::from_le_bytes(*data.first_chunk()?) as usize;
+        let levels = Run::parse(data.get(..levels_end)?, levels_start, 1, rows)?;
 
         let mut ranks = Vec::new();
         let mut value_count = 0;

@@ -101,7 +101,7 @@ impl ExposedColumns {
         self.constant_chunks.extend_from_slice(&chunk.bytes);
 
         Ok(ValueChunk {
-            dictionary_offset: value.and(Some(offset)),
+            dictionary_offset: value.is_some().then_some(offset),
             data_page_offset: offset + chunk.dictionary_len as u64,
             compressed_size: chunk.bytes.len() as u64,
             uncompressed_size: chunk.uncompressed_len as u64,
@@ -127,11 +127,13 @@ fn select_exposed_fields(groups: &[RowGroupColumns]) -> Vec<&str> {
     for entry in groups.iter().flat_map(RowGroupColumns::stored).filter(|e| e.source == ColumnSource::Field) {
         *rows.entry(&entry.name).or_default() += entry.non_null_count;
     }
+
     let mut names: Vec<(&str, u64)> = rows.into_iter().collect();
     names.sort_by_key(|(_, rows)| Reverse(*rows));
     let mut seen = BTreeSet::new();
     names.retain(|(name, _)| seen.insert(name.to_lowercase()));
     names.truncate(MAX_EXPOSED_FIELDS);
+
     names.sort_unstable();
     names.into_iter().map(|(name, _)| name).collect()
 }

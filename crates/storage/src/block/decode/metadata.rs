@@ -71,7 +71,7 @@ impl MetadataReader {
         self.packed.clear();
         for slot in &group.slots {
             let Some(value) = slot.values.get((row - group.rows.start) as usize)? else { continue };
-            while !pairs.is_empty() && self.map.key(pairs.start).iter().lt(slot.name.as_bytes()) {
+            while !pairs.is_empty() && self.map.keys.get(pairs.start).iter().lt(slot.name.as_bytes()) {
                 self.map.pack(pairs.start, &mut self.packed);
                 pairs.start += 1;
             }
@@ -100,10 +100,11 @@ impl MetadataReader {
                 *found |= slot.values.get((row - group.rows.start) as usize)? == Some(value);
             }
         }
+
         if group.uses_map {
             for (found, row) in found.iter_mut().zip(rows) {
                 let mut pairs = self.map.pairs(meta, fetched, row, decompressor)?;
-                *found |= pairs.any(|pair| self.map.value(pair) == value);
+                *found |= pairs.any(|pair| self.map.values.get(pair) == value);
             }
         }
         Ok(found)
@@ -158,14 +159,21 @@ struct MapPage {
     rows: Range<u32>,
     /// The index of each row's first pair, followed by the number of pairs.
     first_pairs: Vec<u32>,
-    /// The decompressed key page and value page.
-    buffers: [Vec<u8>; 2],
-    /// The repetition levels and the definition levels, which are the same in both pages.
-    levels: [Vec<u32>; 2],
-    /// The lengths of the keys or values that were decoded last.
+    keys: StringPage,
+    values: StringPage,
+    /// The levels are the same in both pages, so only those of the keys are decoded.
+    repetition_levels: Vec<u32>,
+    definition_levels: Vec<u32>,
+    /// Scratch space for the lengths of the keys or the values.
     lengths: Vec<i64>,
-    /// The offset of each key and each value in its buffer, followed by the buffer's length.
-    offsets: [Vec<u32>; 2],
+}
+
+/// A decompressed page of keys or values.
+#[derive(Default)]
+struct StringPage {
+    buffer: Vec<u8>,
+    /// The offset of each string in the buffer, followed by the buffer's length.
+    offsets: Vec<u32>,
 }
 
 impl MapPage {
@@ -190,20 +198,7 @@ impl MapPage {
     }
 
     fn pack(&self, pair: usize, out: &mut Vec<u8>) {
-        pack_pair_bytes(out, self.key(pair), self.value(pair));
-    }
-
-    fn key(&self, pair: usize) -> &[u8] {
-        self.string(0, pair)
-    }
-
-    fn value(&self, pair: usize) -> &[u8] {
-        self.string(1, pair)
-    }
-
-    fn string(&self, column: usize, pair: usize) -> &[u8] {
-        let offsets = &self.offsets[column];
-        &self.buffers[column][offsets[pair] as usize..offsets[pair + 1] as usize]
+        pack_pair_bytes(out, self.keys.get(pair), self.values.get(pair));
     }
 
     fn load(
@@ -216,59 +211,100 @@ impl MapPage {
         let page = meta.pages.metadata_key.page_for_row(row);
         self.is_loaded = false;
         self.rows = meta.pages.metadata_key.rows(page);
-        for (column, pages) in [&meta.pages.metadata_key, &meta.pages.metadata_value].into_iter().enumerate()
-        {
-            let data_offset = self.decode_page(column, fetched.get(pages.byte_range(page))?, decompressor)?;
-            prefix_sums(&self.lengths, data_offset as u32, &mut self.offsets[column]);
-        }
+
+        let key_page = fetched.get(meta.pages.metadata_key.byte_range(page))?;
+        let pair_count = self.decode_keys(key_page, decompressor)?;
+        let value_page = fetched.get(meta.pages.metadata_value.byte_range(page))?;
+        self.decode_values(value_page, pair_count, decompressor)?;
+
         self.locate_rows()?;
         self.is_loaded = true;
         Ok(())
     }
 
-    /// Decodes the levels and lengths of a key page (`column` 0), or the lengths of its value page (`column` 1).
-    /// Returns the offset of the string data in that column's buffer.
-    fn decode_page(&mut self, column: usize, page: &[u8], decompressor: &mut Decompressor) -> Result<usize> {
-        let header = decompressor.read_page(page, &mut self.buffers[column])?;
+    /// Decodes the levels and the keys. Returns the number of pairs.
+    fn decode_keys(&mut self, page: &[u8], decompressor: &mut Decompressor) -> Result<usize> {
+        let header = decompressor.read_page(page, &mut self.keys.buffer)?;
         check_header(&header, Encoding::DeltaLengthByteArray, None)?;
-        let buffer = &self.buffers[column];
+
         let mut offset = 0;
-        for level in &mut self.levels {
-            let len = buffer.get(offset..offset + 4).ok_or_else(|| corrupt("metadata page", "truncated"))?;
-            let len = u32::from_le_bytes(len.try_into().expect("four bytes")) as usize;
-            let runs = buffer.get(offset + 4..(offset + 4).saturating_add(len));
-            let runs = runs.ok_or_else(|| corrupt("metadata page", "truncated"))?;
-            if column == 0 {
-                level.clear();
-                hybrid::decode(runs, 1, header.num_values, level)?;
-            }
-            offset += 4 + len;
+        for levels in [&mut self.repetition_levels, &mut self.definition_levels] {
+            let runs = self.keys.locate_levels(offset)?;
+            offset = runs.end;
+            levels.clear();
+            hybrid::decode(&self.keys.buffer[runs], 1, header.num_values, levels)?;
         }
 
-        let num_entries = self.levels[1].iter().filter(|l| **l == 1).count();
-        let lengths = &mut self.lengths;
-        lengths.clear();
-        let data_offset = offset + delta::decode(&buffer[offset..], num_entries, lengths)?;
-        let total: i64 = lengths.iter().fold(0, |sum, l| sum.saturating_add(*l));
-        let has_negative = lengths.iter().any(|l| *l < 0);
-        if lengths.len() != num_entries || has_negative || data_offset as i64 + total != buffer.len() as i64 {
-            return Err(corrupt("metadata page", "string lengths do not match the page size"));
-        }
-        Ok(data_offset)
+        let pair_count = self.definition_levels.iter().filter(|level| **level == 1).count();
+        self.keys.locate_strings(offset, pair_count, &mut self.lengths)?;
+        Ok(pair_count)
+    }
+
+    fn decode_values(
+        &mut self,
+        page: &[u8],
+        pair_count: usize,
+        decompressor: &mut Decompressor,
+    ) -> Result<()> {
+        let header = decompressor.read_page(page, &mut self.values.buffer)?;
+        check_header(&header, Encoding::DeltaLengthByteArray, None)?;
+
+        let repetition = self.values.locate_levels(0)?;
+        let definition = self.values.locate_levels(repetition.end)?;
+        self.values.locate_strings(definition.end, pair_count, &mut self.lengths)
     }
 
     /// Finds each row's pairs. Repetition level 0 starts a row, and definition level 1 marks a pair.
     fn locate_rows(&mut self) -> Result<()> {
         self.first_pairs.clear();
         let mut pairs = 0;
-        for (repetition, definition) in self.levels[0].iter().zip(&self.levels[1]) {
-            self.first_pairs.extend((*repetition == 0).then_some(pairs));
-            pairs += u32::from(*definition == 1);
+        for (repetition, definition) in self.repetition_levels.iter().zip(&self.definition_levels) {
+            if *repetition == 0 {
+                self.first_pairs.push(pairs);
+            }
+            if *definition == 1 {
+                pairs += 1;
+            }
         }
         self.first_pairs.push(pairs);
+
         if self.first_pairs.len() != self.rows.len() + 1 {
             return Err(corrupt("metadata page", "row count does not match the page index"));
         }
+        Ok(())
+    }
+}
+
+impl StringPage {
+    #[inline]
+    fn get(&self, index: usize) -> &[u8] {
+        &self.buffer[self.offsets[index] as usize..self.offsets[index + 1] as usize]
+    }
+
+    /// Returns the byte range of the encoded levels whose length prefix is at `offset`.
+    fn locate_levels(&self, offset: usize) -> Result<Range<usize>> {
+        let prefix =
+            self.buffer[offset..].first_chunk().ok_or_else(|| corrupt("metadata page", "truncated"))?;
+        let start = offset + size_of::<u32>();
+        let end = start.saturating_add(u32::from_le_bytes(*prefix) as usize);
+        if end > self.buffer.len() {
+            return Err(corrupt("metadata page", "truncated"));
+        }
+        Ok(start..end)
+    }
+
+    /// Fills `offsets` from the `count` lengths that are encoded at `offset`.
+    fn locate_strings(&mut self, offset: usize, count: usize, lengths: &mut Vec<i64>) -> Result<()> {
+        lengths.clear();
+        let data_offset = offset + delta::decode(&self.buffer[offset..], count, lengths)?;
+
+        let total = lengths.iter().copied().fold(0, i64::saturating_add);
+        let has_negative = lengths.iter().any(|length| *length < 0);
+        if lengths.len() != count || has_negative || data_offset as i64 + total != self.buffer.len() as i64 {
+            return Err(corrupt("metadata page", "string lengths do not match the page size"));
+        }
+
+        prefix_sums(lengths, data_offset as u32, &mut self.offsets);
         Ok(())
     }
 }

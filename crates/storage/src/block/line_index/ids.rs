@@ -77,6 +77,7 @@ const SLICE_ENTRY_LEN: usize = 8;
 const MAX_WINDOW_PAGES: usize = 4096;
 /// The number of distinct postings that a slice can represent.
 const SLICE_CAPACITY: u32 = 32_768;
+const MAX_RICE_BITS: u32 = 16;
 
 /// Longer tokens are long. Trace IDs, the most frequent IDs, have this length.
 const MAX_SHORT_TOKEN_LEN: usize = 32;
@@ -115,6 +116,19 @@ struct Window {
     slices: Range<u64>,
 }
 
+/// The position of a bucket in its window.
+struct BucketPosition {
+    slice: usize,
+    /// The index within the slice.
+    bucket: u32,
+}
+
+/// The byte range of a slice in the file, and its checksum.
+struct SliceLocation {
+    range: Range<u64>,
+    crc: u32,
+}
+
 /// An ID-like token of a search string, with the hashes of its anchors.
 struct IdToken {
     len: usize,
@@ -141,6 +155,29 @@ impl IdToken {
         if flags.iter().any(|flags| flags & HAS_LONG_TOKENS != 0) { &self.sampled } else { &[] }
     }
 
+    /// Returns the texts that may contain the token, given the `flags` of each, and those that may have its
+    /// anchors. `sampled` is `None` if no sampled anchor was looked up.
+    fn candidates(
+        &self,
+        flags: &[u8],
+        first: &PageSet,
+        last: &PageSet,
+        sampled: Option<&PageSet>,
+    ) -> PageSet {
+        let mut candidates = PageSet::default();
+        for (index, flags) in flags.iter().enumerate() {
+            let found = FoundAnchors {
+                first: first.contains(index),
+                last: last.contains(index),
+                sampled: sampled.is_none_or(|sampled| sampled.contains(index)),
+            };
+            if self.may_occur(*flags, found) {
+                candidates.insert(index);
+            }
+        }
+        candidates
+    }
+
     /// Returns `true` if text with these `flags` may contain the token, by the cases in the module documentation.
     fn may_occur(&self, flags: u8, found: FoundAnchors) -> bool {
         let max_short_len = usize::from(flags & LENGTH_MASK);
@@ -156,14 +193,16 @@ fn id_tokens(literal: &Literal, sampling: Sampling) -> Vec<IdToken> {
     let text = &literal.text[..];
     let is_whole = literal.kind == LiteralKind::Value;
     let mut masks = PageMasks::default();
-    let mut tokens = Vec::new();
     masks.fill(text, &[]);
+
+    let mut tokens = Vec::new();
     masks.for_each_id(|start, end| {
         let is_start = is_whole || start > 0;
         let is_end = is_whole || end < text.len();
         let mut sampled = Vec::new();
         sampling.add_anchors(&text[start..end], &mut sampled);
         sampled.truncate(if is_start && is_end { 0 } else { MAX_SAMPLED_ANCHORS });
+
         tokens.push(IdToken {
             len: end - start,
             first: anchor_hash(load_u64_le(text, start)),
@@ -173,8 +212,14 @@ fn id_tokens(literal: &Literal, sampling: Sampling) -> Vec<IdToken> {
             is_end,
         });
     });
+
     tokens.truncate(MAX_TOKENS);
     tokens
+}
+
+/// Returns the positions of the `flags` that mark JSON escapes.
+fn with_escapes(flags: &[u8]) -> PageSet {
+    (0..flags.len()).filter(|index| flags[*index] & HAS_ESCAPES != 0).collect()
 }
 
 /// Lowercases eight ASCII letters or digits. Setting bit 5 leaves digits unchanged.
@@ -194,69 +239,54 @@ fn anchor_hash(anchor: u64) -> u64 {
 
 impl IdFilter {
     fn open(header: Bytes, data_offset: u64) -> Result<Self> {
-        let malformed = || corrupt("ids", "malformed header");
-        let read_u32 = |offset: usize| read_u32(&header, offset).map(|n| n as usize).ok_or_else(malformed);
-        let pages = read_u32(0)?;
-        let count = read_u32(4)?;
-        let flags_offset = HEADER_PREFIX_LEN + count * WINDOW_ENTRY_LEN;
+        Self::parse(header, data_offset).ok_or_else(|| corrupt("ids", "malformed header"))
+    }
+
+    fn parse(header: Bytes, data_offset: u64) -> Option<Self> {
+        let pages = read_u32(&header, 0)? as usize;
+        let window_count = read_u32(&header, 4)? as usize;
+        let flags_offset = HEADER_PREFIX_LEN + window_count * WINDOW_ENTRY_LEN;
+
         let mut first_page = 0;
         let mut slice_entries_offset = flags_offset + pages;
         let mut slices_offset = data_offset;
         let mut windows = Vec::new();
-        for offset in (HEADER_PREFIX_LEN..flags_offset).step_by(WINDOW_ENTRY_LEN) {
-            let pages = read_u32(offset)?;
-            let buckets = read_u32(offset + 4)? as u32;
-            let rice_bits = read_u32(offset + 8)? as u32;
-            let bytes = read_u32(offset + 12)? as u64;
-            if pages == 0 || pages > MAX_WINDOW_PAGES || buckets == 0 || rice_bits > 16 {
-                return Err(malformed());
-            }
-            let slices = slices_offset..slices_offset.saturating_add(bytes);
-            let window = Window {
-                pages: first_page..first_page + pages,
-                buckets,
-                rice_bits,
-                slice_entries_offset,
-                slices,
-            };
-            (first_page, slices_offset) = (window.pages.end, window.slices.end);
+        for entry in header.get(HEADER_PREFIX_LEN..flags_offset)?.chunks_exact(WINDOW_ENTRY_LEN) {
+            let window = Window::parse(entry, first_page, slice_entries_offset, slices_offset)?;
+            first_page = window.pages.end;
             slice_entries_offset += window.slice_count() * SLICE_ENTRY_LEN;
+            slices_offset = window.slices.end;
             windows.push(window);
         }
+
         if first_page != pages || slice_entries_offset != header.len() {
-            return Err(malformed());
+            return None;
         }
-        Ok(Self { page_flags: header.slice(flags_offset..flags_offset + pages), header, windows })
+        Some(Self { page_flags: header.slice(flags_offset..flags_offset + pages), header, windows })
     }
 
     /// Returns the pages that may contain `token`.
     fn pages_with_token(&self, token: &IdToken, data: &FetchedBytes) -> PageSet {
-        let [first, last] = [token.first, token.last].map(|anchor| self.pages_with_anchor(anchor, data));
+        let first = self.pages_with_anchor(token.first, data);
+        let last = self.pages_with_anchor(token.last, data);
+        let samples = token.needed_samples(&self.page_flags);
         let sampled =
-            token.needed_samples(&self.page_flags).iter().map(|anchor| self.pages_with_anchor(*anchor, data));
-        let sampled = sampled.reduce(BitAnd::bitand);
-        let may_contain = |page: &usize| {
-            let anchors = FoundAnchors {
-                first: first.contains(*page),
-                last: last.contains(*page),
-                sampled: sampled.as_ref().is_none_or(|pages| pages.contains(*page)),
-            };
-            token.may_occur(self.page_flags[*page], anchors)
-        };
-        (0..self.pages()).filter(may_contain).collect()
+            samples.iter().map(|anchor| self.pages_with_anchor(*anchor, data)).reduce(BitAnd::bitand);
+        token.candidates(&self.page_flags, &first, &last, sampled.as_ref())
     }
 
     /// Returns the pages that may contain the anchor with this hash.
     fn pages_with_anchor(&self, hash: u64, data: &FetchedBytes) -> PageSet {
         let mut found = PageSet::default();
         for window in &self.windows {
-            let (slice, bucket) = window.locate_anchor(hash);
+            let BucketPosition { slice, bucket } = window.locate_anchor(hash);
             let pages = window.pages.len() as u32;
             let postings = bucket * pages..(bucket + 1) * pages;
             let Some(slice) = self.slice(window, slice, data) else {
-                window.pages.clone().for_each(|page| found.insert(page));
+                found.extend(window.pages.clone());
                 continue;
             };
+
             for_each_posting(slice, window.rice_bits, |posting| {
                 if postings.contains(&posting) {
                     found.insert(window.pages.start + (posting - postings.start) as usize);
@@ -269,18 +299,21 @@ impl IdFilter {
 
     /// Returns a slice, or `None` if it was not fetched or is corrupt.
     fn slice<'d>(&self, window: &Window, index: usize, data: &'d FetchedBytes) -> Option<&'d [u8]> {
-        let (range, crc) = self.slice_range(window, index)?;
+        let SliceLocation { range, crc } = self.locate_slice(window, index)?;
         let slice = if range.is_empty() { &[] } else { data.get(range).ok()? };
         (crc32fast::hash(slice) == crc).then_some(slice)
     }
 
-    /// Returns the byte range of a slice and its checksum.
-    fn slice_range(&self, window: &Window, index: usize) -> Option<(Range<u64>, u32)> {
+    fn locate_slice(&self, window: &Window, index: usize) -> Option<SliceLocation> {
         let entry = window.slice_entries_offset + index * SLICE_ENTRY_LEN;
-        let start = if index == 0 { 0 } else { read_u32(&self.header, entry - SLICE_ENTRY_LEN)? };
-        let [start, end] =
-            [start, read_u32(&self.header, entry)?].map(|n| window.slices.start.saturating_add(n.into()));
-        (start <= end && end <= window.slices.end).then_some((start..end, read_u32(&self.header, entry + 4)?))
+        let relative_start = if index == 0 { 0 } else { read_u32(&self.header, entry - SLICE_ENTRY_LEN)? };
+        let relative_end = read_u32(&self.header, entry)?;
+        let crc = read_u32(&self.header, entry + 4)?;
+
+        let start = window.slices.start.saturating_add(relative_start.into());
+        let end = window.slices.start.saturating_add(relative_end.into());
+        let is_valid = start <= end && end <= window.slices.end;
+        is_valid.then_some(SliceLocation { range: start..end, crc })
     }
 }
 
@@ -293,9 +326,11 @@ impl PageIndex for IdFilter {
         let mut ranges = Vec::new();
         for token in id_tokens(literal, Sampling::ByHash) {
             for anchor in [token.first, token.last].iter().chain(token.needed_samples(&self.page_flags)) {
-                let slices =
-                    self.windows.iter().filter_map(|w| self.slice_range(w, w.locate_anchor(*anchor).0));
-                ranges.extend(slices.map(|(range, _)| range));
+                for window in &self.windows {
+                    if let Some(slice) = self.locate_slice(window, window.locate_anchor(*anchor).slice) {
+                        ranges.push(slice.range);
+                    }
+                }
             }
         }
         ranges
@@ -305,9 +340,7 @@ impl PageIndex for IdFilter {
         let sets =
             id_tokens(literal, Sampling::ByHash).into_iter().map(|token| self.pages_with_token(&token, data));
         let found = sets.reduce(BitAnd::bitand).unwrap_or_else(|| (0..self.pages()).collect());
-        let may_be_escaped =
-            |page: &usize| literal.kind == LiteralKind::Value && self.page_flags[*page] & HAS_ESCAPES != 0;
-        found | (0..self.pages()).filter(may_be_escaped).collect()
+        if literal.kind == LiteralKind::Value { found | with_escapes(&self.page_flags) } else { found }
     }
 
     fn memory_bytes(&self) -> usize {
@@ -320,15 +353,39 @@ fn read_u32(bytes: &[u8], offset: usize) -> Option<u32> {
 }
 
 impl Window {
+    /// Parses a window's entry in the header. The other arguments tell where the previous window ends.
+    fn parse(
+        entry: &[u8],
+        first_page: usize,
+        slice_entries_offset: usize,
+        slices_offset: u64,
+    ) -> Option<Self> {
+        let pages = read_u32(entry, 0)? as usize;
+        let buckets = read_u32(entry, 4)?;
+        let rice_bits = read_u32(entry, 8)?;
+        let slice_bytes = read_u32(entry, 12)?;
+        if pages == 0 || pages > MAX_WINDOW_PAGES || buckets == 0 || rice_bits > MAX_RICE_BITS {
+            return None;
+        }
+
+        Some(Self {
+            pages: first_page..first_page + pages,
+            buckets,
+            rice_bits,
+            slice_entries_offset,
+            slices: slices_offset..slices_offset.saturating_add(slice_bytes.into()),
+        })
+    }
+
     fn slice_count(&self) -> usize {
         self.buckets.div_ceil(buckets_per_slice(self.pages.len())) as usize
     }
 
-    /// Returns the index of the slice that holds an anchor's bucket, and the bucket's index within it.
-    fn locate_anchor(&self, hash: u64) -> (usize, u32) {
+    /// Locates the bucket of the anchor with this hash.
+    fn locate_anchor(&self, hash: u64) -> BucketPosition {
         let bucket = bucket_index(bucket_key(hash), self.buckets);
         let per_slice = buckets_per_slice(self.pages.len());
-        ((bucket / per_slice) as usize, bucket % per_slice)
+        BucketPosition { slice: (bucket / per_slice) as usize, bucket: bucket % per_slice }
     }
 }
 
@@ -350,43 +407,65 @@ fn bucket_index(key: u32, buckets: u32) -> u32 {
 
 /// Decodes a Golomb-Rice coded slice, visiting postings in ascending order until `visit` returns `false`.
 fn for_each_posting(slice: &[u8], rice_bits: u32, mut visit: impl FnMut(u32) -> bool) {
-    let mut rest = slice;
-    let mut word = 0u64;
-    let mut filled = 0;
-    let mut refill = |word: &mut u64, filled: &mut u32| {
-        while *filled <= 56
-            && let Some((byte, after)) = rest.split_first()
-        {
-            *word |= u64::from(*byte) << *filled;
-            *filled += 8;
-            rest = after;
-        }
-    };
+    let mut reader = BitReader { rest: slice, word: 0, filled: 0 };
     let mut next = 0u32;
-    loop {
-        let mut quotient = 0;
-        refill(&mut word, &mut filled);
-        while word == 0 {
-            // Trailing zeros pad the last byte of the slice.
-            if filled == 0 {
-                return;
-            }
-            quotient += filled;
-            filled = 0;
-            refill(&mut word, &mut filled);
-        }
-        let zeros = word.trailing_zeros();
-        quotient += zeros;
-        word = word >> zeros >> 1;
-        filled -= zeros + 1;
-        refill(&mut word, &mut filled);
-        let remainder = word & ((1 << rice_bits) - 1);
-        word >>= rice_bits;
-        filled = filled.saturating_sub(rice_bits);
-        let posting = next.saturating_add(quotient << rice_bits | remainder as u32);
+    while let Some(quotient) = reader.read_unary() {
+        let remainder = reader.read_bits(rice_bits);
+        let posting = next.saturating_add(quotient << rice_bits | remainder);
         if !visit(posting) {
             return;
         }
         next = posting.saturating_add(1);
+    }
+}
+
+/// Reads bits LSB first.
+struct BitReader<'a> {
+    rest: &'a [u8],
+    word: u64,
+    /// The number of unread bits in `word`.
+    filled: u32,
+}
+
+impl BitReader<'_> {
+    /// Counts the zeros before the next one. Returns `None` if only the padding of the last byte is left.
+    #[inline]
+    fn read_unary(&mut self) -> Option<u32> {
+        let mut skipped = 0;
+        self.refill();
+        while self.word == 0 {
+            if self.filled == 0 {
+                return None;
+            }
+            skipped += self.filled;
+            self.filled = 0;
+            self.refill();
+        }
+
+        let zeros = self.word.trailing_zeros();
+        self.word = self.word >> zeros >> 1;
+        self.filled -= zeros + 1;
+        Some(skipped + zeros)
+    }
+
+    /// Reads `count` bits. Those past the end are zero.
+    #[inline]
+    fn read_bits(&mut self, count: u32) -> u32 {
+        self.refill();
+        let bits = self.word & ((1 << count) - 1);
+        self.word >>= count;
+        self.filled = self.filled.saturating_sub(count);
+        bits as u32
+    }
+
+    #[inline]
+    fn refill(&mut self) {
+        while self.filled <= u64::BITS - u8::BITS
+            && let Some((byte, after)) = self.rest.split_first()
+        {
+            self.word |= u64::from(*byte) << self.filled;
+            self.filled += u8::BITS;
+            self.rest = after;
+        }
     }
 }

@@ -1,8 +1,9 @@
 //! Line index lookup keys, extracted once per query and evaluated against each block.
 
 use std::convert::Infallible;
-use std::ops::{BitAnd, BitOr};
+use std::ops::BitAnd;
 
+use skald_model::line_filter::RequiredLiteral;
 use skald_model::{LinePredicate, RequiredValue};
 
 use super::{IndexKind, LINE_INDEXES, LoadedIndex, PageSet, ids};
@@ -35,15 +36,25 @@ pub(super) enum LiteralKind {
     Anywhere,
 }
 
+impl Literal {
+    /// Returns `true` if some index can look up the literal.
+    fn is_indexed(&self) -> bool {
+        LINE_INDEXES.iter().any(|kind| (kind.can_prune)(self))
+    }
+}
+
+impl From<RequiredLiteral<'_>> for Literal {
+    fn from(required: RequiredLiteral<'_>) -> Self {
+        let kind = if required.folded { LiteralKind::FoldedSubstring } else { LiteralKind::Substring };
+        Self { text: required.text.into(), kind }
+    }
+}
+
 impl LineIndexKeys {
     /// Extracts the keys of `predicate`.
     pub fn new(predicate: &LinePredicate) -> Self {
-        let to_literal = |required: skald_model::line_filter::RequiredLiteral<'_>| Literal {
-            text: required.text.into(),
-            kind: if required.folded { LiteralKind::FoldedSubstring } else { LiteralKind::Substring },
-        };
         let clauses = predicate.required_literals().into_iter();
-        Self::from_clauses(clauses.map(|clause| clause.into_iter().map(to_literal).collect()).collect())
+        Self::from_clauses(clauses.map(|clause| clause.into_iter().map(Literal::from).collect()).collect())
     }
 
     /// Extracts the keys of a required value.
@@ -54,8 +65,7 @@ impl LineIndexKeys {
 
     fn from_clauses(mut clauses: Vec<Vec<Literal>>) -> Self {
         // A literal that no index knows may occur in any page, so its clause cannot prune.
-        let is_indexed = |literal: &Literal| LINE_INDEXES.iter().any(|kind| (kind.can_prune)(literal));
-        clauses.retain(|clause| !clause.is_empty() && clause.iter().all(is_indexed));
+        clauses.retain(|clause| !clause.is_empty() && clause.iter().all(Literal::is_indexed));
         Self { clauses }
     }
 
@@ -108,7 +118,10 @@ impl PageProbe {
         for (literal, pages) in keys.literals().zip(self.clauses.iter_mut().flatten()) {
             if (kind.can_prune)(literal) {
                 let found = lookup(literal)?;
-                *pages = pages.take().into_iter().chain([found]).reduce(BitAnd::bitand);
+                *pages = match pages.take() {
+                    Some(previous) => Some(previous & found),
+                    None => Some(found),
+                };
             }
         }
         Ok(())
@@ -116,9 +129,16 @@ impl PageProbe {
 
     /// Returns the candidate pages, or `None` if all pages are candidates.
     pub fn pages(&self) -> Option<PageSet> {
-        let union = |clause: &Vec<Option<PageSet>>| {
-            clause.iter().cloned().collect::<Option<Vec<_>>>()?.into_iter().reduce(BitOr::bitor)
-        };
-        self.clauses.iter().filter_map(union).reduce(BitAnd::bitand)
+        self.clauses.iter().filter_map(|clause| clause_pages(clause)).reduce(BitAnd::bitand)
     }
+}
+
+/// Returns the pages that may have any literal of a clause, or `None` if one of them may be anywhere.
+fn clause_pages(literals: &[Option<PageSet>]) -> Option<PageSet> {
+    let (first, rest) = literals.split_first()?;
+    let mut union = first.clone()?;
+    for pages in rest {
+        union = union | pages.clone()?;
+    }
+    Some(union)
 }

@@ -21,7 +21,7 @@ impl PageSet {
 
     /// Returns `true` if the set has `page`.
     pub fn contains(&self, page: usize) -> bool {
-        self.0.get(page / 64).is_some_and(|w| w >> (page % 64) & 1 == 1)
+        self.0.get(page / 64).is_some_and(|word| word >> (page % 64) & 1 == 1)
     }
 
     pub(super) fn insert(&mut self, page: usize) {
@@ -33,17 +33,18 @@ impl PageSet {
 
     /// Appends the set as a bitmap of exactly `len` bytes, LSB first.
     pub(super) fn write_bitmap(&self, len: usize, out: &mut Vec<u8>) {
-        let le_bytes = self.0.iter().flat_map(|w| w.to_le_bytes()).chain(std::iter::repeat(0));
+        let le_bytes = self.0.iter().flat_map(|word| word.to_le_bytes()).chain(std::iter::repeat(0));
         out.extend(le_bytes.take(len));
     }
 
     pub(super) fn from_bitmap(bitmap: &[u8]) -> Self {
-        let word = |chunk: &[u8]| {
+        let mut words = Vec::with_capacity(bitmap.len().div_ceil(8));
+        for chunk in bitmap.chunks(8) {
             let mut padded = [0; 8];
             padded[..chunk.len()].copy_from_slice(chunk);
-            u64::from_le_bytes(padded)
-        };
-        Self(bitmap.chunks(8).map(word).collect())
+            words.push(u64::from_le_bytes(padded));
+        }
+        Self(words)
     }
 }
 
@@ -53,7 +54,9 @@ impl BitAnd for PageSet {
 
     fn bitand(mut self, other: Self) -> Self {
         self.0.truncate(other.0.len());
-        self.0.iter_mut().zip(&other.0).for_each(|(a, b)| *a &= b);
+        for (word, other) in self.0.iter_mut().zip(&other.0) {
+            *word &= other;
+        }
         self
     }
 }
@@ -64,15 +67,25 @@ impl BitOr for PageSet {
 
     fn bitor(mut self, other: Self) -> Self {
         self.0.resize(self.0.len().max(other.0.len()), 0);
-        self.0.iter_mut().zip(&other.0).for_each(|(a, b)| *a |= b);
+        for (word, other) in self.0.iter_mut().zip(&other.0) {
+            *word |= other;
+        }
         self
+    }
+}
+
+impl Extend<usize> for PageSet {
+    fn extend<T: IntoIterator<Item = usize>>(&mut self, pages: T) {
+        for page in pages {
+            self.insert(page);
+        }
     }
 }
 
 impl FromIterator<usize> for PageSet {
     fn from_iter<T: IntoIterator<Item = usize>>(pages: T) -> Self {
         let mut set = Self::default();
-        pages.into_iter().for_each(|page| set.insert(page));
+        set.extend(pages);
         set
     }
 }

@@ -42,7 +42,7 @@ use skald_model::varint::take_varint;
 use super::keys::{Literal, LiteralKind};
 use super::tokenizer::TermClass;
 use super::{IndexKind, PageIndex, PageMasks, PageSet};
-use crate::block::error::{Result, corrupt};
+use crate::block::error::{Error, Result, corrupt};
 use crate::block::fetched::FetchedBytes;
 use crate::block::page::{Decompressor, take_compressed};
 use crate::block::sections::SectionKind;
@@ -76,28 +76,49 @@ struct TermIndex {
     posting_offsets: Vec<u32>,
 }
 
-/// Returns the terms of a search string, each with a separator on the sides where it must end a dictionary term.
-fn patterns(literal: &Literal) -> Vec<(TermClass, Vec<u8>)> {
+/// A term of a search string.
+struct Pattern {
+    class: TermClass,
+    /// The term, with a separator on the sides where it must end a dictionary term.
+    text: Vec<u8>,
+}
+
+impl Pattern {
+    fn new(class: TermClass, search: &[u8], term: Range<usize>) -> Self {
+        // A short ID always starts at the byte before its number, so a line cannot extend it to the left.
+        let is_at_start = term.start > 0 || class == TermClass::ShortId;
+        let is_at_end = term.end < search.len();
+
+        let mut text = Vec::with_capacity(term.len() + 2);
+        if is_at_start {
+            text.push(SEPARATOR);
+        }
+        text.extend_from_slice(&search[term]);
+        if is_at_end {
+            text.push(SEPARATOR);
+        }
+        Self { class, text }
+    }
+}
+
+/// Returns the terms of a search string that are looked up.
+fn patterns(literal: &Literal) -> Vec<Pattern> {
     // A field may spell the value with JSON escapes.
     if literal.kind == LiteralKind::Value {
         return Vec::new();
     }
+
     let text = &literal.text[..];
     let mut masks = PageMasks::default();
     let mut patterns = Vec::new();
     masks.fill(text, &[]);
     masks.for_each_term(text, |class, term| {
         if class.is_indexed(&text[term.clone()]) {
-            // A short ID always starts at the byte before its number, so a line cannot extend it to the left.
-            let is_at_start = term.start > 0 || class == TermClass::ShortId;
-            let before = is_at_start.then_some(SEPARATOR);
-            let after = (term.end < text.len()).then_some(SEPARATOR);
-            let pattern: Vec<u8> =
-                before.into_iter().chain(text[term].iter().copied()).chain(after).collect();
-            patterns.push((class, pattern));
+            patterns.push(Pattern::new(class, text, term));
         }
     });
-    patterns.sort_by_key(|(_, pattern)| std::cmp::Reverse(pattern.len()));
+
+    patterns.sort_by_key(|pattern| std::cmp::Reverse(pattern.text.len()));
     patterns.truncate(MAX_PATTERNS);
     patterns
 }
@@ -110,17 +131,19 @@ fn fold_dictionary<'d>(dictionary: &'d [u8], literal: &Literal) -> Cow<'d, [u8]>
     }
 }
 
+fn malformed() -> Error {
+    corrupt("terms", "malformed")
+}
+
 impl TermIndex {
     fn open(section: &Bytes) -> Result<Self> {
-        let malformed = || corrupt("terms", "malformed");
         let mut rest = &section[..];
         let mut decompressor = Decompressor::default();
         let mut parts = [const { Vec::new() }; 4];
         for part in &mut parts {
-            let ((raw_len, compressed), after) = take_compressed(rest).ok_or_else(malformed)?;
-            decompressor.decompress(compressed, raw_len, part)?;
-            rest = after;
+            *part = take_compressed(&mut rest).ok_or_else(malformed)?.decompress(&mut decompressor)?;
         }
+
         let [pages, dictionary, lengths, postings] = parts;
         Self::from_parts(&pages, dictionary, &lengths, postings).ok_or_else(malformed)
     }
@@ -140,6 +163,7 @@ impl TermIndex {
                 PageSet::from_bitmap(bitmaps.split_off(..pages.div_ceil(8))?)
             };
         }
+
         let separators: Vec<u32> =
             memchr::memchr_iter(SEPARATOR, &dictionary).map(|offset| offset as u32).collect();
         let mut posting_offsets = Vec::with_capacity(separators.len());
@@ -149,9 +173,10 @@ impl TermIndex {
             end = end.checked_add(u32::try_from(take_varint(&mut lengths)?).ok()?)?;
             posting_offsets.push(end);
         }
-        let is_valid = [dictionary.first(), dictionary.last()] == [Some(&SEPARATOR); 2]
-            && separators.len() == posting_offsets.len()
-            && end as usize == postings.len();
+
+        let is_delimited = dictionary.starts_with(&[SEPARATOR]) && dictionary.ends_with(&[SEPARATOR]);
+        let is_valid =
+            is_delimited && separators.len() == posting_offsets.len() && end as usize == postings.len();
         is_valid.then_some(Self { pages, overflow, dictionary, separators, postings, posting_offsets })
     }
 
@@ -161,6 +186,20 @@ impl TermIndex {
 
     fn term(&self, term: usize) -> &[u8] {
         &self.dictionary[self.separators[term] as usize + 1..self.separators[term + 1] as usize]
+    }
+
+    /// Returns the pages that may have a term with `pattern`. `dictionary` is this index's, possibly lowercased.
+    fn pattern_pages(&self, pattern: &Pattern, dictionary: &[u8]) -> PageSet {
+        let finder = memmem::Finder::new(&pattern.text);
+        let mut pages = self.overflow[pattern.class as usize].clone();
+
+        let mut offset = 0;
+        while let Some(found) = finder.find(&dictionary[offset..]) {
+            let term = self.separators.partition_point(|separator| *separator as usize <= offset + found) - 1;
+            pages.extend(self.term_pages(term, 0..self.pages));
+            offset = self.separators[term + 1] as usize;
+        }
+        pages
     }
 
     /// Iterates over the pages within `pages` that contain a term, in ascending order.
@@ -184,18 +223,7 @@ impl PageIndex for TermIndex {
 
     fn candidate_pages(&self, literal: &Literal, _: &FetchedBytes) -> PageSet {
         let dictionary = fold_dictionary(&self.dictionary, literal);
-        let pattern_pages = |(class, pattern): (TermClass, Vec<u8>)| {
-            let finder = memmem::Finder::new(&pattern);
-            let mut pages = self.overflow[class as usize].clone();
-            let mut offset = 0;
-            while let Some(found) = finder.find(&dictionary[offset..]) {
-                let term = self.separators.partition_point(|s| *s as usize <= offset + found) - 1;
-                self.term_pages(term, 0..self.pages).for_each(|page| pages.insert(page));
-                offset = self.separators[term + 1] as usize;
-            }
-            pages
-        };
-        let sets = patterns(literal).into_iter().map(pattern_pages);
+        let sets = patterns(literal).into_iter().map(|pattern| self.pattern_pages(&pattern, &dictionary));
         let found = sets.reduce(BitAnd::bitand).unwrap_or_else(|| (0..self.pages).collect());
         if literal.kind == LiteralKind::Anywhere { found | self.overflow[METADATA].clone() } else { found }
     }

@@ -39,7 +39,8 @@ fn add_page(builder: &mut dyn IndexBuilder, lines: &[String], metadata: &str) {
 fn encode(kind: &IndexKind, pages: &[Page]) -> (Vec<u8>, Vec<u8>) {
     let mut builder = kind.new_builder();
     pages.iter().for_each(|lines| add_page(&mut *builder, lines, ""));
-    builder.finish().unwrap()
+    let EncodedIndex { header, data } = builder.finish().unwrap();
+    (header, data)
 }
 
 fn load(kind: &'static IndexKind, header: &[u8], data: &[u8]) -> Result<LoadedIndex> {
@@ -54,7 +55,7 @@ fn load(kind: &'static IndexKind, header: &[u8], data: &[u8]) -> Result<LoadedIn
 }
 
 fn finish(kind: &'static IndexKind, builder: Box<dyn IndexBuilder>) -> LoadedIndex {
-    let (header, data) = builder.finish().unwrap();
+    let EncodedIndex { header, data } = builder.finish().unwrap();
     load(kind, &header, &data).unwrap()
 }
 

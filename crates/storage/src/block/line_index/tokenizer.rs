@@ -46,6 +46,7 @@ impl PageMasks {
     /// Computes the masks for `data`, which holds concatenated lines of the given byte `lengths`.
     pub(crate) fn fill(&mut self, data: &[u8], lengths: &[u32]) {
         self.classify(data);
+
         let mut offset = 0;
         for length in lengths {
             // Tokens and words do not span lines.
@@ -76,13 +77,12 @@ impl PageMasks {
     /// A term may extend into an adjacent line. That is harmless, because a lookup matches parts of terms.
     #[inline]
     pub(super) fn for_each_term(&self, data: &[u8], mut visit: impl FnMut(TermClass, Range<usize>)) {
-        let run_len =
-            |from: usize, is_part: fn(&u8) -> bool| data[from..].iter().take_while(|b| is_part(b)).count();
         let mut digit_carry = 0;
         let mut dotted_end = 0;
         for (i, (pair, digits)) in self.continues_word.windows(2).zip(&self.digits).enumerate() {
             let current = pair[0];
             let next = pair[1];
+
             // A word starts at a clear bit that is followed by `MIN_TERM_LEN - 1` set bits.
             let mut starts = !current;
             for n in 1..MIN_TERM_LEN {
@@ -92,8 +92,11 @@ impl PageMasks {
                 // The mask bits of the 64 bytes after the first letter.
                 let following = (((current >> bit) >> 1) | (next << (63 - bit))).trailing_ones() as usize;
                 let start = i * 64 + bit;
-                let len =
-                    if following < 64 { 1 + following } else { run_len(start, u8::is_ascii_alphabetic) };
+                let len = if following < 64 {
+                    1 + following
+                } else {
+                    run_len(&data[start..], u8::is_ascii_alphabetic)
+                };
                 visit(TermClass::Word, start..start + len);
             }
 
@@ -103,29 +106,13 @@ impl PageMasks {
                 // The bytes before a number decide what it is. After a dot, it belongs to a dotted number if
                 // another dot and a digit follow. If it is part of a name, as in `exp_4242` or `worker-17`,
                 // it forms a short ID together with the preceding byte.
-                let is_name = match data[..number] {
-                    [.., b'.'] if number >= dotted_end => {
-                        let is_part = |byte: &u8| byte.is_ascii_digit() || *byte == b'.';
-                        dotted_end = number + run_len(number, is_part);
-                        if data[number..dotted_end].windows(2).any(|w| w[0] == b'.' && w[1] != b'.') {
-                            let start =
-                                number - data[..number].iter().rev().take_while(|b| is_part(b)).count();
-                            visit(TermClass::DottedNumber, start..dotted_end);
-                        }
-                        false
+                if data[..number].last() == Some(&b'.') && number >= dotted_end {
+                    dotted_end = number + run_len(&data[number..], is_digit_or_dot);
+                    if let Some(term) = dotted_number(data, number..dotted_end) {
+                        visit(TermClass::DottedNumber, term);
                     }
-                    // Requiring two letters before the hyphen excludes dates and most parts of UUIDs.
-                    [.., a, b, b'-'] => a.is_ascii_alphabetic() && b.is_ascii_alphabetic(),
-                    // After `a` to `f`, the number is probably part of a hexadecimal ID.
-                    [.., before] => matches!(before, b'g'..=b'z' | b'G'..=b'Z' | b'_'),
-                    [] => false,
-                };
-                if is_name {
-                    let rest = data[number..].iter().take(MAX_SHORT_ID_LEN - 1);
-                    let term = number - 1..number + rest.take_while(|b| b.is_ascii_alphanumeric()).count();
-                    if term.len() >= MIN_TERM_LEN {
-                        visit(TermClass::ShortId, term);
-                    }
+                } else if let Some(term) = short_id(data, number) {
+                    visit(TermClass::ShortId, term);
                 }
             }
         }
@@ -138,26 +125,31 @@ impl PageMasks {
             set.clear();
             set.reserve(words + 1);
         }
-        let mut carry = 0;
-        let mut letter_carry = 0;
-        let mut add = |chunk: &[u8; 64]| {
-            let (alnum, digit) = classify(chunk);
-            let letter = alnum & !digit;
-            self.continues_token.push(alnum & ((alnum << 1) | carry));
-            self.digits.push(digit);
-            self.continues_word.push(letter & ((letter << 1) | letter_carry));
-            (carry, letter_carry) = (alnum >> 63, letter >> 63);
-        };
+
+        let mut previous = ChunkMasks::default();
         let (chunks, rest) = data.as_chunks::<64>();
-        chunks.iter().for_each(&mut add);
+        for chunk in chunks {
+            previous = self.push_chunk(chunk, previous);
+        }
         if !rest.is_empty() {
             let mut last = [0; 64];
             last[..rest.len()].copy_from_slice(rest);
-            add(&last);
+            self.push_chunk(&last, previous);
         }
+
         self.continues_token.push(0);
         self.digits.push(0);
         self.continues_word.push(0);
+    }
+
+    /// Appends the masks of the 64 bytes that follow the `previous` ones, and returns their classes.
+    #[inline]
+    fn push_chunk(&mut self, chunk: &[u8; 64], previous: ChunkMasks) -> ChunkMasks {
+        let current = classify(chunk);
+        self.continues_token.push(continuations(current.alphanumerics, previous.alphanumerics));
+        self.digits.push(current.digits);
+        self.continues_word.push(continuations(current.letters(), previous.letters()));
+        current
     }
 
     /// Returns a mask of the bytes in 64-byte chunk `i` that start a token of at least eight bytes.
@@ -204,6 +196,53 @@ impl PageMasks {
     }
 }
 
+/// Returns the dotted number that ends with `tail`, the digits and dots after a dot. It needs another dot that a
+/// digit follows.
+#[inline]
+fn dotted_number(data: &[u8], tail: Range<usize>) -> Option<Range<usize>> {
+    if !data[tail.clone()].windows(2).any(|pair| pair[0] == b'.' && pair[1] != b'.') {
+        return None;
+    }
+    let head_len = data[..tail.start].iter().rev().take_while(|byte| is_digit_or_dot(byte)).count();
+    Some(tail.start - head_len..tail.end)
+}
+
+/// Returns the short ID of the number at offset `number`, if that is part of a name.
+#[inline]
+fn short_id(data: &[u8], number: usize) -> Option<Range<usize>> {
+    let is_name = match data[..number] {
+        // Requiring two letters before the hyphen excludes dates and most parts of UUIDs.
+        [.., first, second, b'-'] => first.is_ascii_alphabetic() && second.is_ascii_alphabetic(),
+        // After `a` to `f`, the number is probably part of a hexadecimal ID.
+        [.., before] => matches!(before, b'g'..=b'z' | b'G'..=b'Z' | b'_'),
+        [] => false,
+    };
+    if !is_name {
+        return None;
+    }
+
+    let rest = data[number..].iter().take(MAX_SHORT_ID_LEN - 1);
+    let term = number - 1..number + rest.take_while(|byte| byte.is_ascii_alphanumeric()).count();
+    (term.len() >= MIN_TERM_LEN).then_some(term)
+}
+
+#[inline]
+fn is_digit_or_dot(byte: &u8) -> bool {
+    byte.is_ascii_digit() || *byte == b'.'
+}
+
+/// Counts the leading bytes that pass `is_part`.
+#[inline]
+fn run_len(data: &[u8], is_part: impl Fn(&u8) -> bool) -> usize {
+    data.iter().take_while(|byte| is_part(byte)).count()
+}
+
+/// Returns the set bits of `mask` whose predecessor is set too. That of bit 0 is the last bit of `previous`.
+#[inline]
+fn continuations(mask: u64, previous: u64) -> u64 {
+    mask & ((mask << 1) | (previous >> 63))
+}
+
 /// Iterates over the positions of the set bits, lowest first.
 #[inline]
 fn set_bits(mut mask: u64) -> impl Iterator<Item = usize> {
@@ -214,9 +253,22 @@ fn set_bits(mut mask: u64) -> impl Iterator<Item = usize> {
     })
 }
 
-/// Returns two masks over 64 bytes: the ASCII alphanumerics and the digits.
+/// The ASCII character classes of 64 bytes, with one bit per byte.
+#[derive(Clone, Copy, Default)]
+struct ChunkMasks {
+    alphanumerics: u64,
+    digits: u64,
+}
+
+impl ChunkMasks {
+    #[inline]
+    fn letters(self) -> u64 {
+        self.alphanumerics & !self.digits
+    }
+}
+
 #[inline]
-fn classify(chunk: &[u8; 64]) -> (u64, u64) {
+fn classify(chunk: &[u8; 64]) -> ChunkMasks {
     // One flag byte per input byte lets the compiler auto-vectorize the loop.
     let mut alnum = [0u8; 64];
     let mut digit = [0u8; 64];
@@ -224,7 +276,7 @@ fn classify(chunk: &[u8; 64]) -> (u64, u64) {
         *digit = u8::from(byte.wrapping_sub(b'0') < 10);
         *alnum = *digit | u8::from((byte | 0x20).wrapping_sub(b'a') < 26);
     }
-    (pack_bits(&alnum), pack_bits(&digit))
+    ChunkMasks { alphanumerics: pack_bits(&alnum), digits: pack_bits(&digit) }
 }
 
 /// Packs 64 bytes, each 0 or 1, into a bitmask.
@@ -250,7 +302,8 @@ mod tests {
                 chunk[offset] = b;
                 let expected =
                     (u64::from(b.is_ascii_alphanumeric()) << offset, u64::from(b.is_ascii_digit()) << offset);
-                assert_eq!(classify(&chunk), expected, "{b}");
+                let masks = classify(&chunk);
+                assert_eq!((masks.alphanumerics, masks.digits), expected, "{b}");
             }
         }
     }

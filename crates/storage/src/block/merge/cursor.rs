@@ -30,8 +30,8 @@ const MAX_LOOKAHEAD_SPANS: usize = 1024;
 
 /// Consumes the rows that a cursor reads.
 pub(super) trait RowSink {
-    /// Consumes a retained row. Returns `false` if it duplicates an earlier row.
-    fn push_row(&mut self, timestamp: Timestamp, line: &[u8], metadata: LabelsRef<'_>) -> Result<bool>;
+    /// Consumes a retained row.
+    fn push_row(&mut self, timestamp: Timestamp, line: &[u8], metadata: LabelsRef<'_>) -> Result<RowOutcome>;
 
     /// Announces that the rows of `page` come next, unless some are duplicates.
     fn expect_page(&mut self, _page: SourcePage<'_>) -> Result<()> {
@@ -43,6 +43,13 @@ pub(super) trait RowSink {
 
     /// Returns `true` if the cursor must pause (backpressure).
     fn is_full(&self) -> bool;
+}
+
+/// What a [`RowSink`] did with a row.
+pub(super) enum RowOutcome {
+    Accepted,
+    /// The row duplicates an earlier one, and was dropped.
+    Duplicate,
 }
 
 /// A contiguous range of rows of one stream.
@@ -169,39 +176,46 @@ impl Cursor {
             if !self.range.overlaps(extent.min_ts, extent.max_ts) {
                 continue;
             }
+
             let stream = self.window_stream(ordinal)?;
             let is_selected = match self.window.selection {
                 Selection::MaybeRetained | Selection::All => !matches!(stream.verdict, Verdict::Drop),
                 Selection::NeedsCheck => stream.needs_check(),
             };
-            if !is_selected || stream.rows.is_empty() {
-                continue;
-            }
-            let needs_time_filter =
-                !self.range.covers(extent.min_ts, extent.max_ts) && self.range != TimeRange::ALL;
-            let new_span = |info: &StreamInfo, rows, verdict| StreamSpan {
-                labels: info.labels.clone(),
-                id: info.id,
-                ordinal,
-                rows,
-                max_ts: info.max_ts,
-                needs_time_filter,
-                verdict,
-            };
-            if self.window.selection == Selection::NeedsCheck
-                && let Verdict::Check(RowFilter { removal_keys: Some(keys), .. }) = &stream.verdict
-            {
-                for rows in self.candidate_rows(&stream.rows, keys) {
-                    let verdict = self.verdict(&stream.info, stream.info.min_ts, stream.info.max_ts);
-                    self.spans.push_back(new_span(&stream.info, rows, verdict));
-                }
+            if is_selected && !stream.rows.is_empty() {
+                self.queue_stream(stream);
                 return Ok(true);
             }
-            let WindowStream { info, rows, verdict } = stream;
-            self.spans.push_back(new_span(&info, rows, verdict));
-            return Ok(true);
         }
         Ok(false)
+    }
+
+    /// Queues the rows of `stream`. A check skips the pages in which the line index finds no removal key.
+    fn queue_stream(&mut self, stream: WindowStream) {
+        let WindowStream { info, rows, verdict } = stream;
+        if self.window.selection == Selection::NeedsCheck
+            && let Verdict::Check(RowFilter { removal_keys: Some(keys), .. }) = &verdict
+        {
+            for rows in self.candidate_rows(&rows, keys) {
+                let verdict = self.verdict(&info, info.min_ts, info.max_ts);
+                self.queue_span(&info, rows, verdict);
+            }
+        } else {
+            self.queue_span(&info, rows, verdict);
+        }
+    }
+
+    fn queue_span(&mut self, info: &StreamInfo, rows: Range<u32>, verdict: Verdict<RowFilter>) {
+        let needs_time_filter = !self.range.covers(info.min_ts, info.max_ts) && self.range != TimeRange::ALL;
+        self.spans.push_back(StreamSpan {
+            labels: info.labels.clone(),
+            id: info.id,
+            ordinal: info.ordinal,
+            rows,
+            max_ts: info.max_ts,
+            needs_time_filter,
+            verdict,
+        });
     }
 
     /// Returns a stream's rows within the window, and the verdict for them.
@@ -212,23 +226,23 @@ impl Cursor {
             return Ok(WindowStream { info, rows, verdict: Verdict::Keep });
         }
 
-        let is_partial = rows != info.rows;
-        let (min_ts, max_ts) =
-            if is_partial { self.time_bounds(&info, &rows) } else { (info.min_ts, info.max_ts) };
-        let verdict = self.verdict_for_rows(&info, &rows, min_ts, max_ts);
+        let verdict = self.verdict_for_rows(&info, &rows);
         Ok(WindowStream { info, rows, verdict })
     }
 
     /// Returns the verdict for a range of a stream's rows. [`Verdict::Check`] becomes [`Verdict::Keep`] if
     /// the line index shows that no row can be removed.
-    fn verdict_for_rows(
-        &mut self,
-        info: &StreamInfo,
-        rows: &Range<u32>,
-        min: Timestamp,
-        max: Timestamp,
-    ) -> Verdict<RowFilter> {
-        match self.verdict(info, min, max) {
+    fn verdict_for_rows(&mut self, info: &StreamInfo, rows: &Range<u32>) -> Verdict<RowFilter> {
+        let mut min_ts = info.min_ts;
+        let mut max_ts = info.max_ts;
+        if *rows != info.rows {
+            // The Parquet page index has narrower bounds for a part of the stream.
+            let pages = &self.meta.pages;
+            min_ts = min_ts.max(pages.time_bounds(pages.timestamp.page_for_row(rows.start)).min);
+            max_ts = max_ts.min(pages.time_bounds(pages.timestamp.page_for_row(rows.end - 1)).max);
+        }
+
+        match self.verdict(info, min_ts, max_ts) {
             Verdict::Check(RowFilter { removal_keys: Some(keys), .. })
                 if self.candidate_rows(rows, &keys).is_empty() =>
             {
@@ -252,18 +266,10 @@ impl Cursor {
                 self.probe_cache.push((keys.clone(), pages));
             }
         }
+
         let sets = self.probe_cache.iter().filter(|(cached, _)| keys.iter().any(|k| Arc::ptr_eq(cached, k)));
         let sets: Vec<&PageSet> = sets.map(|(_, pages)| pages).collect();
         self.meta.pages.line.filter_rows(rows, |page| sets.iter().any(|set| set.contains(page)))
-    }
-
-    /// Returns bounds on the timestamps of a range of a stream's rows, narrowed with the Parquet page index.
-    fn time_bounds(&self, info: &StreamInfo, rows: &Range<u32>) -> (Timestamp, Timestamp) {
-        let pages = &self.meta.pages;
-        let page_bounds = |row| pages.time_bounds(pages.timestamp.page_for_row(row));
-        let first = page_bounds(rows.start).0;
-        let last = page_bounds(rows.end - 1).1;
-        (info.min_ts.max(first), info.max_ts.min(last))
     }
 
     /// Skips rows before the time range and returns the cursor's position.
@@ -273,24 +279,21 @@ impl Cursor {
             if span.needs_time_filter {
                 let pages = &self.meta.pages.timestamp;
                 let page = pages.page_for_row(self.row);
-                let (min, max) = self.meta.pages.time_bounds(page);
-                if max < self.range.start {
+                let bounds = self.meta.pages.time_bounds(page);
+                if bounds.max < self.range.start {
                     self.row = pages.rows(page).end;
                     continue;
                 }
-                if min >= self.range.end {
+                if bounds.min >= self.range.end {
                     return Ok(Position::End);
                 }
             }
+
             if !self.is_row_available() {
                 return Ok(Position::NeedsFetch);
             }
-            let ts = self.buffers.timestamps.get(
-                &self.meta,
-                &self.fetched,
-                self.row,
-                &mut self.buffers.decompressor,
-            )?;
+            let ScanBuffers { timestamps, decompressor, .. } = &mut self.buffers;
+            let ts = timestamps.get(&self.meta, &self.fetched, self.row, decompressor)?;
             if !span.needs_time_filter {
                 return Ok(Position::At(ts));
             }
@@ -300,13 +303,9 @@ impl Cursor {
             if ts >= self.range.start {
                 return Ok(Position::At(ts));
             }
+
             let rows = self.row..span.rows.end;
-            let timestamps = self.buffers.timestamps.slice(
-                &self.meta,
-                &self.fetched,
-                &rows,
-                &mut self.buffers.decompressor,
-            )?;
+            let timestamps = timestamps.slice(&self.meta, &self.fetched, &rows, decompressor)?;
             self.row += timestamps.partition_point(|t| *t < self.range.start) as u32;
         }
         Ok(Position::End)
@@ -316,14 +315,19 @@ impl Cursor {
     fn is_row_available(&self) -> bool {
         let row = self.row;
         let pages = &self.meta.pages;
-        let is_fetched =
-            |column: &PageLocations| self.fetched.contains(&column.byte_range(column.page_for_row(row)));
-        let lines = self.line_rows.contains(&row) || is_fetched(&pages.line);
+
+        let lines = self.line_rows.contains(&row) || self.is_page_fetched(&pages.line);
         let timestamps = self.buffers.timestamps.contains(row)
-            || (is_fetched(&pages.timestamp)
-                && is_fetched(&pages.nanos)
+            || (self.is_page_fetched(&pages.timestamp)
+                && self.is_page_fetched(&pages.nanos)
                 && self.fetched.contains(&self.meta.row_group_for_row(row).nanos_dictionary));
         lines && timestamps && self.buffers.metadata.is_available(&self.meta, &self.fetched, row)
+    }
+
+    /// Returns `true` if the page of `column` with the current row is fetched.
+    #[inline]
+    fn is_page_fetched(&self, column: &PageLocations) -> bool {
+        self.fetched.contains(&column.byte_range(column.page_for_row(self.row)))
     }
 
     /// Returns the byte ranges to fetch next: the line pages from the current row onward, and the other
@@ -359,6 +363,7 @@ impl Cursor {
         let Some(span) = self.spans.front() else { return Ok(()) };
         let max_ts = if span.needs_time_filter { max_ts.min(self.range.end - 1) } else { max_ts };
         let end = span.rows.end;
+
         while self.row < end && !sink.is_full() && self.is_row_available() {
             let rows = self.row..self.next_page_boundary(end);
             if !self.emit_page_rows(&rows, max_ts, sink, stats)? {
@@ -373,7 +378,7 @@ impl Cursor {
         let row = self.row;
         let pages = &self.meta.pages;
         let columns = [&pages.line, &pages.timestamp, &pages.metadata_key];
-        columns.into_iter().map(|c| c.rows(c.page_for_row(row)).end).fold(end, u32::min)
+        columns.into_iter().map(|column| column.rows(column.page_for_row(row)).end).fold(end, u32::min)
     }
 
     /// Passes `rows` up to `max_ts` (inclusive) to `sink`. They must be within a single page of each column.
@@ -388,6 +393,7 @@ impl Cursor {
         let Self { meta, fetched, spans, row, line_rows, buffers, .. } = self;
         let ScanBuffers { decompressor, lines, timestamps, metadata, .. } = buffers;
         let Some(span) = spans.front_mut() else { return Ok(false) };
+
         if !line_rows.contains(&rows.start) {
             let page = meta.pages.line.page_for_row(rows.start);
             *line_rows = 0..0;
@@ -412,6 +418,7 @@ impl Cursor {
             let metadata = metadata.get(meta, fetched, *row, decompressor)?;
             *row += 1;
             stats.rows_read += 1;
+
             if let Verdict::Check(filter) = &mut span.verdict
                 && !filter.keeps(*ts, line, metadata)
             {
@@ -419,11 +426,12 @@ impl Cursor {
                 sink.record_removed();
                 continue;
             }
-            if sink.push_row(*ts, line, metadata)? {
-                stats.rows_written += 1;
-            } else {
-                stats.duplicates += 1;
-                stats.duplicate_bytes += line.len() as u64;
+            match sink.push_row(*ts, line, metadata)? {
+                RowOutcome::Accepted => stats.rows_written += 1,
+                RowOutcome::Duplicate => {
+                    stats.duplicates += 1;
+                    stats.duplicate_bytes += line.len() as u64;
+                }
             }
         }
         Ok(count == timestamps.len())

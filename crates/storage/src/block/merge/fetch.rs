@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use crate::block::fetched::{coalesce, sort_and_dedup};
-use crate::block::meta::{BlockMeta, PageLocations};
+use crate::block::meta::BlockMeta;
 
 /// Ranges closer than this are coalesced into one read.
 const COALESCE_GAP_BYTES: u64 = 64 << 10;
@@ -45,18 +45,18 @@ impl FetchPlan {
                 self.add_range(lines.byte_range(page));
                 self.last_line_page = Some(page);
             }
+
             let end = lines.rows(page).end.min(rows.end);
-            self.add_columns(meta, row..end);
+            self.add_timestamps(meta, &(row..end));
+            self.add_metadata(meta, &(row..end));
             row = end;
         }
         true
     }
 
-    fn add_columns(&mut self, meta: &BlockMeta, rows: Range<u32>) {
+    fn add_timestamps(&mut self, meta: &BlockMeta, rows: &Range<u32>) {
         let pages = &meta.pages;
-        let page_range =
-            |column: &PageLocations| column.page_for_row(rows.start)..=column.page_for_row(rows.end - 1);
-        for page in page_range(&pages.timestamp) {
+        for page in pages.timestamp.pages_for_rows(rows) {
             if self.last_timestamp_page.replace(page) != Some(page) {
                 self.ranges.push(pages.timestamp.byte_range(page));
                 self.ranges.push(pages.nanos.byte_range(page));
@@ -64,13 +64,19 @@ impl FetchPlan {
                 self.ranges.push(meta.row_group_for_row(first_row).nanos_dictionary.clone());
             }
         }
+    }
 
+    fn add_metadata(&mut self, meta: &BlockMeta, rows: &Range<u32>) {
         let group = meta.row_group_index(rows.start);
         if self.last_slot_group.replace(group) != Some(group) {
-            meta.slot_ranges(group).for_each(|slot| self.add_range(slot));
+            for slot in meta.slot_ranges(group) {
+                self.add_range(slot);
+            }
         }
+
         if meta.uses_metadata_map(group) {
-            for page in page_range(&pages.metadata_key) {
+            let pages = &meta.pages;
+            for page in pages.metadata_key.pages_for_rows(rows) {
                 if self.last_metadata_page.replace(page) != Some(page) {
                     self.add_range(pages.metadata_key.byte_range(page));
                     self.add_range(pages.metadata_value.byte_range(page));

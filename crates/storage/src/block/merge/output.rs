@@ -5,8 +5,8 @@ use std::collections::VecDeque;
 use rustc_hash::FxHashSet;
 use skald_model::{EntryHash, Labels, LabelsRef, StreamId, Timestamp};
 
-use super::cursor::RowSink;
-use super::{MergeOptions, MergeStep, MergedBlock};
+use super::cursor::{RowOutcome, RowSink};
+use super::{MergeOptions, MergeStep, MergedBlock, StreamIdBounds};
 use crate::block::columns::FieldOptions;
 use crate::block::error::Result;
 use crate::block::meta::BlockMeta;
@@ -51,7 +51,7 @@ pub(super) struct CopiedRows<'a>(pub(super) &'a mut Output);
 /// The block being written.
 struct OpenBlock {
     writer: BlockWriter<Vec<u8>>,
-    stream_ids: Option<(i64, i64)>,
+    stream_ids: StreamIdBounds,
     rows: u64,
     /// Whether the writer has reached `max_writer_bytes`.
     is_over_memory_limit: bool,
@@ -74,7 +74,7 @@ impl OpenBlock {
                 }
                 Ok(none.insert(Self {
                     writer,
-                    stream_ids: None,
+                    stream_ids: StreamIdBounds::default(),
                     rows: 0,
                     is_over_memory_limit: false,
                     in_stream: false,
@@ -106,6 +106,7 @@ impl Deduplicator {
             self.list.push(hash.0);
             return true;
         }
+
         if self.list.len() < MAX_LINEAR_SCAN_ROWS {
             let is_new = !self.list.contains(&hash.0);
             if is_new {
@@ -113,6 +114,7 @@ impl Deduplicator {
             }
             return is_new;
         }
+
         if self.set.is_empty() {
             self.set.extend(&self.list);
         }
@@ -181,9 +183,7 @@ impl Output {
             block.writer.begin_stream(labels, *id)?;
             block.writer.expect_stream_rows(std::mem::take(expected_rows));
             block.in_stream = true;
-            let signed = id.0 as i64;
-            let (min, max) = block.stream_ids.unwrap_or((signed, signed));
-            block.stream_ids = Some((min.min(signed), max.max(signed)));
+            block.stream_ids.add(*id);
         }
         Ok(block)
     }
@@ -207,8 +207,8 @@ impl Output {
         let bytes = block.writer.bytes_written();
         let is_at_limit = block.is_over_memory_limit || block.rows >= MAX_ROWS;
         if block.in_stream {
-            is_new_timestamp
-                && (is_at_limit || bytes >= self.target_bytes.saturating_add(self.target_bytes / 2))
+            let split_bytes = self.target_bytes.saturating_add(self.target_bytes / 2);
+            is_new_timestamp && (is_at_limit || bytes >= split_bytes)
         } else {
             is_at_limit || bytes >= self.target_bytes
         }
@@ -226,10 +226,11 @@ impl Output {
         if rows == 0 {
             return Ok(());
         }
+
         if !finished.output.is_empty() {
             self.steps.push_back(MergeStep::Output(finished.output));
         }
-        let stream_ids = stream_ids.unwrap_or_default();
+        let stream_ids = stream_ids.min_max();
         let block = MergedBlock { summary: finished.summary, stream_ids, pushes: finished.pushes };
         self.steps.push_back(MergeStep::BlockFinished(Box::new(block)));
         Ok(())
@@ -238,20 +239,25 @@ impl Output {
 
 impl RowSink for Output {
     fn expect_page(&mut self, page: SourcePage<'_>) -> Result<()> {
-        self.open_block.as_mut().map_or(Ok(()), |block| block.writer.expect_page(page))
+        match &mut self.open_block {
+            Some(block) => block.writer.expect_page(page),
+            None => Ok(()),
+        }
     }
 
     /// Writes a row of the current stream. Timestamps must not decrease.
     #[inline]
-    fn push_row(&mut self, timestamp: Timestamp, line: &[u8], metadata: LabelsRef<'_>) -> Result<bool> {
+    fn push_row(&mut self, timestamp: Timestamp, line: &[u8], metadata: LabelsRef<'_>) -> Result<RowOutcome> {
         let hash = EntryHash::new(timestamp, line, metadata);
         let is_new_timestamp = timestamp != self.deduplicator.timestamp;
         if !self.deduplicator.insert(timestamp, hash) {
-            return Ok(false);
+            return Ok(RowOutcome::Duplicate);
         }
+
         if self.open_block.as_ref().is_some_and(|block| self.should_roll_over(block, is_new_timestamp)) {
             self.finish()?;
         }
+
         let max_writer_bytes = self.max_writer_bytes;
         let block = match &mut self.open_block {
             Some(block) if block.in_stream => block,
@@ -262,7 +268,7 @@ impl RowSink for Output {
         if block.rows.is_multiple_of(MEMORY_CHECK_INTERVAL_ROWS) {
             block.is_over_memory_limit = block.writer.memory_bytes() >= max_writer_bytes;
         }
-        Ok(true)
+        Ok(RowOutcome::Accepted)
     }
 
     /// Returns `true` if the caller must drain the output before the next row.
@@ -273,9 +279,9 @@ impl RowSink for Output {
 }
 
 impl RowSink for CopiedRows<'_> {
-    fn push_row(&mut self, timestamp: Timestamp, line: &[u8], metadata: LabelsRef<'_>) -> Result<bool> {
+    fn push_row(&mut self, timestamp: Timestamp, line: &[u8], metadata: LabelsRef<'_>) -> Result<RowOutcome> {
         self.0.block_for_stream()?.writer.count_copied_row(timestamp, line, metadata)?;
-        Ok(true)
+        Ok(RowOutcome::Accepted)
     }
 
     fn is_full(&self) -> bool {

@@ -17,10 +17,10 @@ use std::ops::Range;
 
 use skald_model::{LabelsRef, Timestamp, Verdict};
 
-use super::cursor::{Cursor, Position, RowSink};
+use super::cursor::{Cursor, Position, RowOutcome, RowSink};
 use super::output::{CopiedRows, Output};
 use super::window::{Selection, Window};
-use super::{MergeOptions, MergeStats, MergeStep, Rewriter, StreamFilter};
+use super::{MergeOptions, MergeStats, MergeStep, Rewriter, StreamFilter, StreamIdBounds};
 use crate::block::error::{Result, corrupt};
 use crate::block::fetched::FetchedBytes;
 use crate::block::line_index::LINE_INDEXES;
@@ -45,8 +45,8 @@ pub struct Purge {
     next_group: usize,
     /// The ordinal of the first stream in that row group.
     first_stream: u32,
-    /// The minimum and maximum stream ID in the planned row groups, as signed integers.
-    stream_ids: Option<(i64, i64)>,
+    /// The stream IDs in the planned row groups.
+    stream_ids: StreamIdBounds,
     /// Whether the result may still be [`MergeStep::Unchanged`]. While this is set, plans are queued but not
     /// executed, so that nothing is written until a row is known to be removed.
     may_be_unchanged: bool,
@@ -92,15 +92,11 @@ enum PurgeState {
 /// A summary of the verdicts for the streams in a row group.
 #[derive(Default)]
 struct GroupVerdicts {
-    /// One past the ordinal of the row group's last stream.
-    end_stream: u32,
-    /// Whether the last stream continues in the next row group.
-    last_stream_continues: bool,
+    /// The ordinal of the first stream in the next row group.
+    next_stream: u32,
     any_retained: bool,
     any_removed: bool,
     needs_check: bool,
-    /// The minimum and maximum stream ID.
-    stream_ids: Option<(i64, i64)>,
 }
 
 /// Scans a row group up to its first removed row.
@@ -111,8 +107,8 @@ struct GroupCheck {
 }
 
 impl RowSink for GroupCheck {
-    fn push_row(&mut self, _: Timestamp, _: &[u8], _: LabelsRef<'_>) -> Result<bool> {
-        Ok(true)
+    fn push_row(&mut self, _: Timestamp, _: &[u8], _: LabelsRef<'_>) -> Result<RowOutcome> {
+        Ok(RowOutcome::Accepted)
     }
 
     fn record_removed(&mut self) {
@@ -142,6 +138,7 @@ impl Purge {
         if meta.line_indexes.len() != LINE_INDEXES.len() {
             return None;
         }
+
         let output = Output::new(&options);
         let groups = std::mem::take(&mut meta.row_group_layouts);
         Some(Box::new(Self {
@@ -150,7 +147,7 @@ impl Purge {
             groups,
             next_group: 0,
             first_stream: 0,
-            stream_ids: None,
+            stream_ids: StreamIdBounds::default(),
             may_be_unchanged: skip_if_unchanged,
             plans: VecDeque::new(),
             state: PurgeState::Idle,
@@ -182,14 +179,14 @@ impl Rewriter for Purge {
             if let Some(step) = self.output.take_step() {
                 return Ok(step);
             }
+
             let has_ready_plan = !self.may_be_unchanged && !self.plans.is_empty();
             let fetch = match &mut self.state {
                 PurgeState::Idle if has_ready_plan => self.execute_next_plan()?,
                 PurgeState::Idle if self.next_group == self.cursor.meta().row_groups.len() => {
                     self.state = PurgeState::Done;
                     if self.may_be_unchanged {
-                        let stream_ids = self.stream_ids.unwrap_or_default();
-                        return Ok(MergeStep::Unchanged { stream_ids });
+                        return Ok(MergeStep::Unchanged { stream_ids: self.stream_ids.min_max() });
                     }
                     self.output.finish()?;
                     continue;
@@ -213,45 +210,68 @@ type PendingFetch = Option<Vec<Range<u64>>>;
 impl Purge {
     /// Plans the next row group, or starts a check if the plan depends on its rows.
     fn plan_next_group(&mut self) -> Result<PendingFetch> {
-        let cursor = &mut self.cursor;
         let group_index = self.next_group;
-        let rows = cursor.meta().row_group_rows(self.next_group);
-        let can_copy = self.groups.get(group_index).and_then(Option::as_ref).is_some_and(|group| {
-            rows.len() >= self.options.block.row_group_rows / MIN_COPY_SIZE_DIVISOR
-                || group.bytes.end - group.bytes.start
-                    >= (ROW_GROUP_DATA_BYTES / MIN_COPY_SIZE_DIVISOR) as u64
-        });
+        let rows = self.cursor.meta().row_group_rows(group_index);
+        let can_copy = self.can_copy(group_index, rows.len());
         let window = Window { rows, first_stream: self.first_stream, selection: Selection::MaybeRetained };
-        cursor.set_window(window.clone());
-        let verdicts = summarize_verdicts(cursor, &window)?;
+
+        let verdicts = self.summarize_verdicts(&window)?;
         self.next_group += 1;
-        self.first_stream = verdicts.end_stream - u32::from(verdicts.last_stream_continues);
-        self.stream_ids = union_id_bounds(self.stream_ids, verdicts.stream_ids);
-        let keep_action = if can_copy { GroupAction::Copy } else { GroupAction::Write };
-        let (action, any_removed) = match verdicts {
-            GroupVerdicts { any_retained: false, .. } => (GroupAction::Skip, true),
-            GroupVerdicts { any_removed: true, .. } => (GroupAction::Write, true),
-            GroupVerdicts { needs_check: false, .. } => (keep_action, false),
-            _ if can_copy || self.may_be_unchanged => {
-                cursor.set_window(Window { selection: Selection::NeedsCheck, ..window.clone() });
-                self.state = PurgeState::Check(GroupCheck {
-                    plan: GroupPlan { group_index, window, action: keep_action },
-                    any_removed: false,
-                });
-                return Ok(None);
-            }
+        self.first_stream = verdicts.next_stream;
+
+        let action = if can_copy { GroupAction::Copy } else { GroupAction::Write };
+        let plan = GroupPlan { group_index, window, action };
+        if !verdicts.any_retained {
+            self.queue_change(plan, GroupAction::Skip);
+        } else if verdicts.any_removed {
+            self.queue_change(plan, GroupAction::Write);
+        } else if !verdicts.needs_check {
+            self.plans.push_back(plan);
+        } else if can_copy || self.may_be_unchanged {
+            self.cursor.set_window(Window { selection: Selection::NeedsCheck, ..plan.window.clone() });
+            self.state = PurgeState::Check(GroupCheck { plan, any_removed: false });
+        } else {
             // The row group is too small to copy and output is written in any case, so a check would save
             // nothing.
-            _ => (GroupAction::Write, true),
-        };
-        self.queue_plan(GroupPlan { group_index, window, action }, any_removed);
+            self.queue_change(plan, GroupAction::Write);
+        }
         Ok(None)
     }
 
-    fn queue_plan(&mut self, plan: GroupPlan, any_removed: bool) {
-        self.plans.push_back(plan);
-        self.may_be_unchanged &= !any_removed;
-        self.state = PurgeState::Idle;
+    /// Returns `true` if a row group with `rows` rows has a known layout and is large enough to be copied.
+    fn can_copy(&self, group_index: usize, rows: usize) -> bool {
+        let Some(Some(group)) = self.groups.get(group_index) else { return false };
+        let min_rows = self.options.block.row_group_rows / MIN_COPY_SIZE_DIVISOR;
+        let min_bytes = (ROW_GROUP_DATA_BYTES / MIN_COPY_SIZE_DIVISOR) as u64;
+        rows >= min_rows || group.bytes.end - group.bytes.start >= min_bytes
+    }
+
+    /// Moves the cursor to `window`, summarizes the verdicts for its streams, and records their IDs.
+    fn summarize_verdicts(&mut self, window: &Window) -> Result<GroupVerdicts> {
+        self.cursor.set_window(window.clone());
+
+        let mut verdicts = GroupVerdicts { next_stream: window.first_stream, ..GroupVerdicts::default() };
+        let mut row = window.rows.start;
+        while row < window.rows.end {
+            let stream = self.cursor.window_stream(verdicts.next_stream)?;
+            verdicts.any_retained |= !matches!(stream.verdict, Verdict::Drop);
+            verdicts.any_removed |= matches!(stream.verdict, Verdict::Drop);
+            verdicts.needs_check |= stream.needs_check();
+            self.stream_ids.add(stream.info.id);
+
+            row = stream.rows.end;
+            let continues_in_next_group = stream.info.rows.end > row;
+            if !continues_in_next_group {
+                verdicts.next_stream += 1;
+            }
+        }
+        Ok(verdicts)
+    }
+
+    /// Queues `plan` with an `action` that removes rows.
+    fn queue_change(&mut self, plan: GroupPlan, action: GroupAction) {
+        self.plans.push_back(GroupPlan { action, ..plan });
+        self.may_be_unchanged = false;
     }
 
     /// Starts executing the oldest queued plan.
@@ -276,7 +296,8 @@ impl Purge {
 
     /// Reads the next rows of the row group being checked.
     fn check_rows(&mut self) -> Result<PendingFetch> {
-        let (cursor, PurgeState::Check(check)) = (&mut self.cursor, &mut self.state) else { return Ok(None) };
+        let PurgeState::Check(check) = &mut self.state else { return Ok(None) };
+        let cursor = &mut self.cursor;
         if cursor.current_span()?.is_none() {
             self.finish_check();
             return Ok(None);
@@ -300,11 +321,11 @@ impl Purge {
     /// Completes the plan with the result of the check.
     fn finish_check(&mut self) {
         let PurgeState::Check(check) = std::mem::replace(&mut self.state, PurgeState::Idle) else { return };
-        let GroupCheck { mut plan, any_removed } = check;
-        if any_removed {
-            plan.action = GroupAction::Write;
+        if check.any_removed {
+            self.queue_change(check.plan, GroupAction::Write);
+        } else {
+            self.plans.push_back(check.plan);
         }
-        self.queue_plan(plan, any_removed);
     }
 
     /// Passes the next retained rows to the output, which encodes them unless they were copied.
@@ -317,6 +338,7 @@ impl Purge {
         if self.stream.replace(span.ordinal) != Some(span.ordinal) {
             self.output.start_stream(span.labels.clone(), span.id, 0);
         }
+
         match cursor.peek()? {
             Position::NeedsFetch => return cursor.plan_fetch().map(Some),
             Position::End => cursor.next_span(),
@@ -343,30 +365,5 @@ impl Purge {
         self.stats.rows_copied += group.meta.num_rows;
         self.state = PurgeState::Count;
         Ok(None)
-    }
-}
-
-/// Summarizes the verdicts for all streams in `window`.
-fn summarize_verdicts(cursor: &mut Cursor, window: &Window) -> Result<GroupVerdicts> {
-    let mut verdicts = GroupVerdicts { end_stream: window.first_stream, ..GroupVerdicts::default() };
-    let mut row = window.rows.start;
-    while row < window.rows.end {
-        let stream = cursor.window_stream(verdicts.end_stream)?;
-        verdicts.end_stream += 1;
-        row = stream.rows.end;
-        verdicts.last_stream_continues = stream.info.rows.end > row;
-        verdicts.any_retained |= !matches!(stream.verdict, Verdict::Drop);
-        verdicts.any_removed |= matches!(stream.verdict, Verdict::Drop);
-        verdicts.needs_check |= stream.needs_check();
-        let id = stream.info.id.0 as i64;
-        verdicts.stream_ids = union_id_bounds(verdicts.stream_ids, Some((id, id)));
-    }
-    Ok(verdicts)
-}
-
-fn union_id_bounds(a: Option<(i64, i64)>, b: Option<(i64, i64)>) -> Option<(i64, i64)> {
-    match (a, b) {
-        (Some(a), Some(b)) => Some((a.0.min(b.0), a.1.max(b.1))),
-        _ => a.or(b),
     }
 }

@@ -5,6 +5,7 @@
 //! that is, ignored.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
 
 use rustc_hash::FxHashMap;
 use skald_model::labels::pack_pair_bytes;
@@ -47,10 +48,26 @@ pub(crate) struct RollupBuilder {
     levels: Vec<u8>,
     /// Start of the rows' day, in minutes since the Unix epoch.
     day_start_minute: Option<i64>,
-    /// Start (exclusive) and end (inclusive) of the previous row's minute.
-    current_minute: (Timestamp, Timestamp),
-    /// Indices of the previous row's minute and of its five-minute bucket.
-    counter_indices: (usize, usize),
+    /// The previous row's minute.
+    minute: Minute,
+}
+
+/// A minute of the day, and the positions of its counters.
+#[derive(Default)]
+struct Minute {
+    /// Exclusive.
+    start: Timestamp,
+    /// Inclusive.
+    end: Timestamp,
+    index: usize,
+    /// The index of its five-minute bucket.
+    bucket: usize,
+}
+
+/// What the rows of a class have in common.
+struct ClassKey<'a> {
+    labels: LabelsRef<'a>,
+    metadata: LabelsRef<'a>,
 }
 
 struct ClassBuilder {
@@ -69,40 +86,61 @@ impl ClassBuilder {
 
     fn merge(&mut self, other: &Self) {
         self.streams += other.streams;
-        self.rows.iter_mut().zip(&other.rows).for_each(|(sum, rows)| *sum += rows);
-        self.bytes.iter_mut().zip(&other.bytes).for_each(|(sum, bytes)| *sum += bytes);
+        for (sum, rows) in self.rows.iter_mut().zip(&other.rows) {
+            *sum += rows;
+        }
+        for (sum, bytes) in self.bytes.iter_mut().zip(&other.bytes) {
+            *sum += bytes;
+        }
     }
 
-    fn labels_and_metadata(&self) -> (LabelsRef<'_>, LabelsRef<'_>) {
-        let mut rest = &*self.key;
-        let mut next_labels = || LabelsRef::from_trusted(take_length_prefixed(&mut rest).unwrap_or_default());
-        (next_labels(), next_labels())
+    /// Appends the line bytes of the buckets that cover `minutes`.
+    fn encode_bytes(&self, minutes: &RangeInclusive<usize>, out: &mut Vec<u8>) {
+        let first = bucket_for_minute(*minutes.start() as i64) as usize;
+        let last = bucket_for_minute(*minutes.end() as i64) as usize;
+
+        for bucket in first..=last {
+            let last_minute = bucket * BUCKET_MINUTES;
+            let first_minute = last_minute.saturating_sub(BUCKET_MINUTES - 1);
+            let has_rows = self.rows[first_minute..=last_minute].iter().any(|rows| *rows > 0);
+            put_varint(out, if has_rows { self.bytes[bucket] + 1 } else { 0 });
+        }
     }
 }
 
-/// Encodes `labels` and `metadata` as a class key, omitting the excluded names.
-fn class_key(labels: LabelsRef<'_>, metadata: LabelsRef<'_>, excluded_names: &[String]) -> Vec<u8> {
-    let mut key = Vec::new();
-    let mut projected = Vec::new();
-    for pairs in [labels, metadata] {
-        projected.clear();
-        project(
-            pairs,
-            |name| excluded_names.iter().all(|excluded| excluded.as_bytes() != name),
-            &mut projected,
-        );
-        put_length_prefixed(&mut key, &projected);
+impl<'a> ClassKey<'a> {
+    fn decode(mut key: &'a [u8]) -> Self {
+        let labels = take_length_prefixed(&mut key).unwrap_or_default();
+        let metadata = take_length_prefixed(&mut key).unwrap_or_default();
+        Self { labels: LabelsRef::from_trusted(labels), metadata: LabelsRef::from_trusted(metadata) }
     }
-    key
+
+    /// Encodes the key without the `excluded` names.
+    fn encode(&self, excluded: &[String]) -> Vec<u8> {
+        let mut key = Vec::new();
+        let mut projected = Vec::new();
+        for pairs in [self.labels, self.metadata] {
+            projected.clear();
+            project(pairs, |name| excluded.iter().all(|other| other.as_bytes() != name), &mut projected);
+            put_length_prefixed(&mut key, &projected);
+        }
+        key
+    }
+}
+
+#[inline]
+fn is_level_name(name: &[u8]) -> bool {
+    LEVEL_NAMES.iter().any(|level| level.as_bytes() == name)
 }
 
 /// Appends the packed pairs of `labels` whose name passes `keep`.
 #[inline]
 fn project(labels: LabelsRef<'_>, keep: impl Fn(&[u8]) -> bool, out: &mut Vec<u8>) {
-    labels
-        .iter_bytes()
-        .filter(|(name, _)| keep(name))
-        .for_each(|(name, value)| pack_pair_bytes(out, name, value));
+    for (name, value) in labels.iter_bytes() {
+        if keep(name) {
+            pack_pair_bytes(out, name, value);
+        }
+    }
 }
 
 impl RollupBuilder {
@@ -118,30 +156,37 @@ impl RollupBuilder {
         if self.is_disabled {
             return;
         }
-        if timestamp <= self.current_minute.0 || timestamp > self.current_minute.1 {
+        if timestamp <= self.minute.start || timestamp > self.minute.end {
             self.select_minute(timestamp);
         }
 
-        // Most rows have no metadata other than their level, and so need no projection.
-        let class = self.known_class(metadata.packed()).unwrap_or_else(|| {
-            self.levels.clear();
-            project(
-                metadata,
-                |name| LEVEL_NAMES.iter().any(|level| level.as_bytes() == name),
-                &mut self.levels,
-            );
-            self.known_class(&self.levels).unwrap_or_else(|| self.select_class())
-        });
+        let class = self.class_for_row(metadata);
         if let Some(class) = self.classes.get_mut(class) {
-            class.streams += u64::from(std::mem::take(&mut self.is_first_row));
-            class.rows[self.counter_indices.0] += 1;
-            class.bytes[self.counter_indices.1] += line_len as u64;
+            if self.is_first_row {
+                self.is_first_row = false;
+                class.streams += 1;
+            }
+            class.rows[self.minute.index] += 1;
+            class.bytes[self.minute.bucket] += line_len as u64;
         }
+    }
+
+    /// Returns the class of a row of the current stream.
+    #[inline]
+    fn class_for_row(&mut self, metadata: LabelsRef<'_>) -> usize {
+        // Most rows have no metadata other than their level, and so need no projection.
+        if let Some(class) = self.cached_class(metadata.packed()) {
+            return class;
+        }
+
+        self.levels.clear();
+        project(metadata, is_level_name, &mut self.levels);
+        self.cached_class(&self.levels).unwrap_or_else(|| self.select_class())
     }
 
     /// Returns the class of the current stream's earlier rows with these packed `levels`.
     #[inline]
-    fn known_class(&self, levels: &[u8]) -> Option<usize> {
+    fn cached_class(&self, levels: &[u8]) -> Option<usize> {
         self.stream_classes.iter().find(|(known, _)| known == levels).map(|(_, class)| *class)
     }
 
@@ -149,14 +194,19 @@ impl RollupBuilder {
     fn select_minute(&mut self, timestamp: Timestamp) {
         let minute = timestamp.saturating_sub(1).div_euclid(MINUTE) + 1;
         let day = *self.day_start_minute.get_or_insert(timestamp.div_euclid(DAY) * (DAY / MINUTE));
+
         match usize::try_from(minute - day) {
             Ok(index) if index < MINUTES_PER_BLOCK => {
-                self.counter_indices = (index, bucket_for_minute(index as i64) as usize)
+                self.minute = Minute {
+                    start: (minute - 1).saturating_mul(MINUTE),
+                    end: minute.saturating_mul(MINUTE),
+                    index,
+                    bucket: bucket_for_minute(index as i64) as usize,
+                };
             }
             // The rollup covers a single day.
             _ => self.disable(),
         }
-        self.current_minute = ((minute - 1).saturating_mul(MINUTE), minute.saturating_mul(MINUTE));
     }
 
     /// Finds or creates the class for the current stream and levels. Excludes names at the class limit.
@@ -165,8 +215,10 @@ impl RollupBuilder {
             if self.is_disabled {
                 return 0;
             }
+
             let labels = self.current_stream.as_ref().map_or(LabelsRef::EMPTY, Labels::as_ref);
-            let key = class_key(labels, LabelsRef::from_trusted(&self.levels), &self.excluded_names);
+            let metadata = LabelsRef::from_trusted(&self.levels);
+            let key = ClassKey { labels, metadata }.encode(&self.excluded_names);
             if let Some(existing) = self.by_key.get(&key[..]) {
                 break *existing;
             }
@@ -175,6 +227,7 @@ impl RollupBuilder {
             }
             self.exclude_highest_cardinality_name();
         };
+
         self.stream_classes.truncate(MAX_STREAM_CLASSES);
         self.stream_classes.push((self.levels.clone(), class));
         class
@@ -187,28 +240,18 @@ impl RollupBuilder {
         index
     }
 
-    /// Excludes the name with the most distinct values, and merges the classes that differed only in it. Levels go
-    /// after the other names that vary, because no other index can count by them.
+    /// Excludes one more name, and merges the classes that differed only in it.
     fn exclude_highest_cardinality_name(&mut self) {
-        let mut values: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
-        for (labels, metadata) in self.classes.iter().map(ClassBuilder::labels_and_metadata) {
-            for (name, value) in labels.iter().chain(metadata.iter()) {
-                values.entry(name).or_default().insert(value);
-            }
-        }
-        let highest = values.into_iter().max_by_key(|(name, values)| {
-            let is_level = LEVEL_NAMES.contains(name) && values.len() <= MAX_LEVEL_VALUES;
-            (values.len() > 1, !is_level, values.len())
-        });
-        let Some((name, _)) = highest.filter(|_| self.excluded_names.len() < MAX_EXCLUDED_NAMES) else {
+        if self.excluded_names.len() >= MAX_EXCLUDED_NAMES {
             return self.disable();
-        };
+        }
+        let Some(name) = self.highest_cardinality_name() else { return self.disable() };
         self.excluded_names.push(name.to_owned());
+
         self.by_key.clear();
         self.stream_classes.clear();
         for class in std::mem::take(&mut self.classes) {
-            let (labels, metadata) = class.labels_and_metadata();
-            let key = class_key(labels, metadata, &self.excluded_names);
+            let key = ClassKey::decode(&class.key).encode(&self.excluded_names);
             match self.by_key.get(&key[..]) {
                 Some(existing) => self.classes[*existing].merge(&class),
                 None => {
@@ -216,6 +259,24 @@ impl RollupBuilder {
                 }
             }
         }
+    }
+
+    /// Returns the name with the most distinct values. Levels go after the other names that vary, because no
+    /// other index can count by them.
+    fn highest_cardinality_name(&self) -> Option<&str> {
+        let mut values: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
+        for class in &self.classes {
+            let key = ClassKey::decode(&class.key);
+            for (name, value) in key.labels.iter().chain(key.metadata.iter()) {
+                values.entry(name).or_default().insert(value);
+            }
+        }
+
+        let (name, _) = values.into_iter().max_by_key(|(name, values)| {
+            let is_level = LEVEL_NAMES.contains(name) && values.len() <= MAX_LEVEL_VALUES;
+            (values.len() > 1, !is_level, values.len())
+        })?;
+        Some(name)
     }
 
     /// Discards all state. The block gets no rollup.
@@ -247,38 +308,50 @@ impl RollupBuilder {
     }
 
     fn encode(&self, metadata_names: &BTreeSet<String>, compressor: &mut Compressor) -> Result<Vec<u8>> {
-        let has_rows = |minute: &usize| self.classes.iter().any(|class| class.rows[*minute] > 0);
-        let first = (0..MINUTES_PER_BLOCK).find(has_rows).unwrap_or(0);
-        let last = (0..MINUTES_PER_BLOCK).rfind(has_rows).unwrap_or(0);
-        let buckets = bucket_for_minute(first as i64) as usize..=bucket_for_minute(last as i64) as usize;
-        let bucket_minutes = |bucket: usize| {
-            (bucket * BUCKET_MINUTES).saturating_sub(BUCKET_MINUTES - 1)..=bucket * BUCKET_MINUTES
-        };
+        let first = (0..MINUTES_PER_BLOCK).find(|minute| self.has_rows(*minute)).unwrap_or(0);
+        let last = (0..MINUTES_PER_BLOCK).rfind(|minute| self.has_rows(*minute)).unwrap_or(0);
+        let minutes = first..=last;
 
-        let mut classes = Vec::new();
+        let classes = self.encode_classes(metadata_names, &minutes);
         let mut rows = Vec::new();
         let mut bytes = Vec::new();
-        let other_metadata = metadata_names.iter().filter(|name| !LEVEL_NAMES.contains(&name.as_str()));
-        let excluded_names: Vec<&String> = self.excluded_names.iter().chain(other_metadata).collect();
-        put_varint(&mut classes, excluded_names.len() as u64);
-        excluded_names.iter().for_each(|name| put_length_prefixed(&mut classes, name.as_bytes()));
-        let first_minute = self.day_start_minute.unwrap_or(0) + first as i64;
-        classes.extend_from_slice(&first_minute.to_le_bytes());
-        put_varint(&mut classes, (last + 1 - first) as u64);
-        put_varint(&mut classes, self.classes.len() as u64);
         for class in &self.classes {
-            classes.extend_from_slice(&class.key);
-            put_varint(&mut classes, class.streams);
-            class.rows[first..=last].iter().for_each(|n| put_varint(&mut rows, *n));
-            for bucket in buckets.clone() {
-                let has_rows = class.rows[bucket_minutes(bucket)].iter().any(|rows| *rows > 0);
-                put_varint(&mut bytes, if has_rows { class.bytes[bucket] + 1 } else { 0 });
+            for count in &class.rows[minutes.clone()] {
+                put_varint(&mut rows, *count);
             }
+            class.encode_bytes(&minutes, &mut bytes);
         }
+
         let mut index = Vec::new();
         for buffer in [classes, rows, bytes] {
             put_compressed(&buffer, compressor, &mut index)?;
         }
         Ok(index)
+    }
+
+    fn has_rows(&self, minute: usize) -> bool {
+        self.classes.iter().any(|class| class.rows[minute] > 0)
+    }
+
+    /// Encodes the `classes` part of the rollup.
+    fn encode_classes(&self, metadata_names: &BTreeSet<String>, minutes: &RangeInclusive<usize>) -> Vec<u8> {
+        let mut out = Vec::new();
+        let other_metadata = metadata_names.iter().filter(|name| !LEVEL_NAMES.contains(&name.as_str()));
+        let excluded_names: Vec<&String> = self.excluded_names.iter().chain(other_metadata).collect();
+        put_varint(&mut out, excluded_names.len() as u64);
+        for name in excluded_names {
+            put_length_prefixed(&mut out, name.as_bytes());
+        }
+
+        let first_minute = self.day_start_minute.unwrap_or(0) + *minutes.start() as i64;
+        out.extend_from_slice(&first_minute.to_le_bytes());
+        put_varint(&mut out, (minutes.end() + 1 - minutes.start()) as u64);
+
+        put_varint(&mut out, self.classes.len() as u64);
+        for class in &self.classes {
+            out.extend_from_slice(&class.key);
+            put_varint(&mut out, class.streams);
+        }
+        out
     }
 }

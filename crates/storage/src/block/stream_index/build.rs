@@ -15,6 +15,9 @@ use super::{BlockTotals, STREAMS_PER_PAGE, bloom_bits};
 
 /// Labels compress about 10:1. This level is higher than the one for lines, at no measurable cost.
 const ZSTD_LEVEL: i32 = 3;
+const BLOOM_BITS_PER_PAIR: usize = 10;
+/// An upper bound on the size of the header.
+const MAX_HEADER_BYTES: usize = 96;
 
 /// A completed stream, as the block writer reports it.
 pub(crate) struct BuiltStream {
@@ -25,6 +28,12 @@ pub(crate) struct BuiltStream {
     pub(crate) max_ts: Timestamp,
     pub(crate) bytes: u64,
     pub(crate) digest: Digest,
+}
+
+/// The output of [`StreamIndexBuilder::finish`].
+pub(crate) struct FinishedStreamIndex {
+    pub(crate) section: Vec<u8>,
+    pub(crate) totals: BlockTotals,
 }
 
 /// Builds the stream index of a block.
@@ -44,7 +53,8 @@ impl StreamIndexBuilder {
     pub(crate) fn add(&mut self, stream: BuiltStream) -> Result<()> {
         let totals = &mut self.totals;
         if totals.streams == 0 {
-            (totals.min_ts, totals.max_ts) = (stream.min_ts, stream.max_ts);
+            totals.min_ts = stream.min_ts;
+            totals.max_ts = stream.max_ts;
         }
         totals.streams += 1;
         totals.rows += u64::from(stream.rows);
@@ -52,6 +62,7 @@ impl StreamIndexBuilder {
         totals.min_ts = totals.min_ts.min(stream.min_ts);
         totals.max_ts = totals.max_ts.max(stream.max_ts);
         totals.digest.merge(&stream.digest);
+
         self.pending.push(stream);
         if self.pending.len() == STREAMS_PER_PAGE { self.flush_page() } else { Ok(()) }
     }
@@ -61,43 +72,61 @@ impl StreamIndexBuilder {
         self.directory.capacity() + self.filters.capacity() + self.pages.capacity()
     }
 
-    /// Returns the encoded section and the block's totals.
-    pub(crate) fn finish(mut self, metadata_bytes: u64) -> Result<(Vec<u8>, BlockTotals)> {
+    pub(crate) fn finish(mut self, metadata_bytes: u64) -> Result<FinishedStreamIndex> {
         self.flush_page()?;
         self.totals.metadata_bytes = metadata_bytes;
         let totals = &self.totals;
-        let mut out = Vec::with_capacity(96 + self.directory.len() + self.filters.len() + self.pages.len());
+        let mut out = Vec::with_capacity(
+            MAX_HEADER_BYTES + self.directory.len() + self.filters.len() + self.pages.len(),
+        );
+
         out.extend_from_slice(&totals.streams.to_le_bytes());
         out.extend_from_slice(&self.page_count.to_le_bytes());
-        for v in [
-            totals.rows,
-            totals.raw_bytes,
-            totals.metadata_bytes,
-            totals.min_ts as u64,
-            totals.max_ts as u64,
-            totals.digest.count,
-        ] {
-            out.extend_from_slice(&v.to_le_bytes());
-        }
+        out.extend_from_slice(&totals.rows.to_le_bytes());
+        out.extend_from_slice(&totals.raw_bytes.to_le_bytes());
+        out.extend_from_slice(&totals.metadata_bytes.to_le_bytes());
+        out.extend_from_slice(&totals.min_ts.to_le_bytes());
+        out.extend_from_slice(&totals.max_ts.to_le_bytes());
+        out.extend_from_slice(&totals.digest.count.to_le_bytes());
         out.extend_from_slice(&totals.digest.sum.to_le_bytes());
+
         out.extend_from_slice(&self.directory);
         out.extend_from_slice(&self.filters);
         out.extend_from_slice(&self.pages);
-        Ok((out, self.totals))
+        Ok(FinishedStreamIndex { section: out, totals: self.totals })
     }
 
     /// Encodes the pending streams as one page, with its bloom filter and directory entry.
     fn flush_page(&mut self) -> Result<()> {
         let streams = std::mem::take(&mut self.pending);
-        let Some(min_ts) = streams.iter().map(|s| s.min_ts).min() else { return Ok(()) };
-        let max_ts = streams.iter().map(|s| s.max_ts).max().unwrap_or(min_ts);
-        let PairDictionary { pairs, stream_pairs } = PairDictionary::new(&streams);
+        let Some(min_ts) = streams.iter().map(|stream| stream.min_ts).min() else { return Ok(()) };
+        let max_ts = streams.iter().map(|stream| stream.max_ts).max().unwrap_or(min_ts);
 
         let filter_start = self.filters.len();
         let page_start = self.pages.len();
-        // Ten bits per label pair.
-        self.filters.resize(filter_start + (pairs.len() * 10).div_ceil(8), 0);
+        self.write_labels(&streams)?;
+        self.write_totals(&streams, min_ts);
+
+        let page_len = (self.pages.len() - page_start) as u32;
+        let filter_len = (self.filters.len() - filter_start) as u32;
+        self.directory.extend_from_slice(&self.pending_first_row.to_le_bytes());
+        self.directory.extend_from_slice(&page_len.to_le_bytes());
+        self.directory.extend_from_slice(&filter_len.to_le_bytes());
+        self.directory.extend_from_slice(&min_ts.to_le_bytes());
+        self.directory.extend_from_slice(&max_ts.to_le_bytes());
+
+        self.pending_first_row += streams.iter().map(|stream| stream.rows).sum::<u32>();
+        self.page_count += 1;
+        Ok(())
+    }
+
+    /// Starts a page with the labels of its streams, and adds its bloom filter.
+    fn write_labels(&mut self, streams: &[BuiltStream]) -> Result<()> {
+        let PairDictionary { pairs, stream_pairs } = PairDictionary::new(streams);
+        let filter_start = self.filters.len();
+        self.filters.resize(filter_start + (pairs.len() * BLOOM_BITS_PER_PAIR).div_ceil(8), 0);
         let filter = &mut self.filters[filter_start..];
+
         let mut raw = Vec::new();
         for (name, value) in &pairs {
             let start = raw.len();
@@ -110,29 +139,30 @@ impl StreamIndexBuilder {
 
         let mut compressor = Compressor::new(ZSTD_LEVEL)?;
         let compressed = compressor.compress(&raw)?;
-        for v in [pairs.len(), raw.len(), compressed.len()] {
-            self.pages.extend_from_slice(&(v as u32).to_le_bytes());
+        for len in [pairs.len(), raw.len(), compressed.len()] {
+            self.pages.extend_from_slice(&(len as u32).to_le_bytes());
         }
         self.pages.extend_from_slice(compressed);
-        for s in &streams {
-            put_varint(&mut self.pages, u64::from(s.rows));
-            put_varint(&mut self.pages, s.min_ts.wrapping_sub(min_ts) as u64);
-            put_varint(&mut self.pages, s.max_ts.wrapping_sub(s.min_ts) as u64);
-            put_varint(&mut self.pages, s.bytes);
-            put_varint(&mut self.pages, zigzag(s.digest.count as i64 - i64::from(s.rows)));
-        }
-        streams.iter().for_each(|s| self.pages.extend_from_slice(&s.id.0.to_le_bytes()));
-        streams.iter().for_each(|s| self.pages.extend_from_slice(&s.digest.sum.to_le_bytes()));
-
-        self.directory.extend_from_slice(&self.pending_first_row.to_le_bytes());
-        for v in [self.pages.len() - page_start, self.filters.len() - filter_start] {
-            self.directory.extend_from_slice(&(v as u32).to_le_bytes());
-        }
-        self.directory.extend_from_slice(&min_ts.to_le_bytes());
-        self.directory.extend_from_slice(&max_ts.to_le_bytes());
-        self.pending_first_row += streams.iter().map(|s| s.rows).sum::<u32>();
-        self.page_count += 1;
         Ok(())
+    }
+
+    /// Completes a page, whose earliest timestamp is `min_ts`, with the totals and IDs of its streams.
+    fn write_totals(&mut self, streams: &[BuiltStream], min_ts: Timestamp) {
+        let out = &mut self.pages;
+        for stream in streams {
+            put_varint(out, u64::from(stream.rows));
+            put_varint(out, stream.min_ts.wrapping_sub(min_ts) as u64);
+            put_varint(out, stream.max_ts.wrapping_sub(stream.min_ts) as u64);
+            put_varint(out, stream.bytes);
+            put_varint(out, zigzag(stream.digest.count as i64 - i64::from(stream.rows)));
+        }
+
+        for stream in streams {
+            out.extend_from_slice(&stream.id.0.to_le_bytes());
+        }
+        for stream in streams {
+            out.extend_from_slice(&stream.digest.sum.to_le_bytes());
+        }
     }
 }
 
@@ -151,13 +181,17 @@ impl<'a> PairDictionary<'a> {
         // In stream order, the values of a name are mostly sorted already, which a stable sort exploits.
         let mut pairs: Vec<_> = all_pairs.filter(|pair| positions.insert(*pair, 0).is_none()).collect();
         pairs.sort_by_key(|(name, _)| *name);
-        pairs.chunk_by_mut(|a, b| a.0 == b.0).for_each(|pairs| pairs.sort_by_key(|(_, value)| *value));
+        for same_name in pairs.chunk_by_mut(|(a, _), (b, _)| a == b) {
+            same_name.sort_by_key(|(_, value)| *value);
+        }
         positions.extend(pairs.iter().copied().zip(0..));
 
         let mut stream_pairs = Vec::new();
         for labels in streams.iter().map(|stream| stream.labels.as_ref()) {
             put_varint(&mut stream_pairs, labels.iter_bytes().count() as u64);
-            labels.iter_bytes().for_each(|pair| put_varint(&mut stream_pairs, positions[&pair]));
+            for pair in labels.iter_bytes() {
+                put_varint(&mut stream_pairs, positions[&pair]);
+            }
         }
         Self { pairs, stream_pairs }
     }

@@ -38,35 +38,47 @@ impl StreamIndex {
             max_ts: reader.u64()? as i64,
             digest: Digest { count: reader.u64()?, sum: u128::from_le_bytes(reader.array()?) },
         };
+
         if pages != (streams as usize).div_ceil(STREAMS_PER_PAGE)
             || pages * DIRECTORY_ENTRY_LEN > section.len() - reader.offset
         {
             return Err(corrupt("stream index", format!("invalid page count {pages} for {streams} streams")));
         }
-        let mut directory = Vec::with_capacity(pages);
-        let mut lengths = Vec::with_capacity(pages);
-        for _ in 0..pages {
-            let first_row = reader.u32()?;
-            lengths.push((reader.u32()? as usize, reader.u32()? as usize));
-            let min_ts = reader.u64()? as i64;
-            let max_ts = reader.u64()? as i64;
-            directory.push(DirectoryEntry { page: 0..0, filter: 0..0, first_row, min_ts, max_ts });
-        }
-        let mut offset = reader.offset;
-        for (entry, (_, filter_len)) in directory.iter_mut().zip(&lengths) {
-            entry.filter = offset..offset + filter_len;
-            offset += filter_len;
-        }
-        for (entry, (page_len, _)) in directory.iter_mut().zip(&lengths) {
-            entry.page = offset..offset + page_len;
-            offset += page_len;
-        }
-        if offset != section.len() {
-            return Err(corrupt("stream index", format!("expected {offset} bytes, got {}", section.len())));
-        }
+        let directory = read_directory(&mut reader, pages)?;
+
         let pages = std::iter::repeat_with(OnceLock::new).take(pages).collect();
         Ok(Self { section, totals, directory, pages, metadata_sizes: None })
     }
+}
+
+/// Reads the directory, and checks that the filters and pages take up the rest of the section.
+fn read_directory(reader: &mut ByteReader<'_>, pages: usize) -> Result<Vec<DirectoryEntry>> {
+    let mut directory = Vec::with_capacity(pages);
+    for _ in 0..pages {
+        directory.push(DirectoryEntry {
+            first_row: reader.u32()?,
+            page: 0..reader.u32()? as usize,
+            filter: 0..reader.u32()? as usize,
+            min_ts: reader.u64()? as i64,
+            max_ts: reader.u64()? as i64,
+        });
+    }
+
+    // Only the lengths are stored. All filters precede all pages.
+    let mut offset = reader.offset;
+    for entry in &mut directory {
+        entry.filter = offset..offset + entry.filter.len();
+        offset = entry.filter.end;
+    }
+    for entry in &mut directory {
+        entry.page = offset..offset + entry.page.len();
+        offset = entry.page.end;
+    }
+
+    if offset != reader.bytes.len() {
+        return Err(corrupt("stream index", format!("expected {offset} bytes, got {}", reader.bytes.len())));
+    }
+    Ok(directory)
 }
 
 /// Bounds-checked sequential reader of little-endian integers and varints.

@@ -6,15 +6,44 @@ use skald_model::{
     DictionaryColumn, Digest, Labels, LabelsRef, Matcher, Selector, StreamId, TimeRange, Timestamp,
 };
 
-use crate::block::error::{Result, corrupt};
+use crate::block::error::{Error, Result, corrupt};
 use crate::block::page::Decompressor;
 use crate::block::thrift::unzigzag;
 
 use super::decode::ByteReader;
 use super::{STREAMS_PER_PAGE, StreamExtent, StreamInfo};
 
+/// The code of a null in a [`DictionaryColumn`].
+const NULL_CODE: u32 = 0;
+
 /// A bitset of stream indexes within one page.
-type StreamSet = [u64; STREAMS_PER_PAGE / 64];
+struct StreamSet([u64; STREAMS_PER_PAGE / 64]);
+
+impl StreamSet {
+    const EMPTY: Self = Self([0; STREAMS_PER_PAGE / 64]);
+    const FULL: Self = Self([u64::MAX; STREAMS_PER_PAGE / 64]);
+
+    #[inline]
+    fn insert(&mut self, stream: u16) {
+        self.0[usize::from(stream / 64)] |= 1 << (stream % 64);
+    }
+
+    fn union_with(&mut self, other: &Self) {
+        for (word, other) in self.0.iter_mut().zip(&other.0) {
+            *word |= other;
+        }
+    }
+
+    fn intersect_with(&mut self, other: &Self) {
+        for (word, other) in self.0.iter_mut().zip(&other.0) {
+            *word &= other;
+        }
+    }
+
+    fn complement(&self) -> Self {
+        Self(self.0.map(|word| !word))
+    }
+}
 
 /// Up to [`STREAMS_PER_PAGE`] streams, with a forward and an inverted index of their labels.
 #[derive(Debug)]
@@ -55,37 +84,29 @@ impl StreamPage {
         let stored_len = reader.u32()? as usize;
         let mut raw = Vec::new();
         Decompressor::default().decompress(reader.take(stored_len)?, raw_len, &mut raw)?;
+
         let mut page = Self::decode_labels(raw, pair_count, stream_count)?;
         page.streams = decode_streams(&mut reader, stream_count, first_row, min_ts)?;
         Ok(page)
     }
 
     fn decode_labels(mut raw: Vec<u8>, pair_count: usize, stream_count: usize) -> Result<Self> {
-        let malformed = || corrupt("stream index", "malformed labels");
         let mut reader = ByteReader { bytes: &raw, offset: 0 };
-        if pair_count > raw.len() {
-            return Err(malformed());
-        }
-        let mut pair_ends = Vec::with_capacity(pair_count);
-        for _ in 0..pair_count {
-            for _ in 0..2 {
-                let len = usize::try_from(reader.varint()?).map_err(|_| malformed())?;
-                std::str::from_utf8(reader.take(len)?).map_err(|_| malformed())?;
-            }
-            pair_ends.push(reader.offset as u32);
-        }
+        let pair_ends = decode_pair_ends(&mut reader, pair_count)?;
         let pairs_len = reader.offset;
+
         let mut pair_ids = Vec::with_capacity(stream_count * 8);
         let mut stream_ends = Vec::with_capacity(stream_count);
         let mut counts = vec![0u32; pair_count];
         for _ in 0..stream_count {
             for _ in 0..reader.varint()? {
                 let pair_id = reader.varint()?;
-                *counts.get_mut(pair_id as usize).ok_or_else(malformed)? += 1;
+                *counts.get_mut(pair_id as usize).ok_or_else(malformed_labels)? += 1;
                 pair_ids.push(pair_id as u32);
             }
             stream_ends.push(pair_ids.len() as u32);
         }
+
         raw.truncate(pairs_len);
         raw.shrink_to_fit();
         let mut page = Self {
@@ -110,6 +131,7 @@ impl StreamPage {
             *end = sum;
             sum += count;
         }
+
         self.postings = vec![0; self.pair_ids.len()];
         for i in 0..self.stream_ends.len() {
             for pair_id in &self.pair_ids[element_range(&self.stream_ends, i)] {
@@ -125,30 +147,29 @@ impl StreamPage {
     pub(super) fn select(&self, selector: &Selector, range: TimeRange, base: u32, out: &mut Vec<u32>) {
         let mut set = self.streams_matching_all(&selector.matchers);
         for any_of in selector.policy.unions() {
-            let mut allowed: StreamSet = [0; STREAMS_PER_PAGE / 64];
+            let mut allowed = StreamSet::EMPTY;
             for selector in any_of {
-                let matched = self.streams_matching_all(&selector.matchers);
-                allowed.iter_mut().zip(matched).for_each(|(s, p)| *s |= p);
+                allowed.union_with(&self.streams_matching_all(&selector.matchers));
             }
-            set.iter_mut().zip(allowed).for_each(|(s, p)| *s &= p);
+            set.intersect_with(&allowed);
         }
-        for (word, bits) in set.iter().enumerate() {
-            let mut bits = *bits;
+
+        for (word, mut bits) in set.0.into_iter().enumerate() {
             while bits != 0 {
-                let i = word * 64 + bits.trailing_zeros() as usize;
+                let index = word * 64 + bits.trailing_zeros() as usize;
                 bits &= bits - 1;
-                let Some(s) = self.streams.get(i) else { return };
-                if range.overlaps(s.min_ts, s.max_ts) {
-                    out.push(base + i as u32);
+                let Some(stream) = self.streams.get(index) else { return };
+                if range.overlaps(stream.min_ts, stream.max_ts) {
+                    out.push(base + index as u32);
                 }
             }
         }
     }
 
     fn streams_matching_all(&self, matchers: &[Matcher]) -> StreamSet {
-        let mut set: StreamSet = [u64::MAX; STREAMS_PER_PAGE / 64];
+        let mut set = StreamSet::FULL;
         for matcher in matchers {
-            set.iter_mut().zip(self.matching_streams(matcher)).for_each(|(s, p)| *s &= p);
+            set.intersect_with(&self.matching_streams(matcher));
         }
         set
     }
@@ -156,49 +177,57 @@ impl StreamPage {
     /// Returns the streams that match `matcher`. Each distinct value is tested only once.
     fn matching_streams(&self, matcher: &Matcher) -> StreamSet {
         let pair_ids = self.pair_ids_for_name(&matcher.name);
-        let mut matched: StreamSet = [0; STREAMS_PER_PAGE / 64];
-        let mut has_label: StreamSet = [0; STREAMS_PER_PAGE / 64];
+        let mut matched = StreamSet::EMPTY;
+        let mut has_label = StreamSet::EMPTY;
         let matches_empty = matcher.matches_empty();
+
         for pair_id in pair_ids {
-            let is_match = matcher.matches_bytes(self.pair_bytes(pair_id).1);
+            let (_, value) = self.pair_bytes(pair_id);
+            let is_match = matcher.matches_bytes(value);
             if !is_match && !matches_empty {
                 continue;
             }
-            for i in &self.postings[element_range(&self.posting_ends, pair_id)] {
-                let bit = 1 << (i % 64);
-                let word = usize::from(i / 64);
-                has_label[word] |= bit;
+            for stream in &self.postings[element_range(&self.posting_ends, pair_id)] {
+                has_label.insert(*stream);
                 if is_match {
-                    matched[word] |= bit;
+                    matched.insert(*stream);
                 }
             }
         }
+
         if matches_empty {
-            matched.iter_mut().zip(has_label).for_each(|(p, l)| *p |= !l);
+            matched.union_with(&has_label.complement());
         }
         matched
     }
 
     /// Returns the IDs of the pairs with label name `name`, by binary search.
     fn pair_ids_for_name(&self, name: &str) -> Range<usize> {
-        // Returns the first pair whose name is not less than `name` if `strict`, or else greater.
-        let partition_point = |strict: bool| {
-            let mut low = 0;
-            let mut high = self.pair_ends.len();
-            while low < high {
-                let middle = (low + high) / 2;
-                let other = self.pair_bytes(middle).0;
-                let name = name.as_bytes();
-                if other < name || (!strict && other == name) { low = middle + 1 } else { high = middle }
+        let start = self.partition_point(|other| other < name.as_bytes());
+        let end = self.partition_point(|other| other <= name.as_bytes());
+        start..end
+    }
+
+    /// Returns the ID of the first pair for whose name `is_before` returns `false`.
+    #[inline]
+    fn partition_point(&self, is_before: impl Fn(&[u8]) -> bool) -> usize {
+        let mut low = 0;
+        let mut high = self.pair_ends.len();
+        while low < high {
+            let middle = (low + high) / 2;
+            let (name, _) = self.pair_bytes(middle);
+            if is_before(name) {
+                low = middle + 1;
+            } else {
+                high = middle;
             }
-            low
-        };
-        partition_point(true)..partition_point(false)
+        }
+        low
     }
 
     fn pair(&self, pair_id: usize) -> Option<(&str, &str)> {
         let packed = &self.pairs[element_range(&self.pair_ends, pair_id)];
-        skald_model::LabelsRef::from_trusted(packed).iter().next()
+        LabelsRef::from_trusted(packed).iter().next()
     }
 
     /// Like [`Self::pair`], but does not validate UTF-8 again.
@@ -208,40 +237,53 @@ impl StreamPage {
     }
 
     pub(super) fn for_each_pair(&self, visit: &mut impl FnMut(&str, &str)) {
-        (0..self.pair_ends.len()).filter_map(|i| self.pair(i)).for_each(|(n, v)| visit(n, v));
+        for (name, value) in (0..self.pair_ends.len()).filter_map(|pair_id| self.pair(pair_id)) {
+            visit(name, value);
+        }
     }
 
-    pub(super) fn info(&self, i: usize, ordinal: u32) -> StreamInfo {
+    pub(super) fn info(&self, ordinal: u32) -> StreamInfo {
         let mut packed = Vec::with_capacity(256);
-        self.stream_pairs(i).for_each(|pair| packed.extend_from_slice(pair));
+        for pair in self.stream_pairs(ordinal) {
+            packed.extend_from_slice(pair);
+        }
         // The pairs were validated when the page was decoded.
-        self.build_info(i, ordinal, LabelsRef::from_trusted(&packed).to_owned())
+        self.build_info(ordinal, LabelsRef::from_trusted(&packed).to_owned())
     }
 
-    /// Returns stream `i` if its labels equal `labels`.
-    pub(super) fn info_if_labels_match(&self, i: usize, ordinal: u32, labels: &Labels) -> Option<StreamInfo> {
-        let rest = self.stream_pairs(i).try_fold(labels.packed(), |rest, pair| rest.strip_prefix(pair));
-        rest.is_some_and(<[u8]>::is_empty).then(|| self.build_info(i, ordinal, labels.clone()))
+    /// Returns a stream if its labels equal `labels`.
+    pub(super) fn info_if_labels_match(&self, ordinal: u32, labels: &Labels) -> Option<StreamInfo> {
+        let mut rest = labels.packed();
+        for pair in self.stream_pairs(ordinal) {
+            rest = rest.strip_prefix(pair)?;
+        }
+        rest.is_empty().then(|| self.build_info(ordinal, labels.clone()))
     }
 
-    /// Returns the packed label pairs of stream `i`, in order.
-    fn stream_pairs(&self, i: usize) -> impl Iterator<Item = &[u8]> {
-        let pair_ids = &self.pair_ids[element_range(&self.stream_ends, i)];
-        pair_ids.iter().map(|pair_id| &self.pairs[element_range(&self.pair_ends, *pair_id as usize)])
+    /// Returns the packed label pairs of a stream, in order.
+    fn stream_pairs(&self, ordinal: u32) -> impl Iterator<Item = &[u8]> {
+        self.stream_pair_ids(ordinal).map(|pair_id| &self.pairs[element_range(&self.pair_ends, pair_id)])
     }
 
-    fn build_info(&self, i: usize, ordinal: u32, labels: Labels) -> StreamInfo {
-        let s = &self.streams[i];
+    #[inline]
+    fn stream_pair_ids(&self, ordinal: u32) -> impl Iterator<Item = usize> {
+        let range = element_range(&self.stream_ends, index_in_page(ordinal));
+        self.pair_ids[range].iter().map(|pair_id| *pair_id as usize)
+    }
+
+    fn build_info(&self, ordinal: u32, labels: Labels) -> StreamInfo {
+        let Stream { id, first_row, rows, min_ts, max_ts, bytes, digest } =
+            self.streams[index_in_page(ordinal)];
         StreamInfo {
             ordinal,
-            id: s.id,
+            id,
             labels,
-            rows: s.first_row..s.first_row + s.rows,
-            min_ts: s.min_ts,
-            max_ts: s.max_ts,
-            bytes: s.bytes,
+            rows: first_row..first_row + rows,
+            min_ts,
+            max_ts,
+            bytes,
             metadata_bytes: 0,
-            digest: s.digest,
+            digest,
         }
     }
 
@@ -254,49 +296,75 @@ impl StreamPage {
         codes: &mut Vec<u32>,
     ) {
         let named = name.map(|name| self.pair_ids_for_name(name));
-        let mut code_by_pair = vec![0; named.as_ref().map_or(0, Range::len)];
+        let mut code_by_pair = vec![NULL_CODE; named.as_ref().map_or(0, Range::len)];
+
         for repeats in ordinals.chunk_by(|a, b| a == b) {
-            let i = repeats[0] as usize % STREAMS_PER_PAGE;
+            let ordinal = repeats[0];
             let code = match &named {
-                None => column.push_value(self.stream_pairs(i)),
-                Some(named) => {
-                    let mut pair_ids =
-                        self.pair_ids[element_range(&self.stream_ends, i)].iter().map(|id| *id as usize);
-                    pair_ids.find(|id| named.contains(id)).map_or(0, |id| {
-                        let code = &mut code_by_pair[id - named.start];
-                        if *code == 0 {
-                            *code = column.push_value([self.pair_bytes(id).1]);
+                None => column.push_value(self.stream_pairs(ordinal)),
+                Some(named) => match self.stream_pair_ids(ordinal).find(|id| named.contains(id)) {
+                    None => NULL_CODE,
+                    Some(pair_id) => {
+                        let code = &mut code_by_pair[pair_id - named.start];
+                        if *code == NULL_CODE {
+                            let (_, value) = self.pair_bytes(pair_id);
+                            *code = column.push_value([value]);
                         }
                         *code
-                    })
-                }
+                    }
+                },
             };
             codes.extend(std::iter::repeat_n(code, repeats.len()));
         }
     }
 
-    /// Returns the value of label `name` of stream `i`.
-    pub(super) fn label_value(&self, i: usize, name: &str) -> Option<&str> {
+    /// Returns the value of label `name` of a stream.
+    pub(super) fn label_value(&self, ordinal: u32, name: &str) -> Option<&str> {
         let named = self.pair_ids_for_name(name);
-        let pair_ids = &self.pair_ids[element_range(&self.stream_ends, i)];
-        let pair_id = pair_ids.iter().find(|pair_id| named.contains(&(**pair_id as usize)))?;
-        self.pair(*pair_id as usize).map(|(_, value)| value)
+        let pair_id = self.stream_pair_ids(ordinal).find(|pair_id| named.contains(pair_id))?;
+        self.pair(pair_id).map(|(_, value)| value)
     }
 
-    pub(super) fn extent(&self, i: usize) -> StreamExtent {
-        let s = &self.streams[i];
-        StreamExtent { rows: s.first_row..s.first_row + s.rows, min_ts: s.min_ts, max_ts: s.max_ts }
+    pub(super) fn extent(&self, ordinal: u32) -> StreamExtent {
+        let Stream { first_row, rows, min_ts, max_ts, .. } = self.streams[index_in_page(ordinal)];
+        StreamExtent { rows: first_row..first_row + rows, min_ts, max_ts }
     }
 
-    pub(super) fn id(&self, i: usize) -> StreamId {
-        self.streams[i].id
+    pub(super) fn id(&self, ordinal: u32) -> StreamId {
+        self.streams[index_in_page(ordinal)].id
     }
+}
+
+fn index_in_page(ordinal: u32) -> usize {
+    ordinal as usize % STREAMS_PER_PAGE
 }
 
 /// Returns the range of element `i` in a buffer of concatenated elements that end at `ends`.
 fn element_range(ends: &[u32], i: usize) -> Range<usize> {
     let start = if i == 0 { 0 } else { ends[i - 1] };
     start as usize..ends[i] as usize
+}
+
+fn malformed_labels() -> Error {
+    corrupt("stream index", "malformed labels")
+}
+
+/// Validates the dictionary, and returns the end offset of each pair.
+fn decode_pair_ends(reader: &mut ByteReader<'_>, pair_count: usize) -> Result<Vec<u32>> {
+    if pair_count > reader.bytes.len() {
+        return Err(malformed_labels());
+    }
+
+    let mut pair_ends = Vec::with_capacity(pair_count);
+    for _ in 0..pair_count {
+        // The name, and then the value.
+        for _ in 0..2 {
+            let len = usize::try_from(reader.varint()?).map_err(|_| malformed_labels())?;
+            std::str::from_utf8(reader.take(len)?).map_err(|_| malformed_labels())?;
+        }
+        pair_ends.push(reader.offset as u32);
+    }
+    Ok(pair_ends)
 }
 
 fn decode_streams(
@@ -308,9 +376,11 @@ fn decode_streams(
     let mut streams = Vec::with_capacity(stream_count);
     let mut row = first_row;
     for _ in 0..stream_count {
-        let rows = u32::try_from(reader.varint()?).ok();
-        let rows = rows.filter(|r| row.checked_add(*r).is_some());
-        let rows = rows.ok_or_else(|| corrupt("stream index", "row count exceeds the block limit"))?;
+        let rows = match u32::try_from(reader.varint()?) {
+            Ok(rows) if row.checked_add(rows).is_some() => rows,
+            _ => return Err(corrupt("stream index", "row count exceeds the block limit")),
+        };
+
         let first = min_ts.wrapping_add(reader.varint()? as i64);
         let last = first.wrapping_add(reader.varint()? as i64);
         let bytes = reader.varint()?;
@@ -326,12 +396,14 @@ fn decode_streams(
         });
         row += rows;
     }
-    for s in &mut streams {
-        s.id = StreamId(reader.u64()?);
+
+    for stream in &mut streams {
+        stream.id = StreamId(reader.u64()?);
     }
-    for s in &mut streams {
-        s.digest.sum = u128::from_le_bytes(reader.array()?);
+    for stream in &mut streams {
+        stream.digest.sum = u128::from_le_bytes(reader.array()?);
     }
+
     if reader.offset != reader.bytes.len() {
         return Err(corrupt("stream index", "trailing bytes in page"));
     }

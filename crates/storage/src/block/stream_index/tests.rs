@@ -24,7 +24,7 @@ fn build(streams: &[(Labels, i64, i64)]) -> StreamIndex {
             })
             .unwrap();
     }
-    let (section, _) = builder.finish(3).unwrap();
+    let section = builder.finish(3).unwrap().section;
     StreamIndex::open(section.into()).unwrap()
 }
 

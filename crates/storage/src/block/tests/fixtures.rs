@@ -269,11 +269,8 @@ impl Corruption {
     pub(crate) fn apply_decompressed(&self, mut section: &[u8]) -> Vec<u8> {
         let mut parts = Vec::new();
         let mut out = Vec::new();
-        while let Some(((raw_len, compressed), rest)) = take_compressed(section) {
-            let mut part = Vec::new();
-            Decompressor::default().decompress(compressed, raw_len, &mut part).unwrap();
-            parts.push(part);
-            section = rest;
+        while let Some(compressed) = take_compressed(&mut section) {
+            parts.push(compressed.decompress(&mut Decompressor::default()).unwrap());
         }
         let part = self.part.get_mut(&mut parts);
         *part = self.apply(part);

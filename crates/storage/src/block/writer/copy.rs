@@ -4,7 +4,7 @@ use std::io::Write;
 
 use skald_model::{EntryHash, LabelsRef, Timestamp};
 
-use super::{BlockWriter, Compression, SourcePage};
+use super::{BlockWriter, Compression, SourcePage, check_limit};
 use crate::block::error::{Error, Result};
 use crate::block::footer::RowGroupMeta;
 use crate::block::format::MAX_BLOCK_ROWS;
@@ -35,25 +35,14 @@ impl<W: Write> BlockWriter<W> {
         self.flush_row_group()?;
         self.flush_full_index_part()?;
         let rows = group.meta.num_rows;
-        if self.rows + rows > MAX_BLOCK_ROWS {
-            return Err(Error::TooLarge {
-                what: "row count",
-                value: self.rows + rows,
-                limit: MAX_BLOCK_ROWS,
-            });
-        }
+        check_limit("row count", self.rows + rows, MAX_BLOCK_ROWS)?;
+
         for (builder, index) in self.line_indexes.iter_mut().zip(&source.line_indexes) {
             index.copy_pages(&group.line_pages, &mut **builder)?;
         }
         self.columns.copy_row_group(source.column_directory(), group.ordinal)?;
 
-        let relocate = |offset: u64| offset - group.bytes.start + self.output.position;
-        let mut chunks = group.meta.chunks.clone();
-        for chunk in &mut chunks {
-            chunk.dictionary_offset = chunk.dictionary_offset.map(relocate);
-            chunk.pages.iter_mut().for_each(|page| page.offset = relocate(page.offset));
-        }
-        self.row_groups.push(RowGroupMeta { num_rows: rows, chunks });
+        self.row_groups.push(relocate(group, self.output.position));
         self.rows += rows;
         Ok(self.output.write_all(bytes)?)
     }
@@ -68,9 +57,22 @@ impl<W: Write> BlockWriter<W> {
         let Some(stream) = &mut self.stream else {
             return Err(Error::OutOfOrder("row before the first stream".into()));
         };
+
         stream.totals.add_row(timestamp, line, metadata, EntryHash::new(timestamp, line, metadata));
         self.rollup.add_row(timestamp, line.len(), metadata);
         self.metadata_bytes += metadata.packed().len() as u64;
         Ok(())
     }
+}
+
+/// Returns the footer metadata for a copy of `group` that starts at the file offset `position`.
+fn relocate(group: &RowGroupLayout, position: u64) -> RowGroupMeta {
+    let mut meta = group.meta.clone();
+    for chunk in &mut meta.chunks {
+        let page_offsets = chunk.pages.iter_mut().map(|page| &mut page.offset);
+        for offset in page_offsets.chain(&mut chunk.dictionary_offset) {
+            *offset = *offset - group.bytes.start + position;
+        }
+    }
+    meta
 }

@@ -7,10 +7,10 @@ use skald_model::{Labels, LabelsRef, StreamId, Timestamp};
 use super::line::LineColumn;
 use crate::block::delta;
 use crate::block::error::Result;
-use crate::block::footer::{Bounds, ColumnChunkMeta, PageLocation};
-use crate::block::format::{Column, Encoding, VERSION};
+use crate::block::footer::{Bounds, ChunkBounds, ColumnChunkMeta, PageLocation};
+use crate::block::format::{Column, Encoding, NANOS_PER_MICRO, VERSION};
 use crate::block::hybrid;
-use crate::block::page::{self, Compressor};
+use crate::block::page::{self, Compressor, PageType};
 
 /// Min/max statistics of `labels` are truncated to this many bytes.
 const STATISTICS_TRUNCATE_LEN: usize = 48;
@@ -30,7 +30,7 @@ impl ChunkBuffer {
     /// Appends a data page that starts at `first_row`.
     fn add_page(&mut self, encoding: Encoding, values: usize, first_row: u64, raw_len: usize, body: &[u8]) {
         let offset = self.bytes.len() as u64;
-        let size = page::write(&mut self.bytes, false, encoding, values, raw_len, body);
+        let size = page::write(&mut self.bytes, PageType::Data, encoding, values, raw_len, body);
         self.pages.push(PageLocation { offset, size: size as u32, first_row });
         self.num_values += values as u64;
         self.uncompressed_size += (size - body.len() + raw_len) as u64;
@@ -54,11 +54,44 @@ struct StreamDictionary {
     label_ends: Vec<usize>,
     /// The current stream is already in the dictionaries.
     has_current: bool,
-    /// RLE runs of the current page: dictionary index and row count.
-    runs: Vec<(u32, u32)>,
+    /// The RLE runs of the current page.
+    runs: Vec<StreamRun>,
+}
+
+/// Consecutive rows of one stream.
+struct StreamRun {
+    /// The stream's dictionary index.
+    index: u32,
+    rows: u32,
 }
 
 impl StreamDictionary {
+    /// Adds a row of the current stream.
+    #[inline]
+    fn add_row(&mut self, labels: &Labels, id: StreamId) {
+        if !self.has_current {
+            self.add_stream(labels, id);
+        }
+
+        let index = self.ids.len() as u32 - 1;
+        match self.runs.last_mut() {
+            Some(run) if run.index == index => run.rows += 1,
+            _ => self.runs.push(StreamRun { index, rows: 1 }),
+        }
+    }
+
+    fn add_stream(&mut self, labels: &Labels, id: StreamId) {
+        self.has_current = true;
+        self.ids.push(id.0 as i64);
+
+        let start = self.labels.len();
+        self.labels.extend_from_slice(&[0; 4]);
+        write_json(labels, &mut self.labels);
+        let len = (self.labels.len() - start - 4) as u32;
+        self.labels[start..start + 4].copy_from_slice(&len.to_le_bytes());
+        self.label_ends.push(self.labels.len());
+    }
+
     /// Returns the labels at dictionary index `i`, without their 4-byte length.
     fn json(&self, i: u32) -> &[u8] {
         let i = i as usize;
@@ -73,7 +106,7 @@ pub(super) struct FixedColumns {
     timestamps: Vec<i64>,
     nanos_indices: Vec<u32>,
     /// The dictionary index of each `nanos` value (0 to 999), or [`NOT_IN_DICTIONARY`].
-    nanos_index_by_value: [u16; 1000],
+    nanos_index_by_value: [u16; NANOS_PER_MICRO as usize],
     nanos_dictionary: Vec<i32>,
     streams: StreamDictionary,
     metadata: MetadataPage,
@@ -89,7 +122,7 @@ impl FixedColumns {
             page_rows,
             timestamps: Vec::with_capacity(page_rows),
             nanos_indices: Vec::with_capacity(page_rows),
-            nanos_index_by_value: [NOT_IN_DICTIONARY; 1000],
+            nanos_index_by_value: [NOT_IN_DICTIONARY; NANOS_PER_MICRO as usize],
             nanos_dictionary: vec![],
             streams: StreamDictionary::default(),
             metadata: MetadataPage::default(),
@@ -121,91 +154,82 @@ impl FixedColumns {
         metadata: LabelsRef<'_>,
         compressor: &mut Compressor,
     ) -> Result<()> {
-        self.timestamps.push(timestamp.div_euclid(1000));
-        let nanos = timestamp.rem_euclid(1000);
+        self.timestamps.push(timestamp.div_euclid(NANOS_PER_MICRO));
+        let nanos = timestamp.rem_euclid(NANOS_PER_MICRO);
         let index = &mut self.nanos_index_by_value[nanos as usize];
         if *index == NOT_IN_DICTIONARY {
             *index = self.nanos_dictionary.len() as u16;
             self.nanos_dictionary.push(nanos as i32);
         }
         self.nanos_indices.push(u32::from(*index));
-        if !self.streams.has_current {
-            self.add_stream(labels, id);
-        }
-        match self.streams.runs.last_mut() {
-            Some((index, n)) if *index as usize + 1 == self.streams.ids.len() => *n += 1,
-            _ => self.streams.runs.push((self.streams.ids.len() as u32 - 1, 1)),
-        }
+
+        self.streams.add_row(labels, id);
         self.metadata.add_row(metadata);
         self.rows += 1;
+
         if self.timestamps.len() == self.page_rows {
             self.flush_page(compressor)?;
         }
         Ok(())
     }
 
-    fn add_stream(&mut self, labels: &Labels, id: StreamId) {
-        let streams = &mut self.streams;
-        streams.has_current = true;
-        streams.ids.push(id.0 as i64);
-        let start = streams.labels.len();
-        streams.labels.extend_from_slice(&[0; 4]);
-        write_json(labels, &mut streams.labels);
-        let len = (streams.labels.len() - start - 4) as u32;
-        streams.labels[start..start + 4].copy_from_slice(&len.to_le_bytes());
-        streams.label_ends.push(streams.labels.len());
-    }
-
     fn flush_page(&mut self, compressor: &mut Compressor) -> Result<()> {
-        let n = self.timestamps.len();
-        if n == 0 {
+        let rows = self.timestamps.len();
+        if rows == 0 {
             return Ok(());
         }
-        let first_row = self.rows - n as u64;
 
-        self.scratch.clear();
-        delta::encode(self.timestamps.iter().copied(), &mut self.scratch);
-        let chunk = &mut self.chunks[Column::Timestamp as usize];
-        chunk.add_page(
-            Encoding::DeltaBinaryPacked,
-            n,
-            first_row,
-            self.scratch.len(),
-            compressor.compress(&self.scratch)?,
-        );
-        chunk.bounds.push(int_bounds(self.timestamps.iter().copied()));
-
-        let width = hybrid::bit_width(self.nanos_dictionary.len() as u32 - 1);
-        self.scratch.clear();
-        self.scratch.push(width as u8);
-        hybrid::encode(&self.nanos_indices, width, &mut self.scratch);
-        let chunk = &mut self.chunks[Column::Nanos as usize];
-        chunk.add_page(
-            Encoding::RleDictionary,
-            n,
-            first_row,
-            self.scratch.len(),
-            compressor.compress(&self.scratch)?,
-        );
-
-        let streams = &self.streams;
-        let width = hybrid::bit_width(streams.ids.len() as u32 - 1);
-        self.scratch.clear();
-        self.scratch.push(width as u8);
-        for (index, rows) in &streams.runs {
-            hybrid::encode_run(*index, *rows as usize, width, &mut self.scratch);
-        }
-        let chunk = &mut self.chunks[Column::StreamId as usize];
-        chunk.add_page(Encoding::RleDictionary, n, first_row, self.scratch.len(), &self.scratch);
-        chunk.bounds.push(int_bounds(streams.runs.iter().map(|(i, _)| streams.ids[*i as usize])));
-        let chunk = &mut self.chunks[Column::Labels as usize];
-        let compressed = compressor.compress(&self.scratch)?;
-        chunk.add_page(Encoding::RleDictionary, n, first_row, self.scratch.len(), compressed);
-        chunk.bounds.push(string_bounds(streams.runs.iter().map(|(i, _)| streams.json(*i))));
+        let first_row = self.rows - rows as u64;
+        self.write_timestamp_pages(first_row, rows, compressor)?;
+        self.write_stream_pages(first_row, rows, compressor)?;
 
         self.timestamps.clear();
         self.nanos_indices.clear();
         self.streams.runs.clear();
+        Ok(())
+    }
+
+    /// Encodes the current page of `timestamp` and `nanos`.
+    fn write_timestamp_pages(
+        &mut self,
+        first_row: u64,
+        rows: usize,
+        compressor: &mut Compressor,
+    ) -> Result<()> {
+        let raw = &mut self.scratch;
+        raw.clear();
+        delta::encode(self.timestamps.iter().copied(), raw);
+        let chunk = &mut self.chunks[Column::Timestamp as usize];
+        chunk.add_page(Encoding::DeltaBinaryPacked, rows, first_row, raw.len(), compressor.compress(raw)?);
+        chunk.bounds.push(int_bounds(self.timestamps.iter().copied()));
+
+        let width = hybrid::bit_width(self.nanos_dictionary.len() as u32 - 1);
+        raw.clear();
+        raw.push(width as u8);
+        hybrid::encode(&self.nanos_indices, width, raw);
+        let chunk = &mut self.chunks[Column::Nanos as usize];
+        chunk.add_page(Encoding::RleDictionary, rows, first_row, raw.len(), compressor.compress(raw)?);
+        Ok(())
+    }
+
+    /// Encodes the current page of `stream_id` and `labels`, which have the same dictionary indices.
+    fn write_stream_pages(&mut self, first_row: u64, rows: usize, compressor: &mut Compressor) -> Result<()> {
+        let streams = &self.streams;
+        let width = hybrid::bit_width(streams.ids.len() as u32 - 1);
+        let raw = &mut self.scratch;
+        raw.clear();
+        raw.push(width as u8);
+        for run in &streams.runs {
+            hybrid::encode_run(run.index, run.rows as usize, width, raw);
+        }
+
+        let chunk = &mut self.chunks[Column::StreamId as usize];
+        chunk.add_page(Encoding::RleDictionary, rows, first_row, raw.len(), raw);
+        chunk.bounds.push(int_bounds(streams.runs.iter().map(|run| streams.ids[run.index as usize])));
+
+        let chunk = &mut self.chunks[Column::Labels as usize];
+        chunk.add_page(Encoding::RleDictionary, rows, first_row, raw.len(), compressor.compress(raw)?);
+        chunk.bounds.push(string_bounds(streams.runs.iter().map(|run| streams.json(run.index))));
         Ok(())
     }
 
@@ -227,11 +251,16 @@ impl FixedColumns {
             return Ok(());
         }
         let first_row = self.rows - rows as u64;
-        for (column, is_key) in [(Column::MetadataKey, true), (Column::MetadataValue, false)] {
+
+        let page = &self.metadata;
+        let num_values = page.num_values();
+        for (column, strings) in [(Column::MetadataKey, &page.keys), (Column::MetadataValue, &page.values)] {
             self.scratch.clear();
-            let (num_values, strings) = self.metadata.encode(is_key, &mut self.scratch);
-            let compressed = compressor.compress_parts(&[&self.scratch, strings])?;
-            let raw_len = self.scratch.len() + strings.len();
+            page.encode_levels(&mut self.scratch);
+            delta::encode(strings.lengths.iter().map(|length| i64::from(*length)), &mut self.scratch);
+
+            let compressed = compressor.compress_parts(&[&self.scratch, &strings.bytes])?;
+            let raw_len = self.scratch.len() + strings.bytes.len();
             let chunk = &mut self.chunks[column as usize];
             chunk.add_page(Encoding::DeltaLengthByteArray, num_values, first_row, raw_len, compressed);
         }
@@ -247,6 +276,7 @@ impl FixedColumns {
         compressor: &mut Compressor,
     ) -> Result<EncodedRowGroup> {
         self.flush_page(compressor)?;
+
         let mut group = EncodedRowGroup { bytes: vec![], metadata: vec![] };
         let chunks = std::mem::take(&mut self.chunks);
         for (column, chunk) in Column::ALL.into_iter().zip(chunks) {
@@ -254,10 +284,12 @@ impl FixedColumns {
                 group.metadata.push(lines.finish_row_group(&mut group.bytes, position));
                 continue;
             }
+
             let start = group.bytes.len();
             let dictionary_size = self.write_dictionary(column, &mut group.bytes, compressor)?;
             let base = position + group.bytes.len() as u64;
             group.bytes.extend_from_slice(&chunk.bytes);
+
             let pages = chunk.pages.iter().map(|p| PageLocation { offset: base + p.offset, ..*p }).collect();
             group.metadata.push(ColumnChunkMeta {
                 column,
@@ -266,10 +298,12 @@ impl FixedColumns {
                 compressed_size: (group.bytes.len() - start) as u64,
                 dictionary_offset: column.has_dictionary().then_some(position + start as u64),
                 pages,
-                bounds: chunk_bounds(&chunk.bounds, column).map(|bounds| (bounds, chunk.bounds)),
+                bounds: chunk_bounds(&chunk.bounds, column)
+                    .map(|bounds| ChunkBounds { chunk: bounds, pages: chunk.bounds }),
             });
         }
-        self.nanos_index_by_value = [NOT_IN_DICTIONARY; 1000];
+
+        self.nanos_index_by_value = [NOT_IN_DICTIONARY; NANOS_PER_MICRO as usize];
         self.nanos_dictionary.clear();
         self.streams = StreamDictionary::default();
         self.rows = 0;
@@ -291,8 +325,9 @@ impl FixedColumns {
             Column::Labels => (&self.streams.labels, self.streams.ids.len()),
             _ => return Ok(0),
         };
+
         let body = if column.is_compressed(VERSION) { zstd.compress(raw)? } else { raw };
-        let size = page::write(out, true, Encoding::Plain, num_values, raw.len(), body);
+        let size = page::write(out, PageType::Dictionary, Encoding::Plain, num_values, raw.len(), body);
         Ok((size - body.len() + raw.len()) as u64)
     }
 }
@@ -309,13 +344,14 @@ fn string_bounds<'a>(values: impl Iterator<Item = &'a [u8]> + Clone) -> Bounds {
     let min = values.clone().min().unwrap_or_default();
     let max = values.max().unwrap_or_default();
     let mut bounds = Bounds { min: min.into(), max: max.into(), is_exact: true };
+
     if min.len() > STATISTICS_TRUNCATE_LEN && min[..STATISTICS_TRUNCATE_LEN].is_ascii() {
         bounds.min.truncate(STATISTICS_TRUNCATE_LEN);
         bounds.is_exact = false;
     }
     if max.len() > STATISTICS_TRUNCATE_LEN
         && max[..STATISTICS_TRUNCATE_LEN].is_ascii()
-        && max[STATISTICS_TRUNCATE_LEN - 1] < 0x7e
+        && max[STATISTICS_TRUNCATE_LEN - 1] < b'~'
     {
         bounds.max.truncate(STATISTICS_TRUNCATE_LEN);
         bounds.max[STATISTICS_TRUNCATE_LEN - 1] += 1;
@@ -326,14 +362,14 @@ fn string_bounds<'a>(values: impl Iterator<Item = &'a [u8]> + Clone) -> Bounds {
 
 /// Merges page statistics into column chunk statistics.
 fn chunk_bounds(pages: &[Bounds], column: Column) -> Option<Bounds> {
-    let read_i64 = |b: &[u8]| i64::from_le_bytes(b.try_into().unwrap_or_default());
     if column == Column::Labels {
         let min = pages.iter().map(|b| &b.min).min()?.clone();
         let max = pages.iter().map(|b| &b.max).max()?.clone();
         return Some(Bounds { min, max, is_exact: pages.iter().all(|b| b.is_exact) });
     }
-    let min = pages.iter().map(|b| read_i64(&b.min)).min()?;
-    let max = pages.iter().map(|b| read_i64(&b.max)).max()?;
+
+    let min = pages.iter().map(Bounds::min_i64).min()?;
+    let max = pages.iter().map(Bounds::max_i64).max()?;
     Some(Bounds { min: min.to_le_bytes().into(), max: max.to_le_bytes().into(), is_exact: true })
 }
 
@@ -353,10 +389,13 @@ fn write_json(labels: &Labels, out: &mut Vec<u8>) {
 
 fn write_json_string(value: &[u8], out: &mut Vec<u8>) {
     // `fold` does not short-circuit like `any`, so the compiler can vectorize it.
-    if value.iter().fold(false, |found, byte| found | (*byte < b' ') | (*byte == b'"') | (*byte == b'\\')) {
+    let needs_escapes =
+        value.iter().fold(false, |found, byte| found | (*byte < b' ') | (*byte == b'"') | (*byte == b'\\'));
+    if needs_escapes {
         return serde_json::to_writer(out, &String::from_utf8_lossy(value))
             .expect("writing to a Vec cannot fail");
     }
+
     out.push(b'"');
     out.extend_from_slice(value);
     out.push(b'"');
@@ -366,10 +405,23 @@ fn write_json_string(value: &[u8], out: &mut Vec<u8>) {
 #[derive(Default)]
 struct MetadataPage {
     rows: usize,
-    /// Repetition and definition levels. Empty until a row has metadata, as all are zero until then.
-    levels: Vec<(u32, u32)>,
+    /// Empty until a row has metadata, as all are [`Levels::EMPTY_MAP`] until then.
+    levels: Vec<Levels>,
     keys: StringBuffer,
     values: StringBuffer,
+}
+
+/// The Parquet levels of a value of the `metadata` map.
+#[derive(Clone, Copy)]
+struct Levels {
+    repetition: u32,
+    definition: u32,
+}
+
+impl Levels {
+    const EMPTY_MAP: Self = Self { repetition: 0, definition: 0 };
+    const FIRST_PAIR: Self = Self { repetition: 0, definition: 1 };
+    const NEXT_PAIR: Self = Self { repetition: 1, definition: 1 };
 }
 
 #[derive(Default)]
@@ -390,7 +442,7 @@ impl MetadataPage {
     fn add_row(&mut self, metadata: LabelsRef<'_>) {
         if metadata.is_empty() {
             if !self.levels.is_empty() {
-                self.levels.push((0, 0));
+                self.levels.push(Levels::EMPTY_MAP);
             }
         } else {
             self.add_pairs(metadata);
@@ -400,16 +452,17 @@ impl MetadataPage {
 
     fn add_pairs(&mut self, metadata: LabelsRef<'_>) {
         if self.levels.is_empty() {
-            self.levels.resize(self.rows, (0, 0));
+            self.levels.resize(self.rows, Levels::EMPTY_MAP);
         }
+
         let previous_len = self.levels.len();
         for (i, (key, value)) in metadata.iter_bytes().enumerate() {
-            self.levels.push((u32::from(i > 0), 1));
+            self.levels.push(if i == 0 { Levels::FIRST_PAIR } else { Levels::NEXT_PAIR });
             self.keys.push(key);
             self.values.push(value);
         }
         if self.levels.len() == previous_len {
-            self.levels.push((0, 0));
+            self.levels.push(Levels::EMPTY_MAP);
         }
     }
 
@@ -417,23 +470,23 @@ impl MetadataPage {
         self.keys.bytes.len() + self.values.bytes.len()
     }
 
-    /// Appends the repetition levels, definition levels and string lengths of the key or value column.
-    /// Returns the page's `num_values`, which includes empty maps, and the string data that must follow.
-    fn encode(&self, is_key: bool, out: &mut Vec<u8>) -> (usize, &[u8]) {
+    /// Returns the number of values of the page, in which an empty map counts as one.
+    fn num_values(&self) -> usize {
+        if self.levels.is_empty() { self.rows } else { self.levels.len() }
+    }
+
+    /// Appends the repetition levels, and then the definition levels.
+    fn encode_levels(&self, out: &mut Vec<u8>) {
         if self.levels.is_empty() {
             for _ in 0..2 {
                 hybrid::put_levels(out, |out| hybrid::encode_run(0, self.rows, 1, out));
             }
         } else {
-            let repetition: Vec<u32> = self.levels.iter().map(|l| l.0).collect();
-            let definition: Vec<u32> = self.levels.iter().map(|l| l.1).collect();
+            let repetition: Vec<u32> = self.levels.iter().map(|levels| levels.repetition).collect();
+            let definition: Vec<u32> = self.levels.iter().map(|levels| levels.definition).collect();
             hybrid::put_levels(out, |out| hybrid::encode(&repetition, 1, out));
             hybrid::put_levels(out, |out| hybrid::encode(&definition, 1, out));
         }
-        let strings = if is_key { &self.keys } else { &self.values };
-        delta::encode(strings.lengths.iter().map(|l| i64::from(*l)), out);
-        let num_values = if self.levels.is_empty() { self.rows } else { self.levels.len() };
-        (num_values, &strings.bytes)
     }
 
     fn clear(&mut self) {

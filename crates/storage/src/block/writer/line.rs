@@ -8,7 +8,7 @@ use crate::block::delta;
 use crate::block::error::Result;
 use crate::block::footer::{ColumnChunkMeta, PageLocation};
 use crate::block::format::{Column, Encoding};
-use crate::block::page;
+use crate::block::page::{self, PageType};
 
 /// Bounds pages of very short or empty lines, which would not reach the size limit.
 const MAX_PAGE_ROWS: usize = 12 << 10;
@@ -37,7 +37,9 @@ struct ExpectedPage {
 impl ExpectedPage {
     fn equals(&self, parts: &[&[u8]]) -> bool {
         let mut hasher = Xxh3::new();
-        parts.iter().for_each(|part| hasher.update(part));
+        for part in parts {
+            hasher.update(part);
+        }
         hasher.digest128() == self.hash
     }
 }
@@ -69,6 +71,7 @@ impl LineColumn {
             Compression::Fast => page_bytes,
             Compression::Strong => MAX_PAGE_GROWTH * page_bytes,
         };
+
         Ok(Self {
             compressor: LineCompressor::new(compression)?,
             expected: None,
@@ -133,6 +136,7 @@ impl LineColumn {
         if self.is_empty() {
             return Ok(());
         }
+
         let offset = self.chunk.len() as u64;
         self.packed_lengths.clear();
         delta::encode(self.lengths.iter().map(|l| i64::from(*l)), &mut self.packed_lengths);
@@ -146,22 +150,23 @@ impl LineColumn {
             _ => self.compressor.compress(&parts)?,
         };
 
-        let n = self.lengths.len();
+        let rows = self.lengths.len();
         let size = page::write(
             &mut self.chunk,
-            false,
+            PageType::Data,
             Encoding::DeltaLengthByteArray,
-            n,
+            rows,
             uncompressed_size,
             compressed,
         );
         self.pages.push(PageLocation { offset, size: size as u32, first_row: self.rows });
-        self.rows += n as u64;
+        self.rows += rows as u64;
         self.uncompressed_size += (size - compressed.len() + uncompressed_size) as u64;
 
         let ratio = uncompressed_size / compressed.len();
         self.page_bytes =
             (self.min_page_bytes * ratio / PAGE_GROWTH_RATIO).clamp(self.min_page_bytes, self.max_page_bytes);
+
         self.data.clear();
         self.lengths.clear();
         // Release the capacity that an oversized line has added.
@@ -173,8 +178,11 @@ impl LineColumn {
     pub(super) fn finish_row_group(&mut self, out: &mut Vec<u8>, position: u64) -> ColumnChunkMeta {
         let start = position + out.len() as u64;
         let compressed_size = self.chunk.len() as u64;
-        self.pages.iter_mut().for_each(|page| page.offset += start);
+        for page in &mut self.pages {
+            page.offset += start;
+        }
         out.append(&mut self.chunk);
+
         ColumnChunkMeta {
             column: Column::Line,
             num_values: std::mem::take(&mut self.rows),

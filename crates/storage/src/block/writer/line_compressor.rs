@@ -44,7 +44,8 @@ impl LineCompressor {
             _ => return self.main.compress_parts(parts),
         };
 
-        let ratio = parts.iter().map(|part| part.len()).sum::<usize>() as f64 / nearby.len() as f64;
+        let uncompressed_size: usize = parts.iter().map(|part| part.len()).sum();
+        let ratio = uncompressed_size as f64 / nearby.len() as f64;
         let is_alike =
             self.accepted_ratio.is_some_and(|accepted| (ratio / accepted - 1.0).abs() <= MAX_RATIO_CHANGE);
         if is_alike && !is_trial_due {
@@ -52,8 +53,8 @@ impl LineCompressor {
         }
 
         let thorough = self.main.compress_parts(parts)?;
-        self.accepted_ratio =
-            (nearby.len() as f64 <= MAX_NEARBY_GROWTH * thorough.len() as f64).then_some(ratio);
+        let is_sufficient = nearby.len() as f64 <= MAX_NEARBY_GROWTH * thorough.len() as f64;
+        self.accepted_ratio = is_sufficient.then_some(ratio);
         Ok(if nearby.len() < thorough.len() { nearby } else { thorough })
     }
 }

@@ -9,7 +9,7 @@ use parquet::schema::types::Type;
 
 use super::segments::Directory;
 use super::write::schema;
-use crate::checksum;
+use crate::checksum::{self, Verification};
 use crate::table::action::{self, Action};
 use crate::table::error::LogError;
 use crate::table::replay::Replay;
@@ -37,24 +37,28 @@ const SNAPSHOT_FIELDS: [(&str, &[&str]); 4] = [
 /// Applies a checkpoint file (or one part of a multi-part checkpoint) to `replay`. Reads only the columns
 /// that snapshots need.
 pub(in crate::table) fn read(file: Bytes, replay: &mut Replay) -> Result<(), LogError> {
-    let has_checksum = checksum::verify(&file, replay.changes.version).map_err(corrupt)?;
+    let verification = checksum::verify(&file, replay.changes.version).map_err(corrupt)?;
+
     let mut foreign = None;
     let mut is_skald_table = false;
     for_each_action(file, is_snapshot_field, |action| {
         is_skald_table |= matches!(&action, Action::MetaData(metadata) if metadata.has_known_format());
         match replay.apply(action) {
-            Err(LogError::Foreign(reason)) => drop(foreign.get_or_insert(reason)),
+            Err(LogError::Foreign(reason)) => {
+                foreign.get_or_insert(reason);
+            }
             applied => applied?,
         }
         Ok(())
     })?;
+
     // `foreign` holds the first incompatibility with Skald. Skald's own checkpoints have a checksum, so if
     // the table is Skald's and this checkpoint has none, another Delta writer has changed the table. That is
     // reported as `Modified`, which a repair can revert. Otherwise the table itself is `Foreign`: it belongs
     // to another writer or to a later version of Skald.
     match foreign {
         None => Ok(()),
-        Some(reason) if is_skald_table && !has_checksum => {
+        Some(reason) if is_skald_table && verification == Verification::NoChecksum => {
             Err(LogError::Modified(format!("checkpoint: {reason}")))
         }
         Some(reason) => Err(LogError::Foreign(reason)),
@@ -91,20 +95,22 @@ pub(in crate::table) fn read_tombstones(
         None => files.push(file.clone()),
     }
 
-    // Every checkpoint has a protocol, which keeps the projection from being empty.
-    let is_projected = |action: &str, field: &str| {
-        matches!(
-            (action, field),
-            ("remove", "path" | "deletionTimestamp") | ("protocol", "minReaderVersion" | "minWriterVersion")
-        )
-    };
     for file in files {
-        for_each_action(file, is_projected, |action| {
+        for_each_action(file, is_tombstone_field, |action| {
             visit(&action);
             Ok(())
         })?;
     }
     Ok(())
+}
+
+fn is_tombstone_field(action: &str, field: &str) -> bool {
+    match action {
+        "remove" => matches!(field, "path" | "deletionTimestamp"),
+        // Every checkpoint has a protocol, which keeps the projection from being empty.
+        "protocol" => matches!(field, "minReaderVersion" | "minWriterVersion"),
+        _ => false,
+    }
 }
 
 /// Calls `apply` for every action in a checkpoint file. Reads all the fields that Skald writes.
@@ -113,11 +119,12 @@ pub(in crate::table) fn read_actions(
     apply: impl FnMut(Action) -> Result<(), LogError>,
 ) -> Result<(), LogError> {
     let schema = schema().map_err(corrupt)?;
-    let is_projected = |action: &str, field: &str| {
-        let action = schema.get_fields().iter().find(|column| column.name() == action);
-        action.is_some_and(|action| action.get_fields().iter().any(|f| f.name() == field))
-    };
-    for_each_action(file, is_projected, apply)
+    for_each_action(file, |action, field| has_field(&schema, action, field), apply)
+}
+
+fn has_field(schema: &Type, action: &str, field: &str) -> bool {
+    let column = schema.get_fields().iter().find(|column| column.name() == action);
+    column.is_some_and(|column| column.get_fields().iter().any(|child| child.name() == field))
 }
 
 /// Calls `apply` for every action, reading only the columns selected by `is_projected(action, field)`.
@@ -128,6 +135,7 @@ fn for_each_action(
 ) -> Result<(), LogError> {
     let reader = SerializedFileReader::new(file).map_err(corrupt)?;
     let projection = projection(reader.metadata().file_metadata().schema(), is_projected).map_err(corrupt)?;
+
     for row in reader.get_row_iter(Some(projection)).map_err(corrupt)? {
         let row = row.map_err(corrupt)?.to_json_value();
         if let Some(action) = action::from_row(row).map_err(corrupt)? {

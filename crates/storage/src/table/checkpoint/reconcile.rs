@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 
@@ -19,12 +20,12 @@ use crate::table::state::{DaySummary, StoredDay};
 ///
 /// The action tells the ingester how much of its WAL is already flushed. An ingester that returns after the
 /// action has expired flushes its whole WAL again, and the resulting duplicates are removed later.
-const INGESTER_TXN_EXTRA_MS: i64 = 90 * 24 * 3600 * 1000;
+const INGESTER_TXN_GRACE: Duration = Duration::from_secs(90 * 24 * 3600);
 
 /// A day with fewer blocks or tombstones has no segment for them, because it would not be worth a request.
 const MIN_SEGMENT_ACTIONS: usize = 16;
 /// A segment keeps expired tombstones for up to this long, so that not every checkpoint has to rewrite it.
-const TOMBSTONE_GRACE_MS: i64 = 24 * 3600 * 1000;
+const TOMBSTONE_GRACE: Duration = Duration::from_secs(24 * 3600);
 
 /// An encoded checkpoint.
 #[derive(Debug)]
@@ -49,20 +50,21 @@ pub(in crate::table) fn from_log(
     for action in commits.iter().flat_map(|commit| action::decode(commit)) {
         recent.apply(action.map_err(|e| LogError::Corrupt(format!("invalid commit: {e}")))?)?;
     }
+
     let mut builder = CheckpointBuilder { tombstones_since, ..CheckpointBuilder::default() };
     let changed_dates = recent.files.keys().filter_map(|path| partition_date(path)).collect();
     for file in previous {
         for changed in builder.copy_unchanged(&file, &changed_dates)? {
-            read_actions(
-                changed,
-                |action| if recent.supersedes(&action)? { Ok(()) } else { builder.add(action) },
-            )?;
+            read_actions(changed, |action| {
+                if !recent.supersedes(&action)? {
+                    builder.add(action)?;
+                }
+                Ok(())
+            })?;
         }
     }
 
-    let RecentActions { protocol, metadata, txns, files } = recent;
-    let table = protocol.map(Action::Protocol).into_iter().chain(metadata.map(Action::MetaData));
-    for action in table.chain(txns.into_values().map(Action::Txn)).chain(files.into_values()) {
+    for action in recent.into_actions() {
         builder.add(action)?;
     }
     builder.finish()
@@ -96,9 +98,12 @@ impl RecentActions {
             Action::CommitInfo(_) => {}
             Action::Protocol(protocol) => self.protocol = Some(protocol),
             Action::MetaData(metadata) => self.metadata = Some(metadata),
-            Action::Txn(txn) => drop(self.txns.insert(txn.app_id.clone(), txn)),
-            Action::Add(ref add) => drop(self.files.insert(decode_path(&add.path)?, action)),
-            Action::Remove(ref remove) => drop(self.files.insert(decode_path(&remove.path)?, action)),
+            Action::Txn(txn) => {
+                self.txns.insert(txn.app_id.clone(), txn);
+            }
+            Action::Add(Add { ref path, .. }) | Action::Remove(Remove { ref path, .. }) => {
+                self.files.insert(decode_path(path)?, action);
+            }
         }
         Ok(())
     }
@@ -114,6 +119,13 @@ impl RecentActions {
             Action::Remove(remove) => self.files.contains_key(&decode_path(&remove.path)?),
         })
     }
+
+    fn into_actions(self) -> impl Iterator<Item = Action> {
+        let protocol = self.protocol.map(Action::Protocol);
+        let metadata = self.metadata.map(Action::MetaData);
+        let txns = self.txns.into_values().map(Action::Txn);
+        protocol.into_iter().chain(metadata).chain(txns).chain(self.files.into_values())
+    }
 }
 
 /// Sorts actions into the segments of a checkpoint, dropping expired tombstones and transaction identifiers.
@@ -124,8 +136,22 @@ struct CheckpointBuilder {
     first: Vec<Action>,
     adds: BTreeMap<i32, Vec<Add>>,
     removes: BTreeMap<i32, Vec<Remove>>,
-    block_segments: BTreeMap<i32, (Bytes, DaySummary)>,
-    tombstone_segments: BTreeMap<i32, (Bytes, StoredTombstones)>,
+    block_segments: BTreeMap<i32, BlockSegment>,
+    tombstone_segments: BTreeMap<i32, TombstoneSegment>,
+}
+
+/// The encoded `add` actions of one day.
+struct BlockSegment {
+    bytes: Bytes,
+    summary: DaySummary,
+}
+
+/// The encoded `remove` actions of one day.
+struct TombstoneSegment {
+    bytes: Bytes,
+    count: u64,
+    /// The oldest deletion timestamp, in Unix milliseconds.
+    oldest: i64,
 }
 
 impl CheckpointBuilder {
@@ -143,18 +169,16 @@ impl CheckpointBuilder {
             if changed_dates.contains(&date) {
                 changed.push(bytes);
             } else {
-                self.block_segments.insert(date, (bytes, day.summary));
+                self.block_segments.insert(date, BlockSegment { bytes, summary: day.summary });
             }
         }
 
-        for (date, day) in directory.tombstones {
-            let bytes = day.segment.slice(file)?;
-            if changed_dates.contains(&date)
-                || day.oldest.saturating_add(TOMBSTONE_GRACE_MS) < self.tombstones_since
-            {
+        for (date, StoredTombstones { segment, count, oldest }) in directory.tombstones {
+            let bytes = segment.slice(file)?;
+            if changed_dates.contains(&date) || self.is_past_grace(oldest, TOMBSTONE_GRACE) {
                 changed.push(bytes);
             } else {
-                self.tombstone_segments.insert(date, (bytes, day));
+                self.tombstone_segments.insert(date, TombstoneSegment { bytes, count, oldest });
             }
         }
         Ok(changed)
@@ -187,10 +211,15 @@ impl CheckpointBuilder {
             Action::Remove(remove) => remove.deletion_timestamp.unwrap_or(0) < self.tombstones_since,
             Action::Txn(Txn { app_id, last_updated: Some(last_updated_ms), .. }) => {
                 app_id.starts_with(INGESTER_APP_PREFIX)
-                    && last_updated_ms.saturating_add(INGESTER_TXN_EXTRA_MS) < self.tombstones_since
+                    && self.is_past_grace(*last_updated_ms, INGESTER_TXN_GRACE)
             }
             _ => false,
         }
+    }
+
+    /// Returns `true` if `time_ms` is more than `grace` before the expiry of tombstones.
+    fn is_past_grace(&self, time_ms: i64, grace: Duration) -> bool {
+        time_ms.saturating_add(grace.as_millis() as i64) < self.tombstones_since
     }
 
     fn finish(mut self) -> Result<Checkpoint, LogError> {
@@ -198,17 +227,20 @@ impl CheckpointBuilder {
 
         let mut actions = self.first.len() as u64;
         let mut adds = self.first.iter().filter(|action| matches!(action, Action::Add(_))).count() as u64;
+
         let mut writer = SegmentWriter::default();
         let mut directory =
             Directory { first: writer.append(encode_segment(self.first)?), ..Directory::default() };
-        for (date, (bytes, summary)) in self.block_segments {
+        for (date, BlockSegment { bytes, summary }) in self.block_segments {
             actions += summary.blocks;
             adds += summary.blocks;
             directory.blocks.insert(date, StoredDay { segment: writer.append(bytes), summary });
         }
-        for (date, (bytes, day)) in self.tombstone_segments {
-            actions += day.count;
-            directory.tombstones.insert(date, StoredTombstones { segment: writer.append(bytes), ..day });
+        for (date, TombstoneSegment { bytes, count, oldest }) in self.tombstone_segments {
+            actions += count;
+            directory
+                .tombstones
+                .insert(date, StoredTombstones { segment: writer.append(bytes), count, oldest });
         }
 
         let file = writer.finish(&directory).map_err(encode_error)?;
@@ -224,7 +256,8 @@ impl CheckpointBuilder {
             }
             let blocks = adds.iter().map(|add| BlockEntry::from_add(add).map(Arc::new));
             let summary = DaySummary::new(&blocks.collect::<Result<Vec<_>, _>>()?);
-            self.block_segments.insert(date, (encode_segment(adds.into_iter().map(Action::Add))?, summary));
+            let bytes = encode_segment(adds.into_iter().map(Action::Add))?;
+            self.block_segments.insert(date, BlockSegment { bytes, summary });
         }
 
         for (date, removes) in std::mem::take(&mut self.removes) {
@@ -233,9 +266,9 @@ impl CheckpointBuilder {
                 continue;
             }
             let oldest = removes.iter().filter_map(|remove| remove.deletion_timestamp).min().unwrap_or(0);
-            let day = StoredTombstones { segment: Default::default(), count: removes.len() as u64, oldest };
-            self.tombstone_segments
-                .insert(date, (encode_segment(removes.into_iter().map(Action::Remove))?, day));
+            let count = removes.len() as u64;
+            let bytes = encode_segment(removes.into_iter().map(Action::Remove))?;
+            self.tombstone_segments.insert(date, TombstoneSegment { bytes, count, oldest });
         }
         Ok(())
     }
@@ -314,7 +347,10 @@ mod tests {
     }
 
     fn table_actions() -> [Action; 2] {
-        [Action::Protocol(Protocol::for_new_table()), Action::MetaData(Metadata::for_new_table(24, 7))]
+        [
+            Action::Protocol(Protocol::for_new_table()),
+            Action::MetaData(Metadata::for_new_table(Duration::from_secs(24 * 3600), 7)),
+        ]
     }
 
     fn commit(actions: &[Action]) -> Bytes {

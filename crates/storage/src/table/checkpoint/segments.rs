@@ -126,10 +126,20 @@ impl SegmentWriter {
 
         let json = checksum::to_json(directory, 0).map_err(|e| ParquetError::External(e.into()))?;
         let mut file = [MAGIC, &(json.len() as u32).to_le_bytes(), &json].concat();
+        let footer = self.encode_footer(file.len())?;
 
+        file.reserve_exact(self.length as usize + footer.len());
+        for segment in &self.segments {
+            file.extend_from_slice(segment);
+        }
+        file.extend_from_slice(&footer);
+        Ok(file.into())
+    }
+
+    /// Encodes a footer with the row groups of all segments, the first of which is at the file offset `offset`.
+    fn encode_footer(&self, mut offset: usize) -> ParquetResult<Vec<u8>> {
         let mut file_metadata = None;
         let mut row_groups = Vec::new();
-        let mut offset = file.len();
         for segment in &self.segments {
             let metadata = ParquetMetaDataReader::new().parse_and_finish(segment)?;
             for group in metadata.row_groups().iter().filter(|group| group.num_rows() > 0) {
@@ -138,14 +148,11 @@ impl SegmentWriter {
             file_metadata.get_or_insert_with(|| metadata.file_metadata().clone());
             offset += segment.len();
         }
+
         let file_metadata = file_metadata.ok_or_else(|| ParquetError::General("no segments".into()))?;
         let mut footer = Vec::new();
         ParquetMetaDataWriter::new(&mut footer, &ParquetMetaData::new(file_metadata, row_groups)).finish()?;
-
-        file.reserve_exact(self.length as usize + footer.len());
-        self.segments.iter().for_each(|segment| file.extend_from_slice(segment));
-        file.extend_from_slice(&footer);
-        Ok(file.into())
+        Ok(footer)
     }
 }
 

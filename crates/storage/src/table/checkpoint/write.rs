@@ -98,6 +98,7 @@ impl ActionWriter {
             .set_offset_index_disabled(true)
             .set_key_value_metadata(Some(vec![checksum]))
             .build();
+
         let file = SerializedFileWriter::new(Vec::new(), Arc::clone(&schema), Arc::new(properties))?;
         let columns = file.schema_descr().columns().iter().map(|c| Column::new(c.physical_type()));
         let columns = columns.collect::<Result<_>>()?;
@@ -108,7 +109,7 @@ impl ActionWriter {
     pub(super) fn write(&mut self, action: &Action) -> Result<()> {
         let row = serde_json::to_value(action).map_err(|e| ParquetError::External(Box::new(e)))?;
         let mut shredder = Shredder { columns: &mut self.columns, string_bytes: 0 };
-        shredder.shred_fields(&self.schema, Some(row), 0, Levels::default())?;
+        shredder.shred_fields(&self.schema, row, 0, Levels::default())?;
         self.buffered_bytes += shredder.string_bytes;
         if self.buffered_bytes >= ROW_GROUP_BYTES {
             self.flush_row_group()?;
@@ -131,7 +132,8 @@ impl ActionWriter {
             writer.close()?;
             column.clear();
         }
-        group.close().map(drop)
+        group.close()?;
+        Ok(())
     }
 }
 
@@ -175,15 +177,17 @@ impl Column {
     }
 
     fn write(&self, writer: &mut SerializedColumnWriter<'_>) -> Result<()> {
-        let def = Some(&self.definition_levels[..]);
-        let rep = Some(&self.repetition_levels[..]);
+        let definition = Some(&self.definition_levels[..]);
+        let repetition = Some(&self.repetition_levels[..]);
         match &self.values {
-            Values::Bool(values) => writer.typed::<BoolType>().write_batch(values, def, rep),
-            Values::Int32(values) => writer.typed::<Int32Type>().write_batch(values, def, rep),
-            Values::Int64(values) => writer.typed::<Int64Type>().write_batch(values, def, rep),
-            Values::ByteArray(values) => writer.typed::<ByteArrayType>().write_batch(values, def, rep),
-        }
-        .map(drop)
+            Values::Bool(values) => writer.typed::<BoolType>().write_batch(values, definition, repetition),
+            Values::Int32(values) => writer.typed::<Int32Type>().write_batch(values, definition, repetition),
+            Values::Int64(values) => writer.typed::<Int64Type>().write_batch(values, definition, repetition),
+            Values::ByteArray(values) => {
+                writer.typed::<ByteArrayType>().write_batch(values, definition, repetition)
+            }
+        }?;
+        Ok(())
     }
 
     fn clear(&mut self) {
@@ -209,7 +213,7 @@ struct Levels {
     depth: i16,
 }
 
-/// Shreds a JSON row into leaf columns. Each method writes to the columns starting at `idx` and
+/// Shreds a JSON row into leaf columns. Each method writes to the columns starting at `index` and
 /// returns the index of the next column.
 struct Shredder<'a> {
     columns: &'a mut [Column],
@@ -217,58 +221,64 @@ struct Shredder<'a> {
 }
 
 impl Shredder<'_> {
-    /// Shreds the fields of a group. `value` is `None` if the group is null.
+    /// Shreds the fields of a non-null group.
     fn shred_fields(
         &mut self,
         group: &Type,
-        value: Option<Value>,
-        mut idx: usize,
+        value: Value,
+        mut index: usize,
         levels: Levels,
     ) -> Result<usize> {
         let mut fields = match value {
-            Some(Value::Object(fields)) => Some(fields),
-            Some(other) => {
+            Value::Object(fields) => fields,
+            other => {
                 let name = group.name();
                 return Err(ParquetError::General(format!("invalid value for group {name}: {other}")));
             }
-            None => None,
         };
 
         for field in group.get_fields() {
-            let value = fields.as_mut().and_then(|f| f.remove(field.name())).filter(|v| !v.is_null());
-            idx = match fields {
-                Some(_) => self.shred(field, value, idx, levels)?,
-                None => self.shred_null(field, idx, levels),
-            };
+            let value = fields.remove(field.name()).filter(|value| !value.is_null());
+            index = self.shred(field, value, index, levels)?;
         }
-        Ok(idx)
+        Ok(index)
     }
 
     /// Shreds one field of a non-null group.
-    fn shred(&mut self, field: &Type, value: Option<Value>, idx: usize, mut levels: Levels) -> Result<usize> {
+    fn shred(
+        &mut self,
+        field: &Type,
+        value: Option<Value>,
+        index: usize,
+        mut levels: Levels,
+    ) -> Result<usize> {
         let is_optional = field.get_basic_info().repetition() == Repetition::OPTIONAL;
         let value = match value {
             Some(value) => value,
-            None if is_optional => return Ok(self.shred_null(field, idx, levels)),
+            None if is_optional => return Ok(self.shred_null(field, index, levels)),
             None => return Err(ParquetError::General(format!("field {} is missing", field.name()))),
         };
-        levels.definition += i16::from(is_optional);
+        if is_optional {
+            levels.definition += 1;
+        }
+
         if field.is_primitive() {
             if let Value::String(string) = &value {
                 self.string_bytes += string.len();
             }
-            let column = &mut self.columns[idx];
+            let column = &mut self.columns[index];
             column.push(field.name(), value)?;
             column.definition_levels.push(levels.definition);
             column.repetition_levels.push(levels.repetition);
-            return Ok(idx + 1);
+            return Ok(index + 1);
         }
+
         // A list or map is a group with a single repeated field.
         match field.get_fields() {
             [elements] if elements.get_basic_info().repetition() == Repetition::REPEATED => {
-                self.shred_elements(elements, into_elements(value), idx, levels)
+                self.shred_elements(elements, into_elements(value), index, levels)
             }
-            _ => self.shred_fields(field, Some(value), idx, levels),
+            _ => self.shred_fields(field, value, index, levels),
         }
     }
 
@@ -276,45 +286,44 @@ impl Shredder<'_> {
         &mut self,
         element: &Type,
         values: Vec<Value>,
-        idx: usize,
+        index: usize,
         levels: Levels,
     ) -> Result<usize> {
         if values.is_empty() {
-            return Ok(self.shred_null(element, idx, levels));
+            return Ok(self.shred_null(element, index, levels));
         }
+
         let definition = levels.definition + 1;
         let depth = levels.depth + 1;
-        let mut end = idx;
+        let mut end = index;
         for (n, value) in values.into_iter().enumerate() {
             let repetition = if n == 0 { levels.repetition } else { depth };
-            end = self.shred_fields(element, Some(value), idx, Levels { definition, repetition, depth })?;
+            end = self.shred_fields(element, value, index, Levels { definition, repetition, depth })?;
         }
         Ok(end)
     }
 
     /// Writes a null to every leaf column under `field`.
-    fn shred_null(&mut self, field: &Type, idx: usize, levels: Levels) -> usize {
+    fn shred_null(&mut self, field: &Type, index: usize, levels: Levels) -> usize {
         if field.is_primitive() {
-            self.columns[idx].definition_levels.push(levels.definition);
-            self.columns[idx].repetition_levels.push(levels.repetition);
-            return idx + 1;
+            self.columns[index].definition_levels.push(levels.definition);
+            self.columns[index].repetition_levels.push(levels.repetition);
+            return index + 1;
         }
-        field.get_fields().iter().fold(idx, |idx, field| self.shred_null(field, idx, levels))
+        field.get_fields().iter().fold(index, |index, field| self.shred_null(field, index, levels))
     }
 }
 
 /// Converts a JSON array or object to the repeated groups of a Parquet `LIST` (`element`) or `MAP` (`key`,
 /// `value`).
 fn into_elements(value: Value) -> Vec<Value> {
-    let group =
-        |fields: Vec<(&str, Value)>| fields.into_iter().map(|(name, v)| (name.to_owned(), v)).collect();
     match value {
         Value::Array(elements) => {
-            elements.into_iter().map(|element| group(vec![("element", element)])).collect()
+            elements.into_iter().map(|element| Value::from_iter([("element", element)])).collect()
         }
         Value::Object(entries) => entries
             .into_iter()
-            .map(|(key, value)| group(vec![("key", Value::String(key)), ("value", value)]))
+            .map(|(key, value)| Value::from_iter([("key", Value::String(key)), ("value", value)]))
             .collect(),
         _ => Vec::new(),
     }

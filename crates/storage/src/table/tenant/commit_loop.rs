@@ -11,7 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use object_store::{ObjectStore, ObjectStoreExt as _, PutMode, PutOptions};
 
-use super::{TenantTable, now, unix_millis};
+use super::{ClockReading, TenantTable};
 use crate::store::is_full;
 use crate::store::retry::{RetryPolicy, RetryState};
 use crate::table::action::{self, Action, Metadata, Protocol};
@@ -21,21 +21,54 @@ use crate::table::error::{Error, Result};
 use crate::table::paths::commit_path;
 use crate::table::snapshot::{NO_VERSION, Snapshot};
 use crate::table::state::TableState;
+use crate::table::view::TableView;
 
 /// How long a lost race proves that the log was not rolled back. `skald restore` waits longer before it writes.
 const RACE_EVIDENCE_LIFETIME: Duration = Duration::from_secs(2);
+
+/// The version on top of which a commit is attempted.
+struct Base {
+    table: TableView,
+    /// Has the blocks of the days that the commit needs.
+    snapshot: Arc<Snapshot>,
+}
+
+/// The result of writing a commit file.
+enum PutOutcome {
+    /// The state includes the commit.
+    Committed(Arc<TableState>),
+    /// A request failed, or its outcome is unknown.
+    Failed(object_store::Error),
+}
+
+/// The result of one iteration of the commit loop.
+enum Iteration {
+    /// This iteration wrote the commit.
+    Written(TableView),
+    /// The log had the commit already.
+    Found(TableView),
+    Retry {
+        reason: String,
+        /// Another writer created the version first.
+        lost_race: bool,
+    },
+}
 
 impl TenantTable {
     /// Validates `commit` and writes it to the Delta log, retrying for up to `commit_timeout`.
     pub(in crate::table) async fn commit(self: &Arc<Self>, commit: &impl Commit) -> Result<CommitReceipt> {
         for block in commit.adds() {
-            block.validate().map_err(|reason| Error::InvalidBlock { path: block.path.clone(), reason })?;
+            if let Err(violation) = block.validate() {
+                return Err(Error::InvalidBlock { path: block.path.clone(), reason: violation.to_string() });
+            }
         }
+
         let timer = self.metrics.commit_seconds.start_timer();
         let mut last_error = "timed out waiting for other commits of this process".to_owned();
         let attempts = self.commit_with_retries(commit, &mut last_error);
         let result = tokio::time::timeout(self.config.commit_timeout, attempts).await;
         let result = result.unwrap_or_else(|_| Err(self.unconfirmed(last_error)));
+
         match &result {
             Ok(receipt) => {
                 timer.observe_duration();
@@ -44,12 +77,12 @@ impl TenantTable {
                     self.write_head(&receipt.table).await;
                 }
             }
-            Err(_) => {
+            Err(error) => {
                 timer.stop_and_discard();
+                if matches!(error, Error::Unconfirmed { .. }) {
+                    self.metrics.commits_unconfirmed.inc();
+                }
             }
-        }
-        if matches!(result, Err(Error::Unconfirmed { .. })) {
-            self.metrics.commits_unconfirmed.inc();
         }
         result
     }
@@ -63,41 +96,22 @@ impl TenantTable {
     ) -> Result<CommitReceipt> {
         let _guard = self.commit_lock.lock().await;
         *last_error = "no response from the object store".to_owned();
+
         let policy = RetryPolicy { max_elapsed: self.config.commit_timeout, ..Default::default() };
         let mut retries = RetryState::new(policy);
         let mut is_retry = false;
-        let mut lost_race = false;
+
         loop {
-            let cached = self.cached().filter(|s| !is_retry && s.version >= commit.base_version());
-            let loaded = async {
-                let table = self.view(match cached {
-                    Some(cached) => cached,
-                    None => self.refresh().await?,
-                });
-                let snapshot = table.load(commit.dates()).await?;
-                Ok((table, snapshot))
+            let cached = if is_retry { None } else { self.cached() };
+            let lost_race = match self.check_and_write(commit, cached).await? {
+                Iteration::Written(table) => return Ok(CommitReceipt { table, already_committed: false }),
+                Iteration::Found(table) => return Ok(CommitReceipt { table, already_committed: !is_retry }),
+                Iteration::Retry { reason, lost_race } => {
+                    *last_error = reason;
+                    lost_race
+                }
             };
-            match loaded.await {
-                // The outcome is unknown until the log can be read, so retry.
-                Err(e @ Error::Store { .. }) => *last_error = e.to_string(),
-                Err(e) => return Err(e),
-                Ok((table, snapshot)) => match commit.state(&snapshot) {
-                    CommitState::Committed => {
-                        return Ok(CommitReceipt { table, already_committed: !is_retry });
-                    }
-                    CommitState::Conflict(reason) => return Err(self.conflict(reason)),
-                    CommitState::Pending => match self.try_commit(commit, &table, &snapshot).await? {
-                        Ok(state) => {
-                            return Ok(CommitReceipt { table: self.view(state), already_committed: false });
-                        }
-                        Err(e) if is_full(&e) => return Err(self.unconfirmed(e.to_string())),
-                        Err(e) => {
-                            *last_error = e.to_string();
-                            lost_race = matches!(e, object_store::Error::AlreadyExists { .. });
-                        }
-                    },
-                },
-            }
+
             let is_first_race = lost_race && !is_retry;
             is_retry = true;
             self.metrics.commit_retries.inc();
@@ -109,14 +123,60 @@ impl TenantTable {
         }
     }
 
-    /// Makes one attempt to write the commit as the version after `base`. An inner error means that the put
-    /// failed or its outcome is unknown.
+    /// Checks `commit` against a snapshot, and writes it if it is pending.
+    async fn check_and_write(
+        self: &Arc<Self>,
+        commit: &impl Commit,
+        cached: Option<Arc<TableState>>,
+    ) -> Result<Iteration> {
+        let Base { table, snapshot } = match self.commit_base(commit, cached).await {
+            Ok(base) => base,
+            // The outcome is unknown until the log can be read, so retry.
+            Err(error @ Error::Store { .. }) => {
+                return Ok(Iteration::Retry { reason: error.to_string(), lost_race: false });
+            }
+            Err(error) => return Err(error),
+        };
+
+        match commit.state(&snapshot) {
+            CommitState::Committed => return Ok(Iteration::Found(table)),
+            CommitState::Conflict(reason) => return Err(self.conflict(reason)),
+            CommitState::Pending => {}
+        }
+
+        match self.try_commit(commit, &table, &snapshot).await? {
+            PutOutcome::Committed(state) => Ok(Iteration::Written(self.view(state))),
+            PutOutcome::Failed(error) if is_full(&error) => Err(self.unconfirmed(error.to_string())),
+            PutOutcome::Failed(error) => {
+                let lost_race = matches!(error, object_store::Error::AlreadyExists { .. });
+                Ok(Iteration::Retry { reason: error.to_string(), lost_race })
+            }
+        }
+    }
+
+    /// Loads what `commit` needs from the `cached` state if that is recent enough, and otherwise from the latest.
+    async fn commit_base(
+        self: &Arc<Self>,
+        commit: &impl Commit,
+        cached: Option<Arc<TableState>>,
+    ) -> Result<Base> {
+        let state = match cached {
+            Some(cached) if cached.version >= commit.base_version() => cached,
+            _ => self.refresh().await?,
+        };
+
+        let table = self.view(state);
+        let snapshot = table.load(commit.dates()).await?;
+        Ok(Base { table, snapshot })
+    }
+
+    /// Makes one attempt to write the commit as the version after `base`.
     async fn try_commit(
         &self,
         commit: &impl Commit,
         base: &TableState,
         snapshot: &Snapshot,
-    ) -> Result<std::result::Result<Arc<TableState>, object_store::Error>> {
+    ) -> Result<PutOutcome> {
         // Another request would make the retry after a lost race more likely to lose again.
         let is_log_growing = self.lost_race_at.lock().is_some_and(|at| at.elapsed() < RACE_EVIDENCE_LIFETIME);
         if base.version != NO_VERSION && !is_log_growing {
@@ -125,26 +185,31 @@ impl TenantTable {
                 Err(object_store::Error::NotFound { .. }) => {
                     self.ensure_not_rolled_back(base.version).await?
                 }
-                Err(error) => return Ok(Err(error)),
+                Err(error) => return Ok(PutOutcome::Failed(error)),
             }
         }
 
-        let started_at = now();
+        let started_at = ClockReading::now();
         let version = base.version + 1;
-        let now_ms = unix_millis(started_at.1);
-        let actions = commit.actions(snapshot, now_ms);
-        let bytes = self.encode_commit(version, base.metadata.as_deref(), actions, commit.adds(), now_ms)?;
+        let now_ms = started_at.unix_millis();
+        let encoded = commit.actions(snapshot, now_ms).and_then(|actions| {
+            self.encode_commit(version, base.metadata.as_deref(), actions, commit.adds(), now_ms)
+        });
+        let bytes = encoded.map_err(|e| self.encode_error("a commit", e))?;
         // Decode the encoded commit, so that this process applies exactly what other readers will see.
         let changes = self.decode_commit(version, &bytes)?.changes;
+
         let options = PutOptions { mode: PutMode::Create, ..Default::default() };
         if let Err(e) = self.store.put_opts(&commit_path(&self.path, version), bytes.into(), options).await {
             if matches!(e, object_store::Error::AlreadyExists { .. }) {
-                *self.lost_race_at.lock() = Some(started_at.0);
+                *self.lost_race_at.lock() = Some(started_at.monotonic);
             }
-            return Ok(Err(e));
+            return Ok(PutOutcome::Failed(e));
         }
+
         // A concurrent refresh may already have published a later version, which also includes the commit.
-        Ok(Ok(self.publish(Arc::new(base.apply(&[changes])), started_at)))
+        let state = self.publish(Arc::new(base.apply(&[changes])), started_at);
+        Ok(PutOutcome::Committed(state))
     }
 
     /// Fails if the log ends before `version`, whose commit file is gone. This fences a process that was paused
@@ -153,7 +218,8 @@ impl TenantTable {
         let latest = Box::pin(self.load()).await?.version;
         if latest < version {
             return Err(self.corrupt(format!(
-                "it went back from version {version} to {latest} while this process was running; if it was restored, restart the process"
+                "it went back from version {version} to {latest} while this process was running; if it was \
+                 restored, restart the process"
             )));
         }
         Ok(())
@@ -162,31 +228,25 @@ impl TenantTable {
     /// Encodes the commit file for `version`. Version 0 also gets `protocol` and `metaData` actions. A later
     /// version gets a `metaData` action if `adds` introduces field columns that are missing from
     /// `current_metadata`.
-    pub(super) fn encode_commit(
+    fn encode_commit(
         &self,
         version: i64,
         current_metadata: Option<&Metadata>,
-        actions: serde_json::Result<Vec<Action>>,
+        mut actions: Vec<Action>,
         adds: &[NewBlock],
         now_ms: i64,
-    ) -> Result<Bytes> {
-        let encode = || {
-            let mut actions = actions?;
-            let fields = adds.iter().flat_map(|block| &block.summary.fields);
-            if version == 0 {
-                let hours = self.config.log_retention.as_secs() / 3600;
-                let metadata = Metadata::for_new_table(hours, now_ms);
-                let metadata = metadata.with_fields(fields)?.unwrap_or(metadata);
-                actions
-                    .splice(1..1, [Action::Protocol(Protocol::for_new_table()), Action::MetaData(metadata)]);
-            } else if let Some(current) = current_metadata
-                && let Some(metadata) = current.with_fields(fields)?
-            {
-                actions.insert(1, Action::MetaData(metadata));
-            }
-            action::encode(actions, version)
-        };
-        encode().map_err(|e: serde_json::Error| self.encode_error("a commit", e))
+    ) -> serde_json::Result<Bytes> {
+        let fields = adds.iter().flat_map(|block| &block.summary.fields);
+        if version == 0 {
+            let metadata = Metadata::for_new_table(self.config.log_retention, now_ms);
+            let metadata = metadata.with_fields(fields)?.unwrap_or(metadata);
+            actions.splice(1..1, [Action::Protocol(Protocol::for_new_table()), Action::MetaData(metadata)]);
+        } else if let Some(current) = current_metadata
+            && let Some(metadata) = current.with_fields(fields)?
+        {
+            actions.insert(1, Action::MetaData(metadata));
+        }
+        action::encode(actions, version)
     }
 
     fn unconfirmed(&self, reason: String) -> Error {

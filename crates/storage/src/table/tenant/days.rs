@@ -7,7 +7,6 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
-
 use skald_model::TenantId;
 use tokio::time::Instant;
 
@@ -19,7 +18,6 @@ use crate::table::error::{Error, LogError, Result};
 use crate::table::metrics::ObjectKind;
 use crate::table::paths::checkpoint_path;
 use crate::table::replay::Replay;
-
 use crate::table::state::TableState;
 use crate::table::view::DayBlocks;
 
@@ -30,6 +28,8 @@ const PREFETCH_BYTES: u64 = 256 << 10;
 const REBASE_INTERVAL: Duration = Duration::from_secs(600);
 /// It also looks after this many checkpoint intervals, which bounds the resident blocks.
 const REBASE_CHECKPOINT_INTERVALS: u64 = 4;
+/// A cached day is evicted after this long without a read.
+const DAY_MAX_IDLE: Duration = Duration::from_secs(3600);
 
 /// The decoded days of all tables, by the hash of their segment.
 pub(in crate::table) type DayCache = moka::future::Cache<(TenantId, u64), DayBlocks>;
@@ -39,7 +39,7 @@ pub(in crate::table) fn new_day_cache(capacity_bytes: u64) -> DayCache {
         .max_capacity(capacity_bytes)
         // Each checkpoint gives the current day a new key, which a frequency-based policy would not admit.
         .eviction_policy(moka::policy::EvictionPolicy::lru())
-        .time_to_idle(Duration::from_secs(3600))
+        .time_to_idle(DAY_MAX_IDLE)
         .weigher(|_, blocks: &DayBlocks| {
             u32::try_from(blocks.iter().map(|block| block.memory_bytes()).sum::<usize>()).unwrap_or(u32::MAX)
         })
@@ -60,19 +60,12 @@ impl TenantTable {
         let Some(mut start) = self.read_checkpoint_range(version, 0..PREFETCH_BYTES).await? else {
             return Ok(None);
         };
-        let mut replay = Replay::new(version);
-        let Some(json) = Directory::locate(&start) else {
-            let is_entire_file = (start.len() as u64) < PREFETCH_BYTES;
-            let is_read = is_entire_file
-                && checkpoint::read(start, &mut replay).is_ok()
-                && self.check_complete(&replay).is_ok();
-            return Ok(is_read.then(|| TableState::from_checkpoint(replay.changes, BTreeMap::new())));
-        };
+        let Some(json) = Directory::locate(&start) else { return Ok(self.read_unsegmented(version, start)) };
 
         if json.end > start.len() {
             start = self.read_checkpoint_range(version, 0..json.end as u64).await?.unwrap_or_default();
         }
-        if start.get(json).map(|json| checksum::verify(json, version)) != Some(Ok(true)) {
+        if !start.get(json).is_some_and(|json| checksum::is_sealed(json, version)) {
             return Ok(None);
         }
         let Ok(Some(directory)) = Directory::read(&start) else { return Ok(None) };
@@ -81,9 +74,25 @@ impl TenantTable {
         if end > start.len() as u64 {
             start = self.read_checkpoint_range(version, 0..end).await?.unwrap_or_default();
         }
-        let read =
-            directory.first.slice(&start).and_then(|first| checkpoint::read_segment(first, &mut replay));
-        Ok(read.is_ok().then(|| TableState::from_checkpoint(replay.changes, directory.blocks)))
+        let Ok(first) = directory.first.slice(&start) else { return Ok(None) };
+
+        let mut replay = Replay::new(version);
+        if checkpoint::read_segment(first, &mut replay).is_err() {
+            return Ok(None);
+        }
+        Ok(Some(TableState::from_checkpoint(replay.changes, directory.blocks)))
+    }
+
+    /// Reads a checkpoint without segments, if the `prefetched` bytes are the entire file and are intact.
+    fn read_unsegmented(&self, version: i64, prefetched: Bytes) -> Option<TableState> {
+        if prefetched.len() as u64 >= PREFETCH_BYTES {
+            return None;
+        }
+
+        let mut replay = Replay::new(version);
+        checkpoint::read(prefetched, &mut replay).ok()?;
+        self.check_complete(&replay).ok()?;
+        Some(TableState::from_checkpoint(replay.changes, BTreeMap::new()))
     }
 
     /// Returns the blocks of `date` in the checkpoint of `state`, which has them in `segment`.
@@ -124,7 +133,11 @@ impl TenantTable {
     async fn replay_day(&self, state: &TableState, date: i32) -> Result<DayBlocks> {
         let version = state.checkpoint;
         self.metrics.count_corruption(ObjectKind::DeltaLog);
-        tracing::warn!(tenant = %self.tenant, version, "failed to read a day of the checkpoint, replaying the Delta log");
+        tracing::warn!(
+            tenant = %self.tenant,
+            version,
+            "failed to read a day of the checkpoint, replaying the Delta log"
+        );
         self.rebase_soon();
 
         let replayed = match self.at_version(version).await {
@@ -140,12 +153,8 @@ impl TenantTable {
 
         for (date, day) in &state.days {
             if let Some(stored) = day.stored {
-                self.day_cache
-                    .insert(
-                        (self.tenant.clone(), stored.segment.hash),
-                        replayed.blocks_for_date(*date).into(),
-                    )
-                    .await;
+                let key = (self.tenant.clone(), stored.segment.hash);
+                self.day_cache.insert(key, replayed.blocks_for_date(*date).into()).await;
             }
         }
         Ok(replayed.blocks_for_date(date).into())

@@ -47,6 +47,13 @@ pub(super) enum Extent {
     Full,
 }
 
+/// The state to which a load applies the later commits.
+pub(super) struct LogBase {
+    pub(super) state: TableState,
+    /// The error of the latest corrupt checkpoint that was skipped.
+    pub(super) checkpoint_error: Option<Error>,
+}
+
 impl TenantTable {
     /// Updates `cached` incrementally. A lost commit looks like the end of the log, so a process that may be
     /// far behind also checks the head file.
@@ -54,6 +61,7 @@ impl TenantTable {
         if self.validated_within(HEAD_CHECK_AFTER).is_some() {
             return self.apply_new_commits(cached).await;
         }
+
         let (head, mut snapshot) = futures::try_join!(self.read_head(), self.apply_new_commits(cached))?;
         if head.version > snapshot.version {
             // The commit may have been written between the two reads.
@@ -71,6 +79,7 @@ impl TenantTable {
         let mut log = Vec::new();
         let mut next = cached.version + 1;
         let mut window = 1;
+
         'fetch: loop {
             let mut fetched = futures::stream::iter(next..next + window as i64)
                 .map(|version| async move { Ok::<_, Error>((version, self.fetch_commit(version).await?)) })
@@ -82,6 +91,7 @@ impl TenantTable {
             next += window as i64;
             window = (window * 2).min(MAX_PREFETCH_WINDOW);
         }
+
         Ok(if log.is_empty() { Arc::clone(cached) } else { Arc::new(cached.apply(&log)) })
     }
 
@@ -104,14 +114,16 @@ impl TenantTable {
     ) -> Result<Option<Snapshot>> {
         let files = self.list_log_files(None).await?;
         let earlier: Vec<LogFile> = files.iter().copied().filter(|file| file.version() <= version).collect();
-        let Some((base, _)) = self.load_base(&earlier, Extent::Full).await? else {
+        let Some(LogBase { state: base, .. }) = self.load_base(&earlier, Extent::Full).await? else {
             return Ok(None);
         };
+
         let Ok(versions) = commits_after(&files, base.version) else { return Ok(None) };
         if version != base.version && !versions.contains(&version) {
             return Ok(None);
         }
         let Some(commits) = self.fetch_commits(versions).await? else { return Ok(None) };
+
         let mut log = Vec::with_capacity(commits.len());
         for (commit_version, commit) in (base.version + 1..).zip(commits) {
             let changes = self.decode_commit(commit_version, &commit)?.changes;
@@ -146,64 +158,64 @@ impl TenantTable {
     async fn try_load(&self) -> Result<Option<TableState>> {
         let extent =
             if self.verifies_checkpoint.load(Ordering::Relaxed) { Extent::Full } else { Extent::Lazy };
+
         // The head is written after its commit, so a later listing must contain that commit.
         let (hint, head) = futures::try_join!(self.read_checkpoint_hint(), self.read_head())?;
         let mut files = self.list_log_files(hint).await?;
         if hint.is_some() && latest_checkpoint(&files, i64::MAX).is_none() {
             files = self.list_log_files(None).await?;
         }
-        let (base, checkpoint_error) = match self.load_base(&files, extent).await? {
-            Some((base, None)) => (base, None),
+
+        let mut base = self.load_base(&files, extent).await?;
+        if base.as_ref().is_some_and(|base| base.checkpoint_error.is_some()) {
             // The latest checkpoint is corrupt. List the entire log to fall back to an older one.
-            Some((_, Some(_))) => {
-                files = self.list_log_files(None).await?;
-                let Some(found) = self.load_base(&files, extent).await? else { return Ok(None) };
-                found
-            }
-            None => return Ok(None),
-        };
-        let unknown = files.iter().filter_map(|f| match f {
-            LogFile::UnknownCheckpoint { version } => Some(*version),
-            _ => None,
-        });
-        if let Some(version) = unknown.max().filter(|v| *v > base.version) {
-            let reason = format!("checkpoint {version} has an unsupported type");
-            return Err(self.log_error(LogError::Foreign(reason)));
+            files = self.list_log_files(None).await?;
+            base = self.load_base(&files, extent).await?;
         }
-        let latest = files.iter().map(LogFile::version).fold(head.version, i64::max);
-        let versions = commits_after(&files, base.version).and_then(|versions| {
-            let last = base.version + versions.len() as i64;
-            if last < latest { Err(last + 1) } else { Ok(versions) }
-        });
-        let versions = match versions {
+        let Some(LogBase { state: base, checkpoint_error }) = base else { return Ok(None) };
+        self.reject_unknown_checkpoint(&files, base.version)?;
+
+        let versions = match commits_until_latest(&files, base.version, head.version) {
             Ok(versions) => versions,
             // Concurrent log cleanup can leave a listing gap, but only after a newer checkpoint was written.
             Err(_) if self.read_checkpoint_hint().await? != hint => return Ok(None),
             Err(missing) => {
-                let missing = || self.corrupt(format!("commit {missing} is missing"));
-                return Err(checkpoint_error.unwrap_or_else(missing));
+                let reason = format!("commit {missing} is missing");
+                return Err(checkpoint_error.unwrap_or_else(|| self.corrupt(reason)));
             }
         };
+
         let Some(commits) = self.fetch_commits(versions).await? else { return Ok(None) };
-        let log =
-            (base.version + 1..).zip(commits).map(|(version, commit)| self.decode_changes(version, &commit));
-        let log: Vec<_> = log.collect::<Result<_>>()?;
+        let mut log = Vec::with_capacity(commits.len());
+        for (version, commit) in (base.version + 1..).zip(commits) {
+            log.push(self.decode_changes(version, &commit)?);
+        }
 
         if let Some(error) = checkpoint_error {
             self.metrics.count_corruption(ObjectKind::DeltaLog);
-            tracing::warn!(%error, "failed to read checkpoint, falling back to an older checkpoint and its commits");
+            tracing::warn!(
+                %error,
+                "failed to read checkpoint, falling back to an older checkpoint and its commits"
+            );
         }
         Ok(Some(base.apply(&log)))
     }
 
-    /// Loads the latest readable checkpoint in `files`, or an empty snapshot if there is none. Also returns
-    /// the error of the latest corrupt checkpoint that was skipped. Returns `None` if a file was deleted
-    /// concurrently.
-    pub(super) async fn load_base(
-        &self,
-        files: &[LogFile],
-        extent: Extent,
-    ) -> Result<Option<(TableState, Option<Error>)>> {
+    /// Fails if a checkpoint after version `base` has a type that Skald cannot read.
+    fn reject_unknown_checkpoint(&self, files: &[LogFile], base: i64) -> Result<()> {
+        let unknown = files.iter().filter(|file| matches!(file, LogFile::UnknownCheckpoint { .. }));
+        if let Some(version) = unknown.map(LogFile::version).max()
+            && version > base
+        {
+            let reason = format!("checkpoint {version} has an unsupported type");
+            return Err(self.log_error(LogError::Foreign(reason)));
+        }
+        Ok(())
+    }
+
+    /// Loads the latest readable checkpoint in `files`, or an empty snapshot if there is none. Returns `None` if
+    /// a file was deleted concurrently.
+    pub(super) async fn load_base(&self, files: &[LogFile], extent: Extent) -> Result<Option<LogBase>> {
         let mut max_version = i64::MAX;
         let mut checkpoint_error = None;
         loop {
@@ -213,7 +225,7 @@ impl TenantTable {
                     checkpoint_error.get_or_insert(error);
                     max_version = checkpoint.version - 1;
                 }
-                (base, _) => return Ok(base?.map(|base| (base, checkpoint_error))),
+                (read, _) => return Ok(read?.map(|state| LogBase { state, checkpoint_error })),
             }
         }
     }
@@ -227,7 +239,7 @@ impl TenantTable {
     /// Lists commit and checkpoint files, starting at version `from` if given.
     pub(in crate::table) async fn list_log_files(&self, from: Option<i64>) -> Result<Vec<LogFile>> {
         let objects = self.list_objects(from).await?;
-        Ok(objects.iter().filter_map(|object| LogFile::parse(object.location.filename()?)).collect())
+        Ok(objects.iter().filter_map(LogFile::from_object).collect())
     }
 
     /// Lists all objects in the Delta log directory, including file types that Skald ignores.
@@ -239,6 +251,7 @@ impl TenantTable {
             }
             None => self.store.list(Some(&log_dir)),
         };
+
         // Listings are recursive, but subdirectories are not part of the log.
         let depth = log_dir.parts().count() + 1;
         let listing =
@@ -325,4 +338,15 @@ impl TenantTable {
     pub(super) fn log_error(&self, error: LogError) -> Error {
         error.into_error(&self.path)
     }
+}
+
+/// Like [`commits_after`], but the commits must also reach version `head` and that of every file.
+fn commits_until_latest(files: &[LogFile], base: i64, head: i64) -> std::result::Result<Vec<i64>, i64> {
+    let versions = commits_after(files, base)?;
+    let last = base + versions.len() as i64;
+    let latest = files.iter().map(LogFile::version).fold(head, i64::max);
+    if last < latest {
+        return Err(last + 1);
+    }
+    Ok(versions)
 }

@@ -8,13 +8,12 @@ use futures::{StreamExt as _, TryStreamExt as _};
 use object_store::path::Path;
 use object_store::{ObjectMeta, ObjectStoreExt as _};
 
-use super::{TenantTable, Tombstones, now, unix_millis};
+use super::{ClockReading, LogScan, TenantTable, Tombstones};
 use crate::checksum;
 use crate::store::{delete_if_exists, put_object};
 use crate::table::action::{Action, Protocol, Remove};
 use crate::table::checkpoint::{self, Checkpoint, LastCheckpoint};
-use crate::table::commit::SchemaCommit;
-use crate::table::commit::txn;
+use crate::table::commit::{SchemaCommit, txn};
 use crate::table::entry::NewBlock;
 use crate::table::error::{Error, LogError, Result};
 use crate::table::metrics::ObjectKind;
@@ -54,6 +53,7 @@ impl TenantTable {
         if version == NO_VERSION || !is_due {
             return Ok(MaintenanceReport::default());
         }
+
         self.write_checkpoint(&table).await?;
         let log_files_removed = self.remove_expired_log().await?;
         Ok(MaintenanceReport { checkpoint: Some(version), log_files_removed })
@@ -66,6 +66,7 @@ impl TenantTable {
         if !scan.errors.is_empty() {
             scan = Box::pin(self.scan_log()).await?;
         }
+
         let table = self.view(self.refresh().await?);
         // The scan skips missing commits, but a refresh stops at the first one. The head file, which is
         // stored outside the log, records the latest known version so that other processes detect the loss.
@@ -76,22 +77,30 @@ impl TenantTable {
         if self.read_head().await?.version < table.version {
             self.write_head(&table).await;
         }
-        let cutoff_ms = unix_millis(now().1) - MAX_UNCHECKPOINTED_AGE.as_millis() as i64;
-        let cleaned = async {
-            if let Some(error) = scan.errors.first() {
-                self.metrics.count_corruption(ObjectKind::DeltaLog);
-                tracing::error!(tenant = %self.tenant, error, "corrupt Delta log, writing a checkpoint of the cached snapshot");
-                self.checkpoint_snapshot(&table.load_all().await?, scan.tombstones.clone()).await?;
-            } else if scan.uncheckpointed_since.is_some_and(|since| since <= cutoff_ms) {
-                self.write_checkpoint(&table).await?;
-            }
-            self.remove_expired_log().await
-        };
+
         // Vacuum must continue even if the disk is too full for a checkpoint.
-        if let Err(error) = Box::pin(cleaned).await {
+        if let Err(error) = Box::pin(self.clean_up_log(&table, &scan)).await {
             tracing::warn!(tenant = %self.tenant, %error, "failed to clean up the Delta log");
         }
         Ok(scan.tombstones)
+    }
+
+    async fn clean_up_log(&self, table: &TableView, scan: &LogScan) -> Result<()> {
+        let cutoff_ms = unix_millis_ago(MAX_UNCHECKPOINTED_AGE);
+        if let Some(error) = scan.errors.first() {
+            self.metrics.count_corruption(ObjectKind::DeltaLog);
+            tracing::error!(
+                tenant = %self.tenant,
+                error,
+                "corrupt Delta log, writing a checkpoint of the cached snapshot"
+            );
+            self.checkpoint_snapshot(&table.load_all().await?, scan.tombstones.clone()).await?;
+        } else if scan.uncheckpointed_since.is_some_and(|since| since <= cutoff_ms) {
+            self.write_checkpoint(table).await?;
+        }
+
+        self.remove_expired_log().await?;
+        Ok(())
     }
 
     /// Writes a checkpoint of `table`'s version. Builds it from the log, which has more file statistics
@@ -100,12 +109,15 @@ impl TenantTable {
         match self.build_checkpoint(table.version).await {
             Err(error @ Error::Corrupt { .. }) => {
                 self.metrics.count_corruption(ObjectKind::DeltaLog);
-                tracing::error!(tenant = %self.tenant, %error, "corrupt Delta log, writing a checkpoint of the cached snapshot");
-                self.checkpoint_snapshot(
-                    &table.load_all().await?,
-                    Box::pin(self.scan_log()).await?.tombstones,
-                )
-                .await
+                tracing::error!(
+                    tenant = %self.tenant,
+                    %error,
+                    "corrupt Delta log, writing a checkpoint of the cached snapshot"
+                );
+
+                let snapshot = table.load_all().await?;
+                let tombstones = Box::pin(self.scan_log()).await?.tombstones;
+                self.checkpoint_snapshot(&snapshot, tombstones).await
             }
             checkpoint => self.put_checkpoint(table.version, checkpoint?).await,
         }
@@ -118,23 +130,11 @@ impl TenantTable {
         tombstones: Tombstones,
     ) -> Result<()> {
         let state = snapshot.clone();
-        let now_ms = unix_millis(now().1);
-        let encode = move |tombstones_since| {
-            let protocol = [Action::Protocol(Protocol::for_new_table())];
-            let metadata = state.metadata.as_deref().cloned().map(Action::MetaData);
-            let txns = state.txns.iter().map(|(id, version)| txn(id, *version, now_ms));
-            let removed = tombstones.into_iter().filter(|(path, _)| state.block(path).is_none());
-            let removes = removed.map(|(path, deleted_at)| {
-                Action::Remove(Remove { path, deletion_timestamp: Some(deleted_at), ..Remove::default() })
-            });
-            let adds = state.blocks.iter().map(|b| NewBlock::from(&**b).to_add_action(false, now_ms));
-            let others = protocol.into_iter().chain(metadata).chain(txns).chain(removes);
-            checkpoint::from_actions(
-                others.map(Ok).chain(adds.map(|add| add.map(Action::Add))),
-                tombstones_since,
-            )
-        };
-        self.put_checkpoint(snapshot.version, self.encode_checkpoint(encode).await?).await
+        let now_ms = ClockReading::now().unix_millis();
+        let encoded = self.encode_checkpoint(move |tombstones_since| {
+            checkpoint::from_actions(snapshot_actions(&state, tombstones, now_ms), tombstones_since)
+        });
+        self.put_checkpoint(snapshot.version, encoded.await?).await
     }
 
     /// Uploads a checkpoint, then updates `_last_checkpoint`.
@@ -145,11 +145,13 @@ impl TenantTable {
         let size_in_bytes = file.len() as i64;
         let last = LastCheckpoint { version, size: actions, size_in_bytes, num_of_add_files: adds };
         let last = serde_json::to_vec(&last).map_err(|e| self.encode_error("_last_checkpoint", e))?;
+
         let written = async {
             put_object(&self.store, &checkpoint_path(&self.path, version, 1, 1), &file.into()).await?;
             self.store.put(&last_checkpoint_path(&self.path), last.into()).await
         };
         written.await.map_err(|e| self.store_error("write a checkpoint", e))?;
+
         self.record_checkpoint(version);
         self.rebase_soon();
         Ok(())
@@ -157,22 +159,25 @@ impl TenantTable {
 
     /// Builds the checkpoint for `version` from the previous checkpoint and the commits after it.
     async fn build_checkpoint(&self, version: i64) -> Result<Checkpoint> {
-        let deleted = || self.corrupt(format!("log files were deleted while building checkpoint {version}"));
         let mut files = self.list_log_files(None).await?;
         files.retain(|file| file.version() <= version);
         let previous = latest_checkpoint(&files, version);
         let base = previous.map_or(NO_VERSION, |checkpoint| checkpoint.version);
+
         let mut parts = Vec::new();
         if let Some(previous) = previous {
             for part in 1..=previous.parts {
-                parts.push(self.fetch_checkpoint_part(previous, part).await?.ok_or_else(deleted)?);
+                let file = self.fetch_checkpoint_part(previous, part).await?;
+                parts.push(file.ok_or_else(|| self.inputs_deleted(version))?);
             }
         }
+
         let commits = commits_after(&files, base).unwrap_or_default();
         if commits.len() as i64 != version - base {
             return Err(self.corrupt(format!("missing commits between versions {base} and {version}")));
         }
-        let commits = self.fetch_commits(commits).await?.ok_or_else(deleted)?;
+        let commits = self.fetch_commits(commits).await?.ok_or_else(|| self.inputs_deleted(version))?;
+
         // Verify the inputs, so that the new checksum does not mask existing corruption.
         for part in &parts {
             checksum::verify(part, base).map_err(|e| self.corrupt(format!("checkpoint {base}: {e}")))?;
@@ -183,12 +188,16 @@ impl TenantTable {
         self.encode_checkpoint(move |since| checkpoint::from_log(parts, &commits, since)).await
     }
 
+    fn inputs_deleted(&self, version: i64) -> Error {
+        self.corrupt(format!("log files were deleted while building checkpoint {version}"))
+    }
+
     /// Runs `encode` on a blocking thread. Its argument is the tombstone expiry cutoff in Unix milliseconds.
     async fn encode_checkpoint(
         &self,
         encode: impl FnOnce(i64) -> std::result::Result<Checkpoint, LogError> + Send + 'static,
     ) -> Result<Checkpoint> {
-        let since = unix_millis(now().1) - TOMBSTONE_RETENTION.as_millis() as i64;
+        let since = unix_millis_ago(TOMBSTONE_RETENTION);
         let encoded = skald_runtime::blocking(move || encode(since)).await;
         let encoded = encoded.map_err(|e| self.encode_error("a checkpoint", e))?;
         encoded.map_err(|e| self.log_error(e))
@@ -197,12 +206,37 @@ impl TenantTable {
     /// Deletes the log files that no version within `log_retention` needs. Returns their count.
     async fn remove_expired_log(&self) -> Result<usize> {
         let objects = self.list_objects(None).await?;
-        let expiry = unix_millis(now().1) - self.config.log_retention.as_millis() as i64;
+        let expiry = unix_millis_ago(self.config.log_retention);
         let deletes = futures::stream::iter(expired_log_files(objects, expiry))
             .map(|path| async move { delete_if_exists(&self.store, &path).await });
         let removed = deletes.buffered(MAX_CONCURRENT_DELETES).try_collect::<Vec<()>>().await;
         removed.map(|removed| removed.len()).map_err(|e| self.store_error("clean up the log", e))
     }
+}
+
+/// Returns the time that was `age` ago, in Unix milliseconds.
+fn unix_millis_ago(age: Duration) -> i64 {
+    ClockReading::now().unix_millis() - age.as_millis() as i64
+}
+
+/// Returns the actions that make up the complete state of a table.
+fn snapshot_actions(
+    snapshot: &Snapshot,
+    tombstones: Tombstones,
+    now_ms: i64,
+) -> impl Iterator<Item = serde_json::Result<Action>> {
+    let mut header = vec![Action::Protocol(Protocol::for_new_table())];
+    header.extend(snapshot.metadata.as_deref().cloned().map(Action::MetaData));
+    header.extend(snapshot.txns.iter().map(|(id, version)| txn(id, *version, now_ms)));
+
+    let removed = tombstones.into_iter().filter(|(path, _)| snapshot.block(path).is_none());
+    let removes = removed.map(|(path, deleted_at)| {
+        Action::Remove(Remove { path, deletion_timestamp: Some(deleted_at), ..Remove::default() })
+    });
+
+    let blocks = snapshot.blocks.iter().map(|block| NewBlock::from(&**block));
+    let adds = blocks.map(move |block| block.to_add_action(false, now_ms).map(Action::Add));
+    header.into_iter().chain(removes).map(Ok).chain(adds)
 }
 
 /// Returns the log files that can be deleted, oldest first.
@@ -212,21 +246,28 @@ impl TenantTable {
 /// with its commit and all later files.
 fn expired_log_files(mut objects: Vec<ObjectMeta>, expiry: i64) -> Vec<Path> {
     objects.sort_by(|a, b| a.location.cmp(&b.location));
-    let file = |object: &ObjectMeta| LogFile::parse(object.location.filename()?);
-    let commits = objects.iter().filter_map(|object| match file(object)? {
-        LogFile::Commit { version } => Some((version, object.last_modified.timestamp_millis())),
-        _ => None,
-    });
-    let Some((oldest_retained, _)) = commits.take_while(|(_, time)| *time <= expiry).last() else {
-        return Vec::new();
-    };
-    let files: Vec<LogFile> = objects.iter().filter_map(file).collect();
+    let Some(oldest_retained) = last_expired_commit(&objects, expiry) else { return Vec::new() };
+    let files: Vec<LogFile> = objects.iter().filter_map(LogFile::from_object).collect();
     let Some(base) = latest_checkpoint(&files, oldest_retained) else { return Vec::new() };
-    let version = |object: &ObjectMeta| {
-        file(object).filter(|f| !matches!(f, LogFile::UnknownCheckpoint { .. })).map(|f| f.version())
-    };
-    let is_expired = |object: &ObjectMeta| version(object).is_some_and(|version| version < base.version);
-    objects.into_iter().filter(is_expired).map(|object| object.location).collect()
+
+    objects.retain(|object| match LogFile::from_object(object) {
+        Some(LogFile::Commit { version } | LogFile::Checkpoint { version, .. }) => version < base.version,
+        Some(LogFile::UnknownCheckpoint { .. }) | None => false,
+    });
+    objects.into_iter().map(|object| object.location).collect()
+}
+
+/// Returns the last version up to which all commits in the sorted `objects` were written at or before `expiry`.
+fn last_expired_commit(objects: &[ObjectMeta], expiry: i64) -> Option<i64> {
+    let mut last = None;
+    for object in objects {
+        let Some(LogFile::Commit { version }) = LogFile::from_object(object) else { continue };
+        if object.last_modified.timestamp_millis() > expiry {
+            break;
+        }
+        last = Some(version);
+    }
+    last
 }
 
 #[cfg(test)]

@@ -7,12 +7,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
-use object_store::{ObjectMeta, ObjectStoreExt as _, PutMode};
+use object_store::{ObjectStoreExt as _, PutMode};
 use serde::{Deserialize, Serialize};
 
-use super::load::Extent;
-use super::{TenantTable, now, unix_millis};
+use super::load::{Extent, LogBase};
+use super::{ClockReading, TenantTable};
 use crate::checksum;
 use crate::store::delete_if_exists;
 use crate::table::action::{self, Action, Metadata};
@@ -61,17 +60,34 @@ pub(super) struct Head {
     tenant: Option<String>,
 }
 
+/// The result of writing a reset commit.
+#[derive(PartialEq, Eq)]
+enum ResetOutcome {
+    Written,
+    /// The version exists, and was not to be overwritten.
+    VersionExists,
+}
+
 impl LogScan {
     fn update_tombstones(&mut self, action: &Action) {
         match action {
             Action::Remove(remove) => {
-                let deleted_at = remove.deletion_timestamp.unwrap_or(0);
-                self.tombstones.extend(decode_path(&remove.path).map(|path| (path, deleted_at)));
+                if let Ok(path) = decode_path(&remove.path) {
+                    self.tombstones.insert(path, remove.deletion_timestamp.unwrap_or(0));
+                }
             }
             Action::Add(add) => {
                 self.tombstones.remove(&add.path);
             }
             _ => {}
+        }
+    }
+
+    fn record_missing_commits(&mut self, first: i64, last: i64) {
+        if first == last {
+            self.errors.push(format!("commit {first} is missing"));
+        } else {
+            self.errors.push(format!("commits {first} to {last} are missing"));
         }
     }
 
@@ -109,6 +125,7 @@ impl TenantTable {
         let head =
             Head { version, id: table.table_id().map(str::to_owned), tenant: Some(self.tenant.to_string()) };
         let Ok(file) = checksum::to_json(&head, 0) else { return };
+
         let written =
             tokio::time::timeout(HEAD_TIMEOUT, self.store.put(&head_path(&self.path), file.into())).await;
         if !matches!(written, Ok(Ok(_))) {
@@ -137,11 +154,12 @@ impl TenantTable {
         let head = self.read_head().await?.version;
         let hint = self.get(&last_checkpoint_path(&self.path)).await?;
         let objects = self.list_objects(None).await?;
-        let files: Vec<LogFile> = objects.iter().filter_map(log_file).collect();
-        let conflict = || self.conflict("log files were deleted during the scan".into());
-        let (base, checkpoint_error) = self.load_base(&files, extent).await?.ok_or_else(conflict)?;
-        let first = commit_path(&self.path, base.version + 1);
-        let first = objects.iter().find(|o| o.location == first);
+        let files: Vec<LogFile> = objects.iter().filter_map(LogFile::from_object).collect();
+        let LogBase { state: base, checkpoint_error } =
+            self.load_base(&files, extent).await?.ok_or_else(|| self.deleted_during_scan())?;
+
+        let first_path = commit_path(&self.path, base.version + 1);
+        let first_commit = objects.iter().find(|object| object.location == first_path);
         let mut scan = LogScan {
             snapshot: base.resident(),
             tombstones: Tombstones::new(),
@@ -149,31 +167,51 @@ impl TenantTable {
             is_broken: false,
             intact_versions: 0,
             is_modified: false,
-            uncheckpointed_since: first.map(|o| o.last_modified.timestamp_millis()),
+            uncheckpointed_since: first_commit.map(|object| object.last_modified.timestamp_millis()),
         };
-        checkpoint_error.map(|error| scan.record_error(error)).transpose()?;
+
+        if let Some(error) = checkpoint_error {
+            scan.record_error(error)?;
+        }
         // Skald can load the table without `_last_checkpoint`, but other engines fail if it is invalid.
-        let is_valid = |hint: Bytes| {
-            let version = serde_json::from_slice::<LastCheckpoint>(&hint).ok()?.version;
-            latest_checkpoint(&files, version).filter(|checkpoint| checkpoint.version == version)
-        };
-        if hint.is_some_and(|hint| is_valid(hint).is_none()) {
+        if hint.is_some_and(|hint| !is_valid_hint(&hint, &files)) {
             scan.errors.push("_last_checkpoint is corrupt or references a missing checkpoint".into());
         }
-        if let Some(checkpoint) = latest_checkpoint(&files, scan.snapshot.version) {
-            for part in 1..=checkpoint.parts {
-                let file = self.fetch_checkpoint_part(checkpoint, part).await?.ok_or_else(conflict)?;
-                let is_wanted = |date| dates.is_none_or(|dates| dates.contains(&date));
-                let read = checkpoint::read_tombstones(&file, checkpoint.version, is_wanted, |action| {
-                    scan.update_tombstones(action)
-                });
-                read.or_else(|e| scan.record_error(self.log_error(e)))?;
-            }
-        }
+        self.scan_tombstones(&mut scan, &files, dates).await?;
+
         let versions = files.iter().map(LogFile::version).chain([head]);
         let versions = versions.filter(|version| *version > scan.snapshot.version).collect();
         self.scan_commits(&mut scan, versions).await?;
         Ok(scan)
+    }
+
+    /// Adds the tombstones of the checkpoint from which `scan` starts.
+    async fn scan_tombstones(
+        &self,
+        scan: &mut LogScan,
+        files: &[LogFile],
+        dates: Option<&BTreeSet<i32>>,
+    ) -> Result<()> {
+        let Some(checkpoint) = latest_checkpoint(files, scan.snapshot.version) else { return Ok(()) };
+
+        for part in 1..=checkpoint.parts {
+            let file = self.fetch_checkpoint_part(checkpoint, part).await?;
+            let file = file.ok_or_else(|| self.deleted_during_scan())?;
+            let read = checkpoint::read_tombstones(
+                &file,
+                checkpoint.version,
+                |date| dates.is_none_or(|dates| dates.contains(&date)),
+                |action| scan.update_tombstones(action),
+            );
+            if let Err(error) = read {
+                scan.record_error(self.log_error(error))?;
+            }
+        }
+        Ok(())
+    }
+
+    fn deleted_during_scan(&self) -> Error {
+        self.conflict("log files were deleted during the scan".into())
     }
 
     /// Applies all commits up to the last version in `listed`, the set of versions known to have existed.
@@ -181,33 +219,35 @@ impl TenantTable {
         let mut log = Vec::new();
         let errors_before = scan.errors.len();
         let mut version = scan.snapshot.version + 1;
+
         while let Some(&next_listed) = listed.range(version..).next() {
             if scan.errors.len() == errors_before {
                 scan.intact_versions = version;
             }
+
             // A listing can miss a concurrent commit, so also fetch the first version of each gap.
             let Some(commit) = self.fetch_commit(version).await? else {
                 let last = version.max(next_listed - 1);
-                scan.errors.push(if last == version {
-                    format!("commit {version} is missing")
-                } else {
-                    format!("commits {version} to {last} are missing")
-                });
+                scan.record_missing_commits(version, last);
                 version = last + 1;
                 continue;
             };
+
             match self.decode_commit(version, &commit) {
                 Ok(replay) => {
                     if replay.changes.is_reset() {
                         scan.errors.push(format!("checkpoint {version} is missing or corrupt"));
                     }
-                    action::decode(&commit).flatten().for_each(|action| scan.update_tombstones(&action));
+                    for action in action::decode(&commit).flatten() {
+                        scan.update_tombstones(&action);
+                    }
                     log.push(replay.changes);
                 }
                 Err(error) => scan.record_error(error)?,
             }
             version += 1;
         }
+
         scan.is_broken = scan.errors.len() > errors_before;
         scan.snapshot = scan.snapshot.apply(&log);
         scan.snapshot.header.version = version - 1;
@@ -223,12 +263,18 @@ impl TenantTable {
     /// [`Error::Conflict`] if that version already exists.
     pub(in crate::table) async fn reset(&self, mut snapshot: Snapshot, tombstones: Tombstones) -> Result<()> {
         let mut metadata = self.metadata_for(&snapshot)?;
+        let head = self.read_head().await?;
+        if snapshot.table_id().is_none()
+            && let Some(id) = head.id
+        {
+            metadata.id = id;
+        }
+
         let version = snapshot.version;
-        metadata.id =
-            self.read_head().await?.id.filter(|_| snapshot.table_id().is_none()).unwrap_or(metadata.id);
-        if !self.put_reset(&metadata, version, PutMode::Create).await? {
+        if self.put_reset(&metadata, version, PutMode::Create).await? == ResetOutcome::VersionExists {
             return Err(self.conflict(format!("version {version} already exists")));
         }
+
         // Fill recent gaps with reset commits. A lagging process would mistake a gap for the end of the log
         // and commit into it.
         let files = self.list_log_files(None).await?;
@@ -237,6 +283,7 @@ impl TenantTable {
                 self.put_reset(&metadata, version, PutMode::Create).await?;
             }
         }
+
         snapshot.header.metadata = Some(Arc::new(metadata));
         let snapshot = Arc::new(snapshot);
         self.checkpoint_snapshot(&snapshot, tombstones).await?;
@@ -250,8 +297,9 @@ impl TenantTable {
         self.checkpoint_snapshot(snapshot, Tombstones::new()).await?;
         self.put_reset(&self.metadata_for(snapshot)?, snapshot.version, PutMode::Overwrite).await?;
         self.write_head(snapshot).await;
+
         for object in self.list_objects(None).await? {
-            if log_file(&object).is_some_and(|file| file.version() < snapshot.version) {
+            if LogFile::from_object(&object).is_some_and(|file| file.version() < snapshot.version) {
                 let deleted = delete_if_exists(&self.store, &object.location).await;
                 deleted.map_err(|e| self.store_error("clean up the log", e))?;
             }
@@ -261,25 +309,30 @@ impl TenantTable {
 
     /// Returns the snapshot's metadata, or new metadata if it was lost, with the field columns of all blocks.
     fn metadata_for(&self, snapshot: &Snapshot) -> Result<Metadata> {
-        let new =
-            || Metadata::for_new_table(self.config.log_retention.as_secs() / 3600, unix_millis(now().1));
-        let metadata = snapshot.metadata.as_deref().cloned().unwrap_or_else(new);
+        let metadata = match snapshot.metadata.as_deref() {
+            Some(metadata) => metadata.clone(),
+            None => Metadata::for_new_table(self.config.log_retention, ClockReading::now().unix_millis()),
+        };
+
         let fields = snapshot.blocks.iter().flat_map(|block| &block.summary.fields);
-        Ok(metadata.with_fields(fields).map_err(|e| self.corrupt(e.to_string()))?.unwrap_or(metadata))
+        let extended = metadata.with_fields(fields).map_err(|e| self.corrupt(e.to_string()))?;
+        Ok(extended.unwrap_or(metadata))
     }
 
-    /// Writes a reset commit. Returns false if the version exists and `mode` does not allow overwriting.
-    async fn put_reset(&self, metadata: &Metadata, version: i64, mode: PutMode) -> Result<bool> {
-        let actions = reset_actions(metadata.clone(), version, unix_millis(now().1));
+    /// Writes a reset commit.
+    async fn put_reset(&self, metadata: &Metadata, version: i64, mode: PutMode) -> Result<ResetOutcome> {
+        let actions = reset_actions(metadata.clone(), version, ClockReading::now().unix_millis());
         let commit = action::encode(actions, version).map_err(|e| self.corrupt(e.to_string()))?;
         match self.store.put_opts(&commit_path(&self.path, version), commit.into(), mode.into()).await {
-            Ok(_) => Ok(true),
-            Err(object_store::Error::AlreadyExists { .. }) => Ok(false),
+            Ok(_) => Ok(ResetOutcome::Written),
+            Err(object_store::Error::AlreadyExists { .. }) => Ok(ResetOutcome::VersionExists),
             Err(e) => Err(self.store_error("write a commit", e)),
         }
     }
 }
 
-fn log_file(object: &ObjectMeta) -> Option<LogFile> {
-    LogFile::parse(object.location.filename()?)
+/// Returns `true` if `hint`, the content of `_last_checkpoint`, names a complete checkpoint in `files`.
+fn is_valid_hint(hint: &[u8], files: &[LogFile]) -> bool {
+    let Ok(LastCheckpoint { version, .. }) = serde_json::from_slice(hint) else { return false };
+    latest_checkpoint(files, version).is_some_and(|checkpoint| checkpoint.version == version)
 }

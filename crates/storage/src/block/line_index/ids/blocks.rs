@@ -18,9 +18,7 @@ use std::ops::{BitAnd, Range};
 use serde::{Deserialize, Serialize};
 
 use super::build::PageAnchors;
-use super::{
-    FoundAnchors, HAS_ESCAPES, ID_FILTER, IdToken, LENGTH_MASK, Sampling, bucket_index, bucket_key, id_tokens,
-};
+use super::{ID_FILTER, IdToken, LENGTH_MASK, Sampling, bucket_index, bucket_key, id_tokens, with_escapes};
 use crate::block::error::{Result, corrupt};
 use crate::block::line_index::keys::{Literal, LiteralKind};
 use crate::block::line_index::{LineIndexKeys, MetadataText, PageMasks, PageProbe, PageSet, PageText};
@@ -69,6 +67,11 @@ fn bit_positions(hash: u64, width: usize) -> [usize; BITS_PER_ANCHOR] {
         state = state.wrapping_mul(0xd134_2543_de82_ef95).wrapping_add(1);
         bucket_index(bucket_key(state), 8 * width as u32) as usize
     })
+}
+
+/// Returns `true` if all bits of an anchor are set in `partition`.
+fn may_contain(partition: &[u8], hash: u64) -> bool {
+    bit_positions(hash, partition.len()).iter().all(|bit| partition[bit / 8] >> (bit % 8) & 1 == 1)
 }
 
 /// The filter of one block.
@@ -217,8 +220,7 @@ impl FilterMatrices {
         }
 
         if literal.kind == LiteralKind::Value {
-            found =
-                found | (0..self.flags.len()).filter(|block| self.flags[*block] & HAS_ESCAPES != 0).collect();
+            found = found | with_escapes(&self.flags);
         }
         Ok(found)
     }
@@ -226,22 +228,14 @@ impl FilterMatrices {
     fn blocks_with_token(&self, token: &IdToken, fetched: &FetchedBytes) -> Result<PageSet> {
         let first = self.blocks_with_anchor(token.first, fetched)?;
         let last = self.blocks_with_anchor(token.last, fetched)?;
-        let sampled =
-            token.needed_samples(&self.flags).iter().map(|anchor| self.blocks_with_anchor(*anchor, fetched));
-        let sampled = sampled.collect::<Result<Vec<_>>>()?.into_iter().reduce(BitAnd::bitand);
 
-        let mut blocks = PageSet::default();
-        for (block, flags) in self.flags.iter().enumerate() {
-            let anchors = FoundAnchors {
-                first: first.contains(block),
-                last: last.contains(block),
-                sampled: sampled.as_ref().is_none_or(|blocks| blocks.contains(block)),
-            };
-            if token.may_occur(*flags, anchors) {
-                blocks.insert(block);
-            }
+        let mut samples = Vec::new();
+        for anchor in token.needed_samples(&self.flags) {
+            samples.push(self.blocks_with_anchor(*anchor, fetched)?);
         }
-        Ok(blocks)
+        let sampled = samples.into_iter().reduce(BitAnd::bitand);
+
+        Ok(token.candidates(&self.flags, &first, &last, sampled.as_ref()))
     }
 
     fn blocks_with_anchor(&self, hash: u64, fetched: &FetchedBytes) -> Result<PageSet> {
@@ -249,11 +243,7 @@ impl FilterMatrices {
         for matrix in self.matrices.values() {
             let row = matrix.row(matrix.row_for(hash), fetched)?;
             for (block, column) in &matrix.columns {
-                let partition = &row[column.clone()];
-                if bit_positions(hash, partition.len())
-                    .iter()
-                    .all(|bit| partition[bit / 8] >> (bit % 8) & 1 == 1)
-                {
+                if may_contain(&row[column.clone()], hash) {
                     blocks.insert(*block);
                 }
             }
@@ -272,8 +262,9 @@ impl Matrix {
     }
 
     pub(crate) fn byte_range(&self, rows: Range<u32>) -> Range<u64> {
-        self.offset + u64::from(rows.start) * self.row_bytes()
-            ..self.offset + u64::from(rows.end) * self.row_bytes()
+        let start = self.offset + u64::from(rows.start) * self.row_bytes();
+        let end = self.offset + u64::from(rows.end) * self.row_bytes();
+        start..end
     }
 
     /// Returns a verified row without its checksum.
@@ -288,7 +279,9 @@ impl Matrix {
     /// Appends a row that consists of `partitions`.
     pub(crate) fn write_row<'p>(partitions: impl Iterator<Item = &'p [u8]>, out: &mut Vec<u8>) {
         let start = out.len();
-        partitions.for_each(|partition| out.extend_from_slice(partition));
+        for partition in partitions {
+            out.extend_from_slice(partition);
+        }
         let checksum = crc32fast::hash(&out[start..]);
         out.extend_from_slice(&checksum.to_le_bytes());
     }

@@ -15,12 +15,12 @@ use skald_model::RequiredValue;
 
 use super::{
     HAS_ESCAPES, HAS_LONG_TOKENS, IdFilter, MAX_HASH_LEN, MAX_SAMPLED_BLOB_BYTES, MAX_SHORT_TOKEN_LEN,
-    MAX_WINDOW_PAGES, MIN_ID_LEN, SLICE_CAPACITY, Sampling, UNBOUNDED_LEN, WINDOW_ENTRY_LEN, anchor_hash,
-    bucket_index, bucket_key, buckets_per_slice, for_each_posting,
+    MAX_WINDOW_PAGES, MIN_ID_LEN, SLICE_CAPACITY, Sampling, UNBOUNDED_LEN, WINDOW_ENTRY_LEN, Window,
+    anchor_hash, bucket_index, bucket_key, buckets_per_slice, for_each_posting,
 };
 use crate::block::delta::load_u64_le;
 use crate::block::error::{Result, corrupt};
-use crate::block::line_index::{IndexBuilder, LoadedPart, PageMasks, PageText};
+use crate::block::line_index::{EncodedIndex, IndexBuilder, LoadedPart, PageMasks, PageText};
 
 /// Target mean gap between consecutive postings. It costs 7 bits per anchor and page, and gives a false positive rate
 /// per page of 3% for an absent anchor and 0.1% for an absent ID.
@@ -50,7 +50,45 @@ struct CopiedWindow {
     pages: usize,
     buckets: u32,
     rice_bits: u32,
-    postings: Vec<(u32, u16)>,
+    postings: Vec<Posting>,
+}
+
+/// Records that a page of a window has an anchor in a bucket.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Posting {
+    bucket: u32,
+    page: u16,
+}
+
+impl CopiedWindow {
+    fn new(source: &Window) -> Self {
+        Self { pages: 0, buckets: source.buckets, rice_bits: source.rice_bits, postings: Vec::new() }
+    }
+
+    /// Returns `true` if the `pages` of `source` can join the pages that are already copied.
+    fn can_extend(&self, source: &Window, pages: &Range<usize>) -> bool {
+        pages.start > source.pages.start
+            && self.buckets == source.buckets
+            && self.rice_bits == source.rice_bits
+            && self.pages + pages.len() <= MAX_WINDOW_PAGES
+    }
+
+    /// Copies the postings of `pages` from the `bytes` of the slice at `index` in `source`.
+    fn copy_slice(&mut self, source: &Window, index: usize, bytes: &[u8], pages: &Range<usize>) {
+        let window_pages = source.pages.len();
+        let first_bucket = index as u32 * buckets_per_slice(window_pages);
+
+        for_each_posting(bytes, source.rice_bits, |posting| {
+            let source_page = source.pages.start + posting as usize % window_pages;
+            if pages.contains(&source_page) {
+                self.postings.push(Posting {
+                    bucket: first_bucket + posting / window_pages as u32,
+                    page: (self.pages + source_page - pages.start) as u16,
+                });
+            }
+            true
+        });
+    }
 }
 
 /// The anchors of a page. The buffers are reused across pages.
@@ -70,25 +108,28 @@ impl PageAnchors {
         let mut max_short_len = 0;
         let mut flags = if has_escapes(page.lines) { HAS_ESCAPES } else { 0 };
         self.metadata_masks.fill(page.metadata, &[]);
+
         for (text, masks) in [(page.lines, page.masks), (page.metadata, &self.metadata_masks)] {
             masks.for_each_id(|start, end| {
+                let len = end - start;
                 self.hashes.push(anchor_hash(load_u64_le(text, start)));
-                if end - start > MIN_ID_LEN {
+                if len > MIN_ID_LEN {
                     self.hashes.push(anchor_hash(load_u64_le(text, end - MIN_ID_LEN)));
                 }
+
                 // Sampling a very long token (a *blob*) is expensive. Once the budget is used up,
                 // the page records an unbounded token length instead, which tells lookups that any
                 // string may occur inside a token.
-                let blob_bytes = if end - start > MAX_HASH_LEN { end - start } else { 0 };
+                let blob_bytes = if len > MAX_HASH_LEN { len } else { 0 };
                 if blob_bytes > *blob_budget {
                     *blob_budget = 0;
                     max_short_len = UNBOUNDED_LEN;
-                } else if end - start > MAX_SHORT_TOKEN_LEN {
+                } else if len > MAX_SHORT_TOKEN_LEN {
                     *blob_budget -= blob_bytes;
                     sampling.add_anchors(&text[start..end], &mut self.hashes);
                     flags |= HAS_LONG_TOKENS;
                 } else {
-                    max_short_len = max_short_len.max(end - start);
+                    max_short_len = max_short_len.max(len);
                 }
             });
         }
@@ -103,6 +144,7 @@ impl IndexBuilder for IdFilterBuilder {
         if self.copied.is_some() {
             self.flush_window();
         }
+
         self.add_distinct_keys();
         self.page_ends.push(self.keys.len() as u32);
         self.page_flags.push(flags);
@@ -120,39 +162,18 @@ impl IndexBuilder for IdFilterBuilder {
             if overlap.is_empty() {
                 continue;
             }
-            let buckets = window.buckets;
-            let rice_bits = window.rice_bits;
-            let can_extend = |c: &CopiedWindow| {
-                overlap.start > window.pages.start
-                    && (c.buckets, c.rice_bits) == (buckets, rice_bits)
-                    && c.pages + overlap.len() <= MAX_WINDOW_PAGES
-            };
-            if !self.copied.as_ref().is_some_and(can_extend) {
+
+            if !self.copied.as_ref().is_some_and(|copied| copied.can_extend(window, &overlap)) {
                 self.flush_window();
             }
-            let copied = self.copied.get_or_insert_with(|| CopiedWindow {
-                pages: 0,
-                buckets,
-                rice_bits,
-                postings: vec![],
-            });
-            let window_pages = window.pages.len();
-            let per_slice = buckets_per_slice(window.pages.len());
-            let source_pages = overlap.start - window.pages.start..overlap.end - window.pages.start;
+            let copied = self.copied.get_or_insert_with(|| CopiedWindow::new(window));
             for slice in 0..window.slice_count() {
                 let bytes = filter
                     .slice(window, slice, &source.data)
                     .ok_or_else(|| corrupt("ids", "invalid slice"))?;
-                for_each_posting(bytes, rice_bits, |posting| {
-                    let bucket = posting / window_pages as u32;
-                    let page = posting as usize % window_pages;
-                    if source_pages.contains(&page) {
-                        let page = copied.pages + page - source_pages.start;
-                        copied.postings.push((slice as u32 * per_slice + bucket, page as u16));
-                    }
-                    true
-                });
+                copied.copy_slice(window, slice, bytes, &overlap);
             }
+
             copied.pages += overlap.len();
             self.page_flags.extend_from_slice(&filter.page_flags[overlap]);
         }
@@ -161,17 +182,24 @@ impl IndexBuilder for IdFilterBuilder {
 
     fn memory_bytes(&self) -> usize {
         let buffers = [&self.window_entries, &self.page_flags, &self.slice_entries, &self.slices];
-        let copied = self.copied.as_ref().map_or(0, |c| c.postings.capacity() * size_of::<(u32, u16)>());
+        let copied = self.copied.as_ref().map_or(0, |c| c.postings.capacity() * size_of::<Posting>());
         buffers.iter().map(|part| part.capacity()).sum::<usize>() + size_of_val(&self.keys[..]) + copied
     }
 
-    fn finish(mut self: Box<Self>) -> Result<(Vec<u8>, Vec<u8>)> {
+    fn finish(mut self: Box<Self>) -> Result<EncodedIndex> {
         self.flush_window();
-        let counts = [self.page_flags.len(), self.window_entries.len() / WINDOW_ENTRY_LEN]
-            .map(|n| (n as u32).to_le_bytes());
-        let header =
-            [counts.as_flattened(), &self.window_entries, &self.page_flags, &self.slice_entries].concat();
-        Ok((header, self.slices))
+
+        let page_count = self.page_flags.len() as u32;
+        let window_count = (self.window_entries.len() / WINDOW_ENTRY_LEN) as u32;
+        let header = [
+            &page_count.to_le_bytes()[..],
+            &window_count.to_le_bytes(),
+            &self.window_entries,
+            &self.page_flags,
+            &self.slice_entries,
+        ]
+        .concat();
+        Ok(EncodedIndex { header, data: self.slices })
     }
 }
 
@@ -181,6 +209,7 @@ impl IdFilterBuilder {
         let capacity = (self.anchors.hashes.len() * 2).next_power_of_two();
         self.seen.clear();
         self.seen.resize(capacity, 0);
+
         for hash in &self.anchors.hashes {
             // Zero marks an empty slot.
             let key = bucket_key(*hash).max(1);
@@ -202,51 +231,34 @@ impl IdFilterBuilder {
             postings.sort();
             self.write_window(pages, buckets, rice_bits, postings.into_iter());
         }
+
         let keys = std::mem::take(&mut self.keys);
         let page_ends = std::mem::take(&mut self.page_ends);
         if page_ends.is_empty() {
             return;
         }
+
         let buckets = (keys.len() as f64 * MEAN_GAP / page_ends.len() as f64).ceil().max(1.0) as u32;
-        // Counting sort by bucket. Keys arrive in page order, so each posting list comes out sorted.
-        let mut starts = vec![0u32; buckets as usize + 1];
-        keys.iter().for_each(|key| starts[bucket_index(*key, buckets) as usize + 1] += 1);
-        for i in 1..starts.len() {
-            starts[i] += starts[i - 1];
-        }
-        let mut pages = vec![0u16; keys.len()];
-        let mut first = 0;
-        for (page, end) in page_ends.iter().enumerate() {
-            for key in &keys[first..*end as usize] {
-                let position = &mut starts[bucket_index(*key, buckets) as usize];
-                pages[*position as usize] = page as u16;
-                *position += 1;
-            }
-            first = *end as usize;
-        }
-        // Each bucket's start offset has now advanced to its end offset.
-        let mut first = 0;
-        let postings = starts[..buckets as usize].iter().enumerate().flat_map(|(bucket, end)| {
-            let range = first..*end as usize;
-            first = range.end;
-            pages[range].iter().map(move |page| (bucket as u32, *page))
-        });
         // With this Rice parameter, the unary quotient averages about 1.5 bits.
         let mean_gap = page_ends.len() as f64 * f64::from(buckets) / keys.len().max(1) as f64;
         let rice_bits = (mean_gap * 0.7).log2().clamp(0.0, f64::from(SLICE_CAPACITY.ilog2())) as u32;
-        self.write_window(page_ends.len(), buckets, rice_bits, postings);
-        (self.keys, self.page_ends) = (keys, page_ends);
+        let lists = PostingLists::new(&keys, &page_ends, buckets);
+        self.write_window(page_ends.len(), buckets, rice_bits, lists.iter());
+
+        // The next window reuses the buffers.
+        self.keys = keys;
         self.keys.clear();
+        self.page_ends = page_ends;
         self.page_ends.clear();
     }
 
-    /// Encodes a window. `postings` are sorted `(bucket, page)` pairs and may contain duplicates.
+    /// Encodes a window. `postings` are sorted and may contain duplicates.
     fn write_window(
         &mut self,
         pages: usize,
         buckets: u32,
         rice_bits: u32,
-        postings: impl Iterator<Item = (u32, u16)>,
+        postings: impl Iterator<Item = Posting>,
     ) {
         let window_start = self.slices.len();
         let per_slice = buckets_per_slice(pages);
@@ -254,35 +266,86 @@ impl IdFilterBuilder {
         let mut next = 0;
         let mut out = BitWriter::default();
         let mut slice_start = window_start;
-        let mut finish_slice = |out: &mut BitWriter, slices: &mut Vec<u8>| {
-            out.flush(slices);
-            self.slice_entries.extend_from_slice(&((slices.len() - window_start) as u32).to_le_bytes());
-            self.slice_entries.extend_from_slice(&crc32fast::hash(&slices[slice_start..]).to_le_bytes());
-            slice_start = slices.len();
-        };
-        for (bucket, page) in postings {
+
+        for Posting { bucket, page } in postings {
             while slice < bucket / per_slice {
-                finish_slice(&mut out, &mut self.slices);
-                (slice, next) = (slice + 1, 0);
+                slice_start = self.finish_slice(&mut out, window_start, slice_start);
+                slice += 1;
+                next = 0;
             }
+
             let posting = bucket % per_slice * pages as u32 + u32::from(page);
             if posting >= next {
-                let gap = posting - next;
-                out.write_zeros(gap >> rice_bits, &mut self.slices);
-                out.write_bits(
-                    1 | u64::from(gap & ((1 << rice_bits) - 1)) << 1,
-                    rice_bits + 1,
-                    &mut self.slices,
-                );
+                out.write_rice(posting - next, rice_bits, &mut self.slices);
                 next = posting + 1;
             }
         }
         for _ in slice..buckets.div_ceil(per_slice) {
-            finish_slice(&mut out, &mut self.slices);
+            slice_start = self.finish_slice(&mut out, window_start, slice_start);
         }
-        for value in [pages as u32, buckets, rice_bits, (self.slices.len() - window_start) as u32] {
+
+        let window_bytes = (self.slices.len() - window_start) as u32;
+        for value in [pages as u32, buckets, rice_bits, window_bytes] {
             self.window_entries.extend_from_slice(&value.to_le_bytes());
         }
+    }
+
+    /// Ends the current slice, and adds its entry to the header. Returns the start of the next one.
+    #[inline]
+    fn finish_slice(&mut self, out: &mut BitWriter, window_start: usize, slice_start: usize) -> usize {
+        out.flush(&mut self.slices);
+
+        let end = (self.slices.len() - window_start) as u32;
+        let crc = crc32fast::hash(&self.slices[slice_start..]);
+        self.slice_entries.extend_from_slice(&end.to_le_bytes());
+        self.slice_entries.extend_from_slice(&crc.to_le_bytes());
+        self.slices.len()
+    }
+}
+
+/// The pages of each bucket of a window.
+struct PostingLists {
+    /// The concatenated lists.
+    pages: Vec<u16>,
+    /// The end offset of each bucket's list.
+    ends: Vec<u32>,
+}
+
+impl PostingLists {
+    /// Groups `keys` by bucket with a counting sort. They are in page order, so each list comes out sorted.
+    fn new(keys: &[u32], page_ends: &[u32], buckets: u32) -> Self {
+        let mut offsets = vec![0u32; buckets as usize + 1];
+        for key in keys {
+            offsets[bucket_index(*key, buckets) as usize + 1] += 1;
+        }
+        for bucket in 1..offsets.len() {
+            offsets[bucket] += offsets[bucket - 1];
+        }
+
+        let mut pages = vec![0u16; keys.len()];
+        let mut first = 0;
+        for (page, end) in page_ends.iter().enumerate() {
+            for key in &keys[first..*end as usize] {
+                let position = &mut offsets[bucket_index(*key, buckets) as usize];
+                pages[*position as usize] = page as u16;
+                *position += 1;
+            }
+            first = *end as usize;
+        }
+
+        // Each bucket's start offset has now advanced to its end offset.
+        offsets.truncate(buckets as usize);
+        Self { pages, ends: offsets }
+    }
+
+    #[inline]
+    fn iter(&self) -> impl Iterator<Item = Posting> {
+        let mut first = 0;
+        self.ends.iter().enumerate().flat_map(move |(bucket, end)| {
+            let list = &self.pages[first..*end as usize];
+            first = *end as usize;
+            list.iter().map(move |page| Posting { bucket: bucket as u32, page: *page })
+        })
     }
 }
 
@@ -302,6 +365,14 @@ struct BitWriter {
 }
 
 impl BitWriter {
+    /// Writes the Golomb-Rice code of `value`: the quotient in unary, and then the low `rice_bits` bits.
+    #[inline]
+    fn write_rice(&mut self, value: u32, rice_bits: u32, out: &mut Vec<u8>) {
+        let remainder = u64::from(value & ((1 << rice_bits) - 1));
+        self.write_zeros(value >> rice_bits, out);
+        self.write_bits(1 | remainder << 1, rice_bits + 1, out);
+    }
+
     /// Writes the low `count` bits of `bits`. `count` must be at most 32, and all higher bits must be zero.
     fn write_bits(&mut self, bits: u64, count: u32, out: &mut Vec<u8>) {
         self.word |= bits << self.filled;

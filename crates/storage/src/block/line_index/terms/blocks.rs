@@ -15,9 +15,9 @@ use std::ops::Range;
 use memchr::memmem;
 use skald_model::StringInterner;
 
-use super::{METADATA, SEPARATOR, TERM_INDEX, TermIndex, fold_dictionary, patterns};
+use super::{METADATA, Pattern, SEPARATOR, TERM_INDEX, TermIndex, fold_dictionary, malformed, patterns};
 use crate::block::codec::{compress_parts, take_decompressed};
-use crate::block::error::{Result, corrupt};
+use crate::block::error::Result;
 use crate::block::line_index::keys::{Literal, LiteralKind};
 use crate::block::line_index::tokenizer::TermClass;
 use crate::block::line_index::{LineIndexKeys, PageProbe, PageSet};
@@ -67,7 +67,9 @@ impl DictionariesBuilder {
         let index = TermIndex::open(&part.read(TERM_INDEX.header, fetched)?)?;
         let mut overflow = 0;
         for (budget, pages) in index.overflow.iter().enumerate() {
-            overflow |= u8::from(!pages.is_empty()) << budget;
+            if !pages.is_empty() {
+                overflow |= 1 << budget;
+            }
         }
 
         for term in (0..index.term_count()).map(|term| index.term(term)) {
@@ -102,9 +104,8 @@ impl DictionariesBuilder {
             for (term, id) in class.terms.sorted() {
                 dictionary.extend_from_slice(term);
                 dictionary.push(SEPARATOR);
-                postings.extend_from_slice(
-                    &class.postings[id as usize * self.bitmap_bytes..][..self.bitmap_bytes],
-                );
+                let bitmap = &class.postings[id as usize * self.bitmap_bytes..][..self.bitmap_bytes];
+                postings.extend_from_slice(bitmap);
             }
             *section = compress_parts(&[&dictionary, &postings])?;
         }
@@ -135,7 +136,7 @@ impl Dictionaries {
     pub(crate) fn ranges(&self, keys: &LineIndexKeys) -> impl Iterator<Item = Range<u64>> {
         keys.literals()
             .flat_map(patterns)
-            .filter_map(|(class, _)| self.sections[class as usize])
+            .filter_map(|pattern| self.sections[pattern.class as usize])
             .map(Section::byte_range)
     }
 
@@ -147,25 +148,24 @@ impl Dictionaries {
         fetched: &FetchedBytes,
     ) -> Result<()> {
         let mut decoded = PerClass::<Option<Dictionary>>::default();
-        for (class, _) in keys.literals().flat_map(patterns) {
+        for Pattern { class, .. } in keys.literals().flat_map(patterns) {
             if let Some(section) = self.sections[class as usize]
                 && decoded[class as usize].is_none()
             {
-                decoded[class as usize] = Some(Dictionary::decode(
-                    &section.read(TERM_INDEX.header, fetched)?,
-                    self.overflow.len(),
-                )?);
+                let bytes = section.read(TERM_INDEX.header, fetched)?;
+                decoded[class as usize] = Some(Dictionary::decode(&bytes, self.overflow.len())?);
             }
         }
+
         probe.narrow(keys, &TERM_INDEX, |literal| Ok(self.candidates(literal, &decoded)))
     }
 
     fn candidates(&self, literal: &Literal, decoded: &PerClass<Option<Dictionary>>) -> PageSet {
         let mut found: PageSet = (0..self.overflow.len()).collect();
-        for (class, pattern) in patterns(literal) {
+        for Pattern { class, text } in patterns(literal) {
             if let Some(dictionary) = &decoded[class as usize] {
-                found =
-                    found & (dictionary.blocks_with(&pattern, literal) | self.overflowing(class as usize));
+                let blocks = dictionary.blocks_with(&text, literal) | self.overflowing(class as usize);
+                found = found & blocks;
             }
         }
         if literal.kind == LiteralKind::Anywhere { found | self.overflowing(METADATA) } else { found }
@@ -190,7 +190,7 @@ impl Dictionary {
 
         let is_delimited = terms.starts_with(&[SEPARATOR]) && terms.ends_with(&[SEPARATOR]);
         if !is_delimited || (count_separators(&terms) - 1) * bitmap_bytes != postings.len() {
-            return Err(corrupt("terms", "malformed"));
+            return Err(malformed());
         }
         Ok(Self { terms, postings, bitmap_bytes })
     }
@@ -208,7 +208,9 @@ impl Dictionary {
             separators += count_separators(&rest[..=found]);
             rest = &rest[found + 1..];
             let bitmap = &self.postings[(separators - 1) * self.bitmap_bytes..];
-            union.iter_mut().zip(bitmap).for_each(|(all, byte)| *all |= byte);
+            for (all, byte) in union.iter_mut().zip(bitmap) {
+                *all |= byte;
+            }
         }
         PageSet::from_bitmap(&union)
     }

@@ -11,7 +11,7 @@ use skald_model::{PREFETCH_BATCH, StringInterner};
 
 use super::{METADATA, SEPARATOR, TermIndex};
 use crate::block::error::Result;
-use crate::block::line_index::{IndexBuilder, LoadedPart, PageMasks, PageSet, PageText};
+use crate::block::line_index::{EncodedIndex, IndexBuilder, LoadedPart, PageMasks, PageSet, PageText};
 use crate::block::page::{Compressor, Tuning, put_compressed};
 
 /// Sorted terms compress better at this level than at the one for lines, and there are few of them.
@@ -58,53 +58,73 @@ struct ClassState {
     staged_bytes: usize,
 }
 
+/// The part of a page that a text is.
+#[derive(Clone, Copy)]
+enum TextKind {
+    Lines,
+    Metadata,
+}
+
+/// A term in the text of the current page.
+struct Occurrence {
+    /// The index of the class that pays for it.
+    class: usize,
+    term: Range<usize>,
+}
+
 impl TermIndexBuilder {
     /// Indexes the lines or the structured metadata values of the current page.
-    fn add_terms(&mut self, text: &[u8], masks: &PageMasks, is_metadata: bool) {
+    fn add_terms(&mut self, text: &[u8], masks: &PageMasks, kind: TextKind) {
         let mut batch = Vec::with_capacity(PREFETCH_BATCH);
         masks.for_each_term(text, |class, term| {
-            if let Some(bytes) = text[term.start..].first_chunk().filter(|_| term.len() <= MAX_RECENT_LEN) {
-                // Load 16 bytes, and zero those after the term.
-                let padded = u128::from_le_bytes(*bytes) & (u128::MAX >> (128 - 8 * term.len()));
-                let hash = (padded as u64 ^ ((padded >> 64) as u64).rotate_left(29))
-                    .wrapping_mul(0x9e37_79b9_7f4a_7c15);
-                if std::mem::replace(&mut self.recent[(hash >> 48) as usize % RECENT_SLOTS], padded) == padded
-                {
-                    return;
-                }
+            if !self.insert_recent(text, &term) || !class.is_indexed(&text[term.clone()]) {
+                return;
             }
-            if class.is_indexed(&text[term.clone()]) {
-                batch.push((if is_metadata { METADATA } else { class as usize }, term));
-            }
+
+            let class = match kind {
+                TextKind::Lines => class as usize,
+                TextKind::Metadata => METADATA,
+            };
+            batch.push(Occurrence { class, term });
             if batch.len() == PREFETCH_BATCH {
                 self.stage_batch(text, &mut batch);
             }
         });
         self.stage_batch(text, &mut batch);
 
-        let budget = BASE_BUDGET_BYTES + self.earned_bytes;
-        for class in if is_metadata { METADATA..METADATA + 1 } else { 0..METADATA } {
-            let mut state = std::mem::take(&mut self.classes[class]);
-            if state.staged_bytes <= self.max_page_bytes.min(budget - state.spent_bytes) {
-                state.spent_bytes += state.staged_bytes;
-                state.known_terms.extend(state.new_terms.iter().map(|term| self.intern(&text[term.clone()])));
-                self.page_terms[self.pages].reserve_exact(state.known_terms.len());
-                self.page_terms[self.pages].extend(&state.known_terms);
-            } else {
-                state.overflow.insert(self.pages);
-            }
-            state.known_terms.clear();
-            state.new_terms.clear();
-            self.classes[class] = ClassState { staged_bytes: 0, ..state };
+        let classes = match kind {
+            TextKind::Lines => 0..METADATA,
+            TextKind::Metadata => METADATA..METADATA + 1,
+        };
+        for class in classes {
+            self.commit_staged(class, text);
         }
+    }
+
+    /// Caches the term at `term` in `text` if possible. Returns `false` if it was cached already.
+    #[inline]
+    fn insert_recent(&mut self, text: &[u8], term: &Range<usize>) -> bool {
+        let Some(bytes) = text[term.start..].first_chunk() else { return true };
+        if term.len() > MAX_RECENT_LEN {
+            return true;
+        }
+
+        // Load 16 bytes, and zero those after the term.
+        let padded = u128::from_le_bytes(*bytes) & (u128::MAX >> (128 - 8 * term.len()));
+        let folded = padded as u64 ^ ((padded >> 64) as u64).rotate_left(29);
+        let hash = folded.wrapping_mul(0x9e37_79b9_7f4a_7c15);
+        let slot = &mut self.recent[(hash >> 48) as usize % RECENT_SLOTS];
+        std::mem::replace(slot, padded) != padded
     }
 
     /// Stages and removes a batch of the terms of `text`.
     #[inline(never)]
-    fn stage_batch(&mut self, text: &[u8], batch: &mut Vec<(usize, Range<usize>)>) {
-        batch.retain(|(class, _)| self.classes[*class].staged_bytes <= self.max_page_bytes);
-        self.dictionary.prefetch(batch.iter().map(|(_, term)| &text[term.clone()]));
-        batch.drain(..).for_each(|(class, term)| self.stage(class, text, term));
+    fn stage_batch(&mut self, text: &[u8], batch: &mut Vec<Occurrence>) {
+        batch.retain(|found| self.classes[found.class].staged_bytes <= self.max_page_bytes);
+        self.dictionary.prefetch(batch.iter().map(|found| &text[found.term.clone()]));
+        for Occurrence { class, term } in batch.drain(..) {
+            self.stage(class, text, term);
+        }
     }
 
     /// Stages the term at `term` in `text` for the current page, and adds its estimated encoded size.
@@ -112,13 +132,34 @@ impl TermIndexBuilder {
         let state = &mut self.classes[class];
         let Some(id) = self.dictionary.find(&text[term.clone()]) else {
             state.staged_bytes += 1 + term.len() / 2;
-            return state.new_terms.push(term);
+            state.new_terms.push(term);
+            return;
         };
+
         let staged_until = &mut self.staged_until[id as usize];
         if std::mem::replace(staged_until, self.pages as u32 + 1) <= self.pages as u32 {
             state.staged_bytes += 1;
             state.known_terms.push(id);
         }
+    }
+
+    /// Indexes the staged terms of a class if they fit its budget. Otherwise the page overflows.
+    fn commit_staged(&mut self, class: usize, text: &[u8]) {
+        let mut state = std::mem::take(&mut self.classes[class]);
+        let remaining_bytes = BASE_BUDGET_BYTES + self.earned_bytes - state.spent_bytes;
+
+        if state.staged_bytes <= self.max_page_bytes.min(remaining_bytes) {
+            state.spent_bytes += state.staged_bytes;
+            state.known_terms.extend(state.new_terms.iter().map(|term| self.intern(&text[term.clone()])));
+            self.page_terms[self.pages].reserve_exact(state.known_terms.len());
+            self.page_terms[self.pages].extend(&state.known_terms);
+        } else {
+            state.overflow.insert(self.pages);
+        }
+
+        state.known_terms.clear();
+        state.new_terms.clear();
+        self.classes[class] = ClassState { staged_bytes: 0, ..state };
     }
 
     fn intern(&mut self, term: &[u8]) -> u32 {
@@ -136,34 +177,33 @@ impl IndexBuilder for TermIndexBuilder {
         self.page_terms.push(Vec::new());
         self.recent.clear();
         self.recent.resize(RECENT_SLOTS, 0);
-        self.add_terms(page.lines, page.masks, false);
+        self.add_terms(page.lines, page.masks, TextKind::Lines);
+
         // This skips terms that the lines have too. Those are indexed, or the page overflows for their class.
         let mut masks = std::mem::take(&mut self.metadata_masks);
         masks.fill(page.metadata, &[]);
-        self.add_terms(page.metadata, &masks, true);
+        self.add_terms(page.metadata, &masks, TextKind::Metadata);
         self.metadata_masks = masks;
         self.pages += 1;
     }
 
     fn copy_pages(&mut self, source: &LoadedPart, pages: Range<usize>) -> Result<()> {
         let source: &TermIndex = source.downcast()?;
-        let old_start = pages.start;
-        let new_start = self.pages;
-        let remap = |page: usize| page - old_start + new_start;
         for (state, overflow) in self.classes.iter_mut().zip(&source.overflow) {
-            pages
-                .clone()
-                .filter(|page| overflow.contains(*page))
-                .for_each(|page| state.overflow.insert(remap(page)));
+            for page in pages.clone().filter(|page| overflow.contains(*page)) {
+                state.overflow.insert(self.pages + page - pages.start);
+            }
         }
+
         self.page_terms.resize(self.pages + pages.len(), Vec::new());
         for term in 0..source.term_count() {
             let mut id = None;
             for page in source.term_pages(term, pages.clone()) {
                 let id = *id.get_or_insert_with(|| self.intern(source.term(term)));
-                self.page_terms[remap(page)].push(id);
+                self.page_terms[self.pages + page - pages.start].push(id);
             }
         }
+
         self.pages += pages.len();
         self.earned_bytes += pages.len() * BUDGET_BYTES_PER_PAGE;
         Ok(())
@@ -174,51 +214,88 @@ impl IndexBuilder for TermIndexBuilder {
         self.dictionary.memory_bytes() + posting_bytes + size_of_val(&self.staged_until[..])
     }
 
-    fn finish(self: Box<Self>) -> Result<(Vec<u8>, Vec<u8>)> {
-        let mut pages = vec![];
-        let mut dictionary = vec![SEPARATOR];
-        let mut lengths = vec![];
-        let mut postings = vec![];
+    fn finish(self: Box<Self>) -> Result<EncodedIndex> {
+        let mut pages = Vec::new();
         put_varint(&mut pages, self.pages as u64);
-        self.classes.iter().for_each(|state| state.overflow.write_bitmap(self.pages.div_ceil(8), &mut pages));
-        // A counting sort groups the pages by term. It leaves `ends[id]` at the end of that term's pages.
-        let mut ends = vec![0; self.dictionary.len() + 1];
-        self.page_terms.iter().flatten().for_each(|id| ends[*id as usize + 1] += 1);
-        (1..ends.len()).for_each(|id| ends[id] += ends[id - 1]);
-        let mut term_pages = vec![0; ends[self.dictionary.len()]];
-        for (page, terms) in (0u32..).zip(self.page_terms) {
-            for id in terms {
-                term_pages[ends[id as usize]] = page;
-                ends[id as usize] += 1;
-            }
+        for state in &self.classes {
+            state.overflow.write_bitmap(self.pages.div_ceil(8), &mut pages);
         }
+
+        let lists = PostingLists::new(self.page_terms, self.dictionary.len());
+        let mut dictionary = vec![SEPARATOR];
+        let mut lengths = Vec::new();
+        let mut postings = Vec::new();
         for (term, id) in self.dictionary.sorted() {
             dictionary.extend_from_slice(term);
             dictionary.push(SEPARATOR);
+
             let start = postings.len();
-            let first = id.checked_sub(1).map_or(0, |id| ends[id as usize]);
-            let mut next_page = 0;
-            for page in &term_pages[first..ends[id as usize]] {
-                // A new term may have been staged twice for a page.
-                if let Some(gap) = page.checked_sub(next_page) {
-                    put_varint(&mut postings, gap.into());
-                }
-                next_page = page + 1;
-            }
+            lists.encode(id as usize, &mut postings);
             put_varint(&mut lengths, (postings.len() - start) as u64);
         }
 
-        let mut header = Vec::new();
-        let mut general = Compressor::new(ZSTD_LEVEL)?;
-        let mut nearby = Compressor::tuned(Tuning::NEARBY)?;
-        for part in [pages, dictionary, lengths, postings] {
-            // Words have recurring parts and occur together. Among IDs, any distant match is a costly accident.
-            let mut candidates = [Vec::new(), Vec::new()];
-            put_compressed(&part, &mut general, &mut candidates[0])?;
-            put_compressed(&part, &mut nearby, &mut candidates[1])?;
-            header
-                .extend_from_slice(std::cmp::min_by_key(&candidates[0], &candidates[1], |bytes| bytes.len()));
-        }
-        Ok((header, Vec::new()))
+        let header = compress([pages, dictionary, lengths, postings])?;
+        Ok(EncodedIndex { header, data: Vec::new() })
     }
+}
+
+/// The pages of each term.
+struct PostingLists {
+    /// The concatenated lists.
+    pages: Vec<u32>,
+    /// The end offset of each list, by term ID.
+    ends: Vec<usize>,
+}
+
+impl PostingLists {
+    /// Inverts `page_terms` with a counting sort.
+    fn new(page_terms: Vec<Vec<u32>>, term_count: usize) -> Self {
+        let mut offsets = vec![0; term_count + 1];
+        for id in page_terms.iter().flatten() {
+            offsets[*id as usize + 1] += 1;
+        }
+        for id in 1..offsets.len() {
+            offsets[id] += offsets[id - 1];
+        }
+
+        // This advances each start offset to the end of its list.
+        let mut pages = vec![0; offsets[term_count]];
+        for (page, terms) in (0u32..).zip(page_terms) {
+            for id in terms {
+                pages[offsets[id as usize]] = page;
+                offsets[id as usize] += 1;
+            }
+        }
+        Self { pages, ends: offsets }
+    }
+
+    /// Appends the gaps between the pages of a term.
+    fn encode(&self, id: usize, out: &mut Vec<u8>) {
+        let start = if id == 0 { 0 } else { self.ends[id - 1] };
+        let mut next_page = 0;
+        for page in &self.pages[start..self.ends[id]] {
+            // A new term may have been staged twice for a page.
+            if let Some(gap) = page.checked_sub(next_page) {
+                put_varint(out, gap.into());
+            }
+            next_page = page + 1;
+        }
+    }
+}
+
+/// Compresses each part in two ways, and keeps the smaller result. Words have recurring parts and occur together,
+/// but among IDs, any distant match is a costly accident.
+fn compress(parts: [Vec<u8>; 4]) -> Result<Vec<u8>> {
+    let mut general = Compressor::new(ZSTD_LEVEL)?;
+    let mut nearby = Compressor::tuned(Tuning::NEARBY)?;
+
+    let mut out = Vec::new();
+    for part in parts {
+        let mut by_general = Vec::new();
+        let mut by_nearby = Vec::new();
+        put_compressed(&part, &mut general, &mut by_general)?;
+        put_compressed(&part, &mut nearby, &mut by_nearby)?;
+        out.extend(std::cmp::min_by_key(by_general, by_nearby, Vec::len));
+    }
+    Ok(out)
 }
