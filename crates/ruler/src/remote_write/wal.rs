@@ -90,6 +90,8 @@ impl Wal {
         if end.offset >= SEGMENT_BYTES {
             *active_segment = create_segment(&self.directory, end.segment + 1)?;
             end = Position { segment: end.segment + 1, offset: 0 };
+            // The segment exists now, even if this record cannot be written.
+            self.end.send_replace(end);
         }
 
         let bytes = encode_record(record)?;
@@ -293,5 +295,18 @@ mod tests {
         // Two hours later, segment 3 exceeds the maximum age of one hour.
         let (_, dropped) = truncate(ends[1], now + 2 * HOUR, 1000);
         assert_eq!(dropped, [b"three"]);
+    }
+
+    #[test]
+    fn appends_after_a_failure_that_follows_a_rotation() {
+        let directory = tempfile::tempdir().unwrap();
+        let wal = Wal::open(directory.path()).unwrap();
+        wal.append(&vec![1; SEGMENT_BYTES as usize]).unwrap();
+        let full = *wal.subscribe().borrow();
+
+        wal.append(&vec![0; MAX_RECORD_BYTES as usize + 1]).unwrap_err();
+        wal.append(b"next").unwrap();
+
+        assert_eq!(wal.read(full, 100).unwrap().payloads, b"next");
     }
 }
