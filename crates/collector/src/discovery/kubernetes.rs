@@ -154,6 +154,7 @@ impl KubernetesDiscoverer {
         if namespaces.own_namespace {
             names.push(self.client.default_namespace().to_owned());
         }
+        names.sort();
         names.dedup();
 
         if names.is_empty() || matches!(resource, "nodes" | "namespaces") {

@@ -133,7 +133,7 @@ impl GelfServer {
         {
             // Senders use millisecond precision. Further digits are floating-point error.
             let millis = (seconds * 1000.0).round() as Timestamp;
-            line.timestamp = Some(millis * 1_000_000);
+            line.timestamp = millis.checked_mul(1_000_000);
         }
 
         LineBatch { labels: self.labels(&fields), lines: vec![line], ..LineBatch::default() }
