@@ -2,7 +2,7 @@
 //!
 //! The [`Compactor`] merges the small blocks that ingesters flush into large ones ([`plan`]), removes the
 //! deleted and expired entries that a [`RemovalPolicy`] selects, checkpoints and cleans the Delta logs, and
-//! deletes files that are provably obsolete ([`vacuum`]). [`restore()`] undoes rewrites.
+//! deletes files that are provably obsolete ([`vacuum`]). [`roll_back()`] undoes rewrites.
 //!
 //! Any number of compactors may run. Each tenant is assigned to one live compactor
 //! ([`skald_cluster::ownership`]). Large merges are spread over all of them. If two compactors rewrite the
@@ -39,7 +39,7 @@ pub mod plan;
 mod policy;
 mod queried_fields;
 pub mod removal;
-mod restore;
+mod rollback;
 mod scheduler;
 mod status;
 mod turns;
@@ -67,7 +67,7 @@ use pass::{Duty, SettledDays};
 pub use policy::RetentionAndDeletes;
 use queried_fields::QueriedFieldsCache;
 pub use removal::{KeepAllPolicy, RemovalPlan, RemovalPolicy};
-pub use restore::{RestoreOutcome, restore};
+pub use rollback::{RollbackOutcome, roll_back};
 use status::StatusRegistry;
 use turns::Turns;
 

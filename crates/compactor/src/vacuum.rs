@@ -286,7 +286,7 @@ impl Compactor {
             return Ok(());
         }
 
-        // A restore or a repair may have added some of them again.
+        // A rollback or a repair may have added some of them again.
         let referenced =
             referenced_paths(&catalog.view(tenant).await?, files.keys().copied().collect()).await?;
         files.retain(|path, _| !referenced.contains(*path));

@@ -24,7 +24,7 @@ use object_store::memory::InMemory;
 use prometheus::Registry;
 use skald_cluster::{Ownership, Role};
 use skald_compactor::{
-    Compactor, Config, Dependencies, KeepAllPolicy, RemovalPolicy, RetentionAndDeletes, restore,
+    Compactor, Config, Dependencies, KeepAllPolicy, RemovalPolicy, RetentionAndDeletes, roll_back,
 };
 use skald_model::limits::StreamRetention;
 use skald_model::time::{DAY, SECOND, epoch_day};
@@ -47,7 +47,7 @@ use skald_storage::table::{
 const HOUR: i64 = 3600;
 /// `retention_delete_delay` in seconds: how long vacuum keeps unreferenced files.
 const DELAY: i64 = 24 * HOUR;
-const RESTORE_DELAY: Duration = Duration::from_secs(DELAY as u64);
+const ROLLBACK_DELAY: Duration = Duration::from_secs(DELAY as u64);
 
 /// Returns the number of seeds per test.
 fn seed_count() -> u64 {
@@ -575,7 +575,7 @@ fn archives_expired_entries_exactly_once() {
 }
 
 #[test]
-fn restore_undoes_rewrites_and_keeps_later_flushes() {
+fn rollback_undoes_rewrites_and_keeps_later_flushes() {
     simulate(1, || async {
         let mut sim = Simulation::with_flushes(9).await;
         let before = sim.snapshot().await;
@@ -591,29 +591,31 @@ fn restore_undoes_rewrites_and_keeps_later_flushes() {
         sim.flush().await;
         let catalog = sim.catalog();
         let now = sim.now();
-        let restored = restore(&catalog, &sim.tenant, before.version, now, RESTORE_DELAY).await.unwrap();
+        let restored = roll_back(&catalog, &sim.tenant, before.version, now, ROLLBACK_DELAY).await.unwrap();
         let after = catalog.snapshot(&sim.tenant).await.unwrap();
         assert_eq!(after.version, restored.version);
         assert!(before.blocks.iter().all(|b| after.block(&b.path).is_some()));
         assert_eq!(after.blocks.len(), before.blocks.len() + 1);
         sim.check_invariants().await;
-        // The restore is a rewrite too, and can be undone.
-        restore(&catalog, &sim.tenant, compacted.version, now, RESTORE_DELAY).await.unwrap();
+        // The rollback is a rewrite too, and can be undone.
+        roll_back(&catalog, &sim.tenant, compacted.version, now, ROLLBACK_DELAY).await.unwrap();
         let undone = catalog.snapshot(&sim.tenant).await.unwrap();
         assert!(compacted.blocks.iter().all(|b| undone.block(&b.path).is_some()));
         sim.check_invariants().await;
         // After the deletion delay, a rewrite can no longer be undone.
         sim.advance_clock(2 * HOUR);
         assert!(sim.compactor(sim.catalog()).run_round().await);
-        // The files still exist, but a restore is rejected in the last eighth of the delay.
+        // The files still exist, but a rollback is rejected in the last eighth of the delay.
         sim.advance_clock(DELAY * 15 / 16);
-        let error = restore(&catalog, &sim.tenant, before.version, sim.now(), RESTORE_DELAY).await.unwrap_err();
+        let error =
+            roll_back(&catalog, &sim.tenant, before.version, sim.now(), ROLLBACK_DELAY).await.unwrap_err();
         assert!(error.to_string().contains("about to remove"), "{error}");
         sim.advance_clock(DELAY);
         assert!(sim.compactor(sim.catalog()).run_round().await);
-        let error = restore(&catalog, &sim.tenant, before.version, sim.now(), RESTORE_DELAY).await.unwrap_err();
+        let error =
+            roll_back(&catalog, &sim.tenant, before.version, sim.now(), ROLLBACK_DELAY).await.unwrap_err();
         assert!(error.to_string().contains("vacuum has removed"), "{error}");
-        let unknown = restore(&catalog, &sim.tenant, 1000, sim.now(), RESTORE_DELAY).await.unwrap_err();
+        let unknown = roll_back(&catalog, &sim.tenant, 1000, sim.now(), ROLLBACK_DELAY).await.unwrap_err();
         assert!(unknown.to_string().contains("invalid version"), "{unknown}");
     });
 }

@@ -138,10 +138,9 @@ fn percentage(part: u64, total: u64) -> f64 {
 async fn roll_back(args: &TableArgs, version: i64) -> Result<()> {
     let TableContext { config, catalog, tenant } = TableContext::open(args, Access::Write).await?;
     // Vacuum deletes a removed file after this delay, which limits how far back a rollback can go.
-    let delay =
-        config.compactor.compaction.retention_delete_delay;
+    let delay = config.compactor.compaction.retention_delete_delay;
     let now = SystemClock.now().div_euclid(SECOND);
-    let outcome = skald_compactor::restore(&catalog, &tenant, version, now, delay).await?;
+    let outcome = skald_compactor::roll_back(&catalog, &tenant, version, now, delay).await?;
 
     println!(
         "table of tenant {tenant} is at version {}: {} blocks added back, {} removed",

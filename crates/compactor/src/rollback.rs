@@ -1,4 +1,4 @@
-//! Restores a table to an earlier version by undoing rewrites.
+//! Rolls a table back to an earlier version by undoing rewrites.
 
 use std::time::Duration;
 
@@ -8,9 +8,9 @@ use skald_storage::table::{Catalog, NewBlock, RewriteCommit};
 use crate::config::whole_seconds;
 use crate::vacuum::load_state;
 
-/// The outcome of a restore.
+/// The outcome of a rollback.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct RestoreOutcome {
+pub struct RollbackOutcome {
     /// The new version of the table.
     pub version: i64,
     /// The number of blocks added back to the table.
@@ -19,23 +19,23 @@ pub struct RestoreOutcome {
     pub removed: usize,
 }
 
-/// Undoes every rewrite (compaction, retention, deletion or restore) committed after `version`. Entries
-/// flushed since then are kept. The restore is itself a rewrite, so it can be undone too.
+/// Undoes every rewrite (compaction, retention, deletion or rollback) committed after `version`. Entries
+/// flushed since then are kept. The rollback is itself a rewrite, so it can be undone too.
 ///
 /// `now` is in Unix seconds, and `delay` is `retention_delete_delay`. Vacuum deletes unreferenced
-/// files after that delay. A restore fails if it needs a file that is in the last eighth of its delay,
-/// because vacuum might delete that file before the restore commits.
+/// files after that delay. A rollback fails if it needs a file that is in the last eighth of its delay,
+/// because vacuum might delete that file before the rollback commits.
 ///
 /// # Errors
 /// Fails if the Delta log or the files of `version` are no longer available, or if another rewrite commits
 /// first. The table is unchanged in that case.
-pub async fn restore(
+pub async fn roll_back(
     catalog: &Catalog,
     tenant: &TenantId,
     version: i64,
     now: i64,
     delay: Duration,
-) -> Result<RestoreOutcome> {
+) -> Result<RollbackOutcome> {
     let base = catalog.snapshot(tenant).await?;
     if version < 0 || version > base.version {
         return Err(Error::invalid(format!(
@@ -54,7 +54,7 @@ pub async fn restore(
     let surplus = base.blocks.iter().filter(|block| target.block(&block.path).is_none());
     let removes: Vec<_> = surplus.map(|block| block.path.clone()).collect();
     if adds.is_empty() && removes.is_empty() {
-        return Ok(RestoreOutcome { version: base.version, added: 0, removed: 0 });
+        return Ok(RollbackOutcome { version: base.version, added: 0, removed: 0 });
     }
 
     let files = catalog.data_files(tenant).await?;
@@ -74,7 +74,7 @@ pub async fn restore(
     let removed = removes.len();
     let commit = RewriteCommit { base, removes, adds, data_change: true, extra_txn: None };
     let committed = catalog.commit_restore(tenant, &commit).await?;
-    Ok(RestoreOutcome { version: committed.table.version, added, removed })
+    Ok(RollbackOutcome { version: committed.table.version, added, removed })
 }
 
 fn vacuumed_error(tenant: &TenantId, version: i64, path: &str, action: &str) -> Error {
