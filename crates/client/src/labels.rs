@@ -17,7 +17,7 @@ pub struct Args {
     name: Option<String>,
     /// Consider only streams that match this selector
     #[arg(long, value_name = "SELECTOR")]
-    query: Option<String>,
+    selector: Option<String>,
     #[command(flatten)]
     times: TimeFlags,
     #[command(flatten)]
@@ -42,7 +42,9 @@ pub(crate) async fn run(args: &Args, mut session: Session) -> Result<()> {
         None => "/loki/api/v1/labels".to_owned(),
     };
     let mut parameters = args.times.to_parameters(session.now)?.to_vec();
-    parameters.extend(args.query.iter().map(|query| ("query", query.clone())));
+    if let Some(selector) = &args.selector {
+        parameters.push(("query", selector.clone()));
+    }
 
     let body = session.client.get(&path, &parameters).await?;
     let response: LabelsResponse =

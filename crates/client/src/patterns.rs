@@ -48,7 +48,7 @@ pub(crate) struct ReportFlags {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-enum ReportFormat {
+pub(crate) enum ReportFormat {
     /// Tables.
     Default,
     /// The response of the HTTP API.

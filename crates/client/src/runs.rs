@@ -16,6 +16,7 @@ use skald_model::time::DAY;
 use crate::connection::Connection;
 use crate::files::walk::STDIN;
 use crate::flags::TimeFlags;
+use crate::patterns::ReportFormat;
 use crate::session::Session;
 use crate::time::Zone;
 
@@ -42,11 +43,11 @@ pub struct Args {
     )]
     category: Vec<Category>,
     /// Print one row per cause, with its runs
-    #[arg(long, conflicts_with = "json")]
+    #[arg(long, conflicts_with = "output")]
     causes: bool,
-    /// Print the result as the HTTP API does
-    #[arg(long)]
-    json: bool,
+    /// Output format
+    #[arg(short, long, value_name = "FORMAT", default_value = "default")]
+    output: ReportFormat,
     /// Print times in UTC
     #[arg(long)]
     utc: bool,
@@ -102,7 +103,7 @@ pub(crate) async fn run(args: &Args, mut session: Session) -> Result<()> {
     let out = &mut session.out;
     let zone = if args.utc { Zone::Utc } else { Zone::Local };
     match &response {
-        _ if args.json => writeln!(out, "{}", serde_json::to_string(&response)?)?,
+        _ if args.output == ReportFormat::Json => writeln!(out, "{}", serde_json::to_string(&response)?)?,
         Response::Diagnosis(report) => print::diagnosis(out, report, zone)?,
         Response::List(list) if list.runs.is_empty() => {}
         Response::List(list) if args.causes => print::causes(out, &list.runs)?,
@@ -158,7 +159,10 @@ async fn read_files(args: &Args, session: &Session) -> Result<Response> {
     }
 
     // Scripts get a list however many runs there are.
-    let wants_list = args.json || args.causes || !args.status.is_empty() || !args.category.is_empty();
+    let wants_list = args.output == ReportFormat::Json
+        || args.causes
+        || !args.status.is_empty()
+        || !args.category.is_empty();
     if reports.len() == 1 && (args.run.is_some() || !wants_list) {
         return Ok(Response::Diagnosis(Box::new(RunReport { warnings, ..reports.remove(0) })));
     }

@@ -27,7 +27,7 @@ pub struct Args {
     limit: u64,
     /// Label to group --volume by; may be repeated
     #[arg(long, value_name = "NAME")]
-    target_label: Vec<String>,
+    by: Vec<String>,
     #[command(flatten)]
     times: TimeFlags,
     #[command(flatten)]
@@ -70,8 +70,8 @@ pub(crate) async fn run(args: &Args, mut session: Session) -> Result<()> {
 
 async fn print_volume(args: &Args, session: &mut Session, mut parameters: Vec<(&str, String)>) -> Result<()> {
     parameters.push(("limit", args.limit.to_string()));
-    if !args.target_label.is_empty() {
-        parameters.push(("targetLabels", args.target_label.join(",")));
+    if !args.by.is_empty() {
+        parameters.push(("targetLabels", args.by.join(",")));
     }
 
     let body = session.client.get("/loki/api/v1/index/volume", &parameters).await?;

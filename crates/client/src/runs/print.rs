@@ -111,7 +111,7 @@ fn write_text(out: &mut impl Write, text: &str) -> io::Result<()> {
     let mut lines: Vec<_> = text.lines().map(printable).collect();
     if lines.len() > MAX_TEXT_LINES + 1 {
         let middle = MAX_TEXT_LINES / 2..lines.len() - MAX_TEXT_LINES / 2;
-        let note = format!("… {} more lines (--json has all)", middle.len());
+        let note = format!("… {} more lines (-o json has all)", middle.len());
         lines.splice(middle, [note]);
     }
     lines.iter().try_for_each(|line| writeln!(out, "    {line}"))

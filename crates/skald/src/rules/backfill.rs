@@ -134,7 +134,7 @@ impl RemoteWriteClient {
             headers.insert(AUTHORIZATION, authorization.header().await?);
         }
 
-        let body = encode_remote_write(series).map_err(anyhow::Error::msg)?.into();
+        let body = encode_remote_write(series)?.into();
         let request = Request { method: Method::POST, url: self.url.clone(), headers, body };
         let response = self.http.fetch(&request, &RetryPolicy::NO_RETRY, |_, _| {}).await;
         response.context("failed to write samples to the remote write endpoint")?;

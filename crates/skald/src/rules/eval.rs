@@ -67,7 +67,7 @@ pub(super) async fn run(args: &Args) -> Result<ExitCode> {
     // A placeholder: the tenant that is sent to the server comes from the connection flags.
     let tenant = TenantId::new("any")?;
     let queries = Arc::new(HttpQueries::new(session));
-    let dry_run = DryRun::new(&groups, &tenant, queries, settings).map_err(anyhow::Error::msg)?;
+    let dry_run = DryRun::new(&groups, &tenant, queries, settings)?;
 
     let history = replay(dry_run, range).await?;
     print_history(&history, args.output)?;

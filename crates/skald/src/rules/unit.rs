@@ -89,7 +89,7 @@ async fn run_test(
         external_labels: test.external_labels.clone(),
         external_url: test.external_url.clone(),
     };
-    let dry_run = DryRun::new(groups, tenant, queries.clone(), settings).map_err(anyhow::Error::msg)?;
+    let dry_run = DryRun::new(groups, tenant, queries.clone(), settings)?;
 
     let mut errors = run_alert_tests(dry_run, &test.alert_rule_test).await;
     for check in &test.logql_expr_test {

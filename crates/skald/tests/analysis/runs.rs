@@ -276,7 +276,7 @@ fn a_folder_has_the_same_runs_on_disk_and_on_the_server() {
     let folder = folder.path().to_str().unwrap();
     stdout(&["push", &address, "--timestamps=line", folder]);
     for source in [folder, &address] {
-        let list: Value = serde_json::from_str(&stdout(&["runs", "--json", source])).unwrap();
+        let list: Value = serde_json::from_str(&stdout(&["runs", "--output=json", source])).unwrap();
         let mut runs = columns(
             list["runs"].as_array().unwrap(),
             &["id", "status", "category", "lines", "loss", "cause"],
@@ -289,7 +289,10 @@ fn a_folder_has_the_same_runs_on_disk_and_on_the_server() {
             "r failed code 7 null b: RuntimeError: bad batch",
         ];
         assert_eq!(runs, expected, "{source}");
-        assert_contains(&stdout(&["runs", source, "--run=41", "--json"]), &["t.py", r#""batch_size":"8""#]);
+        assert_contains(
+            &stdout(&["runs", source, "--run=41", "--output=json"]),
+            &["t.py", r#""batch_size":"8""#],
+        );
         assert_contains(&stdout(&["runs", source, "--causes", "--category=code"]), &["2  failed  code"]);
     }
 
