@@ -67,32 +67,28 @@ impl Analyzer {
     /// # Errors
     /// Fails if the query is invalid or exceeds a limit, or if the data is unavailable.
     pub async fn summarize(&self, selection: &Selection, spec: SummarySpec) -> Result<Summaries> {
-        let Selection { query, range } = selection.clone();
-        let tenant = self.tenant.clone();
-        let policy = self.policy.clone();
-        let tags = self.tags.clone();
-        let query = SummaryQuery { tenant, policy, query, range, spec, tags };
-        let SummaryResponse { aggregate, warnings, memory } = self.frontend.summarize(query).await?;
-        let decode = move |_: &Cancellation| {
-            let aggregate =
-                PartialAggregate::decode(&aggregate).map_err(|e| Error::internal(e.to_string()))?;
-            let groups = aggregate.into_summaries();
-            let working_bytes = mining_bytes(&groups);
-            Ok((Summaries { groups, warnings, memory: Reservation(memory) }, working_bytes))
+        let query = SummaryQuery {
+            tenant: self.tenant.clone(),
+            policy: self.policy.clone(),
+            query: selection.query.clone(),
+            range: selection.range,
+            spec,
+            tags: self.tags.clone(),
         };
-        let (mut summaries, working_bytes) = self.compute(decode).await?;
-        // The frontend has reserved two copies. The encoded one is gone, and the patterns will take its place.
-        match summaries.memory.resize(summaries.memory.bytes() + working_bytes).await {
+        let response = self.frontend.summarize(query).await?;
+        let Unreserved { mut summaries, required_bytes } =
+            self.compute(move |_| Unreserved::decode(response)).await?;
+
+        match summaries.memory.resize(required_bytes).await {
+            Ok(()) => return Ok(summaries),
             Err(error) if error.kind == Kind::InvalidArgument => {}
             // A budget that other queries have exhausted is an error, so that the result never depends on load.
-            result => return result.map(|()| summaries),
+            Err(error) => return Err(error),
         }
-        let generalize = move |_: &Cancellation| {
-            let bytes = shrink(&mut summaries.groups);
-            Ok((summaries, bytes))
-        };
-        let (mut summaries, bytes) = self.compute(generalize).await?;
-        summaries.memory.resize(bytes).await?;
+
+        let Unreserved { mut summaries, required_bytes } =
+            self.compute(move |_| Ok(Unreserved::generalize(summaries))).await?;
+        summaries.memory.resize(required_bytes).await?;
         Ok(summaries)
     }
 
@@ -111,7 +107,9 @@ impl Analyzer {
         if selection.range.is_empty() {
             return Ok(Vec::new());
         }
-        match self.frontend.query_range(self.log_query(selection, direction, limit)).await?.data {
+
+        let response = self.frontend.query_range(self.log_query(selection, direction, limit)).await?;
+        match response.data {
             QueryData::Streams(entries) => Ok(entries),
             _ => Err(Error::invalid("expected a log query, got a metric query")),
         }
@@ -148,5 +146,29 @@ impl Analyzer {
         work: impl FnOnce(&Cancellation) -> Result<T> + Send + 'static,
     ) -> Result<T> {
         Ok(self.pool.run_for(&self.tenant, work).await?.0)
+    }
+}
+
+/// Summaries whose reservation does not yet cover mining them.
+struct Unreserved {
+    summaries: Summaries,
+    required_bytes: usize,
+}
+
+impl Unreserved {
+    fn decode(response: SummaryResponse) -> Result<Self> {
+        let SummaryResponse { aggregate, warnings, memory } = response;
+        let aggregate = PartialAggregate::decode(&aggregate).map_err(|e| Error::internal(e.to_string()))?;
+        let summaries =
+            Summaries { groups: aggregate.into_summaries(), warnings, memory: Reservation(memory) };
+
+        // The frontend has reserved two copies. The encoded one is gone, and the patterns will take its place.
+        let required_bytes = summaries.memory.bytes() + mining_bytes(&summaries.groups);
+        Ok(Self { summaries, required_bytes })
+    }
+
+    fn generalize(mut summaries: Summaries) -> Self {
+        let required_bytes = shrink(&mut summaries.groups);
+        Self { summaries, required_bytes }
     }
 }

@@ -18,19 +18,20 @@ use futures::future::try_join_all;
 use serde::Serialize;
 use skald_logql::{Expr, LogExpr};
 use skald_model::time::SECOND;
-use skald_model::{Cancellation, Direction, Error, Labels, LogEntry, Result, SummarySpec, TimeRange};
+use skald_model::{Cancellation, Direction, Error, Labels, LogEntry, Result, TimeRange};
 use skald_patterns::{Extent, Summary, mine};
 
+use self::census::Census;
+use self::patterns::Ranking;
 use crate::distinctive::find_free_text;
 use crate::memory::mining_bytes;
-use crate::patterns::{ExampleLine, LEVEL, warnings};
-use crate::{Analyzer, Rfc3339, Selection};
-use census::Census;
+use crate::patterns::{ExampleLine, summarize_with_sample, warnings};
+use crate::{Analyzer, Rfc3339, Selection, Summaries};
 
 /// The index of the selection in values that exist for both sides.
-const SELECTION: usize = 0;
+pub(crate) const SELECTION: usize = 0;
 /// The index of the baseline.
-const BASELINE: usize = 1;
+pub(crate) const BASELINE: usize = 1;
 
 /// The response of `/api/v1/compare`.
 #[derive(Debug, Serialize)]
@@ -207,49 +208,76 @@ pub async fn report(
     let query_bytes = selection.query.len() + baseline.first().map_or(0, |part| part.query.len());
     analyzer.memory.charge(2 * limit * query_bytes)?;
 
-    let spec = SummarySpec { group_by: vec![LEVEL.to_owned()], shapes: true, step: 0, sample: true };
-    let scans = [selection].into_iter().chain(baseline).map(|part| analyzer.summarize(part, spec.clone()));
-    let mut parts = try_join_all(scans.collect::<Vec<_>>()).await?;
-    let mut heads = Vec::new();
-    if let Some(other) = baseline.first().filter(|other| other.query != selection.query) {
-        for run in [selection, other] {
-            heads.push(analyzer.entries(run, Direction::Forward, settings::HEAD_LINES).await?);
+    let scans = Scans::read(analyzer, selection, baseline).await?;
+    analyzer.compute(move |cancellation| scans.into_report(limit, cancellation)).await
+}
+
+/// What was read of both sides.
+struct Scans {
+    selection: Selection,
+    baseline: Vec<Selection>,
+    /// The summaries of the selection, then those of each range of the baseline.
+    parts: Vec<Summaries>,
+    /// [`Side::head`] of each side.
+    heads: [Vec<LogEntry>; 2],
+}
+
+impl Scans {
+    async fn read(analyzer: &Analyzer, selection: &Selection, baseline: &[Selection]) -> Result<Self> {
+        let scans: Vec<_> = [selection]
+            .into_iter()
+            .chain(baseline)
+            .map(|part| summarize_with_sample(analyzer, part))
+            .collect();
+        let parts = try_join_all(scans).await?;
+
+        let mut heads = [Vec::new(), Vec::new()];
+        if let Some(other) = baseline.first()
+            && other.query != selection.query
+        {
+            heads[SELECTION] = analyzer.entries(selection, Direction::Forward, settings::HEAD_LINES).await?;
+            heads[BASELINE] = analyzer.entries(other, Direction::Forward, settings::HEAD_LINES).await?;
         }
+        Ok(Self { selection: selection.clone(), baseline: baseline.to_vec(), parts, heads })
     }
 
-    let selection = selection.clone();
-    let baseline = baseline.to_vec();
-    let build = move |cancellation: &Cancellation| {
-        let mut scan_warnings: Vec<_> = parts.iter().flat_map(warnings).collect();
+    fn into_report(mut self, limit: usize, cancellation: &Cancellation) -> Result<Report> {
+        let mut scan_warnings: Vec<_> = self.parts.iter().flat_map(warnings).collect();
         scan_warnings.sort();
         scan_warnings.dedup();
+
         // Fields are counted after mining, whose result keeps less than half of its working memory.
-        let mut spare_bytes = parts.iter().map(|part| mining_bytes(&part.groups) / 2).sum::<usize>();
-        // `parts` keeps the memory reservations.
-        let mut groups = parts.iter_mut().map(|part| std::mem::take(&mut part.groups));
-        let mut sides = [
-            Side::new(&selection.query, vec![selection.range], groups.next().unwrap_or_default())?,
-            Side::new(
-                &baseline.first().unwrap_or(&selection).query,
-                baseline.iter().map(|part| part.range).collect(),
-                groups.flatten().collect(),
-            )?,
-        ];
-        for (side, head) in sides.iter_mut().zip(heads) {
-            side.head = head;
-        }
-        // Each part is a query with its own memory limit, so they share the charge.
-        let count = parts.len();
-        let reserve = &mut |bytes: usize| {
-            let missing_bytes = bytes.saturating_sub(spare_bytes);
-            spare_bytes = spare_bytes.saturating_sub(bytes);
-            parts.iter_mut().try_for_each(|part| part.memory.grow_by(missing_bytes / count))
-        };
-        let mut report = compare(&sides, limit, cancellation, reserve)?;
+        let mut spare_bytes: usize = self.parts.iter().map(|part| mining_bytes(&part.groups) / 2).sum();
+        let sides = self.take_sides()?;
+        let mut report = compare(&sides, limit, cancellation, &mut |bytes| {
+            let reused_bytes = bytes.min(spare_bytes);
+            spare_bytes -= reused_bytes;
+            self.reserve(bytes - reused_bytes)
+        })?;
+
         report.warnings.extend(scan_warnings);
         Ok(report)
-    };
-    analyzer.compute(build).await
+    }
+
+    /// Moves the data out. The memory reservations stay.
+    fn take_sides(&mut self) -> Result<[Side; 2]> {
+        let mut groups = self.parts.iter_mut().map(|part| std::mem::take(&mut part.groups));
+        let selected = groups.next().unwrap_or_default();
+        let selection = Side::new(&self.selection.query, vec![self.selection.range], selected)?;
+
+        let query = &self.baseline.first().unwrap_or(&self.selection).query;
+        let ranges = self.baseline.iter().map(|part| part.range).collect();
+        let baseline = Side::new(query, ranges, groups.flatten().collect())?;
+
+        let [selection_head, baseline_head] = std::mem::take(&mut self.heads);
+        Ok([Side { head: selection_head, ..selection }, Side { head: baseline_head, ..baseline }])
+    }
+
+    /// Each part is a query with its own memory limit, so they share the charge.
+    fn reserve(&mut self, bytes: usize) -> Result<()> {
+        let bytes_per_part = bytes / self.parts.len();
+        self.parts.iter_mut().try_for_each(|part| part.memory.grow_by(bytes_per_part))
+    }
 }
 
 /// `reserve` charges that many more bytes to the query.
@@ -259,39 +287,11 @@ fn compare(
     cancellation: &Cancellation,
     reserve: &mut dyn FnMut(usize) -> Result<()>,
 ) -> Result<Report> {
-    let [selection, baseline] = sides.each_ref().map(Side::totals);
-    let (status, warning) = match (&selection, &baseline) {
-        (Totals { lines: 0, .. }, _) => (
-            Status::EmptySelection,
-            Some("the selection is empty, so there is nothing to compare".to_owned()),
-        ),
-        (_, Totals { lines: 0, .. }) => (
-            Status::EmptyBaseline,
-            Some("the baseline is empty, so there is nothing to compare with".to_owned()),
-        ),
-        (a, b) if a.sampled_lines < a.lines || b.sampled_lines < b.lines => {
-            let warning = format!(
-                "metadata and fields were counted in a sample of {} of the selection's {} lines and {} of the \
-                 baseline's {}; patterns and stream labels were counted in all lines",
-                a.sampled_lines, a.lines, b.sampled_lines, b.lines
-            );
-            (Status::Compared, Some(warning))
-        }
-        _ => (Status::Compared, None),
-    };
-    let mut report = Report {
-        status,
-        selection,
-        baseline,
-        patterns: Vec::new(),
-        omitted_patterns: 0,
-        fields: Vec::new(),
-        omitted_fields: 0,
-        warnings: warning.into_iter().collect(),
-    };
-    if status != Status::Compared {
+    let mut report = Report::from_totals(sides[SELECTION].totals(), sides[BASELINE].totals());
+    if report.status != Status::Compared {
         return Ok(report);
     }
+
     let tables: Vec<_> = sides.iter().flat_map(Side::summaries).map(|summary| &summary.shapes).collect();
     let mut mined = mine(&tables, cancellation)?;
     let labels: Vec<_> = sides.iter().flat_map(|side| &side.groups).map(|(labels, _)| labels).collect();
@@ -303,16 +303,18 @@ fn compare(
             mined.patterns[*example].pattern.to_string()
         ));
     }
+
     // A generalized table does not tell which shapes it lacks.
     if !tables.iter().any(|table| table.is_generalized()) {
         let variants = patterns::new_variants(sides, &mined);
         mined.add_shapes(&tables, &variants);
     }
+
     // The rare lines of two time ranges are unrelated events.
     let is_same_query = sides[SELECTION].log == sides[BASELINE].log;
     let settings =
         if is_same_query { BTreeMap::new() } else { settings::changes(sides, &mined, cancellation)? };
-    let (mut ranked, growth) = patterns::rank(sides, &mined, settings);
+    let Ranking { mut ranked, time_ratio } = patterns::rank(sides, &mined, settings);
     ranked.retain(|pattern| !free_text.contains_key(&pattern.index));
     report.omitted_patterns = ranked.len().saturating_sub(limit);
     ranked.truncate(limit);
@@ -323,10 +325,44 @@ fn compare(
         report.warnings.push("the lines have too many different fields, so not all were compared".to_owned());
     }
     report.patterns = ranked.iter().map(|pattern| pattern.describe(sides, &mined, &census)).collect();
+
     let codes = codes::rows(sides, cancellation)?;
-    (report.fields, report.omitted_fields) =
-        fields::rank(sides, &census, &report.patterns, codes, growth.time, limit);
+    let fields = fields::rank(sides, &census, &report.patterns, codes, time_ratio, limit);
+    report.fields = fields.rows;
+    report.omitted_fields = fields.omitted;
     Ok(report)
+}
+
+impl Report {
+    /// Returns a report without differences.
+    fn from_totals(selection: Totals, baseline: Totals) -> Self {
+        let mut status = Status::Compared;
+        let mut warnings = Vec::new();
+        if selection.lines == 0 {
+            status = Status::EmptySelection;
+            warnings.push("the selection is empty, so there is nothing to compare".to_owned());
+        } else if baseline.lines == 0 {
+            status = Status::EmptyBaseline;
+            warnings.push("the baseline is empty, so there is nothing to compare with".to_owned());
+        } else if selection.sampled_lines < selection.lines || baseline.sampled_lines < baseline.lines {
+            warnings.push(format!(
+                "metadata and fields were counted in a sample of {} of the selection's {} lines and {} of the \
+                 baseline's {}; patterns and stream labels were counted in all lines",
+                selection.sampled_lines, selection.lines, baseline.sampled_lines, baseline.lines
+            ));
+        }
+
+        Self {
+            status,
+            selection,
+            baseline,
+            patterns: Vec::new(),
+            omitted_patterns: 0,
+            fields: Vec::new(),
+            omitted_fields: 0,
+            warnings,
+        }
+    }
 }
 
 impl Side {
@@ -341,9 +377,16 @@ impl Side {
         self.groups.iter().map(|(_, summary)| summary)
     }
 
+    /// Returns `true` if the samples lack some of the lines.
+    fn is_sampled(&self) -> bool {
+        self.summaries().any(|summary| !summary.sample.is_complete())
+    }
+
     fn extent(&self) -> Extent {
         let mut extent = Extent::default();
-        self.summaries().for_each(|summary| extent.merge(summary.extent));
+        for summary in self.summaries() {
+            extent.merge(summary.extent);
+        }
         extent
     }
 

@@ -5,24 +5,20 @@
 
 mod breakdown;
 mod savings;
+mod scan;
 mod selectors;
 
 use std::cmp::Reverse;
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use serde::Serialize;
-use skald_model::retention::Retention;
-use skald_model::{
-    Cancellation, Error, GroupVolume, Labels, Limits, Result, Selector, SummarySpec, TimeRange, Timestamp,
-};
+use skald_model::{Cancellation, GroupVolume, Limits, Result, Selector, TimeRange, Timestamp};
 use skald_rpc::frontend::StoredVolumes;
 use skald_rpc::memory::RequestMemory;
 
-use self::breakdown::Breakdown;
 pub use self::savings::{Action, Saving};
-use self::savings::{Advisor, RetentionChange};
-use crate::{Analyzer, Selection, patterns};
+use self::scan::Scanned;
+use crate::Analyzer;
 
 /// The label that the distributor derives from other labels, unless the client sends it.
 pub const SERVICE_NAME: &str = "service_name";
@@ -129,15 +125,19 @@ pub struct PatternCost {
 pub async fn report(analyzer: &Analyzer, request: Request) -> Result<Report> {
     let StoredVolumes { groups, warnings } =
         volumes(analyzer, &request, &request.selector, request.range).await?;
+
     let ranked = request.clone();
     let memory = analyzer.memory.clone();
-    let (mut report, chosen) =
+    let Ranking { mut report, chosen } =
         analyzer.compute(move |cancellation| rank(groups, &ranked, &memory, cancellation)).await?;
     report.warnings.extend(warnings);
+    if request.patterns == 0 {
+        return Ok(report);
+    }
+
     match chosen {
-        _ if request.patterns == 0 => {}
-        Some(group) => match detail(analyzer, request, group).await {
-            Ok((detail, warnings)) => {
+        Some(group) => match scan::run(analyzer, request, group).await {
+            Ok(Scanned { detail, warnings }) => {
                 report.detail = Some(detail);
                 report.warnings.extend(warnings);
             }
@@ -161,15 +161,20 @@ async fn volumes(
     analyzer.frontend.stored_volumes(streams, &request.by).await
 }
 
-/// Returns the report without its detail, and the group to break down.
+struct Ranking {
+    /// The report without its detail.
+    report: Report,
+    /// The group to break down.
+    chosen: Option<Group>,
+}
+
 fn rank(
     mut volumes: Vec<GroupVolume>,
     request: &Request,
     memory: &RequestMemory,
     cancellation: &Cancellation,
-) -> Result<(Report, Option<Group>)> {
-    let size = |volume: &GroupVolume| Size::sum(std::slice::from_ref(volume));
-    volumes.sort_by_key(|volume| Reverse(size(volume).stored_bytes));
+) -> Result<Ranking> {
+    volumes.sort_by_key(|volume| Reverse(Size::sum([volume]).stored_bytes));
 
     let mut groups = Vec::new();
     let mut chosen = None;
@@ -177,9 +182,11 @@ fn rank(
         cancellation.check()?;
         let value = volume.labels.get(&request.by).unwrap_or_default().to_owned();
         let query = selectors::narrow(&request.selector, &request.by, &value)?.to_string();
-        let group = Group { value, query, size: size(volume) };
+        let group = Group { value, query, size: Size::sum([volume]) };
 
-        if chosen.is_none() && ["", &group.value, &group.query].contains(&request.group.as_str()) {
+        let is_requested =
+            request.group.is_empty() || request.group == group.value || request.group == group.query;
+        if is_requested && chosen.is_none() {
             chosen = Some(group.clone());
         }
         if groups.len() < request.limit {
@@ -202,100 +209,13 @@ fn rank(
         detail: None,
         warnings,
     };
-    Ok((report, chosen))
-}
-
-/// Scans `group`. Also returns warnings.
-async fn detail(analyzer: &Analyzer, request: Request, group: Group) -> Result<(Detail, Vec<String>)> {
-    let range = request.range;
-    let selector = selectors::narrow(&request.selector, &request.by, &group.value)?;
-    let spec =
-        SummarySpec { group_by: vec![patterns::LEVEL.to_owned()], shapes: true, step: 0, sample: true };
-    let summaries = analyzer.summarize(&Selection { query: group.query.clone(), range }, spec).await?;
-
-    let inspected = selector.clone();
-    let limits = request.limits.clone();
-    let inspect = move |_: &Cancellation| {
-        let streams: BTreeSet<Labels> =
-            summaries.groups.iter().flat_map(|(_, summary)| summary.sample.streams().into_keys()).collect();
-        let candidates = selectors::for_collector(&inspected, &streams, &limits)?;
-        let retention =
-            Retention::from_limits(&limits).map_err(|error| Error::internal(error.to_string()))?;
-        Ok((summaries, candidates, RetentionChange::new(&retention, &streams), streams))
-    };
-    let (summaries, candidates, retention, streams) = analyzer.compute(inspect).await?;
-    let overlapping: Vec<_> = candidates.iter().filter_map(selectors::Candidate::overlap_query).collect();
-    let mut others = Vec::new();
-    if !overlapping.is_empty() {
-        others = analyzer.frontend.series(analyzer.metadata_request(range, overlapping)).await?;
-    }
-    let cutoff = retention.map_or(Timestamp::MIN, |change| request.now.saturating_sub(change.period));
-    let mut expired = Size::default();
-    if range.start < cutoff {
-        let old = TimeRange::new(range.start, range.end.min(cutoff));
-        expired = Size::sum(&volumes(analyzer, &request, &selector, old).await?.groups);
-    }
-
-    let memory = analyzer.memory.clone();
-    let build = move |cancellation: &Cancellation| {
-        let mined = patterns::mine_groups(&summaries.groups, cancellation)?;
-        let breakdown = Breakdown::new(&mined, &summaries.groups, group.size, cancellation)?;
-        let others = || others.iter().map(|stream| &stream.labels);
-        let selectors = candidates.into_iter().map(|candidate| candidate.finish(others(), &request.limits));
-        let selectors = selectors.collect::<Result<Option<_>>>()?;
-        let advisor = selectors.map(|selectors| Advisor { breakdown: &breakdown, selectors });
-
-        let mut sizes: Vec<_> = breakdown.pattern_sizes().into_iter().enumerate().collect();
-        sizes.sort_by_key(|(_, size)| Reverse(size.stored_bytes));
-        let to_row = |(index, size): (usize, Size)| {
-            cancellation.check()?;
-            let pattern = &mined.patterns[index];
-            let row = PatternCost {
-                pattern: pattern.pattern.to_string(),
-                query: format!("{} {}", group.query, patterns::filter(pattern)),
-                level: patterns::main_level(pattern, &summaries.groups).to_owned(),
-                size,
-                savings: advisor.iter().flat_map(|advisor| advisor.for_pattern(index, pattern)).collect(),
-            };
-            let snippet_bytes: usize = row.savings.iter().map(|saving| saving.snippet.capacity()).sum();
-            memory.charge(row.query.capacity() + snippet_bytes)?;
-            Ok(row)
-        };
-        let rows = sizes.into_iter().take(request.patterns).map(to_row).collect::<Result<_>>()?;
-
-        let mut savings: Vec<_> =
-            advisor.iter().flat_map(|advisor| advisor.for_group(&streams, &request.limits)).collect();
-        let first = summaries.groups.iter().map(|(_, summary)| summary.extent.first).min();
-        if let Some((change, first)) = retention.zip(first) {
-            let span = range.end.min(request.now).saturating_sub(first);
-            let bytes_per_nanosecond = group.size.stored_bytes as f64 / span.max(1) as f64;
-            savings.push(change.saving(
-                &selector,
-                &request.limits,
-                bytes_per_nanosecond,
-                expired.stored_bytes,
-            ));
-        }
-        let mut warnings = patterns::warnings(&summaries);
-        warnings.extend(breakdown.warning());
-        if advisor.is_none() {
-            warnings
-                .push("no collector stages are suggested: they would also match other services".to_owned());
-        }
-        if selectors::without_internal_labels(&selector).matchers.len() < selector.matchers.len() {
-            warnings.push(
-                "rules cannot select labels that start with __, so they may match more streams".to_owned(),
-            );
-        }
-        Ok((Detail { group, total_patterns: mined.patterns.len(), patterns: rows, savings }, warnings))
-    };
-    analyzer.compute(build).await
+    Ok(Ranking { report, chosen })
 }
 
 impl Size {
-    fn sum(volumes: &[GroupVolume]) -> Self {
+    fn sum<'a>(volumes: impl IntoIterator<Item = &'a GroupVolume>) -> Self {
         let mut size = Self::default();
-        for step in volumes.iter().flat_map(|volume| &volume.steps) {
+        for step in volumes.into_iter().flat_map(|volume| &volume.steps) {
             size.lines += step.entries;
             size.raw_bytes += step.bytes;
             size.stored_bytes += step.stored_bytes;

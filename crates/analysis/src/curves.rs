@@ -12,7 +12,10 @@ use std::collections::BTreeMap;
 
 use serde::Serialize;
 use skald_diagnosis::metrics::{MAX_NAME_BYTES, PROGRESS, Survey, push_name};
-use skald_model::{Cancellation, Direction, EntryLabels, Labels, LogEntry, Result, SummarySpec, rfc3339};
+use skald_model::{
+    Cancellation, Direction, EntryLabels, Labels, LogEntry, Result, SummarySpec, Timestamp, rfc3339,
+};
+use skald_patterns::Summary;
 
 pub use self::axes::Axis;
 use self::axes::{BAR, Tracks};
@@ -85,28 +88,25 @@ pub async fn report(
     for run in runs {
         surveys.push(survey(analyzer, run, &mut warnings).await?);
     }
-    let has_loss = surveys.iter().any(|survey| survey.loss().is_some());
-    let fallback = surveys.iter().find_map(Survey::most_frequent).filter(|_| !has_loss);
-    let wanted = field.or(fallback).unwrap_or(LOSS);
+
+    let wanted = field.unwrap_or_else(|| default_field(&surveys));
     let axes =
         if axis == Axis::Step { vec![Axis::Step, Axis::Epoch, Axis::Time, Axis::Index] } else { vec![axis] };
+
     let mut curves = Vec::new();
     for ((run, survey), number) in runs.iter().zip(&surveys).zip(1..) {
         let is_exact = wanted != LOSS || (field.is_some() && survey.fields.contains_key(LOSS));
-        let name = survey.loss().filter(|_| !is_exact).unwrap_or(wanted);
-        let is_in_line = name != PROGRESS && survey.fields.get(name).is_some_and(|stats| !stats.is_label);
-        let lines = if is_in_line {
-            run.with_stages(&line_filter(name, survey.fields.contains_key(PROGRESS)))
-        } else {
-            run.clone()
-        };
+        let name = if is_exact { wanted } else { survey.loss().unwrap_or(wanted) };
+        let lines = lines_with_field(run, survey, name);
+
         let tracks = Tracks::new(name.to_owned(), &axes);
-        let (tracks, rest) = scan(analyzer, lines, tracks, MAX_SCAN_BYTES / runs.len()).await?;
-        if let Some(rest) = rest {
+        let Scanned { tracks, unread_from } =
+            scan(analyzer, lines, tracks, MAX_SCAN_BYTES / runs.len()).await?;
+        if let Some(unread_from) = unread_from {
             warnings.push(format!(
                 "query {number} has too many lines, so its curve ends at {}; chart fewer runs, or filter for one \
                  rank",
-                rfc3339::format_seconds(rest.range.start)
+                rfc3339::format_seconds(unread_from)
             ));
         }
         curves.push(tracks);
@@ -123,81 +123,123 @@ async fn survey(analyzer: &Analyzer, run: &Selection, warnings: &mut Vec<String>
             warnings.push(warning.clone());
         }
     }
+
     // Summaries lack the labels that the query extracts.
     let newest = analyzer.entries(run, Direction::Backward, FIRST_PAGE_ENTRIES).await?;
-    let build = move |cancellation: &Cancellation| {
-        let mut survey = Survey::default();
-        let mut labels = EntryLabels {
-            stream: Labels::empty(),
-            structured_metadata: Labels::empty(),
-            parsed: Labels::empty(),
-        };
-        for mined in mine_groups(&summaries.groups, cancellation)?.patterns {
-            for example in mined.stats.iter().flat_map(|(_, stats)| &stats.examples) {
-                survey.add(&example.line, &labels);
-            }
-        }
-        for entry in summaries.groups.iter().flat_map(|(_, summary)| summary.sample.entries()) {
-            labels.structured_metadata = entry.metadata.clone();
-            survey.add(&entry.line, &labels);
-        }
-        newest.iter().take(FIRST_PAGE_ENTRIES).for_each(|entry| survey.add(&entry.line, &entry.labels));
-        Ok(survey)
+    analyzer.compute(move |cancellation| survey_lines(&summaries.groups, &newest, cancellation)).await
+}
+
+fn survey_lines(
+    groups: &[(Labels, Summary)],
+    newest: &[LogEntry],
+    cancellation: &Cancellation,
+) -> Result<Survey> {
+    let mut survey = Survey::default();
+    let mut labels = EntryLabels {
+        stream: Labels::empty(),
+        structured_metadata: Labels::empty(),
+        parsed: Labels::empty(),
     };
-    analyzer.compute(build).await
+
+    for mined in mine_groups(groups, cancellation)?.patterns {
+        for example in mined.stats.iter().flat_map(|(_, stats)| &stats.examples) {
+            survey.add(&example.line, &labels);
+        }
+    }
+    for entry in groups.iter().flat_map(|(_, summary)| summary.sample.entries()) {
+        labels.structured_metadata = entry.metadata.clone();
+        survey.add(&entry.line, &labels);
+    }
+
+    for entry in newest.iter().take(FIRST_PAGE_ENTRIES) {
+        survey.add(&entry.line, &entry.labels);
+    }
+    Ok(survey)
 }
 
-/// Returns line filters that pass every line in which the extractor finds the field `name`, and optionally the
+/// Returns the loss if any run has one, or else the most frequent field.
+fn default_field(surveys: &[Survey]) -> &str {
+    if surveys.iter().any(|survey| survey.loss().is_some()) {
+        return LOSS;
+    }
+    surveys.iter().find_map(Survey::most_frequent).unwrap_or(LOSS)
+}
+
+/// Narrows `run` by line filters that pass every line in which the extractor finds the field `name`, and the
 /// progress bars, which may have its step.
-fn line_filter(name: &str, with_bars: bool) -> String {
-    let bars = if with_bars { format!("|{}", regex::escape(BAR)) } else { String::new() };
-    name.split('_').map(|word| format!("|~ `(?i){word}{bars}`")).collect::<Vec<_>>().join(" ")
+fn lines_with_field(run: &Selection, survey: &Survey, name: &str) -> Selection {
+    let is_in_line = name != PROGRESS && survey.fields.get(name).is_some_and(|stats| !stats.is_label);
+    if !is_in_line {
+        return run.clone();
+    }
+
+    let has_bars = survey.fields.contains_key(PROGRESS);
+    let bars = if has_bars { format!("|{}", regex::escape(BAR)) } else { String::new() };
+    let filters: Vec<_> = name.split('_').map(|word| format!("|~ `(?i){word}{bars}`")).collect();
+    run.with_stages(&filters.join(" "))
 }
 
-/// Adds the entries of `lines` to `tracks`. Also returns the unread entries if they exceed `max_bytes`.
+struct Scanned {
+    tracks: Tracks,
+    /// Where the scan stopped, if it exhausted its budget.
+    unread_from: Option<Timestamp>,
+}
+
+/// Adds the entries of `lines` to `tracks`, up to about `max_bytes`.
 async fn scan(
     analyzer: &Analyzer,
     mut lines: Selection,
     mut tracks: Tracks,
     max_bytes: usize,
-) -> Result<(Tracks, Option<Selection>)> {
+) -> Result<Scanned> {
     let mut limit = FIRST_PAGE_ENTRIES;
     let mut bytes = 0;
     while bytes < max_bytes {
         let page = analyzer.entries(&lines, Direction::Forward, limit).await?;
-        let Some(last) = page.last() else { return Ok((tracks, None)) };
+        let Some(last) = page.last() else { return Ok(Scanned { tracks, unread_from: None }) };
         lines.range.start = last.timestamp.saturating_add(1);
+
         let entries = page.len();
         let page_bytes = page.iter().map(LogEntry::memory_bytes).sum::<usize>();
-        let add = move |cancellation: &Cancellation| {
-            for entry in page {
-                cancellation.check()?;
-                tracks.add(entry.timestamp, &entry.line, &entry.labels);
-            }
-            Ok(tracks)
-        };
-        tracks = analyzer.compute(add).await?;
+        tracks = analyzer.compute(move |cancellation| add_page(tracks, page, cancellation)).await?;
         if entries < limit {
-            return Ok((tracks, None));
+            return Ok(Scanned { tracks, unread_from: None });
         }
+
         bytes += page_bytes;
         limit = (PAGE_BYTES / page_bytes.div_ceil(entries)).max(1);
     }
-    Ok((tracks, Some(lines)))
+    Ok(Scanned { tracks, unread_from: Some(lines.range.start) })
+}
+
+fn add_page(mut tracks: Tracks, page: Vec<LogEntry>, cancellation: &Cancellation) -> Result<Tracks> {
+    for entry in page {
+        cancellation.check()?;
+        tracks.add(entry.timestamp, &entry.line, &entry.labels);
+    }
+    Ok(tracks)
+}
+
+/// How a field occurs in all runs.
+#[derive(Default)]
+struct FieldTotal {
+    varies: bool,
+    count: u64,
 }
 
 /// Returns [`Report::fields`].
 fn field_names(surveys: &[Survey]) -> Vec<String> {
-    let mut totals = BTreeMap::<&str, (bool, u64)>::new();
+    let mut totals = BTreeMap::<&str, FieldTotal>::new();
     for (name, stats) in surveys.iter().flat_map(|survey| &survey.fields) {
-        let (varies, count) = totals.entry(name).or_default();
-        *varies |= stats.varies;
-        *count += stats.count;
+        let total = totals.entry(name).or_default();
+        total.varies |= stats.varies;
+        total.count += stats.count;
     }
+
     let mut fields: Vec<_> = totals.into_iter().collect();
-    fields.sort_by_key(|(name, total)| Reverse((name.contains(LOSS), *total)));
+    fields.sort_by_key(|(name, total)| Reverse((name.contains(LOSS), total.varies, total.count)));
     fields.truncate(MAX_FIELDS);
-    fields.sort_by_key(|(name, (varies, _))| (!varies, *name));
+    fields.sort_by_key(|(name, total)| (!total.varies, *name));
     fields.into_iter().map(|(name, _)| name.to_owned()).collect()
 }
 
@@ -212,8 +254,8 @@ fn assemble(
     let last = axes.len() - 1;
     let chosen = (0..last).find(|index| curves.iter().all(|tracks| tracks.is_spread(*index))).unwrap_or(last);
     let x = axes[chosen].name();
-    let mut names = curves.iter().filter(|tracks| tracks.values > 0).map(|tracks| tracks.field.as_str());
-    let field = names.next().filter(|first| names.all(|name| name == *first)).unwrap_or(field).to_owned();
+    let field = common_field(&curves).unwrap_or(field).to_owned();
+
     let mut series = Vec::new();
     for (mut tracks, number) in curves.into_iter().zip(1..) {
         if tracks.values == 0 {
@@ -226,6 +268,7 @@ fn assemble(
             };
             warnings.push(format!("query {number} logs no step with {field}, so the chart uses {instead}"));
         }
+
         let track = tracks.tracks.swap_remove(chosen);
         if track.axis == Axis::Step && tracks.steps.is_cumulative() {
             warnings.push(format!("query {number} counts steps per epoch, so the chart adds them up"));
@@ -236,6 +279,7 @@ fn assemble(
             warnings
                 .push(format!("query {number} has no {x} for {missing} of {all} values, which are omitted"));
         }
+
         series.push(Series {
             field: tracks.field,
             last: tracks.last.map(Value),
@@ -243,6 +287,13 @@ fn assemble(
         });
     }
     Report { field, x: x.to_owned(), fields, series, warnings }
+}
+
+/// Returns the name of the field, if all runs that have values agree on it.
+fn common_field(curves: &[Tracks]) -> Option<&str> {
+    let mut names = curves.iter().filter(|tracks| tracks.values > 0).map(|tracks| tracks.field.as_str());
+    let first = names.next()?;
+    names.all(|name| name == first).then_some(first)
 }
 
 #[cfg(test)]

@@ -21,9 +21,7 @@ use bytes::Bytes;
 use futures::future::{try_join, try_join_all};
 use rustc_hash::FxHashSet;
 use skald_logql::Expr;
-use skald_model::{
-    Cancellation, Direction, Error, LogEntry, Result, SummarySpec, TimeRange, Timestamp, page_length,
-};
+use skald_model::{Cancellation, Direction, Error, LogEntry, Result, TimeRange, Timestamp, page_length};
 use skald_patterns::Shaper;
 use skald_rpc::frontend::{PARTIAL_RESULT_WARNING, QueryData};
 use skald_rpc::memory::QueryReservation;
@@ -33,10 +31,10 @@ pub(crate) use self::free_text::find_free_text;
 use self::grades::{Grade, Grades};
 use self::plan::Plan;
 pub(crate) use self::words::FIRST_IDEOGRAPH;
-use crate::compare::codes;
+use crate::compare::codes::{self, Samples};
 use crate::memory::Reservation;
-use crate::patterns::{self, LEVEL};
-use crate::{Analyzer, Selection};
+use crate::patterns::{self, summarize_with_sample};
+use crate::{Analyzer, Selection, Summaries};
 
 /// One read returns at most this many entries, and at most about [`READ_BYTES`].
 const READ_ENTRIES: usize = 5000;
@@ -101,42 +99,19 @@ impl Distinctive {
         selection: &Selection,
         baseline: &[Selection],
     ) -> Result<Option<Self>> {
-        let spec = SummarySpec { group_by: vec![LEVEL.to_owned()], shapes: true, step: 0, sample: true };
-        let pieces = try_join_all(baseline.iter().map(|piece| analyzer.summarize(piece, spec.clone())));
-        let (selected, pieces) = try_join(analyzer.summarize(selection, spec.clone()), pieces).await?;
-        let mut warnings: Vec<_> = pieces.iter().chain([&selected]).flat_map(patterns::warnings).collect();
-        warnings.sort();
-        warnings.dedup();
+        let comparison = Comparison::read(analyzer, selection, baseline).await?;
+        let mut warnings = comparison.warnings();
         require_complete(&warnings)?;
-        if pieces.iter().all(|piece| piece.groups.is_empty()) {
+        if comparison.baseline.iter().all(|piece| piece.groups.is_empty()) {
             return Ok(None);
         }
-        // Rates over time are comparable only between two periods of the same streams.
-        let is_period = baseline.iter().all(|piece| piece.range.intersect(&selection.range).is_empty());
-        let period = is_period.then_some(selection.range);
-        let queries = [selection, baseline.first().unwrap_or(selection)].map(|side| side.query.clone());
-        let compare = move |cancellation: &Cancellation| {
-            let baseline: Vec<_> = pieces.iter().flat_map(|piece| &piece.groups).collect();
-            let mut grades = Grades::new(&selected.groups, &baseline, period, cancellation)?;
-            // Like other slight changes, codes are the answer only if there is no failure to explain.
-            if !grades.targets.iter().any(|target| target.is_failure)
-                && let [Ok(Expr::Log(a)), Ok(Expr::Log(b))] = queries.map(|query| skald_logql::parse(&query))
-            {
-                let sides = [
-                    (&a, selected.groups.iter().map(|(_, summary)| summary).collect()),
-                    (&b, baseline.iter().map(|(_, summary)| summary).collect()),
-                ];
-                grades.add_codes(codes::find(&sides, cancellation)?, &selected.groups);
-            }
-            Ok((Arc::new(grades), selected.memory))
-        };
-        let (grades, mut memory) = analyzer.compute(compare).await?;
+
+        let Graded { grades, mut memory } =
+            analyzer.compute(move |cancellation| comparison.grade(cancellation)).await?;
         memory.resize(grades.memory_bytes()).await?;
 
-        let mean_line_bytes = (grades.bytes / grades.lines.max(1)).max(1);
-        let batch_entries = ((READ_BYTES / mean_line_bytes) as usize).clamp(1, READ_ENTRIES);
-        let reader = Reader { analyzer: analyzer.clone(), selection: selection.clone(), batch_entries };
-        let (blocks, is_complete) = find_blocks(&reader, &grades).await?;
+        let reader = Reader::new(analyzer, selection, &grades);
+        let FoundBlocks { blocks, is_complete } = find_blocks(&reader, &grades).await?;
         if !is_complete {
             warnings.push(
                 "there are too many failures to read the lines around all of them, so later stack traces may be \
@@ -144,6 +119,7 @@ impl Distinctive {
                     .to_owned(),
             );
         }
+
         let plan = Plan::new(&grades.targets, blocks.windows);
         let base_bytes = grades.memory_bytes() + blocks.context.capacity() * size_of::<EntryKey>();
         memory.resize(base_bytes).await?;
@@ -167,16 +143,20 @@ impl Distinctive {
         let mut page = Page::default();
         let mut bytes = 0;
         self.memory.resize(self.base_bytes).await?;
-        while let Some((part, stages)) = self.plan.next_read(range, direction) {
+
+        while let Some(read) = self.plan.next_read(range, direction) {
             if bytes >= MAX_PAGE_BYTES {
                 page.resume_at = Some(if direction == Direction::Forward { range.start } else { range.end });
                 break;
             }
-            let batch = self.reader.read(stages, part, direction, self.reader.batch_entries).await?;
+
+            let batch =
+                self.reader.read(read.stages, read.range, direction, self.reader.batch_entries).await?;
             match direction {
                 Direction::Forward => range.start = batch.rest.start,
                 Direction::Backward => range.end = batch.rest.end,
             }
+
             let entries = self.filter(batch).await?;
             bytes += entries.iter().map(LogEntry::memory_bytes).sum::<usize>();
             self.memory.resize(self.base_bytes + bytes).await?;
@@ -193,61 +173,148 @@ impl Distinctive {
     async fn filter(&self, batch: Batch) -> Result<Vec<LogEntry>> {
         let grades = self.grades.clone();
         let context = self.context.clone();
-        let filter = move |_: &Cancellation| {
-            let batch = batch;
-            let mut shaper = Shaper::default();
-            let selected = batch.entries.iter().filter(|entry| {
-                grades.get(&mut shaper, entry) >= Grade::Notable || context.contains(&EntryKey::new(entry))
-            });
-            // A line shares its buffer with the lines around it, which would outlive their reservation.
-            Ok(selected.map(|e| LogEntry { line: Bytes::copy_from_slice(&e.line), ..e.clone() }).collect())
-        };
-        self.reader.analyzer.compute(filter).await
+        self.reader.analyzer.compute(move |_| Ok(batch.select(&grades, &context))).await
     }
 }
 
-/// Reads the entries around the first and last line of each failure, oldest first. Also returns whether the
-/// budget sufficed.
-async fn find_blocks(reader: &Reader, grades: &Arc<Grades>) -> Result<(Blocks, bool)> {
+/// The summaries of both sides.
+struct Comparison {
+    selection: Summaries,
+    baseline: Vec<Summaries>,
+    selection_query: String,
+    baseline_query: String,
+    /// The selection's time range, if the baseline is from another time.
+    period: Option<TimeRange>,
+}
+
+/// Grades, with the reservation that they take over from the selection's summaries.
+struct Graded {
+    grades: Arc<Grades>,
+    memory: Reservation,
+}
+
+impl Comparison {
+    async fn read(analyzer: &Analyzer, selection: &Selection, baseline: &[Selection]) -> Result<Self> {
+        let pieces = try_join_all(baseline.iter().map(|piece| summarize_with_sample(analyzer, piece)));
+        let (selected, pieces) = try_join(summarize_with_sample(analyzer, selection), pieces).await?;
+
+        // Rates over time are comparable only between two periods of the same streams.
+        let is_period = baseline.iter().all(|piece| piece.range.intersect(&selection.range).is_empty());
+        Ok(Self {
+            selection: selected,
+            baseline: pieces,
+            selection_query: selection.query.clone(),
+            baseline_query: baseline.first().unwrap_or(selection).query.clone(),
+            period: is_period.then_some(selection.range),
+        })
+    }
+
+    fn warnings(&self) -> Vec<String> {
+        let scans = self.baseline.iter().chain([&self.selection]);
+        let mut warnings: Vec<_> = scans.flat_map(patterns::warnings).collect();
+        warnings.sort();
+        warnings.dedup();
+        warnings
+    }
+
+    fn grade(self, cancellation: &Cancellation) -> Result<Graded> {
+        let selection = &self.selection.groups;
+        let baseline: Vec<_> = self.baseline.iter().flat_map(|piece| &piece.groups).collect();
+        let mut grades = Grades::new(selection, &baseline, self.period, cancellation)?;
+
+        // Like other slight changes, codes are the answer only if there is no failure to explain.
+        if !grades.targets.iter().any(|target| target.is_failure)
+            && let Ok(Expr::Log(selection_log)) = skald_logql::parse(&self.selection_query)
+            && let Ok(Expr::Log(baseline_log)) = skald_logql::parse(&self.baseline_query)
+        {
+            let sides = [
+                Samples {
+                    log: &selection_log,
+                    summaries: selection.iter().map(|(_, summary)| summary).collect(),
+                },
+                Samples {
+                    log: &baseline_log,
+                    summaries: baseline.iter().map(|(_, summary)| summary).collect(),
+                },
+            ];
+            grades.add_codes(codes::find(&sides, cancellation)?, selection);
+        }
+        Ok(Graded { grades: Arc::new(grades), memory: self.selection.memory })
+    }
+}
+
+struct FoundBlocks {
+    blocks: Blocks,
+    /// Whether [`MAX_CONTEXT_READS`] sufficed.
+    is_complete: bool,
+}
+
+/// Reads the entries around the first and last line of each failure, oldest first.
+async fn find_blocks(reader: &Reader, grades: &Arc<Grades>) -> Result<FoundBlocks> {
     let failures = grades.targets.iter().filter(|target| target.is_failure);
     let mut anchors: Vec<_> = failures.flat_map(|target| [target.extent.first, target.extent.last]).collect();
     anchors.sort_unstable();
     let is_small = grades.lines <= SMALL_SELECTION_READS * reader.batch_entries as u64;
+
     let mut blocks = Blocks::default();
     let mut rest = reader.selection.range;
-    for reads in 0.. {
+    let mut reads = 0;
+    while !rest.is_empty() {
         let continues = reads > 0 && (is_small || blocks.is_open_at(rest.start));
         let next_anchor = anchors.get(anchors.partition_point(|anchor| *anchor < rest.start)).copied();
-        let Some(start) = continues.then_some(rest.start).or(next_anchor).filter(|_| !rest.is_empty()) else {
-            break;
-        };
+        let start = if continues { Some(rest.start) } else { next_anchor };
+        let Some(start) = start else { break };
         if reads == MAX_CONTEXT_READS {
-            return Ok((blocks, false));
+            return Ok(FoundBlocks { blocks, is_complete: false });
         }
+
         let before = TimeRange::new(rest.start, start);
         let after = TimeRange::new(start, rest.end);
-        let (mut lead, batch) = try_join(
+        let (lead, batch) = try_join(
             reader.read("", before, Direction::Backward, LEAD_ENTRIES.min(reader.batch_entries)),
             reader.read("", after, Direction::Forward, reader.batch_entries),
         )
         .await?;
         rest = batch.rest;
+        reads += 1;
+
         let grades = grades.clone();
-        let scan = move |_: &Cancellation| {
-            if !lead.rest.is_empty() {
-                blocks.skip();
-            }
-            lead.entries.reverse();
-            blocks.scan(lead.entries.iter().chain(&batch.entries), &grades);
-            drop((lead, batch));
-            Ok(blocks)
-        };
-        blocks = reader.analyzer.compute(scan).await?;
+        blocks = reader.analyzer.compute(move |_| Ok(scan_batches(blocks, &lead, &batch, &grades))).await?;
     }
-    Ok((blocks, true))
+    Ok(FoundBlocks { blocks, is_complete: true })
+}
+
+/// Scans `lead`, which was read backward from the start of `batch`, and then `batch`.
+fn scan_batches(mut blocks: Blocks, lead: &Batch, batch: &Batch, grades: &Grades) -> Blocks {
+    if !lead.rest.is_empty() {
+        blocks.skip();
+    }
+    blocks.scan(lead.entries.iter().rev().chain(&batch.entries), grades);
+    blocks
+}
+
+impl Batch {
+    /// Copies the entries that are notable or in `context`.
+    fn select(self, grades: &Grades, context: &FxHashSet<EntryKey>) -> Vec<LogEntry> {
+        let mut shaper = Shaper::default();
+        let mut selected = Vec::new();
+        for entry in &self.entries {
+            if grades.get(&mut shaper, entry) >= Grade::Notable || context.contains(&EntryKey::new(entry)) {
+                // A line shares its buffer with the lines around it, which would outlive their reservation.
+                selected.push(LogEntry { line: Bytes::copy_from_slice(&entry.line), ..entry.clone() });
+            }
+        }
+        selected
+    }
 }
 
 impl Reader {
+    fn new(analyzer: &Analyzer, selection: &Selection, grades: &Grades) -> Self {
+        let mean_line_bytes = (grades.bytes / grades.lines.max(1)).max(1);
+        let batch_entries = ((READ_BYTES / mean_line_bytes) as usize).clamp(1, READ_ENTRIES);
+        Self { analyzer: analyzer.clone(), selection: selection.clone(), batch_entries }
+    }
+
     /// Returns the first `limit` entries of `range` that pass `stages`, and the ties of the last one.
     async fn read(
         &self,
@@ -265,10 +332,13 @@ impl Reader {
             let response = self.analyzer.frontend.query_range(query).await?;
             require_complete(&response.warnings)?;
             if let QueryData::Streams(streams) = response.data {
-                (entries, memory) = (streams, response.memory);
+                entries = streams;
+                memory = response.memory;
             }
         }
-        let last = entries.last().filter(|_| entries.len() >= limit).map(|entry| entry.timestamp);
+
+        let is_full = entries.len() >= limit;
+        let last = if is_full { entries.last().map(|entry| entry.timestamp) } else { None };
         let rest = match direction {
             Direction::Forward => TimeRange::new(last.map_or(range.end, |last| last + 1), range.end),
             Direction::Backward => TimeRange::new(range.start, last.unwrap_or(range.start)),
@@ -279,6 +349,8 @@ impl Reader {
 
 /// Fails if a query skipped data, because lines that are missing from the baseline would make others look new.
 fn require_complete(warnings: &[String]) -> Result<()> {
-    let partial = warnings.iter().find(|warning| warning.starts_with(PARTIAL_RESULT_WARNING));
-    partial.map_or(Ok(()), |warning| Err(Error::unavailable(warning.clone())))
+    match warnings.iter().find(|warning| warning.starts_with(PARTIAL_RESULT_WARNING)) {
+        Some(warning) => Err(Error::unavailable(warning.clone())),
+        None => Ok(()),
+    }
 }

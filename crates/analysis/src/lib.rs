@@ -9,10 +9,12 @@
 //!
 //! # Example
 //! ```
+//! use std::time::Duration;
+//!
 //! use skald_analysis::{Analyzer, Selection, patterns};
 //!
 //! async fn print_patterns(analyzer: &Analyzer, selection: &Selection) -> skald_model::Result<()> {
-//!     for pattern in patterns::report(analyzer, selection, 0, 10).await?.patterns {
+//!     for pattern in patterns::report(analyzer, selection, Duration::ZERO, 10).await?.patterns {
 //!         println!("{} {}", pattern.stats.lines, pattern.pattern);
 //!     }
 //!     Ok(())

@@ -34,8 +34,10 @@ impl Reservation {
 
     /// Reserves `bytes` more without waiting. See [`QueryReservation::grow_to`].
     pub(crate) fn grow_by(&mut self, bytes: usize) -> Result<()> {
-        let reservation = self.0.as_mut().and_then(Arc::get_mut);
-        reservation.map_or(Ok(()), |reservation| reservation.grow_to(reservation.bytes() + bytes))
+        match self.0.as_mut().and_then(Arc::get_mut) {
+            Some(reservation) => reservation.grow_to(reservation.bytes() + bytes),
+            None => Ok(()),
+        }
     }
 }
 
@@ -53,10 +55,12 @@ pub(crate) fn shrink(groups: &mut [(Labels, Summary)]) -> usize {
 
 /// Estimates the working memory for mining and grading the shapes of `groups`.
 pub(crate) fn mining_bytes(groups: &[(Labels, Summary)]) -> usize {
-    let words = |text: &str| {
-        let runs = text.split(|c: char| !c.is_alphabetic()).filter(|run| !run.is_empty());
-        runs.count() + text.chars().filter(|c| *c >= FIRST_IDEOGRAPH).count()
-    };
     let shapes = groups.iter().flat_map(|(_, summary)| summary.shapes.counts());
-    shapes.map(|shape| SHAPE_BYTES + WORD_BYTES * words(shape.text)).sum()
+    shapes.map(|shape| SHAPE_BYTES + WORD_BYTES * count_words(shape.text)).sum()
+}
+
+fn count_words(text: &str) -> usize {
+    let runs = text.split(|c: char| !c.is_alphabetic()).filter(|run| !run.is_empty());
+    let ideographs = text.chars().filter(|c| *c >= FIRST_IDEOGRAPH);
+    runs.count() + ideographs.count()
 }

@@ -1,11 +1,12 @@
 //! The patterns of a selection.
 
 use std::cmp::Reverse;
-use std::fmt::Write as _;
+use std::collections::BTreeMap;
+use std::time::Duration;
 
 use serde::Serialize;
 use skald_logql::syntax::quote;
-use skald_model::time::SECOND;
+use skald_model::time::{SECOND, Timestamp, nanos};
 use skald_model::{Cancellation, Labels, Result, SummarySpec};
 use skald_patterns::{LineStats, Mined, MinedPattern, Summary, mine};
 
@@ -84,83 +85,100 @@ pub struct LokiSeries {
     pub samples: Vec<(i64, u64)>,
 }
 
-/// Returns the `limit` most frequent patterns of `selection`. `step` is the resolution of their histograms in
-/// nanoseconds, or 0 for no histograms.
+/// Returns the `limit` most frequent patterns of `selection`. `step` is the resolution of their histograms, or
+/// zero for no histograms.
 ///
 /// # Errors
 /// See [`Analyzer::summarize`].
-pub async fn report(analyzer: &Analyzer, selection: &Selection, step: i64, limit: usize) -> Result<Report> {
-    let summaries = summarize(analyzer, selection, step).await?;
+pub async fn report(
+    analyzer: &Analyzer,
+    selection: &Selection,
+    step: Duration,
+    limit: usize,
+) -> Result<Report> {
+    let step_nanos = nanos(step);
+    let summaries = summarize(analyzer, selection, step_nanos).await?;
     let query = selection.query.clone();
     let memory = analyzer.memory.clone();
 
-    let build = move |cancellation: &Cancellation| {
-        let mut patterns = mine_groups(&summaries.groups, cancellation)?.patterns;
-        patterns.sort_by_cached_key(|mined| Reverse(line_count(mined)));
-        memory.charge(patterns.len().min(limit) * query.len())?;
+    analyzer
+        .compute(move |cancellation| {
+            let mut patterns = mine_groups(&summaries.groups, cancellation)?.patterns;
+            patterns.sort_by_cached_key(|mined| Reverse(line_count(mined)));
+            memory.charge(patterns.len().min(limit) * query.len())?;
 
-        let rows = patterns.iter().take(limit).map(|mined| PatternRow {
-            pattern: mined.pattern.to_string(),
-            query: [query.as_str(), &filter(mined)].join(" "),
-            level: main_level(mined, &summaries.groups).to_owned(),
-            stats: Stats::new(mined.stats.iter().map(|(_, stats)| stats)),
-        });
-        Ok(Report {
-            lines: patterns.iter().map(line_count).sum(),
-            bytes: patterns.iter().flat_map(|mined| &mined.stats).map(|(_, stats)| stats.bytes).sum(),
-            total_patterns: patterns.len(),
-            step_seconds: step as f64 / SECOND as f64,
-            patterns: rows.collect(),
-            warnings: warnings(&summaries),
+            let rows = patterns.iter().take(limit).map(|mined| PatternRow::new(mined, &query, &summaries));
+            Ok(Report {
+                lines: patterns.iter().map(line_count).sum(),
+                bytes: patterns.iter().flat_map(|mined| &mined.stats).map(|(_, stats)| stats.bytes).sum(),
+                total_patterns: patterns.len(),
+                step_seconds: step_nanos as f64 / SECOND as f64,
+                patterns: rows.collect(),
+                warnings: warnings(&summaries),
+            })
         })
-    };
-    analyzer.compute(build).await
+        .await
 }
 
 /// Returns the patterns of `selection` as Loki does: one series per pattern and level, most frequent first.
-/// `step` is in nanoseconds, and is rounded up to whole seconds.
+/// `step` is rounded up to whole seconds.
 ///
 /// # Errors
 /// See [`Analyzer::summarize`].
-pub async fn loki_series(analyzer: &Analyzer, selection: &Selection, step: i64) -> Result<Vec<LokiSeries>> {
-    let summaries = summarize(analyzer, selection, step.saturating_add(SECOND - 1) / SECOND * SECOND).await?;
-    let build = move |cancellation: &Cancellation| {
-        // Loki's syntax is less precise, so several patterns can have the same text.
-        let mut merged = std::collections::BTreeMap::<_, LineStats>::new();
-        for mined in mine_groups(&summaries.groups, cancellation)?.patterns {
-            for (group, stats) in &mined.stats {
-                let key = (mined.pattern.to_loki(), level(&summaries.groups[*group].0));
-                merged.entry(key).or_default().merge(stats);
-            }
+pub async fn loki_series(
+    analyzer: &Analyzer,
+    selection: &Selection,
+    step: Duration,
+) -> Result<Vec<LokiSeries>> {
+    let step_nanos = nanos(step).saturating_add(SECOND - 1) / SECOND * SECOND;
+    let summaries = summarize(analyzer, selection, step_nanos).await?;
+    analyzer.compute(move |cancellation| mine_series(&summaries.groups, cancellation)).await
+}
+
+fn mine_series(groups: &[(Labels, Summary)], cancellation: &Cancellation) -> Result<Vec<LokiSeries>> {
+    // Loki's syntax is less precise, so several patterns can have the same text.
+    let mut merged = BTreeMap::<_, LineStats>::new();
+    for mined in mine_groups(groups, cancellation)?.patterns {
+        for (group, stats) in &mined.stats {
+            let (labels, _) = &groups[*group];
+            merged.entry((mined.pattern.to_loki(), level(labels))).or_default().merge(stats);
         }
-        let mut merged: Vec<_> = merged.into_iter().collect();
-        merged.sort_by_key(|(_, stats)| Reverse(stats.extent.lines));
-        let series = merged.into_iter().take(MAX_SERIES).map(|((pattern, level), stats)| LokiSeries {
-            pattern,
-            level: level.to_owned(),
-            samples: stats.histogram.iter().map(|(start, count)| (start / SECOND, *count)).collect(),
-        });
-        Ok(series.collect())
-    };
-    analyzer.compute(build).await
+    }
+
+    let mut merged: Vec<_> = merged.into_iter().collect();
+    merged.sort_by_key(|(_, stats)| Reverse(stats.extent.lines));
+    let series = merged.into_iter().take(MAX_SERIES).map(|((pattern, level), stats)| LokiSeries {
+        pattern,
+        level: level.to_owned(),
+        samples: stats.histogram.iter().map(|(start, count)| (start / SECOND, *count)).collect(),
+    });
+    Ok(series.collect())
 }
 
 /// Counts the shapes of `selection` by level.
-pub(crate) async fn summarize(analyzer: &Analyzer, selection: &Selection, step: i64) -> Result<Summaries> {
-    let spec = SummarySpec { group_by: vec![LEVEL.to_owned()], shapes: true, step, sample: false };
+async fn summarize(analyzer: &Analyzer, selection: &Selection, step_nanos: i64) -> Result<Summaries> {
+    let spec =
+        SummarySpec { group_by: vec![LEVEL.to_owned()], shapes: true, step: step_nanos, sample: false };
+    analyzer.summarize(selection, spec).await
+}
+
+/// Counts the shapes of `selection` by level, and samples the entries of each level.
+pub(crate) async fn summarize_with_sample(analyzer: &Analyzer, selection: &Selection) -> Result<Summaries> {
+    let spec = SummarySpec { group_by: vec![LEVEL.to_owned()], shapes: true, step: 0, sample: true };
     analyzer.summarize(selection, spec).await
 }
 
 /// Mines the shapes of all `groups`, so that [`MinedPattern::stats`] is indexed by group.
 pub(crate) fn mine_groups(groups: &[(Labels, Summary)], cancellation: &Cancellation) -> Result<Mined> {
-    mine(&groups.iter().map(|(_, summary)| &summary.shapes).collect::<Vec<_>>(), cancellation)
+    let tables: Vec<_> = groups.iter().map(|(_, summary)| &summary.shapes).collect();
+    mine(&tables, cancellation)
 }
 
 /// Returns the LogQL stages that select exactly the lines of `mined`.
 pub(crate) fn filter(mined: &MinedPattern) -> String {
     let mut stages = format!("|= pattern({})", quote(&mined.pattern.to_string()));
     for exclusion in &mined.exclusions {
-        let _ = write!(stages, " != pattern({})", quote(&exclusion.to_string()));
+        stages += &format!(" != pattern({})", quote(&exclusion.to_string()));
     }
     stages
 }
@@ -192,16 +210,29 @@ fn level(labels: &Labels) -> &str {
     labels.get(LEVEL).unwrap_or("unknown")
 }
 
+impl PatternRow {
+    fn new(mined: &MinedPattern, query: &str, summaries: &Summaries) -> Self {
+        Self {
+            pattern: mined.pattern.to_string(),
+            query: [query, &filter(mined)].join(" "),
+            level: main_level(mined, &summaries.groups).to_owned(),
+            stats: Stats::new(mined.stats.iter().map(|(_, stats)| stats)),
+        }
+    }
+}
+
 impl Stats {
     /// Sums `parts`.
     pub(crate) fn new<'a>(parts: impl Iterator<Item = &'a LineStats>) -> Self {
         let mut total = LineStats::default();
-        parts.for_each(|part| total.merge(part));
+        for part in parts {
+            total.merge(part);
+        }
+
         let examples = total.examples.iter().map(|example| ExampleLine {
             timestamp: Rfc3339(example.timestamp),
             line: String::from_utf8_lossy(&example.line).into_owned(),
         });
-        let seconds = |nanos: i64| (nanos / (SECOND / 1000)) as f64 / 1000.0;
         Self {
             lines: total.extent.lines,
             bytes: total.bytes,
@@ -211,4 +242,10 @@ impl Stats {
             histogram: total.histogram.iter().map(|(start, count)| (seconds(*start), *count)).collect(),
         }
     }
+}
+
+/// Returns Unix seconds with millisecond precision.
+fn seconds(timestamp: Timestamp) -> f64 {
+    let millis = timestamp / (SECOND / 1000);
+    millis as f64 / 1000.0
 }

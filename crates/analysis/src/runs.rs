@@ -8,17 +8,17 @@ mod discovery;
 mod reader;
 
 use std::collections::BTreeMap;
-use std::fmt::Write as _;
 
 use futures::StreamExt as _;
 use skald_diagnosis::identify::Accounting;
-use skald_diagnosis::{Run, RunList, RunReport};
+use skald_diagnosis::{Run, RunList, RunReport, Worker};
 use skald_logql::syntax::quote;
-use skald_model::{Cancellation, Direction, Result, Timestamp};
+use skald_model::{Cancellation, Direction, LogEntry, Result, Timestamp};
+use skald_rpc::memory::RequestMemory;
 
-use self::candidate::{Candidate, FILENAME};
+use self::candidate::{Candidate, FILENAME, Scope};
 use self::discovery::{Discovery, Wanted};
-use self::reader::{Depth, Reader};
+use self::reader::{Depth, Examined, Reader};
 use crate::{Analyzer, Selection};
 
 /// In a selection that is too large to read, a list diagnoses runs until they have this many lines together.
@@ -34,7 +34,7 @@ const QUERY_COPIES: usize = 4;
 const SETTING_BYTES: usize = 128;
 
 /// What the diagnoses of one request share.
-struct Inquiry<'a> {
+struct Evaluator<'a> {
     analyzer: &'a Analyzer,
     selection: &'a Selection,
     runs: &'a [Candidate],
@@ -57,49 +57,28 @@ pub async fn list(
     let Discovery { keys, runs: candidates, total_runs, is_from_labels, mut warnings } =
         discovery::run(analyzer, selection, by, Wanted::Newest(limit)).await?;
     let listed = &candidates[..candidates.len().min(limit)];
-    let (diagnosed, deferred) =
-        listed.split_at(if is_from_labels { affordable_runs(listed) } else { listed.len() });
+    let diagnosed = if is_from_labels { affordable_runs(listed) } else { listed.len() };
 
-    let inquiry = Inquiry::new(analyzer, selection, &candidates, now).await?;
-    let mut reports = futures::stream::iter(0..diagnosed.len())
-        .map(|index| Box::pin(inquiry.report(&diagnosed[index], Depth::List)))
-        .buffered(MAX_CONCURRENT_DIAGNOSES);
-    let mut runs = Vec::new();
-    for candidate in listed {
-        let run = match reports.next().await {
-            Some(Ok(report)) => {
-                warnings.extend(report.warnings);
-                report.run
-            }
-            Some(Err(error)) => {
-                warnings.push(format!("some runs could not be diagnosed: {}", error.message));
-                candidate.to_run(selection)
-            }
-            None => candidate.to_run(selection),
-        };
-        analyzer.memory.charge(
-            size_of::<Run>()
-                + QUERY_COPIES * run.context_query.len()
-                + SETTING_BYTES * run.facts.settings.len(),
-        )?;
-        runs.push(run);
-    }
+    let evaluator = Evaluator::new(analyzer, selection, &candidates, now).await?;
+    let runs = evaluator.list(listed, diagnosed, &mut warnings).await?;
 
     if is_from_labels {
-        warnings.push("the selection is too large to read, so only runs with a stream label are listed; narrow the query or \
-             the time range to find the others".to_owned());
+        warnings.push(
+            "the selection is too large to read, so only runs with a stream label are listed; narrow the \
+             query or the time range to find the others"
+                .to_owned(),
+        );
     }
-    if !deferred.is_empty() {
-        warnings.push(format!(
-            "the runs are large, so only the latest {} were diagnosed in advance",
-            diagnosed.len()
-        ));
+    if diagnosed < listed.len() {
+        warnings
+            .push(format!("the runs are large, so only the latest {diagnosed} were diagnosed in advance"));
     }
     if total_runs > limit {
         warnings.push(format!(
             "only the latest {limit} of {total_runs} runs are listed; narrow the query or the time range"
         ));
     }
+
     warnings.sort();
     warnings.dedup();
     Ok(RunList { keys, total_runs, runs, warnings })
@@ -130,8 +109,8 @@ pub async fn diagnose(
         return Ok(None);
     };
 
-    let inquiry = Inquiry::new(analyzer, selection, &runs, now).await?;
-    let mut report = Box::pin(inquiry.report(run, Depth::Full)).await?;
+    let evaluator = Evaluator::new(analyzer, selection, &runs, now).await?;
+    let mut report = Box::pin(evaluator.report(run, Depth::Full)).await?;
     report.warnings.extend(warnings);
     report.warnings.sort();
     report.warnings.dedup();
@@ -150,16 +129,13 @@ pub fn to_prometheus(list: &RunList) -> String {
     for ((service, status, category), count) in counts {
         let service = service.replace('\\', r"\\").replace('"', "\\\"").replace('\n', r"\n");
         let category = category.map(|category| category.to_string()).unwrap_or_default();
-        // Writing to a `String` cannot fail.
-        let _ = writeln!(
-            text,
-            r#"skald_runs{{service="{service}",status="{status}",category="{category}"}} {count}"#
-        );
+        let labels = format!(r#"service="{service}",status="{status}",category="{category}""#);
+        text += &format!("skald_runs{{{labels}}} {count}\n");
     }
     text
 }
 
-impl<'a> Inquiry<'a> {
+impl<'a> Evaluator<'a> {
     async fn new(
         analyzer: &'a Analyzer,
         selection: &'a Selection,
@@ -173,57 +149,107 @@ impl<'a> Inquiry<'a> {
                 range: selection.range,
             };
             let rows = analyzer.entries(&files, Direction::Backward, ACCOUNTING_ROWS).await?;
-            let parse = move |_: &Cancellation| {
-                for row in rows.iter().rev() {
-                    accounting.add(
-                        row.labels.stream.get(FILENAME).unwrap_or_default(),
-                        &String::from_utf8_lossy(&row.line),
-                    );
-                }
-                Ok(accounting)
-            };
-            accounting = analyzer.compute(parse).await?;
+            accounting = analyzer.compute(move |_| Ok(parse_accounting(&rows))).await?;
         }
         Ok(Self { analyzer, selection, runs, accounting, now: now.min(selection.range.end) })
+    }
+
+    /// Returns the runs of `candidates`, with a diagnosis for the first `diagnosed`.
+    async fn list(
+        &self,
+        candidates: &[Candidate],
+        diagnosed: usize,
+        warnings: &mut Vec<String>,
+    ) -> Result<Vec<Run>> {
+        let mut reports = futures::stream::iter(0..diagnosed)
+            .map(|index| Box::pin(self.report(&candidates[index], Depth::List)))
+            .buffered(MAX_CONCURRENT_DIAGNOSES);
+
+        let mut runs = Vec::new();
+        for candidate in candidates {
+            let run = match reports.next().await {
+                Some(Ok(report)) => {
+                    warnings.extend(report.warnings);
+                    report.run
+                }
+                Some(Err(error)) => {
+                    warnings.push(format!("some runs could not be diagnosed: {}", error.message));
+                    candidate.to_run(self.selection)
+                }
+                None => candidate.to_run(self.selection),
+            };
+            self.analyzer.memory.charge(memory_bytes(&run))?;
+            runs.push(run);
+        }
+        Ok(runs)
     }
 
     async fn report(&self, candidate: &Candidate, depth: Depth) -> Result<RunReport> {
         let scope = candidate.scope(self.selection, self.runs);
         let verdict = candidate.only_job().and_then(|file| self.accounting.line(file, candidate.extent.last));
         let reader = Reader { analyzer: self.analyzer, run: candidate, scope: &scope, depth, now: self.now };
-        let (collected, diagnosis) = reader.examine(verdict).await?;
+        let examined = reader.examine(verdict).await?;
 
         let named = candidate.to_run(self.selection);
         let memory = self.analyzer.memory.clone();
-        let build = move |cancellation: &Cancellation| {
-            let examined = diagnosis.to_run(&collected.evidence);
-            let run = Run {
-                id: named.id,
-                by: named.by,
-                service: named.service,
-                files: named.files,
-                first: named.first.min(examined.first),
-                last: named.last.max(examined.last),
-                lines: collected.line_count,
-                query: scope.query,
-                context_query: scope.context.query,
-                ..examined
-            };
-
-            // A list shows no workers, and their queries take time that is quadratic in their number.
-            let mut workers = Vec::new();
-            if depth == Depth::Full {
-                for (id, mut worker) in diagnosis.to_workers() {
-                    cancellation.check()?;
-                    let queries = collected.worker_queries(&run.context_query, &diagnosis.workers, id);
-                    memory.charge(queries.own.capacity() + queries.others.capacity())?;
-                    worker.query = queries.own;
-                    worker.others_query = queries.others;
-                    workers.push(worker);
-                }
-            }
-            Ok(RunReport { run, findings: diagnosis.findings, workers, warnings: collected.warnings })
-        };
-        self.analyzer.compute(build).await
+        self.analyzer
+            .compute(move |cancellation| {
+                let run = describe_run(&examined, named, scope);
+                let workers = match depth {
+                    // A list shows no workers, and their queries take time that is quadratic in their number.
+                    Depth::List => Vec::new(),
+                    Depth::Full => describe_workers(&examined, &run.context_query, &memory, cancellation)?,
+                };
+                let Examined { collected, diagnosis } = examined;
+                Ok(RunReport { run, findings: diagnosis.findings, workers, warnings: collected.warnings })
+            })
+            .await
     }
+}
+
+fn parse_accounting(newest_first: &[LogEntry]) -> Accounting {
+    let mut accounting = Accounting::default();
+    for row in newest_first.iter().rev() {
+        let path = row.labels.stream.get(FILENAME).unwrap_or_default();
+        accounting.add(path, &String::from_utf8_lossy(&row.line));
+    }
+    accounting
+}
+
+fn memory_bytes(run: &Run) -> usize {
+    size_of::<Run>() + QUERY_COPIES * run.context_query.len() + SETTING_BYTES * run.facts.settings.len()
+}
+
+/// Adds the diagnosis and the queries to `named`, the run as it was discovered.
+fn describe_run(examined: &Examined, named: Run, scope: Scope) -> Run {
+    let diagnosed = examined.diagnosis.to_run(&examined.collected.evidence);
+    Run {
+        id: named.id,
+        by: named.by,
+        service: named.service,
+        files: named.files,
+        first: named.first.min(diagnosed.first),
+        last: named.last.max(diagnosed.last),
+        lines: examined.collected.line_count,
+        query: scope.query,
+        context_query: scope.context.query,
+        ..diagnosed
+    }
+}
+
+fn describe_workers(
+    examined: &Examined,
+    query: &str,
+    memory: &RequestMemory,
+    cancellation: &Cancellation,
+) -> Result<Vec<Worker>> {
+    let Examined { collected, diagnosis } = examined;
+    let mut workers = Vec::new();
+    for (id, worker) in diagnosis.to_workers() {
+        cancellation.check()?;
+        let queries = collected.worker_queries(query, &diagnosis.workers, id);
+        memory.charge(queries.own.capacity() + queries.others.capacity())?;
+        workers.push(Worker { query: queries.own, others_query: queries.others, ..worker });
+    }
+    Ok(workers)
 }

@@ -13,7 +13,6 @@ mod correction;
 #[cfg(test)]
 mod tests;
 
-use std::fmt::Write as _;
 use std::sync::LazyLock;
 
 use serde::Serialize;
@@ -26,6 +25,9 @@ use skald_regex::{Mode, Regex};
 /// The maximum length of a search that is not LogQL.
 const MAX_TEXT_BYTES: usize = 4096;
 const MAX_TERMS: usize = 100;
+const MIN_ID_BYTES: usize = 3;
+/// From this length on, hexadecimal letters alone are an ID and not a word.
+const MIN_HEX_ID_BYTES: usize = 8;
 const QUOTES: [char; 3] = ['"', '“', '”'];
 const OPERATORS: [&str; 7] = ["!=", "==", ">=", "<=", "=", ">", "<"];
 
@@ -103,16 +105,18 @@ fn translate_terms(text: &str, selector: &str) -> Result<String> {
     if text.len() > MAX_TEXT_BYTES {
         return Err(Error::invalid(format!("the search has {} bytes (limit {MAX_TEXT_BYTES})", text.len())));
     }
+
     let mut rest = text;
     let mut parts = vec![selector.to_owned()];
     while !rest.is_empty() {
-        let (term, after) = next_term(rest);
-        parts.extend(term.stage());
-        rest = after.trim_start();
+        parts.extend(take_term(&mut rest).stage());
+        rest = rest.trim_start();
     }
-    if parts.len() - 1 > MAX_TERMS {
-        return Err(Error::invalid(format!("the search has {} terms (limit {MAX_TERMS})", parts.len() - 1)));
+    let terms = parts.len() - 1;
+    if terms > MAX_TERMS {
+        return Err(Error::invalid(format!("the search has {terms} terms (limit {MAX_TERMS})")));
     }
+
     let query = parts.join(" ");
     // The regular expressions may exceed their memory limit.
     skald_logql::parse(&query)?;
@@ -125,35 +129,76 @@ fn translate_terms(text: &str, selector: &str) -> Result<String> {
 pub fn widest_selector(limits: &Limits, label_names: &[String]) -> String {
     let mut matchers: Vec<_> = limits.required_labels.iter().map(|name| format!(r#"{name}=~".*""#)).collect();
     if limits.loki_strict {
-        let names = || label_names.iter().map(String::as_str);
-        let common =
-            ["service_name", "app", "job"].into_iter().find(|common| names().any(|name| name == *common));
-        let name = common.or_else(|| names().find(|name| !name.starts_with("__"))).unwrap_or("service_name");
+        let name = most_common_label(label_names);
         matchers.push(format!(r#"{name}=~".+""#));
     }
     format!("{{{}}}", matchers.join(", "))
 }
 
-/// Splits the first term off `text`, which starts with a character other than whitespace.
-fn next_term(text: &str) -> (Term<'_>, &str) {
-    // `--flag`, `->`, `-0.5` and exit codes such as `-9` are text.
-    let is_negation = |after: &&str| {
-        let word = split_word(after).0;
-        let is_number = word.parse::<f64>().is_ok() && (word.len() <= 2 || word.contains('.'));
-        !word.is_empty() && !word.starts_with(['-', '=', '>']) && !is_number
-    };
-    let negated = text.strip_prefix('-').filter(is_negation);
-    let text = negated.unwrap_or(text);
-    let is_negated = negated.is_some();
-    if let Some((condition, is_inverted, rest)) = split_condition(text) {
-        return (Term { is_negated: is_negated != is_inverted, kind: TermKind::Condition(condition) }, rest);
+/// Guesses which of `names` most streams have.
+fn most_common_label(names: &[String]) -> &str {
+    for common in ["service_name", "app", "job"] {
+        if names.iter().any(|name| name == common) {
+            return common;
+        }
     }
-    let (text, rest) = split_phrase(text).unwrap_or_else(|| {
-        // An unbalanced quote is ignored.
-        let (word, rest) = split_word(text);
-        (Some(word.trim_matches(QUOTES)).filter(|word| !word.is_empty()).unwrap_or(word), rest)
-    });
-    (Term { is_negated, kind: TermKind::Text(text) }, rest)
+    names.iter().find(|name| !name.starts_with("__")).map_or("service_name", String::as_str)
+}
+
+/// Parses the first term of `text`, which starts with a character other than whitespace, and advances past it.
+fn take_term<'t>(text: &mut &'t str) -> Term<'t> {
+    let is_negated = starts_with_negation(text);
+    if is_negated {
+        *text = &text[1..];
+    }
+
+    match take_condition(text) {
+        Some(term) => Term { is_negated: is_negated != term.is_negated, ..term },
+        None => Term { is_negated, kind: TermKind::Text(take_text(text)) },
+    }
+}
+
+/// `--flag`, `->`, `-0.5` and exit codes such as `-9` are text.
+fn starts_with_negation(text: &str) -> bool {
+    let Some(after) = text.strip_prefix('-') else { return false };
+    let (word, _) = split_word(after);
+    let is_number = word.parse::<f64>().is_ok() && (word.len() <= 2 || word.contains('.'));
+    !word.is_empty() && !word.starts_with(['-', '=', '>']) && !is_number
+}
+
+/// Parses a condition such as `status=500`, `msg="disk full"` or `took > 2s`, and advances past it.
+fn take_condition<'t>(text: &mut &'t str) -> Option<Term<'t>> {
+    let (name, after_name) = text.split_at(text.find([' ', '!', '=', '<', '>'])?);
+    let operator = OPERATORS.into_iter().find(|operator| after_name.trim_start().starts_with(operator))?;
+    let mut after = &after_name.trim_start()[operator.len()..];
+    if after_name.starts_with(' ') {
+        after = after.strip_prefix(' ')?;
+    }
+
+    let is_comparison = operator.starts_with(['<', '>']);
+    let phrase = if is_comparison { None } else { split_phrase(after) };
+    let (value, rest) = phrase.unwrap_or_else(|| split_word(after));
+    let condition = format!("{name}{}{value}", if is_comparison { operator } else { "=" });
+    if value.is_empty() || !is_field_condition(&condition) {
+        return None;
+    }
+
+    *text = rest;
+    Some(Term { is_negated: operator == "!=", kind: TermKind::Condition(condition) })
+}
+
+/// Parses a phrase or a word, and advances past it.
+fn take_text<'t>(text: &mut &'t str) -> &'t str {
+    if let Some((phrase, rest)) = split_phrase(text) {
+        *text = rest;
+        return phrase;
+    }
+
+    let (word, rest) = split_word(text);
+    *text = rest;
+    // An unbalanced quote is ignored.
+    let unquoted = word.trim_matches(QUOTES);
+    if unquoted.is_empty() { word } else { unquoted }
 }
 
 fn split_word(text: &str) -> (&str, &str) {
@@ -167,57 +212,66 @@ fn split_phrase(text: &str) -> Option<(&str, &str)> {
     ends.find(|(_, rest)| rest.chars().next().is_none_or(char::is_whitespace))
 }
 
-/// Splits off a condition such as `status=500`, `msg="disk full"` or `took > 2s`. The flag is set for `!=`.
-fn split_condition(text: &str) -> Option<(String, bool, &str)> {
-    let (name, after_name) = text.split_at(text.find([' ', '!', '=', '<', '>'])?);
-    let operator = OPERATORS.into_iter().find(|operator| after_name.trim_start().starts_with(operator))?;
-    let mut after = &after_name.trim_start()[operator.len()..];
-    if after_name.starts_with(' ') {
-        after = after.strip_prefix(' ')?;
-    }
-    let is_comparison = operator.starts_with(['<', '>']);
-    let (value, rest) = split_phrase(after).filter(|_| !is_comparison).unwrap_or_else(|| split_word(after));
-    let condition = format!("{name}{}{value}", if is_comparison { operator } else { "=" });
-    (!value.is_empty() && is_field_condition(&condition)).then_some((condition, operator == "!=", rest))
-}
-
 impl Term<'_> {
     /// Returns the line filter, or `None` for an empty phrase.
     fn stage(&self) -> Option<String> {
-        let (contains, matches) = if self.is_negated { ("!=", "!~") } else { ("|=", "|~") };
-        Some(match &self.kind {
-            TermKind::Text("") => return None,
-            TermKind::Text(text) if is_id(text) => format!("{contains} anywhere({})", quote(text)),
-            TermKind::Text(text) => match &spellings(text)[..] {
-                [only] if only.to_lowercase() == only.to_uppercase() => format!("{contains} {}", quote(only)),
-                all => {
-                    let alternatives: Vec<_> = all.iter().map(|text| escape_regex(text)).collect();
-                    format!("{matches} {}", quote(&format!("(?i){}", alternatives.join("|"))))
-                }
-            },
-            TermKind::Condition(condition) => {
-                let mut all = spellings(condition);
-                // The level of a line that has no such field is the one that was detected on ingestion.
-                if condition.to_ascii_lowercase().starts_with("level=") {
-                    all.push(format!("detected_{condition}"));
-                }
-                let operands: Vec<_> = all.iter().map(|text| format!("field({})", quote(text))).collect();
-                format!("{contains} {}", operands.join(" or "))
-            }
-        })
+        match &self.kind {
+            TermKind::Text("") => None,
+            TermKind::Text(text) => Some(self.text_filter(text)),
+            TermKind::Condition(condition) => Some(self.condition_filter(condition)),
+        }
+    }
+
+    fn text_filter(&self, text: &str) -> String {
+        if is_id(text) {
+            return format!("{} anywhere({})", self.contains_operator(), quote(text));
+        }
+
+        let spellings = spellings(text);
+        if let [only] = &spellings[..]
+            && only.to_lowercase() == only.to_uppercase()
+        {
+            return format!("{} {}", self.contains_operator(), quote(only));
+        }
+
+        let alternatives: Vec<_> = spellings.iter().map(|text| escape_regex(text)).collect();
+        let regex = format!("(?i){}", alternatives.join("|"));
+        let operator = if self.is_negated { "!~" } else { "|~" };
+        format!("{operator} {}", quote(&regex))
+    }
+
+    fn condition_filter(&self, condition: &str) -> String {
+        let mut spellings = spellings(condition);
+        // The level of a line that has no such field is the one that was detected on ingestion.
+        if condition.to_ascii_lowercase().starts_with("level=") {
+            spellings.push(format!("detected_{condition}"));
+        }
+
+        let operands: Vec<_> = spellings.iter().map(|text| format!("field({})", quote(text))).collect();
+        format!("{} {}", self.contains_operator(), operands.join(" or "))
+    }
+
+    fn contains_operator(&self) -> &'static str {
+        if self.is_negated { "!=" } else { "|=" }
     }
 }
 
 /// Returns `true` if `text` may be an ID. Ordinary words and short numbers are searched in lines only, where
 /// `api` or `3` does not select entire streams.
 fn is_id(text: &str) -> bool {
-    let has = |class: fn(&u8) -> bool| text.as_bytes().iter().any(class);
-    let is_mixed_case = has(u8::is_ascii_lowercase) && text.bytes().skip(1).any(|b| b.is_ascii_uppercase());
-    let is_hex = text.len() >= 8 && text.bytes().all(|b| b.is_ascii_hexdigit());
-    text.len() >= 3
-        && text.starts_with(|c: char| c.is_ascii_alphanumeric())
-        && text.bytes().all(|b| b.is_ascii_alphanumeric() || b"-_@.:/+=|#".contains(&b))
-        && (has(u8::is_ascii_digit) || has(|b| b"-_@".contains(b)) || is_mixed_case || is_hex)
+    let bytes = text.as_bytes();
+    let is_one_token = bytes.len() >= MIN_ID_BYTES
+        && bytes[0].is_ascii_alphanumeric()
+        && bytes.iter().all(|byte| byte.is_ascii_alphanumeric() || b"-_@.:/+=|#".contains(byte));
+    if !is_one_token {
+        return false;
+    }
+
+    let has_digit_or_joiner = bytes.iter().any(|byte| byte.is_ascii_digit() || b"-_@".contains(byte));
+    let is_mixed_case =
+        bytes.iter().any(u8::is_ascii_lowercase) && bytes[1..].iter().any(u8::is_ascii_uppercase);
+    let is_hex = bytes.len() >= MIN_HEX_ID_BYTES && bytes.iter().all(u8::is_ascii_hexdigit);
+    has_digit_or_joiner || is_mixed_case || is_hex
 }
 
 /// Returns the ways in which a line may spell `text`, apart from ASCII case. JSON escapes quotes and
@@ -226,13 +280,7 @@ fn spellings(text: &str) -> Vec<String> {
     let mut all: Vec<String> = Vec::new();
     for text in [text.to_owned(), text.to_lowercase()] {
         let escaped = text.replace('\\', r"\\").replace('"', r#"\""#);
-        let ascii = escaped.encode_utf16().fold(String::new(), |mut out, unit| {
-            match u8::try_from(unit).ok().filter(u8::is_ascii) {
-                Some(byte) => out.push(byte.into()),
-                None => _ = write!(out, r"\u{unit:04x}"),
-            }
-            out
-        });
+        let ascii = escape_non_ascii(&escaped);
         for spelling in [text, escaped, ascii] {
             if !all.iter().any(|known| known.eq_ignore_ascii_case(&spelling)) {
                 all.push(spelling);
@@ -242,7 +290,24 @@ fn spellings(text: &str) -> Vec<String> {
     all
 }
 
+fn escape_non_ascii(text: &str) -> String {
+    let mut escaped = String::new();
+    for unit in text.encode_utf16() {
+        match u8::try_from(unit) {
+            Ok(byte) if byte.is_ascii() => escaped.push(byte.into()),
+            _ => escaped += &format!(r"\u{unit:04x}"),
+        }
+    }
+    escaped
+}
+
 fn escape_regex(text: &str) -> String {
-    let escape = |c: char| r"\^$.*+?()[]{}|".contains(c).then_some('\\').into_iter().chain([c]);
-    text.chars().flat_map(escape).collect()
+    let mut escaped = String::new();
+    for c in text.chars() {
+        if r"\^$.*+?()[]{}|".contains(c) {
+            escaped.push('\\');
+        }
+        escaped.push(c);
+    }
+    escaped
 }

@@ -7,11 +7,13 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use skald_logql::syntax::quote;
-use skald_logql::{LogExpr, LogQuery};
-use skald_model::{Cancellation, QueryBounds, Result};
-use skald_patterns::Summary;
+use skald_logql::{LogExpr, PipelineTask};
+use skald_model::{Cancellation, Result};
+use skald_patterns::{SampledEntry, Summary};
 
-use super::statistics::{Estimate, enrichment, significance};
+use super::census::pipeline_task;
+use super::fields::ScoredRow;
+use super::statistics::{Estimate, enrichment, sample_weights, significance, weighted_enrichment};
 use super::{BASELINE, Change, Difference, FieldChange, SELECTION, Side};
 
 const MAX_CONTEXTS: usize = 10_000;
@@ -21,6 +23,11 @@ const MAX_CONTEXT_BYTES: usize = 200;
 const MAX_VALUES: usize = 20;
 /// A context needs this many sampled lines in the baseline to have a usual value.
 const MIN_BASELINE_LINES: usize = 20;
+/// The length of an HTTP status. Longer numbers are quantities.
+const STATUS_DIGITS: usize = 3;
+const HTTP_OK: i64 = 200;
+/// A usual value that has this many successors is an index.
+const INDEX_SUCCESSORS: i64 = 3;
 /// In a context, a token with a digit or a slash.
 const VARIABLE: &str = "<_>";
 /// The punctuation that a number may have before and after it.
@@ -29,6 +36,27 @@ const CLOSERS: [char; 7] = [')', ']', ',', '.', ';', ':', '"'];
 const UNITS: &str = "ns us µs ms s sec secs seconds min minutes b bytes kb kib mb mib gb gib %";
 const MONTHS: &str = "jan feb mar apr may jun jul aug sep oct nov dec january february march april june july \
                       august september october november december";
+
+/// The query of one side, and its summaries.
+pub(crate) struct Samples<'a> {
+    pub(crate) log: &'a LogExpr,
+    pub(crate) summaries: Vec<&'a Summary>,
+}
+
+/// An integer in a line.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Number {
+    context: String,
+    value: i64,
+}
+
+/// What an integer looks like, judging by its length and its neighbors.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Appearance {
+    Code,
+    /// A measurement, or a part of a date.
+    Quantity,
+}
 
 /// A value that sets the selection apart in its context.
 #[derive(Debug)]
@@ -50,176 +78,241 @@ struct Counts {
     quantities: usize,
 }
 
-/// Returns the codes that stand out, given the query and the summaries of each side.
-pub(crate) fn find(sides: &[(&LogExpr, Vec<&Summary>); 2], cancellation: &Cancellation) -> Result<Vec<Code>> {
-    let mut contexts = BTreeMap::<String, Counts>::new();
+/// Returns the codes that stand out.
+pub(crate) fn find(sides: &[Samples<'_>; 2], cancellation: &Cancellation) -> Result<Vec<Code>> {
+    let mut contexts = BTreeMap::new();
     for side in [BASELINE, SELECTION] {
-        let (log, summaries) = &sides[side];
-        let mut task = LogQuery::compile(log).pipeline.map(|pipeline| pipeline.task());
-        task.iter_mut().for_each(|task| task.set_bounds(QueryBounds::default(), cancellation));
-        for summary in summaries {
-            let entries = summary.sample.entries();
-            let weight = summary.extent.lines as f64 / entries.len().max(1) as f64;
-            for entry in entries {
-                cancellation.check()?;
-                let mut line = Bytes::copy_from_slice(&entry.line);
-                if let Some(task) = &mut task {
-                    let processed =
-                        task.process(entry.timestamp, &line, &entry.stream, entry.metadata.as_ref());
-                    let Ok(Some(processed)) = processed else { continue };
-                    line = processed.line;
-                }
-                for ((context, value), is_quantity) in numbers(&line) {
-                    if contexts.contains_key(&context) || (side == BASELINE && contexts.len() < MAX_CONTEXTS)
-                    {
-                        contexts.entry(context).or_default().add(value, is_quantity, side, weight);
-                    }
+        count_numbers(&sides[side], side, &mut contexts, cancellation)?;
+    }
+
+    let is_same_query = sides[SELECTION].log == sides[BASELINE].log;
+    let is_baseline_complete = sides[BASELINE].summaries.iter().all(|summary| summary.sample.is_complete());
+    let significance = significance(contexts.values().map(|counts| counts.values.len()).sum());
+
+    let mut codes = Vec::new();
+    for (context, counts) in &contexts {
+        let totals = counts.totals.map(|total| total.lines);
+        let was_constant = is_baseline_complete && counts.has_one_baseline_value();
+        for value in counts.unusual_values(is_same_query) {
+            let hits = counts.values[&value];
+            let lines = hits.map(|hits| hits.lines);
+            let surprise = weighted_enrichment(lines, totals, sample_weights(hits, counts.totals));
+            if was_constant || surprise >= significance {
+                codes.push(Code { context: context.clone(), value, lines, score: enrichment(lines, totals) });
+            }
+        }
+    }
+    Ok(codes)
+}
+
+/// Counts the numbers in the samples of one side. Only the baseline adds contexts.
+fn count_numbers(
+    samples: &Samples<'_>,
+    side: usize,
+    contexts: &mut BTreeMap<String, Counts>,
+    cancellation: &Cancellation,
+) -> Result<()> {
+    let mut task = pipeline_task(samples.log, cancellation);
+    for summary in &samples.summaries {
+        let entries = summary.sample.entries();
+        let weight = summary.extent.lines as f64 / entries.len().max(1) as f64;
+
+        for entry in entries {
+            cancellation.check()?;
+            let Some(line) = processed_line(task.as_mut(), entry) else { continue };
+            for (Number { context, value }, appearance) in numbers(&line) {
+                let may_add = side == BASELINE && contexts.len() < MAX_CONTEXTS;
+                if may_add || contexts.contains_key(&context) {
+                    contexts.entry(context).or_default().add(value, appearance, side, weight);
                 }
             }
         }
     }
-    let is_same_query = sides[SELECTION].0 == sides[BASELINE].0;
-    let is_complete = sides[BASELINE].1.iter().all(|summary| summary.sample.is_complete());
-    let candidates = contexts.iter().flat_map(|(context, counts)| {
-        counts.unusual_values(is_same_query).into_iter().map(move |value| (context, counts, value))
-    });
-    let significance = significance(contexts.values().map(|counts| counts.values.len()).sum());
-    let judge = |(context, counts, value): (&String, &Counts, i64)| {
-        let hits = counts.values[&value];
-        let totals = counts.totals;
-        let surprise = |weights: [f64; 2]| {
-            let scale = |counts: [Estimate; 2]| [SELECTION, BASELINE].map(|i| counts[i].lines / weights[i]);
-            enrichment(scale(hits), scale(totals))
-        };
-        let weights = [SELECTION, BASELINE].map(|i| hits[i].weight().or(totals[i].weight()).unwrap_or(1.0));
-        let is_constant = counts.values.values().filter(|hits| hits[BASELINE].lines > 0.0).count() == 1;
-        ((is_constant && is_complete) || surprise(weights) >= significance).then(|| Code {
-            context: context.clone(),
-            value,
-            lines: hits.map(|hits| hits.lines),
-            score: surprise([1.0; 2]),
-        })
-    };
-    Ok(candidates.filter_map(judge).collect())
+    Ok(())
+}
+
+/// Returns the line after the pipeline, or `None` if that drops it or fails.
+fn processed_line(task: Option<&mut PipelineTask>, entry: &SampledEntry) -> Option<Bytes> {
+    let line = Bytes::copy_from_slice(&entry.line);
+    let Some(task) = task else { return Some(line) };
+    let processed = task.process(entry.timestamp, &line, &entry.stream, entry.metadata.as_ref()).ok()?;
+    processed.map(|processed| processed.line)
 }
 
 /// Returns `true` if `line` has one of `codes`.
 pub(crate) fn matches(codes: &[Code], line: &[u8]) -> bool {
-    let is_code = |(context, value): (String, i64)| {
-        codes.iter().any(|code| code.value == value && code.context == context)
-    };
-    !codes.is_empty() && numbers(line).into_keys().any(is_code)
+    !codes.is_empty() && numbers(line).keys().any(|number| codes.iter().any(|code| code.is(number)))
 }
 
-/// Returns the codes that stand out as rows with their scores.
-pub(super) fn rows(sides: &[Side; 2], cancellation: &Cancellation) -> Result<Vec<(f64, FieldChange)>> {
-    let codes = find(&sides.each_ref().map(|side| (&side.log, side.summaries().collect())), cancellation)?;
-    let estimated = sides.iter().flat_map(Side::summaries).any(|summary| !summary.sample.is_complete());
-    let describe = |code: Code| {
-        let change = if code.lines[BASELINE] == 0.0 { Change::New } else { Change::More };
-        let narrow = |query: &str| format!("{query} |~ {}", quote(&code.regex()));
-        let difference = Difference::new(sides, change, code.lines, narrow);
-        let name = match &*code.context {
-            "" => "leading number".to_owned(),
-            context => format!("number after `{context}`"),
-        };
-        (
-            code.score,
-            FieldChange { name, operator: "=", value: code.value.to_string(), difference, estimated },
-        )
-    };
-    Ok(codes.into_iter().map(describe).collect())
+/// Returns the codes that stand out as rows of a report.
+pub(super) fn rows(sides: &[Side; 2], cancellation: &Cancellation) -> Result<Vec<ScoredRow>> {
+    let samples =
+        sides.each_ref().map(|side| Samples { log: &side.log, summaries: side.summaries().collect() });
+    let codes = find(&samples, cancellation)?;
+    Ok(codes.iter().map(|code| code.describe(sides)).collect())
 }
 
 impl Counts {
-    fn add(&mut self, value: i64, is_quantity: bool, side: usize, weight: f64) {
+    fn add(&mut self, value: i64, appearance: Appearance, side: usize, weight: f64) {
         if self.values.len() <= MAX_VALUES {
             self.values.entry(value).or_default()[side].add(1.0, weight);
         }
         self.totals[side].add(1.0, weight);
-        self.sampled += usize::from(side == BASELINE);
-        self.quantities += usize::from(side == BASELINE && is_quantity);
+
+        if side == BASELINE {
+            self.sampled += 1;
+            if appearance == Appearance::Quantity {
+                self.quantities += 1;
+            }
+        }
+    }
+
+    fn has_one_baseline_value(&self) -> bool {
+        self.values.values().filter(|hits| hits[BASELINE].lines > 0.0).count() == 1
     }
 
     /// Returns the selection's values other than the usual one, if the context holds codes.
     fn unusual_values(&self, is_same_query: bool) -> Vec<i64> {
-        let is_usual = |hits: &[Estimate; 2]| hits[BASELINE].lines * 2.0 > self.totals[BASELINE].lines;
-        let Some((&usual, hits)) = self.values.iter().find(|(_, hits)| is_usual(hits)) else {
-            return Vec::new();
-        };
-        // Unless it meant success, a value that is replaced altogether was a name or a step, such as a rank.
-        let is_name = hits[SELECTION].lines == 0.0 && usual != 200 && !(usual == 0 && is_same_query);
-        let is_index = (1..=3).all(|step| self.values.contains_key(&usual.saturating_add(step)));
-        let is_code = self.values.len() <= MAX_VALUES
+        let may_hold_codes = self.values.len() <= MAX_VALUES
             && self.sampled >= MIN_BASELINE_LINES
-            && self.quantities * 2 < self.sampled
-            && !is_name
-            && !is_index;
+            && self.quantities * 2 < self.sampled;
+        if !may_hold_codes {
+            return Vec::new();
+        }
+        let Some(usual) = self.usual_value() else { return Vec::new() };
+
+        // Unless it meant success, a value that is replaced altogether was a name or a step, such as a rank.
+        let meant_success = usual == HTTP_OK || (usual == 0 && is_same_query);
+        let is_name = self.values[&usual][SELECTION].lines == 0.0 && !meant_success;
+        let is_index =
+            (1..=INDEX_SUCCESSORS).all(|step| self.values.contains_key(&usual.saturating_add(step)));
+        if is_name || is_index {
+            return Vec::new();
+        }
+
         // A count moves to its neighbors, but after 0, even 1 is a failure.
         let min_distance = if usual == 0 { 0 } else { self.values.len() as u64 };
-        let values = self.values.iter().filter(|(value, hits)| {
-            is_code && hits[SELECTION].lines > 0.0 && value.abs_diff(usual) > min_distance
-        });
-        values.map(|(value, _)| *value).collect()
+        self.values
+            .iter()
+            .filter(|(value, hits)| hits[SELECTION].lines > 0.0 && value.abs_diff(usual) > min_distance)
+            .map(|(value, _)| *value)
+            .collect()
+    }
+
+    /// Returns the value of more than half of the baseline's lines.
+    fn usual_value(&self) -> Option<i64> {
+        let total = self.totals[BASELINE].lines;
+        let (value, _) = self.values.iter().find(|(_, hits)| hits[BASELINE].lines * 2.0 > total)?;
+        Some(*value)
     }
 }
 
 impl Code {
+    fn is(&self, number: &Number) -> bool {
+        self.value == number.value && self.context == number.context
+    }
+
+    fn describe(&self, sides: &[Side; 2]) -> ScoredRow {
+        let change = if self.lines[BASELINE] == 0.0 { Change::New } else { Change::More };
+        let regex = quote(&self.regex());
+        let name = match self.context.as_str() {
+            "" => "leading number".to_owned(),
+            context => format!("number after `{context}`"),
+        };
+
+        let row = FieldChange {
+            name,
+            operator: "=",
+            value: self.value.to_string(),
+            difference: Difference::new(sides, change, self.lines, |query| format!("{query} |~ {regex}")),
+            estimated: sides.iter().any(Side::is_sampled),
+        };
+        ScoredRow { score: self.score, row }
+    }
+
     /// Returns the regular expression for the lines in which [`numbers`] finds the code.
     fn regex(&self) -> String {
         let tokens: Vec<_> = self.context.split_ascii_whitespace().collect();
-        let mut regex = if is_whole_context(&tokens) { r"(?:^|\s)" } else { r"^\s*" }.to_owned();
+        let start = if is_whole_context(&tokens) { r"(?:^|\s)" } else { r"^\s*" };
+
+        let mut context = String::new();
         for token in tokens {
-            regex += &if token == VARIABLE { r"\S*[0-9/]\S*".to_owned() } else { regex::escape(token) };
-            regex += r"\s+";
+            if token == VARIABLE {
+                context += r"\S*[0-9/]\S*";
+            } else {
+                context += &regex::escape(token);
+            }
+            context += r"\s+";
         }
-        format!(r#"{regex}[(\[]*{}[)\],.;:"]*(?:\s|$)"#, self.value)
+        format!(r#"{start}{context}[(\[]*{}[)\],.;:"]*(?:\s|$)"#, self.value)
     }
 }
 
-/// Returns the contexts and values of the integers in a line of plain text, and whether they look like part of
-/// a date or like a measurement.
-fn numbers(line: &[u8]) -> BTreeMap<(String, i64), bool> {
+/// Returns the integers in a line of plain text.
+fn numbers(line: &[u8]) -> BTreeMap<Number, Appearance> {
     let text = String::from_utf8_lossy(line);
-    let mut found = BTreeMap::new();
     if text.trim_ascii_start().starts_with("{\"") {
-        return found;
+        return BTreeMap::new();
     }
+
     let tokens: Vec<_> = text.split_ascii_whitespace().collect();
+    let mut found = BTreeMap::new();
     for (index, token) in tokens.iter().enumerate() {
-        let digits = token.trim_start_matches(OPENERS).trim_end_matches(CLOSERS);
-        let Some(value) = digits.parse().ok().filter(|value: &i64| value.to_string() == digits) else {
-            continue;
-        };
-        let mut context = Vec::new();
-        for token in tokens[..index].iter().rev() {
-            let is_variable = token.contains(|c: char| c.is_ascii_digit() || c == '/');
-            context.insert(0, if is_variable { VARIABLE } else { *token });
-            if is_whole_context(&context) {
-                break;
-            }
+        let digits = trim_punctuation(token);
+        if let Ok(value) = digits.parse::<i64>()
+            && value.to_string() == digits
+            && let Some(context) = context(&tokens[..index])
+        {
+            found.insert(Number { context, value }, appearance(&tokens, index));
         }
-        let is_ambiguous = tokens[index - context.len()..index].contains(&VARIABLE);
-        if is_ambiguous || context.iter().map(|token| token.len()).sum::<usize>() > MAX_CONTEXT_BYTES {
-            continue;
-        }
-        let [previous, next] = [tokens[..index].last(), tokens.get(index + 1)].map(|token| {
-            token.map_or("", |token| token.trim_start_matches(OPENERS).trim_end_matches(CLOSERS))
-        });
-        let is_in = |list: &str, token: &str| list.split(' ').any(|word| word.eq_ignore_ascii_case(token));
-        // What follows a status is a size or a duration.
-        let is_quantity = digits.len() > 3
-            || (previous.len() == 3 && previous.parse::<u16>().is_ok())
-            || is_in(UNITS, next)
-            || is_in(MONTHS, previous)
-            || is_in(MONTHS, next);
-        found.insert((context.join(" "), value), is_quantity);
     }
     found
+}
+
+/// Returns the context of a number that follows the `preceding` tokens, unless it is ambiguous or too long.
+fn context(preceding: &[&str]) -> Option<String> {
+    let mut context = Vec::new();
+    for &token in preceding.iter().rev() {
+        if token == VARIABLE {
+            return None;
+        }
+        let is_variable = token.contains(|c: char| c.is_ascii_digit() || c == '/');
+        context.insert(0, if is_variable { VARIABLE } else { token });
+        if is_whole_context(&context) {
+            break;
+        }
+    }
+
+    let bytes: usize = context.iter().map(|token| token.len()).sum();
+    (bytes <= MAX_CONTEXT_BYTES).then(|| context.join(" "))
 }
 
 /// Returns `true` if `tokens` suffice to identify a number. A shorter context starts at the start of its line.
 fn is_whole_context(tokens: &[&str]) -> bool {
     tokens.len() == MAX_CONTEXT_TOKENS
         || (tokens.len() >= 2 && tokens.iter().any(|token| token.contains(char::is_alphabetic)))
+}
+
+fn appearance(tokens: &[&str], index: usize) -> Appearance {
+    let digits = trim_punctuation(tokens[index]);
+    let previous = tokens[..index].last().copied().map_or("", trim_punctuation);
+    let next = tokens.get(index + 1).copied().map_or("", trim_punctuation);
+
+    // What follows a status is a size or a duration.
+    let follows_status = previous.len() == STATUS_DIGITS && previous.parse::<u16>().is_ok();
+    let is_measurement = digits.len() > STATUS_DIGITS || follows_status || is_in(UNITS, next);
+    if is_measurement || is_in(MONTHS, previous) || is_in(MONTHS, next) {
+        Appearance::Quantity
+    } else {
+        Appearance::Code
+    }
+}
+
+#[inline]
+fn trim_punctuation(token: &str) -> &str {
+    token.trim_start_matches(OPENERS).trim_end_matches(CLOSERS)
+}
+
+fn is_in(words: &str, token: &str) -> bool {
+    words.split(' ').any(|word| word.eq_ignore_ascii_case(token))
 }

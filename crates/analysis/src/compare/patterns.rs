@@ -24,6 +24,22 @@ const MAX_UNIQUE_FRACTION: f64 = 0.1;
 const MIN_LONE_GROWTH: f64 = 1.5;
 /// More rows with changed settings would displace the errors.
 const MAX_PROMOTED_ROWS: usize = 15;
+/// The number of lines that a pattern must be expected to have to count as gone. Between time ranges, rare lines
+/// come and go. Between runs, a missing "saved" is a finding.
+const MIN_GONE_LINES_OVER_TIME: f64 = 3.0;
+const MIN_GONE_LINES_BETWEEN_RUNS: f64 = 0.5;
+/// What a level adds to a score.
+const WARNING_SEVERITY: f64 = 2.0;
+const ERROR_SEVERITY: f64 = 6.0;
+const FATAL_SEVERITY: f64 = 7.0;
+
+/// The result of [`rank`].
+pub(super) struct Ranking<'a> {
+    /// Most important first.
+    pub(super) ranked: Vec<Ranked<'a>>,
+    /// The ratio of the durations, if the sides differ only in time.
+    pub(super) time_ratio: Option<f64>,
+}
 
 /// A pattern that differs.
 pub(super) struct Ranked<'a> {
@@ -50,11 +66,11 @@ struct Counts<'a> {
 /// Most patterns follow the amount of work, which the median ratio of the shared patterns measures, whatever a
 /// few of them do. Others follow the clock, such as heartbeats, or occur once per stream, such as a banner.
 #[derive(Clone, Copy)]
-pub(super) struct Growth {
+struct Growth {
     low: f64,
     high: f64,
     /// The ratio of the durations, if the sides differ only in time.
-    pub(super) time: Option<f64>,
+    time: Option<f64>,
 }
 
 /// What the counts of a pattern are measured against.
@@ -72,6 +88,13 @@ struct Shift {
     surprise: f64,
 }
 
+/// The shapes of a pattern that the baseline lacks.
+#[derive(Default)]
+struct Variants<'a> {
+    shapes: BTreeSet<&'a str>,
+    lines: f64,
+}
+
 /// Returns the shapes of warnings and errors that the baseline lacks, but that a wildcard would hide among familiar
 /// lines, such as a new cause of a known error.
 pub(super) fn new_variants<'a>(sides: &'a [Side; 2], mined: &Mined) -> BTreeSet<&'a str> {
@@ -79,23 +102,27 @@ pub(super) fn new_variants<'a>(sides: &'a [Side; 2], mined: &Mined) -> BTreeSet<
     for shape in sides[BASELINE].summaries().flat_map(|summary| summary.shapes.counts()) {
         *known.entry(shape.text).or_default() += shape.extent.lines;
     }
+
     let mut unique_lines = vec![0.0_f64; mined.patterns.len()];
     let unique = known.iter().filter(|(_, lines)| **lines == 1);
     for index in unique.filter_map(|(text, _)| mined.classify_shape(text.as_bytes())) {
         unique_lines[index] += 1.0;
     }
-    let mut variants = BTreeMap::<usize, (BTreeSet<&'a str>, f64)>::new();
+
+    let mut variants = BTreeMap::<usize, Variants<'a>>::new();
     for (labels, summary) in &sides[SELECTION].groups {
-        if severity(labels.get(LEVEL).unwrap_or_default()) > 0.0 {
-            for shape in summary.shapes.counts().filter(|shape| !known.contains_key(shape.text)) {
-                let Some(index) = mined.classify_shape(shape.text.as_bytes()) else { continue };
-                let (shapes, lines) = variants.entry(index).or_default();
-                shapes.insert(shape.text);
-                *lines += shape.extent.lines as f64;
-            }
+        if severity(labels.get(LEVEL).unwrap_or_default()) < WARNING_SEVERITY {
+            continue;
+        }
+        for shape in summary.shapes.counts().filter(|shape| !known.contains_key(shape.text)) {
+            let Some(index) = mined.classify_shape(shape.text.as_bytes()) else { continue };
+            let found = variants.entry(index).or_default();
+            found.shapes.insert(shape.text);
+            found.lines += shape.extent.lines as f64;
         }
     }
-    variants.retain(|index, (shapes, lines)| {
+
+    variants.retain(|index, Variants { shapes, lines }| {
         let [selected, baseline] = Counts::new(sides, &mined.patterns[*index]).lines;
         // If no line is familiar, the sides differ in a name, such as that of the run.
         let is_shared = baseline > 0.0 && *lines < selected;
@@ -103,7 +130,7 @@ pub(super) fn new_variants<'a>(sides: &'a [Side; 2], mined: &Mined) -> BTreeSet<
             && shapes.len() <= MAX_NEW_VARIANTS
             && unique_lines[*index] <= MAX_UNIQUE_FRACTION * baseline
     });
-    variants.into_values().flat_map(|(shapes, _)| shapes).collect()
+    variants.into_values().flat_map(|variants| variants.shapes).collect()
 }
 
 /// Returns the patterns that differ, most important first. Both sides must have lines.
@@ -111,7 +138,7 @@ pub(super) fn rank<'a>(
     sides: &'a [Side; 2],
     mined: &Mined,
     mut settings: BTreeMap<usize, Vec<SettingChange>>,
-) -> (Vec<Ranked<'a>>, Growth) {
+) -> Ranking<'a> {
     let all: Vec<_> = mined.patterns.iter().map(|pattern| Counts::new(sides, pattern)).collect();
     let growth = Growth::new(sides, &all);
     let judge = Judge {
@@ -125,26 +152,17 @@ pub(super) fn rank<'a>(
     for (index, counts) in all.into_iter().enumerate() {
         let settings = settings.remove(&index).unwrap_or_default();
         let [selected, baseline] = counts.lines;
-        let changed = (!settings.is_empty()).then(|| counts.shift(Change::Changed, selected / baseline));
-        let Some(shift) = judge.frequency(counts).or_else(|| judge.onset(counts)).or(changed) else {
-            continue;
+        let shift = match judge.frequency(counts).or_else(|| judge.onset(counts)) {
+            Some(shift) => shift,
+            None if settings.is_empty() => continue,
+            None => counts.shift(Change::Changed, selected / baseline),
         };
-
-        // On this scale, a single new error ranks with thousands of additional ordinary lines.
-        let bonus = match shift.change {
-            Change::New => 1.0 + severity(counts.level),
-            Change::More | Change::Began => severity(counts.level),
-            Change::Changed => 0.0,
-            Change::Gone => -1.0,
-            Change::Less => -2.0,
-        };
-        let score = shift.surprise.ln_1p() + bonus;
         ranked.push(Ranked {
             index,
             change: shift.change,
             counts,
             expected_lines: shift.expected_lines,
-            score,
+            score: shift.score(counts.level),
             settings,
         });
     }
@@ -159,7 +177,21 @@ pub(super) fn rank<'a>(
     if growth.time.is_none() {
         put_explanations_first(&mut ranked, mined);
     }
-    (ranked, growth)
+    Ranking { ranked, time_ratio: growth.time }
+}
+
+impl Shift {
+    /// On this scale, a single new error ranks with thousands of additional ordinary lines.
+    fn score(&self, level: &str) -> f64 {
+        let bonus = match self.change {
+            Change::New => 1.0 + severity(level),
+            Change::More | Change::Began => severity(level),
+            Change::Changed => 0.0,
+            Change::Gone => -1.0,
+            Change::Less => -2.0,
+        };
+        self.surprise.ln_1p() + bonus
+    }
 }
 
 impl Judge {
@@ -170,9 +202,9 @@ impl Judge {
             return Some(counts.shift(Change::New, high));
         }
         if selected == 0.0 {
-            // Between time ranges, rare lines come and go. Between runs, a missing "saved" is a finding.
             let gone = counts.shift(Change::Gone, if time.is_some() { low } else { high });
-            let min_expected = if time.is_some() { 3.0 } else { 0.5 };
+            let min_expected =
+                if time.is_some() { MIN_GONE_LINES_OVER_TIME } else { MIN_GONE_LINES_BETWEEN_RUNS };
             return (gone.expected_lines >= min_expected).then_some(gone);
         }
 
@@ -180,7 +212,10 @@ impl Judge {
         if excess(selected, baseline, high) >= min_excess {
             return Some(counts.shift(Change::More, high));
         }
-        (excess(baseline, selected, 1.0 / low) >= self.significance).then(|| counts.shift(Change::Less, low))
+        if excess(baseline, selected, 1.0 / low) >= self.significance {
+            return Some(counts.shift(Change::Less, low));
+        }
+        None
     }
 
     /// People notice an incident after it has begun, so the end of their baseline often has its errors too. This
@@ -219,18 +254,18 @@ fn put_explanations_first(ranked: &mut [Ranked<'_>], mined: &Mined) {
     changed.sort_by_key(|row| !is_hyperparameter(&row.settings[0].name));
     let promoted: Vec<_> = changed.iter().take(MAX_PROMOTED_ROWS).map(|row| row.index).collect();
 
-    let lead = usize::from(ranked.first().is_some_and(|row| row.change == Change::New));
-    ranked[lead..]
-        .sort_by_key(|row| promoted.iter().position(|index| *index == row.index).unwrap_or(usize::MAX));
+    let movable = match ranked {
+        [first, rest @ ..] if first.change == Change::New => rest,
+        all => all,
+    };
+    movable.sort_by_key(|row| promoted.iter().position(|index| *index == row.index).unwrap_or(usize::MAX));
 }
-
-const ERROR_SEVERITY: f64 = 6.0;
 
 fn severity(level: &str) -> f64 {
     match &*level.to_ascii_lowercase() {
-        "critical" | "fatal" | "panic" => ERROR_SEVERITY + 1.0,
+        "critical" | "fatal" | "panic" => FATAL_SEVERITY,
         "error" | "err" => ERROR_SEVERITY,
-        "warn" | "warning" => 2.0,
+        "warn" | "warning" => WARNING_SEVERITY,
         _ => 0.0,
     }
 }
@@ -241,12 +276,14 @@ impl Ranked<'_> {
         let side = self.change.side();
         let text = pattern.pattern.to_string();
         let stages = filter(pattern);
-        let narrow = |query: &str| format!("{query} {stages}");
+        let difference =
+            Difference::new(sides, self.change, self.counts.lines, |query| format!("{query} {stages}"));
+
         let mut labels = census.origin(side, self.index, self.counts.lines[side], &text);
         labels.retain(|label| self.settings.iter().all(|setting| setting.name != label.name));
         PatternChange {
             level: self.counts.level.to_owned(),
-            difference: Difference::new(sides, self.change, self.counts.lines, narrow),
+            difference,
             expected_lines: (self.expected_lines * 100.0).round() / 100.0,
             labels,
             examples: Stats::new(groups(sides, pattern, side).map(|(_, stats)| stats)).examples,
@@ -264,20 +301,23 @@ pub(super) fn groups<'a, 'p>(
 ) -> impl Iterator<Item = (&'a Labels, &'p LineStats)> {
     let first = if side == SELECTION { 0 } else { sides[SELECTION].groups.len() };
     let groups = &sides[side].groups;
-    pattern
-        .stats
-        .iter()
-        .filter_map(move |(table, stats)| Some((&groups.get(table.checked_sub(first)?)?.0, stats)))
+    pattern.stats.iter().filter_map(move |(table, stats)| {
+        let (labels, _) = groups.get(table.checked_sub(first)?)?;
+        Some((labels, stats))
+    })
 }
 
 impl<'a> Counts<'a> {
     fn new(sides: &'a [Side; 2], pattern: &MinedPattern) -> Self {
-        let lines = |side| groups(sides, pattern, side).map(|(_, stats)| stats.extent.lines as f64).sum();
-        let largest = |side| groups(sides, pattern, side).max_by_key(|(_, stats)| stats.extent.lines);
-        let level =
-            largest(SELECTION).or_else(|| largest(BASELINE)).and_then(|(labels, _)| labels.get(LEVEL));
+        let lines = [SELECTION, BASELINE]
+            .map(|side| groups(sides, pattern, side).map(|(_, stats)| stats.extent.lines as f64).sum());
         let first_seen = groups(sides, pattern, BASELINE).map(|(_, stats)| stats.extent.first).min();
-        Self { lines: [SELECTION, BASELINE].map(lines), level: level.unwrap_or("unknown"), first_seen }
+
+        let largest = [SELECTION, BASELINE]
+            .into_iter()
+            .find_map(|side| groups(sides, pattern, side).max_by_key(|(_, stats)| stats.extent.lines));
+        let level = largest.and_then(|(labels, _)| labels.get(LEVEL)).unwrap_or("unknown");
+        Self { lines, level, first_seen }
     }
 
     fn is_error(self) -> bool {
@@ -293,44 +333,66 @@ impl<'a> Counts<'a> {
 
 impl Growth {
     fn new(sides: &[Side; 2], patterns: &[Counts<'_>]) -> Self {
-        let ratio = |measure: &dyn Fn(&Side) -> f64| measure(&sides[SELECTION]) / measure(&sides[BASELINE]);
-        let lifetime = ratio(&|side| side.extent().last.abs_diff(side.extent().first).max(1) as f64);
-        // Errors do not vote: if they all multiply, that is the finding.
-        let ordinary = || patterns.iter().filter(|counts| !counts.is_error());
-        if sides[SELECTION].log == sides[BASELINE].log {
-            let length = ratio(&Side::seconds);
-            let work = median_ratio(ordinary(), length).unwrap_or(length);
+        let [selection, baseline] = sides;
+        let lifetime = lifetime_nanos(selection) / lifetime_nanos(baseline);
+        let volume = selection.extent().lines as f64 / baseline.extent().lines as f64;
+
+        if selection.log == baseline.log {
+            let length = selection.seconds() / baseline.seconds();
+            let work = work_ratio(patterns, length);
             // A range can begin before the first line or end in the future.
             let is_partial = (lifetime / work).ln().abs() < (length / work).ln().abs();
             let time = if is_partial { lifetime } else { length };
             return Self { low: work.min(time), high: work.max(time), time: Some(time) };
         }
-        let [selected, others]: [BTreeSet<Labels>; 2] = sides
-            .each_ref()
-            .map(|side| side.summaries().flat_map(|summary| summary.sample.streams().into_keys()).collect());
-        if selected.is_disjoint(&others) {
-            let streams = selected.len() as f64 / others.len() as f64;
-            let work = median_ratio(ordinary(), streams).unwrap_or(streams);
+
+        let selected_streams = streams(selection);
+        let baseline_streams = streams(baseline);
+        if selected_streams.is_disjoint(&baseline_streams) {
+            let streams = selected_streams.len() as f64 / baseline_streams.len() as f64;
+            let work = work_ratio(patterns, streams);
             // The lifetime of a few lines is arbitrary, so it counts only as far as the volume agrees.
-            let volume = ratio(&|side| side.extent().lines as f64);
             let time = (streams * lifetime).clamp(streams.min(volume), streams.max(volume));
             return Self { low: work.min(streams).min(time), high: work.max(streams).max(time), time: None };
         }
-        let volume = ratio(&|side| side.extent().lines as f64);
-        let work = median_ratio(ordinary(), volume).unwrap_or(volume);
+
+        let work = work_ratio(patterns, volume);
         Self { low: work, high: work, time: None }
     }
 }
 
-/// Returns the median ratio of the patterns that both sides have. Between two medians, it is closest to `prior`.
-fn median_ratio<'a>(patterns: impl Iterator<Item = &'a Counts<'a>>, prior: f64) -> Option<f64> {
-    let shared: Vec<_> = patterns.map(|counts| counts.lines).filter(|[a, b]| *a > 0.0 && *b > 0.0).collect();
-    let voters = shared.iter().filter(|[a, b]| a + b >= MIN_VOTING_LINES);
-    let mut ratios: Vec<_> = voters.map(|[a, b]| a / b).collect();
+fn lifetime_nanos(side: &Side) -> f64 {
+    let extent = side.extent();
+    extent.last.abs_diff(extent.first).max(1) as f64
+}
+
+fn streams(side: &Side) -> BTreeSet<Labels> {
+    side.summaries().flat_map(|summary| summary.sample.streams().into_keys()).collect()
+}
+
+/// Returns the median ratio of the patterns that both sides have, or `prior` if there are none. Between two
+/// medians, it is closest to `prior`.
+fn work_ratio(patterns: &[Counts<'_>], prior: f64) -> f64 {
+    let mut ratios = Vec::new();
+    let mut selected_total = 0.0;
+    let mut baseline_total = 0.0;
+    for counts in patterns {
+        let [selected, baseline] = counts.lines;
+        // Errors do not vote: if they all multiply, that is the finding.
+        if counts.is_error() || selected == 0.0 || baseline == 0.0 {
+            continue;
+        }
+
+        selected_total += selected;
+        baseline_total += baseline;
+        if selected + baseline >= MIN_VOTING_LINES {
+            ratios.push(selected / baseline);
+        }
+    }
+
     if ratios.is_empty() {
-        let [a, b] = shared.into_iter().reduce(|sum, [a, b]| [sum[0] + a, sum[1] + b])?;
-        return Some(a / b);
+        return if baseline_total > 0.0 { selected_total / baseline_total } else { prior };
     }
     ratios.sort_by(f64::total_cmp);
-    Some(prior.clamp(ratios[(ratios.len() - 1) / 2], ratios[ratios.len() / 2]))
+    prior.clamp(ratios[(ratios.len() - 1) / 2], ratios[ratios.len() / 2])
 }

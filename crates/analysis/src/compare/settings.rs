@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use rustc_hash::FxHashMap;
 use skald_diagnosis::is_stack_frame;
-use skald_diagnosis::settings::{assignments, is_hyperparameter};
+use skald_diagnosis::settings::{Assignment, assignments, is_hyperparameter};
 use skald_model::{Cancellation, Result, Timestamp};
 use skald_patterns::{Mined, Shaper};
 
@@ -18,13 +18,28 @@ const MAX_RARE_LINES: u64 = 8;
 /// The maximum number of changes in one pattern.
 const MAX_CHANGES: usize = 20;
 
-/// The values of each name by pattern. A name that has several values there, or one that is no setting, has `None`.
-type Values = BTreeMap<String, BTreeMap<usize, Option<Value>>>;
+/// The values of each name.
+type Values = BTreeMap<String, ValueByPattern>;
+/// A name that has several values in a pattern, or one that is no setting, has `None`.
+type ValueByPattern = BTreeMap<usize, Option<Value>>;
 
 struct Value {
     text: String,
     /// Whether it is a number from the second half of the run, which is when results are logged.
     is_late_number: bool,
+}
+
+impl Value {
+    fn new(assignment: Assignment<'_>, is_late: bool) -> Self {
+        let is_late_number =
+            is_late && !is_hyperparameter(assignment.name) && assignment.value.parse::<f64>().is_ok();
+        Self { text: assignment.value.to_owned(), is_late_number }
+    }
+
+    /// Returns `true` if the values differ, and are not both results.
+    fn is_change_from(&self, old: &Self) -> bool {
+        self.text != old.text && !(self.is_late_number && old.is_late_number)
+    }
 }
 
 /// A line in which settings are searched.
@@ -42,22 +57,16 @@ pub(super) fn changes(
     cancellation: &Cancellation,
 ) -> Result<BTreeMap<usize, Vec<SettingChange>>> {
     let baseline = values(sides, BASELINE, mined, cancellation)?;
+    let selection = values(sides, SELECTION, mined, cancellation)?;
+
     let mut changes = BTreeMap::<_, Vec<_>>::new();
-    for (name, by_pattern) in &values(sides, SELECTION, mined, cancellation)? {
+    for (name, by_pattern) in &selection {
         let Some(before) = baseline.get(name) else { continue };
         let mut seen = BTreeSet::new();
         for (pattern, new) in by_pattern {
-            let old = match before.get(pattern) {
-                Some(old) => old.as_ref(),
-                // A list of settings becomes another pattern if one of them is added.
-                None if name.contains('_') || is_hyperparameter(name) => {
-                    only_value(by_pattern).and(only_value(before))
-                }
-                None => None,
-            };
-            if let Some((new, old)) = new.as_ref().zip(old)
-                && new.text != old.text
-                && !(new.is_late_number && old.is_late_number)
+            if let Some(new) = new
+                && let Some(old) = counterpart(name, *pattern, by_pattern, before)
+                && new.is_change_from(old)
                 && seen.insert(&new.text)
             {
                 let change = SettingChange {
@@ -77,9 +86,26 @@ pub(super) fn changes(
     Ok(changes)
 }
 
-fn only_value(by_pattern: &BTreeMap<usize, Option<Value>>) -> Option<&Value> {
+/// Returns the baseline's value to compare with that of `name` in `pattern`.
+fn counterpart<'a>(
+    name: &str,
+    pattern: usize,
+    selection: &ValueByPattern,
+    baseline: &'a ValueByPattern,
+) -> Option<&'a Value> {
+    if let Some(value) = baseline.get(&pattern) {
+        return value.as_ref();
+    }
+
+    // A list of settings becomes another pattern if one of them is added.
+    let is_specific = name.contains('_') || is_hyperparameter(name);
+    if is_specific && only_value(selection).is_some() { only_value(baseline) } else { None }
+}
+
+fn only_value(by_pattern: &ValueByPattern) -> Option<&Value> {
     let mut values = by_pattern.values().flatten();
-    values.next().filter(|first| values.all(|value| value.text == first.text))
+    let first = values.next()?;
+    values.all(|value| value.text == first.text).then_some(first)
 }
 
 fn values(sides: &[Side; 2], index: usize, mined: &Mined, cancellation: &Cancellation) -> Result<Values> {
@@ -87,10 +113,7 @@ fn values(sides: &[Side; 2], index: usize, mined: &Mined, cancellation: &Cancell
     let extent = side.extent();
     let streams = side.summaries().map(|summary| summary.sample.streams().len() as u64).max();
     let max_lines = MAX_RARE_LINES.max(2 * streams.unwrap_or(0));
-    let mut counts = FxHashMap::<&[u8], u64>::default();
-    for shape in side.summaries().flat_map(|summary| summary.shapes.counts()) {
-        *counts.entry(shape.text.as_bytes()).or_default() += shape.extent.lines;
-    }
+    let counts = lines_by_shape(side);
 
     let mut values = Values::new();
     let mut shaper = Shaper::default();
@@ -105,32 +128,43 @@ fn values(sides: &[Side; 2], index: usize, mined: &Mined, cancellation: &Cancell
 
         let line = String::from_utf8_lossy(line);
         let is_truncated = example_of.is_some() && count.is_none();
-        let line = if is_truncated { line.rsplit_once([' ', ',']).unwrap_or_default().0 } else { &line };
+        let line = if is_truncated { without_last_word(&line) } else { &line };
         let is_late = timestamp.abs_diff(extent.first) > extent.last.abs_diff(timestamp);
         for found in assignments(line) {
             // Every rank may log the hyperparameters, and the source code in a traceback passes them on.
-            let is_known = is_hyperparameter(found.name);
-            if (lines > max_lines && !is_known) || (line.contains('(') && is_stack_frame(line)) {
+            let is_too_frequent = lines > max_lines && !is_hyperparameter(found.name);
+            if is_too_frequent || (line.contains('(') && is_stack_frame(line)) {
                 continue;
             }
-            let is_late_number = is_late && !is_known && found.value.parse::<f64>().is_ok();
-            let value = values.entry(found.name.to_owned()).or_default().entry(pattern);
-            let value = value.or_insert_with(|| Some(Value { text: found.value.to_owned(), is_late_number }));
+
+            let by_pattern = values.entry(found.name.to_owned()).or_default();
+            let value = by_pattern.entry(pattern).or_insert_with(|| Some(Value::new(found, is_late)));
             value.take_if(|value| !found.is_setting || value.text != found.value);
         }
     }
     Ok(values)
 }
 
+fn lines_by_shape(side: &Side) -> FxHashMap<&[u8], u64> {
+    let mut counts = FxHashMap::default();
+    for shape in side.summaries().flat_map(|summary| summary.shapes.counts()) {
+        *counts.entry(shape.text.as_bytes()).or_default() += shape.extent.lines;
+    }
+    counts
+}
+
+fn without_last_word(line: &str) -> &str {
+    line.rsplit_once([' ', ',']).map_or("", |(start, _)| start)
+}
+
 /// Returns the first lines, the examples and the sample of a side.
 fn candidates<'a>(sides: &'a [Side; 2], index: usize, mined: &'a Mined) -> Vec<Candidate<'a>> {
     let side = &sides[index];
     let mut lines = Vec::new();
-    lines.extend(side.head.iter().map(|entry| Candidate {
-        timestamp: entry.timestamp,
-        line: &entry.line,
-        example_of: None,
-    }));
+    for entry in &side.head {
+        lines.push(Candidate { timestamp: entry.timestamp, line: &entry.line, example_of: None });
+    }
+
     for (position, pattern) in mined.patterns.iter().enumerate() {
         let examples = groups(sides, pattern, index).flat_map(|(_, stats)| &stats.examples);
         lines.extend(examples.map(|example| Candidate {
@@ -139,11 +173,9 @@ fn candidates<'a>(sides: &'a [Side; 2], index: usize, mined: &'a Mined) -> Vec<C
             example_of: Some(position),
         }));
     }
-    let sampled = side.summaries().flat_map(|summary| summary.sample.entries());
-    lines.extend(sampled.map(|entry| Candidate {
-        timestamp: entry.timestamp,
-        line: &entry.line,
-        example_of: None,
-    }));
+
+    for entry in side.summaries().flat_map(|summary| summary.sample.entries()) {
+        lines.push(Candidate { timestamp: entry.timestamp, line: &entry.line, example_of: None });
+    }
     lines
 }

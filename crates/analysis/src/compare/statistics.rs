@@ -5,6 +5,8 @@
 
 /// The smallest factor by which a frequency must change. With millions of lines, any drift is significant.
 const MIN_EFFECT: f64 = 2.0;
+/// The same for a fraction of the lines. The odds alone would also report a step from 99.8% to 99.9%.
+const MIN_FRACTION_EFFECT: f64 = 1.1;
 /// Log lines come in bursts, so their counts vary more than Poisson counts. This factor is not evidence.
 const TOLERANCE: f64 = 1.25;
 /// The accepted probability that a comparison of like sets reports a difference in frequency.
@@ -30,14 +32,26 @@ pub(super) fn excess(a: f64, b: f64, ratio: f64) -> f64 {
 /// second, or 0 if the effect is small (a test of independence).
 pub(super) fn enrichment(hits: [f64; 2], totals: [f64; 2]) -> f64 {
     let misses = [0, 1].map(|side| (totals[side] - hits[side]).max(0.0));
-    // The odds alone would also report a step from 99.8% to 99.9%.
-    let is_large = hits[0] * misses[1] >= MIN_EFFECT * hits[1] * misses[0]
-        && hits[0] * totals[1] > 1.1 * hits[1] * totals[0];
-    if !is_large {
+    let has_higher_odds = hits[0] * misses[1] >= MIN_EFFECT * hits[1] * misses[0];
+    let is_larger_fraction = hits[0] * totals[1] > MIN_FRACTION_EFFECT * hits[1] * totals[0];
+    if !has_higher_odds || !is_larger_fraction {
         return 0.0;
     }
+
     let ratio = totals[0] / totals[1];
     surprise(hits[0], hits[1], ratio) + surprise(misses[0], misses[1], ratio)
+}
+
+/// Like [`enrichment`], if each side has one independent observation per `weights` lines.
+pub(super) fn weighted_enrichment(hits: [f64; 2], totals: [f64; 2], weights: [f64; 2]) -> f64 {
+    let observed_hits = [hits[0] / weights[0], hits[1] / weights[1]];
+    let observed_totals = [totals[0] / weights[0], totals[1] / weights[1]];
+    enrichment(observed_hits, observed_totals)
+}
+
+/// Returns the lines per observation on each side: that of `hits`, or if there are none, that of `totals`.
+pub(super) fn sample_weights(hits: [Estimate; 2], totals: [Estimate; 2]) -> [f64; 2] {
+    [0, 1].map(|side| hits[side].weight().or(totals[side].weight()).unwrap_or(1.0))
 }
 
 fn term(observed: f64, expected: f64) -> f64 {
@@ -64,7 +78,7 @@ impl Estimate {
     }
 
     /// Returns the number of lines per independent observation (Kish's effective sample size), if there is any.
-    pub(super) fn weight(self) -> Option<f64> {
+    fn weight(self) -> Option<f64> {
         (self.lines > 0.0).then(|| self.variance / self.lines)
     }
 }

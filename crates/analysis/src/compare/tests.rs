@@ -5,6 +5,7 @@ use skald_model::LabelsRef;
 use skald_patterns::Shaper;
 
 use super::*;
+use crate::patterns::LEVEL;
 
 const MINUTE: i64 = 60 * SECOND;
 const ALL: &str = r#"{env="prod"}"#;

@@ -20,6 +20,8 @@ const ZSTD_LEVEL: i32 = 1;
 const TIMESTAMP_BYTES: f64 = 3.0;
 /// The number of lines of each part that rules are checked against.
 const MAX_CHECKED_LINES: usize = 256;
+/// Hidden lines are reported if more than one stored line in this many is hidden.
+const MAX_LINES_PER_HIDDEN_LINE: u64 = 20;
 
 /// The stored bytes of a group by pattern and level.
 pub(super) struct Breakdown<'a> {
@@ -49,28 +51,7 @@ impl<'a> Breakdown<'a> {
         total: Size,
         cancellation: &Cancellation,
     ) -> Result<Self> {
-        let mut samples = FxHashMap::<_, Vec<_>>::default();
-        let mut shaper = Shaper::default();
-        for (group, (_, summary)) in groups.iter().enumerate() {
-            cancellation.check()?;
-            let mut entries = summary.sample.entries();
-            entries.sort_by_key(|&entry| &entry.stream);
-            for entry in entries {
-                samples.entry((mined.classify(&mut shaper, &entry.line), group)).or_default().push(entry);
-            }
-        }
-        let mut parts = Vec::new();
-        for (pattern, mined) in mined.patterns.iter().enumerate() {
-            parts.extend(mined.stats.iter().map(|(group, stats)| Part {
-                pattern,
-                level: groups[*group].0.get(LEVEL).unwrap_or("unknown"),
-                stored_bytes: 0.0,
-                raw_bytes: 0,
-                stats,
-                is_evidence: OnceCell::new(),
-                sample: samples.remove(&(Some(pattern), *group)).unwrap_or_default(),
-            }));
-        }
+        let mut parts = split_into_parts(mined, groups, cancellation)?;
         estimate(&mut parts).map_err(|e| Error::internal(format!("failed to compress a sample: {e}")))?;
 
         // Deleted and duplicate entries are stored until compaction, but they belong to no pattern.
@@ -80,10 +61,12 @@ impl<'a> Breakdown<'a> {
         for part in &mut parts {
             part.stored_bytes *= scale;
         }
+
         // Totals of partly expired streams are estimates, so a small difference means nothing.
-        let hidden_lines =
-            Some(total.lines.saturating_sub(lines)).filter(|hidden| *hidden > total.lines / 20);
-        Ok(Self { parts, patterns: mined.patterns.len(), hidden_lines: hidden_lines.unwrap_or(0) })
+        let missing_lines = total.lines.saturating_sub(lines);
+        let is_significant = missing_lines > total.lines / MAX_LINES_PER_HIDDEN_LINE;
+        let hidden_lines = if is_significant { missing_lines } else { 0 };
+        Ok(Self { parts, patterns: mined.patterns.len(), hidden_lines })
     }
 
     /// Returns the size of each pattern, by index.
@@ -100,13 +83,14 @@ impl<'a> Breakdown<'a> {
     }
 
     pub(super) fn warning(&self) -> Option<String> {
-        (self.hidden_lines > 0).then(|| {
-            format!(
-                "{} stored lines of the group are deleted or duplicates, and belong to no pattern; the compactor \
-                 will remove them",
-                self.hidden_lines
-            )
-        })
+        if self.hidden_lines == 0 {
+            return None;
+        }
+        Some(format!(
+            "{} stored lines of the group are deleted or duplicates, and belong to no pattern; the compactor \
+             will remove them",
+            self.hidden_lines
+        ))
     }
 }
 
@@ -120,14 +104,63 @@ impl Part<'_> {
     /// Returns the fraction of the lines for which `matches` returns `true`. It also receives the labels of the
     /// line's stream, if they are known.
     pub(super) fn fraction(&self, matches: impl Fn(&[u8], Option<&Labels>) -> bool) -> f64 {
-        let sampled = self.sample.iter().step_by(self.sample.len().div_ceil(MAX_CHECKED_LINES).max(1));
         let results: Vec<bool> = if self.sample.is_empty() {
             self.stats.examples.iter().map(|example| matches(&example.line, None)).collect()
         } else {
+            let stride = self.sample.len().div_ceil(MAX_CHECKED_LINES);
+            let sampled = self.sample.iter().step_by(stride);
             sampled.map(|entry| matches(&entry.line, Some(&entry.stream))).collect()
         };
         results.iter().filter(|matches| **matches).count() as f64 / results.len().max(1) as f64
     }
+
+    /// Returns the concatenation of some of the lines.
+    fn sample_text(&self) -> Vec<u8> {
+        // A rare pattern with long lines can cost much and still be missing from the sample.
+        let lines: Vec<&[u8]> = if self.sample.is_empty() {
+            self.stats.examples.iter().map(|example| &*example.line).collect()
+        } else {
+            self.sample.iter().map(|entry| &*entry.line).collect()
+        };
+        lines.concat()
+    }
+}
+
+/// Returns the parts with their samples, but without sizes.
+fn split_into_parts<'a>(
+    mined: &'a Mined,
+    groups: &'a [(Labels, Summary)],
+    cancellation: &Cancellation,
+) -> Result<Vec<Part<'a>>> {
+    let mut samples = FxHashMap::<_, Vec<_>>::default();
+    let mut shaper = Shaper::default();
+    for (group, (_, summary)) in groups.iter().enumerate() {
+        cancellation.check()?;
+        let mut entries = summary.sample.entries();
+        entries.sort_by_key(|&entry| &entry.stream);
+        for entry in entries {
+            if let Some(pattern) = mined.classify(&mut shaper, &entry.line) {
+                samples.entry((pattern, group)).or_default().push(entry);
+            }
+        }
+    }
+
+    let mut parts = Vec::new();
+    for (pattern, mined) in mined.patterns.iter().enumerate() {
+        for (group, stats) in &mined.stats {
+            let (labels, _) = &groups[*group];
+            parts.push(Part {
+                pattern,
+                level: labels.get(LEVEL).unwrap_or("unknown"),
+                stored_bytes: 0.0,
+                raw_bytes: 0,
+                stats,
+                is_evidence: OnceCell::new(),
+                sample: samples.remove(&(pattern, *group)).unwrap_or_default(),
+            });
+        }
+    }
+    Ok(parts)
 }
 
 /// Sets the raw bytes of each part, and its stored bytes up to a common factor.
@@ -137,14 +170,13 @@ fn estimate(parts: &mut [Part<'_>]) -> io::Result<()> {
     for part in parts {
         let count = part.stats.extent.lines as f64;
         let sample = &part.sample;
-        // A rare pattern with long lines can cost much and still be missing from the sample.
-        let examples = part.stats.examples.iter().filter(|_| sample.is_empty()).map(|example| &*example.line);
-        let text: Vec<&[u8]> = sample.iter().map(|entry| &*entry.line).chain(examples).collect();
         let pairs = sample.iter().map(|entry| entry.metadata.packed()).collect::<Vec<_>>().concat();
         let weight = count / sample.len().max(1) as f64;
-        part.stored_bytes = lines.extrapolate(&text.concat(), part.stats.bytes as f64)?
+
+        part.stored_bytes = lines.extrapolate(&part.sample_text(), part.stats.bytes as f64)?
             + metadata.extrapolate(&pairs, pairs.len() as f64 * weight)?
             + count * TIMESTAMP_BYTES;
+
         let metadata_bytes: u64 =
             sample.iter().map(|entry| metadata_text_bytes(entry.metadata.as_ref())).sum();
         part.raw_bytes = part.stats.bytes + (metadata_bytes as f64 * weight) as u64;
@@ -166,8 +198,10 @@ impl Estimator {
         let (first, second) = sample.split_at(sample.len() / 2);
         let first_size = self.compress(first)?;
         let second_size = self.compress(second)?;
-        Ok(first_size
-            + second_size / second.len().max(1) as f64 * (total_bytes - first.len() as f64).max(0.0))
+
+        let marginal_ratio = second_size / second.len().max(1) as f64;
+        let further_bytes = (total_bytes - first.len() as f64).max(0.0);
+        Ok(first_size + marginal_ratio * further_bytes)
     }
 
     fn compress(&mut self, text: &[u8]) -> io::Result<f64> {

@@ -3,13 +3,13 @@
 //! The saving of a collector stage, and its cautions, come from running its own conditions on the sampled lines.
 
 use std::collections::BTreeSet;
-use std::fmt::Write as _;
+use std::time::Duration;
 
 use serde::Serialize;
 use skald_logql::syntax::quote;
 use skald_logql::units::format_bytes;
 use skald_model::retention::Retention;
-use skald_model::time::DAY;
+use skald_model::time::{DAY, duration, nanos};
 use skald_model::{Labels, Limits, MatchOp, Matcher, Selector};
 use skald_patterns::{MinedPattern, Pattern};
 use skald_regex::{Mode, Regex};
@@ -19,6 +19,10 @@ use super::selectors::without_internal_labels;
 
 /// The fraction of lines that a `sampling` stage keeps.
 const SAMPLING_RATE: f64 = 0.1;
+/// A more readable condition is preferred if it matches this fraction of what the exact one does.
+const MIN_READABLE_COVERAGE: f64 = 0.95;
+/// Losing a line by mistake is this many times worse than keeping one.
+const MISTAKE_WEIGHT: f64 = 100.0;
 /// With more exclusions, a stage would be unreadable. It then has none, and a caution for the lines that they match.
 const MAX_EXCLUSIONS: usize = 3;
 /// The retention periods to suggest, in days. The first that is shorter than the current one applies.
@@ -77,9 +81,10 @@ struct Condition {
     except: Vec<Regex>,
 }
 
-/// What a [`Condition`] matches.
+/// A condition, and what it matches.
 #[derive(Default)]
 struct Effect {
+    condition: Condition,
     intended_bytes: f64,
     other_bytes: f64,
     has_errors: bool,
@@ -87,58 +92,61 @@ struct Effect {
     has_evidence: bool,
 }
 
+impl Effect {
+    fn score(&self) -> f64 {
+        self.intended_bytes - MISTAKE_WEIGHT * self.other_bytes
+    }
+
+    fn approximates(&self, exact: &Self) -> bool {
+        self.other_bytes <= exact.other_bytes
+            && self.intended_bytes >= MIN_READABLE_COVERAGE * exact.intended_bytes
+    }
+}
+
 impl Advisor<'_> {
     /// Returns the stages that drop and sample `mined`, the pattern at `index`. Returns none if the collector cannot
     /// select its lines.
     pub(super) fn for_pattern(&self, index: usize, mined: &MinedPattern) -> Vec<Saving> {
-        let is_intended = |part: &Part<'_>| part.pattern == index;
         let conditions = Condition::for_pattern(mined).into_iter();
-        let mut candidates = conditions.map(|condition| (self.effect(&condition, is_intended), condition));
-        let Some(exact) = candidates.next_back() else { return Vec::new() };
-        let simple = candidates.find(|(effect, _)| {
-            effect.other_bytes <= exact.0.other_bytes
-                && effect.intended_bytes >= 0.95 * exact.0.intended_bytes
-        });
+        let mut effects = conditions.map(|condition| self.effect(condition, |part| part.pattern == index));
+        let Some(exact) = effects.next_back() else { return Vec::new() };
 
-        let (effect, condition) = simple.unwrap_or(exact);
+        let effect = effects.find(|effect| effect.approximates(&exact)).unwrap_or(exact);
         if effect.intended_bytes == 0.0 {
             return Vec::new();
         }
         vec![
-            self.saving(Action::Drop, "Drop these lines", &condition, &effect),
-            self.saving(Action::Sampling, "Keep 10% of these lines", &condition, &effect),
+            self.saving(Action::Drop, "Drop these lines", &effect),
+            self.saving(Action::Sampling, "Keep 10% of these lines", &effect),
         ]
     }
 
     /// Returns the stages that drop the debug lines of `streams`, if they have any, and that sample all lines.
     pub(super) fn for_group(&self, streams: &BTreeSet<Labels>, limits: &Limits) -> Vec<Saving> {
-        // The collector does not know `detected_level`, so try the places where the distributor finds it.
-        let labels =
-            limits.log_level_fields.iter().filter(|name| streams.iter().any(|s| s.get(name).is_some()));
-        let by_label = labels.filter_map(|name| Matcher::new(name, MatchOp::Match, "(?i)debug|trace").ok());
-        let by_line = DEBUG_EXPRESSIONS.into_iter().filter_map(Condition::debug_lines);
-        let conditions =
-            by_label.map(|label| Condition { label: Some(label), ..Condition::default() }).chain(by_line);
-        let is_debug = |part: &Part<'_>| matches!(part.level, "debug" | "trace");
-        // Losing a line by mistake is much worse than keeping one.
-        let score = |effect: &Effect| effect.intended_bytes - 100.0 * effect.other_bytes;
-        let debug = conditions
-            .map(|condition| (self.effect(&condition, is_debug), condition))
-            .filter(|(effect, _)| score(effect) > 0.0)
-            .max_by(|a, b| score(&a.0).total_cmp(&score(&b.0)))
-            .map(|(effect, condition)| self.saving(Action::Drop, "Drop debug lines", &condition, &effect));
-        let all = Condition::default();
-        let sampling =
-            self.saving(Action::Sampling, "Keep 10% of all lines", &all, &self.effect(&all, |_| true));
-        debug.into_iter().chain([sampling]).collect()
+        let mut savings = Vec::new();
+        let best = Condition::for_debug_level(streams, limits)
+            .into_iter()
+            .map(|condition| self.effect(condition, |part| matches!(part.level, "debug" | "trace")))
+            .filter(|effect| effect.score() > 0.0)
+            .max_by(|a, b| a.score().total_cmp(&b.score()));
+        savings.extend(best.map(|effect| self.saving(Action::Drop, "Drop debug lines", &effect)));
+
+        let all = self.effect(Condition::default(), |_| true);
+        savings.push(self.saving(Action::Sampling, "Keep 10% of all lines", &all));
+        savings
     }
 
-    fn effect(&self, condition: &Condition, is_intended: impl Fn(&Part<'_>) -> bool) -> Effect {
-        let mut effect = Effect::default();
+    fn effect(&self, condition: Condition, is_intended: impl Fn(&Part<'_>) -> bool) -> Effect {
+        let mut effect = Effect { condition, ..Effect::default() };
         for part in &self.breakdown.parts {
-            let fraction = part.fraction(|line, stream| condition.matches(line, stream));
-            let bytes = if is_intended(part) { &mut effect.intended_bytes } else { &mut effect.other_bytes };
-            *bytes += part.stored_bytes * fraction;
+            let fraction = part.fraction(|line, stream| effect.condition.matches(line, stream));
+            let bytes = part.stored_bytes * fraction;
+            if is_intended(part) {
+                effect.intended_bytes += bytes;
+            } else {
+                effect.other_bytes += bytes;
+            }
+
             let is_error = matches!(part.level, "error" | "critical" | "fatal");
             effect.has_errors |= is_error && (fraction > 0.0 || is_intended(part));
             effect.has_evidence |= fraction > 0.0 && part.is_evidence();
@@ -146,25 +154,29 @@ impl Advisor<'_> {
         effect
     }
 
-    fn saving(&self, action: Action, description: &str, condition: &Condition, effect: &Effect) -> Saving {
+    fn saving(&self, action: Action, description: &str, effect: &Effect) -> Saving {
         let mut cautions = Vec::new();
         if effect.has_errors {
             cautions.push("This discards error lines.".to_owned());
         }
         if effect.has_evidence {
-            cautions.push("This discards training progress or the outcome of runs. Curves, and the detection of failures, NaN \
-                 and stalls, need these lines.".to_owned());
+            cautions.push(
+                "This discards training progress or the outcome of runs. Curves, and the detection of \
+                 failures, NaN and stalls, need these lines."
+                    .to_owned(),
+            );
         }
         if effect.other_bytes > 0.0 {
             let bytes = format_bytes(effect.other_bytes.ceil() as u64);
             cautions.push(format!("This also matches about {bytes} of other lines."));
         }
+
         let discarded = if action == Action::Sampling { 1.0 - SAMPLING_RATE } else { 1.0 };
         Saving {
             action,
             description: description.to_owned(),
             saved_bytes: ((effect.intended_bytes + effect.other_bytes) * discarded) as u64,
-            snippet: self.selectors.iter().map(|selector| condition.stage(action, selector)).collect(),
+            snippet: self.selectors.iter().map(|selector| effect.condition.stage(action, selector)).collect(),
             cautions,
         }
     }
@@ -173,18 +185,40 @@ impl Advisor<'_> {
 impl Condition {
     /// Returns conditions for the lines of `mined`, from the most readable to the most exact.
     fn for_pattern(mined: &MinedPattern) -> Vec<Self> {
-        let exclusions = if mined.exclusions.len() > MAX_EXCLUSIONS { &[] } else { &mined.exclusions[..] };
-        let with = |to_regex: &dyn Fn(&Pattern) -> String| {
-            let compile = |pattern| Regex::new(&to_regex(pattern), Mode::Search).ok();
-            let except = exclusions.iter().map(compile).collect::<Option<_>>()?;
-            Some(Self { label: None, line: Some(compile(&mined.pattern)?), except })
-        };
-        let readable = VALUE_EXPRESSIONS.iter().map(|value| with(&|pattern| pattern.to_short_regex(value)));
-        readable.chain([with(&Pattern::to_regex)]).flatten().collect()
+        let mut conditions = Vec::new();
+        for value in VALUE_EXPRESSIONS {
+            conditions.extend(Self::from_pattern(mined, |pattern| pattern.to_short_regex(value)));
+        }
+        conditions.extend(Self::from_pattern(mined, Pattern::to_regex));
+        conditions
+    }
+
+    fn from_pattern(mined: &MinedPattern, to_regex: impl Fn(&Pattern) -> String) -> Option<Self> {
+        let mut except = Vec::new();
+        if mined.exclusions.len() <= MAX_EXCLUSIONS {
+            for exclusion in &mined.exclusions {
+                except.push(compile(&to_regex(exclusion))?);
+            }
+        }
+        let line = compile(&to_regex(&mined.pattern))?;
+        Some(Self { label: None, line: Some(line), except })
+    }
+
+    /// The collector does not know `detected_level`, so these try the places where the distributor finds it.
+    fn for_debug_level(streams: &BTreeSet<Labels>, limits: &Limits) -> Vec<Self> {
+        let mut conditions = Vec::new();
+        for name in &limits.log_level_fields {
+            if streams.iter().any(|stream| stream.get(name).is_some())
+                && let Ok(matcher) = Matcher::new(name, MatchOp::Match, "(?i)debug|trace")
+            {
+                conditions.push(Self { label: Some(matcher), ..Self::default() });
+            }
+        }
+        conditions.extend(DEBUG_EXPRESSIONS.into_iter().filter_map(Self::debug_lines));
+        conditions
     }
 
     fn debug_lines(expression: &str) -> Option<Self> {
-        let compile = |text| Regex::new(text, Mode::Search).ok();
         Some(Self {
             label: None,
             line: Some(compile(expression)?),
@@ -193,8 +227,13 @@ impl Condition {
     }
 
     fn matches(&self, line: &[u8], stream: Option<&Labels>) -> bool {
-        self.label.iter().all(|m| stream.and_then(|labels| labels.get(&m.name)).is_some_and(|v| m.matches(v)))
-            && self.line.iter().all(|regex| regex.is_match(line))
+        if let Some(matcher) = &self.label {
+            let value = stream.and_then(|labels| labels.get(&matcher.name));
+            if !value.is_some_and(|value| matcher.matches(value)) {
+                return false;
+            }
+        }
+        self.line.as_ref().is_none_or(|regex| regex.is_match(line))
             && !self.except.iter().any(|regex| regex.is_match(line))
     }
 
@@ -203,10 +242,15 @@ impl Condition {
         let matchers = selector.matchers.iter().chain(&self.label).cloned().collect();
         let mut query = Selector::new(matchers).to_string();
         let line = self.line.as_ref().map(Regex::pattern);
-        let filters = line.filter(|_| action == Action::Sampling).map(|text| ("|~", text)).into_iter();
-        for (operator, text) in filters.chain(self.except.iter().map(|regex| ("!~", regex.pattern()))) {
-            let _ = write!(query, " {operator} {}", quote(text));
+        if action == Action::Sampling
+            && let Some(text) = line
+        {
+            query += &format!(" |~ {}", quote(text));
         }
+        for regex in &self.except {
+            query += &format!(" !~ {}", quote(regex.pattern()));
+        }
+
         let body = match (action, line) {
             (Action::Sampling, _) => format!("stages:\n      - sampling:\n          rate: {SAMPLING_RATE}"),
             (_, Some(text)) => format!("stages:\n      - drop:\n          expression: {}", yaml_string(text)),
@@ -216,25 +260,27 @@ impl Condition {
     }
 }
 
+fn compile(expression: &str) -> Option<Regex> {
+    Regex::new(expression, Mode::Search).ok()
+}
+
 /// A retention period that is shorter than that of all streams of a group.
 #[derive(Clone, Copy)]
 pub(super) struct RetentionChange {
-    /// In nanoseconds.
-    pub(super) period: i64,
+    pub(super) period: Duration,
     /// The shortest current period, or `None` if entries never expire.
-    current: Option<i64>,
+    current: Option<Duration>,
 }
 
 impl RetentionChange {
     /// Returns `None` if a stream already has the shortest possible period.
     pub(super) fn new(retention: &Retention, streams: &BTreeSet<Labels>) -> Option<Self> {
-        let current =
-            streams.iter().map(|s| retention.period_for(s.as_ref())).filter(|period| *period > 0).min();
-        let mut periods = RETENTION_DAYS.into_iter().map(|days| days * DAY);
-        Some(Self {
-            period: periods.find(|period| current.is_none_or(|current| *period < current))?,
-            current,
-        })
+        let periods = streams.iter().map(|stream| duration(retention.period_for(stream.as_ref())));
+        let current = periods.filter(|period| !period.is_zero()).min();
+
+        let mut suggestions = RETENTION_DAYS.into_iter().map(|days| duration(days * DAY));
+        let period = suggestions.find(|period| current.is_none_or(|current| *period < current))?;
+        Some(Self { period, current })
     }
 
     /// Returns the rule for `selector`. `expired_bytes` of the time range are older than the period.
@@ -245,14 +291,16 @@ impl RetentionChange {
         bytes_per_nanosecond: f64,
         expired_bytes: u64,
     ) -> Saving {
-        let size = |period: i64| format_bytes((bytes_per_nanosecond * period as f64) as u64);
         let instead = match self.current {
-            Some(current) => format!("instead of {}", size(current)),
-            None => format!("instead of growing by {} a day", size(DAY)),
+            Some(current) => format!("instead of {}", format_size(bytes_per_nanosecond, current)),
+            None => {
+                format!("instead of growing by {} a day", format_size(bytes_per_nanosecond, duration(DAY)))
+            }
         };
-        let days = self.period / DAY;
+        let days = nanos(self.period) / DAY;
         let unit = if days == 1 { "day" } else { "days" };
-        let limit = size(self.period);
+        let limit = format_size(bytes_per_nanosecond, self.period);
+
         let priority = limits.retention_stream.iter().map(|rule| rule.priority).max().unwrap_or(0);
         let snippet = format!(
             "compactor:\n  retention_enabled: true\nlimits_config:\n  retention_stream:\n    - selector: {}\n      \
@@ -261,6 +309,7 @@ impl RetentionChange {
             priority.saturating_add(1),
             days * 24,
         );
+
         let mut cautions = vec!["This deletes all older lines, including errors.".to_owned()];
         if !limits.retention_stream.is_empty() {
             cautions.push("Add the rule to the existing ones in retention_stream.".to_owned());
@@ -275,21 +324,31 @@ impl RetentionChange {
     }
 }
 
+/// Formats the size of what is stored during `period`.
+fn format_size(bytes_per_nanosecond: f64, period: Duration) -> String {
+    format_bytes((bytes_per_nanosecond * nanos(period) as f64) as u64)
+}
+
 /// Quotes `text` as a YAML scalar. Single quotes leave backslashes readable, but have no escape for line breaks
 /// and other characters that YAML does not allow literally.
 fn yaml_string(text: &str) -> String {
-    let needs_escape = |c: char| {
-        c.is_control() || matches!(c, '\u{2028}' | '\u{2029}' | '\u{feff}' | '\u{fffe}' | '\u{ffff}')
-    };
     if !text.contains(needs_escape) {
         return format!("'{}'", text.replace('\'', "''"));
     }
-    let escape = |c: char| match c {
-        '"' | '\\' => format!("\\{c}"),
-        c if needs_escape(c) => format!("\\u{:04x}", u32::from(c)),
-        c => c.to_string(),
-    };
-    format!("\"{}\"", text.chars().map(escape).collect::<String>())
+
+    let mut escaped = String::new();
+    for c in text.chars() {
+        match c {
+            '"' | '\\' => escaped.extend(['\\', c]),
+            c if needs_escape(c) => escaped += &format!("\\u{:04x}", u32::from(c)),
+            c => escaped.push(c),
+        }
+    }
+    format!("\"{escaped}\"")
+}
+
+fn needs_escape(c: char) -> bool {
+    c.is_control() || matches!(c, '\u{2028}' | '\u{2029}' | '\u{feff}' | '\u{fffe}' | '\u{ffff}')
 }
 
 #[cfg(test)]
@@ -324,7 +383,8 @@ mod tests {
         let streams = BTreeSet::from([Labels::from_pairs([("app", "a")])]);
         let suggested_days = |current_days: i64| {
             let limits = Limits { retention_period: current_days * DAY, ..Limits::default() };
-            RetentionChange::new(&Retention::from_limits(&limits).unwrap(), &streams).map(|c| c.period / DAY)
+            RetentionChange::new(&Retention::from_limits(&limits).unwrap(), &streams)
+                .map(|c| nanos(c.period) / DAY)
         };
         assert_eq!([0, 30, 7, 2, 1].map(suggested_days), [Some(7), Some(7), Some(3), Some(1), None]);
     }

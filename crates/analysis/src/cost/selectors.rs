@@ -20,6 +20,14 @@ pub(super) struct Candidate {
     source: Option<String>,
 }
 
+/// A matcher that rules out the streams of another source.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Exclusion<'a> {
+    name: &'a str,
+    /// The value that the label must not have, or `None` if it must be absent.
+    value: Option<&'a str>,
+}
+
 /// Returns the streams of `selector` whose label `name` has `value`, which `selector` must allow.
 pub(super) fn narrow(selector: &Selector, name: &str, value: &str) -> Result<Selector> {
     let others = selector.matchers.iter().filter(|matcher| *matcher.name != *name).cloned();
@@ -38,13 +46,20 @@ pub(super) fn for_collector(
     limits: &Limits,
 ) -> Result<Vec<Candidate>> {
     let selector = without_internal_labels(selector);
-    let (derived, common): (Vec<_>, Vec<_>) =
-        selector.matchers.iter().partition(|m| &*m.name == SERVICE_NAME);
-    if derived.is_empty() {
+    if selector.matchers.iter().all(|matcher| *matcher.name != *SERVICE_NAME) {
         return Ok(vec![Candidate { selector, source: None }]);
     }
-    let to_candidate = |source: Option<&str>| {
-        let mut matchers: Vec<_> = common.iter().map(|&matcher| matcher.clone()).collect();
+
+    let sources: BTreeSet<_> = streams.iter().map(|stream| source(stream, limits)).collect();
+    sources.into_iter().map(|source| Candidate::new(&selector, source, limits)).collect()
+}
+
+impl Candidate {
+    /// Moves the matchers on `service_name` to `source`. Without one, requires all possible sources to be absent.
+    fn new(selector: &Selector, source: Option<&str>, limits: &Limits) -> Result<Self> {
+        let (derived, mut matchers): (Vec<_>, Vec<_>) =
+            selector.matchers.iter().cloned().partition(|matcher| *matcher.name == *SERVICE_NAME);
+
         if let Some(source) = source {
             for derived in &derived {
                 matchers.push(matcher(source, derived.op, &derived.value)?);
@@ -57,17 +72,14 @@ pub(super) fn for_collector(
                 matchers.push(matcher(name, MatchOp::Equal, "")?);
             }
         }
-        let source = source.filter(|source| *source != SERVICE_NAME).map(str::to_owned);
-        Ok(Candidate { selector: Selector::new(matchers), source })
-    };
-    let sources: BTreeSet<_> = streams.iter().map(|stream| source(stream, limits)).collect();
-    sources.into_iter().map(to_candidate).collect()
-}
 
-impl Candidate {
+        let source = source.filter(|source| *source != SERVICE_NAME).map(str::to_owned);
+        Ok(Self { selector: Selector::new(matchers), source })
+    }
+
     /// Returns the query for the streams that [`Self::finish`] needs, if it needs any.
     pub(super) fn overlap_query(&self) -> Option<String> {
-        self.source.as_ref().map(|_| self.selector.to_string())
+        self.source.is_some().then(|| self.selector.to_string())
     }
 
     /// Returns the selector, with matchers that exclude those of `streams` that have another source. Returns
@@ -78,23 +90,37 @@ impl Candidate {
         limits: &Limits,
     ) -> Result<Option<Selector>> {
         let Some(own) = &self.source else { return Ok(Some(self.selector)) };
-        let exclusion = |stream: &'a Labels| match source(stream, limits)? {
-            SERVICE_NAME => Some((SERVICE_NAME, stream.get(SERVICE_NAME)?)),
-            // This label takes precedence, so no stream with our source has it.
-            other => (other != own).then_some((other, "")),
-        };
         let exclusions: BTreeSet<_> = streams
             .filter(|stream| self.selector.matches(Labels::as_ref(stream)))
-            .filter_map(exclusion)
+            .filter_map(|stream| Exclusion::new(stream, own, limits))
             .collect();
         if exclusions.len() > MAX_EXCLUSIONS {
             return Ok(None);
         }
-        for (name, value) in exclusions {
-            let op = if value.is_empty() { MatchOp::Equal } else { MatchOp::NotEqual };
-            self.selector.matchers.push(matcher(name, op, value)?);
+
+        for exclusion in exclusions {
+            self.selector.matchers.push(exclusion.to_matcher()?);
         }
         Ok(Some(self.selector))
+    }
+}
+
+impl<'a> Exclusion<'a> {
+    /// Returns `None` unless `stream` has a source other than `own_source`.
+    fn new(stream: &'a Labels, own_source: &str, limits: &'a Limits) -> Option<Self> {
+        match source(stream, limits)? {
+            SERVICE_NAME => Some(Self { name: SERVICE_NAME, value: stream.get(SERVICE_NAME) }),
+            name if name == own_source => None,
+            // This label takes precedence, so no stream with our source has it.
+            name => Some(Self { name, value: None }),
+        }
+    }
+
+    fn to_matcher(&self) -> Result<Matcher> {
+        match self.value {
+            Some(value) => matcher(self.name, MatchOp::NotEqual, value),
+            None => matcher(self.name, MatchOp::Equal, ""),
+        }
     }
 }
 

@@ -13,6 +13,10 @@ use super::downsample::{Downsampler, Observation};
 pub(super) const BAR: &str = "%|";
 /// The maximum number of ranks whose values are numbered separately.
 const MAX_RANKS: u64 = 65_536;
+/// Whole epochs are too coarse for a run that logs more values in each.
+const MAX_VALUES_PER_EPOCH: u64 = 20;
+/// A shorter run is probably an imported file, whose lines have the times of the import.
+const MIN_SPREAD_SECONDS: f64 = 10.0;
 
 /// A horizontal axis.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -59,12 +63,24 @@ pub(super) struct Track {
 /// Makes a step counter that restarts in each epoch cumulative.
 #[derive(Debug, Default)]
 pub(super) struct StepCounter {
-    /// The latest epoch, and its highest step.
-    latest: Option<(f64, Number)>,
-    /// Once the counter has restarted: the epoch before that, and the number of steps per epoch.
-    period: Option<(f64, f64)>,
+    latest: Option<LatestEpoch>,
+    /// Set once the counter has restarted.
+    period: Option<Period>,
     /// Whether an epoch began without a restart before the first one, so that early positions may be wrong.
     has_continued: bool,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct LatestEpoch {
+    epoch: f64,
+    highest_step: Number,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Period {
+    /// The epoch before the first restart.
+    first_epoch: f64,
+    steps_per_epoch: f64,
 }
 
 /// Gives a step to values that are printed below a progress bar, as those of Hugging Face's `Trainer` are.
@@ -90,17 +106,10 @@ impl Axis {
 
 impl Tracks {
     pub(super) fn new(field: String, axes: &[Axis]) -> Self {
-        let track = |axis: &Axis| Track {
-            axis: axis.clone(),
-            curve: Downsampler::default(),
-            values: 0,
-            moves: 0,
-            position: None,
-        };
         Self {
             extractor: Extractor::default(),
             field,
-            tracks: axes.iter().map(track).collect(),
+            tracks: axes.iter().cloned().map(Track::new).collect(),
             values: 0,
             last: None,
             steps: StepCounter::default(),
@@ -114,17 +123,18 @@ impl Tracks {
     pub(super) fn add(&mut self, timestamp: Timestamp, line: &[u8], labels: &EntryLabels) {
         let has_bar = memchr::memmem::find(line, BAR.as_bytes()).is_some();
         self.extractor.extract(line, labels, |fields| {
-            let get = |name: &str| fields.iter().find(|field| field.name == name).map(|f| f.number.value);
-            let Some(y) = get(&self.field) else {
+            let Some(y) = find_value(fields, &self.field) else {
                 if has_bar {
                     self.bars.add(fields);
                 }
                 return;
             };
+
             self.values += 1;
             self.last = Some(y);
             let start = *self.start.get_or_insert(timestamp);
             let epoch = find_epoch(fields).map(|field| field.number.value);
+
             for track in &mut self.tracks {
                 let x = match &track.axis {
                     Axis::Step => match find_step(fields) {
@@ -134,21 +144,13 @@ impl Tracks {
                     Axis::Epoch => epoch,
                     Axis::Time => Some(timestamp.saturating_sub(start) as f64 / SECOND as f64),
                     Axis::Index => {
-                        let rank = get("rank").or_else(|| labels.stream.get("rank")?.parse().ok());
-                        let rank = rank.map(|rank| rank as u64 % MAX_RANKS);
-                        let count = self.counts_by_rank.entry(rank).or_default();
+                        let count = self.counts_by_rank.entry(find_rank(fields, labels)).or_default();
                         *count += 1;
                         Some(*count as f64)
                     }
-                    Axis::Field(name) => get(name),
+                    Axis::Field(name) => find_value(fields, name),
                 };
-                // A message such as "loss is NaN" has no step, but must be marked.
-                if let Some(x) = x.filter(|x| x.is_finite()).or(track.position.filter(|_| !y.is_finite())) {
-                    track.values += 1;
-                    track.moves += u64::from(track.position != Some(x));
-                    track.position = Some(x);
-                    track.curve.add(Observation { x, y, timestamp });
-                }
+                track.add(x, y, timestamp);
             }
         });
     }
@@ -157,33 +159,70 @@ impl Tracks {
     pub(super) fn is_spread(&self, index: usize) -> bool {
         let track = &self.tracks[index];
         let covers_most = track.values * 2 >= self.values;
+        let has_moved = track.moves >= track.values.min(2);
         match track.axis {
             Axis::Step if self.steps.has_continued && self.steps.is_cumulative() => false,
-            Axis::Step => covers_most && track.moves >= track.values.min(2),
-            // Whole epochs are too coarse for a run that logs many values in each.
-            Axis::Epoch => covers_most && track.moves >= track.values.min(2).max(track.values / 20),
-            // The lines of an imported file have the times of the import.
-            Axis::Time => self.values <= 1 || track.position.is_some_and(|seconds| seconds >= 10.0),
+            Axis::Step => covers_most && has_moved,
+            Axis::Epoch => covers_most && has_moved && track.moves >= track.values / MAX_VALUES_PER_EPOCH,
+            Axis::Time => {
+                self.values <= 1 || track.position.is_some_and(|seconds| seconds >= MIN_SPREAD_SECONDS)
+            }
             Axis::Index | Axis::Field(_) => true,
         }
+    }
+}
+
+#[inline]
+fn find_value(fields: &[Field], name: &str) -> Option<f64> {
+    fields.iter().find(|field| field.name == name).map(|field| field.number.value)
+}
+
+#[inline]
+fn find_rank(fields: &[Field], labels: &EntryLabels) -> Option<u64> {
+    let rank = find_value(fields, "rank").or_else(|| labels.stream.get("rank")?.parse().ok())?;
+    Some(rank as u64 % MAX_RANKS)
+}
+
+impl Track {
+    fn new(axis: Axis) -> Self {
+        Self { axis, curve: Downsampler::default(), values: 0, moves: 0, position: None }
+    }
+
+    #[inline]
+    fn add(&mut self, x: Option<f64>, y: f64, timestamp: Timestamp) {
+        let mut x = x.filter(|x| x.is_finite());
+        // A message such as "loss is NaN" has no step, but must be marked.
+        if x.is_none() && !y.is_finite() {
+            x = self.position;
+        }
+        let Some(x) = x else { return };
+
+        self.values += 1;
+        if self.position != Some(x) {
+            self.moves += 1;
+        }
+        self.position = Some(x);
+        self.curve.add(Observation { x, y, timestamp });
     }
 }
 
 impl Bars {
     fn add(&mut self, fields: &[Field]) {
         let Some(bar) = fields.iter().find(|field| field.name == PROGRESS) else { return };
-        let previous = self.latest.replace(bar.number);
-        if previous.is_some_and(|previous| {
-            previous.total != bar.number.total && previous.total > Some(previous.value)
-        }) {
-            self.enclosing = previous;
+        let Some(previous) = self.latest.replace(bar.number) else { return };
+
+        let is_other_bar = previous.total != bar.number.total;
+        let is_unfinished = previous.total > Some(previous.value);
+        if is_other_bar && is_unfinished {
+            self.enclosing = Some(previous);
         }
     }
 
     fn step(&self, is_evaluation: bool) -> Option<f64> {
         let latest = self.latest?;
         let is_own_bar = is_evaluation && latest.total == Some(latest.value);
-        Some(if is_own_bar { self.enclosing.unwrap_or(latest) } else { latest }.value)
+        let bar = if is_own_bar { self.enclosing.unwrap_or(latest) } else { latest };
+        Some(bar.value)
     }
 }
 
@@ -194,25 +233,48 @@ impl StepCounter {
 
     /// Returns the position of `step` in the whole run.
     fn count(&mut self, step: &Field, epoch: Option<f64>) -> f64 {
-        let Number { value, total } = step.number;
-        let (latest_epoch, highest) = *self.latest.get_or_insert((epoch.unwrap_or(0.0), step.number));
+        let value = step.number.value;
+        let first = LatestEpoch { epoch: epoch.unwrap_or(0.0), highest_step: step.number };
+        let latest = *self.latest.get_or_insert(first);
+
         let epoch = match epoch {
             Some(epoch) if epoch.fract() == 0.0 => epoch,
             // A progress bar that starts again shows the next epoch.
-            None if step.name == PROGRESS => latest_epoch + f64::from(value * 2.0 < highest.value),
-            _ if self.period.is_some() => latest_epoch,
+            None if step.name == PROGRESS && value * 2.0 < latest.highest_step.value => latest.epoch + 1.0,
+            None if step.name == PROGRESS => latest.epoch,
+            _ if self.period.is_some() => latest.epoch,
             _ => return value,
         };
-        if epoch > latest_epoch && (value < highest.value || (value == highest.value && Some(value) == total))
-        {
-            let length = highest.total.unwrap_or(highest.value + f64::from(value == 0.0));
-            self.period.get_or_insert((latest_epoch, length));
+
+        let is_new_epoch = epoch > latest.epoch;
+        if is_new_epoch && self.period.is_none() {
+            self.period = Period::detect(latest, step.number);
+            self.has_continued |= self.period.is_none();
         }
-        self.has_continued |= epoch > latest_epoch && self.period.is_none();
-        if epoch > latest_epoch || (epoch == latest_epoch && value > highest.value) {
-            self.latest = Some((epoch, step.number));
+        if is_new_epoch || (epoch == latest.epoch && value > latest.highest_step.value) {
+            self.latest = Some(LatestEpoch { epoch, highest_step: step.number });
         }
-        self.period.map_or(value, |(first_epoch, length)| (epoch - first_epoch) * length + value)
+
+        match self.period {
+            Some(period) => (epoch - period.first_epoch) * period.steps_per_epoch + value,
+            None => value,
+        }
+    }
+}
+
+impl Period {
+    /// Returns the period if `step`, the first of an epoch after `previous`, shows that the counter has restarted.
+    fn detect(previous: LatestEpoch, step: Number) -> Option<Self> {
+        let highest = previous.highest_step;
+        let repeats_last_step = step.value == highest.value && step.total == Some(step.value);
+        let has_restarted = step.value < highest.value || repeats_last_step;
+        if !has_restarted {
+            return None;
+        }
+
+        let is_zero_based = step.value == 0.0;
+        let observed_steps = if is_zero_based { highest.value + 1.0 } else { highest.value };
+        Some(Self { first_epoch: previous.epoch, steps_per_epoch: highest.total.unwrap_or(observed_steps) })
     }
 }
 

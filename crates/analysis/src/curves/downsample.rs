@@ -5,7 +5,6 @@
 //! are reduced separately, so they neither hide nor are hidden by finite values.
 
 use std::collections::BTreeMap;
-use std::collections::btree_map::Entry;
 
 use serde::{Serialize, Serializer};
 use skald_model::Timestamp;
@@ -92,21 +91,23 @@ impl Buckets {
     fn insert(&mut self, bucket: Bucket) {
         let x = bucket.low.x;
         let start = if self.width == 0.0 { x } else { (x / self.width).floor() * self.width };
-        match self.buckets.entry(start.to_bits()) {
-            Entry::Vacant(entry) => _ = entry.insert(bucket),
-            Entry::Occupied(entry) => entry.into_mut().merge(&bucket),
-        }
+        self.buckets.entry(start.to_bits()).and_modify(|existing| existing.merge(&bucket)).or_insert(bucket);
     }
 
     fn coarsen(&mut self) {
-        if self.width == 0.0 {
-            let positions = || self.buckets.values().map(|bucket| bucket.low.x / MAX_POINTS as f64);
-            let spacing = positions().fold(f64::MIN, f64::max) - positions().fold(f64::MAX, f64::min);
-            self.width = spacing.max(f64::MIN_POSITIVE).log2().floor().exp2();
-        } else {
-            self.width *= 2.0;
+        self.width = if self.width == 0.0 { self.initial_width() } else { self.width * 2.0 };
+        for bucket in std::mem::take(&mut self.buckets).into_values() {
+            self.insert(bucket);
         }
-        std::mem::take(&mut self.buckets).into_values().for_each(|bucket| self.insert(bucket));
+    }
+
+    /// Returns the spacing of evenly spread points, rounded down to a power of two.
+    fn initial_width(&self) -> f64 {
+        let positions = self.buckets.values().map(|bucket| bucket.low.x / MAX_POINTS as f64);
+        let lowest = positions.clone().fold(f64::MAX, f64::min);
+        let highest = positions.fold(f64::MIN, f64::max);
+        let spacing = (highest - lowest).max(f64::MIN_POSITIVE);
+        spacing.log2().floor().exp2()
     }
 }
 
@@ -119,12 +120,14 @@ impl Bucket {
             }
             return;
         }
+
         if other.low.y < self.low.y {
             self.low = other.low;
         }
         if other.high.y > self.high.y {
             self.high = other.high;
         }
+
         // Unlike a sum, a weighted mean does not overflow.
         let weight = other.count as f64 / self.count as f64;
         self.mean = (self.mean * (1.0 - weight) + other.mean * weight).clamp(self.low.y, self.high.y);
@@ -133,8 +136,15 @@ impl Bucket {
     fn into_point(self) -> Point {
         let Self { low, high, mean, count } = self;
         let furthest = if mean - low.y > high.y - mean { low } else { high };
-        let (min, max) = (low.y < high.y).then_some((low.y, high.y)).unzip();
-        Point { x: furthest.x, y: Value(mean), min, max, count, timestamp: Rfc3339(furthest.timestamp) }
+        let varies = low.y < high.y;
+        Point {
+            x: furthest.x,
+            y: Value(mean),
+            min: varies.then_some(low.y),
+            max: varies.then_some(high.y),
+            count,
+            timestamp: Rfc3339(furthest.timestamp),
+        }
     }
 }
 

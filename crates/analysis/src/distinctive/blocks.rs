@@ -4,8 +4,10 @@
 //! variants, rare errors, and the blank lines between them. Any other line ends it, so ordinary traffic between
 //! two failures stays out.
 
+use std::time::Duration;
+
 use rustc_hash::{FxHashMap, FxHashSet};
-use skald_model::time::SECOND;
+use skald_model::time::TimestampExt;
 use skald_model::{EntryHash, LogEntry, StreamId, TimeRange, Timestamp};
 use skald_patterns::Shaper;
 
@@ -14,15 +16,18 @@ use super::kinds::Severity;
 use super::words::Words;
 
 /// A longer pause ends a block.
-const MAX_PAUSE: i64 = 5 * SECOND;
+const MAX_PAUSE: Duration = Duration::from_secs(5);
 /// An error that the baseline has too must follow this closely, as the next line of one message does.
-const MAX_ERROR_PAUSE: i64 = SECOND / 10;
+const MAX_ERROR_PAUSE: Duration = Duration::from_millis(100);
 /// More consecutive lines without words end a block.
 const MAX_BLANK_LINES: usize = 3;
 
 /// Identifies an entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(super) struct EntryKey(StreamId, EntryHash);
+pub(super) struct EntryKey {
+    stream: StreamId,
+    identity: EntryHash,
+}
 
 /// The blocks among the entries scanned so far.
 #[derive(Default)]
@@ -49,12 +54,30 @@ struct Run {
     blank_lines: usize,
     last: Timestamp,
     /// The lines that are added if a line of a block follows.
-    pending: Vec<(Timestamp, EntryKey)>,
+    pending: Vec<PendingLine>,
+}
+
+struct PendingLine {
+    timestamp: Timestamp,
+    key: EntryKey,
+}
+
+/// What decides whether an entry belongs to a run.
+struct Line {
+    key: EntryKey,
+    timestamp: Timestamp,
+    grade: Grade,
+    severity: Severity,
+    indent: usize,
+    /// Whether it has no words apart from a level.
+    is_blank: bool,
+    is_traceback_header: bool,
+    has_failure_word: bool,
 }
 
 impl EntryKey {
     pub(super) fn new(entry: &LogEntry) -> Self {
-        Self(entry.stream, entry.identity)
+        Self { stream: entry.stream, identity: entry.identity }
     }
 }
 
@@ -64,10 +87,12 @@ impl Blocks {
         let mut shaper = Shaper::default();
         let mut window = None::<TimeRange>;
         for entry in entries {
-            let run = self.streams.remove(&entry.stream);
-            let Some(mut run) = Run::advance(run, entry, grades.get(&mut shaper, entry)) else { continue };
+            let line = Line::new(entry, grades.get(&mut shaper, entry));
+            let previous = self.streams.remove(&entry.stream);
+            let Some(mut run) = Run::advance(previous, &line) else { continue };
+
             if run.is_block && run.blank_lines == 0 {
-                for (timestamp, key) in run.pending.drain(..) {
+                for PendingLine { timestamp, key } in run.pending.drain(..) {
                     let instant = TimeRange::new(timestamp, timestamp + 1);
                     window = Some(window.map_or(instant, |window| window.hull(&instant)));
                     self.context.insert(key);
@@ -90,55 +115,97 @@ impl Blocks {
 }
 
 impl Run {
-    /// Returns the run that ends with `entry`: the stream's `previous` one, a new one, or none.
-    fn advance(previous: Option<Self>, entry: &LogEntry, grade: Grade) -> Option<Self> {
-        let text = String::from_utf8_lossy(&entry.line);
-        let words = Words::new(&text);
-        let severity = Severity::for_entry(entry);
-        let is_traceback = words.message().first().is_some_and(|word| word.text == "Traceback");
-        let is_blank = words.message().is_empty();
-        let is_related = matches!(severity, Severity::Unknown | Severity::Error);
-
-        let mut is_continuation = false;
-        let previous = previous.filter(|run| run.reaches(entry.timestamp)).filter(|run| {
-            let has_head = run.is_block || run.has_known_head;
-            let is_same_record = is_related || severity == run.severity;
-            is_continuation = has_head && is_same_record && words.indent > run.indent;
-            if is_blank && !is_continuation {
-                is_same_record && run.blank_lines < MAX_BLANK_LINES
-            } else if is_continuation || (run.is_in_traceback && is_same_record) {
-                true
-            } else if run.is_block {
-                let is_same_message =
-                    grade == Grade::RareError && entry.timestamp - run.last <= MAX_ERROR_PAUSE;
-                grade == Grade::Failure
-                    || (is_related && (grade >= Grade::Variant || is_traceback || is_same_message))
-            } else {
-                !run.has_known_head && is_related && grade >= Grade::Variant
-            }
-        });
+    /// Returns the run that ends with `line`: the stream's `previous` one, a new one, or none.
+    fn advance(previous: Option<Self>, line: &Line) -> Option<Self> {
+        let previous = previous.filter(|run| run.reaches(line.timestamp));
+        let is_continuation = previous.as_ref().is_some_and(|run| run.is_continued_by(line));
         let mut run = match previous {
-            Some(run) => run,
-            None if is_blank => return None,
-            None if grade == Grade::Failure || (is_related && grade >= Grade::Variant) => Self::default(),
-            None if severity == Severity::Error || words.has_failure() => {
-                Self { has_known_head: true, ..Self::default() }
-            }
-            None => return None,
+            Some(run) if is_continuation || run.accepts(line) => run,
+            _ => Self::start(line)?,
         };
-        if !is_blank && !is_continuation {
-            (run.severity, run.indent, run.is_in_traceback) = (severity, words.indent, is_traceback);
+
+        if is_continuation {
+            run.blank_lines = 0;
+        } else if line.is_blank {
+            run.blank_lines += 1;
+        } else {
+            run.blank_lines = 0;
+            run.severity = line.severity;
+            run.indent = line.indent;
+            run.is_in_traceback = line.is_traceback_header;
         }
-        run.is_block |= grade == Grade::Failure;
-        run.blank_lines = if is_blank && !is_continuation { run.blank_lines + 1 } else { 0 };
-        run.last = entry.timestamp;
-        if grade < Grade::Notable {
-            run.pending.push((entry.timestamp, EntryKey::new(entry)));
+
+        run.is_block |= line.grade == Grade::Failure;
+        run.last = line.timestamp;
+        if line.grade < Grade::Notable {
+            run.pending.push(PendingLine { timestamp: line.timestamp, key: line.key });
         }
         Some(run)
     }
 
+    /// Returns an empty run, if one can start with `line`.
+    fn start(line: &Line) -> Option<Self> {
+        if line.is_blank {
+            None
+        } else if line.grade == Grade::Failure || (line.may_be_error() && line.grade >= Grade::Variant) {
+            Some(Self::default())
+        } else if line.severity == Severity::Error || line.has_failure_word {
+            Some(Self { has_known_head: true, ..Self::default() })
+        } else {
+            None
+        }
+    }
+
+    /// Returns `true` if `line` is indented below a failure, as a stack frame is.
+    fn is_continued_by(&self, line: &Line) -> bool {
+        let has_head = self.is_block || self.has_known_head;
+        has_head && self.may_share_record(line) && line.indent > self.indent
+    }
+
+    /// Returns `true` if `line` belongs to the run although it is not a continuation.
+    fn accepts(&self, line: &Line) -> bool {
+        if line.is_blank {
+            return self.may_share_record(line) && self.blank_lines < MAX_BLANK_LINES;
+        }
+        if self.is_in_traceback && self.may_share_record(line) {
+            return true;
+        }
+        if !self.is_block {
+            return !self.has_known_head && line.may_be_error() && line.grade >= Grade::Variant;
+        }
+
+        let is_same_message =
+            line.grade == Grade::RareError && line.timestamp.since(self.last) <= MAX_ERROR_PAUSE;
+        let is_related = line.grade >= Grade::Variant || line.is_traceback_header || is_same_message;
+        line.grade == Grade::Failure || (line.may_be_error() && is_related)
+    }
+
+    fn may_share_record(&self, line: &Line) -> bool {
+        line.may_be_error() || line.severity == self.severity
+    }
+
     fn reaches(&self, timestamp: Timestamp) -> bool {
-        timestamp.saturating_sub(self.last) <= MAX_PAUSE
+        timestamp.since(self.last) <= MAX_PAUSE
+    }
+}
+
+impl Line {
+    fn new(entry: &LogEntry, grade: Grade) -> Self {
+        let text = String::from_utf8_lossy(&entry.line);
+        let words = Words::new(&text);
+        Self {
+            key: EntryKey::new(entry),
+            timestamp: entry.timestamp,
+            grade,
+            severity: Severity::for_entry(entry),
+            indent: words.indent,
+            is_blank: words.message().is_empty(),
+            is_traceback_header: words.message().first().is_some_and(|word| word.text == "Traceback"),
+            has_failure_word: words.has_failure(),
+        }
+    }
+
+    fn may_be_error(&self) -> bool {
+        matches!(self.severity, Severity::Unknown | Severity::Error)
     }
 }

@@ -12,6 +12,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::kinds::Severity;
 use super::words::Words;
+use crate::compare::{BASELINE, SELECTION};
 use crate::patterns::LEVEL;
 
 /// Each side must have this many patterns with the prefix that the other lacks.
@@ -32,8 +33,15 @@ struct Member {
     min_prefix_words: usize,
     /// The number of lines in the selection and in the baseline.
     lines: [u64; 2],
-    /// Whether it has warnings, errors and a failure word.
-    alarms: [bool; 3],
+    alarms: Alarms,
+}
+
+/// The signs of trouble in some lines.
+#[derive(Clone, Copy, Default)]
+struct Alarms {
+    warning: bool,
+    error: bool,
+    failure_word: bool,
 }
 
 /// Maps the index of each pattern that is free text to that of one pattern with the same prefix.
@@ -51,6 +59,7 @@ pub(crate) fn find_free_text(
         members.push(Member::new(index, pattern, groups, selection_groups));
     }
     members.sort_by(|a, b| a.words.cmp(&b.words));
+
     // Each node of the trie of words is a slice of the members whose first `depth` words are equal.
     let mut found = FxHashMap::default();
     let mut nodes = vec![(&members[..], 0)];
@@ -59,6 +68,7 @@ pub(crate) fn find_free_text(
         if node.len() < 2 * MIN_UNSHARED {
             continue;
         }
+
         let mut children: Vec<_> = node.chunk_by(|a, b| a.words.get(depth) == b.words.get(depth)).collect();
         children.sort_by_key(|child| Reverse(child.len()));
         let unlabeled: usize = children.iter().skip(MAX_LABELS).map(|child| child.len()).sum();
@@ -77,38 +87,49 @@ pub(crate) fn find_free_text(
 
 /// If the sides share hardly any of `members`, returns the indexes of those that do not stand out among them.
 fn free_text(members: &[Member]) -> Option<Vec<usize>> {
-    let unshared = [0, 1].map(|side| Vec::from_iter(members.iter().filter(|m| m.lines[1 - side] == 0)));
-    let shared = members.len().saturating_sub(unshared[0].len() + unshared[1].len());
-    if unshared.iter().any(|side| side.len() < MIN_UNSHARED.max(MIN_UNSHARED_PER_SHARED * shared)) {
+    let only_selection: Vec<_> = members.iter().filter(|member| member.lines[BASELINE] == 0).collect();
+    let only_baseline: Vec<_> = members.iter().filter(|member| member.lines[SELECTION] == 0).collect();
+    let shared = members.len().saturating_sub(only_selection.len() + only_baseline.len());
+    let min_unshared = MIN_UNSHARED.max(MIN_UNSHARED_PER_SHARED * shared);
+    if only_selection.len() < min_unshared || only_baseline.len() < min_unshared {
         return None;
     }
-    let is_usual = [0, 1, 2].map(|alarm| members.iter().any(|m| m.lines[1] > 0 && m.alarms[alarm]));
-    let mut indexes = Vec::new();
-    for (side, mut members) in unshared.into_iter().enumerate() {
-        // Several ranks may log the same text, but a line that recurs more than nine in ten is a message.
-        members.sort_by_key(|member| member.lines[side]);
-        let max_lines = members[members.len() * 9 / 10].lines[side];
-        members.retain(|member| {
-            let has_new_alarm = member.alarms.into_iter().zip(is_usual).any(|(has, usual)| has && !usual);
-            member.lines[side] <= max_lines && !has_new_alarm
-        });
-        indexes.extend(members.iter().map(|member| member.index));
+
+    let mut usual = Alarms::default();
+    for member in members.iter().filter(|member| member.lines[BASELINE] > 0) {
+        usual.merge(member.alarms);
     }
+
+    let mut indexes = unremarkable(only_selection, SELECTION, usual);
+    indexes.extend(unremarkable(only_baseline, BASELINE, usual));
     Some(indexes)
+}
+
+/// Returns the indexes of the `members` that are not frequent on `side`, and have only the `usual` alarms.
+fn unremarkable(mut members: Vec<&Member>, side: usize, usual: Alarms) -> Vec<usize> {
+    // Several ranks may log the same text, but a line that recurs more than nine in ten is a message.
+    members.sort_by_key(|member| member.lines[side]);
+    let max_lines = members[members.len() * 9 / 10].lines[side];
+
+    members.retain(|member| member.lines[side] <= max_lines && !member.alarms.exceed(usual));
+    members.iter().map(|member| member.index).collect()
 }
 
 impl Member {
     fn new(index: usize, pattern: &MinedPattern, groups: &[&Labels], selection_groups: usize) -> Self {
         let text = pattern.pattern.to_string();
         let words = Words::new(&text);
+
         let mut lines = [0; 2];
-        let mut alarms = [false, false, words.has_failure()];
+        let mut alarms = Alarms { failure_word: words.has_failure(), ..Alarms::default() };
         for (group, stats) in &pattern.stats {
-            lines[usize::from(*group >= selection_groups)] += stats.extent.lines;
+            let side = if *group < selection_groups { SELECTION } else { BASELINE };
+            lines[side] += stats.extent.lines;
             let severity = Severity::new(groups[*group].get(LEVEL));
-            alarms[0] |= severity == Severity::Warning;
-            alarms[1] |= severity == Severity::Error;
+            alarms.warning |= severity == Severity::Warning;
+            alarms.error |= severity == Severity::Error;
         }
+
         let first_words = words.words.iter().take(MAX_PREFIX_WORDS + 1);
         Self {
             index,
@@ -117,5 +138,20 @@ impl Member {
             lines,
             alarms,
         }
+    }
+}
+
+impl Alarms {
+    fn merge(&mut self, other: Self) {
+        self.warning |= other.warning;
+        self.error |= other.error;
+        self.failure_word |= other.failure_word;
+    }
+
+    /// Returns `true` if there is an alarm that `usual` lacks.
+    fn exceed(self, usual: Self) -> bool {
+        (self.warning && !usual.warning)
+            || (self.error && !usual.error)
+            || (self.failure_word && !usual.failure_word)
     }
 }

@@ -15,6 +15,8 @@ use crate::patterns::LEVEL;
 const MIN_NEW_WORDS: usize = 2;
 /// An error with at most this many lines is not background noise.
 const MAX_RARE_LINES: u64 = 10;
+/// Shorter words make poor filters, because they are also found inside other words.
+const MIN_FILTER_WORD_BYTES: usize = 4;
 /// The estimated memory of a grade, a target or a mined shape, in addition to its text.
 const ITEM_BYTES: usize = 96;
 
@@ -77,32 +79,11 @@ impl Grades {
             groups.map(|(labels, summary)| (labels, &summary.shapes)).unzip();
         let mined = mine(&tables, cancellation)?;
         let free_text = find_free_text(&mined, &labels, selection.len(), cancellation)?;
+
         let selection = rows(selection.iter(), &mined);
         let baseline = rows(baseline.iter().copied(), &mined);
         let language = Language::new(&baseline, &selection, free_text, cancellation)?;
-
-        let mut kinds = FxHashMap::<u64, Counts>::default();
-        let mut shapes = FxHashMap::<u64, Counts>::default();
-        let mut word_lines = FxHashMap::<&str, u64>::default();
-        for (rows, is_selection) in [(&baseline, false), (&selection, true)] {
-            for row in rows {
-                cancellation.check()?;
-                let line = language.line(row);
-                let lines = row.shape.extent.lines;
-                for counts in
-                    [kinds.entry(line.kind()).or_default(), shapes.entry(shape_key(row)).or_default()]
-                {
-                    *(if is_selection { &mut counts.selection } else { &mut counts.baseline }) += lines;
-                    counts.is_failure |= line.is_failure();
-                }
-                if is_selection {
-                    line.words
-                        .words
-                        .iter()
-                        .for_each(|word| *word_lines.entry(word.text).or_default() += lines);
-                }
-            }
-        }
+        let Tally { kinds, shapes, word_lines } = Tally::new(&selection, &baseline, &language, cancellation)?;
 
         let scale = Scale::new(&kinds, period.map(|period| time_ratio(period, &baseline)));
         let mut grades = Vec::with_capacity(selection.len());
@@ -111,6 +92,7 @@ impl Grades {
             let line = language.line(row);
             grades.push(grade(&line, kinds[&line.kind()], shapes[&shape_key(row)], &language, &scale));
         }
+
         let has_failure = grades.contains(&Grade::Failure);
         let mut result = Self::default();
         for (row, grade) in selection.iter().zip(grades) {
@@ -119,6 +101,7 @@ impl Grades {
             let is_promoted = grade == Grade::Variant && !has_failure && !row.shape.is_generalized;
             result.add(row, if is_promoted { Grade::Notable } else { grade }, &word_lines);
         }
+
         if result.by_pattern.values().any(|grade| *grade > Grade::Ordinary) {
             // Classifying a shape needs only the indexes, which hold its text at most twice.
             result.mined = mined;
@@ -132,16 +115,18 @@ impl Grades {
     fn add(&mut self, row: &Row<'_>, grade: Grade, word_lines: &FxHashMap<&str, u64>) {
         self.lines += row.shape.extent.lines;
         self.bytes += row.shape.bytes;
+
         let known = if row.shape.is_generalized {
             self.by_pattern.entry((row.pattern, row.severity)).or_insert(grade)
         } else {
             self.by_shape.entry((shape_key(row), row.severity)).or_insert(grade)
         };
         *known = grade.max(*known);
+
         if grade >= Grade::Notable {
             let words = Words::new(row.shape.text).words.into_iter().map(|word| word.text);
-            // Short words are also found inside other words.
-            let word = words.min_by_key(|word| (word.len() < 4, word_lines.get(word))).map(str::to_owned);
+            let rarest = words.min_by_key(|word| (word.len() < MIN_FILTER_WORD_BYTES, word_lines.get(word)));
+            let word = rarest.map(str::to_owned);
             self.targets.push(Target { extent: row.shape.extent, is_failure: grade == Grade::Failure, word });
         }
     }
@@ -149,9 +134,13 @@ impl Grades {
     /// Adds the lines that have one of `codes`. They can be anywhere in `selection`.
     pub(super) fn add_codes(&mut self, codes: Vec<Code>, selection: &[Group]) {
         let mut extent = Extent::default();
-        selection.iter().for_each(|(_, summary)| extent.merge(summary.extent));
-        let target = |code: &Code| Target { extent, is_failure: false, word: Some(code.value.to_string()) };
-        self.targets.extend(codes.iter().map(target));
+        for (_, summary) in selection {
+            extent.merge(summary.extent);
+        }
+
+        for code in &codes {
+            self.targets.push(Target { extent, is_failure: false, word: Some(code.value.to_string()) });
+        }
         self.codes = codes;
     }
 
@@ -167,27 +156,71 @@ impl Grades {
         if codes::matches(&self.codes, &entry.line) {
             return Grade::Notable;
         }
+
         let severity = Severity::for_entry(entry);
         let shape = shaper.shape(&entry.line);
-        let by_pattern = || self.by_pattern.get(&(self.mined.classify_shape(shape), severity));
-        self.by_shape
-            .get(&(severity.key(shape), severity))
-            .or_else(by_pattern)
-            .copied()
-            .unwrap_or(Grade::Ordinary)
+        if let Some(grade) = self.by_shape.get(&(severity.key(shape), severity)) {
+            return *grade;
+        }
+
+        let pattern = self.mined.classify_shape(shape);
+        self.by_pattern.get(&(pattern, severity)).copied().unwrap_or(Grade::Ordinary)
+    }
+}
+
+/// The lines of both sides by kind and by shape.
+#[derive(Default)]
+struct Tally<'a> {
+    kinds: FxHashMap<u64, Counts>,
+    shapes: FxHashMap<u64, Counts>,
+    /// The selection's lines by word.
+    word_lines: FxHashMap<&'a str, u64>,
+}
+
+impl<'a> Tally<'a> {
+    fn new(
+        selection: &[Row<'a>],
+        baseline: &[Row<'_>],
+        language: &Language,
+        cancellation: &Cancellation,
+    ) -> Result<Self> {
+        let mut tally = Self::default();
+        for row in baseline {
+            cancellation.check()?;
+            let line = language.line(row);
+            let counts =
+                Counts { selection: 0, baseline: row.shape.extent.lines, is_failure: line.is_failure() };
+            tally.add(row, &line, counts);
+        }
+
+        for row in selection {
+            cancellation.check()?;
+            let line = language.line(row);
+            let counts =
+                Counts { selection: row.shape.extent.lines, baseline: 0, is_failure: line.is_failure() };
+            tally.add(row, &line, counts);
+            for word in &line.words.words {
+                *tally.word_lines.entry(word.text).or_default() += counts.selection;
+            }
+        }
+        Ok(tally)
+    }
+
+    fn add(&mut self, row: &Row<'_>, line: &Line<'_>, counts: Counts) {
+        self.kinds.entry(line.kind()).or_default().merge(counts);
+        self.shapes.entry(shape_key(row)).or_default().merge(counts);
     }
 }
 
 fn rows<'a>(groups: impl Iterator<Item = &'a Group>, mined: &Mined) -> Vec<Row<'a>> {
-    let rows = groups.flat_map(|(labels, summary)| {
+    let mut rows = Vec::new();
+    for (labels, summary) in groups {
         let severity = Severity::new(labels.get(LEVEL));
-        summary.shapes.counts().map(move |shape| Row {
-            shape,
-            severity,
-            pattern: mined.classify_shape(shape.text.as_bytes()),
-        })
-    });
-    rows.collect()
+        for shape in summary.shapes.counts() {
+            rows.push(Row { shape, severity, pattern: mined.classify_shape(shape.text.as_bytes()) });
+        }
+    }
+    rows
 }
 
 fn shape_key(row: &Row<'_>) -> u64 {
@@ -197,7 +230,9 @@ fn shape_key(row: &Row<'_>) -> u64 {
 /// Returns the length of `period` divided by the time span of the baseline's lines.
 fn time_ratio(period: TimeRange, baseline: &[Row<'_>]) -> f64 {
     let mut extent = Extent::default();
-    baseline.iter().for_each(|row| extent.merge(row.shape.extent));
+    for row in baseline {
+        extent.merge(row.shape.extent);
+    }
     period.end.abs_diff(period.start) as f64 / extent.last.abs_diff(extent.first).max(1) as f64
 }
 
@@ -218,12 +253,13 @@ fn grade(line: &Line<'_>, kind: Counts, shape: Counts, language: &Language, scal
 /// Grades a line whose kind the baseline lacks.
 fn grade_new(line: &Line<'_>, new_words: &[Word<'_>]) -> Grade {
     let unquoted = new_words.iter().filter(|word| !word.is_quoted).count();
+    let is_new_message = unquoted >= MIN_NEW_WORDS.min(line.words.message().len());
+
     if line.severity != Severity::Error && line.words.is_verdict() {
         Grade::Variant
     } else if line.is_failure() || new_words.iter().any(|word| word.is_failure) {
         Grade::Failure
-    } else if line.severity == Severity::Warning || unquoted >= MIN_NEW_WORDS.min(line.words.message().len())
-    {
+    } else if line.severity == Severity::Warning || is_new_message {
         Grade::Notable
     } else {
         Grade::Variant

@@ -71,29 +71,18 @@ impl Language {
     ) -> Result<Self> {
         // Enough free text has any word beside any other, which would make new messages look familiar.
         let messages =
-            || baseline.iter().filter(|row| row.pattern.is_none_or(|p| !free_text.contains_key(&p)));
+            baseline.iter().filter(|row| row.pattern.is_none_or(|pattern| !free_text.contains_key(&pattern)));
         let mut language = Self::default();
-        let mut triples = FxHashSet::default();
-        let mut positions = FxHashMap::<_, usize>::default();
-        for row in messages() {
-            cancellation.check()?;
-            for triple in language.line(row).hashes.windows(3) {
-                let position = combine(triple[0], triple[2]);
-                *positions.entry(position).or_default() +=
-                    usize::from(triples.insert(combine(position, triple[1])));
-            }
-        }
-        language
-            .value_positions
-            .extend(positions.into_iter().filter(|(_, words)| *words >= MIN_VALUES).map(|(key, _)| key));
+        language.learn_value_positions(messages.clone(), cancellation)?;
 
         let mut kinds = FxHashMap::<_, FxHashSet<u64>>::default();
-        for row in messages() {
+        for row in messages {
             cancellation.check()?;
             let line = language.line(row);
             language.pairs.extend(line.hashes.windows(2).map(|pair| combine(pair[0], pair[1])));
             kinds.entry(row.pattern).or_default().insert(line.kind());
         }
+
         let varied =
             kinds.into_iter().filter(|(_, kinds)| kinds.len() >= MIN_FREE_TEXT_KINDS).map(|(key, _)| key);
         let generalized = baseline.iter().chain(selection).filter(|row| row.shape.is_generalized);
@@ -104,18 +93,43 @@ impl Language {
         Ok(language)
     }
 
+    fn learn_value_positions<'a>(
+        &mut self,
+        rows: impl Iterator<Item = &'a Row<'a>>,
+        cancellation: &Cancellation,
+    ) -> Result<()> {
+        let mut triples = FxHashSet::default();
+        let mut distinct_words = FxHashMap::<_, usize>::default();
+        for row in rows {
+            cancellation.check()?;
+            for &[before, word, after] in self.line(row).hashes.array_windows() {
+                let position = combine(before, after);
+                if triples.insert(combine(position, word)) {
+                    *distinct_words.entry(position).or_default() += 1;
+                }
+            }
+        }
+
+        distinct_words.retain(|_, count| *count >= MIN_VALUES);
+        self.value_positions.extend(distinct_words.into_keys());
+        Ok(())
+    }
+
     /// Splits `row` into words, and masks the values. A failure word is never a value.
     pub(super) fn line<'a>(&self, row: &Row<'a>) -> Line<'a> {
         let words = Words::new(row.shape.text);
         let hashes = words.words.iter().map(|word| xxh3_64(word.text.as_bytes()));
         let mut hashes: Vec<_> = [END].into_iter().chain(hashes).chain([END]).collect();
+
         let mut previous = END;
         for (word, index) in words.words.iter().zip(1..) {
-            let position = combine(std::mem::replace(&mut previous, hashes[index]), hashes[index + 1]);
+            let position = combine(previous, hashes[index + 1]);
+            previous = hashes[index];
             if !word.is_failure && self.value_positions.contains(&position) {
                 hashes[index] = VALUE;
             }
         }
+
         let free_text = row.pattern.and_then(|pattern| self.free_text.get(&pattern).copied());
         Line { words, severity: row.severity, hashes, free_text }
     }
@@ -123,10 +137,17 @@ impl Language {
     /// Returns the words that the baseline has beside neither of their neighbors. A new sentence of familiar words
     /// therefore has some too.
     pub(super) fn new_words<'a>(&self, line: &Line<'a>) -> Vec<Word<'a>> {
-        let is_new_pair = |pair: &[u64]| !self.pairs.contains(&combine(pair[0], pair[1]));
-        let words = line.words.words.iter().zip(line.hashes.windows(3));
-        let new = words.filter(|(_, triple)| triple[1] != VALUE && triple.windows(2).all(is_new_pair));
-        new.map(|(word, _)| *word).collect()
+        let mut new_words = Vec::new();
+        for (word, &[before, hash, after]) in line.words.words.iter().zip(line.hashes.array_windows()) {
+            if hash != VALUE && !self.has_pair(before, hash) && !self.has_pair(hash, after) {
+                new_words.push(*word);
+            }
+        }
+        new_words
+    }
+
+    fn has_pair(&self, first: u64, second: u64) -> bool {
+        self.pairs.contains(&combine(first, second))
     }
 }
 

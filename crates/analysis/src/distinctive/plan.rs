@@ -21,49 +21,67 @@ pub(super) struct Plan {
     filter: String,
 }
 
+/// A query for entries that may be in the result.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Read<'a> {
+    pub(super) range: TimeRange,
+    /// The stages to append to the selection's query.
+    pub(super) stages: &'a str,
+}
+
 impl Plan {
     pub(super) fn new(targets: &[Target], windows: Vec<TimeRange>) -> Self {
         let windows = union(windows);
         let mut spans = windows.clone();
         let mut words = BTreeSet::new();
+
         for Target { extent, word, .. } in targets {
             if windows.iter().any(|window| window.covers(extent.first, extent.last)) {
                 continue;
             }
             if extent.lines <= 2 {
-                spans.extend(
-                    [extent.first, extent.last].map(|timestamp| TimeRange::new(timestamp, timestamp + 1)),
-                );
+                spans.push(TimeRange::new(extent.first, extent.first + 1));
+                spans.push(TimeRange::new(extent.last, extent.last + 1));
             } else {
                 spans.push(TimeRange::new(extent.first, extent.last + 1));
             }
             words.insert(word.as_deref());
         }
-        let words: Option<Vec<_>> = words.into_iter().map(|word| word.map(quote)).collect();
-        let words = words.filter(|words| (1..=MAX_FILTER_WORDS).contains(&words.len()));
-        let filter = words.map(|words| format!("|= {}", words.join(" or "))).unwrap_or_default();
-        Self { spans: union(spans), windows, filter }
+
+        Self { spans: union(spans), windows, filter: line_filter(words).unwrap_or_default() }
     }
 
-    /// Returns the first part of `range` in `direction` that may have entries of the result, and the stages to
-    /// read it with.
-    pub(super) fn next_read(&self, range: TimeRange, direction: Direction) -> Option<(TimeRange, &str)> {
+    /// Returns the first part of `range` in `direction` that may have entries of the result.
+    pub(super) fn next_read(&self, range: TimeRange, direction: Direction) -> Option<Read<'_>> {
         let spans = overlapping(&self.spans, range);
         let range = range.intersect(&spans.first()?.hull(spans.last()?));
+
         let windows = overlapping(&self.windows, range);
-        Some(match (direction, windows.first().zip(windows.last())) {
-            (_, None) => (range, &self.filter),
-            (Direction::Forward, Some((next, _))) if range.start < next.start => {
-                (TimeRange::new(range.start, next.start), &self.filter)
-            }
-            (Direction::Backward, Some((_, next))) if next.end < range.end => {
-                (TimeRange::new(next.end, range.end), &self.filter)
-            }
-            (Direction::Forward, Some((next, _))) | (Direction::Backward, Some((_, next))) => {
-                (range.intersect(next), "")
-            }
-        })
+        let next_window = match direction {
+            Direction::Forward => windows.first(),
+            Direction::Backward => windows.last(),
+        };
+        let Some(window) = next_window else { return Some(Read { range, stages: &self.filter }) };
+
+        let before_window = match direction {
+            Direction::Forward => TimeRange::new(range.start, window.start),
+            Direction::Backward => TimeRange::new(window.end, range.end),
+        };
+        if before_window.is_empty() {
+            Some(Read { range: range.intersect(window), stages: "" })
+        } else {
+            Some(Read { range: before_window, stages: &self.filter })
+        }
     }
+}
+
+/// Returns a filter for any of the targets' `words`, or `None` if a target has none or they are too many.
+fn line_filter(words: BTreeSet<Option<&str>>) -> Option<String> {
+    if words.is_empty() || words.len() > MAX_FILTER_WORDS {
+        return None;
+    }
+    let quoted: Vec<_> = words.into_iter().map(|word| word.map(quote)).collect::<Option<_>>()?;
+    Some(format!("|= {}", quoted.join(" or ")))
 }
 
 fn union(mut ranges: Vec<TimeRange>) -> Vec<TimeRange> {
@@ -83,7 +101,9 @@ fn overlapping(ranges: &[TimeRange], range: TimeRange) -> &[TimeRange] {
     if range.is_empty() {
         return &[];
     }
-    &ranges[ranges.partition_point(|r| r.end <= range.start)..ranges.partition_point(|r| r.start < range.end)]
+    let start = ranges.partition_point(|other| other.end <= range.start);
+    let end = ranges.partition_point(|other| other.start < range.end);
+    &ranges[start..end]
 }
 
 #[cfg(test)]
@@ -101,8 +121,8 @@ mod tests {
     fn reads_only_the_times_and_words_of_the_targets() {
         let plan = Plan::new(&[target(10, 90, 2, Some("a")), target(20, 30, 9, Some("b"))], vec![]);
         let read = |start| plan.next_read(TimeRange::new(start, 100), Direction::Forward);
-        assert_eq!(read(0), Some((TimeRange::new(10, 91), r#"|= "a" or "b""#)));
-        assert_eq!(read(31).unwrap().0, TimeRange::new(90, 91));
+        assert_eq!(read(0), Some(Read { range: TimeRange::new(10, 91), stages: r#"|= "a" or "b""# }));
+        assert_eq!(read(31).unwrap().range, TimeRange::new(90, 91));
         assert_eq!(read(91), None);
         assert_eq!(Plan::new(&[target(1, 1, 1, Some("a")), target(2, 2, 1, None)], vec![]).filter, "");
     }
@@ -117,7 +137,7 @@ mod tests {
             let targets: Vec<_> = targets.iter().map(|(first, length)| target(*first, first + length, 3, Some("a"))).collect();
             let windows: Vec<_> = windows.iter().map(|(start, length)| TimeRange::new(*start, start + length)).collect();
             let (plan, mut range, mut reads) = (Plan::new(&targets, windows.clone()), TimeRange::new(5, 45), vec![]);
-            while let Some((part, stages)) = plan.next_read(range, direction) {
+            while let Some(Read { range: part, stages }) = plan.next_read(range, direction) {
                 prop_assert!(!part.is_empty());
                 reads.push((part, stages));
                 if direction == Direction::Forward { range.start = part.end } else { range.end = part.start }

@@ -17,6 +17,18 @@ pub(super) struct Counts {
     pub(super) is_failure: bool,
 }
 
+impl Counts {
+    pub(super) fn merge(&mut self, other: Self) {
+        self.selection += other.selection;
+        self.baseline += other.baseline;
+        self.is_failure |= other.is_failure;
+    }
+
+    fn ratio(&self) -> f64 {
+        self.selection as f64 / self.baseline as f64
+    }
+}
+
 /// The expected number of lines in the selection per line of the baseline.
 pub(super) struct Scale {
     ordinary: f64,
@@ -29,12 +41,16 @@ impl Scale {
     pub(super) fn new(kinds: &FxHashMap<u64, Counts>, time_ratio: Option<f64>) -> Self {
         let shared = kinds.values().copied().filter(|counts| counts.selection > 0 && counts.baseline > 0);
         let (failures, ordinary): (Vec<_>, Vec<_>) = shared.partition(|counts| counts.is_failure);
-        let by_lines = |kinds: &[Counts]| median_ratio(kinds, |counts| counts.baseline);
-        // A query for errors leaves nothing ordinary to compare with.
-        let errors_only = || by_lines(&failures).unwrap_or(1.0).min(time_ratio.unwrap_or(f64::MAX));
-        let failure = by_lines(&ordinary).unwrap_or_else(errors_only);
+
+        let failure = median_ratio(&ordinary, |counts| counts.baseline).unwrap_or_else(|| {
+            // A query for errors leaves nothing ordinary to compare with.
+            let ratio = median_ratio(&failures, |counts| counts.baseline).unwrap_or(1.0);
+            ratio.min(time_ratio.unwrap_or(f64::MAX))
+        });
+
         // A run that ends early has few lines, but as many startup messages as any other.
-        Self { failure, ordinary: median_ratio(&ordinary, |_| 1).map_or(failure, |ratio| ratio.max(failure)) }
+        let unweighted = median_ratio(&ordinary, |_| 1).unwrap_or(failure);
+        Self { failure, ordinary: unweighted.max(failure) }
     }
 
     pub(super) fn is_spike(&self, counts: Counts) -> bool {
@@ -50,15 +66,18 @@ impl Scale {
 
 /// Returns the lower weighted median of the ratios of selection to baseline.
 fn median_ratio(kinds: &[Counts], weight: impl Fn(&Counts) -> u64) -> Option<f64> {
-    let mut ratios: Vec<_> =
-        kinds.iter().map(|c| (c.selection as f64 / c.baseline as f64, weight(c))).collect();
-    ratios.sort_unstable_by(|a, b| a.0.total_cmp(&b.0));
-    let half = ratios.iter().map(|(_, weight)| weight).sum::<u64>().div_ceil(2);
+    let mut sorted: Vec<_> = kinds.iter().collect();
+    sorted.sort_unstable_by(|a, b| a.ratio().total_cmp(&b.ratio()));
+    let half = kinds.iter().map(&weight).sum::<u64>().div_ceil(2);
+
     let mut sum = 0;
-    ratios.into_iter().find_map(|(ratio, weight)| {
-        sum += weight;
-        (sum >= half).then_some(ratio)
-    })
+    for counts in sorted {
+        sum += weight(counts);
+        if sum >= half {
+            return Some(counts.ratio());
+        }
+    }
+    None
 }
 
 #[cfg(test)]

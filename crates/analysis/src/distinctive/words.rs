@@ -2,6 +2,8 @@
 
 /// Only this many words of a line are read.
 const MAX_WORDS: usize = 1024;
+const TAB_WIDTH: usize = 4;
+const LEVEL_WORDS: &[&str] = &["debug", "info", "warn", "warning", "error"];
 /// Words that report a failure in any program. So do names that end in `Error` or `Exception`.
 const FAILURE_WORDS: &[&str] = &[
     "abort",
@@ -72,25 +74,30 @@ impl<'a> Words<'a> {
         let mut blanks = 0;
         let mut quote_end = 0;
         let mut is_first_token = true;
-        while let Some(c) = line[position..].chars().next().filter(|_| result.words.len() < MAX_WORDS) {
+
+        while result.words.len() < MAX_WORDS
+            && let Some(c) = line[position..].chars().next()
+        {
             let (before, rest) = line.split_at(position);
             let mut length = c.len_utf8();
             if rest.starts_with("\x1b[") {
-                length = rest.find(|c: char| c.is_ascii_alphabetic()).map_or(rest.len(), |end| end + 1);
+                length = control_sequence_length(rest);
             } else if c == ' ' || c == '\t' {
-                blanks += if c == '\t' { 4 } else { 1 };
-            } else if is_token_char(c) || c.is_alphabetic() {
-                if is_token_char(c) {
-                    length = rest.find(|c| !is_token_char(c)).unwrap_or(rest.len());
-                }
+                blanks += if c == '\t' { TAB_WIDTH } else { 1 };
+            } else if let Some(token_length) = token_length(c, rest) {
+                length = token_length;
                 let had_words = !result.words.is_empty();
                 result.push_token(&rest[..length], &rest[length..], position < quote_end);
+
                 if is_first_token || (!had_words && !result.words.is_empty()) {
                     result.indent = result.indent.max(blanks);
                 }
-                (blanks, is_first_token) = (0, false);
-            } else if position >= quote_end {
-                quote_end = quotation_length(before, rest).map_or(0, |length| position + length);
+                blanks = 0;
+                is_first_token = false;
+            } else if position >= quote_end
+                && let Some(quotation) = quotation_length(before, rest)
+            {
+                quote_end = position + quotation;
             }
             position += length;
         }
@@ -105,8 +112,10 @@ impl<'a> Words<'a> {
         if is_value || token.is_empty() || DATE_WORDS.contains(&token) {
             return;
         }
+
         let parts = token.split(['.', '_']).filter(|part| !part.is_empty()).take(MAX_WORDS);
         self.words.extend(parts.map(|text| Word { text, is_failure: false, is_quoted }));
+
         let is_field_name = after.starts_with('=') || after.starts_with("\":") || after.starts_with("':");
         if let Some(last) = self.words.last_mut() {
             last.is_failure = !is_field_name && is_failure_word(last.text);
@@ -119,9 +128,10 @@ impl<'a> Words<'a> {
 
     /// Returns the words after the level, if the line starts with one.
     pub(super) fn message(&self) -> &[Word<'a>] {
-        let levels = ["debug", "info", "warn", "warning", "error"];
-        let starts_with_level = self.words.first().is_some_and(|word| is_one_of(word.text, &levels));
-        &self.words[usize::from(starts_with_level)..]
+        match self.words.split_first() {
+            Some((first, rest)) if is_one_of(first.text, LEVEL_WORDS) => rest,
+            _ => &self.words,
+        }
     }
 
     /// Returns `true` for a line such as `Job FAILED` or `2 errors`, which says that something failed but not why.
@@ -134,6 +144,23 @@ impl<'a> Words<'a> {
     }
 }
 
+/// Returns the length of the ANSI control sequence at the start of `text`.
+fn control_sequence_length(text: &str) -> usize {
+    text.find(|c: char| c.is_ascii_alphabetic()).map_or(text.len(), |end| end + 1)
+}
+
+/// Returns the length of the token or ideograph at the start of `text`, whose first character is `first`.
+#[inline]
+fn token_length(first: char, text: &str) -> Option<usize> {
+    if is_token_char(first) {
+        Some(text.find(|c| !is_token_char(c)).unwrap_or(text.len()))
+    } else if first.is_alphabetic() {
+        Some(first.len_utf8())
+    } else {
+        None
+    }
+}
+
 fn is_token_char(c: char) -> bool {
     (c.is_alphanumeric() && c < FIRST_IDEOGRAPH) || matches!(c, '.' | '_' | '-' | '/' | '\\' | '@')
 }
@@ -142,8 +169,13 @@ fn is_token_char(c: char) -> bool {
 fn quotation_length(before: &str, rest: &str) -> Option<usize> {
     let quote = rest.chars().next().filter(|c| matches!(c, '"' | '\''))?;
     // In JSON and Python's dictionaries, strings follow a comma, a brace or a quoted key.
-    before.strip_suffix(' ')?.trim_end_matches(':').chars().next_back().filter(|c| c.is_alphabetic())?;
-    Some(rest[1..].find(quote)? + 2)
+    let follows_word = before.strip_suffix(' ')?.trim_end_matches(':').ends_with(char::is_alphabetic);
+    if !follows_word {
+        return None;
+    }
+
+    let inner_length = rest[1..].find(quote)?;
+    Some(inner_length + 2 * quote.len_utf8())
 }
 
 fn is_failure_word(text: &str) -> bool {

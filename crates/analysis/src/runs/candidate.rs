@@ -1,12 +1,13 @@
 //! A run before its diagnosis, and the queries for its lines.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use skald_diagnosis::identify::{self, Content, RunFile};
 use skald_diagnosis::{Level, Rfc3339, Run};
 use skald_logql::syntax::quote;
-use skald_model::time::SECOND;
-use skald_model::{Labels, TimeRange};
+use skald_model::time::TimestampExt;
+use skald_model::{Labels, MatchOp, TimeRange, Timestamp};
 use skald_patterns::Extent;
 
 use crate::Selection;
@@ -24,7 +25,7 @@ const MATCH_ALL: &str = r#"{service_name=~".+"}"#;
 /// A run with at most this many lines per process and rank only announces its ID.
 const MAX_ANNOUNCEMENTS: u64 = 2;
 /// How long after a run's last line an error can belong to it. PyTorch's collectives time out after 30 minutes.
-const MAX_ERROR_DELAY: i64 = 35 * 60 * SECOND;
+const MAX_ERROR_DELAY: Duration = Duration::from_mins(35);
 /// The maximum number of alternatives in a generated matcher.
 const MAX_MATCHER_VALUES: usize = 256;
 
@@ -59,6 +60,12 @@ pub(super) struct Process {
     pub(super) path: String,
 }
 
+impl Process {
+    fn service(&self) -> &str {
+        &self.labels[0]
+    }
+}
+
 /// Where lines have a key. Each source covers the ones before it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Source {
@@ -85,15 +92,17 @@ pub(super) fn process_labels(labels: &Labels) -> [&str; PROCESS_KEYS.len()] {
 
 /// Identifies the file of a stream. That of a container says nothing that the labels of its pod do not.
 pub(super) fn run_file(labels: &Labels) -> Option<RunFile> {
+    let path = labels.get(FILENAME)?;
     // Loggers put the bare name of a source file there.
-    let path =
-        labels.get(FILENAME).filter(|path| path.contains('/') || Content::from_path(path) == Content::Log)?;
-    let is_container = ["/var/log/pods/", "/containers/"].iter().any(|directory| path.contains(directory));
-    if is_container {
+    let is_source_code = !path.contains('/') && Content::from_path(path) != Content::Log;
+    let is_container = path.contains("/var/log/pods/") || path.contains("/containers/");
+    if is_source_code || is_container {
         return None;
     }
+
+    let file = RunFile::new(path);
     let has_pod = labels.get("pod").or(labels.get("k8s_pod_name")).is_some();
-    Some(RunFile::new(path)).filter(|file| file.is_scheduled || !has_pod)
+    (file.is_scheduled || !has_pod).then_some(file)
 }
 
 impl Source {
@@ -120,7 +129,9 @@ impl Candidate {
     /// Adds a group of lines.
     pub(super) fn add(&mut self, labels: &Labels, file: Option<&RunFile>, extent: Extent) {
         self.extent.merge(extent);
-        self.errors += if Level::new(labels.get(LEVEL)).is_error() { extent.lines } else { 0 };
+        if Level::new(labels.get(LEVEL)).is_error() {
+            self.errors += extent.lines;
+        }
         self.ranks.extend(labels.get(RANK).map(str::to_owned));
 
         let process = Process {
@@ -128,7 +139,9 @@ impl Candidate {
             path: file.map(|file| file.run.clone()).unwrap_or_default(),
         };
         self.processes.entry(process).or_default().merge(extent);
-        if let Some(file) = file.filter(|file| !self.files.contains_key(&file.source.file)) {
+        if let Some(file) = file
+            && !self.files.contains_key(&file.source.file)
+        {
             self.files.insert(file.source.file.clone(), file.clone());
         }
     }
@@ -137,7 +150,8 @@ impl Candidate {
     pub(super) fn only_job(&self) -> Option<&RunFile> {
         let mut files =
             self.files.values().filter(|file| Content::from_path(&file.source.file) == Content::Log);
-        files.next().filter(|first| files.all(|file| file.run == first.run))
+        let first = files.next()?;
+        files.all(|file| file.run == first.run).then_some(first)
     }
 
     pub(super) fn has_name(&self, name: &str) -> bool {
@@ -178,33 +192,41 @@ impl Candidate {
         {
             return format!("{FILENAME}=~{}", quote(&format!("{}/.+", regex::escape(directory))));
         }
-        matcher(FILENAME, &paths, false)
+        any_of(FILENAME, &paths)
     }
 
     /// Returns the service with the most lines.
     pub(super) fn service(&self) -> &str {
         let mut lines = BTreeMap::<&str, u64>::new();
         for (process, extent) in &self.processes {
-            *lines.entry(&process.labels[0]).or_default() += extent.lines;
+            *lines.entry(process.service()).or_default() += extent.lines;
         }
         lines.into_iter().max_by_key(|(_, lines)| *lines).map_or("", |(service, _)| service)
     }
 
     /// Returns the query for the lines that name this run.
     pub(super) fn query(&self, selection: &Selection) -> String {
-        let condition = match self.value.split_once('/') {
-            _ if self.key == FILENAME => self.file_matcher(),
+        let query = self.narrow(&selection.query);
+        let condition = self.condition();
+        if self.selects_streams {
+            return add_matcher(&query, &condition);
+        }
+        let parser = self.source.parser(&self.key, &self.key);
+        format!("{query}{parser} | {condition}")
+    }
+
+    /// Returns the matchers for the value of the key.
+    fn condition(&self) -> String {
+        if self.key == FILENAME {
+            return self.file_matcher();
+        }
+        match self.value.split_once('/') {
             Some(("", name)) if self.key == JOB_NAME => format!("{JOB_NAME}={}", quote(name)),
             Some((namespace, name)) if self.key == JOB_NAME => {
                 format!("{JOB_NAME}={}, {NAMESPACE}={}", quote(name), quote(namespace))
             }
             _ => format!("{}={}", self.key, quote(&self.value)),
-        };
-        if self.selects_streams {
-            return add_matcher(&self.narrow(&selection.query), &condition);
         }
-        let parser = self.source.parser(&self.key, &self.key);
-        format!("{}{parser} | {condition}", self.narrow(&selection.query))
     }
 
     /// Returns the lines of this run. `all` are the runs with which it may share processes.
@@ -216,37 +238,50 @@ impl Candidate {
         let Extent { lines, first, last } = self.extent;
         let range = TimeRange::new(first, last.saturating_add(1));
         let strict = Scope { context: Selection { query: query.clone(), range }, query };
+
         let service = self.service();
-        let own: Vec<_> = self.processes.keys().filter(|process| process.labels[0] == service).collect();
+        let own: Vec<_> = self.processes.keys().filter(|process| process.service() == service).collect();
         if self.is_label || own.len() > MAX_MATCHER_VALUES {
             return strict;
         }
-        let others = all.iter().filter(|other| other.key == self.key && other.id != self.id);
-        let shared = others.flat_map(|other| own.iter().filter_map(|process| other.processes.get(*process)));
-        let next = shared.filter(|other| other.last >= first).map(|other| other.first).min();
-        let mut end = next.unwrap_or(selection.range.end);
+        let end = self.next_run_start(&own, all).unwrap_or(selection.range.end);
         if end <= last {
             return strict;
         }
+
+        let query = format!("{} or ({})", strict.query, self.unnamed_lines_filter(&own));
+        let is_announced = lines <= MAX_ANNOUNCEMENTS * own.len().max(self.ranks.len()) as u64;
+        if is_announced {
+            return Scope {
+                query: query.clone(),
+                context: Selection { query, range: TimeRange::new(first, end) },
+            };
+        }
+
+        let range = TimeRange::new(first, end.min(last.plus(MAX_ERROR_DELAY)));
+        Scope { query: strict.query, context: Selection { query, range } }
+    }
+
+    /// Returns when the `own` processes began another run that had not ended before this one.
+    fn next_run_start(&self, own: &[&Process], all: &[Self]) -> Option<Timestamp> {
+        let others = all.iter().filter(|other| other.key == self.key && other.id != self.id);
+        let shared = others.flat_map(|other| own.iter().filter_map(|process| other.processes.get(*process)));
+        shared.filter(|other| other.last >= self.extent.first).map(|other| other.first).min()
+    }
+
+    /// Returns a label filter for the lines of the `own` processes that name no run.
+    fn unnamed_lines_filter(&self, own: &[&Process]) -> String {
         let mut unnamed = format!("{}=\"\"", self.key);
         for (index, name) in PROCESS_KEYS.iter().enumerate() {
             let values: BTreeSet<_> = own.iter().map(|process| process.labels[index].as_str()).collect();
             if values.iter().any(|value| !value.is_empty()) {
-                unnamed += &format!(" and {}", matcher(name, &values, false));
+                unnamed += &format!(" and {}", any_of(name, &values));
             }
         }
         if own.iter().all(|process| !process.path.is_empty()) {
             unnamed += &format!(" and {}", self.file_matcher());
         }
-        let context = format!("{} or ({unnamed})", strict.query);
-        let is_announced = lines <= MAX_ANNOUNCEMENTS * own.len().max(self.ranks.len()) as u64;
-        if !is_announced {
-            end = end.min(last.saturating_add(MAX_ERROR_DELAY));
-        }
-        Scope {
-            query: if is_announced { context.clone() } else { strict.query },
-            context: Selection { query: context, range: TimeRange::new(first, end) },
-        }
+        unnamed
     }
 
     /// Restricts the selector of `query` to the run's services and pods, so that no other stream is read.
@@ -258,7 +293,7 @@ impl Candidate {
         for (index, name) in names.iter().enumerate() {
             let values: BTreeSet<_> =
                 self.processes.keys().map(|process| process.labels[index].as_str()).collect();
-            let matcher = matcher(name, &values, false);
+            let matcher = any_of(name, &values);
             if !values.contains("") && values.len() <= MAX_MATCHER_VALUES && !query.contains(&matcher) {
                 matchers.push(matcher);
             }
@@ -267,23 +302,42 @@ impl Candidate {
             matchers.push(self.file_matcher());
         }
 
+        if matchers.is_empty() || !query.starts_with('{') {
+            return query.to_owned();
+        }
         match query.strip_prefix(MATCH_ALL) {
-            _ if matchers.is_empty() || !query.starts_with('{') => query.to_owned(),
             Some(stages) => format!("{{{}}}{stages}", matchers.join(", ")),
             None => add_matcher(query, &matchers.join(", ")),
         }
     }
 }
 
-/// Returns a LogQL matcher for any of `values`, or for none of them.
-pub(super) fn matcher(name: &str, values: &BTreeSet<impl AsRef<str> + Ord>, is_negated: bool) -> String {
-    if let (Some(value), 1) = (values.first(), values.len()) {
-        return format!("{name}{}{}", if is_negated { "!=" } else { "=" }, quote(value.as_ref()));
+/// Returns a LogQL matcher for any of `values`.
+pub(super) fn any_of(name: &str, values: &BTreeSet<impl AsRef<str>>) -> String {
+    format_matcher(name, values, MatchOp::Equal, MatchOp::Match)
+}
+
+/// Returns a LogQL matcher for anything but `values`.
+pub(super) fn none_of(name: &str, values: &BTreeSet<impl AsRef<str>>) -> String {
+    format_matcher(name, values, MatchOp::NotEqual, MatchOp::NotMatch)
+}
+
+fn format_matcher(
+    name: &str,
+    values: &BTreeSet<impl AsRef<str>>,
+    literal_op: MatchOp,
+    regex_op: MatchOp,
+) -> String {
+    if values.len() == 1
+        && let Some(value) = values.iter().next()
+    {
+        return format!("{name}{}{}", literal_op.as_str(), quote(value.as_ref()));
     }
+
     // Hyphens need no escape outside a class, and most pod names have some.
     let escaped = values.iter().map(|value| regex::escape(value.as_ref()).replace("\\-", "-"));
     let pattern = escaped.collect::<Vec<_>>().join("|");
-    format!("{name}{}{}", if is_negated { "!~" } else { "=~" }, quote(&pattern))
+    format!("{name}{}{}", regex_op.as_str(), quote(&pattern))
 }
 
 /// Adds `matcher` to the selector with which `query` starts.

@@ -18,7 +18,7 @@ use super::candidate::{
     run_file,
 };
 use crate::patterns::LEVEL;
-use crate::{Analyzer, Selection};
+use crate::{Analyzer, Selection, Summaries};
 
 /// Keys that name a run, as a label, as structured metadata or in the line. Earlier ones take precedence.
 const ID_KEYS: [&str; 4] = ["run_id", "mlflow_run_id", "run_name", "experiment_id"];
@@ -66,6 +66,7 @@ enum Reason {
     Fallback,
 }
 
+/// Finds the runs of `selection`. `by` is the key that identifies a run, or `None` to detect it.
 pub(super) async fn run(
     analyzer: &Analyzer,
     selection: &Selection,
@@ -74,7 +75,11 @@ pub(super) async fn run(
 ) -> Result<Discovery> {
     let labels =
         analyzer.frontend.label_names(analyzer.metadata_request(selection.range, Vec::new())).await?;
-    let mut run_labels = by.map_or_else(|| [ID_KEYS, JOB_KEYS].concat(), |by| vec![by]);
+
+    let mut run_labels = match by {
+        Some(key) => vec![key],
+        None => [ID_KEYS, JOB_KEYS].concat(),
+    };
     run_labels.retain(|key| labels.iter().any(|label| label == key));
     if !run_labels.is_empty() && labels::is_too_large(analyzer, selection).await {
         let labeled = labels::discover(analyzer, selection, &run_labels, wanted).await?;
@@ -83,57 +88,98 @@ pub(super) async fn run(
         }
     }
 
-    let known = [&ID_KEYS[..], &JOB_KEYS, &FALLBACK_KEYS].concat();
-    let custom = by.filter(|by| !known.contains(by));
-    let id_keys: Vec<_> = custom.into_iter().chain(ID_KEYS).collect();
-    let keys: Vec<_> = custom.into_iter().chain(known).map(str::to_owned).collect();
-
-    // The line filter lets the indexes skip the services that never name a run.
-    let mut stages = format!("|= {}", id_keys.iter().map(|key| quote(key)).collect::<Vec<_>>().join(" or "));
-    let mut keys_and_fields = keys.clone();
-    for source in [Source::Json, Source::Text] {
-        for key in &id_keys {
-            stages += &source.parser(key, &source.label(key));
-            keys_and_fields.push(source.label(key));
-        }
-    }
-    let named = selection.with_stages(&stages);
-    let (stored, parsed) = futures::try_join!(
-        analyzer.summarize(selection, spec(&keys)),
-        analyzer.summarize(&named, spec(&keys_and_fields))
-    )?;
-
-    let Expr::Log(log) = skald_logql::parse(&selection.query)? else {
-        return Err(Error::invalid("expected a log query, got a metric query"));
-    };
-    let streams = analyzer
-        .frontend
-        .series(analyzer.metadata_request(selection.range, vec![log.selector.to_string()]))
-        .await?;
-
+    let scan = Scan::read(analyzer, selection, by, labels).await?;
     let by = by.map(str::to_owned);
-    let wants_any = matches!(wanted, Wanted::Id(_));
-    let build = move |_: &_| {
-        let mut runs = candidates(&keys, &labels, &groups(&stored.groups), &groups(&parsed.groups));
-        find_stream_labels(&mut runs, &streams);
+    match wanted {
+        Wanted::Id(_) => analyzer.compute(move |_| Ok(scan.all_runs(by.as_deref()))).await,
+        Wanted::Newest(_) => analyzer.compute(move |_| Ok(scan.newest_runs(by.as_deref()))).await,
+    }
+}
+
+/// What is read of a selection to find its runs.
+struct Scan {
+    /// The keys that may identify a run, in the order of precedence.
+    keys: Vec<String>,
+    /// The names of the tenant's stream labels.
+    label_names: Vec<String>,
+    /// All lines, by their labels and structured metadata.
+    stored: Summaries,
+    /// The lines that mention an ID key, also by the values in their text.
+    parsed: Summaries,
+    streams: Vec<StreamStats>,
+}
+
+impl Scan {
+    async fn read(
+        analyzer: &Analyzer,
+        selection: &Selection,
+        by: Option<&str>,
+        label_names: Vec<String>,
+    ) -> Result<Self> {
+        let known = [&ID_KEYS[..], &JOB_KEYS, &FALLBACK_KEYS].concat();
+        let custom = by.filter(|by| !known.contains(by));
+        let id_keys: Vec<_> = custom.into_iter().chain(ID_KEYS).collect();
+        let keys: Vec<_> = custom.into_iter().chain(known).map(str::to_owned).collect();
+
+        // The line filter lets the indexes skip the services that never name a run.
+        let mut stages =
+            format!("|= {}", id_keys.iter().map(|key| quote(key)).collect::<Vec<_>>().join(" or "));
+        let mut keys_and_fields = keys.clone();
+        for source in [Source::Json, Source::Text] {
+            for key in &id_keys {
+                stages += &source.parser(key, &source.label(key));
+                keys_and_fields.push(source.label(key));
+            }
+        }
+
+        let named = selection.with_stages(&stages);
+        let (stored, parsed) = futures::try_join!(
+            analyzer.summarize(selection, spec(&keys)),
+            analyzer.summarize(&named, spec(&keys_and_fields))
+        )?;
+
+        let Expr::Log(log) = skald_logql::parse(&selection.query)? else {
+            return Err(Error::invalid("expected a log query, got a metric query"));
+        };
+        let request = analyzer.metadata_request(selection.range, vec![log.selector.to_string()]);
+        let streams = analyzer.frontend.series(request).await?;
+        Ok(Self { keys, label_names, stored, parsed, streams })
+    }
+
+    /// Returns the runs for a list, in which each process is named by one key.
+    fn newest_runs(&self, by: Option<&str>) -> Discovery {
+        let mut discovery = self.all_runs(by);
+        if by.is_none() {
+            discovery.runs = choose(discovery.runs, &self.label_names);
+            discovery.total_runs = discovery.runs.len();
+        }
+        discovery.runs.sort_by_key(|run| Reverse(run.extent.last));
+        discovery
+    }
+
+    /// Returns the runs of the key `by`, or else of every key, in the order of their keys.
+    fn all_runs(&self, by: Option<&str>) -> Discovery {
+        let mut runs = candidates(
+            &self.keys,
+            &self.label_names,
+            &groups(&self.stored.groups),
+            &groups(&self.parsed.groups),
+        );
+        find_stream_labels(&mut runs, &self.streams);
         // The Airflow provider has its paths in structured metadata. Other paths there are not those of logs.
         runs.retain(|run| {
             run.key != FILENAME || run.selects_streams || run.files.values().any(|file| file.is_scheduled)
         });
 
-        let keys = keys.into_iter().filter(|key| runs.iter().any(|run| run.key == *key)).collect();
-        match by {
-            Some(by) => runs.retain(|run| run.key == by),
-            None if wants_any => {}
-            None => runs = choose(runs, &labels),
+        let mut keys = self.keys.clone();
+        keys.retain(|key| runs.iter().any(|run| run.key == *key));
+        if let Some(by) = by {
+            runs.retain(|run| run.key == by);
         }
-        if !wants_any {
-            runs.sort_by_key(|run| Reverse(run.extent.last));
-        }
-        let warnings = [&stored.warnings[..], &parsed.warnings[..]].concat();
-        Ok(Discovery { keys, total_runs: runs.len(), runs, is_from_labels: false, warnings })
-    };
-    analyzer.compute(build).await
+
+        let warnings = self.stored.warnings.iter().chain(&self.parsed.warnings).cloned().collect();
+        Discovery { keys, total_runs: runs.len(), runs, is_from_labels: false, warnings }
+    }
 }
 
 fn spec(keys: &[String]) -> SummarySpec {
@@ -158,33 +204,9 @@ fn candidates(
 ) -> Vec<Candidate> {
     let mut all = Vec::new();
     for key in keys {
-        let mut runs = BTreeMap::new();
-        for group in stored {
-            if let Some(id) = stored_id(key, group.labels, group.file.as_ref()) {
-                runs.entry(id).or_insert_with_key(|id| Candidate::new(key, id)).add(
-                    group.labels,
-                    group.file.as_ref(),
-                    group.extent,
-                );
-            }
-        }
-
-        let fields = [Source::Json, Source::Text].map(|source| (source, source.label(key)));
-        for group in parsed
-            .iter()
-            .filter(|group| group.labels.get(key).is_none() && group.file.as_ref().is_none_or(is_log))
-        {
-            let found = fields.iter().find_map(|(source, name)| Some((group.labels.get(name)?, *source)));
-            if let Some((id, source)) = found.filter(|(id, _)| !["null", "None"].contains(id)) {
-                let run = runs.entry(id.into()).or_insert_with(|| Candidate::new(key, id));
-                run.source = run.source.max(source);
-                run.add(group.labels, group.file.as_ref(), group.extent);
-            }
-        }
-
         let is_label =
             labels.contains(key) || JOB_KEYS.iter().chain(&FALLBACK_KEYS).any(|known| known == key);
-        for mut run in runs.into_values() {
+        for mut run in group_by_key(key, stored, parsed) {
             run.is_label = is_label && run.source == Source::Stored;
             all.push(run);
         }
@@ -193,6 +215,34 @@ fn candidates(
     add_sibling_files(&mut all);
     shorten_paths(&mut all);
     all
+}
+
+/// Returns one candidate for each value of `key`.
+fn group_by_key(key: &str, stored: &[Group<'_>], parsed: &[Group<'_>]) -> Vec<Candidate> {
+    let mut runs = BTreeMap::new();
+    for Group { labels, file, extent } in stored {
+        if let Some(id) = stored_id(key, labels, file.as_ref()) {
+            let run = runs.entry(id).or_insert_with_key(|id| Candidate::new(key, id));
+            run.add(labels, file.as_ref(), *extent);
+        }
+    }
+
+    let fields = [Source::Json, Source::Text].map(|source| (source, source.label(key)));
+    for Group { labels, file, extent } in parsed {
+        if labels.get(key).is_some() || file.as_ref().is_some_and(|file| !is_log(file)) {
+            continue;
+        }
+
+        let found = fields.iter().find_map(|(source, name)| Some((labels.get(name)?, *source)));
+        if let Some((id, source)) = found
+            && !matches!(id, "null" | "None")
+        {
+            let run = runs.entry(id.into()).or_insert_with(|| Candidate::new(key, id));
+            run.source = run.source.max(source);
+            run.add(labels, file.as_ref(), *extent);
+        }
+    }
+    runs.into_values().collect()
 }
 
 /// See [`Candidate::value`].
@@ -237,6 +287,7 @@ fn find_stream_labels(runs: &mut [Candidate], streams: &[StreamStats]) {
             .keys()
             .map(|process| ids_by_process.get(&process.labels.each_ref().map(String::as_str)));
         let Some(ids) = processes.collect::<Option<Vec<_>>>() else { continue };
+
         run.has_stream_processes = run.files.keys().all(|path| files.contains(path.as_str()));
         run.selects_streams = if run.key == FILENAME {
             run.has_stream_processes
@@ -255,8 +306,8 @@ fn shorten_paths(runs: &mut [Candidate]) {
 
     let mut namesakes = BTreeMap::<_, Vec<_>>::new();
     for run in runs.iter_mut().filter(|run| run.key == JOB_NAME) {
-        let name = run.value.split_once('/').unwrap_or_default().1.to_owned();
-        namesakes.entry(name).or_default().push(run);
+        let (_, name) = run.value.split_once('/').unwrap_or_default();
+        namesakes.entry(name.to_owned()).or_default().push(run);
     }
     for (name, mut jobs) in namesakes {
         if let [only] = &mut jobs[..] {
@@ -338,6 +389,7 @@ impl<'a> Neighbors<'a> {
         {
             return Some(Reason::Fallback);
         }
+
         let process = run.processes.keys().next()?;
         if key != FILENAME || process.labels.iter().any(|value| value == PUSHED_JOB) {
             return Some(Reason::Scheduler);

@@ -4,7 +4,7 @@ mod collected;
 
 use skald_diagnosis::{Category, Diagnosis, Facts, Heartbeats, Line, NAN_PATTERN, Status, has_nan};
 use skald_logql::syntax::quote;
-use skald_model::time::SECOND;
+use skald_model::time::{SECOND, TimestampExt};
 use skald_model::{Direction, Result, TimeRange, Timestamp};
 
 use self::collected::Collected;
@@ -35,12 +35,19 @@ pub(super) enum Depth {
     Full,
 }
 
+/// Reads and diagnoses one run.
 pub(super) struct Reader<'a> {
     pub(super) analyzer: &'a Analyzer,
     pub(super) run: &'a Candidate,
     pub(super) scope: &'a Scope,
     pub(super) depth: Depth,
     pub(super) now: Timestamp,
+}
+
+/// What was read of a run, and what that shows.
+pub(super) struct Examined {
+    pub(super) collected: Collected,
+    pub(super) diagnosis: Diagnosis,
 }
 
 /// A query for more lines.
@@ -52,7 +59,7 @@ struct Read {
 
 impl Reader<'_> {
     /// Collects the evidence of the run and diagnoses it. `verdict` is its state in the scheduler's accounting.
-    pub(super) async fn examine(&self, verdict: Option<Line>) -> Result<(Collected, Diagnosis)> {
+    pub(super) async fn examine(&self, verdict: Option<Line>) -> Result<Examined> {
         let mut collected = self.count_and_read_tail().await?;
         collected.evidence.lines.extend(verdict);
         if collected.is_complete {
@@ -62,9 +69,9 @@ impl Reader<'_> {
         self.read_heads(&mut collected).await?;
         let reads = self.first_reads(&mut collected);
         let collected = self.read(collected, reads).await?;
-        let (collected, diagnosis) = self.diagnose(collected).await?;
+        let Examined { collected, diagnosis } = self.diagnose(collected).await?;
 
-        let mut reads = self.reads_of_workers(&collected, &diagnosis);
+        let mut reads = self.worker_reads(&collected, &diagnosis);
         match diagnosis.status {
             Status::Running => reads.extend(self.reads_behind_heartbeats(&collected, &diagnosis)),
             Status::Failed => reads.extend(self.read_before_cause(&collected, &diagnosis)),
@@ -75,7 +82,7 @@ impl Reader<'_> {
         let known_lines = collected.evidence.lines.len();
         let collected = self.read(collected, reads).await?;
         if collected.evidence.lines.len() == known_lines {
-            return Ok((collected, diagnosis));
+            return Ok(Examined { collected, diagnosis });
         }
         self.diagnose(collected).await
     }
@@ -92,22 +99,20 @@ impl Reader<'_> {
         let summaries = if collected.is_complete {
             None
         } else {
-            Some(
-                self.analyzer
-                    .summarize(&context.with_stages(&collected.rank_parser), collected.spec())
-                    .await?,
-            )
+            let selection = context.with_stages(&collected.rank_parser);
+            Some(self.analyzer.summarize(&selection, collected.spec()).await?)
         };
 
-        let add = move |_: &_| {
-            match summaries {
-                Some(summaries) => collected.count_summaries(summaries),
-                None => collected.count_entries(&tail),
-            }
-            collected.add(&tail);
-            Ok(collected)
-        };
-        self.analyzer.compute(add).await
+        self.analyzer
+            .compute(move |_| {
+                match summaries {
+                    Some(summaries) => collected.count_summaries(summaries),
+                    None => collected.count_entries(&tail),
+                }
+                collected.add(&tail);
+                Ok(collected)
+            })
+            .await
     }
 
     /// Returns how many of `lines` to read from the end. If their head and tail would meet, one query reads all.
@@ -132,33 +137,8 @@ impl Reader<'_> {
     /// Plans to read the end of each source, the errors, and the first NaN.
     fn first_reads(&self, collected: &mut Collected) -> Vec<Read> {
         let context = &self.scope.context;
-        let mut reads = Vec::new();
-        let sources = collected.sources();
-        for source in sources.iter().take(MAX_SOURCES) {
-            let selection = context.with_stages(&source.filter);
-            let limit = self.tail_length(source.extent.lines);
-            if sources.len() > 1 && source.extent.first < collected.tail_start {
-                reads.push(Read::last(limit, selection));
-            }
-        }
-        if sources.len() > MAX_SOURCES {
-            collected
-                .warnings
-                .push(format!("only the latest {MAX_SOURCES} files or tasks of a run were examined"));
-        }
-
-        let errors: u64 = collected.evidence.activities.iter().map(|activity| activity.errors).sum();
-        if errors > collected.evidence.lines.iter().filter(|line| line.level.is_error()).count() as u64 {
-            reads.push(Read::last(
-                ERROR_LINES,
-                context.with_stages(&format!(r#"| {LEVEL}=~"error|critical|fatal""#)),
-            ));
-        }
-        if self.depth == Depth::Full && errors > ERROR_LINES as u64 {
-            collected
-                .warnings
-                .push(format!("only the latest {ERROR_LINES} of {errors} error lines were examined"));
-        }
+        let mut reads = self.source_tail_reads(collected);
+        reads.extend(self.error_read(collected));
 
         if self.depth == Depth::Full || collected.evidence.lines.iter().any(|line| has_nan(&line.text)) {
             reads.push(Read::first(WORKER_LINES, context.with_stages(&format!("|~ `{NAN_PATTERN}`"))));
@@ -166,8 +146,44 @@ impl Reader<'_> {
         reads
     }
 
+    fn source_tail_reads(&self, collected: &mut Collected) -> Vec<Read> {
+        let sources = collected.sources();
+        if sources.len() <= 1 {
+            return Vec::new();
+        }
+        if sources.len() > MAX_SOURCES {
+            let warning = format!("only the latest {MAX_SOURCES} files or tasks of a run were examined");
+            collected.warnings.push(warning);
+        }
+
+        let mut reads = Vec::new();
+        for source in sources.iter().take(MAX_SOURCES) {
+            if source.extent.first < collected.tail_start {
+                let selection = self.scope.context.with_stages(&source.filter);
+                reads.push(Read::last(self.tail_length(source.extent.lines), selection));
+            }
+        }
+        reads
+    }
+
+    /// Plans to read the error lines, unless the tail has them all.
+    fn error_read(&self, collected: &mut Collected) -> Option<Read> {
+        let errors: u64 = collected.evidence.activities.iter().map(|activity| activity.errors).sum();
+        if self.depth == Depth::Full && errors > ERROR_LINES as u64 {
+            let warning = format!("only the latest {ERROR_LINES} of {errors} error lines were examined");
+            collected.warnings.push(warning);
+        }
+
+        let errors_in_tail = collected.evidence.lines.iter().filter(|line| line.level.is_error()).count();
+        if errors <= errors_in_tail as u64 {
+            return None;
+        }
+        let filter = format!(r#"| {LEVEL}=~"error|critical|fatal""#);
+        Some(Read::last(ERROR_LINES, self.scope.context.with_stages(&filter)))
+    }
+
     /// Plans to read the last lines of the workers that stopped before the tail, and those around the cause.
-    fn reads_of_workers(&self, collected: &Collected, diagnosis: &Diagnosis) -> Vec<Read> {
+    fn worker_reads(&self, collected: &Collected, diagnosis: &Diagnosis) -> Vec<Read> {
         let context = &self.scope.context;
         let workers = &diagnosis.workers;
         let mut ends: Vec<_> = workers.iter().map(|(id, stats)| (stats.extent.last, id)).collect();
@@ -193,20 +209,16 @@ impl Reader<'_> {
     /// Before the tail, only the exception of a traceback was read. Its frames tell whether it was caught, and the next
     /// lines whether the work went on.
     fn reads_around_survived_crash(&self, collected: &Collected, diagnosis: &Diagnosis) -> Vec<Read> {
-        let crash =
-            diagnosis.findings.first().filter(|crash| crash.recovered && crash.time.0 < collected.tail_start);
-        let Some(time) = crash.map(|crash| crash.time.0) else { return Vec::new() };
+        let Some(crash) = diagnosis.findings.first() else { return Vec::new() };
+        let time = crash.time.0;
+        if !crash.recovered || time >= collected.tail_start {
+            return Vec::new();
+        }
+
         let Selection { query, range } = &self.scope.context;
-        vec![
-            Read::last(
-                WORKER_LINES,
-                Selection { query: query.clone(), range: TimeRange::new(range.start, time) },
-            ),
-            Read::first(
-                TAIL_LINES,
-                Selection { query: query.clone(), range: TimeRange::new(time, range.end) },
-            ),
-        ]
+        let before = Selection { query: query.clone(), range: TimeRange::new(range.start, time) };
+        let after = Selection { query: query.clone(), range: TimeRange::new(time, range.end) };
+        vec![Read::last(WORKER_LINES, before), Read::first(TAIL_LINES, after)]
     }
 
     /// Heartbeats displace the last steps from the tail.
@@ -240,9 +252,10 @@ impl Reader<'_> {
             Category::Unknown => true,
             _ => before_tail.any(|line| line.level.is_error()),
         };
-        may_be_displaced.then(|| {
-            Read::last(LONG_TAIL_LINES, self.scope.context.with_stages(&collected::source_filter(source)))
-        })
+        if !may_be_displaced {
+            return None;
+        }
+        Some(Read::last(LONG_TAIL_LINES, self.scope.context.with_stages(&collected::source_filter(source))))
     }
 
     async fn read(&self, mut collected: Collected, reads: Vec<Read>) -> Result<Collected> {
@@ -251,30 +264,34 @@ impl Reader<'_> {
             if direction == Direction::Backward {
                 entries.reverse();
             }
-            let add = move |_: &_| {
-                collected.add(&entries);
-                Ok(collected)
-            };
-            collected = self.analyzer.compute(add).await?;
+
+            collected = self
+                .analyzer
+                .compute(move |_| {
+                    collected.add(&entries);
+                    Ok(collected)
+                })
+                .await?;
         }
         Ok(collected)
     }
 
-    async fn diagnose(&self, mut collected: Collected) -> Result<(Collected, Diagnosis)> {
+    async fn diagnose(&self, mut collected: Collected) -> Result<Examined> {
         let now = self.now;
-        let may_hang = self.run.extent.last.saturating_sub(self.run.extent.first)
-            > skald_model::time::nanos(Heartbeats::MIN_DURATION)
-            || !self.run.is_label;
-        let work = move |_: &_| {
-            let evidence = &mut collected.evidence;
-            evidence.lines.sort_by_key(|line| line.time);
-            if may_hang && evidence.heartbeats.is_empty() {
-                evidence.heartbeats = Heartbeats::new(&evidence.lines);
-            }
-            let diagnosis = evidence.diagnose(now);
-            Ok((collected, diagnosis))
-        };
-        self.analyzer.compute(work).await
+        let duration = self.run.extent.last.since(self.run.extent.first);
+        let may_hang = duration > Heartbeats::MIN_DURATION || !self.run.is_label;
+
+        self.analyzer
+            .compute(move |_| {
+                let evidence = &mut collected.evidence;
+                evidence.lines.sort_by_key(|line| line.time);
+                if may_hang && evidence.heartbeats.is_empty() {
+                    evidence.heartbeats = Heartbeats::new(&evidence.lines);
+                }
+                let diagnosis = evidence.diagnose(now);
+                Ok(Examined { collected, diagnosis })
+            })
+            .await
     }
 }
 

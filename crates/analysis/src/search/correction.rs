@@ -79,8 +79,11 @@ fn is_valid(query: &str) -> bool {
 }
 
 fn repair(found: &Captures<'_>, replacement: &str) -> String {
+    let is_string_literal = found.name("string").is_some();
+    let template = if is_string_literal { "$string" } else { replacement };
+
     let mut text = String::new();
-    found.expand(if found.name("string").is_some() { "$string" } else { replacement }, &mut text);
+    found.expand(template, &mut text);
     text
 }
 

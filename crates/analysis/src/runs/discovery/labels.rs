@@ -71,20 +71,24 @@ pub(super) async fn discover(
     let keys: Vec<String> = keys.iter().map(|key| (*key).to_owned()).collect();
     let limit = if let Wanted::Newest(limit) = wanted { limit.max(1) } else { usize::MAX };
     let id = if let Wanted::Id(id) = wanted { Some(id.to_owned()) } else { None };
-    let build = move |_: &_| {
-        let all = group_streams(&streams, &keys);
-        let runs = all.iter().take(limit).map(|run| run.to_candidate(range));
-        let mut runs: Vec<_> = runs.filter(|run| id.as_ref().is_none_or(|id| run.has_name(id))).collect();
-        shorten_paths(&mut runs);
-        Ok(Discovery { total_runs: all.len(), keys, runs, is_from_labels: true, warnings: Vec::new() })
-    };
-    analyzer.compute(build).await
+
+    analyzer
+        .compute(move |_| {
+            let all = group_streams(&streams, &keys);
+            let runs = all.iter().take(limit).map(|run| run.to_candidate(range));
+            let mut runs: Vec<_> = runs.filter(|run| id.as_ref().is_none_or(|id| run.has_name(id))).collect();
+            shorten_paths(&mut runs);
+            Ok(Discovery { total_runs: all.len(), keys, runs, is_from_labels: true, warnings: Vec::new() })
+        })
+        .await
 }
 
 /// Returns matchers for the streams in which `key` may identify a wanted run.
 fn condition(key: &str, wanted: Wanted<'_>) -> String {
+    if key == FILENAME {
+        return format!(r#"pod="", {key}!="""#);
+    }
     match wanted {
-        _ if key == FILENAME => format!(r#"pod="", {key}!="""#),
         Wanted::Newest(_) => format!(r#"{key}!="""#),
         Wanted::Id(id) if key == JOB_NAME => format!("{key}={}", quote(id.rsplit('/').next().unwrap_or(id))),
         Wanted::Id(id) => format!("{key}={}", quote(id)),

@@ -15,7 +15,7 @@ use skald_patterns::Extent;
 
 use crate::Summaries;
 use crate::patterns::LEVEL;
-use crate::runs::candidate::{FILENAME, RANK, SERVICE, matcher, run_file};
+use crate::runs::candidate::{FILENAME, RANK, SERVICE, any_of, none_of, run_file};
 
 const HOST_KEYS: [&str; 4] = ["pod", "k8s_pod_name", "host", "instance"];
 /// Takes the place of the host if a run has several tasks.
@@ -48,12 +48,14 @@ pub(crate) struct Collected {
     bytes: usize,
 }
 
+/// The lines of one source.
 pub(super) struct SourceLines {
     /// The stage that selects them.
     pub(super) filter: String,
     pub(super) extent: Extent,
 }
 
+/// The queries for the lines of a worker, and for those of all others.
 pub(crate) struct WorkerQueries {
     pub(crate) own: String,
     pub(crate) others: String,
@@ -95,61 +97,73 @@ impl Collected {
 
     pub(super) fn count_summaries(&mut self, summaries: Summaries) {
         self.warnings.extend(summaries.warnings);
-        let groups = summaries.groups.into_iter();
-        self.count(
-            &groups
-                .map(|(labels, summary)| Group { labels, parsed_rank: None, extent: summary.extent })
-                .collect::<Vec<_>>(),
-        );
+        let groups: Vec<_> = summaries
+            .groups
+            .into_iter()
+            .map(|(labels, summary)| Group { labels, parsed_rank: None, extent: summary.extent })
+            .collect();
+        self.count(&groups);
     }
 
     pub(super) fn count_entries(&mut self, entries: &[LogEntry]) {
         let mut groups = FxHashMap::default();
         for entry in entries {
             let parsed_rank = if self.rank_parser.is_empty() { None } else { parsed_rank(entry) };
-            let group = groups.entry((&*entry.labels, parsed_rank));
-            group
-                .or_insert_with(|| Group {
-                    labels: self.project(&entry.labels),
-                    parsed_rank,
-                    extent: Extent::default(),
-                })
-                .extent
-                .add(entry.timestamp);
+            let group = groups.entry((&*entry.labels, parsed_rank)).or_insert_with(|| Group {
+                labels: self.project(&entry.labels),
+                parsed_rank,
+                extent: Extent::default(),
+            });
+            group.extent.add(entry.timestamp);
         }
         self.count(&groups.into_values().collect::<Vec<_>>());
     }
 
     fn count(&mut self, groups: &[Group]) {
+        self.host_key = self.choose_host_key(groups);
+        for group in groups {
+            self.count_group(group);
+        }
+    }
+
+    /// Returns the label that tells the hosts of the run apart.
+    fn choose_host_key(&self, groups: &[Group]) -> &'static str {
         let tasks: BTreeSet<_> =
             groups.iter().map(|group| self.blank_line(&group.labels).source.task.clone()).collect();
+        if tasks.len() > 1 {
+            return TASK;
+        }
+
         let host_key =
             HOST_KEYS.into_iter().find(|key| groups.iter().any(|group| group.labels.get(key).is_some()));
-        self.host_key = if tasks.len() > 1 { TASK } else { host_key.unwrap_or(HOST_KEYS[0]) };
+        host_key.unwrap_or(HOST_KEYS[0])
+    }
 
-        for Group { labels, parsed_rank, extent } in groups {
-            let Line { mut origin, source, level, .. } = self.blank_line(labels);
-            let is_named_by_path = (origin.rank.is_some() && labels.get(RANK).is_none())
-                || (self.host_key == TASK && labels.get(TASK).is_none());
-            origin.rank = origin.rank.or(*parsed_rank);
-            if is_named_by_path {
-                self.files.entry(origin.clone()).or_default().insert(source.file.clone());
-            }
-            self.sources.entry(source.clone()).or_default().merge(*extent);
+    fn count_group(&mut self, group: &Group) {
+        let Group { labels, parsed_rank, extent } = group;
+        let Line { mut origin, source, level, .. } = self.blank_line(labels);
+        let is_named_by_path = (origin.rank.is_some() && labels.get(RANK).is_none())
+            || (self.host_key == TASK && labels.get(TASK).is_none());
+        origin.rank = origin.rank.or(*parsed_rank);
+        if is_named_by_path {
+            self.files.entry(origin.clone()).or_default().insert(source.file.clone());
+        }
+        self.sources.entry(source.clone()).or_default().merge(*extent);
 
-            let is_counted = self.only_named.as_ref().is_none_or(|key| labels.get(key).is_some());
-            self.line_count += if is_counted { extent.lines } else { 0 };
-            if is_counted || level.is_error() {
-                let [service, container] =
-                    [SERVICE, "container"].map(|name| labels.get(name).unwrap_or_default());
-                self.evidence.activities.push(Activity {
-                    origin,
-                    container: [service, container, &source.task].join("/"),
-                    instance: if source.file.is_empty() { container_instance(labels) } else { None },
-                    extent: *extent,
-                    errors: if level.is_error() { extent.lines } else { 0 },
-                });
-            }
+        let is_counted = self.only_named.as_ref().is_none_or(|key| labels.get(key).is_some());
+        if is_counted {
+            self.line_count += extent.lines;
+        }
+        if is_counted || level.is_error() {
+            let service = labels.get(SERVICE).unwrap_or_default();
+            let container = labels.get("container").unwrap_or_default();
+            self.evidence.activities.push(Activity {
+                origin,
+                container: [service, container, &source.task].join("/"),
+                instance: if source.file.is_empty() { container_instance(labels) } else { None },
+                extent: *extent,
+                errors: if level.is_error() { extent.lines } else { 0 },
+            });
         }
     }
 
@@ -176,11 +190,13 @@ impl Collected {
             self.warnings.push(format!("only {} MiB of the lines of a run were examined", MAX_BYTES >> 20));
             return;
         }
+
         let mut blanks = FxHashMap::default();
         for entry in entries {
             if !self.seen.insert((entry.timestamp, entry.stream, entry.identity)) {
                 continue;
             }
+
             let blank =
                 blanks.entry(&*entry.labels).or_insert_with(|| self.blank_line(&self.project(&entry.labels)));
             let mut line = Line { time: entry.timestamp, text: Line::decode(&entry.line), ..blank.clone() };
@@ -245,26 +261,30 @@ impl Collected {
         }
         let by_host = WorkerQueries::by_label(parsed, self.host_key, &hosts);
         WorkerQueries {
-            own: format!("{} | {}", by_host.own, matcher(RANK, &ranks, false)),
-            others: format!("{} or {}", by_host.others, matcher(RANK, &ranks, true)),
+            own: format!("{} | {}", by_host.own, any_of(RANK, &ranks)),
+            others: format!("{} or {}", by_host.others, none_of(RANK, &ranks)),
         }
     }
 }
 
 impl WorkerQueries {
-    fn by_label(query: &str, name: &str, values: &BTreeSet<impl AsRef<str> + Ord>) -> Self {
+    fn by_label(query: &str, name: &str, values: &BTreeSet<impl AsRef<str>>) -> Self {
         Self {
-            own: format!("{query} | {}", matcher(name, values, false)),
-            others: format!("{query} | {}", matcher(name, values, true)),
+            own: format!("{query} | {}", any_of(name, values)),
+            others: format!("{query} | {}", none_of(name, values)),
         }
     }
 }
 
 /// Returns the stage that selects the lines of `source`, which may be empty.
 pub(super) fn source_filter(source: &Source) -> String {
-    let label =
-        [(FILENAME, &source.file), (TASK, &source.task)].into_iter().find(|(_, value)| !value.is_empty());
-    label.map(|(name, value)| format!("| {name}={}", quote(value))).unwrap_or_default()
+    if !source.file.is_empty() {
+        format!("| {FILENAME}={}", quote(&source.file))
+    } else if !source.task.is_empty() {
+        format!("| {TASK}={}", quote(&source.task))
+    } else {
+        String::new()
+    }
 }
 
 /// See [`Activity::instance`].
@@ -272,14 +292,12 @@ fn container_instance(labels: &Labels) -> Option<String> {
     if labels.get("stream") == Some("events") {
         return None;
     }
+
     // The kubelet names a log file after the container's restart count.
     let stem = labels.get(FILENAME).and_then(|path| path.rsplit('/').next()?.strip_suffix(".log"));
     let restarts = stem.filter(|stem| stem.parse::<u32>().is_ok());
-    Some(
-        [labels.get(INSTANCE_KEYS[0]), labels.get(INSTANCE_KEYS[1]), restarts]
-            .map(Option::unwrap_or_default)
-            .join("/"),
-    )
+    let parts = [labels.get(INSTANCE_KEYS[0]), labels.get(INSTANCE_KEYS[1]), restarts];
+    Some(parts.map(Option::unwrap_or_default).join("/"))
 }
 
 fn rank_value(rank: Option<u32>) -> String {
