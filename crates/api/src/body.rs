@@ -18,6 +18,7 @@ use skald_runtime::slow_clients::{DisconnectReason, Transfer};
 use tokio::time::Duration;
 
 use self::budget::BodyReservation;
+use crate::headers::header_text;
 
 impl BodyReservation {
     /// Reads a body, growing the reservation as frames arrive. Checks `Content-Length` before reading.
@@ -38,20 +39,12 @@ impl BodyReservation {
     }
 
     async fn receive(&mut self, headers: &HeaderMap, body: &mut Body, limit: SizeLimit) -> Result<Bytes> {
-        let content_length =
-            headers.get(header::CONTENT_LENGTH).and_then(|v| v.to_str().ok()?.parse::<u64>().ok());
-        if let Some(content_length) = content_length.filter(|n| *n > limit.bytes as u64) {
-            return Err(limit.error(content_length));
-        }
-        if content_length.is_some_and(|n| n > self.budget.max_request_bytes() as u64) {
-            return Err(self.budget.too_large_error());
-        }
-        let mut first_frame = Bytes::new();
-        let mut buffer = BytesMut::new();
+        let content_length = self.checked_content_length(headers, limit)?;
+        let mut buffer = FrameBuffer { content_length, ..FrameBuffer::default() };
         let mut transfer = None;
+
         while let Some(data) = self.next_data(body, &mut transfer).await? {
-            // The data so far is in `first_frame` or, after a second frame, all in `buffer`.
-            let size = first_frame.len().max(buffer.len()) + data.len();
+            let size = buffer.len() + data.len();
             if size > limit.bytes {
                 return Err(limit.error(size as u64));
             }
@@ -60,20 +53,24 @@ impl BodyReservation {
                 // Waiting for memory does not count against the client's transfer rate.
                 transfer.pause();
             }
+
             // Without `Content-Length` the buffer is reallocated as it grows, so two copies exist briefly.
             self.grow_to(if content_length.is_some() { size } else { size * 2 }).await?;
-            if size == data.len() {
-                // Most bodies consist of a single frame, which is returned without copying.
-                first_frame = data;
-                continue;
-            }
-            if buffer.is_empty() {
-                buffer.reserve(size.max(content_length.unwrap_or(0) as usize));
-                buffer.extend_from_slice(&first_frame);
-            }
-            buffer.extend_from_slice(&data);
+            buffer.push(data);
         }
-        Ok(if buffer.is_empty() { first_frame } else { buffer.freeze() })
+        Ok(buffer.into_bytes())
+    }
+
+    /// Returns `Content-Length`, or an error if it shows that the body is too large.
+    fn checked_content_length(&self, headers: &HeaderMap, limit: SizeLimit) -> Result<Option<usize>> {
+        let Ok(length) = header_text(headers, header::CONTENT_LENGTH).parse::<u64>() else { return Ok(None) };
+        if length > limit.bytes as u64 {
+            return Err(limit.error(length));
+        }
+        if length > self.budget.max_request_bytes() as u64 {
+            return Err(self.budget.too_large_error());
+        }
+        Ok(Some(length as usize))
     }
 
     /// Returns the next data frame, or an error if the client is too slow.
@@ -96,6 +93,7 @@ impl BodyReservation {
                 }
             }
         };
+
         match frame.transpose() {
             // Trailers are ignored.
             Ok(frame) => Ok(frame.map(|frame| frame.into_data().unwrap_or_default())),
@@ -115,6 +113,39 @@ impl BodyReservation {
             ),
         };
         Error::limit(message, Duration::from_secs(1))
+    }
+}
+
+/// Joins the frames of a body. Most bodies consist of a single frame, which is not copied.
+#[derive(Default)]
+struct FrameBuffer {
+    content_length: Option<usize>,
+    first_frame: Bytes,
+    /// All data, once a second frame has arrived.
+    joined: BytesMut,
+}
+
+impl FrameBuffer {
+    fn len(&self) -> usize {
+        self.first_frame.len().max(self.joined.len())
+    }
+
+    fn push(&mut self, frame: Bytes) {
+        if self.first_frame.is_empty() {
+            self.first_frame = frame;
+            return;
+        }
+
+        if self.joined.is_empty() {
+            let size = self.first_frame.len() + frame.len();
+            self.joined.reserve(size.max(self.content_length.unwrap_or(0)));
+            self.joined.extend_from_slice(&self.first_frame);
+        }
+        self.joined.extend_from_slice(&frame);
+    }
+
+    fn into_bytes(self) -> Bytes {
+        if self.joined.is_empty() { self.first_frame } else { self.joined.freeze() }
     }
 }
 

@@ -23,6 +23,7 @@
 
 mod body;
 mod handlers;
+mod headers;
 mod metrics;
 pub mod push;
 mod request;

@@ -15,6 +15,11 @@ use skald_runtime::http::UncompressedSize;
 use tokio::time::Instant;
 use tracing::Instrument as _;
 
+use crate::headers::header_text;
+
+/// The length of a W3C trace ID in hexadecimal.
+const TRACE_ID_DIGITS: usize = 32;
+
 /// Histogram buckets for request durations, in seconds.
 const DURATION_BUCKETS: &[f64] =
     &[0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 25.0, 50.0, 100.0];
@@ -74,13 +79,16 @@ pub(crate) async fn observe(State(route): State<RouteObserver>, request: Request
         trace_id = %trace_id(&request),
         status = tracing::field::Empty,
     );
+
     let start = Instant::now();
     let mut response = next.run(request).instrument(span.clone()).await;
     drop(inflight);
+
     // Record the body size now, because it is unknown after compression.
     if let Some(size) = response.body().size_hint().exact() {
         response.extensions_mut().insert(UncompressedSize(size as usize));
     }
+
     let status = response.status();
     span.record("status", status.as_u16());
     let ws = if status == http::StatusCode::SWITCHING_PROTOCOLS { "true" } else { "false" };
@@ -121,7 +129,8 @@ fn method_label(method: &http::Method) -> &'static str {
 /// Returns the trace ID from the W3C `traceparent` header (`00-<trace>-<span>-<flags>`), or an empty string
 /// if it is missing or malformed.
 fn trace_id(request: &Request) -> &str {
-    let parent = request.headers().get("traceparent").and_then(|v| v.to_str().ok()).unwrap_or("");
+    let parent = header_text(request.headers(), "traceparent");
     let trace = parent.split('-').nth(1).unwrap_or("");
-    if trace.len() == 32 && trace.bytes().all(|b| b.is_ascii_hexdigit()) { trace } else { "" }
+    let is_valid = trace.len() == TRACE_ID_DIGITS && trace.bytes().all(|byte| byte.is_ascii_hexdigit());
+    if is_valid { trace } else { "" }
 }

@@ -6,5 +6,5 @@ pub(crate) mod legacy;
 pub(crate) mod parquet;
 pub(crate) mod query;
 pub(crate) mod responder;
-mod stats;
+pub(crate) mod stats;
 pub(crate) mod streams;

@@ -26,7 +26,7 @@ use tower_http::CompressionLevel;
 use tower_http::compression::CompressionLayer;
 use tower_http::compression::predicate::{NotForContentType, Predicate as _, SizeAbove};
 
-use crate::body::budget::{BodyBudget, BodyBudgetConfig, FORMS, PUSHES};
+use crate::body::budget::{BodyBudget, BodyBudgetConfig, BodyKind, FORMS, PUSHES};
 use crate::handlers::cluster::{ClusterState, Lifecycle, LifecycleState, Members};
 use crate::handlers::compactor::CompactionState;
 use crate::handlers::deletes::DeleteApi;
@@ -107,97 +107,14 @@ pub fn router(deps: ApiDeps) -> prometheus::Result<Router> {
 ///
 /// # Errors
 /// Fails if this crate's metrics are already registered in `deps.registry`.
-pub fn build_api(deps: ApiDeps) -> prometheus::Result<Api> {
-    let ApiDeps {
-        config,
-        clock,
-        registry,
-        node,
-        limits,
-        query_memory,
-        distributor,
-        frontend,
-        parquet_encoders,
-        deletes,
-        flush,
-        members,
-        lifecycle,
-        compaction,
-        rules,
-        auth,
-        audit,
-        tasks,
-    } = deps;
-    let config = Arc::new(config);
-    let metrics = Metrics::new(&registry)?;
-    if let Some(auth) = &auth {
-        auth.register_metrics(&registry)?;
-    }
-    let auditor = Auditor::new(audit, clock.clone());
-    let wait = config.inflight_wait;
-    let max_lag = config.max_body_lag;
-    let push_config = BodyBudgetConfig { capacity: config.max_inflight_bytes, max_wait: wait, max_lag };
-    let budget = BodyBudget::new(PUSHES, push_config, &registry)?;
-    let form_config = BodyBudgetConfig { capacity: config.max_inflight_form_bytes, max_wait: wait, max_lag };
-    let shared = Arc::new(Shared {
-        config: config.clone(),
-        clock: clock.clone(),
-        limits: limits.clone(),
-        active: Arc::default(),
-        forms: BodyBudget::new(FORMS, form_config, &registry)?,
-        memory: query_memory,
-        pool: Arc::new(WorkPool::new(0)),
-        encoders: Arc::new(WorkPool::new(0)),
-    });
-    let mut builder = Builder { router: Router::new(), routes: vec![], metrics, shared, auth };
+pub fn build_api(mut deps: ApiDeps) -> prometheus::Result<Api> {
+    let mut builder = Builder::new(&deps)?;
+    let auditor = Auditor::new(deps.audit.take(), deps.clock.clone());
 
-    let status = StatusState { node, registry };
-    builder.add_routes(routes::process_routes(), &status);
-    if config.ui_enabled && frontend.is_some() {
-        let ui = UiState::new(&config.path_prefix)?;
-        builder.add_routes(routes::ui_routes(), &ui);
-    } else {
-        builder.add_routes(routes::root_routes(), &());
-    }
-    if let Some(sign_in) = SignIn::new(builder.auth.as_deref(), &config) {
-        builder.add_routes(routes::sign_in_routes(), &sign_in);
-    }
-    if let Some(distributor) = distributor {
-        let push = PushState {
-            config: config.clone(),
-            clock: clock.clone(),
-            arrival: Arc::default(),
-            limits: limits.clone(),
-            distributor,
-            budget,
-            otlp_rules: Arc::default(),
-        };
-        builder.add_routes(routes::distributor_routes(), &push);
-    }
-    if let Some(deletes) = deletes {
-        builder.add_routes(routes::delete_request_routes(), &deletes);
-    }
-    if let Some(frontend) = frontend {
-        let queries = QueryState { frontend: frontend.clone(), parquet_encoders };
-        builder.add_routes(routes::query_frontend_routes(), &queries);
-        builder.add_routes(routes::mcp_routes(), &builder.mcp_state(&queries, auditor.clone()));
-        builder.add_routes(routes::tail_routes(), &TailState { frontend, tasks: tasks.clone() });
-    }
-    if let Some(flush) = flush {
-        builder.add_routes(routes::flush_routes(), &FlushState { flush, tasks });
-    }
-    if let Some(lifecycle) = lifecycle {
-        builder.add_routes(routes::ingester_routes(), &LifecycleState { lifecycle });
-    }
-    if let Some(compaction) = compaction {
-        builder.add_routes(routes::compactor_routes(), &CompactionState { compaction });
-    }
-    if let Some(rules) = rules {
-        builder.add_routes(routes::ruler_routes(), &RuleState { rules });
-    }
-    if let Some(members) = members {
-        builder.add_routes(routes::cluster_routes(), &ClusterState { members });
-    }
+    builder.add_process_routes(&deps)?;
+    builder.add_write_routes(&deps)?;
+    builder.add_read_routes(&deps, &auditor);
+    builder.add_management_routes(deps);
     Ok(builder.finish(auditor))
 }
 
@@ -212,6 +129,93 @@ struct Builder {
 }
 
 impl Builder {
+    fn new(deps: &ApiDeps) -> prometheus::Result<Self> {
+        let metrics = Metrics::new(&deps.registry)?;
+        if let Some(auth) = &deps.auth {
+            auth.register_metrics(&deps.registry)?;
+        }
+
+        let shared = Arc::new(Shared {
+            config: Arc::new(deps.config.clone()),
+            clock: deps.clock.clone(),
+            limits: deps.limits.clone(),
+            active: Arc::default(),
+            forms: body_budget(deps, FORMS, deps.config.max_inflight_form_bytes)?,
+            memory: deps.query_memory.clone(),
+            pool: Arc::new(WorkPool::new(0)),
+            encoders: Arc::new(WorkPool::new(0)),
+        });
+        Ok(Self { router: Router::new(), routes: Vec::new(), metrics, shared, auth: deps.auth.clone() })
+    }
+
+    /// Adds the status endpoints, the start page and the sign-in.
+    fn add_process_routes(&mut self, deps: &ApiDeps) -> prometheus::Result<()> {
+        let status = StatusState { node: deps.node.clone(), registry: deps.registry.clone() };
+        self.add_routes(routes::process_routes(), &status);
+
+        if deps.config.ui_enabled && deps.frontend.is_some() {
+            self.add_routes(routes::ui_routes(), &UiState::new(&deps.config.path_prefix)?);
+        } else {
+            self.add_routes(routes::root_routes(), &());
+        }
+
+        if let Some(sign_in) = SignIn::new(self.auth.as_deref(), &self.shared.config) {
+            self.add_routes(routes::sign_in_routes(), &sign_in);
+        }
+        Ok(())
+    }
+
+    fn add_write_routes(&mut self, deps: &ApiDeps) -> prometheus::Result<()> {
+        let budget = body_budget(deps, PUSHES, deps.config.max_inflight_bytes)?;
+        if let Some(distributor) = &deps.distributor {
+            let push = PushState {
+                config: self.shared.config.clone(),
+                clock: deps.clock.clone(),
+                arrival: Arc::default(),
+                limits: deps.limits.clone(),
+                distributor: distributor.clone(),
+                budget,
+                otlp_rules: Arc::default(),
+            };
+            self.add_routes(routes::distributor_routes(), &push);
+        }
+
+        if let Some(deletes) = &deps.deletes {
+            self.add_routes(routes::delete_request_routes(), deletes);
+        }
+        Ok(())
+    }
+
+    fn add_read_routes(&mut self, deps: &ApiDeps, auditor: &Arc<Auditor>) {
+        let Some(frontend) = &deps.frontend else { return };
+        let queries =
+            QueryState { frontend: frontend.clone(), parquet_encoders: deps.parquet_encoders.clone() };
+        let mcp = self.mcp_state(&queries, auditor.clone());
+        let tail = TailState { frontend: frontend.clone(), tasks: deps.tasks.clone() };
+
+        self.add_routes(routes::query_frontend_routes(), &queries);
+        self.add_routes(routes::mcp_routes(), &mcp);
+        self.add_routes(routes::tail_routes(), &tail);
+    }
+
+    fn add_management_routes(&mut self, deps: ApiDeps) {
+        if let Some(flush) = deps.flush {
+            self.add_routes(routes::flush_routes(), &FlushState { flush, tasks: deps.tasks });
+        }
+        if let Some(lifecycle) = deps.lifecycle {
+            self.add_routes(routes::ingester_routes(), &LifecycleState { lifecycle });
+        }
+        if let Some(compaction) = deps.compaction {
+            self.add_routes(routes::compactor_routes(), &CompactionState { compaction });
+        }
+        if let Some(rules) = deps.rules {
+            self.add_routes(routes::ruler_routes(), &RuleState { rules });
+        }
+        if let Some(members) = deps.members {
+            self.add_routes(routes::cluster_routes(), &ClusterState { members });
+        }
+    }
+
     fn add_routes<S: Clone>(&mut self, routes: Vec<RouteEntry<S>>, state: &S) {
         for RouteEntry { route, bind } in routes {
             self.add_route(route, bind(state.clone()));
@@ -259,13 +263,15 @@ impl Builder {
             .router
             .fallback(not_found.layer(guard.clone()))
             .method_not_allowed_fallback(method_not_allowed.layer(guard));
+
         if let Some(cors) = browser_guard::cors(&self.shared.config) {
             router = router.layer(cors);
         }
-        router =
-            router.layer(from_fn_with_state(BrowserGuard::new(&self.shared.config), browser_guard::check));
-        router = router.layer(from_fn_with_state(auditor, audit::record));
-        router = router.layer(from_fn(otlp::encode_errors));
+        router = router
+            .layer(from_fn_with_state(BrowserGuard::new(&self.shared.config), browser_guard::check))
+            .layer(from_fn_with_state(auditor, audit::record))
+            .layer(from_fn(otlp::encode_errors));
+
         if self.shared.config.compress_responses {
             let compression = CompressionLayer::new().quality(CompressionLevel::Fastest).compress_when(
                 SizeAbove::new(COMPRESSION_THRESHOLD_BYTES)
@@ -276,6 +282,12 @@ impl Builder {
         }
         Api { router, routes: self.routes }
     }
+}
+
+fn body_budget(deps: &ApiDeps, kind: BodyKind, capacity: usize) -> prometheus::Result<Arc<BodyBudget>> {
+    let config =
+        BodyBudgetConfig { capacity, max_wait: deps.config.inflight_wait, max_lag: deps.config.max_body_lag };
+    BodyBudget::new(kind, config, &deps.registry)
 }
 
 /// Names the push endpoints if the request seems meant for one. It is also logged, because some shippers ignore a 404.

@@ -81,6 +81,8 @@ pub(crate) struct BodyBudget {
 const SMALL_REQUEST_DIVISOR: usize = 64;
 /// Lower bound on that threshold, in bytes.
 const MIN_SMALL_REQUEST_LIMIT: usize = 64 << 10;
+/// The factor by which a decoder's budget grows for its next attempt.
+const RETRY_GROWTH: usize = 4;
 
 impl BodyBudget {
     pub(crate) fn new(
@@ -89,8 +91,7 @@ impl BodyBudget {
         registry: &Registry,
     ) -> prometheus::Result<Arc<Self>> {
         let metrics = MetricFactory(registry);
-        let plural = kind.plural;
-        let setting = kind.setting;
+        let BodyKind { plural, setting, .. } = kind;
         let inflight_bytes = metrics.gauge(
             kind.inflight_metric,
             &format!("Memory reserved by in-flight {plural}, in bytes, counted against {setting}."),
@@ -99,6 +100,7 @@ impl BodyBudget {
             kind.rejections_metric,
             &format!("Requests rejected because the memory budget for in-flight {plural} was exhausted."),
         )?;
+
         let small_capacity = config.capacity / 4;
         Ok(Arc::new(Self {
             kind,
@@ -121,6 +123,26 @@ impl BodyBudget {
     /// Returns the maximum that a single request can reserve, in bytes.
     pub(super) fn max_request_bytes(&self) -> usize {
         self.large.total()
+    }
+
+    fn max_small_request_bytes(&self) -> usize {
+        let threshold = (self.config.capacity / SMALL_REQUEST_DIVISOR).max(MIN_SMALL_REQUEST_LIMIT);
+        threshold.min(self.small.total())
+    }
+
+    /// Grows `metered` to `bytes`. If it has to wait, the request holds `small_bytes` of `small` meanwhile.
+    async fn grow(&self, metered: &mut MeteredReservation, bytes: usize, small_bytes: usize) -> Result<()> {
+        let MeteredReservation { reservation, inflight_bytes } = metered;
+        let growth = bytes - reservation.bytes();
+
+        if !reservation.try_grow_to(bytes) {
+            let _waiting = self.waiting.try_reserve(small_bytes).ok_or_else(|| self.reject_exhausted())?;
+            if !self.slow_clients.grow_with_eviction(reservation, bytes, self.config.max_wait).await {
+                return Err(self.reject_exhausted());
+            }
+        }
+        inflight_bytes.add(growth as i64);
+        Ok(())
     }
 
     fn empty_metered(&self, partition: &MemoryBudget) -> MeteredReservation {
@@ -194,28 +216,22 @@ impl BodyReservation {
         if bytes <= current {
             return Ok(());
         }
-        let BodyBudget { config, large, small, waiting, slow_clients, .. } = &*self.budget;
-        if bytes > large.total() {
+        if bytes > self.budget.max_request_bytes() {
             return Err(self.budget.too_large_error());
         }
-        let is_small = !self.is_large
-            && bytes
-                <= (config.capacity / SMALL_REQUEST_DIVISOR).max(MIN_SMALL_REQUEST_LIMIT).min(small.total());
+
+        if self.is_large {
+            return self.budget.grow(&mut self.metered, bytes, 0).await;
+        }
+        if bytes <= self.budget.max_small_request_bytes() {
+            return self.budget.grow(&mut self.metered, bytes, current).await;
+        }
+
         // A request that becomes large moves its whole reservation from `small` to `large`.
-        let mut moved = (!is_small && !self.is_large).then(|| self.budget.empty_metered(large));
-        let MeteredReservation { reservation, inflight_bytes } = moved.as_mut().unwrap_or(&mut self.metered);
-        let growth = bytes - reservation.bytes();
-        if !reservation.try_grow_to(bytes) {
-            let small_bytes = if self.is_large { 0 } else { current };
-            let _waiting = waiting.try_reserve(small_bytes).ok_or_else(|| self.budget.reject_exhausted())?;
-            if !slow_clients.grow_with_eviction(reservation, bytes, config.max_wait).await {
-                return Err(self.budget.reject_exhausted());
-            }
-        }
-        inflight_bytes.add(growth as i64);
-        if let Some(moved) = moved {
-            (self.metered, self.is_large) = (moved, true);
-        }
+        let mut moved = self.budget.empty_metered(&self.budget.large);
+        self.budget.grow(&mut moved, bytes, current).await?;
+        self.metered = moved;
+        self.is_large = true;
         Ok(())
     }
 
@@ -236,7 +252,10 @@ impl BodyReservation {
     /// `TooLarge` if `bytes` has already reached the cap.
     pub(crate) fn next_retry_size(&self, base: usize, bytes: usize) -> Result<usize> {
         let max_bytes = self.budget.max_request_bytes().saturating_sub(base);
-        if bytes >= max_bytes { Err(self.budget.too_large_error()) } else { Ok((bytes * 4).min(max_bytes)) }
+        if bytes >= max_bytes {
+            return Err(self.budget.too_large_error());
+        }
+        Ok((bytes * RETRY_GROWTH).min(max_bytes))
     }
 
     /// Shrinks the reservation to at most `bytes`.
@@ -259,6 +278,7 @@ impl BodyReservation {
         if self.bytes() <= MAX_INLINE_BYTES {
             return Ok(work());
         }
+
         let metered = std::mem::replace(&mut self.metered, self.budget.empty_metered(&self.budget.small));
         let ((output, metered), _) = self.budget.pool.run(move |_| Ok((work(), metered))).await?;
         self.metered = metered;

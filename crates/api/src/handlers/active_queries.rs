@@ -19,22 +19,26 @@ pub(crate) async fn list_for_tenant(_: QueryState, request: RequestContext) -> H
 /// `GET /api/v1/active-queries/all`: lists the queries of all tenants, or of those that a proxy names.
 pub(crate) async fn list_all(_: QueryState, request: RequestContext) -> HandlerResult {
     let scope = proxy_scope(&request)?;
-    let is_visible = |owner: &Owner| scope.as_ref().is_none_or(|scope| owner.is_within(scope));
-    Ok(json_response(&request.shared.active.to_json(request.now, is_visible)))
+    let queries = request.shared.active.to_json(request.now, |owner| is_in_scope(owner, scope.as_ref()));
+    Ok(json_response(&queries))
 }
 
 /// `DELETE /api/v1/active-queries/{id}`: cancels a query. One that the caller may not cancel looks unknown.
 pub(crate) async fn cancel(_: QueryState, request: RequestContext) -> HandlerResult {
     let scope = proxy_scope(&request)?;
-    let is_allowed = |owner: &Owner| {
-        owner.is_cancellable_by(request.caller.account.as_deref())
-            && scope.as_ref().is_none_or(|scope| owner.is_within(scope))
-    };
-
+    let account = request.caller.account.as_deref();
     let id = request.path_param("id");
-    let Some(tenant) = id.parse().ok().and_then(|id| request.shared.active.cancel(id, is_allowed)) else {
+
+    let cancelled = id.parse().ok().and_then(|id| {
+        request
+            .shared
+            .active
+            .cancel(id, |owner| owner.is_cancellable_by(account) && is_in_scope(owner, scope.as_ref()))
+    });
+    let Some(tenant) = cancelled else {
         return Err(ApiError::new(StatusCode::NOT_FOUND, format!("no active query with ID {id:?}")));
     };
+
     skald_auth::audit::note_tenant(&request.parts.extensions, tenant);
     Ok(no_content())
 }
@@ -45,4 +49,8 @@ fn proxy_scope(request: &RequestContext) -> Result<Option<TenantId>, Error> {
         && request.shared.config.auth_enabled
         && request.parts.headers.contains_key(TENANT_HEADER);
     Ok(if is_scoped { Some(request.scope()?.tenant) } else { None })
+}
+
+fn is_in_scope(owner: &Owner, scope: Option<&TenantId>) -> bool {
+    scope.is_none_or(|scope| owner.is_within(scope))
 }

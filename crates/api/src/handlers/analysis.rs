@@ -9,11 +9,12 @@ pub(crate) mod runs;
 pub(crate) mod search;
 
 use std::ops::{Deref, RangeInclusive};
+use std::time::Duration;
 
 use skald_analysis::{Analyzer, Selection};
 use skald_http::error::{ApiError, invalid};
 use skald_logql::{Expr, LogExpr, ParseOptions};
-use skald_model::{Error, QueryBounds, TimeRange, Timestamp};
+use skald_model::{Error, QueryBounds, TimeRange};
 use skald_regex::RegexBudget;
 
 use crate::handlers::query::QueryState;
@@ -55,11 +56,11 @@ impl<'a> AnalysisRequest<'a> {
 
     /// Returns the range that the parameters `start`, `end` and `since` specify.
     pub(crate) fn time_range(&self) -> Result<TimeRange, ApiError> {
-        let (start, end) = parse::time_bounds(&self.params, self.now)?;
-        if end < start {
+        let range = parse::time_bounds(&self.params, self.now)?;
+        if range.end < range.start {
             return Err(invalid("end", "it is before 'start'"));
         }
-        Ok(TimeRange::new(start, end))
+        Ok(range)
     }
 
     /// Returns the entries that the log query in the parameter `name` selects in `range`.
@@ -82,17 +83,7 @@ impl<'a> AnalysisRequest<'a> {
     async fn parse_logql(&self, text: &str) -> Result<Result<Expr, Error>, ApiError> {
         let text = text.to_owned();
         let expression_bytes = self.shared.config.query_expression_bytes;
-
-        let parse = move |_: &_| {
-            let mut budget = RegexBudget::new(expression_bytes);
-            Ok(match skald_logql::parse_with_budget(&text, ParseOptions::default(), &mut budget) {
-                Err(_) if budget.is_exceeded() => {
-                    Err(QueryBounds { expression_bytes, ..QueryBounds::default() }.regex_memory_error())
-                }
-                parsed => parsed.map_err(Error::from),
-            })
-        };
-        Ok(self.analyzer.compute(parse).await?)
+        Ok(self.analyzer.compute(move |_| Ok(parse_bounded(&text, expression_bytes))).await?)
     }
 
     /// Returns the selection of `log`, the parsed `text`, within the request's limits.
@@ -104,12 +95,15 @@ impl<'a> AnalysisRequest<'a> {
     ) -> Result<Selection, ApiError> {
         let text = text.trim();
         let trailing = log.range.take();
+        if let Some(trailing_nanos) = trailing {
+            range.start = range.start.max(range.end.saturating_sub(trailing_nanos));
+        }
+
         // Analyses append stages, which cannot follow a range, a comment or a closing parenthesis. Other queries
         // stay as the user wrote them.
         let is_open = trailing.is_none() && text.starts_with('{') && !text.contains(['#', '/']);
         let query = if is_open { text.to_owned() } else { skald_logql::canonical(&Expr::Log(log)) };
-        range.start =
-            range.start.max(trailing.map_or(Timestamp::MIN, |nanos| range.end.saturating_sub(nanos)));
+
         self.check_query(&query).await?;
         Ok(Selection { query, range: self.limits.clamp(range, self.now)? })
     }
@@ -124,8 +118,19 @@ impl<'a> AnalysisRequest<'a> {
         parse::count(&self.params, name, default, bounds)
     }
 
-    /// Returns the parameter `step` in nanoseconds.
-    pub(crate) fn step(&self, range: TimeRange) -> Result<i64, ApiError> {
-        parse::step(&self.params, range.start, range.end).map_err(|e| invalid("step", e.message))
+    /// Returns the parameter `step`.
+    pub(crate) fn step(&self, range: TimeRange) -> Result<Duration, ApiError> {
+        parse::step(&self.params, range).map_err(|e| invalid("step", e.message))
+    }
+}
+
+/// Parses LogQL whose regular expressions may take `expression_bytes` of memory.
+fn parse_bounded(text: &str, expression_bytes: usize) -> Result<Expr, Error> {
+    let mut budget = RegexBudget::new(expression_bytes);
+    match skald_logql::parse_with_budget(text, ParseOptions::default(), &mut budget) {
+        Err(_) if budget.is_exceeded() => {
+            Err(QueryBounds { expression_bytes, ..QueryBounds::default() }.regex_memory_error())
+        }
+        parsed => parsed.map_err(Error::from),
     }
 }

@@ -17,6 +17,7 @@ use skald_http::params::Params;
 use skald_http::response::json_response;
 use skald_model::{Result, rfc3339};
 
+use crate::headers::header_text;
 use crate::request::context::RequestContext;
 
 pub use self::member::MemberStatus;
@@ -57,24 +58,30 @@ pub(crate) struct ClusterState {
 
 /// `GET /ring`: lists the ingesters on the ring. `POST /ring` with the form `forget=NAME` removes a dead one.
 pub(crate) async fn ring(state: ClusterState, request: RequestContext) -> HandlerResult {
-    let path = request.parts.uri.path().to_owned();
-    let params = &request.params;
     if request.parts.method == Method::POST {
-        let name = params.first("forget");
-        if name.is_empty() {
-            return Err(ApiError::bad_request("missing form field \"forget\": expected an ingester name"));
-        }
-        state.members.forget(name).await?;
-        return Ok((StatusCode::FOUND, [(header::LOCATION, path)]).into_response());
+        return forget(&state, &request).await;
     }
+
     let mut members = state.members.members();
-    members.retain(|m| m.registered_at != 0 || m.roles.iter().any(|r| r == "ingester"));
+    members.retain(|member| member.is_registered() || member.has_role("ingester"));
+
     let now = request.now;
     if !accepts_json(&request.parts.headers) {
         return Ok(Html(html::render_ring(&members, now)).into_response());
     }
     let shards: Vec<Value> = members.iter().map(shard_json).collect();
     Ok(json_response(&json!({ "shards": shards, "now": rfc3339::format(now) })))
+}
+
+/// Removes a dead ingester, and redirects back to the ring.
+async fn forget(state: &ClusterState, request: &RequestContext) -> HandlerResult {
+    let name = request.params.first("forget");
+    if name.is_empty() {
+        return Err(ApiError::bad_request("missing form field \"forget\": expected an ingester name"));
+    }
+
+    state.members.forget(name).await?;
+    Ok((StatusCode::FOUND, [(header::LOCATION, request.parts.uri.path())]).into_response())
 }
 
 /// `GET /memberlist`: lists all cluster members.
@@ -109,29 +116,25 @@ pub(crate) async fn prepare_shutdown(state: LifecycleState, request: RequestCont
 /// `GET` and `POST /ingester/shutdown`: returns 204 once the ingester is out of service. Ring tokens are
 /// derived from the member name, so `delete_ring_tokens` has no effect.
 pub(crate) async fn shutdown(state: LifecycleState, request: RequestContext) -> HandlerResult {
-    let params = &request.params;
-    // `flush` and `terminate` default to `true`. The result for `delete_ring_tokens` is discarded.
-    let [flush, _, terminate] = ["flush", "delete_ring_tokens", "terminate"]
-        .map(|name| bool_param(params, name, name != "delete_ring_tokens"));
-    let flush = flush?;
-    let terminate = terminate?;
+    let flush = bool_param(&request.params, "flush")?.unwrap_or(true);
+    let terminate = bool_param(&request.params, "terminate")?.unwrap_or(true);
+
     skald_auth::audit::omit_outcome(&request.parts.extensions);
     state.lifecycle.shutdown(flush, terminate).await?;
     Ok(StatusCode::NO_CONTENT.into_response())
 }
 
-fn bool_param(params: &Params, name: &str, default: bool) -> std::result::Result<bool, ApiError> {
+fn bool_param(params: &Params, name: &str) -> std::result::Result<Option<bool>, ApiError> {
     match params.first(name) {
-        "" => Ok(default),
-        "true" | "1" => Ok(true),
-        "false" | "0" => Ok(false),
+        "" => Ok(None),
+        "true" | "1" => Ok(Some(true)),
+        "false" | "0" => Ok(Some(false)),
         other => Err(ApiError::bad_request(format!("invalid {name}: expected true or false, got {other:?}"))),
     }
 }
 
 pub(crate) fn accepts_json(headers: &HeaderMap) -> bool {
-    let accept = headers.get(header::ACCEPT).and_then(|v| v.to_str().ok());
-    accept.is_some_and(|a| a.contains("application/json"))
+    header_text(headers, header::ACCEPT).contains("application/json")
 }
 
 /// Returns a `/ring` entry with Loki's field names, plus values that Loki shows only in HTML.

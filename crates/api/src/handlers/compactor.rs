@@ -1,7 +1,6 @@
 //! Compactor endpoints: per-table compaction status and the list of compactors. Each tenant has one table,
 //! and [`TableStatus`] documents the reported values.
 
-use std::fmt::Write as _;
 use std::sync::Arc;
 
 use axum::response::{Html, IntoResponse as _, Response};
@@ -35,7 +34,8 @@ pub(crate) async fn status(state: CompactionState, request: RequestContext) -> R
 /// `GET /compactor/ring`: lists the compactors in the cluster.
 pub(crate) async fn ring(state: ClusterState, request: RequestContext) -> Response {
     let mut rows = state.members.members();
-    rows.retain(|m| m.roles.iter().any(|r| r == "compactor"));
+    rows.retain(|member| member.has_role("compactor"));
+
     let now = request.now;
     if !accepts_json(&request.parts.headers) {
         return Html(html::render_members(&rows, now)).into_response();
@@ -78,33 +78,47 @@ fn render_tables(rows: &[TableStatus], now: Timestamp) -> String {
          <th>Oldest entry</th><th>Pending merges</th><th>Pending MB</th><th>Pending removals</th>\
          <th>Pending deletes</th><th>Last run</th><th>Last error</th></tr>\n",
     );
-    for row in rows {
-        let oldest = row.oldest_entry.map(rfc3339::format).unwrap_or_default();
-        let last_run = row.last_run.map(|t| format_age(t, now)).unwrap_or_default();
-        let number = |n: u64| format!("<td class=\"n\">{n}</td>");
-        let megabytes = |n: u64| format!("<td class=\"n\">{:.1}</td>", n as f64 / 1e6);
-        let _ = writeln!(
-            page,
-            "<tr{}><td>{}</td>{}{}{}{}{}<td>{oldest}</td>{}{}{}{}<td>{last_run}</td><td>{}</td></tr>",
-            if row.last_error.is_some() { " class=\"bad\"" } else { "" },
-            escape(&row.tenant),
-            number(row.blocks),
-            number(row.blocks_flushed),
-            megabytes(row.bytes),
-            megabytes(row.raw_bytes),
-            number(row.rows),
-            number(row.pending_merges),
-            megabytes(row.pending_bytes),
-            number(row.pending_removals),
-            number(row.pending_delete_requests),
-            escape(row.last_error.as_deref().unwrap_or_default()),
-        );
-    }
+    page.extend(rows.iter().map(|row| render_row(row, now)));
     page.push_str(
         "</table>\n<p>Each table is owned by one compactor. See <a href=\"ring\">all compactors</a>.</p>\n\
          </body></html>\n",
     );
     page
+}
+
+fn render_row(row: &TableStatus, now: Timestamp) -> String {
+    let oldest = row.oldest_entry.map(rfc3339::format).unwrap_or_default();
+    let last_run = row.last_run.map(|time| format_age(time, now)).unwrap_or_default();
+    let cells = [
+        text_cell(&row.tenant),
+        number_cell(row.blocks),
+        number_cell(row.blocks_flushed),
+        megabytes_cell(row.bytes),
+        megabytes_cell(row.raw_bytes),
+        number_cell(row.rows),
+        text_cell(&oldest),
+        number_cell(row.pending_merges),
+        megabytes_cell(row.pending_bytes),
+        number_cell(row.pending_removals),
+        number_cell(row.pending_delete_requests),
+        text_cell(&last_run),
+        text_cell(row.last_error.as_deref().unwrap_or_default()),
+    ];
+
+    let class = if row.last_error.is_some() { " class=\"bad\"" } else { "" };
+    format!("<tr{class}>{}</tr>\n", cells.concat())
+}
+
+fn text_cell(text: &str) -> String {
+    format!("<td>{}</td>", escape(text))
+}
+
+fn number_cell(number: u64) -> String {
+    format!("<td class=\"n\">{number}</td>")
+}
+
+fn megabytes_cell(bytes: u64) -> String {
+    format!("<td class=\"n\">{:.1}</td>", bytes as f64 / 1e6)
 }
 
 #[cfg(test)]

@@ -6,14 +6,13 @@ use serde::{Serialize, Serializer};
 use serde_json::{Map, Value, json};
 use skald_http::error::{ApiError, HandlerResult};
 use skald_http::params::Params;
-use skald_model::Timestamp;
+use skald_model::{TimeRange, Timestamp};
 use skald_rpc::frontend::{DetectedField, DetectedFieldsQuery, DetectedLabel};
 use skald_rpc::tasks::FieldColumnStats;
 
 use crate::handlers::query::{QueryState, labels_request};
 use crate::request::context::RequestContext;
-use crate::request::parse;
-use crate::request::parse::Scope;
+use crate::request::parse::{self, Scope};
 use crate::response;
 
 /// Default number of entries to sample.
@@ -26,8 +25,12 @@ const MAX_LIMIT: usize = 20_000;
 /// `/loki/api/v1/detected_labels`
 pub(crate) async fn labels(state: QueryState, request: RequestContext) -> HandlerResult {
     let labels = state.frontend.detected_labels(labels_request(&request)?).await?;
-    let to_json = |label: &DetectedLabel| json!({ "label": label.name, "cardinality": label.cardinality });
-    request.responder().json(List { name: "detectedLabels", items: labels, to_json, limit: None }).await
+    let list = List { name: "detectedLabels", items: labels, to_json: label_json, limit: None };
+    request.responder().json(list).await
+}
+
+fn label_json(label: &DetectedLabel) -> Value {
+    json!({ "label": label.name, "cardinality": label.cardinality })
 }
 
 /// `/loki/api/v1/detected_fields`
@@ -35,16 +38,23 @@ pub(crate) async fn fields(state: QueryState, request: RequestContext) -> Handle
     let query = parse_query(&request.params, request.scope()?, request.now)?;
     let limit = query.limit;
     let fields = state.frontend.detected_fields(query).await?;
-    let to_json = |f: &DetectedField| {
-        let parsers = if f.parsers.is_empty() { Value::Null } else { json!(f.parsers) };
-        let mut field =
-            json!({ "label": f.name, "type": f.kind, "cardinality": f.cardinality, "parsers": parsers });
-        if !f.json_path.is_empty() {
-            field["jsonPath"] = json!(f.json_path);
-        }
-        field
-    };
-    request.responder().json(List { name: "fields", items: fields, to_json, limit: Some(limit) }).await
+
+    let list = List { name: "fields", items: fields, to_json: field_json, limit: Some(limit) };
+    request.responder().json(list).await
+}
+
+fn field_json(field: &DetectedField) -> Value {
+    let parsers = if field.parsers.is_empty() { Value::Null } else { json!(field.parsers) };
+    let mut object = json!({
+        "label": field.name,
+        "type": field.kind,
+        "cardinality": field.cardinality,
+        "parsers": parsers,
+    });
+    if !field.json_path.is_empty() {
+        object["jsonPath"] = json!(field.json_path);
+    }
+    object
 }
 
 /// `/api/v1/field-columns`: lists the `json` and `logfmt` fields that are stored in their own Parquet column,
@@ -52,8 +62,11 @@ pub(crate) async fn fields(state: QueryState, request: RequestContext) -> Handle
 pub(crate) async fn field_columns(state: QueryState, request: RequestContext) -> HandlerResult {
     let request = labels_request(&request)?;
     let FieldColumnStats { entries, fields } = state.frontend.field_columns(request).await?;
-    let to_fraction = |(name, count): (String, u64)| (name, json!(count as f64 / entries.max(1) as f64));
-    let fractions: Map<String, Value> = fields.into_iter().map(to_fraction).collect();
+
+    let mut fractions = Map::new();
+    for (name, count) in fields {
+        fractions.insert(name, json!(count as f64 / entries.max(1) as f64));
+    }
     Ok(response::query::json_response(json!({ "fields": fractions }).to_string().into_bytes()))
 }
 
@@ -62,10 +75,9 @@ pub(crate) async fn field_values(state: QueryState, request: RequestContext) -> 
     let query = parse_query(&request.params, request.scope()?, request.now)?;
     let limit = query.limit;
     let values = state.frontend.detected_field_values(query, request.path_param("name")).await?;
-    request
-        .responder()
-        .json(List { name: "values", items: values, to_json: |value| json!(value), limit: Some(limit) })
-        .await
+
+    let list = List { name: "values", items: values, to_json: |value| json!(value), limit: Some(limit) };
+    request.responder().json(list).await
 }
 
 /// Serializes as an object with `items` under the key `name`. As in Loki, an empty list yields an empty object.
@@ -100,15 +112,10 @@ impl<T> Serialize for Items<'_, T> {
 }
 
 fn parse_query(params: &Params, scope: Scope, now: Timestamp) -> Result<DetectedFieldsQuery, ApiError> {
-    let (start, end) = parse::checked_bounds(params, now)?;
-
-    let count = |name: &str, default: usize| {
-        // Loki's errors come first.
-        parse::parse_limit(params.first(name), default)?;
-        parse::count(params, name, default, 1..=MAX_LIMIT)
-    };
-    let line_limit = count("line_limit", DEFAULT_LINE_LIMIT)?;
-    let limit = count(if params.first("limit").is_empty() { "field_limit" } else { "limit" }, DEFAULT_LIMIT)?;
+    let TimeRange { start, end } = parse::checked_bounds(params, now)?;
+    let line_limit = bounded_limit(params, "line_limit", DEFAULT_LINE_LIMIT)?;
+    let limit_name = if params.first("limit").is_empty() { "field_limit" } else { "limit" };
+    let limit = bounded_limit(params, limit_name, DEFAULT_LIMIT)?;
 
     let Scope { tenant, policy } = scope;
     Ok(DetectedFieldsQuery {
@@ -120,4 +127,10 @@ fn parse_query(params: &Params, scope: Scope, now: Timestamp) -> Result<Detected
         line_limit,
         limit,
     })
+}
+
+fn bounded_limit(params: &Params, name: &str, default: usize) -> Result<usize, ApiError> {
+    // Loki's errors come first.
+    parse::parse_limit(params.first(name), default)?;
+    parse::count(params, name, default, 1..=MAX_LIMIT)
 }

@@ -15,11 +15,14 @@ pub(crate) async fn limits(_: StatusState, request: RequestContext) -> HandlerRe
     let all = serde_json::to_value(&*limits).map_err(|e| {
         ApiError::new(StatusCode::INTERNAL_SERVER_ERROR, format!("failed to serialize limits: {e}"))
     })?;
-    let published: Map<String, Value> = limits
-        .tenant_limits_allow_publish
-        .iter()
-        .filter_map(|name| Some((name.clone(), format_limit(name, all.get(name)?))))
-        .collect();
+
+    let mut published = Map::new();
+    for name in &limits.tenant_limits_allow_publish {
+        if let Some(value) = all.get(name) {
+            published.insert(name.clone(), format_limit(name, value));
+        }
+    }
+
     Ok(json_response(&json!({
         "limits": published,
         "pattern_ingester_enabled": request.shared.config.patterns_enabled,

@@ -8,17 +8,19 @@ pub(crate) mod format;
 mod pagination;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::body::Body;
 use axum::response::Response;
 use bytes::Bytes;
-use futures::{StreamExt as _, stream};
-use http::{HeaderName, HeaderValue, header};
+use futures::{StreamExt as _, TryStreamExt as _, stream};
+use http::{HeaderMap, HeaderName, HeaderValue, header};
 use skald_analysis::distinctive::Distinctive;
 use skald_auth::Reauthenticator;
 use skald_http::error::{ApiError, HandlerResult, invalid};
 use skald_logql::ParseOptions;
 use skald_logql::ast::Expr;
+use skald_model::time::{TimestampExt, duration};
 use skald_model::{Error, LogEntry, Result, TimeRange, Timestamp};
 use skald_regex::RegexBudget;
 use skald_rpc::frontend::{PARTIAL_RESULT_WARNING, QueryData, RangeQuery};
@@ -44,6 +46,9 @@ const FIRST_PAGE_ENTRIES: usize = 500;
 const TARGET_PAGE_BYTES: usize = 8 << 20;
 const MAX_PAGE_ENTRIES: usize = 50_000;
 
+/// Any of these asks for a comparison with a baseline.
+const BASELINE_PARAMS: [&str; 4] = ["baseline", "baseline_start", "baseline_end", "baseline_offset"];
+
 /// Carries the cursor for the next page.
 const NEXT_CURSOR_HEADER: HeaderName = HeaderName::from_static("x-next-cursor");
 /// Carries a reason why a comparison with a baseline is approximate.
@@ -51,37 +56,9 @@ const WARNING_HEADER: HeaderName = HeaderName::from_static("x-warning");
 
 /// `GET` and `POST /api/v1/entries`
 pub(crate) async fn entries(state: QueryState, request: RequestContext) -> HandlerResult {
-    let params = &request.params;
-    let format = Format::negotiate(params, &request.parts.headers)?;
-    let mut query = parse::range_query(&request.params, request.scope()?, request.now)?;
-    if query.interval > 0 {
-        return Err(ApiError::bad_request("interval is not supported by this endpoint"));
-    }
-    let has_limit = !params.first("limit").is_empty();
-    if !has_limit {
-        query.limit = FIRST_PAGE_ENTRIES;
-    } else if query.limit > MAX_LIMIT {
-        return Err(ApiError::bad_request(format!(
-            "limit must not exceed {MAX_LIMIT}; omit it to stream all entries, or paginate with the cursor"
-        )));
-    }
-    if let Some(trailing) = trailing_range(&request).await? {
-        query.start = query.start.max(query.end.saturating_sub(trailing));
-    }
-
-    let mut paginator = Paginator::new(apply_headers(&request, query).await?);
-    let cursor = params.first("cursor");
-    if !cursor.is_empty() {
-        paginator.seek(cursor.parse().map_err(ApiError::bad_request)?);
-    }
-    let has_baseline = ["baseline", "baseline_start", "baseline_end", "baseline_offset"]
-        .iter()
-        .any(|name| params.all(name).next().is_some());
-    let distinctive = if has_baseline {
-        Some(Box::pin(compare(&AnalysisRequest::new(&state, &request)?)).await?)
-    } else {
-        None
-    };
+    let format = Format::negotiate(&request.params, &request.parts.headers)?;
+    let paginator = paginator(&request).await?;
+    let distinctive = Box::pin(compare(&state, &request)).await?;
     let encoder = match format {
         Format::Parquet => Some(state.parquet_encoder(true)?),
         _ => None,
@@ -101,61 +78,106 @@ pub(crate) async fn entries(state: QueryState, request: RequestContext) -> Handl
     };
     // Fetch the first page before sending headers, so that query errors still produce an error status.
     entry_stream.fetch_page().await?;
-    let next_cursor = entry_stream.paginator.cursor().filter(|_| has_limit);
-    if has_limit {
+
+    let mut next_cursor = None;
+    if has_limit(&request) {
+        next_cursor = entry_stream.paginator.cursor();
         entry_stream.paginator.finish();
     }
     Ok(respond(entry_stream, next_cursor))
 }
 
-/// Compares the request's selection with its baseline.
-async fn compare(request: &AnalysisRequest<'_>) -> std::result::Result<Distinctive, ApiError> {
-    let selection = request.selection().await?;
-    let baseline = request.baseline(&selection).await?;
-    request.limits.with_timeout(Distinctive::new(&request.analyzer, &selection, &baseline)).await?.ok_or_else(
-        || invalid("baseline", "the baseline is empty; check its query, 'baseline_start' and 'baseline_end'"),
-    )
+fn has_limit(request: &RequestContext) -> bool {
+    !request.params.first("limit").is_empty()
 }
 
-/// Builds the streaming response. `next_cursor` is where the next page starts, if there is one.
-fn respond(entry_stream: EntryStream, next_cursor: Option<Cursor>) -> Response {
-    let format = entry_stream.format;
-    let warnings = entry_stream.distinctive.iter().flat_map(|distinctive| &distinctive.warnings);
-    let warnings: Vec<_> = warnings.filter_map(|warning| HeaderValue::from_str(warning).ok()).collect();
-    let mut preamble = Vec::new();
-    format.write_header(&mut preamble);
-    let chunks = stream::try_unfold(Some(entry_stream), |entry_stream| async move {
-        let Some(mut entry_stream) = entry_stream else { return Ok(None) };
-        let (chunk, is_last) = entry_stream.next_chunk().await?;
-        Ok::<_, ApiError>(Some((Bytes::from(chunk), (!is_last).then_some(entry_stream))))
-    });
-    let chunks = chunks.map(|chunk| chunk.map_err(|e| std::io::Error::other(e.message)));
-    let mut response =
-        Response::new(Body::from_stream(stream::iter([Ok(Bytes::from(preamble))]).chain(chunks)));
-    let headers = response.headers_mut();
-    headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(format.content_type()));
-    headers.insert(header::CONTENT_DISPOSITION, HeaderValue::from_static(format.content_disposition()));
-    let next_cursor = next_cursor.and_then(|cursor| HeaderValue::from_str(&cursor.to_string()).ok());
-    headers.extend(next_cursor.map(|value| (NEXT_CURSOR_HEADER, value)));
-    headers.extend(warnings.into_iter().map(|value| (WARNING_HEADER, value)));
-    response
+/// Parses the query, and positions it at the request's cursor.
+async fn paginator(request: &RequestContext) -> std::result::Result<Paginator, ApiError> {
+    let mut query = parse::range_query(&request.params, request.scope()?, request.now)?;
+    if query.interval > 0 {
+        return Err(ApiError::bad_request("interval is not supported by this endpoint"));
+    }
+
+    if !has_limit(request) {
+        query.limit = FIRST_PAGE_ENTRIES;
+    } else if query.limit > MAX_LIMIT {
+        return Err(ApiError::bad_request(format!(
+            "limit must not exceed {MAX_LIMIT}; omit it to stream all entries, or paginate with the cursor"
+        )));
+    }
+    if let Some(trailing) = trailing_range(request).await? {
+        query.start = query.start.max(query.end.minus(trailing));
+    }
+
+    let mut paginator = Paginator::new(apply_headers(request, query).await?);
+    let cursor = request.params.first("cursor");
+    if !cursor.is_empty() {
+        paginator.seek(cursor.parse()?);
+    }
+    Ok(paginator)
 }
 
-/// Returns the trailing range of the log query in nanoseconds, such as the `5m` in `{app="a"} [5m]`.
-async fn trailing_range(request: &RequestContext) -> Result<Option<i64>> {
+/// Returns the trailing range of the log query, such as the `5m` in `{app="a"} [5m]`.
+async fn trailing_range(request: &RequestContext) -> Result<Option<Duration>> {
     let query = request.params.first("query").to_owned();
     if !query.trim_end().ends_with(']') {
         return Ok(None);
     }
 
-    let parse = move |_: &_| {
+    let parsed = request.compute(move |_| {
         skald_logql::parse_with_budget(&query, ParseOptions::default(), &mut RegexBudget::for_inline())
-    };
-    Ok(match request.compute(parse).await? {
-        Ok(Expr::Log(log)) => log.range,
+    });
+    match parsed.await? {
+        Ok(Expr::Log(log)) => Ok(log.range.map(duration)),
         // The frontend reports parse errors.
-        _ => None,
-    })
+        _ => Ok(None),
+    }
+}
+
+/// Compares the request's selection with its baseline, if it has one.
+async fn compare(
+    state: &QueryState,
+    request: &RequestContext,
+) -> std::result::Result<Option<Distinctive>, ApiError> {
+    if !request.params.iter().any(|(name, _)| BASELINE_PARAMS.contains(&name)) {
+        return Ok(None);
+    }
+
+    let request = AnalysisRequest::new(state, request)?;
+    let selection = request.selection().await?;
+    let baseline = request.baseline(&selection).await?;
+
+    let comparison = Distinctive::new(&request.analyzer, &selection, &baseline);
+    match request.limits.with_timeout(comparison).await? {
+        Some(distinctive) => Ok(Some(distinctive)),
+        None => Err(invalid(
+            "baseline",
+            "the baseline is empty; check its query, 'baseline_start' and 'baseline_end'",
+        )),
+    }
+}
+
+/// Builds the streaming response. `next_cursor` is where the next page starts, if there is one.
+fn respond(entry_stream: EntryStream, next_cursor: Option<Cursor>) -> Response {
+    let format = entry_stream.format;
+    let mut headers = HeaderMap::new();
+    headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(format.content_type()));
+    headers.insert(header::CONTENT_DISPOSITION, HeaderValue::from_static(format.content_disposition()));
+
+    if let Some(cursor) = next_cursor
+        && let Ok(value) = HeaderValue::from_str(&cursor.to_string())
+    {
+        headers.insert(NEXT_CURSOR_HEADER, value);
+    }
+    for warning in entry_stream.distinctive.iter().flat_map(|distinctive| &distinctive.warnings) {
+        if let Ok(value) = HeaderValue::from_str(warning) {
+            headers.append(WARNING_HEADER, value);
+        }
+    }
+
+    let mut response = Response::new(entry_stream.into_body());
+    *response.headers_mut() = headers;
+    response
 }
 
 /// The state of a streaming response.
@@ -189,11 +211,32 @@ struct Page {
     resume_at: Option<Timestamp>,
 }
 
+/// A part of the response body.
+struct Chunk {
+    bytes: Bytes,
+    is_last: bool,
+}
+
 impl EntryStream {
+    fn into_body(self) -> Body {
+        let mut preamble = Vec::new();
+        self.format.write_header(&mut preamble);
+
+        let chunks = stream::try_unfold(Some(self), |entry_stream| async move {
+            let Some(mut entry_stream) = entry_stream else { return Ok(None) };
+            let Chunk { bytes, is_last } = entry_stream.next_chunk().await?;
+            let rest = if is_last { None } else { Some(entry_stream) };
+            Ok(Some((bytes, rest)))
+        });
+        let chunks = chunks.map_err(|error: ApiError| std::io::Error::other(error.message));
+        Body::from_stream(stream::iter([Ok(Bytes::from(preamble))]).chain(chunks))
+    }
+
     /// Fetches the next non-empty page. Leaves the page empty when no entries remain.
     async fn fetch_page(&mut self) -> std::result::Result<(), ApiError> {
         // Release the current page's memory before fetching the next one.
         self.page = Page::default();
+
         while let Some(query) = self.paginator.next_query() {
             let request = read_page(&self.state, self.distinctive.as_mut(), query.clone());
             let mut page = self.limits.with_timeout(Box::pin(request)).await?;
@@ -202,25 +245,29 @@ impl EntryStream {
                 self.paginator.seek(Cursor::before(timestamp));
             }
             if !page.entries.is_empty() {
-                let bytes: usize = page.entries.iter().map(LogEntry::memory_bytes).sum();
-                let entry_bytes = (bytes / page.entries.len()).max(1);
-                self.paginator.set_limit((TARGET_PAGE_BYTES / entry_bytes).clamp(1, MAX_PAGE_ENTRIES));
-                self.active_query.add_entries(page.entries.len());
-
-                let cost = match self.format {
-                    Format::Parquet => parquet::entries_cost(&page.entries),
-                    _ => Cost { result_bytes: bytes, unreserved_bytes: 0 },
-                };
-                page.encoding_memory = Some(self.responder.reserve(cost).await?);
-                self.page = page;
-                return Ok(());
+                return self.start_page(page).await;
             }
         }
         Ok(())
     }
 
-    /// Returns the next chunk of the body, and whether it is the last one.
-    async fn next_chunk(&mut self) -> std::result::Result<(Vec<u8>, bool), ApiError> {
+    /// Makes `page` the current one, and sizes the next from it.
+    async fn start_page(&mut self, mut page: Page) -> std::result::Result<(), ApiError> {
+        let bytes: usize = page.entries.iter().map(LogEntry::memory_bytes).sum();
+        let entry_bytes = (bytes / page.entries.len()).max(1);
+        self.paginator.set_limit((TARGET_PAGE_BYTES / entry_bytes).clamp(1, MAX_PAGE_ENTRIES));
+        self.active_query.add_entries(page.entries.len());
+
+        let cost = match self.format {
+            Format::Parquet => parquet::entries_cost(&page.entries),
+            _ => Cost { result_bytes: bytes, unreserved_bytes: 0 },
+        };
+        page.encoding_memory = Some(self.responder.reserve(cost).await?);
+        self.page = page;
+        Ok(())
+    }
+
+    async fn next_chunk(&mut self) -> std::result::Result<Chunk, ApiError> {
         if self.page.next_index == self.page.entries.len() {
             self.credentials.check().await?;
             self.fetch_page().await?;
@@ -230,12 +277,15 @@ impl EntryStream {
         let format = self.format;
         let mut page = std::mem::take(&mut self.page);
         let mut encoder = self.encoder.take();
-        let encode = move || Ok((page.next_chunk(format, &mut encoder)?, page, encoder));
-        let (chunk, page, encoder) = self.responder.encode(encode).await?;
+        // The pool's job owns the page and the encoder while it runs.
+        let (chunk, page, encoder) = self
+            .responder
+            .encode(move || Ok((page.next_chunk(format, &mut encoder)?, page, encoder)))
+            .await?;
 
         self.page = page;
         self.encoder = encoder;
-        Ok((chunk, is_last))
+        Ok(Chunk { bytes: chunk.into(), is_last })
     }
 }
 
@@ -275,6 +325,7 @@ async fn read_page(
             distinctive.page(TimeRange::new(query.start, query.end), query.direction, query.limit).await?;
         return Ok(Page { entries: page.entries, resume_at: page.resume_at, ..Page::default() });
     }
+
     let response = state.frontend.query_range(query).await?;
     // The output formats cannot carry warnings, and a finished response must be complete.
     if let Some(warning) = response.warnings.iter().find(|w| w.starts_with(PARTIAL_RESULT_WARNING)) {

@@ -40,6 +40,7 @@ const MESSAGE_HEADERS: [HeaderName; 6] = [
     header::TRANSFER_ENCODING,
 ];
 
+/// State of the MCP handler.
 #[derive(Clone)]
 pub(crate) struct McpState {
     /// The routes that tools may call.

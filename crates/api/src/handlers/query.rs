@@ -8,11 +8,13 @@ use skald_model::Error;
 use skald_rpc::QueryFrontend;
 use skald_rpc::frontend::{MetadataRequest, QueryData, QueryResponse, RangeQuery};
 
+use crate::headers::header_text;
 use crate::request::context::RequestContext;
 use crate::request::parse;
 use crate::response::chunks::ListWriter;
 use crate::response::parquet::{self, PARQUET_MEDIA_TYPE, ResultEncoder, ResultEncoderFactory};
 use crate::response::query::{json_response, respond, respond_with_list};
+use crate::response::stats::StatsDetail;
 use crate::response::streams::EncodingFlags;
 use crate::response::{json, legacy};
 
@@ -36,21 +38,25 @@ pub(crate) struct QueryState {
 impl QueryState {
     /// Creates a Parquet encoder for a query result.
     pub(crate) fn parquet_encoder(&self, has_lines: bool) -> Result<Box<dyn ResultEncoder>, Error> {
-        let unsupported = || Error::invalid("this server does not support Parquet output");
-        self.parquet_encoders.as_ref().ok_or_else(unsupported)?.create(has_lines)
+        match &self.parquet_encoders {
+            Some(factory) => factory.create(has_lines),
+            None => Err(Error::invalid("this server does not support Parquet output")),
+        }
     }
 
     /// Encodes a query result as JSON, or as Parquet if the client accepts it.
     async fn respond(&self, request: &RequestContext, response: QueryResponse) -> HandlerResult {
         let headers = &request.parts.headers;
-        let accepted = headers.get(header::ACCEPT).map_or("", |value| value.to_str().unwrap_or(""));
-        if accepted.contains(PARQUET_MEDIA_TYPE) {
+        if header_text(headers, header::ACCEPT).contains(PARQUET_MEDIA_TYPE) {
             let encoder = self.parquet_encoder(matches!(response.data, QueryData::Streams(_)))?;
             return parquet::respond(request.responder(), response, encoder).await;
         }
 
-        let explain = request.params.first("explain") == "true";
-        respond(request.responder(), response, EncodingFlags::from_headers(headers), explain).await
+        let detail = match request.params.first("explain") {
+            "true" => StatsDetail::WithPlan,
+            _ => StatsDetail::Totals,
+        };
+        respond(request.responder(), response, EncodingFlags::from_headers(headers), detail).await
     }
 }
 
@@ -62,7 +68,8 @@ pub(crate) async fn query_range(state: QueryState, request: RequestContext) -> H
     }
 
     let query = apply_headers(&request, query).await?;
-    state.respond(&request, state.frontend.query_range(query).await?).await
+    let response = state.frontend.query_range(query).await?;
+    state.respond(&request, response).await
 }
 
 /// `/loki/api/v1/query`
@@ -70,12 +77,15 @@ pub(crate) async fn query(state: QueryState, request: RequestContext) -> Handler
     let mut query = parse::instant_query(&request.params, request.scope()?, request.now)?;
     query.tags = request.tags();
     request.check_query(&query.query).await?;
-    state.respond(&request, state.frontend.query(query).await?).await
+
+    let response = state.frontend.query(query).await?;
+    state.respond(&request, response).await
 }
 
 /// `/loki/api/v1/labels` and `/loki/api/v1/label`
 pub(crate) async fn labels(state: QueryState, request: RequestContext) -> HandlerResult {
-    LIST.respond(&request, state.frontend.label_names(labels_request(&request)?).await?).await
+    let names = state.frontend.label_names(labels_request(&request)?).await?;
+    LIST.respond(&request, names).await
 }
 
 /// `/loki/api/v1/label/{name}/values`
@@ -100,12 +110,14 @@ pub(crate) async fn legacy_query(state: QueryState, request: RequestContext) -> 
     query.query = parse::query_with_regexp(&request.params);
 
     let query = apply_headers(&request, query).await?;
-    legacy::respond(request.responder(), state.frontend.query_range(query).await?).await
+    let response = state.frontend.query_range(query).await?;
+    legacy::respond(request.responder(), response).await
 }
 
 /// `/api/prom/label`
 pub(crate) async fn legacy_labels(state: QueryState, request: RequestContext) -> HandlerResult {
-    LEGACY_LIST.respond(&request, state.frontend.label_names(labels_request(&request)?).await?).await
+    let names = state.frontend.label_names(labels_request(&request)?).await?;
+    LEGACY_LIST.respond(&request, names).await
 }
 
 /// `/api/prom/label/{name}/values`

@@ -54,23 +54,32 @@ async fn tenant_section(rules: Arc<dyn Rules>, tenant: TenantId) -> Result<Strin
 pub(crate) async fn list(state: RuleState, request: RequestContext) -> HandlerResult {
     let namespace = segment(&request, "namespace");
     let tenant = request.tenant()?;
-    let params = &request.params;
-    let labels = params.first("labels").split(',').map(str::trim).filter(|pair| !pair.is_empty());
-    let labels = labels.map(|pair| {
-        let (name, value) = pair.split_once(':').ok_or_else(|| {
-            ApiError::bad_request(format!("invalid labels parameter {pair:?}: expected name:value"))
-        })?;
-        Ok((name.trim().to_owned(), value.trim().to_owned()))
-    });
-    let labels = labels.collect::<Result<Vec<_>, ApiError>>()?;
-    Ok(yaml_response(state.rules.groups(&tenant, &request.policy, &GroupFilter { namespace, labels }).await?))
+    let labels = parse_labels(request.params.first("labels"))?;
+
+    let groups = state.rules.groups(&tenant, &request.policy, &GroupFilter { namespace, labels }).await?;
+    Ok(yaml_response(groups))
+}
+
+/// Parses a list such as `team:a,env:prod`.
+fn parse_labels(text: &str) -> Result<Vec<(String, String)>, ApiError> {
+    let mut labels = Vec::new();
+    for pair in text.split(',').map(str::trim).filter(|pair| !pair.is_empty()) {
+        let Some((name, value)) = pair.split_once(':') else {
+            return Err(ApiError::bad_request(format!(
+                "invalid labels parameter {pair:?}: expected name:value"
+            )));
+        };
+        labels.push((name.trim().to_owned(), value.trim().to_owned()));
+    }
+    Ok(labels)
 }
 
 /// `GET /loki/api/v1/rules/{namespace}/{group}`
 pub(crate) async fn get(state: RuleState, request: RequestContext) -> HandlerResult {
     let namespace = segment(&request, "namespace").unwrap_or_default();
     let group = segment(&request, "group").unwrap_or_default();
-    Ok(yaml_response(state.rules.group(&request.tenant()?, &request.policy, &namespace, &group).await?))
+    let yaml = state.rules.group(&request.tenant()?, &request.policy, &namespace, &group).await?;
+    Ok(yaml_response(yaml))
 }
 
 /// `POST /loki/api/v1/rules/{namespace}`
@@ -86,15 +95,21 @@ pub(crate) async fn set(state: RuleState, request: RequestContext) -> HandlerRes
 pub(crate) async fn delete(state: RuleState, request: RequestContext) -> HandlerResult {
     let namespace = segment(&request, "namespace").unwrap_or_default();
     let group = segment(&request, "group");
-    delete_response(
-        state.rules.delete(&request.tenant()?, &request.policy, &namespace, group.as_deref()).await,
-    )
+
+    match state.rules.delete(&request.tenant()?, &request.policy, &namespace, group.as_deref()).await {
+        Ok(()) => Ok(accepted()),
+        // As in Loki, storage errors are returned as JSON.
+        Err(error) if error.kind == Kind::Internal => Ok(failure("server_error", &error)),
+        Err(error) => Err(error.into()),
+    }
 }
 
 /// Returns the segment of the path that the route calls `name`, if it has one.
 fn segment(request: &RequestContext, name: &str) -> Option<String> {
-    let segment = request.path_param(name);
-    (!segment.is_empty()).then(|| decode_segment(segment))
+    match request.path_param(name) {
+        "" => None,
+        segment => Some(decode_segment(segment)),
+    }
 }
 
 /// `GET /prometheus/api/v1/rules`
@@ -102,40 +117,43 @@ pub(crate) async fn group_states(state: RuleState, request: RequestContext) -> H
     let tenant = request.tenant()?;
     let filter = match parse_filter(&request.params) {
         Ok(filter) => filter,
-        Err(error) => return Ok(prometheus_response(StatusCode::BAD_REQUEST, "null", "bad_data", &error)),
+        Err(error) => return Ok(failure("bad_data", &error)),
     };
+
     let groups = state.rules.group_states(&tenant, &request.policy, &filter).await?;
-    Ok(prometheus_response(StatusCode::OK, &format!("{{\"groups\":{groups}}}"), "", ""))
+    Ok(success(StatusCode::OK, &format!("{{\"groups\":{groups}}}")))
 }
 
 /// `GET /prometheus/api/v1/alerts`
 pub(crate) async fn alerts(state: RuleState, request: RequestContext) -> HandlerResult {
     let tenant = request.tenant()?;
     let alerts = state.rules.alerts(&tenant, &request.policy).await?;
-    Ok(prometheus_response(StatusCode::OK, &format!("{{\"alerts\":{alerts}}}"), "", ""))
+    Ok(success(StatusCode::OK, &format!("{{\"alerts\":{alerts}}}")))
 }
 
-/// Parses the rule filter parameters. Lists are accepted as `name` or, from newer clients, as `name[]`.
-fn parse_filter(params: &Params) -> Result<RuleFilter, String> {
+fn parse_filter(params: &Params) -> Result<RuleFilter, Error> {
     let kind = match params.first("type").to_lowercase().as_str() {
         "" => None,
         "alert" => Some(RuleKind::Alerting),
         "record" => Some(RuleKind::Recording),
-        _ => return Err(format!("not supported value {:?}", params.first("type"))),
+        _ => return Err(Error::invalid(format!("not supported value {:?}", params.first("type")))),
     };
-    let all = |name: &str| {
-        let with_brackets = format!("{name}[]");
-        let values = params.all(name).chain(params.all(&with_brackets)).filter(|value| !value.is_empty());
-        values.map(str::to_owned).collect()
-    };
+
     Ok(RuleFilter {
         kind,
-        names: all("rule_name"),
-        groups: all("rule_group"),
-        namespaces: all("file"),
-        selectors: all("match"),
+        names: list_param(params, "rule_name"),
+        groups: list_param(params, "rule_group"),
+        namespaces: list_param(params, "file"),
+        selectors: list_param(params, "match"),
         exclude_alerts: params.first("exclude_alerts") == "true",
     })
+}
+
+/// Returns a list that is given as `name` or, by newer clients, as `name[]`.
+fn list_param(params: &Params, name: &str) -> Vec<String> {
+    let with_brackets = format!("{name}[]");
+    let values = params.all(name).chain(params.all(&with_brackets)).filter(|value| !value.is_empty());
+    values.map(str::to_owned).collect()
 }
 
 fn yaml_response(text: String) -> Response {
@@ -143,30 +161,22 @@ fn yaml_response(text: String) -> Response {
 }
 
 fn accepted() -> Response {
-    prometheus_response(StatusCode::ACCEPTED, "null", "", "")
-}
-
-/// Builds the response to a deletion. As in Loki, storage errors are returned as JSON.
-fn delete_response(result: Result<(), Error>) -> Result<Response, ApiError> {
-    match result {
-        Ok(()) => Ok(accepted()),
-        Err(error) if error.kind == Kind::Internal => {
-            Ok(prometheus_response(http_status(error.kind), "null", "server_error", &error.message))
-        }
-        Err(error) => Err(error.into()),
-    }
+    success(StatusCode::ACCEPTED, "null")
 }
 
 /// Wraps `data`, which must be encoded JSON, in the Prometheus API response envelope.
-fn prometheus_response(status: StatusCode, data: &str, error_type: &str, error: &str) -> Response {
-    let status_text = if status.is_success() { "success" } else { "error" };
-    let mut body =
-        format!("{{\"status\":\"{status_text}\",\"data\":{data},\"errorType\":\"{error_type}\",\"error\":");
-    let mut quoted = vec![];
-    json::write_string(&mut quoted, error);
-    body.push_str(&String::from_utf8_lossy(&quoted));
-    body.push('}');
+fn success(status: StatusCode, data: &str) -> Response {
+    let body = format!(r#"{{"status":"success","data":{data},"errorType":"","error":""}}"#);
     (status, with_content_type(body, "application/json")).into_response()
+}
+
+/// Wraps `error` in the Prometheus API response envelope.
+fn failure(error_type: &str, error: &Error) -> Response {
+    let mut body =
+        format!(r#"{{"status":"error","data":null,"errorType":"{error_type}","error":"#).into_bytes();
+    json::write_string(&mut body, &error.message);
+    body.push(b'}');
+    (http_status(error.kind), with_content_type(body, "application/json")).into_response()
 }
 
 #[cfg(test)]
@@ -183,7 +193,7 @@ mod tests {
         assert_eq!(filter.kind, Some(RuleKind::Alerting));
         assert_eq!((filter.names, filter.namespaces), (vec!["a".into(), "b".into()], vec!["n".into()]));
         assert!(filter.exclude_alerts && filter.groups.is_empty());
-        assert_eq!(parse("type=recording").unwrap_err(), "not supported value \"recording\"");
+        assert_eq!(parse("type=recording").unwrap_err().message, "not supported value \"recording\"");
         assert_eq!(parse("type=").unwrap(), RuleFilter::default());
     }
 }

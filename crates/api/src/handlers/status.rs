@@ -9,6 +9,7 @@ use prometheus::{Encoder as _, Registry, TextEncoder};
 use serde_json::json;
 use skald_http::error::{ApiError, HandlerResult};
 use skald_http::response::{json_response, with_content_type};
+use skald_logql::ParseOptions;
 use skald_model::TenantId;
 use skald_regex::RegexBudget;
 use skald_rpc::Ingester;
@@ -45,7 +46,7 @@ pub trait Node: Send + Sync + 'static {
     ///
     /// # Errors
     /// Fails if `level` is unknown. The message is returned to the client.
-    fn set_log_level(&self, level: &str) -> Result<(), String>;
+    fn set_log_level(&self, level: &str) -> skald_model::Result<()>;
 
     /// Returns the version, revision and date of the build.
     fn build_info(&self) -> BuildInfo;
@@ -95,8 +96,7 @@ pub(crate) async fn services(state: StatusState, _: RequestContext) -> Response 
 
 /// `GET /config`
 pub(crate) async fn config(state: StatusState, request: RequestContext) -> HandlerResult {
-    let params = &request.params;
-    let view = match params.first("mode") {
+    let view = match request.params.first("mode") {
         "diff" => ConfigView::Diff,
         "defaults" => ConfigView::Defaults,
         _ => ConfigView::Effective,
@@ -113,8 +113,8 @@ pub(crate) async fn tenant_limits(state: StatusState, request: RequestContext) -
 /// `GET /runtime_config`: returns the limits of tenants that have overrides. With `mode=diff`, returns only
 /// the overrides.
 pub(crate) async fn runtime_config(state: StatusState, request: RequestContext) -> HandlerResult {
-    let params = &request.params;
-    Ok(yaml_response(state.node.runtime_config(params.first("mode") == "diff")))
+    let overrides_only = request.params.first("mode") == "diff";
+    Ok(yaml_response(state.node.runtime_config(overrides_only)))
 }
 
 /// `GET /loki/api/v1/status/buildinfo`
@@ -136,34 +136,35 @@ pub(crate) async fn format_query(_: StatusState, request: RequestContext) -> Han
     request.scope()?;
     let options = request.parse_options();
     let text = request.params.first("query").to_owned();
+    Ok(request.compute(move |_| formatted_response(&text, options)).await?)
+}
 
-    let format =
-        move |_: &_| match skald_logql::parse_with_budget(&text, options, &mut RegexBudget::for_inline()) {
-            Ok(query) => {
-                json_response(&json!({ "status": "success", "data": skald_logql::format_query(&query) }))
-            }
-            Err(e) => {
-                let body = json!({ "status": "invalid-query", "error": e.to_string() });
-                (StatusCode::BAD_REQUEST, json_response(&body)).into_response()
-            }
-        };
-    Ok(request.compute(format).await?)
+fn formatted_response(text: &str, options: ParseOptions) -> Response {
+    match skald_logql::parse_with_budget(text, options, &mut RegexBudget::for_inline()) {
+        Ok(query) => {
+            json_response(&json!({ "status": "success", "data": skald_logql::format_query(&query) }))
+        }
+        Err(e) => {
+            let body = json!({ "status": "invalid-query", "error": e.to_string() });
+            (StatusCode::BAD_REQUEST, json_response(&body)).into_response()
+        }
+    }
 }
 
 /// `GET` and `POST /log_level`
 pub(crate) async fn log_level(state: StatusState, request: RequestContext) -> HandlerResult {
-    let params = &request.params;
     if request.parts.method != Method::POST {
         let message = format!("Current log level is {}", state.node.log_level());
         return Ok(json_response(&json!({ "message": message })));
     }
-    let level = params.first("log_level");
+
+    let level = request.params.first("log_level");
     Ok(match state.node.set_log_level(level) {
         Ok(()) => {
             json_response(&json!({ "message": format!("Log level set to {level}"), "status": "success" }))
         }
-        Err(reason) => {
-            let body = json!({ "message": reason, "status": "failed" });
+        Err(error) => {
+            let body = json!({ "message": error.message, "status": "failed" });
             (StatusCode::BAD_REQUEST, json_response(&body)).into_response()
         }
     })
@@ -203,24 +204,27 @@ pub(crate) async fn flush_tenant(state: FlushState, request: RequestContext) -> 
 }
 
 async fn run_flush(state: FlushState, tenant: Option<TenantId>, request: RequestContext) -> HandlerResult {
-    let params = &request.params;
-    let flush = state.flush;
-    if matches!(params.first("wait"), "false" | "0") {
-        // The client does not wait for the result, so failures are logged. Cancellation on shutdown is safe,
-        // because unflushed entries remain in the WAL.
-        state.tasks.spawn("flush-by-request", |token| async move {
-            let result = tokio::select! {
-                () = token.cancelled() => return,
-                result = flush.flush(tenant) => result,
-            };
-            if let Err(error) = result {
-                tracing::warn!(%error, "requested flush failed");
-            }
-        });
+    if matches!(request.params.first("wait"), "false" | "0") {
+        flush_in_background(state, tenant);
     } else {
-        flush.flush(tenant).await?;
+        state.flush.flush(tenant).await?;
     }
     Ok(StatusCode::NO_CONTENT.into_response())
+}
+
+/// The client does not wait for the result, so failures are logged. Cancellation on shutdown is safe, because
+/// unflushed entries remain in the WAL.
+fn flush_in_background(state: FlushState, tenant: Option<TenantId>) {
+    let FlushState { flush, tasks } = state;
+    tasks.spawn("flush-by-request", |token| async move {
+        let result = tokio::select! {
+            () = token.cancelled() => return,
+            result = flush.flush(tenant) => result,
+        };
+        if let Err(error) = result {
+            tracing::warn!(%error, "requested flush failed");
+        }
+    });
 }
 
 fn text_response(body: String) -> Response {

@@ -20,6 +20,7 @@ use axum::extract::ws::rejection::WebSocketUpgradeRejection;
 use axum::extract::ws::{CloseFrame, Message, Utf8Bytes, WebSocket, WebSocketUpgrade, close_code};
 use futures::{SinkExt as _, StreamExt as _};
 use skald_auth::Reauthenticator;
+use skald_formats::loki::ApiVersion;
 use skald_http::error::{ApiError, HandlerResult};
 use skald_http::params::Params;
 use skald_logql::{ParseOptions, parse_with_budget};
@@ -28,7 +29,7 @@ use skald_regex::RegexBudget;
 use skald_rpc::QueryFrontend;
 use skald_rpc::tail::{TailBatch, TailQuery, TailStream};
 use skald_runtime::{CancellationToken, Tasks};
-use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until, timeout};
+use tokio::time::{Instant, Interval, MissedTickBehavior, interval, sleep_until, timeout};
 
 use self::frame::FrameEncoder;
 use crate::request::active::ActiveQueryGuard;
@@ -60,34 +61,35 @@ pub(crate) struct TailState {
 
 /// `/loki/api/v1/tail`
 pub(crate) async fn tail(state: TailState, request: RequestContext) -> HandlerResult {
-    upgrade(state, request, false).await
+    upgrade(state, request, ApiVersion::V1).await
 }
 
 /// `/api/prom/tail`
 pub(crate) async fn legacy_tail(state: TailState, request: RequestContext) -> HandlerResult {
-    upgrade(state, request, true).await
+    upgrade(state, request, ApiVersion::Legacy).await
 }
 
-async fn upgrade(state: TailState, mut request: RequestContext, legacy: bool) -> HandlerResult {
+async fn upgrade(state: TailState, mut request: RequestContext, version: ApiVersion) -> HandlerResult {
     let tenant = request.tenant()?;
     let text = parse::query_with_regexp(&request.params);
     let options = request.parse_options();
     let query = TailQuery {
         query: request.compute(move |_| validate_query(text, options)).await??,
         limit: parse::limit(&request.params)?,
-        start: parse::time_bounds(&request.params, request.now)?.0,
+        start: parse::time_bounds(&request.params, request.now)?.start,
         delay: parse_delay(&request.params)?,
         tenant,
         policy: request.policy.clone(),
     };
 
     let active_query = request.active_query()?;
-    let encoder = FrameEncoder { flags: EncodingFlags::from_headers(&request.parts.headers), legacy };
+    let encoder = FrameEncoder { flags: EncodingFlags::from_headers(&request.parts.headers), version };
     let credentials = Reauthenticator::from_extensions(&request.parts.extensions);
+
     let upgrade = WebSocketUpgrade::from_request_parts(&mut request.parts, &()).await;
     let upgrade = upgrade.map_err(|e| upgrade_error(&e))?;
     Ok(upgrade.max_message_size(MAX_MESSAGE_BYTES).on_upgrade(async move |socket| {
-        let TailState { frontend, tasks, .. } = state;
+        let TailState { frontend, tasks } = state;
         tasks.spawn("tail", move |token| {
             serve(Connection { socket, token, credentials, active_query }, frontend, query, encoder)
         });
@@ -116,7 +118,8 @@ fn parse_delay(params: &Params) -> Result<Duration, ApiError> {
     if text.is_empty() {
         return Ok(Duration::ZERO);
     }
-    let seconds = time::parse_int(text, "Atoi").map_err(ApiError::bad_request)?;
+
+    let seconds = time::atoi(text)?;
     if !(0..=MAX_DELAY_SECONDS).contains(&seconds) {
         return Err(ApiError::bad_request(format!("delay_for can't be greater than {MAX_DELAY_SECONDS}")));
     }
@@ -134,7 +137,8 @@ struct Connection {
 
 enum TailEvent {
     Ping,
-    Batch(Option<Result<TailBatch, Error>>),
+    Batch(TailBatch),
+    Failed(Error),
 }
 
 /// `Break` means that the connection ended because of a client disconnect, a tail failure or shutdown.
@@ -152,6 +156,7 @@ async fn serve(
         ControlFlow::Continue(Err(error)) => return connection.close(&error.message).await,
         ControlFlow::Break(()) => return,
     };
+
     // Either way the connection has ended. Dropping the stream cancels the tail on the ingesters.
     let (ControlFlow::Continue(()) | ControlFlow::Break(())) = connection.forward(stream, &encoder).await;
 }
@@ -162,44 +167,38 @@ impl Connection {
         let mut pings = interval(PING_INTERVAL);
         pings.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut next_batch_at = Instant::now();
+
         loop {
-            let next = async {
-                let batch = async {
-                    sleep_until(next_batch_at).await;
-                    stream.next().await
-                };
-                tokio::select! {
-                    _ = pings.tick() => TailEvent::Ping,
-                    batch = batch => TailEvent::Batch(batch),
-                }
-            };
-            match self.while_connected(next).await? {
-                TailEvent::Ping => {
-                    if let Err(error) =
-                        self.credentials.check().await.and(self.active_query.check_cancelled())
-                    {
-                        self.close(&error.message).await;
-                        return ControlFlow::Break(());
-                    }
-                    self.send(Message::Ping(Default::default())).await?;
-                }
-                TailEvent::Batch(Some(Ok(batch))) => {
-                    self.active_query.add_entries(batch.entries.len());
-                    for text in encoder.encode(batch) {
-                        self.send(Message::Text(text)).await?;
-                    }
+            match self.while_connected(next_event(&mut pings, &mut stream, next_batch_at)).await? {
+                TailEvent::Ping => self.ping().await?,
+                TailEvent::Batch(batch) => {
+                    self.send_batch(batch, encoder).await?;
                     next_batch_at = Instant::now() + MIN_BATCH_INTERVAL;
                 }
-                TailEvent::Batch(Some(Err(error))) => {
+                TailEvent::Failed(error) => {
                     self.close(&error.message).await;
-                    return ControlFlow::Break(());
-                }
-                TailEvent::Batch(None) => {
-                    self.close("tail stream ended").await;
                     return ControlFlow::Break(());
                 }
             }
         }
+    }
+
+    /// Sends a ping, or closes the socket if the credentials have expired or the query was cancelled.
+    async fn ping(&mut self) -> Step<()> {
+        let credentials = self.credentials.check().await;
+        if let Err(error) = credentials.and(self.active_query.check_cancelled()) {
+            self.close(&error.message).await;
+            return ControlFlow::Break(());
+        }
+        self.send(Message::Ping(Default::default())).await
+    }
+
+    async fn send_batch(&mut self, batch: TailBatch, encoder: &FrameEncoder) -> Step<()> {
+        self.active_query.add_entries(batch.entries.len());
+        for text in encoder.encode(batch) {
+            self.send(Message::Text(text)).await?;
+        }
+        ControlFlow::Continue(())
     }
 
     /// Awaits `work` while reading from the socket to detect a disconnect. Returns `Break` on disconnect or
@@ -245,5 +244,22 @@ impl Connection {
             // Wait for the client's reply, so that the connection is not reset before it has read the reason.
             let _ = timeout(CLOSE_TIMEOUT, self.socket.recv()).await;
         }
+    }
+}
+
+/// Waits for the next ping or batch. No batch is read before `next_batch_at`.
+async fn next_event(pings: &mut Interval, stream: &mut TailStream, next_batch_at: Instant) -> TailEvent {
+    let batch = async {
+        sleep_until(next_batch_at).await;
+        match stream.next().await {
+            Some(Ok(batch)) => TailEvent::Batch(batch),
+            Some(Err(error)) => TailEvent::Failed(error),
+            None => TailEvent::Failed(Error::unavailable("tail stream ended")),
+        }
+    };
+
+    tokio::select! {
+        _ = pings.tick() => TailEvent::Ping,
+        event = batch => event,
     }
 }

@@ -13,7 +13,8 @@ use bytes::Bytes;
 use flate2::Compression;
 use flate2::read::GzDecoder;
 use flate2::write::GzEncoder;
-use http::{HeaderMap, HeaderValue, Method, StatusCode, header};
+use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header};
+use percent_encoding::{NON_ALPHANUMERIC, PercentEncode, utf8_percent_encode};
 use skald_http::browser_guard::accepts_html;
 use skald_http::error::{ApiError, HandlerResult};
 use skald_logql::syntax::try_for_each_range;
@@ -27,6 +28,8 @@ use crate::request::context::RequestContext;
 const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' data:; \
                                        connect-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
 
+const GZIP_TRAILER_BYTES: usize = 8;
+
 /// Holds `index.html`, rewritten for the configured path prefix.
 #[derive(Clone)]
 pub(crate) struct UiState(Arc<Asset>);
@@ -39,15 +42,7 @@ impl UiState {
         let [index, ..] = &ASSETS;
         let gzipped = match prefix {
             "" => index.gzipped.clone(),
-            prefix => {
-                let html = String::from_utf8_lossy(&index.decompress()).into_owned();
-                let mut encoder = GzEncoder::new(Vec::new(), Compression::default());
-                let html = ["ui", "api"].iter().fold(html, |html, directory| {
-                    html.replace(&format!("=\"{directory}/"), &format!("=\"{prefix}/{directory}/"))
-                });
-                encoder.write_all(html.as_bytes())?;
-                encoder.finish()?.into()
-            }
+            prefix => index.with_absolute_urls(prefix)?.into(),
         };
         Ok(Self(Arc::new(Asset { gzipped, ..*index })))
     }
@@ -83,7 +78,7 @@ static ASSETS: [Asset; 6] = [
 /// `/`: serves the web UI to browsers.
 pub(crate) async fn root(UiState(index): UiState, request: RequestContext) -> HandlerResult {
     if accepts_html(&request.parts.headers) && matches!(request.parts.method, Method::GET | Method::HEAD) {
-        index.respond(&request.parts.headers)
+        Ok(index.respond(&request.parts.headers))
     } else {
         Ok(elasticsearch::root((), request).await)
     }
@@ -100,24 +95,24 @@ pub(crate) async fn explore(_: UiState, request: RequestContext) -> HandlerResul
 fn redirect_to_view(left: &str) -> HandlerResult {
     let left: serde_json::Value = serde_json::from_str(left).unwrap_or_default();
     let query = left["queries"][0]["expr"].as_str().unwrap_or_default();
-    let encode = |text: &str| {
-        percent_encoding::utf8_percent_encode(text, percent_encoding::NON_ALPHANUMERIC).to_string()
-    };
-    let view = match ["from", "to"].map(|bound| left["range"][bound].as_str().map(encode)) {
-        [Some(from), Some(to)] => match inner_log_query(query) {
+    let from = left["range"]["from"].as_str().map(encode);
+    let to = left["range"]["to"].as_str().map(encode);
+
+    let view = match from.zip(to) {
+        Some((from, to)) => match inner_log_query(query) {
             Some(log) => format!("query={}&from={from}&to={to}&tab=compare", encode(&log)),
             None => format!("query={}&from={from}&to={to}", encode(query)),
         },
-        _ => format!("query={}", encode(query)),
+        None => format!("query={}", encode(query)),
     };
-    let location = HeaderValue::from_str(&format!("./?{view}"));
-    let mut response = Response::new(Body::empty());
-    *response.status_mut() = StatusCode::SEE_OTHER;
-    response.headers_mut().insert(
-        header::LOCATION,
-        location.map_err(|_| ApiError::bad_request("failed to encode query in redirect URL"))?,
-    );
-    Ok(response)
+
+    let location = HeaderValue::from_str(&format!("./?{view}"))
+        .map_err(|_| ApiError::bad_request("failed to encode query in redirect URL"))?;
+    Ok((StatusCode::SEE_OTHER, [(header::LOCATION, location)]).into_response())
+}
+
+fn encode(text: &str) -> PercentEncode<'_> {
+    utf8_percent_encode(text, NON_ALPHANUMERIC)
 }
 
 /// Returns the log query of the first range aggregation in a metric query.
@@ -132,46 +127,50 @@ fn inner_log_query(query: &str) -> Option<String> {
 /// `/ui/{name}`: serves a static asset.
 pub(crate) async fn asset(_: UiState, request: RequestContext) -> HandlerResult {
     match ASSETS[1..].iter().find(|asset| asset.name == request.path_param("name")) {
-        Some(asset) => asset.respond(&request.parts.headers),
+        Some(asset) => Ok(asset.respond(&request.parts.headers)),
         None => Ok(ApiError::not_found().into_response()),
     }
 }
 
 impl Asset {
     /// Serves the asset with an `ETag`. Browsers cache it, but revalidate it on every use.
-    fn respond(&self, headers: &HeaderMap) -> HandlerResult {
+    fn respond(&self, request_headers: &HeaderMap) -> Response {
         let etag = self.etag();
-        let mut response = Response::new(Body::empty());
-        let mut set = |name, value: &str| {
-            let value =
-                HeaderValue::from_str(value).map_err(|_| ApiError::bad_request("malformed header"))?;
-            response.headers_mut().insert(name, value);
-            Ok::<_, ApiError>(())
-        };
-        set(header::CONTENT_TYPE, self.content_type)?;
-        set(header::ETAG, &etag)?;
-        set(header::CACHE_CONTROL, "no-cache")?;
-        set(header::VARY, "accept, accept-encoding")?;
-        set(header::CONTENT_SECURITY_POLICY, CONTENT_SECURITY_POLICY)?;
-        set(header::X_CONTENT_TYPE_OPTIONS, "nosniff")?;
-        set(header::REFERRER_POLICY, "no-referrer")?;
-        let header_contains = |name, needle: &str| {
-            headers.get_all(name).iter().any(|value| value.to_str().is_ok_and(|value| value.contains(needle)))
-        };
-        if header_contains(header::IF_NONE_MATCH, &etag) {
-            *response.status_mut() = StatusCode::NOT_MODIFIED;
-        } else if header_contains(header::ACCEPT_ENCODING, "gzip") {
-            set(header::CONTENT_ENCODING, "gzip")?;
-            *response.body_mut() = Bytes::copy_from_slice(&self.gzipped).into();
+        let headers = [
+            (header::CONTENT_TYPE, self.content_type),
+            (header::ETAG, etag.as_str()),
+            (header::CACHE_CONTROL, "no-cache"),
+            (header::VARY, "accept, accept-encoding"),
+            (header::CONTENT_SECURITY_POLICY, CONTENT_SECURITY_POLICY),
+            (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
+            (header::REFERRER_POLICY, "no-referrer"),
+        ];
+
+        if header_contains(request_headers, header::IF_NONE_MATCH, &etag) {
+            (StatusCode::NOT_MODIFIED, headers).into_response()
+        } else if header_contains(request_headers, header::ACCEPT_ENCODING, "gzip") {
+            let body = Body::from(Bytes::copy_from_slice(&self.gzipped));
+            (headers, [(header::CONTENT_ENCODING, "gzip")], body).into_response()
         } else {
-            *response.body_mut() = self.decompress().into();
+            (headers, Body::from(self.decompress())).into_response()
         }
-        Ok(response)
+    }
+
+    /// Returns the gzipped HTML with `prefix` before its relative URLs.
+    fn with_absolute_urls(&self, prefix: &str) -> std::io::Result<Vec<u8>> {
+        let mut html = String::from_utf8_lossy(&self.decompress()).into_owned();
+        for directory in ["ui", "api"] {
+            html = html.replace(&format!("=\"{directory}/"), &format!("=\"{prefix}/{directory}/"));
+        }
+
+        let mut encoder = GzEncoder::new(Vec::new(), Compression::default());
+        encoder.write_all(html.as_bytes())?;
+        encoder.finish()
     }
 
     /// Derives the `ETag` from the gzip trailer, which holds the CRC-32 and length of the content (RFC 1952).
     fn etag(&self) -> String {
-        let trailer = &self.gzipped[self.gzipped.len().saturating_sub(8)..];
+        let trailer = &self.gzipped[self.gzipped.len().saturating_sub(GZIP_TRAILER_BYTES)..];
         let digits: String = trailer.iter().map(|byte| format!("{byte:02x}")).collect();
         format!("\"{digits}\"")
     }
@@ -183,6 +182,10 @@ impl Asset {
             .expect("embedded assets should be valid gzip");
         content
     }
+}
+
+fn header_contains(headers: &HeaderMap, name: HeaderName, needle: &str) -> bool {
+    headers.get_all(name).iter().any(|value| value.to_str().is_ok_and(|value| value.contains(needle)))
 }
 
 #[cfg(test)]

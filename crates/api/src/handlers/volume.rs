@@ -1,9 +1,11 @@
 //! Index endpoints: `index/stats`, `index/volume`, `index/volume_range` and `index/shards`.
 
+use std::time::Duration;
+
 use serde_json::json;
 use skald_http::error::{ApiError, HandlerResult};
 use skald_http::params::Params;
-use skald_model::{TimeRange, Timestamp};
+use skald_model::time::{TimeRange, Timestamp, nanos};
 use skald_rpc::frontend::{IndexStats, MetadataRequest, VolumeQuery};
 
 use crate::handlers::query::QueryState;
@@ -11,6 +13,7 @@ use crate::request::context::RequestContext;
 use crate::request::parse::Scope;
 use crate::request::{parse, time};
 use crate::response;
+use crate::response::stats::StatsDetail;
 use crate::response::streams::EncodingFlags;
 
 type Result<T> = std::result::Result<T, ApiError>;
@@ -27,26 +30,30 @@ pub(crate) async fn stats(state: QueryState, request: RequestContext) -> Handler
 pub(crate) async fn shards(state: QueryState, request: RequestContext) -> HandlerResult {
     let request = stats_request(&request.params, request.scope()?, request.now)?;
     let stats = state.frontend.index_stats(request).await?;
+
     let shard = json!({ "bounds": { "min": 0, "max": u64::MAX }, "stats": stats_json(&stats) });
-    Ok(response::query::json_response(
-        json!({ "shards": [shard], "statistics": {} }).to_string().into_bytes(),
-    ))
+    let body = json!({ "shards": [shard], "statistics": {} });
+    Ok(response::query::json_response(body.to_string().into_bytes()))
 }
 
 /// `/loki/api/v1/index/volume`
 pub(crate) async fn volume(state: QueryState, request: RequestContext) -> HandlerResult {
-    let query = volume_query(&request.params, request.scope()?, request.now, 0)?;
-    let flags = EncodingFlags::from_headers(&request.parts.headers);
-    response::query::respond(request.responder(), state.frontend.volume(query).await?, flags, false).await
+    respond_with_volume(&state, &request, Duration::ZERO).await
 }
 
 /// `/loki/api/v1/index/volume_range`
 pub(crate) async fn volume_range(state: QueryState, request: RequestContext) -> HandlerResult {
-    let (start, end) = parse::checked_bounds(&request.params, request.now)?;
-    let step = parse::step(&request.params, start, end)?;
+    let range = parse::checked_bounds(&request.params, request.now)?;
+    let step = parse::step(&request.params, range)?;
+    respond_with_volume(&state, &request, step).await
+}
+
+async fn respond_with_volume(state: &QueryState, request: &RequestContext, step: Duration) -> HandlerResult {
     let query = volume_query(&request.params, request.scope()?, request.now, step)?;
+    let volume = state.frontend.volume(query).await?;
+
     let flags = EncodingFlags::from_headers(&request.parts.headers);
-    response::query::respond(request.responder(), state.frontend.volume(query).await?, flags, false).await
+    response::query::respond(request.responder(), volume, flags, StatsDetail::Totals).await
 }
 
 fn stats_json(stats: &IndexStats) -> serde_json::Value {
@@ -55,28 +62,30 @@ fn stats_json(stats: &IndexStats) -> serde_json::Value {
 }
 
 fn stats_request(params: &Params, scope: Scope, now: Timestamp) -> Result<MetadataRequest> {
-    let (start, end) = parse::checked_bounds(params, now)?;
+    let range = parse::checked_bounds(params, now)?;
     let selectors = vec![params.first("query").to_owned()];
     let Scope { tenant, policy } = scope;
-    Ok(MetadataRequest { tenant, policy, range: TimeRange::new(start, end), selectors })
+    Ok(MetadataRequest { tenant, policy, range, selectors })
 }
 
-/// Parses the parameters of a volume query. `step` is in nanoseconds, and 0 requests one total for the whole
-/// range. A missing `limit` becomes 0, which selects the tenant's limit.
-fn volume_query(params: &Params, scope: Scope, now: Timestamp, step: i64) -> Result<VolumeQuery> {
-    let (start, end) = parse::checked_bounds(params, now)?;
+/// Parses the parameters of a volume query. A `step` of zero requests one total for the whole range. A missing
+/// `limit` becomes 0, which selects the tenant's limit.
+fn volume_query(params: &Params, scope: Scope, now: Timestamp, step: Duration) -> Result<VolumeQuery> {
+    let TimeRange { start, end } = parse::checked_bounds(params, now)?;
     let limit = match params.first("limit") {
         "" => 0,
-        text => time::parse_int(text, "Atoi").map_err(ApiError::bad_request)?,
+        text => time::atoi(text)?,
     };
     let limit =
         usize::try_from(limit).map_err(|_| ApiError::bad_request("limit must be a positive value"))?;
+
     let labels = params.first("targetLabels").split(',').map(str::trim).filter(|l| !l.is_empty());
     let by_name = match params.first("aggregateBy") {
         "" | "series" => false,
         "labels" => true,
         _ => return Err(ApiError::bad_request("invalid aggregation option")),
     };
+
     let Scope { tenant, policy } = scope;
     Ok(VolumeQuery {
         tenant,
@@ -84,7 +93,7 @@ fn volume_query(params: &Params, scope: Scope, now: Timestamp, step: i64) -> Res
         query: params.first("query").to_owned(),
         start,
         end,
-        step,
+        step: nanos(step),
         limit,
         target_labels: labels.map(str::to_owned).collect(),
         by_name,

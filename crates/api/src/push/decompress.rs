@@ -1,5 +1,7 @@
 //! Incremental decompression. Memory is reserved before each step, and no step occupies a thread for long.
 
+use std::ops::ControlFlow;
+
 use bytes::Bytes;
 use skald_formats::budget::SizeLimit;
 use skald_formats::compression::{Compression, Decompressor};
@@ -23,16 +25,24 @@ pub(crate) async fn decompress(
 ) -> Result<Bytes, Error> {
     let base = reservation.bytes();
     let mut decompressor = Decompressor::new(body, compression, limit)?;
+
     loop {
         reservation.grow_to(base + decompressor.memory_bytes()).await?;
-        let work = move || decompressor.step().map(|output| (output, decompressor));
-        let (output, returned) = reservation.run_cpu_bound(work).await??;
-        if let Some(output) = output {
-            drop(returned);
-            reservation.shrink_to(output.len());
-            return Ok(output);
+        match reservation.run_cpu_bound(move || step(decompressor)).await?? {
+            ControlFlow::Continue(unfinished) => decompressor = unfinished,
+            ControlFlow::Break(output) => {
+                reservation.shrink_to(output.len());
+                return Ok(output);
+            }
         }
-        decompressor = returned;
+    }
+}
+
+/// Consumes the decompressor when it is done, so that its memory is freed before the reservation shrinks.
+fn step(mut decompressor: Decompressor) -> Result<ControlFlow<Bytes, Decompressor>, Error> {
+    match decompressor.step()? {
+        Some(output) => Ok(ControlFlow::Break(output)),
+        None => Ok(ControlFlow::Continue(decompressor)),
     }
 }
 

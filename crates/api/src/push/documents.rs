@@ -12,9 +12,12 @@ use skald_http::response::no_content;
 use skald_model::{Error, TenantId};
 use skald_rpc::Rejections;
 
-use super::state::{PushState, decode_with_budget};
+use super::state::{PushState, RawBody, decode_with_budget};
 use crate::body::budget::BodyReservation;
 use crate::request::context::RequestContext;
+
+/// Added to each estimate of a decoder's memory, for what does not depend on the size of the body.
+const DECODE_OVERHEAD_BYTES: usize = 4096;
 
 /// `POST /insert/lines`. The `labels` parameter sets the stream.
 pub(crate) async fn push_text(state: PushState, request: RequestContext) -> HandlerResult {
@@ -35,6 +38,7 @@ pub(crate) async fn push_json_lines(state: PushState, request: RequestContext) -
     if total == 0 {
         return Err(no_streams_error().into());
     }
+
     let rejections = if positions.is_empty() {
         Rejections::default()
     } else {
@@ -43,6 +47,7 @@ pub(crate) async fn push_json_lines(state: PushState, request: RequestContext) -
     for (index, reason) in rejections.iter() {
         failed.add(positions.get(index).copied().unwrap_or_default(), || reason.description().to_owned());
     }
+
     match failed.into_error(total, rejections.to_error()) {
         Some(error) => Err(error.into()),
         None => Ok(no_content()),
@@ -63,7 +68,8 @@ impl Upload {
         let tenant = request.tenant()?;
         let limits = state.limits.for_tenant(&tenant);
         let mapping = FieldMapping::from_params(|name| request.params.first(name), &limits)?;
-        let (body, mut reservation) = state.read_body(request).await?;
+
+        let RawBody { body, mut reservation } = state.read_body(request).await?;
         let compression = Compression::for_request(&request.parts.headers, &body)?;
         let body = state.decompress(&mut reservation, body, compression).await?;
 
@@ -82,19 +88,21 @@ impl Upload {
         estimate: usize,
         decode: impl Fn(Bytes, &DecodeContext, &mut DecodeBudget) -> Result<T, DecodeError> + Send + 'static,
     ) -> Result<T, Error> {
+        let budget = DecodeBudget::from_limits(&self.context.limits);
+        let body_bytes = self.reservation.bytes();
+        let estimate = (estimate + DECODE_OVERHEAD_BYTES).min(self.reservation.max_growth_bytes());
+
         let body = self.body.clone();
         let context = self.context.clone();
-        let work = move |mut budget: DecodeBudget| {
-            let available_bytes = budget.remaining_bytes;
-            let decoded = decode(body.clone(), &context, &mut budget)?;
-            Ok((decoded, available_bytes - budget.remaining_bytes))
-        };
-        let reservation = &mut self.reservation;
-        let budget = DecodeBudget::from_limits(&self.context.limits);
-        let body_bytes = reservation.bytes();
-        let estimate = (estimate + 4096).min(reservation.max_growth_bytes());
-        let (decoded, used_bytes) = decode_with_budget(reservation, estimate, budget, work).await?;
-        reservation.shrink_to(body_bytes + used_bytes);
+        let (decoded, used_bytes) =
+            decode_with_budget(&mut self.reservation, estimate, budget, move |mut budget| {
+                let available_bytes = budget.remaining_bytes;
+                let decoded = decode(body.clone(), &context, &mut budget)?;
+                Ok((decoded, available_bytes - budget.remaining_bytes))
+            })
+            .await?;
+
+        self.reservation.shrink_to(body_bytes + used_bytes);
         Ok(decoded)
     }
 }

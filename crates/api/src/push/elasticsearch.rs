@@ -6,7 +6,7 @@
 
 use axum::body::Body;
 use axum::response::{IntoResponse as _, Response};
-use http::{HeaderValue, Method, StatusCode, header};
+use http::{HeaderMap, HeaderValue, Method, StatusCode, header};
 use serde_json::{Value, json};
 use skald_formats::documents::DocumentPush;
 use skald_formats::documents::bulk::{self, error_type};
@@ -15,6 +15,7 @@ use skald_model::{Error, Kind};
 use skald_rpc::{DiscardReason, Rejections};
 
 use super::documents::Upload;
+use crate::headers::header_text;
 use crate::push::state::PushState;
 use crate::request::context::RequestContext;
 
@@ -24,7 +25,10 @@ const DEFAULT_INDEX: &str = "default";
 
 /// `POST` or `PUT` to `/_bulk` or `/{index}/_bulk`. Each entry gets an `index` label.
 pub(crate) async fn push_bulk(state: PushState, request: RequestContext) -> Response {
-    store_bulk(&state, request).await.map_or_else(error_response, json_response)
+    match store_bulk(&state, request).await {
+        Ok(body) => json_response(body),
+        Err(error) => error_response(error),
+    }
 }
 
 /// Stores the request and returns the response body. Overload and server errors fail the whole request.
@@ -45,17 +49,13 @@ async fn store_bulk(state: &PushState, request: RequestContext) -> Result<String
     } else {
         state.distributor.push(&upload.tenant, push).await
     };
+
     let blocked_status = http_status(Kind::Blocked(upload.context.limits.block_ingestion_status_code));
     match result {
         Ok(rejections) => {
             for (entry, position) in positions.into_iter().enumerate() {
                 let Some(reason) = rejections.reason(entry) else { continue };
-                let status = match reason {
-                    _ if reason.is_retryable() => StatusCode::TOO_MANY_REQUESTS,
-                    DiscardReason::BlockedIngestionPolicy => blocked_status,
-                    _ => StatusCode::BAD_REQUEST,
-                };
-                items[position as usize].reject(status, reason.description());
+                items[position as usize].reject(item_status(reason, blocked_status), reason.description());
             }
         }
         // The configured status may be a 2xx, for which clients expect items.
@@ -67,7 +67,18 @@ async fn store_bulk(state: &PushState, request: RequestContext) -> Result<String
         }
         Err(error) => return Err(error),
     }
+
     upload.reservation.run_cpu_bound(move || bulk::response_body(&items)).await
+}
+
+fn item_status(reason: DiscardReason, blocked_status: StatusCode) -> StatusCode {
+    if reason.is_retryable() {
+        StatusCode::TOO_MANY_REQUESTS
+    } else if reason == DiscardReason::BlockedIngestionPolicy {
+        blocked_status
+    } else {
+        StatusCode::BAD_REQUEST
+    }
 }
 
 /// `/{index}/_doc` and its variants with an ID or a type.
@@ -88,7 +99,10 @@ pub(crate) async fn push_document(state: PushState, request: RequestContext) -> 
 
 async fn store_document(state: &PushState, request: RequestContext) -> Result<String, Error> {
     let index = request.path_param("index").to_owned();
-    let id = Some(request.path_param("id").to_owned()).filter(|id| !id.is_empty());
+    let id = match request.path_param("id") {
+        "" => None,
+        id => Some(id.to_owned()),
+    };
     let response_id = id.clone().unwrap_or_else(|| format!("{:016x}", skald_runtime::random()));
     let response = bulk::single_response_body(&index, &response_id);
 
@@ -121,20 +135,19 @@ pub(crate) async fn info<S>(_: S, _: RequestContext) -> Response {
 
 /// `/`: the version check for Elasticsearch clients. Other clients get 404, as they do from Loki.
 pub(crate) async fn root<S>(state: S, request: RequestContext) -> Response {
-    let headers = &request.parts.headers;
-    let contains = |name, words: &[&str]| {
-        let value =
-            headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default().to_lowercase();
-        words.iter().any(|word| value.contains(word))
-    };
-    let is_client = contains(header::ACCEPT, &["elasticsearch", "application/json"])
-        || contains(header::USER_AGENT, &["elastic", "logstash", "beat", "opensearch"])
-        || headers.keys().any(|name| name.as_str().starts_with("x-elastic-"));
-    if is_client && request.parts.method != Method::POST {
+    if is_elasticsearch_client(&request.parts.headers) && request.parts.method != Method::POST {
         info(state, request).await
     } else {
         ApiError::not_found().into_response()
     }
+}
+
+fn is_elasticsearch_client(headers: &HeaderMap) -> bool {
+    let accept = header_text(headers, header::ACCEPT).to_lowercase();
+    let user_agent = header_text(headers, header::USER_AGENT).to_lowercase();
+    ["elasticsearch", "application/json"].iter().any(|word| accept.contains(word))
+        || ["elastic", "logstash", "beat", "opensearch"].iter().any(|word| user_agent.contains(word))
+        || headers.keys().any(|name| name.as_str().starts_with("x-elastic-"))
 }
 
 /// `/_{api}`: the cluster and setup APIs.
@@ -143,6 +156,7 @@ pub(crate) async fn probe(state: PushState, request: RequestContext) -> Response
     if let Err(error) = state.read_body(&request).await {
         return error_response(error);
     }
+
     let segments: Vec<_> =
         request.path_param("api").split('/').filter(|segment| !segment.is_empty()).collect();
     let body = match request.parts.method {
@@ -161,11 +175,11 @@ fn unsupported_api() -> Response {
 
 /// Returns the response of a read-only API. The first of `segments` lacks its underscore.
 fn cluster_state(segments: &[&str]) -> Option<Value> {
-    let license = || json!({"uid": CLUSTER_NAME, "type": "basic", "mode": "basic", "status": "active"});
+    let license = json!({"uid": CLUSTER_NAME, "type": "basic", "mode": "basic", "status": "active"});
     Some(match segments {
-        ["license"] | ["xpack", "license"] => json!({"license": license()}),
+        ["license"] | ["xpack", "license"] => json!({"license": license}),
         ["xpack"] => {
-            json!({"license": license(), "features": {"ilm": {"available": false, "enabled": false}}})
+            json!({"license": license, "features": {"ilm": {"available": false, "enabled": false}}})
         }
         ["nodes", ..] => json!({"cluster_name": CLUSTER_NAME, "nodes": {}}),
         ["cluster", "health", ..] => {

@@ -3,15 +3,15 @@
 use http::{HeaderMap, StatusCode, header};
 use skald_formats::budget::DecodeBudget;
 use skald_formats::compression::Compression;
-use skald_formats::loki::{ApiVersion, Decoded, Decoder, Format};
+use skald_formats::loki::{ApiVersion, Decoded, Decoder, Format, MalformedRecords};
 use skald_http::config::IMPORT_HEADER;
 use skald_http::error::{ApiError, HandlerResult};
 use skald_http::media_type::media_type;
 use skald_http::response::no_content;
-use skald_model::{Error, Push};
+use skald_model::{Error, Push, TenantId};
 
 use super::report::{self, PushLayout};
-use super::state::{PushState, decode_with_budget, memory_bytes};
+use super::state::{PushState, RawBody, decode_with_budget, memory_bytes};
 use crate::request::context::RequestContext;
 
 /// `POST /loki/api/v1/push`
@@ -26,17 +26,11 @@ pub(crate) async fn push_legacy(state: PushState, request: RequestContext) -> Ha
 
 async fn push(state: PushState, request: RequestContext, version: ApiVersion) -> HandlerResult {
     let tenant = request.tenant()?;
-    let imported = request.parts.headers.get(IMPORT_HEADER).is_some_and(|value| value == "true");
-    if imported && !state.config.imports_allowed {
-        return Err(ApiError::new(
-            StatusCode::FORBIDDEN,
-            "imports are disabled because authentication is not configured; set auth.file or auth.imports_open",
-        ));
-    }
+    let imported = is_import(&state, &request.parts.headers)?;
 
     let headers = &request.parts.headers;
     let limits = state.limits.for_tenant(&tenant);
-    let (body, mut reservation) = state.read_body(&request).await?;
+    let RawBody { body, mut reservation } = state.read_body(&request).await?;
     let compression = if limits.loki_strict {
         strict_compression(headers)?
     } else {
@@ -63,11 +57,35 @@ async fn push(state: PushState, request: RequestContext, version: ApiVersion) ->
         state.arrival.fill_missing(&mut push.entries.refs, state.clock.now());
     }
 
-    let layout = report::is_requested(&request.parts.headers).then(|| PushLayout::new(&push));
-    let rejections = state.distributor.push(&tenant, Push { imported, ..push }).await?;
+    store(&state, &tenant, headers, Push { imported, ..push }, &malformed).await
+}
+
+/// Returns whether the push is marked as an import, or 403 if it is and imports are disabled.
+fn is_import(state: &PushState, headers: &HeaderMap) -> Result<bool, ApiError> {
+    let imported = headers.get(IMPORT_HEADER).is_some_and(|value| value == "true");
+    if imported && !state.config.imports_allowed {
+        return Err(ApiError::new(
+            StatusCode::FORBIDDEN,
+            "imports are disabled because authentication is not configured; set auth.file or auth.imports_open",
+        ));
+    }
+    Ok(imported)
+}
+
+/// Passes `push` to the distributor, and reports the entries that were malformed or rejected.
+async fn store(
+    state: &PushState,
+    tenant: &TenantId,
+    headers: &HeaderMap,
+    push: Push,
+    malformed: &MalformedRecords,
+) -> HandlerResult {
+    let layout = report::is_requested(headers).then(|| PushLayout::new(&push));
+    let rejections = state.distributor.push(tenant, push).await?;
+
     let Some(error) = malformed.to_error(rejections.to_error()) else { return Ok(no_content()) };
     match layout {
-        Some(layout) => Ok(report::response(error, layout.report(&rejections, &malformed))),
+        Some(layout) => Ok(report::response(error, layout.report(&rejections, malformed))),
         None => Err(error.into()),
     }
 }

@@ -14,10 +14,10 @@ use skald_formats::loki::no_streams_error;
 use skald_formats::otlp::{self, Decoded, Format, PartialSuccess};
 use skald_http::error::HandlerResult;
 use skald_http::response::no_content;
-use skald_model::{Error, Kind, TenantId};
+use skald_model::{Error, Kind, Push, TenantId};
 
 use self::format::declared_format;
-use super::state::{PushState, decode_with_budget, memory_bytes};
+use super::state::{PushState, RawBody, decode_with_budget, memory_bytes};
 use crate::body::budget::BodyReservation;
 use crate::request::context::RequestContext;
 
@@ -26,6 +26,9 @@ pub(crate) use self::response::encode_errors;
 
 /// The path of OTLP/gRPC. Clients cannot add a prefix to it.
 pub const GRPC_PATH: &str = "/opentelemetry.proto.collector.logs.v1.LogsService/Export";
+
+/// The part of a JSON body that is searched for the first key of a Loki push.
+const SNIFFED_BYTES: usize = 32;
 
 /// An export request whose body has been read and decompressed.
 struct Export {
@@ -39,7 +42,7 @@ struct Export {
 pub(crate) async fn export_http(state: PushState, request: RequestContext) -> HandlerResult {
     let tenant = request.tenant()?;
     let loki_strict = state.limits.for_tenant(&tenant).loki_strict;
-    let (body, mut reservation) = state.read_body(&request).await?;
+    let RawBody { body, mut reservation } = state.read_body(&request).await?;
     let compression = Compression::for_request(&request.parts.headers, &body)?;
     let message = state.decompress(&mut reservation, body, compression).await?;
 
@@ -52,8 +55,7 @@ pub(crate) async fn export_http(state: PushState, request: RequestContext) -> Ha
         return Err(Error::invalid("EOF").into());
     }
 
-    let is_loki_push = format == Format::Json
-        && memchr::memmem::find(&message[..message.len().min(32)], br#""streams""#).is_some();
+    let is_loki_push = format == Format::Json && starts_like_loki_push(&message);
     if is_loki_push && !loki_strict {
         return Err(Error::invalid("body is a Loki push, not OTLP; send it to /loki/api/v1/push").into());
     }
@@ -70,11 +72,16 @@ pub(crate) async fn export_http(state: PushState, request: RequestContext) -> Ha
     }
 }
 
+fn starts_like_loki_push(json: &[u8]) -> bool {
+    let start = &json[..json.len().min(SNIFFED_BYTES)];
+    memchr::memmem::find(start, br#""streams""#).is_some()
+}
+
 /// `LogsService.Export`
 pub(crate) async fn export_grpc(state: PushState, request: RequestContext) -> HandlerResult {
     let tenant = request.tenant()?;
-    let (frame, mut reservation) = state.read_body(&request).await?;
-    let (body, compression) = grpc::unframe(&request.parts.headers, &frame)?;
+    let RawBody { body: frame, mut reservation } = state.read_body(&request).await?;
+    let grpc::Unframed { body, compression } = grpc::unframe(&request.parts.headers, &frame)?;
     drop(frame);
     let message = state.decompress(&mut reservation, body, compression).await?;
 
@@ -90,34 +97,50 @@ impl Export {
         let limits = state.limits.for_tenant(&tenant);
         let rules = state.otlp_rules.get_or_compile(&limits);
         let budget = DecodeBudget::from_limits(&limits);
+
         // The estimate is generous, so only the decoder can tell that a request does not fit.
         let estimate = otlp::estimate_decode_bytes(message.len()).min(reservation.max_growth_bytes());
-        let work = move |budget| otlp::decode(format, &message, &rules, budget);
         let Decoded { mut push, mut partial, has_records } =
-            decode_with_budget(&mut reservation, estimate, budget, work).await?;
+            decode_with_budget(&mut reservation, estimate, budget, move |budget| {
+                otlp::decode(format, &message, &rules, budget)
+            })
+            .await?;
         reservation.resize(memory_bytes(&push)).await?;
+
         if push.streams.is_empty() {
-            return Ok((has_records || partial != PartialSuccess::default()).then_some(partial));
+            let is_empty = !has_records && partial == PartialSuccess::default();
+            return Ok(if is_empty { None } else { Some(partial) });
         }
+
         state.arrival.fill_missing(&mut push.entries.refs, state.clock.now());
-        let records = push.entries.refs.len();
-        let (rejected, error) = match state.distributor.push(&tenant, push).await {
-            Ok(rejections) => (rejections.iter().count(), rejections.to_error()),
-            Err(error) if is_blocked_silently(&error) => (records, Some(error)),
-            Err(error) => return Err(error),
-        };
+        let Refusal { records, error } = distribute(state, &tenant, push).await?;
         match error {
             None => {}
             Some(error)
                 if error.kind == Kind::InvalidArgument
                     || is_blocked_silently(&error) && !limits.loki_strict =>
             {
-                partial.reject(rejected as u64, format_args!("{error}"));
+                partial.reject(records as u64, format_args!("{error}"));
             }
             // OTLP can only retry the entire request. Stored records are then deduplicated if they have a time.
             Some(error) => return Err(error),
         }
         Ok(Some(partial))
+    }
+}
+
+/// The records that the distributor did not store, and why.
+struct Refusal {
+    records: usize,
+    error: Option<Error>,
+}
+
+async fn distribute(state: &PushState, tenant: &TenantId, push: Push) -> Result<Refusal, Error> {
+    let records = push.entries.refs.len();
+    match state.distributor.push(tenant, push).await {
+        Ok(rejections) => Ok(Refusal { records: rejections.iter().count(), error: rejections.to_error() }),
+        Err(error) if is_blocked_silently(&error) => Ok(Refusal { records, error: Some(error) }),
+        Err(error) => Err(error),
     }
 }
 

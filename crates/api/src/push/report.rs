@@ -21,15 +21,10 @@ pub(super) struct PushLayout {
 
 impl PushLayout {
     pub(super) fn new(push: &Push) -> Self {
-        Self {
-            streams: push.streams.iter().map(|stream| stream.entries.clone()).collect(),
-            entry_bytes: push
-                .entries
-                .refs
-                .iter()
-                .map(|e| e.line_len.saturating_add(e.metadata_len))
-                .collect(),
-        }
+        let streams = push.streams.iter().map(|stream| stream.entries.clone());
+        let entry_bytes =
+            push.entries.refs.iter().map(|entry| entry.line_len.saturating_add(entry.metadata_len));
+        Self { streams: streams.collect(), entry_bytes: entry_bytes.collect() }
     }
 
     /// Returns the report without its message. A stream counts as throttled if any of its entries is.
@@ -42,11 +37,13 @@ impl PushLayout {
                 report.throttled_streams.push(stream);
                 continue;
             }
+
             for (index, _) in rejected {
                 report.invalid_entries += 1;
                 report.invalid_bytes += u64::from(self.entry_bytes[index]);
             }
         }
+
         malformed.add_to_report(&mut report);
         report
     }

@@ -28,19 +28,21 @@ pub(crate) struct PushState {
     pub(crate) otlp_rules: Arc<RuleCache>,
 }
 
+/// A body as it was received, and the reservation that accounts for it.
+pub(super) struct RawBody {
+    pub(super) body: Bytes,
+    pub(super) reservation: BodyReservation,
+}
+
 impl PushState {
-    /// Reads the raw body and returns it with its memory reservation.
-    pub(super) async fn read_body(
-        &self,
-        request: &RequestContext,
-    ) -> Result<(Bytes, BodyReservation), Error> {
+    pub(super) async fn read_body(&self, request: &RequestContext) -> Result<RawBody, Error> {
         let mut reservation = self.budget.empty_reservation();
         let limit = SizeLimit {
             bytes: self.config.max_recv_msg_size,
             setting: Some("distributor.max_recv_msg_size"),
         };
         let body = reservation.read_body(&request.parts.headers, request.take_body(), limit).await?;
-        Ok((body, reservation))
+        Ok(RawBody { body, reservation })
     }
 
     pub(super) async fn decompress(
@@ -73,6 +75,7 @@ pub(super) async fn decode_with_budget<T: Send + 'static>(
 ) -> Result<T, Error> {
     let base = reservation.bytes();
     let mut bytes = estimate;
+
     loop {
         reservation.grow_to(base + bytes).await?;
         let budget = DecodeBudget { remaining_bytes: bytes, ..budget };

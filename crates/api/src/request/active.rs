@@ -71,6 +71,7 @@ impl ActiveQueries {
             entries_sent: AtomicU64::new(0),
             cancellation: CancellationToken::new(),
         });
+
         let id = self.last_id.fetch_add(1, Ordering::Relaxed) + 1;
         self.running.lock().insert(id, query.clone());
         ActiveQueryGuard { queries: self.clone(), id, query }
@@ -89,6 +90,7 @@ impl ActiveQueries {
         let mut running = self.running.lock();
         let query = running.get(&id).filter(|query| is_allowed(&query.owner))?;
         query.cancellation.cancel();
+
         // Remove the query here instead of leaving that to its guard. If the query's client has stopped reading
         // the response, nothing polls the query, so it does not notice the cancellation and would stay listed.
         running.remove(&id).map(|query| query.owner.tenant.clone())
@@ -131,14 +133,12 @@ impl ActiveQueryGuard {
             return body;
         }
 
-        Body::from_stream(
-            stream::try_unfold((self, body.into_data_stream()), |(guard, mut chunks)| async move {
-                let next = guard.run(async { Ok(chunks.next().await) }).await;
-                let chunk = next.map_err(|error| axum::Error::new(error.message))?.transpose()?;
-                Ok::<_, axum::Error>(chunk.map(|chunk| (chunk, (guard, chunks))))
-            })
-            .fuse(),
-        )
+        let chunks = stream::try_unfold((self, body.into_data_stream()), |(guard, mut chunks)| async move {
+            let next = guard.run(async { Ok(chunks.next().await) }).await;
+            let chunk = next.map_err(|error| axum::Error::new(error.message))?.transpose()?;
+            Ok::<_, axum::Error>(chunk.map(|chunk| (chunk, (guard, chunks))))
+        });
+        Body::from_stream(chunks.fuse())
     }
 
     /// Fails if the query has been cancelled.

@@ -18,12 +18,19 @@ const MAX_VALUES: usize = 1000;
 /// The parameters that hold a comma-separated list of label names.
 const LIST_PARAMS: [&str; 3] = ["targetLabels", "label_fields", "_stream_fields"];
 const MAX_LIST_ITEMS: usize = 100;
-/// The headers that hold a list, each with its separator and the maximum number of items.
-const LIST_HEADERS: [(&str, u8, usize); 3] = [
-    ("X-Scope-OrgID", b'|', 1024),
-    ("X-Loki-Response-Encoding-Flags", b',', MAX_LIST_ITEMS),
-    ("X-Loki-Query-Limits", b',', MAX_LIST_ITEMS),
+const MAX_TENANTS: usize = 1024;
+const LIST_HEADERS: [ListHeader; 3] = [
+    ListHeader { name: "X-Scope-OrgID", separator: b'|', max_items: MAX_TENANTS },
+    ListHeader { name: "X-Loki-Response-Encoding-Flags", separator: b',', max_items: MAX_LIST_ITEMS },
+    ListHeader { name: "X-Loki-Query-Limits", separator: b',', max_items: MAX_LIST_ITEMS },
 ];
+
+/// A header that holds a list.
+struct ListHeader {
+    name: &'static str,
+    separator: u8,
+    max_items: usize,
+}
 
 #[derive(Default)]
 struct Size {
@@ -61,7 +68,7 @@ pub(super) fn check_params<'a>(params: impl Iterator<Item = (&'a str, &'a str)>)
 /// # Errors
 /// 400 with the name of a header that has too many items.
 pub(super) fn check_headers(headers: &HeaderMap) -> Result<(), ApiError> {
-    for (name, separator, max_items) in LIST_HEADERS {
+    for ListHeader { name, separator, max_items } in LIST_HEADERS {
         let Some(value) = headers.get(name) else { continue };
         if value.as_bytes().split(|byte| *byte == separator).count() > max_items {
             return Err(ApiError::bad_request(format!(

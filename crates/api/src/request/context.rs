@@ -5,6 +5,7 @@
 //! until its response ends, and can be cancelled. When a client disconnects, the server drops the request's future,
 //! which cancels its work on the pools and releases its memory.
 
+use std::ops::Range;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -37,6 +38,8 @@ use crate::response::responder::Responder;
 
 /// Lets the query frontend time out first, because its error says how far the query got.
 const DEADLINE_GRACE: Duration = Duration::from_secs(5);
+/// The first of these that a request has describes it in the list of active queries.
+const QUERY_TEXT_PARAMS: [&str; 4] = ["query", "match[]", "match", "text"];
 
 /// What the requests of a process share.
 pub(crate) struct Shared {
@@ -134,13 +137,7 @@ impl RequestContext {
 
         let path_params = RawPathParams::from_request_parts(&mut parts, &()).await;
         let path_params = path_params.map_err(|e| ApiError::bad_request(e.body_text()))?;
-        for (name, value) in &path_params {
-            match name {
-                "namespace" => audit::note(&parts.extensions, "rule_namespace", &decode_segment(value)),
-                "group" => audit::note(&parts.extensions, "rule_group", &decode_segment(value)),
-                _ => {}
-            }
-        }
+        audit_rule_path(&parts, &path_params);
 
         let Input { params, document, reservation } =
             Input::read(route.access, &parts, &mut body, &shared.forms).await?;
@@ -176,20 +173,22 @@ impl RequestContext {
 
     /// Lists the request as active.
     fn register(&mut self, route: &Route) -> Result<Arc<ActiveQueryGuard>, ApiError> {
-        let mut texts =
-            ["query", "match[]", "match", "text"].into_iter().flat_map(|name| self.params.all(name));
-        let text = texts.next().unwrap_or_default();
+        let text = QUERY_TEXT_PARAMS.iter().find_map(|name| self.params.all(name).next()).unwrap_or_default();
         // The handler reports invalid times.
-        let range = if route.name() == "query" {
-            let time = parse::instant(&self.params, self.now).unwrap_or(self.now);
-            time..time
-        } else {
-            parse::time_bounds(&self.params, self.now).map_or(self.now..self.now, |(start, end)| start..end)
-        };
+        let range = self.queried_range(route).unwrap_or(self.now..self.now);
 
         let guard =
             self.shared.active.register(route.name(), self.owner()?, text, &self.tags(), range, self.now);
         Ok(self.active_query.insert(Arc::new(guard)).clone())
+    }
+
+    fn queried_range(&self, route: &Route) -> Result<Range<Timestamp>, ApiError> {
+        if route.name() == "query" {
+            let time = parse::instant(&self.params, self.now)?;
+            return Ok(time..time);
+        }
+        let range = parse::time_bounds(&self.params, self.now)?;
+        Ok(range.start..range.end)
     }
 
     /// Returns the request's tenant.
@@ -262,8 +261,19 @@ impl RequestContext {
         self.compute(move |_| limits.check_query(&query)).await?
     }
 
-    /// Returns the tenant whose turns and memory the request uses. Requests without a tenant share theirs.
+    /// Returns the tenant whose queue and memory the request uses. Requests without a tenant share theirs.
     fn payer(&self) -> TenantId {
         self.caller.tenant.clone().unwrap_or_else(|| TenantId::new("nobody").expect("the ID is valid"))
+    }
+}
+
+/// Adds the rule namespace and group that the path names to the request's audit event.
+fn audit_rule_path(parts: &Parts, path_params: &RawPathParams) {
+    for (name, value) in path_params {
+        match name {
+            "namespace" => audit::note(&parts.extensions, "rule_namespace", &decode_segment(value)),
+            "group" => audit::note(&parts.extensions, "rule_group", &decode_segment(value)),
+            _ => {}
+        }
     }
 }

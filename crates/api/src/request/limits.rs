@@ -1,6 +1,7 @@
 //! Per-request query limits from the `X-Loki-Query-Limits` header. They apply in addition to the tenant's
 //! limits, so they can only tighten them.
 
+use std::fmt::Display;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -39,22 +40,17 @@ impl RequestLimits {
     /// # Errors
     /// 400 if the header is malformed.
     pub(crate) fn from_headers(headers: &HeaderMap, config: &Config) -> Result<Self, ApiError> {
-        let Some(value) = headers.get(HEADER).filter(|_| config.per_request_limits_enabled) else {
+        if !config.per_request_limits_enabled {
             return Ok(Self::default());
-        };
-        let parse_error =
-            |e: String| ApiError::bad_request(format!("could not parse X-Loki-Query-Limits: {e}"));
-        let header: LimitsHeader =
-            serde_json::from_slice(value.as_bytes()).map_err(|e| parse_error(e.to_string()))?;
-        let nanos = |text: &str| match text {
-            "" => Ok(0),
-            text => parse_prometheus_duration(text).map_err(|e| parse_error(e.to_string())),
-        };
+        }
+        let Some(value) = headers.get(HEADER) else { return Ok(Self::default()) };
+
+        let header: LimitsHeader = serde_json::from_slice(value.as_bytes()).map_err(malformed)?;
         Ok(Self(Some(Arc::new(Limits {
-            max_query_length: nanos(&header.max_query_length)?,
-            max_query_range: nanos(&header.max_query_interval)?,
-            max_query_lookback: nanos(&header.max_query_lookback)?,
-            query_timeout: nanos(&header.max_query_time)?,
+            max_query_length: parse_nanos(&header.max_query_length)?,
+            max_query_range: parse_nanos(&header.max_query_interval)?,
+            max_query_lookback: parse_nanos(&header.max_query_lookback)?,
+            query_timeout: parse_nanos(&header.max_query_time)?,
             max_entries_limit_per_query: header.max_entries_limit_per_query,
             required_labels: header.required_labels,
             minimum_labels_number: header.minimum_labels_number,
@@ -82,6 +78,7 @@ impl RequestLimits {
                 query.limit
             )));
         }
+
         query.start = self.clamp(TimeRange::new(query.start, query.end), now)?.start;
         Ok(())
     }
@@ -96,6 +93,7 @@ impl RequestLimits {
             let oldest = now.saturating_sub(limits.max_query_lookback);
             range.start = range.start.max(oldest).min(range.end);
         }
+
         let length = range.end.saturating_sub(range.start);
         if limits.max_query_length > 0 && length > limits.max_query_length {
             return Err(ApiError::bad_request(format!(
@@ -109,8 +107,8 @@ impl RequestLimits {
 
     /// Validates the query expression. Syntax errors are ignored here, because the frontend reports them.
     ///
-    /// This allows only a small budget for compiling regexes. A query that
-    /// exceeds the budget cannot be checked against the limits and is rejected.
+    /// This allows only a small budget for compiling regexes. A query that exceeds the budget cannot be checked
+    /// against the limits and is rejected.
     ///
     /// # Errors
     /// 400 with Loki's message if a limit is exceeded.
@@ -132,16 +130,31 @@ impl RequestLimits {
         &self,
         query: impl Future<Output = Result<T, impl Into<ApiError>>>,
     ) -> Result<T, ApiError> {
-        match &self.0 {
+        let limit = match &self.0 {
             Some(limits) if limits.query_timeout > 0 => {
-                let limit = Duration::from_nanos(limits.query_timeout.unsigned_abs());
-                let message = format!("query timed out after {limit:?} (X-Loki-Query-Limits)");
-                let timeout_error = |_| ApiError::new(StatusCode::GATEWAY_TIMEOUT, message);
-                tokio::time::timeout(limit, query).await.map_err(timeout_error)?.map_err(Into::into)
+                Duration::from_nanos(limits.query_timeout.unsigned_abs())
             }
-            _ => query.await.map_err(Into::into),
-        }
+            _ => return query.await.map_err(Into::into),
+        };
+
+        let Ok(result) = tokio::time::timeout(limit, query).await else {
+            let message = format!("query timed out after {limit:?} (X-Loki-Query-Limits)");
+            return Err(ApiError::new(StatusCode::GATEWAY_TIMEOUT, message));
+        };
+        result.map_err(Into::into)
     }
+}
+
+/// Parses a duration of the header. A missing one is 0, which disables its limit.
+fn parse_nanos(text: &str) -> Result<i64, ApiError> {
+    if text.is_empty() {
+        return Ok(0);
+    }
+    parse_prometheus_duration(text).map_err(malformed)
+}
+
+fn malformed(reason: impl Display) -> ApiError {
+    ApiError::bad_request(format!("could not parse X-Loki-Query-Limits: {reason}"))
 }
 
 #[cfg(test)]

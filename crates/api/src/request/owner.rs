@@ -20,8 +20,8 @@ impl Owner {
     /// or the owner. Behind a gateway, many users share one account and differ only in their policies.
     pub(crate) fn is_visible_to(&self, viewer: &Self) -> bool {
         let policy = viewer.policy.for_tenant(&self.tenant);
-        self.is_within(&viewer.tenant)
-            && (policy.is_unrestricted() || (self.is(viewer.account.as_deref()) && policy == self.policy))
+        let is_owner = self.is(viewer.account.as_deref()) && policy == self.policy;
+        self.is_within(&viewer.tenant) && (policy.is_unrestricted() || is_owner)
     }
 
     /// Returns `true` if `scope` names all tenants of this owner's queries.
@@ -32,14 +32,21 @@ impl Owner {
     /// Returns `true` if `account` may cancel this owner's queries. Without authentication, any client may.
     pub(crate) fn is_cancellable_by(&self, account: Option<&Account>) -> bool {
         let Some(account) = account else { return true };
-        let is_unrestricted = |tenant: TenantId| account.selectors(&tenant, Permission::Admin).is_none();
-        account.has_permission(Permission::Operate)
-            || self.tenant.tenants().all(is_unrestricted)
-            || (self.is(Some(account)) && account.may(&self.tenant, Permission::Admin))
+        if account.has_permission(Permission::Operate) {
+            return true;
+        }
+
+        let is_unrestricted =
+            self.tenant.tenants().all(|tenant| account.selectors(&tenant, Permission::Admin).is_none());
+        is_unrestricted || (self.is(Some(account)) && account.may(&self.tenant, Permission::Admin))
     }
 
     fn is(&self, account: Option<&Account>) -> bool {
-        self.account.as_deref().map(|own| (own.kind(), own.name())) == account.map(|a| (a.kind(), a.name()))
+        match (self.account.as_deref(), account) {
+            (Some(own), Some(other)) => own.kind() == other.kind() && own.name() == other.name(),
+            (None, None) => true,
+            _ => false,
+        }
     }
 }
 

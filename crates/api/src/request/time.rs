@@ -1,18 +1,43 @@
 //! Parses timestamp and duration parameters. Error messages match those of Go's `strconv` and of Prometheus.
 
+use skald_http::error::ApiError;
 use skald_logql::units::parse_prometheus_duration;
+use skald_model::label_text::quoted;
 use skald_model::time::SECOND;
 use skald_model::{Timestamp, rfc3339};
+
+/// The length of a current Unix timestamp in seconds.
+pub(crate) const UNIX_SECONDS_DIGITS: usize = 10;
+
+/// A malformed number or duration. `function` is the function of `strconv` that Loki calls for it.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum ParseError {
+    #[error("strconv.{function}: parsing {}: invalid syntax", quoted(text))]
+    InvalidInteger { function: &'static str, text: String },
+    #[error("strconv.{function}: parsing {}: value out of range", quoted(text))]
+    IntegerOverflow { function: &'static str, text: String },
+    #[error("cannot parse {} to a valid duration", quoted(text))]
+    InvalidDuration { text: String },
+    #[error("cannot parse {} to a valid duration. It overflows int64", quoted(text))]
+    DurationOverflow { text: String },
+}
+
+impl From<ParseError> for ApiError {
+    fn from(error: ParseError) -> Self {
+        Self::bad_request(error.to_string())
+    }
+}
 
 /// Parses a timestamp as Loki does: an integer of up to ten digits is seconds, a longer one is nanoseconds, a
 /// float with a `.` is seconds, and anything else is RFC 3339. Returns `default` for an empty string.
 ///
 /// # Errors
 /// Returns the message of `strconv.ParseInt` if no format matches.
-pub(crate) fn parse_timestamp(text: &str, default: Timestamp) -> Result<Timestamp, String> {
+pub(crate) fn parse_timestamp(text: &str, default: Timestamp) -> Result<Timestamp, ParseError> {
     if text.is_empty() {
         return Ok(default);
     }
+
     if text.contains('.')
         && let Some(seconds) = parse_finite_float(text)
     {
@@ -21,71 +46,62 @@ pub(crate) fn parse_timestamp(text: &str, default: Timestamp) -> Result<Timestam
         let nanos = (seconds.trunc() as i64).saturating_mul(SECOND);
         return Ok(nanos.saturating_add((millis * SECOND as f64) as i64));
     }
+
     match parse_int(text, "ParseInt") {
-        Ok(n) if text.len() <= 10 => Ok(n.saturating_mul(SECOND)),
-        Ok(n) => Ok(n),
-        Err(e) => rfc3339::parse_saturating(text).ok_or(e),
+        Ok(seconds) if text.len() <= UNIX_SECONDS_DIGITS => Ok(seconds.saturating_mul(SECOND)),
+        Ok(nanos) => Ok(nanos),
+        Err(error) => rfc3339::parse_saturating(text).ok_or(error),
     }
 }
 
-/// Parses a decimal integer like Go's `strconv`. `function` is the Go function to name in errors.
+/// Parses a decimal integer like `strconv.Atoi`.
 ///
 /// # Errors
-/// Returns the `strconv` message for invalid syntax or overflow.
-pub(crate) fn parse_int(text: &str, function: &str) -> Result<i64, String> {
-    let digits = text.strip_prefix(['+', '-']).unwrap_or(text);
-    let reason = if digits.is_empty() || !digits.bytes().all(|b| b.is_ascii_digit()) {
-        "invalid syntax"
-    } else {
-        match text.parse() {
-            Ok(n) => return Ok(n),
-            Err(_) => "value out of range",
-        }
-    };
-    Err(format!("strconv.{function}: parsing {}: {reason}", go_quote(text)))
+/// Fails on invalid syntax or overflow.
+pub(crate) fn atoi(text: &str) -> Result<i64, ParseError> {
+    parse_int(text, "Atoi")
 }
 
-/// Parses fractional seconds or a Prometheus duration into nanoseconds.
+fn parse_int(text: &str, function: &'static str) -> Result<i64, ParseError> {
+    let digits = text.strip_prefix(['+', '-']).unwrap_or(text);
+    if digits.is_empty() || !digits.bytes().all(|byte| byte.is_ascii_digit()) {
+        return Err(ParseError::InvalidInteger { function, text: text.to_owned() });
+    }
+    text.parse().map_err(|_| ParseError::IntegerOverflow { function, text: text.to_owned() })
+}
+
+/// Parses fractional seconds or a Prometheus duration into nanoseconds, which may be negative.
 ///
 /// # Errors
 /// Returns Loki's message for invalid syntax or overflow.
-pub(crate) fn parse_seconds_or_duration(text: &str) -> Result<i64, String> {
-    let quoted = || go_quote(text);
+pub(crate) fn parse_seconds_or_duration(text: &str) -> Result<i64, ParseError> {
     if let Some(seconds) = parse_finite_float(text).or_else(|| parse_special_float(text)) {
         let nanos = seconds * SECOND as f64;
         if nanos > i64::MAX as f64 || nanos < i64::MIN as f64 {
-            return Err(format!("cannot parse {} to a valid duration. It overflows int64", quoted()));
+            return Err(ParseError::DurationOverflow { text: text.to_owned() });
         }
         return Ok(nanos as i64);
     }
-    parse_prometheus_duration(text).map_err(|_| format!("cannot parse {} to a valid duration", quoted()))
+    parse_prometheus_duration(text).map_err(|_| ParseError::InvalidDuration { text: text.to_owned() })
 }
 
 /// Parses a finite decimal float like `strconv.ParseFloat`.
 fn parse_finite_float(text: &str) -> Option<f64> {
     let is_decimal = text.bytes().all(|b| b.is_ascii_digit() || b"+-.eE".contains(&b));
-    text.parse().ok().filter(|f: &f64| is_decimal && f.is_finite())
+    if !is_decimal {
+        return None;
+    }
+    text.parse().ok().filter(|number: &f64| number.is_finite())
 }
 
 /// Parses the infinities and NaN that `strconv.ParseFloat` accepts.
 fn parse_special_float(text: &str) -> Option<f64> {
-    let (sign, name) = match text.strip_prefix('-') {
-        Some(name) => (-1.0, name),
-        None => (1.0, text.strip_prefix('+').unwrap_or(text)),
-    };
-    let is_infinite = name.eq_ignore_ascii_case("inf") || name.eq_ignore_ascii_case("infinity");
-    if is_infinite {
-        return Some(sign * f64::INFINITY);
+    match text.to_ascii_lowercase().as_str() {
+        "inf" | "+inf" | "infinity" | "+infinity" => Some(f64::INFINITY),
+        "-inf" | "-infinity" => Some(f64::NEG_INFINITY),
+        "nan" => Some(f64::NAN),
+        _ => None,
     }
-    text.eq_ignore_ascii_case("nan").then_some(f64::NAN)
-}
-
-/// Quotes a string like Go's `%q`.
-pub(crate) fn go_quote(text: &str) -> String {
-    let mut out = String::new();
-    // Writing to a string cannot fail.
-    let _ = skald_model::labels::write_go_quoted(&mut out, text);
-    out
 }
 
 #[cfg(test)]
@@ -123,7 +139,7 @@ mod tests {
             ("99999999999999999999", "value out of range"),
         ] {
             assert_eq!(
-                parse_timestamp(text, 7),
+                parse_timestamp(text, 7).map_err(|e| e.to_string()),
                 Err(format!("strconv.ParseInt: parsing \"{text}\": {reason}"))
             );
         }
@@ -155,7 +171,7 @@ mod tests {
             ("Inf", ". It overflows int64"),
         ] {
             let expected = format!("cannot parse \"{text}\" to a valid duration{suffix}");
-            assert_eq!(parse_seconds_or_duration(text), Err(expected));
+            assert_eq!(parse_seconds_or_duration(text).map_err(|e| e.to_string()), Err(expected));
         }
     }
 

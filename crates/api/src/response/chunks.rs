@@ -8,10 +8,16 @@ use skald_rpc::memory::QueryReservation;
 /// Approximate size of a chunk of a response body. A smaller response is sent whole.
 pub(crate) const CHUNK_BYTES: usize = 256 << 10;
 
+/// The state of a body after a chunk.
+pub(crate) enum Progress {
+    Unfinished,
+    Complete,
+}
+
 /// Incrementally encodes a response body.
 pub(crate) trait BodyWriter: Send + 'static {
-    /// Appends about [`CHUNK_BYTES`], or less if that would take long. Returns `false` once the body is complete.
-    fn write_chunk(&mut self, out: &mut Vec<u8>) -> Result<bool>;
+    /// Appends about [`CHUNK_BYTES`], or less if that would take long.
+    fn write_chunk(&mut self, out: &mut Vec<u8>) -> Result<Progress>;
 }
 
 /// Incrementally encodes the elements of a response's result array.
@@ -32,15 +38,15 @@ pub(crate) struct JsonDocument {
 }
 
 impl BodyWriter for JsonDocument {
-    fn write_chunk(&mut self, out: &mut Vec<u8>) -> Result<bool> {
+    fn write_chunk(&mut self, out: &mut Vec<u8>) -> Result<Progress> {
         out.append(&mut self.prefix);
         while out.len() < CHUNK_BYTES {
             if !self.rows.write_next(out) {
                 out.append(&mut self.suffix);
-                return Ok(false);
+                return Ok(Progress::Complete);
             }
         }
-        Ok(true)
+        Ok(Progress::Unfinished)
     }
 }
 

@@ -5,50 +5,55 @@ use std::io::Write as _;
 
 use skald_model::{LabelsRef, Timestamp};
 
+pub(super) const NANOS_PER_MILLI: i64 = 1_000_000;
+
 /// Appends a quoted string. Like Go, also escapes `<`, `>`, `&`, U+2028 and U+2029.
 pub(crate) fn write_string(out: &mut Vec<u8>, text: &str) {
     out.push(b'"');
-    let bytes = text.as_bytes();
-    // `bytes[run_start..pos]` needs no escaping and has not been copied to `out` yet.
-    let mut run_start = 0;
-    let mut pos = 0;
-    while let Some(skip) = bytes[pos..].iter().position(|b| MAY_NEED_ESCAPE[usize::from(*b)]) {
-        pos += skip;
-        let escape: &[u8] = match bytes[pos] {
-            b'"' => b"\\\"",
-            b'\\' => b"\\\\",
-            b'\n' => b"\\n",
-            b'\r' => b"\\r",
-            b'\t' => b"\\t",
-            0xe2 => match &bytes[pos..] {
-                [_, 0x80, 0xa8, ..] => b"\\u2028",
-                [_, 0x80, 0xa9, ..] => b"\\u2029",
-                _ => {
-                    pos += 1;
-                    continue;
-                }
-            },
-            b => {
-                out.extend_from_slice(&bytes[run_start..pos]);
-                out.extend_from_slice(b"\\u00");
-                out.extend_from_slice(&[HEX[usize::from(b >> 4)], HEX[usize::from(b & 15)]]);
-                pos += 1;
-                run_start = pos;
-                continue;
-            }
-        };
-        out.extend_from_slice(&bytes[run_start..pos]);
-        out.extend_from_slice(escape);
-        pos += if bytes[pos] == 0xe2 { 3 } else { 1 };
-        run_start = pos;
+    let mut rest = text.as_bytes();
+    while let Some(plain_len) = rest.iter().position(|byte| MAY_NEED_ESCAPE[usize::from(*byte)]) {
+        let (plain, special) = rest.split_at(plain_len);
+        out.extend_from_slice(plain);
+        rest = write_escaped(out, special);
     }
-    out.extend_from_slice(&bytes[run_start..]);
+    out.extend_from_slice(rest);
     out.push(b'"');
+}
+
+/// Appends the start of `text`, which is a byte in [`MAY_NEED_ESCAPE`]. Returns the rest.
+#[inline]
+fn write_escaped<'a>(out: &mut Vec<u8>, text: &'a [u8]) -> &'a [u8] {
+    match text[0] {
+        b'"' => out.extend_from_slice(b"\\\""),
+        b'\\' => out.extend_from_slice(b"\\\\"),
+        b'\n' => out.extend_from_slice(b"\\n"),
+        b'\r' => out.extend_from_slice(b"\\r"),
+        b'\t' => out.extend_from_slice(b"\\t"),
+        SEPARATOR_LEAD_BYTE => {
+            if let Some(rest) = text.strip_prefix("\u{2028}".as_bytes()) {
+                out.extend_from_slice(b"\\u2028");
+                return rest;
+            }
+            if let Some(rest) = text.strip_prefix("\u{2029}".as_bytes()) {
+                out.extend_from_slice(b"\\u2029");
+                return rest;
+            }
+            out.push(SEPARATOR_LEAD_BYTE);
+        }
+        byte => {
+            out.extend_from_slice(b"\\u00");
+            out.extend_from_slice(&[HEX[usize::from(byte >> 4)], HEX[usize::from(byte & 0xf)]]);
+        }
+    }
+    &text[1..]
 }
 
 const HEX: &[u8; 16] = b"0123456789abcdef";
 
-/// Bytes that [`write_string`] must escape, plus `0xe2`, the first byte of U+2028 and U+2029.
+/// The first byte of U+2028 and U+2029, and of many characters that need no escape.
+const SEPARATOR_LEAD_BYTE: u8 = 0xe2;
+
+/// Bytes that [`write_string`] must escape, plus [`SEPARATOR_LEAD_BYTE`].
 const MAY_NEED_ESCAPE: [bool; 256] = {
     let mut table = [false; 256];
     let mut b = 0;
@@ -56,12 +61,13 @@ const MAY_NEED_ESCAPE: [bool; 256] = {
         table[b] = true;
         b += 1;
     }
+
     table[b'"' as usize] = true;
     table[b'\\' as usize] = true;
     table[b'<' as usize] = true;
     table[b'>' as usize] = true;
     table[b'&' as usize] = true;
-    table[0xe2] = true;
+    table[SEPARATOR_LEAD_BYTE as usize] = true;
     table
 };
 
@@ -110,34 +116,33 @@ const MAX_EXACT_INTEGER: f64 = 1e15;
 
 /// Appends a quoted float, formatted like Go's `FormatFloat(v, 'f', -1, 64)`: the shortest representation
 /// that round-trips, without an exponent.
-pub(crate) fn write_quoted_float(out: &mut Vec<u8>, v: f64) {
+pub(crate) fn write_quoted_float(out: &mut Vec<u8>, value: f64) {
     out.push(b'"');
     // Fast path: most queries produce counts, and integers format several times faster.
-    if v.fract() == 0.0 && v.abs() < MAX_EXACT_INTEGER && v != 0.0 {
-        write_integer(out, v as i64);
-    } else if v.is_infinite() {
-        out.extend_from_slice(if v > 0.0 { b"+Inf" } else { b"-Inf" });
+    if value.fract() == 0.0 && value.abs() < MAX_EXACT_INTEGER && value != 0.0 {
+        write_integer(out, value as i64);
+    } else if value.is_infinite() {
+        out.extend_from_slice(if value > 0.0 { b"+Inf" } else { b"-Inf" });
     } else {
-        // Writing to a vector cannot fail.
-        let _ = write!(out, "{v}");
+        write!(out, "{value}").expect("writing to a vector cannot fail");
     }
     out.push(b'"');
 }
 
 /// Appends a timestamp in seconds, with up to three decimal places.
-pub(crate) fn write_seconds(out: &mut Vec<u8>, t: Timestamp) {
-    let millis = t.div_euclid(1_000_000);
+pub(crate) fn write_seconds(out: &mut Vec<u8>, timestamp: Timestamp) {
+    let millis = timestamp.div_euclid(NANOS_PER_MILLI);
     if millis < 0 {
         out.push(b'-');
     }
-    let whole = millis.unsigned_abs() / 1000;
-    let fraction = millis.unsigned_abs() % 1000;
-    write_integer(out, whole as i64);
+    write_integer(out, millis.abs() / 1000);
+
+    let fraction = millis.abs() % 1000;
     if fraction > 0 {
-        let digit = |divisor: u64| b'0' + (fraction / divisor % 10) as u8;
-        let digits = [b'.', digit(100), digit(10), digit(1)];
-        let zeros = digits.iter().rev().take_while(|d| **d == b'0').count();
-        out.extend_from_slice(&digits[..4 - zeros]);
+        let digits = [fraction / 100, fraction / 10 % 10, fraction % 10].map(|digit| b'0' + digit as u8);
+        let trailing_zeros = digits.iter().rev().take_while(|digit| **digit == b'0').count();
+        out.push(b'.');
+        out.extend_from_slice(&digits[..digits.len() - trailing_zeros]);
     }
 }
 

@@ -6,8 +6,9 @@ use skald_rpc::frontend::{QueryData, QueryResponse};
 
 use super::chunks::{JsonDocument, RowWriter};
 use super::responder::{JSON_MEDIA_TYPE, Responder};
-use super::streams::{EncodingFlags, StreamGroup, group_by_labels};
-use super::{json, query, stats};
+use super::stats::{self, StatsDetail};
+use super::streams::{EncodingFlags, LabelLayout, StreamGroup, group_by_labels};
+use super::{json, query};
 
 /// Encodes a log query result as
 /// `{"streams":[{"labels":"{…}","entries":[{"ts":"…","line":"…"}]}],"stats":{…}}`.
@@ -19,17 +20,19 @@ pub(crate) async fn respond(responder: &Responder, response: QueryResponse) -> H
     let QueryData::Streams(entries) = response.data else {
         return Err(ApiError::bad_request("legacy endpoints only support streams result type"));
     };
+
     let mut suffix = b"],".to_vec();
-    stats::write(&mut suffix, &response.stats, false);
+    stats::write(&mut suffix, &response.stats, StatsDetail::Totals);
     suffix.extend_from_slice(b"}\n");
 
-    let build = move || JsonDocument {
-        prefix: b"{\"streams\":[".into(),
-        rows: Box::new(LegacyStreamWriter::new(entries)),
-        suffix,
-        _reservation: response.memory,
-    };
-    responder.stream(JSON_MEDIA_TYPE, cost, build).await
+    responder
+        .stream(JSON_MEDIA_TYPE, cost, move || JsonDocument {
+            prefix: b"{\"streams\":[".into(),
+            rows: Box::new(LegacyStreamWriter::new(entries)),
+            suffix,
+            _reservation: response.memory,
+        })
+        .await
 }
 
 /// Writes the elements of the `streams` array in the legacy format. Each call to `write_next` appends one entry.
@@ -43,9 +46,8 @@ pub(crate) struct LegacyStreamWriter {
 
 impl LegacyStreamWriter {
     pub(crate) fn new(entries: Vec<LogEntry>) -> Self {
-        // The legacy format has no label categories, so `false` groups entries by all of their labels,
-        // including structured metadata and parsed labels.
-        let groups = group_by_labels(&entries, false);
+        // The legacy format has no label categories.
+        let groups = group_by_labels(&entries, LabelLayout::Merged);
         Self { entries, groups, group_index: 0, entry_index: 0 }
     }
 }

@@ -7,11 +7,12 @@ use std::borrow::Cow;
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use skald_http::error::HandlerResult;
 use skald_model::{EntryLabels, Labels, LogEntry, Result, ResultCells, ResultRows};
 use skald_rpc::frontend::{QueryData, QueryResponse, Series};
 
-use super::chunks::BodyWriter;
+use super::chunks::{BodyWriter, Progress};
 use super::responder::{Cost, Responder};
 use super::streams::{labels_bytes, merge_labels};
 
@@ -66,6 +67,7 @@ pub(crate) async fn respond(
         }
         QueryData::Scalar(..) => entries_cost(&[]),
     };
+
     let writer = FileWriter { response, encoder: Some(encoder), next_item: 0, next_sample: 0 };
     responder.stream(PARQUET_MEDIA_TYPE, cost, || writer).await
 }
@@ -75,10 +77,15 @@ pub(crate) fn entries_cost(entries: &[LogEntry]) -> Cost {
     cost(entries.iter().map(entry_bytes))
 }
 
-fn cost(mut row_bytes: impl Iterator<Item = usize>) -> Cost {
-    let total =
-        row_bytes.try_fold(0, |total, bytes| (total + bytes < ROW_GROUP_BYTES).then_some(total + bytes));
-    let result_bytes = total.unwrap_or(ROW_GROUP_BYTES);
+fn cost(row_bytes: impl Iterator<Item = usize>) -> Cost {
+    let mut result_bytes = 0;
+    for bytes in row_bytes {
+        result_bytes = ROW_GROUP_BYTES.min(result_bytes + bytes);
+        if result_bytes == ROW_GROUP_BYTES {
+            break;
+        }
+    }
+
     // The rows, and their encoded form.
     Cost { result_bytes, unreserved_bytes: 2 * result_bytes }
 }
@@ -139,6 +146,7 @@ impl FileWriter {
                 self.next_sample = 0;
                 continue;
             };
+
             times.push(*time);
             labels.push(series.labels.clone());
             values.push(*value);
@@ -150,10 +158,10 @@ impl FileWriter {
 }
 
 impl BodyWriter for FileWriter {
-    fn write_chunk(&mut self, out: &mut Vec<u8>) -> Result<bool> {
+    fn write_chunk(&mut self, out: &mut Vec<u8>) -> Result<Progress> {
         let rows = self.next_row_group();
         write_row_group(&mut self.encoder, &rows, out)?;
-        Ok(self.encoder.is_some())
+        Ok(if self.encoder.is_some() { Progress::Unfinished } else { Progress::Complete })
     }
 }
 
@@ -163,7 +171,9 @@ pub(crate) fn write_row_group(
     rows: &ResultRows,
     out: &mut Vec<u8>,
 ) -> Result<()> {
-    if let Some(finished) = encoder.take_if(|_| rows.times.is_empty()) {
+    if rows.times.is_empty()
+        && let Some(finished) = encoder.take()
+    {
         out.extend(finished.finish()?);
     } else if let Some(encoder) = encoder {
         out.extend(encoder.encode(rows)?);
@@ -175,16 +185,23 @@ pub(crate) fn write_row_group(
 fn to_rows(entries: &[LogEntry]) -> ResultRows {
     // Most entries share their label allocation, so merge each one only once.
     let mut merged_labels: HashMap<*const EntryLabels, Labels> = HashMap::new();
-    let labels = |e: &LogEntry| {
-        merged_labels.entry(Arc::as_ptr(&e.labels)).or_insert_with(|| merge_labels(&e.labels)).clone()
-    };
-    let line = |e: &LogEntry| match String::from_utf8_lossy(&e.line) {
-        Cow::Borrowed(_) => e.line.clone(),
+    let mut labels = Vec::with_capacity(entries.len());
+    for entry in entries {
+        let merged =
+            merged_labels.entry(Arc::as_ptr(&entry.labels)).or_insert_with(|| merge_labels(&entry.labels));
+        labels.push(merged.clone());
+    }
+
+    let times = entries.iter().map(|entry| entry.timestamp).collect();
+    let lines = entries.iter().map(utf8_line).collect();
+    ResultRows { times, labels, cells: ResultCells::Lines(lines) }
+}
+
+/// Returns the line with invalid UTF-8 replaced. A valid line is not copied.
+#[inline]
+fn utf8_line(entry: &LogEntry) -> Bytes {
+    match String::from_utf8_lossy(&entry.line) {
+        Cow::Borrowed(_) => entry.line.clone(),
         Cow::Owned(text) => text.into(),
-    };
-    ResultRows {
-        times: entries.iter().map(|e| e.timestamp).collect(),
-        labels: entries.iter().map(labels).collect(),
-        cells: ResultCells::Lines(entries.iter().map(line).collect()),
     }
 }

@@ -8,24 +8,23 @@ use skald_model::Timestamp;
 use skald_rpc::frontend::{QueryData, QueryResponse, Series};
 
 use super::chunks::{JsonDocument, ListWriter, RowWriter};
+use super::json;
 use super::responder::{Cost, JSON_MEDIA_TYPE, Responder};
-use super::streams::{EncodingFlags, StreamWriter, labels_bytes, merged_labels_bytes};
-use super::{json, stats};
+use super::stats::{self, StatsDetail};
+use super::streams::{EncodingFlags, LabelLayout, StreamWriter, labels_bytes, merged_labels_bytes};
 
 /// Up to this size, every entry is assumed to have its own labels, which saves counting the distinct ones.
 const MAX_ESTIMATED_LABEL_BYTES: usize = 2 << 20;
 
-/// Encodes a query result as JSON. `flags` only affect log stream results. `explain` adds the executed plan
-/// to the statistics.
+/// Encodes a query result as JSON. `flags` only affect log stream results.
 pub(crate) async fn respond(
     responder: &Responder,
     response: QueryResponse,
     flags: EncodingFlags,
-    explain: bool,
+    detail: StatsDetail,
 ) -> HandlerResult {
-    responder
-        .stream(JSON_MEDIA_TYPE, cost(&response, &flags), move || document(response, &flags, explain))
-        .await
+    let cost = cost(&response, &flags);
+    responder.stream(JSON_MEDIA_TYPE, cost, move || document(response, &flags, detail)).await
 }
 
 pub(super) fn cost(response: &QueryResponse, flags: &EncodingFlags) -> Cost {
@@ -33,62 +32,65 @@ pub(super) fn cost(response: &QueryResponse, flags: &EncodingFlags) -> Cost {
         QueryData::Streams(entries) => {
             let label_bytes: usize = entries.iter().map(|entry| labels_bytes(&entry.labels)).sum();
             let line_bytes: usize = entries.iter().map(|entry| entry.line.len()).sum();
-            let unreserved_bytes = match label_bytes {
-                _ if flags.should_categorize() => 0,
-                ..=MAX_ESTIMATED_LABEL_BYTES => label_bytes,
-                _ => merged_labels_bytes(entries),
+            let unreserved_bytes = match flags.label_layout() {
+                LabelLayout::Categorized => 0,
+                LabelLayout::Merged if label_bytes <= MAX_ESTIMATED_LABEL_BYTES => label_bytes,
+                LabelLayout::Merged => merged_labels_bytes(entries),
             };
             Cost { result_bytes: label_bytes + line_bytes, unreserved_bytes }
         }
         QueryData::Matrix(series) | QueryData::Vector(series) => {
             let result_bytes =
                 series.iter().map(|s| s.labels.packed().len() + size_of_val(&s.samples[..])).sum();
-            Cost { result_bytes, unreserved_bytes: if response.memory.is_some() { 0 } else { result_bytes } }
+            let unreserved_bytes = if response.memory.is_some() { 0 } else { result_bytes };
+            Cost { result_bytes, unreserved_bytes }
         }
         QueryData::Scalar(..) => Cost { result_bytes: 0, unreserved_bytes: 0 },
     }
 }
 
-fn document(response: QueryResponse, flags: &EncodingFlags, explain: bool) -> JsonDocument {
+fn document(response: QueryResponse, flags: &EncodingFlags, detail: StatsDetail) -> JsonDocument {
     let mut prefix = b"{\"status\":\"success\",".to_vec();
     if !response.warnings.is_empty() {
         prefix.extend_from_slice(b"\"warnings\":");
         json::write_strings(&mut prefix, response.warnings.iter().map(String::as_str));
         prefix.push(b',');
     }
+    let rows = open_result(&mut prefix, response.data, flags);
+
+    let mut suffix = b"],".to_vec();
+    stats::write(&mut suffix, &response.stats, detail);
+    suffix.extend_from_slice(b"}}\n");
+    JsonDocument { prefix, rows, suffix, _reservation: response.memory }
+}
+
+/// Appends `"data":{…,"result":[` to `prefix`, and returns the writer for the rest of the array.
+fn open_result(prefix: &mut Vec<u8>, data: QueryData, flags: &EncodingFlags) -> Box<dyn RowWriter> {
     prefix.extend_from_slice(b"\"data\":{\"resultType\":");
-    let mut suffix = Vec::new();
-    let rows: Box<dyn RowWriter> = match response.data {
+    match data {
         QueryData::Streams(entries) => {
             prefix.extend_from_slice(b"\"streams\",");
-            flags.write(&mut prefix);
+            flags.write(prefix);
             prefix.extend_from_slice(b"\"result\":[");
-            suffix.extend_from_slice(b"],");
-            Box::new(StreamWriter::new(entries, flags.should_categorize()))
+            Box::new(StreamWriter::new(entries, flags.label_layout()))
         }
         QueryData::Matrix(series) => {
             prefix.extend_from_slice(b"\"matrix\",\"result\":[");
-            suffix.extend_from_slice(b"],");
             ListWriter::new(series, write_matrix_row)
         }
         QueryData::Vector(series) => {
             prefix.extend_from_slice(b"\"vector\",\"result\":[");
-            suffix.extend_from_slice(b"],");
             ListWriter::new(series, write_vector_row)
         }
         QueryData::Scalar(time, value) => {
             prefix.extend_from_slice(b"\"scalar\",\"result\":[");
             // Loki reports scalar timestamps in milliseconds, unlike all other samples.
-            json::write_integer(&mut prefix, time.div_euclid(1_000_000));
+            json::write_integer(prefix, time.div_euclid(json::NANOS_PER_MILLI));
             prefix.push(b',');
-            json::write_quoted_float(&mut prefix, value);
-            prefix.extend_from_slice(b"],");
+            json::write_quoted_float(prefix, value);
             ListWriter::new(Vec::new(), write_vector_row)
         }
-    };
-    stats::write(&mut suffix, &response.stats, explain);
-    suffix.extend_from_slice(b"}}\n");
-    JsonDocument { prefix, rows, suffix, _reservation: response.memory }
+    }
 }
 
 /// Streams `rows` of `bytes` in all as the last field of an object. `prefix` is the object up to the opening bracket.
@@ -99,9 +101,8 @@ pub(crate) async fn respond_with_list(
     bytes: usize,
 ) -> HandlerResult {
     let document = JsonDocument { prefix: prefix.into(), rows, suffix: b"]}\n".into(), _reservation: None };
-    responder
-        .stream(JSON_MEDIA_TYPE, Cost { result_bytes: bytes, unreserved_bytes: bytes }, || document)
-        .await
+    let cost = Cost { result_bytes: bytes, unreserved_bytes: bytes };
+    responder.stream(JSON_MEDIA_TYPE, cost, || document).await
 }
 
 /// Wraps a small, already encoded JSON document in a response.

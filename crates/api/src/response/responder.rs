@@ -13,10 +13,12 @@ use skald_model::{Cancellation, Error, Result, TenantId};
 use skald_rpc::memory::{QueryMemory, QueryReservation, RequestMemory, SMALL_RESULT_BYTES};
 use skald_runtime::pool::WorkPool;
 
-use super::chunks::{BodyWriter, CHUNK_BYTES};
+use super::chunks::{BodyWriter, CHUNK_BYTES, Progress};
 
 /// The media type of Loki's query results.
 pub(crate) const JSON_MEDIA_TYPE: &str = "application/json; charset=UTF-8";
+/// The least by which a [`ChargedBuffer`] grows.
+const MIN_GROWTH_BYTES: usize = 4 << 10;
 
 /// Encodes the response to one request.
 #[derive(Clone)]
@@ -43,6 +45,12 @@ struct Unfinished {
     _reservation: QueryReservation,
 }
 
+/// A part of a body, and what remains to be encoded after it.
+struct Chunk {
+    bytes: Bytes,
+    rest: Option<Unfinished>,
+}
+
 /// A buffer that reserves memory before it grows, and holds it until the client has read the body.
 struct ChargedBuffer {
     bytes: Vec<u8>,
@@ -63,17 +71,8 @@ impl Responder {
     /// Responds with `result` as JSON.
     pub(crate) async fn json(&self, result: impl Serialize + Send + 'static) -> HandlerResult {
         let memory = self.memory.clone();
-        let encode = move || {
-            let mut buffer =
-                ChargedBuffer { bytes: Vec::new(), memory, cancellation: Cancellation::current() };
-            match serde_json::to_writer(&mut buffer, &result) {
-                Ok(()) => Ok(Bytes::from_owner(buffer)),
-                Err(error) => {
-                    Err(io::Error::from(error).downcast().unwrap_or_else(|e| Error::internal(e.to_string())))
-                }
-            }
-        };
-        Ok(with_content_type(self.encode(encode).await?, JSON_MEDIA_TYPE))
+        let body = self.encode(move || ChargedBuffer::serialize(&result, memory)).await?;
+        Ok(with_content_type(body, JSON_MEDIA_TYPE))
     }
 
     /// Responds with the chunks of the writer that `build` returns. Each is encoded when the client is ready for it.
@@ -85,9 +84,10 @@ impl Responder {
     ) -> HandlerResult {
         let reservation = self.reserve(cost).await?;
         let start = move || Unfinished { writer: Box::new(build()), _reservation: reservation }.next_chunk();
-        let (first, rest) =
-            if cost.result_bytes <= CHUNK_BYTES { start()? } else { self.encode(start).await? };
-        Ok(with_content_type(self.body(first, rest), content_type))
+
+        let is_small = cost.result_bytes <= CHUNK_BYTES;
+        let first = if is_small { start()? } else { self.encode(start).await? };
+        Ok(with_content_type(self.body(first), content_type))
     }
 
     /// Reserves the memory for streaming a result.
@@ -108,33 +108,46 @@ impl Responder {
         Ok(self.pool.run_for(&self.tenant, move |_| work()).await?.0)
     }
 
-    fn body(&self, first: Bytes, rest: Option<Unfinished>) -> Body {
-        if rest.is_none() {
-            return Body::from(first);
+    fn body(&self, first: Chunk) -> Body {
+        if first.rest.is_none() {
+            return Body::from(first.bytes);
         }
 
-        let later = stream::try_unfold((self.clone(), rest), |(responder, rest)| async move {
+        let later = stream::try_unfold((self.clone(), first.rest), |(responder, rest)| async move {
             let Some(rest) = rest else { return Ok::<_, Error>(None) };
-            let (chunk, rest) = responder.encode(move || rest.next_chunk()).await?;
-            Ok(Some((chunk, (responder, rest))))
+            let Chunk { bytes, rest } = responder.encode(move || rest.next_chunk()).await?;
+            Ok(Some((bytes, (responder, rest))))
         });
-        Body::from_stream(stream::iter([Ok(first)]).chain(later))
+        Body::from_stream(stream::iter([Ok(first.bytes)]).chain(later))
     }
 }
 
 impl Unfinished {
-    fn next_chunk(mut self) -> Result<(Bytes, Option<Self>)> {
-        let mut chunk = Vec::new();
-        let has_more = self.writer.write_chunk(&mut chunk)?;
-        Ok((chunk.into(), has_more.then_some(self)))
+    fn next_chunk(mut self) -> Result<Chunk> {
+        let mut bytes = Vec::new();
+        let rest = match self.writer.write_chunk(&mut bytes)? {
+            Progress::Unfinished => Some(self),
+            Progress::Complete => None,
+        };
+        Ok(Chunk { bytes: bytes.into(), rest })
     }
 }
 
 impl ChargedBuffer {
+    fn serialize(result: &impl Serialize, memory: RequestMemory) -> Result<Bytes> {
+        let mut buffer = Self { bytes: Vec::new(), memory, cancellation: Cancellation::current() };
+        if let Err(error) = serde_json::to_writer(&mut buffer, result) {
+            // An error of `grow` comes back inside an I/O error.
+            let own_error = io::Error::from(error).downcast();
+            return Err(own_error.unwrap_or_else(|other| Error::internal(other.to_string())));
+        }
+        Ok(Bytes::from_owner(buffer))
+    }
+
     #[cold]
     fn grow(&mut self, needed: usize) -> Result<()> {
         self.cancellation.check()?;
-        let growth = needed.max(self.bytes.len() / 2).max(4 << 10);
+        let growth = needed.max(self.bytes.len() / 2).max(MIN_GROWTH_BYTES);
         self.memory.charge(growth)?;
         self.bytes.reserve_exact(growth);
         Ok(())

@@ -3,28 +3,51 @@
 //! Skald's blocks (Parquet files) are reported as Loki's chunks, and entries in ingester memory as head
 //! chunks.
 
-use std::io::Write as _;
+use std::io::{self, Write as _};
 
 use skald_model::{CacheStats, Explain, QueryStats};
 
 use super::json;
 
-/// Appends `"stats":{…}`. `explain` adds the executed plan, which Loki's format does not have.
-pub(crate) fn write(out: &mut Vec<u8>, stats: &QueryStats, explain: bool) {
+/// How much the statistics of a response say.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum StatsDetail {
+    /// Only what Loki's format has.
+    Totals,
+    /// Also the executed plan.
+    WithPlan,
+}
+
+/// Appends `"stats":{…}`.
+pub(crate) fn write(out: &mut Vec<u8>, stats: &QueryStats, detail: StatsDetail) {
+    write_sections(out, stats, detail).expect("writing to a vector cannot fail");
+}
+
+fn write_sections(out: &mut Vec<u8>, stats: &QueryStats, detail: StatsDetail) -> io::Result<()> {
+    out.write_all(b"\"stats\":{")?;
+    write_summary(out, stats)?;
+    write_querier(out, stats)?;
+    write_ingester(out, stats)?;
+    write_caches(out, stats)?;
+    write_index(out, stats)?;
+    if detail == StatsDetail::WithPlan {
+        write_explain(out, &stats.explain)?;
+    }
+    out.write_all(b"}")
+}
+
+fn write_summary(out: &mut Vec<u8>, stats: &QueryStats) -> io::Result<()> {
     let bytes = stats.block_bytes + stats.head_bytes + stats.structured_metadata_bytes;
     let lines = stats.block_lines + stats.head_lines;
-    let per_second =
-        |n: u64| if stats.exec_seconds > 0.0 { (n as f64 / stats.exec_seconds) as u64 } else { 0 };
-    out.extend_from_slice(b"\"stats\":{");
-    // Writing to a vector cannot fail.
-    let _ = write!(
+
+    write!(
         out,
         "\"summary\":{{\"bytesProcessedPerSecond\":{},\"linesProcessedPerSecond\":{},\"totalBytesProcessed\":{bytes},\
          \"totalLinesProcessed\":{lines},\"execTime\":{},\"queueTime\":{},\"subqueries\":{},\
          \"totalEntriesReturned\":{},\"splits\":{},\"shards\":0,\"totalPostFilterLines\":{},\
          \"totalStructuredMetadataBytesProcessed\":{}}},",
-        per_second(bytes),
-        per_second(lines),
+        per_second(bytes, stats.exec_seconds),
+        per_second(lines, stats.exec_seconds),
         finite_or_zero(stats.exec_seconds),
         finite_or_zero(stats.queue_seconds),
         stats.subqueries,
@@ -32,59 +55,68 @@ pub(crate) fn write(out: &mut Vec<u8>, stats: &QueryStats, explain: bool) {
         stats.subqueries,
         stats.post_filter_lines,
         stats.structured_metadata_bytes,
-    );
-    out.extend_from_slice(b"\"querier\":{");
+    )
+}
+
+fn write_querier(out: &mut Vec<u8>, stats: &QueryStats) -> io::Result<()> {
     let blocks = StoreStats {
         chunk_refs: stats.blocks + stats.blocks_pruned,
         chunks_downloaded: stats.blocks,
-        head: (0, 0),
-        decompressed: (stats.block_bytes, stats.block_lines),
+        head: Scanned::default(),
+        decompressed: Scanned { bytes: stats.block_bytes, lines: stats.block_lines },
         compressed_bytes: stats.compressed_bytes,
         duplicates: stats.duplicates,
         post_filter_lines: stats.post_filter_lines,
         metadata_bytes: stats.structured_metadata_bytes,
     };
-    write_store(out, &blocks);
-    let _ = write!(
+
+    out.write_all(b"\"querier\":{")?;
+    write_store(out, &blocks)?;
+    out.write_all(b"},")
+}
+
+fn write_ingester(out: &mut Vec<u8>, stats: &QueryStats) -> io::Result<()> {
+    write!(
         out,
-        "}},\"ingester\":{{\"totalReached\":{},\"totalChunksMatched\":0,\"totalBatches\":0,\"totalLinesSent\":0,",
+        "\"ingester\":{{\"totalReached\":{},\"totalChunksMatched\":0,\"totalBatches\":0,\"totalLinesSent\":0,",
         stats.ingesters
-    );
-    write_store(out, &StoreStats { head: (stats.head_bytes, stats.head_lines), ..StoreStats::default() });
-    out.extend_from_slice(b"},");
-    write_caches(out, stats);
-    let _ = write!(
+    )?;
+
+    let head = Scanned { bytes: stats.head_bytes, lines: stats.head_lines };
+    write_store(out, &StoreStats { head, ..StoreStats::default() })?;
+    out.write_all(b"},")
+}
+
+fn write_index(out: &mut Vec<u8>, stats: &QueryStats) -> io::Result<()> {
+    write!(
         out,
         ",\"index\":{{\"totalChunks\":{},\"postFilterChunks\":{},\"shardsDuration\":0,\"usedBloomFilters\":false,\
          \"totalStreams\":{},\"chunkRefsLookupTime\":0,\"bloomFilterTime\":0}}",
         stats.blocks + stats.blocks_pruned,
         stats.blocks,
         stats.streams,
-    );
-    if explain {
-        write_explain(out, &stats.explain);
-    }
-    out.push(b'}');
+    )
 }
 
 /// Appends `"cache":{…}`. Each of Skald's caches is reported under the name of the closest cache in Loki. The
 /// page cache holds Parquet pages, and the section cache holds the footers and indexes of blocks.
-fn write_caches(out: &mut Vec<u8>, stats: &QueryStats) {
+fn write_caches(out: &mut Vec<u8>, stats: &QueryStats) -> io::Result<()> {
     let used = [("chunk", stats.page_cache), ("index", stats.section_cache), ("result", stats.results_cache)];
     let unused =
         ["statsResult", "volumeResult", "seriesResult", "labelResult", "instantMetricResult", "logResult"];
     let caches = used.into_iter().chain(unused.map(|name| (name, CacheStats::default())));
-    out.extend_from_slice(b"\"cache\":{");
+
+    out.write_all(b"\"cache\":{")?;
     for (i, (name, CacheStats { requested, found })) in caches.enumerate() {
-        let _ = write!(
+        write!(
             out,
             "{}\"{name}\":{{\"entriesFound\":{found},\"entriesRequested\":{requested},\"entriesStored\":0,\
              \"bytesReceived\":0,\"bytesSent\":0,\"requests\":{requested},\"downloadTime\":0,\
              \"queryLengthServed\":0}}",
             separator(i),
-        );
+        )?;
     }
-    out.push(b'}');
+    out.write_all(b"}")
 }
 
 /// Appends `,"explain":{"steps":[…],"rejections":[…]}`.
@@ -92,10 +124,10 @@ fn write_caches(out: &mut Vec<u8>, stats: &QueryStats) {
 /// A step is one part of query execution, such as an index lookup or a scan of lines. `steps` lists the work
 /// done by each step that ran. A rejection names a cheaper step that could not be used, with the reason and
 /// the number of blocks affected.
-fn write_explain(out: &mut Vec<u8>, explain: &Explain) {
-    out.extend_from_slice(b",\"explain\":{\"steps\":[");
+fn write_explain(out: &mut Vec<u8>, explain: &Explain) -> io::Result<()> {
+    out.write_all(b",\"explain\":{\"steps\":[")?;
     for (i, (step, stats)) in explain.steps.iter().enumerate() {
-        let _ = write!(
+        write!(
             out,
             "{}{{\"step\":\"{}\",\"blocks\":{},\"pages\":{},\"rows\":{},\"bytes\":{},\"seconds\":{}}}",
             separator(i),
@@ -105,19 +137,24 @@ fn write_explain(out: &mut Vec<u8>, explain: &Explain) {
             stats.rows,
             stats.bytes,
             finite_or_zero(stats.seconds),
-        );
+        )?;
     }
-    out.extend_from_slice(b"],\"rejections\":[");
+
+    out.write_all(b"],\"rejections\":[")?;
     for (i, rejection) in explain.rejections.iter().enumerate() {
-        let _ = write!(out, "{}{{\"step\":\"{}\",\"reason\":", separator(i), rejection.step.name());
+        write!(out, "{}{{\"step\":\"{}\",\"reason\":", separator(i), rejection.step.name())?;
         json::write_string(out, &rejection.reason);
-        let _ = write!(out, ",\"blocks\":{}}}", rejection.blocks);
+        write!(out, ",\"blocks\":{}}}", rejection.blocks)?;
     }
-    out.extend_from_slice(b"]}");
+    out.write_all(b"]}")
 }
 
 fn separator(index: usize) -> &'static str {
     if index > 0 { "," } else { "" }
+}
+
+fn per_second(count: u64, seconds: f64) -> u64 {
+    if seconds > 0.0 { (count as f64 / seconds) as u64 } else { 0 }
 }
 
 /// JSON cannot represent NaN or infinity.
@@ -130,18 +167,24 @@ fn finite_or_zero(seconds: f64) -> f64 {
 struct StoreStats {
     chunk_refs: u64,
     chunks_downloaded: u64,
-    /// `(bytes, lines)` read from memory.
-    head: (u64, u64),
-    /// `(bytes, lines)` decompressed from blocks.
-    decompressed: (u64, u64),
+    /// What was read from memory.
+    head: Scanned,
+    /// What was decompressed from blocks.
+    decompressed: Scanned,
     compressed_bytes: u64,
     duplicates: u64,
     post_filter_lines: u64,
     metadata_bytes: u64,
 }
 
-fn write_store(out: &mut Vec<u8>, stats: &StoreStats) {
-    let _ = write!(
+#[derive(Default)]
+struct Scanned {
+    bytes: u64,
+    lines: u64,
+}
+
+fn write_store(out: &mut Vec<u8>, stats: &StoreStats) -> io::Result<()> {
+    write!(
         out,
         "\"store\":{{\"totalChunksRef\":{},\"totalChunksDownloaded\":{},\"chunksDownloadTime\":0,\
          \"queryReferencedStructuredMetadata\":false,\"chunk\":{{\"headChunkBytes\":{},\"headChunkLines\":{},\
@@ -151,15 +194,15 @@ fn write_store(out: &mut Vec<u8>, stats: &StoreStats) {
          \"pipelineWrapperFilteredLines\":0}}",
         stats.chunk_refs,
         stats.chunks_downloaded,
-        stats.head.0,
-        stats.head.1,
-        stats.decompressed.0,
-        stats.decompressed.1,
+        stats.head.bytes,
+        stats.head.lines,
+        stats.decompressed.bytes,
+        stats.decompressed.lines,
         stats.compressed_bytes,
         stats.duplicates,
         stats.post_filter_lines,
         stats.metadata_bytes,
-    );
+    )
 }
 
 #[cfg(test)]
@@ -169,9 +212,9 @@ mod tests {
 
     use super::*;
 
-    fn encode(stats: &QueryStats, explain: bool) -> Value {
+    fn encode(stats: &QueryStats, detail: StatsDetail) -> Value {
         let mut out = b"{".to_vec();
-        write(&mut out, stats, explain);
+        write(&mut out, stats, detail);
         out.push(b'}');
         serde_json::from_slice(&out).unwrap()
     }
@@ -190,7 +233,7 @@ mod tests {
             results_cache: CacheStats { requested: 5, found: 4 },
             ..QueryStats::default()
         };
-        let v = encode(&stats, false);
+        let v = encode(&stats, StatsDetail::Totals);
         let field =
             |path: &str| v.pointer(&format!("/stats/{path}")).unwrap_or_else(|| panic!("{path}")).clone();
         assert_eq!(field("summary/totalBytesProcessed"), 1024);
@@ -225,6 +268,6 @@ mod tests {
                 {"step": "columns", "reason": "field \"a\" has no column", "blocks": 1},
             ],
         });
-        assert_eq!(encode(&stats, true)["stats"]["explain"], expected);
+        assert_eq!(encode(&stats, StatsDetail::WithPlan)["stats"]["explain"], expected);
     }
 }

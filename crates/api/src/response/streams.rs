@@ -10,9 +10,19 @@ use skald_model::{EntryLabels, Labels, LogEntry};
 
 use super::chunks::RowWriter;
 use super::json;
+use crate::headers::header_text;
 
 const ENCODING_FLAGS_HEADER: &str = "x-loki-response-encoding-flags";
 const CATEGORIZE_LABELS: &str = "categorize-labels";
+
+/// How a response reports stream labels, structured metadata and parsed labels.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum LabelLayout {
+    /// All of them are labels of the stream.
+    Merged,
+    /// Each entry lists its structured metadata and parsed labels.
+    Categorized,
+}
 
 /// The request's `X-Loki-Response-Encoding-Flags`. Unknown flags are only echoed in the response.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -21,7 +31,7 @@ pub(crate) struct EncodingFlags(Vec<String>);
 impl EncodingFlags {
     /// Parses the header, dropping duplicate flags.
     pub(crate) fn from_headers(headers: &HeaderMap) -> Self {
-        let value = headers.get(ENCODING_FLAGS_HEADER).map_or("", |v| v.to_str().unwrap_or(""));
+        let value = header_text(headers, ENCODING_FLAGS_HEADER);
         let mut flags: Vec<String> = Vec::new();
         for flag in value.split(',').filter(|f| !f.is_empty()) {
             if !flags.iter().any(|f| f == flag) {
@@ -31,9 +41,12 @@ impl EncodingFlags {
         Self(flags)
     }
 
-    /// Returns `true` to report stream labels, structured metadata and parsed labels separately.
-    pub(crate) fn should_categorize(&self) -> bool {
-        self.0.iter().any(|f| f == CATEGORIZE_LABELS)
+    pub(crate) fn label_layout(&self) -> LabelLayout {
+        if self.0.iter().any(|flag| flag == CATEGORIZE_LABELS) {
+            LabelLayout::Categorized
+        } else {
+            LabelLayout::Merged
+        }
     }
 
     /// Appends `"encodingFlags":[…],` if any flag is set.
@@ -53,16 +66,19 @@ pub(super) struct StreamGroup {
     pub(super) entries: Vec<u32>,
 }
 
-/// Groups `entries` by their merged labels, or by stream labels only if `categorize` is set. Groups are
-/// sorted by labels, and entries keep their order.
-pub(super) fn group_by_labels(entries: &[LogEntry], categorize: bool) -> Vec<StreamGroup> {
+/// Groups `entries` into the streams of `layout`. Groups are sorted by labels, and entries keep their order.
+pub(super) fn group_by_labels(entries: &[LogEntry], layout: LabelLayout) -> Vec<StreamGroup> {
     let mut groups: Vec<StreamGroup> = Vec::new();
     // Most entries share their label allocation with an earlier entry, so try the pointer before hashing.
     let mut by_allocation: HashMap<*const EntryLabels, usize> = HashMap::new();
     let mut by_labels: HashMap<Labels, usize> = HashMap::new();
+
     for (i, entry) in entries.iter().enumerate() {
         let group_index = *by_allocation.entry(Arc::as_ptr(&entry.labels)).or_insert_with(|| {
-            let labels = if categorize { entry.labels.stream.clone() } else { merge_labels(&entry.labels) };
+            let labels = match layout {
+                LabelLayout::Categorized => entry.labels.stream.clone(),
+                LabelLayout::Merged => merge_labels(&entry.labels),
+            };
             *by_labels.entry(labels).or_insert_with_key(|labels| {
                 groups.push(StreamGroup { labels: labels.clone(), entries: Vec::new() });
                 groups.len() - 1
@@ -70,6 +86,7 @@ pub(super) fn group_by_labels(entries: &[LogEntry], categorize: bool) -> Vec<Str
         });
         groups[group_index].entries.push(i as u32);
     }
+
     groups.sort_by(|a, b| a.labels.cmp(&b.labels));
     groups
 }
@@ -98,12 +115,14 @@ pub(crate) fn merge_labels(labels: &EntryLabels) -> Labels {
     if labels.structured_metadata.is_empty() && labels.parsed.is_empty() {
         return labels.stream.clone();
     }
+
     let mut pairs: Vec<_> =
         labels.stream.iter().chain(labels.structured_metadata.iter()).chain(labels.parsed.iter()).collect();
-    pairs.sort_by(|a, b| a.0.cmp(b.0));
+    pairs.sort_by_key(|(name, _)| *name);
+
     let mut packed = Vec::with_capacity(labels_bytes(labels));
     for (i, (name, value)) in pairs.iter().enumerate() {
-        if pairs.get(i + 1).is_none_or(|next| next.0 != *name) {
+        if pairs.get(i + 1).is_none_or(|(next_name, _)| next_name != name) {
             pack_pair(&mut packed, name, value);
         }
     }
@@ -115,60 +134,71 @@ pub(crate) fn merge_labels(labels: &EntryLabels) -> Labels {
 pub(crate) struct StreamWriter {
     entries: Vec<LogEntry>,
     groups: Vec<StreamGroup>,
-    categorize: bool,
-    /// The next entry to write, as `(group index, index within the group)`.
-    position: (usize, usize),
+    layout: LabelLayout,
+    group_index: usize,
+    /// The next entry within that group.
+    entry_index: usize,
 }
 
 impl StreamWriter {
-    pub(crate) fn new(entries: Vec<LogEntry>, categorize: bool) -> Self {
-        let groups = group_by_labels(&entries, categorize);
-        Self { entries, groups, categorize, position: (0, 0) }
+    pub(crate) fn new(entries: Vec<LogEntry>, layout: LabelLayout) -> Self {
+        let groups = group_by_labels(&entries, layout);
+        Self { entries, groups, layout, group_index: 0, entry_index: 0 }
     }
 }
 
 impl RowWriter for StreamWriter {
     fn write_next(&mut self, out: &mut Vec<u8>) -> bool {
-        let (group_index, entry_index) = self.position;
-        let Some(group) = self.groups.get(group_index) else { return false };
-        if entry_index == 0 {
-            out.extend_from_slice(if group_index > 0 { b",{\"stream\":" } else { b"{\"stream\":" });
+        let Some(group) = self.groups.get(self.group_index) else { return false };
+        if self.entry_index == 0 {
+            out.extend_from_slice(if self.group_index > 0 { b",{\"stream\":" } else { b"{\"stream\":" });
             json::write_labels(out, group.labels.as_ref());
             out.extend_from_slice(b",\"values\":[");
         } else {
             out.push(b',');
         }
-        write_entry(out, &self.entries[group.entries[entry_index] as usize], self.categorize);
-        if entry_index + 1 == group.entries.len() {
+
+        let entry = &self.entries[group.entries[self.entry_index] as usize];
+        write_entry(out, entry, self.layout);
+
+        self.entry_index += 1;
+        if self.entry_index == group.entries.len() {
             out.extend_from_slice(b"]}");
-            self.position = (group_index + 1, 0);
-        } else {
-            self.position.1 += 1;
+            self.group_index += 1;
+            self.entry_index = 0;
         }
         true
     }
 }
 
-fn write_entry(out: &mut Vec<u8>, entry: &LogEntry, categorize: bool) {
+fn write_entry(out: &mut Vec<u8>, entry: &LogEntry, layout: LabelLayout) {
     out.extend_from_slice(b"[\"");
     json::write_integer(out, entry.timestamp);
     out.extend_from_slice(b"\",");
     json::write_line(out, &entry.line);
-    if categorize {
-        out.extend_from_slice(b",{");
-        let categories = [
-            ("\"structuredMetadata\":", &entry.labels.structured_metadata),
-            ("\"parsed\":", &entry.labels.parsed),
-        ];
-        let mut is_first = true;
-        for (name, labels) in categories.iter().filter(|(_, labels)| !labels.is_empty()) {
-            if !std::mem::take(&mut is_first) {
-                out.push(b',');
-            }
-            out.extend_from_slice(name.as_bytes());
-            json::write_labels(out, labels.as_ref());
-        }
-        out.push(b'}');
+    if layout == LabelLayout::Categorized {
+        out.push(b',');
+        write_categories(out, &entry.labels);
     }
     out.push(b']');
+}
+
+/// Appends an object with the structured metadata and the parsed labels, each only if there are any.
+#[inline]
+fn write_categories(out: &mut Vec<u8>, labels: &EntryLabels) {
+    let has_metadata = !labels.structured_metadata.is_empty();
+
+    out.push(b'{');
+    if has_metadata {
+        out.extend_from_slice(b"\"structuredMetadata\":");
+        json::write_labels(out, labels.structured_metadata.as_ref());
+    }
+    if !labels.parsed.is_empty() {
+        if has_metadata {
+            out.push(b',');
+        }
+        out.extend_from_slice(b"\"parsed\":");
+        json::write_labels(out, labels.parsed.as_ref());
+    }
+    out.push(b'}');
 }

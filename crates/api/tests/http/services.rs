@@ -314,12 +314,12 @@ impl Node for MockServices {
     fn log_level(&self) -> String {
         self.log_level.lock().unwrap().clone()
     }
-    fn set_log_level(&self, level: &str) -> std::result::Result<(), String> {
+    fn set_log_level(&self, level: &str) -> Result<()> {
         if level == "debug" {
             *self.log_level.lock().unwrap() = level.to_owned();
             return Ok(());
         }
-        Err(format!("unrecognized log level {level:?}"))
+        Err(Error::invalid(format!("unrecognized log level {level:?}")))
     }
     fn build_info(&self) -> BuildInfo {
         BuildInfo { version: "0.1.0", revision: "abc", branch: "main", date: "today" }

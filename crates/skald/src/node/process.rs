@@ -117,9 +117,9 @@ impl Node for ProcessStatus {
         self.level.get().to_owned()
     }
 
-    fn set_log_level(&self, level: &str) -> Result<(), String> {
+    fn set_log_level(&self, level: &str) -> skald_model::Result<()> {
         let before = self.level.get();
-        self.level.set(level).map_err(|e| e.to_string())?;
+        self.level.set(level).map_err(|e| skald_model::Error::invalid(e.to_string()))?;
         tracing::warn!(before, after = self.level.get(), "changed log level on request");
         Ok(())
     }

@@ -1,9 +1,11 @@
 //! The baseline of a comparison: the parameters `baseline`, `baseline_start`, `baseline_end` and
 //! `baseline_offset`.
 
+use std::time::Duration;
+
 use skald_analysis::Selection;
 use skald_http::error::{ApiError, invalid};
-use skald_model::{TimeRange, Timestamp};
+use skald_model::time::{TimeRange, Timestamp, TimestampExt, duration};
 
 use super::AnalysisRequest;
 use crate::request::time::{parse_seconds_or_duration, parse_timestamp};
@@ -20,40 +22,19 @@ impl AnalysisRequest<'_> {
         if self.params.all("baseline").any(|query| query.trim().is_empty()) {
             return Err(invalid("baseline", "it is empty; expected a log query such as {app=\"api\"}"));
         }
+
         let has_query = !self.params.first("baseline").is_empty();
-        let mut start = self.optional_time("baseline_start")?;
-        let end = self.optional_time("baseline_end")?;
-        if let Some(text) = self.params.all("baseline_offset").next() {
-            if start.or(end).is_some() {
-                return Err(invalid("baseline_offset", "it excludes 'baseline_start' and 'baseline_end'"));
-            }
-            let offset =
-                parse_seconds_or_duration(text).ok().filter(|offset| *offset > 0).ok_or_else(|| {
-                    invalid(
-                        "baseline_offset",
-                        format!("expected a positive duration such as 1d, got {text:?}"),
-                    )
-                })?;
-            start = Some(selection.range.start.saturating_sub(offset));
-        }
-        let length = selection.range.end.saturating_sub(selection.range.start);
-        let range = match (start, end) {
-            (Some(start), Some(end)) if end < start => {
-                return Err(invalid("baseline_end", "it is before 'baseline_start'"));
-            }
-            (Some(start), Some(end)) => TimeRange::new(start, end),
-            (Some(start), None) => TimeRange::new(start, start.saturating_add(length)),
-            (None, Some(end)) => TimeRange::new(end.saturating_sub(length), end),
-            (None, None) if has_query => selection.range,
-            (None, None) => {
-                TimeRange::new(selection.range.start.saturating_sub(length), selection.range.start)
-            }
+        let range = match self.requested_range(selection.range)? {
+            Some(range) => range,
+            None if has_query => selection.range,
+            None => ending_at(selection.range.start, selection.range),
         };
         let Selection { query, range } = if has_query {
             self.named_selection("baseline", range).await?
         } else {
             Selection { query: selection.query.clone(), range: self.limits.clamp(range, self.now)? }
         };
+
         let is_same_query =
             !has_query || self.canonical("baseline").await? == self.canonical("query").await?;
         let ranges = if is_same_query && range != selection.range {
@@ -65,15 +46,59 @@ impl AnalysisRequest<'_> {
         Ok(ranges.map(|range| Selection { query: query.clone(), range }).collect())
     }
 
+    /// Returns the baseline's range, if a parameter specifies it. By default, it is as long as `selected`.
+    fn requested_range(&self, selected: TimeRange) -> Result<Option<TimeRange>, ApiError> {
+        let mut start = self.optional_time("baseline_start")?;
+        let end = self.optional_time("baseline_end")?;
+        if let Some(text) = self.params.all("baseline_offset").next() {
+            if start.is_some() || end.is_some() {
+                return Err(invalid("baseline_offset", "it excludes 'baseline_start' and 'baseline_end'"));
+            }
+            start = Some(selected.start.minus(parse_offset(text)?));
+        }
+
+        match (start, end) {
+            (Some(start), Some(end)) if end < start => {
+                Err(invalid("baseline_end", "it is before 'baseline_start'"))
+            }
+            (Some(start), Some(end)) => Ok(Some(TimeRange::new(start, end))),
+            (Some(start), None) => Ok(Some(starting_at(start, selected))),
+            (None, Some(end)) => Ok(Some(ending_at(end, selected))),
+            (None, None) => Ok(None),
+        }
+    }
+
     fn optional_time(&self, name: &str) -> Result<Option<Timestamp>, ApiError> {
-        let text = Some(self.params.first(name)).filter(|text| !text.is_empty());
-        text.map(|text| parse_timestamp(text, self.now).map_err(|e| invalid(name, e))).transpose()
+        match self.params.first(name) {
+            "" => Ok(None),
+            text => parse_timestamp(text, self.now).map(Some).map_err(|error| invalid(name, error)),
+        }
     }
 
     /// Returns the query in the parameter `name` in a form that does not depend on its spacing or quotes.
     async fn canonical(&self, name: &str) -> Result<Option<String>, ApiError> {
-        Ok(self.parse_logql(self.params.first(name)).await?.ok().map(|expr| skald_logql::canonical(&expr)))
+        let parsed = self.parse_logql(self.params.first(name)).await?;
+        Ok(parsed.ok().map(|expr| skald_logql::canonical(&expr)))
     }
+}
+
+fn parse_offset(text: &str) -> Result<Duration, ApiError> {
+    match parse_seconds_or_duration(text) {
+        Ok(nanos) if nanos > 0 => Ok(duration(nanos)),
+        _ => {
+            Err(invalid("baseline_offset", format!("expected a positive duration such as 1d, got {text:?}")))
+        }
+    }
+}
+
+/// Moves `range` so that it starts at `start`.
+fn starting_at(start: Timestamp, range: TimeRange) -> TimeRange {
+    TimeRange::new(start, start.plus(range.end.since(range.start)))
+}
+
+/// Moves `range` so that it ends at `end`.
+fn ending_at(end: Timestamp, range: TimeRange) -> TimeRange {
+    TimeRange::new(end.minus(range.end.since(range.start)), end)
 }
 
 /// Returns the parts of `range` before and after `hole`. Either may be empty.

@@ -16,6 +16,7 @@ pub(crate) async fn compare(state: QueryState, request: RequestContext) -> Handl
     let selection = request.selection().await?;
     let baseline = request.baseline(&selection).await?;
     let limit = request.count("limit", DEFAULT_LIMIT, 1..=MAX_LIMIT)?;
-    let report = compare::report(&request.analyzer, &selection, &baseline, limit);
-    request.responder().json(report.await?).await
+
+    let report = compare::report(&request.analyzer, &selection, &baseline, limit).await?;
+    request.responder().json(report).await
 }

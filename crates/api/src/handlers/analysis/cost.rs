@@ -20,10 +20,14 @@ const MAX_PATTERNS: usize = 100;
 /// `GET` and `POST /api/v1/cost`
 pub(crate) async fn cost(state: QueryState, request: RequestContext) -> HandlerResult {
     let request = AnalysisRequest::new(&state, &request)?;
-    let by = Some(request.params.first("by")).filter(|by| !by.is_empty()).unwrap_or(cost::SERVICE_NAME);
+    let by = match request.params.first("by") {
+        "" => cost::SERVICE_NAME,
+        name => name,
+    };
     if !is_sanitized_name(by) || by.starts_with("__") {
         return Err(invalid("by", format!("expected the name of one stream label, got {by:?}")));
     }
+
     let selector = selector(&request).await?;
     let range = request.limits.clamp(request.time_range()?, request.now)?;
     request.check_query(&selector.to_string()).await?;
@@ -38,7 +42,8 @@ pub(crate) async fn cost(state: QueryState, request: RequestContext) -> HandlerR
         limits: request.shared.limits.for_query(&request.analyzer.tenant),
         now: request.now,
     };
-    request.responder().json(cost::report(&request.analyzer, parameters).await?).await
+    let report = cost::report(&request.analyzer, parameters).await?;
+    request.responder().json(report).await
 }
 
 /// Parses the parameter `query`. Without it, all streams count.
@@ -47,10 +52,13 @@ async fn selector(request: &AnalysisRequest<'_>) -> Result<Selector, ApiError> {
     if text.is_empty() {
         return Ok(Selector::default());
     }
-    let parse = move |_: &_| {
-        let budget = &mut RegexBudget::new(QueryBounds::default().expression_bytes);
-        Ok(parse_selector_with_budget(&text, ParseOptions::default(), true, budget))
-    };
-    let parsed = request.analyzer.compute(parse).await?;
+
+    let parsed = request
+        .analyzer
+        .compute(move |_| {
+            let budget = &mut RegexBudget::new(QueryBounds::default().expression_bytes);
+            Ok(parse_selector_with_budget(&text, ParseOptions::default(), true, budget))
+        })
+        .await?;
     parsed.map_err(|e| invalid("query", format!("expected a stream selector such as {{app=\"api\"}}: {e}")))
 }

@@ -25,20 +25,24 @@ pub(crate) async fn patterns(state: QueryState, request: RequestContext) -> Hand
     let selection = request.selection().await?;
     let step = request.step(selection.range)?;
     let limit = request.count("limit", DEFAULT_LIMIT, 1..=MAX_LIMIT)?;
-    let report = patterns::report(&request.analyzer, &selection, step, limit);
-    request.responder().json(report.await?).await
+
+    let report = patterns::report(&request.analyzer, &selection, step, limit).await?;
+    request.responder().json(report).await
 }
 
 /// `GET` and `POST /loki/api/v1/patterns`. Errors have Loki's messages, and a metric query has no patterns.
 pub(crate) async fn loki_patterns(state: QueryState, request: RequestContext) -> HandlerResult {
     let request = AnalysisRequest::new(&state, &request)?;
     let range = request.time_range()?;
-    let step = parse::step(&request.params, range.start, range.end)?;
-    let mut series = Vec::new();
+    let step = parse::step(&request.params, range)?;
     let text = request.params.first("query");
-    if let Expr::Log(log) = request.parse_logql(text).await?? {
-        let selection = request.select_log(text, log, range).await?;
-        series = patterns::loki_series(&request.analyzer, &selection, step).await?;
-    }
+
+    let series = match request.parse_logql(text).await?? {
+        Expr::Log(log) => {
+            let selection = request.select_log(text, log, range).await?;
+            patterns::loki_series(&request.analyzer, &selection, step).await?
+        }
+        Expr::Metric(_) => Vec::new(),
+    };
     request.responder().json(LokiResponse { status: "success", data: series }).await
 }

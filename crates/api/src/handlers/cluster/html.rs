@@ -1,10 +1,7 @@
 //! HTML status pages. Each is a single table, with no scripts or external resources.
 
-use std::fmt::Write as _;
-
 use skald_http::response::escape;
-use skald_model::Timestamp;
-use skald_model::time::SECOND;
+use skald_model::time::{Timestamp, TimestampExt};
 
 use super::member::MemberStatus;
 
@@ -25,34 +22,10 @@ pub(super) fn render_ring(rows: &[MemberStatus], now: Timestamp) -> String {
         "<table><tr><th>Instance</th><th>Zone</th><th>State</th><th>Address</th><th>Last heartbeat</th>\
          <th>Tokens</th><th>Ownership</th><th></th></tr>\n",
     );
-    let mut has_dead = false;
-    for row in rows {
-        let is_dead = !row.is_alive && row.registered_at != 0;
-        has_dead |= is_dead;
-        let _ = write!(
-            page,
-            "<tr{}><td>{}</td><td>{}</td><td>{}</td><td>{}</td><td>{}</td><td class=\"n\">{}</td>\
-             <td class=\"n\">{:.1} %</td><td>",
-            if row.is_alive { "" } else { " class=\"bad\"" },
-            escape(&row.name),
-            escape(&row.zone),
-            escape(&row.state),
-            escape(&row.grpc),
-            format_age(row.last_heartbeat, now),
-            row.tokens.len(),
-            row.ownership * 100.0,
-        );
-        if is_dead {
-            let _ = write!(
-                page,
-                "<form method=\"post\"><button name=\"forget\" value=\"{}\">Forget</button></form>",
-                escape(&row.name)
-            );
-        }
-        page.push_str("</td></tr>\n");
-    }
+    page.extend(rows.iter().map(|member| ring_row(member, now)));
     page.push_str("</table>\n");
-    if has_dead {
+
+    if rows.iter().any(can_be_forgotten) {
         page.push_str(
             "<p>A dead ingester that is still registered may hold unflushed entries. Query results are complete as \
              long as the number of such ingesters is below the write quorum. An ingester is unregistered \
@@ -66,6 +39,31 @@ pub(super) fn render_ring(rows: &[MemberStatus], now: Timestamp) -> String {
     page
 }
 
+fn ring_row(member: &MemberStatus, now: Timestamp) -> String {
+    let name = escape(&member.name);
+    let button = if can_be_forgotten(member) {
+        format!("<form method=\"post\"><button name=\"forget\" value=\"{name}\">Forget</button></form>")
+    } else {
+        String::new()
+    };
+
+    format!(
+        "<tr{}><td>{name}</td><td>{}</td><td>{}</td><td>{}</td><td>{}</td><td class=\"n\">{}</td>\
+         <td class=\"n\">{:.1} %</td><td>{button}</td></tr>\n",
+        row_class(member),
+        escape(&member.zone),
+        escape(&member.state),
+        escape(&member.grpc),
+        format_age(member.last_heartbeat, now),
+        member.tokens.len(),
+        member.ownership * 100.0,
+    )
+}
+
+fn can_be_forgotten(member: &MemberStatus) -> bool {
+    !member.is_alive && member.is_registered()
+}
+
 /// Renders the member list.
 pub(crate) fn render_members(rows: &[MemberStatus], now: Timestamp) -> String {
     let mut page = format!("{HTML_HEAD}<title>Skald: members</title></head><body>\n<h1>Members</h1>\n");
@@ -73,29 +71,34 @@ pub(crate) fn render_members(rows: &[MemberStatus], now: Timestamp) -> String {
         "<table><tr><th>Name</th><th>Roles</th><th>State</th><th>Zone</th><th>gRPC</th><th>HTTP</th>\
          <th>Last heartbeat</th></tr>\n",
     );
-    for row in rows {
-        let _ = writeln!(
-            page,
-            "<tr{}><td>{}</td><td>{}</td><td>{}</td><td>{}</td><td>{}</td><td>{}</td><td>{}</td></tr>",
-            if row.is_alive { "" } else { " class=\"bad\"" },
-            escape(&row.name),
-            escape(&row.roles.join(", ")),
-            escape(&row.state),
-            escape(&row.zone),
-            escape(&row.grpc),
-            escape(&row.http),
-            format_age(row.last_heartbeat, now),
-        );
-    }
+    page.extend(rows.iter().map(|member| member_row(member, now)));
     page.push_str("</table>\n</body></html>\n");
     page
+}
+
+fn member_row(member: &MemberStatus, now: Timestamp) -> String {
+    format!(
+        "<tr{}><td>{}</td><td>{}</td><td>{}</td><td>{}</td><td>{}</td><td>{}</td><td>{}</td></tr>\n",
+        row_class(member),
+        escape(&member.name),
+        escape(&member.roles.join(", ")),
+        escape(&member.state),
+        escape(&member.zone),
+        escape(&member.grpc),
+        escape(&member.http),
+        format_age(member.last_heartbeat, now),
+    )
+}
+
+fn row_class(member: &MemberStatus) -> &'static str {
+    if member.is_alive { "" } else { " class=\"bad\"" }
 }
 
 /// Formats the time elapsed since `time`, such as `2 s ago`. A `time` of 0 means never.
 pub(crate) fn format_age(time: Timestamp, now: Timestamp) -> String {
     match time {
         0 => "never".to_owned(),
-        time => format!("{} s ago", now.saturating_sub(time).max(0) / SECOND),
+        time => format!("{} s ago", now.since(time).as_secs()),
     }
 }
 

@@ -29,3 +29,13 @@ pub struct MemberStatus {
     /// the ingesters that may hold unflushed entries.
     pub registered_at: Timestamp,
 }
+
+impl MemberStatus {
+    pub(crate) fn is_registered(&self) -> bool {
+        self.registered_at != 0
+    }
+
+    pub(crate) fn has_role(&self, role: &str) -> bool {
+        self.roles.iter().any(|own| own == role)
+    }
+}

@@ -25,34 +25,46 @@ pub(super) fn confine(policy: &LabelPolicy, tenant: &TenantId, query: &str) -> R
     if is_confined(policy, tenant, query) {
         return Ok(vec![query.to_owned()]);
     }
+
     let log = parse_query(query)?;
-    let forbidden =
-        |reason: &str| Err(ApiError::new(StatusCode::FORBIDDEN, format!("the delete query {reason}")));
     let Some(selectors) = policy.intersect(tenant, &log.selector, MAX_REQUESTS) else {
-        return forbidden(&format!(
-            "overlaps more than {MAX_REQUESTS} selectors of your label policy; add the matchers of one to the query"
-        ));
+        return Err(forbidden(&format!(
+            "overlaps more than {MAX_REQUESTS} selectors of your label policy; add the matchers of one to \
+             the query"
+        )));
     };
-    let print = |selector| canonical(&Expr::Log(LogExpr { selector, ..log.clone() }));
-    let queries: Vec<_> = selectors.into_iter().map(print).collect();
-    if queries.is_empty() {
-        return forbidden("selects only streams outside your label policy");
+    if selectors.is_empty() {
+        return Err(forbidden("selects only streams outside your label policy"));
     }
+
+    let queries: Vec<_> = selectors
+        .into_iter()
+        .map(|selector| canonical(&Expr::Log(LogExpr { selector, ..log.clone() })))
+        .collect();
     // Check the text that will be stored, which can exceed the limits of the parser.
     if !queries.iter().all(|query| is_confined(policy, tenant, query)) {
-        return forbidden("cannot be combined with your label policy; name the streams with `=` matchers");
+        return Err(forbidden(
+            "cannot be combined with your label policy; name the streams with `=` matchers",
+        ));
     }
     Ok(queries)
 }
 
 /// Parses the log query of a delete request.
 pub(super) fn parse_query(query: &str) -> Result<LogExpr, ApiError> {
-    let invalid = |e: &str| ApiError::bad_request(format!("invalid query expression: {e}"));
     match parse_with_budget(query, ParseOptions { loki_strict: false }, &mut RegexBudget::for_inline()) {
         Ok(Expr::Log(log)) => Ok(log),
         Ok(Expr::Metric(_)) => Err(invalid("only log selector is supported")),
         Err(e) => Err(invalid(&e.to_string())),
     }
+}
+
+fn forbidden(reason: &str) -> ApiError {
+    ApiError::new(StatusCode::FORBIDDEN, format!("the delete query {reason}"))
+}
+
+fn invalid(reason: &str) -> ApiError {
+    ApiError::bad_request(format!("invalid query expression: {reason}"))
 }
 
 #[cfg(test)]

@@ -5,6 +5,7 @@ use skald_http::error::ApiError;
 use skald_http::params::Params;
 use skald_model::{EntryLabels, LogEntry, rfc3339};
 
+use crate::headers::header_text;
 use crate::response::json;
 use crate::response::parquet::PARQUET_MEDIA_TYPE;
 
@@ -19,46 +20,47 @@ pub(crate) enum Format {
     Parquet,
 }
 
-/// Each format with its parameter value, `Content-Type` and `Content-Disposition`.
-const FORMATS: [(Format, &str, &str, &str); 4] = [
-    (Format::Json, "json", "application/x-ndjson", "attachment; filename=\"logs.jsonl\""),
-    (Format::Text, "text", "text/plain; charset=utf-8", "attachment; filename=\"logs.txt\""),
-    (Format::Csv, "csv", "text/csv; charset=utf-8", "attachment; filename=\"logs.csv\""),
-    (Format::Parquet, "parquet", PARQUET_MEDIA_TYPE, "attachment; filename=\"logs.parquet\""),
-];
-
 impl Format {
+    const ALL: [Self; 4] = [Self::Json, Self::Text, Self::Csv, Self::Parquet];
+
     /// Selects the format from the `format` parameter, else the first supported `Accept` type, else JSON.
     pub(super) fn negotiate(params: &Params, headers: &HeaderMap) -> Result<Self, ApiError> {
-        let requested = params.first("format");
-        if !requested.is_empty() {
-            let found = FORMATS.iter().find(|(_, name, ..)| *name == requested);
-            return found.map(|(format, ..)| *format).ok_or_else(|| {
-                ApiError::bad_request(format!(
-                    "invalid format {requested:?}: expected json, text, csv or parquet"
-                ))
-            });
+        match params.first("format") {
+            "" => {
+                let mut accepted = header_text(headers, header::ACCEPT).split(',');
+                Ok(accepted.find_map(Self::from_media_type).unwrap_or(Self::Json))
+            }
+            "json" => Ok(Self::Json),
+            "text" => Ok(Self::Text),
+            "csv" => Ok(Self::Csv),
+            "parquet" => Ok(Self::Parquet),
+            other => Err(ApiError::bad_request(format!(
+                "invalid format {other:?}: expected json, text, csv or parquet"
+            ))),
         }
-        let accepted = headers.get(header::ACCEPT).map_or("", |value| value.to_str().unwrap_or(""));
-        let is_same_type = |candidate: &str, media_type: &str| {
-            media_type.split(';').next() == candidate.split(';').next().map(str::trim)
-        };
-        let find_format = |candidate: &str| {
-            FORMATS.iter().find(|(_, _, media_type, _)| is_same_type(candidate, media_type))
-        };
-        Ok(accepted.split(',').find_map(find_format).map_or(Self::Json, |(format, ..)| *format))
     }
 
-    fn spec(self) -> &'static (Self, &'static str, &'static str, &'static str) {
-        FORMATS.iter().find(|(format, ..)| *format == self).unwrap_or(&FORMATS[0])
+    fn from_media_type(media_type: &str) -> Option<Self> {
+        let wanted = without_parameters(media_type);
+        Self::ALL.into_iter().find(|format| without_parameters(format.content_type()) == wanted)
     }
 
     pub(super) fn content_type(self) -> &'static str {
-        self.spec().2
+        match self {
+            Self::Json => "application/x-ndjson",
+            Self::Text => "text/plain; charset=utf-8",
+            Self::Csv => "text/csv; charset=utf-8",
+            Self::Parquet => PARQUET_MEDIA_TYPE,
+        }
     }
 
     pub(super) fn content_disposition(self) -> &'static str {
-        self.spec().3
+        match self {
+            Self::Json => "attachment; filename=\"logs.jsonl\"",
+            Self::Text => "attachment; filename=\"logs.txt\"",
+            Self::Csv => "attachment; filename=\"logs.csv\"",
+            Self::Parquet => "attachment; filename=\"logs.parquet\"",
+        }
     }
 
     /// Appends the header row, if the format has one.
@@ -70,56 +72,64 @@ impl Format {
 
     /// Appends one entry. Not used for Parquet.
     pub(super) fn write_entry(self, out: &mut Vec<u8>, entry: &LogEntry) {
-        let EntryLabels { stream, structured_metadata, parsed } = &*entry.labels;
         match self {
-            Self::Text => {
-                out.extend_from_slice(&entry.line);
-                out.push(b'\n');
-            }
-            Self::Csv => {
-                out.extend_from_slice(rfc3339::format(entry.timestamp).as_bytes());
-                for labels in [stream, structured_metadata] {
-                    out.push(b',');
-                    let mut text = Vec::new();
-                    json::write_labels(&mut text, labels.as_ref());
-                    write_csv_field(out, &text);
-                }
-                out.push(b',');
-                write_csv_field(out, &entry.line);
-                out.push(b'\n');
-            }
-            Self::Json | Self::Parquet => {
-                out.extend_from_slice(b"{\"timestamp\":\"");
-                out.extend_from_slice(rfc3339::format(entry.timestamp).as_bytes());
-                out.extend_from_slice(b"\",\"labels\":");
-                json::write_labels(out, stream.as_ref());
-                out.extend_from_slice(b",\"line\":");
-                json::write_line(out, &entry.line);
-                for (name, labels) in
-                    [(&b",\"metadata\":"[..], structured_metadata), (b",\"parsed\":", parsed)]
-                {
-                    if !labels.is_empty() {
-                        out.extend_from_slice(name);
-                        json::write_labels(out, labels.as_ref());
-                    }
-                }
-                out.extend_from_slice(b"}\n");
-            }
+            Self::Text => out.extend_from_slice(&entry.line),
+            Self::Csv => write_csv_row(out, entry),
+            Self::Json | Self::Parquet => write_json_object(out, entry),
         }
+        out.push(b'\n');
     }
+}
+
+fn without_parameters(media_type: &str) -> &str {
+    media_type.split(';').next().unwrap_or(media_type).trim()
+}
+
+fn write_csv_row(out: &mut Vec<u8>, entry: &LogEntry) {
+    out.extend_from_slice(rfc3339::format(entry.timestamp).as_bytes());
+    for labels in [&entry.labels.stream, &entry.labels.structured_metadata] {
+        out.push(b',');
+        let mut text = Vec::new();
+        json::write_labels(&mut text, labels.as_ref());
+        write_csv_field(out, &text);
+    }
+    out.push(b',');
+    write_csv_field(out, &entry.line);
+}
+
+fn write_json_object(out: &mut Vec<u8>, entry: &LogEntry) {
+    let EntryLabels { stream, structured_metadata, parsed } = &*entry.labels;
+    out.extend_from_slice(b"{\"timestamp\":\"");
+    out.extend_from_slice(rfc3339::format(entry.timestamp).as_bytes());
+    out.extend_from_slice(b"\",\"labels\":");
+    json::write_labels(out, stream.as_ref());
+    out.extend_from_slice(b",\"line\":");
+    json::write_line(out, &entry.line);
+
+    if !structured_metadata.is_empty() {
+        out.extend_from_slice(b",\"metadata\":");
+        json::write_labels(out, structured_metadata.as_ref());
+    }
+    if !parsed.is_empty() {
+        out.extend_from_slice(b",\"parsed\":");
+        json::write_labels(out, parsed.as_ref());
+    }
+    out.push(b'}');
 }
 
 /// Appends a CSV field, quoting it if necessary (RFC 4180).
 fn write_csv_field(out: &mut Vec<u8>, text: &[u8]) {
     if !text.iter().any(|b| matches!(b, b'"' | b',' | b'\n' | b'\r')) {
-        return out.extend_from_slice(text);
+        out.extend_from_slice(text);
+        return;
     }
+
     out.push(b'"');
-    for b in text {
-        if *b == b'"' {
+    for &byte in text {
+        if byte == b'"' {
             out.push(b'"');
         }
-        out.push(*b);
+        out.push(byte);
     }
     out.push(b'"');
 }

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::str::FromStr;
 
-use skald_model::{Direction, LogEntry, Timestamp};
+use skald_model::{Direction, Error, LogEntry, Timestamp};
 use skald_rpc::frontend::RangeQuery;
 
 /// A page may exceed its limit by this many entries in order to end on a timestamp boundary. Larger groups of
@@ -32,6 +32,12 @@ impl Cursor {
     pub(super) fn before(timestamp: Timestamp) -> Self {
         Self { timestamp, key: None }
     }
+
+    fn parse(text: &str) -> Option<Self> {
+        let Some((timestamp, key)) = text.split_once('.') else { return text.parse().ok().map(Self::before) };
+        let key = u128::from_str_radix(key, 16).ok()?;
+        Some(Self { timestamp: timestamp.parse().ok()?, key: Some(key) })
+    }
 }
 
 impl fmt::Display for Cursor {
@@ -44,19 +50,14 @@ impl fmt::Display for Cursor {
 }
 
 impl FromStr for Cursor {
-    type Err = String;
+    type Err = Error;
 
-    fn from_str(text: &str) -> Result<Self, String> {
-        let (timestamp, key) = match text.split_once('.') {
-            None => (text, None),
-            Some((timestamp, key)) => (timestamp, Some(u128::from_str_radix(key, 16))),
-        };
-        match (timestamp.parse(), key.transpose()) {
-            (Ok(timestamp), Ok(key)) => Ok(Self { timestamp, key }),
-            _ => Err(format!(
+    fn from_str(text: &str) -> Result<Self, Error> {
+        Self::parse(text).ok_or_else(|| {
+            Error::invalid(format!(
                 "invalid cursor {text:?}: expected the x-next-cursor header of a previous response"
-            )),
-        }
+            ))
+        })
     }
 }
 
@@ -85,7 +86,8 @@ impl Paginator {
             Direction::Backward if cursor.key.is_none() => *end = cursor.timestamp.min(*end),
             Direction::Backward => *end = cursor.timestamp.saturating_add(1).min(*end),
         }
-        self.split_at = Some(cursor).filter(|cursor| cursor.key.is_some());
+
+        self.split_at = if cursor.key.is_some() { Some(cursor) } else { None };
         // An empty range must not be queried: the query frontend would widen it to one nanosecond, and could
         // return entries from outside the range.
         self.is_done = start >= end;
@@ -93,7 +95,7 @@ impl Paginator {
 
     /// Returns the query for the next page, or `None` when done.
     pub(super) fn next_query(&self) -> Option<&RangeQuery> {
-        (!self.is_done).then_some(&self.query)
+        if self.is_done { None } else { Some(&self.query) }
     }
 
     /// Stops after the current page.
@@ -108,50 +110,60 @@ impl Paginator {
 
     /// Returns the start of the next page, or `None` when done.
     pub(super) fn cursor(&self) -> Option<Cursor> {
-        let RangeQuery { start, end, direction, .. } = self.query;
-        let timestamp = if direction == Direction::Forward { start } else { end };
-        (!self.is_done).then(|| self.split_at.unwrap_or(Cursor { timestamp, key: None }))
+        let query = self.next_query()?;
+        let timestamp = if self.is_forward() { query.start } else { query.end };
+        Some(self.split_at.unwrap_or(Cursor::before(timestamp)))
     }
 
     /// Consumes the result of [`Self::next_query`] and returns the entries of the page. A page can be empty
     /// even if more pages follow.
     pub(super) fn advance(&mut self, mut entries: Vec<LogEntry>) -> Vec<LogEntry> {
         let limit = self.query.limit.max(1);
-        let is_forward = self.query.direction == Direction::Forward;
         // A result with fewer entries than the limit is the last page.
-        let Some(last_timestamp) = entries.last().map(|e| e.timestamp).filter(|_| entries.len() >= limit)
-        else {
+        if entries.len() < limit {
             self.is_done = true;
-            return self.skip_already_returned(entries);
-        };
-        entries = self.skip_already_returned(entries);
-        let first_tie = entries.partition_point(|e| e.timestamp != last_timestamp);
-        if entries.len() <= limit + MAX_EXTRA_TIES {
-            let timestamp = if is_forward { last_timestamp.saturating_add(1) } else { last_timestamp };
-            self.seek(Cursor { timestamp, key: None });
+            self.skip_already_returned(&mut entries);
             return entries;
         }
-        // Too many entries share the last timestamp, so split them.
-        self.order_ties(&mut entries[first_tie..]);
-        // A cursor holds the key of the entry that precedes it in forward order. In a forward query, that is
-        // the last entry of this page. In a backward query, it is the first entry of the next page.
-        let key = entry_key(&entries[if is_forward { limit - 1 } else { limit }]);
-        entries.truncate(limit);
-        self.seek(Cursor { timestamp: last_timestamp, key: Some(key) });
+
+        let last_timestamp = entries[entries.len() - 1].timestamp;
+        self.skip_already_returned(&mut entries);
+        let next = if entries.len() > limit + MAX_EXTRA_TIES {
+            self.split_ties(&mut entries, last_timestamp, limit)
+        } else if self.is_forward() {
+            Cursor::before(last_timestamp.saturating_add(1))
+        } else {
+            Cursor::before(last_timestamp)
+        };
+
+        self.seek(next);
         entries
     }
 
+    /// Cuts `entries`, of which too many share the last `timestamp`, to `limit`. Returns the position of the cut.
+    fn split_ties(&self, entries: &mut Vec<LogEntry>, timestamp: Timestamp, limit: usize) -> Cursor {
+        let first_tie = entries.partition_point(|entry| entry.timestamp != timestamp);
+        self.order_ties(&mut entries[first_tie..]);
+
+        // A cursor holds the key of the entry that precedes it in forward order. In a forward query, that is
+        // the last entry of this page. In a backward query, it is the first entry of the next page.
+        let preceding = if self.is_forward() { limit - 1 } else { limit };
+        let key = entry_key(&entries[preceding]);
+        entries.truncate(limit);
+        Cursor { timestamp, key: Some(key) }
+    }
+
     /// Drops the entries at the split timestamp that earlier pages already returned.
-    fn skip_already_returned(&self, mut entries: Vec<LogEntry>) -> Vec<LogEntry> {
-        if let Some(Cursor { timestamp, key: Some(key) }) = self.split_at {
-            let tie_count = entries.partition_point(|e| e.timestamp == timestamp);
-            let ties = &mut entries[..tie_count];
-            self.order_ties(ties);
-            if let Some(position) = ties.iter().position(|e| entry_key(e) == key) {
-                entries.drain(..position + usize::from(self.query.direction == Direction::Forward));
-            }
+    fn skip_already_returned(&self, entries: &mut Vec<LogEntry>) {
+        let Some(Cursor { timestamp, key: Some(key) }) = self.split_at else { return };
+        let tie_count = entries.partition_point(|entry| entry.timestamp == timestamp);
+        let ties = &mut entries[..tie_count];
+        self.order_ties(ties);
+
+        if let Some(position) = ties.iter().position(|entry| entry_key(entry) == key) {
+            let returned = if self.is_forward() { position + 1 } else { position };
+            entries.drain(..returned);
         }
-        entries
     }
 
     /// Makes the backward order of `ties` the exact reverse of their forward order, so that a cursor between
@@ -163,6 +175,10 @@ impl Paginator {
         if self.query.direction == Direction::Backward {
             ties.sort_by(|a, b| b.labels.stream.cmp(&a.labels.stream).then_with(|| b.stream.cmp(&a.stream)));
         }
+    }
+
+    fn is_forward(&self) -> bool {
+        self.query.direction == Direction::Forward
     }
 }
 

@@ -1,6 +1,7 @@
 //! Encodes tail batches as JSON text frames, in the v1 or legacy format.
 
 use axum::extract::ws::Utf8Bytes;
+use skald_formats::loki::ApiVersion;
 use skald_model::{LogEntry, rfc3339};
 use skald_rpc::tail::{DroppedEntries, TailBatch};
 
@@ -16,8 +17,7 @@ const MAX_FRAME_ENTRIES: usize = 100;
 pub(super) struct FrameEncoder {
     /// The encoding flags of the request.
     pub(super) flags: EncodingFlags,
-    /// Whether to use the `/api/prom` format.
-    pub(super) legacy: bool,
+    pub(super) version: ApiVersion,
 }
 
 impl FrameEncoder {
@@ -26,42 +26,36 @@ impl FrameEncoder {
         let mut entries = batch.entries.into_iter();
         let mut dropped = Some(batch.dropped);
         std::iter::from_fn(move || {
-            let mut frame = Vec::new();
-            let mut bytes = 0;
-            while frame.len() < MAX_FRAME_ENTRIES
-                && bytes < CHUNK_BYTES
-                && let Some(entry) = entries.next()
-            {
-                bytes += entry.line.len() + labels_bytes(&entry.labels);
-                frame.push(entry);
+            let frame = take_frame(&mut entries);
+            if frame.is_empty() && dropped.is_none() {
+                return None;
             }
-
-            let has_content = !frame.is_empty() || dropped.is_some();
-            has_content.then(|| self.encode_frame(frame, &dropped.take().unwrap_or_default()))
+            Some(self.encode_frame(frame, &dropped.take().unwrap_or_default()))
         })
     }
 
     fn encode_frame(&self, entries: Vec<LogEntry>, dropped: &DroppedEntries) -> Utf8Bytes {
         let mut out = b"{\"streams\":[".to_vec();
-        let mut rows: Box<dyn RowWriter> = if self.legacy {
-            Box::new(LegacyStreamWriter::new(entries))
-        } else {
-            Box::new(StreamWriter::new(entries, self.flags.should_categorize()))
+        let mut rows: Box<dyn RowWriter> = match self.version {
+            ApiVersion::Legacy => Box::new(LegacyStreamWriter::new(entries)),
+            ApiVersion::V1 => Box::new(StreamWriter::new(entries, self.flags.label_layout())),
         };
         while rows.write_next(&mut out) {}
         out.push(b']');
+
         if !dropped.samples.is_empty() {
             out.extend_from_slice(b",\"dropped_entries\":[");
             self.write_dropped(&mut out, dropped);
             out.push(b']');
         }
-        if !self.legacy {
+        if self.version == ApiVersion::V1 {
             out.push(b',');
             self.flags.write(&mut out);
             // Remove the trailing comma: the one after the flags or, without flags, the one just pushed.
             out.pop();
         }
         out.push(b'}');
+
         // Cannot fail, because the JSON writers only emit valid UTF-8.
         Utf8Bytes::try_from(out).unwrap_or_default()
     }
@@ -71,8 +65,9 @@ impl FrameEncoder {
             if i > 0 {
                 out.push(b',');
             }
+
             out.extend_from_slice(b"{\"timestamp\":\"");
-            if self.legacy {
+            if self.version == ApiVersion::Legacy {
                 out.extend_from_slice(rfc3339::format(entry.timestamp).as_bytes());
                 out.extend_from_slice(b"\",\"labels\":");
                 json::write_string(out, &entry.labels.to_string());
@@ -84,4 +79,18 @@ impl FrameEncoder {
             out.push(b'}');
         }
     }
+}
+
+/// Takes as many `entries` as fit into one frame.
+fn take_frame(entries: &mut impl Iterator<Item = LogEntry>) -> Vec<LogEntry> {
+    let mut frame = Vec::new();
+    let mut bytes = 0;
+    while frame.len() < MAX_FRAME_ENTRIES
+        && bytes < CHUNK_BYTES
+        && let Some(entry) = entries.next()
+    {
+        bytes += entry.line.len() + labels_bytes(&entry.labels);
+        frame.push(entry);
+    }
+    frame
 }

@@ -32,15 +32,15 @@ fn batch(entries: i64, dropped: &[i64]) -> TailBatch {
 }
 
 /// Asserts that `batch` is encoded as the single frame `expected`. `header` is the value of
-/// `X-Loki-Response-Encoding-Flags`, and `legacy` selects the format of `/api/prom/tail`.
+/// `X-Loki-Response-Encoding-Flags`.
 #[track_caller]
-fn check(header: Option<&str>, legacy: bool, batch: TailBatch, expected: &str) {
+fn check(header: Option<&str>, version: ApiVersion, batch: TailBatch, expected: &str) {
     let mut headers = http::HeaderMap::new();
     if let Some(flags) = header {
         headers.insert("x-loki-response-encoding-flags", flags.parse().unwrap());
     }
     let frames: Vec<_> =
-        FrameEncoder { flags: EncodingFlags::from_headers(&headers), legacy }.encode(batch).collect();
+        FrameEncoder { flags: EncodingFlags::from_headers(&headers), version }.encode(batch).collect();
     assert_eq!(frames.len(), 1);
     assert_eq!(frames[0].as_str(), expected);
 }
@@ -48,19 +48,20 @@ fn check(header: Option<&str>, legacy: bool, batch: TailBatch, expected: &str) {
 #[test]
 fn frames_match_loki_format() {
     let expected = r#"{"streams":[{"stream":{"app":"a","trace":"1"},"values":[["0","a \"line\""]]}]}"#;
-    check(None, false, batch(1, &[]), expected);
+    check(None, ApiVersion::V1, batch(1, &[]), expected);
     let expected = r#"{"streams":[{"stream":{"app":"a"},"values":[["0","a \"line\"",{"structuredMetadata":{"trace":"1"}}]]}],"dropped_entries":[{"timestamp":"7","labels":{"app":"a"}},{"timestamp":"8","labels":{"app":"a"}}],"encodingFlags":["categorize-labels"]}"#;
-    check(Some("categorize-labels"), false, batch(1, &[7, 8]), expected);
+    check(Some("categorize-labels"), ApiVersion::V1, batch(1, &[7, 8]), expected);
     let expected = r#"{"streams":[{"labels":"{app=\"a\", trace=\"1\"}","entries":[{"ts":"1970-01-01T00:00:00Z","line":"a \"line\""}]}],"dropped_entries":[{"timestamp":"1970-01-01T00:00:00Z","labels":"{app=\"a\"}"}]}"#;
-    check(None, true, batch(1, &[0]), expected);
+    check(None, ApiVersion::Legacy, batch(1, &[0]), expected);
     let expected = r#"{"streams":[],"dropped_entries":[{"timestamp":"7","labels":{"app":"a"}}]}"#;
-    check(None, false, batch(0, &[7]), expected);
+    check(None, ApiVersion::V1, batch(0, &[7]), expected);
 }
 
 #[test]
 fn splits_large_batch_and_reports_dropped_entries_once() {
-    let frames: Vec<_> =
-        FrameEncoder { flags: EncodingFlags::default(), legacy: false }.encode(batch(250, &[1])).collect();
+    let frames: Vec<_> = FrameEncoder { flags: EncodingFlags::default(), version: ApiVersion::V1 }
+        .encode(batch(250, &[1]))
+        .collect();
     // Count the entries in each frame. As in Loki, a frame holds at most 100.
     let counts: Vec<_> = frames.iter().map(|f| f.matches("a \\\"line\\\"").count()).collect();
     assert_eq!(counts, [100, 100, 50]);

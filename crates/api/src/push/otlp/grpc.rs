@@ -19,6 +19,7 @@ use skald_http::error::ApiError;
 use skald_model::Error;
 
 use super::status::{Any, Status};
+use crate::headers::header_text;
 
 const MEDIA_TYPE: &str = "application/grpc";
 const STATUS: HeaderName = HeaderName::from_static("grpc-status");
@@ -27,6 +28,18 @@ const RESPONSE_HEADERS: [(&str, &str); 2] =
 
 /// A message is preceded by a compression flag and its length as a big-endian `u32`.
 const PREFIX_BYTES: usize = 5;
+const UNCOMPRESSED: u8 = 0;
+const COMPRESSED: u8 = 1;
+
+// Status codes.
+const OK: i32 = 0;
+const INVALID_ARGUMENT: i32 = 3;
+const PERMISSION_DENIED: i32 = 7;
+const RESOURCE_EXHAUSTED: i32 = 8;
+const FAILED_PRECONDITION: i32 = 9;
+const UNIMPLEMENTED: i32 = 12;
+const UNAVAILABLE: i32 = 14;
+const UNAUTHENTICATED: i32 = 16;
 
 /// Error messages are cut at this size, because clients accept only 8 KiB of trailers by default.
 const MAX_MESSAGE_BYTES: usize = 1 << 10;
@@ -48,6 +61,12 @@ struct Duration {
     seconds: i64,
 }
 
+/// A message without its prefix.
+pub(super) struct Unframed {
+    pub(super) body: Bytes,
+    pub(super) compression: Option<Compression>,
+}
+
 /// Returns `true` if the headers are those of a gRPC call with protobuf messages.
 pub(super) fn is_grpc(headers: &HeaderMap) -> bool {
     let content_type = headers.get(header::CONTENT_TYPE).map_or(&b""[..], HeaderValue::as_bytes);
@@ -59,37 +78,45 @@ pub(super) fn is_grpc(headers: &HeaderMap) -> bool {
 /// # Errors
 /// 415 if the request is not gRPC, 400 unless the body is exactly one message, and 501 if the compression is
 /// not supported.
-pub(super) fn unframe(headers: &HeaderMap, body: &Bytes) -> Result<(Bytes, Option<Compression>), ApiError> {
+pub(super) fn unframe(headers: &HeaderMap, body: &Bytes) -> Result<Unframed, ApiError> {
     if !is_grpc(headers) {
         return Err(ApiError::new(
             StatusCode::UNSUPPORTED_MEDIA_TYPE,
             "expected content type application/grpc",
         ));
     }
-    let is_compressed = match body.split_first_chunk::<PREFIX_BYTES>() {
-        Some(([flag @ (0 | 1), len @ ..], message)) if u32::from_be_bytes(*len) as usize == message.len() => {
-            *flag == 1
-        }
+
+    let compression = match compression_flag(body) {
+        Some(UNCOMPRESSED) => None,
+        Some(COMPRESSED) => Some(declared_compression(headers)?),
         _ => return Err(Error::invalid("request body is not exactly one gRPC message").into()),
     };
-    let compression = match headers.get("grpc-encoding").map_or(&b""[..], HeaderValue::as_bytes) {
-        _ if !is_compressed => None,
-        b"gzip" => Some(Compression::Gzip),
-        b"deflate" => Some(Compression::Zlib),
-        b"zstd" => Some(Compression::Zstd),
+    Ok(Unframed { body: body.slice(PREFIX_BYTES..), compression })
+}
+
+/// Returns the flag in the prefix of `body`, unless the length there is wrong.
+fn compression_flag(body: &[u8]) -> Option<u8> {
+    let ([flag, len @ ..], message) = body.split_first_chunk::<PREFIX_BYTES>()?;
+    (u32::from_be_bytes(*len) as usize == message.len()).then_some(*flag)
+}
+
+fn declared_compression(headers: &HeaderMap) -> Result<Compression, ApiError> {
+    match headers.get("grpc-encoding").map_or(&b""[..], HeaderValue::as_bytes) {
+        b"gzip" => Ok(Compression::Gzip),
+        b"deflate" => Ok(Compression::Zlib),
+        b"zstd" => Ok(Compression::Zstd),
         other => {
             let other = String::from_utf8_lossy(other);
             let message = format!("grpc-encoding {other:?} is not supported, expected gzip, deflate or zstd");
-            return Err(ApiError::new(StatusCode::NOT_IMPLEMENTED, message));
+            Err(ApiError::new(StatusCode::NOT_IMPLEMENTED, message))
         }
-    };
-    Ok((body.slice(PREFIX_BYTES..), compression))
+    }
 }
 
 /// Returns a response with one uncompressed `message` and the status `OK`.
 pub(super) fn response(message: &[u8]) -> Response {
-    let frame = [&[0][..], &(message.len() as u32).to_be_bytes(), message].concat();
-    let trailers = HeaderMap::from_iter([(STATUS, HeaderValue::from(0))]);
+    let frame = [&[UNCOMPRESSED][..], &(message.len() as u32).to_be_bytes(), message].concat();
+    let trailers = HeaderMap::from_iter([(STATUS, HeaderValue::from(OK))]);
     let trailers = std::future::ready(Some(Ok::<_, Infallible>(trailers)));
     (RESPONSE_HEADERS, Body::new(Full::new(Bytes::from(frame)).with_trailers(trailers))).into_response()
 }
@@ -98,36 +125,37 @@ pub(super) fn response(message: &[u8]) -> Response {
 pub(super) fn error_response(mut status: Status, headers: &HeaderMap) -> Response {
     status.message.truncate(status.message.floor_char_boundary(MAX_MESSAGE_BYTES));
     let mut trailers = HeaderMap::from_iter([(STATUS, HeaderValue::from(status.code))]);
-    let mut insert = |name: &'static str, value: String| {
-        trailers.extend(HeaderValue::try_from(value).map(|value| (HeaderName::from_static(name), value)));
-    };
-    if let Some(seconds) = headers.get(header::RETRY_AFTER).and_then(|v| v.to_str().ok()?.parse().ok()) {
+
+    if let Ok(seconds) = header_text(headers, header::RETRY_AFTER).parse() {
         let value = RetryInfo { retry_delay: Some(Duration { seconds }) }.encode_to_vec();
         // OpenTelemetry's Python SDK reads this trailer instead of the status details.
-        insert("google.rpc.retryinfo-bin", BASE64_STANDARD_NO_PAD.encode(&value));
+        insert(&mut trailers, "google.rpc.retryinfo-bin", BASE64_STANDARD_NO_PAD.encode(&value));
         status.details.push(Any { type_url: "type.googleapis.com/google.rpc.RetryInfo".to_owned(), value });
     }
-    insert("grpc-message", utf8_percent_encode(&status.message, MESSAGE_ESCAPES).to_string());
-    insert("grpc-status-details-bin", BASE64_STANDARD_NO_PAD.encode(status.encode_to_vec()));
+
+    insert(&mut trailers, "grpc-message", utf8_percent_encode(&status.message, MESSAGE_ESCAPES).to_string());
+    insert(&mut trailers, "grpc-status-details-bin", BASE64_STANDARD_NO_PAD.encode(status.encode_to_vec()));
     (RESPONSE_HEADERS, trailers).into_response()
+}
+
+fn insert(trailers: &mut HeaderMap, name: &'static str, value: String) {
+    if let Ok(value) = HeaderValue::try_from(value) {
+        trailers.insert(name, value);
+    }
 }
 
 /// Returns the gRPC status code for an HTTP status. Exporters retry either both or neither.
 pub(super) fn status_code(status: StatusCode) -> i32 {
     match status.as_u16() {
-        // INVALID_ARGUMENT
-        400 | 415 | 422 => 3,
-        // UNAUTHENTICATED
-        401 => 16,
-        // PERMISSION_DENIED
-        403 => 7,
-        // UNIMPLEMENTED
-        404 | 405 | 501 => 12,
-        // RESOURCE_EXHAUSTED, which is permanent without `RetryInfo`.
-        413 => 8,
-        // UNAVAILABLE, which OTLP also prescribes for throttling.
-        429 | 502..=504 => 14,
-        // FAILED_PRECONDITION, for a tenant's `block_ingestion_status_code`.
-        _ => 9,
+        400 | 415 | 422 => INVALID_ARGUMENT,
+        401 => UNAUTHENTICATED,
+        403 => PERMISSION_DENIED,
+        404 | 405 | 501 => UNIMPLEMENTED,
+        // This is permanent without `RetryInfo`.
+        413 => RESOURCE_EXHAUSTED,
+        // OTLP also prescribes this for throttling.
+        429 | 502..=504 => UNAVAILABLE,
+        // A tenant's `block_ingestion_status_code`.
+        _ => FAILED_PRECONDITION,
     }
 }

@@ -4,6 +4,7 @@ use axum::body::Body;
 use axum::extract::Request;
 use axum::middleware::Next;
 use axum::response::{IntoResponse as _, Response};
+use http::response::Parts;
 use http::{HeaderValue, StatusCode, header};
 use prost::Message as _;
 use serde_json::json;
@@ -23,23 +24,31 @@ pub(crate) async fn encode_errors(request: Request, next: Next) -> Response {
     if !is_grpc && !matches!(request.uri().path(), HTTP_PATH | DEFAULT_HTTP_PATH) {
         return next.run(request).await;
     }
+
     let format = declared_format(request.headers()).unwrap_or(Format::Protobuf);
     let response = next.run(request).await;
     if matches!(response.status(), StatusCode::OK | StatusCode::NO_CONTENT) {
         return response;
     }
+
     let (mut parts, body) = response.into_parts();
     // Exporters retry 503, but treat 500 as permanent.
     if parts.status == StatusCode::INTERNAL_SERVER_ERROR {
         parts.status = StatusCode::SERVICE_UNAVAILABLE;
         parts.headers.entry(header::RETRY_AFTER).or_insert(HeaderValue::from(1));
     }
+
     let text = axum::body::to_bytes(body, MAX_ERROR_BYTES).await.unwrap_or_default();
     let message = String::from_utf8_lossy(&text).trim_end().to_owned();
     let status = Status { code: grpc::status_code(parts.status), message, details: Vec::new() };
     if is_grpc {
-        return grpc::error_response(status, &parts.headers);
+        grpc::error_response(status, &parts.headers)
+    } else {
+        http_error_response(&status, format, parts)
     }
+}
+
+fn http_error_response(status: &Status, format: Format, mut parts: Parts) -> Response {
     let body = match format {
         Format::Protobuf => status.encode_to_vec(),
         Format::Json => json!({"code": status.code, "message": status.message}).to_string().into_bytes(),

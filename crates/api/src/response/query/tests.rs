@@ -46,7 +46,9 @@ async fn encode(data: QueryData, flags: &str, warnings: &[&str]) -> String {
         ..QueryResponse::new(data, QueryStats::default())
     };
     let response =
-        respond(&responder(), response, EncodingFlags::from_headers(&headers), false).await.unwrap();
+        respond(&responder(), response, EncodingFlags::from_headers(&headers), StatsDetail::Totals)
+            .await
+            .unwrap();
     assert_eq!(response.headers()["content-type"], "application/json; charset=UTF-8");
     let body = response.into_body().collect().await.unwrap().to_bytes();
     String::from_utf8(body.to_vec()).unwrap()
@@ -127,8 +129,10 @@ async fn streams_large_response_in_chunks() {
     let line: &'static str = "0123456789".repeat(400).leak();
     let entries: Vec<_> = (0..500).map(|t| entry(t, line, &labels)).collect();
     let response = QueryResponse::new(QueryData::Streams(entries), QueryStats::default());
-    let mut body =
-        respond(&responder(), response, EncodingFlags::default(), false).await.unwrap().into_body();
+    let mut body = respond(&responder(), response, EncodingFlags::default(), StatsDetail::Totals)
+        .await
+        .unwrap()
+        .into_body();
     let mut chunks = 0;
     let mut bytes = Vec::new();
     while let Some(frame) = body.frame().await {
