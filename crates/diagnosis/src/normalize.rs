@@ -133,6 +133,7 @@ fn split_bars(text: &str) -> Vec<&str> {
     for state in text.split('\r') {
         let end = BAR_END.find(state).map_or(0, |bar| bar.end);
         let (bar, message) = state.split_at(end);
+
         if !bar.is_empty() {
             redraws += 1;
             if redraws > 2 {
@@ -140,6 +141,7 @@ fn split_bars(text: &str) -> Vec<&str> {
             }
             pieces.push(bar);
         }
+
         if !message.trim().is_empty() {
             redraws = 0;
             pieces.push(message);

@@ -192,6 +192,7 @@ impl QueryStats {
         self.streams += other.streams;
         self.subqueries += other.subqueries;
         self.queue_seconds += other.queue_seconds;
+
         self.results_cache.merge(other.results_cache);
         self.section_cache.merge(other.section_cache);
         self.page_cache.merge(other.page_cache);

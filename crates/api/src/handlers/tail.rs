@@ -211,6 +211,7 @@ impl Connection {
                 output = &mut work => return ControlFlow::Continue(output),
                 message = self.socket.recv() => message,
             };
+
             match message {
                 Some(Ok(Message::Close(_))) => {
                     // Flush the close reply on a best-effort basis.

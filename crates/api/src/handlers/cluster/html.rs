@@ -104,6 +104,8 @@ pub(crate) fn format_age(time: Timestamp, now: Timestamp) -> String {
 
 #[cfg(test)]
 mod tests {
+    use skald_model::time::SECOND;
+
     use super::*;
 
     #[test]
