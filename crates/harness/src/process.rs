@@ -1,6 +1,6 @@
 //! A child process with a log file.
 
-use std::fs::OpenOptions;
+use std::fs::{File, OpenOptions};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::thread::sleep;
@@ -33,11 +33,7 @@ impl Process {
 
     /// Like [`Self::spawn`], with a separate file for standard output.
     pub fn spawn_with_logs(command: &mut Command, stdout: &Path, log: &Path) -> Result<Self> {
-        let open = |path: &Path| {
-            let file = OpenOptions::new().create(true).append(true).open(path);
-            file.with_context(|| format!("failed to open {}", path.display()))
-        };
-        command.stdin(Stdio::null()).stdout(open(stdout)?).stderr(open(log)?);
+        command.stdin(Stdio::null()).stdout(open_log(stdout)?).stderr(open_log(log)?);
         let child = command.spawn().with_context(|| format!("failed to start {command:?}"))?;
         Ok(Self { child: KillOnDrop(child), log: log.to_owned() })
     }
@@ -61,6 +57,7 @@ impl Process {
             if let Some(status) = status {
                 bail!("process exited with {status} while waiting for {description}\n{}", self.log_tail());
             }
+
             let in_time = start.elapsed() < timeout;
             ensure!(in_time, "timed out after {timeout:?} waiting for {description}\n{}", self.log_tail());
             sleep(POLL_INTERVAL);
@@ -138,4 +135,9 @@ impl Drop for KillOnDrop {
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
+}
+
+fn open_log(path: &Path) -> Result<File> {
+    let file = OpenOptions::new().create(true).append(true).open(path);
+    file.with_context(|| format!("failed to open {}", path.display()))
 }

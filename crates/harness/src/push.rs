@@ -52,20 +52,26 @@ pub struct Body {
 
 /// Encodes a push request as JSON.
 pub fn encode_json(streams: &[Stream]) -> Result<Body> {
-    let object =
-        |pairs: &Pairs| -> Value { pairs.iter().map(|(name, value)| (name.clone(), json!(value))).collect() };
-    let entry = |entry: &Entry| {
-        let mut fields = vec![json!(entry.timestamp.to_string()), json!(entry.line)];
-        fields.extend((!entry.metadata.is_empty()).then(|| object(&entry.metadata)));
-        fields
-    };
-    let stream = |stream: &Stream| {
-        let values: Vec<_> = stream.entries.iter().map(entry).collect();
-        json!({"stream": object(&stream.labels), "values": values})
-    };
-    let streams: Vec<Value> = streams.iter().map(stream).collect();
+    let streams: Vec<Value> = streams.iter().map(stream_to_json).collect();
     let bytes = serde_json::to_vec(&json!({ "streams": streams })).context("failed to write JSON")?;
     Ok(Body { media_type: "application/json", bytes })
+}
+
+fn stream_to_json(stream: &Stream) -> Value {
+    let values: Vec<_> = stream.entries.iter().map(entry_to_json).collect();
+    json!({"stream": pairs_to_json(&stream.labels), "values": values})
+}
+
+fn entry_to_json(entry: &Entry) -> Value {
+    let mut fields = vec![json!(entry.timestamp.to_string()), json!(entry.line)];
+    if !entry.metadata.is_empty() {
+        fields.push(pairs_to_json(&entry.metadata));
+    }
+    Value::Array(fields)
+}
+
+fn pairs_to_json(pairs: &Pairs) -> Value {
+    pairs.iter().map(|(name, value)| (name.clone(), json!(value))).collect()
 }
 
 /// Encodes a push request as protobuf (`logproto.PushRequest`), compressed in Snappy's block format.
@@ -80,6 +86,7 @@ pub fn encode_protobuf(streams: &[Stream]) -> Result<Body> {
         }
         put_bytes_field(&mut request, 1, &message);
     }
+
     let bytes = snap::raw::Encoder::new().compress_vec(&request).context("failed to compress")?;
     Ok(Body { media_type: "application/x-protobuf", bytes })
 }
@@ -95,6 +102,7 @@ fn encode_entry(entry: &Entry) -> Vec<u8> {
     let mut timestamp = Vec::new();
     put_varint_field(&mut timestamp, 1, entry.timestamp.div_euclid(1_000_000_000).cast_unsigned());
     put_varint_field(&mut timestamp, 2, entry.timestamp.rem_euclid(1_000_000_000).cast_unsigned());
+
     let mut message = Vec::new();
     put_bytes_field(&mut message, 1, &timestamp);
     put_bytes_field(&mut message, 2, entry.line.as_bytes());

@@ -21,15 +21,21 @@ pub fn entries(response: &Value) -> Result<Vec<(&Value, Entry)>> {
 }
 
 fn parse_entry(value: &Value) -> Result<Entry> {
-    let string_at = |index: usize| value[index].as_str().context("expected a string");
-    let timestamp = string_at(0)?.parse().context("invalid timestamp")?;
+    let timestamp = expect_str(&value[0])?.parse().context("invalid timestamp")?;
+    let line = expect_str(&value[1])?.to_owned();
     let metadata = value[2]["structuredMetadata"].as_object().map(sorted_pairs).unwrap_or_default();
-    Ok(Entry { timestamp, line: string_at(1)?.to_owned(), metadata })
+    Ok(Entry { timestamp, line, metadata })
+}
+
+fn expect_str(value: &Value) -> Result<&str> {
+    value.as_str().context("expected a string")
 }
 
 pub(crate) fn sorted_pairs(object: &serde_json::Map<String, Value>) -> Pairs {
-    let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
-    let mut pairs: Pairs = object.iter().map(|(name, value)| (name.clone(), text(value))).collect();
+    let mut pairs = Pairs::new();
+    for (name, value) in object {
+        pairs.push((name.clone(), value.as_str().unwrap_or_default().to_owned()));
+    }
     pairs.sort();
     pairs
 }

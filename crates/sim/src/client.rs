@@ -13,9 +13,11 @@ use skald_rpc::{Distributor as _, QueryFrontend as _};
 
 use crate::cluster::Cluster;
 use crate::history::{APPS, Entry, build_push, parse_entry_id};
-use crate::invariants::{CheckResult, LogQueryExpectation, check_count_query, check_log_query};
+use crate::invariants::{
+    CheckResult, LogQueryExpectation, check_count_query, check_log_query, read_violation,
+};
 use crate::rng;
-use crate::table;
+use crate::table::{self, ReadError};
 use crate::trace::trace_event;
 
 const SECOND: i64 = 1_000_000_000;
@@ -56,6 +58,7 @@ impl Cluster {
         let pending = self.0.history.lock().begin_push(entries, self.now());
         let result = self.0.distributors[distributor].push(&self.0.tenant, build_push(entries)).await;
         let result = result.and_then(skald_rpc::Rejections::into_result);
+
         let ids: Vec<u64> = entries.iter().map(|e| e.id).collect();
         match &result {
             Ok(()) => {
@@ -70,14 +73,14 @@ impl Cluster {
     /// Submits a delete request for everything that `query` matches up to now, without recording it in the
     /// history. Returns the request ID.
     pub async fn delete(&self, query: &str) -> Result<String> {
-        let tenant = self.0.tenant.clone();
-        let query = query.to_owned();
-        let end = self.now();
-        let result = self
-            .0
-            .deletes
-            .add(NewDeleteRequest { tenant, query: query.clone(), start: 0, end: Some(end) })
-            .await;
+        let request = NewDeleteRequest {
+            tenant: self.0.tenant.clone(),
+            query: query.to_owned(),
+            start: 0,
+            end: Some(self.now()),
+        };
+        let result = self.0.deletes.add(request).await;
+
         let status = if result.is_ok() { "accepted" } else { "rejected" };
         trace_event!(self.0.trace, "delete {query}: {status}");
         result
@@ -88,6 +91,7 @@ impl Cluster {
     pub async fn delete_app(&self, app: usize) -> Result<Vec<Entry>> {
         let affected = self.0.history.lock().begin_delete(app);
         let result = self.delete(&format!("{{app=\"{}\"}}", APPS[app])).await;
+
         let mut history = self.0.history.lock();
         result.inspect_err(|_| history.fail_delete(app, self.now()))?;
         history.end_delete(app, &affected);
@@ -102,7 +106,7 @@ impl Cluster {
 
     /// Runs a log query over all streams, and checks the result against the history.
     pub async fn query(&self, direction: Direction, limit: usize) -> Result<Vec<Entry>> {
-        let (visible, deleted) = self.expected_ids();
+        let ids = self.0.history.lock().expected_ids();
         let now = self.now();
         let query = RangeQuery {
             tenant: self.0.tenant.clone(),
@@ -117,29 +121,37 @@ impl Cluster {
             with_ties: false,
             tags: String::new(),
         };
+
         trace_event!(self.0.trace, "query started");
         let response = self.record_query(self.0.frontend.query_range(query).await)?;
-        let mut returned = Vec::new();
-        if let QueryData::Streams(entries) = response.data {
-            for e in entries {
-                let app = APPS.iter().position(|a| e.labels.stream.get("app") == Some(*a));
-                match parse_entry_id(&e.line).zip(app) {
-                    Some((id, app)) => returned.push(Entry { id, app, timestamp: e.timestamp }),
-                    None => self.check(Err(format!("exactly-once reads: {e:?} was never pushed"))),
-                }
-            }
-        }
+        let returned = self.parse_entries(response.data);
         let len = returned.len();
         trace_event!(self.0.trace, "{direction:?} query with limit {limit} returned {len} entries");
-        let expected = LogQueryExpectation { visible, deleted, direction, limit };
+
+        let expected = LogQueryExpectation { ids, direction, limit };
         let result = check_log_query(&self.0.history.lock(), &expected, &returned);
         self.check(result);
         Ok(returned)
     }
 
+    /// Identifies the entries in a query result. An entry that no client could have pushed is a violation.
+    fn parse_entries(&self, data: QueryData) -> Vec<Entry> {
+        let QueryData::Streams(entries) = data else { return Vec::new() };
+
+        let mut parsed = Vec::new();
+        for entry in entries {
+            let app = APPS.iter().position(|app| entry.labels.stream.get("app") == Some(*app));
+            match parse_entry_id(&entry.line).zip(app) {
+                Some((id, app)) => parsed.push(Entry { id, app, timestamp: entry.timestamp }),
+                None => self.check(read_violation(format!("{entry:?} was never pushed"))),
+            }
+        }
+        parsed
+    }
+
     /// Counts the entries per stream with a metric query, and checks the result against the history.
     pub async fn count(&self) -> Result<BTreeMap<String, u64>> {
-        let (visible, deleted) = self.expected_ids();
+        let expected = self.0.history.lock().expected_ids();
         let time = self.now() + 60 * SECOND;
         let query = InstantQuery {
             tenant: self.0.tenant.clone(),
@@ -150,19 +162,22 @@ impl Cluster {
             direction: Direction::Backward,
             tags: String::new(),
         };
+
         trace_event!(self.0.trace, "count started");
         let response = self.record_query(self.0.frontend.query(query).await)?;
+
         let mut counts = BTreeMap::new();
-        if let QueryData::Vector(series) = response.data {
-            for s in series {
-                let app = s.labels.get("app").unwrap_or_default().to_owned();
-                counts.insert(app, s.samples.first().map_or(0, |(_, value)| *value as u64));
+        if let QueryData::Vector(vector) = response.data {
+            for series in vector {
+                let app = series.labels.get("app").unwrap_or_default().to_owned();
+                counts.insert(app, series.samples.first().map_or(0, |(_, value)| *value as u64));
             }
         }
         trace_event!(self.0.trace, "count returned {counts:?}");
+
         // The range of `count_over_time` excludes its start.
         let range = time - LOOKBACK + 1..=time;
-        let result = check_count_query(&self.0.history.lock(), &visible, &deleted, &range, &counts);
+        let result = check_count_query(&self.0.history.lock(), &expected, &range, &counts);
         self.check(result);
         Ok(counts)
     }
@@ -177,18 +192,13 @@ impl Cluster {
             selectors: Vec::new(),
         };
         let streams = self.0.frontend.series(request).await?;
+
         let mut apps: Vec<String> =
             streams.iter().filter_map(|s| s.labels.get("app").map(str::to_owned)).collect();
         apps.sort_unstable();
         apps.dedup();
         trace_event!(self.0.trace, "series returned {apps:?}");
         Ok(apps)
-    }
-
-    /// Returns the IDs of the entries that a query starting now must return, and of those it must not.
-    fn expected_ids(&self) -> (Vec<u64>, Vec<u64>) {
-        let history = self.0.history.lock();
-        (history.visible(), history.deleted())
     }
 
     /// Returns the numbers of successful and failed queries so far.
@@ -203,16 +213,17 @@ impl Cluster {
             self.0.query_counts.lock().succeeded += 1;
             return result;
         };
+
         self.0.query_counts.lock().failed += 1;
         trace_event!(self.0.trace, "query failed: {error}");
         if !matches!(error.kind, Kind::Unavailable | Kind::Timeout | Kind::LimitExceeded) {
-            self.check(Err(format!("exactly-once reads: unexpected query error: {error}")));
+            self.check(read_violation(format!("unexpected query error: {error}")));
         }
         result
     }
 
     /// Reads all rows of the table with a generic Parquet reader, bypassing the query path.
-    pub async fn read_table(&self) -> std::result::Result<Vec<Entry>, String> {
+    pub async fn read_table(&self) -> std::result::Result<Vec<Entry>, ReadError> {
         let snapshot = loop {
             match self.0.catalog.snapshot(&self.0.tenant).await {
                 Ok(snapshot) => break snapshot,
@@ -226,7 +237,7 @@ impl Cluster {
     pub fn check(&self, result: CheckResult) {
         if let Err(violation) = result {
             trace_event!(self.0.trace, "INVARIANT VIOLATED: {violation}");
-            self.0.violations.lock().push(violation);
+            self.0.violations.lock().push(violation.to_string());
         }
     }
 

@@ -154,7 +154,22 @@ impl Cluster {
     }
 
     /// Starts the cluster, with a complete cluster view in every process.
-    pub async fn start(cluster_config: ClusterConfig) -> Self {
+    pub async fn start(config: ClusterConfig) -> Self {
+        let cluster = Self::new(config);
+        for name in &cluster.0.config.ingesters {
+            cluster.register(name);
+            cluster.restart(name).await;
+            cluster.update_member(name, |member| member.is_on_ring = true);
+        }
+
+        for (name, topology) in cluster.topologies() {
+            topology.publish(cluster.view_for(&name));
+        }
+        cluster
+    }
+
+    /// Creates every service except the ingesters.
+    fn new(cluster_config: ClusterConfig) -> Self {
         let trace = Trace::new(cluster_config.print_events);
         let clock = SimClock::new(cluster_config.start);
         let network = Network::new(trace.clone());
@@ -165,24 +180,27 @@ impl Cluster {
         };
         let limits = Arc::new(limits);
         let store_faults = Arc::default();
-        let new_topology = || empty_topology(cluster_config.replication_factor);
-        let views: Vec<_> =
-            DISTRIBUTORS.into_iter().chain([READER]).map(|name| (name, new_topology())).collect();
+        let views: Vec<_> = DISTRIBUTORS
+            .into_iter()
+            .chain([READER])
+            .map(|name| (name, empty_topology(cluster_config.replication_factor)))
+            .collect();
+
         let registry = Registry::new();
-        let store_for = |process: &str| SimStore {
+        let reader_store = SimStore {
             inner: store.clone(),
             network: network.clone(),
             trace: trace.clone(),
-            process: process.to_owned(),
+            process: READER.to_owned(),
             slow_put_probability: cluster_config.slow_put_probability,
         };
-        let catalog =
-            build_catalog(store_for(READER), &cluster_config.store_faults, &store_faults, &registry);
+        let catalog = build_catalog(reader_store, &cluster_config.store_faults, &store_faults, &registry);
         let cache_metrics = CacheMetrics::new(&registry).expect("failed to register metrics");
         let config = skald_querier::Config { max_concurrent: 4, ..Default::default() };
         let memory = QueryMemory::default();
         let querier = Querier::new(&config, memory.clone(), catalog.clone(), &cache_metrics, &registry)
             .expect("failed to create querier");
+
         let provider: Arc<dyn TenantLimits> = Arc::new(limits.clone());
         let config = skald_frontend::Config {
             ingester_timeout: Duration::from_secs(4),
@@ -194,6 +212,7 @@ impl Cluster {
         let frontend =
             Frontend::new(&config, memory, reader_clock, provider.clone(), catalog.clone(), view, &registry)
                 .expect("failed to create frontend");
+
         let lists = Arc::new(DeleteLists::new(catalog.clone()));
         let deletes_clock = clock.fork();
         let view = views[DISTRIBUTORS.len()].1.clone();
@@ -205,6 +224,7 @@ impl Cluster {
             &Registry::new(),
         )
         .expect("failed to create delete service");
+
         let distributor_clocks = DISTRIBUTORS.map(|_| clock.fork());
         let distributors = views.iter().zip(&distributor_clocks).map(|((_, view), clock)| {
             let config = skald_distributor::Config::default();
@@ -218,7 +238,8 @@ impl Cluster {
             .expect("failed to create distributor")
         });
         let distributors = distributors.collect();
-        let cluster = Self(Arc::new(Inner {
+
+        Self(Arc::new(Inner {
             trace,
             clock,
             store,
@@ -241,17 +262,8 @@ impl Cluster {
             tasks: TaskTracker::new(),
             clients: TaskTracker::new(),
             query_counts: Mutex::default(),
-            config: cluster_config.clone(),
-        }));
-        for name in &cluster_config.ingesters {
-            cluster.register(name);
-            cluster.restart(name).await;
-            cluster.update_member(name, |m| m.is_on_ring = true);
-        }
-        for (name, topology) in cluster.topologies() {
-            topology.publish(cluster.view_for(&name));
-        }
-        cluster
+            config: cluster_config,
+        }))
     }
 
     /// Returns the true simulated time, without any clock skew.
@@ -353,12 +365,14 @@ impl Cluster {
                 absent.push(AbsentIngester { name: name.clone(), zone: String::new() });
                 continue;
             }
+
             let link =
                 Link { network: self.0.network.clone(), caller: caller.to_owned(), ingester: name.clone() };
             let tokens = if member.is_on_ring { tokens(name) } else { Vec::new() };
             let ring_member = RingMember { name: name.clone(), zone: String::new(), tokens };
             ingesters.push((ring_member, Arc::new(link) as Arc<dyn skald_rpc::Ingester>));
         }
+
         let service: Arc<dyn skald_rpc::Querier> = self.0.querier.clone();
         let queriers = vec![ViewMember { name: READER.to_owned(), service }];
         let factors =
@@ -378,6 +392,7 @@ impl Cluster {
         if self.dead().iter().any(|name| name == process) {
             return;
         }
+
         trace_event!(self.0.trace, "set replication factor of {process} to {factor}");
         self.crash(process).await;
         self.0.replication_factors.lock().insert(process.to_owned(), factor);
@@ -422,6 +437,7 @@ fn build_catalog(
     let mut store_faults = store_faults.lock();
     handle.set_enabled(store_faults.enabled);
     store_faults.handles.push(handle);
+
     let store = RetryStore::new(fault_store, RetryPolicy::default());
     let catalog_config = CatalogConfig {
         commit_timeout: Duration::from_secs(15),

@@ -36,6 +36,7 @@ impl Cluster {
         let registry = Registry::new();
         let catalog = self.catalog_for(name, &registry);
         let clock: Arc<dyn Clock> = Arc::new(self.0.clock.fork());
+
         let removal = skald_removal::Config {
             delete_request_cancel_period: CANCEL_PERIOD,
             retention_enabled: !self.0.config.retention.is_zero(),
@@ -53,22 +54,27 @@ impl Cluster {
             archive: None,
             push_list_retention,
         };
-        // The thresholds are far below the defaults, so that even a short run with little data merges blocks.
-        let config = Config {
-            min_blocks: 2,
-            memory_budget: 32 << 20,
-            target_block_bytes: 8 << 10,
-            slice_duration: SLICE_DURATION,
-            // A past day keeps its slices, and so has enough blocks for a day index.
-            min_block_bytes: 0,
-            close_after: Duration::from_secs(20),
-            late_after: Duration::from_secs(60),
-            ..Config::default()
-        };
-        let compactor = Compactor::new(&config, dependencies, &registry).expect("failed to create compactor");
+        let compactor =
+            Compactor::new(&compactor_config(), dependencies, &registry).expect("failed to create compactor");
+
         let finished = tokio::time::timeout(timeout, compactor.run_round()).await.is_ok();
         let failed = compactor.tables().iter().any(|s| s.last_error.is_some());
         trace_event!(self.0.trace, "{name} finished: {finished}, failed: {failed}");
         finished && !failed
+    }
+}
+
+/// Returns thresholds far below the defaults, so that even a short run with little data merges blocks.
+fn compactor_config() -> Config {
+    Config {
+        min_blocks: 2,
+        memory_budget: 32 << 20,
+        target_block_bytes: 8 << 10,
+        slice_duration: SLICE_DURATION,
+        // A past day keeps its slices, and so has enough blocks for a day index.
+        min_block_bytes: 0,
+        close_after: Duration::from_secs(20),
+        late_after: Duration::from_secs(60),
+        ..Config::default()
     }
 }

@@ -28,12 +28,17 @@ pub struct Entry {
 impl Entry {
     /// Returns the log line.
     pub fn line(&self) -> String {
-        format_line(self.id)
+        format!("entry {} of many", self.id)
     }
-}
 
-fn format_line(id: u64) -> String {
-    format!("entry {id} of many")
+    /// Returns the structured metadata, which only every third entry has.
+    fn metadata(&self) -> Labels {
+        if self.id.is_multiple_of(3) {
+            Labels::from_pairs([("number", self.id.to_string().as_str())])
+        } else {
+            Labels::empty()
+        }
+    }
 }
 
 /// Extracts the entry ID from a log line.
@@ -46,13 +51,12 @@ pub fn build_push(entries: &[Entry]) -> Push {
     let mut body = Vec::new();
     let mut metadata = Vec::new();
     let mut push = Push::default();
+
     for (app, name) in APPS.iter().enumerate() {
         let start = push.entries.refs.len() as u32;
         for entry in entries.iter().filter(|e| e.app == app) {
             let line = entry.line();
-            let value = entry.id.to_string();
-            let pairs =
-                Labels::from_pairs([("number", value.as_str())].into_iter().filter(|_| entry.id % 3 == 0));
+            let pairs = entry.metadata();
             push.entries.refs.push(EntryRef {
                 timestamp: entry.timestamp,
                 line_start: body.len() as u32,
@@ -63,12 +67,14 @@ pub fn build_push(entries: &[Entry]) -> Push {
             body.extend_from_slice(line.as_bytes());
             metadata.extend_from_slice(pairs.packed());
         }
+
         let end = push.entries.refs.len() as u32;
         if end > start {
             let labels = PushLabels::Text(Bytes::from(format!("{{app=\"{name}\"}}")));
             push.streams.push(PushStream { labels, entries: start..end });
         }
     }
+
     push.entries.body = body.into();
     push.entries.metadata = metadata.into();
     push
@@ -127,6 +133,34 @@ pub enum EntryStatus {
     Deleted,
 }
 
+/// The entries that a query must and must not return, as of its start.
+#[derive(Clone, Debug)]
+pub struct ExpectedIds {
+    /// Sorted IDs of the entries that were acknowledged and not affected by a delete request.
+    pub visible: Vec<u64>,
+    /// Sorted IDs of the entries that were deleted.
+    pub deleted: Vec<u64>,
+}
+
+impl ExpectedIds {
+    fn was_visible(&self, id: u64) -> bool {
+        self.visible.binary_search(&id).is_ok()
+    }
+
+    pub(crate) fn was_deleted(&self, id: u64) -> bool {
+        self.deleted.binary_search(&id).is_ok()
+    }
+}
+
+/// The valid results of counting a stream's entries.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct CountBounds {
+    /// Number of entries that must be counted.
+    pub min: u64,
+    /// Number of entries that may be counted.
+    pub max: u64,
+}
+
 const SECOND: i64 = 1_000_000_000;
 /// Upper bound on the injected clock skew, in nanoseconds.
 const MAX_CLOCK_SKEW: i64 = 30 * SECOND;
@@ -171,6 +205,7 @@ impl History {
     pub fn begin_delete(&mut self, app: usize) -> Vec<u64> {
         self.deletes[app].started += 1;
         self.deletes[app].in_flight += 1;
+
         let mut affected = Vec::new();
         for record in self.entries.iter_mut().filter(|r| r.entry.app == app && r.push_count > 0) {
             // If the entry was pushed more than once, a delayed duplicate may arrive after the request.
@@ -222,6 +257,7 @@ impl History {
         for entry in entries {
             self.entries[entry.id as usize].acknowledged = true;
         }
+
         for (id, deletes_started) in &push.repushed {
             let record = &mut self.entries[*id as usize];
             if self.deletes[record.entry.app].started == *deletes_started {
@@ -250,20 +286,32 @@ impl History {
         self.entries.get(entry.id as usize).is_some_and(|r| r.push_count > 0 && r.entry == *entry)
     }
 
-    /// Returns the minimum and maximum valid entry count per stream in `range`. `visible` and `deleted` are
-    /// the results of [`Self::visible`] and [`Self::deleted`] at the start of the query.
+    /// Returns the entries that a query starting now must and must not return.
+    pub fn expected_ids(&self) -> ExpectedIds {
+        ExpectedIds { visible: self.visible(), deleted: self.deleted() }
+    }
+
+    /// Returns the valid entry counts per stream in `range`. `expected` is the result of
+    /// [`Self::expected_ids`] at the start of the query.
     pub fn count_bounds(
         &self,
-        visible: &[u64],
-        deleted: &[u64],
+        expected: &ExpectedIds,
         range: &RangeInclusive<Timestamp>,
-    ) -> BTreeMap<&'static str, (u64, u64)> {
-        let mut bounds: BTreeMap<_, _> = APPS.iter().map(|app| (*app, (0, 0))).collect();
-        for record in self.entries.iter().filter(|r| r.push_count > 0 && range.contains(&r.entry.timestamp)) {
-            if let Some((min, max)) = bounds.get_mut(APPS[record.entry.app]) {
-                let contains = |ids: &[u64]| ids.binary_search(&record.entry.id).is_ok();
-                *min += u64::from(record.status == EntryStatus::Live && contains(visible));
-                *max += u64::from(!(record.status == EntryStatus::Deleted && contains(deleted)));
+    ) -> BTreeMap<&'static str, CountBounds> {
+        let mut bounds = BTreeMap::from(APPS.map(|app| (app, CountBounds::default())));
+        for &EntryRecord { entry, push_count, status, .. } in &self.entries {
+            if push_count == 0 || !range.contains(&entry.timestamp) {
+                continue;
+            }
+
+            let is_required = status == EntryStatus::Live && expected.was_visible(entry.id);
+            let is_forbidden = status == EntryStatus::Deleted && expected.was_deleted(entry.id);
+            let stream_bounds = bounds.entry(APPS[entry.app]).or_default();
+            if is_required {
+                stream_bounds.min += 1;
+            }
+            if !is_forbidden {
+                stream_bounds.max += 1;
             }
         }
         bounds

@@ -3,7 +3,7 @@
 //! Each change reaches a process's *view*, its snapshot of the cluster's members, after a random delay. An
 //! *incarnation* is one start of an ingester's process, and a [`Lineage`] lists those that wrote to its WAL.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -20,6 +20,7 @@ use skald_rpc::memory::QueryMemory;
 use skald_storage::block::BlockOptions;
 use tempfile::TempDir;
 use tokio_util::sync::CancellationToken;
+use xxhash_rust::xxh3::xxh3_64;
 
 use crate::clock::SimClock;
 use crate::cluster::{CANCEL_PERIOD, Cluster, READER, empty_topology};
@@ -59,6 +60,43 @@ pub(crate) struct Member {
     pub(crate) is_on_ring: bool,
     pub(crate) is_disk_lost: bool,
     pub(crate) start_count: u64,
+}
+
+impl Member {
+    /// Marks the ingester as flushing. Returns `None` if it is not running or is already flushing.
+    fn begin_flush(&mut self) -> Option<RunningIngester> {
+        if self.is_flushing {
+            return None;
+        }
+        let running = self.running.clone()?;
+        self.is_flushing = true;
+        Some(running)
+    }
+
+    /// Marks the ingester as starting and snapshots its volume. Returns `None` if it is running or starting.
+    fn begin_start(&mut self) -> Option<StartingIngester> {
+        if self.running.is_some() || self.is_starting {
+            return None;
+        }
+
+        self.start_count += 1;
+        self.snapshot = Some(copy_volume(self.dir.path()));
+        self.is_starting = true;
+        Some(StartingIngester {
+            dir: self.dir.path().to_owned(),
+            clock: self.clock.clone(),
+            topology: self.topology.clone(),
+            start_count: self.start_count,
+        })
+    }
+}
+
+/// The parts of a [`Member`] that a start needs after the lock is released.
+struct StartingIngester {
+    dir: PathBuf,
+    clock: SimClock,
+    topology: Arc<Topology>,
+    start_count: u64,
 }
 
 #[derive(Clone)]
@@ -107,14 +145,11 @@ impl Cluster {
     /// Flushes all of an ingester's in-memory data. Fails if the ingester is not running, is already
     /// flushing, or crashes during the flush.
     pub async fn flush(&self, name: &str) -> Result<()> {
-        let claimed = self.update_member(name, |m| {
-            let running = m.running.clone().filter(|_| !m.is_flushing)?;
-            m.is_flushing = true;
-            Some(running)
-        });
-        let Some(Some(RunningIngester { ingester, stopped, .. })) = claimed else {
+        let claimed = self.update_member(name, Member::begin_flush).flatten();
+        let Some(RunningIngester { ingester, stopped, .. }) = claimed else {
             return Err(Error::unavailable(format!("{name} is not running or is already flushing")));
         };
+
         trace_event!(self.0.trace, "flush {name}");
         let _flushing = FlushGuard { cluster: self, name };
         let result = tokio::select! {
@@ -151,8 +186,12 @@ impl Cluster {
     pub async fn lose_disk(&self, name: &str) {
         self.crash(name).await;
         let crash_second = self.now() / 1_000_000_000;
-        self.update_member(name, |m| (m.is_on_ring, m.is_disk_lost) = (false, true));
+        self.update_member(name, |member| {
+            member.is_on_ring = false;
+            member.is_disk_lost = true;
+        });
         trace_event!(self.0.trace, "{name} lost its disk");
+
         let cluster = self.clone();
         let name = name.to_owned();
         self.0.tasks.spawn(async move {
@@ -168,9 +207,11 @@ impl Cluster {
     pub async fn replace_volume(&self, name: &str, volume: Volume) {
         self.crash(name).await;
         trace_event!(self.0.trace, "replace volume of {name}: {volume:?}");
-        self.update_member(name, |m| {
-            let snapshot = m.snapshot.take().filter(|_| volume == Volume::Snapshot);
-            m.dir = snapshot.unwrap_or_else(|| tempfile::tempdir().expect("failed to create WAL directory"));
+        self.update_member(name, |member| {
+            member.dir = match member.snapshot.take() {
+                Some(snapshot) if volume == Volume::Snapshot => snapshot,
+                _ => empty_volume(),
+            };
         });
     }
 
@@ -178,7 +219,10 @@ impl Cluster {
     pub fn clone_volume(&self, name: &str, clone: &str) {
         self.register(clone);
         let dir = self.update_member(name, |m| copy_volume(m.dir.path())).expect("unknown ingester");
-        self.update_member(clone, |m| (m.dir, m.is_on_ring) = (dir, true));
+        self.update_member(clone, |member| {
+            member.dir = dir;
+            member.is_on_ring = true;
+        });
     }
 
     /// Registers a new incarnation. If its lineage does not include the previously registered incarnation,
@@ -211,6 +255,7 @@ impl Cluster {
         if factor == configured {
             return;
         }
+
         let cluster = self.clone();
         let name = name.to_owned();
         let ingester = ingester.clone();
@@ -227,6 +272,7 @@ impl Cluster {
         if self.now() / 1_000_000_000 < second {
             return false;
         }
+
         let others = self.member_names(|_| true).into_iter().filter(|other| other != name);
         for other in others.collect::<Vec<_>>() {
             let Some(ingester) = self.ingester(&other) else { return false };
@@ -242,17 +288,10 @@ impl Cluster {
     /// Starts an ingester from its WAL, retrying until it succeeds. Does nothing if it is already running or
     /// starting.
     pub async fn restart(&self, name: &str) {
-        let claimed = self.update_member(name, |m| {
-            if m.running.is_some() || m.is_starting {
-                return None;
-            }
-            m.start_count += 1;
-            m.snapshot = Some(copy_volume(m.dir.path()));
-            m.is_starting = true;
-            Some((m.dir.path().to_owned(), m.clock.clone(), m.topology.clone(), m.start_count))
-        });
-        let Some(Some((dir, clock, topology, start_count))) = claimed else { return };
+        let claimed = self.update_member(name, Member::begin_start).flatten();
+        let Some(StartingIngester { dir, clock, topology, start_count }) = claimed else { return };
         trace_event!(self.0.trace, "start {name} (start #{start_count})");
+
         loop {
             let registry = Registry::new();
             let catalog = self.catalog_for(name, &registry);
@@ -270,32 +309,46 @@ impl Cluster {
                 let table = DeltaTable::new(catalog, BlockOptions::default(), instance);
                 Arc::new(table.with_deletes(deletes).with_fields(fields))
             };
+
             let ranker =
                 RingRanker { topology: topology.clone(), limits: limits.clone(), name: name.to_owned() };
             let is_standalone = self.0.config.ingesters.len() == 1 && self.0.config.replication_factor == 1;
             let ranker = (!is_standalone).then(|| Arc::new(ranker) as Arc<dyn ReplicaRanker>);
+
             let config = self.ingester_config(name, &dir);
             let memory = QueryMemory::default();
             let start = Ingester::start(config, memory, clock, limits, &registry, open_table, |_| ranker);
             match Box::pin(start).await {
                 Ok(ingester) => {
-                    self.register_incarnation(name, &ingester.instance().lineage).await;
-                    let stopped = CancellationToken::new();
-                    ingester.set_topology(topology);
-                    self.register_written_factor(name, &ingester, &stopped);
-                    self.0.network.bind(name, ingester.clone(), stopped.clone());
-                    self.update_member(name, |m| {
-                        m.running = Some(RunningIngester { ingester, registry, stopped });
-                        m.is_starting = false;
-                    });
-                    trace_event!(self.0.trace, "{name} is up");
-                    self.propagate_views();
+                    self.bring_online(name, ingester, registry, topology).await;
                     return;
                 }
                 Err(error) => trace_event!(self.0.trace, "{name} failed to start: {error}"),
             }
             tokio::time::sleep(Duration::from_secs(1)).await;
         }
+    }
+
+    /// Registers a started ingester and makes it reachable.
+    async fn bring_online(
+        &self,
+        name: &str,
+        ingester: Arc<Ingester>,
+        registry: Registry,
+        topology: Arc<Topology>,
+    ) {
+        self.register_incarnation(name, &ingester.instance().lineage).await;
+        let stopped = CancellationToken::new();
+        ingester.set_topology(topology);
+        self.register_written_factor(name, &ingester, &stopped);
+
+        self.0.network.bind(name, ingester.clone(), stopped.clone());
+        self.update_member(name, |member| {
+            member.running = Some(RunningIngester { ingester, registry, stopped });
+            member.is_starting = false;
+        });
+        trace_event!(self.0.trace, "{name} is up");
+        self.propagate_views();
     }
 
     fn ingester_config(&self, name: &str, dir: &Path) -> skald_ingester::Config {
@@ -334,6 +387,7 @@ impl Cluster {
         self.remove_from_ring(name);
         // Wait until all distributors have the new view and in-flight pushes have completed.
         tokio::time::sleep(MAX_VIEW_DELAY + Duration::from_secs(12)).await;
+
         loop {
             if self.ingester(name).is_none() {
                 return;
@@ -345,6 +399,7 @@ impl Cluster {
             }
             tokio::time::sleep(Duration::from_secs(1)).await;
         }
+
         self.crash(name).await;
         self.deregister(name);
     }
@@ -357,7 +412,7 @@ impl Cluster {
 
     pub(crate) fn register(&self, name: &str) {
         let member = Member {
-            dir: tempfile::tempdir().expect("failed to create WAL directory"),
+            dir: empty_volume(),
             snapshot: None,
             registered_incarnation: None,
             written_factor: None,
@@ -388,6 +443,7 @@ impl Cluster {
             if topology.view().ingesters().is_empty() {
                 topology.publish(self.view_for(&name));
             }
+
             let max_delay = if any_dead { MAX_VIEW_DELAY_AFTER_CRASH } else { MAX_VIEW_DELAY };
             let delay = rng::millis_between(10, max_delay.as_millis() as u64);
             let cluster = self.clone();
@@ -413,15 +469,18 @@ impl Drop for FlushGuard<'_> {
 
 /// Returns the ring tokens of an ingester, derived deterministically from its name.
 pub(crate) fn tokens(name: &str) -> Vec<u32> {
-    let token = |n: u64| xxhash_rust::xxh3::xxh3_64(format!("{name}/{n}").as_bytes()) as u32;
-    (0..TOKENS_PER_INGESTER).map(token).collect()
+    (0..TOKENS_PER_INGESTER).map(|n| xxh3_64(format!("{name}/{n}").as_bytes()) as u32).collect()
 }
 
 fn copy_volume(dir: &Path) -> TempDir {
-    let copy = tempfile::tempdir().expect("failed to create WAL directory");
+    let copy = empty_volume();
     let entries = std::fs::read_dir(dir).expect("failed to list volume");
     for file in entries.flatten().filter(|entry| entry.path().is_file()) {
         std::fs::copy(file.path(), copy.path().join(file.file_name())).expect("failed to copy file");
     }
     copy
+}
+
+fn empty_volume() -> TempDir {
+    tempfile::tempdir().expect("failed to create WAL directory")
 }

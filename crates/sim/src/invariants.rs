@@ -6,74 +6,121 @@ use std::ops::RangeInclusive;
 
 use skald_model::{Direction, Timestamp};
 
-use crate::history::{Entry, History};
+use crate::history::{CountBounds, Entry, ExpectedIds, History};
+use crate::table::ReadError;
 
-/// The result of an invariant check. The error describes the violation.
-pub type CheckResult = Result<(), String>;
+/// The result of an invariant check.
+pub type CheckResult = Result<(), Violation>;
 
-fn ensure(holds: bool, violation: impl FnOnce() -> String) -> CheckResult {
-    if holds { Ok(()) } else { Err(violation()) }
+/// A violated invariant, with the observation that contradicts it.
+#[derive(Debug, thiserror::Error)]
+pub enum Violation {
+    /// The acknowledged entries with these IDs were lost.
+    #[error("durability: entries {0:?} are missing from the table")]
+    Durability(Vec<u64>),
+    /// A query returned a wrong result or an unexpected error.
+    #[error("exactly-once reads: {0}")]
+    ExactlyOnceReads(String),
+    /// A generic Parquet reader failed, or returned a wrong row.
+    #[error("open storage format: {0}")]
+    OpenFormat(String),
+    /// An ingester holds too much memory.
+    #[error("bounded memory: {ingester} uses {used} bytes, limit is {limit}")]
+    BoundedMemory {
+        /// The ingester's name.
+        ingester: String,
+        /// Bytes in use.
+        used: u64,
+        /// Bytes allowed.
+        limit: u64,
+    },
+    /// A duplicate survived compaction.
+    #[error("deduplication: {0:?} is duplicated after compaction")]
+    Deduplication(Entry),
+    /// A deleted entry survived compaction.
+    #[error("deletion: {0:?} is still in the table")]
+    Deletion(Entry),
+    /// Entries were stored more than once in a fault-free run. Lists each ID with its number of copies.
+    #[error("write once: duplicates as (ID, copies): {0:?}")]
+    WriteOnce(Vec<(u64, u32)>),
+    /// The cluster made no progress after the faults had ended.
+    #[error("liveness: {0}")]
+    Liveness(String),
 }
 
 /// Durability: after a full flush, the table has every acknowledged entry that no delete request affects.
 pub fn check_durability(history: &History, stored: &[Entry]) -> CheckResult {
     let stored: BTreeSet<u64> = stored.iter().map(|e| e.id).collect();
-    let is_lost = |n: &u64| history.is_live(*n) && !stored.contains(n);
-    let lost: Vec<u64> = history.acknowledged().into_iter().filter(is_lost).collect();
-    ensure(lost.is_empty(), || format!("durability: entries {lost:?} are missing from the table"))
+    let mut lost = history.acknowledged();
+    lost.retain(|id| history.is_live(*id) && !stored.contains(id));
+    if lost.is_empty() { Ok(()) } else { Err(Violation::Durability(lost)) }
 }
 
 /// The parameters of a log query, and the state of the history when the query started.
 #[derive(Clone, Debug)]
 pub struct LogQueryExpectation {
-    /// Sorted IDs of the entries that were acknowledged and not affected by a delete request.
-    pub visible: Vec<u64>,
-    /// Sorted IDs of the entries that were deleted.
-    pub deleted: Vec<u64>,
+    /// The entries that the query must and must not return.
+    pub ids: ExpectedIds,
     /// Sort order of the result.
     pub direction: Direction,
     /// Maximum number of entries in the result.
     pub limit: usize,
 }
 
+impl LogQueryExpectation {
+    fn sorts_after(&self, a: Timestamp, b: Timestamp) -> bool {
+        match self.direction {
+            Direction::Forward => a > b,
+            Direction::Backward => a < b,
+        }
+    }
+
+    /// Returns `true` if the limit does not excuse the absence of `entry`. A result that reaches the limit may
+    /// omit entries at or beyond its last timestamp.
+    fn is_within_limit(&self, entry: &Entry, returned: &[Entry]) -> bool {
+        returned.len() < self.limit
+            || returned.last().is_none_or(|last| self.sorts_after(last.timestamp, entry.timestamp))
+    }
+}
+
 /// Exactly-once reads: up to its limit, a log query returns every entry that was acknowledged before it
 /// started, in timestamp order. It returns no duplicates, no entries that were never pushed, and none that
 /// were deleted before it started.
 pub fn check_log_query(history: &History, expected: &LogQueryExpectation, returned: &[Entry]) -> CheckResult {
-    let violation = |detail: String| Err(format!("exactly-once reads: {detail}"));
     let mut seen = BTreeSet::new();
     for entry in returned {
         if !history.was_pushed(entry) {
-            return violation(format!("{entry:?} was never pushed"));
+            return read_violation(format!("{entry:?} was never pushed"));
         }
         if !seen.insert(entry.id) {
-            return violation(format!("{entry:?} is duplicated"));
+            return read_violation(format!("{entry:?} is duplicated"));
         }
     }
+
     let still_deleted = history.deleted();
-    let is_deleted =
-        |n: &&u64| expected.deleted.binary_search(n).is_ok() && still_deleted.binary_search(n).is_ok();
-    if let Some(id) = seen.iter().find(is_deleted) {
-        return violation(format!("deleted entry {id} was returned"));
+    for id in &seen {
+        if expected.ids.was_deleted(*id) && still_deleted.binary_search(id).is_ok() {
+            return read_violation(format!("deleted entry {id} was returned"));
+        }
     }
-    let sorts_after = |a: Timestamp, b: Timestamp| match expected.direction {
-        Direction::Forward => a > b,
-        Direction::Backward => a < b,
-    };
-    if let Some(pair) = returned.windows(2).find(|p| sorts_after(p[0].timestamp, p[1].timestamp)) {
-        return violation(format!("{:?} and {:?} are out of order", pair[0], pair[1]));
+
+    for pair in returned.windows(2) {
+        if expected.sorts_after(pair[0].timestamp, pair[1].timestamp) {
+            return read_violation(format!("{:?} and {:?} are out of order", pair[0], pair[1]));
+        }
     }
-    // A result that reaches the limit may omit entries at or beyond its last timestamp.
-    let last = returned.last().filter(|_| returned.len() >= expected.limit).map(|e| e.timestamp);
-    let within_limit = |timestamp| last.is_none_or(|last| sorts_after(last, timestamp));
-    let required = expected.visible.iter().map(|id| history.entries()[*id as usize].entry);
-    let is_missing = |e: &Entry| history.is_live(e.id) && within_limit(e.timestamp) && !seen.contains(&e.id);
-    let missing: Vec<u64> = required.filter(is_missing).map(|e| e.id).collect();
+
+    let mut missing = Vec::new();
+    for &id in &expected.ids.visible {
+        let entry = &history.entries()[id as usize].entry;
+        if history.is_live(id) && expected.is_within_limit(entry, returned) && !seen.contains(&id) {
+            missing.push(id);
+        }
+    }
     if missing.is_empty() {
-        Ok(())
-    } else {
-        violation(format!("entries {missing:?} are missing from a result of {} entries", returned.len()))
+        return Ok(());
     }
+    read_violation(format!("entries {missing:?} are missing from a result of {} entries", returned.len()))
 }
 
 /// Exactly-once reads for metric queries: each stream's count includes at least the entries acknowledged
@@ -81,37 +128,40 @@ pub fn check_log_query(history: &History, expected: &LogQueryExpectation, return
 /// the parameters.
 pub fn check_count_query(
     history: &History,
-    visible: &[u64],
-    deleted: &[u64],
+    expected: &ExpectedIds,
     range: &RangeInclusive<Timestamp>,
     counts: &BTreeMap<String, u64>,
 ) -> CheckResult {
-    for (app, (min, max)) in history.count_bounds(visible, deleted, range) {
+    for (app, CountBounds { min, max }) in history.count_bounds(expected, range) {
         let count = counts.get(app).copied().unwrap_or(0);
         if !(min..=max).contains(&count) {
-            return Err(format!("exactly-once reads: expected {min} to {max} entries in {app}, got {count}"));
+            return read_violation(format!("expected {min} to {max} entries in {app}, got {count}"));
         }
     }
     Ok(())
 }
 
+pub(crate) fn read_violation(detail: String) -> CheckResult {
+    Err(Violation::ExactlyOnceReads(detail))
+}
+
 /// Open storage format: a generic Parquet reader can read every row that the blocks declare, and each row was
 /// pushed.
-pub fn check_parquet_readable(history: &History, rows: &Result<Vec<Entry>, String>) -> CheckResult {
-    let violation = |detail: String| Err(format!("open storage format: {detail}"));
-    match rows {
-        Err(error) => violation(error.clone()),
-        Ok(rows) => match rows.iter().find(|e| !history.was_pushed(e)) {
-            Some(entry) => violation(format!("{entry:?} is in the table but was never pushed")),
-            None => Ok(()),
-        },
+pub fn check_parquet_readable(history: &History, rows: &Result<Vec<Entry>, ReadError>) -> CheckResult {
+    let rows = rows.as_ref().map_err(|error| Violation::OpenFormat(error.to_string()))?;
+    match rows.iter().find(|entry| !history.was_pushed(entry)) {
+        None => Ok(()),
+        Some(entry) => Err(Violation::OpenFormat(format!("{entry:?} is in the table but was never pushed"))),
     }
 }
 
-/// Bounded memory: an ingester's entries use at most `budget` bytes, and none once everything is flushed.
-pub fn check_memory_bound(name: &str, used: u64, budget: u64, all_flushed: bool) -> CheckResult {
-    let limit = if all_flushed { 0 } else { budget };
-    ensure(used <= limit, || format!("bounded memory: {name} uses {used} bytes, limit is {limit}"))
+/// Bounded memory: an ingester's entries use at most `limit` bytes. The limit is the memory budget, or zero
+/// once everything is flushed.
+pub fn check_memory_bound(ingester: &str, used: u64, limit: u64) -> CheckResult {
+    if used > limit {
+        return Err(Violation::BoundedMemory { ingester: ingester.to_owned(), used, limit });
+    }
+    Ok(())
 }
 
 /// Deduplication: after full compaction, the table contains no duplicate entries.
@@ -119,7 +169,7 @@ pub fn check_deduplicated(stored: &[Entry]) -> CheckResult {
     let mut seen = BTreeSet::new();
     match stored.iter().find(|e| !seen.insert(e.id)) {
         None => Ok(()),
-        Some(entry) => Err(format!("deduplication: {entry:?} is duplicated after compaction")),
+        Some(entry) => Err(Violation::Deduplication(*entry)),
     }
 }
 
@@ -128,15 +178,17 @@ pub fn check_deletes_applied(history: &History, stored: &[Entry]) -> CheckResult
     let deleted = history.deleted();
     match stored.iter().find(|e| deleted.binary_search(&e.id).is_ok()) {
         None => Ok(()),
-        Some(entry) => Err(format!("deletion: {entry:?} is still in the table")),
+        Some(entry) => Err(Violation::Deletion(*entry)),
     }
 }
 
 /// Write once: in a fault-free run, an entry that was pushed once is stored once, despite replication.
 pub fn check_written_once(history: &History, stored: &[Entry]) -> CheckResult {
     let mut copies: BTreeMap<u64, u32> = BTreeMap::new();
-    stored.iter().for_each(|e| *copies.entry(e.id).or_default() += 1);
-    let pushed_once = |id: &u64| history.entries()[*id as usize].push_count == 1;
-    let duplicates: Vec<_> = copies.iter().filter(|(id, copies)| pushed_once(id) && **copies > 1).collect();
-    ensure(duplicates.is_empty(), || format!("write once: duplicates as (ID, copies): {duplicates:?}"))
+    for entry in stored {
+        *copies.entry(entry.id).or_default() += 1;
+    }
+
+    copies.retain(|id, count| history.entries()[*id as usize].push_count == 1 && *count > 1);
+    if copies.is_empty() { Ok(()) } else { Err(Violation::WriteOnce(copies.into_iter().collect())) }
 }

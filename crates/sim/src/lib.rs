@@ -42,6 +42,7 @@ pub use clock::SimClock;
 pub use cluster::{Cluster, ClusterConfig};
 pub use ingesters::Volume;
 pub use network::NetworkFaults;
+pub use table::ReadError;
 pub use trace::TraceDigest;
 
 use skald_runtime::Deterministic;

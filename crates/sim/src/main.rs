@@ -6,7 +6,7 @@ use std::process::ExitCode;
 use std::time::Instant;
 
 use clap::Parser;
-use skald_sim::run::run;
+use skald_sim::run::{Outcome, run};
 
 /// Runs the deterministic cluster simulation for a range of seeds.
 #[derive(Parser)]
@@ -38,6 +38,7 @@ fn main() -> ExitCode {
     let mut failed = 0;
     let mut failed_seeds = 0;
     let mut runs = 0u64;
+
     for seed in args.from..args.from.saturating_add(args.seeds) {
         let outcome = run(seed, args.events);
         runs += 1;
@@ -45,14 +46,10 @@ fn main() -> ExitCode {
         acknowledged += outcome.acknowledged;
         succeeded += outcome.queries.succeeded;
         failed += outcome.queries.failed;
+
         if !outcome.violations.is_empty() {
             failed_seeds += 1;
-            for event in outcome.trace_tail.iter().rev().take(args.tail).rev() {
-                println!("{event}");
-            }
-            println!("\nseed {seed} violates invariants:");
-            outcome.violations.iter().for_each(|violation| println!("  {violation}"));
-            println!("to reproduce: cargo xtask sim --from {seed} --seeds 1 --events");
+            print_failure(seed, &outcome, args.tail);
             if !args.keep_going {
                 break;
             }
@@ -60,11 +57,26 @@ fn main() -> ExitCode {
             println!("{runs} seeds, {:.1} per second", runs as f64 / started_at.elapsed().as_secs_f64());
         }
     }
+
     println!(
         "{runs} seeds in {:.1} s ({:.1} per second): {events} events, {acknowledged} entries acknowledged, \
          {succeeded} successful and {failed} failed queries, {failed_seeds} failing seeds",
         started_at.elapsed().as_secs_f64(),
         runs as f64 / started_at.elapsed().as_secs_f64(),
     );
-    ExitCode::from(u8::from(failed_seeds > 0))
+    if failed_seeds == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+}
+
+/// Prints the last `tail` trace events of a failing seed, and its violations.
+fn print_failure(seed: u64, outcome: &Outcome, tail: usize) {
+    let first_event = outcome.trace_tail.len().saturating_sub(tail);
+    for event in &outcome.trace_tail[first_event..] {
+        println!("{event}");
+    }
+
+    println!("\nseed {seed} violates invariants:");
+    for violation in &outcome.violations {
+        println!("  {violation}");
+    }
+    println!("to reproduce: cargo xtask sim --from {seed} --seeds 1 --events");
 }

@@ -120,9 +120,15 @@ impl Network {
         handler: impl FnOnce(Arc<Ingester>) -> F,
     ) -> Result<T> {
         let call = self.deliver(caller, name, method, handler);
-        let timed_out = |_| Err(Error::new(Kind::Unavailable, format!("request to {name} timed out")));
-        let result = tokio::time::timeout(CALL_TIMEOUT, call).await.unwrap_or_else(timed_out);
-        let status = result.as_ref().map_or_else(|error| error.message.as_str(), |_| "ok");
+        let result = match tokio::time::timeout(CALL_TIMEOUT, call).await {
+            Ok(result) => result,
+            Err(_) => Err(Error::new(Kind::Unavailable, format!("request to {name} timed out"))),
+        };
+
+        let status = match &result {
+            Ok(_) => "ok",
+            Err(error) => error.message.as_str(),
+        };
         trace_event!(self.0.trace, "{caller} -> {name} {method}: {status}");
         result
     }
@@ -135,18 +141,18 @@ impl Network {
         handler: impl FnOnce(Arc<Ingester>) -> F,
     ) -> Result<T> {
         let faults = *self.0.faults.lock();
-        let lost = |what: &str| Err(Error::unavailable(format!("{what} was lost")));
         tokio::time::sleep(latency(faults)).await;
-        let is_partitioned = || self.0.partitions.lock().iter().any(|(a, b)| a == caller && b == name);
-        if is_partitioned() || rng::chance(faults.request_loss) {
+        if self.is_partitioned(caller, name) || rng::chance(faults.request_loss) {
             tokio::time::sleep(rng::millis_between(0, 2000)).await;
-            return lost("request");
+            return Err(Error::unavailable("request was lost"));
         }
+
         self.wait_until_thawed(name).await;
         let endpoint = self.0.ingesters.lock().get(name).cloned();
         let Some(Endpoint { service, stopped }) = endpoint else {
             return Err(Error::unavailable(format!("connection to {name} refused")));
         };
+
         let response = async {
             trace_event!(self.0.trace, "{name} received {method} from {caller}");
             let result = handler(service).await;
@@ -156,13 +162,18 @@ impl Network {
         };
         let result = tokio::select! {
             biased;
-            () = stopped.cancelled() => return lost("connection"),
+            () = stopped.cancelled() => return Err(Error::unavailable("connection was lost")),
             result = response => result,
         };
-        if is_partitioned() || rng::chance(faults.response_loss) {
-            return lost("response");
+
+        if self.is_partitioned(caller, name) || rng::chance(faults.response_loss) {
+            return Err(Error::unavailable("response was lost"));
         }
         result
+    }
+
+    fn is_partitioned(&self, caller: &str, ingester: &str) -> bool {
+        self.0.partitions.lock().iter().any(|(from, to)| from == caller && to == ingester)
     }
 }
 

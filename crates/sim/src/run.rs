@@ -3,15 +3,15 @@
 use std::time::Duration;
 
 use futures::future::join_all;
-use skald_model::{Direction, Kind};
+use skald_model::{Direction, Kind, Result};
 use skald_rpc::Ingester as _;
 
 use crate::cluster::{Cluster, ClusterConfig};
 use crate::compaction::{SLICE_DURATION, push_list_retention};
 use crate::history::{APPS, Entry};
 use crate::invariants::{
-    check_deduplicated, check_deletes_applied, check_durability, check_memory_bound, check_parquet_readable,
-    check_written_once,
+    Violation, check_deduplicated, check_deletes_applied, check_durability, check_memory_bound,
+    check_parquet_readable, check_written_once,
 };
 use crate::network::NetworkFaults;
 use crate::trace::trace_event;
@@ -47,32 +47,22 @@ pub struct Outcome {
 pub fn run(seed: u64, print_events: bool) -> Outcome {
     simulate(seed, || async move {
         let profile = RunProfile::random();
-        let config = ClusterConfig {
-            start: profile.start,
-            memory_budget: profile.memory_budget,
-            ingesters: if profile.replication_factor == 2 {
-                vec!["a", "b"]
-            } else {
-                ClusterConfig::default().ingesters
-            },
-            replication_factor: profile.replication_factor,
-            slow_put_probability: if profile.is_fault_free { 0.0 } else { 0.02 },
-            print_events,
-            ..ClusterConfig::default()
-        };
+        let config = ClusterConfig { print_events, ..profile.cluster_config() };
         let cluster = Box::pin(Cluster::start(config)).await;
         trace_event!(cluster.0.trace, "{profile:?}");
         if profile.clock_skew {
             cluster.0.history.lock().allow_clock_skew();
         }
+
         let driver = Driver { cluster: cluster.clone(), profile };
         let workload = Box::pin(async {
             driver.run_workload().await;
             driver.quiesce_and_check().await;
         });
         if tokio::time::timeout(RUN_TIMEOUT, workload).await.is_err() {
-            cluster.check(Err("liveness: cluster did not quiesce".to_owned()));
+            cluster.check(Err(Violation::Liveness("cluster did not quiesce".to_owned())));
         }
+
         let outcome = Outcome {
             violations: cluster.violations(),
             trace_digest: cluster.0.trace.digest(),
@@ -120,6 +110,34 @@ impl RunProfile {
             factor_changes: rng::chance(0.25),
         }
     }
+
+    fn cluster_config(&self) -> ClusterConfig {
+        let defaults = ClusterConfig::default();
+        ClusterConfig {
+            start: self.start,
+            memory_budget: self.memory_budget,
+            ingesters: if self.replication_factor == 2 { vec!["a", "b"] } else { defaults.ingesters },
+            replication_factor: self.replication_factor,
+            slow_put_probability: if self.is_fault_free { 0.0 } else { 0.02 },
+            ..defaults
+        }
+    }
+}
+
+/// The membership changes so far. A run adds at most one ingester, and removes at most one ingester or volume.
+#[derive(Default)]
+struct MembershipChanges {
+    has_joined: bool,
+    /// Whether an ingester has left gracefully, or a volume was lost or replaced.
+    has_removed: bool,
+    has_lost_volume: bool,
+}
+
+impl MembershipChanges {
+    fn record_lost_volume(&mut self) {
+        self.has_lost_volume = true;
+        self.has_removed = true;
+    }
 }
 
 /// Generates the workload and injects faults.
@@ -130,12 +148,11 @@ struct Driver {
 
 impl Driver {
     async fn run_workload(&self) {
-        let mut has_joined = false;
-        let mut has_left = false;
-        let mut has_lost_disk = false;
         if self.profile.clock_skew && !self.profile.is_fault_free {
             self.skew_clocks();
         }
+
+        let mut changes = MembershipChanges::default();
         for _ in 0..self.profile.steps {
             let delay = if rng::chance(0.12) {
                 rng::millis_between(15_000, 40_000)
@@ -143,110 +160,120 @@ impl Driver {
                 rng::millis_between(20, 2500)
             };
             tokio::time::sleep(delay).await;
-            let cluster = self.cluster.clone();
-            // The width of each range below is the action's weight. A fault-free run draws only pushes and
-            // queries (below 66), and compactions in place of forced flushes.
-            //
-            // A run removes at most one ingester or volume, whether by a graceful leave, a lost disk or a
-            // replaced volume. The last two set `has_left` as well, which rules out a later leave.
-            let action = if self.profile.is_fault_free { rng::below(70) } else { rng::below(122) };
-            let action =
-                if self.profile.is_fault_free && action >= 66 { FIRST_COMPACTION_ACTION } else { action };
-            match action {
-                0..=9 | 110..=111 if self.profile.factor_changes && !self.profile.is_fault_free => {
-                    self.change_factor()
-                }
-                0..=43 => self.spawn_push(),
-                44..=58 => self.spawn(|cluster| async move {
-                    let direction = if rng::chance(0.5) { Direction::Forward } else { Direction::Backward };
-                    let limit = if rng::chance(0.3) { 1 + rng::below(20) as usize } else { NO_LIMIT };
-                    // `query` itself checks that an error is of an expected kind.
-                    drop(cluster.query(direction, limit).await);
-                }),
-                59..=65 => self.spawn(|cluster| async move { drop(cluster.count().await) }),
-                66..=69 => self.spawn_on_random(cluster.running(), |cluster, name| async move {
-                    drop(cluster.flush(&name).await);
-                }),
-                70..=76 => {
-                    let victim = choose(cluster.running());
-                    if let Some(name) = victim.filter(|_| cluster.dead().is_empty() || rng::chance(0.15)) {
-                        cluster.crash(&name).await;
-                    }
-                }
-                77..=84 => self.spawn_on_random(cluster.restartable(), |cluster, name| async move {
-                    cluster.restart(&name).await;
-                }),
-                85..=87 => {
-                    let caller = ["distributor-0", "distributor-1", "reader"][rng::index(3)];
-                    if let Some(name) = choose(cluster.running()) {
-                        cluster.partition(caller, &name);
-                    }
-                }
-                88..=92 => cluster.heal(),
-                93..=95 => self.spawn_on_random(cluster.running(), |cluster, name| async move {
-                    cluster.freeze(&name, true);
-                    tokio::time::sleep(rng::millis_between(500, 20_000)).await;
-                    cluster.freeze(&name, false);
-                }),
-                96..=98 => cluster.set_store_faults(true),
-                99..=101 => cluster.set_store_faults(false),
-                102..=103 => cluster.set_network_faults(NetworkFaults {
-                    request_loss: rng::below(15) as f64 / 100.0,
-                    response_loss: rng::below(15) as f64 / 100.0,
-                    slow_calls: rng::below(20) as f64 / 100.0,
-                }),
-                104..=105 if self.profile.clock_skew => self.skew_clocks(),
-                106..=107 if !has_joined => {
-                    has_joined = true;
-                    self.spawn(|cluster| async move { cluster.join("d").await });
-                }
-                108..=109 if !has_left && cluster.on_ring().len() > self.profile.replication_factor => {
-                    has_left = true;
-                    self.spawn_on_random(cluster.on_ring(), |cluster, name| async move {
-                        cluster.leave(&name).await;
-                    });
-                }
-                110 if self.profile.disk_loss
-                    && !has_lost_disk
-                    && cluster.on_ring().len() > self.profile.replication_factor =>
-                {
-                    if let Some(name) = choose(cluster.running()).filter(|_| !has_left) {
-                        has_lost_disk = true;
-                        has_left = true;
-                        cluster.lose_disk(&name).await;
-                    }
-                }
-                111 if !has_lost_disk && !has_left => {
-                    if let Some(name) = choose(cluster.running()) {
-                        (has_lost_disk, has_left) = (true, true);
-                        let volume = if rng::chance(0.5) { Volume::Empty } else { Volume::Snapshot };
-                        cluster.replace_volume(&name, volume).await;
-                        self.spawn(|cluster| async move { cluster.restart(&name).await });
-                    }
-                }
-                FIRST_DELETE_ACTION.. => self.spawn(|cluster| async move {
-                    // A delete request may fail, in which case its effect on the entries is indeterminate.
-                    if rng::chance(0.3) {
-                        // This request makes compactors scan every block, but matches nothing.
-                        drop(cluster.delete("{app=~\".+\"} |= \"no line has this\"").await);
-                    } else {
-                        let Ok(deleted) = cluster.delete_app(rng::index(APPS.len())).await else { return };
-                        // Push some of the deleted entries again. The new copies must survive the delete.
-                        let newest = &deleted[deleted.len().saturating_sub(3)..];
-                        if !newest.is_empty() && rng::chance(0.7) {
-                            drop(cluster.push(rng::index(2), newest).await);
-                        }
-                    }
-                }),
-                FIRST_COMPACTION_ACTION.. => self.spawn(|cluster| async move {
-                    let name = ["compactor-0", "compactor-1"][rng::index(2)];
-                    let timeout = if rng::chance(0.5) { rng::millis_between(50, 3000) } else { RUN_TIMEOUT };
-                    cluster.compact(name, push_list_retention(), timeout).await;
-                }),
-                _ => {}
-            }
-            self.check_memory(false);
+
+            self.perform(self.draw_action(), &mut changes).await;
+            self.check_memory(self.profile.memory_budget);
         }
+    }
+
+    /// Draws the number of the next action. A fault-free run has only pushes, queries, and compactions in
+    /// place of forced flushes.
+    fn draw_action(&self) -> u64 {
+        if !self.profile.is_fault_free {
+            return rng::below(122);
+        }
+        match rng::below(70) {
+            push_or_query @ 0..=65 => push_or_query,
+            _ => FIRST_COMPACTION_ACTION,
+        }
+    }
+
+    /// Performs or spawns an action. The width of each range is the action's weight.
+    async fn perform(&self, action: u64, changes: &mut MembershipChanges) {
+        let Self { cluster, profile } = self;
+        let changes_factors = profile.factor_changes && !profile.is_fault_free;
+
+        match action {
+            0..=9 | 110..=111 if changes_factors => self.change_factor(),
+            0..=43 => self.spawn_push(),
+            44..=58 => self.spawn(random_query),
+            59..=65 => self.spawn(|cluster| async move { cluster.count().await }),
+            66..=69 => {
+                self.spawn_on_random(
+                    cluster.running(),
+                    |cluster, name| async move { cluster.flush(&name).await },
+                )
+            }
+            70..=76 => self.crash_ingester().await,
+            77..=84 => self.spawn_on_random(cluster.restartable(), |cluster, name| async move {
+                cluster.restart(&name).await;
+            }),
+            85..=87 => self.partition_ingester(),
+            88..=92 => cluster.heal(),
+            93..=95 => self.spawn_on_random(cluster.running(), freeze_temporarily),
+            96..=98 => cluster.set_store_faults(true),
+            99..=101 => cluster.set_store_faults(false),
+            102..=103 => cluster.set_network_faults(random_network_faults()),
+            104..=105 if profile.clock_skew => self.skew_clocks(),
+            106..=107 => self.add_ingester(changes),
+            108..=109 => self.remove_ingester(changes),
+            110 if profile.disk_loss => self.lose_disk(changes).await,
+            111 => self.replace_volume(changes).await,
+            FIRST_DELETE_ACTION.. => self.spawn(random_delete),
+            FIRST_COMPACTION_ACTION.. => self.spawn(random_compaction),
+            _ => {}
+        }
+    }
+
+    /// Crashes a random ingester, though rarely while another is down.
+    async fn crash_ingester(&self) {
+        let Some(name) = choose(self.cluster.running()) else { return };
+        if self.cluster.dead().is_empty() || rng::chance(0.15) {
+            self.cluster.crash(&name).await;
+        }
+    }
+
+    fn partition_ingester(&self) {
+        let caller = ["distributor-0", "distributor-1", "reader"][rng::index(3)];
+        if let Some(name) = choose(self.cluster.running()) {
+            self.cluster.partition(caller, &name);
+        }
+    }
+
+    fn add_ingester(&self, changes: &mut MembershipChanges) {
+        if changes.has_joined {
+            return;
+        }
+        changes.has_joined = true;
+        self.spawn(|cluster| async move { cluster.join("d").await });
+    }
+
+    fn remove_ingester(&self, changes: &mut MembershipChanges) {
+        if changes.has_removed || !self.has_spare_ingester() {
+            return;
+        }
+        changes.has_removed = true;
+        self.spawn_on_random(self.cluster.on_ring(), |cluster, name| async move {
+            cluster.leave(&name).await;
+        });
+    }
+
+    async fn lose_disk(&self, changes: &mut MembershipChanges) {
+        if changes.has_lost_volume || !self.has_spare_ingester() {
+            return;
+        }
+        if let Some(name) = choose(self.cluster.running())
+            && !changes.has_removed
+        {
+            changes.record_lost_volume();
+            self.cluster.lose_disk(&name).await;
+        }
+    }
+
+    async fn replace_volume(&self, changes: &mut MembershipChanges) {
+        if changes.has_removed {
+            return;
+        }
+        let Some(name) = choose(self.cluster.running()) else { return };
+
+        changes.record_lost_volume();
+        let volume = if rng::chance(0.5) { Volume::Empty } else { Volume::Snapshot };
+        self.cluster.replace_volume(&name, volume).await;
+        self.spawn(|cluster| async move { cluster.restart(&name).await });
+    }
+
+    fn has_spare_ingester(&self) -> bool {
+        self.cluster.on_ring().len() > self.profile.replication_factor
     }
 
     /// Restarts a random process with a random replication factor.
@@ -275,11 +302,13 @@ impl Driver {
         }
     }
 
-    fn spawn<F: Future<Output = ()> + Send + 'static>(&self, action: impl FnOnce(Cluster) -> F) {
+    /// Spawns a client and discards its result. Operations may fail under faults, and the cluster itself
+    /// records an unexpected query error as a violation.
+    fn spawn<F: Future<Output: Send> + Send + 'static>(&self, action: impl FnOnce(Cluster) -> F) {
         self.cluster.0.clients.spawn(action(self.cluster.clone()));
     }
 
-    fn spawn_on_random<F: Future<Output = ()> + Send + 'static>(
+    fn spawn_on_random<F: Future<Output: Send> + Send + 'static>(
         &self,
         names: Vec<String>,
         action: impl FnOnce(Cluster, String) -> F,
@@ -318,6 +347,7 @@ impl Driver {
                 entries.push(self.cluster.new_entry_at(app, self.cluster.now() - lateness));
             }
         }
+
         // Send an existing entry again, as a retrying client would.
         if !self.profile.is_fault_free && rng::chance(0.2) {
             let history = self.cluster.history();
@@ -328,12 +358,10 @@ impl Driver {
         entries
     }
 
-    fn check_memory(&self, all_flushed: bool) {
+    fn check_memory(&self, limit_bytes: u64) {
         for name in self.cluster.running() {
             if let Some(used) = self.cluster.gauge(&name, "skald_ingester_memory_bytes") {
-                let budget = self.profile.memory_budget;
-                let result = check_memory_bound(&name, used as u64, budget, all_flushed);
-                self.cluster.check(result);
+                self.cluster.check(check_memory_bound(&name, used as u64, limit_bytes));
             }
         }
     }
@@ -347,17 +375,20 @@ impl Driver {
         cluster.0.clients.close();
         cluster.0.clients.wait().await;
         cluster.heal();
+
         for name in cluster.restartable() {
             cluster.restart(&name).await;
         }
         // Wait for the restarts to reach every process's view of the cluster.
         tokio::time::sleep(Duration::from_secs(15)).await;
         self.check_queries_succeed("after recovery").await;
+
         self.flush_all().await;
         // Wait for housekeeping to update the memory gauge. A slow store can delay it by several seconds.
         tokio::time::sleep(Duration::from_secs(10)).await;
-        self.check_memory(true);
+        self.check_memory(0);
         self.check_queries_succeed("after the final flush").await;
+
         let stored = cluster.read_table().await;
         let history = cluster.history();
         cluster.check(check_parquet_readable(&history, &stored));
@@ -377,9 +408,10 @@ impl Driver {
             // Wait for the current compaction time window to close, and for blocks to become mergeable.
             tokio::time::sleep(push_list_retention() + SLICE_DURATION).await;
             if !cluster.compact("compactor-0", push_list_retention(), RUN_TIMEOUT).await {
-                cluster.check(Err("liveness: compaction failed without injected faults".to_owned()));
+                self.report_stall("compaction failed without injected faults");
             }
         }
+
         let stored = cluster.read_table().await;
         let history = cluster.history();
         cluster.check(check_parquet_readable(&history, &stored));
@@ -391,10 +423,10 @@ impl Driver {
 
     async fn check_queries_succeed(&self, phase: &str) {
         if let Err(error) = self.cluster.query(Direction::Forward, NO_LIMIT).await {
-            self.cluster.check(Err(format!("liveness: log query failed {phase}: {error}")));
+            self.report_stall(format!("log query failed {phase}: {error}"));
         }
         if let Err(error) = self.cluster.count().await {
-            self.cluster.check(Err(format!("liveness: metric query failed {phase}: {error}")));
+            self.report_stall(format!("metric query failed {phase}: {error}"));
         }
     }
 
@@ -408,12 +440,60 @@ impl Driver {
                 // `oldest_stamp` is the receive time of the oldest unflushed push, if there is one.
                 has_unflushed |= ingester.flush_progress().await.is_ok_and(|p| p.oldest_stamp.is_some());
             }
+
             if flushed.iter().all(Result::is_ok) && !has_unflushed {
                 return;
             }
             tokio::time::sleep(Duration::from_secs(1)).await;
         }
-        self.cluster.check(Err("liveness: flushes did not complete without injected faults".to_owned()));
+        self.report_stall("flushes did not complete without injected faults");
+    }
+
+    fn report_stall(&self, detail: impl Into<String>) {
+        self.cluster.check(Err(Violation::Liveness(detail.into())));
+    }
+}
+
+async fn random_query(cluster: Cluster) -> Result<Vec<Entry>> {
+    let direction = if rng::chance(0.5) { Direction::Forward } else { Direction::Backward };
+    let limit = if rng::chance(0.3) { 1 + rng::below(20) as usize } else { NO_LIMIT };
+    cluster.query(direction, limit).await
+}
+
+/// Submits a delete request. If it fails, its effect on the entries is indeterminate.
+async fn random_delete(cluster: Cluster) -> Result<()> {
+    if rng::chance(0.3) {
+        // This request makes compactors scan every block, but matches nothing.
+        cluster.delete("{app=~\".+\"} |= \"no line has this\"").await?;
+        return Ok(());
+    }
+
+    let deleted = cluster.delete_app(rng::index(APPS.len())).await?;
+    // Push some of the deleted entries again. The new copies must survive the delete.
+    let newest = &deleted[deleted.len().saturating_sub(3)..];
+    if !newest.is_empty() && rng::chance(0.7) {
+        cluster.push(rng::index(2), newest).await?;
+    }
+    Ok(())
+}
+
+async fn random_compaction(cluster: Cluster) {
+    let name = ["compactor-0", "compactor-1"][rng::index(2)];
+    let timeout = if rng::chance(0.5) { rng::millis_between(50, 3000) } else { RUN_TIMEOUT };
+    cluster.compact(name, push_list_retention(), timeout).await;
+}
+
+async fn freeze_temporarily(cluster: Cluster, name: String) {
+    cluster.freeze(&name, true);
+    tokio::time::sleep(rng::millis_between(500, 20_000)).await;
+    cluster.freeze(&name, false);
+}
+
+fn random_network_faults() -> NetworkFaults {
+    NetworkFaults {
+        request_loss: rng::below(15) as f64 / 100.0,
+        response_loss: rng::below(15) as f64 / 100.0,
+        slow_calls: rng::below(20) as f64 / 100.0,
     }
 }
 

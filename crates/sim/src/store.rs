@@ -56,6 +56,7 @@ impl SimStore {
 impl ObjectStore for SimStore {
     async fn put_opts(&self, location: &Path, payload: PutPayload, opts: PutOptions) -> Result<PutResult> {
         self.network.wait_until_thawed(&self.process).await;
+
         let inner = self.inner.clone();
         let trace = self.trace.clone();
         let process = self.process.clone();
@@ -72,6 +73,7 @@ impl ObjectStore for SimStore {
             trace_event!(trace, "{process} put {path}: {}", if result.is_ok() { "ok" } else { "failed" });
             result
         });
+
         let result = put.await.map_err(|e| Error::JoinError { source: e })?;
         self.simulate_latency().await;
         result

@@ -36,7 +36,7 @@ pub(crate) struct Args {
     binary: Option<PathBuf>,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum Language {
     Python,
     Node,
@@ -153,28 +153,26 @@ pub(crate) fn run(args: &Args) -> Result<bool> {
         has_otlp || has_storm || has_training || !selected.is_empty(),
         "no client name contains {only:?}"
     );
+
     let binary = workspace::release_binary(args.binary.as_deref())?;
-    let mut runtimes = HashMap::new();
-    for language in [Language::Python, Language::Node] {
-        if selected.iter().any(|client| client.language == language)
-            || (has_otlp || has_training) && language == Language::Python
-            || has_storm && language == Language::Node
-        {
-            match Runtime::install(language) {
-                Ok(runtime) => drop(runtimes.insert(language.name(), runtime)),
-                Err(error) if args.strict => return Err(error),
-                Err(error) => println!("clients: skipping {} clients: {error:#}", language.name()),
-            }
-        }
+    let mut languages: Vec<_> = selected.iter().map(|case| case.language).collect();
+    if has_otlp || has_training {
+        languages.push(Language::Python);
     }
+    if has_storm {
+        languages.push(Language::Node);
+    }
+    let runtimes = install_runtimes(&languages, args)?;
+
     let directory = crate::temp_dir("skald-clients-")?;
     let setup = Setup::new(&binary, directory.path(), "")?;
     let server = setup.start()?;
     let client = setup.client();
+
     let mut failed = Vec::new();
     let mut sent = Vec::new();
     for case in selected {
-        let Some(runtime) = runtimes.get(case.language.name()) else { continue };
+        let Some(runtime) = runtimes.get(&case.language) else { continue };
         let outcome = case
             .send_lines(runtime, &setup.base_url(), args.lines)
             .and_then(|()| case.await_lines(&client, args.lines));
@@ -183,6 +181,7 @@ pub(crate) fn run(args: &Args) -> Result<bool> {
             Err(error) => failed.push(format!("{}: {error:#}", case.name)),
         }
     }
+
     client.flush()?;
     for case in &sent {
         match case.check(&client, args.lines) {
@@ -190,19 +189,27 @@ pub(crate) fn run(args: &Args) -> Result<bool> {
             Err(error) => failed.push(format!("{}, after a flush: {error:#}", case.name)),
         }
     }
-    if let Some(python) = runtimes.get(Language::Python.name()).filter(|_| has_training) {
-        let outcome = training::run(python, &setup);
-        failed.extend(outcome.err().map(|error| format!("{}: {error:#}", training::NAME)));
+
+    if has_training
+        && let Some(python) = runtimes.get(&Language::Python)
+        && let Err(error) = training::run(python, &setup)
+    {
+        failed.push(format!("{}: {error:#}", training::NAME));
     }
-    if has_storm && let Some(node) = runtimes.get(Language::Node.name()) {
-        failed.extend(
-            storm::run(node, &binary, &setup).err().map(|error| format!("{}: {error:#}", storm::NAME)),
-        );
+    if has_storm
+        && let Some(node) = runtimes.get(&Language::Node)
+        && let Err(error) = storm::run(node, &binary, &setup)
+    {
+        failed.push(format!("{}: {error:#}", storm::NAME));
     }
     server.stop()?;
-    if let Some(python) = runtimes.get(Language::Python.name()).filter(|_| has_otlp) {
-        failed.extend(otlp::run(python, &binary).err().map(|error| format!("{}: {error:#}", otlp::NAME)));
+    if has_otlp
+        && let Some(python) = runtimes.get(&Language::Python)
+        && let Err(error) = otlp::run(python, &binary)
+    {
+        failed.push(format!("{}: {error:#}", otlp::NAME));
     }
+
     for failure in &failed {
         println!("clients FAILED: {failure}");
     }
@@ -210,6 +217,24 @@ pub(crate) fn run(args: &Args) -> Result<bool> {
         println!("clients: {} of {} clients passed", sent.len(), CLIENTS.len());
     }
     Ok(failed.is_empty())
+}
+
+/// Installs the runtimes of the `needed` languages. Without `--strict`, skips those that fail to install.
+fn install_runtimes(needed: &[Language], args: &Args) -> Result<HashMap<Language, Runtime>> {
+    let mut runtimes = HashMap::new();
+    for language in [Language::Python, Language::Node] {
+        if !needed.contains(&language) {
+            continue;
+        }
+        match Runtime::install(language) {
+            Ok(runtime) => {
+                runtimes.insert(language, runtime);
+            }
+            Err(error) if args.strict => return Err(error),
+            Err(error) => println!("clients: skipping {} clients: {error:#}", language.name()),
+        }
+    }
+    Ok(runtimes)
 }
 
 impl Language {
@@ -244,10 +269,12 @@ impl Runtime {
         if let Some(reason) = python::import_error(&["venv"]) {
             bail!(reason);
         }
+
         let interpreter = target.join("bin/python");
         if !interpreter.exists() {
             workspace::run(python::command().args(["-m", "venv"]).arg(target))?;
         }
+
         let requirements = scripts.join("requirements.txt");
         let mut pip = Command::new(&interpreter);
         pip.args(["-m", "pip", "install", "--quiet", "--disable-pip-version-check", "-r"]).arg(requirements);
@@ -261,12 +288,14 @@ impl Runtime {
             let version = Command::new(program).arg("--version").output();
             version.with_context(|| format!("failed to start {program}"))?;
         }
+
         for entry in std::fs::read_dir(sources).context("failed to list the scripts")? {
             let path = entry.context("failed to list the scripts")?.path();
             let name = path.file_name().context("script path has no file name")?;
             std::fs::copy(&path, target.join(name))
                 .with_context(|| format!("failed to copy {}", path.display()))?;
         }
+
         let mut npm = Command::new("npm");
         npm.args(["install", "--no-audit", "--no-fund", "--loglevel=error"]).current_dir(&target);
         workspace::run(&mut npm)?;
@@ -298,12 +327,14 @@ impl ClientCase {
         let parameters = [("query", self.selector), ("since", "1h"), ("limit", "5000")];
         let found = server.get("/loki/api/v1/query_range", &parameters)?.json()?;
         let found = response::entries(&found)?;
+
         for number in 0..lines {
             let needle = format!("line {number:04}");
-            let mut matching = found.iter().filter(|(_, entry)| entry.line.contains(&needle));
-            let (Some((labels, entry)), None) = (matching.next(), matching.next()) else {
+            let matching: Vec<_> = found.iter().filter(|(_, entry)| entry.line.contains(&needle)).collect();
+            let [(labels, entry)] = matching[..] else {
                 bail!("expected {needle:?} exactly once among {} lines", found.len());
             };
+
             for (name, expected) in self.labels {
                 if labels[name] != *expected {
                     bail!("{needle:?}: expected label {name}={expected}, got {labels}");
@@ -316,6 +347,7 @@ impl ClientCase {
                 }
             }
         }
+
         ensure!(found.len() == lines, "expected {lines} entries, got {}", found.len());
         Ok(())
     }

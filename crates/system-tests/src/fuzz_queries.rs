@@ -10,7 +10,7 @@ use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, anyhow};
 use skald_harness::process::KillOnDrop;
 use skald_harness::usage::resident_bytes;
 use skald_logql::random;
@@ -23,6 +23,9 @@ const MAX_RESIDENT_BYTES: u64 = 400 << 20;
 
 /// Stack size of the query thread. It equals that of the server's worker threads.
 const STACK_BYTES: usize = 2 << 20;
+
+/// The run ends early after this many findings.
+const MAX_FINDINGS: usize = 20;
 
 /// Options of `fuzz-queries`.
 #[derive(clap::Args)]
@@ -45,43 +48,46 @@ pub(crate) struct Args {
 pub(crate) fn run(args: &Args) -> Result<bool> {
     if args.one {
         println!("{}", random::query(args.seed));
-        let outcome = on_small_stack(args.seed, random::check);
-        println!("{outcome:?}");
+        let outcome = on_small_stack(args.seed, |seed| random::check(seed).map_err(anyhow::Error::msg));
+        println!("{:?}", outcome.as_ref().map_err(ToString::to_string));
         return Ok(outcome.is_ok());
     }
     if args.worker {
-        on_small_stack(args.seed, |first| {
-            for seed in first.. {
-                // A write error means that the parent has exited.
-                writeln!(std::io::stdout(), "{seed}").map_err(|e| e.to_string())?;
-                if let Err(finding) = random::check(seed) {
-                    writeln!(std::io::stdout(), "finding {finding}").map_err(|e| e.to_string())?;
-                }
-            }
-            Ok(())
-        })
-        .map_err(anyhow::Error::msg)?;
+        on_small_stack(args.seed, run_worker)?;
         return Ok(true);
     }
+
     let deadline = Instant::now() + Duration::from_secs(args.seconds);
     let mut seed = args.seed;
     let mut findings = 0;
-    while Instant::now() < deadline && findings < 20 {
-        let (last, finding) = supervise(&Worker::start(seed)?, seed, deadline);
+    while Instant::now() < deadline && findings < MAX_FINDINGS {
+        let WorkerOutcome { last_seed: last, finding } = supervise(&Worker::start(seed)?, seed, deadline);
         if let Some(finding) = finding {
             findings += 1;
             println!("query {last}: {finding}\n  cargo system-test fuzz-queries --one --seed {last}");
         }
         seed = last + 1;
     }
+
     println!("fuzz-queries: {} queries, {findings} findings", seed - args.seed);
     Ok(findings == 0)
 }
 
-fn on_small_stack(seed: u64, work: fn(u64) -> Result<(), String>) -> Result<(), String> {
-    let thread = thread::Builder::new().stack_size(STACK_BYTES).spawn(move || work(seed));
-    let outcome = thread.map_err(|e| e.to_string())?.join();
-    outcome.unwrap_or_else(|_| Err("panicked".to_owned()))
+/// Runs the query of every seed from `first_seed` on, and reports to the parent on standard output.
+fn run_worker(first_seed: u64) -> Result<()> {
+    for seed in first_seed.. {
+        // A write error means that the parent has exited.
+        writeln!(std::io::stdout(), "{seed}")?;
+        if let Err(finding) = random::check(seed) {
+            writeln!(std::io::stdout(), "finding {finding}")?;
+        }
+    }
+    Ok(())
+}
+
+fn on_small_stack(seed: u64, work: fn(u64) -> Result<()>) -> Result<()> {
+    let thread = thread::Builder::new().stack_size(STACK_BYTES).spawn(move || work(seed))?;
+    thread.join().map_err(|_| anyhow!("panicked"))?
 }
 
 /// The worker process and the lines of its stdout.
@@ -98,6 +104,7 @@ impl Worker {
             .stdout(Stdio::piped())
             .spawn()
             .context("failed to start the worker")?;
+
         let output = child.stdout.take().context("the worker has no stdout")?;
         let (sender, lines) = mpsc::sync_channel(1000);
         thread::spawn(move || {
@@ -107,26 +114,33 @@ impl Worker {
     }
 }
 
-/// Supervises the worker until `deadline` or the first finding. Returns the last seed and the finding.
-fn supervise(worker: &Worker, first: u64, deadline: Instant) -> (u64, Option<String>) {
-    let mut seed = first;
-    loop {
+/// How far a worker got, and what stopped it before the deadline.
+struct WorkerOutcome {
+    last_seed: u64,
+    finding: Option<String>,
+}
+
+/// Supervises the worker until `deadline` or the first finding.
+fn supervise(worker: &Worker, first_seed: u64, deadline: Instant) -> WorkerOutcome {
+    let mut last_seed = first_seed;
+    let finding = loop {
         if Instant::now() > deadline {
-            return (seed, None);
+            break None;
         }
+
         match worker.lines.recv_timeout(QUERY_TIMEOUT) {
             Ok(line) => match line.parse() {
-                Ok(next) => seed = next,
-                Err(_) => return (seed, Some(line)),
+                Ok(seed) => last_seed = seed,
+                Err(_) => break Some(line),
             },
-            Err(RecvTimeoutError::Timeout) => {
-                return (seed, Some(format!("timed out after {QUERY_TIMEOUT:?}")));
-            }
-            Err(RecvTimeoutError::Disconnected) => return (seed, Some("the worker crashed".to_owned())),
+            Err(RecvTimeoutError::Timeout) => break Some(format!("timed out after {QUERY_TIMEOUT:?}")),
+            Err(RecvTimeoutError::Disconnected) => break Some("the worker crashed".to_owned()),
         }
+
         let resident = resident_bytes(worker.child.0.id()).unwrap_or_default();
         if resident > MAX_RESIDENT_BYTES {
-            return (seed, Some(format!("RSS grew to {} MiB", resident >> 20)));
+            break Some(format!("RSS grew to {} MiB", resident >> 20));
         }
-    }
+    };
+    WorkerOutcome { last_seed, finding }
 }

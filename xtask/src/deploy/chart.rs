@@ -58,6 +58,7 @@ pub(super) fn check(report: &mut Report, write: bool) -> Result<()> {
         report.skipped.push("helm: the chart was not rendered".into());
         return Ok(());
     }
+
     let mut schemas = SchemaValidator::new(report)?;
     for (file, arguments, preamble) in GENERATED {
         let text = format!(
@@ -70,6 +71,7 @@ pub(super) fn check(report: &mut Report, write: bool) -> Result<()> {
         if write {
             std::fs::write(&path, &text).with_context(|| format!("failed to write {file}"))?;
         }
+
         // Compare parsed objects, because whitespace differs between Helm versions.
         if parse(&std::fs::read_to_string(&path).unwrap_or_default())? != parse(&text)? {
             report.findings.push(format!("{file} is outdated: run `cargo xtask deploy-check --write`"));
@@ -77,6 +79,7 @@ pub(super) fn check(report: &mut Report, write: bool) -> Result<()> {
         let processes = check_rendered(report, &mut schemas, file, &text)?;
         report.processes.extend(processes);
     }
+
     let cases = std::fs::read_to_string(workspace::root().join(CASES))?;
     for case in skald_config::yaml::from_str::<Vec<Case>>(&cases).context(CASES)? {
         check_case(report, &mut schemas, &case)?;
@@ -90,12 +93,15 @@ fn check_case(report: &mut Report, schemas: &mut SchemaValidator, case: &Case) -
     serde_json::to_writer(&values, &case.values)?;
     let values_flag = format!("--values={}", values.path().display());
     let arguments: Vec<_> = case.arguments.iter().chain([&values_flag]).map(String::as_str).collect();
+
     let name = &case.name;
     let must_render = case.fails_with.is_empty();
     let (text, expected) = match render(&arguments) {
         Ok(text) if must_render => {
             let processes = check_rendered(report, schemas, name, &text)?;
-            report.processes.extend(processes.into_iter().filter(|_| !case.has_external_files));
+            if !case.has_external_files {
+                report.processes.extend(processes);
+            }
             (text, &case.renders)
         }
         Ok(_) => (String::new(), &case.fails_with),
@@ -105,6 +111,7 @@ fn check_case(report: &mut Report, schemas: &mut SchemaValidator, case: &Case) -
         }
         Err(error) => (format!("{error:#}"), &case.fails_with),
     };
+
     let problem = if must_render { "expected manifests containing" } else { "expected an error containing" };
     let missing = expected.iter().filter(|fragment| !text.contains(*fragment));
     report.findings.extend(missing.map(|fragment| format!("{name}: {problem} {fragment:?}")));

@@ -16,6 +16,7 @@ pub(super) fn check(report: &mut Report) -> Result<()> {
         report.skipped.push("Docker Compose: the Compose files were not checked".into());
         return Ok(());
     };
+
     for name in PROJECTS {
         let mut command = Command::new(&compose[0]);
         command.args(&compose[1..]).current_dir(workspace::root());
@@ -27,21 +28,28 @@ pub(super) fn check(report: &mut Report) -> Result<()> {
                 continue;
             }
         };
+
         let project: Value = serde_json::from_str(&text).with_context(|| format!("{name}: invalid JSON"))?;
         let services = project["services"].as_object().with_context(|| format!("{name}: no services"))?;
         println!("deploy-check: {name}: {} services", services.len());
         for (service, definition) in services {
-            let is_ours = definition["image"].as_str().is_some_and(|image| image.starts_with("skald"));
-            let policy = if definition["build"].is_null() { "never" } else { "build" };
-            if is_ours && definition["pull_policy"] != policy {
-                report.findings.push(format!(
-                    "{name}: {service} needs pull_policy: {policy}, because its image is not in a registry"
-                ));
-            }
-            if definition["image"] == "skald" && definition["command"][0] != "rules" {
-                report.processes.push(parse_process(format!("{name}: {service}"), definition)?);
-            }
+            check_service(report, format!("{name}: {service}"), definition)?;
         }
+    }
+    Ok(())
+}
+
+/// Checks a service's pull policy, and records the Skald process that it runs, if any.
+fn check_service(report: &mut Report, name: String, service: &Value) -> Result<()> {
+    let is_ours = service["image"].as_str().is_some_and(|image| image.starts_with("skald"));
+    let policy = if service["build"].is_null() { "never" } else { "build" };
+    if is_ours && service["pull_policy"] != policy {
+        let finding = format!("{name} needs pull_policy: {policy}, because its image is not in a registry");
+        report.findings.push(finding);
+    }
+
+    if service["image"] == "skald" && service["command"][0] != "rules" {
+        report.processes.push(parse_process(name, service)?);
     }
     Ok(())
 }
@@ -60,12 +68,12 @@ fn find_compose() -> Option<Vec<String>> {
 }
 
 fn parse_process(name: String, service: &Value) -> Result<Process> {
-    // A service without a command uses the image's default.
-    let image_command = || vec!["serve".to_owned(), "--config.file=/etc/skald/skald.yaml".to_owned()];
     let arguments = match service["command"].as_array() {
         Some(words) => words.iter().filter_map(|word| Some(word.as_str()?.to_owned())).collect(),
-        None => image_command(),
+        // A service without a command uses the image's default.
+        None => vec!["serve".to_owned(), "--config.file=/etc/skald/skald.yaml".to_owned()],
     };
+
     let environment = service["environment"].as_object().into_iter().flatten();
     let mut mounts = service["volumes"].as_array().into_iter().flatten();
     let mount = mounts.find_map(|mount| {
@@ -74,6 +82,7 @@ fn parse_process(name: String, service: &Value) -> Result<Process> {
     let (source, target) = mount.unwrap_or(("deploy/docker/skald.yaml", "/etc/skald/skald.yaml"));
     let text = std::fs::read_to_string(workspace::root().join(source))
         .with_context(|| format!("failed to read {source}"))?;
+
     Ok(Process {
         binary: if service["entrypoint"].is_null() { Binary::Skald } else { Binary::Collector },
         name,

@@ -15,9 +15,8 @@ const DOCKERFILE: &str = "deploy/docker/Dockerfile";
 /// Returns a finding for each missing file. `binary` is the server built from this checkout, with the
 /// collector in the same directory.
 pub(super) fn check(binary: &Path) -> Result<Vec<String>> {
-    let read = |path: PathBuf| workspace::read(&path);
-    let dockerfile = read(workspace::root().join(DOCKERFILE))?;
-    let ignore_file = read(workspace::root().join(format!("{DOCKERFILE}.dockerignore")))?;
+    let dockerfile = workspace::read(&workspace::root().join(DOCKERFILE))?;
+    let ignore_file = workspace::read(&workspace::root().join(format!("{DOCKERFILE}.dockerignore")))?;
     let is_in_stage = build_stage_filter(&dockerfile, &ignore_file);
 
     let stage = tempfile::tempdir()?;
@@ -26,7 +25,9 @@ pub(super) fn check(binary: &Path) -> Result<Vec<String>> {
     for file in workspace::output(&mut list)?.lines().map(Path::new).filter(|file| is_in_stage(file)) {
         let from = workspace::root().join(file);
         let to = stage.path().join(file);
-        if let Some(dir) = to.parent().filter(|_| from.exists()) {
+        if from.exists()
+            && let Some(dir) = to.parent()
+        {
             std::fs::create_dir_all(dir)?;
             std::fs::copy(from, to)?;
         }
@@ -38,8 +39,10 @@ pub(super) fn check(binary: &Path) -> Result<Vec<String>> {
     if let Err(error) = workspace::output(&mut metadata) {
         findings.push(format!("{DOCKERFILE}: Cargo cannot load the workspace of the build stage: {error:#}"));
     }
+
     for name in ["skald", "skald-collector"] {
-        let sources = parse_dep_info(&read(binary.with_file_name(format!("{name}.d")))?);
+        let dep_info = workspace::read(&binary.with_file_name(format!("{name}.d")))?;
+        let sources = parse_dep_info(&dep_info);
         let workspace_sources: Vec<_> =
             sources.iter().filter_map(|file| file.strip_prefix(workspace::root()).ok()).collect();
         ensure!(!workspace_sources.is_empty(), "{name} was not built from this checkout");

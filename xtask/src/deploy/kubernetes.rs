@@ -64,12 +64,17 @@ impl SchemaValidator {
 
     /// Returns the violations of the oldest and the newest schemas.
     pub(super) fn check(self) -> Result<Vec<String>> {
+        if !self.has_tool {
+            return Ok(Vec::new());
+        }
+
         let mut findings = Vec::new();
-        for version in [&["-k", OLDEST_VERSION][..], &[]].into_iter().filter(|_| self.has_tool) {
+        for version in [&["-k", OLDEST_VERSION][..], &[]] {
             let mut command = python::command();
             command.args(["-m", "kubernetes_validate", "--strict", "--quiet"]);
             command.args(version).args(&self.files);
             let output = command.output().with_context(|| format!("failed to start {command:?}"))?;
+
             let text = [output.stdout, output.stderr].concat();
             let text = String::from_utf8_lossy(&text);
             if !output.status.success() || !text.trim().is_empty() {
@@ -98,16 +103,8 @@ fn processes(source: &str, manifests: &Manifests) -> Vec<Process> {
                 Some("promtail") => Binary::Collector,
                 _ => continue,
             };
-            let environment = elements(&container["env"]).filter_map(|variable| {
-                // Substitute placeholders for values from the Downward API.
-                let value = match variable.pointer("/valueFrom/fieldRef/fieldPath").and_then(Value::as_str) {
-                    Some("status.podIP") => "192.0.2.1",
-                    Some(_) => "pod-0",
-                    None if variable.pointer("/valueFrom/resourceFieldRef").is_some() => "1GB",
-                    None => variable["value"].as_str()?,
-                };
-                Some((variable["name"].as_str()?.to_owned(), value.to_owned()))
-            });
+
+            let environment = elements(&container["env"]).filter_map(environment_variable);
             let arguments = elements(&container["args"]);
             found.push(Process {
                 binary,
@@ -119,6 +116,17 @@ fn processes(source: &str, manifests: &Manifests) -> Vec<Process> {
         }
     }
     found
+}
+
+/// Returns the name and value of a container's variable, with a placeholder for a Downward API value.
+fn environment_variable(variable: &Value) -> Option<(String, String)> {
+    let value = match variable.pointer("/valueFrom/fieldRef/fieldPath").and_then(Value::as_str) {
+        Some("status.podIP") => "192.0.2.1",
+        Some(_) => "pod-0",
+        None if variable.pointer("/valueFrom/resourceFieldRef").is_some() => "1GB",
+        None => variable["value"].as_str()?,
+    };
+    Some((variable["name"].as_str()?.to_owned(), value.to_owned()))
 }
 
 /// Returns the path and content of each file that a container mounts from a rendered ConfigMap or Secret.

@@ -84,6 +84,28 @@ impl<'a> ClusterSpec<'a> {
             small_disks: false,
         }
     }
+
+    /// Returns the name and `target` setting of each member, grouped by role.
+    fn member_targets(&self) -> Vec<(String, &'static str)> {
+        let ingesters = self.ingesters + self.transient_ingesters;
+        let mut names = Vec::new();
+        names.extend((1..=self.endpoints).map(|n| (format!("endpoint-{n}"), "distributor,query-frontend")));
+        names.extend((1..=self.queriers).map(|n| (format!("querier-{n}"), "querier")));
+        names.extend((1..=self.compactors).map(|n| (format!("compactor-{n}"), "compactor")));
+        names.extend((1..=ingesters).map(|n| (format!("ingester-{n}"), "ingester")));
+        names
+    }
+
+    /// Returns the `common.storage` section of the configuration.
+    fn storage_config(&self) -> String {
+        match self.store {
+            Some(store) => store.storage_config(),
+            None => format!(
+                "  storage:\n    filesystem:\n      chunks_directory: {}\n",
+                self.directory.join("tables").display()
+            ),
+        }
+    }
 }
 
 /// All members of a cluster, grouped by role.
@@ -106,42 +128,38 @@ pub struct Members {
 impl Members {
     /// Configures the members without starting them.
     pub fn new(spec: &ClusterSpec<'_>) -> Result<Self> {
-        let mut names: Vec<(String, &str)> = Vec::new();
-        names.extend((1..=spec.endpoints).map(|n| (format!("endpoint-{n}"), "distributor,query-frontend")));
-        names.extend((1..=spec.queriers).map(|n| (format!("querier-{n}"), "querier")));
-        names.extend((1..=spec.compactors).map(|n| (format!("compactor-{n}"), "compactor")));
-        let ingesters = spec.ingesters + spec.transient_ingesters;
-        names.extend((1..=ingesters).map(|n| (format!("ingester-{n}"), "ingester")));
-        let network = spec.network.then(|| Network::new(names.len())).transpose()?;
-        let host = |member: usize| network.as_ref().map_or("127.0.0.1".to_owned(), |n| n.address(member));
+        let names = spec.member_targets();
+        let network = if spec.network { Some(Network::new(names.len())?) } else { None };
+        let hosts = match &network {
+            Some(network) => (0..names.len()).map(|index| network.address(index)).collect(),
+            None => vec!["127.0.0.1".to_owned(); names.len()],
+        };
         let gossip: Vec<u16> = names.iter().map(|_| free_port()).collect::<Result<_>>()?;
         // The endpoints are the gossip seeds, like the well-known addresses of a service.
-        let seeds: Vec<_> = (0..spec.endpoints).map(|n| format!("\"{}:{}\"", host(n), gossip[n])).collect();
-        let storage = match spec.store {
-            Some(store) => store.storage_config(),
-            None => format!(
-                "  storage:\n    filesystem:\n      chunks_directory: {}\n",
-                spec.directory.join("tables").display()
-            ),
-        };
+        let seeds: Vec<_> = (0..spec.endpoints).map(|n| format!("\"{}:{}\"", hosts[n], gossip[n])).collect();
+        let storage = spec.storage_config();
+
         let mut members = Vec::new();
         for (index, (name, target)) in names.iter().enumerate() {
             let grpc = free_port()?;
             let join = seeds.join(", ");
-            let addresses = Addresses { host: host(index), grpc, gossip: gossip[index], join };
+            let addresses = Addresses { host: hosts[index].clone(), grpc, gossip: gossip[index], join };
             let config = member_config(name, target, spec.replication_factor, &addresses, &storage);
             let config = config + &spec.settings.replace("{name}", name);
+
             let mut setup = Setup::new(spec.binary, &spec.directory.join(name), &config)?;
             setup.host = addresses.host;
             setup.launcher = network.as_ref().map(|n| n.launcher(index)).unwrap_or_default();
             let is_ingester = *target == "ingester";
-            if let Some(faults) = spec.faults.filter(|_| is_ingester) {
+            if is_ingester && let Some(faults) = spec.faults {
                 setup.environment.push(("SKALD_FAULTS".to_owned(), faults.to_owned()));
             }
-            let disk =
-                (spec.small_disks && is_ingester).then(|| SmallDisk::mount(&setup.data_dir())).transpose()?;
+
+            let has_small_disk = spec.small_disks && is_ingester;
+            let disk = if has_small_disk { Some(SmallDisk::mount(&setup.data_dir())?) } else { None };
             members.push(Member { name: name.clone(), index, setup, process: None, paused: false, disk });
         }
+
         let ingester_members = members.split_off(spec.endpoints + spec.queriers + spec.compactors);
         let compactors = members.split_off(spec.endpoints + spec.queriers);
         let queriers = members.split_off(spec.endpoints);
@@ -185,8 +203,6 @@ impl Members {
 
     /// Returns the PIDs of the running processes, by role.
     pub fn components(&self) -> Vec<(&'static str, Vec<u32>)> {
-        let pids =
-            |members: &[Member]| members.iter().filter_map(|m| Some(m.process.as_ref()?.id())).collect();
         vec![
             ("endpoint", pids(&self.endpoints)),
             ("ingesters", pids(&self.ingesters)),
@@ -301,6 +317,11 @@ impl Member {
         }
         Ok(())
     }
+}
+
+/// Returns the PIDs of the members that are running.
+fn pids(members: &[Member]) -> Vec<u32> {
+    members.iter().filter_map(|member| member.process.as_ref()).map(Process::id).collect()
 }
 
 /// A member's listen addresses and its gossip seeds.

@@ -91,39 +91,46 @@ impl LogFile {
             ("plain-4/app.log", Rotation::Loguru),
             ("plain-5/app.log", Rotation::MovedDirectory),
         ];
-        // The banner is longer than the head of a fingerprint.
-        let banner = "the same banner on every rank\n".repeat(50);
-        let file = |(name, rotation): (&'static str, Rotation)| {
-            let path = directory.join(name);
-            let mut file = open(&path)?;
-            if rotation == Rotation::Never {
-                file.write_all(banner.as_bytes()).context("failed to write the banner")?;
-                if !name.ends_with(EXCLUDED_RANK) {
-                    written.add(&banner);
-                }
+        kinds.into_iter().map(|(name, rotation)| Self::create(directory, name, rotation, written)).collect()
+    }
+
+    fn create(directory: &Path, name: &'static str, rotation: Rotation, written: &mut Lines) -> Result<Self> {
+        let path = directory.join(name);
+        let mut file = open(&path)?;
+
+        if rotation == Rotation::Never {
+            // The banner is longer than the head of a fingerprint.
+            let banner = "the same banner on every rank\n".repeat(50);
+            file.write_all(banner.as_bytes()).context("failed to write the banner")?;
+            if !name.ends_with(EXCLUDED_RANK) {
+                written.add(&banner);
             }
-            Ok(Self {
-                name,
-                lines: 0,
-                path,
-                rotation,
-                file,
-                rotated: vec![],
-                rotations: 0,
-                lines_until_reopen: None,
-            })
-        };
-        kinds.into_iter().map(file).collect()
+        }
+
+        Ok(Self {
+            name,
+            lines: 0,
+            path,
+            rotation,
+            file,
+            rotated: vec![],
+            rotations: 0,
+            lines_until_reopen: None,
+        })
     }
 
     /// Writes the next line and adds it to `written`. Some lines are repeated, followed by a long line, split
     /// into partial CRI records, or written in two delayed steps.
     fn write(&mut self, random: &mut Random, written: &mut Lines) -> Result<()> {
         match &mut self.lines_until_reopen {
-            Some(0) => (self.file, self.lines_until_reopen) = (open(&self.path)?, None),
+            Some(0) => {
+                self.file = open(&self.path)?;
+                self.lines_until_reopen = None;
+            }
             Some(lines) => *lines -= 1,
             None => {}
         }
+
         self.lines += 1;
         let mut text = format!("{:x} {} {}\n", random.next(), self.name, self.lines);
         let mut record_bytes = CRI_RECORD_BYTES;
@@ -136,6 +143,7 @@ impl LogFile {
         if !self.name.ends_with(EXCLUDED_RANK) {
             written.add(&text);
         }
+
         let line = if self.name.starts_with("pod") { cri_records(&text, record_bytes) } else { text };
         let split_at = if random.percent(1) { line.len() / 3 } else { 0 };
         self.file.write_all(&line.as_bytes()[..split_at]).context("failed to write a line")?;
@@ -149,6 +157,7 @@ impl LogFile {
         if self.lines_until_reopen.is_some() {
             return Ok(());
         }
+
         self.rotations += 1;
         let old = match self.rotation {
             Rotation::Kubelet => {
@@ -165,6 +174,7 @@ impl LogFile {
             Rotation::Never => return Ok(()),
         };
         let old = PathBuf::from(old);
+
         let failed = || format!("failed to rotate {}", self.path.display());
         if self.rotation == Rotation::CopyTruncate {
             fs::copy(&self.path, &old).with_context(failed)?;
@@ -177,6 +187,7 @@ impl LogFile {
                 _ => self.file = open(&self.path)?,
             }
         }
+
         if self.rotation == Rotation::Kubelet
             && let Some(previous) = self.rotated.last_mut()
         {
@@ -218,17 +229,20 @@ impl Writer {
         let start = Instant::now();
         let mut writes = 0;
         let mut rotations = 0;
+
         while !self.stop.load(Ordering::Relaxed) {
             let requested = self.requested_rotations.load(Ordering::Relaxed);
             if requested != rotations {
                 rotations = requested;
                 files.iter_mut().try_for_each(LogFile::rotate)?;
             }
+
             let due = (start.elapsed().as_secs_f64() * self.rate as f64) as u64;
             if writes >= due {
                 sleep(Duration::from_millis(5));
                 continue;
             }
+
             let file = random.index(files.len());
             files[file].write(&mut random, written)?;
             // On average a file is rotated every ten seconds.
@@ -266,6 +280,7 @@ fn compress(path: &Path) -> Result<PathBuf> {
     let failed = || format!("failed to compress {}", path.display());
     let mut encoder = GzEncoder::new(vec![], Compression::fast());
     encoder.write_all(&fs::read(path).with_context(failed)?).with_context(failed)?;
+
     let temporary = format!("{}.tmp", path.display());
     let compressed = format!("{}.gz", path.display());
     fs::write(&temporary, encoder.finish().with_context(failed)?).with_context(failed)?;
