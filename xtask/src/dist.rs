@@ -58,19 +58,12 @@ impl Build {
 pub(crate) fn run(args: &Args) -> Result<bool> {
     let binaries = match &args.binaries {
         Some(dir) => workspace::absolute(dir)?,
-        None => {
-            let options = ["--locked", "--profile", "dist"];
-            run_command(workspace::cargo().arg("build").args(options).args(["--package", "skald"]))?;
-            // The collector runs on arbitrary nodes, so it is linked statically.
-            let collector = ["--package", "skald-collector", "--bin", "skald-collector"];
-            let static_flags = ["--", "-C", "target-feature=+crt-static"];
-            run_command(workspace::cargo().arg("rustc").args(options).args(collector).args(static_flags))?;
-            workspace::target_dir().join("dist")
-        }
+        None => build_binaries()?,
     };
     let out = args.out.clone().unwrap_or_else(|| workspace::target_dir().join("dist/release"));
     let out = workspace::absolute(&out)?;
     workspace::create_dir(&out)?;
+
     let work = tempfile::tempdir()?;
     for binary in BINARIES {
         strip(&binaries.join(binary), &work.path().join(binary))?;
@@ -94,6 +87,7 @@ pub(crate) fn run(args: &Args) -> Result<bool> {
     if args.image {
         artifacts.push(build_image(args, work.path(), &build, &out)?);
     }
+
     let release = Release::from_files(&build.version, &artifacts)?;
     index::write(&out, release)?;
     smoke_test::checksums(&out)?;
@@ -101,6 +95,18 @@ pub(crate) fn run(args: &Args) -> Result<bool> {
         println!("{:>6.1} MB  {}", std::fs::metadata(path)?.len() as f64 / 1e6, path.display());
     }
     Ok(true)
+}
+
+/// Builds the server and the collector, and returns their directory.
+fn build_binaries() -> Result<PathBuf> {
+    let options = ["--locked", "--profile", "dist"];
+    run_command(workspace::cargo().arg("build").args(options).args(["--package", "skald"]))?;
+
+    // The collector runs on arbitrary nodes, so it is linked statically.
+    let collector = ["--package", "skald-collector", "--bin", "skald-collector"];
+    let static_flags = ["--", "-C", "target-feature=+crt-static"];
+    run_command(workspace::cargo().arg("rustc").args(options).args(collector).args(static_flags))?;
+    Ok(workspace::target_dir().join("dist"))
 }
 
 /// Copies a binary and strips its symbols.
@@ -137,11 +143,13 @@ impl GeneratedFiles {
             let entry = entry?;
             man_pages.push(File::regular(&entry.file_name().to_string_lossy(), std::fs::read(entry.path())?));
         }
-        let completions = ["bash", "zsh", "fish"].map(|shell| {
+
+        let mut completions = vec![];
+        for shell in ["bash", "zsh", "fish"] {
             let text = output(Command::new(skald).args(["completions", shell]))?;
-            anyhow::Ok((shell, text.into_bytes()))
-        });
-        Ok(Self { man_pages, completions: completions.into_iter().collect::<Result<_>>()? })
+            completions.push((shell, text.into_bytes()));
+        }
+        Ok(Self { man_pages, completions })
     }
 }
 
@@ -156,6 +164,7 @@ fn archive_files(dir: &str, bin_dir: &Path, generated: &GeneratedFiles) -> Resul
         files.push(File::regular(name, std::fs::read(root.join(name))?));
     }
     files.push(File::regular("skald.service", std::fs::read(root.join("deploy/debian/skald.service"))?));
+
     files.extend(generated.man_pages.iter().map(|page| page.with_prefix("man")));
     for (shell, text) in &generated.completions {
         files.push(File::regular(&format!("completions/skald.{shell}"), text.clone()));
@@ -165,16 +174,14 @@ fn archive_files(dir: &str, bin_dir: &Path, generated: &GeneratedFiles) -> Resul
 
 /// Returns the files of the Debian package, with their installation paths.
 fn package_files(skald: &Path, generated: &GeneratedFiles) -> Result<Vec<File>> {
-    let root = workspace::root();
-    let source =
-        |name: &str| std::fs::read(root.join(name)).with_context(|| format!("failed to read {name}"));
     let mut files = vec![
         File::executable("usr/bin/skald", std::fs::read(skald)?),
-        File::regular("usr/lib/systemd/system/skald.service", source("deploy/debian/skald.service")?),
-        File::regular(deb::CONFIG_PATH, source("deploy/debian/skald.yaml")?),
-        File::regular("usr/share/doc/skald/copyright", source("LICENSE")?),
-        File::regular("usr/share/doc/skald/changelog.gz", files::gzip(&source("CHANGELOG.md")?)?),
+        File::regular("usr/lib/systemd/system/skald.service", read_source("deploy/debian/skald.service")?),
+        File::regular(deb::CONFIG_PATH, read_source("deploy/debian/skald.yaml")?),
+        File::regular("usr/share/doc/skald/copyright", read_source("LICENSE")?),
+        File::regular("usr/share/doc/skald/changelog.gz", files::gzip(&read_source("CHANGELOG.md")?)?),
     ];
+
     for page in &generated.man_pages {
         let path = format!("usr/share/man/man1/{}.gz", page.path);
         files.push(File::regular(&path, files::gzip(&page.bytes)?));
@@ -190,6 +197,10 @@ fn package_files(skald: &Path, generated: &GeneratedFiles) -> Result<Vec<File>> 
     Ok(files)
 }
 
+fn read_source(name: &str) -> Result<Vec<u8>> {
+    std::fs::read(workspace::root().join(name)).with_context(|| format!("failed to read {name}"))
+}
+
 /// Builds the image from the binaries, starts it, and saves it for `docker load`.
 fn build_image(args: &Args, bin_dir: &Path, build: &Build, out: &Path) -> Result<PathBuf> {
     let scratch = tempfile::tempdir()?;
@@ -198,6 +209,7 @@ fn build_image(args: &Args, bin_dir: &Path, build: &Build, out: &Path) -> Result
     for binary in BINARIES {
         std::fs::copy(bin_dir.join(binary), prebuilt.join(binary))?;
     }
+
     let tag = format!("skald:{}", build.version);
     let mut docker = Command::new("docker");
     docker.current_dir(workspace::root());
@@ -207,6 +219,7 @@ fn build_image(args: &Args, bin_dir: &Path, build: &Build, out: &Path) -> Result
     }
     run_command(docker.arg("."))?;
     smoke_test::image(&tag, build)?;
+
     let saved = scratch.path().join("image.tar");
     run_command(Command::new("docker").args(["save", "--output"]).arg(&saved).arg(&tag))?;
     let path = out.join(format!("skald-{}-image-{}.tar.gz", build.version, build.debian_arch()));

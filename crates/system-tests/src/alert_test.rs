@@ -11,7 +11,6 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
-use serde_json::Value;
 use skald_harness::push::{Entry, Stream, encode_json};
 use skald_harness::server::{Client, Setup};
 use skald_harness::{clock, workspace};
@@ -63,20 +62,19 @@ pub(crate) fn run(args: &Args) -> Result<bool> {
         println!("alert-test: skipped: {missing} is not installed");
         return Ok(true);
     }
+
     let binary = workspace::release_binary(args.binary.as_deref())?;
     let directory = tempfile::tempdir().context("failed to create a temporary directory")?;
     let receivers = Receivers::start(directory.path())?;
     let setup = Setup::new(&binary, &directory.path().join("skald"), &config(&receivers))?;
     let mut server = setup.start()?;
     let client = setup.client();
+
     push_logs(&client)?;
     let response = client.post("/loki/api/v1/rules/guide", "application/yaml", RULES.as_bytes())?;
     ensure!(response.status == 202, "failed to upload the rules: {}", response.text());
 
-    let wait = |condition: &str, is_met: &dyn Fn(&Notifications) -> bool| {
-        await_notifications(&receivers, condition, is_met)
-    };
-    wait("all alerts to fire", &|received| ALERTS.iter().all(|name| received.count(name, "firing") > 0))?;
+    await_notifications(&receivers, "all alerts to fire", "firing")?;
     println!("all four alerts have fired");
 
     // A new group's state is saved a second after its first evaluation. Without it, nothing is backfilled.
@@ -89,6 +87,7 @@ pub(crate) fn run(args: &Args) -> Result<bool> {
     })?;
     server.kill()?;
     let server = setup.start()?;
+
     // The ruler saves its state only when an alert changes, which does not happen during this sleep. After
     // the kill, the next process therefore has to run the evaluations of this period at their original
     // timestamps, to fill the gap in the recorded series.
@@ -96,22 +95,14 @@ pub(crate) fn run(args: &Args) -> Result<bool> {
     server.kill()?;
     let server = setup.start()?;
     println!("the server was killed and restarted twice");
-    wait("all alerts to resolve", &|received| {
-        ALERTS.iter().all(|name| received.count(name, "resolved") > 0)
-    })?;
+
+    await_notifications(&receivers, "all alerts to resolve", "resolved")?;
     println!("all four alerts have resolved");
+
     // A duplicate notification would arrive with the next evaluations.
     sleep(Duration::from_secs(5));
-    let notifications = Notifications::read(&receivers);
-    for name in ALERTS {
-        for state in ["firing", "resolved"] {
-            let count = notifications.count(name, state);
-            ensure!(
-                count == 1,
-                "expected one {state} notification for {name}, got {count}: {notifications:?}"
-            );
-        }
-    }
+    Notifications::read(&receivers).ensure_exactly_once()?;
+
     check_series(&receivers)?;
     server.stop()?;
     println!("alert-test: each alert arrived once, and no sample is missing");
@@ -130,25 +121,30 @@ fn config(receivers: &Receivers) -> String {
 /// Pushes lines that trigger all alerts for [`FIRING_SECONDS`].
 fn push_logs(client: &Client) -> Result<()> {
     let now = clock::now();
-    let stream = |namespace: &str, app: &str, entries: Vec<Entry>| {
-        Stream::new(&[("namespace", namespace), ("app", app)], entries)
-    };
     let line = |seconds_ago: i64, text: &str| Entry::new(now - seconds_ago * SECOND, text);
+
     // 20 errors per second for 400 s keep the rate above 1/s for more than five minutes. It drops to 1/s
     // when only the last 300 lines, which span 15 s, are in the five-minute range.
     let newest = now - (300 - FIRING_SECONDS - 15) * SECOND;
-    let error = |n: i64| Entry::new(newest - n * SECOND / 20, format!("ERROR task {n}"));
-    let errors = (0..20 * 400).rev().map(error).collect();
+    let errors = (0..20 * 400)
+        .rev()
+        .map(|n| Entry::new(newest - n * SECOND / 20, format!("ERROR task {n}")))
+        .collect();
     let streams = [
         stream("airflow", "worker", errors),
         stream("airflow", "scheduler", vec![line(600 - FIRING_SECONDS, "DAG etl has failed")]),
         stream("ml-platform", "mlflow", vec![line(300 - FIRING_SECONDS, "run 7: experiment failed")]),
         stream("ml-platform", "bert", vec![line(300 - FIRING_SECONDS, "Reason: OOMKilled")]),
     ];
+
     let body = encode_json(&streams)?;
     let response = client.push(&body)?;
     ensure!(response.status == 204, "push was rejected: {}", response.text());
     Ok(())
+}
+
+fn stream(namespace: &str, app: &str, entries: Vec<Entry>) -> Stream {
+    Stream::new(&[("namespace", namespace), ("app", app)], entries)
 }
 
 /// Number of notifications from Alertmanager, by alert name and status.
@@ -160,12 +156,22 @@ impl Notifications {
         let mut notifications = Self::default();
         for notification in receivers.notifications() {
             for alert in notification["alerts"].as_array().into_iter().flatten() {
-                let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
-                let key = (text(&alert["labels"]["alertname"]), text(&alert["status"]));
-                *notifications.0.entry(key).or_default() += 1;
+                let name = alert["labels"]["alertname"].as_str().unwrap_or_default();
+                let status = alert["status"].as_str().unwrap_or_default();
+                *notifications.0.entry((name.to_owned(), status.to_owned())).or_default() += 1;
             }
         }
         notifications
+    }
+
+    fn ensure_exactly_once(&self) -> Result<()> {
+        for name in ALERTS {
+            for state in ["firing", "resolved"] {
+                let count = self.count(name, state);
+                ensure!(count == 1, "expected one {state} notification for {name}, got {count}: {self:?}");
+            }
+        }
+        Ok(())
     }
 
     fn count(&self, alert: &str, state: &str) -> usize {
@@ -173,15 +179,12 @@ impl Notifications {
     }
 }
 
-fn await_notifications(
-    receivers: &Receivers,
-    condition: &str,
-    is_met: &dyn Fn(&Notifications) -> bool,
-) -> Result<()> {
+/// Waits until every alert has been notified in `state`. `condition` describes this in the timeout error.
+fn await_notifications(receivers: &Receivers, condition: &str, state: &str) -> Result<()> {
     let start = Instant::now();
     loop {
         let notifications = Notifications::read(receivers);
-        if is_met(&notifications) {
+        if ALERTS.iter().all(|name| notifications.count(name, state) > 0) {
             return Ok(());
         }
         if start.elapsed() > Duration::from_secs(120) {
@@ -197,6 +200,7 @@ fn check_series(receivers: &Receivers) -> Result<()> {
     let body = client.get("/api/v1/query", &[("query", "platform:lines:count[5m]")])?.json()?;
     let samples = body["data"]["result"][0]["values"].as_array().context("Prometheus has no series")?;
     let times: Vec<f64> = samples.iter().filter_map(|sample| sample[0].as_f64()).collect();
+
     let gap = times.windows(2).map(|pair| pair[1] - pair[0]).fold(0.0, f64::max);
     ensure!(times.len() > 10 && gap < 1.5, "{} samples, with a gap of {gap} s", times.len());
     println!("{} samples without a gap", times.len());

@@ -22,7 +22,7 @@ use anyhow::{Context, Result};
 use skald_harness::server::{Setup, free_port};
 use skald_harness::workspace;
 
-use self::monitor::Monitor;
+use self::monitor::{Monitor, Observations};
 use self::target::Target;
 use crate::budgets;
 
@@ -80,6 +80,7 @@ pub(crate) fn run(args: &Args) -> Result<bool> {
     let directory = crate::temp_dir("skald-attack-")?;
     let binary = binary.as_path();
     let only = args.only.as_deref().unwrap_or_default();
+
     let attacks = ATTACKS.iter().copied().flatten().map(|attack| {
         let scenario: Scenario<'_> = Box::new(move |directory| run_attack(attack, binary, directory));
         (attack.name, scenario)
@@ -88,6 +89,7 @@ pub(crate) fn run(args: &Args) -> Result<bool> {
         let scenario: Scenario<'_> = Box::new(move |directory| corruption::run_case(case, binary, directory));
         (case.name, scenario)
     });
+
     let mut total = 0;
     let mut passed = 0;
     for (name, scenario) in attacks.chain(corruptions).filter(|(name, _)| name.contains(only)) {
@@ -96,12 +98,16 @@ pub(crate) fn run(args: &Args) -> Result<bool> {
         let findings =
             scenario(&directory.path().join(name)).unwrap_or_else(|error| vec![format!("{error:#}")]);
         let seconds = start.elapsed().as_secs_f64();
+
         println!("attack {name}: {} ({seconds:.1} s)", if findings.is_empty() { "ok" } else { "FAILED" });
         for finding in &findings {
             println!("  {}", finding.replace('\n', "\n    "));
         }
-        passed += usize::from(findings.is_empty());
+        if findings.is_empty() {
+            passed += 1;
+        }
     }
+
     println!("attack: {passed} of {total} passed");
     if args.keep {
         println!("test artifacts are in {}", directory.keep().display());
@@ -123,20 +129,23 @@ fn run_attack(attack: &Attack, binary: &Path, directory: &Path) -> Result<Vec<St
     let setup = Setup::new(binary, directory, &format!("{CONFIG}{}{extra_config}", budgets::config()))?;
     std::fs::write(directory.join("gossip.key"), "a gossip key that the attacker lacks")
         .context("failed to write the key")?;
+
     let server = setup.start()?;
     let monitor = Monitor::start(&setup, &server)?;
     let target = Target::new(&setup, gossip);
     let outcome = (attack.run)(&target).context("unexpected result for the attacker");
-    let (mut findings, bystander) = monitor.finish(&server);
+    let Observations { mut findings, bystander } = monitor.finish(&server);
     findings.extend(outcome.err().map(|error| format!("{error:#}")));
     if let Err(error) = server.stop_within(SHUTDOWN_TIMEOUT) {
         findings.push(format!("{error:#}"));
     }
+
     // The data that the attacker stored must not block a restart or hide another tenant's entries.
     let mut server = setup.spawn()?;
     setup.wait_ready(&mut server, STARTUP_TIMEOUT).context("after a restart")?;
     findings.extend(bystander.verify_count(&setup.client())?);
     server.kill()?;
+
     let log = setup.log()?;
     let panics = log.lines().filter(|line| line.contains("panicked"));
     findings.extend(panics.map(|line| format!("panic in the server log: {line}")));

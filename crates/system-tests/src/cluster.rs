@@ -146,11 +146,15 @@ pub(crate) fn run(args: &Args) -> Result<bool> {
     let seed = args.seed.unwrap_or_else(clock::seed);
     println!("cluster-test: seed {seed}, {} ingesters, {} s", args.ingesters, args.seconds);
     let binary = workspace::release_binary(args.binary.as_deref())?;
+
     let two_replica_findings = two_replicas::run(&binary).context("two replicas")?;
-    two_replica_findings.iter().take(10).for_each(|finding| println!("cluster-test FINDING: {finding}"));
+    for finding in two_replica_findings.iter().take(10) {
+        println!("cluster-test FINDING: {finding}");
+    }
     if args.two_replicas || !two_replica_findings.is_empty() {
         return Ok(two_replica_findings.is_empty());
     }
+
     // Taken before the members start. Entry timestamps start here, and a delete request covers only
     // timestamps before its arrival.
     let now = clock::now();
@@ -175,6 +179,7 @@ pub(crate) fn run(args: &Args) -> Result<bool> {
         small_disks: args.disks,
     })?;
     members.start_all()?;
+
     let shared = Shared {
         gateways: members.endpoint_clients(),
         stop: AtomicBool::new(false),
@@ -187,30 +192,11 @@ pub(crate) fn run(args: &Args) -> Result<bool> {
         queries_failed: AtomicU64::new(0),
         findings: Mutex::default(),
     };
-    let outcome = thread::scope(|scope| {
-        let shared = &shared;
-        for index in 0..args.pushers {
-            scope.spawn(move || pusher::run(shared, index));
-        }
-        scope.spawn(move || deleter::run(shared));
-        scope.spawn(move || expirer::run(shared));
-        for index in 0..2 {
-            scope.spawn(move || checker::run(shared, index));
-        }
-        let deadline = Instant::now() + Duration::from_secs(args.seconds);
-        let outcome = if args.calm {
-            thread::sleep(Duration::from_secs(args.seconds));
-            Ok(())
-        } else {
-            chaos::run(&mut members, seed, deadline)
-        };
-        shared.stop.store(true, Ordering::Relaxed);
-        outcome
-    });
-    outcome?;
+    run_workload(&mut members, &shared, args)?;
     if let Err(error) = finish(&mut members, &archive, &shared, args) {
         shared.add_finding(format!("final verification failed: {error:#}"));
     }
+
     let findings = shared.findings.into_inner().context("a thread panicked")?;
     if args.keep || !findings.is_empty() {
         println!("test artifacts are in {}", directory.keep().display());
@@ -222,6 +208,30 @@ pub(crate) fn run(args: &Args) -> Result<bool> {
         n => println!("cluster-test FAILED with {n} findings (seed {seed})"),
     }
     Ok(findings.is_empty())
+}
+
+/// Runs the client threads while faults are injected.
+fn run_workload(members: &mut Members, shared: &Shared, args: &Args) -> Result<()> {
+    thread::scope(|scope| {
+        for index in 0..args.pushers {
+            scope.spawn(move || pusher::run(shared, index));
+        }
+        scope.spawn(move || deleter::run(shared));
+        scope.spawn(move || expirer::run(shared));
+        for index in 0..2 {
+            scope.spawn(move || checker::run(shared, index));
+        }
+
+        let duration = Duration::from_secs(args.seconds);
+        let outcome = if args.calm {
+            thread::sleep(duration);
+            Ok(())
+        } else {
+            chaos::run(members, shared.seed, Instant::now() + duration)
+        };
+        shared.stop.store(true, Ordering::Relaxed);
+        outcome
+    })
 }
 
 /// Reads all rows of the only table in `directory` with the Python package deltalake.
@@ -246,6 +256,7 @@ fn finish(members: &mut Members, archive: &Archive, shared: &Shared, args: &Args
     if entries == 0 {
         shared.add_finding("no push was acknowledged".into());
     }
+
     checker::count_all(shared, "after recovery")?;
     members.flush()?;
     checker::count_all(shared, "after a flush")?;
@@ -253,23 +264,28 @@ fn finish(members: &mut Members, archive: &Archive, shared: &Shared, args: &Args
     deleter::finish(shared)?;
     expirer::await_day_index(shared)?;
     expirer::finish(shared)?;
+
     members.stop_all_but_compactors()?;
     table::await_convergence(members, archive, shared)?;
     members.stop_all()?;
     table::check("table", members.cli_setup(), shared);
     table::check("archive", &archive.setup, shared);
+
     if let Some(reason) = python::import_error(&["deltalake"]) {
         println!("cluster-test: skipping the SQL check: {reason} (pip install deltalake)");
         return Ok(());
     }
     expirer::check_archive(shared, &read_table_rows(&archive.path)?);
-    if args.s3 {
-        return Ok(());
+    if !args.s3 {
+        check_table_rows(shared, read_table_rows(&members.tables_dir())?, entries);
     }
-    let rows = read_table_rows(&members.tables_dir())?;
-    // The table has the rows of the deleter, the expirer and the pushers. Check them in that order.
+    Ok(())
+}
+
+/// Checks the rows of the deleter, the expirer and the pushers, who had `entries` acknowledged.
+fn check_table_rows(shared: &Shared, rows: Vec<Row>, entries: u64) {
     let (deleted, rows): (Vec<_>, Vec<_>) = rows.into_iter().partition(|r| r.labels["job"] == "deleted");
-    let (min, max) = shared.delete_rounds.remaining_bounds();
+    let (min, max) = shared.delete_rounds.remaining_bounds().into_inner();
     let remaining: BTreeSet<_> = deleted.iter().map(|r| (r.labels.to_string(), r.entry.timestamp)).collect();
     if !(min..=max).contains(&(remaining.len() as u64)) {
         let remaining = remaining.len();
@@ -277,8 +293,10 @@ fn finish(members: &mut Members, archive: &Archive, shared: &Shared, args: &Args
             "expected {min} to {max} rows pushed after their delete request, got {remaining}"
         ));
     }
+
     let (expiring, rows): (Vec<_>, Vec<_>) = rows.into_iter().partition(|r| r.labels["job"] == "expiring");
     expirer::check_rows(shared, &expiring);
+
     let mut distinct: Vec<_> =
         rows.iter().map(|r| (r.labels.to_string(), r.entry.timestamp, &r.entry.line)).collect();
     distinct.sort();
@@ -289,10 +307,10 @@ fn finish(members: &mut Members, archive: &Archive, shared: &Shared, args: &Args
     println!(
         "cluster-test: {rows} rows in the table for {distinct} entries: {duplication:.3} rows per entry"
     );
+
     if distinct < entries {
         shared.add_finding(format!(
             "the table has {distinct} distinct entries, but {entries} were acknowledged"
         ));
     }
-    Ok(())
 }

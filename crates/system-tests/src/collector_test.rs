@@ -54,20 +54,23 @@ pub(crate) fn run(args: &Args) -> Result<bool> {
     if !collector.exists() {
         workspace::run(workspace::cargo().args(["build", "--release", "--package", "skald-collector"]))?;
     }
+
     let seed = args.seed.unwrap_or_else(clock::seed);
     println!("collector: seed {seed}, {} s, {} lines/s", args.seconds, args.rate);
     let directory = crate::temp_dir("skald-collector-")?;
     let setup = Setup::new(&binary, &directory.path().join("store"), "")?;
     let proxy = Proxy::start(&setup, Random::new(seed, 3))?;
     let agent = Agent::new(&collector, &directory.path().join("agent"), &proxy.url)?;
+
     let run_start = clock::now();
     let mut written = Lines::default();
     let mut files = LogFile::create_all(&agent.log_directory(), &mut written)?;
     let writer = Writer::new(args.rate, seed);
+
     let store = setup.start()?;
     let mut running = agent.start()?;
     agent.wait_for_positions(&mut running)?;
-    let (mut store, running) = thread::scope(|scope| {
+    let Processes { mut store, agent: running } = thread::scope(|scope| {
         let writer_thread = scope.spawn(|| writer.run(&mut files, &mut written));
         let mut chaos = Chaos { setup: &setup, agent: &agent, writer: &writer, random: Random::new(seed, 1) };
         let processes = chaos.run(store, running, Duration::from_secs(args.seconds));
@@ -75,6 +78,7 @@ pub(crate) fn run(args: &Args) -> Result<bool> {
         writer_thread.join().expect("writer thread panicked")?;
         processes
     })?;
+
     proxy.stop_bursts();
     let checked = check(&setup.client(), &written, run_start);
     ensure_running("server", &mut store)?;
@@ -83,10 +87,36 @@ pub(crate) fn run(args: &Args) -> Result<bool> {
         println!("collector: tail of the collector's log:\n{}", running.log_tail());
         println!("collector: test artifacts are in {}", directory.keep().display());
     }
+
     running.stop()?;
     store.stop()?;
     Ok(passed)
 }
+
+/// The running server and collector.
+struct Processes {
+    store: Process,
+    agent: Process,
+}
+
+#[derive(Clone, Copy)]
+enum Fault {
+    KillCollector,
+    KillServer,
+    PauseServer,
+    BlockPositions,
+    RotateAll,
+    SetClock,
+}
+
+const FAULTS: [Fault; 6] = [
+    Fault::KillCollector,
+    Fault::KillServer,
+    Fault::PauseServer,
+    Fault::BlockPositions,
+    Fault::RotateAll,
+    Fault::SetClock,
+];
 
 /// Injects faults into the server and the collector.
 struct Chaos<'t> {
@@ -98,38 +128,32 @@ struct Chaos<'t> {
 
 impl Chaos<'_> {
     /// Injects faults for `duration`. Returns the server and the collector, both running.
-    fn run(
-        &mut self,
-        mut store: Process,
-        mut agent: Process,
-        duration: Duration,
-    ) -> Result<(Process, Process)> {
+    fn run(&mut self, mut store: Process, mut agent: Process, duration: Duration) -> Result<Processes> {
         let deadline = Instant::now() + duration;
-        // Faults 0 to 5: kill the collector, kill the server, pause the server, block a positions file,
-        // rotate all files, set the clock.
-        let mut counts = [0; 6];
+        let mut counts = [0; FAULTS.len()];
         while Instant::now() < deadline {
             sleep(self.random.millis(200..3000));
-            let fault = self.random.within(0..6) as usize;
-            counts[fault] += 1;
-            match fault {
-                0 => {
+            let index = self.random.within(0..FAULTS.len() as u64) as usize;
+            counts[index] += 1;
+
+            match FAULTS[index] {
+                Fault::KillCollector => {
                     kill(agent)?;
                     sleep(self.random.millis(0..2000));
                     agent = self.agent.start()?;
                 }
-                1 => {
+                Fault::KillServer => {
                     ensure_running("server", &mut store)?;
                     store.kill()?;
                     sleep(self.random.millis(0..3000));
                     store = self.setup.start()?;
                 }
-                2 => {
+                Fault::PauseServer => {
                     store.signal("STOP")?;
                     sleep(self.random.millis(100..6000));
                     store.signal("CONT")?;
                 }
-                3 => {
+                Fault::BlockPositions => {
                     let blocked = self.agent.block_positions(self.random.percent(50))?;
                     sleep(self.random.millis(100..3000));
                     if self.random.percent(50) {
@@ -138,13 +162,14 @@ impl Chaos<'_> {
                         agent = self.agent.start()?;
                     }
                 }
-                4 => self.writer.rotate_all(),
-                _ => {
+                Fault::RotateAll => self.writer.rotate_all(),
+                Fault::SetClock => {
                     let seconds = self.random.within(0..2 * MAX_CLOCK_SKEW_SECONDS) as i64;
                     self.agent.set_clock(seconds - MAX_CLOCK_SKEW_SECONDS as i64)?;
                 }
             }
         }
+
         let [collector_kills, server_kills, pauses, position_faults, rotations, jumps] = counts;
         println!(
             "collector: {collector_kills} collector kills, {server_kills} server kills, {pauses} server pauses, \
@@ -155,7 +180,7 @@ impl Chaos<'_> {
         } else {
             println!("collector: skipped clock jumps (install the Debian package faketime)");
         }
-        Ok((store, agent))
+        Ok(Processes { store, agent })
     }
 }
 
@@ -182,6 +207,7 @@ fn check(client: &Client, written: &Lines, run_start: i64) -> Result<bool> {
             sleep(Duration::from_millis(500));
             continue;
         }
+
         let extra = stored.difference(written);
         println!(
             "collector: {} distinct lines written, {} missing, {} duplicated or unexpected",
@@ -205,6 +231,7 @@ fn stored_lines(client: &Client, run_start: i64) -> Result<Lines> {
     let parameters = [("query", r#"{job="chaos"}"#), ("start", &start), ("end", &end), ("format", "text")];
     let response = client.get("/api/v1/entries", &parameters)?;
     ensure!(response.status == 200, "failed to export: status {}: {}", response.status, response.text());
+
     let mut lines = Lines::default();
     lines.add(&String::from_utf8_lossy(&response.body));
     Ok(lines)

@@ -9,6 +9,7 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use anyhow::{Context, Result};
 use serde_json::Value;
@@ -74,6 +75,7 @@ pub(crate) fn run(args: &Args) -> Result<bool> {
     for mode in modes(args) {
         reports.push((mode, run_mode(args, mode, &suite_directory, &binary)?));
     }
+
     print_table(&reports);
     let counts: Vec<_> = reports.iter().flat_map(|(_, report)| report.values()).collect();
     Ok(!counts.is_empty() && counts.iter().all(|count| count.failed == 0))
@@ -93,19 +95,18 @@ fn run_mode(args: &Args, mode: Mode, suite_directory: &Path, binary: &Path) -> R
     let mut skald = Deployment::start(binary, directory.path(), replication_factor, &config)?;
     let base = skald.client().base_url().to_owned();
     println!("\n--- {}: {base}", mode.name());
-    let runner = |arguments: &[&str]| {
-        let mut command = python::command();
-        command.arg(suite_directory.join("run.py")).args(["--base", &base]).args(arguments);
-        command
-    };
-    workspace::run(&mut runner(&["--push-only", "--settle", "0"])).context("failed to push the data set")?;
+
+    let mut push = runner(suite_directory, &base);
+    workspace::run(push.args(["--push-only", "--settle", "0"])).context("failed to push the data set")?;
     if mode == Mode::Flushed {
         // After the restart, all data must come from the table.
         skald.client().flush()?;
         skald = skald.restart()?;
     }
+
     let report = directory.path().join("report.json");
-    let mut command = runner(&["--settle", "0", "--max-diffs", if args.verbose { "1000000" } else { "20" }]);
+    let mut command = runner(suite_directory, &base);
+    command.args(["--settle", "0", "--max-diffs", if args.verbose { "1000000" } else { "20" }]);
     command.arg("--report").arg(&report);
     if mode == Mode::Extensions {
         command.arg("--cases").arg(suite_directory.join("cases_extensions.jsonl"));
@@ -113,6 +114,7 @@ fn run_mode(args: &Args, mode: Mode, suite_directory: &Path, binary: &Path) -> R
     if let Some(only) = &args.only {
         command.args(["--only", only]);
     }
+
     // The report supersedes the exit status, which matters only if the runner wrote no report.
     let status = command.status().context("failed to start the runner")?;
     skald.check_alive()?;
@@ -121,25 +123,34 @@ fn run_mode(args: &Args, mode: Mode, suite_directory: &Path, binary: &Path) -> R
     parse_report(&serde_json::from_slice(&report).context("the report is not JSON")?)
 }
 
+fn runner(suite_directory: &Path, base_url: &str) -> Command {
+    let mut command = python::command();
+    command.arg(suite_directory.join("run.py")).args(["--base", base_url]);
+    command
+}
+
 fn parse_report(report: &Value) -> Result<Report> {
     let categories = report["categories"].as_object().context("the report has no categories")?;
-    let number = |value: &Value| value.as_u64().context("the report has no counts");
-    let parse = |(name, count): (&String, &Value)| {
-        let count = Count { passed: number(&count["passed"])?, failed: number(&count["failed"])? };
-        Ok((name.clone(), count))
-    };
-    categories.iter().map(parse).collect()
+    let mut parsed = Report::new();
+    for (name, count) in categories {
+        let passed = count["passed"].as_u64().context("the report has no counts")?;
+        let failed = count["failed"].as_u64().context("the report has no counts")?;
+        parsed.insert(name.clone(), Count { passed, failed });
+    }
+    Ok(parsed)
 }
 
 fn print_table(reports: &[(Mode, Report)]) {
     let mut names: Vec<&String> = reports.iter().flat_map(|(_, report)| report.keys()).collect();
     names.sort();
     names.dedup();
+
     print!("\n{:28}", "passed/all");
     for (mode, _) in reports {
         print!("{:>14}", mode.name());
     }
     println!();
+
     for name in names {
         print!("{name:28}");
         for (_, report) in reports {
@@ -150,6 +161,7 @@ fn print_table(reports: &[(Mode, Report)]) {
         }
         println!();
     }
+
     for (mode, report) in reports {
         let passed: u64 = report.values().map(|count| count.passed).sum();
         let failed: u64 = report.values().map(|count| count.failed).sum();

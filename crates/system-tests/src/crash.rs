@@ -24,7 +24,7 @@ use skald_harness::seaweed::Seaweed;
 use skald_harness::server::Setup;
 use skald_harness::{clock, workspace};
 
-use self::check::FoundEntries;
+use self::check::{FoundEntries, ReadBack};
 use self::ledger::Ledger;
 use self::pusher::Shared;
 use self::workload::{SLICE_MINUTES, Workload};
@@ -77,6 +77,7 @@ pub(crate) fn run(args: &Args) -> Result<bool> {
     let now = clock::now();
     let seed = args.seed.unwrap_or_else(clock::seed);
     println!("crash-test: seed {seed}, {} kills, {} pushers", args.kills, args.pushers);
+
     let binary = workspace::release_binary(args.binary.as_deref())?;
     let directory = crate::temp_dir("skald-crash-")?;
     let store = if args.s3 { Some(Seaweed::start(&directory.path().join("weed"))?) } else { None };
@@ -85,6 +86,7 @@ pub(crate) fn run(args: &Args) -> Result<bool> {
         let faults = format!("seed:{seed},error:0.05,lost:0.05,slow:0.05,torn:0.02");
         setup.environment.push(("SKALD_FAULTS".to_owned(), faults));
     }
+
     let shared = Shared {
         workload: Workload { seed, start: now, pushers: args.pushers },
         ledger: Ledger::new(args.pushers * workload::STREAMS_PER_PUSHER),
@@ -111,6 +113,7 @@ pub(crate) fn run(args: &Args) -> Result<bool> {
         shared.stop.store(true, Ordering::Relaxed);
         outcome
     });
+
     let readers: &[Reader] = match (args.s3, args.faults) {
         (true, _) => &[],
         // A torn upload leaves an invalid Parquet file, which only readers that follow the Delta log ignore.
@@ -121,6 +124,7 @@ pub(crate) fn run(args: &Args) -> Result<bool> {
     if let Err(error) = &outcome {
         println!("crash-test FAILED with seed {seed}: {error:#}");
     }
+
     let passed = outcome.is_ok();
     if args.keep || !passed {
         println!("test artifacts are in {}", directory.keep().display());
@@ -158,9 +162,11 @@ impl Run<'_> {
                 _ => KillPoint::Stopping,
             };
             self.kill(server, kill_point, &mut random)?;
+
             let start = Instant::now();
             server = self.setup.start()?;
             let startup_seconds = start.elapsed().as_secs_f64();
+
             // Most rounds check only the entries sent since the previous round.
             let is_full_check = round % ROUNDS_PER_FULL_CHECK == 0;
             let sent_counts = self.shared.ledger.snapshot().iter().map(Vec::len).collect();
@@ -181,6 +187,7 @@ impl Run<'_> {
             // Ignore flush errors: no data may be lost either way.
             let _ = self.shared.client.flush();
         }
+
         match kill_point {
             KillPoint::Running => server.kill(),
             KillPoint::Flushing => {
@@ -212,7 +219,8 @@ impl Run<'_> {
         self.shared.checking.store(true, Ordering::Relaxed);
         let result = check::read_back(self.shared, since, random);
         self.shared.checking.store(false, Ordering::Relaxed);
-        let (mut violations, count) = result?;
+
+        let ReadBack { mut violations, count } = result?;
         violations.append(&mut self.shared.rejections.lock().expect("lock poisoned"));
         ensure_no_violations(&violations)?;
         Ok(count)
@@ -225,12 +233,15 @@ impl Run<'_> {
         let pushes = self.shared.pushes.load(Ordering::Relaxed);
         let retries = self.shared.retries.load(Ordering::Relaxed);
         println!("{count} entries in {pushes} acknowledged pushes, {retries} push retries");
+
         self.flush()?;
         self.check(&self.first_entries, &mut random).context("after the last flush")?;
+
         server.stop()?;
         let server = self.setup.start()?;
         let count = self.check(&self.first_entries, &mut random).context("after the last restart")?;
         check::count_with_day_index(self.shared, count)?;
+
         self.check_table(readers)?;
         server.stop()?;
         if self.setup.data_dir().join("tables").is_dir() {
@@ -263,6 +274,7 @@ impl Run<'_> {
             println!("crash-test: skipping the SQL check: {reason} (pip install duckdb deltalake)");
             return Ok(());
         }
+
         let table = table_test::find_table(&self.setup.data_dir())?;
         for &reader in readers {
             let rows = python::table_rows(reader, &table, "true")?
@@ -270,6 +282,7 @@ impl Run<'_> {
             let mut found = FoundEntries::new(self.shared.workload);
             rows.iter().for_each(|row| found.add(&row.labels, &row.entry));
             println!("{}: {} rows, {} entries", reader.name(), rows.len(), found.len());
+
             let states = self.shared.ledger.snapshot();
             // The pushers have stopped, so one record of the sent entries serves as the state both before and
             // after the read. The final `false` allows duplicates.
@@ -284,6 +297,7 @@ fn ensure_no_violations(violations: &[String]) -> Result<()> {
     if violations.is_empty() {
         return Ok(());
     }
+
     const MAX_SHOWN: usize = 20;
     let shown: Vec<String> =
         violations.iter().take(MAX_SHOWN).map(|text| text.chars().take(600).collect()).collect();

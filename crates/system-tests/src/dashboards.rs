@@ -54,6 +54,7 @@ pub(crate) fn run(args: &Args) -> Result<bool> {
     for query in PUBLIC_QUERIES {
         findings.extend(check_logql(&client, query)?.map(|finding| format!("public dashboard: {finding}")));
     }
+
     // Run the LogQL queries first, because they populate the query metrics.
     let panel_queries = panel_queries()?;
     for panel in panel_queries.iter().filter(|panel| panel.source == "loki") {
@@ -66,10 +67,14 @@ pub(crate) fn run(args: &Args) -> Result<bool> {
         let finding = missing_metric(&String::from_utf8_lossy(&metrics), &panel.query);
         findings.extend(finding.map(|finding| format!("{}: {finding}", panel.name)));
     }
+
     let query_count = PUBLIC_QUERIES.len() + panel_queries.len();
     drop(collector);
     server.stop()?;
-    findings.iter().for_each(|finding| println!("{finding}"));
+
+    for finding in &findings {
+        println!("{finding}");
+    }
     println!("dashboards: {query_count} queries, {} findings", findings.len());
     Ok(findings.is_empty())
 }
@@ -95,6 +100,7 @@ fn panel_queries() -> Result<Vec<PanelQuery>> {
         if path.extension().is_none_or(|extension| extension != "json") {
             continue;
         }
+
         let text = workspace::read(&path)?;
         let dashboard: Value =
             serde_json::from_str(&text).with_context(|| format!("{} is not JSON", path.display()))?;
@@ -145,6 +151,7 @@ fn push(client: &Client) -> Result<()> {
     ];
     let now = clock::now();
     let old = ("old", "old", "old", "too old");
+
     for (index, (namespace, pod, job, line)) in pods.into_iter().chain([old]).enumerate() {
         let app = if namespace == "airflow" { namespace } else { pod };
         let labels = [
@@ -157,6 +164,7 @@ fn push(client: &Client) -> Result<()> {
         ];
         let age = if namespace == "old" { 30 * 24 * 3600 } else { 60 };
         let entry = Entry::new(now - age * 1_000_000_000 + index as i64, line);
+
         let body = encode_json(&[Stream::new(&labels, vec![entry])])?;
         let response = client.push(&body)?;
         let expected = if namespace == "old" { 400 } else { 204 };
@@ -187,6 +195,7 @@ impl Collector {
             }],
         });
         std::fs::write(&config, settings.to_string()).context("failed to write a configuration")?;
+
         let binary = skald.with_file_name("skald-collector");
         let mut command = Command::new(&binary);
         command.arg(format!("-config.file={}", config.display()));
@@ -194,6 +203,7 @@ impl Collector {
         let process = command.spawn().with_context(|| format!("failed to start {}", binary.display()))?;
         let client = Client::new(format!("http://127.0.0.1:{port}"));
         let collector = Self { _process: KillOnDrop(process), client };
+
         let start = Instant::now();
         while collector.client.metric("promtail_sent_entries_total").unwrap_or(0.0) < 1.0 {
             if start.elapsed() > COLLECTOR_TIMEOUT {

@@ -52,6 +52,7 @@ fn check(document: &Path, binary: &Path, strict: bool) -> Result<bool> {
         std::fs::read_to_string(workspace::root().join(document)).context("failed to read the document")?;
     let blocks = document::parse_blocks(&text)?;
     let outcomes = script::run(&blocks, binary)?;
+
     let mut ran = 0;
     let mut skipped = 0;
     let mut failed = 0;
@@ -70,13 +71,16 @@ fn check(document: &Path, binary: &Path, strict: bool) -> Result<bool> {
                 failed += 1;
             }
             (Outcome::NotRun, _) => {
-                if let (Action::Run { condition: Some(condition), .. }, 0) = (&block.action, failed) {
+                if failed == 0
+                    && let Action::Run { condition: Some(condition), .. } = &block.action
+                {
                     println!("{location}: skipped, condition failed: {condition}");
                     skipped += 1;
                 }
             }
         }
     }
+
     println!("docs-test: {}: {ran} blocks passed, {failed} failed, {skipped} skipped", document.display());
     Ok(failed == 0 && (skipped == 0 || !strict))
 }

@@ -79,21 +79,25 @@ pub(crate) fn run(args: &Args) -> Result<bool> {
         server.stop()?;
         return Ok(true);
     }
+
     let findings = Findings::default();
     let sampler = Arc::new(MemorySampler::default());
     let pid = server.id();
     let sampling = Arc::clone(&sampler);
     thread::spawn(move || sampling.run(pid));
+
     // The first round fills caches and the allocator's pools.
     let warm_up = (args.count / 4).max(5000);
     send_requests(&setup, args.seed, 0..warm_up, &findings);
     thread::sleep(Duration::from_millis(500));
     let before = resident_bytes(server.id());
+
     let start = Instant::now();
     send_requests(&setup, args.seed, warm_up..warm_up + args.count, &findings);
     let seconds = start.elapsed().as_secs_f64();
     thread::sleep(Duration::from_millis(500));
     let after = resident_bytes(server.id());
+
     sampler.stop();
     if sampler.peak() > MAX_PEAK_BYTES {
         let peak = sampler.peak() >> 20;
@@ -105,24 +109,17 @@ pub(crate) fn run(args: &Args) -> Result<bool> {
         bail!("the server exited: {status}\n{}", server.log_tail());
     }
     match (before, after) {
-        (Some(before), Some(after)) => {
-            let first = before >> 20;
-            let last = after >> 20;
-            println!("fuzz-requests: memory {first} MiB after the warm-up, {last} MiB at the end");
-            if after > before + MAX_GROWTH_BYTES {
-                let growth = (after - before) >> 20;
-                let limit = MAX_GROWTH_BYTES >> 20;
-                findings.add("memory", &format!("grew by {growth} MiB, more than {limit} MiB"));
-            }
-        }
+        (Some(before), Some(after)) => check_memory_growth(before, after, &findings),
         _ => println!("fuzz-requests: skipping the memory check: RSS is not available on this platform"),
     }
+
     check_nothing_stored(&setup.client(), &setup.data_dir(), &findings)?;
     server.stop()?;
     let log = setup.log()?;
     for line in error_lines(&log) {
         findings.add("log", line);
     }
+
     findings.print();
     println!("fuzz-requests: {} requests with seed {} in {seconds:.1} s", args.count, args.seed);
     if findings.is_empty() {
@@ -131,6 +128,16 @@ pub(crate) fn run(args: &Args) -> Result<bool> {
         println!("fuzz-requests: reproduce a request with --seed {} --number N", args.seed);
     }
     Ok(findings.is_empty())
+}
+
+/// Compares the RSS, in bytes, from `before` and `after` the requests that follow the warm-up.
+fn check_memory_growth(before: u64, after: u64, findings: &Findings) {
+    println!("fuzz-requests: memory {} MiB after the warm-up, {} MiB at the end", before >> 20, after >> 20);
+    if after > before + MAX_GROWTH_BYTES {
+        let growth = (after - before) >> 20;
+        let limit = MAX_GROWTH_BYTES >> 20;
+        findings.add("memory", &format!("grew by {growth} MiB, more than {limit} MiB"));
+    }
 }
 
 /// The findings of all threads.
@@ -159,6 +166,7 @@ impl Findings {
         for ((family, status), count) in &*self.statuses.lock().expect("lock poisoned") {
             println!("fuzz-requests: {family:<10} {status} {count:6}");
         }
+
         let messages = self.messages.lock().expect("lock poisoned");
         for message in messages.iter().take(MAX_SHOWN) {
             println!("fuzz-requests FINDING {message}");
@@ -207,39 +215,46 @@ fn check(number: u64, request: &Request, response: Result<Response>, findings: &
 /// Verifies that queries return nothing before and after a flush, and that no tenant has a table. Finally
 /// pushes a valid entry as a positive control.
 fn check_nothing_stored(client: &Client, data: &Path, findings: &Findings) -> Result<()> {
-    let series = || -> Result<usize> {
-        let response = client.get_as(TENANT, "/loki/api/v1/series", &[("since", "7d")])?.json()?;
-        Ok(response["data"].as_array().map_or(0, Vec::len))
-    };
-    let lines = || -> Result<usize> {
-        let parameters = [("query", r#"{a=~".*"}"#), ("since", "7d"), ("limit", "10")];
-        let response = client.get_as(TENANT, "/loki/api/v1/query_range", &parameters)?.json()?;
-        Ok(response["data"]["result"].as_array().map_or(0, Vec::len))
-    };
     for when in ["before", "after"] {
-        let series = series()?;
-        let lines = lines()?;
-        if (series, lines) != (0, 0) {
+        let series = count_series(client)?;
+        let lines = count_streams_with_lines(client)?;
+        if series > 0 || lines > 0 {
             findings.add("stored", &format!("{series} streams, {lines} with lines, {when} a flush"));
         }
         flush(client)?;
     }
+
     let tenants = tables(data)?;
     if !tenants.is_empty() {
         findings.add("stored", &format!("unexpected tables for tenants {tenants:?}"));
     }
+
     let entry = Entry::new(skald_harness::clock::now(), "good");
     let body = encode_json(&[Stream::new(&[("a", "b")], vec![entry])])?;
     let response = client.post_as(TENANT, "/loki/api/v1/push", body.media_type, &body.bytes)?;
     ensure!(response.status == 204, "valid push was rejected: {} {}", response.status, response.text());
     flush(client)?;
-    let found = (series()?, lines()?, tables(data)?.iter().filter(|name| *name == TENANT).count());
-    if found.0 == 0 || found.1 == 0 || found.2 == 0 {
-        bail!(
-            "positive control failed: valid entry not found (streams, streams with lines, tables: {found:?})"
-        );
-    }
+
+    let series = count_series(client)?;
+    let lines = count_streams_with_lines(client)?;
+    let tables = tables(data)?.iter().filter(|name| *name == TENANT).count();
+    ensure!(
+        series > 0 && lines > 0 && tables > 0,
+        "positive control failed: valid entry not found (streams, streams with lines, tables: \
+         ({series}, {lines}, {tables}))"
+    );
     Ok(())
+}
+
+fn count_series(client: &Client) -> Result<usize> {
+    let response = client.get_as(TENANT, "/loki/api/v1/series", &[("since", "7d")])?.json()?;
+    Ok(response["data"].as_array().map_or(0, Vec::len))
+}
+
+fn count_streams_with_lines(client: &Client) -> Result<usize> {
+    let parameters = [("query", r#"{a=~".*"}"#), ("since", "7d"), ("limit", "10")];
+    let response = client.get_as(TENANT, "/loki/api/v1/query_range", &parameters)?.json()?;
+    Ok(response["data"]["result"].as_array().map_or(0, Vec::len))
 }
 
 fn flush(client: &Client) -> Result<()> {

@@ -101,18 +101,23 @@ impl Latencies {
     }
 
     fn print(&self, name: &str) {
-        let percentile = |percent: usize| {
-            let index = (self.micros.len() * percent / 100).min(self.micros.len().saturating_sub(1));
-            self.micros.get(index).map_or(f64::NAN, |micros| *micros as f64 / 1000.0)
-        };
         println!(
             "load: {name}: {} succeeded, {} rejected with 429; p50 {:.1} ms, p99 {:.1} ms",
             self.micros.len(),
             self.rejected,
-            percentile(50),
-            percentile(99)
+            percentile_millis(&self.micros, 50),
+            percentile_millis(&self.micros, 99)
         );
     }
+}
+
+/// Returns a percentile of sorted latencies in milliseconds, or NaN if there are none.
+pub(crate) fn percentile_millis(sorted_micros: &[u64], percent: usize) -> f64 {
+    if sorted_micros.is_empty() {
+        return f64::NAN;
+    }
+    let index = (sorted_micros.len() * percent / 100).min(sorted_micros.len() - 1);
+    sorted_micros[index] as f64 / 1000.0
 }
 
 /// Runs the test. Returns `true` if there are no findings.
@@ -130,6 +135,7 @@ pub(crate) fn run(args: &Args) -> Result<bool> {
         start: clock::now(),
         findings: Mutex::default(),
     };
+
     let sampler = MemorySampler::default();
     let (pushed, query_latencies) = thread::scope(|scope| {
         let shared = &shared;
@@ -140,6 +146,7 @@ pub(crate) fn run(args: &Args) -> Result<bool> {
             (0..args.pushers).map(|index| scope.spawn(move || pusher::run(shared, index))).collect();
         let queriers: Vec<_> =
             (0..args.queries).map(|index| scope.spawn(move || querier::run(shared, index))).collect();
+
         sleep(Duration::from_secs(args.seconds));
         shared.stop.store(true, Ordering::Relaxed);
         let pushed: Vec<AcknowledgedPushes> =
@@ -149,17 +156,21 @@ pub(crate) fn run(args: &Args) -> Result<bool> {
         sampler.stop();
         (pushed, query_latencies)
     });
+
     report(args, &pushed, &sampler, &shared);
     Latencies::merge(query_latencies).print("queries");
+
     shared.client.flush()?;
     for (index, pushed) in pushed.iter().enumerate() {
         verify(&shared, index, pushed)?;
     }
     server.stop()?;
+
     let log = setup.log()?;
     for line in error_lines(&log) {
         shared.add_finding(format!("server log: {line}"));
     }
+
     let findings = shared.findings.into_inner().context("a thread panicked")?;
     for finding in findings.iter().take(20) {
         println!("load FINDING: {finding}");
@@ -190,6 +201,7 @@ fn report(args: &Args, pushed: &[AcknowledgedPushes], sampler: &MemorySampler, s
         bytes >> 20,
         bytes as f64 / (1 << 20) as f64 / args.seconds as f64
     );
+
     let pushes = Latencies::merge(pushed.iter().map(|p| p.latencies.clone()));
     pushes.print("pushes");
     if entries == 0 {
@@ -200,6 +212,7 @@ fn report(args: &Args, pushed: &[AcknowledgedPushes], sampler: &MemorySampler, s
             "no push was rejected, so no limit was reached: raise --pushers or lower --rate-mb".into(),
         );
     }
+
     let budget = budgets::total_mib();
     let peak = sampler.peak() >> 20;
     println!(
@@ -227,6 +240,7 @@ fn verify(shared: &Shared, index: usize, pushed: &AcknowledgedPushes) -> Result<
     if counted != pushed.entries.to_string() {
         shared.add_finding(format!("{selector}: {counted} entries found, {} acknowledged", pushed.entries));
     }
+
     for batch in pushed.samples() {
         let start = batch.start.to_string();
         let end = (batch.start + batch.count as i64).to_string();
@@ -239,6 +253,7 @@ fn verify(shared: &Shared, index: usize, pushed: &AcknowledgedPushes) -> Result<
         ];
         let found = shared.client.get("/loki/api/v1/query_range", &parameters)?;
         ensure!(found.status == 200, "{selector}: status {}: {}", found.status, found.text());
+
         let found = found.json()?;
         let mut lines: Vec<_> =
             response::entries(&found)?.into_iter().map(|(_, e)| (e.timestamp, e.line)).collect();

@@ -3,6 +3,7 @@
 //! Each reader must receive every line exactly once and in time, even while another reader is stalled.
 
 use std::io::{BufRead, BufReader};
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::thread::{self, sleep};
@@ -14,6 +15,8 @@ use skald_harness::push::{Entry, Stream, encode_protobuf};
 use skald_harness::server::{Client, Setup};
 use skald_harness::usage::{MemorySampler, cpu_seconds};
 use skald_harness::{clock, workspace};
+
+use crate::load::percentile_millis;
 
 const PUSHES_PER_SECOND: u64 = 50;
 /// Maximum time from a push until a reader receives its lines.
@@ -49,8 +52,11 @@ fn start_reader(binary: &Path, base: &str) -> Result<KillOnDrop> {
     command.spawn().map(KillOnDrop).context("failed to start a reader")
 }
 
-/// The lines that one reader received, in order, as `(line number, latency in microseconds)`.
-type ReceivedLines = Vec<(u64, u64)>;
+/// A line that a reader received.
+struct ReceivedLine {
+    number: u64,
+    latency_micros: u64,
+}
 
 /// Runs the test. Returns `true` if every reader received each line exactly once and in time.
 pub(crate) fn run(args: &Args) -> Result<bool> {
@@ -59,6 +65,7 @@ pub(crate) fn run(args: &Args) -> Result<bool> {
     let setup = Setup::new(&binary, directory.path(), "")?;
     let server = setup.start()?;
     let client = setup.client();
+
     let mut readers =
         (0..args.readers).map(|_| start_reader(&binary, &setup.base_url())).collect::<Result<Vec<_>>>()?;
     let stalled = start_reader(&binary, &setup.base_url())?;
@@ -75,6 +82,7 @@ pub(crate) fn run(args: &Args) -> Result<bool> {
         let outputs = readers.iter_mut().filter_map(|reader| reader.0.stdout.take());
         let threads: Vec<_> =
             outputs.map(|output| scope.spawn(move || read_lines(BufReader::new(output), total))).collect();
+
         let pushed = push(&client, args);
         if pushed.is_ok() {
             let deadline = Instant::now() + WAIT_TIMEOUT;
@@ -82,13 +90,15 @@ pub(crate) fn run(args: &Args) -> Result<bool> {
                 sleep(Duration::from_millis(20));
             }
         }
+
         // Killing the readers closes their stdout, which ends the threads that read it.
         readers.clear();
         sampler.stop();
-        let received: Vec<ReceivedLines> =
+        let received: Vec<_> =
             threads.into_iter().map(|f| f.join().expect("reader thread panicked")).collect();
         pushed.map(|()| received)
     })?;
+
     let cpu = before.zip(cpu_seconds(server.id())).map_or(f64::NAN, |(before, after)| after - before);
     println!(
         "tail: {} lines/s for {} s to {} readers: {:.1} % of a core, peak RSS {} MiB; {} lines dropped for the \
@@ -101,6 +111,7 @@ pub(crate) fn run(args: &Args) -> Result<bool> {
         client.metric("skald_ingester_tail_dropped_entries_total")?,
     );
     drop(stalled);
+
     let mut passed = true;
     for (reader, received) in received.iter().enumerate() {
         passed &= check_reader(reader, received, total);
@@ -110,25 +121,23 @@ pub(crate) fn run(args: &Args) -> Result<bool> {
 }
 
 /// Prints a reader's statistics. Returns `true` if it received every line exactly once and in time.
-fn check_reader(reader: usize, received: &ReceivedLines, total: u64) -> bool {
-    let mut numbers: Vec<u64> = received.iter().map(|(n, _)| *n).collect();
+fn check_reader(reader: usize, received: &[ReceivedLine], total: u64) -> bool {
+    let mut numbers: Vec<u64> = received.iter().map(|line| line.number).collect();
     numbers.sort_unstable();
     numbers.dedup();
-    let mut micros: Vec<u64> = received.iter().map(|(_, micros)| *micros).collect();
+
+    let mut micros: Vec<u64> = received.iter().map(|line| line.latency_micros).collect();
     micros.sort_unstable();
-    let percentile = |percent: usize| {
-        let index = (micros.len() * percent / 100).min(micros.len().saturating_sub(1));
-        micros.get(index).map_or(f64::NAN, |m| *m as f64 / 1e3)
-    };
     println!(
         "tail: reader {reader}: {} of {total} lines, {} duplicates; latency p50 {:.1} ms, p99 {:.1} ms, \
          max {:.1} ms",
         numbers.len(),
         received.len() - numbers.len(),
-        percentile(50),
-        percentile(99),
-        percentile(100)
+        percentile_millis(&micros, 50),
+        percentile_millis(&micros, 99),
+        percentile_millis(&micros, 100)
     );
+
     let is_late = micros.last().is_some_and(|m| Duration::from_micros(*m) > MAX_LATENCY);
     if is_late {
         println!("tail FINDING: reader {reader} received a line more than {MAX_LATENCY:?} after its push");
@@ -142,19 +151,10 @@ fn push(client: &Client, args: &Args) -> Result<()> {
     for tick in 0..args.seconds * PUSHES_PER_SECOND {
         let due = Duration::from_secs(1) * tick as u32 / PUSHES_PER_SECOND as u32;
         sleep(due.saturating_sub(start.elapsed()));
+
         let end = args.rate * (tick + 1) / PUSHES_PER_SECOND;
-        let now = clock::now();
-        let entry = |n: u64| {
-            let line = format!(
-                "{n} {now} level=info msg=\"a line of about a hundred bytes, as most are\" n={n:020}"
-            );
-            Entry::new(now + (n - next) as i64, line)
-        };
-        let stream = |s: u64| {
-            let entries = (next..end).filter(|n| n % args.streams == s).map(entry).collect();
-            Stream::new(&[("job", "tail"), ("stream", &s.to_string())], entries)
-        };
-        let streams: Vec<_> = (0..args.streams).map(stream).filter(|s| !s.entries.is_empty()).collect();
+        let streams = build_streams(next..end, args.streams);
+
         let body = encode_protobuf(&streams)?;
         let response = client.push(&body)?;
         ensure!(response.status == 204, "push was rejected: {} {}", response.status, response.text());
@@ -163,8 +163,28 @@ fn push(client: &Client, args: &Args) -> Result<()> {
     Ok(())
 }
 
+/// Distributes the lines with the given numbers over `stream_count` streams.
+fn build_streams(numbers: Range<u64>, stream_count: u64) -> Vec<Stream> {
+    let now = clock::now();
+    let mut streams = Vec::new();
+    for stream in 0..stream_count {
+        let stream_numbers = numbers.clone().filter(|n| n % stream_count == stream);
+        let entries: Vec<_> = stream_numbers
+            .map(|n| Entry::new(now + (n - numbers.start) as i64, format_line(n, now)))
+            .collect();
+        if !entries.is_empty() {
+            streams.push(Stream::new(&[("job", "tail"), ("stream", &stream.to_string())], entries));
+        }
+    }
+    streams
+}
+
+fn format_line(number: u64, now: i64) -> String {
+    format!("{number} {now} level=info msg=\"a line of about a hundred bytes, as most are\" n={number:020}")
+}
+
 /// Reads `total` lines, or fewer at end of file.
-fn read_lines(mut output: impl BufRead, total: u64) -> ReceivedLines {
+fn read_lines(mut output: impl BufRead, total: u64) -> Vec<ReceivedLine> {
     let mut received = Vec::new();
     let mut line = String::new();
     while (received.len() as u64) < total {
@@ -172,11 +192,13 @@ fn read_lines(mut output: impl BufRead, total: u64) -> ReceivedLines {
         if !output.read_line(&mut line).is_ok_and(|n| n > 0) {
             break;
         }
+
         let mut parts = line.split(' ');
         let number = parts.next().map(str::parse::<u64>);
         let pushed_at = parts.next().map(str::parse::<i64>);
         if let (Some(Ok(number)), Some(Ok(pushed_at))) = (number, pushed_at) {
-            received.push((number, (clock::now() - pushed_at).max(0) as u64 / 1000));
+            let latency_micros = (clock::now() - pushed_at).max(0) as u64 / 1000;
+            received.push(ReceivedLine { number, latency_micros });
         }
     }
     received

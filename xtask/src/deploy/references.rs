@@ -3,6 +3,16 @@
 
 use serde_json::{Map, Value};
 
+/// The fields that every container must set, as JSON pointers, each with the finding for its absence.
+const REQUIRED_CONTAINER_FIELDS: [(&str, &str); 6] = [
+    ("/readinessProbe", "no readiness probe"),
+    ("/livenessProbe", "no liveness probe"),
+    ("/resources/requests/cpu", "no CPU request"),
+    ("/resources/requests/memory", "no memory request"),
+    ("/resources/limits/memory", "no memory limit"),
+    ("/securityContext/capabilities/drop", "does not drop capabilities"),
+];
+
 /// The objects of one rendering of the chart.
 pub(super) struct Manifests {
     pub(super) objects: Vec<Value>,
@@ -34,6 +44,7 @@ impl Manifests {
         for service in self.by_kind("Service") {
             findings.extend(self.check_service(service));
         }
+
         for (kind, pointer) in
             [("PodDisruptionBudget", "/spec/selector"), ("NetworkPolicy", "/spec/podSelector")]
         {
@@ -43,6 +54,7 @@ impl Manifests {
                 }
             }
         }
+
         for ingress in self.by_kind("Ingress") {
             for path in elements(&ingress["spec"]["rules"]).flat_map(|rule| elements(&rule["http"]["paths"]))
             {
@@ -52,6 +64,7 @@ impl Manifests {
                 }
             }
         }
+
         findings.extend(self.check_images());
         findings
     }
@@ -70,17 +83,20 @@ impl Manifests {
                 findings.push(format!("missing {kind} {name}"));
             }
         }
-        let selects_workload = |budget: &&Value| workload.matches(budget.pointer("/spec/selector"));
-        if self.by_kind("PodDisruptionBudget").filter(selects_workload).count() > 1 {
+
+        let budgets = self.by_kind("PodDisruptionBudget");
+        if budgets.filter(|budget| workload.matches(budget.pointer("/spec/selector"))).count() > 1 {
             findings.push("more than one PodDisruptionBudget, so no pod can be evicted".into());
         }
         findings.into_iter().map(|finding| format!("{}: {finding}", title(workload.object))).collect()
     }
 
     fn check_service(&self, service: &Value) -> Vec<String> {
-        let labels = service["spec"]["selector"].as_object();
-        let is_selected = |workload: &Workload<'_>| labels.is_some_and(|labels| workload.has_labels(labels));
-        let selected: Vec<_> = self.workloads().filter(is_selected).collect();
+        let selected = match service["spec"]["selector"].as_object() {
+            Some(labels) => self.workloads().filter(|workload| workload.has_labels(labels)).collect(),
+            None => Vec::new(),
+        };
+
         let mut findings = Vec::new();
         if selected.is_empty() {
             findings.push(format!("{}: selects no pod", title(service)));
@@ -173,20 +189,15 @@ impl<'a> Workload<'a> {
         if self.pod()["securityContext"]["runAsNonRoot"] != true && !self.mounts_host_path() {
             findings.push("may run as root".to_owned());
         }
+
         let claims = elements(&self.object["spec"]["volumeClaimTemplates"]).map(|claim| &claim["metadata"]);
         let volumes: Vec<&Value> = self.volumes().chain(claims).map(|volume| &volume["name"]).collect();
         for container in self.containers() {
-            let mut require = |pointer: &str, problem: &str| {
+            for (pointer, problem) in REQUIRED_CONTAINER_FIELDS {
                 if container.pointer(pointer).is_none() {
                     findings.push(format!("container {}: {problem}", container["name"]));
                 }
-            };
-            require("/readinessProbe", "no readiness probe");
-            require("/livenessProbe", "no liveness probe");
-            require("/resources/requests/cpu", "no CPU request");
-            require("/resources/requests/memory", "no memory request");
-            require("/resources/limits/memory", "no memory limit");
-            require("/securityContext/capabilities/drop", "does not drop capabilities");
+            }
             for mount in elements(&container["volumeMounts"]) {
                 if !volumes.contains(&&mount["name"]) {
                     findings
@@ -204,8 +215,9 @@ pub(super) fn elements(value: &Value) -> impl Iterator<Item = &Value> {
 }
 
 fn title(object: &Value) -> String {
-    let text = |value: &Value| value.as_str().unwrap_or("?").to_owned();
-    format!("{} {}", text(&object["kind"]), text(&object["metadata"]["name"]))
+    let kind = object["kind"].as_str().unwrap_or("?");
+    let name = object["metadata"]["name"].as_str().unwrap_or("?");
+    format!("{kind} {name}")
 }
 
 #[cfg(test)]

@@ -36,21 +36,31 @@ impl Process {
             let name = Path::new(path).file_name().unwrap_or_default();
             path_map.push((path.as_str(), directory.path().join(name).display().to_string()));
         }
-        // Files and flags refer to files by their paths in the container.
-        let rewrite_paths =
-            |text: &str| path_map.iter().fold(text.to_owned(), |text, (from, to)| text.replace(from, to));
         for ((_, text), (_, path)) in self.files.iter().zip(&path_map) {
-            std::fs::write(path, rewrite_paths(text)).with_context(|| format!("failed to write {path}"))?;
+            std::fs::write(path, rewrite_paths(text, &path_map))
+                .with_context(|| format!("failed to write {path}"))?;
         }
+
         let (binary, verify_flag) = match self.binary {
             Binary::Skald => (binary.to_owned(), "--verify-config"),
             Binary::Collector => (binary.with_file_name("skald-collector"), "-check-syntax"),
         };
         let mut command = Command::new(&binary);
-        command.args(self.arguments.iter().map(|argument| rewrite_paths(argument))).arg(verify_flag);
+        command
+            .args(self.arguments.iter().map(|argument| rewrite_paths(argument, &path_map)))
+            .arg(verify_flag);
         command.env_clear().envs(self.environment.iter().map(|(name, value)| (name, value)));
         let output = command.output().with_context(|| format!("failed to start {}", binary.display()))?;
+
+        if output.status.success() {
+            return Ok(None);
+        }
         let stderr = String::from_utf8_lossy(&output.stderr);
-        Ok((!output.status.success()).then(|| format!("{}: {}", self.name, stderr.trim())))
+        Ok(Some(format!("{}: {}", self.name, stderr.trim())))
     }
+}
+
+/// Replaces the container paths, by which files and flags refer to files, with local ones.
+fn rewrite_paths(text: &str, path_map: &[(&str, String)]) -> String {
+    path_map.iter().fold(text.to_owned(), |text, (from, to)| text.replace(from, to))
 }

@@ -26,13 +26,17 @@ struct ReleasedFile {
 impl Release {
     /// Reads `paths` and records their sizes and checksums.
     pub(super) fn from_files(version: &str, paths: &[PathBuf]) -> Result<Self> {
-        let file = |path: &PathBuf| {
-            let bytes = std::fs::read(path).with_context(|| format!("failed to read {}", path.display()))?;
-            let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
-            let sha256 = Sha256::digest(&bytes).iter().map(|byte| format!("{byte:02x}")).collect();
-            anyhow::Ok(ReleasedFile { name, bytes: bytes.len() as u64, sha256 })
-        };
-        Ok(Self { version: version.to_owned(), files: paths.iter().map(file).collect::<Result<_>>()? })
+        let files = paths.iter().map(|path| ReleasedFile::read(path)).collect::<Result<_>>()?;
+        Ok(Self { version: version.to_owned(), files })
+    }
+}
+
+impl ReleasedFile {
+    fn read(path: &Path) -> Result<Self> {
+        let bytes = std::fs::read(path).with_context(|| format!("failed to read {}", path.display()))?;
+        let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
+        let sha256 = Sha256::digest(&bytes).iter().map(|byte| format!("{byte:02x}")).collect();
+        Ok(Self { name, bytes: bytes.len() as u64, sha256 })
     }
 }
 
@@ -48,6 +52,7 @@ pub(super) fn write(dir: &Path, release: Release) -> Result<()> {
     };
     releases.retain(|existing| existing.version != release.version);
     releases.insert(0, release);
+
     let files = releases.iter().flat_map(|release| &release.files);
     let sums: String = files.map(|file| format!("{}  {}\n", file.sha256, file.name)).collect();
     std::fs::write(dir.join(CHECKSUMS), sums)?;

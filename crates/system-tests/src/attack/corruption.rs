@@ -98,6 +98,7 @@ pub(super) fn run_case(case: &Case, binary: &Path, directory: &Path) -> Result<V
     let mut bystander = Bystander::default();
     let server = setup.start()?;
     bystander.push_and_verify(&client)?;
+
     // Push entries and delete them again. If the server loses the delete request, these entries reappear and
     // the final count is too high.
     push(&client, 0, "secret")?;
@@ -107,6 +108,7 @@ pub(super) fn run_case(case: &Case, binary: &Path, directory: &Path) -> Result<V
         push(&client, flush * ENTRIES_PER_FLUSH, "line")?;
         expect_204("a flush", &client.post("/flush", FORM, &[])?)?;
     }
+
     let start = Instant::now();
     while find_last(&setup.data_dir(), case.pattern)?.is_none() && start.elapsed() < FILE_TIMEOUT {
         sleep(Duration::from_millis(100));
@@ -114,6 +116,7 @@ pub(super) fn run_case(case: &Case, binary: &Path, directory: &Path) -> Result<V
     server.kill()?;
     let file = find_last(&setup.data_dir(), case.pattern)?;
     corrupt(&file.with_context(|| format!("no file matches {}", case.pattern))?, case.corruption)?;
+
     let mut findings = Vec::new();
     let mut server = setup.spawn()?;
     setup.wait_ready(&mut server, STARTUP_TIMEOUT).context("after the corruption")?;
@@ -121,6 +124,14 @@ pub(super) fn run_case(case: &Case, binary: &Path, directory: &Path) -> Result<V
     if let Err(error) = bystander.push_and_verify(&client) {
         findings.push(format!("after the corruption: {error:#}"));
     }
+    findings.extend(check_affected_tenant(&client, case.expected)?);
+
+    server.stop_within(Duration::from_secs(35))?;
+    Ok(findings)
+}
+
+/// Counts the affected tenant's entries. Returns a finding if the result is not the `expected` one.
+fn check_affected_tenant(client: &Client, expected: Expected) -> Result<Option<String>> {
     // The filter makes the query open every block. A count alone is right as long as the rollup is intact.
     let query = r#"sum(count_over_time({app="x"} != "no such line" [1h]))"#;
     let response = client.get_as(ATTACKER, "/loki/api/v1/query", &[("query", query)])?;
@@ -128,21 +139,24 @@ pub(super) fn run_case(case: &Case, binary: &Path, directory: &Path) -> Result<V
         200 => response.json()?["data"]["result"][0]["value"][1].as_str().unwrap_or("0").to_owned(),
         _ => response.text(),
     };
-    let is_expected = match case.expected {
+
+    let is_expected = match expected {
         Expected::AllEntries => found == (FLUSHES * ENTRIES_PER_FLUSH).to_string(),
         Expected::Error(reason) => response.status >= 500 && found.contains(reason),
     };
-    if !is_expected {
-        findings.push(format!("expected {:?}, got {found} (status {})", case.expected, response.status));
+    if is_expected {
+        return Ok(None);
     }
-    server.stop_within(Duration::from_secs(35))?;
-    Ok(findings)
+    Ok(Some(format!("expected {expected:?}, got {found} (status {})", response.status)))
 }
 
 fn delete_path(parameters: &[(&str, &str)]) -> String {
-    let encoded = |text: &str| text.bytes().map(|b| format!("%{b:02x}")).collect::<String>();
-    let pairs = parameters.iter().map(|(name, value)| format!("{name}={}", encoded(value)));
+    let pairs = parameters.iter().map(|(name, value)| format!("{name}={}", percent_encode(value)));
     format!("/loki/api/v1/delete?{}", pairs.collect::<Vec<_>>().join("&"))
+}
+
+fn percent_encode(text: &str) -> String {
+    text.bytes().map(|byte| format!("%{byte:02x}")).collect()
 }
 
 fn push(client: &Client, first: i64, text: &str) -> Result<()> {

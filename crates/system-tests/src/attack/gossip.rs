@@ -34,16 +34,8 @@ const SYN: &[u8] = b"\x53\xb0\x01\x00\x00\x06\x00skald/";
 fn malformed(target: &Target) -> Result<()> {
     let socket = socket()?;
     let mut random = Random::new(1, 1);
-    // Each block is a zstd frame that expands to 64 KB of zeros by run-length encoding.
-    let block = b"\x28\xb5\x2f\xfd\xa0\xff\xff\x00\x00\xfb\xff\x07\x00";
-    // The bomb is a packet header followed by as many of these blocks as fit into 60 KB. Each block is
-    // preceded by a byte that marks it as compressed and by its 16-bit length. A zero byte ends the list.
-    let mut bomb = vec![0x53, 0xb0, 1, 0];
-    while bomb.len() < 60_000 {
-        bomb.extend_from_slice(&[1, block.len() as u8, 0]);
-        bomb.extend_from_slice(block);
-    }
-    bomb.push(0);
+    let bomb = decompression_bomb();
+
     for i in 0..40_000 {
         // Mix valid SYNs, bombs and random bytes. Then give some a plausible header, and truncate a third.
         let mut packet = match i % 4 {
@@ -57,10 +49,27 @@ fn malformed(target: &Target) -> Result<()> {
         if i % 3 == 0 {
             packet.truncate(random.within(0..packet.len() as u64 + 1) as usize);
         }
+
         // The kernel silently drops packets that the receiver does not read in time.
         socket.send_to(&packet, target.gossip).context("failed to send a packet")?;
     }
     Ok(())
+}
+
+/// Returns a packet header followed by as many compressed blocks as fit into 60 KB.
+fn decompression_bomb() -> Vec<u8> {
+    /// A zstd frame that expands to 64 KB of zeros by run-length encoding.
+    const BLOCK: &[u8] = b"\x28\xb5\x2f\xfd\xa0\xff\xff\x00\x00\xfb\xff\x07\x00";
+
+    let mut bomb = vec![0x53, 0xb0, 1, 0];
+    while bomb.len() < 60_000 {
+        // Each block is preceded by a byte that marks it as compressed and by its 16-bit length.
+        bomb.extend_from_slice(&[1, BLOCK.len() as u8, 0]);
+        bomb.extend_from_slice(BLOCK);
+    }
+    // A zero byte ends the list.
+    bomb.push(0);
+    bomb
 }
 
 /// A SYN that is not authenticated with the gossip key must get no response.

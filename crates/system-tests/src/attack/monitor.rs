@@ -39,7 +39,14 @@ pub(super) struct Monitor {
     sampler: Arc<MemorySampler>,
     resident_before: u64,
     ready: JoinHandle<Vec<String>>,
-    bystander: JoinHandle<(Vec<String>, Bystander)>,
+    bystander: JoinHandle<Observations>,
+}
+
+/// The outcome of monitoring.
+pub(super) struct Observations {
+    pub(super) findings: Vec<String>,
+    /// The well-behaved tenant, whose entries must also survive a restart.
+    pub(super) bystander: Bystander,
 }
 
 impl Monitor {
@@ -48,10 +55,12 @@ impl Monitor {
         let sampler = Arc::new(MemorySampler::default());
         let mut bystander = Bystander::default();
         bystander.push_and_verify(&setup.client()).context("before the attack")?;
+
         let resident_before = resident_bytes(server.id()).unwrap_or_default();
         let pid = server.id();
         let sampling = Arc::clone(&sampler);
         thread::spawn(move || sampling.run(pid));
+
         let client = setup.client();
         let stopped = Arc::clone(&stop);
         let ready = thread::spawn(move || {
@@ -60,27 +69,31 @@ impl Monitor {
                 status => bail!("status {status}"),
             })
         });
+
         let client = setup.client();
         let stopped = Arc::clone(&stop);
         let bystander = thread::spawn(move || {
             let findings =
                 probe(&stopped, MAX_REQUEST_LATENCY, "another tenant", || bystander.push_and_verify(&client));
-            (findings, bystander)
+            Observations { findings, bystander }
         });
+
         Ok(Self { stop, sampler, resident_before, ready, bystander })
     }
 
-    /// Stops monitoring. Returns the findings and the bystander, to verify its entries after a restart.
-    pub(super) fn finish(self, server: &Process) -> (Vec<String>, Bystander) {
+    /// Stops monitoring and checks the server's memory.
+    pub(super) fn finish(self, server: &Process) -> Observations {
         self.stop.store(true, Ordering::Relaxed);
         let mut findings = self.ready.join().expect("readiness probe panicked");
-        let (bystander_findings, bystander) = self.bystander.join().expect("bystander thread panicked");
-        findings.extend(bystander_findings);
+        let observed = self.bystander.join().expect("bystander thread panicked");
+        findings.extend(observed.findings);
+
         let limit = budgets::total_mib() + OVERHEAD_MIB;
         let peak = self.sampler.peak() >> 20;
         if peak > limit {
             findings.push(format!("peak RSS of {peak} MiB exceeds {limit} MiB"));
         }
+
         let start = Instant::now();
         let limit = self.resident_before + (OVERHEAD_MIB << 20);
         while resident_bytes(server.id()).unwrap_or_default() > limit {
@@ -94,8 +107,9 @@ impl Monitor {
             }
             sleep(Duration::from_millis(50));
         }
+
         self.sampler.stop();
-        (findings, bystander)
+        Observations { findings, bystander: observed.bystander }
     }
 }
 
@@ -117,9 +131,12 @@ fn probe(
         }
         sleep(Duration::from_millis(50));
     }
-    let slow =
-        (max_latency > limit).then(|| format!("{name} waited {max_latency:.1?}, longer than {limit:?}"));
-    failure.into_iter().chain(slow).collect()
+
+    let mut findings = Vec::from_iter(failure);
+    if max_latency > limit {
+        findings.push(format!("{name} waited {max_latency:.1?}, longer than {limit:?}"));
+    }
+    findings
 }
 
 /// A well-behaved tenant that repeatedly pushes an entry and verifies its entry count.
@@ -137,7 +154,11 @@ impl Bystander {
         let response = client.post_as(BYSTANDER, "/loki/api/v1/push", "application/json", body.as_bytes())?;
         ensure!(response.status == 204, "push returned status {}: {}", response.status, response.text());
         self.acknowledged += 1;
-        self.verify_count(client)?.map_or(Ok(()), |finding| bail!(finding))
+
+        if let Some(finding) = self.verify_count(client)? {
+            bail!(finding);
+        }
+        Ok(())
     }
 
     /// Returns a finding if the stored entry count differs from the acknowledged count.

@@ -4,6 +4,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 
 use anyhow::{Context, Result, ensure};
+use skald_harness::server::Client;
 
 use super::Attack;
 use super::target::Target;
@@ -22,7 +23,7 @@ const HASH: &str =
 /// Sends wrong passwords from many threads. Users with the correct password must still be served.
 fn flood(target: &Target) -> Result<()> {
     const THREADS: usize = 64;
-    const ATTEMPTS: usize = 8;
+
     let setup = target.secondary_setup("")?;
     let file = setup.directory.join("users.yaml");
     std::fs::write(&file, USERS.replace("HASH", HASH)).context("failed to write the users")?;
@@ -31,14 +32,12 @@ fn flood(target: &Target) -> Result<()> {
         .context("failed to write the configuration")?;
     let server = setup.start()?;
     let client = setup.client();
+
     let stop = AtomicBool::new(false);
     let next_guess = AtomicU64::new(0);
-    let log_in = |user: &str, password: &str| -> Result<u16> {
-        Ok(client.get_with_basic_auth(user, password, "/loki/api/v1/labels")?.status)
-    };
     let outcome = thread::scope(|scope| {
         for thread in 0..THREADS {
-            let log_in = &log_in;
+            let client = &client;
             let stop = &stop;
             let next_guess = &next_guess;
             scope.spawn(move || {
@@ -46,21 +45,34 @@ fn flood(target: &Target) -> Result<()> {
                     let guess = next_guess.fetch_add(1, Ordering::Relaxed);
                     let user = if thread % 2 == 0 { "grafana".to_owned() } else { format!("user {guess}") };
                     // The test does not depend on the response to a guess.
-                    let _ = log_in(&user, &format!("wrong {guess}"));
+                    let _ = log_in(client, &user, &format!("wrong {guess}"));
                 }
             });
         }
-        let outcome = (0..ATTEMPTS).try_for_each(|_| {
-            for user in ["other", "grafana"] {
-                let status =
-                    log_in(user, "right").with_context(|| format!("{user} with the correct password"))?;
-                ensure!(status == 200, "{user} got status {status} with the correct password");
-            }
-            Ok(())
-        });
+
+        let outcome = check_correct_passwords(&client);
         stop.store(true, Ordering::Relaxed);
         outcome
     });
+
     server.stop()?;
     outcome
+}
+
+fn check_correct_passwords(client: &Client) -> Result<()> {
+    const ATTEMPTS: usize = 8;
+
+    for _ in 0..ATTEMPTS {
+        for user in ["other", "grafana"] {
+            let status =
+                log_in(client, user, "right").with_context(|| format!("{user} with the correct password"))?;
+            ensure!(status == 200, "{user} got status {status} with the correct password");
+        }
+    }
+    Ok(())
+}
+
+/// Sends a request with basic authentication and returns its status.
+fn log_in(client: &Client, user: &str, password: &str) -> Result<u16> {
+    Ok(client.get_with_basic_auth(user, password, "/loki/api/v1/labels")?.status)
 }

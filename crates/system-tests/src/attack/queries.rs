@@ -44,6 +44,7 @@ fn template_growth(target: &Target) -> Result<()> {
         let response = target.query(&format!("{{app=\"x\"}} | line_format `{template}`"))?;
         expect_rejection(&response, "querier.query_entry_bytes").context(template)?;
     }
+
     let doubling = ["label_format l=`{{.l}}{{.l}}x`"; 40].join(" | ");
     expect_rejection(&target.query(&format!("{{app=\"x\"}} | {doubling}"))?, "querier.query_entry_bytes")
 }
@@ -85,6 +86,7 @@ fn expect_cancellation(target: &Target, query: &str) -> Result<()> {
     let connections = connections.collect::<Result<Vec<_>>>()?;
     thread::sleep(Duration::from_secs(2));
     drop(connections);
+
     let start = Instant::now();
     let response = target.query(r#"{app="x"} |= "line""#)?;
     if response.status != 200 || start.elapsed() > Duration::from_secs(5) {
@@ -113,6 +115,7 @@ fn template_tail(target: &Target) -> Result<()> {
          Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n\r\n"
     )
     .context("failed to send the tail request")?;
+
     let mut status_line = [0; 12];
     connection.read_exact(&mut status_line).context("failed to read the tail response")?;
     if &status_line != b"HTTP/1.1 101" {
@@ -124,11 +127,12 @@ fn template_tail(target: &Target) -> Result<()> {
 /// Many regexes, each within the size limit on its own, in every position that accepts a regex.
 fn expressions(target: &Target) -> Result<()> {
     target.push(&["a line"])?;
-    let generate = |item: &dyn Fn(usize) -> String| (0..1000).map(item).collect::<Vec<_>>();
-    let filters = generate(&|_| r#"|~ "\\pL{200}""#.to_owned()).join(" ");
-    let matchers = generate(&|n| format!(r#"l{n}!~"\\pL{{200}}""#)).join(", ");
-    let labels = generate(&|n| format!(r#"| l{n}!~"\\pL{{200}}""#)).join(" ");
-    let groups = generate(&|n| format!("(?P<g{n}>.)")).join("");
+
+    let filters = join_thousand(" ", |_| r#"|~ "\\pL{200}""#.to_owned());
+    let matchers = join_thousand(", ", |n| format!(r#"l{n}!~"\\pL{{200}}""#));
+    let labels = join_thousand(" ", |n| format!(r#"| l{n}!~"\\pL{{200}}""#));
+    let groups = join_thousand("", |n| format!("(?P<g{n}>.)"));
+
     for query in [
         format!(r#"{{app="x"}} {filters}"#),
         format!(r#"{{app="x", {matchers}}}"#),
@@ -141,6 +145,7 @@ fn expressions(target: &Target) -> Result<()> {
         query_concurrently(target, 4, &query)?;
         expect_rejection(&target.post_query("/loki/api/v1/query_range", "query", &query)?, reason)?;
     }
+
     let selector = format!(r#"{{app="x", {matchers}}}"#);
     for (path, name) in [
         ("/loki/api/v1/series", "match[]"),
@@ -154,19 +159,26 @@ fn expressions(target: &Target) -> Result<()> {
     Ok(())
 }
 
+fn join_thousand(separator: &str, item: impl Fn(usize) -> String) -> String {
+    (0..1000).map(item).collect::<Vec<_>>().join(separator)
+}
+
 /// ReDoS: regexes that rescan the input for every character, or visit thousands of states per character.
 fn expression_time(target: &Target) -> Result<()> {
     target.push(&["a line"; 20])?;
     let template = "{{ count `.*[^A-Z]|[A-Z]` (repeat 1000000 `A`) }}";
     expect_cancellation(target, &format!("{{app=\"x\"}} | line_format {template:?} |= `z`"))?;
 
-    // Pseudorandom letters from `a` to `d`: the top two bits of a multiplicative hash.
-    let letter = |n: u32| char::from(b'a' + (n.wrapping_mul(2_654_435_761) >> 30) as u8);
-    let long: String = (0..200_000).map(letter).collect();
+    let long: String = (0..200_000).map(pseudorandom_letter).collect();
     target.push(&[&long])?;
     let large = "[^y]{0,1000}".repeat(8);
     expect_cancellation(target, &format!("{{app=\"x\"}} |~ `{large}z$`"))?;
     expect_cancellation(target, &format!("{{app=\"x\"}} | regexp `(?P<all>{}z$)`", "[^y]{0,1000}".repeat(4)))
+}
+
+/// Returns a letter from `a` to `d`, chosen by the top two bits of a multiplicative hash.
+fn pseudorandom_letter(index: u32) -> char {
+    char::from(b'a' + (index.wrapping_mul(2_654_435_761) >> 30) as u8)
 }
 
 /// Deeply nested JSON lines, JSON paths and query expressions.
@@ -180,17 +192,21 @@ fn nested_values(target: &Target) -> Result<()> {
         "}".repeat(50)
     );
     target.push(&[&deep, &long])?;
+
     let path = ["a"; 10_000].join(".");
     let query = format!(r#"{{app="x"}} | json a="{path}""#);
     expect_rejection(&target.post_query("/loki/api/v1/query_range", "query", &query)?, "")?;
+
     let operators = format!("{}vector(1){}", "(1 + ".repeat(10_000), ")".repeat(10_000));
     expect_rejection(&target.post_query("/loki/api/v1/query_range", "query", &operators)?, "nested")?;
+
     let replaced = format!(
         "{}count_over_time({{app=\"x\"}}[1h]){}",
         "label_replace(".repeat(60),
         r#", "app", "$1$1", "app", "(.*)")"#.repeat(60)
     );
     expect_rejection(&target.query(&replaced)?, "label_replace")?;
+
     for query in [r#"{app="x"} | json"#, r#"count_over_time({app="x"} | json [1h])"#] {
         target.query(query)?;
     }

@@ -30,6 +30,16 @@ enum Fault {
     FillDisk,
 }
 
+impl Fault {
+    fn is_supported(self, members: &Members) -> bool {
+        match self {
+            Self::PartitionIngester => members.network.is_some(),
+            Self::FillDisk => members.ingesters.iter().all(|member| member.disk.is_some()),
+            _ => true,
+        }
+    }
+}
+
 /// The relative probability of each fault.
 const FAULT_WEIGHTS: [(Fault, u64); 10] = [
     (Fault::KillIngester, 30),
@@ -45,14 +55,11 @@ const FAULT_WEIGHTS: [(Fault, u64); 10] = [
 ];
 
 fn choose(members: &Members, random: &mut Random) -> Fault {
-    let is_supported = |fault: &Fault| match fault {
-        Fault::PartitionIngester => members.network.is_some(),
-        Fault::FillDisk => members.ingesters.iter().all(|m| m.disk.is_some()),
-        _ => true,
-    };
-    let candidates = || FAULT_WEIGHTS.iter().filter(|(fault, _)| is_supported(fault));
-    let mut roll = random.within(0..candidates().map(|(_, weight)| weight).sum());
-    for (fault, weight) in candidates() {
+    let candidates: Vec<_> = FAULT_WEIGHTS.iter().filter(|(fault, _)| fault.is_supported(members)).collect();
+    let total_weight = candidates.iter().map(|(_, weight)| weight).sum();
+
+    let mut roll = random.within(0..total_weight);
+    for (fault, weight) in candidates {
         if roll < *weight {
             return *fault;
         }
@@ -79,24 +86,8 @@ fn inject(members: &mut Members, fault: Fault, random: &mut Random) -> Result<St
     match fault {
         Fault::KillIngester => kill_and_restart(pick(&mut members.ingesters[..permanent], random), random),
         Fault::PauseIngester => pause_and_resume(pick(&mut members.ingesters[..permanent], random), random),
-        Fault::RestartIngester => {
-            let member = pick(&mut members.ingesters[..permanent], random);
-            member.stop()?;
-            sleep(random.millis(0..2000));
-            member.spawn()?;
-            member.wait_ready()?;
-            Ok(member.name.clone())
-        }
-        Fault::Scale => {
-            let member = &mut members.ingesters[permanent];
-            if member.is_running()? {
-                member.stop()?;
-                return Ok(format!("{} left", member.name));
-            }
-            member.spawn()?;
-            member.wait_ready()?;
-            Ok(format!("{} joined", member.name))
-        }
+        Fault::RestartIngester => stop_and_restart(pick(&mut members.ingesters[..permanent], random), random),
+        Fault::Scale => join_or_leave(&mut members.ingesters[permanent]),
         Fault::KillQuerier => kill_and_restart(pick(&mut members.queriers, random), random),
         Fault::PauseQuerier => pause_and_resume(pick(&mut members.queriers, random), random),
         Fault::KillGateway => kill_and_restart(pick(&mut members.endpoints, random), random),
@@ -111,6 +102,24 @@ fn pick<'a>(candidates: &'a mut [Member], random: &mut Random) -> &'a mut Member
     &mut candidates[index]
 }
 
+fn stop_and_restart(member: &mut Member, random: &mut Random) -> Result<String> {
+    member.stop()?;
+    sleep(random.millis(0..2000));
+    member.spawn()?;
+    member.wait_ready()?;
+    Ok(member.name.clone())
+}
+
+fn join_or_leave(member: &mut Member) -> Result<String> {
+    if member.is_running()? {
+        member.stop()?;
+        return Ok(format!("{} left", member.name));
+    }
+    member.spawn()?;
+    member.wait_ready()?;
+    Ok(format!("{} joined", member.name))
+}
+
 fn partition_and_heal(members: &Members, random: &mut Random) -> Result<String> {
     let Some(network) = &members.network else { return Ok("skipped".to_owned()) };
     let member = &members.ingesters[random.index(members.permanent_ingesters)];
@@ -119,6 +128,7 @@ fn partition_and_heal(members: &Members, random: &mut Random) -> Result<String> 
     if random.percent(60) {
         others = vec![random.pick(&others)];
     }
+
     for other in &others {
         network.partition(member.index, other.index)?;
     }
@@ -127,6 +137,7 @@ fn partition_and_heal(members: &Members, random: &mut Random) -> Result<String> 
     for other in &others {
         network.reconnect(member.index, other.index)?;
     }
+
     let from = if others.len() == 1 { others[0].name.as_str() } else { "all members" };
     Ok(format!("{} from {from} (for {duration:?})", member.name))
 }

@@ -27,18 +27,7 @@ pub(super) fn run(shared: &Shared, index: usize) {
     let mut random = Random::new(shared.seed, 0xc4ec + index as u64);
     let mut last_response = Instant::now();
     while !shared.is_stopped() {
-        let pusher = random.index(shared.pushers.len());
-        let gateway = &shared.gateways[random.index(shared.gateways.len())];
-        let outcome = match random.within(0..100) {
-            0..50 => count(shared, gateway, pusher),
-            50..70 => read_sample(shared, gateway, pusher, &mut random),
-            70..85 => expirer::check(shared, gateway, &mut random),
-            _ => match shared.delete_rounds.len() as u64 {
-                0 => Ok(None),
-                rounds => deleter::count(shared, gateway, random.within(0..rounds) as usize),
-            },
-        };
-        match outcome {
+        match random_query(shared, &mut random) {
             Ok(None) => {
                 shared.queries_succeeded.fetch_add(1, Ordering::Relaxed);
                 last_response = Instant::now();
@@ -60,6 +49,21 @@ pub(super) fn run(shared: &Shared, index: usize) {
     }
 }
 
+/// Runs one query through a random gateway. A wrong result is a finding, and a failed query an error.
+fn random_query(shared: &Shared, random: &mut Random) -> Result<Option<String>> {
+    let pusher = random.index(shared.pushers.len());
+    let gateway = &shared.gateways[random.index(shared.gateways.len())];
+    match random.within(0..100) {
+        0..50 => count(shared, gateway, pusher),
+        50..70 => read_sample(shared, gateway, pusher, random),
+        70..85 => expirer::check(shared, gateway, random),
+        _ => match shared.delete_rounds.len() as u64 {
+            0 => Ok(None),
+            rounds => deleter::count(shared, gateway, random.within(0..rounds) as usize),
+        },
+    }
+}
+
 /// Counts all entries of one pusher. A wrong count is a finding, and a failed query an error.
 fn count(shared: &Shared, gateway: &Client, pusher: usize) -> Result<Option<String>> {
     let progress = &shared.pushers[pusher];
@@ -67,15 +71,20 @@ fn count(shared: &Shared, gateway: &Client, pusher: usize) -> Result<Option<Stri
     if min == 0 {
         return Ok(None);
     }
+
     // Entries are 1 ms apart. The 600 s margin covers those that are sent while the query runs.
     let end = shared.start / 1_000_000_000 + progress.sent() as i64 / 1000 + 600;
     let range_seconds = end - shared.start / 1_000_000_000 + 2;
     let query = format!("sum(count_over_time({}[{range_seconds}s]))", selector(pusher));
     let counted = query_count(gateway, &query, end)?;
     let max = progress.sent();
-    Ok((!(min..=max).contains(&counted)).then(|| {
-        format!("{query}: expected {min} (acknowledged before) to {max} (sent by the end), got {counted}")
-    }))
+
+    if (min..=max).contains(&counted) {
+        return Ok(None);
+    }
+    Ok(Some(format!(
+        "{query}: expected {min} (acknowledged before) to {max} (sent by the end), got {counted}"
+    )))
 }
 
 /// Reads and verifies a random range of up to 500 acknowledged entries.
@@ -89,6 +98,7 @@ fn read_sample(
     if acknowledged == 0 {
         return Ok(None);
     }
+
     // Prefer recent entries. A flush may be moving them from the ingesters to the table, which is when a
     // query is most likely to miss them or to return them twice.
     let first = if random.percent(70) {
@@ -109,6 +119,7 @@ fn read(shared: &Shared, gateway: &Client, pusher: usize, first: u64, end: u64) 
     let parameters =
         [("query", &*query), ("start", &from), ("end", &to), ("limit", "5000"), ("direction", direction)];
     let response = gateway.get("/loki/api/v1/query_range", &parameters)?.json()?;
+
     let mut found: Vec<(i64, String)> =
         response::entries(&response)?.into_iter().map(|(_, e)| (e.timestamp, e.line)).collect();
     found.sort();
@@ -116,6 +127,7 @@ fn read(shared: &Shared, gateway: &Client, pusher: usize, first: u64, end: u64) 
     if found == expected {
         return Ok(None);
     }
+
     let missing = expected.iter().filter(|e| !found.contains(e)).count();
     let unexpected = found.len() + missing - expected.len();
     let first_missing = expected.iter().find(|e| !found.contains(e));
@@ -140,7 +152,9 @@ pub(super) fn count_all(shared: &Shared, phase: &str) -> Result<()> {
         for pusher in 0..shared.pushers.len() {
             let found =
                 count(shared, gateway, pusher).with_context(|| format!("failed to count entries {phase}"))?;
-            found.into_iter().for_each(|finding| shared.add_finding(format!("{phase}: {finding}")));
+            if let Some(finding) = found {
+                shared.add_finding(format!("{phase}: {finding}"));
+            }
         }
     }
     println!("cluster-test: checked entry counts {phase}");
@@ -155,7 +169,9 @@ pub(super) fn read_all(shared: &Shared) -> Result<()> {
             let end = (first + 4000).min(acknowledged);
             let found = read(shared, &shared.gateways[0], pusher, first, end)
                 .context("failed to read all entries")?;
-            found.into_iter().for_each(|finding| shared.add_finding(finding));
+            if let Some(finding) = found {
+                shared.add_finding(finding);
+            }
         }
     }
     Ok(())

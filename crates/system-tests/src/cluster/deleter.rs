@@ -7,6 +7,7 @@
 //! A *gateway* is a cluster member that serves pushes and queries. A *finding* is a message that describes a
 //! wrong result and fails the test.
 
+use std::ops::{Range, RangeInclusive};
 use std::sync::Mutex;
 use std::sync::atomic::Ordering;
 use std::thread::sleep;
@@ -61,10 +62,11 @@ impl DeleteRounds {
     }
 
     /// Returns the minimum and maximum number of entries that may remain at the end.
-    pub(super) fn remaining_bounds(&self) -> (u64, u64) {
+    pub(super) fn remaining_bounds(&self) -> RangeInclusive<u64> {
         let rounds = self.0.lock().expect("lock poisoned");
-        let count = |at_least: RoundState| rounds.iter().filter(|r| **r >= at_least).count() as u64;
-        (count(RoundState::RepushAcknowledged), count(RoundState::RepushSent))
+        let acknowledged = rounds.iter().filter(|state| **state >= RoundState::RepushAcknowledged).count();
+        let sent = rounds.iter().filter(|state| **state >= RoundState::RepushSent).count();
+        acknowledged as u64..=sent as u64
     }
 }
 
@@ -84,6 +86,7 @@ pub(super) fn run(shared: &Shared) {
 fn run_round(shared: &Shared, round: usize, random: &mut Random) -> Result<()> {
     shared.delete_rounds.set(round, RoundState::Started);
     push(shared, round, 0..DELETED_PER_ROUND)?;
+
     let selector = selector(round);
     // Half of the requests have a line filter, which forces row-level block rewrites.
     let query = if random.percent(50) { selector } else { format!("{selector} |= \"of round\"") };
@@ -95,6 +98,7 @@ fn run_round(shared: &Shared, round: usize, random: &mut Random) -> Result<()> {
         if response.status == 204 { Ok(()) } else { bail!("status {}: {}", response.status, response.text()) }
     })?;
     shared.delete_rounds.set(round, RoundState::Deleted);
+
     shared.delete_rounds.set(round, RoundState::RepushSent);
     // Entry 0 is a copy of a deleted entry; entry `DELETED_PER_ROUND` is new.
     let repushed = if random.percent(50) { 0 } else { DELETED_PER_ROUND };
@@ -107,9 +111,12 @@ fn selector(round: usize) -> String {
     format!("{{job=\"deleted\", round=\"{round}\"}}")
 }
 
-fn push(shared: &Shared, round: usize, entries: std::ops::Range<u64>) -> Result<()> {
-    let line = |n: u64| format!("entry {n} of round {round} in run {}", shared.seed);
-    let entries = entries.map(|n| Entry::new(shared.start + n as i64 * 1_000_000, line(n))).collect();
+fn push(shared: &Shared, round: usize, numbers: Range<u64>) -> Result<()> {
+    let mut entries = Vec::new();
+    for number in numbers {
+        let line = format!("entry {number} of round {round} in run {}", shared.seed);
+        entries.push(Entry::new(shared.start + number as i64 * 1_000_000, line));
+    }
     push_with_retries(shared, &[Stream::new(&[("job", "deleted"), ("round", &round.to_string())], entries)])
 }
 
@@ -122,6 +129,7 @@ pub(super) fn count(shared: &Shared, gateway: &Client, round: usize) -> Result<O
     let query = format!("sum(count_over_time({}[3602s]))", selector(round));
     let counted = super::checker::query_count(gateway, &query, end)?;
     let after = shared.delete_rounds.get(round);
+
     // The round may advance during the query, so the bounds depend on its state before and after.
     let min = u64::from(before == RoundState::RepushAcknowledged);
     let max = match before {
@@ -129,14 +137,16 @@ pub(super) fn count(shared: &Shared, gateway: &Client, round: usize) -> Result<O
         RoundState::Started => DELETED_PER_ROUND + u64::from(after >= RoundState::RepushSent),
         _ => u64::from(after >= RoundState::RepushSent),
     };
-    Ok((!(min..=max).contains(&counted)).then(|| {
-        format!("{query}: expected {min} to {max}, got {counted} ({before:?} before, {after:?} after)")
-    }))
+    if (min..=max).contains(&counted) {
+        return Ok(None);
+    }
+    Ok(Some(format!("{query}: expected {min} to {max}, got {counted} ({before:?} before, {after:?} after)")))
 }
 
 /// After recovery, verifies all rounds before and after their delete requests are processed.
 pub(super) fn finish(shared: &Shared) -> Result<()> {
     verify_rounds(shared).context("failed to count entries before delete processing")?;
+
     let start = Instant::now();
     loop {
         let response = shared.gateways[0].get("/loki/api/v1/delete", &[])?.json()?;
@@ -156,6 +166,7 @@ pub(super) fn finish(shared: &Shared) -> Result<()> {
         }
         sleep(Duration::from_millis(500));
     }
+
     verify_rounds(shared).context("failed to count entries after delete processing")?;
     shared.queries_succeeded.fetch_add(2 * shared.delete_rounds.len() as u64, Ordering::Relaxed);
     Ok(())
@@ -163,9 +174,9 @@ pub(super) fn finish(shared: &Shared) -> Result<()> {
 
 fn verify_rounds(shared: &Shared) -> Result<()> {
     for round in 0..shared.delete_rounds.len() {
-        count(shared, &shared.gateways[0], round)?
-            .into_iter()
-            .for_each(|finding| shared.add_finding(finding));
+        if let Some(finding) = count(shared, &shared.gateways[0], round)? {
+            shared.add_finding(finding);
+        }
     }
     Ok(())
 }

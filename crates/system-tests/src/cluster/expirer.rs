@@ -70,6 +70,13 @@ struct AgingEntry {
     acknowledged: bool,
 }
 
+impl AgingEntry {
+    /// Returns `true` if the entry has not expired at `now` in a stream with the given retention.
+    fn is_retained(&self, retention: Retention, now: i64) -> bool {
+        retention == Retention::Unlimited || self.timestamp >= cutoff(now)
+    }
+}
+
 /// All pushed entries, indexed by entry number.
 #[derive(Debug)]
 pub(super) struct ExpiringEntries {
@@ -110,6 +117,7 @@ fn push(shared: &Shared, random: &mut Random) -> Result<()> {
     let now = now();
     let first = shared.expiring.lock().len();
     let batch: Vec<AgingEntry> = (0..ENTRIES_PER_PUSH).map(|_| random_entry(shared, now, random)).collect();
+
     let mut streams = Vec::new();
     for retention in [Retention::Limited, Retention::Unlimited] {
         for age in [Age::Old, Age::Due, Age::New] {
@@ -122,6 +130,7 @@ fn push(shared: &Shared, random: &mut Random) -> Result<()> {
         }
     }
     streams.retain(|s| !s.entries.is_empty());
+
     shared.expiring.lock().extend(batch);
     push_with_retries(shared, &streams)?;
     shared.expiring.lock()[first..].iter_mut().for_each(|e| e.acknowledged = true);
@@ -188,21 +197,21 @@ fn query_with_expectation<T>(
     filter: impl Fn(&AgingEntry) -> bool,
     query: impl FnOnce() -> Result<T>,
 ) -> Result<(T, Expected)> {
-    let numbers = |entries: &[AgingEntry], cutoff: i64, only_acknowledged: bool| {
-        let is_visible = |e: &AgingEntry| {
-            (retention == Retention::Unlimited || e.timestamp >= cutoff)
-                && (e.acknowledged || !only_acknowledged)
-        };
-        let visible = entries.iter().enumerate().filter(|(_, e)| filter(e) && is_visible(e));
-        visible.map(|(number, _)| number).collect::<BTreeSet<_>>()
-    };
     let sent_before = shared.expiring.sent();
     let start = now();
     let response = query()?;
     let sent_after = shared.expiring.sent();
     let end = now();
-    let required = numbers(&sent_before, cutoff(end), true);
-    Ok((response, Expected { required, allowed: numbers(&sent_after, cutoff(start), false) }))
+
+    let required = numbers_where(&sent_before, |entry| {
+        filter(entry) && entry.acknowledged && entry.is_retained(retention, end)
+    });
+    let allowed = numbers_where(&sent_after, |entry| filter(entry) && entry.is_retained(retention, start));
+    Ok((response, Expected { required, allowed }))
+}
+
+fn numbers_where(entries: &[AgingEntry], predicate: impl Fn(&AgingEntry) -> bool) -> BTreeSet<usize> {
+    (0..entries.len()).filter(|&number| predicate(&entries[number])).collect()
 }
 
 /// Counts all entries in the streams with the given retention.
@@ -214,12 +223,15 @@ fn count(shared: &Shared, gateway: &Client, retention: Retention) -> Result<Opti
         "sum(count_over_time({{job=\"expiring\", retention=\"{}\"}}[{range_seconds}s]))",
         retention_label(retention)
     );
-    let count = || query_count(gateway, &query, end).map(|count| count as usize);
-    let (counted, expected) = query_with_expectation(shared, retention, |_| true, count)?;
+    let (counted, expected) =
+        query_with_expectation(shared, retention, |_| true, || query_count(gateway, &query, end))?;
+
     let min = expected.required.len();
     let max = expected.allowed.len();
-    Ok((!(min..=max).contains(&counted))
-        .then(|| format!("{query} at {now}: expected {min} to {max}, got {counted}")))
+    if (min..=max).contains(&(counted as usize)) {
+        return Ok(None);
+    }
+    Ok(Some(format!("{query} at {now}: expected {min} to {max}, got {counted}")))
 }
 
 /// Reads entries of the limited streams: either those near the cutoff, or the newest ones.
@@ -233,33 +245,42 @@ fn read(shared: &Shared, gateway: &Client, age: Age) -> Result<Option<String>> {
     let end = range.end.to_string();
     let query = format!("{{job=\"expiring\", retention=\"{}\"}}", retention_label(Retention::Limited));
     let parameters = [("query", query.as_str()), ("start", &start), ("end", &end), ("limit", "5000")];
-    let read = || {
-        let response = gateway.get("/loki/api/v1/query_range", &parameters)?.json()?;
-        let lines: Vec<String> = response::entries(&response)?.into_iter().map(|(_, e)| e.line).collect();
-        Ok(lines)
-    };
-    let (found, expected) =
-        query_with_expectation(shared, Retention::Limited, |e| range.contains(&e.timestamp), read)?;
-    let lines = |numbers: &BTreeSet<usize>| -> BTreeSet<String> {
-        numbers.iter().map(|number| line(shared.seed, *number)).collect()
-    };
-    let required = lines(&expected.required);
-    let allowed = lines(&expected.allowed);
+
+    let (found, expected) = query_with_expectation(
+        shared,
+        Retention::Limited,
+        |entry| range.contains(&entry.timestamp),
+        || query_lines(gateway, &parameters),
+    )?;
+
+    let required = lines(shared.seed, &expected.required);
+    let allowed = lines(shared.seed, &expected.allowed);
     let distinct: BTreeSet<String> = found.iter().cloned().collect();
     let missing: Vec<&String> = required.difference(&distinct).collect();
     let unexpected: Vec<&String> = distinct.difference(&allowed).collect();
     let duplicates = found.len() - distinct.len();
-    Ok((!missing.is_empty() || !unexpected.is_empty() || duplicates > 0).then(|| {
-        format!(
-            "{query} from {start} to {end} at {now}: {} of {} missing, {} expired or never sent, {duplicates} \
-             duplicates; first missing: {:?}, first unexpected: {:?}",
-            missing.len(),
-            required.len(),
-            unexpected.len(),
-            missing.first(),
-            unexpected.first()
-        )
-    }))
+    if missing.is_empty() && unexpected.is_empty() && duplicates == 0 {
+        return Ok(None);
+    }
+
+    Ok(Some(format!(
+        "{query} from {start} to {end} at {now}: {} of {} missing, {} expired or never sent, {duplicates} \
+         duplicates; first missing: {:?}, first unexpected: {:?}",
+        missing.len(),
+        required.len(),
+        unexpected.len(),
+        missing.first(),
+        unexpected.first()
+    )))
+}
+
+fn query_lines(gateway: &Client, parameters: &[(&str, &str)]) -> Result<Vec<String>> {
+    let response = gateway.get("/loki/api/v1/query_range", parameters)?.json()?;
+    Ok(response::entries(&response)?.into_iter().map(|(_, entry)| entry.line).collect())
+}
+
+fn lines(seed: u64, numbers: &BTreeSet<usize>) -> BTreeSet<String> {
+    numbers.iter().map(|number| line(seed, *number)).collect()
 }
 
 /// Waits until every gateway uses a day index for the old entries, so that the checks that follow cover it.
@@ -288,7 +309,9 @@ pub(super) fn finish(shared: &Shared) -> Result<()> {
                 read(shared, gateway, Age::New),
             ];
             for found in found {
-                found.context("failed to verify retention")?.into_iter().for_each(|f| shared.add_finding(f));
+                if let Some(finding) = found.context("failed to verify retention")? {
+                    shared.add_finding(finding);
+                }
                 shared.queries_succeeded.fetch_add(1, Ordering::Relaxed);
             }
         }
@@ -297,6 +320,7 @@ pub(super) fn finish(shared: &Shared) -> Result<()> {
         }
         sleep(Duration::from_millis(500));
     }
+
     let entries = shared.expiring.sent();
     let retained = entries.iter().filter(|e| e.age == Age::New).count();
     println!(
@@ -312,9 +336,13 @@ pub(super) fn check_rows(shared: &Shared, rows: &[Row]) {
     for retention in [Retention::Limited, Retention::Unlimited] {
         let matching = rows.iter().filter(|r| r.labels["retention"] == retention_label(retention).as_str());
         let found: BTreeSet<&str> = matching.map(|r| r.entry.line.as_str()).collect();
-        let retained = || entries.iter().filter(|e| retention == Retention::Unlimited || e.age == Age::New);
-        let min = retained().filter(|e| e.acknowledged).count();
-        let max = retained().count();
+
+        let retained: Vec<_> = entries
+            .iter()
+            .filter(|entry| retention == Retention::Unlimited || entry.age == Age::New)
+            .collect();
+        let min = retained.iter().filter(|entry| entry.acknowledged).count();
+        let max = retained.len();
         if !(min..=max).contains(&found.len()) {
             let found = found.len();
             let retention = retention_label(retention);
@@ -332,6 +360,7 @@ pub(super) fn check_archive(shared: &Shared, rows: &[Row]) {
     let row_count = lines.len();
     lines.dedup();
     println!("cluster-test: {row_count} rows in the archive for {} entries", lines.len());
+
     let entries = shared.expiring.sent();
     let expired = (0..).zip(&entries).filter(|(_, e)| e.acknowledged && e.age != Age::New);
     let missing =
@@ -339,13 +368,8 @@ pub(super) fn check_archive(shared: &Shared, rows: &[Row]) {
     if missing > 0 {
         shared.add_finding(format!("{missing} expired entries are missing from the archive"));
     }
-    let new_label = age_label(Age::New);
-    let is_expired = |r: &&Row| {
-        r.labels["job"] == "expiring"
-            && r.labels["retention"] == retention_label(Retention::Limited)
-            && r.labels["age"] != new_label.as_str()
-    };
-    let unexpired: Vec<_> = rows.iter().filter(|r| !is_expired(r)).collect();
+
+    let unexpired: Vec<_> = rows.iter().filter(|row| !is_expired(row)).collect();
     if let Some(first) = unexpired.first() {
         let count = unexpired.len();
         shared.add_finding(format!(
@@ -353,4 +377,10 @@ pub(super) fn check_archive(shared: &Shared, rows: &[Row]) {
             first.labels, first.entry.line
         ));
     }
+}
+
+fn is_expired(row: &Row) -> bool {
+    row.labels["job"] == "expiring"
+        && row.labels["retention"] == retention_label(Retention::Limited)
+        && row.labels["age"] != age_label(Age::New)
 }

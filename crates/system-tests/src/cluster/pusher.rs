@@ -2,6 +2,7 @@
 //!
 //! Pushes go to the *gateways*, which are the cluster members that serve the HTTP API.
 
+use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
@@ -56,31 +57,42 @@ pub(super) fn run(shared: &Shared, pusher: usize) {
     let progress = &shared.pushers[pusher];
     // After a failure, the client waits 20 to 200 ms and tries the next gateway.
     let mut client = Pusher::new(&shared.gateways, Random::new(random.next(), 0), 20..200);
+
     while !shared.is_stopped() {
         let first = progress.sent();
         let count = random.within(1..60);
-        let stream = |stream: u64| {
-            let numbers = (first..first + count).filter(|n| n % STREAMS_PER_PUSHER == stream);
-            let entries = numbers.map(|n| entry(shared.start, shared.seed, pusher, n)).collect();
-            let pusher = pusher.to_string();
-            let stream = stream.to_string();
-            Stream::new(&[("job", "cluster"), ("pusher", &pusher), ("stream", &stream)], entries)
-        };
-        let streams: Vec<_> = (0..STREAMS_PER_PUSHER).map(stream).filter(|s| !s.entries.is_empty()).collect();
+        let streams = build_streams(shared, pusher, first..first + count);
         progress.sent.store(first + count, Ordering::SeqCst);
+
         let start = Instant::now();
-        let retry = |failure| {
+        let pushed = client.push(&streams, |failure| {
             progress.retries.fetch_add(1, Ordering::Relaxed);
             retry_until_timeout(&failure)
-        };
-        if let Err(error) = client.push(&streams, retry) {
+        });
+        if let Err(error) = pushed {
             return shared.add_finding(format!("{error:#}"));
         }
+
         let latency_ms = start.elapsed().as_millis() as u64;
         progress.max_latency_ms.fetch_max(latency_ms, Ordering::Relaxed);
         progress.acknowledged.store(first + count, Ordering::SeqCst);
         sleep(random.millis(5..80));
     }
+}
+
+/// Distributes the entries with the given numbers over a pusher's streams.
+fn build_streams(shared: &Shared, pusher: usize, numbers: Range<u64>) -> Vec<Stream> {
+    let mut streams = Vec::new();
+    for stream in 0..STREAMS_PER_PUSHER {
+        let stream_numbers = numbers.clone().filter(|n| n % STREAMS_PER_PUSHER == stream);
+        let entries: Vec<_> = stream_numbers.map(|n| entry(shared.start, shared.seed, pusher, n)).collect();
+        if !entries.is_empty() {
+            let labels =
+                [("job", "cluster"), ("pusher", &pusher.to_string()), ("stream", &stream.to_string())];
+            streams.push(Stream::new(&labels, entries));
+        }
+    }
+    streams
 }
 
 /// Pushes `streams`, retrying across the gateways until acknowledged. Times out after [`RETRY_TIMEOUT`].

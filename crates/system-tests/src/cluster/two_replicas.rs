@@ -43,6 +43,13 @@ struct PushLog {
     stop: AtomicBool,
 }
 
+impl PushLog {
+    fn record_failure(&self, reason: &str) {
+        let mut failures = self.failures.lock().expect("lock poisoned");
+        failures.push(format!("push failed while one of two replicas was down: {reason}"));
+    }
+}
+
 /// Runs the test and returns its findings.
 pub(super) fn run(binary: &Path) -> Result<Vec<String>> {
     let directory = crate::temp_dir("skald-two-")?;
@@ -50,9 +57,10 @@ pub(super) fn run(binary: &Path) -> Result<Vec<String>> {
     let mut members = Members::new(&ClusterSpec { ingesters: 2, queriers: 1, ..plan })?;
     members.start_all()?;
     let gateway = members.endpoint_clients().remove(0);
+
     let start = clock::now();
     let log = PushLog::default();
-    let (killed_at, objects, seconds) = thread::scope(|scope| {
+    let Outage { killed_at, objects_written, duration } = thread::scope(|scope| {
         for _ in 0..PUSHERS {
             scope.spawn(|| push(&gateway, start, &log));
         }
@@ -60,12 +68,14 @@ pub(super) fn run(binary: &Path) -> Result<Vec<String>> {
         log.stop.store(true, Ordering::Relaxed);
         outcome
     })?;
+
     let mut findings = std::mem::take(&mut *log.failures.lock().expect("lock poisoned"));
     let mut latencies: Vec<_> = log.latencies.lock().expect("lock poisoned").clone();
     latencies.retain(|(started_at, _)| *started_at > killed_at);
     let mut latencies: Vec<Duration> = latencies.into_iter().map(|(_, latency)| latency).collect();
     latencies.sort_unstable();
     ensure!(!latencies.is_empty(), "no push was acknowledged while one replica was down");
+    let seconds = duration.as_secs_f64();
     println!(
         "cluster-test: one of two replicas down for {seconds:.0} s: {} pushes acknowledged, p50 {:?}, \
          p99 {:?}, max {:?}; {:.1} objects per second",
@@ -73,7 +83,7 @@ pub(super) fn run(binary: &Path) -> Result<Vec<String>> {
         latencies[latencies.len() / 2],
         latencies[latencies.len() * 99 / 100],
         latencies[latencies.len() - 1],
-        objects as f64 / seconds
+        objects_written as f64 / seconds
     );
 
     // The survivor loses its WAL, and both replicas restart.
@@ -81,6 +91,7 @@ pub(super) fn run(binary: &Path) -> Result<Vec<String>> {
     members.ingesters[1].wipe_data()?;
     members.ingesters.iter_mut().try_for_each(Member::spawn)?;
     members.ingesters.iter_mut().try_for_each(Member::wait_ready)?;
+
     let acknowledged = log.acknowledged.lock().expect("lock poisoned").clone();
     let seen = with_retries(|| read(&gateway, start, log.next_entry.load(Ordering::Relaxed)))?;
     let missing = acknowledged.iter().filter(|line| !seen.contains(line)).count();
@@ -93,22 +104,25 @@ pub(super) fn run(binary: &Path) -> Result<Vec<String>> {
             seen.len() - distinct.len()
         ));
     }
+
     members.stop_all()?;
     Ok(findings)
 }
 
-/// Kills one of the two ingesters and keeps querying for [`OUTAGE_PERIOD`]. Returns the time of the kill, the
-/// number of objects written since, and the elapsed seconds.
-fn run_outage(
-    members: &mut Members,
-    gateway: &Client,
-    start: i64,
-    log: &PushLog,
-) -> Result<(Instant, u64, f64)> {
+/// The period in which one replica was down.
+struct Outage {
+    killed_at: Instant,
+    objects_written: u64,
+    duration: Duration,
+}
+
+/// Kills one of the two ingesters and keeps querying for [`OUTAGE_PERIOD`].
+fn run_outage(members: &mut Members, gateway: &Client, start: i64, log: &PushLog) -> Result<Outage> {
     sleep(HEALTHY_PERIOD);
     members.ingesters[0].kill()?;
     let killed_at = Instant::now();
     let before = count_files(&members.tables_dir())?;
+
     while killed_at.elapsed() < OUTAGE_PERIOD {
         let acknowledged = log.acknowledged.lock().expect("lock poisoned").len();
         let seen = read(gateway, start, log.next_entry.load(Ordering::Relaxed));
@@ -116,7 +130,9 @@ fn run_outage(
         ensure!(seen.len() >= acknowledged, "a query found {} of {acknowledged} entries", seen.len());
         sleep(Duration::from_millis(200));
     }
-    Ok((killed_at, count_files(&members.tables_dir())? - before, killed_at.elapsed().as_secs_f64()))
+
+    let objects_written = count_files(&members.tables_dir())? - before;
+    Ok(Outage { killed_at, objects_written, duration: killed_at.elapsed() })
 }
 
 /// Pushes single entries until stopped. Each push must succeed on the first attempt.
@@ -126,6 +142,7 @@ fn push(gateway: &Client, start: i64, log: &PushLog) {
         let line = format!("entry {number}");
         let labels = vec![("job".to_owned(), "two".to_owned()), ("n".to_owned(), (number % 3).to_string())];
         let entry = Entry::new(entry_timestamp(start, number), &line);
+
         let started_at = Instant::now();
         let outcome =
             encode_protobuf(&[Stream { labels, entries: vec![entry] }]).and_then(|body| gateway.push(&body));
@@ -134,11 +151,8 @@ fn push(gateway: &Client, start: i64, log: &PushLog) {
                 log.acknowledged.lock().expect("lock poisoned").insert(line);
                 log.latencies.lock().expect("lock poisoned").push((started_at, started_at.elapsed()));
             }
-            other => {
-                let text = other.map_or_else(|e| format!("{e:#}"), |a| format!("{}: {}", a.status, a.text()));
-                let mut failures = log.failures.lock().expect("lock poisoned");
-                failures.push(format!("push failed while one of two replicas was down: {text}"));
-            }
+            Ok(response) => log.record_failure(&format!("{}: {}", response.status, response.text())),
+            Err(error) => log.record_failure(&format!("{error:#}")),
         }
         sleep(Duration::from_millis(20));
     }

@@ -40,6 +40,7 @@ impl FoundEntries {
             self.violations.push(format!("never sent: {labels} {entry:?}"));
             return;
         };
+
         let expected_labels: Value = self.workload.labels(stream).into_iter().collect();
         if *labels != expected_labels {
             self.violations.push(format!("entry {stream}-{number} is in the wrong stream: {labels}"));
@@ -49,6 +50,7 @@ impl FoundEntries {
             self.violations
                 .push(format!("entry {stream}-{number} was modified: expected {expected:?}, got {entry:?}"));
         }
+
         *self.counts[stream].entry(number).or_default() += 1;
     }
 
@@ -79,6 +81,7 @@ impl FoundEntries {
                 self.violations
                     .push(format!("stream {stream}: {count} acknowledged entries lost, first {first}"));
             }
+
             for (number, count) in counts {
                 if *number >= after[stream].len() {
                     self.violations.push(format!("entry {stream}-{number} was never sent"));
@@ -92,18 +95,22 @@ impl FoundEntries {
     }
 }
 
-/// Reads each stream from its entry number in `since`. Returns the violations and the entry count.
+/// The result of [`read_back`].
+pub(crate) struct ReadBack {
+    pub(crate) violations: Vec<String>,
+    /// Number of distinct entries that were found.
+    pub(crate) count: usize,
+}
+
+/// Reads each stream from its entry number in `since`.
 ///
 /// Pushes may run concurrently. Entries acknowledged before the call are required, later ones optional.
-pub(crate) fn read_back(
-    shared: &Shared,
-    since: &[usize],
-    random: &mut Random,
-) -> Result<(Vec<String>, usize)> {
+pub(crate) fn read_back(shared: &Shared, since: &[usize], random: &mut Random) -> Result<ReadBack> {
     let workload = &shared.workload;
     let before = shared.ledger.snapshot();
     let mut found = FoundEntries::new(*workload);
     let direction = if random.percent(50) { "forward" } else { "backward" };
+
     for (starts_before_midnight, operator) in [(true, "=~"), (false, "!~")] {
         // The first stream of each pusher starts shortly before the previous midnight, and the other streams
         // start half an hour before the run. The two groups may be hours apart, so each is read over its own
@@ -119,25 +126,28 @@ pub(crate) fn read_back(
             high = high.max(workload.time_bounds(stream, before[stream].len() + 100_000).1);
             expected += before[stream].len() - since[stream].min(before[stream].len());
         }
+
         // Few entries are newer than the snapshot, so one final range covers them all.
         let end =
             (0..workload.streams()).map(|s| workload.time_bounds(s, before[s].len()).1).max().unwrap_or(high);
         let end = end.clamp(low, high);
         let range_count = (expected / ENTRIES_PER_RANGE) as i64 + 1;
-        let boundary = |index: i64| low + (end - low) / range_count * index;
+        let range_nanos = (end - low) / range_count;
+
         let selector = midnight_selector(workload, operator);
-        for index in 0..range_count {
-            let from = boundary(index);
-            let to = boundary(index + 1);
-            read_range(&shared.client, &selector, from, to, direction, &mut found)?;
+        let mut from = low;
+        for _ in 0..range_count {
+            read_range(&shared.client, &selector, from, from + range_nanos, direction, &mut found)?;
+            from += range_nanos;
         }
-        read_range(&shared.client, &selector, boundary(range_count), high, direction, &mut found)?;
+        read_range(&shared.client, &selector, from, high, direction, &mut found)?;
     }
+
     let mut violations = check_line_filters(shared, &before, random)?;
     let after = shared.ledger.snapshot();
     let count = found.len();
     violations.extend(found.violations(&before, &after, since, true));
-    Ok((violations, count))
+    Ok(ReadBack { violations, count })
 }
 
 /// Counts all entries until a day index serves the count. It must be `expected` every time.
@@ -154,6 +164,7 @@ pub(crate) fn count_with_day_index(shared: &Shared, expected: usize) -> Result<(
             count.as_str() == Some(&expected.to_string()),
             "counted {count} entries instead of {expected}"
         );
+
         if response.to_string().contains("day_index") {
             return Ok(());
         }
@@ -189,6 +200,7 @@ fn read_range(
         }
         return Ok(());
     }
+
     let middle = low + (high - low) / 2;
     read_range(client, query, low, middle, direction, found)?;
     read_range(client, query, middle, high, direction, found)
@@ -214,7 +226,11 @@ fn check_line_filters(
     for _ in 0..5 {
         let stream = random.index(shared.workload.streams());
         let states = &acknowledged[stream];
-        let Some(number) = (!states.is_empty()).then(|| random.index(states.len())) else { continue };
+        if states.is_empty() {
+            continue;
+        }
+
+        let number = random.index(states.len());
         let (low, high) = shared.workload.time_bounds(stream, number);
         let query = format!("{{job=\"crash-test\"}} |= \"id={stream}-{number} \"");
         let response = query_range(&shared.client, &query, low, high, "backward")?;

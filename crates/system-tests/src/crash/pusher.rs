@@ -33,8 +33,23 @@ pub(crate) struct Shared {
     pub(crate) rejections: Mutex<Vec<String>>,
 }
 
-/// The entries of one push, as `(stream, number of the first entry, count)` for each stream.
-type EntryRanges = Vec<(usize, usize, usize)>;
+/// The consecutive entries of one stream in a push.
+struct EntryRange {
+    stream: usize,
+    /// The number of the first entry.
+    first: usize,
+    count: usize,
+}
+
+impl EntryRange {
+    fn to_stream(&self, workload: &Workload) -> Stream {
+        let numbers = self.first..self.first + self.count;
+        Stream {
+            labels: workload.labels(self.stream),
+            entries: numbers.map(|number| workload.entry(self.stream, number)).collect(),
+        }
+    }
+}
 
 /// Pushes until the run ends. Sizes, encodings and retry decisions depend only on the seed and on `pusher`.
 pub(crate) fn run(shared: &Shared, pusher: usize) {
@@ -42,10 +57,12 @@ pub(crate) fn run(shared: &Shared, pusher: usize) {
     // The client waits 5 to 100 ms before a retry.
     let mut client = Pusher::new(std::slice::from_ref(&shared.client), Random::new(random.next(), 0), 5..100);
     while !shared.stop.load(Ordering::Relaxed) {
-        let (ranges, streams) = next_push(shared, pusher, &mut random);
+        let ranges = next_push(shared, pusher, &mut random);
+        let streams: Vec<_> = ranges.iter().map(|range| range.to_stream(&shared.workload)).collect();
         if let Err(error) = deliver(shared, &mut client, &ranges, &streams, &mut random) {
             shared.rejections.lock().expect("lock poisoned").push(format!("{error:#}"));
         }
+
         sleep(random.millis(5..60));
         while shared.checking.load(Ordering::Relaxed)
             && random.percent(80)
@@ -57,29 +74,24 @@ pub(crate) fn run(shared: &Shared, pusher: usize) {
     }
 }
 
-fn next_push(shared: &Shared, pusher: usize, random: &mut Random) -> (EntryRanges, Vec<Stream>) {
-    let mut ranges = EntryRanges::new();
+/// Chooses the entries of the next push, and records them as sent.
+fn next_push(shared: &Shared, pusher: usize, random: &mut Random) -> Vec<EntryRange> {
+    let mut ranges = Vec::new();
     for stream in pusher * STREAMS_PER_PUSHER..(pusher + 1) * STREAMS_PER_PUSHER {
         if random.percent(60) {
             let count = random.within(1..8) as usize;
-            ranges.push((stream, shared.ledger.record_sent(stream, count), count));
+            let first = shared.ledger.record_sent(stream, count);
+            ranges.push(EntryRange { stream, first, count });
         }
     }
-    let streams: Vec<Stream> = ranges
-        .iter()
-        .map(|&(stream, first, count)| Stream {
-            labels: shared.workload.labels(stream),
-            entries: (first..first + count).map(|number| shared.workload.entry(stream, number)).collect(),
-        })
-        .collect();
-    (ranges, streams)
+    ranges
 }
 
 /// Sends a push until it is acknowledged or abandoned.
 fn deliver(
     shared: &Shared,
     client: &mut Pusher,
-    ranges: &EntryRanges,
+    ranges: &[EntryRange],
     streams: &[Stream],
     random: &mut Random,
 ) -> Result<()> {
@@ -87,17 +99,22 @@ fn deliver(
     let send_duplicate = random.percent(3);
     let retry = |_| {
         let should_retry = !abandon_on_failure && !shared.stop.load(Ordering::Relaxed);
-        shared.retries.fetch_add(should_retry.into(), Ordering::Relaxed);
+        if should_retry {
+            shared.retries.fetch_add(1, Ordering::Relaxed);
+        }
         Ok(should_retry)
     };
+
     // `push` returns `None` if it was abandoned. Its entries then remain unacknowledged in the ledger.
     if ranges.is_empty() || client.push(streams, retry)?.is_none() {
         return Ok(());
     }
-    for &(stream, first, count) in ranges {
+
+    for &EntryRange { stream, first, count } in ranges {
         shared.ledger.record_acknowledged(stream, first, count);
     }
     shared.pushes.fetch_add(1, Ordering::Relaxed);
+
     if send_duplicate {
         // Simulates a client that lost the acknowledgement. The duplicate push must be idempotent.
         shared.retries.fetch_add(1, Ordering::Relaxed);

@@ -34,11 +34,10 @@ impl Workload {
 
     /// Returns the labels of a stream.
     pub(crate) fn labels(&self, stream: usize) -> Pairs {
-        let pair = |name: &str, value: String| (name.to_owned(), value);
         vec![
-            pair("job", "crash-test".to_owned()),
-            pair("pusher", (stream / STREAMS_PER_PUSHER).to_string()),
-            pair("stream", stream.to_string()),
+            ("job".to_owned(), "crash-test".to_owned()),
+            ("pusher".to_owned(), (stream / STREAMS_PER_PUSHER).to_string()),
+            ("stream".to_owned(), stream.to_string()),
         ]
     }
 
@@ -54,6 +53,7 @@ impl Workload {
             ],
             _ => Vec::new(),
         };
+
         let mut line = format!("id={stream}-{number} run={} text=\"", self.seed);
         for _ in 0..words {
             let word = random.next() as usize;
@@ -76,7 +76,7 @@ impl Workload {
     /// with its predecessor and every seventh is late.
     fn timestamp(&self, stream: usize, number: usize) -> i64 {
         let base = self.base_timestamp(stream);
-        let tied = number - usize::from(number % 5 == 4);
+        let tied = if number % 5 == 4 { number - 1 } else { number };
         let late = if number % 7 == 6 { MAX_LATE_ENTRIES as i64 * STEP } else { 0 };
         base + tied as i64 * STEP - late.min(tied as i64 * STEP)
     }

@@ -42,6 +42,7 @@ pub(super) fn parse_blocks(document: &str) -> Result<Vec<Block>> {
     let mut directive = None;
     let mut follows_block = false;
     let mut lines = document.lines().enumerate();
+
     while let Some((index, line)) = lines.next() {
         if let Some(text) = line.strip_prefix(DIRECTIVE_PREFIX) {
             directive = Some(text.trim_end_matches(" -->"));
@@ -50,46 +51,57 @@ pub(super) fn parse_blocks(document: &str) -> Result<Vec<Block>> {
             follows_block &= line.is_empty();
             continue;
         };
-        let text: String =
-            lines.by_ref().map_while(|(_, line)| (line != "```").then_some([line, "\n"])).flatten().collect();
+
+        let mut text = String::new();
+        for (_, line) in lines.by_ref().take_while(|(_, line)| *line != "```") {
+            text.push_str(line);
+            text.push('\n');
+        }
         let is_output = follows_block && OUTPUT_LANGUAGES.contains(&language);
         if is_output && let Some(block) = blocks.last_mut() {
             block.expected_output = Some(text);
             follows_block = false;
             continue;
         }
+
         let action =
             parse_action(language, directive.take()).with_context(|| format!("line {}", index + 1))?;
         follows_block = action.is_some();
-        blocks.extend(action.map(|action| Block { line: index + 1, text, action, expected_output: None }));
+        if let Some(action) = action {
+            blocks.push(Block { line: index + 1, text, action, expected_output: None });
+        }
     }
     Ok(blocks)
 }
 
 /// Determines a block's action from its language and directive.
 fn parse_action(language: &str, directive: Option<&str>) -> Result<Option<Action>> {
-    let command = COMMAND_LANGUAGES.iter().find(|(name, _)| *name == language);
-    let run = |condition| command.map(|(_, program)| Action::Run { program: *program, condition });
-    let Some(directive) = directive else { return Ok(run(None)) };
+    let Some(directive) = directive else { return Ok(run_action(language, None)) };
     match directive.split_once(' ').unwrap_or((directive, "")) {
         ("server", "") => Ok(Some(Action::Serve)),
         ("file", name) if !name.is_empty() => Ok(Some(Action::Write(name.to_owned()))),
         ("skip", reason) if !reason.is_empty() => Ok(Some(Action::Skip)),
-        ("if", condition) if !condition.is_empty() => Ok(run(Some(condition.to_owned()))),
+        ("if", condition) if !condition.is_empty() => Ok(run_action(language, Some(condition.to_owned()))),
         _ => bail!(
             "invalid directive `{directive}`: expected `server`, `file NAME`, `skip REASON` or `if COMMAND`"
         ),
     }
 }
 
+/// Returns the action that runs a block, or `None` if `language` is not that of a command.
+fn run_action(language: &str, condition: Option<String>) -> Option<Action> {
+    let (_, program) = COMMAND_LANGUAGES.into_iter().find(|(name, _)| *name == language)?;
+    Some(Action::Run { program, condition })
+}
+
 /// Returns `true` if `output` matches `expected`, in which `…` is a wildcard. Whitespace is ignored, so that
 /// documents can wrap long lines.
 pub(super) fn matches_output(expected: &str, output: &str) -> bool {
-    let strip_whitespace = |text: &str| text.split_whitespace().collect::<String>();
-    let expected = strip_whitespace(expected);
-    let output = strip_whitespace(output);
+    let expected: String = expected.split_whitespace().collect();
+    let output: String = output.split_whitespace().collect();
     let Some((first, others)) = expected.split_once('…') else { return expected == output };
     let Some(mut rest) = output.strip_prefix(first) else { return false };
+
     let mut parts: Vec<&str> = others.split('…').collect();
     let last = parts.pop().unwrap_or_default();
     for part in parts {

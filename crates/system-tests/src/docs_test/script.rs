@@ -57,17 +57,19 @@ pub(super) fn run(blocks: &[Block], binary: &Path) -> Result<Vec<Outcome>> {
     }
     sandbox.run_shell(directory.path(), &script)?;
 
-    let read = |name: String| {
-        std::fs::read(directory.path().join(name)).map(|b| String::from_utf8_lossy(&b).into_owned())
-    };
-    let outcome = |index| match (read(format!("{index}.out")), read(format!("{index}.err"))) {
-        (Ok(output), _) if directory.path().join(format!("{index}.passed")).exists() => {
-            Outcome::Passed(output)
-        }
-        (Ok(output), errors) => Outcome::Failed(output + &errors.unwrap_or_default()),
-        _ => Outcome::NotRun,
-    };
-    Ok((0..blocks.len()).map(outcome).collect())
+    Ok((0..blocks.len()).map(|index| read_outcome(directory.path(), index)).collect())
+}
+
+/// Derives a block's outcome from the files that its [`step`] left in `directory`.
+fn read_outcome(directory: &Path, index: usize) -> Outcome {
+    let Ok(output) = std::fs::read(directory.join(format!("{index}.out"))) else { return Outcome::NotRun };
+    let output = String::from_utf8_lossy(&output);
+    if directory.join(format!("{index}.passed")).exists() {
+        return Outcome::Passed(output.into_owned());
+    }
+
+    let errors = std::fs::read(directory.join(format!("{index}.err"))).unwrap_or_default();
+    Outcome::Failed(format!("{output}{}", String::from_utf8_lossy(&errors)))
 }
 
 /// Returns the script fragment that runs the block stored in the file `../{index}`.
@@ -120,6 +122,7 @@ impl Sandbox {
             .process_group(0)
             .spawn()
             .context("failed to start bash")?;
+
         let start = Instant::now();
         while shell.try_wait().context("failed to wait for the shell")?.is_none() {
             if start.elapsed() > TIMEOUT {

@@ -82,6 +82,7 @@ fn bad_json_shape(random: &mut Random) -> Request {
         _ => json!({"a": {"b": {}}}),
     };
     let number = json!(random.next() as i64);
+
     // Non-string values of labels, lines and metadata are converted, and the line is optional: not tested.
     let body = match random.within(0..12) {
         0 => json!({"streams": wrong_type}),
@@ -102,15 +103,14 @@ fn bad_json_shape(random: &mut Random) -> Request {
 
 /// Generates a well-formed push whose labels, timestamp, line or metadata fail validation.
 fn bad_content(random: &mut Random) -> Request {
-    let push_body = |labels: Value, entry: Value| json!({"streams": [{"stream": labels, "values": [entry]}]});
     let labels = json!({"a": "b"});
     let timestamp = now().to_string();
+
     // The lengths and counts below exceed the default limits.
-    let long = |length: usize| "x".repeat(length);
     let body = match random.within(1..10) {
         // Invalid characters in a name are converted, so only its length can be wrong.
-        1 => push_body(json!({long(1025): "b"}), json!([timestamp, "x"])),
-        2 => push_body(json!({"a": long(16_385)}), json!([timestamp, "x"])),
+        1 => push_body(json!({filler(1025): "b"}), json!([timestamp, "x"])),
+        2 => push_body(json!({"a": filler(16_385)}), json!([timestamp, "x"])),
         3 => {
             let many: serde_json::Map<_, _> =
                 (0..random.within(129..400)).map(|n| (format!("l{n}"), json!("x"))).collect();
@@ -126,17 +126,27 @@ fn bad_content(random: &mut Random) -> Request {
             json!([random.within(0..now() as u64 - 30 * 86_400_000_000_000).to_string(), "x"]),
         ),
         6 => push_body(labels, json!([(now() + 3_600_000_000_000).to_string(), "x"])),
-        7 => push_body(labels, json!([timestamp, long(random.within(262_145..600_000) as usize)])),
+        7 => push_body(labels, json!([timestamp, filler(random.within(262_145..600_000) as usize)])),
         8 => {
             let many: serde_json::Map<_, _> =
                 (0..random.within(1025..3000)).map(|n| (format!("m{n}"), json!("x"))).collect();
             push_body(labels, json!([timestamp, "x", many]))
         }
-        _ => {
-            push_body(labels, json!([timestamp, "x", {"m": long(random.within(262_145..600_000) as usize)}]))
-        }
+        _ => push_body(
+            labels,
+            json!([timestamp, "x", {"m": filler(random.within(262_145..600_000) as usize)}]),
+        ),
     };
     json_push("content", body.to_string())
+}
+
+fn push_body(labels: Value, entry: Value) -> Value {
+    let stream = Value::from_iter([("stream", labels), ("values", Value::Array(vec![entry]))]);
+    json!({"streams": [stream]})
+}
+
+fn filler(length: usize) -> String {
+    "x".repeat(length)
 }
 
 fn snappy(bytes: &[u8]) -> Vec<u8> {
@@ -145,11 +155,15 @@ fn snappy(bytes: &[u8]) -> Vec<u8> {
 
 /// Generates a push with a corrupt Snappy or protobuf encoding.
 fn bad_protobuf(random: &mut Random) -> Request {
-    let entry =
-        |line: &str| Entry { timestamp: now(), line: line.into(), metadata: vec![("k".into(), "v".into())] };
-    let stream = Stream { labels: vec![("a".into(), "b".into())], entries: vec![entry("x"), entry("y")] };
+    let entries = ["x", "y"].map(|line| Entry {
+        timestamp: now(),
+        line: line.into(),
+        metadata: vec![("k".into(), "v".into())],
+    });
+    let stream = Stream::new(&[("a", "b")], entries.into());
     let valid = encode_protobuf(&[stream]).expect("input is below Snappy's size limit").bytes;
     let plain = snap::raw::Decoder::new().decompress_vec(&valid).expect("input was just compressed");
+
     let body = match random.within(0..8) {
         0 => valid[..random.index(valid.len())].to_vec(),
         // The body is a single length-delimited field, so any truncation is invalid.
@@ -173,6 +187,7 @@ fn bad_protobuf(random: &mut Random) -> Request {
         }
         _ => snappy(&[0xff; 300]),
     };
+
     let content_type =
         random.pick(&["application/x-protobuf", "application/x-protobuf; charset=utf-8", "text/plain"]);
     Request::new("protobuf", "POST", random.pick(&PUSH_PATHS))
@@ -184,6 +199,7 @@ fn bad_otlp(random: &mut Random) -> Request {
     let record = json!({"timeUnixNano": now().to_string(), "body": {"stringValue": "x"}});
     let valid = json!({"resourceLogs": [{"scopeLogs": [{"logRecords": [record]}]}]}).to_string();
     let request = Request::new("otlp", "POST", OTLP_PATH).with_header("Content-Type", "application/json");
+
     match random.within(0..7) {
         0 => request.body(&valid.as_bytes()[..1 + random.index(valid.len() - 1)]),
         1 => request.body(json!({"resourceLogs": 7}).to_string()),
@@ -202,14 +218,13 @@ fn bad_otlp(random: &mut Random) -> Request {
 
 /// Generates a push whose body exceeds the size limit, before or after decompression.
 fn too_large(random: &mut Random) -> Request {
-    let padding = |length: usize| format!("{{\"streams\":[],\"x\":\"{}\"}}", "x".repeat(length));
     match random.within(0..4) {
-        0 => json_push("size", padding(random.within(1 << 20..3 << 20) as usize)),
+        0 => json_push("size", padded_push(random.within(1 << 20..3 << 20) as usize)),
         1 => Request::new("size", "POST", random.pick(&PUSH_PATHS))
             .with_header("Content-Type", "application/x-protobuf")
             .body(snappy(&vec![0x0a; 9 << 20])),
         2 => {
-            let bomb = gzip(padding(9 << 20).as_bytes());
+            let bomb = gzip(padded_push(9 << 20).as_bytes());
             json_push("size", bomb).with_header("Content-Encoding", "gzip")
         }
         // A truncated gzip stream.
@@ -219,4 +234,9 @@ fn too_large(random: &mut Random) -> Request {
             json_push("size", &compressed[..length]).with_header("Content-Encoding", "gzip")
         }
     }
+}
+
+/// Returns a push without streams that has `length` bytes in an unknown field.
+fn padded_push(length: usize) -> String {
+    format!("{{\"streams\":[],\"x\":\"{}\"}}", filler(length))
 }

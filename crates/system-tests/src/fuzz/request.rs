@@ -80,16 +80,23 @@ impl Request {
         self
     }
 
+    /// Replaces the request line, and drops all headers except `Host`.
+    fn set_request_line(&mut self, line: &str) {
+        self.raw_headers = Some(format!("{line}\r\nHost: x\r\n\r\n").into_bytes());
+    }
+
     fn encode_headers(&self) -> Vec<u8> {
         if let Some(raw) = &self.raw_headers {
             return raw.clone();
         }
+
         let mut bytes =
             format!("{} {} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n", self.method, self.target)
                 .into_bytes();
         for (name, value) in &self.headers {
             bytes.extend([name.as_bytes(), b": ", value.as_slice(), b"\r\n"].concat());
         }
+
         let length = match (&self.content_length, self.chunked) {
             (Some(text), _) => format!("Content-Length: {text}\r\n"),
             (None, true) => "Transfer-Encoding: chunked\r\n".into(),
@@ -105,11 +112,13 @@ impl Request {
         let mut stream = TcpStream::connect(("127.0.0.1", port)).context("failed to connect")?;
         stream.set_read_timeout(Some(TIMEOUT)).context("failed to set a timeout")?;
         stream.set_write_timeout(Some(TIMEOUT)).context("failed to set a timeout")?;
+
         // The server may legitimately respond and close before it has read the whole request.
         let sent = self.write(&mut stream);
         if self.closes_early {
             stream.shutdown(Shutdown::Write).context("failed to close the write half")?;
         }
+
         let mut bytes = Vec::new();
         let read = stream.read_to_end(&mut bytes);
         match (sent, read) {
@@ -133,6 +142,7 @@ impl Request {
         } else {
             bytes.extend_from_slice(&self.body);
         }
+
         match stream.write_all(&bytes) {
             Err(error) if matches!(error.kind(), ErrorKind::BrokenPipe | ErrorKind::ConnectionReset) => {
                 Ok(())
@@ -144,13 +154,15 @@ impl Request {
 
 impl fmt::Display for Request {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let truncate = |bytes: &[u8], max: usize| -> String {
-            let text: String = String::from_utf8_lossy(bytes).chars().take(max).collect();
-            text.escape_debug().to_string()
-        };
         write!(f, "{}", truncate(&self.encode_headers(), 600))?;
         write!(f, " with {} bytes: {}", self.body.len(), truncate(&self.body, 300))
     }
+}
+
+/// Returns the first `max_chars` characters of `bytes`, escaped for printing.
+fn truncate(bytes: &[u8], max_chars: usize) -> String {
+    let text: String = String::from_utf8_lossy(bytes).chars().take(max_chars).collect();
+    text.escape_debug().to_string()
 }
 
 fn parse_response(bytes: &[u8]) -> Result<Response> {
@@ -166,12 +178,12 @@ fn bad_http(random: &mut Random) -> Request {
         Request::new("http", "POST", "/loki/api/v1/push").with_header("Content-Type", "application/json");
     request.expects_message = false;
     request.body = b"{\"streams\":[]}".to_vec();
-    let line = |text: &str| Some(format!("{text}\r\nHost: x\r\n\r\n").into_bytes());
+
     match random.within(0..10) {
-        0 => request.raw_headers = line("GET"),
-        1 => request.raw_headers = line("GET /ready HTTP/9.9"),
-        2 => request.raw_headers = line("G\u{1}T /ready HTTP/1.1"),
-        3 => request.raw_headers = line("GET /a\u{7f}b HTTP/1.1"),
+        0 => request.set_request_line("GET"),
+        1 => request.set_request_line("GET /ready HTTP/9.9"),
+        2 => request.set_request_line("G\u{1}T /ready HTTP/1.1"),
+        3 => request.set_request_line("GET /a\u{7f}b HTTP/1.1"),
         4 => {
             request.raw_headers =
                 Some((0..200).map(|_| random.next() as u8 | 0x80).chain(*b"\r\n\r\n").collect())
@@ -226,6 +238,7 @@ fn bad_route(random: &mut Random) -> Request {
         let others: Vec<&str> = all.into_iter().filter(|method| !methods.contains(method)).collect();
         return Request::new("method", random.pick(&others), path);
     }
+
     let (path, _) = random.pick(&ROUTES);
     let path = match random.within(0..6) {
         0 => format!("{path}/"),
@@ -247,6 +260,7 @@ fn bad_tenant(random: &mut Random) -> Request {
     let read_path =
         random.pick(&["/loki/api/v1/labels", "/loki/api/v1/series", "/loki/api/v1/query?query=vector(1)"]);
     let request = if random.percent(40) { Request::new("tenant", "GET", read_path) } else { request };
+
     let long = "x".repeat(random.within(151..5000) as usize);
     match random.within(0..4) {
         0 => request.without_header("X-Scope-OrgID"),

@@ -100,6 +100,7 @@ impl Expected {
         if let Some(row) = found.difference(&self.pushed).next() {
             return Some(format!("a row was never pushed: {row:?}"));
         }
+
         // The numbers of present and deleted rows, by request and block.
         let mut blocks: BTreeMap<(usize, i64), (usize, usize)> = BTreeMap::new();
         for row in &self.pushed {
@@ -109,10 +110,15 @@ impl Expected {
                 None => return Some(format!("a row is missing: {row:?}")),
                 Some(request) => {
                     let (present, deleted) = blocks.entry((request, row.slice())).or_default();
-                    *(if is_present { present } else { deleted }) += 1;
+                    if is_present {
+                        *present += 1;
+                    } else {
+                        *deleted += 1;
+                    }
                 }
             }
         }
+
         let (block, (present, deleted)) =
             blocks.into_iter().find(|(_, (present, deleted))| *present > 0 && *deleted > 0)?;
         Some(format!(
@@ -129,9 +135,10 @@ pub(super) fn run(client: &Client, table: &Path) -> Result<bool> {
     for DeleteRequest { query, .. } in REQUESTS {
         expected.requests += 1;
         let before = latest_version(table)?;
-        let (reads, violations) =
+        let ReadSummary { reads, violations } =
             read_concurrently(table, &expected, || delete_and_wait(client, query, &expected.remaining()))?;
         let last = latest_version(table)?;
+
         println!("{} {reads} reads while {query} was deleted", report(&violations));
         passed &= violations.is_empty();
         passed &= check_versions(table, &expected, before..=last)?;
@@ -142,47 +149,58 @@ pub(super) fn run(client: &Client, table: &Path) -> Result<bool> {
 
 /// Prints the violations and returns the status label for the report.
 fn report(violations: &[String]) -> &'static str {
-    violations.iter().for_each(|violation| println!("     {violation}"));
+    for violation in violations {
+        println!("     {violation}");
+    }
     if violations.is_empty() { "ok  " } else { "FAIL" }
 }
 
-/// Runs all readers in a loop while `action` runs, and once more afterwards. Returns the number of reads and
-/// the violations.
+/// What one or more readers observed.
+#[derive(Default)]
+struct ReadSummary {
+    reads: usize,
+    violations: Vec<String>,
+}
+
+/// Runs all readers in a loop while `action` runs, and once more afterwards.
 fn read_concurrently(
     table: &Path,
     expected: &Expected,
     action: impl FnOnce() -> Result<()>,
-) -> Result<(usize, Vec<String>)> {
-    let done = AtomicBool::new(false);
-    let read = |reader: Reader| {
-        let mut reads = 0;
-        let mut violations = Vec::new();
-        loop {
-            let is_last = done.load(Ordering::Relaxed);
-            let Some(rows) = python::table_rows(reader, table, "true")? else { break };
-            reads += 1;
-            violations
-                .extend(expected.violation(rows).map(|violation| format!("{}: {violation}", reader.name())));
-            if is_last {
-                break;
-            }
-        }
-        anyhow::Ok((reads, violations))
-    };
+) -> Result<ReadSummary> {
+    let done = &AtomicBool::new(false);
     thread::scope(|scope| {
-        let read = &read;
-        let threads = Reader::ALL.map(|reader| scope.spawn(move || read(reader)));
+        let threads =
+            Reader::ALL.map(|reader| scope.spawn(move || read_until(done, reader, table, expected)));
         let outcome = action();
         done.store(true, Ordering::Relaxed);
-        let mut reads = 0;
-        let mut violations = Vec::new();
+
+        let mut total = ReadSummary::default();
         for thread in threads {
-            let (count, found) = thread.join().expect("reader thread panicked")?;
-            reads += count;
-            violations.extend(found);
+            let summary = thread.join().expect("reader thread panicked")?;
+            total.reads += summary.reads;
+            total.violations.extend(summary.violations);
         }
-        outcome.map(|()| (reads, violations))
+        outcome.map(|()| total)
     })
+}
+
+/// Reads the table repeatedly. The last read starts after `done` is set.
+fn read_until(done: &AtomicBool, reader: Reader, table: &Path, expected: &Expected) -> Result<ReadSummary> {
+    let mut summary = ReadSummary::default();
+    loop {
+        let is_last = done.load(Ordering::Relaxed);
+        let Some(rows) = python::table_rows(reader, table, "true")? else { break };
+
+        summary.reads += 1;
+        if let Some(violation) = expected.violation(rows) {
+            summary.violations.push(format!("{}: {violation}", reader.name()));
+        }
+        if is_last {
+            break;
+        }
+    }
+    Ok(summary)
 }
 
 /// Sends a delete request and waits until the compactor has processed it.
@@ -191,17 +209,20 @@ fn delete_and_wait(client: &Client, query: &str, remaining: &BTreeSet<RowKey>) -
     let parameters = [("query", query), ("start", start.as_str())];
     let response = client.post_params("/loki/api/v1/delete", &parameters)?;
     ensure!(response.status == 204, "deleting {query}: status {}: {}", response.status, response.text());
+
     // LogQL hides the rows immediately; SQL readers see the delete only after the rewrite.
     let entries = super::run_logql(client, super::QUERIES[0].logql)?;
     if entries.len() != remaining.len() {
         bail!("expected {} entries after deleting {query}, got {}", remaining.len(), entries.len());
     }
+
     let start = Instant::now();
     loop {
         let status = client.get_json("/compactor/status")?;
         let requests = client.get_json("/loki/api/v1/delete")?;
-        let is_pending = |request: &serde_json::Value| request["status"] != "processed";
-        let is_done = requests.as_array().is_some_and(|all| !all.iter().any(is_pending));
+        let is_done = requests
+            .as_array()
+            .is_some_and(|requests| requests.iter().all(|request| request["status"] == "processed"));
         if is_done && status["tables"][0]["rows"].as_u64() == Some(remaining.len() as u64) {
             return Ok(());
         }
@@ -247,6 +268,7 @@ fn check_final_state(client: &Client, table: &Path, expected: &Expected) -> Resu
         remaining.push(Entry { timestamp, line, metadata });
     }
     super::sort(&mut remaining);
+
     let select_all = &super::QUERIES[0];
     let mut passed = super::run_logql(client, select_all.logql)? == remaining;
     let status = if passed { "ok  " } else { "FAIL" };
