@@ -10,22 +10,41 @@ const ENGINE: GeneralPurpose = GeneralPurpose::new(
     PAD.with_decode_allow_trailing_bits(true).with_decode_padding_mode(DecodePaddingMode::Indifferent),
 );
 
+/// Invalid base64, like Go's `CorruptInputError`.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("illegal base64 data at input byte {offset}")]
+pub(crate) struct CorruptInput {
+    offset: usize,
+}
+
 pub(crate) fn encode(bytes: &[u8]) -> String {
     ENGINE.encode(bytes)
 }
 
-pub(crate) fn decode(text: &[u8]) -> Result<Vec<u8>, String> {
-    // Go ignores newlines, but counts them in the offset of an error.
-    let symbols = || text.iter().enumerate().filter(|(_, byte)| !matches!(byte, b'\r' | b'\n'));
-    ENGINE.decode(symbols().map(|(_, byte)| *byte).collect::<Vec<_>>()).map_err(|error| {
-        let is_symbol = |byte: u8| byte == b'=' || alphabet::STANDARD.as_str().contains(char::from(byte));
-        // The engine may report a trailing invalid byte first. Go reports the earliest.
-        let invalid = symbols().find(|(_, byte)| !is_symbol(**byte)).or_else(|| match error {
-            DecodeError::InvalidByte(index, _) => symbols().nth(index),
-            _ => None,
-        });
-        format!("illegal base64 data at input byte {}", invalid.map_or(text.len(), |(offset, _)| offset))
-    })
+pub(crate) fn decode(text: &[u8]) -> Result<Vec<u8>, CorruptInput> {
+    let symbols: Vec<u8> = symbol_offsets(text).map(|offset| text[offset]).collect();
+    ENGINE.decode(symbols).map_err(|error| CorruptInput { offset: error_offset(text, &error) })
+}
+
+/// Returns the offsets of the bytes to decode. Go ignores newlines, but counts them in the offset of an error.
+fn symbol_offsets(text: &[u8]) -> impl Iterator<Item = usize> {
+    (0..text.len()).filter(|offset| !matches!(text[*offset], b'\r' | b'\n'))
+}
+
+/// Returns the offset in `text` at which Go reports `error`.
+fn error_offset(text: &[u8], error: &DecodeError) -> usize {
+    // The engine may report a trailing invalid byte first. Go reports the earliest.
+    if let Some(offset) = symbol_offsets(text).find(|offset| !is_symbol(text[*offset])) {
+        return offset;
+    }
+    match error {
+        DecodeError::InvalidByte(index, _) => symbol_offsets(text).nth(*index).unwrap_or(text.len()),
+        _ => text.len(),
+    }
+}
+
+fn is_symbol(byte: u8) -> bool {
+    byte == b'=' || alphabet::STANDARD.as_str().contains(char::from(byte))
 }
 
 #[cfg(test)]
@@ -44,6 +63,9 @@ mod tests {
         assert_eq!(encode("päss/wörd?".as_bytes()), "cMOkc3Mvd8O2cmQ/");
         assert_eq!(decode(b"eCt5"), Ok(b"x+y".to_vec()));
         assert_eq!(decode(b"eA"), Ok(b"x".to_vec()));
-        assert_eq!(decode(b"e!t5"), Err("illegal base64 data at input byte 1".into()));
+        assert_eq!(
+            decode(b"e!t5").map_err(|e| e.to_string()),
+            Err("illegal base64 data at input byte 1".into())
+        );
     }
 }

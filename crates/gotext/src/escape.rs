@@ -2,6 +2,7 @@
 
 use crate::budget::{BoundedBuffer, BudgetExceeded};
 use crate::error::TemplateError;
+use crate::strings::quote;
 
 /// Escapes HTML special characters, like Go's `template.HTMLEscape`.
 pub(crate) fn html(text: &[u8], out: &mut BoundedBuffer<'_>) -> Result<(), BudgetExceeded> {
@@ -47,17 +48,10 @@ pub fn url_unescape(text: &[u8]) -> Result<Vec<u8>, TemplateError> {
         match text[offset] {
             b'+' => out.push(b' '),
             b'%' => {
-                let digits = text.get(offset + 1..offset + 3);
-                let byte = digits
-                    .filter(|d| d.iter().all(u8::is_ascii_hexdigit))
-                    .and_then(|d| std::str::from_utf8(d).ok())
-                    .and_then(|d| u8::from_str_radix(d, 16).ok());
-                let Some(byte) = byte else {
-                    let sequence = String::from_utf8_lossy(&text[offset..(offset + 3).min(text.len())]);
-                    return Err(TemplateError::new(format!(
-                        "invalid URL escape {}",
-                        crate::strings::quote(&sequence)
-                    )));
+                let sequence = &text[offset..(offset + 3).min(text.len())];
+                let Some(byte) = decode_percent(sequence) else {
+                    let quoted = quote(&String::from_utf8_lossy(sequence));
+                    return Err(TemplateError::new(format!("invalid URL escape {quoted}")));
                 };
                 out.push(byte);
                 offset += 2;
@@ -67,4 +61,12 @@ pub fn url_unescape(text: &[u8]) -> Result<Vec<u8>, TemplateError> {
         offset += 1;
     }
     Ok(out)
+}
+
+/// Decodes `%` and two hex digits.
+fn decode_percent(sequence: &[u8]) -> Option<u8> {
+    let [b'%', high, low] = *sequence else { return None };
+    let high = char::from(high).to_digit(16)?;
+    let low = char::from(low).to_digit(16)?;
+    Some((high * 16 + low) as u8)
 }

@@ -6,7 +6,7 @@
 //! use skald_gotext::{Function, Functions, Parameter, Value, functions};
 //!
 //! const CUSTOM: &[Function] =
-//!     &[Function::new("shout", 1, 1, &[Parameter::Text], |_, a| Ok(Value::text(a.text(0).to_uppercase() + "!")))];
+//!     &[Function::new("shout", 1, 1, &[Parameter::Text], |_, args| Ok(Value::text(args.text(0).to_uppercase())))];
 //! const ALL: Functions = Functions(&[functions::GO, functions::STRINGS, CUSTOM]);
 //! assert!(ALL.find("shout").is_some() && ALL.find("printf").is_some());
 //! ```
@@ -49,8 +49,8 @@ impl Functions {
 pub struct Function {
     pub(crate) name: &'static str,
     pub(crate) body: Body,
-    /// Minimum and maximum number of arguments.
-    arity: (usize, usize),
+    min_args: usize,
+    max_args: usize,
     parameters: &'static [Parameter],
 }
 
@@ -82,18 +82,22 @@ pub(crate) enum Body {
     Native(NativeFn),
     /// Implemented by [`Host::call`], because it needs the host's data.
     Host,
-    /// `and` (`false`) or `or` (`true`): evaluation stops at the first argument with this truthiness.
-    ShortCircuit(bool),
+    /// `and` or `or`: evaluation stops at the first argument whose truthiness is `stop_on`.
+    ShortCircuit {
+        stop_on: bool,
+    },
 }
 
 /// The environment that runs a template. Provides the clock, cancellation and host functions.
 pub trait Host {
     /// Returns the current time in nanoseconds since the Unix epoch.
     fn now(&self) -> i64;
+
     /// Returns `true` if the execution is cancelled. The template then fails at its next function call.
     fn is_cancelled(&self) -> bool {
         false
     }
+
     /// Evaluates a function declared with [`Function::from_host`].
     fn call<'a>(
         &'a self,
@@ -152,35 +156,35 @@ impl<'v, 'a> std::ops::Deref for Arguments<'v, 'a> {
 }
 
 impl<'v> Arguments<'v, '_> {
-    /// Returns the bytes of string argument `i`.
-    pub fn bytes(&self, i: usize) -> &'v [u8] {
-        match self.0.get(i) {
+    /// Returns the bytes of string argument `index`.
+    pub fn bytes(&self, index: usize) -> &'v [u8] {
+        match self.0.get(index) {
             Some(Value::Text(text)) => text.bytes(),
             _ => b"",
         }
     }
 
-    /// Returns the longest valid UTF-8 prefix of string argument `i`.
-    pub fn text(&self, i: usize) -> &'v str {
-        match self.0.get(i) {
+    /// Returns the longest valid UTF-8 prefix of string argument `index`.
+    pub fn text(&self, index: usize) -> &'v str {
+        match self.0.get(index) {
             Some(Value::Text(text)) => text.as_str(),
             _ => "",
         }
     }
 
-    /// Returns argument `i` converted to an integer, or 0 if it is not numeric.
-    pub fn int(&self, i: usize) -> i64 {
-        self.0.get(i).map_or(0, to_int)
+    /// Returns argument `index` converted to an integer, or 0 if it is not numeric.
+    pub fn int(&self, index: usize) -> i64 {
+        self.0.get(index).map_or(0, to_int)
     }
 
-    /// Returns argument `i` converted to a float, or 0 if it is not numeric.
-    pub fn float(&self, i: usize) -> f64 {
-        self.0.get(i).map_or(0.0, to_float)
+    /// Returns argument `index` converted to a float, or 0 if it is not numeric.
+    pub fn float(&self, index: usize) -> f64 {
+        self.0.get(index).map_or(0.0, to_float)
     }
 
-    /// Returns argument `i` as a timestamp, or Go's zero time if it has another type.
-    pub fn time(&self, i: usize) -> Time {
-        match self.0.get(i) {
+    /// Returns argument `index` as a timestamp, or Go's zero time if it has another type.
+    pub fn time(&self, index: usize) -> Time {
+        match self.0.get(index) {
             Some(Value::Time(time)) => *time,
             _ => Time::ZERO,
         }
@@ -197,7 +201,7 @@ impl Function {
         parameters: &'static [Parameter],
         native: NativeFn,
     ) -> Self {
-        Self { name, body: Body::Native(native), arity: (min_args, max_args), parameters }
+        Self { name, body: Body::Native(native), min_args, max_args, parameters }
     }
 
     /// Declares a function that [`Host::call`] implements.
@@ -207,7 +211,7 @@ impl Function {
         max_args: usize,
         parameters: &'static [Parameter],
     ) -> Self {
-        Self { name, body: Body::Host, arity: (min_args, max_args), parameters }
+        Self { name, body: Body::Host, min_args, max_args, parameters }
     }
 
     /// Declares a method. The first parameter is the receiver.
@@ -216,46 +220,59 @@ impl Function {
     }
 
     const fn short_circuit(name: &'static str, stop_on: bool) -> Self {
-        Self { name, body: Body::ShortCircuit(stop_on), arity: (1, VARIADIC), parameters: &[Parameter::Any] }
-    }
-
-    /// Checks the argument count. The error is the expected count, such as `2` or `at least 1`.
-    pub(crate) fn check_arity(&self, count: usize) -> Result<(), TemplateError> {
-        let (min_args, max_args) = self.arity;
-        if count < min_args {
-            let qualifier = if max_args == VARIADIC { "at least " } else { "" };
-            return Err(TemplateError::new(format!("{qualifier}{min_args}")));
+        Self {
+            name,
+            body: Body::ShortCircuit { stop_on },
+            min_args: 1,
+            max_args: VARIADIC,
+            parameters: &[Parameter::Any],
         }
-        if count > max_args { Err(TemplateError::new(max_args.to_string())) } else { Ok(()) }
     }
 
-    /// Checks the type of argument `i`. `literal` is its source text, if it is a literal.
+    /// Checks the argument count.
+    pub(crate) fn check_arity(&self, count: usize) -> Result<(), TemplateError> {
+        let Self { name, min_args, max_args, .. } = *self;
+        if (min_args..=max_args).contains(&count) {
+            return Ok(());
+        }
+
+        let qualifier = if max_args == VARIADIC { "at least " } else { "" };
+        let expected = if count < min_args { min_args } else { max_args };
+        Err(TemplateError::new(format!(
+            "wrong number of args for {name}: want {qualifier}{expected} got {count}"
+        )))
+    }
+
+    /// Checks the type of the argument at `index`. `literal` is its source text, if it is a literal.
     pub(crate) fn check_argument(
         &self,
-        i: usize,
+        index: usize,
         value: &Value<'_>,
         literal: Option<&dyn std::fmt::Display>,
     ) -> Result<(), TemplateError> {
-        let parameter = self.parameters.get(i).or(self.parameters.last()).copied().unwrap_or(Parameter::Any);
-        let (is_valid, type_name) = match parameter {
-            Parameter::Any => return Ok(()),
-            Parameter::Text => (matches!(value, Value::Text(_)), "string"),
-            Parameter::Int => {
-                let is_integral_literal =
-                    literal.is_some() && matches!(value, Value::Float(f) if f.fract() == 0.0);
-                (is_integral_literal || matches!(value, Value::Int(_)), "int")
+        let parameter =
+            self.parameters.get(index).or(self.parameters.last()).copied().unwrap_or(Parameter::Any);
+        let expected = match (parameter, value) {
+            (Parameter::Any, _)
+            | (Parameter::Text, Value::Text(_))
+            | (Parameter::Int, Value::Int(_))
+            | (Parameter::Time, Value::Time(_)) => return Ok(()),
+            // A literal such as `2.0` is an untyped constant in Go.
+            (Parameter::Int, Value::Float(float)) if literal.is_some() && float.fract() == 0.0 => {
+                return Ok(());
             }
-            Parameter::Time => (matches!(value, Value::Time(_)), "time.Time"),
+            (Parameter::Text, _) => "string",
+            (Parameter::Int, _) => "int",
+            (Parameter::Time, _) => "time.Time",
         };
-        if is_valid {
-            return Ok(());
-        }
-        Err(TemplateError::new(match (literal, parameter, value) {
+
+        let message = match (literal, parameter, value) {
             (Some(literal), Parameter::Text, _) => format!("expected string; found {literal}"),
             (Some(literal), Parameter::Int, _) => format!("expected integer; found {literal}"),
-            (Some(literal), ..) => format!("can't handle {literal} for arg of type {type_name}"),
-            (None, _, Value::Nil) => format!("invalid value; expected {type_name}"),
-            (None, ..) => format!("wrong type for value; expected {type_name}; got {}", value.type_name()),
-        }))
+            (Some(literal), ..) => format!("can't handle {literal} for arg of type {expected}"),
+            (None, _, Value::Nil) => format!("invalid value; expected {expected}"),
+            (None, ..) => format!("wrong type for value; expected {expected}; got {}", value.type_name()),
+        };
+        Err(TemplateError::new(message))
     }
 }

@@ -3,9 +3,32 @@
 //! A layout shows how one reference time, `Mon Jan 2 15:04:05 MST 2006` at offset `-0700`, would be written.
 //! Each of its components has a distinct number, so `01` is the month and `02` the day.
 
-use chrono::{DateTime, Datelike, FixedOffset, NaiveDate, NaiveDateTime, Offset, TimeZone, Timelike, Utc};
+use std::ops::RangeInclusive;
+
+use chrono::{DateTime, Datelike, NaiveDate, NaiveDateTime, Offset, TimeZone, Timelike};
+use chrono_tz::Tz;
 
 use crate::value::Time;
+
+pub(crate) const MONTHS: [&str; 12] = [
+    "January",
+    "February",
+    "March",
+    "April",
+    "May",
+    "June",
+    "July",
+    "August",
+    "September",
+    "October",
+    "November",
+    "December",
+];
+pub(crate) const WEEKDAYS: [&str; 7] =
+    ["Sunday", "Monday", "Tuesday", "Wednesday", "Thursday", "Friday", "Saturday"];
+
+/// Go reads two-digit years from this one on as 19xx, and earlier ones as 20xx.
+const PIVOT_YEAR: i32 = 69;
 
 /// A layout element. The names follow the `std*` constants in Go's `time` package.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -31,19 +54,31 @@ enum Element<'l> {
     ZeroSecond,
     LongYear,
     Year,
-    /// `PM` if true, otherwise `pm`.
-    AmPm(bool),
+    UpperAmPm,
+    LowerAmPm,
     ZoneName,
-    /// A UTC offset such as `-07:00`. `z` writes UTC as `Z`, and `short` omits the minutes.
-    Zone {
-        z: bool,
-        colon: bool,
-        seconds: bool,
-        short: bool,
-    },
-    /// Fractional seconds (`.000`, `,999`): the separator, the number of digits, and whether to trim trailing
-    /// zeros.
-    Fraction(char, usize, bool),
+    /// A UTC offset such as `-07:00`.
+    Offset(OffsetFormat),
+    /// Like `Offset`, but UTC is written as `Z`.
+    IsoOffset(OffsetFormat),
+    Fraction(Fraction),
+}
+
+/// The last component of a UTC offset, and the separator between components.
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum OffsetFormat {
+    Hours,
+    Minutes(&'static str),
+    Seconds(&'static str),
+}
+
+/// Fractional seconds, such as `.000` or `,999`.
+#[derive(Clone, Copy, Debug, PartialEq)]
+struct Fraction {
+    separator: char,
+    digits: usize,
+    /// Whether the layout has nines, which omit trailing zeros.
+    trims_zeros: bool,
 }
 
 /// Layout tokens. If one token is a prefix of another, the longer one comes first.
@@ -69,18 +104,18 @@ const TOKENS: &[(&str, Element<'static>)] = &[
     ("3", Element::Hour12),
     ("4", Element::Minute),
     ("5", Element::Second),
-    ("PM", Element::AmPm(true)),
-    ("pm", Element::AmPm(false)),
-    ("-07:00:00", Element::Zone { z: false, colon: true, seconds: true, short: false }),
-    ("-07:00", Element::Zone { z: false, colon: true, seconds: false, short: false }),
-    ("-070000", Element::Zone { z: false, colon: false, seconds: true, short: false }),
-    ("-0700", Element::Zone { z: false, colon: false, seconds: false, short: false }),
-    ("-07", Element::Zone { z: false, colon: false, seconds: false, short: true }),
-    ("Z07:00:00", Element::Zone { z: true, colon: true, seconds: true, short: false }),
-    ("Z07:00", Element::Zone { z: true, colon: true, seconds: false, short: false }),
-    ("Z070000", Element::Zone { z: true, colon: false, seconds: true, short: false }),
-    ("Z0700", Element::Zone { z: true, colon: false, seconds: false, short: false }),
-    ("Z07", Element::Zone { z: true, colon: false, seconds: false, short: true }),
+    ("PM", Element::UpperAmPm),
+    ("pm", Element::LowerAmPm),
+    ("-07:00:00", Element::Offset(OffsetFormat::Seconds(":"))),
+    ("-07:00", Element::Offset(OffsetFormat::Minutes(":"))),
+    ("-070000", Element::Offset(OffsetFormat::Seconds(""))),
+    ("-0700", Element::Offset(OffsetFormat::Minutes(""))),
+    ("-07", Element::Offset(OffsetFormat::Hours)),
+    ("Z07:00:00", Element::IsoOffset(OffsetFormat::Seconds(":"))),
+    ("Z07:00", Element::IsoOffset(OffsetFormat::Minutes(":"))),
+    ("Z070000", Element::IsoOffset(OffsetFormat::Seconds(""))),
+    ("Z0700", Element::IsoOffset(OffsetFormat::Minutes(""))),
+    ("Z07", Element::IsoOffset(OffsetFormat::Hours)),
 ];
 
 /// An iterator over the elements of a layout.
@@ -101,116 +136,125 @@ impl<'l> Iterator for Elements<'l> {
         if let Some(element) = self.pending.take() {
             return Some(element);
         }
+
         let layout = self.rest;
-        let mut offsets = layout.char_indices().map(|(start, _)| start);
-        match offsets.find_map(|start| parse_element(&layout[start..]).map(|found| (start, found))) {
-            Some((start, (element, len))) => {
-                self.rest = &layout[start + len..];
-                if start == 0 {
-                    return Some(element);
-                }
-                self.pending = Some(element);
-                Some(Element::Literal(&layout[..start]))
+        for (start, _) in layout.char_indices() {
+            self.rest = &layout[start..];
+            let Some(element) = take_element(&mut self.rest) else { continue };
+            if start == 0 {
+                return Some(element);
             }
-            None => {
-                self.rest = "";
-                (!layout.is_empty()).then_some(Element::Literal(layout))
-            }
+            self.pending = Some(element);
+            return Some(Element::Literal(&layout[..start]));
+        }
+
+        self.rest = "";
+        if layout.is_empty() { None } else { Some(Element::Literal(layout)) }
+    }
+}
+
+/// Consumes the element at the start of `rest`, unless it is a literal.
+fn take_element(rest: &mut &str) -> Option<Element<'static>> {
+    if let Some(fraction) = leading_fraction(rest) {
+        *rest = &rest[1 + fraction.digits..];
+        return Some(Element::Fraction(fraction));
+    }
+
+    let (token, element) = TOKENS.iter().find(|(token, _)| rest.starts_with(token))?;
+    let after = &rest[token.len()..];
+    match element {
+        // "Jan" at the start of a longer word, such as "Janet", is not a month.
+        Element::Month if after.starts_with(char::is_lowercase) => None,
+        // "_2006" is an underscore and a year.
+        Element::UnderDay if rest.starts_with("_2006") => None,
+        _ => {
+            *rest = after;
+            Some(*element)
         }
     }
 }
 
-/// Parses the element at the start of `rest`. Returns it with its length in bytes.
-fn parse_element(rest: &str) -> Option<(Element<'static>, usize)> {
-    parse_fraction_element(rest).or_else(|| {
-        let (text, element) = TOKENS.iter().find(|(text, _)| rest.starts_with(text))?;
-        // "Jan" at the start of a longer word, such as "Janet", is not a month.
-        let is_longer_word =
-            matches!(element, Element::Month) && rest[3..].starts_with(|c: char| c.is_lowercase());
-        // "_2006" is an underscore and a year.
-        let is_year = matches!(element, Element::UnderDay) && rest.starts_with("_2006");
-        (!is_longer_word && !is_year).then_some((*element, text.len()))
-    })
-}
-
-/// Parses a fractional-seconds element (`.000`, `,999`) at the start of `rest`. Returns it with its length in
-/// bytes. It must not be followed by another digit.
-fn parse_fraction_element(rest: &str) -> Option<(Element<'static>, usize)> {
+/// Parses a fractional-seconds element at the start of `rest`. It must not be followed by another digit.
+fn leading_fraction(rest: &str) -> Option<Fraction> {
     let separator = rest.chars().next().filter(|c| matches!(c, '.' | ','))?;
     let digit = rest.as_bytes().get(1).copied().filter(|b| matches!(b, b'0' | b'9'))?;
     let digits = rest.bytes().skip(1).take_while(|b| *b == digit).count();
     let is_complete = !rest[1 + digits..].starts_with(|c: char| c.is_ascii_digit());
-    is_complete.then_some((Element::Fraction(separator, digits, digit == b'9'), 1 + digits))
+    is_complete.then_some(Fraction { separator, digits, trims_zeros: digit == b'9' })
 }
 
-/// Returns the local date and time, UTC offset and zone abbreviation, or `None` if `time` is out of range.
-pub(crate) fn to_local(time: &Time) -> Option<(NaiveDateTime, FixedOffset, String)> {
-    let utc: DateTime<Utc> = DateTime::from_timestamp(time.seconds, time.nanos)?;
-    let local = utc.with_timezone(&time.zone);
-    let name = local.format("%Z").to_string();
-    Some((local.naive_local(), local.offset().fix(), name))
+/// Returns the date and time in the zone of `time`, or `None` if it is out of range.
+pub(crate) fn to_local(time: &Time) -> Option<DateTime<Tz>> {
+    let utc = DateTime::from_timestamp(time.seconds, time.nanos)?;
+    Some(utc.with_timezone(&time.zone))
 }
 
 /// Formats `time` like Go's `Time.Format`. The result is at most twice as long as the layout.
 pub fn format(time: &Time, layout: &str) -> String {
-    let Some((t, offset, zone)) = to_local(time) else { return String::new() };
+    let Some(zoned) = to_local(time) else { return String::new() };
+    let local = zoned.naive_local();
+    let (is_pm, hour12) = local.hour12();
+    let offset_seconds = zoned.offset().fix().local_minus_utc();
+
     let mut out = String::with_capacity(layout.len() + 8);
     for element in elements(layout) {
-        let hour12 = match t.hour() % 12 {
-            0 => 12,
-            h => h,
-        };
         let text = match element {
             Element::Literal(text) => text.to_owned(),
-            Element::LongMonth => t.format("%B").to_string(),
-            Element::Month => t.format("%b").to_string(),
-            Element::NumMonth => t.month().to_string(),
-            Element::ZeroMonth => format!("{:02}", t.month()),
-            Element::LongWeekday => t.format("%A").to_string(),
-            Element::Weekday => t.format("%a").to_string(),
-            Element::Day => t.day().to_string(),
-            Element::UnderDay => format!("{:2}", t.day()),
-            Element::ZeroDay => format!("{:02}", t.day()),
-            Element::UnderYearDay => format!("{:3}", t.ordinal()),
-            Element::ZeroYearDay => format!("{:03}", t.ordinal()),
-            Element::Hour24 => format!("{:02}", t.hour()),
+            Element::LongMonth => local.format("%B").to_string(),
+            Element::Month => local.format("%b").to_string(),
+            Element::NumMonth => local.month().to_string(),
+            Element::ZeroMonth => format!("{:02}", local.month()),
+            Element::LongWeekday => local.format("%A").to_string(),
+            Element::Weekday => local.format("%a").to_string(),
+            Element::Day => local.day().to_string(),
+            Element::UnderDay => format!("{:2}", local.day()),
+            Element::ZeroDay => format!("{:02}", local.day()),
+            Element::UnderYearDay => format!("{:3}", local.ordinal()),
+            Element::ZeroYearDay => format!("{:03}", local.ordinal()),
+            Element::Hour24 => format!("{:02}", local.hour()),
             Element::Hour12 => hour12.to_string(),
             Element::ZeroHour12 => format!("{hour12:02}"),
-            Element::Minute => t.minute().to_string(),
-            Element::ZeroMinute => format!("{:02}", t.minute()),
-            Element::Second => t.second().to_string(),
-            Element::ZeroSecond => format!("{:02}", t.second()),
-            Element::LongYear => format!("{:04}", t.year()),
-            Element::Year => format!("{:02}", t.year().rem_euclid(100)),
-            Element::AmPm(upper) => {
-                let text = if t.hour() >= 12 { "PM" } else { "AM" };
-                if upper { text.to_owned() } else { text.to_lowercase() }
-            }
-            Element::ZoneName => zone.clone(),
-            Element::Zone { z: true, .. } if offset.local_minus_utc() == 0 => "Z".to_owned(),
-            Element::Zone { colon, seconds, short, .. } => {
-                let total = offset.local_minus_utc();
-                let (sign, total) = if total < 0 { ('-', -total) } else { ('+', total) };
-                let h = total / 3600;
-                let m = total / 60 % 60;
-                let s = total % 60;
-                let colon = if colon { ":" } else { "" };
-                match (short, seconds) {
-                    (true, _) => format!("{sign}{h:02}"),
-                    (_, false) => format!("{sign}{h:02}{colon}{m:02}"),
-                    (_, true) => format!("{sign}{h:02}{colon}{m:02}{colon}{s:02}"),
-                }
-            }
-            Element::Fraction(separator, digits, trim_zeros) => {
-                let nanos = format!("{:09}", t.nanosecond() % 1_000_000_000);
-                let digits = &nanos[..digits.min(9)];
-                let digits = if trim_zeros { digits.trim_end_matches('0') } else { digits };
-                if digits.is_empty() { String::new() } else { format!("{separator}{digits}") }
-            }
+            Element::Minute => local.minute().to_string(),
+            Element::ZeroMinute => format!("{:02}", local.minute()),
+            Element::Second => local.second().to_string(),
+            Element::ZeroSecond => format!("{:02}", local.second()),
+            Element::LongYear => format!("{:04}", local.year()),
+            Element::Year => format!("{:02}", local.year().rem_euclid(100)),
+            Element::UpperAmPm => String::from(if is_pm { "PM" } else { "AM" }),
+            Element::LowerAmPm => String::from(if is_pm { "pm" } else { "am" }),
+            Element::ZoneName => zoned.format("%Z").to_string(),
+            Element::IsoOffset(_) if offset_seconds == 0 => "Z".to_owned(),
+            Element::Offset(format) | Element::IsoOffset(format) => format_offset(offset_seconds, format),
+            Element::Fraction(fraction) => format_fraction(local.nanosecond(), fraction),
         };
         out.push_str(&text);
     }
     out
+}
+
+fn format_offset(offset_seconds: i32, format: OffsetFormat) -> String {
+    let sign = if offset_seconds < 0 { '-' } else { '+' };
+    let magnitude = offset_seconds.abs();
+    let hours = magnitude / 3600;
+    let minutes = magnitude / 60 % 60;
+    let seconds = magnitude % 60;
+
+    match format {
+        OffsetFormat::Hours => format!("{sign}{hours:02}"),
+        OffsetFormat::Minutes(separator) => format!("{sign}{hours:02}{separator}{minutes:02}"),
+        OffsetFormat::Seconds(separator) => {
+            format!("{sign}{hours:02}{separator}{minutes:02}{separator}{seconds:02}")
+        }
+    }
+}
+
+fn format_fraction(nanos: u32, fraction: Fraction) -> String {
+    let padded = format!("{:09}", nanos % 1_000_000_000);
+    let mut digits = &padded[..fraction.digits.min(padded.len())];
+    if fraction.trims_zeros {
+        digits = digits.trim_end_matches('0');
+    }
+    if digits.is_empty() { String::new() } else { format!("{}{digits}", fraction.separator) }
 }
 
 /// Formats `time` like Go's `Time.String`.
@@ -219,7 +263,7 @@ pub fn format_default(time: &Time) -> String {
 }
 
 /// Looks up a time zone by name, like Go's `time.LoadLocation`. `Local` is always UTC.
-pub fn load_zone(name: &str) -> Option<chrono_tz::Tz> {
+pub fn load_zone(name: &str) -> Option<Tz> {
     match name {
         "" | "UTC" | "Local" => Some(chrono_tz::UTC),
         name => name.parse().ok(),
@@ -228,168 +272,198 @@ pub fn load_zone(name: &str) -> Option<chrono_tz::Tz> {
 
 /// Parses `text` like Go's `time.ParseInLocation`: `zone` applies if `text` has no UTC offset. Returns `None`
 /// if `text` does not match the layout.
-pub fn parse(layout: &str, text: &str, zone: chrono_tz::Tz) -> Option<Time> {
-    let mut year = 0i32;
-    let mut month = 1u32;
-    let mut day = 1u32;
-    let mut year_day = None;
-    let mut hour = 0u32;
-    let mut minute = 0u32;
-    let mut second = 0u32;
-    let mut nanos = 0u32;
-    let mut is_pm = None;
-    let mut offset = None;
+pub fn parse(layout: &str, text: &str, zone: Tz) -> Option<Time> {
+    let mut components = Components { month: 1, day: 1, ..Components::default() };
     let mut rest = text;
     let mut elements = elements(layout).peekable();
     while let Some(element) = elements.next() {
-        match element {
-            Element::Literal(literal) => {
-                rest = rest.trim_start_matches(' ').strip_prefix(literal.trim_start_matches(' '))?
-            }
-            Element::LongMonth | Element::Month => {
-                let long = matches!(element, Element::LongMonth);
-                let index = (1..=12).find(|m| {
-                    let name = NaiveDate::from_ymd_opt(2000, *m, 1)
-                        .map(|d| d.format(if long { "%B" } else { "%b" }).to_string());
-                    name.is_some_and(|n| rest.get(..n.len()).is_some_and(|r| r.eq_ignore_ascii_case(&n)))
-                })?;
-                let name = NaiveDate::from_ymd_opt(2000, index, 1)?
-                    .format(if long { "%B" } else { "%b" })
-                    .to_string();
-                rest = &rest[name.len()..];
-                month = index;
-            }
-            Element::LongWeekday | Element::Weekday => {
-                let names = ["Monday", "Tuesday", "Wednesday", "Thursday", "Friday", "Saturday", "Sunday"];
-                let len = names
-                    .iter()
-                    .map(|n| if matches!(element, Element::Weekday) { &n[..3] } else { n })
-                    .find(|n| rest.get(..n.len()).is_some_and(|r| r.eq_ignore_ascii_case(n)))?
-                    .len();
-                rest = &rest[len..];
-            }
-            Element::NumMonth => month = parse_digits(&mut rest, 1, 2)?,
-            Element::ZeroMonth => month = parse_digits(&mut rest, 2, 2)?,
-            Element::Day => day = parse_digits(&mut rest, 1, 2)?,
-            Element::UnderDay => {
-                rest = rest.strip_prefix(' ').unwrap_or(rest);
-                day = parse_digits(&mut rest, 1, 2)?;
-            }
-            Element::ZeroDay => day = parse_digits(&mut rest, 2, 2)?,
-            Element::UnderYearDay | Element::ZeroYearDay => {
-                rest = rest.trim_start_matches(' ');
-                year_day = Some(parse_digits(&mut rest, 1, 3)?);
-            }
-            Element::Hour24 => hour = parse_digits(&mut rest, 1, 2)?,
-            Element::Hour12 => hour = parse_digits(&mut rest, 1, 2)?,
-            Element::ZeroHour12 => hour = parse_digits(&mut rest, 2, 2)?,
-            Element::Minute => minute = parse_digits(&mut rest, 1, 2)?,
-            Element::ZeroMinute => minute = parse_digits(&mut rest, 2, 2)?,
-            Element::Second | Element::ZeroSecond => {
-                second = parse_digits(&mut rest, if matches!(element, Element::Second) { 1 } else { 2 }, 2)?;
-                // Go accepts fractional seconds here even if the layout has none.
-                let layout_has_fraction = matches!(elements.peek(), Some(Element::Fraction(..)));
-                if !layout_has_fraction
-                    && rest.starts_with(['.', ','])
-                    && rest[1..].starts_with(|c: char| c.is_ascii_digit())
-                {
-                    nanos = parse_fraction_nanos(&mut rest)?;
-                }
-            }
-            Element::LongYear => year = i32::try_from(parse_digits(&mut rest, 4, 4)?).ok()?,
-            Element::Year => {
-                let short = i32::try_from(parse_digits(&mut rest, 2, 2)?).ok()?;
-                // Go's pivot for two-digit years.
-                year = if short >= 69 { 1900 + short } else { 2000 + short };
-            }
-            Element::AmPm(_) => {
-                let half = rest.get(..2)?;
-                is_pm = Some(match half {
-                    "PM" | "pm" => true,
-                    "AM" | "am" => false,
-                    _ => return None,
-                });
-                rest = &rest[2..];
-            }
-            Element::ZoneName => {
-                let len = rest.bytes().take_while(|b| b.is_ascii_uppercase()).count();
-                if !(3..=5).contains(&len) {
-                    return None;
-                }
-                if &rest[..len] == "UTC" {
-                    offset = Some(0);
-                }
-                rest = &rest[len..];
-            }
-            Element::Zone { z: true, .. } if rest.starts_with('Z') => {
-                rest = &rest[1..];
-                offset = Some(0);
-            }
-            Element::Zone { colon, seconds, short, .. } => {
-                let sign = match rest.chars().next()? {
-                    '+' => 1,
-                    '-' => -1,
-                    _ => return None,
-                };
-                rest = &rest[1..];
-                let mut total = parse_digits(&mut rest, 2, 2)? as i32 * 3600;
-                if !short {
-                    for unit in if seconds { &[60, 1][..] } else { &[60][..] } {
-                        if colon {
-                            rest = rest.strip_prefix(':')?;
-                        }
-                        total += parse_digits(&mut rest, 2, 2)? as i32 * unit;
-                    }
-                }
-                offset = Some(sign * total);
-            }
-            Element::Fraction(_, digits, trim_zeros) => {
-                if !rest.starts_with(['.', ',']) {
-                    if trim_zeros {
-                        continue;
-                    }
-                    return None;
-                }
-                let before = rest.len();
-                nanos = parse_fraction_nanos(&mut rest)?;
-                if !trim_zeros && before - rest.len() != digits + 1 {
-                    return None;
-                }
-            }
+        components.parse(element, &mut rest)?;
+
+        // Go accepts fractional seconds even if the layout has none.
+        if matches!(element, Element::Second | Element::ZeroSecond)
+            && !matches!(elements.peek(), Some(Element::Fraction(_)))
+            && let Some(nanos) = parse_fraction_nanos(&mut rest)
+        {
+            components.nanos = nanos;
         }
     }
+
     if !rest.is_empty() {
         return None;
     }
-    match is_pm {
-        Some(true) if hour < 12 => hour += 12,
-        Some(false) if hour == 12 => hour = 0,
-        _ => {}
+    components.to_time(zone)
+}
+
+/// The components of a timestamp that is being parsed.
+#[derive(Default)]
+struct Components {
+    year: i32,
+    month: u32,
+    day: u32,
+    /// Overrides `month` and `day`.
+    year_day: Option<u32>,
+    hour: u32,
+    minute: u32,
+    second: u32,
+    nanos: u32,
+    meridiem: Option<Meridiem>,
+    offset_seconds: Option<i32>,
+}
+
+#[derive(Clone, Copy)]
+enum Meridiem {
+    Am,
+    Pm,
+}
+
+impl Components {
+    /// Consumes the text for `element` and records its value. Returns `None` if the text does not match.
+    #[inline]
+    fn parse(&mut self, element: Element<'_>, rest: &mut &str) -> Option<()> {
+        match element {
+            Element::Literal(literal) => {
+                *rest = rest.trim_start_matches(' ').strip_prefix(literal.trim_start_matches(' '))?;
+            }
+
+            Element::LongYear => self.year = parse_digits(rest, 4..=4)? as i32,
+            Element::Year => {
+                let year = parse_digits(rest, 2..=2)? as i32;
+                self.year = if year >= PIVOT_YEAR { 1900 + year } else { 2000 + year };
+            }
+            Element::LongMonth => self.month = 1 + parse_name(rest, &MONTHS)?,
+            Element::Month => self.month = 1 + parse_name(rest, &MONTHS.map(abbreviate))?,
+            Element::NumMonth => self.month = parse_digits(rest, 1..=2)?,
+            Element::ZeroMonth => self.month = parse_digits(rest, 2..=2)?,
+            Element::Day => self.day = parse_digits(rest, 1..=2)?,
+            Element::UnderDay => {
+                *rest = rest.strip_prefix(' ').unwrap_or(rest);
+                self.day = parse_digits(rest, 1..=2)?;
+            }
+            Element::ZeroDay => self.day = parse_digits(rest, 2..=2)?,
+            Element::UnderYearDay | Element::ZeroYearDay => {
+                *rest = rest.trim_start_matches(' ');
+                self.year_day = Some(parse_digits(rest, 1..=3)?);
+            }
+            // The weekday need not agree with the date.
+            Element::LongWeekday => {
+                parse_name(rest, &WEEKDAYS)?;
+            }
+            Element::Weekday => {
+                parse_name(rest, &WEEKDAYS.map(abbreviate))?;
+            }
+
+            Element::Hour24 | Element::Hour12 => self.hour = parse_digits(rest, 1..=2)?,
+            Element::ZeroHour12 => self.hour = parse_digits(rest, 2..=2)?,
+            Element::Minute => self.minute = parse_digits(rest, 1..=2)?,
+            Element::ZeroMinute => self.minute = parse_digits(rest, 2..=2)?,
+            Element::Second => self.second = parse_digits(rest, 1..=2)?,
+            Element::ZeroSecond => self.second = parse_digits(rest, 2..=2)?,
+            Element::Fraction(fraction) if fraction.trims_zeros && !rest.starts_with(['.', ',']) => {}
+            Element::Fraction(fraction) => self.nanos = parse_fraction(rest, fraction)?,
+            Element::UpperAmPm | Element::LowerAmPm => self.meridiem = Some(parse_meridiem(rest)?),
+
+            Element::ZoneName => {
+                if parse_zone_name(rest)? == "UTC" {
+                    self.offset_seconds = Some(0);
+                }
+            }
+            Element::IsoOffset(_) if rest.starts_with('Z') => {
+                *rest = &rest[1..];
+                self.offset_seconds = Some(0);
+            }
+            Element::Offset(format) | Element::IsoOffset(format) => {
+                self.offset_seconds = Some(parse_offset(rest, format)?);
+            }
+        }
+        Some(())
     }
-    let date = match year_day {
-        Some(n) => NaiveDate::from_yo_opt(year, n)?,
-        None => NaiveDate::from_ymd_opt(year, month, day)?,
-    };
-    let local = date.and_hms_nano_opt(hour, minute, second, nanos)?;
-    let seconds = match offset {
-        Some(offset) => local.and_utc().timestamp() - i64::from(offset),
-        None => local.and_utc().timestamp() - i64::from(utc_offset_seconds(local, zone)),
-    };
-    let zone = if offset.is_some() { chrono_tz::UTC } else { zone };
-    Some(Time { seconds, nanos, zone })
+
+    /// Returns `None` if a component is out of range. `zone` applies if there is no offset.
+    fn to_time(&self, zone: Tz) -> Option<Time> {
+        let hour = match self.meridiem {
+            Some(Meridiem::Pm) if self.hour < 12 => self.hour + 12,
+            Some(Meridiem::Am) if self.hour == 12 => 0,
+            _ => self.hour,
+        };
+        let date = match self.year_day {
+            Some(year_day) => NaiveDate::from_yo_opt(self.year, year_day)?,
+            None => NaiveDate::from_ymd_opt(self.year, self.month, self.day)?,
+        };
+        let local = date.and_hms_nano_opt(hour, self.minute, self.second, self.nanos)?;
+
+        let offset_seconds = self.offset_seconds.unwrap_or_else(|| utc_offset_seconds(local, zone));
+        Some(Time {
+            seconds: local.and_utc().timestamp() - i64::from(offset_seconds),
+            nanos: self.nanos,
+            zone: if self.offset_seconds.is_some() { chrono_tz::UTC } else { zone },
+        })
+    }
 }
 
 /// Returns the UTC offset of a local time. Times that are ambiguous or skipped because of a daylight saving
 /// transition resolve as in Go's `time.Date`.
-fn utc_offset_seconds(local: NaiveDateTime, zone: chrono_tz::Tz) -> i32 {
-    let offset_at = |utc: NaiveDateTime| zone.offset_from_utc_datetime(&utc).fix();
-    let guess = local.checked_sub_offset(offset_at(local)).unwrap_or(local);
-    offset_at(guess).local_minus_utc()
+fn utc_offset_seconds(local: NaiveDateTime, zone: Tz) -> i32 {
+    let guessed_offset = zone.offset_from_utc_datetime(&local).fix();
+    let guessed_utc = local.checked_sub_offset(guessed_offset).unwrap_or(local);
+    zone.offset_from_utc_datetime(&guessed_utc).fix().local_minus_utc()
 }
 
-fn parse_digits(rest: &mut &str, min_digits: usize, max_digits: usize) -> Option<u32> {
-    let len = rest.bytes().take(max_digits).take_while(u8::is_ascii_digit).count();
-    if len < min_digits {
+/// Consumes one of `names`, ignoring case, and returns its index.
+fn parse_name(rest: &mut &str, names: &[&str]) -> Option<u32> {
+    for (index, name) in names.iter().enumerate() {
+        if let Some((head, after)) = rest.split_at_checked(name.len())
+            && head.eq_ignore_ascii_case(name)
+        {
+            *rest = after;
+            return Some(index as u32);
+        }
+    }
+    None
+}
+
+fn abbreviate(name: &str) -> &str {
+    &name[..3]
+}
+
+fn parse_meridiem(rest: &mut &str) -> Option<Meridiem> {
+    let (text, after) = rest.split_at_checked(2)?;
+    *rest = after;
+    match text {
+        "AM" | "am" => Some(Meridiem::Am),
+        "PM" | "pm" => Some(Meridiem::Pm),
+        _ => None,
+    }
+}
+
+/// Consumes a zone abbreviation of three to five capitals.
+fn parse_zone_name<'t>(rest: &mut &'t str) -> Option<&'t str> {
+    let len = rest.bytes().take_while(u8::is_ascii_uppercase).count();
+    let (name, after) = rest.split_at(len);
+    *rest = after;
+    (3..=5).contains(&len).then_some(name)
+}
+
+/// Consumes a UTC offset and returns it in seconds.
+fn parse_offset(rest: &mut &str, format: OffsetFormat) -> Option<i32> {
+    let sign = if rest.starts_with('-') { -1 } else { 1 };
+    *rest = rest.strip_prefix(['+', '-'])?;
+
+    let mut seconds = parse_digits(rest, 2..=2)? * 3600;
+    if let OffsetFormat::Minutes(separator) | OffsetFormat::Seconds(separator) = format {
+        *rest = rest.strip_prefix(separator)?;
+        seconds += parse_digits(rest, 2..=2)? * 60;
+    }
+    if let OffsetFormat::Seconds(separator) = format {
+        *rest = rest.strip_prefix(separator)?;
+        seconds += parse_digits(rest, 2..=2)?;
+    }
+    Some(sign * seconds as i32)
+}
+
+/// Consumes a number whose count of digits is in `width`.
+fn parse_digits(rest: &mut &str, width: RangeInclusive<usize>) -> Option<u32> {
+    let len = rest.bytes().take(*width.end()).take_while(u8::is_ascii_digit).count();
+    if len < *width.start() {
         return None;
     }
     let value = rest[..len].parse().ok()?;
@@ -397,9 +471,17 @@ fn parse_digits(rest: &mut &str, min_digits: usize, max_digits: usize) -> Option
     Some(value)
 }
 
+/// Consumes fractional seconds. A layout with zeros requires its exact number of digits.
+fn parse_fraction(rest: &mut &str, fraction: Fraction) -> Option<u32> {
+    let len_before = rest.len();
+    let nanos = parse_fraction_nanos(rest)?;
+    let digits = len_before - rest.len() - 1;
+    (fraction.trims_zeros || digits == fraction.digits).then_some(nanos)
+}
+
 /// Consumes a separator and the digits after it. Digits beyond the ninth are ignored.
 fn parse_fraction_nanos(rest: &mut &str) -> Option<u32> {
-    let digits = rest[1..].bytes().take_while(u8::is_ascii_digit).count();
+    let digits = rest.strip_prefix(['.', ','])?.bytes().take_while(u8::is_ascii_digit).count();
     if digits == 0 {
         return None;
     }

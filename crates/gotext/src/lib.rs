@@ -9,8 +9,7 @@
 //! work and before allocating, so an untrusted template cannot overflow the stack or exhaust memory.
 //!
 //! The crate does no I/O, gets the current time from a [`Host`], and depends on no other Skald crate.
-//! Template functions that need regular expressions are in `skald_logql::template`, because `skald_model`
-//! parses those.
+//! Template functions that need regular expressions are therefore in `skald_logql::template`.
 //!
 //! ```
 //! use skald_gotext::{Budget, Functions, Host, Meter, Template, TemplateError, Value, functions};

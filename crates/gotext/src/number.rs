@@ -1,8 +1,12 @@
 //! Numbers in templates: literals, conversions and decimal arithmetic.
 
 use crate::error::TemplateError;
+use crate::functions::FunctionResult;
 use crate::units;
 use crate::value::Value;
+
+/// Below this magnitude, about 2^53, a float represents every integer exactly.
+const MAX_EXACT_INTEGER: f64 = 9e15;
 
 /// A numeric literal.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -18,40 +22,31 @@ impl Number {
             return Some(Number::Int(int));
         }
         let float = units::parse_go_float(&text.replace('_', "")).ok()?;
-        // An integral value stays an integer if it is hexadecimal or has no point or exponent. Below 9e15
-        // (about 2^53) the conversion is exact.
-        let hexadecimal = text.to_ascii_lowercase().starts_with("0x");
-        let is_int = (hexadecimal || !text.contains(['.', 'e', 'E', 'p', 'P']))
-            && float.fract() == 0.0
-            && float.abs() < 9e15;
+
+        // An integral value stays an integer if it is hexadecimal or has no point or exponent.
+        let is_hexadecimal = text.to_ascii_lowercase().starts_with("0x");
+        let has_int_syntax = is_hexadecimal || !text.contains(['.', 'e', 'E', 'p', 'P']);
+        let is_int = has_int_syntax && float.fract() == 0.0 && float.abs() < MAX_EXACT_INTEGER;
         Some(if is_int { Number::Int(float as i64) } else { Number::Float(float) })
     }
 }
 
 /// Parses an integer with an optional base prefix (`0x`, `0b`, `0o`, `0`), like Go's `ParseInt` with base 0.
 pub(crate) fn parse_int_any_base(text: &str) -> Option<i64> {
-    let (negative, digits) = match text.as_bytes().first()? {
-        b'-' => (true, &text[1..]),
-        b'+' => (false, &text[1..]),
-        _ => (false, text),
-    };
-    let lower = digits.to_ascii_lowercase();
-    let (base, body) = if let Some(b) = lower.strip_prefix("0x") {
-        (16, b)
-    } else if let Some(b) = lower.strip_prefix("0b") {
-        (2, b)
-    } else if let Some(b) = lower.strip_prefix("0o") {
-        (8, b)
-    } else if lower.len() > 1 && lower.starts_with('0') {
-        (8, &lower[1..])
-    } else {
-        (10, &lower[..])
+    let unsigned = text.strip_prefix(['+', '-']).unwrap_or(text).to_ascii_lowercase();
+    let (base, body) = match unsigned.as_bytes() {
+        [b'0', b'x', ..] => (16, &unsigned[2..]),
+        [b'0', b'b', ..] => (2, &unsigned[2..]),
+        [b'0', b'o', ..] => (8, &unsigned[2..]),
+        [b'0', _, ..] => (8, &unsigned[1..]),
+        _ => (10, &unsigned[..]),
     };
     if body.is_empty() || body.starts_with(['+', '-']) {
         return None;
     }
+
     let value = i128::from_str_radix(&body.replace('_', ""), base).ok()?;
-    i64::try_from(if negative { -value } else { value }).ok()
+    i64::try_from(if text.starts_with('-') { -value } else { value }).ok()
 }
 
 /// Converts a value like Sprig's `int`. Non-numeric values become 0.
@@ -91,6 +86,60 @@ pub(crate) fn to_float(value: &Value<'_>) -> f64 {
     }
 }
 
+/// The operation of `addf`, `subf`, `mulf` or `divf`.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Operator {
+    Add,
+    Subtract,
+    Multiply,
+    Divide,
+}
+
+/// Folds `operands` with `operator`. Uses decimal arithmetic, so that `0.1 + 0.2` is `0.3`, and falls back to
+/// floating point on overflow.
+pub(crate) fn decimal_operation<'a>(operator: Operator, operands: &[Value<'_>]) -> FunctionResult<'a> {
+    let mut operands = operands.iter().map(to_float);
+    let mut total = operands.next().unwrap_or(0.0);
+    for operand in operands {
+        if operator == Operator::Divide && operand == 0.0 {
+            return Err(TemplateError::new("decimal division by 0"));
+        }
+        total =
+            operator.apply_decimal(total, operand).unwrap_or_else(|| operator.apply_float(total, operand));
+    }
+    Ok(Value::Float(total))
+}
+
+impl Operator {
+    /// Returns `None` if an operand or the result does not fit in a [`Decimal`].
+    fn apply_decimal(self, left: f64, right: f64) -> Option<f64> {
+        let left = Decimal::new(left)?;
+        let right = Decimal::new(right)?;
+        let scale = left.scale.max(right.scale);
+        let left_digits = left.rescale(scale)?;
+        let right_digits = right.rescale(scale)?;
+
+        let result = match self {
+            Self::Add => Decimal { digits: left_digits.checked_add(right_digits)?, scale },
+            Self::Subtract => Decimal { digits: left_digits.checked_sub(right_digits)?, scale },
+            Self::Multiply => {
+                Decimal { digits: left.digits.checked_mul(right.digits)?, scale: left.scale + right.scale }
+            }
+            Self::Divide => Decimal::from_ratio(left_digits, right_digits)?,
+        };
+        Some(result.to_float())
+    }
+
+    fn apply_float(self, left: f64, right: f64) -> f64 {
+        match self {
+            Self::Add => left + right,
+            Self::Subtract => left - right,
+            Self::Multiply => left * right,
+            Self::Divide => left / right,
+        }
+    }
+}
+
 /// A decimal: `digits / 10^scale`.
 #[derive(Clone, Copy, Debug)]
 struct Decimal {
@@ -112,56 +161,24 @@ impl Decimal {
         Some(Self { digits: format!("{whole}{fraction}").parse().ok()?, scale: fraction.len() as u32 })
     }
 
+    /// Divides to [`DIVISION_SCALE`] places, rounding half away from zero.
+    fn from_ratio(dividend: i128, divisor: i128) -> Option<Self> {
+        let dividend = dividend.checked_mul(10i128.pow(DIVISION_SCALE))?;
+        let mut digits = dividend.checked_div(divisor)?;
+        let remainder = dividend % divisor;
+        if remainder.unsigned_abs() * 2 >= divisor.unsigned_abs() {
+            digits += dividend.signum() * divisor.signum();
+        }
+        Some(Self { digits, scale: DIVISION_SCALE })
+    }
+
+    /// Returns the digits at a larger `scale`.
     fn rescale(self, scale: u32) -> Option<i128> {
-        self.digits.checked_mul(10i128.checked_pow(scale.checked_sub(self.scale)?)?)
+        let factor = 10i128.checked_pow(scale.checked_sub(self.scale)?)?;
+        self.digits.checked_mul(factor)
     }
 
     fn to_float(self) -> f64 {
         format!("{}e-{}", self.digits, self.scale).parse().unwrap_or(f64::NAN)
     }
-
-    fn apply(self, operator: char, other: Self) -> Option<Self> {
-        let scale = self.scale.max(other.scale);
-        let a = self.rescale(scale)?;
-        let b = other.rescale(scale)?;
-        Some(match operator {
-            '+' => Self { digits: a.checked_add(b)?, scale },
-            '-' => Self { digits: a.checked_sub(b)?, scale },
-            '*' => Self { digits: self.digits.checked_mul(other.digits)?, scale: self.scale + other.scale },
-            _ => {
-                // Division, rounded half away from zero.
-                let a = a.checked_mul(10i128.pow(DIVISION_SCALE))?;
-                let b = b;
-                let quotient = a.checked_div(b)?;
-                let remainder = a % b;
-                let round_up = remainder.unsigned_abs() * 2 >= b.unsigned_abs();
-                let sign = if (a < 0) == (b < 0) { 1 } else { -1 };
-                Self { digits: quotient + if round_up { sign } else { 0 }, scale: DIVISION_SCALE }
-            }
-        })
-    }
-}
-
-/// Implements `addf`, `subf`, `mulf` and `divf`. Uses decimal arithmetic, so that `0.1 + 0.2` is `0.3`, and
-/// falls back to floating point on overflow.
-pub(crate) fn decimal_operation(operator: char, values: &[f64]) -> Result<f64, TemplateError> {
-    let mut values = values.iter().copied();
-    let Some(first) = values.next() else { return Ok(0.0) };
-    let mut total = first;
-    for value in values {
-        if operator == '/' && value == 0.0 {
-            return Err(TemplateError::new("decimal division by 0"));
-        }
-        let exact = Decimal::new(total).zip(Decimal::new(value)).and_then(|(a, b)| a.apply(operator, b));
-        total = match exact {
-            Some(d) => d.to_float(),
-            None => match operator {
-                '+' => total + value,
-                '-' => total - value,
-                '*' => total * value,
-                _ => total / value,
-            },
-        };
-    }
-    Ok(total)
 }

@@ -21,6 +21,8 @@ struct Spec {
 const MAX_WIDTH: usize = 1_000_000;
 /// Maximum number of decimal places in an `f64`. Any further digits are zeros.
 const MAX_FRACTION_DIGITS: usize = 1_074;
+/// The precision of `%e` and `%f` if the format has none.
+const DEFAULT_PRECISION: usize = 6;
 
 /// Formats `values` according to `format`. As in Go, errors such as `%!d(MISSING)` appear in the output.
 pub(crate) fn sprintf(
@@ -30,46 +32,54 @@ pub(crate) fn sprintf(
 ) -> Result<(), BudgetExceeded> {
     let format = String::from_utf8_lossy(format);
     let mut rest = &format[..];
-    let mut next_arg = 0;
-    // Like Go, do not report unused arguments if the format has an explicit argument index.
-    let mut reordered = false;
+    let mut operands = Operands { values, next: 0, is_reordered: false };
+
     while let Some(offset) = rest.find('%') {
         out.push(&rest.as_bytes()[..offset])?;
         rest = &rest[offset + 1..];
-        let mut spec = parse_flags(&mut rest);
-        reordered |= parse_argument_index(&mut rest, &mut next_arg);
-        spec.width = parse_count(&mut rest, values, &mut next_arg);
-        if let Some(after) = rest.strip_prefix('.') {
-            rest = after;
-            spec.precision = Some(parse_count(&mut rest, values, &mut next_arg).unwrap_or(0));
-        }
-        reordered |= parse_argument_index(&mut rest, &mut next_arg);
+        let spec = parse_spec(&mut rest, &mut operands);
         let Some(verb) = rest.chars().next() else {
             out.push(b"%!(NOVERB)")?;
             break;
         };
         rest = &rest[verb.len_utf8()..];
+
         if verb == '%' {
             out.push(b"%")?;
-            continue;
-        }
-        let Some(value) = values.get(next_arg) else {
+        } else if let Some(value) = values.get(operands.next) {
+            operands.next += 1;
+            write_operand(&spec, verb, value, out)?;
+        } else {
             out.push(format!("%!{verb}(MISSING)").as_bytes())?;
-            continue;
-        };
-        next_arg += 1;
-        write_operand(&spec, verb, value, out)?;
+        }
     }
     out.push(rest.as_bytes())?;
-    if !reordered && next_arg < values.len() {
-        out.push(b"%!(EXTRA ")?;
-        for (i, value) in values[next_arg..].iter().enumerate() {
-            out.push(if i > 0 { b", " } else { b"" })?;
-            write_typed(value, out)?;
-        }
-        out.push(b")")?;
+
+    // Like Go, do not report unused arguments if the format has an explicit argument index.
+    if !operands.is_reordered && operands.next < values.len() {
+        write_unused(&values[operands.next..], out)?;
     }
     Ok(())
+}
+
+/// A cursor over the values to format.
+struct Operands<'v, 'a> {
+    values: &'v [Value<'a>],
+    next: usize,
+    /// Whether an explicit index has moved the cursor.
+    is_reordered: bool,
+}
+
+fn parse_spec(rest: &mut &str, operands: &mut Operands<'_, '_>) -> Spec {
+    let mut spec = parse_flags(rest);
+    parse_argument_index(rest, operands);
+    spec.width = parse_count(rest, operands);
+    if let Some(after) = rest.strip_prefix('.') {
+        *rest = after;
+        spec.precision = Some(parse_count(rest, operands).unwrap_or(0));
+    }
+    parse_argument_index(rest, operands);
+    spec
 }
 
 fn parse_flags(rest: &mut &str) -> Spec {
@@ -90,29 +100,45 @@ fn parse_flags(rest: &mut &str) -> Spec {
     }
 }
 
-/// Parses an explicit argument index such as `[2]` into `next_arg`. Returns `true` if there was one.
-fn parse_argument_index(rest: &mut &str, next_arg: &mut usize) -> bool {
-    let Some((digits, after)) = rest.strip_prefix('[').and_then(|r| r.split_once(']')) else { return false };
-    let Some(index) = digits.parse::<usize>().ok().and_then(|i| i.checked_sub(1)) else { return false };
-    (*rest, *next_arg) = (after, index);
-    true
+/// Parses an explicit argument index such as `[2]`, if there is one, and moves the cursor there.
+fn parse_argument_index(rest: &mut &str, operands: &mut Operands<'_, '_>) {
+    if let Some(bracketed) = rest.strip_prefix('[')
+        && let Some((digits, after)) = bracketed.split_once(']')
+        && let Ok(position @ 1..) = digits.parse::<usize>()
+    {
+        *rest = after;
+        operands.next = position - 1;
+        operands.is_reordered = true;
+    }
 }
 
 /// Parses a width or a precision. `*` takes it from the next argument.
-fn parse_count(rest: &mut &str, values: &[Value<'_>], next_arg: &mut usize) -> Option<usize> {
+fn parse_count(rest: &mut &str, operands: &mut Operands<'_, '_>) -> Option<usize> {
     if let Some(after) = rest.strip_prefix('*') {
         *rest = after;
-        let value = values.get(*next_arg);
-        *next_arg = next_arg.saturating_add(1);
+        let value = operands.values.get(operands.next);
+        operands.next = operands.next.saturating_add(1);
         return match value {
             Some(Value::Int(i)) => usize::try_from(*i).ok().map(|w| w.min(MAX_WIDTH)),
             _ => None,
         };
     }
+
     let len = rest.bytes().take_while(u8::is_ascii_digit).count();
     let value = rest[..len].parse::<usize>().ok().map(|w| w.min(MAX_WIDTH));
     *rest = &rest[len..];
     value
+}
+
+fn write_unused(values: &[Value<'_>], out: &mut BoundedBuffer<'_>) -> Result<(), BudgetExceeded> {
+    out.push(b"%!(EXTRA ")?;
+    for (i, value) in values.iter().enumerate() {
+        if i > 0 {
+            out.push(b", ")?;
+        }
+        write_typed(value, out)?;
+    }
+    out.push(b")")
 }
 
 /// Writes an operand with its type, as in format errors: `int=5`.
@@ -130,10 +156,7 @@ fn write_operand(
 ) -> Result<(), BudgetExceeded> {
     match (verb, value) {
         ('T', value) => pad(spec, value.type_name().as_bytes(), out),
-        ('d' | 'v', Value::Int(i)) => write_integer(spec, *i, 10, false, out),
-        ('b', Value::Int(i)) => write_integer(spec, *i, 2, false, out),
-        ('o' | 'O', Value::Int(i)) => write_integer(spec, *i, 8, false, out),
-        ('x' | 'X', Value::Int(i)) => write_integer(spec, *i, 16, verb == 'X', out),
+        ('d' | 'v' | 'b' | 'o' | 'O' | 'x' | 'X', Value::Int(i)) => write_integer(spec, verb, *i, out),
         ('c', Value::Int(i)) => pad(spec, to_char(*i).to_string().as_bytes(), out),
         ('q', Value::Int(i)) => pad(spec, format!("'{}'", to_char(*i)).as_bytes(), out),
         ('U', Value::Int(i)) => pad(spec, format!("U+{i:04X}").as_bytes(), out),
@@ -148,9 +171,7 @@ fn write_operand(
         }
         ('x' | 'X', Value::Text(text)) => {
             out.check_capacity(2 * text.bytes().len())?;
-            let digits = if verb == 'x' { b"0123456789abcdef" } else { b"0123456789ABCDEF" };
-            let hex = |b: &u8| [digits[usize::from(b >> 4)], digits[usize::from(b & 15)]];
-            pad(spec, &text.bytes().iter().flat_map(hex).collect::<Vec<u8>>(), out)
+            pad(spec, &to_hex(verb, text.bytes()), out)
         }
         ('d' | 'b' | 'o' | 'x' | 'X', Value::Named(named)) => {
             write_operand(spec, verb, &Value::Int(named.number), out)
@@ -161,15 +182,23 @@ fn write_operand(
             value.print(&mut printed)?;
             pad(spec, printed.as_bytes(), out)
         }
-        _ => {
-            out.push(format!("%!{verb}(").as_bytes())?;
-            match value {
-                Value::Nil => out.push(b"<nil>")?,
-                value => write_typed(value, out)?,
-            }
-            out.push(b")")
-        }
+        _ => write_bad_verb(verb, value, out),
     }
+}
+
+/// Reports a verb that does not apply to the operand: `%!d(string=a)`.
+fn write_bad_verb(verb: char, value: &Value<'_>, out: &mut BoundedBuffer<'_>) -> Result<(), BudgetExceeded> {
+    out.push(format!("%!{verb}(").as_bytes())?;
+    match value {
+        Value::Nil => out.push(b"<nil>")?,
+        value => write_typed(value, out)?,
+    }
+    out.push(b")")
+}
+
+fn to_hex(verb: char, bytes: &[u8]) -> Vec<u8> {
+    let digits = if verb == 'x' { b"0123456789abcdef" } else { b"0123456789ABCDEF" };
+    bytes.iter().flat_map(|byte| [byte >> 4, byte & 0xf]).map(|nibble| digits[usize::from(nibble)]).collect()
 }
 
 fn to_char(code: i64) -> char {
@@ -188,25 +217,25 @@ fn truncate<'t>(spec: &Spec, text: &'t [u8]) -> &'t [u8] {
 
 fn write_integer(
     spec: &Spec,
+    verb: char,
     value: i64,
-    base: u32,
-    upper: bool,
     out: &mut BoundedBuffer<'_>,
 ) -> Result<(), BudgetExceeded> {
     let magnitude = value.unsigned_abs();
-    let digits = match (base, upper) {
-        (2, _) => format!("{magnitude:b}"),
-        (8, _) => format!("{magnitude:o}"),
-        (16, false) => format!("{magnitude:x}"),
-        (16, true) => format!("{magnitude:X}"),
+    let digits = match verb {
+        'b' => format!("{magnitude:b}"),
+        'o' | 'O' => format!("{magnitude:o}"),
+        'x' => format!("{magnitude:x}"),
+        'X' => format!("{magnitude:X}"),
         _ => magnitude.to_string(),
     };
-    let prefix = match base {
-        16 if spec.sharp => "0x",
-        8 if spec.sharp => "0",
-        2 if spec.sharp => "0b",
+    let prefix = match verb {
+        'x' | 'X' if spec.sharp => "0x",
+        'o' | 'O' if spec.sharp => "0",
+        'b' if spec.sharp => "0b",
         _ => "",
     };
+
     let mut text = out.scratch();
     text.push(sign(spec, value < 0).as_bytes())?;
     text.push(prefix.as_bytes())?;
@@ -236,8 +265,9 @@ fn write_float(
     if value.is_infinite() {
         return pad_number(spec, if value < 0.0 { b"-Inf" } else { b"+Inf" }, out);
     }
+
     let magnitude = value.abs();
-    let precision = spec.precision.unwrap_or(6);
+    let precision = spec.precision.unwrap_or(DEFAULT_PRECISION);
     let digits = precision.min(MAX_FRACTION_DIGITS);
     // Trailing zeros for a precision above `MAX_FRACTION_DIGITS`.
     let mut zeros = 0;
@@ -247,12 +277,13 @@ fn write_float(
             zeros = precision - digits;
             format!("{magnitude:.digits$}")
         }
-        'e' | 'E' => format_exponent(&format!("{magnitude:.digits$e}"), verb == 'E'),
+        'e' | 'E' => format_exponent(&format!("{magnitude:.digits$e}"), verb),
         _ => match spec.precision {
             None => format_float_short(magnitude),
-            Some(_) => format_general(magnitude, digits.max(1), verb == 'G'),
+            Some(_) => format_general(magnitude, digits.max(1), verb),
         },
     };
+
     let mut text = out.scratch();
     text.push(sign(spec, value.is_sign_negative() && !value.is_nan()).as_bytes())?;
     text.push(body.as_bytes())?;
@@ -261,25 +292,30 @@ fn write_float(
 }
 
 /// Converts Rust's exponent notation (`1e5`) to Go's, which has a sign and at least two digits (`1e+05`).
-fn format_exponent(text: &str, upper: bool) -> String {
+fn format_exponent(text: &str, verb: char) -> String {
     let (mantissa, exponent) = text.split_once('e').unwrap_or((text, "0"));
-    let (sign, digits) = exponent.strip_prefix('-').map_or(('+', exponent), |d| ('-', d));
-    format!("{mantissa}{}{sign}{digits:0>2}", if upper { 'E' } else { 'e' })
+    let marker = if verb.is_ascii_uppercase() { 'E' } else { 'e' };
+    let sign = if exponent.starts_with('-') { '-' } else { '+' };
+    let digits = exponent.trim_start_matches('-');
+    format!("{mantissa}{marker}{sign}{digits:0>2}")
 }
 
 /// Formats `%g` with `precision` significant digits, without trailing zeros.
-fn format_general(value: f64, precision: usize, upper: bool) -> String {
+fn format_general(value: f64, precision: usize, verb: char) -> String {
     let scientific = format!("{value:.*e}", precision - 1);
     let (mantissa, power) = scientific.split_once('e').unwrap_or((&scientific, "0"));
     let power: i32 = power.parse().unwrap_or(0);
-    let strip = |t: &str| {
-        if t.contains('.') { t.trim_end_matches('0').trim_end_matches('.').to_owned() } else { t.to_owned() }
-    };
+
     if power < -4 || power >= precision as i32 {
-        return format_exponent(&format!("{}e{power}", strip(mantissa)), upper);
+        return format_exponent(&format!("{}e{power}", trim_fraction(mantissa)), verb);
     }
     let decimals = (precision as i32 - 1 - power).max(0) as usize;
-    strip(&format!("{value:.decimals$}"))
+    trim_fraction(&format!("{value:.decimals$}")).to_owned()
+}
+
+/// Removes trailing zeros after the decimal point, and the point if nothing follows it.
+fn trim_fraction(number: &str) -> &str {
+    if number.contains('.') { number.trim_end_matches('0').trim_end_matches('.') } else { number }
 }
 
 fn pad(spec: &Spec, text: &[u8], out: &mut BoundedBuffer<'_>) -> Result<(), BudgetExceeded> {
@@ -288,9 +324,10 @@ fn pad(spec: &Spec, text: &[u8], out: &mut BoundedBuffer<'_>) -> Result<(), Budg
 
 /// Pads a number: zeros go between its sign and its digits.
 fn pad_number(spec: &Spec, text: &[u8], out: &mut BoundedBuffer<'_>) -> Result<(), BudgetExceeded> {
-    let signed = matches!(text.first(), Some(b'-' | b'+' | b' '));
-    let (sign, digits) = text.split_at(usize::from(signed));
-    write_padded(spec, sign, digits, out)
+    match text {
+        [sign @ (b'-' | b'+' | b' '), digits @ ..] => write_padded(spec, &[*sign], digits, out),
+        _ => pad(spec, text, out),
+    }
 }
 
 fn write_padded(
@@ -303,16 +340,20 @@ fn write_padded(
         None => 0,
         Some(width) => width.saturating_sub(sign.len() + char_count(text)),
     };
-    let (before, zeros, after) = match (spec.minus, spec.zero) {
-        (true, _) => (0, 0, padding),
-        (false, true) => (0, padding, 0),
-        (false, false) => (padding, 0, 0),
-    };
-    out.fill(b' ', before)?;
-    out.push(sign)?;
-    out.fill(b'0', zeros)?;
-    out.push(text)?;
-    out.fill(b' ', after)
+
+    if spec.minus {
+        out.push(sign)?;
+        out.push(text)?;
+        out.fill(b' ', padding)
+    } else if spec.zero {
+        out.push(sign)?;
+        out.fill(b'0', padding)?;
+        out.push(text)
+    } else {
+        out.fill(b' ', padding)?;
+        out.push(sign)?;
+        out.push(text)
+    }
 }
 
 /// Counts characters like Go: each invalid UTF-8 byte counts as one.

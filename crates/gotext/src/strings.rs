@@ -20,8 +20,10 @@ pub fn to_bytes(text: &str) -> Vec<u8> {
     out
 }
 
+/// Returns the invalid UTF-8 byte that `c` represents, if any.
 fn raw_byte(c: char) -> Option<u8> {
-    (c as u32).checked_sub(RAW_BYTE_BASE).and_then(|b| u8::try_from(b).ok()).filter(|b| *b >= 0x80)
+    let offset = u32::from(c).checked_sub(RAW_BYTE_BASE)?;
+    u8::try_from(offset).ok().filter(|byte| !byte.is_ascii())
 }
 
 fn from_bytes(bytes: &[u8]) -> String {
@@ -38,8 +40,7 @@ pub fn quote(text: &str) -> String {
     let mut out = String::with_capacity(text.len() + 2);
     out.push('"');
     for c in text.chars() {
-        // Writing to a `String` cannot fail.
-        let _ = escape(&mut out, c);
+        escape(&mut out, c).expect("writing to a `String` cannot fail");
     }
     out.push('"');
     out
@@ -82,6 +83,7 @@ pub fn unquote(literal: &str) -> Option<String> {
     if literal.len() < 2 || chars.next_back() != Some(quote) {
         return None;
     }
+
     let body = chars.as_str();
     if quote == '`' {
         return Some(body.replace('\r', ""));
@@ -89,48 +91,57 @@ pub fn unquote(literal: &str) -> Option<String> {
     if !body.contains('\\') {
         return Some(body.to_owned());
     }
+
     let mut out = Vec::with_capacity(body.len());
     let mut rest = body;
-    while let Some(offset) = rest.find('\\') {
-        out.extend_from_slice(&rest.as_bytes()[..offset]);
-        let kind = rest[offset + 1..].chars().next()?;
-        let after = &rest[offset + 1 + kind.len_utf8()..];
-        let parse_digits = |text: &str, digits: usize, base: u32| {
-            let text = text.get(..digits).filter(|t| t.bytes().all(|b| b.is_ascii_hexdigit()))?;
-            u32::from_str_radix(text, base).ok()
-        };
-        let mut consumed = 0;
-        match kind {
-            'a' => out.push(7),
-            'b' => out.push(8),
-            'f' => out.push(12),
-            'n' => out.push(b'\n'),
-            'r' => out.push(b'\r'),
-            't' => out.push(b'\t'),
-            'v' => out.push(11),
-            '\\' => out.push(b'\\'),
-            c if c == quote => out.push(c as u8),
-            'x' => {
-                out.push(parse_digits(after, 2, 16)? as u8);
-                consumed = 2;
-            }
-            '0'..='7' => {
-                let value = parse_digits(&rest[offset + 1..], 3, 8)?;
-                out.push(u8::try_from(value).ok()?);
-                // The first of the three digits is `kind`.
-                consumed = 2;
-            }
-            'u' | 'U' => {
-                consumed = if kind == 'u' { 4 } else { 8 };
-                let c = char::from_u32(parse_digits(after, consumed, 16)?)?;
-                out.extend_from_slice(c.encode_utf8(&mut [0; 4]).as_bytes());
-            }
-            _ => return None,
-        }
-        rest = &after[consumed..];
+    while let Some((plain, escape)) = rest.split_once('\\') {
+        out.extend_from_slice(plain.as_bytes());
+        rest = unescape(escape, quote, &mut out)?;
     }
     out.extend_from_slice(rest.as_bytes());
     Some(from_bytes(&out))
+}
+
+/// Decodes the escape sequence at the start of `text`, which follows a backslash. Returns the text after it.
+fn unescape<'t>(text: &'t str, quote: char, out: &mut Vec<u8>) -> Option<&'t str> {
+    let kind = text.chars().next()?;
+    let mut rest = &text[kind.len_utf8()..];
+
+    match kind {
+        'a' => out.push(b'\x07'),
+        'b' => out.push(b'\x08'),
+        'f' => out.push(b'\x0c'),
+        'n' => out.push(b'\n'),
+        'r' => out.push(b'\r'),
+        't' => out.push(b'\t'),
+        'v' => out.push(b'\x0b'),
+        '\\' => out.push(b'\\'),
+        _ if kind == quote => out.push(quote as u8),
+        'x' => out.push(take_number(&mut rest, 2, 16)? as u8),
+        '0'..='7' => {
+            // The first of the three digits is `kind`.
+            rest = text;
+            let code = take_number(&mut rest, 3, 8)?;
+            out.push(u8::try_from(code).ok()?);
+        }
+        'u' | 'U' => {
+            let len = if kind == 'u' { 4 } else { 8 };
+            let c = char::from_u32(take_number(&mut rest, len, 16)?)?;
+            out.extend_from_slice(c.encode_utf8(&mut [0; 4]).as_bytes());
+        }
+        _ => return None,
+    }
+    Some(rest)
+}
+
+/// Consumes a number of exactly `len` digits.
+fn take_number(rest: &mut &str, len: usize, base: u32) -> Option<u32> {
+    let (digits, after) = rest.split_at_checked(len)?;
+    if !digits.chars().all(|c| c.is_digit(base)) {
+        return None;
+    }
+    *rest = after;
+    u32::from_str_radix(digits, base).ok()
 }
 
 #[cfg(test)]

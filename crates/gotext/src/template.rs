@@ -26,10 +26,15 @@ impl Template {
     /// Returns Go's error message for invalid syntax or an undefined function or variable. Also fails if the
     /// template nests deeper than [`Budget::MAX_DEPTH`](crate::Budget::MAX_DEPTH).
     pub fn parse(name: &str, source: &str, functions: Functions) -> Result<Self, TemplateError> {
-        let (root, definitions) = parse::parse(name, source, functions)?;
-        let mut fields = ast::FieldReads::default();
-        std::iter::once(&root).chain(definitions.values()).for_each(|nodes| fields.add(nodes));
-        let fields = fields.finish();
+        let ast::Tree { root, definitions } = parse::parse(name, source, functions)?;
+
+        let mut reads = ast::FieldReads::default();
+        reads.add(&root);
+        for body in definitions.values() {
+            reads.add(body);
+        }
+        let fields = reads.finish();
+
         Ok(Self { name: name.to_owned(), source: source.to_owned(), root, definitions, fields })
     }
 

@@ -185,19 +185,23 @@ impl<'a> Value<'a> {
 
     /// Converts a JSON value. All numbers become floats, as in Go. Fails beyond 130 levels of nesting.
     pub fn from_json(json: serde_json::Value) -> Result<Self, TemplateError> {
-        Ok(match json {
-            serde_json::Value::Null => Value::Nil,
-            serde_json::Value::Bool(b) => Value::Bool(b),
-            serde_json::Value::Number(n) => Value::Float(n.as_f64().unwrap_or(f64::NAN)),
-            serde_json::Value::String(s) => Value::text(s),
-            serde_json::Value::Array(list) => {
-                Value::list(list.into_iter().map(Value::from_json).collect::<Result<Vec<_>, _>>()?)?
+        match json {
+            serde_json::Value::Null => Ok(Value::Nil),
+            serde_json::Value::Bool(flag) => Ok(Value::Bool(flag)),
+            serde_json::Value::Number(number) => Ok(Value::Float(number.as_f64().unwrap_or(f64::NAN))),
+            serde_json::Value::String(text) => Ok(Value::text(text)),
+            serde_json::Value::Array(array) => {
+                let items: Vec<_> = array.into_iter().map(Value::from_json).collect::<Result<_, _>>()?;
+                Value::list(items)
             }
-            serde_json::Value::Object(map) => {
-                let pairs = map.into_iter().map(|(k, v)| Ok((k, Value::from_json(v)?)));
-                Value::map(pairs.collect::<Result<Vec<_>, TemplateError>>()?)?
+            serde_json::Value::Object(object) => {
+                let mut pairs = Vec::with_capacity(object.len());
+                for (key, value) in object {
+                    pairs.push((key, Value::from_json(value)?));
+                }
+                Value::map(pairs)
             }
-        })
+        }
     }
 
     /// Makes an owned string reference-counted, so that cloning is cheap.
@@ -253,7 +257,9 @@ impl<'a> Value<'a> {
             Value::List(list) => {
                 out.push(b"[")?;
                 for (i, value) in list.iter().enumerate() {
-                    out.push(if i > 0 { b" " } else { b"" })?;
+                    if i > 0 {
+                        out.push(b" ")?;
+                    }
                     value.print_operand(out)?;
                 }
                 out.push(b"]")
@@ -278,7 +284,9 @@ fn print_pairs<'v, 'a: 'v>(
 ) -> Result<(), BudgetExceeded> {
     out.push(b"map[")?;
     for (i, (name, value)) in pairs.enumerate() {
-        out.push(if i > 0 { b" " } else { b"" })?;
+        if i > 0 {
+            out.push(b" ")?;
+        }
         out.push(name.as_bytes())?;
         out.push(b":")?;
         value.print_operand(out)?;
@@ -300,8 +308,10 @@ fn container_depth<'v, 'a: 'v>(values: impl Iterator<Item = &'v Value<'a>>) -> R
         | Value::Named(_)
         | Value::Record(_) => 0,
     });
-    match inner.max().unwrap_or(0) + 1 {
-        depth @ ..=MAX_DEPTH => Ok(depth),
-        _ => Err(TemplateError::new(format!("value exceeds the maximum nesting depth of {MAX_DEPTH}"))),
+
+    let depth = inner.max().unwrap_or(0) + 1;
+    if depth > MAX_DEPTH {
+        return Err(TemplateError::new(format!("value exceeds the maximum nesting depth of {MAX_DEPTH}")));
     }
+    Ok(depth)
 }

@@ -13,53 +13,42 @@ use crate::{escape, printf};
 pub const GO: &[Function] = &[
     Function::short_circuit("and", false),
     Function::short_circuit("or", true),
-    Function::new("not", 1, 1, &[Any], |_, a| Ok(Value::Bool(!a[0].is_truthy()))),
-    Function::new("len", 1, 1, &[Any], |_, a| len(&a[0])),
-    Function::new("index", 1, VARIADIC, &[Any], |_, a| index(a)),
+    Function::new("not", 1, 1, &[Any], |_, args| Ok(Value::Bool(!args[0].is_truthy()))),
+    Function::new("len", 1, 1, &[Any], |_, args| len(&args[0])),
+    Function::new("index", 1, VARIADIC, &[Any], |_, args| index(args)),
     Function::new("slice", 1, 4, &[Any], slice),
-    Function::new("print", 0, VARIADIC, &[Any], |call, a| Ok(print(call, a, b"")?.into())),
-    Function::new("println", 0, VARIADIC, &[Any], |call, a| Ok(print(call, a, b"\n")?.into())),
-    Function::new("printf", 1, VARIADIC, &[Text, Any], |call, a| {
+    Function::new("print", 0, VARIADIC, &[Any], |call, args| Ok(print(call, args)?.into())),
+    Function::new("println", 0, VARIADIC, &[Any], println),
+    Function::new("printf", 1, VARIADIC, &[Text, Any], |call, args| {
         let mut out = call.buffer();
-        printf::sprintf(a.bytes(0), &a[1..], &mut out)?;
+        printf::sprintf(args.bytes(0), &args[1..], &mut out)?;
         Ok(out.into())
     }),
-    Function::new("html", 0, VARIADIC, &[Any], |call, a| {
+    Function::new("html", 0, VARIADIC, &[Any], |call, args| {
         let mut out = call.buffer();
-        escape::html(print(call, a, b"")?.as_bytes(), &mut out)?;
+        escape::html(print(call, args)?.as_bytes(), &mut out)?;
         Ok(out.into())
     }),
-    Function::new("js", 0, VARIADIC, &[Any], |call, a| {
+    Function::new("js", 0, VARIADIC, &[Any], |call, args| {
         let mut out = call.buffer();
-        escape::js(&String::from_utf8_lossy(print(call, a, b"")?.as_bytes()), &mut out)?;
+        escape::js(&String::from_utf8_lossy(print(call, args)?.as_bytes()), &mut out)?;
         Ok(out.into())
     }),
-    Function::new("urlquery", 0, VARIADIC, &[Any], |call, a| {
+    Function::new("urlquery", 0, VARIADIC, &[Any], |call, args| {
         let mut out = call.buffer();
-        escape::url_query(print(call, a, b"")?.as_bytes(), &mut out)?;
+        escape::url_query(print(call, args)?.as_bytes(), &mut out)?;
         Ok(out.into())
     }),
-    Function::new("eq", 1, VARIADIC, &[Any], |call, a| {
-        let (first, others) = a.0.split_first().ok_or_else(|| TemplateError::new(MISSING_ARGUMENT))?;
-        if others.is_empty() {
-            return Err(TemplateError::new(MISSING_ARGUMENT));
-        }
-        for other in others {
-            if equal(call, first, other)? {
-                return Ok(Value::Bool(true));
-            }
-        }
-        Ok(Value::Bool(false))
+    Function::new("eq", 1, VARIADIC, &[Any], equals_any),
+    Function::new("ne", 2, 2, &[Any], |call, args| Ok(Value::Bool(!equal(call, &args[0], &args[1])?))),
+    Function::new("lt", 2, 2, &[Any], |_, args| Ok(Value::Bool(less(&args[0], &args[1])?))),
+    Function::new("le", 2, 2, &[Any], |call, args| {
+        Ok(Value::Bool(less(&args[0], &args[1])? || equal(call, &args[0], &args[1])?))
     }),
-    Function::new("ne", 2, 2, &[Any], |call, a| Ok(Value::Bool(!equal(call, &a[0], &a[1])?))),
-    Function::new("lt", 2, 2, &[Any], |_, a| Ok(Value::Bool(less(&a[0], &a[1])?))),
-    Function::new("le", 2, 2, &[Any], |call, a| {
-        Ok(Value::Bool(less(&a[0], &a[1])? || equal(call, &a[0], &a[1])?))
+    Function::new("gt", 2, 2, &[Any], |call, args| {
+        Ok(Value::Bool(!(less(&args[0], &args[1])? || equal(call, &args[0], &args[1])?)))
     }),
-    Function::new("gt", 2, 2, &[Any], |call, a| {
-        Ok(Value::Bool(!(less(&a[0], &a[1])? || equal(call, &a[0], &a[1])?)))
-    }),
-    Function::new("ge", 2, 2, &[Any], |_, a| Ok(Value::Bool(!less(&a[0], &a[1])?))),
+    Function::new("ge", 2, 2, &[Any], |_, args| Ok(Value::Bool(!less(&args[0], &args[1])?))),
 ];
 
 const MISSING_ARGUMENT: &str = "missing argument for comparison";
@@ -67,31 +56,22 @@ const BAD_COMPARISON_TYPE: &str = "invalid type for comparison";
 const BAD_COMPARISON: &str = "incompatible types for comparison";
 
 fn len<'a>(value: &Value<'a>) -> FunctionResult<'a> {
-    Ok(Value::Int(match value {
+    let len = match value {
         Value::Text(text) => text.bytes().len(),
         Value::List(list) => list.len(),
         Value::Map(map) => map.len(),
         Value::Nil => return Err(TemplateError::new("len of nil pointer")),
         other => return Err(TemplateError::new(format!("len of type {}", other.type_name()))),
-    } as i64))
+    };
+    Ok(Value::Int(len as i64))
 }
 
 fn index<'a>(args: Arguments<'_, 'a>) -> FunctionResult<'a> {
     let mut value = args[0].clone();
     for key in &args[1..] {
-        let checked_index = |len: usize| match key {
-            Value::Int(i) => usize::try_from(*i)
-                .ok()
-                .filter(|p| *p < len)
-                .ok_or_else(|| TemplateError::new(format!("index out of range: {i}"))),
-            Value::Nil => Err(TemplateError::new("cannot index slice/array with nil")),
-            other => {
-                Err(TemplateError::new(format!("cannot index slice/array with type {}", other.type_name())))
-            }
-        };
         value = match &value {
-            Value::Text(text) => Value::Int(i64::from(text.bytes()[checked_index(text.bytes().len())?])),
-            Value::List(list) => list[checked_index(list.len())?].clone(),
+            Value::Text(text) => Value::Int(i64::from(text.bytes()[checked_index(key, text.bytes().len())?])),
+            Value::List(list) => list[checked_index(key, list.len())?].clone(),
             Value::Map(map) => match key {
                 Value::Text(key) => map.get(key.as_str()).cloned().unwrap_or(Value::Nil),
                 other => {
@@ -110,6 +90,17 @@ fn index<'a>(args: Arguments<'_, 'a>) -> FunctionResult<'a> {
     Ok(value)
 }
 
+/// Converts `key` to an index below `len`.
+fn checked_index(key: &Value<'_>, len: usize) -> Result<usize, TemplateError> {
+    let message = match key {
+        Value::Int(index) if (0..len as i64).contains(index) => return Ok(*index as usize),
+        Value::Int(index) => format!("index out of range: {index}"),
+        Value::Nil => "cannot index slice/array with nil".to_owned(),
+        other => format!("cannot index slice/array with type {}", other.type_name()),
+    };
+    Err(TemplateError::new(message))
+}
+
 fn slice<'a>(call: &mut Call<'_>, args: Arguments<'_, 'a>) -> FunctionResult<'a> {
     let len = match &args[0] {
         Value::Text(text) => text.bytes().len(),
@@ -120,6 +111,7 @@ fn slice<'a>(call: &mut Call<'_>, args: Arguments<'_, 'a>) -> FunctionResult<'a>
     if args.len() == 4 && matches!(args[0], Value::Text(_)) {
         return Err(TemplateError::new("cannot 3-index slice a string"));
     }
+
     let mut bounds = [0, len];
     for (bound, value) in bounds.iter_mut().zip(&args[1..]) {
         let Value::Int(i) = value else {
@@ -135,6 +127,7 @@ fn slice<'a>(call: &mut Call<'_>, args: Arguments<'_, 'a>) -> FunctionResult<'a>
     if from > to {
         return Err(TemplateError::new(format!("invalid slice index: {from} > {to}")));
     }
+
     match &args[0] {
         Value::List(list) => {
             call.charge_bytes((to - from) * size_of::<Value<'_>>())?;
@@ -144,24 +137,45 @@ fn slice<'a>(call: &mut Call<'_>, args: Arguments<'_, 'a>) -> FunctionResult<'a>
     }
 }
 
-/// Implements `print` (`end` is empty) and `println`. `print` puts a space between two operands only if
-/// neither is a string; `println` always does.
-fn print<'c>(
-    call: &'c Call<'_>,
-    args: Arguments<'_, '_>,
-    end: &[u8],
-) -> Result<BoundedBuffer<'c>, BudgetExceeded> {
+/// Prints the operands, with a space between two of them if neither is a string.
+fn print<'c>(call: &'c Call<'_>, args: Arguments<'_, '_>) -> Result<BoundedBuffer<'c>, BudgetExceeded> {
+    let mut out = call.buffer();
+    let mut follows_non_string = false;
+    for value in args.iter() {
+        let is_string = matches!(value, Value::Text(_));
+        if follows_non_string && !is_string {
+            out.push(b" ")?;
+        }
+        value.print_operand(&mut out)?;
+        follows_non_string = !is_string;
+    }
+    Ok(out)
+}
+
+/// Prints the operands with spaces between them, and a newline.
+fn println<'a>(call: &mut Call<'_>, args: Arguments<'_, 'a>) -> FunctionResult<'a> {
     let mut out = call.buffer();
     for (i, value) in args.iter().enumerate() {
-        let next_to_string =
-            i > 0 && (matches!(value, Value::Text(_)) || matches!(args[i - 1], Value::Text(_)));
-        if i > 0 && (!end.is_empty() || !next_to_string) {
+        if i > 0 {
             out.push(b" ")?;
         }
         value.print_operand(&mut out)?;
     }
-    out.push(end)?;
-    Ok(out)
+    out.push(b"\n")?;
+    Ok(out.into())
+}
+
+/// Implements `eq`: whether the first argument equals any of the others.
+fn equals_any<'a>(call: &mut Call<'_>, args: Arguments<'_, 'a>) -> FunctionResult<'a> {
+    if args.len() < 2 {
+        return Err(TemplateError::new(MISSING_ARGUMENT));
+    }
+    for other in &args[1..] {
+        if equal(call, &args[0], other)? {
+            return Ok(Value::Bool(true));
+        }
+    }
+    Ok(Value::Bool(false))
 }
 
 fn equal(call: &Call<'_>, a: &Value<'_>, b: &Value<'_>) -> Result<bool, TemplateError> {

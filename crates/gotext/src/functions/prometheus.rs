@@ -13,46 +13,48 @@ use crate::{escape, number, printf, units};
 /// See [`Function::new`] for the columns of the table.
 pub const PROMETHEUS: &[Function] = &[
     // Strings.
-    Function::new("title", 1, 1, &[Text], |_, a| Ok(Value::text(title(a.text(0))))),
-    Function::new("toUpper", 1, 1, &[Text], |_, a| Ok(upper(a.bytes(0)))),
-    Function::new("toLower", 1, 1, &[Text], |_, a| Ok(lower(a.bytes(0)))),
-    Function::new("safeHtml", 1, 1, &[Text], |_, a| Ok(a[0].clone())),
-    Function::new("stripPort", 1, 1, &[Text], |_, a| Ok(Value::text(strip_port(a.text(0)).to_owned()))),
-    Function::new("stripDomain", 1, 1, &[Text], |_, a| Ok(Value::text(strip_domain(a.text(0))))),
-    Function::new("urlQueryEscape", 1, 1, &[Text], |call, a| {
+    Function::new("title", 1, 1, &[Text], |_, args| Ok(Value::text(title(args.text(0))))),
+    Function::new("toUpper", 1, 1, &[Text], |_, args| Ok(upper(args.bytes(0)))),
+    Function::new("toLower", 1, 1, &[Text], |_, args| Ok(lower(args.bytes(0)))),
+    Function::new("safeHtml", 1, 1, &[Text], |_, args| Ok(args[0].clone())),
+    Function::new("stripPort", 1, 1, &[Text], |_, args| Ok(Value::text(strip_port(args.text(0)).to_owned()))),
+    Function::new("stripDomain", 1, 1, &[Text], |_, args| Ok(Value::text(strip_domain(args.text(0))))),
+    Function::new("urlQueryEscape", 1, 1, &[Text], |call, args| {
         let mut out = call.buffer();
-        escape::url_query(a.bytes(0), &mut out)?;
+        escape::url_query(args.bytes(0), &mut out)?;
         Ok(out.into())
     }),
-    Function::new("args", 0, VARIADIC, &[Any], |_, a| {
-        Value::map(a.iter().enumerate().map(|(i, value)| (format!("arg{i}"), value.clone())))
+    Function::new("args", 0, VARIADIC, &[Any], |_, args| {
+        Value::map(args.iter().enumerate().map(|(i, value)| (format!("arg{i}"), value.clone())))
     }),
-    Function::new("graphLink", 1, 1, &[Text], |call, a| expression_link(call, a, b"&g0.tab=0")),
-    Function::new("tableLink", 1, 1, &[Text], |call, a| expression_link(call, a, b"&g0.tab=1")),
+    Function::new("graphLink", 1, 1, &[Text], |call, args| expression_link(call, args, b"&g0.tab=0")),
+    Function::new("tableLink", 1, 1, &[Text], |call, args| expression_link(call, args, b"&g0.tab=1")),
     // Numbers.
-    Function::new("humanize", 1, 1, &[Any], |call, a| {
-        let (value, prefix) = scale(to_float(&a[0])?, 1000.0, &LARGE_PREFIXES, &SMALL_PREFIXES);
+    Function::new("humanize", 1, 1, &[Any], |call, args| {
+        let Scaled { value, prefix } = scale(to_float(&args[0])?, 1000.0, &LARGE_PREFIXES, &SMALL_PREFIXES);
         format_with_unit(call, value, prefix)
     }),
-    Function::new("humanize1024", 1, 1, &[Any], |call, a| {
-        let (value, prefix) = scale(to_float(&a[0])?, 1024.0, &BINARY_PREFIXES, &[]);
+    Function::new("humanize1024", 1, 1, &[Any], |call, args| {
+        let Scaled { value, prefix } = scale(to_float(&args[0])?, 1024.0, &BINARY_PREFIXES, &[]);
         format_with_unit(call, value, prefix)
     }),
-    Function::new("humanizePercentage", 1, 1, &[Any], |call, a| {
-        format_with_unit(call, to_float(&a[0])? * 100.0, "%")
+    Function::new("humanizePercentage", 1, 1, &[Any], |call, args| {
+        format_with_unit(call, to_float(&args[0])? * 100.0, "%")
     }),
-    Function::new("humanizeDuration", 1, 1, &[Any], |call, a| humanize_duration(call, to_float(&a[0])?)),
+    Function::new("humanizeDuration", 1, 1, &[Any], |call, args| {
+        humanize_duration(call, to_float(&args[0])?)
+    }),
     // Timestamps.
-    Function::new("humanizeTimestamp", 1, 1, &[Any], |call, a| match to_float(&a[0])? {
+    Function::new("humanizeTimestamp", 1, 1, &[Any], |call, args| match to_float(&args[0])? {
         seconds if seconds.is_finite() => to_time(seconds),
         seconds => format_with_unit(call, seconds, ""),
     }),
-    Function::new("toTime", 1, 1, &[Any], |_, a| to_time(to_float(&a[0])?)),
-    Function::new("toDuration", 1, 1, &[Any], |_, a| {
-        Ok(Value::text(units::format_go_duration((to_float(&a[0])? * 1e9) as i64)))
+    Function::new("toTime", 1, 1, &[Any], |_, args| to_time(to_float(&args[0])?)),
+    Function::new("toDuration", 1, 1, &[Any], |_, args| {
+        Ok(Value::text(units::format_go_duration((to_float(&args[0])? * 1e9) as i64)))
     }),
-    Function::new("parseDuration", 1, 1, &[Text], |_, a| {
-        Ok(Value::Float(units::parse_prometheus_duration(a.text(0))? as f64 / 1e9))
+    Function::new("parseDuration", 1, 1, &[Text], |_, args| {
+        Ok(Value::Float(units::parse_prometheus_duration(args.text(0))? as f64 / 1e9))
     }),
     Function::new("now", 0, 0, &[], |call, _| Ok(Value::Float(call.now().unix_nanos() as f64 / 1e9))),
 ];
@@ -71,29 +73,37 @@ fn to_float(value: &Value<'_>) -> Result<f64, TemplateError> {
     }
 }
 
-/// Scales `value` into the range `1..base`, as far as the prefixes allow. Returns it with its unit prefix.
-fn scale(value: f64, base: f64, large: &[&'static str], small: &[&'static str]) -> (f64, &'static str) {
-    let mut value = value;
+/// A number with a unit prefix.
+struct Scaled {
+    value: f64,
+    prefix: &'static str,
+}
+
+/// Scales `value` into the range `1..base`, as far as the prefixes allow.
+fn scale(mut value: f64, base: f64, large: &[&'static str], small: &[&'static str]) -> Scaled {
     let mut prefix = "";
     if value == 0.0 || !value.is_finite() {
-        return (value, prefix);
+        return Scaled { value, prefix };
     }
+
     if value.abs() >= 1.0 {
         for next in large {
             if value.abs() < base {
                 break;
             }
-            (value, prefix) = (value / base, next);
+            value /= base;
+            prefix = next;
         }
     } else {
         for next in small {
             if value.abs() >= 1.0 {
                 break;
             }
-            (value, prefix) = (value * base, next);
+            value *= base;
+            prefix = next;
         }
     }
-    (value, prefix)
+    Scaled { value, prefix }
 }
 
 /// Formats `value` with four significant digits, followed by `unit`.
@@ -109,17 +119,19 @@ fn humanize_duration<'a>(call: &Call<'_>, seconds: f64) -> FunctionResult<'a> {
         return format_with_unit(call, seconds, "");
     }
     if seconds.abs() < 1.0 {
-        let (value, prefix) = scale(seconds, 1000.0, &[], &SMALL_PREFIXES);
+        let Scaled { value, prefix } = scale(seconds, 1000.0, &[], &SMALL_PREFIXES);
         return format_with_unit(call, value, &format!("{prefix}s"));
     }
     let whole_seconds = seconds.abs() as u64;
     if whole_seconds < 60 {
         return format_with_unit(call, seconds, "s");
     }
+
     let sign = if seconds < 0.0 { "-" } else { "" };
     let days = whole_seconds / 86_400;
     let hours = whole_seconds / 3600 % 24;
     let minutes = whole_seconds / 60 % 60;
+
     let mut text = sign.to_owned();
     if days > 0 {
         text += &format!("{days}d ");
@@ -151,15 +163,12 @@ fn strip_port(host: &str) -> &str {
 
 /// Strips the domain from a hostname and keeps the port. IP addresses are returned unchanged.
 fn strip_domain(host: &str) -> String {
-    let (name, port) = match host.rsplit_once(':') {
-        Some((name, port)) => (name, Some(port)),
-        None => (host, None),
-    };
+    let (name, port_suffix) = host.split_at(host.rfind(':').unwrap_or(host.len()));
     if name.trim_matches(['[', ']']).parse::<std::net::IpAddr>().is_ok() {
         return host.to_owned();
     }
     let first = name.split('.').next().unwrap_or_default();
-    port.map_or_else(|| first.to_owned(), |port| format!("{first}:{port}"))
+    format!("{first}{port_suffix}")
 }
 
 fn expression_link<'a>(call: &Call<'_>, args: Arguments<'_, '_>, tab: &[u8]) -> FunctionResult<'a> {

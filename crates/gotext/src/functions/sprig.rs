@@ -2,12 +2,12 @@
 //! that it can be piped in.
 
 use super::Parameter::{Any, Int, Text, Time};
-use super::strings::{lower, replace, trim, upper};
+use super::strings::{Ends, lower, replace, trim, upper};
 use super::{Arguments, Call, Function, FunctionResult, VARIADIC};
 use crate::base64;
 use crate::budget::BudgetExceeded;
 use crate::error::TemplateError;
-use crate::number::{decimal_operation, to_float, to_int};
+use crate::number::{Operator, decimal_operation, to_float, to_int};
 use crate::value::Value;
 use crate::{layout, value};
 
@@ -17,103 +17,120 @@ use crate::{layout, value};
 pub const SPRIG: &[Function] = &[
     // Time.
     Function::new("now", 0, 0, &[], |call, _| Ok(Value::Time(call.now()))),
-    Function::new("date", 2, 2, &[Text, Any], |call, a| {
-        let time = match &a[1] {
+    Function::new("date", 2, 2, &[Text, Any], |call, args| {
+        let time = match &args[1] {
             Value::Time(time) => *time,
             Value::Int(seconds) => value::Time::from_nanos(i128::from(*seconds) * 1_000_000_000),
             _ => call.now(),
         };
-        Ok(Value::text(layout::format(&time, a.text(0))))
+        Ok(Value::text(layout::format(&time, args.text(0))))
     }),
-    Function::new("toDate", 2, 2, &[Text], |_, a| {
-        let time = layout::parse(a.text(0), a.text(1), chrono_tz::UTC);
+    Function::new("toDate", 2, 2, &[Text], |_, args| {
+        let time = layout::parse(args.text(0), args.text(1), chrono_tz::UTC);
         Ok(Value::Time(time.unwrap_or(value::Time::ZERO)))
     }),
-    Function::new("unixEpoch", 1, 1, &[Time], |_, a| Ok(Value::text(a.time(0).seconds.to_string()))),
+    Function::new("unixEpoch", 1, 1, &[Time], |_, args| Ok(Value::text(args.time(0).seconds.to_string()))),
     // Strings.
-    Function::new("lower", 1, 1, &[Text], |_, a| Ok(lower(a.bytes(0)))),
-    Function::new("upper", 1, 1, &[Text], |_, a| Ok(upper(a.bytes(0)))),
-    Function::new("title", 1, 1, &[Text], |_, a| Ok(Value::text(title(a.text(0))))),
-    Function::new("trunc", 2, 2, &[Int, Text], |_, a| Ok(Value::bytes(trunc(a.int(0), a.bytes(1)).to_vec()))),
-    Function::new("substr", 3, 3, &[Int, Int, Text], |_, a| substr(a.int(0), a.int(1), a.bytes(2))),
-    Function::new("contains", 2, 2, &[Text], |_, a| {
-        Ok(Value::Bool(memchr::memmem::find(a.bytes(1), a.bytes(0)).is_some()))
+    Function::new("lower", 1, 1, &[Text], |_, args| Ok(lower(args.bytes(0)))),
+    Function::new("upper", 1, 1, &[Text], |_, args| Ok(upper(args.bytes(0)))),
+    Function::new("title", 1, 1, &[Text], |_, args| Ok(Value::text(title(args.text(0))))),
+    Function::new("trunc", 2, 2, &[Int, Text], |_, args| {
+        Ok(Value::bytes(trunc(args.int(0), args.bytes(1)).to_vec()))
     }),
-    Function::new("hasPrefix", 2, 2, &[Text], |_, a| Ok(Value::Bool(a.bytes(1).starts_with(a.bytes(0))))),
-    Function::new("hasSuffix", 2, 2, &[Text], |_, a| Ok(Value::Bool(a.bytes(1).ends_with(a.bytes(0))))),
-    Function::new("indent", 2, 2, &[Int, Text], |call, a| indent(call, a, "")),
-    Function::new("nindent", 2, 2, &[Int, Text], |call, a| indent(call, a, "\n")),
-    Function::new("replace", 3, 3, &[Text], |call, a| {
+    Function::new("substr", 3, 3, &[Int, Int, Text], |_, args| {
+        substr(args.int(0), args.int(1), args.bytes(2))
+    }),
+    Function::new("contains", 2, 2, &[Text], |_, args| {
+        Ok(Value::Bool(memchr::memmem::find(args.bytes(1), args.bytes(0)).is_some()))
+    }),
+    Function::new("hasPrefix", 2, 2, &[Text], |_, args| {
+        Ok(Value::Bool(args.bytes(1).starts_with(args.bytes(0))))
+    }),
+    Function::new("hasSuffix", 2, 2, &[Text], |_, args| {
+        Ok(Value::Bool(args.bytes(1).ends_with(args.bytes(0))))
+    }),
+    Function::new("indent", 2, 2, &[Int, Text], |call, args| indent(call, args, "")),
+    Function::new("nindent", 2, 2, &[Int, Text], |call, args| indent(call, args, "\n")),
+    Function::new("replace", 3, 3, &[Text], |call, args| {
         let mut out = call.buffer();
-        replace(a.text(2), a.text(0), a.text(1), usize::MAX, &mut out)?;
+        replace(args.text(2), args.text(0), args.text(1), usize::MAX, &mut out)?;
         Ok(out.into())
     }),
-    Function::new("repeat", 2, 2, &[Int, Text], |call, a| {
+    Function::new("repeat", 2, 2, &[Int, Text], |call, args| {
         let mut out = call.buffer();
-        out.repeat(a.text(1).as_bytes(), repeat_count(a.int(0))?)?;
+        out.repeat(args.text(1).as_bytes(), repeat_count(args.int(0))?)?;
         Ok(out.into())
     }),
-    Function::new("trim", 1, 1, &[Text], |_, a| Ok(Value::text(a.text(0).trim().to_owned()))),
-    Function::new("trimAll", 2, 2, &[Text], |_, a| Ok(trim(a.text(1), a.text(0), true, true))),
-    Function::new("trimPrefix", 2, 2, &[Text], |_, a| {
-        Ok(Value::text(a.text(1).strip_prefix(a.text(0)).unwrap_or(a.text(1)).to_owned()))
+    Function::new("trim", 1, 1, &[Text], |_, args| Ok(Value::text(args.text(0).trim().to_owned()))),
+    Function::new("trimAll", 2, 2, &[Text], |_, args| Ok(trim(args.text(1), args.text(0), Ends::Both))),
+    Function::new("trimPrefix", 2, 2, &[Text], |_, args| {
+        Ok(Value::text(args.text(1).strip_prefix(args.text(0)).unwrap_or(args.text(1)).to_owned()))
     }),
-    Function::new("trimSuffix", 2, 2, &[Text], |_, a| {
-        Ok(Value::text(a.text(1).strip_suffix(a.text(0)).unwrap_or(a.text(1)).to_owned()))
+    Function::new("trimSuffix", 2, 2, &[Text], |_, args| {
+        Ok(Value::text(args.text(1).strip_suffix(args.text(0)).unwrap_or(args.text(1)).to_owned()))
     }),
     // `default FALLBACK VALUE`
-    Function::new("default", 2, 2, &[Any], |_, a| Ok(a[usize::from(a[1].is_truthy())].clone())),
+    Function::new("default", 2, 2, &[Any], |_, args| {
+        Ok(if args[1].is_truthy() { args[1].clone() } else { args[0].clone() })
+    }),
     Function::new("fromJson", 1, 1, &[Text], from_json),
-    Function::new("b64enc", 1, 1, &[Text], |_, a| Ok(Value::text(base64::encode(a.bytes(0))))),
+    Function::new("b64enc", 1, 1, &[Text], |_, args| Ok(Value::text(base64::encode(args.bytes(0))))),
     // As in Sprig, invalid input yields the error message as the result.
-    Function::new("b64dec", 1, 1, &[Text], |_, a| {
-        Ok(Value::bytes(base64::decode(a.bytes(0)).unwrap_or_else(String::into_bytes)))
+    Function::new("b64dec", 1, 1, &[Text], |_, args| match base64::decode(args.bytes(0)) {
+        Ok(bytes) => Ok(Value::bytes(bytes)),
+        Err(error) => Ok(Value::text(error.to_string())),
     }),
     // Numbers.
-    Function::new("int", 1, 1, &[Any], |_, a| Ok(Value::Int(a.int(0)))),
-    Function::new("float64", 1, 1, &[Any], |_, a| Ok(Value::Float(a.float(0)))),
-    Function::new("add", 0, VARIADIC, &[Any], |_, a| {
-        Ok(Value::Int(a.iter().fold(0i64, |sum, v| sum.wrapping_add(to_int(v)))))
+    Function::new("int", 1, 1, &[Any], |_, args| Ok(Value::Int(args.int(0)))),
+    Function::new("float64", 1, 1, &[Any], |_, args| Ok(Value::Float(args.float(0)))),
+    Function::new("add", 0, VARIADIC, &[Any], |_, args| {
+        Ok(Value::Int(args.iter().fold(0i64, |sum, v| sum.wrapping_add(to_int(v)))))
     }),
-    Function::new("sub", 2, 2, &[Any], |_, a| Ok(Value::Int(a.int(0).wrapping_sub(a.int(1))))),
-    Function::new("mul", 1, VARIADIC, &[Any], |_, a| {
-        Ok(Value::Int(a.iter().fold(1i64, |product, v| product.wrapping_mul(to_int(v)))))
+    Function::new("sub", 2, 2, &[Any], |_, args| Ok(Value::Int(args.int(0).wrapping_sub(args.int(1))))),
+    Function::new("mul", 1, VARIADIC, &[Any], |_, args| {
+        Ok(Value::Int(args.iter().fold(1i64, |product, v| product.wrapping_mul(to_int(v)))))
     }),
-    Function::new("div", 2, 2, &[Any], |_, a| match a.int(1) {
+    Function::new("div", 2, 2, &[Any], |_, args| match args.int(1) {
         0 => Err(TemplateError::new(DIVISION_BY_ZERO)),
-        divisor => Ok(Value::Int(a.int(0).wrapping_div(divisor))),
+        divisor => Ok(Value::Int(args.int(0).wrapping_div(divisor))),
     }),
-    Function::new("mod", 2, 2, &[Any], |_, a| match a.int(1) {
+    Function::new("mod", 2, 2, &[Any], |_, args| match args.int(1) {
         0 => Err(TemplateError::new(DIVISION_BY_ZERO)),
-        divisor => Ok(Value::Int(a.int(0).wrapping_rem(divisor))),
+        divisor => Ok(Value::Int(args.int(0).wrapping_rem(divisor))),
     }),
-    Function::new("addf", 0, VARIADIC, &[Any], |_, a| decimal_operation('+', &floats(a)).map(Value::Float)),
-    Function::new("subf", 1, VARIADIC, &[Any], |_, a| decimal_operation('-', &floats(a)).map(Value::Float)),
-    Function::new("mulf", 1, VARIADIC, &[Any], |_, a| decimal_operation('*', &floats(a)).map(Value::Float)),
-    Function::new("divf", 1, VARIADIC, &[Any], |_, a| decimal_operation('/', &floats(a)).map(Value::Float)),
-    Function::new("max", 1, VARIADIC, &[Any], |_, a| Ok(Value::Int(a.iter().map(to_int).max().unwrap_or(0)))),
-    Function::new("min", 1, VARIADIC, &[Any], |_, a| Ok(Value::Int(a.iter().map(to_int).min().unwrap_or(0)))),
-    Function::new("maxf", 1, VARIADIC, &[Any], |_, a| {
-        Ok(Value::Float(a.iter().map(to_float).fold(f64::NEG_INFINITY, f64::max)))
+    Function::new("addf", 0, VARIADIC, &[Any], |_, args| decimal_operation(Operator::Add, &args)),
+    Function::new("subf", 1, VARIADIC, &[Any], |_, args| decimal_operation(Operator::Subtract, &args)),
+    Function::new("mulf", 1, VARIADIC, &[Any], |_, args| decimal_operation(Operator::Multiply, &args)),
+    Function::new("divf", 1, VARIADIC, &[Any], |_, args| decimal_operation(Operator::Divide, &args)),
+    Function::new("max", 1, VARIADIC, &[Any], |_, args| {
+        Ok(Value::Int(args.iter().map(to_int).max().unwrap_or(0)))
     }),
-    Function::new("minf", 1, VARIADIC, &[Any], |_, a| {
-        Ok(Value::Float(a.iter().map(to_float).fold(f64::INFINITY, f64::min)))
+    Function::new("min", 1, VARIADIC, &[Any], |_, args| {
+        Ok(Value::Int(args.iter().map(to_int).min().unwrap_or(0)))
     }),
-    Function::new("ceil", 1, 1, &[Any], |_, a| Ok(Value::Float(a.float(0).ceil()))),
-    Function::new("floor", 1, 1, &[Any], |_, a| Ok(Value::Float(a.float(0).floor()))),
-    // `round VALUE PLACES [THRESHOLD]`. Clamping the places keeps the scale finite and nonzero.
-    Function::new("round", 2, 3, &[Any, Int, Any], |_, a| {
-        let scale = 10f64.powi(a.int(1).clamp(-300, 300) as i32);
-        let scaled = a.float(0) * scale;
-        let round_up = scaled.fract() >= a.get(2).map_or(0.5, to_float);
-        Ok(Value::Float(if round_up { scaled.ceil() } else { scaled.floor() } / scale))
+    Function::new("maxf", 1, VARIADIC, &[Any], |_, args| {
+        Ok(Value::Float(args.iter().map(to_float).fold(f64::NEG_INFINITY, f64::max)))
     }),
+    Function::new("minf", 1, VARIADIC, &[Any], |_, args| {
+        Ok(Value::Float(args.iter().map(to_float).fold(f64::INFINITY, f64::min)))
+    }),
+    Function::new("ceil", 1, 1, &[Any], |_, args| Ok(Value::Float(args.float(0).ceil()))),
+    Function::new("floor", 1, 1, &[Any], |_, args| Ok(Value::Float(args.float(0).floor()))),
+    Function::new("round", 2, 3, &[Any, Int, Any], |_, args| Ok(Value::Float(round(args)))),
 ];
 
 const DIVISION_BY_ZERO: &str = "runtime error: integer divide by zero";
 
-fn floats(args: Arguments<'_, '_>) -> Vec<f64> {
-    args.iter().map(to_float).collect()
+/// Implements `round VALUE PLACES [THRESHOLD]`.
+fn round(args: Arguments<'_, '_>) -> f64 {
+    /// Keeps the scale finite and nonzero.
+    const MAX_PLACES: i64 = 300;
+
+    let scale = 10f64.powi(args.int(1).clamp(-MAX_PLACES, MAX_PLACES) as i32);
+    let threshold = args.get(2).map_or(0.5, to_float);
+    let scaled = args.float(0) * scale;
+    let rounded = if scaled.fract() >= threshold { scaled.ceil() } else { scaled.floor() };
+    rounded / scale
 }
 
 /// Validates a repeat count. The error is the panic message of Go's `strings.Repeat`.
@@ -153,13 +170,10 @@ fn trunc(count: i64, text: &[u8]) -> &[u8] {
 
 fn substr<'a>(start: i64, end: i64, text: &[u8]) -> FunctionResult<'a> {
     let len = text.len() as i64;
-    let (from, to) = if start < 0 {
-        (0, end)
-    } else if end < 0 || end > len {
-        (start, len)
-    } else {
-        (start, end)
-    };
+    let from = start.max(0);
+    // Sprig corrects `end` only if `start` needed no correction.
+    let to = if start >= 0 && !(0..=len).contains(&end) { len } else { end };
+
     if from > to || to > len || to < 0 {
         return Err(TemplateError::new(format!("runtime error: slice bounds out of range [{from}:{to}]")));
     }
@@ -172,7 +186,9 @@ fn indent<'a>(call: &mut Call<'_>, args: Arguments<'_, 'a>, prefix: &str) -> Fun
     let mut out = call.buffer();
     out.push(prefix.as_bytes())?;
     for (i, line) in args.text(1).split('\n').enumerate() {
-        out.push(if i > 0 { b"\n" } else { b"" })?;
+        if i > 0 {
+            out.push(b"\n")?;
+        }
         out.fill(b' ', spaces)?;
         out.push(line.as_bytes())?;
     }
@@ -182,7 +198,10 @@ fn indent<'a>(call: &mut Call<'_>, args: Arguments<'_, 'a>, prefix: &str) -> Fun
 fn from_json<'a>(call: &mut Call<'_>, args: Arguments<'_, 'a>) -> FunctionResult<'a> {
     let text = args.bytes(0);
     charge_json(call, text)?;
-    serde_json::from_slice(text).map_or(Ok(Value::Nil), Value::from_json)
+    match serde_json::from_slice(text) {
+        Ok(json) => Value::from_json(json),
+        Err(_) => Ok(Value::Nil),
+    }
 }
 
 /// Charges the memory needed to parse a JSON document. Every nested value follows a `,`, `[` or `{`, and

@@ -12,24 +12,24 @@ use crate::value::Value;
 ///
 /// See [`Function::new`] for the columns of the table.
 pub const STRINGS: &[Function] = &[
-    Function::new("ToLower", 1, 1, &[Text], |_, a| Ok(lower(a.bytes(0)))),
-    Function::new("ToUpper", 1, 1, &[Text], |_, a| Ok(upper(a.bytes(0)))),
-    Function::new("Replace", 4, 4, &[Text, Text, Text, Int], |call, a| {
-        let limit = usize::try_from(a.int(3)).unwrap_or(usize::MAX);
+    Function::new("ToLower", 1, 1, &[Text], |_, args| Ok(lower(args.bytes(0)))),
+    Function::new("ToUpper", 1, 1, &[Text], |_, args| Ok(upper(args.bytes(0)))),
+    Function::new("Replace", 4, 4, &[Text, Text, Text, Int], |call, args| {
+        let limit = usize::try_from(args.int(3)).unwrap_or(usize::MAX);
         let mut out = call.buffer();
-        replace(a.text(0), a.text(1), a.text(2), limit, &mut out)?;
+        replace(args.text(0), args.text(1), args.text(2), limit, &mut out)?;
         Ok(out.into())
     }),
-    Function::new("Trim", 2, 2, &[Text], |_, a| Ok(trim(a.text(0), a.text(1), true, true))),
-    Function::new("TrimLeft", 2, 2, &[Text], |_, a| Ok(trim(a.text(0), a.text(1), true, false))),
-    Function::new("TrimRight", 2, 2, &[Text], |_, a| Ok(trim(a.text(0), a.text(1), false, true))),
-    Function::new("TrimPrefix", 2, 2, &[Text], |_, a| {
-        Ok(Value::text(a.text(0).strip_prefix(a.text(1)).unwrap_or(a.text(0)).to_owned()))
+    Function::new("Trim", 2, 2, &[Text], |_, args| Ok(trim(args.text(0), args.text(1), Ends::Both))),
+    Function::new("TrimLeft", 2, 2, &[Text], |_, args| Ok(trim(args.text(0), args.text(1), Ends::Left))),
+    Function::new("TrimRight", 2, 2, &[Text], |_, args| Ok(trim(args.text(0), args.text(1), Ends::Right))),
+    Function::new("TrimPrefix", 2, 2, &[Text], |_, args| {
+        Ok(Value::text(args.text(0).strip_prefix(args.text(1)).unwrap_or(args.text(0)).to_owned()))
     }),
-    Function::new("TrimSuffix", 2, 2, &[Text], |_, a| {
-        Ok(Value::text(a.text(0).strip_suffix(a.text(1)).unwrap_or(a.text(0)).to_owned()))
+    Function::new("TrimSuffix", 2, 2, &[Text], |_, args| {
+        Ok(Value::text(args.text(0).strip_suffix(args.text(1)).unwrap_or(args.text(0)).to_owned()))
     }),
-    Function::new("TrimSpace", 1, 1, &[Text], |_, a| Ok(Value::text(a.text(0).trim().to_owned()))),
+    Function::new("TrimSpace", 1, 1, &[Text], |_, args| Ok(Value::text(args.text(0).trim().to_owned()))),
 ];
 
 /// Converts `text` to lower case. Invalid UTF-8 becomes U+FFFD, as in Go.
@@ -59,19 +59,48 @@ pub(super) fn replace(
     out.push(&text.as_bytes()[written..])
 }
 
-/// Cutsets up to this size are searched linearly. Longer ones use binary search, to avoid quadratic run time.
-const MAX_LINEAR_CUTSET_BYTES: usize = 32;
+/// The ends of a string to trim.
+#[derive(Clone, Copy)]
+pub(super) enum Ends {
+    Left,
+    Right,
+    Both,
+}
 
 /// Trims the characters in `cutset` from the selected ends of `text`.
-pub(super) fn trim<'a>(text: &str, cutset: &str, left: bool, right: bool) -> Value<'a> {
-    let mut sorted: Vec<char> = vec![];
-    if cutset.len() > MAX_LINEAR_CUTSET_BYTES {
-        sorted.extend(cutset.chars());
+pub(super) fn trim<'a>(text: &str, cutset: &str, ends: Ends) -> Value<'a> {
+    let cutset = Cutset::new(cutset);
+    let trimmed = match ends {
+        Ends::Left => text.trim_start_matches(|c| cutset.contains(c)),
+        Ends::Right => text.trim_end_matches(|c| cutset.contains(c)),
+        Ends::Both => text.trim_matches(|c| cutset.contains(c)),
+    };
+    Value::text(trimmed.to_owned())
+}
+
+/// The characters to trim. A long set uses binary search, to avoid quadratic run time.
+enum Cutset<'s> {
+    Short(&'s str),
+    Sorted(Vec<char>),
+}
+
+impl<'s> Cutset<'s> {
+    const MAX_SHORT_BYTES: usize = 32;
+
+    fn new(chars: &'s str) -> Self {
+        if chars.len() <= Self::MAX_SHORT_BYTES {
+            return Self::Short(chars);
+        }
+        let mut sorted: Vec<char> = chars.chars().collect();
         sorted.sort_unstable();
+        Self::Sorted(sorted)
     }
-    let in_cutset =
-        |c: char| if sorted.is_empty() { cutset.contains(c) } else { sorted.binary_search(&c).is_ok() };
-    let text = if left { text.trim_start_matches(in_cutset) } else { text };
-    let text = if right { text.trim_end_matches(in_cutset) } else { text };
-    Value::text(text.to_owned())
+
+    #[inline]
+    fn contains(&self, c: char) -> bool {
+        match self {
+            Self::Short(chars) => chars.contains(c),
+            Self::Sorted(chars) => chars.binary_search(&c).is_ok(),
+        }
+    }
 }

@@ -2,48 +2,51 @@
 
 use chrono::{Datelike, Timelike};
 
-use super::FunctionResult;
 use super::Parameter::{Text, Time as Timestamp};
-use super::{Arguments, Function};
+use super::{Arguments, Function, FunctionResult};
 use crate::error::TemplateError;
-use crate::layout;
+use crate::layout::{self, MONTHS, WEEKDAYS};
 use crate::value::{Named, Time, Value};
 
 /// The first argument of each method is the receiver.
 const METHODS: &[Function] = &[
-    Function::method("Year", &[Timestamp], |_, a| component(a, |t| Value::Int(t.year().into()))),
-    Function::method("Month", &[Timestamp], |_, a| {
-        component(a, |t| named("time.Month", &MONTHS, t.month0(), 1))
+    Function::method("Year", &[Timestamp], |_, args| component(args, |t| Value::Int(t.year().into()))),
+    Function::method("Month", &[Timestamp], |_, args| {
+        component(args, |t| named("time.Month", &MONTHS, t.month0(), 1))
     }),
-    Function::method("Day", &[Timestamp], |_, a| component(a, |t| Value::Int(t.day().into()))),
-    Function::method("Weekday", &[Timestamp], |_, a| {
-        component(a, |t| named("time.Weekday", &WEEKDAYS, t.weekday().num_days_from_sunday(), 0))
+    Function::method("Day", &[Timestamp], |_, args| component(args, |t| Value::Int(t.day().into()))),
+    Function::method("Weekday", &[Timestamp], |_, args| {
+        component(args, |t| named("time.Weekday", &WEEKDAYS, t.weekday().num_days_from_sunday(), 0))
     }),
-    Function::method("YearDay", &[Timestamp], |_, a| component(a, |t| Value::Int(t.ordinal().into()))),
-    Function::method("Hour", &[Timestamp], |_, a| component(a, |t| Value::Int(t.hour().into()))),
-    Function::method("Minute", &[Timestamp], |_, a| component(a, |t| Value::Int(t.minute().into()))),
-    Function::method("Second", &[Timestamp], |_, a| component(a, |t| Value::Int(t.second().into()))),
-    Function::method("Nanosecond", &[Timestamp], |_, a| Ok(Value::Int(a.time(0).nanos.into()))),
-    Function::method("Unix", &[Timestamp], |_, a| Ok(Value::Int(a.time(0).seconds))),
-    Function::method("UnixMilli", &[Timestamp], |_, a| Ok(since_epoch(a, 1_000_000))),
-    Function::method("UnixMicro", &[Timestamp], |_, a| Ok(since_epoch(a, 1_000))),
-    Function::method("UnixNano", &[Timestamp], |_, a| Ok(since_epoch(a, 1))),
-    Function::method("IsZero", &[Timestamp], |_, a| {
-        Ok(Value::Bool(a.time(0).unix_nanos() == Time::ZERO.unix_nanos()))
+    Function::method("YearDay", &[Timestamp], |_, args| component(args, |t| Value::Int(t.ordinal().into()))),
+    Function::method("Hour", &[Timestamp], |_, args| component(args, |t| Value::Int(t.hour().into()))),
+    Function::method("Minute", &[Timestamp], |_, args| component(args, |t| Value::Int(t.minute().into()))),
+    Function::method("Second", &[Timestamp], |_, args| component(args, |t| Value::Int(t.second().into()))),
+    Function::method("Nanosecond", &[Timestamp], |_, args| Ok(Value::Int(args.time(0).nanos.into()))),
+    Function::method("Unix", &[Timestamp], |_, args| Ok(Value::Int(args.time(0).seconds))),
+    Function::method("UnixMilli", &[Timestamp], |_, args| Ok(since_epoch(args, 1_000_000))),
+    Function::method("UnixMicro", &[Timestamp], |_, args| Ok(since_epoch(args, 1_000))),
+    Function::method("UnixNano", &[Timestamp], |_, args| Ok(since_epoch(args, 1))),
+    Function::method("IsZero", &[Timestamp], |_, args| {
+        Ok(Value::Bool(args.time(0).unix_nanos() == Time::ZERO.unix_nanos()))
     }),
-    Function::method("UTC", &[Timestamp], |_, a| Ok(Value::Time(Time { zone: chrono_tz::UTC, ..a.time(0) }))),
-    Function::method("String", &[Timestamp], |_, a| Ok(Value::text(layout::format_default(&a.time(0))))),
-    Function::method("Format", &[Timestamp, Text], |_, a| {
-        Ok(Value::text(layout::format(&a.time(0), a.text(1))))
+    Function::method("UTC", &[Timestamp], |_, args| {
+        Ok(Value::Time(Time { zone: chrono_tz::UTC, ..args.time(0) }))
     }),
-    Function::method("Before", &[Timestamp, Timestamp], |_, a| {
-        Ok(Value::Bool(a.time(0).unix_nanos() < a.time(1).unix_nanos()))
+    Function::method("String", &[Timestamp], |_, args| {
+        Ok(Value::text(layout::format_default(&args.time(0))))
     }),
-    Function::method("After", &[Timestamp, Timestamp], |_, a| {
-        Ok(Value::Bool(a.time(0).unix_nanos() > a.time(1).unix_nanos()))
+    Function::method("Format", &[Timestamp, Text], |_, args| {
+        Ok(Value::text(layout::format(&args.time(0), args.text(1))))
     }),
-    Function::method("Equal", &[Timestamp, Timestamp], |_, a| {
-        Ok(Value::Bool(a.time(0).unix_nanos() == a.time(1).unix_nanos()))
+    Function::method("Before", &[Timestamp, Timestamp], |_, args| {
+        Ok(Value::Bool(args.time(0).unix_nanos() < args.time(1).unix_nanos()))
+    }),
+    Function::method("After", &[Timestamp, Timestamp], |_, args| {
+        Ok(Value::Bool(args.time(0).unix_nanos() > args.time(1).unix_nanos()))
+    }),
+    Function::method("Equal", &[Timestamp, Timestamp], |_, args| {
+        Ok(Value::Bool(args.time(0).unix_nanos() == args.time(1).unix_nanos()))
     }),
 ];
 
@@ -52,30 +55,13 @@ pub(crate) fn time_method(name: &str) -> Option<&'static Function> {
     METHODS.iter().find(|method| method.name == name)
 }
 
-const MONTHS: [&str; 12] = [
-    "January",
-    "February",
-    "March",
-    "April",
-    "May",
-    "June",
-    "July",
-    "August",
-    "September",
-    "October",
-    "November",
-    "December",
-];
-const WEEKDAYS: [&str; 7] = ["Sunday", "Monday", "Tuesday", "Wednesday", "Thursday", "Friday", "Saturday"];
-
 /// Extracts a date or clock component from the receiver, in its time zone.
 fn component<'a>(
     args: Arguments<'_, 'a>,
     extract: fn(&chrono::NaiveDateTime) -> Value<'a>,
 ) -> FunctionResult<'a> {
-    layout::to_local(&args.time(0))
-        .map(|(local, ..)| extract(&local))
-        .ok_or_else(|| TemplateError::new("time out of range"))
+    let local = layout::to_local(&args.time(0)).ok_or_else(|| TemplateError::new("time out of range"))?;
+    Ok(extract(&local.naive_local()))
 }
 
 /// Returns the enum value at `index` of `names`. Go numbers months from 1 and weekdays from 0, which

@@ -9,15 +9,21 @@ use std::fmt;
 use crate::functions::Function;
 use crate::number::Number;
 
+/// A parsed template source.
+pub(super) struct Tree {
+    pub root: Vec<Node>,
+    pub definitions: Definitions,
+}
+
 /// A literal text, an action or a control structure.
 #[derive(Clone, Debug)]
 pub(super) enum Node {
     Text(Vec<u8>),
     Action(Pipeline),
-    /// The `if` and `else if` branches, and the `else` body.
-    If(Vec<Branch>, Vec<Node>),
-    /// The `with` and `else with` branches, and the `else` body.
-    With(Vec<Branch>, Vec<Node>),
+    If(Conditional),
+    /// Like `If`, but dot becomes the condition's value inside a branch.
+    With(Conditional),
+    /// The loop and its `else` body.
     Range(Branch, Vec<Node>),
     Template {
         position: usize,
@@ -26,6 +32,14 @@ pub(super) enum Node {
     },
     Break,
     Continue,
+}
+
+/// An `if` or `with` block.
+#[derive(Clone, Debug)]
+pub(super) struct Conditional {
+    /// The first branch, and those of `else if` or `else with`.
+    pub branches: Vec<Branch>,
+    pub else_body: Vec<Node>,
 }
 
 /// A condition (or the operand of `range`) and its body.
@@ -98,10 +112,14 @@ pub(super) type Definitions = BTreeMap<String, Vec<Node>>;
 impl fmt::Display for Pipeline {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if !self.variables.is_empty() {
-            write!(f, "{} {} ", self.variables.join(", "), if self.is_assignment { "=" } else { ":=" })?;
+            let operator = if self.is_assignment { "=" } else { ":=" };
+            write!(f, "{} {operator} ", self.variables.join(", "))?;
         }
         for (i, command) in self.commands.iter().enumerate() {
-            write!(f, "{}{command}", if i > 0 { " | " } else { "" })?;
+            if i > 0 {
+                f.write_str(" | ")?;
+            }
+            write!(f, "{command}")?;
         }
         Ok(())
     }
@@ -110,7 +128,9 @@ impl fmt::Display for Pipeline {
 impl fmt::Display for Command {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (i, operand) in self.operands.iter().enumerate() {
-            f.write_str(if i > 0 { " " } else { "" })?;
+            if i > 0 {
+                f.write_str(" ")?;
+            }
             operand.parenthesized().fmt(f)?;
         }
         Ok(())
@@ -129,26 +149,28 @@ impl Operand {
 
 impl fmt::Display for Operand {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let fields =
-            |names: &[String], f: &mut fmt::Formatter<'_>| names.iter().try_for_each(|n| write!(f, ".{n}"));
         match &self.term {
             Term::Dot => f.write_str("."),
             Term::Nil => f.write_str("nil"),
             Term::Bool(b) => b.fmt(f),
             Term::Number(_, literal) | Term::Text(_, literal) => f.write_str(literal),
-            Term::Field(names) => fields(names, f),
+            Term::Field(names) => write_fields(names, f),
             Term::Variable(name, names) => {
                 f.write_str(name)?;
-                fields(names, f)
+                write_fields(names, f)
             }
             Term::Chain(base, names) => {
                 base.parenthesized().fmt(f)?;
-                fields(names, f)
+                write_fields(names, f)
             }
             Term::Pipeline(pipe) => pipe.fmt(f),
             Term::Function(function) => f.write_str(function.name),
         }
     }
+}
+
+fn write_fields(names: &[String], f: &mut fmt::Formatter<'_>) -> fmt::Result {
+    names.iter().try_for_each(|name| write!(f, ".{name}"))
 }
 
 /// Collects the top-level data fields that a template reads.
@@ -162,23 +184,24 @@ pub(super) struct FieldReads {
 impl FieldReads {
     /// Returns the field names, or `None` if the template may read any field.
     pub(super) fn finish(self) -> Option<Vec<String>> {
-        (!self.reads_all).then_some(self.names)
+        if self.reads_all { None } else { Some(self.names) }
     }
 
     pub(super) fn add(&mut self, nodes: &[Node]) {
         for node in nodes {
             match node {
-                Node::Text(_) | Node::Break | Node::Continue => {}
-                Node::Action(pipe) => self.add_pipe(pipe),
-                Node::If(branches, else_body) | Node::With(branches, else_body) => {
-                    branches.iter().for_each(|b| self.add_branch(b));
-                    self.add(else_body);
+                Node::Text(_) | Node::Break | Node::Continue | Node::Template { data: None, .. } => {}
+                Node::Action(pipe) | Node::Template { data: Some(pipe), .. } => self.add_pipe(pipe),
+                Node::If(block) | Node::With(block) => {
+                    for branch in &block.branches {
+                        self.add_branch(branch);
+                    }
+                    self.add(&block.else_body);
                 }
                 Node::Range(branch, else_body) => {
                     self.add_branch(branch);
                     self.add(else_body);
                 }
-                Node::Template { data, .. } => data.iter().for_each(|pipe| self.add_pipe(pipe)),
             }
         }
     }
@@ -189,7 +212,9 @@ impl FieldReads {
     }
 
     fn add_pipe(&mut self, pipe: &Pipeline) {
-        pipe.commands.iter().flat_map(|c| &c.operands).for_each(|operand| self.add_operand(operand));
+        for operand in pipe.commands.iter().flat_map(|command| &command.operands) {
+            self.add_operand(operand);
+        }
     }
 
     fn add_operand(&mut self, operand: &Operand) {

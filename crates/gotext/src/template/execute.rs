@@ -8,7 +8,7 @@ use std::fmt::{self, Display, Write as _};
 use smallvec::SmallVec;
 
 use super::Template;
-use super::ast::{Branch, Command, Node, Operand, Pipeline, Term};
+use super::ast::{Branch, Command, Conditional, Node, Operand, Pipeline, Term};
 use crate::budget::Meter;
 use crate::error::TemplateError;
 use crate::functions::{Arguments, Body, Call, Function, FunctionResult, Host, time_method};
@@ -21,10 +21,30 @@ pub(super) struct Execution<'a, 'm> {
     template: &'a Template,
     host: &'a dyn Host,
     /// The variable stack, including the frames of calling templates.
-    variables: SmallVec<[(&'a str, Value<'a>); 2]>,
+    variables: SmallVec<[Variable<'a>; 2]>,
     /// The index in `variables` at which the current template's frame starts.
     frame_start: usize,
     meter: &'m mut Meter,
+}
+
+struct Variable<'a> {
+    name: &'a str,
+    value: Value<'a>,
+}
+
+/// A method and the value that it is called on.
+struct BoundMethod<'a> {
+    method: &'static Function,
+    receiver: Value<'a>,
+}
+
+/// What dot is inside a branch.
+#[derive(Clone, Copy)]
+enum BranchDot {
+    /// As outside, for `if`.
+    Unchanged,
+    /// The value of the condition, for `with`.
+    Condition,
 }
 
 /// Control flow after executing a node.
@@ -43,7 +63,7 @@ impl<'a, 'm> Execution<'a, 'm> {
 
     /// Renders the template with `data` and appends the output to `out`.
     pub(super) fn run(mut self, data: &Value<'a>, out: &mut Vec<u8>) -> Result<(), TemplateError> {
-        self.variables.push(("$", data.clone()));
+        self.variables.push(Variable { name: "$", value: data.clone() });
         self.run_list(&self.template.root, data, out).map(|_| ())
     }
 
@@ -59,8 +79,8 @@ impl<'a, 'm> Execution<'a, 'm> {
             let flow = match node {
                 Node::Text(text) => self.write(text, out)?,
                 Node::Action(pipe) => self.run_action(pipe, dot, out)?,
-                Node::If(branches, else_body) => self.run_branches(branches, else_body, false, dot, out)?,
-                Node::With(branches, else_body) => self.run_branches(branches, else_body, true, dot, out)?,
+                Node::If(block) => self.run_conditional(block, BranchDot::Unchanged, dot, out)?,
+                Node::With(block) => self.run_conditional(block, BranchDot::Condition, dot, out)?,
                 Node::Range(branch, else_body) => self.run_range(branch, else_body, dot, out)?,
                 Node::Template { position, name, data } => {
                     self.call_template(*position, name, data.as_ref(), dot, out)?
@@ -73,6 +93,7 @@ impl<'a, 'm> Execution<'a, 'm> {
                 return Ok(flow);
             }
         }
+
         self.meter.leave();
         Ok(Flow::Next)
     }
@@ -96,33 +117,35 @@ impl<'a, 'm> Execution<'a, 'm> {
         if let Value::Text(text) = &value {
             return self.write(text.bytes(), out);
         }
+
         let mut printed = self.meter.buffer();
         value.print(&mut printed)?;
         let printed = printed.finish();
         self.write(&printed, out)
     }
 
-    /// Runs the first branch with a truthy condition, or else `else_body`. If `rebind_dot` is set (for
-    /// `with`), dot becomes the condition's value inside the branch.
-    fn run_branches(
+    /// Runs the first branch with a truthy condition, or else the `else` body.
+    fn run_conditional(
         &mut self,
-        branches: &'a [Branch],
-        else_body: &'a [Node],
-        rebind_dot: bool,
+        block: &'a Conditional,
+        branch_dot: BranchDot,
         dot: &Value<'a>,
         out: &mut Vec<u8>,
     ) -> Result<Flow, TemplateError> {
         let scope = self.variables.len();
-        for branch in branches {
-            let value = self.eval_and_bind(&branch.pipe, dot)?;
-            let value = if rebind_dot { value.into_shared() } else { value };
-            if value.is_truthy() {
-                let flow = self.run_list(&branch.body, if rebind_dot { &value } else { dot }, out);
+        for branch in &block.branches {
+            let condition = self.eval_and_bind(&branch.pipe, dot)?;
+            if condition.is_truthy() {
+                let flow = match branch_dot {
+                    BranchDot::Unchanged => self.run_list(&branch.body, dot, out),
+                    BranchDot::Condition => self.run_list(&branch.body, &condition.into_shared(), out),
+                };
                 self.variables.truncate(scope);
                 return flow;
             }
         }
-        let flow = self.run_list(else_body, dot, out);
+
+        let flow = self.run_list(&block.else_body, dot, out);
         self.variables.truncate(scope);
         flow
     }
@@ -137,6 +160,7 @@ impl<'a, 'm> Execution<'a, 'm> {
         let scope = self.variables.len();
         let values = self.eval_pipeline(&branch.pipe, dot)?;
         let values = self.materialize_record(values)?;
+
         let mut iterations = 0;
         match &values {
             Value::Nil => {}
@@ -166,6 +190,7 @@ impl<'a, 'm> Execution<'a, 'm> {
             }
             other => return Err(self.range_error(&branch.pipe, other)),
         }
+
         if iterations == 0 {
             self.run_list(else_body, dot, out)?;
         }
@@ -185,12 +210,13 @@ impl<'a, 'm> Execution<'a, 'm> {
         let scope = self.variables.len();
         match &branch.pipe.variables[..] {
             [] => {}
-            [one] => self.set_variable(one, value.clone(), branch.pipe.is_assignment)?,
+            [one] => self.set_variable(one, value.clone(), &branch.pipe)?,
             [first, second, ..] => {
-                self.set_variable(first, key.into_shared(), branch.pipe.is_assignment)?;
-                self.set_variable(second, value.clone(), branch.pipe.is_assignment)?;
+                self.set_variable(first, key.into_shared(), &branch.pipe)?;
+                self.set_variable(second, value.clone(), &branch.pipe)?;
             }
         }
+
         let flow = self.run_list(&branch.body, value, out)?;
         self.variables.truncate(scope);
         Ok(flow)
@@ -213,27 +239,29 @@ impl<'a, 'm> Execution<'a, 'm> {
             return Err(self.error(position, &TemplateCall(name), message));
         };
         self.meter.check_depth().map_err(|e| self.error(position, &name, e))?;
+
         let caller_frame_start = self.frame_start;
         let scope = self.variables.len();
         self.frame_start = scope;
-        self.variables.push(("$", data.clone()));
+        self.variables.push(Variable { name: "$", value: data.clone() });
         self.run_list(body, &data, out)?;
         self.variables.truncate(scope);
+
         self.frame_start = caller_frame_start;
         Ok(Flow::Next)
     }
 
-    /// Assigns to a variable (`=`) or declares it (`:=`).
+    /// Assigns to a variable of `pipe` (`=`) or declares it (`:=`).
     fn set_variable(
         &mut self,
         name: &'a str,
         value: Value<'a>,
-        is_assignment: bool,
+        pipe: &Pipeline,
     ) -> Result<(), TemplateError> {
-        let index = if is_assignment { self.find_variable(name)? } else { None };
+        let index = if pipe.is_assignment { self.find_variable(name)? } else { None };
         match index {
-            Some(index) => self.variables[index].1 = value,
-            None => self.variables.push((name, value)),
+            Some(index) => self.variables[index].value = value,
+            None => self.variables.push(Variable { name, value }),
         }
         Ok(())
     }
@@ -241,7 +269,7 @@ impl<'a, 'm> Execution<'a, 'm> {
     /// Returns the stack index of the innermost variable called `name`. Each variable scanned costs one step.
     fn find_variable(&mut self, name: &str) -> Result<Option<usize>, TemplateError> {
         let frame = &self.variables[self.frame_start..];
-        let index = frame.iter().rposition(|(n, _)| *n == name);
+        let index = frame.iter().rposition(|variable| variable.name == name);
         let scanned = frame.len() - index.unwrap_or(0);
         self.meter.charge_steps(scanned as u64)?;
         Ok(index.map(|index| self.frame_start + index))
@@ -253,7 +281,7 @@ impl<'a, 'm> Execution<'a, 'm> {
         if !pipe.variables.is_empty() {
             value = value.into_shared();
             for name in &pipe.variables {
-                self.set_variable(name, value.clone(), pipe.is_assignment)?;
+                self.set_variable(name, value.clone(), pipe)?;
             }
         }
         Ok(value)
@@ -282,8 +310,11 @@ impl<'a, 'm> Execution<'a, 'm> {
         if others.is_empty() && piped.is_none() {
             return self.eval_operand(first, dot);
         }
+
         match self.resolve_method(first, dot)? {
-            Some((method, value)) => self.eval_call(method, Some(value), command, dot, piped),
+            Some(BoundMethod { method, receiver }) => {
+                self.eval_call(method, Some(receiver), command, dot, piped)
+            }
             None => Err(self.not_callable_error(first)),
         }
     }
@@ -293,17 +324,18 @@ impl<'a, 'm> Execution<'a, 'm> {
         &mut self,
         operand: &'a Operand,
         dot: &Value<'a>,
-    ) -> Result<Option<(&'static Function, Value<'a>)>, TemplateError> {
+    ) -> Result<Option<BoundMethod<'a>>, TemplateError> {
         let (value, names) = match &operand.term {
             Term::Field(names) => (dot.clone(), names),
             Term::Variable(name, names) => (self.eval_variable(name)?, names),
             Term::Chain(base, names) => (self.eval_operand(base, dot)?, names),
             _ => return Ok(None),
         };
+
         let Some((method_name, path)) = names.split_last() else { return Ok(None) };
         let value = self.eval_fields(value, path, operand)?;
         let Value::Time(_) = value else { return Ok(None) };
-        Ok(time_method(method_name).map(|method| (method, value)))
+        Ok(time_method(method_name).map(|method| BoundMethod { method, receiver: value }))
     }
 
     /// Evaluates a command's arguments and calls `function`. `receiver` is set for a method. `piped` is the
@@ -317,11 +349,10 @@ impl<'a, 'm> Execution<'a, 'm> {
         piped: Option<Value<'a>>,
     ) -> FunctionResult<'a> {
         let operands = &command.operands[1..];
-        let count = operands.len() + usize::from(piped.is_some());
-        if let Err(expected) = function.check_arity(count) {
-            return Err(self.arity_error(function, command.position, &function.name, &expected, count));
-        }
-        if let Body::ShortCircuit(stop_on) = function.body {
+        let count = if piped.is_some() { operands.len() + 1 } else { operands.len() };
+        function.check_arity(count).map_err(|e| self.error(command.position, &function.name, e))?;
+
+        if let Body::ShortCircuit { stop_on } = function.body {
             let mut value = Value::Nil;
             for operand in operands {
                 value = self.eval_operand(operand, dot)?;
@@ -331,6 +362,7 @@ impl<'a, 'm> Execution<'a, 'm> {
             }
             return Ok(piped.unwrap_or(value));
         }
+
         let mut values: SmallVec<[Value<'a>; 4]> = receiver.into_iter().collect();
         for operand in operands {
             let value = self.eval_operand(operand, dot)?;
@@ -352,6 +384,7 @@ impl<'a, 'm> Execution<'a, 'm> {
             }
             values.push(value);
         }
+
         self.call(function, &values).map_err(|e| self.call_error(function, command.position, command, &e))
     }
 
@@ -366,16 +399,17 @@ impl<'a, 'm> Execution<'a, 'm> {
 
     /// Calls a function. Charges its string arguments before the call and its string result afterwards.
     fn call(&mut self, function: &'static Function, values: &[Value<'a>]) -> FunctionResult<'a> {
-        let input_lengths =
-            values.iter().map(|v| if let Value::Text(text) = v { text.bytes().len() } else { 0 });
-        self.meter.charge_work(input_lengths.sum())?;
+        let input_bytes = (0..values.len()).map(|index| Arguments(values).bytes(index).len()).sum();
+        self.meter.charge_work(input_bytes)?;
+
         let mut call = Call { host: self.host, meter: self.meter };
         call.check_cancelled()?;
         let value = match function.body {
             Body::Native(native) => native(&mut call, Arguments(values))?,
             Body::Host => self.host.call(function.name, &mut call, Arguments(values))?,
-            Body::ShortCircuit(_) => Value::Nil,
+            Body::ShortCircuit { .. } => Value::Nil,
         };
+
         if let Value::Text(Text::Owned(bytes)) = &value {
             self.meter.charge_bytes(bytes.len())?;
         }
@@ -411,7 +445,7 @@ impl<'a, 'm> Execution<'a, 'm> {
 
     fn eval_variable(&mut self, name: &str) -> FunctionResult<'a> {
         let index = self.find_variable(name)?;
-        Ok(index.map_or(Value::Nil, |index| self.variables[index].1.clone()))
+        Ok(index.map_or(Value::Nil, |index| self.variables[index].value.clone()))
     }
 
     /// Calls a function or method that is used as an operand. Its only argument is the receiver, if any.
@@ -421,9 +455,7 @@ impl<'a, 'm> Execution<'a, 'm> {
         receiver: &[Value<'a>],
         operand: &'a Operand,
     ) -> FunctionResult<'a> {
-        if let Err(expected) = function.check_arity(0) {
-            return Err(self.arity_error(function, operand.position, operand, &expected, 0));
-        }
+        function.check_arity(0).map_err(|e| self.error(operand.position, operand, e))?;
         self.call(function, receiver).map_err(|e| self.call_error(function, operand.position, operand, &e))
     }
 
@@ -485,29 +517,19 @@ impl Execution<'_, '_> {
 
     #[cold]
     #[inline(never)]
-    fn arity_error(
-        &self,
-        function: &Function,
-        position: usize,
-        node: &dyn Display,
-        expected: &TemplateError,
-        count: usize,
-    ) -> TemplateError {
-        let message = format!("wrong number of args for {}: want {expected} got {count}", function.name);
-        self.error(position, node, message)
-    }
-
-    #[cold]
-    #[inline(never)]
     fn not_callable_error(&self, operand: &Operand) -> TemplateError {
         let name = match &operand.term {
             Term::Field(names) | Term::Chain(_, names) | Term::Variable(_, names) => names.last(),
             _ => None,
         };
-        let error = |message: &dyn Display| self.error(operand.position, operand, message);
+        let position = operand.position;
         match name {
-            Some(name) => error(&format_args!("{name} is not a method but has arguments")),
-            None => error(&format_args!("can't give argument to non-function {operand}")),
+            Some(name) => {
+                self.error(position, operand, format_args!("{name} is not a method but has arguments"))
+            }
+            None => {
+                self.error(position, operand, format_args!("can't give argument to non-function {operand}"))
+            }
         }
     }
 

@@ -5,7 +5,7 @@
 
 use std::fmt;
 
-use super::ast::{Branch, Command, Definitions, Node, Operand, Pipeline, Term};
+use super::ast::{Branch, Command, Conditional, Definitions, Node, Operand, Pipeline, Term, Tree};
 use crate::budget::{Budget, Meter};
 use crate::error::TemplateError;
 use crate::functions::Functions;
@@ -13,15 +13,11 @@ use crate::number::Number;
 use crate::strings::{quote, to_bytes, unquote};
 
 /// Parses a template into its root nodes and named definitions. Error messages match Go's.
-pub(super) fn parse(
-    name: &str,
-    text: &str,
-    funcs: Functions,
-) -> Result<(Vec<Node>, Definitions), TemplateError> {
+pub(super) fn parse(name: &str, text: &str, functions: Functions) -> Result<Tree, TemplateError> {
     let mut parser = Parser {
         name,
         text,
-        functions: funcs,
+        functions,
         offset: 0,
         trim_next: false,
         variables: vec!["$".into()],
@@ -30,9 +26,10 @@ pub(super) fn parse(
         // Only depth needs a limit: parsing time and memory are bounded by the input size.
         meter: Meter::new(Budget { steps: 0, depth: Budget::MAX_DEPTH, bytes: 0 }),
     };
-    let (nodes, end) = parser.parse_list()?;
+
+    let Block { body, end } = parser.parse_list()?;
     match end {
-        Terminator::Eof => Ok((nodes, parser.definitions)),
+        Terminator::Eof => Ok(Tree { root: body, definitions: parser.definitions }),
         other => Err(parser.error(format!("unexpected {}", other.name()))),
     }
 }
@@ -50,6 +47,28 @@ struct Parser<'t> {
     /// The number of enclosing `range` blocks.
     loop_depth: usize,
     meter: Meter,
+}
+
+/// A node list and the token that ended it.
+struct Block {
+    body: Vec<Node>,
+    end: Terminator,
+}
+
+/// What encloses a pipeline.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Enclosure {
+    Action,
+    Parens,
+}
+
+impl Enclosure {
+    fn unclosed_message(self) -> &'static str {
+        match self {
+            Enclosure::Action => "unclosed action",
+            Enclosure::Parens => "unclosed left paren",
+        }
+    }
 }
 
 /// The token that ends a node list.
@@ -77,9 +96,8 @@ fn is_space(c: char) -> bool {
 
 /// Returns the identifier characters at the start of `text`.
 fn leading_word(text: &str) -> &str {
-    &text[..text
-        .find(|c: char| !(c.is_alphanumeric() || unicode_ident::is_xid_continue(c)))
-        .unwrap_or(text.len())]
+    let end = text.find(|c: char| !(c.is_alphanumeric() || unicode_ident::is_xid_continue(c)));
+    &text[..end.unwrap_or(text.len())]
 }
 
 impl<'t> Parser<'t> {
@@ -93,38 +111,57 @@ impl<'t> Parser<'t> {
     }
 
     /// Parses nodes up to EOF, `{{end}}` or `{{else`.
-    fn parse_list(&mut self) -> Result<(Vec<Node>, Terminator), TemplateError> {
+    fn parse_list(&mut self) -> Result<Block, TemplateError> {
         self.enter()?;
-        let mut nodes = vec![];
+
+        let mut body = vec![];
         let end = loop {
             let open = self.rest().find("{{");
-            let mut literal = &self.rest()[..open.unwrap_or(self.rest().len())];
-            if self.trim_next {
-                literal = literal.trim_start_matches(is_space);
-                self.trim_next = false;
+            let text = self.eat_text(open);
+            if !text.is_empty() {
+                body.push(Node::Text(to_bytes(text)));
             }
-            let Some(open) = open else {
-                push_text(&mut nodes, literal);
-                self.offset = self.text.len();
+            if open.is_none() {
                 break Terminator::Eof;
-            };
-            self.offset += open + 2;
-            let after = self.rest().strip_prefix('-').filter(|r| r.starts_with(is_space));
-            if after.is_some() {
-                literal = literal.trim_end_matches(is_space);
-                self.offset += 1;
             }
-            push_text(&mut nodes, literal);
+
             if self.skip_comment()? {
                 continue;
             }
             self.skip_space();
-            if let Some(end) = self.parse_action(&mut nodes)? {
+            if let Some(end) = self.parse_action(&mut body)? {
                 break end;
             }
         };
+
         self.meter.leave();
-        Ok((nodes, end))
+        Ok(Block { body, end })
+    }
+
+    /// Consumes the text up to and including the `{{` at `open`, or else up to EOF. Returns the text with the trim
+    /// markers on either side applied.
+    fn eat_text(&mut self, open: Option<usize>) -> &'t str {
+        let rest = self.rest();
+        let mut text = &rest[..open.unwrap_or(rest.len())];
+        self.offset += text.len();
+
+        if std::mem::take(&mut self.trim_next) {
+            text = text.trim_start_matches(is_space);
+        }
+        if self.eat("{{") && self.rest().strip_prefix('-').is_some_and(|after| after.starts_with(is_space)) {
+            self.offset += 1;
+            text = text.trim_end_matches(is_space);
+        }
+        text
+    }
+
+    /// Consumes `token`. Returns `false` if it is not next.
+    fn eat(&mut self, token: &str) -> bool {
+        let is_next = self.rest().starts_with(token);
+        if is_next {
+            self.offset += token.len();
+        }
+        is_next
     }
 
     /// Enters a nesting level. Pair with `self.meter.leave()`.
@@ -138,6 +175,7 @@ impl<'t> Parser<'t> {
         if !trimmed.starts_with("/*") {
             return Ok(false);
         }
+
         self.offset = self.text.len() - trimmed.len();
         let Some(end) = trimmed.find("*/") else { return Err(self.error("unclosed comment")) };
         self.offset += end + 2;
@@ -154,18 +192,12 @@ impl<'t> Parser<'t> {
 
     /// Consumes `}}` or ` -}}`. Returns `false` if neither is next.
     fn eat_close(&mut self) -> bool {
-        let rest = self.rest();
-        let trimmed = rest.trim_start_matches(is_space);
-        if let Some(after) = trimmed.strip_prefix("-}}").filter(|_| trimmed.len() < rest.len()) {
-            self.offset = self.text.len() - after.len();
-            self.trim_next = true;
-            return true;
+        if !self.is_at_close() {
+            return false;
         }
-        if let Some(after) = trimmed.strip_prefix("}}") {
-            self.offset = self.text.len() - after.len();
-            return true;
-        }
-        false
+        self.skip_space();
+        self.trim_next |= self.eat("-");
+        self.eat("}}")
     }
 
     fn is_at_close(&self) -> bool {
@@ -196,20 +228,15 @@ impl<'t> Parser<'t> {
         if is_keyword {
             self.offset += word.len();
         }
+
         match word {
             "end" => {
                 self.expect_close("end")?;
                 return Ok(Some(Terminator::End));
             }
             "else" => return Ok(Some(Terminator::Else)),
-            "if" => {
-                let (branches, else_body) = self.parse_branches("if")?;
-                nodes.push(Node::If(branches, else_body));
-            }
-            "with" => {
-                let (branches, else_body) = self.parse_branches("with")?;
-                nodes.push(Node::With(branches, else_body));
-            }
+            "if" => nodes.push(Node::If(self.parse_conditional("if")?)),
+            "with" => nodes.push(Node::With(self.parse_conditional("with")?)),
             "range" => nodes.push(self.parse_range()?),
             "break" | "continue" => {
                 if self.loop_depth == 0 {
@@ -225,17 +252,20 @@ impl<'t> Parser<'t> {
             }
             "block" => {
                 let name = self.parse_quoted_name("block clause")?;
-                let data = Some(self.parse_pipeline("block clause", true)?);
+                let data = Some(self.parse_pipeline("block clause", Enclosure::Action)?);
                 self.parse_definition(name.clone(), "block clause")?;
                 nodes.push(Node::Template { position, name, data });
             }
             "template" => {
                 let name = self.parse_quoted_name("template clause")?;
-                let data =
-                    if self.eat_close() { None } else { Some(self.parse_pipeline("template clause", true)?) };
+                let data = if self.eat_close() {
+                    None
+                } else {
+                    Some(self.parse_pipeline("template clause", Enclosure::Action)?)
+                };
                 nodes.push(Node::Template { position, name, data });
             }
-            _ => nodes.push(Node::Action(self.parse_pipeline("command", true)?)),
+            _ => nodes.push(Node::Action(self.parse_pipeline("command", Enclosure::Action)?)),
         }
         Ok(None)
     }
@@ -251,7 +281,7 @@ impl<'t> Parser<'t> {
     fn parse_quoted_name(&mut self, context: &str) -> Result<String, TemplateError> {
         self.skip_space();
         match self.rest().chars().next() {
-            Some('"' | '`') => Ok(self.parse_string()?.0),
+            Some('"' | '`') => self.parse_string(),
             _ => Err(self.unexpected(context)),
         }
     }
@@ -260,8 +290,10 @@ impl<'t> Parser<'t> {
     fn parse_definition(&mut self, name: String, context: &str) -> Result<(), TemplateError> {
         let variables = std::mem::replace(&mut self.variables, vec!["$".into()]);
         let loop_depth = std::mem::take(&mut self.loop_depth);
-        let (body, end) = self.parse_list()?;
-        (self.variables, self.loop_depth) = (variables, loop_depth);
+        let Block { body, end } = self.parse_list()?;
+        self.variables = variables;
+        self.loop_depth = loop_depth;
+
         let Terminator::End = end else {
             return Err(self.error(format!("unexpected {} in {context}", end.name())));
         };
@@ -271,12 +303,14 @@ impl<'t> Parser<'t> {
 
     /// Parses the branches of an `if` or `with`, and the body of the final `else`. An `else if` chain does
     /// not add nesting depth.
-    fn parse_branches(&mut self, keyword: &'static str) -> Result<(Vec<Branch>, Vec<Node>), TemplateError> {
+    fn parse_conditional(&mut self, keyword: &'static str) -> Result<Conditional, TemplateError> {
         let scope = self.variables.len();
         let mut branches = vec![];
         let else_body = loop {
-            let (branch, end) = self.parse_branch(keyword)?;
-            branches.push(branch);
+            let pipe = self.parse_pipeline(keyword, Enclosure::Action)?;
+            let Block { body, end } = self.parse_list()?;
+            branches.push(Branch { pipe, body });
+
             if let Terminator::Else = end {
                 let after = self.rest().trim_start_matches(is_space);
                 if leading_word(after) == keyword {
@@ -286,24 +320,22 @@ impl<'t> Parser<'t> {
             }
             break self.parse_else(end)?;
         };
+
         self.variables.truncate(scope);
-        Ok((branches, else_body))
+        Ok(Conditional { branches, else_body })
     }
 
     fn parse_range(&mut self) -> Result<Node, TemplateError> {
         let scope = self.variables.len();
         self.loop_depth += 1;
-        let (branch, end) = self.parse_branch("range")?;
+
+        let pipe = self.parse_pipeline("range", Enclosure::Action)?;
+        let Block { body, end } = self.parse_list()?;
         let else_body = self.parse_else(end)?;
+
         self.loop_depth -= 1;
         self.variables.truncate(scope);
-        Ok(Node::Range(branch, else_body))
-    }
-
-    fn parse_branch(&mut self, keyword: &'static str) -> Result<(Branch, Terminator), TemplateError> {
-        let pipe = self.parse_pipeline(keyword, true)?;
-        let (body, end) = self.parse_list()?;
-        Ok((Branch { pipe, body }, end))
+        Ok(Node::Range(Branch { pipe, body }, else_body))
     }
 
     /// Parses the `else` body, if the preceding branch ended with `else`.
@@ -313,44 +345,50 @@ impl<'t> Parser<'t> {
             Terminator::Eof => return Err(self.error("unexpected EOF")),
             Terminator::Else => self.expect_close("else")?,
         }
-        match self.parse_list()? {
-            (nodes, Terminator::End) => Ok(nodes),
-            (_, Terminator::Eof) => Err(self.error("unexpected EOF")),
-            (_, Terminator::Else) => Err(self.error("expected end; found {{else}}")),
+
+        let block = self.parse_list()?;
+        match block.end {
+            Terminator::End => Ok(block.body),
+            Terminator::Eof => Err(self.error("unexpected EOF")),
+            Terminator::Else => Err(self.error("expected end; found {{else}}")),
         }
     }
 
-    /// Parses a pipeline up to `}}` if `top_level` is set, and otherwise up to `)`.
-    fn parse_pipeline(&mut self, context: &str, top_level: bool) -> Result<Pipeline, TemplateError> {
+    /// Parses a pipeline and the `}}` or `)` that ends it.
+    fn parse_pipeline(&mut self, context: &str, enclosure: Enclosure) -> Result<Pipeline, TemplateError> {
         self.skip_space();
         let mut pipe =
             Pipeline { position: self.offset, variables: vec![], is_assignment: false, commands: vec![] };
         self.parse_declarations(&mut pipe, context)?;
-        loop {
-            let at_end = if top_level {
-                self.is_at_close()
-            } else {
-                self.rest().trim_start_matches(is_space).starts_with(')')
-            };
-            if at_end {
-                self.check_pipeline(&pipe, context)?;
-                if top_level {
-                    self.eat_close();
-                } else {
-                    self.skip_space();
-                    self.offset += 1;
-                }
-                return Ok(pipe);
-            }
+
+        while !self.is_at_end(enclosure) {
             self.skip_space();
             if self.rest().is_empty() {
-                return Err(self.error(if top_level { "unclosed action" } else { "unclosed left paren" }));
+                return Err(self.error(enclosure.unclosed_message()));
             }
             if self.is_at_close() {
-                return Err(self.error("unclosed left paren"));
+                return Err(self.error(Enclosure::Parens.unclosed_message()));
             }
-            let command = self.parse_command(top_level)?;
-            pipe.commands.push(command);
+            pipe.commands.push(self.parse_command(enclosure)?);
+        }
+        self.check_pipeline(&pipe, context)?;
+
+        match enclosure {
+            Enclosure::Action => {
+                self.eat_close();
+            }
+            Enclosure::Parens => {
+                self.skip_space();
+                self.eat(")");
+            }
+        }
+        Ok(pipe)
+    }
+
+    fn is_at_end(&self, enclosure: Enclosure) -> bool {
+        match enclosure {
+            Enclosure::Action => self.is_at_close(),
+            Enclosure::Parens => self.rest().trim_start_matches(is_space).starts_with(')'),
         }
     }
 
@@ -360,20 +398,18 @@ impl<'t> Parser<'t> {
         let mut names = vec![];
         loop {
             self.skip_space();
-            if !self.rest().starts_with('$') {
+            if !self.eat("$") {
                 break;
             }
-            self.offset += 1;
             names.push(format!("${}", self.eat_word()));
             self.skip_space();
-            if let Some(after) = self.rest().strip_prefix(":=") {
-                self.offset = self.text.len() - after.len();
+
+            if self.eat(":=") {
                 self.variables.extend(names.iter().cloned());
                 pipe.variables = names;
                 return Ok(());
             }
-            if self.rest().starts_with('=') {
-                self.offset += 1;
+            if self.eat("=") {
                 if let Some(unknown) = names.iter().find(|n| !self.variables.contains(n)) {
                     return Err(self.error(format!("undefined variable {}", quote(unknown))));
                 }
@@ -381,12 +417,14 @@ impl<'t> Parser<'t> {
                 pipe.is_assignment = true;
                 return Ok(());
             }
-            if context == "range" && names.len() == 1 && self.rest().starts_with(',') {
-                self.offset += 1;
-                continue;
+
+            let may_have_second = context == "range" && names.len() == 1;
+            if !may_have_second || !self.eat(",") {
+                break;
             }
-            break;
         }
+
+        // The variables, if any, are operands.
         self.offset = start;
         Ok(())
     }
@@ -395,6 +433,7 @@ impl<'t> Parser<'t> {
         if pipe.commands.is_empty() {
             return Err(self.error(format!("missing value for {context}")));
         }
+
         for (i, command) in pipe.commands.iter().enumerate().skip(1) {
             if let Some(Operand {
                 term: Term::Bool(_) | Term::Dot | Term::Nil | Term::Number(..) | Term::Text(..),
@@ -408,7 +447,7 @@ impl<'t> Parser<'t> {
     }
 
     /// Parses the operands up to the end of the pipeline or the next `|`, which it consumes.
-    fn parse_command(&mut self, top_level: bool) -> Result<Command, TemplateError> {
+    fn parse_command(&mut self, enclosure: Enclosure) -> Result<Command, TemplateError> {
         self.skip_space();
         let mut command = Command { position: self.offset, operands: vec![] };
         loop {
@@ -416,35 +455,42 @@ impl<'t> Parser<'t> {
             if let Some(operand) = self.parse_operand()? {
                 command.operands.push(operand);
             }
-            let has_space = self.rest().starts_with(is_space);
-            if has_space && !self.is_at_close() {
+
+            if !self.rest().starts_with(is_space) || self.is_at_close() {
+                break;
+            }
+            self.skip_space();
+            if matches!(self.rest().chars().next(), None | Some('|' | ')')) {
+                break;
+            }
+        }
+
+        self.expect_command_end(enclosure)?;
+        if command.operands.is_empty() {
+            return Err(self.error("empty command"));
+        }
+        Ok(command)
+    }
+
+    /// Checks that the pipeline ends here, or consumes the `|` before its next command.
+    fn expect_command_end(&mut self, enclosure: Enclosure) -> Result<(), TemplateError> {
+        if self.is_at_close() {
+            return Ok(());
+        }
+
+        match self.rest().chars().next() {
+            Some(')') if enclosure == Enclosure::Parens => Ok(()),
+            Some(')') => Err(self.error("unexpected right paren")),
+            Some('|') => {
+                self.offset += 1;
                 self.skip_space();
-                let next = self.rest().chars().next();
-                if !matches!(next, None | Some('|' | ')')) {
-                    continue;
+                if self.is_at_close() {
+                    return Err(self.error("missing value for command"));
                 }
+                Ok(())
             }
-            let at_end = self.is_at_close() || self.rest().starts_with(')');
-            if !at_end {
-                match self.rest().chars().next() {
-                    Some('|') => {
-                        self.offset += 1;
-                        self.skip_space();
-                        if self.is_at_close() {
-                            return Err(self.error("missing value for command"));
-                        }
-                    }
-                    None if top_level => return Err(self.error("unclosed action")),
-                    None => return Err(self.error("unclosed left paren")),
-                    _ => return Err(self.unexpected("operand")),
-                }
-            } else if top_level && self.rest().starts_with(')') {
-                return Err(self.error("unexpected right paren"));
-            }
-            if command.operands.is_empty() {
-                return Err(self.error("empty command"));
-            }
-            return Ok(command);
+            Some(_) => Err(self.unexpected("operand")),
+            None => Err(self.error(enclosure.unclosed_message())),
         }
     }
 
@@ -457,6 +503,7 @@ impl<'t> Parser<'t> {
         if fields.is_empty() {
             return Ok(Some(Operand { position, term }));
         }
+
         let term = match term {
             Term::Field(mut names) => {
                 names.extend(fields);
@@ -500,7 +547,7 @@ impl<'t> Parser<'t> {
             '(' => {
                 self.offset += 1;
                 self.enter()?;
-                let pipe = self.parse_pipeline("parenthesized pipeline", false)?;
+                let pipe = self.parse_pipeline("parenthesized pipeline", Enclosure::Parens)?;
                 self.meter.leave();
                 Ok(Some(Term::Pipeline(pipe)))
             }
@@ -508,14 +555,18 @@ impl<'t> Parser<'t> {
             '.' if rest[1..].starts_with(|c: char| c.is_ascii_digit()) => self.parse_number().map(Some),
             '.' => self.parse_dot().map(Some),
             '$' => self.parse_variable().map(Some),
-            '"' | '`' => {
-                self.parse_string().map(|(text, literal)| Some(Term::Text(to_bytes(&text), literal)))
-            }
+            '"' | '`' => self.parse_text().map(Some),
             '\'' => self.parse_char().map(Some),
             c if c.is_alphabetic() || c == '_' => self.parse_identifier().map(Some),
             '{' | '}' | ',' | '=' | ':' => Err(self.unexpected("operand")),
             c => Err(self.error(format!("unexpected {} in operand", quote(&c.to_string())))),
         }
+    }
+
+    fn parse_text(&mut self) -> Result<Term, TemplateError> {
+        let start = self.offset;
+        let value = self.parse_string()?;
+        Ok(Term::Text(to_bytes(&value), self.text[start..self.offset].to_owned()))
     }
 
     /// Parses `.` or `.name`.
@@ -547,9 +598,9 @@ impl<'t> Parser<'t> {
         let Some(end) = end else { return Err(self.error("unterminated character constant")) };
         let inner = &rest[1..=end];
         let literal = &rest[..end + 2];
-        let text = unquote(&format!("\"{}\"", inner.replace('"', "\\\"")));
-        let mut chars = text.iter().flat_map(|t| t.chars());
-        let (Some(c), None) = (chars.next(), chars.next()) else {
+
+        let text = unquote(&format!("\"{}\"", inner.replace('"', "\\\""))).unwrap_or_default();
+        let Ok(c) = text.parse::<char>() else {
             return Err(self.error(format!("malformed character constant: {literal}")));
         };
         self.offset += literal.len();
@@ -568,6 +619,7 @@ impl<'t> Parser<'t> {
                 None => return Err(self.error(format!("function {} not defined", quote(word)))),
             },
         };
+
         self.offset += word.len();
         match self.rest().chars().next() {
             None | Some('.' | ',' | '|' | ':' | ')' | '(' | '}' | '-') => Ok(term),
@@ -585,22 +637,20 @@ impl<'t> Parser<'t> {
         self.error(format!("unexpected {} in {context}", quote(&rest[..rest.ceil_char_boundary(len)])))
     }
 
-    /// Parses a string literal. Returns its value and its source text.
-    fn parse_string(&mut self) -> Result<(String, String), TemplateError> {
+    /// Parses a string literal and returns its value.
+    fn parse_string(&mut self) -> Result<String, TemplateError> {
         let rest = self.rest();
-        let raw = rest.starts_with('`');
-        let mut escaped = false;
-        let end = rest[1..].find(|c| {
-            let is_end = if raw { c == '`' } else { (c == '"' && !escaped) || c == '\n' };
-            escaped = c == '\\' && !escaped;
-            is_end
-        });
-        let end = end.filter(|e| !rest[1 + e..].starts_with('\n') || raw);
-        let unterminated = if raw { "unterminated raw quoted string" } else { "unterminated quoted string" };
-        let literal = &rest[..end.ok_or_else(|| self.error(unterminated))? + 2];
-        let text = unquote(literal).ok_or_else(|| self.error("invalid syntax"))?;
+        let body = &rest[1..];
+        let body_len = if rest.starts_with('`') {
+            body.find('`').ok_or_else(|| self.error("unterminated raw quoted string"))?
+        } else {
+            find_closing_quote(body).ok_or_else(|| self.error("unterminated quoted string"))?
+        };
+
+        let literal = &rest[..body_len + 2];
+        let value = unquote(literal).ok_or_else(|| self.error("invalid syntax"))?;
         self.offset += literal.len();
-        Ok((text, literal.to_owned()))
+        Ok(value)
     }
 
     fn parse_number(&mut self) -> Result<Term, TemplateError> {
@@ -612,6 +662,7 @@ impl<'t> Parser<'t> {
             previous = c;
             !(c.is_alphanumeric() || matches!(c, '.' | '_') || sign)
         });
+
         let text = &rest[..len.unwrap_or(rest.len())];
         self.offset += text.len();
         match Number::parse(text) {
@@ -621,8 +672,15 @@ impl<'t> Parser<'t> {
     }
 }
 
-fn push_text(nodes: &mut Vec<Node>, text: &str) {
-    if !text.is_empty() {
-        nodes.push(Node::Text(to_bytes(text)));
+/// Returns the offset of the first unescaped `"` on the first line of `text`.
+fn find_closing_quote(text: &str) -> Option<usize> {
+    let mut is_escaped = false;
+    for (offset, c) in text.char_indices() {
+        match c {
+            '\n' => return None,
+            '"' if !is_escaped => return Some(offset),
+            _ => is_escaped = c == '\\' && !is_escaped,
+        }
     }
+    None
 }
