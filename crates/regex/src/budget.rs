@@ -19,6 +19,10 @@ const MAX_INLINE_REGEX_BYTES: usize = 1 << 20;
 const MAX_STANDALONE_BYTES: usize = 64 << 20;
 /// Parsing steps per byte of a budget. They take about as long as building automata of that size.
 const STEPS_PER_BYTE: usize = 4;
+/// Maximum size of the lazy DFA cache of each of the first 8 expressions.
+const LARGE_CACHE_BYTES: usize = 2 << 20;
+/// Maximum size of the lazy DFA cache of each of the next 24 expressions.
+const SMALL_CACHE_BYTES: usize = 512 << 10;
 
 /// A memory budget shared by all regular expressions of a query.
 ///
@@ -83,13 +87,28 @@ impl RegexBudget {
             Mode::Anchored => format!("\\A(?s:{})\\z", translated.text),
             Mode::Search => translated.text,
         };
+
         self.steps = self.steps.saturating_add(translated.class_steps);
         self.is_exceeded |= self.steps > self.max.saturating_mul(STEPS_PER_BYTE);
-        let groups = translated.groups.len();
-        let built = self.build_engine(&text).filter(|(engine, _)| self.charge(engine.memory_usage(), groups));
-        let Some((engine, hir)) = built else {
-            self.is_exceeded = true;
-            return Err(ErrorCode::TooLarge.at(pattern));
+        if self.is_exceeded || self.used == self.max {
+            return Err(self.reject(pattern));
+        }
+
+        let hir = syntax::parse_with(&text, &syntax::Config::new().utf8(false))
+            .map_err(|_| self.reject(pattern))?;
+        let engine = meta::Builder::new()
+            .configure(self.engine_config())
+            .build_from_hir(&hir)
+            .map_err(|_| self.reject(pattern))?;
+        if !self.try_charge(engine.memory_usage(), translated.groups.len()) {
+            return Err(self.reject(pattern));
+        }
+
+        let prefilter = match mode {
+            Mode::Anchored => {
+                longest_literal(&hir).map(|literal| Arc::new(Finder::new(literal).into_owned()))
+            }
+            Mode::Search => None,
         };
         let cancellable = CancellableSearch::new_if_large(&text, engine.memory_usage()).map(Arc::new);
         Ok(Regex {
@@ -97,33 +116,34 @@ impl RegexBudget {
             translated: text.into(),
             groups: translated.groups.into(),
             engine: Arc::new(engine),
-            prefilter: longest_literal(&hir)
-                .filter(|_| mode == Mode::Anchored)
-                .map(|literal| Arc::new(Finder::new(literal).into_owned())),
+            prefilter,
             cancellable,
         })
     }
 
-    fn build_engine(&self, pattern: &str) -> Option<(meta::Regex, Hir)> {
+    /// Marks the budget as exceeded, and returns the error for `pattern`.
+    fn reject(&mut self, pattern: &str) -> RegexError {
+        self.is_exceeded = true;
+        ErrorCode::TooLarge.at(pattern)
+    }
+
+    /// Returns the limits for the next expression.
+    fn engine_config(&self) -> meta::Config {
         let remaining = self.max - self.used;
-        if self.is_exceeded || remaining == 0 {
-            return None;
-        }
         let config =
             meta::Config::new().nfa_size_limit(Some(remaining.min(MAX_AUTOMATON_BYTES))).utf8_empty(false);
+
         // Later expressions get smaller lazy DFA caches, which bounds the total size of the caches.
-        let config = match self.compiled {
-            0..8 => config.hybrid_cache_capacity((self.max / 8).min(2 << 20)),
-            8..32 => config.hybrid_cache_capacity((self.max / 32).min(512 << 10)),
+        match self.compiled {
+            0..8 => config.hybrid_cache_capacity((self.max / 8).min(LARGE_CACHE_BYTES)),
+            8..32 => config.hybrid_cache_capacity((self.max / 32).min(SMALL_CACHE_BYTES)),
             _ => config.hybrid(false).backtrack(false),
-        };
-        let hir = syntax::parse_with(pattern, &syntax::Config::new().utf8(false)).ok()?;
-        Some((meta::Builder::new().configure(config).build_from_hir(&hir).ok()?, hir))
+        }
     }
 
     /// Charges an expression whose engine uses `bytes`. A search may store every group's offsets for every
     /// NFA state, so the cost scales with `groups`. Returns `false` if the budget is exceeded.
-    fn charge(&mut self, bytes: usize, groups: usize) -> bool {
+    fn try_charge(&mut self, bytes: usize, groups: usize) -> bool {
         self.compiled += 1;
         self.used = self.used.saturating_add(bytes.saturating_mul(2 + groups));
         let fits = self.used <= self.max;

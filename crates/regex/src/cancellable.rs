@@ -5,7 +5,6 @@
 //! drives a lazy DFA byte by byte and polls the thread's cancellation token.
 
 use parking_lot::Mutex;
-use regex_automata::hybrid::LazyStateID;
 use regex_automata::hybrid::dfa::{Cache, DFA};
 use regex_automata::nfa::thompson;
 use regex_automata::util::syntax;
@@ -31,6 +30,15 @@ pub(super) struct CancellableSearch {
     cache: Mutex<Option<Cache>>,
 }
 
+/// What a search must reach to succeed.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Goal {
+    /// Any match.
+    Match,
+    /// The end of the haystack, within [`MAX_CACHE_CLEARS`] cache clears.
+    End,
+}
+
 impl CancellableSearch {
     /// Builds a search if `engine_bytes` exceeds [`LARGE_REGEX_BYTES`]. `pattern` must already be translated
     /// to `regex-syntax` syntax.
@@ -38,6 +46,7 @@ impl CancellableSearch {
         if engine_bytes <= LARGE_REGEX_BYTES {
             return None;
         }
+
         let config = DFA::config()
             .match_kind(MatchKind::All)
             .cache_capacity(CACHE_BYTES)
@@ -51,47 +60,46 @@ impl CancellableSearch {
 
     /// Returns `true` if the expression matches, and `false` if it does not or the search is cancelled.
     pub(super) fn is_match(&self, haystack: &[u8]) -> bool {
-        self.search(haystack, |state| state.is_match().then_some(true), false)
+        self.search(haystack, Goal::Match)
     }
 
     /// Returns `true` if the regular engine can search the entire haystack within about a second. Returns
     /// `false` on cancellation.
     pub(super) fn can_capture_quickly(&self, haystack: &[u8]) -> bool {
         // An expensive search keeps reaching new DFA states, so it repeatedly overflows the state cache.
-        self.search(haystack, |_| None, true)
+        self.search(haystack, Goal::End)
     }
 
-    /// Runs the DFA over `haystack`, and stops early if `decide` returns a result. `decide` sees only the
-    /// special states, such as match states, which `regex-automata` calls *tagged*.
-    ///
-    /// Otherwise, the result depends on `bounded`. If it is `false`, the result is whether the final state
-    /// matches. If it is `true`, the result is whether the search reached the end of the haystack within
-    /// [`MAX_CACHE_CLEARS`] cache clears.
-    fn search(&self, haystack: &[u8], decide: impl Fn(LazyStateID) -> Option<bool>, bounded: bool) -> bool {
-        let cancellation = Cancellation::current();
+    fn search(&self, haystack: &[u8], goal: Goal) -> bool {
         let mut cache = self.cache.lock().take().unwrap_or_else(|| self.dfa.create_cache());
-        let max_clears = if bounded { cache.clear_count() + MAX_CACHE_CLEARS } else { usize::MAX };
-        let mut run = || {
-            let mut state = self.dfa.start_state_forward(&mut cache, &Input::new(haystack)).ok()?;
-            for chunk in haystack.chunks(CANCELLATION_CHECK_BYTES) {
-                if cancellation.is_cancelled() || cache.clear_count() > max_clears {
-                    return None;
-                }
-                for byte in chunk {
-                    state = self.dfa.next_state(&mut cache, state, *byte).ok()?;
-                    if state.is_tagged()
-                        && let Some(result) = decide(state)
-                    {
-                        return Some(result);
-                    }
-                }
-            }
-            let last = self.dfa.next_eoi_state(&mut cache, state).ok()?;
-            Some(bounded || last.is_match())
-        };
-        let result = run().unwrap_or(false);
+        let reached = self.reaches(haystack, goal, &mut cache);
         *self.cache.lock() = Some(cache);
-        result
+        reached
+    }
+
+    /// Runs the DFA over `haystack`. Returns `true` if it reaches `goal` without being cancelled.
+    fn reaches(&self, haystack: &[u8], goal: Goal, cache: &mut Cache) -> bool {
+        let cancellation = Cancellation::current();
+        let max_clears = match goal {
+            Goal::Match => usize::MAX,
+            Goal::End => cache.clear_count() + MAX_CACHE_CLEARS,
+        };
+
+        let Ok(mut state) = self.dfa.start_state_forward(cache, &Input::new(haystack)) else { return false };
+        for chunk in haystack.chunks(CANCELLATION_CHECK_BYTES) {
+            if cancellation.is_cancelled() || cache.clear_count() > max_clears {
+                return false;
+            }
+            for byte in chunk {
+                let Ok(next) = self.dfa.next_state(cache, state, *byte) else { return false };
+                if next.is_match() && goal == Goal::Match {
+                    return true;
+                }
+                state = next;
+            }
+        }
+
+        self.dfa.next_eoi_state(cache, state).is_ok_and(|last| goal == Goal::End || last.is_match())
     }
 }
 

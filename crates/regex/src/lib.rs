@@ -14,7 +14,11 @@ pub use budget::RegexBudget;
 use cancellable::CancellableSearch;
 pub use error::RegexError;
 use memchr::memmem::Finder;
-use regex_automata::meta;
+use regex_automata::util::captures::Captures;
+use regex_automata::{Span, meta};
+
+/// The size of an engine's fixed parts, which its own estimate omits.
+const ENGINE_OVERHEAD_BYTES: usize = 8 << 10;
 
 /// A compiled regular expression over bytes. Clones are cheap and share their search caches.
 #[derive(Clone, Debug)]
@@ -49,8 +53,7 @@ impl Regex {
 
     /// Estimates the memory of the compiled expression in bytes, without its search caches.
     pub fn memory_bytes(&self) -> usize {
-        // The engine does not count its fixed-size parts.
-        (8 << 10) + self.pattern.len() + self.translated.len() + self.engine.memory_usage()
+        ENGINE_OVERHEAD_BYTES + self.pattern.len() + self.translated.len() + self.engine.memory_usage()
     }
 
     /// Returns the original pattern.
@@ -105,50 +108,54 @@ impl Regex {
 
     /// Appends `template` to `out`, like Go's `Regexp.Expand`. Replaces `$1`, `${1}`, `$name` and `${name}`
     /// with the captured text, and `$$` with `$`.
-    pub fn expand(
-        &self,
-        template: &str,
-        haystack: &[u8],
-        captures: &regex_automata::util::captures::Captures,
-        out: &mut Vec<u8>,
-    ) {
+    pub fn expand(&self, template: &str, haystack: &[u8], captures: &Captures, out: &mut Vec<u8>) {
         let mut rest = template;
         while let Some(at) = rest.find('$') {
             out.extend_from_slice(&rest.as_bytes()[..at]);
             rest = &rest[at + 1..];
+
             if let Some(after) = rest.strip_prefix('$') {
                 out.push(b'$');
                 rest = after;
-                continue;
-            }
-            let (name, after) = match rest.strip_prefix('{') {
-                Some(body) => {
-                    let len = name_len(body);
-                    match body[len..].strip_prefix('}') {
-                        Some(after) if len > 0 => (&body[..len], after),
-                        _ => ("", rest),
-                    }
+            } else if let Some(name) = take_group_name(&mut rest) {
+                if let Some(span) = self.find_capture(name, captures) {
+                    out.extend_from_slice(&haystack[span.range()]);
                 }
-                None => rest.split_at(name_len(rest)),
-            };
-            if name.is_empty() {
-                out.push(b'$');
-                continue;
-            }
-            rest = after;
-            let group = |g: usize| captures.get_group(g).map(|span| &haystack[span.start..span.end]);
-            let is_index =
-                name.bytes().all(|b| b.is_ascii_digit()) && (name.len() == 1 || !name.starts_with('0'));
-            let value = if is_index {
-                name.parse().ok().and_then(group)
             } else {
-                let named = self.groups.iter().enumerate().filter(|(_, g)| g.as_deref() == Some(name));
-                named.map(|(i, _)| i + 1).find_map(group)
-            };
-            out.extend_from_slice(value.unwrap_or_default());
+                out.push(b'$');
+            }
         }
         out.extend_from_slice(rest.as_bytes());
     }
+
+    /// Returns the span of the group with this index or name. If the name repeats, the first that matched wins.
+    fn find_capture(&self, name: &str, captures: &Captures) -> Option<Span> {
+        if is_decimal(name) {
+            return captures.get_group(name.parse().ok()?);
+        }
+        self.groups
+            .iter()
+            .enumerate()
+            .filter(|(_, group)| group.as_deref() == Some(name))
+            .find_map(|(index, _)| captures.get_group(index + 1))
+    }
+}
+
+/// Removes a leading `name` or `{name}` from `rest`, and returns the name.
+fn take_group_name<'t>(rest: &mut &'t str) -> Option<&'t str> {
+    let body = rest.strip_prefix('{').unwrap_or(rest);
+    let (name, after) = body.split_at(name_len(body));
+    if name.is_empty() {
+        return None;
+    }
+    *rest = if rest.starts_with('{') { after.strip_prefix('}')? } else { after };
+    Some(name)
+}
+
+/// Returns `true` if `text` is a decimal number without a sign or leading zeros.
+fn is_decimal(text: &str) -> bool {
+    let has_leading_zero = text.len() > 1 && text.starts_with('0');
+    !text.is_empty() && !has_leading_zero && text.bytes().all(|b| b.is_ascii_digit())
 }
 
 fn name_len(text: &str) -> usize {
@@ -160,6 +167,7 @@ impl PartialEq for Regex {
         self.pattern == other.pattern
     }
 }
+
 impl Eq for Regex {}
 
 impl std::hash::Hash for Regex {

@@ -4,10 +4,11 @@
 //! literal, group names may repeat or start with a digit, and character classes have no set operators. The
 //! translator validates a pattern like Go's parser and reports the same error messages.
 
-use std::fmt::Write as _;
+use regex_syntax::hir::{Class, HirKind};
 
 use crate::error::{ErrorCode, RegexError};
-use regex_syntax::hir::{Class, HirKind};
+use crate::is_decimal;
+
 /// A validated pattern in the syntax of the `regex` crates.
 #[derive(Debug)]
 pub(super) struct Translation {
@@ -27,6 +28,9 @@ const MAX_REPEAT: u32 = 1000;
 const MAX_DEPTH: usize = 1000;
 /// Maximum number of Unicode classes such as `\pL`. Each one allocates kilobytes when it is parsed.
 const MAX_UNICODE_CLASSES: usize = 1000;
+/// How far to look for the end of `{min,max}` or `[:name:]`. Valid ones are short, and the bound avoids quadratic
+/// time on patterns with many brackets.
+const MAX_LOOKAHEAD_CHARS: usize = 32;
 
 /// Translates `pattern`, or returns Go's error message.
 pub(super) fn translate(pattern: &str) -> Result<Translation, RegexError> {
@@ -36,6 +40,8 @@ pub(super) fn translate(pattern: &str) -> Result<Translation, RegexError> {
         out: String::with_capacity(pattern.len() + 8),
         groups: vec![],
         depth: 0,
+        has_operand: false,
+        last_repeat: None,
         unicode_classes: 0,
         may_fold_case: false,
         class_items: 0,
@@ -50,6 +56,10 @@ struct Translator<'a> {
     out: String,
     groups: Vec<Option<String>>,
     depth: usize,
+    /// Whether a repetition operator would have an operand here.
+    has_operand: bool,
+    /// The input from the start of the previous token, if that was a repetition operator.
+    last_repeat: Option<&'a str>,
     unicode_classes: usize,
     /// Whether any group so far has set the flag `i`.
     may_fold_case: bool,
@@ -57,190 +67,164 @@ struct Translator<'a> {
     class_steps: usize,
 }
 
-impl<'a> Translator<'a> {
+impl Translator<'_> {
     fn run(mut self) -> Result<Translation, RegexError> {
-        // Whether a repetition operator would have an operand here.
-        let mut has_argument = false;
-        // The input from the start of the previous token, if that was a repetition operator.
-        let mut last_repeat: Option<&'a str> = None;
-        while let Some(c) = self.rest.chars().next() {
-            let before = self.rest;
-            let mut repeated = false;
-            match c {
-                '(' => {
-                    self.open_group()?;
-                    has_argument = false;
-                }
-                ')' => {
-                    self.depth = match self.depth.checked_sub(1) {
-                        Some(d) => d,
-                        None => return Err(ErrorCode::UnexpectedParen.at(self.pattern)),
-                    };
-                    self.copy(1);
-                    has_argument = true;
-                }
-                '|' => {
-                    self.copy(1);
-                    has_argument = false;
-                }
-                '*' | '+' | '?' => {
-                    let operator = &before[..1];
-                    self.rest = &before[1..];
-                    self.repeat(operator, operator, has_argument, last_repeat)?;
-                    repeated = true;
-                }
-                '{' => match parse_repeat(before) {
-                    Some((min, max, len)) => {
-                        let operator = &before[..len];
-                        if min > MAX_REPEAT || max.is_some_and(|m| m > MAX_REPEAT || m < min) {
-                            return Err(ErrorCode::InvalidRepeatCount.at(operator));
-                        }
-                        self.rest = &before[len..];
-                        let text = match max {
-                            Some(max) if max == min => format!("{{{min}}}"),
-                            Some(max) => format!("{{{min},{max}}}"),
-                            None => format!("{{{min},}}"),
-                        };
-                        self.repeat(&text, operator, has_argument, last_repeat)?;
-                        repeated = true;
-                    }
-                    None => {
-                        self.rest = &before[1..];
-                        self.literal('{');
-                        has_argument = true;
-                    }
-                },
-                '[' => {
-                    self.class()?;
-                    has_argument = true;
-                }
-                '\\' => {
-                    has_argument = self.escape()? || has_argument;
-                }
-                '^' | '$' | '.' => {
-                    self.copy(1);
-                    has_argument = true;
-                }
-                c => {
-                    self.rest = &before[c.len_utf8()..];
-                    self.literal(c);
-                    has_argument = true;
-                }
+        while let Some(first) = self.rest.chars().next() {
+            let start = self.rest;
+            if let Some(operator) = repeat_operator(start)? {
+                self.repeat(operator)?;
+                self.last_repeat = Some(start);
+            } else {
+                self.token(first)?;
+                self.last_repeat = None;
             }
-            last_repeat = repeated.then_some(before);
         }
+
         if self.depth > 0 {
             return Err(ErrorCode::MissingParen.at(self.pattern));
         }
         Ok(Translation { text: self.out, groups: self.groups, class_steps: self.class_steps })
     }
 
-    fn count_unicode_class(&mut self) -> Result<(), RegexError> {
-        self.unicode_classes += 1;
-        if self.unicode_classes > MAX_UNICODE_CLASSES {
-            return Err(ErrorCode::TooLarge.at(self.pattern));
+    /// Translates the repetition `operator` that comes next, including an optional lazy `?`.
+    fn repeat(&mut self, operator: &str) -> Result<(), RegexError> {
+        if !self.has_operand {
+            return Err(ErrorCode::MissingRepeatArgument.at(operator));
         }
+
+        match CountedRepeat::parse(operator) {
+            Some(CountedRepeat { min, max, len }) if max == Some(min) => {
+                self.replace(len, &format!("{{{min}}}"))
+            }
+            _ => self.copy(operator.len()),
+        }
+        if self.rest.starts_with('?') {
+            self.copy(1);
+        }
+
+        match self.last_repeat {
+            // Repetition operators cannot be stacked. Go's message includes both.
+            Some(last) => Err(ErrorCode::NestedRepeat.at(self.consumed_since(last))),
+            None => Ok(()),
+        }
+    }
+
+    /// Translates the token that starts with `first`, which is not a repetition operator.
+    fn token(&mut self, first: char) -> Result<(), RegexError> {
+        match first {
+            '\\' if self.rest.starts_with("\\Q") => {
+                self.quoted_text();
+                return Ok(());
+            }
+            '\\' => self.escape()?,
+            '(' => self.open_group()?,
+            ')' => self.close_group()?,
+            '[' => self.class()?,
+            '|' | '^' | '$' | '.' => self.copy(1),
+            _ => {
+                self.skip(first.len_utf8());
+                write_literal(&mut self.out, first);
+            }
+        }
+        self.has_operand = !matches!(first, '(' | '|');
         Ok(())
     }
 
-    fn count_class_item(&mut self, code_points: usize) {
-        self.class_items += 1;
-        let folded = if self.may_fold_case { code_points } else { 0 };
-        self.class_steps = self.class_steps.saturating_add(self.class_items + folded);
+    /// Translates `\Q…\E`. Without `\E`, the rest of the pattern is literal.
+    fn quoted_text(&mut self) {
+        let body = &self.rest["\\Q".len()..];
+        let (quoted, after) = body.split_once("\\E").unwrap_or((body, ""));
+        for c in quoted.chars() {
+            write_literal(&mut self.out, c);
+            self.has_operand = true;
+        }
+        self.rest = after;
     }
 
-    fn copy(&mut self, len: usize) {
-        self.out.push_str(&self.rest[..len]);
-        self.rest = &self.rest[len..];
-    }
+    /// Translates an escape outside a character class.
+    fn escape(&mut self) -> Result<(), RegexError> {
+        if let Some(class) = perl_class(self.rest) {
+            self.replace(2, class);
+            return Ok(());
+        }
 
-    fn literal(&mut self, c: char) {
-        write_literal(&mut self.out, c);
-    }
-
-    /// Emits a repetition whose operator has just been consumed, including an optional lazy `?`.
-    fn repeat(
-        &mut self,
-        text: &str,
-        operator: &str,
-        has_argument: bool,
-        last_repeat: Option<&'a str>,
-    ) -> Result<(), RegexError> {
-        if !has_argument {
-            return Err(ErrorCode::MissingRepeatArgument.at(operator));
-        }
-        let lazy = self.rest.starts_with('?');
-        if lazy {
-            self.rest = &self.rest[1..];
-        }
-        if let Some(last) = last_repeat {
-            // Repetition operators cannot be stacked. Go's message includes both.
-            return Err(ErrorCode::NestedRepeat.at(&last[..last.len() - self.rest.len()]));
-        }
-        self.out.push_str(text);
-        if lazy {
-            self.out.push('?');
+        match self.rest[1..].chars().next() {
+            Some('A' | 'z') => self.copy(2),
+            Some('b') => self.replace(2, "(?-u:\\b)"),
+            Some('B') => self.replace(2, "(?-u:\\B)"),
+            // Go accepts `\E` only after `\Q`.
+            Some('E') => return Err(ErrorCode::InvalidEscape.at("\\E")),
+            Some('p' | 'P') => self.unicode_class()?,
+            _ => {
+                let escaped = self.take_escaped_char()?;
+                write_literal(&mut self.out, escaped);
+            }
         }
         Ok(())
     }
 
     /// Translates `(`, `(?P<name>`, `(?flags)` or `(?flags:`.
     fn open_group(&mut self) -> Result<(), RegexError> {
-        let group = self.rest;
         if self.depth >= MAX_DEPTH {
             return Err(ErrorCode::TooDeep.at(self.pattern));
         }
-        if !group.starts_with("(?") {
-            self.groups.push(None);
-            self.depth += 1;
-            self.copy(1);
-            return Ok(());
+
+        if let Some(prefix) = ["(?P<", "(?<"].into_iter().find(|prefix| self.rest.starts_with(prefix)) {
+            return self.named_group(prefix.len());
         }
-        let name_at = if group.starts_with("(?P<") {
-            Some(4)
-        } else if group.starts_with("(?<") {
-            Some(3)
-        } else {
-            None
-        };
-        if let Some(start) = name_at {
-            let Some(end) = group.find('>') else { return Err(ErrorCode::InvalidNamedCapture.at(group)) };
-            let name = &group[start..end];
-            if name.is_empty() || !name.bytes().all(|b| b == b'_' || b.is_ascii_alphanumeric()) {
-                return Err(ErrorCode::InvalidNamedCapture.at(&group[..=end]));
-            }
-            self.groups.push(Some(name.to_owned()));
-            self.depth += 1;
-            self.out.push('(');
-            self.rest = &group[end + 1..];
-            return Ok(());
+        if self.rest.starts_with("(?") {
+            return self.flag_group();
         }
-        let mut negative = false;
-        let mut saw_flag = false;
+
+        self.groups.push(None);
+        self.depth += 1;
+        self.copy(1);
+        Ok(())
+    }
+
+    /// Records the name of a group and emits it unnamed, because the `regex` crates reject some of Go's names.
+    fn named_group(&mut self, name_start: usize) -> Result<(), RegexError> {
+        let group = self.rest;
+        let end = group.find('>').ok_or_else(|| ErrorCode::InvalidNamedCapture.at(group))?;
+        let name = &group[name_start..end];
+        if name.is_empty() || !name.bytes().all(|b| b == b'_' || b.is_ascii_alphanumeric()) {
+            return Err(ErrorCode::InvalidNamedCapture.at(&group[..=end]));
+        }
+
+        self.groups.push(Some(name.to_owned()));
+        self.depth += 1;
+        self.replace(end + 1, "(");
+        Ok(())
+    }
+
+    /// Translates `(?flags)` or `(?flags:`.
+    fn flag_group(&mut self) -> Result<(), RegexError> {
+        let group = self.rest;
+        let mut is_negated = false;
+        let mut needs_flag = false;
+
         for (at, c) in group.char_indices().skip(2) {
             let end = at + c.len_utf8();
             match c {
                 'i' | 'm' | 's' | 'U' => {
-                    self.may_fold_case |= c == 'i' && !negative;
-                    saw_flag = true;
+                    self.may_fold_case |= c == 'i' && !is_negated;
+                    needs_flag = false;
                 }
-                '-' if !negative => {
-                    negative = true;
-                    saw_flag = false;
+                '-' if !is_negated => {
+                    is_negated = true;
+                    needs_flag = true;
                 }
-                ':' | ')' if !negative || saw_flag => {
-                    let flags = &group[2..at];
-                    // The `regex` crates reject an empty `(?)` and repeated flags. As in Go, the last occurrence
-                    // of a flag wins.
-                    let is_last = |&(i, flag): &(usize, char)| !flags[i + 1..].contains(flag);
-                    let unique: String = flags.char_indices().filter(is_last).map(|(_, flag)| flag).collect();
+                ':' | ')' if !needs_flag => {
+                    let flags = unique_flags(&group[2..at]);
                     if c == ':' {
                         self.depth += 1;
-                        let _ = write!(self.out, "(?{unique}:");
-                    } else if !unique.is_empty() {
-                        let _ = write!(self.out, "(?{unique})");
+                        self.replace(end, &format!("(?{flags}:"));
+                    } else if flags.is_empty() {
+                        // The `regex` crates reject `(?)`.
+                        self.skip(end);
+                    } else {
+                        self.replace(end, &format!("(?{flags})"));
                     }
-                    self.rest = &group[end..];
                     return Ok(());
                 }
                 _ => return Err(ErrorCode::InvalidPerlSyntax.at(&group[..end])),
@@ -249,118 +233,179 @@ impl<'a> Translator<'a> {
         Err(ErrorCode::MissingParen.at(self.pattern))
     }
 
-    /// Translates an escape outside a character class. Returns `true` if a repetition may follow.
-    fn escape(&mut self) -> Result<bool, RegexError> {
-        let rest = self.rest;
-        match rest[1..].chars().next() {
-            Some('A') => self.replace(2, "\\A"),
-            Some('z') => self.replace(2, "\\z"),
-            Some('b') => self.replace(2, "(?-u:\\b)"),
-            Some('B') => self.replace(2, "(?-u:\\B)"),
-            Some('Q') => {
-                let body = &rest[2..];
-                let (quoted, after) = match body.find("\\E") {
-                    Some(end) => (&body[..end], &body[end + 2..]),
-                    None => (body, ""),
-                };
-                for c in quoted.chars() {
-                    self.literal(c);
-                }
-                self.rest = after;
-                return Ok(!quoted.is_empty());
-            }
-            Some('E') => {
-                // Go accepts `\E` only after `\Q`.
-                return Err(ErrorCode::InvalidEscape.at("\\E"));
-            }
-            Some('p' | 'P') => {
-                self.count_unicode_class()?;
-                let (class, len, code_points) = unicode_class(rest)?;
-                self.count_class_item(code_points);
-                self.replace(len, &class);
-            }
-            Some(c) if perl_class(c).is_some() => {
-                let (negative, set) = perl_class(c).unwrap_or_default();
-                let text = format!("[{}{set}]", if negative { "^" } else { "" });
-                self.replace(2, &text);
-            }
-            _ => {
-                let (c, len) = escaped_char(rest)?;
-                self.literal(c);
-                self.rest = &rest[len..];
-            }
+    fn close_group(&mut self) -> Result<(), RegexError> {
+        if self.depth == 0 {
+            return Err(ErrorCode::UnexpectedParen.at(self.pattern));
         }
-        Ok(true)
-    }
-
-    fn replace(&mut self, len: usize, replacement: &str) {
-        self.out.push_str(replacement);
-        self.rest = &self.rest[len..];
+        self.depth -= 1;
+        self.copy(1);
+        Ok(())
     }
 
     /// Translates a bracketed character class.
     fn class(&mut self) -> Result<(), RegexError> {
         let class = self.rest;
-        let mut rest = &class[1..];
-        self.out.push('[');
-        if let Some(after) = rest.strip_prefix('^') {
-            self.out.push('^');
-            rest = after;
+        self.copy(1);
+        if self.rest.starts_with('^') {
+            self.copy(1);
         }
-        let mut first = true;
-        while first || !rest.starts_with(']') {
-            if rest.is_empty() {
-                return Err(ErrorCode::MissingBracket.at(class));
-            }
-            first = false;
-            if let Some(end) = posix_class_len(rest) {
-                let name = &rest[..end];
-                if !POSIX_CLASSES.contains(&name[2..end - 2].trim_start_matches('^')) {
-                    return Err(ErrorCode::InvalidClassRange.at(name));
-                }
-                self.count_class_item(if name.starts_with("[:^") { CODE_POINTS } else { 0 });
-                self.out.push_str(name);
-                rest = &rest[end..];
-                continue;
-            }
-            if rest.starts_with("\\p") || rest.starts_with("\\P") {
-                self.count_unicode_class()?;
-                let (text, len, code_points) = unicode_class(rest)?;
-                self.count_class_item(code_points);
-                self.out.push_str(&text);
-                rest = &rest[len..];
-                continue;
-            }
-            if rest.starts_with('\\')
-                && let Some((negative, set)) = rest[1..].chars().next().and_then(perl_class)
-            {
-                self.count_class_item(if negative { CODE_POINTS } else { 0 });
-                let _ = write!(self.out, "[{}{set}]", if negative { "^" } else { "" });
-                rest = &rest[2..];
-                continue;
-            }
-            let range = rest;
-            let (low, len) = class_char(rest, class)?;
-            rest = &rest[len..];
-            let mut high = low;
-            if rest.len() >= 2 && rest.starts_with('-') && !rest[1..].starts_with(']') {
-                let (h, len) = class_char(&rest[1..], class)?;
-                rest = &rest[1 + len..];
-                high = h;
-                if high < low {
-                    return Err(ErrorCode::InvalidClassRange.at(&range[..range.len() - rest.len()]));
-                }
-            }
-            self.count_class_item(high as usize - low as usize);
-            write_literal(&mut self.out, low);
-            if high != low {
-                self.out.push('-');
-                write_literal(&mut self.out, high);
-            }
+
+        // As the first item, `]` is a literal.
+        self.class_item(class)?;
+        while !self.rest.starts_with(']') {
+            self.class_item(class)?;
         }
-        self.out.push(']');
-        self.rest = &rest[1..];
+        self.copy(1);
         Ok(())
+    }
+
+    /// Translates the next item of `class`, which is the input from the opening bracket on.
+    fn class_item(&mut self, class: &str) -> Result<(), RegexError> {
+        if let Some(len) = posix_class_len(self.rest) {
+            self.posix_class(len)
+        } else if self.rest.starts_with("\\p") || self.rest.starts_with("\\P") {
+            self.unicode_class()
+        } else if let Some(set) = perl_class(self.rest) {
+            self.count_class_item(if set.starts_with("[^") { CODE_POINTS } else { 0 });
+            self.replace(2, set);
+            Ok(())
+        } else {
+            self.class_range(class)
+        }
+    }
+
+    /// Translates `[:name:]` or `[:^name:]`, which is `len` bytes long.
+    fn posix_class(&mut self, len: usize) -> Result<(), RegexError> {
+        let item = &self.rest[..len];
+        let name = &item[2..len - 2];
+        if !POSIX_CLASSES.contains(&name.trim_start_matches('^')) {
+            return Err(ErrorCode::InvalidClassRange.at(item));
+        }
+        self.count_class_item(if name.starts_with('^') { CODE_POINTS } else { 0 });
+        self.copy(len);
+        Ok(())
+    }
+
+    fn unicode_class(&mut self) -> Result<(), RegexError> {
+        self.unicode_classes += 1;
+        if self.unicode_classes > MAX_UNICODE_CLASSES {
+            return Err(ErrorCode::TooLarge.at(self.pattern));
+        }
+
+        let class = UnicodeClass::parse(self.rest)?;
+        self.count_class_item(class.code_points);
+        self.replace(class.len, &class.translated);
+        Ok(())
+    }
+
+    /// Translates a single character or a range such as `a-z`.
+    fn class_range(&mut self, class: &str) -> Result<(), RegexError> {
+        let start = self.rest;
+        let low = self.take_class_char(class)?;
+        let high = match self.rest.strip_prefix('-') {
+            Some(after) if !after.is_empty() && !after.starts_with(']') => {
+                self.rest = after;
+                self.take_class_char(class)?
+            }
+            _ => low,
+        };
+        if high < low {
+            return Err(ErrorCode::InvalidClassRange.at(self.consumed_since(start)));
+        }
+
+        self.count_class_item(high as usize - low as usize);
+        write_literal(&mut self.out, low);
+        if high != low {
+            self.out.push('-');
+            write_literal(&mut self.out, high);
+        }
+        Ok(())
+    }
+
+    fn take_class_char(&mut self, class: &str) -> Result<char, RegexError> {
+        match self.rest.chars().next() {
+            None => Err(ErrorCode::MissingBracket.at(class)),
+            Some('\\') => self.take_escaped_char(),
+            Some(c) => {
+                self.skip(c.len_utf8());
+                Ok(c)
+            }
+        }
+    }
+
+    /// Consumes an escape that stands for a single character.
+    fn take_escaped_char(&mut self) -> Result<char, RegexError> {
+        let Some(kind) = self.rest[1..].chars().next() else {
+            return Err(ErrorCode::TrailingBackslash.at(""));
+        };
+        let (escape, after) = self.rest.split_at(1 + kind.len_utf8());
+
+        let escaped = match kind {
+            '0' => return Ok(self.take_octal_escape()),
+            // A single digit would be a backreference.
+            '1'..='7' if after.starts_with(|c: char| c.is_digit(8)) => return Ok(self.take_octal_escape()),
+            'x' => return self.take_hex_escape(),
+            'a' => '\x07',
+            'f' => '\x0c',
+            'n' => '\n',
+            'r' => '\r',
+            't' => '\t',
+            'v' => '\x0b',
+            _ if kind.is_ascii() && !kind.is_ascii_alphanumeric() => kind,
+            _ => return Err(ErrorCode::InvalidEscape.at(escape)),
+        };
+        self.rest = after;
+        Ok(escaped)
+    }
+
+    /// Consumes a backslash and up to three octal digits.
+    fn take_octal_escape(&mut self) -> char {
+        let digits = self.rest[1..].chars().take(3).take_while(|c| c.is_digit(8)).count();
+        let code = u32::from_str_radix(&self.rest[1..=digits], 8).unwrap_or(0);
+        self.skip(1 + digits);
+        char::from_u32(code).unwrap_or('\0')
+    }
+
+    /// Consumes `\x7F` or `\x{10FFFF}`.
+    fn take_hex_escape(&mut self) -> Result<char, RegexError> {
+        let start = self.rest;
+        let body = &start["\\x".len()..];
+        let split = match body.strip_prefix('{') {
+            Some(braced) => braced.split_once('}'),
+            None => body.split_at_checked(2),
+        };
+        let (digits, after) = split.ok_or_else(|| ErrorCode::InvalidEscape.at(start))?;
+
+        self.rest = after;
+        hex_char(digits).ok_or_else(|| ErrorCode::InvalidEscape.at(self.consumed_since(start)))
+    }
+
+    /// Adds the cost of a class item to [`Translation::class_steps`].
+    fn count_class_item(&mut self, code_points: usize) {
+        self.class_items += 1;
+        let folded = if self.may_fold_case { code_points } else { 0 };
+        self.class_steps = self.class_steps.saturating_add(self.class_items + folded);
+    }
+
+    /// Consumes `len` bytes and emits them unchanged.
+    fn copy(&mut self, len: usize) {
+        self.out.push_str(&self.rest[..len]);
+        self.skip(len);
+    }
+
+    /// Consumes `len` bytes and emits `replacement`.
+    fn replace(&mut self, len: usize, replacement: &str) {
+        self.out.push_str(replacement);
+        self.skip(len);
+    }
+
+    fn skip(&mut self, len: usize) {
+        self.rest = &self.rest[len..];
+    }
+
+    /// Returns the input consumed since `rest` was `start`.
+    fn consumed_since<'s>(&self, start: &'s str) -> &'s str {
+        &start[..start.len() - self.rest.len()]
     }
 }
 
@@ -369,11 +414,27 @@ const POSIX_CLASSES: [&str; 14] = [
     "upper", "word", "xdigit",
 ];
 
-/// Returns the length of a leading `[:name:]`. Without `:]` within 32 characters, `[` is a literal.
+/// Returns the length of a leading `[:name:]`. Without a nearby `:]`, the `[` is a literal.
 fn posix_class_len(text: &str) -> Option<usize> {
-    let head = text.strip_prefix("[:")?;
-    let scan_limit = head.char_indices().nth(32).map_or(head.len(), |(i, _)| i);
-    head[..scan_limit].find(":]").map(|end| end + 4)
+    let name_len = lookahead(text.strip_prefix("[:")?).find(":]")?;
+    Some(name_len + "[::]".len())
+}
+
+/// Returns the first [`MAX_LOOKAHEAD_CHARS`] characters of `text`.
+fn lookahead(text: &str) -> &str {
+    text.char_indices().nth(MAX_LOOKAHEAD_CHARS).map_or(text, |(end, _)| &text[..end])
+}
+
+/// Removes repeated flags, which the `regex` crates reject. As in Go, the last occurrence of a flag wins.
+fn unique_flags(flags: &str) -> String {
+    flags.char_indices().filter(|&(at, flag)| !flags[at + 1..].contains(flag)).map(|(_, flag)| flag).collect()
+}
+
+fn hex_char(digits: &str) -> Option<char> {
+    if !digits.bytes().all(|b| b.is_ascii_hexdigit()) {
+        return None;
+    }
+    char::from_u32(u32::from_str_radix(digits, 16).ok()?)
 }
 
 fn write_literal(out: &mut String, c: char) {
@@ -382,122 +443,98 @@ fn write_literal(out: &mut String, c: char) {
         out.push('\\');
         out.push(c);
     } else if c.is_ascii_control() {
-        let _ = write!(out, "\\x{{{:x}}}", c as u32);
+        out.push_str(&format!("\\x{{{:x}}}", c as u32));
     } else {
         out.push(c);
     }
 }
 
-/// Parses `{min}`, `{min,}` or `{min,max}` into `(min, max, length in bytes)`, or `None` for a literal brace.
-fn parse_repeat(text: &str) -> Option<(u32, Option<u32>, usize)> {
-    // Valid counts are short. Bounding the scan avoids quadratic time on patterns with many braces.
-    let scan_limit = text.char_indices().nth(32).map_or(text.len(), |(i, _)| i);
-    let body = &text[1..text[..scan_limit].find('}')?];
-    let len = body.len() + 2;
-    let number = |digits: &str| {
-        let is_valid = !digits.is_empty()
-            && digits.bytes().all(|b| b.is_ascii_digit())
-            && (digits.len() == 1 || !digits.starts_with('0'));
-        // Saturate on overflow; the count is rejected anyway.
-        is_valid.then(|| digits.parse().unwrap_or(u32::MAX))
-    };
-    match body.split_once(',') {
-        None => number(body).map(|n| (n, Some(n), len)),
-        Some((min, "")) => number(min).map(|n| (n, None, len)),
-        Some((min, max)) => Some((number(min)?, Some(number(max)?), len)),
+/// Returns the repetition operator at the start of `text`, if there is one.
+fn repeat_operator(text: &str) -> Result<Option<&str>, RegexError> {
+    if text.starts_with(['*', '+', '?']) {
+        return Ok(Some(&text[..1]));
+    }
+
+    let Some(CountedRepeat { min, max, len }) = CountedRepeat::parse(text) else { return Ok(None) };
+    let operator = &text[..len];
+    if min > MAX_REPEAT || max.is_some_and(|max| max > MAX_REPEAT || max < min) {
+        return Err(ErrorCode::InvalidRepeatCount.at(operator));
+    }
+    Ok(Some(operator))
+}
+
+/// `{min}`, `{min,}` or `{min,max}`.
+struct CountedRepeat {
+    min: u32,
+    max: Option<u32>,
+    /// The length in the pattern, in bytes.
+    len: usize,
+}
+
+impl CountedRepeat {
+    /// Parses the start of `text`. Returns `None` for anything else, including a literal brace.
+    fn parse(text: &str) -> Option<Self> {
+        if !text.starts_with('{') {
+            return None;
+        }
+        let end = lookahead(text).find('}')?;
+        let body = &text[1..end];
+
+        let (min, max) = body.split_once(',').unwrap_or((body, body));
+        let max = if max.is_empty() { None } else { Some(parse_count(max)?) };
+        Some(Self { min: parse_count(min)?, max, len: end + 1 })
     }
 }
 
-/// Returns, for the letter of a Perl class such as `\d`, whether it is negated and its ASCII members.
-fn perl_class(c: char) -> Option<(bool, &'static str)> {
-    Some(match c {
-        'd' => (false, "0-9"),
-        'D' => (true, "0-9"),
-        's' => (false, r"\t\n\x0C\r "),
-        'S' => (true, r"\t\n\x0C\r "),
-        'w' => (false, "0-9A-Za-z_"),
-        'W' => (true, "0-9A-Za-z_"),
-        _ => return None,
-    })
+fn parse_count(digits: &str) -> Option<u32> {
+    // Saturate on overflow; the count is rejected anyway.
+    is_decimal(digits).then(|| digits.parse().unwrap_or(u32::MAX))
 }
 
-/// Translates `\pN`, `\p{Greek}`, `\P…` or `\p{^…}`. Also returns the number of bytes consumed, and an upper
-/// bound on the code points that case folding visits.
-fn unicode_class(text: &str) -> Result<(String, usize, usize), RegexError> {
-    let mut negative = text.starts_with("\\P");
-    let Some(c) = text[2..].chars().next() else { return Err(ErrorCode::InvalidClassRange.at(text)) };
-    let (name, len) = if c == '{' {
-        let Some(end) = text.find('}') else { return Err(ErrorCode::InvalidClassRange.at(text)) };
-        (&text[3..end], end + 1)
-    } else {
-        (&text[2..2 + c.len_utf8()], 2 + c.len_utf8())
-    };
-    let bare = match name.strip_prefix('^') {
-        Some(bare) => {
-            negative = !negative;
-            bare
-        }
-        None => name,
-    };
-    let class = format!("\\{}{{{bare}}}", if negative { 'P' } else { 'p' });
-    let hir = regex_syntax::parse(&class).map_err(|_| ErrorCode::InvalidClassRange.at(&text[..len]))?;
-    let code_points = match hir.kind() {
-        HirKind::Class(Class::Unicode(set)) if !negative => set.iter().map(|range| range.len()).sum(),
-        _ => CODE_POINTS,
-    };
-    Ok((class, len, code_points))
-}
-
-fn class_char(text: &str, class: &str) -> Result<(char, usize), RegexError> {
-    match text.chars().next() {
-        None => Err(ErrorCode::MissingBracket.at(class)),
-        Some('\\') => escaped_char(text),
-        Some(c) => Ok((c, c.len_utf8())),
+/// Translates a leading Perl class such as `\d` to its ASCII members.
+fn perl_class(text: &str) -> Option<&'static str> {
+    match text.get(..2)? {
+        r"\d" => Some("[0-9]"),
+        r"\D" => Some("[^0-9]"),
+        r"\s" => Some(r"[\t\n\x0C\r ]"),
+        r"\S" => Some(r"[^\t\n\x0C\r ]"),
+        r"\w" => Some("[0-9A-Za-z_]"),
+        r"\W" => Some("[^0-9A-Za-z_]"),
+        _ => None,
     }
 }
 
-/// Parses a single-character escape. Returns the character and the length of the escape in bytes.
-fn escaped_char(text: &str) -> Result<(char, usize), RegexError> {
-    let mut chars = text.char_indices().skip(1);
-    let Some((at, c)) = chars.next() else { return Err(ErrorCode::TrailingBackslash.at("")) };
-    let len = at + c.len_utf8();
-    let plain = |c: char| Ok((c, len));
-    let octal = |from: usize| {
-        let digits = text[from..].bytes().take(3).take_while(|b| (b'0'..=b'7').contains(b)).count();
-        let value = u32::from_str_radix(&text[from..from + digits], 8).unwrap_or(0);
-        (char::from_u32(value).unwrap_or('\0'), from + digits)
-    };
-    match c {
-        '0' => Ok(octal(1)),
-        // A single digit would be a backreference.
-        '1'..='7' if text[len..].starts_with(|c: char| ('0'..='7').contains(&c)) => Ok(octal(1)),
-        'x' => {
-            let body = &text[2..];
-            let (digits, total) = match body.strip_prefix('{') {
-                Some(inner) => match inner.find('}') {
-                    Some(end) => (&inner[..end], 2 + end + 2),
-                    None => return Err(ErrorCode::InvalidEscape.at(text)),
-                },
-                None => match body.get(..2) {
-                    Some(two) => (two, 4),
-                    None => return Err(ErrorCode::InvalidEscape.at(text)),
-                },
-            };
-            let valid = !digits.is_empty() && digits.bytes().all(|b| b.is_ascii_hexdigit());
-            u32::from_str_radix(digits, 16)
-                .ok()
-                .filter(|_| valid)
-                .and_then(char::from_u32)
-                .map(|c| (c, total))
-                .ok_or_else(|| ErrorCode::InvalidEscape.at(&text[..total.min(text.len())]))
-        }
-        'a' => plain('\x07'),
-        'f' => plain('\x0c'),
-        'n' => plain('\n'),
-        'r' => plain('\r'),
-        't' => plain('\t'),
-        'v' => plain('\x0b'),
-        c if c.is_ascii() && !c.is_ascii_alphanumeric() => plain(c),
-        _ => Err(ErrorCode::InvalidEscape.at(&text[..len])),
+/// `\pN`, `\p{Greek}`, `\P…` or `\p{^…}`.
+struct UnicodeClass {
+    translated: String,
+    /// The length in the pattern, in bytes.
+    len: usize,
+    /// An upper bound on the code points that case folding visits.
+    code_points: usize,
+}
+
+impl UnicodeClass {
+    /// Parses the start of `text`, which is `\p` or `\P`.
+    fn parse(text: &str) -> Result<Self, RegexError> {
+        let body = &text["\\p".len()..];
+        let split = match body.strip_prefix('{') {
+            Some(braced) => braced.split_once('}'),
+            None => body.chars().next().map(|letter| body.split_at(letter.len_utf8())),
+        };
+        let (name, after) = split.ok_or_else(|| ErrorCode::InvalidClassRange.at(text))?;
+        let len = text.len() - after.len();
+
+        // The two ways to negate a class cancel each other.
+        let is_negated = text.starts_with("\\P") != name.starts_with('^');
+        let name = name.strip_prefix('^').unwrap_or(name);
+        let translated = if is_negated { format!("\\P{{{name}}}") } else { format!("\\p{{{name}}}") };
+
+        let hir =
+            regex_syntax::parse(&translated).map_err(|_| ErrorCode::InvalidClassRange.at(&text[..len]))?;
+        let code_points = match hir.kind() {
+            HirKind::Class(Class::Unicode(set)) if !is_negated => set.iter().map(|range| range.len()).sum(),
+            _ => CODE_POINTS,
+        };
+        Ok(Self { translated, len, code_points })
     }
 }
