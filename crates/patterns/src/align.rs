@@ -29,6 +29,25 @@ pub(crate) struct Member<'a> {
     pub(crate) anchors: Vec<usize>,
 }
 
+/// A pattern and the indexes of its shapes.
+pub(crate) struct Aligned {
+    pub(crate) pattern: Pattern,
+    pub(crate) shapes: Vec<usize>,
+}
+
+impl Aligned {
+    fn new(pattern: String, members: &[Member<'_>]) -> Self {
+        Self { pattern: Pattern(pattern), shapes: members.iter().map(|member| member.index).collect() }
+    }
+}
+
+/// Whether the members agree in a piece.
+#[derive(Clone, Copy)]
+enum Column {
+    Constant,
+    Varying,
+}
+
 struct Alignment<'a> {
     members: &'a [Member<'a>],
     pattern: String,
@@ -37,32 +56,39 @@ struct Alignment<'a> {
 }
 
 /// Returns the pattern of `members` with their indexes. Members with an outlier get patterns of their own.
-pub(crate) fn align(members: Vec<Member<'_>>) -> Vec<(Pattern, Vec<usize>)> {
-    let indexes = |members: &[Member<'_>]| members.iter().map(|member| member.index).collect();
+pub(crate) fn align(members: Vec<Member<'_>>) -> Vec<Aligned> {
     if let [member] = &members[..] {
-        return vec![(Pattern(member.text.to_owned()), indexes(&members))];
+        return vec![Aligned::new(member.text.to_owned(), &members)];
     }
+
     let Alignment { pattern, outliers, .. } = Alignment::new(&members);
     if outliers.iter().all(Option::is_none) {
-        return vec![(Pattern(pattern), indexes(&members))];
+        return vec![Aligned::new(pattern, &members)];
     }
+
     let outliers: Vec<_> = outliers.into_iter().map(|outlier| outlier.map(str::to_owned)).collect();
     let mut parts: FxHashMap<_, Vec<_>> = FxHashMap::default();
     for (member, outlier) in members.into_iter().zip(outliers) {
         parts.entry(outlier).or_default().push(member);
     }
-    parts.values().map(|part| (Pattern(Alignment::new(part).pattern), indexes(part))).collect()
+    parts.values().map(|part| Aligned::new(Alignment::new(part).pattern, part)).collect()
 }
 
 /// Given the number of lines of each value in a position, returns the number up to which a value is an
 /// outlier: one of a few that are far rarer than all others. Returns 0 if there is none.
 pub(crate) fn outlier_limit(mut lines: Vec<u64>) -> u64 {
     lines.sort_unstable();
-    let ratio =
-        |regular: usize| if regular + 1 == lines.len() { CONSTANT_OUTLIER_RATIO } else { OUTLIER_RATIO };
-    let first_regular =
-        (1..lines.len().min(MAX_OUTLIERS + 1)).rfind(|i| lines[i - 1] <= lines[*i] / ratio(*i));
-    first_regular.map_or(0, |index| lines[index - 1])
+    let max_outliers = MAX_OUTLIERS.min(lines.len().saturating_sub(1));
+
+    for count in (1..=max_outliers).rev() {
+        let largest_outlier = lines[count - 1];
+        let regular = &lines[count..];
+        let ratio = if regular.len() == 1 { CONSTANT_OUTLIER_RATIO } else { OUTLIER_RATIO };
+        if largest_outlier <= regular[0] / ratio {
+            return largest_outlier;
+        }
+    }
+    0
 }
 
 impl<'a> Alignment<'a> {
@@ -71,7 +97,7 @@ impl<'a> Alignment<'a> {
         for gap in 0..=members[0].anchors.len() {
             alignment.gap(gap);
             if gap < members[0].anchors.len() {
-                alignment.column(false, |member| member.gap(gap).end);
+                alignment.column(Column::Constant, |member| member.gap(gap).end);
             }
         }
         alignment
@@ -80,87 +106,106 @@ impl<'a> Alignment<'a> {
     /// Appends the pattern of the text before the keyword `gap`.
     fn gap(&mut self, gap: usize) {
         let members = self.members;
-        let from_start = |member: &Member<'_>, offset: usize| member.gap(gap).start + offset;
-        let from_end = |member: &Member<'_>, offset: usize| member.gap(gap).end - 1 - offset;
         let shortest = members.iter().map(|member| member.gap(gap).len()).min().unwrap_or(0);
-        let first_columns = self.aligned_columns(shortest, from_start);
-        let last_columns = self.aligned_columns(shortest - first_columns.len(), from_end);
-        let mut prefix = first_columns.len();
-        let mut suffix = last_columns.len();
-        let middle = |member: &'a Member<'a>, prefix: usize, suffix: usize| {
-            member.pieces(member.gap(gap).start + prefix..member.gap(gap).end - suffix)
-        };
-        let has_middle = members.iter().any(|member| !middle(member, prefix, suffix).is_empty());
-        // A wildcard matches at least one byte.
-        while has_middle && members.iter().any(|member| middle(member, prefix, suffix).is_empty()) {
-            match (prefix, suffix) {
-                (0, 0) => break,
-                (0, _) => suffix -= 1,
-                _ => prefix -= 1,
+        let mut prefix = self.aligned_columns(shortest, |member, offset| member.nth(gap, offset));
+        let mut suffix =
+            self.aligned_columns(shortest - prefix.len(), |member, offset| member.nth_back(gap, offset));
+
+        let has_middle = self.middles(gap, &prefix, &suffix).any(|text| !text.is_empty());
+        // A wildcard matches at least one byte, so the middle takes over columns until no member's is empty.
+        while has_middle && self.middles(gap, &prefix, &suffix).any(str::is_empty) {
+            let taken = prefix.pop().or_else(|| suffix.pop());
+            if taken.is_none() {
+                break;
             }
         }
-        for (offset, varies) in first_columns[..prefix].iter().enumerate() {
-            self.column(*varies, |member| from_start(member, offset));
+
+        for (offset, column) in prefix.iter().enumerate() {
+            self.column(*column, |member| member.nth(gap, offset));
         }
         if has_middle {
-            self.middle(&members.iter().map(|member| middle(member, prefix, suffix)).collect::<Vec<_>>());
+            let texts: Vec<_> = self.middles(gap, &prefix, &suffix).collect();
+            self.middle(&texts);
         }
-        for (offset, varies) in last_columns[..suffix].iter().enumerate().rev() {
-            self.column(*varies, |member| from_end(member, offset));
+        for (offset, column) in suffix.iter().enumerate().rev() {
+            self.column(*column, |member| member.nth_back(gap, offset));
         }
     }
 
-    /// Compares up to `limit` pieces of each member, for as long as only values differ. Returns for each of those
-    /// columns whether it varies.
-    fn aligned_columns(&self, limit: usize, piece: impl Fn(&Member<'_>, usize) -> usize) -> Vec<bool> {
+    /// Compares up to `limit` pieces of each member, for as long as only values differ.
+    fn aligned_columns(&self, limit: usize, piece_at: impl Fn(&Member<'_>, usize) -> usize) -> Vec<Column> {
         let first = &self.members[0];
-        let expected: Vec<_> = (0..limit).map(|offset| first.piece(piece(first, offset))).collect();
-        let mut columns = vec![false; limit];
+        let expected: Vec<_> = (0..limit).map(|offset| first.piece(piece_at(first, offset))).collect();
+
+        let mut columns = vec![Column::Constant; limit];
         for member in &self.members[1..] {
-            let mismatch = columns.iter_mut().enumerate().position(|(offset, varies)| {
-                let piece = piece(member, offset);
-                let differs = member.piece(piece) != expected[offset];
-                *varies |= differs;
-                differs && !member.is_value(piece)
-            });
-            columns.truncate(mismatch.unwrap_or(limit));
+            for offset in 0..columns.len() {
+                let piece = piece_at(member, offset);
+                if member.piece(piece) == expected[offset] {
+                    continue;
+                }
+                if !member.is_value(piece) {
+                    columns.truncate(offset);
+                    break;
+                }
+                columns[offset] = Column::Varying;
+            }
         }
         columns
     }
 
-    /// Appends the pattern of texts that do not align, keeping the punctuation that they start and end with.
-    fn middle(&mut self, texts: &[&'a str]) {
-        let first = texts[0].as_bytes();
-        let room = texts.iter().map(|text| text.len().saturating_sub(1)).min().unwrap_or(0);
-        let is_common = |byte: u8, at: &dyn Fn(&[u8]) -> u8| {
-            (byte == b' ' || byte.is_ascii_punctuation())
-                && texts.iter().all(|text| at(text.as_bytes()) == byte)
-        };
-        let start = (0..room).take_while(|i| is_common(first[*i], &|text| text[*i])).count();
-        let end = (1..=room - start)
-            .take_while(|i| is_common(first[first.len() - i], &|text| text[text.len() - i]))
-            .count();
-        self.pattern.push_str(&texts[0][..start]);
-        self.push(&texts.iter().map(|text| &text[start..text.len() - end]).collect::<Vec<_>>());
-        self.pattern.push_str(&texts[0][first.len() - end..]);
+    /// Returns each member's text in `gap` between the aligned columns.
+    fn middles(&self, gap: usize, prefix: &[Column], suffix: &[Column]) -> impl Iterator<Item = &'a str> {
+        self.members.iter().map(move |member| {
+            let pieces = member.gap(gap);
+            member.pieces(pieces.start + prefix.len()..pieces.end - suffix.len())
+        })
     }
 
-    fn column(&mut self, varies: bool, piece: impl Fn(&Member<'_>) -> usize) {
-        let members = if varies { self.members } else { &self.members[..1] };
-        self.push(&members.iter().map(|member| member.piece(piece(member))).collect::<Vec<_>>());
+    /// Appends the pattern of texts that do not align, keeping the punctuation that they start and end with.
+    fn middle(&mut self, texts: &[&'a str]) {
+        // The wildcard needs one byte of every text.
+        let max_kept = texts.iter().map(|text| text.len().saturating_sub(1)).min().unwrap_or(0);
+        let leading =
+            (0..max_kept).take_while(|offset| share_punctuation(texts, |text| text[*offset])).count();
+        let trailing = (1..=max_kept - leading)
+            .take_while(|offset| share_punctuation(texts, |text| text[text.len() - offset]))
+            .count();
+
+        let first = texts[0];
+        let inner: Vec<_> = texts.iter().map(|text| &text[leading..text.len() - trailing]).collect();
+        self.pattern.push_str(&first[..leading]);
+        self.push(&inner);
+        self.pattern.push_str(&first[first.len() - trailing..]);
+    }
+
+    /// Appends the pattern of one `piece` of each member.
+    fn column(&mut self, column: Column, piece: impl Fn(&Member<'_>) -> usize) {
+        let members = match column {
+            Column::Constant => &self.members[..1],
+            Column::Varying => self.members,
+        };
+        let texts: Vec<_> = members.iter().map(|member| member.piece(piece(member))).collect();
+        self.push(&texts);
     }
 
     /// Appends the text that all members have, or else a wildcard.
     fn push(&mut self, texts: &[&'a str]) {
         if texts.iter().all(|text| *text == texts[0]) {
-            return self.pattern.push_str(texts[0]);
+            self.pattern.push_str(texts[0]);
+            return;
         }
+
         let has_blank = texts.iter().any(|text| text.bytes().any(is_blank));
-        let wildcard = if has_blank { ANY } else { WORD }.into();
+        let wildcard = char::from(if has_blank { ANY } else { WORD });
         if !self.pattern.ends_with([wildcard, ANY.into()]) {
             self.pattern.push(wildcard);
         }
+        self.record_outliers(texts);
+    }
 
+    /// Marks the members whose text under a wildcard is far rarer than the others.
+    fn record_outliers(&mut self, texts: &[&'a str]) {
         let mut lines: FxHashMap<&str, u64> = FxHashMap::default();
         for (text, member) in texts.iter().zip(self.members) {
             let total = lines.entry(text).or_default();
@@ -170,6 +215,7 @@ impl<'a> Alignment<'a> {
         if limit == 0 {
             return;
         }
+
         // Where values are masked, another host or path is no news, but a plain word is.
         let has_masks = lines.keys().any(|text| text.contains(is_marker));
         for (text, outlier) in texts.iter().zip(&mut self.outliers) {
@@ -180,11 +226,28 @@ impl<'a> Alignment<'a> {
     }
 }
 
+/// Returns `true` if `byte_at` selects the same space or punctuation in all `texts`.
+fn share_punctuation(texts: &[&str], byte_at: impl Fn(&[u8]) -> u8) -> bool {
+    let byte = byte_at(texts[0].as_bytes());
+    (byte == b' ' || byte.is_ascii_punctuation()) && texts.iter().all(|text| byte_at(text.as_bytes()) == byte)
+}
+
 impl<'a> Member<'a> {
     /// Returns the pieces before the keyword `gap`, back to the previous keyword. Token `i` is piece `2i + 1`.
     fn gap(&self, gap: usize) -> Range<usize> {
-        let start = gap.checked_sub(1).map_or(0, |previous| 2 * self.anchors[previous] + 2);
-        start..2 * self.anchors.get(gap).unwrap_or(&self.tokens.len()) + 1
+        let first_token = if gap == 0 { 0 } else { self.anchors[gap - 1] + 1 };
+        let end_token = self.anchors.get(gap).copied().unwrap_or(self.tokens.len());
+        2 * first_token..2 * end_token + 1
+    }
+
+    /// Returns the piece at `offset` from the start of `gap`.
+    fn nth(&self, gap: usize, offset: usize) -> usize {
+        self.gap(gap).start + offset
+    }
+
+    /// Returns the piece at `offset` from the end of `gap`.
+    fn nth_back(&self, gap: usize, offset: usize) -> usize {
+        self.gap(gap).end - 1 - offset
     }
 
     fn is_value(&self, piece: usize) -> bool {
@@ -196,12 +259,19 @@ impl<'a> Member<'a> {
     }
 
     fn pieces(&self, pieces: Range<usize>) -> &'a str {
-        let offset = |piece: usize| match piece.checked_sub(1).map(|index| self.tokens.get(index / 2)) {
-            None => 0,
-            Some(None) => self.text.len(),
-            Some(Some(token)) if piece % 2 == 1 => token.range().start,
-            Some(Some(token)) => token.range().end,
-        };
-        &self.text[offset(pieces.start)..offset(pieces.end)]
+        &self.text[self.piece_start(pieces.start)..self.piece_start(pieces.end)]
+    }
+
+    /// Returns the offset of `piece` in the text.
+    #[inline]
+    fn piece_start(&self, piece: usize) -> usize {
+        if piece == 0 {
+            return 0;
+        }
+        match self.tokens.get((piece - 1) / 2) {
+            Some(token) if piece % 2 == 1 => token.range().start,
+            Some(previous) => previous.range().end,
+            None => self.text.len(),
+        }
     }
 }

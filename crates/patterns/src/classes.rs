@@ -1,6 +1,15 @@
 //! Classifies the bytes of a line into bitmaps.
 
-/// The classes of each byte, 16 bits apart in the order of the fields of [`Block`]. Shifting and adding the
+/// The bytes that one [`Block`] describes.
+pub(crate) const BLOCK_BYTES: usize = 64;
+
+// The indexes of the classes.
+const WORD: usize = 0;
+const DIGIT: usize = 1;
+const GLUE: usize = 2;
+const UNUSUAL: usize = 3;
+
+/// The classes of each byte, 16 bits apart in the order of their indexes. Shifting and adding the
 /// entries of 16 bytes yields all four bitmaps at once.
 const CLASSES: [u64; 256] = {
     let mut classes = [0; 256];
@@ -10,8 +19,11 @@ const CLASSES: [u64; 256] = {
         let word = byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'-' | b'.' | b'/' | b'+');
         let glue = matches!(byte, b' ' | b'#' | b'%' | b'+'..=b'/' | b':' | b'@' | b'|' | b'~');
         let unusual = !matches!(byte, b' '..=b'~' | b'\t' | b'\n');
-        classes[index] =
-            word as u64 | (byte.is_ascii_digit() as u64) << 16 | (glue as u64) << 32 | (unusual as u64) << 48;
+
+        classes[index] = (word as u64) << (16 * WORD)
+            | (byte.is_ascii_digit() as u64) << (16 * DIGIT)
+            | (glue as u64) << (16 * GLUE)
+            | (unusual as u64) << (16 * UNUSUAL);
         index += 1;
     }
     classes
@@ -44,10 +56,16 @@ pub(crate) fn classify(line: &[u8], blocks: &mut Vec<Block>) -> bool {
 }
 
 #[inline(always)]
-fn classify_with(line: &[u8], blocks: &mut Vec<Block>, classify: impl Fn(&[u8; 64]) -> Block) -> bool {
-    let (full, rest) = line.as_chunks::<64>();
-    let mut padded = [b'"'; 64];
+fn classify_with(
+    line: &[u8],
+    blocks: &mut Vec<Block>,
+    classify: impl Fn(&[u8; BLOCK_BYTES]) -> Block,
+) -> bool {
+    let (full, rest) = line.as_chunks::<BLOCK_BYTES>();
+    // A quote is in no class.
+    let mut padded = [b'"'; BLOCK_BYTES];
     padded[..rest.len()].copy_from_slice(rest);
+
     let mut unusual = 0;
     for bytes in full.iter().chain([&padded]) {
         let block = classify(bytes);
@@ -58,17 +76,24 @@ fn classify_with(line: &[u8], blocks: &mut Vec<Block>, classify: impl Fn(&[u8; 6
 }
 
 #[inline(always)]
-fn portable(bytes: &[u8; 64]) -> Block {
+fn portable(bytes: &[u8; BLOCK_BYTES]) -> Block {
     let mut block = Block::default();
-    for (index, chunk) in bytes.as_chunks::<16>().0.iter().enumerate() {
+    let (chunks, _) = bytes.as_chunks::<16>();
+    for (index, chunk) in chunks.iter().enumerate() {
         let classes = chunk.iter().rev().fold(0, |classes, byte| classes * 2 + CLASSES[usize::from(*byte)]);
-        let bitmap = |class: u32| (classes >> (16 * class) & 0xffff) << (16 * index);
-        block.word |= bitmap(0);
-        block.value |= bitmap(1);
-        block.glue |= bitmap(2);
-        block.unusual |= bitmap(3);
+        let offset = 16 * index;
+        block.word |= bitmap(classes, WORD) << offset;
+        block.value |= bitmap(classes, DIGIT) << offset;
+        block.glue |= bitmap(classes, GLUE) << offset;
+        block.unusual |= bitmap(classes, UNUSUAL) << offset;
     }
     block
+}
+
+/// Extracts the 16 bits of one `class`.
+#[inline(always)]
+const fn bitmap(classes: u64, class: usize) -> u64 {
+    (classes >> (16 * class)) & 0xffff
 }
 
 /// Looks up 32 bytes at once: a shuffle by the low nibble yields one bit for each high nibble.
@@ -79,7 +104,7 @@ mod avx2 {
         _mm256_setr_epi64x, _mm256_setzero_si256, _mm256_shuffle_epi8, _mm256_srli_epi16,
     };
 
-    use super::{Block, CLASSES};
+    use super::{Block, CLASSES, DIGIT, GLUE, UNUSUAL, WORD, bitmap};
 
     /// By class and low nibble, the high nibbles of the bytes that the class treats unlike non-ASCII bytes, for
     /// which a shuffle yields zero.
@@ -89,7 +114,7 @@ mod avx2 {
         while index < 4 * 128 {
             let class = index / 128;
             let byte = index % 128;
-            let differs = (CLASSES[byte] ^ CLASSES[128]) >> (16 * class) & 1;
+            let differs = bitmap(CLASSES[byte] ^ CLASSES[128], class);
             tables[class][byte % 16] |= (differs as u8) << (byte / 16);
             index += 1;
         }
@@ -99,18 +124,22 @@ mod avx2 {
     #[target_feature(enable = "avx2")]
     pub(super) fn classify(line: &[u8], blocks: &mut Vec<Block>) -> bool {
         super::classify_with(line, blocks, |bytes| {
-            let low = load(&bytes[..32]);
-            let high = load(&bytes[32..]);
-            let like_non_ascii =
-                |class: usize| misses(low, TABLES[class]) | misses(high, TABLES[class]) << 32;
+            let halves = [load(&bytes[..32]), load(&bytes[32..])];
             Block {
-                word: !like_non_ascii(0),
-                value: !like_non_ascii(1),
-                glue: !like_non_ascii(2),
-                unusual: like_non_ascii(3),
+                word: !like_non_ascii(halves, WORD),
+                value: !like_non_ascii(halves, DIGIT),
+                glue: !like_non_ascii(halves, GLUE),
+                unusual: like_non_ascii(halves, UNUSUAL),
                 masked: 0,
             }
         })
+    }
+
+    /// Returns the bitmap of the bytes that `class` treats like non-ASCII bytes.
+    #[inline]
+    #[target_feature(enable = "avx2")]
+    fn like_non_ascii([low, high]: [__m256i; 2], class: usize) -> u64 {
+        misses(low, TABLES[class]) | misses(high, TABLES[class]) << 32
     }
 
     /// Compiles to one load of the first 32 `bytes`.

@@ -18,5 +18,7 @@ pub(crate) fn put_i64(out: &mut Vec<u8>, value: i64) {
 }
 
 pub(crate) fn take_i64(input: &mut &[u8]) -> Option<i64> {
-    input.split_off(..8)?.try_into().ok().map(i64::from_le_bytes)
+    let (bytes, rest) = input.split_first_chunk()?;
+    *input = rest;
+    Some(i64::from_le_bytes(*bytes))
 }

@@ -4,17 +4,19 @@ use std::cmp::Reverse;
 
 use rustc_hash::FxHashMap;
 use skald_model::Cancellation;
-
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::ShapeTable;
-use crate::cluster::cluster;
+use crate::cluster::{WeightedShape, cluster};
 use crate::pattern::{ANY, WORD, is_blank};
 use crate::token::{Role, tokenize};
 use crate::vocabulary::{contains_outcome, is_significant};
 
 /// The numbers of tokens to which crowded families are truncated, in the order in which they are tried.
 const PREFIX_TOKENS: [usize; 10] = [32, 16, 12, 8, 6, 4, 3, 2, 1, 0];
+/// The index of the empty prefix in [`PREFIX_TOKENS`].
+const EMPTY_PREFIX: usize = PREFIX_TOKENS.len() - 1;
+const MIN_FAMILY_SHAPES: usize = 2;
 /// A family is crowded if it has this fraction of all shapes.
 const CROWDED_FRACTION: usize = 16;
 /// A shape with this many lines is not the noise that fills a table.
@@ -41,6 +43,30 @@ struct Truncatable {
     is_merged: bool,
 }
 
+/// Which families one round of truncation merges.
+#[derive(Clone, Copy)]
+struct Round {
+    /// An index into [`PREFIX_TOKENS`].
+    prefix: usize,
+    min_shapes: usize,
+    spares_notable: bool,
+}
+
+/// Shapes that start alike.
+struct Family {
+    prefix: String,
+    members: Vec<usize>,
+}
+
+/// What the wildcards of a rule hide of a shape.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Loss {
+    /// Only single words and quoted strings.
+    Values,
+    /// Several words that are not in quotes.
+    Text,
+}
+
 /// Merges shapes until `table` takes about `target_bytes`, or has nothing left to merge. The work is linear
 /// in the size of the table, and is amortized over the lines that fill it again.
 #[cold]
@@ -57,77 +83,102 @@ fn merge_clusters(table: &mut ShapeTable, rules: &mut Rules, target_bytes: usize
     let mut owned: Vec<_> =
         table.iter().map(|(shape, stats)| (shape.to_owned(), stats.extent.lines)).collect();
     owned.sort_unstable();
-    let shapes: Vec<_> = owned.iter().map(|(shape, lines)| (shape.as_str(), *lines)).collect();
+    let shapes: Vec<_> = owned.iter().map(|(text, lines)| WeightedShape { text, lines: *lines }).collect();
+
     let mut clusters = cluster(&shapes, &Cancellation::default()).unwrap_or_default();
     clusters.sort_unstable_by_key(|cluster| (Reverse(cluster.shapes.len()), cluster.shapes[0]));
+
     for cluster in clusters.iter().filter(|cluster| cluster.shapes.len() > 1) {
         if cluster.shapes.len() >= shapes.len() / MAX_RULES {
             rules.push(&cluster.pattern.0);
         } else if table.memory_bytes() <= target_bytes {
             return;
         }
-        cluster.shapes.iter().for_each(|shape| table.replace(shapes[*shape].0, &cluster.pattern.0));
+        for shape in &cluster.shapes {
+            table.replace(shapes[*shape].text, &cluster.pattern.0);
+        }
     }
 }
 
-/// Replaces *families*, shapes that start alike, with their prefix and a wildcard.
+/// Replaces families with their prefix and a wildcard.
 fn truncate_families(table: &mut ShapeTable, rules: &mut Rules, target_bytes: usize) {
     let mut shapes: Vec<_> =
         table.iter().map(|(shape, stats)| Truncatable::new(shape, stats.extent.lines)).collect();
-    let crowded = (shapes.len() / CROWDED_FRACTION).max(2);
-    let last = PREFIX_TOKENS.len() - 1;
-    // The empty prefix makes one family of unrelated lines, so it comes after all smaller families.
-    let sweeps = [(crowded, 0..last), (crowded.isqrt().max(2), 0..last + 1)];
-    for spares_notable in [true, false] {
-        for (min_shapes, depth) in
-            sweeps.iter().flat_map(|(min, depths)| depths.clone().map(|depth| (*min, depth)))
-        {
-            let mut families: FxHashMap<&str, Vec<usize>> = FxHashMap::default();
-            for (index, shape) in shapes.iter().enumerate() {
-                let is_spared = shape.is_merged || (spares_notable && shape.is_notable);
-                if let Some(length) = shape.prefixes[depth].filter(|_| !is_spared) {
-                    families.entry(&shape.text[..length]).or_default().push(index);
-                }
+    let crowded = (shapes.len() / CROWDED_FRACTION).max(MIN_FAMILY_SHAPES);
+
+    for round in rounds(crowded) {
+        for Family { prefix, members } in find_families(&shapes, round) {
+            let general = format!("{prefix}{}", char::from(ANY));
+            if round.prefix != EMPTY_PREFIX && members.len() >= crowded {
+                rules.push(&general);
             }
-            let families = families.into_iter().filter(|(_, members)| members.len() >= min_shapes);
-            let mut families: Vec<_> =
-                families.map(|(prefix, members)| (prefix.to_owned(), members)).collect();
-            families.sort_unstable_by(|a, b| (b.1.len(), &a.0).cmp(&(a.1.len(), &b.0)));
-            for (mut general, members) in families {
-                general.push(ANY.into());
-                if depth < last && members.len() >= crowded {
-                    rules.push(&general);
-                }
-                for index in members {
-                    table.replace(&shapes[index].text, &general);
-                    shapes[index].is_merged = true;
-                }
-                if table.memory_bytes() <= target_bytes {
-                    return;
-                }
-                shapes.push(Truncatable::new(&general, FREQUENT_LINES));
+            for index in members {
+                table.replace(&shapes[index].text, &general);
+                shapes[index].is_merged = true;
             }
+
+            if table.memory_bytes() <= target_bytes {
+                return;
+            }
+            shapes.push(Truncatable::new(&general, FREQUENT_LINES));
         }
     }
+
     // Only a few shapes with huge histograms get here.
     for shape in shapes.iter().filter(|shape| !shape.text.is_empty()) {
         table.replace(&shape.text, &char::from(ANY).to_string());
     }
 }
 
+/// Returns the rounds of truncation, starting with those that lose least. A crowded family has `crowded` shapes.
+fn rounds(crowded: usize) -> Vec<Round> {
+    let few = crowded.isqrt().max(MIN_FAMILY_SHAPES);
+    let mut rounds = Vec::new();
+    for spares_notable in [true, false] {
+        // The empty prefix makes one family of unrelated lines, so it comes after all smaller families.
+        rounds.extend((0..EMPTY_PREFIX).map(|prefix| Round { prefix, min_shapes: crowded, spares_notable }));
+        rounds.extend((0..=EMPTY_PREFIX).map(|prefix| Round { prefix, min_shapes: few, spares_notable }));
+    }
+    rounds
+}
+
+/// Returns the families that `round` merges, largest first.
+fn find_families(shapes: &[Truncatable], round: Round) -> Vec<Family> {
+    let mut by_prefix: FxHashMap<&str, Vec<usize>> = FxHashMap::default();
+    for (index, shape) in shapes.iter().enumerate() {
+        let is_spared = shape.is_merged || (round.spares_notable && shape.is_notable);
+        if !is_spared && let Some(length) = shape.prefixes[round.prefix] {
+            by_prefix.entry(&shape.text[..length]).or_default().push(index);
+        }
+    }
+
+    let mut families: Vec<_> = by_prefix
+        .into_iter()
+        .filter(|(_, members)| members.len() >= round.min_shapes)
+        .map(|(prefix, members)| Family { prefix: prefix.to_owned(), members })
+        .collect();
+    families
+        .sort_unstable_by(|a, b| b.members.len().cmp(&a.members.len()).then_with(|| a.prefix.cmp(&b.prefix)));
+    families
+}
+
 impl Rules {
     /// Returns the generalized shape under which to count a new `shape`, if there is one.
     pub(crate) fn apply(&mut self, shape: &[u8]) -> Option<&[u8]> {
-        let (pattern, drops_text) =
-            self.patterns.iter().find_map(|pattern| Some((pattern, absorbs(pattern, shape)?)))?;
-        if drops_text {
-            let hash = xxh3_64(shape);
-            self.recent.resize(RECENT_SHAPES, 0);
-            if std::mem::replace(&mut self.recent[hash as usize % RECENT_SHAPES], hash) == hash {
-                return None;
+        for pattern in &self.patterns {
+            let Some(loss) = absorb(pattern, shape) else { continue };
+            if loss == Loss::Text {
+                let hash = xxh3_64(shape);
+                self.recent.resize(RECENT_SHAPES, 0);
+                let slot = &mut self.recent[hash as usize % RECENT_SHAPES];
+                if *slot == hash {
+                    return None;
+                }
+                *slot = hash;
             }
+            return Some(pattern);
         }
-        Some(pattern)
+        None
     }
 
     fn push(&mut self, pattern: &str) {
@@ -137,12 +188,12 @@ impl Rules {
     }
 }
 
-/// Returns `Some` if `pattern` matches `shape` without backtracking and without hiding an outcome, with `true`
-/// if it hides several words that are not in quotes.
-fn absorbs(pattern: &[u8], shape: &[u8]) -> Option<bool> {
+/// Returns what `pattern` hides of `shape`, if it matches without backtracking and without hiding an outcome.
+fn absorb(pattern: &[u8], shape: &[u8]) -> Option<Loss> {
     let mut wildcards = memchr::memchr2_iter(WORD, ANY, pattern).peekable();
     let mut rest = shape.strip_prefix(&pattern[..*wildcards.peek()?])?;
-    let mut drops_text = false;
+    let mut loss = Loss::Values;
+
     while let Some(wildcard) = wildcards.next() {
         let literal = &pattern[wildcard + 1..wildcards.peek().copied().unwrap_or(pattern.len())];
         let length = match literal.first() {
@@ -151,29 +202,33 @@ fn absorbs(pattern: &[u8], shape: &[u8]) -> Option<bool> {
         };
         let hidden = str::from_utf8(&rest[..length]).ok().filter(|hidden| !hidden.is_empty())?;
         rest = rest[length..].strip_prefix(literal)?;
+
         if !hidden.bytes().any(is_blank) {
-            (!is_significant(hidden)).then_some(())?;
+            if is_significant(hidden) {
+                return None;
+            }
         } else if pattern[wildcard] == WORD {
             return None;
         } else if literal.first() != Some(&b'"') {
-            (!contains_outcome(hidden)).then_some(())?;
-            drops_text = true;
+            if contains_outcome(hidden) {
+                return None;
+            }
+            loss = Loss::Text;
         }
     }
-    rest.is_empty().then_some(drops_text)
+    rest.is_empty().then_some(loss)
 }
 
 impl Truncatable {
     fn new(text: &str, lines: u64) -> Self {
         let tokens = tokenize(text);
-        let prefix = |count: usize| match count {
-            0 => (!text.is_empty()).then_some(0),
-            _ => tokens.get(count).map(|token| token.range().start),
-        };
+        let mut prefixes = PREFIX_TOKENS.map(|count| tokens.get(count).map(|token| token.range().start));
+        prefixes[EMPTY_PREFIX] = if text.is_empty() { None } else { Some(0) };
+
         // A level says nothing about a line, so only failures and successes count.
         let has_outcome =
             tokens.iter().any(|token| token.role == Role::Outcome && contains_outcome(&text[token.range()]));
         let is_notable = lines >= FREQUENT_LINES || has_outcome;
-        Self { text: text.to_owned(), prefixes: PREFIX_TOKENS.map(prefix), is_notable, is_merged: false }
+        Self { text: text.to_owned(), prefixes, is_notable, is_merged: false }
     }
 }

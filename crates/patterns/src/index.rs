@@ -15,8 +15,15 @@ const EMPTY_WORD: u64 = 0;
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Index {
     patterns: Vec<Pattern>,
-    /// The index of each pattern, with a Bloom filter of all its words.
-    by_word: FxHashMap<u64, Vec<(usize, u128)>>,
+    by_word: FxHashMap<u64, Vec<Posting>>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Posting {
+    /// The index of the pattern.
+    pattern: usize,
+    /// A Bloom filter of all its words.
+    words: u128,
 }
 
 impl Index {
@@ -24,24 +31,35 @@ impl Index {
     /// are full.
     pub(crate) fn insert(&mut self, pattern: &Pattern) -> Option<usize> {
         let words = words(pattern.0.as_bytes());
-        let load = |word: &u64| self.by_word.get(word).map_or(0, Vec::len);
-        let word = words.iter().copied().min_by_key(|word| (*word == EMPTY_WORD, load(word)))?;
-        let patterns = self.by_word.entry(word).or_default();
-        if patterns.len() >= MAX_PATTERNS_PER_WORD {
+        let word =
+            words.iter().copied().min_by_key(|word| (*word == EMPTY_WORD, self.pattern_count(*word)))?;
+        if self.pattern_count(word) >= MAX_PATTERNS_PER_WORD {
             return None;
         }
-        patterns.push((self.patterns.len(), bloom_filter(&words)));
+
+        let index = self.patterns.len();
         self.patterns.push(pattern.clone());
-        Some(self.patterns.len() - 1)
+        self.by_word.entry(word).or_default().push(Posting { pattern: index, words: bloom_filter(&words) });
+        Some(index)
+    }
+
+    fn pattern_count(&self, word: u64) -> usize {
+        self.by_word.get(&word).map_or(0, Vec::len)
     }
 
     /// Returns the indexes of the patterns that match `shape`, in ascending order.
     pub(crate) fn matching(&self, matcher: &mut Matcher, shape: &[u8]) -> Vec<usize> {
         let words = words(shape);
         let present = bloom_filter(&words);
-        let candidates = words.iter().filter_map(|word| self.by_word.get(word)).flatten();
-        let mut found: Vec<_> =
-            candidates.filter(|(_, required)| required & !present == 0).map(|(index, _)| *index).collect();
+
+        let mut found = Vec::new();
+        for posting in words.iter().filter_map(|word| self.by_word.get(word)).flatten() {
+            let may_match = posting.words & !present == 0;
+            if may_match {
+                found.push(posting.pattern);
+            }
+        }
+
         found.sort_unstable();
         found.dedup();
         found.retain(|index| matcher.matches(&self.patterns[*index], shape));
@@ -50,7 +68,7 @@ impl Index {
 }
 
 /// Returns the hashes of the words of a shape or pattern. A word that touches a wildcard may be a part of a
-/// longer one, and is left out.
+/// longer one, and is skipped.
 fn words(text: &[u8]) -> Vec<u64> {
     let words = text.split(|byte| !matches!(*byte, b'a'..=b'z' | b'A'..=b'Z' | 0x80.. | WORD | ANY));
     let whole = words.filter(|word| !word.is_empty() && !word.iter().any(|byte| matches!(*byte, WORD | ANY)));
@@ -58,5 +76,5 @@ fn words(text: &[u8]) -> Vec<u64> {
 }
 
 fn bloom_filter(words: &[u64]) -> u128 {
-    words.iter().fold(0, |filter, word| filter | 1 << (word % 128))
+    words.iter().fold(0, |filter, word| filter | 1 << (word % u64::from(u128::BITS)))
 }

@@ -9,7 +9,8 @@
 //! ```
 //! use skald_patterns::{ShapeTable, Shaper, mine};
 //!
-//! let (mut table, mut shaper) = (ShapeTable::default(), Shaper::default());
+//! let mut table = ShapeTable::default();
+//! let mut shaper = Shaper::default();
 //! for line in ["read 512 bytes from /etc/hosts", "read 64 bytes from /dev/zero"] {
 //!     table.add(&mut shaper, 0, line.as_bytes(), 0);
 //! }
@@ -38,7 +39,7 @@ mod vocabulary;
 
 pub use extent::Extent;
 pub use miner::{Mined, MinedPattern, mine};
-pub use pattern::Pattern;
+pub use pattern::{ParsePatternError, Pattern};
 pub use sample::{Sample, SampledEntry};
 pub use shape::Shaper;
 pub use summary::Summary;

@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 use rustc_hash::FxHashMap;
 use skald_model::{Cancellation, Result};
 
-use crate::cluster::cluster;
+use crate::cluster::{Cluster, WeightedShape, cluster};
 use crate::index::Index;
 use crate::pattern::{Matcher, is_marker};
 use crate::table::ShapeStats;
@@ -47,8 +47,21 @@ pub struct MinedPattern {
     pub stats: Vec<(usize, LineStats)>,
 }
 
-/// A shape, the index of a table, and the statistics of the shape in that table.
-type Row<'a> = (&'a str, usize, &'a ShapeStats);
+/// The statistics of a shape in one table.
+#[derive(Clone, Copy)]
+struct Row<'a> {
+    shape: &'a str,
+    table: usize,
+    stats: &'a ShapeStats,
+}
+
+/// The patterns of all shapes.
+#[derive(Default)]
+struct Assignment {
+    index: Index,
+    /// The first candidates are those of the index, in the order of their rank.
+    candidates: Vec<Candidate>,
+}
 
 /// A pattern while shapes are assigned.
 struct Candidate {
@@ -66,12 +79,11 @@ impl Mined {
 
     /// Returns the index of the pattern of a shape that was counted.
     pub fn classify_shape(&self, shape: &[u8]) -> Option<usize> {
-        self.by_shape.get(shape).copied().or_else(|| {
-            self.index
-                .matching(&mut Matcher::default(), shape)
-                .into_iter()
-                .find_map(|index| self.positions[index])
-        })
+        if let Some(position) = self.by_shape.get(shape) {
+            return Some(*position);
+        }
+        let matching = self.index.matching(&mut Matcher::default(), shape);
+        matching.into_iter().find_map(|rank| self.positions[rank])
     }
 
     /// Appends a pattern for each of `shapes`, which must be counted in the mined `tables` and not be generalized.
@@ -79,23 +91,37 @@ impl Mined {
     pub fn add_shapes(&mut self, tables: &[&ShapeTable], shapes: &BTreeSet<&str>) {
         let mut rows: Vec<Row<'_>> = Vec::new();
         for (index, table) in tables.iter().enumerate() {
-            let all = table.iter().map(|(shape, stats)| (shape, index, stats));
-            rows.extend(all.filter(|row| shapes.contains(row.0)));
+            rows.extend(table_rows(table, index).filter(|row| shapes.contains(row.shape)));
         }
-        rows.sort_unstable_by_key(|row| (row.0, row.1));
-        for rows in rows.chunk_by(|a, b| a.0 == b.0) {
-            self.push(Pattern(rows[0].0.to_owned()), Vec::new(), &[rows]);
+        for rows in group_by_shape(&mut rows) {
+            self.push(Pattern(rows[0].shape.to_owned()), Vec::new(), &[rows]);
         }
     }
 
+    /// Appends a pattern for each shape of the candidate `rank`, which is too general. The shapes need no
+    /// exclusions, and the candidate still works as one for others.
+    fn push_separately(&mut self, rank: usize, shapes: &[&[Row<'_>]]) {
+        for rows in shapes {
+            let pattern = Pattern(rows[0].shape.to_owned());
+            if pattern.has_wildcard() {
+                self.positions[rank] = Some(self.patterns.len());
+            }
+            self.push(pattern, Vec::new(), &[rows]);
+        }
+    }
+
+    /// Appends a pattern, given the rows of each of its shapes.
     fn push(&mut self, pattern: Pattern, exclusions: Vec<Pattern>, shapes: &[&[Row<'_>]]) {
         let position = self.patterns.len();
-        self.by_shape.extend(shapes.iter().map(|rows| (rows[0].0.as_bytes().into(), position)));
+        self.by_shape.extend(shapes.iter().map(|rows| (rows[0].shape.as_bytes().into(), position)));
+
         let mut rows = shapes.concat();
-        rows.sort_by_key(|row| row.1);
-        let tables = rows.chunk_by(|a, b| a.1 == b.1);
-        let stats = tables.map(|rows| (rows[0].1, LineStats::from_shapes(rows.iter().map(|row| row.2))));
-        self.patterns.push(MinedPattern { pattern, exclusions, stats: stats.collect() });
+        rows.sort_by_key(|row| row.table);
+        let stats = rows
+            .chunk_by(|a, b| a.table == b.table)
+            .map(|rows| (rows[0].table, LineStats::from_shapes(rows.iter().map(|row| row.stats))))
+            .collect();
+        self.patterns.push(MinedPattern { pattern, exclusions, stats });
     }
 }
 
@@ -107,74 +133,112 @@ pub fn mine(tables: &[&ShapeTable], cancellation: &Cancellation) -> Result<Mined
     let mut rows: Vec<Row<'_>> = Vec::new();
     for (index, table) in tables.iter().enumerate() {
         cancellation.check()?;
-        rows.extend(table.iter().map(|(shape, stats)| (shape, index, stats)));
+        rows.extend(table_rows(table, index));
     }
-    rows.sort_unstable_by_key(|row| (row.0, row.1));
-    let rows: Vec<&[Row<'_>]> = rows.chunk_by(|a, b| a.0 == b.0).collect();
-    let lines = |rows: &[Row<'_>]| rows.iter().fold(0u64, |sum, row| sum.saturating_add(row.2.extent.lines));
-    let shapes: Vec<_> = rows.iter().map(|rows| (rows[0].0, lines(rows))).collect();
+    let rows_by_shape = group_by_shape(&mut rows);
+    let shapes: Vec<_> = rows_by_shape.iter().map(|rows| weigh(rows)).collect();
 
-    let (index, candidates) = assign(&shapes, cancellation)?;
+    let Assignment { index, candidates } = Assignment::new(&shapes, cancellation)?;
     let mut mined = Mined { positions: vec![None; candidates.len()], index, ..Mined::default() };
-    for (rank, candidate) in
-        candidates.iter().enumerate().filter(|(_, candidate)| !candidate.shapes.is_empty())
-    {
-        cancellation.check()?;
-        let members: Vec<_> = candidate.shapes.iter().map(|shape| rows[*shape]).collect();
-        let exclusions = candidate.exclusions.iter().map(|other| &candidates[*other].pattern);
-        let bytes = exclusions.clone().map(|pattern| pattern.to_string().len() + EXCLUSION_OVERHEAD_BYTES);
-        if exclusions.len() <= members.len().max(MIN_EXCLUSION_LIMIT) && fits(bytes, MAX_EXCLUSION_BYTES) {
-            mined.positions[rank] = Some(mined.patterns.len());
-            mined.push(candidate.pattern.clone(), exclusions.cloned().collect(), &members);
+    for (rank, candidate) in candidates.iter().enumerate() {
+        if candidate.shapes.is_empty() {
             continue;
         }
-        // The pattern is too general. Its shapes need no exclusions, and it still works as one for others.
-        for rows in members {
-            let pattern = Pattern(rows[0].0.to_owned());
-            if pattern.has_wildcard() {
+        cancellation.check()?;
+
+        let members: Vec<_> = candidate.shapes.iter().map(|shape| rows_by_shape[*shape]).collect();
+        match candidate.exclusion_patterns(&candidates) {
+            Some(exclusions) => {
                 mined.positions[rank] = Some(mined.patterns.len());
+                mined.push(candidate.pattern.clone(), exclusions, &members);
             }
-            mined.push(pattern, Vec::new(), &[rows]);
+            None => mined.push_separately(rank, &members),
         }
     }
     Ok(mined)
 }
 
-/// Clusters `shapes`, and assigns each to one candidate. The first candidates are those of the index.
-fn assign(shapes: &[(&str, u64)], cancellation: &Cancellation) -> Result<(Index, Vec<Candidate>)> {
-    let mut clusters = cluster(shapes, cancellation)?;
-    clusters.sort_by_cached_key(|cluster| {
-        let literal_bytes = cluster.pattern.0.split(is_marker).map(str::len).sum::<usize>();
-        (Reverse((cluster.outcomes, literal_bytes)), cluster.shapes[0])
-    });
-    let new = |pattern| Candidate { pattern, shapes: Vec::new(), exclusions: BTreeSet::new() };
-    let mut index = Index::default();
-    let mut candidates = Vec::new();
-    // A shape that is not in an indexed cluster is its own pattern, and outranks all others.
-    let mut is_indexed = vec![false; shapes.len()];
-    for cluster in clusters {
-        if cluster.pattern.has_wildcard() && index.insert(&cluster.pattern).is_some() {
-            cluster.shapes.iter().for_each(|shape| is_indexed[*shape] = true);
-            candidates.push(new(cluster.pattern));
-        }
-    }
-    let mut matcher = Matcher::default();
-    for (shape, (text, _)) in shapes.iter().enumerate() {
-        cancellation.check()?;
-        let matching = index.matching(&mut matcher, text.as_bytes());
-        let owner = matching.first().copied().filter(|_| is_indexed[shape]).unwrap_or_else(|| {
-            candidates.push(new(Pattern((*text).to_owned())));
-            candidates.len() - 1
-        });
-        candidates[owner].shapes.push(shape);
-        for other in matching.into_iter().filter(|other| *other != owner) {
-            candidates[other].exclusions.insert(owner);
-        }
-    }
-    Ok((index, candidates))
+fn table_rows(table: &ShapeTable, index: usize) -> impl Iterator<Item = Row<'_>> {
+    table.iter().map(move |(shape, stats)| Row { shape, table: index, stats })
 }
 
-/// Returns `true` if the sum of `sizes` is within `budget`. Stops at the first size that is not.
-fn fits(mut sizes: impl Iterator<Item = usize>, budget: usize) -> bool {
-    sizes.try_fold(budget, usize::checked_sub).is_some()
+/// Sorts `rows`, and returns those of each shape.
+fn group_by_shape<'r, 'a>(rows: &'r mut [Row<'a>]) -> Vec<&'r [Row<'a>]> {
+    rows.sort_unstable_by_key(|row| (row.shape, row.table));
+    rows.chunk_by(|a, b| a.shape == b.shape).collect()
+}
+
+/// Sums the lines in the `rows` of one shape.
+fn weigh<'a>(rows: &[Row<'a>]) -> WeightedShape<'a> {
+    let lines = rows.iter().map(|row| row.stats.extent.lines).fold(0, u64::saturating_add);
+    WeightedShape { text: rows[0].shape, lines }
+}
+
+impl Assignment {
+    /// Clusters `shapes`, and assigns each to one candidate.
+    fn new(shapes: &[WeightedShape<'_>], cancellation: &Cancellation) -> Result<Self> {
+        let mut clusters = cluster(shapes, cancellation)?;
+        clusters.sort_by_cached_key(rank_key);
+
+        let mut assignment = Self::default();
+        let mut is_indexed = vec![false; shapes.len()];
+        for cluster in clusters {
+            if cluster.pattern.has_wildcard() && assignment.index.insert(&cluster.pattern).is_some() {
+                for shape in cluster.shapes {
+                    is_indexed[shape] = true;
+                }
+                assignment.add_candidate(cluster.pattern);
+            }
+        }
+
+        let mut matcher = Matcher::default();
+        for (shape, &WeightedShape { text, .. }) in shapes.iter().enumerate() {
+            cancellation.check()?;
+            let matching = assignment.index.matching(&mut matcher, text.as_bytes());
+            let owner = match matching.first() {
+                Some(best) if is_indexed[shape] => *best,
+                // A shape that is not in an indexed cluster is its own pattern, and outranks all others.
+                _ => assignment.add_candidate(Pattern(text.to_owned())),
+            };
+
+            assignment.candidates[owner].shapes.push(shape);
+            for other in matching.into_iter().filter(|other| *other != owner) {
+                assignment.candidates[other].exclusions.insert(owner);
+            }
+        }
+        Ok(assignment)
+    }
+
+    /// Returns the index of the new candidate.
+    fn add_candidate(&mut self, pattern: Pattern) -> usize {
+        self.candidates.push(Candidate { pattern, shapes: Vec::new(), exclusions: BTreeSet::new() });
+        self.candidates.len() - 1
+    }
+}
+
+/// Sorts the most specific clusters first: by their outcomes, and then by their literal text.
+fn rank_key(cluster: &Cluster) -> impl Ord + use<> {
+    let literal_bytes: usize = cluster.pattern.0.split(is_marker).map(str::len).sum();
+    (Reverse(cluster.outcomes), Reverse(literal_bytes), cluster.shapes[0])
+}
+
+impl Candidate {
+    /// Returns the patterns to exclude, or `None` if they are too many or too long for a query.
+    fn exclusion_patterns(&self, candidates: &[Candidate]) -> Option<Vec<Pattern>> {
+        if self.exclusions.len() > self.shapes.len().max(MIN_EXCLUSION_LIMIT) {
+            return None;
+        }
+
+        let mut patterns = Vec::new();
+        let mut bytes = 0;
+        for other in &self.exclusions {
+            let pattern = &candidates[*other].pattern;
+            bytes += pattern.to_string().len() + EXCLUSION_OVERHEAD_BYTES;
+            if bytes > MAX_EXCLUSION_BYTES {
+                return None;
+            }
+            patterns.push(pattern.clone());
+        }
+        Some(patterns)
+    }
 }

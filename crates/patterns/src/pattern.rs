@@ -1,6 +1,7 @@
 //! Patterns: their syntax, and the lines that they match.
 
 use std::cell::RefCell;
+use std::cmp::Reverse;
 use std::fmt::{self, Write as _};
 
 use crate::Shaper;
@@ -11,8 +12,19 @@ pub(crate) const WORD: u8 = 3;
 /// In a pattern, one or more bytes of a shape.
 pub(crate) const ANY: u8 = 4;
 
-/// The markers, and the names that stand for them between `<` and `>`.
-const PLACEHOLDERS: [(u8, &str); 4] = [(MASK, "#"), (CUT, "..."), (WORD, "_"), (ANY, "*")];
+/// A marker byte, and the name that stands for it between `<` and `>`.
+struct Placeholder {
+    marker: u8,
+    name: &'static str,
+}
+
+const PLACEHOLDERS: [Placeholder; 4] = [
+    Placeholder { marker: MASK, name: "#" },
+    Placeholder { marker: CUT, name: "..." },
+    Placeholder { marker: WORD, name: "_" },
+    Placeholder { marker: ANY, name: "*" },
+];
+
 /// Shorter literals are not worth a search.
 const MIN_LITERAL_BYTES: usize = 3;
 const MAX_LITERALS: usize = 4;
@@ -35,6 +47,17 @@ const NUMBER_REGEX: &str = r"(?:\W|[A-Z][a-z]{2}\b)*[\w./+-]*\d";
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Pattern(pub(crate) String);
 
+/// Why no line could match the text of a pattern.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ParsePatternError {
+    /// Shapes mask this character.
+    #[error("invalid pattern: write <#> instead of the value that contains {0:?}")]
+    MaskedCharacter(char),
+    /// The pattern has this many bytes, more than any shape.
+    #[error("invalid pattern: {0} bytes exceed the limit of {MAX_SHAPE_BYTES}")]
+    TooLong(usize),
+}
+
 /// Matches patterns against shapes. It holds only buffers.
 #[derive(Debug, Default)]
 pub(crate) struct Matcher {
@@ -48,28 +71,34 @@ impl Pattern {
     ///
     /// # Errors
     /// Returns the reason if no line could match `text`.
-    pub fn parse(text: &str) -> Result<Self, String> {
+    pub fn parse(text: &str) -> Result<Self, ParsePatternError> {
         if let Some(masked) = text.chars().find(|c| c.is_ascii_digit() || is_unprintable(*c)) {
-            return Err(format!("invalid pattern: write <#> instead of the value that contains {masked:?}"));
+            return Err(ParsePatternError::MaskedCharacter(masked));
         }
+
         let mut pattern = String::new();
         let mut rest = text;
         while let Some((before, after)) = rest.split_once('<') {
             pattern.push_str(before);
-            let (next, skipped) = match placeholder(after) {
-                Some(_) if after.starts_with('\\') => (b'<', 1),
-                Some((marker, name)) => (marker, name.len() + 1),
-                None => (b'<', 0),
+            rest = match placeholder(after) {
+                Some(_) if after.starts_with('\\') => {
+                    pattern.push('<');
+                    &after[1..]
+                }
+                Some(Placeholder { marker, name }) => {
+                    pattern.push(marker.into());
+                    &after[name.len() + 1..]
+                }
+                None => {
+                    pattern.push('<');
+                    after
+                }
             };
-            pattern.push(next.into());
-            rest = &after[skipped..];
         }
         pattern.push_str(rest);
+
         if pattern.len() > MAX_SHAPE_BYTES {
-            return Err(format!(
-                "invalid pattern: {} bytes exceed the limit of {MAX_SHAPE_BYTES}",
-                pattern.len()
-            ));
+            return Err(ParsePatternError::TooLong(pattern.len()));
         }
         Ok(Self(pattern))
     }
@@ -84,7 +113,7 @@ impl Pattern {
     pub fn literals(&self) -> Vec<Vec<u8>> {
         let mut literals: Vec<_> =
             self.0.split(is_marker).filter(|text| text.len() >= MIN_LITERAL_BYTES).collect();
-        literals.sort_unstable_by_key(|text| (usize::MAX - text.len(), *text));
+        literals.sort_unstable_by_key(|text| (Reverse(text.len()), *text));
         literals.dedup();
         literals.into_iter().take(MAX_LITERALS).map(Vec::from).collect()
     }
@@ -100,6 +129,7 @@ impl Pattern {
                 text.push_str("<_>");
                 continue;
             }
+
             text.push(character);
             // Loki would read a literal `<nil>` as a capture, and has no escapes.
             if character == '<' {
@@ -119,7 +149,8 @@ impl Pattern {
         // Unicode classes are expensive to compile, and needed only to tell words of other scripts apart.
         let letters = if self.0.is_ascii() { "" } else { r"\pL" };
         let value = format!(r"(?:{NUMBER_REGEX}[\w./+µ-]*|[^ -~{letters}]|\[[AKm])+");
-        format!("(?s){}", self.regex_with(&value, &format!(r"(?:[^ \t\n]|{NUMBER_REGEX})+")))
+        let word = format!(r"(?:[^ \t\n]|{NUMBER_REGEX})+");
+        format!("(?s){}", self.regex_with(&value, &word))
     }
 
     /// Like [`Self::to_regex`], but short enough to read, with the expression `value` for each masked value. It may miss
@@ -134,15 +165,15 @@ impl Pattern {
             if regex.len() >= MAX_REGEX_BYTES {
                 return regex;
             }
-            // Writing to a `String` cannot fail.
-            let _ = match u8::try_from(character) {
-                Ok(MASK) => regex.write_str(value),
-                Ok(WORD) => regex.write_str(word),
-                Ok(CUT | ANY) => write!(regex, ".+"),
-                Ok(b'\t' | b'\n' | b'\r') => write!(regex, "{}", character.escape_default()),
-                _ if r"\.+*?()|[]{}^$".contains(character) => write!(regex, r"\{character}"),
-                _ => write!(regex, "{character}"),
-            };
+
+            match u8::try_from(character) {
+                Ok(MASK) => regex.push_str(value),
+                Ok(WORD) => regex.push_str(word),
+                Ok(CUT | ANY) => regex.push_str(".+"),
+                Ok(b'\t' | b'\n' | b'\r') => regex.extend(character.escape_default()),
+                _ if r"\.+*?()|[]{}^$".contains(character) => regex.extend(['\\', character]),
+                _ => regex.push(character),
+            }
         }
         regex + "$"
     }
@@ -155,8 +186,8 @@ impl Pattern {
 impl fmt::Display for Pattern {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (index, character) in self.0.char_indices() {
-            match PLACEHOLDERS.iter().find(|(marker, _)| char::from(*marker) == character) {
-                Some((_, name)) => write!(f, "<{name}>")?,
+            match PLACEHOLDERS.iter().find(|placeholder| char::from(placeholder.marker) == character) {
+                Some(Placeholder { name, .. }) => write!(f, "<{name}>")?,
                 None if character == '<' && placeholder(&self.0[index + 1..]).is_some() => {
                     f.write_str("<\\")?
                 }
@@ -173,31 +204,45 @@ impl Matcher {
         let pattern = pattern.0.as_bytes();
         let mut wildcards = memchr::memchr2_iter(WORD, ANY, pattern).peekable();
         let prefix = &pattern[..wildcards.peek().copied().unwrap_or(pattern.len())];
+        if !shape.starts_with(prefix) {
+            return false;
+        }
+
         self.ends.clear();
-        self.ends.extend(shape.starts_with(prefix).then_some(prefix.len()));
-        while let Some(wildcard) = wildcards.next().filter(|_| !self.ends.is_empty()) {
+        self.ends.push(prefix.len());
+        while let Some(wildcard) = wildcards.next() {
             let literal = &pattern[wildcard + 1..wildcards.peek().copied().unwrap_or(pattern.len())];
-            let is_any = pattern[wildcard] == ANY;
-            let mut position = 0;
-            self.next_ends.clear();
-            for start in &self.ends {
-                // Offsets before `position` were tried from an earlier start.
-                position = position.max(*start);
-                while shape.get(position).is_some_and(|byte| is_any || !is_blank(*byte)) {
-                    position += 1;
-                    let rest = &shape[position..];
-                    if literal
-                        .first()
-                        .is_none_or(|first| rest.first() == Some(first) && rest.starts_with(literal))
-                    {
-                        self.next_ends.push(position + literal.len());
-                    }
-                }
+            self.advance(pattern[wildcard], literal, shape);
+            if self.ends.is_empty() {
+                return false;
             }
-            std::mem::swap(&mut self.ends, &mut self.next_ends);
         }
         self.ends.last() == Some(&shape.len())
     }
+
+    /// Moves `ends` past a `wildcard` and the `literal` after it.
+    #[inline]
+    fn advance(&mut self, wildcard: u8, literal: &[u8], shape: &[u8]) {
+        self.next_ends.clear();
+        let mut position = 0;
+        for start in &self.ends {
+            // Offsets before `position` were tried from an earlier start.
+            position = position.max(*start);
+            while shape.get(position).is_some_and(|byte| wildcard == ANY || !is_blank(*byte)) {
+                position += 1;
+                if starts_with(&shape[position..], literal) {
+                    self.next_ends.push(position + literal.len());
+                }
+            }
+        }
+        std::mem::swap(&mut self.ends, &mut self.next_ends);
+    }
+}
+
+/// Like the slice method, but rejects most texts by their first byte, without a call to `memcmp`.
+#[inline]
+fn starts_with(text: &[u8], prefix: &[u8]) -> bool {
+    prefix.first().is_none_or(|first| text.first() == Some(first) && text.starts_with(prefix))
 }
 
 /// Returns `true` for the bytes of a shape that [`WORD`] does not match.
@@ -210,9 +255,9 @@ pub(crate) fn is_marker(character: char) -> bool {
 }
 
 /// Returns the placeholder whose name and `>` are at the start of `text`, after any backslashes.
-fn placeholder(text: &str) -> Option<(u8, &'static str)> {
+fn placeholder(text: &str) -> Option<Placeholder> {
     let text = text.trim_start_matches('\\');
     PLACEHOLDERS
         .into_iter()
-        .find(|(_, name)| text.strip_prefix(name).is_some_and(|rest| rest.starts_with('>')))
+        .find(|placeholder| text.strip_prefix(placeholder.name).is_some_and(|rest| rest.starts_with('>')))
 }

@@ -22,15 +22,28 @@ const STREAM_OVERHEAD_BYTES: usize = 64;
 /// A uniform sample of entries, and the exact number of entries of each stream.
 #[derive(Clone, Debug)]
 pub struct Sample {
-    /// The entries whose hash is below `threshold`, with their hashes.
-    entries: Vec<(u64, SampledEntry)>,
+    /// The entries whose hash is below `threshold`.
+    entries: Vec<HashedEntry>,
     threshold: u64,
     entry_bytes: usize,
     streams: BTreeMap<Labels, u64>,
     stream_bytes: usize,
     /// The stream of the latest entries and their number, which is not yet in `streams`. Entries arrive
     /// grouped by stream, so this saves a lookup for each.
-    current: Option<(Labels, u64)>,
+    current: Option<StreamRun>,
+}
+
+#[derive(Clone, Debug)]
+struct HashedEntry {
+    hash: u64,
+    entry: SampledEntry,
+}
+
+/// Consecutive entries of one stream.
+#[derive(Clone, Debug)]
+struct StreamRun {
+    labels: Labels,
+    count: u64,
 }
 
 /// An entry as it is stored, before the query's pipeline has changed it.
@@ -75,29 +88,28 @@ impl PartialEq for Sample {
 impl Sample {
     /// Offers an entry to the sample.
     pub fn add(&mut self, timestamp: Timestamp, line: &[u8], stream: &Labels, metadata: LabelsRef<'_>) {
-        match &mut self.current {
-            Some((labels, count)) if std::ptr::eq(labels.packed(), stream.packed()) || labels == stream => {
-                *count += 1;
-            }
-            current => {
-                if let Some((labels, count)) = current.replace((stream.clone(), 1)) {
-                    self.count_stream(labels, count);
-                }
-            }
-        }
+        self.count_entry(stream);
+
         let hash = xxh3_64_with_seed(line, timestamp as u64);
         if hash < self.threshold {
-            let stream = stream.clone();
-            let metadata = metadata.to_owned();
-            self.insert(hash, SampledEntry { timestamp, line: line.into(), stream, metadata });
+            let entry = SampledEntry {
+                timestamp,
+                line: line.into(),
+                stream: stream.clone(),
+                metadata: metadata.to_owned(),
+            };
+            self.insert(hash, entry);
         }
     }
 
     /// Adds the sample of a disjoint set of entries.
     pub fn merge(&mut self, other: &Self) {
-        other.streams().into_iter().for_each(|(labels, count)| self.count_stream(labels, count));
+        for (labels, count) in other.streams() {
+            self.count_stream(labels, count);
+        }
+
         self.lower_threshold(other.threshold);
-        for (hash, entry) in &other.entries {
+        for HashedEntry { hash, entry } in &other.entries {
             if *hash < self.threshold {
                 self.insert(*hash, entry.clone());
             }
@@ -106,7 +118,7 @@ impl Sample {
 
     /// Returns the sampled entries, oldest first.
     pub fn entries(&self) -> Vec<&SampledEntry> {
-        let mut entries: Vec<_> = self.entries.iter().map(|(_, entry)| entry).collect();
+        let mut entries: Vec<_> = self.entries.iter().map(|hashed| &hashed.entry).collect();
         entries.sort_unstable();
         entries
     }
@@ -119,7 +131,7 @@ impl Sample {
     /// Returns the exact number of offered entries of each stream.
     pub fn streams(&self) -> BTreeMap<Labels, u64> {
         let mut streams = self.streams.clone();
-        if let Some((labels, count)) = &self.current {
+        if let Some(StreamRun { labels, count }) = &self.current {
             *streams.entry(labels.clone()).or_default() += count;
         }
         streams
@@ -128,6 +140,21 @@ impl Sample {
     #[inline]
     pub(crate) fn memory_bytes(&self) -> usize {
         self.entry_bytes + self.stream_bytes
+    }
+
+    #[inline]
+    fn count_entry(&mut self, stream: &Labels) {
+        if let Some(run) = &mut self.current
+            && (std::ptr::eq(run.labels.packed(), stream.packed()) || run.labels == *stream)
+        {
+            run.count += 1;
+            return;
+        }
+
+        if let Some(finished) = self.current.take() {
+            self.count_stream(finished.labels, finished.count);
+        }
+        self.current = Some(StreamRun { labels: stream.clone(), count: 1 });
     }
 
     fn count_stream(&mut self, labels: Labels, count: u64) {
@@ -141,7 +168,7 @@ impl Sample {
 
     fn insert(&mut self, hash: u64, entry: SampledEntry) {
         self.entry_bytes += entry.charged_bytes();
-        self.entries.push((hash, entry));
+        self.entries.push(HashedEntry { hash, entry });
         while self.entry_bytes > MAX_BYTES {
             self.lower_threshold(self.threshold / 8 * 7);
         }
@@ -149,7 +176,7 @@ impl Sample {
 
     fn lower_threshold(&mut self, threshold: u64) {
         self.threshold = self.threshold.min(threshold);
-        for (_, entry) in self.entries.extract_if(.., |(hash, _)| *hash >= self.threshold) {
+        for HashedEntry { entry, .. } in self.entries.extract_if(.., |hashed| hashed.hash >= self.threshold) {
             self.entry_bytes -= entry.charged_bytes();
         }
     }
@@ -161,11 +188,13 @@ impl Sample {
             put_bytes(out, labels.packed());
             put_varint(out, *count);
         }
+
         let streams: Vec<&Labels> = streams.keys().collect();
         put_i64(out, self.threshold as i64);
         put_varint(out, self.entries.len() as u64);
-        for (_, entry) in &self.entries {
-            put_varint(out, streams.partition_point(|labels| **labels < entry.stream) as u64);
+        for HashedEntry { entry, .. } in &self.entries {
+            let stream_index = streams.partition_point(|labels| **labels < entry.stream);
+            put_varint(out, stream_index as u64);
             put_i64(out, entry.timestamp);
             put_bytes(out, &entry.line);
             put_bytes(out, entry.metadata.packed());
@@ -180,9 +209,11 @@ impl Sample {
             sample.count_stream(labels.clone(), take_varint(input)?);
             streams.push(labels);
         }
+
         sample.threshold = take_i64(input)? as u64;
         for _ in 0..take_varint(input)? {
-            let stream = streams.get(usize::try_from(take_varint(input)?).ok()?)?.clone();
+            let stream_index = usize::try_from(take_varint(input)?).ok()?;
+            let stream = streams.get(stream_index)?.clone();
             let timestamp = take_i64(input)?;
             let line = take_bytes(input)?;
             let metadata = Labels::from_packed(take_bytes(input)?)?;

@@ -11,7 +11,7 @@
 
 use std::ops::Range;
 
-use crate::classes::{Block, classify};
+use crate::classes::{BLOCK_BYTES, Block, classify};
 
 /// In a shape or pattern, a masked value.
 pub(crate) const MASK: u8 = 1;
@@ -26,6 +26,7 @@ const MAX_HEAD_BYTES: usize = 2048;
 const MAX_TAIL_BYTES: usize = 512;
 /// The length of the longest shape.
 pub(crate) const MAX_SHAPE_BYTES: usize = MAX_LINE_BYTES;
+const MAX_CHARACTER_BYTES: usize = 4;
 
 /// Computes the shapes of lines. It holds only buffers.
 #[derive(Clone, Debug, Default)]
@@ -44,52 +45,57 @@ impl Shaper {
                 return &self.shape;
             }
         }
+
         if let Some(frame) = last_frame(line) {
             self.shape.clear();
             self.shape.push(CUT);
             self.append(frame);
             return &self.shape;
         }
-        if line.len() <= MAX_LINE_BYTES {
-            return &self.shape;
+
+        if line.len() > MAX_LINE_BYTES {
+            self.append_shortened(line);
         }
+        &self.shape
+    }
+
+    /// Appends the start of a long line and, if it has several lines, the start of the last one.
+    fn append_shortened(&mut self, line: &[u8]) {
         let last_line = memchr::memrchr(b'\n', line.trim_ascii_end()).filter(|start| *start > MAX_HEAD_BYTES);
         let (head, tail) = line.split_at(last_line.unwrap_or(line.len()));
+
         // The cut stands for at least one byte.
         self.append(truncate(head, MAX_LINE_BYTES.min(head.len() - 1)));
         self.shape.truncate(truncate(&self.shape, MAX_HEAD_BYTES).len());
         self.shape.push(CUT);
+
         if tail.len() <= MAX_TAIL_BYTES {
             self.append(tail);
         } else {
             self.append(truncate(tail, MAX_TAIL_BYTES));
             self.shape.push(CUT);
         }
-        &self.shape
     }
 
     fn append(&mut self, line: &[u8]) {
         self.find_values(line);
         let mut literal_start = 0;
+        // 1 within a mask, and otherwise 0.
         let mut in_mask = 0;
         let mut carry = 0;
+
         for (index, block) in self.blocks.iter().enumerate() {
             let joined = fill_forward(block.value, block.value | block.glue, &mut carry);
             let masked = joined | block.masked;
+            // The bits at which a mask starts or ends.
             let mut edges = masked ^ (masked << 1 | in_mask);
+
             while edges != 0 {
-                let mut position = index * 64 + edges.trailing_zeros() as usize;
+                let mut position = index * BLOCK_BYTES + edges.trailing_zeros() as usize;
                 edges &= edges - 1;
                 if in_mask == 0 {
                     self.shape.extend_from_slice(&line[literal_start..position]);
-                    match line[position..] {
-                        [b'0'..=b'9', ..] => trim_before_number(&mut self.shape),
-                        [b'/', b'/', ..] => self.shape.extend_from_slice(b"//"),
-                        _ => {}
-                    }
-                    if self.shape.last() != Some(&MASK) {
-                        self.shape.push(MASK);
-                    }
+                    push_mask(&mut self.shape, &line[position..]);
                 } else {
                     // A full stop ends the sentence, not the value.
                     while line[position - 1] == b'.' {
@@ -110,10 +116,12 @@ impl Shaper {
         if classify(line, &mut self.blocks) {
             self.classify_unusual(line);
         }
+
         let mut carry = 0;
         for block in &mut self.blocks {
             block.value = fill_forward(block.value, block.word, &mut carry);
         }
+
         let mut word_carry = 0;
         let mut glue_carry = 0;
         for block in self.blocks.iter_mut().rev() {
@@ -127,36 +135,42 @@ impl Shaper {
     fn classify_unusual(&mut self, line: &[u8]) {
         let mut end = 0;
         for index in 0..self.blocks.len() {
-            let after = |end: usize| u64::MAX.unbounded_shl(end.saturating_sub(index * 64) as u32);
-            let mut pending = self.blocks[index].unusual & after(end);
+            let block_start = index * BLOCK_BYTES;
+            let mut pending = self.blocks[index].unusual & bits_from(end, block_start);
             while pending != 0 {
-                let start = index * 64 + pending.trailing_zeros() as usize;
-                let first = line[start..line.len().min(start + 4)].utf8_chunks().next();
-                let character = first.and_then(|chunk| chunk.valid().chars().next());
-                end = start + character.map_or(1, char::len_utf8);
-                match character {
-                    Some('\x1b') => {
-                        end = start + escape_length(&line[start..]);
-                        self.mark(start..end, |block| &mut block.masked);
-                    }
-                    // The blocks of a progress bar.
-                    Some('\u{2580}'..='\u{259f}') => self.mark(start..end, |block| &mut block.glue),
-                    Some('µ') if line[..start].last().is_some_and(u8::is_ascii_digit) => {
-                        self.mark(start..end, |block| &mut block.word);
-                    }
-                    Some(character) if !is_unprintable(character) => {}
-                    _ => self.mark(start..end, |block| &mut block.masked),
-                }
-                pending &= after(end);
+                end = self.classify_character(line, block_start + pending.trailing_zeros() as usize);
+                pending &= bits_from(end, block_start);
             }
         }
+    }
+
+    /// Classifies the character, escape sequence or invalid byte at `start`. Returns the offset after it.
+    #[inline]
+    fn classify_character(&mut self, line: &[u8], start: usize) -> usize {
+        let character = first_character(&line[start..]);
+        let end = match character {
+            Some('\x1b') => start + escape_length(&line[start..]),
+            Some(character) => start + character.len_utf8(),
+            None => start + 1,
+        };
+
+        match character {
+            // The blocks of a progress bar.
+            Some('\u{2580}'..='\u{259f}') => self.mark(start..end, |block| &mut block.glue),
+            Some('µ') if line[..start].last().is_some_and(u8::is_ascii_digit) => {
+                self.mark(start..end, |block| &mut block.word);
+            }
+            Some(character) if !is_unprintable(character) => {}
+            _ => self.mark(start..end, |block| &mut block.masked),
+        }
+        end
     }
 
     /// Puts the bytes in `range` into `class` alone.
     fn mark(&mut self, range: Range<usize>, class: impl Fn(&mut Block) -> &mut u64) {
         for position in range {
-            let block = &mut self.blocks[position / 64];
-            let bit = 1 << (position % 64);
+            let block = &mut self.blocks[position / BLOCK_BYTES];
+            let bit = 1 << (position % BLOCK_BYTES);
             block.word &= !bit;
             block.value &= !bit;
             block.glue &= !bit;
@@ -165,13 +179,40 @@ impl Shaper {
     }
 }
 
+/// Appends the marker for the value at the start of `rest`, unless the previous one takes it in.
+#[inline]
+fn push_mask(shape: &mut Vec<u8>, rest: &[u8]) {
+    match rest {
+        [b'0'..=b'9', ..] => trim_before_number(shape),
+        [b'/', b'/', ..] => shape.extend_from_slice(b"//"),
+        _ => {}
+    }
+    if shape.last() != Some(&MASK) {
+        shape.push(MASK);
+    }
+}
+
+/// Returns the bits of the block at `block_start` whose bytes are at or after `offset`.
+#[inline]
+fn bits_from(offset: usize, block_start: usize) -> u64 {
+    u64::MAX.unbounded_shl(offset.saturating_sub(block_start) as u32)
+}
+
+/// Returns the character at the start of `text`, unless it is invalid UTF-8.
+#[inline]
+fn first_character(text: &[u8]) -> Option<char> {
+    let head = &text[..text.len().min(MAX_CHARACTER_BYTES)];
+    head.utf8_chunks().next()?.valid().chars().next()
+}
+
 /// If `line` is redrawn several times with carriage returns, as a progress bar is, returns what a terminal
 /// shows in the end.
 #[inline]
 fn last_frame(line: &[u8]) -> Option<&[u8]> {
     let end = memchr::memrchr(b'\r', line.trim_ascii_end())?;
     let is_redrawn = line[..end].contains(&b'\r') && !line.contains(&b'\n');
-    Some(&line[end + 1..]).filter(|frame| is_redrawn && frame.len() < MAX_LINE_BYTES)
+    let frame = &line[end + 1..];
+    (is_redrawn && frame.len() < MAX_LINE_BYTES).then_some(frame)
 }
 
 /// Returns `true` for the characters that no shape contains. LogQL strings use the last ones for raw bytes.
@@ -181,9 +222,16 @@ pub(crate) fn is_unprintable(character: char) -> bool {
 
 /// Returns at most `max_bytes` of the start of `text`, without splitting a character.
 pub(crate) fn truncate(text: &[u8], max_bytes: usize) -> &[u8] {
-    let is_boundary = |end: &usize| text.get(*end).is_none_or(|byte| byte & 0xc0 != 0x80);
-    let end = max_bytes.min(text.len());
-    &text[..(end.saturating_sub(3)..=end).rev().find(is_boundary).unwrap_or(end)]
+    if text.len() <= max_bytes {
+        return text;
+    }
+    let boundary =
+        (0..=max_bytes).rev().take(MAX_CHARACTER_BYTES).find(|end| !is_continuation_byte(text[*end]));
+    &text[..boundary.unwrap_or(max_bytes)]
+}
+
+fn is_continuation_byte(byte: u8) -> bool {
+    byte & 0xc0 == 0x80
 }
 
 /// Extends each bit of `seeds` to the end of its run of bits in `runs`. `carry` continues a run in the next
@@ -238,5 +286,6 @@ fn trim_before_number(shape: &mut Vec<u8>) {
 }
 
 fn is_calendar_name(name: [u8; 3]) -> bool {
-    b"JanFebMarAprMayJunJulAugSepOctNovDecMonTueWedThuFriSatSun".as_chunks().0.contains(&name)
+    let (names, _) = b"JanFebMarAprMayJunJulAugSepOctNovDecMonTueWedThuFriSatSun".as_chunks();
+    names.contains(&name)
 }

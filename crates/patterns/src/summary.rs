@@ -7,9 +7,9 @@ use crate::{Extent, Sample, ShapeTable};
 pub struct Summary {
     /// The number and time span of the entries.
     pub extent: Extent,
-    /// The shapes of the lines. Empty unless the query asked for them.
+    /// The shapes of the lines. Empty unless the query requested them.
     pub shapes: ShapeTable,
-    /// A uniform sample of the entries. Empty unless the query asked for it.
+    /// A uniform sample of the entries. Empty unless the query requested it.
     pub sample: Sample,
 }
 
@@ -36,7 +36,10 @@ impl Summary {
 
     /// Reads the output of [`Self::encode`] from the start of `input`. Returns `None` if it is malformed.
     pub fn decode(input: &mut &[u8]) -> Option<Self> {
-        let extent = Extent::decode(input)?;
-        Some(Self { extent, shapes: ShapeTable::decode(input)?, sample: Sample::decode(input)? })
+        Some(Self {
+            extent: Extent::decode(input)?,
+            shapes: ShapeTable::decode(input)?,
+            sample: Sample::decode(input)?,
+        })
     }
 }

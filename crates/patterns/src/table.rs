@@ -79,9 +79,9 @@ pub struct Example {
 }
 
 impl ShapeTable {
-    /// Counts a line. `step` is the resolution of the histograms in nanoseconds, or 0 for no histograms.
-    pub fn add(&mut self, shaper: &mut Shaper, timestamp: Timestamp, line: &[u8], step: i64) {
-        self.update(shaper.shape(line), |stats| stats.add(timestamp, line, step));
+    /// Counts a line. `step_nanos` is the resolution of the histograms, or 0 for no histograms.
+    pub fn add(&mut self, shaper: &mut Shaper, timestamp: Timestamp, line: &[u8], step_nanos: i64) {
+        self.update(shaper.shape(line), |stats| stats.add(timestamp, line, step_nanos));
         self.enforce_limit();
     }
 
@@ -161,6 +161,7 @@ impl ShapeTable {
                 })
             }
         };
+
         self.memory_bytes -= stats.heap_bytes();
         change(stats);
         self.memory_bytes += stats.heap_bytes();
@@ -184,32 +185,21 @@ impl ShapeTable {
         put_varint(out, self.shapes.len() as u64);
         for (shape, stats) in &self.shapes {
             put_bytes(out, shape);
-            stats.extent.encode(out);
-            put_varint(out, stats.bytes);
-            put_bytes(out, &stats.example);
-            put_varint(out, stats.histogram.len() as u64);
-            for (start, count) in &stats.histogram {
-                put_i64(out, *start);
-                put_varint(out, *count);
-            }
+            stats.encode(out);
         }
     }
 
     pub(crate) fn decode(input: &mut &[u8]) -> Option<Self> {
         let mut table = Self { is_generalized: take_varint(input)? != 0, ..Self::default() };
         table.lower_limit(usize::try_from(take_varint(input)?).ok()?);
+
         for _ in 0..take_varint(input)? {
             let shape = take_bytes(input)?;
-            let extent = Extent::decode(input)?;
-            let bytes = take_varint(input)?;
-            let example = take_bytes(input)?.to_vec();
-            let steps = (0..take_varint(input)?).map(|_| Some((take_i64(input)?, take_varint(input)?)));
-            let histogram: Vec<_> = steps.collect::<Option<_>>()?;
-            let is_valid = shape.len() <= MAX_SHAPE_BYTES && str::from_utf8(shape).is_ok();
-            if !is_valid || !histogram.is_sorted_by(|a, b| a.0 < b.0) {
+            if shape.len() > MAX_SHAPE_BYTES || str::from_utf8(shape).is_err() {
                 return None;
             }
-            table.update(shape, |stats| *stats = ShapeStats { extent, bytes, histogram, example });
+            let decoded = ShapeStats::decode(input)?;
+            table.update(shape, |stats| *stats = decoded);
         }
         Some(table)
     }
@@ -217,18 +207,23 @@ impl ShapeTable {
 
 impl ShapeStats {
     #[inline]
-    fn add(&mut self, timestamp: Timestamp, line: &[u8], step: i64) {
+    fn add(&mut self, timestamp: Timestamp, line: &[u8], step_nanos: i64) {
         if timestamp <= self.extent.first {
             self.offer_example(timestamp, truncate(line, MAX_EXAMPLE_BYTES));
         }
         self.extent.add(timestamp);
         self.bytes = self.bytes.saturating_add(line.len() as u64);
-        match self.histogram.last_mut() {
-            Some((start, count)) if (*start..start.saturating_add(step)).contains(&timestamp) => *count += 1,
-            _ if step > 0 => {
-                add_steps(&mut self.histogram, &[(timestamp.saturating_sub(timestamp.rem_euclid(step)), 1)])
-            }
-            _ => {}
+
+        if step_nanos <= 0 {
+            return;
+        }
+        if let Some((start, count)) = self.histogram.last_mut()
+            && (*start..start.saturating_add(step_nanos)).contains(&timestamp)
+        {
+            *count += 1;
+        } else {
+            let start = timestamp.saturating_sub(timestamp.rem_euclid(step_nanos));
+            add_steps(&mut self.histogram, &[(start, 1)]);
         }
     }
 
@@ -249,6 +244,35 @@ impl ShapeStats {
     fn heap_bytes(&self) -> usize {
         self.example.len() + self.histogram.len() * STEP_BYTES
     }
+
+    fn encode(&self, out: &mut Vec<u8>) {
+        self.extent.encode(out);
+        put_varint(out, self.bytes);
+        put_bytes(out, &self.example);
+
+        put_varint(out, self.histogram.len() as u64);
+        for (start, count) in &self.histogram {
+            put_i64(out, *start);
+            put_varint(out, *count);
+        }
+    }
+
+    fn decode(input: &mut &[u8]) -> Option<Self> {
+        let extent = Extent::decode(input)?;
+        let bytes = take_varint(input)?;
+        let example = take_bytes(input)?.to_vec();
+
+        let mut histogram = Vec::new();
+        for _ in 0..take_varint(input)? {
+            let start = take_i64(input)?;
+            let count = take_varint(input)?;
+            histogram.push((start, count));
+        }
+        if !histogram.is_sorted_by(|(a, _), (b, _)| a < b) {
+            return None;
+        }
+        Some(Self { extent, bytes, histogram, example })
+    }
 }
 
 impl LineStats {
@@ -268,6 +292,7 @@ impl LineStats {
             total.add_counts(stats.extent, stats.bytes, &stats.histogram);
             examples.push((stats.extent.first, &stats.example[..]));
         }
+
         examples.sort_unstable();
         examples.dedup();
         let oldest = examples.into_iter().take(MAX_EXAMPLES);
@@ -284,8 +309,11 @@ impl LineStats {
 
 fn add_steps(histogram: &mut Vec<(Timestamp, u64)>, steps: &[(Timestamp, u64)]) {
     for (start, count) in steps {
-        match histogram.binary_search_by_key(start, |step| step.0) {
-            Ok(index) => histogram[index].1 = histogram[index].1.saturating_add(*count),
+        match histogram.binary_search_by_key(start, |(start, _)| *start) {
+            Ok(index) => {
+                let (_, total) = &mut histogram[index];
+                *total = total.saturating_add(*count);
+            }
             Err(index) => histogram.insert(index, (*start, *count)),
         }
     }

@@ -213,7 +213,7 @@ fn wildcards_match_words_or_any_text() {
     assert!(matches("a <*> b", "a x b y b") && !matches("a <*> b", "a x b y"));
     assert!(matches("took <#>", "took 5ms") && !matches("took <#>", "took long"));
     assert!(!matches(&format!("{}b", "<*>a<_>a".repeat(50)), &"a".repeat(500)));
-    assert!(Pattern::parse("took 5ms").unwrap_err().contains("write <#>"));
+    assert!(Pattern::parse("took 5ms").unwrap_err().to_string().contains("write <#>"));
 }
 
 #[test]

@@ -11,6 +11,10 @@ const MAX_QUOTE_DEPTH: usize = 3;
 const MAX_THREAD_NAME_BYTES: usize = 128;
 /// The number of keywords that count before a cut. Later ones depend on where the cut happens to fall.
 const MAX_KEYWORDS_BEFORE_CUT: usize = 24;
+/// Shorter words of hex letters, such as `face`, are not taken for IDs.
+const MIN_HEX_ID_BYTES: usize = 6;
+/// In a script without blanks, more characters than this are a phrase rather than a name.
+const MAX_NAME_CHARACTERS: usize = 3;
 
 /// A word or a value. The text between tokens is punctuation and blanks.
 #[derive(Clone, Copy, Debug)]
@@ -37,14 +41,31 @@ pub(crate) enum Role {
     Outcome,
 }
 
+impl Role {
+    pub(crate) fn is_keyword(self) -> bool {
+        self >= Role::Name
+    }
+}
+
 /// A role that may depend on the rest of the line.
 #[derive(Clone, Copy)]
 enum Draft {
     Final(Role),
-    /// The first role if the line has a message field, and the second otherwise.
-    ByMessage(Role, Role),
+    /// The role depends on whether the line has a message field.
+    ByMessage {
+        with: Role,
+        without: Role,
+    },
     /// A name with dots or hyphens: a value, unless the line says nothing else.
     Compound,
+}
+
+/// A string or value in a shape.
+struct Literal {
+    /// The text without quotes.
+    content: Range<usize>,
+    /// The offset after any closing quote.
+    end: usize,
 }
 
 struct Tokenizer<'a> {
@@ -63,56 +84,48 @@ impl Token {
 pub(crate) fn tokenize(shape: &str) -> Vec<Token> {
     let mut tokenizer = Tokenizer { shape, drafts: Vec::with_capacity(shape.len() / 4), has_message: false };
     tokenizer.text(0..shape.len(), 0);
-    let Tokenizer { drafts, has_message, .. } = tokenizer;
-    let words = drafts.iter().filter(|(_, draft)| matches!(draft, Draft::Final(Role::Word | Role::Strong)));
-    let compound_role = if words.count() == 0 { Role::Word } else { Role::Value };
-    let cut = memchr::memchr2(CUT, ANY, shape.as_bytes()).unwrap_or(0);
-    let mut keywords = 0;
-    let finish = |(range, draft): &(Range<usize>, Draft)| {
-        let mut role = match *draft {
-            Draft::Final(role) => role,
-            Draft::ByMessage(role, _) if has_message => role,
-            Draft::ByMessage(_, role) => role,
-            Draft::Compound => compound_role,
-        };
-        keywords += usize::from(role >= Role::Name);
-        if keywords > MAX_KEYWORDS_BEFORE_CUT && range.start < cut {
-            role = Role::Value;
-        }
-        Token { start: range.start as u16, end: range.end as u16, role }
-    };
-    drafts.iter().map(finish).collect()
+    tokenizer.finish()
 }
 
 impl Tokenizer<'_> {
+    /// Decides the roles that depend on the whole line.
+    fn finish(self) -> Vec<Token> {
+        let has_words =
+            self.drafts.iter().any(|(_, draft)| matches!(draft, Draft::Final(Role::Word | Role::Strong)));
+        let cut = memchr::memchr2(CUT, ANY, self.shape.as_bytes()).unwrap_or(0);
+
+        let mut tokens = Vec::with_capacity(self.drafts.len());
+        let mut keywords = 0;
+        for (range, draft) in self.drafts {
+            let mut role = match draft {
+                Draft::Final(role) => role,
+                Draft::ByMessage { with, .. } if self.has_message => with,
+                Draft::ByMessage { without, .. } => without,
+                Draft::Compound if has_words => Role::Value,
+                Draft::Compound => Role::Word,
+            };
+
+            if role.is_keyword() {
+                keywords += 1;
+            }
+            if keywords > MAX_KEYWORDS_BEFORE_CUT && range.start < cut {
+                role = Role::Value;
+            }
+            tokens.push(Token { start: range.start as u16, end: range.end as u16, role });
+        }
+        tokens
+    }
+
     /// Tokenizes free text, which may contain fields in the syntax of logfmt, JSON or Python.
     fn text(&mut self, Range { mut start, end }: Range<usize>, depth: usize) {
         let bytes = &self.shape.as_bytes()[..end];
         while let Some(character) = self.shape[start..end].chars().next() {
-            start = if let Some((content, after)) = quoted(bytes, start).filter(|_| depth < MAX_QUOTE_DEPTH) {
-                let text = &self.shape[content.clone()];
-                let is_phrase = text.bytes().any(is_blank);
-                if bytes.get(after) == Some(&b':') && is_json_key(&bytes[..start]) {
-                    let blanks = bytes[after + 1..].iter().take_while(|byte| **byte == b' ').count();
-                    self.field(content, after + 1 + blanks..end, depth)
-                } else {
-                    // In access logs, the user agent follows the quoted referrer.
-                    let is_user_agent = text.starts_with("\x01 (") || bytes[..start].ends_with(b"\" ");
-                    if is_phrase && !is_user_agent {
-                        self.text(content, depth + 1);
-                    } else {
-                        self.value(content, Meaning::Other);
-                    }
-                    after
-                }
+            start = if depth < MAX_QUOTE_DEPTH
+                && let Some(string) = quoted(bytes, start)
+            {
+                self.string_or_field(string, start..end, depth)
             } else if is_word(character) || is_marker(character) {
-                let word = start..start + word_length(&self.shape[start..end]);
-                if bytes.get(word.end) == Some(&b'=') && !is_marker(character) {
-                    self.field(word.clone(), word.end + 1..end, depth)
-                } else {
-                    self.word(word.clone());
-                    word.end
-                }
+                self.word_or_field(start..end, depth)
             } else if character == '['
                 && let Some(name) = self.thread_name(start, end)
             {
@@ -124,44 +137,81 @@ impl Tokenizer<'_> {
         }
     }
 
+    /// Tokenizes the `string` at the start of `rest`, and its value if it is a key. Returns where to go on.
+    fn string_or_field(&mut self, string: Literal, rest: Range<usize>, depth: usize) -> usize {
+        let bytes = &self.shape.as_bytes()[..rest.end];
+        let before = &bytes[..rest.start];
+        if bytes.get(string.end) == Some(&b':') && is_json_key(before) {
+            let blanks = bytes[string.end + 1..].iter().take_while(|byte| **byte == b' ').count();
+            return self.field(string.content, string.end + 1 + blanks..rest.end, depth);
+        }
+
+        let text = &bytes[string.content.clone()];
+        let is_phrase = text.iter().copied().any(is_blank);
+        // In access logs, the user agent follows the quoted referrer.
+        let is_user_agent = text.starts_with(&[MASK, b' ', b'(']) || before.ends_with(b"\" ");
+        if is_phrase && !is_user_agent {
+            self.text(string.content, depth + 1);
+        } else {
+            self.value(string.content, Meaning::Other);
+        }
+        string.end
+    }
+
+    /// Tokenizes the word at the start of `rest`, and its value if it is a key. Returns where to go on.
+    fn word_or_field(&mut self, rest: Range<usize>, depth: usize) -> usize {
+        let text = &self.shape[rest.clone()];
+        let length = word_length(text);
+        let end = rest.start + length;
+        if text[length..].starts_with('=') && !text.starts_with(is_marker) {
+            return self.field(rest.start..end, end + 1..rest.end, depth);
+        }
+
+        self.word(rest.start..end);
+        end
+    }
+
     /// Tokenizes the field `key`, whose value is at the start of `rest`. Returns the offset at which to go on.
     fn field(&mut self, key: Range<usize>, rest: Range<usize>, depth: usize) -> usize {
         let name = &self.shape[key.clone()];
         let kind = meaning(name.trim_start_matches(['@', '_']));
         let role = if name.contains(is_marker) { Role::Value } else { Role::Strong };
-        self.push(key, Draft::ByMessage(Role::Key, role));
+        self.push(key, Draft::ByMessage { with: Role::Key, without: role });
+
         let bytes = &self.shape.as_bytes()[..rest.end];
-        let (value, after) = quoted(bytes, rest.start).unwrap_or_else(|| {
-            let end = rest.start + unquoted_length(&bytes[rest.start..]);
-            (rest.start..end, end)
-        });
+        let Literal { content: value, end } =
+            quoted(bytes, rest.start).unwrap_or_else(|| unquoted(bytes, rest.start));
         if matches!(kind, Meaning::MessageKey | Meaning::Outcome) && depth < MAX_QUOTE_DEPTH {
             self.has_message |= kind == Meaning::MessageKey && !value.is_empty();
             let first = self.drafts.len();
-            self.text(value.clone(), depth + 1);
+            self.text(value, depth + 1);
+            // A message of one word is as telling as a verb.
             if let [(_, draft @ (Draft::Compound | Draft::Final(Role::Word)))] = &mut self.drafts[first..] {
                 *draft = Draft::Final(Role::Strong);
             }
         } else {
             self.value(value, kind);
         }
-        after
+        end
     }
 
     /// Adds a quoted name, or the value of a field whose key means `key`.
     fn value(&mut self, range: Range<usize>, key: Meaning) {
         let text = &self.shape[range.clone()];
         let is_name = text.chars().all(|c| is_word(c) && c != '/');
+
         let draft = match meaning(text) {
             Meaning::Boolean if key == Meaning::State => Draft::Final(Role::Outcome),
-            Meaning::Boolean => Draft::ByMessage(Role::Value, Role::Outcome),
+            Meaning::Boolean => Draft::ByMessage { with: Role::Value, without: Role::Outcome },
             _ if is_name && is_significant(text.trim_start_matches('-')) => Draft::Final(Role::Outcome),
             // As in `tensor([nan])`.
             _ if text.ends_with([')', ']']) && text.contains("nan") && contains_outcome(text) => {
                 Draft::Final(Role::Outcome)
             }
             _ if is_name && key == Meaning::DetailKey && is_participle(text) => Draft::Final(Role::Strong),
-            _ if is_name && key == Meaning::DetailKey => Draft::ByMessage(Role::Value, Role::Strong),
+            _ if is_name && key == Meaning::DetailKey => {
+                Draft::ByMessage { with: Role::Value, without: Role::Strong }
+            }
             _ => Draft::Final(Role::Value),
         };
         self.push(range, draft);
@@ -173,34 +223,32 @@ impl Tokenizer<'_> {
         let word = untrimmed.trim_start_matches(['.', '-']);
         let end = range.start + untrimmed.len();
         let range = end - word.len()..end;
+        self.push(range.clone(), self.classify_word(range));
+    }
+
+    fn classify_word(&self, range: Range<usize>) -> Draft {
+        let word = &self.shape[range.clone()];
         let before = &self.shape.as_bytes()[..range.start];
-        let after = &self.shape.as_bytes()[end..];
+        let after = &self.shape.as_bytes()[range.end..];
         let is_hex = word.bytes().all(|byte| byte.is_ascii_hexdigit());
         let is_in_address = word.len() == 2 && (before.ends_with(b":") || after.starts_with(b":"));
+
         let role = match meaning(word) {
             Meaning::Outcome | Meaning::Level | Meaning::State | Meaning::Boolean => Role::Outcome,
             Meaning::Particle => Role::Strong,
             Meaning::Unit if before.ends_with(&[MASK, b' ']) => Role::Value,
             _ if word.bytes().any(|byte| matches!(byte, MASK..=ANY | b'/' | b'\\' | b'@')) => Role::Value,
-            _ if is_hex && (word.len() >= 6 || is_in_address) => Role::Value,
+            _ if is_hex && (word.len() >= MIN_HEX_ID_BYTES || is_in_address) => Role::Value,
             _ if contains_outcome(word) => Role::Outcome,
-            _ if word.contains(['.', '-']) && !after.starts_with(b"(") => {
-                return self.push(range, Draft::Compound);
-            }
-            _ if is_participle(word)
-                || word.bytes().all(|byte| byte.is_ascii_uppercase() || byte == b'_') =>
-            {
-                Role::Strong
-            }
-            // More characters than a name has, in a script without blanks.
-            _ if word.bytes().filter(|byte| *byte >= 0xe0).count() > 3 => Role::Strong,
+            _ if word.contains(['.', '-']) && !after.starts_with(b"(") => return Draft::Compound,
+            _ if is_participle(word) || is_uppercase(word) || is_phrase_without_blanks(word) => Role::Strong,
             _ => match [self.previous_word(2), self.previous_word(1)].map(meaning) {
                 [Meaning::Particle, Meaning::Named] => Role::Value,
                 [_, Meaning::Named] => Role::Name,
                 _ => Role::Word,
             },
         };
-        self.push(range, Draft::Final(role));
+        Draft::Final(role)
     }
 
     /// Returns the text of the token that is `distance` tokens back, if there is one.
@@ -216,9 +264,13 @@ impl Tokenizer<'_> {
         if !is_level || !self.shape[..start].trim_end().ends_with(level) {
             return None;
         }
-        let after =
-            start + unquoted_length(&self.shape.as_bytes()[start..end.min(start + MAX_THREAD_NAME_BYTES)]);
-        let name = self.shape.get(start + 1..after)?.strip_suffix(']').filter(|_| after < end)?;
+
+        let searched = &self.shape.as_bytes()[..end.min(start + MAX_THREAD_NAME_BYTES)];
+        let after = unquoted(searched, start).end;
+        if after == end {
+            return None;
+        }
+        let name = self.shape.get(start + 1..after)?.strip_suffix(']')?;
         Some(start + 1..start + 1 + name.len())
     }
 
@@ -227,6 +279,15 @@ impl Tokenizer<'_> {
             self.drafts.push((range, draft));
         }
     }
+}
+
+fn is_uppercase(word: &str) -> bool {
+    word.bytes().all(|byte| byte.is_ascii_uppercase() || byte == b'_')
+}
+
+fn is_phrase_without_blanks(word: &str) -> bool {
+    // Such scripts take three or four bytes per character, the first of which is at least 0xe0.
+    word.bytes().filter(|byte| *byte >= 0xe0).count() > MAX_NAME_CHARACTERS
 }
 
 fn is_word(character: char) -> bool {
@@ -247,12 +308,18 @@ fn word_length(text: &str) -> usize {
     if !is_url && !word.starts_with('/') {
         return length;
     }
-    let is_part = |c| is_word(c) || c == char::from(MASK) || "?&=%:+~\\".contains(c);
-    length + rest[..rest.find(|c| !is_part(c)).unwrap_or(rest.len())].trim_end_matches([':', '\\']).len()
+
+    let url_end = rest.find(|c| !is_url_part(c)).unwrap_or(rest.len());
+    length + rest[..url_end].trim_end_matches([':', '\\']).len()
 }
 
-/// If a quoted string starts at `start`, returns the range of its content and the offset after it.
-fn quoted(text: &[u8], start: usize) -> Option<(Range<usize>, usize)> {
+#[inline]
+fn is_url_part(character: char) -> bool {
+    is_word(character) || character == char::from(MASK) || "?&=%:+~\\".contains(character)
+}
+
+/// Returns the quoted string at `start`, if there is one.
+fn quoted(text: &[u8], start: usize) -> Option<Literal> {
     let delimiter = match text[start..] {
         // An escaped quote never ends a string, so searching from each one would take quadratic time.
         _ if text[..start].ends_with(b"\\") => return None,
@@ -262,15 +329,16 @@ fn quoted(text: &[u8], start: usize) -> Option<(Range<usize>, usize)> {
         }
         _ => return None,
     };
+
     let content = start + delimiter.len();
     let mut end = content;
     while !text.get(end..)?.starts_with(delimiter) {
         if text.get(end) == Some(&CUT) {
-            return Some((content..end, end));
+            return Some(Literal { content: content..end, end });
         }
         end += if text.get(end) == Some(&b'\\') { 2 } else { 1 };
     }
-    Some((content..end, end + delimiter.len()))
+    Some(Literal { content: content..end, end: end + delimiter.len() })
 }
 
 /// Returns `true` if a quoted string and a colon after `before` are a key, not a part of a sentence.
@@ -278,19 +346,19 @@ fn is_json_key(before: &[u8]) -> bool {
     matches!(before.trim_ascii_end().last(), None | Some(b'{' | b',' | &ANY))
 }
 
-/// Returns the length of the unquoted value at the start of `text`. An object has none: its fields follow.
-fn unquoted_length(text: &[u8]) -> usize {
+/// Returns the unquoted value at `start`. That of an object is empty: its fields follow.
+fn unquoted(text: &[u8], start: usize) -> Literal {
     let mut depth = 0;
-    let is_end = |byte: &u8| match byte {
-        b'[' | b'(' => {
-            depth += 1;
-            false
+    let mut end = start;
+    for byte in &text[start..] {
+        match byte {
+            b'[' | b'(' => depth += 1,
+            b']' | b')' if depth == 0 => break,
+            b']' | b')' => depth -= 1,
+            _ if depth == 0 && (is_blank(*byte) || b",;{}\"\r".contains(byte)) => break,
+            _ => {}
         }
-        b']' | b')' => {
-            depth -= 1;
-            depth < 0
-        }
-        _ => depth == 0 && (is_blank(*byte) || b",;{}\"\r".contains(byte)),
-    };
-    text.iter().position(is_end).unwrap_or(text.len())
+        end += 1;
+    }
+    Literal { content: start..end, end }
 }

@@ -1,5 +1,12 @@
 //! The words that mean the same in the logs of any program.
 
+/// The length of the longest word that has a meaning.
+const MAX_WORD_BYTES: usize = 12;
+/// Shorter words, such as `speed` and `thing`, often only look like participles.
+const MIN_PARTICIPLE_BYTES: usize = 6;
+/// Outcomes in Chinese and Japanese, which have no blanks between words.
+const CJK_OUTCOMES: [&str; 7] = ["成功", "失败", "失敗", "错误", "超时", "异常", "エラー"];
+
 /// What a word says, regardless of its case.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Meaning {
@@ -23,10 +30,11 @@ pub(crate) enum Meaning {
 
 /// Returns the meaning of a whole word.
 pub(crate) fn meaning(word: &str) -> Meaning {
-    let mut buffer = [0; 12];
+    let mut buffer = [0; MAX_WORD_BYTES];
     let Some(lowercase) = buffer.get_mut(..word.len()) else { return Meaning::Other };
     lowercase.copy_from_slice(word.as_bytes());
     lowercase.make_ascii_lowercase();
+
     match &*lowercase {
         b"abort" | b"aborted" | b"canceled" | b"cancelled" | b"corrupt" | b"corrupted" | b"crash"
         | b"crashed" | b"deadlock" | b"denied" | b"err" | b"error" | b"exceeded" | b"exception" | b"fail"
@@ -61,26 +69,35 @@ pub(crate) fn is_significant(name: &str) -> bool {
 /// Returns `true` if a part of a name such as `payment.failed` or `OutOfMemoryError` is an outcome.
 pub(crate) fn contains_outcome(name: &str) -> bool {
     if !name.is_ascii() {
-        // Chinese and Japanese have no blanks between words.
-        return ["成功", "失败", "失敗", "错误", "超时", "异常", "エラー"]
-            .iter()
-            .any(|word| name.contains(word));
+        return CJK_OUTCOMES.iter().any(|word| name.contains(word));
     }
-    let bytes = name.as_bytes();
+
     let mut start = 0;
-    (1..=bytes.len()).any(|end| {
-        let is_boundary = match bytes[end - 1..] {
-            [before, after, ..] if before.is_ascii_lowercase() => !after.is_ascii_lowercase(),
-            [before, after, ..] if !before.is_ascii_uppercase() || !after.is_ascii_alphabetic() => true,
-            [_, after, next, ..] => after.is_ascii_uppercase() && next.is_ascii_lowercase(),
-            [_, _] => false,
-            _ => true,
-        };
-        is_boundary && meaning(&name[std::mem::replace(&mut start, end)..end]) == Meaning::Outcome
-    })
+    for last in 0..name.len() {
+        if ends_part(&name.as_bytes()[last..]) {
+            if meaning(&name[start..=last]) == Meaning::Outcome {
+                return true;
+            }
+            start = last + 1;
+        }
+    }
+    false
+}
+
+/// Returns `true` if the first byte of `rest` is the last of a part of a name.
+#[inline]
+fn ends_part(rest: &[u8]) -> bool {
+    match rest {
+        [b'a'..=b'z', next, ..] => !next.is_ascii_lowercase(),
+        // An acronym before a capitalized word, as in `OOMKilled`.
+        [b'A'..=b'Z', b'A'..=b'Z', b'a'..=b'z', ..] => true,
+        [b'A'..=b'Z', next, ..] => !next.is_ascii_alphabetic(),
+        _ => true,
+    }
 }
 
 /// Returns `true` if `word` looks like an English participle, which names an action or a state.
 pub(crate) fn is_participle(word: &str) -> bool {
-    word.len() > 5 && ["ed", "ing", "ED", "ING"].iter().any(|suffix| word.ends_with(suffix))
+    word.len() >= MIN_PARTICIPLE_BYTES
+        && ["ed", "ing", "ED", "ING"].iter().any(|suffix| word.ends_with(suffix))
 }
