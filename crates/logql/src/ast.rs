@@ -242,7 +242,10 @@ pub enum LabelFilter {
 impl LabelFilter {
     /// Returns the operands of a chain of `and`, or else the filter itself.
     pub(crate) fn conjuncts(&self) -> Vec<&Self> {
-        if let LabelFilter::And(a, b) = self { [a.conjuncts(), b.conjuncts()].concat() } else { vec![self] }
+        match self {
+            LabelFilter::And(left, right) => [left.conjuncts(), right.conjuncts()].concat(),
+            _ => vec![self],
+        }
     }
 
     /// Returns the names of the labels that the filter references.
@@ -301,6 +304,18 @@ pub enum MetricExpr {
     VectorLiteral(f64),
 }
 
+impl MetricExpr {
+    /// Returns the direct subexpressions, from left to right.
+    pub(crate) fn operands(&self) -> Vec<&Self> {
+        match self {
+            MetricExpr::Vector(vector) => vec![&vector.inner],
+            MetricExpr::LabelReplace(replace) => vec![&replace.inner],
+            MetricExpr::Binary(binary) => vec![&binary.left, &binary.right],
+            MetricExpr::Range(_) | MetricExpr::Literal(_) | MetricExpr::VectorLiteral(_) => vec![],
+        }
+    }
+}
+
 /// A range aggregation, which aggregates the entries in a sliding time window.
 #[derive(Clone, Debug, PartialEq)]
 pub struct RangeAggregation {
@@ -327,6 +342,13 @@ pub struct Grouping {
     pub without: bool,
     /// Label names as written.
     pub labels: Vec<String>,
+}
+
+impl Grouping {
+    /// Returns the labels of a `by` clause, or `None` for `without`.
+    pub(crate) fn by_labels(&self) -> Option<&[String]> {
+        if self.without { None } else { Some(&self.labels) }
+    }
 }
 
 /// A vector aggregation, which aggregates across series at each step.
@@ -401,9 +423,10 @@ impl BinaryOp {
 }
 
 /// The cardinality of vector matching.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Cardinality {
     /// No group modifier.
+    #[default]
     OneToOne,
     /// `group_left`.
     ManyToOne,
@@ -412,7 +435,7 @@ pub enum Cardinality {
 }
 
 /// How a binary operation matches the series of its operands, as in PromQL.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct VectorMatching {
     /// Whether the query specifies `on` or `ignoring`.
     pub explicit: bool,
@@ -424,18 +447,6 @@ pub struct VectorMatching {
     pub cardinality: Cardinality,
     /// Labels to copy from the "one" side into the result.
     pub include: Vec<String>,
-}
-
-impl Default for VectorMatching {
-    fn default() -> Self {
-        Self {
-            explicit: false,
-            on: false,
-            labels: vec![],
-            cardinality: Cardinality::OneToOne,
-            include: vec![],
-        }
-    }
 }
 
 /// A binary operation.
@@ -467,5 +478,5 @@ pub struct LabelReplace {
     /// The regex as written in the query.
     pub pattern: String,
     /// The compiled regex, anchored at both ends.
-    pub regex: skald_regex::Regex,
+    pub regex: Regex,
 }

@@ -13,7 +13,7 @@ use skald_model::{Cancellation, EntryLabels, LabelsRef, LogEntry};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::ast::Stage;
-use crate::pipeline::{Pipeline, PipelineTask, json_paths};
+use crate::pipeline::{DUPLICATE_SUFFIX, Pipeline, PipelineTask, json_paths};
 use crate::units;
 
 /// Maximum total size of the names of the fields, and of the values returned for one field.
@@ -57,6 +57,7 @@ impl FieldKind {
         const BOOLEANS: [&str; 10] = ["t", "T", "TRUE", "true", "True", "f", "F", "FALSE", "false", "False"];
         let digits = value.strip_prefix(['+', '-']).unwrap_or(value);
         let is_int = digits.bytes().all(|b| b.is_ascii_digit()) && value.parse::<i64>().is_ok();
+
         if is_int {
             Self::Int
         } else if units::parse_go_float(value).is_ok() {
@@ -87,47 +88,18 @@ impl FieldKind {
 
 /// Returns the first `limit` fields detected in `entries`, sorted by name. Stops at 4 MiB of names.
 pub fn detect(entries: &[LogEntry], limit: usize) -> Vec<Field> {
-    let mut fields: BTreeMap<String, FieldStats> = BTreeMap::new();
-    let mut name_bytes = 0;
+    let mut detector = Detector { fields: BTreeMap::new(), limit, name_bytes: 0, missing_paths: Vec::new() };
     let mut extractor = FieldExtractor::default();
     let cancellation = Cancellation::current();
-    for entry in sort_by_stream(entries).into_iter().take_while(|_| !cancellation.is_cancelled()) {
-        let mut paths = None;
-        let mut missing_paths = Vec::new();
-        extractor.for_each_field(entry, |name, value, parser| {
-            if !fields.contains_key(name) {
-                if fields.len() >= limit || name_bytes >= MAX_VALUES_BYTES {
-                    return;
-                }
-                name_bytes += name.len();
-                fields.insert(name.to_owned(), FieldStats::default());
-            }
-            let Some(field) = fields.get_mut(name) else { return };
-            field.last_value = value.to_owned();
-            field.value_hashes.insert(xxh3_64(value.as_bytes()));
-            if let Some(parser) = parser {
-                if !field.parsers.contains(&parser) {
-                    field.parsers.push(parser);
-                }
-                if parser == JSON && field.json_path.is_empty() {
-                    missing_paths.push(name.to_owned());
-                }
-            }
-        });
-        // Parse the line a second time only if one of its JSON fields has no path yet.
-        for name in missing_paths {
-            let paths = paths.get_or_insert_with(|| json_paths(&entry.line));
-            let EntryLabels { stream, structured_metadata, .. } = &*entry.labels;
-            let is_existing_label =
-                |name: &str| stream.get(name).or_else(|| structured_metadata.get(name)).is_some();
-            let base = name.strip_suffix(EXTRACTED_SUFFIX).filter(|base| is_existing_label(base));
-            let path = paths.get(&name).or_else(|| base.and_then(|base| paths.get(base)));
-            if let (Some(path), Some(field)) = (path, fields.get_mut(&name)) {
-                field.json_path.clone_from(path);
-            }
+
+    for entry in sort_by_stream(entries) {
+        if cancellation.is_cancelled() {
+            break;
         }
+        extractor.for_each_field(entry, |name, value, parser| detector.record(name, value, parser));
+        detector.resolve_paths(entry);
     }
-    fields.into_iter().map(|(name, f)| f.finish(name)).collect()
+    detector.fields.into_iter().map(|(name, stats)| stats.finish(name)).collect()
 }
 
 /// Returns the first `limit` distinct values of field `name` in `entries`, sorted. Stops at 4 MiB.
@@ -136,9 +108,14 @@ pub fn values(entries: &[LogEntry], name: &str, limit: usize) -> Vec<String> {
     let mut values = BTreeSet::new();
     let mut bytes = 0;
     let cancellation = Cancellation::current();
-    for entry in entries.iter().take_while(|_| !cancellation.is_cancelled()) {
-        extractor.for_each_field(entry, |n, value, _| {
-            if n == name && values.len() < limit && bytes < MAX_VALUES_BYTES && !values.contains(value) {
+
+    for entry in entries {
+        if cancellation.is_cancelled() {
+            break;
+        }
+        extractor.for_each_field(entry, |field, value, _| {
+            let has_capacity = values.len() < limit && bytes < MAX_VALUES_BYTES;
+            if field == name && has_capacity && !values.contains(value) {
                 bytes += value.len();
                 values.insert(value.to_owned());
             }
@@ -149,8 +126,61 @@ pub fn values(entries: &[LogEntry], name: &str, limit: usize) -> Vec<String> {
 
 const JSON: &str = "json";
 const LOGFMT: &str = "logfmt";
-/// The suffix that a parser appends to a name that collides with a stream label or structured metadata.
-const EXTRACTED_SUFFIX: &str = "_extracted";
+
+/// The fields detected so far.
+struct Detector {
+    fields: BTreeMap<String, FieldStats>,
+    limit: usize,
+    name_bytes: usize,
+    /// The JSON fields of the current entry that have no path yet.
+    missing_paths: Vec<String>,
+}
+
+impl Detector {
+    fn record(&mut self, name: &str, value: &str, parser: Option<&'static str>) {
+        let has_capacity = self.fields.len() < self.limit && self.name_bytes < MAX_VALUES_BYTES;
+        if has_capacity && !self.fields.contains_key(name) {
+            self.name_bytes += name.len();
+            self.fields.insert(name.to_owned(), FieldStats::default());
+        }
+
+        let Some(field) = self.fields.get_mut(name) else { return };
+        field.last_value = value.to_owned();
+        field.value_hashes.insert(xxh3_64(value.as_bytes()));
+
+        let Some(parser) = parser else { return };
+        if !field.parsers.contains(&parser) {
+            field.parsers.push(parser);
+        }
+        if parser == JSON && field.json_path.is_empty() {
+            self.missing_paths.push(name.to_owned());
+        }
+    }
+
+    /// Parses the line a second time if one of its JSON fields has no path yet.
+    fn resolve_paths(&mut self, entry: &LogEntry) {
+        if self.missing_paths.is_empty() {
+            return;
+        }
+
+        let paths = json_paths(&entry.line);
+        for name in self.missing_paths.drain(..) {
+            let path = paths.get(&name).or_else(|| paths.get(colliding_label(&name, &entry.labels)?));
+            if let Some(path) = path
+                && let Some(field) = self.fields.get_mut(&name)
+            {
+                field.json_path.clone_from(path);
+            }
+        }
+    }
+}
+
+/// Returns the stream label or structured metadata because of which a parser has suffixed `name`, if any.
+fn colliding_label<'n>(name: &'n str, labels: &EntryLabels) -> Option<&'n str> {
+    let base = name.strip_suffix(DUPLICATE_SUFFIX)?;
+    let exists = labels.stream.get(base).is_some() || labels.structured_metadata.get(base).is_some();
+    exists.then_some(base)
+}
 
 #[derive(Default)]
 struct FieldStats {
@@ -189,16 +219,15 @@ fn sort_by_stream(entries: &[LogEntry]) -> Vec<&LogEntry> {
 
 /// Extracts fields from entries, reusing the parser state.
 struct FieldExtractor {
-    json: Option<PipelineTask>,
-    logfmt: Option<PipelineTask>,
+    json: PipelineTask,
+    logfmt: PipelineTask,
 }
 
 impl Default for FieldExtractor {
     fn default() -> Self {
-        let task = |stage| Pipeline::compile(&[stage], &None).ok().map(|p| p.task());
         Self {
-            json: task(Stage::Json(Vec::new())),
-            logfmt: task(Stage::Logfmt { strict: false, keep_empty: false, extractions: Vec::new() }),
+            json: parser_task(Stage::Json(Vec::new())),
+            logfmt: parser_task(Stage::Logfmt { strict: false, keep_empty: false, extractions: Vec::new() }),
         }
     }
 }
@@ -207,12 +236,15 @@ impl FieldExtractor {
     /// Calls `visit` with the name, value and parser of each field.
     fn for_each_field(&mut self, entry: &LogEntry, mut visit: impl FnMut(&str, &str, Option<&'static str>)) {
         let EntryLabels { stream, structured_metadata, parsed } = &*entry.labels;
-        structured_metadata.iter().for_each(|(name, value)| visit(name, value, None));
-        let (labels, parser) = match run_parser(&mut self.json, entry) {
-            Some(labels) => (Some(labels), JSON),
-            None => (run_parser(&mut self.logfmt, entry), LOGFMT),
-        };
-        let line_labels = labels.as_ref().map_or(LabelsRef::EMPTY, |l| l.parsed.as_ref());
+        for (name, value) in structured_metadata.iter() {
+            visit(name, value, None);
+        }
+
+        let from_json = run_parser(&mut self.json, entry);
+        let parser = if from_json.is_some() { JSON } else { LOGFMT };
+        let from_line = from_json.or_else(|| run_parser(&mut self.logfmt, entry));
+        let line_labels = from_line.as_ref().map_or(LabelsRef::EMPTY, |labels| labels.parsed.as_ref());
+
         for (name, value) in parsed.iter().filter(|(_, value)| !value.is_empty()) {
             visit(name, value, Some(parser));
         }
@@ -224,9 +256,12 @@ impl FieldExtractor {
     }
 }
 
+fn parser_task(stage: Stage) -> PipelineTask {
+    Pipeline::compile(&[stage], &None).expect("a parser without parameters is valid").task()
+}
+
 /// Returns the labels that a parser stage extracts from `entry`, or `None` if parsing fails.
-fn run_parser(task: &mut Option<PipelineTask>, entry: &LogEntry) -> Option<Arc<EntryLabels>> {
-    let task = task.as_mut()?;
+fn run_parser(task: &mut PipelineTask, entry: &LogEntry) -> Option<Arc<EntryLabels>> {
     // Omit the metadata, so that a metadata key and a line field with the same name count as one field. An
     // entry that exceeds the parser's limits has no fields.
     task.run(entry.timestamp, &entry.line, &entry.labels.stream, LabelsRef::EMPTY)?;

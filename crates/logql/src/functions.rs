@@ -65,17 +65,17 @@ pub(crate) static SUMMARY: RangeFunction =
 /// All vector aggregation functions.
 pub(crate) const VECTOR_FUNCTIONS: &[VectorFunction] = &[
     vector("sum", "SUM", VectorKind::Reduce(|group| group.sum)).with_combiner(Combiner::Sum),
-    vector("avg", "AVG", VectorKind::Reduce(|group| group.mean)),
+    vector("avg", "AVG", VectorKind::Reduce(|group| group.moments.mean)),
     vector("max", "MAX", VectorKind::Reduce(|group| group.max)).with_combiner(Combiner::Max),
     vector("min", "MIN", VectorKind::Reduce(|group| group.min)).with_combiner(Combiner::Min),
-    vector("count", "COUNT", VectorKind::Reduce(|group| group.count)),
-    vector("stddev", "STDDEV", VectorKind::Reduce(|group| group.variance().sqrt())),
-    vector("stdvar", "STDVAR", VectorKind::Reduce(GroupStats::variance)),
-    vector("bottomk", "BOTTOMK", VectorKind::TopK { descending: false, approximate: false }),
-    vector("topk", "TOPK", VectorKind::TopK { descending: true, approximate: false }),
-    vector("approx_topk", "APPROX_TOPK", VectorKind::TopK { descending: true, approximate: true }),
-    vector("sort", "SORT", VectorKind::Sort { descending: false }),
-    vector("sort_desc", "SORT_DESC", VectorKind::Sort { descending: true }),
+    vector("count", "COUNT", VectorKind::Reduce(|group| group.moments.count)),
+    vector("stddev", "STDDEV", VectorKind::Reduce(|group| group.moments.variance().sqrt())),
+    vector("stdvar", "STDVAR", VectorKind::Reduce(|group| group.moments.variance())),
+    vector("bottomk", "BOTTOMK", VectorKind::TopK { order: Order::Ascending, approximate: false }),
+    vector("topk", "TOPK", VectorKind::TopK { order: Order::Descending, approximate: false }),
+    vector("approx_topk", "APPROX_TOPK", VectorKind::TopK { order: Order::Descending, approximate: true }),
+    vector("sort", "SORT", VectorKind::Sort { order: Order::Ascending }),
+    vector("sort_desc", "SORT_DESC", VectorKind::Sort { order: Order::Descending }),
 ];
 
 /// A range aggregation function, such as `rate`.
@@ -150,11 +150,17 @@ pub struct VectorFunction {
 pub(crate) enum VectorKind {
     /// Reduces each group to one series.
     Reduce(fn(&GroupStats) -> f64),
-    /// Keeps the `k` largest (`descending`) or smallest samples of each group. The result is always exact;
-    /// `approximate` only disallows grouping.
-    TopK { descending: bool, approximate: bool },
+    /// Keeps the first `k` samples of each group. The result is always exact; `approximate` only disallows grouping.
+    TopK { order: Order, approximate: bool },
     /// Sorts all series by value.
-    Sort { descending: bool },
+    Sort { order: Order },
+}
+
+/// The direction in which samples are ranked by value.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Order {
+    Ascending,
+    Descending,
 }
 
 const fn range(

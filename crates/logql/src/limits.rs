@@ -2,7 +2,7 @@
 
 use skald_model::{Error, Limits, Result, Selector};
 
-use crate::ast::{Expr, MetricExpr};
+use crate::ast::{Expr, MetricExpr, RangeAggregation};
 use crate::syntax::{try_for_each_range, try_for_each_selector};
 use crate::units::format_prometheus_duration;
 
@@ -18,20 +18,22 @@ pub fn check(expr: &Expr, limits: &Limits) -> Result<()> {
     if limits.loki_strict {
         check_approximations(metric, &limits.shard_aggregations)?;
     }
-    try_for_each_range(metric, &mut |range| {
-        if limits.max_query_range > 0 && range.interval > limits.max_query_range {
-            return Err(refusal(
-                limits,
-                "max_query_range",
-                format!(
-                    "[interval] value exceeds limit: [{}] > [{}]",
-                    format_prometheus_duration(range.interval),
-                    format_prometheus_duration(limits.max_query_range)
-                ),
-            ));
-        }
-        Ok(())
-    })
+    try_for_each_range(metric, &mut |range| check_interval(range, limits))
+}
+
+fn check_interval(range: &RangeAggregation, limits: &Limits) -> Result<()> {
+    if limits.max_query_range > 0 && range.interval > limits.max_query_range {
+        return Err(refusal(
+            limits,
+            "max_query_range",
+            format!(
+                "[interval] value exceeds limit: [{}] > [{}]",
+                format_prometheus_duration(range.interval),
+                format_prometheus_duration(limits.max_query_range)
+            ),
+        ));
+    }
+    Ok(())
 }
 
 /// Returns the error for a query that violates `setting` of `limits_config`. `message` is Loki's, and is followed by
@@ -45,67 +47,50 @@ pub fn refusal(limits: &Limits, setting: &str, message: String) -> Error {
 }
 
 fn check_approximations(expr: &MetricExpr, enabled: &[String]) -> Result<()> {
-    let check = |name: &str| {
-        if name.starts_with("approx_") && !enabled.iter().any(|enabled| enabled == name) {
-            return Err(Error::internal(format!("{name} is not enabled. See -limits.shard_aggregations")));
-        }
-        Ok(())
+    let name = match expr {
+        MetricExpr::Range(range) => range.function.name,
+        MetricExpr::Vector(vector) => vector.function.name,
+        _ => "",
     };
-    match expr {
-        MetricExpr::Range(range) => check(range.function.name),
-        MetricExpr::Vector(v) => {
-            check(v.function.name).and_then(|()| check_approximations(&v.inner, enabled))
-        }
-        MetricExpr::Binary(b) => {
-            check_approximations(&b.left, enabled).and_then(|()| check_approximations(&b.right, enabled))
-        }
-        MetricExpr::LabelReplace(r) => check_approximations(&r.inner, enabled),
-        MetricExpr::Literal(_) | MetricExpr::VectorLiteral(_) => Ok(()),
+    if name.starts_with("approx_") && !enabled.iter().any(|enabled| enabled == name) {
+        return Err(Error::internal(format!("{name} is not enabled. See -limits.shard_aggregations")));
     }
+
+    for operand in expr.operands() {
+        check_approximations(operand, enabled)?;
+    }
+    Ok(())
 }
 
 fn check_selector(selector: &Selector, limits: &Limits) -> Result<()> {
     let count = selector.matchers.len();
     let max = limits.max_streams_matchers_per_query;
     if max > 0 && count > max {
-        return Err(refusal(
-            limits,
-            "max_streams_matchers_per_query",
-            format!("max streams matchers per query exceeded, matchers-count > limit ({count} > {max})"),
-        ));
+        let message =
+            format!("max streams matchers per query exceeded, matchers-count > limit ({count} > {max})");
+        return Err(refusal(limits, "max_streams_matchers_per_query", message));
     }
-    let present = || {
-        let names: Vec<&str> = selector.matchers.iter().map(|m| &*m.name).collect();
-        names.join(", ")
-    };
-    let missing: Vec<&str> = limits
-        .required_labels
-        .iter()
-        .map(String::as_str)
-        .filter(|name| !selector.matchers.iter().any(|m| &*m.name == *name))
-        .collect();
+
+    let present: Vec<&str> = selector.matchers.iter().map(|matcher| &*matcher.name).collect();
+    let missing: Vec<&str> =
+        limits.required_labels.iter().map(String::as_str).filter(|name| !present.contains(name)).collect();
     if !missing.is_empty() {
-        return Err(refusal(
-            limits,
-            "required_labels",
-            format!(
-                "stream selector is missing required matchers [{}], labels present in the query were [{}]",
-                missing.join(", "),
-                present()
-            ),
-        ));
+        let message = format!(
+            "stream selector is missing required matchers [{}], labels present in the query were [{}]",
+            missing.join(", "),
+            present.join(", ")
+        );
+        return Err(refusal(limits, "required_labels", message));
     }
+
     if count < limits.minimum_labels_number {
-        return Err(refusal(
-            limits,
-            "minimum_labels_number",
-            format!(
-                "stream selector has less label matchers than required: (present: [{}], number_label_matchers: {count}, \
-             required_number_label_matchers: {})",
-                present(),
-                limits.minimum_labels_number
-            ),
-        ));
+        let message = format!(
+            "stream selector has less label matchers than required: (present: [{}], number_label_matchers: \
+             {count}, required_number_label_matchers: {})",
+            present.join(", "),
+            limits.minimum_labels_number
+        );
+        return Err(refusal(limits, "minimum_labels_number", message));
     }
     Ok(())
 }

@@ -7,7 +7,7 @@
 mod simplify;
 
 use skald_model::{MatchOp, Matcher};
-use skald_regex::RegexBudget;
+use skald_regex::{RegexBudget, RegexError};
 
 use self::simplify::SimplifiedRegex;
 use crate::ast::{Expr, LabelFilter, LabelFormatValue, LogExpr, MetricExpr, Stage};
@@ -20,15 +20,15 @@ use crate::template;
 /// # Errors
 /// Fails if the rewritten regular expressions exceed `regex_budget`.
 pub fn emulate_loki_bugs(mut expr: Expr, regex_budget: &mut RegexBudget) -> Result<Expr, ParseError> {
-    match &mut expr {
+    let result = match &mut expr {
         Expr::Log(log) => rewrite_log(log, regex_budget),
         Expr::Metric(metric) => rewrite_metric(metric, regex_budget),
-    }
-    .map_err(ParseError::without_position)?;
+    };
+    result.map_err(|error| ParseError::without_position(error.to_string()))?;
     Ok(expr)
 }
 
-fn rewrite_metric(expr: &mut MetricExpr, budget: &mut RegexBudget) -> Result<(), String> {
+fn rewrite_metric(expr: &mut MetricExpr, budget: &mut RegexBudget) -> Result<(), RegexError> {
     match expr {
         MetricExpr::Range(range) => {
             rewrite_log(&mut range.log, budget)?;
@@ -45,12 +45,13 @@ fn rewrite_metric(expr: &mut MetricExpr, budget: &mut RegexBudget) -> Result<(),
     }
 }
 
-fn rewrite_log(log: &mut LogExpr, budget: &mut RegexBudget) -> Result<(), String> {
+fn rewrite_log(log: &mut LogExpr, budget: &mut RegexBudget) -> Result<(), RegexError> {
     for stage in &mut log.stages {
         if let Stage::LabelFilter(filter) = stage {
             rewrite_matchers(filter, budget)?;
         }
     }
+
     hoist_line_filters(&mut log.stages);
     copy_filters_to_parser(log)?;
     hide_errors_from_templates(&mut log.stages);
@@ -60,23 +61,23 @@ fn rewrite_log(log: &mut LogExpr, budget: &mut RegexBudget) -> Result<(), String
 /// Reproduces two bugs of Loki's label filters. Loki turns some regexes into substring searches, so they need
 /// not match the entire value. It also treats `__error_details__` as empty, even if the entry has an error
 /// (rule 39).
-fn rewrite_matchers(filter: &mut LabelFilter, budget: &mut RegexBudget) -> Result<(), String> {
+fn rewrite_matchers(filter: &mut LabelFilter, budget: &mut RegexBudget) -> Result<(), RegexError> {
     match filter {
-        LabelFilter::And(a, b) | LabelFilter::Or(a, b) => {
-            rewrite_matchers(a, budget)?;
-            rewrite_matchers(b, budget)?;
+        LabelFilter::And(left, right) | LabelFilter::Or(left, right) => {
+            rewrite_matchers(left, budget)?;
+            rewrite_matchers(right, budget)?;
         }
-        LabelFilter::Matcher(m) if &*m.name == ERROR_DETAILS => {
+        LabelFilter::Matcher(matcher) if &*matcher.name == ERROR_DETAILS => {
             // Replace the matcher by one that always gives its result for an empty value.
-            let op = if m.matches_empty() { MatchOp::Match } else { MatchOp::NotMatch };
-            *m = Matcher::with_budget(ERROR_DETAILS, op, ".*", budget).map_err(|e| e.to_string())?;
+            let op = if matcher.matches_empty() { MatchOp::Match } else { MatchOp::NotMatch };
+            *matcher = Matcher::with_budget(ERROR_DETAILS, op, ".*", budget)?;
         }
-        LabelFilter::Matcher(m)
-            if &*m.name != ERROR && matches!(m.op, MatchOp::Match | MatchOp::NotMatch) =>
+        LabelFilter::Matcher(matcher)
+            if &*matcher.name != ERROR && matches!(matcher.op, MatchOp::Match | MatchOp::NotMatch) =>
         {
-            if let Some(simplified) = SimplifiedRegex::parse(&m.value) {
-                *m = Matcher::with_budget(&m.name, m.op, &simplified.to_anchored(), budget)
-                    .map_err(|e| e.to_string())?;
+            if let Some(simplified) = SimplifiedRegex::parse(&matcher.value) {
+                *matcher =
+                    Matcher::with_budget(&matcher.name, matcher.op, &simplified.to_anchored(), budget)?;
             }
         }
         _ => {}
@@ -101,15 +102,13 @@ fn hoist_line_filters(stages: &mut [Stage]) {
 /// each such filter directly after the first parser.
 ///
 /// This is an approximation, because a filter cannot tell an extracted label from a stored one.
-fn copy_filters_to_parser(log: &mut LogExpr) -> Result<(), String> {
+fn copy_filters_to_parser(log: &mut LogExpr) -> Result<(), RegexError> {
     // Bounds the quadratic search, and the growth of the query.
     const MAX_LOOKAHEAD_STAGES: usize = 64;
-    let evaluates_filters = |stage: &Stage| match stage {
-        Stage::Json(paths) => paths.is_empty(),
-        _ => matches!(stage, Stage::Logfmt { .. } | Stage::Regexp(_) | Stage::Pattern(_) | Stage::Unpack),
-    };
+
     let Some(parser) = log.stages.iter().position(evaluates_filters) else { return Ok(()) };
     let later = &log.stages[parser + 1..];
+
     let mut seen: Vec<&str> = log.selector.matchers.iter().map(|m| &*m.name).collect();
     let mut copies = vec![];
     for (index, stage) in later.iter().enumerate().take(MAX_LOOKAHEAD_STAGES) {
@@ -119,54 +118,71 @@ fn copy_filters_to_parser(log: &mut LogExpr) -> Result<(), String> {
             continue;
         }
         seen.push(name);
+
         if later[..index].iter().any(|stage| may_change_label(stage, name)) {
-            // The copy must pass entries for which the parser did not set the label. Either the label is
-            // missing, or it already existed and the parser wrote to `<name>_extracted` instead.
-            let missing =
-                LabelFilter::Matcher(Matcher::new(name, MatchOp::Equal, "").map_err(|e| e.to_string())?);
-            let suffixed = format!("{name}{DUPLICATE_SUFFIX}");
-            let shadowed = LabelFilter::Matcher(
-                Matcher::new(&suffixed, MatchOp::NotEqual, "").map_err(|e| e.to_string())?,
-            );
-            let not_extracted = LabelFilter::Or(missing.into(), shadowed.into());
-            copies.push(Stage::LabelFilter(LabelFilter::Or(not_extracted.into(), filter.clone().into())));
+            copies.push(Stage::LabelFilter(only_if_extracted(filter, name)?));
         }
     }
+
     log.stages.splice(parser + 1..parser + 1, copies);
     Ok(())
+}
+
+/// Returns `true` for the parsers inside which Loki evaluates label filters.
+fn evaluates_filters(stage: &Stage) -> bool {
+    match stage {
+        Stage::Json(paths) => paths.is_empty(),
+        Stage::Logfmt { .. } | Stage::Regexp(_) | Stage::Pattern(_) | Stage::Unpack => true,
+        _ => false,
+    }
+}
+
+/// Returns a copy of `filter` that passes entries for which the parser did not set the label `name`. Either the
+/// label is missing, or it already existed and the parser wrote to `<name>_extracted` instead.
+fn only_if_extracted(filter: &LabelFilter, name: &str) -> Result<LabelFilter, RegexError> {
+    let suffixed = format!("{name}{DUPLICATE_SUFFIX}");
+    let missing = LabelFilter::Matcher(Matcher::new(name, MatchOp::Equal, "")?);
+    let shadowed = LabelFilter::Matcher(Matcher::new(&suffixed, MatchOp::NotEqual, "")?);
+
+    let not_extracted = LabelFilter::Or(missing.into(), shadowed.into());
+    Ok(LabelFilter::Or(not_extracted.into(), filter.clone().into()))
 }
 
 /// Hides the error labels from templates if `json` extracted nothing, unless the query filters on `__error__`
 /// (rule 62). This is an approximation: it checks only how the line starts.
 fn hide_errors_from_templates(stages: &mut [Stage]) {
-    const IS_NOT_JSON: &str = r#"and (eq .__error__ "JSONParserErr") (not (hasPrefix `{"` __line__))"#;
     if stages.iter().any(|stage| matches!(stage, Stage::LabelFilter(f) if f.label_names().contains(&ERROR))) {
         return;
     }
-    let rewrite = |text: &mut String| {
-        if !text.contains(".__error") {
-            return;
-        }
-        // No label has the replacement name, so the template reads an empty value.
-        let hidden = text.replace(".__error", ".__hidden_error");
-        let rewritten = ["{{if ", IS_NOT_JSON, "}}", &hidden, "{{else}}", text, "{{end}}"].concat();
-        // An invalid template must keep its error message.
-        if template::parse("", text).is_ok() && template::parse("", &rewritten).is_ok() {
-            *text = rewritten;
-        }
-    };
+
     for stage in stages {
         match stage {
-            Stage::LineFormat(text) => rewrite(text),
+            Stage::LineFormat(text) => hide_errors(text),
             Stage::LabelFormat(formats) => {
                 for format in formats {
                     if let LabelFormatValue::Template(text) = &mut format.value {
-                        rewrite(text);
+                        hide_errors(text);
                     }
                 }
             }
             _ => {}
         }
+    }
+}
+
+fn hide_errors(text: &mut String) {
+    const IS_NOT_JSON: &str = r#"and (eq .__error__ "JSONParserErr") (not (hasPrefix `{"` __line__))"#;
+
+    if !text.contains(".__error") {
+        return;
+    }
+
+    // No label has the replacement name, so the template reads an empty value.
+    let hidden = text.replace(".__error", ".__hidden_error");
+    let rewritten = ["{{if ", IS_NOT_JSON, "}}", &hidden, "{{else}}", text, "{{end}}"].concat();
+    // An invalid template must keep its error message.
+    if template::parse("", text).is_ok() && template::parse("", &rewritten).is_ok() {
+        *text = rewritten;
     }
 }
 

@@ -32,7 +32,6 @@ use crate::ast::BinaryOp;
 
 /// Applies a binary operator to two scalars. Comparisons return 1 or 0.
 pub(crate) fn apply_binary_op(op: BinaryOp, left: f64, right: f64) -> f64 {
-    let from_bool = |b: bool| f64::from(u8::from(b));
     match op {
         BinaryOp::Add => left + right,
         BinaryOp::Sub => left - right,
@@ -51,6 +50,10 @@ pub(crate) fn apply_binary_op(op: BinaryOp, left: f64, right: f64) -> f64 {
         // The parser rejects set operators with scalar operands.
         BinaryOp::Or | BinaryOp::And | BinaryOp::Unless => left,
     }
+}
+
+fn from_bool(holds: bool) -> f64 {
+    if holds { 1.0 } else { 0.0 }
 }
 
 #[cfg(test)]

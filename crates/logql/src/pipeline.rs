@@ -8,6 +8,7 @@
 mod columnar;
 mod compile;
 mod entry_filter;
+mod error;
 mod extract;
 mod field_reader;
 mod filter;
@@ -22,11 +23,12 @@ mod parsers;
 mod path;
 pub(crate) mod pattern;
 mod prefilter;
+mod stages;
 
 use std::sync::Arc;
 
 use bytes::Bytes;
-use skald_gotext::{Budget, BudgetExceeded, Meter, Template};
+use skald_gotext::{Meter, Template};
 use skald_model::{
     Cancellation, EntryLabels, Error, LabelProjection, Labels, LabelsRef, LineFilter, Matcher, QueryBounds,
     Timestamp,
@@ -40,18 +42,16 @@ pub use compile::ANSI_ESCAPE_PATTERN;
 pub(crate) use compile::{RequiredLabels, may_change_label, unwrap_labels};
 pub(crate) use entry_filter::EntryFilter;
 pub use entry_filter::is_field_condition;
+pub(crate) use error::StageError;
 pub use field_reader::field_readers;
 pub(crate) use filter::Filter;
 pub(crate) use json_paths::json_paths;
 pub(crate) use labels::{Category, DUPLICATE_SUFFIX, EntryState, NameId, pack, sanitize};
 pub use labels::{ERROR, ERROR_DETAILS};
-use parsers::{Parser, ParserCache};
+use parsers::Parser;
 use prefilter::Prefilter;
-
-use crate::template::{TemplateEntry, execute};
-
-/// The value of `__error__` when a template fails.
-const TEMPLATE_ERROR: &str = "TemplateFormatErr";
+pub(crate) use stages::LineState;
+use stages::{EntryRun, Halt, Line, ParserState, template_error};
 
 /// A compiled pipeline.
 #[derive(Debug)]
@@ -62,7 +62,6 @@ pub struct Pipeline {
     /// The label names that the stages reference, indexed by [`NameId`].
     names: Vec<String>,
     parser_count: usize,
-    decolorize: Option<Regex>,
     /// Whether any stage can drop entries.
     has_filters: bool,
     /// The input labels that the stages or the result read; `None` means all.
@@ -79,7 +78,8 @@ enum Op {
     Filter(Filter),
     LineFormat(Template),
     LabelFormat(Vec<(NameId, Assignment)>),
-    Decolorize,
+    /// The regex matches the escape sequences to remove.
+    Decolorize(Regex),
     Drop(Vec<NamedMatcher>),
     Keep(Vec<NamedMatcher>),
 }
@@ -88,7 +88,7 @@ impl Op {
     /// Returns `true` if the stage reads or rewrites the line, or reads the timestamp.
     fn reads_line(&self) -> bool {
         match self {
-            Op::Line(_) | Op::Parse(_) | Op::LineFormat(_) | Op::Decolorize => true,
+            Op::Line(_) | Op::Parse(_) | Op::LineFormat(_) | Op::Decolorize(_) => true,
             Op::LabelFormat(formats) => formats.iter().any(|(_, a)| matches!(a, Assignment::Template(_))),
             Op::Filter(_) | Op::Drop(_) | Op::Keep(_) => false,
         }
@@ -98,6 +98,8 @@ impl Op {
 /// A parser, with the projection and filters pushed down from later stages.
 #[derive(Debug)]
 struct ParserStage {
+    /// The position among the pipeline's parsers.
+    index: usize,
     parser: Parser,
     hints: ParserHints,
     probe: Option<Probe>,
@@ -137,34 +139,6 @@ pub(crate) struct Probe {
     hints: ParserHints,
 }
 
-/// Tracks a probe's selectivity. Suspends the probe if it drops fewer than 7/8 of the lines in a window.
-#[derive(Debug, Default)]
-struct ProbeStats {
-    attempts: u32,
-    dropped: u32,
-    /// Lines to skip before probing resumes.
-    backoff_lines: u32,
-}
-
-impl ProbeStats {
-    const WINDOW_LINES: u32 = 256;
-    const BACKOFF_LINES: u32 = 16 * 1024;
-
-    fn should_probe(&mut self) -> bool {
-        if self.backoff_lines > 0 {
-            self.backoff_lines -= 1;
-            return false;
-        }
-        if self.attempts == Self::WINDOW_LINES {
-            if self.dropped < Self::WINDOW_LINES / 8 * 7 {
-                self.backoff_lines = Self::BACKOFF_LINES;
-            }
-            (self.attempts, self.dropped) = (0, 0);
-        }
-        self.backoff_lines == 0
-    }
-}
-
 /// An entry that has passed through the pipeline.
 #[derive(Clone, Debug)]
 pub struct ProcessedEntry {
@@ -179,9 +153,8 @@ pub struct ProcessedEntry {
 pub struct PipelineTask {
     pipeline: Arc<Pipeline>,
     pub(crate) state: EntryState,
-    /// The probe's cache and the full parse's cache, per parser stage.
-    caches: Vec<(ParserCache, ParserCache)>,
-    probe_stats: Vec<ProbeStats>,
+    /// Indexed by [`ParserStage::index`].
+    parsers: Vec<ParserState>,
     /// The rewritten line. Valid only after a stage has changed the line.
     line: Vec<u8>,
     scratch: Vec<u8>,
@@ -189,8 +162,6 @@ pub struct PipelineTask {
     cancellation: Cancellation,
     /// The error that aborted the last entry.
     failure: Option<Error>,
-    /// Whether the last entry was aborted because the stored columns lacked a field that a parser needs.
-    needs_line: bool,
 }
 
 impl Pipeline {
@@ -215,14 +186,12 @@ impl Pipeline {
         let mut task = PipelineTask {
             pipeline: self.clone(),
             state: EntryState::default(),
-            caches: vec![],
-            probe_stats: vec![],
+            parsers: vec![],
             line: vec![],
             scratch: vec![],
             bounds: QueryBounds::default(),
             cancellation: Cancellation::default(),
             failure: None,
-            needs_line: false,
         };
         task.reset();
         task
@@ -253,8 +222,7 @@ impl PipelineTask {
         for name in &self.pipeline.names {
             self.state.names.intern(name);
         }
-        self.caches = (0..self.pipeline.parser_count).map(|_| Default::default()).collect();
-        self.probe_stats = (0..self.pipeline.parser_count).map(|_| ProbeStats::default()).collect();
+        self.parsers = (0..self.pipeline.parser_count).map(|_| ParserState::default()).collect();
     }
 
     /// Sets the per-entry resource limits and the cancellation token. A new task uses
@@ -297,16 +265,22 @@ impl PipelineTask {
         stream: &Labels,
         metadata: LabelsRef<'_>,
     ) -> Result<Option<ProcessedEntry>, Error> {
-        let Some(changed) = self.run(timestamp, line, stream, metadata) else {
+        let Some(line_state) = self.run(timestamp, line, stream, metadata) else {
             return self.take_failure().map(|()| None);
         };
-        let line = if changed { Bytes::copy_from_slice(&self.line) } else { line.clone() };
+        let line = match line_state {
+            LineState::Original => line.clone(),
+            LineState::Rewritten => Bytes::copy_from_slice(&self.line),
+        };
         Ok(Some(ProcessedEntry { line, labels: self.state.finish() }))
     }
 
     /// Takes the error that aborted the last [`PipelineTask::run`]. `Ok` means a filter dropped the entry.
     pub(crate) fn take_failure(&mut self) -> Result<(), Error> {
-        self.failure.take().map_or(Ok(()), Err)
+        match self.failure.take() {
+            Some(error) => Err(error),
+            None => Ok(()),
+        }
     }
 
     /// Processes an entry, leaves its labels in `state`, and returns whether the line changed.
@@ -318,8 +292,8 @@ impl PipelineTask {
         input: &[u8],
         stream: &Labels,
         metadata: LabelsRef<'_>,
-    ) -> Option<bool> {
-        self.run_stages(timestamp, input, None, stream, metadata)
+    ) -> Option<LineState> {
+        self.run_stages(timestamp, input, None, stream, metadata).ok()
     }
 
     /// Like [`Self::run`], for a pipeline with a [`ColumnPlan`]. Returns `false` if a filter drops the entry.
@@ -330,11 +304,15 @@ impl PipelineTask {
         metadata: LabelsRef<'_>,
         fields: &RowFields<'_>,
     ) -> Result<bool, NeedsLine> {
-        let passes = self.run_stages(0, b"", Some(fields), stream, metadata).is_some();
-        if std::mem::take(&mut self.needs_line) | self.failure.take().is_some() {
-            Err(NeedsLine)
-        } else {
-            Ok(passes)
+        let result = self.run_stages(0, b"", Some(fields), stream, metadata);
+        // The run on the line reports the error.
+        if self.failure.take().is_some() {
+            return Err(NeedsLine);
+        }
+        match result {
+            Ok(_) => Ok(true),
+            Err(Halt::Dropped) => Ok(false),
+            Err(Halt::NeedsLine | Halt::Failed) => Err(NeedsLine),
         }
     }
 
@@ -345,242 +323,55 @@ impl PipelineTask {
         fields: Option<&RowFields<'_>>,
         stream: &Labels,
         metadata: LabelsRef<'_>,
-    ) -> Option<bool> {
+    ) -> Result<LineState, Halt> {
         if self.state.should_reset() {
             self.reset();
         }
         if let Err(cancelled) = self.cancellation.check() {
             self.failure = Some(cancelled.into());
-            return None;
+            return Err(Halt::Failed);
         }
-        let Self {
-            pipeline,
-            state,
-            caches,
-            probe_stats,
-            line: rewritten,
-            scratch,
-            bounds,
-            cancellation,
-            failure,
-            needs_line,
-        } = self;
-        if !pipeline.entry_filters.is_empty()
-            && !EntryFilter::all_match(&pipeline.entry_filters, input, stream.as_ref(), metadata, scratch)
+
+        let entry_filters = &self.pipeline.entry_filters;
+        if !entry_filters.is_empty()
+            && !EntryFilter::all_match(entry_filters, input, stream.as_ref(), metadata, &mut self.scratch)
         {
-            return None;
+            return Err(Halt::Dropped);
         }
-        state.start_entry(stream, metadata);
+
+        self.state.start_entry(stream, metadata);
         // A long line may legitimately yield long labels, so the budget grows with it.
-        state.set_value_budget(bounds.entry_bytes.saturating_add(2 * input.len()));
-        // All templates in the pipeline share one per-entry budget.
-        let mut meter = None;
-        let mut changed = false;
-        let mut parser_index = 0;
-        for stage in &pipeline.stages {
-            let line: &[u8] = if changed { rewritten } else { input };
-            match stage {
-                Op::Line(filter) => {
-                    if !filter.matches(line) {
-                        return None;
-                    }
-                }
-                Op::Parse(ParserStage { parser, hints, probe, prefilters }) => {
-                    if let Some(fields) = fields {
-                        let outcome = parser.run_on_fields(fields, state, hints);
-                        *needs_line = outcome.is_err();
-                        let Ok(parsers::Outcome::Done) = outcome else { return None };
-                        continue;
-                    }
-                    let (probe_cache, cache) = &mut caches[parser_index];
-                    let stats = &mut probe_stats[parser_index];
-                    parser_index += 1;
-                    let is_unset = |label| !state.is_touched(label) && !state.has_stream_label(label);
-                    if prefilters.iter().any(|p| is_unset(p.label) && p.rejects(line)) {
-                        return None;
-                    }
-                    // If the line passes the probe, `rollback` undoes the probe by unsetting its labels and
-                    // clearing the error. It cannot restore earlier values, so the probe runs only if the
-                    // entry has no error and neither metadata nor an earlier stage has changed those labels.
-                    if let Some(probe) = probe
-                        && !state.has_error()
-                        && state.error_details().is_empty()
-                        && !probe.labels.iter().any(|id| state.is_touched(*id))
-                        && stats.should_probe()
-                    {
-                        stats.attempts += 1;
-                        let savepoint = state.savepoint();
-                        if let parsers::Outcome::Drop =
-                            parser.run(line, state, probe_cache, &probe.hints, scratch)
-                        {
-                            stats.dropped += 1;
-                            return None;
-                        }
-                        state.rollback(savepoint);
-                    }
-                    scratch.clear();
-                    match parser.run(line, state, cache, hints, scratch) {
-                        parsers::Outcome::Done => {}
-                        parsers::Outcome::Drop => return None,
-                        parsers::Outcome::LineReplaced => {
-                            std::mem::swap(rewritten, scratch);
-                            changed = true;
-                        }
-                    }
-                }
-                Op::Filter(filter) => {
-                    if !filter.matches(state) {
-                        return None;
-                    }
-                }
-                Op::LineFormat(template) => {
-                    scratch.clear();
-                    let meter = meter.get_or_insert_with(|| template_meter(bounds, input));
-                    match execute(
-                        template,
-                        state,
-                        TemplateEntry { line, timestamp, cancellation },
-                        meter,
-                        scratch,
-                    ) {
-                        Ok(()) => {
-                            std::mem::swap(rewritten, scratch);
-                            changed = true;
-                        }
-                        Err(e) => state.set_error(TEMPLATE_ERROR, Some(e.message())),
-                    }
-                }
-                Op::LabelFormat(formats) => {
-                    let meter = meter.get_or_insert_with(|| template_meter(bounds, input));
-                    label_format(
-                        state,
-                        formats,
-                        TemplateEntry { line, timestamp, cancellation },
-                        meter,
-                        scratch,
-                    );
-                }
-                Op::Decolorize => {
-                    // An escape sequence starts with ESC or with U+009B, whose first UTF-8 byte is 0xc2.
-                    if let Some(regex) = &pipeline.decolorize
-                        && memchr::memchr2(0x1b, 0xc2, line).is_some()
-                    {
-                        scratch.clear();
-                        let mut end = 0;
-                        for found in regex.engine().find_iter(line) {
-                            scratch.extend_from_slice(&line[end..found.start()]);
-                            end = found.end();
-                        }
-                        scratch.extend_from_slice(&line[end..]);
-                        std::mem::swap(rewritten, scratch);
-                        changed = true;
-                    }
-                }
-                Op::Drop(targets) => drop_labels(state, targets),
-                Op::Keep(targets) => keep_labels(state, targets),
-            }
-            if let Some(exceeded) = meter.as_ref().and_then(Meter::exceeded) {
-                *failure = Some(template_error(bounds, exceeded));
-                return None;
+        self.state.set_value_budget(self.bounds.entry_bytes.saturating_add(2 * input.len()));
+
+        let mut run = EntryRun {
+            timestamp,
+            line: Line::new(input, &mut self.line),
+            fields,
+            state: &mut self.state,
+            parsers: &mut self.parsers,
+            scratch: &mut self.scratch,
+            bounds: &self.bounds,
+            cancellation: &self.cancellation,
+            meter: None,
+        };
+        for stage in &self.pipeline.stages {
+            run.apply(stage)?;
+            if let Some(exceeded) = run.meter.as_ref().and_then(Meter::exceeded) {
+                self.failure = Some(template_error(&self.bounds, exceeded));
+                return Err(Halt::Failed);
             }
         }
-        if state.is_over_budget() {
-            *failure = Some(bounds.entry_bytes_error());
-            return None;
+
+        if run.state.is_over_budget() {
+            self.failure = Some(self.bounds.entry_bytes_error());
+            return Err(Halt::Failed);
         }
-        Some(changed)
+        Ok(run.line.state)
     }
 
-    /// Returns the rewritten line. Valid only if the last [`PipelineTask::run`] returned `Some(true)`.
+    /// Returns the rewritten line. Valid only if the last [`PipelineTask::run`] returned [`LineState::Rewritten`].
     pub(crate) fn line(&self) -> &[u8] {
         &self.line
-    }
-}
-
-/// Creates the meter for one entry's templates. The byte budget allows several extra copies of the line.
-fn template_meter(bounds: &QueryBounds, line: &[u8]) -> Meter {
-    let bytes = bounds.entry_bytes.saturating_add(8 * line.len());
-    Meter::new(Budget { steps: bounds.entry_steps, depth: Budget::MAX_DEPTH, bytes })
-}
-
-fn template_error(bounds: &QueryBounds, exceeded: BudgetExceeded) -> Error {
-    match exceeded {
-        BudgetExceeded::Steps(_) => bounds.entry_steps_error(),
-        BudgetExceeded::Bytes(_) => bounds.entry_bytes_error(),
-        BudgetExceeded::Depth(_) => Error::invalid(format!("failed to execute query template: {exceeded}")),
-    }
-}
-
-fn label_format(
-    state: &mut EntryState,
-    formats: &[(NameId, Assignment)],
-    entry: TemplateEntry<'_>,
-    meter: &mut Meter,
-    scratch: &mut Vec<u8>,
-) {
-    // Buffer the results, so that a template does not see the output of earlier templates in this stage.
-    let mut results: smallvec::SmallVec<[(NameId, Vec<u8>); 2]> = Default::default();
-    let mut error = None;
-    for (id, assignment) in formats {
-        match assignment {
-            Assignment::Rename(source) => {
-                for (id, value) in results.drain(..) {
-                    state.set(Category::Parsed, id, &value);
-                }
-                state.rename(*source, *id);
-            }
-            Assignment::Template(template) => {
-                scratch.clear();
-                match execute(template, state, entry, meter, scratch) {
-                    Ok(()) if formats.len() == 1 => state.set(Category::Parsed, *id, scratch),
-                    Ok(()) => results.push((*id, scratch.clone())),
-                    Err(e) => error = Some(e),
-                }
-            }
-        }
-    }
-    for (id, value) in results {
-        state.set(Category::Parsed, id, &value);
-    }
-    if let Some(e) = error {
-        state.set_error(TEMPLATE_ERROR, Some(e.message()));
-    }
-}
-
-fn drop_labels(state: &mut EntryState, targets: &[NamedMatcher]) {
-    for target in targets {
-        let is_match = |value: &str| target.matcher.as_ref().is_none_or(|m| m.matches(value));
-        match state.names.name(target.id) {
-            ERROR => {
-                if is_match(state.error()) {
-                    state.clear_error();
-                }
-            }
-            ERROR_DETAILS => {
-                if is_match(state.error_details()) {
-                    state.clear_error_details();
-                }
-            }
-            _ => {
-                if state.get(target.id).is_some_and(is_match) {
-                    state.remove(target.id);
-                }
-            }
-        }
-    }
-}
-
-fn keep_labels(state: &mut EntryState, targets: &[NamedMatcher]) {
-    let should_keep = |id: NameId| {
-        targets.iter().any(|target| {
-            target.id == id
-                && target.matcher.as_ref().is_none_or(|m| m.matches(state.get(id).unwrap_or_default()))
-        })
-    };
-    let removed: smallvec::SmallVec<[NameId; 32]> =
-        state.label_ids().filter(|id| !should_keep(*id)).collect();
-    for id in removed {
-        state.remove(id);
     }
 }
 
@@ -603,22 +394,23 @@ impl PlainLabels {
 }
 
 /// Compiles and validates the expression of a `regexp` stage. Error messages match Loki's.
-pub(crate) fn check_regexp(expression: &str, budget: &mut RegexBudget) -> Result<Regex, String> {
-    let regex = budget.compile(expression, Mode::Search).map_err(|e| e.to_string())?;
+pub(crate) fn check_regexp(expression: &str, budget: &mut RegexBudget) -> Result<Regex, StageError> {
+    let regex = budget.compile(expression, Mode::Search)?;
+
     let mut names = std::collections::BTreeSet::new();
     for name in regex.groups().iter().flatten() {
         if !names.insert(name) {
-            return Err(format!("duplicate extracted label name '{name}'"));
+            return Err(StageError::DuplicateGroup(name.clone()));
         }
     }
     if names.is_empty() {
-        return Err("at least one named capture must be supplied".into());
+        return Err(StageError::NoNamedGroup);
     }
     Ok(regex)
 }
 
 /// Compiles and validates the expression of a `pattern` stage. Error messages match Loki's.
-pub(crate) fn check_pattern(expression: &str) -> Result<pattern::Pattern, String> {
+pub(crate) fn check_pattern(expression: &str) -> Result<pattern::Pattern, StageError> {
     pattern::Pattern::for_parser(expression)
 }
 

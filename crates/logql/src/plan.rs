@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use skald_model::{LinePredicate, MatchOp, RequiredValue, Selector};
+use skald_model::{LinePredicate, MatchOp, Matcher, RequiredValue, Selector};
 
 use crate::ast::{LabelFilter, LogExpr, Stage};
 use crate::error::ParseError;
@@ -42,25 +42,32 @@ impl LogQuery {
     /// Compiles a log query whose output is projected to the labels in `required`. The pipeline interns `names`
     /// first, in order.
     pub(crate) fn compile_with(expr: &LogExpr, names: &[&str], required: &RequiredLabels) -> Self {
-        let (mut filters, stages, mut deferred_error) = PushdownFilters::split(&expr.stages);
+        let SplitStages { mut filters, residual, error: mut deferred_error } = SplitStages::new(&expr.stages);
+
         let mut pipeline = None;
-        if !stages.is_empty() || !names.is_empty() {
-            match Pipeline::compile_with(&stages, names, required) {
+        if !residual.is_empty() || !names.is_empty() {
+            match Pipeline::compile_with(&residual, names, required) {
                 Ok(compiled) => pipeline = Some(compiled),
-                Err(e) => {
-                    deferred_error.get_or_insert(e);
-                }
+                Err(error) => deferred_error = deferred_error.or(Some(error)),
             }
         }
+
+        let mut column_filters = Arc::default();
         if deferred_error.is_some() {
             filters = PushdownFilters::default();
+        } else {
+            column_filters = ColumnFilter::for_stages(&residual).into();
         }
-        let PushdownFilters { predicate, required_values } = filters;
-        let selector = expr.selector.clone();
-        let range = expr.range;
-        let column_filters =
-            if deferred_error.is_none() { ColumnFilter::for_stages(&stages).into() } else { Arc::default() };
-        Self { selector, predicate, required_values, pipeline, column_filters, range, deferred_error }
+
+        Self {
+            selector: expr.selector.clone(),
+            predicate: filters.predicate,
+            required_values: filters.required_values,
+            pipeline,
+            column_filters,
+            range: expr.range,
+            deferred_error,
+        }
     }
 }
 
@@ -76,15 +83,26 @@ pub struct PushdownFilters {
 impl PushdownFilters {
     /// Extracts the filters without compiling the pipeline.
     pub fn from_expr(expr: &LogExpr) -> Self {
-        Self::split(&expr.stages).0
+        SplitStages::new(&expr.stages).filters
     }
+}
 
-    /// Splits `stages` into pushdown filters and residual stages. Also returns the first line filter error.
-    pub(crate) fn split(stages: &[Stage]) -> (Self, Vec<Stage>, Option<ParseError>) {
+/// The stages of a query, divided between storage and the pipeline.
+pub(crate) struct SplitStages {
+    filters: PushdownFilters,
+    /// The stages that the pipeline must run.
+    pub(crate) residual: Vec<Stage>,
+    /// The error of the first invalid line filter.
+    error: Option<ParseError>,
+}
+
+impl SplitStages {
+    pub(crate) fn new(stages: &[Stage]) -> Self {
         let mut predicate = LinePredicate::default();
         let mut residual = vec![];
         let mut line_is_unmodified = true;
-        let mut deferred_error = None;
+        let mut error = None;
+
         for stage in stages {
             match stage {
                 // Line filters commute with all stages that do not rewrite the line.
@@ -92,7 +110,7 @@ impl PushdownFilters {
                     match line::lower(filter) {
                         Ok(filters) => predicate.all.extend(filters),
                         Err(reason) => {
-                            deferred_error.get_or_insert_with(|| ParseError::invalid_stage(stage, reason));
+                            error.get_or_insert_with(|| ParseError::invalid_stage(stage, reason));
                         }
                     }
                 }
@@ -104,7 +122,9 @@ impl PushdownFilters {
                 }
             }
         }
-        (Self { predicate, required_values: required_values(stages) }, residual, deferred_error)
+
+        let filters = PushdownFilters { predicate, required_values: required_values(stages) };
+        Self { filters, residual, error }
     }
 }
 
@@ -113,27 +133,43 @@ impl PushdownFilters {
 /// The index knows only stored labels and the complete values of JSON or logfmt keys. The search therefore
 /// ends at the first stage that could produce any other value, such as `regexp` or `label_format`.
 fn required_values(stages: &[Stage]) -> Vec<RequiredValue> {
-    let keeps_values = |stage: &&Stage| {
-        use Stage::{Drop, Json, Keep, LabelFilter, LineFilter, Logfmt};
-        matches!(stage, LineFilter(_) | LabelFilter(_) | Json(_) | Logfmt { .. } | Drop(_) | Keep(_))
-    };
-    let conjuncts = stages.iter().take_while(keeps_values).flat_map(|stage| match stage {
+    let label_values = stages
+        .iter()
+        .take_while(|stage| keeps_values(stage))
+        .flat_map(conjuncts)
+        .filter_map(required_label_value);
+    let texts = stages.iter().filter_map(required_text);
+    label_values.chain(texts).take(MAX_REQUIRED_VALUES).collect()
+}
+
+/// Returns `true` if `stage` yields only label values that the index knows.
+fn keeps_values(stage: &Stage) -> bool {
+    use Stage::{Drop, Json, Keep, LabelFilter, LineFilter, Logfmt};
+    matches!(stage, LineFilter(_) | LabelFilter(_) | Json(_) | Logfmt { .. } | Drop(_) | Keep(_))
+}
+
+fn conjuncts(stage: &Stage) -> Vec<&LabelFilter> {
+    match stage {
         Stage::LabelFilter(filter) => filter.conjuncts(),
         _ => Vec::new(),
-    });
-    let required = conjuncts.filter_map(|conjunct| {
-        let LabelFilter::Matcher(m) = conjunct else { return None };
-        // The error labels are not stored, and a label that ends in `_extracted` may be stored under the name
-        // without that suffix.
-        let is_stored = ![ERROR, ERROR_DETAILS].contains(&&*m.name) && !m.name.ends_with(DUPLICATE_SUFFIX);
-        let is_usable =
-            is_stored && m.op == MatchOp::Equal && m.value.bytes().all(RequiredValue::is_verbatim);
-        is_usable.then(|| RequiredValue { name: Some(m.name.to_string()), value: m.value.to_string() })
-    });
-    let texts = stages.iter().filter_map(|stage| {
-        let Stage::LineFilter(filter) = stage else { return None };
-        let value = String::from_utf8(EntryFilter::new(filter).ok()?.required_text()?.to_vec()).ok()?;
-        Some(RequiredValue { name: None, value })
-    });
-    required.chain(texts).take(MAX_REQUIRED_VALUES).collect()
+    }
+}
+
+fn required_label_value(filter: &LabelFilter) -> Option<RequiredValue> {
+    let LabelFilter::Matcher(Matcher { name, op: MatchOp::Equal, value, .. }) = filter else { return None };
+
+    // The error labels are not stored, and a label that ends in `_extracted` may be stored under the name without
+    // that suffix.
+    let is_stored = !matches!(&**name, ERROR | ERROR_DETAILS) && !name.ends_with(DUPLICATE_SUFFIX);
+    if !is_stored || !value.bytes().all(RequiredValue::is_verbatim) {
+        return None;
+    }
+    Some(RequiredValue { name: Some(name.to_string()), value: value.to_string() })
+}
+
+fn required_text(stage: &Stage) -> Option<RequiredValue> {
+    let Stage::LineFilter(filter) = stage else { return None };
+    let entry_filter = EntryFilter::new(filter).ok()?;
+    let text = std::str::from_utf8(entry_filter.required_text()?).ok()?;
+    Some(RequiredValue { name: None, value: text.to_owned() })
 }

@@ -7,11 +7,15 @@
 mod entries;
 mod queries;
 
+use std::sync::Arc;
+
+use bytes::Bytes;
+use skald_model::time::SECOND;
 use skald_model::{Cancellation, Error, Kind, Labels, QueryBounds, Result, Timestamp};
 use skald_regex::RegexBudget;
 
-use crate::metric::{MetricQuery, PartialAggregate, QueryLimits, Steps};
-use crate::{Expr, LogQuery, ParseOptions, PlainLabels, canonical, format_query, parse_with};
+use crate::metric::{MetricQuery, PartialAggregate, QueryLimits, RangeLeaf, Steps};
+use crate::{Expr, LogQuery, ParseError, ParseOptions, PlainLabels, canonical, format_query, parse_with};
 
 /// The resource limits for fuzzed queries.
 pub const BOUNDS: QueryBounds = QueryBounds {
@@ -20,6 +24,28 @@ pub const BOUNDS: QueryBounds = QueryBounds {
     entry_steps: 20_000,
     shape_table_bytes: usize::MAX,
 };
+
+/// Metric queries that would need more memory are not evaluated.
+const MAX_EVALUATION_BYTES: usize = 64 << 20;
+
+/// An invariant that a query violates.
+#[derive(Debug, thiserror::Error)]
+pub enum Finding {
+    /// The canonical form parses as a different query.
+    #[error("{printed} reparses as {reparsed}")]
+    Changed {
+        /// The canonical form.
+        printed: String,
+        /// The canonical form after parsing `printed`.
+        reparsed: String,
+    },
+    /// This canonical form does not parse.
+    #[error("failed to reparse {0}: {1}")]
+    Unparsable(String, ParseError),
+    /// This query fails in a way that no query should.
+    #[error("{0} failed with {kind:?}: {1}", kind = .1.kind)]
+    UnexpectedError(String, Error),
+}
 
 /// A deterministic SplitMix64 random number generator.
 #[derive(Clone, Debug)]
@@ -60,8 +86,8 @@ pub fn query(seed: u64) -> String {
 /// bounded, and that only expected kinds of errors occur.
 ///
 /// # Errors
-/// Returns a description of the violated invariant.
-pub fn check(seed: u64) -> std::result::Result<(), String> {
+/// Returns the violated invariant.
+pub fn check(seed: u64) -> std::result::Result<(), Finding> {
     let mut rng = Rng::new(seed);
     let text = queries::query(&mut rng);
     let options = ParseOptions { loki_strict: rng.one_in(2) };
@@ -72,14 +98,11 @@ pub fn check(seed: u64) -> std::result::Result<(), String> {
     } else {
         expr
     };
-    let printed = canonical(&expr);
-    match parse_with(&printed, ParseOptions::default()) {
-        Ok(reparsed) if canonical(&reparsed) == printed => {}
-        Ok(reparsed) => return Err(format!("{printed} reparses as {}", canonical(&reparsed))),
-        Err(e) if e.message.contains("too long") || e.message.contains("exceed the memory limit") => {}
-        Err(e) => return Err(format!("failed to reparse {printed}: {e}")),
-    }
-    let _ = format_query(&expr);
+
+    check_round_trip(&expr)?;
+    // Any output will do, as long as the printer does not panic.
+    format_query(&expr);
+
     let entries = entries::generate(&mut rng);
     let result = match &expr {
         Expr::Log(log) => run_log(&LogQuery::compile(log), &entries),
@@ -87,23 +110,39 @@ pub fn check(seed: u64) -> std::result::Result<(), String> {
             MetricQuery::compile(metric).and_then(|query| run_metric(&query, &entries, &mut rng))
         }
     };
+
     // A valid query may fail with these two kinds of errors. `run_log` and `run_metric` report a violated
     // invariant as an error of another kind.
     match result {
         Err(e) if !matches!(e.kind, Kind::InvalidArgument | Kind::Internal) => {
-            Err(format!("{text} failed with {:?}: {e}", e.kind))
+            Err(Finding::UnexpectedError(text, e))
         }
         _ => Ok(()),
     }
 }
 
-/// Stream labels, timestamp, line and structured metadata.
-type Entry = (Labels, Timestamp, bytes::Bytes, Labels);
+fn check_round_trip(expr: &Expr) -> std::result::Result<(), Finding> {
+    let printed = canonical(expr);
+    match parse_with(&printed, ParseOptions::default()).map(|reparsed| canonical(&reparsed)) {
+        Ok(reparsed) if reparsed == printed => Ok(()),
+        Ok(reparsed) => Err(Finding::Changed { printed, reparsed }),
+        Err(error) if error.is_too_large() => Ok(()),
+        Err(error) => Err(Finding::Unparsable(printed, error)),
+    }
+}
+
+struct Entry {
+    stream: Labels,
+    timestamp: Timestamp,
+    line: Bytes,
+    metadata: Labels,
+}
 
 fn run_log(query: &LogQuery, entries: &[Entry]) -> Result<()> {
     let mut task = query.pipeline.as_ref().map(|pipeline| pipeline.task());
     let mut plain = PlainLabels::default();
-    for (stream, timestamp, line, metadata) in entries {
+
+    for Entry { stream, timestamp, line, metadata } in entries {
         if !query.selector.matches(stream.as_ref()) || !query.predicate.matches(line) {
             continue;
         }
@@ -111,8 +150,10 @@ fn run_log(query: &LogQuery, entries: &[Entry]) -> Result<()> {
             plain.labels(stream, metadata.as_ref());
             continue;
         };
+
         task.set_bounds(BOUNDS, &Cancellation::default());
         let Some(processed) = task.process(*timestamp, line, stream, metadata.as_ref())? else { continue };
+
         // Leave headroom for label names and for template output that is copied into labels.
         let max_bytes = 20 * (BOUNDS.entry_bytes + 8 * line.len()) + (1 << 20);
         let bytes = processed.line.len()
@@ -129,35 +170,43 @@ fn run_log(query: &LogQuery, entries: &[Entry]) -> Result<()> {
 }
 
 fn run_metric(query: &MetricQuery, entries: &[Entry], rng: &mut Rng) -> Result<()> {
-    const SECOND: i64 = 1_000_000_000;
     let steps = match rng.below(4) {
         0 => Steps::instant(20 * SECOND),
         1 => Steps::range(0, 40 * SECOND, SECOND),
         2 => Steps::range(i64::MIN / 2, i64::MAX / 2, i64::MAX / 50),
         _ => Steps::aligned(-5 * SECOND, 90 * SECOND, 7 * SECOND),
     };
+
     let mut merged = Vec::new();
     for leaf in query.leaves() {
         let mut partial = leaf.empty_aggregate();
         // Simulate two tasks.
         for half in entries.chunks(entries.len().div_ceil(2).max(1)) {
-            let mut observer = leaf.observer(steps)?;
-            observer.set_bounds(BOUNDS, &Cancellation::default());
-            for (stream, timestamp, line, metadata) in half {
-                if leaf.selector.matches(stream.as_ref()) && leaf.predicate.matches(line) {
-                    observer.observe(*timestamp, line, stream, metadata.as_ref())?;
-                }
-            }
-            let encoded = observer.finish().encode();
-            let malformed = |_| Error::new(Kind::Unavailable, "failed to decode partial aggregate");
-            partial.merge(PartialAggregate::decode(&encoded).map_err(malformed)?);
+            partial.merge(run_task(leaf, steps, half)?);
         }
         merged.push(partial);
     }
-    if query.estimate_evaluation_bytes(&merged, steps) > 64 << 20 {
+
+    if query.estimate_evaluation_bytes(&merged, steps) > MAX_EVALUATION_BYTES {
         return Ok(());
     }
-    query.evaluate(&merged, steps, QueryLimits { max_series: 500 }).map(drop)
+    query.evaluate(&merged, steps, QueryLimits { max_series: 500 })?;
+    Ok(())
+}
+
+/// Aggregates `entries` as another node would, including the round trip through the wire format.
+fn run_task(leaf: &Arc<RangeLeaf>, steps: Steps, entries: &[Entry]) -> Result<PartialAggregate> {
+    let mut observer = leaf.observer(steps)?;
+    observer.set_bounds(BOUNDS, &Cancellation::default());
+    for Entry { stream, timestamp, line, metadata } in entries {
+        if leaf.selector.matches(stream.as_ref()) && leaf.predicate.matches(line) {
+            observer.observe(*timestamp, line, stream, metadata.as_ref())?;
+        }
+    }
+
+    let encoded = observer.finish().encode();
+    PartialAggregate::decode(&encoded)
+        .map_err(|_| Error::new(Kind::Unavailable, "failed to decode partial aggregate"))
 }
 
 #[cfg(test)]
@@ -175,7 +224,7 @@ mod tests {
         #![proptest_config(ProptestConfig { cases: 200, ..ProptestConfig::default() })]
         #[test]
         fn random_queries_satisfy_invariants(seed: u64) {
-            prop_assert_eq!(check(seed), Ok(()));
+            prop_assert_eq!(check(seed).map_err(|finding| finding.to_string()), Ok(()));
         }
     }
 }

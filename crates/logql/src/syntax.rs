@@ -72,20 +72,21 @@ fn parse_within(
     regex_budget: &mut RegexBudget,
 ) -> Result<Expr, ParseError> {
     if query.len() > max_bytes {
-        return Err(ParseError::without_position(format!(
-            "input size too long ({} > {max_bytes})",
-            query.len()
-        )));
+        return Err(ParseError::too_large(format!("input size too long ({} > {max_bytes})", query.len())));
     }
+
     let grammar = if options.loki_strict { Grammar::strict() } else { Grammar::extended() };
     let expr = run_parser(grammar, query, options, regex_budget);
     if regex_budget.is_exceeded() {
         let message = format!("regular expressions exceed the memory limit of {} bytes", regex_budget.max());
-        return Err(ParseError::without_position(message));
+        return Err(ParseError::too_large(message));
     }
+
     let expr = expr?;
-    check_sort_grouping(&expr)?;
-    check_aggregation_operands(&expr)?;
+    if let Expr::Metric(metric) = &expr {
+        check_sort_grouping(metric)?;
+        check_aggregation_operands(metric)?;
+    }
     if options.loki_strict {
         try_for_each_selector(&expr, &mut |s| check_selector(s))?;
     }
@@ -135,7 +136,7 @@ pub fn parse_selector_with_budget(
             }
             Ok(selector)
         }
-        _ => Err(ParseError::without_prefix("only label matchers are supported")),
+        _ => Err(ParseError::not_a_selector()),
     }
 }
 
@@ -150,6 +151,7 @@ fn run_parser(
     let mut builder = build::AstBuilder::new(grammar, options.loki_strict, regex_budget);
     let mut states: Vec<u16> = vec![0];
     let mut lexeme = lexer.next_lexeme()?;
+
     loop {
         let state = states.last().copied().unwrap_or(0);
         match grammar.tables.action(state, lexeme.token) {
@@ -166,18 +168,37 @@ fn run_parser(
                 states.push(grammar.tables.goto(from, grammar.rules[rule as usize].lhs));
             }
             Some(Action::Accept) => return builder.finish(),
-            Some(Action::Default) | None => {
-                let mut message = format!("syntax error: unexpected {}", grammar.name(lexeme.token));
-                let expected = grammar.tables.expected(state).into_iter().map(|token| grammar.name(token));
-                // Loki's messages do not list Skald's operands of line filters.
-                for (i, name) in expected.filter(|name| !["pattern", "OPERAND"].contains(name)).enumerate() {
-                    message.push_str(if i == 0 { ", expecting " } else { " or " });
-                    message.push_str(name);
-                }
-                return Err(ParseError::at(message, lexeme.line, lexeme.column));
-            }
+            Some(Action::Default) | None => return Err(syntax_error(grammar, state, &lexeme)),
         }
     }
+}
+
+/// Returns the error for a `lexeme` that the parser does not expect in `state`.
+fn syntax_error(grammar: &Grammar, state: u16, lexeme: &lex::Lexeme<'_>) -> ParseError {
+    let mut expected: Vec<&str> =
+        grammar.tables.expected(state).into_iter().map(|token| grammar.name(token)).collect();
+    // Loki's messages do not list Skald's operands of line filters.
+    expected.retain(|name| !["pattern", "OPERAND"].contains(name));
+
+    let mut message = format!("syntax error: unexpected {}", grammar.name(lexeme.token));
+    if !expected.is_empty() {
+        message.push_str(", expecting ");
+        message.push_str(&expected.join(" or "));
+    }
+    ParseError::at(message, lexeme.line, lexeme.column)
+}
+
+fn check_sort_grouping(expr: &MetricExpr) -> Result<(), ParseError> {
+    if let MetricExpr::Vector(vector) = expr
+        && matches!(vector.function.kind, VectorKind::Sort { .. })
+        && vector.grouping.is_some()
+    {
+        return Err(ParseError::without_position("sort and sort_desc doesn't allow grouping by"));
+    }
+    for operand in expr.operands() {
+        check_sort_grouping(operand)?;
+    }
+    Ok(())
 }
 
 fn check_selector(selector: &Selector) -> Result<(), ParseError> {
@@ -185,20 +206,15 @@ fn check_selector(selector: &Selector) -> Result<(), ParseError> {
 }
 
 /// Rejects aggregations of a scalar, such as `sum(5)`.
-fn check_aggregation_operands(expr: &Expr) -> Result<(), ParseError> {
-    fn check(expr: &MetricExpr, is_aggregated: bool) -> Result<(), ParseError> {
-        match expr {
-            MetricExpr::Vector(v) => check(&v.inner, true),
-            MetricExpr::LabelReplace(r) => check(&r.inner, true),
-            MetricExpr::Binary(b) => check(&b.left, false).and_then(|()| check(&b.right, false)),
-            MetricExpr::Literal(_) if is_aggregated => Err(empty_selector_error()),
-            MetricExpr::Literal(_) | MetricExpr::Range(_) | MetricExpr::VectorLiteral(_) => Ok(()),
+fn check_aggregation_operands(expr: &MetricExpr) -> Result<(), ParseError> {
+    let accepts_scalars = matches!(expr, MetricExpr::Binary(_));
+    for operand in expr.operands() {
+        if !accepts_scalars && matches!(operand, MetricExpr::Literal(_)) {
+            return Err(empty_selector_error());
         }
+        check_aggregation_operands(operand)?;
     }
-    match expr {
-        Expr::Log(_) => Ok(()),
-        Expr::Metric(metric) => check(metric, false),
-    }
+    Ok(())
 }
 
 fn empty_selector_error() -> ParseError {
@@ -226,12 +242,12 @@ pub fn try_for_each_range<'a, E>(
 ) -> Result<(), E> {
     match expr {
         MetricExpr::Range(range) => f(range),
-        MetricExpr::Vector(v) => try_for_each_range(&v.inner, f),
-        MetricExpr::Binary(b) => {
-            try_for_each_range(&b.left, f)?;
-            try_for_each_range(&b.right, f)
+        MetricExpr::Vector(vector) => try_for_each_range(&vector.inner, f),
+        MetricExpr::Binary(binary) => {
+            try_for_each_range(&binary.left, f)?;
+            try_for_each_range(&binary.right, f)
         }
-        MetricExpr::LabelReplace(r) => try_for_each_range(&r.inner, f),
+        MetricExpr::LabelReplace(replace) => try_for_each_range(&replace.inner, f),
         MetricExpr::Literal(_) | MetricExpr::VectorLiteral(_) => Ok(()),
     }
 }
@@ -240,33 +256,13 @@ pub fn try_for_each_range<'a, E>(
 pub(crate) fn for_each_log_mut(expr: &mut MetricExpr, f: &mut impl FnMut(&mut LogExpr)) {
     match expr {
         MetricExpr::Range(range) => f(&mut range.log),
-        MetricExpr::Vector(v) => for_each_log_mut(&mut v.inner, f),
-        MetricExpr::Binary(b) => {
-            for_each_log_mut(&mut b.left, f);
-            for_each_log_mut(&mut b.right, f);
+        MetricExpr::Vector(vector) => for_each_log_mut(&mut vector.inner, f),
+        MetricExpr::Binary(binary) => {
+            for_each_log_mut(&mut binary.left, f);
+            for_each_log_mut(&mut binary.right, f);
         }
-        MetricExpr::LabelReplace(r) => for_each_log_mut(&mut r.inner, f),
+        MetricExpr::LabelReplace(replace) => for_each_log_mut(&mut replace.inner, f),
         MetricExpr::Literal(_) | MetricExpr::VectorLiteral(_) => {}
-    }
-}
-
-fn check_sort_grouping(expr: &Expr) -> Result<(), ParseError> {
-    fn check(expr: &MetricExpr) -> Result<(), ParseError> {
-        match expr {
-            MetricExpr::Vector(v) => {
-                if matches!(v.function.kind, VectorKind::Sort { .. }) && v.grouping.is_some() {
-                    return Err(ParseError::without_position("sort and sort_desc doesn't allow grouping by"));
-                }
-                check(&v.inner)
-            }
-            MetricExpr::Binary(b) => check(&b.left).and_then(|()| check(&b.right)),
-            MetricExpr::LabelReplace(r) => check(&r.inner),
-            MetricExpr::Range(_) | MetricExpr::Literal(_) | MetricExpr::VectorLiteral(_) => Ok(()),
-        }
-    }
-    match expr {
-        Expr::Log(_) => Ok(()),
-        Expr::Metric(metric) => check(metric),
     }
 }
 

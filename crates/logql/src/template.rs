@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use regex_automata::{Anchored, Input};
 use skald_gotext::Parameter::{Int, Text, Time};
 use skald_gotext::{
     Arguments, Call, Function, FunctionResult, Functions, Host, Meter, Record, Template, TemplateError,
@@ -92,26 +93,25 @@ impl Host for TemplateEntry<'_> {
 const LINE: &str = "__line__";
 const TIMESTAMP: &str = "__timestamp__";
 
-/// Regex functions shared with Promtail templates. They are defined here because Go regex support is in
-/// `skald_model`, which `skald_gotext` does not depend on.
+/// Regex functions shared with Promtail templates. They are defined here because `skald_gotext` does not depend on
+/// `skald_regex`.
 pub const REGEX_FUNCTIONS: &[Function] = &[
     Function::new("regexReplaceAll", 3, 3, &[Text], |call, args| {
-        replace_all(call, args.text(0), args.bytes(1), args.text(2), true)
+        replace_all(call, args.text(0), args.bytes(1), Replacement::Expanded(args.text(2)))
     }),
     Function::new("regexReplaceAllLiteral", 3, 3, &[Text], |call, args| {
-        replace_all(call, args.text(0), args.bytes(1), args.text(2), false)
+        replace_all(call, args.text(0), args.bytes(1), Replacement::Literal(args.text(2)))
     }),
 ];
 
 /// Regex functions for Prometheus alert templates.
 pub const PROMETHEUS_REGEX_FUNCTIONS: &[Function] = &[
     Function::new("match", 2, 2, &[Text], |call, args| {
-        Ok(Value::Bool(
-            compile_regex_for_haystack(call, args.text(0), args.bytes(1))?.is_match(args.bytes(1)),
-        ))
+        let regex = compile_regex_for_haystack(call, args.text(0), args.bytes(1))?;
+        Ok(Value::Bool(regex.is_match(args.bytes(1))))
     }),
     Function::new("reReplaceAll", 3, 3, &[Text], |call, args| {
-        replace_all(call, args.text(0), args.bytes(2), args.text(1), true)
+        replace_all(call, args.text(0), args.bytes(2), Replacement::Expanded(args.text(1)))
     }),
 ];
 
@@ -136,8 +136,8 @@ const LOKI_FUNCTIONS: &[Function] = &[
     Function::new("bytes", 1, 1, &[Text], |_, args| {
         Ok(Value::Float(units::parse_bytes(args.text(0))? as f64))
     }),
-    Function::new("alignLeft", 2, 2, &[Int, Text], |call, args| align(call, args, true)),
-    Function::new("alignRight", 2, 2, &[Int, Text], |call, args| align(call, args, false)),
+    Function::new("alignLeft", 2, 2, &[Int, Text], |call, args| align(call, args, Alignment::Left)),
+    Function::new("alignRight", 2, 2, &[Int, Text], |call, args| align(call, args, Alignment::Right)),
     Function::new("urlencode", 1, 1, &[Text], |call, args| {
         let mut out = call.buffer();
         escape::url_query(args.bytes(0), &mut out)?;
@@ -167,11 +167,11 @@ fn duration_seconds<'a>(text: &str) -> FunctionResult<'a> {
 fn unix_to_time<'a>(text: &str) -> FunctionResult<'a> {
     let number: i64 = text.parse().map_err(|_| {
         let quoted = strings::quote(text);
-        TemplateError::new(format!(
-            "unable to parse time '{text}': strconv.ParseInt: parsing {quoted}: invalid syntax"
-        ))
+        let reason = format!("strconv.ParseInt: parsing {quoted}: invalid syntax");
+        TemplateError::new(format!("unable to parse time '{text}': {reason}"))
     })?;
-    let factor: i128 = match text.len() {
+
+    let unit_nanos: i128 = match text.len() {
         5 => 86_400 * 1_000_000_000,
         10 => 1_000_000_000,
         13 => 1_000_000,
@@ -180,25 +180,38 @@ fn unix_to_time<'a>(text: &str) -> FunctionResult<'a> {
         // Loki formats a nil error here, which Go prints as `%!w(<nil>)`.
         _ => return Err(TemplateError::new(format!("unable to parse time '{text}': %!w(<nil>)"))),
     };
-    Ok(Value::Time(skald_gotext::Time::from_nanos(i128::from(number) * factor)))
+    Ok(Value::Time(skald_gotext::Time::from_nanos(i128::from(number) * unit_nanos)))
+}
+
+#[derive(Clone, Copy)]
+enum Alignment {
+    Left,
+    Right,
 }
 
 /// Pads or truncates a string to a width in characters, on the side opposite to the alignment.
-fn align<'a>(call: &mut Call<'_>, args: Arguments<'_, 'a>, align_left: bool) -> FunctionResult<'a> {
+fn align<'a>(call: &mut Call<'_>, args: Arguments<'_, 'a>, alignment: Alignment) -> FunctionResult<'a> {
     let text = args.text(1);
     let Ok(width) = usize::try_from(args.int(0)) else { return Ok(Value::text(text.to_owned())) };
     let chars = text.chars().count();
+
     let mut out = call.buffer();
-    if width >= chars {
-        out.fill(b' ', if align_left { 0 } else { width - chars })?;
-        out.push(text.as_bytes())?;
-        out.fill(b' ', if align_left { width - chars } else { 0 })?;
-    } else {
-        let split_char = if align_left { width } else { chars - width };
-        let offset = text.char_indices().nth(split_char).map_or(text.len(), |(offset, _)| offset);
-        out.push(if align_left { &text[..offset] } else { &text[offset..] }.as_bytes())?;
+    match alignment {
+        Alignment::Left => {
+            out.push(&text.as_bytes()[..char_offset(text, width)])?;
+            out.fill(b' ', width.saturating_sub(chars))?;
+        }
+        Alignment::Right => {
+            out.fill(b' ', width.saturating_sub(chars))?;
+            out.push(&text.as_bytes()[char_offset(text, chars.saturating_sub(width))..])?;
+        }
     }
     Ok(out.into())
+}
+
+/// Returns the byte offset of the character at `index`, or the length of `text` if it has fewer.
+fn char_offset(text: &str, index: usize) -> usize {
+    text.char_indices().nth(index).map_or(text.len(), |(offset, _)| offset)
 }
 
 /// Estimated parser memory per byte of a regex pattern.
@@ -234,40 +247,49 @@ pub fn compile_regex_for_haystack(
     Ok(regex)
 }
 
-/// Replaces all matches in `haystack`. If `expand` is set, `replacement` may refer to capture groups.
+/// What replaces a match.
+#[derive(Clone, Copy)]
+enum Replacement<'t> {
+    Literal(&'t str),
+    /// A text that may refer to capture groups.
+    Expanded(&'t str),
+}
+
+/// Replaces all matches in `haystack`.
 fn replace_all<'a>(
     call: &mut Call<'_>,
     pattern: &str,
     haystack: &[u8],
-    replacement: &str,
-    expand: bool,
+    replacement: Replacement<'_>,
 ) -> FunctionResult<'a> {
     let regex = compile_regex_for_haystack(call, pattern, haystack)?;
     let mut captures = regex.engine().create_captures();
     let mut out = call.buffer();
     let mut expanded = vec![];
     let mut written = 0;
+
     for matched in regex.engine().find_iter(haystack) {
         // Each search may scan the rest of the haystack, even if the match is close.
         call.check_cancelled()?;
         out.push(&haystack[written..matched.start()])?;
-        if expand {
-            let input = regex_automata::Input::new(haystack)
-                .range(matched.start()..)
-                .anchored(regex_automata::Anchored::Yes);
-            regex.engine().search_captures(&input, &mut captures);
-            // Each `$` expands to at most one capture group, which is no longer than the match.
-            out.check_capacity(
-                replacement.len() + replacement.matches('$').count().saturating_mul(matched.len()),
-            )?;
-            expanded.clear();
-            regex.expand(replacement, haystack, &captures, &mut expanded);
-            out.push(&expanded)?;
-        } else {
-            out.push(replacement.as_bytes())?;
+
+        match replacement {
+            Replacement::Literal(text) => out.push(text.as_bytes())?,
+            Replacement::Expanded(template) => {
+                let input = Input::new(haystack).range(matched.start()..).anchored(Anchored::Yes);
+                regex.engine().search_captures(&input, &mut captures);
+
+                // Each `$` expands to at most one capture group, which is no longer than the match.
+                let max_captured_bytes = template.matches('$').count().saturating_mul(matched.len());
+                out.check_capacity(template.len() + max_captured_bytes)?;
+                expanded.clear();
+                regex.expand(template, haystack, &captures, &mut expanded);
+                out.push(&expanded)?;
+            }
         }
         written = matched.end();
     }
+
     out.push(&haystack[written..])?;
     Ok(out.into())
 }

@@ -18,15 +18,16 @@ pub const TENANT_LABEL: &str = "__tenant_id__";
 pub fn log_for_tenant(log: &LogExpr, tenant: &TenantId) -> LogExpr {
     let mut out = log.clone();
     out.selector.policy = log.selector.policy.for_tenant(tenant);
+
     let tenant = tenant.as_str();
-    let is_tenant_matcher = |m: &Matcher| &*m.name == TENANT_LABEL;
-    let tenant_matches =
-        out.selector.matchers.iter().filter(|m| is_tenant_matcher(m)).all(|m| m.matches(tenant));
-    out.selector.matchers.retain(|m| !is_tenant_matcher(m));
-    if !tenant_matches {
+    let matchers = &mut out.selector.matchers;
+    let is_rejected = matchers.iter().any(|matcher| is_tenant_matcher(matcher) && !matcher.matches(tenant));
+    matchers.retain(|matcher| !is_tenant_matcher(matcher));
+    if is_rejected {
         // No stored stream has this label, so the selector matches nothing.
-        out.selector.matchers.extend(Matcher::new(TENANT_LABEL, MatchOp::Equal, tenant));
+        matchers.extend(Matcher::new(TENANT_LABEL, MatchOp::Equal, tenant));
     }
+
     let label = LabelFormat { name: TENANT_LABEL.into(), value: LabelFormatValue::Template(tenant.into()) };
     out.stages.insert(0, Stage::LabelFormat(vec![label]));
     out
@@ -38,6 +39,10 @@ pub fn metric_for_tenant(metric: &MetricExpr, tenant: &TenantId) -> MetricExpr {
     let mut out = metric.clone();
     for_each_log_mut(&mut out, &mut |log| *log = log_for_tenant(log, tenant));
     out
+}
+
+fn is_tenant_matcher(matcher: &Matcher) -> bool {
+    &*matcher.name == TENANT_LABEL
 }
 
 #[cfg(test)]

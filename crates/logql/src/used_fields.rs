@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use skald_model::Selector;
 
-use crate::ast::{Expr, Grouping, LabelFormatValue, LogExpr, MetricExpr, NameOrMatcher, Stage};
+use crate::ast::{Expr, Grouping, LabelFormat, LabelFormatValue, LogExpr, MetricExpr, NameOrMatcher, Stage};
 use crate::pipeline::source_names;
 
 /// Maximum number of labels tracked at once. This keeps the analysis linear in the query length.
@@ -26,13 +26,9 @@ pub fn used_fields(expr: &Expr) -> BTreeSet<&str> {
 
 /// Collects the fields used by `expr`, given the output labels `needed` by its parent.
 fn visit_metric<'q>(expr: &'q MetricExpr, mut needed: BTreeSet<&'q str>, used: &mut BTreeSet<&'q str>) {
-    let by_labels = |grouping: &'q Option<Grouping>| {
-        let labels = grouping.iter().filter(|grouping| !grouping.without);
-        labels.flat_map(|grouping| grouping.labels.iter().map(String::as_str))
-    };
     match expr {
         MetricExpr::Range(range) => {
-            extend_capped(&mut needed, by_labels(&range.grouping));
+            extend_capped(&mut needed, by_labels(range.grouping.as_ref()));
             if let Some(unwrap) = &range.unwrap {
                 extend_capped(&mut needed, [unwrap.label.as_str()]);
                 extend_capped(&mut needed, unwrap.filters.iter().flat_map(|filter| filter.label_names()));
@@ -40,7 +36,7 @@ fn visit_metric<'q>(expr: &'q MetricExpr, mut needed: BTreeSet<&'q str>, used: &
             visit_log(&range.log, needed, used);
         }
         MetricExpr::Vector(vector) => {
-            extend_capped(&mut needed, by_labels(&vector.grouping));
+            extend_capped(&mut needed, by_labels(vector.grouping.as_ref()));
             visit_metric(&vector.inner, needed, used);
         }
         MetricExpr::Binary(binary) => {
@@ -69,29 +65,35 @@ fn visit_log<'q>(log: &'q LogExpr, mut needed: BTreeSet<&'q str>, used: &mut BTr
             Stage::LabelFilter(filter) => extend_capped(&mut needed, filter.label_names()),
             Stage::LabelFormat(formats) => {
                 needed.retain(|label| formats.iter().all(|format| format.name != **label));
-                let renamed = formats.iter().filter_map(|format| match &format.value {
-                    LabelFormatValue::Rename(source) => Some(source.as_str()),
-                    LabelFormatValue::Template(_) => None,
-                });
-                extend_capped(&mut needed, renamed);
+                extend_capped(&mut needed, formats.iter().filter_map(renamed_label));
             }
-            Stage::Keep(operands) => {
-                let kept = operands.iter().map(|operand| match operand {
-                    NameOrMatcher::Name(name) => name.as_str(),
-                    NameOrMatcher::Matcher(matcher) => &*matcher.name,
-                });
-                extend_capped(&mut needed, kept);
-            }
+            Stage::Keep(operands) => extend_capped(&mut needed, operands.iter().map(operand_label)),
             Stage::Drop(operands) => {
-                let matched = operands.iter().filter_map(|operand| match operand {
-                    NameOrMatcher::Name(_) => None,
-                    NameOrMatcher::Matcher(matcher) => Some(&*matcher.name),
-                });
-                extend_capped(&mut needed, matched);
+                let conditions =
+                    operands.iter().filter(|operand| matches!(operand, NameOrMatcher::Matcher(_)));
+                extend_capped(&mut needed, conditions.map(operand_label));
             }
             Stage::LineFilter(_) | Stage::LineFormat(_) | Stage::Decolorize => {}
             Stage::Regexp(_) | Stage::Pattern(_) | Stage::Unpack => {}
         }
+    }
+}
+
+fn by_labels(grouping: Option<&Grouping>) -> impl Iterator<Item = &str> {
+    grouping.and_then(Grouping::by_labels).unwrap_or_default().iter().map(String::as_str)
+}
+
+fn renamed_label(format: &LabelFormat) -> Option<&str> {
+    match &format.value {
+        LabelFormatValue::Rename(source) => Some(source),
+        LabelFormatValue::Template(_) => None,
+    }
+}
+
+fn operand_label(operand: &NameOrMatcher) -> &str {
+    match operand {
+        NameOrMatcher::Name(name) => name,
+        NameOrMatcher::Matcher(matcher) => &matcher.name,
     }
 }
 
@@ -110,8 +112,12 @@ fn source_field<'q>(label: &'q str, selector: &Selector) -> Option<&'q str> {
         return None;
     }
     let is_stream_label = selector.matchers.iter().any(|matcher| *matcher.name == *label);
+    if is_stream_label {
+        return None;
+    }
+
     // A field that collides with a stream label is extracted under a suffixed name.
-    source_names(label).last().filter(|_| !is_stream_label)
+    source_names(label).last()
 }
 
 #[cfg(test)]

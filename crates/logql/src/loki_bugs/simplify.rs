@@ -7,6 +7,9 @@
 
 use regex_syntax::ast::{self, Ast, GroupKind, RepetitionKind};
 
+/// The longest concatenation that Loki simplifies is `.*literal.*`.
+const MAX_CONCAT_NODES: usize = 3;
+
 /// A disjunction of string comparisons that replaces a regex.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct SimplifiedRegex(Vec<Condition>);
@@ -57,39 +60,42 @@ impl SimplifiedRegex {
 fn to_node(ast: &Ast) -> Node {
     match ast {
         Ast::Empty(_) => Node::Empty,
-        Ast::Literal(l) => Node::Literal(l.c.to_string()),
-        Ast::Group(g) => match &g.kind {
-            GroupKind::CaptureIndex(_) => to_node(&g.ast),
-            _ => Node::Other,
-        },
-        Ast::Repetition(r) if matches!(*r.ast, Ast::Dot(_)) && r.greedy => match r.op.kind {
-            RepetitionKind::ZeroOrMore => Node::AnyStar,
-            RepetitionKind::OneOrMore => Node::AnyPlus,
-            _ => Node::Other,
-        },
-        Ast::Concat(c) => {
-            let mut nodes: Vec<Node> = vec![];
-            for node in c.asts.iter().map(to_node) {
-                match (nodes.last_mut(), node) {
-                    (Some(Node::Literal(a)), Node::Literal(b)) => a.push_str(&b),
-                    (_, Node::Concat(inner)) => nodes.extend(inner),
-                    (_, node) => nodes.push(node),
-                }
+        Ast::Literal(literal) => Node::Literal(literal.c.to_string()),
+        Ast::Group(group) if matches!(group.kind, GroupKind::CaptureIndex(_)) => to_node(&group.ast),
+        Ast::Repetition(repeat) if matches!(*repeat.ast, Ast::Dot(_)) && repeat.greedy => {
+            match repeat.op.kind {
+                RepetitionKind::ZeroOrMore => Node::AnyStar,
+                RepetitionKind::OneOrMore => Node::AnyPlus,
+                _ => Node::Other,
             }
-            if nodes.len() == 1 { nodes.remove(0) } else { Node::Concat(nodes) }
         }
-        Ast::Alternation(a) => factor_alternation(a.asts.iter().map(to_node).collect()),
+        Ast::Concat(concat) => flatten_concat(&concat.asts),
+        Ast::Alternation(alternation) => factor_alternation(alternation.asts.iter().map(to_node).collect()),
         _ => Node::Other,
     }
+}
+
+/// Joins adjacent literals, and inlines nested concatenations.
+fn flatten_concat(parts: &[Ast]) -> Node {
+    let mut nodes: Vec<Node> = vec![];
+    for node in parts.iter().map(to_node) {
+        match (nodes.last_mut(), node) {
+            (Some(Node::Literal(previous)), Node::Literal(text)) => previous.push_str(&text),
+            (_, Node::Concat(inner)) => nodes.extend(inner),
+            (_, node) => nodes.push(node),
+        }
+    }
+    if nodes.len() == 1 { nodes.remove(0) } else { Node::Concat(nodes) }
 }
 
 /// Returns the literal that `node` starts with, or an empty string.
 fn literal_prefix(node: &Node) -> &str {
     match node {
         Node::Literal(text) => text,
-        Node::Concat(nodes) => {
-            nodes.first().map_or("", |node| if let Node::Literal(t) = node { t } else { "" })
-        }
+        Node::Concat(nodes) => match nodes.first() {
+            Some(Node::Literal(text)) => text,
+            _ => "",
+        },
         _ => "",
     }
 }
@@ -110,7 +116,7 @@ fn strip_literal_prefix(node: Node, len: usize) -> Node {
 }
 
 fn common_prefix_len(a: &str, b: &str) -> usize {
-    a.char_indices().zip(b.chars()).find(|((_, x), y)| x != y).map_or(a.len().min(b.len()), |((i, _), _)| i)
+    a.chars().zip(b.chars()).take_while(|(a, b)| a == b).map(|(shared, _)| shared.len_utf8()).sum()
 }
 
 /// Factors an alternation as Go's `regexp/syntax` does: adjacent branches share their common prefix, and
@@ -120,35 +126,41 @@ fn factor_alternation(nodes: Vec<Node>) -> Node {
     // `run` collects adjacent branches whose first `prefix_len` bytes are equal.
     let mut run: Vec<Node> = vec![];
     let mut prefix_len = 0;
-    let flush_run = |run: &mut Vec<Node>, prefix_len: usize, out: &mut Vec<Node>| match run.len() {
-        0 => {}
-        1 => out.extend(run.pop()),
-        _ => {
-            let prefix = literal_prefix(&run[0])[..prefix_len].to_owned();
-            let suffixes = run.drain(..).map(|node| strip_literal_prefix(node, prefix_len)).collect();
-            out.push(Node::Concat(vec![Node::Literal(prefix), factor_alternation(suffixes)]));
-        }
-    };
+
     for node in nodes {
         let common = match run.first() {
-            None => literal_prefix(&node).len(),
+            None => 0,
             Some(first) => common_prefix_len(&literal_prefix(first)[..prefix_len], literal_prefix(&node)),
         };
-        if run.is_empty() || common == 0 {
-            flush_run(&mut run, prefix_len, &mut out);
+        if common == 0 {
+            out.extend(factor_run(std::mem::take(&mut run), prefix_len));
             prefix_len = literal_prefix(&node).len();
         } else {
             prefix_len = common;
         }
         run.push(node);
     }
-    flush_run(&mut run, prefix_len, &mut out);
-    let is_single_char = |node: &Node| matches!(node, Node::Literal(t) if t.chars().count() == 1);
-    if out.windows(2).any(|w| is_single_char(&w[0]) && is_single_char(&w[1])) {
+    out.extend(factor_run(run, prefix_len));
+
+    if out.windows(2).any(|pair| pair.iter().all(is_single_char)) {
         return Node::Other;
     }
     out.dedup_by(|a, b| matches!((a, b), (Node::Empty, Node::Empty)));
     if out.len() == 1 { out.remove(0) } else { Node::Alternate(out) }
+}
+
+/// Combines branches whose first `prefix_len` bytes are equal into one node. Returns `None` if there are none.
+fn factor_run(mut run: Vec<Node>, prefix_len: usize) -> Option<Node> {
+    if run.len() < 2 {
+        return run.pop();
+    }
+    let prefix = literal_prefix(&run[0])[..prefix_len].to_owned();
+    let suffixes = run.into_iter().map(|node| strip_literal_prefix(node, prefix_len)).collect();
+    Some(Node::Concat(vec![Node::Literal(prefix), factor_alternation(suffixes)]))
+}
+
+fn is_single_char(node: &Node) -> bool {
+    matches!(node, Node::Literal(text) if text.chars().count() == 1)
 }
 
 fn simplify(node: &Node) -> Option<Vec<Condition>> {
@@ -171,11 +183,11 @@ fn simplify(node: &Node) -> Option<Vec<Condition>> {
 /// Simplifies a literal that is surrounded by `.*` or followed by an alternation.
 fn simplify_concat(nodes: &[Node], prefix: &str) -> Option<Vec<Condition>> {
     let nodes: Vec<&Node> = nodes.iter().filter(|node| **node != Node::Empty).collect();
-    // The longest form that Loki simplifies is `.*literal.*`.
-    if nodes.len() > 3 {
+    if nodes.len() > MAX_CONCAT_NODES {
         return None;
     }
-    let mut literal: Option<String> = (!prefix.is_empty()).then(|| prefix.to_owned());
+
+    let mut literal = if prefix.is_empty() { None } else { Some(prefix.to_owned()) };
     let mut has_literal = false;
     let mut conditions: Option<Vec<Condition>> = None;
     for node in nodes {
@@ -185,27 +197,32 @@ fn simplify_concat(nodes: &[Node], prefix: &str) -> Option<Vec<Condition>> {
                 has_literal = true;
                 literal.get_or_insert_default().push_str(text);
             }
-            Node::Alternate(suffixes) if literal.is_some() => {
-                let literal = literal.as_deref().unwrap_or_default();
+            Node::Alternate(suffixes) => {
+                let literal = literal.as_deref()?;
                 let conditions = conditions.get_or_insert_default();
                 for suffix in suffixes {
-                    match suffix {
-                        Node::Empty | Node::AnyStar => {
-                            conditions.push(Condition::Contains(literal.to_owned()))
-                        }
-                        Node::Literal(text) => {
-                            conditions.push(Condition::Contains(format!("{literal}{text}")))
-                        }
-                        Node::Concat(nodes) => conditions.extend(simplify_concat(nodes, literal)?),
-                        _ => return None,
-                    }
+                    conditions.extend(simplify_suffix(literal, suffix)?);
                 }
             }
             Node::AnyStar => {}
             _ => return None,
         }
     }
-    conditions.or_else(|| literal.map(|l| vec![Condition::Contains(l)]))
+
+    match conditions {
+        Some(conditions) => Some(conditions),
+        None => Some(vec![Condition::Contains(literal?)]),
+    }
+}
+
+/// Simplifies one branch of an alternation that follows `literal`.
+fn simplify_suffix(literal: &str, suffix: &Node) -> Option<Vec<Condition>> {
+    match suffix {
+        Node::Empty | Node::AnyStar => Some(vec![Condition::Contains(literal.to_owned())]),
+        Node::Literal(text) => Some(vec![Condition::Contains(format!("{literal}{text}"))]),
+        Node::Concat(nodes) => simplify_concat(nodes, literal),
+        Node::AnyPlus | Node::Alternate(_) | Node::Other => None,
+    }
 }
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! Mergeable partial aggregates: one accumulator per series and time bucket. A *bucket* is the time between
 //! two adjacent window edges; see the `window` module.
 
-use skald_model::{Labels, LabelsRef, PREFETCH_BATCH, StringInterner};
+use skald_model::{Labels, LabelsRef, PREFETCH_BATCH, StringInterner, Timestamp};
 use skald_patterns::Summary;
 use smallvec::SmallVec;
 
@@ -34,9 +34,52 @@ impl AccumulatorKind {
 /// Orders the samples of different sources.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Position {
-    pub(crate) timestamp: i64,
+    pub(crate) timestamp: Timestamp,
     /// See [`PartialAggregate::set_sequence`].
     pub(crate) sequence: u32,
+}
+
+/// The state of Welford's algorithm for the mean and variance.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) struct Moments {
+    pub(crate) count: f64,
+    pub(crate) mean: f64,
+    /// The sum of squared deviations from the mean.
+    pub(crate) m2: f64,
+}
+
+impl Moments {
+    pub(super) fn new(value: f64) -> Self {
+        Self { count: 1.0, mean: value, m2: 0.0 }
+    }
+
+    #[inline]
+    pub(super) fn add(&mut self, value: f64) {
+        let delta = value - self.mean;
+        self.count += 1.0;
+        self.mean = merge_means(self.mean, value, 1.0, self.count);
+        self.m2 += delta * (value - self.mean);
+    }
+
+    fn merge(&mut self, other: &Self) {
+        let total = self.count + other.count;
+        let delta = other.mean - self.mean;
+        self.m2 += other.m2 + delta * delta * self.count * other.count / total;
+        self.mean = merge_means(self.mean, other.mean, other.count, total);
+        self.count = total;
+    }
+
+    /// Returns the population variance.
+    pub(crate) fn variance(&self) -> f64 {
+        if self.mean.is_finite() { self.m2 / self.count } else { f64::NAN }
+    }
+}
+
+/// A sample with its timestamp.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) struct Point {
+    pub(crate) timestamp: Timestamp,
+    pub(crate) value: f64,
 }
 
 /// The running aggregate of the samples in one bucket.
@@ -45,15 +88,14 @@ pub(crate) enum Accumulator {
     Sum(f64),
     Min(f64),
     Max(f64),
-    /// Count, mean and M2 (the sum of squared deviations from the mean), as in Welford's algorithm.
-    Moments(f64, f64, f64),
+    Moments(Moments),
     /// Position and value of the earliest sample.
     First(Position, f64),
     /// Position and value of the latest sample.
     Last(Position, f64),
     Values(Distribution),
     /// All samples with their timestamps.
-    Samples(Vec<(i64, f64)>),
+    Samples(Vec<Point>),
     /// The distinct sample values, which are hashes.
     Distinct(DistinctSet),
     /// Ignores the sample values. The observer adds the lines; see [`Buckets::summary`].
@@ -61,16 +103,16 @@ pub(crate) enum Accumulator {
 }
 
 impl Accumulator {
-    pub(crate) fn new(kind: AccumulatorKind, timestamp: i64, value: f64) -> Self {
+    pub(crate) fn new(kind: AccumulatorKind, timestamp: Timestamp, value: f64) -> Self {
         match kind {
             AccumulatorKind::Sum => Accumulator::Sum(value),
             AccumulatorKind::Min => Accumulator::Min(value),
             AccumulatorKind::Max => Accumulator::Max(value),
-            AccumulatorKind::Moments => Accumulator::Moments(1.0, value, 0.0),
+            AccumulatorKind::Moments => Accumulator::Moments(Moments::new(value)),
             AccumulatorKind::First => Accumulator::First(Position { timestamp, sequence: u32::MAX }, value),
             AccumulatorKind::Last => Accumulator::Last(Position { timestamp, sequence: u32::MAX }, value),
             AccumulatorKind::Values => Accumulator::Values(Distribution::Exact(vec![value])),
-            AccumulatorKind::Samples => Accumulator::Samples(vec![(timestamp, value)]),
+            AccumulatorKind::Samples => Accumulator::Samples(vec![Point { timestamp, value }]),
             AccumulatorKind::Distinct => Accumulator::Distinct(DistinctSet::Exact(vec![value as u64])),
             AccumulatorKind::Summary => {
                 let mut summary = Box::<Summary>::default();
@@ -80,21 +122,16 @@ impl Accumulator {
         }
     }
 
-    pub(crate) fn add(&mut self, timestamp: i64, value: f64) {
+    pub(crate) fn add(&mut self, timestamp: Timestamp, value: f64) {
         match self {
             Accumulator::Sum(sum) => *sum += value,
             Accumulator::Min(min) => *min = min_ignoring_nan(*min, value),
             Accumulator::Max(max) => *max = max_ignoring_nan(*max, value),
-            Accumulator::Moments(n, mean, m2) => {
-                *n += 1.0;
-                let delta = value - *mean;
-                *mean = merge_means(*mean, value, 1.0, *n);
-                *m2 += delta * (value - *mean);
-            }
+            Accumulator::Moments(moments) => moments.add(value),
             Accumulator::First(..) => self.merge(&Self::new(AccumulatorKind::First, timestamp, value)),
             Accumulator::Last(..) => self.merge(&Self::new(AccumulatorKind::Last, timestamp, value)),
             Accumulator::Values(values) => values.add(&[value]),
-            Accumulator::Samples(samples) => samples.push((timestamp, value)),
+            Accumulator::Samples(samples) => samples.push(Point { timestamp, value }),
             Accumulator::Distinct(set) => set.insert(value as u64),
             Accumulator::Summary(summary) => summary.extent.add(timestamp),
         }
@@ -106,21 +143,17 @@ impl Accumulator {
             (Accumulator::Sum(a), Accumulator::Sum(b)) => *a += b,
             (Accumulator::Min(a), Accumulator::Min(b)) => *a = min_ignoring_nan(*a, *b),
             (Accumulator::Max(a), Accumulator::Max(b)) => *a = max_ignoring_nan(*a, *b),
-            (Accumulator::Moments(n, mean, m2), Accumulator::Moments(other_n, other_mean, other_m2)) => {
-                let total = *n + other_n;
-                let delta = other_mean - *mean;
-                *m2 += other_m2 + delta * delta * *n * other_n / total;
-                *mean = merge_means(*mean, *other_mean, *other_n, total);
-                *n = total;
-            }
+            (Accumulator::Moments(a), Accumulator::Moments(b)) => a.merge(b),
             (Accumulator::First(position, value), Accumulator::First(other_position, other_value)) => {
                 if *other_position < *position {
-                    (*position, *value) = (*other_position, *other_value);
+                    *position = *other_position;
+                    *value = *other_value;
                 }
             }
             (Accumulator::Last(position, value), Accumulator::Last(other_position, other_value)) => {
                 if *other_position >= *position {
-                    (*position, *value) = (*other_position, *other_value);
+                    *position = *other_position;
+                    *value = *other_value;
                 }
             }
             (Accumulator::Values(a), Accumulator::Values(b)) => a.merge(b),
@@ -145,7 +178,7 @@ impl Accumulator {
     }
 
     /// Adds a sample and returns the change in heap size, in bytes.
-    fn add_and_measure(&mut self, timestamp: i64, value: f64) -> isize {
+    fn add_and_measure(&mut self, timestamp: Timestamp, value: f64) -> isize {
         let before = self.heap_bytes() as isize;
         self.add(timestamp, value);
         self.heap_bytes() as isize - before
@@ -154,7 +187,7 @@ impl Accumulator {
     fn heap_bytes(&self) -> usize {
         match self {
             Accumulator::Values(values) => values.memory_bytes(),
-            Accumulator::Samples(samples) => samples.capacity() * 16,
+            Accumulator::Samples(samples) => samples.capacity() * size_of::<Point>(),
             Accumulator::Distinct(set) => set.memory_bytes(),
             Accumulator::Summary(summary) => summary.memory_bytes(),
             Accumulator::Sum(_)
@@ -168,7 +201,7 @@ impl Accumulator {
 }
 
 /// Returns the mean of `total` values, of which `other_count` have the mean `other` and the rest `mean`.
-pub(super) fn merge_means(mean: f64, other: f64, other_count: f64, total: f64) -> f64 {
+fn merge_means(mean: f64, other: f64, other_count: f64, total: f64) -> f64 {
     let step = (other - mean) * other_count / total;
     if step.is_finite() {
         return mean + step;
@@ -200,7 +233,13 @@ pub(crate) struct Buckets(pub(crate) SmallVec<[(i64, Accumulator); 1]>);
 impl Buckets {
     /// Adds a sample and returns the estimated change in memory usage, in bytes.
     #[inline]
-    pub(crate) fn add(&mut self, kind: AccumulatorKind, bucket: i64, timestamp: i64, value: f64) -> isize {
+    pub(crate) fn add(
+        &mut self,
+        kind: AccumulatorKind,
+        bucket: i64,
+        timestamp: Timestamp,
+        value: f64,
+    ) -> isize {
         // Without a call, the CPU cache misses for successive series overlap.
         if let Some((last, Accumulator::Sum(sum))) = self.0.last_mut()
             && *last == bucket
@@ -211,7 +250,7 @@ impl Buckets {
         self.add_to_any(kind, bucket, timestamp, value)
     }
 
-    fn add_to_any(&mut self, kind: AccumulatorKind, bucket: i64, timestamp: i64, value: f64) -> isize {
+    fn add_to_any(&mut self, kind: AccumulatorKind, bucket: i64, timestamp: Timestamp, value: f64) -> isize {
         // Entries arrive mostly in timestamp order, so the target is usually the last bucket or a new one.
         let position = match self.0.last_mut() {
             Some((last, accumulator)) if *last == bucket => {
@@ -220,6 +259,7 @@ impl Buckets {
             Some((last, _)) if *last > bucket => self.search(bucket),
             _ => Err(self.0.len()),
         };
+
         match position {
             Ok(i) => self.0[i].1.add_and_measure(timestamp, value),
             Err(i) => {
@@ -242,23 +282,31 @@ impl Buckets {
     /// Finds a bucket's position, with the same result as a binary search.
     fn search(&self, bucket: i64) -> Result<usize, usize> {
         // Buckets usually have no gaps, so try one interpolation probe first.
-        if let (Some((first, _)), Some((last, _))) = (self.0.first(), self.0.last())
-            && let (Ok(offset), Ok(span)) = (u32::try_from(bucket - first), u32::try_from(last - first))
-            && span > 0
+        if let Some(guess) = self.interpolate(bucket)
+            && self.0.get(guess).is_some_and(|(index, _)| *index == bucket)
         {
-            let guess = (u64::from(offset) * (self.0.len() as u64 - 1) / u64::from(span)) as usize;
-            if self.0.get(guess).is_some_and(|(b, _)| *b == bucket) {
-                return Ok(guess);
-            }
+            return Ok(guess);
         }
-        self.0.binary_search_by_key(&bucket, |(b, _)| *b)
+        self.0.binary_search_by_key(&bucket, |(index, _)| *index)
+    }
+
+    /// Returns the position that `bucket` has if the buckets are evenly spaced.
+    #[inline]
+    fn interpolate(&self, bucket: i64) -> Option<usize> {
+        let [(first, _), .., (last, _)] = &self.0[..] else { return None };
+        let offset = u32::try_from(bucket - first).ok()?;
+        let span = u32::try_from(last - first).ok()?;
+        let position = (u64::from(offset) * (self.0.len() as u64 - 1)).checked_div(u64::from(span))?;
+        Some(position as usize)
     }
 
     fn merge(&mut self, other: Buckets) {
-        if self.0.last().is_none_or(|(last, _)| other.0.first().is_none_or(|(first, _)| last < first)) {
+        let Some((other_first, _)) = other.0.first() else { return };
+        if self.0.last().is_none_or(|(last, _)| last < other_first) {
             self.0.extend(other.0);
             return;
         }
+
         for (bucket, accumulator) in other.0 {
             match self.search(bucket) {
                 Ok(i) => self.0[i].1.merge(&accumulator),
@@ -277,8 +325,17 @@ pub struct PartialAggregate {
     /// The packed labels of the series. Their IDs index `buckets`.
     pub(crate) labels: StringInterner,
     pub(crate) buckets: Vec<Buckets>,
-    /// The first pipeline error: the value of `__error__` and the formatted labels of its series.
-    pub(crate) error: Option<(String, String)>,
+    /// The first pipeline error.
+    pub(crate) error: Option<PipelineFailure>,
+}
+
+/// An entry whose pipeline error fails the query.
+#[derive(Clone, Debug)]
+pub(crate) struct PipelineFailure {
+    /// The value of `__error__`.
+    pub(crate) kind: String,
+    /// The formatted labels of the entry.
+    pub(crate) series: String,
 }
 
 impl PartialAggregate {
@@ -295,6 +352,7 @@ impl PartialAggregate {
     pub fn memory_bytes(&self) -> usize {
         let labels: usize = self.labels.iter().map(|l| l.len() + SERIES_OVERHEAD_BYTES).sum();
         let buckets: usize = self.buckets.iter().map(|b| b.0.len() * BUCKET_BYTES).sum();
+
         // The other accumulator kinds do not allocate.
         let values: usize = match self.kind {
             AccumulatorKind::Values
@@ -310,11 +368,13 @@ impl PartialAggregate {
 
     /// Returns the non-empty groups of a [summary](crate::MetricQuery::summary), sorted by their labels.
     pub fn into_summaries(self) -> Vec<(Labels, Summary)> {
-        let groups = self.labels.iter().zip(self.buckets).filter_map(|(labels, mut buckets)| {
-            Some((LabelsRef::from_trusted(labels).to_owned(), std::mem::take(buckets.summary()?)))
-        });
-        let mut groups: Vec<_> = groups.collect();
-        groups.sort_unstable_by(|a, b| a.0.cmp(&b.0));
+        let mut groups = Vec::new();
+        for (labels, mut buckets) in self.labels.iter().zip(self.buckets) {
+            if let Some(summary) = buckets.summary() {
+                groups.push((LabelsRef::from_trusted(labels).to_owned(), std::mem::take(summary)));
+            }
+        }
+        groups.sort_unstable_by(|(a, _), (b, _)| a.cmp(b));
         groups
     }
 
@@ -360,9 +420,11 @@ impl PartialAggregate {
     pub fn merge(&mut self, other: PartialAggregate) {
         self.error = self.error.take().or(other.error);
         if self.labels.is_empty() && other.buckets.iter().all(|buckets| !buckets.0.is_empty()) {
-            (self.labels, self.buckets) = (other.labels, other.buckets);
+            self.labels = other.labels;
+            self.buckets = other.buckets;
             return;
         }
+
         for (buckets, id) in other.buckets.into_iter().zip(0..) {
             // Load the hash table slots of the next series into the CPU cache before they are looked up.
             if (id as usize).is_multiple_of(PREFETCH_BATCH) {

@@ -7,7 +7,10 @@
 use skald_model::Timestamp;
 
 use super::plan::RangeLeaf;
-use super::window::{Steps, Windows};
+use super::window::{BucketRange, Steps, first_step_after};
+
+/// The bucket into which an instant query puts all entries.
+const INSTANT_BUCKET: i64 = 1;
 
 /// Maps the bucket indexes of a block's partial aggregate to those of a query.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -19,15 +22,14 @@ pub struct StepAlignment {
     pub covers_block: bool,
     /// A bucket's index in the query minus its index in the block.
     bucket_offset: i64,
-    /// The query's first and last bucket index, inclusive.
-    query_buckets: (i64, i64),
+    query_buckets: BucketRange,
 }
 
 impl StepAlignment {
     /// Converts a block's bucket index to the query's. Returns `false` if it is outside the query's range.
     pub(super) fn remap_bucket(&self, bucket: &mut i64) -> bool {
         *bucket += self.bucket_offset;
-        self.query_buckets.0 <= *bucket && *bucket <= self.query_buckets.1
+        self.query_buckets.contains(*bucket)
     }
 }
 
@@ -37,40 +39,60 @@ impl RangeLeaf {
     /// Returns `None` if the window of an instant query cuts through the block, because no other query could
     /// reuse that partial aggregate.
     pub fn align_block(&self, steps: Steps, min: Timestamp, max: Timestamp) -> Option<StepAlignment> {
-        let windows = Windows::new(steps, self.interval, self.offset);
+        let windows = self.windows(steps);
         let time_range = windows.time_range();
         let covers_block = time_range.contains(min) && time_range.contains(max);
+
         let span = windows.span(min);
         if span.contains(max) {
-            // The block fits in one bucket, so its aggregate does not depend on the query's steps. It is
-            // computed as an instant query whose window ends at the block's last entry. An instant query puts
-            // all entries into bucket 1, so the offset maps 1 to the bucket's index in the real query.
-            let bucket_offset = span.bucket.map_or(0, |index| index - 1);
-            // A block outside all windows gets an empty range. It may be in a gap within the time range.
-            let covers_block = covers_block && span.bucket.is_some();
-            let query_buckets = span.bucket.map_or((1, 0), |index| (index, index));
-            let steps = Steps::instant(max.saturating_add(self.offset));
-            return Some(StepAlignment { steps, covers_block, bucket_offset, query_buckets });
+            return Some(self.align_within_bucket(span.bucket, max, covers_block));
         }
         if steps.is_instant() {
             return None;
         }
-        // Index of the first step at or after `t`, relative to the start of the query.
-        let step_index = |t: Timestamp| {
-            let elapsed = t.saturating_add(self.offset).saturating_sub(steps.start());
-            elapsed.div_euclid(steps.step()) + i64::from(elapsed.rem_euclid(steps.step()) != 0)
-        };
-        let step_time = |index: i64| steps.start().saturating_add(index.saturating_mul(steps.step()));
-        let first = step_index(min);
-        let last = step_index(max);
+
+        let first = self.step_index(steps, min);
+        let last = self.step_index(steps, max);
         Some(StepAlignment {
-            steps: Steps::range(step_time(first), step_time(last), steps.step()),
+            steps: Steps::range(step_time(steps, first), step_time(steps, last), steps.step()),
             covers_block,
             // Each step has two buckets, because the start of a window can split the time between two steps.
             bucket_offset: 2 * first,
-            query_buckets: (windows.bucket_range(0).0, windows.bucket_range(windows.count() - 1).1),
+            query_buckets: windows.all_buckets(),
         })
     }
+
+    /// Aligns a block that fits in one `bucket`, so that its aggregate does not depend on the query's steps. It is
+    /// computed as an instant query whose window ends at `max`, the block's last entry.
+    fn align_within_bucket(&self, bucket: Option<i64>, max: Timestamp, covers_block: bool) -> StepAlignment {
+        let steps = Steps::instant(max.saturating_add(self.offset_nanos));
+        match bucket {
+            Some(bucket) => StepAlignment {
+                steps,
+                covers_block,
+                bucket_offset: bucket - INSTANT_BUCKET,
+                query_buckets: BucketRange { first: bucket, last: bucket },
+            },
+            // The block is outside all windows, possibly in a gap within the time range.
+            None => StepAlignment {
+                steps,
+                covers_block: false,
+                bucket_offset: 0,
+                query_buckets: BucketRange::EMPTY,
+            },
+        }
+    }
+
+    /// Returns the index of the first step whose window ends at or after `timestamp`. It is negative before the query.
+    fn step_index(&self, steps: Steps, timestamp: Timestamp) -> i64 {
+        let elapsed_nanos = timestamp.saturating_add(self.offset_nanos).saturating_sub(steps.start());
+        first_step_after(elapsed_nanos, steps.step())
+    }
+}
+
+/// Like [`Steps::at`], for an index that may be negative.
+fn step_time(steps: Steps, index: i64) -> Timestamp {
+    steps.start().saturating_add(index.saturating_mul(steps.step()))
 }
 
 #[cfg(test)]

@@ -2,6 +2,8 @@
 //!
 //! The estimator is from Otmar Ertl, "New cardinality estimation algorithms for HyperLogLog sketches" (2017).
 
+use std::f64::consts::LN_2;
+
 /// Bits per hash. An `f64` holds this many exactly, so a hash can serve as a sample value.
 const HASH_BITS: u32 = f64::MANTISSA_DIGITS;
 /// Hash bits that select a register. The standard error is `1.04 / sqrt(REGISTERS)`, or 0.8%.
@@ -9,6 +11,8 @@ const INDEX_BITS: u32 = 14;
 pub(super) const REGISTERS: usize = 1 << INDEX_BITS;
 /// Counts are exact up to this many values, at which point the set is as large as the sketch.
 pub(super) const MAX_EXACT_HASHES: usize = REGISTERS / size_of::<u64>();
+/// Further terms of the series in [`sigma`] are negligible.
+const SIGMA_TERMS: usize = 32;
 
 /// Hashes a label value to a sample value. Nodes exchange hashes, so the function must not change.
 pub(crate) fn hash_sample(value: &str) -> f64 {
@@ -46,9 +50,15 @@ impl DistinctSet {
 
     pub(crate) fn merge(&mut self, other: &DistinctSet) {
         match (&mut *self, other) {
-            (_, DistinctSet::Exact(hashes)) => hashes.iter().for_each(|hash| self.insert(*hash)),
+            (_, DistinctSet::Exact(hashes)) => {
+                for hash in hashes {
+                    self.insert(*hash);
+                }
+            }
             (DistinctSet::Sketched(registers), DistinctSet::Sketched(other)) => {
-                registers.iter_mut().zip(other.iter()).for_each(|(a, b)| *a = (*a).max(*b));
+                for (rank, other_rank) in registers.iter_mut().zip(other.iter()) {
+                    *rank = (*rank).max(*other_rank);
+                }
             }
             (DistinctSet::Exact(_), DistinctSet::Sketched(_)) => {
                 let exact = std::mem::replace(self, other.clone());
@@ -59,15 +69,10 @@ impl DistinctSet {
 
     /// Returns the number of distinct hashes, or an estimate of it.
     pub(crate) fn count(&self) -> f64 {
-        let registers = match self {
-            DistinctSet::Exact(hashes) => return hashes.len() as f64,
-            DistinctSet::Sketched(registers) => registers,
-        };
-        let mut histogram = [0u32; 256];
-        registers.iter().for_each(|rank| histogram[usize::from(*rank)] += 1);
-        let m = REGISTERS as f64;
-        let sum = histogram[1..].iter().rev().fold(0.0, |sum, count| (sum + f64::from(*count)) / 2.0);
-        (m * m / (2.0 * std::f64::consts::LN_2) / (sum + m * sigma(f64::from(histogram[0]) / m))).round()
+        match self {
+            DistinctSet::Exact(hashes) => hashes.len() as f64,
+            DistinctSet::Sketched(registers) => estimate(registers).round(),
+        }
     }
 
     /// Returns the heap size in bytes.
@@ -79,11 +84,31 @@ impl DistinctSet {
     }
 }
 
+/// Estimates the number of hashes from the harmonic mean of `2^rank`.
+fn estimate(registers: &[u8; REGISTERS]) -> f64 {
+    let mut histogram = [0u32; 256];
+    for rank in registers {
+        histogram[usize::from(*rank)] += 1;
+    }
+
+    // The sum of `2^-rank` over the non-empty registers, by Horner's method.
+    let occupied = histogram[1..].iter().rev().fold(0.0, |sum, count| (sum + f64::from(*count)) / 2.0);
+    let size = REGISTERS as f64;
+    let empty = size * sigma(f64::from(histogram[0]) / size);
+    size * size / (2.0 * LN_2) / (occupied + empty)
+}
+
 /// Ertl's correction for the fraction `x` of empty registers: `x + Σ x^(2^k) · 2^(k-1)` for `k ≥ 1`.
 fn sigma(x: f64) -> f64 {
-    let terms =
-        std::iter::successors(Some((x * x, 1.0)), |(power, weight)| Some((power * power, weight * 2.0)));
-    x + terms.take(32).map(|(power, weight)| power * weight).sum::<f64>()
+    let mut sum = 0.0;
+    let mut power = x;
+    let mut weight = 1.0;
+    for _ in 0..SIGMA_TERMS {
+        power *= power;
+        sum += power * weight;
+        weight *= 2.0;
+    }
+    x + sum
 }
 
 #[cfg(test)]

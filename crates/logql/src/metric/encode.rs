@@ -26,11 +26,17 @@ use skald_model::LabelsRef;
 use skald_model::varint::{get_varint, put_varint};
 use skald_patterns::Summary;
 
-use super::aggregate::{Accumulator, AccumulatorKind, Buckets, PartialAggregate, Position};
+use super::aggregate::{
+    Accumulator, AccumulatorKind, Buckets, Moments, PartialAggregate, PipelineFailure, Point, Position,
+};
 use super::distinct::{DistinctSet, MAX_EXACT_HASHES, REGISTERS};
 use super::sketch::{Distribution, Sketch};
 
 const VERSION: u8 = 2;
+/// The size of a fixed-width number.
+const WORD_BYTES: usize = 8;
+/// A series or a bucket takes at least this much.
+const MIN_RECORD_BYTES: usize = 2;
 
 /// The error returned by [`PartialAggregate::decode`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -54,22 +60,23 @@ const ACCUMULATOR_KINDS: [AccumulatorKind; 10] = [
 impl PartialAggregate {
     /// Serializes the partial aggregate.
     pub fn encode(&self) -> Vec<u8> {
-        let mut out =
-            vec![VERSION, ACCUMULATOR_KINDS.iter().position(|f| *f == self.kind).unwrap_or(0) as u8];
+        let kind = ACCUMULATOR_KINDS.iter().position(|kind| *kind == self.kind).unwrap_or(0);
+        let mut out = vec![VERSION, kind as u8];
         match &self.error {
             None => out.push(0),
-            Some((kind, series)) => {
+            Some(PipelineFailure { kind, series }) => {
                 out.push(1);
                 put_bytes(&mut out, kind.as_bytes());
                 put_bytes(&mut out, series.as_bytes());
             }
         }
+
         put_varint(&mut out, self.labels.len() as u64);
         for (labels, buckets) in self.labels.iter().zip(&self.buckets) {
             put_bytes(&mut out, labels);
             put_varint(&mut out, buckets.0.len() as u64);
             for (bucket, accumulator) in &buckets.0 {
-                put_varint(&mut out, ((bucket << 1) ^ (bucket >> 63)) as u64);
+                put_zigzag(&mut out, *bucket);
                 put_accumulator(&mut out, accumulator);
             }
         }
@@ -90,80 +97,123 @@ fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
     out.extend_from_slice(bytes);
 }
 
+fn put_zigzag(out: &mut Vec<u8>, value: i64) {
+    put_varint(out, ((value << 1) ^ (value >> 63)) as u64);
+}
+
+fn put_floats(out: &mut Vec<u8>, values: &[f64]) {
+    for value in values {
+        out.extend_from_slice(&value.to_le_bytes());
+    }
+}
+
 fn put_accumulator(out: &mut Vec<u8>, accumulator: &Accumulator) {
-    let mut put_f64 = |v: f64| out.extend_from_slice(&v.to_bits().to_le_bytes());
     match accumulator {
-        Accumulator::Sum(v) | Accumulator::Min(v) | Accumulator::Max(v) => put_f64(*v),
-        Accumulator::Moments(n, mean, m2) => [*n, *mean, *m2].into_iter().for_each(put_f64),
-        Accumulator::First(position, v) | Accumulator::Last(position, v) => {
+        Accumulator::Sum(value) | Accumulator::Min(value) | Accumulator::Max(value) => {
+            put_floats(out, &[*value])
+        }
+        Accumulator::Moments(moments) => put_floats(out, &[moments.count, moments.mean, moments.m2]),
+        Accumulator::First(position, value) | Accumulator::Last(position, value) => {
             out.extend_from_slice(&position.timestamp.to_le_bytes());
             put_varint(out, position.sequence.into());
-            out.extend_from_slice(&v.to_bits().to_le_bytes());
+            put_floats(out, &[*value]);
         }
-        Accumulator::Values(Distribution::Exact(values)) => {
+        Accumulator::Values(distribution) => put_distribution(out, distribution),
+        Accumulator::Distinct(set) => put_distinct_set(out, set),
+        Accumulator::Summary(summary) => summary.encode(out),
+        Accumulator::Samples(samples) => {
+            put_varint(out, samples.len() as u64);
+            for sample in samples {
+                out.extend_from_slice(&sample.timestamp.to_le_bytes());
+                put_floats(out, &[sample.value]);
+            }
+        }
+    }
+}
+
+fn put_distribution(out: &mut Vec<u8>, distribution: &Distribution) {
+    match distribution {
+        Distribution::Exact(values) => {
             put_varint(out, 2 * values.len() as u64);
-            values.iter().for_each(|v| out.extend_from_slice(&v.to_bits().to_le_bytes()));
+            put_floats(out, values);
         }
-        Accumulator::Values(Distribution::Sketched(sketch)) => {
+        Distribution::Sketched(sketch) => {
             put_varint(out, 2 * sketch.bins.len() as u64 + 1);
             for (bin, count) in &sketch.bins {
                 out.extend_from_slice(&i64::from(*bin).to_le_bytes());
                 out.extend_from_slice(&count.to_le_bytes());
             }
         }
-        Accumulator::Distinct(DistinctSet::Exact(hashes)) => {
+    }
+}
+
+fn put_distinct_set(out: &mut Vec<u8>, set: &DistinctSet) {
+    match set {
+        DistinctSet::Exact(hashes) => {
             put_varint(out, hashes.len() as u64);
-            hashes.iter().for_each(|hash| out.extend_from_slice(&hash.to_le_bytes()));
+            for hash in hashes {
+                out.extend_from_slice(&hash.to_le_bytes());
+            }
         }
-        Accumulator::Distinct(DistinctSet::Sketched(registers)) => {
+        DistinctSet::Sketched(registers) => {
             put_varint(out, 0);
             out.extend_from_slice(&registers[..]);
-        }
-        Accumulator::Summary(summary) => summary.encode(out),
-        Accumulator::Samples(samples) => {
-            put_varint(out, samples.len() as u64);
-            for (t, v) in samples {
-                out.extend_from_slice(&t.to_le_bytes());
-                out.extend_from_slice(&v.to_bits().to_le_bytes());
-            }
         }
     }
 }
 
+/// The input that remains to be decoded. Each method returns `None` if it is truncated or malformed.
 struct Reader<'b>(&'b [u8]);
 
 impl<'b> Reader<'b> {
     fn take(&mut self, len: usize) -> Option<&'b [u8]> {
         self.0.split_off(..len)
     }
+
     fn u8(&mut self) -> Option<u8> {
         self.take(1).map(|b| b[0])
     }
+
     fn varint(&mut self) -> Option<u64> {
-        let (v, rest) = get_varint(self.0)?;
+        let (value, rest) = get_varint(self.0)?;
         self.0 = rest;
-        Some(v)
+        Some(value)
     }
+
+    fn zigzag(&mut self) -> Option<i64> {
+        let encoded = self.varint()?;
+        Some((encoded >> 1) as i64 ^ -((encoded & 1) as i64))
+    }
+
     fn bytes(&mut self) -> Option<&'b [u8]> {
         let len = self.varint()?;
         self.take(usize::try_from(len).ok()?)
     }
+
     fn string(&mut self) -> Option<String> {
         String::from_utf8(self.bytes()?.to_vec()).ok()
     }
+
     fn u64(&mut self) -> Option<u64> {
-        self.take(8).and_then(|b| b.try_into().ok()).map(u64::from_le_bytes)
+        self.take(WORD_BYTES).and_then(|b| b.try_into().ok()).map(u64::from_le_bytes)
     }
+
     fn f64(&mut self) -> Option<f64> {
         self.u64().map(f64::from_bits)
     }
+
     fn position(&mut self) -> Option<Position> {
         Some(Position { timestamp: self.u64()? as i64, sequence: self.varint()?.try_into().ok()? })
     }
+
     /// Reads an item count. Rejects a count that the remaining input cannot hold, which bounds allocations.
     fn count(&mut self, min_item_bytes: usize) -> Option<usize> {
-        let n = usize::try_from(self.varint()?).ok()?;
-        (n <= self.0.len() / min_item_bytes.max(1)).then_some(n)
+        let count = self.varint()?;
+        self.check_count(count, min_item_bytes)
+    }
+
+    fn check_count(&self, count: u64, min_item_bytes: usize) -> Option<usize> {
+        usize::try_from(count).ok().filter(|count| *count <= self.0.len() / min_item_bytes)
     }
 }
 
@@ -172,26 +222,30 @@ fn decode(bytes: &[u8]) -> Option<PartialAggregate> {
     if reader.u8()? != VERSION {
         return None;
     }
-    let mut partial = PartialAggregate::new(*ACCUMULATOR_KINDS.get(reader.u8()? as usize)?);
+
+    let kind = *ACCUMULATOR_KINDS.get(reader.u8()? as usize)?;
+    let mut partial = PartialAggregate::new(kind);
     if reader.u8()? == 1 {
-        partial.error = Some((reader.string()?, reader.string()?));
+        partial.error = Some(PipelineFailure { kind: reader.string()?, series: reader.string()? });
     }
-    for _ in 0..reader.count(2)? {
+
+    for _ in 0..reader.count(MIN_RECORD_BYTES)? {
         let labels = LabelsRef::try_from_packed(reader.bytes()?)?;
         let series = partial.get_or_insert_series(labels.packed()) as usize;
-        let Buckets(mut buckets) = Buckets::default();
-        for _ in 0..reader.count(2)? {
-            let bucket = reader.varint()?;
-            let bucket = (bucket >> 1) as i64 ^ -((bucket & 1) as i64);
-            buckets.push((bucket, read_accumulator(&mut reader, partial.kind)?));
-        }
-        // Inserts and merges rely on strictly ascending bucket indexes.
-        if !buckets.is_sorted_by(|a, b| a.0 < b.0) {
-            return None;
-        }
-        partial.buckets[series] = Buckets(buckets);
+        partial.buckets[series] = read_buckets(&mut reader, kind)?;
     }
     reader.0.is_empty().then_some(partial)
+}
+
+fn read_buckets(reader: &mut Reader<'_>, kind: AccumulatorKind) -> Option<Buckets> {
+    let mut buckets = Buckets::default();
+    for _ in 0..reader.count(MIN_RECORD_BYTES)? {
+        let index = reader.zigzag()?;
+        buckets.0.push((index, read_accumulator(reader, kind)?));
+    }
+
+    // Inserts and merges rely on strictly ascending bucket indexes.
+    buckets.0.is_sorted_by(|(a, _), (b, _)| a < b).then_some(buckets)
 }
 
 fn read_accumulator(reader: &mut Reader<'_>, kind: AccumulatorKind) -> Option<Accumulator> {
@@ -199,37 +253,47 @@ fn read_accumulator(reader: &mut Reader<'_>, kind: AccumulatorKind) -> Option<Ac
         AccumulatorKind::Sum => Accumulator::Sum(reader.f64()?),
         AccumulatorKind::Min => Accumulator::Min(reader.f64()?),
         AccumulatorKind::Max => Accumulator::Max(reader.f64()?),
-        AccumulatorKind::Moments => Accumulator::Moments(reader.f64()?, reader.f64()?, reader.f64()?),
+        AccumulatorKind::Moments => {
+            Accumulator::Moments(Moments { count: reader.f64()?, mean: reader.f64()?, m2: reader.f64()? })
+        }
         AccumulatorKind::First => Accumulator::First(reader.position()?, reader.f64()?),
         AccumulatorKind::Last => Accumulator::Last(reader.position()?, reader.f64()?),
         AccumulatorKind::Values => Accumulator::Values(read_distribution(reader)?),
         AccumulatorKind::Distinct => Accumulator::Distinct(read_distinct_set(reader)?),
         AccumulatorKind::Summary => Accumulator::Summary(Box::new(Summary::decode(&mut reader.0)?)),
         AccumulatorKind::Samples => {
-            let samples = (0..reader.count(16)?).map(|_| Some((reader.u64()? as i64, reader.f64()?)));
+            let count = reader.count(2 * WORD_BYTES)?;
+            let samples =
+                (0..count).map(|_| Some(Point { timestamp: reader.u64()? as i64, value: reader.f64()? }));
             Accumulator::Samples(samples.collect::<Option<_>>()?)
         }
     })
 }
 
 fn read_distribution(reader: &mut Reader<'_>) -> Option<Distribution> {
-    let n = reader.varint()?;
-    let (n, sketched) = (usize::try_from(n / 2).ok()?, n % 2 == 1);
-    if n > reader.0.len() / if sketched { 16 } else { 8 } {
-        return None;
+    let header = reader.varint()?;
+    let is_exact = header.is_multiple_of(2);
+    if is_exact {
+        let count = reader.check_count(header / 2, WORD_BYTES)?;
+        let values = (0..count).map(|_| reader.f64()).collect::<Option<_>>()?;
+        return Some(Distribution::Exact(values));
     }
-    if sketched {
-        let bins = (0..n).map(|_| Some((i32::try_from(reader.u64()? as i64).ok()?, reader.u64()?)));
-        return Some(Distribution::Sketched(Box::new(Sketch { bins: bins.collect::<Option<_>>()? })));
+
+    let mut bins = Vec::new();
+    for _ in 0..reader.check_count(header / 2, 2 * WORD_BYTES)? {
+        let bin = i32::try_from(reader.u64()? as i64).ok()?;
+        bins.push((bin, reader.u64()?));
     }
-    Some(Distribution::Exact((0..n).map(|_| reader.f64()).collect::<Option<_>>()?))
+    Some(Distribution::Sketched(Box::new(Sketch { bins: bins.into_iter().collect() })))
 }
 
 fn read_distinct_set(reader: &mut Reader<'_>) -> Option<DistinctSet> {
-    let count = reader.count(8)?;
+    let count = reader.count(WORD_BYTES)?;
     if count == 0 {
-        return Some(DistinctSet::Sketched(reader.take(REGISTERS)?.to_vec().try_into().ok()?));
+        let registers = reader.take(REGISTERS)?.to_vec().try_into().ok()?;
+        return Some(DistinctSet::Sketched(registers));
     }
+
     let hashes: Vec<u64> = (0..count).map(|_| reader.u64()).collect::<Option<_>>()?;
     (count <= MAX_EXACT_HASHES && hashes.is_sorted_by(|a, b| a < b)).then_some(DistinctSet::Exact(hashes))
 }

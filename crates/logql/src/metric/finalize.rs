@@ -1,14 +1,21 @@
 //! Finalizers, which compute a result value from an accumulator. The tables in [`crate::functions`] assign
 //! one to each aggregation.
 
-use super::aggregate::{Accumulator, max_ignoring_nan, merge_means, min_ignoring_nan};
+use std::cmp::Ordering;
+
+use skald_model::Timestamp;
+
+use super::aggregate::{Accumulator, Moments, Point, max_ignoring_nan, min_ignoring_nan};
 use super::sketch::Distribution;
 
-/// The window of a range aggregation at one step, and the aggregation's parameter. The window is `(start,
-/// end]` in nanoseconds, and `seconds` long.
+/// A gap of this many average sample intervals suggests that a series starts or ends within the window.
+const MAX_EXTRAPOLATED_INTERVALS: f64 = 1.1;
+
+/// The window `(start, end]` of a range aggregation at one step, and the aggregation's parameter.
 pub(crate) struct Window {
-    pub start: i64,
-    pub end: i64,
+    pub start: Timestamp,
+    pub end: Timestamp,
+    /// The length of the window.
     pub seconds: f64,
     pub parameter: f64,
 }
@@ -34,14 +41,11 @@ pub(crate) fn per_second(accumulator: &Accumulator, window: &Window) -> f64 {
 }
 
 pub(crate) fn mean(accumulator: &Accumulator, _: &Window) -> f64 {
-    if let Accumulator::Moments(_, mean, _) = accumulator { *mean } else { f64::NAN }
+    if let Accumulator::Moments(moments) = accumulator { moments.mean } else { f64::NAN }
 }
 
 pub(crate) fn variance(accumulator: &Accumulator, _: &Window) -> f64 {
-    match accumulator {
-        Accumulator::Moments(n, mean, m2) if mean.is_finite() => m2 / n,
-        _ => f64::NAN,
-    }
+    if let Accumulator::Moments(moments) = accumulator { moments.variance() } else { f64::NAN }
 }
 
 pub(crate) fn stddev(accumulator: &Accumulator, window: &Window) -> f64 {
@@ -74,7 +78,7 @@ pub(crate) fn distinct_count(accumulator: &Accumulator, _: &Window) -> f64 {
 pub(crate) fn counter_rate(accumulator: &Accumulator, window: &Window) -> f64 {
     let Accumulator::Samples(samples) = accumulator else { return f64::NAN };
     let mut samples = samples.clone();
-    samples.sort_by_key(|(t, _)| *t);
+    samples.sort_by_key(|sample| sample.timestamp);
     extrapolated_rate(&samples, window)
 }
 
@@ -90,82 +94,78 @@ fn exact_quantile(q: f64, values: &mut [f64]) -> f64 {
     if q > 1.0 {
         return f64::INFINITY;
     }
+
     let rank = q * (values.len() - 1) as f64;
     let lower = rank.floor() as usize;
-    let order = |a: &f64, b: &f64| a.partial_cmp(b).unwrap_or_else(|| b.is_nan().cmp(&a.is_nan()));
-    let (_, low, above) = values.select_nth_unstable_by(lower, order);
-    let low = *low;
-    let high = above.iter().copied().min_by(order).unwrap_or(low);
+    let (_, &mut low, above) = values.select_nth_unstable_by(lower, compare_nan_first);
+    let high = above.iter().copied().min_by(compare_nan_first).unwrap_or(low);
+
     let weight = rank - rank.floor();
     // An infinite neighbor with a weight of zero must not turn the result into NaN.
     if weight == 0.0 { low } else { low * (1.0 - weight) + high * weight }
 }
 
+#[inline]
+fn compare_nan_first(a: &f64, b: &f64) -> Ordering {
+    a.partial_cmp(b).unwrap_or_else(|| b.is_nan().cmp(&a.is_nan()))
+}
+
 /// Computes the per-second rate of a counter, handling resets and extrapolating to the window bounds as
 /// Prometheus does.
-fn extrapolated_rate(samples: &[(i64, f64)], window: &Window) -> f64 {
-    let Window { start, end, seconds, .. } = *window;
-    let (Some(first), Some(last)) = (samples.first(), samples.last()) else { return 0.0 };
-    if samples.len() < 2 {
-        return 0.0;
-    }
-    let mut increase = last.1 - first.1;
-    for pair in samples.windows(2) {
-        if pair[1].1 < pair[0].1 {
-            increase += pair[0].1;
+fn extrapolated_rate(samples: &[Point], window: &Window) -> f64 {
+    let [first, .., last] = samples else { return 0.0 };
+
+    let mut increase = last.value - first.value;
+    for (previous, next) in samples.iter().zip(&samples[1..]) {
+        let is_reset = next.value < previous.value;
+        if is_reset {
+            increase += previous.value;
         }
     }
-    let seconds_between = |a: i64, b: i64| (b - a) as f64 / 1e9;
-    let sampled_interval = seconds_between(first.0, last.0);
-    let average_interval = sampled_interval / (samples.len() - 1) as f64;
-    let mut to_start = seconds_between(start, first.0);
-    if increase > 0.0 && first.1 >= 0.0 {
+
+    let sampled = seconds_between(first.timestamp, last.timestamp);
+    let to_end = seconds_between(last.timestamp, window.end);
+    let mut to_start = seconds_between(window.start, first.timestamp);
+    if increase > 0.0 && first.value >= 0.0 {
         // Do not extrapolate past the point where the counter would be zero.
-        to_start = to_start.min(sampled_interval * (first.1 / increase));
+        to_start = to_start.min(sampled * (first.value / increase));
     }
-    let to_end = seconds_between(last.0, end);
-    // A gap of more than 110% of the average interval suggests that the series starts or ends within the
-    // window.
-    let threshold = average_interval * 1.1;
-    let extrapolate = |gap: f64| if gap < threshold { gap } else { average_interval / 2.0 };
-    increase * ((sampled_interval + extrapolate(to_start) + extrapolate(to_end)) / sampled_interval) / seconds
+
+    let average_interval = sampled / (samples.len() - 1) as f64;
+    let covered =
+        sampled + extrapolation(to_start, average_interval) + extrapolation(to_end, average_interval);
+    increase * (covered / sampled) / window.seconds
+}
+
+/// Returns how far to extend a series into the `gap` between its samples and a window bound.
+fn extrapolation(gap: f64, average_interval: f64) -> f64 {
+    if gap < average_interval * MAX_EXTRAPOLATED_INTERVALS { gap } else { average_interval / 2.0 }
+}
+
+fn seconds_between(start: Timestamp, end: Timestamp) -> f64 {
+    (end - start) as f64 / 1e9
 }
 
 /// Summary statistics of one group's values at one step.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct GroupStats {
-    pub count: f64,
     pub sum: f64,
     pub min: f64,
     pub max: f64,
-    pub mean: f64,
-    /// The sum of squared deviations from the mean (Welford's algorithm).
-    m2: f64,
+    pub moments: Moments,
 }
 
 impl GroupStats {
     /// Returns `None` if `values` is empty.
     pub(crate) fn from_values(mut values: impl Iterator<Item = f64>) -> Option<Self> {
         let first = values.next()?;
-        let group = Self { count: 1.0, sum: first, min: first, max: first, mean: first, m2: 0.0 };
-        Some(values.fold(group, Self::with_value))
-    }
-
-    fn with_value(self, value: f64) -> Self {
-        let count = self.count + 1.0;
-        let delta = value - self.mean;
-        let mean = merge_means(self.mean, value, 1.0, count);
-        Self {
-            count,
-            sum: self.sum + value,
-            min: min_ignoring_nan(self.min, value),
-            max: max_ignoring_nan(self.max, value),
-            mean,
-            m2: self.m2 + delta * (value - mean),
+        let mut group = Self { sum: first, min: first, max: first, moments: Moments::new(first) };
+        for value in values {
+            group.sum += value;
+            group.min = min_ignoring_nan(group.min, value);
+            group.max = max_ignoring_nan(group.max, value);
+            group.moments.add(value);
         }
-    }
-
-    pub(crate) fn variance(&self) -> f64 {
-        if self.mean.is_finite() { self.m2 / self.count } else { f64::NAN }
+        Some(group)
     }
 }

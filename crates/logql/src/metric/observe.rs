@@ -15,12 +15,13 @@ use skald_model::{
 use skald_patterns::Shaper;
 
 use self::sorted_series::SortedSeries;
-use super::aggregate::{AccumulatorKind, PartialAggregate, SERIES_OVERHEAD_BYTES};
+use super::aggregate::{AccumulatorKind, PartialAggregate, PipelineFailure, SERIES_OVERHEAD_BYTES};
 use super::plan::RangeLeaf;
 use super::window::{BucketSpan, Steps, Windows};
-use crate::ast::{Conversion, Unwrap};
+use crate::ast::{Conversion, Grouping, Unwrap};
 use crate::functions::SampleSource;
-use crate::pipeline::{ERROR, ERROR_DETAILS, EntryState, Filter, NameId, PipelineTask, pack};
+use crate::pipeline::labels::NameInterner;
+use crate::pipeline::{ERROR, ERROR_DETAILS, EntryState, Filter, LineState, NameId, PipelineTask, pack};
 use crate::units;
 
 /// The value of `__error__` if `unwrap` fails to convert a label.
@@ -43,11 +44,9 @@ pub struct RangeObserver {
     /// Memory used by `partial`, tracked incrementally.
     partial_bytes: isize,
     unwrap: Option<CompiledUnwrap>,
-    /// The `by` labels with their interned IDs. `None` groups by all labels except those in `without`.
-    by: Option<Vec<(String, NameId)>>,
-    without: Vec<NameId>,
+    series_labels: SeriesLabels,
     /// Without `by`, finding an entry's series requires sorting all its labels. To avoid that, the observer
-    /// remembers the unsorted label sets of recent entries here, each encoded as a *key*.
+    /// caches the unsorted label sets of recent entries here, each encoded as a *key*.
     keys: StringInterner,
     /// The series index of each key, indexed by the key's ID in `keys`.
     key_series: Vec<u32>,
@@ -59,9 +58,24 @@ pub struct RangeObserver {
     /// The projected structured metadata of the current entry.
     metadata: Vec<u8>,
     /// Whether the pipeline rewrote the line of the current entry.
-    is_line_rewritten: bool,
+    line_state: LineState,
     shaper: Shaper,
     shape_table_bytes: usize,
+}
+
+/// The labels that identify a series.
+#[derive(Debug)]
+enum SeriesLabels {
+    /// These labels, sorted by name.
+    By(Vec<GroupingLabel>),
+    /// All labels except these.
+    Without(Vec<NameId>),
+}
+
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct GroupingLabel {
+    name: String,
+    id: NameId,
 }
 
 #[derive(Debug)]
@@ -80,26 +94,13 @@ impl RangeLeaf {
         if let Some(e) = &self.deferred_error {
             return Err(e.clone().into());
         }
+
         let mut task = self.pipeline.task();
         let names = &mut task.state.names;
-        let unwrap =
-            self.unwrap.as_ref().map(|u| CompiledUnwrap::new(u, &mut |n| names.intern(n))).transpose()?;
-        let mut by = None;
-        let mut without = vec![];
-        match &self.grouping {
-            Some(g) if !g.without => {
-                let mut labels: Vec<_> = g.labels.iter().map(|l| (l.clone(), names.intern(l))).collect();
-                labels.sort();
-                labels.dedup();
-                by = Some(labels);
-            }
-            Some(g) => without = g.labels.iter().map(|l| names.intern(l)).collect(),
-            None => {}
-        }
-        if by.is_none() {
-            without.extend(unwrap.as_ref().map(|u| u.label));
-        }
-        let windows = Windows::new(steps, self.interval, self.offset);
+        let unwrap = self.unwrap.as_ref().map(|unwrap| CompiledUnwrap::new(unwrap, names)).transpose()?;
+        let series_labels = SeriesLabels::new(self.grouping.as_ref(), unwrap.as_ref(), names);
+        let windows = self.windows(steps);
+
         Ok(RangeObserver {
             current_span: windows.span(steps.start()),
             windows,
@@ -109,27 +110,68 @@ impl RangeLeaf {
             leaf: self.clone(),
             task,
             unwrap,
-            by,
-            without,
+            series_labels,
             keys: StringInterner::default(),
             key_series: Vec::new(),
             key: vec![],
             stream_cache: StreamSeriesCache::default(),
             sorted_series: SortedSeries::default(),
             metadata: Vec::new(),
-            is_line_rewritten: false,
+            line_state: LineState::Original,
             shaper: Shaper::default(),
             shape_table_bytes: usize::MAX,
         })
     }
 }
 
+impl SeriesLabels {
+    fn new(grouping: Option<&Grouping>, unwrap: Option<&CompiledUnwrap>, names: &mut NameInterner) -> Self {
+        if let Some(by) = grouping.and_then(Grouping::by_labels) {
+            let mut labels: Vec<_> =
+                by.iter().map(|name| GroupingLabel { name: name.clone(), id: names.intern(name) }).collect();
+            labels.sort();
+            labels.dedup();
+            return Self::By(labels);
+        }
+
+        let without = grouping.iter().flat_map(|grouping| &grouping.labels).map(|name| names.intern(name));
+        let unwrapped = unwrap.map(|unwrap| unwrap.label);
+        Self::Without(without.chain(unwrapped).collect())
+    }
+}
+
+impl GroupingLabel {
+    /// Returns the current entry's value. An empty value counts as missing.
+    #[inline]
+    fn value<'s>(&self, state: &'s EntryState) -> Option<&'s str> {
+        let value = match self.name.as_str() {
+            ERROR => state.error(),
+            ERROR_DETAILS => state.error_details(),
+            _ => state.get(self.id)?,
+        };
+        if value.is_empty() { None } else { Some(value) }
+    }
+}
+
+/// Appends the current entry's values of `labels` in packed form.
+#[inline]
+fn pack_grouping_labels(labels: &[GroupingLabel], state: &EntryState, out: &mut Vec<u8>) {
+    for label in labels {
+        if let Some(value) = label.value(state) {
+            pack_pair(out, &label.name, value);
+        }
+    }
+}
+
 impl CompiledUnwrap {
-    fn new(unwrap: &Unwrap, intern: &mut dyn FnMut(&str) -> NameId) -> Result<Self, Error> {
-        let filters = unwrap.filters.iter().map(|f| Filter::compile(f, &mut |name| intern(name)));
-        let filters =
-            filters.collect::<Result<_, _>>().map_err(|e| Error::invalid(format!("parse error : {e}")))?;
-        Ok(Self { label: intern(&unwrap.label), conversion: unwrap.conversion, filters })
+    fn new(unwrap: &Unwrap, names: &mut NameInterner) -> Result<Self, Error> {
+        let filters = unwrap
+            .filters
+            .iter()
+            .map(|filter| Filter::compile(filter, &mut |name| names.intern(name)))
+            .collect::<Result<_, _>>()
+            .map_err(|error| Error::invalid(format!("parse error : {error}")))?;
+        Ok(Self { label: names.intern(&unwrap.label), conversion: unwrap.conversion, filters })
     }
 
     /// Returns the current entry's sample value, or `None` if the label is missing or a filter drops it.
@@ -161,8 +203,8 @@ enum Sample {
     Dropped,
     /// The entry has a pipeline error that fails the query.
     Failed,
-    /// The index of the series, and the value.
-    Value(u32, f64),
+    /// The entry adds `value` to the series with this index.
+    Value { series: u32, value: f64 },
 }
 
 impl RangeObserver {
@@ -184,14 +226,20 @@ impl RangeObserver {
         metadata: LabelsRef<'_>,
     ) -> Result<(), Error> {
         let Some(bucket) = self.bucket(timestamp) else { return Ok(()) };
-        let Some((series, value)) = self.sample(timestamp, line, stream, metadata)? else { return Ok(()) };
+        let Sample::Value { series, value } = self.sample(timestamp, line, stream, metadata)? else {
+            return Ok(());
+        };
         self.add(series, bucket, timestamp, value);
+
         if let Some(spec) = &self.leaf.line_summary
             && let Some(summary) = self.partial.buckets[series as usize].summary()
         {
             self.partial_bytes -= summary.memory_bytes() as isize;
             if spec.shapes {
-                let line = if self.is_line_rewritten { self.task.line() } else { line };
+                let line = match self.line_state {
+                    LineState::Original => line,
+                    LineState::Rewritten => self.task.line(),
+                };
                 summary.shapes.lower_limit(self.shape_table_bytes);
                 summary.shapes.add(&mut self.shaper, timestamp, line, spec.step);
             }
@@ -203,30 +251,27 @@ impl RangeObserver {
         Ok(())
     }
 
-    /// Returns the entry's series index and sample value, or `None` if it is dropped or has an error.
+    /// Returns what the entry contributes, and records the first pipeline error.
     fn sample(
         &mut self,
         timestamp: Timestamp,
         line: &[u8],
         stream: &Labels,
         metadata: LabelsRef<'_>,
-    ) -> Result<Option<(u32, f64)>, Error> {
+    ) -> Result<Sample, Error> {
         // Metadata that the query does not read would only slow down the pipeline and defeat the cache.
         let mut buffer = std::mem::take(&mut self.metadata);
         let projected = project(metadata, &self.leaf.pipeline_labels, &mut buffer);
         let is_cacheable = self.leaf.has_series_per_labels();
-        let sample = match is_cacheable.then(|| self.stream_cache.get(stream, projected)).flatten() {
-            Some(Sample::Value(series, _)) => Sample::Value(series, self.line_value(line.len())),
+        let cached = if is_cacheable { self.stream_cache.get(stream, projected) } else { None };
+
+        let sample = match cached {
+            Some(Sample::Value { series, .. }) => {
+                Sample::Value { series, value: self.line_value(line.len()) }
+            }
             Some(cached) => cached,
             None => {
-                // `run` returns whether a stage rewrote the line, or `None` if the entry did not pass.
-                let outcome = self.task.run(timestamp, line, stream, projected);
-                self.is_line_rewritten = outcome == Some(true);
-                let sample = match outcome {
-                    Some(true) => self.take_sample(self.task.line().len()),
-                    Some(false) => self.take_sample(line.len()),
-                    None => self.task.take_failure().map(|()| Sample::Dropped)?,
-                };
+                let sample = self.run_pipeline(timestamp, line, stream, projected)?;
                 if is_cacheable {
                     self.stream_cache.insert(projected, sample);
                 }
@@ -234,6 +279,7 @@ impl RangeObserver {
             }
         };
         self.metadata = buffer;
+
         if matches!(sample, Sample::Failed) && self.partial.error.is_none() {
             // The error message lists all labels of the entry, but the run above saw only the projected
             // metadata. Run the entry again with all of its metadata.
@@ -242,7 +288,24 @@ impl RangeObserver {
             self.take_sample(0);
             self.record_error();
         }
-        Ok(if let Sample::Value(series, value) = sample { Some((series, value)) } else { None })
+        Ok(sample)
+    }
+
+    #[inline]
+    fn run_pipeline(
+        &mut self,
+        timestamp: Timestamp,
+        line: &[u8],
+        stream: &Labels,
+        metadata: LabelsRef<'_>,
+    ) -> Result<Sample, Error> {
+        let outcome = self.task.run(timestamp, line, stream, metadata);
+        self.line_state = outcome.unwrap_or(LineState::Original);
+        match outcome {
+            Some(LineState::Rewritten) => Ok(self.take_sample(self.task.line().len())),
+            Some(LineState::Original) => Ok(self.take_sample(line.len())),
+            None => self.task.take_failure().map(|()| Sample::Dropped),
+        }
     }
 
     /// Computes the sample of the entry that has just passed the pipeline.
@@ -254,7 +317,7 @@ impl RangeObserver {
         match value {
             None => Sample::Dropped,
             Some(_) if self.task.state.has_error() && !self.leaf.keeps_errors => Sample::Failed,
-            Some(value) => Sample::Value(self.resolve_series(), value),
+            Some(value) => Sample::Value { series: self.resolve_series(), value },
         }
     }
 
@@ -280,7 +343,8 @@ impl RangeObserver {
         if sums.peek().is_none() {
             return Ok(());
         }
-        let Some((series, _)) = self.sample(0, b"", stream, metadata)? else { return Ok(()) };
+
+        let Sample::Value { series, .. } = self.sample(0, b"", stream, metadata)? else { return Ok(()) };
         while let Some((timestamp, mut sum)) = sums.next() {
             let bucket = self.bucket(timestamp);
             while let Some((_, next_sum)) = sums.next_if(|(t, _)| self.current_span.contains(*t)) {
@@ -293,9 +357,9 @@ impl RangeObserver {
         Ok(())
     }
 
-    fn bucket(&mut self, t: Timestamp) -> Option<i64> {
-        if !self.current_span.contains(t) {
-            self.current_span = self.windows.span(t);
+    fn bucket(&mut self, timestamp: Timestamp) -> Option<i64> {
+        if !self.current_span.contains(timestamp) {
+            self.current_span = self.windows.span(timestamp);
         }
         self.current_span.bucket
     }
@@ -322,30 +386,35 @@ impl RangeObserver {
         self.key.clear();
         let state = &self.task.state;
         let series_count = self.partial.series_count();
-        let series = if let Some(by) = &self.by {
-            for (name, id) in by {
-                grouping_value(state, name, *id)
-                    .into_iter()
-                    .for_each(|value| pack_pair(&mut self.key, name, value));
+
+        let series = match &self.series_labels {
+            SeriesLabels::By(labels) => {
+                pack_grouping_labels(labels, state, &mut self.key);
+                self.partial.get_or_insert_series(&self.key)
             }
-            self.partial.get_or_insert_series(&self.key)
-        } else {
-            state.append_cache_key(&mut self.key);
-            if let Some(id) = self.keys.find(&self.key) {
-                return self.key_series[id as usize];
+            SeriesLabels::Without(excluded) => {
+                state.append_cache_key(&mut self.key);
+                if let Some(id) = self.keys.find(&self.key) {
+                    return self.key_series[id as usize];
+                }
+                let series = self.partial.get_or_insert_series(labels_without(state, excluded).packed());
+                self.cache_series(series);
+                series
             }
-            let is_excluded = |name: &str| self.without.iter().any(|id| state.names.name(*id) == name);
-            let labels = pack(state.pairs().filter(|(name, _)| !is_excluded(name)).collect());
-            let series = self.partial.get_or_insert_series(labels.packed());
-            if self.keys.memory_bytes() >= MAX_CACHED_KEY_BYTES {
-                (self.keys, self.key_series) = Default::default();
-            }
-            self.keys.intern(&self.key);
-            self.key_series.push(series);
-            series
         };
+
         self.charge_series_from(series_count);
         series
+    }
+
+    /// Caches `series` under the current entry's key.
+    fn cache_series(&mut self, series: u32) {
+        if self.keys.memory_bytes() >= MAX_CACHED_KEY_BYTES {
+            self.keys = StringInterner::default();
+            self.key_series = Vec::new();
+        }
+        self.keys.intern(&self.key);
+        self.key_series.push(series);
     }
 
     /// Adds the memory of the series that were created since there were `count`.
@@ -361,8 +430,14 @@ impl RangeObserver {
         let state = &self.task.state;
         let mut labels = pack(state.pairs().collect()).to_string();
         labels.truncate(labels.floor_char_boundary(MAX_ERROR_LABEL_BYTES));
-        self.partial.error = Some((state.error().to_owned(), labels));
+        self.partial.error = Some(PipelineFailure { kind: state.error().to_owned(), series: labels });
     }
+}
+
+/// Returns the current entry's labels, except those in `excluded`.
+fn labels_without(state: &EntryState, excluded: &[NameId]) -> Labels {
+    let pairs = state.pairs().filter(|(name, _)| excluded.iter().all(|id| state.names.name(*id) != *name));
+    pack(pairs.collect())
 }
 
 /// Returns the part of `metadata` that `projection` reads, which may be stored in `buffer`.
@@ -373,9 +448,10 @@ fn project<'a>(
 ) -> LabelsRef<'a> {
     let LabelProjection::Names(names) = projection else { return metadata };
     buffer.clear();
-    for (name, value) in metadata.iter_bytes().filter(|(name, _)| names.iter().any(|n| n.as_bytes() == *name))
-    {
-        pack_pair_bytes(buffer, name, value);
+    for (name, value) in metadata.iter_bytes() {
+        if names.iter().any(|wanted| wanted.as_bytes() == name) {
+            pack_pair_bytes(buffer, name, value);
+        }
     }
     LabelsRef::from_trusted(buffer)
 }
@@ -393,8 +469,11 @@ impl StreamSeriesCache {
 
     /// Returns the cached series for `metadata`. Clears the cache if the stream has changed.
     fn get(&mut self, stream: &Labels, metadata: LabelsRef<'_>) -> Option<Sample> {
-        let is_same = |s: &Labels| std::ptr::eq(s.packed(), stream.packed()) || s == stream;
-        if !self.stream.as_ref().is_some_and(is_same) {
+        let is_same_stream = self
+            .stream
+            .as_ref()
+            .is_some_and(|cached| std::ptr::eq(cached.packed(), stream.packed()) || cached == stream);
+        if !is_same_stream {
             self.stream = Some(stream.clone());
             self.by_metadata.clear();
             return None;
@@ -407,14 +486,4 @@ impl StreamSeriesCache {
             self.by_metadata.push((metadata.packed().into(), series));
         }
     }
-}
-
-/// Returns the value of a grouping label. An empty value counts as missing.
-fn grouping_value<'s>(state: &'s EntryState, name: &str, id: NameId) -> Option<&'s str> {
-    match name {
-        ERROR => Some(state.error()),
-        ERROR_DETAILS => Some(state.error_details()),
-        _ => state.get(id),
-    }
-    .filter(|v| !v.is_empty())
 }

@@ -13,10 +13,10 @@ use crate::ast::*;
 use crate::error::ParseError;
 use crate::functions::{RangeFunction, SUMMARY, SampleSource, VectorFunction};
 use crate::pipeline::{
-    ColumnFilter, ColumnPlan, ERROR, Filter, Pipeline, RequiredLabels, Unsupported, unsupported_stage,
-    unwrap_labels,
+    ColumnFilter, ColumnPlan, ERROR, Filter, NameId, Pipeline, RequiredLabels, Unsupported,
+    unsupported_stage, unwrap_labels,
 };
-use crate::plan::{LogQuery, PushdownFilters};
+use crate::plan::{LogQuery, SplitStages};
 
 /// A compiled metric query.
 #[derive(Clone, Debug)]
@@ -64,10 +64,10 @@ pub struct RangeLeaf {
     pub(crate) column_plan: Result<ColumnPlan, Unsupported>,
     pub(crate) function: &'static RangeFunction,
     pub(crate) parameter: f64,
-    /// The length of the window, in nanoseconds.
-    pub(crate) interval: i64,
-    /// The `offset` modifier, in nanoseconds.
-    pub(crate) offset: i64,
+    /// The length of the window.
+    pub(crate) interval_nanos: i64,
+    /// The `offset` modifier.
+    pub(crate) offset_nanos: i64,
     pub(crate) unwrap: Option<Unwrap>,
     pub(crate) grouping: Option<Grouping>,
     /// Whether the query groups by `__error__`, in which case a pipeline error does not fail it.
@@ -96,7 +96,7 @@ impl MetricQuery {
     /// Currently never fails. Invalid stages are [deferred](RangeLeaf::deferred_error).
     pub fn compile(expr: &MetricExpr) -> Result<Self, Error> {
         let mut leaves = vec![];
-        let root = plan_node(expr, None, &mut leaves)?;
+        let root = plan_node(expr, None, &mut leaves);
         Ok(Self { root, leaves: leaves.into_iter().map(Arc::new).collect() })
     }
 
@@ -106,19 +106,19 @@ impl MetricQuery {
     /// result is [`PartialAggregate::into_summaries`]. As in a log query, entries with pipeline errors count.
     pub fn summary(log: &LogExpr, spec: &SummarySpec, interval: i64) -> Self {
         let grouping = Some(Grouping { without: false, labels: spec.group_by.clone() });
-        let log = log.clone();
         let range = RangeAggregation {
             function: &SUMMARY,
             parameter: None,
-            log,
+            log: log.clone(),
             unwrap: None,
             interval,
             offset: 0,
             grouping,
         };
+
         let mut leaf = RangeLeaf { keeps_errors: true, ..plan_leaf(&range, None) };
         if spec.shapes || spec.sample {
-            leaf.column_plan = Err("the summary reads lines");
+            leaf.column_plan = Err(Unsupported::LineSummary);
             leaf.line_summary = Some(spec.clone());
         }
         Self { root: Node::Leaf(0), leaves: vec![Arc::new(leaf)] }
@@ -133,7 +133,11 @@ impl MetricQuery {
 impl RangeLeaf {
     /// Returns the time range to scan for `steps`.
     pub fn time_range(&self, steps: Steps) -> TimeRange {
-        Windows::new(steps, self.interval, self.offset).time_range()
+        self.windows(steps).time_range()
+    }
+
+    pub(crate) fn windows(&self, steps: Steps) -> Windows {
+        Windows::new(steps, self.interval_nanos, self.offset_nanos)
     }
 
     /// Returns `true` if the aggregation sums line lengths.
@@ -166,8 +170,8 @@ impl RangeLeaf {
     /// Returns `None` if no boundary separates `min` from `max`. All timestamps between them then fall into
     /// the same windows.
     pub fn window_granularity(&self, steps: Steps, min: Timestamp, max: Timestamp) -> Option<i64> {
-        let windows = Windows::new(steps, self.interval, self.offset);
-        (!windows.span(min).contains(max)).then(|| windows.edge_granularity())
+        let windows = self.windows(steps);
+        if windows.span(min).contains(max) { None } else { Some(windows.edge_granularity()) }
     }
 
     /// Returns `true` if the aggregation uses timestamps for more than assigning entries to windows.
@@ -194,72 +198,74 @@ impl RangeLeaf {
     /// Returns the labels of `absent_over_time`: those whose only matcher in the selector is an equality.
     pub(crate) fn absent_labels(&self) -> skald_model::Labels {
         let matchers = &self.selector.matchers;
-        let is_unique = |name: &str| matchers.iter().filter(|m| &*m.name == name).count() == 1;
-        let equalities = matchers.iter().filter(|m| m.op == MatchOp::Equal && is_unique(&m.name));
-        skald_model::Labels::from_pairs(equalities.map(|m| (&*m.name, &*m.value)))
+        let mut pairs = vec![];
+        for matcher in matchers.iter().filter(|matcher| matcher.op == MatchOp::Equal) {
+            let is_unique = matchers.iter().filter(|other| other.name == matcher.name).count() == 1;
+            if is_unique {
+                pairs.push((&*matcher.name, &*matcher.value));
+            }
+        }
+        skald_model::Labels::from_pairs(pairs)
     }
 }
 
-fn plan_node(
-    expr: &MetricExpr,
-    outer: Option<(&VectorFunction, &Grouping)>,
-    leaves: &mut Vec<RangeLeaf>,
-) -> Result<Node, Error> {
-    Ok(match expr {
+/// The vector aggregation directly above an expression.
+#[derive(Clone, Copy)]
+struct Outer<'a> {
+    function: &'a VectorFunction,
+    grouping: &'a Grouping,
+}
+
+/// Puts all series into one group with no labels.
+const SINGLE_GROUP: Grouping = Grouping { without: false, labels: Vec::new() };
+
+fn plan_node(expr: &MetricExpr, outer: Option<Outer<'_>>, leaves: &mut Vec<RangeLeaf>) -> Node {
+    match expr {
         MetricExpr::Range(range) => {
             leaves.push(plan_leaf(range, outer));
             Node::Leaf(leaves.len() - 1)
         }
-        MetricExpr::Vector(v) => {
-            // Without a grouping clause, all series form one group with no labels.
-            let grouping = v.grouping.clone().unwrap_or(Grouping { without: false, labels: vec![] });
-            let inner = plan_node(&v.inner, Some((v.function, &grouping)), leaves)?.into();
-            let parameter = v.parameter.unwrap_or(0).max(0) as usize;
-            Node::Vector { function: v.function, parameter, grouping, inner }
+        MetricExpr::Vector(vector) => {
+            let grouping = vector.grouping.clone().unwrap_or(SINGLE_GROUP);
+            let outer = Outer { function: vector.function, grouping: &grouping };
+            let inner = plan_node(&vector.inner, Some(outer), leaves).into();
+            let parameter = vector.parameter.unwrap_or(0).max(0) as usize;
+            Node::Vector { function: vector.function, parameter, grouping, inner }
         }
-        MetricExpr::Binary(b) => Node::Binary {
-            op: b.op,
-            returns_bool: b.returns_bool,
-            matching: b.matching.clone(),
-            left: plan_node(&b.left, None, leaves)?.into(),
-            right: plan_node(&b.right, None, leaves)?.into(),
+        MetricExpr::Binary(binary) => Node::Binary {
+            op: binary.op,
+            returns_bool: binary.returns_bool,
+            matching: binary.matching.clone(),
+            left: plan_node(&binary.left, None, leaves).into(),
+            right: plan_node(&binary.right, None, leaves).into(),
         },
-        MetricExpr::Literal(v) => Node::Literal(*v),
-        MetricExpr::VectorLiteral(v) => Node::VectorLiteral(*v),
-        MetricExpr::LabelReplace(r) => Node::LabelReplace(Box::new(LabelReplaceNode {
-            inner: plan_node(&r.inner, None, leaves)?,
-            destination: r.destination.clone(),
-            replacement: r.replacement.clone(),
-            source: r.source.clone(),
-            regex: r.regex.clone(),
+        MetricExpr::Literal(value) => Node::Literal(*value),
+        MetricExpr::VectorLiteral(value) => Node::VectorLiteral(*value),
+        MetricExpr::LabelReplace(replace) => Node::LabelReplace(Box::new(LabelReplaceNode {
+            inner: plan_node(&replace.inner, None, leaves),
+            destination: replace.destination.clone(),
+            replacement: replace.replacement.clone(),
+            source: replace.source.clone(),
+            regex: replace.regex.clone(),
         })),
-    })
+    }
 }
 
-/// Plans a range aggregation. `outer` is the vector aggregation directly above it, if any.
-fn plan_leaf(range: &RangeAggregation, outer: Option<(&VectorFunction, &Grouping)>) -> RangeLeaf {
-    let function = range.function;
-    // A combiner (sum, min or max) is the operation that merges the results of several series. If both
-    // aggregations have the same one, as in `sum by (a) (count_over_time(…))`, the leaf can group by the
-    // outer labels itself. The result is the same, and the leaf produces far fewer series.
-    let outer = outer.filter(|(outer, _)| function.combiner.is_some() && outer.combiner == function.combiner);
-    let single_group = Grouping { without: false, labels: vec![] };
-    let grouping = match (&range.grouping, outer) {
-        _ if function.is_absent => Some(single_group),
-        (Some(own), _) => Some(own.clone()),
-        (None, outer) => outer.map(|(_, g)| g.clone()),
-    };
+/// Plans a range aggregation.
+fn plan_leaf(range: &RangeAggregation, outer: Option<Outer<'_>>) -> RangeLeaf {
+    let grouping = leaf_grouping(range, outer);
+    let by_labels = grouping.as_ref().and_then(Grouping::by_labels);
+    let keeps_errors = by_labels.is_some_and(|labels| labels.iter().any(|label| label == ERROR));
+
     let mut names: Vec<&str> = grouping.iter().flat_map(|g| &g.labels).map(String::as_str).collect();
     let unwrapped = range.unwrap.as_ref().map(unwrap_labels).unwrap_or_default();
     names.extend(unwrapped.iter().map(String::as_str));
-    let required: RequiredLabels = match &grouping {
-        Some(g) if !g.without => Some(names.iter().map(|n| (*n).to_owned()).collect()),
-        _ => None,
-    };
+    let required: RequiredLabels = by_labels.map(|labels| [labels, &unwrapped].concat());
+
     let log = LogQuery::compile_with(&range.log, &names, &required);
-    let keeps_errors = grouping.as_ref().is_some_and(|g| !g.without && g.labels.iter().any(|l| l == ERROR));
     let pipeline = log.pipeline.unwrap_or_else(|| Pipeline::empty(&required));
-    let column_plan = plan_columns(range, grouping.as_ref(), &pipeline);
+    let column_plan = plan_columns(range, by_labels, &pipeline);
+
     RangeLeaf {
         selector: log.selector,
         predicate: log.predicate,
@@ -269,10 +275,10 @@ fn plan_leaf(range: &RangeAggregation, outer: Option<(&VectorFunction, &Grouping
         pipeline_labels: pipeline.label_projection(),
         pipeline,
         column_plan,
-        function,
+        function: range.function,
         parameter: range.parameter.unwrap_or(0.0),
-        interval: range.interval,
-        offset: range.offset,
+        interval_nanos: range.interval,
+        offset_nanos: range.offset,
         unwrap: range.unwrap.clone(),
         grouping,
         keeps_errors,
@@ -280,27 +286,45 @@ fn plan_leaf(range: &RangeAggregation, outer: Option<(&VectorFunction, &Grouping
     }
 }
 
+/// Returns the grouping that a leaf applies while it accumulates.
+fn leaf_grouping(range: &RangeAggregation, outer: Option<Outer<'_>>) -> Option<Grouping> {
+    if range.function.is_absent {
+        return Some(SINGLE_GROUP);
+    }
+    if range.grouping.is_some() {
+        return range.grouping.clone();
+    }
+
+    // A combiner (sum, min or max) is the operation that merges the results of several series. If both aggregations
+    // have the same one, as in `sum by (a) (count_over_time(…))`, the leaf can group by the outer labels itself.
+    // The result is the same, and the leaf produces far fewer series.
+    let combiner = range.function.combiner?;
+    let outer = outer.filter(|outer| outer.function.combiner == Some(combiner))?;
+    Some(outer.grouping.clone())
+}
+
 /// Plans the evaluation of a range aggregation on stored columns, or returns why it needs the lines.
 fn plan_columns(
     range: &RangeAggregation,
-    grouping: Option<&Grouping>,
+    by_labels: Option<&[String]>,
     pipeline: &Pipeline,
 ) -> Result<ColumnPlan, Unsupported> {
-    let (_, stages, _) = PushdownFilters::split(&range.log.stages);
-    stages.iter().find_map(unsupported_stage).map_or(Ok(()), Err)?;
+    if let Some(reason) = SplitStages::new(&range.log.stages).residual.iter().find_map(unsupported_stage) {
+        return Err(reason);
+    }
+    let Some(unwrap) = &range.unwrap else { return ColumnPlan::new(pipeline, by_labels, None, &[]) };
+
     let mut names = Vec::new();
-    let mut intern = |name: &str| {
-        names.push(name.to_owned());
-        names.len() as u32 - 1
-    };
-    let filters = range
-        .unwrap
-        .iter()
-        .flat_map(|unwrap| &unwrap.filters)
-        .map(|filter| Filter::compile(filter, &mut intern));
-    let filters: Vec<Filter> = filters.collect::<Result<_, _>>().map_err(|_| "a filter is invalid")?;
+    let mut filters = Vec::new();
+    for filter in &unwrap.filters {
+        let compiled = Filter::compile(filter, &mut |name| {
+            names.push(name.to_owned());
+            names.len() as NameId - 1
+        });
+        filters.push(compiled.map_err(|_| Unsupported::InvalidFilter)?);
+    }
+
     let leaves: Vec<_> =
         filters.iter().flat_map(Filter::leaves).map(|(id, leaf)| (&*names[id as usize], leaf)).collect();
-    let outputs = grouping.filter(|grouping| !grouping.without).map(|grouping| &grouping.labels[..]);
-    ColumnPlan::new(pipeline, outputs, range.unwrap.as_ref().map(|unwrap| &*unwrap.label), &leaves)
+    ColumnPlan::new(pipeline, by_labels, Some(&unwrap.label), &leaves)
 }

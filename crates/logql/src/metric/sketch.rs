@@ -11,6 +11,8 @@ const MAX_EXACT_VALUES: usize = 16_384;
 const GAMMA: f64 = 1.01;
 /// Magnitudes below this count as zero.
 const MIN_MAGNITUDE: f64 = 1e-300;
+/// Memory per bin, assuming B-tree nodes that are two-thirds full, plus node headers.
+const BIN_BYTES: usize = 24;
 
 /// The values of a window. They are stored exactly up to [`MAX_EXACT_VALUES`], and as a sketch beyond that.
 #[derive(Clone, Debug, PartialEq)]
@@ -27,10 +29,11 @@ impl Distribution {
             }
             Distribution::Exact(values) => {
                 let mut sketch = Sketch::default();
-                values.iter().chain(new_values).for_each(|v| sketch.add(*v, 1));
+                sketch.add(values);
+                sketch.add(new_values);
                 *self = Distribution::Sketched(Box::new(sketch));
             }
-            Distribution::Sketched(sketch) => new_values.iter().for_each(|v| sketch.add(*v, 1)),
+            Distribution::Sketched(sketch) => sketch.add(new_values),
         }
     }
 
@@ -40,7 +43,7 @@ impl Distribution {
             (Distribution::Sketched(sketch), Distribution::Sketched(other)) => sketch.merge(other),
             (Distribution::Exact(values), Distribution::Sketched(other)) => {
                 let mut sketch = other.clone();
-                values.iter().for_each(|v| sketch.add(*v, 1));
+                sketch.add(values);
                 *self = Distribution::Sketched(sketch);
             }
         }
@@ -49,7 +52,7 @@ impl Distribution {
     /// Returns the heap size in bytes.
     pub(crate) fn memory_bytes(&self) -> usize {
         match self {
-            Distribution::Exact(values) => values.capacity() * 8,
+            Distribution::Exact(values) => values.capacity() * size_of::<f64>(),
             Distribution::Sketched(sketch) => sketch.memory_bytes(),
         }
     }
@@ -90,8 +93,10 @@ fn bin_value(bin: i32) -> f64 {
 }
 
 impl Sketch {
-    fn add(&mut self, value: f64, count: u64) {
-        *self.bins.entry(bin_index(value)).or_default() += count;
+    fn add(&mut self, values: &[f64]) {
+        for value in values {
+            *self.bins.entry(bin_index(*value)).or_default() += 1;
+        }
     }
 
     fn merge(&mut self, other: &Sketch) {
@@ -107,6 +112,7 @@ impl Sketch {
         if q > 1.0 {
             return f64::INFINITY;
         }
+
         let total: u64 = self.bins.values().sum();
         let rank = q * total.saturating_sub(1) as f64;
         let mut cumulative = 0;
@@ -120,8 +126,7 @@ impl Sketch {
     }
 
     fn memory_bytes(&self) -> usize {
-        // Assumes B-tree nodes that are two-thirds full, plus node headers.
-        self.bins.len() * 24
+        self.bins.len() * BIN_BYTES
     }
 }
 
@@ -133,7 +138,7 @@ mod tests {
     #[test]
     fn preserves_non_finite_values() {
         let mut sketch = Sketch::default();
-        [f64::INFINITY, f64::NAN, f64::NEG_INFINITY].into_iter().for_each(|v| sketch.add(v, 1));
+        sketch.add(&[f64::INFINITY, f64::NAN, f64::NEG_INFINITY]);
         assert_eq!([0.0, 0.5, 1.0].map(|q| sketch.quantile(q).to_string()), ["NaN", "-inf", "inf"]);
     }
 

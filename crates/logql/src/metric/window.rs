@@ -14,33 +14,30 @@ use skald_model::{TimeRange, Timestamp};
 pub struct Steps {
     start: Timestamp,
     end: Timestamp,
-    step: i64,
-}
-
-fn gcd(a: u64, b: u64) -> u64 {
-    if b == 0 { a } else { gcd(b, a % b) }
+    step_nanos: i64,
 }
 
 impl Steps {
     /// Creates the single step of an instant query.
     pub fn instant(timestamp: Timestamp) -> Self {
-        Self { start: timestamp, end: timestamp, step: 0 }
+        Self { start: timestamp, end: timestamp, step_nanos: 0 }
     }
 
-    /// Creates the steps of a range query. If `step` is not positive, this is an instant query at `start`.
-    pub fn range(start: Timestamp, end: Timestamp, step: i64) -> Self {
-        if step <= 0 { Self::instant(start) } else { Self { start, end: end.max(start), step } }
+    /// Creates the steps of a range query. If `step_nanos` is not positive, this is an instant query at `start`.
+    pub fn range(start: Timestamp, end: Timestamp, step_nanos: i64) -> Self {
+        if step_nanos <= 0 { Self::instant(start) } else { Self { start, end: end.max(start), step_nanos } }
     }
 
-    /// Like [`Self::range`], but rounds `start` down and `end` up to multiples of `step`, as Loki does when
+    /// Like [`Self::range`], but rounds `start` down and `end` up to multiples of `step_nanos`, as Loki does when
     /// it splits queries by time.
-    pub fn aligned(start: Timestamp, end: Timestamp, step: i64) -> Self {
-        if step <= 0 {
+    pub fn aligned(start: Timestamp, end: Timestamp, step_nanos: i64) -> Self {
+        if step_nanos <= 0 {
             return Self::instant(start);
         }
-        let aligned_start = start.div_euclid(step) * step;
-        let aligned_end = end.div_euclid(step) * step + if end.rem_euclid(step) == 0 { 0 } else { step };
-        Self::range(aligned_start, aligned_end, step)
+        let aligned_start = start.div_euclid(step_nanos) * step_nanos;
+        let last_multiple = end.div_euclid(step_nanos) * step_nanos;
+        let aligned_end = if last_multiple == end { end } else { last_multiple + step_nanos };
+        Self::range(aligned_start, aligned_end, step_nanos)
     }
 
     /// Like [`Self::range`], but moves the steps by less than a minute, so that counts per minute can serve steps of
@@ -48,29 +45,29 @@ impl Steps {
     ///
     /// The result equals [`Self::aligned`] for steps of up to a minute, and if `start` is a multiple of the step. A client
     /// that splits a query at such multiples, as Grafana does, therefore gets the same points as from Loki.
-    pub fn minute_aligned(start: Timestamp, end: Timestamp, step: i64) -> Self {
-        if step <= MINUTE {
-            return Self::aligned(start, end, step);
+    pub fn minute_aligned(start: Timestamp, end: Timestamp, step_nanos: i64) -> Self {
+        if step_nanos <= MINUTE {
+            return Self::aligned(start, end, step_nanos);
         }
 
-        let unit = gcd(step.unsigned_abs(), MINUTE.unsigned_abs()).cast_signed();
+        let unit = gcd(step_nanos.unsigned_abs(), MINUTE.unsigned_abs()).cast_signed();
         let first = start + (-start).rem_euclid(unit);
-        Self::range(first, end + (first - end).rem_euclid(step), step)
+        Self::range(first, end + (first - end).rem_euclid(step_nanos), step_nanos)
     }
 
     /// Returns `true` for an instant query.
     pub fn is_instant(&self) -> bool {
-        self.step == 0
+        self.step_nanos == 0
     }
 
     /// Returns the number of steps.
     pub fn count(&self) -> usize {
-        if self.step == 0 { 1 } else { ((self.end - self.start) / self.step) as usize + 1 }
+        if self.step_nanos == 0 { 1 } else { ((self.end - self.start) / self.step_nanos) as usize + 1 }
     }
 
     /// Returns the timestamp of step `i`.
     pub fn at(&self, i: usize) -> Timestamp {
-        self.start.saturating_add(self.step.saturating_mul(i as i64))
+        self.start.saturating_add(self.step_nanos.saturating_mul(i as i64))
     }
 
     /// Returns the timestamp of the first step.
@@ -85,7 +82,7 @@ impl Steps {
 
     /// Returns the step width in nanoseconds, or 0 for an instant query.
     pub fn step(&self) -> i64 {
-        self.step
+        self.step_nanos
     }
 }
 
@@ -95,11 +92,11 @@ pub(crate) struct Windows {
     steps: Steps,
     /// The first step minus the offset. Bucket indexes are relative to this timestamp.
     origin: Timestamp,
-    interval: i64,
-    step: i64,
-    /// Quotient and remainder of `interval / step`.
+    interval_nanos: i64,
+    step_nanos: i64,
+    /// Quotient and remainder of `interval_nanos / step_nanos`.
     full_steps: i64,
-    remainder: i64,
+    remainder_nanos: i64,
 }
 
 /// The time span `(start, end]` of a bucket, or of a gap between windows if `bucket` is `None`.
@@ -116,17 +113,32 @@ impl BucketSpan {
     }
 }
 
+/// Consecutive bucket indexes, including both ends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct BucketRange {
+    pub first: i64,
+    pub last: i64,
+}
+
+impl BucketRange {
+    pub(crate) const EMPTY: Self = Self { first: 1, last: 0 };
+
+    pub(crate) fn contains(self, bucket: i64) -> bool {
+        self.first <= bucket && bucket <= self.last
+    }
+}
+
 impl Windows {
-    pub(crate) fn new(steps: Steps, interval: i64, offset: i64) -> Self {
-        let interval = interval.max(1);
-        let step = if steps.is_instant() { interval } else { steps.step() };
+    pub(crate) fn new(steps: Steps, interval_nanos: i64, offset_nanos: i64) -> Self {
+        let interval_nanos = interval_nanos.max(1);
+        let step_nanos = if steps.is_instant() { interval_nanos } else { steps.step() };
         Self {
             steps,
-            origin: steps.start().saturating_sub(offset),
-            interval,
-            step,
-            full_steps: interval / step,
-            remainder: interval % step,
+            origin: steps.start().saturating_sub(offset_nanos),
+            interval_nanos,
+            step_nanos,
+            full_steps: interval_nanos / step_nanos,
+            remainder_nanos: interval_nanos % step_nanos,
         }
     }
 
@@ -136,8 +148,11 @@ impl Windows {
 
     /// Returns the smallest time range that covers all windows.
     pub(crate) fn time_range(&self) -> TimeRange {
-        let last = self.origin.saturating_add(self.step.saturating_mul(self.count() as i64 - 1));
-        TimeRange::new(self.origin.saturating_sub(self.interval).saturating_add(1), last.saturating_add(1))
+        let last = self.origin.saturating_add(self.step_nanos.saturating_mul(self.count() as i64 - 1));
+        TimeRange::new(
+            self.origin.saturating_sub(self.interval_nanos).saturating_add(1),
+            last.saturating_add(1),
+        )
     }
 
     /// Returns the index of the bucket containing `t`, or `None` if `t` is in no window.
@@ -149,51 +164,69 @@ impl Windows {
     /// Returns the bucket or gap containing `t`.
     pub(crate) fn span(&self, t: Timestamp) -> BucketSpan {
         let elapsed = t.saturating_sub(self.origin);
-        // Index of the first step at or after `t`.
-        let k = elapsed.div_euclid(self.step) + i64::from(elapsed.rem_euclid(self.step) != 0);
-        let step_offset = k.saturating_mul(self.step);
-        let after_edge = self.remainder == 0 || step_offset.saturating_sub(elapsed) < self.remainder;
-        let bucket = 2 * k + i64::from(after_edge);
-        let (from, to) = match (self.remainder, after_edge) {
-            (0, _) => (step_offset.saturating_sub(self.step), step_offset),
-            (remainder, true) => (step_offset.saturating_sub(remainder), step_offset),
-            (remainder, false) => {
-                (step_offset.saturating_sub(self.step), step_offset.saturating_sub(remainder))
-            }
+        let step_index = first_step_after(elapsed, self.step_nanos);
+        let step_end = step_index.saturating_mul(self.step_nanos);
+        let step_start = step_end.saturating_sub(self.step_nanos);
+
+        // Where a window starts between the two steps.
+        let edge = if self.remainder_nanos == 0 {
+            step_start
+        } else {
+            step_end.saturating_sub(self.remainder_nanos)
         };
-        let last = 2 * (self.count() as i64 - 1) + 1;
+        let is_after_edge =
+            self.remainder_nanos == 0 || step_end.saturating_sub(elapsed) < self.remainder_nanos;
+        let bucket = if is_after_edge { 2 * step_index + 1 } else { 2 * step_index };
+        let relative = if is_after_edge { edge..step_end } else { step_start..edge };
+
         // If the range is shorter than the step, the time before each window belongs to none.
-        let in_gap = self.full_steps == 0 && self.remainder != 0 && !after_edge;
-        let inside = bucket >= self.bucket_range(0).0 && bucket <= last && !in_gap;
+        let is_gap = self.full_steps == 0 && !is_after_edge;
+        let is_in_window = self.all_buckets().contains(bucket) && !is_gap;
         BucketSpan {
-            start: self.origin.saturating_add(from),
-            end: self.origin.saturating_add(to),
-            bucket: inside.then_some(bucket),
+            start: self.origin.saturating_add(relative.start),
+            end: self.origin.saturating_add(relative.end),
+            bucket: is_in_window.then_some(bucket),
         }
     }
 
     /// Returns the greatest common divisor of all window edges, in nanoseconds.
     pub(crate) fn edge_granularity(&self) -> i64 {
-        let terms = [self.origin, self.step, self.interval].map(i64::unsigned_abs);
+        let terms = [self.origin, self.step_nanos, self.interval_nanos].map(i64::unsigned_abs);
         i64::try_from(terms.into_iter().fold(0, gcd)).unwrap_or(i64::MAX)
     }
 
-    /// Returns the first and last bucket index of a step's window, inclusive.
-    pub(crate) fn bucket_range(&self, step_index: usize) -> (i64, i64) {
+    /// Returns the buckets from the start of the first window to the end of the last.
+    pub(crate) fn all_buckets(&self) -> BucketRange {
+        BucketRange { first: self.bucket_range(0).first, last: 2 * self.count() as i64 - 1 }
+    }
+
+    /// Returns the buckets of a step's window.
+    pub(crate) fn bucket_range(&self, step_index: usize) -> BucketRange {
         let step_index = step_index as i64;
-        let first = if self.remainder == 0 {
+        let first = if self.remainder_nanos == 0 {
             2 * (step_index - self.full_steps + 1)
         } else {
             2 * (step_index - self.full_steps) + 1
         };
-        (first, 2 * step_index + 1)
+        BucketRange { first, last: 2 * step_index + 1 }
     }
 
     /// Returns the bounds `(start, end]` of a step's window.
     pub(crate) fn bounds(&self, step_index: usize) -> (Timestamp, Timestamp) {
-        let end = self.origin.saturating_add(self.step.saturating_mul(step_index as i64));
-        (end.saturating_sub(self.interval), end)
+        let end = self.origin.saturating_add(self.step_nanos.saturating_mul(step_index as i64));
+        (end.saturating_sub(self.interval_nanos), end)
     }
+}
+
+/// Returns the index of the first step that is at least `elapsed_nanos` after step 0.
+#[inline]
+pub(super) fn first_step_after(elapsed_nanos: i64, step_nanos: i64) -> i64 {
+    let whole_steps = elapsed_nanos.div_euclid(step_nanos);
+    if elapsed_nanos.rem_euclid(step_nanos) == 0 { whole_steps } else { whole_steps + 1 }
+}
+
+fn gcd(a: u64, b: u64) -> u64 {
+    if b == 0 { a } else { gcd(b, a % b) }
 }
 
 #[cfg(test)]
@@ -234,7 +267,7 @@ mod tests {
             for step_index in 0..count {
                 let at = steps.at(step_index) - offset;
                 let inside = at - interval < t && t <= at;
-                let (first, last) = w.bucket_range(step_index);
+                let BucketRange { first, last } = w.bucket_range(step_index);
                 let found = w.bucket(t).is_some_and(|b| first <= b && b <= last);
                 prop_assert_eq!(found, inside, "step {}", step_index);
                 prop_assert!(!inside || w.time_range().contains(t));

@@ -24,8 +24,10 @@ use skald_model::{
 use super::keys::json_path_field;
 use super::parsers::Parser;
 use super::path::Step;
-use super::{Assignment, ERROR, ERROR_DETAILS, Filter, NameId, Op, Pipeline, PipelineTask, source_names};
-use crate::ast::{LabelFilter, LabelFormatValue, Stage};
+use super::{
+    Assignment, ERROR, ERROR_DETAILS, Filter, NameId, Op, ParserStage, Pipeline, PipelineTask, source_names,
+};
+use crate::ast::{LabelFilter, LabelFormat, LabelFormatValue, Stage};
 
 /// Maximum number of a query's filters that are evaluated on columns.
 const MAX_COLUMN_FILTERS: usize = 16;
@@ -41,7 +43,42 @@ const UNSET: u32 = u32::MAX;
 const MAX_KEY_VALUE_BYTES: usize = 512;
 
 /// Why a pipeline cannot be evaluated on columns, for EXPLAIN.
-pub type Unsupported = &'static str;
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Unsupported {
+    /// Stored fields come from plain `logfmt`.
+    #[error("logfmt has flags or parameters")]
+    LogfmtOptions,
+    /// Only `json` and `logfmt` have stored fields.
+    #[error("regexp, pattern and unpack need the line")]
+    LineParser,
+    /// An entry filter searches the line.
+    #[error("anywhere() and field() need the line")]
+    EntryFilter,
+    /// The pipeline has `line_format` or `decolorize`.
+    #[error("a stage rewrites the line")]
+    RewritesLine,
+    /// A template's output may differ between rows with the same labels.
+    #[error("a template reads the line, the time or the error")]
+    RowDependentTemplate,
+    /// A template uses the label set as a value.
+    #[error("a template reads all labels")]
+    TemplateReadsAllLabels,
+    /// Planning would take too long.
+    #[error("the query uses too many labels")]
+    TooManyLabels,
+    /// Nothing limits the labels that a parser extracts.
+    #[error("the result has all parsed labels; add by (…)")]
+    AllParsedLabels,
+    /// No stored field corresponds to a JSON path.
+    #[error("a JSON path has an index or an empty key")]
+    JsonPath,
+    /// A filter after `unwrap` does not compile.
+    #[error("a filter is invalid")]
+    InvalidFilter,
+    /// A summary collects line shapes or sample lines.
+    #[error("the summary reads lines")]
+    LineSummary,
+}
 
 /// The columns that a pipeline reads, and how.
 #[derive(Debug)]
@@ -54,7 +91,7 @@ pub(crate) struct ColumnPlan {
 }
 
 /// A field that a parser reads.
-#[derive(Debug)]
+#[derive(Debug, PartialEq)]
 struct FieldInput {
     /// The label that the parser sets, before any suffix for a collision.
     label: String,
@@ -75,6 +112,11 @@ struct Usage {
     is_sample: bool,
 }
 
+/// The usage of a column of which every value matters.
+static EXACT: Usage = Usage { is_exact: true, is_output: false, filters: Vec::new(), is_sample: false };
+/// The usage of a column of which only the presence of a value matters.
+static PRESENCE: Usage = Usage { is_exact: false, is_output: false, filters: Vec::new(), is_sample: false };
+
 /// The fields of one row, which a parser takes instead of the line.
 pub(crate) struct RowFields<'a> {
     pub(super) format: LineFormat,
@@ -87,6 +129,9 @@ pub(crate) struct RowFields<'a> {
 /// The column of a field: `Ok(None)` if no row has the field, and an error if it is only available from lines.
 pub(super) type FieldColumn<'a> = Result<Option<&'a DictionaryColumn>, NeedsLine>;
 
+/// A row's value of a field; see [`FieldColumn`].
+type FieldValue<'a> = Result<Option<&'a [u8]>, NeedsLine>;
+
 /// The columns are not sufficient to evaluate a row.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct NeedsLine;
@@ -98,14 +143,21 @@ pub(crate) struct RowClasses<'a> {
     /// The class of each row, below `count`.
     pub(crate) classes: Vec<u32>,
     pub(crate) count: usize,
-    /// The columns whose values are samples, each with the sample value of every code.
-    pub(crate) samples: Vec<(ColumnSource, &'a DictionaryColumn, Vec<f64>)>,
+    pub(crate) samples: Vec<SampleColumn<'a>>,
     pub(crate) key: Option<KeyColumn<'a>>,
     formats: Option<&'a DictionaryColumn>,
     fields: Vec<FieldColumn<'a>>,
     /// The stream labels of the row evaluated last.
     stream: Labels,
     scratch: Vec<u8>,
+}
+
+/// A column whose values are samples.
+pub(crate) struct SampleColumn<'a> {
+    pub(crate) source: ColumnSource,
+    pub(crate) column: &'a DictionaryColumn,
+    /// The sample value of each code.
+    pub(crate) values: Vec<f64>,
 }
 
 /// The column of the grouping label with the most values, among those that the pipeline only filters and passes on.
@@ -123,11 +175,11 @@ pub(crate) struct KeyColumn<'a> {
 }
 
 /// A column that the pipeline reads.
-struct Input<'a, 'u> {
+struct Input<'a> {
     label: &'a str,
     source: ColumnSource,
     column: &'a DictionaryColumn,
-    usage: &'u Usage,
+    usage: &'a Usage,
     is_key: bool,
 }
 
@@ -139,24 +191,24 @@ impl KeyColumn<'_> {
 
 /// Returns why a stage cannot be evaluated on columns, if it cannot.
 pub(crate) fn unsupported_stage(stage: &Stage) -> Option<Unsupported> {
-    // A template has to spell out the name of a function or label that it uses, so a substring search finds
-    // every use.
-    let is_row_dependent =
-        |text: &str| ["__line__", "__timestamp__", "now", "__error"].iter().any(|n| text.contains(n));
     match stage {
         Stage::Json(_) | Stage::LabelFilter(_) | Stage::Drop(_) | Stage::Keep(_) => None,
         Stage::Logfmt { strict: false, keep_empty: false, extractions } if extractions.is_empty() => None,
-        Stage::Logfmt { .. } => Some("logfmt has flags or parameters"),
-        Stage::Regexp(_) | Stage::Pattern(_) | Stage::Unpack => {
-            Some("regexp, pattern and unpack need the line")
+        Stage::Logfmt { .. } => Some(Unsupported::LogfmtOptions),
+        Stage::Regexp(_) | Stage::Pattern(_) | Stage::Unpack => Some(Unsupported::LineParser),
+        Stage::LineFilter(filter) if filter.is_entry_filter() => Some(Unsupported::EntryFilter),
+        Stage::LineFilter(_) | Stage::LineFormat(_) | Stage::Decolorize => Some(Unsupported::RewritesLine),
+        Stage::LabelFormat(formats) if formats.iter().any(is_row_dependent) => {
+            Some(Unsupported::RowDependentTemplate)
         }
-        Stage::LineFilter(filter) if filter.is_entry_filter() => Some("anywhere() and field() need the line"),
-        Stage::LineFilter(_) | Stage::LineFormat(_) | Stage::Decolorize => Some("a stage rewrites the line"),
-        Stage::LabelFormat(formats) => formats
-            .iter()
-            .any(|format| matches!(&format.value, LabelFormatValue::Template(text) if is_row_dependent(text)))
-            .then_some("a template reads the line, the time or the error"),
+        Stage::LabelFormat(_) => None,
     }
+}
+
+fn is_row_dependent(format: &LabelFormat) -> bool {
+    let LabelFormatValue::Template(text) = &format.value else { return false };
+    // A template has to spell out the name of a function or label that it uses, so a substring search finds every use.
+    ["__line__", "__timestamp__", "now", "__error"].iter().any(|name| text.contains(name))
 }
 
 impl ColumnPlan {
@@ -168,123 +220,144 @@ impl ColumnPlan {
         sample: Option<&str>,
         filters: &[(&str, &Filter)],
     ) -> Result<Self, Unsupported> {
-        let name = |id: NameId| pipeline.names[id as usize].as_str();
+        if pipeline.names.len() > MAX_INPUT_LABELS {
+            return Err(Unsupported::TooManyLabels);
+        }
         let mut plan = Self {
             projection: ColumnProjection { labels: pipeline.label_projection(), fields: None },
             fields: Vec::new(),
             usages: FxHashMap::default(),
         };
-        if pipeline.names.len() > MAX_INPUT_LABELS {
-            return Err("the query uses too many labels");
+
+        plan.add_outputs(pipeline, outputs, sample);
+        for (label, filter) in filters {
+            plan.observe_filter(label, filter);
         }
-        // The query observes the exact value of every output label. If `outputs` is `None`, a `keep` stage
-        // may still limit the result to labels that the pipeline names, so all of those count as outputs. The
-        // exception is the sample label, which `unwrap` removes from the series.
-        let is_output = |label: &&String| outputs.is_some() || Some(label.as_str()) != sample;
-        for label in outputs.unwrap_or(&pipeline.names).iter().filter(is_output) {
-            let is_passed_on =
-                outputs.is_some() && source_names(label).count() == 1 && !label.starts_with("__");
-            plan.observe(
-                label,
-                |usage| if is_passed_on { usage.is_output = true } else { usage.is_exact = true },
-            );
-        }
-        filters
-            .iter()
-            .for_each(|(label, filter)| plan.observe(label, |usage| usage.filters.push((*filter).clone())));
-        let mut is_sample_assigned = false;
         for op in &pipeline.stages {
-            match op {
-                Op::Parse(stage) => {
-                    let required = stage
-                        .hints
-                        .required
-                        .as_ref()
-                        .ok_or("the result has all parsed labels; add by (…)")?;
-                    plan.add_parser(
-                        &stage.parser,
-                        &required.iter().map(|id| name(*id)).collect::<Vec<_>>(),
-                        name,
-                    )?;
-                }
-                Op::Filter(filter) => {
-                    for (id, leaf) in filter.leaves() {
-                        plan.observe(name(id), |usage| usage.filters.push(leaf.clone()));
-                    }
-                }
-                Op::Drop(targets) | Op::Keep(targets) => {
-                    for target in targets.iter().filter(|target| target.matcher.is_some()) {
-                        plan.observe(name(target.id), |usage| usage.is_exact = true);
-                    }
-                }
-                Op::LabelFormat(formats) => {
-                    for (target, assignment) in formats {
-                        is_sample_assigned |= sample == Some(name(*target));
-                        plan.observe(name(*target), |usage| usage.is_exact |= usage.is_output);
-                        match assignment {
-                            Assignment::Rename(source) => {
-                                plan.observe(name(*source), |usage| usage.is_exact = true)
-                            }
-                            Assignment::Template(template) => {
-                                let labels = template.fields().ok_or("a template reads all labels")?;
-                                labels
-                                    .iter()
-                                    .for_each(|label| plan.observe(label, |usage| usage.is_exact = true));
-                            }
-                        }
-                    }
-                }
-                Op::Line(_) | Op::LineFormat(_) | Op::Decolorize => return Err("a stage rewrites the line"),
-            }
+            plan.add_stage(pipeline, op)?;
         }
         if let Some(sample) = sample {
-            // The consumer finds the column with a row's sample from the label's origin: stream label,
-            // metadata or field. That fails if `label_format` assigns the label, or if several names or
-            // fields can yield it. Each value then gets its own class, so that the pipeline computes the
-            // sample.
-            let is_ambiguous = is_sample_assigned
-                || source_names(sample).count() > 1
-                || plan.fields.iter().filter(|field| field.label == sample).count() > 1;
-            plan.observe(
-                sample,
-                |usage| if is_ambiguous { usage.is_exact = true } else { usage.is_sample = true },
-            );
+            plan.add_sample(pipeline, sample);
         }
         Ok(plan)
     }
 
-    /// Updates the usage of every name from which `label` may derive.
-    fn observe(&mut self, label: &str, update: impl Fn(&mut Usage)) {
-        source_names(label).for_each(|name| update(self.usages.entry(name.to_owned()).or_default()));
-    }
-
-    fn add_parser<'n>(
-        &mut self,
-        parser: &Parser,
-        required: &[&str],
-        name: impl Fn(NameId) -> &'n str,
-    ) -> Result<(), Unsupported> {
-        let labels = || required.iter().flat_map(|label| source_names(label));
-        let mut inputs = Vec::new();
-        if let Parser::JsonPaths(paths) = parser {
-            for (id, path) in paths.iter().filter(|(id, _)| labels().any(|label| label == name(*id))) {
-                let field = json_path_field(path).ok_or("a JSON path has an index or an empty key")?;
-                inputs.push((field, FieldInput { label: name(*id).to_owned(), path: Some(path.clone()) }));
+    /// Records that the query observes the value of every output label.
+    fn add_outputs(&mut self, pipeline: &Pipeline, outputs: Option<&[String]>, sample: Option<&str>) {
+        let Some(outputs) = outputs else {
+            // A `keep` stage may still limit the result to labels that the pipeline names, so all of those count as
+            // outputs. The exception is the sample label, which `unwrap` removes from the series.
+            for label in pipeline.names.iter().filter(|label| Some(label.as_str()) != sample) {
+                self.observe_exact(label);
             }
-        } else {
-            for label in labels().filter(|label| ![ERROR, ERROR_DETAILS].contains(label)) {
-                let field = FieldRef { name: label.to_owned(), json_path: None };
-                inputs.push((field, FieldInput { label: label.to_owned(), path: None }));
+            return;
+        };
+
+        for label in outputs {
+            let is_passed_on = source_names(label).count() == 1 && !label.starts_with("__");
+            if is_passed_on {
+                self.observe(label, |usage| usage.is_output = true);
+            } else {
+                self.observe_exact(label);
             }
         }
-        let fields = self.projection.fields.get_or_insert_default();
-        for (field, input) in inputs {
-            if !self.fields.iter().any(|known| (&known.label, &known.path) == (&input.label, &input.path)) {
-                fields.push(field);
-                self.fields.push(input);
+    }
+
+    fn add_stage(&mut self, pipeline: &Pipeline, op: &Op) -> Result<(), Unsupported> {
+        match op {
+            Op::Parse(stage) => self.add_parser(pipeline, stage)?,
+            Op::Filter(filter) => {
+                for (id, leaf) in filter.leaves() {
+                    self.observe_filter(pipeline.name(id), leaf);
+                }
+            }
+            Op::Drop(targets) | Op::Keep(targets) => {
+                for target in targets.iter().filter(|target| target.matcher.is_some()) {
+                    self.observe_exact(pipeline.name(target.id));
+                }
+            }
+            Op::LabelFormat(formats) => {
+                for (target, assignment) in formats {
+                    self.add_assignment(pipeline, *target, assignment)?;
+                }
+            }
+            Op::Line(_) | Op::LineFormat(_) | Op::Decolorize(_) => return Err(Unsupported::RewritesLine),
+        }
+        Ok(())
+    }
+
+    fn add_parser(&mut self, pipeline: &Pipeline, stage: &ParserStage) -> Result<(), Unsupported> {
+        let required = stage.hints.required.as_ref().ok_or(Unsupported::AllParsedLabels)?;
+        let labels: Vec<&str> = required.iter().flat_map(|id| source_names(pipeline.name(*id))).collect();
+        // A parser needs the format of each line, even if it needs none of the fields.
+        self.projection.fields.get_or_insert_default();
+
+        if let Parser::JsonPaths(paths) = &stage.parser {
+            for (id, path) in paths {
+                let label = pipeline.name(*id);
+                if labels.contains(&label) {
+                    let field = json_path_field(path).ok_or(Unsupported::JsonPath)?;
+                    self.add_field(field, FieldInput { label: label.to_owned(), path: Some(path.clone()) });
+                }
+            }
+        } else {
+            for label in labels.into_iter().filter(|label| ![ERROR, ERROR_DETAILS].contains(label)) {
+                let field = FieldRef { name: label.to_owned(), json_path: None };
+                self.add_field(field, FieldInput { label: label.to_owned(), path: None });
             }
         }
         Ok(())
+    }
+
+    fn add_field(&mut self, field: FieldRef, input: FieldInput) {
+        if !self.fields.contains(&input) {
+            self.projection.fields.get_or_insert_default().push(field);
+            self.fields.push(input);
+        }
+    }
+
+    fn add_assignment(
+        &mut self,
+        pipeline: &Pipeline,
+        target: NameId,
+        assignment: &Assignment,
+    ) -> Result<(), Unsupported> {
+        self.observe(pipeline.name(target), |usage| usage.is_exact |= usage.is_output);
+        match assignment {
+            Assignment::Rename(source) => self.observe_exact(pipeline.name(*source)),
+            Assignment::Template(template) => {
+                for label in template.fields().ok_or(Unsupported::TemplateReadsAllLabels)? {
+                    self.observe_exact(label);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn add_sample(&mut self, pipeline: &Pipeline, label: &str) {
+        // The consumer finds the column with a row's sample from the label's origin: stream label, metadata or field.
+        // That fails if `label_format` assigns the label, or if several names or fields can yield it. Each value
+        // then gets its own class, so that the pipeline computes the sample.
+        if pipeline.assigns(label) || source_names(label).count() > 1 || self.has_several_fields(label) {
+            self.observe_exact(label);
+        } else {
+            self.observe(label, |usage| usage.is_sample = true);
+        }
+    }
+
+    fn observe_exact(&mut self, label: &str) {
+        self.observe(label, |usage| usage.is_exact = true);
+    }
+
+    fn observe_filter(&mut self, label: &str, filter: &Filter) {
+        self.observe(label, |usage| usage.filters.push(filter.clone()));
+    }
+
+    /// Updates the usage of every name from which `label` may derive.
+    fn observe(&mut self, label: &str, update: impl Fn(&mut Usage)) {
+        for name in source_names(label) {
+            update(self.usages.entry(name.to_owned()).or_default());
+        }
     }
 
     /// Groups `rows` of a batch that has the plan's projection. `to_sample` converts a value of the sample label.
@@ -295,10 +368,6 @@ impl ColumnPlan {
         to_sample: &dyn Fn(&str) -> Option<f64>,
     ) -> RowClasses<'a> {
         let field_refs = self.projection.fields.as_deref().unwrap_or_default();
-        let field_column = |field: &FieldRef| match batch.column(ColumnSource::Field, &field.name) {
-            _ if batch.unavailable_fields.contains(field) => Err(NeedsLine),
-            column => Ok(column),
-        };
         let mut result = RowClasses {
             batch,
             plan: self,
@@ -307,47 +376,12 @@ impl ColumnPlan {
             samples: Vec::new(),
             key: None,
             formats: batch.column(ColumnSource::Format, ""),
-            fields: field_refs.iter().map(field_column).collect(),
+            fields: field_refs.iter().map(|field| field_column(batch, field)).collect(),
             stream: Labels::empty(),
             scratch: Vec::new(),
         };
 
-        let exact = Usage { is_exact: true, ..Usage::default() };
-        let presence = Usage::default();
-        let usage = |label: &str| self.usages.get(label).unwrap_or(&presence);
-        let reads_all = self.projection.labels == LabelProjection::All;
-        let mut inputs = Vec::new();
-        for named in &batch.columns {
-            let usage = match named.source {
-                ColumnSource::Stream | ColumnSource::Metadata if reads_all => &exact,
-                ColumnSource::Label | ColumnSource::Metadata
-                    if self.projection.labels.includes(&named.name) =>
-                {
-                    usage(&named.name)
-                }
-                ColumnSource::Format if self.projection.fields.is_some() => &exact,
-                _ => continue,
-            };
-            inputs.push(Input {
-                label: &named.name,
-                source: named.source,
-                column: &named.column,
-                usage,
-                is_key: false,
-            });
-        }
-        for (FieldInput { label, .. }, column) in self.fields.iter().zip(&result.fields) {
-            if let Ok(Some(column)) = *column {
-                inputs.push(Input {
-                    label,
-                    source: ColumnSource::Field,
-                    column,
-                    usage: usage(label),
-                    is_key: false,
-                });
-            }
-        }
-
+        let mut inputs = self.inputs(batch, &result.fields);
         let key = inputs
             .iter_mut()
             .filter(|input| self.may_be_key(input))
@@ -355,6 +389,7 @@ impl ColumnPlan {
         if let Some(key) = key {
             key.is_key = true;
         }
+
         for input in &inputs {
             result.refine(input, rows, to_sample);
         }
@@ -364,15 +399,83 @@ impl ColumnPlan {
         result
     }
 
-    fn may_be_key(&self, input: &Input<'_, '_>) -> bool {
+    /// Returns the columns of `batch` that the pipeline reads.
+    fn inputs<'a>(&'a self, batch: &'a ColumnBatch, fields: &[FieldColumn<'a>]) -> Vec<Input<'a>> {
+        let labels = &self.projection.labels;
+        let mut inputs = Vec::new();
+
+        for named in &batch.columns {
+            let label = &*named.name;
+            let usage = match named.source {
+                ColumnSource::Stream | ColumnSource::Metadata if *labels == LabelProjection::All => &EXACT,
+                ColumnSource::Label | ColumnSource::Metadata if labels.includes(label) => self.usage(label),
+                ColumnSource::Format if self.projection.fields.is_some() => &EXACT,
+                _ => continue,
+            };
+            inputs.push(Input { label, source: named.source, column: &named.column, usage, is_key: false });
+        }
+
+        for (FieldInput { label, .. }, column) in self.fields.iter().zip(fields) {
+            if let Ok(Some(column)) = *column {
+                let usage = self.usage(label);
+                inputs.push(Input { label, source: ColumnSource::Field, column, usage, is_key: false });
+            }
+        }
+        inputs
+    }
+
+    fn usage(&self, label: &str) -> &Usage {
+        self.usages.get(label).unwrap_or(&PRESENCE)
+    }
+
+    fn may_be_key(&self, input: &Input<'_>) -> bool {
         let Usage { is_output, is_exact, is_sample, .. } = *input.usage;
         // The consumer recognizes the key by its source, which does not tell two fields apart.
-        let is_ambiguous = self.fields.iter().filter(|field| field.label == input.label).count() > 1;
-        is_output && !is_exact && !is_sample && !is_ambiguous
+        is_output && !is_exact && !is_sample && !self.has_several_fields(input.label)
+    }
+
+    fn has_several_fields(&self, label: &str) -> bool {
+        self.fields.iter().filter(|field| field.label == label).count() > 1
     }
 }
 
-impl Input<'_, '_> {
+impl Pipeline {
+    fn name(&self, id: NameId) -> &str {
+        &self.names[id as usize]
+    }
+
+    /// Returns `true` if a `label_format` stage assigns `label`.
+    fn assigns(&self, label: &str) -> bool {
+        self.stages.iter().any(|op| match op {
+            Op::LabelFormat(formats) => formats.iter().any(|(target, _)| self.name(*target) == label),
+            _ => false,
+        })
+    }
+}
+
+fn field_column<'a>(batch: &'a ColumnBatch, field: &FieldRef) -> FieldColumn<'a> {
+    if batch.unavailable_fields.contains(field) {
+        return Err(NeedsLine);
+    }
+    Ok(batch.column(ColumnSource::Field, &field.name))
+}
+
+/// Returns a table with 0 for each code that may occur in `rows`, and [`UNSET`] for the others.
+fn mark_used_codes(column: &DictionaryColumn, rows: &[u32]) -> Vec<u32> {
+    let mut marks = vec![UNSET; column.code_count()];
+    if rows.len() >= column.codes.len().min(MIN_ROWS_PER_CODE * column.code_count()) {
+        // Code 0 stands for null.
+        let first_used = if column.codes.contains(&0) { 0 } else { 1 };
+        marks[first_used..].fill(0);
+    } else {
+        for row in rows {
+            marks[column.codes[*row as usize] as usize] = 0;
+        }
+    }
+    marks
+}
+
+impl Input<'_> {
     /// Returns a key that is equal for values that the query cannot tell apart, or `None` if this one is unique.
     /// An unparsable value is unique, because it appears in the error message.
     fn class_key(
@@ -383,7 +486,7 @@ impl Input<'_, '_> {
     ) -> Option<u64> {
         let usage = self.usage;
         // The key has one bit per filter.
-        if usage.is_exact || usage.filters.len() > 64 {
+        if usage.is_exact || usage.filters.len() > u64::BITS as usize {
             return None;
         }
         // No stage changes or drops a short ASCII value that it passes on.
@@ -396,13 +499,18 @@ impl Input<'_, '_> {
         if let Some(sample) = sample {
             *sample = to_sample(std::str::from_utf8(value).ok()?)?;
         }
-        usage.filters.iter().try_fold(0, |key, filter| Some(key << 1 | u64::from(filter.test_value(value)?)))
+
+        let mut key = 0;
+        for filter in &usage.filters {
+            key = key << 1 | u64::from(filter.test_value(value)?);
+        }
+        Some(key)
     }
 }
 
 impl<'a> RowClasses<'a> {
     /// Splits the classes of `rows` by what the query observes of their values in `input`.
-    fn refine(&mut self, input: &Input<'a, '_>, rows: &[u32], to_sample: &dyn Fn(&str) -> Option<f64>) {
+    fn refine(&mut self, input: &Input<'a>, rows: &[u32], to_sample: &dyn Fn(&str) -> Option<f64>) {
         let Input { source, column, usage, .. } = *input;
         if input.is_key && usage.filters.is_empty() && column.has_only_short_ascii() {
             // All values would get the same class key, so only null differs.
@@ -415,40 +523,39 @@ impl<'a> RowClasses<'a> {
         // The sample value of each code. It stays NaN if the code gets a class of its own, in which case the
         // pipeline computes the sample.
         let mut samples = vec![f64::NAN; if usage.is_sample { column.code_count() } else { 0 }];
-        let mut class_by_code = vec![UNSET; column.code_count()];
+        let mut class_by_code = mark_used_codes(column, rows);
         let mut class_by_key = FxHashMap::default();
-        // Mark the codes that may occur in `rows` with 0. The loop below assigns a class only to those. Code
-        // 0 stands for null.
-        if rows.len() >= column.codes.len().min(MIN_ROWS_PER_CODE * column.code_count()) {
-            class_by_code[1..].fill(0);
-            class_by_code[0] = if column.codes.contains(&0) { 0 } else { UNSET };
-        } else {
-            rows.iter().for_each(|row| class_by_code[column.codes[*row as usize] as usize] = 0);
-        }
-        // Successive values mostly have the same key, so the last lookup is cached.
         let mut count = 0;
+        // Successive values mostly have the same key, so the last lookup is cached.
         let mut last = None;
+
         for (code, class) in class_by_code.iter_mut().enumerate().filter(|(_, class)| **class != UNSET) {
             let value = column.value(code as u32);
             let key = value.and_then(|value| input.class_key(value, samples.get_mut(code), to_sample));
             *class = match (key, last) {
                 (None, _) => count,
                 (Some(key), Some((last_key, last_class))) if key == last_key => last_class,
-                (Some(key), _) => last.insert((key, *class_by_key.entry(key).or_insert(count))).1,
+                (Some(key), _) => {
+                    let class = *class_by_key.entry(key).or_insert(count);
+                    last = Some((key, class));
+                    class
+                }
             };
-            count += u32::from(*class == count);
-        }
-        if usage.is_sample {
-            self.samples.push((source, column, samples));
+            if *class == count {
+                count += 1;
+            }
         }
 
+        if usage.is_sample {
+            self.samples.push(SampleColumn { source, column, values: samples });
+        }
         if count > 1 {
             self.split(rows, count, |row| class_by_code[column.codes[row as usize] as usize]);
         }
     }
 
     /// Makes the classes so far the base classes, and splits them by the codes of the key column.
-    fn split_by_key(&mut self, input: &Input<'a, '_>, rows: &[u32]) {
+    fn split_by_key(&mut self, input: &Input<'a>, rows: &[u32]) {
         let Input { label, source, column, .. } = *input;
         let base_classes = if self.count > 1 { self.classes.clone() } else { Vec::new() };
         let is_dense = self.count * column.code_count() <= MAX_DENSE_CLASSES;
@@ -495,6 +602,7 @@ impl<'a> RowClasses<'a> {
         if self.stream.packed() != stream {
             self.stream = LabelsRef::from_trusted(stream).to_owned();
         }
+
         let metadata = self.batch.pack_labels(ColumnSource::Metadata, row, &mut self.scratch);
         let format = LineFormat::from_value(self.formats.and_then(|column| column.get(row)));
         let fields = RowFields { format, plan: self.plan, columns: &self.fields, row };
@@ -504,18 +612,18 @@ impl<'a> RowClasses<'a> {
 
 impl<'a> RowFields<'a> {
     /// Iterates over the fields that plain `json` and `logfmt` may need, with their values.
-    pub(super) fn named(&self) -> impl Iterator<Item = (&'a str, Result<Option<&'a [u8]>, NeedsLine>)> {
+    pub(super) fn named(&self) -> impl Iterator<Item = (&'a str, FieldValue<'a>)> {
         self.inputs().filter(|(input, _)| input.path.is_none()).map(|(input, value)| (&*input.label, value))
     }
 
     /// Returns the value that `json label="path"` extracts, or `None` if the query does not need the label.
-    pub(super) fn at_path(&self, label: &str, path: &[Step]) -> Option<Result<Option<&'a [u8]>, NeedsLine>> {
+    pub(super) fn at_path(&self, label: &str, path: &[Step]) -> Option<FieldValue<'a>> {
         self.inputs()
             .find(|(input, _)| input.label == label && input.path.as_deref() == Some(path))
             .map(|(_, value)| value)
     }
 
-    fn inputs(&self) -> impl Iterator<Item = (&'a FieldInput, Result<Option<&'a [u8]>, NeedsLine>)> {
+    fn inputs(&self) -> impl Iterator<Item = (&'a FieldInput, FieldValue<'a>)> {
         let values = self.columns.iter().map(|column| column.map(|column| column?.get(self.row)));
         self.plan.fields.iter().zip(values)
     }
@@ -533,29 +641,39 @@ pub struct ColumnFilter {
 impl ColumnFilter {
     /// Returns a column filter for each conjunct of the label filters that precede all unsupported stages.
     pub(crate) fn for_stages(stages: &[Stage]) -> Vec<Self> {
-        let is_entry_filter = |stage: &Stage| matches!(stage, Stage::LineFilter(f) if f.is_entry_filter());
-        let stages = stages.iter().filter(|stage| !is_entry_filter(stage));
-        let supported: Vec<Stage> =
-            stages.take_while(|stage| unsupported_stage(stage).is_none()).cloned().collect();
-        let filters = supported.iter().enumerate().flat_map(|(index, stage)| match stage {
-            Stage::LabelFilter(filter) => {
-                filter.conjuncts().into_iter().map(|part| (index, filter, part)).collect()
+        let supported: Vec<&Stage> = stages
+            .iter()
+            .filter(|stage| !matches!(stage, Stage::LineFilter(filter) if filter.is_entry_filter()))
+            .take_while(|stage| unsupported_stage(stage).is_none())
+            .collect();
+
+        let mut attempts = Vec::new();
+        for (index, stage) in supported.iter().enumerate() {
+            let Stage::LabelFilter(filter) = stage else { continue };
+            for conjunct in filter.conjuncts().into_iter().take(MAX_COLUMN_FILTERS - attempts.len()) {
+                attempts.push(Self::compile(&supported[..index], filter, conjunct));
             }
-            _ => Vec::new(),
-        });
-        let compile = |(index, whole, conjunct): (usize, &LabelFilter, &LabelFilter)| {
-            // Other filters affect this conjunct only through the errors that they set, so they are left out
-            // unless it reads an error label.
-            let reads_error = conjunct.label_names().iter().any(|name| [ERROR, ERROR_DETAILS].contains(name));
-            let earlier =
-                supported[..index].iter().filter(|s| reads_error || !matches!(s, Stage::LabelFilter(_)));
-            let filter = Stage::LabelFilter(if reads_error { whole } else { conjunct }.clone());
-            let pipeline =
-                Pipeline::compile(&earlier.cloned().chain([filter]).collect::<Vec<_>>(), &Some(Vec::new()))
-                    .ok()?;
-            Some(Self { plan: ColumnPlan::new(&pipeline, Some(&[]), None, &[]).ok()?, pipeline })
-        };
-        filters.take(MAX_COLUMN_FILTERS).filter_map(compile).collect()
+        }
+        attempts.into_iter().flatten().collect()
+    }
+
+    /// Compiles one `conjunct` of the filter `whole`, which follows the stages `earlier`.
+    fn compile(earlier: &[&Stage], whole: &LabelFilter, conjunct: &LabelFilter) -> Option<Self> {
+        // Other filters affect this conjunct only through the errors that they set, so they are skipped unless it
+        // reads an error label.
+        let reads_error = conjunct.label_names().iter().any(|name| [ERROR, ERROR_DETAILS].contains(name));
+        let mut stages: Vec<Stage> = earlier
+            .iter()
+            .copied()
+            .filter(|stage| reads_error || !matches!(stage, Stage::LabelFilter(_)))
+            .cloned()
+            .collect();
+        let filter = if reads_error { whole } else { conjunct };
+        stages.push(Stage::LabelFilter(filter.clone()));
+
+        let pipeline = Pipeline::compile(&stages, &Some(Vec::new())).ok()?;
+        let plan = ColumnPlan::new(&pipeline, Some(&[]), None, &[]).ok()?;
+        Some(Self { pipeline, plan })
     }
 
     /// Returns the columns that the filter reads.
@@ -574,8 +692,11 @@ impl ColumnFilter {
         let mut task = self.pipeline.task();
         let mut classes = self.plan.classify(batch, rows, &|_| None);
         task.set_bounds(bounds, cancellation);
+
         // Often no value of a row group passes, or all do.
-        if let (1, Some(first)) = (classes.count, rows.first()) {
+        if classes.count == 1
+            && let Some(first) = rows.first()
+        {
             if matches!(classes.evaluate(&mut task, *first), Ok(false)) {
                 rows.clear();
             }

@@ -2,18 +2,20 @@
 
 use std::sync::Arc;
 
+use skald_gotext::Template;
+use skald_regex::{Mode, Regex, RegexBudget};
+
 use super::filter::Filter;
 use super::parsers::Parser;
 use super::path::{parse_json_path, parse_logfmt_key};
 use super::prefilter::Prefilter;
 use super::{
     Assignment, ERROR, EntryFilter, NameId, NamedMatcher, Op, ParserHints, ParserStage, Pipeline, Probe,
-    check_pattern, check_regexp, line, sanitize, source_names,
+    StageError, check_pattern, check_regexp, line, sanitize, source_names,
 };
-use crate::ast::{Extraction, LabelFormatValue, NameOrMatcher, Stage, Unwrap};
+use crate::ast::{Extraction, LabelFormat, LabelFormatValue, NameOrMatcher, Stage, Unwrap};
 use crate::error::ParseError;
 use crate::template;
-use skald_regex::RegexBudget;
 
 /// The labels that a pipeline's consumer reads; `None` means all.
 pub(crate) type RequiredLabels = Option<Vec<String>>;
@@ -22,6 +24,8 @@ pub(crate) type RequiredLabels = Option<Vec<String>>;
 const MAX_PARSERS: usize = 64;
 /// Maximum filters pushed down into one parser.
 const MAX_PUSHDOWN_FILTERS: usize = 256;
+/// A probe pays off only if the full parse extracts more than this many further labels.
+const PROBE_BREAK_EVEN_LABELS: usize = 4;
 
 /// Matches ANSI color escape sequences.
 pub const ANSI_ESCAPE_PATTERN: &str = concat!(
@@ -35,6 +39,8 @@ struct Compiler {
     names: Vec<String>,
     parser_count: usize,
     entry_filters: Vec<EntryFilter>,
+    /// Compiled for the first `decolorize` stage, and shared by any others.
+    ansi_escapes: Option<Regex>,
 }
 
 impl Pipeline {
@@ -58,6 +64,7 @@ impl Pipeline {
         for name in names {
             compiler.intern(name);
         }
+
         let mut ops = Vec::with_capacity(stages.len());
         // The stage that each of `ops` was compiled from.
         let mut sources = Vec::with_capacity(stages.len());
@@ -68,23 +75,21 @@ impl Pipeline {
             sources.resize(ops.len(), stage);
         }
         let input_labels = compiler.push_down(&mut ops, &sources, required);
-        let decolorize = ops.iter().any(|op| matches!(op, Op::Decolorize)).then(|| {
-            skald_regex::Regex::new(ANSI_ESCAPE_PATTERN, skald_regex::Mode::Search)
-                .expect("ANSI escape pattern is valid")
-        });
-        let Compiler { names, parser_count, entry_filters } = compiler;
+
+        let Compiler { names, parser_count, entry_filters, .. } = compiler;
         let reads_entry = !entry_filters.is_empty();
         let has_filters = reads_entry || ops.iter().any(|op| matches!(op, Op::Line(_) | Op::Filter(_)));
         let reads_line = reads_entry || ops.iter().any(Op::reads_line);
-        let input_labels = input_labels
-            .filter(|_| !reads_entry)
-            .map(|ids| ids.iter().map(|id| names[*id as usize].clone()).collect());
+        let input_labels = match input_labels {
+            Some(ids) if !reads_entry => Some(ids.iter().map(|id| names[*id as usize].clone()).collect()),
+            _ => None,
+        };
+
         Ok(Arc::new(Pipeline {
             entry_filters,
             stages: ops,
             names,
             parser_count,
-            decolorize,
             has_filters,
             input_labels,
             reads_line,
@@ -93,23 +98,8 @@ impl Pipeline {
 }
 
 impl Compiler {
-    fn intern(&mut self, name: &str) -> NameId {
-        let found = self.names.iter().position(|n| n == name);
-        found.unwrap_or_else(|| {
-            self.names.push(name.to_owned());
-            self.names.len() - 1
-        }) as NameId
-    }
-
-    fn parser_op(&mut self, parser: Parser) -> Result<Op, String> {
-        if self.parser_count == MAX_PARSERS {
-            return Err(format!("too many parsers in one pipeline (limit {MAX_PARSERS})"));
-        }
-        self.parser_count += 1;
-        Ok(Op::Parse(ParserStage { parser, hints: ParserHints::default(), probe: None, prefilters: vec![] }))
-    }
-
-    fn compile_stage(&mut self, stage: &Stage, ops: &mut Vec<Op>) -> Result<(), String> {
+    /// Appends the operations of `stage` to `ops`. A line filter may have none or several.
+    fn compile_stage(&mut self, stage: &Stage, ops: &mut Vec<Op>) -> Result<(), StageError> {
         let op = match stage {
             Stage::LineFilter(filter) if filter.is_entry_filter() => {
                 self.entry_filters.push(EntryFilter::new(filter)?);
@@ -120,13 +110,7 @@ impl Compiler {
                 return Ok(());
             }
             Stage::Json(extractions) if extractions.is_empty() => self.parser_op(Parser::Json)?,
-            Stage::Json(extractions) => {
-                let paths = extractions
-                    .iter()
-                    .map(|e| Ok((self.intern(&e.name), parse_json_path(&e.expression)?)))
-                    .collect::<Result<_, String>>()?;
-                self.parser_op(Parser::JsonPaths(paths))?
-            }
+            Stage::Json(extractions) => self.json_paths_op(extractions)?,
             Stage::Logfmt { strict, keep_empty, extractions } if extractions.is_empty() => {
                 self.parser_op(Parser::Logfmt { strict: *strict, keep_empty: *keep_empty })?
             }
@@ -134,17 +118,7 @@ impl Compiler {
                 let keys = self.logfmt_keys(extractions)?;
                 self.parser_op(Parser::LogfmtKeys { strict: *strict, keys })?
             }
-            Stage::Regexp(expression) => {
-                // Query parsing already charged this regex to the query's budget.
-                let regex = check_regexp(expression, &mut RegexBudget::standalone())?;
-                let groups = regex
-                    .groups()
-                    .iter()
-                    .enumerate()
-                    .filter_map(|(i, name)| Some((i + 1, self.intern(&sanitize(name.as_deref()?, true)))))
-                    .collect();
-                self.parser_op(Parser::Regexp(regex, groups))?
-            }
+            Stage::Regexp(expression) => self.regexp_op(expression)?,
             Stage::Pattern(expression) => {
                 let pattern = check_pattern(expression)?;
                 let names = pattern.names().iter().map(|n| self.intern(n)).collect();
@@ -154,46 +128,90 @@ impl Compiler {
             Stage::LabelFilter(filter) => Op::Filter(Filter::compile(filter, &mut |name| self.intern(name))?),
             Stage::LineFormat(text) => {
                 let template = template::parse("line", text);
-                Op::LineFormat(template.map_err(|e| format!("invalid line template: {e}"))?)
+                Op::LineFormat(template.map_err(StageError::InvalidLineTemplate)?)
             }
-            Stage::LabelFormat(formats) => {
-                let mut out = vec![];
-                for (i, format) in formats.iter().enumerate() {
-                    if format.name == ERROR {
-                        return Err(format!("{ERROR} cannot be formatted"));
-                    }
-                    if formats[..i].iter().any(|f| f.name == format.name) {
-                        return Err(format!(
-                            "multiple label name '{}' not allowed in a single format operation",
-                            format.name
-                        ));
-                    }
-                }
-                for format in formats {
-                    let assignment = match &format.value {
-                        LabelFormatValue::Rename(source) => Assignment::Rename(self.intern(source)),
-                        LabelFormatValue::Template(text) => Assignment::Template(
-                            template::parse("label", text)
-                                .map_err(|e| format!("invalid template for label '{}': {e}", format.name))?,
-                        ),
-                    };
-                    out.push((self.intern(&format.name), assignment));
-                }
-                Op::LabelFormat(out)
-            }
-            Stage::Decolorize => Op::Decolorize,
+            Stage::LabelFormat(formats) => self.label_format_op(formats)?,
+            Stage::Decolorize => self.decolorize_op(),
             Stage::Drop(targets) => Op::Drop(self.named_matchers(targets)),
             Stage::Keep(targets) => Op::Keep(self.named_matchers(targets)),
         };
+
         ops.push(op);
         Ok(())
     }
 
-    fn logfmt_keys(&mut self, extractions: &[Extraction]) -> Result<Vec<(NameId, String)>, String> {
-        extractions
-            .iter()
-            .map(|e| Ok((self.intern(&e.name), sanitize(&parse_logfmt_key(&e.expression)?, true))))
-            .collect()
+    fn json_paths_op(&mut self, extractions: &[Extraction]) -> Result<Op, StageError> {
+        let mut paths = vec![];
+        for Extraction { name, expression } in extractions {
+            paths.push((self.intern(name), parse_json_path(expression)?));
+        }
+        self.parser_op(Parser::JsonPaths(paths))
+    }
+
+    fn logfmt_keys(&mut self, extractions: &[Extraction]) -> Result<Vec<(NameId, String)>, StageError> {
+        let mut keys = vec![];
+        for Extraction { name, expression } in extractions {
+            let key = parse_logfmt_key(expression)?;
+            keys.push((self.intern(name), sanitize(&key)));
+        }
+        Ok(keys)
+    }
+
+    fn regexp_op(&mut self, expression: &str) -> Result<Op, StageError> {
+        // Query parsing already charged this regex to the query's budget.
+        let regex = check_regexp(expression, &mut RegexBudget::standalone())?;
+        let mut groups = vec![];
+        for (name, group) in regex.groups().iter().zip(1..) {
+            if let Some(name) = name {
+                groups.push((group, self.intern(&sanitize(name))));
+            }
+        }
+        self.parser_op(Parser::Regexp(regex, groups))
+    }
+
+    fn parser_op(&mut self, parser: Parser) -> Result<Op, StageError> {
+        let index = self.parser_count;
+        if index == MAX_PARSERS {
+            return Err(StageError::TooManyParsers { limit: MAX_PARSERS });
+        }
+        self.parser_count += 1;
+        Ok(Op::Parse(ParserStage {
+            index,
+            parser,
+            hints: ParserHints::default(),
+            probe: None,
+            prefilters: vec![],
+        }))
+    }
+
+    fn label_format_op(&mut self, formats: &[LabelFormat]) -> Result<Op, StageError> {
+        for (i, format) in formats.iter().enumerate() {
+            if format.name == ERROR {
+                return Err(StageError::FormatsErrorLabel);
+            }
+            if formats[..i].iter().any(|earlier| earlier.name == format.name) {
+                return Err(StageError::DuplicateFormatLabel(format.name.clone()));
+            }
+        }
+
+        let mut assignments = vec![];
+        for LabelFormat { name, value } in formats {
+            let assignment = match value {
+                LabelFormatValue::Rename(source) => Assignment::Rename(self.intern(source)),
+                LabelFormatValue::Template(text) => template::parse("label", text)
+                    .map(Assignment::Template)
+                    .map_err(|reason| StageError::InvalidLabelTemplate { label: name.clone(), reason })?,
+            };
+            assignments.push((self.intern(name), assignment));
+        }
+        Ok(Op::LabelFormat(assignments))
+    }
+
+    fn decolorize_op(&mut self) -> Op {
+        let regex = self.ansi_escapes.get_or_insert_with(|| {
+            Regex::new(ANSI_ESCAPE_PATTERN, Mode::Search).expect("ANSI escape pattern is valid")
+        });
+        Op::Decolorize(regex.clone())
     }
 
     fn named_matchers(&mut self, targets: &[NameOrMatcher]) -> Vec<NamedMatcher> {
@@ -206,11 +224,6 @@ impl Compiler {
                 }
             })
             .collect()
-    }
-
-    fn prefilter(&self, parser: &Parser, filter: &Filter) -> Option<Prefilter> {
-        let label = filter.single_label()?;
-        Prefilter::new(parser, filter, self.names.get(label as usize)?)
     }
 
     /// Walks the stages backward to compute the projection and filters of each parser. Returns the labels
@@ -227,6 +240,7 @@ impl Compiler {
         // The `filters` that can become prefilters, which test the raw line before parsing: no label-changing
         // stage separates them from the parser.
         let mut adjacent: Vec<Filter> = vec![];
+
         for (op, stage) in ops.iter_mut().zip(sources).rev() {
             if !matches!(op, Op::Line(_) | Op::Filter(_)) {
                 filters.drain(..filters.len().saturating_sub(MAX_PUSHDOWN_FILTERS));
@@ -235,93 +249,105 @@ impl Compiler {
             if !matches!(op, Op::Line(_) | Op::Filter(_) | Op::Parse(_)) {
                 adjacent.clear();
             }
-            let mut require = |ids: &mut dyn Iterator<Item = NameId>| {
-                if let Some(required) = &mut required {
-                    required.extend(ids.filter(|id| !required.contains(id)).collect::<Vec<_>>());
-                }
-            };
+
             match op {
-                Op::Line(_) | Op::Decolorize => {}
-                Op::Parse(ParserStage { parser, hints, probe, prefilters }) => {
-                    *prefilters =
-                        adjacent.drain(..).rev().filter_map(|f| self.prefilter(parser, &f)).collect();
-                    let mut projection = required.clone();
-                    if let Some(projection) = &mut projection {
-                        projection.sort_unstable();
-                        projection.dedup();
-                    }
-                    let filters: Vec<_> = filters.iter().rev().cloned().collect();
-                    let mut labels: Vec<NameId> = filters.iter().map(|(id, _)| *id).collect();
-                    labels.sort_unstable();
-                    labels.dedup();
-                    // A probe is a first pass that extracts only the filtered labels. It pays off only if the
-                    // full parse extracts several more.
-                    let is_worth_probing =
-                        projection.as_ref().is_none_or(|projected| projected.len() > labels.len() + 4);
-                    if !labels.is_empty()
-                        && is_worth_probing
-                        && matches!(parser, Parser::Json | Parser::Logfmt { .. })
-                    {
-                        let hints = ParserHints { required: Some(labels.clone()), filters: filters.clone() };
-                        *probe = Some(Probe { labels, hints });
-                    }
-                    *hints = ParserHints { required: projection, filters };
+                Op::Parse(parse) => {
+                    parse.prefilters = adjacent
+                        .drain(..)
+                        .rev()
+                        .filter_map(|filter| self.prefilter(&parse.parser, &filter))
+                        .collect();
+                    parse.hints = ParserHints {
+                        required: required.clone().map(sorted_unique),
+                        filters: filters.iter().rev().cloned().collect(),
+                    };
+                    parse.probe = plan_probe(&parse.parser, &parse.hints);
                 }
                 Op::Filter(filter) => {
-                    let mut ids = vec![];
-                    filter.collect_labels(&mut ids);
-                    require(&mut ids.into_iter());
                     if let Some(id) = filter.single_label() {
                         filters.push((id, filter.clone()));
                         adjacent.push(filter.clone());
                     }
                 }
-                Op::LineFormat(template) => match template.fields() {
-                    Some(fields) => {
-                        let ids: Vec<NameId> = fields.iter().map(|f| self.intern(f)).collect();
-                        require(&mut ids.into_iter());
-                    }
-                    None => required = None,
-                },
-                Op::LabelFormat(formats) => {
-                    for (_, assignment) in formats.iter() {
-                        match assignment {
-                            Assignment::Rename(source) => {
-                                if let Some(required) = &mut required {
-                                    required.push(*source);
-                                }
-                            }
-                            Assignment::Template(template) => match (template.fields(), &mut required) {
-                                (Some(fields), Some(required)) => {
-                                    required
-                                        .extend(fields.iter().map(|f| self.intern(f)).collect::<Vec<_>>());
-                                }
-                                _ => required = None,
-                            },
-                        }
-                    }
-                }
-                Op::Drop(targets) => require(
-                    &mut targets.iter().filter(|target| target.matcher.is_some()).map(|target| target.id),
-                ),
-                Op::Keep(targets) => {
-                    let kept = targets.iter().map(|target| target.id);
-                    match &mut required {
-                        // `keep` does not remove the error, so parsers must still look for one.
-                        None => required = Some(kept.chain([self.intern(ERROR)]).collect()),
-                        Some(required) => required.extend(
-                            targets
-                                .iter()
-                                .filter(|target| target.matcher.is_some())
-                                .map(|target| target.id)
-                                .collect::<Vec<_>>(),
-                        ),
-                    }
-                }
+                _ => {}
             }
+            required = self.required_before(op, required);
         }
         required
     }
+
+    fn prefilter(&self, parser: &Parser, filter: &Filter) -> Option<Prefilter> {
+        let label = filter.single_label()?;
+        Prefilter::new(parser, filter, self.names.get(label as usize)?)
+    }
+
+    /// Returns the labels that are required before `op`, given those required after it. `None` means all.
+    fn required_before(&mut self, op: &Op, after: Option<Vec<NameId>>) -> Option<Vec<NameId>> {
+        let mut read = vec![];
+        match op {
+            Op::Line(_) | Op::Decolorize(_) | Op::Parse(_) => {}
+            Op::Filter(filter) => filter.collect_labels(&mut read),
+            Op::LineFormat(template) => read = self.template_labels(template)?,
+            Op::LabelFormat(_) if after.is_none() => return None,
+            Op::LabelFormat(formats) => {
+                for (_, assignment) in formats {
+                    match assignment {
+                        Assignment::Rename(source) => read.push(*source),
+                        Assignment::Template(template) => read.extend(self.template_labels(template)?),
+                    }
+                }
+            }
+            Op::Keep(targets) if after.is_none() => {
+                // `keep` does not remove the error, so parsers must still look for one.
+                let kept = targets.iter().map(|target| target.id);
+                return Some(kept.chain([self.intern(ERROR)]).collect());
+            }
+            Op::Drop(targets) | Op::Keep(targets) => {
+                read.extend(targets.iter().filter(|target| target.matcher.is_some()).map(|target| target.id));
+            }
+        }
+
+        let mut required = after?;
+        read.retain(|id| !required.contains(id));
+        required.extend(read);
+        Some(required)
+    }
+
+    /// Returns the labels that `template` reads, or `None` if it may read any.
+    fn template_labels(&mut self, template: &Template) -> Option<Vec<NameId>> {
+        Some(template.fields()?.iter().map(|field| self.intern(field)).collect())
+    }
+
+    fn intern(&mut self, name: &str) -> NameId {
+        if let Some(index) = self.names.iter().position(|known| known == name) {
+            return index as NameId;
+        }
+        self.names.push(name.to_owned());
+        self.names.len() as NameId - 1
+    }
+}
+
+/// Returns a first pass that extracts only the filtered labels, if that is likely to pay off.
+fn plan_probe(parser: &Parser, hints: &ParserHints) -> Option<Probe> {
+    if hints.filters.is_empty() || !matches!(parser, Parser::Json | Parser::Logfmt { .. }) {
+        return None;
+    }
+
+    let labels = sorted_unique(hints.filters.iter().map(|(id, _)| *id).collect());
+    if let Some(required) = &hints.required
+        && required.len() <= labels.len() + PROBE_BREAK_EVEN_LABELS
+    {
+        return None;
+    }
+
+    let hints = ParserHints { required: Some(labels.clone()), filters: hints.filters.clone() };
+    Some(Probe { labels, hints })
+}
+
+fn sorted_unique(mut ids: Vec<NameId>) -> Vec<NameId> {
+    ids.sort_unstable();
+    ids.dedup();
+    ids
 }
 
 /// Returns `true` if `stage` may overwrite or remove the label `name` once a parser has extracted it.

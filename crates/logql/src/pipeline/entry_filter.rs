@@ -8,7 +8,8 @@ use memchr::memmem::Finder;
 use skald_gotext::strings::to_bytes;
 use skald_model::LabelsRef;
 
-use super::json_scan::{self, Kind, ScanError, Visit};
+use super::StageError;
+use super::json_scan::{self, Kind, Visit};
 use crate::ast::{self, Comparison, LineOp, LineOperand};
 use crate::units;
 
@@ -20,6 +21,8 @@ const MAX_NAME_BYTES: usize = 128;
 const MAX_QUANTITY_BYTES: usize = 64;
 /// The length of an ANSI code that sets two 24-bit colors and a style.
 const MAX_COLOR_BYTES: usize = 40;
+/// The characters between the words of a field name.
+const NAME_SEPARATORS: [char; 4] = ['_', '.', '-', '@'];
 
 /// A compiled line filter whose operands are `anywhere("…")` or `field("…")`.
 #[derive(Debug)]
@@ -48,37 +51,45 @@ struct Field {
 #[derive(Debug)]
 enum Condition {
     Equals(Vec<u8>),
-    /// Compares the quantity that the function reads from a value.
-    Compares(fn(&str) -> Option<f64>, Comparison, f64),
+    Compares { quantity: Quantity, op: Comparison, operand: f64 },
+}
+
+/// How a comparison reads a value.
+#[derive(Clone, Copy, Debug)]
+enum Quantity {
+    /// A number. A unit after it is ignored.
+    Number,
+    Duration,
+    Bytes,
+}
+
+/// A stored entry, prepared for searches that ignore case.
+struct Entry<'e> {
+    lowercase_line: &'e [u8],
+    /// The packed stream labels and metadata.
+    lowercase_labels: &'e [u8],
+    stream: LabelsRef<'e>,
+    metadata: LabelsRef<'e>,
 }
 
 impl EntryFilter {
     /// Compiles a filter for which [`ast::LineFilter::is_entry_filter`] holds.
-    pub(crate) fn new(filter: &ast::LineFilter) -> Result<Self, String> {
+    pub(crate) fn new(filter: &ast::LineFilter) -> Result<Self, StageError> {
         if !matches!(filter.op, LineOp::Contains | LineOp::NotContains) {
-            return Err("anywhere() and field() require the operator |= or !=".to_owned());
+            return Err(StageError::InvalidEntryFilterOperator);
         }
-        let compile = |operand: &LineOperand| {
-            let (text, field) = match operand {
-                LineOperand::Anywhere(text) => (text, None),
-                LineOperand::Field(text) => (text, Some(Field::parse(text)?)),
-                _ => return Err("anywhere() and field() cannot be combined with other operands".to_owned()),
-            };
-            Ok(Operand { text: Finder::new(&to_bytes(text).to_ascii_lowercase()).into_owned(), field })
-        };
-        let alternatives = filter.alternatives.iter().map(compile).collect::<Result<_, String>>()?;
+        let alternatives = filter.alternatives.iter().map(Operand::new).collect::<Result<_, _>>()?;
         Ok(Self { alternatives, is_negated: filter.op.is_negated() })
     }
 
     /// Returns lowercase text that every passing entry has in its line or in the value of a label.
     pub(crate) fn required_text(&self) -> Option<&[u8]> {
-        let mut texts = self.alternatives.iter().map(|operand| match &operand.field {
-            None => Some(operand.text.needle()),
-            Some(Field { condition: Condition::Equals(value), .. }) => Some(&value[..]),
-            Some(_) => None,
-        });
-        let first = texts.next()??;
-        (!self.is_negated && texts.all(|text| text == Some(first))).then_some(first)
+        if self.is_negated {
+            return None;
+        }
+        let (first, others) = self.alternatives.split_first()?;
+        let text = first.required_text()?;
+        others.iter().all(|other| other.required_text() == Some(text)).then_some(text)
     }
 
     /// Returns `true` if an entry passes all `filters`.
@@ -93,80 +104,101 @@ impl EntryFilter {
         for part in [line, stream.packed(), metadata.packed()] {
             scratch.extend(part.iter().map(u8::to_ascii_lowercase));
         }
-        let (line, packed) = scratch.split_at(line.len());
-        let pairs = || stream.iter_bytes().chain(metadata.iter_bytes());
-        let matches = |operand: &Operand| match &operand.field {
-            None => {
-                // One search of the packed labels rejects most entries without a visit to each value.
-                operand.text.find(line).is_some()
-                    || (operand.text.find(packed).is_some()
-                        && pairs().any(|(_, value)| value_contains(value, &operand.text)))
-            }
-            Some(field) => {
-                pairs().any(|(name, value)| is_same_name(name, &field.name) && field.accepts(value))
-                    || field.is_in_line(line, &operand.text)
-            }
-        };
-        filters.iter().all(|filter| filter.alternatives.iter().any(matches) != filter.is_negated)
+        let (lowercase_line, lowercase_labels) = scratch.split_at(line.len());
+
+        let entry = Entry { lowercase_line, lowercase_labels, stream, metadata };
+        filters.iter().all(|filter| filter.matches(&entry))
     }
+
+    #[inline]
+    fn matches(&self, entry: &Entry<'_>) -> bool {
+        self.alternatives.iter().any(|operand| operand.matches(entry)) != self.is_negated
+    }
+}
+
+impl Operand {
+    fn new(operand: &LineOperand) -> Result<Self, StageError> {
+        match operand {
+            LineOperand::Anywhere(text) => Ok(Self { text: lowercase_finder(text), field: None }),
+            LineOperand::Field(text) => {
+                let field = Field::parse(text).ok_or(StageError::InvalidFieldCondition)?;
+                Ok(Self { text: lowercase_finder(text), field: Some(field) })
+            }
+            _ => Err(StageError::MixedEntryFilter),
+        }
+    }
+
+    fn required_text(&self) -> Option<&[u8]> {
+        match &self.field {
+            None => Some(self.text.needle()),
+            Some(Field { condition: Condition::Equals(value), .. }) => Some(value),
+            Some(_) => None,
+        }
+    }
+
+    #[inline]
+    fn matches(&self, entry: &Entry<'_>) -> bool {
+        let mut labels = entry.stream.iter_bytes().chain(entry.metadata.iter_bytes());
+        if let Some(field) = &self.field {
+            return labels.any(|(name, value)| is_same_name(name, &field.name) && field.accepts(value))
+                || field.is_in_line(entry.lowercase_line, &self.text);
+        }
+
+        if self.text.find(entry.lowercase_line).is_some() {
+            return true;
+        }
+        // One search of the packed labels rejects most entries without a visit to each value.
+        self.text.find(entry.lowercase_labels).is_some()
+            && labels.any(|(_, value)| value_contains(value, &self.text))
+    }
+}
+
+fn lowercase_finder(text: &str) -> Finder<'static> {
+    Finder::new(&to_bytes(text).to_ascii_lowercase()).into_owned()
 }
 
 /// Returns `true` if `text` is a valid argument of `field("…")`.
 pub fn is_field_condition(text: &str) -> bool {
-    Field::parse(text).is_ok()
+    Field::parse(text).is_some()
 }
 
 fn value_contains(value: &[u8], text: &Finder<'_>) -> bool {
     let value = value.to_ascii_lowercase();
     let len = text.needle().len();
-    let is_token = |start: usize| {
-        [value[..start].last(), value.get(start + len)]
-            .into_iter()
-            .flatten()
-            .all(|b| !b.is_ascii_alphanumeric())
-    };
-    text.find_iter(&value).any(|start| len >= MIN_INFIX_BYTES || is_token(start))
+    text.find_iter(&value).any(|start| len >= MIN_INFIX_BYTES || is_whole_token(&value, start, start + len))
+}
+
+/// Returns `true` if no letter or digit is adjacent to `text[start..end]`.
+#[inline]
+fn is_whole_token(text: &[u8], start: usize, end: usize) -> bool {
+    let neighbors = [text[..start].last(), text.get(end)];
+    !neighbors.into_iter().flatten().any(u8::is_ascii_alphanumeric)
 }
 
 impl Field {
-    fn parse(text: &str) -> Result<Self, String> {
-        let invalid = || "field() expects a condition such as status=500 or duration>2s".to_owned();
-        let (name, rest) = text.split_at(text.find(['=', '<', '>']).ok_or_else(invalid)?);
-        let is_separator = |c: char| matches!(c, '_' | '.' | '-' | '@');
-        let last_word = name.trim_end_matches('_').rsplit(is_separator).next().unwrap_or_default();
+    fn parse(text: &str) -> Option<Self> {
+        let (name, condition) = text.split_at(text.find(['=', '<', '>'])?);
         let is_name = name.len() <= MAX_NAME_BYTES
             && name.starts_with(|c: char| c.is_ascii_alphabetic() || matches!(c, '_' | '@'))
-            && name.chars().all(|c| c.is_ascii_alphanumeric() || is_separator(c));
+            && name.chars().all(|c| c.is_ascii_alphanumeric() || NAME_SEPARATORS.contains(&c));
+        let stem = name.trim_end_matches('_');
+        let last_word = stem.rsplit(NAME_SEPARATORS).next().unwrap_or_default();
         if !is_name || last_word.is_empty() {
-            return Err(invalid());
+            return None;
         }
-        let condition = match rest.strip_prefix('=') {
-            Some(value) => Condition::Equals(to_bytes(value).to_ascii_lowercase()),
-            None => {
-                let (symbol, operand) = rest.split_at(if rest[1..].starts_with('=') { 2 } else { 1 });
-                let op = Comparison::parse(symbol).ok_or_else(invalid)?;
-                let operand = operand.to_ascii_lowercase();
-                let is_number = operand.parse::<f64>().is_ok();
-                let readers: &[fn(&str) -> Option<f64>] =
-                    if is_number { &[number] } else { &[duration, bytes] };
-                let compare =
-                    readers.iter().find_map(|read| Some(Condition::Compares(*read, op, read(&operand)?)));
-                compare.ok_or_else(invalid)?
-            }
-        };
+
         // The last word keeps trailing underscores, so that it ends where the name does.
-        let suffix = &name[name.trim_end_matches('_').len() - last_word.len()..];
-        let last_word = Finder::new(&suffix.to_ascii_lowercase()).into_owned();
-        Ok(Self { name: name.into(), last_word, condition })
+        let last_word = lowercase_finder(&name[stem.len() - last_word.len()..]);
+        Some(Self { name: name.into(), last_word, condition: Condition::parse(condition)? })
     }
 
     /// Tests a complete value.
     fn accepts(&self, value: &[u8]) -> bool {
         match &self.condition {
             Condition::Equals(expected) => value.eq_ignore_ascii_case(expected),
-            Condition::Compares(read, op, operand) => {
-                let quantity = std::str::from_utf8(value).ok().and_then(read);
-                quantity.is_some_and(|quantity| op.compare(&quantity, operand))
+            Condition::Compares { quantity, op, operand } => {
+                let amount = std::str::from_utf8(value).ok().and_then(|text| quantity.read(text));
+                amount.is_some_and(|amount| op.compare(&amount, operand))
             }
         }
     }
@@ -177,17 +209,20 @@ impl Field {
         let mut is_nested = false;
         for end in self.last_word.find_iter(line).map(|start| start + self.last_word.needle().len()) {
             let start = end.saturating_sub(self.name.len());
-            let follows_word = line[..start].last().is_some_and(|b| b.is_ascii_alphanumeric() || *b == b'_')
-                && !ends_with_color(&line[..start]);
             if !is_same_name(&line[start..end], &self.name) {
                 is_nested = true;
-            } else if !follows_word
-                && (value_after_name(&line[end..]).is_some_and(|rest| self.accepts_start(rest))
-                    || line[start..].strip_prefix(text.needle()).is_some_and(is_value_end))
-            {
+                continue;
+            }
+            if ends_with_word(&line[..start]) {
+                continue;
+            }
+
+            let has_value = value_after_name(&line[end..]).is_some_and(|rest| self.accepts_start(rest));
+            if has_value || line[start..].strip_prefix(text.needle()).is_some_and(is_value_end) {
                 return true;
             }
         }
+
         is_nested && self.is_in_object(line, &self.name)
     }
 
@@ -195,12 +230,17 @@ impl Field {
     fn accepts_start(&self, text: &[u8]) -> bool {
         let quote = [&b"\""[..], b"'", b"\\\""].into_iter().find(|quote| text.starts_with(quote));
         let unquoted = &text[quote.map_or(0, <[u8]>::len)..];
+
         if let Condition::Equals(expected) = &self.condition {
-            let is_end =
-                |rest: &[u8]| quote.map_or_else(|| is_value_end(rest), |quote| rest.starts_with(quote));
-            return unquoted.strip_prefix(&expected[..]).is_some_and(is_end)
-                || text.strip_prefix(&expected[..]).is_some_and(is_value_end);
+            if let Some(quote) = quote
+                && let Some(after) = unquoted.strip_prefix(&expected[..])
+                && after.starts_with(quote)
+            {
+                return true;
+            }
+            return text.strip_prefix(&expected[..]).is_some_and(is_value_end);
         }
+
         let mut lengths = 0..=unquoted.len().min(MAX_QUANTITY_BYTES);
         lengths.find(|len| is_value_end(&unquoted[*len..])).is_some_and(|len| self.accepts(&unquoted[..len]))
     }
@@ -209,22 +249,67 @@ impl Field {
     fn is_in_object(&self, object: &[u8], name: &[u8]) -> bool {
         let mut is_found = false;
         // The members before a syntax error still count.
-        let _ = json_scan::for_each_pair::<ScanError>(object, &mut |key, value, kind| {
+        json_scan::for_each_pair(object, |key, value| {
             is_found = match name.split_at_checked(key.len()).filter(|(start, _)| is_same_name(key, start)) {
-                Some((_, [])) => self.accepts(value),
-                Some((_, [b'_' | b'.', rest @ ..])) if kind == Kind::Object => self.is_in_object(value, rest),
+                Some((_, [])) => self.accepts(value.text),
+                Some((_, [b'_' | b'.', rest @ ..])) if value.kind == Kind::Object => {
+                    self.is_in_object(value.text, rest)
+                }
                 _ => false,
             };
-            Ok(if is_found { Visit::Stop } else { Visit::Continue })
+            if is_found { Visit::Stop } else { Visit::Continue }
         });
         is_found
     }
 }
 
+impl Condition {
+    /// Parses an operator and its operand. `text` starts with `=`, `<` or `>`.
+    fn parse(text: &str) -> Option<Self> {
+        if let Some(value) = text.strip_prefix('=') {
+            return Some(Self::Equals(to_bytes(value).to_ascii_lowercase()));
+        }
+
+        let symbol_len = if text[1..].starts_with('=') { 2 } else { 1 };
+        let (symbol, operand) = text.split_at(symbol_len);
+        let operand = operand.to_ascii_lowercase();
+        let quantity = Quantity::for_operand(&operand);
+        Some(Self::Compares { quantity, op: Comparison::parse(symbol)?, operand: quantity.read(&operand)? })
+    }
+}
+
+impl Quantity {
+    fn for_operand(operand: &str) -> Self {
+        if operand.parse::<f64>().is_ok() {
+            Self::Number
+        } else if units::parse_go_duration(operand).is_ok() {
+            Self::Duration
+        } else {
+            Self::Bytes
+        }
+    }
+
+    fn read(self, text: &str) -> Option<f64> {
+        match self {
+            Self::Number => text.parse().or_else(|_| trim_unit(text).parse()).ok(),
+            Self::Duration => units::parse_go_duration(text).ok().map(units::duration_seconds),
+            Self::Bytes => units::parse_bytes(text).ok().map(|bytes| bytes as f64),
+        }
+    }
+}
+
+fn trim_unit(text: &str) -> &str {
+    text.trim_end_matches(|c: char| c.is_alphabetic() || c == '%')
+}
+
 /// Compares names without regard to case. As in label names, `_` stands for any separator.
 fn is_same_name(a: &[u8], b: &[u8]) -> bool {
-    let normalize = |byte: &u8| if b".-@".contains(byte) { b'_' } else { byte.to_ascii_lowercase() };
-    a.len() == b.len() && a.iter().map(normalize).eq(b.iter().map(normalize))
+    a.len() == b.len() && a.iter().map(normalize_name_byte).eq(b.iter().map(normalize_name_byte))
+}
+
+#[inline]
+fn normalize_name_byte(byte: &u8) -> u8 {
+    if b".-@".contains(byte) { b'_' } else { byte.to_ascii_lowercase() }
 }
 
 /// Skips the closing quote and the `=`, `==` or `:` that follow a name.
@@ -246,7 +331,14 @@ fn skip_blanks(mut text: &[u8]) -> &[u8] {
 
 fn strip_color(text: &[u8]) -> Option<&[u8]> {
     let rest = text.strip_prefix(b"\x1b[")?;
-    rest[rest.iter().take_while(|b| b.is_ascii_digit() || **b == b';').count()..].strip_prefix(b"m")
+    let parameters_len = rest.iter().take_while(|b| b.is_ascii_digit() || **b == b';').count();
+    rest[parameters_len..].strip_prefix(b"m")
+}
+
+/// Returns `true` if `text` ends with a word character other than the `m` of a color code.
+#[inline]
+fn ends_with_word(text: &[u8]) -> bool {
+    text.last().is_some_and(|b| b.is_ascii_alphanumeric() || *b == b'_') && !ends_with_color(text)
 }
 
 fn ends_with_color(text: &[u8]) -> bool {
@@ -257,24 +349,15 @@ fn ends_with_color(text: &[u8]) -> bool {
 /// Returns `true` if an unquoted value ends before `rest`. A period or colon ends it only at the end of a
 /// word, so `500` is not the value in `500.5`.
 fn is_value_end(rest: &[u8]) -> bool {
-    let is_delimiter = |byte: &u8| *byte <= b' ' || b",;&|()]}<>\"'\\".contains(byte);
     match rest {
         [b'.' | b':' | b'!', after @ ..] => after.first().is_none_or(is_delimiter),
         _ => rest.first().is_none_or(is_delimiter),
     }
 }
 
-/// Reads a number, and ignores a unit after it.
-fn number(text: &str) -> Option<f64> {
-    text.parse().or_else(|_| text.trim_end_matches(|c: char| c.is_alphabetic() || c == '%').parse()).ok()
-}
-
-fn duration(text: &str) -> Option<f64> {
-    units::parse_go_duration(text).ok().map(units::duration_seconds)
-}
-
-fn bytes(text: &str) -> Option<f64> {
-    units::parse_bytes(text).ok().map(|bytes| bytes as f64)
+#[inline]
+fn is_delimiter(byte: &u8) -> bool {
+    *byte <= b' ' || b",;&|()]}<>\"'\\".contains(byte)
 }
 
 #[cfg(test)]

@@ -1,23 +1,23 @@
 //! Label extraction: the sink that receives a parser's output and applies the pushed-down projection and
 //! filters.
 
-use super::json_scan::Kind;
+use super::ParserHints;
+use super::json_scan::{Kind, ScanError};
 use super::keys::{Key, label_name};
 use super::labels::{Category, DUPLICATE_SUFFIX, ERROR, ERROR_DETAILS, EntryState, NameId};
-use super::{Filter, ParserHints};
 
 /// The reason a parser stops before the end of the line.
 #[derive(Clone, Copy)]
 pub(super) enum Stop {
-    Error(&'static str),
+    Error(ScanError),
     /// A pushed-down filter failed.
     Drop,
     /// The sink needs no more labels.
     Complete,
 }
 
-impl From<&'static str> for Stop {
-    fn from(e: &'static str) -> Self {
+impl From<ScanError> for Stop {
+    fn from(e: ScanError) -> Self {
         Stop::Error(e)
     }
 }
@@ -53,17 +53,9 @@ pub(super) struct Extractor<'a> {
 
 impl<'a> Extractor<'a> {
     pub(super) fn new(state: &'a mut EntryState, hints: &'a ParserHints) -> Self {
-        // If the key `a` collides with a stream label or metadata, the parser stores it as `a_extracted`,
-        // which overwrites any stream label or metadata of that name. A required label with this suffix
-        // therefore counts as missing until a parser has set it.
-        let is_missing = |id: &&NameId| match state.category(**id) {
-            None => true,
-            Some(Category::Parsed) => false,
-            Some(_) => state.names.name(**id).ends_with(DUPLICATE_SUFFIX),
-        };
         let missing = match &hints.required {
             None => usize::MAX,
-            Some(required) => required.iter().filter(is_missing).count(),
+            Some(required) => required.iter().filter(|id| is_missing(state, **id)).count(),
         };
         Self { state, hints, missing }
     }
@@ -75,8 +67,20 @@ impl<'a> Extractor<'a> {
 
     /// Returns `true` if a pushed-down filter rejects the value of this label.
     fn is_rejected(&self, id: NameId) -> bool {
-        let rejects = |filter: &Filter| self.state.get(id).is_some_and(|value| filter.rejects_value(value));
-        self.hints.filters.iter().any(|(label, filter)| *label == id && rejects(filter))
+        let mut filters = self.hints.filters.iter().filter(|(label, _)| *label == id);
+        filters.any(|(_, filter)| self.state.get(id).is_some_and(|value| filter.rejects_value(value)))
+    }
+}
+
+/// Returns `true` if a parser may still supply the label `id`.
+#[inline]
+fn is_missing(state: &EntryState, id: NameId) -> bool {
+    match state.category(id) {
+        None => true,
+        Some(Category::Parsed) => false,
+        // If the key `a` collides with a stream label or metadata, the parser stores it as `a_extracted`, which
+        // overwrites any stream label or metadata of that name.
+        Some(Category::Stream | Category::Metadata) => state.names.name(id).ends_with(DUPLICATE_SUFFIX),
     }
 }
 
@@ -86,22 +90,20 @@ impl LabelSink for Extractor<'_> {
         if self.state.exceeds_name_budget() {
             return Key::IGNORED;
         }
+
         let names = &mut self.state.names;
         names.charge_bytes(raw.len());
         let Some(name) = label_name(prefix.map(|id| names.name(id)), raw) else { return Key::IGNORED };
         let id = names.intern(&name);
-        let (needs_value, needs_children) = match &self.hints.required {
-            None => (true, true),
-            Some(required) => {
-                let suffixed = names.suffixed(id);
-                // Skip a nested object unless its name is a prefix of a required label.
-                let child_prefix = format!("{name}_");
-                (
-                    required.contains(&id) || required.contains(&suffixed),
-                    required.iter().any(|id| names.name(*id).starts_with(&child_prefix)),
-                )
-            }
+        let Some(required) = &self.hints.required else {
+            return Key { name: Some(id), object: None, needs_value: true, needs_children: true };
         };
+
+        let suffixed = names.suffixed(id);
+        let needs_value = required.contains(&id) || required.contains(&suffixed);
+        // Skip a nested object unless its name is a prefix of a required label.
+        let child_prefix = format!("{name}_");
+        let needs_children = required.iter().any(|id| names.name(*id).starts_with(&child_prefix));
         Key { name: Some(id), object: None, needs_value, needs_children }
     }
 
@@ -116,6 +118,7 @@ impl LabelSink for Extractor<'_> {
         if self.is_rejected(id) {
             return Err(Stop::Drop);
         }
+
         // An error label is required so that the whole line is checked. A key with its name does not supply it.
         if self.hints.required.is_some() && ![ERROR, ERROR_DETAILS].contains(&self.state.names.name(id)) {
             self.missing = self.missing.saturating_sub(1);

@@ -10,11 +10,11 @@ use skald_model::line_fields::Field;
 use skald_model::{FieldReader, FieldReaderFactory, FieldValues, LineFormat};
 
 use super::extract::{LabelSink, Stop};
-use super::json_scan::{Kind, block_end, skip_whitespace};
+use super::json_scan::{Kind, block_end, object_start};
 use super::keys::{Key, PATH_TERMINATOR, label_name};
 use super::labels::{DUPLICATE_SUFFIX, ERROR, ERROR_DETAILS, NameId};
-use super::logfmt_scan::{Scanner, Value};
-use super::parsers::{ParserCache, parse_json, parse_logfmt};
+use super::logfmt_scan::Scanner;
+use super::parsers::{LogfmtFlags, ParserCache, parse_json, parse_logfmt};
 
 /// Maximum number of distinct JSON keys.
 const MAX_JSON_KEYS: usize = 1024;
@@ -35,8 +35,15 @@ pub fn field_readers() -> FieldReaderFactory {
 #[derive(Default)]
 struct ParserFieldReader {
     table: FieldTable,
-    json: (ParserCache, KeyTable),
-    logfmt: (ParserCache, KeyTable),
+    json: ParserKeys,
+    logfmt: ParserKeys,
+}
+
+/// The state of one parser.
+#[derive(Default)]
+struct ParserKeys {
+    cache: ParserCache,
+    keys: KeyTable,
 }
 
 /// The fields seen so far.
@@ -77,25 +84,20 @@ struct FieldSink<'a> {
 impl FieldReader for ParserFieldReader {
     fn read(&mut self, line: &[u8], values: &mut FieldValues) -> LineFormat {
         values.clear();
-        let is_json = skip_whitespace(line, 0).is_some_and(|at| line[at] == b'{');
+        let is_json = object_start(line).is_some();
         let may_have_pairs = memchr::memchr(b'=', line).is_some();
         if !is_json && !may_have_pairs {
             return LineFormat::Text;
         }
+
         self.table.line += 1;
-        let (cache, keys) = if is_json { &mut self.json } else { &mut self.logfmt };
-        let is_regular = keys.cached_bytes < MAX_KEY_BYTES;
-        let mut sink = FieldSink { table: &mut self.table, keys, values, is_json, is_regular };
-        let is_parsed = is_regular
-            && if is_json {
-                parse_json(line, &mut sink, cache).is_ok()
-            } else {
-                parse_logfmt(&mut Scanner::new(line), false, false, &mut sink, cache).is_ok()
-            };
-        if !is_parsed || !sink.is_regular {
+        let ParserKeys { cache, keys } = if is_json { &mut self.json } else { &mut self.logfmt };
+        let sink = FieldSink { table: &mut self.table, keys, values, is_json, is_regular: true };
+        if !sink.try_parse(line, cache) {
             values.clear();
             return if is_json { LineFormat::Unknown } else { LineFormat::UnparsedText };
         }
+
         if !is_json {
             LineFormat::Text
         } else if may_have_pairs && has_logfmt_pair(line) {
@@ -118,29 +120,58 @@ impl FieldReader for ParserFieldReader {
 fn has_logfmt_pair(line: &[u8]) -> bool {
     let mut scanner = Scanner::new(line);
     while !scanner.is_done() {
-        if scanner
-            .next_pair()
-            .is_some_and(|(_, Value::Plain(value) | Value::Escaped(value))| !value.is_empty())
-        {
+        if scanner.next_pair().is_some_and(|(_, value)| !value.is_empty()) {
             return true;
         }
     }
     false
 }
 
+impl FieldSink<'_> {
+    /// Collects the fields of `line`. Returns `false` if they cannot stand in for it.
+    #[inline]
+    fn try_parse(mut self, line: &[u8], cache: &mut ParserCache) -> bool {
+        if self.keys.cached_bytes >= MAX_KEY_BYTES {
+            return false;
+        }
+        let result = if self.is_json {
+            parse_json(line, &mut self, cache)
+        } else {
+            parse_logfmt(&mut Scanner::new(line), LogfmtFlags::default(), &mut self, cache)
+        };
+        result.is_ok() && self.is_regular
+    }
+}
+
+impl FieldTable {
+    /// Returns the ID of the field `name`, adding it if necessary.
+    fn intern(&mut self, name: String) -> u32 {
+        *self.ids.entry(name).or_insert_with_key(|name| {
+            self.fields.push(Field { name: name.clone(), json_path: Some(String::new()) });
+            self.last_line.push(0);
+            self.fields.len() as u32 - 1
+        })
+    }
+
+    /// Records that the JSON key at `path` yields `field`. A field has a path only while a single key yields it:
+    /// the path starts out empty, the first key sets it, and a second key removes it.
+    fn add_json_path(&mut self, field: u32, path: &str) {
+        match &mut self.fields[field as usize].json_path {
+            Some(known) if known.is_empty() => known.push_str(path),
+            json_path => *json_path = None,
+        }
+    }
+}
+
 impl LabelSink for FieldSink<'_> {
     fn resolve_key(&mut self, prefix: Option<NameId>, raw: &[u8]) -> Key {
-        let FieldTable { fields, ids, last_line, .. } = &mut *self.table;
         self.keys.cached_bytes += raw.len() + size_of::<Key>();
         let parent = prefix.map(|id| &self.keys.keys[id as usize]);
-        let Some(name) = label_name(parent.map(|key| &*fields[key.field as usize].name), raw) else {
-            return Key::IGNORED;
-        };
-        let path = format!(
-            "{}{}{PATH_TERMINATOR}",
-            parent.map_or("", |key| &key.path),
-            String::from_utf8_lossy(raw)
-        );
+        let parent_name = parent.map(|key| &*self.table.fields[key.field as usize].name);
+        let Some(name) = label_name(parent_name, raw) else { return Key::IGNORED };
+        let parent_path = parent.map_or("", |key| &key.path);
+        let path = format!("{parent_path}{}{PATH_TERMINATOR}", String::from_utf8_lossy(raw));
+
         // A query can also produce these names itself, by renaming a colliding key or by reporting an error.
         // Which value wins may depend on the order of the keys in the line, and columns do not record that
         // order.
@@ -154,24 +185,14 @@ impl LabelSink for FieldSink<'_> {
             return Key { name: Some(UNSUPPORTED_KEY), needs_value: true, ..Key::IGNORED };
         }
 
-        let field = *ids.entry(name).or_insert_with_key(|name| {
-            fields.push(Field { name: name.clone(), json_path: Some(String::new()) });
-            last_line.push(0);
-            fields.len() as u32 - 1
-        });
+        let field = self.table.intern(name);
         if self.is_json {
-            // A field has a JSON path only as long as a single JSON key yields it. The path starts out empty,
-            // the first key sets it, and a second key replaces it with `None`.
-            let json_path = &mut fields[field as usize].json_path;
-            *json_path = json_path.take().filter(String::is_empty).map(|_| path.clone());
+            self.table.add_json_path(field, &path);
         }
+
+        let id = self.keys.keys.len() as NameId;
         self.keys.keys.push(KeyEntry { field, path, last_line: 0 });
-        Key {
-            name: Some(self.keys.keys.len() as NameId - 1),
-            object: None,
-            needs_value: true,
-            needs_children: true,
-        }
+        Key { name: Some(id), object: None, needs_value: true, needs_children: true }
     }
 
     #[inline]
@@ -186,15 +207,23 @@ impl LabelSink for FieldSink<'_> {
             }
             _ => true,
         };
+
         let Some(key) = key else { return };
-        let Some(entry) = self.keys.keys.get_mut(key as usize) else { return self.is_regular = false };
+        let Some(entry) = self.keys.keys.get_mut(key as usize) else {
+            self.is_regular = false;
+            return;
+        };
+
         // `json label="path"` takes the first occurrence of a key, even if that is null, an object or an
         // array, whereas a field holds the first string, number or boolean. Where the two may differ, the
         // field loses its path, so that such queries read the line.
-        let is_repeated = std::mem::replace(&mut entry.last_line, self.table.line) == self.table.line;
+        let is_repeated = entry.last_line == self.table.line;
+        entry.last_line = self.table.line;
         if is_repeated || matches!(kind, Kind::Object | Kind::Array) {
             self.table.fields[entry.field as usize].json_path = None;
-            self.is_regular &= !(is_repeated && kind == Kind::Object);
+        }
+        if is_repeated && kind == Kind::Object {
+            self.is_regular = false;
         }
     }
 
@@ -204,10 +233,11 @@ impl LabelSink for FieldSink<'_> {
         let field = self.keys.keys.get(key as usize)?.field;
         // The first value of a field wins.
         let last_line = &mut self.table.last_line[field as usize];
-        (*last_line < self.table.line).then(|| {
-            *last_line = self.table.line;
-            field
-        })
+        if *last_line >= self.table.line {
+            return None;
+        }
+        *last_line = self.table.line;
+        Some(field)
     }
 
     #[inline]

@@ -2,6 +2,7 @@
 
 use skald_model::Matcher;
 
+use super::StageError;
 use super::ip::IpMatcher;
 use super::labels::{ERROR, ERROR_DETAILS, EntryState, NameId};
 use crate::ast::{Comparison, LabelFilter};
@@ -10,7 +11,7 @@ use crate::units;
 /// The value of `__error__` when a label value fails to parse.
 const LABEL_FILTER_ERROR: &str = "LabelFilterErr";
 
-/// A compiled label filter. The `bool` field of `Ip` negates the condition.
+/// A compiled label filter.
 ///
 /// Whether a single-label filter passes depends only on the label's value, so filters can be pushed down and
 /// evaluated in any order.
@@ -25,7 +26,11 @@ pub(crate) enum Filter {
     /// The duration is in nanoseconds.
     Duration(NameId, Comparison, i64),
     Bytes(NameId, Comparison, u64),
-    Ip(NameId, bool, IpMatcher),
+    Ip {
+        label: NameId,
+        negated: bool,
+        addresses: IpMatcher,
+    },
     And(Box<Filter>, Box<Filter>),
     Or(Box<Filter>, Box<Filter>),
 }
@@ -35,24 +40,26 @@ impl Filter {
     pub(crate) fn compile(
         filter: &LabelFilter,
         intern: &mut impl FnMut(&str) -> NameId,
-    ) -> Result<Self, String> {
+    ) -> Result<Self, StageError> {
         Ok(match filter {
-            LabelFilter::Matcher(m) if &*m.name == ERROR => Filter::Error(intern(ERROR), m.clone()),
-            LabelFilter::Matcher(m) if &*m.name == ERROR_DETAILS => {
-                Filter::ErrorDetails(intern(ERROR_DETAILS), m.clone())
+            LabelFilter::Matcher(matcher) if &*matcher.name == ERROR => {
+                Filter::Error(intern(ERROR), matcher.clone())
             }
-            LabelFilter::Matcher(m) => Filter::Matcher(intern(&m.name), m.clone()),
-            LabelFilter::Number(name, op, v) => Filter::Number(intern(name), *op, *v),
-            LabelFilter::Duration(name, op, v) => Filter::Duration(intern(name), *op, *v),
-            LabelFilter::Bytes(name, op, v) => Filter::Bytes(intern(name), *op, *v),
+            LabelFilter::Matcher(matcher) if &*matcher.name == ERROR_DETAILS => {
+                Filter::ErrorDetails(intern(ERROR_DETAILS), matcher.clone())
+            }
+            LabelFilter::Matcher(matcher) => Filter::Matcher(intern(&matcher.name), matcher.clone()),
+            LabelFilter::Number(name, op, operand) => Filter::Number(intern(name), *op, *operand),
+            LabelFilter::Duration(name, op, operand) => Filter::Duration(intern(name), *op, *operand),
+            LabelFilter::Bytes(name, op, operand) => Filter::Bytes(intern(name), *op, *operand),
             LabelFilter::Ip { name, negated, pattern } => {
-                Filter::Ip(intern(name), *negated, IpMatcher::new(pattern)?)
+                Filter::Ip { label: intern(name), negated: *negated, addresses: IpMatcher::new(pattern)? }
             }
-            LabelFilter::And(a, b) => {
-                Filter::And(Self::compile(a, intern)?.into(), Self::compile(b, intern)?.into())
+            LabelFilter::And(left, right) => {
+                Filter::And(Self::compile(left, intern)?.into(), Self::compile(right, intern)?.into())
             }
-            LabelFilter::Or(a, b) => {
-                Filter::Or(Self::compile(a, intern)?.into(), Self::compile(b, intern)?.into())
+            LabelFilter::Or(left, right) => {
+                Filter::Or(Self::compile(left, intern)?.into(), Self::compile(right, intern)?.into())
             }
         })
     }
@@ -64,7 +71,7 @@ impl Filter {
             | Filter::Number(id, ..)
             | Filter::Duration(id, ..)
             | Filter::Bytes(id, ..)
-            | Filter::Ip(id, ..) => Some(*id),
+            | Filter::Ip { label: id, .. } => Some(*id),
             Filter::Error(..) | Filter::ErrorDetails(..) | Filter::And(..) | Filter::Or(..) => None,
         }
     }
@@ -72,8 +79,8 @@ impl Filter {
     /// Returns `true` for a single-label filter that is known to reject all entries without its label.
     pub(crate) fn requires_label(&self) -> bool {
         match self {
-            Filter::Number(..) | Filter::Duration(..) | Filter::Bytes(..) | Filter::Ip(..) => true,
-            Filter::Matcher(_, m) => !m.matches_empty(),
+            Filter::Number(..) | Filter::Duration(..) | Filter::Bytes(..) | Filter::Ip { .. } => true,
+            Filter::Matcher(_, matcher) => !matcher.matches_empty(),
             Filter::Error(..) | Filter::ErrorDetails(..) | Filter::And(..) | Filter::Or(..) => false,
         }
     }
@@ -85,19 +92,12 @@ impl Filter {
 
     /// Returns whether this single-label filter passes `value`, or `None` if it cannot parse it.
     pub(crate) fn test_value(&self, value: &[u8]) -> Option<bool> {
-        let text = || std::str::from_utf8(value).ok();
         match self {
-            Filter::Number(_, op, operand) => {
-                units::parse_go_float(text()?).ok().map(|v| op.compare(&v, operand))
-            }
-            Filter::Duration(_, op, operand) => {
-                units::parse_go_duration(text()?).ok().map(|v| op.compare(&v, operand))
-            }
-            Filter::Bytes(_, op, operand) => {
-                units::parse_bytes(text()?).ok().map(|v| op.compare(&v, operand))
-            }
-            Filter::Matcher(_, m) => Some(m.matches_bytes(value)),
-            Filter::Ip(_, negated, ip) => Some(ip.is_match(value) != *negated),
+            Filter::Number(_, op, operand) => compare_value(value, *op, operand, units::parse_go_float),
+            Filter::Duration(_, op, operand) => compare_value(value, *op, operand, units::parse_go_duration),
+            Filter::Bytes(_, op, operand) => compare_value(value, *op, operand, units::parse_bytes),
+            Filter::Matcher(_, matcher) => Some(matcher.matches_bytes(value)),
+            Filter::Ip { negated, addresses, .. } => Some(addresses.is_match(value) != *negated),
             Filter::Error(..) | Filter::ErrorDetails(..) | Filter::And(..) | Filter::Or(..) => None,
         }
     }
@@ -105,7 +105,7 @@ impl Filter {
     /// Returns the single-label filters that this filter consists of, with their labels.
     pub(crate) fn leaves(&self) -> Vec<(NameId, &Filter)> {
         match self {
-            Filter::And(a, b) | Filter::Or(a, b) => [a.leaves(), b.leaves()].concat(),
+            Filter::And(left, right) | Filter::Or(left, right) => [left.leaves(), right.leaves()].concat(),
             leaf => leaf.single_label().map(|id| (id, leaf)).into_iter().collect(),
         }
     }
@@ -113,9 +113,9 @@ impl Filter {
     /// Appends the labels that the filter reads to `out`.
     pub(crate) fn collect_labels(&self, out: &mut Vec<NameId>) {
         match self {
-            Filter::And(a, b) | Filter::Or(a, b) => {
-                a.collect_labels(out);
-                b.collect_labels(out);
+            Filter::And(left, right) | Filter::Or(left, right) => {
+                left.collect_labels(out);
+                right.collect_labels(out);
             }
             // A parser stops as soon as it has found all required labels. It never finds an error label as a
             // key, so requiring one makes it scan the whole line and detect any syntax error.
@@ -128,23 +128,37 @@ impl Filter {
     /// entry already has an error.
     pub(crate) fn matches(&self, state: &mut EntryState) -> bool {
         match self {
-            Filter::Matcher(id, m) => m.matches(state.get(*id).unwrap_or_default()),
-            Filter::Error(_, m) => m.matches(state.error()),
-            Filter::ErrorDetails(_, m) => m.matches(state.error_details()),
-            Filter::And(a, b) => {
+            Filter::Matcher(id, matcher) => matcher.matches(state.get(*id).unwrap_or_default()),
+            Filter::Error(_, matcher) => matcher.matches(state.error()),
+            Filter::ErrorDetails(_, matcher) => matcher.matches(state.error_details()),
+            Filter::And(left, right) => {
                 // No short circuit: the right side may set an error that a later filter observes.
-                let left = a.matches(state);
-                b.matches(state) && left
+                let left_passes = left.matches(state);
+                right.matches(state) && left_passes
             }
-            Filter::Or(a, b) => a.matches(state) || b.matches(state),
+            Filter::Or(left, right) => left.matches(state) || right.matches(state),
             Filter::Number(id, op, operand) => compare(state, *id, *op, operand, units::parse_go_float),
             Filter::Duration(id, op, operand) => compare(state, *id, *op, operand, units::parse_go_duration),
             Filter::Bytes(id, op, operand) => compare(state, *id, *op, operand, units::parse_bytes),
-            Filter::Ip(id, ..) => state.get(*id).is_some_and(|value| !self.rejects_value(value)),
+            Filter::Ip { label: id, .. } => state.get(*id).is_some_and(|value| !self.rejects_value(value)),
         }
     }
 }
 
+/// Compares `value` with `operand`. Returns `None` if it cannot be parsed.
+#[inline]
+fn compare_value<T: PartialOrd>(
+    value: &[u8],
+    op: Comparison,
+    operand: &T,
+    parse: impl Fn(&str) -> Result<T, units::ParseUnitError>,
+) -> Option<bool> {
+    let text = std::str::from_utf8(value).ok()?;
+    let parsed = parse(text).ok()?;
+    Some(op.compare(&parsed, operand))
+}
+
+/// Compares the label `id` with `operand`; see [`Filter::matches`] for unparsable values.
 fn compare<T: PartialOrd>(
     state: &mut EntryState,
     id: NameId,

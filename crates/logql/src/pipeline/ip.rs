@@ -2,6 +2,8 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
+use super::StageError;
+
 /// An inclusive range of IP addresses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct IpMatcher {
@@ -11,9 +13,8 @@ pub(crate) struct IpMatcher {
 
 impl IpMatcher {
     /// Parses an address (`10.0.0.1`), a range (`10.0.0.1-10.0.0.9`) or a CIDR block (`10.0.0.0/8`).
-    pub(crate) fn new(pattern: &str) -> Result<Self, String> {
-        Self::parse(pattern)
-            .ok_or_else(|| format!("ip: invalid pattern: {}", skald_gotext::strings::quote(pattern)))
+    pub(crate) fn new(pattern: &str) -> Result<Self, StageError> {
+        Self::parse(pattern).ok_or_else(|| StageError::InvalidIpPattern(pattern.to_owned()))
     }
 
     fn parse(pattern: &str) -> Option<Self> {
@@ -25,25 +26,26 @@ impl IpMatcher {
             let prefix_len: u32 = prefix_len.parse().ok()?;
             return Self::from_cidr(address, prefix_len);
         }
+
         if let Some((first, last)) = pattern.split_once('-') {
-            let (first, last): (IpAddr, IpAddr) = (first.parse().ok()?, last.parse().ok()?);
+            let first: IpAddr = first.parse().ok()?;
+            let last: IpAddr = last.parse().ok()?;
             return (first.is_ipv4() == last.is_ipv4() && first <= last).then_some(Self { first, last });
         }
+
         let address = pattern.parse().ok()?;
         Some(Self { first: address, last: address })
     }
 
     fn from_cidr(address: IpAddr, prefix_len: u32) -> Option<Self> {
         match address {
-            IpAddr::V4(a) if prefix_len <= 32 => {
-                let mask = u32::MAX.checked_shr(prefix_len).unwrap_or(0);
-                let a = u32::from(a);
-                Some(Self { first: Ipv4Addr::from(a & !mask).into(), last: Ipv4Addr::from(a | mask).into() })
+            IpAddr::V4(address) if prefix_len <= Ipv4Addr::BITS => {
+                let host_mask = Ipv4Addr::from(u32::MAX.unbounded_shr(prefix_len));
+                Some(Self { first: (address & !host_mask).into(), last: (address | host_mask).into() })
             }
-            IpAddr::V6(a) if prefix_len <= 128 => {
-                let mask = u128::MAX.checked_shr(prefix_len).unwrap_or(0);
-                let a = u128::from(a);
-                Some(Self { first: Ipv6Addr::from(a & !mask).into(), last: Ipv6Addr::from(a | mask).into() })
+            IpAddr::V6(address) if prefix_len <= Ipv6Addr::BITS => {
+                let host_mask = Ipv6Addr::from(u128::MAX.unbounded_shr(prefix_len));
+                Some(Self { first: (address & !host_mask).into(), last: (address | host_mask).into() })
             }
             _ => None,
         }
@@ -56,41 +58,51 @@ impl IpMatcher {
     /// Returns `true` if `text` contains an address in the range. Like Loki, it scans for the start of an
     /// address and then greedily consumes address characters.
     pub(crate) fn is_match(&self, text: &[u8]) -> bool {
-        let mut i = 0;
-        while i < text.len() {
-            let rest = &text[i..];
-            let is_address_byte: fn(u8) -> bool = if has_ipv4_prefix(rest) {
-                |b| b.is_ascii_digit() || b == b'.'
-            } else if has_ipv6_prefix(rest) {
-                |b| b.is_ascii_hexdigit() || b == b':' || b == b'.'
-            } else {
-                i += 1;
-                continue;
-            };
-            let len = rest.iter().take_while(|b| is_address_byte(**b)).count();
-            let address = std::str::from_utf8(&rest[..len]).ok().and_then(|t| t.parse().ok());
-            if address.is_some_and(|a| self.contains(a)) {
-                return true;
+        let mut offset = 0;
+        while offset < text.len() {
+            if let Some(candidate) = leading_candidate(&text[offset..]) {
+                if parse_address(candidate).is_some_and(|address| self.contains(address)) {
+                    return true;
+                }
+                offset += candidate.len();
             }
-            i += len + 1;
+            offset += 1;
         }
         false
     }
 }
 
-fn has_ipv4_prefix(t: &[u8]) -> bool {
-    if t.len() < 4 || !t[0].is_ascii_digit() {
-        return false;
-    }
-    t[1] == b'.' || (t[1].is_ascii_digit() && (t[2] == b'.' || (t[2].is_ascii_digit() && t[3] == b'.')))
+/// Returns the address characters at the start of `text`, if it starts like an address.
+#[inline]
+fn leading_candidate(text: &[u8]) -> Option<&[u8]> {
+    let len = if has_ipv4_prefix(text) {
+        text.iter().take_while(|b| b.is_ascii_digit() || **b == b'.').count()
+    } else if has_ipv6_prefix(text) {
+        text.iter().take_while(|b| b.is_ascii_hexdigit() || matches!(b, b':' | b'.')).count()
+    } else {
+        return None;
+    };
+    Some(&text[..len])
 }
 
-fn has_ipv6_prefix(t: &[u8]) -> bool {
-    if t.len() >= 3 && t[0] == b':' && t[1] == b':' && t[2].is_ascii_hexdigit() {
-        return true;
+fn parse_address(text: &[u8]) -> Option<IpAddr> {
+    std::str::from_utf8(text).ok()?.parse().ok()
+}
+
+/// Returns `true` if `text` starts with one to three digits and a period.
+fn has_ipv4_prefix(text: &[u8]) -> bool {
+    let Some(head) = text.first_chunk::<4>() else { return false };
+    let digits = head.iter().take_while(|b| b.is_ascii_digit()).count();
+    digits > 0 && head.get(digits) == Some(&b'.')
+}
+
+/// Returns `true` if `text` starts with `::` and a hex digit, or with one to four hex digits and a colon.
+fn has_ipv6_prefix(text: &[u8]) -> bool {
+    if let [b':', b':', next, ..] = text {
+        return next.is_ascii_hexdigit();
     }
-    let digits = t.iter().take(5).take_while(|b| b.is_ascii_hexdigit()).count();
-    (1..=4).contains(&digits) && t.get(digits) == Some(&b':')
+    let digits = text.iter().take(5).take_while(|b| b.is_ascii_hexdigit()).count();
+    (1..=4).contains(&digits) && text.get(digits) == Some(&b':')
 }
 
 #[cfg(test)]
@@ -120,7 +132,10 @@ mod tests {
     #[test]
     fn rejects_invalid_patterns() {
         for invalid in ["bad", "10.0.0.0/99", "", "10.0.0.9-10.0.0.1", "::1-10.0.0.1", "10.0.0.1/"] {
-            assert_eq!(IpMatcher::new(invalid).unwrap_err(), format!("ip: invalid pattern: \"{invalid}\""));
+            assert_eq!(
+                IpMatcher::new(invalid).unwrap_err().to_string(),
+                format!("ip: invalid pattern: \"{invalid}\"")
+            );
         }
     }
 }

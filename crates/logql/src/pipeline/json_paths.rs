@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use super::json_scan::{self, Kind, ScanError, Visit};
-use super::labels::sanitize;
+use super::json_scan::{self, Kind, RawValue, Visit};
+use super::keys::label_name;
 
 /// Maximum object nesting depth, the same as in the `json` parser.
 const MAX_DEPTH: usize = 64;
@@ -13,42 +13,48 @@ const MAX_BYTES: usize = 4 << 20;
 /// Returns the key path of each label that the `json` parser extracts from `line`. Label names have no
 /// `_extracted` suffix.
 pub(crate) fn json_paths(line: &[u8]) -> BTreeMap<String, Vec<String>> {
-    let mut paths = BTreeMap::new();
-    let mut budget = MAX_BYTES;
-    walk(line, "", &mut Vec::new(), &mut paths, &mut budget);
-    paths
+    let mut walker = Walker { path: Vec::new(), paths: BTreeMap::new(), remaining_bytes: MAX_BYTES };
+    walker.walk_object(line, None);
+    walker.paths
 }
 
-fn walk(
-    object: &[u8],
-    prefix: &str,
-    path: &mut Vec<String>,
-    paths: &mut BTreeMap<String, Vec<String>>,
-    budget: &mut usize,
-) {
-    // Ignore errors and keep the keys found before them. The `json` parser has already accepted this line.
-    let _: Result<(), ScanError> = json_scan::for_each_pair(object, &mut |key, value, kind| {
+struct Walker {
+    /// The keys that lead to the current value.
+    path: Vec<String>,
+    /// The first path of each label.
+    paths: BTreeMap<String, Vec<String>>,
+    remaining_bytes: usize,
+}
+
+impl Walker {
+    /// Collects the labels under `object`, whose own label name is `prefix`.
+    fn walk_object(&mut self, object: &[u8], prefix: Option<&str>) {
+        // Ignore errors and keep the keys found before them. The `json` parser has already accepted this line.
+        json_scan::for_each_pair(object, |key, value| self.visit_member(prefix, key, value));
+    }
+
+    fn visit_member(&mut self, prefix: Option<&str>, key: &[u8], value: RawValue<'_>) -> Visit {
+        let Some(name) = label_name(prefix, key) else { return Visit::Continue };
         let key = String::from_utf8_lossy(key);
-        let sanitized = sanitize(&key, path.is_empty());
-        if !sanitized.is_empty() {
-            let bytes = prefix.len()
-                + key.len()
-                + path.iter().map(|key| key.len() + size_of::<String>()).sum::<usize>();
-            let Some(remaining) = budget.checked_sub(bytes) else { return Ok(Visit::Stop) };
-            *budget = remaining;
-            let name = if path.is_empty() { sanitized } else { format!("{prefix}_{sanitized}") };
-            path.push(key.into_owned());
-            match kind {
-                Kind::Object if path.len() <= MAX_DEPTH => walk(value, &name, path, paths, budget),
-                Kind::String | Kind::Number | Kind::Boolean => {
-                    paths.entry(name).or_insert_with(|| path.clone());
-                }
-                _ => {}
-            }
-            path.pop();
+
+        let path_bytes: usize = self.path.iter().map(|key| key.len() + size_of::<String>()).sum();
+        let bytes = prefix.map_or(0, str::len) + key.len() + path_bytes;
+        if bytes > self.remaining_bytes {
+            return Visit::Stop;
         }
-        Ok(Visit::Continue)
-    });
+        self.remaining_bytes -= bytes;
+
+        self.path.push(key.into_owned());
+        match value.kind {
+            Kind::Object if self.path.len() <= MAX_DEPTH => self.walk_object(value.text, Some(&name)),
+            Kind::String | Kind::Number | Kind::Boolean => {
+                self.paths.entry(name).or_insert_with(|| self.path.clone());
+            }
+            Kind::Object | Kind::Array | Kind::Null => {}
+        }
+        self.path.pop();
+        Visit::Continue
+    }
 }
 
 #[cfg(test)]

@@ -4,6 +4,16 @@
 //! its error from a value's first character. Users see the error messages in `__error_details__`.
 //! Unlike that library, the scanner accepts `NaN` and `Infinity`, which Python's `json.dumps` writes.
 
+use std::ops::Range;
+
+/// A word whose bytes are all 1.
+const ONES: u64 = u64::MAX / 0xff;
+/// The eight-byte words of a string that are searched before `memchr` takes over.
+const INLINE_SEARCH_WORDS: usize = 5;
+
+const HIGH_SURROGATES: Range<u32> = 0xd800..0xdc00;
+const LOW_SURROGATES: Range<u32> = 0xdc00..0xe000;
+
 /// The type of a JSON value, determined by its first character.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
@@ -15,15 +25,54 @@ pub(crate) enum Kind {
     Array,
 }
 
-/// A `jsonparser` error message.
-pub(crate) type ScanError = &'static str;
+/// A value in the input.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct RawValue<'d> {
+    /// The bytes of the value. A string has no quotes, but is still escaped.
+    pub text: &'d [u8],
+    pub kind: Kind,
+    /// The index after the value.
+    pub end: usize,
+}
 
-pub(crate) const MALFORMED_OBJECT: ScanError = "Value looks like object, but can't find closing '}' symbol";
-pub(crate) const MALFORMED_ARRAY: ScanError = "Value looks like array, but can't find closing ']' symbol";
-const MALFORMED_STRING: ScanError = "Value is string, but can't find closing '\"' symbol";
-const UNKNOWN_VALUE_TYPE: ScanError = "Unknown value type";
-pub(crate) const MALFORMED_JSON: ScanError = "Malformed JSON error";
-pub(crate) const INVALID_ESCAPE: ScanError = "Encountered an invalid escape sequence in a string";
+/// The key of an object member.
+pub(crate) struct MemberKey<'k> {
+    /// The unescaped key.
+    pub text: &'k [u8],
+    /// The index after the colon.
+    pub end: usize,
+}
+
+struct StringEnd {
+    /// The index after the closing quote.
+    end: usize,
+    has_escapes: bool,
+}
+
+/// A syntax error, as `jsonparser` classifies it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ScanError {
+    MalformedObject,
+    MalformedArray,
+    MalformedString,
+    UnknownValueType,
+    MalformedJson,
+    InvalidEscape,
+}
+
+impl ScanError {
+    /// Returns the message of `jsonparser`. Every line of a stream may need it, so it is static.
+    pub(crate) fn message(self) -> &'static str {
+        match self {
+            Self::MalformedObject => "Value looks like object, but can't find closing '}' symbol",
+            Self::MalformedArray => "Value looks like array, but can't find closing ']' symbol",
+            Self::MalformedString => "Value is string, but can't find closing '\"' symbol",
+            Self::UnknownValueType => "Unknown value type",
+            Self::MalformedJson => "Malformed JSON error",
+            Self::InvalidEscape => "Encountered an invalid escape sequence in a string",
+        }
+    }
+}
 
 /// Whether to continue scanning after a visitor call.
 pub(crate) enum Visit {
@@ -40,18 +89,17 @@ pub(crate) fn skip_whitespace(data: &[u8], pos: usize) -> Option<usize> {
     data[pos..].iter().position(|b| !matches!(b, b' ' | b'\n' | b'\r' | b'\t')).map(|p| pos + p)
 }
 
-/// Returns the index after the closing quote of the string whose content starts at `pos`, and whether the
-/// string contains escapes.
+/// Finds the end of the string whose content starts at `pos`.
 #[inline]
-pub(crate) fn string_end(data: &[u8], pos: usize) -> Option<(usize, bool)> {
+fn string_end(data: &[u8], pos: usize) -> Option<StringEnd> {
     let mut from = pos;
-    let mut escaped = false;
+    let mut has_escapes = false;
     loop {
         let found = from + find_quote_or_backslash(&data[from..])?;
         if data[found] == b'"' {
-            return Some((found + 1, escaped));
+            return Some(StringEnd { end: found + 1, has_escapes });
         }
-        escaped = true;
+        has_escapes = true;
         from = (found + 2).min(data.len());
     }
 }
@@ -59,14 +107,11 @@ pub(crate) fn string_end(data: &[u8], pos: usize) -> Option<(usize, bool)> {
 /// Most keys and values are short, so their first bytes are searched without calling `memchr`, eight at a time.
 #[inline]
 fn find_quote_or_backslash(data: &[u8]) -> Option<usize> {
-    const ONES: u64 = u64::MAX / 0xff;
-    // XOR with a repeated byte turns its occurrences into zero bytes. In the result of `zero_bytes`, the
-    // lowest set bit is the high bit of the first one.
-    let zero_bytes = |word: u64| word.wrapping_sub(ONES) & !word & (ONES << 7);
+    let (words, _) = data.as_chunks::<8>();
     let mut offset = 0;
-    for word in data.as_chunks::<8>().0.iter().take(5).map(|bytes| u64::from_le_bytes(*bytes)) {
-        let found =
-            zero_bytes(word ^ (ONES * u64::from(b'"'))) | zero_bytes(word ^ (ONES * u64::from(b'\\')));
+    for bytes in words.iter().take(INLINE_SEARCH_WORDS) {
+        let word = u64::from_le_bytes(*bytes);
+        let found = mark_byte(word, b'"') | mark_byte(word, b'\\');
         if found != 0 {
             return Some(offset + found.trailing_zeros() as usize / 8);
         }
@@ -75,133 +120,153 @@ fn find_quote_or_backslash(data: &[u8]) -> Option<usize> {
     memchr::memchr2(b'"', b'\\', &data[offset..]).map(|found| offset + found)
 }
 
+/// Returns a mask whose lowest set bit is the high bit of the first `byte` in `word`, or 0 if there is none.
+#[inline]
+fn mark_byte(word: u64, byte: u8) -> u64 {
+    // XOR with a repeated byte turns its occurrences into zero bytes.
+    let zeroed = word ^ (ONES * u64::from(byte));
+    zeroed.wrapping_sub(ONES) & !zeroed & (ONES << 7)
+}
+
 /// Returns the index after the bracket that closes the one at `pos`.
-pub(crate) fn block_end(data: &[u8], pos: usize, open: u8, close: u8) -> Option<usize> {
+pub(crate) fn block_end(data: &[u8], mut pos: usize, open: u8, close: u8) -> Option<usize> {
     let mut depth = 0usize;
-    let mut i = pos;
-    while i < data.len() {
-        let b = data[i];
-        if b == b'"' {
-            i = string_end(data, i + 1)?.0;
-            continue;
-        }
-        if b == open {
+    while let Some(&byte) = data.get(pos) {
+        pos += 1;
+        if byte == b'"' {
+            pos = string_end(data, pos)?.end;
+        } else if byte == open {
             depth += 1;
-        } else if b == close {
+        } else if byte == close {
             depth -= 1;
             if depth == 0 {
-                return Some(i + 1);
+                return Some(pos);
             }
         }
-        i += 1;
     }
     None
 }
 
-/// Scans the next value at or after `pos`. Returns its bytes (without quotes for strings), its kind, and the
-/// index after it.
+/// Scans the next value at or after `pos`.
 #[inline]
-pub(crate) fn scan_value(data: &[u8], pos: usize) -> Result<(&[u8], Kind, usize), ScanError> {
-    let pos = skip_whitespace(data, pos).ok_or(MALFORMED_JSON)?;
+pub(crate) fn scan_value(data: &[u8], pos: usize) -> Result<RawValue<'_>, ScanError> {
+    let pos = skip_whitespace(data, pos).ok_or(ScanError::MalformedJson)?;
     match data[pos] {
         b'"' => {
-            let (end, _) = string_end(data, pos + 1).ok_or(MALFORMED_STRING)?;
-            Ok((&data[pos + 1..end - 1], Kind::String, end))
+            let end = string_end(data, pos + 1).ok_or(ScanError::MalformedString)?.end;
+            Ok(RawValue { text: &data[pos + 1..end - 1], kind: Kind::String, end })
         }
         b'[' => {
-            let end = block_end(data, pos, b'[', b']').ok_or(MALFORMED_ARRAY)?;
-            Ok((&data[pos..end], Kind::Array, end))
+            let end = block_end(data, pos, b'[', b']').ok_or(ScanError::MalformedArray)?;
+            Ok(RawValue { text: &data[pos..end], kind: Kind::Array, end })
         }
         b'{' => {
-            let end = block_end(data, pos, b'{', b'}').ok_or(MALFORMED_OBJECT)?;
-            Ok((&data[pos..end], Kind::Object, end))
+            let end = block_end(data, pos, b'{', b'}').ok_or(ScanError::MalformedObject)?;
+            Ok(RawValue { text: &data[pos..end], kind: Kind::Object, end })
         }
-        first => {
-            let len = data[pos..]
-                .iter()
-                .position(|b| matches!(b, b' ' | b'\n' | b'\r' | b'\t' | b',' | b'}' | b']'))
-                .unwrap_or(data.len() - pos);
-            let text = &data[pos..pos + len];
-            let kind = match first {
-                b't' | b'f' if text == b"true" || text == b"false" => Kind::Boolean,
-                b'n' | b'u' if text == b"null" => Kind::Null,
-                b'0'..=b'9' | b'-' => Kind::Number,
-                b'N' | b'I' if text == b"NaN" || text == b"Infinity" => Kind::Number,
-                _ => return Err(UNKNOWN_VALUE_TYPE),
-            };
-            Ok((text, kind, pos + len))
-        }
+        _ => scan_bare_value(data, pos),
     }
 }
 
-/// Calls `visit` with the unescaped key, raw value and kind of each member of the object starting `data`.
-pub(crate) fn for_each_pair<'d, E: From<ScanError>>(
-    data: &'d [u8],
-    visit: &mut impl FnMut(&[u8], &'d [u8], Kind) -> Result<Visit, E>,
-) -> Result<(), E> {
-    let mut pos = match skip_whitespace(data, 0) {
-        Some(pos) if data[pos] == b'{' => pos + 1,
-        _ => return Err(MALFORMED_OBJECT.into()),
+/// Scans the number, boolean or null at `pos`.
+#[inline]
+fn scan_bare_value(data: &[u8], pos: usize) -> Result<RawValue<'_>, ScanError> {
+    let rest = &data[pos..];
+    let len = rest.iter().position(|b| matches!(b, b' ' | b'\n' | b'\r' | b'\t' | b',' | b'}' | b']'));
+    let text = &rest[..len.unwrap_or(rest.len())];
+
+    let kind = match text {
+        [b'0'..=b'9' | b'-', ..] | b"NaN" | b"Infinity" => Kind::Number,
+        b"true" | b"false" => Kind::Boolean,
+        b"null" => Kind::Null,
+        _ => return Err(ScanError::UnknownValueType),
     };
-    pos = skip_whitespace(data, pos).ok_or(MALFORMED_JSON)?;
-    if data[pos] == b'}' {
-        return Ok(());
+    Ok(RawValue { text, kind, end: pos + text.len() })
+}
+
+/// Calls `visit` with the unescaped key and the value of each member of the object starting `data`. Returns the
+/// syntax error that ended the scan, if any.
+pub(crate) fn for_each_pair<'d>(
+    data: &'d [u8],
+    mut visit: impl FnMut(&[u8], RawValue<'d>) -> Visit,
+) -> Option<ScanError> {
+    visit_members(data, &mut visit).err()
+}
+
+fn visit_members<'d>(
+    data: &'d [u8],
+    visit: &mut impl FnMut(&[u8], RawValue<'d>) -> Visit,
+) -> Result<(), ScanError> {
+    let brace = object_start(data).ok_or(ScanError::MalformedObject)?;
+    let mut pos = skip_whitespace(data, brace + 1).ok_or(ScanError::MalformedJson)?;
+    let mut unescaped = Vec::new();
+
+    while data[pos] != b'}' {
+        let key = scan_key(data, pos, &mut unescaped)?;
+        let value = scan_value(data, key.end)?;
+        if let Visit::Stop = visit(key.text, value) {
+            break;
+        }
+        pos = next_member(data, value.end)?;
     }
-    loop {
-        match data[pos] {
-            b'"' => pos += 1,
-            b'}' => return Ok(()),
-            _ => return Err(MALFORMED_OBJECT.into()),
+    Ok(())
+}
+
+/// Returns the index of the opening brace, if `data` starts with an object.
+#[inline]
+pub(crate) fn object_start(data: &[u8]) -> Option<usize> {
+    skip_whitespace(data, 0).filter(|pos| data[*pos] == b'{')
+}
+
+/// Scans the key at `pos` and its colon. A key with escapes is stored in `buffer`.
+#[inline(always)]
+pub(crate) fn scan_key<'k>(
+    data: &'k [u8],
+    pos: usize,
+    buffer: &'k mut Vec<u8>,
+) -> Result<MemberKey<'k>, ScanError> {
+    if data[pos] != b'"' {
+        return Err(ScanError::MalformedObject);
+    }
+    let StringEnd { end, has_escapes } = string_end(data, pos + 1).ok_or(ScanError::MalformedJson)?;
+    let colon = skip_whitespace(data, end).ok_or(ScanError::MalformedJson)?;
+
+    let mut text = &data[pos + 1..end - 1];
+    if has_escapes {
+        buffer.clear();
+        if !unescape(text, buffer) {
+            return Err(ScanError::InvalidEscape);
         }
-        let (end, escaped) = string_end(data, pos).ok_or(MALFORMED_JSON)?;
-        let key = &data[pos..end - 1];
-        let colon = skip_whitespace(data, end).ok_or(MALFORMED_JSON)?;
-        let mut unescaped = Vec::new();
-        let key = if escaped {
-            if !unescape(key, &mut unescaped) {
-                return Err(INVALID_ESCAPE.into());
-            }
-            &unescaped[..]
-        } else {
-            key
-        };
-        if data[colon] != b':' {
-            return Err(MALFORMED_JSON.into());
-        }
-        let (text, kind, after) = scan_value(data, colon + 1)?;
-        if let Visit::Stop = visit(key, text, kind)? {
-            return Ok(());
-        }
-        pos = skip_whitespace(data, after).ok_or(MALFORMED_ARRAY)?;
-        match data[pos] {
-            b'}' => return Ok(()),
-            b',' => pos += 1,
-            _ => return Err(MALFORMED_OBJECT.into()),
-        }
-        pos = skip_whitespace(data, pos).ok_or(MALFORMED_ARRAY)?;
+        text = buffer;
+    }
+
+    if data[colon] != b':' {
+        return Err(ScanError::MalformedJson);
+    }
+    Ok(MemberKey { text, end: colon + 1 })
+}
+
+/// Skips the comma after a member. Returns the index of the next member or of the closing brace.
+#[inline(always)]
+pub(crate) fn next_member(data: &[u8], value_end: usize) -> Result<usize, ScanError> {
+    // `jsonparser` blames an array if the input ends here.
+    let pos = skip_whitespace(data, value_end).ok_or(ScanError::MalformedArray)?;
+    match data[pos] {
+        b'}' => Ok(pos),
+        b',' => skip_whitespace(data, pos + 1).ok_or(ScanError::MalformedArray),
+        _ => Err(ScanError::MalformedObject),
     }
 }
 
 /// Returns the element at `index` of the array `data`, or `None` if the array is too short or malformed.
-pub(crate) fn nth_element(data: &[u8], index: usize) -> Option<(&[u8], Kind)> {
-    let mut pos = skip_whitespace(data, 0).filter(|pos| data[*pos] == b'[')? + 1;
-    let mut i = 0;
-    loop {
-        pos = skip_whitespace(data, pos)?;
-        if data[pos] == b']' {
-            return None;
-        }
-        let (text, kind, after) = scan_value(data, pos).ok()?;
-        if i == index {
-            return Some((text, kind));
-        }
-        i += 1;
-        pos = skip_whitespace(data, after)?;
-        if data[pos] != b',' {
-            return None;
-        }
-        pos += 1;
+pub(crate) fn nth_element(data: &[u8], index: usize) -> Option<RawValue<'_>> {
+    let bracket = skip_whitespace(data, 0).filter(|pos| data[*pos] == b'[')?;
+    let mut element = scan_value(data, bracket + 1).ok()?;
+    for _ in 0..index {
+        let comma = skip_whitespace(data, element.end).filter(|pos| data[*pos] == b',')?;
+        element = scan_value(data, comma + 1).ok()?;
     }
+    Some(element)
 }
 
 /// Appends the unescaped content of a JSON string to `out`. Returns `false` on an invalid escape sequence.
@@ -211,41 +276,44 @@ pub(crate) fn unescape(text: &[u8], out: &mut Vec<u8>) -> bool {
         out.extend_from_slice(&rest[..pos]);
         let Some(kind) = rest.get(pos + 1) else { return false };
         rest = &rest[pos + 2..];
-        let byte = match kind {
-            b'"' | b'\\' | b'/' => *kind,
-            b'b' => 8,
-            b'f' => 12,
-            b'n' => b'\n',
-            b'r' => b'\r',
-            b't' => b'\t',
+
+        match kind {
+            b'"' | b'\\' | b'/' => out.push(*kind),
+            b'b' => out.push(b'\x08'),
+            b'f' => out.push(b'\x0c'),
+            b'n' => out.push(b'\n'),
+            b'r' => out.push(b'\r'),
+            b't' => out.push(b'\t'),
             b'u' => {
-                let Some(mut code) = parse_hex4(rest) else { return false };
-                rest = &rest[4..];
-                // A UTF-16 high surrogate must be followed by a low one.
-                if (0xd800..0xdc00).contains(&code) {
-                    let low = rest
-                        .strip_prefix(b"\\u")
-                        .and_then(parse_hex4)
-                        .filter(|l| (0xdc00..0xe000).contains(l));
-                    let Some(low) = low else { return false };
-                    rest = &rest[6..];
-                    code = 0x10000 + ((code - 0xd800) << 10) + (low - 0xdc00);
-                }
-                let c = char::from_u32(code).unwrap_or(char::REPLACEMENT_CHARACTER);
+                let Some(c) = take_unicode_escape(&mut rest) else { return false };
                 out.extend_from_slice(c.encode_utf8(&mut [0; 4]).as_bytes());
-                continue;
             }
             _ => return false,
-        };
-        out.push(byte);
+        }
     }
+
     out.extend_from_slice(rest);
     true
 }
 
-fn parse_hex4(text: &[u8]) -> Option<u32> {
-    let digits = std::str::from_utf8(text.get(..4)?).ok()?;
-    digits.bytes().all(|b| b.is_ascii_hexdigit()).then(|| u32::from_str_radix(digits, 16).ok())?
+/// Consumes the digits after `\u`. A UTF-16 high surrogate must be followed by a low one.
+#[inline]
+fn take_unicode_escape(rest: &mut &[u8]) -> Option<char> {
+    let mut code = take_hex4(rest)?;
+    if HIGH_SURROGATES.contains(&code) {
+        *rest = rest.strip_prefix(b"\\u")?;
+        let low = take_hex4(rest).filter(|low| LOW_SURROGATES.contains(low))?;
+        code = 0x10000 + ((code - HIGH_SURROGATES.start) << 10) + (low - LOW_SURROGATES.start);
+    }
+    Some(char::from_u32(code).unwrap_or(char::REPLACEMENT_CHARACTER))
+}
+
+fn take_hex4(rest: &mut &[u8]) -> Option<u32> {
+    let mut code = 0;
+    for digit in rest.split_off(..4)? {
+        code = code * 16 + char::from(*digit).to_digit(16)?;
+    }
+    Some(code)
 }
 
 #[cfg(test)]
@@ -254,20 +322,23 @@ mod tests {
 
     fn pairs(text: &str) -> (Vec<(String, String)>, Option<ScanError>) {
         let mut out = vec![];
-        let result = for_each_pair::<ScanError>(text.as_bytes(), &mut |k, v, _| {
-            out.push((String::from_utf8_lossy(k).into(), String::from_utf8_lossy(v).into()));
-            Ok(Visit::Continue)
+        let error = for_each_pair(text.as_bytes(), |key, value| {
+            out.push((String::from_utf8_lossy(key).into(), String::from_utf8_lossy(value.text).into()));
+            Visit::Continue
         });
-        (out, result.err())
+        (out, error)
     }
 
     #[test]
     fn yields_pairs_until_first_error() {
         assert_eq!(pairs(r#"{"a":1}{"a":2}"#).0.len(), 1);
-        assert_eq!(pairs("not json").1, Some(MALFORMED_OBJECT));
-        assert_eq!(pairs(r#"{"level":"error","msg":"trunc"#).1, Some(MALFORMED_STRING));
-        assert_eq!(pairs(r#"{"k":"v" "z":1}"#), (vec![("k".into(), "v".into())], Some(MALFORMED_OBJECT)));
-        assert_eq!(pairs(r#"{"l":'single'}"#).1, Some(UNKNOWN_VALUE_TYPE));
+        assert_eq!(pairs("not json").1, Some(ScanError::MalformedObject));
+        assert_eq!(pairs(r#"{"level":"error","msg":"trunc"#).1, Some(ScanError::MalformedString));
+        assert_eq!(
+            pairs(r#"{"k":"v" "z":1}"#),
+            (vec![("k".into(), "v".into())], Some(ScanError::MalformedObject))
+        );
+        assert_eq!(pairs(r#"{"l":'single'}"#).1, Some(ScanError::UnknownValueType));
         assert_eq!(pairs(r#"{"l":"w",}"#).1, None);
         assert_eq!(pairs(r#"{"a":"\\\"}"}"#).0[0].1, r#"\\\"}"#);
     }
@@ -283,7 +354,10 @@ mod tests {
     proptest::proptest! {
         #[test]
         fn never_panics_on_arbitrary_input(data in proptest::collection::vec(proptest::sample::select(&b"{}[]\":, \\u01atn"[..]), 0..40)) {
-            let _ = for_each_pair::<ScanError>(&data, &mut |k, v, _| { let mut o = k.to_vec(); unescape(v, &mut o); Ok(Visit::Continue) });
+            for_each_pair(&data, |key, value| {
+                unescape(value.text, &mut key.to_vec());
+                Visit::Continue
+            });
             let _ = nth_element(&data, 1);
         }
     }

@@ -1,5 +1,6 @@
 //! Caches the mapping from JSON and logfmt keys to label names.
 
+use skald_model::label_text::name_char;
 use skald_model::{FieldRef, StringInterner};
 
 use super::labels::{NameId, sanitize};
@@ -7,6 +8,8 @@ use super::path::Step;
 
 /// Follows each key in a [`FieldRef::json_path`].
 pub(super) const PATH_TERMINATOR: char = '"';
+/// The index of the outermost object in a [`KeyCache`].
+pub(super) const TOP_LEVEL: u32 = 0;
 
 /// A resolved key.
 #[derive(Clone, Copy, Debug)]
@@ -30,12 +33,16 @@ impl Key {
 /// Returns the label name for a key, or `None` if the key is empty after sanitizing. A nested key is joined
 /// to `prefix` with `_`.
 pub(super) fn label_name(prefix: Option<&str>, raw: &[u8]) -> Option<String> {
-    let sanitized = sanitize(&String::from_utf8_lossy(raw), prefix.is_none());
-    match prefix {
-        _ if sanitized.is_empty() => None,
-        None => Some(sanitized),
-        Some(prefix) => Some(format!("{prefix}_{sanitized}")),
+    let key = String::from_utf8_lossy(raw);
+    let key = key.trim();
+    if key.is_empty() {
+        return None;
     }
+
+    let Some(prefix) = prefix else { return Some(sanitize(key)) };
+    let mut name = format!("{prefix}_");
+    name.extend(key.chars().map(name_char));
+    Some(name)
 }
 
 /// Returns the field that the `json` stage extracts from the value at `path`, if it extracts one.
@@ -44,8 +51,12 @@ pub(super) fn json_path_field(path: &[Step]) -> Option<FieldRef> {
     let mut json_path = String::new();
     for step in path {
         let Step::Key(key) = step else { return None };
-        name = Some(label_name(name.as_deref(), key.as_bytes()).filter(|_| !key.contains(PATH_TERMINATOR))?);
-        json_path.extend(key.chars().chain([PATH_TERMINATOR]));
+        if key.contains(PATH_TERMINATOR) {
+            return None;
+        }
+        name = Some(label_name(name.as_deref(), key.as_bytes())?);
+        json_path.push_str(key);
+        json_path.push(PATH_TERMINATOR);
     }
     Some(FieldRef { name: name?, json_path: Some(json_path) })
 }
@@ -53,7 +64,7 @@ pub(super) fn json_path_field(path: &[Step]) -> Option<FieldRef> {
 /// A per-parser cache, so that each distinct key is resolved only once.
 #[derive(Debug, Default)]
 pub(super) struct KeyCache {
-    /// The keys of each nested object. Index 0 is the top level.
+    /// The keys of each object, starting with [`TOP_LEVEL`].
     objects: Vec<ObjectKeys>,
 }
 
@@ -67,6 +78,13 @@ struct ObjectKeys {
     last_order: Vec<u32>,
 }
 
+/// A key in a [`KeyCache`].
+pub(super) struct CachedKey {
+    /// Identifies the key within its object.
+    pub(super) id: u32,
+    pub(super) key: Key,
+}
+
 impl KeyCache {
     /// Returns the ID and resolution of the key `raw` at `position` in `object`. Calls `resolve` on a miss.
     #[inline]
@@ -76,17 +94,19 @@ impl KeyCache {
         position: usize,
         raw: &[u8],
         resolve: impl FnOnce() -> Key,
-    ) -> (u32, Key) {
+    ) -> CachedKey {
         let index = object as usize;
         if self.objects.len() <= index {
             self.objects.resize_with(index + 1, ObjectKeys::default);
         }
         let ObjectKeys { interner, resolved, last_order } = &mut self.objects[index];
+
         if let Some(key_id) = last_order.get(position)
             && interner.get(*key_id) == raw
         {
-            return (*key_id, resolved[*key_id as usize]);
+            return CachedKey { id: *key_id, key: resolved[*key_id as usize] };
         }
+
         let key_id = interner.intern(raw);
         if interner.len() > resolved.len() {
             resolved.push(resolve());
@@ -95,7 +115,7 @@ impl KeyCache {
             Some(last) => *last = key_id,
             None => last_order.push(key_id),
         }
-        (key_id, resolved[key_id as usize])
+        CachedKey { id: key_id, key: resolved[key_id as usize] }
     }
 
     /// Returns the index of the object nested under a key of `object`, allocating it on first use.

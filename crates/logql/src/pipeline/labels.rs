@@ -28,6 +28,10 @@ const MAX_NAMES: usize = 200_000;
 const MAX_NAME_BYTES: usize = 8 << 20;
 /// Maximum bytes of cached label sets across all streams.
 const MAX_SET_BYTES: usize = 8 << 20;
+/// A stream's cache checks its hit rate after this many lookups.
+const HIT_RATE_WINDOW: u32 = 1024;
+/// Entries that bypass a stream's cache after a window with a low hit rate.
+const BYPASSED_ENTRIES: u32 = 16 * 1024;
 
 /// An interned name.
 pub(crate) type NameId = u32;
@@ -113,11 +117,21 @@ struct BufferRange {
 struct Slot {
     version: u32,
     /// `None` if the label was removed.
-    value: Option<(CategoryByte, BufferRange)>,
+    value: Option<LabelValue>,
 }
 
-/// A [`Category`] as its discriminant, which is also how cache keys encode it.
-type CategoryByte = u8;
+#[derive(Clone, Copy, Debug)]
+struct LabelValue {
+    category: Category,
+    span: BufferRange,
+}
+
+/// A stream's value for one name. Valid only if `version` equals [`EntryState::stream_version`].
+#[derive(Clone, Copy, Debug, Default)]
+struct StreamSlot {
+    version: u32,
+    span: BufferRange,
+}
 
 /// The state that [`EntryState::rollback`] restores.
 #[derive(Clone, Copy, Debug)]
@@ -160,13 +174,14 @@ impl StreamState {
         } else {
             self.misses += 1;
         }
-        // Check the hit rate every 1024 lookups.
-        if self.hits + self.misses >= 1024 {
+
+        if self.hits + self.misses >= HIT_RATE_WINDOW {
             if self.hits * 4 < self.misses {
-                self.bypass_remaining = 16 * 1024;
+                self.bypass_remaining = BYPASSED_ENTRIES;
                 self.sets.clear();
             }
-            (self.hits, self.misses) = (0, 0);
+            self.hits = 0;
+            self.misses = 0;
         }
         cached
     }
@@ -182,9 +197,8 @@ pub(crate) struct EntryState {
     /// Incremented whenever `streams` is cleared, because stream indexes are then reused.
     epoch: u32,
 
-    /// The stream's label values, each with a version, indexed by [`NameId`]. Valid only if the version
-    /// equals `stream_version`.
-    stream_values: Vec<(u32, BufferRange)>,
+    /// The stream's label values, indexed by [`NameId`].
+    stream_values: Vec<StreamSlot>,
     stream_version: u32,
     /// The length of the prefix of `values` that holds the stream's values.
     stream_bytes: usize,
@@ -209,6 +223,7 @@ impl EntryState {
     /// Resets the state for a new entry of `stream` with `metadata`.
     pub(crate) fn start_entry(&mut self, stream: &Labels, metadata: LabelsRef<'_>) {
         self.enter_stream(stream);
+
         self.entry_version = self.entry_version.wrapping_add(1);
         if self.entry_version == 0 {
             self.slots.fill(Slot::default());
@@ -220,6 +235,7 @@ impl EntryState {
         self.is_over_budget = false;
         self.error = None;
         self.error_details.clear();
+
         for (name, value) in metadata.iter() {
             let mut id = self.names.intern(name);
             if self.has_stream_label(id) {
@@ -255,27 +271,39 @@ impl EntryState {
                 return;
             }
         }
+
+        let index = self.intern_stream(stream);
+        self.load_stream(index);
+    }
+
+    /// Returns the index of `stream` in `streams`, adding it if necessary.
+    fn intern_stream(&mut self, stream: &Labels) -> usize {
         if self.streams.len() >= MAX_STREAMS || self.names.is_over_soft_limit() {
             self.streams.clear();
             self.stream_indexes.clear();
             self.set_bytes = 0;
             self.epoch += 1;
         }
-        let index = match self.stream_indexes.get(stream) {
-            Some(index) => *index,
-            None => {
-                let names = stream.iter().map(|(n, _)| self.names.intern(n)).collect();
-                self.streams.push(StreamState::new(stream.clone(), names));
-                self.stream_indexes.insert(stream.clone(), self.streams.len() - 1);
-                self.streams.len() - 1
-            }
-        };
+        if let Some(index) = self.stream_indexes.get(stream) {
+            return *index;
+        }
+
+        let index = self.streams.len();
+        let names = stream.iter().map(|(name, _)| self.names.intern(name)).collect();
+        self.streams.push(StreamState::new(stream.clone(), names));
+        self.stream_indexes.insert(stream.clone(), index);
+        index
+    }
+
+    /// Makes the stream at `index` the current one, and copies its values to the start of `values`.
+    fn load_stream(&mut self, index: usize) {
         self.current = Some(index);
         self.stream_version = self.stream_version.wrapping_add(1);
         if self.stream_version == 0 {
-            self.stream_values.fill((0, BufferRange::default()));
+            self.stream_values.fill(StreamSlot::default());
             self.stream_version = 1;
         }
+
         self.values.clear();
         let state = &self.streams[index];
         for (id, (_, value)) in state.names.iter().zip(state.labels.iter()) {
@@ -283,9 +311,9 @@ impl EntryState {
             self.values.extend_from_slice(value.as_bytes());
             let name_index = *id as usize;
             if self.stream_values.len() <= name_index {
-                self.stream_values.resize(name_index + 1, (0, BufferRange::default()));
+                self.stream_values.resize(name_index + 1, StreamSlot::default());
             }
-            self.stream_values[name_index] = (self.stream_version, span);
+            self.stream_values[name_index] = StreamSlot { version: self.stream_version, span };
         }
         self.stream_bytes = self.values.len();
     }
@@ -302,21 +330,24 @@ impl EntryState {
 
     /// Returns `true` if the stored stream has this label, even if a stage has removed it.
     pub(crate) fn has_stream_label(&self, id: NameId) -> bool {
-        self.stream_values.get(id as usize).is_some_and(|(version, _)| *version == self.stream_version)
+        self.stream_slot(id).is_some()
+    }
+
+    #[inline]
+    fn stream_slot(&self, id: NameId) -> Option<&StreamSlot> {
+        self.stream_values.get(id as usize).filter(|slot| slot.version == self.stream_version)
     }
 
     fn slot(&self, id: NameId) -> Option<&Slot> {
         self.slots.get(id as usize).filter(|s| s.version == self.entry_version)
     }
 
-    fn lookup(&self, id: NameId) -> Option<(Category, BufferRange)> {
+    fn lookup(&self, id: NameId) -> Option<LabelValue> {
         match self.slot(id) {
-            Some(slot) => slot.value.map(|(c, span)| (decode_category(c), span)),
-            None => self
-                .stream_values
-                .get(id as usize)
-                .filter(|(version, _)| *version == self.stream_version)
-                .map(|(_, span)| (Category::Stream, *span)),
+            Some(slot) => slot.value,
+            None => {
+                self.stream_slot(id).map(|slot| LabelValue { category: Category::Stream, span: slot.span })
+            }
         }
     }
 
@@ -327,12 +358,12 @@ impl EntryState {
 
     /// Returns the value of a label.
     pub(crate) fn get(&self, id: NameId) -> Option<&str> {
-        self.lookup(id).map(|(_, span)| self.value_str(span))
+        self.lookup(id).map(|value| self.value_str(value.span))
     }
 
     /// Returns the origin of a label.
     pub(crate) fn category(&self, id: NameId) -> Option<Category> {
-        self.lookup(id).map(|(category, _)| category)
+        self.lookup(id).map(|value| value.category)
     }
 
     /// Returns the value of a label by name. Does not cover the error labels.
@@ -346,19 +377,20 @@ impl EntryState {
             self.is_over_budget = true;
             return;
         }
+
         let start = self.values.len() as u32;
         match std::str::from_utf8(value) {
             Ok(_) => self.values.extend_from_slice(value),
             Err(_) => self.values.extend_from_slice(String::from_utf8_lossy(value).as_bytes()),
         }
         let span = BufferRange { start, len: self.values.len() as u32 - start };
-        self.put(id, Some((category as u8, span)));
+        self.put(id, Some(LabelValue { category, span }));
     }
 
     /// Moves the value of `from` to `to`, which becomes a parsed label.
     pub(crate) fn rename(&mut self, from: NameId, to: NameId) {
-        if let Some((_, span)) = self.lookup(from) {
-            self.put(to, Some((Category::Parsed as u8, span)));
+        if let Some(value) = self.lookup(from) {
+            self.put(to, Some(LabelValue { category: Category::Parsed, ..value }));
             self.put(from, None);
         }
     }
@@ -401,7 +433,7 @@ impl EntryState {
         self.put(id, None);
     }
 
-    fn put(&mut self, id: NameId, value: Option<(CategoryByte, BufferRange)>) {
+    fn put(&mut self, id: NameId, value: Option<LabelValue>) {
         let index = id as usize;
         if self.slots.len() <= index {
             self.slots.resize(index + 1, Slot::default());
@@ -426,7 +458,7 @@ impl EntryState {
 
     /// Returns `true` if an earlier key or stage has already extracted this label.
     pub(crate) fn is_parsed(&self, id: NameId) -> bool {
-        self.slot(id).and_then(|s| s.value).is_some_and(|(c, _)| c == Category::Parsed as u8)
+        self.slot(id).and_then(|slot| slot.value).is_some_and(|value| value.category == Category::Parsed)
     }
 
     /// Records a stage failure. Keeps the previous details if `details` is `None`.
@@ -507,13 +539,14 @@ impl EntryState {
             key.extend_from_slice(&id.to_le_bytes());
             match slot.value {
                 None => key.push(0xff),
-                Some((category, span)) => {
-                    key.push(category);
+                Some(LabelValue { category, span }) => {
+                    key.push(category as u8);
                     key.extend_from_slice(&span.len.to_le_bytes());
                     key.extend_from_slice(&self.values[span.start as usize..][..span.len as usize]);
                 }
             }
         }
+
         let details = self.visible_details();
         if self.error.is_some() || !details.is_empty() {
             key.extend_from_slice(&u32::MAX.to_le_bytes());
@@ -530,52 +563,73 @@ impl EntryState {
             self.streams[current].bypass_remaining -= 1;
             return Arc::new(self.build());
         }
+
         let mut key = std::mem::take(&mut self.key);
         key.clear();
         self.append_changes(&mut key);
-        let labels = self.streams[current].get_cached(&key).unwrap_or_else(|| {
-            let labels = Arc::new(self.build());
-            // The labels take about as much memory as their key.
-            self.set_bytes += 2 * key.len();
-            if self.set_bytes >= MAX_SET_BYTES {
-                self.streams.iter_mut().for_each(|s| s.sets = FxHashMap::default());
-                self.set_bytes = 2 * key.len();
-            }
-            let sets = &mut self.streams[current].sets;
-            if sets.len() >= MAX_SETS {
-                sets.clear();
-            }
-            sets.insert(key.clone().into_boxed_slice(), labels.clone());
-            labels
-        });
+        let cached = self.streams[current].get_cached(&key);
+        let labels = cached.unwrap_or_else(|| self.build_and_cache(current, &key));
         self.key = key;
+        labels
+    }
+
+    fn build_and_cache(&mut self, stream: usize, key: &[u8]) -> Arc<EntryLabels> {
+        let labels = Arc::new(self.build());
+
+        // The labels take about as much memory as their key.
+        let bytes = 2 * key.len();
+        self.set_bytes += bytes;
+        if self.set_bytes >= MAX_SET_BYTES {
+            for stream in &mut self.streams {
+                stream.sets = FxHashMap::default();
+            }
+            self.set_bytes = bytes;
+        }
+
+        let sets = &mut self.streams[stream].sets;
+        if sets.len() >= MAX_SETS {
+            sets.clear();
+        }
+        sets.insert(key.into(), labels.clone());
         labels
     }
 
     fn build(&mut self) -> EntryLabels {
         // Stream labels are usually unchanged, in which case the result shares their buffer.
-        let unchanged_stream = self
-            .current
-            .map(|c| &self.streams[c].labels)
-            .filter(|_| self.touched.iter().all(|id| !self.has_stream_label(*id)));
-        let mut groups: [Vec<(&str, &str)>; 3] = Default::default();
-        let mut add = |id: NameId| {
-            if let Some((category, span)) = self.lookup(id) {
-                groups[category as usize].push((self.names.name(id), self.value_str(span)));
-            }
+        let unchanged_stream = self.unchanged_stream();
+        let mut groups = match unchanged_stream {
+            Some(_) => self.group_by_category(self.touched.iter().copied()),
+            None => self.group_by_category(self.label_ids()),
         };
-        match unchanged_stream {
-            Some(_) => self.touched.iter().for_each(|id| add(*id)),
-            None => self.label_ids().for_each(add),
-        }
         for (name, value) in [(ERROR, self.error()), (ERROR_DETAILS, self.visible_details())] {
             if !value.is_empty() {
                 groups[Category::Parsed as usize].push((name, value));
             }
         }
+
         let [stream, structured_metadata, parsed] = groups.map(pack);
         let stream = unchanged_stream.cloned().unwrap_or_else(|| self.share_remaining(stream));
         EntryLabels { stream, structured_metadata, parsed }
+    }
+
+    /// Returns the stream's labels, unless one of them is touched.
+    fn unchanged_stream(&self) -> Option<&Labels> {
+        if self.touched.iter().any(|id| self.has_stream_label(*id)) {
+            return None;
+        }
+        Some(&self.streams[self.current?].labels)
+    }
+
+    /// Returns the names and values of the present labels among `ids`, indexed by [`Category`].
+    #[inline]
+    fn group_by_category(&self, ids: impl Iterator<Item = NameId>) -> [Vec<(&str, &str)>; 3] {
+        let mut groups: [Vec<_>; 3] = Default::default();
+        for id in ids {
+            if let Some(LabelValue { category, span }) = self.lookup(id) {
+                groups[category as usize].push((self.names.name(id), self.value_str(span)));
+            }
+        }
+        groups
     }
 
     /// Returns the previous entry's buffer if it has the same stream `labels`.
@@ -584,14 +638,6 @@ impl EntryState {
         let remaining = &mut self.streams[current].remaining;
         remaining.take_if(|previous| *previous != labels);
         remaining.get_or_insert(labels).clone()
-    }
-}
-
-fn decode_category(byte: CategoryByte) -> Category {
-    match byte {
-        0 => Category::Stream,
-        1 => Category::Metadata,
-        _ => Category::Parsed,
     }
 }
 
@@ -605,11 +651,11 @@ pub(crate) fn pack(mut pairs: Vec<(&str, &str)>) -> Labels {
     LabelsRef::from_trusted(&out).to_owned()
 }
 
-/// Converts a key to a label name with [`name_char`]. If `is_name_start`, a leading digit is prefixed with `_`.
-pub(crate) fn sanitize(key: &str, is_name_start: bool) -> String {
+/// Converts a key to a label name with [`name_char`]. A leading digit is prefixed with `_`.
+pub(crate) fn sanitize(key: &str) -> String {
     let key = key.trim();
     let mut out = String::with_capacity(key.len() + 1);
-    if is_name_start && key.starts_with(|c: char| c.is_ascii_digit()) {
+    if key.starts_with(|c: char| c.is_ascii_digit()) {
         out.push('_');
     }
     out.extend(key.chars().map(name_char));

@@ -2,12 +2,13 @@
 
 use std::sync::Arc;
 
-use regex_syntax::hir::{Hir, HirKind};
+use regex_syntax::hir::{Class, Hir, HirKind};
 use skald_gotext::strings::to_bytes;
 use skald_model::LineFilter;
 use skald_model::line_filter::{CustomFilter, LineRegex, Needle};
 use skald_regex::{Mode, Regex};
 
+use super::StageError;
 use super::ip::IpMatcher;
 use super::pattern::Pattern;
 use crate::ast::{self, LineOp, LineOperand};
@@ -16,45 +17,52 @@ use crate::ast::{self, LineOp, LineOperand};
 const MAX_LITERALS: usize = 8;
 /// Shorter literals are not selective enough to search for.
 const MIN_REQUIRED_BYTES: usize = 2;
+/// Larger classes would multiply into too many alternatives when concatenated.
+const MAX_EXPANDED_CLASS_CHARS: usize = 4;
 
 /// Lowers a line filter to a conjunction of predicates. Error messages match Loki's.
-pub(crate) fn lower(filter: &ast::LineFilter) -> Result<Vec<LineFilter>, String> {
-    let negated = filter.op.is_negated();
-    let mut out = vec![];
+pub(crate) fn lower(filter: &ast::LineFilter) -> Result<Vec<LineFilter>, StageError> {
+    let mut predicates = vec![];
     for operand in &filter.alternatives {
-        out.extend(match (operand, filter.op) {
-            (LineOperand::Ip(pattern), LineOp::Contains | LineOp::NotContains) => {
-                vec![custom_filter(LineCondition::Ip(IpMatcher::new(pattern)?), negated)]
-            }
-            (LineOperand::Ip(_), _) => return Err("ip: invalid operation".to_owned()),
-            (LineOperand::Pattern(text), LineOp::Contains | LineOp::NotContains) => {
-                let pattern = skald_patterns::Pattern::parse(text)?;
-                let literals = pattern.literals();
-                pattern_filters(filter, &literals, LineCondition::Mined(pattern))
-            }
-            (LineOperand::Pattern(_), _) => return Err("pattern() requires the operator |= or !=".to_owned()),
-            (LineOperand::Anywhere(_) | LineOperand::Field(_), _) => {
-                return Err("an entry filter needs more than the line".to_owned());
-            }
-            (LineOperand::Regex(expression), _) => lower_regex(expression.clone(), negated),
-            (LineOperand::Text(text), LineOp::Contains | LineOp::NotContains) => {
-                vec![literal_filter(&to_bytes(text), negated)]
-            }
-            (LineOperand::Text(text), LineOp::Matches | LineOp::NotMatches) => {
-                lower_regex(Regex::new(text, Mode::Search).map_err(|e| e.to_string())?, negated)
-            }
-            (LineOperand::Text(text), LineOp::Pattern | LineOp::NotPattern) => {
-                let pattern = Pattern::for_line_filter(text)?;
-                let literals: Vec<_> = pattern.literals().map(<[u8]>::to_vec).collect();
-                pattern_filters(filter, &literals, LineCondition::Pattern(pattern))
-            }
-        });
+        predicates.extend(lower_operand(filter, operand)?);
     }
+
     // Alternatives form a disjunction. When negated, they form a conjunction of negated predicates.
-    if negated || filter.alternatives.len() == 1 {
-        return Ok(out);
+    if filter.op.is_negated() || filter.alternatives.len() == 1 {
+        return Ok(predicates);
     }
-    Ok(vec![LineFilter::Any(out)])
+    Ok(vec![LineFilter::Any(predicates)])
+}
+
+fn lower_operand(filter: &ast::LineFilter, operand: &LineOperand) -> Result<Vec<LineFilter>, StageError> {
+    let negated = filter.op.is_negated();
+    Ok(match (operand, filter.op) {
+        (LineOperand::Ip(pattern), LineOp::Contains | LineOp::NotContains) => {
+            vec![custom_filter(LineCondition::Ip(IpMatcher::new(pattern)?), negated)]
+        }
+        (LineOperand::Ip(_), _) => return Err(StageError::InvalidIpOperator),
+        (LineOperand::Pattern(text), LineOp::Contains | LineOp::NotContains) => {
+            let pattern = skald_patterns::Pattern::parse(text)?;
+            let literals = pattern.literals();
+            pattern_filters(filter, &literals, LineCondition::Mined(pattern))
+        }
+        (LineOperand::Pattern(_), _) => return Err(StageError::InvalidMinedPatternOperator),
+        (LineOperand::Anywhere(_) | LineOperand::Field(_), _) => {
+            return Err(StageError::NotALineFilter);
+        }
+        (LineOperand::Regex(expression), _) => lower_regex(expression.clone(), negated),
+        (LineOperand::Text(text), LineOp::Contains | LineOp::NotContains) => {
+            vec![literal_filter(&to_bytes(text), negated)]
+        }
+        (LineOperand::Text(text), LineOp::Matches | LineOp::NotMatches) => {
+            lower_regex(Regex::new(text, Mode::Search)?, negated)
+        }
+        (LineOperand::Text(text), LineOp::Pattern | LineOp::NotPattern) => {
+            let pattern = Pattern::for_line_filter(text)?;
+            let literals: Vec<_> = pattern.literals().map(<[u8]>::to_vec).collect();
+            pattern_filters(filter, &literals, LineCondition::Pattern(pattern))
+        }
+    })
 }
 
 /// Lowers a pattern operand of `filter`. If it is the only one, storage can prune by its `literals`.
@@ -97,12 +105,12 @@ enum LineCondition {
 
 impl CustomFilter for OpaqueFilter {
     fn matches(&self, line: &[u8]) -> bool {
-        self.negated
-            != match &self.condition {
-                LineCondition::Ip(ip) => ip.is_match(line),
-                LineCondition::Pattern(pattern) => pattern.matches(line),
-                LineCondition::Mined(pattern) => pattern.matches(line),
-            }
+        let is_match = match &self.condition {
+            LineCondition::Ip(ip) => ip.is_match(line),
+            LineCondition::Pattern(pattern) => pattern.matches(line),
+            LineCondition::Mined(pattern) => pattern.matches(line),
+        };
+        is_match != self.negated
     }
 }
 
@@ -112,35 +120,33 @@ fn lower_regex(regex: Regex, negated: bool) -> Vec<LineFilter> {
     let hir = regex_syntax::ParserBuilder::new().utf8(false).build().parse(regex.translated()).ok();
     let hir = hir.as_ref().map(trim_optional);
     if let Some(literals) = hir.as_ref().and_then(exact_literals) {
-        let mut needles: Vec<LineFilter> = literals.iter().map(|l| literal_filter(l, negated)).collect();
-        return match needles.len() {
-            1 => needles,
-            _ if negated => needles,
-            0 => vec![],
-            _ => vec![LineFilter::Any(std::mem::take(&mut needles))],
-        };
+        let needles: Vec<LineFilter> =
+            literals.iter().map(|literal| literal_filter(literal, negated)).collect();
+        return if negated || needles.len() <= 1 { needles } else { vec![LineFilter::Any(needles)] };
     }
-    let (mut required, mut folded): (Clauses, Clauses) = (vec![], vec![]);
+
+    let mut required = Clauses::new();
+    let mut folded = Clauses::new();
     if let Some(hir) = &hir {
         collect_clauses(hir, &mut required);
         if has_case_folding(hir) {
             collect_folded_clauses(hir, &mut folded);
         }
     }
-    let required = required.iter().map(|c| c.iter().map(|l| Needle::new(l)).collect()).collect();
-    let folded = folded.into_iter().map(|c| c.into_iter().map(Vec::into_boxed_slice).collect()).collect();
+
+    let required =
+        required.iter().map(|clause| clause.iter().map(|literal| Needle::new(literal)).collect()).collect();
+    let folded =
+        folded.into_iter().map(|clause| clause.into_iter().map(Vec::into_boxed_slice).collect()).collect();
     let regex = LineRegex { regex, required, folded };
     vec![if negated { LineFilter::NotMatches(regex) } else { LineFilter::Matches(regex) }]
 }
 
 /// Strips optional leading and trailing parts: in an unanchored search, `.*abc.*` is equivalent to `abc`.
 fn trim_optional(hir: &Hir) -> Hir {
-    fn is_optional(h: &Hir) -> bool {
-        matches!(h.kind(), HirKind::Repetition(r) if r.min == 0) || matches!(h.kind(), HirKind::Empty)
-    }
     match hir.kind() {
-        HirKind::Repetition(r) if r.min == 0 => Hir::empty(),
-        HirKind::Capture(c) => trim_optional(&c.sub),
+        HirKind::Repetition(repeat) if repeat.min == 0 => Hir::empty(),
+        HirKind::Capture(group) => trim_optional(&group.sub),
         HirKind::Concat(parts) => {
             let start = parts.iter().position(|p| !is_optional(p)).unwrap_or(parts.len());
             let end = parts.iter().rposition(|p| !is_optional(p)).map_or(start, |p| p + 1);
@@ -150,12 +156,20 @@ fn trim_optional(hir: &Hir) -> Hir {
     }
 }
 
+fn is_optional(hir: &Hir) -> bool {
+    match hir.kind() {
+        HirKind::Empty => true,
+        HirKind::Repetition(repeat) => repeat.min == 0,
+        _ => false,
+    }
+}
+
 /// Returns the literals that the regex matches, if it equals an alternation of at most [`MAX_LITERALS`].
 fn exact_literals(hir: &Hir) -> Option<Vec<Vec<u8>>> {
     let out = match hir.kind() {
         HirKind::Empty => vec![vec![]],
-        HirKind::Literal(l) => vec![l.0.to_vec()],
-        HirKind::Capture(c) => exact_literals(&c.sub)?,
+        HirKind::Literal(literal) => vec![literal.0.to_vec()],
+        HirKind::Capture(group) => exact_literals(&group.sub)?,
         HirKind::Alternation(parts) => {
             let mut out = vec![];
             for part in parts {
@@ -163,18 +177,14 @@ fn exact_literals(hir: &Hir) -> Option<Vec<Vec<u8>>> {
             }
             out
         }
-        HirKind::Class(class) => class.literal().map(|l| vec![l]).or_else(|| expand_small_class(hir))?,
+        HirKind::Class(class) => match class.literal() {
+            Some(literal) => vec![literal],
+            None => expand_small_class(hir)?,
+        },
         HirKind::Concat(parts) => {
             let mut out: Vec<Vec<u8>> = vec![vec![]];
             for part in parts {
-                let suffixes = exact_literals(part)?;
-                if out.len() * suffixes.len() > MAX_LITERALS {
-                    return None;
-                }
-                out = out
-                    .iter()
-                    .flat_map(|prefix| suffixes.iter().map(move |suffix| [&prefix[..], suffix].concat()))
-                    .collect();
+                out = cross_product(&out, &exact_literals(part)?)?;
             }
             out
         }
@@ -183,21 +193,32 @@ fn exact_literals(hir: &Hir) -> Option<Vec<Vec<u8>>> {
     (out.len() <= MAX_LITERALS).then_some(out)
 }
 
+/// Concatenates each prefix with each suffix. Returns `None` if that yields more than [`MAX_LITERALS`].
+fn cross_product(prefixes: &[Vec<u8>], suffixes: &[Vec<u8>]) -> Option<Vec<Vec<u8>>> {
+    if prefixes.len() * suffixes.len() > MAX_LITERALS {
+        return None;
+    }
+
+    let mut product = vec![];
+    for prefix in prefixes {
+        for suffix in suffixes {
+            product.push([&prefix[..], suffix].concat());
+        }
+    }
+    Some(product)
+}
+
 /// Expands a small class such as `[78]` into one literal per character. Skips letters, because the regex
 /// engine finds all case variants faster than one search per variant would.
 fn expand_small_class(hir: &Hir) -> Option<Vec<Vec<u8>>> {
-    let HirKind::Class(regex_syntax::hir::Class::Unicode(class)) = hir.kind() else { return None };
+    let HirKind::Class(Class::Unicode(class)) = hir.kind() else { return None };
     let mut out = vec![];
     for range in class.ranges() {
         for c in range.start()..=range.end() {
-            if c.is_alphabetic() {
+            if c.is_alphabetic() || out.len() == MAX_EXPANDED_CLASS_CHARS {
                 return None;
             }
             out.push(c.to_string().into_bytes());
-            // Larger classes would multiply into too many alternatives when concatenated.
-            if out.len() > 4 {
-                return None;
-            }
         }
     }
     Some(out)
@@ -210,36 +231,16 @@ type Clauses = Vec<Vec<Vec<u8>>>;
 /// class and ends a literal.
 fn collect_clauses(hir: &Hir, out: &mut Clauses) {
     match hir.kind() {
-        HirKind::Literal(l) => push_clause(vec![l.0.to_vec()], out),
-        HirKind::Capture(c) => collect_clauses(&c.sub, out),
-        HirKind::Repetition(r) if r.min > 0 => collect_clauses(&r.sub, out),
-        HirKind::Alternation(parts) => {
-            // The union of each branch's most selective clause holds for the whole alternation.
-            let mut union = vec![];
-            for part in parts {
-                let mut branch_clauses = vec![];
-                collect_clauses(part, &mut branch_clauses);
-                match branch_clauses.into_iter().max_by_key(|c| c.iter().map(Vec::len).min()) {
-                    Some(clause) => union.extend(clause),
-                    None => return,
-                }
-            }
-            push_clause(union, out);
-        }
+        HirKind::Literal(literal) => push_clause(vec![literal.0.to_vec()], out),
+        HirKind::Capture(group) => collect_clauses(&group.sub, out),
+        HirKind::Repetition(repeat) if repeat.min > 0 => collect_clauses(&repeat.sub, out),
+        HirKind::Alternation(branches) => collect_alternation(branches, collect_clauses, out),
         HirKind::Concat(parts) => {
             // Concatenate adjacent literal sets into their cross product.
             let mut run: Vec<Vec<u8>> = vec![vec![]];
             for part in parts {
-                let next = exact_literals(part).filter(|l| l.len() * run.len() <= 8);
-                match next {
-                    Some(suffixes) => {
-                        run = run
-                            .iter()
-                            .flat_map(|prefix| {
-                                suffixes.iter().map(move |suffix| [&prefix[..], suffix].concat())
-                            })
-                            .collect();
-                    }
+                match exact_literals(part).and_then(|suffixes| cross_product(&run, &suffixes)) {
+                    Some(longer) => run = longer,
                     None => {
                         push_clause(std::mem::replace(&mut run, vec![vec![]]), out);
                         collect_clauses(part, out);
@@ -252,6 +253,21 @@ fn collect_clauses(hir: &Hir, out: &mut Clauses) {
     }
 }
 
+/// Appends the union of each branch's most selective clause, which holds for the whole alternation.
+fn collect_alternation(branches: &[Hir], collect: fn(&Hir, &mut Clauses), out: &mut Clauses) {
+    let mut union = vec![];
+    for branch in branches {
+        let mut clauses = vec![];
+        collect(branch, &mut clauses);
+        match clauses.into_iter().max_by_key(|clause| clause.iter().map(Vec::len).min()) {
+            Some(clause) => union.extend(clause),
+            None => return,
+        }
+    }
+    push_clause(union, out);
+}
+
+/// Appends `clause` if it is worth searching for.
 fn push_clause(clause: Vec<Vec<u8>>, out: &mut Clauses) {
     if clause.len() <= 2 * MAX_LITERALS && clause.iter().all(|l| l.len() >= MIN_REQUIRED_BYTES) {
         out.push(clause);
@@ -262,8 +278,8 @@ fn push_clause(clause: Vec<Vec<u8>>, out: &mut Clauses) {
 fn has_case_folding(hir: &Hir) -> bool {
     match hir.kind() {
         HirKind::Class(_) => folded_letter(hir).is_some(),
-        HirKind::Capture(c) => has_case_folding(&c.sub),
-        HirKind::Repetition(r) => has_case_folding(&r.sub),
+        HirKind::Capture(group) => has_case_folding(&group.sub),
+        HirKind::Repetition(repeat) => has_case_folding(&repeat.sub),
         HirKind::Concat(parts) | HirKind::Alternation(parts) => parts.iter().any(has_case_folding),
         HirKind::Empty | HirKind::Literal(_) | HirKind::Look(_) => false,
     }
@@ -272,23 +288,24 @@ fn has_case_folding(hir: &Hir) -> bool {
 /// Returns the lowercase letter if the class is exactly the two cases of one ASCII letter. This excludes `k`
 /// and `s`, whose classes also contain the Kelvin sign and the long s.
 fn folded_letter(hir: &Hir) -> Option<u8> {
-    let HirKind::Class(regex_syntax::hir::Class::Unicode(class)) = hir.kind() else { return None };
+    let HirKind::Class(Class::Unicode(class)) = hir.kind() else { return None };
     let [uppercase, lowercase] = class.ranges() else { return None };
     let are_single_chars = uppercase.len() == 1 && lowercase.len() == 1;
     let letter = lowercase.start();
-    (are_single_chars && letter.is_ascii_lowercase() && uppercase.start() == letter.to_ascii_uppercase())
-        .then_some(letter as u8)
+    let is_case_pair = letter.is_ascii_lowercase() && uppercase.start() == letter.to_ascii_uppercase();
+    (are_single_chars && is_case_pair).then_some(letter as u8)
 }
 
 /// Returns the lowercased literal if the regex is a single, possibly case-insensitive, literal.
 fn folded_literal(hir: &Hir) -> Option<Vec<u8>> {
     match hir.kind() {
         HirKind::Empty => Some(vec![]),
-        HirKind::Literal(l) => Some(l.0.to_ascii_lowercase()),
+        HirKind::Literal(literal) => Some(literal.0.to_ascii_lowercase()),
         HirKind::Class(_) => folded_letter(hir).map(|letter| vec![letter]),
-        HirKind::Capture(c) => folded_literal(&c.sub),
+        HirKind::Capture(group) => folded_literal(&group.sub),
         HirKind::Concat(parts) => {
-            parts.iter().map(folded_literal).collect::<Option<Vec<_>>>().map(|p| p.concat())
+            let literals: Vec<_> = parts.iter().map(folded_literal).collect::<Option<_>>()?;
+            Some(literals.concat())
         }
         HirKind::Look(_) | HirKind::Repetition(_) | HirKind::Alternation(_) => None,
     }
@@ -297,23 +314,14 @@ fn folded_literal(hir: &Hir) -> Option<Vec<u8>> {
 /// Appends clauses of lowercased literals; see [`LineRegex::folded`].
 fn collect_folded_clauses(hir: &Hir, out: &mut Clauses) {
     if let Some(literal) = folded_literal(hir) {
-        return push_clause(vec![literal], out);
+        push_clause(vec![literal], out);
+        return;
     }
+
     match hir.kind() {
-        HirKind::Capture(c) => collect_folded_clauses(&c.sub, out),
-        HirKind::Repetition(r) if r.min > 0 => collect_folded_clauses(&r.sub, out),
-        HirKind::Alternation(parts) => {
-            let mut union = vec![];
-            for part in parts {
-                let mut branch_clauses = vec![];
-                collect_folded_clauses(part, &mut branch_clauses);
-                match branch_clauses.into_iter().max_by_key(|c| c.iter().map(Vec::len).min()) {
-                    Some(clause) => union.extend(clause),
-                    None => return,
-                }
-            }
-            push_clause(union, out);
-        }
+        HirKind::Capture(group) => collect_folded_clauses(&group.sub, out),
+        HirKind::Repetition(repeat) if repeat.min > 0 => collect_folded_clauses(&repeat.sub, out),
+        HirKind::Alternation(branches) => collect_alternation(branches, collect_folded_clauses, out),
         HirKind::Concat(parts) => {
             let mut run = vec![];
             for part in parts {

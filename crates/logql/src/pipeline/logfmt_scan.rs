@@ -1,5 +1,7 @@
 //! A logfmt scanner that reproduces the errors of Loki's logfmt decoder.
 
+use super::json_scan::unescape;
+
 /// A scanner over one line.
 pub(crate) struct Scanner<'l> {
     line: &'l [u8],
@@ -9,30 +11,23 @@ pub(crate) struct Scanner<'l> {
 }
 
 /// A syntax error with its 1-based byte position.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, thiserror::Error)]
+#[error("logfmt syntax error at pos {position} : {kind}")]
 pub(crate) struct SyntaxError {
     position: usize,
     kind: SyntaxErrorKind,
 }
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, thiserror::Error)]
 enum SyntaxErrorKind {
+    #[error("unexpected '{}'", char::from(*.0))]
     Unexpected(u8),
+    #[error("invalid key")]
     InvalidKey,
+    #[error("unterminated quoted value")]
     Unterminated,
+    #[error("invalid quoted value")]
     InvalidQuoted,
-}
-
-impl std::fmt::Display for SyntaxError {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "logfmt syntax error at pos {} : ", self.position)?;
-        match self.kind {
-            SyntaxErrorKind::Unexpected(b) => write!(f, "unexpected '{}'", b as char),
-            SyntaxErrorKind::InvalidKey => f.write_str("invalid key"),
-            SyntaxErrorKind::Unterminated => f.write_str("unterminated quoted value"),
-            SyntaxErrorKind::InvalidQuoted => f.write_str("invalid quoted value"),
-        }
-    }
 }
 
 /// A value without its quotes. `Escaped` values still need unescaping.
@@ -40,6 +35,13 @@ impl std::fmt::Display for SyntaxError {
 pub(crate) enum Value<'l> {
     Plain(&'l [u8]),
     Escaped(&'l [u8]),
+}
+
+impl Value<'_> {
+    #[inline]
+    pub(crate) fn is_empty(self) -> bool {
+        matches!(self, Value::Plain([]) | Value::Escaped([]))
+    }
 }
 
 /// The bytes that end a key or an unquoted value: `=`, `"`, and all bytes up to and including 0x20.
@@ -78,14 +80,6 @@ impl<'l> Scanner<'l> {
         self.error.as_ref()
     }
 
-    fn fail(&mut self, kind: SyntaxErrorKind) -> Option<(&'l [u8], Value<'l>)> {
-        self.error = Some(SyntaxError { position: self.pos + 1, kind });
-        // Skip to the next whitespace, so that the caller can resume scanning.
-        let rest = &self.line[self.pos.min(self.line.len())..];
-        self.pos += rest.iter().position(|b| *b <= b' ').unwrap_or(rest.len());
-        None
-    }
-
     /// Returns the next key and value, or `None` at the end of the line or on a syntax error.
     pub(crate) fn next_pair(&mut self) -> Option<(&'l [u8], Value<'l>)> {
         let line = self.line;
@@ -95,9 +89,8 @@ impl<'l> Scanner<'l> {
         if self.is_done() {
             return None;
         }
-        let start = self.pos;
-        self.pos = token_end(line, start);
-        let key = &line[start..self.pos];
+
+        let key = self.scan_token();
         let delimiter = line.get(self.pos).copied();
         if delimiter == Some(b'"') {
             return self.fail(SyntaxErrorKind::Unexpected(b'"'));
@@ -111,50 +104,65 @@ impl<'l> Scanner<'l> {
         if key.is_empty() {
             return self.fail(SyntaxErrorKind::Unexpected(b'='));
         }
+
         self.pos += 1;
-        match line.get(self.pos) {
-            None => Some((key, Value::Plain(b""))),
-            Some(b'"') => self.scan_quoted(key),
-            Some(_) => {
-                let start = self.pos;
-                self.pos = token_end(line, start);
-                match line.get(self.pos) {
-                    Some(b @ (b'=' | b'"')) => self.fail(SyntaxErrorKind::Unexpected(*b)),
-                    _ => Some((key, Value::Plain(&line[start..self.pos]))),
-                }
-            }
+        let value = match line.get(self.pos) {
+            Some(b'"') => self.scan_quoted()?,
+            _ => self.scan_unquoted()?,
+        };
+        Some((key, value))
+    }
+
+    #[inline]
+    fn scan_unquoted(&mut self) -> Option<Value<'l>> {
+        let text = self.scan_token();
+        match self.line.get(self.pos) {
+            Some(byte @ (b'=' | b'"')) => self.fail(SyntaxErrorKind::Unexpected(*byte)),
+            _ => Some(Value::Plain(text)),
         }
     }
 
-    fn scan_quoted(&mut self, key: &'l [u8]) -> Option<(&'l [u8], Value<'l>)> {
+    fn scan_quoted(&mut self) -> Option<Value<'l>> {
         let start = self.pos + 1;
         let mut from = start;
-        let mut escaped = false;
-        loop {
-            match memchr::memchr2(b'"', b'\\', &self.line[from.min(self.line.len())..]) {
-                None => {
-                    self.pos = self.line.len();
-                    return self.fail(SyntaxErrorKind::Unterminated);
-                }
-                Some(offset) if self.line[from + offset] == b'\\' => {
-                    escaped = true;
-                    from += offset + 2;
-                }
-                Some(offset) => {
-                    let end = from + offset;
-                    self.pos = end + 1;
-                    let body = &self.line[start..end];
-                    if !escaped {
-                        return Some((key, Value::Plain(body)));
-                    }
-                    let mut scratch = Vec::new();
-                    if !super::json_scan::unescape(body, &mut scratch) {
-                        return self.fail(SyntaxErrorKind::InvalidQuoted);
-                    }
-                    return Some((key, Value::Escaped(body)));
-                }
+        let mut has_escapes = false;
+        let end = loop {
+            let Some(offset) = memchr::memchr2(b'"', b'\\', &self.line[from.min(self.line.len())..]) else {
+                self.pos = self.line.len();
+                return self.fail(SyntaxErrorKind::Unterminated);
+            };
+            if self.line[from + offset] == b'"' {
+                break from + offset;
             }
+            has_escapes = true;
+            from += offset + 2;
+        };
+        self.pos = end + 1;
+
+        let body = &self.line[start..end];
+        if !has_escapes {
+            Some(Value::Plain(body))
+        } else if unescape(body, &mut Vec::new()) {
+            Some(Value::Escaped(body))
+        } else {
+            self.fail(SyntaxErrorKind::InvalidQuoted)
         }
+    }
+
+    /// Consumes the bytes up to the next delimiter.
+    #[inline]
+    fn scan_token(&mut self) -> &'l [u8] {
+        let start = self.pos;
+        self.pos = token_end(self.line, start);
+        &self.line[start..self.pos]
+    }
+
+    /// Records an error, and skips to the next whitespace so that the caller can resume scanning.
+    fn fail<T>(&mut self, kind: SyntaxErrorKind) -> Option<T> {
+        self.error = Some(SyntaxError { position: self.pos + 1, kind });
+        let rest = &self.line[self.pos.min(self.line.len())..];
+        self.pos += rest.iter().position(|b| *b <= b' ').unwrap_or(rest.len());
+        None
     }
 }
 

@@ -6,11 +6,8 @@ use skald_regex::Regex;
 use super::ParserHints;
 use super::columnar::{NeedsLine, RowFields};
 use super::extract::{Extractor, LabelSink, Stop};
-use super::json_scan::{
-    self, INVALID_ESCAPE, Kind, MALFORMED_ARRAY, MALFORMED_JSON, MALFORMED_OBJECT, Visit, block_end,
-    skip_whitespace, string_end, unescape,
-};
-use super::keys::KeyCache;
+use super::json_scan::{self, Kind, RawValue, ScanError, Visit, block_end, skip_whitespace, unescape};
+use super::keys::{CachedKey, KeyCache, TOP_LEVEL};
 use super::labels::{Category, EntryState, NameId};
 use super::logfmt_scan::{Scanner, Value};
 use super::path::Step;
@@ -40,6 +37,15 @@ pub(crate) enum Parser {
     Regexp(Regex, Vec<(usize, NameId)>),
     Pattern(Pattern, Vec<NameId>),
     Unpack,
+}
+
+/// The flags of a `logfmt` stage.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct LogfmtFlags {
+    /// Stop at the first syntax error.
+    strict: bool,
+    /// Also extract keys without a value.
+    keep_empty: bool,
 }
 
 /// The result of parsing one line.
@@ -76,6 +82,7 @@ impl Parser {
         if extractor.is_complete() && !self.overwrites(hints, extractor.state) {
             return Outcome::Done;
         }
+
         let result = match self {
             Parser::Json => parse_json(line, &mut extractor, cache),
             Parser::JsonPaths(paths) => {
@@ -84,7 +91,8 @@ impl Parser {
             }
             Parser::Logfmt { strict, keep_empty } => {
                 let mut scanner = Scanner::new(line);
-                let result = parse_logfmt(&mut scanner, *strict, *keep_empty, &mut extractor, cache);
+                let flags = LogfmtFlags { strict: *strict, keep_empty: *keep_empty };
+                let result = parse_logfmt(&mut scanner, flags, &mut extractor, cache);
                 if *strict && result.is_ok() {
                     record_logfmt_error(&scanner, &mut extractor);
                 }
@@ -96,18 +104,14 @@ impl Parser {
             }
             Parser::Regexp(regex, groups) => parse_regexp(line, regex, groups, &mut extractor, cache),
             Parser::Pattern(pattern, names) => {
-                let mut result = Ok(());
-                pattern.captures(line, |i, value| {
-                    if let Some(id) = extractor.target_label(names[i]) {
-                        result = extractor.set(id, value);
-                    }
-                    result.is_ok()
-                });
-                result
+                pattern.captures(line, |index, value| match extractor.target_label(names[index]) {
+                    Some(id) => extractor.set(id, value),
+                    None => Ok(()),
+                })
             }
             Parser::Unpack => return unpack(line, &mut extractor, cache, new_line),
         };
-        to_outcome(&result, state)
+        to_outcome(result, state)
     }
 
     /// Like [`Parser::run`], but takes the fields that were extracted from the line when it was stored.
@@ -118,63 +122,87 @@ impl Parser {
         hints: &ParserHints,
     ) -> Result<Outcome, NeedsLine> {
         use LineFormat::{Json, JsonWithPairs, Text, UnparsedText};
+
         let mut extractor = Extractor::new(state, hints);
-        let mut result = Ok(());
-        match (self, fields.format) {
-            _ if extractor.is_complete() && !self.overwrites(hints, extractor.state) => {}
-            (Parser::Json, Json | JsonWithPairs) | (Parser::Logfmt { .. }, Text) => {
-                for (name, value) in fields.named() {
-                    let name = extractor.state.names.intern(name);
-                    if result.is_ok()
-                        && let Some(label) = extractor.target_label(name)
-                        && let Some(value) = value?
-                    {
-                        result = extractor.set(label, value);
-                    }
-                }
-            }
-            (Parser::Json, Text | UnparsedText) => result = Err(Stop::Error(MALFORMED_OBJECT)),
-            (Parser::Logfmt { .. }, Json) => {}
-            (Parser::JsonPaths(paths), Json | JsonWithPairs) => {
-                for (name, path) in paths {
-                    let Some(value) = fields.at_path(state.names.name(*name), path) else { continue };
-                    let value = value?;
-                    let label = state.parsed_name(*name);
-                    // The column holds null both for a JSON null and for a missing key. Either normally sets
-                    // the label to the empty string. If the entry already has a label of this name, however,
-                    // only a JSON null sets anything, and only the line can tell the two apart.
-                    if value.is_none() && (label != *name || state.get(label).is_some()) {
-                        return Err(NeedsLine);
-                    }
-                    state.set(Category::Parsed, label, value.unwrap_or_default());
-                }
-            }
-            _ => return Err(NeedsLine),
+        if extractor.is_complete() && !self.overwrites(hints, extractor.state) {
+            return Ok(Outcome::Done);
         }
-        Ok(to_outcome(&result, state))
+
+        match (self, fields.format) {
+            (Parser::Json, Json | JsonWithPairs) | (Parser::Logfmt { .. }, Text) => {
+                extract_named_fields(fields, &mut extractor)
+            }
+            (Parser::Json, Text | UnparsedText) => {
+                Ok(to_outcome(Err(ScanError::MalformedObject.into()), state))
+            }
+            (Parser::Logfmt { .. }, Json) => Ok(Outcome::Done),
+            (Parser::JsonPaths(paths), Json | JsonWithPairs) => extract_path_fields(fields, paths, state),
+            _ => Err(NeedsLine),
+        }
     }
 
     /// Returns `true` if the parser may replace the line or the existing value of a required label.
     fn overwrites(&self, hints: &ParserHints, state: &mut EntryState) -> bool {
-        let mut is_required = |id: &NameId| {
-            let labels = [*id, state.parsed_name(*id)];
-            hints.required.as_ref().is_none_or(|required| labels.iter().any(|label| required.contains(label)))
-        };
         match self {
-            Parser::JsonPaths(paths) => paths.iter().any(|(id, _)| is_required(id)),
-            Parser::LogfmtKeys { keys, .. } => keys.iter().any(|(id, _)| is_required(id)),
+            Parser::JsonPaths(paths) => paths.iter().any(|(id, _)| is_required(*id, hints, state)),
+            Parser::LogfmtKeys { keys, .. } => keys.iter().any(|(id, _)| is_required(*id, hints, state)),
             Parser::Unpack => true,
             Parser::Json | Parser::Logfmt { .. } | Parser::Regexp(..) | Parser::Pattern(..) => false,
         }
     }
 }
 
-fn to_outcome(result: &Result<(), Stop>, state: &mut EntryState) -> Outcome {
-    match *result {
+/// Returns `true` if the label `id` is required, under this name or the one it gets after a collision.
+#[inline]
+fn is_required(id: NameId, hints: &ParserHints, state: &mut EntryState) -> bool {
+    let parsed = state.parsed_name(id);
+    hints.required.as_ref().is_none_or(|required| required.contains(&id) || required.contains(&parsed))
+}
+
+/// Runs plain `json` or `logfmt` on stored fields.
+fn extract_named_fields(fields: &RowFields<'_>, extractor: &mut Extractor<'_>) -> Result<Outcome, NeedsLine> {
+    let mut result = Ok(());
+    for (name, value) in fields.named() {
+        let name = extractor.state.names.intern(name);
+        if result.is_ok()
+            && let Some(label) = extractor.target_label(name)
+            && let Some(value) = value?
+        {
+            result = extractor.set(label, value);
+        }
+    }
+    Ok(to_outcome(result, extractor.state))
+}
+
+/// Runs `json` with parameters on stored fields.
+fn extract_path_fields(
+    fields: &RowFields<'_>,
+    paths: &[(NameId, Vec<Step>)],
+    state: &mut EntryState,
+) -> Result<Outcome, NeedsLine> {
+    for (name, path) in paths {
+        let Some(value) = fields.at_path(state.names.name(*name), path) else { continue };
+        let value = value?;
+        let label = state.parsed_name(*name);
+
+        // The column holds null both for a JSON null and for a missing key. Either normally sets the label to the
+        // empty string. If the entry already has a label of this name, however, only a JSON null sets anything, and
+        // only the line can tell the two apart.
+        if value.is_none() && (label != *name || state.get(label).is_some()) {
+            return Err(NeedsLine);
+        }
+        state.set(Category::Parsed, label, value.unwrap_or_default());
+    }
+    Ok(Outcome::Done)
+}
+
+/// Records a syntax error in `state`, since it does not drop the entry.
+fn to_outcome(result: Result<(), Stop>, state: &mut EntryState) -> Outcome {
+    match result {
         Ok(()) | Err(Stop::Complete) => Outcome::Done,
         Err(Stop::Drop) => Outcome::Drop,
-        Err(Stop::Error(e)) => {
-            state.set_error(JSON_ERROR, Some(e));
+        Err(Stop::Error(error)) => {
+            state.set_error(JSON_ERROR, Some(error.message()));
             Outcome::Done
         }
     }
@@ -186,90 +214,88 @@ pub(super) fn parse_json(
     sink: &mut impl LabelSink,
     cache: &mut ParserCache,
 ) -> Result<(), Stop> {
-    match skip_whitespace(data, 0) {
-        Some(pos) if data[pos] == b'{' => {
-            parse_json_object(data, pos + 1, sink, cache, 0, None, 0).map(|_| ())
-        }
-        _ => Err(Stop::Error(MALFORMED_OBJECT)),
-    }
+    let start = json_scan::object_start(data).ok_or(ScanError::MalformedObject)?;
+    let root = JsonObject { start, cache_index: TOP_LEVEL, name: None, depth: 0 };
+    parse_json_object(data, root, sink, cache)?;
+    Ok(())
 }
 
-/// Recursively parses the object whose members start at `start`, and returns the index after its closing
-/// brace. `object` is its index in the key cache, and `prefix` is its flattened name.
+/// An object in a JSON line.
+#[derive(Clone, Copy)]
+struct JsonObject {
+    /// The index of the opening brace.
+    start: usize,
+    /// The object's index in the key cache.
+    cache_index: u32,
+    /// The flattened name, which prefixes the labels of the members.
+    name: Option<NameId>,
+    depth: usize,
+}
+
+/// Recursively parses `object`, and returns the index after its closing brace.
 fn parse_json_object(
     data: &[u8],
-    start: usize,
+    object: JsonObject,
     sink: &mut impl LabelSink,
     cache: &mut ParserCache,
-    object: u32,
-    prefix: Option<NameId>,
-    depth: usize,
 ) -> Result<usize, Stop> {
-    let mut pos = skip_whitespace(data, start).ok_or(MALFORMED_JSON)?;
-    if data[pos] == b'}' {
-        return Ok(pos + 1);
-    }
+    let mut pos = skip_whitespace(data, object.start + 1).ok_or(ScanError::MalformedJson)?;
     let mut unescaped = Vec::new();
-    for key_position in 0.. {
-        match data[pos] {
-            b'"' => pos += 1,
-            b'}' => return Ok(pos + 1),
-            _ => return Err(Stop::Error(MALFORMED_OBJECT)),
-        }
-        let (end, escaped) = string_end(data, pos).ok_or(MALFORMED_JSON)?;
-        let mut raw = &data[pos..end - 1];
-        let colon = skip_whitespace(data, end).ok_or(MALFORMED_JSON)?;
-        if escaped {
-            unescaped.clear();
-            if !unescape(raw, &mut unescaped) {
-                return Err(Stop::Error(INVALID_ESCAPE));
+    let mut key_position = 0;
+
+    while data[pos] != b'}' {
+        let raw = json_scan::scan_key(data, pos, &mut unescaped)?;
+        let cached = cache.keys.get_or_resolve(object.cache_index, key_position, raw.text, || {
+            sink.resolve_key(object.name, raw.text)
+        });
+        key_position += 1;
+
+        let value_start = skip_whitespace(data, raw.end).ok_or(ScanError::MalformedJson)?;
+        let value_end = if data[value_start] == b'{' {
+            parse_nested_object(data, value_start, object, cached, sink, cache)?
+        } else {
+            let RawValue { text, kind, end } = json_scan::scan_value(data, value_start)?;
+            sink.inspect_json_value(cached.key.name, kind, text);
+            if cached.key.needs_value
+                && matches!(kind, Kind::String | Kind::Number | Kind::Boolean)
+                && let Some(id) = cached.key.name.and_then(|name| sink.target_label(name))
+            {
+                set_json_value(sink, id, text, kind, &mut cache.scratch)?;
             }
-            raw = &unescaped;
-        }
-        if data[colon] != b':' {
-            return Err(Stop::Error(MALFORMED_JSON));
-        }
-        let (key_id, key) =
-            cache.keys.get_or_resolve(object, key_position, raw, || sink.resolve_key(prefix, raw));
-        let value_start = skip_whitespace(data, colon + 1).ok_or(MALFORMED_JSON)?;
-        if data[value_start] == b'{' {
-            sink.inspect_json_value(key.name, Kind::Object, b"");
-        }
-        pos = match (data[value_start], key.name) {
-            (b'{', Some(name)) if key.needs_children && depth < MAX_DEPTH => {
-                let child = key.object.unwrap_or_else(|| cache.keys.child_object(object, key_id));
-                let touched_count = sink.touched_count();
-                match parse_json_object(data, value_start + 1, sink, cache, child, Some(name), depth + 1) {
-                    // Loki finds an object's end before parsing it, so an unterminated object yields no labels.
-                    // That also holds if one of those labels made the parser stop early.
-                    Err(_) if block_end(data, value_start, b'{', b'}').is_none() => {
-                        sink.remove_touched_since(touched_count);
-                        return Err(Stop::Error(MALFORMED_OBJECT));
-                    }
-                    result => result?,
-                }
-            }
-            (b'{', _) => block_end(data, value_start, b'{', b'}').ok_or(MALFORMED_OBJECT)?,
-            (_, name) => {
-                let (text, kind, after) = json_scan::scan_value(data, value_start)?;
-                sink.inspect_json_value(name, kind, text);
-                if key.needs_value
-                    && matches!(kind, Kind::String | Kind::Number | Kind::Boolean)
-                    && let Some(id) = name.and_then(|name| sink.target_label(name))
-                {
-                    set_json_value(sink, id, text, kind, &mut cache.scratch)?;
-                }
-                after
-            }
+            end
         };
-        pos = skip_whitespace(data, pos).ok_or(MALFORMED_ARRAY)?;
-        match data[pos] {
-            b'}' => return Ok(pos + 1),
-            b',' => pos = skip_whitespace(data, pos + 1).ok_or(MALFORMED_ARRAY)?,
-            _ => return Err(Stop::Error(MALFORMED_OBJECT)),
-        }
+        pos = json_scan::next_member(data, value_end)?;
     }
-    Ok(pos)
+    Ok(pos + 1)
+}
+
+/// Parses or skips the object at `start`, a member of `parent`. Returns the index after its closing brace.
+#[inline]
+fn parse_nested_object(
+    data: &[u8],
+    start: usize,
+    parent: JsonObject,
+    CachedKey { id, key }: CachedKey,
+    sink: &mut impl LabelSink,
+    cache: &mut ParserCache,
+) -> Result<usize, Stop> {
+    sink.inspect_json_value(key.name, Kind::Object, b"");
+    if key.name.is_none() || !key.needs_children || parent.depth >= MAX_DEPTH {
+        return block_end(data, start, b'{', b'}').ok_or(Stop::Error(ScanError::MalformedObject));
+    }
+
+    let cache_index = key.object.unwrap_or_else(|| cache.keys.child_object(parent.cache_index, id));
+    let child = JsonObject { start, cache_index, name: key.name, depth: parent.depth + 1 };
+    let touched_count = sink.touched_count();
+    let result = parse_json_object(data, child, sink, cache);
+
+    // Loki finds an object's end before parsing it, so an unterminated object yields no labels. That also holds if
+    // one of those labels made the parser stop early.
+    if result.is_err() && block_end(data, start, b'{', b'}').is_none() {
+        sink.remove_touched_since(touched_count);
+        return Err(Stop::Error(ScanError::MalformedObject));
+    }
+    result
 }
 
 /// Sets a label to a JSON value. Strings are unescaped; other values are copied verbatim.
@@ -325,60 +351,61 @@ fn parse_json_paths(
         extractor.state.set_error(JSON_ERROR, None);
         return;
     }
+
     for (name, steps) in paths {
         let id = extractor.state.parsed_name(*name);
-        match find_path(line, steps) {
-            Ok(Some((value, kind))) => {
-                scratch.clear();
-                let text = match kind {
-                    Kind::Null => b"",
-                    Kind::Object => value,
-                    Kind::String | Kind::Number | Kind::Boolean | Kind::Array => {
-                        decode_json_string(value, scratch)
-                    }
-                };
-                extractor.state.set(Category::Parsed, id, text);
-            }
-            missing => {
-                if let Err(e) = missing {
-                    extractor.state.set_error(JSON_ERROR, Some(e));
+        let found = find_path(line, steps);
+        if let Err(error) = found {
+            extractor.state.set_error(JSON_ERROR, Some(error.message()));
+        }
+
+        if let Ok(Some(value)) = found {
+            scratch.clear();
+            let text = match value.kind {
+                Kind::Null => b"",
+                Kind::Object => value.text,
+                Kind::String | Kind::Number | Kind::Boolean | Kind::Array => {
+                    decode_json_string(value.text, scratch)
                 }
-                if extractor.state.get(*name).is_none() {
-                    extractor.state.set(Category::Parsed, *name, b"");
-                }
-            }
+            };
+            extractor.state.set(Category::Parsed, id, text);
+        } else if extractor.state.get(*name).is_none() {
+            extractor.state.set(Category::Parsed, *name, b"");
         }
     }
 }
 
 /// Returns the value at a path. Fails only if the value itself may be malformed.
-fn find_path<'d>(data: &'d [u8], steps: &[Step]) -> Result<Option<(&'d [u8], Kind)>, &'static str> {
+fn find_path<'d>(data: &'d [u8], steps: &[Step]) -> Result<Option<RawValue<'d>>, ScanError> {
     let Some((step, rest)) = steps.split_first() else {
-        return json_scan::scan_value(data, 0).map(|v| Some((v.0, v.1)));
+        return json_scan::scan_value(data, 0).map(Some);
     };
+
     let found = match step {
-        Step::Index(i) => json_scan::nth_element(data, *i),
-        Step::Key(key) => {
-            let mut found = None;
-            let result: Result<(), &'static str> = json_scan::for_each_pair(data, &mut |k, v, kind| {
-                if k == key.as_bytes() {
-                    found = Some((v, kind));
-                    return Ok(Visit::Stop);
-                }
-                Ok(Visit::Continue)
-            });
-            match result {
-                // The scanner fails on a malformed value before it reports the key, so that key may be the
-                // requested one.
-                Err(e @ "Unknown value type") if found.is_none() => return Err(e),
-                _ => found,
-            }
-        }
+        Step::Index(index) => json_scan::nth_element(data, *index),
+        Step::Key(key) => find_member(data, key.as_bytes())?,
     };
     match found {
-        Some((value, kind)) if rest.is_empty() => Ok(Some((value, kind))),
-        Some((value, Kind::Object | Kind::Array)) => find_path(value, rest),
+        Some(value) if rest.is_empty() => Ok(Some(value)),
+        Some(RawValue { text, kind: Kind::Object | Kind::Array, .. }) => find_path(text, rest),
         _ => Ok(None),
+    }
+}
+
+fn find_member<'d>(object: &'d [u8], wanted: &[u8]) -> Result<Option<RawValue<'d>>, ScanError> {
+    let mut found = None;
+    let error = json_scan::for_each_pair(object, |key, value| {
+        if key != wanted {
+            return Visit::Continue;
+        }
+        found = Some(value);
+        Visit::Stop
+    });
+
+    match error {
+        // The scanner fails on a malformed value before it reports the key, so that key may be the wanted one.
+        Some(error @ ScanError::UnknownValueType) => Err(error),
+        _ => Ok(found),
     }
 }
 
@@ -396,6 +423,7 @@ fn decode_logfmt_value<'v>(value: Value<'v>, scratch: &'v mut Vec<u8>) -> &'v [u
             unescape(text, scratch);
         }
     }
+
     if let Ok(text) = std::str::from_utf8(scratch)
         && text.contains(char::REPLACEMENT_CHARACTER)
     {
@@ -407,25 +435,27 @@ fn decode_logfmt_value<'v>(value: Value<'v>, scratch: &'v mut Vec<u8>) -> &'v [u
 /// Extracts the pairs of a logfmt line. The last syntax error remains available from `scanner`.
 pub(super) fn parse_logfmt(
     scanner: &mut Scanner<'_>,
-    strict: bool,
-    keep_empty: bool,
+    flags: LogfmtFlags,
     sink: &mut impl LabelSink,
     cache: &mut ParserCache,
 ) -> Result<(), Stop> {
     let mut scratch = std::mem::take(&mut cache.scratch);
     let mut result = Ok(());
     let mut key_position = 0;
+
     while !scanner.is_done() && result.is_ok() {
         let Some((raw, value)) = scanner.next_pair() else {
-            if strict && scanner.error().is_some() {
+            if flags.strict && scanner.error().is_some() {
                 break;
             }
             continue;
         };
-        if !keep_empty && matches!(value, Value::Plain(b"") | Value::Escaped(b"")) {
+        if !flags.keep_empty && value.is_empty() {
             continue;
         }
-        let (_, key) = cache.keys.get_or_resolve(0, key_position, raw, || sink.resolve_key(None, raw));
+
+        let CachedKey { key, .. } =
+            cache.keys.get_or_resolve(TOP_LEVEL, key_position, raw, || sink.resolve_key(None, raw));
         key_position += 1;
         if key.needs_value
             && let Some(id) = key.name.and_then(|name| sink.target_label(name))
@@ -433,6 +463,7 @@ pub(super) fn parse_logfmt(
             result = sink.set(id, decode_logfmt_value(value, &mut scratch));
         }
     }
+
     cache.scratch = scratch;
     result
 }
@@ -459,6 +490,7 @@ fn parse_logfmt_keys(
             extractor.state.set(Category::Parsed, *name, b"");
         }
     }
+
     let mut scanner = Scanner::new(line);
     let mut scratch = std::mem::take(&mut cache.scratch);
     let mut key_position = 0;
@@ -469,7 +501,9 @@ fn parse_logfmt_keys(
             }
             continue;
         };
-        let (_, key) = cache.keys.get_or_resolve(0, key_position, raw, || extractor.resolve_key(None, raw));
+
+        let CachedKey { key, .. } =
+            cache.keys.get_or_resolve(TOP_LEVEL, key_position, raw, || extractor.resolve_key(None, raw));
         key_position += 1;
         let Some(key) = key.name else { continue };
         let text = decode_logfmt_value(value, &mut scratch);
@@ -481,6 +515,7 @@ fn parse_logfmt_keys(
             }
         }
     }
+
     cache.scratch = scratch;
     if strict {
         record_logfmt_error(&scanner, extractor);
@@ -499,11 +534,13 @@ fn parse_regexp(
         extractor.state.set_error(REGEXP_ERROR, Some(&reason));
         return Ok(());
     }
+
     let captures = cache.captures.get_or_insert_with(|| regex.engine().create_captures());
     regex.engine().captures(line, captures);
     if !captures.is_match() {
         return Ok(());
     }
+
     for (group, name) in groups {
         let value = captures.get_group(*group).map_or(&b""[..], |span| &line[span.start..span.end]);
         if let Some(id) = extractor.target_label(*name) {
@@ -527,25 +564,31 @@ fn unpack(
         extractor.state.set_error(JSON_ERROR, Some("expecting json object(6), but it is not"));
         return Outcome::Done;
     }
+
     let mut pairs: Vec<(NameId, &[u8])> = vec![];
     let mut entry = None;
-    let result: Result<(), &'static str> = json_scan::for_each_pair(line, &mut |raw, value, kind| {
-        if kind == Kind::String {
-            if raw == PACKED_ENTRY_KEY {
-                entry = Some(value);
-            } else if let Some(name) =
-                cache.keys.get_or_resolve(0, pairs.len(), raw, || extractor.resolve_key(None, raw)).1.name
-            {
-                pairs.push((name, value));
-            }
+    let error = json_scan::for_each_pair(line, |raw, value| {
+        if value.kind != Kind::String {
+            return Visit::Continue;
         }
-        Ok(Visit::Continue)
+        if raw == PACKED_ENTRY_KEY {
+            entry = Some(value.text);
+            return Visit::Continue;
+        }
+
+        let cached =
+            cache.keys.get_or_resolve(TOP_LEVEL, pairs.len(), raw, || extractor.resolve_key(None, raw));
+        if let Some(name) = cached.key.name {
+            pairs.push((name, value.text));
+        }
+        Visit::Continue
     });
-    if let Err(e) = result {
-        extractor.state.set_error(JSON_ERROR, Some(e));
+    if let Some(error) = error {
+        extractor.state.set_error(JSON_ERROR, Some(error.message()));
         return Outcome::Done;
     }
     let Some(entry) = entry else { return Outcome::Done };
+
     let mut scratch = std::mem::take(&mut cache.scratch);
     let mut outcome = Outcome::LineReplaced;
     for (name, value) in pairs {
@@ -556,6 +599,7 @@ fn unpack(
             break;
         }
     }
+
     scratch.clear();
     new_line.extend_from_slice(decode_json_string(entry, &mut scratch));
     cache.scratch = scratch;

@@ -2,13 +2,27 @@
 
 use std::borrow::Cow;
 
+use skald_gotext::strings::unquote;
 use skald_model::label_text::name_char;
+
+use super::StageError;
 
 /// One step of a JSON path.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Step {
     Key(String),
     Index(usize),
+}
+
+/// A syntax error in an expression. Tokens have the names that Loki's grammar gives them.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum ExpressionError {
+    #[error("unexpected char {0}")]
+    InvalidChar(char),
+    #[error("syntax error: unexpected {0}")]
+    UnexpectedToken(&'static str),
+    #[error("syntax error: unexpected {found}, expecting {expected}")]
+    ExpectedToken { found: &'static str, expected: &'static str },
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -23,6 +37,10 @@ enum Token {
 }
 
 impl Token {
+    fn instead_of(&self, expected: &'static str) -> ExpressionError {
+        ExpressionError::ExpectedToken { found: self.name(), expected }
+    }
+
     /// Returns the name of the token in Loki's syntax errors.
     fn name(&self) -> &'static str {
         match self {
@@ -41,100 +59,111 @@ impl Token {
 const MAX_STEPS: usize = 128;
 
 /// Parses a JSON path expression. Syntax errors match Loki's.
-pub(crate) fn parse_json_path(expression: &str) -> Result<Vec<Step>, String> {
-    let steps = parse(expression).map_err(|e| format!("cannot parse expression [{expression}]: {e}"))?;
+pub(crate) fn parse_json_path(expression: &str) -> Result<Vec<Step>, StageError> {
+    let steps = parse(expression)
+        .map_err(|reason| StageError::InvalidExpression { expression: expression.to_owned(), reason })?;
     if steps.len() > MAX_STEPS {
-        return Err(format!("JSON expression has {} steps (limit {MAX_STEPS})", steps.len()));
+        return Err(StageError::JsonPathTooLong { steps: steps.len(), limit: MAX_STEPS });
     }
     Ok(steps)
 }
 
-fn parse(expression: &str) -> Result<Vec<Step>, String> {
+fn parse(expression: &str) -> Result<Vec<Step>, ExpressionError> {
     let mut rest = expression;
     let mut steps = vec![];
-    let unexpected = |t: &Token, expected: &str| format!("syntax error: unexpected {}{expected}", t.name());
     match next_token(&mut rest)? {
         Token::Field(name) => steps.push(Step::Key(name)),
         Token::LeftBracket => steps.push(parse_subscript(&mut rest)?),
-        other => return Err(unexpected(&other, ", expecting LSB or FIELD")),
+        other => return Err(other.instead_of("LSB or FIELD")),
     }
+
     loop {
         match next_token(&mut rest)? {
             Token::End => return Ok(steps),
             Token::LeftBracket => steps.push(parse_subscript(&mut rest)?),
             Token::Dot => match next_token(&mut rest)? {
                 Token::Field(name) => steps.push(Step::Key(name)),
-                other => return Err(unexpected(&other, ", expecting FIELD")),
+                other => return Err(other.instead_of("FIELD")),
             },
             // Loki lists no expected tokens where the expression may end.
-            other => return Err(unexpected(&other, "")),
+            other => return Err(ExpressionError::UnexpectedToken(other.name())),
         }
     }
 }
 
-fn parse_subscript(rest: &mut &str) -> Result<Step, String> {
+fn parse_subscript(rest: &mut &str) -> Result<Step, ExpressionError> {
     let step = match next_token(rest)? {
         Token::String(name) => Step::Key(name),
         Token::Index(i) => Step::Index(i),
-        other => return Err(format!("syntax error: unexpected {}, expecting STRING or INDEX", other.name())),
+        other => return Err(other.instead_of("STRING or INDEX")),
     };
     match next_token(rest)? {
         Token::RightBracket => Ok(step),
-        other => Err(format!("syntax error: unexpected {}, expecting RSB", other.name())),
+        other => Err(other.instead_of("RSB")),
     }
 }
 
-fn next_token(rest: &mut &str) -> Result<Token, String> {
+fn next_token(rest: &mut &str) -> Result<Token, ExpressionError> {
     *rest = rest.trim_start();
-    let text = *rest;
-    let Some(c) = text.chars().next() else { return Ok(Token::End) };
-    let (token, len) = match c {
-        '.' => (Token::Dot, 1),
-        '[' => (Token::LeftBracket, 1),
-        ']' => (Token::RightBracket, 1),
-        '"' => {
-            let mut escaped = false;
-            let end = text[1..].find(|c| {
-                let is_closing_quote = c == '"' && !escaped;
-                escaped = c == '\\' && !escaped;
-                is_closing_quote
-            });
-            let Some(end) = end else { return Ok(Token::End) };
-            let literal = &text[..end + 2];
-            let name = skald_gotext::strings::unquote(literal)
-                .unwrap_or_else(|| literal[1..literal.len() - 1].to_owned());
-            (Token::String(name), end + 2)
-        }
+    let Some(first) = rest.chars().next() else { return Ok(Token::End) };
+
+    let punctuation = match first {
+        '.' => Token::Dot,
+        '[' => Token::LeftBracket,
+        ']' => Token::RightBracket,
+        '"' => return Ok(take_string(rest).map_or(Token::End, Token::String)),
         '0'..='9' => {
-            let len = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
-            (Token::Index(text[..len].parse().unwrap_or(usize::MAX)), len)
+            let digits = take_while(rest, |c| c.is_ascii_digit());
+            return Ok(Token::Index(digits.parse().unwrap_or(usize::MAX)));
         }
-        c if c.is_alphabetic() || c == '_' => {
-            let len = text.find(|c: char| !(c.is_alphanumeric() || name_char(c) == c)).unwrap_or(text.len());
-            (Token::Field(text[..len].to_owned()), len)
+        _ if first.is_alphabetic() || first == '_' => {
+            let name = take_while(rest, |c| c.is_alphanumeric() || name_char(c) == c);
+            return Ok(Token::Field(name.to_owned()));
         }
-        c => return Err(format!("unexpected char {c}")),
+        _ => return Err(ExpressionError::InvalidChar(first)),
     };
-    *rest = &text[len..];
-    Ok(token)
+    *rest = &rest[1..];
+    Ok(punctuation)
+}
+
+fn take_while<'t>(rest: &mut &'t str, predicate: impl Fn(char) -> bool) -> &'t str {
+    let len = rest.find(|c| !predicate(c)).unwrap_or(rest.len());
+    let (taken, after) = rest.split_at(len);
+    *rest = after;
+    taken
+}
+
+/// Consumes a quoted string, unless it is unterminated. With an invalid escape, its content is taken verbatim.
+fn take_string(rest: &mut &str) -> Option<String> {
+    let text = *rest;
+    let mut is_escaped = false;
+    for (offset, c) in text.char_indices().skip(1) {
+        if c == '"' && !is_escaped {
+            *rest = &text[offset + 1..];
+            return Some(unquote(&text[..=offset]).unwrap_or_else(|| text[1..offset].to_owned()));
+        }
+        is_escaped = c == '\\' && !is_escaped;
+    }
+    None
 }
 
 /// Parses a logfmt expression: a single, optionally quoted key. Error messages match Loki's.
-pub(crate) fn parse_logfmt_key(expression: &str) -> Result<Cow<'_, str>, String> {
+pub(crate) fn parse_logfmt_key(expression: &str) -> Result<Cow<'_, str>, StageError> {
     let text = expression.trim();
     if text.starts_with('"')
-        && let Some(key) = skald_gotext::strings::unquote(text)
+        && let Some(key) = unquote(text)
     {
         return Ok(key.into());
     }
+
     let mut words = text.split_whitespace();
     let reason = match (words.next(), words.next()) {
         (Some(key), None) if !key.contains(['=', '"']) => return Ok(key.into()),
-        (None, _) => "syntax error: unexpected $end, expecting STRING or KEY",
-        (Some(_), Some(_)) => "syntax error: unexpected KEY",
-        (Some(_), None) => "syntax error: unexpected $unk",
+        (None, _) => Token::End.instead_of("STRING or KEY"),
+        (Some(_), Some(_)) => ExpressionError::UnexpectedToken("KEY"),
+        (Some(_), None) => ExpressionError::UnexpectedToken("$unk"),
     };
-    Err(format!("cannot parse expression [{expression}]: {reason}"))
+    Err(StageError::InvalidExpression { expression: expression.to_owned(), reason })
 }
 
 #[cfg(test)]
@@ -147,7 +176,7 @@ mod tests {
         let key = |k: &str| Key(k.into());
         assert_eq!(parse_json_path("a.b[0][\"c-d\"]"), Ok(vec![key("a"), key("b"), Index(0), key("c-d")]));
         assert_eq!(parse_json_path("[0]"), Ok(vec![Index(0)]));
-        let error = |t: &str| parse_json_path(t).unwrap_err();
+        let error = |t: &str| parse_json_path(t).unwrap_err().to_string();
         assert_eq!(error(&["a"; 129].join(".")), "JSON expression has 129 steps (limit 128)");
         assert_eq!(
             error("b[x]"),
@@ -167,11 +196,11 @@ mod tests {
             "cannot parse expression []: syntax error: unexpected $end, expecting LSB or FIELD"
         );
         assert_eq!(
-            parse_logfmt_key("b c").unwrap_err(),
+            parse_logfmt_key("b c").unwrap_err().to_string(),
             "cannot parse expression [b c]: syntax error: unexpected KEY"
         );
         assert_eq!(
-            parse_logfmt_key("").unwrap_err(),
+            parse_logfmt_key("").unwrap_err().to_string(),
             "cannot parse expression []: syntax error: unexpected $end, expecting STRING or KEY"
         );
         assert_eq!(parse_logfmt_key(" \"b c\"").unwrap(), "b c");

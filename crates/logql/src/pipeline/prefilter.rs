@@ -9,7 +9,7 @@ use memchr::memmem::Finder;
 
 use super::filter::Filter;
 use super::json_scan::{self, Kind, skip_whitespace};
-use super::labels::NameId;
+use super::labels::{DUPLICATE_SUFFIX, NameId};
 use super::logfmt_scan::token_end;
 use super::parsers::Parser;
 
@@ -39,11 +39,14 @@ impl Prefilter {
             Parser::Logfmt { .. } => Syntax::Logfmt,
             _ => return None,
         };
+        if !filter.requires_label() || !name.is_ascii() || name.ends_with(DUPLICATE_SUFFIX) {
+            return None;
+        }
+
         // Sanitizing and flattening both introduce `_`, so only the part after the last `_` is certain to
         // appear verbatim in the line.
         let key_suffix = name.rsplit('_').next().filter(|key_suffix| !key_suffix.is_empty())?;
-        let is_supported = filter.requires_label() && name.is_ascii() && !name.ends_with("_extracted");
-        is_supported.then(|| Self {
+        Some(Self {
             label: filter.single_label().unwrap_or_default(),
             filter: filter.clone(),
             syntax,
@@ -62,57 +65,69 @@ impl Prefilter {
     fn rejects_json(&self, line: &[u8]) -> bool {
         for offset in self.key_finder.find_iter(line) {
             // The parser trims keys, also of non-ASCII whitespace.
-            let is_trimmed = |byte: u8| matches!(byte, b' ' | b'\t'..=b'\r');
             let key_end = offset + self.key_finder.needle().len();
-            let Some(quote) = (key_end..line.len()).find(|i| !is_trimmed(line[*i])) else { break };
+            let Some(quote) = (key_end..line.len()).find(|i| !matches!(line[*i], b' ' | b'\t'..=b'\r'))
+            else {
+                break;
+            };
             match line[quote] {
                 b'"' => {}
                 0x80.. => return false,
                 _ => continue,
             }
+
             let Some(colon) = skip_whitespace(line, quote + 1) else { break };
             if line[colon] != b':' {
                 // The end of a string value, not a key.
                 continue;
             }
-            match json_scan::scan_value(line, colon + 1) {
-                Ok((text, Kind::String | Kind::Number | Kind::Boolean, _)) if self.rejects_value(text) => {}
+
+            let Ok(value) = json_scan::scan_value(line, colon + 1) else { return false };
+            match value.kind {
+                Kind::String | Kind::Number | Kind::Boolean if self.rejects_value(value.text) => {}
                 // Objects and arrays yield no label with this name.
-                Ok((_, Kind::Object | Kind::Array, _)) => {}
+                Kind::Object | Kind::Array => {}
                 _ => return false,
             }
         }
+
         // The search misses keys that contain escape sequences.
         memchr::memchr(b'\\', line).is_none()
     }
 
     fn rejects_logfmt(&self, line: &[u8]) -> bool {
-        self.key_finder.find_iter(line).all(|offset| {
-            let key_end = offset + self.key_finder.needle().len();
-            let start = match line.get(key_end) {
-                Some(b'=') => key_end + 1,
-                // The parser trims non-ASCII whitespace from keys.
-                next => return next.is_none_or(u8::is_ascii),
-            };
-            if line.get(start) == Some(&b'"') {
-                let text = &line[start + 1..];
-                let Some(end) = memchr::memchr2(b'"', b'\\', text) else { return false };
-                return text[end] == b'"' && self.rejects_value(&text[..end]);
-            }
-            let end = token_end(line, start);
-            match line.get(end) {
-                // Not a valid pair, or inside a quoted value.
-                Some(b'=' | b'"') => true,
-                _ => self.rejects_value(&line[start..end]),
-            }
-        })
+        let key_len = self.key_finder.needle().len();
+        self.key_finder.find_iter(line).all(|offset| self.rejects_logfmt_pair(line, offset + key_len))
+    }
+
+    /// Returns `true` if the candidate key that ends at `key_end` cannot make the line pass.
+    #[inline]
+    fn rejects_logfmt_pair(&self, line: &[u8], key_end: usize) -> bool {
+        let start = match line.get(key_end) {
+            Some(b'=') => key_end + 1,
+            // The parser trims non-ASCII whitespace from keys.
+            next => return next.is_none_or(u8::is_ascii),
+        };
+
+        if line.get(start) == Some(&b'"') {
+            let text = &line[start + 1..];
+            let Some(end) = memchr::memchr2(b'"', b'\\', text) else { return false };
+            return text[end] == b'"' && self.rejects_value(&text[..end]);
+        }
+
+        let end = token_end(line, start);
+        match line.get(end) {
+            // Not a valid pair, or inside a quoted value.
+            Some(b'=' | b'"') => true,
+            _ => self.rejects_value(&line[start..end]),
+        }
     }
 
     /// Returns `true` if `value` certainly fails the filter. The parser may rewrite escapes and non-ASCII
     /// characters, so values with either are never rejected.
     fn rejects_value(&self, value: &[u8]) -> bool {
-        let text = std::str::from_utf8(value).ok().filter(|t| t.is_ascii() && !t.contains('\\'));
-        text.is_some_and(|t| self.filter.rejects_value(t))
+        let Ok(text) = std::str::from_utf8(value) else { return false };
+        text.is_ascii() && !text.contains('\\') && self.filter.rejects_value(text)
     }
 }
 

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use skald_model::Labels;
+use skald_model::time::SECOND;
 
 use super::{Entry, Rng};
 
@@ -44,36 +45,52 @@ pub(super) fn generate(rng: &mut Rng) -> Vec<Entry> {
         Labels::from_pairs([("app", "a"), ("a", "{{.b}}"), ("b_extracted", "é\"\\")]),
     ];
     let metadata = [Labels::empty(), Labels::from_pairs([("trace", "1"), ("a", "m"), ("level", "")])];
-    (0..rng.below(40))
-        .map(|i| {
-            let timestamp = match rng.below(20) {
-                0 => i64::MIN,
-                1 => i64::MAX,
-                _ => i as i64 * 500_000_000,
-            };
-            (streams[rng.below(3)].clone(), timestamp, line(rng), metadata[rng.below(2)].clone())
-        })
-        .collect()
+
+    let mut entries = Vec::new();
+    for index in 0..rng.below(40) {
+        let timestamp = match rng.below(20) {
+            0 => i64::MIN,
+            1 => i64::MAX,
+            _ => index as i64 * SECOND / 2,
+        };
+        entries.push(Entry {
+            stream: streams[rng.below(streams.len())].clone(),
+            timestamp,
+            line: line(rng),
+            metadata: metadata[rng.below(metadata.len())].clone(),
+        });
+    }
+    entries
 }
 
+/// Generates one of [`LINES`] or, less often, a line that is very long, deep or wide.
 fn line(rng: &mut Rng) -> Bytes {
     let size = 1 + rng.below(20_000);
     match rng.below(30) {
         0 => vec![b'x'; size].into(),
-        1 => format!("{}1{}", r#"{"a":"#.repeat(size), "}".repeat(size)).into(),
+        1 => nest("a", "1", size).into(),
         2 => format!(r#"{{"a":{}}}"#, "[".repeat(size)).into(),
-        3 => (0..size / 10).fold(String::new(), |line, i| format!("{line}k{i}=v{i} ")).into(),
-        4 => {
-            let pairs: Vec<String> = (0..size / 10).map(|i| format!(r#""k{i}":"{i}""#)).collect();
-            format!("{{{}}}", pairs.join(",")).into()
-        }
+        3 => (0..size / 10).map(|i| format!("k{i}=v{i} ")).collect::<String>().into(),
+        4 => object((0..size / 10).map(|i| format!(r#""k{i}":"{i}""#))).into(),
         5 => {
             // Flattening repeats the keys of all enclosing objects in every label name.
             let key = "long".repeat(size / 100);
-            let pairs: Vec<String> = (0..100).map(|i| format!(r#""k{i}":1"#)).collect();
-            format!("{}{{{}}}{}", format!(r#"{{"{key}":"#).repeat(50), pairs.join(","), "}".repeat(50)).into()
+            let innermost = object((0..100).map(|i| format!(r#""k{i}":1"#)));
+            nest(&key, &innermost, 50).into()
         }
         6 => [rng.choose(LINES), &vec![b' '; size], rng.choose(LINES)].concat().into(),
         _ => Bytes::from_static(rng.choose(LINES)),
     }
+}
+
+/// Wraps `value` in `depth` JSON objects that have only `key`.
+fn nest(key: &str, value: &str, depth: usize) -> String {
+    let opening = format!(r#"{{"{key}":"#).repeat(depth);
+    let closing = "}".repeat(depth);
+    format!("{opening}{value}{closing}")
+}
+
+fn object(members: impl Iterator<Item = String>) -> String {
+    let members: Vec<String> = members.collect();
+    format!("{{{}}}", members.join(","))
 }

@@ -29,6 +29,8 @@ const REGEXES: &[&str] = &[
 ];
 const STRINGS: &[&str] =
     &["", "a", "error", "é", "\u{fffd}", "\"", "\\", "\n", "{{.a}}", "%d", "1", "-1", "1.5e3", "5m", "2KB"];
+const JSON_PATHS: &[&str] = &[r#""a.b""#, r#""a[0]""#, r#""[\"a b\"]""#, r#""a.a.a.a.a""#];
+const PARSER_REGEXES: &[&str] = &["`(?P<a>.*)(?P<b>.)`", "`(?P<x>(a|b)*)`", "`(?P<a>é)?`", "`a`"];
 
 /// Generates a log query or a metric query.
 pub(super) fn query(rng: &mut Rng) -> String {
@@ -78,18 +80,9 @@ fn stage(rng: &mut Rng) -> String {
         5 => format!("|> {}", rng.choose(&["`<_>`", "`<_>=<_> <_>`", "`a<_>`", "``", r#""\xff<_>""#])),
         6 => r#"|= ip("10.0.0.0/8")"#.into(),
         7 | 8 => "| json".into(),
-        9 => format!(
-            "| json {}={}, b",
-            name(rng),
-            rng.choose(&[r#""a.b""#, r#""a[0]""#, r#""[\"a b\"]""#, r#""a.a.a.a.a""#])
-        ),
+        9 => format!("| json {}={}, b", name(rng), rng.choose(JSON_PATHS)),
         10 | 11 => format!("| logfmt {}", rng.choose(&["", "--strict", "--keep-empty", r#"x="a""#, "a, b"])),
-        12 => {
-            format!(
-                "| regexp {}",
-                rng.choose(&["`(?P<a>.*)(?P<b>.)`", "`(?P<x>(a|b)*)`", "`(?P<a>é)?`", "`a`"])
-            )
-        }
+        12 => format!("| regexp {}", rng.choose(PARSER_REGEXES)),
         13 => format!("| pattern {}", rng.choose(&["`<a> <b>`", "`<_>=<x>`", "`<a>`", "`x`"])),
         14 => "| unpack".into(),
         15 => format!("| {}", label_filter(rng, 3)),
@@ -109,6 +102,7 @@ fn label_filter(rng: &mut Rng, depth: usize) -> String {
         let operator = rng.choose(&["and", "or", ","]);
         return format!("({} {operator} {})", label_filter(rng, depth - 1), label_filter(rng, depth - 1));
     }
+
     let name = name(rng);
     let operator = rng.choose(&["=", "!=", ">", ">=", "<", "<=", "=="]);
     match rng.below(6) {
@@ -129,24 +123,22 @@ fn template(rng: &mut Rng, depth: usize) -> String {
 
 fn template_part(rng: &mut Rng, depth: usize) -> String {
     if depth == 0 {
-        return format!("{{{{{}}}}}", value(rng));
+        return ["{{", value(rng), "}}"].concat();
     }
+
     let inner = template(rng, depth - 1);
     match rng.below(10) {
-        0 => format!("{{{{if {}}}}}{inner}{{{{else}}}}x{{{{end}}}}", call(rng, 2)),
-        1 => format!(
-            "{{{{range {}}}}}{inner}{{{{end}}}}",
-            rng.choose(&["3", "999999999", "$.", "fromJson __line__"])
-        ),
-        2 => format!("{{{{with {}}}}}{inner}{{{{end}}}}", call(rng, 2)),
-        3 => format!(r#"{{{{define "t"}}}}{inner}{{{{template "t" .}}}}{{{{end}}}}{{{{template "t" .}}}}"#),
-        4 => {
-            format!(
-                "{{{{$x := {}}}}}{{{{range 99}}}}{{{{$x = print $x $x}}}}{{{{end}}}}{inner}",
-                call(rng, 1)
-            )
+        0 => ["{{if ", &call(rng, 2), "}}", &inner, "{{else}}x{{end}}"].concat(),
+        1 => {
+            let items = rng.choose(&["3", "999999999", "$.", "fromJson __line__"]);
+            ["{{range ", items, "}}", &inner, "{{end}}"].concat()
         }
-        _ => format!("{{{{{}}}}}{}", call(rng, 3), rng.choose(&["", " ", "a", "é"])),
+        2 => ["{{with ", &call(rng, 2), "}}", &inner, "{{end}}"].concat(),
+        // Infinite recursion.
+        3 => [r#"{{define "t"}}"#, &inner, r#"{{template "t" .}}{{end}}{{template "t" .}}"#].concat(),
+        // Exponential growth.
+        4 => ["{{$x := ", &call(rng, 1), "}}{{range 99}}{{$x = print $x $x}}{{end}}", &inner].concat(),
+        _ => ["{{", &call(rng, 3), "}}", rng.choose(&["", " ", "a", "é"])].concat(),
     }
 }
 
@@ -154,6 +146,7 @@ fn call(rng: &mut Rng, depth: usize) -> String {
     if depth == 0 {
         return value(rng).to_owned();
     }
+
     let names: Vec<&str> = FUNCTIONS.names().collect();
     let arguments: Vec<String> = (0..rng.below(4))
         .map(|_| if rng.one_in(3) { format!("({})", call(rng, depth - 1)) } else { value(rng).to_owned() })
@@ -195,24 +188,11 @@ fn metric(rng: &mut Rng, depth: usize) -> String {
     if depth == 0 || rng.one_in(3) {
         return range(rng);
     }
+
     let inner = metric(rng, depth - 1);
     match rng.below(6) {
-        0 | 1 => {
-            let f = &VECTOR_FUNCTIONS[rng.below(VECTOR_FUNCTIONS.len())];
-            let count = if let VectorKind::TopK { .. } = f.kind { "3, " } else { "" };
-            let grouping = match f.kind {
-                VectorKind::Sort { .. } | VectorKind::TopK { approximate: true, .. } => String::new(),
-                _ => grouping(rng),
-            };
-            format!("{} {grouping} ({count}{inner})", f.name)
-        }
-        2 => format!(
-            "label_replace({inner}, {}, {}, {}, {})",
-            quote(name(rng)),
-            rng.choose(&[r#""$1""#, r#""$1$1$1""#, r#""${1}x""#, r#""""#]),
-            quote(name(rng)),
-            rng.choose(&[r#""(.*)""#, r#""(.)(.*)""#, r#""""#])
-        ),
+        0 | 1 => vector_aggregation(rng, &inner),
+        2 => label_replace(rng, &inner),
         3 => format!("{inner} {} {}", operator(rng), rng.choose(&["2", "vector(1)", "-0.5", "0"])),
         _ => {
             let matching =
@@ -220,6 +200,24 @@ fn metric(rng: &mut Rng, depth: usize) -> String {
             format!("({inner}) {} {matching} ({})", operator(rng), metric(rng, depth - 1))
         }
     }
+}
+
+fn vector_aggregation(rng: &mut Rng, inner: &str) -> String {
+    let function = &VECTOR_FUNCTIONS[rng.below(VECTOR_FUNCTIONS.len())];
+    let count = if let VectorKind::TopK { .. } = function.kind { "3, " } else { "" };
+    let grouping = match function.kind {
+        VectorKind::Sort { .. } | VectorKind::TopK { approximate: true, .. } => String::new(),
+        _ => grouping(rng),
+    };
+    format!("{} {grouping} ({count}{inner})", function.name)
+}
+
+fn label_replace(rng: &mut Rng, inner: &str) -> String {
+    let destination = name(rng);
+    let replacement = rng.choose(&["$1", "$1$1$1", "${1}x", ""]);
+    let source = name(rng);
+    let pattern = rng.choose(&["(.*)", "(.)(.*)", ""]);
+    format!(r#"label_replace({inner}, "{destination}", "{replacement}", "{source}", "{pattern}")"#)
 }
 
 fn operator(rng: &mut Rng) -> &'static str {
@@ -236,12 +234,13 @@ fn grouping(rng: &mut Rng) -> String {
 }
 
 fn range(rng: &mut Rng) -> String {
-    let f = &RANGE_FUNCTIONS[rng.below(RANGE_FUNCTIONS.len())];
-    let unwrap = match f.sample_source {
+    let function = &RANGE_FUNCTIONS[rng.below(RANGE_FUNCTIONS.len())];
+    let unwrap = match function.sample_source {
         SampleSource::Unwrapped => true,
         SampleSource::EntriesOrUnwrapped => rng.one_in(3),
         SampleSource::Entries | SampleSource::LineLengths | SampleSource::LabelHashes => false,
     };
+
     let mut log_query = log(rng);
     if unwrap {
         log_query += &format!(
@@ -251,13 +250,14 @@ fn range(rng: &mut Rng) -> String {
         );
         log_query += rng.choose(&["", r#" | __error__="""#]);
     }
-    let parameter = match f.sample_source {
+
+    let parameter = match function.sample_source {
         SampleSource::LabelHashes => "n, ",
-        _ if f.has_parameter => "0.9, ",
+        _ if function.has_parameter => "0.9, ",
         _ => "",
     };
-    let grouping = if f.allows_grouping { grouping(rng) } else { String::new() };
+    let grouping = if function.allows_grouping { grouping(rng) } else { String::new() };
     let interval = rng.choose(&["5s", "1m", "100ms", "52w"]);
     let offset = rng.choose(&["", "", " offset 1m", " offset -5s"]);
-    format!("{}({parameter}{log_query}[{interval}]{offset}) {grouping}", f.name)
+    format!("{}({parameter}{log_query}[{interval}]{offset}) {grouping}", function.name)
 }

@@ -39,9 +39,21 @@ enum Node {
     Offset(i64),
     Range(LogRange),
     Grouping(Grouping),
-    /// The modifiers of a binary operator: whether it has `bool`, and its vector matching.
-    Modifier(bool, VectorMatching),
+    Modifier(Modifier),
     Literal(f64),
+}
+
+/// The modifiers of a binary operator.
+#[derive(Default)]
+struct Modifier {
+    returns_bool: bool,
+    matching: VectorMatching,
+}
+
+/// A semantic value with the depth of its AST.
+struct StackItem {
+    node: Node,
+    depth: u32,
 }
 
 struct LogRange {
@@ -56,8 +68,7 @@ pub(super) struct AstBuilder<'a> {
     grammar: &'a Grammar,
     /// Whether to round byte sizes as Loki does.
     rounds_bytes: bool,
-    /// Semantic values with their AST depths.
-    stack: Vec<(Node, u32)>,
+    stack: Vec<StackItem>,
     error: Option<ParseError>,
     regex_budget: &'a mut RegexBudget,
 }
@@ -67,45 +78,78 @@ struct Children(std::vec::IntoIter<Node>);
 
 const GRAMMAR_INVARIANT: &str = "child node is guaranteed by the grammar";
 
+/// Returns a function that unwraps one variant of [`Node`], and returns `None` for the others.
+macro_rules! variant {
+    ($variant:path) => {
+        |node| if let $variant(value) = node { Some(value) } else { None }
+    };
+}
+
+/// Each method skips the children before the one that it returns.
 impl Children {
-    fn find_map<T>(&mut self, f: impl Fn(Node) -> Option<T>) -> Option<T> {
-        self.0.find_map(f)
+    /// Returns the next child that `select` accepts. The production must have one.
+    fn next<T>(&mut self, select: impl Fn(Node) -> Option<T>) -> T {
+        self.0.find_map(select).expect(GRAMMAR_INVARIANT)
     }
+
     /// Returns the next identifier, string or number.
-    fn next_text(&mut self) -> Option<String> {
-        self.find_map(|n| match n {
-            Node::String(t) => Some(t),
-            Node::Token("IDENTIFIER" | "NUMBER", t) => Some(t),
+    fn next_text(&mut self) -> String {
+        self.next(Node::into_text)
+    }
+
+    /// Returns the name of the next token.
+    fn next_token(&mut self) -> &'static str {
+        self.next(|node| if let Node::Token(name, _) = node { Some(name) } else { None })
+    }
+
+    /// Returns the items of the next list, or none if the production has no list.
+    fn next_list<T>(&mut self, select: impl Fn(Node) -> Option<T>) -> Vec<T> {
+        let items = self.0.find_map(variant!(Node::List)).unwrap_or_default();
+        items.into_iter().filter_map(select).collect()
+    }
+}
+
+impl Node {
+    fn metric(expr: MetricExpr) -> Self {
+        Node::Expr(Expr::Metric(expr))
+    }
+
+    fn into_text(self) -> Option<String> {
+        match self {
+            Node::String(text) | Node::Token("IDENTIFIER" | "NUMBER", text) => Some(text),
             _ => None,
-        })
+        }
     }
-    fn next_token(&mut self) -> (&'static str, String) {
-        self.find_map(|n| if let Node::Token(name, text) = n { Some((name, text)) } else { None })
-            .expect(GRAMMAR_INVARIANT)
-    }
-    fn next_list(&mut self) -> Vec<Node> {
-        self.find_map(|n| if let Node::List(list) = n { Some(list) } else { None }).unwrap_or_default()
-    }
-    fn next_metric(&mut self) -> MetricExpr {
-        self.find_map(|n| match n {
-            Node::Expr(Expr::Metric(m)) => Some(m),
-            Node::Literal(v) => Some(MetricExpr::Literal(v)),
+
+    fn into_expr(self) -> Option<Expr> {
+        match self {
+            Node::Expr(expr) => Some(expr),
+            Node::Literal(value) => Some(Expr::Metric(MetricExpr::Literal(value))),
             _ => None,
-        })
-        .expect(GRAMMAR_INVARIANT)
+        }
     }
-    fn next_label_filter(&mut self) -> LabelFilter {
-        self.find_map(|n| match n {
-            Node::LabelFilter(f) => Some(f),
-            Node::Matcher(m) => Some(LabelFilter::Matcher(m)),
+
+    fn into_metric(self) -> Option<MetricExpr> {
+        match self.into_expr()? {
+            Expr::Metric(metric) => Some(metric),
+            Expr::Log(_) => None,
+        }
+    }
+
+    fn into_label_filter(self) -> Option<LabelFilter> {
+        match self {
+            Node::LabelFilter(filter) => Some(filter),
+            Node::Matcher(matcher) => Some(LabelFilter::Matcher(matcher)),
             _ => None,
-        })
-        .expect(GRAMMAR_INVARIANT)
+        }
     }
 }
 
 fn token_texts(nodes: Vec<Node>) -> Vec<String> {
-    nodes.into_iter().filter_map(|n| if let Node::Token(_, t) = n { Some(t) } else { None }).collect()
+    nodes
+        .into_iter()
+        .filter_map(|node| if let Node::Token(_, text) = node { Some(text) } else { None })
+        .collect()
 }
 
 impl<'a> AstBuilder<'a> {
@@ -125,41 +169,33 @@ impl<'a> AstBuilder<'a> {
             }
             Value::Bytes(bytes) => Node::Bytes(bytes),
         };
-        self.stack.push((node, 0));
+        self.stack.push(StackItem { node, depth: 0 });
     }
 
     pub(super) fn finish(mut self) -> Result<Expr, ParseError> {
         if let Some(error) = self.error {
             return Err(error);
         }
-        match self.stack.pop() {
-            Some((Node::Expr(expr), _)) => Ok(expr),
-            Some((Node::Literal(v), _)) => Ok(Expr::Metric(MetricExpr::Literal(v))),
-            _ => Err(ParseError::without_position("syntax error: unexpected $end")),
-        }
+        let root = self.stack.pop().and_then(|item| item.node.into_expr());
+        root.ok_or_else(|| ParseError::without_position("syntax error: unexpected $end"))
     }
 
     /// Replaces the top `len` values of the stack with the result of the semantic action of `rule`.
     pub(super) fn reduce(&mut self, rule: u16, len: usize) -> Result<(), ParseError> {
         let action = self.grammar.actions[rule as usize];
         let children = self.stack.split_off(self.stack.len() - len);
-        let adds_level = matches!(
-            action,
-            SemanticAction::Binary
-                | SemanticAction::VectorAggregation
-                | SemanticAction::LabelReplace
-                | SemanticAction::LabelAnd
-                | SemanticAction::LabelOr
-        );
-        let depth = children.iter().map(|(_, d)| *d).max().unwrap_or(0) + u32::from(adds_level);
+
+        let child_depth = children.iter().map(|child| child.depth).max().unwrap_or(0);
+        let depth = if adds_level(action) { child_depth + 1 } else { child_depth };
         if depth > MAX_DEPTH {
             return Err(ParseError::without_position(format!(
                 "query is nested too deeply (limit {MAX_DEPTH})"
             )));
         }
-        let children: Vec<Node> = children.into_iter().map(|(n, _)| n).collect();
-        let node = self.apply_action(action, children);
-        self.stack.push((node, depth));
+
+        let nodes: Vec<Node> = children.into_iter().map(|child| child.node).collect();
+        let node = self.apply_action(action, Children(nodes.into_iter()));
+        self.stack.push(StackItem { node, depth });
         Ok(())
     }
 
@@ -168,113 +204,53 @@ impl<'a> AstBuilder<'a> {
         self.error.get_or_insert(ParseError::without_position(message));
     }
 
-    fn apply_action(&mut self, action: SemanticAction, nodes: Vec<Node>) -> Node {
-        if let SemanticAction::Pass = action {
-            return pass_through(nodes);
-        }
-        if let SemanticAction::List = action {
-            return list(nodes);
-        }
-        if let SemanticAction::LogRange | SemanticAction::LogQuery | SemanticAction::TrailingRange = action {
-            return log(action, nodes);
-        }
-        let mut children = Children(nodes.into_iter());
+    fn apply_action(&mut self, action: SemanticAction, mut children: Children) -> Node {
+        use SemanticAction as Action;
+
         match action {
-            SemanticAction::Pass
-            | SemanticAction::List
-            | SemanticAction::LogRange
-            | SemanticAction::LogQuery
-            | SemanticAction::TrailingRange
-            | SemanticAction::Empty => Node::Empty,
-            SemanticAction::Selector => {
-                let as_matcher = |n| if let Node::Matcher(m) = n { Some(m) } else { None };
-                Node::Selector(Selector::new(
-                    children.next_list().into_iter().filter_map(as_matcher).collect(),
-                ))
+            Action::Pass => pass_through(children),
+            Action::List => list(children),
+            Action::Empty => Node::Empty,
+
+            Action::LogRange | Action::LogQuery | Action::TrailingRange => log(action, children),
+            Action::Selector => Node::Selector(Selector::new(children.next_list(variant!(Node::Matcher)))),
+            Action::Matcher => self.matcher(children),
+
+            Action::LineFilter => self.line_filter(children),
+            Action::LineOr => self.add_line_operand(children.next(variant!(Node::LineFilter)), children),
+            Action::LineOperand => line_operand(children),
+            Action::LabelComparison => label_comparison(children),
+            Action::LabelAnd => combine_filters(LabelFilter::And, children),
+            Action::LabelOr => combine_filters(LabelFilter::Or, children),
+
+            Action::Json => Node::Stage(Stage::Json(children.next_list(variant!(Node::Extraction)))),
+            Action::Logfmt => logfmt(children),
+            Action::Regexp => self.regexp(children),
+            Action::Pattern => self.pattern(children),
+            Action::Unpack => Node::Stage(Stage::Unpack),
+            Action::Extraction => extraction(children),
+
+            Action::LineFormat => Node::Stage(Stage::LineFormat(children.next_text())),
+            Action::Decolorize => Node::Stage(Stage::Decolorize),
+            Action::LabelFormats => {
+                Node::Stage(Stage::LabelFormat(children.next_list(variant!(Node::LabelFormat))))
             }
-            SemanticAction::Matcher => self.matcher(children),
-            SemanticAction::LineFilter | SemanticAction::LineOr | SemanticAction::LineOperand => {
-                self.line_filter(action, children)
-            }
-            SemanticAction::Json => Node::Stage(Stage::Json(extractions(children.next_list()))),
-            SemanticAction::Logfmt => logfmt(children),
-            SemanticAction::Regexp => self.regexp(children),
-            SemanticAction::Pattern => self.pattern(children),
-            SemanticAction::Unpack => Node::Stage(Stage::Unpack),
-            SemanticAction::Extraction => {
-                let name = children.next_text().expect(GRAMMAR_INVARIANT);
-                let expression = children.next_text().unwrap_or_else(|| name.clone());
-                Node::Extraction(Extraction { name, expression })
-            }
-            SemanticAction::LabelComparison => label_comparison(children),
-            SemanticAction::LabelAnd => Node::LabelFilter(LabelFilter::And(
-                children.next_label_filter().into(),
-                children.next_label_filter().into(),
-            )),
-            SemanticAction::LabelOr => Node::LabelFilter(LabelFilter::Or(
-                children.next_label_filter().into(),
-                children.next_label_filter().into(),
-            )),
-            SemanticAction::LineFormat => {
-                Node::Stage(Stage::LineFormat(children.next_text().expect(GRAMMAR_INVARIANT)))
-            }
-            SemanticAction::Decolorize => Node::Stage(Stage::Decolorize),
-            SemanticAction::LabelFormats => {
-                let as_label_format = |n| if let Node::LabelFormat(f) = n { Some(f) } else { None };
-                Node::Stage(Stage::LabelFormat(
-                    children.next_list().into_iter().filter_map(as_label_format).collect(),
-                ))
-            }
-            SemanticAction::LabelFormat => label_format(children),
-            SemanticAction::NameOrMatcher => Node::NameOrMatcher(match children.0.next() {
-                Some(Node::Matcher(m)) => NameOrMatcher::Matcher(m),
-                Some(Node::Token(_, name)) => NameOrMatcher::Name(name),
-                _ => NameOrMatcher::Name(String::new()),
-            }),
-            SemanticAction::Drop | SemanticAction::Keep => {
-                let as_operand = |n| if let Node::NameOrMatcher(p) = n { Some(p) } else { None };
-                let operands = children.next_list().into_iter().filter_map(as_operand).collect();
-                Node::Stage(if action == SemanticAction::Drop {
-                    Stage::Drop(operands)
-                } else {
-                    Stage::Keep(operands)
-                })
-            }
-            SemanticAction::Unwrap => unwrap(children),
-            SemanticAction::UnwrapFilter => {
-                let mut unwrap = children
-                    .find_map(|n| if let Node::Unwrap(u) = n { Some(u) } else { None })
-                    .expect(GRAMMAR_INVARIANT);
-                unwrap.filters.push(children.next_label_filter());
-                Node::Unwrap(unwrap)
-            }
-            SemanticAction::Offset => Node::Offset(
-                children
-                    .find_map(|n| if let Node::Duration(d) = n { Some(d) } else { None })
-                    .expect(GRAMMAR_INVARIANT),
-            ),
-            SemanticAction::RangeAggregation => self.range_aggregation(children),
-            SemanticAction::VectorAggregation => self.vector_aggregation(children),
-            SemanticAction::Binary => self.binary(children),
-            SemanticAction::Literal => self.literal(children),
-            SemanticAction::LabelReplace => self.label_replace(children),
-            SemanticAction::Vector => {
-                let text = children.0.find_map(|n| match n {
-                    Node::Token("NUMBER", t) => Some(t),
-                    _ => None,
-                });
-                Node::Expr(Expr::Metric(MetricExpr::VectorLiteral(
-                    self.number(&text.expect(GRAMMAR_INVARIANT)),
-                )))
-            }
-            SemanticAction::Grouping => {
-                let (keyword, _) = children.next_token();
-                Node::Grouping(Grouping {
-                    without: keyword == "without",
-                    labels: token_texts(children.next_list()),
-                })
-            }
-            SemanticAction::Modifier => modifier(children),
+            Action::LabelFormat => label_format(children),
+            Action::Drop => Node::Stage(Stage::Drop(children.next_list(variant!(Node::NameOrMatcher)))),
+            Action::Keep => Node::Stage(Stage::Keep(children.next_list(variant!(Node::NameOrMatcher)))),
+            Action::NameOrMatcher => name_or_matcher(children),
+
+            Action::Unwrap => unwrap(children),
+            Action::UnwrapFilter => unwrap_filter(children),
+            Action::Offset => Node::Offset(children.next(variant!(Node::Duration))),
+            Action::RangeAggregation => self.range_aggregation(children),
+            Action::VectorAggregation => self.vector_aggregation(children),
+            Action::Grouping => grouping(children),
+            Action::Binary => self.binary(children),
+            Action::Modifier => modifier(children),
+            Action::LabelReplace => self.label_replace(children),
+            Action::Literal => self.literal(children),
+            Action::Vector => Node::metric(MetricExpr::VectorLiteral(self.number(&children.next_text()))),
         }
     }
 
@@ -286,21 +262,16 @@ impl<'a> AstBuilder<'a> {
     }
 
     fn literal(&mut self, mut children: Children) -> Node {
-        let (name, text) = children.next_token();
-        Node::Literal(match name {
-            "NUMBER" => self.number(&text),
-            sign => {
-                let (_, text) = children.next_token();
-                let value = self.number(&text);
-                if sign == "-" { -value } else { value }
-            }
-        })
+        let is_negative = matches!(children.0.as_slice(), [Node::Token("-", _), ..]);
+        let magnitude = self.number(&children.next_text());
+        Node::Literal(if is_negative { -magnitude } else { magnitude })
     }
 
     fn matcher(&mut self, mut children: Children) -> Node {
-        let (_, name) = children.next_token();
-        let op = MatchOp::parse(children.next_token().0).expect(GRAMMAR_INVARIANT);
-        let value = children.next_text().expect(GRAMMAR_INVARIANT);
+        let name = children.next_text();
+        let op = MatchOp::parse(children.next_token()).expect(GRAMMAR_INVARIANT);
+        let value = children.next_text();
+
         Node::Matcher(Matcher::with_budget(&name, op, &value, self.regex_budget).unwrap_or_else(|e| {
             self.record_error(e.to_string());
             Matcher::new(&name, MatchOp::Equal, &value).expect("equality matchers are infallible")
@@ -308,7 +279,7 @@ impl<'a> AstBuilder<'a> {
     }
 
     fn regexp(&mut self, mut children: Children) -> Node {
-        let text = children.next_text().expect(GRAMMAR_INVARIANT);
+        let text = children.next_text();
         if let Err(e) = crate::pipeline::check_regexp(&text, self.regex_budget) {
             self.record_error(format!("invalid regexp parser: {e}"));
         }
@@ -316,7 +287,7 @@ impl<'a> AstBuilder<'a> {
     }
 
     fn pattern(&mut self, mut children: Children) -> Node {
-        let text = children.next_text().expect(GRAMMAR_INVARIANT);
+        let text = children.next_text();
         if let Err(e) = crate::pipeline::check_pattern(&text) {
             self.record_error(format!("invalid pattern parser: {e}"));
         }
@@ -324,7 +295,7 @@ impl<'a> AstBuilder<'a> {
     }
 
     fn range_aggregation(&mut self, mut children: Children) -> Node {
-        let function = RangeFunction::from_token(children.next_token().0).expect(GRAMMAR_INVARIANT);
+        let function = RangeFunction::from_token(children.next_token()).expect(GRAMMAR_INVARIANT);
         let mut parameter = None;
         let mut label = None;
         let mut range = None;
@@ -333,176 +304,141 @@ impl<'a> AstBuilder<'a> {
             match node {
                 Node::Token("NUMBER", text) => parameter = Some(text),
                 Node::Token("IDENTIFIER", name) => label = Some(name),
-                Node::Range(r) => range = Some(r),
-                Node::Grouping(g) => grouping = Some(g),
+                Node::Range(parsed) => range = Some(parsed),
+                Node::Grouping(parsed) => grouping = Some(parsed),
                 _ => {}
             }
         }
         let LogRange { log, unwrap, interval, offset } = range.expect(GRAMMAR_INVARIANT);
+
         let name = function.name;
-        match &parameter {
-            Some(text) if !function.has_parameter => {
-                self.record_error(format!("parameter {text} not supported for operation {name}"));
-            }
-            None if function.has_parameter => {
-                self.record_error(format!("parameter required for operation {name}"));
-            }
-            _ if grouping.is_some() && !function.allows_grouping => {
-                self.record_error(format!("grouping not allowed for {name} aggregation"));
-            }
-            _ if unwrap.is_some() && !function.sample_source.allows_unwrap() => {
-                self.record_error(format!("invalid aggregation {name} with unwrap"));
-            }
-            _ if unwrap.is_none() && function.sample_source == SampleSource::Unwrapped => {
-                self.record_error(format!("invalid aggregation {name} without unwrap"));
-            }
-            _ => {}
+        if let Some(message) =
+            range_argument_error(function, parameter.as_deref(), unwrap.as_ref(), grouping.as_ref())
+        {
+            self.record_error(message);
         }
+
         let parameter = parameter.map(|text| {
             units::parse_go_float(&text).unwrap_or_else(|e| {
                 self.record_error(format!("invalid parameter for operation {name}: {e}"));
                 0.0
             })
         });
+
         // Only `approx_count_distinct` takes a label argument. The AST represents it as an `unwrap` that
         // hashes the label's values.
         let unwrap =
             label.map(|label| Unwrap { label, conversion: Conversion::Hash, filters: vec![] }).or(unwrap);
         let range = RangeAggregation { function, parameter, log, unwrap, interval, offset, grouping };
-        Node::Expr(Expr::Metric(MetricExpr::Range(range.into())))
+        Node::metric(MetricExpr::Range(range.into()))
     }
 
     fn vector_aggregation(&mut self, mut children: Children) -> Node {
-        let function = VectorFunction::from_token(children.next_token().0).expect(GRAMMAR_INVARIANT);
+        let function = VectorFunction::from_token(children.next_token()).expect(GRAMMAR_INVARIANT);
         let mut parameter = None;
         let mut inner = None;
         let mut grouping = None;
         for node in children.0 {
             match node {
                 Node::Token("NUMBER", text) => parameter = Some(text),
-                Node::Expr(Expr::Metric(m)) => inner = Some(m),
-                Node::Literal(v) => inner = Some(MetricExpr::Literal(v)),
-                Node::Grouping(g) => grouping = Some(g),
+                Node::Grouping(parsed) => grouping = Some(parsed),
+                Node::Expr(_) | Node::Literal(_) => inner = node.into_metric(),
                 _ => {}
             }
         }
-        let name = function.name;
-        let mut count = None;
-        if let VectorKind::TopK { approximate, .. } = function.kind {
-            match parameter.as_ref().map(|t| (t, t.parse::<i64>())) {
-                None => self.record_error(format!("parameter required for operation {name}")),
-                Some((text, Err(_))) => self.record_error(format!("invalid parameter {name}({text},")),
-                Some((text, Ok(k))) if k <= 0 => {
-                    self.record_error(format!("invalid parameter (must be greater than 0) {name}({text}"));
-                }
-                Some((_, Ok(k))) => count = Some(k),
-            }
-            if approximate && grouping.is_some() {
-                self.record_error(format!("grouping not allowed for {name} aggregation"));
-            }
-        } else if let Some(text) = parameter {
-            self.record_error(format!("unsupported parameter for operation {name}({text},"));
+        let inner = inner.expect(GRAMMAR_INVARIANT);
+
+        let parameter = self.vector_parameter(function, parameter.as_deref());
+        if matches!(function.kind, VectorKind::TopK { approximate: true, .. }) && grouping.is_some() {
+            self.record_error(format!("grouping not allowed for {} aggregation", function.name));
         }
-        let vector = VectorAggregation {
-            function,
-            parameter: count,
-            inner: inner.expect(GRAMMAR_INVARIANT),
-            grouping,
-        };
-        Node::Expr(Expr::Metric(MetricExpr::Vector(vector.into())))
+
+        let vector = VectorAggregation { function, parameter, inner, grouping };
+        Node::metric(MetricExpr::Vector(vector.into()))
     }
 
-    fn binary(&mut self, children: Children) -> Node {
-        let mut op = None;
-        let mut modifier = None;
-        let mut operands = vec![];
-        for node in children.0 {
-            match node {
-                Node::Token(name, _) => op = Some(name),
-                Node::Modifier(returns_bool, matching) => modifier = Some((returns_bool, matching)),
-                Node::Expr(e) => operands.push(e),
-                Node::Literal(v) => operands.push(Expr::Metric(MetricExpr::Literal(v))),
-                _ => {}
-            }
+    /// Parses the `k` of `topk` and its relatives. No other function may have a parameter.
+    fn vector_parameter(&mut self, function: &VectorFunction, text: Option<&str>) -> Option<i64> {
+        let name = function.name;
+        let message = match (function.kind, text) {
+            (VectorKind::TopK { .. }, Some(text)) => match text.parse::<i64>() {
+                Ok(k) if k > 0 => return Some(k),
+                Ok(_) => format!("invalid parameter (must be greater than 0) {name}({text}"),
+                Err(_) => format!("invalid parameter {name}({text},"),
+            },
+            (VectorKind::TopK { .. }, None) => format!("parameter required for operation {name}"),
+            (_, Some(text)) => format!("unsupported parameter for operation {name}({text},"),
+            (_, None) => return None,
+        };
+        self.record_error(message);
+        None
+    }
+
+    fn binary(&mut self, mut children: Children) -> Node {
+        let left = children.next(Node::into_expr);
+        let op = BinaryOp::parse(children.next_token()).expect(GRAMMAR_INVARIANT);
+        // Without modifiers, this child is empty.
+        let modifier = children.0.next().and_then(variant!(Node::Modifier));
+        let right = children.next(Node::into_expr);
+
+        let left = self.check_operand(op, left, "left");
+        let right = self.check_operand(op, right, "right");
+        if let (MetricExpr::Literal(left), MetricExpr::Literal(right)) = (&left, &right) {
+            return Node::Literal(apply_binary_op(op, *left, *right));
         }
-        let name = op.expect(GRAMMAR_INVARIANT);
-        let op = BinaryOp::parse(name).expect(GRAMMAR_INVARIANT);
-        let right = operands.pop().expect(GRAMMAR_INVARIANT);
-        let left = operands.pop().expect(GRAMMAR_INVARIANT);
-        let mut check_operand = |expr: Expr, which: &str| match expr {
-            Expr::Metric(MetricExpr::Literal(v)) if op.as_set_op().is_some() => {
+
+        let Modifier { returns_bool, matching } = modifier.unwrap_or_default();
+        let binary = Binary { op, returns_bool, matching, left, right };
+        Node::metric(MetricExpr::Binary(binary.into()))
+    }
+
+    /// Records an error if `op` does not accept `operand`. A placeholder stands in for a log query.
+    fn check_operand(&mut self, op: BinaryOp, operand: Expr, side: &str) -> MetricExpr {
+        let name = op.as_str();
+        match operand {
+            Expr::Metric(MetricExpr::Literal(value)) if op.as_set_op().is_some() => {
                 self.record_error(format!(
-                    "unexpected literal for {which} leg of logical/set binary operation ({name}): {v:.6}"
+                    "unexpected literal for {side} leg of logical/set binary operation ({name}): {value:.6}"
                 ));
-                MetricExpr::Literal(v)
+                MetricExpr::Literal(value)
             }
-            Expr::Metric(m) => m,
+            Expr::Metric(metric) => metric,
             Expr::Log(log) => {
                 let kind = if log.stages.is_empty() { "MatchersExpr" } else { "PipelineExpr" };
                 self.record_error(format!(
-                    "unexpected type for {which} leg of binary operation ({name}): *syntax.{kind}"
+                    "unexpected type for {side} leg of binary operation ({name}): *syntax.{kind}"
                 ));
                 MetricExpr::Literal(0.0)
             }
-        };
-        let left = check_operand(left, "left");
-        let right = check_operand(right, "right");
-        if let (MetricExpr::Literal(a), MetricExpr::Literal(b)) = (&left, &right) {
-            return Node::Literal(apply_binary_op(op, *a, *b));
         }
-        let (returns_bool, matching) = modifier.unwrap_or_default();
-        let binary = Binary { op, returns_bool, matching, left, right };
-        Node::Expr(Expr::Metric(MetricExpr::Binary(binary.into())))
     }
 
-    fn line_filter(&mut self, action: SemanticAction, mut children: Children) -> Node {
-        let mut filter = match action {
-            SemanticAction::LineOperand => {
-                return Node::LineOperand(match children.0.next() {
-                    Some(Node::String(text)) => LineOperand::Text(text),
-                    Some(Node::Token("pattern", _)) => {
-                        LineOperand::Pattern(children.next_text().expect(GRAMMAR_INVARIANT))
-                    }
-                    Some(Node::Token("OPERAND", name)) => {
-                        let text = children.next_text().expect(GRAMMAR_INVARIANT);
-                        if name.eq_ignore_ascii_case("field") {
-                            LineOperand::Field(text)
-                        } else {
-                            LineOperand::Anywhere(text)
-                        }
-                    }
-                    _ => LineOperand::Ip(children.next_text().expect(GRAMMAR_INVARIANT)),
-                });
-            }
-            SemanticAction::LineFilter => LineFilter {
-                op: LineOp::parse(children.next_token().0).expect(GRAMMAR_INVARIANT),
-                alternatives: vec![],
-            },
-            _ => children
-                .find_map(|n| if let Node::LineFilter(f) = n { Some(f) } else { None })
-                .expect(GRAMMAR_INVARIANT),
-        };
-        for node in children.0 {
-            let Node::LineOperand(operand) = node else { continue };
-            filter.alternatives.push(match (operand, filter.op) {
-                (LineOperand::Text(text), LineOp::Matches | LineOp::NotMatches) => {
-                    // An invalid regex is an error only once the query matches a stream.
-                    let regex = self.regex_budget.compile(&text, Mode::Search);
-                    regex.map_or(LineOperand::Text(text), LineOperand::Regex)
-                }
-                (operand, _) => operand,
-            });
+    fn line_filter(&mut self, mut children: Children) -> Node {
+        let op = LineOp::parse(children.next_token()).expect(GRAMMAR_INVARIANT);
+        self.add_line_operand(LineFilter { op, alternatives: vec![] }, children)
+    }
+
+    fn add_line_operand(&mut self, mut filter: LineFilter, mut children: Children) -> Node {
+        let mut operand = children.next(variant!(Node::LineOperand));
+        // An invalid regex stays text. It is an error only once the query matches a stream.
+        if matches!(filter.op, LineOp::Matches | LineOp::NotMatches)
+            && let LineOperand::Text(text) = &operand
+            && let Ok(regex) = self.regex_budget.compile(text, Mode::Search)
+        {
+            operand = LineOperand::Regex(regex);
         }
+
+        filter.alternatives.push(operand);
         Node::LineFilter(filter)
     }
 
     fn label_replace(&mut self, mut children: Children) -> Node {
-        let inner = children.next_metric();
-        let mut text = || children.next_text().expect(GRAMMAR_INVARIANT);
-        let destination = text();
-        let replacement = text();
-        let source = text();
-        let pattern = text();
+        let inner = children.next(Node::into_metric);
+        let destination = children.next_text();
+        let replacement = children.next_text();
+        let source = children.next_text();
+        let pattern = children.next_text();
+
         let regex = self.regex_budget.compile(&pattern, Mode::Anchored).unwrap_or_else(|e| {
             // Loki compiles the regex with explicit anchors, which appear in its error message.
             let anchored = format!("^(?:{pattern})$");
@@ -510,13 +446,45 @@ impl<'a> AstBuilder<'a> {
             self.record_error(format!("invalid regex in label_replace: {error}"));
             Regex::new("", Mode::Anchored).expect("empty regex is valid")
         });
+
         let replace = LabelReplace { inner, destination, replacement, source, pattern, regex };
-        Node::Expr(Expr::Metric(MetricExpr::LabelReplace(replace.into())))
+        Node::metric(MetricExpr::LabelReplace(replace.into()))
+    }
+}
+
+/// Returns `true` if the node that `action` builds counts toward [`MAX_DEPTH`].
+fn adds_level(action: SemanticAction) -> bool {
+    use SemanticAction::{Binary, LabelAnd, LabelOr, LabelReplace, VectorAggregation};
+    matches!(action, Binary | VectorAggregation | LabelReplace | LabelAnd | LabelOr)
+}
+
+/// Returns Loki's message if a range aggregation lacks an argument or clause, or has one that it does not take.
+fn range_argument_error(
+    function: &RangeFunction,
+    parameter: Option<&str>,
+    unwrap: Option<&Unwrap>,
+    grouping: Option<&Grouping>,
+) -> Option<String> {
+    let name = function.name;
+    if let Some(text) = parameter
+        && !function.has_parameter
+    {
+        Some(format!("parameter {text} not supported for operation {name}"))
+    } else if parameter.is_none() && function.has_parameter {
+        Some(format!("parameter required for operation {name}"))
+    } else if grouping.is_some() && !function.allows_grouping {
+        Some(format!("grouping not allowed for {name} aggregation"))
+    } else if unwrap.is_some() && !function.sample_source.allows_unwrap() {
+        Some(format!("invalid aggregation {name} with unwrap"))
+    } else if unwrap.is_none() && function.sample_source == SampleSource::Unwrapped {
+        Some(format!("invalid aggregation {name} without unwrap"))
+    } else {
+        None
     }
 }
 
 /// Returns the first child that is neither empty nor a plain token, falling back to the last token.
-fn pass_through(nodes: Vec<Node>) -> Node {
+fn pass_through(Children(nodes): Children) -> Node {
     let mut token = Node::Empty;
     for node in nodes {
         match node {
@@ -528,8 +496,7 @@ fn pass_through(nodes: Vec<Node>) -> Node {
     token
 }
 
-fn list(nodes: Vec<Node>) -> Node {
-    let mut nodes = nodes.into_iter();
+fn list(Children(mut nodes): Children) -> Node {
     match (nodes.next(), nodes.next_back()) {
         // `items , item` and `items item`
         (Some(Node::List(mut items)), Some(item)) => {
@@ -542,22 +509,23 @@ fn list(nodes: Vec<Node>) -> Node {
 }
 
 /// Combines selector, pipeline, unwrap, range and offset, in any order that the grammar allows.
-fn log(action: SemanticAction, nodes: Vec<Node>) -> Node {
+fn log(action: SemanticAction, Children(nodes): Children) -> Node {
     let mut log = LogExpr { selector: Selector::default(), stages: vec![], range: None };
     let mut unwrap = None;
     let mut interval = None;
     let mut offset = 0;
     for node in nodes {
         match node {
-            Node::Log(l) => log = l,
-            Node::Selector(s) => log.selector = s,
+            Node::Log(parsed) => log = parsed,
+            Node::Selector(selector) => log.selector = selector,
             Node::List(items) => log.stages = stages(items),
-            Node::Unwrap(u) => unwrap = Some(u),
-            Node::Duration(d) => interval = Some(d),
-            Node::Offset(o) => offset = o,
+            Node::Unwrap(parsed) => unwrap = Some(parsed),
+            Node::Duration(nanos) => interval = Some(nanos),
+            Node::Offset(nanos) => offset = nanos,
             _ => {}
         }
     }
+
     match (action, interval) {
         (SemanticAction::LogQuery, _) => Node::Expr(Expr::Log(log)),
         (SemanticAction::TrailingRange, range) => Node::Expr(Expr::Log(LogExpr { range, ..log })),
@@ -570,19 +538,31 @@ fn stages(nodes: Vec<Node>) -> Vec<Stage> {
     let mut out = vec![];
     for node in nodes {
         match node {
-            Node::Stage(s) => out.push(s),
-            Node::LabelFilter(f) => out.push(Stage::LabelFilter(f)),
-            Node::Matcher(m) => out.push(Stage::LabelFilter(LabelFilter::Matcher(m))),
-            Node::LineFilter(f) => out.push(Stage::LineFilter(f)),
+            Node::Stage(stage) => out.push(stage),
+            Node::LineFilter(filter) => out.push(Stage::LineFilter(filter)),
             Node::List(list) => out.extend(stages(list)),
-            _ => {}
+            other => out.extend(other.into_label_filter().map(Stage::LabelFilter)),
         }
     }
     out
 }
 
-fn extractions(nodes: Vec<Node>) -> Vec<Extraction> {
-    nodes.into_iter().filter_map(|n| if let Node::Extraction(e) = n { Some(e) } else { None }).collect()
+fn line_operand(mut children: Children) -> Node {
+    Node::LineOperand(match children.0.next() {
+        Some(Node::String(text)) => LineOperand::Text(text),
+        Some(Node::Token("pattern", _)) => LineOperand::Pattern(children.next_text()),
+        Some(Node::Token("OPERAND", name)) if name.eq_ignore_ascii_case("field") => {
+            LineOperand::Field(children.next_text())
+        }
+        Some(Node::Token("OPERAND", _)) => LineOperand::Anywhere(children.next_text()),
+        _ => LineOperand::Ip(children.next_text()),
+    })
+}
+
+fn extraction(mut children: Children) -> Node {
+    let name = children.next_text();
+    let expression = children.0.find_map(Node::into_text).unwrap_or_else(|| name.clone());
+    Node::Extraction(Extraction { name, expression })
 }
 
 fn logfmt(children: Children) -> Node {
@@ -596,37 +576,54 @@ fn logfmt(children: Children) -> Node {
             strict = flags.iter().any(|f| f == "--strict");
             keep_empty = flags.iter().any(|f| f == "--keep-empty");
         } else {
-            labels = extractions(list);
+            labels = list.into_iter().filter_map(variant!(Node::Extraction)).collect();
         }
     }
     Node::Stage(Stage::Logfmt { strict, keep_empty, extractions: labels })
 }
 
 fn label_comparison(mut children: Children) -> Node {
-    let (_, name) = children.next_token();
-    let (operator, _) = children.next_token();
+    let name = children.next_text();
+    let operator = children.next_token();
     let comparison =
         Comparison::parse(if operator == "=" { "==" } else { operator }).expect(GRAMMAR_INVARIANT);
-    let filter = children.find_map(|n| match n {
-        Node::Literal(v) => Some(LabelFilter::Number(name.clone(), comparison, v)),
-        Node::Duration(d) => Some(LabelFilter::Duration(name.clone(), comparison, d)),
-        Node::Bytes(b) => Some(LabelFilter::Bytes(name.clone(), comparison, b)),
+
+    let filter = children.next(|node| match node {
+        Node::Literal(value) => Some(LabelFilter::Number(name.clone(), comparison, value)),
+        Node::Duration(nanos) => Some(LabelFilter::Duration(name.clone(), comparison, nanos)),
+        Node::Bytes(bytes) => Some(LabelFilter::Bytes(name.clone(), comparison, bytes)),
         Node::String(pattern) => {
             Some(LabelFilter::Ip { name: name.clone(), negated: operator == "!=", pattern })
         }
         _ => None,
     });
-    Node::LabelFilter(filter.expect(GRAMMAR_INVARIANT))
+    Node::LabelFilter(filter)
+}
+
+fn combine_filters(
+    combine: fn(Box<LabelFilter>, Box<LabelFilter>) -> LabelFilter,
+    mut children: Children,
+) -> Node {
+    let left = children.next(Node::into_label_filter);
+    let right = children.next(Node::into_label_filter);
+    Node::LabelFilter(combine(left.into(), right.into()))
 }
 
 fn label_format(mut children: Children) -> Node {
-    let (_, name) = children.next_token();
-    let value = children.find_map(|n| match n {
-        Node::String(t) => Some(LabelFormatValue::Template(t)),
+    let name = children.next_text();
+    let value = children.next(|node| match node {
+        Node::String(template) => Some(LabelFormatValue::Template(template)),
         Node::Token("IDENTIFIER", source) => Some(LabelFormatValue::Rename(source)),
         _ => None,
     });
-    Node::LabelFormat(LabelFormat { name, value: value.expect(GRAMMAR_INVARIANT) })
+    Node::LabelFormat(LabelFormat { name, value })
+}
+
+fn name_or_matcher(mut children: Children) -> Node {
+    Node::NameOrMatcher(children.next(|node| match node {
+        Node::Matcher(matcher) => Some(NameOrMatcher::Matcher(matcher)),
+        other => other.into_text().map(NameOrMatcher::Name),
+    }))
 }
 
 fn unwrap(children: Children) -> Node {
@@ -644,27 +641,35 @@ fn unwrap(children: Children) -> Node {
     Node::Unwrap(Unwrap { label, conversion, filters: vec![] })
 }
 
+fn unwrap_filter(mut children: Children) -> Node {
+    let mut unwrap = children.next(variant!(Node::Unwrap));
+    unwrap.filters.push(children.next(Node::into_label_filter));
+    Node::Unwrap(unwrap)
+}
+
+fn grouping(mut children: Children) -> Node {
+    let without = children.next_token() == "without";
+    Node::Grouping(Grouping { without, labels: children.next_list(Node::into_text) })
+}
+
 fn modifier(children: Children) -> Node {
-    let mut returns_bool = false;
-    let mut matching = VectorMatching::default();
-    let mut has_group_modifier = false;
+    let mut modifier = Modifier::default();
     for node in children.0 {
+        let matching = &mut modifier.matching;
+        let has_group_modifier = matching.cardinality != Cardinality::OneToOne;
         match node {
-            Node::Modifier(b, m) => (returns_bool, matching) = (b, m),
-            Node::Token("bool", _) => returns_bool = true,
+            Node::Modifier(earlier) => modifier = earlier,
+            Node::Token("bool", _) => modifier.returns_bool = true,
             Node::Token(keyword @ ("on" | "ignoring"), _) => {
                 matching.explicit = true;
                 matching.on = keyword == "on";
             }
-            Node::Token(keyword @ ("group_left" | "group_right"), _) => {
-                has_group_modifier = true;
-                matching.cardinality =
-                    if keyword == "group_left" { Cardinality::ManyToOne } else { Cardinality::OneToMany };
-            }
+            Node::Token("group_left", _) => matching.cardinality = Cardinality::ManyToOne,
+            Node::Token("group_right", _) => matching.cardinality = Cardinality::OneToMany,
             Node::List(labels) if has_group_modifier => matching.include = token_texts(labels),
             Node::List(labels) => matching.labels = token_texts(labels),
             _ => {}
         }
     }
-    Node::Modifier(returns_bool, matching)
+    Node::Modifier(modifier)
 }

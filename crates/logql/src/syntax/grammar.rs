@@ -4,6 +4,7 @@ use std::sync::LazyLock;
 
 use rustc_hash::FxHashMap;
 
+use self::SemanticAction::*;
 use super::lalr::{Precedence, Production, Symbol, Tables};
 use crate::functions::{RANGE_FUNCTIONS, SampleSource, VECTOR_FUNCTIONS};
 
@@ -68,12 +69,26 @@ const FUNCTION_TOKENS: &[(&str, &str)] = &[
     ("field", "OPERAND"),
 ];
 
-/// Returns the nonterminal, function name and token name of every aggregation.
-fn aggregations() -> impl Iterator<Item = (&'static str, &'static str, &'static str)> {
-    let range = RANGE_FUNCTIONS.iter().map(|f| {
-        (if f.sample_source == SampleSource::LabelHashes { "LabelOp" } else { "RangeOp" }, f.name, f.token)
+/// An aggregation function in the grammar.
+struct Aggregation {
+    /// The nonterminal that derives `token`.
+    nonterminal: &'static str,
+    name: &'static str,
+    token: &'static str,
+}
+
+fn aggregations() -> impl Iterator<Item = Aggregation> {
+    let range = RANGE_FUNCTIONS.iter().map(|function| Aggregation {
+        nonterminal: if function.sample_source == SampleSource::LabelHashes { "LabelOp" } else { "RangeOp" },
+        name: function.name,
+        token: function.token,
     });
-    range.chain(VECTOR_FUNCTIONS.iter().map(|f| ("VectorOp", f.name, f.token)))
+    let vector = VECTOR_FUNCTIONS.iter().map(|function| Aggregation {
+        nonterminal: "VectorOp",
+        name: function.name,
+        token: function.token,
+    });
+    range.chain(vector)
 }
 
 /// All terminals, in the order in which Loki's syntax errors list them. Lowercase names are keywords, unless
@@ -90,11 +105,12 @@ const TOKENS: &str = "$end IDENTIFIER STRING NUMBER FUNCTION_FLAG DURATION RANGE
 /// Operators from lowest to highest precedence. Only the last level is right-associative.
 const PRECEDENCE: &[&str] = &["or", "and unless", "== != < <= > >=", "+ -", "* / %", "^"];
 
-use SemanticAction::*;
-
 /// Left-hand side, right-hand side and semantic action. `X?` expands to two productions, with and without
 /// `X`.
-const PRODUCTIONS: &[(&str, &str, SemanticAction)] = &[
+type Rule = (&'static str, &'static str, SemanticAction);
+
+const START: Rule = ("Start", "Query", Pass);
+const PRODUCTIONS: &[Rule] = &[
     ("Query", "Expr", Pass),
     ("Expr", "Log", LogQuery),
     ("Expr", "Metric", Pass),
@@ -260,14 +276,17 @@ const PRODUCTIONS: &[(&str, &str, SemanticAction)] = &[
 ];
 
 /// Skald's extensions to Loki's grammar: a trailing range on a log query.
-const EXTENSIONS: &[(&str, &str, SemanticAction)] =
+const EXTENSIONS: &[Rule] =
     &[("Query", "Selector RANGE", TrailingRange), ("Query", "Selector Pipeline RANGE", TrailingRange)];
+
+/// Symbols by name.
+type SymbolIndex = FxHashMap<&'static str, Symbol>;
 
 /// A grammar with its parse tables.
 pub(crate) struct Grammar {
     names: Vec<&'static str>,
-    index: FxHashMap<&'static str, Symbol>,
-    functions: FxHashMap<&'static str, Token>,
+    index: SymbolIndex,
+    functions: SymbolIndex,
     pub(crate) rules: Vec<Production>,
     pub(crate) actions: Vec<SemanticAction>,
     pub(crate) tables: Tables,
@@ -286,50 +305,31 @@ impl Grammar {
         &GRAMMAR
     }
 
-    fn build(extensions: &[(&'static str, &'static str, SemanticAction)]) -> Self {
-        let mut rules = [PRODUCTIONS, extensions].concat();
+    fn build(extensions: &[Rule]) -> Self {
+        let mut rules = [&[START], PRODUCTIONS, extensions].concat();
+        rules.extend(aggregations().map(|aggregation| (aggregation.nonterminal, aggregation.token, Pass)));
+
+        // Terminals get the lowest IDs.
         let mut names: Vec<&'static str> = TOKENS.split_whitespace().collect();
-        for (nonterminal, _, token) in aggregations() {
-            rules.push((nonterminal, token, Pass));
-            if !names.contains(&token) {
-                names.push(token);
-            }
-        }
+        extend_unique(&mut names, aggregations().map(|aggregation| aggregation.token));
         let token_count = names.len();
-        names.push("Start");
-        for (lhs, _, _) in &rules {
-            if !names.contains(lhs) {
-                names.push(lhs);
-            }
-        }
-        let index: FxHashMap<&'static str, Symbol> =
-            names.iter().enumerate().map(|(i, n)| (*n, i as Symbol)).collect();
-        let mut precedence = vec![None; token_count];
-        for (level, operators) in PRECEDENCE.iter().enumerate() {
-            let is_right_associative = level + 1 == PRECEDENCE.len();
-            for operator in operators.split_whitespace() {
-                precedence[index[operator] as usize] =
-                    Some(Precedence { level: level as u8, is_right_associative });
-            }
-        }
-        let mut productions =
-            vec![Production { lhs: index["Start"], rhs: vec![index["Query"]], precedence: None }];
-        let mut actions = vec![SemanticAction::Pass];
-        for (lhs, rhs, action) in &rules {
-            let variants: &[bool] = if rhs.contains('?') { &[false, true] } else { &[true] };
-            for include_optional in variants {
-                let symbols = rhs.split_whitespace().filter(|p| *include_optional || !p.ends_with('?'));
-                let rhs: Vec<Symbol> = symbols.map(|p| index[p.trim_end_matches('?')]).collect();
-                let last_terminal = rhs.iter().rev().find(|s| (**s as usize) < token_count);
-                let precedence = last_terminal.and_then(|s| precedence[*s as usize]);
+        extend_unique(&mut names, rules.iter().map(|(lhs, ..)| *lhs));
+        let index: SymbolIndex = names.iter().copied().zip(0..).collect();
+
+        let precedence = token_precedence(&index, token_count);
+        let mut productions = vec![];
+        let mut actions = vec![];
+        for (lhs, rhs, action) in rules {
+            for rhs in expand_optional(rhs, &index) {
+                let last_terminal = rhs.iter().rfind(|symbol| usize::from(**symbol) < token_count);
+                let precedence = last_terminal.and_then(|token| precedence[usize::from(*token)]);
                 productions.push(Production { lhs: index[lhs], rhs, precedence });
-                actions.push(*action);
+                actions.push(action);
             }
         }
+
         let tables = Tables::build(&productions, token_count, names.len(), &precedence);
-        let function_tokens =
-            aggregations().map(|(_, word, token)| (word, token)).chain(FUNCTION_TOKENS.iter().copied());
-        let functions = function_tokens.map(|(word, token)| (word, index[token])).collect();
+        let functions = function_tokens(&index);
         Self { names, index, functions, rules: productions, actions, tables }
     }
 
@@ -340,9 +340,10 @@ impl Grammar {
 
     /// Looks up an operator or delimiter token.
     pub(crate) fn punctuation(&self, text: &str) -> Option<Token> {
-        let is_punctuation =
-            !text.is_empty() && text.bytes().all(|b| b.is_ascii_punctuation()) && text != "$end";
-        self.index.get(text).copied().filter(|_| is_punctuation)
+        if !text.bytes().all(|b| b.is_ascii_punctuation()) {
+            return None;
+        }
+        self.index.get(text).copied()
     }
 
     /// Looks up a function token by its lowercase name.
@@ -352,12 +353,56 @@ impl Grammar {
 
     /// Looks up a keyword token by its lowercase name.
     pub(crate) fn keyword(&self, word: &str) -> Option<Token> {
-        let is_word = word.bytes().all(|b| b.is_ascii_lowercase() || b == b'_');
-        self.index.get(word).copied().filter(|_| is_word)
+        if !word.bytes().all(|b| b.is_ascii_lowercase() || b == b'_') {
+            return None;
+        }
+        self.index.get(word).copied()
     }
 
     /// Returns the name of a symbol, as shown in syntax errors.
     pub(crate) fn name(&self, symbol: Symbol) -> &'static str {
         self.names[symbol as usize]
     }
+}
+
+fn extend_unique(names: &mut Vec<&'static str>, more: impl Iterator<Item = &'static str>) {
+    for name in more {
+        if !names.contains(&name) {
+            names.push(name);
+        }
+    }
+}
+
+/// Returns the precedence of each terminal, according to [`PRECEDENCE`].
+fn token_precedence(index: &SymbolIndex, token_count: usize) -> Vec<Option<Precedence>> {
+    let mut by_token = vec![None; token_count];
+    for (level, operators) in PRECEDENCE.iter().enumerate() {
+        let precedence =
+            Precedence { level: level as u8, is_right_associative: level + 1 == PRECEDENCE.len() };
+        for operator in operators.split_whitespace() {
+            by_token[usize::from(index[operator])] = Some(precedence);
+        }
+    }
+    by_token
+}
+
+/// Resolves a right-hand side. If it has an optional symbol, returns it first without and then with that.
+fn expand_optional(rhs: &str, index: &SymbolIndex) -> Vec<Vec<Symbol>> {
+    let all = rhs.split_whitespace().map(|name| index[name.trim_end_matches('?')]).collect();
+    if !rhs.contains('?') {
+        return vec![all];
+    }
+
+    let required =
+        rhs.split_whitespace().filter(|name| !name.ends_with('?')).map(|name| index[name]).collect();
+    vec![required, all]
+}
+
+/// Returns the token of each word that is a keyword only in call position.
+fn function_tokens(index: &SymbolIndex) -> SymbolIndex {
+    aggregations()
+        .map(|aggregation| (aggregation.name, aggregation.token))
+        .chain(FUNCTION_TOKENS.iter().copied())
+        .map(|(word, token)| (word, index[token]))
+        .collect()
 }

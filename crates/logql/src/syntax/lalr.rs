@@ -5,6 +5,9 @@
 //! expected tokens are listed. To reproduce those messages, this generator follows yacc's rules for
 //! precedence, conflict resolution and default reductions. It runs once per grammar and process.
 
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
 use rustc_hash::FxHashMap;
 
 /// A terminal or nonterminal. Terminals have the lowest IDs.
@@ -42,6 +45,8 @@ pub(crate) enum Action {
 
 /// The end-of-input token. It is never listed as an expected token.
 pub(crate) const END: Symbol = 0;
+/// If more tokens are expected, goyacc lists none.
+const MAX_EXPECTED_TOKENS: usize = 4;
 
 /// The ACTION and GOTO tables of a grammar.
 pub(crate) struct Tables {
@@ -52,13 +57,50 @@ pub(crate) struct Tables {
     gotos: Vec<FxHashMap<Symbol, u16>>,
 }
 
-/// An LR(0) item: rule index and dot position.
-type Item = (u16, u16);
+/// An LR(0) item: a rule, and how many of its symbols have been read.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+struct Item {
+    rule: u16,
+    dot: u16,
+}
+
+impl Item {
+    fn advanced(self) -> Self {
+        Self { dot: self.dot + 1, ..self }
+    }
+}
+
+/// An item with the tokens that may follow its rule.
+#[derive(Clone, Copy)]
+struct LookaheadItem {
+    item: Item,
+    lookahead: TokenSet,
+}
 
 struct State {
+    /// Sorted.
     kernel: Vec<Item>,
+    /// Indexed like `kernel`.
     lookahead: Vec<TokenSet>,
-    transitions: Vec<(Symbol, u16)>,
+    transitions: BTreeMap<Symbol, u16>,
+}
+
+impl State {
+    fn new(kernel: Vec<Item>) -> Self {
+        Self { lookahead: vec![0; kernel.len()], kernel, transitions: BTreeMap::new() }
+    }
+
+    fn kernel_items(&self) -> impl Iterator<Item = LookaheadItem> {
+        self.kernel.iter().zip(&self.lookahead).map(|(&item, &lookahead)| LookaheadItem { item, lookahead })
+    }
+}
+
+/// How a sequence of symbols can start.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+struct FirstSet {
+    tokens: TokenSet,
+    /// Whether the sequence can be empty.
+    is_nullable: bool,
 }
 
 /// The productions with their precomputed FIRST sets and nullability.
@@ -66,8 +108,7 @@ struct Grammar<'a> {
     rules: &'a [Production],
     token_count: usize,
     rules_by_lhs: Vec<Vec<u16>>,
-    first: Vec<TokenSet>,
-    nullable: Vec<bool>,
+    first: Vec<FirstSet>,
 }
 
 impl Tables {
@@ -83,6 +124,7 @@ impl Tables {
         let grammar = Grammar::new(rules, token_count, symbol_count);
         let mut states = grammar.lr0_automaton();
         grammar.propagate_lookahead(&mut states);
+
         let mut actions = vec![Action::Default; states.len() * token_count];
         let mut defaults = Vec::with_capacity(states.len());
         let mut gotos = Vec::with_capacity(states.len());
@@ -96,6 +138,7 @@ impl Tables {
                     goto.insert(*symbol, *target);
                 }
             }
+
             grammar.add_reductions(state, row, precedence);
             defaults.push(extract_default_reduction(row));
             gotos.push(goto);
@@ -124,22 +167,20 @@ impl Tables {
         let row = &self.actions[state as usize * self.token_count..][..self.token_count];
         let expected: Vec<Symbol> =
             (1..self.token_count as Symbol).filter(|t| row[*t as usize] != Action::Default).collect();
-        if expected.len() > 4 { vec![] } else { expected }
+        if expected.len() > MAX_EXPECTED_TOKENS { vec![] } else { expected }
     }
 }
 
 /// Removes the most frequent reduction from `row` and returns it as the state's default, as yacc does.
 fn extract_default_reduction(row: &mut [Action]) -> Option<u16> {
-    let mut best: Option<(u16, usize)> = None;
-    for action in row.iter() {
-        if let Action::Reduce(rule) = action {
-            let count = row.iter().filter(|a| *a == action).count();
-            if best.is_none_or(|(_, best_count)| count > best_count) {
-                best = Some((*rule, count));
-            }
-        }
-    }
-    let (rule, _) = best?;
+    let reductions = row.iter().filter_map(|action| match action {
+        Action::Reduce(rule) => Some(*rule),
+        _ => None,
+    });
+    // Unlike `max_by_key`, this picks the first of equally frequent rules.
+    let rule = reductions
+        .min_by_key(|rule| Reverse(row.iter().filter(|action| **action == Action::Reduce(*rule)).count()))?;
+
     for action in row.iter_mut().filter(|a| **a == Action::Reduce(rule)) {
         *action = Action::Default;
     }
@@ -152,187 +193,184 @@ impl<'a> Grammar<'a> {
         for (i, rule) in rules.iter().enumerate() {
             rules_by_lhs[rule.lhs as usize].push(i as u16);
         }
-        let mut first: Vec<TokenSet> =
-            (0..symbol_count).map(|s| if s < token_count { 1 << s } else { 0 }).collect();
-        let mut nullable = vec![false; symbol_count];
+
+        let mut first = vec![FirstSet::default(); symbol_count];
+        for (token, set) in first[..token_count].iter_mut().enumerate() {
+            set.tokens = 1 << token;
+        }
+
+        let mut grammar = Self { rules, token_count, rules_by_lhs, first };
+        grammar.complete_first_sets();
+        grammar
+    }
+
+    /// Grows the FIRST sets of the nonterminals until they reach a fixed point.
+    fn complete_first_sets(&mut self) {
         loop {
-            let mut changed = false;
-            for rule in rules {
-                let lhs = rule.lhs as usize;
-                let mut set = first[lhs];
-                let mut is_nullable = true;
-                for s in &rule.rhs {
-                    set |= first[*s as usize];
-                    if !nullable[*s as usize] {
-                        is_nullable = false;
-                        break;
-                    }
-                }
-                changed |= set != first[lhs] || (is_nullable && !nullable[lhs]);
-                first[lhs] = set;
-                nullable[lhs] |= is_nullable;
+            let before = self.first.clone();
+            for rule in self.rules {
+                let rhs = self.first_set(&rule.rhs);
+                let lhs = &mut self.first[rule.lhs as usize];
+                lhs.tokens |= rhs.tokens;
+                lhs.is_nullable |= rhs.is_nullable;
             }
-            if !changed {
-                return Self { rules, token_count, rules_by_lhs, first, nullable };
+            if self.first == before {
+                return;
             }
         }
-    }
-
-    fn next_symbol(&self, (rule, dot): Item) -> Option<Symbol> {
-        self.rules[rule as usize].rhs.get(dot as usize).copied()
-    }
-
-    /// Returns the nonterminals whose productions are in the LR(0) closure of `kernel`.
-    fn closure(&self, kernel: &[Item]) -> Vec<Symbol> {
-        let mut seen = vec![false; self.rules_by_lhs.len()];
-        let mut nonterminals = Vec::new();
-        let mut add = |s: Option<Symbol>, nonterminals: &mut Vec<Symbol>| {
-            if let Some(s) = s.filter(|s| *s as usize >= self.token_count && !seen[*s as usize]) {
-                seen[s as usize] = true;
-                nonterminals.push(s);
-            }
-        };
-        for item in kernel {
-            add(self.next_symbol(*item), &mut nonterminals);
-        }
-        let mut i = 0;
-        while i < nonterminals.len() {
-            for rule in &self.rules_by_lhs[nonterminals[i] as usize] {
-                add(self.next_symbol((*rule, 0)), &mut nonterminals);
-            }
-            i += 1;
-        }
-        nonterminals
     }
 
     /// Builds the canonical collection of LR(0) states with their transitions.
     fn lr0_automaton(&self) -> Vec<State> {
-        let start = vec![(0, 0)];
-        let mut index = FxHashMap::from_iter([(start.clone(), 0u16)]);
-        let mut states = vec![State { kernel: start, lookahead: vec![1 << END], transitions: vec![] }];
+        let start = vec![Item { rule: 0, dot: 0 }];
+        let mut by_kernel = FxHashMap::from_iter([(start.clone(), 0u16)]);
+        let mut states = vec![State { lookahead: vec![1 << END], ..State::new(start) }];
+
         let mut current = 0;
         while current < states.len() {
-            let kernel = states[current].kernel.clone();
-            let closure = self.closure(&kernel);
-            let closure_items =
-                closure.iter().flat_map(|n| self.rules_by_lhs[*n as usize].iter().map(|r| (*r, 0)));
-            let mut targets: std::collections::BTreeMap<Symbol, Vec<Item>> = Default::default();
-            for item in kernel.iter().copied().chain(closure_items) {
-                if let Some(s) = self.next_symbol(item) {
-                    targets.entry(s).or_default().push((item.0, item.1 + 1));
-                }
-            }
-            for (symbol, mut kernel) in targets {
+            for (symbol, mut kernel) in self.successors(&states[current].kernel) {
                 kernel.sort_unstable();
-                let target = *index.entry(kernel.clone()).or_insert_with(|| {
-                    let lookahead = vec![0; kernel.len()];
-                    states.push(State { kernel, lookahead, transitions: vec![] });
+                let target = *by_kernel.entry(kernel).or_insert_with_key(|kernel| {
+                    states.push(State::new(kernel.clone()));
                     (states.len() - 1) as u16
                 });
-                states[current].transitions.push((symbol, target));
+                states[current].transitions.insert(symbol, target);
             }
             current += 1;
         }
         states
     }
 
-    /// Returns the lookahead set of each nonterminal in the closure of `state`.
-    fn closure_lookahead(&self, state: &State) -> FxHashMap<Symbol, TokenSet> {
-        let mut sets: FxHashMap<Symbol, TokenSet> = FxHashMap::default();
-        let mut worklist: Vec<(Item, TokenSet)> =
-            state.kernel.iter().copied().zip(state.lookahead.iter().copied()).collect();
-        while let Some(((rule, dot), lookahead)) = worklist.pop() {
-            let rhs = &self.rules[rule as usize].rhs;
-            let Some(next) = rhs.get(dot as usize).filter(|s| **s as usize >= self.token_count) else {
-                continue;
-            };
-            let mut set = 0;
-            let mut suffix_is_nullable = true;
-            for s in &rhs[dot as usize + 1..] {
-                set |= self.first[*s as usize];
-                if !self.nullable[*s as usize] {
-                    suffix_is_nullable = false;
-                    break;
-                }
+    /// Returns the kernel that each symbol leads to from the LR(0) closure of `kernel`.
+    fn successors(&self, kernel: &[Item]) -> BTreeMap<Symbol, Vec<Item>> {
+        let mut successors: BTreeMap<Symbol, Vec<Item>> = BTreeMap::new();
+        let mut worklist = kernel.to_vec();
+        while let Some(item) = worklist.pop() {
+            let Some(symbol) = self.next_symbol(item) else { continue };
+            let successor = successors.entry(symbol).or_default();
+            // The first item that expects a nonterminal adds its productions to the closure.
+            if successor.is_empty() {
+                worklist.extend(self.initial_items(symbol));
             }
-            if suffix_is_nullable {
-                set |= lookahead;
-            }
-            let previous = sets.get(next).copied();
-            if previous.is_none_or(|k| k | set != k) {
-                let merged = previous.unwrap_or(0) | set;
-                sets.insert(*next, merged);
-                worklist.extend(self.rules_by_lhs[*next as usize].iter().map(|r| ((*r, 0), merged)));
-            }
+            successor.push(item.advanced());
         }
-        sets
+        successors
     }
 
     /// Propagates lookahead sets along the transitions until they reach a fixed point.
     fn propagate_lookahead(&self, states: &mut [State]) {
         let mut worklist: Vec<usize> = (0..states.len()).rev().collect();
-        let mut queued = vec![true; states.len()];
+        let mut is_queued = vec![true; states.len()];
+
         while let Some(current) = worklist.pop() {
-            queued[current] = false;
-            let sets = self.closure_lookahead(&states[current]);
-            let closure_items = sets
-                .iter()
-                .flat_map(|(n, set)| self.rules_by_lhs[*n as usize].iter().map(|r| ((*r, 0), *set)));
-            let kernel =
-                states[current].kernel.iter().copied().zip(states[current].lookahead.iter().copied());
-            let items: Vec<(Item, TokenSet)> = kernel.chain(closure_items).collect();
-            for (item, set) in items {
+            is_queued[current] = false;
+            for LookaheadItem { item, lookahead } in self.closure(&states[current]) {
                 let Some(symbol) = self.next_symbol(item) else { continue };
-                let transition = states[current].transitions.binary_search_by_key(&symbol, |t| t.0);
-                let target = states[current].transitions[transition.expect("every item has its transition")].1
-                    as usize;
-                let item_index = states[target]
+                let target = states[current].transitions[&symbol] as usize;
+                let position = states[target]
                     .kernel
-                    .binary_search(&(item.0, item.1 + 1))
+                    .binary_search(&item.advanced())
                     .expect("target kernel contains the advanced item");
-                let lookahead = &mut states[target].lookahead[item_index];
-                if *lookahead | set != *lookahead {
-                    *lookahead |= set;
-                    if !queued[target] {
-                        queued[target] = true;
-                        worklist.push(target);
-                    }
+
+                let known = &mut states[target].lookahead[position];
+                let has_grown = lookahead & !*known != 0;
+                *known |= lookahead;
+                if has_grown && !is_queued[target] {
+                    is_queued[target] = true;
+                    worklist.push(target);
                 }
             }
         }
     }
 
-    /// Adds a state's reductions to `row` and resolves conflicts as yacc does. A shift/reduce conflict is
-    /// resolved by precedence if both rule and token have one, and by shifting otherwise. In a reduce/reduce
-    /// conflict, the earlier rule wins.
+    /// Adds a state's reductions to `row` and resolves conflicts as yacc does. In a reduce/reduce conflict, the
+    /// earlier rule wins.
     fn add_reductions(&self, state: &State, row: &mut [Action], precedence: &[Option<Precedence>]) {
-        let sets = self.closure_lookahead(state);
-        let closure_items =
-            sets.iter().flat_map(|(n, set)| self.rules_by_lhs[*n as usize].iter().map(|r| ((*r, 0), *set)));
-        let kernel = state.kernel.iter().copied().zip(state.lookahead.iter().copied());
-        let mut complete: Vec<(u16, TokenSet)> = kernel
-            .chain(closure_items)
-            .filter(|(item, _)| self.next_symbol(*item).is_none())
-            .map(|((rule, _), set)| (rule, set))
-            .collect();
-        complete.sort_unstable();
-        for (rule, set) in complete {
-            for (token, action) in row.iter_mut().enumerate().filter(|(t, _)| set & (1 << t) != 0) {
+        let mut complete = self.closure(state);
+        complete.retain(|candidate| self.next_symbol(candidate.item).is_none());
+        complete.sort_unstable_by_key(|candidate| candidate.item.rule);
+
+        for LookaheadItem { item: Item { rule, .. }, lookahead } in complete {
+            let rule_precedence = self.rules[rule as usize].precedence;
+            for (token, action) in row.iter_mut().enumerate() {
+                if lookahead & (1 << token) == 0 {
+                    continue;
+                }
                 *action = match *action {
                     Action::Default if rule == 0 => Action::Accept,
                     Action::Default => Action::Reduce(rule),
-                    Action::Shift(target) => {
-                        match (self.rules[rule as usize].precedence, precedence[token]) {
-                            (Some(r), Some(t)) if r.level > t.level => Action::Reduce(rule),
-                            (Some(r), Some(t)) if r.level == t.level && !t.is_right_associative => {
-                                Action::Reduce(rule)
-                            }
-                            _ => Action::Shift(target),
-                        }
+                    Action::Shift(_) if prefers_reduce(rule_precedence, precedence[token]) => {
+                        Action::Reduce(rule)
                     }
                     earlier => earlier,
                 };
             }
         }
+    }
+
+    /// Returns all items of `state` with their current lookahead sets.
+    fn closure(&self, state: &State) -> Vec<LookaheadItem> {
+        let mut items: Vec<_> = state.kernel_items().collect();
+        for (nonterminal, lookahead) in self.closure_lookahead(state) {
+            items.extend(self.initial_items(nonterminal).map(|item| LookaheadItem { item, lookahead }));
+        }
+        items
+    }
+
+    /// Returns the lookahead set of each nonterminal in the closure of `state`.
+    fn closure_lookahead(&self, state: &State) -> FxHashMap<Symbol, TokenSet> {
+        let mut sets: FxHashMap<Symbol, TokenSet> = FxHashMap::default();
+        let mut worklist: Vec<_> = state.kernel_items().collect();
+
+        while let Some(LookaheadItem { item, lookahead }) = worklist.pop() {
+            let Some((&next, suffix)) = self.unread_symbols(item).split_first() else { continue };
+            if (next as usize) < self.token_count {
+                continue;
+            }
+
+            let first = self.first_set(suffix);
+            let follow = if first.is_nullable { first.tokens | lookahead } else { first.tokens };
+            let merged = sets.get(&next).unwrap_or(&0) | follow;
+            let previous = sets.insert(next, merged);
+            if previous != Some(merged) {
+                worklist
+                    .extend(self.initial_items(next).map(|item| LookaheadItem { item, lookahead: merged }));
+            }
+        }
+        sets
+    }
+
+    fn first_set(&self, symbols: &[Symbol]) -> FirstSet {
+        let mut tokens = 0;
+        for symbol in symbols {
+            let first = self.first[*symbol as usize];
+            tokens |= first.tokens;
+            if !first.is_nullable {
+                return FirstSet { tokens, is_nullable: false };
+            }
+        }
+        FirstSet { tokens, is_nullable: true }
+    }
+
+    /// Returns an item at the start of each production of `symbol`. A terminal has none.
+    fn initial_items(&self, symbol: Symbol) -> impl Iterator<Item = Item> {
+        self.rules_by_lhs[symbol as usize].iter().map(|&rule| Item { rule, dot: 0 })
+    }
+
+    fn next_symbol(&self, item: Item) -> Option<Symbol> {
+        self.unread_symbols(item).first().copied()
+    }
+
+    fn unread_symbols(&self, item: Item) -> &[Symbol] {
+        &self.rules[item.rule as usize].rhs[item.dot as usize..]
+    }
+}
+
+/// Resolves a shift/reduce conflict by precedence if both rule and token have one, and by shifting otherwise.
+fn prefers_reduce(rule: Option<Precedence>, token: Option<Precedence>) -> bool {
+    match (rule, token) {
+        (Some(rule), Some(token)) if rule.level == token.level => !token.is_right_associative,
+        (Some(rule), Some(token)) => rule.level > token.level,
+        _ => false,
     }
 }

@@ -10,6 +10,13 @@ use super::grammar::{Grammar, Token};
 use crate::error::ParseError;
 use crate::units;
 
+/// The line of a token that extends past what Go's scanner consumes.
+const NO_LINE: usize = 0;
+/// The letters that may continue a number as a duration.
+const DURATION_LETTERS: &str = "nuµmshdwy";
+/// The letters that may continue a number as a byte size.
+const BYTE_SIZE_LETTERS: &str = "BikKMgGtTpP";
+
 /// A token with its source position and value.
 #[derive(Clone, Debug)]
 pub(crate) struct Lexeme<'a> {
@@ -51,6 +58,80 @@ enum TokenKind {
     Other,
 }
 
+/// The errors of Go's scanner.
+#[derive(Debug, thiserror::Error)]
+enum ScanError {
+    #[error("invalid character NUL")]
+    Nul,
+    #[error("literal not terminated")]
+    UnterminatedLiteral,
+    #[error("invalid char literal")]
+    InvalidCharLiteral,
+    #[error("invalid char escape")]
+    InvalidEscape,
+    #[error("invalid radix point in {} literal", .0.name())]
+    InvalidRadixPoint(Radix),
+    #[error("{} literal has no digits", .0.name())]
+    NoDigits(Radix),
+    #[error("invalid digit '{digit}' in {} literal", .radix.name())]
+    InvalidDigit { digit: char, radix: Radix },
+    #[error("'{0}' exponent requires decimal mantissa")]
+    NeedsDecimalMantissa(char),
+    #[error("'{0}' exponent requires hexadecimal mantissa")]
+    NeedsHexadecimalMantissa(char),
+    #[error("hexadecimal mantissa requires a 'p' exponent")]
+    MissingExponent,
+    #[error("exponent has no digits")]
+    EmptyExponent,
+    #[error("'_' must separate successive digits")]
+    MisplacedUnderscore,
+}
+
+/// The notation of a number literal.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Radix {
+    Decimal,
+    /// Octal for an integer, and decimal for a float.
+    LeadingZero,
+    Binary,
+    Octal,
+    Hexadecimal,
+}
+
+impl Radix {
+    fn from_prefix(literal: &str) -> Self {
+        match literal.as_bytes() {
+            [b'0', b'x' | b'X', ..] => Self::Hexadecimal,
+            [b'0', b'o' | b'O', ..] => Self::Octal,
+            [b'0', b'b' | b'B', ..] => Self::Binary,
+            [b'0', ..] => Self::LeadingZero,
+            _ => Self::Decimal,
+        }
+    }
+
+    fn has_letter_prefix(self) -> bool {
+        matches!(self, Self::Binary | Self::Octal | Self::Hexadecimal)
+    }
+
+    fn base(self) -> u32 {
+        match self {
+            Self::Binary => 2,
+            Self::LeadingZero | Self::Octal => 8,
+            Self::Decimal => 10,
+            Self::Hexadecimal => 16,
+        }
+    }
+
+    fn name(self) -> &'static str {
+        match self {
+            Self::Binary => "binary",
+            Self::LeadingZero | Self::Octal => "octal",
+            Self::Decimal => "decimal",
+            Self::Hexadecimal => "hexadecimal",
+        }
+    }
+}
+
 impl<'a> Lexer<'a> {
     pub(crate) fn new(grammar: &'a Grammar, source: &'a str) -> Self {
         Self { grammar, source, offset: 0, line: 1, column: 0 }
@@ -58,71 +139,57 @@ impl<'a> Lexer<'a> {
 
     /// Returns the next token, or `$end` at the end of the input.
     pub(crate) fn next_lexeme(&mut self) -> Result<Lexeme<'a>, ParseError> {
-        loop {
-            self.skip_space_and_comments()?;
-            let (line, column) = if self.source.is_empty() { (0, 0) } else { (self.line, self.column + 1) };
-            let start = self.offset;
-            let scanned = self.scan().map_err(|m| ParseError::at(m, line, column))?;
-            let text = &self.source[start..self.offset];
-            let emit = |token: &str, line: usize, value: Value<'a>| {
-                Ok(Lexeme { token: self.grammar.token(token), line, column, value })
-            };
-            match scanned {
-                TokenKind::End => return emit("$end", line, Value::Text("")),
-                TokenKind::String => {
-                    let value =
-                        unquote(text).ok_or_else(|| ParseError::at("invalid syntax", line, column))?;
-                    return emit("STRING", line, Value::String(value));
-                }
-                TokenKind::Number => {
-                    if let Some((len, nanos)) = self.peek_duration(text) {
-                        self.advance(len);
-                        return Ok(self.lexeme("DURATION", 0, column, Value::Duration(nanos)));
-                    }
-                    if let Some((len, bytes)) = self.peek_byte_size(text) {
-                        self.advance(len);
-                        return Ok(self.lexeme("BYTES", 0, column, Value::Bytes(bytes)));
-                    }
-                    return emit("NUMBER", line, Value::Text(text));
-                }
-                TokenKind::Identifier => {
-                    let token = self.classify_word(text);
-                    return Ok(Lexeme { token, line, column, value: Value::Text(text) });
-                }
-                TokenKind::Other => {}
-            }
-            match text {
-                "#" => {
-                    let len = self.rest().find('\n').unwrap_or(self.rest().len());
-                    self.advance(len);
-                    continue;
-                }
-                "[" => return self.scan_range(column),
-                "-" => {
-                    if let Some(flag) = ["--strict", "--keep-empty"].into_iter().find(|f| self.is_at_flag(f))
-                    {
-                        self.advance(flag.len() - 1);
-                        return Ok(self.lexeme("FUNCTION_FLAG", 0, column, Value::Text(flag)));
-                    }
-                    if let Some((len, nanos)) = self.peek_duration(text) {
-                        self.advance(len);
-                        return Ok(self.lexeme("DURATION", 0, column, Value::Duration(nanos)));
-                    }
-                }
-                _ => {}
-            }
-            if let Some(next) = self.rest().chars().next() {
-                let end = self.offset + next.len_utf8();
-                let two_chars = &self.source[start..end];
-                if two_chars.len() == 2 && self.grammar.punctuation(two_chars).is_some() {
-                    self.advance(next.len_utf8());
-                    return Ok(self.lexeme(two_chars, 0, column, Value::Text(two_chars)));
-                }
-            }
-            // As in Loki, unrecognized characters are identifiers.
-            let token = self.grammar.punctuation(text).unwrap_or_else(|| self.grammar.token("IDENTIFIER"));
-            return Ok(Lexeme { token, line, column, value: Value::Text(text) });
+        if self.source.is_empty() {
+            return Ok(self.lexeme("$end", 0, 0, Value::Text("")));
         }
+        self.skip_space_and_comments()?;
+
+        let line = self.line;
+        let column = self.column + 1;
+        let start = self.offset;
+        let kind = self.scan().map_err(|error| ParseError::at(error.to_string(), line, column))?;
+        let text = &self.source[start..self.offset];
+
+        let token = match kind {
+            TokenKind::End => self.grammar.token("$end"),
+            TokenKind::Identifier => self.classify_word(text),
+            TokenKind::String => {
+                let value = unquote(text).ok_or_else(|| ParseError::at("invalid syntax", line, column))?;
+                return Ok(self.lexeme("STRING", line, column, Value::String(value)));
+            }
+            TokenKind::Number => {
+                if let Some(quantity) =
+                    self.scan_duration(text, column).or_else(|| self.scan_byte_size(text, column))
+                {
+                    return Ok(quantity);
+                }
+                self.grammar.token("NUMBER")
+            }
+            TokenKind::Other if text == "[" => return self.scan_range(column),
+            TokenKind::Other => {
+                if let Some(longer) = self.extend_symbol(start, column) {
+                    return Ok(longer);
+                }
+                // As in Loki, unrecognized characters are identifiers.
+                self.grammar.punctuation(text).unwrap_or_else(|| self.grammar.token("IDENTIFIER"))
+            }
+        };
+        Ok(Lexeme { token, line, column, value: Value::Text(text) })
+    }
+
+    /// Tries to extend the symbol scanned since `start` to a flag, a negative duration or a two-character operator.
+    fn extend_symbol(&mut self, start: usize, column: usize) -> Option<Lexeme<'a>> {
+        let symbol = &self.source[start..self.offset];
+        if symbol == "-"
+            && let Some(lexeme) = self.scan_flag(column).or_else(|| self.scan_duration(symbol, column))
+        {
+            return Some(lexeme);
+        }
+
+        let operator = self.source.get(start..=self.offset)?;
+        let token = self.grammar.punctuation(operator)?;
+        self.bump();
+        Some(Lexeme { token, line: NO_LINE, column, value: Value::Text(operator) })
     }
 
     fn lexeme(&self, token: &str, line: usize, column: usize, value: Value<'a>) -> Lexeme<'a> {
@@ -155,18 +222,19 @@ impl<'a> Lexer<'a> {
         while self.offset < end && self.bump().is_some() {}
     }
 
-    fn skip_while(&mut self, accept: impl Fn(char) -> bool) -> usize {
+    /// Consumes and returns the characters that `accept` matches.
+    fn skip_while(&mut self, accept: impl Fn(char) -> bool) -> &'a str {
         let start = self.offset;
         while self.peek().is_some_and(&accept) {
             self.bump();
         }
-        self.offset - start
+        &self.source[start..self.offset]
     }
 
     fn skip_space_and_comments(&mut self) -> Result<(), ParseError> {
         loop {
             self.skip_while(|c| matches!(c, ' ' | '\t' | '\n' | '\r'));
-            if self.rest().starts_with("//") {
+            if self.rest().starts_with("//") || self.rest().starts_with('#') {
                 self.skip_while(|c| c != '\n');
             } else if self.rest().starts_with("/*") {
                 let line = self.line;
@@ -181,7 +249,7 @@ impl<'a> Lexer<'a> {
         }
     }
 
-    fn scan(&mut self) -> Result<TokenKind, String> {
+    fn scan(&mut self) -> Result<TokenKind, ScanError> {
         let Some(c) = self.peek() else { return Ok(TokenKind::End) };
         match c {
             c if c == '_' || c.is_alphabetic() => {
@@ -195,14 +263,15 @@ impl<'a> Lexer<'a> {
             '"' => self.scan_quoted('"').map(|_| TokenKind::String),
             '\'' => match self.scan_quoted('\'')? {
                 1 => Ok(TokenKind::Other),
-                _ => Err("invalid char literal".into()),
+                _ => Err(ScanError::InvalidCharLiteral),
             },
             '`' => {
                 self.bump();
                 self.skip_while(|c| c != '`');
-                self.bump().map(|_| TokenKind::String).ok_or_else(|| "literal not terminated".into())
+                self.bump().ok_or(ScanError::UnterminatedLiteral)?;
+                Ok(TokenKind::String)
             }
-            '\0' => Err("invalid character NUL".into()),
+            '\0' => Err(ScanError::Nul),
             _ => {
                 self.bump();
                 Ok(TokenKind::Other)
@@ -211,169 +280,166 @@ impl<'a> Lexer<'a> {
     }
 
     /// Scans a string or character literal and returns its length in characters.
-    fn scan_quoted(&mut self, quote: char) -> Result<usize, String> {
+    fn scan_quoted(&mut self, quote: char) -> Result<usize, ScanError> {
         self.bump();
         let mut count = 0;
         loop {
-            match self.peek() {
-                None | Some('\n') => return Err("literal not terminated".into()),
-                Some(c) if c == quote => {
-                    self.bump();
-                    return Ok(count);
-                }
-                Some('\\') => {
-                    self.bump();
-                    let escape = self.peek();
-                    let (digits, base) = match escape {
-                        Some('0'..='7') => (3, 8),
-                        Some('x') => (2, 16),
-                        Some('u') => (4, 16),
-                        Some('U') => (8, 16),
-                        Some('a' | 'b' | 'f' | 'n' | 'r' | 't' | 'v' | '\\') => (0, 10),
-                        Some(c) if c == quote => (0, 10),
-                        _ => return Err("invalid char escape".into()),
-                    };
-                    if base != 8 {
-                        self.bump();
-                    }
-                    for _ in 0..digits {
-                        if !self.peek().is_some_and(|c| c.is_digit(base)) {
-                            return Err("invalid char escape".into());
-                        }
-                        self.bump();
-                    }
-                }
-                Some(_) => {
-                    self.bump();
-                }
+            match self.bump() {
+                None | Some('\n') => return Err(ScanError::UnterminatedLiteral),
+                Some(c) if c == quote => return Ok(count),
+                Some('\\') => self.scan_escape(quote)?,
+                Some(_) => {}
             }
             count += 1;
         }
     }
 
-    /// Scans a Go number literal, with the error messages of Go's scanner.
-    fn scan_number(&mut self) -> Result<(), String> {
-        let start = self.offset;
-        let mut base = 10;
-        let mut name = "decimal literal";
-        let mut has_digits = false;
-        if self.peek() == Some('0') {
-            self.bump();
-            (base, name, has_digits) = match self.peek() {
-                Some('x' | 'X') => (16, "hexadecimal literal", false),
-                Some('o' | 'O') => (8, "octal literal", false),
-                Some('b' | 'B') => (2, "binary literal", false),
-                _ => (8, "octal literal", true),
-            };
-            if !has_digits {
-                self.bump();
+    /// Scans the part of an escape sequence after the backslash.
+    fn scan_escape(&mut self, quote: char) -> Result<(), ScanError> {
+        match self.bump() {
+            Some('a' | 'b' | 'f' | 'n' | 'r' | 't' | 'v' | '\\') => Ok(()),
+            Some(c) if c == quote => Ok(()),
+            Some('0'..='7') => self.scan_escape_digits(2, Radix::Octal),
+            Some('x') => self.scan_escape_digits(2, Radix::Hexadecimal),
+            Some('u') => self.scan_escape_digits(4, Radix::Hexadecimal),
+            Some('U') => self.scan_escape_digits(8, Radix::Hexadecimal),
+            _ => Err(ScanError::InvalidEscape),
+        }
+    }
+
+    fn scan_escape_digits(&mut self, count: usize, radix: Radix) -> Result<(), ScanError> {
+        for _ in 0..count {
+            if !self.bump().is_some_and(|c| c.is_digit(radix.base())) {
+                return Err(ScanError::InvalidEscape);
             }
-        }
-        let prefixed = base != 10 && !has_digits;
-        let is_digit =
-            |c: char| if base == 16 { c.is_ascii_hexdigit() } else { c.is_ascii_digit() } || c == '_';
-        let integer_start = self.offset;
-        self.skip_while(is_digit);
-        // An out-of-range digit is an error only in an integer: `08` is invalid, but `08.5` is a decimal
-        // float.
-        let mut invalid = self.source[integer_start..self.offset]
-            .chars()
-            .find(|c| base < 10 && c.to_digit(base).is_none() && *c != '_');
-        has_digits |= self.source[integer_start..self.offset].contains(|c| c != '_');
-        let mut is_float = false;
-        if self.peek() == Some('.') {
-            self.bump();
-            is_float = true;
-            if prefixed && base != 16 {
-                return Err(format!("invalid radix point in {name}"));
-            }
-            let fraction_start = self.offset;
-            self.skip_while(is_digit);
-            has_digits |= self.source[fraction_start..self.offset].contains(|c| c != '_');
-        }
-        if !has_digits {
-            return Err(format!("{name} has no digits"));
-        }
-        match self.peek() {
-            Some(e @ ('e' | 'E')) if prefixed => {
-                return Err(format!("'{e}' exponent requires decimal mantissa"));
-            }
-            Some(e @ ('p' | 'P')) if base != 16 => {
-                return Err(format!("'{e}' exponent requires hexadecimal mantissa"));
-            }
-            Some('e' | 'E' | 'p' | 'P') => {
-                self.bump();
-                is_float = true;
-                if matches!(self.peek(), Some('+' | '-')) {
-                    self.bump();
-                }
-                if self.skip_while(|c| c.is_ascii_digit() || c == '_') == 0 {
-                    return Err("exponent has no digits".into());
-                }
-            }
-            _ if base == 16 && is_float => return Err("hexadecimal mantissa requires a 'p' exponent".into()),
-            _ => {}
-        }
-        if is_float {
-            invalid = None;
-        }
-        if let Some(c) = invalid {
-            return Err(format!("invalid digit '{c}' in {name}"));
-        }
-        let text = &self.source[start..self.offset];
-        if text.contains("__") || text.ends_with('_') || text.contains("_.") || text.contains("._") {
-            return Err("'_' must separate successive digits".into());
         }
         Ok(())
     }
 
-    /// Tries to extend `number` to a duration. Returns the suffix's byte length and the nanoseconds.
-    fn peek_duration(&self, number: &str) -> Option<(usize, i64)> {
-        let rest = self.rest();
-        let is_suffix_char = |c: char| {
-            c.is_numeric() || matches!(c, 'n' | 'u' | 'µ' | 'm' | 's' | 'h' | 'd' | 'w' | 'y' | '.')
-        };
-        let len = rest.find(|c: char| !is_suffix_char(c)).unwrap_or(rest.len());
-        if len == 0 {
-            return None;
+    /// Scans a Go number literal.
+    fn scan_number(&mut self) -> Result<(), ScanError> {
+        let start = self.offset;
+        let radix = Radix::from_prefix(self.rest());
+        if radix.has_letter_prefix() {
+            self.advance(2);
         }
-        let text = format!("{number}{}", &rest[..len]);
-        // Try the Prometheus duration format first, then Go's.
-        let nanos = units::parse_prometheus_duration(&text).or_else(|_| units::parse_go_duration(&text));
-        nanos.ok().map(|nanos| (len, nanos))
+
+        let mantissa = self.scan_mantissa(radix)?;
+        let has_point = mantissa.contains('.');
+        if let Some(marker @ ('e' | 'E' | 'p' | 'P')) = self.peek() {
+            self.scan_exponent(marker, radix)?;
+        } else if has_point && radix == Radix::Hexadecimal {
+            return Err(ScanError::MissingExponent);
+        } else if !has_point
+            && let Some(digit) = mantissa.chars().find(|c| *c != '_' && !c.is_digit(radix.base()))
+        {
+            // This is an error only in an integer: `08` is invalid, but `08.5` is a decimal float.
+            return Err(ScanError::InvalidDigit { digit, radix });
+        }
+
+        let text = &self.source[start..self.offset];
+        if text.contains("__") || text.ends_with('_') || text.contains("_.") || text.contains("._") {
+            return Err(ScanError::MisplacedUnderscore);
+        }
+        Ok(())
     }
 
-    /// Tries to extend `number` to a byte size. Returns the suffix length and the parsed size.
-    fn peek_byte_size(&self, number: &str) -> Option<(usize, u64)> {
-        let rest = self.rest();
-        let is_suffix_char = |c: char| {
-            c.is_numeric()
-                || matches!(c, 'B' | 'i' | 'k' | 'K' | 'M' | 'g' | 'G' | 't' | 'T' | 'p' | 'P' | '.')
-        };
-        let len = rest.find(|c: char| !is_suffix_char(c)).unwrap_or(rest.len());
-        if len == 0 {
-            return None;
+    /// Scans digits with an optional radix point, and returns them.
+    fn scan_mantissa(&mut self, radix: Radix) -> Result<&'a str, ScanError> {
+        let start = self.offset;
+        self.skip_digits(radix);
+        if self.peek() == Some('.') {
+            if matches!(radix, Radix::Binary | Radix::Octal) {
+                return Err(ScanError::InvalidRadixPoint(radix));
+            }
+            self.bump();
+            self.skip_digits(radix);
         }
-        units::parse_bytes(&format!("{number}{}", &rest[..len])).ok().map(|bytes| (len, bytes))
+
+        let mantissa = &self.source[start..self.offset];
+        if mantissa.chars().all(|c| matches!(c, '_' | '.')) {
+            return Err(ScanError::NoDigits(radix));
+        }
+        Ok(mantissa)
     }
 
-    fn is_at_flag(&self, flag: &str) -> bool {
+    /// Scans the exponent that starts with `marker`, the next character.
+    fn scan_exponent(&mut self, marker: char, radix: Radix) -> Result<(), ScanError> {
+        match marker {
+            'e' | 'E' if radix.has_letter_prefix() => return Err(ScanError::NeedsDecimalMantissa(marker)),
+            'p' | 'P' if radix != Radix::Hexadecimal => {
+                return Err(ScanError::NeedsHexadecimalMantissa(marker));
+            }
+            _ => {}
+        }
+
+        self.bump();
+        if matches!(self.peek(), Some('+' | '-')) {
+            self.bump();
+        }
+        if self.skip_digits(Radix::Decimal).is_empty() {
+            return Err(ScanError::EmptyExponent);
+        }
+        Ok(())
+    }
+
+    /// Consumes digits and underscores. Decimal digits count in any radix, so that errors can name them.
+    fn skip_digits(&mut self, radix: Radix) -> &'a str {
+        self.skip_while(|c| c == '_' || c.is_ascii_digit() || c.is_digit(radix.base()))
+    }
+
+    /// Tries to extend `number` to a duration, first in the format of Prometheus and then in Go's.
+    fn scan_duration(&mut self, number: &str, column: usize) -> Option<Lexeme<'a>> {
+        let suffix = self.peek_suffix(DURATION_LETTERS)?;
+        let text = format!("{number}{suffix}");
+        let nanos =
+            units::parse_prometheus_duration(&text).or_else(|_| units::parse_go_duration(&text)).ok()?;
+
+        self.advance(suffix.len());
+        Some(self.lexeme("DURATION", NO_LINE, column, Value::Duration(nanos)))
+    }
+
+    /// Tries to extend `number` to a byte size.
+    fn scan_byte_size(&mut self, number: &str, column: usize) -> Option<Lexeme<'a>> {
+        let suffix = self.peek_suffix(BYTE_SIZE_LETTERS)?;
+        let bytes = units::parse_bytes(&format!("{number}{suffix}")).ok()?;
+
+        self.advance(suffix.len());
+        Some(self.lexeme("BYTES", NO_LINE, column, Value::Bytes(bytes)))
+    }
+
+    /// Returns the digits, periods and `letters` that come next, if there are any.
+    fn peek_suffix(&self, letters: &str) -> Option<&'a str> {
+        let suffix = self.peek_while(|c| c.is_numeric() || c == '.' || letters.contains(c));
+        if suffix.is_empty() { None } else { Some(suffix) }
+    }
+
+    /// Tries to extend `-` to a flag of `logfmt`.
+    fn scan_flag(&mut self, column: usize) -> Option<Lexeme<'a>> {
+        let word = self.peek_while(|c| c.is_alphabetic() || c == '-');
+        let flag = ["--strict", "--keep-empty"].into_iter().find(|flag| flag[1..] == *word)?;
+
+        self.advance(word.len());
+        Some(self.lexeme("FUNCTION_FLAG", NO_LINE, column, Value::Text(flag)))
+    }
+
+    fn peek_while(&self, accept: impl Fn(char) -> bool) -> &'a str {
         let rest = self.rest();
-        let len = rest.find(|c: char| !c.is_alphabetic() && c != '-').unwrap_or(rest.len());
-        rest[..len] == flag[1..]
+        &rest[..rest.find(|c| !accept(c)).unwrap_or(rest.len())]
     }
 
     /// Scans a range such as `[5m]`. The opening bracket has already been consumed.
     fn scan_range(&mut self, column: usize) -> Result<Lexeme<'a>, ParseError> {
         let Some(len) = self.rest().find(']') else {
             self.advance(self.rest().len());
-            return Err(ParseError::at("missing closing ']' in duration", 0, column));
+            return Err(ParseError::at("missing closing ']' in duration", NO_LINE, column));
         };
+
         let text = &self.rest()[..len];
         self.advance(len + 1);
-        let nanos =
-            units::parse_prometheus_duration(text).map_err(|m| ParseError::at(m.to_string(), 0, column))?;
-        Ok(self.lexeme("RANGE", 0, column, Value::Duration(nanos)))
+        let nanos = units::parse_prometheus_duration(text)
+            .map_err(|error| ParseError::at(error.to_string(), NO_LINE, column))?;
+        Ok(self.lexeme("RANGE", NO_LINE, column, Value::Duration(nanos)))
     }
 
     /// Classifies a word as a function, keyword or identifier. Function names are reserved only in calls.

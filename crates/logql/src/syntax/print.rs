@@ -1,6 +1,6 @@
 //! AST printers: Loki's pretty and single-line formats, and a lossless canonical form.
 
-use std::fmt::{self, Write as _};
+use std::fmt;
 
 use skald_gotext::strings::quote;
 
@@ -12,7 +12,7 @@ use crate::units::{
 /// Pretty-prints a query as Loki's `format_query` endpoint does. Expressions longer than 100 bytes are
 /// wrapped and indented.
 pub fn format_query(expr: &Expr) -> String {
-    let printer = Printer { lossless: false, is_one_line: false };
+    let printer = Printer::Loki;
     match expr {
         Expr::Log(log) => printer.pretty_log(log, 0),
         Expr::Metric(metric) => {
@@ -25,11 +25,7 @@ pub fn format_query(expr: &Expr) -> String {
 
 /// Formats a query on a single line, as Loki displays it.
 pub fn format_one_line(expr: &Expr) -> String {
-    let printer = Printer { lossless: false, is_one_line: true };
-    match expr {
-        Expr::Log(log) => printer.log(log),
-        Expr::Metric(metric) => printer.metric(metric),
-    }
+    Printer::LokiRule.query(expr)
 }
 
 /// Returns the canonical form of a query, which is used as a cache key. Queries with equal ASTs have the same
@@ -38,29 +34,26 @@ pub fn format_one_line(expr: &Expr) -> String {
 /// The label policy of a [restricted](super::restrict) query becomes a prefix, which only
 /// [`parse_canonical`](super::parse_canonical) accepts.
 pub fn canonical(expr: &Expr) -> String {
-    let printer = Printer { lossless: true, is_one_line: false };
     // All selectors of a query have the same policy, so stop at the first.
     let prefix = super::try_for_each_selector(expr, &mut |selector| Err(selector.policy.prefix()));
-    let query = match expr {
-        Expr::Log(log) => printer.log(log),
-        Expr::Metric(metric) => printer.metric(metric),
-    };
-    prefix.err().unwrap_or_default() + &query
+    prefix.err().unwrap_or_default() + &Printer::Lossless.query(expr)
 }
 
 impl fmt::Display for Stage {
     /// Formats the stage as it appears in Loki's error messages.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&Printer { lossless: false, is_one_line: false }.stage(self))
+        f.write_str(&Printer::Loki.stage(self))
     }
 }
 
-#[derive(Clone, Copy)]
-struct Printer {
-    /// Whether to print byte sizes and literals so that they round-trip.
-    lossless: bool,
-    /// Whether to print an extra space in place of an absent group modifier, as Loki does for rule queries.
-    is_one_line: bool,
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Printer {
+    /// Rounds byte sizes and literals, as Loki does.
+    Loki,
+    /// Also prints an extra space in place of an absent group modifier, as Loki does for rule queries.
+    LokiRule,
+    /// Prints byte sizes and literals so that they round-trip.
+    Lossless,
 }
 
 /// Expressions longer than this many bytes are wrapped.
@@ -71,13 +64,7 @@ const MAX_INDENT_LEVEL: usize = 32;
 const MAX_ONE_LINE_DEPTH: usize = MAX_LINE_WIDTH / 5;
 
 fn is_deeper_than(expr: &MetricExpr, depth: usize) -> bool {
-    let is_deep = |inner: &MetricExpr| depth == 0 || is_deeper_than(inner, depth - 1);
-    match expr {
-        MetricExpr::Vector(v) => is_deep(&v.inner),
-        MetricExpr::LabelReplace(r) => is_deep(&r.inner),
-        MetricExpr::Binary(b) => is_deep(&b.left) || is_deep(&b.right),
-        MetricExpr::Range(_) | MetricExpr::Literal(_) | MetricExpr::VectorLiteral(_) => false,
-    }
+    expr.operands().into_iter().any(|operand| depth == 0 || is_deeper_than(operand, depth - 1))
 }
 
 fn indent(level: usize) -> String {
@@ -85,6 +72,13 @@ fn indent(level: usize) -> String {
 }
 
 impl Printer {
+    fn query(self, expr: &Expr) -> String {
+        match expr {
+            Expr::Log(log) => self.log(log),
+            Expr::Metric(metric) => self.metric(metric),
+        }
+    }
+
     fn log(self, log: &LogExpr) -> String {
         let mut out = selector(&log.selector);
         for stage in &log.stages {
@@ -92,7 +86,7 @@ impl Printer {
             out.push_str(&self.stage(stage));
         }
         if let Some(range) = log.range {
-            let _ = write!(out, " [{}]", format_prometheus_duration(range));
+            out.push_str(&format!(" [{}]", format_prometheus_duration(range)));
         }
         out
     }
@@ -101,7 +95,7 @@ impl Printer {
         match stage {
             Stage::LineFilter(filter) => line_filter(filter),
             Stage::Json(extractions) if extractions.is_empty() => "| json".into(),
-            Stage::Json(list) => format!("| json {}", extractions(list)),
+            Stage::Json(list) => format!("| json {}", join(list, ",", extraction)),
             Stage::Logfmt { strict, keep_empty, extractions: list } => {
                 let mut out = String::from("| logfmt");
                 if *strict {
@@ -111,40 +105,36 @@ impl Printer {
                     out.push_str(" --keep-empty");
                 }
                 if !list.is_empty() {
-                    let _ = write!(out, " {}", extractions(list));
+                    out.push_str(&format!(" {}", join(list, ",", extraction)));
                 }
                 out
             }
-            Stage::Regexp(e) => format!("| regexp {}", quote(e)),
-            Stage::Pattern(e) => format!("| pattern {}", quote(e)),
+            Stage::Regexp(expression) => format!("| regexp {}", quote(expression)),
+            Stage::Pattern(expression) => format!("| pattern {}", quote(expression)),
             Stage::Unpack => "| unpack".into(),
             Stage::LabelFilter(filter) => format!("| {}", self.label_filter(filter)),
             Stage::LineFormat(template) => format!("| line_format {}", quote(template)),
-            Stage::LabelFormat(formats) => {
-                let list: Vec<String> = formats
-                    .iter()
-                    .map(|f| match &f.value {
-                        LabelFormatValue::Rename(source) => format!("{}={source}", f.name),
-                        LabelFormatValue::Template(template) => format!("{}={}", f.name, quote(template)),
-                    })
-                    .collect();
-                format!("| label_format {}", list.join(","))
-            }
+            Stage::LabelFormat(formats) => format!("| label_format {}", join(formats, ",", label_format)),
             Stage::Decolorize => "| decolorize".into(),
-            Stage::Drop(list) => format!("| drop {}", names_or_matchers(list)),
-            Stage::Keep(list) => format!("| keep {}", names_or_matchers(list)),
+            Stage::Drop(list) => format!("| drop {}", join(list, ",", name_or_matcher)),
+            Stage::Keep(list) => format!("| keep {}", join(list, ",", name_or_matcher)),
         }
     }
 
     fn label_filter(self, filter: &LabelFilter) -> String {
         match filter {
             LabelFilter::Matcher(m) => matcher(m),
-            LabelFilter::Number(name, op, v) => format!("{name}{}{}", op.as_str(), format_float(*v)),
-            LabelFilter::Duration(name, op, v) => format!("{name}{}{}", op.as_str(), format_go_duration(*v)),
-            LabelFilter::Bytes(name, op, v) if self.lossless => format!("{name}{}{v}B", op.as_str()),
-            LabelFilter::Bytes(name, op, v) => format!("{name}{}{}", op.as_str(), format_bytes(*v)),
-            LabelFilter::Ip { name, negated: negative, pattern } => {
-                format!("{name}{}ip({})", if *negative { "!=" } else { "=" }, quote(pattern))
+            LabelFilter::Number(name, op, value) => format!("{name}{}{}", op.as_str(), format_float(*value)),
+            LabelFilter::Duration(name, op, value) => {
+                format!("{name}{}{}", op.as_str(), format_go_duration(*value))
+            }
+            LabelFilter::Bytes(name, op, value) if self == Self::Lossless => {
+                format!("{name}{}{value}B", op.as_str())
+            }
+            LabelFilter::Bytes(name, op, value) => format!("{name}{}{}", op.as_str(), format_bytes(*value)),
+            LabelFilter::Ip { name, negated, pattern } => {
+                let op = if *negated { "!=" } else { "=" };
+                format!("{name}{op}ip({})", quote(pattern))
             }
             LabelFilter::And(a, b) => format!("( {} , {} )", self.label_filter(a), self.label_filter(b)),
             LabelFilter::Or(a, b) => format!("( {} or {} )", self.label_filter(a), self.label_filter(b)),
@@ -159,7 +149,7 @@ impl Printer {
             Conversion::Bytes => format!("| unwrap bytes({})", unwrap.label),
         };
         for filter in &unwrap.filters {
-            let _ = write!(out, " | {}", self.label_filter(filter));
+            out.push_str(&format!(" | {}", self.label_filter(filter)));
         }
         out
     }
@@ -167,67 +157,85 @@ impl Printer {
     fn range(self, range: &RangeAggregation) -> String {
         let mut out = format!("{}(", range.function.name);
         if let Some(argument) = first_argument(range) {
-            let _ = write!(out, "{argument},");
+            out.push_str(&format!("{argument},"));
         }
+
         out.push_str(&self.log(&range.log));
         if let Some(unwrap) = unwrap_clause(range) {
-            let _ = write!(out, " {}", self.unwrap(unwrap));
+            out.push_str(&format!(" {}", self.unwrap(unwrap)));
         }
-        let _ = write!(out, "[{}]", format_prometheus_duration(range.interval));
+        out.push_str(&format!("[{}]", format_prometheus_duration(range.interval)));
         if range.offset != 0 {
-            let _ = write!(out, " offset {}", format_go_duration(range.offset));
+            out.push_str(&format!(" offset {}", format_go_duration(range.offset)));
         }
+
         out.push(')');
-        if let Some(grouping) = &range.grouping {
-            out.push_str(&self::grouping(grouping));
-        }
-        out
+        out + &grouping(range.grouping.as_ref(), ",")
     }
 
     fn metric(self, expr: &MetricExpr) -> String {
         match expr {
             MetricExpr::Range(range) => self.range(range),
-            MetricExpr::Vector(v) => {
-                let mut out = String::from(v.function.name);
-                if let Some(grouping) = &v.grouping {
-                    out.push_str(&self::grouping(grouping));
-                }
-                out.push('(');
-                if let Some(p) = v.parameter {
-                    let _ = write!(out, "{p},");
-                }
-                let _ = write!(out, "{})", self.metric(&v.inner));
-                out
+            MetricExpr::Vector(vector) => {
+                let name = vector.function.name;
+                let grouping = grouping(vector.grouping.as_ref(), ",");
+                let parameter = vector.parameter.map(|k| format!("{k},")).unwrap_or_default();
+                format!("{name}{grouping}({parameter}{})", self.metric(&vector.inner))
             }
-            MetricExpr::Binary(b) => {
-                let has_gap = self.is_one_line
-                    && b.matching.explicit
-                    && b.matching.cardinality == Cardinality::OneToOne;
-                let gap = if has_gap { " " } else { "" };
-                format!("({} {}{gap} {})", self.metric(&b.left), operator(b), self.metric(&b.right))
+            MetricExpr::Binary(binary) => {
+                let left = self.metric(&binary.left);
+                let right = self.metric(&binary.right);
+                format!("({left} {} {right})", self.operator(binary))
             }
-            // A bare "-0" would be lexed as a duration.
-            MetricExpr::Literal(v) if *v == 0.0 && v.is_sign_negative() => "-0.0".into(),
-            // NaN and infinities have no literal syntax, so print expressions that constant-fold to them.
-            MetricExpr::Literal(v) if self.lossless && v.is_nan() => "(0 / 0)".into(),
-            MetricExpr::Literal(v) if self.lossless && v.is_infinite() => {
-                if *v > 0.0 {
-                    "(2 ^ 1024)".into()
-                } else {
-                    "(-2 ^ 1025)".into()
-                }
+            MetricExpr::LabelReplace(replace) => {
+                format!(
+                    "label_replace({},{})",
+                    self.metric(&replace.inner),
+                    replace_arguments(replace).join(",")
+                )
             }
-            MetricExpr::Literal(v) => format_float_short(*v),
-            MetricExpr::LabelReplace(r) => format!(
-                "label_replace({},{},{},{},{})",
-                self.metric(&r.inner),
-                quote(&r.destination),
-                quote(&r.replacement),
-                quote(&r.source),
-                quote(&r.pattern)
-            ),
-            MetricExpr::VectorLiteral(v) if self.lossless => format!("vector({})", format_float_short(*v)),
-            MetricExpr::VectorLiteral(v) => format!("vector({v:.6})"),
+            MetricExpr::Literal(value) => self.literal(*value),
+            MetricExpr::VectorLiteral(value) if self == Self::Lossless => {
+                format!("vector({})", format_float_short(*value))
+            }
+            MetricExpr::VectorLiteral(value) => format!("vector({value:.6})"),
+        }
+    }
+
+    fn literal(self, value: f64) -> String {
+        // A bare "-0" would be lexed as a duration.
+        if value == 0.0 && value.is_sign_negative() {
+            return "-0.0".into();
+        }
+        if self != Self::Lossless || value.is_finite() {
+            return format_float_short(value);
+        }
+
+        // NaN and infinities have no literal syntax, so print expressions that constant-fold to them.
+        match value {
+            f64::INFINITY => "(2 ^ 1024)".into(),
+            f64::NEG_INFINITY => "(-2 ^ 1025)".into(),
+            _ => "(0 / 0)".into(),
+        }
+    }
+
+    /// Formats a binary operator with its modifiers.
+    fn operator(self, binary: &Binary) -> String {
+        let matching = &binary.matching;
+        let mut out = String::from(binary.op.as_str());
+        if binary.returns_bool {
+            out.push_str(" bool");
+        }
+        if matching.explicit {
+            let keyword = if matching.on { "on" } else { "ignoring" };
+            out.push_str(&format!(" {keyword} ({})", matching.labels.join(",")));
+        }
+
+        match matching.cardinality {
+            Cardinality::OneToOne if self == Self::LokiRule && matching.explicit => out + " ",
+            Cardinality::OneToOne => out,
+            Cardinality::ManyToOne => format!("{out} group_left ({})", matching.include.join(",")),
+            Cardinality::OneToMany => format!("{out} group_right ({})", matching.include.join(",")),
         }
     }
 
@@ -236,12 +244,13 @@ impl Printer {
         if flat.len() <= MAX_LINE_WIDTH || log.stages.is_empty() {
             return indent(level) + &flat;
         }
+
         let mut out = indent(level) + &selector(&log.selector);
         for stage in &log.stages {
-            let _ = write!(out, "\n{}{}", indent(level + 1), self.stage(stage));
+            out.push_str(&format!("\n{}{}", indent(level + 1), self.stage(stage)));
         }
         if let Some(range) = log.range {
-            let _ = write!(out, " [{}]", format_prometheus_duration(range));
+            out.push_str(&format!(" [{}]", format_prometheus_duration(range)));
         }
         out
     }
@@ -252,52 +261,59 @@ impl Printer {
         if !is_deeper_than(expr, MAX_ONE_LINE_DEPTH) {
             let flat = self.metric(expr);
             if flat.len() <= MAX_LINE_WIDTH {
-                return out.extend([margin, flat]);
+                out.extend([margin, flat]);
+                return;
             }
         }
 
         let inner = indent(level + 1);
         match expr {
-            MetricExpr::Range(range) => {
-                let _ = writeln!(out, "{margin}{}(", range.function.name);
-                if let Some(argument) = first_argument(range) {
-                    let _ = writeln!(out, "{inner}{argument},");
+            MetricExpr::Range(range) => self.pretty_range(range, level, out),
+            MetricExpr::Vector(vector) => {
+                let grouping = grouping(vector.grouping.as_ref(), ", ");
+                out.push_str(&format!("{margin}{}{grouping}(\n", vector.function.name));
+                if let Some(k) = vector.parameter {
+                    out.push_str(&format!("{inner}{k},\n"));
                 }
-                out.push_str(&self.pretty_log(&range.log, level + 1));
-                if let Some(unwrap) = unwrap_clause(range) {
-                    let _ = write!(out, "\n{}{}", indent(level + 2), self.unwrap(unwrap));
-                }
-                let _ = write!(out, " [{}]", format_prometheus_duration(range.interval));
-                if range.offset != 0 {
-                    let _ = write!(out, " offset {}", format_prometheus_offset(range.offset));
-                }
-                let _ = write!(out, "\n{margin})");
-                out.push_str(&range.grouping.as_ref().map(pretty_grouping).unwrap_or_default());
+                self.pretty_metric(&vector.inner, level + 1, out);
+                out.extend(["\n", &margin, ")"]);
             }
-            MetricExpr::Vector(v) => {
-                let grouping = v.grouping.as_ref().map(pretty_grouping).unwrap_or_default();
-                let _ = writeln!(out, "{margin}{}{grouping}(", v.function.name);
-                if let Some(p) = v.parameter {
-                    let _ = writeln!(out, "{inner}{p},");
-                }
-                self.pretty_metric(&v.inner, level + 1, out);
-                let _ = write!(out, "\n{margin})");
+            MetricExpr::Binary(binary) => {
+                self.pretty_metric(&binary.left, level + 1, out);
+                out.push_str(&format!("\n{margin}{}\n", self.operator(binary)));
+                self.pretty_metric(&binary.right, level + 1, out);
             }
-            MetricExpr::Binary(b) => {
-                self.pretty_metric(&b.left, level + 1, out);
-                let _ = writeln!(out, "\n{margin}{}", operator(b));
-                self.pretty_metric(&b.right, level + 1, out);
-            }
-            MetricExpr::LabelReplace(r) => {
-                let _ = writeln!(out, "{margin}label_replace(");
-                self.pretty_metric(&r.inner, level + 1, out);
-                for argument in [&r.destination, &r.replacement, &r.source, &r.pattern] {
-                    let _ = write!(out, ",\n{inner}{}", quote(argument));
+            MetricExpr::LabelReplace(replace) => {
+                out.extend([&margin, "label_replace(\n"]);
+                self.pretty_metric(&replace.inner, level + 1, out);
+                for argument in &replace_arguments(replace) {
+                    out.extend([",\n", &inner, argument]);
                 }
-                let _ = write!(out, "\n{margin})");
+                out.extend(["\n", &margin, ")"]);
             }
             MetricExpr::Literal(_) | MetricExpr::VectorLiteral(_) => out.extend([margin, self.metric(expr)]),
         }
+    }
+
+    fn pretty_range(self, range: &RangeAggregation, level: usize, out: &mut String) {
+        let margin = indent(level);
+        let inner = indent(level + 1);
+        out.push_str(&format!("{margin}{}(\n", range.function.name));
+        if let Some(argument) = first_argument(range) {
+            out.push_str(&format!("{inner}{argument},\n"));
+        }
+
+        out.push_str(&self.pretty_log(&range.log, level + 1));
+        if let Some(unwrap) = unwrap_clause(range) {
+            out.push_str(&format!("\n{}{}", indent(level + 2), self.unwrap(unwrap)));
+        }
+        out.push_str(&format!(" [{}]", format_prometheus_duration(range.interval)));
+        if range.offset != 0 {
+            out.push_str(&format!(" offset {}", format_prometheus_offset(range.offset)));
+        }
+
+        out.push_str(&format!("\n{margin})"));
+        out.push_str(&grouping(range.grouping.as_ref(), ", "));
     }
 }
 
@@ -321,69 +337,59 @@ fn format_prometheus_offset(nanos: i64) -> String {
 }
 
 fn selector(selector: &skald_model::Selector) -> String {
-    let list: Vec<String> = selector.matchers.iter().map(matcher).collect();
-    format!("{{{}}}", list.join(", "))
+    format!("{{{}}}", join(&selector.matchers, ", ", matcher))
 }
 
-fn matcher(m: &skald_model::Matcher) -> String {
-    format!("{}{}{}", m.name, m.op.as_str(), quote(&m.value))
+fn matcher(matcher: &skald_model::Matcher) -> String {
+    format!("{}{}{}", matcher.name, matcher.op.as_str(), quote(&matcher.value))
 }
 
 fn line_filter(filter: &LineFilter) -> String {
-    let alternatives: Vec<String> = filter
-        .alternatives
-        .iter()
-        .map(|a| match a {
-            LineOperand::Text(text) => quote(text),
-            LineOperand::Regex(regex) => quote(regex.pattern()),
-            LineOperand::Pattern(pattern) => format!("pattern({})", quote(pattern)),
-            LineOperand::Anywhere(text) => format!("anywhere({})", quote(text)),
-            LineOperand::Field(condition) => format!("field({})", quote(condition)),
-            LineOperand::Ip(pattern) => format!("ip({})", quote(pattern)),
-        })
-        .collect();
-    format!("{} {}", filter.op.as_str(), alternatives.join(" or "))
+    format!("{} {}", filter.op.as_str(), join(&filter.alternatives, " or ", line_operand))
 }
 
-fn extractions(list: &[Extraction]) -> String {
-    let list: Vec<String> = list.iter().map(|e| format!("{}={}", e.name, quote(&e.expression))).collect();
-    list.join(",")
-}
-
-fn names_or_matchers(list: &[NameOrMatcher]) -> String {
-    let list: Vec<String> = list
-        .iter()
-        .map(|p| match p {
-            NameOrMatcher::Name(name) => name.clone(),
-            NameOrMatcher::Matcher(m) => matcher(m),
-        })
-        .collect();
-    list.join(",")
-}
-
-fn grouping(g: &Grouping) -> String {
-    format!(" {} ({})", if g.without { "without" } else { "by" }, g.labels.join(","))
-}
-
-fn pretty_grouping(g: &Grouping) -> String {
-    format!(" {} ({})", if g.without { "without" } else { "by" }, g.labels.join(", "))
-}
-
-/// Formats a binary operator with its modifiers.
-fn operator(b: &Binary) -> String {
-    let mut out = String::from(b.op.as_str());
-    if b.returns_bool {
-        out.push_str(" bool");
+fn line_operand(operand: &LineOperand) -> String {
+    match operand {
+        LineOperand::Text(text) => quote(text),
+        LineOperand::Regex(regex) => quote(regex.pattern()),
+        LineOperand::Pattern(pattern) => format!("pattern({})", quote(pattern)),
+        LineOperand::Anywhere(text) => format!("anywhere({})", quote(text)),
+        LineOperand::Field(condition) => format!("field({})", quote(condition)),
+        LineOperand::Ip(pattern) => format!("ip({})", quote(pattern)),
     }
-    if b.matching.explicit {
-        let keyword = if b.matching.on { "on" } else { "ignoring" };
-        let _ = write!(out, " {keyword} ({})", b.matching.labels.join(","));
+}
+
+fn extraction(Extraction { name, expression }: &Extraction) -> String {
+    format!("{name}={}", quote(expression))
+}
+
+fn label_format(LabelFormat { name, value }: &LabelFormat) -> String {
+    match value {
+        LabelFormatValue::Rename(source) => format!("{name}={source}"),
+        LabelFormatValue::Template(template) => format!("{name}={}", quote(template)),
     }
-    let group = match b.matching.cardinality {
-        Cardinality::OneToOne => return out,
-        Cardinality::ManyToOne => "group_left",
-        Cardinality::OneToMany => "group_right",
-    };
-    let _ = write!(out, " {group} ({})", b.matching.include.join(","));
-    out
+}
+
+fn name_or_matcher(operand: &NameOrMatcher) -> String {
+    match operand {
+        NameOrMatcher::Name(name) => name.clone(),
+        NameOrMatcher::Matcher(condition) => matcher(condition),
+    }
+}
+
+/// Formats a `by` or `without` clause with a leading space, or nothing if there is none.
+fn grouping(grouping: Option<&Grouping>, separator: &str) -> String {
+    let Some(grouping) = grouping else { return String::new() };
+    let keyword = if grouping.without { "without" } else { "by" };
+    format!(" {keyword} ({})", grouping.labels.join(separator))
+}
+
+/// Returns the quoted string arguments of `label_replace`.
+fn replace_arguments(replace: &LabelReplace) -> [String; 4] {
+    [&replace.destination, &replace.replacement, &replace.source, &replace.pattern].map(|text| quote(text))
+}
+
+fn join<T>(items: &[T], separator: &str, print: fn(&T) -> String) -> String {
+    let printed: Vec<String> = items.iter().map(print).collect();
+    printed.join(separator)
 }

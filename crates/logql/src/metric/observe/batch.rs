@@ -9,13 +9,13 @@
 
 use std::ops::Range;
 
-use skald_model::labels::{pack_pair, pack_pair_bytes};
+use skald_model::labels::pack_pair_bytes;
 use skald_model::{ColumnBatch, ColumnSource, Error, PREFETCH_BATCH, Timestamp};
 
-use super::{RangeObserver, Sample, grouping_value};
+use super::{RangeObserver, Sample, SeriesLabels, pack_grouping_labels};
 use crate::metric::aggregate::AccumulatorKind;
 use crate::metric::plan::RangeLeaf;
-use crate::pipeline::{Category, NameId, NeedsLine, RowClasses};
+use crate::pipeline::{Category, NameId, NeedsLine, RowClasses, SampleColumn};
 
 /// The templates of one batch take at most this much memory.
 const MAX_TEMPLATE_BYTES: usize = 256 << 10;
@@ -54,12 +54,24 @@ struct SampleValue {
 enum Template {
     Unknown,
     Dropped,
-    /// The packed labels of the series are those at `before`, the key label, and those at `after`.
-    Series {
-        before: Range<usize>,
-        after: Range<usize>,
-        value: SampleValue,
-    },
+    Series { labels: TemplateLabels, value: SampleValue },
+}
+
+/// The packed labels on either side of the key label, as ranges of [`BatchObserver::template_labels`].
+#[derive(Clone)]
+struct TemplateLabels {
+    before: Range<usize>,
+    after: Range<usize>,
+}
+
+impl TemplateLabels {
+    /// Appends the packed labels of the series whose key label `name` has `value`.
+    #[inline]
+    fn pack(&self, buffer: &[u8], name: &str, value: &[u8], out: &mut Vec<u8>) {
+        out.extend_from_slice(&buffer[self.before.clone()]);
+        pack_pair_bytes(out, name.as_bytes(), value);
+        out.extend_from_slice(&buffer[self.after.clone()]);
+    }
 }
 
 /// The state of aggregating one batch.
@@ -180,6 +192,7 @@ impl BatchObserver<'_> {
             self.keep_unfinished(&mut first_rows[..class_count], class_count - joined);
             class_count -= joined;
         }
+
         for rows in first_rows[..class_count].chunks(PREFETCH_BATCH) {
             self.resolve(rows)?;
             for row in rows {
@@ -208,30 +221,28 @@ impl BatchObserver<'_> {
     fn add_joined_totals(&mut self, bucket: i64, timestamp: Timestamp) -> Result<usize, Error> {
         let Some(key) = self.classes.key.as_ref().filter(|key| key.is_dense) else { return Ok(0) };
         let observer = &mut *self.observer;
-        let mut labels = Vec::new();
+        let mut packed = Vec::new();
         let mut joined = 0;
 
         for (template, totals) in self.templates.iter().zip(self.totals.chunks_mut(key.column.code_count())) {
-            let Template::Series { before, after, .. } = template else { continue };
-            if before.len() + key.label.len() + after.len() > MAX_JOINED_LABEL_BYTES {
+            let Template::Series { labels, .. } = template else { continue };
+            if labels.before.len() + key.label.len() + labels.after.len() > MAX_JOINED_LABEL_BYTES {
                 continue;
             }
-            let pack = |value: &[u8], labels: &mut Vec<u8>| {
-                self.template_labels[before.clone()].clone_into(labels);
-                pack_pair_bytes(labels, key.label.as_bytes(), value);
-                labels.extend_from_slice(&self.template_labels[after.clone()]);
-            };
-            pack(b"", &mut labels);
-            let Some(mut join) = observer.sorted_series.join(&labels) else { continue };
+
+            packed.clear();
+            labels.pack(&self.template_labels, key.label, b"", &mut packed);
+            let Some(mut join) = observer.sorted_series.join(&packed) else { continue };
 
             let series_count = observer.partial.series_count();
             for (total, code) in totals.iter_mut().zip(0..).filter(|(total, _)| **total > 0) {
                 let value = key.column.value(code).unwrap_or_default();
-                let look_up = || {
-                    pack(value, &mut labels);
-                    observer.partial.get_or_insert_series(&labels)
-                };
-                let Some(series) = join.series(value, look_up) else { continue };
+                let series = join.series(value, || {
+                    packed.clear();
+                    labels.pack(&self.template_labels, key.label, value, &mut packed);
+                    observer.partial.get_or_insert_series(&packed)
+                });
+                let Some(series) = series else { continue };
 
                 let sum = (std::mem::take(total) - 1) as f64;
                 let buckets = &mut observer.partial.buckets[series as usize];
@@ -308,8 +319,8 @@ impl BatchObserver<'_> {
 
     fn sample(&self, row: u32, value: SampleValue) -> f64 {
         let Some(index) = value.column else { return value.first };
-        let (_, column, samples) = &self.classes.samples[usize::from(index)];
-        let sample = samples[column.codes[row as usize] as usize];
+        let SampleColumn { column, values, .. } = &self.classes.samples[usize::from(index)];
+        let sample = values[column.codes[row as usize] as usize];
         if sample.is_nan() { value.first } else { sample }
     }
 
@@ -333,13 +344,15 @@ impl BatchObserver<'_> {
         match &self.templates[key.base_class(row)] {
             Template::Unknown => return false,
             Template::Dropped => self.outcomes[class] = Outcome::Dropped,
-            Template::Series { before, after, value } => {
-                let labels = &mut self.pending_labels;
-                let start = labels.len();
-                labels.extend_from_slice(&self.template_labels[before.clone()]);
-                pack_pair_bytes(labels, key.label.as_bytes(), key.column.get(row).unwrap_or_default());
-                labels.extend_from_slice(&self.template_labels[after.clone()]);
-                self.pending.push(PendingSeries { class, labels: start..labels.len(), value: *value });
+            Template::Series { labels, value } => {
+                let start = self.pending_labels.len();
+                let key_value = key.column.get(row).unwrap_or_default();
+                labels.pack(&self.template_labels, key.label, key_value, &mut self.pending_labels);
+                self.pending.push(PendingSeries {
+                    class,
+                    labels: start..self.pending_labels.len(),
+                    value: *value,
+                });
             }
         }
         true
@@ -377,9 +390,9 @@ impl BatchObserver<'_> {
             Sample::Dropped => Outcome::Dropped,
             // The error message lists all labels of the entry, and the batch holds only some of them.
             Sample::Failed => Outcome::NeedsLine,
-            Sample::Value(series, first) => {
+            Sample::Value { series, value: first } => {
                 let source = observer.unwrap.as_ref().and_then(|unwrap| observer.label_source(unwrap.label));
-                let column = self.classes.samples.iter().position(|(found, ..)| Some(*found) == source);
+                let column = self.classes.samples.iter().position(|column| Some(column.source) == source);
                 Outcome::Series(series, SampleValue { column: column.map(|index| index as u8), first })
             }
         }
@@ -401,27 +414,25 @@ impl BatchObserver<'_> {
     fn series_template(&mut self, row: u32, series: u32, value: SampleValue) -> Option<Template> {
         let key = self.classes.key.as_ref()?;
         let state = &self.observer.task.state;
-        let by = self.observer.by.as_ref()?;
-        let position = by.iter().position(|(name, _)| name == key.label)?;
-        let id = by[position].1;
+        let SeriesLabels::By(by) = &self.observer.series_labels else { return None };
+        let position = by.iter().position(|label| label.name == key.label)?;
+        let key_label = &by[position];
 
-        let is_from_key = self.observer.label_source(id) == Some(key.source)
-            && grouping_value(state, key.label, id)?.as_bytes() == key.column.get(row)?;
+        let is_from_key = self.observer.label_source(key_label.id) == Some(key.source)
+            && key_label.value(state)?.as_bytes() == key.column.get(row)?;
         let fits = self.template_labels.len() < MAX_TEMPLATE_BYTES
             && self.observer.partial.labels.get(series).len() <= MAX_TEMPLATE_LABEL_BYTES;
         if !is_from_key || !fits {
             return None;
         }
 
-        let [before, after] = [&by[..position], &by[position + 1..]].map(|labels| {
-            let start = self.template_labels.len();
-            for (name, id) in labels {
-                if let Some(value) = grouping_value(state, name, *id) {
-                    pack_pair(&mut self.template_labels, name, value);
-                }
-            }
-            start..self.template_labels.len()
-        });
-        Some(Template::Series { before, after, value })
+        let buffer = &mut self.template_labels;
+        let start = buffer.len();
+        pack_grouping_labels(&by[..position], state, buffer);
+        let middle = buffer.len();
+        pack_grouping_labels(&by[position + 1..], state, buffer);
+
+        let labels = TemplateLabels { before: start..middle, after: middle..buffer.len() };
+        Some(Template::Series { labels, value })
     }
 }

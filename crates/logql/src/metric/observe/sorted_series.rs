@@ -45,8 +45,8 @@ impl SortedSeries {
     }
 
     pub(super) fn memory_bytes(&self) -> usize {
-        self.templates.memory_bytes()
-            + self.entries.iter().map(Vec::capacity).sum::<usize>() * size_of::<Entry>()
+        let capacity: usize = self.entries.iter().map(Vec::capacity).sum();
+        self.templates.memory_bytes() + capacity * size_of::<Entry>()
     }
 }
 
@@ -90,7 +90,8 @@ fn sort_key(value: &[u8]) -> Option<u128> {
         return None;
     }
     let bytes = value.iter().fold(0, |bytes, byte| bytes << 8 | u128::from(*byte));
-    Some(bytes << (128 - 8 * value.len()) | value.len() as u128)
+    let padding_bits = 8 * (size_of::<u128>() - value.len());
+    Some(bytes << padding_bits | value.len() as u128)
 }
 
 #[cfg(test)]
