@@ -37,7 +37,7 @@ use skald_regex::{Mode, Regex, RegexBudget};
 
 use columnar::RowFields;
 pub use columnar::{ColumnFilter, Unsupported};
-pub(crate) use columnar::{ColumnPlan, NeedsLine, RowClasses, unsupported_stage};
+pub(crate) use columnar::{ColumnPlan, NeedsLine, RowClasses, SampleColumn, unsupported_stage};
 pub use compile::ANSI_ESCAPE_PATTERN;
 pub(crate) use compile::{RequiredLabels, may_change_label, unwrap_labels};
 pub(crate) use entry_filter::EntryFilter;

@@ -4,6 +4,7 @@ use proptest::prelude::*;
 use skald_model::Cancellation;
 use skald_regex::{Mode, Regex};
 
+use crate::cluster::WeightedShape;
 use crate::table::MAX_BYTES;
 use crate::{Mined, MinedPattern, Pattern, ShapeTable, Shaper, mine};
 
@@ -292,11 +293,11 @@ proptest! {
     #[test]
     fn cluster_pattern_matches_its_shapes(lines in lines()) {
         let table = table(&lines);
-        let shapes: Vec<_> = table.iter().map(|(shape, stats)| (shape, stats.extent.lines)).collect();
+        let shapes: Vec<_> = table.iter().map(|(text, stats)| WeightedShape { text, lines: stats.extent.lines }).collect();
         let mut matcher = crate::pattern::Matcher::default();
         for cluster in crate::cluster::cluster(&shapes, &Cancellation::default()).unwrap() {
             for shape in cluster.shapes {
-                prop_assert!(matcher.matches(&cluster.pattern, shapes[shape].0.as_bytes()), "{}", cluster.pattern);
+                prop_assert!(matcher.matches(&cluster.pattern, shapes[shape].text.as_bytes()), "{}", cluster.pattern);
             }
         }
     }

@@ -5,7 +5,7 @@
 //! by minute), its columns or its lines. Line indexes, which prune pages by search string, and column
 //! filters, which evaluate label filters without lines, narrow the rows that the last two read.
 
-use skald_logql::{RangeLeaf, Steps};
+use skald_logql::{RangeLeaf, Steps, Unsupported};
 use skald_model::ColumnProjection;
 use skald_removal::RemovalRules;
 use skald_rpc::querier::BlockRef;
@@ -68,7 +68,7 @@ pub(crate) enum Unusable {
     NoFieldColumns,
     /// The query's pipeline cannot run on columns, for the reason that its compiler gives.
     #[error("{0}")]
-    Pipeline(String),
+    Pipeline(Unsupported),
 }
 
 fn require(condition: bool, otherwise: Unusable) -> Decision {
@@ -124,7 +124,7 @@ impl Optimizations {
         columns: &RowGroupColumns,
     ) -> Decision<&'l ColumnProjection> {
         require(self.columns, Unusable::Disabled)?;
-        let projection = leaf.columns().map_err(|reason| Unusable::Pipeline(reason.to_string()))?;
+        let projection = leaf.columns().map_err(Unusable::Pipeline)?;
         check_columns(projection, columns)?;
         Ok(projection)
     }

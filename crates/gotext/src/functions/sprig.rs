@@ -2,7 +2,7 @@
 //! that it can be piped in.
 
 use super::Parameter::{Any, Int, Text, Time};
-use super::strings::{Ends, lower, replace, trim, upper};
+use super::strings::{Ends, lower, replace, trim, trim_prefix, trim_suffix, upper};
 use super::{Arguments, Call, Function, FunctionResult, VARIADIC};
 use crate::base64;
 use crate::budget::BudgetExceeded;
@@ -17,14 +17,7 @@ use crate::{layout, value};
 pub const SPRIG: &[Function] = &[
     // Time.
     Function::new("now", 0, 0, &[], |call, _| Ok(Value::Time(call.now()))),
-    Function::new("date", 2, 2, &[Text, Any], |call, args| {
-        let time = match &args[1] {
-            Value::Time(time) => *time,
-            Value::Int(seconds) => value::Time::from_nanos(i128::from(*seconds) * 1_000_000_000),
-            _ => call.now(),
-        };
-        Ok(Value::text(layout::format(&time, args.text(0))))
-    }),
+    Function::new("date", 2, 2, &[Text, Any], date),
     Function::new("toDate", 2, 2, &[Text], |_, args| {
         let time = layout::parse(args.text(0), args.text(1), chrono_tz::UTC);
         Ok(Value::Time(time.unwrap_or(value::Time::ZERO)))
@@ -63,12 +56,8 @@ pub const SPRIG: &[Function] = &[
     }),
     Function::new("trim", 1, 1, &[Text], |_, args| Ok(Value::text(args.text(0).trim().to_owned()))),
     Function::new("trimAll", 2, 2, &[Text], |_, args| Ok(trim(args.text(1), args.text(0), Ends::Both))),
-    Function::new("trimPrefix", 2, 2, &[Text], |_, args| {
-        Ok(Value::text(args.text(1).strip_prefix(args.text(0)).unwrap_or(args.text(1)).to_owned()))
-    }),
-    Function::new("trimSuffix", 2, 2, &[Text], |_, args| {
-        Ok(Value::text(args.text(1).strip_suffix(args.text(0)).unwrap_or(args.text(1)).to_owned()))
-    }),
+    Function::new("trimPrefix", 2, 2, &[Text], |_, args| Ok(trim_prefix(args.text(1), args.text(0)))),
+    Function::new("trimSuffix", 2, 2, &[Text], |_, args| Ok(trim_suffix(args.text(1), args.text(0)))),
     // `default FALLBACK VALUE`
     Function::new("default", 2, 2, &[Any], |_, args| {
         Ok(if args[1].is_truthy() { args[1].clone() } else { args[0].clone() })
@@ -84,20 +73,14 @@ pub const SPRIG: &[Function] = &[
     Function::new("int", 1, 1, &[Any], |_, args| Ok(Value::Int(args.int(0)))),
     Function::new("float64", 1, 1, &[Any], |_, args| Ok(Value::Float(args.float(0)))),
     Function::new("add", 0, VARIADIC, &[Any], |_, args| {
-        Ok(Value::Int(args.iter().fold(0i64, |sum, v| sum.wrapping_add(to_int(v)))))
+        Ok(Value::Int(args.iter().map(to_int).fold(0, i64::wrapping_add)))
     }),
     Function::new("sub", 2, 2, &[Any], |_, args| Ok(Value::Int(args.int(0).wrapping_sub(args.int(1))))),
     Function::new("mul", 1, VARIADIC, &[Any], |_, args| {
-        Ok(Value::Int(args.iter().fold(1i64, |product, v| product.wrapping_mul(to_int(v)))))
+        Ok(Value::Int(args.iter().map(to_int).fold(1, i64::wrapping_mul)))
     }),
-    Function::new("div", 2, 2, &[Any], |_, args| match args.int(1) {
-        0 => Err(TemplateError::new(DIVISION_BY_ZERO)),
-        divisor => Ok(Value::Int(args.int(0).wrapping_div(divisor))),
-    }),
-    Function::new("mod", 2, 2, &[Any], |_, args| match args.int(1) {
-        0 => Err(TemplateError::new(DIVISION_BY_ZERO)),
-        divisor => Ok(Value::Int(args.int(0).wrapping_rem(divisor))),
-    }),
+    Function::new("div", 2, 2, &[Any], |_, args| divide(args, i64::wrapping_div)),
+    Function::new("mod", 2, 2, &[Any], |_, args| divide(args, i64::wrapping_rem)),
     Function::new("addf", 0, VARIADIC, &[Any], |_, args| decimal_operation(Operator::Add, &args)),
     Function::new("subf", 1, VARIADIC, &[Any], |_, args| decimal_operation(Operator::Subtract, &args)),
     Function::new("mulf", 1, VARIADIC, &[Any], |_, args| decimal_operation(Operator::Multiply, &args)),
@@ -119,7 +102,23 @@ pub const SPRIG: &[Function] = &[
     Function::new("round", 2, 3, &[Any, Int, Any], |_, args| Ok(Value::Float(round(args)))),
 ];
 
-const DIVISION_BY_ZERO: &str = "runtime error: integer divide by zero";
+/// Implements `date LAYOUT TIME`. An integer counts as Unix seconds, and any other type as the current time.
+fn date<'a>(call: &mut Call<'_>, args: Arguments<'_, 'a>) -> FunctionResult<'a> {
+    let time = match args[1] {
+        Value::Time(time) => time,
+        Value::Int(seconds) => value::Time { seconds, nanos: 0, zone: chrono_tz::UTC },
+        _ => call.now(),
+    };
+    Ok(Value::text(layout::format(&time, args.text(0))))
+}
+
+/// Implements `div` and `mod`.
+fn divide<'a>(args: Arguments<'_, 'a>, operation: impl Fn(i64, i64) -> i64) -> FunctionResult<'a> {
+    match args.int(1) {
+        0 => Err(TemplateError::new("runtime error: integer divide by zero")),
+        divisor => Ok(Value::Int(operation(args.int(0), divisor))),
+    }
+}
 
 /// Implements `round VALUE PLACES [THRESHOLD]`.
 fn round(args: Arguments<'_, '_>) -> f64 {

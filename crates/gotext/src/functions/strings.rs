@@ -23,12 +23,8 @@ pub const STRINGS: &[Function] = &[
     Function::new("Trim", 2, 2, &[Text], |_, args| Ok(trim(args.text(0), args.text(1), Ends::Both))),
     Function::new("TrimLeft", 2, 2, &[Text], |_, args| Ok(trim(args.text(0), args.text(1), Ends::Left))),
     Function::new("TrimRight", 2, 2, &[Text], |_, args| Ok(trim(args.text(0), args.text(1), Ends::Right))),
-    Function::new("TrimPrefix", 2, 2, &[Text], |_, args| {
-        Ok(Value::text(args.text(0).strip_prefix(args.text(1)).unwrap_or(args.text(0)).to_owned()))
-    }),
-    Function::new("TrimSuffix", 2, 2, &[Text], |_, args| {
-        Ok(Value::text(args.text(0).strip_suffix(args.text(1)).unwrap_or(args.text(0)).to_owned()))
-    }),
+    Function::new("TrimPrefix", 2, 2, &[Text], |_, args| Ok(trim_prefix(args.text(0), args.text(1)))),
+    Function::new("TrimSuffix", 2, 2, &[Text], |_, args| Ok(trim_suffix(args.text(0), args.text(1)))),
     Function::new("TrimSpace", 1, 1, &[Text], |_, args| Ok(Value::text(args.text(0).trim().to_owned()))),
 ];
 
@@ -57,6 +53,14 @@ pub(super) fn replace(
         written = offset + found.len();
     }
     out.push(&text.as_bytes()[written..])
+}
+
+pub(super) fn trim_prefix<'a>(text: &str, prefix: &str) -> Value<'a> {
+    Value::text(text.strip_prefix(prefix).unwrap_or(text).to_owned())
+}
+
+pub(super) fn trim_suffix<'a>(text: &str, suffix: &str) -> Value<'a> {
+    Value::text(text.strip_suffix(suffix).unwrap_or(text).to_owned())
 }
 
 /// The ends of a string to trim.

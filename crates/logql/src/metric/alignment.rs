@@ -147,7 +147,7 @@ mod tests {
                 let time_range = leaf.time_range(steps);
                 let all_in_range = entries.iter().all(|(t, _)| time_range.contains(t * SECOND));
                 // A block in a gap between two windows is in the time range, but is not covered.
-                let span = Windows::new(steps, leaf.interval, leaf.offset).span(min);
+                let span = leaf.windows(steps).span(min);
                 let is_in_gap = span.contains(max) && span.bucket.is_none();
                 prop_assert_eq!(alignment.covers_block, all_in_range && !is_in_gap);
                 // Queries with equal block steps share the cached partial aggregate.

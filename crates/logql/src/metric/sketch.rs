@@ -151,7 +151,7 @@ mod tests {
         ) {
             let (mut a, mut b) = (Sketch::default(), Sketch::default());
             for (i, v) in values.iter().enumerate() {
-                if i < split { a.add(*v, 1) } else { b.add(*v, 1) }
+                if i < split { a.add(&[*v]) } else { b.add(&[*v]) }
             }
             a.merge(&b);
             let mut sorted = values.clone();

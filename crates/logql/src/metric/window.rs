@@ -34,6 +34,7 @@ impl Steps {
         if step_nanos <= 0 {
             return Self::instant(start);
         }
+
         let aligned_start = start.div_euclid(step_nanos) * step_nanos;
         let last_multiple = end.div_euclid(step_nanos) * step_nanos;
         let aligned_end = if last_multiple == end { end } else { last_multiple + step_nanos };
@@ -108,8 +109,8 @@ pub(crate) struct BucketSpan {
 }
 
 impl BucketSpan {
-    pub(crate) fn contains(&self, t: Timestamp) -> bool {
-        self.start < t && t <= self.end
+    pub(crate) fn contains(&self, timestamp: Timestamp) -> bool {
+        self.start < timestamp && timestamp <= self.end
     }
 }
 
@@ -148,22 +149,20 @@ impl Windows {
 
     /// Returns the smallest time range that covers all windows.
     pub(crate) fn time_range(&self) -> TimeRange {
-        let last = self.origin.saturating_add(self.step_nanos.saturating_mul(self.count() as i64 - 1));
-        TimeRange::new(
-            self.origin.saturating_sub(self.interval_nanos).saturating_add(1),
-            last.saturating_add(1),
-        )
+        let (start, _) = self.bounds(0);
+        let (_, end) = self.bounds(self.count() - 1);
+        TimeRange::new(start.saturating_add(1), end.saturating_add(1))
     }
 
-    /// Returns the index of the bucket containing `t`, or `None` if `t` is in no window.
+    /// Returns the index of the bucket containing `timestamp`, or `None` if `timestamp` is in no window.
     #[cfg(test)]
-    pub(crate) fn bucket(&self, t: Timestamp) -> Option<i64> {
-        self.span(t).bucket
+    pub(crate) fn bucket(&self, timestamp: Timestamp) -> Option<i64> {
+        self.span(timestamp).bucket
     }
 
-    /// Returns the bucket or gap containing `t`.
-    pub(crate) fn span(&self, t: Timestamp) -> BucketSpan {
-        let elapsed = t.saturating_sub(self.origin);
+    /// Returns the bucket or gap containing `timestamp`.
+    pub(crate) fn span(&self, timestamp: Timestamp) -> BucketSpan {
+        let elapsed = timestamp.saturating_sub(self.origin);
         let step_index = first_step_after(elapsed, self.step_nanos);
         let step_end = step_index.saturating_mul(self.step_nanos);
         let step_start = step_end.saturating_sub(self.step_nanos);
