@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use skald_logql::PushdownFilters;
 use skald_logql::ast::{LogExpr, Stage};
+use skald_model::time::TimestampExt as _;
 use skald_model::{
     Direction, EntrySizer, Error, Kind, Limits, LogEntry, QueryStats, Result, TimeRange, Timestamp,
 };
@@ -257,7 +258,7 @@ fn effective_range(
     if !query.with_ties
         && let Some(trailing) = expr.range
     {
-        range.start = range.start.max(query.end.saturating_sub(trailing));
+        range.start = range.start.max(query.end.minus(trailing));
     }
     // If start equals end, select that single timestamp.
     if range.start == range.end {

@@ -9,6 +9,7 @@ use skald_logql::ParseOptions;
 use skald_logql::ast::{Expr, LogExpr};
 use skald_logql::syntax::canonical;
 use skald_logql::tenants::{TENANT_LABEL, log_for_tenant};
+use skald_model::time::TimestampExt as _;
 use skald_model::{
     Direction, EntryLabels, EntrySizer, LabelPolicy, Labels, LabelsBuilder, Limits, LogEntry, LogMerger,
     QueryStats, Result, Selector, TenantId, page_length,
@@ -52,7 +53,7 @@ async fn sample_logs(
     let mut page = RangeQuery { interval: 0, limit: query.limit.max(min_page_entries), ..query.clone() };
     // A log query may end in a range, as in `{app="a"} [5m]`, which limits it to that duration before `end`.
     if let Some(trailing) = expr.range {
-        page.start = page.start.max(page.end.saturating_sub(trailing));
+        page.start = page.start.max(page.end.minus(trailing));
     }
     // A query whose start equals its end selects the entries at exactly that timestamp.
     page.end = page.end.max(page.start.saturating_add(1));

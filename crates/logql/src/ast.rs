@@ -1,5 +1,7 @@
 //! Abstract syntax tree (AST) of LogQL.
 
+use std::time::Duration;
+
 use skald_model::{Matcher, Selector};
 use skald_regex::Regex;
 
@@ -42,9 +44,9 @@ pub struct LogExpr {
     pub selector: Selector,
     /// The pipeline stages, in execution order.
     pub stages: Vec<Stage>,
-    /// A trailing `[range]` in nanoseconds (a Skald extension). It restricts the query to that duration
+    /// A trailing `[range]` (a Skald extension). It restricts the query to that duration
     /// before its end time.
-    pub range: Option<i64>,
+    pub range: Option<Duration>,
 }
 
 /// One stage of a pipeline.
@@ -327,10 +329,10 @@ pub struct RangeAggregation {
     pub log: LogExpr,
     /// The `unwrap` clause. Without one, the sample value is 1 or the line length, depending on the function.
     pub unwrap: Option<Unwrap>,
-    /// Length of the range in nanoseconds.
-    pub interval: i64,
-    /// The `offset` modifier in nanoseconds. A positive value shifts the window into the past.
-    pub offset: i64,
+    /// The length of the window.
+    pub interval: Duration,
+    /// The `offset` modifier. A positive value shifts the window into the past.
+    pub offset_nanos: i64,
     /// The `by` or `without` clause.
     pub grouping: Option<Grouping>,
 }

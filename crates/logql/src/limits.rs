@@ -1,5 +1,6 @@
 //! Per-tenant limits that are checked on the AST before a query runs.
 
+use skald_model::time::nanos;
 use skald_model::{Error, Limits, Result, Selector};
 
 use crate::ast::{Expr, MetricExpr, RangeAggregation};
@@ -22,13 +23,13 @@ pub fn check(expr: &Expr, limits: &Limits) -> Result<()> {
 }
 
 fn check_interval(range: &RangeAggregation, limits: &Limits) -> Result<()> {
-    if limits.max_query_range > 0 && range.interval > limits.max_query_range {
+    if limits.max_query_range > 0 && nanos(range.interval) > limits.max_query_range {
         return Err(refusal(
             limits,
             "max_query_range",
             format!(
                 "[interval] value exceeds limit: [{}] > [{}]",
-                format_prometheus_duration(range.interval),
+                format_prometheus_duration(nanos(range.interval)),
                 format_prometheus_duration(limits.max_query_range)
             ),
         ));

@@ -1,6 +1,7 @@
 //! Log query planner: predicate pushdown and pipeline compilation.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use skald_model::{LinePredicate, MatchOp, Matcher, RequiredValue, Selector};
 
@@ -26,8 +27,8 @@ pub struct LogQuery {
     pub pipeline: Option<Arc<Pipeline>>,
     /// The label filters that can be evaluated on stored columns without lines, also only for pruning.
     pub column_filters: Arc<[ColumnFilter]>,
-    /// The trailing `[range]` in nanoseconds, which restricts the query to that duration before its end time.
-    pub range: Option<i64>,
+    /// The trailing `[range]`, which restricts the query to that duration before its end time.
+    pub range: Option<Duration>,
     /// The error of an invalid stage. Loki builds stages lazily, so the query must fail only once a stream
     /// matches the selector. If this is set, `predicate` matches every line.
     pub deferred_error: Option<ParseError>,

@@ -235,7 +235,7 @@ fn run_log_query(
     dataset: &Dataset,
 ) -> Response {
     let query = LogQuery::compile(log);
-    let start = query.range.map_or(range.start, |r| range.start.max(range.end - r));
+    let start = query.range.map_or(range.start, |r| range.start.max(range.end - skald_model::time::nanos(r)));
     // An empty range still includes its start timestamp.
     let end = range.end.max(start + 1);
     let mut task = query.pipeline.as_ref().map(|p| p.task());

@@ -6,7 +6,7 @@ use skald_gotext::TemplateError;
 use skald_gotext::strings::quote;
 use skald_logql::syntax::try_for_each_range;
 use skald_logql::{Expr, ParseError, canonical, format_one_line};
-use skald_model::time::{TimestampExt as _, duration};
+use skald_model::time::TimestampExt as _;
 use skald_model::{LabelPolicy, Labels, TimeRange, Timestamp};
 use xxhash_rust::xxh3::Xxh3;
 
@@ -126,7 +126,7 @@ impl LineSource {
         // Returning `Err` stops the traversal at the first range aggregation.
         let range = try_for_each_range(metric, &mut |range| Err(range)).err()?;
         let query = canonical(&Expr::Log(range.log.clone()));
-        Some(Self { query, interval: duration(range.interval), offset_nanos: range.offset })
+        Some(Self { query, interval: range.interval, offset_nanos: range.offset_nanos })
     }
 
     /// Returns the log query for the entries of one series.

@@ -106,12 +106,12 @@ fn lint_line_filters(range: &RangeAggregation) -> Vec<String> {
 }
 
 fn lint_range_length(range: &RangeAggregation, interval: Duration) -> Option<String> {
-    if range.interval >= nanos(interval) {
+    if range.interval >= interval {
         return None;
     }
     Some(format!(
         "range {} is shorter than the evaluation interval {}, so some lines are never evaluated",
-        format_prometheus_duration(range.interval),
+        format_prometheus_duration(nanos(range.interval)),
         format_prometheus_duration(nanos(interval))
     ))
 }

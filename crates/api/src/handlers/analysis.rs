@@ -14,6 +14,7 @@ use std::time::Duration;
 use skald_analysis::{Analyzer, Selection};
 use skald_http::error::{ApiError, invalid};
 use skald_logql::{Expr, LogExpr, ParseOptions};
+use skald_model::time::TimestampExt as _;
 use skald_model::{Error, QueryBounds, TimeRange};
 use skald_regex::RegexBudget;
 
@@ -95,8 +96,8 @@ impl<'a> AnalysisRequest<'a> {
     ) -> Result<Selection, ApiError> {
         let text = text.trim();
         let trailing = log.range.take();
-        if let Some(trailing_nanos) = trailing {
-            range.start = range.start.max(range.end.saturating_sub(trailing_nanos));
+        if let Some(trailing) = trailing {
+            range.start = range.start.max(range.end.minus(trailing));
         }
 
         // Analyses append stages, which cannot follow a range, a comment or a closing parenthesis. Other queries

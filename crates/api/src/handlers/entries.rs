@@ -20,7 +20,7 @@ use skald_auth::Reauthenticator;
 use skald_http::error::{ApiError, HandlerResult, invalid};
 use skald_logql::ParseOptions;
 use skald_logql::ast::Expr;
-use skald_model::time::{TimestampExt, duration};
+use skald_model::time::TimestampExt;
 use skald_model::{Error, LogEntry, Result, TimeRange, Timestamp};
 use skald_regex::RegexBudget;
 use skald_rpc::frontend::{PARTIAL_RESULT_WARNING, QueryData, RangeQuery};
@@ -128,7 +128,7 @@ async fn trailing_range(request: &RequestContext) -> Result<Option<Duration>> {
         skald_logql::parse_with_budget(&query, ParseOptions::default(), &mut RegexBudget::for_inline())
     });
     match parsed.await? {
-        Ok(Expr::Log(log)) => Ok(log.range.map(duration)),
+        Ok(Expr::Log(log)) => Ok(log.range),
         // The frontend reports parse errors.
         _ => Ok(None),
     }

@@ -7,7 +7,7 @@ use anyhow::Result;
 use http::StatusCode;
 use skald_http_client::Error;
 use skald_logql::Expr;
-use skald_model::time::{Direction, TimeRange};
+use skald_model::time::{Direction, TimeRange, TimestampExt as _};
 use tokio::time::Instant;
 
 use super::progress::Progress;
@@ -51,7 +51,7 @@ impl<'a> RangeQuery<'a> {
 
         // The server counts a trailing `[range]` from the end of each request. Within this range, it has no effect.
         if let Some(trailing) = log_query.as_ref().and_then(|log_query| log_query.range) {
-            range.start = range.start.max(range.end.saturating_sub(trailing));
+            range.start = range.start.max(range.end.minus(trailing));
         }
 
         let direction = if args.forward { Direction::Forward } else { Direction::Backward };

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use skald_model::time::{duration, nanos};
 use skald_model::{
     ColumnProjection, Error, LabelProjection, LinePredicate, MatchOp, RequiredValue, Selector, SummarySpec,
     TimeRange, Timestamp,
@@ -100,19 +101,19 @@ impl MetricQuery {
         Ok(Self { root, leaves: leaves.into_iter().map(Arc::new).collect() })
     }
 
-    /// Plans the summary of the entries of `log` in a window of `interval` nanoseconds.
+    /// Plans the summary of the entries of `log` in a window of `interval_nanos`.
     ///
     /// It runs as an instant query with one range aggregation, but is not [evaluated](Self::evaluate). Its
     /// result is [`PartialAggregate::into_summaries`]. As in a log query, entries with pipeline errors count.
-    pub fn summary(log: &LogExpr, spec: &SummarySpec, interval: i64) -> Self {
+    pub fn summary(log: &LogExpr, spec: &SummarySpec, interval_nanos: i64) -> Self {
         let grouping = Some(Grouping { without: false, labels: spec.group_by.clone() });
         let range = RangeAggregation {
             function: &SUMMARY,
             parameter: None,
             log: log.clone(),
             unwrap: None,
-            interval,
-            offset: 0,
+            interval: duration(interval_nanos),
+            offset_nanos: 0,
             grouping,
         };
 
@@ -277,8 +278,8 @@ fn plan_leaf(range: &RangeAggregation, outer: Option<Outer<'_>>) -> RangeLeaf {
         column_plan,
         function: range.function,
         parameter: range.parameter.unwrap_or(0.0),
-        interval_nanos: range.interval,
-        offset_nanos: range.offset,
+        interval_nanos: nanos(range.interval),
+        offset_nanos: range.offset_nanos,
         unwrap: range.unwrap.clone(),
         grouping,
         keeps_errors,

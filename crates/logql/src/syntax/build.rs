@@ -3,6 +3,9 @@
 //! Semantic errors, such as an invalid operand or regex, are deferred until the input is known to be
 //! syntactically valid. The first one is then reported.
 
+use std::time::Duration;
+
+use skald_model::time::duration;
 use skald_model::{MatchOp, Matcher, Selector};
 use skald_regex::{Mode, Regex, RegexBudget};
 
@@ -59,8 +62,8 @@ struct StackItem {
 struct LogRange {
     log: LogExpr,
     unwrap: Option<Unwrap>,
-    interval: i64,
-    offset: i64,
+    interval: Duration,
+    offset_nanos: i64,
 }
 
 /// Maintains the parser's value stack.
@@ -309,7 +312,7 @@ impl<'a> AstBuilder<'a> {
                 _ => {}
             }
         }
-        let LogRange { log, unwrap, interval, offset } = range.expect(GRAMMAR_INVARIANT);
+        let LogRange { log, unwrap, interval, offset_nanos } = range.expect(GRAMMAR_INVARIANT);
 
         let name = function.name;
         if let Some(message) =
@@ -329,7 +332,7 @@ impl<'a> AstBuilder<'a> {
         // hashes the label's values.
         let unwrap =
             label.map(|label| Unwrap { label, conversion: Conversion::Hash, filters: vec![] }).or(unwrap);
-        let range = RangeAggregation { function, parameter, log, unwrap, interval, offset, grouping };
+        let range = RangeAggregation { function, parameter, log, unwrap, interval, offset_nanos, grouping };
         Node::metric(MetricExpr::Range(range.into()))
     }
 
@@ -513,15 +516,15 @@ fn log(action: SemanticAction, Children(nodes): Children) -> Node {
     let mut log = LogExpr { selector: Selector::default(), stages: vec![], range: None };
     let mut unwrap = None;
     let mut interval = None;
-    let mut offset = 0;
+    let mut offset_nanos = 0;
     for node in nodes {
         match node {
             Node::Log(parsed) => log = parsed,
             Node::Selector(selector) => log.selector = selector,
             Node::List(items) => log.stages = stages(items),
             Node::Unwrap(parsed) => unwrap = Some(parsed),
-            Node::Duration(nanos) => interval = Some(nanos),
-            Node::Offset(nanos) => offset = nanos,
+            Node::Duration(nanos) => interval = Some(duration(nanos)),
+            Node::Offset(nanos) => offset_nanos = nanos,
             _ => {}
         }
     }
@@ -529,7 +532,7 @@ fn log(action: SemanticAction, Children(nodes): Children) -> Node {
     match (action, interval) {
         (SemanticAction::LogQuery, _) => Node::Expr(Expr::Log(log)),
         (SemanticAction::TrailingRange, range) => Node::Expr(Expr::Log(LogExpr { range, ..log })),
-        (_, Some(interval)) => Node::Range(LogRange { log, unwrap, interval, offset }),
+        (_, Some(interval)) => Node::Range(LogRange { log, unwrap, interval, offset_nanos }),
         _ => Node::Log(log),
     }
 }

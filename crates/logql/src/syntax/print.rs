@@ -1,8 +1,10 @@
 //! AST printers: Loki's pretty and single-line formats, and a lossless canonical form.
 
 use std::fmt;
+use std::time::Duration;
 
 use skald_gotext::strings::quote;
+use skald_model::time::nanos;
 
 use crate::ast::*;
 use crate::units::{
@@ -86,7 +88,7 @@ impl Printer {
             out.push_str(&self.stage(stage));
         }
         if let Some(range) = log.range {
-            out.push_str(&format!(" [{}]", format_prometheus_duration(range)));
+            out.push_str(&format!(" {}", format_range(range)));
         }
         out
     }
@@ -164,9 +166,9 @@ impl Printer {
         if let Some(unwrap) = unwrap_clause(range) {
             out.push_str(&format!(" {}", self.unwrap(unwrap)));
         }
-        out.push_str(&format!("[{}]", format_prometheus_duration(range.interval)));
-        if range.offset != 0 {
-            out.push_str(&format!(" offset {}", format_go_duration(range.offset)));
+        out.push_str(&format_range(range.interval));
+        if range.offset_nanos != 0 {
+            out.push_str(&format!(" offset {}", format_go_duration(range.offset_nanos)));
         }
 
         out.push(')');
@@ -250,7 +252,7 @@ impl Printer {
             out.push_str(&format!("\n{}{}", indent(level + 1), self.stage(stage)));
         }
         if let Some(range) = log.range {
-            out.push_str(&format!(" [{}]", format_prometheus_duration(range)));
+            out.push_str(&format!(" {}", format_range(range)));
         }
         out
     }
@@ -307,9 +309,9 @@ impl Printer {
         if let Some(unwrap) = unwrap_clause(range) {
             out.push_str(&format!("\n{}{}", indent(level + 2), self.unwrap(unwrap)));
         }
-        out.push_str(&format!(" [{}]", format_prometheus_duration(range.interval)));
-        if range.offset != 0 {
-            out.push_str(&format!(" offset {}", format_prometheus_offset(range.offset)));
+        out.push_str(&format!(" {}", format_range(range.interval)));
+        if range.offset_nanos != 0 {
+            out.push_str(&format!(" offset {}", format_prometheus_offset(range.offset_nanos)));
         }
 
         out.push_str(&format!("\n{margin})"));
@@ -327,6 +329,10 @@ fn first_argument(range: &RangeAggregation) -> Option<String> {
 
 fn unwrap_clause(range: &RangeAggregation) -> Option<&Unwrap> {
     range.unwrap.as_ref().filter(|unwrap| unwrap.conversion != Conversion::Hash)
+}
+
+fn format_range(range: Duration) -> String {
+    format!("[{}]", format_prometheus_duration(nanos(range)))
 }
 
 fn format_prometheus_offset(nanos: i64) -> String {

@@ -62,7 +62,7 @@ fn errors_report_position() {
 #[test]
 fn strict_mode_rejects_extensions() {
     let Expr::Log(log) = parse(r#"{} |= "x" [5m]"#).unwrap() else { panic!("expected a log query") };
-    assert_eq!(log.range, Some(300_000_000_000));
+    assert_eq!(log.range.map(skald_model::time::nanos), Some(300_000_000_000));
     assert!(log.selector.matchers.is_empty());
     assert_parse_error(r#"{a="b"} [5m]"#, "parse error at line 0, col 9: syntax error: unexpected RANGE");
     assert!(parse(r#"rate({a=~".*"}[5m])"#).is_ok());

@@ -62,7 +62,7 @@ fn lower_bound(metric: &MetricExpr) -> Option<f64> {
         // The bytes are 0 if all lines in the range are empty, which is not what such an alert waits for.
         MetricExpr::Range(range) => match range.function.name {
             "count_over_time" | "bytes_over_time" => Some(1.0),
-            "rate" | "bytes_rate" => Some(SECOND as f64 / range.interval as f64),
+            "rate" | "bytes_rate" => Some(SECOND as f64 / range.interval.as_nanos() as f64),
             _ => None,
         },
         MetricExpr::Vector(vector) => match vector.function.name {
