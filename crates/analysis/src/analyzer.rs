@@ -145,7 +145,7 @@ impl Analyzer {
         &self,
         work: impl FnOnce(&Cancellation) -> Result<T> + Send + 'static,
     ) -> Result<T> {
-        Ok(self.pool.run_for(&self.tenant, work).await?.0)
+        self.pool.run_for(&self.tenant, work).await
     }
 }
 

@@ -187,8 +187,7 @@ impl Distributor {
         let streams = self.stream_cache.clone();
         let tenant = tenant.clone();
         let prepared = prepared.clone();
-        let task = self.pool.run(move |_| validate::validate(push, &streams, &tenant, &prepared, now));
-        task.await.map(|(validated, _)| validated)
+        self.pool.run(move |_| validate::validate(push, &streams, &tenant, &prepared, now)).await
     }
 
     /// Charges the accepted entries to this distributor's share of the tenant's ingestion rate.

@@ -280,7 +280,7 @@ impl ReplicationTask {
 
         let batch = self.batch.clone();
         let is_small = self.batch.entries.memory_bytes() <= MAX_INLINE_BYTES;
-        let (selected, _) = self
+        let selected = self
             .pool
             .run_inline_if(is_small, &self.tenant, move |_| Ok(select_streams(&batch, &stream_mask)))
             .await?;

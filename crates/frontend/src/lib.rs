@@ -188,8 +188,7 @@ impl Frontend {
         tenant: &TenantId,
         work: impl FnOnce(&Cancellation) -> Result<T> + Send + 'static,
     ) -> Result<T> {
-        let (result, _queue_seconds) = self.pool.run_for(tenant, work).await?;
-        Ok(result)
+        self.pool.run_for(tenant, work).await
     }
 
     /// Runs `work` inline if it is short, and otherwise on the pool.
@@ -199,8 +198,7 @@ impl Frontend {
         tenant: &TenantId,
         work: impl FnOnce(&Cancellation) -> Result<T> + Send + 'static,
     ) -> Result<T> {
-        let (result, _queue_seconds) = self.pool.run_inline_if(is_short, tenant, work).await?;
-        Ok(result)
+        self.pool.run_inline_if(is_short, tenant, work).await
     }
 
     /// Returns a snapshot of the tenant's table.

@@ -21,7 +21,7 @@ use skald_rpc::tail::{TailStream, TailTask, buffer};
 use skald_rpc::tasks::{
     EntryKey, EntryKeysTask, LogResult, LogTask, MetricResult, MetricTask, StreamsTask, VolumesTask,
 };
-use skald_runtime::pool::WorkPool;
+use skald_runtime::pool::{Timed, WorkPool};
 use skald_runtime::{Clock, LogThrottle, Tasks};
 use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::time::Instant;
@@ -394,14 +394,14 @@ impl skald_rpc::Ingester for Ingester {
         let mut query_reservation = self.query_memory.new_tenant_reservation(&tenant);
         scan_reservation.resize(SCAN_HEADROOM_BYTES).await?;
 
-        let scan = self.pool.run_for(&tenant, move |cancellation| {
+        let scan = self.pool.run_timed(&tenant, move |cancellation| {
             let Compiled { query, regex_bytes } = query::parse_log(&task.query, scan_reservation.bounds())?;
             query_reservation.grow_to(regex_bytes)?;
             query::query_logs(&segments, &query, &task, &mut scan_reservation, cancellation)
         });
 
-        let (mut result, queue_seconds) = scan.await?;
-        result.stats.queue_seconds += queue_seconds;
+        let Timed { output: mut result, queue_time } = scan.await?;
+        result.stats.queue_seconds += queue_time.as_secs_f64();
         Ok(result)
     }
 
@@ -413,15 +413,15 @@ impl skald_rpc::Ingester for Ingester {
         let mut query_reservation = self.query_memory.new_tenant_reservation(&tenant);
         scan_reservation.resize(SCAN_HEADROOM_BYTES).await?;
 
-        let scan = self.pool.run_for(&tenant, move |cancellation| {
+        let scan = self.pool.run_timed(&tenant, move |cancellation| {
             let Compiled { query, regex_bytes } =
                 query::parse_metric(&task.query, task.summary.as_ref(), scan_reservation.bounds())?;
             query_reservation.grow_to(regex_bytes)?;
             query::query_metric(&segments, &query, &task, &source, &mut scan_reservation, cancellation)
         });
 
-        let (mut result, queue_seconds) = scan.await?;
-        result.stats.queue_seconds += queue_seconds;
+        let Timed { output: mut result, queue_time } = scan.await?;
+        result.stats.queue_seconds += queue_time.as_secs_f64();
         Ok(result)
     }
 
@@ -432,11 +432,7 @@ impl skald_rpc::Ingester for Ingester {
         }
 
         let tenant = task.tenant.clone();
-        Ok(self
-            .pool
-            .run_for(&tenant, move |cancellation| query::streams(&segments, &task, cancellation))
-            .await?
-            .0)
+        self.pool.run_for(&tenant, move |cancellation| query::streams(&segments, &task, cancellation)).await
     }
 
     async fn entry_keys(&self, task: EntryKeysTask, version: i64, read_lsn: u64) -> Result<Vec<EntryKey>> {
@@ -444,13 +440,11 @@ impl skald_rpc::Ingester for Ingester {
 
         let tenant = task.tenant.clone();
         let mut reservation = self.query_memory.new_tenant_reservation(&tenant);
-        Ok(self
-            .pool
+        self.pool
             .run_for(&tenant, move |cancellation| {
                 query::entry_keys(&segments, &task, read_lsn, &mut reservation, cancellation)
             })
-            .await?
-            .0)
+            .await
     }
 
     async fn fence(&self, tenant: TenantId, second: Option<i64>) -> Result<ReceiveTimes> {
@@ -477,7 +471,7 @@ impl skald_rpc::Ingester for Ingester {
         let executor = TailExecutor { pool: self.pool.clone(), tenant: task.tenant.clone(), bounds };
         let query_text = task.query.clone();
         let Compiled { query, regex_bytes } =
-            self.pool.run_for(&task.tenant, move |_| query::parse_log(&query_text, bounds)).await?.0;
+            self.pool.run_for(&task.tenant, move |_| query::parse_log(&query_text, bounds)).await?;
         let mut query_reservation = self.query_memory.new_tenant_reservation(&task.tenant);
         query_reservation.resize(regex_bytes).await?;
 
@@ -509,13 +503,11 @@ impl skald_rpc::Ingester for Ingester {
 
         let tenant = task.streams.tenant.clone();
         let collector = self.query_memory.volume_collector(&tenant, task.spec, task.streams.range);
-        Ok(self
-            .pool
+        self.pool
             .run_for(&tenant, move |cancellation| {
                 query::volumes(&segments, &task.streams, collector, &skip, cancellation)
             })
-            .await?
-            .0)
+            .await
     }
 
     async fn flush(&self, tenant: Option<TenantId>) -> Result<()> {

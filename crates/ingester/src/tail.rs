@@ -233,8 +233,7 @@ impl TailExecutor {
             Ok(ProcessedChunk { entries, evaluator, position })
         });
 
-        let (chunk, _queue_seconds) = process.await?;
-        Ok(chunk)
+        process.await
     }
 }
 

@@ -154,9 +154,13 @@ impl<'q> BlockTask<'q> {
         is_short: bool,
         work: impl FnOnce(&Cancellation) -> Result<T> + Send + 'static,
     ) -> Result<T> {
-        let (result, queue_seconds) = self.querier.pool.run_inline_if(is_short, self.tenant, work).await?;
-        self.stats.queue_seconds += queue_seconds;
-        Ok(result)
+        if is_short {
+            return work(&Cancellation::default());
+        }
+
+        let timed = self.querier.pool.run_timed(self.tenant, work).await?;
+        self.stats.queue_seconds += timed.queue_time.as_secs_f64();
+        Ok(timed.output)
     }
 
     /// Runs `operator` until its queue is empty. Returns it with a reservation for its memory.
@@ -201,14 +205,15 @@ impl<'q> BlockTask<'q> {
             let fetch_next = ReadAhead::fetch(&querier.blocks, block, next_ranges, &mut read_ahead_stats);
 
             let bounds = querier.memory.bounds();
-            let process = querier.pool.run_for(tenant, move |cancellation| {
+            let process = querier.pool.run_timed(tenant, move |cancellation| {
                 scan.process(&pages, bounds, cancellation)?;
                 Ok(scan)
             });
-            let ((advanced, queue_seconds), next_pages) = try_join(process, fetch_next).await?;
-            scan = advanced;
+            let (processed, next_pages) = try_join(process, fetch_next).await?;
+            scan = processed.output;
             read_ahead = next_pages;
 
+            let queue_seconds = processed.queue_time.as_secs_f64();
             scan.stats.merge(&QueryStats { queue_seconds, ..read_ahead_stats });
             if scan.stats.block_bytes > self.max_bytes {
                 return Err(crate::bytes_limit_error());

@@ -72,7 +72,7 @@ async fn compute(
     let text = task.query.clone();
     let summary = task.summary.clone();
     let bounds = querier.memory.bounds();
-    let (CompiledMetricQuery { query, regex_bytes }, _) =
+    let CompiledMetricQuery { query, regex_bytes } =
         querier.pool.run_for(&task.tenant, move |_| compile(&text, summary, bounds)).await?;
     let rules = querier.rules.compile(&querier.pool, &task.tenant, task.removals.as_ref()).await?;
 

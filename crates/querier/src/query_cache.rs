@@ -56,7 +56,7 @@ impl LogQueryCache {
         let compiled = async {
             let owned_text = text.clone();
             let reservation = self.memory.new_tenant_reservation(tenant);
-            let (mut compiled, _) = pool.run_for(tenant, move |_| compile(&owned_text, reservation)).await?;
+            let mut compiled = pool.run_for(tenant, move |_| compile(&owned_text, reservation)).await?;
             compiled.reservation.resize(compiled.bytes).await?;
             Ok(Arc::new(compiled))
         };

@@ -48,7 +48,7 @@ impl RulesCache {
 
         let owned_spec = spec.clone();
         let queries = self.queries.clone();
-        let (compiled, _) =
+        let compiled =
             pool.run_for(tenant, move |_| RemovalRules::compile_with(&owned_spec, &queries)).await?;
         self.cache.insert(spec.clone(), compiled.clone());
         Ok(compiled)

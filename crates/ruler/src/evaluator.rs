@@ -133,7 +133,7 @@ impl Evaluator {
         let mut cache = HashMap::new();
         while expander.current_series().is_some() {
             let advance = move |cancellation: &Cancellation| Ok((expander.advance(cancellation)?, expander));
-            let ((queries, returned), _) = self.pool.run_for(&self.tenant, advance).await?;
+            let (queries, returned) = self.pool.run_for(&self.tenant, advance).await?;
             expander = returned;
 
             let Some(series) = expander.current_series().cloned() else { break };

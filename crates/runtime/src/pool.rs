@@ -1,5 +1,7 @@
 //! Pool for CPU-bound work, with bounded concurrency, fair queuing between tenants, and cancellation.
 
+use std::time::Duration;
+
 pub use skald_model::Cancellation;
 use skald_model::{Error, Result, TenantId};
 
@@ -18,6 +20,15 @@ pub struct WorkPool {
     concurrency: usize,
     /// The queue key for work that belongs to no tenant.
     default_tenant: TenantId,
+}
+
+/// The result of [`WorkPool::run_timed`].
+#[derive(Debug)]
+pub struct Timed<T> {
+    /// What the work returned.
+    pub output: T,
+    /// How long the work waited for its turn.
+    pub queue_time: Duration,
 }
 
 /// Cancels the work when the awaiting future is dropped.
@@ -52,7 +63,7 @@ impl WorkPool {
     pub async fn run<T: Send + 'static>(
         &self,
         work: impl FnOnce(&Cancellation) -> Result<T> + Send + 'static,
-    ) -> Result<(T, f64)> {
+    ) -> Result<T> {
         self.run_for(&self.default_tenant, work).await
     }
 
@@ -66,15 +77,11 @@ impl WorkPool {
         is_short: bool,
         tenant: &TenantId,
         work: impl FnOnce(&Cancellation) -> Result<T> + Send + 'static,
-    ) -> Result<(T, f64)> {
-        if is_short {
-            work(&Cancellation::default()).map(|result| (result, 0.0))
-        } else {
-            self.run_for(tenant, work).await
-        }
+    ) -> Result<T> {
+        if is_short { work(&Cancellation::default()) } else { self.run_for(tenant, work).await }
     }
 
-    /// Queues and runs `work` for `tenant`. Returns its result and the queue time in seconds.
+    /// Queues and runs `work` for `tenant`.
     ///
     /// Dropping the future cancels the work: queued work never starts, and running work is signaled through
     /// its [`Cancellation`].
@@ -85,9 +92,21 @@ impl WorkPool {
         &self,
         tenant: &TenantId,
         work: impl FnOnce(&Cancellation) -> Result<T> + Send + 'static,
-    ) -> Result<(T, f64)> {
+    ) -> Result<T> {
+        Ok(self.run_timed(tenant, work).await?.output)
+    }
+
+    /// Like [`WorkPool::run_for`], but also reports the time spent in the queue.
+    ///
+    /// # Errors
+    /// See [`WorkPool::run_for`].
+    pub async fn run_timed<T: Send + 'static>(
+        &self,
+        tenant: &TenantId,
+        work: impl FnOnce(&Cancellation) -> Result<T> + Send + 'static,
+    ) -> Result<Timed<T>> {
         let permit = self.queue.acquire(tenant, self.concurrency).await?;
-        let waited = permit.waited();
+        let queue_time = permit.waited();
 
         let cancellation = Cancellation::default();
         let guard = CancelOnDrop(cancellation.clone());
@@ -100,7 +119,7 @@ impl WorkPool {
         drop(guard);
 
         match outcome {
-            Ok(result) => result.map(|result| (result, waited.as_secs_f64())),
+            Ok(result) => Ok(Timed { output: result?, queue_time }),
             Err(e) if e.is_panic() => {
                 Err(Error::internal("blocking task panicked; see the server log for details"))
             }
@@ -134,7 +153,7 @@ mod tests {
             })
         });
         for task in tasks.collect::<Vec<_>>() {
-            assert!(task.await.unwrap().unwrap().0 <= 2);
+            assert!(task.await.unwrap().unwrap() <= 2);
         }
     }
 
@@ -158,7 +177,7 @@ mod tests {
         on_start.await.unwrap();
         caller.abort();
         on_end.await.unwrap();
-        assert_eq!(pool.run(|_| Ok(7)).await.unwrap().0, 7);
+        assert_eq!(pool.run(|_| Ok(7)).await.unwrap(), 7);
     }
 
     #[tokio::test]

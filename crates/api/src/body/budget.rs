@@ -280,7 +280,7 @@ impl BodyReservation {
         }
 
         let metered = std::mem::replace(&mut self.metered, self.budget.empty_metered(&self.budget.small));
-        let ((output, metered), _) = self.budget.pool.run(move |_| Ok((work(), metered))).await?;
+        let (output, metered) = self.budget.pool.run(move |_| Ok((work(), metered))).await?;
         self.metered = metered;
         Ok(output)
     }

@@ -247,7 +247,7 @@ impl RequestContext {
         &self,
         work: impl FnOnce(&Cancellation) -> T + Send + 'static,
     ) -> Result<T, Error> {
-        Ok(self.shared.pool.run_for(&self.payer(), move |cancellation| Ok(work(cancellation))).await?.0)
+        self.shared.pool.run_for(&self.payer(), move |cancellation| Ok(work(cancellation))).await
     }
 
     /// Checks `query` against the limits in the request's headers.

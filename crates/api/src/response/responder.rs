@@ -105,7 +105,7 @@ impl Responder {
         &self,
         work: impl FnOnce() -> Result<T> + Send + 'static,
     ) -> Result<T> {
-        Ok(self.pool.run_for(&self.tenant, move |_| work()).await?.0)
+        self.pool.run_for(&self.tenant, move |_| work()).await
     }
 
     fn body(&self, first: Chunk) -> Body {
