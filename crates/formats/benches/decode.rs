@@ -2,9 +2,6 @@
 //! allocator as the `skald` binary.
 #![allow(missing_docs, reason = "criterion macros generate undocumented items")]
 
-#[path = "support/cpu_time.rs"]
-mod cpu_time;
-
 use std::fmt::Write as _;
 
 use bytes::Bytes;
@@ -13,8 +10,7 @@ use prost::Message;
 use skald_formats::budget::{DecodeBudget, SizeLimit};
 use skald_formats::compression::snappy;
 use skald_formats::loki::{json, protobuf};
-
-use self::cpu_time::CpuTime;
+use skald_testkit::CpuTime;
 
 #[derive(Clone, PartialEq, Message)]
 struct PushRequest {
@@ -142,7 +138,7 @@ fn benches(c: &mut Criterion<CpuTime>) {
 
 criterion_group! {
     name = decoding;
-    config = Criterion::default().with_measurement(CpuTime);
+    config = Criterion::default().with_measurement(CpuTime::Thread);
     targets = benches
 }
 criterion_main!(decoding);

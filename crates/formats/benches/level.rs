@@ -1,13 +1,9 @@
 //! Benchmarks log level detection, in line bytes per CPU second. The target is at most 0.3 s per GB.
 
-#[path = "support/cpu_time.rs"]
-mod cpu_time;
-
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
 use skald_formats::level::LevelDetector;
 use skald_model::Limits;
-
-use self::cpu_time::CpuTime;
+use skald_testkit::CpuTime;
 
 /// Generates `n` lines in the format `kind`. The level is near the line's start, near its end, or absent.
 fn generate_lines(kind: &str, n: usize) -> Vec<String> {
@@ -57,7 +53,7 @@ fn bench_level_detection(c: &mut Criterion<CpuTime>) {
 
 criterion_group! {
     name = benches;
-    config = Criterion::default().with_measurement(CpuTime);
+    config = Criterion::default().with_measurement(CpuTime::Thread);
     targets = bench_level_detection
 }
 criterion_main!(benches);

@@ -9,7 +9,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 
 use async_trait::async_trait;
-use criterion::measurement::{Measurement, ValueFormatter, WallTime};
 use criterion::{BatchSize, Criterion, Throughput, criterion_group, criterion_main};
 use skald_ingester::push_lists::PushListCache;
 use skald_ingester::segment::{BufferedBatch, Segment, memory_cost};
@@ -25,45 +24,13 @@ use skald_rpc::ingester::IngesterPush;
 use skald_rpc::tasks::LogTask;
 use skald_runtime::clock::ManualClock;
 use skald_runtime::memory::MemoryBudget;
+use skald_testkit::CpuTime;
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// Pushes per iteration.
 const PUSHES: u64 = 32;
-
-/// Measures the CPU time of this process on all cores.
-struct CpuTime;
-
-impl CpuTime {
-    fn now() -> u64 {
-        let t = rustix::time::clock_gettime(rustix::time::ClockId::ProcessCPUTime);
-        t.tv_sec as u64 * 1_000_000_000 + t.tv_nsec as u64
-    }
-}
-
-impl Measurement for CpuTime {
-    type Intermediate = u64;
-    type Value = u64;
-    fn start(&self) -> u64 {
-        Self::now()
-    }
-    fn end(&self, start: u64) -> u64 {
-        Self::now() - start
-    }
-    fn add(&self, a: &u64, b: &u64) -> u64 {
-        a + b
-    }
-    fn zero(&self) -> u64 {
-        0
-    }
-    fn to_f64(&self, value: &u64) -> f64 {
-        *value as f64
-    }
-    fn formatter(&self) -> &dyn ValueFormatter {
-        WallTime.formatter()
-    }
-}
 
 /// A table that discards all commits.
 #[derive(Default)]
@@ -249,7 +216,7 @@ fn benches(c: &mut Criterion<CpuTime>) {
 
 criterion_group! {
     name = append_benches;
-    config = Criterion::default().with_measurement(CpuTime);
+    config = Criterion::default().with_measurement(CpuTime::Process);
     targets = benches
 }
 criterion_main!(append_benches);

@@ -5,26 +5,24 @@
 //! `SKALD_SEEDS=N` runs N tables per test. A failure names its seed and its query.
 #![allow(clippy::unwrap_used, clippy::panic, reason = "tests fail by panicking")]
 
-
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use skald_logql::Steps;
+use skald_model::removal::RemovalSpec;
+use skald_model::time::SECOND;
+use skald_model::{Direction, Explain, Labels, LogEntry, Step, TimeRange, Verdict, VolumeGroups, VolumeSpec};
+use skald_querier::{Config, Optimizations, Querier};
 use skald_query_oracle::compare::{compare_logs, compare_samples};
 use skald_query_oracle::random::{Generator, seeds};
 use skald_query_oracle::{
     Entry, Samples, Table, compile_metric, log_task, merge_results, metric_task, rewrite_options, scan_logs,
     scan_metric, tenant,
 };
-use skald_logql::Steps;
-use skald_model::removal::RemovalSpec;
-use skald_model::time::SECOND;
-use skald_model::{Direction, Explain, Labels, LogEntry, Step, TimeRange, Verdict, VolumeGroups, VolumeSpec};
-use skald_querier::{Config, Optimizations, Querier};
 use skald_removal::RemovalRules;
 use skald_rpc::Querier as _;
 use skald_rpc::querier::BlockRef;
 use skald_rpc::tasks::{EntryKey, FindEntriesTask, LogTask, MetricTask, StreamsTask, VolumesTask};
-
 
 const QUERIES_PER_TABLE: usize = 40;
 

@@ -3,22 +3,22 @@
 //! `differential.rs` tests the results.
 #![allow(clippy::unwrap_used, clippy::panic, reason = "tests fail by panicking")]
 
-
 use std::ops::Range;
 use std::sync::Arc;
 
-use skald_query_oracle::{Entry, Samples, Table, compile_metric, field_options, log_task, merge_results, metric_task};
 use skald_logql::Steps;
 use skald_model::removal::{DeleteRule, NEVER, RemovalSpec};
 use skald_model::time::SECOND;
 use skald_model::{Labels, QueryStats, Result, Step, TimeRange};
 use skald_querier::{Config, Querier};
+use skald_query_oracle::{
+    Entry, Samples, Table, compile_metric, field_options, log_task, merge_results, metric_task,
+};
 use skald_rpc::Querier as _;
 use skald_rpc::querier::BlockRef;
 use skald_rpc::tasks::{LogTask, MetricTask};
 use skald_storage::block::format::ROLLUP;
 use skald_storage::block::{BlockOptions, FieldOptions, SectionDirectory};
-
 
 /// Its line filter makes this query read lines.
 const COUNT_LINES: &str = r#"count_over_time({app="a"} |= "plain" [4s])"#;
@@ -323,6 +323,9 @@ async fn groups_by_thousands_of_values_without_reading_lines() {
     let querier = table.querier(&Config::default());
     let (samples, stats) = run(&querier, &table.blocks(), metric_task(query, steps)).await.unwrap();
 
-    assert_eq!(samples, skald_query_oracle::scan_metric(&table.entries(None), &compile_metric(query), steps).unwrap());
+    assert_eq!(
+        samples,
+        skald_query_oracle::scan_metric(&table.entries(None), &compile_metric(query), steps).unwrap()
+    );
     assert_eq!((samples.len(), stats.block_bytes), (1501, 0));
 }

@@ -8,9 +8,6 @@
 //!
 //! The wire format and its compatibility rules are defined in `proto/skald/v1`.
 
-#[cfg(test)]
-#[path = "../../runtime/src/tls/authority.rs"]
-mod authority;
 mod batch;
 mod chunks;
 mod convert;

@@ -3,8 +3,6 @@
 //! An invalid configuration fails at startup with an error that names the setting and the file. A failed
 //! reload is logged, and the last valid certificates stay in use. Established connections are unaffected.
 
-#[cfg(test)]
-mod authority;
 mod client;
 mod pem;
 mod policy;

@@ -4,13 +4,12 @@
 //! The same random pushes, including duplicates, are sent to servers with different flush schedules. All
 //! servers must return the same results.
 
-mod support;
-
 use std::collections::BTreeMap;
 
 use fastrand::Rng;
 use serde_json::{Value, json};
-use support::{Server, now, url_encode};
+
+use crate::support::{Server, now, url_encode};
 
 const SECOND: i64 = 1_000_000_000;
 /// The time range of all entries. It fits within the out-of-order window, so that every server accepts them.

@@ -1,12 +1,9 @@
 //! Authentication and authorization with passwords and bearer tokens.
-#![expect(clippy::unwrap_used, reason = "a panic fails the test")]
-
-mod support;
 
 use std::io::Write as _;
 use std::process::Stdio;
 
-use support::{Server, assert_contains, expect_failure, now, replace_file, skald};
+use crate::support::{Server, assert_contains, expect_failure, now, replace_file, skald};
 
 const TOKEN: &str = "0123456789abcdef0123456789abcdef";
 

@@ -1,16 +1,11 @@
 //! The client commands (`query`, `push`, `tail` and others), run against a server process.
 
-#![expect(clippy::unwrap_used, reason = "a panic fails the test")]
-#![expect(clippy::disallowed_methods, reason = "tests may spawn threads and read the system clock")]
-
-mod support;
-
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::process::{Command, Output, Stdio};
 
 use serde_json::Value;
 
-use support::{Server, assert_contains, now, skald};
+use crate::support::{Server, assert_contains, now, skald};
 
 /// Returns a command that connects to `server` and whose standard error is captured.
 fn client(server: &Server, arguments: &[&str]) -> Command {

@@ -1,17 +1,14 @@
 //! Multi-process cluster tests on one machine. Each entry is acknowledged by a quorum and read exactly once,
 //! even when members crash, restart or leave.
 
-#![expect(clippy::unwrap_used, reason = "a panic fails the test")]
-
-mod support;
-
 use std::collections::BTreeMap;
 use std::net::UdpSocket;
 use std::path::Path;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use serde_json::Value;
-use support::{Server, assert_contains, expect_failure, list_files, now, poll_until, skald};
+
+use crate::support::{Server, assert_contains, expect_failure, list_files, now, poll_until, skald};
 
 /// State shared by all processes of a test cluster.
 struct Cluster {
@@ -281,7 +278,7 @@ fn stores_audit_events_of_every_role_without_a_distributor() {
         server
     });
     frontend.wait_for_status("/config", 200);
-    let query = support::url_encode(r#"{action="inspect"} | json | path="/config""#);
+    let query = crate::support::url_encode(r#"{action="inspect"} | json | path="/config""#);
     let read = || frontend.tenant_request("_audit", &format!("/api/v1/entries?query={query}"), None);
     let is_complete = || matches!(read(), (200, body, _) if body.lines().count() == others.len() + 1);
     poll_until(is_complete, || format!("{:?}\n{}", read(), frontend.log()));

@@ -1,16 +1,13 @@
 //! Compaction merges small blocks and removes deleted and expired entries without changing query results.
 //!
 //! The tests run a server that compacts continuously, and observe it through its API and status page.
-#![expect(clippy::unwrap_used, reason = "a panic fails the test")]
-#![expect(clippy::disallowed_methods, reason = "tests may spawn threads and read the system clock")]
-
-mod support;
 
 use std::path::Path;
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
-use support::{Server, WAIT_TIMEOUT, list_files, now, poll_until, url_encode};
+
+use crate::support::{Server, WAIT_TIMEOUT, list_files, now, poll_until, url_encode};
 
 const SECOND: i64 = 1_000_000_000;
 const HOUR: i64 = 3600 * SECOND;
@@ -281,7 +278,7 @@ fn creates_columns_for_queried_fields() {
     let server = start(dir.path(), "");
     let columns = || server.get("/api/v1/field-columns");
     poll_until(|| columns().1.contains(r#""took":1.0"#), || format!("{:?}", columns()));
-    let output = support::run(&["table", "fields", "--data", dir.path().to_str().unwrap()]);
+    let output = crate::support::run(&["table", "fields", "--data", dir.path().to_str().unwrap()]);
     let output = String::from_utf8(output.stdout).unwrap();
     let took: Vec<&str> =
         output.lines().find(|line| line.starts_with("took")).unwrap().split_whitespace().collect();

@@ -2,15 +2,12 @@
 //!
 //! Deleted and expired entries disappear from queries immediately, whether they are in memory or in blocks,
 //! and stay hidden across restarts. Entries pushed after a delete request are not affected by it.
-#![expect(clippy::unwrap_used, reason = "a panic fails the test")]
-
-mod support;
 
 use std::path::Path;
 
 use serde_json::{Value, json};
 
-use support::{Server, list_files, now, poll_until, run, url_encode};
+use crate::support::{Server, list_files, now, poll_until, run, url_encode};
 
 const SECOND: i64 = 1_000_000_000;
 const HOUR: i64 = 3600 * SECOND;
@@ -285,7 +282,7 @@ fn rejects_invalid_retention_config() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("skald.yaml");
         std::fs::write(&file, format!("limits_config:\n  {limits}\n")).unwrap();
-        let error = support::expect_failure(&["config", "check", file.to_str().unwrap()]);
+        let error = crate::support::expect_failure(&["config", "check", file.to_str().unwrap()]);
         assert!(error.contains(expected), "{limits}: {error}");
     }
 }

@@ -1,12 +1,10 @@
 //! Replays Grafana's requests (data source, Explore, Logs Drilldown, dashboards) against a server process,
 //! first with all entries in memory and again after a flush.
-#![expect(clippy::unwrap_used, clippy::panic, reason = "a panic fails the test")]
-
-mod support;
 
 use serde_json::{Value, json};
 use skald_model::time::{DAY, SECOND};
-use support::{Server, now};
+
+use crate::support::{Server, now};
 
 /// Formats a timestamp as Grafana's apps do.
 fn rfc3339(nanos: i64) -> String {

@@ -1,10 +1,5 @@
 //! `skald import` between two servers, including resumption after a crash.
 
-#![expect(clippy::unwrap_used, reason = "a panic fails the test")]
-#![expect(clippy::disallowed_methods, reason = "tests may spawn threads and read the system clock")]
-
-mod support;
-
 use std::collections::BTreeMap;
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};
@@ -14,7 +9,7 @@ use std::sync::{Arc, Condvar, Mutex};
 
 use serde_json::{Value, json};
 
-use support::{Server, WAIT_TIMEOUT, now, skald, url_encode};
+use crate::support::{Server, WAIT_TIMEOUT, now, skald, url_encode};
 
 const SECOND: i64 = 1_000_000_000;
 /// The source's limit on entries per query.

@@ -1,10 +1,6 @@
 //! Sends one table of inputs through the server, the collector's receivers and `skald push`, and expects the same entries
 //! from each.
 
-#![expect(clippy::unwrap_used, reason = "a panic fails the test")]
-
-mod support;
-
 use std::fs::{self, File};
 use std::io::{Read, Write as _};
 use std::net::{TcpStream, UdpSocket};
@@ -18,7 +14,7 @@ use skald_model::time::SECOND;
 use skald_model::varint::put_varint;
 use tempfile::TempDir;
 
-use support::{Server, now, poll_until, run, skald, url_encode};
+use crate::support::{Server, now, poll_until, run, skald, url_encode};
 
 const PUSH: &str = "/loki/api/v1/push";
 

@@ -1,10 +1,8 @@
 //! Per-tenant limits and multi-tenancy, tested against a server process with a runtime overrides file.
-#![expect(clippy::unwrap_used, reason = "a panic fails the test")]
-
-mod support;
 
 use serde_json::{Value, json};
-use support::{Server, assert_contains, now, poll_until, replace_file, url_encode};
+
+use crate::support::{Server, assert_contains, now, poll_until, replace_file, url_encode};
 
 /// Returns the JSON body of a push to one stream.
 fn push_body(labels: &Value, entries: &[(i64, &str)]) -> String {

@@ -1,9 +1,5 @@
 //! The input side of `skald push`: directories, timestamps and `--tee`, run against a server process.
 
-#![expect(clippy::unwrap_used, reason = "a panic fails the test")]
-
-mod support;
-
 use std::io::{Read as _, Write as _};
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
@@ -12,7 +8,7 @@ use serde_json::Value;
 use skald_model::rfc3339;
 use skald_model::time::{DAY, SECOND};
 
-use support::{Server, assert_contains, now, skald};
+use crate::support::{Server, assert_contains, now, skald};
 
 fn client(server: &Server, arguments: &[&str]) -> Command {
     let mut command = skald(arguments);

@@ -1,14 +1,10 @@
 //! `skald push` against a server that is down or refuses requests.
 
-#![expect(clippy::unwrap_used, reason = "a panic fails the test")]
-
-mod support;
-
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::path::Path;
 use std::process::{Child, Command, Output, Stdio};
 
-use support::{Server, assert_contains, list_files, poll_until, skald};
+use crate::support::{Server, assert_contains, list_files, poll_until, skald};
 
 const UNREACHABLE: &str = "http://127.0.0.1:1";
 

@@ -1,7 +1,5 @@
 //! Server lifecycle: ingestion, durability across restarts, and startup errors.
 
-mod support;
-
 use std::io::{Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};
 
@@ -9,7 +7,7 @@ use skald_rpc::Distributor as _;
 use skald_rpc::grpc::{ClientConfig, Connection, DistributorClient};
 use skald_runtime::grpc::MessageLimits;
 
-use support::{
+use crate::support::{
     Server, assert_contains, expect_failure, list_files, now, poll_until, run, single_line_push, skald,
 };
 

@@ -1,18 +1,16 @@
 //! Live tailing over WebSocket, tested against a server process.
-#![expect(clippy::unwrap_used, clippy::panic, reason = "a panic fails the test")]
-
-mod support;
 
 use std::collections::BTreeMap;
 use std::io::Read as _;
 use std::net::TcpStream;
 
 use serde_json::Value;
-use support::{Server, WAIT_TIMEOUT, now, poll_until};
 use tokio_tungstenite::tungstenite::client::client;
 use tokio_tungstenite::tungstenite::handshake::HandshakeError;
 use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
 use tokio_tungstenite::tungstenite::{Error, Message, WebSocket};
+
+use crate::support::{Server, WAIT_TIMEOUT, now, poll_until};
 
 const TAIL_PATH: &str = "/loki/api/v1/tail?query=%7Bapp%3D%22test%22%7D";
 

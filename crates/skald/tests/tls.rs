@@ -1,17 +1,9 @@
 //! TLS and mutual TLS for HTTP and gRPC, tested with the client commands against a server process.
-#![expect(clippy::unwrap_used, reason = "a panic fails the test")]
-
-#[path = "../../runtime/src/tls/authority.rs"]
-mod authority;
-mod support;
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 use std::path::Path;
 use std::process::Output;
-
-use authority::Authority;
-use support::{Server, expect_failure, run, single_line_push, skald};
 
 /// Starts a server with its data in `dir`, passing each of `settings` with `--set`.
 fn start(dir: &Path, settings: &[String]) -> Server {
@@ -71,7 +63,7 @@ fn pushes_and_queries_over_tls() {
     let mut backup = skald(&["backup", "--data", "data", "--to", "backup"]);
     backup.args(settings.iter().map(|setting| format!("--set={setting}")));
     let output = String::from_utf8(backup.current_dir(&dir).output().unwrap().stdout).unwrap();
-    support::assert_contains(&output, &["1 rows", "is complete"]);
+    crate::support::assert_contains(&output, &["1 rows", "is complete"]);
 
     let mut plain = TcpStream::connect(server.address()).unwrap();
     plain.write_all(b"GET /ready HTTP/1.1\r\nhost: x\r\n\r\n").unwrap();
@@ -141,6 +133,9 @@ fn serves_grpc_over_mutual_tls() {
     use skald_rpc::Distributor as _;
     use skald_rpc::grpc::{ClientConfig, Connection, DistributorClient};
     use skald_runtime::grpc::MessageLimits;
+    use skald_testkit::Authority;
+
+    use crate::support::{Server, expect_failure, run, single_line_push, skald};
     use skald_runtime::tls::{ClientTls, ClientTlsConfig};
 
     let dir = tempfile::tempdir().unwrap();

@@ -44,9 +44,9 @@ mod tests {
     use skald_runtime::http::{ConnectionLimits, Server, ServerMetrics};
     use skald_runtime::tls::{ClientAuth, ClientTlsConfig, ServerTls, ServerTlsConfig, TlsPolicy};
     use skald_runtime::{CancellationToken, Tasks};
+    use skald_testkit::{Authority, SignedCertificate};
     use tokio_util::sync::DropGuard;
 
-    use super::super::authority::{Authority, SignedCertificate};
     use super::super::{ClientConfig, Connection, DistributorClient, Services};
     use super::*;
     use crate::Distributor;

@@ -9,6 +9,7 @@ use axum::routing::get;
 use prometheus::Registry;
 use rustls::RootCertStore;
 use rustls::pki_types::ServerName;
+use skald_testkit::{Authority, SignedCertificate};
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
@@ -16,7 +17,6 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 use tokio_util::sync::DropGuard;
 
-use super::authority::{Authority, SignedCertificate};
 use super::*;
 use crate::http::{ConnectionLimits, Server, ServerMetrics};
 use crate::{CancellationToken, Tasks};

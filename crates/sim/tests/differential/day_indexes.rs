@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use object_store::ObjectStoreExt as _;
-use skald_query_oracle::random::seeds;
-use skald_query_oracle::tenant;
 use skald_logql::Steps;
 use skald_model::time::{MINUTE, SECOND};
 use skald_model::{LabelPolicy, Step, TimeRange};
+use skald_query_oracle::random::seeds;
+use skald_query_oracle::tenant;
 use skald_rpc::QueryFrontend;
 use skald_rpc::frontend::MetadataRequest;
 use skald_sim::compaction::push_list_retention;

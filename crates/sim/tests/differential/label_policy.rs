@@ -5,12 +5,12 @@
 
 use std::time::Duration;
 
-use skald_query_oracle::compare::compare_samples;
-use skald_query_oracle::random::{Generator, seeds};
-use skald_query_oracle::{Entry, Samples, tenant};
 use skald_logql::{PartialAggregate, Steps};
 use skald_model::time::SECOND;
 use skald_model::{LabelPolicy, Result, SummarySpec, TenantId, TimeRange};
+use skald_query_oracle::compare::compare_samples;
+use skald_query_oracle::random::{Generator, seeds};
+use skald_query_oracle::{Entry, Samples, tenant};
 use skald_rpc::QueryFrontend;
 use skald_rpc::frontend::{
     DetectedFieldsQuery, InstantQuery, MetadataRequest, QueryData, RangeQuery, SummaryQuery, VolumeQuery,

@@ -15,20 +15,19 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
 use std::time::Duration;
 
-use skald_query_oracle::compare::{compare_logs, compare_samples};
-use skald_query_oracle::random::{Generator, seeds};
-use skald_query_oracle::{Entry, Samples, compile_metric, log_task, scan_logs, scan_metric, tenant};
 use skald_logql::{PartialAggregate, Steps};
 use skald_model::batch::{PushLabels, PushStream};
 use skald_model::removal::DeleteRule;
 use skald_model::time::SECOND;
 use skald_model::{Direction, EntryRef, Labels, Limits, LogEntry, Push, QueryStats, Result, SummarySpec};
 use skald_patterns::{Shaper, Summary};
+use skald_query_oracle::compare::{compare_logs, compare_samples};
+use skald_query_oracle::random::{Generator, seeds};
+use skald_query_oracle::{Entry, Samples, compile_metric, log_task, scan_logs, scan_metric, tenant};
 use skald_rpc::deletes::NewDeleteRequest;
 use skald_rpc::frontend::{InstantQuery, QueryData, QueryResponse, RangeQuery, SummaryQuery};
 use skald_rpc::tasks::{EntryKey, LogTask};
 use skald_sim::{Cluster, ClusterConfig, simulate};
-
 
 const BATCHES: i64 = 4;
 /// The number of log queries, and of metric queries, per layout.

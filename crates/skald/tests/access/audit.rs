@@ -8,8 +8,8 @@ use base64::prelude::BASE64_URL_SAFE_NO_PAD as BASE64;
 use rcgen::{KeyPair, SigningKey as _};
 use serde_json::{Value, json};
 
+use super::{url, users_path};
 use crate::support::{Server, assert_contains, expect_failure, now, poll_until};
-use crate::{url, users_path};
 
 const ACCOUNTS: [(&str, &str); 4] = [
     ("ann", "tenants: [a], permissions: [read, admin]"),

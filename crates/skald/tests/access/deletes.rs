@@ -2,8 +2,8 @@
 
 use serde_json::{Value, json};
 
+use super::url;
 use crate::support::{Server, now};
-use crate::url;
 
 const DELETE: &str = "/loki/api/v1/delete";
 

@@ -7,8 +7,8 @@ use skald_model::time::SECOND;
 use tempfile::TempDir;
 use tokio_tungstenite::tungstenite::client::{IntoClientRequest as _, client};
 
+use super::{token, url};
 use crate::support::{Server, WAIT_TIMEOUT, now, url_encode};
-use crate::{token, url};
 
 /// Occurs in the label names, label values, field names and lines of hidden streams, and in no request.
 const CANARY: &str = "canary";

@@ -3,8 +3,8 @@
 use serde_json::json;
 use skald_model::time::SECOND;
 
+use super::url;
 use crate::support::{Server, now};
-use crate::url;
 
 const ALL: &str = "{app=~\".+\"}";
 

@@ -65,7 +65,7 @@ fn push(server: &Server, token: &str) -> u16 {
 
 /// Opens a tail with the headers that Grafana forwards. Returns `None` if it is refused.
 fn open_tail(server: &Server, id_token: &str) -> Option<WebSocket<TcpStream>> {
-    let path = crate::url("/loki/api/v1/tail", &[("query", "{app=\"a\"}")]);
+    let path = super::url("/loki/api/v1/tail", &[("query", "{app=\"a\"}")]);
     let mut request = format!("ws://{}{path}", server.address()).into_client_request().unwrap();
     request.headers_mut().insert("authorization", "Bearer opaque".parse().unwrap());
     request.headers_mut().insert("x-id-token", id_token.parse().unwrap());

@@ -6,8 +6,8 @@ use skald_rpc::Ingester as _;
 use skald_rpc::grpc::{ClientConfig, Connection, IngesterClient};
 use skald_runtime::grpc::MessageLimits;
 
+use super::users_yaml;
 use crate::support::{Server, assert_contains, run};
-use crate::users_yaml;
 
 const READER: [(&str, &str); 1] = [("reader", "tenants: [a], permissions: [read]")];
 

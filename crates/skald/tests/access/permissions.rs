@@ -2,8 +2,8 @@
 
 use serde_json::json;
 
+use super::{token, url};
 use crate::support::{Server, assert_contains, run};
-use crate::{token, url};
 
 #[test]
 fn tenant_admin_controls_only_its_tenant() {

@@ -64,8 +64,8 @@ fn group_reads_only_what_its_author_may_read() {
 
     // The policy is stored with the group, so it holds even if the account is gone.
     server.terminate();
-    std::fs::write(crate::users_path(&dir), crate::users_yaml(&ACCOUNTS[..1])).unwrap();
-    let file = format!("--set=auth.file={}", crate::users_path(&dir).display());
+    std::fs::write(super::users_path(&dir), super::users_yaml(&ACCOUNTS[..1])).unwrap();
+    let file = format!("--set=auth.file={}", super::users_path(&dir).display());
     let server = Server::start(&dir.path().join("data"), &[&file]);
     server.push_as("admin", &json!({ "app": "app-of-b", "team": "b" }), "new-line-of-b");
     server.push_as("admin", &json!({ "app": "app-of-a", "team": "a" }), "new-line-of-a");

@@ -8,8 +8,8 @@ use tempfile::TempDir;
 use tokio_tungstenite::tungstenite::Message;
 use tokio_tungstenite::tungstenite::client::{IntoClientRequest as _, client};
 
+use super::{token, url, users_path, users_yaml};
 use crate::support::{Server, WAIT_TIMEOUT, now, poll_until, replace_file};
-use crate::{token, url, users_path, users_yaml};
 
 const QUERY: &str = "{app=\"payroll\"}";
 const ACCOUNTS: [(&str, &str); 3] = [

@@ -2,8 +2,8 @@
 
 use serde_json::{Value, json};
 
+use super::url;
 use crate::support::{Server, now, poll_until};
-use crate::url;
 
 const ACCOUNTS: [(&str, &str); 4] = [
     ("a", "tenants: [a], permissions: [read, write, admin]"),

@@ -3,8 +3,8 @@
 use serde_json::{Value, json};
 use skald_model::time::SECOND;
 
+use super::url;
 use crate::support::{self, Server, assert_contains, now};
-use crate::url;
 
 const MINUTE: i64 = 60 * SECOND;
 const QUERY: &str = r#"{app="shop"}"#;
@@ -141,8 +141,9 @@ fn commands_print_tables_and_json() {
     let from = start.to_string();
     let to = (start + MINUTE).to_string();
     let run = |arguments: &[&str]| {
-        let output =
-            support::run(&[arguments, &[QUERY, "--addr", &address, "--from", &from, "--to", &to]].concat());
+        let output = crate::support::run(
+            &[arguments, &[QUERY, "--addr", &address, "--from", &from, "--to", &to]].concat(),
+        );
         assert!(output.status.success(), "{output:?}");
         String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
     };

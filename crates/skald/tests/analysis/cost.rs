@@ -6,8 +6,8 @@ use std::path::Path;
 use serde_json::{Value, json};
 use skald_model::time::{DAY, SECOND};
 
+use super::url;
 use crate::support::{Server, assert_contains, list_files, now, run, skald};
-use crate::url;
 
 const MILLISECOND: i64 = SECOND / 1000;
 

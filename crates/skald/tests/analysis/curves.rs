@@ -3,8 +3,8 @@
 use serde_json::{Value, json};
 use skald_model::time::SECOND;
 
+use super::url;
 use crate::support::{Server, now};
-use crate::url;
 
 /// Requests the curves of the streams whose label `run` is one of `runs`.
 fn curves(server: &Server, runs: &[&str], parameters: &[(&str, &str)]) -> Value {

@@ -3,8 +3,8 @@
 use serde_json::json;
 use skald_model::time::SECOND;
 
+use super::url;
 use crate::support::{Server, now};
-use crate::url;
 
 const MILLISECOND: i64 = SECOND / 1000;
 const RUNS: [(&str, &str); 2] = [("query", r#"{run="new"}"#), ("baseline", r#"{run="old"}"#)];

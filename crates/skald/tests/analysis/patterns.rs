@@ -3,8 +3,8 @@
 use serde_json::{Value, json};
 use skald_model::time::{DAY, SECOND};
 
+use super::url;
 use crate::support::{Server, now};
-use crate::url;
 
 /// Returns the text and line count of each of Loki's series.
 fn loki_patterns(server: &Server, query: &str) -> Vec<(String, u64)> {

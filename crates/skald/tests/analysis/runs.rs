@@ -6,8 +6,8 @@ use std::path::Path;
 use serde_json::{Value, json};
 use skald_model::time::{DAY, SECOND};
 
+use super::url;
 use crate::support::{Server, assert_contains, now, run, skald};
-use crate::url;
 
 const ALL: &str = r#"{service_name=~".+"}"#;
 const TRACEBACK: [&str; 3] =

@@ -5,7 +5,7 @@
 //! a data directory, and the latter also expects a fragment of the error message. `fake` is the default
 //! tenant, and a block is a Parquet data file.
 
-use crate::*;
+use super::*;
 
 #[test]
 fn online_backup_restores_entries_deletes_and_rules() {

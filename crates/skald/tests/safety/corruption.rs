@@ -5,7 +5,7 @@
 //! default tenant, `fake`. `backdate` makes the table files look old enough for the vacuum and the Delta log
 //! cleanup to delete them. A *block* is a Parquet file of the table.
 
-use crate::*;
+use super::*;
 
 /// A path substring and a suffix that identify each kind of object. In block names, `-c1-` means compaction
 /// level 1, and `-d1` means that the first delete request was applied. In the WAL directory, the file
@@ -141,9 +141,9 @@ fn run_case(root: &Path, expected: &[String], kind: usize, fault: Fault, rng: &m
     }
 
     let (is_healthy, findings) = run_command(data, &["table", "check"]);
-    let before = support::list_files(data);
+    let before = crate::support::list_files(data);
     assert_succeeds(data, &["table", "repair", "--dry-run"]);
-    assert_eq!(support::list_files(data), before);
+    assert_eq!(crate::support::list_files(data), before);
     let server = start_compacting(data, &[]);
     assert!(queries_succeed(&server, expected) || !is_healthy, "`table check` missed the fault: {findings}");
     server.wait_for_compaction_round();

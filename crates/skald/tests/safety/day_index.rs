@@ -2,7 +2,7 @@
 
 use skald_model::time::MINUTE;
 
-use crate::*;
+use super::*;
 
 /// Keeps the slices of a small day apart, so that it has enough blocks for an index.
 const SEPARATE_SLICES: &str = "--set=compactor.min_block_bytes=0";

@@ -4,7 +4,7 @@
 //! default tenant, `fake`. `backdate` makes the table files look old enough for the vacuum and the Delta log
 //! cleanup to delete them.
 
-use crate::*;
+use super::*;
 
 const SECRET: &str = "Swordfish";
 

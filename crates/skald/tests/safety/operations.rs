@@ -3,7 +3,7 @@
 //! `push_lines(app, days_ago, lines)` pushes to the stream with that `app` label. The entries belong to the
 //! default tenant, `fake`. `live_blocks` lists the Parquet files (*blocks*) of that tenant's table.
 
-use crate::*;
+use super::*;
 
 #[test]
 fn standalone_processes_on_one_store_detect_each_other() {
@@ -48,7 +48,7 @@ fn ignores_table_and_block_copies_in_store() {
     let partition = live_blocks(dir.path())[0].parent().unwrap().to_owned();
     copy_dir(&partition, &tables.join("legal-hold").join(partition.file_name().unwrap()));
     copy_dir(&tables.join("fake"), &tables.join("fake.bak"));
-    let copies = || ["legal-hold", "fake.bak"].map(|name| support::list_files(&tables.join(name)));
+    let copies = || ["legal-hold", "fake.bak"].map(|name| crate::support::list_files(&tables.join(name)));
     let before = copies();
     let retention = ["--set=compactor.retention_enabled=true", "--set=limits_config.retention_period=24h"];
     start_compacting(dir.path(), &retention).wait_for_compaction_round();

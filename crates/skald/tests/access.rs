@@ -1,7 +1,5 @@
 //! Tests of access control against the real binary.
 
-#![expect(clippy::unwrap_used, reason = "a panic fails the test")]
-
 mod audit;
 mod deletes;
 mod labels;
@@ -12,16 +10,15 @@ mod permissions;
 mod rules;
 mod running;
 mod secrets;
-#[path = "../support/mod.rs"]
-mod support;
 mod tenants;
 
 use std::path::PathBuf;
 
 use serde_json::{Value, json};
 use skald_auth::hash_token;
-use support::{Server, now, url_encode};
 use tempfile::TempDir;
+
+use crate::support::{Server, now, url_encode};
 
 /// Returns the bearer token of the account `name`.
 fn token(name: &str) -> String {

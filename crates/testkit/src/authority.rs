@@ -1,5 +1,5 @@
-//! A certificate authority for tests. Other crates include this file with `#[path]`.
-#![allow(dead_code, reason = "each crate that includes this file uses only part of it")]
+//! A certificate authority for tests.
+#![allow(clippy::unwrap_used, reason = "a panic fails the test")]
 
 use std::path::{Path, PathBuf};
 
@@ -9,19 +9,22 @@ use rcgen::{
 };
 
 /// A self-signed CA and its private key.
-pub(crate) struct Authority {
+pub struct Authority {
     certificate: String,
     issuer: Issuer<'static, KeyPair>,
 }
 
 /// A PEM-encoded certificate and private key.
-pub(crate) struct SignedCertificate {
-    pub(crate) certificate: String,
-    pub(crate) key: String,
+pub struct SignedCertificate {
+    /// The certificate.
+    pub certificate: String,
+    /// Its private key.
+    pub key: String,
 }
 
 impl Authority {
-    pub(crate) fn new(name: &str) -> Self {
+    /// Creates an authority with a new key and the common name `name`.
+    pub fn new(name: &str) -> Self {
         let mut parameters = CertificateParams::new(Vec::new()).unwrap();
         parameters.distinguished_name.push(DnType::CommonName, name);
         parameters.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -32,12 +35,12 @@ impl Authority {
     }
 
     /// Issues a server and client certificate for `localhost` and 127.0.0.1.
-    pub(crate) fn sign(&self) -> SignedCertificate {
+    pub fn sign(&self) -> SignedCertificate {
         self.sign_with(|_| {})
     }
 
     /// Issues a certificate that expired in 2002.
-    pub(crate) fn sign_expired(&self) -> SignedCertificate {
+    pub fn sign_expired(&self) -> SignedCertificate {
         self.sign_with(|parameters| {
             parameters.not_before = date_time_ymd(2001, 1, 1);
             parameters.not_after = date_time_ymd(2002, 1, 1);
@@ -56,7 +59,7 @@ impl Authority {
     }
 
     /// Writes the CA certificate to `dir` and returns its path.
-    pub(crate) fn write(&self, dir: &Path, name: &str) -> PathBuf {
+    pub fn write(&self, dir: &Path, name: &str) -> PathBuf {
         let path = dir.join(name);
         std::fs::write(&path, &self.certificate).unwrap();
         path
@@ -65,7 +68,7 @@ impl Authority {
 
 impl SignedCertificate {
     /// Writes the certificate and the key to `dir` and returns their paths.
-    pub(crate) fn write(&self, dir: &Path, name: &str) -> (PathBuf, PathBuf) {
+    pub fn write(&self, dir: &Path, name: &str) -> (PathBuf, PathBuf) {
         let certificate = dir.join(format!("{name}.pem"));
         let key = dir.join(format!("{name}.key"));
         std::fs::write(&certificate, &self.certificate).unwrap();

@@ -1,16 +1,11 @@
 //! Data safety tests against the real binary: operator actions and corruption must never destroy, hide or
 //! misreport stored data.
 
-#![expect(clippy::unwrap_used, reason = "a panic fails the test")]
-#![expect(clippy::disallowed_methods, reason = "tests may spawn threads and read the system clock")]
-
 mod backup;
 mod corruption;
 mod day_index;
 mod erasure;
 mod operations;
-#[path = "../support/mod.rs"]
-mod support;
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -19,7 +14,8 @@ use std::time::{Duration, SystemTime};
 
 use serde_json::{Value, json};
 use skald_model::time::{DAY, SECOND};
-use support::{Server, now};
+
+use crate::support::{Server, now};
 
 const NO_COMPACTION: &str = "--set=compactor.compaction_interval=10000h";
 const FAST_COMPACTION: [&str; 3] = [
@@ -41,12 +37,12 @@ fn start_of_day(days_ago: i64) -> i64 {
 }
 
 fn wait_until(description: &str, condition: impl FnMut() -> bool) {
-    support::poll_until(condition, || description.to_owned());
+    crate::support::poll_until(condition, || description.to_owned());
 }
 
 /// Runs a command on a data directory. Returns whether it succeeded, and its combined output.
 fn run_command(data: &Path, arguments: &[&str]) -> (bool, String) {
-    let output = support::run(&[arguments, &["--data", path_str(data)]].concat());
+    let output = crate::support::run(&[arguments, &["--data", path_str(data)]].concat());
     (output.status.success(), String::from_utf8([output.stdout, output.stderr].concat()).unwrap())
 }
 

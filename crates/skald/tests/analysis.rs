@@ -1,7 +1,5 @@
 //! Tests of the analysis endpoints against the real binary.
 
-#![expect(clippy::unwrap_used, reason = "a panic fails the test")]
-
 mod compare;
 mod cost;
 mod curves;
@@ -9,11 +7,10 @@ mod distinctive;
 mod patterns;
 mod runs;
 mod search;
-#[path = "../support/mod.rs"]
-mod support;
 
 use serde_json::{Value, json};
-use support::{Server, url_encode};
+
+use crate::support::{Server, url_encode};
 
 /// Returns `path` with a query string.
 fn url(path: &str, parameters: &[(&str, &str)]) -> String {

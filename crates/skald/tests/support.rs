@@ -1,8 +1,5 @@
 //! Test helpers: wraps `skald-harness` for the binary that Cargo built, and panics instead of returning
 //! errors.
-#![expect(clippy::unwrap_used, reason = "a panic fails the test")]
-#![expect(clippy::disallowed_methods, reason = "tests may spawn threads and read the system clock")]
-#![allow(dead_code, reason = "each test binary uses only some of the helpers")]
 
 use std::path::Path;
 use std::process::{Command, ExitStatus, Output, Stdio};

@@ -1,0 +1,12 @@
+//! Fixtures that the tests and benchmarks of several crates share. They panic instead of returning errors.
+//!
+//! ```
+//! let signed = skald_testkit::Authority::new("test").sign();
+//! assert!(signed.certificate.contains("BEGIN CERTIFICATE"));
+//! ```
+
+mod authority;
+mod cpu_time;
+
+pub use authority::{Authority, SignedCertificate};
+pub use cpu_time::CpuTime;
