@@ -75,7 +75,7 @@ pub struct AuthConfig {
     /// rate limits. Applies only when `auth_enabled` is `true` and `auth.file` is unset.
     pub imports_open: bool,
     /// Start with authentication enabled although processes without credentials can use gossip or gRPC; see [Securing a
-    /// cluster](cluster.md#securing-a-cluster).
+    /// cluster](security.md#secure-the-cluster).
     pub cluster_open: bool,
     /// The OpenID Connect provider whose tokens are accepted.
     pub oidc: OidcConfig,

@@ -39,7 +39,7 @@ pub struct MemberlistConfig {
     /// Cluster name. Members with a different label are ignored.
     pub cluster_label: String,
     /// File with a key shared by all members. Gossip packets and gRPC calls without it are rejected; see [Securing a
-    /// cluster](cluster.md#securing-a-cluster).
+    /// cluster](security.md#secure-the-cluster).
     pub gossip_key_file: PathBuf,
     /// Interval between gossip rounds. A shorter interval propagates changes faster and sends more packets.
     #[serde(with = "skald_config::units::duration")]

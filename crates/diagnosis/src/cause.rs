@@ -90,7 +90,7 @@ impl<'s, 'a> Suspects<'s, 'a> {
         findings
     }
 
-    /// Applies the rules of `docs/runs.md` in order. The first that matches names the cause.
+    /// Applies the rules of `docs/analyses.md` in order. The first that matches names the cause.
     fn cause(&self) -> Cause<'a> {
         self.hardware_fault()
             .or_else(|| self.ranks_that_fell_behind())

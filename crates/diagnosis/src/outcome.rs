@@ -41,7 +41,7 @@ struct Attempt<'a> {
     liveness: Liveness,
 }
 
-/// Applies the rules of `docs/runs.md` in order.
+/// Applies the rules of `docs/analyses.md` in order.
 pub(crate) fn decide<'a>(timeline: &'a Timeline<'a>, circumstances: &'a Circumstances<'a>) -> Outcome {
     let is_running = silence::is_running(circumstances);
     let lines = timeline.events.iter().map(|event| event.line);

@@ -11,7 +11,7 @@ pub struct Config {
     /// Enables retention by age and size. If disabled, `retention_period`, `retention_stream` and
     /// `retention_bytes` have no effect.
     pub retention_enabled: bool,
-    /// Retention is [paused](recovery.md#clock-jumps) if the clock jumps forward by more than this. Downtime counts as
+    /// Retention is [paused](failures.md#clock-jumps) if the clock jumps forward by more than this. Downtime counts as
     /// a jump. 0 disables the check.
     #[serde(with = "skald_config::units::duration")]
     pub max_clock_jump: Duration,

@@ -219,7 +219,7 @@ pub struct AlertmanagerClient {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct KubernetesConfig {
-    /// Also load rules from Kubernetes resources; see [rule sources](alerting.md#where-rules-come-from). Skald only.
+    /// Also load rules from Kubernetes resources; see [rule sources](ruler.md#where-rules-come-from). Skald only.
     pub enabled: bool,
     /// Label selector that filters these resources.
     pub rule_selector: String,

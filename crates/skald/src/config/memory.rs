@@ -12,7 +12,7 @@ use skald_cluster::Role;
 use skald_config::units::{format_bytes, parse_bytes};
 
 const MIB: u64 = 1 << 20;
-/// Memory that no budget covers: the binary, connections, the buffer pool and fragmentation (docs/security.md).
+/// Memory that no budget covers: the binary, connections, the buffer pool and fragmentation (docs/resources.md).
 const OVERHEAD_BYTES: u64 = 150 * MIB;
 /// Below this factor, ordinary pushes and queries would be rejected.
 const MIN_FACTOR: f64 = 0.125;

@@ -23,14 +23,14 @@ pub(crate) struct Server {
     /// Prefix of all HTTP paths, for a proxy that does not strip it.
     pub(crate) http_path_prefix: String,
     /// Additional host names to accept, for a local reverse proxy that preserves the `Host` header; see [Browser
-    /// requests](security.md#browser-requests).
+    /// requests](security-model.md#browser-requests).
     pub(crate) http_allowed_hosts: Vec<String>,
     /// Origins allowed to send cross-origin requests (CORS), as `https://host:port`. `*` allows all.
     pub(crate) http_allowed_origins: Vec<String>,
     /// Serve the [web UI](ui.md) at `/` if this process serves queries.
     pub(crate) ui_enabled: bool,
     /// Maximum concurrent connections, capped at half of the open file limit. At the limit, a new connection evicts an
-    /// idle one; see [Slow clients](operations.md#slow-clients). With 0, only the cap applies.
+    /// idle one; see [Slow clients](resources.md#slow-clients). With 0, only the cap applies.
     pub(crate) http_listen_conn_limit: usize,
     /// Timeout for the first request on a connection. Also how far a client may fall behind while sending a body or
     /// reading a response.
@@ -198,12 +198,12 @@ pub(crate) struct Common {
     pub(crate) instance_addr: String,
     pub(crate) storage: Storage,
     /// Start even if the store was emptied, or if `storage` has changed and the previous location holds data that is
-    /// missing from the new one; see [Moving to another store](recovery.md#moving-to-another-store).
+    /// missing from the new one; see [Moving to another store](recovery.md#move-to-another-store).
     pub(crate) abandon_previous_storage: bool,
     /// `memberlist.node_name` of the member that initializes an empty store. If that member previously stored its
     /// tables in a local directory, it copies them to the store. The other members wait for it.
     pub(crate) bootstrap_member: String,
-    /// Memory limit from which the default [budgets](operations.md#memory) are derived. With 0, Skald uses the cgroup
+    /// Memory limit from which the default [budgets](resources.md#memory) are derived. With 0, Skald uses the cgroup
     /// limit, which can only lower them.
     #[serde(with = "skald_config::units::bytes")]
     pub(crate) memory_limit: u64,
@@ -412,7 +412,7 @@ pub(crate) struct DistributorSection {
     /// are also sent to the next ingester on the ring.
     #[serde(with = "skald_config::units::duration")]
     pub(crate) hedge_after: Duration,
-    /// Enable [write-through](cluster.md#write-through): without a write quorum, an ingester commits the push to the
+    /// Enable [write-through](failures.md#write-through): without a write quorum, an ingester commits the push to the
     /// table before it is acknowledged. If `false`, such pushes fail with 503.
     pub(crate) write_through: bool,
     /// Memory budget for acknowledged pushes that are still being sent to their remaining replicas. When it is
@@ -731,7 +731,7 @@ pub(crate) struct CompactorSection {
     #[serde(flatten)]
     pub(crate) removal: skald_removal::Config,
     /// Second store that receives expired entries, with the keys of `common.storage`; see
-    /// [Archiving](retention.md#archiving).
+    /// [Archiving](archive.md).
     ///
     /// Default: no archive.
     pub(crate) archive: Storage,
