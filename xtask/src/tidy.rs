@@ -1,5 +1,6 @@
 //! Checks project conventions. Also runs as a test (`cargo test -p xtask`).
 
+mod density;
 mod dependencies;
 mod files;
 mod links;

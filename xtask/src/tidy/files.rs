@@ -27,6 +27,7 @@ pub(crate) fn check() -> Result<Vec<String>> {
         }
         if Path::new(name).extension().is_some_and(|extension| extension == "rs") && !is_generated(&text) {
             findings.extend(check_length(name, &text));
+            findings.extend(super::density::check(name, &text));
             findings.extend(check_ignored_tests(name, &text));
             if name.starts_with("crates/") && !name.starts_with("crates/system-tests/") {
                 findings.extend(super::secrets::check(name, &text));
