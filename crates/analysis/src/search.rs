@@ -19,6 +19,7 @@ use serde::Serialize;
 use skald_logql::pipeline::is_field_condition;
 use skald_logql::syntax::quote;
 use skald_logql::{Expr, MetricExpr};
+use skald_model::limits::Dialect;
 use skald_model::{Error, Limits, Result};
 use skald_regex::{Mode, Regex};
 
@@ -128,7 +129,7 @@ fn translate_terms(text: &str, selector: &str) -> Result<String> {
 /// With `loki_strict`, a selector must require some label. It is one of `label_names`, or else `service_name`.
 pub fn widest_selector(limits: &Limits, label_names: &[String]) -> String {
     let mut matchers: Vec<_> = limits.required_labels.iter().map(|name| format!(r#"{name}=~".*""#)).collect();
-    if limits.loki_strict {
+    if limits.behavior.dialect == Dialect::Loki {
         let name = most_common_label(label_names);
         matchers.push(format!(r#"{name}=~".+""#));
     }

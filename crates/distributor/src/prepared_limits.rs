@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use rustc_hash::FxHashMap;
@@ -52,7 +53,7 @@ impl PreparedLimits {
         self.import_limits.get_or_init(|| {
             let limits = Limits {
                 reject_old_samples: false,
-                creation_grace_period: i64::MAX,
+                creation_grace_period: Duration::MAX,
                 max_line_size: 0,
                 max_label_name_length: usize::MAX,
                 max_label_value_length: usize::MAX,

@@ -5,6 +5,8 @@ use std::sync::Arc;
 
 use skald_formats::level::{DETECTED_LEVEL, Level, add_detected_levels};
 use skald_model::batch::Entries;
+use skald_model::limits::PushDecoding;
+use skald_model::time::TimestampExt as _;
 use skald_model::{
     Batch, BatchStream, EntryRef, LabelsRef, Limits, Push, Result, TenantId, Timestamp, rfc3339,
 };
@@ -54,7 +56,7 @@ pub(crate) fn validate(
         let range = pushed.entries.start as usize..pushed.entries.end as usize;
         let stream = match cache.resolve(tenant, &pushed.labels, prepared) {
             Ok(stream) => stream,
-            Err(error) if limits.loki_strict => return Err(error),
+            Err(error) if limits.behavior.decoding == PushDecoding::Strict => return Err(error),
             Err(error) => {
                 validator.reject_stream(range, DiscardReason::InvalidLabels, || error.message);
                 continue;
@@ -255,9 +257,9 @@ struct TimeWindow {
 
 impl TimeWindow {
     fn new(limits: &Limits, now: Timestamp) -> Self {
-        let cutoff = now.saturating_sub(limits.reject_old_samples_max_age);
+        let cutoff = now.minus(limits.reject_old_samples_max_age);
         let oldest = if limits.reject_old_samples { cutoff } else { i64::MIN };
-        Self { oldest, newest: now.saturating_add(limits.creation_grace_period) }
+        Self { oldest, newest: now.plus(limits.creation_grace_period) }
     }
 }
 
@@ -395,7 +397,7 @@ fn advice(setting: &str, verb: &str) -> String {
 mod tests {
     use super::*;
     use crate::rejections::RejectionCount;
-    use skald_model::limits::PolicySelector;
+    use skald_model::limits::{Behavior, PolicySelector};
     use skald_model::{Kind, Labels, PushLabels, PushStream};
 
     /// Builds a push. Each stream is given as its `app` label and its `(timestamp, line)` entries.
@@ -466,7 +468,7 @@ mod tests {
         ];
         assert_eq!(v.rejections.build(from_ingester, &limits).iter().collect::<Vec<_>>(), expected);
 
-        let strict = Arc::new(PreparedLimits::new(Arc::new(Limits { loki_strict: true, ..limits })));
+        let strict = Arc::new(PreparedLimits::new(Arc::new(Limits { behavior: Behavior::LOKI, ..limits })));
         assert!(validate(p, &StreamCache::new(1 << 20), &TenantId::new("t").unwrap(), &strict, 0).is_err());
     }
 

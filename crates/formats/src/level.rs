@@ -20,6 +20,7 @@ mod names;
 mod search;
 mod tokens;
 
+use skald_model::limits::LevelDetection;
 use skald_model::{LabelsRef, Limits};
 
 pub use self::annotate::add_detected_levels;
@@ -82,7 +83,7 @@ enum Rules {
 impl LevelDetector {
     /// Creates a detector from `log_level_fields`, `log_level_from_json_max_depth` and `loki_strict`.
     pub fn new(limits: &Limits) -> Self {
-        Self(if limits.loki_strict {
+        Self(if limits.behavior.levels == LevelDetection::Keywords {
             Rules::Loki(Box::new(LokiDetector::new(limits)))
         } else {
             Rules::Default(Box::new(LevelFields::new(limits)))

@@ -6,6 +6,7 @@ pub mod protobuf;
 
 use bytes::Bytes;
 use http::{HeaderMap, header};
+use skald_model::limits::PushDecoding;
 use skald_model::{Error, Kind, Push};
 
 use crate::budget::{DecodeBudget, DecodeError, SizeLimit};
@@ -57,8 +58,8 @@ pub struct Decoder {
     pub version: ApiVersion,
     /// The maximum size of a decompressed Snappy block.
     pub limit: SizeLimit,
-    /// Accepts only what Loki accepts, and fails the push for one malformed record.
-    pub loki_strict: bool,
+    /// Whether one malformed record fails the push.
+    pub decoding: PushDecoding,
     /// Gives equal entries distinct timestamps, so that all are stored.
     pub keeps_repetitions: bool,
 }
@@ -80,7 +81,7 @@ impl Decoder {
             format: Format::detect(&content_type.unwrap_or_default().to_ascii_lowercase(), body),
             version,
             limit,
-            loki_strict: false,
+            decoding: PushDecoding::Tolerant,
             keeps_repetitions: headers.get(DEDUPLICATE_HEADER).is_none_or(|value| value != "true"),
         }
     }
@@ -108,7 +109,7 @@ impl Decoder {
 
         // Unknown keys are ignored, so JSON for the other endpoint would be acknowledged and lost.
         let is_empty = decoded.push.entries.refs.is_empty() && decoded.malformed.to_error(None).is_none();
-        if is_empty && self.format == Format::Json && !self.loki_strict {
+        if is_empty && self.format == Format::Json && self.decoding == PushDecoding::Tolerant {
             drop(decoded);
             let other = if self.version == ApiVersion::V1 { ApiVersion::Legacy } else { ApiVersion::V1 };
             decoded = self.decode_version(body, other, budget)?;
@@ -129,9 +130,11 @@ impl Decoder {
         budget: DecodeBudget,
     ) -> Result<Decoded, DecodeError> {
         let mut malformed = MalformedRecords::default();
-        let skipped = if self.loki_strict { None } else { Some(&mut malformed) };
+        let skipped = if self.decoding == PushDecoding::Strict { None } else { Some(&mut malformed) };
         let push = match self.format {
-            Format::Json if self.loki_strict => json::decode(body, version, skipped, budget)?,
+            Format::Json if self.decoding == PushDecoding::Strict => {
+                json::decode(body, version, skipped, budget)?
+            }
             Format::Json => json::decode(strip_bom(body), version, skipped, budget)?,
             Format::Protobuf => protobuf::decode(body.clone(), None, skipped, budget)?,
             Format::SnappyProtobuf => protobuf::decode_snappy(body, self.limit, skipped, budget)
@@ -144,7 +147,7 @@ impl Decoder {
     fn add_remedy(&self, mut error: DecodeError) -> DecodeError {
         if let DecodeError::Invalid(error) = &mut error
             && error.kind == Kind::InvalidArgument
-            && !self.loki_strict
+            && self.decoding == PushDecoding::Tolerant
         {
             error.message += r#"; expected Snappy-compressed protobuf, or JSON such as {"streams":[...]}"#;
         }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use skald_cluster::View;
 use skald_logql::ast::{Expr, Stage};
 use skald_logql::units::format_bytes;
-use skald_model::limits::BlockedQuery;
+use skald_model::limits::{BlockedQuery, Enforcement};
 use skald_model::{Error, Limits, QueryStats, Result, Selector, TenantId, TimeRange};
 use skald_regex::{Mode, Regex};
 use skald_removal::RemovalRules;
@@ -44,7 +44,7 @@ impl Frontend {
         rules: &RemovalRules,
     ) -> Result<()> {
         let limits = self.limits.for_tenant(tenant);
-        if !limits.loki_strict {
+        if limits.behavior.enforcement == Enforcement::Skald {
             return Ok(());
         }
 
@@ -97,7 +97,8 @@ impl ReadLimit {
     /// Returns the lower of the limit per query and the combined limit of the queriers in `view`.
     pub(crate) fn new(limits: &Limits, view: &View) -> Self {
         // With `loki_strict`, `check_bytes` enforces this limit. A task must not fail first with another message.
-        let querier_bytes = if limits.loki_strict { 0 } else { limits.max_querier_bytes_read };
+        let querier_bytes =
+            if limits.behavior.enforcement == Enforcement::Loki { 0 } else { limits.max_querier_bytes_read };
         let all_queriers = querier_bytes.saturating_mul(view.queriers().len().max(1) as u64);
         let task_bytes = if querier_bytes == 0 { u64::MAX } else { querier_bytes };
 
@@ -132,7 +133,7 @@ impl ReadLimit {
 /// With `loki_strict`, checks the size of the selected streams against `max_query_bytes_read` and
 /// `max_querier_bytes_read`. Otherwise only the bytes that a query does read count; see [`ReadLimit`].
 pub(crate) fn check_bytes(bytes: u64, limits: &Limits) -> Result<()> {
-    if !limits.loki_strict {
+    if limits.behavior.enforcement == Enforcement::Skald {
         return Ok(());
     }
 
@@ -192,6 +193,8 @@ fn fnv1_32(text: &str) -> u32 {
 
 #[cfg(test)]
 mod tests {
+    use skald_model::limits::Behavior;
+
     use super::*;
 
     fn is_query_blocked(query: &str, rules: &[BlockedQuery]) -> bool {
@@ -225,7 +228,7 @@ mod tests {
     #[test]
     fn enforces_byte_and_cardinality_limits() {
         let limits = Limits { max_query_bytes_read: 10, max_querier_bytes_read: 5, ..Limits::loki() };
-        assert!(check_bytes(11, &Limits { loki_strict: false, ..limits.clone() }).is_ok());
+        assert!(check_bytes(11, &Limits { behavior: Behavior::SKALD, ..limits.clone() }).is_ok());
         assert!(check_bytes(5, &limits).is_ok());
         assert!(check_bytes(6, &limits).unwrap_err().message.starts_with("query too large to execute"));
         assert!(

@@ -65,6 +65,7 @@ use prometheus::Registry;
 use skald_cluster::{Topology, View};
 use skald_logql::ast::Expr;
 use skald_logql::syntax::canonical;
+use skald_model::limits::Behavior;
 use skald_model::{Error, Kind, LabelPolicy, Limits, QueryStats, Result, TenantId, TenantLimits};
 use skald_removal::{ClockGuard, RemovalRules, Resolver};
 use skald_rpc::frontend::{
@@ -289,10 +290,10 @@ impl Frontend {
 
 /// Cancels `future` with a timeout error after the tenant's `query_timeout`.
 async fn with_timeout<T>(limits: &Limits, future: impl Future<Output = Result<T>>) -> Result<T> {
-    if limits.query_timeout <= 0 {
+    if limits.query_timeout.is_zero() {
         return future.await;
     }
-    let limit = Duration::from_nanos(limits.query_timeout as u64);
+    let limit = limits.query_timeout;
     tokio::time::timeout(limit, future).await.unwrap_or_else(|_| {
         let message = format!("the query ran longer than {limit:?} (limits_config.query_timeout)");
         Err(Error::new(Kind::Timeout, message))
@@ -363,7 +364,7 @@ impl skald_rpc::QueryFrontend for Frontend {
         let started = Instant::now();
         let limits = self.limits.for_query(&query.tenant);
         // Analyses add stages that use Skald's extensions.
-        let limits = Limits { loki_strict: false, ..Limits::clone(&limits) };
+        let limits = Limits { behavior: Behavior::SKALD, ..Limits::clone(&limits) };
         let ParsedQuery { expr, memory: _memory } =
             self.parse_and_admit(&query.tenant, &query.policy, &query.query, &limits).await?;
 

@@ -9,7 +9,8 @@ use std::sync::Arc;
 
 use skald_logql::PushdownFilters;
 use skald_logql::ast::{LogExpr, Stage};
-use skald_model::time::TimestampExt as _;
+use skald_model::limits::Dialect;
+use skald_model::time::{TimestampExt as _, nanos};
 use skald_model::{
     Direction, EntrySizer, Error, Kind, Limits, LogEntry, QueryStats, Result, TimeRange, Timestamp,
 };
@@ -98,7 +99,7 @@ async fn run_plan(
         fetch_with_interval(task, query.interval, fetch_page).await?
     } else if query.with_ties {
         fetch_with_ties(task, fetch_page).await?
-    } else if limits.loki_strict && expr.stages.iter().any(changes_labels) {
+    } else if limits.behavior.dialect == Dialect::Loki && expr.stages.iter().any(changes_labels) {
         dedup::fetch_deduplicated(task, fetch_page).await?
     } else {
         fetch_page(task).await?
@@ -274,8 +275,8 @@ pub(crate) fn apply_range_limits(
     limits: &Limits,
     now: Timestamp,
 ) -> Result<Option<TimeRange>> {
-    if limits.max_query_lookback > 0 {
-        let oldest = now.saturating_sub(limits.max_query_lookback);
+    if !limits.max_query_lookback.is_zero() {
+        let oldest = now.minus(limits.max_query_lookback);
         if range.end < oldest {
             return Ok(None);
         }
@@ -283,14 +284,14 @@ pub(crate) fn apply_range_limits(
     }
 
     let length = range.end.saturating_sub(range.start);
-    if limits.max_query_length > 0 && length > limits.max_query_length {
+    if !limits.max_query_length.is_zero() && length > nanos(limits.max_query_length) {
         return Err(skald_logql::limits::refusal(
             limits,
             "max_query_length",
             format!(
                 "the query time range exceeds the limit (query length: {}, limit: {})",
                 skald_logql::units::format_go_duration(length),
-                skald_logql::units::format_prometheus_duration(limits.max_query_length)
+                skald_logql::units::format_prometheus_duration(nanos(limits.max_query_length))
             ),
         ));
     }

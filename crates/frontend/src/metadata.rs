@@ -12,7 +12,8 @@ use std::sync::Arc;
 use futures::future::{try_join, try_join_all};
 use skald_cluster::View;
 use skald_logql::ParseOptions;
-use skald_model::time::epoch_day;
+use skald_model::limits::MetadataPrecision;
+use skald_model::time::{TimestampExt as _, epoch_day, nanos};
 use skald_model::{Error, Labels, Limits, Result, TenantId, TimeRange, VolumeGroups, VolumeSpec};
 use skald_removal::RemovalRules;
 use skald_rpc::Querier;
@@ -120,7 +121,7 @@ const ALWAYS_REPORTED_LABELS: [&str; 4] = ["cluster", "namespace", "instance", "
 
 /// Returns `true` for a UUID. Loki also takes any number for an ID, which hides labels such as `rank` and `status`.
 fn is_id(value: &str, limits: &Limits) -> bool {
-    is_uuid(value) || (limits.loki_strict && value.parse::<f64>().is_ok())
+    is_uuid(value) || (limits.behavior.metadata == MetadataPrecision::Coarse && value.parse::<f64>().is_ok())
 }
 
 fn is_uuid(value: &str) -> bool {
@@ -165,9 +166,9 @@ pub(crate) async fn field_columns(frontend: &Frontend, request: MetadataRequest)
     let snapshot = snapshot.load(dates.into_iter().rev().step_by(stride)).await?;
     let mut blocks =
         RemainingBlocks::new(snapshot.select(task.range, &task.selectors), &rules, task.range).blocks;
-    if limits.max_query_lookback > 0 {
+    if !limits.max_query_lookback.is_zero() {
         // Any line of a block can name a column, so clamping the range would not hide the older lines' fields.
-        let oldest = frontend.clock.now().saturating_sub(limits.max_query_lookback);
+        let oldest = frontend.clock.now().minus(limits.max_query_lookback);
         blocks.retain(|block| block.summary.min_ts >= oldest);
     }
 
@@ -191,7 +192,7 @@ async fn find_streams(frontend: &Frontend, request: MetadataRequest) -> Result<M
     with_snapshot_and_timeout(frontend, task, |replicas, snapshot, rules| async move {
         let mut matched =
             find_streams_at(frontend, task, replicas.clone(), snapshot.clone(), rules.clone()).await?;
-        if !frontend.limits.for_tenant(&task.tenant).loki_strict {
+        if frontend.limits.for_tenant(&task.tenant).behavior.metadata == MetadataPrecision::Exact {
             let active =
                 without_idle_streams(frontend, task, replicas.view(), &snapshot, &rules, matched.table);
             matched.table = Box::pin(active).await?;
@@ -267,12 +268,12 @@ async fn streams_task(frontend: &Frontend, request: MetadataRequest) -> Result<P
         let limits = frontend.limits.for_tenant(&request.tenant);
         return Err(Error::invalid(format!(
             "this data is no longer available, it is past now - max_query_lookback ({})",
-            skald_logql::units::format_go_duration(limits.max_query_lookback)
+            skald_logql::units::format_go_duration(nanos(limits.max_query_lookback))
         )));
     }
 
     let MetadataRequest { tenant, policy, range, selectors } = request;
-    let options = ParseOptions { loki_strict: frontend.limits.for_tenant(&tenant).loki_strict };
+    let options = ParseOptions { dialect: frontend.limits.for_tenant(&tenant).behavior.dialect };
     let parsed =
         frontend.parse_selectors(&tenant, &policy, &selectors, options, EmptySelector::Allow).await?;
     Ok(parsed.map(|selectors| StreamsTask { tenant, range, selectors: selectors.into(), removals: None }))

@@ -20,6 +20,7 @@ use skald_logql::ast::{Expr, LogExpr, MetricExpr};
 use skald_logql::metric::{MetricQuery, PartialAggregate, QueryLimits, QueryValue, RangeLeaf, Steps};
 use skald_logql::syntax::canonical;
 use skald_logql::tenants::{log_for_tenant, metric_for_tenant};
+use skald_model::limits::{Enforcement, StepAlignment};
 use skald_model::{Error, Limits, QueryStats, Result, Selector, StreamId, TenantId, TimeRange};
 use skald_removal::RemovalRules;
 use skald_rpc::frontend::{
@@ -52,9 +53,9 @@ pub(crate) async fn run_range(
     }
     check_representable(query)?;
 
-    let steps = if limits.split_queries_by_interval <= 0 {
+    let steps = if limits.split_queries_by_interval.is_zero() {
         Steps::range(query.start, query.end, query.step)
-    } else if limits.loki_strict {
+    } else if limits.behavior.steps == StepAlignment::Multiples {
         // Loki aligns a range query to its step when it splits the query by time.
         Steps::aligned(query.start, query.end, query.step)
     } else {
@@ -184,7 +185,7 @@ async fn evaluate(
 ) -> Result<QueryResponse> {
     let allows_partial = allows_partial_results(tags);
     // The evaluator's error is Loki's, which does not name the setting.
-    let fails_like_loki = limits.loki_strict && !allows_partial;
+    let fails_like_loki = limits.behavior.enforcement == Enforcement::Loki && !allows_partial;
     let query_limits = QueryLimits { max_series: if fails_like_loki { limits.max_query_series } else { 0 } };
 
     let Aggregates { partials, stats, mut reservation } = aggregates;
@@ -557,7 +558,7 @@ impl Attempt<'_> {
     /// Returns `true` if the query is within the tenant's limits even if all streams of the candidate blocks
     /// match.
     async fn is_within_limits(&self, listings: &StreamsByIngester) -> Result<bool> {
-        if !self.limits.loki_strict && self.limits.cardinality_limit == 0 {
+        if self.limits.behavior.enforcement == Enforcement::Skald && self.limits.cardinality_limit == 0 {
             return Ok(true);
         }
 

@@ -8,6 +8,7 @@ use skald_logql::syntax::MAX_INPUT_BYTES;
 use skald_logql::{
     ParseError, ParseOptions, emulate_loki_bugs, parse_selector_with_budget, parse_with_budget,
 };
+use skald_model::limits::Dialect;
 use skald_model::{LabelPolicy, Limits, Result, Selector, TenantId};
 use skald_regex::RegexBudget;
 use skald_rpc::memory::QueryReservation;
@@ -55,11 +56,11 @@ impl Frontend {
         query: &str,
         limits: &Limits,
     ) -> Result<ParsedQuery> {
-        let options = ParseOptions { loki_strict: limits.loki_strict };
+        let options = ParseOptions { dialect: limits.behavior.dialect };
         let text = query.to_owned();
         let parsing = self.parse_within_budget(tenant, query.len(), move |budget| {
             let expr = parse_with_budget(&text, options, budget)?;
-            if options.loki_strict { emulate_loki_bugs(expr, budget) } else { Ok(expr) }
+            if options.dialect == Dialect::Loki { emulate_loki_bugs(expr, budget) } else { Ok(expr) }
         });
 
         let Parsed { value: mut expr, memory } = parsing.await?;

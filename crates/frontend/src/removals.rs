@@ -3,7 +3,9 @@
 
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::sync::Arc;
+use std::time::Duration;
 
+use skald_model::time::TimestampExt as _;
 use skald_model::{RemovalSpec, Result, TenantId, TimeRange, Verdict};
 use skald_removal::RemovalRules;
 use skald_storage::table::{BlockEntry, TableView};
@@ -21,8 +23,8 @@ impl Frontend {
     /// not enough, because range selectors, offsets and label queries read outside of it.
     pub(crate) fn limit_lookback(&self, tenant: &TenantId, rules: RemovalRules) -> RemovalRules {
         match self.limits.for_tenant(tenant).max_query_lookback {
-            ..=0 => rules,
-            lookback => rules.with_min_cutoff(self.clock.now().saturating_sub(lookback)),
+            Duration::ZERO => rules,
+            lookback => rules.with_min_cutoff(self.clock.now().minus(lookback)),
         }
     }
 }

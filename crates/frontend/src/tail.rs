@@ -216,9 +216,9 @@ impl TailContext {
         let limits = self.frontend.limits.for_tenant(&self.query.tenant);
         let now = self.frontend.clock.now();
         // Client clocks may run ahead, so acknowledged entries can have timestamps in the near future.
-        let mut end = now.saturating_add(limits.creation_grace_period.max(SECOND));
-        if limits.max_query_length > 0 {
-            end = end.min(start.saturating_add(limits.max_query_length)).max(now);
+        let mut end = now.plus(limits.creation_grace_period.max(Duration::from_secs(1)));
+        if !limits.max_query_length.is_zero() {
+            end = end.min(start.plus(limits.max_query_length)).max(now);
         }
 
         RangeQuery {

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use async_trait::async_trait;
 use parking_lot::Mutex;
@@ -260,7 +261,7 @@ async fn persistently_stale_snapshot_is_retryable_error() {
 
 #[tokio::test]
 async fn limit_errors_include_values() {
-    let limits = Limits { max_query_length: 3_600_000_000_000, ..Limits::default() };
+    let limits = Limits { max_query_length: Duration::from_hours(1), ..Limits::default() };
     let (frontend, _) = setup(&[], FakeIngester::default(), limits).await;
     let error =
         query_timestamps(&frontend, query(TimeRange::new(0, 7_200_000_000_000), 1, Direction::Forward))

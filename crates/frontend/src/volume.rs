@@ -10,6 +10,7 @@ use std::sync::Arc;
 use skald_cluster::View;
 use skald_logql::tenants::TENANT_LABEL;
 use skald_logql::{ParseOptions, Steps};
+use skald_model::limits::{MetadataPrecision, StepAlignment};
 use skald_model::{
     Error, GroupVolume, LabelPolicy, Labels, Limits, MatchOp, Matcher, QueryStats, Result, Selector,
     StreamId, TenantId, TimeRange, Timestamp, VolumeCollector, VolumeGroups, VolumeSpec,
@@ -92,7 +93,7 @@ pub(crate) async fn volume(frontend: &Frontend, query: VolumeQuery) -> Result<Qu
         step: query.step,
         origin: step_origin(&query, &limits),
         groups,
-        round_to_kib: limits.loki_strict,
+        round_to_kib: limits.behavior.metadata == MetadataPrecision::Coarse,
         stored: false,
     };
     let Volumes { groups, blocks, warnings } = match range {
@@ -153,7 +154,7 @@ async fn parse_selector(
     limits: &Limits,
     empty: EmptySelector,
 ) -> Result<Parsed<Selector>> {
-    let options = ParseOptions { loki_strict: limits.loki_strict };
+    let options = ParseOptions { dialect: limits.behavior.dialect };
     let parsed = frontend.parse_selectors(tenant, policy, &[text.to_owned()], options, empty).await?;
     Ok(parsed.map(|mut selectors| selectors.pop().unwrap_or_default()))
 }
@@ -161,7 +162,7 @@ async fn parse_selector(
 /// Returns the first step boundary from the Unix epoch on. The boundaries are the points of a metric query with the
 /// same range, so that daily volumes can start at local midnight. Loki uses multiples of the step.
 fn step_origin(query: &VolumeQuery, limits: &Limits) -> Timestamp {
-    if query.step <= 0 || limits.loki_strict {
+    if query.step <= 0 || limits.behavior.steps == StepAlignment::Multiples {
         return 0;
     }
     Steps::minute_aligned(query.start, query.end, query.step).start().rem_euclid(query.step)

@@ -8,6 +8,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use skald_cluster::LifecyclerConfig;
 use skald_model::Limits;
+use skald_model::limits::Enforcement;
 
 use crate::wal::WalConfig;
 
@@ -149,7 +150,10 @@ impl Config {
         }
 
         let configured = Some(self.max_chunk_age).filter(|age| !age.is_zero());
-        let age = configured.or(limits.loki_strict.then_some(LOKI_MAX_CHUNK_AGE))?;
+        let age = match limits.behavior.enforcement {
+            Enforcement::Skald => configured?,
+            Enforcement::Loki => configured.unwrap_or(LOKI_MAX_CHUNK_AGE),
+        };
         Some(age / 2)
     }
 

@@ -6,7 +6,7 @@
 //! [`PartialAggregate`]s.
 //!
 //! Results and error messages match Loki's, except for Loki's bugs, which [`emulate_loki_bugs`] reproduces.
-//! [`ParseOptions::loki_strict`] disables Skald's language extensions.
+//! [`ParseOptions::dialect`] can disable Skald's language extensions.
 //!
 //! The crate performs no I/O, spawns no tasks, and is independent of HTTP and the block format. Only the
 //! template function `now` reads the clock.

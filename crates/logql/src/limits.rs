@@ -1,5 +1,6 @@
 //! Per-tenant limits that are checked on the AST before a query runs.
 
+use skald_model::limits::{Dialect, Enforcement};
 use skald_model::time::nanos;
 use skald_model::{Error, Limits, Result, Selector};
 
@@ -16,21 +17,21 @@ use crate::units::format_prometheus_duration;
 pub fn check(expr: &Expr, limits: &Limits) -> Result<()> {
     try_for_each_selector(expr, &mut |selector| check_selector(selector, limits))?;
     let Expr::Metric(metric) = expr else { return Ok(()) };
-    if limits.loki_strict {
+    if limits.behavior.dialect == Dialect::Loki {
         check_approximations(metric, &limits.shard_aggregations)?;
     }
     try_for_each_range(metric, &mut |range| check_interval(range, limits))
 }
 
 fn check_interval(range: &RangeAggregation, limits: &Limits) -> Result<()> {
-    if limits.max_query_range > 0 && nanos(range.interval) > limits.max_query_range {
+    if !limits.max_query_range.is_zero() && range.interval > limits.max_query_range {
         return Err(refusal(
             limits,
             "max_query_range",
             format!(
                 "[interval] value exceeds limit: [{}] > [{}]",
                 format_prometheus_duration(nanos(range.interval)),
-                format_prometheus_duration(limits.max_query_range)
+                format_prometheus_duration(nanos(limits.max_query_range))
             ),
         ));
     }
@@ -40,7 +41,7 @@ fn check_interval(range: &RangeAggregation, limits: &Limits) -> Result<()> {
 /// Returns the error for a query that violates `setting` of `limits_config`. `message` is Loki's, and is followed by
 /// the name of the setting unless `loki_strict` is set.
 pub fn refusal(limits: &Limits, setting: &str, message: String) -> Error {
-    if limits.loki_strict {
+    if limits.behavior.enforcement == Enforcement::Loki {
         Error::invalid(message)
     } else {
         Error::invalid(format!("{message} (limits_config.{setting})"))
@@ -98,12 +99,16 @@ fn check_selector(selector: &Selector, limits: &Limits) -> Result<()> {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
+    use skald_model::limits::Behavior;
+
     use super::*;
 
     #[track_caller]
     fn assert_rejected(query: &str, limits: &Limits, expected: &str) {
         let expr = crate::parse(query).unwrap();
-        let strict = Limits { loki_strict: true, ..limits.clone() };
+        let strict = Limits { behavior: Behavior::LOKI, ..limits.clone() };
         assert_eq!(check(&expr, &strict).unwrap_err().message, expected);
         assert!(
             check(&expr, limits).unwrap_err().message.starts_with(&format!("{expected} (limits_config."))
@@ -113,7 +118,7 @@ mod tests {
     #[test]
     fn strict_mode_requires_enabling_approximations() {
         let expr = crate::parse(r#"approx_topk(1, rate({a="b"}[1m]))"#).unwrap();
-        let strict = Limits { loki_strict: true, ..Limits::default() };
+        let strict = Limits { behavior: Behavior::LOKI, ..Limits::default() };
         assert!(super::check(&expr, &Limits::default()).is_ok() && super::check(&expr, &strict).is_err());
         assert!(
             super::check(&expr, &Limits { shard_aggregations: vec!["approx_topk".into()], ..strict }).is_ok()
@@ -126,7 +131,7 @@ mod tests {
         assert!(check(&crate::parse(query).unwrap(), &Limits::default()).is_ok());
         assert_rejected(
             query,
-            &Limits { max_query_range: 3_600_000_000_000, ..Limits::default() },
+            &Limits { max_query_range: Duration::from_hours(1), ..Limits::default() },
             "[interval] value exceeds limit: [2h] > [1h]",
         );
         assert_rejected(

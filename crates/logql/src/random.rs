@@ -10,6 +10,7 @@ mod queries;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use skald_model::limits::Dialect;
 use skald_model::time::SECOND;
 use skald_model::{Cancellation, Error, Kind, Labels, QueryBounds, Result, Timestamp};
 use skald_regex::RegexBudget;
@@ -90,9 +91,9 @@ pub fn query(seed: u64) -> String {
 pub fn check(seed: u64) -> std::result::Result<(), Finding> {
     let mut rng = Rng::new(seed);
     let text = queries::query(&mut rng);
-    let options = ParseOptions { loki_strict: rng.one_in(2) };
+    let options = ParseOptions { dialect: if rng.one_in(2) { Dialect::Loki } else { Dialect::Extended } };
     let Ok(expr) = parse_with(&text, options) else { return Ok(()) };
-    let expr = if options.loki_strict {
+    let expr = if options.dialect == Dialect::Loki {
         let Ok(expr) = crate::emulate_loki_bugs(expr, &mut RegexBudget::standalone()) else { return Ok(()) };
         expr
     } else {

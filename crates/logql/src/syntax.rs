@@ -9,6 +9,7 @@ mod print;
 pub use print::{canonical, format_one_line, format_query};
 pub use skald_gotext::strings::quote;
 
+use skald_model::limits::Dialect;
 use skald_model::{LabelPolicy, QueryBounds, Selector};
 use skald_regex::RegexBudget;
 
@@ -28,10 +29,10 @@ pub const MAX_DEPTH: u32 = 600;
 /// Parser options.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ParseOptions {
-    /// Rejects Skald's extensions: selectors without a non-empty matcher, and log queries with a trailing
-    /// range. Also rounds byte sizes to two or three significant digits, as Loki does when its frontend
+    /// [`Dialect::Loki`] rejects Skald's extensions: selectors without a non-empty matcher, and log queries with a trailing
+    /// range. It also rounds byte sizes to two or three significant digits, as Loki does when its frontend
     /// forwards a query to its queriers.
-    pub loki_strict: bool,
+    pub dialect: Dialect,
 }
 
 /// Builds the parse tables eagerly. Otherwise the first query spends a few milliseconds building them.
@@ -75,7 +76,7 @@ fn parse_within(
         return Err(ParseError::too_large(format!("input size too long ({} > {max_bytes})", query.len())));
     }
 
-    let grammar = if options.loki_strict { Grammar::strict() } else { Grammar::extended() };
+    let grammar = if options.dialect == Dialect::Loki { Grammar::strict() } else { Grammar::extended() };
     let expr = run_parser(grammar, query, options, regex_budget);
     if regex_budget.is_exceeded() {
         let message = format!("regular expressions exceed the memory limit of {} bytes", regex_budget.max());
@@ -87,7 +88,7 @@ fn parse_within(
         check_sort_grouping(metric)?;
         check_aggregation_operands(metric)?;
     }
-    if options.loki_strict {
+    if options.dialect == Dialect::Loki {
         try_for_each_selector(&expr, &mut |s| check_selector(s))?;
     }
     Ok(expr)
@@ -128,10 +129,10 @@ pub fn parse_selector_with_budget(
     allow_empty: bool,
     regex_budget: &mut RegexBudget,
 ) -> Result<Selector, ParseError> {
-    let relaxed = ParseOptions { loki_strict: false };
+    let relaxed = ParseOptions { dialect: Dialect::Extended };
     match parse_with_budget(text, relaxed, regex_budget)? {
         Expr::Log(LogExpr { selector, stages, range: None }) if stages.is_empty() => {
-            if options.loki_strict && !(allow_empty && selector.matchers.is_empty()) {
+            if options.dialect == Dialect::Loki && !(allow_empty && selector.matchers.is_empty()) {
                 check_selector(&selector)?;
             }
             Ok(selector)
@@ -148,7 +149,7 @@ fn run_parser(
     regex_budget: &mut RegexBudget,
 ) -> Result<Expr, ParseError> {
     let mut lexer = lex::Lexer::new(grammar, query);
-    let mut builder = build::AstBuilder::new(grammar, options.loki_strict, regex_budget);
+    let mut builder = build::AstBuilder::new(grammar, options.dialect == Dialect::Loki, regex_budget);
     let mut states: Vec<u16> = vec![0];
     let mut lexeme = lexer.next_lexeme()?;
 

@@ -17,6 +17,7 @@ use serde_json::{Value, json};
 use skald_logql::metric::{QueryLimits, QueryValue};
 use skald_logql::units::format_float;
 use skald_logql::*;
+use skald_model::limits::Behavior;
 use skald_model::{EntryLabels, Error, Kind, Labels, Limits, TenantId};
 use skald_regex::RegexBudget;
 
@@ -148,7 +149,7 @@ fn run_case(case: &Value, dataset: &Dataset, strict: bool) -> Response {
     let path = case["path"].as_str().unwrap();
     let params = parameters(case);
     let query = params.get("query").map_or("", String::as_str);
-    let expr = match parse_with(query, ParseOptions { loki_strict: strict }) {
+    let expr = match parse_with(query, ParseOptions { dialect: Behavior::from(strict).dialect }) {
         Ok(expr) => expr,
         Err(e) if path.ends_with("format_query") => {
             return Response::Body(json!({"status": "invalid-query", "error": e.to_string()}));
@@ -159,7 +160,7 @@ fn run_case(case: &Value, dataset: &Dataset, strict: bool) -> Response {
         return Response::Body(json!({"status": "success", "data": format_query(&expr)}));
     }
     let expr = if strict { emulate_loki_bugs(expr, &mut RegexBudget::standalone()).unwrap() } else { expr };
-    if let Err(e) = limits::check(&expr, &Limits { loki_strict: strict, ..Limits::default() }) {
+    if let Err(e) = limits::check(&expr, &Limits { behavior: strict.into(), ..Limits::default() }) {
         return error_response(&e);
     }
     // In production, the frontend sends the canonical text of a query to the queriers, which parse it again.

@@ -1,17 +1,20 @@
 //! Per-tenant limits with Loki's names.
 
+mod behavior;
 mod otlp;
 mod policy;
 mod rate;
 mod removal;
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use skald_secret::Secret;
 
-use crate::time::SECOND;
-
+pub use self::behavior::{
+    Behavior, Dialect, Enforcement, LevelDetection, MetadataPrecision, PushDecoding, StepAlignment,
+};
 pub use self::otlp::{AttributeRule, OtlpAction, OtlpConfig, ResourceAttributes};
 pub use self::policy::{BlockedQuery, PolicySelector, RateStrategy, ShardStreams};
 pub use self::rate::{RateLimit, TokenBucket};
@@ -21,7 +24,7 @@ pub use self::removal::{DeletionMode, StreamRetention};
 pub const MAX_LINE_BYTES: usize = 256 << 10;
 
 /// The limits of one tenant. Field names and semantics follow Loki's `limits_config`, and so do the defaults
-/// that [`Limits::loki`] does not list. Unless noted otherwise, durations are in nanoseconds and sizes in bytes.
+/// that [`Limits::loki`] does not list. Unless noted otherwise, sizes are in bytes.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Limits {
@@ -46,13 +49,11 @@ pub struct Limits {
     /// Reject entries older than `reject_old_samples_max_age`.
     pub reject_old_samples: bool,
     /// Maximum age of an entry when it is pushed.
-    ///
-    /// In nanoseconds.
-    pub reject_old_samples_max_age: i64,
+    #[serde(with = "as_nanos")]
+    pub reject_old_samples_max_age: Duration,
     /// How far in the future a timestamp may be.
-    ///
-    /// In nanoseconds.
-    pub creation_grace_period: i64,
+    #[serde(with = "as_nanos")]
+    pub creation_grace_period: Duration,
     /// Maximum size of a line. 0 disables the limit.
     pub max_line_size: usize,
     /// Truncate longer lines instead of rejecting them.
@@ -115,17 +116,14 @@ pub struct Limits {
     /// Maximum `limit` of a log query.
     pub max_entries_limit_per_query: usize,
     /// Maximum time range of a query, and of each range selector in it. 0 disables the limit.
-    ///
-    /// In nanoseconds.
-    pub max_query_length: i64,
+    #[serde(with = "as_nanos")]
+    pub max_query_length: Duration,
     /// Maximum age of the entries that a query can read. 0 disables the limit.
-    ///
-    /// In nanoseconds.
-    pub max_query_lookback: i64,
+    #[serde(with = "as_nanos")]
+    pub max_query_lookback: Duration,
     /// Maximum `[range]` of a range aggregation. 0 disables the limit.
-    ///
-    /// In nanoseconds.
-    pub max_query_range: i64,
+    #[serde(with = "as_nanos")]
+    pub max_query_range: Duration,
     /// Maximum series returned by a metric query. 0 disables the limit.
     pub max_query_series: usize,
     /// Maximum concurrent tasks of a log query that no line index serves. Other queries send one task to each querier.
@@ -143,16 +141,14 @@ pub struct Limits {
     /// Queries to reject, as `[{pattern, regex, hash, types}]`.
     pub blocked_queries: Vec<BlockedQuery>,
     /// Query timeout.
-    ///
-    /// In nanoseconds.
-    pub query_timeout: i64,
+    #[serde(with = "as_nanos")]
+    pub query_timeout: Duration,
     /// Return partial results with a warning, instead of an error, if too few ingesters respond or a block is corrupt.
     /// Skald only.
     pub query_partial_data: bool,
     /// If positive, the [points of metric queries are aligned](limits.md#alignment-of-steps). It has no other effect.
-    ///
-    /// In nanoseconds.
-    pub split_queries_by_interval: i64,
+    #[serde(with = "as_nanos")]
+    pub split_queries_by_interval: Duration,
     /// Maximum concurrent live tails.
     pub max_concurrent_tail_requests: usize,
     /// Maximum matchers per selector.
@@ -181,9 +177,8 @@ pub struct Limits {
     pub ruler_max_rule_groups_per_tenant: usize,
     /// Offset that shifts rule queries into the past so that they include late entries. A group's `query_offset`
     /// overrides it.
-    ///
-    /// In nanoseconds.
-    pub ruler_evaluation_delay_duration: i64,
+    #[serde(with = "as_nanos")]
+    pub ruler_evaluation_delay_duration: Duration,
     /// Per-tenant Alertmanager settings. Takes `alertmanager_url` and the notification keys that follow it in
     /// [`ruler`](#ruler).
     ///
@@ -207,12 +202,11 @@ pub struct Limits {
     /// Use [Loki's default limits](limits.md#defaults). Reject queries that Skald supports but Loki does not: selectors
     /// that match all streams, and log queries that end in a range. Also reproduce [Loki's bugs in query
     /// results](logql.md). Skald only.
-    pub loki_strict: bool,
+    #[serde(rename = "loki_strict")]
+    pub behavior: Behavior,
 }
 
 const MIB: f64 = (1 << 20) as f64;
-const MINUTE: i64 = 60 * SECOND;
-const HOUR: i64 = 60 * MINUTE;
 
 impl Default for Limits {
     fn default() -> Self {
@@ -225,8 +219,8 @@ impl Default for Limits {
             max_label_value_length: 16 << 10,
             max_label_names_per_series: 128,
             reject_old_samples: true,
-            reject_old_samples_max_age: 7 * 24 * HOUR,
-            creation_grace_period: 10 * MINUTE,
+            reject_old_samples_max_age: Duration::from_hours(7 * 24),
+            creation_grace_period: Duration::from_mins(10),
             max_line_size: MAX_LINE_BYTES,
             max_line_size_truncate: false,
             max_line_size_truncate_identifier: String::new(),
@@ -284,10 +278,11 @@ impl Default for Limits {
             policy_enforced_labels: BTreeMap::new(),
             otlp_config: OtlpConfig::default(),
             unordered_writes: true,
+
             max_entries_limit_per_query: 5000,
-            max_query_length: 0,
-            max_query_lookback: 0,
-            max_query_range: 0,
+            max_query_length: Duration::ZERO,
+            max_query_lookback: Duration::ZERO,
+            max_query_range: Duration::ZERO,
             max_query_series: 0,
             max_query_parallelism: 32,
             max_query_bytes_read: 0,
@@ -296,20 +291,22 @@ impl Default for Limits {
             required_labels: Vec::new(),
             minimum_labels_number: 0,
             blocked_queries: Vec::new(),
-            query_timeout: MINUTE,
+            query_timeout: Duration::from_mins(1),
             query_partial_data: false,
-            split_queries_by_interval: HOUR,
+            split_queries_by_interval: Duration::from_hours(1),
             max_concurrent_tail_requests: 10,
             max_streams_matchers_per_query: 1000,
             volume_enabled: true,
             volume_max_series: 1000,
+
             retention_period: 0,
             retention_stream: Vec::new(),
             retention_bytes: 0,
             deletion_mode: DeletionMode::default(),
+
             ruler_max_rules_per_rule_group: 0,
             ruler_max_rule_groups_per_tenant: 0,
-            ruler_evaluation_delay_duration: 0,
+            ruler_evaluation_delay_duration: Duration::ZERO,
             ruler_alertmanager_config: Secret::default(),
             ruler_remote_write_config: Secret::default(),
             ruler_remote_write_disabled: false,
@@ -331,7 +328,7 @@ impl Default for Limits {
             .map(String::from)
             .to_vec(),
             shard_aggregations: Vec::new(),
-            loki_strict: false,
+            behavior: Behavior::SKALD,
         }
     }
 }
@@ -347,10 +344,10 @@ impl Limits {
             max_label_value_length: 2048,
             max_structured_metadata_size: 64 << 10,
             max_structured_metadata_entries_count: 128,
-            max_query_length: 721 * HOUR,
+            max_query_length: Duration::from_hours(721),
             max_query_series: 500,
             cardinality_limit: 100_000,
-            loki_strict: true,
+            behavior: Behavior::LOKI,
             ..Self::default()
         }
     }
@@ -364,7 +361,7 @@ impl Limits {
         (self.ingestion_rate_mb >= 0.0).then(|| RateLimit {
             bytes_per_second: self.ingestion_rate_mb * MIB / shares as f64,
             burst_bytes: self.ingestion_burst_size_mb.max(0.0) * MIB,
-            allows_debt: !self.loki_strict,
+            allows_debt: self.behavior.enforcement == Enforcement::Skald,
         })
     }
 
@@ -373,7 +370,7 @@ impl Limits {
         (self.per_stream_rate_limit > 0).then_some(RateLimit {
             bytes_per_second: self.per_stream_rate_limit as f64,
             burst_bytes: self.per_stream_rate_limit_burst as f64,
-            allows_debt: !self.loki_strict,
+            allows_debt: self.behavior.enforcement == Enforcement::Skald,
         })
     }
 
@@ -401,6 +398,7 @@ impl Limits {
                 *a = b;
             }
         }
+
         tighten(&mut self.max_entries_limit_per_query, other.max_entries_limit_per_query);
         tighten(&mut self.max_query_length, other.max_query_length);
         tighten(&mut self.max_query_lookback, other.max_query_lookback);
@@ -412,18 +410,39 @@ impl Limits {
         tighten(&mut self.cardinality_limit, other.cardinality_limit);
         tighten(&mut self.query_timeout, other.query_timeout);
         tighten(&mut self.max_streams_matchers_per_query, other.max_streams_matchers_per_query);
+
         self.minimum_labels_number = self.minimum_labels_number.max(other.minimum_labels_number);
         for label in &other.required_labels {
             if !self.required_labels.contains(label) {
                 self.required_labels.push(label.clone());
             }
         }
+
         self.blocked_queries.extend(other.blocked_queries.iter().cloned());
         self.query_partial_data &= other.query_partial_data;
         self.shard_aggregations.retain(|name| other.shard_aggregations.contains(name));
-        self.loki_strict |= other.loki_strict;
+        if other.behavior == Behavior::LOKI {
+            self.behavior = Behavior::LOKI;
+        }
         self.volume_enabled &= other.volume_enabled;
         self
+    }
+}
+
+/// Serializes a duration as a number of nanoseconds.
+mod as_nanos {
+    use std::time::Duration;
+
+    use serde::{Deserialize as _, Deserializer, Serializer};
+
+    use crate::time::{duration, nanos};
+
+    pub(super) fn serialize<S: Serializer>(value: &Duration, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_i64(nanos(*value))
+    }
+
+    pub(super) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Duration, D::Error> {
+        i64::deserialize(deserializer).map(duration)
     }
 }
 
@@ -458,11 +477,20 @@ mod tests {
 
     #[test]
     fn strictest_takes_minimum_and_treats_zero_as_unlimited() {
-        let a = Limits { max_query_series: 0, max_query_lookback: 5, ..Limits::default() };
-        let b = Limits { max_query_series: 9, max_query_lookback: 0, query_timeout: 1, ..Limits::default() };
+        let a =
+            Limits { max_query_series: 0, max_query_lookback: Duration::from_nanos(5), ..Limits::default() };
+        let b = Limits {
+            max_query_series: 9,
+            max_query_lookback: Duration::ZERO,
+            query_timeout: Duration::from_nanos(1),
+            ..Limits::default()
+        };
         let c = Limits { required_labels: vec!["x".into()], minimum_labels_number: 2, ..Limits::default() };
         let merged = a.strictest(&b).strictest(&c);
-        assert_eq!((merged.max_query_series, merged.max_query_lookback, merged.query_timeout), (9, 5, 1));
+        assert_eq!(
+            (merged.max_query_series, merged.max_query_lookback.as_nanos(), merged.query_timeout.as_nanos()),
+            (9, 5, 1)
+        );
         assert_eq!((merged.minimum_labels_number, merged.required_labels), (2, vec!["x".to_owned()]));
     }
 

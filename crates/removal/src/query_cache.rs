@@ -140,7 +140,7 @@ fn invalid_query(reason: impl std::fmt::Display) -> Error {
 
 impl CompiledQuery {
     fn compile(query: &str) -> Result<Self> {
-        let options = ParseOptions { loki_strict: false };
+        let options = ParseOptions::default();
         let mut regex_budget = RegexBudget::new(MAX_REQUEST_BYTES);
         let parsed = parse_with_budget(query, options, &mut regex_budget);
         if regex_budget.is_exceeded() {

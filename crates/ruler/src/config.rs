@@ -202,7 +202,7 @@ pub struct AlertmanagerClient {
     pub tls_server_name: String,
     /// Skip certificate verification.
     pub tls_insecure_skip_verify: bool,
-    /// Basic auth username. Credentials in the URL take precedence.
+    /// Basic auth username. It takes precedence over credentials in the URL.
     pub basic_auth_username: String,
     /// Basic auth password.
     pub basic_auth_password: Secret,

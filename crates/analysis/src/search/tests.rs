@@ -1,5 +1,6 @@
 use proptest::prelude::*;
 use skald_logql::LogQuery;
+use skald_model::limits::Behavior;
 use skald_model::{Labels, LabelsRef};
 
 use super::*;
@@ -119,7 +120,8 @@ fn long_searches_are_rejected() {
 
 #[test]
 fn selector_satisfies_the_limits() {
-    let strict = Limits { loki_strict: true, required_labels: vec!["env".into()], ..Limits::default() };
+    let strict =
+        Limits { behavior: Behavior::LOKI, required_labels: vec!["env".into()], ..Limits::default() };
     assert_eq!(widest_selector(&Limits::default(), &[]), "{}");
     assert_eq!(widest_selector(&strict, &[]), r#"{env=~".*", service_name=~".+"}"#);
     assert_eq!(widest_selector(&strict, &["env".into(), "job".into()]), r#"{env=~".*", job=~".+"}"#);

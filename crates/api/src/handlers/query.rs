@@ -5,6 +5,7 @@ use std::sync::Arc;
 use http::header;
 use skald_http::error::{ApiError, HandlerResult};
 use skald_model::Error;
+use skald_model::limits::StepAlignment;
 use skald_rpc::QueryFrontend;
 use skald_rpc::frontend::{MetadataRequest, QueryData, QueryResponse, RangeQuery};
 
@@ -63,7 +64,7 @@ impl QueryState {
 /// `/loki/api/v1/query_range`
 pub(crate) async fn query_range(state: QueryState, request: RequestContext) -> HandlerResult {
     let mut query = parse::range_query(&request.params, request.scope()?, request.now)?;
-    if request.params.first("step").is_empty() && !request.parse_options().loki_strict {
+    if request.params.first("step").is_empty() && request.behavior().steps == StepAlignment::Minutes {
         query.step = parse::round_to_minutes(query.step);
     }
 

@@ -8,6 +8,7 @@ use skald_http::config::IMPORT_HEADER;
 use skald_http::error::{ApiError, HandlerResult};
 use skald_http::media_type::media_type;
 use skald_http::response::no_content;
+use skald_model::limits::PushDecoding;
 use skald_model::{Error, Push, TenantId};
 
 use super::report::{self, PushLayout};
@@ -31,18 +32,16 @@ async fn push(state: PushState, request: RequestContext, version: ApiVersion) ->
     let headers = &request.parts.headers;
     let limits = state.limits.for_tenant(&tenant);
     let RawBody { body, mut reservation } = state.read_body(&request).await?;
-    let compression = if limits.loki_strict {
-        strict_compression(headers)?
-    } else {
-        Compression::for_loki_request(headers, &body)?
-    };
+    let is_strict = limits.behavior.decoding == PushDecoding::Strict;
+    let compression =
+        if is_strict { strict_compression(headers)? } else { Compression::for_loki_request(headers, &body)? };
     let message = state.decompress(&mut reservation, body, compression).await?;
 
     let mut decoder = Decoder::for_request(headers, &message, version, state.decompressed_limit());
-    if limits.loki_strict {
-        decoder = Decoder { format: strict_format(headers)?, loki_strict: true, ..decoder };
+    if is_strict {
+        decoder = Decoder { format: strict_format(headers)?, decoding: PushDecoding::Strict, ..decoder };
     }
-    let is_verbatim = limits.loki_strict || imported;
+    let is_verbatim = is_strict || imported;
     decoder.keeps_repetitions &= !is_verbatim;
 
     let estimate = decoder.estimate_bytes(&message);

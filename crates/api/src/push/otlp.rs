@@ -14,6 +14,7 @@ use skald_formats::loki::no_streams_error;
 use skald_formats::otlp::{self, Decoded, Format, PartialSuccess};
 use skald_http::error::HandlerResult;
 use skald_http::response::no_content;
+use skald_model::limits::PushDecoding;
 use skald_model::{Error, Kind, Push, TenantId};
 
 use self::format::declared_format;
@@ -41,13 +42,13 @@ struct Export {
 /// `POST /otlp/v1/logs`
 pub(crate) async fn export_http(state: PushState, request: RequestContext) -> HandlerResult {
     let tenant = request.tenant()?;
-    let loki_strict = state.limits.for_tenant(&tenant).loki_strict;
+    let is_strict = state.limits.for_tenant(&tenant).behavior.decoding == PushDecoding::Strict;
     let RawBody { body, mut reservation } = state.read_body(&request).await?;
     let compression = Compression::for_request(&request.parts.headers, &body)?;
     let message = state.decompress(&mut reservation, body, compression).await?;
 
     let format = match declared_format(&request.parts.headers) {
-        Err(error) if !loki_strict => Format::detect(&message).ok_or(error)?,
+        Err(error) if !is_strict => Format::detect(&message).ok_or(error)?,
         declared => declared?,
     };
     if message.is_empty() && format == Format::Json && compression.is_some() {
@@ -56,15 +57,15 @@ pub(crate) async fn export_http(state: PushState, request: RequestContext) -> Ha
     }
 
     let is_loki_push = format == Format::Json && starts_like_loki_push(&message);
-    if is_loki_push && !loki_strict {
+    if is_loki_push && !is_strict {
         return Err(Error::invalid("body is a Loki push, not OTLP; send it to /loki/api/v1/push").into());
     }
 
     let partial = Export { tenant, message, format, reservation }.store(&state).await?;
     match partial {
-        None if loki_strict => Err(no_streams_error().into()),
-        Some(PartialSuccess { rejected_log_records: 0, .. }) if loki_strict => Ok(no_content()),
-        Some(partial) if loki_strict => Err(Error::invalid(partial.error_message).into()),
+        None if is_strict => Err(no_streams_error().into()),
+        Some(PartialSuccess { rejected_log_records: 0, .. }) if is_strict => Ok(no_content()),
+        Some(partial) if is_strict => Err(Error::invalid(partial.error_message).into()),
         partial => {
             let body = partial.unwrap_or_default().into_export_response(format);
             Ok((StatusCode::OK, [(header::CONTENT_TYPE, format.media_type())], body).into_response())
@@ -118,7 +119,7 @@ impl Export {
             None => {}
             Some(error)
                 if error.kind == Kind::InvalidArgument
-                    || is_blocked_silently(&error) && !limits.loki_strict =>
+                    || is_blocked_silently(&error) && limits.behavior.decoding == PushDecoding::Tolerant =>
             {
                 partial.reject(records as u64, format_args!("{error}"));
             }

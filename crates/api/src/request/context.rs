@@ -22,6 +22,7 @@ use skald_http::params::{Params, decode_segment};
 use skald_http::tenant::{query_tenant, request_tenant};
 use skald_logql::ParseOptions;
 use skald_logql::syntax::MAX_INPUT_BYTES;
+use skald_model::limits::{Behavior, Enforcement};
 use skald_model::{Cancellation, Error, Kind, LabelPolicy, TenantId, TenantLimits, Timestamp};
 use skald_rpc::memory::QueryMemory;
 use skald_runtime::Clock;
@@ -115,11 +116,11 @@ async fn run_with_deadline(handler: Handler, context: RequestContext) -> Handler
     let query_timeout = context.shared.limits.for_query(&context.scope()?.tenant).query_timeout;
     let limits = context.limits.clone();
     let work = limits.with_timeout(handler(context));
-    if query_timeout <= 0 {
+    if query_timeout.is_zero() {
         return work.await;
     }
 
-    let timeout = 2 * Duration::from_nanos(query_timeout.unsigned_abs()) + DEADLINE_GRACE;
+    let timeout = 2 * query_timeout + DEADLINE_GRACE;
     tokio::time::timeout(timeout, work).await.map_err(|_| {
         Error::new(
             Kind::Timeout,
@@ -164,7 +165,7 @@ impl RequestContext {
         bounds::check_headers(&self.parts.headers)?;
 
         let query = self.params.first("query");
-        if query.len() > MAX_INPUT_BYTES && self.parse_options().loki_strict {
+        if query.len() > MAX_INPUT_BYTES && self.behavior().enforcement == Enforcement::Loki {
             // The parser refuses the length with Loki's message.
             skald_logql::parse(query).map_err(Error::from)?;
         }
@@ -213,8 +214,14 @@ impl RequestContext {
     }
 
     pub(crate) fn parse_options(&self) -> ParseOptions {
-        let is_strict = |tenant| self.shared.limits.for_query(tenant).loki_strict;
-        ParseOptions { loki_strict: self.caller.tenant.as_ref().is_some_and(is_strict) }
+        ParseOptions { dialect: self.behavior().dialect }
+    }
+
+    pub(crate) fn behavior(&self) -> Behavior {
+        match &self.caller.tenant {
+            Some(tenant) => self.shared.limits.for_query(tenant).behavior,
+            None => Behavior::SKALD,
+        }
     }
 
     /// Returns the part of the path that the route calls `name`, or an empty string.

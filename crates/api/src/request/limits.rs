@@ -3,7 +3,6 @@
 
 use std::fmt::Display;
 use std::sync::Arc;
-use std::time::Duration;
 
 use http::{HeaderMap, StatusCode};
 use serde::Deserialize;
@@ -11,6 +10,7 @@ use skald_http::config::Config;
 use skald_http::error::ApiError;
 use skald_logql::ParseOptions;
 use skald_logql::units::{format_go_duration, format_prometheus_duration, parse_prometheus_duration};
+use skald_model::time::{TimestampExt as _, duration, nanos};
 use skald_model::{Limits, TimeRange, Timestamp};
 use skald_regex::RegexBudget;
 use skald_rpc::frontend::RangeQuery;
@@ -47,10 +47,10 @@ impl RequestLimits {
 
         let header: LimitsHeader = serde_json::from_slice(value.as_bytes()).map_err(malformed)?;
         Ok(Self(Some(Arc::new(Limits {
-            max_query_length: parse_nanos(&header.max_query_length)?,
-            max_query_range: parse_nanos(&header.max_query_interval)?,
-            max_query_lookback: parse_nanos(&header.max_query_lookback)?,
-            query_timeout: parse_nanos(&header.max_query_time)?,
+            max_query_length: duration(parse_nanos(&header.max_query_length)?),
+            max_query_range: duration(parse_nanos(&header.max_query_interval)?),
+            max_query_lookback: duration(parse_nanos(&header.max_query_lookback)?),
+            query_timeout: duration(parse_nanos(&header.max_query_time)?),
             max_entries_limit_per_query: header.max_entries_limit_per_query,
             required_labels: header.required_labels,
             minimum_labels_number: header.minimum_labels_number,
@@ -89,17 +89,17 @@ impl RequestLimits {
     /// 400 with Loki's message if the range is too long.
     pub(crate) fn clamp(&self, mut range: TimeRange, now: Timestamp) -> Result<TimeRange, ApiError> {
         let Some(limits) = &self.0 else { return Ok(range) };
-        if limits.max_query_lookback > 0 {
-            let oldest = now.saturating_sub(limits.max_query_lookback);
+        if !limits.max_query_lookback.is_zero() {
+            let oldest = now.minus(limits.max_query_lookback);
             range.start = range.start.max(oldest).min(range.end);
         }
 
         let length = range.end.saturating_sub(range.start);
-        if limits.max_query_length > 0 && length > limits.max_query_length {
+        if !limits.max_query_length.is_zero() && length > nanos(limits.max_query_length) {
             return Err(ApiError::bad_request(format!(
                 "the query time range exceeds the limit (query length: {}, limit: {})",
                 format_go_duration(length),
-                format_prometheus_duration(limits.max_query_length)
+                format_prometheus_duration(nanos(limits.max_query_length))
             )));
         }
         Ok(range)
@@ -131,9 +131,7 @@ impl RequestLimits {
         query: impl Future<Output = Result<T, impl Into<ApiError>>>,
     ) -> Result<T, ApiError> {
         let limit = match &self.0 {
-            Some(limits) if limits.query_timeout > 0 => {
-                Duration::from_nanos(limits.query_timeout.unsigned_abs())
-            }
+            Some(limits) if !limits.query_timeout.is_zero() => limits.query_timeout,
             _ => return query.await.map_err(Into::into),
         };
 

@@ -7,7 +7,7 @@ use http::header::AUTHORIZATION;
 use http::{HeaderMap, Method, StatusCode};
 use serde_json::Value;
 use skald_config::units::{parse_bytes, parse_duration};
-use skald_model::time::{TimeRange, TimestampExt as _, duration};
+use skald_model::time::{TimeRange, TimestampExt as _};
 use skald_model::{Limits, Timestamp};
 use skald_push::PUSH_PATH;
 
@@ -53,7 +53,7 @@ impl ServerLimits {
         let mut ages =
             vec![duration_value(yaml, "retention_period"), duration_value(yaml, "max_query_lookback")];
         if scalar(yaml, "reject_old_samples") != Some("false") {
-            let default = duration(defaults.reject_old_samples_max_age);
+            let default = defaults.reject_old_samples_max_age;
             ages.push(duration_value(yaml, "reject_old_samples_max_age").or(Some(default)));
         }
         let max_age = ages.into_iter().flatten().filter(|age| !age.is_zero()).min().unwrap_or(Duration::MAX);
@@ -65,7 +65,7 @@ impl ServerLimits {
         };
 
         let grace_period =
-            duration_value(yaml, "creation_grace_period").unwrap_or(duration(defaults.creation_grace_period));
+            duration_value(yaml, "creation_grace_period").unwrap_or(defaults.creation_grace_period);
         Self { max_line_bytes, max_age, grace_period }
     }
 

@@ -2,6 +2,7 @@
 
 use proptest::prelude::*;
 use skald_model::Labels;
+use skald_model::limits::Behavior;
 
 use super::*;
 
@@ -10,7 +11,7 @@ fn default_detector() -> LevelDetector {
 }
 
 fn strict_detector() -> LevelDetector {
-    LevelDetector::new(&Limits { loki_strict: true, ..Limits::default() })
+    LevelDetector::new(&Limits { behavior: Behavior::LOKI, ..Limits::default() })
 }
 
 /// Returns the lines of `lines.txt` and their levels.

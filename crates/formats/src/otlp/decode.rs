@@ -9,7 +9,7 @@ use std::collections::HashMap;
 
 use bytes::Bytes;
 use skald_model::batch::Entries;
-use skald_model::limits::OtlpAction;
+use skald_model::limits::{OtlpAction, PushDecoding};
 use skald_model::{EntryRef, Error, Kind, Labels, LabelsRef, Push, PushLabels, PushStream, Timestamp};
 
 use super::format::Format;
@@ -250,7 +250,8 @@ impl Decoder<'_> {
         self.metadata.reserve_growth(&mut self.budget)?;
 
         // Loki accepts an empty record, but does not store it.
-        if self.rules.loki_strict && self.lines.len() == line_start && metadata_len == 0 {
+        if self.rules.decoding == PushDecoding::Strict && self.lines.len() == line_start && metadata_len == 0
+        {
             self.labels.discard_entry();
             return Ok(());
         }
@@ -435,7 +436,7 @@ impl Decoder<'_> {
             push.streams.push(PushStream { labels: PushLabels::Set(labels), entries });
         }
 
-        if !rules.loki_strict {
+        if rules.decoding == PushDecoding::Tolerant {
             separate_repetitions(&mut push, is_missing, budget)?;
         }
         Ok(Decoded { push, partial, has_records })

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use skald_model::Limits;
-use skald_model::limits::{AttributeRule, OtlpAction};
+use skald_model::limits::{AttributeRule, OtlpAction, PushDecoding};
 use skald_regex::{Mode, Regex};
 
 /// Resource attributes that become labels by default, as in Loki.
@@ -39,8 +39,8 @@ pub struct OtlpRules {
     log: Vec<CompiledRule>,
     /// Stores a record's `severity_text` as a label instead of structured metadata.
     pub(super) severity_text_as_label: bool,
-    /// Loses empty and repeated records, as Loki does.
-    pub(super) loki_strict: bool,
+    /// Whether empty and repeated records are kept.
+    pub(super) decoding: PushDecoding,
 }
 
 #[derive(Debug)]
@@ -60,7 +60,7 @@ impl OtlpRules {
             scope: compile(&config.scope_attributes),
             log: compile(&config.log_attributes),
             severity_text_as_label: config.severity_text_as_label,
-            loki_strict: limits.loki_strict,
+            decoding: limits.behavior.decoding,
         }
     }
 

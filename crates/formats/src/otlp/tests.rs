@@ -5,7 +5,7 @@ use std::collections::HashSet;
 
 use proptest::prelude::*;
 use serde_json::json;
-use skald_model::limits::{AttributeRule, OtlpAction, OtlpConfig, ResourceAttributes};
+use skald_model::limits::{AttributeRule, Behavior, OtlpAction, OtlpConfig, ResourceAttributes};
 use skald_model::varint::put_varint;
 use skald_model::{Error, Kind, Limits, Push, PushLabels};
 
@@ -337,7 +337,7 @@ fn rejects_flood_of_empty_records() {
 fn separates_repeated_records_across_resources_unless_strict() {
     let request = json_request(r#"{"timeUnixNano":5,"body":"a"},{"timeUnixNano":5,"body":"b"}"#).repeat(2);
     check_partial(decode_json(&request), "{} 5 a {}\n{} 5 b {}\n{} 6 a {}\n{} 6 b {}", 0, "");
-    let strict = Limits { loki_strict: true, ..Limits::default() };
+    let strict = Limits { behavior: Behavior::LOKI, ..Limits::default() };
     let decoded = decode_with(Format::Json, request.as_bytes(), &strict);
     check_partial(decoded, "{} 5 a {}\n{} 5 b {}\n{} 5 a {}\n{} 5 b {}", 0, "");
 }

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use futures::future::try_join;
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
 use skald_cluster::View;
+use skald_model::limits::MetadataPrecision;
 use skald_model::{Labels, Result, Verdict, VolumeGroups};
 use skald_removal::RemovalRules;
 use skald_rpc::frontend::MetadataRequest;
@@ -51,7 +52,7 @@ async fn run(
     mut request: MetadataRequest,
     query: LabelQuery<'_>,
 ) -> Result<Vec<String>> {
-    if frontend.limits.for_tenant(&request.tenant).loki_strict {
+    if frontend.limits.for_tenant(&request.tenant).behavior.metadata == MetadataPrecision::Coarse {
         // Loki's index has one file per day, and a label query covers every file that its range overlaps.
         request.range = whole_days(request.range);
     }

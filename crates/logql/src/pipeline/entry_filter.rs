@@ -363,6 +363,7 @@ fn is_delimiter(byte: &u8) -> bool {
 #[cfg(test)]
 mod tests {
     use skald_model::Labels;
+    use skald_model::limits::Dialect;
 
     use crate::ast::Expr;
     use crate::plan::LogQuery;
@@ -446,7 +447,7 @@ mod tests {
     #[test]
     fn operand_names_are_not_reserved() {
         let query = r#"{field="a"} | anywhere="b" |= field("a=b") != anywhere("c")"#;
-        let strict = crate::ParseOptions { loki_strict: true };
+        let strict = crate::ParseOptions { dialect: Dialect::Loki };
         assert_eq!(crate::canonical(&crate::parse_with(query, strict).unwrap()), query);
         assert!(crate::parse("{} |= x").unwrap_err().to_string().ends_with("expecting STRING or ip"));
     }

@@ -1,17 +1,19 @@
 //! Tests of the parser and the printers, including Loki's error messages.
 
+use skald_model::limits::Dialect;
+
 use super::*;
 use crate::ast::*;
 
 #[track_caller]
 fn assert_formats(query: &str, formatted: &str) {
-    let expr = parse_with(query, ParseOptions { loki_strict: true }).unwrap();
+    let expr = parse_with(query, ParseOptions { dialect: Dialect::Loki }).unwrap();
     assert_eq!(format_query(&expr), formatted);
 }
 
 #[track_caller]
 fn assert_parse_error(query: &str, error: &str) {
-    let actual = parse_with(query, ParseOptions { loki_strict: true }).unwrap_err();
+    let actual = parse_with(query, ParseOptions { dialect: Dialect::Loki }).unwrap_err();
     assert_eq!(actual.to_string(), error, "{query}");
 }
 
@@ -70,7 +72,7 @@ fn strict_mode_rejects_extensions() {
 
 #[test]
 fn parse_selector_accepts_only_matchers() {
-    let strict = ParseOptions { loki_strict: true };
+    let strict = ParseOptions { dialect: Dialect::Loki };
     assert_eq!(parse_selector(r#"{a="b"}"#, strict, false).unwrap().matchers.len(), 1);
     let e = parse_selector(r#"{a="b"} |= "x""#, strict, false).unwrap_err();
     assert_eq!(e.to_string(), "only label matchers are supported");
@@ -248,8 +250,8 @@ mod properties {
             separator in prop::sample::select(vec!["", " "]),
         ) {
             let query = tokens.join(separator);
-            for loki_strict in [false, true] {
-                if let Ok(expr) = parse_with(&query, ParseOptions { loki_strict }) {
+            for dialect in [Dialect::Extended, Dialect::Loki] {
+                if let Ok(expr) = parse_with(&query, ParseOptions { dialect }) {
                     let _ = (canonical(&expr), format_query(&expr));
                 }
             }

@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
-use skald_model::time::duration;
 use skald_model::{Error, Kind, Labels, Result, TenantId};
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
@@ -172,7 +171,7 @@ impl Ruler {
     async fn compile(&self, tenant: &TenantId, definitions: RuleSet<RuleGroup>) -> Result<RuleSet<Group>> {
         let defaults = GroupDefaults {
             interval: self.config.evaluation_interval,
-            query_offset: duration(self.limits.for_tenant(tenant).ruler_evaluation_delay_duration),
+            query_offset: self.limits.for_tenant(tenant).ruler_evaluation_delay_duration,
             alert_lines: self.config.alert_lines,
         };
         let compiler = Compiler {

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use skald_logql::{Expr, ParseError, ParseOptions, parse_with};
 use skald_model::label_text::is_label_name;
+use skald_model::limits::Dialect;
 
 use super::error::{ValidationError, ValidationErrors};
 use super::{Rule, RuleGroup};
@@ -70,7 +71,7 @@ fn validate_expression(rule: &Rule, group: &str) -> Result<(), ValidationError> 
 /// # Errors
 /// Returns a parse error with Loki's message.
 pub(crate) fn parse_expression(text: &str) -> Result<Expr, ParseError> {
-    parse_with(text, ParseOptions { loki_strict: true })
+    parse_with(text, ParseOptions { dialect: Dialect::Loki })
 }
 
 fn validate_recording_rule(rule: &Rule) -> Result<(), ValidationError> {

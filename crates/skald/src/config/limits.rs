@@ -10,6 +10,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::{Map, Value};
 use skald_config::units;
 use skald_model::label_text::parse_selector;
+use skald_model::limits::Enforcement;
 use skald_model::{Limits, Retention};
 use skald_regex::{Mode, Regex};
 
@@ -207,7 +208,7 @@ fn from_config_map(mut map: Map<String, Value>) -> Result<Limits> {
     parse_timestamps(&mut map)?;
 
     let mut limits = deserialize_limits(&map)?;
-    if !limits.loki_strict {
+    if limits.behavior.enforcement == Enforcement::Skald {
         complete_rate_limits(&mut limits, |key| map.contains_key(key));
     }
     validate(&limits)?;
@@ -417,8 +418,8 @@ mod tests {
         let limits =
             apply_overrides(&json!({"max_line_size": "1MB", "query_timeout": "5m", "max_query_length": 0}))
                 .unwrap();
-        assert_eq!((limits.max_line_size, limits.query_timeout), (1 << 20, 300_000_000_000));
-        assert_eq!(limits.max_query_length, 0);
+        assert_eq!((limits.max_line_size, limits.query_timeout.as_nanos()), (1 << 20, 300_000_000_000));
+        assert_eq!(limits.max_query_length.as_nanos(), 0);
         let section = LimitsSection { limits: Arc::new(limits.clone()), ..LimitsSection::default() };
         let serialized = serde_json::to_value(section).unwrap();
         assert_eq!(serialized["query_timeout"], "5m");

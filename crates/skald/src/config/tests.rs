@@ -149,8 +149,8 @@ fn loads_legacy_docker_compose_config() {
     assert_eq!(config.server.grpc_server_max_recv_msg_size, 100 << 20);
     let limits = &config.limits_config.limits;
     assert_eq!(limits.per_stream_rate_limit, 8 << 20);
-    assert_eq!(limits.reject_old_samples_max_age, 168 * 3600 * 1_000_000_000);
-    assert_eq!((limits.max_query_length, limits.ingestion_rate_mb), (0, 16.0));
+    assert_eq!(limits.reject_old_samples_max_age.as_nanos(), 168 * 3600 * 1_000_000_000);
+    assert_eq!((limits.max_query_length.as_nanos(), limits.ingestion_rate_mb), (0, 16.0));
     assert!(limits.retention_period > 0);
     assert_eq!(config.common.replication_factor, 1);
     assert!(names(&ignored).contains(&"ingester.lifecycler.ring"));

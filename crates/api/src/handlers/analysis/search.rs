@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use skald_analysis::search;
 use skald_http::error::{HandlerResult, invalid};
+use skald_model::limits::Dialect;
 use skald_model::time::{TimeRange, TimestampExt};
 
 use super::AnalysisRequest;
@@ -18,7 +19,7 @@ pub(crate) async fn search(state: QueryState, request: RequestContext) -> Handle
     let analyzer = AnalysisRequest::new(&state, &request)?.analyzer;
     let limits = request.shared.limits.for_query(&analyzer.tenant);
     let mut label_names = Vec::new();
-    if limits.loki_strict && limits.discover_service_name.is_empty() {
+    if limits.behavior.dialect == Dialect::Loki && limits.discover_service_name.is_empty() {
         let range = TimeRange::new(request.now.minus(LABELS_LOOKBACK), request.now);
         label_names = analyzer.frontend.label_names(analyzer.metadata_request(range, Vec::new())).await?;
     }
