@@ -145,7 +145,7 @@ pub async fn report(analyzer: &Analyzer, request: Request) -> Result<Report> {
         },
         None if request.group.is_empty() => {}
         None => {
-            report.warnings.push(format!("the group {:?} has no entries in the time range", request.group))
+            report.warnings.push(format!("the group {:?} has no entries in the time range", request.group));
         }
     }
     Ok(report)

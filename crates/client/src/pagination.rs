@@ -357,7 +357,7 @@ mod tests {
             match direction {
                 Direction::Forward => found.sort_by_key(|e| (e.timestamp, shuffle_key(e))),
                 Direction::Backward => {
-                    found.sort_by_key(|e| (std::cmp::Reverse(e.timestamp), shuffle_key(e)))
+                    found.sort_by_key(|e| (std::cmp::Reverse(e.timestamp), shuffle_key(e)));
                 }
             }
             found.truncate(page.limit as usize);

@@ -140,7 +140,8 @@ impl App {
         let Some(file) = files.iter().find(|file| fs::metadata(file).is_ok()) else {
             return Err(Error::NoConfigFile(files.clone()));
         };
-        self.read_config(file).map_err(|error| Error::ConfigFile { file: file.clone(), error })
+        self.read_config(file)
+            .map_err(|error| Error::ConfigFile { file: file.clone(), error: Box::new(error) })
     }
 
     fn read_config(&self, file: &str) -> Result<LoadedConfig, ConfigError> {

@@ -297,7 +297,7 @@ impl Destination for Client {
                 }
             }
             Event::SpoolFailed { dir, error } => {
-                tracing::error!(host, dir = %dir.display(), %error, "spool error")
+                tracing::error!(host, dir = %dir.display(), %error, "spool error");
             }
             Event::Backlog { entries, spool_bytes } => {
                 self.record_backlog(Backlog {

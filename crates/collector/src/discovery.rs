@@ -153,7 +153,7 @@ impl Publisher {
                     &publisher.relabeling,
                     &publisher.host,
                     &publisher.active_targets,
-                )
+                );
             });
             if published.await.is_err() {
                 return;

@@ -24,7 +24,7 @@ pub(crate) enum Error {
     #[error("{} does not exist, set config.file for custom config path", .0.join(","))]
     NoConfigFile(Vec<String>),
     #[error("Unable to parse config: {file}: {error}")]
-    ConfigFile { file: String, error: ConfigError },
+    ConfigFile { file: String, error: Box<ConfigError> },
     #[error(transparent)]
     Config(#[from] ConfigError),
     #[error(transparent)]

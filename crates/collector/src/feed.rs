@@ -223,7 +223,7 @@ impl Feed {
         let mut entry = Entry::new(&[], Arc::default(), Buffers::default());
         let mut has_flushed = false;
         self.with_pipeline(now, |pipeline, ctx, emit| {
-            has_flushed = pipeline.flush(release, &mut entry, ctx, emit)
+            has_flushed = pipeline.flush(release, &mut entry, ctx, emit);
         });
         if has_flushed {
             // Checkpoints can advance even if a later stage has dropped the entries.

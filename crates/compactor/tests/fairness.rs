@@ -86,7 +86,7 @@ impl Fixture {
             retention_delete_delay: Duration::from_secs(120),
             ..Config::default()
         };
-        self.start(name, peer_ownership(name), &config)
+        self.start(name, peer_ownership(name), &config);
     }
 
     fn start(&self, name: &str, ownership: Ownership, config: &Config) {

@@ -102,7 +102,11 @@ fn parse_policies(limits: &Limits) -> Vec<PolicySelector> {
         for mapping in mappings {
             match parse_selector(&mapping.selector) {
                 Ok(selector) => {
-                    policies.push(PolicySelector { name: name.clone(), priority: mapping.priority, selector })
+                    policies.push(PolicySelector {
+                        name: name.clone(),
+                        priority: mapping.priority,
+                        selector,
+                    });
                 }
                 // Configuration validation rejects invalid selectors. If the limits bypassed it, the selector is
                 // ignored.

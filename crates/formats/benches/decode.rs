@@ -115,7 +115,7 @@ fn benches(c: &mut Criterion<CpuTime>) {
     let mut group = c.benchmark_group("decode");
     group.throughput(Throughput::Bytes(line_bytes));
     group.bench_function("snappy", |b| {
-        b.iter(|| snappy::decompress(&compressed, SizeLimit::ENTRY_OFFSETS).expect("valid"))
+        b.iter(|| snappy::decompress(&compressed, SizeLimit::ENTRY_OFFSETS).expect("valid"));
     });
     group.bench_function("protobuf", |b| {
         b.iter(|| protobuf::decode(message.clone(), None, None, default_budget).expect("valid"));
@@ -128,7 +128,7 @@ fn benches(c: &mut Criterion<CpuTime>) {
     });
     group.bench_function("prost", |b| b.iter(|| PushRequest::decode(&message[..]).expect("valid")));
     group.bench_function("json", |b| {
-        b.iter(|| json::decode(&json, json::ApiVersion::V1, None, default_budget).expect("valid"))
+        b.iter(|| json::decode(&json, json::ApiVersion::V1, None, default_budget).expect("valid"));
     });
     group.bench_function("calibration: utf-8 check", |b| {
         b.iter(|| simdutf8::basic::from_utf8(&json).map(str::len).unwrap_or(0));

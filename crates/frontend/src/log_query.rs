@@ -204,7 +204,7 @@ where
             // Narrow the range to the timestamps that are still eligible.
             match task.direction {
                 Direction::Backward => {
-                    task.range.end = entry.timestamp.saturating_sub(interval_nanos).saturating_add(1)
+                    task.range.end = entry.timestamp.saturating_sub(interval_nanos).saturating_add(1);
                 }
                 Direction::Forward => task.range.start = entry.timestamp.saturating_add(interval_nanos),
             }

@@ -201,7 +201,7 @@ impl TailContext {
                 entries.retain(|e| e.timestamp >= rules.cutoff_for(e.labels.stream.as_ref()));
             }
             Err(error) => {
-                tracing::warn!(%tenant, %error, "failed to resolve retention rules, tail may return expired entries")
+                tracing::warn!(%tenant, %error, "failed to resolve retention rules, tail may return expired entries");
             }
         }
     }

@@ -198,7 +198,8 @@ fn align<'a>(call: &mut Call<'_>, args: Arguments<'_, 'a>, alignment: Alignment)
     let mut out = call.buffer();
     match alignment {
         Alignment::Left => {
-            out.push(&text.as_bytes()[..char_offset(text, width)])?;
+            let end = if width >= chars { text.len() } else { char_offset(text, width) };
+            out.push(&text.as_bytes()[..end])?;
             out.fill(b' ', width.saturating_sub(chars))?;
         }
         Alignment::Right => {

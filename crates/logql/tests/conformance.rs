@@ -18,7 +18,7 @@ use skald_logql::metric::{QueryLimits, QueryValue};
 use skald_logql::units::format_float;
 use skald_logql::*;
 use skald_model::limits::Behavior;
-use skald_model::{EntryLabels, Error, Kind, Labels, Limits, TenantId};
+use skald_model::{Direction, EntryLabels, Error, Kind, Labels, Limits, TenantId};
 use skald_regex::RegexBudget;
 
 /// Categories that test other endpoints or the HTTP layer.
@@ -222,7 +222,14 @@ fn run_case(case: &Value, dataset: &Dataset, strict: bool) -> Response {
             if end < start || end - start > MAX_RANGE {
                 return Response::Skip;
             }
-            run_log_query(log, start..end, limit, forward, categorize, dataset)
+            run_log_query(
+                log,
+                start..end,
+                limit,
+                if forward { Direction::Forward } else { Direction::Backward },
+                categorize,
+                dataset,
+            )
         }
     }
 }
@@ -231,10 +238,11 @@ fn run_log_query(
     log: &LogExpr,
     range: std::ops::Range<i64>,
     limit: usize,
-    forward: bool,
+    direction: Direction,
     categorize: bool,
     dataset: &Dataset,
 ) -> Response {
+    let forward = direction == Direction::Forward;
     let query = LogQuery::compile(log);
     let start = query.range.map_or(range.start, |r| range.start.max(range.end - skald_model::time::nanos(r)));
     // An empty range still includes its start timestamp.

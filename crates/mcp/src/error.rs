@@ -22,7 +22,7 @@ pub(crate) enum Error {
 }
 
 impl Error {
-    pub(crate) fn argument(name: &str, reason: impl ToString) -> Self {
+    pub(crate) fn argument(name: &str, reason: impl std::fmt::Display) -> Self {
         Self::Argument { name: name.to_owned(), reason: reason.to_string() }
     }
 

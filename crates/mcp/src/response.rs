@@ -42,7 +42,7 @@ impl Budget {
 
     pub(crate) fn new(max_tokens: Option<usize>) -> Result<Self> {
         let tokens = max_tokens.unwrap_or(Self::DEFAULT.0);
-        if tokens < Self::SMALLEST.0 || tokens > Self::LARGEST.0 {
+        if !(Self::SMALLEST.0..=Self::LARGEST.0).contains(&tokens) {
             let reason = format!("expected {} to {}", Self::SMALLEST.0, Self::LARGEST.0);
             return Err(Error::argument("max_tokens", reason));
         }

@@ -70,7 +70,7 @@ mod tests {
             let hashes: Vec<_> = lines.iter().enumerate()
                 .map(|(i, l)| EntryHash::new(i as i64, l.as_bytes(), LabelsRef::EMPTY)).collect();
             let mut all = Digest::default();
-            hashes.iter().for_each(|h| all.add(*h));
+            for h in hashes.iter() { all.add(*h); }
             let (mut a, mut b) = (Digest::default(), Digest::default());
             let split = split.min(hashes.len());
             hashes[split..].iter().rev().for_each(|h| a.add(*h));

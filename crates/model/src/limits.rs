@@ -208,6 +208,58 @@ pub struct Limits {
 
 const MIB: f64 = (1 << 20) as f64;
 
+/// The default of `discover_service_name`.
+const SERVICE_NAME_LABELS: [&str; 13] = [
+    "service",
+    "app",
+    "application",
+    "app_name",
+    "name",
+    "app_kubernetes_io_name",
+    "container",
+    "container_name",
+    "k8s_container_name",
+    "component",
+    "workload",
+    "job",
+    "k8s_job_name",
+];
+
+/// The default of `log_level_fields`.
+const LEVEL_FIELDS: [&str; 14] = [
+    "level",
+    "LEVEL",
+    "Level",
+    "log.level",
+    "severity",
+    "SEVERITY",
+    "Severity",
+    "SeverityText",
+    "lvl",
+    "LVL",
+    "Lvl",
+    "severity_text",
+    "Severity_Text",
+    "SEVERITY_TEXT",
+];
+
+/// The default of `tenant_limits_allow_publish`.
+const PUBLISHED_LIMITS: [&str; 13] = [
+    "discover_log_levels",
+    "discover_service_name",
+    "max_entries_limit_per_query",
+    "max_line_size_truncate",
+    "max_query_bytes_read",
+    "max_query_length",
+    "max_query_lookback",
+    "max_query_range",
+    "max_query_series",
+    "query_timeout",
+    "retention_period",
+    "volume_enabled",
+    "volume_max_series",
+];
+
 impl Default for Limits {
     fn default() -> Self {
         Self {
@@ -232,42 +284,9 @@ impl Default for Limits {
             max_global_streams_per_user: 0,
             per_stream_rate_limit: 0,
             per_stream_rate_limit_burst: 15 << 20,
-            discover_service_name: [
-                "service",
-                "app",
-                "application",
-                "app_name",
-                "name",
-                "app_kubernetes_io_name",
-                "container",
-                "container_name",
-                "k8s_container_name",
-                "component",
-                "workload",
-                "job",
-                "k8s_job_name",
-            ]
-            .map(String::from)
-            .to_vec(),
+            discover_service_name: SERVICE_NAME_LABELS.map(String::from).to_vec(),
             discover_log_levels: true,
-            log_level_fields: [
-                "level",
-                "LEVEL",
-                "Level",
-                "log.level",
-                "severity",
-                "SEVERITY",
-                "Severity",
-                "SeverityText",
-                "lvl",
-                "LVL",
-                "Lvl",
-                "severity_text",
-                "Severity_Text",
-                "SEVERITY_TEXT",
-            ]
-            .map(String::from)
-            .to_vec(),
+            log_level_fields: LEVEL_FIELDS.map(String::from).to_vec(),
             log_level_from_json_max_depth: 2,
             shard_streams: ShardStreams::default(),
             block_ingestion_until: 0,
@@ -310,23 +329,7 @@ impl Default for Limits {
             ruler_alertmanager_config: Secret::default(),
             ruler_remote_write_config: Secret::default(),
             ruler_remote_write_disabled: false,
-            tenant_limits_allow_publish: [
-                "discover_log_levels",
-                "discover_service_name",
-                "max_entries_limit_per_query",
-                "max_line_size_truncate",
-                "max_query_bytes_read",
-                "max_query_length",
-                "max_query_lookback",
-                "max_query_range",
-                "max_query_series",
-                "query_timeout",
-                "retention_period",
-                "volume_enabled",
-                "volume_max_series",
-            ]
-            .map(String::from)
-            .to_vec(),
+            tenant_limits_allow_publish: PUBLISHED_LIMITS.map(String::from).to_vec(),
             shard_aggregations: Vec::new(),
             behavior: Behavior::SKALD,
         }

@@ -364,7 +364,9 @@ mod tests {
         ];
         let check = |groups: VolumeGroups, expected: &[(&str, u64)]| {
             let mut c = collector(0, groups, TimeRange::ALL);
-            streams.iter().for_each(|s| c.add_chunk(s, &chunk).unwrap());
+            for s in streams.iter() {
+                c.add_chunk(s, &chunk).unwrap();
+            }
             let got: Vec<_> = c.finish().iter().map(|g| (g.labels.to_string(), g.steps[0].bytes)).collect();
             let expected: Vec<_> = expected.iter().map(|(l, b)| ((*l).to_owned(), *b)).collect();
             assert_eq!(got, expected);

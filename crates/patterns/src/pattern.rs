@@ -189,7 +189,7 @@ impl fmt::Display for Pattern {
             match PLACEHOLDERS.iter().find(|placeholder| char::from(placeholder.marker) == character) {
                 Some(Placeholder { name, .. }) => write!(f, "<{name}>")?,
                 None if character == '<' && placeholder(&self.0[index + 1..]).is_some() => {
-                    f.write_str("<\\")?
+                    f.write_str("<\\")?;
                 }
                 None => f.write_char(character)?,
             }

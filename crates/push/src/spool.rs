@@ -391,7 +391,9 @@ mod tests {
             while !spool.is_full() {
                 ids.push(spool.append(b"record").unwrap());
             }
-            ids.into_iter().for_each(|id| spool.release(id));
+            for id in ids.into_iter() {
+                spool.release(id);
+            }
             assert!(!spool.is_full() && !Spool::exists(dir.path()));
         }
     }

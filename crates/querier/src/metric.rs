@@ -349,7 +349,7 @@ fn merge_block(
     partial.value.set_sequence(input.block.sequence);
     match &input.cache_use {
         CacheUse::Hit(_, alignment) | CacheUse::Fill(_, alignment) => {
-            merged.merge_aligned(partial.value, alignment)
+            merged.merge_aligned(partial.value, alignment);
         }
         CacheUse::Bypass => merged.merge(partial.value),
     }

@@ -94,7 +94,7 @@ impl Translator<'_> {
 
         match CountedRepeat::parse(operator) {
             Some(CountedRepeat { min, max, len }) if max == Some(min) => {
-                self.replace(len, &format!("{{{min}}}"))
+                self.replace(len, &format!("{{{min}}}"));
             }
             _ => self.copy(operator.len()),
         }

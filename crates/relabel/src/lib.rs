@@ -286,7 +286,7 @@ mod tests {
     fn keeps_and_drops_targets() {
         let rule_with_action = |action: &str| {
             rule(|c| {
-                (c.source_labels, c.regex, c.action) = (vec!["env".into()], "prod".into(), action.into())
+                (c.source_labels, c.regex, c.action) = (vec!["env".into()], "prod".into(), action.into());
             })
         };
         for (env, kept) in [("prod", true), ("production", false)] {

@@ -574,7 +574,9 @@ impl ServerState {
 
         let is_priority = self.is_priority(request.uri().path());
         let header_bytes = estimate_request_bytes(&request);
-        let mut response = match self.admit(is_priority, is_overflow, header_bytes).await {
+        let admission =
+            if is_priority { Ok(Admission::default()) } else { self.admit(is_overflow, header_bytes).await };
+        let mut response = match admission {
             Ok(_admission) => call_router(router, self.panics.clone(), request).await?,
             Err(overload) => self.reject(overload),
         };
@@ -606,16 +608,8 @@ impl ServerState {
     }
 
     /// Admission control. Acquires memory for the headers, and a regular permit if the request arrived on an
-    /// overflow connection. Priority requests bypass both.
-    async fn admit(
-        &self,
-        is_priority: bool,
-        is_overflow: bool,
-        header_bytes: usize,
-    ) -> Result<Admission, Overload> {
-        if is_priority {
-            return Ok(Admission::default());
-        }
+    /// overflow connection. Priority requests bypass it.
+    async fn admit(&self, is_overflow: bool, header_bytes: usize) -> Result<Admission, Overload> {
         let Some(header_budget) = &self.header_budget else { return Ok(Admission::default()) };
 
         let permit = if is_overflow {

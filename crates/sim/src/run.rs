@@ -192,7 +192,7 @@ impl Driver {
                 self.spawn_on_random(
                     cluster.running(),
                     |cluster, name| async move { cluster.flush(&name).await },
-                )
+                );
             }
             70..=76 => self.crash_ingester().await,
             77..=84 => self.spawn_on_random(cluster.restartable(), |cluster, name| async move {

@@ -62,10 +62,10 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Config(ConfigCommand::Check { file, expand_env }) => check_config(file, expand_env)?,
         Command::Config(ConfigCommand::Show(args)) => print!("{}", load_config(&args)?.config.to_yaml()),
         Command::Auth(AuthCommand::Hash { token: true }) => {
-            println!("sha256: \"{}\"", skald_auth::hash_token(&read_secret()?)?)
+            println!("sha256: \"{}\"", skald_auth::hash_token(&read_secret()?)?);
         }
         Command::Auth(AuthCommand::Hash { token: false }) => {
-            println!("password: \"{}\"", skald_auth::hash_password(&read_secret()?)?)
+            println!("password: \"{}\"", skald_auth::hash_password(&read_secret()?)?);
         }
         Command::Health(args) => health::check(&args)?,
 

@@ -108,7 +108,7 @@ fn backdate(data: &Path) {
 
 impl Server {
     /// Pushes to `{app="…"}`, timestamped at the start of the day `days_ago`, or now if that is 0.
-    fn push_lines(&self, app: &str, days_ago: i64, lines: &[impl AsRef<str>]) -> &Self {
+    fn push_aged(&self, app: &str, days_ago: i64, lines: &[impl AsRef<str>]) -> &Self {
         let start = if days_ago == 0 { now() } else { start_of_day(days_ago) };
         self.push_lines_at(app, start, lines)
     }

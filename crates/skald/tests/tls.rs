@@ -5,6 +5,10 @@ use std::net::TcpStream;
 use std::path::Path;
 use std::process::Output;
 
+use skald_testkit::Authority;
+
+use crate::support::{Server, expect_failure, run, single_line_push, skald};
+
 /// Starts a server with its data in `dir`, passing each of `settings` with `--set`.
 fn start(dir: &Path, settings: &[String]) -> Server {
     let mut command = skald(&["serve", "--listen", "127.0.0.1:0", "--set", "server.tls_reload_period=20ms"]);
@@ -133,9 +137,6 @@ fn serves_grpc_over_mutual_tls() {
     use skald_rpc::Distributor as _;
     use skald_rpc::grpc::{ClientConfig, Connection, DistributorClient};
     use skald_runtime::grpc::MessageLimits;
-    use skald_testkit::Authority;
-
-    use crate::support::{Server, expect_failure, run, single_line_push, skald};
     use skald_runtime::tls::{ClientTls, ClientTlsConfig};
 
     let dir = tempfile::tempdir().unwrap();

@@ -295,7 +295,7 @@ fn read(c: &mut Criterion, corpus: &Corpus) {
     for needle in ["no such text", "IllegalState", "GET", "aaaaaaaabbbbbbbbcccccccc12345678", ""] {
         let predicate = contains(needle);
         group.bench_function(format!("scan for {needle:?}"), |b| {
-            b.iter(|| block.scan(&predicate, &mut buffers))
+            b.iter(|| block.scan(&predicate, &mut buffers));
         });
     }
     let all = block.select_all();
@@ -323,7 +323,7 @@ fn read(c: &mut Criterion, corpus: &Corpus) {
     ] {
         let predicate = contains(needle);
         group.bench_function(format!("probe a block for {name}"), |b| {
-            b.iter(|| block.probe(predicate.keys()))
+            b.iter(|| block.probe(predicate.keys()));
         });
     }
     group.finish();

@@ -203,7 +203,7 @@ pub(crate) fn run(args: &Args) -> Result<bool> {
     }
     match findings.len() {
         0 => {
-            println!("cluster-test: every query counted every acknowledged entry exactly once (seed {seed})")
+            println!("cluster-test: every query counted every acknowledged entry exactly once (seed {seed})");
         }
         n => println!("cluster-test FAILED with {n} findings (seed {seed})"),
     }

@@ -280,7 +280,9 @@ impl Run<'_> {
             let rows = python::table_rows(reader, &table, "true")?
                 .context("the Python packages are no longer available")?;
             let mut found = FoundEntries::new(self.shared.workload);
-            rows.iter().for_each(|row| found.add(&row.labels, &row.entry));
+            for row in rows.iter() {
+                found.add(&row.labels, &row.entry);
+            }
             println!("{}: {} rows, {} entries", reader.name(), rows.len(), found.len());
 
             let states = self.shared.ledger.snapshot();

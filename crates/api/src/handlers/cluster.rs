@@ -45,9 +45,17 @@ pub trait Lifecycle: Send + Sync + 'static {
     /// entries and is removed from the cluster. The mark survives restarts.
     async fn prepare_shutdown(&self, prepared: bool) -> Result<()>;
 
-    /// Takes the ingester out of service. With `flush`, it first flushes all entries. With `terminate`, the
-    /// process then exits.
-    async fn shutdown(&self, flush: bool, terminate: bool) -> Result<()>;
+    /// Takes the ingester out of service.
+    async fn shutdown(&self, options: ShutdownOptions) -> Result<()>;
+}
+
+/// The parameters of `/ingester/shutdown`.
+#[derive(Clone, Copy, Debug)]
+pub struct ShutdownOptions {
+    /// Flushes all entries first.
+    pub flush: bool,
+    /// Exits the process afterward.
+    pub terminate: bool,
 }
 
 /// State of the ring and membership handlers.
@@ -120,7 +128,7 @@ pub(crate) async fn shutdown(state: LifecycleState, request: RequestContext) -> 
     let terminate = bool_param(&request.params, "terminate")?.unwrap_or(true);
 
     skald_auth::audit::omit_outcome(&request.parts.extensions);
-    state.lifecycle.shutdown(flush, terminate).await?;
+    state.lifecycle.shutdown(ShutdownOptions { flush, terminate }).await?;
     Ok(StatusCode::NO_CONTENT.into_response())
 }
 

@@ -44,7 +44,7 @@ pub(crate) async fn add(state: DeleteApi, mut request: RequestContext) -> Handle
     let policy = request.policy.clone();
     let now = request.now;
     let confined = request
-        .compute(move |_| confine(parse_request(&params, tenant, now, max_interval)?, &policy))
+        .compute(move |_| confine(&parse_request(&params, tenant, now, max_interval)?, &policy))
         .await??;
 
     let mut ids = Vec::new();
@@ -128,7 +128,7 @@ async fn visible_requests(
 }
 
 /// Returns the requests that together delete what `new` selects within `policy`.
-fn confine(new: NewDeleteRequest, policy: &LabelPolicy) -> Result<Vec<NewDeleteRequest>, ApiError> {
+fn confine(new: &NewDeleteRequest, policy: &LabelPolicy) -> Result<Vec<NewDeleteRequest>, ApiError> {
     let queries = policy::confine(policy, &new.tenant, &new.query)?;
     Ok(queries.into_iter().map(|query| NewDeleteRequest { query, ..new.clone() }).collect())
 }

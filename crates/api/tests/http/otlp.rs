@@ -128,7 +128,7 @@ async fn errors_are_status_messages_and_say_when_to_retry() {
         let retry_info = details.strip_prefix(&response.body[..]).unwrap();
         match retry_after.parse() {
             Ok(seconds) => {
-                assert!(retry_info.ends_with(&[b"RetryInfo\x12\x04\x0a\x02\x08", &[seconds][..]].concat()))
+                assert!(retry_info.ends_with(&[b"RetryInfo\x12\x04\x0a\x02\x08", &[seconds][..]].concat()));
             }
             Err(_) => assert!(retry_info.is_empty()),
         }

@@ -10,7 +10,7 @@ use axum::body::Body;
 use http::{Request, Response, StatusCode};
 use http_body_util::BodyExt as _;
 use prometheus::Registry;
-use skald_api::cluster::{Lifecycle, MemberStatus, Members};
+use skald_api::cluster::{Lifecycle, MemberStatus, Members, ShutdownOptions};
 use skald_api::status::ConfigView;
 use skald_api::{ApiDeps, Config, DeleteApi, Node, router};
 use skald_auth::Auth;
@@ -280,7 +280,8 @@ impl Lifecycle for MockServices {
     async fn prepare_shutdown(&self, prepared: bool) -> Result<()> {
         self.record_call(format!("prepare_shutdown {prepared}"), ())
     }
-    async fn shutdown(&self, flush: bool, terminate: bool) -> Result<()> {
+    async fn shutdown(&self, options: ShutdownOptions) -> Result<()> {
+        let ShutdownOptions { flush, terminate } = options;
         self.record_call(format!("shutdown flush={flush} terminate={terminate}"), ())
     }
 }

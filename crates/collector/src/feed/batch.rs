@@ -340,7 +340,7 @@ impl Batch {
             match compressor.encode(entries, &encoded_streams) {
                 Ok(batch) => pushes.push(Push { tenant: tenant.to_owned(), batch, bytes }),
                 Err(error) => {
-                    tracing::error!(%error, entries, "failed to encode batch, dropping its entries")
+                    tracing::error!(%error, entries, "failed to encode batch, dropping its entries");
                 }
             }
         }

@@ -248,7 +248,9 @@ mod tests {
     #[test]
     fn incremental_scan_lists_only_new_dirs() {
         let mut fixture = Fixture::new("*/*.log");
-        ["a/0.log", "b/0.log"].iter().for_each(|name| fixture.write(name));
+        for name in ["a/0.log", "b/0.log"].iter() {
+            fixture.write(name);
+        }
         assert_eq!(fixture.scan(), (names(["a/0.log", "b/0.log"]), names(["", "a", "b"])));
         fixture.write("c/0.log");
         assert_eq!(fixture.scan(), (names(["c/0.log"]), names(["c"])));

@@ -111,7 +111,9 @@ mod tests {
         let path = "/\"b\"".into();
         let [first, second] = [metrics.for_path(&path), metrics.for_path(&path)];
         first.set_bytes(3, 4);
-        [&first, &second].into_iter().for_each(|counters| counters.add_lines(1));
+        for counters in [&first, &second].into_iter() {
+            counters.add_lines(1);
+        }
         let series = || {
             let mut text = String::new();
             metrics.write(&mut text);

@@ -92,7 +92,7 @@ impl ProgressStage {
         };
         match self.nested.take(&self.key) {
             Some((_, old)) if old.since.is_older_by(NESTED_INTERVAL, entry.time) => {
-                ctx.flushed.push(old.entry)
+                ctx.flushed.push(old.entry);
             }
             Some((_, old)) => {
                 state.since = old.since;

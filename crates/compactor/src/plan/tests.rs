@@ -186,7 +186,9 @@ fn raises_target_size_for_large_slices() {
         (0..7).for_each(|n| table.flush(600 + n, &[(n, megabytes << 20)], false));
         let job_batches = std::iter::repeat_with(|| {
             let jobs = plan(&table.blocks, START + 9 * HOUR, &table.settings);
-            jobs.iter().for_each(|job| table.execute(job));
+            for job in jobs.iter() {
+                table.execute(job);
+            }
             jobs
         });
         let job =

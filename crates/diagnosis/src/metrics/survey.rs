@@ -110,7 +110,9 @@ mod tests {
             parsed: Labels::empty(),
         };
         let mut survey = Survey::default();
-        lines.iter().for_each(|line| survey.add(line.as_bytes(), &labels));
+        for line in lines.iter() {
+            survey.add(line.as_bytes(), &labels);
+        }
         survey
     }
 

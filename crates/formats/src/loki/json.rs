@@ -348,8 +348,8 @@ impl Decoder<'_> {
         while self.reader.next_element(b']', &mut first)? {
             match index {
                 0 => {
-                    timestamp =
-                        self.decode_timestamp(|r| r.read_quoted_integer("a timestamp string in nanoseconds"))?
+                    timestamp = self
+                        .decode_timestamp(|r| r.read_quoted_integer("a timestamp string in nanoseconds"))?;
                 }
                 1 => {
                     self.decode_line()?;

@@ -222,7 +222,7 @@ impl Decoder<'_> {
                 (3, WireValue::Bytes(text)) => record.severity_text = text,
                 (5, WireValue::Bytes(body)) => record.body = body,
                 (6, WireValue::Bytes(attribute)) => {
-                    self.add_attribute(attribute, OtlpRules::record_action)?
+                    self.add_attribute(attribute, OtlpRules::record_action)?;
                 }
                 (7, WireValue::Varint(n)) => record.dropped_attributes_count = n as u32,
                 (8, WireValue::Fixed32(n)) => record.flags = n,

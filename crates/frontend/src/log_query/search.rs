@@ -230,10 +230,10 @@ impl Search<'_> {
         let last_result = limit.saturating_sub(1);
         match direction {
             Direction::Backward => {
-                range.start = firsts.into_iter().nth_back(last_result).unwrap_or(range.start)
+                range.start = firsts.into_iter().nth_back(last_result).unwrap_or(range.start);
             }
             Direction::Forward => {
-                range.end = firsts.into_iter().nth(last_result).map_or(range.end, |last| last + 1)
+                range.end = firsts.into_iter().nth(last_result).map_or(range.end, |last| last + 1);
             }
         }
         Ok(())

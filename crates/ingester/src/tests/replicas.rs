@@ -145,7 +145,9 @@ impl Cluster {
             let version = self.table.version(&tenant("t"));
             let mut seen: BTreeMap<Entry, usize> = BTreeMap::new();
             let mut add = |entries: Vec<Entry>| {
-                entries.into_iter().for_each(|e| *seen.entry(e).or_default() += 1);
+                for e in entries.into_iter() {
+                    *seen.entry(e).or_default() += 1;
+                }
             };
             add(self.table.entries_at(&tenant("t"), version));
             for node in self.nodes.iter().flatten() {

@@ -110,7 +110,7 @@ fn put_floats(out: &mut Vec<u8>, values: &[f64]) {
 fn put_accumulator(out: &mut Vec<u8>, accumulator: &Accumulator) {
     match accumulator {
         Accumulator::Sum(value) | Accumulator::Min(value) | Accumulator::Max(value) => {
-            put_floats(out, &[*value])
+            put_floats(out, &[*value]);
         }
         Accumulator::Moments(moments) => put_floats(out, &[moments.count, moments.mean, moments.m2]),
         Accumulator::First(position, value) | Accumulator::Last(position, value) => {

@@ -78,7 +78,8 @@ impl Tool for Curve {
         match report.series.first().filter(|series| !series.points.is_empty()) {
             Some(series) => series.write(&mut response, &report.x),
             None => {
-                response.note("0 values. Choose another field, or search for the lines that have the number.")
+                response
+                    .note("0 values. Choose another field, or search for the lines that have the number.");
             }
         }
         if !report.fields.is_empty() {

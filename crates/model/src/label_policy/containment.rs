@@ -109,7 +109,9 @@ mod tests {
     fn policy() -> impl Strategy<Value = LabelPolicy> {
         prop::collection::vec(prop::collection::vec(selector(), 0..3), 0..3).prop_map(|clauses| {
             let mut policy = LabelPolicy::default();
-            clauses.into_iter().for_each(|any_of| policy.restrict(&tenant(), any_of));
+            for any_of in clauses.into_iter() {
+                policy.restrict(&tenant(), any_of);
+            }
             policy
         })
     }

@@ -108,7 +108,7 @@ impl Destination for Server {
         match event {
             Event::Sent { entries, .. } => self.state().sent += entries,
             Event::Dropped(dropped) => {
-                *self.state().dropped.entry(dropped.reason).or_default() += dropped.entries
+                *self.state().dropped.entry(dropped.reason).or_default() += dropped.entries;
             }
             _ => {}
         }
@@ -185,7 +185,9 @@ async fn outage_of_all_destinations_applies_backpressure_and_ends_promptly() {
     let mut fixture = Fixture::start(&servers, &spooling(dir.path(), 1 << 20), files());
     assert_eq!(fixture.submit_lines(&numbered(10)).await, 3);
     assert!(!Spool::exists(&dir.path().join("0")));
-    servers.iter().for_each(|server| server.state().outage = None);
+    for server in servers.iter() {
+        server.state().outage = None;
+    }
     sleep(Duration::from_secs(6)).await;
     // The submission that was waiting follows without further input.
     assert_eq!(servers.map(|server| server.lines("a")), [numbered(4), numbered(4)]);

@@ -324,7 +324,7 @@ mod tests {
                     empty = "",
                     text = "two words",
                     "it went \"well\"\nreally"
-                )
+                );
             },
             r#"level=info msg="it went \"well\"\nreally" n=3 path=/a/b empty="" text="two words""#,
         );

@@ -135,7 +135,9 @@ impl Fixture<'_> {
 
 async fn describe_metadata(frontend: &dyn QueryFrontend, request: &MetadataRequest) -> String {
     let mut series = frontend.series(request.clone()).await.unwrap();
-    series.iter_mut().for_each(|stream| stream.digest = Default::default());
+    for stream in series.iter_mut() {
+        stream.digest = Default::default();
+    }
     let pods = frontend.label_values(request.clone(), "pod").await.unwrap();
     let stats = frontend.index_stats(request.clone()).await.unwrap();
     let stored = frontend.stored_volumes(request.clone(), "app").await.unwrap();

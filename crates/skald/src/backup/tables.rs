@@ -70,7 +70,7 @@ impl TableCopy<'_> {
         let report = self
             .source
             .mirror(&tenant, self.target, self.mode, self.shrinkage, |done, total| {
-                show_progress(&bar, done, total)
+                show_progress(&bar, done, total);
             })
             .await;
         bar.finish_and_clear();

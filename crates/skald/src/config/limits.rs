@@ -272,7 +272,7 @@ fn complete_rate_limits(limits: &mut Limits, is_set: impl Fn(&str) -> bool) {
             limits.ingestion_burst_size_mb = loki.ingestion_burst_size_mb.max(2.0 * limits.ingestion_rate_mb);
         }
         (false, true) => {
-            limits.ingestion_rate_mb = loki.ingestion_rate_mb.max(limits.ingestion_burst_size_mb)
+            limits.ingestion_rate_mb = loki.ingestion_rate_mb.max(limits.ingestion_burst_size_mb);
         }
         _ => {}
     }

@@ -223,7 +223,7 @@ impl OverrideFiles {
                     limits.insert(tenant.clone(), Arc::new(merged));
                 }
                 Err(error) => {
-                    on_invalid(tenant.as_str(), Error::InvalidOverrides { tenant: tenant.clone(), error })?
+                    on_invalid(tenant.as_str(), Error::InvalidOverrides { tenant: tenant.clone(), error })?;
                 }
             }
         }

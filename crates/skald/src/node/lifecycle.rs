@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use skald_api::cluster::Lifecycle;
+use skald_api::cluster::{Lifecycle, ShutdownOptions};
 use skald_ingester::Ingester;
 use skald_model::{Error, Result};
 use skald_rpc::Ingester as _;
@@ -181,7 +181,8 @@ impl Lifecycle for ShutdownHandler {
         result.map_err(|e| Error::internal(format!("{}: {e}", self.marker.display())))
     }
 
-    async fn shutdown(&self, flush: bool, terminate: bool) -> Result<()> {
+    async fn shutdown(&self, options: ShutdownOptions) -> Result<()> {
+        let ShutdownOptions { flush, terminate } = options;
         tracing::info!(flush, terminate, "shutting down ingester on request");
         self.leave(if flush { LeaveMode::Permanent } else { LeaveMode::Restart }).await;
         if terminate {

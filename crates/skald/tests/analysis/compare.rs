@@ -141,9 +141,8 @@ fn commands_print_tables_and_json() {
     let from = start.to_string();
     let to = (start + MINUTE).to_string();
     let run = |arguments: &[&str]| {
-        let output = crate::support::run(
-            &[arguments, &[QUERY, "--addr", &address, "--from", &from, "--to", &to]].concat(),
-        );
+        let output =
+            support::run(&[arguments, &[QUERY, "--addr", &address, "--from", &from, "--to", &to]].concat());
         assert!(output.status.success(), "{output:?}");
         String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
     };

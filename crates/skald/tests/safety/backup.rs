@@ -1,6 +1,6 @@
 //! Backup, restore, and migration to another store.
 //!
-//! The helpers come from the crate root. `push_lines(app, days_ago, lines)` pushes to the stream of `app`,
+//! The helpers come from the crate root. `push_aged(app, days_ago, lines)` pushes to the stream of `app`,
 //! with timestamps that many days in the past. `assert_succeeds` and `assert_fails` run a `skald` command on
 //! a data directory, and the latter also expects a fragment of the error message. `fake` is the default
 //! tenant, and a block is a Parquet data file.
@@ -14,10 +14,10 @@ fn online_backup_restores_entries_deletes_and_rules() {
     let backup_args = ["backup", "--to", path_str(&backup)];
     let restore_args = ["restore", "--from", path_str(&backup)];
     let server = Server::start(&data, &[NO_COMPACTION]);
-    server.push_lines("a", 0, &["first", "secret"]).flush().request_delete(r#"{app="a"} |= "secret""#);
+    server.push_aged("a", 0, &["first", "secret"]).flush().request_delete(r#"{app="a"} |= "secret""#);
     server.set_rules(&json!([{"alert": "Restored", "expr": "vector(1)"}]));
     assert_succeeds(&data, &backup_args);
-    server.push_lines("a", 0, &["unflushed"]);
+    server.push_aged("a", 0, &["unflushed"]);
     let output = assert_succeeds(&data, &backup_args);
     assert!(output.contains("2 blocks, 3 rows; copied and verified 1 blocks"), "{output}");
 
@@ -47,7 +47,7 @@ fn rejects_changed_storage_until_data_is_copied() {
     let setting = format!("--set=common.storage.filesystem.chunks_directory={}", new.display());
     for line in ["one", "two"] {
         let server = Server::start(&data, &[NO_COMPACTION]);
-        server.push_lines("a", 0, &[line]).flush().push_lines("a", 0, &["wal"]);
+        server.push_aged("a", 0, &[line]).flush().push_lines("a", 0, &["wal"]);
         server.terminate();
         assert_fails(&data, &["serve", "--listen", "127.0.0.1:0", &setting], "skald backup");
         assert_fails(&data, &["backup", "--to", path_str(&new)], "lacks unflushed entries");
@@ -65,7 +65,7 @@ fn backup_survives_and_repairs_source_data_loss() {
     let [data, backup, restored] = ["data", "backup", "restored"].map(|name| dir.path().join(name));
     let backup_args = ["backup", "--to", path_str(&backup)];
     let server = Server::start(&data, &[NO_COMPACTION]);
-    server.push_lines("a", 2, &["one"]).flush().push_lines("a", 2, &["two"]).flush();
+    server.push_aged("a", 2, &["one"]).flush().push_lines("a", 2, &["two"]).flush();
     server.terminate();
     assert_succeeds(&data, &backup_args);
     let server = start_compacting(&data, &[]);
@@ -98,14 +98,14 @@ fn diverged_table_does_not_overwrite_newer_backup() {
         ["data", "older", "newer", "restored"].map(|name| dir.path().join(name));
     let server = Server::start(&data, &[NO_COMPACTION]);
     for backup in [&older, &newer] {
-        server.push_lines("a", 0, &["line"]);
+        server.push_aged("a", 0, &["line"]);
         assert_succeeds(&data, &["backup", "--to", path_str(backup)]);
     }
     assert_succeeds(&restored, &["restore", "--from", path_str(&older)]);
     Server::start(&restored, &[NO_COMPACTION])
-        .push_lines("a", 0, &["x"])
+        .push_aged("a", 0, &["x"])
         .flush()
-        .push_lines("a", 0, &["y"])
+        .push_aged("a", 0, &["y"])
         .flush();
     assert_fails(&restored, &["backup", "--to", path_str(&newer)], "keep this backup");
     assert_succeeds(&restored, &["backup", "--to", path_str(&older)]);
@@ -136,10 +136,10 @@ fn rejects_backup_from_source_with_lost_entries() {
         let [data, earlier, backup, restored] =
             ["data", "earlier", "backup", "restored"].map(|name| dir.path().join(name));
         let backup_args = ["backup", "--to", path_str(&backup)];
-        Server::start(&data, &[NO_COMPACTION]).push_lines("a", 3, &["1"]).flush();
+        Server::start(&data, &[NO_COMPACTION]).push_aged("a", 3, &["1"]).flush();
         copy_dir(&data, &earlier);
         let server = Server::start(&data, &[NO_COMPACTION]);
-        server.push_lines("a", 2, &["2"]).flush().push_lines("a", 1, &["3"]).flush();
+        server.push_aged("a", 2, &["2"]).flush().push_lines("a", 1, &["3"]).flush();
         server.set_rules(&json!([{"alert": "Kept", "expr": "vector(1)"}]));
         server.terminate();
         assert_succeeds(&data, &backup_args);
@@ -147,7 +147,7 @@ fn rejects_backup_from_source_with_lost_entries() {
         inject_loss(&data, &earlier);
         let server = Server::start(&data, &[NO_COMPACTION]);
         for _ in 0..4 {
-            server.push_lines("a", 0, &["later"]).flush();
+            server.push_aged("a", 0, &["later"]).flush();
         }
         assert_fails(&data, &backup_args, "keep this backup");
         assert_succeeds(&restored, &["restore", "--from", path_str(&backup)]);
@@ -161,7 +161,7 @@ fn rejects_backup_from_source_with_lost_entries() {
 fn failed_restore_leaves_store_usable() {
     let dir = tempfile::tempdir().unwrap();
     let [data, backup, other] = ["data", "backup", "other"].map(|name| dir.path().join(name));
-    Server::start(&data, &[]).push_lines("a", 0, &["line"]).flush();
+    Server::start(&data, &[]).push_aged("a", 0, &["line"]).flush();
     assert_succeeds(&data, &["backup", "--to", path_str(&backup)]);
     walk(&backup.join("fake/_delta_log")).iter().for_each(|file| write_file(file, b"corrupt"));
     assert_fails(&other, &["restore", "--from", path_str(&backup)], "nothing was changed");
@@ -175,7 +175,7 @@ fn rejects_store_with_missing_tables_or_rules() {
     let new = dir.path().join("new");
     let serve = ["serve", "--listen", "127.0.0.1:0"];
     let server = Server::start(&data, &[NO_COMPACTION]);
-    server.push_lines("a", 0, &["line"]).flush();
+    server.push_aged("a", 0, &["line"]).flush();
     assert_succeeds(&data, &["backup", "--to", path_str(&new)]);
     server.set_rules(&json!([{"alert": "Late", "expr": "vector(1)"}]));
     server.terminate();
@@ -193,7 +193,7 @@ fn backup_survives_a_mistake_in_the_retention_period() {
     let [data, backup, restored] = ["data", "backup", "restored"].map(|name| dir.path().join(name));
     let backup_args = ["backup", "--to", path_str(&backup)];
     let server = Server::start(&data, &[NO_COMPACTION]);
-    server.push_lines("a", 4, &["one", "two"]).push_lines("a", 1, &["new"]).flush();
+    server.push_aged("a", 4, &["one", "two"]).push_lines("a", 1, &["new"]).flush();
     assert_succeeds(&data, &backup_args);
     server.terminate();
 
@@ -202,7 +202,7 @@ fn backup_survives_a_mistake_in_the_retention_period() {
         &["--set=compactor.retention_enabled=true", "--set=limits_config.retention_period=60h"],
     );
     wait_until("the old block to expire", || live_blocks(&data).len() == 1);
-    server.push_lines("a", 1, &["more", "lines"]);
+    server.push_aged("a", 1, &["more", "lines"]);
     assert_fails(&data, &backup_args, "shrunk to 1 of the 3 rows");
     assert_fails(&data, &backup_args, "had shrunk");
     assert_succeeds(&restored, &["restore", "--from", path_str(&backup)]);
@@ -217,13 +217,13 @@ fn server_does_not_commit_to_a_table_that_was_restored_under_it() {
     let dir = tempfile::tempdir().unwrap();
     let [data, backup] = ["data", "backup"].map(|name| dir.path().join(name));
     let server = Server::start(&data, &[NO_COMPACTION]);
-    server.push_lines("a", 0, &["kept"]);
+    server.push_aged("a", 0, &["kept"]);
     assert_succeeds(&data, &["backup", "--to", path_str(&backup)]);
-    server.push_lines("a", 0, &["undone"]).flush();
+    server.push_aged("a", 0, &["undone"]).flush();
     fs::remove_dir_all(data.join("tables/fake")).unwrap();
     copy_dir(&backup.join("fake"), &data.join("tables/fake"));
 
-    let (_, error) = server.push_lines("a", 0, &["new"]).post("/flush", "text/plain", "");
+    let (_, error) = server.push_aged("a", 0, &["new"]).post("/flush", "text/plain", "");
     assert!(error.contains("restart the process"), "{error}");
     server.kill();
 

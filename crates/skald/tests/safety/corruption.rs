@@ -1,7 +1,7 @@
 //! Fault injection: removes, truncates, bit-flips or rolls back a random object of each kind. The store also
 //! contains files of other applications, which must survive. `SKALD_SEEDS` sets the number of rounds.
 //!
-//! `push_lines(app, days_ago, lines)` pushes to the stream with that `app` label. The entries belong to the
+//! `push_aged(app, days_ago, lines)` pushes to the stream with that `app` label. The entries belong to the
 //! default tenant, `fake`. `backdate` makes the table files look old enough for the vacuum and the Delta log
 //! cleanup to delete them. A *block* is a Parquet file of the table.
 
@@ -54,7 +54,7 @@ fn build_table(data: &Path, earlier: &Path) -> Vec<String> {
     let mut expected = Vec::new();
     let mut push = |server: &Server, batch: i64| {
         let lines: Vec<_> = (0..40).map(|n| format!("batch={batch} n={n} status={}", 200 + n % 3)).collect();
-        server.push_lines(&format!("app{}", batch % 4), 2 + batch % 4, &lines);
+        server.push_aged(&format!("app{}", batch % 4), 2 + batch % 4, &lines);
         expected.extend(lines);
     };
     let settings = [FAST_DELETES, "--set=table.checkpoint_interval=4"];
@@ -189,7 +189,7 @@ fn contains_detects_and_repairs_any_fault() {
 #[test]
 fn missing_block_fails_only_queries_that_read_it() {
     let (dir, server) = Server::start_temp(&[NO_COMPACTION]);
-    server.push_lines("lost", 2, &["lost"]).push_lines("kept", 0, &["kept"]).flush();
+    server.push_aged("lost", 2, &["lost"]).push_lines("kept", 0, &["kept"]).flush();
     fs::remove_file(&live_blocks(dir.path())[0]).unwrap();
     assert!(server.all_lines().unwrap_err().contains("the file is missing"));
     assert!(server.metric("skald_storage_corruptions_total") > 0.0);
@@ -208,7 +208,7 @@ fn missing_block_fails_only_queries_that_read_it() {
 #[test]
 fn lost_delete_requests_fail_queries_until_repair() {
     let (dir, server) = Server::start_temp(&[]);
-    server.push_lines("a", 0, &["hidden"]).flush().request_delete(ALL_STREAMS);
+    server.push_aged("a", 0, &["hidden"]).flush().request_delete(ALL_STREAMS);
     server.terminate();
     fs::remove_dir_all(dir.path().join("tables/fake/_skald")).unwrap();
     let server = Server::start(dir.path(), &[]);
@@ -224,7 +224,7 @@ fn lost_delete_requests_fail_queries_until_repair() {
 #[test]
 fn recovers_discarded_block_that_reappears() {
     let dir = tempfile::tempdir().unwrap();
-    Server::start(dir.path(), &[NO_COMPACTION]).push_lines("a", 0, &["line"]).flush();
+    Server::start(dir.path(), &[NO_COMPACTION]).push_aged("a", 0, &["line"]).flush();
     let block = &live_blocks(dir.path())[0];
     let moved = dir.path().join("away");
     fs::rename(block, &moved).unwrap();

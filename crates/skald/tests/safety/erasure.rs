@@ -1,6 +1,6 @@
 //! Erasure: deleted text disappears from every API immediately, and from every file eventually.
 //!
-//! `push_lines(app, days_ago, lines)` pushes to the stream with that `app` label. The entries belong to the
+//! `push_aged(app, days_ago, lines)` pushes to the stream with that `app` label. The entries belong to the
 //! default tenant, `fake`. `backdate` makes the table files look old enough for the vacuum and the Delta log
 //! cleanup to delete them.
 
@@ -20,8 +20,8 @@ fn erases_deleted_text_from_patterns_alerts_exports_and_files() {
     let data = dir.path().join("data");
     let patterns = format!("/loki/api/v1/patterns?query={}", url_encode(ALL_STREAMS));
     let server = Server::start(&data, &[]);
-    server.push_lines(SECRET, 0, &vec![format!("login with {SECRET} failed"); 100]);
-    server.push_lines("other", 0, &["an unrelated line stays"; 100]).flush();
+    server.push_aged(SECRET, 0, &vec![format!("login with {SECRET} failed"); 100]);
+    server.push_aged("other", 0, &["an unrelated line stays"; 100]).flush();
     // The annotation quotes the secret label value, and `keep_firing_for` keeps the alert after the delete.
     let template = r#"{{ range query "count_over_time({app=~\".+\"}[1h])" }}{{ .Labels.app }}{{ end }}"#;
     let expr = r#"sum(count_over_time({app=~"Sw.*"}[1h]))"#;
@@ -59,7 +59,7 @@ fn erases_deleted_text_from_patterns_alerts_exports_and_files() {
 fn idle_server_erases_flushed_entries_from_wal() {
     let (dir, server) =
         Server::start_temp(&["--set=ingester.flush_interval=3s", "--set=pattern_ingester.enabled=false"]);
-    server.push_lines("a", 0, &[SECRET]);
+    server.push_aged("a", 0, &[SECRET]);
     assert!(!files_with_secret(&dir.path().join("wal")).is_empty());
     server.flush();
     wait_until("erasure", || files_with_secret(&dir.path().join("wal")).is_empty());
@@ -70,7 +70,7 @@ fn delete_preserves_field_columns() {
     let dir = tempfile::tempdir().unwrap();
     let server = start_compacting(dir.path(), &[FAST_DELETES]);
     let columns = format!("/api/v1/field-columns?since=160h&query={}", url_encode(ALL_STREAMS));
-    server.push_lines("a", 2, &(0..300).map(|n| format!("status=500 n={n}")).collect::<Vec<_>>()).flush();
+    server.push_aged("a", 2, &(0..300).map(|n| format!("status=500 n={n}")).collect::<Vec<_>>()).flush();
     server.wait_for_body(&columns, "status");
     server.request_delete(r#"{app="a"} |= "n=299""#);
     server.wait_for_body("/loki/api/v1/delete", "processed");
@@ -88,7 +88,7 @@ fn delete_status_mentions_affected_archive() {
         dir.path(),
         &[&archive, "--set=compactor.retention_enabled=true", "--set=limits_config.retention_period=48h"],
     );
-    server.push_lines("old", 4, &[SECRET]).flush();
+    server.push_aged("old", 4, &[SECRET]).flush();
     wait_until("archiving", || server.metric("skald_compactor_rows_archived_total") == 1.0);
     server.request_delete(r#"{app="other"}"#);
     assert!(!server.get("/loki/api/v1/delete").1.contains("archive"));

@@ -1,6 +1,6 @@
 //! Operational hazards: shared stores, duplicate processes and clock jumps.
 //!
-//! `push_lines(app, days_ago, lines)` pushes to the stream with that `app` label. The entries belong to the
+//! `push_aged(app, days_ago, lines)` pushes to the stream with that `app` label. The entries belong to the
 //! default tenant, `fake`. `live_blocks` lists the Parquet files (*blocks*) of that tenant's table.
 
 use super::*;
@@ -11,8 +11,8 @@ fn standalone_processes_on_one_store_detect_each_other() {
     let store =
         format!("--set=common.storage.filesystem.chunks_directory={}", dir.path().join("store").display());
     let [a, b] = ["a", "b"].map(|name| Server::start(&dir.path().join(name), &[&store]));
-    a.push_lines("app", 0, &["a"]);
-    b.push_lines("app", 0, &["b"]);
+    a.push_aged("app", 0, &["a"]);
+    b.push_aged("app", 0, &["b"]);
     for server in [&a, &b] {
         wait_until("both lines", || server.all_lines().unwrap() == ["a", "b"]);
         assert_eq!(server.metric("skald_duplicate_processes"), 1.0);
@@ -31,7 +31,7 @@ fn retention_ignores_unconfirmed_clock_jump() {
     write_file(&dir.path().join("tables/_skald/clock.json"), trusted.to_string().as_bytes());
     let retention = ["--set=compactor.retention_enabled=true", "--set=limits_config.retention_period=24h"];
     let server = start_compacting(dir.path(), &retention);
-    server.push_lines("a", 3, &["kept"]).flush().wait_for_compaction_round();
+    server.push_aged("a", 3, &["kept"]).flush().wait_for_compaction_round();
     assert_eq!(server.all_lines().unwrap(), ["kept"]);
     assert!(server.metric("skald_retention_clock_jump_seconds") > 364.0 * 86_400.0);
     server.terminate();
@@ -44,7 +44,7 @@ fn retention_ignores_unconfirmed_clock_jump() {
 fn ignores_table_and_block_copies_in_store() {
     let dir = tempfile::tempdir().unwrap();
     let tables = dir.path().join("tables");
-    Server::start(dir.path(), &[NO_COMPACTION]).push_lines("a", 3, &["expired"]).flush();
+    Server::start(dir.path(), &[NO_COMPACTION]).push_aged("a", 3, &["expired"]).flush();
     let partition = live_blocks(dir.path())[0].parent().unwrap().to_owned();
     copy_dir(&partition, &tables.join("legal-hold").join(partition.file_name().unwrap()));
     copy_dir(&tables.join("fake"), &tables.join("fake.bak"));
@@ -67,7 +67,7 @@ fn does_not_write_to_loki_chunks_directory() {
     let config = json!({"auth_enabled": false, "schema_config": schema, "common": {"storage": {"filesystem": {"chunks_directory": chunks}}}});
     write_file(&file, config.to_string().as_bytes());
     Server::start(&dir.path().join("skald"), &["--config.file", path_str(&file)])
-        .push_lines("a", 0, &["line"])
+        .push_aged("a", 0, &["line"])
         .flush();
     assert_eq!(walk(&chunks).len(), 1);
 }

@@ -216,10 +216,10 @@ fn write_column_index(out: &mut Vec<u8>, pages: &[Bounds]) {
     Writer::write(out, |writer| {
         writer.list(column_index::NULL_PAGES, ElementType::Bool, pages.iter(), |list, _| list.bool(false));
         writer.list(column_index::MIN_VALUES, ElementType::Binary, pages.iter(), |list, page| {
-            list.binary(&page.min)
+            list.binary(&page.min);
         });
         writer.list(column_index::MAX_VALUES, ElementType::Binary, pages.iter(), |list, page| {
-            list.binary(&page.max)
+            list.binary(&page.max);
         });
         // Values are only sorted within a stream.
         writer.i32(column_index::BOUNDARY_ORDER, BOUNDARY_UNORDERED);
@@ -348,7 +348,13 @@ fn write_row_group<'a>(
                 let column = &values.columns[index - fixed_count];
                 let location = values.offset_indexes[ordinal][index - fixed_count];
                 list.structure(|writer| {
-                    write_value_chunk(writer, &column.name, &column.chunks[ordinal], group.num_rows, location)
+                    write_value_chunk(
+                        writer,
+                        &column.name,
+                        &column.chunks[ordinal],
+                        group.num_rows,
+                        location,
+                    );
                 });
             }
         },
@@ -392,10 +398,10 @@ impl ColumnMetaData<'_> {
     fn write(&self, writer: &mut Writer<'_>) {
         writer.i32(column_metadata::TYPE, self.physical_type as i32);
         writer.list(column_metadata::ENCODINGS, ElementType::I32, self.encodings.iter(), |list, encoding| {
-            list.i32(*encoding as i32)
+            list.i32(*encoding as i32);
         });
         writer.list(column_metadata::PATH_IN_SCHEMA, ElementType::Binary, self.path.iter(), |list, part| {
-            list.binary(part.as_bytes())
+            list.binary(part.as_bytes());
         });
         writer.i32(column_metadata::CODEC, self.codec);
         writer.i64(column_metadata::NUM_VALUES, self.num_values as i64);
@@ -436,7 +442,7 @@ fn write_value_chunk(
         };
         metadata.write(writer);
         writer.structure(column_metadata::STATISTICS, |writer| {
-            writer.i64(statistics::NULL_COUNT, (rows - chunk.non_null_count) as i64)
+            writer.i64(statistics::NULL_COUNT, (rows - chunk.non_null_count) as i64);
         });
     });
     writer.i64(column_chunk::OFFSET_INDEX_OFFSET, location.offset);

@@ -235,7 +235,7 @@ mod tests {
             let name = |n: usize| format!("l{n:0name_len$}");
             let streams: Vec<Labels> = pairs.iter().map(|(n, v)| Labels::from_pairs([(&*name(*n), &*format!("{v}{filler}"))])).collect();
             let mut builder = LabelSummaryBuilder::default();
-            streams.iter().for_each(|labels| builder.add(labels.as_ref()));
+            for labels in streams.iter() { builder.add(labels.as_ref()); }
             let summary = builder.finish();
 
             let json = serde_json::to_string(&summary).unwrap();

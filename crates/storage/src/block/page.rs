@@ -116,7 +116,7 @@ pub(crate) fn read_header(bytes: &[u8]) -> Result<(PageHeader, &[u8])> {
             field_id::COMPRESSED_SIZE => header.compressed_size = reader.size(field)?,
             field_id::CRC => header.crc = Some(reader.i32(field)? as u32),
             field_id::DATA_PAGE_HEADER | field_id::DICTIONARY_PAGE_HEADER => {
-                read_nested_header(&mut reader, &mut header)?
+                read_nested_header(&mut reader, &mut header)?;
             }
             _ => reader.skip(field)?,
         }

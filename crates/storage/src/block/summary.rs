@@ -126,7 +126,7 @@ mod tests {
             };
             let streams: Vec<Labels> = streams.iter().map(labels).collect();
             let mut values = LabelSummaryBuilder::default();
-            streams.iter().for_each(|s| values.add(s.as_ref()));
+            for s in streams.iter() { values.add(s.as_ref()); }
             let summary = BlockSummary { rows: 1, label_values: values.finish(), ..Default::default() };
             let matches = streams.iter().any(|s| selector.matches(s.as_ref()));
             prop_assert!(!matches || summary.may_contain(&selector, TimeRange::ALL));

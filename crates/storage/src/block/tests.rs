@@ -291,7 +291,7 @@ proptest! {
             let test_stream = (info.id.0 >> 60) as u32;
             let rows: Vec<_> = block.rows.iter().filter(|r| r.0 == test_stream).collect();
             let mut digest = Digest::default();
-            rows.iter().for_each(|r| digest.add(EntryHash::new(r.1, r.2.as_bytes(), r.3.as_ref())));
+            for r in rows.iter() { digest.add(EntryHash::new(r.1, r.2.as_bytes(), r.3.as_ref())); }
             prop_assert_eq!(info.digest, digest);
             prop_assert_eq!(&info.labels, &block.streams[test_stream as usize]);
             prop_assert_eq!(info.rows.len(), rows.len());

@@ -54,7 +54,7 @@ impl InflightLoads {
             let key = PageKey { file, start: page.start };
             match loads.get(&key) {
                 Some(load) if !Arc::ptr_eq(load, &guard.load) => {
-                    shared.push(SharedLoad { page, load: load.clone() })
+                    shared.push(SharedLoad { page, load: load.clone() });
                 }
                 _ => {
                     loads.insert(key, guard.load.clone());

@@ -186,7 +186,7 @@ fn bad_http(random: &mut Random) -> Request {
         3 => request.set_request_line("GET /a\u{7f}b HTTP/1.1"),
         4 => {
             request.raw_headers =
-                Some((0..200).map(|_| random.next() as u8 | 0x80).chain(*b"\r\n\r\n").collect())
+                Some((0..200).map(|_| random.next() as u8 | 0x80).chain(*b"\r\n\r\n").collect());
         }
         5 => request = request.with_header("Bad Name", "x"),
         6 => request = request.with_header("X-Bad", b"a\x00b"),

@@ -289,7 +289,9 @@ mod tests {
 
     fn stamp_file(stamper: &mut Stamper, times: &[Timestamp], now: Timestamp) -> Vec<Timestamp> {
         let mut out = Vec::new();
-        times.iter().for_each(|time| stamper.push(line(*time), now, &mut out));
+        for time in times.iter() {
+            stamper.push(line(*time), now, &mut out);
+        }
         stamper.end_sample(Liveness::Recorded, now, &mut out);
         out.into_iter().map(|line| line.timestamp).collect()
     }

@@ -86,7 +86,9 @@ fn skips_old_excluded_and_unrelated_siblings() {
     site.append("a.log", "1\n");
     site.expect(&["1"]);
     site.rename("a.log", "a.log.2");
-    ["a.log.1", "a.log.rank1", "a.log-1"].iter().for_each(|name| site.append(name, "1\nnever\n"));
+    for name in ["a.log.1", "a.log.rank1", "a.log-1"].iter() {
+        site.append(name, "1\nnever\n");
+    }
     site.append("a.log", "2\n");
     site.expect(&["2"]);
 }
@@ -248,11 +250,15 @@ fn ignores_touch() {
 #[test]
 fn sends_identical_files_separately() {
     in_every_state("**/*.log*", "done\n", |site| {
-        ["a.log.rank1", "a.log.2", "rerun/a.log"].iter().for_each(|name| site.append(name, "done\n"));
+        for name in ["a.log.rank1", "a.log.2", "rerun/a.log"].iter() {
+            site.append(name, "done\n");
+        }
         site.expect(&["done"; 3]);
         site.remove("a.log");
         site.expect(&[]);
-        ["a.log", "next.log"].iter().for_each(|name| site.append(name, "done\n"));
+        for name in ["a.log", "next.log"].iter() {
+            site.append(name, "done\n");
+        }
         site.expect(&["done"; 2]);
     });
 }

@@ -95,7 +95,9 @@ impl Model {
         let mut site = Site { has_events, max_descriptors, ..Site::new("*/*.{log,log.gz,rank*}") };
         site.targets[0].push(("__path_exclude__", "*/*.rank2".into()));
         let mut model = Self { site, expected: BTreeMap::new(), rotated: Default::default(), counter: 0 };
-        styles.iter().for_each(|style| model.create(*style));
+        for style in styles.iter() {
+            model.create(*style);
+        }
         model.observe();
         model
     }
@@ -122,7 +124,9 @@ impl Model {
     }
 
     fn run(&mut self, seconds: i64, network: Option<Network>) {
-        network.into_iter().for_each(|network| self.site.run(seconds, network));
+        for network in network.into_iter() {
+            self.site.run(seconds, network);
+        }
         if network == Some(Network::Unacknowledged) {
             self.site.kill();
         }
@@ -195,9 +199,9 @@ impl Model {
                     self.site.stop();
                 }
                 if deletes {
-                    self.site.remove(&log)
+                    self.site.remove(&log);
                 } else {
-                    self.site.write(&log, "")
+                    self.site.write(&log, "");
                 }
                 self.create(style);
                 self.observe();
@@ -212,10 +216,12 @@ impl Model {
             }
             FileOperation::AppendToRanks => {
                 let text = self.new_lines(1);
-                [".rank1", ".rank3"].iter().for_each(|suffix| self.append(&format!("{log}{suffix}"), &text));
-                [".rank2", ".gpu4"]
-                    .iter()
-                    .for_each(|suffix| self.site.append(&format!("{log}{suffix}"), &text));
+                for suffix in [".rank1", ".rank3"].iter() {
+                    self.append(&format!("{log}{suffix}"), &text);
+                }
+                for suffix in [".rank2", ".gpu4"].iter() {
+                    self.site.append(&format!("{log}{suffix}"), &text);
+                }
             }
         }
     }

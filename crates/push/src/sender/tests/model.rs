@@ -96,9 +96,9 @@ async fn deliver(
             sleep(Duration::from_millis(below(1000) as u64)).await;
             if has_restarts && below(12) == 0 {
                 if below(2) == 0 {
-                    fixture.worker.abort()
+                    fixture.worker.abort();
                 } else {
-                    fixture.stop.cancel()
+                    fixture.stop.cancel();
                 }
                 let _ = (&mut fixture.worker).await;
                 fixture = start();
@@ -115,7 +115,9 @@ async fn deliver(
         () = inject_faults => {}
         () = sleep(600 * MINUTE) => panic!("delivery has stalled"),
     }
-    servers.iter().for_each(|server| repair(&mut server.state()));
+    for server in servers.iter() {
+        repair(&mut server.state());
+    }
     fixture
 }
 

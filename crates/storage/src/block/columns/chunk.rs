@@ -58,9 +58,9 @@ pub(super) fn write(
     raw.clear();
     hybrid::put_levels(&mut raw, |out| {
         if indices.len() == rows {
-            hybrid::encode_run(1, rows, 1, out)
+            hybrid::encode_run(1, rows, 1, out);
         } else {
-            hybrid::encode_bitmap(validity, rows, out)
+            hybrid::encode_bitmap(validity, rows, out);
         }
     });
 

@@ -38,7 +38,9 @@ fn add_page(builder: &mut dyn IndexBuilder, lines: &[String], metadata: &str) {
 /// Returns the header and the data.
 fn encode(kind: &IndexKind, pages: &[Page]) -> (Vec<u8>, Vec<u8>) {
     let mut builder = kind.new_builder();
-    pages.iter().for_each(|lines| add_page(&mut *builder, lines, ""));
+    for lines in pages.iter() {
+        add_page(&mut *builder, lines, "");
+    }
     let EncodedIndex { header, data } = builder.finish().unwrap();
     (header, data)
 }
@@ -67,7 +69,9 @@ fn build(kind: &'static IndexKind, pages: &[Page]) -> LoadedIndex {
 /// Returns the pages that none of `indexes` prunes.
 fn candidates(indexes: &[&LoadedIndex], keys: &LineIndexKeys) -> Vec<usize> {
     let mut probe = PageProbe::new(keys);
-    indexes.iter().for_each(|index| probe.apply(keys, index, &FetchedBytes::new()));
+    for index in indexes.iter() {
+        probe.apply(keys, index, &FetchedBytes::new());
+    }
     let pages = probe.pages();
     (0..indexes[0].pages()).filter(|page| pages.as_ref().is_none_or(|pages| pages.contains(*page))).collect()
 }
@@ -282,9 +286,9 @@ fn prunes_across_multiple_windows() {
     const PAGES: usize = 9000;
     let source = build(&ID_FILTER, &Vec::from_iter((0..PAGES).map(|n| page(&[&id(n), "no id"]))));
     let mut copy = ID_FILTER.new_builder();
-    [0..100, 100..5000, 5000..PAGES]
-        .into_iter()
-        .for_each(|pages| copy.copy_pages(&source.parts[0], pages).unwrap());
+    for pages in [0..100, 100..5000, 5000..PAGES].into_iter() {
+        copy.copy_pages(&source.parts[0], pages).unwrap();
+    }
     let copy = finish(&ID_FILTER, copy);
     let mut found = 0;
     let mut lookups = 0;
@@ -388,7 +392,7 @@ proptest! {
         for kind in LINE_INDEXES {
             let (source, mut copy) = (build(kind, &pages), kind.new_builder());
             add_page(&mut *copy, &page(&[own]), "");
-            ranges.iter().for_each(|range| copy.copy_pages(&source.parts[0], range.clone()).unwrap());
+            for range in ranges.iter() { copy.copy_pages(&source.parts[0], range.clone()).unwrap(); }
             add_page(&mut *copy, &page(&[own]), "");
             let copy = finish(kind, copy);
             prop_assert_eq!(copy.pages(), copied.len() + 2);

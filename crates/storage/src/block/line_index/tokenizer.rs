@@ -358,7 +358,7 @@ mod tests {
                 }
                 base += line.len();
             }
-            found.iter_mut().for_each(|f| f.1 = f.1.min(64));
+            for f in found.iter_mut() { f.1 = f.1.min(64); }
             prop_assert_eq!(found, expected);
         }
     }

@@ -275,7 +275,9 @@ impl Corruption {
         let part = self.part.get_mut(&mut parts);
         *part = self.apply(part);
         let mut compressor = Compressor::new(1).unwrap();
-        parts.iter().for_each(|part| put_compressed(part, &mut compressor, &mut out).unwrap());
+        for part in parts.iter() {
+            put_compressed(part, &mut compressor, &mut out).unwrap();
+        }
         out
     }
 }

@@ -183,7 +183,7 @@ impl TenantTable {
             match self.store.head(&commit_path(&self.path, base.version)).await {
                 Ok(_) => {}
                 Err(object_store::Error::NotFound { .. }) => {
-                    self.ensure_not_rolled_back(base.version).await?
+                    self.ensure_not_rolled_back(base.version).await?;
                 }
                 Err(error) => return Ok(PutOutcome::Failed(error)),
             }

@@ -23,7 +23,7 @@ impl Sampling {
     pub(super) fn add_anchors(self, token: &[u8], hashes: &mut Vec<u64>) {
         match self {
             Self::ByHash => {
-                hashes.extend(anchors(token).filter(|anchor| rank(*anchor) >> 61 == 0).map(anchor_hash))
+                hashes.extend(anchors(token).filter(|anchor| rank(*anchor) >> 61 == 0).map(anchor_hash));
             }
             Self::Minimizers => {
                 let mut previous = None;

@@ -268,7 +268,7 @@ fn fails_on_corrupt_page() {
         let error = loop {
             match purge.step() {
                 Ok(MergeStep::Fetch { .. }) => {
-                    purge.supply_bytes(0, FetchedBytes::from_file(corrupted.clone()))
+                    purge.supply_bytes(0, FetchedBytes::from_file(corrupted.clone()));
                 }
                 Ok(MergeStep::Output(_)) => {}
                 Ok(step) => panic!("unexpected {step:?} for a corrupt page at {page:?}"),
