@@ -1,4 +1,7 @@
 //! Admission control: rejects queries that exceed a limit before any entries are read, and limits the bytes that they read.
+//!
+//! By default (`Enforcement::Skald`), a [`ReadLimit`] counts the bytes as a query reads them. With the `loki_strict`
+//! setting (`Enforcement::Loki`), the size of the selected streams is also checked in advance. A limit of 0 is off.
 
 use std::sync::Arc;
 
@@ -87,9 +90,11 @@ pub(crate) fn check_cardinality(selector: &Selector, streams: usize, limits: &Li
 /// The uncompressed bytes of lines that a query may read.
 #[derive(Clone, Copy)]
 pub(crate) struct ReadLimit {
+    /// The limit for the whole query.
     bytes: u64,
+    /// The name of the setting that `bytes` comes from.
     setting: &'static str,
-    /// What one task may read, because it runs on one querier.
+    /// The limit for one task. A task runs on one querier, so this is the limit per querier.
     task_bytes: u64,
 }
 
@@ -112,12 +117,13 @@ impl ReadLimit {
         lowest.unwrap_or(Self { bytes: u64::MAX, ..per_query })
     }
 
-    /// Returns what the first tasks may read.
+    /// Returns the number of bytes that a task may read when the query has read nothing yet.
     pub(crate) fn bytes(self) -> u64 {
         self.bytes.min(self.task_bytes)
     }
 
-    /// Returns what a task may read after the work in `stats`. Fails if that has exceeded the limit.
+    /// Returns the number of bytes that a task may read after the work in `stats`. Fails if the query has
+    /// already exceeded the limit.
     pub(crate) fn remaining(self, stats: &QueryStats) -> Result<u64> {
         let Self { bytes, setting, task_bytes } = self;
         let read = stats.block_bytes + stats.head_bytes;

@@ -1,4 +1,7 @@
-//! Answers for many blocks at once from [day indexes](skald_storage::day_index).
+//! Evaluates parts of a query from [day indexes](skald_storage::day_index), without opening blocks.
+//!
+//! A day index describes many blocks (Parquet files) of one day: their streams, counts and search terms. It *covers*
+//! those blocks, and identifies each by a number, its *ordinal*.
 //!
 //! An [`Operator`] *resolves* those of a query's blocks for which an index has the exact answer. The other blocks
 //! go to the queriers as if there were no index, so a missing, outdated or corrupt index changes no result.
@@ -30,11 +33,11 @@ pub(crate) use streams::{ListStreams, SumVolumes};
 use crate::Frontend;
 use crate::table_cache::{TableKey, TableResult};
 
-/// How long a frontend may overlook a new index.
+/// How long the list of a tenant's indexes is cached. A new index may go unused for this long.
 const MAX_LISTING_AGE: Duration = Duration::from_secs(15);
 /// The number of days that a query works on at a time.
 pub(crate) const MAX_CONCURRENT_DAYS: usize = 12;
-/// The streams and counts of an index are read only for at least one in this many of its blocks.
+/// A query reads the streams and counts of an index only if it needs at least `1 / MAX_SPARSENESS` of its blocks.
 const MAX_SPARSENESS: usize = 32;
 
 /// The part of a query that an index can evaluate. It does no I/O.
@@ -45,7 +48,8 @@ pub(crate) trait Operator: Send + Sync + 'static {
     /// Returns `false` if no index can resolve `block`.
     fn applies_to(&self, block: &BlockEntry) -> bool;
 
-    /// Returns `false` if `index` cannot resolve `block`, for a reason that [`Self::cache_key`] omits.
+    /// Returns `false` if `index` cannot resolve `block`. Rejected blocks are left out of the [`Input`] before the
+    /// cache lookup, so the decision may depend on state that [`Self::cache_key`] does not hash.
     fn admits(&self, _index: &DayIndex, _block: &CoveredBlock) -> bool {
         true
     }
@@ -56,6 +60,7 @@ pub(crate) trait Operator: Send + Sync + 'static {
     /// Hashes all that the result depends on, except for the `input`. Returns `None` if it is not to be cached.
     fn cache_key(&self, input: &Input) -> Option<Xxh3>;
 
+    /// Computes the result from `fetched`, which holds the bytes that [`Self::ranges`] asked for.
     fn evaluate(
         &self,
         input: &Input,
@@ -131,13 +136,14 @@ impl<'b, T> Outcome<'b, T> {
     }
 }
 
-/// What came of consulting one index.
+/// The result of consulting one index.
 enum Lookup<T> {
     Done {
         result: Arc<Resolved<T>>,
         index: Arc<DayIndex>,
         bytes_read: u64,
     },
+    /// The operator has no use for the index, or there is not enough memory to read it.
     Skipped,
     /// The index is gone or corrupt. Another may have replaced it.
     Unreadable,
@@ -165,8 +171,8 @@ impl Input {
     }
 }
 
-/// Runs `operator` on the indexes that cover `blocks`, which must be sorted by path. `rules` must not drop any of
-/// them entirely.
+/// Runs `operator` on the indexes that cover `blocks`, which must be sorted by path, and thus by day. The caller
+/// must have removed the blocks that the delete and retention `rules` hide entirely.
 pub(crate) fn apply<'a, 'b: 'a, O: Operator>(
     frontend: &'a Frontend,
     tenant: &'a TenantId,
@@ -200,15 +206,17 @@ impl<O: Operator> Executor<'_, O> {
         }
         let Some(listing) = self.list().await else { return Ok(Outcome::unresolved(blocks)) };
 
-        let days = blocks.chunk_by(|a, b| a.date == b.date);
-        let days: Vec<_> = days.map(|day| self.run_day(&listing, day.to_vec()).boxed()).collect();
-        let mut days = stream::iter(days).buffered(MAX_CONCURRENT_DAYS);
+        let lookups: Vec<_> = blocks
+            .chunk_by(|a, b| a.date == b.date)
+            .map(|day| self.run_day(&listing, day.to_vec()).boxed())
+            .collect();
+        let mut days = stream::iter(lookups).buffered(MAX_CONCURRENT_DAYS);
 
         let mut outcome = Outcome::unresolved(Vec::new());
         let mut reservation = self.frontend.memory.new_tenant_reservation(self.tenant);
         while let Some(day) = days.try_next().await? {
             let output_bytes: usize = day.results.iter().map(|result| result.output_bytes).sum();
-            // This must not wait, because the days in progress hold memory and are not polled meanwhile.
+            // Fail rather than wait for memory: the days in progress hold some, and are not polled during a wait.
             reservation.grow_to(reservation.bytes() + output_bytes)?;
             outcome.remaining.extend(day.remaining);
             outcome.results.extend(day.results);
@@ -276,7 +284,8 @@ impl<O: Operator> Executor<'_, O> {
 
         let inputs = self.assign(&indexes, blocks);
         let mut lookups = try_join_all(inputs.into_iter().map(|input| self.consult(input))).await?;
-        if indexes.len() < opened.len() {
+        let has_unreadable_index = opened.iter().any(Option::is_none);
+        if has_unreadable_index {
             lookups.push(Lookup::Unreadable);
         }
         Ok(lookups)
@@ -304,6 +313,7 @@ impl<O: Operator> Executor<'_, O> {
         inputs.collect()
     }
 
+    /// Evaluates the operator on one index, or takes the result from the cache.
     async fn consult(&self, input: Input) -> Result<Lookup<O::Output>> {
         let Frontend { table_cache, memory, .. } = self.frontend;
         let index = input.index.clone();

@@ -93,7 +93,7 @@ use crate::table_cache::TableCache;
 /// version, so even a second attempt is rare.
 const MAX_SNAPSHOT_ATTEMPTS: usize = 8;
 
-/// Maximum number of corrupt blocks that a query skips under `query_partial_data`. Each restarts it.
+/// Maximum number of corrupt blocks that a query skips under `query_partial_data`. Each one restarts the query.
 const MAX_SKIPPED_BLOCKS: usize = 64;
 
 /// The query frontend. See the [crate documentation](crate) for its guarantees. Clones share all state.
@@ -177,7 +177,8 @@ impl Frontend {
         Self { resolver: Arc::new(Resolver::clone(&self.resolver).with_clock_guard(guard)), ..self }
     }
 
-    /// Returns a frontend that ignores day indexes and caches nothing. Tests verify with it that they change no result.
+    /// Returns a frontend that ignores day indexes and caches nothing. Tests use it to verify that indexes and
+    /// caches change no result.
     #[must_use]
     pub fn without_day_indexes(self) -> Self {
         Self { uses_day_indexes: false, table_cache: TableCache::new(0), ..self }
@@ -224,7 +225,9 @@ impl Frontend {
     /// memory. Those entries are then in neither the snapshot nor the ingester, so the ingester reports that
     /// the snapshot is too old.
     ///
-    /// With `query_partial_data`, a corrupt block also causes a retry, which skips that block.
+    /// A block that was vacuumed (deleted from the object store) since the snapshot surfaces as a corrupt block.
+    /// If the latest table version no longer has the block, the snapshot was merely stale, and the query is retried.
+    /// Otherwise the corruption is real: the query fails or, with `query_partial_data`, is retried without the block.
     async fn with_snapshot<T, F>(
         &self,
         tenant: &TenantId,
@@ -262,7 +265,7 @@ impl Frontend {
                     skipped_blocks.push(path.to_owned());
                     continue;
                 }
-                // A compaction or a repair has replaced the corrupt block.
+                // The block has left the table, for example through a compaction, and may have been vacuumed.
                 Some(_) => {}
                 None if error.kind == Kind::SnapshotTooOld => self.metrics.snapshot_too_old.inc(),
                 None => return Err(error),
@@ -478,7 +481,7 @@ impl Frontend {
 
         // The enclosing request span records the tenant.
         tracing::debug!(query, tags, "query text");
-        // The name of a rule is often what it searches for.
+        // Search terms must stay out of the info log, and the name of a rule often reveals them.
         let tags = tags.split(",rule_name=").next().unwrap_or_default();
         let query = query_log::without_search_terms(query);
         match outcome {

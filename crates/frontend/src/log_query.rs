@@ -1,5 +1,8 @@
 //! Log query execution: queries the ingesters first, then reads blocks in time order until no further block
 //! can change the result. Blocks are read in *waves*: sets that are read concurrently, and that grow in size.
+//!
+//! A *page* is the result of one such search. Most queries need one page. A query may need more if it samples entries
+//! (`interval`), or if it must return all *ties*: the entries that share the timestamp of the last result.
 
 mod dedup;
 mod search;
@@ -50,6 +53,7 @@ pub(crate) async fn run(
         progress: Default::default(),
     };
 
+    // Boxing keeps the large future of the search out of the callers' futures.
     let result =
         with_timeout(limits, Box::pin(run_plan(frontend, query, expr, canonical_query, limits, &plan))).await;
     result.map_err(|error| match plan.progress.into_inner() {
@@ -148,7 +152,7 @@ struct LogPage {
 }
 
 impl LogPage {
-    /// Replaces the entries that have the last timestamp with as many of the first entries of `tied`.
+    /// Replaces the `n` entries that share this page's last timestamp with the first `n` entries of `tied`.
     async fn replace_last_ties(&mut self, tied: LogPage) -> Result<()> {
         let last_ties = self.entries.chunk_by(|a, b| a.timestamp == b.timestamp).next_back();
         let count = last_ties.unwrap_or_default().len();
@@ -233,6 +237,7 @@ where
         return Ok(page);
     }
 
+    // The limit splits the ties. Drop those that the page has, and fetch all of them with a second task.
     entries.truncate(entries.partition_point(|e| e.timestamp != next_timestamp));
     let range = TimeRange::new(next_timestamp, next_timestamp.saturating_add(1));
     let LogPage { entries: tied, stats, reservation } =
@@ -301,7 +306,9 @@ pub(crate) fn apply_range_limits(
 /// The sizes of successive waves. A wave is a set of blocks that a query reads concurrently.
 #[derive(Clone, Copy)]
 struct WaveSchedule {
+    /// The number of blocks in the next wave.
     size: usize,
+    /// The factor by which each wave exceeds the previous one.
     growth: usize,
     max_size: usize,
     /// If `true`, each querier receives all its blocks of a wave in one task and prunes most of them by their
@@ -383,7 +390,8 @@ impl BlockQueue {
     }
 }
 
-/// The candidate blocks of a query, in the order of their arrival.
+/// The candidate blocks of a query, sorted by when their entries were received. This order decides between
+/// entries with equal timestamps.
 pub(crate) struct ArrivalOrder(Vec<Arc<BlockEntry>>);
 
 impl ArrivalOrder {

@@ -153,6 +153,7 @@ pub(crate) async fn series(frontend: &Frontend, request: MetadataRequest) -> Res
 pub(crate) async fn field_columns(frontend: &Frontend, request: MetadataRequest) -> Result<FieldColumnStats> {
     let Parsed { value: task, memory: _memory } = streams_task(frontend, request).await?;
     if task.selectors.iter().any(|selector| !selector.policy.is_unrestricted()) {
+        // Column names could reveal the fields of streams that the label policy hides.
         return Ok(FieldColumnStats::default());
     }
 
@@ -163,9 +164,9 @@ pub(crate) async fn field_columns(frontend: &Frontend, request: MetadataRequest)
 
     let dates = snapshot.dates(task.range);
     let stride = dates.len().div_ceil(MAX_SAMPLED_BLOCKS).max(1);
-    let snapshot = snapshot.load(dates.into_iter().rev().step_by(stride)).await?;
+    let days = snapshot.load(dates.into_iter().rev().step_by(stride)).await?;
     let mut blocks =
-        RemainingBlocks::new(snapshot.select(task.range, &task.selectors), &rules, task.range).blocks;
+        RemainingBlocks::new(days.select(task.range, &task.selectors), &rules, task.range).blocks;
     if !limits.max_query_lookback.is_zero() {
         // Any line of a block can name a column, so clamping the range would not hide the older lines' fields.
         let oldest = frontend.clock.now().minus(limits.max_query_lookback);
@@ -195,6 +196,7 @@ async fn find_streams(frontend: &Frontend, request: MetadataRequest) -> Result<M
         if frontend.limits.for_tenant(&task.tenant).behavior.metadata == MetadataPrecision::Exact {
             let active =
                 without_idle_streams(frontend, task, replicas.view(), &snapshot, &rules, matched.table);
+            // Boxing keeps this large future out of the callers' futures.
             matched.table = Box::pin(active).await?;
         }
         Ok(matched)
@@ -202,7 +204,8 @@ async fn find_streams(frontend: &Frontend, request: MetadataRequest) -> Result<M
     .await
 }
 
-/// Removes the streams that a block has only before and after the task's range. Only their timestamps tell.
+/// Removes the *idle* streams, which have entries before and after the task's range but none within it. A stream's
+/// time bounds cannot show this, so a volume query counts its entries in the range.
 async fn without_idle_streams(
     frontend: &Frontend,
     task: &StreamsTask,
@@ -212,7 +215,7 @@ async fn without_idle_streams(
     table: Arc<TableStreams>,
 ) -> Result<Arc<TableStreams>> {
     let range = task.range;
-    // No block spans two days.
+    // Only a block that encloses the range can report an idle stream, and no block spans two days.
     if epoch_day(range.start) != epoch_day(range.end)
         || !table.0.iter().any(|stream| may_be_idle(stream, range))
     {
@@ -221,7 +224,7 @@ async fn without_idle_streams(
 
     let day = snapshot.load([epoch_day(range.start)]).await?;
     let remaining = RemainingBlocks::new(day.select(range, &task.selectors), rules, range);
-    // The volumes of a partly deleted or expired block are estimates.
+    // The volumes of a partly deleted or expired block are estimates, so they cannot prove that a stream is idle.
     if remaining.removals.is_some() || !remaining.blocks.iter().any(|block| encloses(block, range)) {
         return Ok(table);
     }
@@ -239,6 +242,7 @@ fn may_be_idle(stream: &StreamStats, range: TimeRange) -> bool {
     stream.min_ts < range.start && range.end <= stream.max_ts
 }
 
+/// Returns `true` if `block` has entries both before and after `range`.
 fn encloses(block: &BlockEntry, range: TimeRange) -> bool {
     block.summary.min_ts < range.start && range.end <= block.summary.max_ts
 }

@@ -107,6 +107,7 @@ pub(crate) async fn summarize(
 ) -> Result<Summary> {
     let range =
         apply_range_limits(query.range, limits, frontend.clock.now())?.filter(|range| !range.is_empty());
+    // Without a range nothing is read, but the query is still compiled, with a placeholder window.
     let interval = range.map_or(1, |range| range.end.saturating_sub(range.start));
     let summary = SummaryTask { spec: query.spec.clone(), interval };
     let source = Arc::new(QuerySource::Summary { log: log.clone(), summary: summary.clone() });
@@ -184,7 +185,8 @@ async fn evaluate(
     limits: &Limits,
 ) -> Result<QueryResponse> {
     let allows_partial = allows_partial_results(tags);
-    // The evaluator's error is Loki's, which does not name the setting.
+    // The evaluator enforces the series limit with Loki's message. Unless that message is wanted, turn its limit
+    // off (0) and leave the check to `check_series`, whose message names the setting.
     let fails_like_loki = limits.behavior.enforcement == Enforcement::Loki && !allows_partial;
     let query_limits = QueryLimits { max_series: if fails_like_loki { limits.max_query_series } else { 0 } };
 
@@ -227,7 +229,7 @@ impl Aggregates {
     }
 }
 
-/// A parsed query, from which each tenant of a multi-tenant request gets its own.
+/// The syntax tree from which a multi-tenant request compiles one [`TenantQuery`] per tenant.
 enum QuerySource {
     Metric(MetricExpr),
     Summary { log: LogExpr, summary: SummaryTask },
@@ -386,10 +388,6 @@ fn build_response(value: QueryValue, stats: QueryStats) -> QueryResponse {
 
 /// Computes one merged partial aggregate per range aggregation against one table snapshot.
 ///
-/// Ingesters first list their streams, then aggregate the streams assigned to them. If the cluster has only
-/// one ingester, it aggregates speculatively while the table's streams are looked up, and aggregates again
-/// only if the table turns out to have some of its entries.
-///
 /// The listings are requested before any slow work. The longer the query waits, the more likely it is that an
 /// ingester flushes entries to a newer table version and drops them from memory, which forces the query to
 /// restart.
@@ -398,36 +396,53 @@ async fn execute(attempt: Attempt<'_>) -> Result<Aggregates> {
     // The results of blocks precede those of ingesters, whose entries were received later. This order breaks
     // ties between equal timestamps in `first_over_time` and `last_over_time`.
     let results = if attempt.replicas.is_single() {
-        let listings = attempt.list_ingester_streams().await?;
-        let speculative = attempt.aggregate_speculatively(&listings);
-        let (speculative, tables) =
-            try_join(speculative, attempt.check_limits_and_list_table(&listings)).await?;
-
-        let unflushed = attempt.aggregate_ingesters(ListedStreams { listings, tables }, Some(speculative));
-        let (unflushed, blocks) = try_join(unflushed, attempt.aggregate_blocks(&mut stats)).await?;
-        // `None` means that the ingester became unreachable, which is tolerated only with
-        // `query_partial_data`.
-        [blocks, unflushed.unwrap_or_default()].concat()
+        aggregate_with_single_ingester(&attempt, &mut stats).await?
     } else {
-        // List the streams before the work on blocks starts. The closure uses this listing on its first call,
-        // and lists the streams again if it is retried because an ingester became unreachable.
-        let initial = Mutex::new(Some(attempt.list_streams().await?));
-        let unflushed = attempt.replicas.retry_on_ingester_loss(|| async {
-            let initial = initial.lock().take();
-            let listed = match initial {
-                Some(initial) => initial,
-                None => attempt.list_streams().await?,
-            };
-            attempt.aggregate_ingesters(listed, None).await
-        });
-        let (unflushed, blocks) = try_join(unflushed, attempt.aggregate_blocks(&mut stats)).await?;
-        [blocks, unflushed].concat()
+        aggregate_with_replicas(&attempt, &mut stats).await?
     };
 
     let mut merged = Merged::new(&attempt, stats);
     merged.add(results).await?;
+    // Fail if the tasks together have exceeded the read limit.
     ReadLimit::new(attempt.limits, attempt.replicas.view()).remaining(&merged.stats)?;
     Ok(Aggregates { partials: merged.partials, stats: merged.stats, reservation: merged.reservation })
+}
+
+/// Returns the results of the blocks, followed by those of the cluster's only ingester.
+///
+/// The ingester aggregates speculatively while the table's streams are looked up. It aggregates again only if
+/// the table turns out to have some of its entries.
+async fn aggregate_with_single_ingester(
+    attempt: &Attempt<'_>,
+    stats: &mut QueryStats,
+) -> Result<Vec<MetricResult>> {
+    let listings = attempt.list_ingester_streams().await?;
+    let speculation = attempt.aggregate_speculatively(&listings);
+    let (speculative, tables) = try_join(speculation, attempt.check_limits_and_list_table(&listings)).await?;
+
+    let ingester_work = attempt.aggregate_ingesters(ListedStreams { listings, tables }, Some(speculative));
+    let (unflushed, blocks) = try_join(ingester_work, attempt.aggregate_blocks(stats)).await?;
+    // `None` means that the ingester became unreachable, which is tolerated only with `query_partial_data`.
+    Ok([blocks, unflushed.unwrap_or_default()].concat())
+}
+
+/// Returns the results of the blocks, followed by those of the ingesters, which first list their streams and then
+/// aggregate the streams assigned to them.
+async fn aggregate_with_replicas(attempt: &Attempt<'_>, stats: &mut QueryStats) -> Result<Vec<MetricResult>> {
+    // List the streams before the work on blocks starts. The closure uses this listing on its first call,
+    // and lists the streams again if it is retried because an ingester became unreachable.
+    let first_listing = Mutex::new(Some(attempt.list_streams().await?));
+    let ingester_work = attempt.replicas.retry_on_ingester_loss(|| async {
+        let unused_listing = first_listing.lock().take();
+        let listed = match unused_listing {
+            Some(listed) => listed,
+            None => attempt.list_streams().await?,
+        };
+        attempt.aggregate_ingesters(listed, None).await
+    });
+
+    let (unflushed, blocks) = try_join(ingester_work, attempt.aggregate_blocks(stats)).await?;
+    Ok([blocks, unflushed].concat())
 }
 
 /// The stream listing of each responding ingester, with its position in the view (this attempt's list of
@@ -485,7 +500,7 @@ impl Attempt<'_> {
             }
         }
 
-        // They all have the same policy, which a task should carry only once.
+        // All selectors have the same label policy, which a task should carry only once.
         let policy = all.first().map(|selector| selector.policy.clone()).unwrap_or_default();
         policy.apply(&self.task.tenant, all)
     }

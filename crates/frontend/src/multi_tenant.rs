@@ -100,7 +100,7 @@ async fn merge_logs(
     let expr = Arc::new(expr.clone());
     let queries =
         query.tenant.tenants().map(|tenant| tenant_logs(frontend, query, tenant, expr.clone(), limits));
-    // Each tenant gets its own copy of the query.
+    // Each tenant gets its own copy of the query, so a long query runs for one tenant at a time to bound memory.
     let mut queries = stream::iter(queries).buffered(if is_short { TENANT_CONCURRENCY } else { 1 });
 
     // `with_ties` extends a page past `limit` to include all entries that share the last entry's timestamp.
@@ -168,7 +168,7 @@ fn log_response(
 /// Turns the tenant label into a stream label. `log_for_tenant` adds the label with a pipeline stage, so the
 /// entries arrive with it among their parsed labels.
 fn promote_tenant_label(mut entries: Vec<LogEntry>, memory: &RequestMemory) -> Result<Vec<LogEntry>> {
-    // Entries share their label sets and those of their streams, so both are cached by address.
+    // Many entries point to the same label sets, so each set is converted once, and cached by its address.
     let mut promoted: HashMap<*const EntryLabels, Arc<EntryLabels>> = HashMap::new();
     let mut streams: HashMap<(*const u8, &str), Labels> = HashMap::new();
     // Keeps the addresses from being reused while they are keys.
@@ -230,6 +230,7 @@ pub(crate) async fn label_values(
     let mut values = BTreeSet::new();
     while let Some(found) = results.try_next().await? {
         for value in found {
+            // The factor 2 allows for the overhead of the set.
             let bytes = 2 * size_of::<String>() + value.len();
             if values.insert(value) {
                 memory.charge(bytes)?;

@@ -5,6 +5,8 @@
 //! is *missing* if it is unreachable or if the [`View`], this process's snapshot of the cluster, lists it as
 //! absent. The query continues as long as the others form a read quorum ([`View::has_read_quorum_without`]).
 //! Otherwise it fails with the names of the missing ingesters, unless the tenant allows partial results.
+//!
+//! A *read quorum* is a set of ingesters that together hold every acknowledged, unflushed entry.
 
 mod dedup;
 mod plan;
@@ -35,6 +37,9 @@ pub(crate) use self::plan::{Plan, Source, TimeBounds, dedup_streams, plan, strea
 const MIN_GRACE_PERIOD: Duration = Duration::from_millis(500);
 /// Timeout of the liveness probe for an ingester that is running a long task.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// One value per ingester, paired with the ingester's position.
+type ByPosition<T> = Vec<(usize, T)>;
 
 /// The warnings of a query response. Clones share the same set.
 #[derive(Clone, Debug, Default)]
@@ -94,13 +99,7 @@ impl Replicas {
     /// unflushed entry.
     pub(crate) fn has_read_quorum_without(&self, excluded: &[usize]) -> bool {
         let missing = self.missing.lock();
-        self.is_quorum_met(missing.keys().chain(excluded))
-    }
-
-    fn is_quorum_met<'a>(&self, missing: impl Iterator<Item = &'a usize>) -> bool {
-        let unreachable = missing.map(|i| (&*self.view.ingesters()[*i].name, self.view.zone(*i)));
-        let absent = self.view.absent().iter().map(|a| (&*a.name, &*a.zone));
-        self.view.has_read_quorum_without(unreachable.chain(absent))
+        view_has_quorum_without(&self.view, missing.keys().chain(excluded))
     }
 
     /// Lists the streams whose entries are not in the table at `version`, with [`Self::query_all`].
@@ -108,7 +107,7 @@ impl Replicas {
         &self,
         task: &StreamsTask,
         version: i64,
-    ) -> Result<Vec<(usize, IngesterStreams)>> {
+    ) -> Result<ByPosition<IngesterStreams>> {
         self.query_all(|ingester| async move { ingester.streams(task.clone(), version).await }).await
     }
 
@@ -117,7 +116,7 @@ impl Replicas {
     pub(crate) async fn query_all<T, F>(
         &self,
         request: impl Fn(Arc<dyn Ingester>) -> F,
-    ) -> Result<Vec<(usize, T)>>
+    ) -> Result<ByPosition<T>>
     where
         F: Future<Output = Result<T>>,
     {
@@ -133,7 +132,7 @@ impl Replicas {
         let results = gather_responses(
             requests,
             self.options.timeout,
-            |pending| self.is_quorum_met(already_missing.iter().chain(pending)),
+            |pending| view_has_quorum_without(&self.view, already_missing.iter().chain(pending)),
             self.options.allows_partial,
         )
         .await;
@@ -160,7 +159,7 @@ impl Replicas {
     pub(crate) async fn query_assigned<T, F>(
         &self,
         requests: impl IntoIterator<Item = (usize, F)>,
-    ) -> Result<Option<Vec<(usize, T)>>>
+    ) -> Result<Option<ByPosition<T>>>
     where
         F: Future<Output = Result<T>>,
     {
@@ -168,6 +167,7 @@ impl Replicas {
             .into_iter()
             .map(|(position, request)| async move {
                 tokio::select! {
+                    // Prefer a response to a probe that fails at the same time.
                     biased;
                     result = request => (position, result),
                     error = self.wait_until_unreachable(position) => (position, Err(error)),
@@ -226,7 +226,7 @@ impl Replicas {
     }
 
     /// Marks ingesters as missing. Fails if that loses the read quorum, unless partial results are allowed.
-    fn mark_missing(&self, failed: Vec<(usize, Error)>) -> Result<()> {
+    fn mark_missing(&self, failed: ByPosition<Error>) -> Result<()> {
         for (position, error) in &failed {
             let ingester = &*self.view.ingesters()[*position].name;
             tracing::debug!(ingester, %error, "ingester is unreachable, excluding it from the query");
@@ -236,6 +236,7 @@ impl Replicas {
         self.check_quorum()
     }
 
+    /// Reports the loss of the read quorum: as a warning if partial results are allowed, and otherwise as an error.
     fn check_quorum(&self) -> Result<()> {
         if self.has_read_quorum_without(&[]) {
             return Ok(());
@@ -268,6 +269,13 @@ impl Replicas {
     }
 }
 
+/// Returns `true` if `view` has a read quorum without its absent ingesters and those at `positions`.
+fn view_has_quorum_without<'a>(view: &View, positions: impl Iterator<Item = &'a usize>) -> bool {
+    let unreachable = positions.map(|position| (&*view.ingesters()[*position].name, view.zone(*position)));
+    let absent = view.absent().iter().map(|ingester| (&*ingester.name, &*ingester.zone));
+    view.has_read_quorum_without(unreachable.chain(absent))
+}
+
 /// Returns `true` if `error` means that the member is unreachable, as opposed to the task having failed.
 pub(crate) fn is_unreachable(error: &Error) -> bool {
     matches!(error.kind, Kind::Unavailable | Kind::Timeout)
@@ -288,7 +296,7 @@ pub(crate) async fn gather_responses<T, F>(
     timeout: Duration,
     has_quorum_without: impl Fn(&[usize]) -> bool,
     allows_partial: bool,
-) -> Vec<(usize, Result<T>)>
+) -> ByPosition<Result<T>>
 where
     F: Future<Output = Result<T>>,
 {
@@ -300,42 +308,45 @@ where
         in_flight.push(async move { (position, request.await) });
     }
 
-    let mut results = Vec::with_capacity(pending.len());
-    let mut failed = Vec::new();
-    let mut grace_deadline: Option<Instant> = None;
+    let mut results: ByPosition<Result<T>> = Vec::with_capacity(pending.len());
+    let mut grace_deadline = None;
     while !pending.is_empty() {
-        let missing: Vec<usize> = pending.iter().chain(&failed).copied().collect();
+        let failed = results.iter().filter(|(_, result)| result.is_err()).map(|(position, _)| position);
+        let missing: Vec<usize> = pending.iter().chain(failed).copied().collect();
         let has_quorum = has_quorum_without(&missing);
-        if has_quorum && grace_deadline.is_none() && !results.is_empty() {
-            grace_deadline = Some(Instant::now() + started.elapsed().max(MIN_GRACE_PERIOD));
+
+        let mut deadline = started + timeout;
+        if has_quorum && !results.is_empty() {
+            // Only stragglers remain. Their grace period starts when this is first the case.
+            let grace_period = started.elapsed().max(MIN_GRACE_PERIOD);
+            deadline = deadline.min(*grace_deadline.get_or_insert(Instant::now() + grace_period));
         }
 
-        let timeout_deadline = started + timeout;
-        let deadline = if has_quorum {
-            Some(grace_deadline.map_or(timeout_deadline, |grace| grace.min(timeout_deadline)))
-        } else {
-            allows_partial.then_some(timeout_deadline)
-        };
+        let may_give_up = has_quorum || allows_partial;
+        let response =
+            if may_give_up { next_before(&mut in_flight, deadline).await } else { in_flight.next().await };
+        let Some((position, result)) = response else { break };
 
-        tokio::select! {
-            biased;
-            Some((position, result)) = in_flight.next() => {
-                pending.retain(|p| *p != position);
-                if result.as_ref().is_err_and(is_unreachable) {
-                    failed.push(position);
-                }
-                let is_fatal = result.as_ref().is_err_and(|e| !is_unreachable(e));
-                results.push((position, result));
-                if is_fatal {
-                    return results;
-                }
-            }
-            () = tokio::time::sleep_until(deadline.unwrap_or(started)), if deadline.is_some() => {
-                for position in pending.drain(..) {
-                    results.push((position, Err(timeout_error(started.elapsed()))));
-                }
-            }
+        let is_fatal = result.as_ref().is_err_and(|error| !is_unreachable(error));
+        pending.retain(|other| *other != position);
+        results.push((position, result));
+        if is_fatal {
+            return results;
         }
     }
+
+    // Any request that is still pending has missed the deadline.
+    for position in pending {
+        results.push((position, Err(timeout_error(started.elapsed()))));
+    }
     results
+}
+
+/// Returns the next response, or `None` at `deadline`. A response that is ready wins over an expired deadline.
+async fn next_before<F: Future>(in_flight: &mut FuturesUnordered<F>, deadline: Instant) -> Option<F::Output> {
+    tokio::select! {
+        biased;
+        response = in_flight.next() => response,
+        () = tokio::time::sleep_until(deadline) => None,
+    }
 }

@@ -297,24 +297,16 @@ impl RunningTail {
 
             let due = self.reorder_buffer.due_at();
             let Self { context, subscriptions, retry, .. } = self;
-            let Subscriptions { names, catch_up_starts, streams, connecting, catch_ups } = subscriptions;
+            let Subscriptions { streams, connecting, catch_ups, .. } = subscriptions;
+            // The guards disable the branches that have nothing to wait for.
             tokio::select! {
                 () = sleep_until(context.deadline) => {
                     return Err(Error::new(Kind::Timeout, "reached tail max duration limit"));
                 }
-                Some(item) = streams.next(), if !streams.is_empty() => match item {
-                    IngesterEvent::Batch(batch) => self.enqueue(batch),
-                    IngesterEvent::End { name, error } => {
-                        tracing::debug!(ingester = name, ?error, "ingester closed the tail stream");
-                        names.remove(&name);
-                        catch_up_starts.insert(name, context.catch_up_start());
-                    }
-                },
+                Some(event) = streams.next(), if !streams.is_empty() => self.on_ingester_event(event),
                 Some(attempt) = connecting.next(), if !connecting.is_empty() => self.on_subscribe_result(attempt),
-                Some(result) = catch_ups.next(), if !catch_ups.is_empty() => match result {
-                    Ok(entries) => self.enqueue(TailBatch { entries, dropped: DroppedEntries::default() }),
-                    Err(error) => tracing::warn!(%error, "tail catch-up query failed"),
-                },
+                Some(result) = catch_ups.next(), if !catch_ups.is_empty() => self.on_catch_up_result(result),
+                // Buffered entries have become due. The next iteration returns them.
                 () = sleep_until(due.unwrap_or_else(Instant::now)), if due.is_some() => {}
                 Ok(()) = context.view_changes.changed() => self.subscribe_missing(),
                 _ = retry.tick() => self.subscribe_missing(),
@@ -322,6 +314,25 @@ impl RunningTail {
         }
     }
 
+    fn on_ingester_event(&mut self, event: IngesterEvent) {
+        match event {
+            IngesterEvent::Batch(batch) => self.enqueue(batch),
+            IngesterEvent::End { name, error } => {
+                tracing::debug!(ingester = name, ?error, "ingester closed the tail stream");
+                self.subscriptions.names.remove(&name);
+                self.subscriptions.catch_up_starts.insert(name, self.context.catch_up_start());
+            }
+        }
+    }
+
+    fn on_catch_up_result(&mut self, result: Result<Vec<LogEntry>>) {
+        match result {
+            Ok(entries) => self.enqueue(TailBatch { entries, dropped: DroppedEntries::default() }),
+            Err(error) => tracing::warn!(%error, "tail catch-up query failed"),
+        }
+    }
+
+    /// Buffers `batch` for the client, without its duplicate and expired entries.
     fn enqueue(&mut self, mut batch: TailBatch) {
         batch.entries.retain(|e| self.sent.insert(e));
         self.context.remove_expired(&mut batch.entries);

@@ -254,8 +254,9 @@ async fn sum_tenant_volumes(
         return tenant_volumes(frontend, limits, tenant, selector, range, spec).await;
     }
 
-    let Some(payer) = tenants.selected.first() else { return Ok(Volumes::default()) };
-    let mut collector = frontend.memory.volume_collector(payer, spec.clone(), range);
+    // The memory of the combined result is charged to the first tenant.
+    let Some(first_tenant) = tenants.selected.first() else { return Ok(Volumes::default()) };
+    let mut collector = frontend.memory.volume_collector(first_tenant, spec.clone(), range);
     let mut blocks = 0;
     let mut warnings = BTreeSet::new();
     for tenant in &tenants.selected {
@@ -280,7 +281,8 @@ async fn labeled_volumes(
 
     match &spec.groups {
         VolumeGroups::Names(names) if names.is_empty() || has_tenant_label(names) => {
-            // No stored stream has the label, so grouping by it yields the total.
+            // The group for the name `__tenant_id__` has the tenant's total volume. No stored stream has that label, so
+            // grouping by its value puts all streams into one group, which is the total.
             let spec =
                 VolumeSpec { groups: VolumeGroups::Labels(vec![TENANT_LABEL.to_owned()]), ..spec.clone() };
             for total in tenant_volumes(frontend, limits, tenant, selector, range, spec).await?.groups {
@@ -397,11 +399,9 @@ pub(crate) async fn block_volumes(
     let key = TableKey::new(&streams.tenant, range, &streams.selectors, Some(spec), &remaining);
     let RemainingBlocks { blocks, removals, rules } = remaining;
 
-    let mut deletes = removals.iter().flat_map(|removals| &removals.deletes);
-    // The request may concern only hidden streams.
+    // Under a label policy, the warning could reveal a delete request for streams that the client cannot see.
     let is_unrestricted = streams.selectors.iter().all(|selector| selector.policy.is_unrestricted());
-    // A stream selector alone ends with its closing brace.
-    if spec.stored && is_unrestricted && deletes.any(|delete| !delete.query.trim_end().ends_with('}')) {
+    if spec.stored && is_unrestricted && removals.as_deref().is_some_and(has_filtered_delete) {
         warnings.add(PENDING_DELETE_WARNING.to_owned());
     }
     if let Some(TableResult::Volumes(cached)) = frontend.table_cache.get(&key) {
@@ -427,6 +427,11 @@ pub(crate) async fn block_volumes(
     let volumes = Arc::new(collector.finish());
     frontend.table_cache.insert(key, TableResult::Volumes(volumes.clone()));
     Ok(volumes)
+}
+
+/// Returns `true` if a delete request has a filter. A query without one ends with the closing brace of its selector.
+fn has_filtered_delete(removals: &skald_model::RemovalSpec) -> bool {
+    removals.deletes.iter().any(|delete| !delete.query.trim_end().ends_with('}'))
 }
 
 /// Computes the volumes of unflushed entries. Each stream is counted by the replica with the most entries.

@@ -1,7 +1,12 @@
-//! Aggregates the rollups in a day index.
+//! Answers metric queries that only count lines or bytes from the precomputed counts in a day index.
 //!
-//! A block is resolved only if its counts are exact: no earlier block can have one of its entries, and the index has
-//! a [`Source`] for the streams that remain.
+//! - A *leaf* is a range aggregation of the query, such as `count_over_time({app="a"}[5m])`.
+//! - A block's *rollup* has its counts over time for each *class*: the rows that have the same labels, apart from
+//!   high-cardinality labels, which the rollup omits.
+//! - A *chunk* is the part of one stream in one block. The index's stream table has one total for each.
+//!
+//! A block is *resolved*, and need not be read, only if its counts are exact. No block that arrived earlier may
+//! duplicate one of its entries, and its classes or chunks must be a [`Source`] for every leaf.
 
 mod source;
 
@@ -33,12 +38,13 @@ pub(crate) struct Count {
     pass: Pass,
 }
 
-/// Only a rollup tells which labels it lacks, and the streams are far larger. They are therefore read in a second pass.
+/// The stream table is far larger than the rollups, and is often needed only because a rollup turns out to omit a
+/// label. It is therefore read in a second pass, for the blocks that the rollups did not resolve.
 #[derive(Clone, Copy, Hash)]
 enum Pass {
-    /// Reads the rollups, and the streams only if the Delta log shows that they are needed.
+    /// Reads the rollups, and the stream table only if [`Count::needs_streams`] shows in advance that it is needed.
     Rollups,
-    /// Also reads the streams, unless the first pass did.
+    /// Reads the rollups and the stream table. Does nothing if the first pass already read both.
     Streams,
 }
 
@@ -83,10 +89,12 @@ fn earlier_overlaps(blocks: &[&Arc<BlockEntry>]) -> HashMap<String, Vec<Arc<Bloc
     by_start.sort_by_key(|block| block.summary.min_ts);
 
     let mut overlaps: HashMap<String, Vec<_>> = HashMap::new();
+    // Sweep through time. `active` has the blocks that have not ended when the current block starts.
     let mut active: Vec<&Arc<BlockEntry>> = Vec::new();
     for block in by_start {
         active.retain(|other| other.overlaps(block));
         for other in &active {
+            // The output parts of one compaction run share no entries. Run 0 stands for no run.
             let is_same_compaction = block.origin.run != 0
                 && block.origin.run == other.origin.run
                 && block.origin.part != other.origin.part;
@@ -104,6 +112,7 @@ fn earlier_overlaps(blocks: &[&Arc<BlockEntry>]) -> HashMap<String, Vec<Arc<Bloc
 impl Operator for Count {
     type Output = MetricResult;
 
+    /// Returns `true` if every window edge within the block is aligned to the time resolution of rollups.
     fn applies_to(&self, block: &BlockEntry) -> bool {
         self.leaves.iter().all(|leaf| {
             let granularity = leaf.window_granularity(self.steps, block.summary.min_ts, block.summary.max_ts);
@@ -111,6 +120,7 @@ impl Operator for Count {
         })
     }
 
+    /// Admits a block that overlaps earlier ones only if the index covers those too and rules out shared entries.
     fn admits(&self, index: &DayIndex, block: &CoveredBlock) -> bool {
         let Some(earlier) = self.earlier.get(&block.entry.path) else { return true };
         index.is_disjoint(block.ordinal) && earlier.iter().all(|other| index.ordinal(&other.path).is_some())
@@ -188,7 +198,7 @@ type Sums = Vec<(Timestamp, u64)>;
 struct ServedBlock<'a> {
     entry: &'a BlockEntry,
     rollup: BlockCounts<'a>,
-    /// By range aggregation.
+    /// One source for each leaf.
     sources: Vec<Source>,
 }
 
@@ -255,8 +265,8 @@ impl Count {
             return;
         }
 
-        // No window edge falls within the block. The edges then need not be aligned, and the end of a minute may lie in
-        // another window than its entries.
+        // No window edge falls within the block, so `applies_to` did not check the alignment of the edges. The rollup's
+        // rounded timestamps could then fall into the wrong window. Use one total at a real timestamp instead.
         let total = if leaf.needs_line_length() { by_time.map(|(_, sum)| sum).sum() } else { class.rows };
         sums.push((summary.min_ts, total));
     }

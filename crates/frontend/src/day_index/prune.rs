@@ -1,4 +1,8 @@
-//! Prunes the blocks that lack a query's streams or search strings.
+//! Uses a day index to prune the blocks that lack a query's streams or search strings.
+//!
+//! For `{app="a"} |= "timeout" | json | user="bob"`, a block remains a candidate if it has a stream with `app="a"`, and
+//! its lines may contain both `timeout` and `bob`. A block whose stream labels may satisfy `user="bob"` is *exempt*
+//! from the search for `bob`, because its entries can match without that text in their lines.
 
 use std::ops::Range;
 
@@ -10,16 +14,17 @@ use xxhash_rust::xxh3::Xxh3;
 
 use super::{Evaluation, Input, Operator, Resolved, hash_key};
 
-/// Resolves the blocks in which none of the scans can find an entry.
+/// An operator that prunes the blocks in which none of the scans can find an entry.
 pub(crate) struct Prune(pub(crate) Vec<Scan>);
 
-/// What every entry of a log query or of a range aggregation has.
+/// The conditions that every entry of a log query or range aggregation must meet.
 #[derive(Clone, Hash)]
 pub(crate) struct Scan {
     pub(crate) selector: Selector,
     searches: Vec<Search>,
 }
 
+/// A lookup of text that matching lines must contain.
 #[derive(Clone, Hash)]
 struct Search {
     keys: LineIndexKeys,
@@ -47,7 +52,7 @@ impl Scan {
         self.searches.iter().any(|search| search.keys.requires_id())
     }
 
-    /// Returns `true` if the streams of `block` may prune it where its summary cannot.
+    /// Returns `true` if the index's stream table may prune `block` although the block's summary cannot.
     fn needs_streams(&self, block: &BlockEntry) -> bool {
         !block.summary.lists_labels(&self.selector)
             || self.searches.iter().any(|search| !search.applies_to_all_streams(block))
@@ -86,7 +91,7 @@ impl Scan {
 
 /// Returns for each block of `input` whether it has one of the `wanted` streams.
 fn blocks_with(wanted: &[bool], streams: &StreamTable, input: &Input) -> block::Result<Vec<bool>> {
-    // Every block has a stream, so its chunks matter only if the streams differ.
+    // If all streams are wanted, or none, the answer is the same for every block, since no block is empty.
     if let Some(first) = wanted.first()
         && wanted.iter().all(|is_wanted| is_wanted == first)
     {
@@ -124,6 +129,7 @@ impl Search {
     fn applies_to_all_streams(&self, block: &BlockEntry) -> bool {
         let Some(required) = &self.unless_label else { return true };
         let values = required.name.as_ref().and_then(|name| block.summary.label_values.values(name));
+        // The empty value represents streams without the label.
         values.is_some_and(|mut values| values.all(str::is_empty))
     }
 }

@@ -1,4 +1,8 @@
-//! Lists streams and sums their volumes, with the same results as a querier gets from the blocks' stream indexes.
+//! Lists streams and sums their volumes from a day index, with the same results as a querier gets from the blocks.
+//!
+//! The index has the time bounds, entry count and size of each *chunk*: the part of one stream in one block. If the
+//! query's time range or a step boundary splits a chunk, its totals are either *prorated* (divided in proportion to
+//! time), or the block is left to a querier, which reads its Parquet pages.
 
 use std::ops::Range;
 
@@ -25,6 +29,7 @@ struct Selection<'a> {
     task: &'a StreamsTask,
     input: &'a Input,
     table: StreamTable,
+    /// For each stream of `table`, whether the task selects it.
     is_selected: Vec<bool>,
 }
 
@@ -72,7 +77,7 @@ impl Operator for ListStreams {
         streams_ranges(input)
     }
 
-    /// The caller caches the streams of entire days.
+    /// Disables caching, because the caller caches the streams of entire days.
     fn cache_key(&self, _: &Input) -> Option<Xxh3> {
         None
     }
@@ -123,6 +128,7 @@ impl Operator for ListStreams {
 }
 
 impl SumVolumes {
+    /// Returns `true` if the split chunks of `block` may be prorated.
     fn prorates(&self, block: &CoveredBlock) -> bool {
         let summary = &block.entry.summary;
         let span = TimeRange::inclusive(summary.min_ts, summary.max_ts);
@@ -131,7 +137,8 @@ impl SumVolumes {
 
     /// Returns `true` if only the pages of `block` can tell the volume of `chunk`.
     fn needs_pages(&self, block: &CoveredBlock, chunk: &Chunk) -> bool {
-        (self.splits(chunk) && !self.prorates(block)) || (self.0.spec.stored && chunk.stored_bytes == 0)
+        let lacks_stored_size = self.0.spec.stored && chunk.stored_bytes == 0;
+        (self.splits(chunk) && !self.prorates(block)) || lacks_stored_size
     }
 
     /// Returns `true` if the time range or a step divides `chunk`.
@@ -184,12 +191,13 @@ impl Operator for SumVolumes {
             for StreamChunk { stream, totals, metadata_bytes } in chunks {
                 let stored_bytes = if spec.stored { totals.stored_bytes } else { 0 };
                 let totals = Chunk { bytes: totals.bytes + metadata_bytes, stored_bytes, ..totals };
-                match selection.remaining(block, stream, totals) {
-                    Some(remaining) if remaining == totals && !spec.round_to_kib && !self.splits(&totals) => {
-                        add_to_step(&mut steps_by_stream[stream], spec.step_index(totals.min_ts), &totals);
-                    }
-                    Some(remaining) => collector.add_chunk(&streams[stream].labels, &remaining)?,
-                    None => {}
+                let Some(remaining) = selection.remaining(block, stream, totals) else { continue };
+
+                let counts_whole = remaining == totals && !spec.round_to_kib && !self.splits(&totals);
+                if counts_whole {
+                    add_to_step(&mut steps_by_stream[stream], spec.step_index(totals.min_ts), &totals);
+                } else {
+                    collector.add_chunk(&streams[stream].labels, &remaining)?;
                 }
             }
         }
@@ -202,6 +210,7 @@ impl Operator for SumVolumes {
     }
 }
 
+/// Adds `chunk` to the last element of `steps` if that element is for `step`, and otherwise appends a new one.
 fn add_to_step(steps: &mut Vec<StepVolume>, step: i64, chunk: &Chunk) {
     let mut volume =
         steps.pop_if(|last| last.step == step).unwrap_or(StepVolume { step, ..StepVolume::default() });

@@ -1,4 +1,7 @@
 //! Runs a log task against one version of a table: on the ingesters, and then on batches of days.
+//!
+//! The blocks of a batch are read in *waves*: growing sets of blocks that queriers read concurrently. Once the result
+//! has `limit` entries, the time range that can still change it shrinks, and blocks outside that range are skipped.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -35,7 +38,7 @@ pub(super) struct Plan {
     pub(super) waves: WaveSchedule,
     /// Whether every entry of the selected streams is a result.
     pub(super) is_unfiltered: bool,
-    /// The requested time range. A task may have only the rest of it.
+    /// The time range of the whole query. A task for a later page covers only part of it.
     pub(super) range: TimeRange,
     /// How far the latest task has got.
     pub(super) progress: Mutex<Option<Progress>>,
@@ -106,12 +109,14 @@ struct SearchOutput {
 }
 
 impl Search<'_> {
-    /// Executes `task`. If it is unclear which entries of the last timestamp come first, searches that one again.
+    /// Executes `task`. If the limit falls among entries with equal timestamps whose order is still unknown, searches
+    /// that timestamp again with a higher limit.
     pub(super) async fn run(&self, task: LogTask) -> Result<LogPage> {
         let SearchOutput { mut page, ambiguous_cutoff } = self.search(task.clone()).await?;
         if let Some(timestamp) = ambiguous_cutoff {
             let range = TimeRange::inclusive(timestamp, timestamp);
             let limit = task.limit.saturating_add(MAX_EXTRA_TIES);
+            // This second search is rare, so its large future is boxed.
             let tied = Box::pin(self.search(LogTask { range, limit, ..task })).await?;
             page.replace_last_ties(tied.page).await?;
         }
@@ -129,6 +134,7 @@ impl Search<'_> {
         };
         self.search_ingesters(&mut running).await?;
 
+        // Create the step, so that the query's explanation lists it even if no block is selected.
         running.stats.explain.step(Step::DeltaLog);
         for mut dates in batches::growing(self.table, running.task.range, running.task.direction) {
             let range = running.remaining_range();
@@ -136,6 +142,7 @@ impl Search<'_> {
             let snapshot = self.table.load(dates).await?;
             self.search_days(&snapshot, &mut running).await?;
         }
+        // Fail if the last wave exceeded the read limit.
         self.read_limit.remaining(&running.stats)?;
 
         let Running { merger, mut stats, reservation, blocks_sent, .. } = running;
@@ -191,21 +198,21 @@ impl Search<'_> {
 
     /// Narrows the time range of a query without filters, before any line is read.
     ///
-    /// The blocks of one compaction span the same time, and each would read a page for each of its own first
-    /// entries. But the first entry of every stream is a result, so with `limit` streams, no later entry can be one.
+    /// The blocks of one compaction span the same time, so each would be read for up to `limit` entries, most of
+    /// them in vain. The stream indexes give a cheaper bound, because every stream has an entry at its first timestamp.
+    /// For example, if streams start at times 1, 4 and 9, a forward query with limit 2 needs nothing after time 4.
     async fn narrow_by_streams(&self, queue: &BlockQueue, running: &mut Running) -> Result<()> {
         let Some(first) = queue.blocks.front() else { return Ok(()) };
         let LogTask { tenant, range, direction, limit, .. } = &mut running.task;
         let leading = queue.blocks.iter().take(MAX_LEADING_BLOCKS).filter(|block| {
-            block.origin.level > 0
-                && block.overlaps(first)
-                && self.rules.block_verdict(block) == Verdict::Keep
+            let is_compacted = block.origin.level > 0;
+            is_compacted && block.overlaps(first) && self.rules.block_verdict(block) == Verdict::Keep
         });
         let leading: Vec<_> = leading.collect();
 
-        let streams: usize = leading.iter().map(|block| block.summary.streams as usize).sum();
-        let is_worthwhile =
-            leading.len() > 1 && (*limit..=limit.saturating_mul(MAX_STREAMS_PER_RESULT)).contains(&streams);
+        let stream_count: usize = leading.iter().map(|block| block.summary.streams as usize).sum();
+        let useful_counts = *limit..=limit.saturating_mul(MAX_STREAMS_PER_RESULT);
+        let is_worthwhile = leading.len() > 1 && useful_counts.contains(&stream_count);
         if !self.plan.is_unfiltered || !is_worthwhile {
             return Ok(());
         }
@@ -223,10 +230,11 @@ impl Search<'_> {
             });
         let streams = listed.await?.into_iter().flatten();
 
-        // Equal timestamps may belong to the same entry, so each counts once.
-        let firsts = streams
-            .map(|stream| if *direction == Direction::Backward { stream.max_ts } else { stream.min_ts });
-        let firsts: BTreeSet<Timestamp> = firsts.filter(|timestamp| range.contains(*timestamp)).collect();
+        // Take each stream's first timestamp in query direction. Equal ones may be copies of one entry, and count once.
+        let firsts: BTreeSet<Timestamp> = streams
+            .map(|stream| if *direction == Direction::Backward { stream.max_ts } else { stream.min_ts })
+            .filter(|timestamp| range.contains(*timestamp))
+            .collect();
         let last_result = limit.saturating_sub(1);
         match direction {
             Direction::Backward => {

@@ -20,6 +20,8 @@ use crate::table_cache::{TableKey, TableResult};
 
 /// The approximate memory of a [`BlockVersion`] in a set, without its path.
 const BLOCK_OVERHEAD_BYTES: usize = 64;
+/// The collected streams are deduplicated whenever their number has grown by this factor.
+const MERGE_GROWTH_FACTOR: usize = 3;
 
 /// The matching streams of a set of blocks from one day.
 pub(crate) struct DayStreams {
@@ -77,11 +79,13 @@ pub(super) async fn find_streams(
 
     let mut reservation = frontend.memory.new_tenant_reservation(&task.tenant);
     let mut streams = Vec::new();
+    // The length of `streams` when it was last known to be sorted and free of duplicates.
     let mut merged_count = 0;
     while let Some(day) = lookups.try_next().await? {
         streams.extend_from_slice(&day.streams);
-        // Most streams recur every day. Merging whenever the list has tripled bounds both the copies and the work.
-        if streams.len() > 3 * merged_count {
+        // Most streams recur every day. Merging at growing intervals bounds both the duplicates and the work.
+        if streams.len() > MERGE_GROWTH_FACTOR * merged_count {
+            // The streams of the first day are already merged.
             if merged_count > 0 {
                 streams = StreamStats::merge_all(streams);
             }
@@ -104,8 +108,8 @@ async fn streams_for_day(
     rules: &RemovalRules,
     mut blocks: Vec<&Arc<BlockEntry>>,
 ) -> Result<Arc<DayStreams>> {
-    // Cutoffs advance with the clock, so a key that contains them is never used twice. Leave them out if they
-    // precede the day.
+    // Retention cutoffs advance with the clock, so a cache key that contains them is never used twice. Leave the
+    // removal rules out if they cannot affect these blocks.
     let removals = task.removals.clone().filter(|spec| may_affect(spec, &blocks));
     let task = StreamsTask { range: TimeRange::ALL, removals, ..task.clone() };
 
@@ -131,6 +135,7 @@ async fn streams_for_day(
     Ok(day)
 }
 
+/// Returns `true` if `spec` has a delete request, or if its retention may expire entries of `blocks`.
 fn may_affect(spec: &RemovalSpec, blocks: &[&Arc<BlockEntry>]) -> bool {
     let latest_cutoff = spec.cutoffs.iter().map(|rule| rule.cutoff).fold(spec.cutoff, i64::max);
     !spec.deletes.is_empty() || blocks.iter().any(|block| block.summary.min_ts < latest_cutoff)

@@ -83,6 +83,7 @@ async fn run_at(
         let mut bytes = 0;
         while let Some(found) = days.try_next().await? {
             for text in found {
+                // The factor 2 allows for the unused capacity of the set.
                 let text_bytes = 2 * size_of::<String>() + text.len();
                 if results.insert(text) {
                     bytes += text_bytes;
@@ -126,16 +127,18 @@ async fn run_on_day(
     let mut remaining = RemainingBlocks::new(day.select(task.range, &task.selectors), rules, task.range);
     let mut results = HashSet::new();
 
-    // Keep only the blocks whose summary cannot provide the result.
+    // Take the results from the summaries where possible, and keep the other blocks.
     remaining.blocks.retain(|block| {
         let can_use_summary =
             selects_all_streams(block, task) && remaining.rules.block_verdict(block) == Verdict::Keep;
-        !can_use_summary || !query.try_add_summary(block, &mut results)
+        let is_answered = can_use_summary && query.try_add_summary(block, &mut results);
+        !is_answered
     });
 
     remaining.blocks.retain(|block| query.may_add(block, &results));
 
-    // The volumes of a partly deleted or expired block are estimates, which could omit a stream.
+    // In a block that extends past both ends of the range, a stream may overlap the range without an entry in it.
+    // Set such blocks aside to count their entries, unless deletes or retention would make the counts estimates.
     let enclosing: Vec<_> = remaining
         .blocks
         .extract_if(.., |block| encloses(block, task.range) && rules.block_verdict(block) == Verdict::Keep)
@@ -145,9 +148,9 @@ async fn run_on_day(
         query.add_labels(&stream.labels, &mut results);
     }
 
-    // A stream may have entries before and after the range and none within it. Only its timestamps tell.
-    let enclosing = RemainingBlocks::new(enclosing.into_iter(), rules, task.range);
-    let active = active_groups(frontend, task, view, enclosing, query.groups()).await?;
+    // From the enclosing blocks, take only the labels that have entries within the range.
+    let to_count = RemainingBlocks::new(enclosing.into_iter(), rules, task.range);
+    let active = active_groups(frontend, task, view, to_count, query.groups()).await?;
     for labels in &active {
         query.add_labels(labels, &mut results);
     }

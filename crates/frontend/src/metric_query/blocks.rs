@@ -1,4 +1,6 @@
 //! Aggregates the entries of the table: from day indexes as far as possible, and the rest on the queriers.
+//!
+//! A day index describes many blocks of one day. It can supply a block's counts, or prove that the block has no match.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -21,7 +23,9 @@ use crate::replicas::TimeBounds;
 impl Attempt<'_> {
     /// Returns the partial aggregates of the table's entries.
     pub(super) async fn aggregate_blocks(&self, stats: &mut QueryStats) -> Result<Vec<MetricResult>> {
+        // All blocks count as pruned until `aggregate_days` subtracts its candidates.
         stats.blocks_pruned = batches::total_blocks(&self.snapshot);
+        // Create the step, so that the query's explanation lists it even if no block is selected.
         stats.explain.step(Step::DeltaLog);
 
         let mut results: Vec<MetricResult> = Vec::new();
@@ -80,7 +84,8 @@ impl Attempt<'_> {
         Ok(results)
     }
 
-    /// Sends each of `blocks` whole to its preferred querier, which has it cached. They are some of `candidates`.
+    /// Sends each of `blocks` to the querier that is likely to have it cached. `candidates` has `blocks` and also the
+    /// blocks that day indexes have dealt with, which still matter for deduplication.
     async fn query_queriers(
         &self,
         task: &MetricTask,
@@ -88,6 +93,7 @@ impl Attempt<'_> {
         candidates: &[&Arc<BlockEntry>],
     ) -> Result<Vec<Completed<MetricResult>>> {
         let view = self.replicas.view();
+        // Only aggregations such as `first_over_time` need the order of arrival. An empty order numbers all blocks 0.
         let is_ordered = self.query.leaves().iter().any(|leaf| leaf.is_order_sensitive());
         let ordered = if is_ordered { blocks } else { &[] };
         let order = ArrivalOrder::new(ordered.iter().copied());

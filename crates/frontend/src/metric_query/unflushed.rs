@@ -141,6 +141,7 @@ impl Attempt<'_> {
         // The entries before `start` are aggregated, and their results are in `merged`.
         let mut start = TimeRange::ALL.start;
         let mut merged = None;
+        // A stack of the windows that remain, with the oldest on top.
         let mut windows = vec![TimeRange::ALL];
         while let Some(window) = windows.pop() {
             let mut reservation = self.frontend.memory.new_tenant_reservation(&self.task.tenant);
@@ -168,6 +169,7 @@ impl Attempt<'_> {
                 return Ok(None);
             };
             if range == TimeRange::ALL {
+                // One round of tasks covered everything, so there is nothing to merge.
                 return Ok(Some(results));
             }
 
@@ -178,6 +180,7 @@ impl Attempt<'_> {
 
         match merged {
             Some(merged) => Ok(Some(vec![merged.into_result().await?])),
+            // No window had duplicates, so the speculative result is valid.
             None => Ok(speculative),
         }
     }

@@ -203,6 +203,7 @@ fn choose_evaluators<'a>(
         .iter()
         .map(|holder| holders.iter().copied().filter(|other| other.agrees_with(holder)).collect());
     let largest: Vec<_> = groups.max_by_key(Vec::len).unwrap_or_default();
+    // Agreement takes at least two replicas, even if the write quorum is one.
     if largest.len() >= quorum.max(2) {
         let ingesters = holders.iter().map(|holder| holder.ingester);
         let others: Vec<usize> = ingesters.filter(|ingester| !includes(&largest, *ingester)).collect();
@@ -258,11 +259,10 @@ fn add_overlaps(
 
 /// Merges the stream listings of several ingesters. Each stream has the statistics of the replica with the
 /// most entries, and time bounds that cover all replicas.
-pub(crate) fn dedup_streams(listings: Vec<Vec<StreamStats>>) -> Vec<StreamStats> {
-    let listings = match <[_; 1]>::try_from(listings) {
-        Ok([only]) => return only,
-        Err(several) => several,
-    };
+pub(crate) fn dedup_streams(mut listings: Vec<Vec<StreamStats>>) -> Vec<StreamStats> {
+    if listings.len() == 1 {
+        return listings.remove(0);
+    }
 
     let mut by_labels: BTreeMap<_, StreamStats> = BTreeMap::new();
     for stream in listings.into_iter().flatten() {

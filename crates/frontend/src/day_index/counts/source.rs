@@ -1,4 +1,14 @@
-//! Chooses the numbers of a day index that give a block's exact counts.
+//! Chooses which precomputed counts of a day index answer a range aggregation (a *leaf*) exactly for a block.
+//!
+//! The index counts the rows of each block in two ways:
+//!
+//! ```text
+//! class  {app="a"}             10:00 -> 7, 10:01 -> 5   over time, but without high-cardinality labels
+//! chunk  {app="a", pod="a-1"}  9                        one stream with all its labels, but only a total
+//! ```
+//!
+//! The classes of a block form its *rollup*. Classes are preferred, and chunks are the fallback. If neither is exact,
+//! for example because a delete request removes part of a chunk, a querier must read the block.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -26,7 +36,8 @@ pub(super) struct Sections {
     delete_candidates: BTreeMap<usize, Vec<bool>>,
 }
 
-/// Returns the searches for the matches of the delete requests that apply to `input`, by the request's position.
+/// Returns a scan for the entries of each delete request that applies to `input`, keyed by the request's index in
+/// the removal rules.
 pub(super) fn delete_scans(input: &Input) -> BTreeMap<usize, Scan> {
     let mut scans = BTreeMap::new();
     for CoveredBlock { entry, .. } in &input.blocks {
@@ -35,9 +46,9 @@ pub(super) fn delete_scans(input: &Input) -> BTreeMap<usize, Scan> {
         let deletes = input.rules.searchable_deletes(source, summary.min_ts, summary.max_ts, |_, query| {
             summary.may_contain(&query.selector, TimeRange::ALL)
         });
-        for (position, query) in deletes {
+        for (delete, query) in deletes {
             scans
-                .entry(position)
+                .entry(delete)
                 .or_insert_with(|| Scan::new(&query.selector, &query.predicate, &query.required_values));
         }
     }
@@ -55,9 +66,9 @@ impl Sections {
         let streams = input.index.streams(fetched)?;
 
         let mut delete_candidates = BTreeMap::new();
-        for (position, scan) in delete_scans(input) {
+        for (delete, scan) in delete_scans(input) {
             cancellation.check()?;
-            delete_candidates.insert(position, scan.candidates(input, streams.as_ref(), fetched)?);
+            delete_candidates.insert(delete, scan.candidates(input, streams.as_ref(), fetched)?);
         }
         Ok(Some(Self { counts, streams, delete_candidates }))
     }
@@ -104,6 +115,7 @@ impl<'a> SourcePlanner<'a> {
         let is_intact = self.input.rules.block_verdict(block) == Verdict::Keep;
         let has_result_labels = !rollup.excluded_names.iter().any(|name| self.leaf.labels().includes(name));
 
+        // The rollup suffices if nothing is deleted or expired, and its omitted labels do not affect the query.
         if is_intact && has_result_labels {
             if !rollup.excluded_names.iter().any(|name| self.leaf.selector.reads(name)) {
                 return Some(select_classes(rollup, |class| self.is_selected_class[class]));
@@ -113,6 +125,7 @@ impl<'a> SourcePlanner<'a> {
             }
         }
 
+        // Otherwise, decide stream by stream which rows count.
         let chunks = chunks?;
         let mut counted = Vec::new();
         let mut ignored = Vec::new();
@@ -169,7 +182,8 @@ impl<'a> SourcePlanner<'a> {
             return Some(select_classes(rollup, |_| true));
         }
 
-        // The excluded names include those of structured metadata, so they do not tell which labels the classes have.
+        // Collect the label names from the classes themselves. `excluded_names` cannot be used, because it mixes the
+        // names of stream labels with those of structured metadata.
         let classes = self.sections.counts.classes();
         let names: BTreeSet<&str> = rollup
             .classes
@@ -199,6 +213,7 @@ impl<'a> SourcePlanner<'a> {
         })
     }
 
+    /// Returns the labels of the chunk's stream, restricted to `names`.
     fn project(&self, chunk: &StreamChunk, names: &BTreeSet<&str>) -> Labels {
         Labels::from_pairs(self.labels(chunk).iter().filter(|(name, _)| names.contains(name)))
     }
