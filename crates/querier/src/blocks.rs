@@ -32,6 +32,7 @@ const MAX_CONCURRENT_OPENS: u64 = 32;
 const MAX_INLINE_SECTION_BYTES: u64 = 1 << 20;
 /// The approximate ratio of a line index's decoded size to its stored size.
 const INDEX_EXPANSION: usize = 2;
+/// The memory budget for line indexes in use is at least this large, however small the cache is.
 const MIN_INDEX_MEMORY_BYTES: u64 = 32 << 20;
 
 /// Opens blocks and fetches their pages.
@@ -41,7 +42,8 @@ pub(crate) struct BlockLoader {
     cache: ByteCache<SectionKey, CachedSection>,
     /// Limits the fetched bytes held in memory.
     memory: MemoryBudget,
-    /// Limits the large line indexes that are in use. The cache does not count those that it has evicted.
+    /// Limits the memory of large line indexes that are in use. The cache cannot, because a task may still hold an
+    /// index that the cache has evicted.
     index_memory: MemoryBudget,
 }
 
@@ -102,7 +104,7 @@ impl BlockLoader {
         let owned_block = block.clone();
         // The future is large and unused on a cache hit, so box it only when first polled.
         let load = async move {
-            let block = Box::pin(load(catalog, owned_tenant, owned_block)).await?;
+            let block = Box::pin(read_tail(catalog, owned_tenant, owned_block)).await?;
             let bytes = block.meta.memory_bytes() + block.converted.as_ref().map_or(0, Bytes::len);
             Ok(CachedSection { value: block, bytes })
         };
@@ -168,6 +170,7 @@ impl BlockLoader {
         let path = block.path.clone();
         let length = total_bytes(ranges.iter().cloned());
         let load = async move {
+            // As in `open`, the large future is boxed only on a cache miss.
             let pages =
                 Box::pin(loader.read(&owned_tenant, &path, ranges, &mut QueryStats::default())).await?;
             let decoded = if length <= MAX_INLINE_SECTION_BYTES {
@@ -190,6 +193,7 @@ impl BlockLoader {
     }
 
     /// Returns a section from the cache. On a miss, runs `load`, which reads `length` bytes.
+    /// Returns `None` if the cached value is not a `T`.
     async fn cached<T: Any + Send + Sync>(
         &self,
         tenant: &TenantId,
@@ -268,6 +272,7 @@ impl BlockLoader {
                 stats.page_cache.merge(pages.cache);
                 Ok(pages)
             }
+            // Diagnosing the failure takes a large future, which is boxed because it is rarely needed.
             Err(e) => Err(Box::pin(self.catalog.read_error(tenant, path, end, e)).await.into()),
         }
     }
@@ -288,7 +293,7 @@ pub(crate) fn tail_bytes(block: &BlockRef) -> u64 {
 }
 
 /// Reads the tail of a block, and verifies that it is the file that the Delta log describes.
-async fn load(catalog: Arc<Catalog>, tenant: TenantId, block: BlockRef) -> Result<Arc<Block>> {
+async fn read_tail(catalog: Arc<Catalog>, tenant: TenantId, block: BlockRef) -> Result<Arc<Block>> {
     let parsed = catalog.read_block_meta(&tenant, &block.path, block.size, block.tail_offset).await?;
     let (meta, converted) = match parsed {
         Ok(meta) => (meta, None),

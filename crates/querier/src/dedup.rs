@@ -4,6 +4,15 @@
 //! Duplicates have the same stream and timestamp, so sources are first compared by their stream indexes, then
 //! by their timestamps. Only rows that still collide are read and hashed. That is rare, so a late entry costs
 //! little, and the rest of its block can still be aggregated without reading lines.
+//!
+//! The timestamps that one source looks up in another are called *probes*. For one stream:
+//!
+//! ```text
+//! this block      1 3 5 7
+//! earlier block       5 6 7 9
+//! probes              5   7      this block's timestamps within the time span of the earlier block
+//! collisions          5   7      rows at those timestamps; duplicates if their hashes are equal too
+//! ```
 
 use std::sync::Arc;
 
@@ -95,6 +104,7 @@ impl BlockTask<'_> {
         Ok(duplicates)
     }
 
+    /// Does the work of [`Self::find_duplicate_rows`], comparing `block` with one earlier block at a time.
     async fn compare_blocks(
         &mut self,
         block: &BlockRef,
@@ -114,7 +124,7 @@ impl BlockTask<'_> {
 
         // `streams` decides which rows count. In the other blocks, the matchers only narrow the search for
         // these streams, so the label policy is not evaluated again for each of them.
-        let candidates = Arc::new(Selector::new(selector.matchers.clone()));
+        let matchers = Arc::new(Selector::new(selector.matchers.clone()));
         let mut duplicates = Vec::new();
         for other in earlier {
             let other_opened = self.querier.blocks.open(self.tenant, other, &mut self.stats).await?;
@@ -122,11 +132,9 @@ impl BlockTask<'_> {
             let is_short = is_small && other_opened.meta.streams().len() <= MAX_INLINE_STREAMS;
             let own = opened.clone();
             let streams = streams.clone();
-            let candidates = candidates.clone();
+            let matchers = matchers.clone();
             let overlap = self
-                .compute(is_short, move |_| {
-                    overlapping_rows(&own, &streams, &other_opened, &candidates, range)
-                })
+                .compute(is_short, move |_| overlapping_rows(&own, &streams, &other_opened, &matchers, range))
                 .await?;
 
             // One row group at a time, which bounds the memory.
@@ -153,13 +161,13 @@ impl BlockTask<'_> {
         let Some(theirs) = self.rows_at(other, probes, rules).await? else {
             return Ok(RowSelection::default());
         };
-        let own = self.match_probes(block, rows, theirs.timestamps.clone()).await?;
+        let ours = self.match_probes(block, rows, theirs.timestamps.clone()).await?;
 
-        let own = self.hash_rows(own, None).await?;
-        let shared = self.find_keys(theirs, own.iter().map(|row| row.key).collect()).await?;
+        let hashed = self.hash_rows(ours, None).await?;
+        let shared = self.find_keys(theirs, hashed.iter().map(|row| row.key).collect()).await?;
 
         let mut found = RowSelection::default();
-        for HashedRow { stream, row, key } in own {
+        for HashedRow { stream, row, key } in hashed {
             if shared.contains(&key) {
                 found.push(stream, row..row + 1);
             }
@@ -238,7 +246,8 @@ impl BlockTask<'_> {
         Ok(hashed.into_iter().map(|row| row.key).collect())
     }
 
-    /// Hashes the rows that pass the delete filter. If `wanted` is given, returns one row for each of its keys at most.
+    /// Hashes the rows that pass the delete filter. If `wanted` is given, returns only rows with one of those keys,
+    /// and at most one row per key.
     async fn hash_rows(
         &mut self,
         Collisions { block, rows, delete_filter, .. }: Collisions,
@@ -300,17 +309,17 @@ fn select_by_id(block: &Block, selector: &Selector, range: TimeRange) -> Result<
 }
 
 /// Returns the rows of `streams` of `block` in the time spans in which `other` has the same stream.
-/// `candidates` must match all of `streams`.
+/// `matchers` must match all of `streams`.
 fn overlapping_rows(
     block: &Block,
     streams: &[BlockStream],
     other: &Block,
-    candidates: &Selector,
+    matchers: &Selector,
     range: TimeRange,
 ) -> Result<RowSelection> {
     let index = other.meta.streams();
     let mut spans = Vec::new();
-    for stream in other.check(index.select(candidates, range))? {
+    for stream in other.check(index.select(matchers, range))? {
         let id = other.check(index.id(stream))?;
         // IDs can collide, so either block may have several streams with this one.
         let first = streams.partition_point(|own| own.id < id);
@@ -369,6 +378,7 @@ impl TimestampVisitor for MatchProbes {
         let id = self.found.block.check(self.found.block.meta.streams().id(run.stream))?;
         let mut probes = self.probes.get(&id).into_iter().flatten().peekable();
         for (row, timestamp) in run.rows.clone().zip(timestamps) {
+            // Both lists ascend, so the probes before this row cannot match a later one.
             while probes.next_if(|probe| *probe < timestamp).is_some() {}
             if probes.peek() == Some(&timestamp) {
                 self.found.rows.push(run.stream, row..row + 1);

@@ -3,6 +3,9 @@
 //! Work is a queue of *units*, each with the byte ranges that it needs. The driver fetches the ranges of several
 //! units at once and processes them on the work pool. An operator is synchronous and does no I/O: when it finds
 //! that it needs more bytes, it queues another unit.
+//!
+//! The *driver* is the loop in [`BlockTask::scan`]. As long as the operator uses everything that was fetched, each
+//! fetch has twice as many units as the last. From a remote store, the next fetch then overlaps the processing.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -145,7 +148,8 @@ impl<'q> BlockTask<'q> {
         &mut self,
         work: impl FnOnce(&Cancellation) -> Result<T> + Send + 'static,
     ) -> Result<T> {
-        self.compute(false, work).await
+        let is_short = false;
+        self.compute(is_short, work).await
     }
 
     /// Runs CPU-bound `work` on the pool, or inline if it is short.
@@ -171,6 +175,7 @@ impl<'q> BlockTask<'q> {
         queue: Queue<O::Stage>,
     ) -> Result<Reserved<O>> {
         let Self { querier, tenant, .. } = *self;
+        // The state is boxed because it moves to the work pool and back for every fetch.
         let mut scan = Box::new(Scan {
             block: block.clone(),
             operator,
@@ -197,7 +202,8 @@ impl<'q> BlockTask<'q> {
             }
             let pages = scan.fetch(&querier.blocks, ranges, read_ahead.take()).await?;
 
-            // A scan must not wait while it holds pages, so it reads ahead only once it has a permit.
+            // Pages count against a shared budget, so a scan must not wait for a permit while it holds any. It
+            // therefore reads ahead only once it has its permit.
             let reads_ahead = permit.is_some() && is_sequential && querier.blocks.is_remote();
             let next_ranges =
                 if reads_ahead { plan_fetch(&scan.queue, units, 2 * max_units).ranges } else { Vec::new() };
@@ -209,11 +215,11 @@ impl<'q> BlockTask<'q> {
                 scan.process(&pages, bounds, cancellation)?;
                 Ok(scan)
             });
-            let (processed, next_pages) = try_join(process, fetch_next).await?;
-            scan = processed.output;
+            let (timed, next_pages) = try_join(process, fetch_next).await?;
+            scan = timed.output;
             read_ahead = next_pages;
 
-            let queue_seconds = processed.queue_time.as_secs_f64();
+            let queue_seconds = timed.queue_time.as_secs_f64();
             scan.stats.merge(&QueryStats { queue_seconds, ..read_ahead_stats });
             if scan.stats.block_bytes > self.max_bytes {
                 return Err(crate::bytes_limit_error());
@@ -253,7 +259,7 @@ fn plan_fetch<S>(queue: &Queue<S>, skip: usize, max_units: usize) -> FetchPlan {
     let mut units = 0;
     let mut bytes = 0;
     let mut ranges = Vec::new();
-    // The units of a row group share its metadata slots and some timestamp pages.
+    // The units of a row group share some metadata and timestamp pages. Fetch each range only once.
     let mut planned = FxHashSet::default();
 
     for unit in queue.iter().skip(skip).take(max_units) {
@@ -314,7 +320,7 @@ impl<O: Operator> Scan<O> {
     }
 
     fn memory_bytes(&self) -> usize {
-        // The headroom covers buffers of the usual size.
+        // Half of the headroom in every reservation is meant for the buffers, so only their excess counts.
         let buffer_bytes = self.buffers.memory_bytes().saturating_sub(SCAN_HEADROOM_BYTES / 2);
         self.operator.memory_bytes() + buffer_bytes + self.queue.iter().map(Unit::memory_bytes).sum::<usize>()
     }
@@ -344,6 +350,7 @@ pub(crate) fn plan_filters(
 impl ScanContext<'_> {
     /// Grows the reservation to cover an operator of `bytes` bytes and the scan's buffers.
     pub(crate) fn reserve(&mut self, bytes: usize) -> Result<()> {
+        // Grow only once half of the headroom is used up, so that most calls do not touch the shared budget.
         if bytes + SCAN_HEADROOM_BYTES / 2 <= self.reservation.bytes() {
             return Ok(());
         }

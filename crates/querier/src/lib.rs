@@ -152,7 +152,8 @@ impl Querier {
     }
 }
 
-/// Returns the error for a task that has exceeded its byte limit. It does not know what other tasks have read.
+/// Returns the error for a task that has exceeded its byte limit. The message has no byte count, because a task
+/// does not know how much the rest of the query has read.
 fn bytes_limit_error() -> Error {
     Error::invalid(
         "query read too many bytes of lines, exceeding limits_config.max_query_bytes_read or \

@@ -2,6 +2,8 @@
 //!
 //! Blocks are searched in order, several concurrently. The task terminates early once no remaining block can
 //! contribute to the result.
+//!
+//! The results cache remembers the blocks in which a query has no match ([`EmptyBlocks`]), so a rerun skips them.
 
 mod top_k;
 

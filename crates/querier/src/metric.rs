@@ -2,6 +2,10 @@
 //!
 //! Each block yields its own partial aggregate, which is [cached](cache) and merged into the task's result. Rows that
 //! an earlier block also has are [excluded](crate::dedup) first, so blocks are independent and run concurrently.
+//!
+//! A range aggregation, such as `rate({app="a"}[5m])`, is called a *leaf* of the query. A block's *rollup* has
+//! pre-aggregated counts, which can answer a leaf without reading rows. The futures that read blocks are large, so
+//! they are boxed to keep those of their callers small.
 
 mod aggregate;
 mod cache;
@@ -43,20 +47,22 @@ pub(crate) async fn run(
     let key =
         CacheKey::new(tenant, (query, summary, (start, end, step), max_bytes, removals, blocks, others));
 
-    let mut stats = None;
-    let compute = async {
+    // Stays `None` if the result comes from the cache or from a concurrent identical task.
+    let mut computed_stats = None;
+    let load = async {
         let result = compute(querier, task, blocks, others).await?;
-        stats = Some(result.stats);
+        computed_stats = Some(result.stats);
         Ok(CachedResult::Task(result.partials))
     };
-    let result = querier.results.get_or_load(key, Box::pin(compute)).await;
+    let result = querier.results.get_or_load(key, Box::pin(load)).await;
     let CachedResult::Task(partials) = result.map_err(|e: Arc<Error>| (*e).clone())? else {
         return Err(Error::internal("results cache key collision"));
     };
 
-    let stats = stats.unwrap_or_else(|| {
+    let stats = computed_stats.unwrap_or_else(|| {
         let mut stats = QueryStats::default();
-        stats.results_cache.record(true);
+        let is_hit = true;
+        stats.results_cache.record(is_hit);
         stats.explain.step(Step::ResultsCache).blocks = blocks.len() as u64;
         stats
     });
@@ -100,6 +106,7 @@ async fn compute(
         // two, so it is added to the task's reservation only afterwards.
         encoded.push(aggregation.encode(merged).await?);
         let encoded_bytes: usize = encoded.iter().map(Vec::len).sum();
+        // The encodings count twice, because packing them into the result copies them.
         reservation.resize(regex_bytes + 2 * encoded_bytes).await?;
     }
     Ok(MetricResult { partials: MetricResult::pack(&encoded), stats })
@@ -222,6 +229,7 @@ impl Aggregation<'_> {
         Reserved { value, reservation: self.querier.memory.new_tenant_reservation(self.tenant) }
     }
 
+    /// Returns the partial aggregate of one block, reading or filling the results cache as `input` prescribes.
     async fn cached_aggregate(&self, task: &mut BlockTask<'_>, input: &BlockInput<'_>) -> Result<Partial> {
         match &input.cache_use {
             CacheUse::Hit(cached, _) => {
@@ -236,6 +244,7 @@ impl Aggregation<'_> {
                 let partial = self.aggregate_block(task, input, alignment.steps, range).await?;
                 let cached = BlockAggregate::encode(partial.as_ref().map(|partial| &partial.value));
                 if cached.has_error && !alignment.covers_block {
+                    // `Self::run` catches this error, and retries with only the query's time range.
                     return Err(Error::invalid(
                         "pipeline error in an entry that may be outside the query's time range",
                     ));
@@ -257,6 +266,7 @@ impl Aggregation<'_> {
     ) -> Result<Partial> {
         let BlockInput { block, earlier, .. } = input;
         let selector = &self.leaf.selector;
+        // A rollup cannot exclude duplicates. If there are any, they are remembered for the row scan below.
         let mut duplicates = None;
         if let Some(rollup) = self.load_rollup(task, block, steps).await? {
             let found = task.find_duplicate_rows(block, earlier, selector, range, &self.rules).await?;

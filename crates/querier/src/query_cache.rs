@@ -53,18 +53,19 @@ impl LogQueryCache {
         tenant: &TenantId,
         text: &Arc<str>,
     ) -> Result<Arc<CompiledLogQuery>> {
-        let compiled = async {
+        let load = async {
             let owned_text = text.clone();
             let reservation = self.memory.new_tenant_reservation(tenant);
             let mut compiled = pool.run_for(tenant, move |_| compile(&owned_text, reservation)).await?;
             compiled.reservation.resize(compiled.bytes).await?;
             Ok(Arc::new(compiled))
         };
-        self.cache.try_get_with(text.clone(), compiled).await.map_err(|e: Arc<Error>| (*e).clone())
+        self.cache.try_get_with(text.clone(), load).await.map_err(|e: Arc<Error>| (*e).clone())
     }
 }
 
-/// Compiles a log query. The caller must grow its `reservation`, because that may have to wait.
+/// Compiles a log query. The caller must then grow `reservation` to the query's size, because growing may wait,
+/// which this synchronous function cannot.
 fn compile(text: &str, reservation: QueryReservation) -> Result<CompiledLogQuery> {
     let mut regex_budget = RegexBudget::new(reservation.bounds().expression_bytes);
     let Expr::Log(log) = parse_canonical(text, &mut regex_budget)? else {

@@ -1,5 +1,8 @@
 //! Applies removal rules (delete requests and retention) to blocks: hides deleted and expired streams and
 //! rows from tasks.
+//!
+//! The rules give each stream a [`Verdict`]: keep all of its rows, drop all of them, or check each row. A
+//! [`BlockDeleteFilter`] does those checks. They read lines, so this module avoids them where it can.
 
 use std::sync::Arc;
 
@@ -168,8 +171,8 @@ fn common_range(verdicts: &[StreamVerdict]) -> Option<TimeRange> {
 }
 
 impl BlockTask<'_> {
-    /// Exempts the streams in which the line indexes find no match of a delete request from the delete filter, so
-    /// that their lines need not be read.
+    /// Looks up the delete requests in the block's line indexes. A stream in which no request can match is removed
+    /// from the delete filter, so that its lines need not be read.
     pub(crate) async fn narrow_delete_filter(
         &mut self,
         block: &BlockRef,
@@ -190,7 +193,7 @@ impl BlockTask<'_> {
 
         let mut lookups = Vec::new();
         for (position, query) in deletes {
-            // These lookups must not appear in the plan as those of the query.
+            // Each lookup has its own task, so that EXPLAIN does not report it as an index lookup of the query.
             let task = BlockTask::new(self.querier, self.tenant, self.max_bytes);
             let matches = RowFilter::new(&query.selector, &query.predicate, &query.required_values);
             lookups.push(task.locate_matches(block, position, matches));
@@ -203,6 +206,7 @@ impl BlockTask<'_> {
             candidates.insert(matches.delete, matches.streams);
         }
 
+        // Keep filtering the streams that may lose a row. A request that was not looked up may match any stream.
         streams.retain(|stream, FilteredStream { min, max, rules }| {
             !rules.keeps_all(*min, *max, |delete| {
                 candidates.get(&delete).is_none_or(|found| found.contains(stream))

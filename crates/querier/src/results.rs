@@ -96,6 +96,7 @@ impl Weigh for CachedResult {
         match self {
             Self::Task(bytes) | Self::Block(BlockAggregate { encoded: bytes, .. }) => bytes.len(),
             Self::ScannedFraction(_) => 0,
+            // A hash table has one control byte per slot.
             Self::EmptyBlocks(blocks) => blocks.capacity() * (size_of::<u128>() + 1),
         }
     }

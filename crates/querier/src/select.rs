@@ -100,6 +100,7 @@ impl BlockTask<'_> {
         range: TimeRange,
         rules: &RemovalRules,
     ) -> Result<Option<SelectedRows>> {
+        // `probes[i]` tracks the pages that may still match `filter.searches[i]`.
         let mut probes: Vec<PageProbe> =
             filter.searches.iter().map(|search| PageProbe::new(&search.keys)).collect();
 

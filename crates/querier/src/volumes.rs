@@ -67,7 +67,7 @@ impl BlockTask<'_> {
         let block = block.clone();
         let file_size = reference.size;
         self.compute_on_pool(move |_| {
-            // Capturing all of `pages` holds their share of the fetch budget.
+            // Move all of `pages` into the closure, not only `pages.fetched`, so that its reservation lasts as long.
             let pages = pages;
             block.check(plan.compute(&block.meta, &pages.fetched, file_size))
         })

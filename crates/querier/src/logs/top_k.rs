@@ -6,7 +6,13 @@
 //! until the next round cannot beat the worst of them.
 //!
 //! The first round has the pages of the first `limit` candidates, which are the result unless a filter drops some.
-//! A round is read in storage order, because the pages of a row group share its metadata slots.
+//! A round is read in storage order, because the line pages of a row group share its pages of structured metadata.
+//!
+//! ```text
+//! backward query, limit 2    page A: times 1 9    page B: times 2 3    page C: times 4 8
+//! round 1: A and C, which have the two newest rows
+//! round 2: B, read only if filters leave fewer than two rows newer than time 3
+//! ```
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -28,6 +34,9 @@ use crate::select::{MAX_INLINE_STREAMS, SelectedRows};
 
 /// Candidate pages up to this total size are fetched together with the timestamps, which saves a round trip.
 const MAX_PREFETCH_BYTES: u64 = 1 << 20;
+/// A round after the first has `1 / ROUND_DIVISOR` as many pages as all earlier rounds together. This bounds the
+/// share of pages that are read in vain.
+const ROUND_DIVISOR: usize = 4;
 
 struct TopK {
     compiled: Arc<CompiledLogQuery>,
@@ -124,7 +133,8 @@ pub(super) async fn first_entries(
     Ok(scanned.map(|operator| operator.entries))
 }
 
-/// Narrows a selection in which every row is a result. Page statistics bound the time range of the first ones.
+/// Narrows a selection in which every row matches the query. The page statistics then give a time range that
+/// contains the first `limit` rows.
 fn narrow_to_first_rows(selected: SelectedRows, direction: Direction, limit: usize) -> Result<SelectedRows> {
     let SelectedRows { block, rows, range, delete_filter } = selected;
     let range = block.check(rows.range_of_first_rows(&block.meta, range, direction, limit))?;
@@ -172,6 +182,7 @@ impl Operator for TopK {
         match unit.stage {
             Stage::Rank { filters } => {
                 self.rank_pages(unit.group, unit.rows, &filters, scan)?;
+                // After the last row group, all pages are ranked and the search can start.
                 if queue.is_empty() {
                     self.queue_rounds(&scan.block.meta, queue);
                 }
@@ -216,7 +227,7 @@ impl TopK {
         if self.direction == Direction::Backward { rank.time } else { !rank.time }
     }
 
-    /// Returns the row that a better one would evict, once there are enough.
+    /// Returns the row that a better one would evict, or `None` while the heap has fewer than `limit` rows.
     fn worst(&self) -> Option<&Candidate> {
         if self.heap.len() != self.limit {
             return None;
@@ -278,21 +289,25 @@ impl TopK {
             }
             match self.first_ranks.peek_mut() {
                 Some(mut worst) if rank > worst.0 => *worst = Reverse(rank),
+                // The rows are visited best first, so the rest of the run is worse still.
                 _ => break,
             }
         }
     }
 
-    /// Queues the ranked pages. Each round after the first adds a quarter, which bounds the pages read in vain.
+    /// Divides the ranked pages into rounds, and queues them with the best round first.
     fn queue_rounds(&mut self, meta: &BlockMeta, queue: &mut Queue<Stage>) {
         let mut pages = std::mem::take(&mut self.pages);
-        let Some(Reverse(last)) = std::mem::take(&mut self.first_ranks).pop() else { return };
+        let Some(Reverse(cutoff)) = std::mem::take(&mut self.first_ranks).pop() else { return };
+        // From here on, the executor accounts for the pages as part of the queue.
         self.bytes = 0;
 
+        // The best pages sort last. The first round has those that reach the worst of the first `limit` candidates.
         pages.sort_unstable_by_key(|page| page.best);
-        let mut round_len = pages.len() - pages.partition_point(|page| page.best < last);
+        let mut round_len = pages.len() - pages.partition_point(|page| page.best < cutoff);
         if self.is_unfiltered {
-            self.range = self.range_until(last);
+            // No candidate can be filtered out, so the first round is the only one.
+            self.range = self.range_until(cutoff);
             pages.drain(..pages.len() - round_len);
         }
 
@@ -303,7 +318,7 @@ impl TopK {
                 let ranges = rows.entry_ranges(meta);
                 queue.push_back(Unit { group, rows, ranges, stage: Stage::Search { page, round_best } });
             }
-            round_len = queue.len().div_ceil(4);
+            round_len = queue.len().div_ceil(ROUND_DIVISOR);
         }
     }
 
@@ -355,10 +370,11 @@ impl TopK {
     }
 
     /// Adds a row to the heap if it passes the delete filter and the pipeline's filters.
-    fn offer(&mut self, rank: Rank, stream: u32, row: u32, scan: &mut ScanContext<'_>) -> Result<()> {
+    fn offer(&mut self, rank: Rank, stream: u32, row_number: u32, scan: &mut ScanContext<'_>) -> Result<()> {
         let is_filtered = self.pipeline.is_some() || self.delete_filter.is_some();
         let labels = if is_filtered { Some(scan.stream_labels(stream)?) } else { None };
-        let row = scan.block.check(scan.decoder.row_with_timestamp(stream, row, self.timestamp(rank)))?;
+        let row =
+            scan.block.check(scan.decoder.row_with_timestamp(stream, row_number, self.timestamp(rank)))?;
         if let Some(labels) = &labels {
             if self.delete_filter.as_mut().is_some_and(|filter| !filter.keeps(labels, &row)) {
                 return Ok(());
@@ -383,7 +399,7 @@ impl TopK {
         scan.reserve(self.bytes)
     }
 
-    /// Runs the pipeline on the rows of the heap. It can enlarge them, so the reservation may grow.
+    /// Turns the rows of the heap into the result. The pipeline can enlarge them, so the reservation may grow.
     fn finish(&mut self, scan: &mut ScanContext<'_>) -> Result<()> {
         let started = Instant::now();
         let block = scan.block;

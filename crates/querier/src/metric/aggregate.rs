@@ -29,7 +29,7 @@ struct Aggregate {
     /// The labels that the pipeline reads when it runs on lines.
     labels: ColumnProjection,
     /// Whether the whole block falls between two window edges, so that its timestamps need not be read.
-    is_timeless: bool,
+    skips_timestamps: bool,
 }
 
 /// How a unit is processed.
@@ -54,7 +54,7 @@ pub(super) async fn aggregate_rows(
     let totals = block.meta.streams().totals();
     let operator = Aggregate {
         observer: leaf.observer(steps)?,
-        is_timeless: !leaf.needs_timestamps()
+        skips_timestamps: !leaf.needs_timestamps()
             && range.covers(totals.min_ts, totals.max_ts)
             && leaf.window_granularity(steps, totals.min_ts, totals.max_ts).is_none(),
         labels: ColumnProjection { labels: leaf.labels().clone(), fields: None },
@@ -98,7 +98,8 @@ impl Aggregate {
         // If there are column filters, lines are not fetched yet. The unit is queued again once the filters
         // have run, and then fetches only the pages of the rows that passed.
         let has_lines = filters.is_empty() && (coverage.is_err() || self.filters_lines(&rows));
-        // If lines are searched and a field has no column, it is parsed while its page is at hand.
+        // If lines are searched anyway, use columns only if every field has one. Otherwise it is cheaper to parse
+        // the fields while their page is decompressed.
         let uses_columns = if self.filters_lines(&rows) { coverage.is_ok() } else { projection.is_ok() };
         let mut unit = self.unit(block, group, rows, Stage { filters, uses_columns, has_lines })?;
         unit.ranges.extend(filter_ranges);
@@ -111,7 +112,7 @@ impl Aggregate {
         let columns = block.check(block.meta.row_group_columns(group))?;
 
         let mut ranges: Vec<_> = columns.byte_ranges(self.projection(&stage)).collect();
-        if stage.has_lines || !self.is_timeless {
+        if stage.has_lines || !self.skips_timestamps {
             ranges.extend(rows.timestamp_ranges(meta));
         }
         if stage.has_lines {
@@ -202,7 +203,8 @@ impl Aggregate {
         if self.applies_deletes(&matches) { self.retained_rows(&matches, scan) } else { Ok(matches) }
     }
 
-    /// Reads the columns of `stage`, and aggregates `rows` from them if it may. Returns the rows that need their lines.
+    /// Reads the columns of `stage` and, if `stage.uses_columns`, aggregates `rows` from them. Returns the rows that
+    /// remain to be aggregated from their lines.
     fn observe_columns(
         &mut self,
         group: usize,
@@ -336,7 +338,8 @@ impl Operator for Aggregate {
         let filters = stage.filters.iter().map(|index| &self.leaf.column_filters[*index]);
         scan.apply_filters(filters, group, &mut rows, &mut batch)?;
 
-        if self.is_timeless && !stage.has_lines {
+        if self.skips_timestamps && !stage.has_lines {
+            // All rows fall into the same windows, so any timestamp of the block can stand in for theirs.
             batch.timestamps =
                 vec![block.meta.streams().totals().min_ts; block.meta.row_group_rows(group).len()];
         } else {
@@ -346,6 +349,7 @@ impl Operator for Aggregate {
             return Ok(());
         }
 
+        // If nothing can be aggregated without lines, fetch them first. The column filters need not run again.
         let reads_lines_first = !stage.uses_columns || self.filters_lines(&rows);
         if reads_lines_first && !stage.has_lines {
             let with_lines = Stage { filters: Vec::new(), has_lines: true, ..stage };
@@ -356,6 +360,7 @@ impl Operator for Aggregate {
             return self.observe_matches(group, &rows, &stage, &mut batch, scan);
         }
 
+        // Aggregate as many rows as possible from columns, and the rest from their lines.
         let candidates = rows.row_count();
         let rows = self.observe_columns(group, rows, &stage, &mut batch, scan)?;
         scan.stats.block_lines += candidates - rows.row_count();

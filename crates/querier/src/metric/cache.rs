@@ -94,6 +94,7 @@ impl Aggregation<'_> {
             return CacheUse::Bypass;
         };
 
+        // A sum does not depend on the order of the blocks.
         let earlier_hash = earlier.iter().map(|other| other.fingerprint).fold(0, u128::wrapping_add);
         let key =
             CacheKey::new(self.tenant, (self.fingerprint, alignment.steps, input.fingerprint, earlier_hash));
