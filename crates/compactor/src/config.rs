@@ -106,7 +106,7 @@ const MIN_REWRITE_BUDGET: u64 = 32 << 20;
 /// With this much memory, a rewrite merges an entire slice into blocks of the largest size.
 const FULL_REWRITE_BUDGET: u64 = 128 << 20;
 
-/// Reading this takes several system calls.
+/// The number of cores, cached because determining it takes several system calls.
 static CORES: LazyLock<usize> = LazyLock::new(|| std::thread::available_parallelism().map_or(1, usize::from));
 
 /// Commonly queried fields.
@@ -198,13 +198,16 @@ impl Config {
     }
 
     /// Returns how long an uploaded file may stay uncommitted. Vacuum may mistake an older one for an orphan.
+    /// A quarter of the deletion delay leaves a wide safety margin.
     pub(crate) fn commit_timeout(&self) -> Duration {
         self.retention_delete_delay / 4
     }
 
     /// Returns the time between two passes over a table with large merges, whose flushed blocks pile up quickly.
     pub(crate) fn busy_interval(&self) -> Duration {
-        (self.compaction_interval / 6).max(Duration::from_millis(100))
+        const PASSES_PER_INTERVAL: u32 = 6;
+        const MIN_INTERVAL: Duration = Duration::from_millis(100);
+        (self.compaction_interval / PASSES_PER_INTERVAL).max(MIN_INTERVAL)
     }
 
     /// Returns the number of large tasks that run concurrently.
@@ -215,14 +218,15 @@ impl Config {
         }
     }
 
-    /// Returns the memory budget of one large task, regardless of the number of tenants. The remaining quarter is
-    /// for the small tasks beside it, and for what the allocator and the object store client hold.
+    /// Returns the memory budget of one large task: three quarters of its share of `memory_budget`. The rest is
+    /// for concurrent small tasks, and for what the allocator and the object store client hold.
     pub(crate) fn rewrite_memory_bytes(&self) -> u64 {
         self.memory_budget / self.parallelism() as u64 / 4 * 3
     }
 }
 
-/// Converts a setting for arithmetic with Unix seconds. An excessive value leaves room to add to it.
+/// Converts a setting for arithmetic with Unix seconds. A value beyond `i64` becomes one far enough below the
+/// maximum that adding a timestamp cannot overflow.
 pub(crate) fn whole_seconds(duration: Duration) -> i64 {
     i64::try_from(duration.as_secs()).unwrap_or(i64::MAX / 4)
 }

@@ -1,5 +1,8 @@
 //! Decides which [day indexes](skald_storage::day_index) to write and to delete.
 //!
+//! A day index describes (*covers*) many blocks of one day, so that queries need not open each. A day is *open* until
+//! `close_after` has passed since its end, and *closed* from then on.
+//!
 //! New blocks get a new index, which absorbs the day's indexes of similar size. An open day therefore has a
 //! logarithmic number of indexes, and a closed one usually has one, or two after late entries.
 //!
@@ -19,11 +22,12 @@ use skald_storage::table::{self, BlockEntry, BlockOrigin, Catalog, DaySummary, p
 
 use crate::Compactor;
 
-/// Bounds the header, the rows and the bitmaps of an index.
+/// The maximum number of blocks in one index, which bounds its size.
 const MAX_BLOCKS: usize = 1024;
 /// An open day gets a new index once this many blocks have none.
 const MIN_NEW_BLOCKS: usize = 8;
-/// A day with fewer than [`MIN_NEW_BLOCKS`] gets no index if the tails of its blocks exceed both of these sizes.
+/// A day with fewer than [`MIN_NEW_BLOCKS`] blocks gets no index if their tails (stream indexes and footers) exceed
+/// both this size and [`LARGE_TAIL_PERCENT`] of the blocks.
 const LARGE_TAIL_BYTES: u64 = 1 << 20;
 const LARGE_TAIL_PERCENT: u64 = 4;
 /// A new index absorbs an index with up to this many times as many blocks.
@@ -48,7 +52,7 @@ pub(crate) enum IndexWork {
     None,
 }
 
-/// An index, and the blocks of the table that no newer index covers.
+/// An index, and those of its blocks that are still in the table and that no newer index covers.
 struct Coverage {
     index: Arc<DayIndex>,
     blocks: Vec<Arc<BlockEntry>>,
@@ -83,8 +87,8 @@ impl Compactor {
         listed.await.inspect_err(|error| self.report_index_failure(tenant, error)).ok()
     }
 
-    /// Plans the indexes for the `blocks` of a day, and deletes those that cover none. Errors are only logged.
-    /// `rewritten` has the paths of those that a due task will replace.
+    /// Plans the indexes for the `blocks` of a day, and deletes the indexes that cover none of them. Errors are only
+    /// logged. `rewritten` has the paths of the blocks that a due task will replace.
     pub(crate) async fn plan_day_index(
         &self,
         tenant: &TenantId,
@@ -95,6 +99,7 @@ impl Compactor {
     ) -> IndexWork {
         let mut uncovered: Vec<_> = blocks.iter().filter(|block| is_indexable(block)).cloned().collect();
         if uncovered.len() < MIN_BLOCKS {
+            // The day is too small for an index. With no blocks to cover, its existing indexes are deleted below.
             uncovered.clear();
         }
 
@@ -110,7 +115,8 @@ impl Compactor {
             uncovered.clear();
         }
 
-        // Waiting for the rewrites saves work, but a busy day always has some. Its final blocks must not wait.
+        // Indexing blocks that are about to be rewritten is wasted work. A busy day always has rewrites due, though,
+        // so its fully compacted blocks are indexed without waiting.
         if !rewritten.is_empty() {
             uncovered.retain(|block| block.origin.level >= FINAL_LEVEL && !rewritten.contains(&block.path));
             if uncovered.len() < MIN_NEW_BLOCKS {
@@ -142,6 +148,7 @@ impl Compactor {
         Ok(existing)
     }
 
+    /// Decides whether to write an index now for the uncovered `blocks`, and which `existing` indexes it absorbs.
     fn plan_index(
         &self,
         date: i32,
@@ -181,7 +188,8 @@ impl Compactor {
         IndexWork::Due(IndexTask { date, blocks, replaced })
     }
 
-    /// Returns `true` if an index is stale, and either old or largely useless.
+    /// Returns `true` if an index is stale, and has either lost a quarter of its blocks or reached three quarters of
+    /// `retention_delete_delay`, after which vacuum may delete it.
     fn must_rewrite(&self, Coverage { index, blocks }: &Coverage) -> bool {
         let removed_blocks = index.block_count() - blocks.len();
         let is_largely_useless = 4 * removed_blocks >= index.block_count();
@@ -227,6 +235,7 @@ pub(crate) async fn erase_covering(
     tenant: &TenantId,
     mut paths: Vec<&String>,
 ) -> table::Result<()> {
+    // Indexes cover only compacted blocks, which have a level above 0.
     paths.retain(|path| BlockOrigin::from_path(path).is_some_and(|origin| origin.level > 0));
     let dates: BTreeSet<i32> = paths.iter().filter_map(|path| partition_date(path)).collect();
     if dates.is_empty() {
@@ -256,7 +265,8 @@ fn is_index_too_large(blocks: &[Arc<BlockEntry>]) -> bool {
     is_large && blocks.len() < MIN_NEW_BLOCKS
 }
 
-/// Returns how many of `blocks` one index can scan within its memory. The first always counts.
+/// Returns how many of `blocks` fit into one index, whose filters may take half of the memory budget. The first
+/// block always fits.
 fn count_within_memory(blocks: &[Arc<BlockEntry>], options: IndexOptions) -> usize {
     let mut bytes = 0;
     for (count, block) in blocks.iter().enumerate() {
@@ -269,6 +279,10 @@ fn count_within_memory(blocks: &[Arc<BlockEntry>], options: IndexOptions) -> usi
 }
 
 /// Returns the positions of the indexes that an index of `new_blocks` absorbs. `existing` is sorted by size.
+///
+/// An index is absorbed if it must be rewritten, or has at most `ratio` times as many blocks as the new blocks and
+/// all smaller indexes together. The smaller indexes are then absorbed too. For example, with ratio 2, 8 new blocks
+/// absorb indexes of 10 and 30 blocks, but not a third one of 100.
 fn select_absorbed(existing: &[Candidate], new_blocks: usize, ratio: usize) -> Vec<usize> {
     let mut smaller = new_blocks;
     let mut absorbed = 0;
@@ -283,7 +297,7 @@ fn select_absorbed(existing: &[Candidate], new_blocks: usize, ratio: usize) -> V
     }
 
     if absorbed == 0 && new_blocks == 0 {
-        // This one is too large to share an index with the smaller ones.
+        // A stale index that is too large to combine with the smaller ones is rewritten on its own.
         return existing.iter().position(|candidate| candidate.must_rewrite).into_iter().collect();
     }
     (0..absorbed).collect()

@@ -71,6 +71,7 @@ pub use rollback::{RollbackOutcome, roll_back};
 use status::StatusRegistry;
 use turns::Turns;
 
+/// The capacity of [`Compactor::awaited_merges`].
 const MAX_AWAITED_MERGES: u64 = 4096;
 
 /// The dependencies of a [`Compactor`].
@@ -105,14 +106,16 @@ pub struct Compactor {
     pub(crate) last_vacuum: Mutex<HashMap<TenantId, Instant>>,
     /// Set while the disk that stores the tables is nearly full.
     pub(crate) disk_pressure: AtomicBool,
+    /// Shares the compactor fairly among tenants.
     pub(crate) turns: Turns,
     /// One permit per share of the memory budget.
     pub(crate) large_tasks: Semaphore,
-    /// Since when the merges that are assigned to peers have been due, by the path of their first input.
+    /// When this compactor began to wait for a peer to run a merge, by the path of the merge's first input.
     pub(crate) awaited_merges: moka::sync::Cache<String, Instant>,
     /// Starts the next passes early.
     pub(crate) wakeup: Notify,
     pub(crate) queried_fields: QueriedFieldsCache,
+    /// The days that need no work until they change.
     pub(crate) settled_days: SettledDays,
 }
 

@@ -63,8 +63,9 @@ impl<'a> Outbox<'a> {
     }
 
     async fn get(&self, id: i64) -> Result<Option<Vec<NewBlock>>> {
-        let json = read_if_exists(self.store(), &self.path(id)).await;
-        let json = json.map_err(|e| self.store_error("read the archive manifest", e))?;
+        let json = read_if_exists(self.store(), &self.path(id))
+            .await
+            .map_err(|e| self.store_error("read the archive manifest", e))?;
         let Some(json) = json else { return Ok(None) };
 
         match serde_json::from_slice(&json) {
@@ -87,8 +88,8 @@ impl<'a> Outbox<'a> {
     /// Deletes orphaned manifests: those older than the one that `snapshot` records, and those with no file
     /// left to commit.
     pub(crate) async fn sweep(&self, snapshot: &TableHeader) -> Result<()> {
-        let manifests = self.store().list(Some(&self.directory())).try_collect::<Vec<_>>().await;
-        let manifests = manifests.map_err(|e| self.store_error("list the archive manifests", e))?;
+        let listed = self.store().list(Some(&self.directory())).try_collect::<Vec<_>>().await;
+        let manifests = listed.map_err(|e| self.store_error("list the archive manifests", e))?;
         if manifests.is_empty() {
             return Ok(());
         }
@@ -104,11 +105,11 @@ impl<'a> Outbox<'a> {
 
             let blocks = self.get(id).await?.unwrap_or_default();
             let committed = archived.load(blocks.iter().map(|block| block.date)).await?;
-            let has_files = blocks.iter().any(|block| {
+            let has_uncommitted_files = blocks.iter().any(|block| {
                 committed.block(&block.path).is_none() && files.iter().any(|file| file.path == block.path)
             });
             let is_superseded = snapshot.txn(APP).is_some_and(|recorded| id < recorded);
-            if is_superseded || !has_files {
+            if is_superseded || !has_uncommitted_files {
                 self.remove(&self.path(id)).await?;
             }
         }

@@ -5,6 +5,9 @@
 //!
 //! *Removals* are the deleted and expired entries, which a [`RemovalPlan`] selects. A tenant's delete requests are
 //! stored in a list, whose version number is its *generation*.
+//!
+//! One compactor *owns* the table. The others *assist* it with the *shared* tasks: large merges, which are assigned to
+//! compactors by the path of their first input. The futures of tasks and of vacuum are large, and therefore boxed.
 
 mod execute;
 mod tasks;
@@ -80,7 +83,9 @@ struct Pass {
     skipped: BTreeSet<String>,
     /// The inputs of the tasks that have applied `removals`. Those still in the table had no entries to remove.
     processed: BTreeSet<String>,
+    /// Set once writing a day index has failed. The pass then plans no further indexes.
     has_index_failure: bool,
+    /// The error of the last unreadable block, which the pass reports after it has finished its other work.
     corruption: Option<table::Error>,
 }
 
@@ -183,6 +188,7 @@ impl Compactor {
                     task_finished.notify_waiters();
                 }
                 Ok(Next::Wait) => {
+                    // Subscribe before unlocking, so that a task that finishes in between is not missed.
                     let finished = task_finished.notified();
                     drop(pass);
                     // Flushes add tasks too, so the timeout is a normal outcome.
@@ -212,7 +218,7 @@ impl Compactor {
         };
         let days = table.day_summaries().await?;
         if pass.duty == Duty::Assistant && !pass.has_large_merges {
-            // Most tables need no assistance, which shows without the cost of a removal plan.
+            // Most tables have no shared task. Check that first, to save the cost of a removal plan.
             let tasks = self.plan_tasks(tenant, &table, &days, pass).await?;
             if !tasks.iter().any(|task| self.is_shared(task, &pass.removals)) {
                 return Ok(Next::Stop(PassOutcome::Done));
@@ -293,22 +299,33 @@ impl Compactor {
             }
         }
 
-        // A peer may be failing, or may plan differently because it has found a corrupt block.
+        // The owner takes over an overdue task. Its peer may be failing, or may plan differently because it has found
+        // a corrupt block.
         if pass.duty == Duty::Owner
             && let Some(position) = assigned_to_peers.iter().position(|task| self.is_overdue(task))
         {
             return Some(assigned_to_peers.swap_remove(position));
         }
 
-        // The peers work from the front. Stealing a task that one of them reaches first only costs a conflict.
+        self.steal_task(assigned_to_peers)
+    }
+
+    /// Picks one of the last tasks of the peers, if they have a backlog. If a peer runs the same task, the only cost
+    /// is a commit conflict.
+    fn steal_task(&self, assigned_to_peers: Vec<Task>) -> Option<Task> {
+        // The peers work from the front. Leave each of their workers its current task and its next one.
         let peers = self.deps.ownership.peers();
         let within_reach = 2 * peers * self.config.parallelism();
         let stealable = assigned_to_peers.len().saturating_sub(within_reach).min(peers);
+
+        // A random choice makes it less likely that idle compactors steal the same task. The remainder is `None` if
+        // no task is stealable.
         let from_back = skald_runtime::random().checked_rem(stealable as u64)?;
         assigned_to_peers.into_iter().nth_back(from_back as usize)
     }
 
-    /// Returns `true` if this compactor has been waiting too long for a peer to run `task`.
+    /// Returns `true` if a peer has left `task` undone for half of the commit timeout. The first call for a task
+    /// starts its timer.
     fn is_overdue(&self, task: &Task) -> bool {
         let since = self.awaited_merges.get_with_by_ref(&task.inputs()[0].path, Instant::now);
         since.elapsed() > self.config.commit_timeout() / 2
@@ -319,6 +336,7 @@ impl Compactor {
         task.priority() == Priority::Merge && self.is_large(task) && !self.may_archive(task, removals)
     }
 
+    /// Returns `true` if `task` may copy expired entries to the archive. `Drop` means that the archive takes none.
     fn may_archive(&self, task: &Task, removals: &RemovalPlan) -> bool {
         self.deps.archive.is_some()
             && task.inputs().iter().any(|block| !matches!((removals.archive_selector)(block), Verdict::Drop))
@@ -362,6 +380,7 @@ impl Compactor {
             (Ok(()), Task::Index(_)) => {}
             (Ok(()), task) => {
                 pass.conflicts = 0;
+                // If the removal plan was replaced while the task ran, the new plan must still check the inputs.
                 if Arc::ptr_eq(&pass.removals, &claimed.removals) {
                     pass.processed.extend(task.paths());
                 }

@@ -167,6 +167,7 @@ impl<'a> DayPlanner<'a> {
         let mut unaligned = Vec::new();
         let mut active_slices = BTreeSet::new();
         let mut compacted = Vec::new();
+        // A compacted block that spans several halved slices but needs no split yet takes part in no job.
         for block in blocks {
             if block.origin.level == FLUSHED_LEVEL {
                 if block.origin.max_received + whole_seconds(settings.close_after) > now {
@@ -216,7 +217,7 @@ impl<'a> DayPlanner<'a> {
         let flushed_by_slice = self.count_by_slice(&self.flushed);
 
         for job in &mut jobs {
-            // The only run of a closed slice is not merged again.
+            // If the job writes the only run of a closing slice, no later merge will recompress it.
             let has_whole_slice = self.count_by_slice(job.inputs()).iter().any(|(slice, count)| {
                 self.is_closing(*slice)
                     && flushed_by_slice[slice] == *count
@@ -247,24 +248,27 @@ impl<'a> DayPlanner<'a> {
     fn batch_into_jobs(&self, blocks: Vec<Arc<BlockEntry>>, min_count: usize) -> Vec<Job> {
         let PlanSettings { max_runs, target_bytes, .. } = *self.settings;
 
-        let mut jobs = Vec::new();
+        let mut batches = Vec::new();
         let mut batch = Vec::new();
         let mut bytes = 0;
         for block in blocks {
             if batch.len() >= max_runs || (batch.len() > 1 && bytes >= target_bytes) {
-                jobs.push(std::mem::take(&mut batch));
+                batches.push(std::mem::take(&mut batch));
                 bytes = 0;
             }
             bytes += block.size();
             batch.push(vec![block]);
         }
 
-        // All jobs but the last one are full.
+        // Only the last batch can be incomplete. If it is too small, its blocks wait for more.
         if batch.len() >= min_count || (batch.len() > 1 && bytes >= target_bytes) {
-            jobs.push(batch);
+            batches.push(batch);
         }
-        let jobs = jobs.into_iter().filter(|runs| !runs.is_empty());
-        jobs.map(|runs| self.job(Reason::Gather, runs, GATHERED_LEVEL)).collect()
+        batches
+            .into_iter()
+            .filter(|runs| !runs.is_empty())
+            .map(|runs| self.job(Reason::Gather, runs, GATHERED_LEVEL))
+            .collect()
     }
 
     /// Returns whether a flushed block overlaps a slice that closes now.
@@ -272,13 +276,14 @@ impl<'a> DayPlanner<'a> {
         slice_range(block, self.slice_nanos).any(|slice| self.is_closing(slice))
     }
 
+    /// Returns whether a slice ended at least `close_after` ago, and has no flushed block received since that long.
     fn is_closing(&self, slice: i64) -> bool {
         self.seconds_since_end(slice) >= whole_seconds(self.settings.close_after)
             && !self.active_slices.contains(&slice)
     }
 
     /// Returns whether the final merge of a slice may run. A slice that stays active is eventually closed by force.
-    fn is_closed(&self, slice: i64) -> bool {
+    fn may_finalize(&self, slice: i64) -> bool {
         let force_after_seconds = whole_seconds(self.settings.close_after).saturating_mul(FORCE_CLOSE_FACTOR);
         self.is_closing(slice) || self.seconds_since_end(slice) >= force_after_seconds
     }
@@ -292,12 +297,12 @@ impl<'a> DayPlanner<'a> {
                 .map(|runs| self.job(Reason::Gather, runs, GATHERED_LEVEL));
         }
 
-        let is_closed = self.is_closed(slice);
+        let may_finalize = self.may_finalize(slice);
         if finals.is_empty() {
-            if !is_closed {
+            if !may_finalize {
                 return None;
             }
-        } else if !is_closed || !self.is_late_merge_due(&gathered, &finals) {
+        } else if !may_finalize || !self.is_late_merge_due(&gathered, &finals) {
             // With final blocks, `gathered` holds late entries. Until a merge into the final blocks is due, they
             // are only merged with each other.
             return select_size_tier(gathered, min_blocks)

@@ -33,7 +33,8 @@ pub struct RetentionAndDeletes {
     flush_drain_time: Duration,
     /// Per block path, the time at which its streams are next checked for expiry.
     next_expiry_check: moka::sync::Cache<(TenantId, String), Timestamp>,
-    /// Per hash of a day's blocks and rules, the time until which the day is assumed to have nothing to remove.
+    /// The time until which a day is assumed to have nothing to remove. The key is a hash of the day's blocks and
+    /// rules, so a change to either causes a new check.
     clean_days: moka::sync::Cache<(TenantId, u64), Timestamp>,
 }
 

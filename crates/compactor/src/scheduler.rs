@@ -19,6 +19,7 @@ use crate::pass::{Duty, PassOutcome};
 
 /// The minimum time between two listings of the tenants.
 const MIN_INTERVAL: Duration = Duration::from_millis(100);
+const NANOS_PER_SECOND: f64 = 1e9;
 
 /// A *round* lasts until every owned table has had a complete pass. Only the metrics depend on it: no pass
 /// waits for a round to end.
@@ -71,6 +72,7 @@ impl Compactor {
 
         loop {
             tokio::select! {
+                // Listings go first, so that passes that finish in quick succession cannot delay them.
                 biased;
                 Some(tenants) = listings.next() => {
                     round.get_or_insert_with(|| Round::new(&tenants)).retain(&tenants);
@@ -119,7 +121,7 @@ impl Compactor {
     /// Yields the tenants every `compaction_interval`, and early on disk pressure.
     fn listings(&self) -> impl Stream<Item = Vec<TenantId>> {
         let interval = self.config.compaction_interval;
-        // Jitter keeps compactors that start together from working at the same time.
+        // A random fraction of the interval keeps compactors that start together from working at the same time.
         let jitter = (skald_runtime::random() % 1000) as f64 / 1000.0;
         let first = Instant::now() + interval.mul_f64(jitter);
 
@@ -129,6 +131,7 @@ impl Compactor {
             let next = Instant::now() + interval.max(MIN_INTERVAL);
             Some((self.list_tenants().await, next))
         });
+        // Skip the listings that failed.
         listings.filter_map(std::future::ready)
     }
 
@@ -147,7 +150,8 @@ impl Compactor {
             Ok(tenants) => tenants,
             Err(error) => {
                 tracing::warn!(%error, "failed to list tables, retrying after the compaction interval");
-                self.record_round(started, false);
+                let is_success = false;
+                self.record_round(started, is_success);
                 return None;
             }
         };
@@ -166,7 +170,11 @@ impl Compactor {
 
     fn record_round(&self, started: Instant, is_success: bool) {
         self.metrics.round_seconds.set(started.elapsed().as_secs_f64());
-        self.metrics.record_round(started.elapsed(), is_success, self.deps.clock.now() as f64 / 1e9);
+        self.metrics.record_round(
+            started.elapsed(),
+            is_success,
+            self.deps.clock.now() as f64 / NANOS_PER_SECOND,
+        );
     }
 
     /// Updates the gauges that aggregate over all tables.
@@ -181,12 +189,12 @@ impl Compactor {
         metrics.files_pending.set(pending_files);
         metrics.removal.files_pending.set(pending_files);
         let since = tables.iter().filter_map(|s| s.vacuum_pending_since).min();
-        metrics.removal.pending_since.set(since.unwrap_or(0) as f64 / 1e9);
+        metrics.removal.pending_since.set(since.unwrap_or(0) as f64 / NANOS_PER_SECOND);
 
         metrics.removal.requests_pending.set(tables.iter().map(|s| s.pending_delete_requests as i64).sum());
         let oldest = tables.iter().filter_map(|s| s.oldest_delete_request).min();
         let age = oldest.map_or(0, |at| self.deps.clock.now().saturating_sub(at).max(0));
-        metrics.removal.oldest_request_age.set(age as f64 / 1e9);
+        metrics.removal.oldest_request_age.set(age as f64 / NANOS_PER_SECOND);
     }
 
     /// Makes a pass over one table and records its status and metrics. Returns `None` if the pass failed.
@@ -227,6 +235,7 @@ impl Compactor {
         }
     }
 
+    /// Runs this compactor's share of the large merges of a table that another compactor owns.
     async fn assist(&self, tenant: &TenantId) -> PassOutcome {
         self.run_pass(tenant, Duty::Assistant).await.unwrap_or_else(|error| {
             tracing::warn!(%tenant, %error, "failed to assist in compacting a table");

@@ -14,7 +14,8 @@
 //! disk is nearly full, files with a tombstone are deleted without the delay.
 //!
 //! Files are listed before the snapshot is read, so a file that is committed in between counts as referenced.
-//! A day whose files are exactly its blocks is recognized by their fingerprint, and is not loaded.
+//! If the fingerprint (a hash of paths and sizes) of a day's files equals that of its blocks, the day has nothing to
+//! vacuum, and its list of blocks is not loaded. Large futures are boxed to keep those of their callers small.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -41,6 +42,8 @@ use crate::pass::store_error;
 /// The directory of the vacuum state files. No tenant can have this name.
 const DIRECTORY: &str = "_skald/vacuum";
 const MAX_CONCURRENT_DELETIONS: usize = 16;
+/// The version under which a file without a version number is checksummed.
+const UNVERSIONED: i64 = 0;
 
 /// The persistent vacuum state of a table: its unreferenced files, each with the Unix second at which it was
 /// marked.
@@ -116,14 +119,14 @@ pub async fn load_state(catalog: &Catalog, tenant: &TenantId) -> Result<VacuumSt
         .await
         .map_err(|e| store_error("read the vacuum state", tenant, &e))?;
     let Some(file) = file else { return Ok(VacuumState::default()) };
-    Ok(checksum::from_json(&file, 0).unwrap_or_else(|error| {
+    Ok(checksum::from_json(&file, UNVERSIONED).unwrap_or_else(|error| {
         tracing::warn!(%tenant, %path, %error, "corrupt vacuum state, resetting it");
         VacuumState::default()
     }))
 }
 
 async fn save_state(catalog: &Catalog, tenant: &TenantId, state: &VacuumState) -> Result<()> {
-    let file = checksum::to_json(state, 0).map_err(|e| Error::internal(e.to_string()))?;
+    let file = checksum::to_json(state, UNVERSIONED).map_err(|e| Error::internal(e.to_string()))?;
     let written = catalog.store().put(&state_path(tenant), file.into()).await;
     written.map_err(|e| store_error("write the vacuum state", tenant, &e))?;
     Ok(())
@@ -186,6 +189,7 @@ impl Compactor {
     ) -> Result<VacuumState> {
         let now = self.now_seconds();
         let previous = load_state(catalog, tenant).await?;
+        // A block is lost only if it was committed before the listing and is not in it.
         let before_listing = catalog.view(tenant).await?;
         let listed = catalog.data_files(tenant).await?;
         let Differences { unreferenced, incomplete_days } =
@@ -193,6 +197,7 @@ impl Compactor {
 
         let dates = unreferenced.iter().filter_map(|file| partition_date(&file.path)).collect();
         let tombstones = catalog.vacuum_log(tenant, &dates).await?;
+        // Read the table again, because some of the listed files may have been committed in the meantime.
         let table = catalog.view(tenant).await?;
         let referenced =
             referenced_paths(&table, unreferenced.iter().map(|file| &file.path).collect()).await?;
@@ -230,6 +235,7 @@ impl Compactor {
             }
         }
 
+        // Save the state even if some deletions fail.
         let deleted = self.delete_files(catalog, tenant, obsolete, &mut state).await;
         if state != previous {
             save_state(catalog, tenant, &state).await?;
@@ -286,7 +292,7 @@ impl Compactor {
             return Ok(());
         }
 
-        // A rollback or a repair may have added some of them again.
+        // A rollback or a repair may have added some of the files to the table again.
         let referenced =
             referenced_paths(&catalog.view(tenant).await?, files.keys().copied().collect()).await?;
         files.retain(|path, _| !referenced.contains(*path));
@@ -333,7 +339,7 @@ impl Compactor {
     }
 }
 
-/// Returns those of `paths` that are blocks of `table`. Holds one day at a time.
+/// Returns those of `paths` that are blocks of `table`. Loads one day at a time to bound memory.
 async fn referenced_paths(table: &TableView, paths: BTreeSet<&String>) -> Result<BTreeSet<String>> {
     let dates: BTreeSet<i32> = paths.iter().filter_map(|path| partition_date(path)).collect();
     let mut referenced = BTreeSet::new();

@@ -1,4 +1,7 @@
-//! Runs and commits the tasks of a pass.
+//! Runs and commits the tasks of a compaction pass: dropping blocks, rewriting them, or writing a day index.
+//!
+//! With archiving, a task first uploads its expired entries and a *manifest* that lists those files. The commit that
+//! removes the entries from the table records the manifest's ID, so that they reach the archive exactly once.
 
 use std::sync::Arc;
 
@@ -142,6 +145,7 @@ impl Compactor {
         }
     }
 
+    /// Adds the fields that the tenant queries most to `options`, so that the rewrite prefers them as columns.
     async fn with_queried_fields(&self, tenant: &TenantId, mut options: RewriteOptions) -> RewriteOptions {
         if let Some(fields) = &mut options.fields {
             let queried = self.queried_fields(tenant).await;

@@ -25,6 +25,8 @@ use crate::removal::RemovalPlan;
 const MAX_PLANNED_TASKS: usize = 1024;
 /// A task with more input needs a full share of the memory budget.
 const MAX_SMALL_TASK_BYTES: u64 = 8 << 20;
+/// A task is also large if its input exceeds `target_block_bytes` divided by this, which matters for small targets.
+const SMALL_TASK_DIVISOR: u64 = 16;
 /// A time at which every delay has passed, in Unix seconds.
 const FAR_FUTURE: i64 = i64::MAX / 2;
 
@@ -39,6 +41,7 @@ pub(super) enum Task {
 /// A merge, or the rewrite of a single block.
 pub(super) struct RewriteTask {
     pub(super) kind: RewriteKind,
+    /// The input blocks, as the sorted runs to merge.
     pub(super) runs: Vec<Vec<Arc<BlockEntry>>>,
     pub(super) options: RewriteOptions,
     /// Whether an input has entries to remove.
@@ -106,6 +109,7 @@ impl Task {
 /// The state in which a day was found to be settled.
 #[derive(PartialEq, Eq)]
 struct DayVersion {
+    /// A hash of the day's blocks.
     fingerprint: u64,
     /// `None` if the indexes were not checked.
     indexes: Option<Vec<DayIndexName>>,
@@ -174,6 +178,7 @@ impl Compactor {
         self.settled_days.with(tenant, |settled| settled.retain(|date, _| days.contains_key(date)));
 
         let mut due_by_date = due_blocks(pass);
+        // Days with removals go first, so that `MAX_PLANNED_TASKS` does not delay them. Otherwise, the newest go first.
         let mut dates: Vec<i32> = days.keys().rev().copied().collect();
         dates.sort_by_key(|date| !due_by_date.contains_key(date));
 
@@ -266,7 +271,7 @@ impl Compactor {
 
     /// Returns `true` if `task` is *large*: it takes a share of the memory budget, and is worth sharing with peers.
     pub(super) fn is_large(&self, task: &Task) -> bool {
-        task.input_bytes() > MAX_SMALL_TASK_BYTES.min(self.config.target_block_bytes / 16)
+        task.input_bytes() > MAX_SMALL_TASK_BYTES.min(self.config.target_block_bytes / SMALL_TASK_DIVISOR)
     }
 
     fn plan_settings(&self) -> PlanSettings {
