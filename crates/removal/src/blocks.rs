@@ -2,6 +2,8 @@
 //!
 //! A *summary* holds a block's time range and label values. A *verdict* says whether retention and delete
 //! requests keep all of the block's entries, drop all, or require a closer check.
+//!
+//! A retention *cutoff* is the time before which a stream's entries have expired. It can differ between streams.
 
 use std::hash::{Hash as _, Hasher};
 
@@ -85,7 +87,8 @@ impl RemovalRules {
         let mut days = table.day_summaries().await?.into_iter().rev();
         while let Some((date, day)) = days.next() {
             if day.bytes >= remaining_bytes {
-                // If the oldest block of this day reaches the limit, the newest block to drop is in the day before.
+                // The limit is reached within this day. If that takes all its blocks, the newest block to drop is in
+                // the previous day, so load that day too.
                 let previous = days.next().map(|(date, _)| date);
                 let around = table.load(previous.into_iter().chain([date])).await?;
                 return Ok(self.with_size_limit(around.blocks.iter().map(|block| &**block), remaining_bytes));
@@ -95,7 +98,8 @@ impl RemovalRules {
         Ok(self)
     }
 
-    /// Hashes all that the verdicts for the blocks of a day depend on. A cutoff that moves outside the day has no effect.
+    /// Hashes everything that the verdicts for the blocks of a day depend on. Cutoffs are clamped to the day, so the
+    /// hash stays the same while they advance outside of it.
     pub fn hash_for_day(&self, date: i32, hasher: &mut impl Hasher) {
         let day = TimeRange::for_day(date);
         let clamp = |cutoff: Timestamp| cutoff.clamp(day.start.saturating_sub(1), day.end);

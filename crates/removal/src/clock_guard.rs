@@ -22,6 +22,8 @@ use skald_storage::store::read_if_exists;
 use skald_storage::table::Catalog;
 
 const PATH: &str = "_skald/clock.json";
+/// The version under which a file without a version number is checksummed.
+const UNVERSIONED: i64 = 0;
 
 /// Clamps the time at which retention is evaluated.
 #[derive(Debug)]
@@ -32,6 +34,7 @@ pub struct ClockGuard {
     state: Mutex<State>,
 }
 
+/// Ordered by trusted time first, so the greater of two states is the more advanced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 struct State {
     trusted: Timestamp,
@@ -102,7 +105,7 @@ impl ClockGuard {
     /// # Errors
     /// Fails if the object store request fails.
     pub async fn save(&self) -> object_store::Result<()> {
-        let file = checksum::to_json(&*self.state.lock(), 0).expect("clock state is serializable");
+        let file = checksum::to_json(&*self.state.lock(), UNVERSIONED).expect("clock state is serializable");
         self.store.put(&Path::from(PATH), file.into()).await?;
         Ok(())
     }
@@ -120,7 +123,7 @@ async fn last_flush_time(catalog: &Catalog) -> Option<Timestamp> {
 
 async fn read_state(store: &dyn ObjectStore) -> object_store::Result<Option<State>> {
     let file = read_if_exists(store, &Path::from(PATH)).await?;
-    Ok(file.and_then(|file| checksum::from_json(&file, 0).ok()))
+    Ok(file.and_then(|file| checksum::from_json(&file, UNVERSIONED).ok()))
 }
 
 #[cfg(test)]

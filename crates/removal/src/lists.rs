@@ -29,6 +29,9 @@ const MAX_ATTEMPTS: u32 = 32;
 const BACKOFF: Backoff = Backoff { min: Duration::from_millis(5), max: Duration::from_secs(1) };
 
 /// Decodes and re-encodes delete lists for table checks and repairs.
+///
+/// `compile` returns the rules for the requests that are processed, or whose generation is at most `applied`.
+/// `renumber` gives a list another generation, and replaces a missing or corrupt list with an empty one.
 pub const DELETE_LIST_CODEC: DeleteListCodec = DeleteListCodec {
     compile: |bytes, applied| {
         let list = DeleteList::parse(bytes).ok()?;
@@ -128,8 +131,8 @@ impl DeleteLists {
 
             let snapshot = self.catalog.view(tenant).await?;
             let loaded = self.for_snapshot(tenant, &snapshot).await?.unwrap_or_default();
-            let Some(next) = change(&loaded)? else { return Ok(()) };
-            let Some(next) = self.create(tenant, next).await? else { continue };
+            let Some(changed) = change(&loaded)? else { return Ok(()) };
+            let Some(next) = self.create(tenant, changed).await? else { continue };
 
             match self.catalog.commit_deletes(tenant, loaded.list.generation, next.generation).await {
                 Ok(_) => {

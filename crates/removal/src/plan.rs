@@ -116,6 +116,7 @@ pub async fn plan(
 ) -> Result<RetentionPlan> {
     let snapshot: Arc<Snapshot> = catalog.snapshot(tenant).await?;
     let retention = Retention::from_limits(limits).map_err(|error| Error::invalid(error.to_string()))?;
+    // A dry run ignores delete requests, so it uses the empty list, whose version is 0.
     let age_rules = RemovalRules::new(0, Arc::default(), &retention, now);
     let size_rules =
         RemovalRules::default().with_size_limit(snapshot.blocks.iter().map(|b| &**b), limits.retention_bytes);
@@ -158,6 +159,7 @@ impl RuleTotals {
     /// Adds an estimate for a stream whose first entry is before `cutoff`, and whose last one is not.
     fn add_before(&mut self, stream: &StreamInfo, cutoff: Timestamp) {
         let rows = stream.rows.len() as u64;
+        // At least the first entry has expired, and at least the last one has not.
         let entries = estimate_before(rows, stream, cutoff).clamp(1, (rows - 1).max(1));
         self.add(stream, entries, estimate_before(stream.bytes, stream, cutoff));
     }

@@ -1,5 +1,8 @@
 //! A tenant's list of delete requests. Lists are immutable: each change produces a new list with the next
 //! version number, its *generation*.
+//!
+//! A request can be cancelled during its cancel period, and is *final* afterwards. It is *processed* once its entries
+//! have been removed from all blocks, and is *purged* from the list [`PROCESSED_RETENTION`] later.
 
 use std::time::Duration;
 
@@ -19,6 +22,8 @@ pub const MAX_QUERY_BYTES: usize = 16 << 10;
 pub const OPEN_END_ALLOWANCE: Duration = Duration::from_secs(600);
 
 const FORMAT_VERSION: u32 = 1;
+/// The retry delay suggested to a client whose tenant has too many pending requests.
+const RETRY_AFTER: Duration = Duration::from_secs(60);
 
 /// A delete request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -36,7 +41,7 @@ pub struct DeleteRequest {
     pub is_open_ended: bool,
     /// The time at which the request was accepted, in nanoseconds.
     pub created: Timestamp,
-    /// The latest receive time to which the request applies, in Unix seconds. `None` is the second of `created`.
+    /// The request applies only to entries received up to this Unix second. If `None`, the second of `created` is used.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fence: Option<i64>,
     /// The generation of the first list that contained the request.
@@ -168,7 +173,7 @@ impl DeleteList {
                 "too many pending delete requests ({pending}, limit {MAX_PENDING}); cancel some, or use fewer requests \
                  with wider selectors"
             );
-            return Err(Error::limit(message, Duration::from_secs(60)));
+            return Err(Error::limit(message, RETRY_AFTER));
         }
 
         let mut next = self.next(now);

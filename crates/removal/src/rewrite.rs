@@ -107,7 +107,7 @@ impl RewriteRules {
     /// entries.
     ///
     /// The key therefore has one element for each pending request that overlaps the block's day. It tells whether
-    /// the request has already been applied to the block, and otherwise which of the two was received first.
+    /// the request has already been applied to the block, and otherwise whether the block was received before it.
     pub fn merge_key(&self, block: &BlockEntry) -> Vec<u64> {
         let day_start = i64::from(block.date).saturating_mul(DAY);
         let day_end = day_start.saturating_add(DAY - 1);
@@ -132,6 +132,7 @@ impl Removal for RemovalRules {
             Verdict::Drop => return Verdict::Drop,
             Verdict::Check(rules) => rules,
         };
+        // If the rules only cut off the ends of the stream, the timestamp alone decides.
         if let Some(range) = rules.range() {
             return Verdict::Check(RowFilter::new(move |timestamp, _, _| range.contains(timestamp)));
         }
@@ -176,7 +177,7 @@ impl RemovalRules {
 }
 
 impl Resolver {
-    /// Returns the rules for rewrites of the table at `snapshot`, which must have been taken at `now` or
+    /// Returns the rules for rewrites of `table`, a version that must have been read at `now` or
     /// later.
     ///
     /// An ingester may have started a flush without seeing a request, and then commits a block that still has

@@ -151,7 +151,8 @@ impl RemovalRules {
     }
 
     /// Returns the position and the query of the delete requests that apply to the entries of `source` in
-    /// `min..=max`, and whose matches an index may locate. Returns the first 64 of them that are `is_relevant`.
+    /// `min..=max`, and whose matches an index may locate. Only requests for which `is_relevant` returns `true` are
+    /// included, up to a limit of 64.
     pub fn searchable_deletes(
         &self,
         source: EntrySource,

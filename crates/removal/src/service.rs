@@ -5,6 +5,10 @@
 //! when it is loaded is *quarantined*: it matches no entry and makes no progress.
 //!
 //! A tenant's requests are stored in one list. The version of that list is its *generation*.
+//!
+//! A request must delete only entries that were received before it, although the clocks of the servers differ. Each
+//! push is *stamped* with the second of its receipt, and a request applies to the stamps up to its *fence*. The fence
+//! is chosen to cover every acknowledged push. Ingesters then accept only pushes that are stamped after it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -80,14 +84,14 @@ impl Service {
         Ok(fence)
     }
 
-    /// Sleeps until `second` has passed, but for at most a second. Pushes that follow a request are stamped
-    /// after it, so a quick series of requests would otherwise drive the stamps ahead of the clocks.
+    /// Sleeps until the Unix time `second` has passed, but for at most one second. Pushes that follow a request are
+    /// stamped after its fence, so a quick series of requests would otherwise drive the stamps ahead of the clocks.
     async fn sleep_until_next_second(&self, second: i64) {
         let remaining = second.saturating_add(1).saturating_mul(SECOND).since(self.clock.now());
         tokio::time::sleep(remaining.min(Duration::from_secs(1))).await;
     }
 
-    /// Returns what each request may match in the archive, or `None` if there is no readable archive.
+    /// Returns the size of the archived blocks that each request may match, or `None` if there is no readable archive.
     async fn archived_bytes(&self, tenant: &TenantId, compiled: &CompiledList) -> Option<Vec<MatchedBytes>> {
         let table = self.archive.as_ref()?.view(tenant).await.ok()?;
         matched_bytes(compiled, &table, |_| true).await.ok()
@@ -112,6 +116,7 @@ impl DeleteRequests for Service {
         // Choose the fence before writing. A client may time out and carry on pushing while this call is
         // still writing the request, and the request must not cover those entries.
         let created = self.clock.now();
+        // An open-ended request reaches into the future, so the fence must also consider the next day's blocks.
         let range = TimeRange::inclusive(start, end.unwrap_or(created + DAY));
         let fence = self.choose_fence(&tenant, range, created.div_euclid(SECOND)).await?;
         let request = DeleteRequest {
@@ -122,6 +127,7 @@ impl DeleteRequests for Service {
             is_open_ended: end.is_none(),
             created,
             fence: Some(fence),
+            // The list assigns the generation when it adds the request.
             generation: 0,
             processed: None,
         };
@@ -209,7 +215,7 @@ impl DeleteRequests for Service {
 #[derive(Clone, Copy, Default)]
 struct MatchedBytes {
     total: u128,
-    /// The blocks to which the request has been applied.
+    /// The part of `total` in blocks to which the request has been applied.
     done: u128,
 }
 
@@ -217,13 +223,15 @@ impl MatchedBytes {
     fn progress(self) -> DeleteProgress {
         match (self.done * 100).checked_div(self.total) {
             Some(0) => DeleteProgress::Received,
+            // `None` means that the request matches no block.
             None | Some(100) => DeleteProgress::Processed,
             Some(percent) => DeleteProgress::Percent(percent as u8),
         }
     }
 }
 
-/// Returns one value per request, which is 0 unless `is_wanted` selects it. Reads one day at a time.
+/// Returns the matched bytes of each request, in list order. They are 0 for the requests that `is_wanted` rejects.
+/// Loads one day of the table at a time.
 async fn matched_bytes(
     compiled: &CompiledList,
     table: &TableView,
