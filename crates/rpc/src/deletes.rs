@@ -15,7 +15,7 @@ pub struct NewDeleteRequest {
     pub query: String,
     /// Start of the range, in nanoseconds, inclusive.
     pub start: Timestamp,
-    /// End of the range, in nanoseconds, inclusive. `None` is the present, by the clock that is furthest ahead.
+    /// End of the range, in nanoseconds, inclusive. `None` means the present, allowing for clocks that run ahead.
     pub end: Option<Timestamp>,
 }
 

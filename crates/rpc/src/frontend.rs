@@ -160,7 +160,7 @@ pub struct SummaryResponse {
     pub aggregate: bytes::Bytes,
     /// Warnings for the client, for example that the result is incomplete.
     pub warnings: Vec<String>,
-    /// Covers `aggregate` and its decoded form; see [`QueryResponse::memory`].
+    /// The memory reserved for `aggregate` and its decoded form; see [`QueryResponse::memory`].
     pub memory: Option<Arc<QueryReservation>>,
 }
 

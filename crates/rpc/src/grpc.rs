@@ -181,7 +181,8 @@ impl Connection {
         self.call(operation, self.config.query_timeout, response).await
     }
 
-    /// Awaits `response` for at most `deadline`. [`request_with_deadline`] sends the same one to the peer.
+    /// Awaits `response` for at most `deadline`. Pass the same value to [`request_with_deadline`], so that the peer
+    /// stops working on the call too.
     async fn call<T>(
         &self,
         operation: &'static str,

@@ -25,8 +25,8 @@ pub struct IngesterPush {
     pub batch: Arc<Batch>,
     /// Commit the entries to the table before responding, because no quorum of ingesters is available.
     pub write_through: bool,
-    /// The number of replicas that the distributor waits for. If queries expect more copies of this ingester's
-    /// entries, it writes the push through.
+    /// The number of replicas that the distributor waits for. If queries assume that more replicas hold this
+    /// ingester's entries, the ingester treats the push as if `write_through` were set.
     pub write_quorum: usize,
 }
 
@@ -78,7 +78,7 @@ pub struct FlushProgress {
 pub struct ReceiveTimes {
     /// The ingester's clock.
     pub now: i64,
-    /// No unflushed push that the ingester acknowledged has a later [`PushStamp::second`].
+    /// An upper bound on the [`PushStamp::second`] of the unflushed pushes that the ingester has acknowledged.
     pub latest_stamp: i64,
 }
 

@@ -219,7 +219,8 @@ impl QueryReservation {
     }
 }
 
-/// The memory of a request's result and response. Clones share it, and the last one releases it.
+/// A running total of the memory of a request's result and response. Nothing is reserved until the total exceeds
+/// [`SMALL_RESULT_BYTES`]. Clones share the reservation, which is released when the last clone is dropped.
 #[derive(Clone, Debug)]
 pub struct RequestMemory(Arc<Mutex<Charges>>);
 
@@ -230,7 +231,7 @@ struct Charges {
 }
 
 impl RequestMemory {
-    /// Shares `reservation`.
+    /// Creates a total of zero, whose charges go to `reservation`.
     pub fn new(reservation: QueryReservation) -> Self {
         Self(Arc::new(Mutex::new(Charges { bytes: 0, reservation })))
     }

@@ -39,7 +39,9 @@ impl Rejections {
     }
 
     /// Adds the rejections of a later stage, which received only the entries that were not rejected here.
-    /// Its errors replace the earlier ones.
+    /// The later stage's errors replace the earlier ones.
+    ///
+    /// For example, if entry 0 was rejected here, then entry 0 of `later` is entry 1 of the push.
     pub fn chain(&mut self, later: Self) {
         let mut later_reasons = later.reasons.into_iter();
         for (slot, reason) in self.reasons.iter_mut().filter(|r| r.is_none()).zip(&mut later_reasons) {

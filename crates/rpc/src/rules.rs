@@ -42,8 +42,9 @@ pub struct GroupFilter {
 
 /// Stores and evaluates the rules of all tenants, and reports their state.
 ///
-/// `policy` is the caller's label policy. A group is evaluated under the policy of the caller that stored it, and
-/// exists only for callers whose policy [contains](LabelPolicy::contains) that one.
+/// `policy` is the caller's label policy, which restricts the streams that it may see. A group is evaluated under the
+/// policy of the caller that stored it. It is visible only to callers whose policy
+/// [contains](LabelPolicy::contains) the group's policy.
 #[async_trait]
 pub trait Rules: Send + Sync + 'static {
     /// Returns the tenants that may have stored groups.

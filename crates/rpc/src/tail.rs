@@ -135,10 +135,10 @@ pub struct TailReader(Arc<Shared>);
 /// Returns the approximate memory usage of a buffered entry, in bytes.
 pub fn entry_bytes(entry: &LogEntry) -> usize {
     let labels = &entry.labels;
-    let labels = labels.stream.packed().len()
+    let label_bytes = labels.stream.packed().len()
         + labels.structured_metadata.packed().len()
         + labels.parsed.packed().len();
-    ENTRY_OVERHEAD_BYTES + entry.line.len() + labels
+    ENTRY_OVERHEAD_BYTES + entry.line.len() + label_bytes
 }
 
 impl TailWriter {

@@ -90,6 +90,7 @@ impl prost::Message for EncodedBatch {
         if tag != DATA_TAG {
             return encoding::skip_field(wire_type, tag, buf, ctx);
         }
+        // A received message keeps all of its data in `header`; see `into_bytes`.
         self.body.clear();
         encoding::bytes::merge(wire_type, &mut self.header, buf, ctx)
     }

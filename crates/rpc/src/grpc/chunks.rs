@@ -2,6 +2,8 @@
 //!
 //! A chunk here is one message of a gRPC response stream, not a Loki chunk. Each `chunk_*` function runs on
 //! the server, and its `receive_*` counterpart on the client.
+//!
+//! If a response has statistics, only its last chunk carries them, so they also mark the response as complete.
 
 use skald_model::{Error, GroupVolume, LogEntry, Result};
 use tonic::{Response, Streaming};
@@ -13,6 +15,14 @@ use super::{GrpcResult, Reply, convert, volumes};
 use crate::frontend::{DetectedField, DetectedLabel, QueryData, QueryResponse, Series, StoredVolumes};
 use crate::ingester::IngesterStreams;
 use crate::tasks::{EntryKey, LogResult, MetricResult, StreamStats};
+
+// Rough encoded sizes of the items of a response, without their labels or strings.
+const STREAM_BYTES: usize = 48;
+const VOLUME_STEP_BYTES: usize = 16;
+const DETECTED_LABEL_BYTES: usize = 8;
+const DETECTED_FIELD_BYTES: usize = 32;
+const STRING_FRAMING_BYTES: usize = 4;
+const SAMPLE_BYTES: usize = 14;
 
 /// A response stream whose chunks are built lazily.
 pub(super) type ChunkStream<T> = tokio_stream::Iter<Box<dyn Iterator<Item = GrpcResult<T>> + Send>>;
@@ -55,8 +65,7 @@ fn until_last<T>(mut next: impl FnMut() -> T, is_last: fn(&T) -> bool) -> impl I
 
 /// Splits `items` into parts of about [`CHUNK_BYTES`]. An empty list yields no parts.
 ///
-/// `item_bytes` only needs to be a rough estimate of an item's encoded size, so callers use round constants
-/// for the numeric fields.
+/// `item_bytes` only needs to be a rough estimate of an item's encoded size.
 pub(super) fn split_by_size<T: Send + 'static>(
     items: Vec<T>,
     item_bytes: impl Fn(&T) -> usize + Send + 'static,
@@ -125,7 +134,7 @@ pub(super) async fn receive_metric(mut stream: Streaming<proto::MetricChunk>) ->
 }
 
 pub(super) fn chunk_streams(streams: Vec<StreamStats>) -> impl Iterator<Item = proto::StreamChunk> + Send {
-    split_by_size(streams, |s| s.labels.packed().len() + 48)
+    split_by_size(streams, |s| s.labels.packed().len() + STREAM_BYTES)
         .map(|part| proto::StreamChunk { streams: part.iter().map(convert::stream_to_proto).collect() })
 }
 
@@ -168,9 +177,11 @@ pub(super) async fn receive_streams(stream: Streaming<proto::StreamChunk>) -> Gr
 }
 
 pub(super) fn chunk_volumes(groups: Vec<GroupVolume>) -> impl Iterator<Item = proto::VolumeChunk> + Send {
-    split_by_size(groups, |g| g.labels.packed().len() + 16 * g.steps.len()).map(|part| proto::VolumeChunk {
-        groups: part.iter().map(volumes::group_to_proto).collect(),
-        warnings: Vec::new(),
+    split_by_size(groups, |g| g.labels.packed().len() + VOLUME_STEP_BYTES * g.steps.len()).map(|part| {
+        proto::VolumeChunk {
+            groups: part.iter().map(volumes::group_to_proto).collect(),
+            warnings: Vec::new(),
+        }
     })
 }
 
@@ -199,7 +210,7 @@ pub(super) async fn receive_stored_volumes(
 }
 
 pub(super) fn chunk_labels(labels: Vec<DetectedLabel>) -> impl Iterator<Item = DetectedLabelChunk> + Send {
-    split_by_size(labels, |l| l.name.len() + 8)
+    split_by_size(labels, |l| l.name.len() + DETECTED_LABEL_BYTES)
         .map(|part| DetectedLabelChunk { labels: part.into_iter().map(volumes::label_to_proto).collect() })
 }
 
@@ -208,7 +219,7 @@ pub(super) async fn receive_labels(stream: Streaming<DetectedLabelChunk>) -> Grp
 }
 
 pub(super) fn chunk_fields(fields: Vec<DetectedField>) -> impl Iterator<Item = DetectedFieldChunk> + Send {
-    split_by_size(fields, |f| f.name.len() + 32)
+    split_by_size(fields, |f| f.name.len() + DETECTED_FIELD_BYTES)
         .map(|part| DetectedFieldChunk { fields: part.into_iter().map(volumes::field_to_proto).collect() })
 }
 
@@ -217,7 +228,7 @@ pub(super) async fn receive_fields(stream: Streaming<DetectedFieldChunk>) -> Grp
 }
 
 pub(super) fn chunk_strings(strings: Vec<String>) -> impl Iterator<Item = proto::StringChunk> + Send {
-    split_by_size(strings, |t| t.len() + 4).map(|strings| proto::StringChunk { strings })
+    split_by_size(strings, |t| t.len() + STRING_FRAMING_BYTES).map(|strings| proto::StringChunk { strings })
 }
 
 pub(super) async fn receive_strings(stream: Streaming<proto::StringChunk>) -> GrpcResult<Vec<String>> {
@@ -270,10 +281,12 @@ fn chunk_series(
     trailer: QueryChunk,
 ) -> Box<dyn Iterator<Item = QueryChunk> + Send> {
     let kind = kind.into();
-    let chunks = split_by_size(series, |s| s.labels.packed().len() + s.samples.len() * 14).map(move |part| {
-        let series = part.iter().map(convert::series_to_proto).collect();
-        QueryChunk { kind, series, ..Default::default() }
-    });
+    let chunks = split_by_size(series, |s| s.labels.packed().len() + s.samples.len() * SAMPLE_BYTES).map(
+        move |part| {
+            let series = part.iter().map(convert::series_to_proto).collect();
+            QueryChunk { kind, series, ..Default::default() }
+        },
+    );
     Box::new(chunks.chain(std::iter::once(QueryChunk { kind, ..trailer })))
 }
 

@@ -1,4 +1,13 @@
 //! Columnar encoding of log entries in chunks. Label sets are dictionary-encoded and sent once per call.
+//!
+//! A chunk is one gRPC message. It has the new *rows* of the dictionary, and one column for each field of an entry:
+//!
+//! ```text
+//!                    chunk 1                chunk 2
+//! labels             {app="a"} {app="b"}    {app="c"}    dictionary rows 0, 1 and 2
+//! label_rows         0    1   0             2    0       the row of each entry
+//! timestamp_deltas   100  5   2             110  1       the first of a chunk is absolute
+//! ```
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -27,7 +36,7 @@ pub(super) struct EntryWriter {
 
 struct SentRow {
     index: u32,
-    /// Prevents the address from being reused.
+    /// Keeps the labels alive, so that no other label set can get the address that serves as their key.
     _labels: Arc<EntryLabels>,
 }
 
@@ -125,6 +134,7 @@ impl EntryReader {
         }
 
         let (identities, rest) = identities.as_chunks::<IDENTITY_BYTES>();
+        // Every column must have one value per line.
         let lengths = [label_rows.len(), timestamp_deltas.len(), identities.len()];
         if lengths != [lines.len(); 3] || !rest.is_empty() {
             return Err(malformed());

@@ -20,7 +20,7 @@ const HTTP_STATUS_KEY: &str = "skald-http-status";
 const BLOCKED: &str = "blocked";
 /// The default of `block_ingestion_status_code`.
 const DEFAULT_BLOCKED_STATUS: u16 = 260;
-/// Metadata key for the second of [`Kind::StaleStamp`].
+/// Metadata key for the value of [`Kind::StaleStamp`]: the Unix second that a push's receive time must exceed.
 const FENCE_KEY: &str = "skald-fence";
 /// The wire name of [`Kind::StaleStamp`].
 const STALE_STAMP: &str = "stale_stamp";

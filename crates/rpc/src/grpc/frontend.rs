@@ -111,6 +111,7 @@ impl QueryFrontend for QueryFrontendClient {
 
     async fn detected_fields(&self, query: DetectedFieldsQuery) -> Result<Vec<DetectedField>> {
         let mut client = self.client.clone();
+        // The message is shared with `detected_field_values`. This call leaves its field name empty.
         let req = self.connection.query_request(volumes::fields_query_to_proto(query, ""));
         self.connection.query("detected fields", client.detected_fields(req), chunks::receive_fields).await
     }

@@ -161,7 +161,7 @@ fn push_from_proto(message: proto::IngesterPushRequest) -> Result<IngesterPush> 
         stamp: PushStamp { origin, sequence, second, partial: false, imported },
         batch: Arc::new(batch),
         write_through,
-        // A distributor that does not state its quorum is trusted.
+        // 0 means that the distributor sent no quorum. Assume that it waits for enough replicas.
         write_quorum: if write_quorum == 0 { usize::MAX } else { write_quorum as usize },
     })
 }
