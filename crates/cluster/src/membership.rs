@@ -32,7 +32,7 @@ const JOIN_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 const JOIN_WARN_AFTER: Duration = Duration::from_secs(10);
 /// The minimum time between the failure detector marking a member dead and its removal from the member list.
 const MIN_GRACE_PERIOD: Duration = Duration::from_millis(500);
-/// The same time in gossip intervals. The longer of the two applies.
+/// The grace period before a dead member is removed, in gossip intervals. It is at least [`MIN_GRACE_PERIOD`].
 const GRACE_PERIOD_INTERVALS: u32 = 3;
 /// The number of gossip intervals within which a state change reaches all reachable members.
 const PROPAGATION_INTERVALS: u32 = 5;

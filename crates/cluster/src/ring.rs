@@ -1,4 +1,8 @@
-//! Consistent hash ring with zone-aware replication and shuffle sharding. Placement depends only on members.
+//! Consistent hash ring with zone-aware replication and shuffle sharding.
+//!
+//! Each member owns several *tokens*, which are positions on a circle. A stream hashes to a position, and its replicas
+//! are the owners of the next tokens clockwise. A *shuffle shard* restricts a tenant to a subset of the members.
+//! Processes that know the same members compute the same placement.
 
 use std::collections::BTreeSet;
 

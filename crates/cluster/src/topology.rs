@@ -162,7 +162,8 @@ impl View {
         let zones: Vec<&str> = writable.map(|member| member.zone.as_str()).collect();
 
         let mut count = zones.len();
-        // Each zone receives the same number of replicas, however many ingesters it has.
+        // Each zone receives the same number of replicas, however many ingesters it has. The share is therefore
+        // the same as if all zones were as large as this ingester's.
         if self.is_zone_aware()
             && let Some(own) = self.ingesters.iter().position(|member| member.name == name)
         {
@@ -217,6 +218,7 @@ impl View {
         let Some(lowest) = factors.clone().min() else { return true };
         let highest = factors.fold(self.replication_factor, usize::max);
 
+        // Replicas are certain to be in distinct zones only if there are enough zones for the highest factor in use.
         let by_zone = self.has_zones(highest);
         let failure_domains: HashSet<_> = missing
             .iter()
@@ -231,6 +233,7 @@ impl View {
         self.has_zones(self.replication_factor)
     }
 
+    /// Returns `true` if every ingester has a zone, and there are at least `count` zones.
     fn has_zones(&self, count: usize) -> bool {
         let zones: HashSet<&String> = self.zones.iter().collect();
         zones.len() >= count && self.zones.iter().all(|zone| !zone.is_empty())

@@ -3,6 +3,10 @@
 //! The `chitchat` crate exposes its codec only through its own UDP socket. That socket is therefore bound to
 //! the loopback interface, and [`GossipSocket`] relays packets between it and the network.
 //!
+//! ```text
+//! peers <-UDP-> network socket <-sign, verify, admit-> relay socket <-loopback-> codec socket
+//! ```
+//!
 //! Admission control rejects packets that would decompress to an excessive size, and rate-limits unknown
 //! peers. A SYN is the message that starts a round of gossip.
 
@@ -124,6 +128,7 @@ impl Socket for GossipSocket {
             self.admission.record_syn(to, Instant::now());
         }
 
+        // Encode the message by having the codec send it to the relay socket.
         self.codec.send(self.relay_address, envelope).await?;
         let len =
             self.relay.recv(&mut self.send_buffer).await.context("failed to receive from gossip codec")?;

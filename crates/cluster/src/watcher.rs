@@ -38,7 +38,8 @@ pub(crate) struct Watcher {
     /// heartbeats and all peers briefly appear dead. The delay keeps them listed until their next heartbeats
     /// arrive.
     grace_period: Duration,
-    live: BTreeMap<String, MemberInfo>,
+    /// The live members as of the last update, by name.
+    published: BTreeMap<String, MemberInfo>,
     /// When each member that is in its grace period was first seen dead.
     missing_since: HashMap<String, Instant>,
     heartbeats: HashMap<ChitchatId, LastHeartbeat>,
@@ -83,11 +84,11 @@ impl Watcher {
             })
             .collect();
 
-        if live == self.live {
+        if live == self.published {
             return None;
         }
-        self.live = live;
-        Some(self.live.values().cloned().collect())
+        self.published = live;
+        Some(self.published.values().cloned().collect())
     }
 
     fn record_heartbeats(&mut self, observed: &[ObservedNode], wall_clock: Timestamp) {
@@ -108,9 +109,10 @@ impl Watcher {
 
     /// Keeps a member that appears dead in `live` for the grace period, unless it announced its shutdown.
     fn apply_grace_period(&mut self, live: &mut BTreeMap<String, MemberInfo>, now: Instant) {
+        // A member that has recovered gets a full grace period at its next failure.
         self.missing_since.retain(|name, _| !live.contains_key(name));
 
-        for (name, info) in &self.live {
+        for (name, info) in &self.published {
             if live.contains_key(name) || !info.state.is_running() {
                 continue;
             }
@@ -120,6 +122,7 @@ impl Watcher {
             }
         }
 
+        // The members that were not put back into `live` have used up their grace period, so forget their timers.
         self.missing_since.retain(|name, _| live.contains_key(name));
     }
 
@@ -154,18 +157,21 @@ struct Incarnation {
 impl Incarnation {
     fn precedence(&self) -> Precedence {
         Precedence {
-            counts: self.alive || self.info.has_role(Role::Ingester),
+            is_relevant: self.alive || self.info.has_role(Role::Ingester),
             generation: self.info.generation,
         }
     }
 }
 
-/// Orders the incarnations of one member.
+/// Orders the incarnations of one member: a relevant one wins, and then the one with the higher generation.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Precedence {
-    /// Only an ingester persists its generation. That of another member falls if its clock is set back, so its
-    /// dead predecessor must not count. A dead ingester does, because it may hold unflushed entries.
-    counts: bool,
+    /// Whether the incarnation is alive or an ingester.
+    ///
+    /// A generation is a start time. After the clock is set back, a dead incarnation can therefore have a higher
+    /// generation than its live successor, and must still lose. Ingesters are exempt: they persist their
+    /// generation so that it always increases, and a dead ingester may hold unflushed entries.
+    is_relevant: bool,
     generation: u64,
 }
 

@@ -156,6 +156,7 @@ fn read_stream_size(rest: &mut &[u8]) -> Option<u64> {
         let len = u16::from_le_bytes(rest.split_off(..2)?.try_into().ok()?);
         let block = rest.split_off(..usize::from(len))?;
         sum += match kind {
+            // Rejects both an invalid zstd frame and one that does not declare its size.
             COMPRESSED => zstd_safe::get_frame_content_size(block).ok()??,
             UNCOMPRESSED => u64::from(len),
             _ => return None,
