@@ -1,4 +1,7 @@
 //! Process lifecycle: argument handling, configuration loading and reloading, signals and exit codes.
+//!
+//! The futures that start a service hold whole configurations. They are wrapped in `Box::pin` so that their
+//! size does not add up in every caller.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -77,8 +80,9 @@ fn validate_components(config: &Config) -> Result<(), Error> {
     }
 
     let metrics = Metrics::new()?;
+    let inspect = false;
     for scrape in &config.scrape_configs {
-        Pipeline::compile(&scrape.pipeline_stages, &NameInterner::default(), &metrics, false)
+        Pipeline::compile(&scrape.pipeline_stages, &NameInterner::default(), &metrics, inspect)
             .map_err(|error| ConfigError::Pipeline { job: scrape.job_name.clone(), error })?;
     }
     Ok(())
@@ -193,6 +197,7 @@ impl App {
         let log = LogConfig { level: config.server.log_level.clone(), format };
         let _telemetry = Telemetry::start(&log, &TracingConfig::default(), &registry)?;
         if self.arguments.log_config {
+            // Log the lines in reverse, so that they read in order in a viewer that shows the newest first.
             for line in config.to_yaml().lines().rev() {
                 tracing::info!(line, "configuration");
             }
@@ -279,6 +284,8 @@ impl App {
         }
 
         loop {
+            // `SIGHUP` and an HTTP request both trigger a reload. Only the request has a channel for the
+            // result.
             let reply = tokio::select! {
                 _ = terminate.recv() => break,
                 _ = interrupt.recv() => break,

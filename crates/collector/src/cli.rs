@@ -122,6 +122,7 @@ impl Arguments {
             let Some(flag) = Flag::parse(&argument) else {
                 return Err(ArgumentError::Unexpected(SecretUrl::new(argument.as_str())));
             };
+            // `--` ends the flags.
             if flag.name.is_empty() {
                 break;
             }

@@ -118,8 +118,9 @@ impl Clients {
         Sender::open(destinations.collect())
     }
 
-    /// Counts each client's pushes as encoded, and replaces its own tenant with the empty default. Spooled
-    /// batches then follow a corrected `tenant_id`.
+    /// Counts the encoded bytes of each client's pushes, and clears the tenant of the pushes that use the
+    /// client's `tenant_id`. That tenant is filled in again at send time, so correcting it also affects
+    /// spooled batches.
     pub(crate) fn prepare(&self, mut pushes: Vec<Vec<Push>>) -> Vec<Vec<Push>> {
         for (client, pushes) in self.clients.iter().zip(&mut pushes) {
             for push in pushes {
@@ -186,8 +187,8 @@ impl Client {
                 Err(error) => return PushResponse::unavailable(error.to_string()),
             };
         }
-        // Repeated lines have distinct timestamps by now, so equal entries come from a source that sent them
-        // twice.
+        // Ask the server to drop equal entries. Batching has given repeated lines distinct timestamps, so
+        // entries are equal only if a source has sent them twice.
         headers.insert(DEDUPLICATE_HEADER, HeaderValue::from_static("true"));
 
         let start = Instant::now();

@@ -1,4 +1,7 @@
 //! Service discovery: runs the discoverers (`*_sd_configs`) of a job and publishes their target groups.
+//!
+//! A *target group* is a list of addresses with common labels. Relabeling turns it into *targets*: file
+//! patterns with the labels of their lines.
 
 mod consul;
 mod dns;
@@ -128,6 +131,7 @@ impl Discovery {
             discoverers.push(Box::pin(dns.run(shared.new_sink())));
         }
 
+        // Publish the static groups without waiting for a discoverer.
         shared.changed.notify_one();
         let publish = self.publisher.run(&shared, &wake);
         tokio::select! {

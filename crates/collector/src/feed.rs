@@ -36,6 +36,9 @@ const MAX_READY_DELIVERIES: usize = 2;
 /// Memory budget for the entries that the stages of one job buffer. Above it, the largest are flushed early.
 const MAX_BUFFERED_BYTES: usize = 16 << 20;
 
+/// The map of files is shrunk when its capacity exceeds its length by this factor.
+const SHRINK_FACTOR: usize = 16;
+
 /// Batches that are acknowledged together.
 #[derive(Default)]
 pub(crate) struct Delivery {
@@ -79,7 +82,7 @@ pub(crate) struct Feed {
     line_limit: Option<LineLimit>,
     files: FxHashMap<u32, FileProgress>,
     /// The timestamp state for lines that belong to no registered file.
-    untracked: Timestamps,
+    untracked_timestamps: Timestamps,
     clock: TimeoutClock,
     /// IDs of the files whose checkpoint may have to be updated.
     advanced_files: Vec<u32>,
@@ -106,7 +109,7 @@ impl Feed {
             metrics,
             line_limit,
             files: FxHashMap::default(),
-            untracked: Timestamps::unshifted(),
+            untracked_timestamps: Timestamps::unshifted(),
             clock: TimeoutClock::default(),
             advanced_files: vec![],
             ready: VecDeque::new(),
@@ -144,7 +147,7 @@ impl Feed {
         self.files.remove(&file_id);
         // Most files become idle and are unregistered soon after startup. Shrink the map when that happens,
         // because lookups in a large, mostly empty map miss the CPU cache more often.
-        if self.files.len() < self.files.capacity() / 16 {
+        if self.files.len() < self.files.capacity() / SHRINK_FACTOR {
             self.files.shrink_to(2 * self.files.len());
         }
     }
@@ -238,12 +241,12 @@ impl Feed {
         now: Timestamp,
         run: impl FnOnce(&mut Pipeline, &mut Context<'_>, &mut dyn FnMut(&Entry<'_>, &mut Context<'_>)),
     ) {
-        let Self { pipeline, batch, files, untracked, .. } = self;
+        let Self { pipeline, batch, files, untracked_timestamps, .. } = self;
         let mut ctx = Context::new(now, self.clock.elapsed_nanos, &self.metrics.lines);
         run(pipeline, &mut ctx, &mut |entry, ctx| {
             let timestamps = match files.get_mut(&entry.extent.file()) {
                 Some(file) => &mut file.timestamps,
-                None => &mut *untracked,
+                None => &mut *untracked_timestamps,
             };
             batch.add(entry, timestamps, ctx);
         });
@@ -265,8 +268,8 @@ impl Feed {
 
         let mut restored_time = None;
         if let Some(file) = self.files.get_mut(&origin.file) {
-            if !file.is_listed {
-                file.is_listed = true;
+            if !file.is_in_advanced_files {
+                file.is_in_advanced_files = true;
                 self.advanced_files.push(origin.file);
             }
             let Some(offsets) = file.consume(&(origin.start..next_position)) else { return };
@@ -304,23 +307,32 @@ impl Feed {
         is_allowed
     }
 
-    /// Seals the batch and queues it as a delivery, unless it has neither entries nor checkpoints.
-    fn seal_batch(&mut self) {
+    /// Returns the lines that stages still buffer, by file ID.
+    fn buffered_ranges(&self) -> FxHashMap<u32, Vec<BufferedRange>> {
         let mut buffered: FxHashMap<u32, Vec<BufferedRange>> = FxHashMap::default();
         self.pipeline.for_each_buffered(&mut |extent| {
+            // The offsets tell where an entry starts within its first line, so only the first range takes
+            // them.
             let mut offsets = extent.offsets;
             for (file_id, range) in extent.ranges() {
                 let lines = BufferedRange { range: range.clone(), offsets: std::mem::take(&mut offsets) };
                 buffered.entry(*file_id).or_default().push(lines);
             }
         });
+        buffered
+    }
 
+    /// Seals the batch and queues it as a delivery, unless it has neither entries nor checkpoints.
+    fn seal_batch(&mut self) {
+        let buffered = self.buffered_ranges();
         let mut checkpoints = vec![];
         self.advanced_files.retain(|file_id| {
             let Some(file) = self.files.get_mut(file_id) else { return false };
             checkpoints.extend(file.next_update(buffered.get(file_id).cloned().unwrap_or_default()));
-            file.is_listed = !file.is_batched();
-            file.is_listed
+            // A file with buffered lines stays in the list, because a later batch advances its checkpoint
+            // further.
+            file.is_in_advanced_files = !file.is_batched();
+            file.is_in_advanced_files
         });
 
         let SealedBatch { pushes, has_generated_timestamps } = self.batch.seal();
@@ -330,7 +342,8 @@ impl Feed {
     }
 }
 
-/// The clock for the timeouts of buffered entries. See [`Context::clock`].
+/// The clock for the timeouts of buffered entries. It is paused while backpressure or a rate limit stops the
+/// source, so that an entry does not time out merely because its remaining lines could not be read.
 #[derive(Default)]
 struct TimeoutClock {
     elapsed_nanos: i64,

@@ -71,7 +71,7 @@ const MAX_PATHS_PER_POLL: usize = 200;
 /// A file that has not changed for this long is idle: it is parked, or polled less often if unwatchable.
 const IDLE_THRESHOLD: Duration = Duration::from_secs(10);
 
-/// Idle files that cannot be watched are polled once per second, or less often if there are more than this.
+/// The polling budget for idle files that cannot be watched. Each one is polled at most once per second.
 const IDLE_POLLS_PER_SECOND: u32 = 2_000;
 
 /// How long a file must be unchanged after its target was removed before it is released. A pod disappears
@@ -113,6 +113,7 @@ pub(crate) struct FileSource {
     /// A monotonic clock for all timers, so that a jump of the wall clock neither cuts lines nor stalls.
     uptime: Duration,
     last_poll: Option<Timestamp>,
+    /// The uptime at which the next `sync_period` starts.
     next_period: Duration,
     earliest_scan: Duration,
     /// Round-robin cursor: the file to read first.
@@ -190,6 +191,7 @@ impl FileSource {
         let added = self.scanner.set_targets(targets);
 
         let table = &mut self.tracker.table;
+        // Orphans are the streams of removed targets. Their files must be active in order to drain.
         let orphans: Vec<StreamKey> =
             table.stream_keys().filter(|stream| !self.scanner.has_target(stream.target)).cloned().collect();
         for stream in &orphans {
@@ -232,8 +234,8 @@ impl FileSource {
             false
         });
 
-        // The lines of recently modified files matter most. A file is named after itself rather than a
-        // symlink.
+        // Examine recently modified files first, because their lines matter most. Examine symlinks last,
+        // because the first path that leads to a file becomes its `filename` label.
         found.sort_by_cached_key(|found| {
             let metadata = fs::symlink_metadata(&found.path).ok();
             metadata.map(|metadata| (metadata.is_symlink(), Reverse(metadata.modified().ok())))
@@ -316,7 +318,8 @@ impl FileSource {
 
         if let Some(since) = file.draining_since {
             let is_quiet = uptime >= since.max(file.changed_at) + DRAIN_WAIT;
-            // A queued path would be tracked again, from its start.
+            // Wait for the queue to empty: if it held this file's path, the file would be read again from its
+            // start.
             if is_quiet && file.is_drained() && self.tracker.queue.is_empty() {
                 self.release(key, feed);
             }
@@ -355,7 +358,9 @@ impl FileSource {
         }
 
         match file.watch {
+            // A lost file has no path to watch, so it is parked at once.
             _ if !file.is_present() => file.warn_if_unread(),
+            // The watch will report the next change, so the file can be parked.
             Watch::Active if !file.has_failed() => {}
             Watch::None => {
                 let is_watched = self.watcher.watch_file(&file.location, key);
@@ -410,12 +415,14 @@ impl FileSource {
             }
 
             let Some(file) = table.get(key) else { continue };
+            // A file waits for the job's only decoder, and for older rotations of its path to be read first.
             let must_wait = (file.is_compressed && self.decoding.is_some()) || table.is_behind_older(file);
             if must_wait && self.decoding != Some(key) {
                 has_skipped = true;
                 continue;
             }
 
+            // A read costs one more than its lines, so that empty reads also count towards the limit.
             cost += table.read(key, &mut ctx) + 1;
             let Some(file) = table.get_mut(key) else { continue };
             file.apply_budget(descriptors);
@@ -426,6 +433,7 @@ impl FileSource {
         }
 
         self.next_key = 0;
+        // Any read may have unblocked a skipped file.
         has_more || (has_skipped && cost > 0)
     }
 }

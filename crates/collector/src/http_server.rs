@@ -144,13 +144,16 @@ fn seconds_between(earlier: Timestamp, later: Timestamp) -> u64 {
 
 async fn reload(State(pages): State<Arc<StatusPages>>) -> Response {
     let (reply, result) = oneshot::channel();
-    let is_sent = pages.reloads.send(reply).await.is_ok();
+    if pages.reloads.send(reply).await.is_err() {
+        return StatusCode::SERVICE_UNAVAILABLE.into_response();
+    }
+
     match result.await {
-        Ok(Ok(())) if is_sent => StatusCode::OK.into_response(),
+        Ok(Ok(())) => StatusCode::OK.into_response(),
         Ok(Err(error)) => {
             (StatusCode::INTERNAL_SERVER_ERROR, format!("failed to reload config: {error}")).into_response()
         }
-        _ => StatusCode::SERVICE_UNAVAILABLE.into_response(),
+        Err(_stopped) => StatusCode::SERVICE_UNAVAILABLE.into_response(),
     }
 }
 
@@ -215,9 +218,9 @@ async fn service_discovery(State(pages): State<Arc<StatusPages>>, headers: Heade
         let mut json_targets = vec![];
         for (hash, discovered) in &snapshot.discovered {
             let target = snapshot.targets.iter().find(|target| target.hash == *hash);
-            let target = target.map(|target| target.labels.clone()).unwrap_or_default();
-            body += &render_row(&[render_labels(discovered), render_labels(&target)]);
-            json_targets.push(json!({"discovered": discovered, "labels": target}));
+            let labels = target.map(|target| target.labels.clone()).unwrap_or_default();
+            body += &render_row(&[render_labels(discovered), render_labels(&labels)]);
+            json_targets.push(json!({"discovered": discovered, "labels": labels}));
         }
         for dropped in &snapshot.dropped {
             body += &render_row(&[render_labels(&dropped.discovered), escape_html(&dropped.reason)]);

@@ -134,6 +134,8 @@ async fn produce<S: Source>(
         let delay = next_poll.since(now).saturating_sub(started.elapsed()).max(MIN_POLL_DELAY);
         let is_throttled = job.feed.throttled_until() > now;
         let has_ready = job.feed.has_ready();
+        // Every branch only ends the wait. The reserved permit is dropped: it just signals that the queue has
+        // room for a ready delivery. New lines do not wake a throttled job, which could not read them yet.
         tokio::select! {
             biased;
             () = stop.cancelled() => {}

@@ -103,7 +103,8 @@ impl Transport {
             return Ok(http::Response::from(response));
         }
 
-        // `kube` quotes an error response in its errors and logs.
+        // `kube` quotes an error response in its errors and logs, so remove any credentials that the server
+        // echoed.
         let text = String::from_utf8_lossy(&response.bytes().await?).into_owned();
         let text = self.http.redact(&request, text);
         Ok(http::Response::builder().status(status).body(text.into())?)

@@ -101,7 +101,8 @@ impl Pipeline {
         while let Some(stage) = self.stages.get_mut(index) {
             let flow = stage.run(entry, ctx);
             if !ctx.flushed.is_empty() {
-                // The released entries come first, and reuse `entry`.
+                // The stage has released earlier entries, which must run through the later stages first. That
+                // overwrites `entry`, so if the current entry continues, a copy of it is queued behind them.
                 let mut flushed = std::mem::take(&mut ctx.flushed);
                 if flow == Flow::Next {
                     flushed.push(entry.to_buffered());
@@ -290,6 +291,7 @@ impl Compiler<'_> {
     fn add_match(&mut self, config: &filter::MatchConfig, depth: usize) -> Result<(), PipelineError> {
         let mut stage = filter::MatchStage::new(config, self.names)?;
 
+        // Compile the nested stages into a separate list, because the `match` stage needs their number.
         let outer = std::mem::take(&mut self.stages);
         let inner = self.add_all(config.stages.as_deref().unwrap_or_default(), depth + 1);
         let inner_stages = std::mem::replace(&mut self.stages, outer);

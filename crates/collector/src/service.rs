@@ -35,6 +35,12 @@ use receivers::Receivers;
 /// Time allowed for pending deliveries at shutdown. The next start rereads any unacknowledged lines.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// Additional time for the jobs to finish after their deliveries are aborted.
+const ABORT_GRACE: Duration = Duration::from_secs(2);
+
+/// The batch size if no client sets one.
+const DEFAULT_BATCH_BYTES: u64 = 1 << 20;
+
 /// The lower bound of `positions.sync_period`.
 const MIN_SAVE_INTERVAL: Duration = Duration::from_millis(10);
 
@@ -93,9 +99,16 @@ impl ServicePlan {
         options: RunOptions,
     ) -> Result<Self, Error> {
         let limits = &config.limits_config;
+        // All clients receive the same batches, so the smallest size and wait apply.
         let batch_config = Arc::new(BatchConfig {
             clients: clients.labels(),
-            max_bytes: config.clients.iter().map(|client| client.batchsize).min().unwrap_or(1 << 20).max(1),
+            max_bytes: config
+                .clients
+                .iter()
+                .map(|client| client.batchsize)
+                .min()
+                .unwrap_or(DEFAULT_BATCH_BYTES)
+                .max(1),
             max_wait: config.clients.iter().map(|client| client.batchwait.0).min().unwrap_or_default(),
             max_streams: limits.max_streams as usize,
             max_line_bytes: limits.max_line_size.0,
@@ -156,6 +169,7 @@ impl ServicePlan {
             }
 
             let started = service.start_job(&self.config, job, spool, process);
+            // The future is boxed because it is large.
             if let Err(error) = Box::pin(started).await {
                 service.stop().await;
                 return Err(error);
@@ -177,7 +191,8 @@ impl ServicePlan {
             None => {
                 let metrics = Metrics::new()?;
                 let names = NameInterner::default();
-                let pipeline = Pipeline::compile(&[], &names, &metrics, false)?;
+                let inspect = false;
+                let pipeline = Pipeline::compile(&[], &names, &metrics, inspect)?;
                 Feed::new(pipeline, names, batch_config, None, metrics)
             }
         };
@@ -194,6 +209,7 @@ impl ServicePlan {
 
         let producer = service.sender.producer("stdin", InputKind::Rereadable(Arc::default()));
         let job = Job { source: inbox, feed };
+        // The job ends at EOF, so nothing cancels its token.
         let (read, ()) = tokio::join!(
             reader,
             crate::job::run(job, service.job_context(wake), producer, CancellationToken::new())
@@ -303,10 +319,12 @@ impl Service {
     fn drain_orphan(&self, dir: &Path, batch_config: &Arc<BatchConfig>) -> Result<(), Error> {
         let Orphan { spool, job } = ReceiverSpool::open_orphan(dir)?;
         let names = NameInterner::default();
-        let pipeline = Pipeline::compile(&job.pipeline_stages, &names, &self.metrics, false)?;
+        let inspect = false;
+        let pipeline = Pipeline::compile(&job.pipeline_stages, &names, &self.metrics, inspect)?;
         let feed = Feed::new(pipeline, names, batch_config.clone(), None, self.metrics.clone());
 
         let wake = Arc::default();
+        // The outbox is dropped at once, so the job ends when it has emptied the spool.
         let (_, inbox) = channel(&wake, Some(spool));
         tracing::info!(job = job.job_name, "sending spooled lines of a removed job");
         self.spawn_job(
@@ -333,8 +351,9 @@ impl Service {
     pub(crate) async fn stop(self) {
         let Self { tasks, sender_task, positions, metrics, registries, .. } = self;
 
-        // The extra time lets the jobs finish after their deliveries are aborted.
-        let stopped = tasks.shutdown(DRAIN_TIMEOUT + Duration::from_secs(2));
+        // Stop the jobs before the sender, which they need for their last deliveries. If they take too long,
+        // stopping the sender aborts those deliveries and thereby unblocks the jobs.
+        let stopped = tasks.shutdown(DRAIN_TIMEOUT + ABORT_GRACE);
         let mut stopped = std::pin::pin!(stopped);
         tokio::select! {
             _ = &mut stopped => {}
@@ -343,6 +362,7 @@ impl Service {
                 tokio::join!(sender_task.shutdown(DRAIN_TIMEOUT), stopped);
             }
         }
+        // This does nothing if the timeout has already stopped the sender.
         sender_task.shutdown(DRAIN_TIMEOUT).await;
 
         for (_, registry) in &registries {

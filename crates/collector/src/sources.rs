@@ -117,18 +117,23 @@ impl Drop for WakeOnDrop {
 impl Outbox {
     /// Queues a batch, waiting while the queue is full (backpressure). Returns `false` if the job has stopped.
     pub(crate) async fn send(&self, batch: LineBatch) -> bool {
-        let unspooled = match &self.spool {
-            _ if batch.lines.is_empty() => None,
-            // A source that tracks acknowledgments can read its lines again.
-            Some(spool) if batch.ack.is_none() => spool.push(batch, SystemClock.now()).await.err(),
-            _ => Some(batch),
-        };
-        let is_sent = match unspooled {
-            Some(batch) => self.sender.send(batch).await.is_ok(),
-            None => true,
-        };
+        let is_sent = batch.lines.is_empty() || self.enqueue(batch).await;
         self.wake.0.notify_one();
         is_sent
+    }
+
+    /// Queues a batch in the spool if it needs to be durable, and otherwise or on a write error in memory.
+    async fn enqueue(&self, mut batch: LineBatch) -> bool {
+        // A source that tracks acknowledgments can read its lines again, so it needs no spool.
+        if batch.ack.is_none()
+            && let Some(spool) = &self.spool
+        {
+            match spool.push(batch, SystemClock.now()).await {
+                Ok(()) => return true,
+                Err(unwritten) => batch = unwritten,
+            }
+        }
+        self.sender.send(batch).await.is_ok()
     }
 
     /// Makes the spooled batches survive a power failure. A source calls this before it acknowledges them.
@@ -143,7 +148,8 @@ impl Outbox {
 pub(crate) struct Inbox {
     receiver: mpsc::Receiver<LineBatch>,
     spool: Option<SpoolReader>,
-    /// Set once lines have arrived through memory. They may be gone from their source when an outage ends.
+    /// Set once lines have arrived through memory. Their source may have discarded them by the end of an
+    /// outage, so the flag tells the sender to write the job's unsent batches to disk.
     pub(crate) is_at_risk: Arc<AtomicBool>,
     label_sets: LabelSetCache,
     /// The sources that are registered with the feed, by the address of their checkpoint.

@@ -1,9 +1,13 @@
 //! Assigns a spool directory to each client, so that spooled batches survive changes to the configuration.
 //!
 //! A directory is named `INDEX-NAME-URL-TENANT`: the client's position, and hashes of its settings. At
-//! startup each client takes over the most similar directory and renames it. Every client has a directory,
-//! even if it is empty, so a client without a match is new, and inherits from one that has disappeared.
+//! startup each client takes over the most similar existing directory and renames it. Matching runs in
+//! [`Round`]s that require less and less similarity.
+//!
+//! The last round accepts any directory, which covers a client whose name and URL have both changed. A
+//! directory is created even for a client that never spools, so an unchanged client always finds its own.
 
+use std::cmp::Reverse;
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -34,33 +38,50 @@ enum Round {
     Any,
 }
 
+/// The directory of one client.
+struct Assignment {
+    /// The name that follows from the client's current settings.
+    wanted: DirName,
+    /// The existing directory that the client takes over, once a round has found one.
+    inherited: Option<PathBuf>,
+}
+
 /// Returns the spool directory of each client, below `root`.
 pub(super) fn assign(root: &Path, clients: &[ClientConfig]) -> Vec<PathBuf> {
-    let wanted: Vec<_> =
-        clients.iter().enumerate().map(|(index, client)| DirName::new(index, client)).collect();
+    let mut assignments: Vec<_> = clients
+        .iter()
+        .enumerate()
+        .map(|(index, client)| Assignment { wanted: DirName::new(index, client), inherited: None })
+        .collect();
     let mut unclaimed = list_sorted(root);
-    let mut inherited: Vec<Option<PathBuf>> = vec![None; wanted.len()];
 
-    for round in [Round::Exact, Round::Name, Round::UrlAndTenant, Round::Url, Round::Any] {
-        // The remaining clients inherit in order. If some were removed, those with batches go first.
-        let remaining_clients = inherited.iter().filter(|dir| dir.is_none()).count();
-        if round == Round::Any && unclaimed.len() > remaining_clients {
-            unclaimed.sort_by_cached_key(|dir| !Spool::exists(&dir.path(root)));
-        }
-
-        for (wanted, inherited) in wanted.iter().zip(&mut inherited) {
-            if inherited.is_none()
-                && let Some(index) = unclaimed.iter().position(|dir| wanted.matches(dir, round))
-            {
-                *inherited = Some(unclaimed.remove(index).path(root));
-            }
-        }
+    for round in [Round::Exact, Round::Name, Round::UrlAndTenant, Round::Url] {
+        run_round(round, root, &mut assignments, &mut unclaimed);
     }
+
+    let unmatched_clients = assignments.iter().filter(|assignment| assignment.inherited.is_none()).count();
+    if unclaimed.len() > unmatched_clients {
+        // Some directories will be left over. Hand out those that hold batches first, so that they get sent.
+        unclaimed.sort_by_cached_key(|dir| Reverse(Spool::exists(&dir.path(root))));
+    }
+    run_round(Round::Any, root, &mut assignments, &mut unclaimed);
 
     for dir in unclaimed {
         remove_if_empty(&dir.path(root));
     }
-    wanted.iter().zip(inherited).map(|(dir, inherited)| claim(dir.path(root), inherited)).collect()
+    assignments
+        .into_iter()
+        .map(|Assignment { wanted, inherited }| claim(wanted.path(root), inherited))
+        .collect()
+}
+
+/// Gives each client that has no directory yet the first unclaimed one that matches in this round.
+fn run_round(round: Round, root: &Path, assignments: &mut [Assignment], unclaimed: &mut Vec<DirName>) {
+    for assignment in assignments.iter_mut().filter(|assignment| assignment.inherited.is_none()) {
+        if let Some(index) = unclaimed.iter().position(|dir| assignment.wanted.matches(dir, round)) {
+            assignment.inherited = Some(unclaimed.remove(index).path(root));
+        }
+    }
 }
 
 fn list_sorted(root: &Path) -> Vec<DirName> {
@@ -80,10 +101,10 @@ fn remove_if_empty(dir: &Path) {
     }
 }
 
-/// Renames the inherited directory to `dir`, or else creates that. Returns the directory to use.
+/// Renames the inherited directory to `dir`, or creates `dir` if there is none. Returns the directory to use.
 fn claim(dir: PathBuf, inherited: Option<PathBuf>) -> PathBuf {
     let Some(inherited) = inherited else {
-        // The spool reports the error if it is ever needed.
+        // A failure is ignored here, because the spool reports it when a batch has to be written.
         let _ = skald_runtime::create_dir_durably(&dir);
         return dir;
     };

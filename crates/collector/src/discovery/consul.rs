@@ -91,13 +91,13 @@ impl ConsulDiscoverer {
             headers.insert("x-consul-token", token);
         }
 
-        let http = config.http();
+        let http_config = config.http();
         let basic_auth = (!config.username.is_empty()).then(|| Authorization::Basic {
             username: SecretSource::Inline(config.username.clone()),
             password: SecretSource::Inline(config.password.expose().to_owned()),
         });
-        let authorization = http.authorization(&server, REQUEST_TIMEOUT)?.or(basic_auth);
-        let http = http.client(headers, REQUEST_TIMEOUT)?.with_base_url(&server);
+        let authorization = http_config.authorization(&server, REQUEST_TIMEOUT)?.or(basic_auth);
+        let http = http_config.client(headers, REQUEST_TIMEOUT)?.with_base_url(&server);
         Ok(Self { config: config.clone(), http, server, authorization })
     }
 
@@ -122,8 +122,9 @@ impl ConsulDiscoverer {
                 continue;
             }
 
-            let tags: Vec<_> = self.config.tags.iter().map(|tag| ("tag", tag.as_str())).collect();
-            let entries: Vec<ServiceEntry> = self.get(&format!("/v1/health/service/{name}"), &tags).await?;
+            let parameters: Vec<_> = self.config.tags.iter().map(|tag| ("tag", tag.as_str())).collect();
+            let entries: Vec<ServiceEntry> =
+                self.get(&format!("/v1/health/service/{name}"), &parameters).await?;
             groups.extend(entries.iter().map(|entry| Arc::new(self.target_group(entry))));
         }
         Ok(groups)

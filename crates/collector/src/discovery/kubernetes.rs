@@ -130,7 +130,8 @@ impl KubernetesDiscoverer {
         Informer::new(watches, T::clone)
     }
 
-    /// Returns one watch per configured namespace, or a single cluster-wide watch.
+    /// Returns one watch per configured namespace, or a single cluster-wide watch. `role` determines which of
+    /// the configured selectors applies.
     fn watches<T: Object>(
         &self,
         api_version: &'static str,
@@ -157,7 +158,8 @@ impl KubernetesDiscoverer {
         names.sort();
         names.dedup();
 
-        if names.is_empty() || matches!(resource, "nodes" | "namespaces") {
+        let is_cluster_scoped = matches!(resource, "nodes" | "namespaces");
+        if names.is_empty() || is_cluster_scoped {
             return vec![Watch::new(self.client.clone(), &selection)];
         }
         let selections = names.iter().map(|name| selection.clone().in_namespace(name));
@@ -178,6 +180,7 @@ async fn discover<T: Object>(
     }
 }
 
+/// Indexes an informer's objects by namespace and name.
 fn index_by_name<T: Object>(informer: &Informer<T, T>) -> BTreeMap<(&str, &str), &T> {
     informer
         .values()

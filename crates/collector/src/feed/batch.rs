@@ -26,8 +26,15 @@ pub(crate) const FALLBACK_LEVEL: &str = "__level";
 
 const LEVEL_NAMES: [&[u8]; 3] = [b"detected_level", b"level", b"severity"];
 
-/// Sealing a batch clears the stream cache if it exceeds this size and less than an eighth of it was used.
+/// The stream cache may always hold this many streams.
 const MIN_CACHED_STREAMS: usize = 1_000;
+
+/// A larger cache is cleared if it holds more than this many streams for each one in the sealed batch.
+const CACHED_PER_ACTIVE_STREAM: usize = 8;
+
+/// The labels of a batch may take this many times `max_bytes`, and at least [`MIN_LABEL_LIMIT_BYTES`].
+const LABEL_LIMIT_FACTOR: u64 = 4;
+const MIN_LABEL_LIMIT_BYTES: u64 = 1 << 20;
 
 /// Maximum buffer capacity that a stream retains between batches.
 const MAX_RETAINED_STREAM_BYTES: usize = 64 << 10;
@@ -153,8 +160,9 @@ impl Batch {
     /// Returns `true` if the batch has reached its size limit. Labels have a looser limit of their own, which
     /// bounds a batch of many streams with short lines.
     pub(super) fn is_full(&self) -> bool {
-        self.bytes >= self.config.max_bytes
-            || self.label_bytes >= self.config.max_bytes.saturating_mul(4).max(1 << 20)
+        let max_label_bytes =
+            self.config.max_bytes.saturating_mul(LABEL_LIMIT_FACTOR).max(MIN_LABEL_LIMIT_BYTES);
+        self.bytes >= self.config.max_bytes || self.label_bytes >= max_label_bytes
     }
 
     /// Adds an entry, enforcing the line length and stream limits. `timestamps` is the state of its file.
@@ -195,7 +203,8 @@ impl Batch {
             self.bytes += (text.len() + metadata_bytes) as u64;
         };
 
-        // A larger `max_line_size` shows that the server accepts such lines.
+        // A line that the server would reject as too long is sent in pieces. If `max_line_size` is above the
+        // default limit, the server is assumed to accept lines of that size.
         let max_piece = self.config.max_line_bytes.max(MAX_LINE_BYTES);
         match oversized_text(line, max_piece) {
             None => add(line, None),
@@ -295,7 +304,7 @@ impl Batch {
         let clients = 0..self.config.clients.len();
         let pushes = clients.map(|client| self.encode_pushes(client)).collect();
 
-        let max_cached = MIN_CACHED_STREAMS.max(8 * self.active_streams.len());
+        let max_cached = MIN_CACHED_STREAMS.max(CACHED_PER_ACTIVE_STREAM * self.active_streams.len());
         for index in self.active_streams.drain(..) {
             let stream = &mut self.streams[index];
             stream.entries.clear(MAX_RETAINED_STREAM_BYTES);
@@ -348,6 +357,7 @@ impl Batch {
     }
 }
 
+/// Renames [`FALLBACK_LEVEL`] to `detected_level`, or removes it if the entry has a level already.
 fn resolve_fallback_level(metadata: &mut Metadata<'_>, has_level_label: bool) {
     let Some(index) = metadata.iter().position(|(name, _)| *name == FALLBACK_LEVEL.as_bytes()) else {
         return;

@@ -45,7 +45,8 @@ pub(super) struct SavedState {
     /// The sorted ranges beyond the position whose lines are acknowledged.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(super) acknowledged: Vec<Range<u64>>,
-    /// The sorted positions of the lines whose beginning is acknowledged, and where the rest starts.
+    /// Lines that a stage has split into several entries, of which only the first ones are acknowledged. Each
+    /// element is the position of such a line and where its unacknowledged text starts. Sorted by position.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(super) divided: Vec<(u64, Offsets)>,
     /// Hashes of the streams in which a `multiline` stage has seen a first line.

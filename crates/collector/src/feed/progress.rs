@@ -3,6 +3,12 @@
 //! The position of a checkpoint never passes a line that a stage still buffers. Later lines may be
 //! acknowledged before that one. Reading them again could produce different entries, such as the end of a
 //! joined line on its own, so the checkpoint lists them and the feed skips them after a restart.
+//!
+//! ```text
+//! lines:       | batched | buffered | batched | buffered | batched | unread
+//! checkpoint:            ^ position [ range 1 ]          [ range 2 ]
+//!                                                                  ^ consumed
+//! ```
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -27,11 +33,12 @@ pub(super) struct FileProgress {
     /// The value that the checkpoint takes once all batches sealed so far have been acknowledged.
     batched: Snapshot,
     /// Whether the file is in the feed's list of files whose checkpoint may have to be updated.
-    pub(super) is_listed: bool,
-    /// The restored ranges to skip that end after `consumed`.
+    pub(super) is_in_advanced_files: bool,
+    /// The ranges that were acknowledged before a restart, and that reading has not passed yet.
     acknowledged: VecDeque<Range<u64>>,
-    /// The restored offsets of the lines at or after `consumed`.
+    /// Likewise, the partly acknowledged lines: the position of each, and where its remaining text starts.
     divided: VecDeque<(u64, Offsets)>,
+    /// Hashes of the streams in which a `multiline` stage has seen a first line, oldest first.
     pub(super) started_streams: Vec<u64>,
     pub(super) timestamps: Timestamps,
 }
@@ -52,7 +59,7 @@ impl FileProgress {
         Self {
             checkpoint,
             consumed: position,
-            is_listed: false,
+            is_in_advanced_files: false,
             acknowledged: saved.acknowledged.iter().cloned().collect(),
             divided: saved.divided.iter().copied().collect(),
             started_streams: saved.started_streams.clone(),
@@ -103,11 +110,12 @@ impl FileProgress {
         buffered.sort_by_key(|lines| (lines.range.start, lines.offsets));
         let position = buffered.first().map_or(self.consumed, |first| first.range.start.min(self.consumed));
 
+        // The gaps between the buffered ranges are acknowledged along with this batch.
         let mut acknowledged = vec![];
         let mut divided = vec![];
         let mut end = position;
         for BufferedRange { range, offsets } in buffered {
-            // If an earlier range covers the line too, more of its text is unacknowledged.
+            // If several ranges start in one line, only the first counts, because it has the lowest offsets.
             if range.start >= end && offsets != Offsets::default() {
                 divided.push((range.start, offsets));
             }
@@ -116,6 +124,8 @@ impl FileProgress {
         }
 
         acknowledged.push(end..self.consumed);
+
+        // Carry over what was acknowledged before a restart and has not been reached again.
         acknowledged.extend(self.acknowledged.iter().map(|range| range.start.max(self.consumed)..range.end));
         acknowledged.retain(|range| !range.is_empty());
         acknowledged.truncate(MAX_ACKNOWLEDGED_RANGES);

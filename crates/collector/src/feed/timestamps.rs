@@ -2,6 +2,15 @@
 //!
 //! The result depends only on the sequence of a file's entries, and the state is part of its checkpoint. An
 //! entry that is sent again after a restart therefore gets the same timestamp, and is still stored once.
+//!
+//! An entry is sent with `base + shift + offset + repetitions * stride` nanoseconds:
+//!
+//! - `base` is the timestamp that was parsed from the line (*logged*) or taken from the clock (*generated*).
+//! - `shift` is constant per file, and separates files that write to the same stream. It applies only to
+//!   *coarse* timestamps, which are whole milliseconds. All others are *precise*.
+//! - `offset` keeps in order the lines that inherit an earlier line's timestamp, each one *step* further, and
+//!   the *pieces* of a line that was too long.
+//! - `repetitions` comes from a [`TieBreaker`], and differs between equal lines with the same `base`.
 
 use serde::{Deserialize, Serialize};
 use skald_formats::ties::TieBreaker;
@@ -42,14 +51,15 @@ pub(super) struct LoggedTimestamps {
     last: (Timestamp, u32),
     /// Nanoseconds added to coarse timestamps, which separate this file from the others of its stream.
     shift: i64,
-    /// The newest precise timestamps. These repeat only consecutively, which needs less state.
+    /// The state for precise timestamps that arrive in order. Equal ones are adjacent, so one run suffices.
     newest: Runs,
-    /// The tie breaker for all other timestamps, and the latest one that it was given.
+    /// The tie breaker for coarse and out-of-order timestamps, and the latest timestamp that it has seen.
     #[serde(skip_serializing_if = "Option::is_none")]
     ties: Option<(TieBreaker, Timestamp)>,
 }
 
-/// The latest run of each stream and rank. Stages preserve the order of entries only within those.
+/// The latest run for each combination of labels and structured metadata. The pipeline keeps entries in order
+/// only within such a combination.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct Runs(Vec<Run>);
 
@@ -61,7 +71,7 @@ struct Run {
     timestamp: Timestamp,
     /// The hash of the first entry.
     first: u64,
-    /// Created by the second entry.
+    /// `None` while the run has a single entry, which is the usual case.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     ties: Option<TieBreaker>,
 }
@@ -72,7 +82,7 @@ pub(super) struct StreamTimestamps {
     tail: Option<StreamTail>,
 }
 
-/// The last entry of a stream that had a timestamp from the log. Files that share the stream need it.
+/// The last entry of a stream that had a logged timestamp. It determines the shift of the stream's next file.
 #[derive(Clone, Copy)]
 struct StreamTail {
     /// The [`Entry::target_hash`] of the entry.
@@ -99,9 +109,11 @@ impl StreamTimestamps {
     /// Returns the [`LoggedTimestamps::shift`] for a file whose first timestamp is `logged`.
     fn initial_shift(&self, target: u64, logged: Timestamp) -> i64 {
         match self.tail {
-            // The file continues a rotated one.
+            // The file continues a rotated one within the same timestamp, so start just after that file's
+            // last entry.
             Some(tail) if tail.logged == logged && tail.target == target => tail.assigned - logged + 1,
             // Several files are written at once, and a stage has removed their `filename` labels.
+            // Derive a nonzero shift below one millisecond from the target's hash.
             _ if self.is_shared(target) => 1 + (target % (COARSE_NANOS as u64 - 1)) as i64,
             _ => 0,
         }
@@ -126,7 +138,8 @@ impl Timestamps {
         }
     }
 
-    /// Returns the state for a source that repeats its last lines when it reconnects, and so is never shifted.
+    /// Returns a state whose shift is always 0. It is for sources that repeat their last lines when they
+    /// reconnect, because the repeated lines must get the same timestamps again.
     pub(super) fn unshifted() -> Self {
         Self { logged: Some(LoggedTimestamps::default()), ..Self::default() }
     }
@@ -195,6 +208,7 @@ impl LoggedTimestamps {
         if timestamp % COARSE_NANOS != 0 {
             let run = self.newest.get(key);
             if timestamp >= run.timestamp {
+                // Drop a tie breaker that has long been unused, to keep the checkpoint small.
                 self.ties
                     .take_if(|(_, latest)| timestamp.saturating_sub(*latest) > TIE_BREAKER_LIFETIME_NANOS);
                 return run.repetitions(timestamp, hash);

@@ -56,6 +56,8 @@ impl Content {
     pub(super) fn reload(&mut self) -> io::Result<()> {
         let mut head = [0; WINDOW_BYTES];
         self.layers = self.format.into_iter().collect();
+        // Add one layer of decompression at a time, until the head no longer starts with a known magic
+        // number.
         let len = loop {
             self.decoder = None;
             let len = self.read(0, &mut head)?;
@@ -68,7 +70,7 @@ impl Content {
             }
         };
 
-        // A file without content is never read, so nothing else would report it.
+        // Report a file that is corrupt from its first byte now. It looks empty, so no later read would.
         if len == 0
             && let Some(error) = self.corruption()
         {
@@ -106,7 +108,8 @@ impl Content {
     /// Returns `true` if the content is compressed and ends regularly at `offset`.
     pub(super) fn is_complete_at(&mut self, offset: u64) -> bool {
         let window = offset.min(WINDOW_BYTES as u64);
-        // Read from the start of the window, so that the decoder can still serve the fingerprint.
+        // Try to read one byte past `offset`. The read includes the window before `offset`, which the decoder
+        // then retains, so that taking a fingerprint there does not decompress the file again.
         let mut buffer = [0; WINDOW_BYTES + 1];
         self.is_compressed()
             && self.read(offset - window, &mut buffer).is_ok_and(|len| len as u64 == window)
@@ -135,6 +138,8 @@ impl Content {
         if !self.is_compressed() {
             return FileCursor { file: self.file.clone(), offset }.read(buffer);
         }
+
+        // A decoder cannot seek backwards, so one that has passed `offset` is replaced.
         let decoder = match self.decoder.take().filter(|decoder| decoder.offset <= offset) {
             Some(decoder) => decoder,
             None => Box::new(Decoder::new(self.file.clone(), &self.layers)?),
@@ -280,17 +285,20 @@ impl Decoder {
         Ok(Self { stream, offset: 0, buffer: vec![], end: None })
     }
 
-    fn read(&mut self, offset: u64, buffer: &mut [u8]) -> usize {
+    /// Copies the content at `offset` into `out`, and returns its length. `offset` must not precede
+    /// `self.offset`.
+    fn read(&mut self, offset: u64, out: &mut [u8]) -> usize {
         loop {
             let discarded = (offset - self.offset).min(self.buffer.len() as u64);
             self.buffer.drain(..discarded as usize);
             self.offset += discarded;
 
-            let wanted = if self.offset < offset { BLOCK_BYTES } else { buffer.len() };
+            // Until `offset` is reached, decompress one block at a time, which the next iteration discards.
+            let wanted = if self.offset < offset { BLOCK_BYTES } else { out.len() };
             let missing = wanted.saturating_sub(self.buffer.len());
             if missing == 0 || self.end.is_some() {
-                let len = buffer.len().min(self.buffer.len());
-                buffer[..len].copy_from_slice(&self.buffer[..len]);
+                let len = out.len().min(self.buffer.len());
+                out[..len].copy_from_slice(&self.buffer[..len]);
                 return len;
             }
 

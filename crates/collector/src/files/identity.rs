@@ -3,6 +3,16 @@
 //! Two conditions must hold. The content must match the tracked file's [`Fingerprint`], and there must be
 //! [`Evidence`] that the match is no coincidence, because different files often have the same content. See
 //! `docs/internals/collector.md`.
+//!
+//! A fingerprint samples the content instead of hashing all of it:
+//!
+//! ```text
+//! 0                                           offset (read so far)
+//! [ head ]                             [ tail ]
+//! [ prefix, up to 1 MiB     ]
+//! ```
+//!
+//! A *hole* is a run of NUL bytes in place of data that has not been written yet.
 
 use std::fs::Metadata;
 use std::io;
@@ -86,8 +96,8 @@ impl Checksum {
     }
 }
 
-/// A chained hash of the first blocks that were read. A block has [`WINDOW_BYTES`], so that the tail of a
-/// [`Fingerprint`] covers an incomplete last one.
+/// A chained hash of the first whole blocks that were read. An incomplete last block is left out. Blocks are
+/// [`WINDOW_BYTES`] long, so the tail of the [`Fingerprint`] covers that remainder.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Prefix {
     pub(super) len: u64,
@@ -122,7 +132,7 @@ pub(super) struct Fingerprint {
     head: Checksum,
     pub(super) offset: u64,
     tail: Checksum,
-    /// Exposes a difference between head and tail. It is compared only in case of doubt.
+    /// Detects a difference in the bytes after the head. Comparing it is costly, so routine checks skip it.
     #[serde(default)]
     pub(super) prefix: Prefix,
 }
@@ -276,7 +286,8 @@ impl Original<'_> {
 
         let is_remounted = has_same_name && stat.id.inode == id.inode && stat.id.born == id.born;
         if stat.id == id || is_remounted {
-            // Without content and birth time, a reused inode number looks like a renamed file.
+            // An empty file has no content to compare, and a reused inode number may look like a rename. The
+            // path must then be plausible as well.
             let is_safe = !self.is_empty || has_same_name || is_rotated || is_selected;
             return (is_safe && !is_truncated).then_some(Evidence::SameInode);
         }
@@ -287,9 +298,10 @@ impl Original<'_> {
         // `cp -a`, `rsync` and `mv` across file systems preserve the mtime.
         let is_preserved = has_same_name && stat.modified == self.stat.modified && !is_truncated;
         if path == self.location {
-            // If the path was vacant in between, a program has probably run again with the same output.
-            // The same holds if the file was rewritten without growing. Only a restored volume, which
-            // takes a downtime, does that for another reason.
+            // A new inode with the same content is either a replacement, or the output of a program that ran
+            // again, which must be read. Assume a rerun if the path was vacant in between, or if the file was
+            // rewritten at the same size while this process was running. Across a downtime, such a rewrite is
+            // more likely a restored volume.
             let is_rerun = self.was_seen && stat.size == self.stat.size && stat.modified > self.stat.modified;
             let is_replaced = self.presence == Presence::Present && !is_rerun;
             return (is_replaced || is_preserved).then_some(Evidence::Replaced);
@@ -307,6 +319,7 @@ impl Original<'_> {
             return Some(if is_early { Evidence::RotatedEarly } else { Evidence::Rotated });
         }
 
+        // Under an unrelated name, expect a copy only from `copytruncate` or from compression.
         let may_be_copy = is_truncated || uncompressed.is_some();
         let is_copy = match selection {
             Selection::Selected => may_be_copy || is_preserved,

@@ -8,6 +8,9 @@
 //!
 //! A record is *dormant* while no job tracks its file: after a restart, or after its target was removed. A
 //! *cursor* is the position of a source other than a file.
+//!
+//! A *bare* record comes from the positions file, and so has only a path and a position. A record's *owner*
+//! is the job and target that last tracked its file.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -109,9 +112,9 @@ struct Writer {
     warned_at: Option<Instant>,
 }
 
-/// When a save includes the positions file.
+/// Whether a save writes the positions file in addition to the sidecar.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Scope {
+enum YamlWrite {
     Never,
     Throttled,
     Always,
@@ -161,8 +164,10 @@ impl Positions {
         let mut saved = saved.unwrap_or_else(|| Saved { unread_since: system_now(), ..Saved::default() });
         let mut unsaved = BTreeSet::new();
         match entries {
+            // The sidecar knows this positions file, so no other program has changed it.
             Ok(_) if !is_first_run && saved.hashes.contains(&written_hash) => {}
             Ok(entries) => {
+                // Take the keys before and after, so that both removed and added records are saved.
                 unsaved.extend(saved.records.keys());
                 apply_entries(&mut saved, entries);
                 unsaved.extend(saved.records.keys());
@@ -238,7 +243,8 @@ impl Positions {
             dormant.values().chain(&*claimed).filter(|record| is_wanted(record)).collect();
 
         let own = Some((job.clone(), target));
-        // The last record of a path determines its owner.
+        // Sort the preferred owner last: this target, or else the owner of the newest record. Collecting into
+        // a map then keeps that owner for each path.
         records.sort_by_key(|record| (record.owner == own, record.key));
         let owned = records.iter().filter(|record| record.owner.is_some());
         let owners: FxHashMap<_, _> = owned.map(|record| (&record.path, &record.owner)).collect();
@@ -299,22 +305,22 @@ impl Positions {
 
     /// Saves changes to the sidecar and, unless throttled, the positions file. Returns `false` on failure.
     pub(crate) fn save(&self) -> bool {
-        self.write(Scope::Throttled)
+        self.write(YamlWrite::Throttled)
     }
 
     /// Like [`Positions::save`], but never throttled. Called at shutdown.
     pub(crate) fn save_final(&self) -> bool {
-        self.write(Scope::Always)
+        self.write(YamlWrite::Always)
     }
 
     /// Saves only the sidecar, without syncing it. Call this before sending lines, so that they get the same
     /// labels and timestamps if they are resent. Returns `false` if the write fails.
     pub(crate) fn save_read_times(&self) -> bool {
-        self.write(Scope::Never)
+        self.write(YamlWrite::Never)
     }
 
-    fn write(&self, scope: Scope) -> bool {
-        if scope != Scope::Never {
+    fn write(&self, yaml_write: YamlWrite) -> bool {
+        if yaml_write != YamlWrite::Never {
             self.clean_up();
         }
 
@@ -323,7 +329,7 @@ impl Positions {
             return true;
         };
 
-        let Err(error) = self.try_write(&mut writer, scope) else { return true };
+        let Err(error) = self.try_write(&mut writer, yaml_write) else { return true };
         if writer.warned_at.is_none_or(|time| time.elapsed() >= WARNING_INTERVAL) {
             writer.warned_at = Some(Instant::now());
             let path = writer.path.display();
@@ -332,18 +338,18 @@ impl Positions {
         false
     }
 
-    fn try_write(&self, writer: &mut Writer, scope: Scope) -> io::Result<()> {
-        let save = self.prepare_save(writer, scope);
+    fn try_write(&self, writer: &mut Writer, yaml_write: YamlWrite) -> io::Result<()> {
+        let save = self.prepare_save(writer, yaml_write);
 
         // The sidecar is written first, so that it knows the hash of every positions file that can exist.
         writer.write_sidecar(&save)?;
-        if scope != Scope::Never {
+        if yaml_write != YamlWrite::Never {
             writer.sidecar.sync()?;
         }
         writer.write_positions_file(&save)
     }
 
-    fn prepare_save(&self, writer: &mut Writer, scope: Scope) -> PendingSave {
+    fn prepare_save(&self, writer: &mut Writer, yaml_write: YamlWrite) -> PendingSave {
         let _update_guard = self.update_lock.write();
         let mut state = self.state.lock();
 
@@ -352,10 +358,10 @@ impl Positions {
         let has_changes = !writer.unsaved.is_empty() || writer.has_unsaved_cursor;
         writer.is_stale |= has_changes;
 
-        let is_due = match scope {
-            Scope::Never => false,
-            Scope::Throttled => writer.written_at.is_none_or(|time| time.elapsed() >= state.save_delay()),
-            Scope::Always => true,
+        let is_due = match yaml_write {
+            YamlWrite::Never => false,
+            YamlWrite::Throttled => writer.written_at.is_none_or(|time| time.elapsed() >= state.save_delay()),
+            YamlWrite::Always => true,
         };
         let yaml = (is_due && writer.is_stale).then(|| state.to_yaml());
         let hash = yaml.as_ref().map_or(writer.written_hash, |yaml| xxh3_64(yaml.as_bytes()));
@@ -388,7 +394,8 @@ impl Positions {
             return;
         }
 
-        // At first, a file may just have been renamed, and its job has yet to search for it.
+        // The first cleanup removes only bare records. The file of a full record may have been renamed during
+        // the downtime, and its job has yet to search for it.
         let is_startup = state.cleaned_at.replace(Instant::now()).is_none();
         if !is_startup {
             state.claimed = vec![];
@@ -424,11 +431,14 @@ impl Writer {
 
         if let Some(all_lines) = &save.all_lines {
             // If a rewrite fails, as on a nearly full disk, appending may still work.
-            if let Err(error) = self.sidecar.rewrite(all_lines) {
-                self.sidecar.append(changed_lines).unwrap_or(Err(error))?;
+            if let Err(rewrite_error) = self.sidecar.rewrite(all_lines) {
+                if !self.sidecar.can_append() {
+                    return Err(rewrite_error);
+                }
+                self.sidecar.append(changed_lines)?;
             }
         } else {
-            self.sidecar.append(changed_lines).transpose()?;
+            self.sidecar.append(changed_lines)?;
         }
 
         self.unsaved.clear();
@@ -442,12 +452,16 @@ impl Writer {
         if save.hash != self.written_hash {
             write_atomically(&self.path, yaml.as_bytes())?;
 
-            // From now on, the previous content can only come back through another program.
+            // Remove the old hash from the sidecar. If the old content reappears, another program has
+            // restored it.
             let commit =
                 Commit { hashes: [save.hash; 2], unread_since: save.unread_since, ..Commit::default() };
             let mut line = vec![];
             push_line(&mut line, &commit);
-            self.sidecar.append(&line);
+            if self.sidecar.can_append() {
+                // A failure is tolerable, because the previous commit already lists the new hash.
+                let _ = self.sidecar.append(&line);
+            }
         }
 
         self.written_hash = save.hash;
@@ -511,13 +525,14 @@ fn apply_entries(saved: &mut Saved, entries: BTreeMap<Arc<str>, String>) {
     let first_key = saved.records.last_key_value().map_or(0, |(key, _)| key + 1);
     let mut known = FxHashSet::default();
     saved.records.retain(|key, record| {
-        let Some(own) = record.promtail_position() else { return true };
+        let Some(saved_position) = record.promtail_position() else { return true };
         let Some(position) = entries.get(record.location()).and_then(|text| text.parse().ok()) else {
             return false;
         };
         known.insert(record.location().clone());
 
-        let read_until = if record.lines.is_some() { own } else { record.fingerprint.offset };
+        // A `decompression` job counts its position in lines, and other jobs in bytes.
+        let read_until = if record.lines.is_some() { saved_position } else { record.fingerprint.offset };
         if position > read_until {
             *record = Record {
                 owner: record.owner.take(),

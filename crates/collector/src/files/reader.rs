@@ -3,6 +3,15 @@
 //! Where a line ends can depend on time: the reader eventually gives up waiting for a newline, or for a NUL
 //! hole to be filled. It records each such decision as a [`Chunk`], and after a restart it *replays* the
 //! unacknowledged chunks instead of deciding again.
+//!
+//! Each read starts a *window* of up to [`WINDOW_BYTES`] before the reader's offset. Comparing the window
+//! with the file's fingerprint detects a rewritten file. The functions here describe the buffer by two
+//! lengths:
+//!
+//! ```text
+//! | `window` bytes, already read | `len` unread bytes |
+//!                                ^ Reader::offset
+//! ```
 
 use std::io;
 use std::sync::Arc;
@@ -25,6 +34,7 @@ use crate::pipeline::{LabelSet, Origin};
 const READ_BYTES: usize = 256 << 10;
 
 /// Size of the buffer that the readers of a job share. Only long lines touch more than [`READ_BYTES`] of it.
+/// The two extra bytes, one UTF-16 code unit, reveal that a line exceeds [`MAX_UNCUT_BYTES`].
 pub(super) const BUFFER_BYTES: usize = WINDOW_BYTES + MAX_UNCUT_BYTES + 2;
 
 /// How long a line must stop growing to be sent without a newline. A buffered writer pauses within lines.
@@ -46,7 +56,8 @@ const PREALLOCATED_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// An unterminated line up to this size is kept in memory, in case the file is truncated.
 const MAX_RETAINED_BYTES: usize = 16 << 10;
 
-/// Generated timestamps follow a clock that is set back by more than this, or the server would reject them.
+/// Generated timestamps normally never decrease. If the clock is set back by more than this, they restart
+/// from the clock, because the server rejects timestamps that are too far in the future.
 const MAX_TIMESTAMP_LEAD: Duration = Duration::from_mins(5);
 
 /// What the readers of a job share.
@@ -114,9 +125,9 @@ struct Hole {
     start: u64,
     /// The end of the run, as far as it has been scanned.
     end: u64,
-    /// Holes before `aged_size` may be skipped from `aged_at` on. Many holes thus share one wait.
-    aged_size: u64,
-    aged_at: Duration,
+    /// The file size when the wait began. All holes before this offset share one wait, until `skippable_at`.
+    size_at_wait: u64,
+    skippable_at: Duration,
 }
 
 /// The content of the shared buffer after a read.
@@ -173,7 +184,7 @@ impl Reader {
             self.read_frame(&mut input, &fingerprint, replayed.as_ref(), size, ctx)?;
 
         let is_complete = input.content.as_ref().is_some_and(|content| content.is_complete());
-        let end = match frame {
+        let bytes_to_send = match frame {
             Frame::Lines(end) => Some(end),
             Frame::Terminator(end) => {
                 self.skip(end as u64);
@@ -194,7 +205,7 @@ impl Reader {
         if is_complete && len == 0 {
             input.record.update(|record| record.is_complete = true);
         }
-        let Some(end) = end else { return Ok(0) };
+        let Some(end) = bytes_to_send else { return Ok(0) };
 
         let lines = self.push(window, end, replayed.as_ref(), &input, ctx);
         self.has_more |= lines > 0 && self.offset < size;
@@ -241,6 +252,7 @@ impl Reader {
         buffer: &mut [u8],
     ) -> io::Result<usize> {
         let Some(content) = content else {
+            // The file is gone, so only the unterminated line that was kept in memory is left to read.
             let retained = self.partial.as_ref().map_or(&[][..], |partial| &partial.retained);
             let len = retained.len().min(buffer.len());
             buffer[..len].copy_from_slice(&retained[..len]);
@@ -324,6 +336,7 @@ impl Reader {
             hole.end = start;
         }
 
+        // Scan one more block for the end of the hole.
         hole.end = content.skip_sparse(hole.end);
         let mut block = vec![0; size.saturating_sub(hole.end).min(READ_BYTES as u64) as usize];
         let read = content.read(hole.end, &mut block)?;
@@ -339,22 +352,25 @@ impl Reader {
             return Ok(end);
         }
         if zeros == read {
+            // The hole continues beyond this block. The next read scans further.
             self.has_more = true;
             return Ok(None);
         }
 
+        // Data follows the hole. Start a wait for the hole to be filled, unless an earlier wait covers it.
         self.partial = None;
-        if hole.end >= hole.aged_size {
-            hole.aged_size = size;
-            hole.aged_at = ctx.uptime + HOLE_WAIT;
+        if hole.end >= hole.size_at_wait {
+            hole.size_at_wait = size;
+            hole.skippable_at = ctx.uptime + HOLE_WAIT;
         }
-        if ctx.uptime < hole.aged_at {
+        if ctx.uptime < hole.skippable_at {
             // Any part of the hole may be filled in the meantime.
             hole.end = start;
-            self.retry_at = Some(hole.aged_at);
+            self.retry_at = Some(hole.skippable_at);
             return Ok(None);
         }
 
+        // The wait is over. Send the text before the hole first; the next read then skips the hole.
         if len > 0 {
             return Ok(Some(len));
         }
@@ -404,6 +420,7 @@ impl Reader {
         self.pushed = end;
         self.partial = None;
 
+        // Timestamps advance by one nanosecond per byte, so a replay can derive them from the offsets.
         let next_timestamp = time + pushed_bytes as i64;
         if replayed.is_some() {
             *ctx.next_timestamp = next_timestamp.max(*ctx.next_timestamp);

@@ -1,4 +1,11 @@
 //! The persistent state of a tracked file.
+//!
+//! A file's lines pass two offsets. The ranges in between are kept as [`Chunk`]s:
+//!
+//! ```text
+//! | acknowledged by the clients | chunk | chunk | unread
+//!                               ^ position      ^ fingerprint.offset
+//! ```
 
 use std::path::Path;
 use std::sync::Arc;
@@ -36,9 +43,11 @@ pub(super) struct Record {
     pub(super) stat: Stat,
     /// The mtime after the last observed write. Unlike `stat`, it ignores copying and compression.
     pub(super) written_at: Timestamp,
-    /// Its offset is the end of the last line that was read.
+    /// Checksums that identify the content. The fingerprint's offset is the end of the last line that was
+    /// read.
     pub(super) fingerprint: Fingerprint,
-    /// A fingerprint further ahead, taken while reading was behind. What has been read may be only a banner.
+    /// A fingerprint at the end of the file, taken while reading lagged behind. It identifies the file better
+    /// than `fingerprint`, which may so far cover only a banner that many files share.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) lookahead: Option<Fingerprint>,
     /// Whether the file is compressed and has been read to its end.

@@ -30,9 +30,9 @@ pub(super) struct RotatedName<'a> {
     is_compressed: bool,
 }
 
-/// Sorts the names of one scheme oldest first: counts descend and dates ascend.
+/// The position of a name in its rotation scheme. A greater value is newer: a lower count or a later date.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Age {
+pub(super) struct Recency {
     count: Reverse<u64>,
     date: Vec<u64>,
 }
@@ -68,12 +68,12 @@ impl<'a> RotatedName<'a> {
             && self.is_dated() == other.is_dated()
     }
 
-    pub(super) fn age(&self) -> Age {
+    pub(super) fn recency(&self) -> Recency {
         let numbers = self.marker.split(|c: char| !c.is_ascii_digit());
         let numbers: Vec<u64> = numbers.filter_map(|number| number.parse().ok()).collect();
         match numbers[..] {
-            [count] if !self.is_dated() => Age { count: Reverse(count), date: vec![] },
-            _ => Age { count: Reverse(0), date: numbers },
+            [count] if !self.is_dated() => Recency { count: Reverse(count), date: vec![] },
+            _ => Recency { count: Reverse(0), date: numbers },
         }
     }
 }
@@ -110,11 +110,12 @@ pub(super) fn is_missed_generation(
     }
 
     known.iter().filter(|known| known.name.has_same_scheme(&name)).any(|known| {
-        let has_newer_name = name.age() > known.name.age();
+        let has_newer_name = name.recency() > known.name.recency();
         if name.is_dated() {
             return has_newer_name;
         }
-        // Some programs count upwards. Only the mtime shows that, unless compression has reset it.
+        // Some programs give newer files higher counts, so a later mtime also qualifies. The mtime of a
+        // compressed file proves nothing, because it may be the time of the compression.
         (has_newer_name && modified >= known.written_at) || (!name.is_compressed && modified > known.modified)
     })
 }
@@ -142,7 +143,7 @@ mod tests {
             ["app.2024-01-01.9.log", "app.2024-01-01.10.log"],
             ["app.2024-01-01_10-00-00_999999.log.zip", "app.2024-01-01_10-00-01_000000.log"],
         ] {
-            assert!(parse(older).unwrap().age() < parse(newer).unwrap().age(), "{older}");
+            assert!(parse(older).unwrap().recency() < parse(newer).unwrap().recency(), "{older}");
         }
     }
 

@@ -19,13 +19,15 @@ use super::table::{Table, Term};
 pub(super) const MAX_UNCROWDED_ENTRIES: usize = 1_000;
 
 /// Directory listings that are valid for one poll, so that many files in one directory share a listing.
+/// The key is the hash of the target and the directory.
 #[derive(Default)]
 pub(super) struct Siblings(FxHashMap<(u64, PathBuf), Listing>);
 
 struct Listing {
     /// Sorted by name.
     siblings: Vec<Sibling>,
-    /// The mtime before the listing, if the directory is crowded and any later change alters it.
+    /// The directory's mtime before it was listed, which validates the listing. `None` if the directory is
+    /// cheap to list again (not crowded), or if the mtime was too recent to reveal a further change.
     modified: Option<SystemTime>,
 }
 

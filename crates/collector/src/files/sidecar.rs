@@ -124,17 +124,18 @@ impl Sidecar {
         Ok(())
     }
 
-    /// Appends to the file. Returns `None` if its end is not intact.
-    pub(super) fn append(&mut self, lines: &[u8]) -> Option<io::Result<()>> {
-        if !self.can_append {
-            return None;
-        }
+    /// Returns `true` if the file ends with a commit. Lines appended after a torn one would never be loaded.
+    pub(super) fn can_append(&self) -> bool {
+        self.can_append
+    }
 
+    /// Appends to the file. Call this only if [`Sidecar::can_append`] is `true`, or no rewrite is due.
+    pub(super) fn append(&mut self, lines: &[u8]) -> io::Result<()> {
         let result = File::options().append(true).open(&self.path).and_then(|mut file| file.write_all(lines));
         self.can_append = result.is_ok();
         self.is_unsynced = result.is_ok();
         self.appended_bytes += lines.len();
-        Some(result)
+        result
     }
 
     /// Makes the appended lines survive a power failure.

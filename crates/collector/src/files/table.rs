@@ -1,4 +1,8 @@
 //! The tracked files of a job, with their indexes and their progress metrics.
+//!
+//! A *target* is a glob pattern with labels, identified by its hash. A *stream* is one path of one target,
+//! and its *generations* are the files that rotation has put at that path over time. A file is *admitted*
+//! once it is known not to be a copy of another, and *drained* while all its lines are read and acknowledged.
 
 use std::collections::BTreeSet;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
@@ -66,7 +70,7 @@ struct Stream {
 
 struct Row {
     file: TrackedFile,
-    /// The hashes under which the file is indexed.
+    /// The hashes under which the file is indexed: by location, by inode and by first line.
     terms: [Option<u64>; 3],
 }
 
@@ -74,6 +78,7 @@ pub(super) struct Table {
     rows: FxHashMap<Key, Box<Row>>,
     /// The files that are polled. The others are *parked* until a file event or a full scan shows a change.
     pub(super) active: BTreeSet<Key>,
+    /// A multimap from the hash of a target and a [`Term`] to the keys of the matching files.
     index: BTreeSet<(u64, Key)>,
     streams: FxHashMap<StreamKey, Stream>,
     registry: Arc<TargetRegistry>,
@@ -243,6 +248,7 @@ impl Table {
             counters.set_bytes(progress.position, progress.size);
             self.registry.update_file(*target, path, progress, &self.metrics.active);
         } else if let Some(_counters) = stream.counters.take() {
+            // `_counters` stays alive during `remove`, which counts the references to detect other readers.
             self.metrics.remove(path);
             self.registry.remove_file(*target, path, &self.metrics.active);
         }

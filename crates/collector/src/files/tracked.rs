@@ -1,4 +1,8 @@
 //! One tracked file: its descriptor, its reader, and the check that it is still what and where it was.
+//!
+//! The file's [`Record`] holds what survives a restart, including a [`Fingerprint`] of the content: checksums
+//! of the first bytes (*head*), of the bytes before the read offset (*tail*), and of a longer *prefix* that
+//! is costly to compare. A check calls `stat`, and compares the fingerprint if the result has changed.
 
 use std::fs;
 use std::io::{self, ErrorKind};
@@ -31,7 +35,7 @@ const READ_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// A prefix up to this size is compared at every change.
 const SMALL_PREFIX_BYTES: u64 = 64 << 10;
 
-/// Growth after a pause of this length may be the output of another run.
+/// A file that grows after a pause of this length may have been overwritten by a new run of its program.
 const RERUN_PAUSE: Duration = Duration::from_secs(10);
 
 /// The content of a file, which one target reads once, wherever it moves. Times refer to the job's uptime.
@@ -257,6 +261,8 @@ impl TrackedFile {
             return Ok(Change::Truncated);
         }
 
+        // While reading lags behind, also fingerprint the end of the file, to identify it better after a
+        // rotation.
         let is_behind = stat.size > previous.offset && (self.reader.has_more || previous.offset == 0);
         let content = self.open()?;
         let mut fingerprint = previous;
@@ -311,7 +317,9 @@ impl TrackedFile {
             if is_in_doubt { content.compare_fully(fingerprint)? } else { content.compare(fingerprint)? };
         content.release_decoder();
 
-        // Beyond the head, the tail tells a rewritten file from one that has only lost preallocated space.
+        // A file that shrinks was either rewritten or has only lost preallocated space. The tail normally
+        // tells which. If no more than the head was read, it cannot, so assume a rewrite unless the reader is
+        // waiting at preallocated space or at an unterminated line.
         let is_cut = stat.size < known.size
             && fingerprint.offset <= WINDOW_BYTES as u64
             && self.reader.retry_at.is_none()

@@ -2,6 +2,10 @@
 //!
 //! The tracker gathers candidates and reads their content. The decisions are those of [`super::identity`] and
 //! [`super::rotation`].
+//!
+//! A *stream* is one path that a target selects. Its *generations* are the files that rotation has put at
+//! that path over time, and the *current* one is still there. A *missed generation* was created and rotated
+//! away between two checks. A file's *origin* is the path it was written to, after resolving a symlink.
 
 mod admission;
 mod search;
@@ -142,6 +146,7 @@ impl Tracker {
 
         if let Ok(mut content) = Content::open(location, stat.id, self.format) {
             record.lines = self.format.map(|_| position);
+            // In a `decompression` job, the position counts lines instead of bytes.
             let offset = if self.format.is_some() { content.skip_lines(position).ok()? } else { position };
             record.is_complete = content.is_complete_at(offset);
             record.fingerprint = content.fingerprint(offset).ok()??;
@@ -190,11 +195,13 @@ impl Tracker {
         });
 
         if is_known {
+            // A new file at a known path means that the path was rotated, possibly more than once.
             self.find_missed_generations(&stream, None);
             if let Some(file) = key.and_then(|key| self.table.get_mut(key)) {
                 file.search_at = Some(self.uptime + SEARCH_RETRY_DELAY);
             }
         } else if is_initial {
+            // The path may have been rotated while the collector was not running.
             self.find_missed_generations(&stream, Some(self.positions.unread_since));
         }
     }
@@ -248,8 +255,9 @@ impl Tracker {
         let is_retry = file.search_at.take_if(|time| *time <= self.uptime).is_some();
         let is_present = file.is_present();
         let is_admitted = file.is_admitted();
-        let since = if let Change::Filled(since) = change { Some(since) } else { None };
-        let may_have_missed = (is_retry || since.is_some()) && file.is_current();
+        let empty_at = if let Change::Filled(mtime) = change { Some(mtime) } else { None };
+        // An empty file has no fingerprint, so it may have been filled and rotated without a trace.
+        let may_have_missed = (is_retry || empty_at.is_some()) && file.is_current();
         let stream_to_search = may_have_missed.then(|| file.stream());
 
         if change == Change::Truncated {
@@ -262,9 +270,11 @@ impl Tracker {
         }
 
         if matches!(change, Change::Left | Change::Truncated) || (is_retry && !is_present) {
-            self.search(key, is_present);
+            // A failed search marks the file as lost, so a file that still counted as present has had none.
+            let is_first_attempt = is_present;
+            self.search(key, is_first_attempt);
         } else if let Some(stream) = stream_to_search {
-            self.find_missed_generations(&stream, since);
+            self.find_missed_generations(&stream, empty_at);
         }
 
         if !is_admitted {
@@ -276,7 +286,7 @@ impl Tracker {
     }
 
     /// Tracks the files that were created at a stream's path and rotated away unseen. `since` is when the path
-    /// was last observed, if no tracked file tells.
+    /// was last observed. It defaults to the last write to the stream's earlier generations.
     fn find_missed_generations(&mut self, stream: &StreamKey, since: Option<Timestamp>) {
         for key in self.table.generation_keys(stream, |file| !file.is_current() && file.is_present()) {
             if self.table.wake_if_changed(key) {
@@ -351,8 +361,8 @@ fn missed_generations(
     }
 
     missed.sort_by_cached_key(|found| {
-        let age = RotatedName::parse(origin, &found.path).map(|name| name.age());
-        (found.stat.modified, age)
+        let recency = RotatedName::parse(origin, &found.path).map(|name| name.recency());
+        (found.stat.modified, recency)
     });
     missed
 }

@@ -1,4 +1,8 @@
 //! Submits a job's deliveries to the clients, and acknowledges them in order.
+//!
+//! A *delivery* is a group of encoded batches, together with the read positions that they reach.
+//! Acknowledging it advances those positions, so it must not happen before all earlier deliveries have
+//! finished.
 
 use std::collections::VecDeque;
 use std::pin::pin;
@@ -29,7 +33,8 @@ struct Submitted {
 /// Runs until `queue` is closed and all its deliveries are acknowledged, or until the clients stop.
 pub(super) async fn run(queue: mpsc::Receiver<Delivery>, producer: Producer, context: &JobContext) {
     let submitter = Submitter { queue, producer, context, save_deadline: None };
-    // As a stream, a submission keeps its state while receipts are handled.
+    // `Submitter::next` is not cancel safe. A stream keeps its future alive when `select!` takes another
+    // branch.
     let submitted =
         futures::stream::unfold(submitter, async |mut submitter| Some((submitter.next().await?, submitter)));
     let mut submitted = pin!(submitted.fuse());
@@ -40,7 +45,7 @@ pub(super) async fn run(queue: mpsc::Receiver<Delivery>, producer: Producer, con
         tokio::select! {
             biased;
             result = async { (&mut pending[0].receipt).await }, if has_pending => {
-                // No later delivery may be acknowledged while this one is not.
+                // The clients stopped without finishing this delivery, so no later one may be acknowledged.
                 if result.is_err() {
                     return;
                 }
@@ -59,8 +64,8 @@ pub(super) async fn run(queue: mpsc::Receiver<Delivery>, producer: Producer, con
     }
 }
 
-/// Merges each finished delivery into the unfinished one before it. The clients' memory budget bounds the
-/// unfinished ones, and therefore `pending`. Returns `false` if the clients have stopped.
+/// Merges each finished delivery into its predecessor, so that `pending` does not grow without bound behind a
+/// stuck delivery. Returns `false` if the clients have stopped.
 fn merge_finished(pending: &mut VecDeque<Submitted>) -> bool {
     for index in (1..pending.len()).rev() {
         match pending[index].receipt.try_recv() {
@@ -80,14 +85,16 @@ struct Submitter<'c> {
     queue: mpsc::Receiver<Delivery>,
     producer: Producer,
     context: &'c JobContext,
-    /// Set while positions cannot be saved: the time from which deliveries no longer wait for that.
+    /// Set while positions cannot be saved. After this time, deliveries are sent even though the save has
+    /// failed.
     save_deadline: Option<Instant>,
 }
 
 impl Submitter<'_> {
     async fn next(&mut self) -> Option<Submitted> {
         let mut delivery = self.queue.recv().await?;
-        // The records of files also determine the labels and the cuts of lines that are sent again.
+        // Changed file records are saved first too, so that resent lines get the same labels and line
+        // boundaries.
         if delivery.has_generated_timestamps || self.context.positions.has_changed_records() {
             self.save_read_times().await;
         }
@@ -105,6 +112,7 @@ impl Submitter<'_> {
     async fn save_read_times(&mut self) {
         loop {
             let positions = self.context.positions.clone();
+            // A save that panics counts as done and is not retried.
             if blocking(move || positions.save_read_times()).await.unwrap_or(true) {
                 self.save_deadline = None;
                 return;

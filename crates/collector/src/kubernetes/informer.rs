@@ -35,8 +35,10 @@ impl<T: Object, K> Informer<T, K> {
             return std::future::pending().await;
         }
 
+        // If no entry expires, the timer gets a placeholder deadline and its branch below is disabled.
         let next_expiry = self.store.values().filter_map(|entry| entry.expires_at).min();
         let expired = tokio::time::sleep_until(next_expiry.unwrap_or_else(Instant::now));
+        // `select_all` needs `Unpin` futures, hence the boxes.
         let changes = self.watches.iter_mut().map(|watch| Box::pin(watch.next()));
         let change = tokio::select! {
             (change, watch_index, _) = select_all(changes) => Some((watch_index, change)),

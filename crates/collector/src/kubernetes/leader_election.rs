@@ -32,8 +32,8 @@ pub(crate) struct LeaderElector {
     pub(crate) identity: String,
 }
 
-/// A version of the lease, and when this process first saw it. Measuring expiry from there tolerates clock
-/// skew.
+/// A version of the lease, and when this process first saw it. Expiry is measured from that local time
+/// instead of the lease's own timestamps, so clock skew between nodes does not matter.
 struct Observation {
     lease: Lease,
     since: Instant,

@@ -13,15 +13,16 @@ use super::stage::WeakString;
 /// A block is flushed when it reaches this size.
 const MAX_BLOCK_BYTES: usize = 1 << 20;
 
-/// Promtail's default `max_wait_time`. Also the shortest gap between timestamps that ends a block, because a
-/// shorter one may be due to coarse timestamps.
+/// Promtail's default `max_wait_time`. A gap between the timestamps of two lines ends a block only if it also
+/// exceeds this duration, because timestamps in whole seconds make short gaps look longer than they were.
 const DEFAULT_MAX_WAIT: Duration = Duration::from_secs(3);
 
 /// Merged lines, and the state `S` that the stage keeps for them.
 pub(super) struct Block<S> {
     /// Has the labels, timestamp and structured metadata of the first line.
     entry: BufferedEntry,
-    /// Blank lines that become part of the block if another line is appended, and entries otherwise.
+    /// Trailing blank lines. They join the block if another line follows, and otherwise become separate
+    /// entries.
     blanks: Vec<BufferedEntry>,
     last_time: EntryTime,
     max_wait: Duration,

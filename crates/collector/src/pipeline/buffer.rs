@@ -24,7 +24,7 @@ pub(crate) enum Release {
     Expired(ClockTime),
     /// The largest entries, because the pipeline exceeds its memory budget.
     Largest,
-    /// All entries that a restart cannot complete, because the job stops.
+    /// The job is stopping. This selects all entries, except partial lines that the next run will read again.
     Final,
 }
 
@@ -125,6 +125,8 @@ impl<T: Pending> Buffer<T> {
         }
 
         let released = keys.iter().filter_map(|key| self.take(key)).collect();
+        // Return memory after a burst, but keep ample headroom so that the map does not shrink and grow in
+        // turn.
         self.values.shrink_to(4 * self.values.len() + 16);
         released
     }

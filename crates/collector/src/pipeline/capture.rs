@@ -117,6 +117,7 @@ impl Stage for RegexStage {
 pub(super) struct ReplaceStage {
     regex: Regex,
     source: Option<NameId>,
+    /// The name of each capture group, starting with group 1. `None` for an unnamed group.
     groups: Vec<Option<NameId>>,
     template: StageTemplate,
 }
@@ -203,6 +204,7 @@ struct LogfmtConfig {
 /// The `logfmt` stage: extracts values from `key=value` pairs.
 pub(super) struct LogfmtStage {
     source: Option<NameId>,
+    /// Pairs of a logfmt key and the key of the extracted map that receives its value.
     mapping: Vec<(Box<[u8]>, NameId)>,
 }
 
@@ -234,6 +236,7 @@ impl Stage for LogfmtStage {
 
             let value = input.slice(pair.value.start, pair.value.end);
             let value = if pair.is_escaped {
+                // logfmt uses the escape sequences of JSON strings.
                 let quoted = format!("\"{}\"", String::from_utf8_lossy(entry.bytes(value)));
                 let Ok(unescaped) = serde_json::from_str::<String>(&repair_surrogates(&quoted)) else {
                     break;

@@ -75,15 +75,15 @@ impl CriStage {
 
 /// Returns the end offsets of the time, stream and flags fields. Each next field starts one byte later.
 fn field_ends(line: &[u8]) -> Option<[usize; 3]> {
-    let time = memchr(b' ', line).filter(|end| *end > 0)?;
-    let rest = &line[time + 1..];
+    let time_end = memchr(b' ', line).filter(|end| *end > 0)?;
+    let rest = &line[time_end + 1..];
     if !rest.starts_with(b"stdout ") && !rest.starts_with(b"stderr ") {
         return None;
     }
 
-    let stream = time + " stdout".len();
-    let flags = memchr(b' ', &line[stream + 1..]).filter(|len| *len > 0)?;
-    Some([time, stream, stream + 1 + flags])
+    let stream_end = time_end + " stdout".len();
+    let flags_len = memchr(b' ', &line[stream_end + 1..]).filter(|len| *len > 0)?;
+    Some([time_end, stream_end, stream_end + 1 + flags_len])
 }
 
 impl Stage for CriStage {

@@ -38,6 +38,8 @@ impl NameInterner {
             return *name;
         }
 
+        // Another thread may have added the name since the lookup. Its ID then wins, and this one stays
+        // unused.
         let mut table = self.0.write();
         let name = NameId(table.strings.len() as u32);
         let text: Arc<str> = text.into();
@@ -93,7 +95,8 @@ pub(crate) struct EntryTime {
     /// Nanoseconds after `base`. A line without a timestamp is one step after the previous line.
     pub(crate) step: u32,
     pub(crate) source: TimeSource,
-    /// How long after `base` a timeout released the entry to the next stage, in nanoseconds.
+    /// How long after `base` a stage's timeout released the entry. Later stages treat the entry as having
+    /// arrived that much later when they apply their own timeouts.
     pub(super) delay_nanos: i64,
     /// The generated timestamp that the line was read with, even if a stage has replaced it. For a file, it is
     /// the same when the line is read again.
@@ -219,8 +222,10 @@ pub(crate) struct Entry<'s> {
     line: Span,
     buffers: Buffers,
     pub(crate) time: EntryTime,
+    /// The ranges of the input that the entry was read from.
     pub(crate) extent: Extent,
-    /// Whether a `progress` stage has processed the line, so that its offset in the extent is used up.
+    /// Whether a `progress` stage has already cut the line at its carriage returns. A second such stage skips
+    /// the entry, because the extent can record only one of these cuts.
     pub(super) is_segment: bool,
     /// Whether a carriage return and more text follow the entry in its line.
     pub(super) is_overwritten: bool,
@@ -429,6 +434,8 @@ impl<'s> Entry<'s> {
 
     /// Copies the current labels into the extracted map, as Promtail does at the start of a nested pipeline.
     pub(super) fn extract_labels(&mut self) {
+        // First undo the stages' writes to keys that are also base labels. Both loops index, as they modify
+        // `self`.
         for index in 0..self.buffers.extracted.len() {
             let name = self.buffers.extracted[index];
             if self.base.get(name).is_some() && self.label(name).is_some() {
@@ -438,6 +445,7 @@ impl<'s> Entry<'s> {
             }
         }
 
+        // Then copy the labels that stages have set.
         for index in 0..self.buffers.changed_labels.len() {
             let name = self.buffers.changed_labels[index];
             if let Some(span) = self.buffers.labels[name.0 as usize].value {

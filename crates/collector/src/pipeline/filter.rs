@@ -18,6 +18,8 @@ const RATE_LIMIT_REASON: &str = "ratelimit_drop_stage";
 
 const DEFAULT_MAX_DISTINCT_LABELS: usize = 10_000;
 
+const NANOS_PER_SECOND: f64 = 1_000_000_000.0;
+
 #[derive(Clone, Debug, Deserialize)]
 #[serde(untagged)]
 enum StringOrList {
@@ -157,7 +159,7 @@ impl RateLimiter {
     }
 
     fn refill(&mut self, now: Timestamp) {
-        let seconds = now.saturating_sub(self.last_refill).max(0) as f64 / 1e9;
+        let seconds = now.saturating_sub(self.last_refill).max(0) as f64 / NANOS_PER_SECOND;
         self.tokens = (self.tokens + seconds * self.per_second).min(self.burst);
         self.last_refill = now;
     }
@@ -177,7 +179,7 @@ impl RateLimiter {
         self.refill(now);
         self.tokens -= 1.0;
         if self.tokens < 0.0 {
-            now.saturating_add((-self.tokens / self.per_second * 1e9) as i64)
+            now.saturating_add((-self.tokens / self.per_second * NANOS_PER_SECOND) as i64)
         } else {
             now
         }
@@ -238,7 +240,8 @@ impl LimitStage {
         })
     }
 
-    /// Takes a token from the limiter that applies to the entry. Without the `by_label_name` label, none does.
+    /// Takes a token from the entry's limiter. An entry that lacks the `by_label_name` label is always
+    /// allowed.
     fn try_acquire(&mut self, entry: &Entry<'_>, ctx: &Context<'_>) -> bool {
         let Some(label) = &self.label else { return self.limiter.try_acquire(ctx.now) };
         let Some(value) = entry.label(label.id) else { return true };
@@ -434,6 +437,7 @@ fn parse_line_filters(text: &str) -> Result<Vec<LineFilter>, MatchSelectorError>
     let mut filters = vec![];
     let mut rest = text.trim_start();
     while !rest.is_empty() {
+        // All four operators are two bytes long.
         let (operator, operand) =
             rest.split_at_checked(2).ok_or_else(|| MatchSelectorError::Unexpected(rest.to_owned()))?;
         let (literal, after) = split_string_literal(operand.trim_start())

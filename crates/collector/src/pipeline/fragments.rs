@@ -2,6 +2,16 @@
 //!
 //! A progress bar is a single line that can grow for hours. Such a line is released in pieces, which end
 //! before a carriage return, so that the bar is visible while it runs and its last state stays whole.
+//!
+//! ```text
+//! fragments (input):  "10%\r20%\r3"  "0%\r40"  "%"
+//! after two of them:  "10%\r20%\r30%" | "\r40"
+//!                      piece (output) ^ cut, and the text that stays buffered
+//! ```
+//!
+//! *Progress* is the text before the last carriage return. A timeout applies both by the job's clock and by
+//! the timestamps of the fragments, so that reading the same input again yields the same pieces. An
+//! [`Extent`] records where buffered text came from, so that reading can resume there after a restart.
 
 use std::time::Duration;
 
@@ -34,6 +44,7 @@ pub(super) struct Joiner {
     pub(super) max_lines: usize,
     /// The length at which joined lines are truncated.
     pub(super) truncate_at: Option<usize>,
+    /// Scratch buffer for the key of the current entry's stream.
     key: Vec<u8>,
 }
 
@@ -43,7 +54,8 @@ struct PartialLine {
     entry: BufferedEntry,
     /// The clock value at the last fragment.
     updated_at: ClockTime,
-    /// The first fragment since the last piece was released.
+    /// The arrival of the first fragment after the last piece, which starts the [`PROGRESS_INTERVAL`]. `None`
+    /// if no fragment has arrived since that piece was released.
     since: Option<Arrival>,
     /// Where to end the next piece: before the last carriage return, or else within the last fragment.
     cut: Option<Cut>,
@@ -103,21 +115,21 @@ impl Joiner {
         if line.entry.line.len() >= MAX_JOINED_BYTES && self.truncate_at.is_none() {
             ctx.flushed.extend(line.take_piece());
         }
-        if !line.is_released() {
+        if !line.is_fully_released() {
             self.lines.put(key, line);
         }
         Flow::Stop
     }
 
-    /// Takes the line of the current stream, after flushing what had expired when the next fragment was
-    /// written.
+    /// Takes the partial line of the current stream. First flushes the text whose timeout had expired by
+    /// `next`, the timestamp of the new fragment. Returns `None` if no text remains to be continued.
     fn take_open_line(&mut self, next: EntryTime, ctx: &mut Context<'_>) -> Option<Keyed<PartialLine>> {
         let (key, mut line) = self.lines.take(&self.key)?;
         if line.since.is_some_and(|since| since.time.is_older_by(PROGRESS_INTERVAL, next)) {
             ctx.flushed.extend(line.take_expired_progress());
         }
 
-        if line.entry.time.is_older_by(PARTIAL_LINE_TIMEOUT, next) || line.is_released() {
+        if line.entry.time.is_older_by(PARTIAL_LINE_TIMEOUT, next) || line.is_fully_released() {
             ctx.flushed.extend(line.into_expired_entry());
             return None;
         }
@@ -137,7 +149,8 @@ impl Joiner {
 
     /// Implements [`Stage::release`](super::stage::Stage::release).
     pub(super) fn release(&mut self, release: Release) -> Vec<BufferedEntry> {
-        // A restart reads the fragments of a tracked source again, with the rest of their line.
+        // At shutdown, flush only lines that cannot be read again, which have the file ID 0. The next run
+        // reads the other fragments again, together with the rest of their line.
         let released =
             self.lines.release(release, |line| release != Release::Final || line.entry.extent.file() == 0);
 
@@ -151,7 +164,7 @@ impl Joiner {
 
             if let Some(piece) = piece {
                 entries.push(piece);
-                if !line.is_released() {
+                if !line.is_fully_released() {
                     self.lines.put(key, line);
                 }
             } else if matches!(release, Release::Expired(_)) {
@@ -198,6 +211,7 @@ impl PartialLine {
         let text = fragment.line();
         let start = self.entry.line.len() - text.len();
         let carriage_return = memrchr(b'\r', text).filter(|offset| start + offset > 0);
+        // A cut at an earlier carriage return stays in place, and the new fragment extends the text after it.
         if carriage_return.is_none()
             && let Some(cut) = self.cut.as_mut().filter(|cut| cut.is_at_carriage_return)
         {
@@ -221,6 +235,7 @@ impl PartialLine {
         if self.has_progress() { self.take_piece() } else { None }
     }
 
+    /// Like [`Self::take_progress`], and records how long after the last fragment the interval expired.
     fn take_expired_progress(&mut self) -> Option<BufferedEntry> {
         let since = self.since?.time;
         let mut piece = self.take_progress()?;
@@ -235,7 +250,8 @@ impl PartialLine {
         let Cut { mut len, is_at_carriage_return, rest } = self.cut.take()?;
         let mut text = std::mem::take(&mut self.entry.line);
         if text[len..] == *b"\r" {
-            // The program writes the carriage return after each state. Alone, it would be an empty entry.
+            // Some programs end each state with a carriage return. Include it, or it would become an empty
+            // entry.
             len += 1;
         }
 
@@ -250,7 +266,7 @@ impl PartialLine {
     }
 
     /// Returns `true` if pieces have taken all the text.
-    fn is_released(&self) -> bool {
+    fn is_fully_released(&self) -> bool {
         self.entry.line.is_empty() && self.since.is_none()
     }
 
@@ -260,7 +276,7 @@ impl PartialLine {
     }
 
     fn into_entry(self) -> Option<BufferedEntry> {
-        (!self.is_released()).then_some(self.entry)
+        (!self.is_fully_released()).then_some(self.entry)
     }
 }
 

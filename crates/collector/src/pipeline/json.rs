@@ -162,6 +162,7 @@ fn parse_simple_path(text: &str) -> Option<Vec<String>> {
     let mut path = vec![];
     let mut rest = text.trim();
     loop {
+        // The length of the next key, including both quotes if it has them. A key with escapes is not simple.
         let len = match rest.strip_prefix('"') {
             Some(quoted) => quoted.find(['"', '\\']).filter(|offset| quoted[*offset..].starts_with('"'))? + 2,
             None => rest.bytes().take_while(|b| b.is_ascii_alphanumeric() || *b == b'_').count(),
@@ -353,6 +354,7 @@ impl<'de> Visitor<'de> for ValueVisitor<'_> {
         if self.paths.names.is_empty() {
             return ObjectVisitor { paths: self.paths, extracted: self.extracted }.visit_map(map);
         }
+        // The object itself is extracted too, so it has to be parsed in full.
         let value = Json::deserialize(serde::de::value::MapAccessDeserializer::new(map))?;
         self.paths.extract_from(&value, self.extracted);
         Ok(())
@@ -404,6 +406,7 @@ impl serde_json::ser::Formatter for GoFormatter {
     }
 
     fn write_f64<W: ?Sized + io::Write>(&mut self, out: &mut W, number: f64) -> io::Result<()> {
+        // Go uses exponent notation only outside of this range.
         if number == 0.0 || (1e-6..1e21).contains(&number.abs()) {
             write!(out, "{number}")
         } else {
@@ -417,6 +420,7 @@ pub(super) fn repair_surrogates(json: &str) -> Cow<'_, str> {
     let mut repaired = Cow::Borrowed(json);
     let mut next = 0;
     for offset in memchr::memchr_iter(b'\\', json.as_bytes()) {
+        // Skip a backslash that belongs to the previous escape or surrogate pair.
         if offset < next {
             continue;
         }

@@ -341,7 +341,8 @@ impl Stage for PackStage {
         let line = entry.alloc(out.as_bytes());
         entry.set_line(line);
         if self.ingest_timestamp {
-            // With the current time, the server could not deduplicate a line that is sent again.
+            // Prefer the saved read time to the current time. It is the same when the line is sent again
+            // after a restart, so the server can deduplicate the line.
             entry.time = EntryTime::new(entry.time.read_at.unwrap_or(ctx.now), TimeSource::Generated);
         }
         Flow::Next

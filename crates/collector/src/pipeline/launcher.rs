@@ -25,7 +25,13 @@ const MAX_MPICH_RANK_DIGITS: usize = 3;
 /// Maximum length of a host or job name in a prefix.
 const MAX_NAME_BYTES: usize = 96;
 
-/// The lengths of a run ID.
+/// The width to which a Rust backtrace pads its frame numbers.
+const BACKTRACE_INDEX_WIDTH: usize = 4;
+
+/// Maximum number of spaces before a rank of `srun`.
+const MAX_SRUN_PADDING: usize = 3;
+
+/// The accepted lengths of a run ID, which identifies a training run in a tracker such as MLflow.
 const RUN_ID_BYTES: Range<usize> = 4..129;
 
 #[derive(Default, Deserialize)]
@@ -60,8 +66,8 @@ impl LauncherStage {
         Ok(Self { run_finder: Finder::new(b"run"), strip, rank_name, run_id_name })
     }
 
-    /// Finds the ID after `run_id=` or `/runs/`. Prefers a key that is exactly `run_id`, because structured
-    /// metadata shadows a parsed field of the same name.
+    /// Finds the ID after `run_id=` or `/runs/`. An exact `run_id` key wins over a path and over a longer key
+    /// such as `parent_run_id`. Otherwise the metadata would hide the line's real `run_id` field in queries.
     fn find_run_id(&self, line: &[u8]) -> Option<Range<usize>> {
         let mut fallback = None;
         for start in self.run_finder.find_iter(line) {
@@ -76,8 +82,8 @@ impl LauncherStage {
                     return id;
                 }
                 fallback = fallback.or(id);
-            // The paths of MLflow's REST API have a verb in place of the ID.
             } else if before.ends_with(b"/") && !before.ends_with(b".0/mlflow/") && cursor.eat(b"runs/") {
+                // MLflow's REST paths, such as `/api/2.0/mlflow/runs/create`, are excluded: they hold no ID.
                 fallback = fallback.or(cursor.run_id(b"_.-"));
             }
         }
@@ -158,6 +164,8 @@ impl Prefix {
 }
 
 /// A position in a line. After a method returns `None`, the position is unspecified.
+///
+/// Each `*_prefix` method consumes one launcher's prefix, and returns the range of the rank within the line.
 struct Cursor<'l> {
     line: &'l [u8],
     offset: usize,
@@ -194,7 +202,7 @@ impl Cursor<'_> {
 
     /// `srun --label`, which pads the rank to the width of the highest one: `12: `, ` 3: `.
     fn srun_prefix(&mut self) -> Option<Range<usize>> {
-        let padding = self.eat_while(3, |byte| byte == b' ');
+        let padding = self.eat_while(MAX_SRUN_PADDING, |byte| byte == b' ');
         let rank = self.rank()?;
         self.require(b":")?;
         if !self.is_at_space() {
@@ -202,8 +210,9 @@ impl Cursor<'_> {
         }
 
         // The frames of a Rust backtrace are numbered in the same way, with a width of four.
-        let is_backtrace_frame =
-            padding > 0 && rank.end == 4 && is_rust_symbol(self.line[self.offset..].trim_ascii_start());
+        let is_backtrace_frame = padding > 0
+            && rank.end == BACKTRACE_INDEX_WIDTH
+            && is_rust_symbol(self.line[self.offset..].trim_ascii_start());
         if is_backtrace_frame { None } else { Some(rank) }
     }
 
@@ -233,6 +242,7 @@ impl Cursor<'_> {
         Some(rank)
     }
 
+    /// Consumes a number, and returns its range without leading zeros. The last digit is always kept.
     fn rank(&mut self) -> Option<Range<usize>> {
         let start = self.offset;
         let digits = self.eat_while(MAX_RANK_DIGITS + 1, |byte| byte.is_ascii_digit());
@@ -256,6 +266,8 @@ impl Cursor<'_> {
         self.run_id(b"_.-:+")
     }
 
+    /// Consumes an ID of letters, digits and `punctuation`. Trailing `.` and `:` belong to the sentence
+    /// around it.
     fn run_id(&mut self, punctuation: &[u8]) -> Option<Range<usize>> {
         let start = self.offset;
         if !self.line.get(start)?.is_ascii_alphanumeric() {

@@ -1,4 +1,11 @@
 //! The `multiline` stage, which merges consecutive lines, such as a stack trace, into one entry.
+//!
+//! A *first line* matches the `firstline` pattern and opens a *block*, to which the following lines are
+//! appended. Blocks are kept per stream and *rank*, the process index that the `launcher` stage has stored.
+//!
+//! A stream has *started* once it has had a first line. Until then its lines pass through unmerged. The set
+//! of started streams is saved with the read positions, so that lines are merged in the same way after a
+//! restart.
 
 use std::time::Duration;
 
@@ -48,6 +55,7 @@ pub(super) struct MultilineStage {
     started: FxHashSet<u64>,
     /// Distinguishes the hashes of different `multiline` stages.
     seed: u64,
+    /// Scratch buffer for the current entry's key in `blocks` and `first_lines`: its labels and its rank.
     key: Vec<u8>,
 }
 
@@ -61,9 +69,9 @@ struct FirstLines {
 }
 
 struct FirstLine {
-    /// Without its text.
+    /// The entry, with an empty line to save memory.
     entry: BufferedEntry,
-    /// Whether it was used since the last eviction.
+    /// Whether this first line was stored or continued since the last eviction.
     is_used: bool,
 }
 
@@ -108,7 +116,9 @@ impl MultilineStage {
             return None;
         }
 
-        // The checkpoint of each file of the stream records that the stream has started.
+        // Report the started stream once per file, so that each file's checkpoint records it. Without a
+        // stored first line, as after a restart or an eviction, only `started` can tell whether the stream
+        // has started.
         let is_new_file =
             previous.as_ref().is_none_or(|previous| previous.entry.extent.file() != entry.extent.file());
         if is_new_file {
@@ -127,6 +137,8 @@ impl MultilineStage {
             return Some(first.continue_with(entry));
         }
 
+        // Remember the entry as the stream's first line. Take the text out meanwhile, so that it is not
+        // copied.
         let mut buffered = entry.to_buffered();
         let line = std::mem::take(&mut buffered.line);
         self.first_lines.insert(&self.key, buffered.clone());
@@ -186,7 +198,7 @@ impl FirstLine {
 
         let mut buffered = self.entry.clone();
         buffered.line = entry.line().to_vec();
-        // Promtail also takes the timestamp from the first line, which may be hours old.
+        // Unlike Promtail, use the line's own timestamp, because that of the first line may be hours old.
         buffered.time = entry.time;
         buffered.extent = entry.extent.clone();
         buffered

@@ -3,6 +3,17 @@
 //! Carriage returns divide a line into *segments*. A terminal shows only the last one, but the others may be
 //! messages that a redraw has overwritten. The stage therefore drops a segment only if a later one is a newer
 //! state of it, and makes an entry of each remaining segment.
+//!
+//! ```text
+//! line:     "\rstep 1/3\rstep 2/3\rWARN: slow\rstep 3/3"
+//! entries:  "step 2/3", "WARN: slow", "step 3/3"
+//! ```
+//!
+//! Two kinds of progress are recognized. A *bar* is the output of Python's tqdm, such as
+//! `train: 55%|###  | 5/9 [00:05<00:04, 1.00it/s]`, whose *description* is `train:`. A *counter* is any text
+//! that repeats with only its numbers and units changed. A *nested* bar is drawn below another: each state is
+//! a line of its own that ends by moving the cursor up, so the stage thins these states out over time
+//! instead.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -18,7 +29,7 @@ use super::stage::{Context, Flow, Stage};
 use super::traceback::strip_header;
 
 /// Text that marks a segment as a message, however much it resembles the next one.
-const ALARMS: [&[u8]; 9] =
+const ERROR_MARKERS: [&[u8]; 9] =
     [b"ERROR", b"Error", b"error:", b"WARN", b"Warning", b"warning:", b"FATAL", b"Exception", b"failed"];
 
 /// Units, which may change between the states of a counter.
@@ -113,15 +124,16 @@ impl Stage for ProgressStage {
         }
 
         let text = trim_trailing_returns(text);
-        let first_len = memchr(b'\r', text);
-        let mut parts = if first_len.is_some() { select_parts(text) } else { split_after_bar(text) };
-        // A launcher writes its prefix once per line, before the first carriage return.
-        let prefix = match first_len {
-            Some(len) if is_prefix(&text[..len]) => text[..len].to_vec(),
+        let first_return = memchr(b'\r', text);
+        let mut parts = if first_return.is_some() { select_parts(text) } else { split_after_bar(text) };
+        // A launcher such as torchrun writes its `[rank0]:` prefix once per line, before the first carriage
+        // return. Each later part gets a copy of it.
+        let prefix = match first_return {
+            Some(len) if is_launcher_prefix(&text[..len]) => text[..len].to_vec(),
             _ => vec![],
         };
 
-        // The prefix is no entry of its own.
+        // The prefix alone does not become an entry.
         if !prefix.is_empty() && parts.len() > 1 {
             parts.retain(|part| part.range.end > prefix.len());
         }
@@ -139,6 +151,8 @@ impl Stage for ProgressStage {
             entry.set_line(span);
             entry.is_overwritten = is_overwritten || parts.peek().is_some();
 
+            // A nested bar is buffered. Of the other parts, the last continues as `entry`, and the rest
+            // precede it.
             match bar.filter(|bar| bar.is_nested) {
                 Some(bar) => {
                     let description = &entry.bytes(line)[range.start..][..bar.description_len];
@@ -179,7 +193,7 @@ fn trim_trailing_returns(mut text: &[u8]) -> &[u8] {
     text
 }
 
-fn is_prefix(text: &[u8]) -> bool {
+fn is_launcher_prefix(text: &[u8]) -> bool {
     Prefix::parse(text).is_some_and(|prefix| text[prefix.len..].trim_ascii().is_empty())
 }
 
@@ -245,11 +259,12 @@ fn push_bar(parts: &mut Parts, line: &[u8], range: Range<usize>, bar: Bar) {
     }
     parts.push(state);
 
-    // Whatever is written next continues the line of the bar.
+    // A bar does not end its line, so the program's next message may follow it within the segment.
     let rest = trim_controls(line, bar_end..range.end).range;
     let text = line[rest.clone()].trim_ascii_start();
     if !text.is_empty() {
-        // Indentation matters to a traceback. Other spaces are the padding of a shortened bar.
+        // Keep the indentation of Python's `  + Exception Group` header, which the `traceback` stage needs.
+        // Other leading spaces only erase the remains of a longer bar.
         let start = if text.starts_with(b"+ ") { rest.start } else { rest.end - text.len() };
         parts.push(Part::text(start..rest.end));
     }
@@ -335,7 +350,8 @@ impl Part {
         if old == new {
             return true;
         }
-        // A description may change freely, but text that was on the line before the bar is not a description.
+        // A bar may change its description between states. At the start of the line, however, the supposed
+        // description may be unrelated output that preceded the bar, so its words must match there.
         !is_message(old) && (self.range.start > 0 || words(old).eq(words(new)))
     }
 }
@@ -343,17 +359,22 @@ impl Part {
 /// Returns `true` if `text` must be kept, however much it resembles the next segment.
 #[inline]
 fn is_message(text: &[u8]) -> bool {
-    memchr(b'\n', text).is_some() || ALARMS.iter().any(|alarm| memmem::find(text, alarm).is_some())
+    memchr(b'\n', text).is_some() || ERROR_MARKERS.iter().any(|marker| memmem::find(text, marker).is_some())
 }
 
 /// Returns what stays the same between the states of a counter: its words, without numbers and units.
 fn words(text: &[u8]) -> impl Iterator<Item = &[u8]> {
     // The characters that draw bars and spinners are in U+2000 to U+2FFF, which start with this byte.
     const SYMBOL_LEAD: u8 = 0xe2;
+    const SYMBOL_BYTES: u8 = 3;
+    const MAX_UNIT_BYTES: usize = 3;
+
+    // Counts down through the bytes of such a character, so that all of them are separators.
     let mut symbol_bytes = 0u8;
     let is_separator = move |byte: &u8| {
-        symbol_bytes = if *byte == SYMBOL_LEAD { 3 } else { symbol_bytes.saturating_sub(1) };
+        symbol_bytes = if *byte == SYMBOL_LEAD { SYMBOL_BYTES } else { symbol_bytes.saturating_sub(1) };
         symbol_bytes > 0 || byte.is_ascii() && !byte.is_ascii_alphabetic()
     };
-    text.split(is_separator).filter(|word| !word.is_empty() && (word.len() > 3 || !UNITS.contains(word)))
+    text.split(is_separator)
+        .filter(|word| !word.is_empty() && (word.len() > MAX_UNIT_BYTES || !UNITS.contains(word)))
 }

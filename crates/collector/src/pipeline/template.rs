@@ -32,7 +32,7 @@ const PROMTAIL_FUNCTIONS: &[Function] = &[
 const FUNCTIONS: Functions = Functions(&[
     functions::GO,
     functions::STRINGS,
-    // Before LogQL's subset of Sprig, whose `default` requires two arguments.
+    // The first definition of a name wins. This `default` accepts one argument, whereas LogQL's requires two.
     sprig::SPRIG,
     functions::SPRIG,
     REGEX_FUNCTIONS,

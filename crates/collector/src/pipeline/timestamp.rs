@@ -244,6 +244,8 @@ impl Stage for TimestampStage {
         match time {
             Some(time) => self.last_timestamps.set(entry, time),
             None if self.action_on_failure == ActionOnFailure::Fudge => {
+                // After a restart, continue from the file's last saved timestamp, unless the entry already
+                // has a timestamp from its source or an earlier stage.
                 let is_generated = entry.time.source == TimeSource::Generated;
                 let restored = if is_generated { ctx.restored_time } else { None };
                 self.last_timestamps.fudge(entry, restored);

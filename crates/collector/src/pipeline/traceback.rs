@@ -3,6 +3,23 @@
 //!
 //! Other lines are neither merged nor delayed. Nothing marks the end of an exception's message, so a line
 //! continues the message only if it is indented or is one that PyTorch is known to write.
+//!
+//! The processes of a distributed job write to one log, so their tracebacks interleave. A line is assigned to
+//! a process by its launcher *prefix*, which holds the process's *rank*, and by its process *tag*. Each
+//! process has at most one open *block* of merged lines. All parts before the header are optional:
+//!
+//! ```text
+//! [rank0]:(Worker pid=7) ERROR Traceback (most recent call last):
+//! |prefix||    tag     ||lead ||            header              |
+//! ```
+//!
+//! [`Traceback::step`] is a state machine over [`Section`]s. An ordinary traceback passes through three:
+//!
+//! ```text
+//! Traceback (most recent call last):     Header
+//!   File "train.py", line 3, in main     Frames
+//! ValueError: bad input                  Message
+//! ```
 
 use std::borrow::Cow;
 use std::time::Duration;
@@ -64,10 +81,12 @@ struct TracebackConfig {
 pub(super) struct TracebackStage {
     max_wait: Duration,
     rank: NameId,
-    /// By label key, rank and [process tag](process_tag_len).
+    /// The open blocks. The key is the concatenation of the encoded labels (*label key*), the rank and the
+    /// tag.
     blocks: Buffer<Block<Traceback>>,
+    /// Scratch buffer for the key of the current line.
     key: Vec<u8>,
-    /// Counts the lines that were added to blocks.
+    /// Numbers the examined lines, to tell which block was extended most recently.
     line_count: u64,
 }
 
@@ -94,7 +113,7 @@ enum Section {
     Frames,
     /// The exception and its message.
     Message,
-    /// A line of the message that announces another.
+    /// A line of the message that ends with a colon, so that the next line belongs to the message as well.
     OpenMessage,
     /// The tree of an exception group.
     Group,
@@ -108,7 +127,7 @@ enum Section {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Step {
     Append(Section),
-    /// A blank line, which is part of the traceback only if that continues.
+    /// A blank line, which is part of the traceback only if more of the traceback follows.
     Blank,
     /// Another thread wrote the line before the traceback was complete.
     Unrelated,
@@ -156,7 +175,7 @@ impl TracebackStage {
         if block.is_full() || block.has_expired_before(entry) {
             return Step::End;
         }
-        // Python ends each line of a traceback with a line feed.
+        // Python ends each line of a traceback with a line feed, so text before a carriage return is not one.
         if entry.is_overwritten {
             return Step::Unrelated;
         }
@@ -221,6 +240,8 @@ impl Stage for TracebackStage {
         self.key.extend_from_slice(tag);
         self.line_count += 1;
 
+        // A blank line may lack its rank, and is then matched to a block by `take_block_for_blank`. The
+        // length check excludes a line whose rank is known from metadata after the prefix was stripped.
         let is_untagged_blank = !entry.is_overwritten
             && tag.is_empty()
             && text.trim_ascii().is_empty()

@@ -110,6 +110,8 @@ impl DockerSource {
                 }
             }
 
+            // List the containers again when a reader ends, a container starts, or the refresh interval has
+            // passed.
             tokio::select! {
                 biased;
                 () = stop.cancelled() => break,
@@ -274,6 +276,7 @@ fn build_client(config: &DockerDiscovery) -> Result<HttpClient, DockerError> {
         return Ok(config.http().client(HeaderMap::new(), READ_TIMEOUT)?);
     };
 
+    // A Unix socket carries plain HTTP. The client requires a TLS configuration, but never uses it.
     let tls = client_config(Trust::SkipVerification, None)?;
     let settings = HttpSettings { headers: HeaderMap::new(), tls, accept_gzip: false, timeout: READ_TIMEOUT };
     HttpClient::with_unix_socket(settings, Path::new(socket)).map_err(|e| DockerError::Socket(e.into()))

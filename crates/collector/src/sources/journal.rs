@@ -38,6 +38,8 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(3);
 
 const MAX_ENTRIES_PER_POLL: usize = 1000;
 
+const NANOS_PER_MICRO: u32 = 1000;
+
 /// The journal directories to read if `path` is not set.
 const DEFAULT_DIRS: [&str; 2] = ["/var/log/journal", "/run/log/journal"];
 
@@ -96,7 +98,8 @@ impl JournalSource {
         metrics: Metrics,
     ) -> Self {
         let cursor_key = format!("cursor-{job}");
-        let min_realtime = SystemClock.now() / 1000 - config.max_age.0.as_micros() as i64;
+        let min_realtime =
+            SystemClock.now() / i64::from(NANOS_PER_MICRO) - config.max_age.0.as_micros() as i64;
         let start_cursor =
             positions.cursor(&cursor_key).as_deref().and_then(Cursor::parse).unwrap_or_default();
 
@@ -120,6 +123,7 @@ impl JournalSource {
     /// Reads entries until `stop` is cancelled.
     pub(crate) async fn run(mut self, outbox: Outbox, stop: CancellationToken) {
         loop {
+            // File I/O blocks, so the source moves to the blocking pool and back for each poll.
             let polled = blocking(move || {
                 self.commit_cursor();
                 let batches = self.poll();
@@ -210,6 +214,7 @@ impl JournalSource {
     }
 
     /// Returns the oldest unread entry of all files, up to `max_seqnums`.
+    /// `headers` has one element per file, which is `None` if that file's header could not be read.
     fn oldest_entry(
         &mut self,
         headers: &[Option<Header>],
@@ -311,7 +316,7 @@ impl JournalSource {
             cursor: format_cursor(seqnum_id, entry),
         });
 
-        let timestamp = Timestamp::try_from(entry.realtime.saturating_mul(1000)).ok();
+        let timestamp = Timestamp::try_from(entry.realtime.saturating_mul(NANOS_PER_MICRO.into())).ok();
         Some(LineBatch {
             labels,
             lines: vec![IncomingLine { timestamp, text: text.into_bytes(), metadata: vec![] }],

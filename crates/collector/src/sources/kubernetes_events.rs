@@ -108,21 +108,19 @@ impl EventSource {
                 }
             };
 
-            let pods = match change {
+            match change {
                 Change::All(pods) => {
                     let uids: HashSet<&str> = pods.iter().map(|pod| pod.metadata.uid.as_str()).collect();
                     seen_exits.retain(|uid, _| uids.contains(uid.as_str()));
-                    pods
+                    for pod in &pods {
+                        self.emit_new_exits(pod, &mut seen_exits, &mut emitter).await;
+                    }
                 }
-                Change::Applied(pod) => vec![pod],
+                Change::Applied(pod) => self.emit_new_exits(&pod, &mut seen_exits, &mut emitter).await,
                 Change::Deleted(pod) => {
                     self.emit_new_exits(&pod, &mut seen_exits, &mut emitter).await;
                     seen_exits.remove(&pod.metadata.uid);
-                    continue;
                 }
-            };
-            for pod in &pods {
-                self.emit_new_exits(pod, &mut seen_exits, &mut emitter).await;
             }
         }
     }
@@ -166,6 +164,7 @@ impl EventSource {
 
             let mut emitter = Emitter::resume(watermark);
             let checkpoint = emitter.checkpoint.clone();
+            // Losing the lease cancels the watch. Each renewal stores the current watermark in the lease.
             tokio::select! {
                 () = self.watch_events(&mut emitter) => {}
                 () = elector.renew_until_lost(|| read_watermark(&checkpoint).or(watermark)) => {}
@@ -186,6 +185,8 @@ impl EventSource {
 
         let mut pod_cache = HashMap::new();
         while !watches.is_empty() {
+            // Wait for the first change in any namespace. `select_all` needs `Unpin` futures, hence the
+            // boxes.
             let next = watches.iter_mut().map(|watch| Box::pin(watch.next()));
             let (change, ..) = futures::future::select_all(next).await;
             let mut events = match change {
@@ -322,7 +323,8 @@ impl Emitter {
         self.max_timestamp = self.max_timestamp.max(timestamp.unsigned_abs());
         let ack = AckPosition { checkpoint: self.checkpoint.clone(), position: self.max_timestamp };
         let line = IncomingLine { timestamp: Some(timestamp), text: line.into_bytes(), metadata: vec![] };
-        // Listing the events again, or a new leader, repeats some of them.
+        // A new listing or a new leader repeats some events. `Upstream` keeps their timestamps unchanged, so
+        // that the store deduplicates them.
         let batch =
             LineBatch { labels, lines: vec![line], ack: Some(ack), time_source: TimeSource::Upstream };
         outbox.send(batch).await;

@@ -24,7 +24,8 @@ use crate::pipeline::TimeSource;
 /// Maximum size of a request body, before and after decompression.
 const BODY_LIMIT: SizeLimit = SizeLimit::fixed(64 << 20);
 
-/// The limits of the server apply later, to the relabeled streams.
+/// Generous bounds that only protect the collector's memory. The log store enforces its own limits later, on
+/// the relabeled streams.
 const DECODE_BUDGET: DecodeBudget =
     DecodeBudget { remaining_bytes: 8 * BODY_LIMIT.bytes, max_label_names: 1024 };
 
@@ -74,10 +75,10 @@ impl PushServer {
     async fn forward(
         &self,
         labels: &[(String, String)],
-        mut lines: impl Iterator<Item = IncomingLine>,
+        mut remaining: impl Iterator<Item = IncomingLine>,
     ) -> Result<(), Error> {
         loop {
-            let mut lines: Vec<_> = lines.by_ref().take(MAX_BATCH_LINES).collect();
+            let mut lines: Vec<_> = remaining.by_ref().take(MAX_BATCH_LINES).collect();
             if lines.is_empty() {
                 return Ok(());
             }

@@ -79,7 +79,12 @@ enum AppendOutcome {
     SpoolFull,
 }
 
-/// Reads a spool in order. Its positions count the batches that it has returned.
+/// Reads a spool in order. A batch's position is the number of batches that were returned before it.
+///
+/// ```text
+/// | `released` batches, gone | `in_flight` batches | unread batches |
+///                            ^ index 0 of `State::records`
+/// ```
 pub(super) struct SpoolReader {
     spool: Arc<ReceiverSpool>,
     checkpoint: Arc<Checkpoint>,
@@ -107,6 +112,7 @@ impl ReceiverSpool {
     pub(crate) fn open_orphan(dir: &Path) -> Result<Orphan, OrphanError> {
         let text = fs::read_to_string(dir.join(JOB_FILE)).map_err(OrphanError::UnreadableJob)?;
         let job = yaml::from_str(&text).map_err(OrphanError::InvalidJob)?;
+        // An orphan is only read, so it gets a size limit of 0.
         let spool = Self::open(dir, 0).map_err(OrphanError::Spool)?;
         Ok(Orphan { spool, job })
     }
@@ -143,6 +149,7 @@ impl ReceiverSpool {
         let record = bytes::Bytes::from(batch.encode_to_vec());
 
         loop {
+            // Subscribe before the attempt, so that a release in between is not missed.
             let space_freed = self.space_freed.notified();
             let spool = self.clone();
             let record = record.clone();
@@ -207,7 +214,8 @@ fn write_job_file(dir: &Path, scrape: &ScrapeConfig) -> io::Result<()> {
         SpooledJob { job_name: scrape.job_name.clone(), pipeline_stages: scrape.pipeline_stages.clone() };
     let text = yaml::to_string(&job).map_err(io::Error::other)?;
 
-    // A full disk must not prevent reading the spool that may have filled it.
+    // Skip the write if nothing has changed. It would fail on a full disk, and the spool could then never
+    // drain.
     let path = dir.join(JOB_FILE);
     if fs::read_to_string(&path).is_ok_and(|current| current == text) {
         return Ok(());
@@ -246,7 +254,8 @@ impl SpoolReader {
         !self.spool.state.lock().records.is_empty()
     }
 
-    /// Returns the next batch. Drops corrupt ones, and returns `None` after other errors, which may pass.
+    /// Returns the next batch, skipping corrupt ones. Returns `None` if there is none, or after a read error
+    /// that a later call should retry.
     pub(super) fn read(&mut self) -> Option<LineBatch> {
         loop {
             let record = {

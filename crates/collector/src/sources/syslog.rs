@@ -1,6 +1,9 @@
 //! Syslog server over TCP (optionally with TLS) and UDP.
+//!
+//! The input is cut into *frames*. A frame is usually one message with its header. A frame without a header,
+//! such as the continuation of a long message, inherits the last header of the same connection or datagram.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -35,7 +38,7 @@ const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 /// How long a connection may be silent if `idle_timeout` is unset.
 const DEFAULT_IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// How long the time of a header applies to text without one.
+/// How long frames without a header inherit the timestamp of the last header.
 const MAX_HEADER_AGE: Duration = Duration::from_secs(5);
 
 /// The first piece of a message must hold its header. RFC 5424 requires receivers to accept this size.
@@ -126,6 +129,7 @@ fn load_tls(config: &Syslog) -> Result<Option<ServerTls>, SyslogError> {
     });
 
     let min_version = config.tls_config.as_ref().map_or("", |tls| &tls.min_version);
+    // This call only validates the name of the version.
     tls_versions(min_version, "")?;
     let min_version = if min_version == "TLS13" { MinVersion::Tls13 } else { MinVersion::Tls12 };
     Ok(load_server_tls("syslog.tls_config", Some(&tls), min_version)?)
@@ -186,40 +190,45 @@ impl SyslogServer {
     ) {
         let mut connections = JoinSet::new();
         loop {
-            let accepted = tokio::select! {
+            let next_connection = async {
+                let permit = self.permits.clone().acquire_owned().await;
+                (permit, listener.accept().await)
+            };
+            let (permit, accepted) = tokio::select! {
                 biased;
                 () = stop.cancelled() => break,
+                // Reap finished tasks. An empty set would complete at once and make the loop spin.
                 _ = connections.join_next(), if !connections.is_empty() => continue,
-                accepted = async {
-                    let permit = self.permits.clone().acquire_owned().await;
-                    (permit, listener.accept().await)
-                } => accepted,
+                next = next_connection => next,
             };
 
             match accepted {
-                (Ok(permit), Ok((stream, from))) => {
+                Ok((stream, from)) => {
+                    let Ok(permit) = permit else { break };
                     let server = self.clone();
                     let tls = tls.clone();
                     let stop = stop.clone();
                     connections.spawn(async move {
                         let _permit = permit;
-                        let result =
-                            stop.run_until_cancelled(server.handle_connection(stream, tls, from.ip())).await;
-                        if let Some(Err(error)) = result
-                            && let Some(connections) = server.connection_log.record()
-                        {
-                            tracing::warn!(%error, %from, connections, "syslog connection failed");
-                        }
+                        stop.run_until_cancelled(server.serve_connection(stream, tls, from)).await;
                     });
                 }
-                (_, Err(error)) => {
+                Err(error) => {
                     tracing::warn!(%error, "failed to accept syslog connection");
                     tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
                 }
-                (Err(_), _) => break,
             }
         }
         connections.shutdown().await;
+    }
+
+    /// Handles a connection until it ends, and logs its failure.
+    async fn serve_connection(&self, stream: TcpStream, tls: Option<Arc<ServerTls>>, from: SocketAddr) {
+        if let Err(error) = self.handle_connection(stream, tls, from.ip()).await
+            && let Some(connections) = self.connection_log.record()
+        {
+            tracing::warn!(%error, %from, connections, "syslog connection failed");
+        }
     }
 
     async fn handle_connection(
@@ -249,6 +258,7 @@ impl SyslogServer {
             let mut frames = Vec::new();
             match read {
                 Ok(Ok(bytes)) if !bytes.is_empty() => framer.push(bytes, &mut frames),
+                // After a timeout, an error or EOF, forward the incomplete message too.
                 _ => framer.flush(&mut frames),
             }
 
@@ -256,13 +266,18 @@ impl SyslogServer {
             self.add_frames(&frames, &mut peer, &mut batches);
             self.send(batches).await;
 
-            // Most senders notice a closed connection only after they have lost a message in it.
+            // Most senders notice a closed connection only after they have lost a message in it. Unless a
+            // timeout is configured, an idle connection therefore stays open while over half of the permits
+            // are free.
             let keeps_idle = idle_timeout.is_none() && self.permits.available_permits() > MAX_CONNECTIONS / 2;
             let len = match read {
-                Err(_) if keeps_idle => continue,
-                Err(_) | Ok(Ok([])) => return Ok(()),
                 Ok(bytes) => bytes?.len(),
+                Err(_timeout) if keeps_idle => continue,
+                Err(_timeout) => return Ok(()),
             };
+            if len == 0 {
+                return Ok(());
+            }
             stream.consume(len);
         }
     }
@@ -313,7 +328,8 @@ impl SyslogServer {
             if let Some(messages) = self.malformed_log.record() {
                 tracing::warn!(from = %peer.address, messages, "syslog message has no header, forwarding it as it is");
             }
-            // The rest of a message follows its header at once. Later text has nothing to do with that time.
+            // Text that arrives long after the last header is not part of that message, so it gets the
+            // current time.
             if peer.header_received.elapsed() > MAX_HEADER_AGE {
                 peer.header.timestamp = None;
             }

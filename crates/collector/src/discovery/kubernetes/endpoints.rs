@@ -145,6 +145,7 @@ impl Endpoint {
         let mut labels = common_labels.clone();
         labels.extend(self.labels.clone());
 
+        // Nodes are cluster-scoped, so their namespace is empty.
         if let Some(node) = related.nodes.get(&("", self.node.as_str())) {
             set_meta_label(&mut labels, "node_name", &node.metadata.name);
             add_metadata_labels(&mut labels, "node", &node.metadata);

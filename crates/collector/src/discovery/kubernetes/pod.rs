@@ -46,8 +46,8 @@ impl PodTargets {
 
 /// Returns the labels of each target of a pod.
 ///
-/// Unlike in Prometheus, a pod has targets as soon as it is scheduled. A busy kubelet reports the status so
-/// late that the log of a first attempt, or the whole pod, may be gone by then.
+/// Unlike in Prometheus, a pod has targets as soon as it is scheduled, before it has an IP address. A busy
+/// kubelet may report the address only after the log of the container's first run, or the whole pod, is gone.
 fn target_labels(pod: &Pod) -> Vec<TargetLabels> {
     if pod.spec.node_name.is_empty() && pod.status.pod_ip.is_empty() {
         return vec![];

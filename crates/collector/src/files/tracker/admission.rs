@@ -1,4 +1,9 @@
-//! Decides when a new file may be read. A copy of a tracked file must not be, or its lines would be sent twice.
+//! Decides when a new file may be read. Reading a copy of a tracked file would send its lines twice.
+//!
+//! A new file is *pending* until it has content. If it then matches a *lost* file, one that was deleted or
+//! truncated, it takes that file's place and read offset. If it has the same first line as a file that is
+//! still present (a *relative*), it is *held* for a while, because rotation may be about to remove the
+//! original. Otherwise, or after the hold, it is *admitted* and read from its start.
 
 use std::time::Duration;
 
@@ -25,6 +30,7 @@ impl Tracker {
         let size = file.stat().size;
 
         let hold = match file.admission {
+            // A running hold is left alone, or extended if the copy is still being written.
             Admission::Held { until, size: size_at_start } if self.uptime < until => {
                 let mut relatives = self.table.find(file.target.hash, Term::Admitted(first_line));
                 let is_being_copied = size >= size_at_start + COPY_PROGRESS_BYTES
@@ -72,7 +78,8 @@ impl Tracker {
         let file = self.table.get(key)?;
         let is_first_decision = file.admission == Admission::Pending;
 
-        // A crash loop would overwrite its log again during the hold.
+        // A file that was rewritten in place with the same first line comes from a restarted program. It is
+        // not held as a copy, because a crash loop would overwrite it again during the hold.
         let id = file.stat().id;
         let is_rerun = self
             .table

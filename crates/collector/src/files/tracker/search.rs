@@ -1,4 +1,9 @@
 //! Finds where a tracked file continues after it has left its location.
+//!
+//! A *continuation* is the same content elsewhere: the renamed file, a copy or a compressed copy. The search
+//! gathers candidates, ranks them by the [`Evidence`] of their inodes and names, and compares their content
+//! with the file's fingerprint. A scan may have found a candidate first and be tracking it as a new file, the
+//! candidate's *holder*. A holder that is not yet *admitted* for reading gives way to the original.
 
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
@@ -26,7 +31,7 @@ struct Continuation<'a> {
     /// `None` if the candidate is the same, unchanged inode.
     content: Option<Content>,
     comparison: Comparison,
-    /// The file as which the candidate is tracked so far, without having been admitted.
+    /// The candidate's holder, which is removed when the original takes its place.
     holder: Option<Key>,
 }
 
@@ -134,7 +139,8 @@ impl Tracker {
                 continue;
             }
 
-            // If the file was replaced and then copied, the copy's turn comes only after the truncation.
+            // Skip a rotated copy of the file that is now at the original's location. The original continues
+            // in that file first, and moves on to the copy only when that file is truncated.
             let is_replaced = original.presence == Presence::Present && evidence == Evidence::Rotated;
             if is_replaced && uncompressed_path(path).is_none() && is_copy(path, stat, original.location) {
                 continue;
@@ -195,7 +201,7 @@ impl Tracker {
         true
     }
 
-    /// Returns the tracked file other than `file` that `candidate` is.
+    /// Returns the tracked file, other than `file`, that has the inode and the content of `candidate`.
     fn find_holder(&self, file: &TrackedFile, candidate: &Candidate<'_>) -> Option<&TrackedFile> {
         let Candidate { path, stat, .. } = *candidate;
         let same_number = self.table.find(file.target.hash, Term::Inode(stat.id.inode()));
@@ -266,8 +272,8 @@ fn rank<'a>(file: &TrackedFile, candidates: &'a [FoundFile]) -> Vec<(Evidence, C
     }
 
     ranked.sort_by_cached_key(|(evidence, candidate)| {
-        let age = RotatedName::parse(original.origin, candidate.path).map(|name| name.age());
-        (*evidence, candidate.stat.modified, age)
+        let recency = RotatedName::parse(original.origin, candidate.path).map(|name| name.recency());
+        (*evidence, candidate.stat.modified, recency)
     });
     ranked
 }

@@ -18,6 +18,11 @@ pub(super) use collections::COLLECTIONS;
 pub(super) use text::TEXT;
 pub(super) use time::TIME;
 
+/// The `count` for [`split`] that does not limit the number of parts.
+const ALL_PARTS: i64 = -1;
+
+const ELLIPSIS: &str = "...";
+
 /// The functions that Promtail adds to the Sprig subset of LogQL templates.
 ///
 /// Each entry gives the name, the minimum and maximum argument count, the argument types, and the body.
@@ -60,10 +65,10 @@ pub(super) const SPRIG: &[Function] = &[
     Function::new("abbrev", 2, 2, &[Int, Text], |_, args| {
         let width = usize::try_from(args.int(0)).unwrap_or(0);
         let input = args.text(1);
-        if width < 4 || input.chars().count() <= width {
+        if width <= ELLIPSIS.len() || input.chars().count() <= width {
             text(input)
         } else {
-            text(input.chars().take(width - 3).collect::<String>() + "...")
+            text(input.chars().take(width - ELLIPSIS.len()).collect::<String>() + ELLIPSIS)
         }
     }),
     // `plural ONE MANY COUNT`
@@ -76,8 +81,12 @@ pub(super) const SPRIG: &[Function] = &[
     }),
     // Lists.
     Function::new("list", 0, VARIADIC, &[Any], |call, args| list(call, args.iter().cloned())),
-    Function::new("splitList", 2, 2, &[Text], |call, args| list(call, split(args.text(1), args.text(0), -1))),
-    Function::new("split", 2, 2, &[Text], |call, args| numbered(call, split(args.text(1), args.text(0), -1))),
+    Function::new("splitList", 2, 2, &[Text], |call, args| {
+        list(call, split(args.text(1), args.text(0), ALL_PARTS))
+    }),
+    Function::new("split", 2, 2, &[Text], |call, args| {
+        numbered(call, split(args.text(1), args.text(0), ALL_PARTS))
+    }),
     Function::new("splitn", 3, 3, &[Text, Int, Text], |call, args| {
         numbered(call, split(args.text(2), args.text(0), args.int(1)))
     }),
@@ -164,6 +173,7 @@ pub(super) const SPRIG: &[Function] = &[
     Function::new("biggest", 1, VARIADIC, &[Any], |_, args| {
         Ok(Value::Int((0..args.len()).map(|index| args.int(index)).max().unwrap_or(0)))
     }),
+    // As in Sprig, the input is an octal number.
     Function::new("toDecimal", 1, 1, &[Any], |call, args| {
         Ok(Value::Int(i64::from_str_radix(&stringify(call, &args[0])?, 8).unwrap_or(0)))
     }),
@@ -248,6 +258,7 @@ fn clean_path(path: &str) -> String {
 fn split<'a>(input: &str, separator: &str, count: i64) -> Vec<Value<'a>> {
     let count = usize::try_from(count).unwrap_or(usize::MAX);
     let parts: Vec<&str> = if separator.is_empty() {
+        // An empty pattern also matches at the start, which yields one additional, empty part.
         input.splitn(count.saturating_add(1), "").filter(|part| !part.is_empty()).collect()
     } else {
         input.splitn(count, separator).collect()

@@ -71,13 +71,17 @@ impl LogDecoder {
 
     /// Decodes the complete lines of a TTY's output. Returns the rest.
     fn decode_raw<'b>(&mut self, mut bytes: &'b [u8], lines: &mut Vec<LogLine>) -> &'b [u8] {
+        // A TTY merges both streams, and its output counts as stdout.
+        let is_stderr = false;
         while let Some(end) = memchr::memchr(b'\n', bytes) {
-            self.push_message(false, &bytes[..=end], lines);
+            self.push_message(is_stderr, &bytes[..=end], lines);
             bytes = &bytes[end + 1..];
         }
         bytes
     }
 
+    /// Appends a message, `TIMESTAMP TEXT`, to its stream's partial line, and moves a finished line to
+    /// `lines`.
     fn push_message(&mut self, is_stderr: bool, message: &[u8], lines: &mut Vec<LogLine>) {
         let end = message.iter().position(|byte| *byte == b' ').unwrap_or_default();
         let timestamp = rfc3339::parse(&message[..end]);
@@ -90,17 +94,17 @@ impl LogDecoder {
 
         let is_complete = line.text.last() == Some(&b'\n');
         if is_complete || line.text.len() > MAX_LINE_BYTES {
-            let text = &mut line.text;
             if is_complete {
-                text.pop();
+                line.text.pop();
             }
-            if text.last() == Some(&b'\r') {
-                text.pop();
+            if line.text.last() == Some(&b'\r') {
+                line.text.pop();
             }
             lines.extend(partial.take());
         } else if let Some(end) = memchr::memrchr(b'\r', text).filter(|end| *end > 0 && end + 1 < text.len())
         {
-            // A progress bar is one line that may never end. Pass on the states that are complete.
+            // A progress bar redraws itself with `\r` and may never write a newline. Emit the text before the
+            // last `\r` as a line, and keep the rest as the partial line.
             let rest = line.text.split_off(line.text.len() - text.len() + end);
             lines.extend(partial.replace(LogLine { is_stderr, timestamp, text: rest }));
         }

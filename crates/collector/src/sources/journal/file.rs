@@ -4,7 +4,7 @@
 //! references the data objects that hold its fields. Files are append-only, and the header counts an entry
 //! only after it is completely written.
 //!
-//! Numeric offsets in this file are those of the specification's structs.
+//! In the *compact* variant of the format, references to objects take 32 bits instead of 64.
 
 use std::collections::HashMap;
 use std::fs::File;
@@ -14,6 +14,28 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use crate::files::FileId;
+
+/// The byte offsets of fields within the specification's structs, named after the struct and the field.
+mod layout {
+    pub(super) const FILE_INCOMPATIBLE_FLAGS: usize = 12;
+    pub(super) const FILE_SEQNUM_ID: usize = 72;
+    pub(super) const FILE_ENTRY_COUNT: usize = 152;
+    pub(super) const FILE_TAIL_SEQNUM: usize = 160;
+    pub(super) const FILE_ENTRY_ARRAY: usize = 176;
+    pub(super) const FILE_TAIL_REALTIME: usize = 192;
+
+    pub(super) const OBJECT_TYPE: usize = 0;
+    pub(super) const OBJECT_FLAGS: usize = 1;
+    pub(super) const OBJECT_SIZE: usize = 8;
+
+    pub(super) const ARRAY_NEXT: usize = 16;
+
+    pub(super) const ENTRY_SEQNUM: usize = 16;
+    pub(super) const ENTRY_REALTIME: usize = 24;
+    pub(super) const ENTRY_MONOTONIC: usize = 32;
+    pub(super) const ENTRY_BOOT_ID: usize = 40;
+    pub(super) const ENTRY_XOR_HASH: usize = 56;
+}
 
 /// Maximum size of a field, compressed or decompressed.
 const MAX_FIELD_BYTES: u64 = 16 << 20;
@@ -103,7 +125,7 @@ impl JournalFile {
         if &header[..8] != b"LPKSHHRH" {
             return Err(invalid_data("invalid journal file signature"));
         }
-        let flags = u32::from_le_bytes(array_at(&header, 12));
+        let flags = u32::from_le_bytes(array_at(&header, layout::FILE_INCOMPATIBLE_FLAGS));
         if flags & !SUPPORTED_FLAGS != 0 {
             return Err(invalid_data(
                 "unsupported journal file flags: XZ compression, or a feature of a newer journald",
@@ -114,7 +136,7 @@ impl JournalFile {
             id: FileId::from_metadata(&file.metadata()?),
             file,
             path: path.to_owned(),
-            seqnum_id: array_at(&header, 72),
+            seqnum_id: array_at(&header, layout::FILE_SEQNUM_ID),
             is_compact: flags & FLAG_COMPACT != 0,
             array_offset: 0,
             array_index: 0,
@@ -148,10 +170,10 @@ impl JournalFile {
         let mut header = [0; HEADER_BYTES];
         self.file.read_exact_at(&mut header, 0)?;
         Ok(Header {
-            entry_count: u64_at(&header, 152),
-            tail_seqnum: u64_at(&header, 160),
-            tail_realtime: u64_at(&header, 192),
-            entry_array_offset: u64_at(&header, 176),
+            entry_count: u64_at(&header, layout::FILE_ENTRY_COUNT),
+            tail_seqnum: u64_at(&header, layout::FILE_TAIL_SEQNUM),
+            tail_realtime: u64_at(&header, layout::FILE_TAIL_REALTIME),
+            entry_array_offset: u64_at(&header, layout::FILE_ENTRY_ARRAY),
         })
     }
 
@@ -168,13 +190,14 @@ impl JournalFile {
             self.array_offset = header.entry_array_offset;
         }
 
+        // Follow the chain until an array has an item at `array_index`.
         let item_bytes = self.offset_bytes() as u64;
         loop {
             let array = self.read_object(self.array_offset, OBJECT_ENTRY_ARRAY, ENTRY_ARRAY_HEADER_BYTES)?;
             if self.array_index < (array.size - ENTRY_ARRAY_HEADER_BYTES) / item_bytes {
                 break;
             }
-            let next = u64_at(&array.header, 16);
+            let next = u64_at(&array.header, layout::ARRAY_NEXT);
             if next <= self.array_offset {
                 return Err(invalid_data("entry array chain ends prematurely"));
             }
@@ -186,11 +209,11 @@ impl JournalFile {
             self.read_offset(self.array_offset + ENTRY_ARRAY_HEADER_BYTES + self.array_index * item_bytes)?;
         let entry = self.read_object(offset, OBJECT_ENTRY, ENTRY_HEADER_BYTES)?;
         Ok(EntryHeader {
-            seqnum: u64_at(&entry.header, 16),
-            realtime: u64_at(&entry.header, 24),
-            monotonic: u64_at(&entry.header, 32),
-            boot_id: array_at(&entry.header, 40),
-            xor_hash: u64_at(&entry.header, 56),
+            seqnum: u64_at(&entry.header, layout::ENTRY_SEQNUM),
+            realtime: u64_at(&entry.header, layout::ENTRY_REALTIME),
+            monotonic: u64_at(&entry.header, layout::ENTRY_MONOTONIC),
+            boot_id: array_at(&entry.header, layout::ENTRY_BOOT_ID),
+            xor_hash: u64_at(&entry.header, layout::ENTRY_XOR_HASH),
             offset,
             size: entry.size,
         })
@@ -246,7 +269,7 @@ impl JournalFile {
         let mut payload = vec![0; payload_size as usize];
         self.file.read_exact_at(&mut payload, offset + start)?;
 
-        let flags = object.header[1];
+        let flags = object.header[layout::OBJECT_FLAGS];
         match flags & COMPRESSION_MASK {
             0 => Ok(payload),
             COMPRESSED_LZ4 => decompress_lz4(&payload),
@@ -271,8 +294,8 @@ impl JournalFile {
         let mut header = [0; COMPACT_DATA_HEADER_BYTES as usize];
         self.file.read_exact_at(&mut header[..header_bytes as usize], offset)?;
 
-        let size = u64_at(&header, 8);
-        if header[0] != object_type || size < header_bytes {
+        let size = u64_at(&header, layout::OBJECT_SIZE);
+        if header[layout::OBJECT_TYPE] != object_type || size < header_bytes {
             return Err(invalid_data("corrupt object header"));
         }
         Ok(Object { header, size })

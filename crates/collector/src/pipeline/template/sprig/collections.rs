@@ -71,6 +71,7 @@ fn seq<'a>(call: &mut Call<'_>, args: Arguments<'_, 'a>) -> FunctionResult<'a> {
     let step = match args.len() {
         1 | 2 => direction,
         3 => args.int(1),
+        // Any other number of arguments yields an empty sequence.
         _ => 0,
     };
 
