@@ -48,6 +48,7 @@ pub(crate) enum Verdict {
     /// The server will never accept some of the entries, and has stored the others or will reject them too.
     Invalid,
     TooLarge,
+    /// The failure is temporary, and the batch should be sent again.
     Retry(Scope, SizeHint),
 }
 
@@ -100,6 +101,8 @@ impl PushResponse {
         let verdict = classify(status, headers, body);
         let message = match (&verdict, status) {
             (Verdict::Stored, _) => String::new(),
+            // A success status without success. The range ends below 260, which Loki uses for blocked
+            // ingestion.
             (_, 200..=259) => {
                 format!("server returned {status} with a web page or an error, expected a push endpoint")
             }
@@ -132,7 +135,8 @@ impl PushResponse {
         Self { verdict: Verdict::Retry(Scope::Server, hint), ..Self::unavailable(format_error_chain(error)) }
     }
 
-    /// Returns how many of the batch's `entries` Loki ignored, if the stream that it reports holds them all.
+    /// Returns how many of the batch's `entries` Loki ignored. Loki reports the count for only one stream, so
+    /// the result is `None` unless that stream is the entire batch.
     pub(crate) fn ignored_entries(&self, entries: u64) -> Option<u64> {
         let IgnoredEntries { count, stream_entries } = self.ignored?;
         (stream_entries == entries && count <= entries).then_some(count)
@@ -151,7 +155,7 @@ fn classify(status: u16, headers: &HeaderMap, body: &[u8]) -> Verdict {
         200..=299 if !body.is_web_page() && !body.has_error_field() => Verdict::Stored,
         413 => Verdict::TooLarge,
         400.. if body.mentions(&SIZE_ERRORS) => Verdict::TooLarge,
-        // A stream with both throttled and invalid entries gets the status of the last one.
+        // Loki answers with the status of a stream's last error, so throttling can also come with a 400.
         400 | 429 if body.mentions(&STREAM_LIMITS) => {
             Verdict::Retry(Scope::Streams, SizeHint::from_rate_limit(&body.text))
         }
@@ -192,7 +196,8 @@ impl Body {
         error.is_some_and(|error| !error.is_null())
     }
 
-    /// Returns `true` unless the error is from the store, which always gives a specific reason in plain text.
+    /// Returns `true` if the error comes from a proxy. The log store always gives a specific reason in plain
+    /// text.
     fn is_gateway_error(&self) -> bool {
         // The store quotes labels in braces, and a label value could contain any phrase.
         let is_transport_error = self.mentions(&TRANSPORT_ERRORS) && !self.text.contains('{');

@@ -234,7 +234,8 @@ impl Producer {
     /// Hands the pushes to the worker without waiting under backpressure. Returns a channel that yields the
     /// receipt once they are admitted, or `None` if the worker has stopped.
     ///
-    /// The worker keeps the pushes even if the channel is dropped. Only waiting for it bounds memory use.
+    /// The worker keeps the pushes even if the channel is dropped. To bound memory use, the caller must await
+    /// the channel before it enqueues more.
     pub async fn enqueue(&mut self, pushes: Vec<Vec<Push>>) -> Option<oneshot::Receiver<Receipt>> {
         let (reply, admitted) = oneshot::channel();
         let submission = Submission { producer: self.name.clone(), kind: self.kind.clone(), pushes, reply };
@@ -256,6 +257,7 @@ impl Worker {
 
         loop {
             let now = Instant::now();
+            // A step may read or write the spool, so the scheduler moves to the blocking pool and back.
             let step;
             (step, scheduler) = blocking(move || (scheduler.step(completed, now), scheduler)).await?;
 
@@ -267,6 +269,8 @@ impl Worker {
             requests.extend(step.attempts.into_iter().map(attempts::Attempt::send));
             completed = None;
 
+            // The biased `select!` prefers responses and submissions, so a busy worker would never see `stop`
+            // there.
             if stop.is_cancelled() {
                 break;
             }

@@ -24,10 +24,13 @@ const LIVE: u8 = b'+';
 const RELEASED: u8 = b'-';
 const HEADER_BYTES: usize = 12;
 
-/// Space is freed one segment at a time, so a spool has at least this many.
+/// A full spool has about this many segments or more, because space is freed one segment at a time.
 const MIN_SEGMENTS: u64 = 16;
 
 const MAX_SEGMENT_BYTES: u64 = 4 << 20;
+
+/// A segment is sparse if its size exceeds that of its unreleased records by this factor.
+const SPARSE_FACTOR: u64 = 4;
 
 /// Bounds the memory that the owner needs to index the records.
 const MAX_RECORDS: u64 = 1 << 19;
@@ -43,7 +46,7 @@ pub struct Spool {
     next_segment: u32,
     /// The segment that is appended to.
     writer: Option<OpenSegment>,
-    /// The segment that was last read or marked.
+    /// The cached file of the segment that was last read, synced, or had a record released.
     reader: Option<OpenSegment>,
     bytes: u64,
     records: u64,
@@ -180,6 +183,7 @@ impl Spool {
         self.bytes += u64::from(bytes);
         self.records += 1;
 
+        // A full segment is closed, so that the next append creates a new one.
         if segment.bytes < (self.max_bytes / MIN_SEGMENTS).min(MAX_SEGMENT_BYTES) {
             self.writer = Some(OpenSegment { number, file });
         }
@@ -211,16 +215,17 @@ impl Spool {
     /// Fails if the read fails, or with [`ErrorKind::InvalidData`] if the record is corrupt or missing.
     pub fn read(&mut self, id: RecordId) -> io::Result<Vec<u8>> {
         let mut record = vec![0; id.bytes as usize];
-        match self.file(id.segment).and_then(|file| file.read_exact_at(&mut record, id.offset.into())) {
-            Ok(()) if parse_record(&record).is_some() => Ok(record.split_off(HEADER_BYTES)),
-            Err(error) if !matches!(error.kind(), ErrorKind::NotFound | ErrorKind::UnexpectedEof) => {
-                Err(error)
-            }
-            _ => {
-                let message = format!("corrupt or missing record in {}", self.path(id.segment).display());
-                Err(io::Error::new(ErrorKind::InvalidData, message))
-            }
+        let is_intact =
+            match self.file(id.segment).and_then(|file| file.read_exact_at(&mut record, id.offset.into())) {
+                Ok(()) => parse_record(&record).is_some(),
+                Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::UnexpectedEof) => false,
+                Err(error) => return Err(error),
+            };
+        if !is_intact {
+            let message = format!("corrupt or missing record in {}", self.path(id.segment).display());
+            return Err(io::Error::new(ErrorKind::InvalidData, message));
         }
+        Ok(record.split_off(HEADER_BYTES))
     }
 
     /// Releases a record. If that cannot be written to disk, the next [`Spool::open`] recovers it again.
@@ -244,7 +249,8 @@ impl Spool {
     /// Returns the segments that a few records keep alive. Moving those records frees most of the segment.
     pub(crate) fn sparse_segments(&self) -> Vec<u32> {
         let active = self.writer.as_ref().map(|writer| writer.number);
-        let sparse = self.segments.iter().filter(|(_, segment)| segment.live_bytes < segment.bytes / 4);
+        let sparse =
+            self.segments.iter().filter(|(_, segment)| segment.live_bytes < segment.bytes / SPARSE_FACTOR);
         sparse.map(|(number, _)| *number).filter(|number| Some(*number) != active).collect()
     }
 

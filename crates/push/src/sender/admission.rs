@@ -1,4 +1,15 @@
 //! Decides between backpressure, overflow and eviction, across all destinations.
+//!
+//! A *producer* is one input, and a *submission* is its next group of batches. Each destination has a
+//! [`Dispatcher`], which queues batches in *lanes*: one per producer and tenant, and one per throttled
+//! stream. When a lane does not drain, there are three responses, in order of preference:
+//!
+//! 1. *Backpressure*: the producer's next submission waits instead of being *admitted* to the lanes.
+//! 2. *Overflow*: the lane keeps growing, into the disk spool. This applies if backpressure would also hold back
+//!    other streams, tenants or destinations, or input that cannot be read again.
+//! 3. *Eviction*: if there is no room left to overflow, the oldest batches of a stuck lane are dropped.
+//!
+//! Throughout, `index` is the position of a destination in `Scheduler::dispatchers`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,16 +26,16 @@ use crate::Push;
 use crate::response::Scope;
 
 /// The number of batches, beyond those in flight, at which a lane applies backpressure.
-const WINDOW: usize = 2;
+const MAX_QUEUED_BATCHES: usize = 2;
 
 /// A lane *lags* once its oldest batch has waited this long.
-const LAG: Duration = Duration::from_secs(1);
+const LAG_THRESHOLD: Duration = Duration::from_secs(1);
 
 /// A tenant without progress for this long overflows, because the input may hold other tenants further on.
 const TENANT_STALL: Duration = Duration::from_secs(5);
 
 /// A lane without progress for this long is down rather than slow. Only then are its batches evicted.
-const DOWN: Duration = Duration::from_secs(10);
+const DOWN_THRESHOLD: Duration = Duration::from_secs(10);
 
 /// Interval at which these thresholds and the producers' flags are checked while there is a backlog.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
@@ -101,6 +112,7 @@ impl Scheduler {
             first_tenant: None,
             has_several_tenants: false,
         });
+        // All destinations receive the same entries, so the pushes for the first one suffice.
         for push in submission.pushes.first().into_iter().flatten() {
             let first = producer.first_tenant.get_or_insert_with(|| push.tenant.clone());
             producer.has_several_tenants |= *first != push.tenant;
@@ -169,7 +181,7 @@ impl Scheduler {
         let mut total = Unsent::default();
         for index in 0..self.dispatchers.len() {
             let keys = self.lanes_in_memory(index, |key, lane| {
-                self.is_at_risk(&key.producer) || self.overflows(index, key, lane, now)
+                self.is_at_risk(&key.producer) || self.may_overflow(index, key, lane, now)
             });
             let backlog = &mut self.dispatchers[index].backlog;
             backlog.spill(&keys, SpillMode::Final, now);
@@ -208,8 +220,8 @@ impl Scheduler {
         self.dispatchers.iter().enumerate().all(|(index, Dispatcher { backlog, .. })| {
             producer_lanes(backlog, producer).all(|(key, lane)| {
                 let has_memory = lane.memory_bytes == 0 || !backlog.is_memory_full();
-                let is_short = lane.items.len() < backlog.settings.parallel_requests + WINDOW;
-                has_memory && (is_short || self.overflows(index, key, lane, now))
+                let is_short = lane.items.len() < backlog.settings.parallel_requests + MAX_QUEUED_BATCHES;
+                has_memory && (is_short || self.may_overflow(index, key, lane, now))
             })
         })
     }
@@ -217,10 +229,10 @@ impl Scheduler {
     /// Moves the overflowing lanes of a destination to its spool, evicting batches if that is allowed.
     fn overflow(&mut self, index: usize, now: Instant) {
         loop {
-            // A batch that is about to be sent is not worth a write.
+            // While memory lasts, spool only lagging lanes. The others will probably send their batches soon.
             let is_memory_full = self.dispatchers[index].backlog.is_memory_full();
             let keys = self.lanes_in_memory(index, |key, lane| {
-                (is_memory_full || lags(lane, now)) && self.overflows(index, key, lane, now)
+                (is_memory_full || lags(lane, now)) && self.may_overflow(index, key, lane, now)
             });
             let backlog = &mut self.dispatchers[index].backlog;
             backlog.spill(&keys, SpillMode::WithinBudget, now);
@@ -240,7 +252,7 @@ impl Scheduler {
 
     /// Returns `true` if backpressure from this lane would hold back entries that could be sent, or that
     /// could be lost.
-    fn overflows(&self, index: usize, key: &LaneKey, lane: &Lane, now: Instant) -> bool {
+    fn may_overflow(&self, index: usize, key: &LaneKey, lane: &Lane, now: Instant) -> bool {
         if self.is_deferred(key, lane, now) {
             return true;
         }
@@ -282,7 +294,7 @@ impl Scheduler {
         let mut by_producer_and_tenant = BTreeMap::new();
         let mut limits = vec![];
         for (key, lane) in &self.dispatchers[index].backlog.lanes {
-            if now < lane.progress_at + DOWN {
+            if now < lane.progress_at + DOWN_THRESHOLD {
                 continue;
             }
 
@@ -296,7 +308,11 @@ impl Scheduler {
         limits
     }
 
-    /// Except for a pipe, a batch is evicted only if a working destination has finished with it.
+    /// Returns the sequence number below which a lane's batches may be evicted: 0 for none, `u64::MAX` for
+    /// all.
+    ///
+    /// Any batch of a pipe may be evicted, because its writer must not block. Other batches may be evicted
+    /// only if another, working destination has finished with them.
     fn first_sequence_to_keep(&self, index: usize, key: &LaneKey) -> u64 {
         if let Some(ProducerState { kind: InputKind::Pipe, .. }) = self.producers.get(&key.producer) {
             return u64::MAX;
@@ -323,8 +339,9 @@ impl Scheduler {
     }
 }
 
+/// Returns `true` if the lane's oldest batch has waited too long, or is already spooled.
 fn lags(lane: &Lane, now: Instant) -> bool {
-    lane.items.front().is_some_and(|item| item.submitted_at().is_none_or(|time| now >= time + LAG))
+    lane.items.front().is_some_and(|item| item.submitted_at().is_none_or(|time| now >= time + LAG_THRESHOLD))
 }
 
 /// Returns the oldest sequence number in `backlog` for the producer and tenant of `key`, or `u64::MAX`.

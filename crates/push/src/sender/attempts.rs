@@ -1,4 +1,11 @@
 //! Chooses the next requests to one destination, and applies their responses to its backlog.
+//!
+//! The backlog queues batches, called *items*, in *lanes* that back off independently. Each producer and
+//! tenant has a *main* lane. A stream that the server throttles is *deferred*: it is cut out of its batch and
+//! gets a lane of its own, so that it does not delay the others. While that lane exists, the stream's later
+//! entries are *diverted* to it before they are sent. A batch that is too large is halved until it fits.
+//!
+//! [`Dispatcher::next_attempt`] starts a request, and [`Dispatcher::complete`] applies its response.
 
 use std::hash::{DefaultHasher, Hasher as _};
 use std::io::ErrorKind;
@@ -18,10 +25,10 @@ use crate::{Compressor, Push, PushResponse};
 /// Maximum number of concurrent requests, unless `parallel_requests` is higher.
 const MAX_REQUESTS: usize = 8;
 
-/// Throttled streams are retried only while fewer requests are in flight.
+/// Throttled streams are retried only while fewer than this many requests are in flight.
 const MAX_STREAM_REQUESTS: usize = 4;
 
-/// Minimum interval between repeated failures of throttled streams, of which there can be thousands.
+/// Minimum interval between retries, across all throttled streams that keep failing. There can be thousands.
 const STREAM_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Upper bound on the delay that a server can request with `Retry-After`.
@@ -36,10 +43,10 @@ const MIN_TOO_LARGE_BYTES: usize = 1 << 10;
 /// A single entry is dropped as too large only after its lane has made no progress for this long.
 const TOO_LARGE_GRACE: Duration = Duration::from_secs(7);
 
-/// A batch whose size may be the cause of its failures is split after this many.
+/// A batch whose size may be the cause of its failures is split after this many failures.
 const FAILURES_PER_SPLIT: u32 = 3;
 
-/// A smaller request is not split just because its connection broke.
+/// A broken connection is blamed on the size of a request only above this size.
 const MIN_SUSPECT_BYTES: usize = 64 << 10;
 
 /// The sending state of one destination.
@@ -142,6 +149,7 @@ impl Dispatcher {
             let key = key.clone();
             let Some(push) = self.load(&key, index, now) else { continue };
 
+            // Diverting and halving replace the item with its parts, so the choice starts over.
             if self.divert(&key, index, &push, now) {
                 continue;
             }
@@ -162,8 +170,8 @@ impl Dispatcher {
             return None;
         }
 
-        // Throttled streams of spooled batches pass through memory. If they cannot be spooled again, reading
-        // further records would exceed the budget.
+        // Sending a spooled batch may move its throttled streams into memory, where they stay if the spool
+        // cannot be written. Stop reading the spool once such streams take twice the memory budget.
         let can_read_spool = self.backlog.throttled_memory_bytes() < 2 * settings.max_memory_bytes;
 
         let ready = lanes.iter().filter_map(|(key, lane)| {
@@ -185,7 +193,8 @@ impl Dispatcher {
 
         let index = lane.items.iter().position(|item| item.request == NO_REQUEST)?;
         let has_capacity = if is_main {
-            can_read_spool || lane.items[index].submitted_at().is_some()
+            let is_in_memory = lane.items[index].submitted_at().is_some();
+            is_in_memory || can_read_spool
         } else {
             self.requests_in_flight < MAX_STREAM_REQUESTS
         };
@@ -343,7 +352,8 @@ impl Outcome<'_> {
             return self.reject_oversized();
         }
 
-        // The halves are only about equal, and the larger one deserves an attempt.
+        // Use three quarters of the refused size rather than half. The halves are only about equal, and the
+        // larger one should be tried before it is split again.
         let limit = self.push.message_bytes() / 4 * 3;
         self.dispatcher.size_limit = Some(LearnedSize::new(limit, self.now));
     }
@@ -361,13 +371,14 @@ impl Outcome<'_> {
             return self.reject();
         }
 
-        // The limit that splitting arrived at may be an artifact of the fault.
+        // The refusal may be a temporary fault, so forget the size limit that was learned from it.
         self.dispatcher.size_limit = None;
         self.retry(Scope::Server, SizeHint::None);
     }
 
     /// Accounts for the stored and invalid entries of a push report, and defers its throttled streams.
     fn apply_report(&mut self, report: &PushReport) {
+        // Decompress the request only if streams have to be cut out of it.
         let message = if report.throttled_streams.is_empty() { vec![] } else { self.push.message() };
         let mut throttled = vec![];
         for (index, stream) in (0..).zip(split::streams(&message)) {
@@ -412,7 +423,8 @@ impl Outcome<'_> {
     /// Retries the item later, in smaller parts if that may help.
     fn retry(&mut self, scope: Scope, hint: SizeHint) {
         let Self { key, index, push, now, .. } = *self;
-        // More than one second's worth may exceed the burst, and the halves take no longer to send.
+        // A batch with more than one second's worth of the rate limit may exceed the server's burst size, and
+        // would then never be accepted. Halve it at once, without counting a failure.
         if let SizeHint::Rate(rate @ 1..) = hint
             && push.bytes > rate
             && !self.dispatcher.backlog.settings.drop_rate_limited
@@ -431,7 +443,7 @@ impl Outcome<'_> {
         let should_split = match hint {
             SizeHint::None | SizeHint::Rate(0) => false,
             SizeHint::Interrupted => is_persistent && push.message_bytes() > MIN_SUSPECT_BYTES,
-            // The burst can be lower than the rate.
+            // Even a smaller batch may exceed the burst size, which can be configured below the rate.
             SizeHint::Rate(_) => failures >= FAILURES_PER_SPLIT,
         };
         if should_split {

@@ -1,4 +1,13 @@
 //! The unsent batches of one destination, in memory and in the spool.
+//!
+//! Each batch is an [`Item`] in a [`Lane`]. A producer has one *main* lane per tenant, and a further lane for
+//! each stream that the server throttles. An item's body is either in memory or a *record* in the disk spool;
+//! *spilling* moves it there. The spool frees space only in whole *segments*, which are files of many
+//! records.
+//!
+//! A body in memory holds a reference to its [`Origin`], from which it could be recovered after a crash. The
+//! parts of a split batch share that reference, and the last part to be sent, dropped or spilled releases the
+//! origin.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
@@ -18,11 +27,14 @@ use crate::{EncodedBatch, Push, RecordId, Spool};
 /// The memory that a batch is assumed to need in addition to its body, including a lane of its own.
 const ITEM_OVERHEAD_BYTES: u64 = 1024;
 
-/// With more lanes, nothing is spooled, so that the memory budget bounds their number.
+/// Above this number of lanes, spilling stops. Memory then fills up, and backpressure prevents further lanes.
 const MAX_LANES: usize = 20_000;
 
 /// Delay before the spool is written to again after an error.
 const WRITE_RETRY_DELAY: Duration = Duration::from_secs(5);
+
+/// Capacity reserved for the fields that precede the body in a spool record.
+const RECORD_PREFIX_CAPACITY: usize = 128;
 
 /// The request ID of an item that is not in flight.
 pub(super) const NO_REQUEST: u32 = 0;
@@ -117,9 +129,10 @@ pub(super) struct EvictionLimit {
 /// How much [`Backlog::spill`] may write.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum SpillMode {
-    /// Only parts of a record may exceed the spool's budget, because writing them frees the record.
+    /// Stop when the spool is full. Batches that were split from a spooled record are still written, because
+    /// that releases the record.
     WithinBudget,
-    /// Everything, because the sender is stopping and the batches would be lost.
+    /// Write everything, because the sender is stopping and the batches would otherwise be lost.
     Final,
 }
 
@@ -422,6 +435,7 @@ impl Backlog {
             Ok(())
         });
 
+        // Sync the copies before releasing the originals. Records copied before an error have moved as well.
         let synced = spool.sync();
         for id in moved {
             spool.release(id);
@@ -495,7 +509,7 @@ impl Backlog {
 /// Encodes a spool record: varints for the sequence number, entry count and payload size, the producer and
 /// the tenant with varint lengths, and the request body.
 fn encode_record(key: &LaneKey, item: &Item, body: &[u8]) -> Vec<u8> {
-    let mut record = Vec::with_capacity(body.len() + 128);
+    let mut record = Vec::with_capacity(body.len() + RECORD_PREFIX_CAPACITY);
     for number in [item.sequence, item.entries, item.bytes] {
         put_varint(&mut record, number);
     }
