@@ -160,6 +160,7 @@ impl OAuth2 {
     }
 
     async fn header(&self) -> Result<HeaderValue, AuthorizationError> {
+        // The lock is held during the fetch, so that concurrent requests share one new token.
         let mut cached = self.token.lock().await;
         if let Some(token) = &*cached
             && Instant::now() < token.expires_at
@@ -233,6 +234,7 @@ impl CachedToken {
         let header = sensitive_header(&format!("{scheme} {token}"))?;
 
         let lifetime = match response["expires_in"].as_u64() {
+            // The cap keeps the addition below from overflowing.
             Some(seconds) => Duration::from_secs(seconds.min(u32::MAX.into())),
             None => DEFAULT_TOKEN_LIFETIME,
         };

@@ -325,6 +325,7 @@ fn response_too_large(path: &str) -> Error {
 
 fn gunzip(path: &str, body: &[u8]) -> Result<Bytes, Error> {
     let mut decompressed = Vec::new();
+    // Read one byte more than the limit, to detect a body that exceeds it.
     let mut reader = flate2::read::MultiGzDecoder::new(body).take(MAX_RESPONSE_BYTES as u64 + 1);
     reader.read_to_end(&mut decompressed).map_err(|error| Error::InvalidResponse {
         path: path.to_owned(),

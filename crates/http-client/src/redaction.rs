@@ -20,7 +20,8 @@ const MIN_SECRET_BYTES: usize = 4;
 pub(crate) struct Redaction {
     /// The credentials that accompany every request.
     secrets: Vec<String>,
-    /// The configured part of the request URLs. If `None`, a request's entire URL is configured.
+    /// The user-configured start of all request URLs, which may hold credentials. What the program appends to
+    /// it is public. If `None`, any part of a request's URL or form body may be a credential.
     pub(crate) base: Option<Url>,
 }
 
@@ -61,7 +62,8 @@ impl Redaction {
         let escaped: Vec<_> = secrets.iter().flat_map(|secret| json_escaped(secret)).collect();
         secrets.extend(escaped);
 
-        // One secret may contain another.
+        // Replace the longest first. A secret that contains a shorter one would otherwise stay partly
+        // visible.
         secrets.sort_by_key(|secret| std::cmp::Reverse(secret.len()));
         secrets.iter().fold(message, |message, secret| message.replace(secret, REDACTED))
     }
@@ -69,7 +71,8 @@ impl Redaction {
 
 /// Returns the `host` or `host:port` of `url` for messages and metric labels.
 ///
-/// If an `@` follows them, they may be the start of a password with an unescaped `/`, and are redacted.
+/// In `http://user:12/34@host`, the unescaped `/` makes `user:12` parse as the host and port. The result is
+/// therefore redacted if an `@` occurs anywhere after it.
 pub fn printable_host(url: &Url) -> &str {
     if url[Position::BeforePath..].contains('@') {
         REDACTED
@@ -90,7 +93,7 @@ fn header_secrets(headers: &HeaderMap) -> Vec<String> {
         let basic = value.strip_prefix("Basic ").and_then(|token| STANDARD.decode(token).ok());
         let basic = String::from_utf8_lossy(basic.as_deref().unwrap_or_default());
 
-        // Some services take a token as the username.
+        // Redact both the username and the password, because some services take a token as the username.
         secrets.extend(basic.splitn(2, ':').map(str::to_owned));
         secrets.extend(value.split_once(' ').map(|(_, token)| token.to_owned()));
         secrets.push(value.into_owned());
@@ -124,7 +127,8 @@ fn form_values(form: &str) -> Vec<String> {
     encoded.chain(decoded).collect()
 }
 
-/// Returns the other spellings of `secret` in a JSON string: the minimal one, PHP's for `/`, and Go's.
+/// Returns the spellings that `secret` may have in a JSON response, other than `secret` itself. Beyond the
+/// required escapes, PHP's encoder escapes `/`, and Go's escapes `<`, `>` and `&`.
 fn json_escaped(secret: &str) -> impl Iterator<Item = String> {
     let quoted = serde_json::Value::from(secret).to_string();
     let minimal = &quoted[1..quoted.len() - 1];

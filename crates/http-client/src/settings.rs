@@ -266,7 +266,8 @@ pub fn parse_url(name: &str, url: &SecretUrl) -> Result<Url, SettingsError> {
 pub fn parse_headers(headers: &BTreeMap<String, Secret>) -> Result<HeaderMap, SettingsError> {
     let mut parsed = HeaderMap::new();
     for (name, value) in headers {
-        // In YAML, `{name:value}` is a name without a value, so the error must not quote the name.
+        // A missing space, as in `{name:secret}`, makes the secret part of the YAML key. The error must
+        // therefore not quote an invalid name.
         let name = HeaderName::try_from(name).map_err(SettingsError::InvalidHeaderName)?;
         let mut value = HeaderValue::from_str(value.expose())
             .map_err(|error| SettingsError::InvalidHeaderValue(name.clone(), error))?;
