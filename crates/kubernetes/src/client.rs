@@ -79,7 +79,9 @@ fn read_kubeconfig(path: &Path) -> Result<Kubeconfig, BoxError> {
     })
 }
 
-/// Reloads credentials after a 401, as client-go does. `kube` would use them until they expire.
+/// The transport behind the client that [`connect`] returns. It forwards requests to an inner `kube` client,
+/// and rebuilds that client with fresh credentials after a 401, as client-go does. On its own, `kube` would
+/// keep using rejected credentials until they expire.
 struct Connection {
     config: Config,
     client: Mutex<Option<CachedClient>>,
@@ -100,6 +102,7 @@ impl Connection {
         // Callers retry with their own backoff.
         config.default_retry = false;
 
+        // Report invalid credential files now. A plugin, in contrast, does not run before the first request.
         let client = if config.auth_info.exec.is_none() {
             Some(CachedClient { client: authenticate(config.clone())?, expires_at: None })
         } else {

@@ -1,4 +1,4 @@
-//! Runs `exec` credential plugins.
+//! Runs `exec` credential plugins: commands named in a kubeconfig that print a token or certificate as JSON.
 //!
 //! `kube` can run them too, but it does so three times per client, cannot kill one that hangs, and quotes
 //! their output, which may be a token, in its errors.
@@ -69,7 +69,8 @@ impl Drop for Process {
     }
 }
 
-/// Replaces the plugin in `auth`, if any, by the credential that it issues. Returns when that expires.
+/// Replaces the plugin in `auth`, if any, with the credential that it issues. Returns the credential's expiry
+/// time.
 pub(crate) async fn resolve(auth: &mut AuthInfo) -> Result<Option<Timestamp>, PluginError> {
     let Some(plugin) = auth.exec.take() else { return Ok(None) };
     let credential = tokio::time::timeout(TIMEOUT, run(&plugin))
@@ -91,7 +92,7 @@ async fn run(plugin: &ExecConfig) -> Result<Credential, Failure> {
     let mut process = spawn(plugin)?;
     let (stdout, stderr) = tokio::try_join!(read(process.0.stdout.take()), read(process.0.stderr.take()))?;
 
-    // A process closes its pipes shortly before it exits.
+    // Both pipes are closed, so the process is about to exit. Poll for that, because `wait` would block.
     let status = loop {
         match process.0.try_wait()? {
             Some(status) => break status,

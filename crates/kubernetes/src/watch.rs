@@ -65,6 +65,7 @@ impl Selection {
         K: kube::Resource<DynamicType = ApiResource, Scope = DynamicResourceScope>,
     {
         let (group, version) = self.api_version.split_once('/').unwrap_or(("", self.api_version));
+        // The kind is left empty, because request URLs use only the plural name.
         let resource =
             ApiResource::from_gvk_with_plural(&GroupVersionKind::gvk(group, version, ""), self.plural);
         match &self.namespace {
@@ -94,8 +95,9 @@ impl<T: Object> Watch<T> {
     pub fn new(client: Client, selection: &Selection) -> Self {
         let mut config = watcher::Config::default().fields(&selection.fields).labels(&selection.labels);
         config.timeout = Some(WATCH_TIMEOUT_SECONDS);
-        // An unpaginated list of any version is served from the API server's cache instead of etcd. Later
-        // lists are consistent, so that they cannot go back in time.
+        // The first list is unpaginated and accepts any resource version, so the API server answers it from
+        // its cache instead of etcd. Later lists use `config` and read the latest state, because a stale
+        // cache could undo changes that were already reported.
         let cached = watcher::Config { page_size: None, ..config.clone().any_semantic() };
 
         let api = selection.api(client);
@@ -161,6 +163,7 @@ impl<T> Watcher<T> {
                     // `410 Gone` arrives either as an event or as the status of the watch request.
                     if error.status == Some(StatusCode::GONE.as_u16()) {
                         self.events = (self.relist)();
+                        // An expired resource version is routine, so only a repeated failure backs off.
                         if failures == 1 {
                             tracing::info!(resource, "resource version expired, listing again");
                             continue;
