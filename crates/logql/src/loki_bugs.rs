@@ -89,6 +89,7 @@ fn rewrite_matchers(filter: &mut LabelFilter, budget: &mut RegexBudget) -> Resul
 fn hoist_line_filters(stages: &mut [Stage]) {
     for run in stages.split_mut(|stage| matches!(stage, Stage::LineFormat(_) | Stage::Unpack)) {
         if run.contains(&Stage::Decolorize) {
+            // `false` sorts first and the sort is stable, so the line filters move to the front in their order.
             run.sort_by_key(|stage| !matches!(stage, Stage::LineFilter(_)));
         }
     }
@@ -109,6 +110,7 @@ fn copy_filters_to_parser(log: &mut LogExpr) -> Result<(), RegexError> {
     let Some(parser) = log.stages.iter().position(evaluates_filters) else { return Ok(()) };
     let later = &log.stages[parser + 1..];
 
+    // Labels in the selector are stream labels rather than extracted ones, so their filters are not copied.
     let mut seen: Vec<&str> = log.selector.matchers.iter().map(|m| &*m.name).collect();
     let mut copies = vec![];
     for (index, stage) in later.iter().enumerate().take(MAX_LOOKAHEAD_STAGES) {
@@ -170,6 +172,7 @@ fn hide_errors_from_templates(stages: &mut [Stage]) {
     }
 }
 
+/// Wraps a template in a condition, so that it reads empty error labels if the line is not JSON.
 fn hide_errors(text: &mut String) {
     const IS_NOT_JSON: &str = r#"and (eq .__error__ "JSONParserErr") (not (hasPrefix `{"` __line__))"#;
 

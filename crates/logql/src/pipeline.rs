@@ -56,7 +56,7 @@ use stages::{EntryRun, Halt, Line, ParserState, template_error};
 /// A compiled pipeline.
 #[derive(Debug)]
 pub struct Pipeline {
-    /// Evaluated before `stages`.
+    /// The `anywhere()` and `field()` filters. They test the entry as it is stored, so they run before `stages`.
     entry_filters: Vec<EntryFilter>,
     stages: Vec<Op>,
     /// The label names that the stages reference, indexed by [`NameId`].
@@ -304,8 +304,9 @@ impl PipelineTask {
         metadata: LabelsRef<'_>,
         fields: &RowFields<'_>,
     ) -> Result<bool, NeedsLine> {
+        // A pipeline with a column plan reads neither the timestamp nor the line, so placeholders suffice.
         let result = self.run_stages(0, b"", Some(fields), stream, metadata);
-        // The run on the line reports the error.
+        // Discard any error. The caller runs the entry again with its line, and reports the error then.
         if self.failure.take().is_some() {
             return Err(NeedsLine);
         }

@@ -155,7 +155,8 @@ fn run_log(query: &LogQuery, entries: &[Entry]) -> Result<()> {
         task.set_bounds(BOUNDS, &Cancellation::default());
         let Some(processed) = task.process(*timestamp, line, stream, metadata.as_ref())? else { continue };
 
-        // Leave headroom for label names and for template output that is copied into labels.
+        // Templates may produce `entry_bytes` plus 8 copies of the line. The factor of 20 and the extra MiB are
+        // generous headroom for label names and for template output that is copied into labels.
         let max_bytes = 20 * (BOUNDS.entry_bytes + 8 * line.len()) + (1 << 20);
         let bytes = processed.line.len()
             + processed.labels.parsed.packed().len()
@@ -171,6 +172,7 @@ fn run_log(query: &LogQuery, entries: &[Entry]) -> Result<()> {
 }
 
 fn run_metric(query: &MetricQuery, entries: &[Entry], rng: &mut Rng) -> Result<()> {
+    // The entries span the first 20 seconds. The last two cases exercise overflow and negative timestamps.
     let steps = match rng.below(4) {
         0 => Steps::instant(20 * SECOND),
         1 => Steps::range(0, 40 * SECOND, SECOND),

@@ -78,6 +78,7 @@ fn parse_within(
 
     let grammar = if options.dialect == Dialect::Loki { Grammar::strict() } else { Grammar::extended() };
     let expr = run_parser(grammar, query, options, regex_budget);
+    // An exceeded budget takes precedence over any parse error, which it may have caused.
     if regex_budget.is_exceeded() {
         let message = format!("regular expressions exceed the memory limit of {} bytes", regex_budget.max());
         return Err(ParseError::too_large(message));
@@ -105,7 +106,7 @@ pub fn parse_canonical(text: &str, regex_budget: &mut RegexBudget) -> skald_mode
     Ok(expr)
 }
 
-/// Sets the label policy of every selector of a query.
+/// Sets the label policy of every selector of a query. The policy limits the streams that the caller may read.
 pub fn restrict(expr: &mut Expr, policy: &LabelPolicy) {
     match expr {
         Expr::Log(log) => log.selector.policy = policy.clone(),
@@ -116,7 +117,7 @@ pub fn restrict(expr: &mut Expr, policy: &LabelPolicy) {
 /// Parses a bare stream selector, as accepted by the label and series endpoints.
 ///
 /// # Errors
-/// Fails if `text` is anything but a selector. Strict mode also rejects a selector whose matchers all match
+/// Fails if `text` is anything but a selector. The Loki dialect also rejects a selector whose matchers all match
 /// the empty string, except for `{}` if `allow_empty` is set.
 pub fn parse_selector(text: &str, options: ParseOptions, allow_empty: bool) -> Result<Selector, ParseError> {
     parse_selector_with_budget(text, options, allow_empty, &mut default_regex_budget())
@@ -129,6 +130,7 @@ pub fn parse_selector_with_budget(
     allow_empty: bool,
     regex_budget: &mut RegexBudget,
 ) -> Result<Selector, ParseError> {
+    // The Loki dialect would reject `{}` regardless of `allow_empty`, so its check is applied separately below.
     let relaxed = ParseOptions { dialect: Dialect::Extended };
     match parse_with_budget(text, relaxed, regex_budget)? {
         Expr::Log(LogExpr { selector, stages, range: None }) if stages.is_empty() => {
@@ -150,6 +152,7 @@ fn run_parser(
 ) -> Result<Expr, ParseError> {
     let mut lexer = lex::Lexer::new(grammar, query);
     let mut builder = build::AstBuilder::new(grammar, options.dialect == Dialect::Loki, regex_budget);
+    // The parser's state stack starts with the initial state, 0, which is never popped.
     let mut states: Vec<u16> = vec![0];
     let mut lexeme = lexer.next_lexeme()?;
 
@@ -202,6 +205,7 @@ fn check_sort_grouping(expr: &MetricExpr) -> Result<(), ParseError> {
     Ok(())
 }
 
+/// Requires a matcher that rejects the empty string, as Loki does.
 fn check_selector(selector: &Selector) -> Result<(), ParseError> {
     if selector.matchers.iter().any(|m| !m.matches_empty()) { Ok(()) } else { Err(empty_selector_error()) }
 }

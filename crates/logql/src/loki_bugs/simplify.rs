@@ -27,10 +27,13 @@ enum Condition {
 enum Node {
     Empty,
     Literal(String),
+    /// `.*`
     AnyStar,
+    /// `.+`
     AnyPlus,
     Concat(Vec<Node>),
     Alternate(Vec<Node>),
+    /// Any construct that prevents simplification.
     Other,
 }
 
@@ -142,6 +145,7 @@ fn factor_alternation(nodes: Vec<Node>) -> Node {
     }
     out.extend(factor_run(run, prefix_len));
 
+    // Go would merge these branches into a character class, which Loki does not simplify.
     if out.windows(2).any(|pair| pair.iter().all(is_single_char)) {
         return Node::Other;
     }
@@ -180,7 +184,8 @@ fn simplify(node: &Node) -> Option<Vec<Condition>> {
     })
 }
 
-/// Simplifies a literal that is surrounded by `.*` or followed by an alternation.
+/// Simplifies a literal that is surrounded by `.*` or followed by an alternation. `prefix` is the literal text that an
+/// enclosing concatenation puts before `nodes`. For example, `w(arn|rite)` becomes "contains `warn` or `write`".
 fn simplify_concat(nodes: &[Node], prefix: &str) -> Option<Vec<Condition>> {
     let nodes: Vec<&Node> = nodes.iter().filter(|node| **node != Node::Empty).collect();
     if nodes.len() > MAX_CONCAT_NODES {
@@ -188,13 +193,13 @@ fn simplify_concat(nodes: &[Node], prefix: &str) -> Option<Vec<Condition>> {
     }
 
     let mut literal = if prefix.is_empty() { None } else { Some(prefix.to_owned()) };
-    let mut has_literal = false;
+    let mut has_own_literal = false;
     let mut conditions: Option<Vec<Condition>> = None;
     for node in nodes {
         match node {
-            Node::Literal(_) if has_literal => return None,
+            Node::Literal(_) if has_own_literal => return None,
             Node::Literal(text) => {
-                has_literal = true;
+                has_own_literal = true;
                 literal.get_or_insert_default().push_str(text);
             }
             Node::Alternate(suffixes) => {

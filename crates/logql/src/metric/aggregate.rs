@@ -1,5 +1,8 @@
 //! Mergeable partial aggregates: one accumulator per series and time bucket. A *bucket* is the time between
 //! two adjacent window edges; see the `window` module.
+//!
+//! Each task of a metric query reads one *source*, such as a stored block or unflushed entries, and produces a
+//! [`PartialAggregate`]. The query merges these before it computes the value of each window.
 
 use skald_model::{Labels, LabelsRef, PREFETCH_BATCH, StringInterner, Timestamp};
 use skald_patterns::Summary;
@@ -31,7 +34,10 @@ impl AccumulatorKind {
     }
 }
 
-/// Orders the samples of different sources.
+/// The default [`Position::sequence`], which sorts after that of every other source.
+const LAST_SEQUENCE: u32 = u32::MAX;
+
+/// Orders samples by timestamp, and then by the arrival order of their sources.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Position {
     pub(crate) timestamp: Timestamp,
@@ -98,7 +104,8 @@ pub(crate) enum Accumulator {
     Samples(Vec<Point>),
     /// The distinct sample values, which are hashes.
     Distinct(DistinctSet),
-    /// Ignores the sample values. The observer adds the lines; see [`Buckets::summary`].
+    /// Describes the log lines instead of the sample values. Adding a sample records only its timestamp; the caller
+    /// adds the line through [`Buckets::summary`].
     Summary(Box<Summary>),
 }
 
@@ -109,8 +116,12 @@ impl Accumulator {
             AccumulatorKind::Min => Accumulator::Min(value),
             AccumulatorKind::Max => Accumulator::Max(value),
             AccumulatorKind::Moments => Accumulator::Moments(Moments::new(value)),
-            AccumulatorKind::First => Accumulator::First(Position { timestamp, sequence: u32::MAX }, value),
-            AccumulatorKind::Last => Accumulator::Last(Position { timestamp, sequence: u32::MAX }, value),
+            AccumulatorKind::First => {
+                Accumulator::First(Position { timestamp, sequence: LAST_SEQUENCE }, value)
+            }
+            AccumulatorKind::Last => {
+                Accumulator::Last(Position { timestamp, sequence: LAST_SEQUENCE }, value)
+            }
             AccumulatorKind::Values => Accumulator::Values(Distribution::Exact(vec![value])),
             AccumulatorKind::Samples => Accumulator::Samples(vec![Point { timestamp, value }]),
             AccumulatorKind::Distinct => Accumulator::Distinct(DistinctSet::Exact(vec![value as u64])),
@@ -240,17 +251,23 @@ impl Buckets {
         timestamp: Timestamp,
         value: f64,
     ) -> isize {
-        // Without a call, the CPU cache misses for successive series overlap.
+        // The common case is inlined, so that the CPU can overlap the cache misses of successive series.
         if let Some((last, Accumulator::Sum(sum))) = self.0.last_mut()
             && *last == bucket
         {
             *sum += value;
             return 0;
         }
-        self.add_to_any(kind, bucket, timestamp, value)
+        self.add_slow_path(kind, bucket, timestamp, value)
     }
 
-    fn add_to_any(&mut self, kind: AccumulatorKind, bucket: i64, timestamp: Timestamp, value: f64) -> isize {
+    fn add_slow_path(
+        &mut self,
+        kind: AccumulatorKind,
+        bucket: i64,
+        timestamp: Timestamp,
+        value: f64,
+    ) -> isize {
         // Entries arrive mostly in timestamp order, so the target is usually the last bucket or a new one.
         let position = match self.0.last_mut() {
             Some((last, accumulator)) if *last == bucket => {
@@ -398,8 +415,8 @@ impl PartialAggregate {
         self.merge(block);
     }
 
-    /// Sets the position of the aggregate's source in arrival order, by which `first_over_time` and `last_over_time`
-    /// choose among samples with equal timestamps. By default the source is the last, as unflushed entries are.
+    /// Records the rank of the aggregate's source in arrival order. `first_over_time` and `last_over_time` use the rank
+    /// to choose among samples with equal timestamps. By default a source ranks last, which suits unflushed entries.
     pub fn set_sequence(&mut self, sequence: u32) {
         if !self.kind.is_order_sensitive() {
             return;

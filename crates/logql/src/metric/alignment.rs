@@ -1,8 +1,14 @@
 //! Step alignment of per-block partial aggregates, which makes them cacheable across queries.
 //!
-//! The buckets (time spans between adjacent window edges) of such an aggregate are indexed relative to the
-//! block, and are remapped to the query's indexes during the merge. A query whose time range has shifted by a
-//! whole number of steps therefore reuses the same aggregates.
+//! A partial aggregate holds one value per series and *bucket*, the time between two adjacent window edges. The
+//! buckets of a stored block are numbered from the block's first step, and are renumbered when a query merges them.
+//! A query whose time range has shifted by a whole number of steps therefore reuses the same aggregates.
+//!
+//! ```text
+//! query step      0     1     2     3     4
+//! query bucket   0 1   2 3   4 5   6 7   8 9
+//! block bucket               0 1   2 3          bucket_offset = 4
+//! ```
 
 use skald_model::Timestamp;
 

@@ -174,6 +174,7 @@ impl ResultBuilder {
 
         let position = self.index.intern(row.labels.packed()) as usize;
         if position == self.series.len() {
+            // The labels are stored twice: in `index` and in the series.
             self.bytes += 2 * row.labels.packed().len() + SERIES_OVERHEAD_BYTES;
             self.series.push(Series { labels: row.labels, points: Vec::new() });
         }
@@ -293,6 +294,7 @@ impl Evaluator<'_> {
     fn slide_window(&self, leaf: &RangeLeaf, windows: &Windows, buckets: &[(i64, Accumulator)]) -> Slots {
         let seconds = leaf.interval_nanos as f64 / 1e9;
         let mut values = Slots::with_capacity(self.chunk.len());
+        // `buckets[from..to]` is the current window. Both ends only move forward.
         let mut from = 0;
         let mut to = 0;
 

@@ -2,6 +2,14 @@
 //!
 //! A [`RangeLeaf`] is one range aggregation of a query. Its observer runs each entry through the pipeline,
 //! and adds the sample to the entry's series and *bucket*, the time between two adjacent window edges.
+//!
+//! Two caches avoid repeated work:
+//!
+//! - If an entry's labels alone determine its series, `stream_cache` skips the pipeline for labels seen before.
+//! - If the query has no `by` clause, `keys` maps the pipeline's unsorted output labels to their series.
+//!
+//! A *summary* is an aggregation that describes the lines themselves. It can keep example lines and count *shapes*,
+//! which are lines with their variable parts masked.
 
 mod batch;
 mod sorted_series;
@@ -54,12 +62,15 @@ pub struct RangeObserver {
     key: Vec<u8>,
     /// Series of the current stream, for aggregations that do not read lines.
     stream_cache: StreamSeriesCache,
+    /// Speeds up series lookups for column batches.
     sorted_series: SortedSeries,
     /// The projected structured metadata of the current entry.
     metadata: Vec<u8>,
     /// Whether the pipeline rewrote the line of the current entry.
     line_state: LineState,
+    /// Computes the shapes of lines for a summary.
     shaper: Shaper,
+    /// The size limit of each summary's table of shapes.
     shape_table_bytes: usize,
 }
 
@@ -266,6 +277,7 @@ impl RangeObserver {
         let cached = if is_cacheable { self.stream_cache.get(stream, projected) } else { None };
 
         let sample = match cached {
+            // Only the series carries over from the cached entry, because the value may depend on the line's length.
             Some(Sample::Value { series, .. }) => {
                 Sample::Value { series, value: self.line_value(line.len()) }
             }
@@ -285,6 +297,7 @@ impl RangeObserver {
             // metadata. Run the entry again with all of its metadata.
             self.task.run(timestamp, line, stream, metadata);
             self.task.take_failure()?;
+            // This repeats any `unwrap` error. The sample is discarded, so the line length does not matter.
             self.take_sample(0);
             self.record_error();
         }
@@ -344,6 +357,7 @@ impl RangeObserver {
             return Ok(());
         }
 
+        // Only the labels determine the series, so an empty line at time 0 stands in for the entries.
         let Sample::Value { series, .. } = self.sample(0, b"", stream, metadata)? else { return Ok(()) };
         while let Some((timestamp, mut sum)) = sums.next() {
             let bucket = self.bucket(timestamp);
@@ -417,9 +431,9 @@ impl RangeObserver {
         self.key_series.push(series);
     }
 
-    /// Adds the memory of the series that were created since there were `count`.
-    fn charge_series_from(&mut self, count: usize) {
-        for series in count..self.partial.series_count() {
+    /// Adds the memory of the series from index `first_new` on to `partial_bytes`.
+    fn charge_series_from(&mut self, first_new: usize) {
+        for series in first_new..self.partial.series_count() {
             self.partial_bytes +=
                 (self.partial.labels.get(series as u32).len() + SERIES_OVERHEAD_BYTES) as isize;
         }
@@ -478,12 +492,12 @@ impl StreamSeriesCache {
             self.by_metadata.clear();
             return None;
         }
-        self.by_metadata.iter().find(|(packed, _)| **packed == *metadata.packed()).map(|(_, series)| *series)
+        self.by_metadata.iter().find(|(packed, _)| **packed == *metadata.packed()).map(|(_, sample)| *sample)
     }
 
-    fn insert(&mut self, metadata: LabelsRef<'_>, series: Sample) {
+    fn insert(&mut self, metadata: LabelsRef<'_>, sample: Sample) {
         if self.by_metadata.len() < Self::CAPACITY {
-            self.by_metadata.push((metadata.packed().into(), series));
+            self.by_metadata.push((metadata.packed().into(), sample));
         }
     }
 }

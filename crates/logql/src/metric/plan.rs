@@ -1,4 +1,12 @@
 //! Metric query planner: lowers the AST to an operator tree whose leaves are range aggregations.
+//!
+//! ```text
+//! sum(rate({app="a"}[1m])) / 2   becomes   Binary(Vector(Leaf(0)), Literal(2))
+//! ```
+//!
+//! Only the leaves read log entries. Each produces a mergeable *partial aggregate*, from which the rest of the tree
+//! is evaluated. A *summary* is a special leaf that describes the lines themselves: their time span, their common
+//! shapes and some examples.
 
 use std::sync::Arc;
 
@@ -62,6 +70,7 @@ pub struct RangeLeaf {
     pub(crate) pipeline: Arc<Pipeline>,
     /// The labels that the pipeline reads.
     pub(crate) pipeline_labels: LabelProjection,
+    /// How to evaluate the leaf on stored columns, or the reason why it needs the lines.
     pub(crate) column_plan: Result<ColumnPlan, Unsupported>,
     pub(crate) function: &'static RangeFunction,
     pub(crate) parameter: f64,
@@ -261,6 +270,7 @@ fn plan_leaf(range: &RangeAggregation, outer: Option<Outer<'_>>) -> RangeLeaf {
     let mut names: Vec<&str> = grouping.iter().flat_map(|g| &g.labels).map(String::as_str).collect();
     let unwrapped = range.unwrap.as_ref().map(unwrap_labels).unwrap_or_default();
     names.extend(unwrapped.iter().map(String::as_str));
+    // Without `by`, every label is part of the series, so all are required (`None`).
     let required: RequiredLabels = by_labels.map(|labels| [labels, &unwrapped].concat());
 
     let log = LogQuery::compile_with(&range.log, &names, &required);
@@ -315,6 +325,7 @@ fn plan_columns(
     }
     let Some(unwrap) = &range.unwrap else { return ColumnPlan::new(pipeline, by_labels, None, &[]) };
 
+    // The column planner identifies labels by name, so the filters get temporary IDs that index `names`.
     let mut names = Vec::new();
     let mut filters = Vec::new();
     for filter in &unwrap.filters {
@@ -325,7 +336,7 @@ fn plan_columns(
         filters.push(compiled.map_err(|_| Unsupported::InvalidFilter)?);
     }
 
-    let leaves: Vec<_> =
+    let label_filters: Vec<_> =
         filters.iter().flat_map(Filter::leaves).map(|(id, leaf)| (&*names[id as usize], leaf)).collect();
-    ColumnPlan::new(pipeline, by_labels, Some(&unwrap.label), &leaves)
+    ColumnPlan::new(pipeline, by_labels, Some(&unwrap.label), &label_filters)
 }

@@ -5,6 +5,17 @@
 //! each spanning the time between two adjacent window edges. At most one window starts between two steps, so
 //! step `k` has two buckets: `2k` before that edge and `2k + 1` after it. A window is a contiguous run of
 //! buckets.
+//!
+//! With a step of 10 and a range of 14:
+//!
+//! ```text
+//! time    0       6    10      16   20
+//! step    0            1            2
+//! bucket  |   2   | 3  |   4   | 5  |
+//!                 (-----------------]   the window of step 2 is buckets 3 to 5
+//! ```
+//!
+//! If the range is a multiple of the step, windows start exactly at steps, and the even buckets are empty.
 
 use skald_model::time::MINUTE;
 use skald_model::{TimeRange, Timestamp};
@@ -41,8 +52,9 @@ impl Steps {
         Self::range(aligned_start, aligned_end, step_nanos)
     }
 
-    /// Like [`Self::range`], but moves the steps by less than a minute, so that counts per minute can serve steps of
-    /// whole minutes. The last step is not before `end`, so that the newest entries count.
+    /// Like [`Self::range`], but shifts the steps by less than a minute. If the step is a whole number of minutes, all
+    /// steps then fall on minute boundaries, and the query can use stored per-minute counts. The last step is at
+    /// or after `end`, so that the newest entries are included.
     ///
     /// The result equals [`Self::aligned`] for steps of up to a minute, and if `start` is a multiple of the step. A client
     /// that splits a query at such multiples, as Grafana does, therefore gets the same points as from Loki.
@@ -52,8 +64,10 @@ impl Steps {
         }
 
         let unit = gcd(step_nanos.unsigned_abs(), MINUTE.unsigned_abs()).cast_signed();
+        // Round `start` up to a multiple of `unit`, and `end` up to a whole number of steps after that.
         let first = start + (-start).rem_euclid(unit);
-        Self::range(first, end + (first - end).rem_euclid(step_nanos), step_nanos)
+        let last = end + (first - end).rem_euclid(step_nanos);
+        Self::range(first, last, step_nanos)
     }
 
     /// Returns `true` for an instant query.
@@ -93,6 +107,7 @@ pub(crate) struct Windows {
     steps: Steps,
     /// The first step minus the offset. Bucket indexes are relative to this timestamp.
     origin: Timestamp,
+    /// The length of a window, which LogQL calls the range.
     interval_nanos: i64,
     step_nanos: i64,
     /// Quotient and remainder of `interval_nanos / step_nanos`.
@@ -151,6 +166,7 @@ impl Windows {
     pub(crate) fn time_range(&self) -> TimeRange {
         let (start, _) = self.bounds(0);
         let (_, end) = self.bounds(self.count() - 1);
+        // A window is `(start, end]`, whereas a `TimeRange` is `[start, end)`.
         TimeRange::new(start.saturating_add(1), end.saturating_add(1))
     }
 
@@ -167,7 +183,7 @@ impl Windows {
         let step_end = step_index.saturating_mul(self.step_nanos);
         let step_start = step_end.saturating_sub(self.step_nanos);
 
-        // Where a window starts between the two steps.
+        // `edge` is the time between the two steps at which a window starts.
         let edge = if self.remainder_nanos == 0 {
             step_start
         } else {

@@ -11,7 +11,18 @@
 //! If a parser needs something that the columns lack, the caller runs the pipeline on the lines of that class.
 //!
 //! A *field* is a value that `json` or `logfmt` extracted when the line was stored. Columns are
-//! dictionary-encoded: a *code* is an index into the dictionary.
+//! dictionary-encoded: a *code* is an index into the dictionary, and code 0 means that the row has no value.
+//! The *consumer* is the code that receives the pipeline's output, such as a range aggregation.
+//!
+//! For example, `| json | status >= 500`, grouped by `level`, runs three times for these four rows:
+//!
+//! ```text
+//! status  level   class
+//! 200     info    A
+//! 204     info    A      the filter rejects both 200 and 204
+//! 500     info    B
+//! 503     warn    C
+//! ```
 
 use std::sync::Arc;
 
@@ -86,7 +97,7 @@ pub(crate) struct ColumnPlan {
     pub(crate) projection: ColumnProjection,
     /// Indexed like `projection.fields`.
     fields: Vec<FieldInput>,
-    /// By label name.
+    /// How the query uses each label, by name.
     usages: FxHashMap<String, Usage>,
 }
 
@@ -102,13 +113,13 @@ struct FieldInput {
 /// What a query can observe of a label's value, apart from whether it has one.
 #[derive(Clone, Debug, Default)]
 struct Usage {
-    /// The value itself.
+    /// Any two distinct values may lead to different results.
     is_exact: bool,
-    /// The value as a grouping label of the same name.
+    /// The value is copied to a grouping label of the same name.
     is_output: bool,
-    /// The outcome of these single-label filters.
+    /// The query sees whether the value passes each of these single-label filters.
     filters: Vec<Filter>,
-    /// The value as a sample, which does not affect the series.
+    /// `unwrap` converts the value to a sample, which does not affect the series.
     is_sample: bool,
 }
 
@@ -254,6 +265,8 @@ impl ColumnPlan {
         };
 
         for label in outputs {
+            // A label such as `a_extracted` may come from a column of another name, and stages set labels such as
+            // `__error__`.
             let is_passed_on = source_names(label).count() == 1 && !label.starts_with("__");
             if is_passed_on {
                 self.observe(label, |usage| usage.is_output = true);
@@ -322,6 +335,7 @@ impl ColumnPlan {
         target: NameId,
         assignment: &Assignment,
     ) -> Result<(), Unsupported> {
+        // An output label that is assigned no longer passes through unchanged.
         self.observe(pipeline.name(target), |usage| usage.is_exact |= usage.is_output);
         match assignment {
             Assignment::Rename(source) => self.observe_exact(pipeline.name(*source)),
@@ -476,20 +490,23 @@ fn mark_used_codes(column: &DictionaryColumn, rows: &[u32]) -> Vec<u32> {
 }
 
 impl Input<'_> {
-    /// Returns a key that is equal for values that the query cannot tell apart, or `None` if this one is unique.
-    /// An unparsable value is unique, because it appears in the error message.
-    fn class_key(
+    /// Returns a *signature* that is equal for values that the query cannot tell apart, or `None` if `value`
+    /// needs a class of its own. An unparsable value does, because it appears in the error message.
+    ///
+    /// If `sample` is given, it receives the converted value whenever a signature is returned.
+    fn signature(
         &self,
         value: &[u8],
         sample: Option<&mut f64>,
         to_sample: &dyn Fn(&str) -> Option<f64>,
     ) -> Option<u64> {
         let usage = self.usage;
-        // The key has one bit per filter.
+        // The signature has one bit per filter.
         if usage.is_exact || usage.filters.len() > u64::BITS as usize {
             return None;
         }
-        // No stage changes or drops a short ASCII value that it passes on.
+        // Each value of an output label needs its own class, except in the key column, which is split later. That
+        // exception covers only short ASCII values, which no stage changes or drops.
         if usage.is_output
             && !(self.is_key && (1..=MAX_KEY_VALUE_BYTES).contains(&value.len()) && value.is_ascii())
         {
@@ -500,11 +517,11 @@ impl Input<'_> {
             *sample = to_sample(std::str::from_utf8(value).ok()?)?;
         }
 
-        let mut key = 0;
+        let mut signature = 0;
         for filter in &usage.filters {
-            key = key << 1 | u64::from(filter.test_value(value)?);
+            signature = signature << 1 | u64::from(filter.test_value(value)?);
         }
-        Some(key)
+        Some(signature)
     }
 }
 
@@ -513,7 +530,7 @@ impl<'a> RowClasses<'a> {
     fn refine(&mut self, input: &Input<'a>, rows: &[u32], to_sample: &dyn Fn(&str) -> Option<f64>) {
         let Input { source, column, usage, .. } = *input;
         if input.is_key && usage.filters.is_empty() && column.has_only_short_ascii() {
-            // All values would get the same class key, so only null differs.
+            // All values would get the same signature, which leaves two classes: rows with a value and rows without.
             if column.codes.contains(&0) {
                 self.split(rows, 2, |row| u32::from(column.codes[row as usize] != 0));
             }
@@ -524,21 +541,24 @@ impl<'a> RowClasses<'a> {
         // pipeline computes the sample.
         let mut samples = vec![f64::NAN; if usage.is_sample { column.code_count() } else { 0 }];
         let mut class_by_code = mark_used_codes(column, rows);
-        let mut class_by_key = FxHashMap::default();
+        let mut class_by_signature = FxHashMap::default();
         let mut count = 0;
-        // Successive values mostly have the same key, so the last lookup is cached.
+        // Successive values mostly have the same signature, so the last lookup is cached.
         let mut last = None;
 
         for (code, class) in class_by_code.iter_mut().enumerate().filter(|(_, class)| **class != UNSET) {
             let value = column.value(code as u32);
-            let key = value.and_then(|value| input.class_key(value, samples.get_mut(code), to_sample));
-            *class = match (key, last) {
+            let signature = value.and_then(|value| input.signature(value, samples.get_mut(code), to_sample));
+            // `count` is also the number of the next new class.
+            *class = match (signature, last) {
                 (None, _) => count,
-                (Some(key), Some((last_key, last_class))) if key == last_key => last_class,
-                (Some(key), _) => {
-                    let class = *class_by_key.entry(key).or_insert(count);
-                    last = Some((key, class));
-                    class
+                (Some(signature), Some((last_signature, last_class))) if signature == last_signature => {
+                    last_class
+                }
+                (Some(signature), _) => {
+                    let shared_class = *class_by_signature.entry(signature).or_insert(count);
+                    last = Some((signature, shared_class));
+                    shared_class
                 }
             };
             if *class == count {
@@ -671,6 +691,7 @@ impl ColumnFilter {
         let filter = if reads_error { whole } else { conjunct };
         stages.push(Stage::LabelFilter(filter.clone()));
 
+        // Only the filter's verdict matters, so the pipeline has no output labels.
         let pipeline = Pipeline::compile(&stages, &Some(Vec::new())).ok()?;
         let plan = ColumnPlan::new(&pipeline, Some(&[]), None, &[]).ok()?;
         Some(Self { pipeline, plan })
@@ -693,7 +714,7 @@ impl ColumnFilter {
         let mut classes = self.plan.classify(batch, rows, &|_| None);
         task.set_bounds(bounds, cancellation);
 
-        // Often no value of a row group passes, or all do.
+        // Often all rows share one class, so that a single evaluation decides for the whole batch.
         if classes.count == 1
             && let Some(first) = rows.first()
         {
@@ -703,6 +724,7 @@ impl ColumnFilter {
             return;
         }
 
+        // The verdict for each class, once it is evaluated. A class that needs its lines is kept.
         let mut may_pass: Vec<Option<bool>> = vec![None; classes.count];
         let row_classes = std::mem::take(&mut classes.classes);
         rows.retain(|row| {

@@ -1,4 +1,13 @@
 //! Compiles AST stages into a [`Pipeline`], and pushes projections and filters down into its parsers.
+//!
+//! For `| json | level="error"`, the `json` parser can receive:
+//!
+//! - *Hints*: the labels that later stages read, so that it skips other keys, and the filter, so that it stops as soon
+//!   as `level` fails.
+//! - A *prefilter*: a search of the raw line that rejects most lines before parsing.
+//! - A *probe*: a first pass that extracts only `level`. Only lines that pass are parsed in full.
+//!
+//! *Entry filters* (`anywhere()` and `field()`) test the stored entry, so they are kept apart from the other stages.
 
 use std::sync::Arc;
 
@@ -80,6 +89,7 @@ impl Pipeline {
         let reads_entry = !entry_filters.is_empty();
         let has_filters = reads_entry || ops.iter().any(|op| matches!(op, Op::Line(_) | Op::Filter(_)));
         let reads_line = reads_entry || ops.iter().any(Op::reads_line);
+        // An entry filter searches every label, so all labels are inputs (`None`).
         let input_labels = match input_labels {
             Some(ids) if !reads_entry => Some(ids.iter().map(|id| names[*id as usize].clone()).collect()),
             _ => None,
@@ -236,6 +246,7 @@ impl Compiler {
     ) -> Option<Vec<NameId>> {
         let mut required: Option<Vec<NameId>> =
             required.as_ref().map(|names| names.iter().map(|n| self.intern(n)).collect());
+        // The single-label filters after the current stage whose labels reach them unchanged. The nearest is last.
         let mut filters: Vec<(NameId, Filter)> = vec![];
         // The `filters` that can become prefilters, which test the raw line before parsing: no label-changing
         // stage separates them from the parser.
@@ -243,6 +254,7 @@ impl Compiler {
 
         for (op, stage) in ops.iter_mut().zip(sources).rev() {
             if !matches!(op, Op::Line(_) | Op::Filter(_)) {
+                // Keep only the nearest filters, and of those only the ones that can move before this stage.
                 filters.drain(..filters.len().saturating_sub(MAX_PUSHDOWN_FILTERS));
                 filters.retain(|(id, _)| !may_change_label(stage, &self.names[*id as usize]));
             }

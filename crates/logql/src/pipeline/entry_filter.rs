@@ -42,8 +42,10 @@ struct Operand {
 /// The argument of `field`, such as `status=500` or `took>2s`.
 #[derive(Debug)]
 struct Field {
+    /// The name as the query spells it.
     name: Vec<u8>,
-    /// Finds the last word of the name, which is the same in all of its spellings.
+    /// Finds the last word of the name. `status` occurs in `http.status`, `http_status` and
+    /// `{"http":{"status":…}}` alike.
     last_word: Finder<'static>,
     condition: Condition,
 }
@@ -206,11 +208,12 @@ impl Field {
     /// Searches a lowercase line for `name=value`, `name: value` and their quoted forms, which covers JSON,
     /// logfmt, Python's dictionaries and prose. `text` is the condition, which may also occur literally.
     fn is_in_line(&self, line: &[u8], text: &Finder<'_>) -> bool {
-        let mut is_nested = false;
+        // Set if the last word occurs without the rest of the name, which may then be the key of an enclosing object.
+        let mut may_be_nested = false;
         for end in self.last_word.find_iter(line).map(|start| start + self.last_word.needle().len()) {
             let start = end.saturating_sub(self.name.len());
             if !is_same_name(&line[start..end], &self.name) {
-                is_nested = true;
+                may_be_nested = true;
                 continue;
             }
             if ends_with_word(&line[..start]) {
@@ -223,10 +226,10 @@ impl Field {
             }
         }
 
-        is_nested && self.is_in_object(line, &self.name)
+        may_be_nested && self.is_in_object(line, &self.name)
     }
 
-    /// Tests the value at the start of `text`.
+    /// Tests the value at the start of `text`, which may be quoted and is followed by the rest of the line.
     fn accepts_start(&self, text: &[u8]) -> bool {
         let quote = [&b"\""[..], b"'", b"\\\""].into_iter().find(|quote| text.starts_with(quote));
         let unquoted = &text[quote.map_or(0, <[u8]>::len)..];
@@ -241,6 +244,7 @@ impl Field {
             return text.strip_prefix(&expected[..]).is_some_and(is_value_end);
         }
 
+        // A quantity extends to the first delimiter.
         let mut lengths = 0..=unquoted.len().min(MAX_QUANTITY_BYTES);
         lengths.find(|len| is_value_end(&unquoted[*len..])).is_some_and(|len| self.accepts(&unquoted[..len]))
     }
@@ -250,6 +254,7 @@ impl Field {
         let mut is_found = false;
         // The members before a syntax error still count.
         json_scan::for_each_pair(object, |key, value| {
+            // The key must be the whole name, or the part of the name before a separator.
             is_found = match name.split_at_checked(key.len()).filter(|(start, _)| is_same_name(key, start)) {
                 Some((_, [])) => self.accepts(value.text),
                 Some((_, [b'_' | b'.', rest @ ..])) if value.kind == Kind::Object => {
@@ -314,6 +319,7 @@ fn normalize_name_byte(byte: &u8) -> u8 {
 
 /// Skips the closing quote and the `=`, `==` or `:` that follow a name.
 fn value_after_name(text: &[u8]) -> Option<&[u8]> {
+    // The quote takes two bytes if it is escaped, as in JSON within a JSON string.
     let quotes = text.iter().take(2).take_while(|b| b"\\\"'".contains(b)).count();
     match skip_blanks(&text[quotes..]) {
         [b'=', b'=', rest @ ..] | [b'=' | b':', rest @ ..] => Some(skip_blanks(rest)),

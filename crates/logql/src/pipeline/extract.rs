@@ -1,5 +1,8 @@
 //! Label extraction: the sink that receives a parser's output and applies the pushed-down projection and
 //! filters.
+//!
+//! The projection lists the *required* labels, which later stages read. The parser stops early once it has found all
+//! of them, or once a value fails a filter that would drop the entry later anyway.
 
 use super::ParserHints;
 use super::json_scan::{Kind, ScanError};
@@ -119,7 +122,8 @@ impl LabelSink for Extractor<'_> {
             return Err(Stop::Drop);
         }
 
-        // An error label is required so that the whole line is checked. A key with its name does not supply it.
+        // A query that reads an error label needs the whole line checked for syntax errors. A key that happens to
+        // be named `__error__` must therefore not count as found, or the parser could stop early.
         if self.hints.required.is_some() && ![ERROR, ERROR_DETAILS].contains(&self.state.names.name(id)) {
             self.missing = self.missing.saturating_sub(1);
             if self.missing == 0 {

@@ -4,6 +4,10 @@
 //! fields instead of parsing the line, so both must give the same result. If they might not, the reader
 //! returns no fields and reports the line as *unparsed* (`LineFormat::Unknown` or
 //! `LineFormat::UnparsedText`), which makes queries parse the line itself.
+//!
+//! A *key* is a name as it occurs in a line. Several keys can yield one field: both `{"a":{"b":1}}` and `{"a_b":1}`
+//! yield `a_b`. A field records its *JSON path* only while that is unambiguous, in which case the field can also
+//! answer `json label="a.b"`.
 
 use rustc_hash::FxHashMap;
 use skald_model::line_fields::Field;
@@ -26,6 +30,9 @@ const MAX_NAME_BYTES: usize = 256;
 const MAX_KEY_BYTES: usize = 4 << 20;
 /// Stands for all keys that cannot be stored.
 const UNSUPPORTED_KEY: NameId = NameId::MAX;
+/// The [`FieldTable::last_line`] of a skipped field. It exceeds every line number, so the field always appears to have
+/// a value already.
+const SKIPPED: u32 = u32::MAX;
 
 /// Returns a factory for readers that extract the same fields as the `json` and `logfmt` stages.
 pub fn field_readers() -> FieldReaderFactory {
@@ -51,7 +58,7 @@ struct ParserKeys {
 struct FieldTable {
     fields: Vec<Field>,
     ids: FxHashMap<String, u32>,
-    /// For each field, the number of the last line with a value, or `u32::MAX` if its values are skipped.
+    /// For each field, the number of the last line with a value, or [`SKIPPED`].
     last_line: Vec<u32>,
     /// The number of the current line, starting at 1.
     line: u32,
@@ -60,7 +67,7 @@ struct FieldTable {
 /// The keys that one parser has seen. The parser's name IDs are indexes into it.
 #[derive(Default)]
 struct KeyTable {
-    keys: Vec<KeyEntry>,
+    entries: Vec<KeyEntry>,
     cached_bytes: usize,
 }
 
@@ -78,7 +85,7 @@ struct FieldSink<'a> {
     values: &'a mut FieldValues,
     is_json: bool,
     /// Cleared if the fields cannot stand in for the line, which is then reported as unparsed.
-    is_regular: bool,
+    can_replace_line: bool,
 }
 
 impl FieldReader for ParserFieldReader {
@@ -92,7 +99,7 @@ impl FieldReader for ParserFieldReader {
 
         self.table.line += 1;
         let ParserKeys { cache, keys } = if is_json { &mut self.json } else { &mut self.logfmt };
-        let sink = FieldSink { table: &mut self.table, keys, values, is_json, is_regular: true };
+        let sink = FieldSink { table: &mut self.table, keys, values, is_json, can_replace_line: true };
         if !sink.try_parse(line, cache) {
             values.clear();
             return if is_json { LineFormat::Unknown } else { LineFormat::UnparsedText };
@@ -112,7 +119,7 @@ impl FieldReader for ParserFieldReader {
     }
 
     fn skip(&mut self, field: u32) {
-        self.table.last_line[field as usize] = u32::MAX;
+        self.table.last_line[field as usize] = SKIPPED;
     }
 }
 
@@ -139,7 +146,7 @@ impl FieldSink<'_> {
         } else {
             parse_logfmt(&mut Scanner::new(line), LogfmtFlags::default(), &mut self, cache)
         };
-        result.is_ok() && self.is_regular
+        result.is_ok() && self.can_replace_line
     }
 }
 
@@ -166,7 +173,7 @@ impl FieldTable {
 impl LabelSink for FieldSink<'_> {
     fn resolve_key(&mut self, prefix: Option<NameId>, raw: &[u8]) -> Key {
         self.keys.cached_bytes += raw.len() + size_of::<Key>();
-        let parent = prefix.map(|id| &self.keys.keys[id as usize]);
+        let parent = prefix.map(|id| &self.keys.entries[id as usize]);
         let parent_name = parent.map(|key| &*self.table.fields[key.field as usize].name);
         let Some(name) = label_name(parent_name, raw) else { return Key::IGNORED };
         let parent_path = parent.map_or("", |key| &key.path);
@@ -178,7 +185,7 @@ impl LabelSink for FieldSink<'_> {
         let can_collide = name.ends_with(DUPLICATE_SUFFIX) || name == ERROR || name == ERROR_DETAILS;
         let max_keys = if self.is_json { MAX_JSON_KEYS } else { MAX_LOGFMT_KEYS };
         if can_collide
-            || self.keys.keys.len() == max_keys
+            || self.keys.entries.len() == max_keys
             || path.len() > MAX_NAME_BYTES
             || raw.contains(&(PATH_TERMINATOR as u8))
         {
@@ -190,8 +197,8 @@ impl LabelSink for FieldSink<'_> {
             self.table.add_json_path(field, &path);
         }
 
-        let id = self.keys.keys.len() as NameId;
-        self.keys.keys.push(KeyEntry { field, path, last_line: 0 });
+        let id = self.keys.entries.len() as NameId;
+        self.keys.entries.push(KeyEntry { field, path, last_line: 0 });
         Key { name: Some(id), object: None, needs_value: true, needs_children: true }
     }
 
@@ -200,17 +207,19 @@ impl LabelSink for FieldSink<'_> {
         // A query skips an object that it does not need by counting braces, whereas this reader parses every
         // object. A stray quote or brace in a malformed number or array would make the two disagree about
         // where the object ends, so such a line is reported as unparsed.
-        self.is_regular &= match kind {
+        self.can_replace_line &= match kind {
             Kind::Number => !text.iter().any(|byte| matches!(byte, b'"' | b'{')),
             Kind::Array if text.iter().any(|byte| matches!(byte, b'{' | b'}')) => {
+                // Wrap the array in braces, and check that counting braces ends exactly at the added one.
                 block_end(&[b"{", text, b"}"].concat(), 0, b'{', b'}') == Some(text.len() + 2)
             }
             _ => true,
         };
 
         let Some(key) = key else { return };
-        let Some(entry) = self.keys.keys.get_mut(key as usize) else {
-            self.is_regular = false;
+        let Some(entry) = self.keys.entries.get_mut(key as usize) else {
+            // Only `UNSUPPORTED_KEY` has no entry.
+            self.can_replace_line = false;
             return;
         };
 
@@ -223,14 +232,14 @@ impl LabelSink for FieldSink<'_> {
             self.table.fields[entry.field as usize].json_path = None;
         }
         if is_repeated && kind == Kind::Object {
-            self.is_regular = false;
+            self.can_replace_line = false;
         }
     }
 
     #[inline]
     fn target_label(&mut self, key: NameId) -> Option<NameId> {
-        self.is_regular &= key != UNSUPPORTED_KEY;
-        let field = self.keys.keys.get(key as usize)?.field;
+        self.can_replace_line &= key != UNSUPPORTED_KEY;
+        let field = self.keys.entries.get(key as usize)?.field;
         // The first value of a field wins.
         let last_line = &mut self.table.last_line[field as usize];
         if *last_line >= self.table.line {

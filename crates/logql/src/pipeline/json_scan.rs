@@ -8,7 +8,7 @@ use std::ops::Range;
 
 /// A word whose bytes are all 1.
 const ONES: u64 = u64::MAX / 0xff;
-/// The eight-byte words of a string that are searched before `memchr` takes over.
+/// How many eight-byte words of a string are searched before `memchr` takes over.
 const INLINE_SEARCH_WORDS: usize = 5;
 
 const HIGH_SURROGATES: Range<u32> = 0xd800..0xdc00;
@@ -100,6 +100,7 @@ fn string_end(data: &[u8], pos: usize) -> Option<StringEnd> {
             return Some(StringEnd { end: found + 1, has_escapes });
         }
         has_escapes = true;
+        // Skip the backslash and the byte that it escapes.
         from = (found + 2).min(data.len());
     }
 }
@@ -125,6 +126,7 @@ fn find_quote_or_backslash(data: &[u8]) -> Option<usize> {
 fn mark_byte(word: u64, byte: u8) -> u64 {
     // XOR with a repeated byte turns its occurrences into zero bytes.
     let zeroed = word ^ (ONES * u64::from(byte));
+    // Subtracting 1 sets the high bit of a zero byte. `!zeroed` excludes the bytes whose high bit was already set.
     zeroed.wrapping_sub(ONES) & !zeroed & (ONES << 7)
 }
 

@@ -1,4 +1,7 @@
 //! Caches the mapping from JSON and logfmt keys to label names.
+//!
+//! The cache is a tree with one table of keys per nested object. For `{"a":{"b":1}}`, object 0 maps the key `a` to the
+//! label `a` and to object 1, which maps the key `b` to the label `a_b`. Logfmt uses only object 0.
 
 use skald_model::label_text::name_char;
 use skald_model::{FieldRef, StringInterner};
@@ -6,7 +9,7 @@ use skald_model::{FieldRef, StringInterner};
 use super::labels::{NameId, sanitize};
 use super::path::Step;
 
-/// Follows each key in a [`FieldRef::json_path`].
+/// Follows each key in a [`FieldRef::json_path`], so the path `a.b` is stored as `a"b"`.
 pub(super) const PATH_TERMINATOR: char = '"';
 /// The index of the outermost object in a [`KeyCache`].
 pub(super) const TOP_LEVEL: u32 = 0;

@@ -4,6 +4,13 @@
 //! entries. Stream labels are loaded once per stream, and finished label sets are cached, so an entry with a
 //! repeated label set allocates nothing. A label is *touched* once the entry's structured metadata or a stage
 //! has set or removed it.
+//!
+//! A lookup tries the entry's `slots` first, and then the stream's `stream_slots`. Both point into the buffer:
+//!
+//! ```text
+//! values:  | stream label values       | metadata and parsed values  |
+//!            kept until the next stream  discarded at the next entry
+//! ```
 
 use std::sync::Arc;
 
@@ -32,6 +39,8 @@ const MAX_SET_BYTES: usize = 8 << 20;
 const HIT_RATE_WINDOW: u32 = 1024;
 /// Entries that bypass a stream's cache after a window with a low hit rate.
 const BYPASSED_ENTRIES: u32 = 16 * 1024;
+/// The hit rate is low if there are more than this many misses per hit.
+const MAX_MISSES_PER_HIT: u32 = 4;
 
 /// An interned name.
 pub(crate) type NameId = u32;
@@ -145,12 +154,14 @@ pub(crate) struct Savepoint {
 struct StreamState {
     labels: Labels,
     names: Vec<NameId>,
-    /// What stages such as `drop` last left of `labels`. Entries share it, because labels can be long.
+    /// The stream labels that remained in the last entry where a stage such as `drop` changed them. Later entries with
+    /// the same remainder share this buffer, because labels can be long.
     remaining: Option<Labels>,
+    /// Finished label sets, keyed by the output of [`EntryState::append_changes`].
     sets: FxHashMap<Box<[u8]>, Arc<EntryLabels>>,
     hits: u32,
     misses: u32,
-    /// Entries that will bypass the cache because its hit rate was below 20%.
+    /// How many more entries bypass the cache because its hit rate was low.
     bypass_remaining: u32,
 }
 
@@ -176,7 +187,7 @@ impl StreamState {
         }
 
         if self.hits + self.misses >= HIT_RATE_WINDOW {
-            if self.hits * 4 < self.misses {
+            if self.hits * MAX_MISSES_PER_HIT < self.misses {
                 self.bypass_remaining = BYPASSED_ENTRIES;
                 self.sets.clear();
             }
@@ -193,16 +204,18 @@ pub(crate) struct EntryState {
     pub(crate) names: NameInterner,
     streams: Vec<StreamState>,
     stream_indexes: FxHashMap<Labels, usize>,
+    /// The index of the current entry's stream in `streams`.
     current: Option<usize>,
     /// Incremented whenever `streams` is cleared, because stream indexes are then reused.
     epoch: u32,
 
     /// The stream's label values, indexed by [`NameId`].
-    stream_values: Vec<StreamSlot>,
+    stream_slots: Vec<StreamSlot>,
     stream_version: u32,
     /// The length of the prefix of `values` that holds the stream's values.
     stream_bytes: usize,
 
+    /// The entry's changes to the stream's labels, indexed by [`NameId`].
     slots: Vec<Slot>,
     entry_version: u32,
     /// The labels set or removed for this entry, in order of first change.
@@ -216,6 +229,7 @@ pub(crate) struct EntryState {
 
     error: Option<&'static str>,
     error_details: String,
+    /// A reusable buffer for cache keys.
     key: Vec<u8>,
 }
 
@@ -226,6 +240,7 @@ impl EntryState {
 
         self.entry_version = self.entry_version.wrapping_add(1);
         if self.entry_version == 0 {
+            // The counter wrapped around, so old slots could appear valid. Version 0 is reserved for unused slots.
             self.slots.fill(Slot::default());
             self.entry_version = 1;
         }
@@ -300,7 +315,7 @@ impl EntryState {
         self.current = Some(index);
         self.stream_version = self.stream_version.wrapping_add(1);
         if self.stream_version == 0 {
-            self.stream_values.fill(StreamSlot::default());
+            self.stream_slots.fill(StreamSlot::default());
             self.stream_version = 1;
         }
 
@@ -310,10 +325,10 @@ impl EntryState {
             let span = BufferRange { start: self.values.len() as u32, len: value.len() as u32 };
             self.values.extend_from_slice(value.as_bytes());
             let name_index = *id as usize;
-            if self.stream_values.len() <= name_index {
-                self.stream_values.resize(name_index + 1, StreamSlot::default());
+            if self.stream_slots.len() <= name_index {
+                self.stream_slots.resize(name_index + 1, StreamSlot::default());
             }
-            self.stream_values[name_index] = StreamSlot { version: self.stream_version, span };
+            self.stream_slots[name_index] = StreamSlot { version: self.stream_version, span };
         }
         self.stream_bytes = self.values.len();
     }
@@ -335,7 +350,7 @@ impl EntryState {
 
     #[inline]
     fn stream_slot(&self, id: NameId) -> Option<&StreamSlot> {
-        self.stream_values.get(id as usize).filter(|slot| slot.version == self.stream_version)
+        self.stream_slots.get(id as usize).filter(|slot| slot.version == self.stream_version)
     }
 
     fn slot(&self, id: NameId) -> Option<&Slot> {
@@ -644,6 +659,7 @@ impl EntryState {
 /// Packs pairs into a label set. Keeps empty values, as Loki's responses do.
 pub(crate) fn pack(mut pairs: Vec<(&str, &str)>) -> Labels {
     pairs.sort_unstable();
+    // Allow two bytes for each of a pair's two length prefixes.
     let mut out = Vec::with_capacity(pairs.iter().map(|(n, v)| n.len() + v.len() + 4).sum());
     for (name, value) in pairs {
         pack_pair(&mut out, name, value);

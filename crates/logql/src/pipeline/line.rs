@@ -1,4 +1,10 @@
 //! Lowers LogQL line filters to storage predicates, extracting literals from regexes for index pruning.
+//!
+//! ```text
+//! |~ "warn|error"        two substring searches, and no regex
+//! |~ "took \\d+ms"       the regex, which requires the literals "took " and "ms"
+//! |~ "(?i)error"         the regex, which requires "error" in the lowercased (*folded*) line
+//! ```
 
 use std::sync::Arc;
 
@@ -15,6 +21,8 @@ use crate::ast::{self, LineOp, LineOperand};
 
 /// Maximum literals that a regex is expanded into. Larger alternations run on the regex engine.
 const MAX_LITERALS: usize = 8;
+/// Maximum alternatives in a clause of required literals.
+const MAX_CLAUSE_LITERALS: usize = 2 * MAX_LITERALS;
 /// Shorter literals are not selective enough to search for.
 const MIN_REQUIRED_BYTES: usize = 2;
 /// Larger classes would multiply into too many alternatives when concatenated.
@@ -75,7 +83,7 @@ fn pattern_filters(
     let required = if filter.alternatives.len() == 1 && !negated { literals } else { &[] };
     required
         .iter()
-        .map(|literal| literal_filter(literal, false))
+        .map(|literal| LineFilter::Contains(Needle::new(literal)))
         .chain([custom_filter(pattern, negated)])
         .collect()
 }
@@ -99,7 +107,9 @@ struct OpaqueFilter {
 #[derive(Debug)]
 enum LineCondition {
     Ip(IpMatcher),
+    /// The operand of `|>` or `!>`.
     Pattern(Pattern),
+    /// The argument of `pattern("…")`, in the syntax of the patterns that Skald mines from logs.
     Mined(skald_patterns::Pattern),
 }
 
@@ -122,6 +132,7 @@ fn lower_regex(regex: Regex, negated: bool) -> Vec<LineFilter> {
     if let Some(literals) = hir.as_ref().and_then(exact_literals) {
         let needles: Vec<LineFilter> =
             literals.iter().map(|literal| literal_filter(literal, negated)).collect();
+        // The result is a conjunction, which suits negated literals. Otherwise any one literal suffices.
         return if negated || needles.len() <= 1 { needles } else { vec![LineFilter::Any(needles)] };
     }
 
@@ -259,6 +270,7 @@ fn collect_alternation(branches: &[Hir], collect: fn(&Hir, &mut Clauses), out: &
     for branch in branches {
         let mut clauses = vec![];
         collect(branch, &mut clauses);
+        // The most selective clause is the one whose shortest literal is longest.
         match clauses.into_iter().max_by_key(|clause| clause.iter().map(Vec::len).min()) {
             Some(clause) => union.extend(clause),
             None => return,
@@ -269,7 +281,7 @@ fn collect_alternation(branches: &[Hir], collect: fn(&Hir, &mut Clauses), out: &
 
 /// Appends `clause` if it is worth searching for.
 fn push_clause(clause: Vec<Vec<u8>>, out: &mut Clauses) {
-    if clause.len() <= 2 * MAX_LITERALS && clause.iter().all(|l| l.len() >= MIN_REQUIRED_BYTES) {
+    if clause.len() <= MAX_CLAUSE_LITERALS && clause.iter().all(|l| l.len() >= MIN_REQUIRED_BYTES) {
         out.push(clause);
     }
 }

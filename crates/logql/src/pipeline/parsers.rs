@@ -1,4 +1,10 @@
 //! The parser stages: `json`, `logfmt`, `regexp`, `pattern` and `unpack`.
+//!
+//! Parsers pass labels to a [`LabelSink`], which knows the labels that the query *requires* and the filters that
+//! follow. The sink ends a parse early by returning a [`Stop`]: `Complete` once it has all required labels, or
+//! `Drop` once a value fails a filter. Only `Stop::Error` is a syntax error.
+//!
+//! `json` and `logfmt` can also run on *fields*: the values that they extracted when the line was stored.
 
 use skald_model::LineFormat;
 use skald_regex::Regex;
@@ -128,6 +134,8 @@ impl Parser {
             return Ok(Outcome::Done);
         }
 
+        // The format tells which parser produced the stored fields: `json` for `Json` and `JsonWithPairs`, and `logfmt`
+        // for `Text`. `UnparsedText` is not JSON and has no stored fields.
         match (self, fields.format) {
             (Parser::Json, Json | JsonWithPairs) | (Parser::Logfmt { .. }, Text) => {
                 extract_named_fields(fields, &mut extractor)
@@ -135,6 +143,7 @@ impl Parser {
             (Parser::Json, Text | UnparsedText) => {
                 Ok(to_outcome(Err(ScanError::MalformedObject.into()), state))
             }
+            // Unlike `JsonWithPairs`, such a line has nothing that looks like `key=value`.
             (Parser::Logfmt { .. }, Json) => Ok(Outcome::Done),
             (Parser::JsonPaths(paths), Json | JsonWithPairs) => extract_path_fields(fields, paths, state),
             _ => Err(NeedsLine),
@@ -196,7 +205,7 @@ fn extract_path_fields(
     Ok(Outcome::Done)
 }
 
-/// Records a syntax error in `state`, since it does not drop the entry.
+/// Converts the result of a parse. A syntax error is recorded in `state`, and does not drop the entry.
 fn to_outcome(result: Result<(), Stop>, state: &mut EntryState) -> Outcome {
     match result {
         Ok(()) | Err(Stop::Complete) => Outcome::Done,
@@ -561,6 +570,7 @@ fn unpack(
         return Outcome::Done;
     }
     if line[0] != b'{' {
+        // The message is Loki's.
         extractor.state.set_error(JSON_ERROR, Some("expecting json object(6), but it is not"));
         return Outcome::Done;
     }

@@ -62,9 +62,11 @@ impl Prefilter {
         }
     }
 
+    /// Checks each occurrence of the key's suffix for the form `suffix": value`. Any doubt leaves the line to the
+    /// parser.
     fn rejects_json(&self, line: &[u8]) -> bool {
         for offset in self.key_finder.find_iter(line) {
-            // The parser trims keys, also of non-ASCII whitespace.
+            // The parser trims keys, so whitespace may precede the closing quote.
             let key_end = offset + self.key_finder.needle().len();
             let Some(quote) = (key_end..line.len()).find(|i| !matches!(line[*i], b' ' | b'\t'..=b'\r'))
             else {
@@ -72,7 +74,9 @@ impl Prefilter {
             };
             match line[quote] {
                 b'"' => {}
+                // A non-ASCII byte may start Unicode whitespace, which the parser also trims.
                 0x80.. => return false,
+                // The occurrence is not at the end of a string.
                 _ => continue,
             }
 
@@ -105,7 +109,8 @@ impl Prefilter {
     fn rejects_logfmt_pair(&self, line: &[u8], key_end: usize) -> bool {
         let start = match line.get(key_end) {
             Some(b'=') => key_end + 1,
-            // The parser trims non-ASCII whitespace from keys.
+            // Without `=` there is no value, unless a non-ASCII byte starts whitespace that the parser trims from
+            // the key.
             next => return next.is_none_or(u8::is_ascii),
         };
 

@@ -1,4 +1,8 @@
 //! Runs the stages of a pipeline on one entry.
+//!
+//! A parser stage tries two shortcuts to reject a line before it parses the line in full. A *prefilter* searches
+//! the raw bytes for a value that could pass a later label filter. A *probe* parses only the labels that such
+//! filters read.
 
 use skald_gotext::{Budget, BudgetExceeded, Meter, Template, TemplateError};
 use skald_model::{Cancellation, Error, QueryBounds, Timestamp};
@@ -46,7 +50,7 @@ pub(super) struct EntryRun<'a> {
     pub scratch: &'a mut Vec<u8>,
     pub bounds: &'a QueryBounds,
     pub cancellation: &'a Cancellation,
-    /// The budget that all templates share. The first one creates it.
+    /// The budget that all templates of this entry share. It is created when the first template runs.
     pub meter: Option<Meter>,
 }
 
@@ -106,6 +110,7 @@ impl EntryRun<'_> {
     #[inline]
     fn parse_line(&mut self, stage: &ParserStage) -> Result<(), Halt> {
         for prefilter in &stage.prefilters {
+            // A prefilter sees only the line, so it does not apply if the label may have a value from elsewhere.
             let is_set =
                 self.state.is_touched(prefilter.label) || self.state.has_stream_label(prefilter.label);
             if !is_set && prefilter.rejects(self.line.bytes()) {
@@ -166,6 +171,7 @@ impl EntryRun<'_> {
         for (id, assignment) in formats {
             match assignment {
                 Assignment::Rename(source) => {
+                    // A rename does see earlier results, so apply those first.
                     for (id, value) in results.drain(..) {
                         self.state.set(Category::Parsed, id, &value);
                     }

@@ -1,4 +1,7 @@
 //! Generator of mostly valid LogQL queries.
+//!
+//! Each function returns random text for the construct that it is named after. `depth` limits further nesting. In a
+//! `match rng.below(n)`, an arm's probability is its share of the `n` numbers; the weights are arbitrary.
 
 use skald_gotext::strings::quote;
 

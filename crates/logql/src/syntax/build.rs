@@ -1,7 +1,11 @@
 //! Semantic actions, which build the AST as the parser reduces productions.
 //!
+//! Each action receives the values of a production's right-hand side as [`Children`]. For `app = "x"`, they are
+//! `Token("IDENTIFIER", "app")`, `Token("=", "=")` and `String("x")`, and the action returns a `Matcher`. Several
+//! productions can share an action, so actions pick their children by type rather than by position.
+//!
 //! Semantic errors, such as an invalid operand or regex, are deferred until the input is known to be
-//! syntactically valid. The first one is then reported.
+//! syntactically valid. The first one is then reported. Until then, a placeholder stands in for the invalid value.
 
 use std::time::Duration;
 
@@ -363,6 +367,7 @@ impl<'a> AstBuilder<'a> {
     /// Parses the `k` of `topk` and its relatives. No other function may have a parameter.
     fn vector_parameter(&mut self, function: &VectorFunction, text: Option<&str>) -> Option<i64> {
         let name = function.name;
+        // The unbalanced parentheses are part of Loki's messages.
         let message = match (function.kind, text) {
             (VectorKind::TopK { .. }, Some(text)) => match text.parse::<i64>() {
                 Ok(k) if k > 0 => return Some(k),
@@ -499,6 +504,7 @@ fn pass_through(Children(nodes): Children) -> Node {
     token
 }
 
+/// Starts a list, or appends the last child to the list in the first child.
 fn list(Children(mut nodes): Children) -> Node {
     match (nodes.next(), nodes.next_back()) {
         // `items , item` and `items item`
@@ -574,6 +580,7 @@ fn logfmt(children: Children) -> Node {
     let mut labels = vec![];
     for node in children.0 {
         let Node::List(list) = node else { continue };
+        // The stage has up to two lists: its flags, which are tokens, and its extractions.
         if let Some(Node::Token(..)) = list.first() {
             let flags = token_texts(list);
             strict = flags.iter().any(|f| f == "--strict");
@@ -655,6 +662,7 @@ fn grouping(mut children: Children) -> Node {
     Node::Grouping(Grouping { without, labels: children.next_list(Node::into_text) })
 }
 
+/// Builds the modifiers of a binary operator. A list of labels belongs to the keyword before it.
 fn modifier(children: Children) -> Node {
     let mut modifier = Modifier::default();
     for node in children.0 {

@@ -1,4 +1,8 @@
 //! The LogQL grammar: terminals, operator precedence and productions.
+//!
+//! In a production, `CamelCase` names are nonterminals, and all other symbols are terminals. For example,
+//! `("Matchers", "Matchers , Matcher", List)` is the rule `Matchers → Matchers "," Matcher`, whose action appends to a
+//! list.
 
 use std::sync::LazyLock;
 
@@ -57,7 +61,7 @@ pub(crate) enum SemanticAction {
 }
 
 /// Contextual keywords with their token names. Like the aggregations in [`crate::functions`], they are
-/// keywords only in call position.
+/// keywords only in *call position*: before `(`, `by (` or `without (`. Elsewhere they can be label names.
 const FUNCTION_TOKENS: &[(&str, &str)] = &[
     ("bytes", "BYTES_CONV"),
     ("duration", "DURATION_CONV"),
@@ -92,8 +96,8 @@ fn aggregations() -> impl Iterator<Item = Aggregation> {
 }
 
 /// All terminals, in the order in which Loki's syntax errors list them. Lowercase names are keywords, unless
-/// they are in [`FUNCTION_TOKENS`]. `OPERAND` is Skald's. Aggregations that Loki does not have are appended
-/// when the grammar is built.
+/// they are in [`FUNCTION_TOKENS`]. `OPERAND` stands for Skald's `anywhere` and `field`. Aggregations that Loki does
+/// not have are appended when the grammar is built.
 const TOKENS: &str = "$end IDENTIFIER STRING NUMBER FUNCTION_FLAG DURATION RANGE BYTES \
     = =~ !~ !> { } [ ] , . |~ |= |> ( ) by without COUNT_OVER_TIME RATE RATE_COUNTER SUM SORT SORT_DESC AVG MAX MIN \
     COUNT STDDEV STDVAR BOTTOMK TOPK APPROX_TOPK BYTES_OVER_TIME BYTES_RATE bool json regexp logfmt | line_format \
@@ -183,7 +187,7 @@ const PRODUCTIONS: &[Rule] = &[
     ("LineFilter", "LineFilter or LineOperand", LineOr),
     ("LineOperand", "STRING", LineOperand),
     ("LineOperand", "ip ( STRING )", LineOperand),
-    // Searches and analyses generate these operands for every tenant, so the strict grammar has them too.
+    // Skald itself generates queries with these operands, whatever the tenant's dialect, so both grammars have them.
     ("LineOperand", "pattern ( STRING )", LineOperand),
     ("LineOperand", "OPERAND ( STRING )", LineOperand),
     ("LineOp", "|~", Pass),
@@ -284,10 +288,13 @@ type SymbolIndex = FxHashMap<&'static str, Symbol>;
 
 /// A grammar with its parse tables.
 pub(crate) struct Grammar {
+    /// The name of each symbol, indexed by its ID.
     names: Vec<&'static str>,
     index: SymbolIndex,
+    /// The tokens of the contextual keywords, by their spelling in a query.
     functions: SymbolIndex,
     pub(crate) rules: Vec<Production>,
+    /// The action of each of `rules`.
     pub(crate) actions: Vec<SemanticAction>,
     pub(crate) tables: Tables,
 }
@@ -319,8 +326,8 @@ impl Grammar {
         let precedence = token_precedence(&index, token_count);
         let mut productions = vec![];
         let mut actions = vec![];
-        for (lhs, rhs, action) in rules {
-            for rhs in expand_optional(rhs, &index) {
+        for (lhs, rhs_text, action) in rules {
+            for rhs in expand_optional(rhs_text, &index) {
                 let last_terminal = rhs.iter().rfind(|symbol| usize::from(**symbol) < token_count);
                 let precedence = last_terminal.and_then(|token| precedence[usize::from(*token)]);
                 productions.push(Production { lhs: index[lhs], rhs, precedence });
@@ -386,7 +393,7 @@ fn token_precedence(index: &SymbolIndex, token_count: usize) -> Vec<Option<Prece
     by_token
 }
 
-/// Resolves a right-hand side. If it has an optional symbol, returns it first without and then with that.
+/// Converts a right-hand side to symbols. `A B?` yields two alternatives, `A` and then `A B`.
 fn expand_optional(rhs: &str, index: &SymbolIndex) -> Vec<Vec<Symbol>> {
     let all = rhs.split_whitespace().map(|name| index[name.trim_end_matches('?')]).collect();
     if !rhs.contains('?') {

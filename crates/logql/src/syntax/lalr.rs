@@ -4,6 +4,13 @@
 //! the generated tables: default reductions determine the state in which an error is detected, and up to four
 //! expected tokens are listed. To reproduce those messages, this generator follows yacc's rules for
 //! precedence, conflict resolution and default reductions. It runs once per grammar and process.
+//!
+//! The construction has three phases:
+//!
+//! 1. Build the LR(0) states. An *item* such as `expr → expr • + expr` is a rule with a position. A state is identified
+//!    by its *kernel*, the items with which it is entered. Its *closure* adds the rules of each nonterminal after a dot.
+//! 2. Propagate the *lookahead* of each item, the tokens that may follow its rule, until no set grows.
+//! 3. Fill one table row per state: shift along the transitions, and reduce each complete item on its lookahead.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -51,6 +58,7 @@ const MAX_EXPECTED_TOKENS: usize = 4;
 /// The ACTION and GOTO tables of a grammar.
 pub(crate) struct Tables {
     token_count: usize,
+    /// One row of `token_count` actions per state.
     actions: Vec<Action>,
     /// The default reduction of each state.
     defaults: Vec<Option<u16>>,
@@ -78,9 +86,9 @@ struct LookaheadItem {
 }
 
 struct State {
-    /// Sorted.
+    /// The items that identify the state, in sorted order.
     kernel: Vec<Item>,
-    /// Indexed like `kernel`.
+    /// The lookahead of each kernel item. It is separate because states with equal kernels are merged regardless of it.
     lookahead: Vec<TokenSet>,
     transitions: BTreeMap<Symbol, u16>,
 }
@@ -166,7 +174,7 @@ impl Tables {
         }
         let row = &self.actions[state as usize * self.token_count..][..self.token_count];
         let expected: Vec<Symbol> =
-            (1..self.token_count as Symbol).filter(|t| row[*t as usize] != Action::Default).collect();
+            (END + 1..self.token_count as Symbol).filter(|t| row[*t as usize] != Action::Default).collect();
         if expected.len() > MAX_EXPECTED_TOKENS { vec![] } else { expected }
     }
 }

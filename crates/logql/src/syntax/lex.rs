@@ -140,6 +140,7 @@ impl<'a> Lexer<'a> {
     /// Returns the next token, or `$end` at the end of the input.
     pub(crate) fn next_lexeme(&mut self) -> Result<Lexeme<'a>, ParseError> {
         if self.source.is_empty() {
+            // An empty query has no position to report.
             return Ok(self.lexeme("$end", 0, 0, Value::Text("")));
         }
         self.skip_space_and_comments()?;
@@ -186,6 +187,7 @@ impl<'a> Lexer<'a> {
             return Some(lexeme);
         }
 
+        // The inclusive range adds the next byte to the symbol.
         let operator = self.source.get(start..=self.offset)?;
         let token = self.grammar.punctuation(operator)?;
         self.bump();
@@ -240,7 +242,7 @@ impl<'a> Lexer<'a> {
                 let line = self.line;
                 let column = self.column + 1;
                 match self.rest()[2..].find("*/") {
-                    Some(len) => self.advance(len + 4),
+                    Some(len) => self.advance(len + "/**/".len()),
                     None => return Err(ParseError::at("comment not terminated", line, column)),
                 }
             } else {
@@ -417,6 +419,7 @@ impl<'a> Lexer<'a> {
     /// Tries to extend `-` to a flag of `logfmt`.
     fn scan_flag(&mut self, column: usize) -> Option<Lexeme<'a>> {
         let word = self.peek_while(|c| c.is_alphabetic() || c == '-');
+        // The first hyphen of the flag has already been consumed.
         let flag = ["--strict", "--keep-empty"].into_iter().find(|flag| flag[1..] == *word)?;
 
         self.advance(word.len());

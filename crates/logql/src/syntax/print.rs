@@ -1,5 +1,9 @@
 //! AST printers: Loki's pretty and single-line formats, and a lossless canonical form.
+//!
+//! The AST stores `approx_count_distinct(user, …)` as an `unwrap` of `user` with `Conversion::Hash`. The query has
+//! no `unwrap` clause, so the printers write that label as the function's first argument.
 
+use std::convert::Infallible;
 use std::fmt;
 use std::time::Duration;
 
@@ -27,7 +31,7 @@ pub fn format_query(expr: &Expr) -> String {
 
 /// Formats a query on a single line, as Loki displays it.
 pub fn format_one_line(expr: &Expr) -> String {
-    Printer::LokiRule.query(expr)
+    Printer::LokiRule.print_query(expr)
 }
 
 /// Returns the canonical form of a query, which is used as a cache key. Queries with equal ASTs have the same
@@ -36,15 +40,23 @@ pub fn format_one_line(expr: &Expr) -> String {
 /// The label policy of a [restricted](super::restrict) query becomes a prefix, which only
 /// [`parse_canonical`](super::parse_canonical) accepts.
 pub fn canonical(expr: &Expr) -> String {
-    // All selectors of a query have the same policy, so stop at the first.
-    let prefix = super::try_for_each_selector(expr, &mut |selector| Err(selector.policy.prefix()));
-    prefix.err().unwrap_or_default() + &Printer::Lossless.query(expr)
+    policy_prefix(expr) + &Printer::Lossless.print_query(expr)
+}
+
+/// Returns the prefix that encodes the query's label policy, which is the same in all of its selectors.
+fn policy_prefix(expr: &Expr) -> String {
+    let mut prefix = None;
+    let Ok(()) = super::try_for_each_selector(expr, &mut |selector| {
+        prefix.get_or_insert_with(|| selector.policy.prefix());
+        Ok::<(), Infallible>(())
+    });
+    prefix.unwrap_or_default()
 }
 
 impl fmt::Display for Stage {
     /// Formats the stage as it appears in Loki's error messages.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&Printer::Loki.stage(self))
+        f.write_str(&Printer::Loki.print_stage(self))
     }
 }
 
@@ -62,7 +74,7 @@ enum Printer {
 const MAX_LINE_WIDTH: usize = 100;
 /// Bounds the size of the output, in which each of thousands of stages may have a line.
 const MAX_INDENT_LEVEL: usize = 32;
-/// Each level of nesting takes at least five bytes, as in `sum()`.
+/// A deeper expression cannot fit on one line, because each level takes at least five bytes, as in `sum()`.
 const MAX_ONE_LINE_DEPTH: usize = MAX_LINE_WIDTH / 5;
 
 fn is_deeper_than(expr: &MetricExpr, depth: usize) -> bool {
@@ -74,30 +86,30 @@ fn indent(level: usize) -> String {
 }
 
 impl Printer {
-    fn query(self, expr: &Expr) -> String {
+    fn print_query(self, expr: &Expr) -> String {
         match expr {
-            Expr::Log(log) => self.log(log),
-            Expr::Metric(metric) => self.metric(metric),
+            Expr::Log(log) => self.print_log(log),
+            Expr::Metric(metric) => self.print_metric(metric),
         }
     }
 
-    fn log(self, log: &LogExpr) -> String {
-        let mut out = selector(&log.selector);
+    fn print_log(self, log: &LogExpr) -> String {
+        let mut out = print_selector(&log.selector);
         for stage in &log.stages {
             out.push(' ');
-            out.push_str(&self.stage(stage));
+            out.push_str(&self.print_stage(stage));
         }
         if let Some(range) = log.range {
-            out.push_str(&format!(" {}", format_range(range)));
+            out.push_str(&format!(" {}", format_interval(range)));
         }
         out
     }
 
-    fn stage(self, stage: &Stage) -> String {
+    fn print_stage(self, stage: &Stage) -> String {
         match stage {
-            Stage::LineFilter(filter) => line_filter(filter),
+            Stage::LineFilter(filter) => print_line_filter(filter),
             Stage::Json(extractions) if extractions.is_empty() => "| json".into(),
-            Stage::Json(list) => format!("| json {}", join(list, ",", extraction)),
+            Stage::Json(list) => format!("| json {}", join(list, ",", print_extraction)),
             Stage::Logfmt { strict, keep_empty, extractions: list } => {
                 let mut out = String::from("| logfmt");
                 if *strict {
@@ -107,25 +119,27 @@ impl Printer {
                     out.push_str(" --keep-empty");
                 }
                 if !list.is_empty() {
-                    out.push_str(&format!(" {}", join(list, ",", extraction)));
+                    out.push_str(&format!(" {}", join(list, ",", print_extraction)));
                 }
                 out
             }
             Stage::Regexp(expression) => format!("| regexp {}", quote(expression)),
             Stage::Pattern(expression) => format!("| pattern {}", quote(expression)),
             Stage::Unpack => "| unpack".into(),
-            Stage::LabelFilter(filter) => format!("| {}", self.label_filter(filter)),
+            Stage::LabelFilter(filter) => format!("| {}", self.print_label_filter(filter)),
             Stage::LineFormat(template) => format!("| line_format {}", quote(template)),
-            Stage::LabelFormat(formats) => format!("| label_format {}", join(formats, ",", label_format)),
+            Stage::LabelFormat(formats) => {
+                format!("| label_format {}", join(formats, ",", print_label_format))
+            }
             Stage::Decolorize => "| decolorize".into(),
-            Stage::Drop(list) => format!("| drop {}", join(list, ",", name_or_matcher)),
-            Stage::Keep(list) => format!("| keep {}", join(list, ",", name_or_matcher)),
+            Stage::Drop(list) => format!("| drop {}", join(list, ",", print_name_or_matcher)),
+            Stage::Keep(list) => format!("| keep {}", join(list, ",", print_name_or_matcher)),
         }
     }
 
-    fn label_filter(self, filter: &LabelFilter) -> String {
+    fn print_label_filter(self, filter: &LabelFilter) -> String {
         match filter {
-            LabelFilter::Matcher(m) => matcher(m),
+            LabelFilter::Matcher(m) => print_matcher(m),
             LabelFilter::Number(name, op, value) => format!("{name}{}{}", op.as_str(), format_float(*value)),
             LabelFilter::Duration(name, op, value) => {
                 format!("{name}{}{}", op.as_str(), format_go_duration(*value))
@@ -138,65 +152,72 @@ impl Printer {
                 let op = if *negated { "!=" } else { "=" };
                 format!("{name}{op}ip({})", quote(pattern))
             }
-            LabelFilter::And(a, b) => format!("( {} , {} )", self.label_filter(a), self.label_filter(b)),
-            LabelFilter::Or(a, b) => format!("( {} or {} )", self.label_filter(a), self.label_filter(b)),
+            LabelFilter::And(a, b) => {
+                format!("( {} , {} )", self.print_label_filter(a), self.print_label_filter(b))
+            }
+            LabelFilter::Or(a, b) => {
+                format!("( {} or {} )", self.print_label_filter(a), self.print_label_filter(b))
+            }
         }
     }
 
-    fn unwrap(self, unwrap: &Unwrap) -> String {
+    /// Formats the `unwrap` clause of `range` and the filters after it, if the query has such a clause.
+    fn print_unwrap(self, range: &RangeAggregation) -> Option<String> {
+        let unwrap = range.unwrap.as_ref()?;
         let mut out = match unwrap.conversion {
-            Conversion::Number | Conversion::Hash => format!("| unwrap {}", unwrap.label),
+            Conversion::Hash => return None,
+            Conversion::Number => format!("| unwrap {}", unwrap.label),
             Conversion::Duration => format!("| unwrap duration({})", unwrap.label),
             Conversion::DurationSeconds => format!("| unwrap duration_seconds({})", unwrap.label),
             Conversion::Bytes => format!("| unwrap bytes({})", unwrap.label),
         };
         for filter in &unwrap.filters {
-            out.push_str(&format!(" | {}", self.label_filter(filter)));
+            out.push_str(&format!(" | {}", self.print_label_filter(filter)));
         }
-        out
+        Some(out)
     }
 
-    fn range(self, range: &RangeAggregation) -> String {
+    fn print_range(self, range: &RangeAggregation) -> String {
         let mut out = format!("{}(", range.function.name);
         if let Some(argument) = first_argument(range) {
             out.push_str(&format!("{argument},"));
         }
 
-        out.push_str(&self.log(&range.log));
-        if let Some(unwrap) = unwrap_clause(range) {
-            out.push_str(&format!(" {}", self.unwrap(unwrap)));
+        out.push_str(&self.print_log(&range.log));
+        if let Some(clause) = self.print_unwrap(range) {
+            out.push_str(&format!(" {clause}"));
         }
-        out.push_str(&format_range(range.interval));
+        out.push_str(&format_interval(range.interval));
         if range.offset_nanos != 0 {
             out.push_str(&format!(" offset {}", format_go_duration(range.offset_nanos)));
         }
 
         out.push(')');
-        out + &grouping(range.grouping.as_ref(), ",")
+        out + &print_grouping(range.grouping.as_ref(), ",")
     }
 
-    fn metric(self, expr: &MetricExpr) -> String {
+    fn print_metric(self, expr: &MetricExpr) -> String {
         match expr {
-            MetricExpr::Range(range) => self.range(range),
+            MetricExpr::Range(range) => self.print_range(range),
             MetricExpr::Vector(vector) => {
                 let name = vector.function.name;
-                let grouping = grouping(vector.grouping.as_ref(), ",");
+                let grouping = print_grouping(vector.grouping.as_ref(), ",");
                 let parameter = vector.parameter.map(|k| format!("{k},")).unwrap_or_default();
-                format!("{name}{grouping}({parameter}{})", self.metric(&vector.inner))
+                format!("{name}{grouping}({parameter}{})", self.print_metric(&vector.inner))
             }
             MetricExpr::Binary(binary) => {
-                let left = self.metric(&binary.left);
-                let right = self.metric(&binary.right);
-                format!("({left} {} {right})", self.operator(binary))
+                let left = self.print_metric(&binary.left);
+                let right = self.print_metric(&binary.right);
+                format!("({left} {} {right})", self.print_operator(binary))
             }
             MetricExpr::LabelReplace(replace) => {
                 format!(
                     "label_replace({},{})",
-                    self.metric(&replace.inner),
+                    self.print_metric(&replace.inner),
                     replace_arguments(replace).join(",")
                 )
             }
-            MetricExpr::Literal(value) => self.literal(*value),
+            MetricExpr::Literal(value) => self.print_literal(*value),
             MetricExpr::VectorLiteral(value) if self == Self::Lossless => {
                 format!("vector({})", format_float_short(*value))
             }
@@ -204,7 +225,7 @@ impl Printer {
         }
     }
 
-    fn literal(self, value: f64) -> String {
+    fn print_literal(self, value: f64) -> String {
         // A bare "-0" would be lexed as a duration.
         if value == 0.0 && value.is_sign_negative() {
             return "-0.0".into();
@@ -222,7 +243,7 @@ impl Printer {
     }
 
     /// Formats a binary operator with its modifiers.
-    fn operator(self, binary: &Binary) -> String {
+    fn print_operator(self, binary: &Binary) -> String {
         let matching = &binary.matching;
         let mut out = String::from(binary.op.as_str());
         if binary.returns_bool {
@@ -242,17 +263,17 @@ impl Printer {
     }
 
     fn pretty_log(self, log: &LogExpr, level: usize) -> String {
-        let flat = self.log(log);
+        let flat = self.print_log(log);
         if flat.len() <= MAX_LINE_WIDTH || log.stages.is_empty() {
             return indent(level) + &flat;
         }
 
-        let mut out = indent(level) + &selector(&log.selector);
+        let mut out = indent(level) + &print_selector(&log.selector);
         for stage in &log.stages {
-            out.push_str(&format!("\n{}{}", indent(level + 1), self.stage(stage)));
+            out.push_str(&format!("\n{}{}", indent(level + 1), self.print_stage(stage)));
         }
         if let Some(range) = log.range {
-            out.push_str(&format!(" {}", format_range(range)));
+            out.push_str(&format!(" {}", format_interval(range)));
         }
         out
     }
@@ -261,61 +282,63 @@ impl Printer {
         let margin = indent(level);
         // Trying one line at every level of a deep query would take cubic time.
         if !is_deeper_than(expr, MAX_ONE_LINE_DEPTH) {
-            let flat = self.metric(expr);
+            let flat = self.print_metric(expr);
             if flat.len() <= MAX_LINE_WIDTH {
                 out.extend([margin, flat]);
                 return;
             }
         }
 
-        let inner = indent(level + 1);
+        let inner_margin = indent(level + 1);
         match expr {
             MetricExpr::Range(range) => self.pretty_range(range, level, out),
             MetricExpr::Vector(vector) => {
-                let grouping = grouping(vector.grouping.as_ref(), ", ");
+                let grouping = print_grouping(vector.grouping.as_ref(), ", ");
                 out.push_str(&format!("{margin}{}{grouping}(\n", vector.function.name));
                 if let Some(k) = vector.parameter {
-                    out.push_str(&format!("{inner}{k},\n"));
+                    out.push_str(&format!("{inner_margin}{k},\n"));
                 }
                 self.pretty_metric(&vector.inner, level + 1, out);
                 out.extend(["\n", &margin, ")"]);
             }
             MetricExpr::Binary(binary) => {
                 self.pretty_metric(&binary.left, level + 1, out);
-                out.push_str(&format!("\n{margin}{}\n", self.operator(binary)));
+                out.push_str(&format!("\n{margin}{}\n", self.print_operator(binary)));
                 self.pretty_metric(&binary.right, level + 1, out);
             }
             MetricExpr::LabelReplace(replace) => {
                 out.extend([&margin, "label_replace(\n"]);
                 self.pretty_metric(&replace.inner, level + 1, out);
                 for argument in &replace_arguments(replace) {
-                    out.extend([",\n", &inner, argument]);
+                    out.extend([",\n", &inner_margin, argument]);
                 }
                 out.extend(["\n", &margin, ")"]);
             }
-            MetricExpr::Literal(_) | MetricExpr::VectorLiteral(_) => out.extend([margin, self.metric(expr)]),
+            MetricExpr::Literal(_) | MetricExpr::VectorLiteral(_) => {
+                out.extend([margin, self.print_metric(expr)])
+            }
         }
     }
 
     fn pretty_range(self, range: &RangeAggregation, level: usize, out: &mut String) {
         let margin = indent(level);
-        let inner = indent(level + 1);
+        let inner_margin = indent(level + 1);
         out.push_str(&format!("{margin}{}(\n", range.function.name));
         if let Some(argument) = first_argument(range) {
-            out.push_str(&format!("{inner}{argument},\n"));
+            out.push_str(&format!("{inner_margin}{argument},\n"));
         }
 
         out.push_str(&self.pretty_log(&range.log, level + 1));
-        if let Some(unwrap) = unwrap_clause(range) {
-            out.push_str(&format!("\n{}{}", indent(level + 2), self.unwrap(unwrap)));
+        if let Some(clause) = self.print_unwrap(range) {
+            out.push_str(&format!("\n{}{clause}", indent(level + 2)));
         }
-        out.push_str(&format!(" {}", format_range(range.interval)));
+        out.push_str(&format!(" {}", format_interval(range.interval)));
         if range.offset_nanos != 0 {
             out.push_str(&format!(" offset {}", format_prometheus_offset(range.offset_nanos)));
         }
 
         out.push_str(&format!("\n{margin})"));
-        out.push_str(&grouping(range.grouping.as_ref(), ", "));
+        out.push_str(&print_grouping(range.grouping.as_ref(), ", "));
     }
 }
 
@@ -327,11 +350,7 @@ fn first_argument(range: &RangeAggregation) -> Option<String> {
     }
 }
 
-fn unwrap_clause(range: &RangeAggregation) -> Option<&Unwrap> {
-    range.unwrap.as_ref().filter(|unwrap| unwrap.conversion != Conversion::Hash)
-}
-
-fn format_range(range: Duration) -> String {
+fn format_interval(range: Duration) -> String {
     format!("[{}]", format_prometheus_duration(nanos(range)))
 }
 
@@ -342,19 +361,19 @@ fn format_prometheus_offset(nanos: i64) -> String {
     }
 }
 
-fn selector(selector: &skald_model::Selector) -> String {
-    format!("{{{}}}", join(&selector.matchers, ", ", matcher))
+fn print_selector(selector: &skald_model::Selector) -> String {
+    format!("{{{}}}", join(&selector.matchers, ", ", print_matcher))
 }
 
-fn matcher(matcher: &skald_model::Matcher) -> String {
+fn print_matcher(matcher: &skald_model::Matcher) -> String {
     format!("{}{}{}", matcher.name, matcher.op.as_str(), quote(&matcher.value))
 }
 
-fn line_filter(filter: &LineFilter) -> String {
-    format!("{} {}", filter.op.as_str(), join(&filter.alternatives, " or ", line_operand))
+fn print_line_filter(filter: &LineFilter) -> String {
+    format!("{} {}", filter.op.as_str(), join(&filter.alternatives, " or ", print_line_operand))
 }
 
-fn line_operand(operand: &LineOperand) -> String {
+fn print_line_operand(operand: &LineOperand) -> String {
     match operand {
         LineOperand::Text(text) => quote(text),
         LineOperand::Regex(regex) => quote(regex.pattern()),
@@ -365,26 +384,26 @@ fn line_operand(operand: &LineOperand) -> String {
     }
 }
 
-fn extraction(Extraction { name, expression }: &Extraction) -> String {
+fn print_extraction(Extraction { name, expression }: &Extraction) -> String {
     format!("{name}={}", quote(expression))
 }
 
-fn label_format(LabelFormat { name, value }: &LabelFormat) -> String {
+fn print_label_format(LabelFormat { name, value }: &LabelFormat) -> String {
     match value {
         LabelFormatValue::Rename(source) => format!("{name}={source}"),
         LabelFormatValue::Template(template) => format!("{name}={}", quote(template)),
     }
 }
 
-fn name_or_matcher(operand: &NameOrMatcher) -> String {
+fn print_name_or_matcher(operand: &NameOrMatcher) -> String {
     match operand {
         NameOrMatcher::Name(name) => name.clone(),
-        NameOrMatcher::Matcher(condition) => matcher(condition),
+        NameOrMatcher::Matcher(condition) => print_matcher(condition),
     }
 }
 
 /// Formats a `by` or `without` clause with a leading space, or nothing if there is none.
-fn grouping(grouping: Option<&Grouping>, separator: &str) -> String {
+fn print_grouping(grouping: Option<&Grouping>, separator: &str) -> String {
     let Some(grouping) = grouping else { return String::new() };
     let keyword = if grouping.without { "without" } else { "by" };
     format!(" {keyword} ({})", grouping.labels.join(separator))

@@ -1,4 +1,10 @@
 //! Binary operations on vectors, with PromQL's vector matching.
+//!
+//! Two series match if they have the same *signature*: the labels listed in `on (…)`, or all labels except those in
+//! `ignoring (…)`. In a join, the "one" side may have only one sample per signature and step. It is the left operand
+//! under `group_right`, and the right operand otherwise. The other operand is the "many" side.
+//!
+//! Each of the `rows` is a series with one optional value, or *slot*, per step.
 
 use rustc_hash::FxHashMap;
 use skald_model::labels::pack_pair;
@@ -89,6 +95,7 @@ impl Operation<'_> {
         left
     }
 
+    /// Clears the samples of `rows` that `retain` does not select, judged by their matches in `other`.
     fn retain(&self, rows: &mut [DenseSeries], other: &[DenseSeries], retain: Retain) {
         let presence = self.presence(other);
         for row in rows {
@@ -196,7 +203,7 @@ impl Operation<'_> {
         pack(kept.chain(copied).collect())
     }
 
-    /// Applies the operator to two samples. A filter returns `left` if it holds, else `None`.
+    /// Applies the operator to two samples. A filtering comparison returns `left` if it is true, and `None` otherwise.
     fn on_samples(&self, left: f64, right: f64) -> Option<f64> {
         let value = apply_binary_op(self.op, left, right);
         if self.is_filter() { (value == 1.0).then_some(left) } else { Some(value) }

@@ -1,4 +1,6 @@
 //! Vector aggregations, such as `sum by (app)` and `topk`.
+//!
+//! Each of the `rows` is a series with one optional value per step. An instant query has a single step.
 
 use std::cmp::Ordering;
 
@@ -75,11 +77,13 @@ fn sort_by_value(order: Order, mut rows: Vec<DenseSeries>) -> Vec<DenseSeries> {
 /// Keeps the first `k` values of each group at each step. With a single step, also sorts each group.
 fn top_k(order: Order, k: usize, grouping: &Grouping, mut rows: Vec<DenseSeries>) -> Vec<DenseSeries> {
     let steps = step_count(&rows);
+    let is_instant = steps == 1;
     let mut groups = group_by(&rows, |labels, key| pack_group_key(labels, grouping, key));
+    // The input order depends on how partial results were merged, so sort the groups to make the output deterministic.
     groups.sort_by_cached_key(|group| group.members.iter().map(|row| &rows[*row].labels).min());
 
     let mut candidates = vec![];
-    let mut sorted = vec![];
+    let mut ranked_winners = vec![];
     for group in groups {
         for step in 0..steps {
             candidates.clear();
@@ -95,14 +99,14 @@ fn top_k(order: Order, k: usize, grouping: &Grouping, mut rows: Vec<DenseSeries>
                     rows[loser.row].values[step] = None;
                 }
             }
-            if steps == 1 {
+            if is_instant {
                 candidates.sort_unstable_by(|a, b| a.compare(b, order, &rows));
-                sorted.extend(candidates.iter().map(|winner| rows[winner.row].clone()));
+                ranked_winners.extend(candidates.iter().map(|winner| rows[winner.row].clone()));
             }
         }
     }
 
-    if steps == 1 { sorted } else { rows }
+    if is_instant { ranked_winners } else { rows }
 }
 
 /// A sample that competes in [`top_k`].
@@ -172,6 +176,8 @@ fn pack_group_key(labels: &Labels, grouping: &Grouping, key: &mut Vec<u8>) {
     }
 }
 
+/// Returns `true` if a label is part of the grouping key: it has a value, and `by` lists it or `without` does not.
 fn is_grouping_pair(grouping: &Grouping, name: &[u8], value: &[u8]) -> bool {
-    grouping.labels.iter().any(|label| label.as_bytes() == name) != grouping.without && !value.is_empty()
+    let is_listed = grouping.labels.iter().any(|label| label.as_bytes() == name);
+    is_listed != grouping.without && !value.is_empty()
 }

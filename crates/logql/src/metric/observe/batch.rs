@@ -4,8 +4,21 @@
 //! and its outcome applies to the others.
 //!
 //! A grouping label with many values, such as a user or a pod, would make nearly every row a class. If the pipeline
-//! only passes it on, its column is the batch's *key*: the pipeline runs once for all of
-//! its values, and yields a [`Template`] from which their series follow.
+//! leaves such a label unchanged, its column becomes the batch's *key column*. Classes that differ only in that
+//! column share a *base class*. The pipeline runs once per base class and yields a [`Template`]: the labels of a
+//! series with a blank for the key's value. For `sum by (level, user)` with the key column `user`:
+//!
+//! ```text
+//! level  user   class  base class  series found by
+//! info   ann    0      0           running the pipeline, which yields {level="info", user=_}
+//! info   bob    1      0           filling in that template
+//! info   ann    0      0           reusing the outcome of class 0
+//! warn   ann    2      1           running the pipeline
+//! ```
+//!
+//! Rows are processed in *runs*: consecutive rows whose timestamps fall into the same time bucket. Series are
+//! normally found by hashing their labels. A run with very many classes instead uses a merge join between the key
+//! column's sorted dictionary and the values of earlier batches.
 
 use std::ops::Range;
 
@@ -22,8 +35,10 @@ const MAX_TEMPLATE_BYTES: usize = 256 << 10;
 /// Longer label sets get no template.
 const MAX_TEMPLATE_LABEL_BYTES: usize = 2 << 10;
 
-/// The series of fewer classes fit in the CPU cache, so a merge join is no faster than hash lookups.
+/// With fewer classes than this, the series fit in the CPU cache, so a merge join is no faster than hash lookups.
 const MIN_JOINED_CLASSES: usize = 1024;
+/// A merge join visits every class of the batch, so the run must contain at least one in this many.
+const MAX_JOIN_SPARSITY: usize = 8;
 /// A join reserves the memory of its new series only when it ends, so their labels must be short.
 const MAX_JOINED_LABEL_BYTES: usize = 64;
 
@@ -33,13 +48,16 @@ type Reserve<'a> = &'a mut dyn FnMut(usize) -> Result<(), Error>;
 /// What the pipeline does with the rows of a class.
 #[derive(Clone, Copy)]
 enum Outcome {
+    /// The class has not been evaluated yet.
     Unknown,
     Dropped,
+    /// The columns are not sufficient, so the caller must evaluate the lines.
     NeedsLine,
+    /// The rows contribute to the series with this index.
     Series(u32, SampleValue),
 }
 
-/// The sample of a row, unless rows are only counted. Packed, so that an [`Outcome`] takes 16 bytes.
+/// Where to find the sample value of a class's rows. The struct is packed so that an [`Outcome`] takes 16 bytes.
 #[derive(Clone, Copy)]
 #[repr(C, packed)]
 struct SampleValue {
@@ -84,14 +102,18 @@ struct BatchObserver<'a> {
     /// Indexed by base class.
     templates: Vec<Template>,
     template_labels: Vec<u8>,
-    /// The classes that await the lookup of their series, and the packed labels of those.
+    /// The classes whose labels are known from a template, but whose series have not been looked up yet.
     pending: Vec<PendingSeries>,
+    /// The buffer that [`PendingSeries::labels`] indexes.
     pending_labels: Vec<u8>,
-    /// The rows or bytes of each class in the current run, plus one. 0 if it has no row.
+    /// The row count or byte count of each class in the current run, plus one. The offset distinguishes a class whose
+    /// lines are empty (1) from a class without rows (0).
     totals: Vec<u64>,
-    /// The first row of each class in the current run.
+    /// The first row of each class in the current run, in order of appearance. It has one spare element, because
+    /// [`Self::sum_by_class`] stores each row before it knows whether the class is new.
     first_rows: Vec<u32>,
-    needs_line: Vec<u32>,
+    /// The rows that the caller must evaluate from their lines.
+    deferred_rows: Vec<u32>,
 }
 
 struct PendingSeries {
@@ -130,7 +152,7 @@ impl RangeObserver {
             pending_labels: Vec::new(),
             totals: vec![0; classes.count],
             first_rows: vec![0; rows.len().min(classes.count) + 1],
-            needs_line: Vec::new(),
+            deferred_rows: Vec::new(),
             classes,
         };
         batch_observer.observe(rows)
@@ -154,7 +176,7 @@ impl RangeLeaf {
 }
 
 impl BatchObserver<'_> {
-    /// Splits `rows` into *runs*, which fall between the same two window edges and so into the same bucket.
+    /// Aggregates `rows` one run at a time. Returns the rows that the caller must evaluate from their lines.
     fn observe(mut self, rows: &[u32]) -> Result<Vec<u32>, Error> {
         let timestamps = &self.classes.batch.timestamps;
         let only_counts = self.observer.unwrap.is_none() && self.observer.accumulator == AccumulatorKind::Sum;
@@ -175,7 +197,7 @@ impl BatchObserver<'_> {
         }
 
         (self.reserve)(self.observer.memory_bytes())?;
-        Ok(self.needs_line)
+        Ok(self.deferred_rows)
     }
 
     /// Sums the rows or bytes of a run by class, and adds each sum to its series.
@@ -183,10 +205,10 @@ impl BatchObserver<'_> {
         let mut class_count = self.sum_by_class(run);
         let timestamp = self.classes.batch.timestamps[run[0] as usize];
 
-        let mut needs_lines = false;
+        let mut has_deferred_class = false;
         let mut first_rows = std::mem::take(&mut self.first_rows);
-        if class_count >= MIN_JOINED_CLASSES.max(self.classes.count / 8) {
-            // These rows yield the common templates.
+        if class_count >= MIN_JOINED_CLASSES.max(self.classes.count / MAX_JOIN_SPARSITY) {
+            // The join needs templates. Evaluating a few rows first is likely to produce the most common ones.
             self.resolve(&first_rows[..PREFETCH_BATCH])?;
             let joined = self.add_joined_totals(bucket, timestamp)?;
             self.keep_unfinished(&mut first_rows[..class_count], class_count - joined);
@@ -200,17 +222,17 @@ impl BatchObserver<'_> {
                 let total = std::mem::take(&mut self.totals[class]) - 1;
                 match self.outcomes[class] {
                     Outcome::Series(series, _) => self.observer.add(series, bucket, timestamp, total as f64),
-                    Outcome::NeedsLine => needs_lines = true,
+                    Outcome::NeedsLine => has_deferred_class = true,
                     Outcome::Unknown | Outcome::Dropped => {}
                 }
             }
         }
         self.first_rows = first_rows;
 
-        if needs_lines {
+        if has_deferred_class {
             for row in run {
                 if matches!(self.outcomes[self.class(*row)], Outcome::NeedsLine) {
-                    self.needs_line.push(*row);
+                    self.deferred_rows.push(*row);
                 }
             }
         }
@@ -224,12 +246,14 @@ impl BatchObserver<'_> {
         let mut packed = Vec::new();
         let mut joined = 0;
 
+        // With dense numbering, each base class owns one chunk of `totals`, indexed by the key's dictionary code.
         for (template, totals) in self.templates.iter().zip(self.totals.chunks_mut(key.column.code_count())) {
             let Template::Series { labels, .. } = template else { continue };
             if labels.before.len() + key.label.len() + labels.after.len() > MAX_JOINED_LABEL_BYTES {
                 continue;
             }
 
+            // The labels with an empty key value identify the template across batches.
             packed.clear();
             labels.pack(&self.template_labels, key.label, b"", &mut packed);
             let Some(mut join) = observer.sorted_series.join(&packed) else { continue };
@@ -298,14 +322,14 @@ impl BatchObserver<'_> {
         for rows in run.chunks(PREFETCH_BATCH) {
             self.resolve(rows)?;
             for row in rows {
-                let is_suspended = is_order_sensitive && !self.needs_line.is_empty();
+                let is_suspended = is_order_sensitive && !self.deferred_rows.is_empty();
                 match self.outcomes[self.class(*row)] {
                     Outcome::Series(series, value) if !is_suspended => {
                         let timestamp = self.classes.batch.timestamps[*row as usize];
                         let sample = self.sample(*row, value);
                         self.observer.add(series, bucket, timestamp, sample);
                     }
-                    Outcome::Series(..) | Outcome::NeedsLine => self.needs_line.push(*row),
+                    Outcome::Series(..) | Outcome::NeedsLine => self.deferred_rows.push(*row),
                     Outcome::Unknown | Outcome::Dropped => {}
                 }
             }
@@ -338,7 +362,8 @@ impl BatchObserver<'_> {
         if self.pending.is_empty() { Ok(()) } else { self.look_up_pending() }
     }
 
-    /// Returns `false` if the base class of `row` has no template.
+    /// Drops `class` or queues the lookup of its series, as the template of the row's base class dictates. Returns
+    /// `false` if there is no such template.
     fn apply_template(&mut self, row: u32, class: usize) -> bool {
         let Some(key) = &self.classes.key else { return false };
         match &self.templates[key.base_class(row)] {
@@ -381,6 +406,8 @@ impl BatchObserver<'_> {
     fn evaluate(&mut self, row: u32) -> Outcome {
         let observer = &mut *self.observer;
         let sample = match self.classes.evaluate(&mut observer.task, row) {
+            // The row passed the filters. Its line length is not needed here, because `sum_by_class` adds up the
+            // lengths.
             Ok(true) => observer.take_sample(0),
             Ok(false) => Sample::Dropped,
             Err(NeedsLine) => Sample::Failed,

@@ -2,14 +2,17 @@
 //!
 //! Every row group of a block has its own sorted dictionary of a label such as `user`, with mostly the same values. A
 //! hash lookup for each would miss the CPU cache, whereas a merge join with the earlier values reads memory in order.
+//!
+//! A *template* is a label set with one value left blank, such as `{level="info", user=_}`. For each template, the
+//! cache keeps a sorted list that maps the values seen so far to their series.
 
 use skald_model::StringInterner;
 
 const MAX_TEMPLATES: usize = 16;
-/// Each join reads all entries of its template, however few values it has.
+/// The maximum entries per template. A join may scan all of them even if it looks up only a few values.
 const MAX_ENTRIES: usize = 1 << 17;
 
-/// A cache of the series that result from putting short values into *templates*: label sets that lack one value.
+/// Maps a template and a short value for its blank to a series index.
 #[derive(Debug, Default)]
 pub(super) struct SortedSeries {
     templates: StringInterner,
@@ -17,18 +20,22 @@ pub(super) struct SortedSeries {
     entries: Vec<Vec<Entry>>,
 }
 
+/// Packing reduces the size of an entry from 32 bytes to 20.
 #[derive(Clone, Copy, Debug)]
 #[repr(C, packed(4))]
 struct Entry {
+    /// The value, encoded by [`sort_key`].
     key: u128,
     series: u32,
 }
 
-/// Looks up values of one template. It is correct in any order, but finds only those that ascend.
+/// Looks up values of one template, which should arrive in ascending order. A value that is out of order misses the
+/// cache, but still gets the right series. Dropping the join sorts the new entries into the list.
 pub(super) struct Join<'a> {
     entries: &'a mut Vec<Entry>,
-    /// The entries from here on were added by this join.
+    /// The length of the sorted prefix of `entries`. This join appends new entries after it.
     sorted_len: usize,
+    /// How far the join has advanced through the sorted prefix.
     position: usize,
 }
 
@@ -51,7 +58,8 @@ impl SortedSeries {
 }
 
 impl Join<'_> {
-    /// Returns the series of `value`, from `look_up` unless it is cached. Returns `None` if it cannot be cached.
+    /// Returns the series of `value`, calling `look_up` on a cache miss. Returns `None` if the value is empty or
+    /// too long, or if it is missing from a full cache.
     #[inline]
     pub(super) fn series(&mut self, value: &[u8], look_up: impl FnOnce() -> u32) -> Option<u32> {
         let key = sort_key(value)?;
