@@ -1,8 +1,20 @@
 //! Derives the pattern of a cluster by aligning its shapes.
 //!
-//! A shape is a sequence of *pieces*: punctuation, a token, punctuation, and so on. The keywords align the
-//! shapes. Between two keywords, pieces are aligned from both ends for as long as the punctuation agrees, and
-//! one wildcard stands for the rest.
+//! A *shape* is a log line with its values masked. A *cluster* is a set of shapes, its *members*, that have the same
+//! *keywords*: the tokens that identify a kind of message. The text before, between or after keywords is a *gap*.
+//!
+//! A shape is a sequence of *pieces*: punctuation, a token, punctuation, and so on. Within a gap, the members' pieces
+//! are paired into *columns* from both ends, for as long as the punctuation and field names agree. One wildcard
+//! stands for the unpaired *middle*, except for shared punctuation at its ends. With the keywords `copy` and `done`:
+//!
+//! ```text
+//! member    copy /a [/x] done
+//! member    copy /b [/y, /z] done
+//! pattern   copy <_> [/<*>] done
+//! ```
+//!
+//! An *outlier* is a value that is far rarer than the others in its position. A wildcard would hide it, so its
+//! members get a pattern of their own.
 
 use std::ops::Range;
 
@@ -12,21 +24,22 @@ use crate::Pattern;
 use crate::pattern::{ANY, WORD, is_blank, is_marker};
 use crate::token::{Role, Token};
 
-/// An outlier has at most this fraction of the lines of every regular value in its position.
+/// Every regular value in a position has at least this many times the lines of an outlier.
 const OUTLIER_RATIO: u64 = 100;
-/// The fraction for a position that has only one regular value.
+/// Replaces [`OUTLIER_RATIO`] in a position that has only one regular value.
 const CONSTANT_OUTLIER_RATIO: u64 = 20;
-/// More rare values than this are the tail of a variable's distribution.
+/// If a position has more rare values than this, they are ordinary values of a variable and not outliers.
 const MAX_OUTLIERS: usize = 3;
 
 /// A shape of a cluster.
 pub(crate) struct Member<'a> {
+    /// The caller's index of the shape, which [`Aligned::shapes`] reports.
     pub(crate) index: usize,
     pub(crate) text: &'a str,
     pub(crate) lines: u64,
     pub(crate) tokens: &'a [Token],
     /// The indexes of the tokens that are the cluster's keywords.
-    pub(crate) anchors: Vec<usize>,
+    pub(crate) keyword_tokens: Vec<usize>,
 }
 
 /// A pattern and the indexes of its shapes.
@@ -74,8 +87,8 @@ pub(crate) fn align(members: Vec<Member<'_>>) -> Vec<Aligned> {
     parts.values().map(|part| Aligned::new(Alignment::new(part).pattern, part)).collect()
 }
 
-/// Given the number of lines of each value in a position, returns the number up to which a value is an
-/// outlier: one of a few that are far rarer than all others. Returns 0 if there is none.
+/// Takes the line count of each value in a position, and returns the highest count that belongs to an outlier, or 0
+/// if there is no outlier. For example, the counts `[2, 500, 900]` yield 2.
 pub(crate) fn outlier_limit(mut lines: Vec<u64>) -> u64 {
     lines.sort_unstable();
     let max_outliers = MAX_OUTLIERS.min(lines.len().saturating_sub(1));
@@ -94,25 +107,26 @@ pub(crate) fn outlier_limit(mut lines: Vec<u64>) -> u64 {
 impl<'a> Alignment<'a> {
     fn new(members: &'a [Member<'a>]) -> Self {
         let mut alignment = Self { members, pattern: String::new(), outliers: vec![None; members.len()] };
-        for gap in 0..=members[0].anchors.len() {
-            alignment.gap(gap);
-            if gap < members[0].anchors.len() {
-                alignment.column(Column::Constant, |member| member.gap(gap).end);
+        for gap in 0..=members[0].keyword_tokens.len() {
+            alignment.append_gap(gap);
+            if gap < members[0].keyword_tokens.len() {
+                // The keyword is the piece directly after the gap.
+                alignment.append_column(Column::Constant, |member| member.gap_pieces(gap).end);
             }
         }
         alignment
     }
 
-    /// Appends the pattern of the text before the keyword `gap`.
-    fn gap(&mut self, gap: usize) {
+    /// Appends the pattern of gap number `gap`, which precedes the keyword with the same number.
+    fn append_gap(&mut self, gap: usize) {
         let members = self.members;
-        let shortest = members.iter().map(|member| member.gap(gap).len()).min().unwrap_or(0);
+        let shortest = members.iter().map(|member| member.gap_pieces(gap).len()).min().unwrap_or(0);
         let mut prefix = self.aligned_columns(shortest, |member, offset| member.nth(gap, offset));
         let mut suffix =
             self.aligned_columns(shortest - prefix.len(), |member, offset| member.nth_back(gap, offset));
 
         let has_middle = self.middles(gap, &prefix, &suffix).any(|text| !text.is_empty());
-        // A wildcard matches at least one byte, so the middle takes over columns until no member's is empty.
+        // A wildcard matches at least one byte, so columns move into the middle until every member has text there.
         while has_middle && self.middles(gap, &prefix, &suffix).any(str::is_empty) {
             let taken = prefix.pop().or_else(|| suffix.pop());
             if taken.is_none() {
@@ -121,14 +135,14 @@ impl<'a> Alignment<'a> {
         }
 
         for (offset, column) in prefix.iter().enumerate() {
-            self.column(*column, |member| member.nth(gap, offset));
+            self.append_column(*column, |member| member.nth(gap, offset));
         }
         if has_middle {
             let texts: Vec<_> = self.middles(gap, &prefix, &suffix).collect();
-            self.middle(&texts);
+            self.append_middle(&texts);
         }
         for (offset, column) in suffix.iter().enumerate().rev() {
-            self.column(*column, |member| member.nth_back(gap, offset));
+            self.append_column(*column, |member| member.nth_back(gap, offset));
         }
     }
 
@@ -157,13 +171,13 @@ impl<'a> Alignment<'a> {
     /// Returns each member's text in `gap` between the aligned columns.
     fn middles(&self, gap: usize, prefix: &[Column], suffix: &[Column]) -> impl Iterator<Item = &'a str> {
         self.members.iter().map(move |member| {
-            let pieces = member.gap(gap);
+            let pieces = member.gap_pieces(gap);
             member.pieces(pieces.start + prefix.len()..pieces.end - suffix.len())
         })
     }
 
     /// Appends the pattern of texts that do not align, keeping the punctuation that they start and end with.
-    fn middle(&mut self, texts: &[&'a str]) {
+    fn append_middle(&mut self, texts: &[&'a str]) {
         // The wildcard needs one byte of every text.
         let max_kept = texts.iter().map(|text| text.len().saturating_sub(1)).min().unwrap_or(0);
         let leading =
@@ -175,22 +189,22 @@ impl<'a> Alignment<'a> {
         let first = texts[0];
         let inner: Vec<_> = texts.iter().map(|text| &text[leading..text.len() - trailing]).collect();
         self.pattern.push_str(&first[..leading]);
-        self.push(&inner);
+        self.append_text_or_wildcard(&inner);
         self.pattern.push_str(&first[first.len() - trailing..]);
     }
 
     /// Appends the pattern of one `piece` of each member.
-    fn column(&mut self, column: Column, piece: impl Fn(&Member<'_>) -> usize) {
+    fn append_column(&mut self, column: Column, piece: impl Fn(&Member<'_>) -> usize) {
         let members = match column {
             Column::Constant => &self.members[..1],
             Column::Varying => self.members,
         };
         let texts: Vec<_> = members.iter().map(|member| member.piece(piece(member))).collect();
-        self.push(&texts);
+        self.append_text_or_wildcard(&texts);
     }
 
     /// Appends the text that all members have, or else a wildcard.
-    fn push(&mut self, texts: &[&'a str]) {
+    fn append_text_or_wildcard(&mut self, texts: &[&'a str]) {
         if texts.iter().all(|text| *text == texts[0]) {
             self.pattern.push_str(texts[0]);
             return;
@@ -216,7 +230,8 @@ impl<'a> Alignment<'a> {
             return;
         }
 
-        // Where values are masked, another host or path is no news, but a plain word is.
+        // If some texts contain masked values, the position holds identifiers such as hosts or paths, and a rare one is
+        // expected. Only a plain word counts as an outlier there.
         let has_masks = lines.keys().any(|text| text.contains(is_marker));
         for (text, outlier) in texts.iter().zip(&mut self.outliers) {
             if lines[text] <= limit && (!has_masks || text.chars().all(char::is_alphabetic)) {
@@ -233,21 +248,21 @@ fn share_punctuation(texts: &[&str], byte_at: impl Fn(&[u8]) -> u8) -> bool {
 }
 
 impl<'a> Member<'a> {
-    /// Returns the pieces before the keyword `gap`, back to the previous keyword. Token `i` is piece `2i + 1`.
-    fn gap(&self, gap: usize) -> Range<usize> {
-        let first_token = if gap == 0 { 0 } else { self.anchors[gap - 1] + 1 };
-        let end_token = self.anchors.get(gap).copied().unwrap_or(self.tokens.len());
+    /// Returns the range of pieces in gap number `gap`. Token `i` is piece `2i + 1`, and even pieces are punctuation.
+    fn gap_pieces(&self, gap: usize) -> Range<usize> {
+        let first_token = if gap == 0 { 0 } else { self.keyword_tokens[gap - 1] + 1 };
+        let end_token = self.keyword_tokens.get(gap).copied().unwrap_or(self.tokens.len());
         2 * first_token..2 * end_token + 1
     }
 
     /// Returns the piece at `offset` from the start of `gap`.
     fn nth(&self, gap: usize, offset: usize) -> usize {
-        self.gap(gap).start + offset
+        self.gap_pieces(gap).start + offset
     }
 
     /// Returns the piece at `offset` from the end of `gap`.
     fn nth_back(&self, gap: usize, offset: usize) -> usize {
-        self.gap(gap).end - 1 - offset
+        self.gap_pieces(gap).end - 1 - offset
     }
 
     fn is_value(&self, piece: usize) -> bool {

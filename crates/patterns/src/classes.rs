@@ -1,4 +1,15 @@
 //! Classifies the bytes of a line into bitmaps.
+//!
+//! Each class of bytes gets a bitmap with one bit per byte, and a byte can be in several classes. The `shape` module
+//! uses the bitmaps to find and mask values, which are words that contain a digit. *Glue* is the spaces and
+//! punctuation that may join two values into one, as in a timestamp.
+//!
+//! ```text
+//! line    at 10:5s
+//! word    11011011
+//! digit   00011010
+//! glue    00100100
+//! ```
 
 /// The bytes that one [`Block`] describes.
 pub(crate) const BLOCK_BYTES: usize = 64;
@@ -32,8 +43,9 @@ const CLASSES: [u64; 256] = {
 /// Bitmaps of 64 bytes of a line. The lowest bit is the first byte.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub(crate) struct Block {
+    /// Letters, digits and `_-./+`.
     pub(crate) word: u64,
-    /// At first the digits, then the words that contain one.
+    /// [`classify`] sets the bits of digits. The caller then extends them to the whole words that contain a digit.
     pub(crate) value: u64,
     /// Bytes that join two values.
     pub(crate) glue: u64,
@@ -62,7 +74,7 @@ fn classify_with(
     classify: impl Fn(&[u8; BLOCK_BYTES]) -> Block,
 ) -> bool {
     let (full, rest) = line.as_chunks::<BLOCK_BYTES>();
-    // A quote is in no class.
+    // Pad with quotes, which belong to no class and so set no bits.
     let mut padded = [b'"'; BLOCK_BYTES];
     padded[..rest.len()].copy_from_slice(rest);
 
@@ -96,7 +108,11 @@ const fn bitmap(classes: u64, class: usize) -> u64 {
     (classes >> (16 * class)) & 0xffff
 }
 
-/// Looks up 32 bytes at once: a shuffle by the low nibble yields one bit for each high nibble.
+/// Classifies 32 bytes at once, using a byte shuffle as a lookup in a table of 16 entries.
+///
+/// A byte's low nibble selects a table entry, and its high nibble selects a bit of that entry. The shuffle yields zero
+/// for every non-ASCII byte, so a clear bit has to mean "classified like a non-ASCII byte". Non-ASCII bytes are
+/// unusual, and belong to no other class.
 #[cfg(target_arch = "x86_64")]
 mod avx2 {
     use std::arch::x86_64::{
@@ -106,8 +122,8 @@ mod avx2 {
 
     use super::{Block, CLASSES, DIGIT, GLUE, UNUSUAL, WORD, bitmap};
 
-    /// By class and low nibble, the high nibbles of the bytes that the class treats unlike non-ASCII bytes, for
-    /// which a shuffle yields zero.
+    /// Bit `high` of `TABLES[class][low]` is set if the ASCII byte with those nibbles differs from non-ASCII
+    /// bytes, such as 128, in its membership of `class`.
     const TABLES: [[u8; 16]; 4] = {
         let mut tables = [[0; 16]; 4];
         let mut index = 0;
@@ -155,6 +171,7 @@ mod avx2 {
     #[target_feature(enable = "avx2")]
     fn misses(bytes: __m256i, table: [u8; 16]) -> u64 {
         let high_nibbles = _mm256_and_si256(_mm256_srli_epi16::<4>(bytes), _mm256_set1_epi8(7));
+        // Compute `1 << high_nibble` for each byte, and test that bit in `table[low_nibble]`.
         let bits = _mm256_shuffle_epi8(load([[1, 2, 4, 8, 16, 32, 64, 128]; 4].as_flattened()), high_nibbles);
         let found = _mm256_and_si256(_mm256_shuffle_epi8(load([table; 2].as_flattened()), bytes), bits);
         u64::from(_mm256_movemask_epi8(_mm256_cmpeq_epi8(found, _mm256_setzero_si256())) as u32)

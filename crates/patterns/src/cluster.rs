@@ -1,4 +1,17 @@
 //! Groups shapes that have the same keywords, after finding the keywords that are variables.
+//!
+//! A *shape* is a log line with its numbers and IDs masked. Its *keywords* are the tokens that may identify the kind
+//! of message. A keyword turns out to be a *variable* if enough different words occur in its position:
+//!
+//! ```text
+//! queue red is full
+//! queue blue is full       Four words occur between the same keywords, so they are
+//! queue green is full      variables, and the shapes form the cluster `queue <_> is full`.
+//! queue gray is full
+//! ```
+//!
+//! The search walks a trie of the keyword sequences, so the shapes of a node agree in all earlier keywords. It then
+//! compares the shapes by *context*: the keywords that follow. *Outcomes*, such as `failed`, are never variables.
 
 use std::ops::Range;
 
@@ -9,17 +22,17 @@ use crate::Pattern;
 use crate::align::{Aligned, Member, align, outlier_limit};
 use crate::token::{Role, Token, tokenize};
 
-/// The number of words that make a variable if they occur in the same position of otherwise equal lines.
+/// A position is a variable if this many different words occur there in shapes whose other keywords are equal.
 const FEW_WORDS: usize = 4;
-/// The number of words that do so after a noun such as `user`.
+/// The threshold after a noun such as `user`. It is the lowest, so a trie node with fewer words has no variable.
 const FEW_NAMES: usize = 3;
-/// The number of words that do so if the lines only start alike, or have hardly any other keywords.
+/// The threshold for shapes that only start alike, or that have hardly any other keywords.
 const MANY_WORDS: usize = 12;
-/// The number of words that make even a [`Role::Strong`] keyword a variable.
+/// The threshold at which even a [`Role::Strong`] keyword, such as a verb, is a variable.
 const VERY_MANY_WORDS: usize = 32;
-/// The number of keywords that a line needs beside a variable for the variable to be evident.
+/// [`FEW_WORDS`] applies only if a shape has at least this many keywords besides the variable.
 const MIN_CONTEXT: usize = 2;
-/// Finding a variable can make lines equal that reveal another one.
+/// The search is repeated, because removing one variable can give shapes equal contexts and so reveal another.
 const MAX_PASSES: usize = 3;
 
 /// A shape and its number of lines.
@@ -53,6 +66,7 @@ struct Keyword {
     hash: u64,
     /// The hash of all later keywords.
     suffix: u64,
+    /// The index in [`Shape::tokens`].
     token: u16,
     role: Role,
 }
@@ -84,7 +98,7 @@ struct Context {
     min_words: usize,
 }
 
-/// Clusters distinct shapes. The result depends on their order only in its own order.
+/// Clusters distinct shapes. Reordering the input affects only the order of the output, not the grouping.
 pub(crate) fn cluster(weighted: &[WeightedShape<'_>], cancellation: &Cancellation) -> Result<Vec<Cluster>> {
     let mut shapes = Vec::with_capacity(weighted.len());
     for shape in weighted {
@@ -126,7 +140,7 @@ fn remove_variables(shapes: &mut [Shape<'_>], cancellation: &Cancellation) -> Re
     while let Some(Range { mut start, end }) = nodes.pop() {
         cancellation.check()?;
         let node = &mut order[start..end];
-        node.sort_by_key(|index| shapes[*index].next_word());
+        node.sort_by_key(|index| shapes[*index].current_hash());
 
         let has_enough_words = children(shapes, node).nth(FEW_NAMES - 1).is_some();
         if has_enough_words {
@@ -135,11 +149,11 @@ fn remove_variables(shapes: &mut [Shape<'_>], cancellation: &Cancellation) -> Re
                 shape.keywords.remove(shape.cursor);
                 removed += 1;
             }
-            node.sort_by_key(|index| shapes[*index].next_word());
+            node.sort_by_key(|index| shapes[*index].current_hash());
         }
 
         for child in children(shapes, node) {
-            if child.len() >= FEW_NAMES && shapes[child[0]].next_word().is_some() {
+            if child.len() >= FEW_NAMES && shapes[child[0]].current_hash().is_some() {
                 nodes.push(start..start + child.len());
             }
             start += child.len();
@@ -151,9 +165,9 @@ fn remove_variables(shapes: &mut [Shape<'_>], cancellation: &Cancellation) -> Re
     Ok(removed)
 }
 
-/// Splits a sorted node of the trie by the next word.
+/// Splits a sorted node of the trie by the keyword at the cursor.
 fn children<'n>(shapes: &[Shape<'_>], node: &'n [usize]) -> impl Iterator<Item = &'n [usize]> {
-    node.chunk_by(|a, b| shapes[*a].next_word() == shapes[*b].next_word())
+    node.chunk_by(|a, b| shapes[*a].current_hash() == shapes[*b].current_hash())
 }
 
 /// Returns the shapes of `node` whose keyword at the cursor is a variable.
@@ -181,7 +195,7 @@ fn sorted_occurrences(shapes: &[Shape<'_>], node: &[usize]) -> Vec<Occurrence> {
     let mut occurrences = Vec::new();
     for &index in node {
         let shape = &shapes[index];
-        let Some(keyword) = shape.keyword(0) else { continue };
+        let Some(keyword) = shape.current_keyword() else { continue };
         let min_words = match keyword.role {
             Role::Outcome => continue,
             Role::Name => FEW_NAMES,
@@ -191,8 +205,9 @@ fn sorted_occurrences(shapes: &[Shape<'_>], node: &[usize]) -> Vec<Occurrence> {
         let context = Context { hash: keyword.suffix, min_words };
         occurrences.push(Occurrence { context, word: keyword.hash, shape: index });
 
-        // Variables that change together leave no two lines otherwise equal.
-        if let Some(next) = shape.keyword(1) {
+        // If several variables change together, no two shapes have the same remaining keywords. A looser context with a
+        // higher threshold covers that case: only the next keyword and the number of keywords must be equal.
+        if let Some(next) = shape.following_keyword() {
             let context =
                 Context { hash: mix(next.hash, shape.keywords.len() as u64), min_words: MANY_WORDS };
             occurrences.push(Occurrence { context, word: keyword.hash, shape: index });
@@ -208,7 +223,7 @@ fn interchangeable_words<'o>(shapes: &[Shape<'_>], occurrences: &'o [Occurrence]
     let mut words: Vec<_> = occurrences.chunk_by(|a, b| a.word == b.word).collect();
     if words.len() < VERY_MANY_WORDS {
         words.retain(|word| {
-            shapes[word[0].shape].keyword(0).is_some_and(|keyword| keyword.role <= Role::Word)
+            shapes[word[0].shape].current_keyword().is_some_and(|keyword| keyword.role <= Role::Word)
         });
     }
 
@@ -234,6 +249,7 @@ impl<'a> Shape<'a> {
         Self { text, lines, tokens, keywords, cursor: 0 }
     }
 
+    /// Prepares a pass: moves the cursor to the first keyword, and recomputes the suffix hashes.
     fn rewind(&mut self) {
         self.cursor = 0;
         let mut suffix = 0;
@@ -243,14 +259,18 @@ impl<'a> Shape<'a> {
         }
     }
 
-    fn keyword(&self, ahead: usize) -> Option<Keyword> {
-        self.keywords.get(self.cursor + ahead).copied()
+    fn current_keyword(&self) -> Option<Keyword> {
+        self.keywords.get(self.cursor).copied()
+    }
+
+    fn following_keyword(&self) -> Option<Keyword> {
+        self.keywords.get(self.cursor + 1).copied()
     }
 
     /// Returns the hash of the keyword at the cursor.
     #[inline]
-    fn next_word(&self) -> Option<u64> {
-        self.keyword(0).map(|keyword| keyword.hash)
+    fn current_hash(&self) -> Option<u64> {
+        self.current_keyword().map(|keyword| keyword.hash)
     }
 
     fn key(&self) -> ClusterKey {
@@ -284,8 +304,8 @@ impl<'a> Shape<'a> {
     }
 
     fn member(&self, index: usize) -> Member<'_> {
-        let anchors = self.keywords.iter().map(|keyword| keyword.token.into()).collect();
-        Member { index, text: self.text, lines: self.lines, tokens: &self.tokens, anchors }
+        let keyword_tokens = self.keywords.iter().map(|keyword| keyword.token.into()).collect();
+        Member { index, text: self.text, lines: self.lines, tokens: &self.tokens, keyword_tokens }
     }
 }
 

@@ -1,4 +1,13 @@
 //! Shrinks a [`ShapeTable`] by merging shapes where they are most varied.
+//!
+//! The table counts log lines by *shape*: the line with its values masked. Random text can produce unboundedly many
+//! shapes, so a full table is *generalized* in up to two phases:
+//!
+//! 1. A *cluster*, whose shapes differ only in variable words, is replaced with a pattern such as `user <_> left`.
+//! 2. A *family*, whose shapes start with the same tokens, is truncated to a pattern such as `request body: <*>`.
+//!
+//! A pattern that replaced many shapes becomes a *rule*, under which later matching shapes are counted directly.
+//! Frequent shapes and shapes with an *outcome*, a word such as `failed`, are truncated last.
 
 use std::cmp::Reverse;
 
@@ -17,26 +26,28 @@ const PREFIX_TOKENS: [usize; 10] = [32, 16, 12, 8, 6, 4, 3, 2, 1, 0];
 /// The index of the empty prefix in [`PREFIX_TOKENS`].
 const EMPTY_PREFIX: usize = PREFIX_TOKENS.len() - 1;
 const MIN_FAMILY_SHAPES: usize = 2;
-/// A family is crowded if it has this fraction of all shapes.
+/// A family is *crowded* if it has at least one in this many of the table's shapes.
 const CROWDED_FRACTION: usize = 16;
-/// A shape with this many lines is not the noise that fills a table.
+/// A shape with at least this many lines is a recurring message rather than random text.
 const FREQUENT_LINES: u64 = 8;
 const MAX_RULES: usize = 64;
+/// The number of slots in [`Rules::recent`].
 const RECENT_SHAPES: usize = 4096;
 
-/// The patterns that filled a table. Their new shapes are generalized on arrival, which is some twenty times
-/// cheaper than filling the table again.
+/// The patterns that replaced many shapes, newest first. A new shape that matches one is generalized on arrival, which
+/// is about twenty times cheaper than letting the table fill up and shrinking it again.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Rules {
     patterns: Vec<Box<[u8]>>,
-    /// The hashes of recent shapes whose text a rule dropped. A shape that recurs is not noise.
+    /// A direct-mapped cache of the hashes of shapes in which a rule hid free text. A shape that is seen a second
+    /// time is a recurring message, and bypasses the rules.
     recent: Vec<u64>,
 }
 
 /// A shape that can be truncated.
 struct Truncatable {
     text: String,
-    /// The length of the text before each of [`PREFIX_TOKENS`], if it has that many.
+    /// For each token count in [`PREFIX_TOKENS`], the byte length of that prefix, or `None` if no token follows it.
     prefixes: [Option<usize>; PREFIX_TOKENS.len()],
     /// Whether the shape is frequent or has an outcome.
     is_notable: bool,
@@ -72,13 +83,13 @@ enum Loss {
 #[cold]
 pub(crate) fn generalize(table: &mut ShapeTable, rules: &mut Rules, target_bytes: usize) {
     merge_clusters(table, rules, target_bytes);
-    // Truncation loses much more, so it is a last resort for when too little memory was freed.
+    // Truncation loses much more detail, so it runs only if the table is still over 50% above the target.
     if table.memory_bytes() > target_bytes + target_bytes / 2 {
         truncate_families(table, rules, target_bytes);
     }
 }
 
-/// Replaces the largest clusters with their patterns, which loses little that mining would have kept.
+/// Replaces the largest clusters with their patterns. Pattern mining would merge most of these shapes anyway.
 fn merge_clusters(table: &mut ShapeTable, rules: &mut Rules, target_bytes: usize) {
     let mut owned: Vec<_> =
         table.iter().map(|(shape, stats)| (shape.to_owned(), stats.extent.lines)).collect();
@@ -89,6 +100,7 @@ fn merge_clusters(table: &mut ShapeTable, rules: &mut Rules, target_bytes: usize
     clusters.sort_unstable_by_key(|cluster| (Reverse(cluster.shapes.len()), cluster.shapes[0]));
 
     for cluster in clusters.iter().filter(|cluster| cluster.shapes.len() > 1) {
+        // Large clusters are always merged and become rules. Smaller ones are merged only until the target is met.
         if cluster.shapes.len() >= shapes.len() / MAX_RULES {
             rules.push(&cluster.pattern.0);
         } else if table.memory_bytes() <= target_bytes {
@@ -120,11 +132,12 @@ fn truncate_families(table: &mut ShapeTable, rules: &mut Rules, target_bytes: us
             if table.memory_bytes() <= target_bytes {
                 return;
             }
+            // A later round may merge the new pattern into a shorter prefix.
             shapes.push(Truncatable::new(&general, FREQUENT_LINES));
         }
     }
 
-    // Only a few shapes with huge histograms get here.
+    // The target is still missed only if a few shapes have huge histograms. Merge them into a single wildcard.
     for shape in shapes.iter().filter(|shape| !shape.text.is_empty()) {
         table.replace(&shape.text, &char::from(ANY).to_string());
     }
@@ -132,6 +145,7 @@ fn truncate_families(table: &mut ShapeTable, rules: &mut Rules, target_bytes: us
 
 /// Returns the rounds of truncation, starting with those that lose least. A crowded family has `crowded` shapes.
 fn rounds(crowded: usize) -> Vec<Round> {
+    // The square root gives a second, much lower threshold that still grows with the table.
     let few = crowded.isqrt().max(MIN_FAMILY_SHAPES);
     let mut rounds = Vec::new();
     for spares_notable in [true, false] {
@@ -166,7 +180,7 @@ impl Rules {
     /// Returns the generalized shape under which to count a new `shape`, if there is one.
     pub(crate) fn apply(&mut self, shape: &[u8]) -> Option<&[u8]> {
         for pattern in &self.patterns {
-            let Some(loss) = absorb(pattern, shape) else { continue };
+            let Some(loss) = match_rule(pattern, shape) else { continue };
             if loss == Loss::Text {
                 let hash = xxh3_64(shape);
                 self.recent.resize(RECENT_SHAPES, 0);
@@ -189,13 +203,14 @@ impl Rules {
 }
 
 /// Returns what `pattern` hides of `shape`, if it matches without backtracking and without hiding an outcome.
-fn absorb(pattern: &[u8], shape: &[u8]) -> Option<Loss> {
+fn match_rule(pattern: &[u8], shape: &[u8]) -> Option<Loss> {
     let mut wildcards = memchr::memchr2_iter(WORD, ANY, pattern).peekable();
     let mut rest = shape.strip_prefix(&pattern[..*wildcards.peek()?])?;
     let mut loss = Loss::Values;
 
     while let Some(wildcard) = wildcards.next() {
         let literal = &pattern[wildcard + 1..wildcards.peek().copied().unwrap_or(pattern.len())];
+        // The wildcard takes at least one byte, and extends to the next occurrence of the literal's first byte.
         let length = match literal.first() {
             Some(first) => 1 + memchr::memchr(*first, rest.get(1..)?)?,
             None => rest.len(),
@@ -203,6 +218,7 @@ fn absorb(pattern: &[u8], shape: &[u8]) -> Option<Loss> {
         let hidden = str::from_utf8(&rest[..length]).ok().filter(|hidden| !hidden.is_empty())?;
         rest = rest[length..].strip_prefix(literal)?;
 
+        // The hidden text is a single word, a quoted string or free text. The `WORD` wildcard matches only the first.
         if !hidden.bytes().any(is_blank) {
             if is_significant(hidden) {
                 return None;
@@ -225,7 +241,8 @@ impl Truncatable {
         let mut prefixes = PREFIX_TOKENS.map(|count| tokens.get(count).map(|token| token.range().start));
         prefixes[EMPTY_PREFIX] = if text.is_empty() { None } else { Some(0) };
 
-        // A level says nothing about a line, so only failures and successes count.
+        // `Role::Outcome` also covers log levels, which most lines have. Only failures and successes make a shape
+        // notable.
         let has_outcome =
             tokens.iter().any(|token| token.role == Role::Outcome && contains_outcome(&text[token.range()]));
         let is_notable = lines >= FREQUENT_LINES || has_outcome;

@@ -1,4 +1,8 @@
 //! Finds the patterns that match a shape without trying all of them.
+//!
+//! A *shape* is a log line with its values masked, and a pattern is a shape with wildcards. The pattern
+//! `user <_> left` is filed under either `user` or `left`. A lookup collects the patterns filed under each word of the
+//! shape, discards those whose other words are missing according to a Bloom filter, and matches the rest in full.
 
 use rustc_hash::FxHashMap;
 use xxhash_rust::xxh3::xxh3_64;
@@ -8,7 +12,7 @@ use crate::pattern::{ANY, Matcher, WORD};
 
 /// The number of patterns that are filed under one word, which bounds the work per word of a shape.
 const MAX_PATTERNS_PER_WORD: usize = 128;
-/// A word that every shape has, for the patterns without another.
+/// A pseudo-word that every shape contains. Patterns without a real word are filed under it.
 const EMPTY_WORD: u64 = 0;
 
 /// Patterns with wildcards, each filed under one of the words that its shapes must contain.
@@ -22,15 +26,16 @@ pub(crate) struct Index {
 struct Posting {
     /// The index of the pattern.
     pattern: usize,
-    /// A Bloom filter of all its words.
+    /// A Bloom filter of all words of the pattern.
     words: u128,
 }
 
 impl Index {
-    /// Adds `pattern` under its least used word, and returns its index. Returns `None` if all of its words
-    /// are full.
+    /// Adds `pattern` under its least used word, and returns its index. Returns `None` if even that word already has
+    /// [`MAX_PATTERNS_PER_WORD`] patterns.
     pub(crate) fn insert(&mut self, pattern: &Pattern) -> Option<usize> {
-        let words = words(pattern.0.as_bytes());
+        let words = word_hashes(pattern.0.as_bytes());
+        // `false` sorts first, so any real word is preferred to the pseudo-word.
         let word =
             words.iter().copied().min_by_key(|word| (*word == EMPTY_WORD, self.pattern_count(*word)))?;
         if self.pattern_count(word) >= MAX_PATTERNS_PER_WORD {
@@ -49,7 +54,7 @@ impl Index {
 
     /// Returns the indexes of the patterns that match `shape`, in ascending order.
     pub(crate) fn matching(&self, matcher: &mut Matcher, shape: &[u8]) -> Vec<usize> {
-        let words = words(shape);
+        let words = word_hashes(shape);
         let present = bloom_filter(&words);
 
         let mut found = Vec::new();
@@ -69,7 +74,7 @@ impl Index {
 
 /// Returns the hashes of the words of a shape or pattern. A word that touches a wildcard may be a part of a
 /// longer one, and is skipped.
-fn words(text: &[u8]) -> Vec<u64> {
+fn word_hashes(text: &[u8]) -> Vec<u64> {
     let words = text.split(|byte| !matches!(*byte, b'a'..=b'z' | b'A'..=b'Z' | 0x80.. | WORD | ANY));
     let whole = words.filter(|word| !word.is_empty() && !word.iter().any(|byte| matches!(*byte, WORD | ANY)));
     whole.map(xxh3_64).chain([EMPTY_WORD]).collect()

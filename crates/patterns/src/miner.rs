@@ -1,9 +1,18 @@
 //! Groups shapes into patterns.
 //!
+//! A *shape* is a log line with its values masked, and a pattern is a shape that may have wildcards. A table that ran
+//! out of memory also holds *generalized* shapes, which already contain wildcards.
+//!
 //! # Exactness
-//! Patterns can overlap, so they are ranked, and a shape belongs to the first pattern that matches it. That
-//! pattern becomes an exclusion of every later one that matches the shape. A shape therefore fails the filter of
-//! every pattern but its own, whose exclusions all rank higher and so do not match it.
+//! A query for a pattern must return exactly the lines counted for it, although patterns can overlap. Patterns are
+//! therefore ranked, most specific first, and a shape belongs to the first one that matches it. That pattern becomes an
+//! *exclusion* of every later pattern that also matches the shape:
+//!
+//! ```text
+//! rank  pattern           its lines
+//! 0     job <_> failed    those that match it
+//! 1     job <*>           those that match it, but not the exclusion `job <_> failed`
+//! ```
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -21,7 +30,7 @@ use crate::{LineStats, Pattern, ShapeTable, Shaper};
 const MIN_EXCLUSION_LIMIT: usize = 4;
 /// The budget for the exclusions of a pattern, which must fit in a query even if quoting doubles them.
 const MAX_EXCLUSION_BYTES: usize = 32 << 10;
-/// The LogQL around an exclusion.
+/// The estimated size of the LogQL syntax around an exclusion, as in `!= pattern("…")`.
 const EXCLUSION_OVERHEAD_BYTES: usize = 16;
 
 /// The patterns of some [`ShapeTable`]s. Each counted line belongs to exactly one pattern.
@@ -29,6 +38,7 @@ const EXCLUSION_OVERHEAD_BYTES: usize = 16;
 pub struct Mined {
     /// The patterns, in an order that depends only on the lines.
     pub patterns: Vec<MinedPattern>,
+    /// The position in `patterns` of each counted shape.
     by_shape: FxHashMap<Box<[u8]>, usize>,
     /// Classifies the lines whose shapes were generalized.
     index: Index,
@@ -59,7 +69,7 @@ struct Row<'a> {
 #[derive(Default)]
 struct Assignment {
     index: Index,
-    /// The first candidates are those of the index, in the order of their rank.
+    /// The patterns of `index` come first, at their ranks. The shapes that are their own pattern follow.
     candidates: Vec<Candidate>,
 }
 
@@ -98,11 +108,12 @@ impl Mined {
         }
     }
 
-    /// Appends a pattern for each shape of the candidate `rank`, which is too general. The shapes need no
-    /// exclusions, and the candidate still works as one for others.
+    /// Handles a candidate that needs too many exclusions, by making each of its shapes a pattern of its own.
+    /// These need no exclusions. Other patterns can still use the candidate's pattern as an exclusion.
     fn push_separately(&mut self, rank: usize, shapes: &[&[Row<'_>]]) {
         for rows in shapes {
             let pattern = Pattern(rows[0].shape.to_owned());
+            // The lines of a generalized shape are not in `by_shape`, so they must be reachable through `index`.
             if pattern.has_wildcard() {
                 self.positions[rank] = Some(self.patterns.len());
             }
@@ -216,7 +227,8 @@ impl Assignment {
     }
 }
 
-/// Sorts the most specific clusters first: by their outcomes, and then by their literal text.
+/// Sorts the most specific clusters first: by their number of outcome words such as `failed`, and then by the length
+/// of their literal text.
 fn rank_key(cluster: &Cluster) -> impl Ord + use<> {
     let literal_bytes: usize = cluster.pattern.0.split(is_marker).map(str::len).sum();
     (Reverse(cluster.outcomes), Reverse(literal_bytes), cluster.shapes[0])

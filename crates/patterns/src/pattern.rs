@@ -1,4 +1,14 @@
 //! Patterns: their syntax, and the lines that they match.
+//!
+//! A pattern matches the *shape* of a line: the line with each value, such as a number, masked. In memory, each
+//! placeholder is one control character, called a *marker*. `MASK` (`<#>`) and `CUT` (`<...>`) also occur in shapes
+//! and match only themselves. `WORD` (`<_>`) and `ANY` (`<*>`) are the wildcards.
+//!
+//! ```text
+//! line      read 512 bytes from /etc/hosts
+//! shape     read <#> bytes from /etc/hosts
+//! pattern   read <#> bytes from <_>
+//! ```
 
 use std::cell::RefCell;
 use std::cmp::Reverse;
@@ -7,9 +17,9 @@ use std::fmt::{self, Write as _};
 use crate::Shaper;
 use crate::shape::{CUT, MASK, MAX_SHAPE_BYTES, is_unprintable};
 
-/// In a pattern, one or more bytes of a shape, without blanks.
+/// The wildcard that matches one or more bytes other than blanks.
 pub(crate) const WORD: u8 = 3;
-/// In a pattern, one or more bytes of a shape.
+/// The wildcard that matches one or more arbitrary bytes.
 pub(crate) const ANY: u8 = 4;
 
 /// A marker byte, and the name that stands for it between `<` and `>`.
@@ -30,7 +40,7 @@ const MIN_LITERAL_BYTES: usize = 3;
 const MAX_LITERALS: usize = 4;
 /// A regular expression that reaches this length ignores the rest of the line.
 const MAX_REGEX_BYTES: usize = 4096;
-/// Matches a value up to a digit: glue and calendar names, then the start of a word.
+/// Matches a masked value up to a digit: any punctuation and names such as `Jan` or `Mon`, then the start of a word.
 const NUMBER_REGEX: &str = r"(?:\W|[A-Z][a-z]{2}\b)*[\w./+-]*\d";
 
 /// A pattern of lines: a shape, parts of which may be wildcards. `Display` prints the text that
@@ -148,7 +158,10 @@ impl Pattern {
     pub fn to_regex(&self) -> String {
         // Unicode classes are expensive to compile, and needed only to tell words of other scripts apart.
         let letters = if self.0.is_ascii() { "" } else { r"\pL" };
+        // A value consists of words with a digit, characters outside printable ASCII, and the ends of ANSI escape
+        // sequences.
         let value = format!(r"(?:{NUMBER_REGEX}[\w./+µ-]*|[^ -~{letters}]|\[[AKm])+");
+        // A word has no blanks, except within a masked value.
         let word = format!(r"(?:[^ \t\n]|{NUMBER_REGEX})+");
         format!("(?s){}", self.regex_with(&value, &word))
     }
@@ -159,6 +172,7 @@ impl Pattern {
         self.regex_with(value, r"\S+")
     }
 
+    /// Builds an anchored expression, substituting `value` for each `<#>` and `word` for each `<_>`.
     fn regex_with(&self, value: &str, word: &str) -> String {
         let mut regex = String::from("^");
         for character in self.0.chars() {

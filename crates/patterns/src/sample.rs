@@ -13,7 +13,8 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use crate::codec::{put_bytes, put_i64, take_bytes, take_i64};
 
 /// The budget of a sample. An entry is charged at least [`MIN_ENTRY_BYTES`], so there are at most 4,096.
-/// A query holds one sample per level and two copies of its result, in as little as 16 MB of query memory.
+/// The budget is small because a query with as little as 16 MB of memory must hold one sample per log level, and two
+/// copies of its result.
 const MAX_BYTES: usize = if cfg!(test) { 8 << 10 } else { 1 << 20 };
 const MIN_ENTRY_BYTES: usize = 256;
 /// The estimated memory of a stream's count, in addition to its labels.
@@ -170,6 +171,7 @@ impl Sample {
         self.entry_bytes += entry.charged_bytes();
         self.entries.push(HashedEntry { hash, entry });
         while self.entry_bytes > MAX_BYTES {
+            // Hashes are uniform, so each step evicts about an eighth of the entries.
             self.lower_threshold(self.threshold / 8 * 7);
         }
     }
@@ -181,6 +183,13 @@ impl Sample {
         }
     }
 
+    /// Appends the wire format. Hashes are omitted, because the decoder recomputes them.
+    ///
+    /// ```text
+    /// varint n, n × (bytes labels, varint entry count)
+    /// i64 threshold
+    /// varint n, n × (varint stream index, i64 timestamp, bytes line, bytes metadata)
+    /// ```
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         let streams = self.streams();
         put_varint(out, streams.len() as u64);
@@ -189,11 +198,11 @@ impl Sample {
             put_varint(out, *count);
         }
 
-        let streams: Vec<&Labels> = streams.keys().collect();
+        let sorted_labels: Vec<&Labels> = streams.keys().collect();
         put_i64(out, self.threshold as i64);
         put_varint(out, self.entries.len() as u64);
         for HashedEntry { entry, .. } in &self.entries {
-            let stream_index = streams.partition_point(|labels| **labels < entry.stream);
+            let stream_index = sorted_labels.partition_point(|labels| **labels < entry.stream);
             put_varint(out, stream_index as u64);
             put_i64(out, entry.timestamp);
             put_bytes(out, &entry.line);

@@ -7,7 +7,15 @@
 //! mistaken for a marker.
 //!
 //! Every line of a query is shaped, so the line is classified into bitmaps of 64 bytes, and words are found
-//! with arithmetic on those instead of a branch per byte.
+//! with arithmetic on those instead of a branch per byte. *Glue* is the blanks and punctuation that can join values.
+//!
+//! ```text
+//! line                             at 10:5s ok
+//! digits                           ...11.1....
+//! extended to whole words          ...11.11...
+//! with the glue between values     ...11111...
+//! shape                            at <MASK> ok
+//! ```
 
 use std::ops::Range;
 
@@ -20,7 +28,8 @@ pub(crate) const CUT: u8 = 2;
 
 /// The length of the longest line that is shaped in full.
 const MAX_LINE_BYTES: usize = 4096;
-/// A longer line keeps this much of its shape. A limit on the line would move with the width of its numbers.
+/// A longer line keeps this many bytes of its shape. The limit applies after masking, so that the position of the cut
+/// does not depend on how many digits the line's numbers have.
 const MAX_HEAD_BYTES: usize = 2048;
 /// A longer multi-line entry also keeps this much of its last line, where Python prints the exception.
 const MAX_TAIL_BYTES: usize = 512;
@@ -41,6 +50,7 @@ impl Shaper {
         self.shape.clear();
         if line.len() <= MAX_LINE_BYTES {
             self.append(line);
+            // A plain ASCII line has no carriage return, so it cannot be a redrawn line.
             if self.blocks.iter().all(|block| block.unusual == 0) {
                 return &self.shape;
             }
@@ -77,6 +87,7 @@ impl Shaper {
         }
     }
 
+    /// Appends the shape of `line`: copies the text between values, and writes a [`MASK`] for each value.
     fn append(&mut self, line: &[u8]) {
         self.find_values(line);
         let mut literal_start = 0;
@@ -85,6 +96,7 @@ impl Shaper {
         let mut carry = 0;
 
         for (index, block) in self.blocks.iter().enumerate() {
+            // Only glue that precedes a value remains. Filling forward keeps the part that also follows one.
             let joined = fill_forward(block.value, block.value | block.glue, &mut carry);
             let masked = joined | block.masked;
             // The bits at which a mask starts or ends.
@@ -117,11 +129,13 @@ impl Shaper {
             self.classify_unusual(line);
         }
 
+        // Extend each digit to the end of its word.
         let mut carry = 0;
         for block in &mut self.blocks {
             block.value = fill_forward(block.value, block.word, &mut carry);
         }
 
+        // Extend each value to the start of its word, and keep the glue that leads up to a value.
         let mut word_carry = 0;
         let mut glue_carry = 0;
         for block in self.blocks.iter_mut().rev() {
@@ -157,6 +171,7 @@ impl Shaper {
         match character {
             // The blocks of a progress bar.
             Some('\u{2580}'..='\u{259f}') => self.mark(start..end, |block| &mut block.glue),
+            // The unit in `5µs` belongs to the number.
             Some('µ') if line[..start].last().is_some_and(u8::is_ascii_digit) => {
                 self.mark(start..end, |block| &mut block.word);
             }
@@ -179,11 +194,12 @@ impl Shaper {
     }
 }
 
-/// Appends the marker for the value at the start of `rest`, unless the previous one takes it in.
+/// Appends a [`MASK`] for the value at the start of `rest`, unless the shape already ends with one.
 #[inline]
 fn push_mask(shape: &mut Vec<u8>, rest: &[u8]) {
     match rest {
         [b'0'..=b'9', ..] => trim_before_number(shape),
+        // The slashes of a URL stay visible, although they are word characters.
         [b'/', b'/', ..] => shape.extend_from_slice(b"//"),
         _ => {}
     }
@@ -215,7 +231,8 @@ fn last_frame(line: &[u8]) -> Option<&[u8]> {
     (is_redrawn && frame.len() < MAX_LINE_BYTES).then_some(frame)
 }
 
-/// Returns `true` for the characters that no shape contains. LogQL strings use the last ones for raw bytes.
+/// Returns `true` for the characters that no shape contains: most control characters, and the last 256 code points,
+/// with which LogQL strings represent raw bytes.
 pub(crate) fn is_unprintable(character: char) -> bool {
     (character.is_control() && !matches!(character, '\t' | '\n' | '\r')) || character >= '\u{10ff00}'
 }
@@ -239,6 +256,7 @@ fn is_continuation_byte(byte: u8) -> bool {
 #[inline]
 fn fill_forward(seeds: u64, runs: u64, carry: &mut u64) -> u64 {
     let seeds = (seeds | *carry) & runs;
+    // Adding a seed ripples a carry through the rest of its run, and the XOR reveals the bits that flipped.
     let filled = (runs.wrapping_add(seeds) ^ runs | seeds) & runs;
     *carry = filled >> 63;
     filled
@@ -258,12 +276,16 @@ fn fill_backward(seeds: u64, mut runs: u64, carry: &mut u64) -> u64 {
 
 /// Returns the length of the ANSI control sequence at the start of `text`, or 1 if there is none.
 fn escape_length(text: &[u8]) -> usize {
+    // ESC, `[` and the final letter.
+    const FRAMING_BYTES: usize = 3;
+
     let [_, b'[', rest @ ..] = text else { return 1 };
     let parameters = rest.iter().take_while(|byte| matches!(byte, b'0'..=b'9' | b';' | b'?')).count();
     let has_number = rest[..parameters].last().is_some_and(u8::is_ascii_digit);
     match rest.get(parameters) {
-        Some(last) if has_number && last.is_ascii_alphabetic() => parameters + 3,
-        Some(b'A' | b'K' | b'm') if parameters == 0 => 3,
+        Some(last) if has_number && last.is_ascii_alphabetic() => parameters + FRAMING_BYTES,
+        // Cursor up, erase line and reset colors are common without a parameter.
+        Some(b'A' | b'K' | b'm') if parameters == 0 => FRAMING_BYTES,
         _ => 1,
     }
 }
@@ -273,7 +295,9 @@ fn escape_length(text: &[u8]) -> usize {
 fn trim_before_number(shape: &mut Vec<u8>) {
     while shape.last() == Some(&b' ') {
         match shape[..] {
+            // The final space is padding if it starts the line, or follows a space, an opening bracket or a value.
             [_] | [.., b' ' | b'[' | b'(' | MASK, _] => shape.truncate(shape.len() - 1),
+            // The shape ends with a whole word such as `Jan ` or `Mon, `. No such name starts with a letter after W.
             [ref before @ .., a @ b'A'..=b'W', b, c, _]
             | [ref before @ .., a @ b'A'..=b'W', b, c, b',', _]
                 if is_calendar_name([a, b, c]) && !before.last().is_some_and(u8::is_ascii_alphabetic) =>

@@ -1,4 +1,7 @@
 //! Counts of lines by shape.
+//!
+//! A *shape* is a line with its values masked, such as `took <#>`. A table that exceeds its memory limit is
+//! *generalized*: similar shapes are merged into one that has wildcards. A *step* is one interval of a histogram.
 
 use rustc_hash::FxHashMap;
 use skald_model::Timestamp;
@@ -10,7 +13,7 @@ use crate::pattern::{ANY, WORD};
 use crate::shape::{MAX_SHAPE_BYTES, truncate};
 use crate::{Extent, Shaper};
 
-/// The memory at which a table is generalized to half of it, unless its limit was lowered.
+/// The default memory limit. A table that exceeds its limit is generalized down to half of the limit.
 pub(crate) const MAX_BYTES: usize = if cfg!(test) { 256 << 10 } else { 16 << 20 };
 /// A lower limit would leave no room for a few long histograms.
 const MIN_LIMIT_BYTES: usize = MAX_BYTES / 16;
@@ -27,9 +30,10 @@ pub struct ShapeTable {
     /// The keys are valid UTF-8. Generalized shapes contain wildcards.
     shapes: FxHashMap<Box<[u8]>, ShapeStats>,
     memory_bytes: usize,
-    /// How far the limit is below [`MAX_BYTES`].
+    /// How far the limit is below [`MAX_BYTES`]. Storing the difference gives a default table the full limit.
     limit_reduction_bytes: usize,
     is_generalized: bool,
+    /// Patterns from earlier generalizations. A new shape that matches one is counted under that pattern.
     rules: Rules,
 }
 
@@ -39,7 +43,7 @@ pub(crate) struct ShapeStats {
     pub(crate) extent: Extent,
     bytes: u64,
     histogram: Vec<(Timestamp, u64)>,
-    /// The start of the oldest line. Of several, the smallest, so that their order does not matter.
+    /// The start of the oldest line. Ties go to the line that sorts first, so that arrival order does not matter.
     example: Vec<u8>,
 }
 
@@ -61,7 +65,7 @@ pub struct LineStats {
 pub struct CountedShape<'a> {
     /// The text that the lines share. Control characters stand for the rest.
     pub text: &'a str,
-    /// Whether it stands for several shapes. Otherwise `text` is what [`Shaper::shape`] returns for the lines.
+    /// Whether `text` has wildcards and stands for several shapes. Otherwise it is what [`Shaper::shape`] returns.
     pub is_generalized: bool,
     /// The number and time span of the lines.
     pub extent: Extent,
@@ -125,7 +129,8 @@ impl ShapeTable {
 
     /// Generalizes the table to about `target_bytes`, if it is larger.
     pub fn shrink_to(&mut self, target_bytes: usize) {
-        // Generalizing cannot shrink the histogram of a single shape, which the query's steps bound instead.
+        // Generalizing can leave two shapes: the empty one and a lone wildcard. It cannot shrink their
+        // histograms, whose size is bounded by the query's number of steps instead.
         if self.memory_bytes > target_bytes && self.shapes.len() > 2 {
             let mut rules = std::mem::take(&mut self.rules);
             generalize(self, &mut rules, target_bytes);
@@ -149,6 +154,7 @@ impl ShapeTable {
         }
     }
 
+    /// Applies `change` to the statistics of `shape`, creating them if necessary, and accounts for their memory.
     #[inline]
     fn update(&mut self, shape: &[u8], change: impl FnOnce(&mut ShapeStats)) {
         let stats = match self.shapes.get_mut(shape) {

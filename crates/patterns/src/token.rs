@@ -1,4 +1,16 @@
 //! Splits a shape into tokens, and decides from syntax alone how likely each one is to be a variable.
+//!
+//! A *shape* is a log line in which control characters, called *markers*, stand for masked values (`MASK`), omitted
+//! text (`CUT`) and wildcards (`WORD` and `ANY`). Each token gets a [`Role`]:
+//!
+//! ```text
+//! upload  failed   user  alice  /tmp/x
+//! Word    Outcome  Word  Name   Value
+//! ```
+//!
+//! Some roles depend on the whole line. If it has a message field such as `msg="…"`, that message identifies the line,
+//! and other fields matter little. Without one, the field names identify it. The tokenizer therefore first assigns each
+//! token a [`Draft`], and resolves the drafts at the end.
 
 use std::ops::Range;
 
@@ -9,7 +21,8 @@ use crate::vocabulary::{Meaning, contains_outcome, is_participle, is_significant
 /// The depth to which quotes within quotes are recognized.
 const MAX_QUOTE_DEPTH: usize = 3;
 const MAX_THREAD_NAME_BYTES: usize = 128;
-/// The number of keywords that count before a cut. Later ones depend on where the cut happens to fall.
+/// In a truncated shape, only this many keywords before the cut count. Whether later ones are present depends on
+/// where the cut happens to fall.
 const MAX_KEYWORDS_BEFORE_CUT: usize = 24;
 /// Shorter words of hex letters, such as `face`, are not taken for IDs.
 const MIN_HEX_ID_BYTES: usize = 6;
@@ -29,9 +42,9 @@ pub(crate) struct Token {
 pub(crate) enum Role {
     /// A masked value, a path, a quoted name, or the value of a field.
     Value,
-    /// The name of a field beside a message.
+    /// The name of a field in a line that has a message field.
     Key,
-    /// A word after a noun such as `user`, which takes fewer others than a `Word` to be a variable.
+    /// A word after a noun such as `user`. It needs fewer alternatives than a `Word` to count as a variable.
     Name,
     /// A word that is a variable if a few others occur in its place.
     Word,
@@ -56,7 +69,7 @@ enum Draft {
         with: Role,
         without: Role,
     },
-    /// A name with dots or hyphens: a value, unless the line says nothing else.
+    /// A name with dots or hyphens. It is a value if the line has ordinary words, and a `Word` otherwise.
     Compound,
 }
 
@@ -82,8 +95,9 @@ impl Token {
 
 /// Returns the tokens of `shape` in order. They are not empty, and no two keywords are adjacent.
 pub(crate) fn tokenize(shape: &str) -> Vec<Token> {
+    // The capacity assumes about four bytes per token.
     let mut tokenizer = Tokenizer { shape, drafts: Vec::with_capacity(shape.len() / 4), has_message: false };
-    tokenizer.text(0..shape.len(), 0);
+    tokenizer.scan_text(0..shape.len(), 0);
     tokenizer.finish()
 }
 
@@ -92,6 +106,7 @@ impl Tokenizer<'_> {
     fn finish(self) -> Vec<Token> {
         let has_words =
             self.drafts.iter().any(|(_, draft)| matches!(draft, Draft::Final(Role::Word | Role::Strong)));
+        // Without a cut the offset is 0, so that no token precedes it.
         let cut = memchr::memchr2(CUT, ANY, self.shape.as_bytes()).unwrap_or(0);
 
         let mut tokens = Vec::with_capacity(self.drafts.len());
@@ -116,20 +131,21 @@ impl Tokenizer<'_> {
         tokens
     }
 
-    /// Tokenizes free text, which may contain fields in the syntax of logfmt, JSON or Python.
-    fn text(&mut self, Range { mut start, end }: Range<usize>, depth: usize) {
+    /// Tokenizes free text, which may contain fields in the syntax of logfmt, JSON or Python. `depth` is the number of
+    /// strings and field values that enclose the text.
+    fn scan_text(&mut self, Range { mut start, end }: Range<usize>, depth: usize) {
         let bytes = &self.shape.as_bytes()[..end];
         while let Some(character) = self.shape[start..end].chars().next() {
             start = if depth < MAX_QUOTE_DEPTH
                 && let Some(string) = quoted(bytes, start)
             {
-                self.string_or_field(string, start..end, depth)
+                self.scan_string_or_field(string, start..end, depth)
             } else if is_word(character) || is_marker(character) {
-                self.word_or_field(start..end, depth)
+                self.scan_word_or_field(start..end, depth)
             } else if character == '['
                 && let Some(name) = self.thread_name(start, end)
             {
-                self.value(name.clone(), Meaning::Other);
+                self.push_value(name.clone(), Meaning::Other);
                 name.end
             } else {
                 start + character.len_utf8()
@@ -137,42 +153,43 @@ impl Tokenizer<'_> {
         }
     }
 
-    /// Tokenizes the `string` at the start of `rest`, and its value if it is a key. Returns where to go on.
-    fn string_or_field(&mut self, string: Literal, rest: Range<usize>, depth: usize) -> usize {
+    /// Tokenizes the `string` at the start of `rest`, and its value if it is a key. Returns the next offset.
+    fn scan_string_or_field(&mut self, string: Literal, rest: Range<usize>, depth: usize) -> usize {
         let bytes = &self.shape.as_bytes()[..rest.end];
         let before = &bytes[..rest.start];
         if bytes.get(string.end) == Some(&b':') && is_json_key(before) {
             let blanks = bytes[string.end + 1..].iter().take_while(|byte| **byte == b' ').count();
-            return self.field(string.content, string.end + 1 + blanks..rest.end, depth);
+            return self.scan_field(string.content, string.end + 1 + blanks..rest.end, depth);
         }
 
         let text = &bytes[string.content.clone()];
         let is_phrase = text.iter().copied().any(is_blank);
-        // In access logs, the user agent follows the quoted referrer.
+        // A user agent starts like `Mozilla/5.0 (`, whose first word is masked, or follows an access log's quoted
+        // referrer.
         let is_user_agent = text.starts_with(&[MASK, b' ', b'(']) || before.ends_with(b"\" ");
         if is_phrase && !is_user_agent {
-            self.text(string.content, depth + 1);
+            self.scan_text(string.content, depth + 1);
         } else {
-            self.value(string.content, Meaning::Other);
+            self.push_value(string.content, Meaning::Other);
         }
         string.end
     }
 
-    /// Tokenizes the word at the start of `rest`, and its value if it is a key. Returns where to go on.
-    fn word_or_field(&mut self, rest: Range<usize>, depth: usize) -> usize {
+    /// Tokenizes the word at the start of `rest`, and its value if it is a key. Returns the next offset.
+    fn scan_word_or_field(&mut self, rest: Range<usize>, depth: usize) -> usize {
         let text = &self.shape[rest.clone()];
         let length = word_length(text);
         let end = rest.start + length;
         if text[length..].starts_with('=') && !text.starts_with(is_marker) {
-            return self.field(rest.start..end, end + 1..rest.end, depth);
+            return self.scan_field(rest.start..end, end + 1..rest.end, depth);
         }
 
-        self.word(rest.start..end);
+        self.push_word(rest.start..end);
         end
     }
 
     /// Tokenizes the field `key`, whose value is at the start of `rest`. Returns the offset at which to go on.
-    fn field(&mut self, key: Range<usize>, rest: Range<usize>, depth: usize) -> usize {
+    fn scan_field(&mut self, key: Range<usize>, rest: Range<usize>, depth: usize) -> usize {
         let name = &self.shape[key.clone()];
         let kind = meaning(name.trim_start_matches(['@', '_']));
         let role = if name.contains(is_marker) { Role::Value } else { Role::Strong };
@@ -181,33 +198,37 @@ impl Tokenizer<'_> {
         let bytes = &self.shape.as_bytes()[..rest.end];
         let Literal { content: value, end } =
             quoted(bytes, rest.start).unwrap_or_else(|| unquoted(bytes, rest.start));
+        // The value of a field such as `msg` or `error` is free text.
         if matches!(kind, Meaning::MessageKey | Meaning::Outcome) && depth < MAX_QUOTE_DEPTH {
             self.has_message |= kind == Meaning::MessageKey && !value.is_empty();
             let first = self.drafts.len();
-            self.text(value, depth + 1);
-            // A message of one word is as telling as a verb.
+            self.scan_text(value, depth + 1);
+            // A message of a single word identifies the line, so that word is unlikely to be a variable.
             if let [(_, draft @ (Draft::Compound | Draft::Final(Role::Word)))] = &mut self.drafts[first..] {
                 *draft = Draft::Final(Role::Strong);
             }
         } else {
-            self.value(value, kind);
+            self.push_value(value, kind);
         }
         end
     }
 
-    /// Adds a quoted name, or the value of a field whose key means `key`.
-    fn value(&mut self, range: Range<usize>, key: Meaning) {
+    /// Adds a quoted name or the value of a field. `key` is the meaning of the field's name, or `Other` if there
+    /// is none.
+    fn push_value(&mut self, range: Range<usize>, key: Meaning) {
         let text = &self.shape[range.clone()];
         let is_name = text.chars().all(|c| is_word(c) && c != '/');
 
         let draft = match meaning(text) {
+            // As in `healthy=false`.
             Meaning::Boolean if key == Meaning::State => Draft::Final(Role::Outcome),
             Meaning::Boolean => Draft::ByMessage { with: Role::Value, without: Role::Outcome },
             _ if is_name && is_significant(text.trim_start_matches('-')) => Draft::Final(Role::Outcome),
-            // As in `tensor([nan])`.
+            // A NaN within a printed structure, such as `tensor([nan])`, signals a failure.
             _ if text.ends_with([')', ']']) && text.contains("nan") && contains_outcome(text) => {
                 Draft::Final(Role::Outcome)
             }
+            // As in `status=pending`.
             _ if is_name && key == Meaning::DetailKey && is_participle(text) => Draft::Final(Role::Strong),
             _ if is_name && key == Meaning::DetailKey => {
                 Draft::ByMessage { with: Role::Value, without: Role::Strong }
@@ -217,8 +238,8 @@ impl Tokenizer<'_> {
         self.push(range, draft);
     }
 
-    /// Adds a word of free text.
-    fn word(&mut self, range: Range<usize>) {
+    /// Adds a word of free text, without leading and trailing dots and hyphens.
+    fn push_word(&mut self, range: Range<usize>) {
         let untrimmed = self.shape[range.clone()].trim_end_matches(['.', '-']);
         let word = untrimmed.trim_start_matches(['.', '-']);
         let end = range.start + untrimmed.len();
@@ -231,18 +252,21 @@ impl Tokenizer<'_> {
         let before = &self.shape.as_bytes()[..range.start];
         let after = &self.shape.as_bytes()[range.end..];
         let is_hex = word.bytes().all(|byte| byte.is_ascii_hexdigit());
+        // An octet of a MAC address, as in `ab:cd`.
         let is_in_address = word.len() == 2 && (before.ends_with(b":") || after.starts_with(b":"));
 
         let role = match meaning(word) {
             Meaning::Outcome | Meaning::Level | Meaning::State | Meaning::Boolean => Role::Outcome,
             Meaning::Particle => Role::Strong,
             Meaning::Unit if before.ends_with(&[MASK, b' ']) => Role::Value,
+            // The word contains a marker, or is a path or an email address.
             _ if word.bytes().any(|byte| matches!(byte, MASK..=ANY | b'/' | b'\\' | b'@')) => Role::Value,
             _ if is_hex && (word.len() >= MIN_HEX_ID_BYTES || is_in_address) => Role::Value,
             _ if contains_outcome(word) => Role::Outcome,
             _ if word.contains(['.', '-']) && !after.starts_with(b"(") => return Draft::Compound,
             _ if is_participle(word) || is_uppercase(word) || is_phrase_without_blanks(word) => Role::Strong,
             _ => match [self.previous_word(2), self.previous_word(1)].map(meaning) {
+                // A phrase such as `for user` reliably precedes a name, whereas `user` alone only suggests one.
                 [Meaning::Particle, Meaning::Named] => Role::Value,
                 [_, Meaning::Named] => Role::Name,
                 _ => Role::Word,
@@ -286,7 +310,7 @@ fn is_uppercase(word: &str) -> bool {
 }
 
 fn is_phrase_without_blanks(word: &str) -> bool {
-    // Such scripts take three or four bytes per character, the first of which is at least 0xe0.
+    // Chinese, Japanese and Thai take three or four bytes per character, the first of which is at least 0xe0.
     word.bytes().filter(|byte| *byte >= 0xe0).count() > MAX_NAME_CHARACTERS
 }
 
@@ -304,6 +328,7 @@ fn word_length(text: &str) -> usize {
     let length =
         if text.starts_with(is_marker) { 1 } else { text.find(|c| !is_word(c)).unwrap_or(text.len()) };
     let (word, rest) = text.split_at(length);
+    // The word continues as in `http://`, `C:\` or `search?q=`.
     let is_url = matches!(rest.as_bytes(), [b':', b'/' | b'\\', ..] | [b'?', b'a'..=b'z' | MASK, ..]);
     if !is_url && !word.starts_with('/') {
         return length;
@@ -324,6 +349,7 @@ fn quoted(text: &[u8], start: usize) -> Option<Literal> {
         // An escaped quote never ends a string, so searching from each one would take quadratic time.
         _ if text[..start].ends_with(b"\\") => return None,
         [b'\\', b'"', ..] => &text[start..start + 2],
+        // A quote after a letter is taken for an apostrophe.
         [b'"' | b'\'' | b'`', ..] if !text[..start].last().is_some_and(u8::is_ascii_alphabetic) => {
             &text[start..=start]
         }
@@ -346,7 +372,8 @@ fn is_json_key(before: &[u8]) -> bool {
     matches!(before.trim_ascii_end().last(), None | Some(b'{' | b',' | &ANY))
 }
 
-/// Returns the unquoted value at `start`. That of an object is empty: its fields follow.
+/// Returns the unquoted value at `start`, which ends at a delimiter outside of brackets. For a JSON object the result
+/// is empty, so that the caller goes on to tokenize the object's fields.
 fn unquoted(text: &[u8], start: usize) -> Literal {
     let mut depth = 0;
     let mut end = start;

@@ -1,4 +1,7 @@
 //! The words that mean the same in the logs of any program.
+//!
+//! Pattern mining uses these meanings to decide which words a wildcard may replace. For example, `job failed` and
+//! `job succeeded` must remain separate patterns, whereas `user ann` and `user bob` may be merged.
 
 /// The length of the longest word that has a meaning.
 const MAX_WORD_BYTES: usize = 12;
@@ -16,7 +19,7 @@ pub(crate) enum Meaning {
     /// A state or a negation.
     State,
     Boolean,
-    /// A word of grammar, or a verb that is paired with its opposite.
+    /// A function word such as `for`, or a verb that has an opposite, such as `start`.
     Particle,
     Unit,
     /// A noun that a name follows.
@@ -84,7 +87,7 @@ pub(crate) fn contains_outcome(name: &str) -> bool {
     false
 }
 
-/// Returns `true` if the first byte of `rest` is the last of a part of a name.
+/// Returns `true` if a name splits after the first byte of `rest`. Names split at non-letters and at camel case humps.
 #[inline]
 fn ends_part(rest: &[u8]) -> bool {
     match rest {
