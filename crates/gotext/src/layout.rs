@@ -30,7 +30,8 @@ pub(crate) const WEEKDAYS: [&str; 7] =
 /// Go reads two-digit years from this one on as 19xx, and earlier ones as 20xx.
 const PIVOT_YEAR: i32 = 69;
 
-/// A layout element. The names follow the `std*` constants in Go's `time` package.
+/// A layout element. The names follow the `std*` constants in Go's `time` package: `Zero` means padded with zeros, and
+/// `Under` means padded with spaces, which a layout writes as underscores. [`TOKENS`] lists the spellings.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Element<'l> {
     Literal(&'l str),
@@ -358,6 +359,7 @@ impl Components {
             Element::ZeroMinute => self.minute = parse_digits(rest, 2..=2)?,
             Element::Second => self.second = parse_digits(rest, 1..=2)?,
             Element::ZeroSecond => self.second = parse_digits(rest, 2..=2)?,
+            // A fraction written with nines is optional.
             Element::Fraction(fraction) if fraction.trims_zeros && !rest.starts_with(['.', ',']) => {}
             Element::Fraction(fraction) => self.nanos = parse_fraction(rest, fraction)?,
             Element::UpperAmPm | Element::LowerAmPm => self.meridiem = Some(parse_meridiem(rest)?),
@@ -403,6 +405,7 @@ impl Components {
 /// Returns the UTC offset of a local time. Times that are ambiguous or skipped because of a daylight saving
 /// transition resolve as in Go's `time.Date`.
 fn utc_offset_seconds(local: NaiveDateTime, zone: Tz) -> i32 {
+    // Treating the local time as UTC gives an approximate offset, and thus an instant at which to look up the real one.
     let guessed_offset = zone.offset_from_utc_datetime(&local).fix();
     let guessed_utc = local.checked_sub_offset(guessed_offset).unwrap_or(local);
     zone.offset_from_utc_datetime(&guessed_utc).fix().local_minus_utc()

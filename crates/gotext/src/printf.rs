@@ -8,10 +8,15 @@ use crate::value::Value;
 /// The flags, width and precision between `%` and the verb.
 #[derive(Default)]
 struct Spec {
+    /// `-`: pad on the right.
     minus: bool,
+    /// `+`: print the sign of positive numbers.
     plus: bool,
+    /// `#`: use the alternate form, such as a `0x` prefix.
     sharp: bool,
+    /// A space: print a space in place of a positive sign.
     space: bool,
+    /// `0`: pad with leading zeros.
     zero: bool,
     width: Option<usize>,
     precision: Option<usize>,
@@ -70,6 +75,7 @@ struct Operands<'v, 'a> {
     is_reordered: bool,
 }
 
+/// Parses the text between `%` and the verb. An argument index may precede both the width and the verb: `%[2]*[1]d`.
 fn parse_spec(rest: &mut &str, operands: &mut Operands<'_, '_>) -> Spec {
     let mut spec = parse_flags(rest);
     parse_argument_index(rest, operands);
@@ -306,6 +312,7 @@ fn format_general(value: f64, precision: usize, verb: char) -> String {
     let (mantissa, power) = scientific.split_once('e').unwrap_or((&scientific, "0"));
     let power: i32 = power.parse().unwrap_or(0);
 
+    // As in C, `%g` uses an exponent below 0.0001, or if the integer part has more digits than the precision.
     if power < -4 || power >= precision as i32 {
         return format_exponent(&format!("{}e{power}", trim_fraction(mantissa)), verb);
     }

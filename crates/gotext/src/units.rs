@@ -215,6 +215,7 @@ impl<'t> UnitCount<'t> {
 fn go_unit_nanos(unit: &str, text: &str) -> Result<u64, ParseUnitError> {
     match unit {
         "ns" => Ok(1),
+        // Go accepts both the micro sign (U+00B5) and the Greek letter mu (U+03BC).
         "us" | "µs" | "μs" => Ok(1_000),
         "ms" => Ok(MILLISECOND as u64),
         "s" => Ok(SECOND as u64),
@@ -308,6 +309,7 @@ pub fn format_bytes(bytes: u64) -> String {
 
     let units = ["B", "kB", "MB", "GB", "TB", "PB", "EB"];
     let exponent = ((bytes as f64).ln() / 1000f64.ln()).floor();
+    // Scale to the unit, and round to one decimal place.
     let value = (bytes as f64 / 1000f64.powf(exponent) * 10.0 + 0.5).floor() / 10.0;
     let unit = units[(exponent as usize).min(units.len() - 1)];
     if value < 10.0 { format!("{value:.1}{unit}") } else { format!("{value:.0}{unit}") }
@@ -324,6 +326,7 @@ pub fn parse_go_float(text: &str) -> Result<f64, ParseUnitError> {
 
     let value = match lower.as_str() {
         "inf" | "infinity" => f64::INFINITY,
+        // NaN must not have a sign.
         "nan" if unsigned.len() == text.len() => return Ok(f64::NAN),
         _ if lower.starts_with("0x") => parse_hex_float(&lower[2..]).ok_or_else(invalid)?,
         _ => {
@@ -356,6 +359,7 @@ fn parse_hex_float(text: &str) -> Option<f64> {
         value = value * 16.0 + f64::from(c.to_digit(16)?);
     }
     let exponent: i32 = exponent.parse().ok()?;
+    // Each hexadecimal digit after the point shifts the value by four bits.
     Some(value * 2f64.powi(exponent.checked_sub(4 * fraction.len() as i32)?))
 }
 

@@ -9,8 +9,10 @@ use crate::{escape, printf};
 
 /// The built-in functions, available in every Go template.
 ///
-/// See [`Function::new`] for the columns of the table.
+/// Each row has the name, the minimum and maximum argument count, the parameter types (the last one repeats) and the
+/// implementation.
 pub const GO: &[Function] = &[
+    // `and` stops at its first false argument, and `or` at its first true one.
     Function::short_circuit("and", false),
     Function::short_circuit("or", true),
     Function::new("not", 1, 1, &[Any], |_, args| Ok(Value::Bool(!args[0].is_truthy()))),
@@ -101,6 +103,7 @@ fn checked_index(key: &Value<'_>, len: usize) -> Result<usize, TemplateError> {
     Err(TemplateError::new(message))
 }
 
+/// Implements `slice VALUE [FROM [TO [CAPACITY]]]`. The capacity is allowed only for lists, and has no effect.
 fn slice<'a>(call: &mut Call<'_>, args: Arguments<'_, 'a>) -> FunctionResult<'a> {
     let len = match &args[0] {
         Value::Text(text) => text.bytes().len(),

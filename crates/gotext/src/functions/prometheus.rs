@@ -10,7 +10,8 @@ use crate::{escape, number, printf, units};
 
 /// The Prometheus template functions that need neither regular expressions nor queries.
 ///
-/// See [`Function::new`] for the columns of the table.
+/// Each row has the name, the minimum and maximum argument count, the parameter types (the last one repeats) and the
+/// implementation.
 pub const PROMETHEUS: &[Function] = &[
     // Strings.
     Function::new("title", 1, 1, &[Text], |_, args| Ok(Value::text(title(args.text(0))))),
@@ -152,6 +153,7 @@ fn to_time<'a>(seconds: f64) -> FunctionResult<'a> {
     Ok(Value::Time(Time::from_nanos(nanos as i128)))
 }
 
+/// Removes the port from `host:80` or `[::1]:80`. The end of an IPv6 address such as `::1` is not taken for a port.
 fn strip_port(host: &str) -> &str {
     match host.rsplit_once(':') {
         Some((name, port)) if port.bytes().all(|b| b.is_ascii_digit()) && !name.ends_with(':') => {

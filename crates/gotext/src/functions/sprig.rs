@@ -13,7 +13,8 @@ use crate::{layout, value};
 
 /// The subset of Sprig that Loki provides.
 ///
-/// See [`Function::new`] for the columns of the table.
+/// Each row has the name, the minimum and maximum argument count, the parameter types (the last one repeats) and the
+/// implementation.
 pub const SPRIG: &[Function] = &[
     // Time.
     Function::new("now", 0, 0, &[], |call, _| Ok(Value::Time(call.now()))),
@@ -170,7 +171,7 @@ fn trunc(count: i64, text: &[u8]) -> &[u8] {
 fn substr<'a>(start: i64, end: i64, text: &[u8]) -> FunctionResult<'a> {
     let len = text.len() as i64;
     let from = start.max(0);
-    // Sprig corrects `end` only if `start` needed no correction.
+    // Sprig replaces an out-of-range `end` with the length, but only if `start` is not negative.
     let to = if start >= 0 && !(0..=len).contains(&end) { len } else { end };
 
     if from > to || to > len || to < 0 {
@@ -204,7 +205,7 @@ fn from_json<'a>(call: &mut Call<'_>, args: Arguments<'_, 'a>) -> FunctionResult
 }
 
 /// Charges the memory needed to parse a JSON document. Every nested value follows a `,`, `[` or `{`, and
-/// exists in both representations during the conversion.
+/// exists twice during the conversion: as a JSON value and as a template value.
 fn charge_json(call: &mut Call<'_>, text: &[u8]) -> Result<(), BudgetExceeded> {
     const VALUE_BYTES: usize = size_of::<Value<'_>>() + size_of::<serde_json::Value>();
     let values = 1 + text.iter().filter(|b| matches!(b, b',' | b'[' | b'{')).count();

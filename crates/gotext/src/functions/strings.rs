@@ -10,11 +10,13 @@ use crate::value::Value;
 
 /// `ToLower`, `ToUpper`, `Replace` and the `Trim` family.
 ///
-/// See [`Function::new`] for the columns of the table.
+/// Each row has the name, the minimum and maximum argument count, the parameter types (the last one repeats) and the
+/// implementation.
 pub const STRINGS: &[Function] = &[
     Function::new("ToLower", 1, 1, &[Text], |_, args| Ok(lower(args.bytes(0)))),
     Function::new("ToUpper", 1, 1, &[Text], |_, args| Ok(upper(args.bytes(0)))),
     Function::new("Replace", 4, 4, &[Text, Text, Text, Int], |call, args| {
+        // As in Go, a negative count replaces all occurrences.
         let limit = usize::try_from(args.int(3)).unwrap_or(usize::MAX);
         let mut out = call.buffer();
         replace(args.text(0), args.text(1), args.text(2), limit, &mut out)?;

@@ -2,6 +2,9 @@
 //!
 //! As in Go, `dot` is the current data value, written `.` in a template. All work is charged to a [`Meter`],
 //! which enforces the limits on steps, nesting depth and bytes.
+//!
+//! A *record* is a value whose fields the caller supplies on demand, such as the labels of a log entry. Cloning an
+//! owned string would copy it, so values are converted with `into_shared` before they become variables or dot.
 
 use std::fmt::{self, Display, Write as _};
 
@@ -111,6 +114,7 @@ impl<'a, 'm> Execution<'a, 'm> {
         out: &mut Vec<u8>,
     ) -> Result<Flow, TemplateError> {
         let value = self.eval_and_bind(pipe, dot)?;
+        // A declaration or assignment prints nothing.
         if !pipe.variables.is_empty() {
             return Ok(Flow::Next);
         }
@@ -352,6 +356,7 @@ impl<'a, 'm> Execution<'a, 'm> {
         let count = if piped.is_some() { operands.len() + 1 } else { operands.len() };
         function.check_arity(count).map_err(|e| self.error(command.position, &function.name, e))?;
 
+        // `and` and `or` evaluate their operands lazily, and return the first one that decides the result.
         if let Body::ShortCircuit { stop_on } = function.body {
             let mut value = Value::Nil;
             for operand in operands {
@@ -407,6 +412,7 @@ impl<'a, 'm> Execution<'a, 'm> {
         let value = match function.body {
             Body::Native(native) => native(&mut call, Arguments(values))?,
             Body::Host => self.host.call(function.name, &mut call, Arguments(values))?,
+            // `eval_call` evaluates these functions itself.
             Body::ShortCircuit { .. } => Value::Nil,
         };
 

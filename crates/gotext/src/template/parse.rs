@@ -2,6 +2,14 @@
 //!
 //! An *action* is the text between `{{` and `}}`. The `context` parameters name the enclosing construct in
 //! error messages.
+//!
+//! A *pipeline* is a list of *commands* separated by `|`, and a command is a list of *operands*:
+//!
+//! ```text
+//! {{ $name := .user | printf "%s" }}     a declaration, and two commands with one and two operands
+//! ```
+//!
+//! The *trim markers* `{{- ` and ` -}}` remove the whitespace next to an action.
 
 use std::fmt;
 
@@ -311,6 +319,7 @@ impl<'t> Parser<'t> {
             let Block { body, end } = self.parse_list()?;
             branches.push(Branch { pipe, body });
 
+            // `{{else if …}}` or `{{else with …}}` starts another branch.
             if let Terminator::Else = end {
                 let after = self.rest().trim_start_matches(is_space);
                 if leading_word(after) == keyword {
@@ -366,6 +375,7 @@ impl<'t> Parser<'t> {
             if self.rest().is_empty() {
                 return Err(self.error(enclosure.unclosed_message()));
             }
+            // `}}` would have ended the loop for an action, so this pipeline is in parentheses.
             if self.is_at_close() {
                 return Err(self.error(Enclosure::Parens.unclosed_message()));
             }
@@ -424,11 +434,12 @@ impl<'t> Parser<'t> {
             }
         }
 
-        // The variables, if any, are operands.
+        // There is no declaration. Rewind, so that any variable is parsed again as an operand.
         self.offset = start;
         Ok(())
     }
 
+    /// Rejects an empty pipeline, and one that pipes a value into a constant or into dot.
     fn check_pipeline(&self, pipe: &Pipeline, context: &str) -> Result<(), TemplateError> {
         if pipe.commands.is_empty() {
             return Err(self.error(format!("missing value for {context}")));
@@ -599,6 +610,7 @@ impl<'t> Parser<'t> {
         let inner = &rest[1..=end];
         let literal = &rest[..end + 2];
 
+        // Rewrite the constant as a string literal, so that `unquote` resolves its escape sequence.
         let text = unquote(&format!("\"{}\"", inner.replace('"', "\\\""))).unwrap_or_default();
         let Ok(c) = text.parse::<char>() else {
             return Err(self.error(format!("malformed character constant: {literal}")));
