@@ -17,23 +17,27 @@ const MAX_AUTOMATON_BYTES: usize = 10 << 20;
 const MAX_INLINE_REGEX_BYTES: usize = 1 << 20;
 /// Limit for an expression outside of a query, including its search memory.
 const MAX_STANDALONE_BYTES: usize = 64 << 20;
-/// Parsing steps per byte of a budget. They take about as long as building automata of that size.
+/// Converts between time and memory: this many parsing steps take about as long as building one byte of an automaton.
 const STEPS_PER_BYTE: usize = 4;
-/// Maximum size of the lazy DFA cache of each of the first 8 expressions.
+/// The first expressions of a query, up to this many, get a lazy DFA cache of at most [`LARGE_CACHE_BYTES`].
+const MAX_LARGE_CACHES: usize = 8;
 const LARGE_CACHE_BYTES: usize = 2 << 20;
-/// Maximum size of the lazy DFA cache of each of the next 24 expressions.
+/// Further expressions, up to this many in total, get a cache of at most [`SMALL_CACHE_BYTES`].
+const MAX_CACHES: usize = 32;
 const SMALL_CACHE_BYTES: usize = 512 << 10;
 
 /// A memory budget shared by all regular expressions of a query.
 ///
 /// Each expression is charged for its search memory, which grows with the number of capture groups. The first
 /// 32 expressions also get a lazy DFA cache. Later ones use a slower engine, but few queries have that many.
-/// Character classes can be slow to parse and yet compile to little, so their time is limited in proportion.
+///
+/// Character classes can be slow to parse and yet use little memory. The budget therefore also limits parsing time,
+/// which is estimated in *steps* of a few nanoseconds, in proportion to the memory limit.
 #[derive(Clone, Debug)]
 pub struct RegexBudget {
     max: usize,
     used: usize,
-    /// The sum of the expressions' `class_steps`.
+    /// The estimated steps spent on parsing the character classes of all expressions so far.
     steps: usize,
     /// Number of expressions charged so far.
     compiled: usize,
@@ -67,7 +71,7 @@ impl RegexBudget {
         self.used
     }
 
-    /// Returns the time spent so far, as the bytes of automata that take as long to build.
+    /// Estimates the compilation time so far. The unit is the time that building one byte of an automaton takes.
     pub fn work_bytes(&self) -> usize {
         (self.steps / STEPS_PER_BYTE).max(self.used).min(self.max)
     }
@@ -94,6 +98,7 @@ impl RegexBudget {
             return Err(self.reject(pattern));
         }
 
+        // The translation has validated the syntax, so any failure below is reported as exceeding a limit.
         let hir = syntax::parse_with(&text, &syntax::Config::new().utf8(false))
             .map_err(|_| self.reject(pattern))?;
         let engine = meta::Builder::new()
@@ -104,6 +109,7 @@ impl RegexBudget {
             return Err(self.reject(pattern));
         }
 
+        // The engine has its own literal prefilter, but uses it only for unanchored searches.
         let prefilter = match mode {
             Mode::Anchored => {
                 longest_literal(&hir).map(|literal| Arc::new(Finder::new(literal).into_owned()))
@@ -135,8 +141,12 @@ impl RegexBudget {
 
         // Later expressions get smaller lazy DFA caches, which bounds the total size of the caches.
         match self.compiled {
-            0..8 => config.hybrid_cache_capacity((self.max / 8).min(LARGE_CACHE_BYTES)),
-            8..32 => config.hybrid_cache_capacity((self.max / 32).min(SMALL_CACHE_BYTES)),
+            0..MAX_LARGE_CACHES => {
+                config.hybrid_cache_capacity((self.max / MAX_LARGE_CACHES).min(LARGE_CACHE_BYTES))
+            }
+            MAX_LARGE_CACHES..MAX_CACHES => {
+                config.hybrid_cache_capacity((self.max / MAX_CACHES).min(SMALL_CACHE_BYTES))
+            }
             _ => config.hybrid(false).backtrack(false),
         }
     }
@@ -145,6 +155,8 @@ impl RegexBudget {
     /// NFA state, so the cost scales with `groups`. Returns `false` if the budget is exceeded.
     fn try_charge(&mut self, bytes: usize, groups: usize) -> bool {
         self.compiled += 1;
+        // Count `bytes` once for the engine, once for the implicit group of the whole match, and once per
+        // explicit group.
         self.used = self.used.saturating_add(bytes.saturating_mul(2 + groups));
         let fits = self.used <= self.max;
         self.used = self.used.min(self.max);

@@ -47,6 +47,7 @@ impl CancellableSearch {
             return None;
         }
 
+        // The DFA must keep running after a match, and must never give up because its cache is too small.
         let config = DFA::config()
             .match_kind(MatchKind::All)
             .cache_capacity(CACHE_BYTES)

@@ -15,8 +15,8 @@ pub(super) struct Translation {
     pub text: String,
     /// Capture group names, starting with group 1.
     pub groups: Vec<Option<String>>,
-    /// An upper bound on the steps, of a few nanoseconds each, that parsing the character classes of `text` takes.
-    /// Case folding visits every code point of a class, and adding an item to a class visits the earlier ones.
+    /// An upper bound on the time that `regex-syntax` needs to parse the character classes of `text`, in steps of a few
+    /// nanoseconds. Case folding visits every code point of a class, and adding an item visits all earlier items.
     pub class_steps: usize,
 }
 
@@ -55,6 +55,7 @@ struct Translator<'a> {
     rest: &'a str,
     out: String,
     groups: Vec<Option<String>>,
+    /// The number of open groups.
     depth: usize,
     /// Whether a repetition operator would have an operand here.
     has_operand: bool,
@@ -63,6 +64,7 @@ struct Translator<'a> {
     unicode_classes: usize,
     /// Whether any group so far has set the flag `i`.
     may_fold_case: bool,
+    /// The number of characters, ranges and named classes in all character classes so far.
     class_items: usize,
     class_steps: usize,
 }
@@ -93,6 +95,7 @@ impl Translator<'_> {
         }
 
         match CountedRepeat::parse(operator) {
+            // `{n,n}` is normalized to `{n}`.
             Some(CountedRepeat { min, max, len }) if max == Some(min) => {
                 self.replace(len, &format!("{{{min}}}"));
             }
@@ -201,6 +204,7 @@ impl Translator<'_> {
     fn flag_group(&mut self) -> Result<(), RegexError> {
         let group = self.rest;
         let mut is_negated = false;
+        // A `-` must be followed by at least one flag.
         let mut needs_flag = false;
 
         for (at, c) in group.char_indices().skip(2) {
@@ -380,7 +384,8 @@ impl Translator<'_> {
         hex_char(digits).ok_or_else(|| ErrorCode::InvalidEscape.at(self.consumed_since(start)))
     }
 
-    /// Adds the cost of a class item to [`Translation::class_steps`].
+    /// Adds the cost of a class item with `code_points` members to [`Translation::class_steps`]. Callers pass 0 for an
+    /// ASCII class, whose size is negligible.
     fn count_class_item(&mut self, code_points: usize) {
         self.class_items += 1;
         let folded = if self.may_fold_case { code_points } else { 0 };
