@@ -6,11 +6,14 @@
 //! payload:
 //!
 //! ```text
-//! u8 version (2) · u8 body codec (0 plain, 1 raw snappy block) · varint body length · varint decoded length
-//! varint streams · per stream: u8 kind (0 text, 1 packed) · varint len · labels · u64 id (LE) · varint entries
-//! per entry: zigzag varint (timestamp − previous) · zigzag varint (line offset − end of previous line)
-//!            varint line length · varint metadata
-//! metadata bytes · body
+//! header:  u8 version (2), u8 body codec (0 plain, 1 raw Snappy block),
+//!          varint body length, varint decoded body length,
+//!          varint n, n × stream, the metadata bytes of all entries
+//! stream:  u8 label kind (0 text, 1 packed), varint length, labels, u64 ID (little-endian; 0 in a push),
+//!          varint n, n × entry
+//! entry:   zigzag varint (timestamp − previous timestamp), zigzag varint (line offset − end of previous line),
+//!          varint line length, varint metadata
+//! body:    the buffer that contains the lines, directly after the header
 //! ```
 //!
 //! `metadata` is `length << 1` if the entry has its own metadata. It is `slot << 1 | 1` if the entry reuses
@@ -430,8 +433,8 @@ fn decode(
         return Err(DecodeError::Unknown(version));
     }
     let codec = reader.u8()?;
-    let encoded_body_len = reader.len()?;
-    let body_len = reader.len()?;
+    let encoded_body_len = reader.length_field()?;
+    let body_len = reader.length_field()?;
     let stream_count = reader.varint()?;
 
     let mut decoder = StreamDecoder { body_len, ..StreamDecoder::default() };
@@ -486,7 +489,7 @@ struct StreamDecoder {
 impl StreamDecoder {
     fn read_stream(&mut self, reader: &mut Reader<'_>) -> Result<DecodedStream, DecodeError> {
         let label_kind = reader.u8()?;
-        let labels_len = reader.len()?;
+        let labels_len = reader.length_field()?;
         let labels = reader.slice(labels_len)?;
         let id = StreamId(reader.u64_le()?);
 
@@ -496,7 +499,7 @@ impl StreamDecoder {
     }
 
     fn read_entries(&mut self, reader: &mut Reader<'_>) -> Result<(), DecodeError> {
-        let entry_count = reader.len()?;
+        let entry_count = reader.length_field()?;
         let mut timestamp = 0i64;
         let mut previous_end = 0i64;
 
@@ -504,7 +507,7 @@ impl StreamDecoder {
             timestamp = timestamp.wrapping_add(unzigzag(reader.varint()?));
             let gap = unzigzag(reader.varint()?);
             let line_start = previous_end.checked_add(gap).ok_or(DecodeError::Truncated)?;
-            let line_len = reader.len()?;
+            let line_len = reader.length_field()?;
             let metadata = self.read_metadata_span(reader)?;
 
             let line_end = line_start.saturating_add(line_len as i64);
@@ -567,7 +570,7 @@ impl Reader<'_> {
     }
 
     /// Reads a length, which must fit in a `u32`.
-    fn len(&mut self) -> Result<usize, DecodeError> {
+    fn length_field(&mut self) -> Result<usize, DecodeError> {
         let len = u32::try_from(self.varint()?).map_err(|_| DecodeError::Truncated)?;
         Ok(len as usize)
     }

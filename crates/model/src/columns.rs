@@ -29,9 +29,18 @@ pub enum ColumnSource {
 }
 
 /// A dictionary-encoded column of nullable byte strings.
+///
+/// The rows `"ab"`, null, `"c"`, `"ab"` are stored as follows, where `....` is room for a length:
+///
+/// ```text
+/// values      ....ab....c
+/// value_ends  6, 11
+/// codes       1, 0, 2, 1
+/// ```
 #[derive(Clone, Debug, Default)]
 pub struct DictionaryColumn {
-    /// Each value follows [`LENGTH_BYTES`] unused bytes, so that a Parquet dictionary page needs no copy.
+    /// Each value follows [`LENGTH_BYTES`] ignored bytes. That is the layout of a Parquet dictionary page, which can
+    /// therefore be used without a copy.
     values: Vec<u8>,
     value_ends: Vec<u32>,
     /// The code of each row: 0 for null, otherwise one plus the index of its value.
@@ -73,7 +82,7 @@ impl DictionaryColumn {
 
     /// Returns `true` only if every value consists of 1 to 127 ASCII bytes.
     pub fn has_only_short_ascii(&self) -> bool {
-        // Such lengths are ASCII bytes themselves.
+        // A length prefix below 128 also consists of ASCII bytes, so the whole buffer can be checked at once.
         self.values.is_ascii()
             && self.value_ends.first().is_none_or(|end| is_short(*end))
             && self.value_ends.windows(2).all(|ends| is_short(ends[1] - ends[0]))
@@ -99,7 +108,7 @@ impl DictionaryColumn {
     }
 }
 
-/// Returns `true` if a value that takes `encoded_bytes` with its length has 1 to 127 bytes.
+/// Returns `true` if a value has 1 to 127 bytes. `encoded_bytes` includes its length prefix.
 #[inline]
 fn is_short(encoded_bytes: u32) -> bool {
     (1..128).contains(&(encoded_bytes - LENGTH_BYTES as u32))
@@ -214,12 +223,13 @@ pub struct RequiredValue {
     /// The name of the label. If `None`, the value is a substring of the line, of a structured metadata value or
     /// of a stream label value, after ASCII lowercasing.
     pub name: Option<String>,
-    /// The value. If it has a name, [`RequiredValue::is_verbatim`] holds byte by byte.
+    /// The value. If `name` is set, every byte satisfies [`RequiredValue::is_verbatim`].
     pub value: String,
 }
 
 impl RequiredValue {
-    /// Returns whether a stream's labels may satisfy the filter, so that its entries pass without containing the value.
+    /// Returns `true` if the stream's `labels` may supply the value. Its entries can then match without containing the
+    /// value themselves, so an index must not be used to skip them.
     pub fn may_be_label(&self, labels: LabelsRef<'_>) -> bool {
         match &self.name {
             Some(name) => labels.get(name).is_some(),

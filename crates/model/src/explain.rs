@@ -156,6 +156,7 @@ impl Explain {
         }
     }
 
+    /// Finds or inserts a rejection, keeping the list sorted. Returns `None` if it is new and the list is full.
     fn rejection(&mut self, step: Step, reason: &str) -> Option<&mut Rejection> {
         let index = match self.rejections.binary_search_by_key(&(step, reason), |r| (r.step, &r.reason)) {
             Ok(index) => index,

@@ -32,7 +32,9 @@ struct Slot {
     number: u32,
 }
 
-/// The length of a string, and either its bytes or, beyond [`MAX_INLINE_BYTES`], its hash.
+/// Identifies a string. Up to [`MAX_INLINE_BYTES`], `head` and `tail` hold its first and last bytes, so equal
+/// keys imply equal strings. For a longer string, `head` is its hash. Packing makes a [`Slot`] 24 bytes instead
+/// of 32.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[repr(C, packed(4))]
 struct Key {
@@ -90,6 +92,7 @@ impl StringInterner {
         let key = self.key(value);
         let mut position = self.first_position(key);
         loop {
+            // The search ends without a match if the table is empty or the slot is vacant.
             let slot = self.slots.get(position)?;
             let id = slot.number.checked_sub(1)?;
             if slot.key == key && (value.len() <= MAX_INLINE_BYTES || self.get(id) == value) {
@@ -113,7 +116,8 @@ impl StringInterner {
             *position = self.first_position(self.key(value));
         }
         let slots = positions.iter().filter_map(|position| self.slots.get(*position));
-        // A slot may straddle two cache lines, so both of its ends are read.
+        // `black_box` keeps the compiler from removing the reads. A slot may straddle two cache lines, so both
+        // ends are read.
         std::hint::black_box(slots.fold(0, |all, slot| all ^ slot.key.head ^ u64::from(slot.number)));
     }
 

@@ -1,4 +1,6 @@
 //! Label policies: the streams that a request may see.
+//!
+//! A *multi-tenant ID*, such as `a|b`, names all the tenants that one query reads.
 
 mod containment;
 
@@ -42,7 +44,7 @@ impl LabelPolicy {
     }
 
     /// Narrows the policy to the streams of `tenant` that match at least one of `selectors`. An empty list
-    /// therefore hides the whole tenant, and the selector `{}` hides nothing. Only their matchers count.
+    /// therefore hides the whole tenant, and the selector `{}` hides nothing. Any policies on `selectors` are ignored.
     pub fn restrict(&mut self, tenant: &TenantId, selectors: Vec<Selector>) {
         if selectors.iter().any(|selector| selector.matchers.is_empty()) {
             return;
@@ -81,6 +83,7 @@ impl LabelPolicy {
             return selectors;
         }
 
+        // Several selectors become one more clause of the policy, which is then attached to the empty selector `{}`.
         if selectors.len() > 1 {
             policy.restrict(tenant, std::mem::take(&mut selectors));
         }

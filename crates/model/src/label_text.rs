@@ -3,6 +3,12 @@
 //! The grammar and error messages follow Prometheus' metric parser, which Loki uses for pushed labels. It
 //! accepts double quotes, single quotes, backticks, a trailing comma, and a leading metric name (which is
 //! ignored).
+//!
+//! The entry points share one parser, and differ in how it reads label names:
+//!
+//! - [`parse_label_set`] and [`parse_selector`] accept only Prometheus identifiers.
+//! - [`parse_pushed_labels`] also accepts names such as `service.name`, with or without quotes, and sanitizes them.
+//! - [`parse_printed_selector`] takes all text before the operator as the name.
 
 use std::fmt;
 use std::ops::ControlFlow;
@@ -64,8 +70,8 @@ pub fn parse_label_set_limited(text: &str, max_names: usize) -> Result<Labels, L
     Ok(to_labels(&pairs))
 }
 
-/// Like [`parse_label_set_limited`], but accepts any name, also in quotes, and [sanitizes](sanitize_name) it. If two names
-/// become equal, one that was valid wins.
+/// Like [`parse_label_set_limited`], but accepts any name, quoted or not, and [sanitizes](sanitize_name) it. If
+/// that makes two names equal, the label whose name was already valid wins.
 ///
 /// # Errors
 /// Fails like [`parse_label_set_limited`].
@@ -73,6 +79,7 @@ pub fn parse_pushed_labels(text: &str, max_names: usize) -> Result<Labels, Label
     let mut pairs = parse_pairs(text, Parser::pushed_name, max_names)?;
     pairs.retain(|(name, value)| !name.is_empty() && !value.is_empty());
 
+    // Invalid names sort first. A later pair overwrites an earlier one, so valid names win collisions.
     pairs.sort_by_key(|(name, _)| is_label_name(name));
     for (name, _) in pairs.iter_mut().take_while(|(name, _)| !is_label_name(name)) {
         *name = sanitized_name(name);
@@ -333,6 +340,7 @@ impl<'a> Parser<'a> {
         }
 
         let pairs = if self.eat('{') { self.braces(read_name, max_names)? } else { Vec::new() };
+        // Parsing stopped before the end of the input. The caller reports the exceeded limit.
         if pairs.len() > max_names {
             return Ok(pairs);
         }
@@ -379,7 +387,8 @@ impl<'a> Parser<'a> {
         Ok(pairs)
     }
 
-    /// Parses `name operator "value"` items until the closing brace, or until `add` breaks.
+    /// Parses `name operator "value"` items until the closing brace, or until `add` breaks. `expected` describes the
+    /// allowed `operators` in error messages.
     fn items(
         &mut self,
         read_name: ReadName<'a>,
@@ -544,6 +553,7 @@ impl<'a> Parser<'a> {
             return Err(SyntaxError::new(start, "escape sequence not terminated"));
         };
         let is_octal = c.is_digit(8);
+        // An octal escape has no letter, so `c` is its first digit and must remain in the input.
         if !is_octal {
             self.pos += c.len_utf8();
         }

@@ -1,4 +1,7 @@
 //! Merges log entries from multiple sources: sorts by timestamp, deduplicates, and applies the limit.
+//!
+//! A *source* is a block or an ingester's unflushed data, and [`LogEntry::sequence`] orders sources by arrival. The
+//! *cutoff* is the timestamp of the last entry that fits within the limit.
 
 use std::cmp::Ordering;
 use std::collections::HashSet;
@@ -71,7 +74,7 @@ impl LogMerger {
 
     fn apply_limit(&mut self) {
         match self.tie_from_other_source() {
-            // One entry beyond the limit is retained if it shows that the cutoff is ambiguous.
+            // Keep the tied entry just past the limit, so that `ambiguous_cutoff` can still find it.
             Some(position) if position >= self.limit => {
                 self.entries.swap(self.limit, position);
                 self.entries.truncate(self.limit + 1);
@@ -82,9 +85,12 @@ impl LogMerger {
 
     /// Returns the last timestamp of the result if the entries that have it may be in the wrong order.
     ///
-    /// A duplicate takes the position of the copy that arrived first. In a backward query that copy comes last, so
-    /// its source may have cut it off. This is possible only if the last stream has entries with the last timestamp
-    /// in several sources. The caller can then query that timestamp with a higher limit.
+    /// A duplicated entry belongs at the position of the copy that arrived first. A backward query sorts that
+    /// copy last, so the copy's source may have dropped it to meet the limit, which leaves the entry at the wrong
+    /// position.
+    ///
+    /// This can happen only if several sources have entries with the stream and timestamp of the last result. The
+    /// caller can then query that timestamp again with a higher limit.
     pub fn ambiguous_cutoff(&self) -> Option<Timestamp> {
         self.tie_from_other_source().and(self.cutoff())
     }

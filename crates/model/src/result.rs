@@ -65,6 +65,7 @@ const SHORT_LABELS_BYTES: usize = 1 << 10;
 /// Measures the memory of a set of entries. Long stream labels count once for all entries that share them.
 #[derive(Default)]
 pub struct EntrySizer {
+    /// The addresses of the stream label buffers that have been counted.
     addresses: HashSet<usize>,
 }
 
@@ -75,7 +76,7 @@ impl EntrySizer {
         entries.iter().map(|entry| sizer.add(entry)).sum()
     }
 
-    /// Returns the bytes that `entry` adds. The earlier entries must still exist.
+    /// Returns the bytes that `entry` adds. Earlier entries must stay alive, or their addresses could be reused.
     pub fn add(&mut self, entry: &LogEntry) -> usize {
         let stream = entry.labels.stream.packed();
         let is_new = stream.len() > SHORT_LABELS_BYTES && self.addresses.insert(stream.as_ptr().addr());

@@ -11,6 +11,8 @@ use crate::time::{SECOND, Timestamp};
 const DATE_TIME_LEN: usize = "2006-01-02T15:04:05".len();
 /// The number of digits of a fraction with nanosecond precision.
 const NANOS_DIGITS: usize = 9;
+/// Makes `chrono` write UTC as `Z` instead of `+00:00`.
+const USE_Z: bool = true;
 
 /// Parses a string like `2026-01-15T01:00:00.5+01:00` into nanoseconds since the Unix epoch, truncating any
 /// further digits. Returns `None` if it is invalid or outside the years 1677 to 2262.
@@ -26,7 +28,8 @@ pub fn parse_saturating(text: &str) -> Option<Timestamp> {
 
 /// Formats a timestamp in UTC like Go's `RFC3339Nano`, omitting trailing zeros in the fraction.
 pub fn format(timestamp: Timestamp) -> String {
-    let mut text = DateTime::from_timestamp_nanos(timestamp).to_rfc3339_opts(SecondsFormat::Nanos, true);
+    let mut text = DateTime::from_timestamp_nanos(timestamp).to_rfc3339_opts(SecondsFormat::Nanos, USE_Z);
+    // Take off the `Z` while the fraction is trimmed.
     text.pop();
     text.truncate(text.trim_end_matches('0').trim_end_matches('.').len());
     text + "Z"
@@ -34,7 +37,7 @@ pub fn format(timestamp: Timestamp) -> String {
 
 /// Formats a timestamp in UTC like Go's `RFC3339`, truncated to seconds.
 pub fn format_seconds(timestamp: Timestamp) -> String {
-    DateTime::from_timestamp_nanos(timestamp).to_rfc3339_opts(SecondsFormat::Secs, true)
+    DateTime::from_timestamp_nanos(timestamp).to_rfc3339_opts(SecondsFormat::Secs, USE_Z)
 }
 
 fn parse_nanos(text: &[u8]) -> Option<i128> {

@@ -13,7 +13,7 @@ use crate::time::{TimeRange, Timestamp};
 /// Maximum number of (group, step) points in a result. Each uses about 40 bytes, excluding labels.
 const MAX_POINTS: usize = 1 << 20;
 
-/// From this size on, the timestamps of a block take dozens of requests to read.
+/// A block is prorated only if it has at least this many rows, whose timestamps would take dozens of requests to read.
 const MIN_PRORATED_ROWS: u64 = 1 << 20;
 /// A block is prorated only if the time range is this many times as long, which bounds the error.
 const MIN_RANGE_TO_BLOCK_RATIO: u64 = 32;
@@ -102,7 +102,7 @@ pub struct Chunk {
 impl Chunk {
     /// Returns the portion of `total` that falls into `range`, if it is spread evenly over the chunk.
     fn portion_in(&self, total: u64, range: TimeRange) -> u64 {
-        // Rounding errors cancel out in differences of prefixes.
+        // Subtracting cumulative portions makes the portions of adjacent ranges add up exactly, despite rounding.
         self.portion_before(total, range.end) - self.portion_before(total, range.start)
     }
 
@@ -140,7 +140,7 @@ impl VolumeSpec {
     }
 }
 
-/// Reserves that many more bytes.
+/// Reserves the given number of additional bytes from a memory budget, or fails.
 type Charge = Box<dyn Fn(usize) -> Result<()> + Send + Sync>;
 
 /// Accumulates volumes by group and step.
@@ -158,7 +158,8 @@ impl VolumeCollector {
         Self { spec, range, groups: BTreeMap::new(), points: 0, charge: Box::new(|_| Ok(())) }
     }
 
-    /// Calls `charge` with the size in bytes of each new group and point. Adding fails if it does.
+    /// Calls `charge` with the size in bytes of each new group and point. Its errors are returned by the method
+    /// that adds them.
     #[must_use]
     pub fn with_charge(self, charge: impl Fn(usize) -> Result<()> + Send + Sync + 'static) -> Self {
         Self { charge: Box::new(charge), ..self }
@@ -267,6 +268,7 @@ impl VolumeCollector {
                 stored_bytes: chunk.portion_in(chunk.stored_bytes, range),
                 estimated_bytes: 0,
             };
+            // Empty parts are omitted, except that a query with a single step counts every overlapping chunk.
             if part.entries > 0 || part.bytes > 0 || self.spec.step <= 0 {
                 steps.push(part);
             }

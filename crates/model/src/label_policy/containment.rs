@@ -1,5 +1,9 @@
 //! Compares policies with each other and with selectors, without reading streams.
 //!
+//! A label policy limits the streams that a caller may read. It is a list of *clauses*, each a union of selectors, and
+//! it allows a stream that matches at least one selector of every clause. One policy *contains* another if it allows
+//! every stream that the other allows.
+//!
 //! Containment is decided by syntax, so it is sound but not complete: `{a=~"x|y"}` contains `{a="x"}`, but not
 //! `{a=~"y|x"}`.
 
@@ -52,6 +56,7 @@ impl Clause {
     }
 }
 
+/// Returns `true` if one of `any_of` provably matches every stream that `selector` matches.
 fn union_contains(any_of: &[Selector], selector: &Selector) -> bool {
     any_of.iter().any(|outer| outer.matchers.iter().all(|matcher| implies(selector, matcher)))
 }

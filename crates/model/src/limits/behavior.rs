@@ -78,8 +78,8 @@ pub enum LevelDetection {
 /// How limits are applied and reported.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Enforcement {
-    /// A push may exceed the burst size and be paid for later, a query is limited by the bytes that it does read, and errors
-    /// name their setting.
+    /// A push may exceed the burst size, which delays later pushes. Query size limits count the bytes actually
+    /// read, and error messages name the violated setting.
     Skald,
     /// The burst size is a hard limit, the out-of-order window always applies, a query is limited by the size of its streams,
     /// and errors have exactly Loki's text.
@@ -99,7 +99,8 @@ pub enum Dialect {
 /// Where the points of a range query lie.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StepAlignment {
-    /// Less than a minute from where the request puts them, so that rollups can serve the query.
+    /// Points move by less than a minute from the requested times, so that stored per-minute counts can serve the
+    /// query.
     Minutes,
     /// At multiples of the step.
     Multiples,
@@ -108,7 +109,7 @@ pub enum StepAlignment {
 /// How exact the results of label, series and volume queries are.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MetadataPrecision {
-    /// They cover the requested range.
+    /// Results cover exactly the requested time range.
     Exact,
     /// Labels cover whole days, series include idle streams, volumes are whole KiB, and numeric labels count as IDs.
     Coarse,

@@ -26,7 +26,8 @@ impl RateLimit {
     fn required_tokens(&self, bytes: u64) -> f64 {
         let bytes = bytes as f64;
         let can_repay = self.allows_debt && self.bytes_per_second > 0.0;
-        // Requiring a full bucket would let a steady flow of small requests starve the large one.
+        // An oversized request needs a half-full bucket. Requiring a full one would let a flow of small requests
+        // starve it.
         if bytes > self.burst_bytes && can_repay { self.burst_bytes / 2.0 } else { bytes }
     }
 }
