@@ -7,10 +7,12 @@ use crate::yaml::Node;
 /// Maximum nesting depth of references in defaults.
 const MAX_DEPTH: usize = 32;
 
-/// Both dialects expand `${NAME}` and its shell-style variants, such as `${NAME:-default}`, and turn `$$` into `$`.
+/// The syntax of references. Both dialects expand `${NAME}` and its shell-style variants, such as `${NAME:-default}`,
+/// and turn `$$` into `$`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Dialect {
-    /// Also expands `$NAME`, has no substrings, and keeps what is not a reference, such as `${...}` in a comment.
+    /// Also expands `$NAME`, but ignores the substring operator in `${NAME:1:2}`. Braces that hold no valid reference,
+    /// such as `${...}` in a comment, are left unchanged.
     Server,
     /// Turns two backslashes into one, as Promtail does.
     Collector,
@@ -59,7 +61,7 @@ pub struct Reference<'a> {
     pub line: usize,
 }
 
-/// Returns the references in the values at or below `node`. In relabeling rules, `${pod}` is a capture group instead.
+/// Returns the references in the values at or below `node`.
 pub fn find_references(node: &Node) -> Vec<Reference<'_>> {
     let mut references: Vec<_> = node.items().iter().flat_map(find_references).collect();
     for after in node.as_str().unwrap_or_default().split("${").skip(1) {
@@ -71,6 +73,7 @@ pub fn find_references(node: &Node) -> Vec<Reference<'_>> {
 
     for (key, value) in node.pairs() {
         let mut nested = find_references(value);
+        // Under these keys, a name with lowercase letters, such as `${pod}`, is taken for a regex capture group.
         if matches!(key.as_str(), Some("replacement" | "target_label" | "template")) {
             nested.retain(|reference| !reference.name.contains(char::is_lowercase));
         }
@@ -103,7 +106,7 @@ impl Expander<'_> {
         Ok(out + rest)
     }
 
-    /// Expands the reference or escape at the start of `text`, and returns the rest.
+    /// Expands the reference or escape at the start of `text`. Returns the text after it, or `None` if it is malformed.
     fn expand_one<'t>(&mut self, text: &'t str, out: &mut String) -> Option<&'t str> {
         match (text.as_bytes(), self.dialect) {
             ([b'$', b'$', ..], _) | ([b'\\', b'\\', ..], Dialect::Collector) => {
@@ -132,8 +135,9 @@ impl Expander<'_> {
         }
     }
 
-    /// Evaluates the expression between `${` and `}`.
+    /// Evaluates the expression between `${` and `}`. Returns `None` if it is not a valid reference.
     fn evaluate(&mut self, expression: &str) -> Option<String> {
+        // `${#NAME}` is the length of the value.
         if let Some(name) = expression.strip_prefix('#') {
             return Some((self.lookup)(name).unwrap_or_default().chars().count().to_string());
         }
@@ -161,7 +165,7 @@ impl Expander<'_> {
         }
 
         let value = value.unwrap_or_default();
-        // In a Loki configuration, `${PORT:3100}` is a misspelled default.
+        // In a Loki configuration, `${PORT:3100}` is a typo for `${PORT:-3100}`, so it must not select a substring.
         if self.dialect == Dialect::Server && modifier.starts_with(':') {
             return Some(value);
         }
@@ -175,6 +179,7 @@ fn split_name(text: &str) -> (&str, &str) {
     text.split_at(length)
 }
 
+/// Returns the offset of the first unmatched `}`, or `None` if there is none or braces are nested too deeply.
 fn find_closing_brace(text: &str) -> Option<usize> {
     let mut depth = 0usize;
     for (offset, byte) in text.bytes().enumerate() {
@@ -221,6 +226,7 @@ fn map_first_char(text: &str, map: impl Fn(char) -> String) -> String {
 }
 
 /// Returns the characters selected by `OFFSET` or `OFFSET:LENGTH`, or all if `OFFSET` is not a number.
+/// As in Bash, negative numbers count from the end.
 fn substring(text: &str, range: &str) -> String {
     let (from, length) = range.split_once(':').unwrap_or((range, ""));
     let Ok(from) = from.trim().parse::<i64>() else { return text.to_owned() };

@@ -21,7 +21,8 @@ impl Node {
         Error::invalid(self.line, format!("invalid value: expected {expected}, got {found}"))
     }
 
-    /// Like [`Node::type_error`], but omits a scalar: it was meant for a nested setting, which may be a secret.
+    /// Like [`Node::type_error`], but does not quote a scalar's text. A scalar in place of a collection was
+    /// probably meant for a nested setting, which may be a secret.
     fn collection_error(&self, expected: &str) -> Error {
         match self.kind {
             NodeKind::Scalar { .. } => {
@@ -43,6 +44,7 @@ impl Node {
         T::try_from(integer).map_err(|_| self.type_error("an int"))
     }
 
+    /// Returns the typed value of an unquoted scalar, or `None` for any other node.
     fn resolve_scalar(&self) -> Option<Scalar> {
         match &self.kind {
             NodeKind::Scalar { text, schema: Some(_) } => Some(Scalar::resolve(text)),
@@ -198,7 +200,8 @@ impl<'de> MapAccess<'de> for MappingAccess<'de> {
         self.value = Some(value);
 
         seed.deserialize(key).map(Some).map_err(|error| {
-            // In `{password: a,b}` and `{password:a}`, a part of the secret is a key without a value.
+            // In `{password: a,b}` and `{password:a}`, YAML reads part of the secret as a key without a value.
+            // The original error would quote that key, so it is replaced.
             if value.is_null() {
                 return Error::invalid(
                     key.line,

@@ -6,6 +6,9 @@ use serde_json::Value;
 
 use super::scalar::{Scalar, Schema};
 
+/// The line number of a node that does not come from a file.
+const NO_LINE: usize = 0;
+
 /// A scalar, sequence or mapping. A reference to it is a serde `Deserializer`. Cheap to clone.
 #[derive(Clone)]
 pub struct Node {
@@ -17,7 +20,8 @@ pub struct Node {
 pub(super) enum NodeKind {
     Scalar {
         text: Arc<str>,
-        /// `None` if the scalar is quoted or tagged as text, and so is always a string.
+        /// The rules that decide whether the text is a number, a boolean or null. `None` if the scalar is quoted
+        /// or tagged as text, and so is always a string.
         schema: Option<Schema>,
     },
     Sequence(Arc<Vec<Node>>),
@@ -40,14 +44,14 @@ impl Node {
     /// Converts JSON, such as a Kubernetes object, so that it is deserialized by the rules of a file.
     pub fn from_json(value: &Value) -> Self {
         match value {
-            Value::String(text) => Self::scalar(0, text, None),
-            Value::Array(items) => Self::sequence(0, items.iter().map(Self::from_json).collect()),
+            Value::String(text) => Self::scalar(NO_LINE, text, None),
+            Value::Array(items) => Self::sequence(NO_LINE, items.iter().map(Self::from_json).collect()),
             Value::Object(map) => {
                 let pairs =
-                    map.iter().map(|(key, value)| (Self::scalar(0, key, None), Self::from_json(value)));
-                Self::mapping(0, pairs.collect())
+                    map.iter().map(|(key, value)| (Self::scalar(NO_LINE, key, None), Self::from_json(value)));
+                Self::mapping(NO_LINE, pairs.collect())
             }
-            scalar => Self::scalar(0, &scalar.to_string(), Some(Schema::Core)),
+            scalar => Self::scalar(NO_LINE, &scalar.to_string(), Some(Schema::Core)),
         }
     }
 
@@ -89,7 +93,7 @@ impl Node {
     /// command-line overrides.
     pub fn set(&mut self, path: &[&str], text: &str) {
         let Some((key, rest)) = path.split_first() else {
-            *self = Node::scalar(0, text, Some(Schema::Legacy));
+            *self = Node::scalar(NO_LINE, text, Some(Schema::Legacy));
             return;
         };
 
@@ -102,9 +106,9 @@ impl Node {
         if let Some((_, value)) = pairs.iter_mut().find(|(name, _)| name.as_str() == Some(key)) {
             value.set(rest, text);
         } else {
-            let mut value = Node::mapping(0, vec![]);
+            let mut value = Node::mapping(NO_LINE, vec![]);
             value.set(rest, text);
-            pairs.push((Node::scalar(0, key, None), value));
+            pairs.push((Node::scalar(NO_LINE, key, None), value));
         }
     }
 }
@@ -112,7 +116,7 @@ impl Node {
 impl Default for Node {
     /// Returns null.
     fn default() -> Self {
-        Self::scalar(0, "", Some(Schema::Core))
+        Self::scalar(NO_LINE, "", Some(Schema::Core))
     }
 }
 

@@ -1,4 +1,7 @@
-//! Builds trees from the events of the parser.
+//! Builds [`Node`] trees from the events of a YAML parser.
+//!
+//! An *anchor* (`&name`) marks a node, and an *alias* (`*name`) repeats it. A *plain* scalar has no quotes, so it may
+//! stand for a number, a boolean or null rather than a string.
 
 use std::collections::HashMap;
 
@@ -8,7 +11,7 @@ use super::error::{Error, ErrorKind};
 use super::node::{Node, NodeKind};
 use super::scalar::Schema;
 
-/// Maximum nesting depth, with aliases expanded. Deserializers recurse.
+/// Maximum nesting depth, with aliases expanded. It protects the stack, because deserializers recurse.
 const MAX_DEPTH: usize = 100;
 /// The approximate memory of a deserialized node, without its text.
 const NODE_BYTES: usize = 64;
@@ -18,7 +21,7 @@ const NO_ANCHOR: usize = 0;
 /// Settings of the parser.
 #[derive(Clone, Copy, Debug)]
 pub struct Options {
-    /// Resolves the plain scalars whose target accepts any type.
+    /// Decides the type of a plain scalar, such as `yes`, when the value being deserialized accepts any type.
     pub schema: Schema,
     /// How much memory aliases may add to the deserialized values. Guards against "billion laughs" documents.
     pub max_alias_bytes: usize,
@@ -49,7 +52,7 @@ pub fn parse(text: &str, options: Options) -> Result<Node, Error> {
 /// # Errors
 /// Fails if the first document is invalid.
 pub fn parse_first(text: &str, options: Options) -> Result<Node, Error> {
-    // The parser rejects a tab as indentation everywhere else.
+    // The parser rejects tabs as indentation, except at the very start of the text.
     if text.starts_with('\t') {
         return Err(Error { line: 1, kind: ErrorKind::Syntax("indent with spaces, not tabs".into()) });
     }
@@ -72,6 +75,7 @@ pub fn documents(text: &str, options: Options) -> impl Iterator<Item = Result<No
             }
         });
 
+    // Yield the first error, and then stop.
     let mut has_failed = false;
     documents.take_while(move |document| {
         let follows_error = has_failed;
@@ -111,6 +115,7 @@ impl TreeBuilder {
         match event {
             Event::Scalar(text, style, anchor, tag) => {
                 let is_plain = match tag {
+                    // YAML reads an unquoted `!secret` as a tag on an empty value, which is rarely what was meant.
                     Some(tag) if text.is_empty() && !tag.is_yaml_core_schema() => {
                         return Err(Error::invalid(line, "quote a value that starts with !"));
                     }
@@ -191,6 +196,7 @@ fn collect_pairs(items: &[Node]) -> Result<Vec<(Node, Node)>, Error> {
             ));
         };
 
+        // Only plain scalars have a schema. A quoted `"<<"` is an ordinary key.
         let is_merge_key = &**text == "<<" && schema.is_some();
         if is_merge_key {
             match &value.kind {

@@ -1,22 +1,25 @@
 //! Type resolution for plain (unquoted) scalars.
 
-/// The rules for a plain scalar whose target accepts any type.
+/// The rules that decide the type of a plain scalar when the value being deserialized accepts any type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Schema {
     /// `yes`, `off`, `010` and `1_000` are strings, so that a name or a password keeps its text.
     Core,
-    /// They are booleans and numbers, as in YAML 1.1 and in Promtail's pipeline stages.
+    /// `yes`, `off`, `010` and `1_000` are booleans and numbers, as in YAML 1.1 and in Promtail's pipeline stages.
     Legacy,
 }
 
 impl Schema {
+    /// Resolves `text` as YAML 1.1. The core schema then turns the ambiguous spellings back into strings.
     pub(super) fn resolve(self, text: &str) -> Scalar {
         let is_legacy_number = text.contains('_') || matches!(text.as_bytes(), [b'0', b'0'..=b'9', ..]);
         match Scalar::resolve(text) {
             scalar if self == Self::Legacy => scalar,
+            // Only `true` and `false` remain booleans.
             Scalar::Bool(value) if !text.eq_ignore_ascii_case(&value.to_string()) => Scalar::String,
             Scalar::Int(_) | Scalar::Float(_) if is_legacy_number => Scalar::String,
-            // JSON trees have no infinity, and would round a long string of digits.
+            // The value may become JSON, which has no infinity or NaN. An integer too large for `i64` would lose
+            // digits as a float.
             Scalar::Float(value) if !value.is_finite() || !text.contains(['.', 'e', 'E']) => Scalar::String,
             scalar => scalar,
         }
