@@ -2,6 +2,13 @@
 //!
 //! An *epoch* is one `flush_interval`. A tenant's pushes of an epoch are buffered in a *segment* (a
 //! memtable), which is then sealed and flushed as Parquet blocks.
+//!
+//! `memory_budget` is split between the flushes and the entries. With the defaults:
+//!
+//! ```text
+//! flushes   2 concurrent flushes × (48 MB segment / 4 + 2 MB overhead) =  28 MB
+//! entries   160 MB - 28 MB                                             = 132 MB
+//! ```
 
 use std::time::Duration;
 
@@ -15,6 +22,14 @@ use crate::wal::WalConfig;
 /// Memory that a flush needs in addition to the compressed block: row group column buffers, the line index
 /// and the compressor.
 const FLUSH_OVERHEAD_BYTES: u64 = 2 << 20;
+/// A conservative estimate of how many times smaller a block is than the segment that it is built from.
+const BLOCK_COMPRESSION_RATIO: u64 = 4;
+
+/// The number of full segments that must fit into `memory_budget`, so that pushes continue during a flush.
+const SEGMENTS_PER_BUDGET: u64 = 3;
+/// Replication needs room for one more segment. Segment boundaries differ between replicas, so a segment stays
+/// in memory until the replica that flushes it has sealed both the corresponding segment and the next one.
+const REPLICATED_SEGMENTS_PER_BUDGET: u64 = 4;
 
 /// Loki's default of `max_chunk_age`.
 const LOKI_MAX_CHUNK_AGE: Duration = Duration::from_secs(2 * 3600);
@@ -157,26 +172,40 @@ impl Config {
         Some(age / 2)
     }
 
-    /// Returns the size at which an active segment is sealed early.
-    ///
-    /// The threshold is lower with replication. Segment boundaries differ between replicas, so a segment
-    /// stays in memory until the primary has sealed both the corresponding segment and the next one.
-    pub(crate) fn seal_threshold_bytes(&self, replicated: bool) -> usize {
-        let divisor = if replicated { 4 } else { 3 };
-        self.segment_target_bytes.min(self.memory_budget / divisor) as usize
+    /// Returns the size at which a segment is sealed before its epoch ends, without replication.
+    pub(crate) fn max_segment_bytes(&self) -> u64 {
+        self.segment_target_bytes.min(self.memory_budget / SEGMENTS_PER_BUDGET)
     }
 
-    /// Returns the part of `memory_budget` available to entries, in bytes. The rest is reserved for blocks
-    /// being built, which compress to at most a fifth of their line bytes.
+    /// Returns the size at which a segment is sealed before its epoch ends.
+    pub(crate) fn seal_threshold_bytes(&self, is_replicated: bool) -> usize {
+        let bytes = if is_replicated {
+            self.segment_target_bytes.min(self.memory_budget / REPLICATED_SEGMENTS_PER_BUDGET)
+        } else {
+            self.max_segment_bytes()
+        };
+        bytes as usize
+    }
+
+    /// Returns the part of `memory_budget` available to entries, in bytes.
     pub(crate) fn entries_budget(&self) -> usize {
-        let per_flush = self.seal_threshold_bytes(false) as u64 / 4 + FLUSH_OVERHEAD_BYTES;
-        let flush_reserve = (self.concurrent_flushes.max(1) as u64).saturating_mul(per_flush);
-        (self.memory_budget - flush_reserve.min(self.memory_budget / 4)) as usize
+        (self.memory_budget - self.flush_reserve_bytes()) as usize
     }
 
-    /// Returns the memory usage at which WAL replay flushes all tenants.
+    /// Returns the part of `memory_budget` that is reserved for the blocks being built. The reserve is capped,
+    /// so that even a small budget is mostly available to entries.
+    fn flush_reserve_bytes(&self) -> u64 {
+        let per_flush = self.max_segment_bytes() / BLOCK_COMPRESSION_RATIO + FLUSH_OVERHEAD_BYTES;
+        let all_flushes = per_flush.saturating_mul(self.concurrent_flushes.max(1) as u64);
+        let quarter_of_budget = self.memory_budget / 4;
+        all_flushes.min(quarter_of_budget)
+    }
+
+    /// Returns the memory usage at which WAL replay flushes all tenants. The threshold leaves part of the budget
+    /// free, so that replay can continue during these flushes.
     pub(crate) fn replay_threshold_bytes(&self) -> usize {
-        self.wal.replay_memory_ceiling.min(self.entries_budget() as u64 / 4 * 3) as usize
+        let three_quarters_of_budget = self.entries_budget() as u64 / 4 * 3;
+        self.wal.replay_memory_ceiling.min(three_quarters_of_budget) as usize
     }
 }
 

@@ -7,6 +7,9 @@
 //! A tenant's flush *watermark* is the LSN up to which its WAL records are in its Delta table, together with
 //! the table version that shows this. The ingester releases segments from memory once the watermark covers
 //! them.
+//!
+//! A tenant is *stalled* if its last flush failed or its current flush hangs. Its memory will not be freed
+//! soon, so the decision to flush other tenants early disregards that memory.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -197,6 +200,7 @@ impl Core {
         let (tenant, outcome) = self.with_tenant(id, |state| self.append_locked(state, &context, push));
         let outcome = outcome?;
         if outcome.ack.is_none() {
+            // There is no WAL write to wait for.
             self.apply_logged(&tenant);
         }
         Ok((tenant, outcome))
@@ -309,10 +313,12 @@ impl Core {
             if let Some(tenant) = &existing {
                 let mut state = tenant.lock();
                 if state.is_retired() {
+                    // The tenant was evicted after the lookup.
                     continue;
                 }
                 match state.visible_at(version, self.clock.now()) {
                     Ok(Some(segments)) => return Ok(segments),
+                    // The tenant cannot tell which entries `version` contains until it has the watermark.
                     Ok(None) => {}
                     Err(e) => {
                         self.metrics.snapshots_too_old.inc();
@@ -328,7 +334,8 @@ impl Core {
                     watermark.version
                 )));
             }
-            if existing.is_none() && watermark.version < 0 {
+            let table_exists = watermark.version >= 0;
+            if existing.is_none() && !table_exists {
                 return Ok(Vec::new());
             }
 
@@ -401,17 +408,26 @@ impl Core {
         }
     }
 
-    /// Returns `true` if less than an eighth of the memory budget is free after reserving `bytes`. Replicas then
-    /// take over early, and [`stalled`] tenants are held back. Both must use the same level, or a replica would
-    /// hold back pushes without hurrying the flush that they wait for.
-    pub(crate) fn is_memory_low(&self, bytes: usize) -> bool {
+    /// Returns `true` if less than an eighth of the memory budget is free.
+    ///
+    /// The ingester then delays the pushes of tenants with a flush backlog, and waits less long for other
+    /// replicas to flush. Both reactions must start at the same level, or pushes would wait for a flush that
+    /// nothing speeds up.
+    pub(crate) fn is_memory_low(&self) -> bool {
+        self.is_memory_low_after(0)
+    }
+
+    /// Returns what [`Self::is_memory_low`] would return after reserving `bytes`.
+    pub(crate) fn is_memory_low_after(&self, bytes: usize) -> bool {
         self.memory.used() + bytes > self.memory.total() / 8 * 7
     }
 
-    /// Starts flushing at 75% of the memory that stalled tenants leave, before pushes have to wait for it.
+    /// Starts flushes before pushes have to wait for memory: once three quarters of the memory that is not held
+    /// by stalled tenants are in use.
     pub(crate) fn reclaim_memory_under_pressure(&self) {
-        let stalled = self.stalled.sealed_bytes();
-        if self.memory.used() > stalled + self.memory.total().saturating_sub(stalled) / 4 * 3 {
+        let stalled_bytes = self.stalled.sealed_bytes();
+        let usable_bytes = self.memory.total().saturating_sub(stalled_bytes);
+        if self.memory.used() > stalled_bytes + usable_bytes / 4 * 3 {
             self.reclaim_memory(0);
         }
     }
@@ -431,6 +447,7 @@ impl Core {
         loop {
             let sealed = self.sealed_bytes.load(Ordering::Relaxed).saturating_sub(stalled);
             let min_bytes = if sealed < target_bytes {
+                // Any segment that is not empty will do.
                 1
             } else if self.is_replicated() {
                 (total / 8).max(1)

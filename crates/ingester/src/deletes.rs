@@ -15,6 +15,9 @@ use crate::query::removals::{is_retained, stream_verdict};
 use crate::segment::Segment;
 use crate::wal::Lsn;
 
+/// A read position that includes every WAL record. A flush, unlike a query, sees the whole segment.
+const ALL_RECORDS: Lsn = Lsn::MAX;
+
 /// The delete requests, and the settings that determine which of them a flush applies.
 #[derive(Clone)]
 pub struct FlushDeletes {
@@ -96,7 +99,7 @@ fn split_by_receive_time(segment: &Segment, boundaries: &[i64]) -> Vec<Arc<Segme
     for index in 0..=boundaries.len() {
         // An entry's part is the number of boundaries that precede its receive time.
         let part = segment.filter(|_, row| {
-            let received = segment.batches().received_second(row, Lsn::MAX);
+            let received = segment.batches().received_second(row, ALL_RECORDS);
             boundaries.partition_point(|&boundary| boundary < received) == index
         });
         if part.entries() > 0 {
@@ -118,7 +121,7 @@ fn without_deleted(segment: &Arc<Segment>, rules: &FlushRules) -> Arc<Segment> {
         Verdict::Keep => true,
         Verdict::Drop => false,
         Verdict::Check(row_rules) => {
-            is_retained(&mut filter, row_rules, segment, &segment.streams()[index], row, Lsn::MAX)
+            is_retained(&mut filter, row_rules, segment, &segment.streams()[index], row, ALL_RECORDS)
         }
     }))
 }
@@ -133,7 +136,7 @@ fn has_entries_after(segment: &Segment, delete: &CompiledDelete) -> bool {
         .filter(|stream| delete.matches_stream(stream.labels.as_ref()))
         .flat_map(|stream| stream.rows.iter())
         .filter(|row| rule.range.contains(row.timestamp))
-        .any(|row| segment.batches().received_second(row, Lsn::MAX) > rule.accepted)
+        .any(|row| segment.batches().received_second(row, ALL_RECORDS) > rule.accepted)
 }
 
 #[cfg(test)]

@@ -38,6 +38,10 @@ use crate::wal::Lsn;
 const MAX_CONCURRENT_LIST_READS: usize = 4;
 /// After losing this many races, a flush commits without checking for duplicates, so that it cannot starve.
 const MAX_COMMIT_RACES: usize = 16;
+/// Logs usually compress by at least this factor. Used to preallocate the buffer of a block.
+const EXPECTED_COMPRESSION_RATIO: u64 = 5;
+/// The bytes that are preallocated for a block in addition to its compressed lines.
+const BLOCK_OVERHEAD_BYTES: usize = 4096;
 
 /// Writes one ingester's segments to the tenants' Delta tables in a [`Catalog`].
 pub struct DeltaTable {
@@ -154,7 +158,10 @@ impl DeltaTable {
     }
 
     /// Commits the blocks of `part`, unless another replica has committed one of its pushes since the part was
-    /// selected. Queries would deduplicate the copies, but other engines would not.
+    /// selected. Skald's queries would deduplicate the copies, but other readers of the Delta table would not.
+    ///
+    /// The check is optimistic: it reads the push lists of one table version, commits on condition that this
+    /// version is still the latest, and starts over if another writer won the race.
     async fn commit_once(
         &self,
         tenant: &TenantId,
@@ -162,13 +169,15 @@ impl DeltaTable {
         commit: &IngestCommit,
     ) -> Result<CommitReceipt> {
         let Some(pushes) = &part.pushes else {
+            // Without replication, no other ingester has these pushes, so the commit is unconditional.
             return Ok(self.catalog.commit_after(tenant, commit, None).await?);
         };
         let since = part.segment.received_range().unwrap_or_default().min;
 
+        // `lists` holds only the lists of blocks that have not been checked against this part yet.
         let mut lists = part.known_lists.for_later_blocks();
         for _ in 0..MAX_COMMIT_RACES {
-            // A lost race refreshes the cached version.
+            // The cached view is recent enough, because the catalog refreshes it when a commit conflicts.
             let table = match self.catalog.cached(tenant) {
                 Some(table) => table,
                 None => self.catalog.view(tenant).await?,
@@ -276,6 +285,7 @@ impl Table for DeltaTable {
                 IngestCommit::Flush(FlushCommit { blocks, app_id, app_version })
             }
             PartWatermark::Partial(flushed_lsn) => {
+                // If nothing is flushed yet, `Lsn::MAX` selects the running incarnation.
                 let app_id = self.app_id(self.lineage.incarnation_at(flushed_lsn.unwrap_or(Lsn::MAX)));
                 let app_version = flushed_lsn.and_then(|lsn| i64::try_from(lsn).ok());
                 IngestCommit::Append(AppendCommit { blocks, app_id, app_version })
@@ -359,6 +369,8 @@ fn plan_blocks(part: &FlushPart, rules: Option<&FlushRules>, writer: &str) -> Ve
     plans
 }
 
+/// Returns the file name, without an extension. Its `-d` suffix identifies the version of the delete requests,
+/// because different requests give the same part different contents.
 fn block_name(part: &FlushPart, rules: Option<&FlushRules>, writer: &str) -> String {
     let FlushPart { segment, attempt, fingerprint, .. } = part;
     let lsns = segment.lsn_range().unwrap_or_default();
@@ -387,8 +399,8 @@ fn encode_block(
     fields: Option<&FieldOptions>,
 ) -> block::Result<EncodedBlock> {
     let line_bytes: u64 = streams.iter().map(|day| segment.streams()[day.stream].bytes).sum();
-    // Logs compress to a fifth or less. Preallocating that much avoids regrowing a large buffer.
-    let output = Vec::with_capacity((line_bytes / 5) as usize + 4096);
+    let output =
+        Vec::with_capacity((line_bytes / EXPECTED_COMPRESSION_RATIO) as usize + BLOCK_OVERHEAD_BYTES);
     let mut writer = BlockWriter::with_output(output, options)?;
     if let Some(fields) = fields {
         writer.enable_field_columns(fields.clone());

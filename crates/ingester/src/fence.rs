@@ -1,8 +1,12 @@
 //! Orders pushes after the delete requests that precede them, whatever the distributors' clocks say.
 //!
-//! A delete request applies to the pushes that are stamped up to a certain second. A tenant's *fence* is the
-//! latest such second. The ingester rejects a stamp that is not after it, and the distributor stamps the push
-//! again. See `docs/internals/deletes.md`.
+//! A distributor gives each push a *stamp*: its receive time in Unix seconds. A delete request applies to the
+//! pushes that are stamped up to the second in which the request was accepted. A tenant's *fence* is that second
+//! for its latest request.
+//!
+//! For example, after a request at second 100, a distributor with a slow clock may stamp a new push with 99, and
+//! the request would wrongly delete that push. The ingester therefore rejects stamps up to the fence, and the
+//! distributor sends the push again with the stamp 101. See `docs/internals/deletes.md`.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
@@ -72,9 +76,10 @@ pub(crate) async fn load(core: &Core, tenant: &Tenant, timeout: Duration) -> Res
 /// Checks the receive time that the distributor gave a push.
 ///
 /// # Errors
-/// - `Kind::Unavailable` if it is more than one `flush_interval` off this ingester's clock, because replicas
-///   schedule their flushes by that time. The second after the fence is never too far ahead.
-/// - `Kind::StaleStamp` if it is not after the fence.
+/// - `Kind::Unavailable` if the stamp is more than one `flush_interval` off this ingester's clock, because
+///   replicas schedule their flushes by the stamps. If the fence is in the future, stamps up to the second after
+///   the fence are exempt, because no push could be accepted otherwise.
+/// - `Kind::StaleStamp` if the stamp is not after the fence.
 pub(crate) fn check_stamp(core: &Core, tenant: &Tenant, stamp: &PushStamp) -> Result<()> {
     let fence = tenant.fence.second.load(Ordering::Acquire);
     let now = core.clock.now().div_euclid(SECOND);

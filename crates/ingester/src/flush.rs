@@ -33,6 +33,8 @@ const POLL_INTERVAL_BOUNDS: RangeInclusive<Duration> = Duration::from_millis(300
 /// Replaces [`POLL_INTERVAL_BOUNDS`] under memory pressure.
 const URGENT_POLL_INTERVAL_BOUNDS: RangeInclusive<Duration> =
     Duration::from_millis(100)..=Duration::from_millis(500);
+/// Within its bounds, the poll interval is the age of the oldest sealed segment divided by this number.
+const POLL_AGE_DIVISOR: u32 = 4;
 
 /// Maximum number of per-tenant failures listed in one error.
 const MAX_REPORTED_FAILURES: usize = 5;
@@ -54,7 +56,7 @@ pub(crate) struct FlushLimiter {
 
 impl FlushLimiter {
     pub(crate) fn new(config: &Config) -> Self {
-        let small_part_bytes = config.seal_threshold_bytes(false) as u64 / u64::from(PERMITS_PER_LARGE_FLUSH);
+        let small_part_bytes = config.max_segment_bytes() / u64::from(PERMITS_PER_LARGE_FLUSH);
         Self { semaphore: Semaphore::new(worker_count(config)), small_part_bytes }
     }
 
@@ -134,7 +136,7 @@ async fn flush_step(core: &Arc<Core>, tenant: &Arc<Tenant>) -> Result<Option<Dur
     core.apply_watermark(tenant, watermark?);
 
     let now = core.clock.now();
-    let under_memory_pressure = core.is_memory_low(0);
+    let under_memory_pressure = core.is_memory_low();
     let takeover =
         TakeoverDelay::new(core.config.takeover_after, under_memory_pressure || core.is_shutting_down());
     let due = {
@@ -145,7 +147,7 @@ async fn flush_step(core: &Arc<Core>, tenant: &Arc<Tenant>) -> Result<Option<Dur
         // No stream is due on this replica yet. Poll less often as the oldest segment ages.
         let bounds = if under_memory_pressure { URGENT_POLL_INTERVAL_BOUNDS } else { POLL_INTERVAL_BOUNDS };
         let age = tenant.lock().sealed.age(now);
-        return Ok(age.map(|age| (age / 4).clamp(*bounds.start(), *bounds.end())));
+        return Ok(age.map(|age| (age / POLL_AGE_DIVISOR).clamp(*bounds.start(), *bounds.end())));
     };
 
     flush_part(core, tenant, due).await?;
@@ -159,7 +161,8 @@ async fn flush_part(core: &Core, tenant: &Arc<Tenant>, due: DuePart) -> Result<(
         let timer = core.metrics.flush_seconds.start_timer();
         tenant.lock().sealed.begin_commit(&due);
         let commit = match core.table.commit(&tenant.id, &due.part).await {
-            // The next step selects what the other replica has left.
+            // Another replica has just committed some of the same pushes. The next `flush_step` selects a
+            // new part without them.
             Err(error) if error.kind == Kind::SnapshotTooOld => return Ok(()),
             commit => commit?,
         };
@@ -214,12 +217,12 @@ pub(crate) async fn flush_now(core: &Arc<Core>, tenants: Vec<Arc<Tenant>>) -> Re
 
     let mut failed = Vec::new();
     for ForcedFlush { tenant, mut progress, last_lsn, earlier_failures } in flushes {
-        let done = progress.wait_for(|p| p.flushed_lsn >= last_lsn || p.failures > earlier_failures);
-        let error = match tokio::time::timeout_at(deadline, done).await {
-            Ok(Ok(done)) if done.flushed_lsn >= last_lsn => continue,
-            Ok(Ok(done)) => done.error.clone(),
-            Ok(Err(_)) => return Err(Error::unavailable("ingester is shutting down")),
-            Err(_) => None,
+        let attempt_ended = progress.wait_for(|p| p.flushed_lsn >= last_lsn || p.failures > earlier_failures);
+        let error = match tokio::time::timeout_at(deadline, attempt_ended).await {
+            Ok(Ok(state)) if state.flushed_lsn >= last_lsn => continue,
+            Ok(Ok(state)) => state.error.clone(),
+            Ok(Err(_channel_closed)) => return Err(Error::unavailable("ingester is shutting down")),
+            Err(_timed_out) => None,
         };
         let error = error.unwrap_or_else(|| timeout_error(core.config.flush_wait));
         failed.push((tenant.id.clone(), error));

@@ -91,9 +91,11 @@ fn sweep_tenant(config: &Config, tenant: &Tenant, now: Timestamp, idle_cutoff: T
 /// `max_flush_delay`.
 fn should_seal(config: &Config, tenant: &TenantId, active: ActiveSegment, now: Timestamp) -> bool {
     let interval = config.flush_interval.max(Duration::from_nanos(1));
-    // After a backward correction of the clock, stamps can be far ahead of it.
-    let oldest = active.oldest_second.saturating_mul(SECOND).min(active.since.plus(interval));
-    let seal_at = epoch_end(oldest, interval).plus(config.flush_grace).plus(tenant_jitter(tenant, interval));
+    // The segment belongs to the epoch in which its oldest push was received. If the clock was set back, that
+    // time can be far in the future, so it is capped at one interval after the segment's first insertion.
+    let first_received = active.oldest_second.saturating_mul(SECOND).min(active.since.plus(interval));
+    let seal_at =
+        epoch_end(first_received, interval).plus(config.flush_grace).plus(tenant_jitter(tenant, interval));
 
     let is_large_enough = active.bytes as u64 >= config.min_flush_bytes;
     let is_old_enough = now >= active.since.plus(config.max_flush_delay);

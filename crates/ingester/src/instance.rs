@@ -58,7 +58,7 @@ impl Instance {
         let mut contents = String::new();
         file.read_to_string(&mut contents).map_err(|e| Error::io(Operation::Read, &path, e))?;
         let has_wal = has_files(dir)?;
-        // A power failure during the first start can leave the file with its length, but without its content.
+        // A power failure during the first start can leave the file filled with NUL bytes. Treat it as empty.
         let written = if has_wal { &contents } else { contents.trim_matches('\0') };
 
         let identity = match Identity::parse(written, &path)? {

@@ -168,7 +168,7 @@ struct ReplayPass<'a> {
 struct UnflushedRecord {
     record: Record,
     /// Whether it was received up to the [delete horizon](ReplayBounds::delete_horizon).
-    is_stale: bool,
+    may_be_deleted: bool,
 }
 
 impl ReplayPass<'_> {
@@ -183,9 +183,9 @@ impl ReplayPass<'_> {
         let decoded: Vec<_> =
             decoding.await.map_err(|e| Error::internal(format!("WAL decoder panicked: {e}")))?;
 
-        for (batch, UnflushedRecord { record, is_stale }) in decoded {
+        for (batch, UnflushedRecord { record, may_be_deleted }) in decoded {
             match batch {
-                Some(batch) if !is_stale => self.insert_or_defer(record, batch).await,
+                Some(batch) if !may_be_deleted => self.insert_or_defer(record, batch).await,
                 batch => {
                     quarantine_record(self.core, record, batch).await?;
                     self.stats.quarantined += 1;
@@ -217,8 +217,8 @@ impl ReplayPass<'_> {
         if core.get_tenant(&record.tenant).is_none() {
             core.apply_watermark(&core.get_or_create_tenant(&record.tenant), bounds.table);
         }
-        let is_stale = record.stamp.second <= bounds.delete_horizon;
-        Some(UnflushedRecord { record, is_stale })
+        let may_be_deleted = record.stamp.second <= bounds.delete_horizon;
+        Some(UnflushedRecord { record, may_be_deleted })
     }
 
     /// Returns `true` if an earlier pass got as far as `record` before it deferred the tenant.
@@ -298,13 +298,14 @@ impl TableCache {
     }
 }
 
-/// Calls [`load_bounds_with_retries`], but gives up on a table that alone is unavailable.
+/// Calls [`load_bounds_with_retries`], but gives up after [`TABLE_TIMEOUT`] if the object store is reachable.
+/// The fault then lies with this one table, which must not delay the other tenants.
 async fn load_bounds_or_give_up(
     core: &Arc<Core>,
     tenant: &TenantId,
     failures: &AtomicU32,
 ) -> Result<ReplayBounds> {
-    let store_responds = async {
+    let table_timed_out = async {
         loop {
             tokio::time::sleep(TABLE_TIMEOUT).await;
             if core.table.is_reachable().await {
@@ -316,7 +317,7 @@ async fn load_bounds_or_give_up(
     tokio::select! {
         biased;
         loaded = load_bounds_with_retries(core, tenant, failures) => loaded,
-        () = store_responds => Err(Error::unavailable(format!("it was not read within {TABLE_TIMEOUT:?}"))),
+        () = table_timed_out => Err(Error::unavailable(format!("it was not read within {TABLE_TIMEOUT:?}"))),
     }
 }
 
@@ -437,7 +438,8 @@ async fn insert(core: &Arc<Core>, record: &Record, mut batch: Batch) -> Result<(
     let threshold = core.config.replay_threshold_bytes();
     // Usage stays above the threshold until a flush finishes. Without a minimum size, every record until then
     // would become a segment, and thus a commit, of its own.
-    if core.memory.used() + bytes > threshold && active_bytes(core) >= threshold / 8 {
+    let min_flush_bytes = threshold / 8;
+    if core.memory.used() + bytes > threshold && active_bytes(core) >= min_flush_bytes {
         flush_all(core);
     }
 
@@ -454,17 +456,19 @@ async fn insert(core: &Arc<Core>, record: &Record, mut batch: Batch) -> Result<(
 async fn reserve_memory(core: &Core, tenant: &Arc<Tenant>, bytes: usize) -> Result<Reservation> {
     let mut has_sealed = false;
     loop {
-        let must_leave_reserve = core.is_memory_low(bytes) && awaits_flush(tenant);
+        let must_leave_reserve = core.is_memory_low_after(bytes) && awaits_flush(tenant);
         if !must_leave_reserve && let Some(reservation) = core.memory.try_reserve(bytes) {
             return Ok(reservation);
         }
 
-        // A deferred replay runs beside pushes, each of which would otherwise become a block.
+        // Seal once, and again only when no flush is left to wait for. A deferred replay runs while pushes
+        // arrive, so sealing on every poll would turn each of those pushes into a block of its own.
         if !has_sealed || !core.all_tenants().iter().any(|tenant| awaits_flush(tenant)) {
             flush_all(core);
             has_sealed = true;
         }
 
+        // Wait for the tenant's own flush if it has one, and otherwise for the flushes of all tenants.
         let mut awaited = if awaits_flush(tenant) { vec![tenant.clone()] } else { core.all_tenants() };
         awaited.retain(|tenant| awaits_flush(tenant));
         // Housekeeping starts after replay, so nothing else resumes a flush that failed or that waits for

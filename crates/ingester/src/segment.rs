@@ -11,6 +11,14 @@
 //! segment records the latest push that contained it. A delete request applies only to entries received
 //! before it, so an entry that is pushed again after the request survives, and insertion need not consult
 //! delete requests.
+//!
+//! # Layout
+//! ```text
+//! batches   0: [a@10, b@12]   1: [a@9, a@11]        entries as pushed (stream@timestamp)
+//! streams   a: (1,0) (0,0) (1,1)   b: (0,1)         rows as (batch, entry), sorted by timestamp
+//! ```
+//!
+//! A `read_lsn` argument hides the WAL records after that log sequence number (LSN). `Lsn::MAX` hides none.
 
 mod rows;
 
@@ -386,16 +394,18 @@ impl Segment {
         range.max = range.max.max(second);
     }
 
-    /// Returns the stream's index.
+    /// Returns the index of the stream in `streams`, adding the stream if it is new.
     fn get_or_insert_stream(&mut self, id: StreamId, labels: &Labels) -> usize {
-        let next = self.streams.len() as u32;
-        let mut position = *self.by_id.entry(id).or_insert(next);
-        while position != next {
+        // Walk the chain of streams with this ID. If none has these labels, the missing link at the end of the
+        // chain is set to `new_position`, which also ends the loop.
+        let new_position = self.streams.len() as u32;
+        let mut position = *self.by_id.entry(id).or_insert(new_position);
+        while position != new_position {
             let stream = &mut self.streams[position as usize];
             if stream.labels == *labels {
                 return position as usize;
             }
-            position = *stream.next_collision.get_or_insert(next);
+            position = *stream.next_collision.get_or_insert(new_position);
         }
 
         self.streams.push(StreamRows {
@@ -408,7 +418,7 @@ impl Segment {
             next_collision: None,
             newest_hashes: rows::NewestHashes::default(),
         });
-        next as usize
+        new_position as usize
     }
 
     /// Returns an immutable view for readers, which shares batches and rows with this segment.
@@ -588,6 +598,7 @@ impl Segment {
             while let Some(first) = rows.get(start) {
                 let day = epoch_day(first.timestamp);
                 let day_end = (i64::from(day) + 1).saturating_mul(DAY);
+                // Take at least one row, so that the loop also ends if `day_end` has saturated.
                 let len = rows[start..].partition_point(|row| row.timestamp < day_end).max(1);
                 days.entry(day).or_default().push(DayRows { stream, rows: start..start + len });
                 start += len;
@@ -603,7 +614,9 @@ pub fn memory_cost(batch: &Batch) -> usize {
     const STREAM_OVERHEAD_BYTES: usize = 256;
 
     let compressed = batch.entries.compressed.as_ref().map_or(0, bytes::Bytes::len);
-    let rows = batch.entries.refs.len() * (size_of::<Row>() * 3 / 2 + size_of::<AtomicU32>());
+    let row_with_spare_capacity = size_of::<Row>() * 3 / 2;
+    let duplicate_slot = size_of::<AtomicU32>();
+    let rows = batch.entries.refs.len() * (row_with_spare_capacity + duplicate_slot);
     let streams: usize =
         batch.streams.iter().map(|stream| STREAM_OVERHEAD_BYTES + stream.labels.packed().len()).sum();
     let bytes = batch.entries.memory_bytes() - compressed + rows + streams + size_of::<BufferedBatch>();

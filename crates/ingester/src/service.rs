@@ -3,6 +3,12 @@
 //! An ingester appends each push to its write-ahead log (WAL), and buffers the entries in segments
 //! (memtables) until it flushes them to the tenant's Delta table. A query names the table version that it
 //! reads, and the ingester answers from the entries that are not in that version.
+//!
+//! Two more rules apply to pushes:
+//!
+//! - A *write-through* push has too few replicas, so it is acknowledged only once it is in the table.
+//! - A push's *stamp*, its receive time, must be after the tenant's *fence*, the time of its latest delete
+//!   request. The request would otherwise delete entries that were pushed after it.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -142,13 +148,15 @@ impl Ingester {
     }
 
     /// Returns the lowest replication factor of the entries that the ingester has replayed or will accept.
-    /// `previous` is the last value that it published, if any: a standalone process publishes none.
+    /// `previous` is the factor that this ingester published to the cluster before it restarted. A standalone
+    /// process publishes none, and its entries have a single copy.
     ///
     /// After [`Self::flush_replayed`], the configured factor holds for all entries.
     pub fn written_factor(&self, previous: Option<usize>) -> usize {
         let configured =
             self.core.membership.get().map_or(1, |cluster| cluster.topology.view().replication_factor());
         if self.oldest_stamp().is_none() {
+            // No entries from before the restart are left.
             return configured;
         }
         configured.min(previous.unwrap_or(1))
@@ -162,7 +170,7 @@ impl Ingester {
             let first_lsn = self.core.wal.get().map_or(0, Wal::first_lsn);
             tenants.retain(|tenant| tenant.lock().oldest_lsn().is_some_and(|lsn| lsn < first_lsn));
 
-            // The flush workers log their errors.
+            // Errors need no logging here, because the flush workers have logged them.
             if flush::flush_now(&self.core, tenants).await.is_ok() && is_replayed {
                 return;
             }
@@ -250,14 +258,13 @@ impl Ingester {
         let timeout = self.core.config.lifecycler.store_timeout;
         let mut last_success = Instant::now();
         loop {
-            match tokio::time::timeout(STORE_PROBE_TIMEOUT, self.core.table.is_reachable()).await {
-                Ok(true) => last_success = Instant::now(),
-                Ok(false) | Err(_) if last_success.elapsed() >= timeout => {
-                    return Error::unavailable(format!(
-                        "object store unreachable for {timeout:?} (ingester.lifecycler.store_timeout)"
-                    ));
-                }
-                Ok(false) | Err(_) => {}
+            let probe = tokio::time::timeout(STORE_PROBE_TIMEOUT, self.core.table.is_reachable());
+            if probe.await == Ok(true) {
+                last_success = Instant::now();
+            } else if last_success.elapsed() >= timeout {
+                return Error::unavailable(format!(
+                    "object store unreachable for {timeout:?} (ingester.lifecycler.store_timeout)"
+                ));
             }
             tokio::time::sleep(STORE_PROBE_INTERVAL).await;
         }
@@ -323,7 +330,8 @@ fn open_wal(config: &Config, metrics: &Metrics) -> wal::Result<OpenedWal> {
     }
 
     let mut instance = Instance::open(&config.wal.dir, &config.instance_id)?;
-    // Earlier versions saved patterns here. They contain text of lines, which delete requests no longer erase.
+    // Earlier versions saved log patterns in this file. It must go, because it contains text from log lines that
+    // delete requests would not erase.
     if let Err(error) = std::fs::remove_file(config.wal.dir.join("patterns"))
         && error.kind() != std::io::ErrorKind::NotFound
     {
@@ -355,7 +363,8 @@ impl skald_rpc::Ingester for Ingester {
 
         let tenant_state = self.core.get_or_create_tenant(&tenant);
         if write_through {
-            // No other replica checks this push, and this one may have been unreachable during a delete request.
+            // Reload the fence from the table. This ingester may have missed a delete request while it was
+            // unreachable, and no quorum of other replicas checks the stamp.
             let loaded = fence::load(&self.core, &tenant_state, self.core.config.write_through_wait).await;
             loaded.map_err(|error| error.context("push has no ingester quorum, and write-through failed"))?;
         } else {
@@ -370,6 +379,7 @@ impl skald_rpc::Ingester for Ingester {
             self.core.append(&tenant, AdmittedPush { batch, stamp, reservation, record })?;
         if let Some(ack) = outcome.ack {
             let logged = ack.wait().await;
+            // This call precedes the error check, because it also discards pushes whose WAL write failed.
             self.core.apply_logged(&tenant_state);
             logged?;
         }

@@ -5,8 +5,9 @@
 //! cause may be the tenant's table or the entire object store, so the limits are generous enough to ride out
 //! an outage.
 //!
-//! Detection takes time, because the storage layer retries errors. A tenant with a large flush backlog
-//! therefore waits instead of using the reserved memory, even if it is not known to be stalled.
+//! The last eighth of the memory budget is reserved for healthy tenants. Detecting a stall takes time, because
+//! the storage layer retries errors. A tenant with a large *backlog* (sealed segments, which are memtables that
+//! await a flush) therefore waits instead of using the reserve, even if it is not known to be stalled.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
@@ -45,7 +46,8 @@ pub(crate) fn record_usage(core: &Core, sealed_bytes: usize) {
 
     core.stalled.sealed_bytes.store(sealed_bytes, Ordering::Relaxed);
     if sealed_bytes > 0 {
-        // Waiting pushes may have counted on these segments to be flushed.
+        // Waiting pushes may need the memory of these segments, which will not be freed soon. Flush other
+        // tenants instead.
         core.reclaim_memory_under_pressure();
     }
 }
@@ -74,17 +76,20 @@ pub(crate) async fn admit(core: &Core, id: &TenantId, bytes: usize) -> Result<Du
     }
 }
 
-/// Returns `true` if less than an eighth of the budget is free, and the tenant's sealed segments hold a
-/// quarter. The push itself is not counted, so that usage reaches the level at which replicas take over early.
+/// Returns `true` if less than an eighth of the budget is free, and the tenant's backlog holds at least a
+/// quarter of the budget.
+///
+/// The size of the waiting push is not counted. Memory must really be low before pushes wait, because only then
+/// does this ingester shorten its wait for other replicas to flush the backlog.
 fn must_wait_for_backlog(core: &Core, id: &TenantId) -> bool {
-    core.is_memory_low(0)
+    core.is_memory_low()
         && core.get_tenant(id).is_some_and(|tenant| tenant.lock().sealed.bytes() >= core.memory.total() / 4)
 }
 
 /// Rejects a stalled tenant's push of `bytes` if it needs the last eighth of the memory budget, or if the WAL
 /// is oversized. The push does not wait, because it would hold the distributor's shared memory meanwhile.
 fn check_push(core: &Core, id: &TenantId, bytes: usize) -> Result<()> {
-    let is_memory_low = core.is_memory_low(bytes);
+    let is_memory_low = core.is_memory_low_after(bytes);
     let cause = if is_memory_low {
         "the remaining memory is reserved for other tenants (setting ingester.memory_budget)"
     } else if core.stalled.is_wal_oversized.load(Ordering::Relaxed) {

@@ -43,7 +43,8 @@ pub struct FlushPart {
     pub attempt: u32,
     /// The push list that tells other replicas which pushes the part contains. `None` without replication.
     pub pushes: Option<PushList>,
-    /// Knows the blocks whose push lists were considered when the part was selected.
+    /// The blocks whose push lists had been read when the part was selected. The commit checks only other blocks
+    /// for pushes that another replica has flushed in the meantime.
     pub(crate) known_lists: Arc<PushListCache>,
     /// The flush watermark after this part is committed.
     pub watermark: PartWatermark,

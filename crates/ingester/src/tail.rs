@@ -218,6 +218,8 @@ struct ProcessedChunk {
 
 impl TailExecutor {
     /// Runs [`TailEvaluator::next_chunk`]. Also fails if the thread pool does, for example at shutdown.
+    ///
+    /// The evaluator is moved in and returned in the result, because the work may run on another thread.
     async fn process_chunk(
         &self,
         mut evaluator: TailEvaluator,
@@ -351,6 +353,7 @@ impl TailEvaluator {
     /// Scans the next chunk of `batch` and returns the matching entries.
     fn next_chunk(&mut self, batch: &Batch, position: &mut BatchPosition) -> Result<Vec<LogEntry>> {
         let mut matches = Matches::default();
+        // Each stream also counts as one entry, so that a batch of many unmatched streams is chunked too.
         let mut remaining = MAX_CHUNK_ENTRIES;
 
         while remaining > 0
@@ -419,8 +422,8 @@ impl TailEvaluator {
     ///
     /// The report holds a total count, and the labels of a few dropped entries as samples. It has no lines,
     /// so line filters cannot be applied. The count is therefore an estimate: it stays unchanged if any
-    /// sample matches, and becomes 0 otherwise. With a label policy, only the samples are counted, because
-    /// the total includes hidden streams.
+    /// sample matches, and becomes 0 otherwise. If an access policy restricts the client to some streams, only
+    /// the matching samples are counted, because the total would reveal the volume of the other streams.
     fn filter_dropped(&self, dropped: DroppedEntries) -> DroppedEntries {
         let listed: Vec<DroppedEntry> = dropped
             .samples

@@ -6,6 +6,9 @@
 //!
 //! A push enters a segment only after its WAL write has succeeded ([`in_flight`]). A push that may still fail
 //! is never queried, flushed or used for deduplication.
+//!
+//! A flush worker serves the tenant in *steps*. Each step first *refreshes* the table state, which means reading
+//! what this ingester and other replicas have already flushed, and then makes at most one commit.
 
 mod in_flight;
 mod pending;
@@ -83,6 +86,7 @@ pub(crate) struct TenantState {
     /// Number of flush attempts that failed since the last success.
     consecutive_failures: u32,
     last_used_at: Timestamp,
+    /// Whether the tenant was evicted from the ingester's tenant map.
     is_retired: bool,
 }
 

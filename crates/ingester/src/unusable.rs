@@ -79,6 +79,7 @@ impl UnusableTables {
                 self.0.write().entry(tenant.clone()).or_insert(new);
             }
             Err(_) => {}
+            // Avoid the write lock in the usual case that all tables are usable.
             Ok(()) if self.0.read().is_empty() => {}
             Ok(()) => {
                 let mut tables = self.0.write();

@@ -122,6 +122,7 @@ pub struct Wal {
     /// Limits the total size of queued records.
     queue_memory: MemoryBudget,
     writer_mode: Mutex<WriterMode>,
+    /// Whether the writer was started as [`WriterMode::Inline`]. Saves appends from locking `writer_mode`.
     writes_inline: bool,
     /// Sequence number of the first segment file that this process created.
     first_sequence: u64,

@@ -70,6 +70,7 @@ pub(crate) fn query_logs(
         if !query.predicate.matches(line) {
             continue;
         }
+        // Skip deleted and expired entries. `Lsn::MAX` takes all WAL records into account.
         if !source.retains(&mut delete_filter, segment, row, Lsn::MAX) {
             continue;
         }
@@ -78,7 +79,7 @@ pub(crate) fn query_logs(
         let processed = stages.process(row.timestamp, &batches.line_bytes(row), &stream.labels, metadata)?;
         let Some(processed) = processed else { continue };
         let identity = EntryHash::new(row.timestamp, line, metadata);
-        let older = older_copies.at(segments, &sources.list, index, row.timestamp, &mut delete_filter);
+        let older = older_copies.hashes_at(segments, &sources.list, index, row.timestamp, &mut delete_filter);
         if older.contains(&identity) {
             stats.duplicates += 1;
             continue;
@@ -138,7 +139,7 @@ struct OlderCopies {
 
 impl OlderCopies {
     /// Returns the hashes of the retained entries at `timestamp` in the older segments of `sources[index]`'s stream.
-    fn at(
+    fn hashes_at(
         &mut self,
         segments: &[Arc<Segment>],
         sources: &[Source<'_>],

@@ -1,4 +1,7 @@
 //! K-way merge of rows from several streams and segments, by timestamp.
+//!
+//! The cursors wait in a min-heap, keyed by their next row. Consecutive rows often come from the same cursor, so
+//! the *current* cursor stays out of the heap until another one has an earlier row.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -90,6 +93,7 @@ impl<'a> Merge<'a> {
     pub(crate) fn next(&mut self, mut accept: impl FnMut(usize, &Row) -> bool) -> Option<(usize, &'a Row)> {
         loop {
             let (cursor, row) = match self.current.take() {
+                // Continue with the current cursor, unless it is exhausted or the heap has an earlier row.
                 Some(cursor) => {
                     let Some(row) = self.seek(cursor, &mut accept) else { continue };
                     let key = SortKey::new(self.direction, row, cursor);
@@ -99,6 +103,7 @@ impl<'a> Merge<'a> {
                     }
                     (cursor, row)
                 }
+                // Switch to the cursor with the earliest row.
                 None => {
                     let Reverse(key) = self.heap.pop()?;
                     let cursor = key.cursor(self.direction);
@@ -108,6 +113,7 @@ impl<'a> Merge<'a> {
 
             self.cursors[cursor].advance(self.direction);
             self.current = Some(cursor);
+            // The first row of a cursor enters the heap without having been checked.
             if accept(cursor, row) {
                 return Some((cursor, row));
             }

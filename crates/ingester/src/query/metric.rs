@@ -3,6 +3,9 @@
 //! The query frontend merges these with the partial aggregates of blocks and of other ingesters. So that no
 //! entry is counted twice, its [`MemorySource`] names the streams and entries to skip, and the time range
 //! and WAL position to read.
+//!
+//! A *leaf* is one range aggregation of the query, such as `rate({app="api"}[5m])`, and its *observer* accumulates
+//! entries into a partial aggregate. A [`Source`] is the rows of one stream in one segment (memtable).
 
 use std::sync::Arc;
 
@@ -96,6 +99,7 @@ fn aggregate(
 
     let read_lsn = memory_source.read_lsn.unwrap_or(u64::MAX);
     // Merge one stream at a time. Only deduplication needs ordering, and duplicates share a stream.
+    // The sources of one stream are adjacent and have the same `ordinal`.
     for stream_sources in sources.list.chunk_by(|a, b| a.ordinal == b.ordinal) {
         let mut dedup = Deduplicator::default();
         let cursors = stream_sources.iter().map(Source::cursor).collect();

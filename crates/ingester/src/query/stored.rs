@@ -1,4 +1,12 @@
-//! Estimates what unflushed entries will occupy in a block, by writing a sample of them as one.
+//! Estimates the compressed size of unflushed entries, by encoding a sample of them as a block in memory.
+//!
+//! The *weight* of an entry is its uncompressed size. The rows of all streams are laid end to end, and divided
+//! into *runs* of equal weight. The sample takes one run in every `stride`. With a stride of 3:
+//!
+//! ```text
+//! streams   aaaaaaaaaabbccccccccccccccccdddddddd
+//! sampled   ####........####........####........      b and d have no sampled rows
+//! ```
 
 use std::borrow::Cow;
 
@@ -10,9 +18,9 @@ use crate::segment::{Batches, Row, Segment, StreamRows};
 /// The sample consists of runs of consecutive rows, because neighbors compress better than distant rows.
 const RUN_BYTES: u64 = 8 << 10;
 
-/// Returns the stored bytes per [`weight`] of each of `streams`, which must be sorted as in a block. Samples about
-/// `budget` bytes at equal distances. A stream that falls between two runs gets the ratio of its predecessor,
-/// which usually belongs to the same service.
+/// Returns the compressed size divided by the [`weight`] for each of `streams`, which must be sorted as in a
+/// block. The sample has about `budget` bytes. A stream without sampled rows gets the ratio of the stream before
+/// it, which usually belongs to the same service.
 pub(super) fn compression_ratios(
     segment: &Segment,
     streams: &[(&StreamRows, Cow<'_, [Row]>)],

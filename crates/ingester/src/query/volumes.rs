@@ -1,4 +1,7 @@
 //! Volume queries over in-memory segments: bytes and entries per time step.
+//!
+//! A query may also ask for *stored bytes*, the compressed size. Entries in a segment (memtable) are not
+//! compressed yet, so that size is estimated by compressing a sample.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -37,6 +40,7 @@ pub(crate) fn volumes(
             }
         }
 
+        // The compression ratio of each of `streams`. Empty unless the query asks for stored bytes.
         let mut ratios = Vec::new();
         if collector.spec().stored && !streams.is_empty() {
             streams.sort_unstable_by_key(|&(stream, _)| (&stream.labels, stream.id));
@@ -50,6 +54,7 @@ pub(crate) fn volumes(
             let ratio = ratios.get(index).copied().unwrap_or(0.0);
             for step in &mut steps {
                 step.stored_bytes = (stored::weight(step.entries, step.bytes) as f64 * ratio).round() as u64;
+                // `estimated_bytes` is the part of `stored_bytes` that is an estimate, which here is all of it.
                 step.estimated_bytes = step.stored_bytes;
             }
             collector.add_exact(&stream.labels, steps)?;

@@ -1,4 +1,16 @@
 //! Sorted insertion and deduplication of a stream's rows.
+//!
+//! A segment (memtable) stores each push as a *batch*, and keeps for each stream a vector of [`Row`]s that
+//! point into the batches, sorted by timestamp. A *duplicate* has the same timestamp, line and metadata as an
+//! existing row. It gets no row of its own, but can advance the time at which the entry was last received.
+//!
+//! Only *ties*, rows with equal timestamps, can be duplicates. A new row takes one of three paths:
+//!
+//! ```text
+//! newer than the last row    appended without a check
+//! tie with the last row      appended unless it duplicates one of the ties at the end
+//! older ("late")             set aside, then deduplicated and merged with the other late rows
+//! ```
 
 use std::collections::hash_map::Entry;
 
@@ -55,7 +67,7 @@ pub(super) fn insert(
     reserve_sparingly(rows, new_rows.len());
 
     for row in new_rows {
-        let existing = match rows.last() {
+        let original = match rows.last() {
             Some(last) if row.timestamp < last.timestamp => {
                 late.push(row);
                 continue;
@@ -63,10 +75,12 @@ pub(super) fn insert(
             Some(last) if row.timestamp == last.timestamp => {
                 newest_hashes.find_or_insert(rows, &row, batches)
             }
+            // The row is newer than all others, so it cannot be a duplicate.
             _ => None,
         };
-        match existing {
-            Some(existing) => added.record_duplicate(&existing, &row, batches),
+
+        match original {
+            Some(original) => added.record_duplicate(&original, &row, batches),
             None => {
                 added.add_row(&row, batches);
                 rows.push(row);
@@ -100,7 +114,8 @@ impl InsertedRows {
 
     /// Records that `row` is a duplicate of `existing`.
     fn record_duplicate(&mut self, existing: &Row, row: &Row, batches: &Batches) {
-        if batches.record_duplicate(existing, row.batch) {
+        let advanced_receive_time = batches.record_duplicate(existing, row.batch);
+        if advanced_receive_time {
             self.refreshed += 1;
         }
     }
@@ -114,24 +129,30 @@ impl NewestHashes {
             *self = Self { timestamp: row.timestamp, hashes: None };
         }
 
-        let hashes = match &mut self.hashes {
-            Some(hashes) => hashes,
-            None => {
-                let mut ties = rows.iter().rev().take_while(|other| other.timestamp == row.timestamp);
-                if ties.clone().take(MAX_LINEAR_SCAN + 1).count() <= MAX_LINEAR_SCAN {
-                    return ties.find(|other| batches.is_same_entry(other, row)).copied();
-                }
-                let by_hash = ties.map(|other| (hash(other, batches), *other)).collect();
-                self.hashes.insert(Box::new(by_hash))
-            }
-        };
+        let mut ties = rows.iter().rev().take_while(|other| other.timestamp == row.timestamp);
+        if self.hashes.is_none() && ties.clone().nth(MAX_LINEAR_SCAN).is_some() {
+            self.hashes = Some(Box::new(index_by_hash(ties.clone(), batches)));
+        }
 
-        match hashes.entry(hash(row, batches)) {
-            Entry::Occupied(existing) => Some(*existing.get()),
-            Entry::Vacant(vacant) => {
-                vacant.insert(*row);
-                None
-            }
+        match &mut self.hashes {
+            Some(hashes) => find_or_index(hashes, row, batches),
+            None => ties.find(|other| batches.is_same_entry(other, row)).copied(),
+        }
+    }
+}
+
+fn index_by_hash<'a>(rows: impl Iterator<Item = &'a Row>, batches: &Batches) -> FxHashMap<u128, Row> {
+    rows.map(|row| (hash(row, batches), *row)).collect()
+}
+
+/// Returns the row in `hashes` that `row` duplicates. If there is none, adds `row` to `hashes`.
+#[inline]
+fn find_or_index(hashes: &mut FxHashMap<u128, Row>, row: &Row, batches: &Batches) -> Option<Row> {
+    match hashes.entry(hash(row, batches)) {
+        Entry::Occupied(existing) => Some(*existing.get()),
+        Entry::Vacant(vacant) => {
+            vacant.insert(*row);
+            None
         }
     }
 }
@@ -173,26 +194,48 @@ fn deduplicate(rows: &[Row], late: &[Row], batches: &Batches, added: &mut Insert
         let len = rows[start..].partition_point(|r| r.timestamp == timestamp);
         let stored = &rows[start..start + len];
 
+        // The stored and the late rows each get an allowance of `MAX_LINEAR_SCAN`, which they share.
         if stored.len() + group.len() <= 2 * MAX_LINEAR_SCAN {
-            let first = unique.len();
-            for row in group {
-                match stored.iter().chain(&unique[first..]).find(|r| batches.is_same_entry(r, row)) {
-                    Some(existing) => added.record_duplicate(existing, row, batches),
-                    None => unique.push(*row),
-                }
-            }
+            deduplicate_by_scan(stored, group, batches, added, &mut unique);
         } else {
-            let mut hashes: FxHashMap<u128, Row> = stored.iter().map(|r| (hash(r, batches), *r)).collect();
-            for row in group {
-                match hashes.entry(hash(row, batches)) {
-                    Entry::Occupied(existing) => added.record_duplicate(existing.get(), row, batches),
-                    Entry::Vacant(vacant) => {
-                        vacant.insert(*row);
-                        unique.push(*row);
-                    }
-                }
-            }
+            deduplicate_by_hash(stored, group, batches, added, &mut unique);
         }
     }
     unique
+}
+
+/// Appends to `unique` the distinct rows of `group` that are not in `stored`. All of these rows are ties.
+#[inline]
+fn deduplicate_by_scan(
+    stored: &[Row],
+    group: &[Row],
+    batches: &Batches,
+    added: &mut InsertedRows,
+    unique: &mut Vec<Row>,
+) {
+    let group_start = unique.len();
+    for row in group {
+        let mut earlier = stored.iter().chain(&unique[group_start..]);
+        match earlier.find(|other| batches.is_same_entry(other, row)) {
+            Some(existing) => added.record_duplicate(existing, row, batches),
+            None => unique.push(*row),
+        }
+    }
+}
+
+/// Does the same as [`deduplicate_by_scan`] in linear time, at the cost of hashing every row.
+fn deduplicate_by_hash(
+    stored: &[Row],
+    group: &[Row],
+    batches: &Batches,
+    added: &mut InsertedRows,
+    unique: &mut Vec<Row>,
+) {
+    let mut hashes = index_by_hash(stored.iter(), batches);
+    for row in group {
+        match find_or_index(&mut hashes, row, batches) {
+            Some(existing) => added.record_duplicate(&existing, row, batches),
+            None => unique.push(*row),
+        }
+    }
 }

@@ -212,6 +212,7 @@ impl SealedSegments {
             ));
         }
 
+        // In comparisons of optional LSNs, `None` is less than any LSN.
         let has_unconfirmed_commit = self.committing_lsn > self.flushed_lsn;
         if has_unconfirmed_commit && version > observed {
             return Ok(None);
@@ -249,12 +250,12 @@ impl SealedSegments {
         self.release(table)
     }
 
-    /// Selects the next part to flush. `rank` returns this ingester's position among a stream's replicas,
+    /// Selects the next part to flush. `rank_of` returns this ingester's position among a stream's replicas,
     /// starting at 0.
     pub(crate) fn next_part(
         &mut self,
         now: Timestamp,
-        rank: &dyn Fn(StreamId) -> usize,
+        rank_of: &dyn Fn(StreamId) -> usize,
         takeover: TakeoverDelay,
         abandon_after: Duration,
     ) -> Option<DuePart> {
@@ -265,7 +266,7 @@ impl SealedSegments {
                 if sealed.is_written_through {
                     return true;
                 }
-                let rank = rank(sealed.segment.streams()[index as usize].id);
+                let rank = rank_of(sealed.segment.streams()[index as usize].id);
                 let is_due = takeover.has_elapsed(age, rank, sealed.is_expedited);
                 if is_due && rank > 0 {
                     taken_over += 1;

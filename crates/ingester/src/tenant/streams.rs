@@ -1,8 +1,11 @@
 //! Active streams: enforces the out-of-order window, the active stream limit and the per-stream rate limit.
 //!
-//! The state of active streams has a memory budget. A new stream that does not fit is accepted but not tracked,
-//! so each of its pushes is checked like its first. Only the stream limit rejects streams, and it then bounds
-//! their state instead.
+//! A stream is *active* from its first push until it is evicted as idle. The memory for tracking active streams
+//! is bounded in one of two ways:
+//!
+//! - If the tenant has a stream limit, new streams beyond the limit are rejected.
+//! - Otherwise, a memory budget applies. A new stream that does not fit is accepted but not tracked, so each of
+//!   its pushes is checked as if it were the first.
 
 use std::collections::hash_map::Entry;
 use std::time::Duration;
@@ -75,7 +78,7 @@ impl ActiveStreams {
         for stream in &batch.streams {
             let count = self.streams.len();
             let is_full = context.max_streams.is_some_and(|max| count >= max);
-            let mut new = ActiveStream::new(context.now);
+            let mut initial_state = ActiveStream::new(context.now);
             let active = match self.streams.entry(stream.id) {
                 Entry::Occupied(active) => active.into_mut(),
                 Entry::Vacant(_) if is_full => {
@@ -84,13 +87,14 @@ impl ActiveStreams {
                     continue;
                 }
                 Entry::Vacant(vacant) => {
-                    if context.max_streams.is_some()
-                        || self.reservation.try_grow_to(reserved_bytes(count + 1))
-                    {
+                    let can_track = context.max_streams.is_some()
+                        || self.reservation.try_grow_to(reserved_bytes(count + 1));
+                    if can_track {
                         checked.new_streams += 1;
-                        vacant.insert(new)
+                        vacant.insert(initial_state)
                     } else {
-                        &mut new
+                        // Check the stream against temporary state, which is discarded afterwards.
+                        &mut initial_state
                     }
                 }
             };
@@ -100,6 +104,7 @@ impl ActiveStreams {
             }
         }
 
+        // If the client is told to retry, make it wait until the whole push would be admitted.
         if let Some(rejected) = &mut checked.rejected
             && let Some(error) = rejected.rejections.to_error()
             && error.retry_after.is_some()

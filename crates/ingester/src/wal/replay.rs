@@ -2,6 +2,9 @@
 //!
 //! A *torn tail* is an incomplete write at the end of the WAL, left by a crash. It was never synced, unlike
 //! corrupt data, so it can be discarded.
+//!
+//! To tell the two apart, the writer records how much of a file is synced: in the header of each record, and
+//! from time to time in a separate file. A *recovered* value is one that an earlier process stored in that file.
 
 use std::collections::VecDeque;
 use std::fs::{File, OpenOptions};
@@ -45,6 +48,7 @@ pub struct Replay {
     files: Arc<SegmentFiles>,
     metrics: WalMetrics,
     action: CorruptAction,
+    /// The header of each file, oldest first, or `None` where it is unreadable.
     headers: Vec<Option<FileHeader>>,
     pending_files: VecDeque<PendingFile>,
     current: Option<OpenFile>,
@@ -101,9 +105,9 @@ impl Replay {
             let io_error = |e| Error::io(Operation::Open, &path, e);
             let mut file = File::open(&path).map_err(io_error)?;
             let len = file.metadata().map_err(io_error)?.len();
-            let header = read_header_bytes(&mut file).map_err(io_error)?;
+            let header_bytes = read_header_bytes(&mut file).map_err(io_error)?;
 
-            let header = FileHeader::decode(&header).ok();
+            let header = FileHeader::decode(&header_bytes).ok();
             files.add(sequence, len, header.as_ref().map_or(0, |header| header.first_lsn));
             replay.headers.push(header);
             replay.pending_files.push_back(PendingFile { sequence, len });
@@ -187,7 +191,9 @@ impl Replay {
         let is_last = self.pending_files.iter().all(|later| later.len <= FILE_HEADER_LEN as u64);
         let mut file = OpenFile { sequence, reader, offset, len, is_last };
         if let Err(reason) = decoded {
-            if is_last && len <= FILE_HEADER_LEN as u64 && self.files.recovered_synced_len(sequence) == 0 {
+            let never_had_records =
+                len <= FILE_HEADER_LEN as u64 && self.files.recovered_synced_len(sequence) == 0;
+            if is_last && never_had_records {
                 // Older builds could crash while creating a file, before writing any record. Remove it now:
                 // once later files exist, its invalid header would count as corruption.
                 tracing::warn!(path = %path.display(), "removed WAL segment file without records");
@@ -209,8 +215,8 @@ impl Replay {
         }
 
         if file.is_last {
-            // A killed process leaves its last write unsynced. Once a later file has records, a torn tail in
-            // this one would count as corruption.
+            // A killed process leaves its last write unsynced. Sync it now, because a power failure could still
+            // tear it, and that would count as corruption once a later file has records.
             let path = self.files.path(file.sequence);
             file.reader.get_ref().sync_all().map_err(|e| Error::io(Operation::Sync, &path, e))?;
         }

@@ -1,4 +1,7 @@
 //! WAL writer with group commit: one sync for all queued records.
+//!
+//! The WAL consists of numbered segment files, and *rotation* starts the next one. A record *pins* its file,
+//! which prevents the file's deletion, until the record is flushed to its tenant's table.
 
 use std::fs::File;
 use std::io::{IoSlice, Seek, SeekFrom, Write};
@@ -19,6 +22,8 @@ use crate::metrics::WalMetrics;
 
 /// Maximum number of buffers per `writev` call (`IOV_MAX`).
 const MAX_IO_SLICES: usize = 1024;
+/// A record is written as its header and the three parts of an [`EncodedRecord`].
+const SLICES_PER_RECORD: usize = 4;
 
 /// A record queued for writing.
 #[derive(Debug)]
@@ -26,7 +31,9 @@ pub(super) struct WriteRequest {
     pub(super) lsn: Lsn,
     pub(super) tenant: TenantId,
     pub(super) record: EncodedRecord,
+    /// Wakes the push that waits for this record.
     pub(super) ack: oneshot::Sender<skald_model::Result<()>>,
+    /// Shows the same result to other tasks, which poll it without waiting.
     pub(super) outcome: WriteOutcome,
     #[expect(dead_code, reason = "held until the record is written")]
     pub(super) reservation: Reservation,
@@ -53,6 +60,7 @@ impl WriteQueue {
         Self { state: Mutex::new(QueueState { next_lsn, ..QueueState::default() }), wake: Condvar::new() }
     }
 
+    /// Assigns the next LSN and queues the request that `request` builds for it, both under one lock.
     pub(super) fn push(&self, request: impl FnOnce(Lsn) -> WriteRequest) -> Result<Lsn> {
         let mut queue = self.state.lock();
         if let Some(failure) = &queue.failure {
@@ -262,7 +270,7 @@ impl Writer {
             Err(error) => error,
         };
 
-        // `len` advances only after a complete write.
+        // Truncating to `len` removes the partial write, because `len` advances only after a complete write.
         if is_disk_full(&error) && self.file.truncate(self.len).is_ok() {
             self.metrics.disk_full_failures.inc();
             if let Some(failures) = self.disk_full_throttle.record() {
@@ -305,7 +313,7 @@ impl Writer {
 
     fn write(&mut self, requests: &[WriteRequest]) -> Result<()> {
         let headers: Vec<_> = requests.iter().map(|request| self.record_header(request).encode()).collect();
-        let mut slices = Vec::with_capacity(requests.len() * 4);
+        let mut slices = Vec::with_capacity(requests.len() * SLICES_PER_RECORD);
         for (request, header) in requests.iter().zip(&headers) {
             let EncodedRecord { prefix, head, body, .. } = &request.record;
             slices.extend([&header[..], prefix, head, body].map(IoSlice::new));
