@@ -74,7 +74,8 @@ use crate::shards::Sharder;
 use crate::streams::{StreamCache, labels_len};
 use crate::validate::ValidatedPush;
 
-/// A push needs another stamp for each delete request that overtakes it.
+/// Maximum attempts to replicate a push. Each concurrent delete request can force one more attempt with a later
+/// stamp (receive time).
 const MAX_STAMPS: usize = 4;
 /// How many times longer a byte of labels takes to validate than a byte of entries.
 const LABEL_COST_FACTOR: usize = 8;
@@ -222,8 +223,11 @@ impl Distributor {
         PushStamp { origin: self.origin, sequence, second, partial: false, imported }
     }
 
-    /// Replicates `batch`. If this process's clock is behind an earlier delete request, which would thus apply
-    /// to the batch, stamps it again with the first second after that request.
+    /// Replicates `batch`, retrying with a later stamp if the ingesters require one.
+    ///
+    /// A delete request applies to the entries that were received up to a certain second, its `fence`. If this
+    /// process's clock is behind, the stamp may not be after the fence of an earlier request, which would then
+    /// delete the new batch. The ingesters reject such a stamp.
     async fn replicate(
         &self,
         view: &Arc<View>,
@@ -292,7 +296,8 @@ impl skald_rpc::Distributor for Distributor {
             self.metrics.append_failures.inc();
         }
 
-        // Validation and sharding keep the order of the entries, so the indexes can be mapped back.
+        // Validation and sharding keep the order of the entries, so the indexes that the ingesters rejected can
+        // be mapped back to indexes in the client's push.
         Ok(validated.rejections.build(replicated?, limits))
     }
 }

@@ -69,7 +69,8 @@ impl Replicator {
     ///
     /// # Errors
     ///
-    /// Failure to reach a quorum is retryable. After `Kind::StaleStamp`, the push needs a new stamp.
+    /// Failure to reach a quorum is retryable. `Kind::StaleStamp` means that the receive time in `stamp` is not
+    /// after the tenant's latest delete request, so the caller must retry with a later time.
     pub(crate) async fn replicate(
         &self,
         view: &Arc<View>,
@@ -143,6 +144,13 @@ struct DeliveryResult {
     result: Result<Rejections>,
 }
 
+/// What wakes up a [`ReplicationTask`].
+enum Event {
+    Response(DeliveryResult),
+    CallerCancelled,
+    HedgeTimeout,
+}
+
 /// The caller's channel, until the response is sent.
 struct Responder(Option<oneshot::Sender<Result<Rejections>>>);
 
@@ -168,6 +176,7 @@ impl Responder {
 }
 
 impl ReplicationTask {
+    /// Sends deliveries until none is in flight, and responds on `reply_tx` as soon as the outcome is known.
     async fn run(mut self, reply_tx: oneshot::Sender<Result<Rejections>>) {
         let mut responder = Responder(Some(reply_tx));
         let mut reservation = None;
@@ -191,24 +200,31 @@ impl ReplicationTask {
                 break;
             }
 
-            tokio::select! {
+            let event = tokio::select! {
                 biased;
-                Some(DeliveryResult { id, result }) = in_flight.next() => match result {
-                    Err(error @ Error { kind: Kind::StaleStamp(_), .. }) if responder.is_pending() => {
-                        // The other replicas may not know the delete request, so their responses do not count.
-                        responder.respond(Err(error));
-                        return;
-                    }
-                    result => self.quorum.record_result(id, result),
-                },
-                () = responder.cancelled(), if reservation.is_none() => {
+                Some(response) = in_flight.next() => Event::Response(response),
+                // Cancellation no longer matters once the background budget covers the push.
+                () = responder.cancelled(), if reservation.is_none() => Event::CallerCancelled,
+                () = &mut hedge_timer, if is_timer_armed => Event::HedgeTimeout,
+            };
+            match event {
+                Event::Response(DeliveryResult { result: Err(error), .. })
+                    if matches!(error.kind, Kind::StaleStamp(_)) && responder.is_pending() =>
+                {
+                    // This replica knows of a delete request that would wrongly apply to the push. The other
+                    // replicas may not know of it yet, so even a quorum of them must not acknowledge the push.
+                    responder.respond(Err(error));
+                    return;
+                }
+                Event::Response(DeliveryResult { id, result }) => self.quorum.record_result(id, result),
+                Event::CallerCancelled => {
                     // The request no longer accounts for this memory. The push is unacknowledged, so it can
                     // be dropped if the budget is exhausted.
                     if !self.try_reserve_once(&mut reservation) {
                         return;
                     }
                 }
-                () = &mut hedge_timer, if is_timer_armed => {
+                Event::HedgeTimeout => {
                     // Mark the unanswered deliveries as slow, and those that were slow already as
                     // unresponsive. The timer must fire again only if some delivery has just become slow.
                     is_timer_armed = self.quorum.age_pending();

@@ -73,6 +73,7 @@ impl RateTracker {
         if rate.bytes_per_second == 0.0 || desired_rate == 0 {
             return 1;
         }
+        // Add this push to the last second's bytes, so that a sudden burst gets more shards at once.
         let expected_rate = rate.bytes_per_second + bytes as f64;
         (expected_rate / desired_rate as f64).ceil().max(1.0) as u32
     }

@@ -1,4 +1,7 @@
 //! Validates streams and entries against the tenant's limits. Error messages match Loki's.
+//!
+//! The lines of a push share one buffer, its *body*, and each [`EntryRef`] holds offsets into it. Rejecting an
+//! entry only removes its reference. A *policy* is a named group of streams that an operator can block.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -84,7 +87,8 @@ struct Validator<'a> {
     window: TimeWindow,
     /// The buffers of the push, without `refs`.
     entries: Entries,
-    /// The first `kept` are the accepted entries. Stream ranges ascend, so none overwrites an unread entry.
+    /// Compacted in place: `refs[..kept]` are the accepted entries. The streams are visited in the order of their
+    /// entries, so an accepted entry never overwrites one that has yet to be checked.
     refs: Vec<EntryRef>,
     kept: usize,
     kept_bytes: u64,
@@ -212,7 +216,8 @@ fn increment_duplicate_timestamps(refs: &mut [EntryRef], entries: &Entries) {
 /// Lines that were truncated to `max_line_size`.
 #[derive(Default)]
 struct TruncatedLines {
-    /// The range of each truncated line in the body. An offset alone could also be that of an empty line.
+    /// The range of each truncated line in the body. The start alone would not identify the line, because an
+    /// empty line can start at the same offset.
     ranges: Vec<Range<u32>>,
     removed_bytes: u64,
 }
@@ -288,7 +293,8 @@ fn check_entry(
         return Err(DiscardReason::LineTooLong);
     }
 
-    // The collector adds the level of a syslog message without being configured to, so it must not cost the entry.
+    // If metadata is not allowed and the entry has only a level, drop the level instead of rejecting the entry.
+    // Skald's collector adds a level to syslog messages without the user asking for it.
     if !limits.allow_structured_metadata
         && entries.metadata(entry).iter().all(|(name, _)| name == DETECTED_LEVEL)
     {

@@ -4,6 +4,21 @@
 //! A stream has a quorum when it is stored in enough *failure domains*: zones, or ingesters if replication is
 //! not zone-aware. A commit to the table is equally durable. So if too few ingesters are available, one of
 //! them receives a *write-through* request, to which it responds only after flushing the stream to the table.
+//!
+//! A *delivery* is one request to one ingester. A *hedged* request is an additional delivery to an ingester that
+//! stands in for a slow or failed replica. For a stream with the replicas A, B and C, and a quorum of 2:
+//!
+//! ```text
+//! A stored, B pending, C failed    wait, because A and B can still form a quorum
+//! A stored, B slow,    C failed    hedge to another ingester D, or retry C if there is none
+//! A stored, B failed,  C failed    once hedges and retries are used up, ask A to write through
+//! ```
+//!
+//! An ingester may also *reject* single entries, for example because of a rate limit. The client is told of a
+//! rejection only if the ingesters that accepted the entry do not form a quorum.
+//!
+//! Streams are identified by their index in the push, ingesters by their index in [`View::ingesters`], and
+//! deliveries by an `id` that indexes [`Quorum::deliveries`].
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::ops::Range;
@@ -68,6 +83,7 @@ pub(super) struct Quorum {
     streams: Vec<StreamId>,
     /// For each stream, the indexes of its entries in the batch.
     entries: Vec<Range<usize>>,
+    /// For each stream, the ingesters of the first round. Consumed by [`Self::initial_deliveries`].
     replicas: Vec<Vec<usize>>,
     write_through_enabled: bool,
     /// Set when a write-through request times out. No further deliveries are issued.
@@ -154,7 +170,8 @@ impl Quorum {
         }
     }
 
-    /// Records the rejections of delivery `id`, whose indexes count only the streams that it includes.
+    /// Records the rejections of delivery `id`. The ingester numbered only the entries that it received, so its
+    /// indexes are translated to indexes in the whole batch.
     fn record_rejections(&mut self, id: usize, rejections: &Rejections) {
         if rejections.iter().next().is_none() {
             return;
@@ -162,9 +179,11 @@ impl Quorum {
 
         let mut in_batch = Rejections::default();
         let streams = self.entries.iter().zip(&self.stream_deliveries).filter(|(_, ids)| ids.contains(&id));
-        for (sent, index) in streams.flat_map(|(entries, _)| entries.clone()).enumerate() {
-            if let Some(reason) = rejections.reason(sent) {
-                in_batch.reject(index..index + 1, reason);
+        for (index_in_delivery, index_in_batch) in
+            streams.flat_map(|(entries, _)| entries.clone()).enumerate()
+        {
+            if let Some(reason) = rejections.reason(index_in_delivery) {
+                in_batch.reject(index_in_batch..index_in_batch + 1, reason);
             }
         }
         for error in rejections.errors() {
@@ -190,8 +209,7 @@ impl Quorum {
         any_slow
     }
 
-    /// Returns `true` once a quorum has responded for every stream, and no pending delivery can complete a
-    /// quorum of ingesters that stored all entries of a stream.
+    /// Returns `true` if the client can be answered, which requires a quorum of responses for every stream.
     pub(super) fn is_decided(&self) -> bool {
         self.stream_deliveries.iter().zip(&self.entries).all(|(ids, entries)| {
             if !self.has_quorum(ids, &[DeliveryState::Stored]) {
@@ -201,8 +219,12 @@ impl Quorum {
                 return true;
             }
 
+            // If some ingesters rejected entries, keep waiting while others may still form a quorum that accepts
+            // the whole stream.
             let accepting = self.accepting(ids, entries);
-            self.has_quorum(&accepting, &[DeliveryState::Stored]) || !self.has_quorum(&accepting, &VIABLE)
+            let is_accepted = self.has_quorum(&accepting, &[DeliveryState::Stored]);
+            let may_become_accepted = self.has_quorum(&accepting, &VIABLE);
+            is_accepted || !may_become_accepted
         })
     }
 
@@ -213,13 +235,14 @@ impl Quorum {
             return merged;
         }
 
+        // The deliveries whose error messages are passed on to the client.
         let mut causes = BTreeSet::new();
         for (ids, entries) in self.stream_deliveries.iter().zip(&self.entries) {
             // Consecutive entries usually have the same accepting deliveries, and thus the same result.
-            let mut previous = Vec::new();
+            let mut previous_accepting = Vec::new();
             let mut is_durable = false;
             for index in entries.clone() {
-                // If replicas disagree on the reason, a retry may succeed.
+                // If the replicas give different reasons, report a retryable one, because a retry may succeed.
                 let reasons =
                     ids.iter().filter_map(|id| Some((*id, self.rejections.get(id)?.reason(index)?)));
                 let Some((cause, reason)) = reasons.max_by_key(|(_, reason)| reason.is_retryable()) else {
@@ -227,9 +250,9 @@ impl Quorum {
                 };
 
                 let accepting = self.accepting(ids, &(index..index + 1));
-                if accepting != previous {
+                if accepting != previous_accepting {
                     is_durable = self.has_quorum(&accepting, &[DeliveryState::Stored]);
-                    previous = accepting;
+                    previous_accepting = accepting;
                 }
                 if !is_durable {
                     merged.reject(index..index + 1, reason);
