@@ -124,13 +124,17 @@ impl<'a> Reader<'a> {
                 return Ok(());
             }
             self.read_escape(out)?;
-            self.read_quoted_words(out);
+            self.read_dense_quotes(out);
         }
     }
 
-    /// Reads on within a string as long as escaped quotes are frequent, as they are in a JSON line. A search and a copy of
-    /// variable length would cost two calls for the few bytes between them.
-    fn read_quoted_words(&mut self, out: &mut Vec<u8>) {
+    /// A fast path for strings with many `\"` escapes, such as a log line that is itself JSON. There, calling
+    /// `memchr` and `memcpy` for the few bytes between two escapes would be slow.
+    ///
+    /// It copies one *word* of eight bytes at a time, and then truncates `out` to the part before the first special
+    /// byte. It returns to the general path at any special byte other than `\"`, or when the escapes become rare.
+    fn read_dense_quotes(&mut self, out: &mut Vec<u8>) {
+        /// The number of consecutive words without an escape after which the general path takes over.
         const MAX_PLAIN_WORDS: usize = 6;
 
         let mut rest = &self.input[self.offset..];
@@ -183,13 +187,14 @@ impl<'a> Reader<'a> {
 
         let byte = match b {
             b'"' | b'\\' | b'/' => b,
-            b'b' => 8,
-            b'f' => 12,
+            b'b' => 0x08, // Backspace.
+            b'f' => 0x0c, // Form feed.
             b'n' => b'\n',
             b'r' => b'\r',
             b't' => b'\t',
             b'u' => return self.read_unicode_escape(out),
             _ if self.is_lenient => {
+                // Keep the backslash, and read the byte after it as ordinary text.
                 self.offset -= 1;
                 b'\\'
             }
@@ -205,6 +210,7 @@ impl<'a> Reader<'a> {
             Ok(c) => out.extend_from_slice(c.encode_utf8(&mut [0; 4]).as_bytes()),
             Err(error) if !self.is_lenient => return Err(error),
             Err(_) => {
+                // Four valid digits are an unpaired surrogate, which is replaced. Anything else is kept as text.
                 self.offset = start;
                 let text = if self.read_hex4().is_ok() { "\u{fffd}" } else { "\\u" };
                 out.extend_from_slice(text.as_bytes());
@@ -247,7 +253,8 @@ impl<'a> Reader<'a> {
         let negative = self.consume_any(b"-");
         let digits_start = self.offset;
 
-        // Sixteen digits cannot overflow, and a timestamp has nineteen.
+        // A timestamp has nineteen digits. Read the first sixteen of a positive number without overflow checks,
+        // which they do not need.
         let mut value = 0i64;
         if let Some(digits) = self.input[self.offset..].first_chunk::<16>()
             && digits.iter().fold(!negative, |all, digit| all & digit.is_ascii_digit())
@@ -274,6 +281,7 @@ impl<'a> Reader<'a> {
 
     /// Reads a value of any type and returns its raw JSON.
     pub(crate) fn read_raw(&mut self) -> Result<&'a [u8], SyntaxError> {
+        // Skip whitespace.
         self.peek();
         let start = self.offset;
         self.skip_value()?;
@@ -479,6 +487,8 @@ fn bytes_equal(word: u64, byte: u8) -> u64 {
 /// Returns a mask whose lowest set bit is the high bit of the first byte of `word` that is below `limit`.
 #[inline]
 fn bytes_below(word: u64, limit: u8) -> u64 {
+    // Tests all eight bytes at once. The subtraction sets the high bit of a byte that is below `limit`, and `!word`
+    // excludes bytes whose high bit was already set. A borrow can only falsify the bytes after the first match.
     word.wrapping_sub(repeated(limit)) & !word & repeated(0x80)
 }
 

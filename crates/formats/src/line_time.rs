@@ -53,7 +53,7 @@ impl LineTime {
         Self { year: Some(utc.year()), month: utc.month(), day: utc.day(), time: utc.time(), offset: Some(0) }
     }
 
-    /// Returns `true` if the text has a year. Those of glog and syslog have none.
+    /// Returns `true` if the text has a year. The timestamps of glog and syslog usually have none.
     pub fn has_year(&self) -> bool {
         self.year.is_some()
     }
@@ -76,7 +76,7 @@ impl LineTime {
 
         let latest = written_before.saturating_add(2 * DAY);
         let year = DateTime::from_timestamp_nanos(latest).year();
-        // Leap years are up to eight years apart.
+        // Look back eight years, because that is the longest gap between two occurrences of February 29.
         (year - 8..=year).rev().filter_map(|year| self.in_year(year, zone)).find(|time| *time <= latest)
     }
 
@@ -129,6 +129,12 @@ pub fn find(line: &[u8]) -> Option<LineTime> {
     find_in_prefix(line).or_else(|| find_by_key(line))
 }
 
+/// Finds the first timestamp near the start of `line`, and accepts it if only header fields precede it:
+///
+/// ```text
+/// [rank0] INFO 2026-01-15 01:00:00 started     accepted
+/// license expires on 2026-01-15 01:00:00       rejected, because it is part of a sentence
+/// ```
 fn find_in_prefix(line: &[u8]) -> Option<LineTime> {
     // An indented line continues a message, as in a dump of a data structure.
     let is_indented = line.first().is_some_and(u8::is_ascii_whitespace);
@@ -137,7 +143,7 @@ fn find_in_prefix(line: &[u8]) -> Option<LineTime> {
 
     let mut is_in_sentence = false;
     let mut is_word_start = true;
-    let mut has_fields = false;
+    let mut has_seen_word = false;
     while line.len() - scanner.rest().len() <= MAX_PREFIX_BYTES {
         if scanner.eat_color() {
             continue;
@@ -145,21 +151,24 @@ fn find_in_prefix(line: &[u8]) -> Option<LineTime> {
         let before = &line[..line.len() - scanner.rest().len()];
 
         if is_word_start && let Some(time) = syntax::line_start(&mut scanner.clone()) {
-            // The common log format has free-form fields before its timestamp.
+            // The common log format has free-form fields before its timestamp, which starts like `[15/Jan`.
             let is_access_log = before.ends_with(b"[")
                 && matches!(scanner.rest(), [_, _, b'/', b'A'..=b'Z' | b'a'..=b'z', ..]);
-            let is_in_header = !is_in_sentence && (!is_indented || has_fields);
+            let is_in_header = !is_in_sentence && (!is_indented || has_seen_word);
             return (is_access_log || is_in_header).then_some(time);
         }
 
-        let word = scanner.take_while(|byte| byte.is_ascii_alphanumeric() || byte == b'_' || byte >= 0x80);
+        let word =
+            scanner.take_while(|byte| byte.is_ascii_alphanumeric() || byte == b'_' || !byte.is_ascii());
         if word.is_empty() {
             let separator = scanner.next_byte()?;
             if b"{\"'=".contains(&separator) {
+                // A quoted string, JSON or logfmt begins here. Times in those are found by their key.
                 return None;
             }
             is_word_start = b" \t[(<>|:]".contains(&separator);
             if separator == b'|' {
+                // The words so far were a column, as in `web server | 2026-01-15 01:00:00`.
                 is_in_sentence = false;
             }
             continue;
@@ -169,7 +178,7 @@ fn find_in_prefix(line: &[u8]) -> Option<LineTime> {
             is_in_sentence = true;
         }
         is_word_start = false;
-        has_fields = true;
+        has_seen_word = true;
     }
     None
 }
@@ -187,6 +196,7 @@ fn is_level(word: &[u8]) -> bool {
     LEVELS.iter().any(|level| word.eq_ignore_ascii_case(level.as_bytes()))
 }
 
+/// Finds a top-level field named in [`TIME_KEYS`], by looking at the text before each `:` and `=`.
 fn find_by_key(line: &[u8]) -> Option<LineTime> {
     let head = &line[..line.len().min(MAX_KEY_OFFSET)];
     let mut structure = Structure::default();

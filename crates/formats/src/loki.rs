@@ -39,9 +39,11 @@ impl Format {
             return Self::Json;
         }
 
+        // Plain protobuf starts with the key of field 1, which is the byte `\n`.
         let is_protobuf = body.starts_with(b"\n") && content_type.contains("protobuf");
         let is_json = strip_bom(body).trim_ascii_start().starts_with(b"{");
-        // In a Snappy block, such a first byte would declare a length below 128.
+        // A Snappy block can start with the same bytes. Its first byte is then its decompressed length, which
+        // is below 128, so it is cheap to tell by trying to decompress it.
         if !(is_protobuf || is_json) || snappy::decompress(body, SizeLimit::fixed(128)).is_ok() {
             return Self::SnappyProtobuf;
         }
@@ -107,7 +109,8 @@ impl Decoder {
             return Err(no_streams_error().into());
         }
 
-        // Unknown keys are ignored, so JSON for the other endpoint would be acknowledged and lost.
+        // JSON in the format of the other API version decodes to no entries, because unknown keys are ignored.
+        // Decode it again as that version, or it would be acknowledged without being stored.
         let is_empty = decoded.push.entries.refs.is_empty() && decoded.malformed.to_error(None).is_none();
         if is_empty && self.format == Format::Json && self.decoding == PushDecoding::Tolerant {
             drop(decoded);
@@ -117,6 +120,7 @@ impl Decoder {
 
         if self.keeps_repetitions {
             let entries = &decoded.push.entries;
+            // The decoder worked on a copy of the budget, so its buffers have yet to be deducted here.
             budget.try_reserve(entries.body.len() + entries.metadata.len())?;
             ties::separate_repetitions(&mut decoded.push, arrival::is_missing, budget)?;
         }
@@ -143,7 +147,8 @@ impl Decoder {
         Ok(Decoded { push, malformed })
     }
 
-    /// Any unrecognized body is taken for Snappy, so its error alone would mislead.
+    /// Adds the accepted formats to `error`. Any unrecognized body is decoded as Snappy, so a bare Snappy error
+    /// would confuse a client that sent something else.
     fn add_remedy(&self, mut error: DecodeError) -> DecodeError {
         if let DecodeError::Invalid(error) = &mut error
             && error.kind == Kind::InvalidArgument

@@ -103,6 +103,7 @@ impl MetadataPacker {
             self.pairs.sort_by(|a, b| name(a).cmp(name(b)));
         }
 
+        // Merge the two sorted lists. The sort is stable, so the last pair of a name is the one added last.
         let mut inherited = inherited.iter_bytes().peekable();
         for (index, pair) in self.pairs.iter().enumerate() {
             let is_overridden = self.pairs.get(index + 1).is_some_and(|next| name(next) == name(pair));

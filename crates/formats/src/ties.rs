@@ -1,6 +1,16 @@
 //! Gives equal entries distinct timestamps, because the server deduplicates entries with the same stream, timestamp,
 //! line and structured metadata.
 //!
+//! Entries with the same timestamp are *tied*, and an entry that equals an earlier one is a *repetition*. Each
+//! repetition moves one nanosecond forward. The tied entries after it move along, which keeps their order:
+//!
+//! ```text
+//! input    a@5  b@5  a@5  c@5  a@5
+//! output   a@5  b@5  a@6  c@6  a@7
+//! ```
+//!
+//! There are three mechanisms. An *exact* one never mistakes a distinct entry for a repetition.
+//!
 //! | Input | Mechanism |
 //! |---|---|
 //! | A whole request | [`separate_repetitions`], which is exact |
@@ -28,17 +38,19 @@ pub fn separate_repetitions(
     is_exempt: fn(&EntryRef) -> bool,
     mut budget: DecodeBudget,
 ) -> Result<(), BudgetExceeded> {
-    // Some clients repeat the stream for every entry.
+    // Group the streams by labels, because some clients send each entry as a separate stream with the same labels.
     let mut streams = Vec::new();
     budget.reserve_capacity(&mut streams, push.streams.len())?;
     streams.extend(push.streams.iter().map(|stream| (hash_labels(stream), stream.entries.clone())));
     streams.sort_unstable_by_key(|(hash, entries)| (*hash, entries.start));
 
+    // Take the entry references out, so that they can be modified while the lines are borrowed.
     let mut refs = std::mem::take(&mut push.entries.refs);
     let mut order = Vec::new();
     for parts in streams.chunk_by(|(a, _), (b, _)| a == b) {
         let indexes = parts.iter().flat_map(|(_, entries)| entries.clone()).map(|index| index as usize);
         if indexes.clone().map(|index| refs[index].timestamp).is_sorted_by(|a, b| a < b) {
+            // Strictly increasing timestamps cannot contain a repetition.
             continue;
         }
 
@@ -59,14 +71,15 @@ fn hash_labels(stream: &PushStream) -> u64 {
     }
 }
 
-/// `order` has the indexes of a stream's entries in `refs`, sorted by timestamp.
+/// Separates the repetitions of one stream. `order` has the indexes of its entries in `refs`, sorted by timestamp.
 fn separate_in_stream(
     order: &[usize],
     refs: &mut [EntryRef],
     buffers: &Entries,
     budget: DecodeBudget,
 ) -> Result<(), BudgetExceeded> {
-    // The next free timestamp, which repetitions may have moved beyond that of the next run.
+    // The first timestamp after all that were assigned so far. If repetitions have moved past the timestamp of
+    // the next tied entries, those start here instead.
     let mut free = Timestamp::MIN;
     let mut run = TiedRun::default();
     let mut rest = order;
@@ -103,11 +116,11 @@ pub struct TiedRun {
 }
 
 impl TiedRun {
-    /// Beyond this many distinct entries, the offset is incremented too.
+    /// Bounds the size of `seen`. When the set is full, the next entry is treated as a repetition.
     const MAX_ENTRIES: usize = 1 << 20;
-    /// The memory per entry, while the hash table grows.
+    /// The peak memory per entry of `seen`, which is reached while the hash table grows.
     const ENTRY_BYTES: usize = 32;
-    /// Clearing a set takes time in proportion to its capacity.
+    /// A cleared set is shrunk to this capacity, because each clearing takes time in proportion to the capacity.
     const MAX_REUSED_CAPACITY: usize = 64;
 
     /// Returns the timestamp for the next entry. `hash` covers its labels, line and structured metadata.
@@ -183,23 +196,24 @@ impl LineFilter {
 impl TieBreaker {
     /// Returns the timestamp to store `line` with, which is `timestamp` or slightly later.
     pub fn assign(&mut self, timestamp: Timestamp, line: &[u8]) -> Timestamp {
-        let line = LineFilter::for_line(line);
-        let tie = self.tie(timestamp);
+        let line_bits = LineFilter::for_line(line);
+        let tie = self.find_or_track(timestamp);
 
-        if tie.lines.may_contain(line) {
+        if tie.lines.may_contain(line_bits) {
             tie.offset = tie.offset.wrapping_add(1);
-            tie.lines = line;
+            tie.lines = line_bits;
         } else {
-            tie.lines = tie.lines.union(line);
+            tie.lines = tie.lines.union(line_bits);
         }
         timestamp.saturating_add(i64::from(tie.offset))
     }
 
-    fn tie(&mut self, timestamp: Timestamp) -> &mut Tie {
+    fn find_or_track(&mut self, timestamp: Timestamp) -> &mut Tie {
         if let Some(index) = self.recent.iter().rposition(|tie| tie.timestamp == timestamp) {
             return &mut self.recent[index];
         }
 
+        // The lines of an evicted timestamp are forgotten, so continue with an offset that none of them had.
         let may_be_evicted = self.evicted.is_some_and(|(min, max)| (min..=max).contains(&timestamp));
         let offset = if may_be_evicted { self.max_evicted_offset.wrapping_add(1) } else { 0 };
         if self.recent.len() >= MAX_TRACKED_TIMESTAMPS {

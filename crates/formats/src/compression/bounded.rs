@@ -22,6 +22,9 @@ const TYPICAL_RATIO: usize = 4;
 /// A declared size is believed only up to this compression ratio.
 const MAX_TRUSTED_RATIO: usize = 64;
 
+/// Caps the memory that a Zstandard header can claim, so that sums of sizes cannot overflow.
+const MAX_DECODER_BYTES: usize = usize::MAX / 4;
+
 /// The state of an incremental decompression.
 pub struct Decompressor {
     decoder: Box<Decoder<Reader<Bytes>>>,
@@ -55,7 +58,7 @@ impl Decompressor {
                 let frame = ZstdFrameHeader::parse(&body);
                 expected_bytes = frame.content_size.unwrap_or(expected_bytes);
                 window_bytes = frame.window_size;
-                window_bytes.saturating_add(ZSTD_DECODER_BYTES).min(usize::MAX / 4)
+                window_bytes.saturating_add(ZSTD_DECODER_BYTES).min(MAX_DECODER_BYTES)
             }
             Compression::Lz4 => {
                 window_bytes = lz4_decoder_bytes(&body);
@@ -64,9 +67,10 @@ impl Decompressor {
             Compression::Bzip2 => BZIP2_DECODER_BYTES,
         };
 
-        // A declared size is untrusted. One extra byte detects the end of the stream, or that it exceeds the limit.
+        // A declared size is untrusted. With one extra byte, the step that reads all of the expected output can
+        // also see the end of the stream.
         let expected_bytes = expected_bytes.min(body.len().saturating_mul(MAX_TRUSTED_RATIO));
-        let capacity = (expected_bytes + 1).clamp(MIN_CAPACITY, limit.bytes.max(MIN_CAPACITY) + 1);
+        let capacity = (expected_bytes + 1).clamp(MIN_CAPACITY, max_capacity(limit));
 
         let decoder = Decoder::with_max_window(body.reader(), compression, window_bytes)
             .map_err(|error| Error::internal(format!("failed to create a decoder: {error}")))?;
@@ -115,7 +119,7 @@ impl Decompressor {
 
         self.check_limit()?;
         if self.len == self.capacity {
-            self.capacity = self.capacity.saturating_mul(2).min(self.limit.bytes.max(MIN_CAPACITY) + 1);
+            self.capacity = self.capacity.saturating_mul(2).min(max_capacity(self.limit));
         }
         Ok(None)
     }
@@ -148,6 +152,11 @@ impl Decompressor {
         }
         Ok(())
     }
+}
+
+/// Returns the largest size of the output buffer. It exceeds `limit`, so that oversized output can be detected.
+fn max_capacity(limit: SizeLimit) -> usize {
+    limit.bytes.max(MIN_CAPACITY) + 1
 }
 
 /// Memory usage of a DEFLATE decoder, in bytes.

@@ -13,7 +13,7 @@ use super::zip::ZipDecoder;
 const MIN_ZSTD_WINDOW: usize = 1 << 10;
 const MAX_ZSTD_WINDOW: usize = 1 << 27;
 
-/// Decompresses `R`. Of corrupt or truncated input, it yields the intact part and then an error.
+/// Decompresses `R`. If the input is corrupt or truncated, it yields the intact part and then an error.
 pub struct Decoder<R: BufRead>(Inner<R>);
 
 enum Inner<R: BufRead> {
@@ -44,8 +44,8 @@ impl<R: BufRead> Decoder<R> {
         let head = input.fill_buf()?;
         let inner = match compression {
             Compression::Gzip => Inner::Gzip(MultiGzDecoder::new(input)),
-            // The low bits of a zlib header name the method 8. In raw DEFLATE, they would be a stored block
-            // with nonzero padding, which encoders do not write.
+            // Some clients send raw DEFLATE where zlib is expected. The low four bits of a zlib header are always 8.
+            // In raw DEFLATE, those bits would start a stored block with nonzero padding, which no encoder writes.
             Compression::Zlib if head.first().is_some_and(|byte| byte & 0x0f == 8) => {
                 Inner::Zlib(ZlibDecoder::new(input))
             }
@@ -84,10 +84,11 @@ impl<R: BufRead> Read for Decoder<R> {
     }
 }
 
-/// Continues where a `FrameDecoder` reports the end of one frame as the end of the input.
+/// Decodes concatenated LZ4 frames. A `FrameDecoder` alone reports the end of one frame as the end of the input.
 struct Lz4Frames<R: BufRead> {
     /// `None` after the last frame.
     frame: Option<FrameDecoder<R>>,
+    /// The most memory that the decoder of a later frame may need.
     max_bytes: usize,
 }
 
@@ -116,6 +117,9 @@ impl<R: BufRead> Read for Lz4Frames<R> {
 
 /// Returns the memory usage of an LZ4 frame decoder, in bytes. It buffers at most three blocks.
 pub(super) fn lz4_decoder_bytes(body: &[u8]) -> usize {
+    /// The earlier output that a block can refer to.
+    const WINDOW_BYTES: usize = 64 << 10;
+
     // After the magic number and the flags, bits 4 to 6 encode the maximum block size: 4 is 64 KiB, and 7 is
     // 4 MiB. For any other header, assume the 8 MiB blocks of the legacy frame format.
     let block = match body {
@@ -125,5 +129,5 @@ pub(super) fn lz4_decoder_bytes(body: &[u8]) -> usize {
         }
         _ => 8 << 20,
     };
-    3 * block + (64 << 10)
+    3 * block + WINDOW_BYTES
 }

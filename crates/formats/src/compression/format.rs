@@ -54,14 +54,16 @@ impl Compression {
     /// Detects the format of an input from its first bytes. Returns `None` if it is not compressed.
     ///
     /// # Errors
-    /// Fails for the signature of another format. That of tar needs 263 bytes.
+    /// Fails if `head` has the signature of an unsupported format. Recognizing tar requires the first 263 bytes.
     pub fn detect(head: &[u8]) -> Result<Option<Self>, UnsupportedFormat> {
+        // A tar header has its signature at offset 257, after the NUL padding of the previous field.
         if matches!(head.get(256..263), Some(b"\0ustar\0" | b"\0ustar ")) {
             return Err(UnsupportedFormat("tar"));
         }
 
         let format = SIGNATURES.iter().find(|(magic, _)| head.starts_with(magic)).map(|(_, format)| *format);
-        // Text can start with `BZh`, so also check the block size and the first byte of the block header.
+        // Text can start with `BZh` too. In bzip2, a digit for the block size follows, and then the first byte of a
+        // block (0x31) or of the end marker (0x17).
         let has_block = matches!(head, [_, _, _, b'1'..=b'9'] | [_, _, _, b'1'..=b'9', 0x31 | 0x17, ..]);
         match format.transpose()? {
             Some(Self::Bzip2) if !has_block => Ok(None),
@@ -107,25 +109,28 @@ impl Compression {
 
 /// Returns `true` if the first few kilobytes of an input are not text.
 ///
-/// Random data has 9% control characters that terminals do not use. Text in any 8-bit encoding has hardly any.
+/// The test counts the control characters that terminals do not use. They make up 9% of random data, but hardly
+/// occur in text of any 8-bit encoding.
 pub fn is_binary(sample: &[u8]) -> bool {
-    const MIN_ODD_BYTES: usize = 4;
-    const MAX_ODD_PERCENT: usize = 4;
+    const MIN_CONTROL_BYTES: usize = 4;
+    const MAX_CONTROL_PERCENT: usize = 4;
 
-    let odd_bytes = sample.windows(2).filter(|pair| ends_with_odd_byte(pair)).count();
-    if odd_bytes < MIN_ODD_BYTES {
+    let control_bytes = sample.windows(2).filter(|pair| ends_with_control_byte(pair)).count();
+    if control_bytes < MIN_CONTROL_BYTES {
         return false;
     }
     let nonzero_bytes = sample.iter().filter(|byte| **byte != 0).count();
-    odd_bytes * 100 > nonzero_bytes * MAX_ODD_PERCENT
+    control_bytes * 100 > nonzero_bytes * MAX_CONTROL_PERCENT
 }
 
 /// Returns `true` if the second of two bytes is a control character that terminals do not use.
 #[inline]
-fn ends_with_odd_byte(pair: &[u8]) -> bool {
+fn ends_with_control_byte(pair: &[u8]) -> bool {
     match pair {
-        // A run of NUL bytes may be a hole in a log, so it counts once, and not at all between lines.
+        // A truncated log file can contain a long run of NUL bytes. A run therefore counts only once, and not at
+        // all at the start of a line.
         [0 | b'\n', 0] => false,
+        // All control characters except bell, backspace, whitespace (7 to 13) and escape (27).
         [_, 0..=6 | 14..=26 | 28..=31] => true,
         _ => false,
     }

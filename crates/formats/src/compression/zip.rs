@@ -1,6 +1,12 @@
 //! Reads the text files of a ZIP archive in order, without seeking, so that it also works on a pipe.
 //!
-//! The layout is that of PKWARE's `APPNOTE.TXT`, section 4.3. The central directory is not needed.
+//! The layout is that of PKWARE's `APPNOTE.TXT`, section 4.3. Each file is a *member*, whose data is either
+//! *stored* as it is or *deflated*. Each header starts with a four-byte *signature*.
+//!
+//! ```text
+//! for each member:   local header, name, extra field, data, [data descriptor]
+//! at the end:        central directory (not needed here)
+//! ```
 
 use std::collections::VecDeque;
 use std::io::{self, BufRead, ErrorKind, Read};
@@ -23,12 +29,13 @@ const METHOD_DEFLATED: u16 = 8;
 
 /// Bytes that are decompressed at a time. The first chunk of a member decides whether it is text.
 const CHUNK_BYTES: u64 = 4096;
-/// Binary members must be decompressed to be skipped, which no limit on the output would bound.
+/// Bounds the work for binary members. They must be decompressed to be skipped, but produce no output, so a
+/// caller's limit on the output does not cover them.
 const MAX_SKIPPED_BYTES: u64 = 64 << 20;
 
 /// Yields the text members, each ending in a line feed. Other members are skipped, and reported by an error at the end.
 pub(super) struct ZipDecoder<R> {
-    /// Headers and stored members are read from its inner reader.
+    /// Decompresses deflated members. Headers and stored members bypass it through `get_mut`.
     input: DeflateDecoder<R>,
     state: State,
     output: VecDeque<u8>,
@@ -56,6 +63,13 @@ struct Member {
     needs_line_feed: bool,
 }
 
+/// What is known once the data of a member has ended.
+struct Trailer {
+    /// The checksum that the data should have.
+    crc: u32,
+    next_signature: [u8; 4],
+}
+
 impl<R: BufRead> ZipDecoder<R> {
     pub(super) fn new(input: R) -> Self {
         Self {
@@ -77,6 +91,7 @@ impl<R: BufRead> ZipDecoder<R> {
     }
 
     fn start_member(&mut self) -> io::Result<Member> {
+        // The fixed-size fields of the local header, after its signature (section 4.3.7).
         let header: [u8; 26] = self.read_array()?;
         let flags = (&header[2..]).get_u16_le();
         let method = (&header[4..]).get_u16_le();
@@ -91,6 +106,8 @@ impl<R: BufRead> ZipDecoder<R> {
 
         let has_descriptor = flags & FLAG_DATA_DESCRIPTOR != 0;
         let is_empty = self.input.get_mut().fill_buf()?.starts_with(&DATA_DESCRIPTOR) || name.ends_with('/');
+        // Only its size tells where a stored member ends. The header lacks the size if it holds the ZIP64 marker
+        // `u32::MAX`, or a placeholder of 0 because the real size is in the data descriptor.
         let has_size = size < u32::MAX && (size > 0 || !has_descriptor || is_empty);
         let stored_bytes = match (method, flags & FLAG_ENCRYPTED) {
             (METHOD_DEFLATED, 0) => None,
@@ -150,34 +167,41 @@ impl<R: BufRead> ZipDecoder<R> {
 
     /// Verifies the checksum, and returns the next signature.
     fn finish_member(&mut self, member: &Member) -> io::Result<[u8; 4]> {
-        let mut word = self.read_array()?;
-        let mut expected_crc = member.expected_crc;
-        if expected_crc.is_none() {
-            // The signature of a descriptor is optional, and its two sizes have either 4 or 8 bytes.
-            let crc = if word == DATA_DESCRIPTOR { self.read_array()? } else { word };
-            expected_crc = Some(u32::from_le_bytes(crc));
-            self.read_array::<8>()?;
-            word = self.read_array()?;
-            if !matches!(word, LOCAL_HEADER | CENTRAL_DIRECTORY) {
-                self.read_array::<4>()?;
-                word = self.read_array()?;
-            }
-        }
+        let trailer = match member.expected_crc {
+            Some(crc) => Trailer { crc, next_signature: self.read_array()? },
+            None => self.read_data_descriptor()?,
+        };
 
-        if expected_crc != Some(member.crc.sum()) {
+        if trailer.crc != member.crc.sum() {
             return Err(invalid(format!("zip member {:?} has a wrong checksum", member.name)));
         }
         if member.needs_line_feed {
             self.output.push_back(b'\n');
         }
-        Ok(word)
+        Ok(trailer.next_signature)
+    }
+
+    /// Reads a data descriptor and the signature after it. A descriptor consists of an optional signature, the
+    /// checksum, and two sizes that have 4 bytes each, or 8 in ZIP64.
+    fn read_data_descriptor(&mut self) -> io::Result<Trailer> {
+        let first_word = self.read_array()?;
+        let crc = if first_word == DATA_DESCRIPTOR { self.read_array()? } else { first_word };
+
+        // Skip two short sizes. If no signature follows, the sizes are long, and 12 of their 16 bytes have been read.
+        self.read_array::<8>()?;
+        let mut next_signature = self.read_array()?;
+        if !matches!(next_signature, LOCAL_HEADER | CENTRAL_DIRECTORY) {
+            self.read_array::<4>()?;
+            next_signature = self.read_array()?;
+        }
+        Ok(Trailer { crc: u32::from_le_bytes(crc), next_signature })
     }
 }
 
 impl<R: BufRead> Read for ZipDecoder<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         while self.output.is_empty() {
-            // An error ends the archive.
+            // The placeholder is the final state, so that nothing more is decoded after an error.
             self.state = match std::mem::replace(&mut self.state, State::Header(CENTRAL_DIRECTORY)) {
                 State::Start => State::Header(self.read_array()?),
                 State::Header(LOCAL_HEADER) => State::Member(self.start_member()?),

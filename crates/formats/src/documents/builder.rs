@@ -1,4 +1,7 @@
 //! Groups JSON documents into the streams of a push, and gives equal documents distinct timestamps.
+//!
+//! The server stores entries with the same stream, timestamp, line and metadata only once, which would lose
+//! documents that a client really sent twice.
 
 use std::borrow::Cow;
 use std::collections::HashMap;
@@ -14,13 +17,13 @@ use crate::budget::{BudgetExceeded, DecodeBudget};
 use crate::json::SyntaxError;
 use crate::ties::separate_repetitions;
 
-/// Marks a document that is timestamped on arrival.
+/// The placeholder timestamp of a document that has none. [`assign_arrival_times`] replaces it.
 const ON_ARRIVAL: Timestamp = Timestamp::MIN;
 /// Structured metadata key for the ID that a client gave to a document.
 const ID: &str = "_id";
 /// Memory per stream besides its labels: the stream, and its slot in a map that grows by doubling.
 const STREAM_OVERHEAD_BYTES: usize = 3 * size_of::<PushStream>() + 200;
-/// The name and the two lengths that are packed with an ID.
+/// The size of an ID's metadata pair beyond the ID itself: the key `_id`, and the lengths of key and value.
 const ID_OVERHEAD_BYTES: usize = 10;
 
 /// Builds a push whose entries are documents within `body`.
@@ -149,12 +152,15 @@ impl<'a> PushBuilder<'a> {
         };
         let mut push = Push { streams: push_streams(streams, &documents), entries, imported: false };
 
-        // IDs already tell documents apart, however a client divides them into requests.
-        separate_repetitions(&mut push, |entry| entry.metadata_len > 0, budget)?;
+        // A document with an ID keeps its timestamp. The ID already makes it distinct, and a retry is then
+        // deduplicated even if the client groups the documents into different requests.
+        let has_id = |entry: &EntryRef| entry.metadata_len > 0;
+        separate_repetitions(&mut push, has_id, budget)?;
         Ok(DocumentPush { push, positions: documents.iter().map(|d| d.position).collect() })
     }
 }
 
+/// Gives the documents without a timestamp consecutive nanoseconds at about the current time, in request order.
 fn assign_arrival_times(documents: &mut [Document], context: &DecodeContext) {
     let count = documents.iter().filter(|document| document.timestamp == ON_ARRIVAL).count();
     let first = context.arrival.reserve(count, context.now);

@@ -2,6 +2,11 @@
 //!
 //! A request is a sequence of *items*: an action line, followed by a document unless the action is `delete`. The
 //! response has a status for each item, in the same order. Clients send items with status 429 again.
+//!
+//! ```text
+//! {"create":{"_index":"logs","_id":"7"}}
+//! {"@timestamp":"2026-03-01T14:30:00Z","message":"started"}
+//! ```
 
 use std::borrow::Cow;
 use std::collections::HashMap;
@@ -27,6 +32,10 @@ const MAX_INDEX_BYTES: usize = 255;
 const MAX_REASONS: usize = 1000;
 /// The size of an item in the response, without its index name and its reason.
 const RESPONSE_ITEM_BYTES: usize = 100;
+/// Covers the `,"_id":` before an ID in the response.
+const RESPONSE_ID_KEY_BYTES: usize = 10;
+/// Approximates the map entry and the allocations of an [`Index`].
+const INDEX_OVERHEAD_BYTES: usize = 200;
 
 /// The outcome of one action.
 pub struct Item {
@@ -78,7 +87,7 @@ impl Item {
     }
 }
 
-/// Decodes the items. The position of an entry is the index of its item.
+/// Decodes a bulk request. [`DocumentPush::positions`] maps each entry to its index in the returned items.
 ///
 /// # Errors
 /// Fails if no line of the body is an action.
@@ -104,8 +113,8 @@ pub fn decode(
 
         let id = action.and_then(Action::id);
         let json_id = id.as_deref().map(|id| Value::from(id).to_string());
-        // Covers the item's copy and the response's.
-        budget.try_reserve(json_id.as_ref().map_or(0, |id| 2 * id.len() + 10))?;
+        // The ID is held twice: in the item and in the response.
+        budget.try_reserve(json_id.as_ref().map_or(0, |id| 2 * id.len() + RESPONSE_ID_KEY_BYTES))?;
 
         let failure = match (action.map(|action| action.name), &index, document) {
             (None, ..) => Some(Failure::InvalidAction(line_number)),
@@ -128,7 +137,7 @@ pub fn decode(
     Ok((builder.finish(*budget)?, items))
 }
 
-/// Decodes a body that is one document, to the entry that an item with the same `index` and `id` yields.
+/// Decodes a body that is one document. The entry is the same as for a bulk item with this `index` and `id`.
 ///
 /// # Errors
 /// `InvalidArgument` if the body is not a JSON object, or `index` is too long.
@@ -182,16 +191,35 @@ fn raw_items(body: &[u8]) -> impl Iterator<Item = RawItem<'_>> {
         let line = lines.next()?;
         let action = Action::parse(&body[line.range]);
 
-        let mut following = lines.clone().map(|line| Action::parse(&body[line.range]).is_some());
+        let mut following = lines.clone().map(|line| LineKind::of(&body[line.range]));
         let has_document = match action {
             Some(Action { name: "delete", .. }) => false,
-            // A document can look like an action, but then a real action or the end of the body follows it.
-            Some(_) => following.next() != Some(true) || following.next() != Some(false),
-            None => following.next() == Some(false),
+            Some(_) => {
+                // A document can look like an action. The next line therefore starts a new item only if it is
+                // followed by a document of its own.
+                let next_starts_item = following.next() == Some(LineKind::Action)
+                    && following.next() == Some(LineKind::Document);
+                !next_starts_item
+            }
+            // A malformed action is skipped together with its document.
+            None => following.next() == Some(LineKind::Document),
         };
         let document = if has_document { lines.next() } else { None };
         Some(RawItem { line_number: line.number, action, document })
     })
+}
+
+/// What a line looks like, regardless of its position.
+#[derive(PartialEq, Eq)]
+enum LineKind {
+    Action,
+    Document,
+}
+
+impl LineKind {
+    fn of(line: &[u8]) -> Self {
+        if Action::parse(line).is_some() { Self::Action } else { Self::Document }
+    }
 }
 
 /// An action line, such as `{"create":{"_index":"logs"}}`.
@@ -238,13 +266,17 @@ struct Indexes<'a> {
 }
 
 impl Indexes<'_> {
-    /// Returns the index for one more item, and deducts its name in the response from `budget`.
+    /// Returns the index `name` for one more item. Each call charges `budget` for the name, because the response
+    /// repeats it for every item.
     fn get_or_insert(&mut self, name: &str, budget: &mut DecodeBudget) -> Result<Arc<Index>, BudgetExceeded> {
         let index = match self.by_name.get(name) {
             Some(index) => index.clone(),
             None => {
                 let index = Arc::new(Index::new(name, self.static_labels));
-                budget.try_reserve(2 * index.json_name.len() + index.labels.packed().len() + 200)?;
+                // The name is held twice: as the key of the map and as JSON.
+                budget.try_reserve(
+                    2 * index.json_name.len() + index.labels.packed().len() + INDEX_OVERHEAD_BYTES,
+                )?;
                 self.by_name.insert(name.to_owned(), index.clone());
                 index
             }

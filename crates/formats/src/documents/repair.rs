@@ -12,6 +12,7 @@ pub(super) fn repair_text(body: Bytes, budget: &mut DecodeBudget) -> Result<Byte
     if simdutf8::basic::from_utf8(&body).is_ok() {
         return Ok(body);
     }
+    // Detect a UTF-16 byte order mark, little- or big-endian, followed by a Latin character.
     if let [0xff, 0xfe, _, 0, ..] | [0xfe, 0xff, 0, ..] = body[..] {
         return Err(Error::invalid("UTF-16 is not supported; convert the body to UTF-8").into());
     }

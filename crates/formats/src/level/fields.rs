@@ -1,7 +1,8 @@
 //! Reads the level from named fields: labels, structured metadata, and the keys of JSON and logfmt lines.
 //!
-//! A field that holds no level is skipped. A name takes precedence over a number, because libraries disagree
-//! on the numbers.
+//! A field states its level by name (`"level":"warn"`) or by number (`"levelno":30`). Libraries disagree on the
+//! numbers, so each field has a [`Scale`] that interprets them, and a name takes precedence over a number. A
+//! field without a scale accepts only names. A field that holds no level is skipped.
 
 use rustc_hash::FxHashMap;
 use skald_model::{LabelsRef, Limits};
@@ -32,6 +33,9 @@ const BUILT_IN_FIELDS: [(&str, Option<Scale>); 15] = [
 /// JSON fields that hold the text of a wrapped line, as in Docker's `json-file` format.
 const MESSAGE_FIELDS: [&str; 4] = ["log", "message", "msg", "MESSAGE"];
 
+/// The nesting depth of the keys of the outermost JSON object.
+const TOP_LEVEL: usize = 1;
+
 /// A tenant's level fields.
 #[derive(Debug)]
 pub(super) struct LevelFields {
@@ -39,10 +43,10 @@ pub(super) struct LevelFields {
     scales: Vec<Option<Scale>>,
     /// Maps a field's label name to its index in `scales`.
     labels: FxHashMap<Box<[u8]>, usize>,
-    levels: FieldFinder,
-    /// Finds the name in a level that is an object, as loguru writes it.
-    names: FieldFinder,
-    messages: FieldFinder,
+    level_finder: FieldFinder,
+    /// Finds the name in a level that is an object, such as loguru's `"level":{"name":"INFO","no":20}`.
+    name_finder: FieldFinder,
+    message_finder: FieldFinder,
 }
 
 /// How a field states its level, in order of precedence.
@@ -62,6 +66,7 @@ struct Candidate {
 
 impl LevelFields {
     pub(super) fn new(limits: &Limits) -> Self {
+        // Numbers in a configured field follow Bunyan and pino, unless the field is known to use another scale.
         let configured = limits.log_level_fields.iter().filter(|name| !name.is_empty());
         let (names, scales): (Vec<&str>, Vec<_>) = configured
             .map(|name| (name.as_str(), built_in_scale(name).or(Some(Scale::Bunyan))))
@@ -76,9 +81,9 @@ impl LevelFields {
         Self {
             scales,
             labels,
-            levels: FieldFinder::new(&names, limits.log_level_from_json_max_depth),
-            names: FieldFinder::new(&["name"], 1),
-            messages: FieldFinder::new(&MESSAGE_FIELDS, 1),
+            level_finder: FieldFinder::new(&names, limits.log_level_from_json_max_depth),
+            name_finder: FieldFinder::new(&["name"], TOP_LEVEL),
+            message_finder: FieldFinder::new(&MESSAGE_FIELDS, TOP_LEVEL),
         }
     }
 
@@ -119,19 +124,19 @@ impl LevelFields {
     /// Returns the level of a JSON object. A nested field may describe something other than the entry, so it
     /// counts only if the top level has none, and only if it holds a name.
     pub(super) fn find_in_json(&self, object: &[u8]) -> Option<Level> {
-        let mut number = None;
-        let mut nested = None;
-        for field in self.levels.json_fields(object) {
-            let name = self.json_level_name(&field).and_then(names::parse_value);
-            if field.depth > 1 {
-                nested = nested.or(name);
-            } else if name.is_some() {
-                return name;
+        let mut from_number = None;
+        let mut from_nested = None;
+        for field in self.level_finder.json_fields(object) {
+            let from_name = self.json_level_name(&field).and_then(names::parse_value);
+            if field.depth > TOP_LEVEL {
+                from_nested = from_nested.or(from_name);
+            } else if from_name.is_some() {
+                return from_name;
             } else {
-                number = number.or_else(|| self.scales[field.name]?.parse(field.scalar()));
+                from_number = from_number.or_else(|| self.scales[field.name]?.parse(field.scalar()));
             }
         }
-        number.or(nested)
+        from_number.or(from_nested)
     }
 
     fn json_level_name<'a>(&self, field: &Field<'a>) -> Option<&'a [u8]> {
@@ -139,17 +144,17 @@ impl LevelFields {
             return Some(field.scalar());
         }
         let object = &field.rest[..memchr::memchr(b'}', field.rest)?];
-        Some(self.names.json_fields(object).next()?.scalar())
+        Some(self.name_finder.json_fields(object).next()?.scalar())
     }
 
     /// Returns the level in a sequence of `name=value` pairs.
     pub(super) fn find_in_logfmt(&self, pairs: &[u8]) -> Option<Level> {
-        self.levels.logfmt_fields(pairs).find_map(|field| names::parse_value(field.scalar()))
+        self.level_finder.logfmt_fields(pairs).find_map(|field| names::parse_value(field.scalar()))
     }
 
     /// Returns the rest of a JSON object from the start of its message, which is still escaped.
     pub(super) fn json_message<'a>(&self, object: &'a [u8]) -> Option<&'a [u8]> {
-        self.messages.json_fields(object).find_map(|field| field.rest.strip_prefix(b"\""))
+        self.message_finder.json_fields(object).find_map(|field| field.rest.strip_prefix(b"\""))
     }
 }
 

@@ -10,6 +10,18 @@
 //! - a level letter or a syslog priority in its usual position,
 //! - the start of a runtime's report of an exception or a crash, or
 //! - the start of JSON or logfmt that has a level field.
+//!
+//! # Terms
+//! A [`Token`] has its `text`, the `gap` of separators before it, and the `rest` of the header after it:
+//!
+//! ```text
+//! 10:11:12 [warn] disk full      gap " [", text "warn", rest "] disk full"
+//! ```
+//!
+//! A *plain word* is a lowercase or capitalized word before a space. Several in a row indicate prose.
+//!
+//! *Emphasis* is how a name stands out: not at all (`error`), by a separator (`error:`), by brackets (`[error]`)
+//! or by uppercase (`ERROR`). Each name has a minimum emphasis, which is higher for ambiguous words like `config`.
 
 use super::Level;
 use super::fields::LevelFields;
@@ -21,6 +33,8 @@ const MAX_HEADER_BYTES: usize = 512;
 const MAX_HEADER_TOKENS: usize = 24;
 /// Maximum number of consecutive plain words in a header, as in `Tue Mar` or `node1 scheduler main`.
 const MAX_PLAIN_WORDS: usize = 2;
+/// Syslog has 24 facilities with 8 severities each.
+const SYSLOG_PRIORITIES: u8 = 24 * 8;
 
 /// Returns the level that `line` declares.
 pub(super) fn find_level(line: &[u8], fields: &LevelFields) -> Option<Level> {
@@ -77,6 +91,8 @@ impl<'a> Header<'a> {
 
         for _ in 0..MAX_HEADER_TOKENS {
             let Some(mut token) = tokens.next() else {
+                // The tokens end at the first quote, which may belong to a JSON object after the header. An
+                // object that follows prose is part of the message.
                 if self.plain_words > 1 {
                     return None;
                 }
@@ -92,7 +108,8 @@ impl<'a> Header<'a> {
             }
 
             if tokens.skip_value() {
-                // After a timestamp, one word can be a host. Otherwise the pair is part of a sentence.
+                // The token is the key of a `key=value` pair. The pair starts a logfmt record unless plain
+                // words precede it. One word is allowed after a timestamp, because it can be a host name.
                 let max_words = if self.has_timestamp { 1 } else { 0 };
                 if !searched_pairs && self.plain_words <= max_words {
                     searched_pairs = true;
@@ -127,10 +144,12 @@ impl<'a> Header<'a> {
             Shape::Number => self.syslog_priority(token),
             Shape::Uppercase if token.text.len() == 1 => self.level_letter(token),
             Shape::Uppercase => self.level_name(token),
-            Shape::Lowercase | Shape::MixedCase => self.level_name(token).or_else(|| self.report(token)),
-            Shape::Other => {
-                glog_level(token).or_else(|| self.report(token)).or_else(|| self.joined_name(token))
+            Shape::Lowercase | Shape::MixedCase => {
+                self.level_name(token).or_else(|| self.crash_report_level(token))
             }
+            Shape::Other => glog_level(token)
+                .or_else(|| self.crash_report_level(token))
+                .or_else(|| self.joined_name(token)),
         }
     }
 
@@ -155,38 +174,41 @@ impl<'a> Header<'a> {
 
         let adjacent = self.adjacent(token).map(|previous| previous.shape);
         let follows_word = matches!(adjacent, Some(Shape::Lowercase | Shape::Uppercase | Shape::MixedCase));
-        // `status: ERROR`, `BUILD SUCCESS`
+        // A name that ends a phrase is not a level, as in `status: ERROR` or `BUILD SUCCESS`.
         let is_value = is_line_end(token.rest) && (follows_word || token.gap.contains(&b':'));
         if is_value {
             return None;
         }
 
         let accepted = match emphasis {
-            // `NCCL INFO` and `npm WARN`, but not `Using DEBUG build`.
+            // An unambiguous name: accept `NCCL INFO` and `npm WARN`, but not `Using DEBUG build`.
             Emphasis::Uppercase if name.min_emphasis < Emphasis::Brackets => {
-                let fits = match self.plain_words {
+                let is_in_level_position = match self.plain_words {
                     0 => true,
                     1 if adjacent == Some(Shape::Lowercase) => true,
                     _ => self.has_timestamp || is_separator(token.rest),
                 };
-                fits && (self.has_timestamp || !is_key(token.rest, is_literal))
+                is_in_level_position && (self.has_timestamp || !is_key(token.rest, is_literal))
             }
-            // `CONFIG: text` and `10:11:12 FINE text`, but not `LOG FILE` or `SUCCESS: true`.
+            // An ambiguous name: accept `CONFIG: text` and `10:11:12 FINE text`, but not `LOG FILE` or
+            // `SUCCESS: true`.
             Emphasis::Uppercase => {
                 let is_set_apart =
                     self.has_timestamp || is_separator(token.rest) || !token.rest.starts_with(b" ");
                 is_set_apart && !follows_word && !is_key(token.rest, is_literal)
             }
             Emphasis::Brackets => true,
-            // `CUDA error: text`, but not `parse error: text`, `GPU info: text` or `error: 0.01`.
+            // Accept `CUDA error: text`, but not `parse error: text`, `GPU info: text` or `error: 0.01`.
             Emphasis::Separator => {
-                let fits = if is_problem(name.level) {
+                let is_in_level_position = if is_problem(name.level) {
                     self.plain_words == 0
                 } else {
                     // `trace:` alone starts a YAML section.
                     !follows_word && !is_line_end(&token.rest[1..])
                 };
-                fits && !is_key(token.rest, is_literal) && !starts_with_fraction(&token.rest[1..])
+                is_in_level_position
+                    && !is_key(token.rest, is_literal)
+                    && !starts_with_fraction(&token.rest[1..])
             }
             Emphasis::None => !follows_word && self.is_bare_level(token, name.level),
         };
@@ -198,7 +220,7 @@ impl<'a> Header<'a> {
             return Emphasis::Uppercase;
         }
 
-        // `counts[error]`
+        // Brackets directly after a word are a subscript, not emphasis, as in `counts[error]`.
         let is_index =
             token.gap.len() == 1 && token.gap != b"|" && self.previous.is_some_and(|p| is_word(&p));
         match (token.gap.trim_ascii_end().last(), token.rest.trim_ascii_start()) {
@@ -212,12 +234,12 @@ impl<'a> Header<'a> {
         }
     }
 
-    /// Decides on a name without emphasis that does not follow a word.
+    /// Returns `true` if `token`, a level name that has no emphasis and does not follow a word, is the line's level.
     fn is_bare_level(&self, token: &Token<'_>, level: Level) -> bool {
         let Some(message) = token.rest.strip_prefix(b" ") else { return false };
         let previous = self.previous.map(|previous| previous.shape);
 
-        // `1 error`, `(debug build)`, `error 0.01`, `error rate 0.01`
+        // Reject counts, remarks and measurements: `1 error`, `(debug build)`, `error 0.01`, `error rate 0.01`.
         if (previous == Some(Shape::Number) && token.gap == b" ")
             || matches!(token.gap.last(), Some(b'[' | b'(' | b'{' | b','))
             || starts_with_fraction(message)
@@ -226,6 +248,7 @@ impl<'a> Header<'a> {
             return false;
         }
 
+        // Accept a column after the timestamp, a colored first word, and `warn`, which is rare in prose.
         let is_column = self.has_timestamp && !token.gap.contains(&b':') && !token.gap.contains(&b',');
         if is_column || (self.is_colored && previous.is_none()) || token.text == b"warn" {
             return true;
@@ -233,7 +256,9 @@ impl<'a> Header<'a> {
 
         // The name opens the message. It is a level unless it is the start of a noun phrase: `error rate`.
         match first_word(message) {
+            // A new sentence follows, as in `error Connection refused`.
             [b'A'..=b'Z' | b'0'..=b'9', ..] => is_problem(level) || token.shape == Shape::Lowercase,
+            // The description of a failure follows, as in `error while saving` or `error opening file`.
             b"in"
             | b"on"
             | b"at"
@@ -277,7 +302,8 @@ impl<'a> Header<'a> {
             return None;
         }
 
-        let priority: u8 = std::str::from_utf8(token.text).ok()?.parse().ok().filter(|p| *p < 192)?;
+        let priority: u8 =
+            std::str::from_utf8(token.text).ok()?.parse().ok().filter(|p| *p < SYSLOG_PRIORITIES)?;
         Scale::Syslog.level(i64::from(priority % 8))
     }
 
@@ -311,8 +337,8 @@ impl<'a> Header<'a> {
     }
 
     /// Accepts the start of a runtime's report: an exception or warning class, or a fixed phrase.
-    fn report(&self, token: &Token<'_>) -> Option<Level> {
-        // `except ValueError:`
+    fn crash_report_level(&self, token: &Token<'_>) -> Option<Level> {
+        // After a plain word, the token is part of prose or source code, as in `except ValueError:`.
         if self.plain_words > 0 {
             return None;
         }
@@ -333,7 +359,7 @@ impl<'a> Header<'a> {
             ),
             b"terminate" => (continues(" called "), Level::Fatal),
             b"Segmentation" => (continues(" fault"), Level::Fatal),
-            // `reason: CreateContainerError`
+            // The value of a key is not a report, as in `reason: CreateContainerError`.
             _ if token.gap == b": "
                 && is_line_end(token.rest)
                 && self.previous.as_ref().is_some_and(is_word) =>

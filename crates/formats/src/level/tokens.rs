@@ -112,6 +112,7 @@ impl<'a> Iterator for Tokens<'a> {
         let (gap, text) = self.rest.split_at(run_len(self.rest, GAP));
         let Scanned { len, shape } = match class(*text.first()?) {
             STOP => return None,
+            // The first byte is a digit.
             first if first & DIGIT != 0 => scan_number(text),
             _ => scan_word(text),
         };
@@ -155,6 +156,7 @@ fn scan_word(text: &[u8]) -> Scanned {
 #[inline]
 fn scan_number(text: &[u8]) -> Scanned {
     let mut len = run_len(text, NUMERIC);
+    // Include the time of an ISO 8601 timestamp, which follows a `T`.
     if let [b'T', b'0'..=b'9', ..] = text[len..] {
         len += 1 + run_len(&text[len + 1..], NUMERIC);
     }
@@ -178,13 +180,16 @@ fn scan_number(text: &[u8]) -> Scanned {
 #[inline]
 fn is_timestamp(number: &[u8]) -> bool {
     match number {
+        // `9:30` or `09:30`.
         [_, b':', _, _] | [_, _, b':', _, _] => true,
         _ if number.len() < "10:11:12".len() => false,
-        // A date, a time, or seconds since the epoch, but not an IP address or a fraction.
+        // A date or a time has a separator within its first 5 bytes, as in `2026-`. Unix seconds have no dot
+        // within their first 8 bytes, unlike an IP address or a decimal fraction.
         _ => number[..5].iter().any(|b| matches!(b, b':' | b'-' | b'/')) || !number[..8].contains(&b'.'),
     }
 }
 
+/// Returns the number of leading bytes of `text` that belong to one of `classes`.
 #[inline]
 fn run_len(text: &[u8], classes: u8) -> usize {
     text.iter().position(|b| class(*b) & classes == 0).unwrap_or(text.len())
@@ -201,10 +206,12 @@ pub(super) fn strip_ansi<'a>(mut text: &[u8], buffer: &'a mut [u8]) -> &'a [u8] 
     while len < buffer.len() {
         text = match text {
             [] => break,
+            // A control sequence, such as a color, ends with its first byte in the range `@` to `~`.
             [ESCAPE, b'[', sequence @ ..] => {
-                let last = sequence.iter().position(|b| (0x40..=0x7e).contains(b));
+                let last = sequence.iter().position(|b| (b'@'..=b'~').contains(b));
                 last.map_or(&[], |last| &sequence[last + 1..])
             }
+            // A character set selection, such as the `ESC ( B` that `tput sgr0` writes.
             [ESCAPE, b'(', _, rest @ ..] => rest,
             [byte, rest @ ..] => {
                 buffer[len] = *byte;

@@ -1,4 +1,7 @@
 //! The timestamp syntaxes. Each parser consumes a prefix of its input, and may do so even if it fails.
+//!
+//! A parser that is optional or has alternatives therefore runs in [`Scanner::attempt`], which backtracks.
+//! `scanner.number(1..=2)` reads a number of one or two digits.
 
 use std::ops::{Range, RangeInclusive};
 
@@ -7,10 +10,12 @@ use skald_model::Timestamp;
 
 use super::{LineTime, PLAUSIBLE_TIMES, is_level};
 
-/// Other four-digit numbers next to a date are not its year.
+/// A four-digit number next to a date counts as its year only within this range.
 const PLAUSIBLE_YEARS: Range<u32> = 1970..2100;
 const MONTHS: [&str; 12] =
     ["Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec"];
+/// How far after a timestamp [`continues_header`] looks for other header fields.
+const HEADER_LOOKAHEAD_BYTES: usize = 64;
 const WEEKDAYS: [&str; 7] = ["Mon", "Tue", "Wed", "Thu", "Fri", "Sat", "Sun"];
 /// The zone names of RFC 2822 and two common in Europe, with their hours east of UTC. `CST` is omitted because
 /// China uses it too.
@@ -74,13 +79,20 @@ fn year_first(scanner: &mut Scanner<'_>) -> Option<LineTime> {
 
 /// ISO 8601's basic format: `20260115T010000Z`.
 fn compact(scanner: &mut Scanner<'_>) -> Option<LineTime> {
-    let date = scanner.number(8..=8)?;
+    let yyyymmdd = scanner.number(8..=8)?;
     scanner.one_of(b"T")?;
-    let time = scanner.number(6..=6)?;
+    let hhmmss = scanner.number(6..=6)?;
 
-    let time = NaiveTime::from_hms_nano_opt(time / 10_000, time / 100 % 100, time % 100, fraction(scanner))?;
-    let year = Some(date as i32 / 10_000);
-    Some(LineTime { year, month: date / 100 % 100, day: date % 100, time, offset: scanner.attempt(zone) })
+    let time =
+        NaiveTime::from_hms_nano_opt(hhmmss / 10_000, hhmmss / 100 % 100, hhmmss % 100, fraction(scanner))?;
+    let year = Some(yyyymmdd as i32 / 10_000);
+    Some(LineTime {
+        year,
+        month: yyyymmdd / 100 % 100,
+        day: yyyymmdd % 100,
+        time,
+        offset: scanner.attempt(zone),
+    })
 }
 
 /// RFC 2822's `15 Jan 2026 01:00:00 +0000`, or the common log format's `15/Jan/2026:01:00:00 +0000`.
@@ -129,8 +141,14 @@ fn glog(scanner: &mut Scanner<'_>) -> Option<LineTime> {
 
 /// `01/15/2026 01:00:00`, Spark's `26/01/15 01:00:00`, or `01-15 01:00:00`, with slashes or dashes.
 ///
-/// The month comes first if it can. A larger first number is the day before a four-digit year, and otherwise
-/// the year.
+/// The first number is taken as the month, unless it exceeds 12:
+///
+/// ```text
+///                    first ≤ 12    first > 12
+/// no year            mm/dd         invalid
+/// four-digit year    mm/dd/yyyy    dd/mm/yyyy
+/// two-digit year     mm/dd/yy      yy/mm/dd
+/// ```
 fn numeric(scanner: &mut Scanner<'_>) -> Option<LineTime> {
     let start = scanner.rest.len();
     let first = scanner.number(1..=2)?;
@@ -167,7 +185,7 @@ fn numeric(scanner: &mut Scanner<'_>) -> Option<LineTime> {
 
 /// Returns `true` if `rest` starts with a logger's name, as in ` d2.engine]:`, or an uppercase level is near.
 fn continues_header(rest: &[u8]) -> bool {
-    let head = &rest[..rest.len().min(64)];
+    let head = &rest[..rest.len().min(HEADER_LOOKAHEAD_BYTES)];
     let has_logger = head.split(|byte| *byte == b' ').nth(1).is_some_and(|name| name.ends_with(b"]:"));
     has_logger || head.split(|byte| !byte.is_ascii_uppercase()).any(is_level)
 }
@@ -185,7 +203,7 @@ fn fractional_unix(scanner: &mut Scanner<'_>) -> Option<LineTime> {
 /// Like [`unix`], but only for a recent time that is not followed by a unit.
 pub(super) fn plausible_unix(scanner: &mut Scanner<'_>) -> Option<LineTime> {
     let timestamp = unix_nanos(scanner).filter(|timestamp| PLAUSIBLE_TIMES.contains(timestamp))?;
-    let has_unit = scanner.rest.first().is_some_and(|byte| byte.is_ascii_alphabetic() || *byte >= 0x80);
+    let has_unit = scanner.rest.first().is_some_and(|byte| byte.is_ascii_alphabetic() || !byte.is_ascii());
     (!has_unit).then(|| LineTime::from_timestamp(timestamp))
 }
 
@@ -194,7 +212,8 @@ pub(super) fn unix(scanner: &mut Scanner<'_>) -> Option<LineTime> {
     unix_nanos(scanner).map(LineTime::from_timestamp)
 }
 
-/// Shifts decimal digits, because an `f64` cannot represent nanoseconds since 1970.
+/// Parses a Unix time into nanoseconds. It moves the decimal point by taking digits from the text, because an
+/// `f64` is not precise enough.
 fn unix_nanos(scanner: &mut Scanner<'_>) -> Option<Timestamp> {
     let sign = if scanner.eat(b'-') { -1 } else { 1 };
     let whole = scanner.digits();
@@ -209,7 +228,8 @@ fn unix_nanos(scanner: &mut Scanner<'_>) -> Option<Timestamp> {
     });
 
     let whole_digits = whole.len() + exponent.unwrap_or(0) as usize;
-    let unit_digits = match whole_digits {
+    // The magnitude implies the unit: seconds, milliseconds, microseconds or nanoseconds.
+    let digits_to_nanos = match whole_digits {
         ..=11 => 9,
         12..=14 => 6,
         15..=17 => 3,
@@ -217,7 +237,7 @@ fn unix_nanos(scanner: &mut Scanner<'_>) -> Option<Timestamp> {
     };
 
     let mut digits =
-        whole.iter().chain(fraction).chain(std::iter::repeat(&b'0')).take(whole_digits + unit_digits);
+        whole.iter().chain(fraction).chain(std::iter::repeat(&b'0')).take(whole_digits + digits_to_nanos);
     digits.try_fold(0i64, |nanos, digit| nanos.checked_mul(10)?.checked_add(sign * i64::from(digit - b'0')))
 }
 
@@ -228,6 +248,7 @@ fn time_of_day(scanner: &mut Scanner<'_>) -> Option<NaiveTime> {
     let second = scanner.attempt(colon_and_two_digits);
     let nanos = if second.is_some() { fraction(scanner) } else { 0 };
 
+    // The half of the day is 0 for AM and 1 for PM.
     let half = scanner.attempt(|scanner| {
         scanner.one_of(b" ")?;
         scanner.name(&["AM", "PM"])
@@ -268,8 +289,9 @@ fn zone(scanner: &mut Scanner<'_>) -> Option<i32> {
         return Some(0);
     }
 
-    let is_detached = scanner.eat(b' ');
-    if let Some(offset) = scanner.attempt(|scanner| offset(scanner, is_detached)) {
+    let min_precision = if scanner.eat(b' ') { OffsetPrecision::Minutes } else { OffsetPrecision::Hours };
+    if let Some(offset) = scanner.attempt(|scanner| offset(scanner, min_precision)) {
+        // Skip the zone name that Go writes after the offset.
         scanner.attempt(|scanner| {
             scanner.one_of(b" ")?;
             (!scanner.take_while(|byte| byte.is_ascii_uppercase()).is_empty()).then_some(())
@@ -279,25 +301,33 @@ fn zone(scanner: &mut Scanner<'_>) -> Option<i32> {
 
     let name = scanner.take_while(|byte| byte.is_ascii_alphanumeric());
     let (_, hours) = ZONES.iter().find(|(zone, _)| zone.as_bytes() == name)?;
-    Some(scanner.attempt(|scanner| offset(scanner, false)).unwrap_or(hours * 3600))
+    Some(scanner.attempt(|scanner| offset(scanner, OffsetPrecision::Hours)).unwrap_or(hours * 3600))
 }
 
-/// `+01:00`, `+0100` or `+01`. After a space, the short form would more likely be a number in the message.
-fn offset(scanner: &mut Scanner<'_>, is_detached: bool) -> Option<i32> {
+/// The smallest unit that a zone offset must state.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum OffsetPrecision {
+    Hours,
+    /// Required after a space, where a bare `+01` is more likely a number in the message.
+    Minutes,
+}
+
+/// `+01:00`, `+0100` or `+01`. Returns seconds east of UTC.
+fn offset(scanner: &mut Scanner<'_>, min_precision: OffsetPrecision) -> Option<i32> {
     let sign = if scanner.one_of(b"+-")? == b'-' { -1 } else { 1 };
-    let digits = if let Some(digits) = scanner.attempt(|scanner| scanner.number(4..=4)) {
-        digits
+    let hhmm = if let Some(hhmm) = scanner.attempt(|scanner| scanner.number(4..=4)) {
+        hhmm
     } else {
         let hours = scanner.number(2..=2)?;
         match scanner.attempt(colon_and_two_digits) {
             Some(minutes) => hours * 100 + minutes,
-            None if is_detached => return None,
+            None if min_precision == OffsetPrecision::Minutes => return None,
             None => hours * 100,
         }
     };
 
-    let hours = digits as i32 / 100;
-    let minutes = digits as i32 % 100;
+    let hours = hhmm as i32 / 100;
+    let minutes = hhmm as i32 % 100;
     (hours < 24 && minutes < 60).then_some(sign * (hours * 3600 + minutes * 60))
 }
 

@@ -1,4 +1,11 @@
 //! Assembles a byte stream into lines of bounded size.
+//!
+//! Two kinds of input get special treatment:
+//!
+//! - A *hole* is a long run of NUL bytes, as left by a program that keeps writing to a file that was truncated.
+//!   It ends the current line and is skipped.
+//! - A *progress bar* redraws its line with carriage returns, and may write no line feed for hours. Its updates
+//!   are emitted periodically, as pieces of that line.
 
 use std::time::Duration;
 
@@ -11,7 +18,7 @@ use crate::utf8;
 
 /// How long the updates of a progress bar are collected into one entry.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
-/// Within a line, this many NUL bytes are a hole, which ends the line. Programs do log shorter runs.
+/// The shortest run of NUL bytes that counts as a hole. Shorter runs are kept, because some programs log them.
 const MIN_HOLE_BYTES: usize = 16;
 
 /// A line without its terminator, or a piece of one.
@@ -132,6 +139,7 @@ impl LineAssembler {
 
     fn end_line(&mut self, out: &mut Vec<Line>) {
         self.pending.pop_if(|byte| *byte == b'\r');
+        // Emit an empty line, but not an empty last piece of a longer line.
         if !self.pending.is_empty() || !self.is_continued {
             self.emit(self.pending.len(), out);
         }
@@ -157,6 +165,7 @@ impl LineAssembler {
         self.pending.extend(incomplete);
     }
 
+    /// Removes the first `length` bytes of `pending`, and emits them in pieces of at most `max_bytes`.
     fn emit(&mut self, length: usize, out: &mut Vec<Line>) {
         let text = utf8::repair(&self.pending[..length]);
         for piece in split(text.as_bytes(), self.max_bytes) {

@@ -5,9 +5,11 @@
 //! - `/loki/api/v1/push`: `{"streams":[{"stream":{"a":"b"},"values":[["<ns>","line",{"k":"v"}]]}]}`
 //! - `/api/prom/push`: `{"streams":[{"labels":"{a=\"b\"}","entries":[{"ts":"<RFC 3339>","line":"…"}]}]}`
 //!
-//! As in Loki, unknown keys and trailing data are ignored. Unless it emulates Loki, the decoder skips a malformed
-//! entry or stream instead of failing the request, converts lines and metadata values of other types to text,
-//! and accepts other time formats.
+//! As in Loki, unknown keys and trailing data are ignored. The decoder has two modes:
+//!
+//! - In *strict* mode it emulates Loki, and any malformed part fails the request.
+//! - In *lenient* mode it skips a malformed entry or stream, converts lines and metadata values of other types
+//!   to text, and accepts other time formats.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -37,11 +39,15 @@ pub enum ApiVersion {
 
 /// Estimates the memory needed to decode a typical body of `body_len` bytes.
 pub(crate) fn estimate_decode_bytes(body_len: usize) -> usize {
-    // The lines, their offsets, and some metadata.
-    body_len + body_len / 4 + body_len / 2 + 4096
+    let lines = body_len;
+    let entry_refs = body_len / 4;
+    let metadata = body_len / 2;
+    let fixed_overhead = 4096;
+    lines + entry_refs + metadata + fixed_overhead
 }
 
-/// Decodes a push from JSON. Skipped records are added to `malformed`; without it, the decoder emulates Loki.
+/// Decodes a push from JSON. If `malformed` is given, the decoder is lenient and reports there what it skips.
+/// Otherwise it is strict.
 ///
 /// # Errors
 /// `InvalidArgument` with the byte offset and the expected token if the JSON is malformed,
@@ -93,6 +99,7 @@ struct Decoder<'a> {
     budget: DecodeBudget,
     version: ApiVersion,
     reader: Reader<'a>,
+    /// `None` in strict mode.
     malformed: Option<&'a mut MalformedRecords>,
     lines: Vec<u8>,
     refs: Vec<EntryRef>,
@@ -114,6 +121,11 @@ enum RecordError {
 }
 
 impl Decoder<'_> {
+    #[inline]
+    fn is_lenient(&self) -> bool {
+        self.malformed.is_some()
+    }
+
     fn finish(mut self) -> Push {
         // The buffer lives until its entries are flushed, so release the capacity that JSON syntax and
         // escapes left unused.
@@ -144,7 +156,7 @@ impl Decoder<'_> {
             }
 
             // If the key is repeated, Loki discards all values but the last.
-            if self.malformed.is_none() {
+            if !self.is_lenient() {
                 self.streams.clear();
                 self.refs.clear();
             }
@@ -226,6 +238,8 @@ impl Decoder<'_> {
         let labels = match self.decode_or_skip(Self::decode_stream)?.flatten() {
             Some(labels) => labels,
             None => {
+                // The stream or its labels are malformed. An empty stream takes its place, so that the later
+                // streams keep their indexes.
                 self.discard_entries_from(start);
                 PushLabels::Set(Labels::empty())
             }
@@ -290,7 +304,7 @@ impl Decoder<'_> {
 
             if decoded.is_none() {
                 self.lines.truncate(line_start);
-                // Keeps the entry's pairs out of the next entry.
+                // End the skipped entry's metadata, which would otherwise become part of the next entry.
                 self.metadata.finish_entry();
                 self.count_skipped(1, self.reader.offset() - offset);
             }
@@ -329,8 +343,9 @@ impl Decoder<'_> {
             return Ok(PushLabels::Set(Labels::from_pairs(pairs)));
         }
 
-        // `Labels` cannot hold an invalid name. The label parser converts it, or rejects it with Loki's message.
-        if self.malformed.is_some() {
+        // `Labels` cannot hold an invalid name, so pass the labels on as text for the distributor to parse. Its
+        // parser sanitizes a quoted name, and rejects an unquoted one with Loki's message.
+        if self.is_lenient() {
             pairs = pairs.into_iter().map(|(name, value)| (quoted(&name), value)).collect();
         }
         Ok(PushLabels::Text(format_labels(&pairs).into()))
@@ -371,7 +386,7 @@ impl Decoder<'_> {
     ) -> Result<Timestamp, SyntaxError> {
         let start = self.reader.clone();
         match read(&mut self.reader) {
-            Err(error) if self.malformed.is_some() => {
+            Err(error) if self.is_lenient() => {
                 self.reader = start;
                 match self.reader.read_raw()? {
                     b"null" | b"\"\"" => Ok(NO_TIMESTAMP),
@@ -385,7 +400,7 @@ impl Decoder<'_> {
     #[inline]
     fn decode_line(&mut self) -> Result<(), SyntaxError> {
         const EXPECTED: &str = "a log line string";
-        if self.reader.is_at_string() || self.malformed.is_none() {
+        if self.reader.is_at_string() || !self.is_lenient() {
             return self.reader.read_string(&mut self.lines, EXPECTED);
         }
 
@@ -398,7 +413,7 @@ impl Decoder<'_> {
     }
 
     fn decode_metadata(&mut self) -> Result<(), RecordError> {
-        let is_lenient = self.malformed.is_some();
+        let is_lenient = self.is_lenient();
         if is_lenient && self.reader.consume_null()? {
             return Ok(());
         }
@@ -448,6 +463,7 @@ impl Decoder<'_> {
         let metadata = self.metadata.finish_entry();
         self.metadata.reserve_growth(&mut self.budget)?;
         if self.refs.len() == self.refs.capacity() {
+            // The vector is about to double.
             self.budget.try_reserve(2 * size_of_val(&self.refs[..]))?;
         }
 

@@ -1,9 +1,15 @@
 //! Zero-copy decoder for Loki's protobuf push format.
 //!
-//! The message is `PushRequest { streams = 1: { labels = 1, entries = 2: { timestamp = 1: { seconds = 1,
-//! nanos = 2 }, line = 2, structuredMetadata = 3: { name = 1, value = 2 } } } }`. The decoder makes one pass
-//! over the wire format and records the offsets of the lines; only structured metadata is copied. Property
-//! tests check that it accepts the same input as `prost`. Error messages match Go's decoder.
+//! ```text
+//! PushRequest        1 streams
+//! StreamAdapter      1 labels      2 entries
+//! EntryAdapter       1 timestamp   2 line      3 structuredMetadata
+//! Timestamp          1 seconds     2 nanos
+//! LabelPairAdapter   1 name        2 value
+//! ```
+//!
+//! The decoder makes one pass over the wire format and records the offsets of the lines; only structured metadata
+//! is copied. Property tests check that it accepts the same input as `prost`. Error messages match Go's decoder.
 
 use std::ops::Range;
 
@@ -24,8 +30,10 @@ use crate::utf8;
 
 /// Estimates the memory to decode a typical message of `message_len` bytes, including the message.
 pub(crate) fn estimate_decode_bytes(message_len: usize) -> usize {
-    // Offsets of lines, and some metadata.
-    message_len + message_len / 4 + message_len / 4 + 4096
+    let entry_refs = message_len / 4;
+    let metadata = message_len / 4;
+    let fixed_overhead = 4096;
+    message_len + entry_refs + metadata + fixed_overhead
 }
 
 /// Decompresses one raw Snappy block to at most `limit` bytes and decodes the `PushRequest` in it.
@@ -93,6 +101,7 @@ struct Decoder<'a> {
     metadata: MetadataPacker,
     /// Repaired copies of lines with invalid UTF-8. They are appended to the body.
     repaired_lines: Vec<u8>,
+    /// `None` if the decoder emulates Loki, and fails instead of skipping.
     malformed: Option<&'a mut MalformedRecords>,
     budget: DecodeBudget,
 }
@@ -146,11 +155,12 @@ impl<'a> Decoder<'a> {
             Err(error) => {
                 self.skip_record(error, self.refs.len() - first, range.len())?;
                 self.refs.truncate(first);
+                // An empty stream without labels takes its place, so that the later streams keep their indexes.
                 0..0
             }
         };
 
-        // Covers growth of `self.streams`, and the final `PushStream`.
+        // A vector that doubles briefly holds three slots per element. Each stream later becomes a `PushStream`.
         self.budget.try_reserve(3 * size_of::<StreamRanges>() + size_of::<PushStream>())?;
         self.streams.push(StreamRanges { labels, entries: first as u32..self.refs.len() as u32 });
         Ok(())
@@ -182,7 +192,8 @@ impl<'a> Decoder<'a> {
         Ok(labels)
     }
 
-    /// Records that `error` costs the current stream `entries`, or returns it if it fails the whole request.
+    /// Records that `entries` of the current stream are skipped because of `error`. Returns the error instead if it
+    /// fails the whole request.
     #[cold]
     fn skip_record(
         &mut self,
@@ -199,7 +210,7 @@ impl<'a> Decoder<'a> {
         malformed.add_error(&error);
         malformed.add_entries(self.streams.len(), entries, bytes);
 
-        // Keeps the pairs of an incomplete entry out of the next one.
+        // End the skipped entry's metadata, which would otherwise become part of the next entry.
         self.metadata.finish_entry();
         Ok(self.metadata.reserve_growth(&mut self.budget)?)
     }
@@ -216,6 +227,7 @@ impl<'a> Decoder<'a> {
 
     fn decode_entry(&mut self, range: Range<usize>) -> Result<(), ProtobufError> {
         if self.refs.len() == self.refs.capacity() {
+            // The vector is about to double.
             self.check_overhead()?;
             self.budget.try_reserve(2 * size_of_val(&self.refs[..]))?;
         }

@@ -1,9 +1,15 @@
 //! Maps a protobuf `ExportLogsServiceRequest` to a push, directly from the wire format.
 //!
-//! The attributes of a resource or scope are packed once, and merged with those of each record. Every nested
-//! message has a length, so a malformed one costs only itself: an attribute is dropped, and a record is
-//! rejected. Unknown fields and fields of the wrong wire type are skipped. Field numbers are those of
-//! `opentelemetry/proto/logs/v1/logs.proto`.
+//! ```text
+//! request → ResourceLogs (a resource, such as a pod) → ScopeLogs (a scope, such as a logger) → LogRecord
+//! ```
+//!
+//! All three levels have attributes, which the tenant's rules turn into stream labels or structured metadata.
+//! The attributes of a resource or scope are encoded once, and each of its records inherits them.
+//!
+//! Every nested message has a length, so decoding can continue after a malformed one: an attribute is dropped,
+//! and a record is rejected. Unknown fields and fields of the wrong wire type are skipped. Field numbers are
+//! those of `opentelemetry/proto/logs/v1/logs.proto`.
 
 use std::collections::HashMap;
 
@@ -95,7 +101,7 @@ struct Decoder<'a> {
     budget: DecodeBudget,
     partial: PartialSuccess,
     has_records: bool,
-    /// Lines are copied, because the push would otherwise retain and log the encoded attributes too.
+    /// Lines are copied out of the request. Otherwise memory and the WAL would hold its encoded attributes too.
     lines: Vec<u8>,
     /// The labels of the current resource, scope or record.
     labels: MetadataPacker,
@@ -142,7 +148,7 @@ impl Decoder<'_> {
     }
 
     fn add_resource_logs(&mut self, message: &[u8]) -> Result<(), ProtobufError> {
-        self.add_header(message, "resource", |decoder, number, field| match (number, field) {
+        self.visit_resource_or_scope(message, "resource", |decoder, number, field| match (number, field) {
             (1, WireValue::Bytes(attribute)) => decoder.add_attribute(attribute, OtlpRules::resource_action),
             (2, WireValue::Varint(n)) => decoder.add_number("resource_dropped_attributes_count", n as i64),
             _ => Ok(()),
@@ -159,7 +165,7 @@ impl Decoder<'_> {
     }
 
     fn add_scope_logs(&mut self, message: &[u8], resource: &Inherited) -> Result<(), ProtobufError> {
-        self.add_header(message, "scope", |decoder, number, field| match (number, field) {
+        self.visit_resource_or_scope(message, "scope", |decoder, number, field| match (number, field) {
             (1, WireValue::Bytes(name)) => decoder.add_metadata("scope_name", name),
             (2, WireValue::Bytes(version)) => decoder.add_metadata("scope_version", version),
             (3, WireValue::Bytes(attribute)) => decoder.add_attribute(attribute, OtlpRules::scope_action),
@@ -185,7 +191,7 @@ impl Decoder<'_> {
     }
 
     /// Visits the fields of the resource or scope, which is field 1 of `parent` and may follow the records.
-    fn add_header(
+    fn visit_resource_or_scope(
         &mut self,
         parent: &[u8],
         name: &'static str,
@@ -291,23 +297,28 @@ impl Decoder<'_> {
 
     /// Returns the stream of the current record, creating it if necessary.
     fn stream_index(&mut self, scope: &mut Inherited) -> Result<usize, BudgetExceeded> {
-        let has_own_labels = !self.labels.is_entry_empty();
-        let labels = match scope.stream {
-            _ if has_own_labels => self.labels.take_entry(scope.labels.as_ref(), &mut self.budget)?,
-            Some(index) => return Ok(index),
-            None => scope.labels.clone(),
-        };
+        if !self.labels.is_entry_empty() {
+            // The record has labels of its own, so it does not share the stream of its scope.
+            let labels = self.labels.take_entry(scope.labels.as_ref(), &mut self.budget)?;
+            return self.find_or_add_stream(labels);
+        }
+        if let Some(index) = scope.stream {
+            return Ok(index);
+        }
 
+        let index = self.find_or_add_stream(scope.labels.clone())?;
+        scope.stream = Some(index);
+        Ok(index)
+    }
+
+    #[inline]
+    fn find_or_add_stream(&mut self, labels: Labels) -> Result<usize, BudgetExceeded> {
         let index = *self.stream_indexes.entry(labels.clone()).or_insert(self.streams.len());
         if index == self.streams.len() {
-            // Covers the hash table, and the final `PushStream`.
+            // Allow four slots per stream for the growing hash table. Each stream later becomes a `PushStream`.
             self.budget.try_reserve(4 * size_of::<(Labels, usize)>() + size_of::<PushStream>())?;
             self.budget.reserve_capacity(&mut self.streams, 1)?;
             self.streams.push(Stream { labels, entries: Vec::new() });
-        }
-
-        if !has_own_labels {
-            scope.stream = Some(index);
         }
         Ok(index)
     }
@@ -333,7 +344,7 @@ impl Decoder<'_> {
         let Value::Map(list) = value else { return self.add_pair(target, name, value) };
         for_each_element(list, depth, |element| {
             let Attribute { key, value } = Attribute::parse(element)?;
-            // This also bounds the time spent on copying a long prefix.
+            // Charging for every temporary name also bounds the time spent on copying a long `name` for each key.
             self.budget.try_reserve(name.len() + 1 + key.len())?;
             let name = if name.is_empty() { key.to_vec() } else { [name, b"_", key].concat() };
             self.add_flattened(target, &name, value, depth + 1)
@@ -437,6 +448,7 @@ impl Decoder<'_> {
         }
 
         if rules.decoding == PushDecoding::Tolerant {
+            // Keep equal records from being deduplicated. Those without a time get distinct timestamps later.
             separate_repetitions(&mut push, is_missing, budget)?;
         }
         Ok(Decoded { push, partial, has_records })

@@ -16,8 +16,10 @@ use crate::json::{Reader, SyntaxError};
 use crate::line_time;
 use crate::protobuf::{FIXED64, LENGTH_DELIMITED, VARINT};
 
-/// The size of a length that is filled in later: a varint, padded to hold 35 bits.
-const LENGTH_BYTES: usize = 5;
+/// A length is known only after its content is written, so it gets a fixed size: a varint of zero that is padded
+/// to five bytes. Each byte has a continuation bit and room for seven bits of the length.
+const LENGTH_PLACEHOLDER: [u8; 5] = [0x80, 0x80, 0x80, 0x80, 0];
+const LENGTH_BYTES: usize = LENGTH_PLACEHOLDER.len();
 
 /// Exceeds the length of all known keys and enum names.
 const NAME_BUFFER_BYTES: usize = 24;
@@ -26,7 +28,7 @@ const MAX_ID_BYTES: usize = 64;
 /// How much of an invalid value a warning quotes.
 const MAX_QUOTED_BYTES: usize = 64;
 
-// Numbers of the fields that the transcoder also writes on its own.
+// Numbers of the fields in which the transcoder preserves invalid input as text.
 const STRING_VALUE: u8 = 1;
 const ATTRIBUTE_KEY: u8 = 1;
 const ATTRIBUTE_VALUE: u8 = 2;
@@ -211,10 +213,11 @@ impl<'a> Transcoder<'a> {
             FieldType::Repeated(_) if parent == Message::Request && !self.is_at_object() => {
                 Err(syntax_error(self.reader.error("an array")))
             }
-            // `arrayValue` or `kvlistValue` has the wrong type.
+            // An `arrayValue` or `kvlistValue` that is not an object is kept as text.
             FieldType::Message(_) if parent == Message::AnyValue && !self.is_at_object() => {
                 self.transcode_field(parent, STRING_VALUE, FieldType::String)
             }
+            // A repeated field may have a single message in place of an array.
             FieldType::Message(message) | FieldType::Repeated(message) => {
                 self.transcode_message(number, message)
             }
@@ -262,7 +265,7 @@ impl<'a> Transcoder<'a> {
         Ok(())
     }
 
-    /// Handles an object that has none of the fields of `message`.
+    /// Handles an object that has none of the fields of `message`. In place of a log record, it becomes the line.
     fn put_unknown_object(&mut self, message: Message, text: Token<'_>) -> Result<(), BudgetExceeded> {
         if message == Message::LogRecord {
             let body = self.begin(RECORD_BODY)?;
@@ -299,7 +302,7 @@ impl<'a> Transcoder<'a> {
         let Some(value) = value else { return self.put_invalid_scalar(parent, field, token) };
 
         self.budget.reserve_capacity(&mut self.out, 1 + MAX_VARINT_BYTES)?;
-        self.out.push(number << 3 | wire_type);
+        self.out.push(field_key(number, wire_type));
         match wire_type {
             FIXED64 => self.out.extend_from_slice(&value.to_le_bytes()),
             _ => put_varint(&mut self.out, value),
@@ -352,8 +355,8 @@ impl<'a> Transcoder<'a> {
     /// Begins a length-delimited field, and returns the offset of its content.
     fn begin(&mut self, number: u8) -> Result<usize, BudgetExceeded> {
         self.budget.reserve_capacity(&mut self.out, 1 + LENGTH_BYTES)?;
-        self.out.push(number << 3 | LENGTH_DELIMITED);
-        self.out.extend_from_slice(&[0x80, 0x80, 0x80, 0x80, 0]);
+        self.out.push(field_key(number, LENGTH_DELIMITED));
+        self.out.extend_from_slice(&LENGTH_PLACEHOLDER);
         Ok(self.out.len())
     }
 
@@ -387,6 +390,12 @@ impl<'a> Transcoder<'a> {
     fn next_element(&mut self, close: u8, first: &mut bool) -> Result<bool, DecodeError> {
         Ok(self.reader.next_element(close, first).map_err(syntax_error)? && !self.reader.consume(&[close]))
     }
+}
+
+/// Returns the protobuf key of a field. It fits into one byte, because all field numbers here are below 16.
+#[inline]
+fn field_key(field_number: u8, wire_type: u8) -> u8 {
+    (field_number << 3) | wire_type
 }
 
 /// Returns the start of `name` in lower case and without underscores.

@@ -124,7 +124,8 @@ impl TextWriter<'_> {
             Value::Int(n) => self.append(itoa::Buffer::new().format(n).as_bytes()),
             Value::Double(v) => self.append(format_double(v).as_bytes()),
             Value::Bytes(bytes) => {
-                // Groups of three bytes are encoded independently.
+                // Chunking bounds the temporary string. Chunks whose size is a multiple of three need no base64
+                // padding, so their encodings can be concatenated.
                 for chunk in bytes.chunks(3 << 10) {
                     self.append(BASE64_STANDARD.encode(chunk).as_bytes())?;
                 }
@@ -173,6 +174,7 @@ impl TextWriter<'_> {
         })?;
         let pairs_bytes = available - self.budget.remaining_bytes;
 
+        // The sort is stable and `dedup_by_key` keeps the first duplicate, so reversing makes the last one win.
         pairs.reverse();
         pairs.sort_by_key(|pair| pair.key);
         pairs.dedup_by_key(|pair| pair.key);
@@ -187,6 +189,7 @@ impl TextWriter<'_> {
             self.write_json(pair.value, depth + 1)?;
         }
 
+        // `pairs` has been freed, so return its memory to the budget.
         self.budget.remaining_bytes += pairs_bytes;
         self.append(b"}")
     }

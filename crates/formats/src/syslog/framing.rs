@@ -1,4 +1,11 @@
-//! Finds the messages in a connection or a datagram.
+//! Finds the syslog messages in a connection or a datagram.
+//!
+//! RFC 6587 describes two framings, which are detected anew for each message:
+//!
+//! ```text
+//! counted      9 <13>hello      an octet count (the length in bytes), a space, and the message
+//! delimited    <13>hello\n      the message, and a line feed or NUL
+//! ```
 
 use memchr::{memchr2, memmem};
 
@@ -23,6 +30,7 @@ pub struct Framer {
     max_bytes: usize,
     pending: Vec<u8>,
     state: State,
+    /// Whether a piece of the current message has been emitted.
     is_continued: bool,
     /// Whether the previous message had an octet count. The next count is then trusted, whatever follows it.
     was_counted: bool,
@@ -30,14 +38,12 @@ pub struct Framer {
 
 #[derive(Clone, Copy, Debug)]
 enum State {
+    /// Between two messages.
     Between,
-    Counted {
-        remaining: usize,
-    },
-    /// The first `searched` bytes have no delimiter.
-    Delimited {
-        searched: usize,
-    },
+    /// In a counted message, of which `remaining` bytes have not been emitted.
+    Counted { remaining: usize },
+    /// In a delimited message. The first `searched` pending bytes are known to contain no delimiter.
+    Delimited { searched: usize },
 }
 
 impl Framer {
@@ -76,7 +82,8 @@ impl Framer {
         }
     }
 
-    /// Returns the number of bytes that it has consumed, or `None` if it needs more.
+    /// Takes one step: detects a framing or emits a frame. Returns the number of bytes consumed, which can be 0,
+    /// or `None` if more input is needed.
     fn advance(&mut self, input: &[u8], out: &mut Vec<Frame>) -> Option<usize> {
         let end = match self.state {
             State::Between => return self.start_message(input),
@@ -101,15 +108,18 @@ impl Framer {
         Some(end)
     }
 
+    /// Skips a terminator, or detects the framing of the next message. Returns the same as [`Self::advance`].
     fn start_message(&mut self, input: &[u8]) -> Option<usize> {
         if is_terminator(*input.first()?) {
             return Some(1);
         }
 
         let digits = input.iter().take(MAX_DIGITS).take_while(|byte| byte.is_ascii_digit()).count();
+        // Leading digits could also be text, so they are a count only if a priority such as `<13>` follows.
         self.was_counted = match input[digits..] {
             _ if digits == 0 => false,
             [b' ', ..] if self.was_counted => true,
+            // Too little has arrived to decide.
             [] | [b' '] | [b' ', b'<'] => return None,
             [b' ', b'<', b'0'..=b'9', ..] => true,
             _ => false,
@@ -140,12 +150,14 @@ impl Framer {
 pub fn split_datagram(datagram: &[u8]) -> Vec<Frame> {
     let mut frames = Vec::new();
     if !datagram.starts_with(b"<") {
+        // Without a leading priority, the datagram may use octet counts.
         let mut framer = Framer::new(usize::MAX);
         framer.push(datagram, &mut frames);
         framer.flush(&mut frames);
         return frames;
     }
 
+    // A line starts another message only if it begins with a priority.
     let later_starts = memmem::find_iter(datagram, b"\n<")
         .map(|offset| offset + 1)
         .filter(|&start| Priority::parse(&datagram[start..]).is_some());

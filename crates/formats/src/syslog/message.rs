@@ -1,4 +1,12 @@
 //! Best-effort parsers for RFC 5424 and RFC 3164 syslog messages.
+//!
+//! ```text
+//! RFC 5424   <34>1 2024-10-11T22:14:15Z host app 123 ID47 [id name="value"] text
+//! RFC 3164   <34>Oct 11 22:14:15 host app[123]: text
+//! ```
+//!
+//! Both start with the priority. RFC 5424 writes `-` for an absent field. In RFC 3164, any field may be missing,
+//! so the fields are recognized by their shape. Whatever is not recognized stays in the text.
 
 use std::time::Duration;
 
@@ -39,13 +47,15 @@ const FACILITIES: [&str; 24] = [
     "local7",
 ];
 
-/// The server's default `creation_grace_period` and `reject_old_samples_max_age`.
+/// The server's default `creation_grace_period`.
 const MAX_FUTURE: Duration = Duration::from_secs(600);
+/// The server's default `reject_old_samples_max_age`.
 const MAX_AGE: Duration = Duration::from_secs(7 * 24 * 3600);
-/// A clock that was never set starts in 1970 or 2000.
+/// Times before about 2002 come from a clock that was never set. Such clocks start in 1970 or 2000.
 const UNSET_CLOCK_UNTIL: Timestamp = 32 * 365 * DAY;
 
-/// Bounds on a header, which a receiver keeps for each connection. Beyond them, it counts as text.
+/// Limits on the size of a header, because a receiver keeps one header per connection in memory. A larger header
+/// is treated as part of the text.
 const MAX_FIELD_BYTES: usize = 255;
 const MAX_PARAMETERS: usize = 256;
 
@@ -60,7 +70,7 @@ impl Priority {
     /// Parses the `<PRI>` at the start of `message`.
     pub(super) fn parse(message: &[u8]) -> Option<Self> {
         let rest = message.strip_prefix(b"<")?;
-        let len = rest.iter().take(4).position(|byte| *byte == b'>')?;
+        let len = rest.iter().take("191>".len()).position(|byte| *byte == b'>')?;
         let value: u8 = str::from_utf8(&rest[..len]).ok()?.parse().ok()?;
         (usize::from(value / 8) < FACILITIES.len()).then_some(Self(value))
     }
@@ -150,6 +160,7 @@ impl<'a> Message<'a> {
 }
 
 fn parse_rfc5424(mut header: Header, text: &str) -> Option<Message<'_>> {
+    // After the version come the time, four named fields, and the rest of the message.
     let mut fields = text.strip_prefix("1 ")?.splitn(6, ' ');
     header.timestamp = match fields.next()? {
         "-" => None,
@@ -159,6 +170,7 @@ fn parse_rfc5424(mut header: Header, text: &str) -> Option<Message<'_>> {
         *field = fields.next().filter(|value| *value != "-").unwrap_or_default().to_owned();
     }
 
+    // Malformed structured data stays in the text.
     let rest = fields.next().unwrap_or_default();
     let text = rest
         .strip_prefix('-')
@@ -169,6 +181,8 @@ fn parse_rfc5424(mut header: Header, text: &str) -> Option<Message<'_>> {
 }
 
 /// Parses `[id name="value" …]…` into `parameters`, and returns the remaining input.
+///
+/// Returns `None` for malformed input. `parameters` then keeps the parameters that precede the error.
 fn parse_structured_data<'t>(mut text: &'t str, parameters: &mut Vec<Parameter>) -> Option<&'t str> {
     while let Some(element) = text.strip_prefix('[') {
         text = parse_element(element, parameters)?;
@@ -219,57 +233,85 @@ fn unescape_value<'t>(text: &'t str, value: &mut String) -> Option<&'t str> {
 
 fn parse_rfc3164<'a>(
     mut header: Header,
-    mut text: &'a str,
+    input: &'a str,
     zone: &impl TimeZone,
     now: Timestamp,
 ) -> Message<'a> {
-    let mut has_time = false;
-    if let Some(len) = time_len(text)
-        && let Some(time) = line_time::find(&text.as_bytes()[..len])
-    {
-        header.timestamp =
-            time.resolve(zone, now).filter(|resolved| time.has_zone() || *resolved > now.minus(MAX_AGE));
-        has_time = true;
-        text = text[len..].trim_start_matches(' ');
+    let after_time = parse_time(input, zone, now, &mut header);
+    // A host name can only be recognized by its position after the time.
+    let tag_and_text = after_time.map_or(input, |rest| parse_hostname(rest, &mut header));
 
-        // Local senders omit the host name.
-        if let Some((host, rest)) = text.split_once(' ')
-            && !host.ends_with(':')
-        {
-            header.hostname = host.to_owned();
-            text = rest;
-        }
-    }
+    let Some(tag) = Tag::parse(tag_and_text) else { return Message { header, text: tag_and_text } };
+    header.app_name = tag.app_name.to_owned();
+    header.proc_id = tag.proc_id.to_owned();
 
-    let tag_len =
-        text.bytes().take_while(|b| b.is_ascii_graphic() && !matches!(b, b':' | b'[' | b'"' | b'=')).count();
-    let (name, after) = text.split_at(tag_len);
-    let (proc_id, after) =
-        after.strip_prefix('[').and_then(|inside| inside.split_once(']')).unwrap_or(("", after));
-
-    if let Some(content) = after.strip_prefix(':')
-        && !name.is_empty()
-    {
-        header.app_name = name.to_owned();
-        header.proc_id = proc_id.to_owned();
-        // What only resembles a tag stays in the text, as in `ValueError: bad` and `CEF:0|Vendor`.
-        if !proc_id.is_empty() || (has_time && content.starts_with(' ')) {
-            text = content.strip_prefix(' ').unwrap_or(content);
-        }
-    }
+    // Ordinary text can resemble a tag, as in `ValueError: bad` and `CEF:0|Vendor`. The tag is therefore removed
+    // from the text only if there is further evidence for it.
+    let is_certain = !tag.proc_id.is_empty() || (after_time.is_some() && tag.rest.starts_with(' '));
+    let text = if is_certain { tag.rest.strip_prefix(' ').unwrap_or(tag.rest) } else { tag_and_text };
     Message { header, text }
 }
 
-/// Returns the length of what may be a leading `Mmm dd hh:mm:ss`, or the RFC 3339 time that relays put in its place.
+/// Parses a leading time into `header`, and returns the remaining input. Returns `None` if there is no time.
+fn parse_time<'a>(
+    input: &'a str,
+    zone: &impl TimeZone,
+    now: Timestamp,
+    header: &mut Header,
+) -> Option<&'a str> {
+    let len = time_len(input)?;
+    let time = line_time::find(&input.as_bytes()[..len])?;
+    // A time without a zone is partly guessed, so it is ignored if the server would reject it as too old.
+    header.timestamp =
+        time.resolve(zone, now).filter(|resolved| time.has_zone() || *resolved > now.minus(MAX_AGE));
+    Some(input[len..].trim_start_matches(' '))
+}
+
+/// Parses a leading host name into `header`, and returns the remaining input. Local senders omit the host name.
+/// Their first word is the tag, which ends with a colon.
+fn parse_hostname<'a>(input: &'a str, header: &mut Header) -> &'a str {
+    match input.split_once(' ') {
+        Some((word, rest)) if !word.ends_with(':') => {
+            header.hostname = word.to_owned();
+            rest
+        }
+        _ => input,
+    }
+}
+
+/// The `app_name[proc_id]:` or `app_name:` before the text of an RFC 3164 message.
+struct Tag<'a> {
+    app_name: &'a str,
+    /// Empty if absent.
+    proc_id: &'a str,
+    /// The input after the colon.
+    rest: &'a str,
+}
+
+impl<'a> Tag<'a> {
+    fn parse(input: &'a str) -> Option<Self> {
+        let is_name_byte = |byte: &u8| byte.is_ascii_graphic() && !matches!(byte, b':' | b'[' | b'"' | b'=');
+        let (app_name, after_name) = input.split_at(input.bytes().take_while(is_name_byte).count());
+        if app_name.is_empty() {
+            return None;
+        }
+
+        let bracketed = after_name.strip_prefix('[').and_then(|inside| inside.split_once(']'));
+        let (proc_id, after_proc_id) = bracketed.unwrap_or(("", after_name));
+        Some(Self { app_name, proc_id, rest: after_proc_id.strip_prefix(':')? })
+    }
+}
+
+/// Returns the length of the prefix of `text` that looks like a time: either `Oct 11 22:14:15`, or the RFC 3339
+/// form `2024-10-11T22:14:15Z` that relays put in its place.
 fn time_len(text: &str) -> Option<usize> {
-    let is_time = matches!(
-        text.as_bytes(),
-        [b'A'..=b'Z', _, _, b' ', ..] | [_, _, _, _, b'-', _, _, b'-', _, _, b'T', ..]
-    );
-    if !is_time {
+    let starts_with_month = matches!(text.as_bytes(), [b'A'..=b'Z', _, _, b' ', ..]);
+    let starts_with_iso_date = matches!(text.as_bytes(), [_, _, _, _, b'-', _, _, b'-', _, _, b'T', ..]);
+    if !starts_with_month && !starts_with_iso_date {
         return None;
     }
 
+    // Both forms end at the first space after the colon that follows the hour. Some senders insert a year.
     let colon = text.bytes().take("Mmm dd yyyy hh:".len()).position(|byte| byte == b':')?;
     Some(colon + text[colon..].find(' ')?)
 }
