@@ -102,6 +102,7 @@ impl<K: Clone + Eq + Hash> FairQueue<K> {
         let mut state = self.state.lock();
         while let Some((key, waiter)) = state.grant_next() {
             if waiter.send(()).is_err() {
+                // The waiter was cancelled, so its permit goes to the next one.
                 state.release(&key);
             }
         }

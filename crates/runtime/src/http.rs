@@ -40,7 +40,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tower::ServiceExt as _;
 
-use self::exchange::{BudgetExhausted, Exchange, LagLimits, Peer, ResponseBudget};
+use self::exchange::{BudgetExhausted, Exchange, LagLimits, Peer, ResponseBudget, UnreadBody};
 use self::socket::{ConnectionPermit, PermitKind, Socket};
 use crate::MetricFactory;
 use crate::memory::{MemoryBudget, Reservation};
@@ -60,6 +60,8 @@ const OVERFLOW_MAX_LAG: Duration = Duration::from_millis(500);
 const ADMISSION_TIMEOUT: Duration = Duration::from_secs(2);
 /// Interval between evictions on behalf of one new connection.
 const EVICTION_INTERVAL: Duration = Duration::from_millis(10);
+/// How long to pause after an `accept` error.
+const ACCEPT_ERROR_DELAY: Duration = Duration::from_millis(50);
 /// Minimum interval between log messages about `accept` errors.
 const ACCEPT_ERROR_LOG_INTERVAL: Duration = Duration::from_secs(60);
 /// On a public port, new HTTP/2 connections get large flow-control windows while at most this many
@@ -395,7 +397,7 @@ impl ServerState {
 
                     // The usual cause is file descriptor exhaustion, so evict a client and back off.
                     self.slow_clients.evict_slowest();
-                    tokio::time::sleep(OVERFLOW_DELAY).await;
+                    tokio::time::sleep(ACCEPT_ERROR_DELAY).await;
                 }
             }
         }
@@ -483,11 +485,13 @@ impl ServerState {
         let first_read =
             self.until_shutdown(tokio::time::timeout(first_byte_timeout, stream.peek(&mut first_byte))).await;
         if !matches!(first_read, Some(Ok(Ok(1)))) {
+            // The server is shutting down, or the connection timed out, failed or was closed.
             return;
         }
 
         match &self.tls {
             None => self.serve_http(stream, permit, peer, router).await,
+            // Boxing keeps the large TLS state out of the future of every plaintext connection.
             Some(tls) => Box::pin(self.serve_tls(tls, stream, first_byte[0], permit, peer, router)).await,
         }
     }
@@ -565,9 +569,10 @@ impl ServerState {
         exchange: Arc<Exchange>,
         is_overflow: bool,
     ) -> Result<Response, Infallible> {
-        let is_http1 = request.version() < Version::HTTP_2;
+        // An unread body blocks an HTTP/1 connection. HTTP/2 can reset the one stream instead.
+        let unread = if request.version() < Version::HTTP_2 { UnreadBody::Keep } else { UnreadBody::Drop };
         let awaits_continue = request.headers().contains_key(header::EXPECT);
-        let mut request = request.map(|body| exchange.wrap_request_body(body, is_http1));
+        let mut request = request.map(|body| exchange.wrap_request_body(body, unread));
         if let Some(address) = exchange.peer().address() {
             request.extensions_mut().insert(address);
         }
@@ -582,8 +587,9 @@ impl ServerState {
         };
 
         // Most HTTP/1 clients read the response only after sending the whole body, and the connection cannot be
-        // reused before that. A client that awaits `100 Continue` need not send it at all.
-        let is_body_read = exchange.discard_unread_body(!is_overflow && !awaits_continue).await;
+        // reused before that. A client that awaits `100 Continue` may never send the body, so do not wait for it.
+        let may_wait = !is_overflow && !awaits_continue;
+        let is_body_read = exchange.discard_unread_body(may_wait).await;
         if is_overflow || !is_body_read {
             response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
         }

@@ -148,6 +148,7 @@ impl<S: FileSource> FileWatcher<S> {
         let value = match self.source.build(&files) {
             Ok(value) => Arc::new(value),
             Err(error) => {
+                // Keep the contents pending, so that the next poll fails too instead of debouncing them again.
                 state.pending = Some(files);
                 return Err(error);
             }

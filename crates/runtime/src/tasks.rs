@@ -72,6 +72,7 @@ impl Tasks {
             return;
         }
 
+        // Register before spawning, because the task may finish and deregister itself at once.
         let future = task(token.clone());
         let id = self.0.running.lock().register(Task { name: name.clone(), token, handle: None });
         let guard = TaskGuard { tasks: self.clone(), id, name };

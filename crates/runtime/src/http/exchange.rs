@@ -136,6 +136,14 @@ impl Peer {
     }
 }
 
+/// What happens to the part of a request body that its reader leaves unread.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum UnreadBody {
+    /// The rest is kept, so that [`Exchange::discard_unread_body`] can read it off the connection.
+    Keep,
+    Drop,
+}
+
 /// An in-flight request. The handler, the request body and the response body share it, and it ends when all
 /// of them are dropped.
 #[derive(Debug)]
@@ -179,20 +187,20 @@ impl Exchange {
         }
     }
 
-    /// Wraps a request body to report the client's progress. With `keep_unread`, what the handler leaves of it is
-    /// kept for [`Self::discard_unread_body`].
-    pub(super) fn wrap_request_body(self: &Arc<Self>, body: Incoming, keep_unread: bool) -> Body {
-        Body::new(RequestBody { body: Some(body), keep_unread, exchange: self.clone() })
+    /// Wraps a request body to report the client's progress.
+    pub(super) fn wrap_request_body(self: &Arc<Self>, body: Incoming, unread: UnreadBody) -> Body {
+        Body::new(RequestBody { body: Some(body), unread, exchange: self.clone() })
     }
 
-    /// Reads what the handler left of the request body, if `may_wait`. Returns `false` if some of it remains.
+    /// Reads and discards the part of the request body that the handler did not read, so that the connection can
+    /// be reused. Reads nothing unless `may_wait`. Returns `true` if no unread part remains.
     pub(super) async fn discard_unread_body(self: &Arc<Self>, may_wait: bool) -> bool {
         let Some(body) = self.unread_body.lock().take() else { return true };
         if !may_wait {
             return false;
         }
 
-        let mut body = self.wrap_request_body(body, false);
+        let mut body = self.wrap_request_body(body, UnreadBody::Drop);
         let discard = async {
             while let Some(frame) = poll_fn(|context| Pin::new(&mut body).poll_frame(context)).await {
                 if frame.is_err() {
@@ -263,7 +271,8 @@ impl ResponseBudget {
     }
 
     /// Reserves memory for a response of `size` bytes, clamped to the budget. Evicts the slowest readers
-    /// until it is available. Returns `None` for a small response.
+    /// until it is available. `size` is `None` for a streamed response, whose reader is tracked although no
+    /// memory is reserved. Returns `None` for a small response, which needs neither.
     pub(super) async fn reserve(
         &self,
         size: Option<usize>,
@@ -298,13 +307,13 @@ impl ResponseBudget {
 struct RequestBody {
     /// `None` after the end of the body.
     body: Option<Incoming>,
-    keep_unread: bool,
+    unread: UnreadBody,
     exchange: Arc<Exchange>,
 }
 
 impl Drop for RequestBody {
     fn drop(&mut self) {
-        if self.keep_unread && !self.is_end_stream() {
+        if self.unread == UnreadBody::Keep && !self.is_end_stream() {
             *self.exchange.unread_body.lock() = self.body.take();
         }
     }

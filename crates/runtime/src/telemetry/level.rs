@@ -1,4 +1,6 @@
 //! Log level filter that can be changed at run time.
+//!
+//! In `tracing`, a more verbose level compares as greater: `ERROR < INFO < TRACE`.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
@@ -37,9 +39,9 @@ const NOISY_TARGETS: [(&str, LevelFilter); 14] = [
     ("opentelemetry", LevelFilter::WARN),
     ("mio", LevelFilter::WARN),
     ("tokio", LevelFilter::WARN),
-    // Its errors are also returned, and logged by the caller.
+    // The Kubernetes client also returns its errors, and the caller logs them.
     ("kube_", LevelFilter::OFF),
-    // It logs the mistakes of clients, and whole responses with their log lines.
+    // The MCP library logs client errors, and whole responses, which contain tenants' log lines.
     ("rmcp", LevelFilter::OFF),
 ];
 
