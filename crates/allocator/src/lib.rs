@@ -14,8 +14,8 @@
 //! thirds more time in the allocator and the kernel (0.5 s instead of 0.3 s per 500 MB).
 //!
 //! # Reuse
-//! Freed allocations of 64 KiB to 16 MiB go to a pool of up to [`set_pool_bytes`], which saves their page faults when
-//! they are needed again. Those that stay unused are returned to the OS within ten seconds.
+//! Freed allocations of 64 KiB to 16 MiB go to a pool, whose capacity [`set_pool_bytes`] sets. Reusing a pooled
+//! buffer avoids page faults. Buffers that stay unused are returned to the OS within ten seconds.
 //!
 //! # Example
 //! ```
@@ -43,7 +43,8 @@ use crate::pool::{Buffer, Pool, SizeClass};
 static POOL: Mutex<Pool> = Mutex::new(Pool::new(0));
 /// The alignment of pooled buffers.
 const POOL_ALIGN: usize = 64;
-/// The number of purges for which a buffer must be unused to leave the pool. A busy ingester flushes more often.
+/// The number of purges for which a buffer must be unused to leave the pool. This is longer than the time between
+/// the flushes of a busy ingester, so that each flush can reuse the buffers of the previous one.
 const PURGES_PER_EVICTION: usize = 5;
 
 /// mimalloc option ID: delay in milliseconds before freed memory is returned to the OS.
@@ -108,7 +109,8 @@ pub fn purge() {
     #[expect(unsafe_code, reason = "mimalloc has no safe way to collect")]
     // SAFETY: may be called at any time from any thread.
     unsafe {
-        libmimalloc_sys::mi_collect(true);
+        let force = true;
+        libmimalloc_sys::mi_collect(force);
     }
 }
 
@@ -204,6 +206,7 @@ unsafe impl GlobalAlloc for Allocator {
             && let Some(ptr) = NonNull::new(ptr)
             && pool().put(class, Buffer(ptr)).is_none()
         {
+            // The pool has kept the buffer. A full pool would have handed it back.
             return;
         }
 
@@ -218,6 +221,7 @@ unsafe impl GlobalAlloc for Allocator {
         match (old_class, new_class) {
             // SAFETY: the caller upholds the contract.
             (None, None) => unsafe { MiMalloc.realloc(ptr, layout, new_size) },
+            // A pooled buffer has room for every size of its class.
             _ if old_class == new_class => ptr,
             // SAFETY: the caller guarantees that the new layout is valid. The two allocations are distinct, and both
             // have the copied length.

@@ -1,7 +1,15 @@
 //! A bounded pool of freed large buffers.
 //!
-//! Memory that was returned to the OS costs a page fault for every 4 KiB when it is used again, which takes longer
-//! than filling it. Push bodies, pages and columns recur in similar sizes, so a few kept buffers avoid most faults.
+//! Memory that was returned to the OS costs a page fault for every 4 KiB when it is used again, and the faults
+//! take longer than writing the data. Push bodies, Parquet pages and columns recur in similar sizes, so keeping a
+//! few buffers avoids most faults.
+//!
+//! Sizes are rounded up to a *size class*. Each doubling of the size is divided into four equal steps:
+//!
+//! ```text
+//! class    0    1    2    3  |  4    5    6    7  |  8  …
+//! KiB     80   96  112  128  | 160  192  224  256 | 320 …
+//! ```
 
 use std::ptr::NonNull;
 
@@ -35,7 +43,8 @@ pub(crate) struct Pool {
 struct Stack {
     buffers: [Option<Buffer>; MAX_BUFFERS_PER_CLASS],
     len: usize,
-    /// The smallest `len` since the last [`Pool::end_interval`]: so many buffers were not needed.
+    /// The smallest `len` since the last [`Pool::end_interval`], which is the number of buffers that were never
+    /// taken in that time.
     idle: usize,
 }
 
@@ -47,6 +56,7 @@ impl SizeClass {
             return None;
         }
 
+        // Subtract 1 because a class includes its upper bound: exactly 128 KiB is in class 3.
         let doublings = ((size - 1) / MIN_BYTES).ilog2() as usize;
         let floor = MIN_BYTES << doublings;
         let step = (size - 1 - floor) / (floor / STEPS);
