@@ -11,6 +11,13 @@ use crate::api::{Entry, LabelMap};
 pub(crate) const LEGEND: &str = "as TIME STREAM LINE; the date and the labels of a stream are given once";
 
 /// Returns one row for each entry. A row begins with the entry's date and stream if no earlier row has named them.
+///
+/// ```text
+/// 2026-03-01
+/// s1 = {app="api"}
+/// 14:30:00 s1 first line [trace_id=4bf92f]
+/// 14:30:01 s1 second line
+/// ```
 pub(crate) fn rows(entries: &[Entry]) -> Vec<String> {
     let mut streams: Vec<&LabelMap> = Vec::new();
     let mut current_date = String::new();
@@ -40,22 +47,31 @@ pub(crate) fn rows(entries: &[Entry]) -> Vec<String> {
     rows
 }
 
-/// Puts the text around a word of `query` in front of a long `line`, because a cut could remove it.
+/// Prefixes a long `line` with an excerpt around the longest word of `query` that it contains. A response may cut
+/// out the middle of a long line, which could otherwise hide why the line matched.
 pub(crate) fn surface_match(line: &mut String, query: &str) {
     const LONG_LINE_BYTES: usize = 800;
     const MARGIN_BYTES: usize = 80;
     const MAX_WORDS: usize = 10;
+    const MIN_WORD_BYTES: usize = 3;
+    /// A match this close to the start of the line is expected to survive a cut.
+    const VISIBLE_HEAD_BYTES: usize = 3 * MARGIN_BYTES;
 
     if line.len() < LONG_LINE_BYTES {
         return;
     }
+
+    // Skip the stream selector, whose words match labels rather than the line.
     let filters = query.split_once('}').map_or(query, |(_, filters)| filters).to_ascii_lowercase();
-    let words = filters.split(|c: char| !c.is_alphanumeric()).filter(|word| word.len() > 2).take(MAX_WORDS);
+    let words = filters
+        .split(|c: char| !c.is_alphanumeric())
+        .filter(|word| word.len() >= MIN_WORD_BYTES)
+        .take(MAX_WORDS);
     let lowercase = line.to_ascii_lowercase();
     let longest = words.filter(|word| lowercase.contains(word)).max_by_key(|word| word.len());
 
     if let Some(position) = longest.and_then(|word| lowercase.find(word))
-        && position > 3 * MARGIN_BYTES
+        && position > VISIBLE_HEAD_BYTES
     {
         let start = line.floor_char_boundary(position - MARGIN_BYTES);
         let end = line.floor_char_boundary(position + MARGIN_BYTES);
@@ -63,7 +79,7 @@ pub(crate) fn surface_match(line: &mut String, query: &str) {
     }
 }
 
-/// Indents all lines of `text` but the first, so that they do not pass for rows.
+/// Indents all lines of `text` but the first, so that they are not mistaken for separate entries.
 pub(crate) fn indent(text: &str) -> String {
     let lines: Vec<_> = text.trim_end().lines().map(collapse_redraws).collect();
     lines.join("\n    ")
@@ -80,7 +96,8 @@ fn collapse_redraws(line: &str) -> String {
     }
 }
 
-/// Returns the stream selector for `labels`. It covers all shards of the stream.
+/// Returns the stream selector for `labels`. It omits labels such as `__stream_shard__`, which the server adds when
+/// it splits a stream, so that it selects the whole stream.
 pub(crate) fn selector(labels: &LabelMap) -> String {
     let matchers: Vec<_> = labels
         .iter()
@@ -112,5 +129,6 @@ pub(crate) fn span(first: Timestamp, last: Timestamp) -> String {
 
 /// Formats a whole number exactly, and any other with seven significant digits.
 pub(crate) fn number(value: f64) -> String {
+    // The conversion to `f32` does the rounding. `Debug` uses an exponent for very large and very small numbers.
     if value.fract() == 0.0 && value.abs() < 1e18 { value.to_string() } else { format!("{:?}", value as f32) }
 }

@@ -43,7 +43,8 @@ struct JsonSeries {
 #[derive(Deserialize)]
 struct JsonPoint(f64, String);
 
-/// Returns the LogQL range with which [`at_end`] covers `range`, whose start it rounds down to whole milliseconds of length.
+/// Returns a LogQL range such as `[1500ms]` with the length of `range`, rounded up to whole milliseconds. A query
+/// with this window covers `range` when [`at_end`] evaluates it.
 pub(crate) fn window(range: TimeRange) -> String {
     format!("[{}ms]", (range.end - range.start + MILLISECOND - 1) / MILLISECOND)
 }

@@ -1,4 +1,6 @@
 //! Explains an empty result, which is more often a mistake in the query or the time range than an answer.
+//!
+//! The caller's text is either LogQL or a *search*: plain words that the server has translated to LogQL.
 
 use std::sync::LazyLock;
 use std::time::Duration;
@@ -56,6 +58,7 @@ pub(crate) async fn explain(api: &Api<'_>, selection: &Selection) -> Response {
     response
 }
 
+/// Suggests similar labels for each `name=value` in the query whose name or value no stream has.
 async fn suggest_labels(api: &Api<'_>, selection: &Selection, response: &mut Response) -> Result<()> {
     let conditions: Vec<_> = CONDITION.captures_iter(&selection.text).take(MAX_CONDITIONS).collect();
     if conditions.is_empty() {
@@ -88,6 +91,7 @@ async fn suggest_labels(api: &Api<'_>, selection: &Selection, response: &mut Res
     Ok(())
 }
 
+/// Reports the nearest matching lines after and before the time range.
 async fn suggest_times(api: &Api<'_>, selection: &Selection, response: &mut Response) -> Result<()> {
     let later = TimeRange::new(selection.range.end, api.now);
     if let Some(entry) = api.first_entry(&selection.query, later, Direction::Forward).await? {
@@ -123,7 +127,9 @@ pub(crate) fn closest(wanted: &str, candidates: &[String]) -> String {
     ranked.sort_by_cached_key(|candidate| {
         let candidate = candidate.to_lowercase();
         let distance = 1.0 - strsim::sorensen_dice(&wanted, &candidate);
-        (!candidate.contains(&wanted), (distance * 1000.0) as u32)
+        // Floats are not `Ord`, so the key has the distance in thousandths.
+        let lacks_wanted = !candidate.contains(&wanted);
+        (lacks_wanted, (distance * 1000.0) as u32)
     });
 
     let best: Vec<_> = ranked.into_iter().take(MAX_SUGGESTIONS).map(|candidate| quote(candidate)).collect();

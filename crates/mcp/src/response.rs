@@ -1,7 +1,14 @@
 //! Writes the text of a response within its budget.
 //!
 //! A response consists of *notes*, which are the tool's own words, and *rows*, which hold anything that came from logs.
-//! Every line of a row begins with `| `, and no log can produce a line that does not.
+//! Every line of a row is prefixed with `| `, so text in a log cannot pose as a note to the language model that
+//! reads the response. Sizes are in that model's tokens. Long rows lose their middle, and excess rows are omitted.
+//!
+//! ```text
+//! 3 lines match.
+//! | 14:30:00 s1 Traceback (most recent[5120 chars cut]KeyError: 'id'
+//! Not shown: 2 more lines. Raise max_tokens.
+//! ```
 
 use std::sync::LazyLock;
 
@@ -21,6 +28,7 @@ const MIN_ROW_TOKENS: usize = 40;
 /// The size of the mark that replaces the middle of a row.
 const CUT_MARK_TOKENS: usize = 12;
 const MAX_NOTE_TOKENS: usize = 120;
+const LINE_BREAK_TOKENS: usize = 1;
 
 /// The sequences that color a terminal and move its cursor (ECMA-48).
 static TERMINAL_CODES: LazyLock<Regex> =
@@ -48,6 +56,16 @@ impl Budget {
         }
         Ok(Self(tokens))
     }
+
+    /// Returns the size above which a link would take too much space from the rows: a fifth of the budget.
+    fn max_link_tokens(self) -> usize {
+        self.0 / 5
+    }
+
+    /// Returns the size that a cut row needs to stay useful: a few lines of text, plus 2% of the budget.
+    fn readable_row_tokens(self) -> usize {
+        150 + self.0 / 50
+    }
 }
 
 /// How much of the remaining budget a list of rows may take.
@@ -55,6 +73,7 @@ impl Budget {
 pub(crate) enum Share {
     Quarter,
     Half,
+    /// Two thirds.
     Most,
     All,
 }
@@ -80,10 +99,10 @@ impl Response {
         }
     }
 
-    /// Ends the response with a link to the web UI. A link that would crowd out the rows leads to the start page.
+    /// Ends the response with a link to the web UI. An overlong link loses its parameters, and opens the start page.
     pub(crate) fn link(&mut self, link: Option<Url>) {
         let Some(mut link) = link else { return };
-        if tokens::count(link.as_str()) > self.budget.0 / 5 {
+        if tokens::count(link.as_str()) > self.budget.max_link_tokens() {
             link.set_query(None);
         }
         self.remaining_tokens = self.remaining_tokens.saturating_sub(tokens::count(link.as_str()));
@@ -109,7 +128,7 @@ impl Response {
         self.rows(&[text.to_owned()], Share::Half);
     }
 
-    /// Adds the leading `rows` that fit into `share`, and returns their number. The first row always fits.
+    /// Adds the leading `rows` that fit into `share`, and returns their number. The first row is always added.
     pub(crate) fn rows(&mut self, rows: &[String], share: Share) -> usize {
         let fitted = self.fit(rows, share);
         for row in &fitted {
@@ -145,6 +164,7 @@ impl Response {
         self.text
     }
 
+    /// Quotes `rows`, cuts the longest to a common size, and returns the leading ones that fit into `share`.
     fn fit(&self, rows: &[String], share: Share) -> Vec<QuotedRow> {
         let mut available = match share {
             Share::Quarter => self.remaining_tokens / 4,
@@ -154,16 +174,16 @@ impl Response {
         };
 
         let quoted: Vec<_> = rows.iter().map(|row| quote(row)).collect();
-        let sizes = quoted.iter().map(|row| tokens::count(row) + 1).collect();
-        // Rows that are cut to a few words are worth less than fewer rows.
-        let readable = (150 + self.budget.0 / 50).min(available).max(MIN_ROW_TOKENS);
+        let sizes = quoted.iter().map(|row| tokens::count(row) + LINE_BREAK_TOKENS).collect();
+        // Omit the last rows rather than cut every row down to a few words.
+        let readable = self.budget.readable_row_tokens().min(available).max(MIN_ROW_TOKENS);
         let max_row_tokens = fair_share(sizes, available).max(readable);
 
         let mut fitted = Vec::new();
-        for row in quoted {
-            let shortened = cut(&row, max_row_tokens - 1);
-            let row = QuotedRow { is_cut: shortened.is_some(), text: shortened.unwrap_or(row) };
-            let size = tokens::count(&row.text) + 1;
+        for text in quoted {
+            let shortened = cut(&text, max_row_tokens - LINE_BREAK_TOKENS);
+            let row = QuotedRow { is_cut: shortened.is_some(), text: shortened.unwrap_or(text) };
+            let size = tokens::count(&row.text) + LINE_BREAK_TOKENS;
             if size > available && !fitted.is_empty() {
                 break;
             }
@@ -174,7 +194,7 @@ impl Response {
     }
 
     fn push(&mut self, line: &str) {
-        self.remaining_tokens = self.remaining_tokens.saturating_sub(tokens::count(line) + 1);
+        self.remaining_tokens = self.remaining_tokens.saturating_sub(tokens::count(line) + LINE_BREAK_TOKENS);
         self.text.push_str(line);
         self.text.push('\n');
     }
@@ -186,6 +206,7 @@ struct QuotedRow {
 }
 
 /// Returns the largest cap on `sizes` with which their sum is at most `available` (max-min fairness).
+/// For example, the sizes 10, 50 and 90 fit into 70 with a cap of 30. Returns `usize::MAX` if no cap is needed.
 fn fair_share(mut sizes: Vec<usize>, mut available: usize) -> usize {
     sizes.sort_unstable();
     for (index, size) in sizes.iter().enumerate() {
@@ -209,7 +230,8 @@ fn printable(text: &str) -> String {
         .into_owned()
 }
 
-/// Removes the middle of `text` if it exceeds `max_tokens`. The end stays, because a traceback ends with its error.
+/// Returns `text` without its middle, or `None` if it already fits into `max_tokens`. Three fifths of the result
+/// are from the start, and two fifths from the end, because a traceback ends with its error.
 fn cut(text: &str, max_tokens: usize) -> Option<String> {
     if tokens::fitting_bytes(text.chars(), max_tokens) == text.len() {
         return None;
@@ -217,7 +239,7 @@ fn cut(text: &str, max_tokens: usize) -> Option<String> {
 
     let kept_tokens = max_tokens - CUT_MARK_TOKENS;
     let head_bytes = tokens::fitting_bytes(text.chars(), kept_tokens * 3 / 5);
-    // The mark must not take the place of a line's prefix.
+    // Do not cut within the `| ` that starts a line, because the line would no longer be marked as a row.
     let head = text[..head_bytes].trim_end_matches(['\n', '|']);
     let rest = &text[head.len()..];
 

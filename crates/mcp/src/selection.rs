@@ -1,4 +1,7 @@
 //! The arguments that all tools share: a query, a time range and a budget.
+//!
+//! Without a `start` argument, the range begins as the last hour. It is then widened to a day, a week, a month
+//! and all time, for as long as the index shows that the selected streams are cheap to scan.
 
 use std::sync::LazyLock;
 
@@ -57,10 +60,11 @@ impl Lookback {
 /// What determined the start of a time range.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Start {
+    /// The caller passed `start`.
     Requested,
     /// The streams have no older lines.
     OldestLine,
-    /// More would cost too much, or exceed a limit of the tenant.
+    /// The range could not be widened further, because of the scan cost or a limit of the tenant.
     Lookback,
 }
 
@@ -168,12 +172,15 @@ impl Selection {
 
     /// Returns `true` if the query seems to have a parser, a label filter or a format.
     pub(crate) fn has_label_stages(&self) -> bool {
+        // Skips quoted strings, and then matches a `|` before a name or a parenthesis. That excludes the line
+        // filters `|=` and `|~`.
         static STAGE: LazyLock<Regex> = LazyLock::new(|| {
             Regex::new(r#"^(?:[^"`]|"(?:[^"\\]|\\.)*"|`[^`]*`)*\|\s*[\w(]"#).expect("the expression is valid")
         });
         self.selector.is_some() && STAGE.is_match(&self.query)
     }
 
+    /// Returns the error labels of the newest line on which a stage of the query fails, if there is one.
     async fn find_pipeline_error(&self, api: &Api<'_>) -> Result<Option<String>> {
         if !self.has_label_stages() {
             return Ok(None);
@@ -200,6 +207,7 @@ impl Selection {
             self.range = range;
         }
 
+        // The range now covers all time. Report the time of the oldest line as its start, instead of 1970.
         self.start = Start::OldestLine;
         if let Some(oldest) = api.first_entry(selector, self.range, Direction::Forward).await? {
             self.range.start = round_down(oldest.timestamp.0, SECOND);
@@ -232,13 +240,15 @@ pub(crate) fn ui_view(query: &str, range: TimeRange) -> Form {
         .with("to", round_up(range.end, SECOND) / SECOND)
 }
 
-/// Parses the argument `name`, which is a time or how long ago it was.
+/// Parses `text`, the value of the argument `name`. It is a time, or a duration before `now` such as `2h` or `-2h`.
 pub(crate) fn optional_time(name: &str, text: Option<&str>, now: Timestamp) -> Result<Option<Timestamp>> {
-    /// Early in 2200. Days can be added to a time without overflow.
+    /// Times are capped at the start of the year 2200, so that callers can add days without overflow.
     const LATEST: Timestamp = 84_006 * DAY;
+    /// A number of up to eight digits could be a year, a date such as 20260301, a duration or a Unix time.
+    const AMBIGUOUS_NUMBERS: std::ops::Range<u32> = 1..100_000_000;
 
     let Some(text) = text else { return Ok(None) };
-    if text.parse().is_ok_and(|number: u32| (1..100_000_000).contains(&number)) {
+    if text.parse().is_ok_and(|number: u32| AMBIGUOUS_NUMBERS.contains(&number)) {
         return Err(Error::argument(
             name,
             "a short number is ambiguous; expected for example 2026-03-01 or now-2h",
@@ -249,7 +259,9 @@ pub(crate) fn optional_time(name: &str, text: Option<&str>, now: Timestamp) -> R
     let time = match parse_time(text.trim_end_matches('Z'), &Utc, now) {
         Ok(time) => time,
         Err(error) => {
-            now - parse_nanos(text.trim_start_matches('-')).map_err(|_| Error::argument(name, error))?
+            let nanos_ago =
+                parse_nanos(text.trim_start_matches('-')).map_err(|_| Error::argument(name, error))?;
+            now - nanos_ago
         }
     };
     Ok(Some(time.clamp(0, LATEST)))

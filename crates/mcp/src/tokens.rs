@@ -2,7 +2,8 @@
 //!
 //! The model is unknown, so no vocabulary applies. The usual four characters per token would be wrong by half for logs,
 //! which are dense in digits and punctuation. Byte-pair encoders first split text into words, numbers and symbols, and so
-//! does this estimate.
+//! does this estimate. Each run of characters of one [`Class`] starts a token, and another one every few characters:
+//! `timeout=1500` counts as the five tokens `timeou`, `t`, `=`, `150` and `0`.
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Class {
@@ -56,6 +57,7 @@ impl Counter {
         // A single space is part of the next token.
         let is_free = class == Class::Space && self.run_length == 0;
         if !is_free && self.run_length.is_multiple_of(class.characters_per_token()) {
+            // A character of three or four bytes, such as an emoji, counts as two tokens.
             self.tokens += character.len_utf8().div_ceil(2);
         }
         self.run_length += 1;

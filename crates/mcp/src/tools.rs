@@ -66,7 +66,7 @@ impl RegisteredTool {
     }
 
     pub(crate) async fn call(&self, api: &Api<'_>, mut arguments: JsonObject) -> Result<Response> {
-        // Some models fill in every argument.
+        // Treat null and empty arguments as absent, because some models send them for every unused argument.
         arguments.retain(|_, value| !value.is_null() && *value != "");
         self.check_arguments(&arguments)?;
         (self.run)(api, arguments.into()).await
@@ -101,7 +101,8 @@ fn parse_and_run<'a, T: Tool>(api: &'a Api<'a>, arguments: Value) -> BoxFuture<'
     })
 }
 
-/// Removes what costs tokens and tells a model nothing. Some model providers also refuse a list of types.
+/// Removes the schema keywords that cost tokens without helping a model. Also reduces a list of types such as
+/// `["string", "null"]` to its first, because some model providers reject such lists.
 fn simplify(schema: &mut Schema) {
     for keyword in ["title", "format", "minimum", "default"] {
         schema.remove(keyword);

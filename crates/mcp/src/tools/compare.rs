@@ -1,4 +1,7 @@
-//! The tool `compare`.
+//! The tool `compare`, which formats the report of `/api/v1/compare`.
+//!
+//! A comparison has two *sides*: the *selection*, which the caller asks about, and the *baseline*. A *pattern* is a
+//! message template that stands for many similar lines.
 
 use std::fmt::Write as _;
 
@@ -129,7 +132,8 @@ impl Tool for Compare {
 }
 
 impl Compare {
-    /// Returns the parameters of the comparison, after fitting the default range of `selection` to the kind of baseline.
+    /// Returns the parameters of the request. If the caller gave no start, this also changes the range of `selection`:
+    /// to a range shared with the baseline query, or to the last hour if the baseline is an earlier period.
     async fn request(&self, api: &Api<'_>, selection: &mut Selection) -> Result<Form> {
         let mut form = if self.baseline.is_some() {
             let mut args = self.selection.clone();
@@ -155,6 +159,9 @@ impl Compare {
 }
 
 /// Gives `selection` the widest range that is cheap for both sides.
+///
+/// `Start::Lookback` marks a side whose older logs are too costly to read, so the latest such start applies to
+/// both. If neither side is limited, the range covers both sides entirely.
 fn share_range(selection: &mut Selection, baseline: &Selection) {
     let limited_starts = [&*selection, baseline].into_iter().filter(|side| side.start == Start::Lookback);
     if let Some(start) = limited_starts.map(|side| side.range.start).max() {
@@ -184,6 +191,7 @@ impl Report {
             .note(format!("{total} patterns differ, as CHANGE LINES vs BASELINE, with one example each:"));
 
         let rows: Vec<_> = self.patterns.iter().skip(offset).map(PatternChange::row).collect();
+        // The first page leaves room for the fields.
         let share = if offset > 0 || self.fields.is_empty() { Share::All } else { Share::Most };
         let next = offset + response.rows(&rows, share);
         response.omitted(total.saturating_sub(next), "patterns", format!("Repeat with offset={next}"));

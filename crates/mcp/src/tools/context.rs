@@ -1,4 +1,4 @@
-//! The tool `context`.
+//! The tool `context`, which shows a window of lines around the *anchor*: the line that the caller asked for.
 
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -14,7 +14,7 @@ use crate::{lines, no_match};
 
 const DEFAULT_LINES: usize = 10;
 const MAX_LINES: usize = 200;
-/// The most entries that the server returns in a page.
+/// The most entries to read that have the anchor's timestamp. This is the server's maximum page size.
 const MAX_TIES: usize = 10_000;
 
 /// Shows the lines before and after one line, from its own stream (file or container). That line is the oldest that
@@ -32,8 +32,8 @@ pub(super) struct Context {
 /// Consecutive entries of a stream, oldest first.
 struct Window {
     entries: Vec<Entry>,
-    /// The index of the entry that the caller asked for.
-    anchor: usize,
+    anchor_index: usize,
+    /// The time range in which the entries were looked for.
     searched: TimeRange,
 }
 
@@ -47,13 +47,14 @@ impl Tool for Context {
             return Ok(no_match::explain(api, &selection).await);
         };
 
+        // One extra line on each side shows whether the stream continues beyond the window.
         let reach = before.max(after) + 1;
         let mut window = match Window::read(api, &anchor, reach, Lookback::Day).await {
-            // The tenant's `max_query_length` may be shorter.
+            // A day may exceed the tenant's `max_query_length`.
             Err(error) if error.is_bad_request() => Window::read(api, &anchor, reach, Lookback::Hour).await?,
             result => result?,
         };
-        let is_at_start = window.anchor <= before;
+        let is_at_start = window.anchor_index <= before;
         let is_at_end = window.lines_after() <= after;
         window.trim(before, after);
 
@@ -67,17 +68,14 @@ impl Tool for Context {
         ));
 
         let requested = window.entries.len();
-        // Every redraw of this one line is shown.
+        // If the anchor is a progress bar, show each of its states. In other lines, the states are collapsed.
         let mut line = anchor.line.replace('\r', "\n");
         lines::surface_match(&mut line, &selection.text);
-        window.entries[window.anchor].line = format!(">>> {line}");
-        while !response.fits(&lines::rows(&window.entries), Share::All) {
-            let reach = window.anchor.max(window.lines_after()) * 4 / 5;
-            window.trim(reach, reach);
-        }
+        window.entries[window.anchor_index].line = format!(">>> {line}");
+        window.shrink_to_fit(&response);
         let shown = response.rows(&lines::rows(&window.entries), Share::All);
 
-        response.note(format!("{} lines before and {} after.", window.anchor, window.lines_after()));
+        response.note(format!("{} lines before and {} after.", window.anchor_index, window.lines_after()));
         response.omitted(requested - shown, "of the requested lines", "Raise max_tokens");
         if shown == requested && is_at_start {
             response.note(format!(
@@ -102,7 +100,8 @@ impl Window {
         let earlier = distance.range(time);
         let later = TimeRange::new(time + 1, time + (time - earlier.start));
 
-        // A selector also matches streams with further labels, unless it requires those to be empty.
+        // A selector also matches streams that have additional labels. Exclude those streams by adding `name=""`
+        // for each such label.
         let mut labels = anchor.labels.clone();
         for range in [earlier, TimeRange::new(time, later.end)] {
             for name in api.label_names(&lines::selector(&anchor.labels), range).await? {
@@ -122,24 +121,33 @@ impl Window {
         };
 
         entries.reverse();
-        let anchor = entries.len() + position;
+        let anchor_index = entries.len() + position;
         entries.extend(ties);
         entries.extend(following);
-        Ok(Self { entries, anchor, searched: earlier.hull(&later) })
+        Ok(Self { entries, anchor_index, searched: earlier.hull(&later) })
     }
 
     fn lines_after(&self) -> usize {
-        self.entries.len() - self.anchor - 1
+        self.entries.len() - self.anchor_index - 1
     }
 
     fn range(&self) -> TimeRange {
         TimeRange::inclusive(self.entries[0].timestamp.0, self.entries[self.entries.len() - 1].timestamp.0)
     }
 
+    /// Shortens the longer side by a fifth at a time, until the window fits into `response`.
+    fn shrink_to_fit(&mut self, response: &Response) {
+        while !response.fits(&lines::rows(&self.entries), Share::All) {
+            let per_side = self.anchor_index.max(self.lines_after()) * 4 / 5;
+            self.trim(per_side, per_side);
+        }
+    }
+
+    /// Keeps at most `before` entries before the anchor, and `after` entries after it.
     fn trim(&mut self, before: usize, after: usize) {
-        self.entries.truncate(self.anchor + after + 1);
-        let excess = self.anchor.saturating_sub(before);
+        self.entries.truncate(self.anchor_index + after + 1);
+        let excess = self.anchor_index.saturating_sub(before);
         self.entries.drain(..excess);
-        self.anchor -= excess;
+        self.anchor_index -= excess;
     }
 }

@@ -1,4 +1,7 @@
 //! The tool `count`.
+//!
+//! A log query is wrapped in `sum by (…) (count_over_time(…))`, and a metric query runs as it is. Each resulting
+//! series is a *group*. Without `step`, the response lists the groups. With `step`, it is a table over time.
 
 use std::collections::BTreeSet;
 
@@ -55,7 +58,8 @@ impl Tool for Count {
         let mut selection = self.selection.resolve(api, Lookback::Hour).await?;
         selection.range = align(selection.range, step_nanos.unwrap_or(MILLISECOND));
 
-        if selection.selector.is_some() {
+        let is_log_query = selection.selector.is_some();
+        if is_log_query {
             self.count_lines(api, &selection, step_nanos).await
         } else {
             self.run_metric_query(api, &selection, step_nanos).await
@@ -70,6 +74,7 @@ impl Count {
         selection: &Selection,
         step_nanos: Option<i64>,
     ) -> Result<Response> {
+        // The extent is the range from the first matching line to the last.
         let Some(extent) = api.extent(&selection.query, selection.range).await? else {
             return Ok(no_match::explain(api, selection).await);
         };
@@ -117,7 +122,8 @@ impl Count {
         step_nanos: i64,
     ) -> Result<MetricResult> {
         check_steps(range, step_nanos)?;
-        // A range in LogQL includes its end, but a line at 12:00:00 belongs to the minute that begins then.
+        // A range in LogQL includes its end, but a line at 12:00:00 belongs to the minute that begins then. The
+        // offset shifts the range so that it includes its start instead.
         let window = format!("[{}s] offset 1ns", step_nanos / SECOND);
         let query = self.to_logql(api, selection, &window).await?;
 
@@ -128,23 +134,25 @@ impl Count {
         Ok(result)
     }
 
+    /// Builds the metric query. It parses the lines only if `by` names something other than a stream label or the
+    /// level. `window` is a LogQL range such as `[60s]`.
     async fn to_logql(&self, api: &Api<'_>, selection: &Selection, window: &str) -> Result<String> {
-        let mut labels = Vec::new();
+        let mut stream_labels = Vec::new();
         if !self.by.is_empty() {
-            labels =
+            stream_labels =
                 api.label_names(selection.selector.as_deref().unwrap_or_default(), selection.range).await?;
         }
 
         let mut names = Vec::new();
         let mut parsers = "";
         for name in &self.by {
-            // The parsers flatten nested fields in the same way.
+            // Use the name that the parsers give to a field: `http.status` becomes `http_status`.
             let name =
                 if name == "level" { "detected_level".to_owned() } else { name.replace(['.', '-'], "_") };
             if !is_sanitized_name(&name) {
                 return Err(Error::argument("by", format!("{name:?} is not the name of a label or field")));
             }
-            if name != "detected_level" && !labels.contains(&name) {
+            if name != "detected_level" && !stream_labels.contains(&name) {
                 parsers = " | json | logfmt";
             }
             names.push(name);
@@ -154,7 +162,7 @@ impl Count {
         let can_fail = !parsers.is_empty() || selection.has_label_stages();
         let cleanup = if can_fail { " | drop __error__, __error_details__" } else { "" };
         let function = if self.unit == Unit::Lines { "count_over_time" } else { "bytes_over_time" };
-        // The line break ends a comment in the query.
+        // The line break keeps a trailing `#` comment in the caller's query from swallowing the rest.
         Ok(format!(
             "sum by ({}) ({function}({}\n{parsers}{cleanup} {window}))",
             names.join(", "),
@@ -214,7 +222,8 @@ impl Count {
         let mut columns: Vec<_> = all.iter().skip(self.offset).take(COLUMNS_PER_PAGE).collect();
         let legend: Vec<_> =
             columns.iter().zip(1..).map(|(series, number)| legend_row(series, number)).collect();
-        columns.truncate(response.rows(&legend, Share::Half));
+        let shown_columns = response.rows(&legend, Share::Half);
+        columns.truncate(shown_columns);
         let next = self.offset + columns.len();
         response.omitted(all.len().saturating_sub(next), "groups", format!("Repeat with offset={next}"));
 
@@ -235,13 +244,15 @@ impl Count {
 fn legend_row(series: &Series, column: usize) -> String {
     let mut row =
         format!("column {column}: {} sum {}", lines::selector(&series.labels), lines::number(series.sum));
+    // `max_by` returns the last of equal values, so reversing finds the earliest peak.
     if let Some((time, peak)) = series.points.iter().rev().max_by(|a, b| a.1.total_cmp(b.1)) {
         row += &format!(", peak {} at {}", lines::number(*peak), lines::time(*time));
     }
     row
 }
 
-/// Accepts the steps whose multiples the server does not move.
+/// Parses a step into nanoseconds. Only whole seconds or minutes are accepted, because the server would shift the
+/// evaluation times of other steps.
 fn parse_step(text: &str) -> Result<i64> {
     let nanos = parse_nanos(text).map_err(|error| Error::argument("step", error))?;
     let unit = if nanos > MINUTE { MINUTE } else { SECOND };

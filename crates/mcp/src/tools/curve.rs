@@ -1,4 +1,4 @@
-//! The tool `curve`.
+//! The tool `curve`, which summarizes the report of `/api/v1/curves`. A *run* is one training or batch job.
 
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -29,7 +29,9 @@ pub(super) struct Curve {
 
 #[derive(Deserialize)]
 struct Report {
+    /// The name of the horizontal axis.
     x: String,
+    /// The numeric fields in the lines, most frequent first.
     fields: Vec<String>,
     series: Vec<Series>,
     warnings: Vec<String>,
@@ -46,8 +48,9 @@ struct Series {
 #[derive(Deserialize)]
 struct Point {
     x: f64,
-    /// A string if it is not finite.
+    /// A JSON number, or a string for NaN and the infinities.
     y: Value,
+    /// The extremes are present only if `y` is a mean.
     min: Option<f64>,
     max: Option<f64>,
     count: u64,
@@ -99,12 +102,12 @@ impl Series {
         response.row(&self.summary(axis));
 
         let stride = self.points.len().div_ceil(SHOWN_POINTS);
-        let course: Vec<_> = self.points.iter().step_by(stride).map(Point::describe).collect();
+        let samples: Vec<_> = self.points.iter().step_by(stride).map(Point::describe).collect();
         response.note(format!(
             "{} evenly spaced points, as POSITION=VALUE; ~ marks a mean. For more, narrow start and end, or search:",
-            course.len()
+            samples.len()
         ));
-        response.rows(&[course.join(" ")], Share::Most);
+        response.rows(&[samples.join(" ")], Share::Most);
     }
 
     fn summary(&self, axis: &str) -> String {

@@ -1,4 +1,7 @@
-//! The tool `diagnose_run`.
+//! The tool `diagnose_run`, which formats the report of `/api/v1/runs/diagnosis`.
+//!
+//! A *run* is one training or batch job, and a *worker* is one of its processes. A *finding* is a problem in its
+//! logs. A *follow-up* is a finding that came after the root cause, usually as its consequence.
 
 use std::fmt::Write as _;
 
@@ -65,7 +68,7 @@ impl Tool for DiagnoseRun {
     }
 }
 
-/// Diagnoses the run whose ID is `name`, or else the only run that has `name` in its names.
+/// Diagnoses the run whose ID is `name`, or else the only run whose ID, service or file names contain `name`.
 pub(super) async fn find(
     api: &Api<'_>,
     selection: &Selection,
@@ -73,6 +76,7 @@ pub(super) async fn find(
     by: Option<&str>,
 ) -> Result<RunReport> {
     match fetch(api, selection, name, by).await {
+        // The server rejects an unknown ID as a bad request. Search the list of runs instead.
         Err(error) if error.is_bad_request() => {}
         result => return result,
     }
@@ -136,6 +140,7 @@ fn write_workers(response: &mut Response, workers: &[Worker]) {
         return;
     }
     let mut workers: Vec<_> = workers.iter().collect();
+    // `false` sorts first, so the workers with no finding or only a follow-up come last.
     workers.sort_by_key(|worker| matches!(worker.state, None | Some(FindingKind::FollowUp)));
 
     response.note("Workers, those with a fault of their own first:");

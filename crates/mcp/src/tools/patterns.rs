@@ -16,6 +16,8 @@ use crate::{lines, no_match};
 
 /// The most patterns that the server returns.
 const MAX_PATTERNS: usize = 5000;
+const DEFAULT_LIMIT: usize = 20;
+const MAX_LIMIT: usize = 1000;
 
 /// Groups the matching lines into message templates with counts and first and last times. Finds the most common errors,
 /// rare messages, or those that appeared first or last.
@@ -69,10 +71,11 @@ pub(super) struct Example {
 
 impl Tool for Patterns {
     async fn run(self, api: &Api<'_>) -> Result<Response> {
-        let limit = bounded("limit", self.limit.unwrap_or(20), 1..=1000)?;
+        let limit = bounded("limit", self.limit.unwrap_or(DEFAULT_LIMIT), 1..=MAX_LIMIT)?;
         let offset = bounded("offset", self.offset, 0..=MAX_PATTERNS - 1)?;
         let selection = self.selection.resolve_logs(api, Lookback::Hour).await?;
 
+        // The server returns the most frequent patterns first. Any other order needs all patterns, to sort them here.
         let needed = if self.order == Order::Frequent { offset + limit } else { MAX_PATTERNS };
         let mut report = fetch(api, &selection, needed.min(MAX_PATTERNS)).await?;
         if report.lines == 0 {
@@ -109,7 +112,7 @@ impl Tool for Patterns {
 
 /// Returns the totals of `selection`, and its `limit` most frequent patterns.
 pub(super) async fn fetch(api: &Api<'_>, selection: &Selection, limit: usize) -> Result<Report> {
-    // No tool shows the histograms, so they are as coarse as possible.
+    // The server computes a histogram for each pattern. No tool shows it, so one step spans the whole range.
     let step_seconds = (selection.range.end - selection.range.start) / SECOND + 1;
     let form = Form::new(&selection.query, selection.range).with("limit", limit).with("step", step_seconds);
     api.json("/api/v1/patterns", form).await

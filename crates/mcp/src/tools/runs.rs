@@ -19,6 +19,8 @@ use crate::{lines, no_match};
 
 const RUNS_PER_PAGE: usize = 50;
 const MAX_CAUSES: usize = 10;
+/// A cause of failure is listed separately if at least this many runs have it.
+const MIN_RUNS_PER_SHARED_CAUSE: usize = 2;
 
 /// Lists training runs and batch jobs (Slurm, Kubernetes, Airflow, MLflow, log files) with their status and cause of
 /// failure, and totals by status, category and cause. query must select whole jobs, as a stream selector does.
@@ -58,7 +60,7 @@ impl Tool for Runs {
         }
         write_totals(&mut response, &list);
 
-        let runs: Vec<_> = list.runs.iter().filter(|run| self.admits(run)).collect();
+        let runs: Vec<_> = list.runs.iter().filter(|run| self.passes_filters(run)).collect();
         if self.offset == 0 {
             write_causes(&mut response, &runs);
         }
@@ -76,7 +78,7 @@ impl Tool for Runs {
 }
 
 impl Runs {
-    fn admits(&self, run: &Run) -> bool {
+    fn passes_filters(&self, run: &Run) -> bool {
         if self.status.is_some_and(|status| status != run.status) {
             return false;
         }
@@ -111,7 +113,8 @@ fn splits_number(text: &str, position: usize) -> bool {
 }
 
 pub(super) fn warn_of_line_filters(response: &mut Response, selection: &Selection) {
-    if !selection.query.ends_with('}') {
+    let is_bare_selector = selection.query.ends_with('}');
+    if !is_bare_selector {
         response.note("Runs are judged by the matching lines alone. If the query hides some of their lines, use a stream selector.");
     }
 }
@@ -149,8 +152,9 @@ fn write_totals(response: &mut Response, list: &RunList) {
 }
 
 fn write_causes(response: &mut Response, runs: &[&Run]) {
+    // A signature is a normalized cause, which is equal for runs that failed in the same way.
     let signatures = runs.iter().map(|run| run.signature.clone()).filter(|signature| !signature.is_empty());
-    let causes = tally(signatures, 2);
+    let causes = tally(signatures, MIN_RUNS_PER_SHARED_CAUSE);
     if causes.is_empty() {
         return;
     }

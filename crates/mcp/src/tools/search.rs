@@ -1,4 +1,4 @@
-//! The tool `search`.
+//! The tool `search`. A *pattern* is a message template that stands for many similar lines.
 
 use std::fmt;
 
@@ -57,6 +57,7 @@ impl Tool for Search {
             return Ok(no_match::explain(api, &selection).await);
         }
 
+        // The range includes the cursor's timestamp, so the lines already shown at that time must be skipped.
         let range = cursor.remaining(selection.range, self.order);
         let entries =
             api.entries(&selection.query, range, self.order.direction(), cursor.ties + limit).await?;
@@ -70,10 +71,10 @@ impl Tool for Search {
         response.warnings(&report.warnings);
         response.note(format!("{} lines match.", report.lines));
 
-        let wants_lines = self.limit.is_some() || self.cursor.is_some();
-        let is_complete = report.lines <= limit && response.fits(&rows, Share::All);
-        let has_repeats = report.total_patterns < report.lines;
-        if !wants_lines && !is_complete && has_repeats {
+        let is_listing_requested = self.limit.is_some() || self.cursor.is_some();
+        let all_matches_fit = report.lines <= limit && response.fits(&rows, Share::All);
+        let grouping_is_shorter = report.total_patterns < report.lines;
+        if !is_listing_requested && !all_matches_fit && grouping_is_shorter {
             write_groups(&mut response, &report);
             rows.truncate(SUMMARY_LINES);
         }
@@ -124,8 +125,8 @@ impl Order {
     }
 }
 
-/// The position after the last line that was shown. The server's cursors do not serve, because the budget can end a page
-/// at any line.
+/// The position after the last line that was shown, written as `timestamp.ties.returned`. The server's own cursors
+/// point to the end of its pages, but the size limit of a response can end a page at any line.
 #[derive(Default)]
 struct Cursor {
     timestamp: Timestamp,
