@@ -17,7 +17,7 @@ use skald_runtime::CancellationToken;
 use skald_runtime::slow_clients::{DisconnectReason, Transfer};
 use tokio::time::Duration;
 
-use self::budget::BodyReservation;
+use self::budget::{BodyBudget, BodyReservation};
 use crate::headers::header_text;
 
 impl BodyReservation {
@@ -41,17 +41,13 @@ impl BodyReservation {
     async fn receive(&mut self, headers: &HeaderMap, body: &mut Body, limit: SizeLimit) -> Result<Bytes> {
         let content_length = self.checked_content_length(headers, limit)?;
         let mut buffer = FrameBuffer { content_length, ..FrameBuffer::default() };
-        let mut transfer = None;
+        let budget = self.budget.clone();
+        let mut reader = FrameReader { body, budget: &budget, transfer: None };
 
-        while let Some(data) = self.next_data(body, &mut transfer).await? {
+        while let Some(data) = reader.next_data().await? {
             let size = buffer.len() + data.len();
             if size > limit.bytes {
                 return Err(limit.error(size as u64));
-            }
-            if let Some(transfer) = &transfer {
-                transfer.record_bytes(data.len());
-                // Waiting for memory does not count against the client's transfer rate.
-                transfer.pause();
             }
 
             // Without `Content-Length` the buffer is reallocated as it grows, so two copies exist briefly.
@@ -72,21 +68,32 @@ impl BodyReservation {
         }
         Ok(Some(length as usize))
     }
+}
 
-    /// Returns the next data frame, or an error if the client is too slow.
-    ///
-    /// `transfer` measures how far the client lags behind the minimum rate. This method creates it the first
-    /// time that it has to wait for a frame, so a body that has already arrived is never tracked.
-    async fn next_data(&self, body: &mut Body, transfer: &mut Option<Transfer>) -> Result<Option<Bytes>> {
-        let frame = match body.frame().now_or_never() {
-            Some(frame) => frame,
+/// Reads the frames of a body, and enforces the minimum transfer rate.
+struct FrameReader<'a> {
+    body: &'a mut Body,
+    budget: &'a BodyBudget,
+    /// Measures how far the client lags behind the minimum rate. `None` until the reader first has to wait, so a
+    /// body that has already arrived is never tracked.
+    transfer: Option<Transfer>,
+}
+
+impl FrameReader<'_> {
+    /// Returns the data of the next frame, or `None` at the end of the body. Fails if the client is too slow.
+    async fn next_data(&mut self) -> Result<Option<Bytes>> {
+        let received = match self.body.frame().now_or_never() {
+            Some(received) => received,
             None => {
-                let transfer =
-                    transfer.get_or_insert_with(|| self.budget.slow_clients.track(CancellationToken::new()));
+                // `disconnected` below reports an eviction, so nothing else needs to watch the eviction token.
+                let transfer = self
+                    .transfer
+                    .get_or_insert_with(|| self.budget.slow_clients.track(CancellationToken::new()));
                 transfer.resume();
                 tokio::select! {
+                    // A frame that has arrived takes precedence over a timeout.
                     biased;
-                    frame = body.frame() => frame,
+                    received = self.body.frame() => received,
                     reason = transfer.disconnected(|| self.budget.config.max_lag) => {
                         return Err(self.slow_client_error(reason));
                     }
@@ -94,11 +101,18 @@ impl BodyReservation {
             }
         };
 
-        match frame.transpose() {
-            // Trailers are ignored.
-            Ok(frame) => Ok(frame.map(|frame| frame.into_data().unwrap_or_default())),
-            Err(e) => Err(Error::invalid(format!("failed to read request body: {e}"))),
+        let data = match received {
+            // A frame of trailers counts as empty data.
+            Some(Ok(frame)) => frame.into_data().unwrap_or_default(),
+            Some(Err(e)) => return Err(Error::invalid(format!("failed to read request body: {e}"))),
+            None => return Ok(None),
+        };
+        if let Some(transfer) = &self.transfer {
+            transfer.record_bytes(data.len());
+            // The caller may now wait for memory, which must not count against the client's transfer rate.
+            transfer.pause();
         }
+        Ok(Some(data))
     }
 
     fn slow_client_error(&self, reason: DisconnectReason) -> Error {

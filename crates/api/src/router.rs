@@ -142,6 +142,7 @@ impl Builder {
             active: Arc::default(),
             forms: body_budget(deps, FORMS, deps.config.max_inflight_form_bytes)?,
             memory: deps.query_memory.clone(),
+            // A concurrency of 0 means one job per core.
             pool: Arc::new(WorkPool::new(0)),
             encoders: Arc::new(WorkPool::new(0)),
         });
@@ -264,6 +265,7 @@ impl Builder {
             .fallback(not_found.layer(guard.clone()))
             .method_not_allowed_fallback(method_not_allowed.layer(guard));
 
+        // Each layer wraps the earlier ones, so a request passes through the layers from last to first.
         if let Some(cors) = browser_guard::cors(&self.shared.config) {
             router = router.layer(cors);
         }
@@ -290,7 +292,8 @@ fn body_budget(deps: &ApiDeps, kind: BodyKind, capacity: usize) -> prometheus::R
     BodyBudget::new(kind, config, &deps.registry)
 }
 
-/// Names the push endpoints if the request seems meant for one. It is also logged, because some shippers ignore a 404.
+/// Returns the 404 error. If the request looks like a misdirected push, the error lists the push endpoints and a
+/// warning is logged, because some shippers ignore a 404.
 fn not_found(method: &http::Method, path: &str, throttle: &LogThrottle) -> ApiError {
     const REMEDY: &str =
         "distributors accept logs at /loki/api/v1/push, /v1/logs (OTLP), /_bulk and /INDEX/_doc";
@@ -299,7 +302,7 @@ fn not_found(method: &http::Method, path: &str, throttle: &LogThrottle) -> ApiEr
     let is_loki_path = path.starts_with("/loki/api/") || path.starts_with("/api/prom/");
     if method == http::Method::POST && !is_loki_path {
         error.message = format!("{}; {REMEDY}", error.message);
-        // A path may contain a credential.
+        // The path is not logged, because it may contain a credential.
         if let Some(requests) = throttle.record() {
             tracing::warn!(requests, "refused a POST to an unknown path; {REMEDY}");
         }

@@ -2,10 +2,17 @@
 //!
 //! Memory is reserved before it is allocated: while a body is received, decompressed and decoded. When the
 //! budget is exhausted, a request waits briefly, which applies backpressure to the client, and is then
-//! rejected with 429. While it waits, clients that send their bodies too slowly are evicted. A quarter of the
-//! budget is reserved for small requests, so large ones cannot starve them. Every request starts out small and
-//! keeps its memory while it waits for more. Waiting requests may therefore hold only half of that quarter, and
-//! any others are rejected at once, so that they cannot deadlock it.
+//! rejected with 429. While it waits, clients that send their bodies too slowly are evicted.
+//!
+//! The budget has two partitions, so that large requests cannot starve small ones:
+//!
+//! ```text
+//! small (1/4)   Every request starts here.
+//! large (3/4)   A request moves here when it grows beyond a threshold.
+//! ```
+//!
+//! A request keeps its memory while it waits for more, so waiting requests could fill `small` and deadlock.
+//! Together they may therefore hold only half of `small`. A request that would exceed that half is rejected at once.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -109,6 +116,7 @@ impl BodyBudget {
             small: MemoryBudget::new(small_capacity),
             waiting: MemoryBudget::new(small_capacity / 2),
             slow_clients: SlowClients::default(),
+            // A concurrency of 0 means one job per core.
             pool: WorkPool::new(0),
             inflight_bytes,
             rejections,
@@ -130,7 +138,8 @@ impl BodyBudget {
         threshold.min(self.small.total())
     }
 
-    /// Grows `metered` to `bytes`. If it has to wait, the request holds `small_bytes` of `small` meanwhile.
+    /// Grows `metered` to `bytes`. `small_bytes` is how much of the `small` partition the request already holds,
+    /// which counts against the `waiting` limit if the request has to wait.
     async fn grow(&self, metered: &mut MeteredReservation, bytes: usize, small_bytes: usize) -> Result<()> {
         let MeteredReservation { reservation, inflight_bytes } = metered;
         let growth = bytes - reservation.bytes();
@@ -221,6 +230,7 @@ impl BodyReservation {
         }
 
         if self.is_large {
+            // A large request holds nothing of the `small` partition.
             return self.budget.grow(&mut self.metered, bytes, 0).await;
         }
         if bytes <= self.budget.max_small_request_bytes() {
@@ -279,6 +289,7 @@ impl BodyReservation {
             return Ok(work());
         }
 
+        // The job owns the reservation while it runs, and hands it back with the output.
         let metered = std::mem::replace(&mut self.metered, self.budget.empty_metered(&self.budget.small));
         let (output, metered) = self.budget.pool.run(move |_| Ok((work(), metered))).await?;
         self.metered = metered;

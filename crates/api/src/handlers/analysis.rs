@@ -80,7 +80,7 @@ impl<'a> AnalysisRequest<'a> {
         }
     }
 
-    /// Parses LogQL. The inner error is the parser's.
+    /// Parses LogQL on the work pool. The outer error is a failure of the pool, and the inner one an invalid query.
     async fn parse_logql(&self, text: &str) -> Result<Result<Expr, Error>, ApiError> {
         let text = text.to_owned();
         let expression_bytes = self.shared.config.query_expression_bytes;
@@ -95,15 +95,16 @@ impl<'a> AnalysisRequest<'a> {
         mut range: TimeRange,
     ) -> Result<Selection, ApiError> {
         let text = text.trim();
+        // A trailing range, such as the `[5m]` of `{app="a"} [5m]`, shortens the time range.
         let trailing = log.range.take();
         if let Some(trailing) = trailing {
             range.start = range.start.max(range.end.minus(trailing));
         }
 
-        // Analyses append stages, which cannot follow a range, a comment or a closing parenthesis. Other queries
-        // stay as the user wrote them.
-        let is_open = trailing.is_none() && text.starts_with('{') && !text.contains(['#', '/']);
-        let query = if is_open { text.to_owned() } else { skald_logql::canonical(&Expr::Log(log)) };
+        // Analyses append pipeline stages to the query text, which fails after a range, a comment (`#`, `//`) or a
+        // closing parenthesis. Such queries are reprinted in canonical form. Others stay as the user wrote them.
+        let accepts_stages = trailing.is_none() && text.starts_with('{') && !text.contains(['#', '/']);
+        let query = if accepts_stages { text.to_owned() } else { skald_logql::canonical(&Expr::Log(log)) };
 
         self.check_query(&query).await?;
         Ok(Selection { query, range: self.limits.clamp(range, self.now)? })

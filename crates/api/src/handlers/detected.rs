@@ -19,7 +19,7 @@ use crate::response;
 const DEFAULT_LINE_LIMIT: usize = 100;
 /// Default maximum number of fields or values to return.
 const DEFAULT_LIMIT: usize = 1000;
-/// Maximum of both.
+/// Upper bound for both the number of sampled entries and the number of results.
 const MAX_LIMIT: usize = 20_000;
 
 /// `/loki/api/v1/detected_labels`
@@ -130,7 +130,7 @@ fn parse_query(params: &Params, scope: Scope, now: Timestamp) -> Result<Detected
 }
 
 fn bounded_limit(params: &Params, name: &str, default: usize) -> Result<usize, ApiError> {
-    // Loki's errors come first.
+    // A value that Loki also rejects must get Loki's message, so Loki's check runs before the stricter one.
     parse::parse_limit(params.first(name), default)?;
     parse::count(params, name, default, 1..=MAX_LIMIT)
 }

@@ -1,8 +1,10 @@
 //! `/api/v1/entries`: exports the entries of a log query as JSON Lines, text, CSV or Parquet.
 //!
 //! With `limit`, the response is one page and a cursor. Without it, all entries are streamed, with only one
-//! page in memory at a time. With a baseline, only the entries that set the query's result apart from it are
-//! exported.
+//! page in memory at a time.
+//!
+//! A request may name a *baseline*: another query or time range to compare with. Only the *distinctive* entries
+//! are then exported, which are those that set the query's result apart from the baseline.
 
 pub(crate) mod format;
 mod pagination;
@@ -35,7 +37,7 @@ use crate::request::context::RequestContext;
 use crate::request::limits::RequestLimits;
 use crate::request::parse;
 use crate::response::chunks::CHUNK_BYTES;
-use crate::response::parquet::{self, ResultEncoder};
+use crate::response::parquet::{self, ParquetFile};
 use crate::response::responder::{Cost, Responder};
 
 /// Maximum value of the `limit` parameter.
@@ -58,9 +60,13 @@ const WARNING_HEADER: HeaderName = HeaderName::from_static("x-warning");
 pub(crate) async fn entries(state: QueryState, request: RequestContext) -> HandlerResult {
     let format = Format::negotiate(&request.params, &request.parts.headers)?;
     let paginator = paginator(&request).await?;
+    // Boxing keeps the large future of the comparison out of this handler's future.
     let distinctive = Box::pin(compare(&state, &request)).await?;
-    let encoder = match format {
-        Format::Parquet => Some(state.parquet_encoder(true)?),
+    let parquet_file = match format {
+        Format::Parquet => {
+            let has_lines = true;
+            Some(ParquetFile::new(state.parquet_encoder(has_lines)?))
+        }
         _ => None,
     };
 
@@ -73,7 +79,7 @@ pub(crate) async fn entries(state: QueryState, request: RequestContext) -> Handl
         paginator,
         distinctive,
         format,
-        encoder,
+        parquet_file,
         page: Page::default(),
     };
     // Fetch the first page before sending headers, so that query errors still produce an error status.
@@ -193,7 +199,7 @@ struct EntryStream {
     /// Checked before each page after the first.
     credentials: Reauthenticator,
     /// Set if the format is Parquet.
-    encoder: Option<Box<dyn ResultEncoder>>,
+    parquet_file: Option<ParquetFile>,
     page: Page,
 }
 
@@ -203,11 +209,11 @@ struct Page {
     entries: Vec<LogEntry>,
     /// Index of the next entry to send.
     next_index: usize,
-    /// Covers the encoding of a chunk.
+    /// Reserves the memory for encoding one chunk.
     encoding_memory: Option<QueryReservation>,
     /// Holds the entries' query memory until the page is dropped.
     _reservation: Option<Arc<QueryReservation>>,
-    /// Where to continue, if the page is short but not the last.
+    /// Where the next page starts, if this page has fewer entries than the limit although more may follow.
     resume_at: Option<Timestamp>,
 }
 
@@ -239,6 +245,7 @@ impl EntryStream {
 
         while let Some(query) = self.paginator.next_query() {
             let request = read_page(&self.state, self.distinctive.as_mut(), query.clone());
+            // Boxing keeps the large future of the query out of the futures of the callers.
             let mut page = self.limits.with_timeout(Box::pin(request)).await?;
             page.entries = self.paginator.advance(page.entries);
             if let Some(timestamp) = page.resume_at {
@@ -276,41 +283,47 @@ impl EntryStream {
 
         let format = self.format;
         let mut page = std::mem::take(&mut self.page);
-        let mut encoder = self.encoder.take();
-        // The pool's job owns the page and the encoder while it runs.
-        let (chunk, page, encoder) = self
-            .responder
-            .encode(move || Ok((page.next_chunk(format, &mut encoder)?, page, encoder)))
-            .await?;
+        let mut parquet_file = self.parquet_file.take();
+        // The pool's job owns the page and the file while it runs, and hands them back with the chunk.
+        let encode = move || {
+            let chunk = match &mut parquet_file {
+                Some(file) => page.next_parquet_chunk(file)?,
+                None => page.next_text_chunk(format),
+            };
+            Ok((chunk, page, parquet_file))
+        };
+        let (chunk, page, parquet_file) = self.responder.encode(encode).await?;
 
         self.page = page;
-        self.encoder = encoder;
+        self.parquet_file = parquet_file;
         Ok(Chunk { bytes: chunk.into(), is_last })
     }
 }
 
 impl Page {
-    /// Encodes the next entries. An empty page ends a Parquet file.
-    fn next_chunk(
-        &mut self,
-        format: Format,
-        encoder: &mut Option<Box<dyn ResultEncoder>>,
-    ) -> Result<Vec<u8>> {
+    /// Encodes the next row group. Only the page after the last entry is empty, so it yields the footer.
+    fn next_parquet_chunk(&mut self, file: &mut ParquetFile) -> Result<Vec<u8>> {
         let mut chunk = Vec::new();
-        if format == Format::Parquet {
-            let rows = parquet::first_row_group(&self.entries[self.next_index..]);
-            self.next_index += rows.times.len();
-            parquet::write_row_group(encoder, &rows, &mut chunk)?;
-            return Ok(chunk);
+        match parquet::first_row_group(&self.entries[self.next_index..]) {
+            Some(rows) => {
+                self.next_index += rows.times.len();
+                file.write_row_group(&rows, &mut chunk)?;
+            }
+            None => file.write_footer(&mut chunk)?,
         }
+        Ok(chunk)
+    }
 
+    /// Encodes the next entries in a `format` other than Parquet.
+    fn next_text_chunk(&mut self, format: Format) -> Vec<u8> {
+        let mut chunk = Vec::new();
         while chunk.len() < CHUNK_BYTES
             && let Some(entry) = self.entries.get(self.next_index)
         {
             format.write_entry(&mut chunk, entry);
             self.next_index += 1;
         }
-        Ok(chunk)
+        chunk
     }
 }
 

@@ -133,6 +133,7 @@ pub(crate) async fn build_info(state: StatusState, _: RequestContext) -> Respons
 
 /// `GET` and `POST /loki/api/v1/format_query`: pretty-prints a query as Loki does.
 pub(crate) async fn format_query(_: StatusState, request: RequestContext) -> HandlerResult {
+    // The tenant is not needed, but a request without a valid one is still rejected.
     request.scope()?;
     let options = request.parse_options();
     let text = request.params.first("query").to_owned();

@@ -107,7 +107,7 @@ fn upgrade_error(rejection: &WebSocketUpgradeRejection) -> ApiError {
 fn validate_query(query: String, options: ParseOptions) -> Result<String, ApiError> {
     let mut regex_budget = RegexBudget::for_inline();
     match parse_with_budget(&query, options, &mut regex_budget) {
-        // The frontend has a larger budget for regexes.
+        // The query may still be valid, because the query frontend has a larger budget for regexes.
         Err(_) if regex_budget.is_exceeded() => Ok(query),
         parsed => parsed.map(|_| query).map_err(|e| ApiError::bad_request(e.to_string())),
     }

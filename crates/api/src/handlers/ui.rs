@@ -93,10 +93,10 @@ pub(crate) async fn explore(_: UiState, request: RequestContext) -> HandlerResul
 }
 
 fn redirect_to_view(left: &str) -> HandlerResult {
-    let left: serde_json::Value = serde_json::from_str(left).unwrap_or_default();
-    let query = left["queries"][0]["expr"].as_str().unwrap_or_default();
-    let from = left["range"]["from"].as_str().map(encode);
-    let to = left["range"]["to"].as_str().map(encode);
+    let pane: serde_json::Value = serde_json::from_str(left).unwrap_or_default();
+    let query = pane["queries"][0]["expr"].as_str().unwrap_or_default();
+    let from = pane["range"]["from"].as_str().map(encode);
+    let to = pane["range"]["to"].as_str().map(encode);
 
     let view = match from.zip(to) {
         Some((from, to)) => match inner_log_query(query) {
@@ -119,14 +119,15 @@ fn encode(text: &str) -> PercentEncode<'_> {
 fn inner_log_query(query: &str) -> Option<String> {
     let expr = parse_with_budget(query, ParseOptions::default(), &mut RegexBudget::for_inline()).ok()?;
     let Expr::Metric(metric) = expr else { return None };
-    // Returning `Err` stops the traversal.
+    // The visitor wraps the first range aggregation in `Err`, which stops the traversal and returns the aggregation.
     let range = try_for_each_range(&metric, &mut Err).err()?;
     Some(canonical(&Expr::Log(range.log.clone())))
 }
 
 /// `/ui/{name}`: serves a static asset.
 pub(crate) async fn asset(_: UiState, request: RequestContext) -> HandlerResult {
-    match ASSETS[1..].iter().find(|asset| asset.name == request.path_param("name")) {
+    let [_index_html, other_assets @ ..] = &ASSETS;
+    match other_assets.iter().find(|asset| asset.name == request.path_param("name")) {
         Some(asset) => Ok(asset.respond(&request.parts.headers)),
         None => Ok(ApiError::not_found().into_response()),
     }

@@ -22,7 +22,9 @@ const DECODE_OVERHEAD_BYTES: usize = 4096;
 /// `POST /insert/lines`. The `labels` parameter sets the stream.
 pub(crate) async fn push_text(state: PushState, request: RequestContext) -> HandlerResult {
     let mut upload = Upload::read(&state, &request).await?;
-    let push = upload.decode(upload.body.len() / 4, text::decode).await?;
+    // A rough estimate suffices, because decoding is retried with more memory if it is too low.
+    let estimated_bytes = upload.body.len() / 4;
+    let push = upload.decode(estimated_bytes, text::decode).await?;
     if !push.entries.refs.is_empty() {
         state.distributor.push(&upload.tenant, push).await?.into_result()?;
     }
@@ -32,6 +34,7 @@ pub(crate) async fn push_text(state: PushState, request: RequestContext) -> Hand
 /// `POST /insert/jsonline`
 pub(crate) async fn push_json_lines(state: PushState, request: RequestContext) -> HandlerResult {
     let mut upload = Upload::read(&state, &request).await?;
+    // `positions` maps each entry of `push` to its place in the body. `failed` collects the invalid documents.
     let (DocumentPush { push, positions }, mut failed) =
         upload.decode(upload.body.len(), json_lines::decode).await?;
     let total = positions.len() + failed.count();

@@ -20,7 +20,7 @@ use crate::push::state::PushState;
 use crate::request::context::RequestContext;
 
 const CLUSTER_NAME: &str = "skald";
-/// The index of items that name none, if the path does not either.
+/// The index of a bulk item if neither the item nor the request path names one.
 const DEFAULT_INDEX: &str = "default";
 
 /// `POST` or `PUT` to `/_bulk` or `/{index}/_bulk`. Each entry gets an `index` label.
@@ -38,6 +38,7 @@ async fn store_bulk(state: &PushState, request: RequestContext) -> Result<String
         index => index.to_owned(),
     };
     let mut upload = Upload::read(state, &request).await?;
+    // `items` has the outcome of each bulk action. Entry `i` of `push` belongs to `items[positions[i]]`.
     let (DocumentPush { push, positions }, mut items) = upload
         .decode(upload.body.len(), move |body, context, budget| {
             bulk::decode(body, &default_index, context, budget)
@@ -58,7 +59,7 @@ async fn store_bulk(state: &PushState, request: RequestContext) -> Result<String
                 items[position as usize].reject(item_status(reason, blocked_status), reason.description());
             }
         }
-        // The configured status may be a 2xx, for which clients expect items.
+        // The status for blocked ingestion may be a 2xx, and clients then expect a result for each item.
         Err(Error { kind: Kind::Blocked(_), .. }) => {
             for position in positions {
                 items[position as usize]
@@ -107,6 +108,7 @@ async fn store_document(state: &PushState, request: RequestContext) -> Result<St
     let response = bulk::single_response_body(&index, &response_id);
 
     let mut upload = Upload::read(state, &request).await?;
+    // One document needs little more than the decoder's fixed overhead, so the memory estimate is 0.
     let decoded = upload
         .decode(0, move |body, context, budget| {
             bulk::decode_single(body, &index, id.as_deref(), context, budget)

@@ -1,4 +1,8 @@
 //! Loki's push endpoints.
+//!
+//! By default, decoding is tolerant: Skald detects the format of a body and fills in missing timestamps. With
+//! *strict* decoding, a tenant gets Loki's behavior instead. An *import* is a push that carries the import header.
+//! Strict pushes and imports are taken *verbatim*, which means that Skald does not adjust their entries.
 
 use http::{HeaderMap, StatusCode, header};
 use skald_formats::budget::DecodeBudget;

@@ -1,4 +1,7 @@
 //! OpenTelemetry log ingestion over OTLP/HTTP and OTLP/gRPC.
+//!
+//! By default, responses follow the OTLP specification: invalid records are reported as a *partial success*. A
+//! tenant with *strict* decoding gets Loki's responses over HTTP instead.
 
 mod format;
 mod grpc;
@@ -52,7 +55,7 @@ pub(crate) async fn export_http(state: PushState, request: RequestContext) -> Ha
         declared => declared?,
     };
     if message.is_empty() && format == Format::Json && compression.is_some() {
-        // Unlike an empty body, this is a sign of truncation.
+        // An empty body is valid, but compressed JSON that expands to nothing was probably truncated.
         return Err(Error::invalid("EOF").into());
     }
 
@@ -62,14 +65,19 @@ pub(crate) async fn export_http(state: PushState, request: RequestContext) -> Ha
     }
 
     let partial = Export { tenant, message, format, reservation }.store(&state).await?;
+    if is_strict {
+        return loki_response(partial);
+    }
+    let body = partial.unwrap_or_default().into_export_response(format);
+    Ok((StatusCode::OK, [(header::CONTENT_TYPE, format.media_type())], body).into_response())
+}
+
+/// Responds to the result of [`Export::store`] as Loki does: an empty request or any rejected record is an error.
+fn loki_response(partial: Option<PartialSuccess>) -> HandlerResult {
     match partial {
-        None if is_strict => Err(no_streams_error().into()),
-        Some(PartialSuccess { rejected_log_records: 0, .. }) if is_strict => Ok(no_content()),
-        Some(partial) if is_strict => Err(Error::invalid(partial.error_message).into()),
-        partial => {
-            let body = partial.unwrap_or_default().into_export_response(format);
-            Ok((StatusCode::OK, [(header::CONTENT_TYPE, format.media_type())], body).into_response())
-        }
+        None => Err(no_streams_error().into()),
+        Some(PartialSuccess { rejected_log_records: 0, .. }) => Ok(no_content()),
+        Some(partial) => Err(Error::invalid(partial.error_message).into()),
     }
 }
 
@@ -115,17 +123,16 @@ impl Export {
 
         state.arrival.fill_missing(&mut push.entries.refs, state.clock.now());
         let Refusal { records, error } = distribute(state, &tenant, push).await?;
-        match error {
-            None => {}
-            Some(error)
-                if error.kind == Kind::InvalidArgument
-                    || is_blocked_silently(&error) && limits.behavior.decoding == PushDecoding::Tolerant =>
-            {
-                partial.reject(records as u64, format_args!("{error}"));
-            }
+        let Some(error) = error else { return Ok(Some(partial)) };
+
+        let is_tolerant = limits.behavior.decoding == PushDecoding::Tolerant;
+        let is_partial_success =
+            error.kind == Kind::InvalidArgument || (is_tolerant && is_blocked_silently(&error));
+        if !is_partial_success {
             // OTLP can only retry the entire request. Stored records are then deduplicated if they have a time.
-            Some(error) => return Err(error),
+            return Err(error);
         }
+        partial.reject(records as u64, format_args!("{error}"));
         Ok(Some(partial))
     }
 }

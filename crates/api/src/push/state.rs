@@ -79,13 +79,14 @@ pub(super) async fn decode_with_budget<T: Send + 'static>(
     loop {
         reservation.grow_to(base + bytes).await?;
         let budget = DecodeBudget { remaining_bytes: bytes, ..budget };
-        let (result, decoder) = reservation.run_cpu_bound(move || (decode(budget), decode)).await?;
+        // The job must own `decode`, and hands it back for the next attempt.
+        let (result, returned_decode) = reservation.run_cpu_bound(move || (decode(budget), decode)).await?;
         match result {
             Ok(decoded) => return Ok(decoded),
             Err(DecodeError::Invalid(error)) => return Err(*error),
             Err(DecodeError::BudgetExceeded) => bytes = reservation.next_retry_size(base, bytes)?,
         }
-        decode = decoder;
+        decode = returned_decode;
     }
 }
 

@@ -1,9 +1,9 @@
 //! The one path from an authorized request to its handler.
 //!
 //! The route table accepts only handlers that take a [`RequestContext`], and only [`serve`] creates one. Every request
-//! therefore has bounded parameters, and is audited before it acts. One that reads entries is also listed as active
-//! until its response ends, and can be cancelled. When a client disconnects, the server drops the request's future,
-//! which cancels its work on the pools and releases its memory.
+//! therefore has bounded parameters, and is audited before it acts. A request that reads entries is also listed as
+//! active until its response ends, and can be cancelled. When a client disconnects, the server drops the request's
+//! future, which cancels its work on the pools and releases its memory.
 
 use std::ops::Range;
 use std::sync::{Arc, OnceLock};
@@ -39,7 +39,7 @@ use crate::response::responder::Responder;
 
 /// Lets the query frontend time out first, because its error says how far the query got.
 const DEADLINE_GRACE: Duration = Duration::from_secs(5);
-/// The first of these that a request has describes it in the list of active queries.
+/// The list of active queries shows the first of these parameters that a request has.
 const QUERY_TEXT_PARAMS: [&str; 4] = ["query", "match[]", "match", "text"];
 
 /// What the requests of a process share.
@@ -102,7 +102,7 @@ pub(crate) async fn serve(
 
     let active_query = context.register(&route)?;
     context.limits = RequestLimits::from_headers(&context.parts.headers, &context.shared.config)?;
-    // An export or a tail may take any time. Each of its queries has a timeout.
+    // An export or a tail has no overall deadline. Only the individual queries that it runs have timeouts.
     let response = if action == Some(Action::Query) {
         active_query.run(run_with_deadline(handler, context)).await?
     } else {
@@ -166,7 +166,7 @@ impl RequestContext {
 
         let query = self.params.first("query");
         if query.len() > MAX_INPUT_BYTES && self.behavior().enforcement == Enforcement::Loki {
-            // The parser refuses the length with Loki's message.
+            // Parsing always fails for such a long query. It is called to produce Loki's error message.
             skald_logql::parse(query).map_err(Error::from)?;
         }
         bounds::check_params(self.params.iter().chain(&self.path_params))
@@ -217,6 +217,7 @@ impl RequestContext {
         ParseOptions { dialect: self.behavior().dialect }
     }
 
+    /// Returns the tenant's choices between Skald's and Loki's behavior.
     pub(crate) fn behavior(&self) -> Behavior {
         match &self.caller.tenant {
             Some(tenant) => self.shared.limits.for_query(tenant).behavior,
@@ -268,7 +269,7 @@ impl RequestContext {
         self.compute(move |_| limits.check_query(&query)).await?
     }
 
-    /// Returns the tenant whose queue and memory the request uses. Requests without a tenant share theirs.
+    /// Returns the tenant whose queue and memory the request uses. Requests without a tenant share a placeholder.
     fn payer(&self) -> TenantId {
         self.caller.tenant.clone().unwrap_or_else(|| TenantId::new("nobody").expect("the ID is valid"))
     }

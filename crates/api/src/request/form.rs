@@ -22,12 +22,13 @@ pub(super) struct Input {
     pub(super) params: Params,
     /// A rule group, or empty.
     pub(super) document: String,
-    /// Covers both.
+    /// Reserves the memory of `params` and `document`, if they were read from the body.
     pub(super) reservation: Option<BodyReservation>,
 }
 
 impl Input {
-    /// Takes `body` if it is a form or a rule group. Tools such as `curl` call any body a form, so `access` decides.
+    /// Takes `body` if it is a form or a rule group. Tools such as `curl` declare any body as a form, so the content
+    /// type is not enough: the permission that the route requires (`access`) tells which kind of body to expect.
     ///
     /// # Errors
     /// Fails if the parameters are malformed, or if the body exceeds its size limit or the `budget`.

@@ -1,4 +1,5 @@
-//! Who may see and cancel a running query. Its text can name streams and contain what its owner searches for.
+//! Decides who may see and cancel a running query. The text of a query is sensitive, because it can reveal stream
+//! labels and search terms.
 
 use std::sync::Arc;
 
@@ -20,7 +21,7 @@ impl Owner {
     /// or the owner. Behind a gateway, many users share one account and differ only in their policies.
     pub(crate) fn is_visible_to(&self, viewer: &Self) -> bool {
         let policy = viewer.policy.for_tenant(&self.tenant);
-        let is_owner = self.is(viewer.account.as_deref()) && policy == self.policy;
+        let is_owner = self.has_account(viewer.account.as_deref()) && policy == self.policy;
         self.is_within(&viewer.tenant) && (policy.is_unrestricted() || is_owner)
     }
 
@@ -38,10 +39,10 @@ impl Owner {
 
         let is_unrestricted =
             self.tenant.tenants().all(|tenant| account.selectors(&tenant, Permission::Admin).is_none());
-        is_unrestricted || (self.is(Some(account)) && account.may(&self.tenant, Permission::Admin))
+        is_unrestricted || (self.has_account(Some(account)) && account.may(&self.tenant, Permission::Admin))
     }
 
-    fn is(&self, account: Option<&Account>) -> bool {
+    fn has_account(&self, account: Option<&Account>) -> bool {
         match (self.account.as_deref(), account) {
             (Some(own), Some(other)) => own.kind() == other.kind() && own.name() == other.name(),
             (None, None) => true,

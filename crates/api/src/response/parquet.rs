@@ -11,6 +11,7 @@ use bytes::Bytes;
 use skald_http::error::HandlerResult;
 use skald_model::{EntryLabels, Labels, LogEntry, Result, ResultCells, ResultRows};
 use skald_rpc::frontend::{QueryData, QueryResponse, Series};
+use skald_rpc::memory::QueryReservation;
 
 use super::chunks::{BodyWriter, Progress};
 use super::responder::{Cost, Responder};
@@ -52,23 +53,12 @@ pub trait ResultEncoder: Send {
 /// Streams `response` through `encoder`.
 pub(crate) async fn respond(
     responder: &Responder,
-    mut response: QueryResponse,
+    response: QueryResponse,
     encoder: Box<dyn ResultEncoder>,
 ) -> HandlerResult {
-    if let QueryData::Scalar(time, value) = response.data {
-        response.data =
-            QueryData::Vector(vec![Series { labels: Labels::empty(), samples: vec![(time, value)] }]);
-    }
-
-    let cost = match &response.data {
-        QueryData::Streams(entries) => entries_cost(entries),
-        QueryData::Matrix(series) | QueryData::Vector(series) => {
-            cost(series.iter().map(|s| s.samples.len() * sample_bytes(s)))
-        }
-        QueryData::Scalar(..) => entries_cost(&[]),
-    };
-
-    let writer = FileWriter { response, encoder: Some(encoder), next_item: 0, next_sample: 0 };
+    let cursor = Cursor::new(response.data);
+    let cost = cursor.cost();
+    let writer = FileWriter { cursor, _reservation: response.memory, file: ParquetFile::new(encoder) };
     responder.stream(PARQUET_MEDIA_TYPE, cost, || writer).await
 }
 
@@ -77,6 +67,8 @@ pub(crate) fn entries_cost(entries: &[LogEntry]) -> Cost {
     cost(entries.iter().map(entry_bytes))
 }
 
+/// Returns the memory cost of encoding rows of the given sizes. Only one row group is encoded at a time, so the
+/// cost is capped at that of a full row group.
 fn cost(row_bytes: impl Iterator<Item = usize>) -> Cost {
     let mut result_bytes = 0;
     for bytes in row_bytes {
@@ -86,63 +78,95 @@ fn cost(row_bytes: impl Iterator<Item = usize>) -> Cost {
         }
     }
 
-    // The rows, and their encoded form.
+    // A row group is in memory twice: as rows, and in encoded form.
     Cost { result_bytes, unreserved_bytes: 2 * result_bytes }
 }
 
+/// Returns the encoder's memory for the row of `entry`, which has one value for the line and one per label.
 fn entry_bytes(entry: &LogEntry) -> usize {
     let EntryLabels { stream, structured_metadata, parsed } = &*entry.labels;
     let values = 1 + stream.len() + structured_metadata.len() + parsed.len();
     entry.line.len() + labels_bytes(&entry.labels) + values * VALUE_OVERHEAD_BYTES
 }
 
+/// Returns the encoder's memory for the row of one sample of `series`.
 fn sample_bytes(series: &Series) -> usize {
     series.labels.packed().len() + (1 + series.labels.len()) * VALUE_OVERHEAD_BYTES
 }
 
-/// Returns as many of the first `entries` as make a row group.
-pub(crate) fn first_row_group(entries: &[LogEntry]) -> ResultRows {
+/// Converts the leading `entries` that fill one row group. Returns `None` if there are no entries.
+pub(crate) fn first_row_group(entries: &[LogEntry]) -> Option<ResultRows> {
     let mut count = 0;
     let mut bytes = 0;
     while count < entries.len() && bytes < ROW_GROUP_BYTES {
         bytes += entry_bytes(&entries[count]);
         count += 1;
     }
-    to_rows(&entries[..count])
+    (count > 0).then(|| to_rows(&entries[..count]))
 }
 
-struct FileWriter {
-    response: QueryResponse,
-    /// Taken to write the footer.
-    encoder: Option<Box<dyn ResultEncoder>>,
-    /// The position of the next entry or series.
-    next_item: usize,
-    /// The position within that series.
+/// A query result, and the position of its next row.
+enum Cursor {
+    Entries { entries: Vec<LogEntry>, next_entry: usize },
+    Samples(SampleCursor),
+}
+
+impl Cursor {
+    fn new(data: QueryData) -> Self {
+        match data {
+            QueryData::Streams(entries) => Self::Entries { entries, next_entry: 0 },
+            QueryData::Matrix(series) | QueryData::Vector(series) => Self::Samples(SampleCursor::new(series)),
+            QueryData::Scalar(time, value) => {
+                let series = Series { labels: Labels::empty(), samples: vec![(time, value)] };
+                Self::Samples(SampleCursor::new(vec![series]))
+            }
+        }
+    }
+
+    fn cost(&self) -> Cost {
+        match self {
+            Self::Entries { entries, .. } => entries_cost(entries),
+            Self::Samples(cursor) => {
+                cost(cursor.series.iter().map(|series| series.samples.len() * sample_bytes(series)))
+            }
+        }
+    }
+
+    /// Returns `None` at the end of the result.
+    fn next_row_group(&mut self) -> Option<ResultRows> {
+        match self {
+            Self::Entries { entries, next_entry } => {
+                let rows = first_row_group(&entries[*next_entry..])?;
+                *next_entry += rows.times.len();
+                Some(rows)
+            }
+            Self::Samples(cursor) => cursor.next_row_group(),
+        }
+    }
+}
+
+/// The result of a metric query. Its next row is `series[next_series].samples[next_sample]`.
+struct SampleCursor {
+    series: Vec<Series>,
+    next_series: usize,
     next_sample: usize,
 }
 
-impl FileWriter {
-    /// Returns no rows at the end of the result.
-    fn next_row_group(&mut self) -> ResultRows {
-        let all_series = match &self.response.data {
-            QueryData::Streams(entries) => {
-                let rows = first_row_group(&entries[self.next_item..]);
-                self.next_item += rows.times.len();
-                return rows;
-            }
-            QueryData::Matrix(series) | QueryData::Vector(series) => &series[..],
-            QueryData::Scalar(..) => &[],
-        };
+impl SampleCursor {
+    fn new(series: Vec<Series>) -> Self {
+        Self { series, next_series: 0, next_sample: 0 }
+    }
 
+    fn next_row_group(&mut self) -> Option<ResultRows> {
         let mut times = Vec::new();
         let mut labels = Vec::new();
         let mut values = Vec::new();
         let mut bytes = 0;
         while bytes < ROW_GROUP_BYTES
-            && let Some(series) = all_series.get(self.next_item)
+            && let Some(series) = self.series.get(self.next_series)
         {
             let Some((time, value)) = series.samples.get(self.next_sample) else {
-                self.next_item += 1;
+                self.next_series += 1;
                 self.next_sample = 0;
                 continue;
             };
@@ -153,32 +177,57 @@ impl FileWriter {
             bytes += sample_bytes(series);
             self.next_sample += 1;
         }
-        ResultRows { times, labels, cells: ResultCells::Values(values) }
+
+        if times.is_empty() {
+            return None;
+        }
+        Some(ResultRows { times, labels, cells: ResultCells::Values(values) })
     }
+}
+
+/// Writes a response body: one row group per chunk, and then the footer.
+struct FileWriter {
+    cursor: Cursor,
+    /// Holds the query memory of the result until the writer is dropped.
+    _reservation: Option<Arc<QueryReservation>>,
+    file: ParquetFile,
 }
 
 impl BodyWriter for FileWriter {
     fn write_chunk(&mut self, out: &mut Vec<u8>) -> Result<Progress> {
-        let rows = self.next_row_group();
-        write_row_group(&mut self.encoder, &rows, out)?;
-        Ok(if self.encoder.is_some() { Progress::Unfinished } else { Progress::Complete })
+        let Some(rows) = self.cursor.next_row_group() else {
+            self.file.write_footer(out)?;
+            return Ok(Progress::Complete);
+        };
+        self.file.write_row_group(&rows, out)?;
+        Ok(Progress::Unfinished)
     }
 }
 
-/// Appends `rows`. Without any, takes `encoder` and appends the footer.
-pub(crate) fn write_row_group(
-    encoder: &mut Option<Box<dyn ResultEncoder>>,
-    rows: &ResultRows,
-    out: &mut Vec<u8>,
-) -> Result<()> {
-    if rows.times.is_empty()
-        && let Some(finished) = encoder.take()
-    {
-        out.extend(finished.finish()?);
-    } else if let Some(encoder) = encoder {
-        out.extend(encoder.encode(rows)?);
+/// A Parquet file that is being written. Writes after the footer do nothing.
+pub(crate) struct ParquetFile {
+    /// `None` once the footer is written, because that consumes the encoder.
+    encoder: Option<Box<dyn ResultEncoder>>,
+}
+
+impl ParquetFile {
+    pub(crate) fn new(encoder: Box<dyn ResultEncoder>) -> Self {
+        Self { encoder: Some(encoder) }
     }
-    Ok(())
+
+    pub(crate) fn write_row_group(&mut self, rows: &ResultRows, out: &mut Vec<u8>) -> Result<()> {
+        if let Some(encoder) = &mut self.encoder {
+            out.extend(encoder.encode(rows)?);
+        }
+        Ok(())
+    }
+
+    pub(crate) fn write_footer(&mut self, out: &mut Vec<u8>) -> Result<()> {
+        if let Some(encoder) = self.encoder.take() {
+            out.extend(encoder.finish()?);
+        }
+        Ok(())
+    }
 }
 
 /// Converts entries to result rows. As in Loki, all labels of an entry are merged into one column.

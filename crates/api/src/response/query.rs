@@ -88,12 +88,14 @@ fn open_result(prefix: &mut Vec<u8>, data: QueryData, flags: &EncodingFlags) -> 
             json::write_integer(prefix, time.div_euclid(json::NANOS_PER_MILLI));
             prefix.push(b',');
             json::write_quoted_float(prefix, value);
+            // The scalar is already in the prefix, so no rows remain.
             ListWriter::new(Vec::new(), write_vector_row)
         }
     }
 }
 
-/// Streams `rows` of `bytes` in all as the last field of an object. `prefix` is the object up to the opening bracket.
+/// Streams `rows` as the last field of a JSON object. `prefix` is the object up to the opening bracket of the list,
+/// and `bytes` is the total size of the rows.
 pub(crate) async fn respond_with_list(
     responder: &Responder,
     prefix: &'static str,

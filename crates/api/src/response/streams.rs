@@ -122,6 +122,7 @@ pub(crate) fn merge_labels(labels: &EntryLabels) -> Labels {
 
     let mut packed = Vec::with_capacity(labels_bytes(labels));
     for (i, (name, value)) in pairs.iter().enumerate() {
+        // Should a name occur twice nevertheless, the last value wins.
         if pairs.get(i + 1).is_none_or(|(next_name, _)| next_name != name) {
             pack_pair(&mut packed, name, value);
         }

@@ -144,16 +144,16 @@ fn insert(trailers: &mut HeaderMap, name: &'static str, value: String) {
     }
 }
 
-/// Returns the gRPC status code for an HTTP status. Exporters retry either both or neither.
+/// Returns the gRPC status code for an HTTP status. Exporters retry the code exactly if they would retry the status.
 pub(super) fn status_code(status: StatusCode) -> i32 {
     match status.as_u16() {
         400 | 415 | 422 => INVALID_ARGUMENT,
         401 => UNAUTHENTICATED,
         403 => PERMISSION_DENIED,
         404 | 405 | 501 => UNIMPLEMENTED,
-        // This is permanent without `RetryInfo`.
+        // Exporters do not retry `RESOURCE_EXHAUSTED` unless it comes with `RetryInfo`.
         413 => RESOURCE_EXHAUSTED,
-        // OTLP also prescribes this for throttling.
+        // OTLP prescribes `UNAVAILABLE` for throttling as well as for outages.
         429 | 502..=504 => UNAVAILABLE,
         // A tenant's `block_ingestion_status_code`.
         _ => FAILED_PRECONDITION,
