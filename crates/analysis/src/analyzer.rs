@@ -1,4 +1,8 @@
-//! The read access of an analysis.
+//! Runs the queries of an analysis on behalf of its caller.
+//!
+//! Most analyses work on *summaries* instead of entries. A summary counts lines by *shape*, which is a line with
+//! its variable values masked. *Mining* merges similar shapes into patterns. *Generalizing* a table of shapes makes
+//! it smaller and less precise.
 
 use std::sync::Arc;
 
@@ -22,7 +26,7 @@ pub struct Analyzer {
     pub frontend: Arc<dyn QueryFrontend>,
     /// Runs CPU-bound work.
     pub pool: Arc<WorkPool>,
-    /// Covers the rows of the result, each of which repeats the query.
+    /// Reserves the memory of the result's rows, each of which repeats the query text.
     pub memory: RequestMemory,
     /// The tenant or tenants to query.
     pub tenant: TenantId,
@@ -81,6 +85,7 @@ impl Analyzer {
 
         match summaries.memory.resize(required_bytes).await {
             Ok(()) => return Ok(summaries),
+            // The summaries exceed the memory limit of a single query, so they are generalized below.
             Err(error) if error.kind == Kind::InvalidArgument => {}
             // A budget that other queries have exhausted is an error, so that the result never depends on load.
             Err(error) => return Err(error),
@@ -123,6 +128,7 @@ impl Analyzer {
             query: selection.query.clone(),
             start: selection.range.start,
             end: selection.range.end,
+            // A log query does not use the step.
             step: 1,
             interval: 0,
             limit,
@@ -162,7 +168,8 @@ impl Unreserved {
         let summaries =
             Summaries { groups: aggregate.into_summaries(), warnings, memory: Reservation(memory) };
 
-        // The frontend has reserved two copies. The encoded one is gone, and the patterns will take its place.
+        // The frontend has reserved memory for both the encoded and the decoded summaries. The encoded ones are freed
+        // here, and the mined patterns will use their share.
         let required_bytes = summaries.memory.bytes() + mining_bytes(&summaries.groups);
         Ok(Self { summaries, required_bytes })
     }

@@ -1,5 +1,9 @@
 //! Compares a selection with a baseline.
 //!
+//! The *selection* is the set of entries under investigation, and the *baseline* is the set that counts as normal.
+//! They are the two *sides*, and an array `[T; 2]` holds a value for each. A *shape* is a line with its variable
+//! values masked, and *mining* merges similar shapes into *patterns*.
+//!
 //! One scan summarizes each side. Patterns and stream labels are counted exactly. Structured metadata and fields
 //! are counted in a sample, which is stratified by level so that rare errors are well represented.
 
@@ -246,7 +250,8 @@ impl Scans {
         scan_warnings.sort();
         scan_warnings.dedup();
 
-        // Fields are counted after mining, whose result keeps less than half of its working memory.
+        // Fields are counted after mining, which frees at least half of the memory that was reserved for it. Counting
+        // uses up that spare half before it reserves more.
         let mut spare_bytes: usize = self.parts.iter().map(|part| mining_bytes(&part.groups) / 2).sum();
         let sides = self.take_sides()?;
         let mut report = compare(&sides, limit, cancellation, &mut |bytes| {
@@ -259,7 +264,7 @@ impl Scans {
         Ok(report)
     }
 
-    /// Moves the data out. The memory reservations stay.
+    /// Moves the summaries and first entries into the two sides. Their memory reservations stay in `self`.
     fn take_sides(&mut self) -> Result<[Side; 2]> {
         let mut groups = self.parts.iter_mut().map(|part| std::mem::take(&mut part.groups));
         let selected = groups.next().unwrap_or_default();
@@ -280,7 +285,7 @@ impl Scans {
     }
 }
 
-/// `reserve` charges that many more bytes to the query.
+/// Ranks the patterns and fields in which `sides` differ. `reserve(n)` charges `n` more bytes to the query.
 fn compare(
     sides: &[Side; 2],
     limit: usize,
@@ -304,13 +309,13 @@ fn compare(
         ));
     }
 
-    // A generalized table does not tell which shapes it lacks.
+    // A table that was generalized to save memory has lost shapes, so it cannot prove that a shape is new.
     if !tables.iter().any(|table| table.is_generalized()) {
         let variants = patterns::new_variants(sides, &mined);
         mined.add_shapes(&tables, &variants);
     }
 
-    // The rare lines of two time ranges are unrelated events.
+    // Settings are read from rare lines, which correspond between two runs, but not between two time ranges.
     let is_same_query = sides[SELECTION].log == sides[BASELINE].log;
     let settings =
         if is_same_query { BTreeMap::new() } else { settings::changes(sides, &mined, cancellation)? };
@@ -422,7 +427,8 @@ impl Difference {
     /// `narrow` turns the query of a side into the query for the counted lines.
     fn new(sides: &[Side; 2], change: Change, lines: [f64; 2], narrow: impl Fn(&str) -> String) -> Self {
         let side = &sides[change.side()];
-        // A gap between the baseline's ranges is the selection, which has no lines that are gone.
+        // The baseline may have two ranges with the selection between them. One range over both returns the same lines,
+        // because the baseline is only shown for lines that the selection lacks.
         let hull = side.ranges.iter().copied().reduce(|a, b| a.hull(&b));
         Self {
             change,

@@ -1,5 +1,6 @@
-//! Where the stored bytes come from, and what would save them.
+//! Reports which logs take up storage, and suggests rules that would reduce it.
 //!
+//! A *group* is the streams that share one value of a chosen label, such as `service_name="api"`.
 //! The ranking of groups comes from block metadata. One group is then scanned, to divide its stored bytes among
 //! its patterns and to check each suggested rule against its lines.
 
@@ -126,10 +127,10 @@ pub async fn report(analyzer: &Analyzer, request: Request) -> Result<Report> {
     let StoredVolumes { groups, warnings } =
         volumes(analyzer, &request, &request.selector, request.range).await?;
 
-    let ranked = request.clone();
+    let owned_request = request.clone();
     let memory = analyzer.memory.clone();
     let Ranking { mut report, chosen } =
-        analyzer.compute(move |cancellation| rank(groups, &ranked, &memory, cancellation)).await?;
+        analyzer.compute(move |cancellation| rank(groups, &owned_request, &memory, cancellation)).await?;
     report.warnings.extend(warnings);
     if request.patterns == 0 {
         return Ok(report);

@@ -1,5 +1,7 @@
 //! Curves of a numeric field of several runs, against step or time.
 //!
+//! A *run* is one execution of a job, such as a model training, and a typical field is its loss.
+//!
 //! Each run is read twice. A survey finds its numeric fields in a uniform sample and in the examples of its
 //! patterns, which include rare kinds of lines. A scan then pages through all lines that have the chosen field,
 //! and downsamples their values as it goes.
@@ -47,7 +49,7 @@ pub struct Report {
     pub fields: Vec<String>,
     /// One curve for each run, in the order of the request.
     pub series: Vec<Series>,
-    /// Notes on missing or reinterpreted data. One that concerns a single run starts with `query N`, from 1.
+    /// Notes on missing or reinterpreted data. A note about a single run starts with `query N`, counting from 1.
     pub warnings: Vec<String>,
 }
 
@@ -95,6 +97,8 @@ pub async fn report(
 
     let mut curves = Vec::new();
     for ((run, survey), number) in runs.iter().zip(&surveys).zip(1..) {
+        // `loss` stands for the run's own loss field, such as `train_loss`, unless the caller asked for `loss` and the
+        // run has a field of exactly that name.
         let is_exact = wanted != LOSS || (field.is_some() && survey.fields.contains_key(LOSS));
         let name = if is_exact { wanted } else { survey.loss().unwrap_or(wanted) };
         let lines = lines_with_field(run, survey, name);
@@ -124,7 +128,7 @@ async fn survey(analyzer: &Analyzer, run: &Selection, warnings: &mut Vec<String>
         }
     }
 
-    // Summaries lack the labels that the query extracts.
+    // Summaries lack the labels that the query's parsers extract, so some full entries are read as well.
     let newest = analyzer.entries(run, Direction::Backward, FIRST_PAGE_ENTRIES).await?;
     analyzer.compute(move |cancellation| survey_lines(&summaries.groups, &newest, cancellation)).await
 }
@@ -237,6 +241,7 @@ fn field_names(surveys: &[Survey]) -> Vec<String> {
     }
 
     let mut fields: Vec<_> = totals.into_iter().collect();
+    // Keep the most useful fields, and then sort those for display.
     fields.sort_by_key(|(name, total)| Reverse((name.contains(LOSS), total.varies, total.count)));
     fields.truncate(MAX_FIELDS);
     fields.sort_by_key(|(name, total)| (!total.varies, *name));
@@ -261,6 +266,7 @@ fn assemble(
         if tracks.values == 0 {
             warnings.push(format!("query {number} has no numeric field {}", tracks.field));
         } else if chosen > 0 && !tracks.is_spread(0) {
+            // There are fallback axes only if the first axis is the step, and this run is a reason for the fallback.
             let instead = match axes[chosen] {
                 Axis::Time => "the time since each run's first value",
                 Axis::Index => "the number of each value",

@@ -1,5 +1,8 @@
 //! The entries that set a selection apart from a baseline.
 //!
+//! The *selection* is the set of entries under investigation, and the *baseline* is the set that counts as normal.
+//! A *shape* is a line with its variable values masked. A *block* is a failure together with its related lines.
+//!
 //! 1. One summary of each side counts the shapes of its lines, and `grades` compares them.
 //! 2. `blocks` adds the lines that belong to a failure, such as a stack trace, from a bounded number of reads
 //!    around the failures.
@@ -222,7 +225,8 @@ impl Comparison {
         let baseline: Vec<_> = self.baseline.iter().flat_map(|piece| &piece.groups).collect();
         let mut grades = Grades::new(selection, &baseline, self.period, cancellation)?;
 
-        // Like other slight changes, codes are the answer only if there is no failure to explain.
+        // Unusual numbers in known lines, such as exit codes, are a weak signal. They are reported only if no line was
+        // graded as a failure.
         if !grades.targets.iter().any(|target| target.is_failure)
             && let Ok(Expr::Log(selection_log)) = skald_logql::parse(&self.selection_query)
             && let Ok(Expr::Log(baseline_log)) = skald_logql::parse(&self.baseline_query)
@@ -260,6 +264,8 @@ async fn find_blocks(reader: &Reader, grades: &Arc<Grades>) -> Result<FoundBlock
     let mut rest = reader.selection.range;
     let mut reads = 0;
     while !rest.is_empty() {
+        // Read on if a block may be unfinished. Otherwise, jump to the next anchor: the first or last line of a
+        // failure.
         let continues = reads > 0 && (is_small || blocks.is_open_at(rest.start));
         let next_anchor = anchors.get(anchors.partition_point(|anchor| *anchor < rest.start)).copied();
         let start = if continues { Some(rest.start) } else { next_anchor };
@@ -270,6 +276,7 @@ async fn find_blocks(reader: &Reader, grades: &Arc<Grades>) -> Result<FoundBlock
 
         let before = TimeRange::new(rest.start, start);
         let after = TimeRange::new(start, rest.end);
+        // No filter stages are added, because the lines of a block can have any text.
         let (lead, batch) = try_join(
             reader.read("", before, Direction::Backward, LEAD_ENTRIES.min(reader.batch_entries)),
             reader.read("", after, Direction::Forward, reader.batch_entries),
@@ -286,6 +293,7 @@ async fn find_blocks(reader: &Reader, grades: &Arc<Grades>) -> Result<FoundBlock
 
 /// Scans `lead`, which was read backward from the start of `batch`, and then `batch`.
 fn scan_batches(mut blocks: Blocks, lead: &Batch, batch: &Batch, grades: &Grades) -> Blocks {
+    // Entries before `lead` were not read, so no earlier block can continue into it.
     if !lead.rest.is_empty() {
         blocks.skip();
     }
@@ -300,7 +308,8 @@ impl Batch {
         let mut selected = Vec::new();
         for entry in &self.entries {
             if grades.get(&mut shaper, entry) >= Grade::Notable || context.contains(&EntryKey::new(entry)) {
-                // A line shares its buffer with the lines around it, which would outlive their reservation.
+                // The line is copied because it shares a buffer with other lines, which would outlive its memory
+                // reservation.
                 selected.push(LogEntry { line: Bytes::copy_from_slice(&entry.line), ..entry.clone() });
             }
         }

@@ -23,12 +23,12 @@ use crate::{Analyzer, Selection};
 
 /// In a selection that is too large to read, a list diagnoses runs until they have this many lines together.
 const MAX_DIAGNOSED_LINES: u64 = 5_000_000;
-/// It diagnoses this many however large they are.
+/// A list diagnoses at least this many runs, however large they are.
 const MIN_DIAGNOSED_RUNS: usize = 20;
 const MAX_CONCURRENT_DIAGNOSES: usize = 8;
-/// The number of the latest rows of `sacct` that are read.
+/// How many of the latest rows of Slurm's accounting (the output of `sacct`) are read.
 const ACCOUNTING_ROWS: usize = 50_000;
-/// A listed run has two queries, one of them with spare capacity, and its ID.
+/// The memory of a listed run as a multiple of its query's length. It covers two queries, spare capacity and the ID.
 const QUERY_COPIES: usize = 4;
 /// The estimated memory of a setting.
 const SETTING_BYTES: usize = 128;
@@ -84,6 +84,7 @@ pub async fn list(
     Ok(RunList { keys, total_runs, runs, warnings })
 }
 
+/// Returns how many of the first `runs` can be diagnosed within the budget of lines.
 fn affordable_runs(runs: &[Candidate]) -> usize {
     let mut lines = 0;
     let within_budget = runs.iter().take_while(|run| {
@@ -105,11 +106,13 @@ pub async fn diagnose(
     now: Timestamp,
 ) -> Result<Option<RunReport>> {
     let Discovery { runs, warnings, .. } = discovery::run(analyzer, selection, by, Wanted::Id(id)).await?;
+    // Several runs may answer to the name. An exact match of the ID is preferred.
     let Some(run) = runs.iter().filter(|run| run.has_name(id)).min_by_key(|run| run.id != id) else {
         return Ok(None);
     };
 
     let evaluator = Evaluator::new(analyzer, selection, &runs, now).await?;
+    // Boxing keeps the large future of the report out of the futures of the callers.
     let mut report = Box::pin(evaluator.report(run, Depth::Full)).await?;
     report.warnings.extend(warnings);
     report.warnings.sort();
@@ -161,6 +164,7 @@ impl<'a> Evaluator<'a> {
         diagnosed: usize,
         warnings: &mut Vec<String>,
     ) -> Result<Vec<Run>> {
+        // The reports arrive in the order of `candidates`. Their futures are boxed because they are large.
         let mut reports = futures::stream::iter(0..diagnosed)
             .map(|index| Box::pin(self.report(&candidates[index], Depth::List)))
             .buffered(MAX_CONCURRENT_DIAGNOSES);

@@ -159,7 +159,8 @@ fn take_term<'t>(text: &mut &'t str) -> Term<'t> {
     }
 }
 
-/// `--flag`, `->`, `-0.5` and exit codes such as `-9` are text.
+/// Returns `true` if `text` starts with a `-` that negates a term. In `--flag`, `->`, `-0.5` and one- or two-digit
+/// exit codes such as `-9`, the `-` is part of the text.
 fn starts_with_negation(text: &str) -> bool {
     let Some(after) = text.strip_prefix('-') else { return false };
     let (word, _) = split_word(after);
@@ -172,6 +173,7 @@ fn take_condition<'t>(text: &mut &'t str) -> Option<Term<'t>> {
     let (name, after_name) = text.split_at(text.find([' ', '!', '=', '<', '>'])?);
     let operator = OPERATORS.into_iter().find(|operator| after_name.trim_start().starts_with(operator))?;
     let mut after = &after_name.trim_start()[operator.len()..];
+    // A space before the operator requires a space after it.
     if after_name.starts_with(' ') {
         after = after.strip_prefix(' ')?;
     }
@@ -229,6 +231,7 @@ impl Term<'_> {
         }
 
         let spellings = spellings(text);
+        // Text without cased letters needs no case-insensitive regex.
         if let [only] = &spellings[..]
             && only.to_lowercase() == only.to_uppercase()
         {
@@ -257,8 +260,8 @@ impl Term<'_> {
     }
 }
 
-/// Returns `true` if `text` may be an ID. Ordinary words and short numbers are searched in lines only, where
-/// `api` or `3` does not select entire streams.
+/// Returns `true` if `text` may be an ID, which is also searched for in labels. Ordinary words and short numbers are
+/// searched for in lines only, because `api` or `3` would match the labels of entire streams.
 fn is_id(text: &str) -> bool {
     let bytes = text.as_bytes();
     let is_one_token = bytes.len() >= MIN_ID_BYTES

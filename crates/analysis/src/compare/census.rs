@@ -1,4 +1,8 @@
-//! Counts the values of labels, structured metadata and fields on both sides.
+//! Counts the values of labels, structured metadata and fields on both sides of a comparison.
+//!
+//! The sides are the selection and the baseline, and an array `[T; 2]` holds a value for each. Stream labels are
+//! counted exactly. All else is counted in a sample, in which an entry's *weight* is the number of lines that it
+//! stands for. The *origin* of a pattern is the values that are typical of its lines, such as `app="checkout"`.
 //!
 //! Sampled entries run through their side's query with `| json | logfmt` appended. The names and values are
 //! therefore those that a label filter at the end of that query sees.
@@ -24,11 +28,11 @@ const MAX_VALUES: usize = 500_000;
 const VALUE_OVERHEAD_BYTES: usize = 128;
 /// Longer names and values are ignored.
 const MAX_TEXT_BYTES: usize = 200;
-/// The times of two ranges always differ.
+/// Timestamp fields are ignored, because they always differ between two time ranges.
 const IGNORED_FIELDS: [&str; 6] = ["ts", "time", "timestamp", "_timestamp", "date", "asctime"];
 /// A field with more values than this is an ID or a measurement.
 const MAX_CATEGORIES: usize = 50;
-/// So is one with more new values than this, if they cover most of the selection.
+/// A field is also an ID if more than this many values are new in the selection and cover most of its lines.
 const MAX_NEW_VALUES: usize = 3;
 const MAX_ORIGIN_LABELS: usize = 5;
 /// The number of sampled lines of a pattern that are unlikely to share a value by chance.
@@ -52,7 +56,7 @@ pub(super) struct Census {
     unreserved_bytes: usize,
     /// For each side, what the sampled entries of some patterns have, by pattern.
     patterns: [FxHashMap<usize, PatternSample>; 2],
-    /// The names on which only one side has some condition.
+    /// The labels that define the sides: one query has a condition on them that the other query lacks.
     defining: BTreeSet<String>,
     /// All lines of each side.
     pub(super) totals: [Estimate; 2],
@@ -103,7 +107,7 @@ struct PatternSample {
 struct OriginLabel<'a> {
     field: &'a Field,
     value: &'a str,
-    /// The fractions of all lines that have it, summed over the sides.
+    /// The fraction of all lines that have the value, summed over the sides.
     prevalence: f64,
 }
 
@@ -157,7 +161,7 @@ impl Census {
         }
     }
 
-    /// Counts an entry, and returns its values.
+    /// Counts an entry, and returns its values. `age` is the nanoseconds from the side's first entry to this one.
     fn add(&mut self, entry: &Extracted, side: usize, weight: f64, age: f64) -> Vec<ValueId> {
         let EntryLabels { stream, structured_metadata, parsed } = &*entry.with_logfmt;
         let pairs = stream.iter().chain(structured_metadata.iter()).chain(parsed.iter());
@@ -173,6 +177,7 @@ impl Census {
             };
 
             let field = &mut self.sampled[index];
+            // The pairs after the stream labels are structured metadata and parsed fields.
             if position >= stream.len() {
                 field.is_per_entry = true;
                 field.record_parser(entry);
@@ -231,12 +236,13 @@ impl Census {
     }
 
     /// Returns the values that most lines of a tracked pattern have, but not all lines.
-    /// The pattern has so many `lines` on `side`, and values in its `text` are not repeated.
+    /// `lines` is the pattern's line count on `side`. Field values that appear in the pattern's `text` are omitted.
     pub(super) fn origin(&self, side: usize, pattern: usize, lines: f64, text: &str) -> Vec<LabelValue> {
         let Some(sample) = self.patterns[side].get(&pattern) else { return Vec::new() };
         let mut found = self.origin_candidates(sample, lines, text);
 
         // Of labels with the same value and lines, such as `app` and `service_name`, one is enough.
+        // The sorts are stable, so such labels end up adjacent, with the preferred one first.
         found.sort_by_key(|label| (label.value, label.field.precedence(), &label.field.name));
         found.sort_by(|a, b| a.prevalence.total_cmp(&b.prevalence));
         found.dedup_by(|a, b| a.value == b.value && a.prevalence == b.prevalence);
@@ -286,10 +292,12 @@ impl PatternSample {
 
     /// Returns `true` if `count` entries with a value of `field` show that most of the pattern's `lines` have it.
     fn is_typical(&self, field: &Field, count: usize, lines: f64) -> bool {
-        // A message is that of one program, so a few lines tell the service. They may share other values by chance.
+        // A pattern usually comes from one program, so a majority of even a few lines identifies the service.
         if field.name == "service_name" {
             return count * 2 > self.entries;
         }
+
+        // Lines can share other values by chance, so those need a large sample in which four in five lines agree.
         let is_large = self.entries as f64 >= lines.min(MIN_ORIGIN_LINES);
         is_large && count * 5 >= self.entries * 4
     }
@@ -451,7 +459,7 @@ struct Extractor {
     with_logfmt: Runner,
 }
 
-/// The result of an [`Extractor`].
+/// A processed line, and its labels after each of the three pipelines of an [`Extractor`].
 struct Extracted {
     line: Bytes,
     own: Arc<EntryLabels>,

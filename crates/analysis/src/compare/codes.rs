@@ -1,7 +1,11 @@
 //! Finds codes in plain text, such as an HTTP status or an exit code, that set the selection apart.
 //!
-//! Shapes mask numbers, and no parser names them. So in the sample, an integer that stands alone is the value of
-//! an unnamed field, which the tokens before it identify: its *context*.
+//! Patterns mask numbers, and no parser extracts them from plain text. This module therefore treats each integer
+//! in a sampled line as the value of an unnamed field. The tokens before the integer, its *context*, identify that
+//! field. For example, `worker exited with code 137` has the value 137 in the context `with code`.
+//!
+//! The *usual* value of a context is the one in most of the baseline's lines. Other values are reported if they are
+//! significantly more frequent in the selection. An array `[T; 2]` has a value for the selection and the baseline.
 
 use std::collections::BTreeMap;
 
@@ -26,9 +30,9 @@ const MIN_BASELINE_LINES: usize = 20;
 /// The length of an HTTP status. Longer numbers are quantities.
 const STATUS_DIGITS: usize = 3;
 const HTTP_OK: i64 = 200;
-/// A usual value that has this many successors is an index.
+/// A context holds indexes, not codes, if this many consecutive integers after its usual value also occur.
 const INDEX_SUCCESSORS: i64 = 3;
-/// In a context, a token with a digit or a slash.
+/// The placeholder in a context for a token that contains a digit or a slash.
 const VARIABLE: &str = "<_>";
 /// The punctuation that a number may have before and after it.
 const OPENERS: [char; 2] = ['(', '['];
@@ -70,11 +74,12 @@ pub(crate) struct Code {
 /// The numbers of one context.
 #[derive(Default)]
 struct Counts {
-    /// At most one more than [`MAX_VALUES`].
+    /// The lines of each value. Counting stops once there are more than [`MAX_VALUES`] values.
     values: BTreeMap<i64, [Estimate; 2]>,
     totals: [Estimate; 2],
-    /// The number of the baseline's sampled numbers, and of those that look like quantities.
+    /// How many numbers were sampled in the baseline.
     sampled: usize,
+    /// How many of those numbers look like quantities.
     quantities: usize,
 }
 
@@ -181,7 +186,8 @@ impl Counts {
         }
         let Some(usual) = self.usual_value() else { return Vec::new() };
 
-        // Unless it meant success, a value that is replaced altogether was a name or a step, such as a rank.
+        // If the selection lacks the usual value entirely, the number is probably a name, such as a worker's rank. The
+        // exception is a code for success, which disappears when everything fails.
         let meant_success = usual == HTTP_OK || (usual == 0 && is_same_query);
         let is_name = self.values[&usual][SELECTION].lines == 0.0 && !meant_success;
         let is_index =
@@ -190,7 +196,8 @@ impl Counts {
             return Vec::new();
         }
 
-        // A count moves to its neighbors, but after 0, even 1 is a failure.
+        // Values close to the usual one suggest a fluctuating count, and are ignored. If the usual value is 0, however,
+        // even 1 means a failure.
         let min_distance = if usual == 0 { 0 } else { self.values.len() as u64 };
         self.values
             .iter()

@@ -1,4 +1,8 @@
 //! Ranks the values and numeric ranges of labels and fields that set the selection apart.
+//!
+//! A *finding* is a condition, such as `status = 500` or `duration > 200ms`, that is significantly more frequent
+//! on one side of the comparison. An array `[T; 2]` holds a value for each side: the selection, then the baseline.
+//! The *hits* of a condition are the lines that satisfy it.
 
 use std::collections::BTreeMap;
 
@@ -20,7 +24,7 @@ const MAX_TESTS_PER_FIELD: usize = 100;
 const COPY_TOLERANCE: f64 = 0.1;
 /// The factor by which the rate of a value must rise between two time ranges.
 const MIN_RISE: f64 = 1.5;
-/// A threshold is not reported if one value has this fraction of its lines.
+/// A threshold is redundant if a single reported value has at least this fraction of the threshold's line count.
 const MAX_EXPLAINED_FRACTION: f64 = 0.9;
 /// This many decimal digits identify any `f64`.
 const MAX_DIGITS: usize = 17;
@@ -68,6 +72,8 @@ pub(super) fn rank(
     limit: usize,
 ) -> Ranking {
     let mut fields = census.fields();
+    // The fields in which the two queries differ are not reported. They come first so that `seen` records their
+    // findings, which suppresses the same findings in derived labels.
     fields.sort_by_key(|field| !census.is_defining(field));
     let tests = fields.iter().map(|field| field.values.len().min(MAX_TESTS_PER_FIELD)).sum();
     let judge = Judge { census, significance: significance(tests), time_ratio };
@@ -141,7 +147,7 @@ impl Judge<'_> {
             }
         }
 
-        // That the old version is gone adds nothing to the new version.
+        // Values that are gone are only a fallback. If a version is new, it is obvious that the old version is gone.
         if found.is_empty() {
             found = self.gone_values(field);
         }
@@ -200,12 +206,14 @@ impl Judge<'_> {
         let mut lines = hits.map(|hits| hits.lines);
         let mut weights = if field.is_label { [1.0; 2] } else { sample_weights(hits, self.census.totals) };
         if side == BASELINE {
+            // The tests below look for an excess in the first element.
             lines.reverse();
             totals.reverse();
             weights.reverse();
         }
 
-        // Only sampled entries are evidence, but the score must be comparable with that of exact counts.
+        // Significance depends on the sampled entries, which are the only evidence. The score uses the extrapolated
+        // counts, so that it is comparable with the scores of exactly counted labels.
         let is_significant = weighted_enrichment(lines, totals, weights) >= self.significance;
         is_significant.then(|| enrichment(lines, totals))
     }
@@ -343,6 +351,7 @@ impl Finding<'_> {
     fn narrow(&self, query: &str) -> String {
         let Self { field, operator, value, .. } = self;
         let mut name = field.name.clone();
+        // A stream label becomes a matcher in the selector. Anything else becomes a label filter at the end.
         if field.is_label
             && is_filterable(&name)
             && let Some(rest) = query.strip_prefix('{')
@@ -366,7 +375,8 @@ impl Finding<'_> {
 
         match *operator {
             "=" => format!("{query}{stages} | {name}={}", quote(value)),
-            // A comparison passes what it cannot parse, including an empty value, and infinities are not counted.
+            // A LogQL comparison lets unparsable values through, so these are filtered out explicitly. The regex also
+            // excludes infinities, which the finding did not count.
             _ if self.has_other_values => format!(
                 r#"{query}{stages} | {name}=~"[-+.0-9]*[0-9].*" | drop __error__ | {name} {operator} {value} | __error__="""#
             ),

@@ -1,4 +1,13 @@
-//! Ranks the patterns that differ between the sides.
+//! Ranks the patterns that differ between the two sides of a comparison.
+//!
+//! An array `[T; 2]` holds a value for each side: the selection, then the baseline. The sides are either two time
+//! ranges of one query, or two queries, such as those of two runs of a job.
+//!
+//! 1. [`Growth`] estimates how the line count of an unchanged pattern scales from the baseline to the selection.
+//! 2. [`Judge`] tests each pattern against that expectation. The *surprise* of a test is its log-likelihood ratio.
+//! 3. The score of a pattern combines its surprise, its kind of change and its log level.
+//!
+//! A *shape* is a line with its variable values masked. A pattern covers one or more similar shapes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,12 +26,12 @@ use crate::patterns::{LEVEL, Stats, filter};
 const MIN_VOTING_LINES: f64 = 20.0;
 /// More new shapes than this in one pattern are the values of a variable.
 const MAX_NEW_VARIANTS: usize = 3;
-/// So are any, if more than this fraction of the pattern's baseline lines have a shape of their own. It estimates
-/// the probability that the next line has a new shape (the Good–Turing estimator).
+/// New shapes are unremarkable if more than this fraction of the pattern's baseline lines have a unique shape. The
+/// fraction estimates the probability that the next line has a new shape (the Good–Turing estimator).
 const MAX_UNIQUE_FRACTION: f64 = 0.1;
 /// The factor by which an error that began in the baseline must grow to be the only difference.
 const MIN_LONE_GROWTH: f64 = 1.5;
-/// More rows with changed settings would displace the errors.
+/// At most this many rows with changed settings move to the top, so that they do not displace the errors.
 const MAX_PROMOTED_ROWS: usize = 15;
 /// The number of lines that a pattern must be expected to have to count as gone. Between time ranges, rare lines
 /// come and go. Between runs, a missing "saved" is a finding.
@@ -82,6 +91,7 @@ struct Judge {
     extents: [Extent; 2],
 }
 
+/// How the line count of a pattern deviates from the expected count.
 struct Shift {
     change: Change,
     expected_lines: f64,
@@ -169,7 +179,7 @@ pub(super) fn rank<'a>(
 
     ranked.sort_by(|a, b| b.score.total_cmp(&a.score));
     if ranked.iter().all(|row| row.change == Change::Began) {
-        // Without any other difference, bursts are the likelier explanation.
+        // If nothing else differs, an error that seems to have begun is probably a burst, unless it has also grown.
         ranked.retain(|row| {
             row.counts.lines[SELECTION] > row.counts.lines[BASELINE] * growth.high * MIN_LONE_GROWTH
         });
@@ -195,6 +205,7 @@ impl Shift {
 }
 
 impl Judge {
+    /// Tests whether a pattern is new, gone, or significantly more or less frequent than expected.
     fn frequency(&self, counts: Counts<'_>) -> Option<Shift> {
         let Growth { low, high, time } = self.growth;
         let [selected, baseline] = counts.lines;
@@ -242,7 +253,8 @@ impl Judge {
     }
 }
 
-/// Between two runs, the first row says what happened, and changed settings say why. Stack frames say neither.
+/// Reorders the comparison of two runs. Stack frames move to the end. Changed settings, which may explain a failure,
+/// move to the front, but stay behind a top-ranked new pattern, which usually is the failure itself.
 fn put_explanations_first(ranked: &mut [Ranked<'_>], mined: &Mined) {
     ranked.sort_by_cached_key(|row| {
         let example = mined.patterns[row.index].stats.iter().find_map(|(_, stats)| stats.examples.first());
@@ -299,6 +311,7 @@ pub(super) fn groups<'a, 'p>(
     pattern: &'p MinedPattern,
     side: usize,
 ) -> impl Iterator<Item = (&'a Labels, &'p LineStats)> {
+    // `pattern.stats` numbers the groups of both sides consecutively, starting with those of the selection.
     let first = if side == SELECTION { 0 } else { sides[SELECTION].groups.len() };
     let groups = &sides[side].groups;
     pattern.stats.iter().filter_map(move |(table, stats)| {
@@ -324,7 +337,7 @@ impl<'a> Counts<'a> {
         severity(self.level) >= ERROR_SEVERITY
     }
 
-    /// `ratio` is the expected one of selection to baseline.
+    /// `ratio` is the expected ratio of the selection's lines to the baseline's.
     fn shift(self, change: Change, ratio: f64) -> Shift {
         let [selected, baseline] = self.lines;
         Shift { change, expected_lines: baseline * ratio, surprise: surprise(selected, baseline, ratio) }
@@ -334,13 +347,15 @@ impl<'a> Counts<'a> {
 impl Growth {
     fn new(sides: &[Side; 2], patterns: &[Counts<'_>]) -> Self {
         let [selection, baseline] = sides;
+        // All quantities here are ratios of the selection to the baseline.
         let lifetime = lifetime_nanos(selection) / lifetime_nanos(baseline);
         let volume = selection.extent().lines as f64 / baseline.extent().lines as f64;
 
         if selection.log == baseline.log {
             let length = selection.seconds() / baseline.seconds();
             let work = work_ratio(patterns, length);
-            // A range can begin before the first line or end in the future.
+            // The sides are two time ranges. A range can begin before the first line or end in the future, so the time
+            // between the first and last line replaces its length if that agrees better with the amount of work.
             let is_partial = (lifetime / work).ln().abs() < (length / work).ln().abs();
             let time = if is_partial { lifetime } else { length };
             return Self { low: work.min(time), high: work.max(time), time: Some(time) };
@@ -349,6 +364,7 @@ impl Growth {
         let selected_streams = streams(selection);
         let baseline_streams = streams(baseline);
         if selected_streams.is_disjoint(&baseline_streams) {
+            // The sides are different streams, such as two runs.
             let streams = selected_streams.len() as f64 / baseline_streams.len() as f64;
             let work = work_ratio(patterns, streams);
             // The lifetime of a few lines is arbitrary, so it counts only as far as the volume agrees.
@@ -356,6 +372,7 @@ impl Growth {
             return Self { low: work.min(streams).min(time), high: work.max(streams).max(time), time: None };
         }
 
+        // The sides are different queries that share streams.
         let work = work_ratio(patterns, volume);
         Self { low: work, high: work, time: None }
     }
@@ -370,15 +387,15 @@ fn streams(side: &Side) -> BTreeSet<Labels> {
     side.summaries().flat_map(|summary| summary.sample.streams().into_keys()).collect()
 }
 
-/// Returns the median ratio of the patterns that both sides have, or `prior` if there are none. Between two
-/// medians, it is closest to `prior`.
+/// Returns the median ratio of the patterns that both sides have, or `prior` if there are none. With an even number
+/// of ratios, returns the value between the two middle ones that is closest to `prior`.
 fn work_ratio(patterns: &[Counts<'_>], prior: f64) -> f64 {
     let mut ratios = Vec::new();
     let mut selected_total = 0.0;
     let mut baseline_total = 0.0;
     for counts in patterns {
         let [selected, baseline] = counts.lines;
-        // Errors do not vote: if they all multiply, that is the finding.
+        // Errors are left out, because a rise in all errors must be reported, not mistaken for more work.
         if counts.is_error() || selected == 0.0 || baseline == 0.0 {
             continue;
         }

@@ -1,4 +1,7 @@
-//! Finds the settings and versions in which two runs differ. Shapes mask values, so counts do not show such changes.
+//! Finds the settings and versions in which two runs differ, such as `lr=0.1` and `lr=0.01`.
+//!
+//! Both lines have the same *shape* (the line with its values masked), so comparing counts misses the change. This
+//! module collects the assignments in the rare lines of each run, and reports names whose single value differs.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,7 +23,8 @@ const MAX_CHANGES: usize = 20;
 
 /// The values of each name.
 type Values = BTreeMap<String, ValueByPattern>;
-/// A name that has several values in a pattern, or one that is no setting, has `None`.
+/// The value of one name by pattern index. It is `None` if the name is disqualified in that pattern, because it has
+/// several values there or is not a setting.
 type ValueByPattern = BTreeMap<usize, Option<Value>>;
 
 struct Value {
@@ -46,7 +50,7 @@ impl Value {
 struct Candidate<'a> {
     timestamp: Timestamp,
     line: &'a [u8],
-    /// Set for the example of a pattern, which may be truncated.
+    /// If the line is the example of a pattern, the index of that pattern. Examples may be truncated.
     example_of: Option<usize>,
 }
 
@@ -97,7 +101,7 @@ fn counterpart<'a>(
         return value.as_ref();
     }
 
-    // A list of settings becomes another pattern if one of them is added.
+    // Adding a setting to a line changes its pattern, so a distinctive name is also looked up in other patterns.
     let is_specific = name.contains('_') || is_hyperparameter(name);
     if is_specific && only_value(selection).is_some() { only_value(baseline) } else { None }
 }
@@ -108,6 +112,7 @@ fn only_value(by_pattern: &ValueByPattern) -> Option<&Value> {
     values.all(|value| value.text == first.text).then_some(first)
 }
 
+/// Collects the assignments of the side at `index`.
 fn values(sides: &[Side; 2], index: usize, mined: &Mined, cancellation: &Cancellation) -> Result<Values> {
     let side = &sides[index];
     let extent = side.extent();
@@ -131,7 +136,8 @@ fn values(sides: &[Side; 2], index: usize, mined: &Mined, cancellation: &Cancell
         let line = if is_truncated { without_last_word(&line) } else { &line };
         let is_late = timestamp.abs_diff(extent.first) > extent.last.abs_diff(timestamp);
         for found in assignments(line) {
-            // Every rank may log the hyperparameters, and the source code in a traceback passes them on.
+            // Hyperparameters may be frequent, because every worker logs them. Stack frames are skipped, because the
+            // keyword arguments in their source code look like assignments.
             let is_too_frequent = lines > max_lines && !is_hyperparameter(found.name);
             if is_too_frequent || (line.contains('(') && is_stack_frame(line)) {
                 continue;
@@ -139,6 +145,7 @@ fn values(sides: &[Side; 2], index: usize, mined: &Mined, cancellation: &Cancell
 
             let by_pattern = values.entry(found.name.to_owned()).or_default();
             let value = by_pattern.entry(pattern).or_insert_with(|| Some(Value::new(found, is_late)));
+            // A second value, or one that is not a setting, disqualifies the name in this pattern for good.
             value.take_if(|value| !found.is_setting || value.text != found.value);
         }
     }

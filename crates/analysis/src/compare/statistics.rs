@@ -5,9 +5,10 @@
 
 /// The smallest factor by which a frequency must change. With millions of lines, any drift is significant.
 const MIN_EFFECT: f64 = 2.0;
-/// The same for a fraction of the lines. The odds alone would also report a step from 99.8% to 99.9%.
+/// The smallest factor by which a fraction of the lines must change. Comparing only the odds would also report a step
+/// from 99.8% to 99.9%.
 const MIN_FRACTION_EFFECT: f64 = 1.1;
-/// Log lines come in bursts, so their counts vary more than Poisson counts. This factor is not evidence.
+/// Log lines come in bursts, so their counts vary more than Poisson counts. An excess up to this factor is ignored.
 const TOLERANCE: f64 = 1.25;
 /// The accepted probability that a comparison of like sets reports a difference in frequency.
 const FALSE_ALARM_RATE: f64 = 0.05;

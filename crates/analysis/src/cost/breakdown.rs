@@ -1,7 +1,8 @@
 //! Divides the stored bytes of a group among its patterns and levels.
 //!
-//! Blocks mix the patterns of a stream, so their sizes cannot be read from metadata. Line counts and lengths are
-//! exact, and compressing each pattern's sampled entries tells what a byte of it costs.
+//! A group is a set of streams. Blocks (the stored files) mix all patterns of a stream, so the size of a pattern
+//! cannot be read from metadata. Instead, each pattern's sampled entries are compressed, the result is extrapolated
+//! to the pattern's exact raw size, and all estimates are scaled to add up to the group's stored bytes.
 
 use std::cell::OnceCell;
 use std::io::{self, Write};
@@ -14,7 +15,7 @@ use skald_patterns::{LineStats, Mined, SampledEntry, Shaper, Summary};
 use super::Size;
 use crate::patterns::LEVEL;
 
-/// The default level of blocks.
+/// The default compression level of blocks.
 const ZSTD_LEVEL: i32 = 1;
 /// The typical stored size of a timestamp.
 const TIMESTAMP_BYTES: f64 = 3.0;
@@ -39,12 +40,12 @@ pub(super) struct Part<'a> {
     raw_bytes: u64,
     stats: &'a LineStats,
     is_evidence: OnceCell<bool>,
-    /// In the order of a block.
+    /// The sampled entries, sorted by stream as in a block, so that they compress similarly.
     sample: Vec<&'a SampledEntry>,
 }
 
 impl<'a> Breakdown<'a> {
-    /// Divides `total` among `mined`, the patterns of `groups`. The groups must be by level, with samples.
+    /// Divides `total` among the `mined` patterns. `groups` has their summaries: one per level, each with a sample.
     pub(super) fn new(
         mined: &'a Mined,
         groups: &'a [(Labels, Summary)],

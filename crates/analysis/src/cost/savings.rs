@@ -1,6 +1,8 @@
 //! Rules that save stored bytes, as configuration that is ready to copy.
 //!
-//! The saving of a collector stage, and its cautions, come from running its own conditions on the sampled lines.
+//! Rules apply to a *group* of streams. A rule is either a shorter retention period, or a pipeline stage with which
+//! the collector drops or samples lines. To estimate what a stage saves and what it loses by mistake, its condition
+//! is run on the sampled lines of each *part* of the group: the lines of one pattern and level.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -23,7 +25,8 @@ const SAMPLING_RATE: f64 = 0.1;
 const MIN_READABLE_COVERAGE: f64 = 0.95;
 /// Losing a line by mistake is this many times worse than keeping one.
 const MISTAKE_WEIGHT: f64 = 100.0;
-/// With more exclusions, a stage would be unreadable. It then has none, and a caution for the lines that they match.
+/// A stage excludes at most this many overlapping patterns, to stay readable. If more overlap, the stage excludes
+/// none, and carries a caution that it also matches other lines.
 const MAX_EXCLUSIONS: usize = 3;
 /// The retention periods to suggest, in days. The first that is shorter than the current one applies.
 const RETENTION_DAYS: [i64; 3] = [7, 3, 1];
@@ -85,7 +88,9 @@ struct Condition {
 #[derive(Default)]
 struct Effect {
     condition: Condition,
+    /// The stored bytes of the matched lines that the rule is aimed at.
     intended_bytes: f64,
+    /// The stored bytes of the lines that are matched by mistake.
     other_bytes: f64,
     has_errors: bool,
     /// Whether it matches lines that curves or the diagnosis of runs need.
@@ -204,7 +209,8 @@ impl Condition {
         Some(Self { label: None, line: Some(line), except })
     }
 
-    /// The collector does not know `detected_level`, so these try the places where the distributor finds it.
+    /// Returns candidate conditions for debug lines. The collector runs before `detected_level` is added, so the
+    /// conditions test the labels and the text from which the distributor would detect the level.
     fn for_debug_level(streams: &BTreeSet<Labels>, limits: &Limits) -> Vec<Self> {
         let mut conditions = Vec::new();
         for name in &limits.log_level_fields {

@@ -3,6 +3,14 @@
 //! The collector does not know the `service_name` that the distributor derives. A matcher on it becomes a matcher
 //! on the *source*, the label that it was derived from. Streams of one service can have different sources, and a
 //! stream of another service can have the same value in a label that is not its source.
+//!
+//! For example, if `service_name` is derived from `app` or else from `job`:
+//!
+//! ```text
+//! requested   {service_name="api"}
+//! candidate   {job="api"}            also matches {app="web", job="api"}, whose service is "web"
+//! finished    {job="api", app=""}
+//! ```
 
 use std::collections::BTreeSet;
 
@@ -16,7 +24,7 @@ const MAX_EXCLUSIONS: usize = 64;
 /// A selector for the streams with one source. It may also match streams with another.
 pub(super) struct Candidate {
     selector: Selector,
-    /// The source, if other streams can match.
+    /// The name of the source label, or `None` if the selector needs no exclusions.
     source: Option<String>,
 }
 

@@ -1,6 +1,7 @@
 //! Positions the values of one field of one run on horizontal axes.
 //!
-//! Whether an axis suits a run is known only after reading all of it, so a curve is built on each candidate.
+//! A *run* is one execution of a training job, and a *rank* is one of its parallel workers. Whether an axis suits a
+//! run is known only after reading all of it, so a curve, called a *track*, is built on each candidate axis.
 
 use rustc_hash::FxHashMap;
 use skald_diagnosis::metrics::{Extractor, Field, Number, PROGRESS, find_epoch, find_step};
@@ -13,7 +14,7 @@ use super::downsample::{Downsampler, Observation};
 pub(super) const BAR: &str = "%|";
 /// The maximum number of ranks whose values are numbered separately.
 const MAX_RANKS: u64 = 65_536;
-/// Whole epochs are too coarse for a run that logs more values in each.
+/// The epoch axis is too coarse for a run that logs more than this many values per epoch.
 const MAX_VALUES_PER_EPOCH: u64 = 20;
 /// A shorter run is probably an imported file, whose lines have the times of the import.
 const MIN_SPREAD_SECONDS: f64 = 10.0;
@@ -39,11 +40,13 @@ pub(super) struct Tracks {
     extractor: Extractor,
     pub(super) field: String,
     pub(super) tracks: Vec<Track>,
+    /// The number of values of the field so far.
     pub(super) values: u64,
     /// The newest value.
     pub(super) last: Option<f64>,
     pub(super) steps: StepCounter,
     bars: Bars,
+    /// The time of the first value.
     start: Option<Timestamp>,
     counts_by_rank: FxHashMap<Option<u64>, u64>,
 }
@@ -57,16 +60,18 @@ pub(super) struct Track {
     pub(super) values: u64,
     /// How many of them have a different position than their predecessor.
     moves: u64,
+    /// The position of the latest value on the axis.
     position: Option<f64>,
 }
 
-/// Makes a step counter that restarts in each epoch cumulative.
+/// Makes a step counter that restarts in each epoch cumulative: the steps 1, 2, 3, 1, 2 become 1, 2, 3, 4, 5.
 #[derive(Debug, Default)]
 pub(super) struct StepCounter {
     latest: Option<LatestEpoch>,
     /// Set once the counter has restarted.
     period: Option<Period>,
-    /// Whether an epoch began without a restart before the first one, so that early positions may be wrong.
+    /// Whether the counter kept counting across an epoch boundary before its first restart. If it restarts later, the
+    /// cumulative positions are unreliable.
     has_continued: bool,
 }
 
@@ -87,7 +92,8 @@ struct Period {
 #[derive(Debug, Default)]
 struct Bars {
     latest: Option<Number>,
-    /// The latest state of a bar that had not ended. An evaluation has its own bar, which ends before its results.
+    /// The last state of an unfinished bar that another bar interrupted. This is typically the training bar, whose
+    /// step applies to the results that are printed after the bar of an evaluation.
     enclosing: Option<Number>,
 }
 
@@ -155,7 +161,8 @@ impl Tracks {
         });
     }
 
-    /// Returns `true` if the track at `index` spreads out most of the values.
+    /// Returns `true` if the axis of the track at `index` suits the run: most values have a position on the axis, and
+    /// the positions differ enough.
     pub(super) fn is_spread(&self, index: usize) -> bool {
         let track = &self.tracks[index];
         let covers_most = track.values * 2 >= self.values;
@@ -242,6 +249,8 @@ impl StepCounter {
             // A progress bar that starts again shows the next epoch.
             None if step.name == PROGRESS && value * 2.0 < latest.highest_step.value => latest.epoch + 1.0,
             None if step.name == PROGRESS => latest.epoch,
+            // Without a whole epoch number, a restarting counter stays in its epoch. Any other counter is used as
+            // it is.
             _ if self.period.is_some() => latest.epoch,
             _ => return value,
         };

@@ -60,7 +60,8 @@ struct Buckets {
     buckets: BTreeMap<u64, Bucket>,
 }
 
-/// For non-finite values, `low` and `high` are both the one with the smallest `x`.
+/// The values in one interval of `x`. `low` and `high` are the observations with the smallest and the largest `y`.
+/// In a bucket of non-finite values, both are the observation with the smallest `x`.
 #[derive(Clone, Copy, Debug)]
 struct Bucket {
     low: Observation,

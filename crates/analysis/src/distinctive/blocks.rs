@@ -3,6 +3,9 @@
 //! A *block* is a run of lines of one stream around a [`Grade::Failure`]: indented lines such as stack frames,
 //! variants, rare errors, and the blank lines between them. Any other line ends it, so ordinary traffic between
 //! two failures stays out.
+//!
+//! The scan keeps one *run* of related lines for each stream. The lines of a run are pending until the run contains
+//! a failure, which turns it into a block. A *variant* is a slight change of a line that the baseline has.
 
 use std::time::Duration;
 
@@ -17,7 +20,7 @@ use super::words::Words;
 
 /// A longer pause ends a block.
 const MAX_PAUSE: Duration = Duration::from_secs(5);
-/// An error that the baseline has too must follow this closely, as the next line of one message does.
+/// An error that also occurs in the baseline joins a block only within this time, as part of the same message.
 const MAX_ERROR_PAUSE: Duration = Duration::from_millis(100);
 /// More consecutive lines without words end a block.
 const MAX_BLANK_LINES: usize = 3;
@@ -180,6 +183,7 @@ impl Run {
         line.grade == Grade::Failure || (line.may_be_error() && is_related)
     }
 
+    /// Returns `true` if the level of `line` allows it to be part of the same multi-line message as the run.
     fn may_share_record(&self, line: &Line) -> bool {
         line.may_be_error() || line.severity == self.severity
     }

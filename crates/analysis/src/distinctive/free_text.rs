@@ -1,7 +1,11 @@
 //! Finds the patterns that are free text after a fixed prefix, such as the generations of a language model.
 //!
-//! Such lines have nothing in common but the prefix, so each is a pattern of its own, which only one side has.
-//! If that holds for the baseline too, it does not set the selection apart.
+//! Lines such as `sample output: <any sentence>` have nothing in common but the prefix. Each becomes a pattern of
+//! its own, which occurs on only one side of a comparison, and so looks like a difference. If both the selection and
+//! the baseline have many such patterns with one prefix, the differences are meaningless.
+//!
+//! The search walks a trie of the patterns' words. It stops at a prefix that is followed by many different words,
+//! and whose patterns the two sides hardly share.
 
 use std::cmp::Reverse;
 
@@ -17,9 +21,10 @@ use crate::patterns::LEVEL;
 
 /// Each side must have this many patterns with the prefix that the other lacks.
 const MIN_UNSHARED: usize = 32;
-/// It must also have this many for each one that they share. The messages of a program recur in its next run.
+/// Each side must also have this many unshared patterns per shared one. Regular messages occur on both sides.
 const MIN_UNSHARED_PER_SHARED: usize = 10;
-/// If this many next words cover three quarters of the patterns, they are labels, and the prefix goes on.
+/// If this many different next words cover over three quarters of the patterns, these words are fixed labels and
+/// not free text, so the search continues with longer prefixes.
 const MAX_LABELS: usize = 8;
 const MAX_PREFIX_WORDS: usize = 24;
 
@@ -107,7 +112,8 @@ fn free_text(members: &[Member]) -> Option<Vec<usize>> {
 
 /// Returns the indexes of the `members` that are not frequent on `side`, and have only the `usual` alarms.
 fn unremarkable(mut members: Vec<&Member>, side: usize, usual: Alarms) -> Vec<usize> {
-    // Several ranks may log the same text, but a line that recurs more than nine in ten is a message.
+    // Free text can repeat, because several workers may log it. A pattern whose line count is above the 90th
+    // percentile, however, is taken for a regular message.
     members.sort_by_key(|member| member.lines[side]);
     let max_lines = members[members.len() * 9 / 10].lines[side];
 

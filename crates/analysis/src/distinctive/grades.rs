@@ -1,4 +1,12 @@
 //! Grades the shapes of a selection by how much they set it apart from a baseline.
+//!
+//! Lines are grouped in three ways:
+//!
+//! - A *shape* is a line with its variable values masked. A *generalized* shape has also lost words, to save memory.
+//! - A *kind* is the words of a shape, without those that vary within the baseline.
+//! - A *pattern* covers similar shapes with wildcards.
+//!
+//! A line stands out if the baseline lacks its kind, or if its kind or shape is much more frequent (a *spike*).
 
 use rustc_hash::FxHashMap;
 use skald_model::{Cancellation, Labels, LogEntry, Result, TimeRange};
@@ -37,6 +45,7 @@ pub(super) enum Grade {
 /// The grades of the lines of a selection.
 #[derive(Debug, Default)]
 pub(super) struct Grades {
+    /// The grades by the hash of the shape, and the level.
     by_shape: FxHashMap<(u64, Severity), Grade>,
     /// The grades of generalized shapes by their pattern.
     by_pattern: FxHashMap<(Option<usize>, Severity), Grade>,
@@ -97,13 +106,14 @@ impl Grades {
         let mut result = Self::default();
         for (row, grade) in selection.iter().zip(grades) {
             cancellation.check()?;
-            // Without a failure to explain, slight changes are the answer, unless generalization made them.
+            // If there is no failure, slight changes are the most notable lines. Generalized shapes are not promoted,
+            // because generalization itself may have changed them.
             let is_promoted = grade == Grade::Variant && !has_failure && !row.shape.is_generalized;
             result.add(row, if is_promoted { Grade::Notable } else { grade }, &word_lines);
         }
 
         if result.by_pattern.values().any(|grade| *grade > Grade::Ordinary) {
-            // Classifying a shape needs only the indexes, which hold its text at most twice.
+            // `get` needs only the lookup indexes of `mined`, which hold the text of each shape at most twice.
             result.mined = mined;
             result.mined.patterns = Vec::new();
             let rows = selection.iter().chain(&baseline);

@@ -1,9 +1,14 @@
 //! The kind of a line: its shape without the parts that also vary within the baseline.
 //!
+//! A *shape* is a line with its numbers and similar values masked, and a *pattern* covers similar shapes with
+//! wildcards. The *baseline* is the set of lines that counts as normal.
+//!
 //! Shapes are too fine to compare, because a changed path makes a new one. Patterns are too coarse, because a
 //! wildcard may cover the one message that matters. A *kind* is the sequence of a line's [`Words`], without those
-//! in positions where the baseline has many different words. Only for free text is it the whole pattern, or all
-//! patterns with the same prefix.
+//! in positions where the baseline has many different words. For example, if the baseline has many names in
+//! `user alice logged in`, then `user zoe logged in` is of a known kind.
+//!
+//! Free text, such as a prompt, varies in every position. All of its lines with one pattern or prefix are one kind.
 
 use rustc_hash::{FxHashMap, FxHashSet};
 use skald_model::{Cancellation, LogEntry, Result};
@@ -45,7 +50,7 @@ pub(super) struct Line<'a> {
     pub(super) severity: Severity,
     /// The hashes of the words, between two [`END`]s.
     hashes: Vec<u64>,
-    /// If it is free text, the pattern that stands for it.
+    /// If the line is free text, the index of the pattern that represents all such lines.
     free_text: Option<usize>,
 }
 
@@ -69,7 +74,7 @@ impl Language {
         mut free_text: FxHashMap<usize, usize>,
         cancellation: &Cancellation,
     ) -> Result<Self> {
-        // Enough free text has any word beside any other, which would make new messages look familiar.
+        // Free text is left out. It has almost every pair of words, which would make new messages look familiar.
         let messages =
             baseline.iter().filter(|row| row.pattern.is_none_or(|pattern| !free_text.contains_key(&pattern)));
         let mut language = Self::default();
@@ -134,8 +139,8 @@ impl Language {
         Line { words, severity: row.severity, hashes, free_text }
     }
 
-    /// Returns the words that the baseline has beside neither of their neighbors. A new sentence of familiar words
-    /// therefore has some too.
+    /// Returns the words of `line` that never occur in the baseline next to their left or their right neighbor. Even
+    /// a familiar word counts as new in an unfamiliar sentence.
     pub(super) fn new_words<'a>(&self, line: &Line<'a>) -> Vec<Word<'a>> {
         let mut new_words = Vec::new();
         for (word, &[before, hash, after]) in line.words.words.iter().zip(line.hashes.array_windows()) {
@@ -152,7 +157,7 @@ impl Language {
 }
 
 impl Line<'_> {
-    /// Returns the hash of the kind. Free text keeps the outcomes that its pattern has.
+    /// Returns the hash of the kind. For free text, only the pattern and whether the line is an error matter.
     pub(super) fn kind(&self) -> u64 {
         let seed = self.severity.key(b"");
         match self.free_text {
@@ -185,7 +190,7 @@ impl Severity {
         Self::new(labels.into_iter().find_map(|labels| labels.get(LEVEL)))
     }
 
-    /// Hashes `bytes`, so that the same text as an error differs.
+    /// Hashes `bytes`. The hash of an error differs from that of the same text at any other level.
     pub(super) fn key(self, bytes: &[u8]) -> u64 {
         xxh3_64_with_seed(bytes, u64::from(self == Self::Error))
     }

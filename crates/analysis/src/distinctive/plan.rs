@@ -1,4 +1,7 @@
-//! Plans the reads of the result, so that few other entries reach the API server.
+//! Plans the queries for the entries that set a selection apart, so that few other entries reach the API server.
+//!
+//! The result has two sorts of lines. Those of a *target* share a known word, so a line filter finds them. *Context*
+//! lines, such as stack frames, can have any text, so the time *windows* that contain them are read unfiltered.
 
 use std::collections::BTreeSet;
 
@@ -40,6 +43,7 @@ impl Plan {
                 continue;
             }
             if extent.lines <= 2 {
+                // The only lines are the first and the last, so nothing between them is needed.
                 spans.push(TimeRange::new(extent.first, extent.first + 1));
                 spans.push(TimeRange::new(extent.last, extent.last + 1));
             } else {

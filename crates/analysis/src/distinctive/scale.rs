@@ -1,4 +1,7 @@
-//! Decides whether lines are much more frequent than in the baseline, although the sides differ in size.
+//! Decides whether a kind of line is much more frequent in a selection than in a baseline (a *spike*).
+//!
+//! The two sides differ in size, so the baseline's count is first multiplied by a *scale*. If the selection has
+//! twice the traffic, the scale is 2, and 100 ordinary lines in the baseline need 10 × (200 + 3) to be a spike.
 
 use rustc_hash::FxHashMap;
 
@@ -31,24 +34,29 @@ impl Counts {
 
 /// The expected number of lines in the selection per line of the baseline.
 pub(super) struct Scale {
+    /// The scale for testing ordinary lines.
     ordinary: f64,
+    /// The scale for testing failures. It is at most `ordinary`.
     failure: f64,
 }
 
 impl Scale {
-    /// Estimates the scale as the median ratio of the ordinary kinds that both sides have. Unlike the ratio of
-    /// the totals, a spike does not move it (Anders and Huber, 2010).
+    /// Estimates the scale as the median ratio of the ordinary kinds that both sides have. A spike would distort the
+    /// ratio of the totals, but not the median (Anders and Huber, 2010). `time_ratio` is the ratio of the durations,
+    /// if the sides are two periods.
     pub(super) fn new(kinds: &FxHashMap<u64, Counts>, time_ratio: Option<f64>) -> Self {
         let shared = kinds.values().copied().filter(|counts| counts.selection > 0 && counts.baseline > 0);
         let (failures, ordinary): (Vec<_>, Vec<_>) = shared.partition(|counts| counts.is_failure);
 
+        // Failures are expected in proportion to ordinary traffic, so each kind is weighted by its volume.
         let failure = median_ratio(&ordinary, |counts| counts.baseline).unwrap_or_else(|| {
             // A query for errors leaves nothing ordinary to compare with.
             let ratio = median_ratio(&failures, |counts| counts.baseline).unwrap_or(1.0);
             ratio.min(time_ratio.unwrap_or(f64::MAX))
         });
 
-        // A run that ends early has few lines, but as many startup messages as any other.
+        // A job that ends early has little volume, but all of its startup messages. Counting each kind once keeps those
+        // messages from looking like spikes.
         let unweighted = median_ratio(&ordinary, |_| 1).unwrap_or(failure);
         Self { failure, ordinary: unweighted.max(failure) }
     }

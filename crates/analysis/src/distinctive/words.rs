@@ -71,7 +71,9 @@ impl<'a> Words<'a> {
     pub(super) fn new(line: &'a str) -> Self {
         let mut result = Self::default();
         let mut position = 0;
+        // The width of the whitespace since the previous token.
         let mut blanks = 0;
+        // Positions before this offset are inside a quotation.
         let mut quote_end = 0;
         let mut is_first_token = true;
 
@@ -89,6 +91,8 @@ impl<'a> Words<'a> {
                 let had_words = !result.words.is_empty();
                 result.push_token(&rest[..length], &rest[length..], position < quote_end);
 
+                // Indentation may be at the start of the line, or between a prefix without words (a timestamp) and
+                // the message.
                 if is_first_token || (!had_words && !result.words.is_empty()) {
                     result.indent = result.indent.max(blanks);
                 }
@@ -168,7 +172,8 @@ fn is_token_char(c: char) -> bool {
 /// Returns the length of the quotation at the start of `rest`, if there is one. `before` precedes `rest`.
 fn quotation_length(before: &str, rest: &str) -> Option<usize> {
     let quote = rest.chars().next().filter(|c| matches!(c, '"' | '\''))?;
-    // In JSON and Python's dictionaries, strings follow a comma, a brace or a quoted key.
+    // A quotation follows a word. This rules out the strings of JSON and of Python's dictionaries, which follow a
+    // comma, a brace or a quoted key.
     let follows_word = before.strip_suffix(' ')?.trim_end_matches(':').ends_with(char::is_alphabetic);
     if !follows_word {
         return None;

@@ -1,4 +1,8 @@
 //! A run before its diagnosis, and the queries for its lines.
+//!
+//! A *run* is one execution of a batch or training job. A *key* is a label or field that identifies runs, such as
+//! `run_id`, and each value of a key is a [`Candidate`] for a run. A run is executed by *processes*, such as pods,
+//! and a *rank* is the number of one of its parallel workers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -22,7 +26,8 @@ pub(super) const SERVICE: &str = "service_name";
 pub(super) const PROCESS_KEYS: [&str; 6] = [SERVICE, "job", "pod", "k8s_pod_name", "host", "instance"];
 /// The selector with which the web UI and the command line select all streams.
 const MATCH_ALL: &str = r#"{service_name=~".+"}"#;
-/// A run with at most this many lines per process and rank only announces its ID.
+/// If at most this many lines per process or rank have the ID, the run only announces its ID instead of putting it
+/// on every line.
 const MAX_ANNOUNCEMENTS: u64 = 2;
 /// How long after a run's last line an error can belong to it. PyTorch's collectives time out after 30 minutes.
 const MAX_ERROR_DELAY: Duration = Duration::from_mins(35);
@@ -35,6 +40,7 @@ pub(super) struct Candidate {
     pub(super) key: String,
     /// The value of the key. For [`JOB_NAME`], it is `NAMESPACE/NAME`, and for [`FILENAME`], [`RunFile::run`].
     pub(super) value: String,
+    /// The name that users see: `value`, or a shortened form of it.
     pub(super) id: String,
     pub(super) extent: Extent,
     errors: u64,
@@ -51,7 +57,7 @@ pub(super) struct Candidate {
     pub(super) files: BTreeMap<String, RunFile>,
 }
 
-/// What writes the lines of one run at a time.
+/// A writer of lines, such as a pod or a log file. It normally works on one run at a time.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Process {
     /// The values of [`PROCESS_KEYS`].
@@ -66,7 +72,7 @@ impl Process {
     }
 }
 
-/// Where lines have a key. Each source covers the ones before it.
+/// Where in an entry a key is found. The query for a later variant also finds the keys of the earlier variants.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Source {
     /// A label or structured metadata.
@@ -90,10 +96,10 @@ pub(super) fn process_labels(labels: &Labels) -> [&str; PROCESS_KEYS.len()] {
     PROCESS_KEYS.map(|name| labels.get(name).unwrap_or_default())
 }
 
-/// Identifies the file of a stream. That of a container says nothing that the labels of its pod do not.
+/// Identifies the log file of a stream. A container's file is ignored, because the pod's labels already identify it.
 pub(super) fn run_file(labels: &Labels) -> Option<RunFile> {
     let path = labels.get(FILENAME)?;
-    // Loggers put the bare name of a source file there.
+    // Some loggers set `filename` to the name of the source file that logged the line.
     let is_source_code = !path.contains('/') && Content::from_path(path) != Content::Log;
     let is_container = path.contains("/var/log/pods/") || path.contains("/containers/");
     if is_source_code || is_container {
@@ -160,7 +166,7 @@ impl Candidate {
         self.id == name || has_job_id || (self.is_path() && identify::has_name(&self.value, name))
     }
 
-    /// Returns `true` if the value is a path, of which the ID is an end.
+    /// Returns `true` if `value` is a path. The ID is then a suffix of that path.
     pub(super) fn is_path(&self) -> bool {
         [FILENAME, JOB_NAME].contains(&self.key.as_str())
     }
@@ -183,7 +189,8 @@ impl Candidate {
         }
     }
 
-    /// Returns a matcher for the files. A workflow can have thousands, but in one directory.
+    /// Returns a matcher for the files. An Airflow workflow can have thousands, so those are matched by their
+    /// directory.
     fn file_matcher(&self) -> String {
         let paths: BTreeSet<_> = self.files.keys().collect();
         if paths.len() > 2
@@ -246,6 +253,7 @@ impl Candidate {
         }
         let end = self.next_run_start(&own, all).unwrap_or(selection.range.end);
         if end <= last {
+            // Another run overlaps this one, so lines without an ID cannot be attributed.
             return strict;
         }
 
@@ -262,7 +270,8 @@ impl Candidate {
         Scope { query: strict.query, context: Selection { query, range } }
     }
 
-    /// Returns when the `own` processes began another run that had not ended before this one.
+    /// Returns the earliest start of another run on the `own` processes, ignoring runs that ended before this one
+    /// began.
     fn next_run_start(&self, own: &[&Process], all: &[Self]) -> Option<Timestamp> {
         let others = all.iter().filter(|other| other.key == self.key && other.id != self.id);
         let shared = others.flat_map(|other| own.iter().filter_map(|process| other.processes.get(*process)));
@@ -287,6 +296,7 @@ impl Candidate {
     /// Restricts the selector of `query` to the run's services and pods, so that no other stream is read.
     fn narrow(&self, query: &str) -> String {
         let needs_processes = self.has_stream_processes && !self.selects_streams;
+        // The first process key is the service.
         let names = if needs_processes { &PROCESS_KEYS[..] } else { &PROCESS_KEYS[..1] };
 
         let mut matchers = Vec::new();

@@ -1,4 +1,10 @@
-//! Finds the runs of a selection.
+//! Finds the runs (executions of batch or training jobs) among the entries of a log query.
+//!
+//! A *key* is a label or field that may identify runs, such as `run_id`, `job_name` or `filename`.
+//!
+//! 1. Lines are counted by the values of all keys. Each value of each key becomes a *candidate*.
+//! 2. The lines of one *process* (a pod or a log file) usually belong to several candidates, such as `run_id=7` and
+//!    `pod=train-0`. For a list, [`choose`] keeps the candidates of the key with the best [`Reason`].
 
 mod labels;
 
@@ -24,7 +30,7 @@ use crate::{Analyzer, Selection, Summaries};
 const ID_KEYS: [&str; 4] = ["run_id", "mlflow_run_id", "run_name", "experiment_id"];
 /// Labels by which schedulers name a job.
 const JOB_KEYS: [&str; 4] = ["job_id", JOB_NAME, "k8s_job_name", FILENAME];
-/// Labels that services have too.
+/// Labels that may name a job, but that long-running services have too.
 const FALLBACK_KEYS: [&str; 3] = ["job", "pod", SERVICE];
 /// The label `job` of `skald push`.
 const PUSHED_JOB: &str = "skald-push";
@@ -56,13 +62,17 @@ struct Group<'a> {
     extent: Extent,
 }
 
-/// Why lines count as a run, from the best reason to the worst. A process is named for the best that it has.
+/// Why a candidate counts as a run, from the best reason to the worst.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Reason {
+    /// A stream label has a run ID.
     IdLabel,
+    /// A scheduler's label or file name identifies a job.
     Scheduler,
+    /// Individual lines have a run ID.
     IdInLines,
-    /// Most such files, jobs and pods are services. They count only if they have ranks or there is nothing better.
+    /// Only a file, job or pod groups the lines. Most of these are services, so they count as runs only if they have
+    /// ranks (numbered workers) or if no candidate has a better reason.
     Fallback,
 }
 
@@ -166,7 +176,7 @@ impl Scan {
             &groups(&self.parsed.groups),
         );
         find_stream_labels(&mut runs, &self.streams);
-        // The Airflow provider has its paths in structured metadata. Other paths there are not those of logs.
+        // A `filename` in structured metadata is not the path of a log, unless it is a scheduler's, as with Airflow.
         runs.retain(|run| {
             run.key != FILENAME || run.selects_streams || run.files.values().any(|file| file.is_scheduled)
         });
@@ -269,8 +279,8 @@ fn add_sibling_files(runs: &mut [Candidate]) {
     }
 }
 
-/// Finds out which labels of `runs` are those of streams. A summary does not tell them from structured metadata, but
-/// only in a selector do they spare reading the lines of concurrent runs.
+/// Finds out which labels of `runs` are stream labels, which a summary does not distinguish from structured metadata.
+/// Only stream labels can go into a selector, where they avoid reading the lines of concurrent runs.
 fn find_stream_labels(runs: &mut [Candidate], streams: &[StreamStats]) {
     let keys: BTreeSet<_> = runs.iter().map(|run| run.key.clone()).collect();
     let mut ids_by_process = BTreeMap::<_, BTreeSet<_>>::new();
@@ -297,6 +307,7 @@ fn find_stream_labels(runs: &mut [Candidate], streams: &[StreamStats]) {
     }
 }
 
+/// Shortens the IDs that are file paths or `NAMESPACE/NAME`, as far as they stay unique.
 fn shorten_paths(runs: &mut [Candidate]) {
     let paths: Vec<_> = runs.iter().filter(|run| run.key == FILENAME).map(|run| run.id.as_str()).collect();
     let names: Vec<_> = short_names(&paths).into_iter().map(str::to_owned).collect();
@@ -316,7 +327,8 @@ fn shorten_paths(runs: &mut [Candidate]) {
     }
 }
 
-/// Keeps the candidates by which each process is best named. They are in the order of their keys.
+/// Keeps the candidates that best identify each process. `candidates` must be in the order of precedence of their
+/// keys, which breaks ties.
 fn choose(candidates: Vec<Candidate>, labels: &[String]) -> Vec<Candidate> {
     let neighbors = Neighbors::new(&candidates);
     let reasons: Vec<_> = candidates.iter().map(|run| neighbors.reason(run, labels)).collect();
@@ -326,6 +338,7 @@ fn choose(candidates: Vec<Candidate>, labels: &[String]) -> Vec<Candidate> {
     let has_better = ranked.first().is_some_and(|(reason, _)| *reason < Reason::Fallback);
 
     let mut chosen = Vec::new();
+    // The key that has claimed each process. Candidates of other keys cannot use that process.
     let mut keys = BTreeMap::<Process, String>::new();
     for (reason, run) in ranked {
         let is_run =
@@ -339,19 +352,20 @@ fn choose(candidates: Vec<Candidate>, labels: &[String]) -> Vec<Candidate> {
     chosen
 }
 
-/// What the other candidates say about the processes of one.
+/// Totals over all candidates, from which the [`Reason`] of a single candidate is decided.
 #[derive(Default)]
 struct Neighbors<'a> {
     /// The number of lines of each process that have an ID.
     named_lines: BTreeMap<&'a Process, u64>,
-    /// By the labels that their files share.
+    /// The folders by their process labels.
     folders: BTreeMap<&'a [String], Folder>,
 }
 
+/// The log files that have the same process labels.
 #[derive(Clone, Copy, Default)]
 struct Folder {
     runs: usize,
-    /// Whether one of them is evidently a job.
+    /// Whether any of the runs has a run ID or a scheduler's file.
     has_jobs: bool,
 }
 
@@ -373,6 +387,7 @@ impl<'a> Neighbors<'a> {
         neighbors
     }
 
+    /// Returns `None` if `run` must not be listed. `labels` are the names of the tenant's stream labels.
     fn reason(&self, run: &Candidate, labels: &[String]) -> Option<Reason> {
         let key = run.key.as_str();
         if ID_KEYS.contains(&key) {

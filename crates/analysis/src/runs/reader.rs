@@ -1,4 +1,12 @@
 //! Reads what the diagnosis of a run needs: exact counts, and a bounded number of lines.
+//!
+//! A run can be too large to read, so it is read in up to three rounds:
+//!
+//! 1. The *tail*, which is the last lines of the run. For a small run, this is everything.
+//! 2. The first and last lines of its *sources* (log files or tasks), its errors, and the first NaN loss.
+//! 3. The lines that a preliminary diagnosis points to, such as those before the suspected cause.
+//!
+//! A *rank* is one of the run's parallel workers. *Heartbeats* are lines that keep coming although no work is done.
 
 mod collected;
 
@@ -12,18 +20,21 @@ use super::candidate::{Candidate, Scope};
 use crate::patterns::LEVEL;
 use crate::{Analyzer, Selection};
 
-/// The number of lines that are read from the end of each source, and the number added for each rank.
+/// The number of lines that are read from the end of each source.
 const TAIL_LINES: usize = 250;
+/// The number of lines that each rank adds to the tail.
 const RANK_LINES: usize = 4;
-/// Their number if its failure began before those.
+/// The maximum length of a tail. This many lines are read if a failure may have begun before the regular tail.
 const LONG_TAIL_LINES: usize = 5000;
-/// The number of its latest error lines that are read.
+/// How many of the run's latest error lines are read.
 const ERROR_LINES: usize = 2000;
-/// The number of sources whose ends are read, latest first, and the number whose first lines are.
+/// The maximum number of sources whose last lines are read.
 const MAX_SOURCES: usize = 256;
+/// The maximum number of sources whose first lines are read.
 const MAX_HEADS: usize = 2;
-/// The number of workers whose last lines are read separately, and the number of those lines.
+/// The maximum number of workers whose last lines are read separately, because they stopped before the tail.
 const MAX_QUIET_WORKERS: usize = 4;
+/// The number of lines in a targeted read, such as that of one worker.
 const WORKER_LINES: usize = 200;
 
 /// How much is read.
@@ -206,8 +217,8 @@ impl Reader<'_> {
         reads.collect()
     }
 
-    /// Before the tail, only the exception of a traceback was read. Its frames tell whether it was caught, and the next
-    /// lines whether the work went on.
+    /// Plans to read around a crash before the tail, of which only the exception line is known so far. The stack frames
+    /// tell whether the exception was caught, and the following lines tell whether the work went on.
     fn reads_around_survived_crash(&self, collected: &Collected, diagnosis: &Diagnosis) -> Vec<Read> {
         let Some(crash) = diagnosis.findings.first() else { return Vec::new() };
         let time = crash.time.0;
@@ -221,7 +232,7 @@ impl Reader<'_> {
         vec![Read::last(WORKER_LINES, before), Read::first(TAIL_LINES, after)]
     }
 
-    /// Heartbeats displace the last steps from the tail.
+    /// Plans to read the last lines that are not heartbeats, because heartbeats can push all progress out of the tail.
     fn reads_behind_heartbeats(&self, collected: &Collected, diagnosis: &Diagnosis) -> Vec<Read> {
         let heartbeats = &collected.evidence.heartbeats;
         if heartbeats.is_empty() {
@@ -240,7 +251,8 @@ impl Reader<'_> {
         reads
     }
 
-    /// The tracebacks of many ranks, or the stack of a JVM, can displace the first error from the tail.
+    /// Plans to read a longer tail of the source that has the cause. The tracebacks of many ranks, or the stack of a
+    /// JVM, can push the first error out of the regular tail.
     fn read_before_cause(&self, collected: &Collected, diagnosis: &Diagnosis) -> Option<Read> {
         let lines = &collected.evidence.lines;
         let cause = diagnosis.findings.first()?;

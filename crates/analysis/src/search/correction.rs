@@ -90,6 +90,7 @@ fn repair(found: &Captures<'_>, replacement: &str) -> String {
 /// Closes the quotes and brackets that are open at the end of `text`, and a selector that is open at a pipe.
 fn close_brackets(text: &str) -> String {
     let mut closed = String::new();
+    // The stack of closing quotes and brackets that are still missing, innermost last.
     let mut expected = Vec::new();
 
     let mut characters = text.chars();

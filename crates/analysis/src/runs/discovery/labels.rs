@@ -16,7 +16,7 @@ use crate::{Analyzer, Selection};
 
 /// Reading more than this takes a querier most of the default query timeout.
 const MAX_SCANNED_BYTES: u64 = 16 << 30;
-/// Each block takes about five requests, however small it is.
+/// The number of blocks is limited too, because reading even a small one takes about five storage requests.
 const MAX_SCANNED_BLOCKS: u64 = 512;
 
 /// The streams of a run. It is much smaller than a [`Candidate`], and a month can have 100,000 runs.
@@ -34,7 +34,7 @@ pub(super) async fn is_too_large(analyzer: &Analyzer, selection: &Selection) -> 
         return false;
     }
 
-    // Unlike index stats, this needs no list of all streams.
+    // A volume query is cheaper than index stats, which would list all streams. A step of 0 asks for one total.
     let query = VolumeQuery {
         tenant: analyzer.tenant.clone(),
         policy: analyzer.policy.clone(),
@@ -46,7 +46,7 @@ pub(super) async fn is_too_large(analyzer: &Analyzer, selection: &Selection) -> 
         target_labels: vec![SERVICE.to_owned()],
         by_name: true,
     };
-    // If this fails, the scan reports why.
+    // An error is ignored here, because the caller then scans the selection and reports the error of that scan.
     let Ok(QueryResponse { data: QueryData::Vector(names), stats, .. }) =
         analyzer.frontend.volume(query).await
     else {

@@ -1,4 +1,7 @@
 //! Converts the entries and summaries of a run into evidence, and workers back into queries.
+//!
+//! A *run* is one execution of a job, and its *evidence* is the lines and counts that its diagnosis uses. Each line
+//! has a *source* (its log file or task) and an *origin* (its host, and its *rank* among the parallel workers).
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -34,12 +37,14 @@ pub(crate) struct Collected {
     pub(crate) warnings: Vec<String>,
     /// Whether all lines were read.
     pub(super) is_complete: bool,
-    /// The time from which they were.
+    /// The time from which all lines were read.
     pub(super) tail_start: Timestamp,
-    /// The stage that extracts ranks from lines. Without one, a summary reads no lines.
+    /// The stage that extracts ranks from lines. It is empty if no line in the tail has a rank, so that counting does
+    /// not have to read the text of the lines.
     pub(super) rank_parser: String,
     /// If set, only the lines with this label count.
     only_named: Option<String>,
+    /// The label that tells the hosts of the run apart.
     host_key: &'static str,
     sources: BTreeMap<Arc<Source>, Extent>,
     /// The files of the workers that only paths tell apart.
@@ -91,6 +96,7 @@ impl Collected {
         names.into_iter().chain(HOST_KEYS).chain(INSTANCE_KEYS).chain(self.only_named.as_deref())
     }
 
+    /// Returns only those of an entry's labels that the diagnosis uses.
     fn project(&self, labels: &EntryLabels) -> Labels {
         Labels::from_pairs(self.label_names().filter_map(|name| Some((name, label(labels, name)?))))
     }
@@ -129,7 +135,7 @@ impl Collected {
     /// Returns the label that tells the hosts of the run apart.
     fn choose_host_key(&self, groups: &[Group]) -> &'static str {
         let tasks: BTreeSet<_> =
-            groups.iter().map(|group| self.blank_line(&group.labels).source.task.clone()).collect();
+            groups.iter().map(|group| self.line_template(&group.labels).source.task.clone()).collect();
         if tasks.len() > 1 {
             return TASK;
         }
@@ -141,7 +147,7 @@ impl Collected {
 
     fn count_group(&mut self, group: &Group) {
         let Group { labels, parsed_rank, extent } = group;
-        let Line { mut origin, source, level, .. } = self.blank_line(labels);
+        let Line { mut origin, source, level, .. } = self.line_template(labels);
         let is_named_by_path = (origin.rank.is_some() && labels.get(RANK).is_none())
             || (self.host_key == TASK && labels.get(TASK).is_none());
         origin.rank = origin.rank.or(*parsed_rank);
@@ -167,8 +173,8 @@ impl Collected {
         }
     }
 
-    /// Returns what the lines with `labels` have in common.
-    fn blank_line(&self, labels: &Labels) -> Line {
+    /// Returns a line without time and text that has the origin, source and level of the lines with `labels`.
+    fn line_template(&self, labels: &Labels) -> Line {
         let file = run_file(labels).unwrap_or_default();
         let mut source = file.source;
         if source.task.is_empty() {
@@ -191,15 +197,17 @@ impl Collected {
             return;
         }
 
-        let mut blanks = FxHashMap::default();
+        let mut templates = FxHashMap::default();
         for entry in entries {
             if !self.seen.insert((entry.timestamp, entry.stream, entry.identity)) {
                 continue;
             }
 
-            let blank =
-                blanks.entry(&*entry.labels).or_insert_with(|| self.blank_line(&self.project(&entry.labels)));
-            let mut line = Line { time: entry.timestamp, text: Line::decode(&entry.line), ..blank.clone() };
+            let template = templates
+                .entry(&*entry.labels)
+                .or_insert_with(|| self.line_template(&self.project(&entry.labels)));
+            let mut line =
+                Line { time: entry.timestamp, text: Line::decode(&entry.line), ..template.clone() };
             line.origin.rank = line.origin.rank.or_else(|| parse_rank(&line.text));
             self.bytes += size_of::<Line>() + line.text.len();
             self.evidence.lines.push(line);
@@ -209,11 +217,11 @@ impl Collected {
     /// Adds the first entries of one source.
     pub(super) fn add_head(&mut self, entries: &[LogEntry]) {
         let Some(first) = entries.first() else { return };
-        let blank = self.blank_line(&self.project(&first.labels));
+        let template = self.line_template(&self.project(&first.labels));
         let lines = entries.iter().map(|entry| Line {
             time: entry.timestamp,
             text: Line::decode(&entry.line),
-            ..blank.clone()
+            ..template.clone()
         });
         self.evidence.head.extend(lines);
     }
@@ -230,6 +238,8 @@ impl Collected {
     }
 
     /// Returns `query` narrowed to the lines of the worker `id`, and to those of the other workers.
+    ///
+    /// Uses the first of these that sets the worker apart: its files, its rank, its host, or both host and rank.
     pub(crate) fn worker_queries(
         &self,
         query: &str,
@@ -250,7 +260,7 @@ impl Collected {
         ranks.extend(id.rank.map(|rank| rank.to_string()));
         if !others.iter().any(|origin| ranks.contains(&rank_value(origin.rank))) {
             let own = WorkerQueries::by_label(parsed, RANK, &ranks).own;
-            // The launcher is none of the others.
+            // Lines without a rank are the launcher's, so the query for the other workers excludes them too.
             ranks.insert(String::new());
             return WorkerQueries { own, ..WorkerQueries::by_label(parsed, RANK, &ranks) };
         }
