@@ -1,4 +1,9 @@
-//! Splits a run into tasks, and those into attempts. A task ends as its last attempt does, and a run as its worst task.
+//! Splits a run into tasks and attempts, and combines their outcomes.
+//!
+//! A *run* is one execution of a job or workflow. A workflow has several *tasks*, and each restart of a task begins
+//! a new *attempt*. A task has the outcome of its last attempt, and a run has the outcome of its worst task.
+//!
+//! A *source* is a log file, or other lines whose order is known. A *verdict* is a scheduler's report of a state.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -56,6 +61,7 @@ pub(crate) fn diagnose(
         outcomes.push(context.task_outcome(events, &starts));
     }
 
+    // The worst status sorts first, and among equals, the earliest cause.
     outcomes.sort_by_key(|outcome| (outcome.status, outcome.findings.first().map(|finding| finding.time)));
     let status = outcomes.first().map_or(Status::Stopped, |outcome| outcome.status);
     let category = outcomes.first().and_then(Outcome::category);
@@ -63,10 +69,10 @@ pub(crate) fn diagnose(
     Diagnosis { status, category, findings, workers, restarts }
 }
 
-/// Adds to the statistics of a worker what counts of lines cannot show.
+/// Updates a worker's statistics with what line counts do not show: its latest step, and crashes without a level.
 fn record_event(workers: &mut BTreeMap<WorkerId, WorkerStats>, event: &Event<'_>) {
     if event.fault().is_some() {
-        // Not every crash has a level, and only the launcher may mention a worker.
+        // The worker may have no lines of its own, if only the launcher reports its fault.
         let stats = workers.entry(event.worker.clone()).or_default();
         if event.is_at_least(Severity::Caught) && !event.is_exit() && stats.extent.lines > 0 {
             stats.errors = stats.errors.max(1);
@@ -78,7 +84,8 @@ fn record_event(workers: &mut BTreeMap<WorkerId, WorkerStats>, event: &Event<'_>
     }
 }
 
-/// Returns the events of each task in the order of its attempts. If the source names no task, the next verdict does.
+/// Returns the events of each task in the order of its attempts. An event whose source names no task belongs to the
+/// task that the next verdict names, so the events are visited backward.
 fn split_tasks(events: Vec<Event<'_>>) -> Vec<Vec<Event<'_>>> {
     let mut named = events.iter().rev().find_map(verdict_task).unwrap_or_default();
     let mut tasks = BTreeMap::<&str, Vec<Event<'_>>>::new();
@@ -117,7 +124,8 @@ impl Context<'_> {
             self.new_containers(events),
         ];
 
-        // Each way may find the same restart, at a different line.
+        // Several methods may detect the same restart at different lines, so their results cannot be merged. Use the
+        // method that found the most, but begin the last attempt at the latest restart that any method found.
         let latest = restarts.iter().flatten().max().copied();
         let mut starts = restarts.into_iter().max_by_key(Vec::len).unwrap_or_default();
         starts.pop();
@@ -126,7 +134,7 @@ impl Context<'_> {
         starts
     }
 
-    /// A new container supersedes a failure only once it makes progress.
+    /// Returns where a new container took over. It counts as a new attempt only if some work follows.
     fn new_containers(&self, events: &[Event<'_>]) -> Vec<usize> {
         let Some(last_work) = events.iter().rfind(|event| shows_work(event)) else { return Vec::new() };
 
@@ -137,7 +145,7 @@ impl Context<'_> {
         starts
     }
 
-    /// Returns the outcome of the last attempt, with the cause of the one before.
+    /// Returns the outcome of the last attempt. If the previous attempt failed, adds its cause as a recovered finding.
     fn task_outcome(&self, events: &[Event<'_>], starts: &[usize]) -> Outcome {
         let [.., previous, last] = *starts else { return self.attempt_outcome(events) };
 
@@ -228,13 +236,14 @@ fn appended_runs(events: &[Event<'_>]) -> Vec<usize> {
 
 /// Returns where work resumed after an exit or a requeue.
 fn relaunches(events: &[Event<'_>]) -> Vec<usize> {
-    // A position in one file does not divide another.
+    // The order of lines across files is unknown, so a restart in one file cannot be located in another.
     let has_one_source = events.iter().all(|event| event.source == events[0].source);
     if !has_one_source || !events.iter().any(|event| event.is_exit() || is_requeue(event)) {
         return Vec::new();
     }
 
     let timeline = Timeline::new(events);
+    // The overtaken faults are those after which the work went on.
     let mut ends = Faults::new(&timeline, Liveness::Final).overtaken;
     ends.retain(|fault| fault.is_exit());
     ends.extend(events.iter().filter(|event| is_requeue(event) && outcome::is_resumed(&timeline, event)));

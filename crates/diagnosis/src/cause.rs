@@ -2,6 +2,13 @@
 //!
 //! When one rank fails, the others fail too, and often more loudly. Time alone does not identify the cause: clocks
 //! differ between hosts, and a rank that is killed or hangs logs nothing.
+//!
+//! - A *worker* or *rank* is one of a job's parallel processes. Its *peers* are the other ranks, and a *collective*
+//!   is an operation in which they all wait for each other. The *launcher* starts them and reports their exits.
+//! - A *fault* is an error line, an exception or an exit. It is *overtaken* if the work went on after it, and
+//!   otherwise *standing*. A *complaint* is an ordinary line with a word such as `failed`.
+//! - The *distance* between two events is the number of routine lines between them.
+//! - A *local* category, such as out of memory, cannot have been caused by another process.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,7 +29,7 @@ const MIN_WORKERS_FOR_OUTLIER: usize = 3;
 pub(crate) struct Suspects<'s, 'a> {
     timeline: &'s Timeline<'a>,
     workers: &'s [&'s WorkerId],
-    /// In order.
+    /// The standing faults in log order, without those that follow the loss of a peer.
     faults: Vec<&'a Event<'a>>,
     overtaken: &'s [&'a Event<'a>],
     /// The fault that describes each worker best.
@@ -105,8 +112,9 @@ impl<'s, 'a> Suspects<'s, 'a> {
         faults.find(|fault| fault.category() == Category::Hardware).map(Cause::Error)
     }
 
-    /// A worker that made progress without the silent ones did not need them. Their silence explains its error only if
-    /// that is a timeout, or if several workers have one.
+    /// Blames the workers that stopped logging progress, unless there is a crash that their silence cannot explain.
+    /// A worker that made progress without them did not need them, so their silence explains only a timeout, or the
+    /// crashes of several workers.
     fn ranks_that_fell_behind(&self) -> Option<Cause<'a>> {
         let crashes = self.by_worker.values().filter(|fault| is_crash(fault)).count();
         let is_independent = self.own_crash().is_some_and(|crash| {
@@ -126,9 +134,10 @@ impl<'s, 'a> Suspects<'s, 'a> {
     fn own_crash(&self) -> Option<&'a Event<'a>> {
         let crashes: Vec<_> = self.faults.iter().copied().filter(|fault| is_crash(fault)).collect();
         let uncaught = crashes.iter().position(|crash| crash.is_at_least(Severity::Fatal));
-        let killed = self.first(Role::Killed);
+        let killed = self.best_with_role(Role::Killed);
 
-        // Of exceptions that may have been handled, the last before the end is the least likely to have been.
+        // Prefer the first uncaught exception. Otherwise take the last one before the end, because the program has most
+        // likely handled the earlier ones.
         let position =
             uncaught.or_else(|| crashes.iter().rposition(|crash| !crash.follows(self.end))).unwrap_or(0);
         let Some(crash) = crashes.get(..=position).and_then(|crashes| self.start_of_burst(crashes)) else {
@@ -146,11 +155,13 @@ impl<'s, 'a> Suspects<'s, 'a> {
         let is_other_rank = crash.worker.is_known()
             && killed.worker.is_known()
             && self.by_worker[&killed.worker].index == killed.index;
+        // Lines from a file may carry the time at which they were read, so their timestamps prove nothing.
         let is_timed = crash.line.source.file.is_empty();
         crash.follows(killed) || (is_other_rank && is_timed && killed.since(crash) < MAX_CLOCK_SKEW)
     }
 
-    /// Returns the first fault of the burst with which `faults` end. Each worker has its own lines in between.
+    /// Returns the first fault of the burst with which `faults` end. The fault of another worker belongs to the burst
+    /// at any distance, because the lines of the workers are interleaved.
     fn start_of_burst(&self, faults: &[&'a Event<'a>]) -> Option<&'a Event<'a>> {
         let (last, earlier) = faults.split_last()?;
         let mut first = *last;
@@ -167,10 +178,11 @@ impl<'s, 'a> Suspects<'s, 'a> {
         Some(first)
     }
 
-    /// If ranks fail in a collective, the cause is the one that did something else.
+    /// If ranks failed while waiting for a peer, blames the rank that behaved differently: it had an error of its own,
+    /// exited, or went silent.
     fn what_peers_waited_for(&self) -> Option<Cause<'a>> {
-        let disconnect = self.first(Role::LostConnection);
-        let peer = self.first(Role::Peer).or(disconnect)?;
+        let disconnect = self.best_with_role(Role::LostConnection);
+        let peer = self.best_with_role(Role::Peer).or(disconnect)?;
 
         let mut others: Vec<_> =
             self.by_worker.values().copied().filter(|fault| fault.worker.is_known()).collect();
@@ -204,7 +216,8 @@ impl<'s, 'a> Suspects<'s, 'a> {
         if uncaught.is_some() && self.end.is_exit() {
             return uncaught.map(Cause::Error);
         }
-        if let Some(signal) = self.first(Role::Terminated).filter(|signal| !signal.follows(self.end)) {
+        if let Some(signal) = self.best_with_role(Role::Terminated).filter(|signal| !signal.follows(self.end))
+        {
             return Some(Cause::Error(signal));
         }
 
@@ -233,8 +246,9 @@ impl<'s, 'a> Suspects<'s, 'a> {
         !event.follows(self.end) && self.timeline.distance(event, self.end) <= max_lines
     }
 
+    /// The last resort: returns the event that best shows the failure, although it gives no reason.
     fn least_vague(&self) -> Cause<'a> {
-        let exit = self.first(Role::Exit);
+        let exit = self.best_with_role(Role::Exit);
         // A wrapper's exception names the command, and may quote its output.
         let exception = self.faults.iter().copied().find(|fault| {
             fault.has_role(Role::Wrapper)
@@ -259,7 +273,7 @@ impl<'s, 'a> Suspects<'s, 'a> {
     fn describe_silence(&self, workers: &[WorkerId]) -> Vec<Finding> {
         let mut findings = silence::findings(self.timeline, workers);
         if let Some(finding) = findings.first_mut()
-            && let Some(peer) = self.first(Role::Peer).or(self.first(Role::LostConnection))
+            && let Some(peer) = self.best_with_role(Role::Peer).or(self.best_with_role(Role::LostConnection))
         {
             let consequence = peer.to_finding(FindingKind::FollowUp).summary();
             finding.message += &format!("; then {consequence}");
@@ -292,13 +306,14 @@ impl<'s, 'a> Suspects<'s, 'a> {
         texts.join("\n")
     }
 
-    /// Returns the worker of `error`. If its line names none, the launcher or a silence tells.
+    /// Returns the worker of `error`. If the line names none, this is the worker whose exit the launcher reports,
+    /// or else the first that fell behind.
     fn owner(&self, error: &Event<'_>) -> WorkerId {
         if error.worker.is_known() || !error.has_role(Role::Specific) {
             return error.worker.clone();
         }
 
-        // A task of srun is often a whole launcher, or the only process.
+        // Reports of Slurm's `srun` are skipped, because its task is often a whole launcher and not a rank.
         let exit = self
             .faults
             .iter()
@@ -318,7 +333,7 @@ impl<'s, 'a> Suspects<'s, 'a> {
         if let [only] = spared[..]
             && silent.is_empty()
             && self.workers.len() >= MIN_WORKERS_FOR_OUTLIER
-            && self.first(Role::Peer).is_none()
+            && self.best_with_role(Role::Peer).is_none()
             && self.timeline.step(only).is_some()
             && !completion::has_completed(self.timeline, only)
         {
@@ -329,7 +344,7 @@ impl<'s, 'a> Suspects<'s, 'a> {
         silent
     }
 
-    /// Describes an event that does not say why its process ended, with the lines that may.
+    /// Describes an event that does not say why its process ended, and adds the preceding lines as possible hints.
     fn with_last_lines(&self, event: &Event<'_>, kind: FindingKind) -> Finding {
         // Unless the launcher prefixes its output, a worker's last words name no rank.
         let is_prefixed = self.timeline.step(&event.worker).is_some();
@@ -358,11 +373,13 @@ impl<'s, 'a> Suspects<'s, 'a> {
         workers
     }
 
+    /// Returns `true` if `worker` has no fault, or was only told to stop.
     fn is_quiet(&self, worker: &WorkerId) -> bool {
         self.by_worker.get(worker).is_none_or(|fault| fault.has_role(Role::Terminated))
     }
 
-    fn first(&self, role: Role) -> Option<&'a Event<'a>> {
+    /// Returns the most informative fault with `role`, and the earliest among equals.
+    fn best_with_role(&self, role: Role) -> Option<&'a Event<'a>> {
         self.faults.iter().copied().filter(|fault| fault.has_role(role)).min_by_key(|fault| vagueness(fault))
     }
 }
@@ -374,6 +391,7 @@ fn is_crash(fault: &Event<'_>) -> bool {
 /// Orders faults by how little they say about why a worker ended.
 fn vagueness(fault: &Event<'_>) -> impl Ord + use<> {
     let role = fault.fault().map(|fault| fault.role);
+    // Roles are ordered from most to least informative, and those up to `Peer` give a reason.
     let explains = fault.is_at_least(Severity::Caught) && role <= Some(Role::Peer);
     (!explains, role)
 }

@@ -1,4 +1,13 @@
 //! Decides from the wording of a run without a failure whether it did all its work.
+//!
+//! There are three signs of completion:
+//!
+//! 1. A worker announces it, as in `Training completed`.
+//! 2. The *counter* of the main loop reaches its total, as in `epoch 10/10`.
+//! 3. A log ends with *closing words* such as `Total time`, a single word such as `done`, or a full progress bar.
+//!
+//! The weaker a [`Claim`] of completion is, the fewer lines may follow it. The rules are also stricter while the log
+//! is still live. A [`Trail`] holds the routine lines and the progress of one worker or one source (log file).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,17 +21,17 @@ use crate::timeline::{Liveness, MAX_CLOCK_SKEW, Timeline, Trail, after};
 
 /// The number of lines, such as results, that may follow closing words or a full bar.
 const MAX_EPILOGUE_LINES: usize = 12;
-/// The same after a single word, or if the main loop did not reach its end.
+/// The number of lines that may follow a single word, or closing words if the main loop did not reach its end.
 const MAX_LAST_LINES: usize = 4;
 /// A counter up to this number may count the stages of a script.
 const MAX_STAGES: u64 = 9;
 /// A loop is near its end in the last of this many equal parts.
 const LOOP_PARTS: u64 = 20;
 
-/// Returns `true` if a worker says so, the main loop reached its end, or a source ends like a finished program.
+/// Returns `true` if the run shows any of the three signs of completion.
 pub(crate) fn is_complete(timeline: &Timeline<'_>, liveness: Liveness) -> bool {
     let counter = outermost_counter(timeline);
-    timeline.workers.values().any(|trail| says_so(timeline, trail))
+    timeline.workers.values().any(|trail| announces_completion(timeline, trail))
         || counter.is_some_and(|counter| reached_last_step(timeline, counter, liveness))
         || timeline.sources.values().any(|trail| has_an_ending(timeline, trail, counter, liveness))
 }
@@ -39,7 +48,8 @@ fn reached_last_step(timeline: &Timeline<'_>, counter: Counter, liveness: Livene
     liveness == Liveness::Final && is_one_short && starts_at_zero(timeline, counter)
 }
 
-/// Scripts number their stages too, and announce each before its work.
+/// Returns `true` if `counter` numbers the stages of a script, as in `Step 3/3: upload results`. A stage is announced
+/// before its work, so reaching the last one proves nothing.
 fn counts_stages(timeline: &Timeline<'_>, counter: Counter) -> bool {
     let ends_in_prose = timeline
         .last_progress()
@@ -56,9 +66,10 @@ fn has_an_ending(
     counter: Option<Counter>,
     liveness: Liveness,
 ) -> bool {
-    let is_unfinished = counter.is_some_and(is_early);
+    let is_unfinished = counter.is_some_and(is_far_from_total);
     match liveness {
         Liveness::Live if is_unfinished => false,
+        // While more lines may arrive, no line may follow the closing words.
         Liveness::Live => has_unique_closing_words(timeline, trail, 0),
         Liveness::Final if is_unfinished => has_unique_closing_words(timeline, trail, MAX_LAST_LINES),
         Liveness::Final => {
@@ -70,7 +81,7 @@ fn has_an_ending(
 }
 
 /// Returns `true` if a worker logged its completion, and training did not go on afterward.
-fn says_so<'a>(timeline: &Timeline<'a>, trail: &Trail<'a>) -> bool {
+fn announces_completion<'a>(timeline: &Timeline<'a>, trail: &Trail<'a>) -> bool {
     let Some(done) = trail.completion(Claim::Sentence) else { return false };
     let scope = if done.worker.rank.is_some() { timeline.process(done) } else { timeline.source(done) };
     let last = after(&scope.progress, done).last().and_then(|event| event.progress.as_ref());
@@ -79,8 +90,8 @@ fn says_so<'a>(timeline: &Timeline<'a>, trail: &Trail<'a>) -> bool {
     !scope.trains_after(done) && !has_begun_more && overtakers(timeline, trail).is_empty()
 }
 
-/// Returns `true` if `worker` has completed its own work, even if others have more to do. A completion that workers
-/// log and then train on is only that of a stage.
+/// Returns `true` if `worker` has completed its own work, even if others have more to do. If workers announce a
+/// completion and then continue to train, the announcement only marked the end of a stage.
 pub(crate) fn has_completed(timeline: &Timeline<'_>, worker: &WorkerId) -> bool {
     let Some(trail) = timeline.workers.get(worker) else { return false };
     trail.completion(Claim::Sentence).is_some()
@@ -91,7 +102,7 @@ fn resumes(trail: &Trail<'_>) -> bool {
     trail.completion(Claim::Sentence).is_some_and(|done| trail.trains_after(done))
 }
 
-/// Returns the workers that went to a later step than that of `trail` after its completion.
+/// Returns the workers that kept training, and reached a later step, after the worker of `trail` had completed.
 fn overtakers<'t, 'a>(timeline: &'t Timeline<'a>, trail: &Trail<'_>) -> Vec<&'t Trail<'a>> {
     let Some(done) = trail.completion(Claim::Sentence) else { return Vec::new() };
     let Some(own_last) = trail.progress.last() else { return Vec::new() };
@@ -114,7 +125,7 @@ fn overtakers<'t, 'a>(timeline: &'t Timeline<'a>, trail: &Trail<'_>) -> Vec<&'t 
 struct LoopKey {
     has_total: bool,
     unit: Unit,
-    /// Of bars, the longest is the main one.
+    /// The total of a progress bar. The bar with the largest total is taken for the main loop.
     bar_length: Option<u64>,
 }
 
@@ -133,6 +144,7 @@ fn outermost_counter(timeline: &Timeline<'_>) -> Option<Counter> {
     let mut restarted = BTreeSet::new();
     for counter in counters(timeline) {
         let previous = latest.insert(LoopKey::new(counter), counter);
+        // A counter that falls below half of its previous position has started over.
         if previous.is_some_and(|previous| previous.position / 2 > counter.position) {
             restarted.insert((counter.unit, counter.total));
         }
@@ -172,11 +184,12 @@ fn all_progress<'a>(timeline: &Timeline<'a>) -> impl Iterator<Item = &'a Progres
     timeline.events.iter().filter_map(|event| event.progress.as_ref())
 }
 
-/// A loop is logged at intervals, which need not include its end.
-fn is_early(counter: Counter) -> bool {
+/// Returns `true` if `counter` is clearly short of its total. The margin allows for loops that log only at intervals.
+fn is_far_from_total(counter: Counter) -> bool {
     counter.total.is_some_and(|total| counter.position < total - total.div_ceil(LOOP_PARTS))
 }
 
+/// Returns `true` if the loop probably counts from 0, so that its last position is one less than its total.
 fn starts_at_zero(timeline: &Timeline<'_>, counter: Counter) -> bool {
     // The start of a long loop may not have been read, and it is unlikely to break off just before its end.
     const LONG_LOOP: u64 = 99;
@@ -190,7 +203,7 @@ fn is_in_inner_loop(timeline: &Timeline<'_>, liveness: Liveness) -> bool {
     let mut last_lines =
         timeline.sources.values().filter_map(|trail| trail.routine.last()?.progress.as_ref());
     last_lines.any(|progress| {
-        progress.counters.iter().copied().any(is_early) || (is_live && progress.is_short_of_total())
+        progress.counters.iter().copied().any(is_far_from_total) || (is_live && progress.is_short_of_total())
     })
 }
 
@@ -199,6 +212,8 @@ fn has_unique_closing_words(timeline: &Timeline<'_>, trail: &Trail<'_>, max_late
     is_unique && has_closing_words(timeline, trail, Claim::Closing, max_later_lines)
 }
 
+/// Returns `true` if `trail` ends with a completion at least as strong as `claim`, followed by at most
+/// `max_later_lines` lines that begin no new work.
 fn has_closing_words(
     timeline: &Timeline<'_>,
     trail: &Trail<'_>,
@@ -209,7 +224,8 @@ fn has_closing_words(
     let mut later = after(&trail.routine, words).to_vec();
     later.retain(|line| !is_warning(line));
 
-    // A script that runs a program several times ends as each of them does.
+    // Words at the very end count even if they occurred before, because a script may run a program several times.
+    // A numbered word, as in `shard 3 done`, may end just one item, so it must pass the checks below.
     let is_numbered = claim == Claim::Word && words.text.contains(|c: char| c.is_ascii_digit());
     let announces_result = words.text.ends_with(':');
     let is_the_end = later.is_empty() || (announces_result && later.len() == 1);

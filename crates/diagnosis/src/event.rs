@@ -1,4 +1,8 @@
 //! The events of a run, which `extract` produces and the later stages read.
+//!
+//! A *run* is one execution of a job, and an *attempt* lasts until a restart. A *row* is one line of text without
+//! its prefixes. A *source* is a log file, or other lines whose order is known. A *worker* or *rank* is one of the
+//! job's parallel processes.
 
 use std::time::Duration;
 
@@ -64,7 +68,7 @@ pub(crate) enum Severity {
 /// What a fault explains, from most to least.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Role {
-    /// It says what went wrong.
+    /// The message says what went wrong.
     Specific,
     /// A signal ended the process before it could say anything.
     Killed,
@@ -78,7 +82,7 @@ pub(crate) enum Role {
     Terminated,
     /// The process exited with a code.
     Exit,
-    /// It only reports that something else failed.
+    /// The message only reports that something else failed.
     Wrapper,
 }
 
@@ -91,7 +95,7 @@ pub(crate) enum Claim {
     Closing,
     /// A sentence such as `Training completed`. A wrapper script prints it after a crash too.
     Sentence,
-    /// The word of a framework or a launcher.
+    /// A framework or a launcher reports the completion.
     Framework,
 }
 

@@ -8,7 +8,7 @@ use skald_model::Timestamp;
 use crate::workers::Roster;
 use crate::{Activity, Diagnosis, Heartbeats, Origin, attempts, extract, normalize};
 
-/// The length beyond which a line loses its middle.
+/// A longer line is shortened by cutting out its middle.
 const MAX_LINE_BYTES: usize = 32 << 10;
 
 /// What is known about a run.
@@ -21,7 +21,8 @@ pub struct Evidence {
     /// The first lines of the sources whose start is not in `lines`. They count only for the [`Facts`](crate::Facts),
     /// because a gap after their steps would look like silence.
     pub head: Vec<Line>,
-    /// If there are any, `lines` must also include the last other lines of the run and of each of their origins.
+    /// The lines that processes keep repeating without making progress. If there are any, `lines` must also include
+    /// the last non-heartbeat lines of the run, and of each process that sends heartbeats.
     pub heartbeats: Heartbeats,
 }
 
@@ -40,7 +41,7 @@ pub struct Line {
     pub text: String,
 }
 
-/// Lines whose order is known.
+/// A sequence of lines whose order is known, such as a log file.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Source {
     /// The task of a workflow, or empty.

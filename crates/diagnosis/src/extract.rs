@@ -1,4 +1,8 @@
 //! Stage 3: turns rows into events.
+//!
+//! A *row* is one line of text without its prefixes. Its *meanings* are the sections of `messages.txt` that match
+//! it. Most rows become one event each. A row that reports an error also opens a *trace* for its process, which
+//! absorbs the following stack frames and details into the same event.
 
 mod exits;
 pub(crate) mod progress;
@@ -27,7 +31,7 @@ const VERDICTS: [(Meaning, Verdict); 7] = [
     (Meaning::ContainerCompleted, Verdict::ContainerCompleted),
 ];
 
-/// A measure of a model with its value.
+/// A quality metric of a model with its value, such as `accuracy: 0.9`.
 static QUALITY: Pattern =
     Pattern::new(r"(?i)(?:loss|accuracy|reward|perplexity|(?:\b|_)(?:acc|auc|rmse|mae|f1|ppl|bleu))\W+\d");
 
@@ -59,6 +63,7 @@ pub(crate) fn events<'a>(rows: Vec<Row<'a>>, roster: &Roster) -> Vec<Event<'a>> 
             None => classify(&row, meanings, progress.as_ref()),
         };
 
+        // Reports of a launcher or a scheduler are never part of a trace.
         let stands_alone = exit.is_some() || matches!(kind, Some(Kind::Verdict(_) | Kind::Start));
         if !stands_alone && process.extend_trace(&row, meanings, &mut events) {
             continue;
@@ -102,11 +107,12 @@ impl Process {
         offer == Offer::Taken
     }
 
-    /// Notes that `row` begins the next event.
+    /// Opens a trace if `row`, which is about to become the next event, starts a traceback or reports an error. A plain
+    /// error does not interrupt an open traceback.
     fn begin(&mut self, row: &Row<'_>, meanings: Meanings, kind: Kind, events: &mut [Event<'_>]) {
         let is_trace = meanings.has_any(&[Meaning::TraceHeader, Meaning::Frame, Meaning::Exception]);
-        let is_free = self.trace.as_ref().is_none_or(|trace| !trace.is_traceback());
-        if is_trace || (is_free && matches!(kind, Kind::Fault(_))) {
+        let is_outside_traceback = self.trace.as_ref().is_none_or(|trace| !trace.is_traceback());
+        if is_trace || (is_outside_traceback && matches!(kind, Kind::Fault(_))) {
             self.end_trace(events);
             self.trace = Some(Trace::new(events.len(), row, meanings, self.announcement));
         }
@@ -136,6 +142,7 @@ fn classify(row: &Row<'_>, meanings: Meanings, progress: Option<&Progress>) -> O
     }
 
     let severity = severity(row, meanings);
+    // `None` sorts lowest, so this accepts rows that are no fault or only an error line.
     if severity <= Some(Severity::Error) && has_nan(&row.text) {
         return Some(Kind::Nan);
     }
@@ -196,6 +203,7 @@ pub(crate) fn role(message: &str) -> Role {
     }
 }
 
+/// Returns how strongly a row claims that the whole run has completed, if at all.
 fn claim(text: &str, meanings: Meanings, progress: Option<&Progress>) -> Option<Claim> {
     if meanings.has(Meaning::FrameworkDone) {
         return Some(Claim::Framework);
@@ -216,7 +224,7 @@ fn claim(text: &str, meanings: Meanings, progress: Option<&Progress>) -> Option<
     if is_partial { None } else { Some(claim) }
 }
 
-/// Returns `true` if a diagnosis or a curve would miss `text`: it has training progress, or says how a run ended.
+/// Returns `true` if diagnoses or curves need `text`, because it has training progress or says how a run ended.
 pub fn is_evidence(text: &str) -> bool {
     let lines = [Line { text: text.to_owned(), ..Line::default() }];
     events(normalize::rows(&lines), &Roster::default()).iter().any(|event| {

@@ -1,4 +1,4 @@
-//! What a table of runs shows beside the outcome.
+//! The duration, final loss and settings of a run, which a table of runs shows beside the outcome.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,14 +14,14 @@ use crate::pattern::Pattern;
 use crate::timeline::MAX_CLOCK_SKEW;
 use crate::{Evidence, Line, settings};
 
-/// The number of lines with a loss from which its name is chosen.
+/// How many of the last lines that mention a loss are examined to decide which field is the training loss.
 const LOSS_LINES: usize = 12;
-/// Only the end of a longer line is searched for a loss, because it is a bar with its redraws.
+/// In a line with the redraws of a progress bar, only this many bytes at the end are searched for a loss.
 const MAX_LOSS_BYTES: usize = 2048;
 /// The number of lines at each end of a file that are searched for a time.
 const TIME_LINES: usize = 100;
 const MAX_SETTINGS: usize = 200;
-/// Timestamps in the text that are further apart belong to the data, or to runs that share a file.
+/// A longer duration is implausible. Its timestamps probably come from the data, or from runs that share a file.
 const MAX_DURATION: Duration = Duration::from_hours(60 * 24);
 
 static LOSS: Pattern = Pattern::new("(?i)loss");
@@ -49,6 +49,7 @@ impl Facts {
             sources.entry(&*line.source).or_default().push(line);
         }
 
+        // Lines from files may carry the time at which they were read, so only other lines have reliable timestamps.
         let is_timed = sources.keys().all(|source| source.file.is_empty());
         let duration = if is_timed {
             Some(span(extent))
@@ -65,7 +66,8 @@ impl Facts {
     }
 }
 
-/// Returns `true` if `lines` are from files that were each read in one go, and have the time of that.
+/// Returns `true` if `lines` are from files that were each read in one go, so that their timestamps tell when they
+/// were read and not when they were written.
 pub(crate) fn was_loaded_at_once<'a>(lines: impl Iterator<Item = &'a Line>) -> bool {
     let mut files = BTreeMap::<&str, Extent>::new();
     for line in lines {
@@ -78,7 +80,8 @@ fn span(extent: Extent) -> Duration {
     extent.last.since(extent.first)
 }
 
-/// Takes the longest of the times that the files took to arrive, that their timestamps span, and that they state.
+/// Returns the longest of three estimates: the time over which a file's lines arrived, the span of the timestamps
+/// in the text, and an elapsed time that a line states.
 fn duration_of_files<'a>(files: impl Iterator<Item = &'a [&'a Line]>) -> Option<Duration> {
     let mut durations = Vec::new();
     let mut written = Extent::default();

@@ -1,4 +1,5 @@
-//! Finds the lines that workers only repeat. They show that a process exists, but not that it makes progress.
+//! Finds *heartbeats*: lines that a process keeps repeating at the end of its log, such as `12:00:05 still alive`.
+//! They show that the process exists, but not that it makes progress.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -7,10 +8,11 @@ use std::time::Duration;
 use crate::pattern::Pattern;
 use crate::{Line, Origin};
 
-/// These two bound the size of [`Heartbeats::patterns`].
+/// The maximum number of [`Heartbeats::patterns`].
 const MAX_PATTERNS: usize = 8;
+/// A longer line is never a heartbeat, which bounds the length of a pattern.
 const MAX_LINE_BYTES: usize = 400;
-/// The maximum length of [`Heartbeats::origins`]. Each takes a query.
+/// The maximum length of [`Heartbeats::origins`], because the server runs one more query for each origin.
 const MAX_ORIGINS: usize = 4;
 
 static NUMBER: Pattern = Pattern::new("[0-9]+");
@@ -33,7 +35,7 @@ pub struct Heartbeats {
 }
 
 impl Heartbeats {
-    /// Heartbeats show no hang in a run that is shorter than this.
+    /// A shorter run cannot be diagnosed as hanging, so its heartbeats need not be found.
     pub const MIN_DURATION: Duration = crate::silence::MAX_QUIET_TIME;
 
     /// Finds the heartbeats in `lines`, which must be sorted by time.
@@ -93,8 +95,9 @@ impl<'a> Repetition<'a> {
     }
 }
 
-/// Returns a regular expression for the lines that say the same as `line`, at any time and on any rank. Any other number
-/// may count work, unless the line calls itself a heartbeat.
+/// Returns a regular expression for the repetitions of `line`. Times and process numbers may differ between them.
+/// Other numbers must be equal, because they may show progress. If the line calls itself a heartbeat, only its
+/// [`COUNTER`]s must be equal.
 fn pattern(line: &Line) -> Option<String> {
     let text = line.text.as_str();
     if text.len() > MAX_LINE_BYTES || text.trim().is_empty() {

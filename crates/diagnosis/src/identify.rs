@@ -2,6 +2,15 @@
 //!
 //! The server applies this to the label `filename` when it is queried, so runs are the same whichever program sent
 //! the files.
+//!
+//! A *run* is one execution of a job. Its files differ only in the output stream, the *rank* (the number of a
+//! parallel worker), the task or the attempt:
+//!
+//! ```text
+//! logs/train-4711.out, logs/train-4711.err   run logs/train-4711
+//! exp/train_rank3.log                        run exp/train, rank 3
+//! exp/attempt_1/3/stderr.log                 run exp, attempt 1, rank 3
+//! ```
 
 use std::collections::BTreeMap;
 
@@ -10,7 +19,7 @@ use skald_model::Timestamp;
 use crate::pattern::Pattern;
 use crate::{Line, Source};
 
-/// Words by which the files and directories of one run differ.
+/// Names for standard output and standard error, in which the paths of one run may differ.
 const STREAM_WORDS: [&str; 10] =
     ["out", "err", "outs", "errs", "output", "error", "outputs", "errors", "stdout", "stderr"];
 const SEPARATORS: [char; 3] = ['.', '_', '-'];
@@ -35,13 +44,14 @@ const JOB_STATES: [&str; 12] = [
 /// The shortest abbreviation of a state that is recognized.
 const MIN_STATE_LEN: usize = 6;
 
+/// The suffixes that log rotation and compression add, such as the `.1.gz` of `train.log.1.gz`.
 static ROTATION: Pattern =
     Pattern::new(r"(\.(?:log|out|err))\.\d\d?(?:\.(?:gz|zst|bz2|zip|lz4))?$|\.(?:gz|zst|bz2|zip|lz4)$");
-/// PBS and Grid Engine put the job ID into the extension.
+/// The extension of a log. PBS and Grid Engine put the job ID there (`.o4711`), which the groups capture.
 static EXTENSION: Pattern =
     Pattern::new(r"(?i)(?:\.(?:log|txt|jsonl|(?:std)?(?:out|err)|o|e))+$|(\.)[oe](\d[\d.-]*)$");
 static RANK: Pattern = Pattern::new(r"(?i)(?:^|[._-])rank[._-]?(\d{1,6})$");
-/// The rank of a matrix.
+/// Names such as `lora_rank8`, in which "rank" is that of a matrix and not of a worker.
 static LOW_RANK: Pattern = Pattern::new(r"(?i)(?:lora|low|svd).*rank");
 static LONG_NUMBER: Pattern = Pattern::new(r"\d{3,}(?:[_-]\d+)?");
 /// Slurm's `%j` or `%A_%a`, beside a job name or a node name.
@@ -216,27 +226,28 @@ fn is_boundary(c: char) -> bool {
     !c.is_alphabetic()
 }
 
-/// Returns a name for each of the distinct [`RunFile::run`] paths: its shortest end that tells it from the others.
+/// Returns a name for each of the distinct [`RunFile::run`] paths: its shortest unique suffix of whole components.
 pub fn short_names<'a>(runs: &[&'a str]) -> Vec<&'a str> {
     let mut counts = BTreeMap::<&str, usize>::new();
-    for end in runs.iter().flat_map(|run| ends(run)) {
+    for end in runs.iter().flat_map(|run| suffixes(run)) {
         *counts.entry(end).or_default() += 1;
     }
     runs.iter()
-        .map(|run| ends(run).find(|end| counts[end] == 1 && !needs_parent(end)).unwrap_or(run))
+        .map(|run| suffixes(run).find(|end| counts[end] == 1 && !needs_parent(end)).unwrap_or(run))
         .collect()
 }
 
-/// Returns `true` if `name` is an end of the [`RunFile::run`] path `run`.
+/// Returns `true` if `name` consists of the last components of the [`RunFile::run`] path `run`.
 pub fn has_name(run: &str, name: &str) -> bool {
-    ends(run).any(|end| end == name)
+    suffixes(run).any(|end| end == name)
 }
 
 /// Returns the last component of `path`, then the last two, and so on.
-fn ends(path: &str) -> impl Iterator<Item = &str> {
+fn suffixes(path: &str) -> impl Iterator<Item = &str> {
     path.rmatch_indices('/').map(|(slash, _)| &path[slash + 1..]).chain([path])
 }
 
+/// Returns `true` if `name` is too generic without its directory, such as `train` or the date of an Airflow run.
 fn needs_parent(name: &str) -> bool {
     let is_dag_run = DATE.is_match(name.rsplit("__").next().unwrap_or(name));
     !name.contains('/') && (is_dag_run || COMMON_NAMES.contains(&name))
@@ -266,6 +277,7 @@ impl Accounting {
     /// Returns the state of the job that wrote `file`, as a line to append to its [`Evidence`](crate::Evidence).
     pub fn line(&self, file: &RunFile, time: Timestamp) -> Option<Line> {
         let ids = candidate_job_ids(file)?;
+        // In reverse order, the innermost directory that contains the file comes first.
         let mut tables =
             self.tables.iter().rev().filter(|(directory, _)| file.source.file.starts_with(*directory));
         let (id, state) =
@@ -283,7 +295,7 @@ impl Accounting {
 
 /// Returns the numbers in the name and the directory of a run that may be its job ID, most specific first.
 fn candidate_job_ids(file: &RunFile) -> Option<Vec<String>> {
-    let name = ends(&file.run).take(2).last()?;
+    let name = suffixes(&file.run).take(2).last()?;
 
     let mut ids = Vec::new();
     for number in LONG_NUMBER.find_all(name) {
@@ -315,7 +327,8 @@ impl Table {
         let Some(id) = fields.get(self.id_column) else { return };
         let Some(state) = fields.iter().rev().find_map(|field| parse_state(field)) else { return };
 
-        // A job whose step ran out of memory is only `FAILED`.
+        // `4711+0` is the first component of job 4711, and `4711.0` is one of its steps. Steps are ignored unless one
+        // ran out of memory, because the row of the job itself then says only `FAILED`.
         let id = id.trim_end_matches("+0");
         let job = id.split('.').next().unwrap_or(id);
         let explains_job =

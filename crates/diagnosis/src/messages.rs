@@ -1,4 +1,7 @@
-//! Looks up what a row means in `messages.txt`, which also describes each meaning.
+//! Looks up what a row (one line of text) means in `messages.txt`, which also describes each meaning.
+//!
+//! That file consists of sections. Each has a heading `== KIND NAME`, followed by one regular expression per line.
+//! `KIND` is `row`, `detail` or `category`, and `NAME` is a variant of [`Meaning`] or [`Category`].
 
 use std::sync::LazyLock;
 
@@ -64,7 +67,7 @@ pub(crate) enum Meaning {
     Partial,
 }
 
-/// A set of meanings.
+/// A set of meanings, with one bit for each.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Meanings(u64);
 
@@ -100,9 +103,10 @@ pub(crate) fn category(message: &str) -> Category {
 /// The sections of one kind.
 struct Table<T> {
     sections: Vec<T>,
-    /// Finds the matches at the start of a text, and `within` the others. One automaton for both would have a state for
-    /// each combination of theirs, and take a second to warm up.
+    /// Finds the matches at the start of a text. A single automaton for all matches would need a state for each
+    /// combination of the states of the two, and take a second to warm up.
     at_start: RegexSet,
+    /// Finds the matches from the second byte on.
     within: RegexSet,
 }
 

@@ -1,4 +1,11 @@
-//! Stage 2: splits lines into rows, and finds the text that a program wrote behind what others put before it.
+//! Stage 2: splits stored lines into *rows* as a terminal would show them, and removes colors and prefixes.
+//!
+//! ```text
+//! [rank3]: 12:00:05 ERROR out of memory
+//! ^        ^              ^ the text of the row
+//! |        the header, which a logger adds
+//! the process prefix, which a launcher adds
+//! ```
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
@@ -11,9 +18,9 @@ use crate::pattern::Pattern;
 use crate::{Level, Line, parse_rank};
 
 const TRACEBACK: &str = "Traceback (most recent call last)";
-/// A longer row loses its middle.
+/// A longer row is shortened by cutting out its middle.
 const MAX_ROW_BYTES: usize = 1200;
-/// What remains of such a row.
+/// The lengths of the start and the end that remain of a shortened row.
 const HEAD_BYTES: usize = MAX_ROW_BYTES * 2 / 3;
 const TAIL_BYTES: usize = MAX_ROW_BYTES / 4;
 const MAX_LEARNED_PREFIXES: usize = 8;
@@ -55,9 +62,9 @@ static LEVEL_NAME: Pattern =
 pub(crate) struct Row<'a> {
     pub(crate) line: &'a Line,
     pub(crate) rank: Option<u32>,
-    /// A hash of the launchers' prefixes. It tells the processes of one source apart.
+    /// A hash of the launchers' prefixes, or 0 if there are none. It tells the processes in one log apart.
     pub(crate) process: u64,
-    /// The innermost level.
+    /// The level in the last of the row's headers, or else the level that was detected for its line.
     pub(crate) level: Level,
     /// Whether a logger wrote or relayed the row.
     pub(crate) has_header: bool,
@@ -100,7 +107,7 @@ fn push_rows<'a>(line: &'a Line, rows: &mut Vec<Row<'a>>) {
         }
         row.strip_prefixes();
 
-        // The prefix of a merged entry may be only on its first row.
+        // A multi-line entry may have its process prefix only on the first row, so later rows inherit the process.
         if index > 0 && row.process == 0 && row.rank == line.origin.rank {
             row.process = rows.last().map_or(0, |previous: &Row<'_>| previous.process);
         }
@@ -150,7 +157,8 @@ fn split_bars(text: &str) -> Vec<&str> {
     pieces
 }
 
-/// Removes the prefixes of unknown wrappers. What precedes both the header and the frames of a traceback is one.
+/// Removes the prefixes of unknown wrapper programs. Any text that precedes both the header and the frames of a
+/// traceback is taken for such a prefix.
 fn strip_learned_prefixes(rows: &mut [Row<'_>]) {
     let before_headers = prefixes_before(rows, TRACEBACK);
     if before_headers.is_empty() {
@@ -175,7 +183,7 @@ fn prefixes_before(rows: &[Row<'_>], marker: &str) -> BTreeSet<String> {
     let finder = memchr::memmem::Finder::new(marker);
     let prefixes =
         rows.iter().filter_map(|row| Some(row.text[..finder.find(row.text.as_bytes())?].trim_end()));
-    // Tracebacks that run into each other put their own words there.
+    // Text with `Error` is not a prefix, but the end of another traceback that ran into this one.
     let prefixes = prefixes.filter(|prefix| !prefix.is_empty() && !prefix.contains("Error"));
     prefixes.map(|prefix| prefix.replace(|c: char| c.is_ascii_digit(), "")).collect()
 }
@@ -198,6 +206,7 @@ impl Row<'_> {
     fn strip_prefixes(&mut self) {
         let mut rest = self.text.as_str();
         loop {
+            // `python3:` looks like the prefix of a host, but begins a message of the interpreter.
             if let Some(prefix) = PROCESS_PREFIX.find(rest)
                 && !rest.starts_with("python")
             {
@@ -262,6 +271,7 @@ fn unpack_json(text: &str) -> Option<String> {
         stack.push(format_chain(chain));
     }
     if message.is_empty() && stack.is_empty() {
+        // A log record without text yields no rows. Any other JSON is left as it is.
         return record.contains_key("event").then(String::new);
     }
 

@@ -1,4 +1,13 @@
 //! Stage 4: decides how an attempt ended, from the strongest evidence that it has.
+//!
+//! An *attempt* is the part of a run between two restarts. The evidence is, from strongest to weakest:
+//!
+//! 1. A *verdict*: the state that a scheduler reports.
+//! 2. A *decisive fault*: an error, exception or exit that the run does not seem to have survived.
+//! 3. The wording and timing of the last lines.
+//!
+//! Of all faults, those after which the work went on are *overtaken*, and the rest are *standing*. The decisive
+//! faults are a subset of the standing ones.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -59,6 +68,7 @@ pub(crate) fn decide<'a>(timeline: &'a Timeline<'a>, circumstances: &'a Circumst
 }
 
 impl<'a> Attempt<'a> {
+    /// Returns `None` if there is no verdict, or if it is too weak to decide.
     fn by_verdict(&self) -> Option<Outcome> {
         let (verdict, event) = self.verdict()?;
         let has_crashed = self.faults.decisive.iter().any(|fault| fault.is_at_least(Severity::Fatal));
@@ -91,8 +101,8 @@ impl<'a> Attempt<'a> {
         best
     }
 
-    /// Returns `true` if the main container of each pod has exited with 0. Once the run is quiet, one pod is enough,
-    /// because the workers of a launcher are deleted.
+    /// Returns `true` if the main container of each pod has exited with 0. Once the run has stopped logging, one pod is
+    /// enough, because worker pods are deleted without such an exit when their launcher completes.
     fn have_pods_completed(&self) -> bool {
         let completed = self.completed_hosts();
         let has_failed = self.faults.decisive.iter().any(|fault| {
@@ -127,7 +137,8 @@ impl<'a> Attempt<'a> {
             }
         }
 
-        // The time of an exit is rounded down to a second.
+        // The time of an exit is rounded down to a second, so the exited container itself may seem to start after it.
+        // It is therefore excluded by name.
         let name =
             exit.text.split("container=").nth(1).and_then(|rest| rest.split(' ').next()).unwrap_or_default();
         containers.iter().any(|(container, extent)| {
@@ -151,8 +162,10 @@ impl<'a> Attempt<'a> {
         Some(self.failure(fatal.unwrap_or(last)))
     }
 
-    /// A job that hangs after a crash is cancelled or runs into its time limit, but it failed of the crash.
+    /// Returns the outcome of a job that `stop` ended from outside. If a crash came shortly before, the crash is the
+    /// cause, because a job often hangs after a crash until it is cancelled or reaches its time limit.
     fn stopped_by(&self, stop: &'a Event<'a>, status: Status) -> Outcome {
+        // A stop for lack of memory or a hardware fault is itself the cause of any crash.
         let explains_crashes = messages::category(&stop.text).is_local();
         let crash =
             self.faults.decisive.iter().find(|fault| self.is_crash(fault) && self.precedes_stop(fault, stop));
@@ -183,7 +196,8 @@ impl<'a> Attempt<'a> {
         // The end of any process breaks the connections to it, and they may be logged first.
         let is_disconnect = fault.has_role(Role::LostConnection)
             || (fault.has_role(Role::Peer) && !silence::is_timeout(fault));
-        // In another file, only its words can show that a fault is more than the effect of the stop.
+        // The order across files is unknown. A fault in another file counts only if its message shows that it is not
+        // merely an effect of the stop.
         let may_precede = stop.follows(fault)
             || (!fault.follows(stop) && (fault.has_role(Role::Specific) || fault.has_role(Role::Peer)));
 
@@ -241,13 +255,14 @@ impl<'a> Attempt<'a> {
     }
 }
 
-/// Returns `true` if the job ran again after `verdict`. One that is being stopped may still log a few steps.
+/// Returns `true` if the job ran again after `verdict`. A job that is being stopped may still log a few steps, so
+/// after a stop, it must go on for many lines or a long time.
 pub(crate) fn is_resumed(timeline: &Timeline<'_>, verdict: &Event<'_>) -> bool {
     let source = timeline.source(verdict);
     let is_stop = matches!(verdict.kind, Kind::Verdict(Verdict::Cancelled | Verdict::Ended));
     let goes_far = after(&source.routine, verdict).len() > MAX_SHUTDOWN_LINES
         || source.completes_after(verdict, Claim::Sentence);
-    // In a file, the verdict has the time of the line before it.
+    // Time is measured from the next progress, because in a file, a verdict has the timestamp of the line before it.
     let goes_long = after(&source.progress, verdict).first().is_some_and(|next| source.outlasts(next));
     source.advances_after(verdict) && (!is_stop || goes_far || goes_long)
 }
@@ -257,6 +272,8 @@ impl Outcome {
         Self { status, findings: Vec::new() }
     }
 
+    /// Adds a finding for a loss that is not finite. It becomes the cause, unless the loss recovered or the attempt
+    /// ended for an unrelated reason.
     fn add_divergence(&mut self, timeline: &Timeline<'_>) {
         let Some(nan) = divergence::first_nan(timeline.events) else { return };
         let has_ended = matches!(self.status, Status::Failed | Status::Cancelled);

@@ -1,7 +1,16 @@
 //! Decides which faults a run survived.
 //!
-//! A fault is *overtaken* if the work went on after it, and is then not the cause of a later failure. It is *excused*
-//! if it is no reason to say that the run failed, although it may be the cause if something else says so.
+//! A *fault* is an error line, an exception or an exit. Each falls into one of these classes:
+//!
+//! ```text
+//! overtaken    The work went on after the fault, so it did not cause a later failure.
+//! standing     All other faults.
+//!   excused    The fault does not prove a failure, but may be the cause if other evidence proves one.
+//!   decisive   The fault shows that the run failed.
+//! ```
+//!
+//! The rules look at what follows a fault in its *source* (its log file), and in its *process*, which is the lines
+//! of the same worker in that source.
 
 use std::collections::BTreeSet;
 
@@ -18,7 +27,7 @@ const MAX_LAST_WORDS: usize = 2;
 /// The faults of an attempt, each list in order.
 pub(crate) struct Faults<'a> {
     pub(crate) overtaken: Vec<&'a Event<'a>>,
-    /// All others.
+    /// The faults that are not overtaken.
     pub(crate) standing: Vec<&'a Event<'a>>,
     /// The standing faults that are not excused.
     pub(crate) decisive: Vec<&'a Event<'a>>,
@@ -29,7 +38,8 @@ impl<'a> Faults<'a> {
         let (mut overtaken, mut standing): (Vec<_>, Vec<_>) =
             timeline.faults().partition(|fault| is_overtaken(timeline, fault));
 
-        // Often only rank 0 logs progress. If nothing has gone wrong since, it speaks for the others at once.
+        // Often only one worker logs progress. If training went on after the very last fault, the workers that log no
+        // progress must have survived their faults too.
         if standing.last().is_some_and(|last| timeline.source(last).trains_after(last)) {
             overtaken.extend(standing.extract_if(.., |fault| {
                 timeline.process(fault).progress.is_empty() && timeline.source(fault).trains_after(fault)
@@ -37,6 +47,7 @@ impl<'a> Faults<'a> {
             overtaken.sort_by_key(|fault| fault.index);
         }
 
+        // An error that the run has survived before is not decisive when it occurs again.
         let survived: BTreeSet<String> = overtaken.iter().map(|fault| signature(&fault.message())).collect();
         let mut decisive = standing.clone();
         decisive.retain(|fault| {
@@ -51,25 +62,28 @@ impl<'a> Faults<'a> {
 fn is_overtaken<'a>(timeline: &Timeline<'a>, fault: &'a Event<'a>) -> bool {
     let own = timeline.process(fault);
     let source = timeline.source(fault);
-    let is_spoken_for = own.progress.is_empty() && source.trains_after(fault) && source.outlasts(fault);
+    // A worker that logs no progress has survived if the others in its log keep training for long.
+    let others_keep_training =
+        own.progress.is_empty() && source.trains_after(fault) && source.outlasts(fault);
     if fault.is_at_least(Severity::Fatal) {
-        // After a crash, a script may go on to commands with bars of their own.
-        return own.trains_after(fault) || is_spoken_for;
+        // Only training counts here, because after a crash, a script may run other commands that show progress bars.
+        return own.trains_after(fault) || others_keep_training;
     }
 
     // Another file counts only if its timestamps are real.
     let goes_on_elsewhere = timeline
         .other_sources(fault)
         .any(|other| has_real_times(other) && other.advances_after(fault) && other.outlasts(fault));
-    own.advances_after(fault) || is_spoken_for || (goes_on_elsewhere && own.progress.is_empty())
+    own.advances_after(fault) || others_keep_training || (goes_on_elsewhere && own.progress.is_empty())
 }
 
-/// The lines of a file that was loaded afterward all have about the same time.
+/// Returns `false` for a file that was loaded after the run, whose lines all have about the same timestamp.
 fn has_real_times(source: &Trail<'_>) -> bool {
     let [first, .., last] = source.routine[..] else { return false };
     last.since(first) > MAX_CLOCK_SKEW
 }
 
+/// The more severe `fault` is, the stronger the sign of survival that it takes to excuse it.
 fn is_excused<'a>(timeline: &Timeline<'a>, fault: &'a Event<'a>, liveness: Liveness) -> bool {
     if timeline.process(fault).completes_after(fault, Claim::Framework) && !fault.is_exit() {
         return true;
@@ -77,7 +91,7 @@ fn is_excused<'a>(timeline: &Timeline<'a>, fault: &'a Event<'a>, liveness: Liven
     if fault.is_at_least(Severity::Fatal) {
         return false;
     }
-    if logs_on(timeline, fault) {
+    if keeps_logging(timeline, fault) {
         return true;
     }
 
@@ -93,7 +107,7 @@ fn is_excused<'a>(timeline: &Timeline<'a>, fault: &'a Event<'a>, liveness: Liven
 }
 
 /// Returns `true` if the process wrote more after `fault` than a dying one would.
-fn logs_on<'a>(timeline: &Timeline<'a>, fault: &'a Event<'a>) -> bool {
+fn keeps_logging<'a>(timeline: &Timeline<'a>, fault: &'a Event<'a>) -> bool {
     let later = after(&timeline.process(fault).routine, fault);
     let beyond_last_words = later.iter().rev().nth(MAX_LAST_WORDS);
     let is_late = beyond_last_words.is_some_and(|line| line.since(fault) >= MAX_SHUTDOWN_TIME);
@@ -119,6 +133,7 @@ fn completes_credibly<'a>(timeline: &Timeline<'a>, fault: &'a Event<'a>) -> bool
         return false;
     }
 
+    // A witness is a rank that never crashed and also completed.
     let has_witness = timeline.process(fault).completes_after(fault, Claim::Sentence)
         && timeline.workers.iter().any(|(worker, trail)| {
             worker.rank.is_some() && !trail.has_crashed && trail.completes_after(fault, Claim::Sentence)

@@ -29,7 +29,7 @@ pub struct Diagnosis {
     pub category: Option<Category>,
     /// The cause first.
     pub findings: Vec<Finding>,
-    /// Includes the launcher.
+    /// The statistics of each worker, and of the launcher that started them.
     pub workers: BTreeMap<WorkerId, WorkerStats>,
     /// See [`Run::restarts`].
     pub restarts: usize,
@@ -210,7 +210,7 @@ pub struct Worker {
 pub struct Rfc3339(pub Timestamp);
 
 impl Diagnosis {
-    /// Returns the run whose diagnosis from `evidence` this is, without its name and its queries.
+    /// Builds a [`Run`] from this diagnosis and its `evidence`. The run's name and queries are left empty.
     pub fn to_run(&self, evidence: &Evidence) -> Run {
         let mut extent = Extent::default();
         for stats in self.workers.values() {

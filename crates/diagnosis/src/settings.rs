@@ -31,7 +31,7 @@ static CHOICE: Pattern = Pattern::new(r"^[A-Za-z][A-Za-z_]{1,19}\d{0,2}$");
 static HYPERPARAMETER: Pattern = Pattern::new(
     r"(?i)batch.?size|(?:^|[_.-])(?:lr|bs)$|learning.rate|epochs$|max.steps|seq\w*.len|max.\w*len|accum|world.size|nproc|(?:num|n).(?:gpus|nodes|workers|layers)|parallel.size|precision|dtype$|^[bf][fp]16$|^optim(?:izer)?$|weight.decay|dropout|lora.r|memory.utilization",
 );
-/// Spares splitting most lines into words.
+/// A quick test for any assignment, flag or version, which avoids splitting most lines into words.
 static HAS_VALUE: Pattern = Pattern::new(r#"[A-Za-z]\w*[\s"']*[=:|]|--\w|\.\.\. |\d\.\d+\.\d|ersion"#);
 /// Settings whose value is any name.
 static NAMED_INPUT: Pattern = Pattern::new(r"(?i)^(?:model|dataset)(?:.name(?:.or.path)?)?$");
@@ -81,7 +81,7 @@ pub fn is_hyperparameter(name: &str) -> bool {
 
 /// Returns the assignments, flags and versions in `line`.
 pub fn assignments(line: &str) -> Vec<Assignment<'_>> {
-    // A long list of arguments may have one such as `epoch=10`.
+    // A list of arguments is searched even if an argument such as `epoch=10` makes it look like progress.
     let is_list = line.contains("Namespace(") || line.contains(" --");
     if line.len() > MAX_LINE_BYTES || !HAS_VALUE.is_match(line) || (!is_list && NO_SETTINGS.is_match(line)) {
         return Vec::new();
@@ -115,7 +115,7 @@ fn assignment<'a>(words: &[Word<'a>]) -> Option<Assignment<'a>> {
         return None;
     }
 
-    // A unit or prose follows.
+    // In `timeout: 30 seconds`, a unit or prose follows, so the first word is not the whole value.
     let continues = value_word.gap == " "
         && name_word.gap.contains(':')
         && later.first().is_some_and(|next| !assigns(next.gap));
@@ -140,7 +140,8 @@ fn names_something_else(name: &str) -> bool {
         || name.ends_with("Error")
 }
 
-/// A bare colon is part of a time, an address or a source location.
+/// Returns `true` if `gap`, the text between two words, is an assignment operator. A colon without spaces or quotes
+/// is not, because it belongs to a time, an address or a source location.
 fn assigns(gap: &str) -> bool {
     gap != ":" && matches!(gap.trim_matches([' ', '\t', '"', '\'']), "=" | ":")
 }

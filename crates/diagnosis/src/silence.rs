@@ -1,4 +1,13 @@
 //! Finds the workers that stopped without an error.
+//!
+//! A *worker* or *rank* is one of a job's parallel processes. A worker that hangs or is killed logs no error, so it
+//! is recognized by comparison with the others:
+//!
+//! - A *lagging* worker has missed several of its usual progress lines while the others went on.
+//! - The *straggler* is the one worker whose last step is lower than that of all others, by any amount.
+//! - Without steps, the rank whose lines end long before those of all others is the *earliest to stop*.
+//!
+//! *Heartbeats* are lines that a process keeps repeating without making progress, and so can hide a hang.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -17,7 +26,7 @@ use crate::{Finding, FindingKind, Rfc3339, WorkerId, extract};
 pub(crate) const MAX_QUIET_TIME: Duration = Duration::from_mins(5);
 const MAX_QUIET_INTERVALS: u32 = 3;
 /// A whole run hangs if it logs only heartbeats for this long. Checkpoints and evaluations also pause all ranks, so
-/// this is the time after which PyTorch's collectives give up.
+/// the limit is generous: it equals the timeout of PyTorch's collective operations.
 const MAX_PAUSE: Duration = Duration::from_mins(30);
 /// A worker whose last line is at most this much older than the progress of another is not behind.
 const MAX_LAG: Duration = MAX_CLOCK_SKEW.saturating_mul(5);
@@ -114,7 +123,7 @@ pub(crate) fn lagging(timeline: &Timeline<'_>) -> Vec<WorkerId> {
         worker.is_known() && is_behind(trail, latest, top_step) && !has_completed(timeline, worker)
     });
 
-    // If all workers but one stop at the same step, the program logs on only one of them from there on.
+    // If all workers but one stop at the same step, nothing hangs: the program just logs on one worker from there on.
     let steps: BTreeSet<_> = lagging.iter().map(|(worker, _)| timeline.step(worker)).collect();
     let logging = timeline.workers.values().filter(|trail| !trail.progress.is_empty()).count();
     if lagging.len() > 1 && lagging.len() + 1 == logging && steps.len() == 1 {
@@ -125,6 +134,8 @@ pub(crate) fn lagging(timeline: &Timeline<'_>) -> Vec<WorkerId> {
     lagging.into_iter().map(|(worker, _)| (*worker).clone()).collect()
 }
 
+/// Returns `true` if the worker of `trail` is several logging intervals behind, either in steps (from `top_step`) or
+/// in time (from the `latest` progress of any worker).
 fn is_behind(trail: &Trail<'_>, latest: &Event<'_>, top_step: Option<u64>) -> bool {
     let Some(LastSteps { previous, last }) = last_two_steps(trail) else { return false };
     if let Some(previous) = previous.step()
@@ -136,10 +147,10 @@ fn is_behind(trail: &Trail<'_>, latest: &Event<'_>, top_step: Option<u64>) -> bo
     }
 
     let alive = trail.routine.last().unwrap_or(&last);
-    let is_level = last.step().is_some() && last.step() == top_step;
+    let is_at_top_step = last.step().is_some() && last.step() == top_step;
     latest.worker.is_known()
         && latest.follows(alive)
-        && !is_level
+        && !is_at_top_step
         && is_overdue(latest.since(alive), step_interval(trail), MAX_LAG)
 }
 
@@ -174,6 +185,7 @@ fn straggler(timeline: &Timeline<'_>) -> Option<WorkerId> {
     let known = timeline.workers.keys().filter(|worker| worker.is_known());
     let mut steps: Vec<_> = known.filter_map(|worker| Some((timeline.step(worker)?, *worker))).collect();
     steps.sort();
+    // It takes at least three workers for one to be an outlier.
     match steps[..] {
         [(lowest, worker), (next, _), _, ..] if lowest < next => Some(worker.clone()),
         _ => None,
@@ -189,6 +201,7 @@ fn earliest_to_stop(circumstances: &Circumstances<'_>) -> Option<WorkerId> {
     let mut ends: Vec<_> = ranks.map(|(worker, stats)| (stats.extent, *worker)).collect();
     ends.sort_by_key(|(extent, _)| extent.last);
 
+    // It takes at least three ranks for one to be an outlier.
     let [(first, worker), (second, _), _, ..] = ends[..] else { return None };
     let is_early = first.lines < second.lines && !is_recent(first, second.last, MAX_SHUTDOWN_TIME);
     is_early.then(|| worker.clone())
@@ -208,11 +221,12 @@ pub(crate) fn awaited(
         return vec![straggler];
     }
 
-    let vocal = workers.len() - quiet.len();
+    let workers_with_faults = workers.len() - quiet.len();
     if quiet.is_empty() && workers.iter().all(|worker| worker.host.is_empty()) {
         quiet = ranks_without_lines(timeline, workers);
     }
     if quiet.is_empty() {
+        // Every worker has a fault. Blame those that logged a warning first, unless most did.
         let warned: Vec<_> = workers
             .iter()
             .copied()
@@ -223,9 +237,11 @@ pub(crate) fn awaited(
     }
 
     // If most workers report nothing, their silence means nothing.
-    if quiet.len() <= vocal { quiet } else { Vec::new() }
+    if quiet.len() <= workers_with_faults { quiet } else { Vec::new() }
 }
 
+/// Returns the ranks that must exist, given the logged world size or the highest rank, but have no lines. Stops once
+/// they outnumber `workers`, because the caller then ignores them.
 fn ranks_without_lines(timeline: &Timeline<'_>, workers: &[&WorkerId]) -> Vec<WorkerId> {
     let stated =
         timeline.events.iter().filter_map(|event| WORLD_SIZE.capture(&event.text)?.parse().ok()).max();

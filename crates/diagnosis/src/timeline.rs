@@ -1,4 +1,7 @@
 //! Indexes the events of an attempt, to tell what came after an event.
+//!
+//! An *attempt* is the part of a job's run between two restarts. A *worker* is one of its parallel processes, and a
+//! *source* is a log file, or other lines whose order is known. A *routine* line shows only that a process was at work.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,7 +15,7 @@ use crate::event::{Claim, Event, Kind, Severity};
 pub(crate) const MAX_CLOCK_SKEW: Duration = Duration::from_secs(2);
 /// A process that still logs this long after an error has survived it.
 pub(crate) const MAX_SHUTDOWN_TIME: Duration = Duration::from_secs(60);
-/// So has one that writes more routine lines than this.
+/// A process that writes more routine lines than this after an error has also survived it.
 pub(crate) const MAX_SHUTDOWN_LINES: usize = 40;
 
 /// Whether the last lines of a log are its end.
@@ -29,22 +32,23 @@ pub(crate) struct Timeline<'a> {
     pub(crate) events: &'a [Event<'a>],
     /// The events of each worker in any source.
     pub(crate) workers: BTreeMap<&'a WorkerId, Trail<'a>>,
-    /// The events of each source. Only within one is their order known.
+    /// The events of each source. The order of events is known only within a source.
     pub(crate) sources: BTreeMap<usize, Trail<'a>>,
     /// The events of each worker in each source.
     processes: BTreeMap<(usize, &'a WorkerId), Trail<'a>>,
 }
 
-/// The signs of life among some events.
+/// The signs of life of one worker, one source, or one worker within one source.
 #[derive(Default)]
 pub(crate) struct Trail<'a> {
-    /// Includes `progress`.
+    /// The routine lines, including those in `progress`.
     pub(crate) routine: Vec<&'a Event<'a>>,
+    /// The lines with a step, a loss or a progress bar.
     pub(crate) progress: Vec<&'a Event<'a>>,
-    /// The latest progress from which a loop advanced. A single line proves nothing: it may have been written earlier,
-    /// or only mention a step.
+    /// The latest progress line after which its loop advanced: for `step 7`, `step 8`, this is `step 7`. It takes two
+    /// lines to prove work, because a single line may have been buffered, or may only mention a step.
     pub(crate) advanced: Option<&'a Event<'a>>,
-    /// The same for a training loop.
+    /// Like `advanced`, but only for training loops.
     pub(crate) trained: Option<&'a Event<'a>>,
     /// The latest completion of each strength.
     claims: BTreeMap<Claim, &'a Event<'a>>,
@@ -56,6 +60,7 @@ impl<'a> Timeline<'a> {
         let mut timeline =
             Self { events, workers: BTreeMap::new(), sources: BTreeMap::new(), processes: BTreeMap::new() };
 
+        // The latest progress event of each loop.
         let mut loops = FxHashMap::<_, &Event<'_>>::default();
         for event in events {
             let advanced_from = event.progress.as_ref().and_then(|progress| {
@@ -127,7 +132,7 @@ impl<'a> Trail<'a> {
         }
     }
 
-    /// Returns `true` if there is more than the banner of a script.
+    /// Returns `true` if a loop advanced, or if there are more lines than a wrapper script would print.
     pub(crate) fn shows_work(&self) -> bool {
         self.advanced.is_some() || self.routine.len() > MAX_SHUTDOWN_LINES
     }

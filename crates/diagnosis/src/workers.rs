@@ -1,4 +1,8 @@
 //! Attributes lines to the workers of a run, and finds the restarts of their containers.
+//!
+//! A *worker* is one of a job's parallel processes. Its *global rank* is its number within the job, and its *local
+//! rank* is its number on its host. With 8 workers per host, local rank 3 on the second host is global rank 11.
+//! A line may state either rank or none, so the [`Roster`] maps what it states, its [`Origin`], to a [`WorkerId`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -136,7 +140,8 @@ impl Roster {
         for Activity { origin, container, instance, extent, .. } in activities {
             let Some(instance) = instance else { continue };
             let rank = self.resolve(origin).rank;
-            // Without a rank, a successor is either in the same pod, or starts well after all other pods ended.
+            // Each instance is grouped twice: across all hosts (`None`), and within its host. Without a rank, a new
+            // instance is a restart only if it is in the same pod, or starts well after all other pods ended.
             for host in [None, Some(&origin.host)] {
                 let instances = containers.entry((rank, host, container)).or_default();
                 instances.entry((&origin.host, instance)).or_default().merge(*extent);
@@ -150,6 +155,7 @@ impl Roster {
         restarts.max_by_key(Vec::len).unwrap_or_default()
     }
 
+    /// A rank below the first global rank of its host must be a local rank, and is converted.
     fn global_rank(&self, origin: &Origin) -> Option<u32> {
         let offset = self.offsets.get(&origin.host).copied().unwrap_or_default();
         origin.rank.map(|rank| if rank < offset { rank.saturating_add(offset) } else { rank })
@@ -158,6 +164,7 @@ impl Roster {
 
 fn any_overlap(extents: Vec<Extent>) -> bool {
     let count = extents.len();
+    // Without overlaps, every extent but the first is a successor.
     successors(extents, Duration::ZERO).len() + 1 < count
 }
 
@@ -181,8 +188,8 @@ pub fn parse_rank(text: &str) -> Option<u32> {
     RANK.capture(text)?.parse().ok()
 }
 
-/// Returns the difference between global and local ranks, if `line` has both ranks of a process. Without a host, the
-/// lines may be from several.
+/// Returns the difference between global and local ranks, if `line` has both ranks of a process. The difference
+/// applies to one host, so a line without a host yields `None`.
 fn rank_offset(line: &Line) -> Option<u32> {
     if line.origin.host.is_empty() {
         return None;

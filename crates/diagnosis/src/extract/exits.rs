@@ -1,4 +1,6 @@
-//! Reads the reports of launchers that a process has ended.
+//! Reads the lines in which a launcher, such as `torchrun` or `srun`, reports that a process has ended.
+//!
+//! A *rank* is the number of a process within the whole job, and a *local rank* is its number on its host.
 
 use crate::event::{Fault, Role, Severity};
 use crate::messages::{self, Meaning, Meanings};
@@ -66,7 +68,7 @@ impl ExitReader {
             Some(SIGINT) => Role::Interrupted,
             Some(SIGTERM) => Role::Terminated,
             Some(SIGKILL) if self.is_forcing => Role::Terminated,
-            // A process aborts itself, after it has said why.
+            // SIGABRT is not a kill from outside: a process raises it itself, usually after logging the reason.
             None | Some(SIGABRT) => Role::Exit,
             Some(_) => Role::Killed,
         };

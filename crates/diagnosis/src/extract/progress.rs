@@ -1,4 +1,7 @@
-//! Reads how far a loop has come.
+//! Reads the progress of a loop from a line.
+//!
+//! A *mark* is a piece of text that shows progress. For example, `epoch 3/10 step 250 loss=0.4` has three marks: two
+//! counters and a loss.
 
 use std::hash::{BuildHasher as _, Hasher as _};
 
@@ -21,7 +24,7 @@ static EVALUATION: Pattern = Pattern::new(r"(?i)\b(?:eval|val|test|predict)");
 /// What a line says about the progress of a loop.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Progress {
-    /// A hash of the words before the first number. They recur in every iteration.
+    /// Identifies the loop: a hash of the words up to the end of the first mark, which recur in every iteration.
     pub(crate) label: u64,
     pub(crate) step: Option<u64>,
     pub(crate) counters: Vec<Counter>,
@@ -67,6 +70,7 @@ impl Progress {
             if mark.starts_with("loss") {
                 progress.has_loss = true;
             } else if !mark.starts_with("best") {
+                // Marks such as `best_epoch=3` are skipped, because they name an earlier position.
                 progress.counters.extend(Counter::parse(&mark));
             }
         }
@@ -100,7 +104,7 @@ impl Progress {
         }
     }
 
-    /// Returns `true` unless the line could as well count files or samples.
+    /// Returns `true` if the line shows training, as opposed to an evaluation or a count of files or samples.
     pub(crate) fn is_training(&self) -> bool {
         !self.is_evaluation
             && (self.has_loss || self.counters.iter().any(|counter| counter.unit >= Unit::Step))
@@ -113,6 +117,7 @@ impl Progress {
 
 impl Counter {
     fn parse(mark: &str) -> Option<Self> {
+        // In a bar such as `45%|██  | 450/1000`, the counter follows the last `|`.
         let mark = mark.rsplit('|').next()?;
         let unit = match mark.trim_start_matches(|c: char| !c.is_ascii_alphabetic()) {
             "" => Unit::Item,

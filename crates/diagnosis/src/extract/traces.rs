@@ -2,6 +2,16 @@
 //!
 //! Processes without a prefix write their tracebacks into each other. So nothing here relies on exact structure: a
 //! trace collects every row that names an exception, and chooses among them at its end.
+//!
+//! A *row* is one line of text, and each row of a trace is one [`Part`]:
+//!
+//! ```text
+//! Traceback (most recent call last):          Header
+//!   File "train.py", line 7, in <module>      Frame
+//!     main()                                  Code
+//! KeyError: 'lr'                              Message
+//! During handling of the above exception, …   Link
+//! ```
 
 use std::time::Duration;
 
@@ -29,7 +39,9 @@ static ANY_EXCEPTION: Pattern =
 static TOP_FRAME: Pattern = Pattern::new(r"in (?:<module>|_run_module_as_main)");
 /// A whole exception with a message, as opposed to the pieces of several.
 static INTACT: Pattern = Pattern::new(r"^[\w.]+: [^\s:^]");
+/// Signs that the output of several processes is mixed in one message.
 static GARBLED: Pattern = Pattern::new(r#"Error[\w.]*Error|\^\^|\^$|File ""#);
+/// The repeated exception names and the carets that are removed from a garbled message.
 static DEBRIS: Pattern = Pattern::new(r"(\w+?Error)(?:[\w.]*Error|[:^ ])*(: )|\^+");
 
 /// What a row says about a traceback that follows it.
@@ -39,8 +51,11 @@ pub(super) enum Announcement {
     None,
     /// The program logs the exception, and may go on or exit.
     Logged,
+    /// The program reports the exception and says that it goes on.
     Handled,
+    /// The traceback is not a fault.
     Discarded,
+    /// The program dies of the exception.
     Fatal,
 }
 
@@ -81,7 +96,9 @@ pub(super) struct Trace {
     messages: Vec<Message>,
     announcement: Announcement,
     last: Part,
+    /// The time of the latest part.
     time: Timestamp,
+    /// The number of unrelated rows since the latest part.
     other_rows: usize,
     shape: Shape,
     is_uncaught: bool,
@@ -179,11 +196,12 @@ impl Trace {
         }
     }
 
-    /// Some wrappers remove the indentation of what they relay.
+    /// Returns `true` if `row` is the source code of a frame, relayed by a logger that removed its indentation.
     fn expects_code(&self, row: &Row<'_>) -> bool {
         row.has_header && self.rows.last().is_some_and(|last| last.starts_with("File "))
     }
 
+    /// Returns `true` if a row of the kind `part` starts another error instead of continuing this one.
     fn is_ended_by(&self, part: Part, meanings: Meanings) -> bool {
         if self.shape == Shape::ErrorLine {
             return true;
@@ -214,7 +232,8 @@ impl Trace {
         match part {
             Part::Header if self.is_traceback() && self.messages.is_empty() => self.shape = Shape::Mixed,
             Part::Header => self.shape = self.shape.max(Shape::Traceback),
-            // A library that catches a failed import also does so at the top of a module.
+            // An exception is uncaught if its outermost frame is top-level code. Installed packages do not count,
+            // because they catch failed imports in their top-level code.
             Part::Frame if self.last == Part::Header || row.text.starts_with('│') => {
                 self.is_uncaught |= TOP_FRAME.is_match(&row.text) && !row.text.contains("-packages/");
             }
@@ -264,7 +283,8 @@ impl Trace {
         }
 
         let roles: Vec<Role> = self.messages.iter().map(|message| role(&message.text)).collect();
-        // Whatever a program raises while it is being stopped is a consequence.
+        // A stop signal takes precedence, because exceptions during a shutdown are its consequences. Otherwise the
+        // smallest role is the most informative.
         let signal = roles.iter().find(|role| matches!(role, Role::Interrupted | Role::Terminated));
         let Some(&role) = signal.or(roles.iter().min()) else {
             if self.is_uncaught {
@@ -299,7 +319,8 @@ impl Trace {
         }
     }
 
-    /// Prefers the last intact message, because the last process to write has nothing to mix with.
+    /// Returns the headline of interleaved tracebacks. Prefers the last intact message, because no other process
+    /// interferes with the last one to write.
     fn mixed_headline(&self, messages: &[&Message]) -> Option<String> {
         let texts = messages.iter().map(|message| &message.text);
         if let Some(intact) = texts.clone().rfind(|text| INTACT.is_match(text) && !GARBLED.is_match(text)) {
@@ -313,7 +334,7 @@ impl Trace {
     }
 }
 
-/// Names both ends of a chain, because either may be the one that explains.
+/// Returns a headline with the first and the last of chained exceptions, because either may be the real cause.
 fn chain_headline(messages: &[&Message]) -> Option<String> {
     let first = messages.first()?.headline();
     let last = messages.last()?.headline();
@@ -322,6 +343,7 @@ fn chain_headline(messages: &[&Message]) -> Option<String> {
 }
 
 impl Message {
+    /// Returns the message. A bare exception name, such as `AssertionError`, gets the statement that raised it.
     fn headline(&self) -> String {
         match &self.code {
             Some(code) if !self.text.contains(' ') && !self.text.contains("Interrupt") => {

@@ -8,8 +8,10 @@
 //! Every word of a name but [`PROGRESS`] occurs in the line, so that a line filter can select the lines that have
 //! a field.
 //!
-//! Measurements of an evaluation get its name as a prefix: `[val] loss=3` has `val_loss`, and `[train] loss=1` has
-//! `loss`.
+//! A *split* is the part of the data that a measurement is about: training, or an evaluation such as `val` or `test`.
+//! The name of an evaluation becomes a prefix: `[val] loss=3` has `val_loss`, but `[train] loss=1` has `loss`.
+//!
+//! A *record* is a line, or one redraw of a progress bar within a line.
 
 use std::sync::LazyLock;
 
@@ -299,7 +301,7 @@ impl Extractor {
         self.emit(prefix_len, number, Location::Line);
     }
 
-    /// Adds a field that has the current name, without its first `skip` bytes.
+    /// Adds a field whose name is `self.name[skip..]`. A `skip` of 0 keeps the keys of the enclosing objects.
     fn emit(&mut self, skip: usize, number: Number, location: Location) {
         let mut name = &self.name[skip..];
         let prefixed;
@@ -356,6 +358,7 @@ fn remove_escapes(mut text: &[u8], out: &mut Vec<u8>) {
         text = match &text[index..] {
             [ESCAPE, b'[', sequence @ ..]
             | [b'\\', b'u', b'0', b'0', b'1', b'b' | b'B', b'[', sequence @ ..] => {
+                // A control sequence ends with a byte from `@` to `~`.
                 let last = sequence.iter().position(|byte| (0x40..=0x7e).contains(byte));
                 // A space keeps each word of a name a substring of the stored line.
                 out.push(b' ');
@@ -397,7 +400,7 @@ fn qualifies_next_word(word: &[u8], after: &[u8]) -> bool {
 /// Returns the length of the name at the start of `text`, if the name and its number are a whole item of a list.
 /// `before` is the part of the record that precedes `text`.
 fn phrase_length(before: &[u8], text: &[u8]) -> Option<usize> {
-    let opens = match before.iter().rfind(|byte| **byte != b' ') {
+    let has_separator_before = match before.iter().rfind(|byte| **byte != b' ') {
         None | Some(b']') => false,
         Some(byte) if SEPARATORS.contains(byte) => true,
         Some(_) => return None,
@@ -409,21 +412,27 @@ fn phrase_length(before: &[u8], text: &[u8]) -> Option<usize> {
 
     // A unit may follow the number.
     let rest = rest.strip_prefix(b" ").unwrap_or(rest);
-    let closes = match rest.iter().skip_while(|byte| byte.is_ascii_alphabetic()).find(|byte| **byte != b' ') {
-        None | Some(b'"') => false,
-        Some(byte) if SEPARATORS.contains(byte) || *byte == b']' => true,
-        Some(_) => return None,
-    };
+    let has_separator_after =
+        match rest.iter().skip_while(|byte| byte.is_ascii_alphabetic()).find(|byte| **byte != b' ') {
+            None | Some(b'"') => false,
+            Some(byte) if SEPARATORS.contains(byte) || *byte == b']' => true,
+            Some(_) => return None,
+        };
 
     // A message often precedes logfmt, so `=` needs a separator on both sides.
-    let is_item = if *sign == b':' { opens || closes } else { opens && closes };
+    let is_item = if *sign == b':' {
+        has_separator_before || has_separator_after
+    } else {
+        has_separator_before && has_separator_after
+    };
     (is_item && is_name(&text[..length])).then_some(length)
 }
 
+/// Returns `true` if all words of `phrase` can form one name.
 fn is_name(phrase: &[u8]) -> bool {
     let mut words = phrase.split(|byte| *byte == b' ').filter(|word| !word.is_empty());
     let Some(first) = words.next() else { return false };
-    // A number is the value of the word before it, and a split begins a name.
+    // A later word must not be a number, which would be a value, or a split, which would begin another name.
     !is_in(STOP_WORDS, first)
         && words.all(|word| (word[0].is_ascii_alphabetic() || word[0] == b'(') && !is_split(word))
 }
@@ -523,6 +532,7 @@ fn decimal_len(text: &[u8]) -> usize {
     let leading_digits = count_digits(rest);
     rest = &rest[leading_digits..];
 
+    // Thousands separators: one to three digits, followed by groups of exactly three.
     if (1..=3).contains(&leading_digits) {
         while text.len() - rest.len() < MAX_GROUPED_BYTES
             && let [b',', group @ ..] = rest

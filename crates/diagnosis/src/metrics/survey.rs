@@ -69,10 +69,11 @@ impl Survey {
         let most = losses.clone().map(|(_, stats)| stats.count).max()?;
 
         let best = losses.min_by_key(|(name, stats)| {
-            // A rare one is a setting or a final summary.
+            // A loss that is rarely logged is probably a setting or a final summary.
             let is_rare = stats.count * RARITY_FACTOR < most;
             let is_evaluation = has_word(name, &EVALUATIONS);
             let is_main = *name == "loss" || has_word(name, &["train", "training", "total"]);
+            // The criteria are in order of importance, and `false` wins.
             (is_rare, is_evaluation, !is_main, !name.ends_with("loss"), name.len())
         });
         best.map(|(name, _)| name.as_str())
