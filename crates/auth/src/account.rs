@@ -6,7 +6,8 @@ use serde::{Deserialize, Serialize};
 use skald_logql::{ParseError, ParseOptions};
 use skald_model::{Selector, TenantId};
 
-/// Stands for every tenant except that of the audit log, which a grant must name and can only allow reading.
+/// Stands for every tenant except the audit log's. A grant must name that tenant explicitly, and can only allow
+/// reading it.
 pub(super) const WILDCARD: &str = "*";
 
 /// What a [`Grant`] allows.
@@ -208,7 +209,7 @@ impl Grant {
     fn gives(&self, permission: Permission) -> bool {
         let implied_by_admin = match permission {
             Permission::Rules | Permission::Delete => true,
-            // Such an administrator already controls all data, so there is no tenant to protect from it.
+            // An administrator of all streams of all tenants already controls all data, so `operate` adds no risk.
             Permission::Operate => self.all_tenants && self.selectors.is_empty(),
             Permission::Write | Permission::Import | Permission::Read | Permission::Admin => false,
         };
@@ -233,7 +234,8 @@ fn parse_tenant(id: &str) -> Result<TenantId, GrantError> {
 }
 
 fn parse_selector(text: &str) -> Result<Selector, GrantError> {
-    match skald_logql::parse_selector(text, ParseOptions::default(), false) {
+    let allow_empty = false;
+    match skald_logql::parse_selector(text, ParseOptions::default(), allow_empty) {
         Ok(selector) if selector.matchers.is_empty() => Err(GrantError::EmptySelector),
         Ok(selector) => Ok(selector),
         Err(error) => Err(GrantError::InvalidSelector(text.to_owned(), error)),

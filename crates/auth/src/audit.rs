@@ -1,9 +1,10 @@
 //! The audit log: who read or changed what, and who was refused. See `docs/audit.md`.
 //!
 //! The outermost middleware, [`record`], puts a record into each request's extensions, and the inner layers add
-//! what they learn. Before its handler runs, a request must be [admitted](admit): it reserves queue capacity, so that
-//! nothing can displace its events, and a change also waits until it is stored. The outcome is recorded before the
-//! response headers are sent, or when the client disconnects.
+//! what they learn. Before its handler runs, a request must be [admitted](admit): it reserves capacity in the queue
+//! of events, so that its events cannot be dropped. A request that changes something also waits until an event that
+//! announces it is stored. The outcome is recorded before the response headers are sent, or when the client
+//! disconnects.
 //!
 //! Without an [`AuditLog`], only changes and a bounded number of refusals are logged, and nothing is stored.
 
@@ -41,11 +42,12 @@ pub use log::AuditLog;
 /// Maximum number of tenants in a recorded request, because each gets an event.
 const MAX_TENANTS: usize = 256;
 
-/// Limits the log lines about refusals while the audit log is disabled. A token is one line.
+/// Limits the log lines about refusals while the audit log is disabled. The "bytes" of this rate are lines.
 const REFUSAL_LOG_RATE: RateLimit =
     RateLimit { bytes_per_second: 1.0, burst_bytes: 20.0, allows_debt: false };
 
-/// Limits each client's requests that are not admitted. A token is [`REFUSAL_TOKEN_BYTES`] of an event, or part of that.
+/// Limits the events of each client's requests that are not admitted. The "bytes" of this rate are tokens, and an
+/// event costs one token per [`REFUSAL_TOKEN_BYTES`], rounded up.
 const REFUSAL_EVENT_RATE: RateLimit = RateLimit { burst_bytes: 500.0, ..REFUSAL_LOG_RATE };
 const REFUSAL_TOKEN_BYTES: usize = 2 << 10;
 
@@ -249,7 +251,8 @@ pub fn note(extensions: &Extensions, name: &'static str, value: &str) {
     update(extensions, |draft| draft.details.add(name, value));
 }
 
-/// Ends the record of a change that stops the ingester, after which its outcome could not be stored.
+/// Skips the outcome event of an admitted request. This is for a request that stops the ingester, after which the
+/// event could not be stored.
 pub fn omit_outcome(extensions: &Extensions) {
     if let Some(record) = extensions.get::<Record>() {
         record.state.lock().take_if(|state| state.permit.is_some());
@@ -315,7 +318,7 @@ impl Auditor {
         Arc::new(Self { log, clock, quotas: Quotas::new() })
     }
 
-    /// Records a request that has read and changed nothing, unless its client sends too many of those.
+    /// Records a request that was not admitted, such as a refusal or a sign-in, unless its client sends too many.
     fn record_unadmitted(&self, log: &AuditLog, mut draft: Draft, action: Action, outcome: Outcome) {
         let now = self.clock.now();
         draft.keep_one_tenant();

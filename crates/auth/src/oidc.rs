@@ -161,6 +161,7 @@ impl Provider {
             return Ok(cached.identity);
         }
 
+        // An invalid token is reported as such even while the keys are unavailable, so it is parsed first.
         let unverified = UnverifiedToken::parse(token, &self.config)?;
         let snapshot = snapshot?;
         let identity = Arc::new(unverified.verify(&snapshot.keys, &self.config)?);
@@ -223,7 +224,8 @@ impl Provider {
     }
 
     async fn refresh(&self) -> Result<(), RefreshError> {
-        // A request that arrives during a periodic refresh gets another one, because its key may be newer.
+        // Only a request from before the fetch is satisfied by it. A request that arrives during a periodic refresh
+        // stays pending and causes another fetch, because its key may be newer.
         let was_requested = self.state.borrow().is_refresh_pending;
         let result = self.fetch().await.map(Arc::new);
 

@@ -87,12 +87,17 @@ fn parse_header(
 
     let mut selectors = BTreeMap::<_, Vec<_>>::new();
     let mut budget = RegexBudget::for_inline();
+    let allow_empty = true;
     for value in values {
         for item in value.to_str().map_err(invalid)?.split(',') {
             let (tenant, encoded) =
                 item.trim().split_once(':').ok_or_else(|| invalid("expected tenant:selector"))?;
-            let selector =
-                parse_selector_with_budget(&decode(encoded)?, ParseOptions::default(), true, &mut budget);
+            let selector = parse_selector_with_budget(
+                &decode(encoded)?,
+                ParseOptions::default(),
+                allow_empty,
+                &mut budget,
+            );
             let tenant = TenantId::new(tenant).map_err(invalid)?;
             selectors.entry(tenant).or_default().push(selector.map_err(invalid)?);
         }
@@ -100,8 +105,9 @@ fn parse_header(
     Ok(Some(selectors))
 }
 
-/// Decodes a selector that was encoded as a query parameter or as a path segment. In the former, `+` is a
-/// space. In the latter, it is itself, as in `.+`. Only the former escapes `=`.
+/// Decodes a selector that was encoded either as a query parameter or as a path segment. In a query parameter, `+`
+/// means a space. In a path segment, it is a literal plus, as in `.+`. Only a query parameter escapes `=` as `%3D`,
+/// which tells the two apart.
 fn decode(encoded: &str) -> Result<String, ApiError> {
     let is_parameter = encoded.contains("%3D") || encoded.contains("%3d");
     // A selector with only `!~` has no `=` to tell by, and a wrong guess could widen it.

@@ -154,7 +154,8 @@ fn deserialize_selectors<'de, D: Deserializer<'de>>(
 }
 
 impl GrantEntry {
-    /// An empty list allows nothing. It is not an error, because a failed reload would keep the wider grant in effect.
+    /// Builds the grant. An empty list of tenants, permissions or selectors allows nothing. Such a list is not an
+    /// error, because a failed reload would keep the previous, wider grant in effect.
     fn to_grant(&self) -> Result<Grant, GrantError> {
         let mut permissions = self.permissions.clone().ok_or(GrantError::NoPermissions)?;
         if self.tenants.is_none() && permissions.iter().any(|permission| *permission != Permission::Operate) {
@@ -162,7 +163,7 @@ impl GrantEntry {
         }
 
         if self.selectors.as_ref().is_some_and(Vec::is_empty) {
-            // Selectors never limit these.
+            // No stream is covered, so only the permissions that selectors do not limit remain.
             permissions.retain(|permission| {
                 matches!(permission, Permission::Write | Permission::Import | Permission::Operate)
             });

@@ -42,7 +42,7 @@ pub enum Action {
 impl Action {
     /// Returns the action of an authorized request, or `None` if it is recorded only when refused.
     ///
-    /// The access level decides whether a route is recorded, so that a new route is by default. The path only
+    /// The access level decides whether a route is recorded, so that a new route is recorded by default. The path only
     /// selects a more specific action.
     pub fn for_request(route: &Route, method: &Method) -> Option<Self> {
         let path = route.path;

@@ -1,4 +1,7 @@
 //! Turns what is known about a request into events: JSON lines, one per tenant.
+//!
+//! A request is *admitted* once it is authorized and has reserved capacity in the audit log. Its parameters are then
+//! recorded in full. For other requests, only *excerpts* of bounded size are recorded.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -18,7 +21,7 @@ use crate::{Account, AccountKind};
 
 /// Maximum size of a parameter of a request that was not admitted, in bytes.
 const MAX_EXCERPT_BYTES: usize = 8 << 10;
-/// The same if anyone could have sent the request. Also the maximum size of the fields that are not parameters.
+/// Maximum size of a parameter of an anonymous request, and of any field that is not a parameter, in bytes.
 const MAX_VALUE_BYTES: usize = 512;
 /// Memory charged for an event in addition to its line. It covers the fields that the outcome adds.
 pub(super) const EVENT_OVERHEAD_BYTES: usize = 512;
@@ -78,7 +81,7 @@ pub(super) struct Outcome {
     pub(super) duration_ms: u64,
 }
 
-/// What is known about a request. Most are pushes, which are not recorded, so a new draft copies no text.
+/// What is known about a request. Creating a draft copies no text, because most requests are unrecorded pushes.
 #[derive(Clone)]
 pub(super) struct Draft {
     /// Links the events of a request, and keeps those of equal requests from being deduplicated.
@@ -185,7 +188,8 @@ impl Draft {
         }
     }
 
-    /// Gives a request that was not admitted a single event.
+    /// Clears the tenant of a request that was not admitted, unless it is a single tenant that the client may claim.
+    /// The request then yields exactly one event.
     pub(super) fn keep_one_tenant(&mut self) {
         let Some(tenant) = &self.tenant else { return };
 

@@ -14,9 +14,11 @@ use tokio::sync::{mpsc, oneshot};
 use super::event::{EVENT_OVERHEAD_BYTES, Event};
 use super::quota::{Class, QUEUE_BYTES, QueuePermit};
 
-/// Exceeds the number of messages with a permit, which are two for a change, so that no class can fill the channel.
+/// Large enough that the permits, not the channel, limit the queue. Each of the three classes has at most
+/// `QUEUE_BYTES / EVENT_OVERHEAD_BYTES` permits, and a change sends two messages per permit. That makes a factor of
+/// four, and the fifth is spare.
 const CHANNEL_CAPACITY: usize = 5 * QUEUE_BYTES / EVENT_OVERHEAD_BYTES;
-/// A client may use its rate for this many seconds at once.
+/// A client's burst allowance is this many seconds' worth of its rate.
 const BURST_SECONDS: f64 = 128.0;
 /// How long a change waits until its event is stored.
 const STORE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -37,7 +39,7 @@ pub struct AuditLog {
     drops: Arc<Drops>,
 }
 
-/// The events of one request. Without any, it only waits for the earlier messages.
+/// The events of one request. A message without events serves to wait until the earlier messages are stored.
 #[derive(Default)]
 struct Message {
     events: Vec<Event>,
@@ -116,7 +118,7 @@ impl AuditLog {
         ))
     }
 
-    /// Queues `events`. Only a refusal can lack `permit`, and is then dropped.
+    /// Queues `events`, or drops them if there is no `permit`. Only the events of refusals can lack a permit.
     pub(super) fn enqueue(&self, events: Vec<Event>, permit: Option<Arc<QueuePermit>>) {
         let message = Message { events, permit, receipt: None };
         let class = message.class();
@@ -189,7 +191,8 @@ impl Writer {
         self.settle(batch, &positions, &result);
     }
 
-    /// Counts the events of `batch` and sends its receipts. `positions` has the message of each pushed entry.
+    /// Counts the events of `batch` as stored or dropped, and sends the receipts of fully stored messages. Entry `i` of
+    /// the push belongs to `batch[positions[i]]`.
     fn settle(&self, mut batch: Vec<Message>, positions: &[usize], result: &Result<Rejections, Error>) {
         for (entry, position) in positions.iter().enumerate() {
             let failure = match result {

@@ -15,7 +15,7 @@ pub(super) const QUEUE_BYTES: usize = 4 * SHARE_BYTES;
 /// How long a request waits for capacity in the queue.
 const MAX_WAIT: Duration = Duration::from_secs(2);
 const MAX_CLIENTS: u64 = 10_000;
-/// Every bucket is full again after this time.
+/// An idle client is forgotten after this time, by which its token bucket has refilled anyway.
 const IDLE_TIME: Duration = Duration::from_secs(900);
 
 /// Each class has its own rate and queue, so that a flood of one cannot displace the others.
@@ -33,7 +33,7 @@ pub(super) enum Class {
 #[derive(Clone, PartialEq, Eq, Hash)]
 pub(super) enum Client {
     Account(String),
-    /// Authentication is left to a proxy, or disabled.
+    /// A client that is known only by its tenant, because authentication is left to a proxy or disabled.
     Tenant(TenantId),
     /// All others share one quota.
     Anonymous,
@@ -57,7 +57,7 @@ pub(super) struct Quota {
 #[derive(Default)]
 struct Throttle {
     bucket: TokenBucket,
-    /// The requests that were over the rate since the last one that was not.
+    /// The number of requests that were throttled since the last accepted one.
     suppressed: u64,
 }
 

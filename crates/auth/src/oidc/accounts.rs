@@ -13,7 +13,8 @@ use crate::{Account, AccountKind, Auth, Grant};
 /// The header in which Grafana forwards the user's ID token.
 pub(crate) const ID_TOKEN_HEADER: &str = "x-id-token";
 
-/// Starts the name of every account from the provider, where users may be able to choose their own names.
+/// Prefixes the name of every account from the provider. Users may be able to choose their names there, and must not
+/// be mistaken for a local account.
 const NAME_PREFIX: &str = "oidc:";
 
 impl Auth {

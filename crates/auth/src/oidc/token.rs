@@ -1,4 +1,4 @@
-//! JSON Web Tokens (RFC 7519): their claims, and the reasons to reject them. Pure.
+//! JSON Web Tokens (RFC 7519): their claims, and the reasons to reject them. This module does no I/O.
 
 use std::time::Duration;
 
@@ -123,6 +123,7 @@ impl<'a> UnverifiedToken<'a> {
             return Err(TokenError::TooLarge);
         }
 
+        // A token has exactly three parts. Splitting off a fourth is enough to detect that there are more.
         let parts: Vec<_> = text.splitn(4, '.').collect();
         let [header, claims, _signature] = parts[..] else {
             return Err(TokenError::Malformed);

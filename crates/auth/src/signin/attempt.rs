@@ -9,11 +9,11 @@ use sha2::{Digest as _, Sha256};
 use crate::oidc::Claims;
 
 pub(super) const COOKIE_PREFIX: &str = "login_";
-/// A longer link leads to the start page. Proxies commonly reject it anyway.
+/// Maximum length of the link to return to after signing in. A longer link is replaced by the start page.
 const MAX_NEXT_BYTES: usize = 8192;
 
 /// A sign-in in progress. Its state, nonce and code verifier are hashes of one secret, which only the
-/// browser's cookie holds. The first two appear in URLs, and reveal nothing about the third.
+/// browser's cookie holds. The state and the nonce appear in URLs, but reveal nothing about the code verifier.
 pub(super) struct Attempt {
     secret: [u8; 32],
     next: String,

@@ -1,4 +1,4 @@
-//! This server as a browser sees it through reverse proxies: its URLs and its cookies. Pure.
+//! This server as a browser sees it through reverse proxies: its URLs and its cookies. This module does no I/O.
 
 use std::time::Duration;
 
