@@ -130,7 +130,8 @@ pub fn cors(config: &Config) -> Option<CorsLayer> {
     Some(layer)
 }
 
-/// A WebSocket handshake is a `GET` as well, but the same-origin policy does not hide its messages.
+/// Returns `true` for a read whose response the same-origin policy hides. A WebSocket handshake is a `GET` too, but
+/// does not count, because the policy does not hide its messages.
 fn is_plain_read(request: &Request) -> bool {
     matches!(*request.method(), Method::GET | Method::HEAD | Method::OPTIONS)
         && !request.headers().contains_key(header::SEC_WEBSOCKET_KEY)
@@ -157,11 +158,13 @@ fn request_host(request: &Request) -> Option<&str> {
 
 fn strip_port(host: &str) -> &str {
     match host.rsplit_once(':') {
+        // The last colon may also be part of an IPv6 address, as in `::1`.
         Some((name, port)) if port.bytes().all(|b| b.is_ascii_digit()) && !name.ends_with(':') => name,
         _ => host,
     }
 }
 
+/// Returns a header as text. An unreadable value becomes `?`, so that it is not mistaken for a missing header.
 fn header_str<'a>(headers: &'a HeaderMap, name: &HeaderName) -> Option<&'a str> {
     headers.get(name).map(|value| value.to_str().unwrap_or("?"))
 }

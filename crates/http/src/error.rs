@@ -10,7 +10,8 @@ use skald_model::{Error, Kind};
 /// The result of a handler.
 pub type HandlerResult = Result<Response, ApiError>;
 
-/// Response extension that marks a refusal, and explains it. A 401 or 403 is a refusal even without it.
+/// Response extension that tells the audit log that a request was refused, and why. A 401 or 403 counts as a refusal
+/// even without this extension.
 #[derive(Clone)]
 pub struct RefusalReason(pub String);
 
