@@ -94,7 +94,8 @@ struct Field {
 }
 
 impl Field {
-    /// Quotes inside JSON strings are escaped, so user data cannot be mistaken for the key.
+    /// Finds the last checksum field of `file`, and computes the digits that it should have. User data cannot be
+    /// mistaken for the key, because quotes inside JSON strings are escaped.
     fn locate(file: &[u8], version: i64) -> Option<Self> {
         let start = memchr::memmem::rfind(file, KEY.as_bytes())? + KEY.len();
         let end = start + UNSEALED.len();

@@ -1,5 +1,5 @@
-//! Day indexes: one object that answers for many compacted blocks of a day, so that a query over a month need not
-//! open each of them.
+//! Day indexes. A day index is one object that summarizes many compacted blocks of a day, so that a query over a
+//! month need not open each block.
 //!
 //! An index names the blocks that it covers, and describes each of them separately. A query uses it for those
 //! that are in its snapshot, and reads all others directly. Late entries, deletes and retention therefore never
@@ -8,8 +8,8 @@
 //! ```text
 //! header      JSON with a checksum: the blocks, and the locations of the sections
 //! streams     the labels of all streams, and their totals in each block
-//! counts      the rollups of the blocks
-//! terms       per class: a dictionary from terms to blocks
+//! counts      the rollups of the blocks: their precomputed row counts and byte sums over time
+//! terms       per class of terms (words, dotted numbers, short IDs): a dictionary from terms to blocks
 //! ID filters  one Bloom filter per block, interleaved so that one read serves all blocks
 //! ```
 //!
@@ -48,7 +48,7 @@ pub const DEFAULT_ID_FILTER_PERCENT: f64 = 3.2;
 
 const SECTION: SectionKind = SectionKind { name: "day index", version: 1 };
 
-/// Returns `true` if an index may cover `block`. Flushed blocks are about to be rewritten.
+/// Returns `true` if an index may cover `block`. Blocks at level 0 are excluded, because compaction soon replaces them.
 pub fn is_indexable(block: &BlockEntry) -> bool {
     block.origin.level > 0
 }
@@ -86,6 +86,7 @@ struct IndexedBlock {
     /// Whether another block of the index may have the same stream in the same time span.
     overlaps: bool,
     ids: FilterShape,
+    /// The classes of terms for which the dictionaries are incomplete, and so cannot rule out this block.
     term_overflow: Overflow,
 }
 
@@ -183,6 +184,7 @@ impl DayIndex {
     /// # Errors
     /// Fails if the index is corrupt, or if `fetched` lacks the [`Self::search_ranges`].
     pub fn search(&self, keys: &LineIndexKeys, fetched: &FetchedBytes) -> block::Result<PageSet> {
+        // The lookup code is shared with the indexes of a single block. Here, each "page" is an entire block.
         let mut probe = PageProbe::new(keys);
         self.ids.narrow(&mut probe, keys, fetched)?;
         self.terms.narrow(&mut probe, keys, fetched)?;

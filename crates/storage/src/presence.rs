@@ -115,8 +115,8 @@ fn parse_identity(heartbeat: &Path) -> Option<String> {
     Some(identity.as_ref().to_owned())
 }
 
-/// Returns the identities of the running processes, which call [`Presence::poll`] every `poll_interval`. It
-/// deletes all heartbeats, and waits to see which ones return.
+/// Returns the identities of the running processes, which call [`Presence::poll`] every `poll_interval`. Deletes all
+/// heartbeats, and waits for two intervals, in which each running process writes its heartbeat again.
 ///
 /// # Errors
 /// Fails if the store fails.

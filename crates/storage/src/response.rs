@@ -98,6 +98,7 @@ fn write_labels(group: &mut SerializedRowGroupWriter<'_, Vec<u8>>, labels: &[Lab
         for (i, (name, value)) in set.iter().enumerate() {
             names.push(ByteArray::from(name));
             values.push(ByteArray::from(value));
+            // Definition level 1 marks a pair, and 0 an empty map.
             levels.definition.push(1);
             // Repetition level 0 starts a row.
             levels.repetition.push(if i == 0 { 0 } else { 1 });

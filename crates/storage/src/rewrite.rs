@@ -44,11 +44,17 @@ const MIN_PART_BYTES: u64 = 5 << 20;
 const MAX_PART_BYTES: u64 = 8 << 20;
 /// The most runs that one merge reads, however large its budget.
 const MAX_RUNS: u64 = 64;
+/// An uploaded part takes this fraction (1/N) of the memory budget, within the bounds above.
+const PART_MEMORY_DIVISOR: u64 = 32;
+/// The inherited push lists may take this fraction (1/N) of the memory budget.
+const PUSH_LIST_MEMORY_DIVISOR: u64 = 16;
+/// A target size that no block reaches.
+const UNLIMITED_TARGET_BYTES: u64 = u64::MAX / 2;
 
 /// The compaction level of the blocks that are kept until they expire.
 pub const FINAL_LEVEL: u8 = 2;
 
-/// Returns the compression of a compaction `level`. Only final blocks live long enough to repay a strong one.
+/// Returns the compression for a compaction `level`. Only final blocks live long enough to justify strong compression.
 pub fn compression_for_level(level: u8) -> Compression {
     if level >= FINAL_LEVEL { Compression::Strong } else { Compression::Fast }
 }
@@ -121,13 +127,14 @@ impl RewriteOptions {
         memory_bytes: u64,
         writer: String,
     ) -> Self {
-        // A block below the final level also stays until it expires if it is in the only run of its slice.
+        // Any compacted block gets strong compression: even below the final level, it is kept until it expires if
+        // its slice has no other run to merge with.
         let compression = if block.origin.level == 0 { Compression::Fast } else { Compression::Strong };
         Self {
             block: BlockOptions { compression, ..BlockOptions::default() },
             fields: fields
                 .map(|fields| FieldOptions { queried: block.summary.fields.clone().into(), ..fields }),
-            target_bytes: u64::MAX / 2,
+            target_bytes: UNLIMITED_TARGET_BYTES,
             memory_bytes,
             range: TimeRange::ALL,
             slice: Duration::ZERO,
@@ -144,6 +151,7 @@ impl RewriteOptions {
         (memory_bytes / 2 / (INPUT_OVERHEAD_BYTES + MIN_FETCH_BYTES)).clamp(2, MAX_RUNS) as usize
     }
 
+    /// Splits the memory: half for the inputs, and half for the writer, whose line indexes may use half of that.
     fn merge_options(&self, runs: usize) -> MergeOptions {
         let half = self.memory_bytes / 2;
         let per_run = half / (runs.max(1) as u64);
@@ -164,7 +172,7 @@ impl RewriteOptions {
     }
 
     fn part_bytes(&self) -> usize {
-        (self.memory_bytes / 32).clamp(MIN_PART_BYTES, MAX_PART_BYTES) as usize
+        (self.memory_bytes / PART_MEMORY_DIVISOR).clamp(MIN_PART_BYTES, MAX_PART_BYTES) as usize
     }
 }
 
@@ -283,7 +291,7 @@ impl Rewrite<'_> {
     /// Returns the union of the push lists that replicas may still need, as far as it fits into memory. A replica
     /// that misses a list flushes duplicates, which queries and the next merge remove.
     async fn inherited_pushes(&self, runs: &[Vec<Arc<BlockEntry>>]) -> Result<PushList> {
-        if !std::ptr::eq(self.catalog, self.target) {
+        if !self.is_same_table() {
             return Ok(PushList::default());
         }
 
@@ -291,7 +299,7 @@ impl Rewrite<'_> {
         let mut bytes = 0;
         for block in runs.iter().flatten().rev() {
             if block.origin.max_received < self.options.keep_pushes_since
-                || bytes > self.options.memory_bytes / 16
+                || bytes > self.options.memory_bytes / PUSH_LIST_MEMORY_DIVISOR
             {
                 continue;
             }
@@ -383,6 +391,7 @@ impl Rewrite<'_> {
             }
         }
 
+        // `Merge` refers to blocks by their position in `inputs`: runs of 2 and 1 blocks become `[[0, 1], [2]]`.
         let mut indexes = 0..inputs.len();
         let run_indexes = runs.iter().map(|run| indexes.by_ref().take(run.len()).collect()).collect();
         let filters = inputs.iter().map(|b| self.stream_filter(b)).collect();
@@ -393,7 +402,12 @@ impl Rewrite<'_> {
     ///
     /// In that case an input that loses no rows need not be rewritten.
     fn is_in_place(&self) -> bool {
-        self.options.run_position.is_some() && std::ptr::eq(self.catalog, self.target)
+        self.options.run_position.is_some() && self.is_same_table()
+    }
+
+    /// Returns `true` if the output goes to the table that the inputs are read from.
+    fn is_same_table(&self) -> bool {
+        std::ptr::eq(self.catalog, self.target)
     }
 
     fn stream_filter(&self, block: &Arc<BlockEntry>) -> StreamFilter {
@@ -422,7 +436,7 @@ impl Rewrite<'_> {
 
     /// Reads a block's footer, and checks it against the Delta log.
     async fn read_meta(&mut self, block: &BlockEntry, purpose: Purpose) -> Result<BlockMeta> {
-        // The only input may use most of the inputs' half of the budget for its line indexes.
+        // A copy has a single input. Its line indexes may use 40% of the budget, out of the 50% that is for inputs.
         let max_index_bytes = self.options.memory_bytes / 5 * 2;
         let read =
             self.catalog.read_footer(self.tenant, &block.path, block.size(), |fetched, size| match purpose {

@@ -66,7 +66,8 @@ enum Storage {
     Copy,
     /// Only in the column.
     Slot,
-    /// The first in the column, and the rest in the map, because they turned out to be unique like trace IDs.
+    /// Earlier rows have their value in the column, and later rows in the map. The writer switches to the map when
+    /// the values turn out to be mostly unique, like trace IDs.
     PartialSlot,
 }
 
@@ -210,7 +211,8 @@ impl RowGroupColumns {
     }
 
     fn is_unavailable(&self, field: &FieldRef) -> bool {
-        // A block may have been written with `_` for every character outside ASCII.
+        // A block may store the field under a name with `_` for every non-ASCII character. The field then occurs in
+        // the row group, although the directory does not list its real name.
         if !field.name.is_ascii() {
             let ascii_name = field.name.replace(|c: char| !c.is_ascii(), "_");
             if self.entry(ColumnSource::Field, &ascii_name).is_some() {

@@ -24,6 +24,8 @@ const NANOS_BIT_WIDTH: usize = 10;
 const MAX_NANOS_VALUES: usize = 1 << NANOS_BIT_WIDTH;
 /// The lines that [`LinePage::row_at`] tries before it resorts to a binary search.
 const LINEAR_SEARCH_ROWS: usize = 8;
+/// The encoded length of a line usually takes at most this many bytes.
+const TYPICAL_LENGTH_BYTES: usize = 2;
 
 /// The decode buffers for scans of one block.
 #[derive(Default)]
@@ -127,17 +129,18 @@ impl LinePage {
         check_header(&header, Encoding::DeltaLengthByteArray, Some(rows.len()))?;
         self.first_row = rows.start;
 
-        // A prefix costs a copy, so it must skip a good part of the page.
+        // Decompressing only a prefix costs an extra copy, which pays off only if it skips a third of the rows.
         let needed_rows = (rows.start..end).len();
         if 3 * needed_rows > 2 * rows.len() {
             decompressor.decompress(body, header.uncompressed_size, &mut self.buffer)?;
             return self.decode_lengths(rows.len(), header.uncompressed_size);
         }
 
-        // Reading past the lengths may decompress a block of lines in vain, so try their usual size first.
+        // The page starts with the line lengths, whose encoded size is unknown. Reading too far could decompress lines
+        // needlessly, so try the typical size first, and the maximum size if that proves too short.
         let mut frame = decompressor.start_frame(body)?;
         self.buffer.clear();
-        frame.fill(&mut self.buffer, 2 * rows.len())?;
+        frame.fill(&mut self.buffer, TYPICAL_LENGTH_BYTES * rows.len())?;
         if self.decode_lengths(rows.len(), header.uncompressed_size).is_err() {
             frame.fill(&mut self.buffer, delta::max_encoded_lengths_size(rows.len() as u64) as usize)?;
             self.decode_lengths(rows.len(), header.uncompressed_size)?;
@@ -227,6 +230,7 @@ pub(crate) struct TimestampPage {
     values: Vec<i64>,
     nanos_indices: Vec<u32>,
     dictionary: [i64; MAX_NANOS_VALUES],
+    /// The file range from which `dictionary` was decoded. Empty if none is loaded.
     dictionary_range: Range<u64>,
     /// The body of the page that was read last.
     body: Vec<u8>,
@@ -362,7 +366,7 @@ impl TimestampPage {
         self.dictionary_range = 0..0;
         let header = self.read_page(meta, fetched.get(range.clone())?, decompressor)?;
         let count = header.num_values;
-        if !header.is_dictionary || count > MAX_NANOS_VALUES || self.body.len() != count * 4 {
+        if !header.is_dictionary || count > MAX_NANOS_VALUES || self.body.len() != count * size_of::<i32>() {
             return Err(corrupt("nanos dictionary", "page size does not match the value count"));
         }
 

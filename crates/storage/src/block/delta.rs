@@ -1,5 +1,11 @@
 //! Parquet's `DELTA_BINARY_PACKED` encoding, with blocks of 128 deltas and miniblocks of 32.
 //!
+//! ```text
+//! header:  varints: block size, miniblocks per block, value count, zigzag first value
+//! block:   zigzag varint minimum delta · u8 bit width of each miniblock
+//!          · per miniblock: each delta minus the minimum, bit-packed
+//! ```
+//!
 //! The largest delta in a miniblock determines its bit width, so the smallest miniblock size that the
 //! specification allows is the most compact.
 
@@ -124,16 +130,17 @@ pub(crate) fn decode(bytes: &[u8], limit: usize, out: &mut Vec<i64>) -> Result<u
                 return Err(corrupt("delta page", format!("invalid bit width {width}")));
             }
 
+            // `packed` extends past the miniblock, which lets the unpacker take its fast path.
             let packed = &cursor.bytes[cursor.offset..];
             cursor.take(miniblock_size / 8 * usize::from(width))?;
-            let count = remaining.min(miniblock_size);
-            unpacker.unpack(packed, u32::from(width), count, |deltas| {
+            let delta_count = remaining.min(miniblock_size);
+            unpacker.unpack(packed, u32::from(width), delta_count, |deltas| {
                 out.extend(deltas.iter().map(|delta| {
                     value = value.wrapping_add(min_delta).wrapping_add(*delta as i64);
                     value
                 }));
             });
-            remaining -= count;
+            remaining -= delta_count;
         }
     }
     Ok(cursor.offset)

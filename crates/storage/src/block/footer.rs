@@ -1,5 +1,9 @@
 //! Writes the Parquet page index and footer.
 //!
+//! ```text
+//! column indexes (min and max per page) · offset indexes (page locations) · FileMetaData · u32 length · magic
+//! ```
+//!
 //! Field IDs and enum values are those of `parquet.thrift` in the Parquet format specification.
 //!
 //! Every block has the same *fixed columns*. They are followed by *value columns*: metadata slots and parsed
@@ -320,7 +324,8 @@ fn page_index_crc(groups: &[RowGroupMeta]) -> u32 {
     crc.finish()
 }
 
-/// Writes a `RowGroup`.
+/// Writes a `RowGroup`. `locations` covers the fixed column chunks of all row groups in order, and this call
+/// consumes those of `group`.
 fn write_row_group<'a>(
     writer: &mut Writer<'_>,
     ordinal: usize,

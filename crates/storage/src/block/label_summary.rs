@@ -1,4 +1,12 @@
-//! The labels of a block's streams, as far as they fit into the Delta log.
+//! A size-limited summary of the labels of a block's streams. It is stored in the Delta log, so that a query can
+//! skip the block without opening it.
+//!
+//! ```text
+//! {"app": ["api", "web"],    every stream has one of these values
+//!  "env": ["", "prod"],      some streams lack the label
+//!  "pod": null,              the values did not fit
+//!  "": null}                 further names did not fit
+//! ```
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -198,7 +206,7 @@ impl LabelSummaryBuilder {
             let Some(label) = self.labels.get_mut(name) else { continue };
 
             label.streams += 1;
-            // Likewise, one value beyond the budget has the list omitted.
+            // Likewise, one value beyond the budget suffices for `fit_to_budget` to omit the list.
             if label.value_bytes <= BUDGET_BYTES && !label.values.contains(value) {
                 label.value_bytes += json_bytes(value);
                 label.values.insert(value.to_owned());

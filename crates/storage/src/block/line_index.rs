@@ -52,7 +52,8 @@ const MAX_REMOTE_PRELOAD_BYTES: u64 = 1 << 20;
 /// Returns the section kind for an index with several parts. It has its own version, because a reader that does
 /// not know about parts must not mistake the first one for the entire index.
 pub(crate) fn multipart(kind: SectionKind) -> SectionKind {
-    SectionKind { version: 100 + kind.version, ..kind }
+    const MULTIPART_VERSION_OFFSET: u32 = 100;
+    SectionKind { version: MULTIPART_VERSION_OFFSET + kind.version, ..kind }
 }
 
 /// A kind of line index.
@@ -83,7 +84,7 @@ pub(crate) struct PageText<'a> {
 }
 
 impl PageText<'_> {
-    /// Scales a budget for a page of up to 256 KiB of lines to this page, at most fourfold.
+    /// Scales a budget of `bytes` per 256 KiB of lines to the size of this page, by a factor between 1 and 4.
     fn scale_budget(&self, bytes: usize) -> usize {
         const BASE_PAGE_BYTES: usize = 256 << 10;
         bytes * self.lines.len().clamp(BASE_PAGE_BYTES, 4 * BASE_PAGE_BYTES) / BASE_PAGE_BYTES
@@ -183,6 +184,7 @@ fn part_sections(directory: &SectionDirectory, kind: SectionKind) -> impl Iterat
 }
 
 impl PartLocation {
+    /// Returns the byte range of the data and of the header, which follows the data in the file.
     fn full_range(&self) -> Range<u64> {
         let header = self.header.byte_range();
         match self.data {

@@ -187,6 +187,7 @@ impl NextRow {
 
 /// Reads the blocks of one sorted run, one at a time.
 struct RunReader {
+    /// The input indexes of the remaining blocks. `cursor` reads the first one, once it is open.
     blocks: VecDeque<usize>,
     cursor: Option<Cursor>,
 }
@@ -343,7 +344,8 @@ impl Merge {
         true
     }
 
-    /// Writes the current stream's rows from the run with the earliest row, until another has an earlier one.
+    /// Advances the current stream. Finds the run with the earliest next row, and writes its rows until the runner-up
+    /// has an earlier one. Returns early if a run has finished the stream, or with a step if a run needs a fetch.
     fn merge_rows(&mut self) -> Result<Option<MergeStep>> {
         let Some(CurrentStream { active_runs, .. }) = &mut self.current else { return Ok(None) };
 

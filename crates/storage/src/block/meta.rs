@@ -204,7 +204,8 @@ impl PageLocations {
     }
 
     fn memory_bytes(&self) -> usize {
-        self.offsets.capacity() * 8 + (self.sizes.capacity() + self.rows.capacity()) * 4
+        self.offsets.capacity() * size_of::<u64>()
+            + (self.sizes.capacity() + self.rows.capacity()) * size_of::<u32>()
     }
 }
 
@@ -241,12 +242,12 @@ impl BlockMeta {
 
     fn read(tail: &Tail, mode: LoadMode) -> Result<Self> {
         let metadata = tail.footer()?;
-        let version =
+        let version_text =
             footer_value(&metadata, KEY_VERSION).ok_or(Error::Foreign("footer has no format version"))?;
-        let version = check_version(version)?;
+        let version = check_version(version_text)?;
         let pages_crc = footer_value(&metadata, KEY_PAGES).and_then(|crc| crc.parse::<u32>().ok());
-        let sections = footer_value(&metadata, KEY_SECTIONS).unwrap_or_default();
-        let sections = SectionDirectory::from(sections.to_owned());
+        let sections_text = footer_value(&metadata, KEY_SECTIONS).unwrap_or_default();
+        let sections = SectionDirectory::from(sections_text.to_owned());
 
         let streams_section = sections.get(STREAMS).ok_or_else(|| corrupt("footer", "no stream index"))?;
         let tail_offset = streams_section.offset;
@@ -254,8 +255,9 @@ impl BlockMeta {
         if let Some(section) = sections.get(METADATA_SIZES) {
             streams.set_metadata_sizes(tail.section(section, METADATA_SIZES)?)?;
         }
-        let columns = sections.get(COLUMNS).ok_or_else(|| corrupt("footer", "no column directory"))?;
-        let columns = tail.section(columns, COLUMNS)?;
+        let columns_section =
+            sections.get(COLUMNS).ok_or_else(|| corrupt("footer", "no column directory"))?;
+        let columns = tail.section(columns_section, COLUMNS)?;
 
         let metadata = tail.with_page_index(metadata)?;
         let layout = PageLayout::read(&metadata, version, tail_offset)?;
@@ -329,7 +331,8 @@ impl BlockMeta {
         self.columns.row_group(group)
     }
 
-    /// Returns the byte ranges of the metadata slots of a row group. The decoder reports a corrupt column directory.
+    /// Returns the byte ranges of a row group's *slots*, the columns that store one structured metadata name each.
+    /// Returns nothing if the column directory is corrupt; decoding the rows then reports the error.
     pub(crate) fn slot_ranges(&self, group: usize) -> impl Iterator<Item = Range<u64>> {
         let slots = self.row_group_columns(group).map(RowGroupColumns::slots).unwrap_or_default();
         slots.iter().map(|slot| slot.range.clone())
@@ -416,7 +419,8 @@ impl BlockMeta {
         }
 
         for index in LINE_INDEXES.iter().filter_map(|kind| kind.locate(&self.sections)) {
-            ranges.extend(index.initial_ranges(true));
+            let is_remote = true;
+            ranges.extend(index.initial_ranges(is_remote));
         }
         ranges.extend(self.sections.get(ROLLUP).map(Section::byte_range));
         ranges
@@ -492,6 +496,7 @@ impl Tail {
     }
 
     fn section(&self, section: Section, kind: SectionKind) -> Result<Bytes> {
+        // This call only checks that the section is within the file and was fetched.
         self.slice(section.byte_range(), kind.name)?;
         section.read(kind, &self.fetched)
     }
@@ -504,6 +509,7 @@ impl Tail {
             return Ok(Vec::new());
         }
 
+        // Adjacent ranges are checked as one, so that a `NotFetched` error makes the caller fetch them together.
         for range in super::coalesce(&ranges, 0, u64::MAX) {
             self.slice(range, "line index")?;
         }

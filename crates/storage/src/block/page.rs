@@ -28,6 +28,10 @@ const DICTIONARY_PAGE: i32 = 2;
 
 /// Maximum uncompressed page size: twice the maximum row size.
 const MAX_PAGE_BYTES: usize = 1 << 31;
+/// Tuned compressors look for matches in the last 2^20 bytes (1 MiB).
+const WINDOW_LOG: u32 = 20;
+/// Stands for the encoding of a page whose header names none. It matches no real encoding.
+const NO_ENCODING: i32 = -1;
 
 /// Upper bound on the combined size of the page header and the zstd frame and first block headers.
 pub(crate) const MAX_HEADER_BYTES: u64 = 256;
@@ -101,7 +105,7 @@ pub(crate) fn read(bytes: &[u8]) -> Result<(PageHeader, &[u8])> {
 /// Parses the page header at the start of `bytes`. Also returns the rest, which may be a partial body.
 pub(crate) fn read_header(bytes: &[u8]) -> Result<(PageHeader, &[u8])> {
     let mut reader = Reader::new(bytes);
-    let mut header = PageHeader { encoding: -1, ..PageHeader::default() };
+    let mut header = PageHeader { encoding: NO_ENCODING, ..PageHeader::default() };
 
     let mut last_id = 0;
     while let Some(field) = reader.field(last_id)? {
@@ -140,7 +144,8 @@ fn read_nested_header(reader: &mut Reader<'_>, header: &mut PageHeader) -> Resul
 
 /// Parameters of zstd's match finder. `docs/decisions/compression.md` has the measurements.
 ///
-/// No predefined level is as good for its time. Short matches rarely pay off in logs, and a small hash table can beat a
+/// These beat the predefined levels of similar speed.
+/// Short matches rarely pay off in logs, and a small hash table can beat a
 /// large one, because it forgets distant matches whose offsets cost more than they save.
 #[derive(Clone, Copy)]
 pub(crate) struct Tuning {
@@ -180,7 +185,7 @@ impl Compressor {
         let mut context = CCtx::create();
         for parameter in [
             CParameter::Strategy(tuning.strategy),
-            CParameter::WindowLog(20),
+            CParameter::WindowLog(WINDOW_LOG),
             CParameter::HashLog(tuning.hash_log),
             CParameter::ChainLog(tuning.hash_log),
             CParameter::SearchLog(tuning.search_log),
@@ -209,8 +214,9 @@ impl Compressor {
         let mut out = OutBuffer::around(&mut self.buffer[..]);
         for (index, part) in parts.iter().enumerate() {
             let directive = if index + 1 == parts.len() { ZSTD_e_end } else { ZSTD_e_flush };
-            let mut part = InBuffer::around(part);
-            while self.context.compress_stream2(&mut out, &mut part, directive).map_err(zstd_error)? > 0 {}
+            let mut input = InBuffer::around(part);
+            // zstd returns the number of bytes that it has yet to flush.
+            while self.context.compress_stream2(&mut out, &mut input, directive).map_err(zstd_error)? > 0 {}
         }
 
         let written = out.pos();
@@ -294,6 +300,7 @@ impl FrameReader<'_> {
             let before = (self.input.pos(), output.pos());
             let remaining =
                 self.context.decompress_stream(&mut output, &mut self.input).map_err(zstd_error)?;
+            // Stop at the end of the frame, or when a truncated frame allows no more progress.
             if remaining == 0 || (self.input.pos(), output.pos()) == before {
                 break;
             }

@@ -1,6 +1,8 @@
 //! Line predicates prepared for page-level literal search.
 //!
-//! The lines of a page are searched for literals as a single buffer. Only hits are mapped back to lines.
+//! A *prefilter* is a set of literals of which every matching line contains at least one, such as `error` and `fatal`
+//! for `|~ "error|fatal"`. The lines of a page are searched for these literals as a single buffer. Only the lines
+//! with a hit are then tested against the full predicate.
 
 use std::ops::Range;
 
@@ -20,7 +22,7 @@ pub struct PreparedPredicate {
     predicate: LinePredicate,
     /// Every matching line contains at least one of these. Empty if there is no prefilter.
     literals: Vec<Finder<'static>>,
-    /// Every line that contains a literal matches.
+    /// Whether the predicate is a single substring filter, so that a hit within a line needs no further test.
     is_exact: bool,
     is_trivial: bool,
     keys: LineIndexKeys,
@@ -94,6 +96,7 @@ impl PreparedPredicate {
                 visit(row..row + 1);
             }
 
+            // Continue after this line, and search again for each literal whose hit was in it.
             rows.start = row + 1;
             for (hit, literal) in hits.iter_mut().zip(&self.literals) {
                 if *hit < line_end {

@@ -78,7 +78,7 @@ fn corrupt_rollup(detail: &str) -> Error {
     corrupt("rollup", detail)
 }
 
-/// Returns the five-minute bucket that contains `minute`.
+/// Returns the five-minute bucket that contains `minute`. Both are numbered by their end: bucket 1 has minutes 1 to 5.
 fn bucket_for_minute(minute: i64) -> i64 {
     (minute - 1).div_euclid(SUM_INTERVAL_MINUTES) + 1
 }
@@ -101,8 +101,8 @@ impl Rollup {
         Self::decode(&classes, rows, bytes).ok_or_else(|| corrupt_rollup("malformed"))
     }
 
-    fn decode(mut classes: &[u8], rows: Vec<u8>, bytes: Vec<u8>) -> Option<Self> {
-        let rest = &mut classes;
+    fn decode(mut encoded_classes: &[u8], encoded_rows: Vec<u8>, encoded_bytes: Vec<u8>) -> Option<Self> {
+        let rest = &mut encoded_classes;
         let excluded_names = (0..take_varint(rest)?).map(|_| take_string(rest)).collect::<Option<_>>()?;
 
         let first_minute = i64::from_le_bytes(rest.split_off(..size_of::<i64>())?.try_into().ok()?);
@@ -119,8 +119,8 @@ impl Rollup {
 
         let last_minute = first_minute + minutes as i64 - 1;
         let buckets = bucket_for_minute(last_minute) - bucket_for_minute(first_minute) + 1;
-        let rows = ClassCounters::read(rows, count, minutes)?;
-        let bytes = ClassCounters::read(bytes, count, buckets as usize)?;
+        let rows = ClassCounters::read(encoded_rows, count, minutes)?;
+        let bytes = ClassCounters::read(encoded_bytes, count, buckets as usize)?;
         Some(Self { excluded_names, classes, first_minute, rows, bytes })
     }
 

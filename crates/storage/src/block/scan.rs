@@ -144,13 +144,14 @@ impl<'a> BlockDecoder<'a> {
         Ok(())
     }
 
-    /// Decompresses a line page as far as `selection`, all in that page, reaches.
+    /// Decompresses a line page up to the last row of `selection`, which must lie within that page.
     pub fn load_page(&mut self, page: usize, selection: &RowSelection) -> Result<()> {
         let end = selection_end(selection, 0) as u32;
         self.buffers.lines.load(self.meta, self.fetched, page, end, &mut self.buffers.decompressor)
     }
 
-    /// Decompresses a line page and returns the rows of `selection`, all in that page, that match `predicate`.
+    /// Decompresses a line page, and returns the rows of `selection` that match `predicate`. The selection must lie
+    /// within that page.
     pub fn search_page(
         &mut self,
         page: usize,
@@ -165,8 +166,10 @@ impl<'a> BlockDecoder<'a> {
         Ok(matches)
     }
 
-    /// Removes rows of `selection`, which must be in the page searched last, that cannot have the `required` value.
-    /// This is the test of the line indexes for single rows. It is far cheaper than assembling their metadata.
+    /// Removes the rows of `selection` that cannot have the `required` value. They must be in the page searched last.
+    ///
+    /// A row stays if its stream has a label of the required name, or if the value may occur in its line or its
+    /// structured metadata. This check is far cheaper than assembling the row's metadata.
     pub fn retain_value(&mut self, selection: &mut RowSelection, required: &RequiredValue) -> Result<()> {
         let Some(name) = &required.name else { return Ok(()) };
         let value = Finder::new(&required.value);
@@ -246,7 +249,7 @@ impl<'a> BlockDecoder<'a> {
     }
 }
 
-/// Returns `true` if a field of `text` may have `value`. Escapes can hide it.
+/// Returns `true` if a field of `text` may have `value`, either verbatim or spelled with backslash escapes.
 #[inline]
 fn may_have_field(value: &Finder<'_>, text: &[u8]) -> bool {
     value.find(text).is_some() || memchr::memchr(b'\\', text).is_some()

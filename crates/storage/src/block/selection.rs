@@ -122,6 +122,7 @@ impl RowSelection {
                 self.push(stream, rows.start..gap.start);
                 rows.start = rows.start.max(gap.end);
                 if gap.end > rows.end {
+                    // The gap extends past this run, so it may also affect the next one.
                     break;
                 }
                 removed.next();
@@ -172,6 +173,7 @@ impl RowSelection {
         limit: usize,
     ) -> Result<TimeRange> {
         let mut spans = self.spans_within(meta, range, direction)?;
+        // Each span has at least one row, so only the first `limit` spans need to be sorted.
         if spans.len() > limit {
             spans.select_nth_unstable(limit);
             spans.truncate(limit);
@@ -280,7 +282,8 @@ impl RowSelection {
 
         for page in self.pages(keys) {
             let group = meta.row_group_index(keys.rows(page).start);
-            if previous_group.replace(group) != Some(group) {
+            if previous_group != Some(group) {
+                previous_group = Some(group);
                 ranges.extend(meta.slot_ranges(group));
             }
             if meta.uses_metadata_map(group) {
@@ -297,6 +300,7 @@ impl RowSelection {
 
     /// Iterates over the pages of a column that have selected rows.
     fn pages<'a>(&'a self, column: &'a PageLocations) -> impl Iterator<Item = usize> + 'a {
+        // The end row of the last page that was returned. Runs may share a page, which must not be repeated.
         let mut covered_until = 0;
         self.runs.iter().flat_map(move |run| {
             if run.rows.end <= covered_until {

@@ -4,6 +4,9 @@
 //! A *shared* page has rows of several streams, which may compress very differently. If it is a noticeable part
 //! of the block, each stream's rows in it are compressed again to find their shares. Otherwise it is divided by
 //! uncompressed size. Other value columns, line indexes and the footer are spread in proportion to the pages.
+//!
+//! A *run* is the rows of one stream in a page. Its *weight* decides its share of the page's bytes. Weights are
+//! increased by one, so that their sum is never zero.
 
 use std::io::Write;
 use std::ops::Range;
@@ -47,7 +50,7 @@ impl StreamSizes {
     pub fn plan(meta: &BlockMeta) -> Result<Self> {
         let mut pages = Vec::new();
         for (group, rows) in select_all(meta)?.split_by_row_group(meta) {
-            // Metadata slots have no pages, so they are divided by uncompressed size.
+            // Metadata columns (*slots*) span the row group, so its pages share them by uncompressed size.
             let slot_bytes: f64 = meta.slot_ranges(group).map(|range| (range.end - range.start) as f64).sum();
             let group_weight = raw_metadata_bytes(meta, &rows)?.max(1.0);
 
@@ -91,6 +94,7 @@ impl StreamSizes {
 }
 
 impl Page {
+    /// Returns `true` if the page is shared, and large enough that its runs are compressed again to weigh them.
     fn is_measured(&self, meta: &BlockMeta) -> bool {
         let Sizes { lines, metadata } = self.bytes;
         self.rows.runs().len() > 1 && (lines + metadata) as u64 * MAX_MEASURED_PAGES >= meta.file_size()

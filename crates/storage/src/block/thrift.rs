@@ -186,6 +186,7 @@ impl<'a> Reader<'a> {
             return Ok(None);
         }
 
+        // The high four bits are the distance from the previous field ID, or 0 if the full ID follows.
         let id = match header >> 4 {
             0 => unzigzag(self.varint()?) as i16,
             delta => last_id.wrapping_add(i16::from(delta)),
@@ -219,6 +220,7 @@ impl<'a> Reader<'a> {
     fn skip_kind(&mut self, kind: u8, depth: u32) -> Result<()> {
         let depth = depth.checked_sub(1).ok_or_else(|| corrupt("page header", "nested too deeply"))?;
         match kind {
+            // A boolean field has its value in its type ID. Only a boolean list element takes a byte.
             TRUE | FALSE => Ok(()),
             I8 => self.byte().map(|_| ()),
             I16 | I32 | I64 => self.varint().map(|_| ()),

@@ -42,7 +42,7 @@ const PAGE_METADATA_BYTES: usize = 96;
 /// A row group ends early at this many bytes of compressed lines and structured metadata, which bounds the writer's buffer.
 pub(crate) const ROW_GROUP_DATA_BYTES: usize = 8 << 20;
 
-/// Levels below 1 are no faster, and 2 to 4 are no smaller.
+/// Level 1 is the best trade-off: lower levels are no faster, and levels 2 to 4 compress no better.
 pub(crate) const FAST_ZSTD_LEVEL: i32 = 1;
 
 /// The rows at the end of a stream that can be read without decompressing the earlier ones.
@@ -269,8 +269,8 @@ impl<W: Write> BlockWriter<W> {
         Ok(())
     }
 
-    /// Announces that the current stream has about `rows` more rows. Its end then starts a page, which makes its
-    /// newest lines cheap to read. A wrong estimate only costs that benefit.
+    /// Announces that the current stream has about `rows` more rows. Its last [`STREAM_END_ROWS`] rows may then start
+    /// a new page, which makes its newest lines cheap to read. A wrong estimate only loses that benefit.
     pub(crate) fn expect_stream_rows(&mut self, rows: u64) {
         self.stream_end_row = rows.checked_sub(STREAM_END_ROWS).map(|earlier| self.rows + earlier);
     }
@@ -329,11 +329,13 @@ impl<W: Write> BlockWriter<W> {
     /// Returns `true` if the next row, which has this `line`, must start a page.
     fn starts_page(&self, line: &[u8]) -> bool {
         let metadata_bytes = self.fixed.metadata_page_bytes().max(self.page_metadata.as_bytes().len());
-        // Each page costs about 1 KB of compression, which a few lines are not worth.
+        let is_metadata_full = metadata_bytes > self.page_bytes / 4;
+        // An extra page costs about 1 KB in lost compression. The end of a stream therefore starts a page only if the
+        // current page is already three quarters full.
         let is_stream_end =
             self.stream_end_row == Some(self.rows) && self.lines.data().len() > self.page_bytes * 3 / 4;
 
-        !self.lines.has_capacity(line.len()) || metadata_bytes > self.page_bytes / 4 || is_stream_end
+        !self.lines.has_capacity(line.len()) || is_metadata_full || is_stream_end
     }
 
     /// Returns the compressed size of the row group's finished line and metadata pages.
@@ -377,6 +379,7 @@ impl<W: Write> BlockWriter<W> {
         let columns = self.columns.finish(&self.row_groups, output.position, &mut compressor)?;
         output.write_all(&columns.exposed.constant_chunks)?;
 
+        // If earlier parts of the line indexes were written, this last part must be marked as multipart too.
         let section_kind = if self.index_parts > 0 { multipart } else { std::convert::identity };
         output.write_line_indexes(self.line_indexes, section_kind)?;
         if let Some(rollup) = rollup {
@@ -418,6 +421,7 @@ impl<W: Write> BlockWriter<W> {
 
     /// Adds the current stream to the indexes, unless it is empty.
     fn end_stream(&mut self) -> Result<()> {
+        // If the page starts with the stream's last rows, let readers decompress them without the rest of the page.
         let page_start = self.rows - self.lines.lengths().len() as u64;
         if self.stream_end_row.take() == Some(page_start) {
             self.lines.end_prefix();
@@ -484,7 +488,8 @@ impl<W: Write> BlockWriter<W> {
         }
         self.flush_line_page()?;
 
-        // The budget for columns follows this size, and a field must not lose its column to better compression.
+        // The budget for value columns is a percentage of this size. An eighth is added to compensate for strong
+        // compression, which would otherwise shrink the budget and cost some fields their column.
         let data_bytes = match self.compression {
             Compression::Fast => self.data_bytes(),
             Compression::Strong => self.data_bytes() * 9 / 8,

@@ -1,8 +1,24 @@
-//! Writes day indexes.
+//! Writes day indexes. A day index is one object that summarizes many blocks of a day:
 //!
-//! Streams, counts and terms come from the blocks' own indexes. A block's ID filter needs a scan of its lines, so
-//! it is built once, and then copied from index to index. The filters are streamed, a few rows at a time.
+//! ```text
+//! header · streams · counts · term dictionaries · ID filters
+//! ```
+//!
+//! A block's *ordinal* is its position in the index. Streams, counts and terms are merged from sections that each
+//! block already has. Decoding runs on blocking threads, which cannot borrow, so a builder moves into each
+//! blocking call and is returned by it.
+//!
+//! A block's *ID filter* is a Bloom filter of the IDs in its lines, split into *partitions* of equal size. Building
+//! the filter takes a scan of the block, so it is copied from a previous index where possible. The filters with the
+//! same number of partitions are stored as one *matrix*, which has a column per block:
+//!
+//! ```text
+//!          block A       block B
+//! row 0:   partition 0 · partition 0 · checksum
+//! row 1:   partition 1 · partition 1 · checksum
+//! ```
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -36,11 +52,32 @@ const CONCURRENT_READS: usize = 3;
 /// Where the ID filter of a block comes from.
 enum FilterSource {
     Scanned(BlockFilter),
-    Copied {
-        /// The position among the previous indexes.
-        index: usize,
-        ordinal: usize,
-    },
+    Copied(PreviousFilter),
+}
+
+/// The location of a block's ID filter in a previous index.
+#[derive(Clone, Copy)]
+struct PreviousFilter {
+    /// The position of that index in [`IndexWriter::previous`].
+    index_position: usize,
+    /// The block's ordinal in that index.
+    ordinal: usize,
+}
+
+/// Consecutive rows that were read from a matrix of a previous index.
+struct RowBatch<'a> {
+    matrix: &'a Matrix,
+    first_row: u32,
+    rows: Vec<bytes::Bytes>,
+}
+
+impl RowBatch<'_> {
+    /// Returns the partition that the block with this `ordinal` has in `row`.
+    fn partition(&self, ordinal: usize, row: u32) -> &[u8] {
+        let row_bytes = &self.rows[(row - self.first_row) as usize];
+        let column = self.matrix.columns[&ordinal].clone();
+        &row_bytes[column]
+    }
 }
 
 /// The sections between the header and the ID filters.
@@ -73,7 +110,7 @@ impl DayIndexes<'_> {
         now: i64,
     ) -> BoxFuture<'s, Result<DayIndexName>> {
         let writer = IndexWriter {
-            indexes: *self,
+            store: *self,
             blocks,
             previous,
             section_bytes: options.memory_bytes as usize / 2,
@@ -84,7 +121,7 @@ impl DayIndexes<'_> {
 }
 
 struct IndexWriter<'a> {
-    indexes: DayIndexes<'a>,
+    store: DayIndexes<'a>,
     blocks: &'a [Arc<BlockEntry>],
     previous: &'a [Arc<DayIndex>],
     /// The memory for building one section. They are built one after the other.
@@ -96,6 +133,7 @@ impl IndexWriter<'_> {
     async fn write(self, date: i32, now: i64) -> Result<DayIndexName> {
         let blocks = self.blocks.iter().map(|block| IndexedBlock {
             path: block.path.clone(),
+            // Any block may share entries with another one, until `add_streams` rules that out.
             overlaps: true,
             ids: FilterShape::for_block(&block.summary, self.id_filter_percent),
             term_overflow: 0,
@@ -132,25 +170,27 @@ impl IndexWriter<'_> {
         blocks: &[IndexedBlock],
         filters: &[FilterSource],
     ) -> Result<()> {
-        let DayIndexes { catalog, tenant } = self.indexes;
-        let mut upload = catalog.start_upload(tenant, self.indexes.path(name), UPLOAD_PART_BYTES);
+        let DayIndexes { catalog, tenant } = self.store;
+        let mut upload = catalog.start_upload(tenant, self.store.path(name), UPLOAD_PART_BYTES);
         upload.write(header).await?;
         upload.write(body.0).await?;
 
         let layout = FilterMatrices::new(blocks.iter().map(|block| block.ids), 0);
-        for (rows, matrix) in &layout.matrices {
-            if let Err(error) = self.write_matrix(*rows, matrix, filters, &mut upload).await {
+        for (row_count, matrix) in &layout.matrices {
+            if let Err(error) = self.write_matrix(*row_count, matrix, filters, &mut upload).await {
                 upload.abort().await;
                 return Err(error);
             }
         }
 
         let finished = upload.finish().await;
-        self.indexes.invalidate_listing();
+        self.store.invalidate_listing();
         finished?;
         Ok(())
     }
 
+    /// Adds the streams section, unless it exceeds the memory budget. Also records which blocks *overlap*, that is,
+    /// have a stream that another block has in the same time span.
     async fn add_streams(&self, header: &mut Header, body: &mut Body) -> Result<()> {
         let max_bytes = self.section_bytes;
         let mut builder = StreamsBuilder::default();
@@ -161,7 +201,7 @@ impl IndexWriter<'_> {
                 Some(extended) => builder = extended,
                 None => {
                     tracing::warn!(
-                        tenant = %self.indexes.tenant,
+                        tenant = %self.store.tenant,
                         block = block.path,
                         "too many streams for a day index, so stream queries will open its blocks; raise \
                          compactor.memory_budget, and delete the index to rebuild it"
@@ -180,6 +220,8 @@ impl IndexWriter<'_> {
         Ok(())
     }
 
+    /// Adds the counts section, with one record per block. The record is empty if the block has no rollup
+    /// (precomputed counts), or if the memory budget is used up.
     async fn add_counts(&self, header: &mut Header, body: &mut Body) -> Result<()> {
         let mut records = RecordsBuilder::default();
         let mut rollups = read_ahead(self.blocks.iter().collect(), |block| {
@@ -204,19 +246,22 @@ impl IndexWriter<'_> {
         Ok(())
     }
 
+    /// Merges the blocks' term indexes into one dictionary per class of terms, such as words. A block *overflows* for
+    /// a class if the dictionary lacks some of its terms. A search then cannot skip the block.
     async fn add_terms(&self, header: &mut Header, body: &mut Body) -> Result<()> {
         let mut parts = Vec::new();
         for (ordinal, block) in self.blocks.iter().enumerate() {
             match DictionariesBuilder::locate(&block.summary.sections) {
                 Some(sections) => parts.extend(sections.into_iter().map(|part| (ordinal, part))),
+                // A block without a term index overflows for every class.
                 None => header.blocks[ordinal].term_overflow = Overflow::MAX,
             }
         }
 
         let mut builder = DictionariesBuilder::new(self.blocks.len(), self.section_bytes);
-        let mut parts =
+        let mut fetched_parts =
             read_ahead(parts, |(ordinal, part)| self.fetch(&self.blocks[*ordinal], vec![part.byte_range()]));
-        while let Some(((ordinal, part), fetched)) = parts.try_next().await? {
+        while let Some(((ordinal, part), fetched)) = fetched_parts.try_next().await? {
             let added = self.decode(&self.blocks[ordinal], move || {
                 let overflow = builder.add_part(ordinal, part, &fetched)?;
                 Ok((overflow, builder))
@@ -237,16 +282,18 @@ impl IndexWriter<'_> {
         Ok(())
     }
 
+    /// Finds or builds the ID filter of each block, and records its shape in `header`. The result is indexed by ordinal.
     async fn collect_filters(&self, header: &mut Header) -> Result<Vec<FilterSource>> {
         let mut filters = Vec::with_capacity(self.blocks.len());
         let mut overloaded_blocks = 0;
-        for (block, indexed) in self.blocks.iter().zip(&mut header.blocks) {
-            if let Some(source @ FilterSource::Copied { index, ordinal }) = self.find_previous_filter(block) {
-                indexed.ids = self.previous[index].blocks[ordinal].ids;
-                filters.push(source);
+        for (block, header_entry) in self.blocks.iter().zip(&mut header.blocks) {
+            if let Some(location) = self.find_previous_filter(block) {
+                let previous = &self.previous[location.index_position];
+                header_entry.ids = previous.blocks[location.ordinal].ids;
+                filters.push(FilterSource::Copied(location));
             } else {
-                let filter = self.scan(block, indexed.ids).await?;
-                indexed.ids = filter.shape;
+                let filter = self.scan(block, header_entry.ids).await?;
+                header_entry.ids = filter.shape;
                 if filter.is_overloaded() {
                     overloaded_blocks += 1;
                 }
@@ -256,7 +303,7 @@ impl IndexWriter<'_> {
 
         if overloaded_blocks > 0 {
             tracing::warn!(
-                tenant = %self.indexes.tenant,
+                tenant = %self.store.tenant,
                 blocks = overloaded_blocks,
                 "too many IDs for a day index, so ID searches will open more blocks; raise \
                  compactor.id_filter_percent"
@@ -266,10 +313,10 @@ impl IndexWriter<'_> {
     }
 
     /// Looks for the ID filter of `block` in the previous indexes.
-    fn find_previous_filter(&self, block: &BlockEntry) -> Option<FilterSource> {
-        for (index, previous) in self.previous.iter().enumerate() {
+    fn find_previous_filter(&self, block: &BlockEntry) -> Option<PreviousFilter> {
+        for (index_position, previous) in self.previous.iter().enumerate() {
             if let Some(ordinal) = previous.ordinal(&block.path) {
-                return Some(FilterSource::Copied { index, ordinal });
+                return Some(PreviousFilter { index_position, ordinal });
             }
         }
         None
@@ -282,11 +329,12 @@ impl IndexWriter<'_> {
         let groups = self.decode(block, move || Ok(select_all(&shared)?.split_by_row_group(&shared))).await?;
 
         let mut filter = BlockFilter::new(shape);
-        let mut groups = read_ahead(groups, |(_, rows)| {
+        let mut fetched_groups = read_ahead(groups, |(_, rows)| {
             let pages = block::sort_and_dedup(rows.entry_ranges(&meta));
+            // With no limit on gaps or size, the pages of the row group are fetched in one request.
             self.fetch(block, block::coalesce(&pages, u64::MAX, u64::MAX))
         });
-        while let Some(((_, rows), fetched)) = groups.try_next().await? {
+        while let Some(((_, rows), fetched)) = fetched_groups.try_next().await? {
             let meta = meta.clone();
             filter =
                 self.decode(block, move || filter.add_rows(&meta, &rows, &fetched).map(|()| filter)).await?;
@@ -294,34 +342,32 @@ impl IndexWriter<'_> {
         Ok(filter)
     }
 
+    /// Assembles and uploads `matrix`, in batches of rows to bound the memory use.
     async fn write_matrix(
         &self,
-        rows: u32,
+        row_count: u32,
         matrix: &Matrix,
         filters: &[FilterSource],
         upload: &mut BlockUpload<'_>,
     ) -> Result<()> {
-        let sources: Vec<Option<&Matrix>> =
-            self.previous.iter().map(|index| index.ids.matrices.get(&rows)).collect();
-        let source_bytes: u64 = sources.iter().flatten().map(|source| source.row_bytes()).sum();
-        let batch_rows = (ROW_BATCH_BYTES / source_bytes.max(matrix.row_bytes())).max(1) as u32;
+        let previous_row_bytes: u64 = self
+            .previous
+            .iter()
+            .filter_map(|index| index.ids.matrices.get(&row_count))
+            .map(Matrix::row_bytes)
+            .sum();
+        let rows_per_batch = (ROW_BATCH_BYTES / previous_row_bytes.max(matrix.row_bytes())).max(1) as u32;
 
-        for first in (0..rows).step_by(batch_rows as usize) {
-            let batch = first..rows.min(first + batch_rows);
-            let reads = self
-                .previous
-                .iter()
-                .zip(&sources)
-                .map(|(index, source)| self.read_rows(index, *source, batch.clone()));
-            let source_rows = try_join_all(reads).await?;
+        for first_row in (0..row_count).step_by(rows_per_batch as usize) {
+            let rows = first_row..row_count.min(first_row + rows_per_batch);
+            let previous_batches = self.read_previous_batches(row_count, &rows).await?;
 
-            let mut encoded = Vec::with_capacity(batch.len() * matrix.row_bytes() as usize);
-            for (position, row) in batch.enumerate() {
-                let partitions = matrix.columns.keys().map(|block| match &filters[*block] {
+            let mut encoded = Vec::with_capacity(rows.len() * matrix.row_bytes() as usize);
+            for row in rows {
+                let partitions = matrix.columns.keys().map(|ordinal| match &filters[*ordinal] {
                     FilterSource::Scanned(filter) => filter.partition(row),
-                    FilterSource::Copied { index, ordinal } => {
-                        let column = &self.previous[*index].ids.matrices[&rows].columns[ordinal];
-                        &source_rows[*index][position][column.clone()]
+                    FilterSource::Copied(from) => {
+                        previous_batches[&from.index_position].partition(from.ordinal, row)
                     }
                 });
                 Matrix::write_row(partitions, &mut encoded);
@@ -331,38 +377,56 @@ impl IndexWriter<'_> {
         Ok(())
     }
 
-    /// Reads and verifies rows of a matrix of a previous index, bypassing the caches.
+    /// Reads `rows` from each previous index that has a matrix of `row_count` rows. The result is keyed by the
+    /// position of the index in [`Self::previous`].
+    async fn read_previous_batches(
+        &self,
+        row_count: u32,
+        rows: &Range<u32>,
+    ) -> Result<BTreeMap<usize, RowBatch<'_>>> {
+        let mut reads = Vec::new();
+        for (position, index) in self.previous.iter().enumerate() {
+            let Some(matrix) = index.ids.matrices.get(&row_count) else { continue };
+            reads.push(async move {
+                let contents = self.read_rows(index, matrix, rows.clone()).await?;
+                Ok::<_, Error>((position, RowBatch { matrix, first_row: rows.start, rows: contents }))
+            });
+        }
+        Ok(try_join_all(reads).await?.into_iter().collect())
+    }
+
+    /// Reads and verifies rows of a matrix of a previous index, bypassing the caches. Deletes the index if it is
+    /// corrupt. A missing or corrupt index is reported as [`Error::Conflict`].
     async fn read_rows(
         &self,
         index: &DayIndex,
-        matrix: Option<&Matrix>,
+        matrix: &Matrix,
         rows: Range<u32>,
     ) -> Result<Vec<bytes::Bytes>> {
-        let Some(matrix) = matrix else { return Ok(Vec::new()) };
         let range = matrix.byte_range(rows.clone());
-        let path = self.indexes.path(index.name);
-        let read = read_range_if_exists(self.indexes.catalog.store(), &path, range.clone()).await;
+        let path = self.store.path(index.name);
+        let read = read_range_if_exists(self.store.catalog.store(), &path, range.clone()).await;
 
-        if let Some(bytes) = read.map_err(|e| self.indexes.store_error("read a day index", e))? {
+        if let Some(bytes) = read.map_err(|e| self.store.store_error("read a day index", e))? {
             let mut fetched = FetchedBytes::new();
             fetched.insert(range.start, bytes.clone());
             let verified: block::Result<Vec<_>> =
                 rows.map(|row| Ok(bytes.slice_ref(matrix.row(row, &fetched)?))).collect();
             match verified {
-                Ok(rows) => return Ok(rows),
-                Err(error) => self.indexes.discard(index.name, &error.to_string()).await,
+                Ok(contents) => return Ok(contents),
+                Err(error) => self.store.discard(index.name, &error.to_string()).await,
             }
         }
 
-        self.indexes.invalidate_listing();
+        self.store.invalidate_listing();
         Err(Error::Conflict {
-            tenant: self.indexes.tenant.clone(),
+            tenant: self.store.tenant.clone(),
             reason: format!("day index {} was removed", index.name),
         })
     }
 
     async fn read_meta(&self, block: &BlockEntry) -> Result<BlockMeta> {
-        let DayIndexes { catalog, tenant } = self.indexes;
+        let DayIndexes { catalog, tenant } = self.store;
         let parsed = catalog
             .read_block_meta_uncached(tenant, &block.path, block.size(), block.summary.tail_offset)
             .await?;
@@ -381,7 +445,7 @@ impl IndexWriter<'_> {
         block: &'s BlockEntry,
         ranges: Vec<Range<u64>>,
     ) -> BoxFuture<'s, Result<FetchedBytes>> {
-        async move { self.indexes.catalog.fetch(self.indexes.tenant, &block.path, &ranges).await }.boxed()
+        async move { self.store.catalog.fetch(self.store.tenant, &block.path, &ranges).await }.boxed()
     }
 
     /// Runs `work` on a blocking thread. Its error means that `block` is corrupt.
@@ -391,7 +455,7 @@ impl IndexWriter<'_> {
         work: impl FnOnce() -> block::Result<T> + Send + 'static,
     ) -> Result<T> {
         let result = skald_runtime::blocking(work).await.map_err(|e| self.encode_error(e))?;
-        result.map_err(|e| Error::unreadable(self.indexes.tenant, &block.path, e))
+        result.map_err(|e| Error::unreadable(self.store.tenant, &block.path, e))
     }
 
     /// Runs `work` on a blocking thread.
@@ -404,7 +468,7 @@ impl IndexWriter<'_> {
     }
 
     fn encode_error(&self, error: impl std::fmt::Display) -> Error {
-        Error::Encode { file: "a day index", tenant: self.indexes.tenant.clone(), reason: error.to_string() }
+        Error::Encode { file: "a day index", tenant: self.store.tenant.clone(), reason: error.to_string() }
     }
 }
 

@@ -1,5 +1,9 @@
 //! The counts of a day index: the [rollups](Rollup) of its blocks, as [records](super::records).
 //!
+//! A rollup holds a block's precomputed row counts and byte sums over time. It groups the rows into *classes* with
+//! equal labels and structured metadata, ignoring the rollup's *excluded names*. The section stores each distinct
+//! class once, as a key, and has one record per block that refers to the keys by number.
+//!
 //! ```text
 //! key:    varint length, packed labels · packed metadata
 //! record: empty without a rollup, or varint excluded name count · each: varint length, name
@@ -84,7 +88,8 @@ impl CountTable {
         mut streams: impl Iterator<Item = &'l Labels>,
         name: &str,
     ) -> bool {
-        // A rollup lists a name once if it excludes that label, and once if it is structured metadata other than a level.
+        // `excluded_names` has one listing for an excluded stream label, and one for structured metadata of that name.
+        // A listing that no label accounts for therefore stands for metadata. Log levels are not listed as metadata.
         let listings = block.excluded_names.iter().filter(|excluded| **excluded == name).count();
         let is_in_classes =
             block.classes.iter().any(|class| self.classes()[class.class].labels.get(name).is_some());
@@ -120,7 +125,7 @@ impl CountTable {
 }
 
 impl ClassCounts<'_> {
-    /// Returns the same values as [`Rollup::sums`].
+    /// Yields the end of each non-empty time unit with its sum: of line bytes if `line_bytes`, and otherwise of rows.
     pub fn sums(&self, line_bytes: bool) -> impl Iterator<Item = (Timestamp, u64)> {
         let unit = Rollup::unit(line_bytes);
         let mut rest = if line_bytes { self.byte_sums } else { self.row_sums };

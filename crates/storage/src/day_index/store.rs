@@ -40,6 +40,7 @@ pub(crate) struct DayIndexCache {
 pub struct Listing {
     /// The size of each object in bytes.
     sizes: BTreeMap<DayIndexName, u64>,
+    /// Indexes in an earlier format, which are listed only to be deleted.
     legacy: Vec<Path>,
     listed_at: Instant,
 }
@@ -62,6 +63,7 @@ impl Listing {
 }
 
 impl DayIndexCache {
+    /// Creates a cache that uses a quarter of `capacity_bytes` for listings, and the rest for headers.
     pub(crate) fn new(capacity_bytes: u64) -> Self {
         let listings = moka::sync::Cache::builder()
             .max_capacity(capacity_bytes / 4)
@@ -128,6 +130,8 @@ impl<'a> DayIndexes<'a> {
         try_join_all(listing.names_for_date(date).map(|name| self.open(name, listing.sizes[&name]))).await
     }
 
+    /// Reads the header of an index whose listed size is `size`. The ID filters are the last section, so they must
+    /// end at `size`. Returns `None` if the index is gone or corrupt.
     async fn open(&self, name: DayIndexName, size: u64) -> Result<Option<Arc<DayIndex>>> {
         let key = (self.tenant.clone(), name);
         if let Some(index) = self.cache().headers.get(&key)
@@ -138,6 +142,7 @@ impl<'a> DayIndexes<'a> {
 
         let header = read_range_if_exists(self.catalog.store(), &self.path(name), 0..name.header_bytes).await;
         let header = header.map_err(|e| self.store_error("read a day index", e))?;
+        // A range of an empty object cannot be read either. Such an object is discarded as corrupt below.
         if header.is_none() && size > 0 {
             self.invalidate_listing();
             return Ok(None);
@@ -158,7 +163,7 @@ impl<'a> DayIndexes<'a> {
     /// Reads byte ranges of an index through the page caches.
     ///
     /// # Errors
-    /// Fails if the object store fails, or if the index is gone or truncated. The next listing is then a new one.
+    /// Fails if the object store fails, or if the index is gone or truncated. The cached listing is then dropped.
     pub async fn fetch(&self, index: &DayIndex, ranges: Vec<Range<u64>>) -> Result<FetchedBytes> {
         match self.catalog.reader().read(&self.path(index.name), ranges, &self.cache().fetch_budget).await {
             Ok(pages) => Ok(pages.fetched),

@@ -1,5 +1,8 @@
 //! The streams of a day index, as [records](super::records).
 //!
+//! Each distinct stream is stored once, as a key. Each block has one record, which refers to the keys by number.
+//! The totals of one stream in one block are called a *chunk*.
+//!
 //! ```text
 //! key:    u64 stream ID · packed labels
 //! record: per stream, varints: key, rows, line bytes, metadata bytes, stored bytes, min timestamp − block's min, max − min
@@ -124,6 +127,7 @@ impl StreamsBuilder {
     ) -> Result<Option<Self>> {
         let index = meta.streams();
         let sizes = StreamSizes::plan(meta)?;
+        // If computing the compressed size of each stream would take page reads, the sizes are recorded as 0 (unknown).
         let stored = if sizes.ranges(meta).is_empty() {
             sizes.compute(meta, &FetchedBytes::new(), block.size())?
         } else {
@@ -149,12 +153,13 @@ impl StreamsBuilder {
         Ok(Some(self))
     }
 
-    /// Returns for each block whether one of its streams overlaps itself in another block.
+    /// Returns for each block whether another block has one of its streams in an overlapping time span.
     pub(super) fn overlapping_blocks(&mut self) -> Vec<bool> {
         self.spans.sort_unstable();
 
         let mut overlaps = vec![false; self.blocks as usize];
         for spans in self.spans.chunk_by(|a, b| a.stream == b.stream) {
+            // The spans of a stream are sorted by start. `latest` is the span that ends last among those seen so far.
             let mut latest = &spans[0];
             for span in &spans[1..] {
                 if span.min_ts <= latest.max_ts {

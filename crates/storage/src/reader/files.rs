@@ -62,6 +62,7 @@ struct CacheFile {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct PageLocation {
+    /// The ID of the cache file. In contrast, [`PageKey::file`] identifies the block that the page came from.
     file: u32,
     offset: u32,
     length: u32,
@@ -115,6 +116,7 @@ impl CacheFiles {
             writer: Mutex::default(),
             _lock: lock,
         };
+        // The capacity or the free disk space may have shrunk since the last run.
         cache.evict(0)?;
         Ok(cache)
     }

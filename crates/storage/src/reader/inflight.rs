@@ -53,6 +53,7 @@ impl InflightLoads {
         for page in pages {
             let key = PageKey { file, start: page.start };
             match loads.get(&key) {
+                // Two of the caller's own ranges may have the same start, and the caller must not wait for itself.
                 Some(load) if !Arc::ptr_eq(load, &guard.load) => {
                     shared.push(SharedLoad { page, load: load.clone() });
                 }

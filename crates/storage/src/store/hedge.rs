@@ -63,19 +63,23 @@ impl Hedging {
         }
 
         let mut in_flight = FuturesUnordered::from_iter([request()]);
-        let mut sent = 1;
+        let mut remaining_hedges = up_to - 1;
         loop {
             let next = in_flight.next();
-            let response = if sent < up_to { timeout(at, next).await } else { Ok(next.await) };
-            match response {
-                Ok(Some(Err(_))) if !in_flight.is_empty() => {}
-                Ok(response) => return response.expect("at least one request is in flight"),
-                Err(_elapsed) => {
-                    sent += 1;
-                    if self.try_acquire() {
-                        in_flight.push(request());
-                    }
+            let waited = if remaining_hedges > 0 { timeout(at, next).await } else { Ok(next.await) };
+            let Ok(finished) = waited else {
+                // No response came in time. The hedge is used up even if the rate limit refuses it.
+                remaining_hedges -= 1;
+                if self.try_acquire() {
+                    in_flight.push(request());
                 }
+                continue;
+            };
+
+            // An error is final only if no other request can still succeed.
+            let response = finished.expect("at least one request is in flight");
+            if response.is_ok() || in_flight.is_empty() {
+                return response;
             }
         }
     }

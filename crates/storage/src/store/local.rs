@@ -2,7 +2,7 @@
 //!
 //! Wraps [`LocalFileSystem`] with fsync enabled, which writes to a staging file `NAME#N`, syncs it, publishes
 //! it atomically and syncs the directory. This wrapper adds cleanup of abandoned staging files, sorted
-//! listings, and pooled buffers for range reads.
+//! listings, and reads of several ranges in one blocking call.
 //!
 //! It also maintains the *reserve*, a ballast file that shrinks on a full disk to make room for the writes
 //! that retention needs in order to free space. See the `space` module.
@@ -165,7 +165,7 @@ fn write_error(location: &Path, error: Error) -> Error {
 /// Makes the commits below `root` durable. A process may have been killed between publishing one and syncing it,
 /// and its successor deletes the WAL records that it finds committed.
 fn sync_tables(root: &FsPath) {
-    // The directory may hold other files, and a table that cannot be synced affects only its tenant.
+    // Errors are ignored: `root` may hold unrelated directories, and one bad table must not block all tenants.
     let _ = sync_dir(root);
     for table in readable_entries(root).map(|entry| entry.path()).filter(|path| path.is_dir()) {
         let _ = sync_dir(&table).and_then(|()| sync_dir(&table.join("_delta_log")));

@@ -144,8 +144,8 @@ async fn open_s3(config: &S3Config, store: &StoreConfig) -> Result<Arc<dyn Objec
 
     let name = format!("bucket {bucket:?}");
     match verify_bucket(name.clone(), "common.storage.s3", builder.clone().build(), store).await {
-        // Object Lock requires upload checksums, but some S3-compatible stores reject them. `object_store` reports
-        // the status only as text.
+        // A bucket with Object Lock rejects uploads without a checksum, so retry with checksums. They are not the
+        // default, because some S3-compatible stores reject them. `object_store` reports the status only as text.
         Err(Error::Unusable { cause, .. }) if cause.to_string().contains("400 Bad Request") => {
             let builder = builder.with_checksum_algorithm(Checksum::SHA256);
             verify_bucket(name, "common.storage.s3", builder.build(), store).await
@@ -170,6 +170,7 @@ fn with_endpoint(mut builder: AmazonS3Builder, config: &S3Config, bucket: &str) 
     // The errors of `object_store` quote the request URL. The endpoint may also come from the environment.
     let keys = [AmazonS3ConfigKey::Endpoint, AmazonS3ConfigKey::S3Endpoint];
     for endpoint in keys.iter().filter_map(|key| builder.get_config_value(key)).map(SecretUrl::new) {
+        // `https://host:port/path` becomes `https://host:port`.
         let origin = endpoint.expose().split('/').take(3).collect::<Vec<_>>().join("/");
         if endpoint.expose().contains(['@', '?', '#']) || !SecretUrl::new(origin).is_public() {
             return Err(Error::Config(format!(

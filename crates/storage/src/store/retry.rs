@@ -100,12 +100,14 @@ impl<S: ObjectStore> RetryStore<S> {
     async fn retry<T, F: Future<Output = Result<T>>>(&self, attempt: impl Fn() -> F) -> Result<T> {
         let mut retries = RetryState::new(self.policy);
         loop {
-            match attempt().await {
-                Err(e) if is_retryable(&e) && retries.backoff().await => {
-                    tracing::debug!(error = %e, "retrying object store request");
-                }
-                result => return result,
+            let error = match attempt().await {
+                Ok(value) => return Ok(value),
+                Err(error) => error,
+            };
+            if !is_retryable(&error) || !retries.backoff().await {
+                return Err(error);
             }
+            tracing::debug!(%error, "retrying object store request");
         }
     }
 

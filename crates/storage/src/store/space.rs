@@ -68,6 +68,7 @@ impl Reserve {
     /// Each call takes at most half of the free space, and nothing below [`MIN_FREE_BYTES`], so that ordinary
     /// writes still have room.
     pub(super) fn fill(&self) -> io::Result<()> {
+        // The lock keeps this from running concurrently with `lend` and `reclaim`.
         let _lent = self.lent.lock();
         let DiskSpace { free_bytes, total_bytes } = disk_space(&self.root)?;
         if free_bytes >= LOW_SPACE_BYTES || free_bytes < (total_bytes / 10).min(MIN_FREE_BYTES) {

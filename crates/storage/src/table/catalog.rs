@@ -2,6 +2,8 @@
 //!
 //! A *standalone* process runs without a cluster, and expects to be the only writer of the tables.
 //!
+//! A *view* is one version of a table, and loads its blocks on demand. A *snapshot* has them loaded already.
+//!
 //! Methods with large futures return a [`BoxFuture`]. An `async fn` would be compiled again in every crate
 //! that awaits it.
 
@@ -84,7 +86,7 @@ impl Catalog {
         registry: &Registry,
     ) -> prometheus::Result<Self> {
         let config = config.clamped();
-        // The rest of the budget is for loaded days and for the headers of day indexes.
+        // Table states get 3/8 of the budget, loaded days 4/8, and the headers of day indexes 1/8.
         let capacity_bytes = config.snapshot_cache_bytes / 8 * 3;
         let tables = moka::sync::Cache::builder()
             .max_capacity(capacity_bytes)
@@ -318,7 +320,7 @@ impl Catalog {
         PushList::read(&bytes, section).map_err(|e| Error::unreadable(tenant, &block.path, e))
     }
 
-    /// Reads the footer and line index of a block of `size` bytes. The first read starts at offset `from` and
+    /// Reads the footer and stream index of a block of `size` bytes. The first read starts at offset `from` and
     /// is extended backward if the footer starts earlier. The inner error indicates a corrupt block.
     ///
     /// # Errors
@@ -567,7 +569,7 @@ impl Catalog {
 /// Returns the bytes that `table` is charged in a cache of `capacity_bytes`.
 fn table_weight(table: &TenantTable, capacity_bytes: u64) -> u32 {
     let bytes = table.cached().map_or(0, |state| state.memory_bytes()) as u64;
-    // A state is that large only until its next checkpoint. Evicting it would save no memory, because every
-    // flush and query would load it again.
+    // The charge is capped at a quarter of the cache, so that a very large state stays cached. Evicting it would save
+    // no memory, because every flush and query would load it again. It shrinks with its next checkpoint.
     u32::try_from(bytes.min(capacity_bytes / 4) + TABLE_OVERHEAD_BYTES).unwrap_or(u32::MAX)
 }

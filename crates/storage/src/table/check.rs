@@ -5,6 +5,9 @@
 //!
 //! An *orphan* is a block file that the Delta log does not reference. The *head file* records the table's
 //! latest version outside the log. The log is *broken* if one of its commits is missing or cannot be applied.
+//! A *tombstone* records that a commit removed a file. A block is *lost* if its rows can no longer be read.
+//!
+//! The steps of a check are boxed, because their nested futures would otherwise be very large.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -117,6 +120,7 @@ impl CheckReport {
             let tombstone = later.tombstones.get(&block.path);
             let is_unchanged = later.snapshot.block(&block.path).is_none()
                 && tombstone == self.log.tombstones.get(&block.path);
+            // A file with a tombstone is only recovered to replace a corrupt block.
             let is_needed = tombstone.is_none() || !self.corrupt.is_empty();
             is_unchanged && is_needed
         });
@@ -229,6 +233,7 @@ impl Catalog {
             let bounds = verified.and_then(|meta| {
                 BlockBounds::read(block, &meta).map_err(|e| Error::unreadable(tenant, &block.path, e))
             });
+            // The blocks of one rewrite share a run ID. Flushed blocks have ID 0, and no order to check.
             match split_corruption(bounds)? {
                 Checked::Intact(Some(bounds)) if block.origin.run != 0 => {
                     runs.entry(block.origin.run).or_default().push(bounds);
@@ -304,6 +309,7 @@ impl Catalog {
             return Ok(Remedy::Discard(Vec::new()));
         }
 
+        // The rows are scanned only to learn whether they are readable.
         let scanned = self.scan_rows(tenant, &block.path, &meta, None, |_, _| {}).await;
         Ok(match split_corruption(scanned)? {
             Checked::Intact(()) => Remedy::Rewrite(Arc::new(file)),
@@ -331,6 +337,7 @@ impl Catalog {
             report.delete_generation = stored.keys().copied().fold(report.delete_generation, u64::max);
         }
         let current = report.delete_generation;
+        // Each list is stored twice. If the primary copy is bad, the newest intact copy replaces it.
         let [primary, _] = list_paths(current);
 
         let generations = stored.range(..=current).rev().map(|(generation, _)| *generation).collect();
@@ -404,6 +411,7 @@ impl Catalog {
                     blocks.intact.push(orphan.clone());
                     report.recoverable.push(orphan);
                 }
+                // Corruption is no problem if a commit has removed the file, or if it was deleted during the check.
                 Checked::Corrupt(reason)
                     if !is_removed && self.file_size(tenant, &file.path).await?.is_some() =>
                 {
@@ -463,7 +471,7 @@ struct TableBlocks {
 }
 
 enum Orphan {
-    /// It has entries that are missing from the table.
+    /// The file has entries that are missing from the table.
     Recoverable(Arc<BlockEntry>),
     Obsolete,
 }
@@ -504,9 +512,9 @@ struct BlockBounds {
 impl BlockBounds {
     /// Returns `None` for an empty block.
     fn read(block: &Arc<BlockEntry>, meta: &BlockMeta) -> block::Result<Option<Self>> {
-        let Some(last) = meta.streams().len().checked_sub(1) else { return Ok(None) };
+        let Some(last_ordinal) = meta.streams().len().checked_sub(1) else { return Ok(None) };
         let first = meta.streams().get(0)?;
-        let last = meta.streams().get(last as u32)?;
+        let last = meta.streams().get(last_ordinal as u32)?;
 
         Ok(Some(Self {
             block: block.clone(),

@@ -1,4 +1,8 @@
 //! Commit types: the actions that each one writes, its idempotency check, and its conflict detection.
+//!
+//! A commit is a file of *actions* in the Delta log. `add` and `remove` actions change the set of blocks. A `txn`
+//! action stores a version number under an *application ID*. Skald uses these as named counters, for example to
+//! recognize a flush that is already committed.
 
 use std::sync::Arc;
 
@@ -9,6 +13,10 @@ use super::snapshot::{DELETES_APP_ID, NO_VERSION, RESET_APP_ID, REWRITE_APP_ID, 
 use super::view::TableView;
 
 const ENGINE: &str = concat!("skald/", env!("CARGO_PKG_VERSION"));
+
+/// Values of Delta's `dataChange` flag, which tells whether an action changes the entries of the table.
+const DATA_CHANGED: bool = true;
+const DATA_UNCHANGED: bool = false;
 
 /// Adds the blocks of an ingester flush. Idempotent by application ID and version.
 #[derive(Clone, Debug)]
@@ -147,6 +155,7 @@ impl Commit for FlushCommit {
     }
 
     fn dates(&self) -> Vec<i32> {
+        // The transaction version alone tells whether the flush is committed, so no blocks need to be loaded.
         Vec::new()
     }
 
@@ -159,13 +168,14 @@ impl Commit for FlushCommit {
 
     fn actions(&self, _: &Snapshot, now_ms: i64) -> serde_json::Result<Vec<Action>> {
         let mut actions = vec![Operation::Flush.commit_info(now_ms)];
-        push_adds(&mut actions, &self.blocks, true, now_ms)?;
+        push_adds(&mut actions, &self.blocks, DATA_CHANGED, now_ms)?;
         actions.push(txn(&self.app_id, self.app_version, now_ms));
         Ok(actions)
     }
 }
 
-/// Adds the metadata slots to the schema of an idle table, as any other commit would.
+/// An empty commit that upgrades the schema of an idle table. The commit loop adds the *metadata slots*, the columns
+/// for structured metadata, with any commit to a table that lacks them.
 pub(super) struct SchemaCommit;
 
 impl Commit for SchemaCommit {
@@ -196,7 +206,7 @@ impl Commit for AppendCommit {
     fn actions(&self, snapshot: &Snapshot, now_ms: i64) -> serde_json::Result<Vec<Action>> {
         let mut actions = vec![Operation::Flush.commit_info(now_ms)];
         let missing = self.blocks.iter().filter(|block| snapshot.block(&block.path).is_none());
-        push_adds(&mut actions, missing, true, now_ms)?;
+        push_adds(&mut actions, missing, DATA_CHANGED, now_ms)?;
 
         if let Some(version) = self.app_version
             && snapshot.txn(&self.app_id).is_none_or(|current| current < version)
@@ -331,13 +341,13 @@ impl Commit for DeletesAppliedCommit {
     fn actions(&self, snapshot: &Snapshot, now_ms: i64) -> serde_json::Result<Vec<Action>> {
         let mut actions = vec![Operation::DeletesApplied.commit_info(now_ms)];
         // An `add` for an existing path replaces that file's metadata.
-        push_adds(&mut actions, &self.blocks, false, now_ms)?;
+        push_adds(&mut actions, &self.blocks, DATA_UNCHANGED, now_ms)?;
         actions.push(rewrite_txn(snapshot, now_ms));
         Ok(actions)
     }
 }
 
-/// Returns `true` if `snapshot` has the file of `block`, with the same origin.
+/// Returns `true` if `snapshot` has the file of `block` with the same origin, which records the applied deletes.
 fn has_same_origin(snapshot: &Snapshot, block: &NewBlock) -> bool {
     snapshot.block(&block.path).is_some_and(|current| current.origin == block.origin)
 }

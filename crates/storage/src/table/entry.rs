@@ -75,6 +75,7 @@ impl BlockOrigin {
             suffix => suffix,
         };
 
+        // Only the name of a rewritten block has a level.
         let delete_generation = match (level, suffix) {
             (Some(_), [part]) if is_number(part) => 0,
             (Some(_), [part, deletes]) if is_number(part) => parse_prefixed(deletes, "d")?,
@@ -181,15 +182,18 @@ impl BlockEntry {
     }
 }
 
-/// Estimates the heap allocation of a string.
+/// Estimates the heap allocation of a string. Allocators round sizes up to 16 bytes.
 pub(super) fn string_heap_bytes(string: &str) -> usize {
     string.len().next_multiple_of(16)
 }
 
-/// Estimates the node memory of a B-tree with `len` entries of `entry_bytes` each. A node holds up to 11
-/// entries and is typically two-thirds full.
+/// Estimates the node memory of a B-tree with `len` entries of `entry_bytes` each.
 pub(super) fn btree_heap_bytes(len: usize, entry_bytes: usize) -> usize {
-    len.div_ceil(8) * (11 * entry_bytes + 16)
+    const NODE_CAPACITY: usize = 11;
+    const TYPICAL_NODE_ENTRIES: usize = 8;
+    const NODE_HEADER_BYTES: usize = 16;
+
+    len.div_ceil(TYPICAL_NODE_ENTRIES) * (NODE_CAPACITY * entry_bytes + NODE_HEADER_BYTES)
 }
 
 impl From<&BlockEntry> for NewBlock {
@@ -249,6 +253,7 @@ impl NewBlock {
     fn stats(&self) -> String {
         let summary = &self.summary;
         let min = format_stats_timestamp(summary.min_ts.div_euclid(NANOS_PER_MILLI));
+        // Negating before and after the division makes it round up.
         let max = format_stats_timestamp(-(-summary.max_ts).div_euclid(NANOS_PER_MILLI));
         let (min_id, max_id) = match self.stream_ids {
             Some((min, max)) => (format!(",\"stream_id\":{min}"), format!(",\"stream_id\":{max}")),
@@ -287,7 +292,8 @@ struct BlockTag {
     origin: BlockOrigin,
 }
 
-/// Applies the size budget to the tag of `add`, which earlier versions wrote without one.
+/// Shrinks an oversized tag that an earlier version of Skald wrote. Decoding the tag trims its label values to the
+/// current size budget, so it only has to be decoded and encoded again.
 pub(super) fn shrink_tag(add: &mut Add) -> serde_json::Result<()> {
     const OVERSIZED_TAG_BYTES: usize = 6 << 10;
 

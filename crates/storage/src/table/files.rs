@@ -19,7 +19,8 @@ use crate::store::delete_if_exists;
 /// Bytes fetched from the end of a file in the first attempt to read its footer.
 const FOOTER_PREFETCH_BYTES: u64 = 64 << 10;
 
-/// Maximum number of requests for a footer and the sections that it references.
+/// Maximum number of requests for a footer and the sections that it references: an ample dozen, plus one per part
+/// of the line indexes.
 const MAX_FOOTER_REQUESTS: usize = 12 + block::MAX_INDEX_PARTS;
 
 /// A data file in a table's directory.

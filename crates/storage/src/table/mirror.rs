@@ -41,9 +41,9 @@ pub enum MirrorMode {
 /// Whether one update may remove half of a backup's rows or more.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Shrinkage {
-    /// It may not. A backup must survive a mistake in the retention settings or in a delete request.
+    /// Such an update fails. A backup must survive a mistake in the retention settings or in a delete request.
     Refused,
-    /// It may.
+    /// Such an update proceeds.
     Allowed,
 }
 
@@ -58,9 +58,12 @@ impl Shrinkage {
             .map(|(date, rows)| table_days.get(date).map_or(0, |kept| *kept.min(rows)))
             .sum();
 
-        // Regular expiry also replaces the rows between infrequent backups, but keeps as many rows and days.
+        let loses_half = backup_rows > 0 && kept_rows <= backup_rows / 2;
+
+        // Between infrequent backups, regular expiry can also replace most rows, but the table keeps its size. A loss
+        // is therefore suspicious only if the table is down to half of the rows, or to two thirds of the days.
         let is_smaller = table_rows <= backup_rows / 2 || table_days.len() * 3 <= backup_days.len() * 2;
-        if self == Self::Refused && backup_rows > 0 && kept_rows <= backup_rows / 2 && is_smaller {
+        if self == Self::Refused && loses_half && is_smaller {
             return Err(Error::Shrunk { tenant: tenant.clone(), backup_rows, kept_rows });
         }
         Ok(())
@@ -75,7 +78,7 @@ fn rows_by_day(snapshot: &Snapshot) -> BTreeMap<i32, u64> {
     rows
 }
 
-/// What it took to have an intact copy of a block in the target.
+/// How the target came to have an intact copy of a block.
 enum CopyOutcome {
     Copied,
     AlreadyPresent,

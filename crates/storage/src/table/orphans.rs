@@ -92,6 +92,7 @@ impl Catalog {
             return Ok(false);
         }
 
+        // Slow path: compare the entries by hash, in passes over consecutive rows to bound the memory use.
         for pass in 0..orphan.summary.rows.div_ceil(ROWS_PER_PASS) {
             let keys = self.retained_keys(tenant, orphan, &opened, removal, pass).await?;
             if !Box::pin(self.contains_all_entries(tenant, &readable, keys)).await? {

@@ -99,6 +99,7 @@ impl Catalog {
             }
         }
 
+        // Any earlier version may have had the lost entries, so none counts as intact.
         let loss = DataLossCommit { paths, fork_id: new_fork_id(), intact_versions: 0 };
         self.table(tenant).commit(&loss).await?;
         Ok(())
@@ -150,6 +151,7 @@ impl Catalog {
         let table = self.table(tenant);
         let log = &report.log;
         if log.is_broken {
+            // The log cannot be replayed, so the repaired state is published as a new starting point.
             let replaced = report.corrupt.iter().filter(|corrupt| corrupt.remedy == Remedy::Replace);
             let changes = Changes {
                 version: log.snapshot.version + 1,
@@ -166,6 +168,7 @@ impl Catalog {
         }
 
         if !log.errors.is_empty() {
+            // The commits are intact, but a checkpoint or its hint is not. A new checkpoint supersedes them.
             let snapshot = table.view(table.refresh().await?).load_all().await?;
             table.checkpoint_snapshot(&snapshot, log.tombstones.clone()).await?;
         }

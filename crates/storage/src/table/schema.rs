@@ -1,5 +1,8 @@
 //! The Delta protocol versions, schema and properties of a Skald table. They are written at table creation
 //! and validated on read.
+//!
+//! *Metadata slots* are the columns `metadata_1`, `metadata_2` and so on. Each holds one structured metadata value,
+//! and `metadata_names` lists their names.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -119,8 +122,8 @@ impl Metadata {
             return Err(Incompatibility::Format(format.to_owned()));
         }
 
-        let found = columns(&self.schema_string)?;
-        let expected = columns(SCHEMA)?;
+        let found = describe_columns(&self.schema_string)?;
+        let expected = describe_columns(SCHEMA)?;
         let added = found.strip_prefix(&expected[..]);
         if !added.is_some_and(|added| added.iter().all(|column| is_value_column(column))) {
             return Err(Incompatibility::Columns { expected, found });
@@ -150,7 +153,7 @@ impl Metadata {
 
         let mut schema: Value = serde_json::from_str(&self.schema_string)?;
         let Some(columns) = schema["fields"].as_array_mut() else { return Ok(None) };
-        let max_columns = self::columns(SCHEMA)?.len() + slot_columns().count() + MAX_FIELDS;
+        let max_columns = describe_columns(SCHEMA)?.len() + slot_columns().count() + MAX_FIELDS;
 
         // SQL column names are case-insensitive.
         let names = columns.iter().map(|column| column["name"].as_str().unwrap_or_default());
@@ -204,7 +207,7 @@ struct Column {
 }
 
 /// Returns each column as `<name> <type>`, ignoring column metadata that other writers may attach.
-fn columns(schema: &str) -> serde_json::Result<Vec<String>> {
+fn describe_columns(schema: &str) -> serde_json::Result<Vec<String>> {
     let Schema { fields } = serde_json::from_str(schema)?;
     Ok(fields.iter().map(|column| format!("{} {}", column.name, type_name(&column.kind))).collect())
 }
@@ -247,7 +250,7 @@ mod tests {
 
         let new = old.with_fields([]).unwrap().unwrap();
         new.validate().unwrap();
-        assert_eq!(columns(&new.schema_string).unwrap().last().unwrap(), "metadata_24 string");
+        assert_eq!(describe_columns(&new.schema_string).unwrap().last().unwrap(), "metadata_24 string");
     }
 
     #[test]
@@ -258,14 +261,14 @@ mod tests {
         let extended = metadata.with_fields(&names(&["status", "Status", "level"])).unwrap().unwrap();
         extended.validate().unwrap();
         assert_eq!(
-            columns(&extended.schema_string).unwrap()[32..],
+            describe_columns(&extended.schema_string).unwrap()[32..],
             ["field_status string", "field_level string"]
         );
         assert_eq!(Metadata { schema_string: metadata.schema_string.clone(), ..extended.clone() }, metadata);
         assert_eq!(extended.with_fields(&names(&["level", "STATUS"])).unwrap(), None);
         let many: Vec<String> = (0..1000).map(|n| format!("f{n}")).collect();
         let capped = extended.with_fields(&many).unwrap().unwrap();
-        assert_eq!(columns(&capped.schema_string).unwrap().len(), 32 + MAX_FIELDS);
+        assert_eq!(describe_columns(&capped.schema_string).unwrap().len(), 32 + MAX_FIELDS);
         let foreign = extended.schema_string.replace("field_level", "level");
         assert!(Metadata { schema_string: foreign, ..extended }.validate().is_err());
     }

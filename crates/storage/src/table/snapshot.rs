@@ -1,4 +1,7 @@
 //! Table snapshots: the state of a Delta table at one version, used to plan queries and rewrites.
+//!
+//! Besides its blocks, a table has *transactions*: version numbers that commits store under an *application ID*.
+//! Skald uses them as named counters and markers.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -172,7 +175,8 @@ impl Snapshot {
             .map(|(_, intact_versions)| *intact_versions)
     }
 
-    /// Compares the versions. Equal ones must also agree on the blocks.
+    /// Returns `true` if this snapshot has a later version than `earlier`. At the same version, it must have no block
+    /// that `earlier` lacks, unless `earlier` is empty.
     fn is_at_least_as_new(&self, earlier: &Self) -> bool {
         match self.version.cmp(&earlier.version) {
             Ordering::Less => false,

@@ -20,7 +20,7 @@ use super::snapshot::{Changes, NO_VERSION, Snapshot, TableHeader};
 /// A table with at most this many resident blocks gains nothing from moving to a newer checkpoint.
 const SMALL_TABLE_BLOCKS: usize = 64;
 
-/// A version of a table. Its size follows the number of days, not the number of blocks.
+/// A version of a table. Its memory use grows with the number of days, not with the number of blocks.
 #[derive(Clone, Debug)]
 pub struct TableState {
     header: TableHeader,
@@ -153,6 +153,7 @@ impl TableState {
         let mut days = self.days.clone();
         for changes in log {
             for path in &changes.removes {
+                // A path that names no date could belong to any day.
                 let dates = partition_date(path).map_or(i32::MIN..=i32::MAX, |date| date..=date);
                 for (_, day) in days.range_mut(dates) {
                     Arc::make_mut(day).set(path, None);
@@ -201,6 +202,7 @@ impl Day {
         if let Some(previous) = self.changes.remove(path) {
             self.change_bytes -= change_bytes(path, previous.as_ref());
         }
+        // A removal needs a record only if the checkpoint may have the block.
         if block.is_some() || self.stored.is_some() {
             self.change_bytes += change_bytes(path, block);
             self.changes.insert(path.into(), block.cloned());

@@ -41,10 +41,11 @@ pub(super) struct TenantTable {
     metrics: TableMetrics,
     cached: Mutex<Option<CachedState>>,
     day_cache: DayCache,
-    /// Admits one replay of an unreadable checkpoint at a time, because each holds all blocks.
+    /// Allows only one replay of the log for an unreadable checkpoint at a time, because a replay loads all blocks.
     replay_lock: tokio::sync::Mutex<()>,
+    /// When this process last looked for a newer checkpoint to base the cached state on.
     last_rebase_check: Mutex<RebaseCheck>,
-    /// Makes loads read the entire checkpoint, until one succeeds. Set when a part of it was unreadable.
+    /// Set when a part of the checkpoint was unreadable. Loads then verify the entire file, until a load succeeds.
     verifies_checkpoint: AtomicBool,
     refresh_lock: tokio::sync::Mutex<()>,
     /// Sequence numbers of refreshes, used to coalesce concurrent ones.
@@ -214,6 +215,7 @@ impl TenantTable {
                 Err(error) => return Err(error),
             }
         }
+        // Boxing keeps the large future of a full load out of the future of every refresh.
         Box::pin(self.load()).await
     }
 

@@ -29,7 +29,7 @@ pub struct BlockUpload<'a> {
 enum Position {
     /// More bytes are known to follow.
     Middle,
-    /// They may be the last ones, so some remain buffered for [`BlockUpload::finish`].
+    /// The buffered bytes may be the last ones, so the final part is left for [`BlockUpload::finish`].
     MaybeEnd,
 }
 

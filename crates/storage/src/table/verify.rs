@@ -87,14 +87,15 @@ impl Catalog {
             VerifyDepth::Checksum => None,
             VerifyDepth::Rows(readers) => Some(readers),
         };
-        match block.summary.crc32 {
-            Some(expected) if expected != self.checksum(tenant, block).await? => {
+        if let Some(expected) = block.summary.crc32 {
+            if self.checksum(tenant, block).await? != expected {
                 return Err(Error::unreadable(tenant, &block.path, "checksum mismatch"));
             }
-            Some(_) => {}
-            None => Box::pin(self.verify_sections(tenant, block, &meta)).await?,
+        } else {
+            Box::pin(self.verify_sections(tenant, block, &meta)).await?;
         }
 
+        // Without a checksum of the entire file, decoding the rows is what verifies the pages.
         if readers.is_some() || block.summary.crc32.is_none() {
             Box::pin(self.scan_rows(tenant, &block.path, &meta, readers, |_, _| {})).await?;
         }
@@ -200,7 +201,8 @@ impl Catalog {
             if readers.is_some() {
                 ranges.extend(columns.stored().map(|entry| entry.range.clone()));
             }
-            let requests = block::coalesce(&block::sort_and_dedup(ranges), 0, READ_CHUNK_BYTES);
+            let max_gap = 0;
+            let requests = block::coalesce(&block::sort_and_dedup(ranges), max_gap, READ_CHUNK_BYTES);
             let fetched = self.fetch(tenant, path, &requests).await?;
 
             let rows = meta.row_group_rows(group).len();

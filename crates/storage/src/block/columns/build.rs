@@ -1,8 +1,11 @@
 //! Builds the value columns of a block, and selects those that fit the size budget.
 //!
-//! A value column holds one structured metadata name or one parsed field of a row group. A metadata *slot* is always
-//! stored. Any other column is a copy, which is *abandoned* if it is excluded or its dictionary grows too large: the
-//! column directory still lists its name, but its values are not stored.
+//! A value column holds one structured metadata name or one parsed field of a row group. There are two kinds:
+//!
+//! * A *slot* stores a metadata name in place of the block's `metadata` map, so it is always written. If its values
+//!   turn out to be mostly unique, it becomes a *partial slot*, and further values go to the map.
+//! * A *copy* repeats values of the lines or the map, and is optional. It is *abandoned* if it is excluded or its
+//!   dictionary grows too large: the column directory still lists its name, but its values are not stored.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -299,9 +302,9 @@ impl Candidate {
     }
 }
 
-/// What the copies of a row group may still spend.
+/// The remaining size budget for the copies of a row group.
 struct CopyBudget {
-    /// Prioritized fields have their own budget, so that a large one does not displace the small columns.
+    /// Prioritized fields have their own budget, 1.5 times the other, so that they do not displace the small columns.
     prioritized_bytes: usize,
     other_bytes: usize,
     columns: usize,
@@ -313,7 +316,7 @@ impl CopyBudget {
         Self { prioritized_bytes: bytes * 3 / 2, other_bytes: bytes, columns: MAX_COLUMNS }
     }
 
-    /// Encodes a column and pays for it. Returns `None` if it is empty or does not fit.
+    /// Encodes a column and subtracts it from the budget. Returns `None` if the column is empty or does not fit.
     fn encode(
         &mut self,
         column: &ColumnBuilder,
@@ -338,6 +341,7 @@ impl CopyBudget {
 }
 
 impl RowGroupBuilder {
+    /// Adds a row's metadata to the columns, and appends the pairs that no slot stores to `unslotted`.
     fn add_metadata(&mut self, metadata: LabelsRef<'_>, unslotted: &mut Vec<u8>) {
         for (position, (name, value)) in metadata.iter_bytes().enumerate() {
             let predicted =
@@ -358,6 +362,8 @@ impl RowGroupBuilder {
         }
     }
 
+    /// Returns the ID of `name`, and remembers it for this `position` of the next row. Creates a column for a new
+    /// name, or returns `None` if there are too many names.
     fn intern_metadata_name(&mut self, position: usize, name: &[u8]) -> Option<u32> {
         let has_capacity = self.metadata.len() < MAX_METADATA_NAMES;
         let id =
@@ -377,8 +383,10 @@ impl RowGroupBuilder {
     fn add_fields(&mut self, line: &[u8], options: &FieldOptions, values: &mut FieldValues) {
         let reader = self.reader.get_or_insert_with(options.readers.0);
         let format = reader.read(line, values);
+        // The dictionary of formats is tiny, so it does not count toward `dictionary_bytes`.
         self.formats.push(self.rows, &[format as u8], &mut 0);
 
+        // Create a column for each field that this line has introduced.
         for field in &reader.fields()[self.fields.len()..] {
             let priority = options.priority(&field.name);
             let is_abandoned = options.excluded.contains(&field.name);
@@ -444,6 +452,7 @@ impl ColumnBuilder {
             return self.intern(value, dictionary_bytes);
         }
         if value.len() > MAX_BATCHED_VALUE_BYTES {
+            // The pending values go first, to keep the indices in row order.
             self.intern_pending(dictionary_bytes);
             if !self.is_abandoned {
                 self.intern(value, dictionary_bytes);
@@ -483,7 +492,8 @@ impl ColumnBuilder {
         }
     }
 
-    /// Closes a slot, or abandons a copy, if its dictionary no longer pays off.
+    /// Accounts for a new dictionary value. If the dictionary no longer pays off, a slot becomes partial, and a copy
+    /// is abandoned.
     fn count_new_value(&mut self, value: &[u8], dictionary_bytes: &mut usize) {
         self.value_bytes += value.len();
         *dictionary_bytes += value.len() + VALUE_OVERHEAD_BYTES;
@@ -506,19 +516,21 @@ impl ColumnBuilder {
             && self.value_bytes >= ID_LIKE_VALUE_BYTES * distinct
     }
 
-    /// Estimates the size of the column as a [`PackedColumn`](super::PackedColumn).
+    /// Estimates the size of the column as a [`PackedColumn`](super::PackedColumn): the distinct values with 8 bytes of
+    /// overhead each, and the bit-packed indices.
     fn decompressed_bytes(&self) -> usize {
         let width = self.dictionary.len().next_power_of_two().ilog2() as usize;
         self.value_bytes + 8 * self.dictionary.len() + self.indices.len() * width / 8
     }
 
-    /// Estimates the encoded size from the number of times that the value changes.
+    /// Estimates the encoded size: one bit-packed index per change of value, plus the dictionary compressed to a quarter.
     fn estimate_bytes(&self) -> usize {
         let changes = self.indices.windows(2).filter(|pair| pair[0] != pair[1]).count();
         changes * self.dictionary.len().max(1).ilog2() as usize / 8 + self.value_bytes / 4
     }
 
-    /// Returns a size that the encoded column is unlikely to fall below, which saves encoding hopeless columns.
+    /// Returns a likely lower bound on the encoded size, one byte per distinct value. Columns that cannot fit the
+    /// budget are thereby rejected without being encoded.
     fn min_bytes(&self) -> usize {
         self.dictionary.len()
     }

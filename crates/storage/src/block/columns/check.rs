@@ -50,6 +50,7 @@ impl<'a> ColumnVerifier<'a> {
         let row = self.next_row;
         self.next_row += 1;
 
+        // Parsing the line fills `self.values`, and returns the one-byte code of the line's format.
         let format = self.columns.has_fields().then(|| [self.reader.read(line, &mut self.values) as u8]);
         let mut expected = Vec::new();
         for (name, value) in metadata.iter() {
@@ -67,7 +68,7 @@ impl<'a> ColumnVerifier<'a> {
         self.check_values(&expected, row)
     }
 
-    /// Checks that the column directory has every name that it claims to list.
+    /// Checks that the column directory lists the names of the row. It may omit metadata names only if it says so.
     fn check_listed(&self, expected: &[ExpectedValue<'_>], row: u32) -> Result<()> {
         for &ExpectedValue { source, name, .. } in expected {
             let must_be_listed = source != ColumnSource::Metadata || self.columns.lists_all_metadata;

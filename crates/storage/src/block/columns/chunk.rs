@@ -6,6 +6,9 @@
 //! ```
 //!
 //! Both pages are compressed. The levels and the indices are one run each, so a row can be read on its own.
+//!
+//! A row's *definition level* is 1 if it has a value, and 0 if it is null. Only rows with a value have an index.
+//! In memory, every row has a *code* instead: 0 for null, and otherwise the dictionary index plus one.
 
 use std::cmp::Ordering;
 
@@ -16,6 +19,11 @@ use crate::block::error::{Error, Result};
 use crate::block::format::Encoding;
 use crate::block::hybrid::{self, Run};
 use crate::block::page::{self, Compressor, Decompressor, PageType, Tuning};
+
+/// Definition levels, and the number of bits that each takes.
+const LEVEL_NULL: u32 = 0;
+const LEVEL_PRESENT: u32 = 1;
+const LEVEL_BITS: u32 = 1;
 
 /// A dictionary is compressed as [`Tuning::SORTED_VALUES`] from this many values of at most this average size.
 const MIN_TUNED_VALUES: usize = 1024;
@@ -58,13 +66,13 @@ pub(super) fn write(
     raw.clear();
     hybrid::put_levels(&mut raw, |out| {
         if indices.len() == rows {
-            hybrid::encode_run(1, rows, 1, out);
+            hybrid::encode_run(LEVEL_PRESENT, rows, LEVEL_BITS, out);
         } else {
             hybrid::encode_bitmap(validity, rows, out);
         }
     });
 
-    // zstd's entropy coder works on bytes, so it compresses narrow indices only if they do not straddle two.
+    // zstd's entropy coder works on bytes, so it compresses narrow indices only if they do not straddle two bytes.
     let width = hybrid::bit_width(dictionary.len().saturating_sub(1) as u32);
     let width = if width < 8 { width.next_power_of_two() } else { width };
     raw.push(width as u8);
@@ -85,7 +93,7 @@ pub(super) fn write_constant(
     }
 
     let mut raw = Vec::new();
-    hybrid::put_levels(&mut raw, |out| hybrid::encode_run(0, rows, 1, out));
+    hybrid::put_levels(&mut raw, |out| hybrid::encode_run(LEVEL_NULL, rows, LEVEL_BITS, out));
     let mut bytes = Vec::new();
     let uncompressed_len = write_page(&mut bytes, PageType::Data, Encoding::Plain, rows, &raw, compressor)?;
     Ok(EncodedChunk { bytes, dictionary_len: 0, uncompressed_len })
@@ -141,12 +149,12 @@ impl PackedColumn {
     fn parse(dictionary: DictionaryColumn, data: Vec<u8>, rows: usize) -> Option<Self> {
         let levels_start = size_of::<u32>();
         let levels_end = levels_start + u32::from_le_bytes(*data.first_chunk()?) as usize;
-        let levels = Run::parse(data.get(..levels_end)?, levels_start, 1, rows)?;
+        let levels = Run::parse(data.get(..levels_end)?, levels_start, LEVEL_BITS, rows)?;
 
         let mut ranks = Vec::new();
         let mut value_count = 0;
         match levels {
-            Run::Repeated(1) => value_count = rows,
+            Run::Repeated(LEVEL_PRESENT) => value_count = rows,
             Run::Repeated(_) => return None,
             Run::Packed { offset, .. } => {
                 for byte in &data[offset..][..rows.div_ceil(8)] {
@@ -171,6 +179,7 @@ impl PackedColumn {
             if bits & mask == 0 {
                 return Ok(None);
             }
+            // The position among the indices is the number of non-null rows before this one.
             position = (self.ranks[row / 8] + (bits & (mask - 1)).count_ones()) as usize;
         }
 
@@ -202,7 +211,8 @@ impl PackedColumn {
             return Ok(self.dictionary);
         }
 
-        // Branchless, because nulls are unpredictable. The extra code is only read for trailing nulls.
+        // Spread the codes over the rows. Multiplying by the level yields 0 for a null without a branch, which would be
+        // unpredictable. The extra code is only read for trailing nulls.
         codes.push(0);
         self.dictionary.codes = self.levels.unpack(&self.data, self.rows, 0);
         let mut next = 0;

@@ -1,8 +1,13 @@
 //! The value columns that a block *exposes* to other engines in its Parquet schema.
 //!
-//! Metadata slots are exposed by position, as `metadata_1` and so on, and `metadata_names` lists the names that they
-//! hold in a row. Every table can therefore have all slots in its schema, whatever names occur. The most frequent
-//! fields are exposed by name.
+//! A *slot* is a column that holds one structured metadata name, which may differ between row groups. Slots are
+//! exposed by position, so that the table's schema does not depend on the names that occur. The most frequent
+//! *fields*, which are values parsed from the lines, are exposed by name:
+//!
+//! ```text
+//! metadata_names   metadata_1   metadata_2   field_status
+//! "level,pod"      "info"       "api-0"      "200"
+//! ```
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,5 +1,7 @@
 //! Reassembles the structured metadata of rows from the metadata slots and the `metadata` map.
 //!
+//! A *slot* is a column that holds the values of one name in a row group. All other pairs are in the Parquet map.
+//!
 //! The result has the *packed* encoding of labels: pairs in name order, each name and value after its length.
 
 use std::ops::Range;
@@ -68,6 +70,7 @@ impl MetadataReader {
         let group = LoadedGroup::get_or_load(&mut self.group, meta, fetched, row, decompressor)?;
         let mut pairs = if group.uses_map { self.map.pairs(meta, fetched, row, decompressor)? } else { 0..0 };
 
+        // Merge the slots with the pairs of the map. Both are sorted by name.
         self.packed.clear();
         for slot in &group.slots {
             let Some(value) = slot.values.get((row - group.rows.start) as usize)? else { continue };

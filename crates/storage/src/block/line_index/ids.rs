@@ -7,6 +7,12 @@
 //! the token's eight-byte substrings. A hash of the content selects them, so a search string selects the same
 //! ones.
 //!
+//! ```text
+//! token          4bf92f3577b34da6a3ce929d0e0e4736
+//! first anchor   4bf92f35
+//! last anchor                            0e0e4736
+//! ```
+//!
 //! # No false negatives
 //!
 //! If a page contains a search string, each ID-like token `t` of the string is a substring of an ID-like token of
@@ -79,7 +85,7 @@ const MAX_WINDOW_PAGES: usize = 4096;
 const SLICE_CAPACITY: u32 = 32_768;
 const MAX_RICE_BITS: u32 = 16;
 
-/// Longer tokens are long. Trace IDs, the most frequent IDs, have this length.
+/// Tokens above this length count as *long*, and get sampled anchors. Trace IDs have exactly this length.
 const MAX_SHORT_TOKEN_LEN: usize = 32;
 /// Longer tokens are blobs, such as encoded binary data. A SHA-512 hash has this length.
 const MAX_HASH_LEN: usize = 128;
@@ -150,13 +156,13 @@ struct FoundAnchors {
 }
 
 impl IdToken {
-    /// Returns the sampled anchors that a lookup needs in texts with these `flags`.
+    /// Returns the sampled anchors to look up, given the `flags` of each page. They matter only if a page has long tokens.
     fn needed_samples(&self, flags: &[u8]) -> &[u64] {
         if flags.iter().any(|flags| flags & HAS_LONG_TOKENS != 0) { &self.sampled } else { &[] }
     }
 
-    /// Returns the texts that may contain the token, given the `flags` of each, and those that may have its
-    /// anchors. `sampled` is `None` if no sampled anchor was looked up.
+    /// Returns the pages that may contain the token. `flags` has one byte per page. `first`, `last` and `sampled` are
+    /// the pages that may have the respective anchors; `sampled` is `None` if no sampled anchor was looked up.
     fn candidates(
         &self,
         flags: &[u8],
@@ -185,10 +191,12 @@ impl IdToken {
             || max_short_len > self.len
             || (max_short_len == self.len && found.first && found.last);
         let in_long = flags & HAS_LONG_TOKENS != 0 && found.sampled;
-        (found.first || !self.is_start) && (found.last || !self.is_end) && (in_short || in_long)
+        let boundaries_match = (found.first || !self.is_start) && (found.last || !self.is_end);
+        boundaries_match && (in_short || in_long)
     }
 }
 
+/// Returns the ID-like tokens of a search string.
 fn id_tokens(literal: &Literal, sampling: Sampling) -> Vec<IdToken> {
     let text = &literal.text[..];
     let is_whole = literal.kind == LiteralKind::Value;
@@ -201,6 +209,7 @@ fn id_tokens(literal: &Literal, sampling: Sampling) -> Vec<IdToken> {
         let is_end = is_whole || end < text.len();
         let mut sampled = Vec::new();
         sampling.add_anchors(&text[start..end], &mut sampled);
+        // A token that is delimited on both sides is found by its first and last anchor alone.
         sampled.truncate(if is_start && is_end { 0 } else { MAX_SAMPLED_ANCHORS });
 
         tokens.push(IdToken {
@@ -228,7 +237,7 @@ fn fold_case(anchor: u64) -> u64 {
     anchor | 0x2020_2020_2020_2020
 }
 
-/// Hashes an anchor, loaded as a little-endian integer.
+/// Hashes an anchor, loaded as a little-endian integer, with two multiply-xorshift rounds.
 #[inline]
 fn anchor_hash(anchor: u64) -> u64 {
     let mut x = fold_case(anchor).wrapping_mul(0x9e37_79b9_7f4a_7c15);
@@ -282,12 +291,13 @@ impl IdFilter {
             let BucketPosition { slice, bucket } = window.locate_anchor(hash);
             let pages = window.pages.len() as u32;
             let postings = bucket * pages..(bucket + 1) * pages;
-            let Some(slice) = self.slice(window, slice, data) else {
+            let Some(encoded) = self.slice(window, slice, data) else {
+                // An unreadable slice rules out no page.
                 found.extend(window.pages.clone());
                 continue;
             };
 
-            for_each_posting(slice, window.rice_bits, |posting| {
+            for_each_posting(encoded, window.rice_bits, |posting| {
                 if postings.contains(&posting) {
                     found.insert(window.pages.start + (posting - postings.start) as usize);
                 }

@@ -16,9 +16,9 @@
 //! dictionary term must start or end at the same place: `" code"` matches `codec`, but not `unicode`.
 //!
 //! A page whose terms of one class would be too expensive, such as the "words" of Base64, is recorded as an
-//! *overflow page* for that class, which then never prunes it. The terms of structured metadata values have one
-//! more budget and set of overflow pages, which only searches of structured metadata consult. If that set is
-//! missing, it has all pages.
+//! *overflow page* for that class. A lookup of a term of that class always returns the page. Structured metadata
+//! values have their own set of overflow pages, which only searches of structured metadata consult. In an index
+//! that was written without that set, every page counts as an overflow page for metadata.
 //!
 //! ```text
 //! pages · dictionary · lengths · postings; each as u32 raw length · u32 compressed length · zstd
@@ -58,7 +58,7 @@ pub(super) static TERM_INDEX: IndexKind = IndexKind {
 };
 
 const SEPARATOR: u8 = b'\n';
-/// The index of the budget for structured metadata. It follows those of the classes.
+/// The position of structured metadata in arrays that have one element per term class, and then one for metadata.
 const METADATA: usize = TermClass::COUNT;
 /// Maximum number of terms of one search string that are looked up. The longest are the most selective.
 const MAX_PATTERNS: usize = 8;
@@ -103,7 +103,7 @@ impl Pattern {
 
 /// Returns the terms of a search string that are looked up.
 fn patterns(literal: &Literal) -> Vec<Pattern> {
-    // A field may spell the value with JSON escapes.
+    // A line may spell a field's value with JSON escapes, and then does not contain the value's terms.
     if literal.kind == LiteralKind::Value {
         return Vec::new();
     }
@@ -156,8 +156,8 @@ impl TermIndex {
     ) -> Option<Self> {
         let pages = usize::try_from(take_varint(&mut bitmaps)?).ok()?;
         let mut overflow = [const { PageSet::EMPTY }; METADATA + 1];
-        for (budget, set) in overflow.iter_mut().enumerate() {
-            *set = if budget == METADATA && bitmaps.is_empty() {
+        for (class, set) in overflow.iter_mut().enumerate() {
+            *set = if class == METADATA && bitmaps.is_empty() {
                 (0..pages).collect()
             } else {
                 PageSet::from_bitmap(bitmaps.split_off(..pages.div_ceil(8))?)
@@ -195,6 +195,7 @@ impl TermIndex {
 
         let mut offset = 0;
         while let Some(found) = finder.find(&dictionary[offset..]) {
+            // The match is in the term after the last separator at or before it. The search resumes after that term.
             let term = self.separators.partition_point(|separator| *separator as usize <= offset + found) - 1;
             pages.extend(self.term_pages(term, 0..self.pages));
             offset = self.separators[term + 1] as usize;
@@ -229,6 +230,9 @@ impl PageIndex for TermIndex {
     }
 
     fn memory_bytes(&self) -> usize {
-        self.dictionary.len() + self.postings.len() + 8 * self.separators.len()
+        self.dictionary.len()
+            + self.postings.len()
+            + size_of_val(&self.separators[..])
+            + size_of_val(&self.posting_offsets[..])
     }
 }

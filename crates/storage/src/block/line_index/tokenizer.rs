@@ -7,6 +7,15 @@
 //! bytes that *continue* a token: the byte and its predecessor are letters or digits in the same line. The
 //! third marks bytes that continue a word: both are letters. In the second mask, a token of at least eight
 //! bytes is a clear bit followed by seven set bits, which shifts and ANDs find for 64 positions at once.
+//!
+//! ```text
+//! text              get id=ab12cd34
+//! digits            000000000110011
+//! continues_token   011001001111111
+//! continues_word    011001001000100
+//! ```
+//!
+//! Bit `b` of element `i` of a mask describes the byte at offset `64 * i + b`.
 
 use std::ops::Range;
 
@@ -77,7 +86,9 @@ impl PageMasks {
     /// A term may extend into an adjacent line. That is harmless, because a lookup matches parts of terms.
     #[inline]
     pub(super) fn for_each_term(&self, data: &[u8], mut visit: impl FnMut(TermClass, Range<usize>)) {
+        // 1 if the previous 64-byte chunk ends with a digit.
         let mut digit_carry = 0;
+        // The end of the last run of digits and dots that was examined, so that each run is reported once.
         let mut dotted_end = 0;
         for (i, (pair, digits)) in self.continues_word.windows(2).zip(&self.digits).enumerate() {
             let current = pair[0];
@@ -156,7 +167,7 @@ impl PageMasks {
     #[inline]
     fn long_token_starts(&self, i: usize) -> u64 {
         let both = u128::from(self.continues_token[i]) | u128::from(self.continues_token[i + 1]) << 64;
-        // In each mask, a bit is set if that many bytes after it continue a token.
+        // Each mask is named after a count. A bit is set if at least that many following bytes continue a token.
         let one = both >> 1;
         let two = one & (one >> 1);
         let four = two & (two >> 2);
@@ -170,6 +181,7 @@ impl PageMasks {
         let from = start + MIN_ID_LEN;
         let mut i = from / 64;
         let bit = from % 64;
+        // Shifting right and back clears the bits before `from`.
         let mut stops = !self.continues_token[i] >> bit << bit;
         while stops == 0 {
             i += 1;
@@ -196,8 +208,8 @@ impl PageMasks {
     }
 }
 
-/// Returns the dotted number that ends with `tail`, the digits and dots after a dot. It needs another dot that a
-/// digit follows.
+/// Returns the dotted number that ends with `tail`, the digits and dots after a dot: `10.0.3.17` for `0.3.17`.
+/// Returns `None` unless `tail` has a dot that is followed by a digit, which excludes decimals such as `1.5`.
 #[inline]
 fn dotted_number(data: &[u8], tail: Range<usize>) -> Option<Range<usize>> {
     if !data[tail.clone()].windows(2).any(|pair| pair[0] == b'.' && pair[1] != b'.') {
@@ -237,7 +249,7 @@ fn run_len(data: &[u8], is_part: impl Fn(&u8) -> bool) -> usize {
     data.iter().take_while(|byte| is_part(byte)).count()
 }
 
-/// Returns the set bits of `mask` whose predecessor is set too. That of bit 0 is the last bit of `previous`.
+/// Returns the set bits of `mask` whose predecessor is set too. The predecessor of bit 0 is bit 63 of `previous`.
 #[inline]
 fn continuations(mask: u64, previous: u64) -> u64 {
     mask & ((mask << 1) | (previous >> 63))

@@ -33,7 +33,7 @@ pub(super) trait RowSink {
     /// Consumes a retained row.
     fn push_row(&mut self, timestamp: Timestamp, line: &[u8], metadata: LabelsRef<'_>) -> Result<RowOutcome>;
 
-    /// Announces that the rows of `page` come next, unless some are duplicates.
+    /// Announces that the rows of `page` come next. If the sink accepts them all, it can reuse the compressed page.
     fn expect_page(&mut self, _page: SourcePage<'_>) -> Result<()> {
         Ok(())
     }
@@ -190,15 +190,17 @@ impl Cursor {
         Ok(false)
     }
 
-    /// Queues the rows of `stream`. A check skips the pages in which the line index finds no removal key.
+    /// Queues the rows of `stream`. If the window only looks for rows to remove, the pages in which the line index
+    /// finds no removal key are skipped.
     fn queue_stream(&mut self, stream: WindowStream) {
         let WindowStream { info, rows, verdict } = stream;
         if self.window.selection == Selection::NeedsCheck
             && let Verdict::Check(RowFilter { removal_keys: Some(keys), .. }) = &verdict
         {
-            for rows in self.candidate_rows(&rows, keys) {
-                let verdict = self.verdict(&info, info.min_ts, info.max_ts);
-                self.queue_span(&info, rows, verdict);
+            for candidates in self.candidate_rows(&rows, keys) {
+                // Each span owns its row filter, so each needs its own verdict.
+                let span_verdict = self.verdict(&info, info.min_ts, info.max_ts);
+                self.queue_span(&info, candidates, span_verdict);
             }
         } else {
             self.queue_span(&info, rows, verdict);
@@ -258,17 +260,20 @@ impl Cursor {
         (self.stream_filter)(info.labels.as_ref(), first, last)
     }
 
-    /// Returns the subranges of `rows` whose line pages may match any of `keys`.
-    fn candidate_rows(&mut self, rows: &Range<u32>, keys: &[Arc<LineIndexKeys>]) -> Vec<Range<u32>> {
-        for keys in keys {
+    /// Returns the subranges of `rows` whose line pages may match any of `key_sets`.
+    fn candidate_rows(&mut self, rows: &Range<u32>, key_sets: &[Arc<LineIndexKeys>]) -> Vec<Range<u32>> {
+        for keys in key_sets {
             if !self.probe_cache.iter().any(|(cached, _)| Arc::ptr_eq(cached, keys)) {
                 let pages = self.meta.probe(keys).unwrap_or_else(|| (0..self.meta.line_pages()).collect());
                 self.probe_cache.push((keys.clone(), pages));
             }
         }
 
-        let sets = self.probe_cache.iter().filter(|(cached, _)| keys.iter().any(|k| Arc::ptr_eq(cached, k)));
-        let sets: Vec<&PageSet> = sets.map(|(_, pages)| pages).collect();
+        let lookups = self
+            .probe_cache
+            .iter()
+            .filter(|(cached, _)| key_sets.iter().any(|keys| Arc::ptr_eq(cached, keys)));
+        let sets: Vec<&PageSet> = lookups.map(|(_, pages)| pages).collect();
         self.meta.pages.line.filter_rows(rows, |page| sets.iter().any(|set| set.contains(page)))
     }
 
@@ -304,9 +309,10 @@ impl Cursor {
                 return Ok(Position::At(ts));
             }
 
+            // The row is before the time range. Skip all such rows of its page.
             let rows = self.row..span.rows.end;
-            let timestamps = timestamps.slice(&self.meta, &self.fetched, &rows, decompressor)?;
-            self.row += timestamps.partition_point(|t| *t < self.range.start) as u32;
+            let page_timestamps = timestamps.slice(&self.meta, &self.fetched, &rows, decompressor)?;
+            self.row += page_timestamps.partition_point(|t| *t < self.range.start) as u32;
         }
         Ok(Position::End)
     }
@@ -335,6 +341,7 @@ impl Cursor {
     pub(super) fn plan_fetch(&mut self) -> Result<Vec<Range<u64>>> {
         let mut plan = FetchPlan::new(self.fetch_bytes, self.buffers.metadata.row_group());
         let mut index = 0;
+        // Add the queued spans, and queue further ones, until the plan is full.
         while index < self.spans.len() || (index < MAX_LOOKAHEAD_SPANS && self.look_ahead()?) {
             let span = &self.spans[index];
             let start = if index == 0 { self.row } else { span.rows.start };
@@ -344,7 +351,8 @@ impl Cursor {
             } else {
                 vec![rows]
             };
-            if !row_ranges.into_iter().all(|rows| plan.add(&self.meta, rows)) {
+            let all_fit = row_ranges.into_iter().all(|rows| plan.add(&self.meta, rows));
+            if !all_fit {
                 break;
             }
             index += 1;
@@ -396,6 +404,7 @@ impl Cursor {
 
         if !line_rows.contains(&rows.start) {
             let page = meta.pages.line.page_for_row(rows.start);
+            // If the load fails, the buffer holds no valid page.
             *line_rows = 0..0;
             lines.load(meta, fetched, page, meta.pages.line.rows(page).end, decompressor)?;
             *line_rows = meta.pages.line.rows(page);
@@ -411,22 +420,22 @@ impl Cursor {
             }
         }
 
-        let timestamps = timestamps.slice(meta, fetched, rows, decompressor)?;
-        let count = timestamps.partition_point(|t| *t <= max_ts);
-        for ts in &timestamps[..count] {
+        let row_timestamps = timestamps.slice(meta, fetched, rows, decompressor)?;
+        let count = row_timestamps.partition_point(|t| *t <= max_ts);
+        for ts in &row_timestamps[..count] {
             let line = lines.line(*row);
-            let metadata = metadata.get(meta, fetched, *row, decompressor)?;
+            let row_metadata = metadata.get(meta, fetched, *row, decompressor)?;
             *row += 1;
             stats.rows_read += 1;
 
             if let Verdict::Check(filter) = &mut span.verdict
-                && !filter.keeps(*ts, line, metadata)
+                && !filter.keeps(*ts, line, row_metadata)
             {
                 stats.removed += 1;
                 sink.record_removed();
                 continue;
             }
-            match sink.push_row(*ts, line, metadata)? {
+            match sink.push_row(*ts, line, row_metadata)? {
                 RowOutcome::Accepted => stats.rows_written += 1,
                 RowOutcome::Duplicate => {
                     stats.duplicates += 1;
@@ -434,6 +443,6 @@ impl Cursor {
                 }
             }
         }
-        Ok(count == timestamps.len())
+        Ok(count == row_timestamps.len())
     }
 }

@@ -8,7 +8,8 @@ use crate::block::meta::BlockMeta;
 /// Ranges closer than this are coalesced into one read.
 const COALESCE_GAP_BYTES: u64 = 64 << 10;
 
-/// Accumulates the byte ranges of the pages to fetch.
+/// Accumulates the byte ranges of the pages to fetch. Rows are added in order, so the `last_*` fields suffice to
+/// avoid adding a page twice.
 #[derive(Default)]
 pub(super) struct FetchPlan {
     ranges: Vec<Range<u64>>,
@@ -21,8 +22,9 @@ pub(super) struct FetchPlan {
 }
 
 impl FetchPlan {
-    /// Creates a plan that is full after about `max_bytes` of compressed lines and structured metadata. It omits the
-    /// metadata slots of `decoded_group`.
+    /// Creates a plan that is full after about `max_bytes` of compressed lines and structured metadata.
+    ///
+    /// *Slots* are metadata columns that span a whole row group. The caller already has those of `decoded_group`.
     pub(super) fn new(max_bytes: u64, decoded_group: Option<usize>) -> Self {
         Self { max_bytes, last_slot_group: decoded_group, ..Self::default() }
     }
@@ -85,6 +87,7 @@ impl FetchPlan {
         }
     }
 
+    /// Adds a range that counts toward `max_bytes`. Timestamp pages do not count.
     fn add_range(&mut self, range: Range<u64>) {
         self.bytes += range.end - range.start;
         self.ranges.push(range);

@@ -89,7 +89,9 @@ impl OpenBlock {
 #[derive(Default)]
 struct Deduplicator {
     timestamp: Timestamp,
+    /// The first [`MAX_LINEAR_SCAN_ROWS`] distinct hashes at `timestamp`. Empty at the start of a stream.
     list: Vec<u128>,
+    /// All hashes at `timestamp`, once they no longer fit in `list`. Empty until then.
     set: FxHashSet<u128>,
 }
 

@@ -11,6 +11,14 @@
 //! The *line index* tells which pages cannot contain the text that a row filter removes.
 //!
 //! The stream index and the rollup describe the whole block, so they are built anew from all retained rows.
+//!
+//! Each row group is first planned and then executed, through these states:
+//!
+//! ```text
+//! plan:     Idle → Check → Idle          if the plan depends on a row filter
+//! execute:  Idle → Write → Idle          to re-encode the row group
+//!           Idle → Copy → Count → Idle   to copy it
+//! ```
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -132,7 +140,8 @@ impl Purge {
         skip_if_unchanged: bool,
         options: &MergeOptions,
     ) -> Option<Box<Self>> {
-        // A purge only removes rows, so its output always fits in one block. Disable rollover.
+        // A purge only removes rows, so its output always fits in one block. Make the limits that would start a new
+        // block unreachable.
         let options =
             MergeOptions { target_bytes: u64::MAX / 2, max_writer_bytes: usize::MAX, ..options.clone() };
         if meta.line_indexes.len() != LINE_INDEXES.len() {
@@ -335,7 +344,8 @@ impl Purge {
             self.state = PurgeState::Idle;
             return Ok(None);
         };
-        if self.stream.replace(span.ordinal) != Some(span.ordinal) {
+        if self.stream != Some(span.ordinal) {
+            self.stream = Some(span.ordinal);
             self.output.start_stream(span.labels.clone(), span.id, 0);
         }
 

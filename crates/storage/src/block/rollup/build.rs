@@ -94,7 +94,7 @@ impl ClassBuilder {
         }
     }
 
-    /// Appends the line bytes of the buckets that cover `minutes`.
+    /// Appends the line bytes of the buckets that cover `minutes`. Each sum is stored plus one, and 0 means no rows.
     fn encode_bytes(&self, minutes: &RangeInclusive<usize>, out: &mut Vec<u8>) {
         let first = bucket_for_minute(*minutes.start() as i64) as usize;
         let last = bucket_for_minute(*minutes.end() as i64) as usize;
@@ -160,8 +160,9 @@ impl RollupBuilder {
             self.select_minute(timestamp);
         }
 
-        let class = self.class_for_row(metadata);
-        if let Some(class) = self.classes.get_mut(class) {
+        let class_index = self.class_for_row(metadata);
+        // There are no classes if this row has just disabled the rollup.
+        if let Some(class) = self.classes.get_mut(class_index) {
             if self.is_first_row {
                 self.is_first_row = false;
                 class.streams += 1;
@@ -210,6 +211,7 @@ impl RollupBuilder {
     }
 
     /// Finds or creates the class for the current stream and levels. Excludes names at the class limit.
+    /// The result is meaningless if the rollup is disabled.
     fn select_class(&mut self) -> usize {
         let class = loop {
             if self.is_disabled {
@@ -261,8 +263,8 @@ impl RollupBuilder {
         }
     }
 
-    /// Returns the name with the most distinct values. Levels go after the other names that vary, because no
-    /// other index can count by them.
+    /// Returns the next name to exclude, normally the one with the most distinct values. Log levels are chosen only
+    /// if no other name varies, because no other index can count rows by level.
     fn highest_cardinality_name(&self) -> Option<&str> {
         let mut values: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
         for class in &self.classes {
@@ -286,7 +288,10 @@ impl RollupBuilder {
 
     /// Returns the approximate memory use in bytes.
     pub(crate) fn memory_bytes(&self) -> usize {
-        self.classes.iter().map(|class| 8 * (class.rows.len() + class.bytes.len()) + class.key.len()).sum()
+        self.classes
+            .iter()
+            .map(|class| size_of::<u64>() * (class.rows.len() + class.bytes.len()) + class.key.len())
+            .sum()
     }
 
     /// Encodes the rollup, excluding names until it fits the size budget for a block of `block_bytes`. Returns
@@ -298,9 +303,9 @@ impl RollupBuilder {
         compressor: &mut Compressor,
     ) -> Result<Option<Vec<u8>>> {
         while !self.classes.is_empty() {
-            let index = self.encode(metadata_names, compressor)?;
-            if index.len() as u64 <= block_bytes / BLOCK_SIZE_DIVISOR + BASE_BUDGET_BYTES {
-                return Ok(Some(index));
+            let section = self.encode(metadata_names, compressor)?;
+            if section.len() as u64 <= block_bytes / BLOCK_SIZE_DIVISOR + BASE_BUDGET_BYTES {
+                return Ok(Some(section));
             }
             self.exclude_highest_cardinality_name();
         }
@@ -322,11 +327,11 @@ impl RollupBuilder {
             class.encode_bytes(&minutes, &mut bytes);
         }
 
-        let mut index = Vec::new();
+        let mut section = Vec::new();
         for buffer in [classes, rows, bytes] {
-            put_compressed(&buffer, compressor, &mut index)?;
+            put_compressed(&buffer, compressor, &mut section)?;
         }
-        Ok(index)
+        Ok(section)
     }
 
     fn has_rows(&self, minute: usize) -> bool {

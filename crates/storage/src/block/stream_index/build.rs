@@ -1,5 +1,11 @@
-//! Builds the stream index, which maps labels to streams and their rows. The parent module describes the
-//! format.
+//! Builds the stream index, which maps labels to streams and their rows.
+//!
+//! ```text
+//! header (block totals) · directory (one entry per page) · bloom filters (one per page) · pages
+//! ```
+//!
+//! A page has the labels and totals of up to [`STREAMS_PER_PAGE`] streams. Its bloom filter holds their label
+//! *pairs* (name and value). The parent module describes the encoding.
 
 use foldhash::HashMap;
 use skald_model::labels::pack_pair_bytes;
@@ -177,6 +183,7 @@ struct PairDictionary<'a> {
 impl<'a> PairDictionary<'a> {
     fn new(streams: &'a [BuiltStream]) -> Self {
         let all_pairs = streams.iter().flat_map(|stream| stream.labels.as_ref().iter_bytes());
+        // The map first serves to remove duplicates. It gets the real positions once the pairs are sorted.
         let mut positions = HashMap::default();
         // In stream order, the values of a name are mostly sorted already, which a stable sort exploits.
         let mut pairs: Vec<_> = all_pairs.filter(|pair| positions.insert(*pair, 0).is_none()).collect();

@@ -1,4 +1,12 @@
 //! A decoded page of the stream index: a dictionary of label pairs, each with a posting list of streams.
+//!
+//! ```text
+//! dictionary       pair 0: app=api    pair 1: app=web    pair 2: env=prod
+//! forward index    stream 0: [0, 2]   stream 1: [1, 2]
+//! inverted index   pair 0: [0]        pair 1: [1]        pair 2: [0, 1]
+//! ```
+//!
+//! A stream's *ordinal* is its position in the block, and its *index* is its position in this page.
 
 use std::ops::Range;
 
@@ -15,6 +23,9 @@ use super::{STREAMS_PER_PAGE, StreamExtent, StreamInfo};
 
 /// The code of a null in a [`DictionaryColumn`].
 const NULL_CODE: u32 = 0;
+/// Initial buffer capacities per stream.
+const TYPICAL_LABEL_COUNT: usize = 8;
+const TYPICAL_LABEL_BYTES: usize = 256;
 
 /// A bitset of stream indexes within one page.
 struct StreamSet([u64; STREAMS_PER_PAGE / 64]);
@@ -95,7 +106,7 @@ impl StreamPage {
         let pair_ends = decode_pair_ends(&mut reader, pair_count)?;
         let pairs_len = reader.offset;
 
-        let mut pair_ids = Vec::with_capacity(stream_count * 8);
+        let mut pair_ids = Vec::with_capacity(stream_count * TYPICAL_LABEL_COUNT);
         let mut stream_ends = Vec::with_capacity(stream_count);
         let mut counts = vec![0u32; pair_count];
         for _ in 0..stream_count {
@@ -146,6 +157,7 @@ impl StreamPage {
     /// of the page's first stream.
     pub(super) fn select(&self, selector: &Selector, range: TimeRange, base: u32, out: &mut Vec<u32>) {
         let mut set = self.streams_matching_all(&selector.matchers);
+        // The access policy consists of lists of selectors. A stream must also match one selector of each list.
         for any_of in selector.policy.unions() {
             let mut allowed = StreamSet::EMPTY;
             for selector in any_of {
@@ -196,6 +208,7 @@ impl StreamPage {
         }
 
         if matches_empty {
+            // A missing label counts as an empty value.
             matched.union_with(&has_label.complement());
         }
         matched
@@ -243,7 +256,7 @@ impl StreamPage {
     }
 
     pub(super) fn info(&self, ordinal: u32) -> StreamInfo {
-        let mut packed = Vec::with_capacity(256);
+        let mut packed = Vec::with_capacity(TYPICAL_LABEL_BYTES);
         for pair in self.stream_pairs(ordinal) {
             packed.extend_from_slice(pair);
         }
@@ -287,7 +300,8 @@ impl StreamPage {
         }
     }
 
-    /// See [`super::StreamIndex::encode_labels`]. The streams with these `ordinals` must be in this page.
+    /// Appends to `codes` the code in `column` of each stream's value of label `name`, or of its entire label set if
+    /// `name` is `None`. The streams with these `ordinals` must be in this page.
     pub(super) fn encode_labels(
         &self,
         ordinals: &[u32],
@@ -296,6 +310,7 @@ impl StreamPage {
         codes: &mut Vec<u32>,
     ) {
         let named = name.map(|name| self.pair_ids_for_name(name));
+        // Each value is added to `column` once. Until then, its pair has `NULL_CODE` here.
         let mut code_by_pair = vec![NULL_CODE; named.as_ref().map_or(0, Range::len)];
 
         for repeats in ordinals.chunk_by(|a, b| a == b) {
@@ -367,6 +382,7 @@ fn decode_pair_ends(reader: &mut ByteReader<'_>, pair_count: usize) -> Result<Ve
     Ok(pair_ends)
 }
 
+/// Decodes three consecutive arrays: the varint totals of each stream, the stream IDs, and the digest sums.
 fn decode_streams(
     reader: &mut ByteReader<'_>,
     stream_count: usize,

@@ -1,6 +1,10 @@
 //! Encodes the fixed columns other than `line`, buffering them until the row group is complete.
 //!
-//! The *fixed* columns are those that every block has; see [`Column`].
+//! The *fixed* columns are those that every block has:
+//!
+//! * `timestamp`, in microseconds, and `nanos`, the remaining 0 to 999 nanoseconds.
+//! * `stream_id` and `labels`, which have one dictionary entry per stream.
+//! * The keys and the values of the `metadata` map.
 
 use skald_model::{Labels, LabelsRef, StreamId, Timestamp};
 
@@ -15,6 +19,10 @@ use crate::block::page::{self, Compressor, PageType};
 /// Min/max statistics of `labels` are truncated to this many bytes.
 const STATISTICS_TRUNCATE_LEN: usize = 48;
 const NOT_IN_DICTIONARY: u16 = u16::MAX;
+/// Parquet's `PLAIN` encoding puts a `u32` length before each string.
+const LENGTH_BYTES: usize = size_of::<u32>();
+/// Repetition and definition levels are 0 or 1, and so take one bit.
+const LEVEL_BITS: u32 = 1;
 
 /// The encoded pages of a column chunk.
 #[derive(Default)]
@@ -85,10 +93,10 @@ impl StreamDictionary {
         self.ids.push(id.0 as i64);
 
         let start = self.labels.len();
-        self.labels.extend_from_slice(&[0; 4]);
+        self.labels.extend_from_slice(&[0; LENGTH_BYTES]);
         write_json(labels, &mut self.labels);
-        let len = (self.labels.len() - start - 4) as u32;
-        self.labels[start..start + 4].copy_from_slice(&len.to_le_bytes());
+        let len = (self.labels.len() - start - LENGTH_BYTES) as u32;
+        self.labels[start..start + LENGTH_BYTES].copy_from_slice(&len.to_le_bytes());
         self.label_ends.push(self.labels.len());
     }
 
@@ -96,7 +104,7 @@ impl StreamDictionary {
     fn json(&self, i: u32) -> &[u8] {
         let i = i as usize;
         let start = if i == 0 { 0 } else { self.label_ends[i - 1] };
-        &self.labels[start + 4..self.label_ends[i]]
+        &self.labels[start + LENGTH_BYTES..self.label_ends[i]]
     }
 }
 
@@ -112,7 +120,7 @@ pub(super) struct FixedColumns {
     metadata: MetadataPage,
     rows: u64,
     /// Indexed by [`Column`]. The element for `line` is unused.
-    chunks: [ChunkBuffer; 7],
+    chunks: [ChunkBuffer; Column::ALL.len()],
     scratch: Vec<u8>,
 }
 
@@ -136,7 +144,7 @@ impl FixedColumns {
     pub(super) fn memory_bytes(&self) -> usize {
         self.chunks.iter().map(|c| c.bytes.capacity()).sum::<usize>()
             + self.streams.labels.capacity()
-            + self.streams.ids.capacity() * 16
+            + self.streams.ids.capacity() * (size_of::<i64>() + size_of::<usize>())
             + self.metadata.data_bytes()
     }
 
@@ -478,14 +486,15 @@ impl MetadataPage {
     /// Appends the repetition levels, and then the definition levels.
     fn encode_levels(&self, out: &mut Vec<u8>) {
         if self.levels.is_empty() {
+            // No row has metadata, so both kinds of levels are one run of zeros.
             for _ in 0..2 {
-                hybrid::put_levels(out, |out| hybrid::encode_run(0, self.rows, 1, out));
+                hybrid::put_levels(out, |out| hybrid::encode_run(0, self.rows, LEVEL_BITS, out));
             }
         } else {
             let repetition: Vec<u32> = self.levels.iter().map(|levels| levels.repetition).collect();
             let definition: Vec<u32> = self.levels.iter().map(|levels| levels.definition).collect();
-            hybrid::put_levels(out, |out| hybrid::encode(&repetition, 1, out));
-            hybrid::put_levels(out, |out| hybrid::encode(&definition, 1, out));
+            hybrid::put_levels(out, |out| hybrid::encode(&repetition, LEVEL_BITS, out));
+            hybrid::put_levels(out, |out| hybrid::encode(&definition, LEVEL_BITS, out));
         }
     }
 

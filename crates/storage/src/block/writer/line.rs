@@ -29,7 +29,7 @@ pub(crate) struct SourcePage<'a> {
 /// The [`SourcePage`] that the current page is expected to equal.
 struct ExpectedPage {
     rows: usize,
-    /// Of the uncompressed body.
+    /// The hash of the uncompressed body.
     hash: u128,
     compressed: Vec<u8>,
 }
@@ -50,7 +50,7 @@ pub(super) struct LineColumn {
     expected: Option<ExpectedPage>,
     min_page_bytes: usize,
     max_page_bytes: usize,
-    /// The size of the current page, which follows the compression ratio of the previous one.
+    /// The size limit of the current page. It grows with the compression ratio of the previous page.
     page_bytes: usize,
     /// The bytes at the start of the current page that get a zstd block of their own.
     prefix_bytes: usize,
@@ -109,7 +109,8 @@ impl LineColumn {
         self.is_empty() || (self.data.len() + len <= self.page_bytes && self.lengths.len() < max_rows)
     }
 
-    /// Ends the current page after as many rows as `source` has. If it then has the same lines, it is not compressed again.
+    /// Makes the current page end after as many rows as `source` has. If the two pages then have the same lines, the
+    /// compressed bytes of `source` are reused.
     pub(super) fn expect_page(&mut self, source: SourcePage<'_>) {
         let SourcePage { rows, uncompressed, compressed } = source;
         self.expected =

@@ -1,4 +1,8 @@
 //! Action reconciliation: builds a checkpoint from the previous checkpoint and the commits after it.
+//!
+//! A checkpoint consists of separately encoded *segments*. A large day has one segment for its blocks (`add`
+//! actions) and one for its *tombstones* (`remove` actions). All other actions are in the *first segment*. A
+//! *directory* locates the segments. Days are keyed by their number since the Unix epoch.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -32,7 +32,7 @@ pub(in crate::table) struct Segment {
     /// The file offset. As stored, it counts from the end of the directory.
     offset: u64,
     length: u64,
-    /// Also identifies a segment that later checkpoints have copied.
+    /// The hash of the content. It stays the same when a later checkpoint copies the segment, so it is also a cache key.
     pub(in crate::table) hash: u64,
 }
 
@@ -63,7 +63,7 @@ impl Segment {
         if xxh3_64(&bytes) == self.hash { Ok(bytes) } else { Err(corrupt("checksum mismatch")) }
     }
 
-    /// Returns the verified segment from the start of a checkpoint file.
+    /// Extracts and verifies the segment. `file` is a checkpoint file, or a prefix of one.
     pub(in crate::table) fn slice(self, file: &Bytes) -> Result<Bytes, LogError> {
         let Range { start, end } = self.byte_range();
         if end > file.len() as u64 {
@@ -124,6 +124,7 @@ impl SegmentWriter {
             return Ok(only.clone());
         }
 
+        // Version 0 is a placeholder: `seal` recomputes the checksum with the real version.
         let json = checksum::to_json(directory, 0).map_err(|e| ParquetError::External(e.into()))?;
         let mut file = [MAGIC, &(json.len() as u32).to_le_bytes(), &json].concat();
         let footer = self.encode_footer(file.len())?;

@@ -1,4 +1,7 @@
 //! Writes Delta actions as the rows of a Parquet checkpoint file.
+//!
+//! An action is serialized to JSON and then *shredded*: the schema is walked depth-first, and each leaf field appends
+//! its value, or a null, to its own column.
 
 use std::sync::Arc;
 
@@ -93,7 +96,7 @@ impl ActionWriter {
         let checksum = KeyValue::new("skald.checksum".to_owned(), crate::checksum::unsealed_field());
         let properties = WriterProperties::builder()
             .set_compression(Compression::ZSTD(Default::default()))
-            // A page index has file offsets, which would be wrong once the file is a segment of another.
+            // Omit the page index. This file may be embedded in a larger checkpoint, where its offsets would be wrong.
             .set_statistics_enabled(EnabledStatistics::Chunk)
             .set_offset_index_disabled(true)
             .set_key_value_metadata(Some(vec![checksum]))
@@ -282,6 +285,7 @@ impl Shredder<'_> {
         }
     }
 
+    /// Shreds the elements of a list or map. All elements go to the same columns.
     fn shred_elements(
         &mut self,
         element: &Type,

@@ -23,7 +23,8 @@ use crate::table::snapshot::{NO_VERSION, Snapshot};
 use crate::table::state::TableState;
 use crate::table::view::TableView;
 
-/// How long a lost race proves that the log was not rolled back. `skald restore` waits longer before it writes.
+/// Losing the race for a version shows that the log is growing, and so was not rolled back by a restore. This is how
+/// long that conclusion is trusted. `skald restore` waits longer than this before it writes.
 const RACE_EVIDENCE_LIFETIME: Duration = Duration::from_secs(2);
 
 /// The version on top of which a commit is attempted.
@@ -105,6 +106,7 @@ impl TenantTable {
             let cached = if is_retry { None } else { self.cached() };
             let lost_race = match self.check_and_write(commit, cached).await? {
                 Iteration::Written(table) => return Ok(CommitReceipt { table, already_committed: false }),
+                // If a retry finds the commit, it is attributed to an earlier attempt of this call.
                 Iteration::Found(table) => return Ok(CommitReceipt { table, already_committed: !is_retry }),
                 Iteration::Retry { reason, lost_race } => {
                     *last_error = reason;
@@ -177,7 +179,8 @@ impl TenantTable {
         base: &TableState,
         snapshot: &Snapshot,
     ) -> Result<PutOutcome> {
-        // Another request would make the retry after a lost race more likely to lose again.
+        // Check that the base version still exists. The check is skipped just after a lost race, because the extra
+        // request would make the retry more likely to lose again.
         let is_log_growing = self.lost_race_at.lock().is_some_and(|at| at.elapsed() < RACE_EVIDENCE_LIFETIME);
         if base.version != NO_VERSION && !is_log_growing {
             match self.store.head(&commit_path(&self.path, base.version)).await {
@@ -215,6 +218,7 @@ impl TenantTable {
     /// Fails if the log ends before `version`, whose commit file is gone. This fences a process that was paused
     /// while its table was restored: its next commit would leave a gap in the log.
     async fn ensure_not_rolled_back(&self, version: i64) -> Result<()> {
+        // Boxing keeps the large future of this rare path out of the future of every commit.
         let latest = Box::pin(self.load()).await?.version;
         if latest < version {
             return Err(self.corrupt(format!(
@@ -237,6 +241,7 @@ impl TenantTable {
         now_ms: i64,
     ) -> serde_json::Result<Bytes> {
         let fields = adds.iter().flat_map(|block| &block.summary.fields);
+        // Actions are inserted at position 1, because `commitInfo` must stay first.
         if version == 0 {
             let metadata = Metadata::for_new_table(self.config.log_retention, now_ms);
             let metadata = metadata.with_fields(fields)?.unwrap_or(metadata);

@@ -1,4 +1,14 @@
 //! Reads checkpoints by day, and moves the cached state on to newer checkpoints.
+//!
+//! A checkpoint is split into *segments*, each a complete Parquet file, which a *directory* locates:
+//!
+//! ```text
+//! directory (JSON) · first segment · segments of the days with many blocks … · footer
+//! ```
+//!
+//! Opening a checkpoint reads only the directory and the first segment. The other days are read on demand. Blocks
+//! committed after the checkpoint stay in memory until a *rebase* reloads the table from a newer checkpoint.
+//! Rare paths are boxed to keep the futures of their callers small.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -21,12 +31,12 @@ use crate::table::replay::Replay;
 use crate::table::state::TableState;
 use crate::table::view::DayBlocks;
 
-/// The first read of a checkpoint. It covers a small checkpoint, or the directory of a year.
+/// The size of the first read of a checkpoint. It covers a small checkpoint, or a directory with a year of days.
 const PREFETCH_BYTES: u64 = 256 << 10;
 /// How often a process that sees new commits looks for a newer checkpoint. This is well below the shortest log
 /// retention, so that it moves on before log cleanup deletes the checkpoint that it reads days from.
 const REBASE_INTERVAL: Duration = Duration::from_secs(600);
-/// It also looks after this many checkpoint intervals, which bounds the resident blocks.
+/// A process also looks for a newer checkpoint after this many checkpoint intervals, to bound the blocks in memory.
 const REBASE_CHECKPOINT_INTERVALS: u64 = 4;
 /// A cached day is evicted after this long without a read.
 const DAY_MAX_IDLE: Duration = Duration::from_secs(3600);
@@ -57,24 +67,28 @@ impl TenantTable {
     /// Opens a single-file checkpoint without reading its large days. Returns `None` if that is not possible for
     /// any reason. The caller then reads the entire file, which also tells what is wrong with it.
     pub(super) async fn open_checkpoint(&self, version: i64) -> Result<Option<TableState>> {
-        let Some(mut start) = self.read_checkpoint_range(version, 0..PREFETCH_BYTES).await? else {
+        // `prefix` is the start of the file. It is read again at a greater length whenever it proves too short.
+        let Some(mut prefix) = self.read_checkpoint_range(version, 0..PREFETCH_BYTES).await? else {
             return Ok(None);
         };
-        let Some(json) = Directory::locate(&start) else { return Ok(self.read_unsegmented(version, start)) };
+        let Some(directory_range) = Directory::locate(&prefix) else {
+            return Ok(self.read_unsegmented(version, prefix));
+        };
 
-        if json.end > start.len() {
-            start = self.read_checkpoint_range(version, 0..json.end as u64).await?.unwrap_or_default();
+        if directory_range.end > prefix.len() {
+            prefix =
+                self.read_checkpoint_range(version, 0..directory_range.end as u64).await?.unwrap_or_default();
         }
-        if !start.get(json).is_some_and(|json| checksum::is_sealed(json, version)) {
+        if !prefix.get(directory_range).is_some_and(|json| checksum::is_sealed(json, version)) {
             return Ok(None);
         }
-        let Ok(Some(directory)) = Directory::read(&start) else { return Ok(None) };
+        let Ok(Some(directory)) = Directory::read(&prefix) else { return Ok(None) };
 
-        let end = directory.first.byte_range().end;
-        if end > start.len() as u64 {
-            start = self.read_checkpoint_range(version, 0..end).await?.unwrap_or_default();
+        let first_end = directory.first.byte_range().end;
+        if first_end > prefix.len() as u64 {
+            prefix = self.read_checkpoint_range(version, 0..first_end).await?.unwrap_or_default();
         }
-        let Ok(first) = directory.first.slice(&start) else { return Ok(None) };
+        let Ok(first) = directory.first.slice(&prefix) else { return Ok(None) };
 
         let mut replay = Replay::new(version);
         if checkpoint::read_segment(first, &mut replay).is_err() {
@@ -115,6 +129,7 @@ impl TenantTable {
             return Ok(blocks);
         }
 
+        // The segment is missing or corrupt. Another caller may recover the day while this one waits for the lock.
         let _guard = self.replay_lock.lock().await;
         match self.day_cache.get(&key).await {
             Some(blocks) => Ok(blocks),
@@ -122,6 +137,7 @@ impl TenantTable {
         }
     }
 
+    /// Reads from a single-file checkpoint (part 1 of 1).
     async fn read_checkpoint_range(&self, version: i64, range: Range<u64>) -> Result<Option<Bytes>> {
         let path = checkpoint_path(&self.path, version, 1, 1);
         read_range_if_exists(&self.store, &path, range)
@@ -162,6 +178,7 @@ impl TenantTable {
 
     /// Makes the next refresh look for a newer checkpoint.
     pub(super) fn rebase_soon(&self) {
+        // The last check now appears to be arbitrarily many commits ago.
         self.last_rebase_check.lock().version = i64::MIN;
     }
 

@@ -41,9 +41,9 @@ const HEAD_CHECK_AFTER: Duration = Duration::from_secs(10);
 /// How much of a checkpoint a load reads.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Extent {
-    /// Large days are read on demand.
+    /// Days with many blocks are left in the file, and read on demand.
     Lazy,
-    /// The entire file is verified, and all blocks are resident.
+    /// The entire file is verified, and all blocks are kept in memory.
     Full,
 }
 
@@ -62,15 +62,15 @@ impl TenantTable {
             return self.apply_new_commits(cached).await;
         }
 
-        let (head, mut snapshot) = futures::try_join!(self.read_head(), self.apply_new_commits(cached))?;
-        if head.version > snapshot.version {
+        let (head, mut state) = futures::try_join!(self.read_head(), self.apply_new_commits(cached))?;
+        if head.version > state.version {
             // The commit may have been written between the two reads.
-            snapshot = self.apply_new_commits(&snapshot).await?;
+            state = self.apply_new_commits(&state).await?;
         }
-        if head.version > snapshot.version {
-            return Err(self.corrupt(format!("commit {} is missing", snapshot.version + 1)));
+        if head.version > state.version {
+            return Err(self.corrupt(format!("commit {} is missing", state.version + 1)));
         }
-        Ok(snapshot)
+        Ok(state)
     }
 
     /// Applies the commits after `cached`. Requests one commit first, and doubles the prefetch window until a
@@ -163,16 +163,17 @@ impl TenantTable {
         let (hint, head) = futures::try_join!(self.read_checkpoint_hint(), self.read_head())?;
         let mut files = self.list_log_files(hint).await?;
         if hint.is_some() && latest_checkpoint(&files, i64::MAX).is_none() {
+            // The hinted checkpoint does not exist, so the log before it is needed too.
             files = self.list_log_files(None).await?;
         }
 
-        let mut base = self.load_base(&files, extent).await?;
-        if base.as_ref().is_some_and(|base| base.checkpoint_error.is_some()) {
+        let mut loaded = self.load_base(&files, extent).await?;
+        if loaded.as_ref().is_some_and(|base| base.checkpoint_error.is_some()) {
             // The latest checkpoint is corrupt. List the entire log to fall back to an older one.
             files = self.list_log_files(None).await?;
-            base = self.load_base(&files, extent).await?;
+            loaded = self.load_base(&files, extent).await?;
         }
-        let Some(LogBase { state: base, checkpoint_error }) = base else { return Ok(None) };
+        let Some(LogBase { state: base, checkpoint_error }) = loaded else { return Ok(None) };
         self.reject_unknown_checkpoint(&files, base.version)?;
 
         let versions = match commits_until_latest(&files, base.version, head.version) {
@@ -218,18 +219,20 @@ impl TenantTable {
     pub(super) async fn load_base(&self, files: &[LogFile], extent: Extent) -> Result<Option<LogBase>> {
         let mut max_version = i64::MAX;
         let mut checkpoint_error = None;
-        loop {
-            let checkpoint = latest_checkpoint(files, max_version);
-            match (self.read_checkpoint(checkpoint, extent).await, checkpoint) {
-                (Err(error @ (Error::Corrupt { .. } | Error::Modified { .. })), Some(checkpoint)) => {
+        while let Some(checkpoint) = latest_checkpoint(files, max_version) {
+            match self.read_checkpoint(checkpoint, extent).await {
+                Ok(state) => return Ok(state.map(|state| LogBase { state, checkpoint_error })),
+                Err(error @ (Error::Corrupt { .. } | Error::Modified { .. })) => {
                     checkpoint_error.get_or_insert(error);
                     max_version = checkpoint.version - 1;
                 }
-                (read, _) => return Ok(read?.map(|state| LogBase { state, checkpoint_error })),
+                Err(error) => return Err(error),
             }
         }
+        Ok(Some(LogBase { state: TableState::empty(), checkpoint_error }))
     }
 
+    /// Returns the version of the latest checkpoint according to Delta's `_last_checkpoint` file.
     pub(super) async fn read_checkpoint_hint(&self) -> Result<Option<i64>> {
         let Some(bytes) = self.get(&last_checkpoint_path(&self.path)).await? else { return Ok(None) };
         // `_last_checkpoint` is only a hint, so ignore it if it is malformed.
@@ -259,14 +262,12 @@ impl TenantTable {
         listing.try_collect().await.map_err(|e| self.store_error("list the log", e))
     }
 
-    /// Loads the snapshot stored in `checkpoint`, or an empty one if there is no checkpoint. Returns `None`
-    /// if a file is missing.
+    /// Loads the state stored in `checkpoint`. Returns `None` if a file is missing.
     async fn read_checkpoint(
         &self,
-        checkpoint: Option<CheckpointFiles>,
+        checkpoint: CheckpointFiles,
         extent: Extent,
     ) -> Result<Option<TableState>> {
-        let Some(checkpoint) = checkpoint else { return Ok(Some(TableState::empty())) };
         if extent == Extent::Lazy
             && checkpoint.parts == 1
             && let Some(state) = self.open_checkpoint(checkpoint.version).await?
@@ -340,7 +341,8 @@ impl TenantTable {
     }
 }
 
-/// Like [`commits_after`], but the commits must also reach version `head` and that of every file.
+/// Returns the consecutive commit versions after `base`, which must reach both `head` and the latest version in
+/// `files`. The error is the first missing version.
 fn commits_until_latest(files: &[LogFile], base: i64, head: i64) -> std::result::Result<Vec<i64>, i64> {
     let versions = commits_after(files, base)?;
     let last = base + versions.len() as i64;

@@ -1,4 +1,9 @@
 //! Checkpointing and log cleanup (Delta's metadata cleanup), which bound the cost of loading a table.
+//!
+//! A *checkpoint* stores the entire state at one version, so that earlier commits can be deleted. It includes
+//! *tombstones*, the records of removed blocks, from which vacuum learns which files to delete.
+//!
+//! Rarely taken steps are boxed to keep the futures of their callers small.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -64,6 +69,7 @@ impl TenantTable {
     pub(in crate::table) async fn vacuum_log(self: &Arc<Self>, dates: &BTreeSet<i32>) -> Result<Tombstones> {
         let mut scan = self.scan_days(Some(dates)).await?;
         if !scan.errors.is_empty() {
+            // The checkpoint that replaces a corrupt log needs the tombstones of all days.
             scan = Box::pin(self.scan_log()).await?;
         }
 
@@ -140,15 +146,16 @@ impl TenantTable {
     /// Uploads a checkpoint, then updates `_last_checkpoint`.
     async fn put_checkpoint(&self, version: i64, checkpoint: Checkpoint) -> Result<()> {
         let Checkpoint { file, actions, adds } = checkpoint;
-        let mut file = Vec::from(file);
-        checkpoint::seal(&mut file, version);
-        let size_in_bytes = file.len() as i64;
-        let last = LastCheckpoint { version, size: actions, size_in_bytes, num_of_add_files: adds };
-        let last = serde_json::to_vec(&last).map_err(|e| self.encode_error("_last_checkpoint", e))?;
+        let mut sealed = Vec::from(file);
+        checkpoint::seal(&mut sealed, version);
+        let size_in_bytes = sealed.len() as i64;
+        let hint = LastCheckpoint { version, size: actions, size_in_bytes, num_of_add_files: adds };
+        let hint_json = serde_json::to_vec(&hint).map_err(|e| self.encode_error("_last_checkpoint", e))?;
 
         let written = async {
-            put_object(&self.store, &checkpoint_path(&self.path, version, 1, 1), &file.into()).await?;
-            self.store.put(&last_checkpoint_path(&self.path), last.into()).await
+            // The checkpoint is a single file: part 1 of 1.
+            put_object(&self.store, &checkpoint_path(&self.path, version, 1, 1), &sealed.into()).await?;
+            self.store.put(&last_checkpoint_path(&self.path), hint_json.into()).await
         };
         written.await.map_err(|e| self.store_error("write a checkpoint", e))?;
 
@@ -172,11 +179,11 @@ impl TenantTable {
             }
         }
 
-        let commits = commits_after(&files, base).unwrap_or_default();
-        if commits.len() as i64 != version - base {
+        let versions = commits_after(&files, base).unwrap_or_default();
+        if versions.len() as i64 != version - base {
             return Err(self.corrupt(format!("missing commits between versions {base} and {version}")));
         }
-        let commits = self.fetch_commits(commits).await?.ok_or_else(|| self.inputs_deleted(version))?;
+        let commits = self.fetch_commits(versions).await?.ok_or_else(|| self.inputs_deleted(version))?;
 
         // Verify the inputs, so that the new checksum does not mask existing corruption.
         for part in &parts {
@@ -235,7 +242,8 @@ fn snapshot_actions(
     });
 
     let blocks = snapshot.blocks.iter().map(|block| NewBlock::from(&**block));
-    let adds = blocks.map(move |block| block.to_add_action(false, now_ms).map(Action::Add));
+    let data_change = false;
+    let adds = blocks.map(move |block| block.to_add_action(data_change, now_ms).map(Action::Add));
     header.into_iter().chain(removes).map(Ok).chain(adds)
 }
 

@@ -24,6 +24,8 @@ use crate::table::snapshot::{NO_VERSION, Snapshot, TableHeader};
 
 /// Bounds how long the best-effort write of the head file delays a commit.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(2);
+/// Log files seed their checksum with their version. A reader of the head file knows no version yet.
+const HEAD_CHECKSUM_SEED: i64 = 0;
 
 /// Running processes are assumed to lag behind the log by at most this many commits.
 const RECENT_COMMITS: i64 = 64;
@@ -109,7 +111,7 @@ impl TenantTable {
     /// Reads the head file, whose version is a lower bound on the latest committed version.
     pub(super) async fn read_head(&self) -> Result<Head> {
         let file = self.get(&head_path(&self.path)).await?;
-        let head = file.and_then(|file| checksum::from_json::<Head>(&file, 0).ok());
+        let head = file.and_then(|file| checksum::from_json::<Head>(&file, HEAD_CHECKSUM_SEED).ok());
         Ok(head.unwrap_or(Head { version: NO_VERSION, id: None, tenant: None }))
     }
 
@@ -124,7 +126,7 @@ impl TenantTable {
         let version = table.version;
         let head =
             Head { version, id: table.table_id().map(str::to_owned), tenant: Some(self.tenant.to_string()) };
-        let Ok(file) = checksum::to_json(&head, 0) else { return };
+        let Ok(file) = checksum::to_json(&head, HEAD_CHECKSUM_SEED) else { return };
 
         let written =
             tokio::time::timeout(HEAD_TIMEOUT, self.store.put(&head_path(&self.path), file.into())).await;
@@ -148,7 +150,8 @@ impl TenantTable {
         self.scan_days(None).await
     }
 
-    /// Like [`Self::scan_log`]. With `dates`, the result may lack any block, and the tombstones of other partitions.
+    /// Like [`Self::scan_log`], but cheaper if `dates` is given. The result is then complete only for the tombstones of
+    /// those days: blocks and other tombstones may be missing.
     pub(super) async fn scan_days(&self, dates: Option<&BTreeSet<i32>>) -> Result<LogScan> {
         let extent = if dates.is_some() { Extent::Lazy } else { Extent::Full };
         let head = self.read_head().await?.version;
@@ -221,7 +224,8 @@ impl TenantTable {
         let mut version = scan.snapshot.version + 1;
 
         while let Some(&next_listed) = listed.range(version..).next() {
-            if scan.errors.len() == errors_before {
+            let is_intact_so_far = scan.errors.len() == errors_before;
+            if is_intact_so_far {
                 scan.intact_versions = version;
             }
 
@@ -235,6 +239,7 @@ impl TenantTable {
 
             match self.decode_commit(version, &commit) {
                 Ok(replay) => {
+                    // The scan would have started after a reset commit if that commit's checkpoint were readable.
                     if replay.changes.is_reset() {
                         scan.errors.push(format!("checkpoint {version} is missing or corrupt"));
                     }
@@ -278,9 +283,9 @@ impl TenantTable {
         // Fill recent gaps with reset commits. A lagging process would mistake a gap for the end of the log
         // and commit into it.
         let files = self.list_log_files(None).await?;
-        for version in (version - RECENT_COMMITS).max(0)..version {
-            if !files.contains(&LogFile::Commit { version }) {
-                self.put_reset(&metadata, version, PutMode::Create).await?;
+        for earlier in (version - RECENT_COMMITS).max(0)..version {
+            if !files.contains(&LogFile::Commit { version: earlier }) {
+                self.put_reset(&metadata, earlier, PutMode::Create).await?;
             }
         }
 

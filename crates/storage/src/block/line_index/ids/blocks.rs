@@ -1,7 +1,10 @@
 //! The ID filters of a [day index](crate::day_index), which prune entire blocks.
 //!
-//! Each block has one Bloom filter of anchors. Only their [`Sampling`] differs from the page-level filter, so the proof
-//! in the parent module applies to blocks. The filter has *partitions* of equal width, and an anchor sets bits in
+//! Each block has one Bloom filter of *anchors*, which are eight-byte substrings of the IDs in its lines. The anchors
+//! differ from those of the parent module's page-level filter only in their [`Sampling`], so there are no false
+//! negatives here either. The lookup code is shared too, which is why a [`PageSet`] here holds block numbers.
+//!
+//! A filter has *partitions* of equal width, and an anchor sets bits in
 //! only one. A day index stores the same partition of all its blocks side by side, as one *row* of a matrix. A
 //! lookup therefore reads one row per anchor, however many blocks there are.
 //!
@@ -28,7 +31,7 @@ use crate::block::{BlockDecoder, BlockMeta, BlockSummary, FetchedBytes, RowSelec
 const BITS_PER_ANCHOR: usize = 6;
 /// With this fraction of its bits set, a filter matches one absent ID in 170 instead of one in 5,000.
 const OVERLOADED_FILL: f64 = 0.65;
-/// In narrower partitions, the load would vary too much.
+/// Narrower partitions would fill too unevenly.
 const MIN_PARTITION_BYTES: u64 = 64;
 const CHECKSUM_BYTES: usize = size_of::<u32>();
 
@@ -38,13 +41,14 @@ pub(crate) struct FilterShape {
     pub(crate) partitions: u32,
     /// Bytes per partition.
     pub(crate) width: u32,
-    /// The token length and flags, as for a page.
+    /// The flag bytes of all pages combined: the maximum token length in the bits of `LENGTH_MASK`, and the union
+    /// of the other bits.
     flags: u8,
 }
 
 impl FilterShape {
-    /// Sizes a filter from the block's page-level filter, which spends about 6 bits per anchor and page. It takes at
-    /// most `max_percent` of the block's size.
+    /// Sizes a filter at 1.5 times the block's page-level filter, which turns about 6 bits per anchor into 9. The
+    /// filter takes at most `max_percent` of the block's size.
     pub(crate) fn for_block(block: &BlockSummary, max_percent: f64) -> Self {
         let page_level_bytes = ID_FILTER.locate(&block.sections).map_or(0, |index| index.data_bytes());
         let max_bytes = (block.file_size as f64 * max_percent / 100.0) as u64;
@@ -64,6 +68,7 @@ impl FilterShape {
 fn bit_positions(hash: u64, width: usize) -> [usize; BITS_PER_ANCHOR] {
     let mut state = hash;
     std::array::from_fn(|_| {
+        // A linear congruential generator derives each position from the hash.
         state = state.wrapping_mul(0xd134_2543_de82_ef95).wrapping_add(1);
         bucket_index(bucket_key(state), 8 * width as u32) as usize
     })
@@ -78,13 +83,13 @@ fn may_contain(partition: &[u8], hash: u64) -> bool {
 pub(crate) struct BlockFilter {
     pub(crate) shape: FilterShape,
     bits: Vec<u8>,
-    /// The bytes of blobs that can still be sampled.
+    /// How many more bytes of *blobs*, which are very long tokens such as Base64 data, may be indexed.
     blob_budget: usize,
 }
 
 impl BlockFilter {
     pub(crate) fn new(shape: FilterShape) -> Self {
-        // One byte of blobs per byte of the filter adds at most a sixth to its load.
+        // With a budget equal to the filter's size, blobs add at most a sixth to the anchors that it is sized for.
         Self { shape, bits: vec![0; shape.bytes()], blob_budget: shape.bytes() }
     }
 
@@ -148,8 +153,9 @@ impl BlockFilter {
 /// The layout of the filters in a day index.
 #[derive(Debug)]
 pub(crate) struct FilterMatrices {
-    /// By number of rows.
+    /// The matrices, keyed by their number of rows.
     pub(crate) matrices: BTreeMap<u32, Matrix>,
+    /// The [`FilterShape::flags`] of each block.
     flags: Vec<u8>,
 }
 
@@ -203,7 +209,7 @@ impl FilterMatrices {
         ranges
     }
 
-    /// Narrows `probe`, whose pages stand for blocks. `fetched` must contain the [`Self::ranges`].
+    /// Removes the blocks that cannot contain `keys` from `probe`. `fetched` must contain the [`Self::ranges`].
     pub(crate) fn narrow(
         &self,
         probe: &mut PageProbe,

@@ -206,6 +206,7 @@ impl IndexBuilder for IdFilterBuilder {
 impl IdFilterBuilder {
     /// Deduplicates the keys of `hashes` and appends them to the current window.
     fn add_distinct_keys(&mut self) {
+        // The hash set stays at most half full, which keeps linear probing short.
         let capacity = (self.anchors.hashes.len() * 2).next_power_of_two();
         self.seen.clear();
         self.seen.resize(capacity, 0);
@@ -225,7 +226,7 @@ impl IdFilterBuilder {
         }
     }
 
-    /// Encodes the current window, if there is one.
+    /// Encodes the current window, if there is one. A window has either copied pages or newly added ones, never both.
     fn flush_window(&mut self) {
         if let Some(CopiedWindow { pages, buckets, rice_bits, mut postings }) = self.copied.take() {
             postings.sort();
@@ -239,7 +240,7 @@ impl IdFilterBuilder {
         }
 
         let buckets = (keys.len() as f64 * MEAN_GAP / page_ends.len() as f64).ceil().max(1.0) as u32;
-        // With this Rice parameter, the unary quotient averages about 1.5 bits.
+        // The best Rice divisor is about ln 2 ≈ 0.7 times the mean gap. The unary quotient then averages 1.5 bits.
         let mean_gap = page_ends.len() as f64 * f64::from(buckets) / keys.len().max(1) as f64;
         let rice_bits = (mean_gap * 0.7).log2().clamp(0.0, f64::from(SLICE_CAPACITY.ilog2())) as u32;
         let lists = PostingLists::new(&keys, &page_ends, buckets);
@@ -263,6 +264,7 @@ impl IdFilterBuilder {
         let window_start = self.slices.len();
         let per_slice = buckets_per_slice(pages);
         let mut slice = 0;
+        // Gaps count from the previous posting of the slice plus one. A posting below that is a duplicate.
         let mut next = 0;
         let mut out = BitWriter::default();
         let mut slice_start = window_start;
@@ -352,6 +354,7 @@ impl PostingLists {
 /// Returns `true` if `lines` has a JSON escape for a byte that is normally written verbatim.
 fn has_escapes(lines: &[u8]) -> bool {
     memmem::find_iter(lines, br"\u00").any(|offset| {
+        // The two hexadecimal digits after `\u00` are the escaped byte.
         let digits = lines.get(offset + 4..offset + 6).and_then(|digits| std::str::from_utf8(digits).ok());
         digits.and_then(|digits| u8::from_str_radix(digits, 16).ok()).is_some_and(RequiredValue::is_verbatim)
     })

@@ -1,8 +1,11 @@
 //! The term dictionaries of a [day index](crate::day_index), which prune entire blocks.
 //!
-//! They are the union of the blocks' own dictionaries, with one section per class, so that a search for a word
-//! reads no IP addresses. The proof in the parent module applies with blocks in place of pages: a block
-//! *overflows* for a class if one of its pages does, or if its terms exceed the memory budget.
+//! They are the union of the blocks' own dictionaries. Each *class* of terms (words, dotted numbers, short IDs) has
+//! its own section, so that a search for a word reads no IP addresses.
+//!
+//! A block *overflows* for a class if the dictionary lacks some of its terms, because the block's own index lacked
+//! them or because memory ran out. A lookup in that class always returns the block. The lookup code is shared with
+//! the page-level index, so a [`PageSet`] here holds block numbers.
 //!
 //! ```text
 //! dictionary · postings, each compressed
@@ -26,7 +29,7 @@ use crate::block::{FetchedBytes, Section, SectionDirectory};
 /// One value per class of terms.
 pub(crate) type PerClass<T> = [T; TermClass::COUNT];
 
-/// The budgets for which a block overflows: one bit per class, and one for structured metadata.
+/// The classes for which a block overflows: one bit per class, and then one for structured metadata.
 pub(crate) type Overflow = u8;
 
 /// Builds the dictionaries from the term indexes of blocks.
@@ -57,7 +60,7 @@ impl DictionariesBuilder {
         Some(TERM_INDEX.locate(directory)?.parts.iter().map(|part| part.header).collect())
     }
 
-    /// Adds one part of the term index of a block.
+    /// Adds one part of the term index of a block. Returns the classes whose terms are incomplete.
     pub(crate) fn add_part(
         &mut self,
         block: usize,
@@ -66,9 +69,9 @@ impl DictionariesBuilder {
     ) -> Result<Overflow> {
         let index = TermIndex::open(&part.read(TERM_INDEX.header, fetched)?)?;
         let mut overflow = 0;
-        for (budget, pages) in index.overflow.iter().enumerate() {
+        for (class, pages) in index.overflow.iter().enumerate() {
             if !pages.is_empty() {
-                overflow |= 1 << budget;
+                overflow |= 1 << class;
             }
         }
 
@@ -140,7 +143,7 @@ impl Dictionaries {
             .map(Section::byte_range)
     }
 
-    /// Narrows `probe`, whose pages stand for blocks. `fetched` must contain the [`Self::ranges`].
+    /// Removes the blocks that cannot contain `keys` from `probe`. `fetched` must contain the [`Self::ranges`].
     pub(crate) fn narrow(
         &self,
         probe: &mut PageProbe,
@@ -171,8 +174,8 @@ impl Dictionaries {
         if literal.kind == LiteralKind::Anywhere { found | self.overflowing(METADATA) } else { found }
     }
 
-    fn overflowing(&self, budget: usize) -> PageSet {
-        (0..self.overflow.len()).filter(|block| self.overflow[*block] >> budget & 1 == 1).collect()
+    fn overflowing(&self, class: usize) -> PageSet {
+        (0..self.overflow.len()).filter(|block| self.overflow[*block] >> class & 1 == 1).collect()
     }
 }
 
@@ -207,6 +210,7 @@ impl Dictionary {
         while let Some(found) = finder.find(rest) {
             separators += count_separators(&rest[..=found]);
             rest = &rest[found + 1..];
+            // Each term follows a separator, so the match is in term number `separators - 1`.
             let bitmap = &self.postings[(separators - 1) * self.bitmap_bytes..];
             for (all, byte) in union.iter_mut().zip(bitmap) {
                 *all |= byte;

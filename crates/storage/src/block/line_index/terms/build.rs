@@ -3,6 +3,9 @@
 //! The parent module defines the *classes* of terms: words, dotted numbers and short IDs. Each class has a
 //! size budget. A page that exceeds it becomes an *overflow page* for that class, and its terms of the class
 //! are not indexed.
+//!
+//! The terms of a page are therefore first *staged*: collected per class, with an estimate of their encoded size.
+//! At the end of the page, the staged terms of each class are either all committed to the index or all discarded.
 
 use std::ops::Range;
 
@@ -53,12 +56,14 @@ pub(super) struct TermIndexBuilder {
 struct ClassState {
     overflow: PageSet,
     spent_bytes: usize,
+    /// The dictionary IDs of the staged terms that earlier pages have too.
     known_terms: Vec<u32>,
+    /// The other staged terms, as ranges of the page's text.
     new_terms: Vec<Range<usize>>,
     staged_bytes: usize,
 }
 
-/// The part of a page that a text is.
+/// Which text of a page is being indexed.
 #[derive(Clone, Copy)]
 enum TextKind {
     Lines,
@@ -67,7 +72,7 @@ enum TextKind {
 
 /// A term in the text of the current page.
 struct Occurrence {
-    /// The index of the class that pays for it.
+    /// The index of the class whose budget the term counts against.
     class: usize,
     term: Range<usize>,
 }
@@ -111,13 +116,14 @@ impl TermIndexBuilder {
 
         // Load 16 bytes, and zero those after the term.
         let padded = u128::from_le_bytes(*bytes) & (u128::MAX >> (128 - 8 * term.len()));
+        // Fold the halves together, and pick the slot from the high bits of a multiplicative hash.
         let folded = padded as u64 ^ ((padded >> 64) as u64).rotate_left(29);
         let hash = folded.wrapping_mul(0x9e37_79b9_7f4a_7c15);
         let slot = &mut self.recent[(hash >> 48) as usize % RECENT_SLOTS];
         std::mem::replace(slot, padded) != padded
     }
 
-    /// Stages and removes a batch of the terms of `text`.
+    /// Stages the terms in `batch` and empties it. Skips those whose class already exceeds its limit for this page.
     #[inline(never)]
     fn stage_batch(&mut self, text: &[u8], batch: &mut Vec<Occurrence>) {
         batch.retain(|found| self.classes[found.class].staged_bytes <= self.max_page_bytes);
@@ -131,11 +137,13 @@ impl TermIndexBuilder {
     fn stage(&mut self, class: usize, text: &[u8], term: Range<usize>) {
         let state = &mut self.classes[class];
         let Some(id) = self.dictionary.find(&text[term.clone()]) else {
+            // The estimate is one byte for the posting, plus the term compressed to half its length.
             state.staged_bytes += 1 + term.len() / 2;
             state.new_terms.push(term);
             return;
         };
 
+        // A known term costs one byte for its posting, the first time that it occurs in the page.
         let staged_until = &mut self.staged_until[id as usize];
         if std::mem::replace(staged_until, self.pages as u32 + 1) <= self.pages as u32 {
             state.staged_bytes += 1;
@@ -197,6 +205,7 @@ impl IndexBuilder for TermIndexBuilder {
 
         self.page_terms.resize(self.pages + pages.len(), Vec::new());
         for term in 0..source.term_count() {
+            // The term enters the dictionary only if one of the copied pages has it.
             let mut id = None;
             for page in source.term_pages(term, pages.clone()) {
                 let id = *id.get_or_insert_with(|| self.intern(source.term(term)));
@@ -283,8 +292,8 @@ impl PostingLists {
     }
 }
 
-/// Compresses each part in two ways, and keeps the smaller result. Words have recurring parts and occur together,
-/// but among IDs, any distant match is a costly accident.
+/// Compresses each part in two ways, and keeps the smaller result. The general settings suit words, which repeat
+/// over long distances. Random IDs compress better with nearby matches only, because distant ones cost more than they save.
 fn compress(parts: [Vec<u8>; 4]) -> Result<Vec<u8>> {
     let mut general = Compressor::new(ZSTD_LEVEL)?;
     let mut nearby = Compressor::tuned(Tuning::NEARBY)?;
