@@ -34,7 +34,8 @@ pub(crate) async fn backup(args: &BackupArgs) -> Result<()> {
     let storage = stores::resolve(&config, args.to.as_deref(), args.to_config.as_deref())?;
     let source = stores::open(&config, &config.common.storage, Access::Read).await?;
 
-    // Without a flush, the copy is still better than the previous one.
+    // A failed flush does not stop the backup, because the new copy is still more recent than the previous one.
+    // The future is boxed because it is large.
     let flushed = Box::pin(flush::flush_servers(&config, args, &source)).await;
     if let Err(error) = &flushed {
         println!("warning: the newest entries are not included: {error:#}");
@@ -93,8 +94,8 @@ struct Backup<'a> {
     args: &'a BackupArgs,
     target: Catalog,
     manifest: Manifest,
-    /// The tenants whose table is missing from the source or has failed to copy. Their rules may have been lost
-    /// too, so the backup of those stays unchanged.
+    /// The tenants whose table is missing from the source or has failed to copy. The source may have lost their
+    /// rules too, so their rules in the backup are left unchanged.
     frozen_tenants: Vec<String>,
     /// The number of errors that were printed so far.
     failures: usize,

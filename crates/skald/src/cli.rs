@@ -394,7 +394,7 @@ impl ServeArgs {
 
 /// Parses the value of `--set`.
 fn parse_assignment(assignment: &str) -> Result<Flag> {
-    // Whatever follows the key may be a secret, even if the `=` is missing.
+    // The error quotes only the key, because whatever follows it may be a secret, even if the `=` is missing.
     let name_len = assignment.find(|c: char| !c.is_ascii_alphanumeric() && !"._-".contains(c));
     let (name, rest) = assignment.split_at(name_len.unwrap_or(assignment.len()));
     let value = rest.strip_prefix('=').with_context(|| format!("--set {name}: expected KEY=VALUE"))?;
@@ -428,6 +428,7 @@ const NATIVE_FLAGS: [&str; 3] = ["config.file", "config.expand-env", "health.url
 /// subcommands. Flags without a subcommand imply `serve`.
 fn normalize_args(arguments: impl IntoIterator<Item = impl Into<OsString>>) -> Vec<OsString> {
     let mut arguments = arguments.into_iter().map(Into::<OsString>::into).peekable();
+    // The first argument is the name of the program.
     let mut out: Vec<OsString> = arguments.next().into_iter().collect();
 
     let first = arguments.peek().map(|first| first.to_string_lossy().into_owned()).unwrap_or_default();
@@ -460,13 +461,14 @@ fn normalize_flags(arguments: impl Iterator<Item = OsString>) -> Vec<OsString> {
     let mut out = Vec::new();
 
     while let Some(argument) = arguments.next() {
-        // An argument that is not UTF-8 may be a path. Otherwise, clap reports it.
+        // Pass on everything but flags unchanged. That includes arguments that are not UTF-8, which may be paths.
         let Some(flags::Flag { name, value }) = argument.to_str().and_then(flags::Flag::parse) else {
             out.push(argument);
             continue;
         };
 
-        if !is_flag(name) || NATIVE_FLAGS.contains(&name) {
+        let sets_config_key = is_flag(name) && !NATIVE_FLAGS.contains(&name);
+        if !sets_config_key {
             let dashes = if name.len() < 2 { "-" } else { "--" };
             let value = value.map(|value| format!("={value}")).unwrap_or_default();
             out.push(format!("{dashes}{name}{value}").into());
@@ -486,6 +488,7 @@ fn normalize_flags(arguments: impl Iterator<Item = OsString>) -> Vec<OsString> {
     out
 }
 
+/// Rewrites `--set VALUE` as `--set=VALUE`.
 fn join_set_flags(arguments: Vec<OsString>) -> Vec<OsString> {
     let mut out = Vec::with_capacity(arguments.len());
     let mut rest = arguments.into_iter();

@@ -38,6 +38,7 @@ async fn serve(loaded: LoadedConfig) -> Result<()> {
             let error = format!("{error:#}");
             tracing::error!(error, "failed to push sample logs, the server keeps running");
         }
+        // Never finish, so that only the server ends the `select!` below.
         std::future::pending::<()>().await;
     };
 

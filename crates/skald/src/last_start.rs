@@ -19,7 +19,7 @@ use crate::stores::{self, Access, TableVersion};
 
 /// Stored in the WAL directory.
 const FILE_NAME: &str = "last-start.json";
-/// A checksum also covers the version of its file, and this file has none.
+/// The checksum functions take a file version, which they include in the checksum. This file has no versions.
 const UNVERSIONED: i64 = 0;
 
 const MAX_CONCURRENT_TABLES: usize = 16;
@@ -186,6 +186,7 @@ async fn ensure_tables_copied(config: &Config, catalog: &Catalog, previous: &Sto
         let previous = stores::open(config, previous, Access::Read).await?;
         stores::list_tables(&previous).await
     };
+    // The future is boxed because it is large.
     match Box::pin(listing).await {
         Ok(tables) => ensure_tables_present(config, catalog, &previous.location(), tables).await,
         Err(error) => {

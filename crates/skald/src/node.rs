@@ -2,6 +2,8 @@
 //!
 //! Roles call each other through traits. Within a process these are direct calls; across processes they use
 //! gRPC.
+//!
+//! The futures of the startup steps are large, so they are boxed to keep them off the stack.
 
 mod audit;
 mod bootstrap;
@@ -76,16 +78,9 @@ pub(crate) async fn run(loaded: LoadedConfig) -> Result<()> {
 
     let terminate = Arc::new(Notify::new());
     let mut node = Box::pin(Node::listen(&loaded.config, &registry, process)).await?;
-    let stop_reason = tokio::select! {
-        startup = Box::pin(node.start_roles(loaded.config, registry, terminate.clone())) => match startup {
-            Ok(()) => {
-                tracing::info!(after = ?start_time.elapsed(), "ready");
-                Ok(wait_for_stop(&mut signals, &terminate).await)
-            }
-            Err(error) => Err(error),
-        },
-        // Startup is cancellation safe.
-        name = signals.next() => Ok(name),
+    let stop_reason = {
+        let startup = Box::pin(node.start_roles(loaded.config, registry, terminate.clone()));
+        start_and_serve(startup, start_time, &mut signals, &terminate).await
     };
 
     if let Ok(signal) = &stop_reason {
@@ -98,11 +93,23 @@ pub(crate) async fn run(loaded: LoadedConfig) -> Result<()> {
     stop_reason.map(|_| ())
 }
 
-/// Waits for a signal or a shutdown request, and returns its name.
-async fn wait_for_stop(signals: &mut Signals, terminate: &Notify) -> &'static str {
+/// Runs `startup`, and then waits for a signal or a shutdown request. Returns which of them arrived, for the log.
+async fn start_and_serve(
+    startup: impl Future<Output = Result<()>>,
+    start_time: Instant,
+    signals: &mut Signals,
+    terminate: &Notify,
+) -> Result<&'static str> {
+    // A signal may interrupt startup, which is cancellation safe.
     tokio::select! {
-        name = signals.next() => name,
-        () = terminate.notified() => "a request",
+        result = startup => result?,
+        name = signals.next() => return Ok(name),
+    }
+    tracing::info!(after = ?start_time.elapsed(), "ready");
+
+    tokio::select! {
+        name = signals.next() => Ok(name),
+        () = terminate.notified() => Ok("a request"),
     }
 }
 
@@ -275,17 +282,21 @@ impl Node {
     }
 
     /// Starts the roles, which includes WAL replay, and then routes requests to them.
+    ///
+    /// The shutdown API notifies `terminate` to stop the process.
     async fn start_roles(
         &mut self,
         config: Config,
         registry: Registry,
         terminate: Arc<Notify>,
     ) -> Result<()> {
+        // Load the settings first, so that a mistake in them is reported before the store is opened.
         let limits = self.load_limits(&config, &registry)?;
         let auth = self.load_auth(&config)?;
         let network = self.load_network_options(&config)?;
         let tokens = network.tokens.clone();
 
+        // Open the store, join the cluster, and start the roles on top of both.
         let tasks = self.tasks.clone();
         let memory =
             QueryMemory::with_slow_clients(&config.querier.query_memory(), self.slow_readers.clone());
@@ -295,24 +306,12 @@ impl Node {
         // Let the roles of this process call each other.
         context.publish(roles.handles.services.clone());
 
+        self.prepare_to_serve(&config, &context, &roles)?;
+
         let cluster = context.cluster.clone();
         let ingester = roles.handles.ingester.clone();
-        if ingester.is_some() {
-            LastStart::record(&config, self.address)?;
-        }
-        safeguards::start(&config, &context, ingester.as_ref())?;
-
-        // In a cluster, the ingester rejects pushes until every query frontend has discovered it, because
-        // queries could otherwise miss its entries. `Cluster::activate` lifts that restriction.
-        if cluster.is_some()
-            && let Some(ingester) = &ingester
-        {
-            ingester.begin_joining();
-        }
-        self.process.set_running(cluster.clone(), ingester.clone());
-
         let shutdown_handler =
-            Arc::new(ShutdownHandler::new(ingester.clone(), cluster.clone(), &config.ingester, terminate));
+            Arc::new(ShutdownHandler::new(ingester, cluster.clone(), &config.ingester, terminate));
         let router = routes::http_router(
             &config,
             &context,
@@ -324,9 +323,31 @@ impl Node {
         )?;
         let grpc = self.serve_peers(&config.server, &context, &roles, tokens);
 
+        // Admit HTTP requests last, when nothing can fail anymore.
         self.running = Some(RunningState { cluster, roles, grpc, shutdown_handler, audit: context.audit });
         self.process.set_phase(Phase::Running);
         self.gate.open(router);
+        Ok(())
+    }
+
+    /// Performs the steps that need the started roles, but must precede the first request.
+    fn prepare_to_serve(&self, config: &Config, context: &NodeContext, roles: &Roles) -> Result<()> {
+        let ingester = roles.handles.ingester.as_ref();
+        // The record is stored in the WAL directory, which the started ingester has locked.
+        if ingester.is_some() {
+            LastStart::record(config, self.address)?;
+        }
+        safeguards::start(config, context, ingester)?;
+
+        // In a cluster, the ingester rejects pushes until every query frontend has discovered it, because
+        // queries could otherwise miss its entries. `Cluster::activate` lifts that restriction.
+        if context.cluster.is_some()
+            && let Some(ingester) = ingester
+        {
+            ingester.begin_joining();
+        }
+
+        self.process.set_running(context.cluster.clone(), ingester.cloned());
         Ok(())
     }
 
@@ -420,7 +441,7 @@ impl Node {
 
 impl RunningState {
     async fn leave_cluster(&self) {
-        // The local ingester may reject pushes after the next step.
+        // Push the pending audit events first, because the local ingester may reject pushes once it is leaving.
         if let Some(audit) = &self.audit {
             audit.log.drain().await;
         }

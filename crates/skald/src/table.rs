@@ -27,6 +27,7 @@ use check::Mode;
 /// # Errors
 /// Fails if the command fails or a check finds corruption.
 pub(crate) async fn run(command: TableCommand) -> Result<()> {
+    // The future of a check is boxed because it is large.
     match command {
         TableCommand::Check { tables, depth } => Box::pin(check::run(&tables, &depth, Mode::Check)).await,
         TableCommand::Fields(table) => list_fields(&table).await,
@@ -166,10 +167,11 @@ async fn export(
     let snapshot = view.load_all().await?;
     let catalog = Arc::new(catalog);
 
-    // Resolve the rules that remove entries from the export. The `false` turns retention off and leaves only
-    // the delete requests, because operators use exports to archive expired entries manually.
-    let rules =
-        Resolver::new(catalog.clone(), limits, false).query_rules(&tenant, &view, SystemClock.now()).await?;
+    // Only delete requests remove entries from the export. Retention does not apply, because operators use exports
+    // to archive expired entries manually.
+    let retention_enabled = false;
+    let resolver = Resolver::new(catalog.clone(), limits, retention_enabled);
+    let rules = resolver.query_rules(&tenant, &view, SystemClock.now()).await?;
     // Pair each block with the effect of the delete requests on it, so that deleted entries are not exported.
     let blocks = snapshot.blocks.iter().map(|block| (block.clone(), rules.block_verdict(block))).collect();
 

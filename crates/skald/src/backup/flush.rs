@@ -1,4 +1,7 @@
-//! Gets all acknowledged entries into the tables before a backup, which copies nothing else.
+//! Flushes the servers before a backup.
+//!
+//! A backup copies the tables, but not the write-ahead logs (WALs) of the ingesters. It therefore includes an
+//! acknowledged entry only if an ingester has flushed that entry to a table.
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -30,6 +33,7 @@ const FLUSH_TIMEOUT: Duration = Duration::from_secs(300);
 /// # Errors
 /// Fails if some acknowledged entries may still be missing from the tables.
 pub(super) async fn flush_servers(config: &Config, args: &BackupArgs, source: &Catalog) -> Result<()> {
+    // The ingesters of a cluster register in the store, so they are found even without a cluster configuration.
     let registered = Registry::new(source.store().clone()).list().await?;
     if !registered.is_empty() {
         flush_cluster(&connect(config, registered)?, &args.tenants).await?;
@@ -38,10 +42,13 @@ pub(super) async fn flush_servers(config: &Config, args: &BackupArgs, source: &C
         return Ok(());
     }
 
+    // A standalone server records its HTTP address in its data directory.
     if let Some(last_start) = LastStart::read(config) {
         return flush_local_server(config, args, &last_start);
     }
 
+    // This data directory has no such record. A standalone server that uses another data directory cannot be
+    // flushed from here, but its heartbeat in the store reveals it.
     let identities = presence::identities(source.store()).await?;
     ensure!(
         !identities.iter().any(|identity| identity == STANDALONE_IDENTITY),
@@ -51,8 +58,10 @@ pub(super) async fn flush_servers(config: &Config, args: &BackupArgs, source: &C
     Ok(())
 }
 
-/// Returns a view of the registered ingesters, with the credentials of a member.
+/// Returns gRPC clients for the registered ingesters, which authenticate as a member of the cluster.
 fn connect(config: &Config, registered: Vec<Registration>) -> Result<View> {
+    // An ingester's written factor is the replication factor with which its unflushed entries were written. If
+    // the factor is unknown, assume that no other ingester has a copy of them.
     let mut factors = BTreeMap::new();
     let mut plan = ViewPlan::default();
     for Registration { name, zone, address, written_factor, .. } in registered {
@@ -106,20 +115,28 @@ async fn flush_ingester(ingester: &dyn Ingester, tenants: &[String]) -> Result<(
 fn flush_local_server(config: &Config, args: &BackupArgs, last_start: &LastStart) -> Result<()> {
     let wal = &config.ingester.wal;
     let is_running = Instance::is_running(&wal.dir);
-    // The files of a running server can change while they are counted.
-    match skald_ingester::wal::count_unflushed(&wal.dir) {
-        Ok(0) if wal.enabled => return Ok(()),
-        unflushed if !is_running && wal.enabled => bail!(
-            "{} pushes are only in the write-ahead log ({}), and the server is not running",
-            unflushed?,
-            wal.dir.display()
-        ),
-        _ => {}
+
+    // The WAL shows whether there is anything to flush.
+    if wal.enabled {
+        let unflushed = skald_ingester::wal::count_unflushed(&wal.dir);
+        if matches!(unflushed, Ok(0)) {
+            return Ok(());
+        }
+
+        // Counting can fail while a running server changes the files, so the error only matters for a stopped one.
+        if !is_running {
+            let pushes = unflushed?;
+            bail!(
+                "{pushes} pushes are only in the write-ahead log ({}), and the server is not running",
+                wal.dir.display()
+            );
+        }
     }
 
     let address = connectable_address(last_start.address);
 
-    // A certificate rarely names the loopback address. The process that holds the WAL's lock has bound that port.
+    // A certificate rarely names the loopback address, so verification would fail. Skipping it is safe while the
+    // server is running, because no other process can then listen on the server's port.
     let tls = if is_running && address.ip().is_loopback() {
         args.tls.without_verification()
     } else {

@@ -11,7 +11,7 @@ use skald_storage::store::{delete_if_exists, read_if_exists};
 use skald_storage::table::{Catalog, NO_VERSION};
 
 const MANIFEST_PATH: &str = "_skald/backup.json";
-/// A checksum also covers the version of its file, and the manifest has none.
+/// The checksum functions take a file version, which they include in the checksum. The manifest has no versions.
 const UNVERSIONED: i64 = 0;
 
 /// What a backup contains.
@@ -22,7 +22,8 @@ pub(super) struct Manifest {
     pub(super) tables: BTreeMap<String, i64>,
     /// The CRC-32 of each rule group, by path.
     pub(super) rules: BTreeMap<String, u32>,
-    /// The tenants whose table has shrunk. They stay refused, or new entries would soon outweigh the lost ones.
+    /// The tenants whose table has lost so many rows that a backup refused to copy it. Later backups refuse too,
+    /// because the table would soon grow back to its old size and hide the loss.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub(super) shrunk: BTreeSet<String>,
 }

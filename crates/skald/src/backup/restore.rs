@@ -1,7 +1,7 @@
 //! `skald restore`: copies a backup into the configured store.
 //!
-//! The target has a manifest for as long as the copy is unfinished. It keeps servers from starting there, and
-//! lets a later run resume.
+//! The target has a manifest for as long as the copy is unfinished. The manifest keeps servers from starting
+//! there, and lets a later run resume.
 
 use std::collections::BTreeSet;
 
@@ -29,6 +29,8 @@ pub(crate) enum RestoreOutcome {
 pub(crate) async fn restore(args: &RestoreArgs) -> Result<()> {
     let config = crate::load_config(&args.config)?.config;
     let storage = stores::resolve(&config, args.from.as_deref(), args.from_config.as_deref())?;
+
+    // These futures are boxed because they are large.
     Box::pin(ensure_servers_stopped(&config)).await?;
 
     match Box::pin(copy_store(&config, &storage, &args.tenants)).await? {
@@ -37,8 +39,8 @@ pub(crate) async fn restore(args: &RestoreArgs) -> Result<()> {
     }
 }
 
-/// Fails if a server uses the configured store. It would go on from the table version in its cache, and corrupt
-/// the Delta log of the restored table.
+/// Fails if a server uses the configured store. Such a server would commit on top of the table version that it
+/// has cached, and so corrupt the Delta log of the restored table.
 async fn ensure_servers_stopped(config: &Config) -> Result<()> {
     const REMEDY: &str = "stop all servers before a restore";
     let storage = &config.common.storage;
@@ -47,7 +49,9 @@ async fn ensure_servers_stopped(config: &Config) -> Result<()> {
         "a server is running on this data directory; {REMEDY}"
     );
 
-    // The lock above covers a lone server. Others could have lost their heartbeats together with the tables.
+    // The check above suffices for a standalone server whose store is in its data directory and has no server state
+    // (`_skald`). Any other store must be watched for heartbeats, even if it is empty: the heartbeats of running
+    // servers may have been deleted together with the tables.
     if !config.is_clustered()
         && let Some(directory) = storage.directory()
         && directory.starts_with(&config.common.path_prefix)

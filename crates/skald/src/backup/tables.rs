@@ -49,6 +49,7 @@ pub(super) enum CopyOutcome {
 impl TableCopy<'_> {
     /// Copies a table, and prints and counts any errors.
     pub(super) async fn run(&mut self, tenant: &str) -> CopyOutcome {
+        // The future is boxed because it is large.
         let error = match Box::pin(self.try_run(tenant)).await {
             Ok(version) => return CopyOutcome::Copied { version },
             Err(error) => error,
@@ -62,6 +63,7 @@ impl TableCopy<'_> {
         }
     }
 
+    /// Copies a table, and returns the version of the copy.
     async fn try_run(&mut self, tenant: &str) -> Result<i64> {
         let tenant = TenantId::new(tenant)?;
         let style = ProgressStyle::with_template(PROGRESS_TEMPLATE)?.progress_chars("=> ");

@@ -16,7 +16,7 @@ pub(super) struct ConfigFile {
     root: Node,
     /// Whether references to environment variables were replaced.
     pub(super) is_expanded: bool,
-    /// About the variables that were expanded.
+    /// Warnings from the expansion of environment variables.
     pub(super) warnings: Vec<String>,
 }
 
@@ -61,8 +61,8 @@ impl ConfigFile {
     /// Adds the file name and line number to each line of `error` that names a key of this file. Skips the dotted keys
     /// that satisfy `is_overridden`.
     ///
-    /// Settings are validated after the layers are merged, by crates that know nothing of files. All that their messages
-    /// have in common is the key.
+    /// Settings are validated after the file, the environment and the flags are merged, by crates that do not know
+    /// where a value came from. The key in the text of a message is therefore the only link back to the file.
     pub(super) fn locate(&self, error: impl Display, is_overridden: impl Fn(&str) -> bool) -> Error {
         let prefix = format!("{}: ", self.name);
         let text = error.to_string();
@@ -79,13 +79,15 @@ impl ConfigFile {
         Error::Annotated(lines.collect())
     }
 
-    /// Returns the first of the most deeply nested keys in `message`.
+    /// Returns the key of this file that `message` is about, such as `server.log_level` for
+    /// "server.log_level: unknown level". If the message names several keys, the most deeply nested one wins.
     fn find_key<'a>(&self, message: &'a str) -> Option<Key<'a>> {
         // What follows a semicolon is advice, which names other keys.
         let statement = message.split(';').next()?;
         let words: Vec<_> =
             statement.split(|c| " .:,()".contains(c)).filter(|word| !word.is_empty()).collect();
 
+        // `max_by_key` returns the last of equal items, so searching backwards breaks ties in favor of the first key.
         let keys = (0..words.len()).rev().map(|start| self.descend(&words[start..]));
         keys.max_by_key(|key| key.path.len()).filter(|key| !key.path.is_empty())
     }

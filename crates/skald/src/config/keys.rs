@@ -17,10 +17,17 @@ const S3_URL: &str = "common.storage.s3.s3";
 
 /// The similarity above which an unknown key is taken for a misspelling of a known one.
 const MIN_KEY_SIMILARITY: f64 = 0.6;
-/// The same for an environment variable. It is higher, because many variables are not meant as settings.
+/// The corresponding threshold for environment variables. It is higher, because many are not meant as settings.
 const MIN_VARIABLE_SIMILARITY: f64 = 0.72;
 
-/// The parsed `loki_keys.txt`, whose header describes the format.
+/// The parsed `loki_keys.txt`, which has one key per line:
+///
+/// ```text
+/// key            ignored, because Skald does not need it
+/// ~key           ignored, because it tunes Loki's performance
+/// ?key message   ignored, because the feature is unsupported
+/// !key message   rejected
+/// ```
 static LOKI_KEYS: LazyLock<LokiKeys> = LazyLock::new(|| LokiKeys::parse(include_str!("loki_keys.txt")));
 
 /// A key cannot be set.
@@ -221,7 +228,8 @@ pub(super) enum Variable {
     Unrelated,
 }
 
-/// Resolves the `name` of a variable without its prefix. Single underscores may separate sections if only one key fits.
+/// Resolves the `name` of a variable without its prefix. Double underscores separate sections, as in
+/// `SERVER__LOG_LEVEL`. `SERVER_LOG_LEVEL` is accepted too, provided that it matches only one key.
 pub(super) fn resolve_variable(name: &str, defaults: &Value) -> Variable {
     let name = name.to_ascii_lowercase();
     let dotted = name.replace("__", ".");
@@ -248,7 +256,8 @@ pub(super) fn resolve_variable(name: &str, defaults: &Value) -> Variable {
     }
 }
 
-/// Scores a variable's `name` against `key`. A name that only lacks its section outranks every typo.
+/// Scores a variable's `name` against `key`. A typo scores at most 1. A name that only lacks its section, such
+/// as `log_level` for `server.log_level`, scores above 1.
 fn variable_similarity(name: &str, key: &str) -> f64 {
     let flat_key = key.replace('.', "_");
     let score = strsim::normalized_damerau_levenshtein(&flat_key, name);
@@ -344,17 +353,21 @@ fn most_similar(keys: Vec<String>, threshold: f64, score: impl Fn(&str) -> f64) 
     (best_score > threshold).then_some(key)
 }
 
-/// A misplaced `retention_period` is meant for the logs, not for the audit log.
+/// Returns `true` if `key` may be suggested in place of `given`. A user who misplaces `retention_period` almost
+/// always means the retention of logs, so the audit log's key of the same name is not suggested.
 fn may_suggest(key: &str, given: &str) -> bool {
     key != "audit.retention_period" || given.starts_with("audit")
 }
 
 /// Scores similarity from 0 to 1. A key in the wrong section scores almost as high as one with a typo.
 fn similarity(given: &str, key: &str) -> f64 {
+    const NAME_WEIGHT: f64 = 0.9;
+    const TIE_BREAK_WEIGHT: f64 = 0.05;
+
     let path_score = strsim::normalized_damerau_levenshtein(given, key);
     let name_score = strsim::normalized_damerau_levenshtein(last_name(given), last_name(key));
     // The full path breaks ties between equally similar names.
-    path_score.max(0.9 * name_score + 0.05 * path_score)
+    path_score.max(NAME_WEIGHT * name_score + TIE_BREAK_WEIGHT * path_score)
 }
 
 fn collect_paths(tree: &Value, parent: &str, out: &mut Vec<String>) {

@@ -222,7 +222,7 @@ pub(super) fn describe_error(error: &figment::Error) -> String {
     };
 
     match &error.kind {
-        // A scalar in place of a section or list was meant for one of its keys, which may be a secret.
+        // The first two messages omit the value, because a scalar in place of a list or section may be a secret.
         Kind::InvalidType(_, expected) if expected.ends_with("sequence") => {
             format!("{source}: expected a list")
         }

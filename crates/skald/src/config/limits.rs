@@ -63,8 +63,8 @@ pub(crate) struct LimitsSection {
 }
 
 impl LimitsSection {
-    /// Returns the limits of the audit tenant, which ignore this section, so that no limit meant for teams can
-    /// reject, change or expire an event.
+    /// Returns the limits of the tenant that stores the audit log. They ignore the configured limits, so that no
+    /// limit meant for ordinary tenants can reject, change or expire an audit event.
     pub(super) fn for_audit(&self) -> Result<Self, serde_json::Error> {
         Self::deserialize(serde_json::json!({
             "reject_old_samples": false,
@@ -181,9 +181,10 @@ fn redacted_ruler_settings(
 
 /// Formats a timestamp as RFC 3339. As in Loki, an unset timestamp becomes Go's zero time.
 fn format_timestamp(value: &mut Value) {
+    let use_z_suffix = true;
     let text = match value.as_i64().unwrap_or_default() {
         0 => "0001-01-01T00:00:00Z".to_owned(),
-        nanos => DateTime::from_timestamp_nanos(nanos).to_rfc3339_opts(SecondsFormat::AutoSi, true),
+        nanos => DateTime::from_timestamp_nanos(nanos).to_rfc3339_opts(SecondsFormat::AutoSi, use_z_suffix),
     };
     *value = text.into();
 }
@@ -193,6 +194,7 @@ fn parse_timestamp(text: &str) -> Result<Value> {
         format!("invalid timestamp {text:?}: expected RFC 3339, such as 2026-01-31T12:00:00Z")
     })?;
 
+    // A time up to the Unix epoch, such as Go's zero time, means that the timestamp is unset.
     if time.timestamp() <= 0 {
         return Ok(0.into());
     }
@@ -264,7 +266,8 @@ fn parse_timestamps(map: &mut Map<String, Value>) -> Result<()> {
 }
 
 /// Derives a rate from its burst size, or the reverse, if only one of them is set. The derived value is never
-/// below Loki's default, and is large enough not to throttle what the explicit value allows.
+/// below Loki's default, and is large enough not to throttle what the explicit value allows: a derived burst holds
+/// two seconds of the rate, and a derived rate refills the burst in one second.
 fn complete_rate_limits(limits: &mut Limits, is_set: impl Fn(&str) -> bool) {
     let loki = Limits::loki();
     match (is_set("ingestion_rate_mb"), is_set("ingestion_burst_size_mb")) {

@@ -19,7 +19,7 @@ impl Config {
     /// Fails if a file cannot be read, a key is unknown, or a value is invalid or conflicts with another.
     pub(crate) fn load(sources: &Sources) -> Result<LoadedConfig, Error> {
         read_and_merge(sources).map_err(|error| {
-            // Any kind of error can result from a reference, and then quotes it.
+            // An unexpanded `${VARIABLE}` can cause any kind of error, so look for one in the message.
             let quotes_reference = error.to_string().contains("${");
             if quotes_reference && !sources.expand_env {
                 error.with_hint("variables in the file are only expanded with -config.expand-env=true")
@@ -116,7 +116,8 @@ impl Layers {
         self.file.as_ref().is_some_and(|file| file.shares_loki_store) && !self.overrides(PREFIX_POINTER)
     }
 
-    /// Moves Skald's files out of Loki's directories. Where these are local, `--data` provides the new location.
+    /// Configures locations for Skald's tables and WALs that differ from Loki's. If `--data` is given, it replaces
+    /// the local directories that the Loki file names.
     fn separate_from_loki(&self, config: &mut Config, sources: &Sources) {
         let has_data_flag = sources.flags.iter().any(|flag| flag.name == "--data");
         let moves_tables = has_data_flag && !self.overrides("/common/storage/filesystem/chunks_directory");
@@ -134,7 +135,7 @@ impl Layers {
     /// Adds to `error` the lines of the keys whose values come from `file`.
     fn locate(&self, error: &Error, file: &ConfigFile) -> Error {
         let located = file.locate(error, |key| self.environment.sets(key) || self.flags.sets(key));
-        // An unset variable is a likely cause.
+        // The file's warnings report unset environment variables, which are a likely cause of an invalid value.
         file.warnings.iter().fold(located, Error::with_hint)
     }
 

@@ -19,7 +19,7 @@ const MIN_FACTOR: f64 = 0.125;
 const MAX_FACTOR: f64 = 8.0;
 /// The compactor rejects a budget below this many MiB per concurrent merge.
 const MIN_MERGE_MIB: u64 = 32;
-/// The allocator's pool of freed buffers takes this fraction of the peak memory, up to [`MAX_POOL_BYTES`].
+/// The allocator's pool of freed buffers takes `1 / POOL_DIVISOR` of the peak memory, up to [`MAX_POOL_BYTES`].
 const POOL_DIVISOR: u64 = 32;
 const MAX_POOL_BYTES: u64 = 48 * MIB;
 
@@ -47,7 +47,7 @@ const BUDGETS: [(&str, &[Role]); 17] = [
 ];
 const COMPACTOR_BUDGET: &str = "compactor.memory_budget";
 
-/// Pairs of a limit and the budget that contains it. The limit scales with it but uses no extra memory.
+/// Pairs of a limit and the budget that contains it. The limit scales with its budget but uses no extra memory.
 const SUB_LIMITS: [(&str, &str); 2] = [
     ("querier.max_query_memory", "querier.query_memory_budget"),
     ("ingester.segment_target_bytes", "ingester.memory_budget"),

@@ -1,4 +1,8 @@
 //! Per-tenant limit overrides from `runtime_config.file`, reloaded at runtime.
+//!
+//! Losing an override can shorten a tenant's retention period, and expired entries cannot be recovered. Retention
+//! is therefore *paused* for a grace period when a retention override disappears or a file looks truncated at
+//! startup: the affected tenants temporarily get limits under which nothing expires.
 
 mod retention_grace;
 
@@ -42,9 +46,10 @@ struct TenantOverrides {
     limits: HashMap<TenantId, Arc<Limits>>,
     /// Each tenant's overrides, in the file format. The ruler's settings are not redacted.
     overrides: BTreeMap<TenantId, LimitOverrides>,
-    /// The tenants that have just lost a retention override.
+    /// Temporary limits for the tenants whose retention override has recently disappeared.
     paused: HashMap<TenantId, Paused>,
-    /// Set if a file was empty at startup, when it is unknown which tenants it lacks.
+    /// Temporary limits for all tenants without overrides. Set if a file looked truncated at startup, because any
+    /// tenant may then be missing from it.
     paused_default: Option<Paused>,
 }
 

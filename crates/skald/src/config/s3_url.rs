@@ -3,7 +3,7 @@
 use serde_json::{Map, Value};
 use skald_storage::store::S3Config;
 
-/// The URL has no `s3`, `http` or `https` scheme. The message omits it, because it may contain a secret.
+/// The URL has no `s3`, `http` or `https` scheme. The message omits the URL, which may contain a secret.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "invalid S3 URL in key s3: expected s3://key:secret@region/bucket or http://key:secret@host:9000/bucket"
@@ -61,7 +61,7 @@ impl<'a> S3Url<'a> {
         Ok(Self { scheme, credentials, host_or_region, bucket: bucket.trim_matches('/') })
     }
 
-    /// Returns the endpoint, or `None` if the URL names a region. `section` contains the URL.
+    /// Returns the endpoint, or `None` if the URL names a region. The TLS settings in `section` affect the scheme.
     fn endpoint(&self, section: &Map<String, Value>) -> Option<String> {
         let host = self.host_or_region;
         if self.scheme != "s3" {
@@ -92,7 +92,8 @@ pub(super) fn extract_credentials(s3: &mut S3Config) {
     let scheme_len = url.find("://").map_or(0, |name_len| name_len + "://".len());
     let (scheme, rest) = url.split_at(scheme_len);
 
-    // A secret key may contain `/`. An `@` in a query does not end credentials.
+    // Split at the last `@` and not at the first `/`, because a secret key may contain slashes. An `@` after `?`
+    // or `#` is part of the query or fragment instead.
     let Some((credentials, location)) = rest.rsplit_once('@') else { return };
     if credentials.contains(['?', '#']) {
         return;

@@ -217,6 +217,7 @@ impl Default for Common {
     fn default() -> Self {
         Self {
             path_prefix: "data".into(),
+            // 0 means unset: the default depends on whether this process is part of a cluster.
             replication_factor: 0,
             instance_addr: String::new(),
             storage: Storage::default(),
@@ -297,7 +298,8 @@ impl Storage {
         self.validate_kind(key, buckets.first().copied())
     }
 
-    /// A missing bucket name must not cause a silent fallback to a local directory.
+    /// Checks that `type` matches the configured backend, so that a missing bucket name does not cause a silent
+    /// fallback to a local directory.
     fn validate_kind(&self, key: &str, configured_backend: Option<&str>) -> Result<()> {
         let kind = self.kind.as_str();
         if kind.is_empty() || kind == configured_backend.unwrap_or("filesystem") {
@@ -520,6 +522,7 @@ impl Default for QuerierSection {
 
 impl QuerierSection {
     pub(crate) fn into_config(self, query_range: &QueryRangeSection) -> skald_querier::Config {
+        // The destructuring is exhaustive, so that a new setting cannot be forgotten here.
         let QuerierSection {
             max_concurrent,
             multi_tenant_queries_enabled: _,
@@ -550,7 +553,8 @@ impl QuerierSection {
                 expression_bytes: self.query_expression_bytes as usize,
                 entry_bytes: self.query_entry_bytes as usize,
                 entry_steps: self.query_entry_steps,
-                // The query frontend holds a table twice, and a summary has other tables and samples too.
+                // A table of line shapes, from which patterns are built, gets a quarter of a query's memory. The query
+                // frontend holds it twice, and also needs room for other tables and for sample lines.
                 shape_table_bytes: (self.max_query_memory.min(self.query_memory_budget) / 4) as usize,
             },
         }

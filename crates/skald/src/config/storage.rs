@@ -5,6 +5,13 @@
 //! `common.storage`; and the Thanos-style `object_store`, which uses different key names and is enabled by
 //! `use_thanos_objstore`. Stores can also be defined in `named_stores`. The latest period in `schema_config`
 //! selects the active store.
+//!
+//! The *kind* of a store is Skald's name for its backend: `s3`, `gcs`, `azure` or `filesystem`. For example:
+//!
+//! ```text
+//! schema_config.configs[last].object_store: aws   becomes   common.storage.type: s3
+//! storage_config.aws.bucketnames: logs            becomes   common.storage.s3.bucketnames: logs
+//! ```
 
 use serde_json::{Map, Value};
 
@@ -111,17 +118,17 @@ pub(super) fn normalize(tree: &mut Value) -> Result<Option<MovedSection>, Layout
         if active_store.is_some() {
             storage.retain(|name, section| kind == Some(name.as_str()) || !is_unused_backend(name, section));
         }
-        for (kind, section) in storage.iter_mut() {
+        for (backend, section) in storage.iter_mut() {
             if let Value::Object(section) = section {
-                normalize_keys(kind, section)?;
+                normalize_keys(backend, section)?;
             }
         }
     }
     Ok(moved)
 }
 
-/// Returns `true` if a backend that the schema does not select has no effect. The configuration that Loki prints
-/// has defaults for every backend, including the name of an Azure container.
+/// Returns `true` if the section of an inactive backend can be dropped. A configuration that Loki has printed
+/// contains defaults for every backend, so an Azure section only counts as configured if it names an account.
 fn is_unused_backend(name: &str, section: &Value) -> bool {
     UNSUPPORTED_BACKENDS.contains(&name) || (name == "azure" && is_off(&section["account_name"]))
 }
@@ -240,6 +247,7 @@ fn resolve_storage_config(
         storage.retain(|name, _| !BACKENDS.iter().any(|(_, kind)| kind == name));
     }
 
+    // Messages can only point to `storage_config` if none of the keys came from `common.storage`.
     let moved = common.is_none().then(|| MovedSection {
         from: format!("storage_config.{path}"),
         to: format!("common.storage.{kind}"),

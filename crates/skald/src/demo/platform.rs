@@ -7,6 +7,8 @@
 //! - Every 18 minutes the feature store exhausts its connection pool and customer requests fail. Trace IDs
 //!   link the failures to their cause.
 //! - 30 minutes before the demo starts, a new gateway version is deployed and begins to log a new warning.
+//!
+//! The numbers within log lines, such as durations and IDs, are arbitrary and only need to look plausible.
 
 use fastrand::Rng;
 use skald_model::time::SECOND;
@@ -267,6 +269,7 @@ impl Attempt {
 
     fn failure_line(&self, rank: i64) -> Option<String> {
         let failing_rank = self.failing_rank();
+        // The arms are seconds after the failure: the other ranks time out after 30 seconds, and then all exit.
         match self.elapsed - GPU_FAILS_AFTER {
             0 if rank == failing_rank => {
                 let message = "CUDA error: uncorrectable ECC error encountered";
@@ -283,6 +286,7 @@ impl Attempt {
 
     /// Returns what the kernel of the failing node logs in this second.
     fn kernel_line(&self) -> Option<String> {
+        // The arms are seconds before the failure: occasional warnings for ten minutes, and then the fatal error.
         match GPU_FAILS_AFTER - self.elapsed {
             1 => {
                 let report =

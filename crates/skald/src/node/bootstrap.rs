@@ -42,6 +42,7 @@ async fn initialize(config: &Config, catalog: &Catalog, process: &ProcessStatus)
         tracing::info!(from, to, "copying tables and rules to the new store");
         process.set_waiting_for(Some(format!("the copy of {from} to {to}")));
 
+        // An empty selection copies all tenants. The future is boxed because it is large.
         let copied = Box::pin(backup::copy_store(config, &previous, &[])).await;
         copied.with_context(|| format!("failed to copy {from} to {to}"))?;
         tracing::warn!(

@@ -4,6 +4,9 @@
 //! current one. The *registry* lists, in the object store, every ingester that may hold unflushed entries. A
 //! registered ingester that is unreachable is *absent*, and queries count it as a missing replica.
 //!
+//! An ingester's *written factor* is the replication factor with which its unflushed entries were written. After
+//! the configured factor is raised, the written factor stays lower until the older entries are flushed.
+//!
 //! A joining process is visible through gossip but receives no calls. It becomes active after it has replayed
 //! its WAL, started its services and, if it is an ingester, registered in the object store. A leaving process
 //! rejects writes, flushes its entries, deregisters, and announces that it has left; see
@@ -54,14 +57,14 @@ pub(super) struct NetworkOptions {
     pub(super) http_port: u16,
     /// TLS for outgoing gRPC calls.
     pub(super) client_tls: Option<ClientTls>,
-    /// Authenticate outgoing gRPC calls.
+    /// The tokens that authenticate outgoing gRPC calls.
     pub(super) tokens: PeerTokens,
 }
 
 /// What a process leaves behind when it leaves the cluster.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Departure {
-    /// Nothing that queries need.
+    /// The process has no unflushed entries, so queries do not need it anymore.
     Flushed,
     /// Its ingester stays registered, and may have unflushed entries.
     Unflushed,
@@ -96,7 +99,7 @@ impl Cluster {
         network: NetworkOptions,
         ingester_registry: skald_storage::registry::Registry,
         clock: Arc<dyn Clock>,
-        registry: &Registry,
+        metrics_registry: &Registry,
         tasks: &Tasks,
     ) -> Result<Arc<Self>> {
         let identity = identity(config, name, clock.now())?;
@@ -108,12 +111,19 @@ impl Cluster {
             grpc_listen_address: config.server.grpc_listen_address.clone(),
             http_port: network.http_port,
         };
-        let membership =
-            Membership::start(&config.memberlist, &addresses, identity, clock.clone(), registry, tasks)
-                .await
-                .context("failed to join the cluster")?;
+        let membership = Membership::start(
+            &config.memberlist,
+            &addresses,
+            identity,
+            clock.clone(),
+            metrics_registry,
+            tasks,
+        )
+        .await
+        .context("failed to join the cluster")?;
 
         let replication_factor = config.common.replication_factor;
+        let majority = replication_factor / 2 + 1;
         let registry_watcher = Arc::new(RegistryWatcher::new(ingester_registry, membership.members()));
         let cluster = Arc::new(Self {
             membership,
@@ -122,12 +132,12 @@ impl Cluster {
             clock,
             roles,
             lifecycler: config.ingester.lifecycler.clone(),
-            min_writable: if config.distributor.write_through { 1 } else { replication_factor / 2 + 1 },
+            min_writable: if config.distributor.write_through { 1 } else { majority },
             local: watch::Sender::new(local),
             plan: Mutex::new(ViewPlan::default()),
             state: watch::Sender::new(State::Joining),
             was_ready: AtomicBool::new(false),
-            metrics: ViewMetrics::new(registry)?,
+            metrics: ViewMetrics::new(metrics_registry)?,
         });
 
         cluster.spawn_tasks(config, view_builder(config, network), tasks);
@@ -173,6 +183,7 @@ impl Cluster {
             None => self.membership.set_grpc_port(grpc_port).await,
         }
 
+        // Shutdown may have begun in the meantime, and a leaving process must not become active.
         let activated = self.state.send_if_modified(|state| {
             let is_joining = *state == State::Joining;
             if is_joining {
@@ -260,8 +271,9 @@ impl Cluster {
 
     /// Makes the other replicas flush after a restart of this ingester.
     ///
-    /// The disk may have been restored from a snapshot taken during the previous run. The lineage cannot show
-    /// that, although the WAL then lacks the newest entries. The flushes get those entries into the tables.
+    /// The disk may have been restored from a snapshot taken during the previous run. The WAL then lacks the newest
+    /// entries, but the loss is undetectable because the WAL still has the registered incarnation. The flushes get
+    /// the other replicas' copies of those entries into the tables.
     async fn flush_peers(&self) {
         let view = self.topology.view();
         if view.write_quorum() <= 1 {

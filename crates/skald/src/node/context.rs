@@ -1,4 +1,6 @@
 //! Dependencies shared by all roles of a process: the clock, limits, table catalog and cluster topology.
+//!
+//! The futures of the startup steps that read the store are large, so they are boxed to keep them off the stack.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -107,6 +109,7 @@ impl NodeContext {
         }
         let topology = match &cluster {
             Some(cluster) => cluster.topology.clone(),
+            // An empty view with a replication factor of 1, which `publish` replaces once the roles have started.
             None => Topology::new(View::new(Vec::new(), Vec::new(), 1)),
         };
 

@@ -57,6 +57,7 @@ fn load_tls(
 
 /// Makes `http` also serve the OTLP route of `api` on the port `otlp`, with the same TLS settings.
 pub(super) fn add_otlp(http: Server, otlp: Server, api: Router) -> Server {
+    // `None` omits the field from the log line.
     let tls = http.has_tls().then_some(true);
     tracing::info!(protocol = otlp.protocol(), tls, address = %otlp.address(), "listening");
     http.with_secondary(otlp, otlp::router(api))
@@ -116,6 +117,7 @@ impl ServerTask {
         metrics: &ServerMetrics,
         drain_timeout: Duration,
     ) -> Self {
+        // `None` omits the field from the log line.
         let tls = server.has_tls().then_some(true);
         tracing::info!(protocol = server.protocol(), tls, address = %server.address(), "listening");
 

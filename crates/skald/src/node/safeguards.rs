@@ -90,9 +90,10 @@ fn watch_clock(context: &NodeContext) -> Result<()> {
         for tick in 0u64.. {
             let elapsed = if tick == 0 { Duration::ZERO } else { CLOCK_CHECK_INTERVAL };
             let ahead_seconds = guard.advance(clock.now(), elapsed).await.as_secs() as i64;
-            let is_due = tick.is_multiple_of(CLOCK_CHECKS_PER_SAVE);
+            let is_save_tick = tick.is_multiple_of(CLOCK_CHECKS_PER_SAVE);
 
-            if ahead_seconds > 0 && (is_due || gauge.get() == 0) {
+// Log a jump when it is first seen, and repeat the message at the interval of the saves.
+            if ahead_seconds > 0 && (is_save_tick || gauge.get() == 0) {
                 tracing::error!(
                     ahead_seconds,
                     "the clock has jumped ahead, or Skald was down for that long; retention is paused at the last trusted time. If \
@@ -102,7 +103,7 @@ fn watch_clock(context: &NodeContext) -> Result<()> {
             gauge.set(ahead_seconds);
 
             if should_save
-                && is_due
+                && is_save_tick
                 && let Err(error) = guard.save().await
             {
                 tracing::debug!(%error, "failed to store the trusted time");
@@ -194,7 +195,7 @@ fn announce_presence(config: &Config, context: &NodeContext) {
     context.tasks.spawn("presence", move |token| async move {
         let refresh = async {
             loop {
-                // A querier may have read-only credentials.
+                // Polling also writes the heartbeat. That fails on a querier with read-only credentials.
                 if let Err(error) = presence.poll().await {
                     tracing::debug!(%error, "failed to write the heartbeat");
                 }

@@ -141,6 +141,7 @@ fn update_history(
     active: &mut BTreeMap<BTreeMap<String, String>, AlertRecord>,
     history: &mut Vec<AlertRecord>,
 ) {
+    // Every alert counts as ended unless the loop finds that it is still active.
     let mut ended = std::mem::take(active);
     for alert in dry_run.alerts() {
         let mut record = ended.remove(&alert.labels).unwrap_or_else(|| AlertRecord {

@@ -42,6 +42,7 @@ const START_TIME: Timestamp = 1_577_836_800_000_000_000;
 const TOLERANCE: f64 = 1e-9;
 
 pub(super) async fn run(args: &Args) -> Result<ExitCode> {
+    // The future contains a whole server, so it is boxed to keep it off the stack.
     let report = Box::pin(with_server(async |address| {
         let mut report = Report::default();
         for path in &args.files {

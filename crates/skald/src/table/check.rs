@@ -90,23 +90,31 @@ async fn process_table(
 
     let mut conflicts = 0;
     loop {
-        let attempt = async {
-            let Some(report) = Box::pin(catalog.check(tenant, depth, DELETE_LIST_CODEC)).await? else {
-                return Ok(None);
-            };
-
-            print_report(tenant, &report, mode);
-            if mode == Mode::Repair {
-                Box::pin(catalog.repair(tenant, &report, &options)).await?;
-            }
-            Ok(Some(report.problem_count()))
-        };
-
-        match attempt.await {
+        match process_table_once(catalog, tenant, depth, mode, &options).await {
             Err(table::Error::Conflict { .. }) if conflicts < MAX_CONFLICT_RETRIES => conflicts += 1,
             result => return result,
         }
     }
+}
+
+/// Makes one attempt of [`process_table`].
+async fn process_table_once(
+    catalog: &Catalog,
+    tenant: &TenantId,
+    depth: VerifyDepth,
+    mode: Mode,
+    options: &RepairOptions,
+) -> table::Result<Option<usize>> {
+    // The futures of the check and the repair are boxed because they are large.
+    let Some(report) = Box::pin(catalog.check(tenant, depth, DELETE_LIST_CODEC)).await? else {
+        return Ok(None);
+    };
+
+    print_report(tenant, &report, mode);
+    if mode == Mode::Repair {
+        Box::pin(catalog.repair(tenant, &report, options)).await?;
+    }
+    Ok(Some(report.problem_count()))
 }
 
 /// A problem of a table, described for the user.

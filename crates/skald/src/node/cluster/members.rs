@@ -112,6 +112,7 @@ pub(super) fn is_flushed_through(
     progress: &[Option<FlushProgress>],
     horizon: i64,
 ) -> bool {
+    // The written factor is the replication factor with which the ingester's unflushed entries were written.
     let was_replicated = view.written_factor(dead) > 1;
     if !was_replicated || progress.is_empty() || progress.len() != view.ingesters().len() {
         return false;

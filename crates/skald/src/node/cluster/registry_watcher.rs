@@ -2,6 +2,9 @@
 //!
 //! The registry has one object per ingester that may hold unflushed entries. A registered ingester that is
 //! not running is *absent*, and queries count it as a missing replica.
+//!
+//! Each registration has a *written factor*: the replication factor with which the ingester's unflushed entries
+//! were written.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -91,9 +94,9 @@ pub(super) struct RegistryWatcher {
     registered: watch::Sender<RegisteredIngesters>,
     /// The registration of this process, which is restored if it disappears from the store.
     registration: parking_lot::Mutex<Option<Registration>>,
-    /// Disables that restoration during shutdown.
+    /// Set during shutdown, when a missing registration must not be restored.
     is_leaving: AtomicBool,
-    /// Keeps an update of the registration from overtaking its removal.
+    /// Serializes `set_written_factor` and `deregister`, so that an update cannot recreate a removed registration.
     write_lock: Semaphore,
 }
 
@@ -165,6 +168,7 @@ impl RegistryWatcher {
             let period = if is_fast { FAST_POLL_INTERVAL } else { SLOW_POLL_INTERVAL };
             let next_poll = Instant::now() + period;
 
+            // Until the next poll is due, apply the membership changes that gossip reports.
             loop {
                 let changed = tokio::select! {
                     () = token.cancelled() => return,
@@ -178,6 +182,7 @@ impl RegistryWatcher {
                 let current = members.borrow_and_update().clone();
                 self.apply_members(&current);
                 fast_until = Instant::now() + FAST_POLL_DURATION;
+                // Poll at once, instead of waiting for the rest of a slow interval.
                 if next_poll > Instant::now() + FAST_POLL_INTERVAL {
                     break;
                 }

@@ -16,6 +16,10 @@ use crate::node::context::NodeContext;
 
 /// Timeout for the ingester to sync its WAL or flush its entries at shutdown.
 pub(in crate::node) const STOP_TIMEOUT: Duration = Duration::from_secs(120);
+/// The WAL's target size is at most an eighth of its disk.
+const WAL_DISK_DIVISOR: u64 = 8;
+/// A segment file is at most a quarter of the WAL's share of the disk.
+const SEGMENT_DISK_DIVISOR: u64 = 4 * WAL_DISK_DIVISOR;
 
 /// Returns the ingester's name, which is persisted in the WAL directory across restarts.
 pub(in crate::node) fn resolve_name(config: &Config, node_name: &str) -> Result<String> {
@@ -50,6 +54,7 @@ pub(super) async fn create(
         |instance| Arc::new(open_table(instance, compactor, context).with_fields(fields.clone())),
         |instance| replica_ranker(instance, context),
     );
+    // The future is boxed because it is large.
     let ingester = Box::pin(starting).await?;
     ingester.set_topology(context.topology.clone());
     Ok(ingester)
@@ -61,8 +66,8 @@ fn fit_wal_to_disk(config: &mut Config) {
     if let Ok(disk) = skald_storage::store::disk_space(&wal.dir)
         && disk.total_bytes > 0
     {
-        wal.size_target_bytes = wal.size_target_bytes.min(disk.total_bytes / 8);
-        wal.segment_bytes = wal.segment_bytes.min(disk.total_bytes / 32);
+        wal.size_target_bytes = wal.size_target_bytes.min(disk.total_bytes / WAL_DISK_DIVISOR);
+        wal.segment_bytes = wal.segment_bytes.min(disk.total_bytes / SEGMENT_DISK_DIVISOR);
     }
 }
 

@@ -1,4 +1,12 @@
 //! The YAML schema of rule test files.
+//!
+//! Input is given in *steps* that are one `interval` long. This stream has one line in its first step, none in its
+//! second, and ten in each of the next three:
+//!
+//! ```text
+//! series: '{app="checkout"}'
+//! values: [started, _, {line: "request {n} failed", count: 10, steps: 3}]
+//! ```
 
 use std::collections::BTreeMap;
 use std::fmt;
