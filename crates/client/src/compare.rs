@@ -1,4 +1,6 @@
 //! `skald compare`: prints how the lines of a query differ from a baseline.
+//!
+//! The server compares two sets of lines: the *selection*, which the user asks about, and the *baseline*.
 
 use std::io::{self, Write};
 use std::time::Duration;
@@ -43,6 +45,7 @@ pub struct Args {
     pub(crate) connection: Connection,
 }
 
+/// The response of `/api/v1/compare`.
 #[derive(Deserialize)]
 struct Report {
     status: String,
@@ -68,6 +71,7 @@ struct Span {
     end: String,
 }
 
+/// The line counts of a pattern or field on both sides, and the query that finds those lines.
 #[derive(Deserialize)]
 struct Difference {
     change: String,
@@ -237,7 +241,7 @@ impl Pattern {
     fn row(&self) -> [String; 5] {
         let Difference { lines, baseline_lines, .. } = self.difference;
         let change = match self.difference.change.as_str() {
-            // The server rounds to hundredths, which can yield zero.
+            // The server rounds `expected_lines` to hundredths, so the lower bound prevents a division by zero.
             "more" => format!("{:.1}x more", lines as f64 / self.expected_lines.max(0.01)),
             "less" => format!("{:.1}x less", self.expected_lines / lines as f64),
             other => other.to_owned(),

@@ -178,7 +178,7 @@ fn merge_overlapping(windows: Vec<Window>) -> Vec<Window> {
     merged
 }
 
-/// Adds the rows of `other` to `window`. A row of both is a match if it is one in either.
+/// Adds the rows of `other` to `window`. An entry that is in both is kept once, as a match if either says so.
 fn merge_into(window: &mut Window, other: Window) {
     for row in other {
         match window.iter_mut().find(|existing| is_same_line(&existing.entry, &row.entry)) {

@@ -1,4 +1,6 @@
 //! `skald cost`: prints stored bytes by service and pattern, and the rules that would save them.
+//!
+//! A *group* consists of the streams that have the same value of the `--by` label.
 
 use std::io::{self, Write};
 
@@ -45,6 +47,7 @@ struct Report {
     detail: Option<Detail>,
 }
 
+/// The patterns and savings of the selected group.
 #[derive(Deserialize)]
 struct Detail {
     query: String,
@@ -134,11 +137,12 @@ fn write_savings(out: &mut impl Write, subject: &str, savings: &[Saving]) -> io:
     Ok(())
 }
 
+/// Writes `rows` as a table. They are the first of `total_rows` rows, which together store `total_bytes`.
 fn write_rows(
     out: &mut impl Write,
-    name: &str,
+    value_heading: &str,
     rows: &[Row],
-    count: usize,
+    total_rows: usize,
     total_bytes: u64,
     flags: &ReportFlags,
 ) -> io::Result<()> {
@@ -158,9 +162,9 @@ fn write_rows(
     }
 
     let align = [Align::Right, Align::Right, Align::Right, Align::Right, Align::Left];
-    write_table(out, ["STORED", "SHARE", "RAW", "LINES", name], &cells, align)?;
-    if count > rows.len() {
-        writeln!(out, "and {} more", count - rows.len())?;
+    write_table(out, ["STORED", "SHARE", "RAW", "LINES", value_heading], &cells, align)?;
+    if total_rows > rows.len() {
+        writeln!(out, "and {} more", total_rows - rows.len())?;
     }
     Ok(())
 }

@@ -69,7 +69,7 @@ impl Client {
         Self::new(settings, self.reporter.clone())
     }
 
-    /// Returns a client whose pushes are imports.
+    /// Returns a client that marks its pushes with [`IMPORT_HEADER`].
     pub(crate) fn for_imports(&self) -> anyhow::Result<Self> {
         self.with_settings(|settings| {
             settings.headers.insert(IMPORT_HEADER, HeaderValue::from_static("true"));

@@ -186,6 +186,7 @@ async fn resolve_range(args: &Args, from: &FromFlags, copier: &Copier, now: Time
 /// Copies all pending slices with `--parallel` workers. The first error aborts the other workers.
 async fn copy_all(args: &Args, session: &Session, import: Arc<Import>) -> Result<Outcome> {
     let mut workers: JoinSet<_> = (0..args.parallel).map(|_| import.clone().run_worker()).collect();
+    // The result is `None` after Ctrl-C, which takes precedence over a simultaneous error.
     let result = tokio::select! {
         biased;
         () = session.interrupt.cancelled() => None,

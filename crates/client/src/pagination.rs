@@ -21,6 +21,8 @@ use crate::response::Entry;
 
 /// After a response of fewer bytes, a page size that had to shrink grows again.
 const SMALL_RESPONSE_BYTES: usize = 1 << 20;
+/// A page that the server refuses as too large is divided by this factor.
+const SHRINK_DIVISOR: u64 = 4;
 
 /// The `limit` of a [`Pager`] that yields all entries.
 pub(crate) const UNLIMITED: u64 = 0;
@@ -61,7 +63,7 @@ pub(crate) struct Pager {
     end: Timestamp,
     /// Entries to request per page.
     page_size: u64,
-    /// The page size while the entries are not too large for it.
+    /// The page size that the caller asked for. After `page_size` has had to shrink, it grows back to this value.
     preferred_page_size: u64,
     /// The upper bound on entries per page, even to get past a timestamp with many entries.
     max_page_size: u64,
@@ -144,12 +146,14 @@ impl Pager {
         }
 
         let seen = self.boundary.seen();
-        // A page size that grows slowly would otherwise repeat a full page for every few new entries.
+        // Every response repeats the `seen` entries. Give up if they fill a whole response, or if they take more than
+        // half of the largest allowed page, so that each request would yield only a few new entries.
         if seen >= self.server_limit || seen > self.max_page_size / 2 {
             let timestamp = self.boundary.timestamp.unwrap_or_default();
             return Err(TimestampOverflow { entries: seen, timestamp });
         }
 
+        // Leave room for at least as many new entries as repeated ones.
         let wanted = self.page_size.max(seen.saturating_mul(2));
         let needed = self.remaining.saturating_add(seen);
         let allowed = self.server_limit.min(self.max_page_size);
@@ -188,7 +192,7 @@ impl Pager {
 
     /// Requests fewer entries, after those of `page` were too large. Returns `false` if no smaller page makes progress.
     pub(crate) fn shrink_page(&mut self, page: PageRequest) -> bool {
-        self.page_size = (page.limit / 4).max(1);
+        self.page_size = (page.limit / SHRINK_DIVISOR).max(1);
         matches!(self.next_request(), Ok(Some(next)) if next.limit < page.limit)
     }
 

@@ -2,7 +2,7 @@
 //!
 //! A reader thread feeds a bounded channel, the main task builds batches, and a [`skald_push::Sender`] delivers
 //! them. Every stage is bounded. A slow server applies backpressure to the reader, but an outage never blocks
-//! or breaks a pipe.
+//! or breaks a pipe: its entries then go to a *spool*, a directory on disk that `--resume` can send later.
 
 mod counts;
 mod delivery;
@@ -88,6 +88,7 @@ pub(crate) async fn run(args: &Args, session: Session) -> Result<Outcome> {
     if counts.unsent() > 0 && !interrupt.is_cancelled() {
         let reason = error.as_deref().unwrap_or("no response from the server");
         reporter.warn(&format!("error: gave up sending: {reason}"));
+    // The warning replaces any error in `pushed`, which would say less about the cause.
     } else {
         pushed?;
     }
@@ -143,6 +144,8 @@ impl Pusher<'_> {
         let mut is_closed = false;
         loop {
             let deadline = self.deadline();
+            // A signal and a due batch come first, so that a fast input cannot starve them. A cancelled token stays
+            // ready, so its branch is disabled once it has closed the input.
             let entries = tokio::select! {
                 biased;
                 () = stop_reading.cancelled(), if !is_closed => {

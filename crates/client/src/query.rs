@@ -1,4 +1,7 @@
 //! `skald query`: runs an instant query or a paginated range query.
+//!
+//! If a log query is interrupted or fails, the command prints the flags for a *continuation*: another run that
+//! searches the rest of the time range.
 
 mod progress;
 mod range;
@@ -169,7 +172,7 @@ async fn run_range(args: &Args, session: &mut Session, diagnostics: &mut Diagnos
         let page = match fetch_with_progress(session, args, &mut query).await {
             ControlFlow::Continue(page) => page,
             ControlFlow::Break(Ending::Failed(error)) if error.is::<TimestampOverflow>() => {
-                // A continuation would fail at the same timestamp.
+                // A continuation would fail at the same timestamp, so print the entries that were left for it.
                 if !with_context {
                     print_entries(session, &mut printer, &query.into_held_back())?;
                 }
@@ -231,7 +234,7 @@ async fn print_with_context(
     let interrupt = session.interrupt.clone();
     let write = context::write(session, printer, args.output, args.context, matches.to_vec());
     if interrupt.is_cancelled() {
-        // That Ctrl-C was meant for the search.
+        // An earlier Ctrl-C has stopped the search. The user still wants the context of the matches so far.
         write.await?;
         return Ok(Outcome::Success);
     }

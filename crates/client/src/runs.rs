@@ -1,4 +1,6 @@
 //! `skald runs`: lists runs, or prints the diagnosis of one, from files or from the server.
+//!
+//! A *run* is one execution of a job, such as a training job. Its *diagnosis* says how it ended and why.
 
 mod local;
 mod print;
@@ -20,7 +22,8 @@ use crate::patterns::ReportFormat;
 use crate::session::Session;
 use crate::time::Zone;
 
-/// Without a start, the time range grows by these steps while it has at most [`MAX_DEFAULT_BYTES`].
+/// The lookbacks that are tried in turn if no flag sets the start. The longest one that covers at most
+/// [`MAX_DEFAULT_BYTES`] of logs is used.
 const DEFAULT_DAYS: [i64; 4] = [1, 7, 30, 20 * 365];
 const MAX_DEFAULT_BYTES: u64 = 4 << 30;
 
@@ -158,7 +161,7 @@ async fn read_files(args: &Args, session: &Session) -> Result<Response> {
         bail!("these files have no run {name:?}");
     }
 
-    // Scripts get a list however many runs there are.
+    // A single run is shown as a diagnosis, unless a flag implies a list. JSON does, so that its shape is stable.
     let wants_list = args.output == ReportFormat::Json
         || args.causes
         || !args.status.is_empty()

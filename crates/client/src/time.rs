@@ -10,6 +10,10 @@ use skald_model::Timestamp;
 use skald_model::time::TimestampExt as _;
 
 const HALF_YEAR: Duration = Duration::from_secs(182 * 86_400);
+/// Makes chrono write a zero offset as `Z`.
+const UTC_AS_Z: bool = true;
+/// Makes chrono write a zero offset as `+00:00`.
+const UTC_AS_OFFSET: bool = false;
 
 /// Parses a time as [`parse_time`] does, in the local time zone.
 ///
@@ -65,7 +69,7 @@ impl FromStr for InputZone {
 /// Supplies the year to the timestamps of a file that lack one.
 #[derive(Debug, Default)]
 pub(crate) struct YearHint {
-    /// Only an upper bound, because copying a file changes it.
+    /// The file's modification time. It is only an upper bound for the lines, because copying a file updates it.
     modified_at: Option<Timestamp>,
     /// The latest timestamp that had a year.
     dated: Option<Timestamp>,
@@ -78,6 +82,7 @@ impl YearHint {
 
     /// Resolves the timestamp of the next line, to the year that is closest to that of the lines before it.
     pub(crate) fn resolve(&mut self, time: LineTime, zone: InputZone, now: Timestamp) -> Option<Timestamp> {
+        // A missing year becomes the latest one that fits the bound, so half a year of slack selects the closest.
         let bound = self.dated.map_or(Timestamp::MAX, |dated| dated.plus(HALF_YEAR));
         let timestamp = zone.resolve(time, bound.min(self.modified_at.unwrap_or(now)))?;
         if time.has_year() {
@@ -98,8 +103,8 @@ pub(crate) enum Zone {
 pub(crate) fn format_millis(timestamp: Timestamp, zone: Zone) -> String {
     let time = DateTime::from_timestamp_nanos(timestamp);
     match zone {
-        Zone::Local => time.with_timezone(&Local).to_rfc3339_opts(SecondsFormat::Millis, false),
-        Zone::Utc => time.to_rfc3339_opts(SecondsFormat::Millis, true),
+        Zone::Local => time.with_timezone(&Local).to_rfc3339_opts(SecondsFormat::Millis, UTC_AS_OFFSET),
+        Zone::Utc => time.to_rfc3339_opts(SecondsFormat::Millis, UTC_AS_Z),
     }
 }
 
@@ -115,7 +120,7 @@ pub(crate) fn format_minutes(timestamp: Timestamp, zone: Zone) -> String {
 
 /// Formats a Unix nanosecond timestamp losslessly, as RFC 3339 in UTC with nine fractional digits.
 pub fn format_exact(timestamp: Timestamp) -> String {
-    DateTime::<Utc>::from_timestamp_nanos(timestamp).to_rfc3339_opts(SecondsFormat::Nanos, true)
+    DateTime::<Utc>::from_timestamp_nanos(timestamp).to_rfc3339_opts(SecondsFormat::Nanos, UTC_AS_Z)
 }
 
 #[cfg(test)]

@@ -22,18 +22,21 @@ pub(crate) struct Decoded<'a> {
     pub(crate) is_compressed: bool,
 }
 
-/// Decompresses `input` as needed. Of a corrupt stream, the reader yields the intact part and then an error.
+/// Decompresses `input` as needed. If the compressed data is corrupt, reading yields the intact part and then
+/// an error.
 ///
 /// Uncompressed output of a pipe is never refused as binary, because the program may go on to write text.
 ///
 /// # Errors
 /// Fails if the input is an unsupported archive or is binary.
 pub(crate) fn decode<'a>(mut input: Box<dyn Read + 'a>, medium: Medium) -> io::Result<Decoded<'a>> {
+    // Each iteration unwraps one layer of compression, until the data is plain text.
     for layer in 0..=MAX_LAYERS {
         let mut sample = Vec::new();
         let rest = read_sample(input, medium, &mut sample);
 
         let format = Compression::detect(&sample)?;
+        // These are the byte order marks of UTF-16.
         if let [0xff, 0xfe, ..] | [0xfe, 0xff, ..] = sample[..] {
             return Err(unsupported("UTF-16 files are not supported; convert it first"));
         }
@@ -55,7 +58,8 @@ fn unsupported(message: &str) -> io::Error {
     io::Error::new(ErrorKind::InvalidData, message)
 }
 
-/// Reads the start of `input`, from a pipe only until the format is certain. Returns a reader of the rest.
+/// Reads the start of `input` into `sample`, and returns a reader of the rest. Reading a pipe can block, so it
+/// stops as soon as the sample cannot be the start of a compression signature.
 fn read_sample<'a>(
     mut input: Box<dyn Read + 'a>,
     medium: Medium,

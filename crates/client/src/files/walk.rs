@@ -47,10 +47,11 @@ pub(crate) fn list(paths: &[PathBuf]) -> Listing {
 #[derive(Default)]
 struct Walker {
     listing: Listing,
-    /// Device and inode numbers.
+    /// The device and inode numbers of the files and directories seen so far.
     visited: HashSet<(u64, u64)>,
+    /// The paths that remain to be visited. The next one is last.
     stack: Vec<PathBuf>,
-    /// Followed once the stack is empty.
+    /// Symbolic links, which are followed once the stack is empty.
     links: VecDeque<PathBuf>,
 }
 

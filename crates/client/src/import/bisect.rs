@@ -1,4 +1,8 @@
-//! Divides the entries of one timestamp, which pagination by time cannot do, with a pair of LogQL filters.
+//! Divides the entries of one timestamp with a pair of complementary LogQL filters.
+//!
+//! Pagination by time gets stuck if more entries share a timestamp than fit in a response. This module looks in
+//! such a response for a substring that about half of the entries contain. For the lines `job 10`, `job 11`,
+//! `job 20` and `job 21`, the filters `|= "2"` and `!= "2"` give two queries with two entries each.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -11,7 +15,8 @@ use crate::response::{Entry, LabelMap};
 
 /// The number of entries on which the filters are tried.
 const SAMPLE_ENTRIES: usize = 32;
-/// The number of bytes that a substring includes before and after a difference.
+/// The sizes of the candidate substrings: how many bytes each includes before and after the first byte in which
+/// two values differ.
 const CONTEXT_BYTES: [(usize, usize); 5] = [(0, 0), (1, 0), (3, 0), (8, 8), (128, 128)];
 
 /// Returns two complementary pipeline stages that each select a part of `entries`, as evenly as possible.
@@ -56,6 +61,7 @@ fn dividing_substring<'a>(values: impl Iterator<Item = &'a str>) -> Option<Strin
     let stride = values.len().div_ceil(SAMPLE_ENTRIES).max(1);
     let sample: Vec<_> = values.into_iter().step_by(stride).collect();
 
+    // Prefer the most even division, and then the shortest substring.
     let best = candidates(&sample)
         .into_iter()
         .max_by_key(|candidate| (smaller_part(&sample, candidate), Reverse(candidate.len())))?;
@@ -76,7 +82,7 @@ fn candidates<'a>(sample: &[&'a str]) -> BTreeSet<&'a str> {
         }
     }
 
-    // The server may hold invalid UTF-8 in place of a replacement character.
+    // A replacement character may stand for invalid UTF-8 on the server, which a filter would then not match.
     candidates.retain(|candidate| !candidate.contains(char::REPLACEMENT_CHARACTER));
     candidates
 }

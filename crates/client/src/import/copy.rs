@@ -20,7 +20,7 @@ use crate::response::{Entry, LabelMap};
 
 /// Selectors are planned for pages of at most this many entries.
 const PLANNED_PAGE_LINES: u64 = 10_000;
-/// The number of pages from which the first slice is estimated. They grow from a few entries.
+/// The number of pages from which the first slice is estimated. One page is too few, because pages start small.
 const SAMPLE_PAGES: usize = 3;
 /// The approximate size of the timestamp and the syntax of an entry in a response.
 const ENTRY_OVERHEAD_BYTES: u64 = 64;
@@ -48,7 +48,7 @@ type Volumes = HashMap<Arc<LabelMap>, Volume>;
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Volume {
     pub(super) lines: u64,
-    /// Their approximate size in responses.
+    /// The approximate size of the entries in query responses.
     bytes: u64,
 }
 
@@ -67,7 +67,7 @@ fn response_bytes(entry: &Entry) -> u64 {
 /// A selector that matches about one page of lines.
 struct PlannedScan {
     selector: Selector,
-    /// The largest average entry size of its streams, if all are known.
+    /// The expected size of an entry: the largest average among the selected streams, if all have an estimate.
     entry_bytes: Option<u64>,
 }
 
@@ -266,6 +266,7 @@ impl Copier {
 
     async fn send_batch(&self, batch: Batch, report: &mut CopyReport, progress: &Progress) -> Result<()> {
         if batch.is_empty() {
+            // Keep the progress output going while the target already has all entries.
             progress.record_push(0, 0);
             return Ok(());
         }

@@ -1,6 +1,6 @@
 //! Recognizes the same entry on two servers.
 //!
-//! Each server adds to the entries that it receives, and two servers need not add the same:
+//! A server adds labels and metadata to the entries that it receives, and two servers may add different ones:
 //!
 //! - Shard labels, to busy streams and to old entries.
 //! - `service_name`, from a configurable list of other labels.
@@ -37,6 +37,8 @@ pub(super) fn is_internal(stream: &LabelMap) -> bool {
 }
 
 /// Returns the labels of an unsharded stream, except for a `service_name` that a server may have derived.
+///
+/// A derived `service_name` is either a copy of another label's value, or the fallback `unknown_service`.
 pub(super) fn client_labels(stream: &LabelMap) -> impl Iterator<Item = (&String, &String)> {
     let is_derived = stream.get(SERVICE_NAME).is_some_and(|service| {
         let mut others = stream.iter().filter(|(name, _)| *name != SERVICE_NAME);
@@ -77,7 +79,8 @@ fn hash_pair(hasher: &mut Xxh3, kind: u8, name: &str, value: &str) {
     }
 }
 
-/// Removes a level that says nothing, so that the target detects its own. Any other may be the client's.
+/// Removes the level `unknown`, so that the target detects the level itself. Other levels are kept, because the
+/// original client may have set them.
 pub(super) fn remove_unknown_level(metadata: &mut LabelMap) {
     if metadata.get(DETECTED_LEVEL).is_some_and(|level| level == "unknown") {
         metadata.remove(DETECTED_LEVEL);

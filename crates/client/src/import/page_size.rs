@@ -1,7 +1,12 @@
 //! Chooses how many entries to request, so that the response stays within the server's size limit.
 //!
-//! Loki limits a response to 4 MiB by default, but a request can limit only the number of entries. Exceeding
-//! the size can cost a minute, so pages start small, follow the observed entry size, and drop back at once.
+//! Loki limits a response to 4 MiB by default, but a request can limit only the number of entries. A response
+//! that is too large may only fail after a minute, so the page size is chosen cautiously:
+//!
+//! - A page has as many entries as fit in the *target* size, judging by the entries of the previous page.
+//! - After a failure, the page size restarts from a safe value. It is then capped at a fraction of the failed
+//!   size until the entries of the failed page have been read.
+//! - The target is halved when a large page fails, and recovers slowly when large pages succeed.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -11,13 +16,15 @@ const SAFE_ENTRIES: u64 = 12;
 const MIN_ENTRIES: u64 = 2;
 /// The upper bound on entries per page, unless the server reports a lower one.
 pub(super) const MAX_ENTRIES: u64 = 50_000;
-/// A page says little about the size of entries far beyond it.
+/// A page is at most this many times as long as the previous one, because later entries may be larger.
 const GROWTH_FACTOR: u64 = 16;
 /// Half of Loki's limit, because entry sizes vary.
 const MAX_TARGET_BYTES: u64 = 2 << 20;
 const MIN_TARGET_BYTES: u64 = 128 << 10;
-/// After a large response, the target grows by one part in this many.
+/// After a response of at least half the target, the target grows by `1 / TARGET_RECOVERY_DIVISOR`.
 const TARGET_RECOVERY_DIVISOR: u64 = 128;
+/// After a failure, pages are capped at `1 / FAILURE_CAP_DIVISOR` of the failed page.
+const FAILURE_CAP_DIVISOR: u64 = 4;
 
 /// The response size to aim for. Shared by all queries to one server, whose limit is unknown.
 #[derive(Debug)]
@@ -47,9 +54,9 @@ pub(super) struct PageSize<'a> {
     entries: u64,
     /// The average size of an entry in the last response, or 0 if unknown.
     entry_bytes: u64,
-    /// After a failure, the upper bound on `entries` until `capped_entries` more entries have been read.
+    /// After a failure, the upper bound on `entries` until `entries_until_uncapped` more entries have been read.
     cap: u64,
-    capped_entries: u64,
+    entries_until_uncapped: u64,
 }
 
 impl<'a> PageSize<'a> {
@@ -57,7 +64,13 @@ impl<'a> PageSize<'a> {
     pub(super) fn new(target: &'a TargetBytes, entry_bytes: Option<u64>) -> Self {
         let entries = entry_bytes.map_or(SAFE_ENTRIES, |bytes| target.get() / bytes.max(1));
         let entries = entries.clamp(MIN_ENTRIES, MAX_ENTRIES);
-        Self { target, entries, entry_bytes: entry_bytes.unwrap_or(0), cap: MAX_ENTRIES, capped_entries: 0 }
+        Self {
+            target,
+            entries,
+            entry_bytes: entry_bytes.unwrap_or(0),
+            cap: MAX_ENTRIES,
+            entries_until_uncapped: 0,
+        }
     }
 
     pub(super) fn entries(&self) -> u64 {
@@ -71,8 +84,8 @@ impl<'a> PageSize<'a> {
             self.target.set(target + target / TARGET_RECOVERY_DIVISOR);
         }
 
-        self.capped_entries = self.capped_entries.saturating_sub(entries);
-        if self.capped_entries == 0 {
+        self.entries_until_uncapped = self.entries_until_uncapped.saturating_sub(entries);
+        if self.entries_until_uncapped == 0 {
             self.cap = MAX_ENTRIES;
         }
 
@@ -89,14 +102,16 @@ impl<'a> PageSize<'a> {
             return false;
         }
 
-        // Either the server's limit is lower than assumed, or the page has larger entries than expected.
+        // If the page was expected to be under a quarter of the target, it must have had unusually large entries.
+        // Otherwise the server's limit may be lower than assumed.
         let target = self.target.get();
-        if limit * self.entry_bytes >= target / 4 {
+        let expected_bytes = limit * self.entry_bytes;
+        if expected_bytes >= target / 4 {
             self.target.set(target / 2);
         }
 
-        self.cap = (limit / 4).max(MIN_ENTRIES);
-        self.capped_entries = limit;
+        self.cap = (limit / FAILURE_CAP_DIVISOR).max(MIN_ENTRIES);
+        self.entries_until_uncapped = limit;
         self.entries = self.cap.min(SAFE_ENTRIES);
         true
     }

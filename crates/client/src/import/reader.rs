@@ -1,4 +1,8 @@
 //! Reads all entries of a selector from a server, within its limits on the length and size of a response.
+//!
+//! A [`Scan`] pages forward by timestamp. Entries with the same timestamp are *ties*. If a timestamp has more
+//! ties than fit in a response, the scan queries that timestamp alone, and keeps dividing the query with
+//! complementary LogQL filters until every part fits.
 
 use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
@@ -116,7 +120,8 @@ impl Reader {
         Ok(streams.into_iter().collect())
     }
 
-    /// Fetches the next page. Returns `None` after the last page, and if the pager cannot advance.
+    /// Fetches the next page, and retries failures. Returns `None` after the last page, and also if the pager is
+    /// stuck at a timestamp with too many ties.
     async fn fetch(
         &self,
         pager: &mut Pager,
@@ -125,27 +130,14 @@ impl Reader {
     ) -> Result<Option<Vec<Entry>>> {
         let mut failures = 0;
         loop {
-            pager.lower_server_limit(self.max_entries());
-            pager.set_max_page_size(page_size.entries());
-            let result = fetch_next_page(&self.client, pager, query, &[], RetryMode::Never).await;
-            self.max_entries.fetch_min(pager.server_limit(), Ordering::Relaxed);
-
-            let error = match result {
-                Ok(Some(FetchedPage { request: page, body })) => {
-                    let entries = parse_entries(&body)?;
-                    match self.cross_check(query, page, pager.direction(), &entries).await {
-                        Ok(bytes) => {
-                            page_size.record_response(entries.len() as u64, bytes.max(body.len()) as u64);
-                            return Ok(Some(pager.accept(page, entries)));
-                        }
-                        Err(error) => error,
-                    }
-                }
-                Ok(None) => return Ok(None),
+            let error = match self.fetch_once(pager, query, page_size).await {
+                Ok(entries) => return Ok(entries),
                 Err(error) => error,
             };
 
+            // A failure does not advance the pager, so its next request is the failed one, unless it is stuck.
             let Ok(Some(page)) = pager.next_request() else { return Ok(None) };
+            // Only errors of the HTTP client can be retried.
             let error = error.downcast::<Error>()?;
             let has_shrunk = may_be_too_large(&error) && page_size.record_failure(page.limit);
             if !has_shrunk {
@@ -155,7 +147,29 @@ impl Reader {
         }
     }
 
-    /// Repeats the request for `entries` without `categorize-labels`. Returns the size of the response.
+    /// Makes one attempt to fetch the next page, and advances the pager if it succeeds.
+    async fn fetch_once(
+        &self,
+        pager: &mut Pager,
+        query: &str,
+        page_size: &mut PageSize<'_>,
+    ) -> Result<Option<Vec<Entry>>> {
+        pager.lower_server_limit(self.max_entries());
+        pager.set_max_page_size(page_size.entries());
+        let result = fetch_next_page(&self.client, pager, query, &[], RetryMode::Never).await;
+        // If the server has reported its entry limit, share it with the other workers.
+        self.max_entries.fetch_min(pager.server_limit(), Ordering::Relaxed);
+
+        let Some(FetchedPage { request, body }) = result? else { return Ok(None) };
+        let entries = parse_entries(&body)?;
+        let cross_check_bytes = self.cross_check(query, request, pager.direction(), &entries).await?;
+
+        page_size.record_response(entries.len() as u64, cross_check_bytes.max(body.len()) as u64);
+        Ok(Some(pager.accept(request, entries)))
+    }
+
+    /// Repeats the request for `entries` without `categorize-labels`, and fails if the response shows that entries
+    /// were omitted. Returns the size of the response, or 0 if no check is needed.
     async fn cross_check(
         &self,
         query: &str,
@@ -173,7 +187,8 @@ impl Reader {
         let body = self.client.get_once(path, &parameters).await?;
         let expected = parse_entries(&body)?;
 
-        // If other ingesters fill the page in place of the one that failed, the page ends too late.
+        // Later entries from other ingesters can fill the page in place of the omitted ones. The page then has the
+        // expected length, but ends at a later timestamp.
         let is_full = expected.len() as u64 >= page.limit;
         let has_gap = is_full && newest_timestamp(entries) > newest_timestamp(&expected);
         if entries.len() < expected.len() || has_gap {
@@ -242,7 +257,7 @@ struct TieQuery {
 }
 
 impl TieQuery {
-    /// Returns two queries that each cover a part of `entries`, the full response to this one.
+    /// Divides this query in two. `entries` is its response, which has reached the entry limit.
     fn bisect(&self, entries: &[Entry]) -> Option<[Self; 2]> {
         let halves = bisect::filters(entries)?;
 
@@ -259,7 +274,7 @@ impl TieQuery {
 }
 
 impl Scan<'_> {
-    /// Returns the next entries, which may be none, or `None` at the end.
+    /// Returns the next entries, or `None` at the end. An empty list does not mean that the scan has ended.
     pub(super) async fn next(&mut self) -> Result<Option<Vec<Entry>>> {
         let Some(mut entries) = self.fetch().await? else { return Ok(None) };
 

@@ -29,7 +29,7 @@ impl<'a> Group<'a> {
         Self { matchers, streams }
     }
 
-    /// Returns the label of all streams that has the most values, if it has more than one.
+    /// Among the labels that all streams have, returns the one with the most distinct values, unless it has only one.
     fn most_diverse_label(&self) -> Option<&'a str> {
         let names = self.streams.first()?.keys();
         let (cardinality, name) = names.filter_map(|name| Some((self.values(name)?.len(), name))).max()?;
@@ -47,6 +47,8 @@ type Weigher<'w> = &'w dyn Fn(&LabelMap) -> u64;
 
 /// Partitions `streams` by greedily picking the most common label name. Usually all streams share a label,
 /// which yields a single group.
+///
+/// For example, `{app="a"}`, `{app="b"}` and `{job="c"}` yield `{app=~".+"}` and `{app="", job=~".+"}`.
 pub(super) fn partition(streams: &[Arc<LabelMap>]) -> Vec<Group<'_>> {
     let mut remaining: Vec<&Arc<LabelMap>> = streams.iter().filter(|stream| !stream.is_empty()).collect();
     let mut groups = Vec::new();
@@ -146,7 +148,8 @@ pub(super) fn escape_regex(value: &str, out: &mut String) {
     }
 }
 
-/// Returns a few selectors that together match `streams`, with any additional labels, and few others.
+/// Returns selectors that together match all of `streams`, even if a server has added labels to them. The
+/// selectors are narrow, but may match other streams too.
 pub(super) fn covering_selectors(streams: &[Arc<LabelMap>]) -> Vec<Selector> {
     partition(streams).iter().map(covering_selector).collect()
 }

@@ -45,7 +45,8 @@ impl CountQuery {
 
 /// Returns how many copied entries of `slice` are missing from the target. Extra entries are ignored.
 ///
-/// `lines_by_stream` has no shard labels. The queries sum over those, and over a derived `service_name`.
+/// Streams are compared without the labels that a server adds: shard labels, which the caller has already
+/// removed from `lines_by_stream`, and a derived `service_name`.
 pub(super) async fn count_missing<'a>(
     target: &Client,
     slice: TimeRange,

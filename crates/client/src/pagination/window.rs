@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-/// The default time range, which therefore takes one request.
+/// Equal to the default time range, so that a default search takes one request.
 const INITIAL_LENGTH: Duration = Duration::from_secs(3600);
 const MIN_LENGTH: Duration = Duration::from_secs(1);
 /// Just below Loki's default `max_query_length`.
@@ -19,6 +19,7 @@ const MAX_GROWTH: f64 = 8.0;
 const MAX_SHRINK_FACTOR: f64 = 0.5;
 /// The last window may be this much longer, because a short remainder is not worth a request of its own.
 const MAX_STRETCH: f64 = 1.5;
+/// A window that has timed out is divided by this factor.
 const TIMEOUT_DIVISOR: u32 = 8;
 /// After this many slow responses in a row, the time is taken to be a fixed cost per request.
 const MAX_SLOW_RESPONSES: usize = 3;
@@ -27,11 +28,11 @@ const MAX_SLOW_RESPONSES: usize = 3;
 #[derive(Debug)]
 pub(super) struct WindowSizer {
     length: Duration,
-    /// Exceeds [`TARGET_RESPONSE_TIME`] while the server cannot meet that for any length.
+    /// The response time to aim for. It is raised above [`TARGET_RESPONSE_TIME`] if shorter windows are no faster.
     target: Duration,
     /// The times of the latest consecutive responses that missed the target.
     slow_responses: Vec<Duration>,
-    /// What remains of the last window that timed out. Windows do not grow within it.
+    /// The unsearched length of the last window that timed out. Windows do not grow until it reaches zero.
     timed_out: Duration,
 }
 
@@ -87,6 +88,7 @@ impl WindowSizer {
         self.slow_responses.push(elapsed);
         if self.slow_responses.len() == MAX_SLOW_RESPONSES {
             let fixed_cost = self.slow_responses.drain(..).fold(elapsed, Duration::min);
+            // Allow as much time for searching as for the fixed cost.
             self.target = fixed_cost * 2;
         }
     }

@@ -1,4 +1,6 @@
 //! Tallies push outcomes for the final summary.
+//!
+//! The *spool* is the directory in which the entries of a pipe wait while the server is unavailable.
 
 use std::fmt;
 

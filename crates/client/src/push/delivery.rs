@@ -1,4 +1,9 @@
-//! The sending side of `skald push`: backpressure for files, a temporary spool for pipes, and giving up.
+//! The sending side of `skald push`, which decides what happens while the server is unavailable.
+//!
+//! - Files can be read again, so reading waits for the server. The push fails once the server has *stalled*,
+//!   which means that it has made no progress for `--retry-timeout`, or that the retries are exhausted.
+//! - A pipe must not block its writer, so its batches overflow into a *spool*, a temporary directory. The push
+//!   gives up only after the pipe has ended, and leaves the spool for `--resume`.
 
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -92,6 +97,7 @@ pub(super) struct Summary {
     pub(super) error: Option<String>,
 }
 
+/// Performs the sender's requests, and tracks their outcomes.
 struct Server {
     client: PushClient,
     reporter: Reporter,
@@ -104,7 +110,7 @@ struct State {
     counts: PushCounts,
     /// When entries were last sent or dropped.
     progress_at: Instant,
-    /// Failed requests since then. Concurrent ones count once.
+    /// The requests that have failed since `progress_at`. Concurrent requests count as one.
     failures: u32,
     error: Option<String>,
 }
@@ -175,12 +181,15 @@ impl Delivery {
         let push = Push { tenant: String::new(), bytes: batch.bytes() as u64, batch: batch.encode()? };
         let is_pipe = self.medium == Medium::Pipe;
 
-        // The handover has no deadline, because abandoning it while the worker syncs the spool loses the batch.
+        // Enqueuing has no deadline, because cancelling it while the worker syncs the spool would lose the batch.
+        // The outer list has one item per destination. For a pipe, a stopped sender is not an error, because the
+        // pipe must still be read to its end.
         let Some(admitted) = self.producer.enqueue(vec![vec![push]]).await else {
             ensure!(is_pipe, "sender has stopped");
             return Ok(());
         };
 
+        // Apply backpressure until the sender admits the batch. A signal shortens the wait.
         tokio::select! {
             biased;
             receipt = admitted => ensure!(receipt.is_ok() || is_pipe, "sender has stopped"),
@@ -209,8 +218,14 @@ impl Delivery {
         let joined = self.worker.join_next().await.context("sender is not running")?;
         let unsent = joined??;
 
-        // This removes only an empty directory.
-        let spool_dir = self.spool_dir.filter(|dir| std::fs::remove_dir(dir).is_err() && unsent.spooled > 0);
+        let mut spool_dir = None;
+        if let Some(dir) = self.spool_dir {
+            // Removal only succeeds if the directory is empty.
+            let is_removed = std::fs::remove_dir(&dir).is_ok();
+            if !is_removed && unsent.spooled > 0 {
+                spool_dir = Some(dir);
+            }
+        }
 
         let mut state = self.server.state();
         state.counts.record_spooled(unsent.spooled);
@@ -255,12 +270,15 @@ impl Server {
 impl Destination for Server {
     fn send<'a>(&'a self, push: &'a Push) -> BoxFuture<'a, PushResponse> {
         Box::pin(async move {
-            let failures = self.state().failures;
+            let failures_before = self.state().failures;
             let response = self.client.push_once(&push.batch, HeaderMap::new()).await;
 
             let mut state = self.state();
-            // A server that only throttles or limits sizes is working. Progress resets the count.
-            if !matches!(response.status, Some(413 | 429)) && state.failures == failures {
+            // Count every request as a failure for now: `observe` resets the count if it made progress. The
+            // exceptions are "too large" and "too many requests", which show that the server is working.
+            let is_limited = matches!(response.status, Some(413 | 429));
+            let was_counted_concurrently = state.failures != failures_before;
+            if !is_limited && !was_counted_concurrently {
                 state.failures += 1;
             }
             response

@@ -106,7 +106,7 @@ pub(super) fn parse_json(
 /// Returns `base` with the labels of a record, which take precedence.
 fn merge_labels(base: &Labels, object: BTreeMap<String, Value>) -> Result<Labels, RecordError> {
     let mut pairs = text_pairs(object)?;
-    // As on the server, a valid name wins over one that is converted to it.
+    // Set the valid names last, so that `a_b` overwrites a sanitized `a.b`, as it does on the server.
     pairs.sort_by_key(|(name, _)| is_label_name(name));
 
     let mut builder = LabelsBuilder::from_labels(base);

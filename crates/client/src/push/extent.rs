@@ -17,7 +17,7 @@ struct Bounds {
     oldest: Timestamp,
     newest: Timestamp,
     common_labels: Labels,
-    /// Spares the intersection while consecutive entries belong to one stream.
+    /// The labels of the last entry. While they repeat, `common_labels` need not be recomputed.
     previous_labels: Labels,
 }
 

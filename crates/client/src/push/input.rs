@@ -77,14 +77,17 @@ fn parse_name_value(text: &str) -> Result<(String, String)> {
 }
 
 impl InputFlags {
-    /// Returns the mode of the input that must be read longest after a signal.
+    /// Returns how reading continues after a signal. With mixed inputs, the mode that continues longest applies:
+    /// `ReadMode` is ordered from files (stop at once) over a terminal to a pipe (read to its end).
     pub(super) fn read_mode(&self) -> ReadMode {
-        let longest = self.paths.iter().map(|path| read_mode(path)).max();
-        longest.unwrap_or_else(|| read_mode(Path::new(walk::STDIN)))
+        let longest = self.paths.iter().map(|path| read_mode_for_path(path)).max();
+        longest.unwrap_or_else(|| read_mode_for_path(Path::new(walk::STDIN)))
     }
 
-    /// Returns the client to push with, which sends imports if `--timestamps line` needs them and the server
-    /// permits them.
+    /// Returns the client to push with.
+    ///
+    /// `--timestamps line` can produce entries that are too old for an ordinary push. In that mode, the client
+    /// marks its pushes as imports, which may have entries of any age, unless the server forbids imports.
     pub(super) async fn push_client(&self, client: &Client, reporter: &Reporter) -> Result<Client> {
         if self.timestamps != TimestampMode::Line {
             return Ok(client.clone());
@@ -121,7 +124,7 @@ impl InputFlags {
     }
 }
 
-fn read_mode(path: &Path) -> ReadMode {
+fn read_mode_for_path(path: &Path) -> ReadMode {
     let is_stdin = path == Path::new(walk::STDIN);
     let metadata = if is_stdin {
         std::io::stdin().as_fd().try_clone_to_owned().and_then(|fd| File::from(fd).metadata())
@@ -151,13 +154,17 @@ fn escape_path(path: &Path) -> String {
 pub(super) struct Input {
     events: mpsc::Receiver<Event>,
     bytes_read: Arc<AtomicU64>,
+    /// The combined size of the inputs, if it is known.
     total_bytes: Option<u64>,
+    medium: Medium,
     parser: Parser,
 }
 
 impl Input {
-    /// Lists the files, starts to read them, and requests the tenant's limits from the server. Cancels
-    /// `ended` when everything was read, which may be long before [`Input::next`] has returned it.
+    /// Lists the files, starts to read them, and requests the tenant's limits from the server.
+    ///
+    /// The reader thread cancels the token `ended` to announce that it has reached the end of the last input.
+    /// Entries may still be buffered for [`Input::next`] at that time.
     ///
     /// # Errors
     /// Fails if a path on the command line does not exist.
@@ -182,26 +189,32 @@ impl Input {
         for problem in &listing.skipped {
             parser.report(problem);
         }
-        Ok(Self { events, bytes_read, total_bytes: listing.total_bytes, parser })
+
+        // The listing has a total size only if all inputs are regular files.
+        let medium = if listing.total_bytes.is_some() { Medium::File } else { Medium::Pipe };
+        Ok(Self { events, bytes_read, total_bytes: listing.total_bytes, medium, parser })
     }
 
     /// Returns the next entries, or `None` at the end of the input. This method is cancel safe.
     pub(super) async fn next(&mut self) -> Option<Vec<InputEntry>> {
         while self.parser.entries.is_empty() {
+            // The parser holds back some text from a pipe, and releases it if no more input arrives by a deadline.
+            // Pending input takes precedence over that deadline.
             let wait = self.parser.deadline().map(|deadline| deadline.since(SystemClock.now()));
-            tokio::select! {
+            let received = tokio::select! {
                 biased;
-                event = self.events.recv() => match event {
-                    Some(event) => self.parser.handle(event, SystemClock.now()),
-                    None => {
-                        self.parser.end_source(SystemClock.now());
-                        break;
-                    }
-                },
+                received = self.events.recv() => received,
                 () = tokio::time::sleep(wait.unwrap_or_default()), if wait.is_some() => {
                     self.parser.handle_idle(SystemClock.now());
+                    continue;
                 }
-            }
+            };
+
+            let Some(event) = received else {
+                self.parser.end_source(SystemClock.now());
+                break;
+            };
+            self.parser.handle(event, SystemClock.now());
         }
 
         let entries = std::mem::take(&mut self.parser.entries);
@@ -212,7 +225,8 @@ impl Input {
     pub(super) fn close(&mut self) {
         self.events.close();
         if self.medium() == Medium::File {
-            // Regular files can be pushed again, and a line that is cut here would then be stored twice.
+            // Discard the buffered text. The user can push the files again, and a line that was cut off here would
+            // then be stored both in part and in full.
             while self.events.try_recv().is_ok() {}
             self.parser.discard_source();
         }
@@ -220,7 +234,7 @@ impl Input {
 
     /// Returns [`Medium::Pipe`] if any input is not a regular file, and therefore cannot be read again.
     pub(super) fn medium(&self) -> Medium {
-        if self.total_bytes.is_some() { Medium::File } else { Medium::Pipe }
+        self.medium
     }
 
     /// Returns the fraction of the input that was read, if its size is known.

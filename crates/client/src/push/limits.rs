@@ -13,7 +13,7 @@ use skald_push::PUSH_PATH;
 
 use crate::http::{Client, RetryMode};
 
-/// The input waits for these requests, so they are short and not retried.
+/// Parsing cannot start until these requests end, so they have a short timeout and are not retried.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 /// Lines are split within these bounds, whatever the server allows. Loki's gRPC messages hold 4 MiB.
 const MIN_LINE_BYTES: u64 = 16;
@@ -71,6 +71,7 @@ impl ServerLimits {
 
     /// Returns the timestamps that are safe to send, with margins for delivery and clock skew.
     pub(super) fn time_range(&self, now: Timestamp) -> TimeRange {
+        // The margins take at most a tenth of the allowed age, and half of the allowance for future timestamps.
         let max_age = self.max_age - MAX_DELIVERY_DELAY.min(self.max_age / 10);
         TimeRange::inclusive(now.minus(max_age).max(0), now.plus(self.grace_period / 2))
     }

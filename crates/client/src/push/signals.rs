@@ -1,7 +1,7 @@
 //! Decides when `skald push` stops reading after a signal.
 //!
 //! A scheduler signals the whole process group, and the program that writes to the pipe may then take minutes
-//! to save a checkpoint. If the pipe were closed, its next write would kill it.
+//! to save a checkpoint. If `skald push` closed the pipe, that program's next write would kill it with `SIGPIPE`.
 
 use std::time::Duration;
 
@@ -17,7 +17,8 @@ use crate::session::Session;
 const READ_GRACE_PERIOD: Duration = Duration::from_secs(5);
 /// A `SIGINT` this soon after the first one is a copy that a launcher forwarded.
 const MIN_REPEAT_DELAY: Duration = Duration::from_secs(1);
-/// When the process exits after reading has stopped. Sending is limited, which leaves time to spool the rest.
+/// How long after reading has stopped the process is forced to exit. Sending gives up much sooner, which leaves
+/// time to write the unsent entries to disk.
 const EXIT_GRACE_PERIOD: Duration = Duration::from_secs(20);
 /// The number of `SIGXCPU` on Linux, macOS and the BSDs.
 const SIGXCPU: i32 = 24;
@@ -121,7 +122,7 @@ impl Handler {
         }
         self.reporter.info("interrupted; reading until the pipe is closed. To stop now, repeat Ctrl-C");
 
-        // Schedulers repeat `SIGTERM` while the writer still runs, so it never ends the wait.
+        // Only Ctrl-C cuts the wait short, because schedulers repeat `SIGTERM` while the writer still runs.
         tokio::select! {
             () = self.input_ended.cancelled() => {}
             () = wait_for_repetition(&mut self.ctrl_c, ctrl_c_at) => {}

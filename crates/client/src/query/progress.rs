@@ -10,7 +10,7 @@ use crate::time::{self, Zone};
 pub(super) struct Progress {
     pub(super) direction: Direction,
     pub(super) range: TimeRange,
-    /// The end of `range` in a forward search, and its start in a backward search.
+    /// The remaining part of `range`: its newer part in a forward search, and its older part in a backward search.
     pub(super) unsearched: TimeRange,
     pub(super) matches: u64,
 }

@@ -43,13 +43,15 @@ pub(super) struct Page {
 impl<'a> RangeQuery<'a> {
     /// Prepares the LogQL query of `args` for `range`.
     pub(super) fn new(args: &'a Args, mut range: TimeRange) -> Self {
-        // Splitting would move the steps of a metric query, and a query that does not parse here may be one.
+        // Only log queries are split into windows, because splitting would shift the steps of a metric query. A query
+        // that this client cannot parse is not split either, as it may be a metric query.
         let log_query = match skald_logql::parse(&args.query) {
             Ok(Expr::Log(log_query)) => Some(log_query),
             Ok(Expr::Metric(_)) | Err(_) => None,
         };
 
-        // The server counts a trailing `[range]` from the end of each request. Within this range, it has no effect.
+        // A log query can end in a range, as in `{app="a"}[5m]`, which the server counts back from the end of each
+        // request. Apply it to the whole search here, so that it does not select five minutes of every window.
         if let Some(trailing) = log_query.as_ref().and_then(|log_query| log_query.range) {
             range.start = range.start.max(range.end.minus(trailing));
         }

@@ -1,4 +1,13 @@
-//! Diagnoses log files without a server. Only a bounded excerpt of one run is in memory at a time.
+//! Diagnoses log files without a server.
+//!
+//! A *run* is one execution of a job, and may have several files, such as `7.out` and `7.err`. An *accounting* file
+//! holds the scheduler's records of how jobs ended. Runs are read one at a time, and only an excerpt of each file
+//! is kept in memory:
+//!
+//! ```text
+//! file:     first lines ... error and the lines after it ... last lines
+//! excerpt:  head            errors                           tail
+//! ```
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fs::{self, File};
@@ -24,14 +33,15 @@ use crate::time::{InputZone, YearHint};
 
 /// The label by which the server identifies the same runs.
 pub(super) const KEY: &str = "filename";
-/// What is kept of a file, apart from its first lines: its last lines, and the latest errors before those.
+/// The maximum length of an excerpt's tail.
 const TAIL_LINES: usize = 5000;
+/// The maximum number of lines in an excerpt's errors. The latest ones are kept.
 const ERROR_LINES: usize = 2000;
-/// The lines from an error on show whether it was caught, and whether the work went on.
+/// How many lines are kept for each error. They show whether it was caught, and whether the work went on.
 const ERROR_CONTEXT_LINES: usize = 200;
 /// The files of a run share this budget for their last lines.
 const TAIL_BYTES: usize = 128 << 20;
-/// A file that was written within this time of its creation is a copy.
+/// A file that was last modified within this time of its creation is taken to be a copy, which no job writes to.
 const MAX_COPY_TIME: Duration = Duration::from_secs(2);
 const READ_BUFFER_BYTES: usize = 64 << 10;
 
@@ -44,7 +54,7 @@ pub(super) struct Reports {
 /// The files of the runs.
 #[derive(Default)]
 struct Folder {
-    /// By [`RunFile::run`].
+    /// The files of each run, keyed by [`RunFile::run`].
     runs: BTreeMap<String, BTreeMap<PathBuf, RunFile>>,
     accounting: Accounting,
     warnings: Vec<String>,
@@ -60,9 +70,9 @@ pub(super) fn diagnose(paths: &[PathBuf], wanted: Option<&str>, now: Timestamp) 
     let detector = LevelDetector::new(&Limits::default());
 
     let mut reports = Vec::new();
-    for ((path, files), name) in runs.iter().zip(names) {
+    for ((run_path, files), name) in runs.iter().zip(names) {
         let job_id = files.values().find_map(|file| file.job_id.as_deref());
-        if wanted.is_some_and(|wanted| !has_name(path, wanted) && job_id != Some(wanted)) {
+        if wanted.is_some_and(|wanted| !has_name(run_path, wanted) && job_id != Some(wanted)) {
             continue;
         }
 
@@ -97,9 +107,10 @@ impl Folder {
         for path in listing.files {
             let file = identify(&path);
             match Content::from_path(&file.source.file) {
-                // One that is named on the command line describes all logs.
+                // An accounting file that is named on the command line applies to the logs in all directories.
                 Content::Accounting if paths.contains(&path) => folder.read_accounting(&path, "/"),
                 Content::Accounting => folder.read_accounting(&path, &file.source.file),
+                // A file that does not look like a log is skipped, unless it is the only argument.
                 Content::Other if paths != [path.as_path()] => {}
                 Content::Log | Content::Other => {
                     folder.runs.entry(file.run.clone()).or_default().insert(path, file);
@@ -107,7 +118,7 @@ impl Folder {
             }
         }
 
-        // Whoever names `7.out` wants to know about the crash in `7.err`.
+        // A user who names only `7.out` also wants to know about the crash in `7.err`.
         let directories: BTreeSet<_> =
             paths.iter().filter(|path| path.is_file()).filter_map(|path| path.parent()).collect();
         for directory in directories {
@@ -116,7 +127,9 @@ impl Folder {
         Ok(folder)
     }
 
+    /// Adds the accounting files in `directory`, and its other files that belong to a run that is already listed.
     fn add_siblings(&mut self, directory: &Path) {
+        // The parent of a bare file name is empty, which `read_dir` rejects without the dot.
         let Ok(entries) = fs::read_dir(directory.join(".")) else { return };
         for entry in entries.flatten() {
             let path = directory.join(entry.file_name());
@@ -216,6 +229,7 @@ impl<'a> RunReader<'a> {
                 text: Line::decode(text.as_bytes()),
             });
         });
+        // An empty file of a scheduled job gets a blank line, so that its run is still reported.
         if excerpt.head.is_empty() && result.is_ok() && file.is_scheduled {
             excerpt.tail.push_back(Line { time: modified_at, source, ..Line::default() });
         }
@@ -224,7 +238,7 @@ impl<'a> RunReader<'a> {
         result
     }
 
-    /// Returns `None` if there is nothing to diagnose.
+    /// Diagnoses the run, or returns `None` if it has no lines. `verdict` is its line from an accounting file.
     fn finish(mut self, verdict: Option<Line>) -> Option<RunReport> {
         let evidence = &mut self.evidence;
         evidence.lines.sort_by_key(|line| line.time);
@@ -232,6 +246,7 @@ impl<'a> RunReader<'a> {
         let time = evidence.lines.last()?.time;
         evidence.lines.extend(verdict.map(|line| Line { time, ..line }));
 
+        // Copied files will never grow, so they are judged as if unlimited time had passed since their last line.
         let diagnosis = evidence.diagnose(if self.has_grown { self.now } else { Timestamp::MAX });
         let mut run = diagnosis.to_run(evidence);
         if run.lines == 0 {
@@ -257,7 +272,7 @@ struct Excerpt {
     tail: VecDeque<Line>,
     tail_bytes: usize,
     max_tail_bytes: usize,
-    /// By rank.
+    /// The statistics of all lines, by the rank of the worker process that wrote them.
     activities: BTreeMap<Option<u32>, Activity>,
 }
 
@@ -292,9 +307,11 @@ impl Excerpt {
         }
     }
 
+    /// Assigns times to the kept lines, and moves them and the statistics into `evidence`.
     fn add_to(mut self, evidence: &mut Evidence, modified_at: Timestamp, has_grown: bool) {
-        let count: u64 = self.activities.values().map(|activity| activity.extent.lines).sum();
-        if count <= self.tail.len() as u64 {
+        let total_lines: u64 = self.activities.values().map(|activity| activity.extent.lines).sum();
+        let tail_has_whole_file = total_lines <= self.tail.len() as u64;
+        if tail_has_whole_file {
             self.head.clear();
         }
 
@@ -302,7 +319,7 @@ impl Excerpt {
         let mut lines: Vec<_> = self.head.into_iter().chain(self.errors).chain(self.tail).collect();
         assign_times(&mut lines, modified_at);
         if has_grown && let Some(last) = lines.last() {
-            // The last timestamp in a file can be much older than its last line.
+            // The last timestamp in a file can be much older than its last line, so a blank line marks the last write.
             lines.push(Line { time: last.time.max(modified_at), text: String::new(), ..last.clone() });
         }
 
@@ -327,6 +344,7 @@ impl Excerpt {
 fn assign_times(lines: &mut [Line], modified_at: Timestamp) {
     let written: Vec<_> = lines.iter().map(|line| line_time::find(line.text.as_bytes())).collect();
     let mut year = YearHint::new(Some(modified_at));
+    // Resolve the first timestamp that has a year in advance, so that earlier lines can take their year from it.
     if let Some(dated) = written.iter().flatten().find(|time| time.has_year()) {
         year.resolve(*dated, InputZone::Local, modified_at);
     }

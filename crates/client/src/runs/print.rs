@@ -1,4 +1,4 @@
-//! Prints runs as text.
+//! Prints runs (executions of jobs) as text: a list, a table of causes, or the diagnosis of one run.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -87,6 +87,7 @@ pub(super) fn diagnosis(out: &mut impl Write, report: &RunReport, zone: Zone) ->
     }
 
     for (index, finding) in report.findings.iter().enumerate() {
+        // The lead and the finding's summary together form a sentence.
         let lead = match finding.kind {
             _ if finding.recovered => "\nIt",
             FindingKind::FollowUp => "Then",

@@ -1,4 +1,7 @@
 //! Deduplicates tailed entries across reconnects.
+//!
+//! After a disconnect, the client queries the gap and then opens a new connection. Each of the two is a *replay*:
+//! it starts in the past, and so repeats entries that were already emitted.
 
 use std::collections::{HashMap, VecDeque};
 use std::time::Duration;
@@ -27,8 +30,9 @@ pub(super) struct RecentEntries {
     /// Every emitted entry at or after this timestamp is still tracked.
     complete_since: Timestamp,
     order: VecDeque<EntryKey>,
+    /// How often each tracked entry was emitted.
     counts: HashMap<EntryKey, u32>,
-    /// How many more copies of an entry the current replay may contain.
+    /// How many more copies of each entry are dropped as duplicates in the current replay.
     duplicates: HashMap<EntryKey, u32>,
     /// Overrides [`MAX_ENTRIES`] in tests.
     capacity: Option<usize>,
@@ -47,7 +51,7 @@ impl RecentEntries {
     }
 
     /// Drops entries that were already emitted and tracks the rest. Identical entries within one replay are
-    /// not duplicates of each other: the query has dropped what tells them apart.
+    /// all kept, because they are distinct entries that look alike, for example after `| drop` or `| line_format`.
     pub(super) fn deduplicate(&mut self, entries: Vec<Entry>) -> Vec<Entry> {
         if self.newest.is_none() {
             // The first response holds only the newest `--limit` entries. Older entries were left out on

@@ -1,4 +1,8 @@
 //! Converts the bytes of each source into entries, and tallies the problems.
+//!
+//! A *source* is one file, or standard input. The assembler splits its bytes into lines. A JSON line is parsed as
+//! a complete entry. A plain line gets its timestamp from the stamper, which holds back the first lines of each
+//! source as a *sample*, to decide whether the timestamps in their text are usable.
 
 use skald_formats::lines::{Line, LineAssembler};
 use skald_formats::ties::TiedRun;
@@ -28,11 +32,11 @@ pub(super) struct Parser {
     source: Source,
     labels: Labels,
     line_number: u64,
-    /// Separates equal JSON records, which may be in different batches.
+    /// Gives identical JSON records distinct timestamps, so that the server does not deduplicate them.
     ties: TiedRun,
     assembler: LineAssembler,
     stamper: Stamper,
-    /// The output.
+    /// The finished entries, which the caller takes.
     pub(super) entries: Vec<InputEntry>,
     pub(super) extent: Extent,
     pub(super) incomplete_inputs: u64,
@@ -116,6 +120,7 @@ impl Parser {
         }
     }
 
+    /// Converts the text of the current source that is still held back.
     pub(super) fn end_source(&mut self, now: Timestamp) {
         let mut lines = Vec::new();
         self.assembler.finish(&mut lines);
@@ -123,6 +128,7 @@ impl Parser {
         self.end_sample(Liveness::Recorded, now);
     }
 
+    /// Drops the text of the current source that is still held back.
     pub(super) fn discard_source(&mut self) {
         self.assembler.finish(&mut Vec::new());
         self.stamper.start_source(None);
@@ -172,11 +178,11 @@ impl Parser {
             return;
         }
 
-        let now = self.stamper.clock.reserve(1, now);
-        match entry::parse_json(text, now, &self.labels, &self.flags.metadata) {
+        let arrival_time = self.stamper.clock.reserve(1, now);
+        match entry::parse_json(text, arrival_time, &self.labels, &self.flags.metadata) {
             Ok(mut entry) => {
                 if self.flags.timestamps == TimestampMode::Now {
-                    entry.timestamp = now;
+                    entry.timestamp = arrival_time;
                 }
                 entry.timestamp = self.ties.assign(entry.timestamp, xxh3_64(text.as_bytes()));
                 for piece in entry.split(self.max_line_bytes) {

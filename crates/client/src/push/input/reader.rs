@@ -33,7 +33,7 @@ pub(super) enum Event {
 /// One file, or standard input.
 #[derive(Debug, Default)]
 pub(super) struct Source {
-    /// For messages.
+    /// The name that messages show.
     pub(super) name: String,
     /// The absolute path of a regular file that was opened by name.
     pub(super) path: Option<PathBuf>,
@@ -93,7 +93,8 @@ impl Reader {
         Ok(())
     }
 
-    /// Fails only if the file cannot be opened. Later errors are reported at once, before the input is drained.
+    /// Sends the text of one input. Fails only if it cannot be opened. A later error is reported here, because
+    /// draining the rest of a pipe could delay the message for a long time.
     fn read_file(&self, path: &Path) -> io::Result<()> {
         let file = if is_stdin(path) { duplicate(io::stdin())? } else { File::open(path)? };
         let metadata = file.metadata()?;
@@ -103,7 +104,7 @@ impl Reader {
         if let Err(error) = self.send_text(&mut input, Source::new(path, &metadata)) {
             self.report_loss(path, error);
             if !metadata.is_file() || input.copy.is_some() {
-                // The writer must not get a broken pipe, and the copy must be complete.
+                // Drain the input, so that its writer gets no broken pipe and the `--tee` copy is complete.
                 let _ = io::copy(&mut input, &mut io::sink());
             }
         }

@@ -1,4 +1,7 @@
-//! Chooses the timestamp of each line of one source. Performs no I/O.
+//! Chooses the timestamp of each line of one source (a file or a pipe). Performs no I/O.
+//!
+//! A line's *own* timestamp is the one written in its text. It is *in range* if the server would accept it. A pipe
+//! is *live* if a running program writes to it, as in `train.py | skald push` but not `cat old.log | skald push`.
 //!
 //! The first lines are held back as a sample, which decides for the whole source whether the lines' own
 //! timestamps are used. A line without a usable timestamp follows the previous line. Lines that would share a
@@ -22,10 +25,10 @@ use crate::time::{InputZone, YearHint};
 const MAX_SAMPLE_BYTES: usize = 8 << 20;
 /// A pipe is live if its sample is incomplete after this long.
 const SAMPLE_WAIT: Duration = Duration::from_millis(500);
-/// In a live pipe, a line follows the previous timestamp only if it arrives this soon after it.
+/// In a live pipe, a line without a timestamp inherits the last one seen only if it arrives within this delay.
 const MAX_FOLLOW_DELAY: Duration = Duration::from_secs(2);
 const MILLISECOND: i64 = SECOND / 1000;
-/// The bound of [`Settings::live_offset_nanos`]. The rest of the millisecond is left for ties.
+/// The bound of [`Settings::live_offset_nanos`]. The rest of the millisecond is left for spacing lines apart.
 pub(super) const MAX_LIVE_OFFSET_NANOS: u64 = 900_000;
 
 /// The value of `--timestamps`.
@@ -87,6 +90,7 @@ enum State {
     Arrival,
     /// Lines get their own timestamps.
     Own {
+        /// The timestamp that a line without a usable one inherits.
         previous: Timestamp,
         /// For a live pipe, when the line with the `previous` timestamp arrived.
         arrived_at: Option<Timestamp>,
@@ -164,7 +168,7 @@ impl Stamper {
         if let State::Sampling(sample) = &self.state { sample.deadline } else { None }
     }
 
-    /// Decides which timestamps the source gets, unless that is decided, and releases the sample.
+    /// Ends sampling, if it is in progress: decides which timestamps the source gets, and releases the sample.
     pub(super) fn end_sample(&mut self, liveness: Liveness, now: Timestamp, out: &mut Vec<StampedLine>) {
         let State::Sampling(sample) = &mut self.state else { return };
         let mut lines = std::mem::take(&mut sample.lines);
@@ -177,9 +181,10 @@ impl Stamper {
         }
     }
 
-    /// Resolves the sample again, because its first year may have come after timestamps that lack one.
+    /// Resolves the sampled timestamps again, so that those without a year can take it from a later line.
     fn infer_years(&mut self, lines: &mut [SampledLine], now: Timestamp) {
         let Some(dated) = own_times(lines).find(|own| own.written.has_year()) else { return };
+        // Resolving a timestamp that has a year makes it the reference in `self.year`.
         self.resolve(dated.written, now);
         for line in lines {
             line.own = line.own.and_then(|own| self.resolve(own.written, now));
@@ -199,7 +204,8 @@ impl Stamper {
         let in_range = own_times(lines).filter(|own| own.is_in_range).count();
         let is_mostly_in_range = 2 * in_range >= own_times(lines).count();
 
-        // For a live pipe the current time is nearly right, whereas a wrong zone would be off by hours.
+        // For a live pipe the current time is nearly right, whereas a wrong zone would be off by hours. At least half
+        // of its lines must therefore have a known zone.
         let with_zone = own_times(lines).filter(|own| own.is_zone_known).count();
         let is_reliable = !is_live || 2 * with_zone >= lines.len();
 
@@ -228,6 +234,7 @@ impl Stamper {
         })
     }
 
+    /// Returns the final timestamp of the next line.
     fn assign(&mut self, own: Option<OwnTime>, now: Timestamp) -> Timestamp {
         if own.is_some_and(|own| !own.is_in_range) {
             self.out_of_range += 1;
@@ -244,12 +251,14 @@ impl Stamper {
             *previous = now - now.rem_euclid(SECOND);
         }
 
-        // A fine timestamp can be a whole millisecond by chance. The offset would move it past the next lines.
+        // The live offset is only added to coarse timestamps. In a source with fine timestamps, a whole millisecond
+        // is a coincidence, and the offset would move the line past its successors.
         let unit = if self.has_fine_timestamps { SECOND } else { MILLISECOND };
         let offset =
             if arrived_at.is_some() && *previous % unit == 0 { self.settings.live_offset_nanos } else { 0 };
 
-        // Every line counts as a repetition, because concurrent requests could reorder equal timestamps.
+        // Passing the same empty content for every line gives all lines distinct timestamps, not just identical
+        // lines. Otherwise concurrent requests could reorder them.
         self.ties.assign(*previous, b"").saturating_add(offset)
     }
 }
