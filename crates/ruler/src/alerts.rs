@@ -1,4 +1,7 @@
 //! Alert state machine: pending, firing, resolved. Callers pass in the time, so it is deterministic.
+//!
+//! Annotations can quote log lines. After a *delete request* has removed log lines, the annotations that were
+//! expanded earlier are therefore redacted.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -63,7 +66,7 @@ pub(crate) struct Alert {
     /// The last evaluation that returned the series. The annotations were expanded at that time.
     #[serde(default, rename = "found_at")]
     pub(crate) last_seen_at: Timestamp,
-    /// When the tenant's newest delete request was created, as known before the annotations were expanded.
+    /// The creation time of the newest delete request that was in effect when the annotations were expanded.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) known_delete: Option<Timestamp>,
     /// The evaluation at which the alert started firing.
@@ -124,6 +127,7 @@ impl Alerts {
             }
         }
 
+        // Update the alerts whose series has disappeared, and drop those that are no longer needed.
         self.0.retain(|labels, alert| by_labels.contains_key(labels) || alert.mark_absent(options, time));
         for (labels, AlertCandidate { annotations, value, .. }) in by_labels {
             if let Some(alert) = self.0.get_mut(&labels)
@@ -190,7 +194,7 @@ impl Alerts {
         }
     }
 
-    /// Returns the charge for all alerts.
+    /// Returns the bytes that all alerts take from the ruler's memory budget.
     pub(crate) fn memory_bytes(&self) -> usize {
         self.0.iter().map(|(labels, alert)| alert_bytes(labels, &alert.annotations)).sum()
     }
@@ -264,10 +268,11 @@ impl Alert {
         self.state != AlertState::Resolved
     }
 
-    /// Returns `true` if the alert was last seen before the delete request of `created_at` took effect. That is
-    /// when the request is committed, which can take long.
+    /// Returns `true` if the annotations may have been expanded before the delete request of `created_at` took
+    /// effect. Comparing times is not enough, because a request can be committed long after its creation.
     fn predates_delete(&self, created_at: Timestamp) -> bool {
-        self.known_delete < Some(created_at) || self.last_seen_at <= created_at.plus(DELETE_VISIBILITY_MARGIN)
+        let was_unknown = self.known_delete.is_none_or(|known| known < created_at);
+        was_unknown || self.last_seen_at <= created_at.plus(DELETE_VISIBILITY_MARGIN)
     }
 
     /// Records that the query returned the series at `time`.

@@ -40,8 +40,8 @@ pub(crate) struct CompiledRule {
     /// Label and annotation templates. Empty for recording rules.
     pub(crate) labels: Vec<NamedTemplate>,
     pub(crate) annotations: Vec<NamedTemplate>,
-    /// Identifies the rule in persisted state. A hash of the rule's name, query and labels, and its label policy, so
-    /// that a rule never inherits alerts that were evaluated under another policy.
+    /// Identifies the rule in persisted state: a hash of its name, query and labels, followed by its label policy,
+    /// which restricts the streams that it may read. A rule thus never inherits alerts from another policy.
     pub(crate) key: String,
 }
 
@@ -116,7 +116,7 @@ pub(crate) struct LineSource {
     query: String,
     /// The aggregation's range.
     interval: Duration,
-    /// Its `offset` modifier, which may be negative.
+    /// The aggregation's `offset` modifier, which may be negative.
     offset_nanos: i64,
 }
 

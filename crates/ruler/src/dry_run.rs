@@ -142,8 +142,8 @@ impl DryRun {
     pub fn alerts(&self) -> Vec<ActiveAlert> {
         let mut alerts = vec![];
         for group in &self.groups {
-            let state = group.state.lock();
-            for (rule, state) in group.rules.iter().zip(&state.rules) {
+            let group_state = group.state.lock();
+            for (rule, state) in group.rules.iter().zip(&group_state.rules) {
                 alerts.extend(state.alerts.active().map(|(labels, alert)| ActiveAlert {
                     group: group.id.name.clone(),
                     name: rule.rule.alert.clone(),

@@ -31,7 +31,7 @@ enum ResolvedQuery {
 }
 
 impl ResolvedQuery {
-    /// Returns `None` if `query` requests the lines of a rule that reads none.
+    /// Returns `None` if `query` asks for log lines, but the rule's query reads no logs, as in `vector(1)`.
     fn new(query: &TemplateQuery, rule: &CompiledRule, series: &Labels, time: Timestamp) -> Option<Self> {
         match query {
             TemplateQuery::Metric(text) => Some(Self::Metric { text: text.clone() }),
@@ -123,7 +123,8 @@ impl Evaluator {
         }
     }
 
-    /// Runs `expander` to completion on the work pool, and in between the queries that its templates request.
+    /// Expands the templates of all alerts. The expander runs on the work pool and pauses whenever a template needs
+    /// query results, which this function then fetches.
     async fn expand_alerts(
         &self,
         rule: &CompiledRule,
@@ -132,6 +133,7 @@ impl Evaluator {
     ) -> Result<Vec<AlertCandidate>> {
         let mut cache = HashMap::new();
         while expander.current_series().is_some() {
+            // The job runs on another thread, so it takes ownership of the expander and hands it back.
             let advance = move |cancellation: &Cancellation| Ok((expander.advance(cancellation)?, expander));
             let (queries, returned) = self.pool.run_for(&self.tenant, advance).await?;
             expander = returned;
@@ -153,7 +155,7 @@ impl Evaluator {
     /// Runs a query requested by a template. `cache` deduplicates queries across the alerts of one rule.
     ///
     /// # Errors
-    /// Fails if the result exceeds the memory budget. A failed query is a result.
+    /// Fails only if the memory budget is exceeded. A failed query is returned as [`QueryResult::Failed`].
     async fn run_template_query(
         &self,
         query: ResolvedQuery,
@@ -165,7 +167,7 @@ impl Evaluator {
             return Ok(result.clone());
         }
 
-        // The text is a key of both the cache and the expansion's results.
+        // The text is stored twice: as a key of the cache, and as a key of the expander's results.
         meter.add(2 * query.text().len())?;
         if cache.len() >= MAX_QUERIES_PER_RULE {
             let message = format!("rule templates exceed the limit of {MAX_QUERIES_PER_RULE} queries");

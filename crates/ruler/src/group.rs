@@ -75,7 +75,7 @@ pub(crate) struct Group {
     pub(crate) state: Mutex<GroupState>,
     watchdog: Mutex<Watchdog>,
     pub(crate) memory: Arc<TenantMemory>,
-    /// The charge for the definition and the compiled rules.
+    /// The memory that is reserved for the definition and the compiled rules.
     reservation: Reservation,
 }
 

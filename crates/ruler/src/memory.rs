@@ -1,7 +1,9 @@
 //! The ruler's memory budget, `ruler.memory_budget`.
 //!
 //! Memory is charged to an [`Account`]: a tenant has one for its rule groups, one for its alerts and series, and
-//! one per receiver. While *n* accounts hold memory, the *fair share* of each is 1/(*n* + 1) of the budget. The
+//! one per Alertmanager or remote write endpoint.
+//!
+//! While *n* accounts hold memory, the *fair share* of each is 1/(*n* + 1) of the budget. The
 //! remaining share is kept free, so that a small account finds memory without waiting.
 //!
 //! - **Admission.** An account may grow to its fair share if the memory is free. Beyond that, it may grow while it
@@ -28,7 +30,7 @@ use crate::rules::Pairs;
 /// is being saved, and in an API response. They are charged in advance, so that a tenant that has used up its
 /// share can still evaluate, save and list the alerts that it has.
 pub(crate) const ALERT_COPIES: usize = 8;
-/// The same for a recorded series, which is neither saved nor listed.
+/// How many copies of a recorded series can exist at once. There are fewer, because it is neither saved nor listed.
 const SERIES_COPIES: usize = 4;
 
 /// The fixed sizes of one copy of an alert, of a series, and of a label or annotation.
@@ -65,7 +67,8 @@ pub(crate) struct TenantMemory {
     pub(crate) state: Account,
     /// Admits one API request at a time that changes rules.
     pub(crate) changes: Arc<Semaphore>,
-    /// Admits one at a time that reads them. It does not wait for a change, which hangs during an outage.
+    /// Admits one API request at a time that reads rules. It is separate from `changes`, so that reads still work
+    /// while a change hangs on an unavailable store.
     pub(crate) reads: Arc<Semaphore>,
 }
 
@@ -140,6 +143,8 @@ impl Budget {
         let mut sizes: Vec<usize> = self.0.usage.lock().accounts.values().copied().collect();
         sizes.sort_unstable();
 
+        // Going from the smallest account up, divide the remaining memory evenly among the remaining accounts. An
+        // account below that level keeps its size, which leaves more for the larger ones.
         let mut remaining = self.0.total - self.fair_share(sizes.len());
         for (index, &size) in sizes.iter().enumerate() {
             let level = remaining / (sizes.len() - index);
@@ -197,13 +202,16 @@ impl Account {
         Ok(())
     }
 
+    /// Applies the admission rule from the module documentation to a new total of `bytes` for this account.
     fn check_share(&self, usage: &Usage, bytes: usize) -> Result<()> {
         let total = self.budget.0.total;
         let held = usage.accounts.get(&self.id).copied();
         let available = total - usage.bytes + held.unwrap_or(0);
         let accounts = if held.is_some() { usage.accounts.len() } else { usage.accounts.len() + 1 };
         let fair_share = self.budget.fair_share(accounts);
-        if bytes <= fair_share.clamp(available / 2, available) {
+        // Up to half of `available`, the account holds no more than what remains free.
+        let allowed = fair_share.clamp(available / 2, available);
+        if bytes <= allowed {
             return Ok(());
         }
 
@@ -240,7 +248,7 @@ impl Reservation {
     }
 }
 
-/// A reservation is not part of the value that it accounts for.
+/// All reservations compare equal, so that a struct with a reservation can derive `PartialEq` for its other fields.
 impl PartialEq for Reservation {
     fn eq(&self, _: &Self) -> bool {
         true
@@ -275,7 +283,7 @@ pub(crate) fn pair_bytes(name: &str, value: &str) -> usize {
     PAIR_OVERHEAD_BYTES + text_bytes(name) + text_bytes(value)
 }
 
-/// Returns the length of `text` in JSON, the largest of its forms.
+/// Returns the length of `text` with JSON escapes, which is the longest form in which the ruler holds it.
 pub(crate) fn text_bytes(text: &str) -> usize {
     let mut bytes = 0;
     for byte in text.as_bytes() {

@@ -65,7 +65,7 @@ struct PostableAlert {
 }
 
 impl PostableAlert {
-    /// Returns the charge for the alert in a queue and in a request body. `key` is its key in the queue.
+    /// Returns the memory for two copies of the alert: one in a queue under `key`, and one in a request body.
     fn memory_bytes(&self, key: &Labels) -> usize {
         let text = pairs_bytes(&self.annotations) + pairs_bytes(&self.labels) + self.generator_url.len();
         QUEUED_ALERT_OVERHEAD_BYTES + key.packed().len() + 2 * text
@@ -123,7 +123,7 @@ impl Notifier {
             return;
         }
 
-        // Each alert is charged before the next one is built.
+        // Build and enqueue one alert at a time, so that at most one is not yet covered by the memory budget.
         for notification in notifications {
             let labels = notification.labels.clone();
             let Some(alert) = self.to_postable(&notifier.relabeling, notification) else { continue };
@@ -253,6 +253,7 @@ pub(crate) fn explore_link(
         explore_query["datasource"] = serde_json::json!({ "type": "loki", "uid": datasource_uid });
     }
 
+    // Explore takes the state of its left pane as JSON in the parameter `left`.
     let mut left = serde_json::json!({ "queries": [explore_query] });
     if let Some(range) = range {
         // Grafana takes Unix milliseconds. The range is rounded outward.
@@ -268,7 +269,8 @@ pub(crate) fn explore_link(
 
 /// Formats a timestamp as RFC 3339.
 pub(crate) fn format_time(time: Timestamp) -> String {
-    DateTime::from_timestamp_nanos(time).to_rfc3339_opts(SecondsFormat::AutoSi, true)
+    let use_z_suffix = true;
+    DateTime::from_timestamp_nanos(time).to_rfc3339_opts(SecondsFormat::AutoSi, use_z_suffix)
 }
 
 #[cfg(test)]

@@ -55,7 +55,7 @@ pub(crate) fn remote_write(
 ) -> Result<BTreeMap<String, WriteClientConfig>, InvalidOverride> {
     for (name, keys) in parse::<BTreeMap<String, Keys>>(overrides)? {
         let mut base = clients.remove(&name).unwrap_or_default();
-        // The methods are mutually exclusive, so any of them replaces all.
+        // The authentication methods are mutually exclusive, so overriding one discards all inherited ones.
         if ["basic_auth", "authorization", "oauth2"].iter().any(|method| keys.contains_key(*method)) {
             base.basic_auth = None;
             base.authorization = None;
@@ -87,7 +87,7 @@ pub fn redacted_remote_write_overrides(overrides: &Secret) -> Result<Value, Inva
     clients.into_iter().map(|(name, keys)| Ok((name, redact::<WriteClientConfig>(&keys)?))).collect()
 }
 
-/// Passes `keys` through the type `T`, which knows the credentials among them.
+/// Redacts `keys` by converting them to `T` and back, because `T` serializes its secret fields as redacted.
 fn redact<T: DeserializeOwned + Serialize>(keys: &Keys) -> Result<Value, InvalidOverride> {
     let all = serde_json::to_value(deserialize::<T>(keys)?)?;
     Ok(keys.keys().filter_map(|key| Some((key.clone(), all.get(key)?.clone()))).collect())

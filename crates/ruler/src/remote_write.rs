@@ -119,7 +119,7 @@ impl RemoteWriter {
 
         let mut record = vec![];
         for (index, sample) in samples.iter().enumerate() {
-            // Concatenated messages decode as one.
+            // Concatenated protobuf messages decode as one message that has all their series.
             let series = vec![TimeSeries::new(&sample.labels, &[(time_ms, sample.value)])];
             record.extend(WriteRequest { series }.encode_to_vec());
             if record.len() >= RECORD_BYTES || index + 1 == samples.len() {

@@ -112,10 +112,11 @@ fn is_zero(number: &f64) -> bool {
 /// # Errors
 /// `InvalidArgument` if their regular expressions together exceed the budget.
 pub(crate) fn parse_selectors(texts: &[String]) -> Result<Vec<Option<Selector>>> {
+    let allow_empty = true;
     let mut budget = RegexBudget::for_inline();
     let mut selectors = Vec::new();
     for text in texts {
-        match parse_selector_with_budget(text, ParseOptions::default(), true, &mut budget) {
+        match parse_selector_with_budget(text, ParseOptions::default(), allow_empty, &mut budget) {
             Err(e) if budget.is_exceeded() => return Err(Error::invalid(format!("invalid match[]: {e}"))),
             parsed => selectors.push(parsed.ok()),
         }

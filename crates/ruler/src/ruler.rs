@@ -125,6 +125,7 @@ impl Ruler {
             state_store: context.state_store.clone(),
             tenants: Mutex::default(),
             memory,
+            // A concurrency of 0 means one job per core.
             pool: Arc::new(WorkPool::new(0)),
             kubernetes,
             ownership,
@@ -196,20 +197,21 @@ impl Ruler {
         self.wake.notify_one();
     }
 
-    /// Shrinks the largest accounts if the memory budget is short of a fair share.
+    /// Frees memory when the budget runs low, by shrinking its largest consumers to a common size (`level`).
     ///
-    /// A tenant loses its largest groups, because unloading one releases its definition, its alerts and its
-    /// running evaluation, whatever its interval. The sync that follows loads as much of them as then fits.
+    /// A tenant above that level loses its largest groups. Unloading a group releases its definition, its alerts and
+    /// its running evaluation at once. The following sync reloads as much as fits.
     fn evict(&self) {
         let Some(level) = self.memory.eviction_level() else { return };
         self.context.notifier.evict(level);
 
-        // A sole tenant would lose rules and alerts to free memory that no other tenant needs.
+        // With only one tenant, unloading groups would free memory that no other tenant needs.
         if !self.memory.is_shared() {
             return;
         }
 
         for (tenant, groups) in self.tenants.lock().iter_mut() {
+            // A tenant's definitions and its state are budgeted separately, and each must fit within the level.
             for size in [Group::definition_bytes, Group::state_bytes] {
                 for name in groups_over_level(groups, size, level) {
                     let Some(loaded) = groups.remove(&name) else { continue };
@@ -378,7 +380,7 @@ fn group_context(
     }
 }
 
-/// Returns the largest groups, without which the total `size` of the rest is at most `level`.
+/// Returns the largest groups that must be removed for the total `size` of the rest to be at most `level`.
 fn groups_over_level(
     groups: &GroupsByName<LoadedGroup>,
     size: fn(&Group) -> usize,

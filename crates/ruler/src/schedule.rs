@@ -70,6 +70,7 @@ impl Schedule {
 
         let next = self.next_after(last_evaluation);
         let oldest_allowed = if next <= backfill.until {
+            // Subtracting a nanosecond includes an evaluation that is exactly as old as the tolerance.
             self.next_after(now.minus(backfill.tolerance.max(self.interval)) - 1)
         } else if now.since(next) <= MAX_CATCH_UP_LAG {
             next

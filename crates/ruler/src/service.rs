@@ -1,4 +1,9 @@
 //! The rules API: implements the [`Rules`] service for [`Ruler`].
+//!
+//! A *label policy* restricts the streams that a caller may read. Each group stores the policy of its creator,
+//! and a caller can see and change only the groups whose policy is contained in the caller's own.
+//!
+//! While the store is unavailable, reads fall back to the groups that this ruler has already loaded.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -24,19 +29,25 @@ use crate::store::{NamespaceRules, group_not_found, namespace_not_found};
 
 /// How long a read waits for the store before it answers from what the ruler has loaded.
 const STORE_TIMEOUT: Duration = Duration::from_secs(2);
-/// How much longer it waits if the ruler has loaded nothing.
+/// How much longer a read waits if there is nothing to fall back to.
 const STORE_GRACE_PERIOD: Duration = Duration::from_secs(8);
 
 const UNKNOWN_STATE: &str =
     "the state of rules that another ruler evaluates cannot be read from the object store";
 
-/// What a request does about the groups of other rulers during an outage.
+/// What a request does if the state of the groups that other rulers evaluate cannot be read from the store.
 #[derive(Clone, Copy)]
 enum UnknownState {
-    /// It shows their rules with an error.
+    /// Show the rules of those groups with an error.
     Show,
-    /// It fails, because its response has no way to say that alerts are missing.
+    /// Fail, because the response has no way to say that alerts are missing.
     Fail,
+}
+
+/// The persisted state of the groups that other rulers evaluate.
+enum StoredStates {
+    Loaded(HashMap<GroupName, GroupState>),
+    Unavailable,
 }
 
 #[derive(Clone, Copy)]
@@ -45,8 +56,8 @@ enum Access {
     Change,
 }
 
-/// The one read, or the one change, of a tenant that the ruler is serving. A change therefore cannot come between
-/// the checks of another and its write.
+/// An API request in progress. Each tenant has at most one read and one change in progress, so no other change on
+/// this ruler can come between a change's checks and its write.
 struct Request {
     memory: Arc<TenantMemory>,
     /// Covers what the request parses or loads.
@@ -67,14 +78,14 @@ impl Request {
 
     /// Parses and validates a group that is to run under `policy`, charging the work to this request.
     fn parse_group(&self, yaml: &str, namespace: &str, policy: LabelPolicy) -> Result<RuleGroup> {
-        // The clauses of a policy were parsed separately, and together may exceed the regex budget. A group
-        // that cannot be read back would disable its namespace, including the groups of other teams.
+        // Check that the policy can be parsed again after it is stored. Its clauses were parsed separately, and
+        // together may exceed the regex budget. An unreadable group would disable its whole namespace.
         policy.to_string().parse::<LabelPolicy>()?;
 
         self.reservation.resize(parse_memory_bytes(yaml))?;
         let group = RuleGroup { policy, ..parse_unvalidated_group(yaml)? };
 
-        // Validation compiles the rules.
+        // Validation compiles the rules, so reserve the memory of a compiled group.
         self.reservation.resize(group.memory_bytes(namespace))?;
         validate_groups(std::slice::from_ref(&group)).map_err(|errors| Error::invalid(errors.to_string()))?;
 
@@ -91,7 +102,7 @@ impl Rules for Ruler {
 
     async fn groups(&self, tenant: &TenantId, policy: &LabelPolicy, filter: &GroupFilter) -> Result<String> {
         let request = self.begin_request(tenant, Access::Read).await?;
-        let stored = read_or_loaded(self.rules.groups(tenant), || self.loaded_groups(tenant)).await?;
+        let stored = read_with_fallback(self.rules.groups(tenant), || self.loaded_groups(tenant)).await?;
         let mut by_namespace = Self::visible_groups(stored, tenant, policy, filter.namespace.as_deref())?;
         if by_namespace.values().all(Vec::is_empty) {
             return Err(Error::new(Kind::NotFound, "no rule groups found"));
@@ -115,7 +126,7 @@ impl Rules for Ruler {
     ) -> Result<String> {
         let request = self.begin_request(tenant, Access::Read).await?;
         let stored = self.rules.group(tenant, namespace, name);
-        let group = read_or_loaded(stored, || self.loaded_group(tenant, namespace, name)).await?;
+        let group = read_with_fallback(stored, || self.loaded_group(tenant, namespace, name)).await?;
         if !policy.contains(tenant, &group.policy) {
             return Err(group_not_found());
         }
@@ -144,8 +155,8 @@ impl Rules for Ruler {
                     format!("rule group {:?} exists outside your label policy; use another name", group.name);
                 return Err(Error::new(Kind::Blocked(403), message));
             }
-            // Otherwise, an edit by a caller with wider access would run a team's queries and templates over
-            // streams that are hidden from the team.
+            // The group keeps its original policy. Otherwise, an edit by a caller with wider access would run a
+            // team's queries and templates over streams that are hidden from the team.
             group.policy = stored;
         }
 
@@ -272,7 +283,7 @@ impl Ruler {
             if only.is_some_and(|only| only != namespace) {
                 continue;
             }
-            // The error of an invalid namespace can quote its rules.
+            // Hide an invalid namespace from a restricted caller, because its error can quote other teams' rules.
             if groups.is_err() && is_restricted(tenant, policy) {
                 continue;
             }
@@ -318,7 +329,7 @@ impl Ruler {
         groups.retain(|_, loaded| policy.contains(tenant, &loaded.group.definition.policy));
 
         let mut stored = if groups.values().all(LoadedGroup::is_running) {
-            Some(HashMap::new())
+            StoredStates::Loaded(HashMap::new())
         } else {
             self.load_states(tenant, request, unknown).await?
         };
@@ -327,8 +338,8 @@ impl Ruler {
         for (name, loaded) in groups {
             let state = if loaded.is_running() {
                 loaded.group.reported_state()
-            } else if let Some(stored) = &mut stored {
-                stored.remove(&name).unwrap_or_default().align_with(&loaded.group.rules)
+            } else if let StoredStates::Loaded(states) = &mut stored {
+                states.remove(&name).unwrap_or_default().align_with(&loaded.group.rules)
             } else {
                 unknown_state(&loaded.group)
             };
@@ -339,19 +350,19 @@ impl Ruler {
         Ok(snapshots)
     }
 
-    /// Returns the persisted states, or `None` during an outage that the response can show.
+    /// Reads the persisted states. `unknown` decides whether an unavailable store is an error.
     async fn load_states(
         &self,
         tenant: &TenantId,
         request: &Request,
         unknown: UnknownState,
-    ) -> Result<Option<HashMap<GroupName, GroupState>>> {
-        let load = self.state_store.load(tenant, &request.reservation).map_ok(Some);
+    ) -> Result<StoredStates> {
+        let load = self.state_store.load(tenant, &request.reservation).map_ok(StoredStates::Loaded);
         let fallback = match unknown {
-            UnknownState::Show => Some(None),
+            UnknownState::Show => Some(StoredStates::Unavailable),
             UnknownState::Fail => None,
         };
-        read_or_loaded(load, || fallback).await
+        read_with_fallback(load, || fallback).await
     }
 
     /// Checks that the tenant stays within its limits and its share of memory if it stores `group`.
@@ -381,6 +392,7 @@ impl Ruler {
         }
         check_limit("rule groups", limits.ruler_max_rule_groups_per_tenant, others + 1)?;
 
+        // A change that does not grow the group is always allowed, so that a tenant over its share can recover.
         let bytes = group.memory_bytes(namespace);
         if bytes > replaced_bytes { memory.definitions.check_total(other_bytes + bytes) } else { Ok(()) }
     }
@@ -394,17 +406,17 @@ fn check_limit(name: &str, limit: usize, actual: usize) -> Result<()> {
     Err(Error::invalid(format!("per-user {name} limit (limit: {limit} actual: {actual}) exceeded")))
 }
 
-/// Awaits `read`. If the store is unavailable or slow, returns what `loaded` has instead, if anything.
-async fn read_or_loaded<T>(
+/// Awaits `read`. If the store is unavailable or slow, returns the value of `fallback` instead, if it has one.
+async fn read_with_fallback<T>(
     read: impl Future<Output = Result<T>>,
-    loaded: impl FnOnce() -> Option<T>,
+    fallback: impl FnOnce() -> Option<T>,
 ) -> Result<T> {
     let mut read = std::pin::pin!(read);
     match tokio::time::timeout(STORE_TIMEOUT, &mut read).await {
-        Ok(Err(error)) if error.kind == Kind::Unavailable => loaded().ok_or(error),
+        Ok(Err(error)) if error.kind == Kind::Unavailable => fallback().ok_or(error),
         Ok(result) => result,
-        Err(_) => match loaded() {
-            Some(loaded) => Ok(loaded),
+        Err(_elapsed) => match fallback() {
+            Some(value) => Ok(value),
             None => tokio::time::timeout(STORE_GRACE_PERIOD, read)
                 .await
                 .unwrap_or_else(|_| Err(Error::unavailable("the rule store does not respond"))),

@@ -1,5 +1,7 @@
 //! Rule group state between evaluations. It is persisted, so that it survives a restart or a handover to
 //! another ruler.
+//!
+//! The *charge* for a value is the number of bytes that are reserved for it in the ruler's memory budget.
 
 use std::collections::BTreeSet;
 
@@ -16,7 +18,7 @@ use crate::query_client::Sample;
 /// Prometheus' stale marker: a special NaN that ends a series.
 pub(crate) const STALE_NAN: f64 = f64::from_bits(0x7ff0_0000_0000_0002);
 
-/// An error of this length is covered by the charge for the rule itself.
+/// The first bytes of an error message are not charged, because the charge for the rule's definition covers them.
 const PREPAID_ERROR_BYTES: usize = 256;
 
 /// Why the output of a rule is rejected. The messages are Prometheus'.
@@ -76,7 +78,7 @@ pub(crate) struct RuleState {
     /// are not persisted, so this is `None` in loaded state until the next evaluation reconstructs it.
     #[serde(skip)]
     pub(crate) series: Option<BTreeSet<Labels>>,
-    /// Covers this state and the rule's running evaluation. It follows the state when the group is edited.
+    /// The memory reserved for this state and for the rule's running evaluation. It is kept when the group is edited.
     #[serde(skip)]
     pub(crate) memory: Option<Reservation>,
 }
@@ -121,7 +123,7 @@ impl RuleState {
         self.memory.get_or_insert_with(|| account.reservation()).clone()
     }
 
-    /// Resizes the rule's reservation to its state.
+    /// Resizes the rule's reservation to the size of its state. Drops the alerts and series if they do not fit.
     pub(crate) fn charge(&mut self, account: &Account) -> ChargeOutcome {
         let reservation = self.reservation(account);
         let Err(error) = reservation.resize(self.memory_bytes()) else { return ChargeOutcome::Charged };
@@ -136,7 +138,7 @@ impl RuleState {
 
     /// Returns the charge for the state.
     pub(crate) fn memory_bytes(&self) -> usize {
-        // The charge for an alert includes its series.
+        // The charge for an alert already includes its series, so take the larger of the two totals, not their sum.
         let series: usize = self.series.iter().flatten().map(series_bytes).sum();
         let error = ALERT_COPIES * text_bytes(&self.error).saturating_sub(PREPAID_ERROR_BYTES);
         self.alerts.memory_bytes().max(series) + error

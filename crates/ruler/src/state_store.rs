@@ -33,7 +33,8 @@ const ROUTINE_SAVE_DELAY: Duration = Duration::from_secs(60);
 /// State that has not been written for this long belongs to a departed ruler and expires.
 const STATE_TTL: Duration = Duration::from_secs(7 * 24 * 3600);
 
-/// The charge for a rule's state includes copies that loaded state does not have, so it is divided by this.
+/// [`RuleState::memory_bytes`] allows for the copies that a running rule makes of its state. State that is only
+/// loaded has fewer copies, so that size is divided by this factor.
 const LOADED_STATE_DIVISOR: usize = 4;
 /// The memory for reading and parsing an object, as a multiple of its size.
 const PARSING_SIZE_FACTOR: usize = 3;

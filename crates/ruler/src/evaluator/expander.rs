@@ -26,7 +26,7 @@ pub(super) struct Expander {
     samples: VecDeque<Sample>,
     /// The expanded labels of the first sample, followed by its expanded annotations.
     expanded: Vec<(String, String)>,
-    /// The charge for `expanded`.
+    /// The bytes that are reserved for `expanded`, in addition to those that `meter` has counted.
     expanded_bytes: usize,
     /// The results of the queries that the next template has requested.
     pub(super) query_results: QueryResults,
@@ -71,7 +71,8 @@ impl Expander {
         while let Some(sample) = self.samples.front().cloned() {
             cancellation.check()?;
 
-            if let Some(template) = rule.labels.iter().chain(&rule.annotations).nth(self.expanded.len()) {
+            let next_template = rule.labels.iter().chain(&rule.annotations).nth(self.expanded.len());
+            if let Some(template) = next_template {
                 let labels = TemplateLabels(sample.labels);
                 let data =
                     TemplateData { labels, value: sample.value, external: &self.external, now: self.time };
@@ -103,6 +104,7 @@ impl Expander {
         let annotations = self.expanded.drain(self.rule.labels.len()..).collect();
 
         let mut builder = LabelsBuilder::from_labels(&sample.labels);
+        // An empty value removes the label.
         builder.set("__name__", "");
         for (name, value) in self.expanded.drain(..) {
             builder.set(&name, &value);

@@ -3,6 +3,9 @@
 //! To *backfill* is to run the evaluations that were missed during an outage, at their original timestamps.
 //! To *look back* is to query the past when a rule is new, so that the time for which its condition has
 //! already held counts toward `for`.
+//!
+//! Annotations can quote log lines, so each evaluation notes the tenant's newest delete request. If a newer request
+//! appears, the annotations are redacted. A *watchdog* runs beside the loop to report queries that hang.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -80,7 +83,7 @@ struct Iteration {
 /// What the queries of one rule returned.
 struct RuleResult {
     output: Result<RuleOutput>,
-    /// From [`GroupRunner::look_back`].
+    /// Since when the condition of each alert has held. Empty unless the rule is new and has looked back.
     active_since: BTreeMap<Labels, Timestamp>,
     started: Instant,
 }
@@ -169,7 +172,7 @@ impl GroupRunner {
         if self.group.rules.iter().all(|rule| rule.annotations.is_empty()) {
             return None;
         }
-        // After an error, the annotations count as older than every request.
+        // An error yields `None`, which is safe: any delete request then causes the annotations to be redacted.
         self.context.deletes.as_ref()?.latest_created_at(self.tenant()).await.unwrap_or(None)
     }
 
@@ -209,7 +212,8 @@ impl GroupRunner {
         }
 
         if !due_alerts.is_empty() {
-            // Counted from a backfilled evaluation, the alerts could already have expired.
+            // An alert's expiry is counted from `sent_at`. A backfilled evaluation uses the current time, because its
+            // alerts could otherwise expire before they arrive.
             let now = self.now();
             let sent_at = if now.since(time) >= self.group.interval { now } else { time };
             self.notify(&self.group.rules[index], due_alerts, sent_at).await;

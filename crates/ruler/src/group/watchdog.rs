@@ -1,6 +1,10 @@
 //! Reports a group whose queries get no answer, and keeps its firing alerts from expiring meanwhile.
 //!
-//! A query can hang or be retried for an hour, so this runs beside the evaluations.
+//! A query can hang or be retried for an hour, so the watchdog runs beside the evaluations. A group is *stalled*
+//! while none of its queries is answered.
+//!
+//! Alertmanager resolves an alert that is not sent again within four resend periods. Evaluations normally resend
+//! it. If they stop, the watchdog *renews* the alert: it sends the last known state again.
 
 use std::time::Duration;
 
@@ -11,7 +15,8 @@ use super::{Group, GroupRunner};
 use crate::alerts::AlertState;
 use crate::state::GroupState;
 
-/// An alert with this label set to `true` is never renewed, because its absence is the signal.
+/// An alert with this label set to `true` is never renewed. It fires constantly to show that rules are being
+/// evaluated, so it must expire when they are not.
 const HEARTBEAT_LABEL: &str = "heartbeat";
 const MIN_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 const MAX_CHECK_INTERVAL: Duration = Duration::from_secs(5);
@@ -41,10 +46,11 @@ impl Outcome {
 /// When a rule's firing alerts must be sent without an evaluation.
 #[derive(Clone, Copy, Debug)]
 enum Renewal {
+    /// The alerts are left to expire.
     Never,
-    /// They are from an earlier process, and may be about to expire.
+    /// The alerts are from an earlier process and may be about to expire, so even a short stall renews them.
     Now,
-    /// They were last evaluated or renewed at this time.
+    /// The alerts were last evaluated or renewed at this time.
     After(Instant),
 }
 
@@ -53,7 +59,7 @@ enum Renewal {
 pub(super) struct Watchdog {
     /// One per rule.
     renewals: Vec<Renewal>,
-    /// Since when the running query has waited, less the time already counted as failed evaluations.
+    /// The start of the running query's wait. It advances as intervals of that wait are counted as failures.
     uncounted_since: Option<Instant>,
     /// Since when the group has asked without getting an answer.
     stalled_since: Option<Instant>,
@@ -62,7 +68,7 @@ pub(super) struct Watchdog {
 }
 
 impl Watchdog {
-    /// Starts over from `state`. Alerts that were last evaluated before `oldest` are not brought back.
+    /// Starts over from `state`. Alerts that were last evaluated before `oldest` are too old to be renewed.
     pub(super) fn reset(&mut self, state: &GroupState, oldest: Timestamp) {
         let renewals = state
             .rules
@@ -75,6 +81,7 @@ impl Watchdog {
     pub(super) fn begin_waiting(&mut self, now: Instant) {
         self.uncounted_since = Some(now);
         self.stalled_since.get_or_insert(now);
+        // A group without rules has no query to wait for.
         self.has_answer = self.renewals.is_empty();
     }
 
@@ -116,8 +123,9 @@ impl Watchdog {
 
     /// Returns the indexes of the rules whose alerts are due for renewal.
     ///
-    /// An alert is valid for four periods, and is at most one old after an evaluation. Waiting one and a half
-    /// more leaves a healthy group alone.
+    /// Right after an evaluation, an alert was last sent at most one resend `period` ago. Renewing it 1.5 periods
+    /// later is early enough for its validity of four periods, and late enough that a healthy group always
+    /// evaluates first. Alerts from an earlier process are renewed after a stall of a quarter period.
     fn take_renewals(&mut self, period: Duration, now: Instant) -> Vec<usize> {
         let mut due = Vec::new();
         for (index, renewal) in self.renewals.iter_mut().enumerate() {
@@ -192,7 +200,8 @@ impl GroupRunner {
         tokio::time::timeout(timeout, request).await.ok()?.ok()?
     }
 
-    /// Sends the firing alerts of the rule at `index` again.
+    /// Sends the firing alerts of the rule at `index` again. Annotations that predate `latest_delete` are redacted
+    /// first, because they may quote deleted log lines.
     async fn renew(&self, index: usize, latest_delete: Option<Timestamp>) {
         let rule = &self.group.rules[index];
         let firing: Vec<_> = {

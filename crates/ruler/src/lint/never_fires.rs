@@ -54,12 +54,13 @@ fn constant(metric: &MetricExpr) -> Option<f64> {
     }
 }
 
-/// Returns a positive lower bound on the values of all series, or `None` if there may be none.
+/// Returns a positive lower bound on the values of all series, or `None` if no such bound is known.
 fn lower_bound(metric: &MetricExpr) -> Option<f64> {
     match metric {
         MetricExpr::Literal(value) | MetricExpr::VectorLiteral(value) => (*value > 0.0).then_some(*value),
         MetricExpr::Range(range) if range.unwrap.is_some() => None,
-        // The bytes are 0 if all lines in the range are empty, which is not what such an alert waits for.
+        // A series has at least one line. Its bytes could be 0 if all lines are empty, but that case is ignored,
+        // because an alert on zero bytes is meant to detect missing lines.
         MetricExpr::Range(range) => match range.function.name {
             "count_over_time" | "bytes_over_time" => Some(1.0),
             "rate" | "bytes_rate" => Some(SECOND as f64 / range.interval.as_nanos() as f64),

@@ -147,6 +147,7 @@ impl Alertmanager {
     pub(super) fn enqueue(&self, labels: Labels, alert: PostableAlert) {
         let bytes = alert.memory_bytes(&labels);
         let mut queue = self.queue.lock();
+        // Release the memory of the earlier state before reserving it for the new one.
         queue.remove(&labels);
 
         match self.memory.reserve(bytes) {
@@ -320,7 +321,7 @@ fn tls_config(client: &AlertmanagerClient) -> TlsConfig {
 }
 
 /// Returns a name for `url` that is not yet `taken`. URLs that differ only in their credentials print alike, but
-/// need separate series.
+/// each needs its own label value in the metrics.
 fn claim_name(url: &Url, taken: &mut HashSet<String>) -> String {
     let mut name = SecretUrl::new(url.as_str()).to_string();
     if taken.contains(&name) {

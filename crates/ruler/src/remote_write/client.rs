@@ -240,12 +240,13 @@ impl WriteClient {
     async fn send_batch(&self, series: &[TimeSeries]) {
         let Err(error) = self.send_with_retries(series).await else { return };
 
-        let batches: Vec<_> = series.chunk_by(|a, b| a.first_timestamp() == b.first_timestamp()).collect();
-        if batches.len() == 1 || Rejection::classify(&error) != Rejection::OutOfOrder {
+        let by_timestamp: Vec<_> =
+            series.chunk_by(|a, b| a.first_timestamp() == b.first_timestamp()).collect();
+        if by_timestamp.len() == 1 || Rejection::classify(&error) != Rejection::OutOfOrder {
             return self.record_rejected(series.len(), &error);
         }
 
-        for batch in batches {
+        for batch in by_timestamp {
             if let Err(error) = self.send_with_retries(batch).await {
                 self.record_rejected(batch.len(), &error);
             }

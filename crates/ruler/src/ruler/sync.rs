@@ -1,4 +1,5 @@
-//! Keeps the loaded groups in step with the rule store, and with this ruler's share of them.
+//! Keeps the loaded groups in step with the rule store. Every ruler loads all groups, but evaluates only those that
+//! it *owns*. Ownership changes when rulers join or leave.
 //!
 //! A *sync* of a tenant reads its definitions, compiles those that changed, and starts or stops their evaluation.
 
@@ -61,6 +62,8 @@ impl Ruler {
                 syncs.push(self.sync_and_report(tenant, &permits));
             }
 
+            // Polling `syncs` drives the running syncs; its branch is disabled while there are none. The other
+            // branches mark tenants as changed, or react to that, and the next iteration starts their syncs.
             let error = tokio::select! {
                 biased;
                 Some(FinishedSync { tenant, error }) = syncs.next() => {
@@ -84,7 +87,7 @@ impl Ruler {
         }
     }
 
-    /// Returns the tenants that are due. One that changes during its sync stays due until that has finished.
+    /// Takes the tenants that are due for a sync. Those that are already `syncing` stay due, and are taken later.
     fn take_changed_tenants(&self, syncing: &BTreeSet<TenantId>) -> Vec<TenantId> {
         self.changed_tenants.lock().extract_if(.., |tenant| !syncing.contains(tenant)).collect()
     }

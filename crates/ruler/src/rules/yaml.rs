@@ -41,11 +41,13 @@ pub(crate) fn parse_unvalidated_group(text: &str) -> skald_model::Result<RuleGro
             return Error::invalid(error.to_string());
         }
         tracing::debug!(%error, "failed to parse rule group");
+        // The wording, including its grammar, is Loki's.
         Error::invalid("unable to decoded rule group")
     })
 }
 
-/// Estimates the memory for parsing `text`. Each node of the tree needs a separator.
+/// Estimates the memory for parsing `text`. Every YAML node comes with a separator character, so counting those
+/// bounds the number of nodes.
 pub(crate) fn parse_memory_bytes(text: &str) -> usize {
     const COPIES_OF_TEXT: usize = 4;
     const NODE_BYTES: usize = 512;

@@ -50,19 +50,20 @@ impl BucketRuleStore {
         self.cache.lock().retain(|path, _| listed.contains(path) || !path.prefix_matches(&prefix));
     }
 
-    /// Loads those of `objects` that are rule groups, concurrently.
-    async fn load_all(&self, objects: Vec<ObjectMeta>) -> Result<GroupsByName<Option<DecodedGroup>>> {
+    /// Loads those of `objects` that are rule groups, concurrently. Omits groups that were deleted in the meantime.
+    async fn load_all(&self, objects: Vec<ObjectMeta>) -> Result<GroupsByName<DecodedGroup>> {
         let mut loads = vec![];
         for object in objects {
             let Some(name) = parse_group_path(&object.location) else { continue };
             loads.push((name, object));
         }
 
-        futures::stream::iter(loads)
-            .map(|(name, object)| async move { Ok((name, self.load(&object).await?)) })
+        let loaded: GroupsByName<_> = futures::stream::iter(loads)
+            .map(|(name, object)| async move { self.load(&object).await.map(|group| (name, group)) })
             .buffer_unordered(MAX_CONCURRENT_READS)
             .try_collect()
-            .await
+            .await?;
+        Ok(loaded.into_iter().filter_map(|(name, group)| Some((name, group?))).collect())
     }
 
     /// Returns an object's group, from the cache if the object is unchanged. Returns `None` if it was deleted
@@ -107,13 +108,12 @@ impl RuleStore for BucketRuleStore {
         self.evict_deleted(tenant, &objects);
 
         let mut namespaces = BTreeMap::<String, NamespaceRules>::new();
-        for (GroupName { namespace, .. }, group) in self.load_all(objects).await? {
-            let Some(group) = group else { continue };
-            let groups = namespaces.entry(namespace).or_insert_with(|| Ok(vec![]));
+        for (GroupName { namespace, .. }, decoded) in self.load_all(objects).await? {
+            let rules = namespaces.entry(namespace).or_insert_with(|| Ok(vec![]));
             // The first corrupt group makes its whole namespace invalid.
-            match (groups.as_mut(), group) {
+            match (rules.as_mut(), decoded) {
                 (Ok(groups), Ok(group)) => groups.push(group),
-                (Ok(_), Err(error)) => *groups = Err(error),
+                (Ok(_), Err(error)) => *rules = Err(error),
                 (Err(_), _) => {}
             }
         }

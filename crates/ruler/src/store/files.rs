@@ -31,7 +31,7 @@ enum FileError {
 /// A read-only [`RuleStore`] that loads `<directory>/<tenant>/<namespace>`.
 pub struct LocalRuleStore {
     directory: PathBuf,
-    /// The one tenant that has logs, without multi-tenancy.
+    /// If multi-tenancy is disabled, the only tenant that has logs.
     only_tenant: Option<String>,
     /// The misplaced files and directories that have been reported.
     misplaced: Mutex<BTreeSet<PathBuf>>,
