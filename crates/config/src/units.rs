@@ -74,7 +74,7 @@ fn sum_components(mut rest: &str) -> Option<u128> {
         rest = &after_number[unit_len..];
     }
 
-    Some(exact + fractional.round() as u128)
+    Some(exact.saturating_add(fractional.round() as u128))
 }
 
 fn unit_nanos(unit: &str) -> Option<u64> {

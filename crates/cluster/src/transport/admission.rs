@@ -146,7 +146,7 @@ fn read_stream_size(rest: &mut &[u8]) -> Option<u64> {
     const COMPRESSED: u8 = 1;
     const UNCOMPRESSED: u8 = 2;
 
-    let mut sum = 0;
+    let mut sum: u64 = 0;
     loop {
         let kind = *rest.split_off_first()?;
         if kind == END {
@@ -155,12 +155,13 @@ fn read_stream_size(rest: &mut &[u8]) -> Option<u64> {
 
         let len = u16::from_le_bytes(rest.split_off(..2)?.try_into().ok()?);
         let block = rest.split_off(..usize::from(len))?;
-        sum += match kind {
+        let size = match kind {
             // Rejects both an invalid zstd frame and one that does not declare its size.
             COMPRESSED => zstd_safe::get_frame_content_size(block).ok()??,
             UNCOMPRESSED => u64::from(len),
             _ => return None,
         };
+        sum = sum.checked_add(size)?;
     }
 }
 
