@@ -87,6 +87,7 @@ impl<'ast> Visit<'ast> for Checker<'_> {
     fn visit_expr_method_call(&mut self, call: &'ast syn::ExprMethodCall) {
         if call.method == "filter"
             && let Some(Expr::Closure(predicate)) = call.args.first()
+            && predicate.inputs.len() == 1
             && matches!(predicate.inputs.first(), Some(Pat::Wild(_)))
         {
             self.report(&call.method, "this filter ignores its value; write an `if`");

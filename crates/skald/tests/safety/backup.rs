@@ -47,7 +47,7 @@ fn rejects_changed_storage_until_data_is_copied() {
     let setting = format!("--set=common.storage.filesystem.chunks_directory={}", new.display());
     for line in ["one", "two"] {
         let server = Server::start(&data, &[NO_COMPACTION]);
-        server.push_aged("a", 0, &[line]).flush().push_lines("a", 0, &["wal"]);
+        server.push_aged("a", 0, &[line]).flush().push_aged("a", 0, &["wal"]);
         server.terminate();
         assert_fails(&data, &["serve", "--listen", "127.0.0.1:0", &setting], "skald backup");
         assert_fails(&data, &["backup", "--to", path_str(&new)], "lacks unflushed entries");
@@ -65,7 +65,7 @@ fn backup_survives_and_repairs_source_data_loss() {
     let [data, backup, restored] = ["data", "backup", "restored"].map(|name| dir.path().join(name));
     let backup_args = ["backup", "--to", path_str(&backup)];
     let server = Server::start(&data, &[NO_COMPACTION]);
-    server.push_aged("a", 2, &["one"]).flush().push_lines("a", 2, &["two"]).flush();
+    server.push_aged("a", 2, &["one"]).flush().push_aged("a", 2, &["two"]).flush();
     server.terminate();
     assert_succeeds(&data, &backup_args);
     let server = start_compacting(&data, &[]);
@@ -139,7 +139,7 @@ fn rejects_backup_from_source_with_lost_entries() {
         Server::start(&data, &[NO_COMPACTION]).push_aged("a", 3, &["1"]).flush();
         copy_dir(&data, &earlier);
         let server = Server::start(&data, &[NO_COMPACTION]);
-        server.push_aged("a", 2, &["2"]).flush().push_lines("a", 1, &["3"]).flush();
+        server.push_aged("a", 2, &["2"]).flush().push_aged("a", 1, &["3"]).flush();
         server.set_rules(&json!([{"alert": "Kept", "expr": "vector(1)"}]));
         server.terminate();
         assert_succeeds(&data, &backup_args);
@@ -193,7 +193,7 @@ fn backup_survives_a_mistake_in_the_retention_period() {
     let [data, backup, restored] = ["data", "backup", "restored"].map(|name| dir.path().join(name));
     let backup_args = ["backup", "--to", path_str(&backup)];
     let server = Server::start(&data, &[NO_COMPACTION]);
-    server.push_aged("a", 4, &["one", "two"]).push_lines("a", 1, &["new"]).flush();
+    server.push_aged("a", 4, &["one", "two"]).push_aged("a", 1, &["new"]).flush();
     assert_succeeds(&data, &backup_args);
     server.terminate();
 

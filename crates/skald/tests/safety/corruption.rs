@@ -189,7 +189,7 @@ fn contains_detects_and_repairs_any_fault() {
 #[test]
 fn missing_block_fails_only_queries_that_read_it() {
     let (dir, server) = Server::start_temp(&[NO_COMPACTION]);
-    server.push_aged("lost", 2, &["lost"]).push_lines("kept", 0, &["kept"]).flush();
+    server.push_aged("lost", 2, &["lost"]).push_aged("kept", 0, &["kept"]).flush();
     fs::remove_file(&live_blocks(dir.path())[0]).unwrap();
     assert!(server.all_lines().unwrap_err().contains("the file is missing"));
     assert!(server.metric("skald_storage_corruptions_total") > 0.0);

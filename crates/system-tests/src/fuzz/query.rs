@@ -159,6 +159,7 @@ fn bad_parameter(random: &mut Random) -> Request {
         "\u{0}",
     ];
     let number = ["x", "-1", "1.5", "99999999999999999999", "0x10", "1e3", "ten", "\u{0}"];
+
     let range: Endpoint<'_> = (
         "/loki/api/v1/query_range",
         &[
@@ -187,12 +188,14 @@ fn bad_parameter(random: &mut Random) -> Request {
         "/api/prom/query",
         &[("start", &time), ("end", &time), ("limit", &["x", "-1"]), ("direction", &["up"])],
     );
+
     let endpoints = [range, range, instant, labels, values, series, stats, volume, tail, legacy];
     let (path, parameters) = random.pick(&endpoints);
     let (name, invalid) = random.pick(parameters);
     let mut chosen: Parameters = vec![(name, random.pick(invalid).to_owned())];
     let query = if path == "/loki/api/v1/query" { "vector(1)" } else { "{a=\"b\"}" };
     chosen.push(("query", query.into()));
+
     if path == "/loki/api/v1/query_range" && random.percent(15) {
         // Parameters that are valid individually but not in combination.
         chosen = vec![("query", "{a=\"b\"}".into())];
