@@ -1,7 +1,8 @@
 //! The arguments that all tools share: a query, a time range and a budget.
 //!
 //! Without a `start` argument, the range begins as the last hour. It is then widened to a day, a week, a month
-//! and all time, for as long as the index shows that the selected streams are cheap to scan.
+//! and all time, for as long as the index shows that the selected streams are cheap to scan. A tool can ask for a
+//! minimum, which applies whatever it costs.
 
 use std::sync::LazyLock;
 

@@ -13,9 +13,10 @@ use crate::time::{TimeRange, Timestamp};
 /// Maximum number of (group, step) points in a result. Each uses about 40 bytes, excluding labels.
 const MAX_POINTS: usize = 1 << 20;
 
-/// A block is prorated only if it has at least this many rows, whose timestamps would take dozens of requests to read.
+/// Without `round_to_kib`, a block is prorated only if it has at least this many rows, whose timestamps would take
+/// dozens of requests to read.
 const MIN_PRORATED_ROWS: u64 = 1 << 20;
-/// A block is prorated only if the time range is this many times as long, which bounds the error.
+/// The time range must also be this many times as long as the block, which bounds the error.
 const MIN_RANGE_TO_BLOCK_RATIO: u64 = 32;
 
 const KIB: u64 = 1 << 10;

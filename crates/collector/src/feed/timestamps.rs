@@ -7,7 +7,7 @@
 //!
 //! - `base` is the timestamp that was parsed from the line (*logged*) or taken from the clock (*generated*).
 //! - `shift` is constant per file, and separates files that write to the same stream. It applies only to
-//!   *coarse* timestamps, which are whole milliseconds. All others are *precise*.
+//!   *coarse* logged timestamps, which are whole milliseconds. All others are *precise*.
 //! - `offset` keeps in order the lines that inherit an earlier line's timestamp, each one *step* further, and
 //!   the *pieces* of a line that was too long.
 //! - `repetitions` comes from a [`TieBreaker`], and differs between equal lines with the same `base`.

@@ -223,8 +223,7 @@ impl Quorum {
             // the whole stream.
             let accepting = self.accepting(ids, entries);
             let is_accepted = self.has_quorum(&accepting, &[DeliveryState::Stored]);
-            let may_become_accepted = self.has_quorum(&accepting, &VIABLE);
-            is_accepted || !may_become_accepted
+            is_accepted || !self.has_quorum(&accepting, &VIABLE)
         })
     }
 

@@ -31,7 +31,7 @@ pub(super) struct Curve {
 struct Report {
     /// The name of the horizontal axis.
     x: String,
-    /// The numeric fields in the lines, most frequent first.
+    /// The most frequent numeric fields in the lines, by name. Constants come last.
     fields: Vec<String>,
     series: Vec<Series>,
     warnings: Vec<String>,
