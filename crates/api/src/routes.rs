@@ -274,6 +274,7 @@ mod tests {
             (routes(&distributor_routes()), Some("distributor")),
             (routes(&query_frontend_routes()), Some("query-frontend")),
             (routes(&tail_routes()), Some("query-frontend")),
+            (routes(&mcp_routes()), Some("query-frontend")),
             (routes(&delete_request_routes()), Some("query-frontend")),
             (routes(&flush_routes()), Some("query-frontend")),
             (routes(&ingester_routes()), None),

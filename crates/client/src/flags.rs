@@ -103,6 +103,7 @@ pub(crate) enum OutputFormat {
     /// Only the log lines or sample values.
     Raw,
     /// One JSON object per line: timestamp, labels, line, metadata.
+    #[value(alias = "json")]
     Jsonl,
     /// CSV with a header row and one record per entry or sample.
     Csv,

@@ -26,7 +26,7 @@ pub struct Args {
     #[arg(short = 'n', long, value_name = "N", default_value_t = 20)]
     limit: u64,
     /// Label to group --volume by; may be repeated
-    #[arg(long, value_name = "NAME")]
+    #[arg(long, value_name = "NAME", requires = "volume")]
     by: Vec<String>,
     #[command(flatten)]
     times: TimeFlags,

@@ -50,7 +50,7 @@ pub(crate) enum Command {
     /// Start a server that continuously generates sample logs.
     ///
     /// Without --data, they are discarded on exit.
-    Demo(ServeArgs),
+    Demo(ConfigArgs),
     /// Collect logs and push them to a server, using a Promtail configuration.
     #[command(disable_help_flag = true)]
     Collect {
@@ -107,7 +107,7 @@ pub(crate) enum Command {
 
 #[derive(Debug, Args)]
 pub(crate) struct HealthArgs {
-    /// Server URL, including any path prefix.
+    /// Server URL, including any path prefix but without /ready. SKALD_ADDR does not apply.
     #[arg(long, value_name = "URL", default_value = "http://127.0.0.1:3100")]
     pub(crate) addr: SecretUrl,
     /// Loki's flag, which takes the URL of the readiness endpoint itself.
@@ -128,7 +128,7 @@ pub(crate) enum ConfigCommand {
         expand_env: bool,
     },
     /// Print the effective configuration as YAML, with secrets redacted.
-    Show(ServeArgs),
+    Show(ConfigArgs),
 }
 
 #[derive(Debug, Subcommand)]
@@ -149,7 +149,7 @@ pub(crate) enum RetentionCommand {
         #[arg(long = "tenant", value_name = "NAME")]
         tenants: Vec<String>,
         #[command(flatten)]
-        args: ServeArgs,
+        args: ConfigArgs,
     },
 }
 
@@ -192,10 +192,10 @@ pub(crate) enum TableCommand {
     Export {
         #[command(flatten)]
         table: TableArgs,
-        /// Start of the range (inclusive), in RFC 3339 format. Unbounded by default.
+        /// Start of the range (inclusive), as for `query`. Unbounded by default.
         #[arg(long, value_name = "TIME")]
         from: Option<String>,
-        /// End of the range (exclusive), in RFC 3339 format. Unbounded by default.
+        /// End of the range (exclusive), as for `query`. Unbounded by default.
         #[arg(long, value_name = "TIME")]
         to: Option<String>,
         /// The destination directory or bucket URL. The table is written to a subdirectory named after the
@@ -250,7 +250,7 @@ pub(crate) struct BackupArgs {
     #[arg(long)]
     pub(crate) allow_shrink: bool,
     #[command(flatten)]
-    pub(crate) config: ServeArgs,
+    pub(crate) config: ConfigArgs,
     #[command(flatten, next_help_heading = "Credentials for flushing the server")]
     pub(crate) credentials: skald_client::CredentialFlags,
     #[command(flatten)]
@@ -274,7 +274,7 @@ pub(crate) struct RestoreArgs {
     #[arg(long = "tenant", value_name = "NAME")]
     pub(crate) tenants: Vec<String>,
     #[command(flatten)]
-    pub(crate) config: ServeArgs,
+    pub(crate) config: ConfigArgs,
 }
 
 /// Flags that select tables.
@@ -285,7 +285,7 @@ pub(crate) struct TableArgs {
     #[arg(long, value_name = "NAME")]
     pub(crate) tenant: Option<String>,
     #[command(flatten)]
-    pub(crate) config: ServeArgs,
+    pub(crate) config: ConfigArgs,
 }
 
 #[derive(Debug, Subcommand)]
@@ -298,10 +298,28 @@ pub(crate) enum AuthCommand {
     },
 }
 
+#[derive(Debug, Args)]
+pub(crate) struct ServeArgs {
+    #[command(flatten)]
+    pub(crate) config: ConfigArgs,
+    /// Validate the configuration and exit.
+    #[arg(long = "verify-config", go_bool())]
+    pub(crate) verify_config: bool,
+    /// Print the effective configuration to standard error before starting.
+    #[arg(long = "print-config-stderr", go_bool())]
+    pub(crate) print_config: bool,
+    /// List the valid values of --target and exit.
+    #[arg(long = "list-targets", go_bool())]
+    pub(crate) list_targets: bool,
+    /// Accepted for Loki compatibility; has no effect.
+    #[arg(long = "log-config-reverse-order", hide = true, go_bool())]
+    log_config_reverse_order: bool,
+}
+
 /// Flags that determine the configuration.
 #[derive(Clone, Debug, Default, Args)]
 #[command(args_override_self = true)]
-pub(crate) struct ServeArgs {
+pub(crate) struct ConfigArgs {
     /// The HTTP listen address.
     #[arg(long, value_name = "ADDRESS:PORT")]
     listen: Option<String>,
@@ -317,18 +335,6 @@ pub(crate) struct ServeArgs {
     /// Expand ${NAME} and ${NAME:-default} in the file using environment variables.
     #[arg(long = "config.expand-env", go_bool())]
     expand_env: bool,
-    /// Validate the configuration and exit.
-    #[arg(long = "verify-config", go_bool())]
-    pub(crate) verify_config: bool,
-    /// Print the effective configuration to standard error before starting.
-    #[arg(long = "print-config-stderr", go_bool())]
-    pub(crate) print_config: bool,
-    /// List the valid values of --target and exit.
-    #[arg(long = "list-targets", go_bool())]
-    pub(crate) list_targets: bool,
-    /// Accepted for Loki compatibility; has no effect.
-    #[arg(long = "log-config-reverse-order", hide = true, go_bool())]
-    log_config_reverse_order: bool,
     /// Set a configuration key, such as server.log_level=debug. Loki's flags are translated to this form.
     #[arg(long = "set", value_name = "KEY=VALUE")]
     set: Vec<String>,
@@ -350,7 +356,7 @@ impl ArgExt for Arg {
     }
 }
 
-impl ServeArgs {
+impl ConfigArgs {
     /// Returns the configuration sources: files, environment and flags.
     ///
     /// # Errors
@@ -555,7 +561,7 @@ mod tests {
         );
         let Command::Serve(args) = Cli::try_parse_from(normalized).unwrap().command else { panic!() };
         let keys: Vec<_> =
-            args.sources().unwrap().flags.into_iter().map(|f| (f.name, f.key, f.value)).collect();
+            args.config.sources().unwrap().flags.into_iter().map(|f| (f.name, f.key, f.value)).collect();
         let expected = [
             ("-log.level", None, "debug"),
             ("-server.http-listen-port", None, "1"),
@@ -571,5 +577,13 @@ mod tests {
         assert_eq!(split_listen("[::1]:3100").unwrap(), (Some("[::1]"), "3100"));
         assert_eq!(split_listen("3100").unwrap(), (None, "3100"));
         assert!(split_listen("localhost").is_err() && split_listen("a:99999").is_err());
+    }
+
+    #[test]
+    fn only_serve_takes_the_flags_that_exit_without_acting() {
+        for flag in ["--verify-config", "--list-targets"] {
+            assert!(Cli::try_parse_from(["skald", "serve", flag]).is_ok());
+            assert!(Cli::try_parse_from(["skald", "restore", "--from=backup", flag]).is_err());
+        }
     }
 }

@@ -11,7 +11,7 @@ use skald_model::time::SECOND;
 use skald_push::{Batch, Entry, PUSH_PATH, PushClient, PushOutcome};
 use skald_runtime::{Backoff, Clock as _, SystemClock};
 
-use crate::cli::ServeArgs;
+use crate::cli::ConfigArgs;
 use crate::config::{Config, LoadedConfig};
 use crate::{load_config, node};
 
@@ -22,7 +22,7 @@ const MAX_SECONDS_PER_PUSH: i64 = 120;
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Runs the demo server. Without `--data`, it uses a temporary directory that is deleted on exit.
-pub(crate) fn run(mut args: ServeArgs) -> Result<()> {
+pub(crate) fn run(mut args: ConfigArgs) -> Result<()> {
     let temp_dir = crate::temp_dir("skald-demo-")?;
     args.data.get_or_insert_with(|| temp_dir.path().to_owned());
     let loaded = load_config(&args)?;

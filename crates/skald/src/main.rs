@@ -27,7 +27,7 @@ use std::process::ExitCode;
 use anyhow::Context as _;
 use clap::CommandFactory as _;
 
-use cli::{AuthCommand, BlockCommand, Cli, Command, ConfigCommand, RetentionCommand, ServeArgs};
+use cli::{AuthCommand, BlockCommand, Cli, Command, ConfigArgs, ConfigCommand, RetentionCommand, ServeArgs};
 use config::{Config, IgnoredSummary, LoadedConfig, Sources};
 
 /// mimalloc is faster than the system allocator under concurrency, and returns freed memory to the OS sooner.
@@ -116,7 +116,7 @@ fn read_secret() -> anyhow::Result<String> {
     Ok(line.trim_end_matches(['\r', '\n']).to_owned())
 }
 
-pub(crate) fn load_config(args: &ServeArgs) -> anyhow::Result<LoadedConfig> {
+pub(crate) fn load_config(args: &ConfigArgs) -> anyhow::Result<LoadedConfig> {
     Ok(Config::load(&args.sources()?)?)
 }
 
@@ -135,7 +135,7 @@ fn serve(args: &ServeArgs) -> anyhow::Result<()> {
         return Ok(());
     }
 
-    let loaded = load_config(args)?;
+    let loaded = load_config(&args.config)?;
     if args.verify_config {
         node::verify(&loaded.config)?;
         println!("{}", validation_report(&loaded));

@@ -202,8 +202,12 @@ fn parse_range(from: Option<&str>, to: Option<&str>) -> Result<TimeRange> {
 
 fn parse_time(flag: &str, text: Option<&str>) -> Result<Option<Timestamp>> {
     let Some(text) = text else { return Ok(None) };
-    let time = rfc3339::parse_saturating(text).with_context(|| {
-        format!("{flag} {text}: expected an RFC 3339 timestamp, for example 2026-03-01T12:00:00Z")
-    })?;
+    // A year such as 9999 is a common way to write "no bound".
+    if let Some(time) = rfc3339::parse_saturating(text) {
+        return Ok(Some(time));
+    }
+
+    let time =
+        skald_config::time::parse_time(text, &chrono::Local, SystemClock.now()).context(flag.to_owned())?;
     Ok(Some(time))
 }

@@ -38,6 +38,7 @@ enum OutputFormat {
     /// Human-readable text.
     Default,
     /// One JSON object per alert.
+    #[value(alias = "json")]
     Jsonl,
 }
 

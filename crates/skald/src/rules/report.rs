@@ -12,6 +12,7 @@ pub(super) enum ReportFormat {
     #[value(name = "default")]
     Text,
     /// One JSON object.
+    #[value(alias = "jsonl")]
     Json,
     /// JUnit XML, for CI systems.
     Junit,
