@@ -80,9 +80,9 @@ fn write_file(path: &Path, content: &[u8]) {
 }
 
 fn copy_dir(from: &Path, to: &Path) {
-    walk(from)
-        .iter()
-        .for_each(|file| write_file(&to.join(file.strip_prefix(from).unwrap()), &fs::read(file).unwrap()));
+    for file in walk(from).iter() {
+        write_file(&to.join(file.strip_prefix(from).unwrap()), &fs::read(file).unwrap());
+    }
 }
 
 /// Returns the paths of the data files (blocks) of the latest table version.

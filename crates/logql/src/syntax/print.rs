@@ -315,7 +315,7 @@ impl Printer {
                 out.extend(["\n", &margin, ")"]);
             }
             MetricExpr::Literal(_) | MetricExpr::VectorLiteral(_) => {
-                out.extend([margin, self.print_metric(expr)])
+                out.extend([margin, self.print_metric(expr)]);
             }
         }
     }

@@ -89,7 +89,7 @@ fn accepts_parallel_delete_requests() {
             );
             let server = &server;
             scope.spawn(move || {
-                assert_eq!(server.send_as("a", "POST", &path, &[], None), (204, String::new()))
+                assert_eq!(server.send_as("a", "POST", &path, &[], None), (204, String::new()));
             });
         }
     });

@@ -77,7 +77,9 @@ fn columns(runs: &[Value], names: &[&str]) -> Vec<String> {
 
 fn check_torchrun_jobs(stages: &Value) -> (tempfile::TempDir, Server) {
     let (dir, server) = Server::start_temp(&[]);
-    JOBS.iter().for_each(|(job, ..)| server.collect(job, stages));
+    for (job, ..) in JOBS.iter() {
+        server.collect(job, stages);
+    }
     for _ in ["unflushed", "flushed"] {
         let runs = server.runs(&[]);
         assert_eq!(runs.len(), JOBS.len(), "{runs:?}");

@@ -163,7 +163,9 @@ fn failed_restore_leaves_store_usable() {
     let [data, backup, other] = ["data", "backup", "other"].map(|name| dir.path().join(name));
     Server::start(&data, &[]).push_aged("a", 0, &["line"]).flush();
     assert_succeeds(&data, &["backup", "--to", path_str(&backup)]);
-    walk(&backup.join("fake/_delta_log")).iter().for_each(|file| write_file(file, b"corrupt"));
+    for file in walk(&backup.join("fake/_delta_log")).iter() {
+        write_file(file, b"corrupt");
+    }
     assert_fails(&other, &["restore", "--from", path_str(&backup)], "nothing was changed");
     Server::start(&other, &[]);
 }

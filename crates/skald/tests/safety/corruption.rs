@@ -116,7 +116,9 @@ fn run_case(root: &Path, expected: &[String], kind: usize, fault: Fault, rng: &m
     let mut files = walk(data);
     files.retain(|file| path_str(file).contains(substring) && path_str(file).ends_with(suffix));
     let live = live_blocks(data);
-    FOREIGN_FILES.iter().for_each(|path| write_file(&data.join("tables").join(path), b"PAR1 foreign PAR1"));
+    for path in FOREIGN_FILES.iter() {
+        write_file(&data.join("tables").join(path), b"PAR1 foreign PAR1");
+    }
     backdate(data);
     // Choose a recent commit: older ones precede a checkpoint, so a fault in them has no effect.
     let first = if suffix == ".json" { files.len().saturating_sub(4) } else { 0 };
@@ -167,9 +169,9 @@ fn run_case(root: &Path, expected: &[String], kind: usize, fault: Fault, rng: &m
     assert!(queries_succeed(&server, &lines));
     server.terminate();
     assert_succeeds(data, &["table", "check", "--rows"]);
-    FOREIGN_FILES
-        .iter()
-        .for_each(|path| assert_eq!(fs::read(data.join("tables").join(path)).unwrap(), b"PAR1 foreign PAR1"));
+    for path in FOREIGN_FILES.iter() {
+        assert_eq!(fs::read(data.join("tables").join(path)).unwrap(), b"PAR1 foreign PAR1");
+    }
 }
 
 #[test]
