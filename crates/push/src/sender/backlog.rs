@@ -119,6 +119,12 @@ pub(super) struct Position<'k> {
     pub(super) index: usize,
 }
 
+/// The record of an item whose body stays in memory until the spool is synced.
+struct UnsyncedRecord<'k> {
+    position: Position<'k>,
+    id: RecordId,
+}
+
 /// Allows the eviction of a lane's older batches.
 pub(super) struct EvictionLimit {
     pub(super) lane: LaneKey,
@@ -349,10 +355,7 @@ impl Backlog {
             return;
         }
 
-        let mut origins = vec![];
-        let written = self.compact().and_then(|()| self.write_lanes(keys, mode, &mut origins));
-        let synced = self.spool.as_mut().map_or(Ok(()), Spool::sync);
-        match written.and(synced) {
+        match self.compact().and_then(|()| self.write_and_sync(keys, mode)) {
             Ok(()) => self.write_failed_at = None,
             Err(error) => {
                 if self.write_failed_at.is_none() {
@@ -360,10 +363,6 @@ impl Backlog {
                 }
                 self.write_failed_at = Some(now);
             }
-        }
-
-        for origin in origins {
-            self.release(origin);
         }
         self.report_if_full();
     }
@@ -388,27 +387,60 @@ impl Backlog {
         }
     }
 
-    /// Writes batches to the spool. The caller must sync it before it releases `origins`.
-    fn write_lanes(
+    /// Moves batches to the spool. They stay in memory if the sync fails, because the kernel may then have
+    /// dropped the written pages.
+    fn write_and_sync(&mut self, keys: &[LaneKey], mode: SpillMode) -> io::Result<()> {
+        let mut records = vec![];
+        let written = self.write_lanes(keys, mode, &mut records);
+
+        if let Some(spool) = &mut self.spool
+            && let Err(error) = spool.sync()
+        {
+            // When the sender stops, a record that may survive is better than none.
+            if mode != SpillMode::Final {
+                for record in records {
+                    spool.release(record.id);
+                }
+            }
+            return written.and(Err(error));
+        }
+
+        for UnsyncedRecord { position, id } in records {
+            self.mark_spooled(&position, id);
+        }
+        written
+    }
+
+    /// Replaces an item's body with the synced record `id`.
+    fn mark_spooled(&mut self, position: &Position<'_>, id: RecordId) {
+        let Some(lane) = self.lanes.get_mut(position.key) else { return };
+        let item = &mut lane.items[position.index];
+        self.memory_bytes -= item.memory_bytes();
+        lane.memory_bytes -= item.memory_bytes();
+
+        if let Body::Memory(body) = std::mem::replace(&mut item.body, Body::Spooled(id)) {
+            self.release(body.origin);
+        }
+    }
+
+    /// Copies batches to the spool, and adds each copy to `records`.
+    fn write_lanes<'k>(
         &mut self,
-        keys: &[LaneKey],
+        keys: &'k [LaneKey],
         mode: SpillMode,
-        origins: &mut Vec<Arc<Origin>>,
+        records: &mut Vec<UnsyncedRecord<'k>>,
     ) -> io::Result<()> {
         let Some(spool) = &mut self.spool else { return Ok(()) };
         for key in keys {
-            let Some(lane) = self.lanes.get_mut(key) else { continue };
-            for item in &mut lane.items {
+            let Some(lane) = self.lanes.get(key) else { continue };
+            for (index, item) in lane.items.iter().enumerate() {
                 let Body::Memory(body) = &item.body else { continue };
                 if spool.is_full() && mode == SpillMode::WithinBudget && item.is_only_in_memory() {
                     continue;
                 }
 
                 let id = spool.append(&encode_record(key, item, &body.compressed))?;
-                origins.push(body.origin.clone());
-                self.memory_bytes -= item.memory_bytes();
-                lane.memory_bytes -= item.memory_bytes();
-                item.body = Body::Spooled(id);
+                records.push(UnsyncedRecord { position: Position { key, index }, id });
             }
         }
         Ok(())
@@ -422,7 +454,7 @@ impl Backlog {
             return Ok(());
         }
 
-        let mut moved = vec![];
+        let mut copies = vec![];
         let mut items = self.lanes.values_mut().flat_map(|lane| &mut lane.items);
         let copied = items.try_for_each(|item| {
             // An unreadable record stays where it is, and is reported when it is due to be sent.
@@ -430,15 +462,16 @@ impl Backlog {
                 && sparse.contains(&id.segment)
                 && let Ok(record) = spool.read(*id)
             {
-                moved.push(std::mem::replace(id, spool.append(&record)?));
+                copies.push((id, spool.append(&record)?));
             }
             Ok(())
         });
 
-        // Sync the copies before releasing the originals. Records copied before an error have moved as well.
+        // Only a synced copy replaces its original. That includes the copies made before a write error.
         let synced = spool.sync();
-        for id in moved {
-            spool.release(id);
+        for (id, copy) in copies {
+            let unused = if synced.is_ok() { std::mem::replace(id, copy) } else { copy };
+            spool.release(unused);
         }
         copied.and(synced)
     }
@@ -545,4 +578,39 @@ fn take_text(rest: &mut &[u8]) -> Option<Arc<str>> {
     let length = usize::try_from(take_varint(rest)?).ok()?;
     let bytes = rest.split_off(..length)?;
     std::str::from_utf8(bytes).ok().map(Arc::from)
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::sync::oneshot::error::TryRecvError;
+
+    use super::*;
+    use crate::sender::tests::{Server, spooling};
+    use crate::split::tests::push;
+
+    #[test]
+    fn acknowledges_spilled_batch_only_after_successful_sync() {
+        let root = tempfile::tempdir().unwrap();
+        let dir = root.path().join("spool");
+        let now = Instant::now();
+        let mut backlog = Backlog::open(Arc::new(Server::default()), spooling(&dir, 1 << 20), now);
+
+        let keys = [LaneKey { producer: "job".into(), tenant: "".into(), stream: None }];
+        let (sender, mut receipt) = oneshot::channel();
+        let item = Item::new(push("", &[("a", "line")]), 1, Arc::new(Origin::Producer(sender)), now);
+        backlog.append(keys[0].clone(), item, now);
+
+        // Appending uses the open segment and succeeds. Syncing opens it by name and fails.
+        backlog.spool.as_mut().unwrap().append(b"opens a segment").unwrap();
+        let moved = root.path().join("moved");
+        std::fs::rename(&dir, &moved).unwrap();
+        backlog.spill(&keys, SpillMode::WithinBudget, now);
+        assert_eq!(receipt.try_recv(), Err(TryRecvError::Empty));
+        assert_eq!(backlog.unsent().spooled, 0);
+
+        std::fs::rename(&moved, &dir).unwrap();
+        backlog.spill(&keys, SpillMode::WithinBudget, now + WRITE_RETRY_DELAY);
+        assert_eq!(receipt.try_recv(), Ok(()));
+        assert_eq!(backlog.memory_bytes, 0);
+    }
 }

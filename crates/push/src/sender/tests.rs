@@ -20,7 +20,7 @@ const MINUTE: Duration = Duration::from_secs(60);
 
 /// A server that deduplicates entries and rejects lines that contain `invalid`.
 #[derive(Default)]
-struct Server(Mutex<State>);
+pub(super) struct Server(Mutex<State>);
 
 #[derive(Default)]
 struct State {
@@ -169,7 +169,7 @@ fn numbered(count: usize) -> Vec<String> {
 }
 
 /// Returns settings with memory for about ten batches.
-fn spooling(dir: &Path, max_spool_bytes: u64) -> SendSettings {
+pub(super) fn spooling(dir: &Path, max_spool_bytes: u64) -> SendSettings {
     SendSettings {
         spool_dir: Some(dir.into()),
         max_spool_bytes,
