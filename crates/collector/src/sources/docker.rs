@@ -104,7 +104,7 @@ impl DockerSource {
                 if tailed_ids.len() < MAX_CONTAINERS && tailed_ids.insert(id.clone()) {
                     let source = source.clone();
                     readers.spawn(async move {
-                        source.tail_container(&id, labels).await;
+                        source.tail_container(&id, &labels).await;
                         id
                     });
                 }
@@ -127,17 +127,24 @@ impl DockerSource {
         readers.shutdown().await;
     }
 
-    /// Returns the ID and meta labels of each running container.
-    async fn list_containers(&self) -> Result<Vec<(String, TargetLabels)>, Error> {
+    /// Returns the ID and labels of each running container that relabeling keeps.
+    async fn list_containers(&self) -> Result<Vec<(String, OutputLabels)>, Error> {
         let filters: BTreeMap<&str, &Vec<String>> =
             self.config.filters.iter().map(|filter| (filter.name.as_str(), &filter.values)).collect();
         let filters = serde_json::to_string(&filters).unwrap_or_default();
         let containers: Vec<Container> = self.get("/containers/json", &[("filters", &filters)]).await?;
         let networks: Vec<Network> = self.get("/networks", &[]).await?;
-        Ok(containers
-            .iter()
-            .map(|container| (container.id.clone(), container_labels(container, &networks, &self.config)))
-            .collect())
+
+        let mut kept = vec![];
+        for container in containers {
+            let discovered = container_labels(&container, &networks, &self.config);
+            let stdout = self.stream_labels(&discovered, "stdout");
+            let stderr = self.stream_labels(&discovered, "stderr");
+            if stdout.is_some() || stderr.is_some() {
+                kept.push((container.id, OutputLabels { stdout, stderr }));
+            }
+        }
+        Ok(kept)
     }
 
     /// Waits for a container start event. Never completes if the event stream fails, so that discovery falls
@@ -154,18 +161,9 @@ impl DockerSource {
     }
 
     /// Forwards a container's lines until its log stream ends.
-    async fn tail_container(&self, id: &str, discovered: TargetLabels) {
-        let streams = OutputLabels {
-            stdout: self.stream_labels(&discovered, "stdout"),
-            stderr: self.stream_labels(&discovered, "stderr"),
-        };
-        if streams.stdout.is_none() && streams.stderr.is_none() {
-            // Dropped by relabeling. Stay pending, so that the container is not picked up again.
-            return std::future::pending().await;
-        }
-
+    async fn tail_container(&self, id: &str, streams: &OutputLabels) {
         tracing::info!(container = id, "tailing container logs");
-        if let Err(error) = self.read_logs(id, &streams).await {
+        if let Err(error) = self.read_logs(id, streams).await {
             tracing::warn!(container = id, %error, "failed to read container logs");
             tokio::time::sleep(RETRY_DELAY).await;
         }
@@ -294,5 +292,44 @@ fn daemon_address(config: &DockerDiscovery) -> String {
         Some(rest) if has_tls => format!("https://{rest}"),
         Some(rest) => format!("http://{rest}"),
         None => host.to_owned(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use axum::Router;
+    use axum::routing::get;
+    use skald_relabel::RelabelConfig;
+    use tokio::net::TcpListener;
+
+    use super::*;
+    use crate::sources::channel;
+
+    #[tokio::test]
+    async fn does_not_list_containers_that_relabeling_drops() {
+        const CONTAINERS: &str = r#"[
+            {"Id": "dropped", "Names": ["/a"]},
+            {"Id": "kept", "Names": ["/b"], "Labels": {"app": "web"}}
+        ]"#;
+        let daemon = Router::new()
+            .route("/containers/json", get(async || CONTAINERS))
+            .route("/networks", get(async || "[]"));
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let mut config = DockerDiscovery::default();
+        config.host = format!("tcp://{}", listener.local_addr().unwrap()).into();
+        tokio::spawn(axum::serve(listener, daemon).into_future());
+
+        let rule = RelabelConfig {
+            source_labels: vec!["__meta_docker_container_label_app".into()],
+            target_label: "app".into(),
+            ..RelabelConfig::default()
+        };
+        let relabeling = Relabeling::compile(&[rule]).unwrap();
+        let (outbox, _inbox) = channel(&Arc::default(), None);
+        let metrics = Metrics::new().unwrap();
+        let source = DockerSource::new(config, relabeling, outbox, Positions::in_memory(), metrics).unwrap();
+
+        let containers = source.list_containers().await.unwrap();
+        assert_eq!(containers.iter().map(|(id, _)| id).collect::<Vec<_>>(), ["kept"]);
     }
 }
