@@ -276,7 +276,7 @@ pub(crate) struct Journal {
     pub(crate) labels: BTreeMap<String, String>,
     /// The journal directory. Defaults to the system's journal directories if empty.
     pub(crate) path: String,
-    /// `FIELD=value` filters that entries must match.
+    /// `FIELD=value` filters that entries must match. Filters on the same field are alternatives.
     pub(crate) matches: String,
 }
 

@@ -291,8 +291,7 @@ impl JournalSource {
         fields: &[Arc<[u8]>],
     ) -> Option<LineBatch> {
         let fields = parse_fields(fields);
-        let mut matches = self.config.matches.split_whitespace().filter_map(|pair| pair.split_once('='));
-        if !matches.all(|(name, value)| fields.get(name).is_some_and(|text| text == value)) {
+        if !is_match(&self.config.matches, &fields) {
             return None;
         }
 
@@ -352,6 +351,14 @@ fn peek_unless_corrupt(file: &mut JournalFile, header: &Header) -> Option<EntryH
         tracing::warn!(%path, %error, "failed to read journal file, skipping its remaining entries");
         file.is_corrupt = true;
         None
+    })
+}
+
+/// Returns `true` if each field that `matches` names has one of the values given for it, as in `journalctl`.
+fn is_match(matches: &str, fields: &BTreeMap<String, String>) -> bool {
+    let pairs = matches.split_whitespace().filter_map(|pair| pair.split_once('='));
+    pairs.clone().all(|(name, _)| {
+        fields.get(name).is_some_and(|value| pairs.clone().any(|pair| pair == (name, value.as_str())))
     })
 }
 

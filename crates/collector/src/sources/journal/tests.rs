@@ -104,6 +104,17 @@ fn filters_by_matches_and_formats_as_json() {
 }
 
 #[test]
+fn matches_any_value_of_each_field() {
+    let fields = BTreeMap::from([("A".into(), "1".into()), ("B".into(), "2".into())]);
+    for matches in ["", "A=1 B=2", "A=1 A=2", "A=2 B=2 A=1"] {
+        assert!(is_match(matches, &fields), "{matches}");
+    }
+    for matches in ["A=2 A=3", "A=1 A=2 B=1", "A=1 C=1"] {
+        assert!(!is_match(matches, &fields), "{matches}");
+    }
+}
+
+#[test]
 fn skips_corrupt_files() {
     let dir = tempfile::tempdir().unwrap();
     write_fixture(COMPACT, &dir.path().join("good.journal"));
