@@ -166,6 +166,9 @@ impl App {
         }
 
         let config = Config::parse(&text, &self.arguments.overrides)?;
+        for warning in config.warnings() {
+            eprintln!("warning: {file}: {warning}");
+        }
         Ok(LoadedConfig { config, text: config_text })
     }
 

@@ -265,6 +265,24 @@ impl Config {
         Ok(())
     }
 
+    /// Returns warnings about settings that are accepted, but do not do what they ask for.
+    pub(crate) fn warnings(&self) -> Vec<String> {
+        let mut warnings = vec![];
+        for (client, number) in self.clients.iter().zip(1..) {
+            for setting in client.ignored_settings() {
+                warnings.push(format!("client {number}: {setting} has no effect"));
+            }
+        }
+
+        for scrape in &self.scrape_configs {
+            let job = &scrape.job_name;
+            for setting in scrape.ignored_settings() {
+                warnings.push(format!("job {job:?}: {setting} has no effect"));
+            }
+        }
+        warnings
+    }
+
     /// Serializes the configuration as YAML, with secrets redacted.
     pub(crate) fn to_yaml(&self) -> String {
         yaml::to_string(self).unwrap_or_else(|e| format!("# failed to serialize config: {e}\n"))
@@ -331,6 +349,14 @@ mod tests {
             let error = parse_and_validate(text).unwrap_err();
             assert!(error.contains(expected), "{text}: {error}");
         }
+    }
+
+    #[test]
+    fn warns_about_ignored_http_settings() {
+        let text = "clients: [{url: x, follow_redirects: true}, {url: z, follow_redirects: false}]\n\
+                    scrape_configs: [{job_name: a, consul_sd_configs: [{no_proxy: localhost}]}]";
+        let expected = ["client 2: follow_redirects has no effect", "job \"a\": no_proxy has no effect"];
+        assert_eq!(parse_and_validate(text).unwrap().warnings(), expected);
     }
 
     #[test]

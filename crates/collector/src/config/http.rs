@@ -74,6 +74,19 @@ macro_rules! with_http {
         }
 
         impl $name {
+            /// Returns the HTTP settings that differ from their defaults but have no effect.
+            pub(super) fn ignored_settings(&self) -> impl Iterator<Item = &'static str> {
+                [
+                    ("no_proxy", !self.no_proxy.is_empty()),
+                    ("proxy_connect_header", !self.proxy_connect_header.is_empty()),
+                    ("follow_redirects", !self.follow_redirects),
+                    ("enable_http2", !self.enable_http2),
+                    ("http_headers", self.http_headers.is_some()),
+                ]
+                .into_iter()
+                .filter_map(|(setting, is_set)| is_set.then_some(setting))
+            }
+
             /// Returns the HTTP client settings.
             pub(crate) fn http(&self) -> $crate::config::HttpConfig {
                 $crate::config::HttpConfig {

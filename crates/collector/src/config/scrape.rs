@@ -1,6 +1,6 @@
 //! Scrape configs: log sources, relabeling and pipeline stages.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
@@ -113,6 +113,16 @@ impl ScrapeConfig {
             }
         }
         Ok(())
+    }
+
+    /// Returns the HTTP settings of the job's sources that have no effect.
+    pub(super) fn ignored_settings(&self) -> BTreeSet<&'static str> {
+        let mut settings = BTreeSet::new();
+        settings.extend(self.kubernetes_sd_configs.iter().flat_map(KubernetesDiscovery::ignored_settings));
+        settings.extend(self.kubernetes_events.iter().flat_map(KubernetesEvents::ignored_settings));
+        settings.extend(self.docker_sd_configs.iter().flat_map(DockerDiscovery::ignored_settings));
+        settings.extend(self.consul_sd_configs.iter().flat_map(ConsulDiscovery::ignored_settings));
+        settings
     }
 
     /// Returns `true` if any source or service discovery is configured.
