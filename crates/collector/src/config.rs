@@ -279,6 +279,12 @@ impl Config {
             for setting in scrape.ignored_settings() {
                 warnings.push(format!("job {job:?}: {setting} has no effect"));
             }
+            if scrape.has_receivers() && scrape.has_file_targets() {
+                warnings.push(format!(
+                    "job {job:?}: file targets are ignored because the job has another source; move them to a \
+                     separate job"
+                ));
+            }
         }
         warnings
     }
@@ -357,6 +363,17 @@ mod tests {
                     scrape_configs: [{job_name: a, consul_sd_configs: [{no_proxy: localhost}]}]";
         let expected = ["client 2: follow_redirects has no effect", "job \"a\": no_proxy has no effect"];
         assert_eq!(parse_and_validate(text).unwrap().warnings(), expected);
+    }
+
+    #[test]
+    fn warns_about_file_targets_beside_receiver() {
+        let text = "scrape_configs:
+          - {job_name: files, static_configs: [{targets: [localhost]}]}
+          - {job_name: journal, journal: {path: /j}}
+          - {job_name: both, journal: {path: /j}, static_configs: [{targets: [localhost]}]}";
+        let warnings = parse_and_validate(text).unwrap().warnings();
+        assert_eq!(warnings.len(), 1, "{warnings:?}");
+        assert!(warnings[0].starts_with("job \"both\": file targets are ignored"), "{warnings:?}");
     }
 
     #[test]

@@ -127,13 +127,16 @@ impl ScrapeConfig {
 
     /// Returns `true` if any source or service discovery is configured.
     pub(crate) fn has_source(&self) -> bool {
+        self.has_file_targets() || self.has_receivers() || self.unsupported().next().is_some()
+    }
+
+    /// Returns `true` if the job lists or discovers files.
+    pub(super) fn has_file_targets(&self) -> bool {
         !self.static_configs.is_empty()
             || !self.file_sd_configs.is_empty()
             || !self.kubernetes_sd_configs.is_empty()
             || !self.consul_sd_configs.is_empty()
             || !self.dns_sd_configs.is_empty()
-            || self.has_receivers()
-            || self.unsupported().next().is_some()
     }
 
     /// Returns `true` if the job has a *receiver*: any source other than files.
