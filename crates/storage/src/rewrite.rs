@@ -28,7 +28,9 @@ use skald_runtime::BlockingThread;
 pub use crate::block::merge::MergeStats;
 use crate::block::merge::{Merge, MergeOptions, MergeStep, MergedBlock, Purge, Rewriter, StreamFilter};
 use crate::block::{self, BlockMeta, BlockOptions, Compression, FetchedBytes, FieldOptions, PushList};
-use crate::table::{BlockEntry, BlockOrigin, Catalog, Error, Footer, NewBlock, Result, block_path};
+use crate::table::{
+    BlockEntry, BlockOrigin, BlockUpload, Catalog, Error, Footer, NewBlock, Result, block_path,
+};
 pub use export::{ExportOptions, ExportTotals};
 pub use removal::{KeepAll, Removal, RowFilter};
 pub use slices::{slice_index, slices};
@@ -271,7 +273,7 @@ struct Rewrite<'a> {
     output: RewriteResult,
 }
 
-impl Rewrite<'_> {
+impl<'a> Rewrite<'a> {
     async fn run(&mut self, runs: &[Vec<Arc<BlockEntry>>]) -> Result<()> {
         let pushes = self.inherited_pushes(runs).await?;
         for slice in slices(self.date, nanos(self.options.slice)) {
@@ -281,9 +283,16 @@ impl Rewrite<'_> {
             }
 
             let slice_runs = runs_in_range(runs, range);
-            if !slice_runs.is_empty() {
-                self.rewrite_slice(&slice_runs, range, &pushes).await?;
+            if slice_runs.is_empty() {
+                continue;
             }
+
+            let mut upload = None;
+            let outcome = self.rewrite_slice(&slice_runs, range, &pushes, &mut upload).await;
+            if let Some(unfinished) = &mut upload {
+                unfinished.abort().await;
+            }
+            outcome?;
         }
         Ok(())
     }
@@ -314,12 +323,13 @@ impl Rewrite<'_> {
         Ok(PushList::union(&lists))
     }
 
-    /// Merges the rows of the runs in `range`.
+    /// Merges the rows of the runs in `range`. After an error, the caller must abort what is left in `upload`.
     async fn rewrite_slice(
         &mut self,
         runs: &[Vec<Arc<BlockEntry>>],
         range: TimeRange,
         pushes: &PushList,
+        upload: &mut Option<BlockUpload<'a>>,
     ) -> Result<()> {
         let inputs: Vec<Arc<BlockEntry>> = runs.iter().flatten().cloned().collect();
         let mut merge = self.create_rewriter(runs, &inputs, range).await?;
@@ -329,7 +339,6 @@ impl Rewrite<'_> {
         }
 
         let thread = BlockingThread::start();
-        let mut upload = None;
         loop {
             let (rewriter, next) = step(&thread, merge).await.map_err(|e| self.unreadable(&inputs, &e))?;
             merge = rewriter;

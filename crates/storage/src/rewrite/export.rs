@@ -6,10 +6,10 @@ use skald_model::{TenantId, TimeRange, Verdict};
 
 use super::{Removal, RewriteOptions, rewrite_into};
 use crate::block::FieldOptions;
-use crate::table::{AppendCommit, BlockEntry, Catalog, Error, NewBlock, Result};
+use crate::table::{AppendCommit, BlockEntry, BlockUpload, Catalog, Error, NewBlock, Result};
 
 /// Size of each range read and upload part.
-const PART_BYTES: usize = 8 << 20;
+pub(super) const PART_BYTES: usize = 8 << 20;
 
 /// Options of an export.
 pub struct ExportOptions {
@@ -90,9 +90,25 @@ impl Catalog {
         target: &Self,
         path: &str,
     ) -> Result<NewBlock> {
-        let mut crc = crc32fast::Hasher::new();
         let mut upload = target.start_block_upload(tenant, path, PART_BYTES);
+        if let Err(error) = self.copy_bytes(tenant, block, &mut upload).await {
+            upload.abort().await;
+            return Err(error);
+        }
 
+        upload.finish().await?;
+        let origin = block.origin.for_other_table();
+        Ok(NewBlock { path: path.to_owned(), origin, ..NewBlock::from(block) })
+    }
+
+    /// Writes a block's file to `upload`, and verifies its checksum.
+    async fn copy_bytes(
+        &self,
+        tenant: &TenantId,
+        block: &BlockEntry,
+        upload: &mut BlockUpload<'_>,
+    ) -> Result<()> {
+        let mut crc = crc32fast::Hasher::new();
         let mut offset = 0;
         while offset < block.size() {
             let end = block.size().min(offset + PART_BYTES as u64);
@@ -103,11 +119,8 @@ impl Catalog {
         }
 
         if block.summary.crc32.is_some_and(|expected| expected != crc.finalize()) {
-            upload.abort().await;
             return Err(Error::unreadable(tenant, &block.path, "checksum mismatch"));
         }
-        upload.finish().await?;
-        let origin = block.origin.for_other_table();
-        Ok(NewBlock { path: path.to_owned(), origin, ..NewBlock::from(block) })
+        Ok(())
     }
 }

@@ -346,3 +346,20 @@ async fn reuses_file_if_no_row_is_removed() {
     assert_eq!(after.blocks[0].origin, BlockOrigin { delete_generation: 9, ..block.origin.clone() });
     assert_eq!((after.blocks.len(), fixture.file_count()), (1, before));
 }
+
+#[tokio::test]
+async fn copy_aborts_its_upload_after_read_error() {
+    let fixture = fixture();
+    let Fixture { catalog, tenant, .. } = &fixture;
+    fixture.flush(1, &[("a", HOUR)]).await;
+
+    // Three parts start a multipart upload, and the fourth is missing.
+    let mut block = BlockEntry::clone(&fixture.runs().await[0][0]);
+    block.path = block_path(DATE, "truncated");
+    block.summary.file_size = 4 * export::PART_BYTES as u64;
+    block.summary.crc32 = None;
+    catalog.put_block(tenant, &block.path, vec![0; 3 * export::PART_BYTES].into()).await.unwrap();
+
+    catalog.copy_block(tenant, &block, catalog, &block_path(DATE, "copy")).await.unwrap_err();
+    assert_eq!(fixture.faults.aborted_uploads(), 1);
+}

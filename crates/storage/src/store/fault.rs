@@ -15,7 +15,7 @@ use std::fmt;
 use std::ops::Range;
 use std::str::FromStr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -221,6 +221,7 @@ struct State {
     rng: Mutex<Rng>,
     counts: Mutex<FaultCounts>,
     armed: Mutex<Vec<ArmedFault>>,
+    aborted_uploads: AtomicU64,
 }
 
 /// A one-shot fault for the next matching request.
@@ -246,6 +247,11 @@ impl FaultHandle {
     /// Returns the number of faults injected so far.
     pub fn counts(&self) -> FaultCounts {
         *self.0.counts.lock()
+    }
+
+    /// Returns the number of multipart uploads that were aborted.
+    pub fn aborted_uploads(&self) -> u64 {
+        self.0.aborted_uploads.load(Ordering::SeqCst)
     }
 }
 
@@ -310,6 +316,7 @@ impl<S: ObjectStore> FaultStore<S> {
             enabled: AtomicBool::new(true),
             counts: Default::default(),
             armed: Mutex::default(),
+            aborted_uploads: AtomicU64::new(0),
         };
         Self { inner, handle: FaultHandle(Arc::new(state)) }
     }
@@ -484,6 +491,7 @@ impl MultipartUpload for FaultUpload {
     }
 
     async fn abort(&mut self) -> Result<()> {
+        self.handle.0.aborted_uploads.fetch_add(1, Ordering::SeqCst);
         self.inner.abort().await
     }
 }
