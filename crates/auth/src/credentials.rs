@@ -125,7 +125,8 @@ impl PasswordVerifier {
         let hash = user.map_or_else(dummy_hash, |user| user.password.clone());
 
         let fingerprint = self.fingerprint(name, &password, &hash);
-        if self.valid.contains_key(&fingerprint) {
+        // Unlike `contains_key`, `get` resets the idle timer.
+        if self.valid.get(&fingerprint).is_some() {
             return Ok(account);
         }
         if self.invalid.contains_key(&fingerprint) {
