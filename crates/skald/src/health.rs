@@ -77,7 +77,8 @@ impl<'a> Endpoint<'a> {
     }
 
     fn host_and_port(&self) -> String {
-        if self.authority.contains(':') {
+        // The colons of an IPv6 address are within brackets.
+        if self.authority.contains(':') && !self.authority.ends_with(']') {
             return self.authority.to_owned();
         }
         let default_port = if self.is_tls { 443 } else { 80 };
@@ -121,4 +122,21 @@ fn wrap_tls(stream: TcpStream, host_and_port: &str, flags: &TlsFlags) -> Result<
     let name = ServerName::try_from(host.trim_start_matches('[').trim_end_matches(']').to_owned())
         .with_context(|| format!("invalid TLS server name {host}"))?;
     Ok(StreamOwned::new(ClientConnection::new(Arc::new(config), name)?, stream))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn adds_default_port_only_if_missing() {
+        for (url, expected) in [
+            ("http://localhost/ready", "localhost:80"),
+            ("http://localhost:3100", "localhost:3100"),
+            ("https://[::1]/ready", "[::1]:443"),
+            ("http://[::1]:3100", "[::1]:3100"),
+        ] {
+            assert_eq!(Endpoint::parse(&url.into()).unwrap().host_and_port(), expected);
+        }
+    }
 }
