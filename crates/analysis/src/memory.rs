@@ -13,7 +13,7 @@ const SHAPE_BYTES: usize = 256;
 /// The same for each word of a shape: its token and keyword, or its entries in the tables of word sequences.
 const WORD_BYTES: usize = 48;
 
-/// The reservation of a summary, which the analysis takes over from the query frontend and resizes.
+/// A reservation that the analysis resizes. That of a summary is taken over from the query frontend.
 ///
 /// A remote frontend returns none, and then nothing is charged. The HTTP API always has a local one.
 #[derive(Debug, Default)]

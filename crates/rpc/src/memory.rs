@@ -236,6 +236,11 @@ impl RequestMemory {
         Self(Arc::new(Mutex::new(Charges { bytes: 0, reservation })))
     }
 
+    /// Creates an empty reservation in the same budget, for memory that is freed before the request ends.
+    pub fn new_tenant_reservation(&self, tenant: &TenantId) -> QueryReservation {
+        self.0.lock().reservation.memory.new_tenant_reservation(tenant)
+    }
+
     /// Reserves `bytes` more, without waiting.
     ///
     /// # Errors

@@ -72,6 +72,7 @@ impl Reader<'_> {
     /// Collects the evidence of the run and diagnoses it. `verdict` is its state in the scheduler's accounting.
     pub(super) async fn examine(&self, verdict: Option<Line>) -> Result<Examined> {
         let mut collected = self.count_and_read_tail().await?;
+        collected.reserve().await?;
         collected.evidence.lines.extend(verdict);
         if collected.is_complete {
             return self.diagnose(collected).await;
@@ -105,7 +106,8 @@ impl Reader<'_> {
         tail.reverse();
 
         let only_named = (self.scope.query != context.query).then(|| self.run.key.clone());
-        let mut collected = Collected::new(only_named, &tail);
+        let memory = self.analyzer.memory.new_tenant_reservation(&self.analyzer.tenant);
+        let mut collected = Collected::new(only_named, &tail, memory);
         collected.is_complete = tail.len() < limit;
         let summaries = if collected.is_complete {
             None
@@ -141,6 +143,7 @@ impl Reader<'_> {
             let selection = self.scope.context.with_stages(&source.filter);
             let entries = self.analyzer.entries(&selection, Direction::Forward, Facts::HEAD_LINES).await?;
             collected.add_head(&entries);
+            collected.reserve().await?;
         }
         Ok(())
     }
@@ -284,6 +287,7 @@ impl Reader<'_> {
                     Ok(collected)
                 })
                 .await?;
+            collected.reserve().await?;
         }
         Ok(collected)
     }

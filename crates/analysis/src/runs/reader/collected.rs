@@ -13,10 +13,12 @@ use skald_diagnosis::{
 };
 use skald_logql::syntax::quote;
 use skald_model::digest::EntryHash;
-use skald_model::{EntryLabels, Labels, LogEntry, StreamId, SummarySpec, Timestamp};
+use skald_model::{EntryLabels, Labels, LogEntry, Result, StreamId, SummarySpec, Timestamp};
 use skald_patterns::Extent;
+use skald_rpc::memory::QueryReservation;
 
 use crate::Summaries;
+use crate::memory::Reservation;
 use crate::patterns::LEVEL;
 use crate::runs::candidate::{FILENAME, RANK, SERVICE, any_of, none_of, run_file};
 
@@ -51,6 +53,7 @@ pub(crate) struct Collected {
     files: BTreeMap<Origin, BTreeSet<String>>,
     seen: FxHashSet<(Timestamp, StreamId, EntryHash)>,
     bytes: usize,
+    memory: Reservation,
 }
 
 /// The lines of one source.
@@ -75,12 +78,13 @@ struct Group {
 
 impl Collected {
     /// `tail` are the last entries of the run, oldest first.
-    pub(super) fn new(only_named: Option<String>, tail: &[LogEntry]) -> Self {
+    pub(super) fn new(only_named: Option<String>, tail: &[LogEntry], memory: QueryReservation) -> Self {
         let has_ranks = tail.iter().any(|entry| parsed_rank(entry).is_some());
         Self {
             only_named,
             tail_start: tail.first().map_or(0, |entry| entry.timestamp),
             rank_parser: if has_ranks { format!(" | regexp `{RANK_PATTERN}`") } else { String::new() },
+            memory: Reservation(Some(Arc::new(memory))),
             ..Self::default()
         }
     }
@@ -209,7 +213,7 @@ impl Collected {
             let mut line =
                 Line { time: entry.timestamp, text: Line::decode(&entry.line), ..template.clone() };
             line.origin.rank = line.origin.rank.or_else(|| parse_rank(&line.text));
-            self.bytes += size_of::<Line>() + line.text.len();
+            self.bytes += line_bytes(&line);
             self.evidence.lines.push(line);
         }
     }
@@ -224,6 +228,12 @@ impl Collected {
             ..template.clone()
         });
         self.evidence.head.extend(lines);
+    }
+
+    /// Charges the lines added so far to the query memory budget, until `self` is dropped.
+    pub(super) async fn reserve(&mut self) -> Result<()> {
+        let head_bytes: usize = self.evidence.head.iter().map(line_bytes).sum();
+        self.memory.resize(self.bytes + head_bytes).await
     }
 
     /// Returns the sources, most recently active first.
@@ -310,6 +320,10 @@ fn container_instance(labels: &Labels) -> Option<String> {
     Some(parts.map(Option::unwrap_or_default).join("/"))
 }
 
+fn line_bytes(line: &Line) -> usize {
+    size_of::<Line>() + line.text.len()
+}
+
 fn rank_value(rank: Option<u32>) -> String {
     rank.map(|rank| rank.to_string()).unwrap_or_default()
 }
@@ -322,4 +336,38 @@ fn parsed_rank(entry: &LogEntry) -> Option<u32> {
 
 fn label<'a>(labels: &'a EntryLabels, name: &str) -> Option<&'a str> {
     [&labels.stream, &labels.structured_metadata, &labels.parsed].into_iter().find_map(|set| set.get(name))
+}
+
+#[cfg(test)]
+mod tests {
+    use skald_rpc::memory::QueryMemory;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn holds_query_memory_for_its_lines() {
+        let labels = EntryLabels {
+            stream: Labels::empty(),
+            structured_metadata: Labels::empty(),
+            parsed: Labels::empty(),
+        };
+        let entry = LogEntry {
+            timestamp: 1,
+            line: "x".repeat(100).into(),
+            labels: Arc::new(labels),
+            stream: StreamId(1),
+            identity: EntryHash(1),
+            sequence: 0,
+        };
+        let entries: Vec<_> = (0..1000).map(|timestamp| LogEntry { timestamp, ..entry.clone() }).collect();
+
+        let budget = QueryMemory::default();
+        let mut collected = Collected::new(None, &entries, budget.new_reservation());
+        collected.add(&entries);
+        collected.reserve().await.unwrap();
+        assert!(budget.used() >= 100 * entries.len());
+
+        drop(collected);
+        assert_eq!(budget.used(), 0);
+    }
 }
