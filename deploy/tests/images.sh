@@ -12,11 +12,12 @@ work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 
 is_missing() { ! docker image inspect "$1" >/dev/null 2>&1; }
+compose_image() { grep -om 1 "$1:.*" docker-compose.yml; }
 
-# Builds an image from the Dockerfile on standard input, with $work/context as the build context.
+# build IMAGE OPTION…: builds an image from the Dockerfile on standard input, with $work/context as the build context.
 build() {
     echo "building a stand-in for $1"
-    docker build --quiet --tag "$1" --file - "$work/context" >/dev/null
+    docker build --quiet --tag "$@" --file - "$work/context" >/dev/null
     rm -rf "$work/context" && mkdir "$work/context"
 }
 mkdir "$work/context"
@@ -35,7 +36,7 @@ FROM scratch
 COPY --from=debian /image /
 END
 
-for image in sandbox/pause:1 grafana/grafana:12.1.0; do
+for image in sandbox/pause:1 "$(compose_image grafana/grafana)"; do
     build "$image" <<'END'
 FROM busybox:1.37-musl
 ENTRYPOINT ["/bin/sh", "-c", "trap exit TERM INT; while :; do sleep 3600 & wait; done"]
@@ -77,14 +78,14 @@ CMD ["--config.file=/etc/prometheus/prometheus.yml", "--storage.tsdb.path=/tmp/p
 END
 fi
 
-# The sandbox has no network access, so the builder image vendors the crates. Remove it with `docker rmi` when
-# Cargo.lock changes.
+# The sandbox has no network access, so the builder image vendors the crates. A label records which ones.
 builder=$(sed -n 's/^ARG BUILDER=//p' deploy/docker/Dockerfile)
-if is_missing "$builder"; then
+crates=$(grep '^checksum' Cargo.lock | cksum | cut -d ' ' -f 1)
+if [[ -z $(docker images --quiet --filter "label=crates=$crates" "$builder") ]]; then
     mkdir "$work/context/rust"
     cp -a "$(rustc --print sysroot)"/{bin,lib} "$work/context/rust"
     cargo vendor --quiet --locked "$work/context/vendor"
-    build "$builder" <<'END'
+    build "$builder" --label "crates=$crates" <<'END'
 FROM debian:bookworm-slim
 ENV CARGO_HOME=/usr/local/cargo
 COPY rust /usr/local

@@ -2,15 +2,17 @@
 # Runs Docker and a single-node Kubernetes cluster in separate network, mount and PID namespaces, without an external registry.
 #
 #   deploy/tests/sandbox.sh up            starts Docker and builds stand-ins for third-party images (images.sh)
+#   deploy/tests/sandbox.sh images        updates the stand-ins, for example after a change to Cargo.lock
 #   deploy/tests/sandbox.sh node          starts Kubernetes and a registry on 127.0.0.1:5000
 #   deploy/tests/sandbox.sh run COMMAND   runs a command inside, with docker, kubectl and helm pointing at the sandbox
 #   deploy/tests/sandbox.sh down          stops everything; images are cached in $SANDBOX for the next start
 #
 # Requires root on Debian, and the binaries of these packages on the PATH:
-#   Debian       docker.io docker-registry containerd containernetworking-plugins iptables iproute2 debootstrap jq
+#   Debian       docker.io docker-registry containerd containernetworking-plugins iptables iproute2 debootstrap jq prometheus
 #   conda-forge  kubernetes-server kubernetes-node kubernetes-client kubernetes-helm etcd coredns docker-compose=2 docker-buildx nginx
 #                seaweedfs (4.18 or later; the chart and Compose use 4.48)
 #
+# The machine's kernel settings are read-only inside. `up`, `node`, `run` and `down` fail if one has changed nevertheless.
 # The node does not enforce NetworkPolicies and has no metrics server.
 set -euo pipefail
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
@@ -19,6 +21,7 @@ node_ip=10.200.0.1
 export DOCKER_HOST=unix://$state/docker.sock DOCKER_BUILDKIT=1 KUBECONFIG=$state/node/kubeconfig
 # conda-forge's buildx reports no version, so Compose would refuse to build with it.
 export COMPOSE_BAKE=false
+export DOCKER_CONFIG=$state/docker-client
 
 # Prints the PID of the sandbox's init process.
 init_pid() { [[ -f $state/pid ]] && pgrep --parent "$(<"$state/pid")" --full 'sandbox-init$'; }
@@ -33,8 +36,27 @@ await() {
     done
 }
 
-# Docker and the kubelet write these settings, which apply to the whole machine. Inside, they become ordinary files.
+# Prints the machine's writable kernel settings, except those that change by themselves or with network interfaces.
+kernel_settings() {
+    find /proc/sys /sys/module/*/parameters -type f -perm -u+rw |
+        grep -vE '/(ns_last_pid|stat_refresh|tainted|perf_event_max_sample_rate)$|/net/[^/]+/(conf|neigh)/' |
+        sort | { xargs grep -Hsa '' || true; } # Some settings cannot be read.
+}
+
+verify_kernel_settings() {
+    kernel_settings | diff "$state/kernel-settings" - >&2 && return
+    echo "error: the machine's kernel settings have changed since the sandbox started (<: before, >: now)" >&2
+    exit 1
+}
+
+# Makes the kernel's settings read-only inside, except those of the sandbox's own network and the control groups.
 shield_kernel_settings() {
+    mount --bind /proc/sys /proc/sys
+    mount --bind /proc/sys/net /proc/sys/net
+    mount -o remount,bind,ro /proc/sys
+    mount -o remount,bind,ro /sys
+
+    # Docker and the kubelet insist on writing these, so they get ordinary files.
     local setting copy
     for setting in /proc/sys/{vm/{overcommit_memory,panic_on_oom},kernel/{panic,panic_on_oops,keys/root_max{keys,bytes}}}; do
         [[ -e $setting ]] || continue
@@ -42,6 +64,12 @@ shield_kernel_settings() {
         cat "$setting" >"$copy"
         mount --bind "$copy" "$setting"
     done
+}
+
+# The Docker client does not look for plugins on the PATH.
+link_docker_plugins() {
+    mkdir -p "$DOCKER_CONFIG/cli-plugins"
+    ln -sf "$(command -v docker-buildx)" "$(command -v docker-compose)" "$DOCKER_CONFIG/cli-plugins"
 }
 
 start_docker() {
@@ -134,6 +162,7 @@ END
     daemon kubelet --config kubelet.yaml --kubeconfig "$KUBECONFIG" --node-ip "$node_ip" \
         --node-labels topology.kubernetes.io/zone=zone-a
     await kubectl wait --for=condition=Ready node/sandbox
+    # With a limit, kube-proxy would resize the machine's connection tracking table.
     daemon kube-proxy --kubeconfig "$KUBECONFIG" --cluster-cidr 10.244.0.0/24 --conntrack-max-per-core 0
 }
 
@@ -158,17 +187,24 @@ case ${1:-} in
         ! init_pid >/dev/null || { echo "the sandbox is already running" && exit 1; }
         rm -rf "$state/node"
         mkdir -p "$state/node"
+        link_docker_plugins
+        kernel_settings >"$state/kernel-settings"
+        trap verify_kernel_settings EXIT
         # When the init process of a PID namespace exits, the kernel kills all others. Until then, bash reaps orphans.
         daemon unshare --net --mount --uts --pid --fork --kill-child --mount-proc \
             bash -c 'while sleep 3600; do :; done' sandbox-init
         echo $! >"$state/pid"
         await init_pid
         inside "$0" _docker
-        # Runs outside the sandbox because it downloads packages.
-        "$here/images.sh"
+        "$0" images
         ;;
+    # Runs outside the sandbox because it downloads packages.
+    images) "$here/images.sh" ;;
     _docker) start_docker ;;
-    node) inside "$0" _node ;;
+    node)
+        trap verify_kernel_settings EXIT
+        inside "$0" _node
+        ;;
     _node)
         cd "$state/node"
         start_registry
@@ -178,11 +214,15 @@ case ${1:-} in
         await kubectl get serviceaccount default
         kubectl get nodes
         ;;
-    run) shift && inside "$@" ;;
+    run)
+        trap verify_kernel_settings EXIT
+        inside "${@:2}"
+        ;;
     down)
         if pid=$(init_pid); then
             kill -KILL "$pid"
             await test ! -e "/proc/$pid"
+            verify_kernel_settings
         fi
         ;;
     *) sed -n '2,/^set /s/^# \?//p' "$0" && exit 2 ;;
