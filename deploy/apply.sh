@@ -19,7 +19,7 @@ while [ $# -gt 0 ]; do
 done
 [ -f "$file" ] || { echo "usage: $0 [--registry REGISTRY | --image IMAGE] FILE" >&2 && exit 2; }
 
-desired=$(sed -n 's|^ *skald/storage: "\(.*\)"|\1|p' "$file")
+desired=$(sed -n 's|^ *skald/storage: ||p' "$file")
 current=$(kubectl get statefulset -n logging loki --ignore-not-found -o 'jsonpath={.metadata.annotations.skald/storage}')
 migrate=''
 if [ -n "$desired" ] && [ -n "$current" ] && [ "$desired" != "$current" ]; then
@@ -48,7 +48,15 @@ if [ -n "$migrate" ]; then
     echo "restarting loki-0 to copy its logs to the bucket; Skald is unavailable until the copy completes"
     kubectl delete statefulset -n logging loki --cascade=foreground
 fi
+has_skald=$desired
+if [ -n "$has_skald" ]; then
+    # A Job is immutable, and one from an earlier attempt may still be waiting for its image.
+    kubectl delete job -n logging loki-rules --ignore-not-found
+fi
 sed "s|^\( *image: \)skald:.*|\1$image|" "$file" | kubectl apply -f -
+if [ -n "$has_skald" ]; then
+    kubectl apply -f "$here/kubernetes/health-alerts.yaml"
+fi
 
 if grep -q 'component: object-store' "$file"; then
     echo 'note: the bundled object store is for evaluation. See "A bucket for production" in docs/kubernetes.md.'

@@ -5,7 +5,4 @@ type: application
 version: 0.1.0
 appVersion: 0.1.0
 kubeVersion: ">=1.30.0-0"
-home: https://github.com/skald-logs/skald
-sources:
-  - https://github.com/skald-logs/skald
 keywords: [logs, loki, promtail, logging]

@@ -1,15 +1,24 @@
-# Value names follow Grafana's Loki and Promtail charts. Unknown values and values that would have no effect are
-# rejected.
+# Value names follow Grafana's Loki and Promtail charts. docs/helm-values.md lists the values that every workload accepts,
+# and says how a values file for Loki's chart is treated. A default marked (*) differs for such a file.
 # docs/kubernetes.md describes the layouts. The default is one pod with 7 days of retention on a persistent volume.
 
-# SingleBinary: each pod runs all components. Distributed (or Microservices): one workload per component, behind a gateway.
-deploymentMode: SingleBinary
+# Monolithic (or SingleBinary): each pod runs all components.
+# SimpleScalable: the workloads `write`, `read` and `backend`, behind a gateway.
+# Distributed (or Microservices): one workload per component, behind a gateway.
+# If empty: SimpleScalable if there is a bucket and its workloads are configured, otherwise Monolithic.
+deploymentMode: ""
 
 # Prefix of all object names. Defaults to the release name.
 fullnameOverride: ""
 nameOverride: ""
 
 imagePullSecrets: []
+
+# Added to every object and pod.
+commonLabels: {}
+commonAnnotations: {}
+
+# `extraObjects` takes a list or map of further manifests, as objects or strings. They are rendered as templates.
 
 # Applied to all server pods, in addition to each component's values of the same name.
 global:
@@ -20,6 +29,8 @@ global:
   extraVolumeMounts: []
   # Also applies to the gateway, the collector and the object store.
   priorityClassName: ""
+  # Replaces the registry of every image.
+  imageRegistry: ""
 
 loki:
   # deploy/image.sh builds the image and loads it into a local cluster or pushes it to your registry.
@@ -28,28 +39,32 @@ loki:
     repository: skald
     # Defaults to the chart's appVersion.
     tag: ""
+    # sha256:…, which replaces the tag. Every image accepts it.
+    digest: ""
     pullPolicy: IfNotPresent
-  # Enables multi-tenancy: every request must set the X-Scope-OrgID header.
-  auth_enabled: false
+  # Enables multi-tenancy: every request must set the X-Scope-OrgID header. Default: false (*).
+  auth_enabled: null
   # `replication_factor` defaults to the number of ingesters, capped at 3.
   commonConfig: {}
   storage:
-    # filesystem (one pod only), s3, gcs or azure.
-    type: filesystem
+    # filesystem (one pod only), s3, gcs or azure. If empty: the store of schemaConfig, or s3 if a bucket is named, or filesystem.
+    type: ""
     # `chunks` is the bucket for log tables. `ruler` is an optional bucket for rules.
     bucketNames: {}
-    # Keys: endpoint, region, s3ForcePathStyle, insecure, accessKeyId, secretAccessKey. Instead of inline credentials,
+    # Keys: endpoint, region, s3ForcePathStyle, insecure, sse, http_config, accessKeyId, secretAccessKey. Instead of inline credentials,
     # prefer a workload identity (serviceAccount.annotations), or global.extraEnvFrom with a Secret that contains
     # AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY.
     s3: {}
-    # Keys: accountName, accountKey.
+    # Keys: accountName, accountKey, userAssignedId, endpointSuffix.
     azure: {}
   # Configuration sections (docs/configuration.md). Also accepted: server, distributor, ingester, pattern_ingester,
-  # querier, frontend, query_range, storage_config, tracing, analytics and schemaConfig.
+  # ingester_client, querier, frontend, query_range, storage_config, tracing, analytics and schemaConfig.
   limits_config:
-    retention_period: 168h
+    # Default: 168h (*).
+    retention_period: null
   compactor:
-    retention_enabled: true
+    # Default: true (*).
+    retention_enabled: null
   # For example `alertmanager_url: http://alertmanager-operated.monitoring:9093`.
   rulerConfig: {}
   # `enabled: true` records who read, deleted or changed what (docs/audit.md).
@@ -62,6 +77,18 @@ loki:
   runtimeConfig: {}
   podAnnotations: {}
   podLabels: {}
+  # For all server pods. Set an ID to null to let the cluster assign it.
+  podSecurityContext:
+    runAsNonRoot: true
+    runAsUser: 10001
+    runAsGroup: 10001
+    fsGroup: 10001
+    fsGroupChangePolicy: OnRootMismatch
+    seccompProfile: {type: RuntimeDefault}
+  containerSecurityContext: &containerSecurityContext
+    allowPrivilegeEscalation: false
+    readOnlyRootFilesystem: true
+    capabilities: {drop: [ALL]}
 
 # Tenant used by the collector, the Grafana data source and PrometheusRules, and for all requests if auth_enabled is
 # false.
@@ -111,7 +138,15 @@ gossip:
 serviceAccount:
   create: true
   name: ""
+  # For workload identity, such as eks.amazonaws.com/role-arn.
   annotations: {}
+  labels: {}
+
+rbac:
+  # If false, you provide the roles and their bindings.
+  create: true
+  # Needs no cluster-wide permissions, so there is no collector and the ruler does not load PrometheusRule objects.
+  namespaced: false
 
 # The Service that clients connect to. Its name and ports (3100, and 4317 for OTLP over gRPC) are the same in every layout.
 service:
@@ -119,12 +154,15 @@ service:
   annotations: {}
   # nodePort: 30508
 
-ingress:
+ingress: &ingress
   enabled: false
   ingressClassName: ""
   annotations: {}
   hosts: []
   tls: []
+
+# Gateway API HTTPRoutes, such as `main: {enabled: true, parentRefs: [{name: public}], hostnames: [logs.example.com]}`.
+route: {}
 
 # Restricts ingress traffic only. Egress, such as to object storage and the OIDC provider, is unrestricted.
 networkPolicy:
@@ -133,9 +171,8 @@ networkPolicy:
   # allows all peers.
   clients: []
 
-# Each component also accepts: extraArgs, extraEnv, extraEnvFrom, extraVolumes, extraVolumeMounts, podAnnotations, podLabels,
-# nodeSelector, tolerations, affinity, topologySpreadConstraints, priorityClassName, terminationGracePeriodSeconds, and
-# maxUnavailable for its PodDisruptionBudget. Skald derives its memory budgets from resources.limits.memory.
+# Values for all server workloads, such as nodeSelector. Skald derives its memory budgets from resources.limits.memory.
+defaults: {}
 
 singleBinary:
   replicas: 1
@@ -143,6 +180,7 @@ singleBinary:
     requests: {cpu: 100m, memory: 256Mi}
     limits: {memory: 2Gi}
   persistence:
+    enabled: true
     size: 10Gi
     storageClass: ""
 
@@ -153,6 +191,7 @@ ingester:
     limits: {memory: 2Gi}
   # Must match singleBinary.persistence: the ingesters reuse those volumes when deploymentMode changes.
   persistence:
+    enabled: true
     size: 10Gi
     storageClass: ""
   # Spreads the ingesters, and the replicas of each stream, across zones. Requires Kubernetes 1.35 or later.
@@ -197,8 +236,41 @@ ruler:
   resources:
     requests: {cpu: 50m, memory: 128Mi}
     limits: {memory: 1Gi}
+  # Rule files, as `TENANT: {FILE: TEXT}`, in every mode. They make the ruler API read-only.
+  directories: {}
 
-# An nginx gateway that routes each path to its component. Deployed in Distributed mode, or if `enabled` is true or
+# Distributors and ingesters. `replicas` defaults to 3.
+write:
+  resources:
+    requests: {cpu: 100m, memory: 512Mi}
+    limits: {memory: 2Gi}
+  # Must match singleBinary.persistence and ingester.persistence when deploymentMode changes.
+  persistence:
+    enabled: true
+    size: 10Gi
+    storageClass: ""
+
+# Query frontends and queriers. `replicas` defaults to 2.
+read:
+  resources:
+    requests: {cpu: 100m, memory: 512Mi}
+    limits: {memory: 2Gi}
+  autoscaling: *autoscaling
+
+# Compactors and rulers. `replicas` defaults to 2.
+backend:
+  resources:
+    requests: {cpu: 50m, memory: 256Mi}
+    limits: {memory: 2Gi}
+  autoscaling: *autoscaling
+
+# Pods that run to completion, such as the check before an upgrade.
+jobs:
+  resources:
+    requests: {cpu: 10m, memory: 32Mi}
+    limits: {memory: 256Mi}
+
+# An nginx gateway that routes each path to its component. In Monolithic mode, it runs only if `enabled` is true or
 # basicAuth is enabled.
 gateway:
   replicas: 2
@@ -211,6 +283,23 @@ gateway:
     requests: {cpu: 50m, memory: 64Mi}
     limits: {memory: 256Mi}
   autoscaling: *autoscaling
+  podSecurityContext:
+    runAsNonRoot: true
+    runAsUser: 101
+    runAsGroup: 101
+    fsGroup: 101
+    fsGroupChangePolicy: OnRootMismatch
+    seccompProfile: {type: RuntimeDefault}
+  containerSecurityContext: *containerSecurityContext
+  # The Service RELEASE-gateway exists in every mode, with or without gateway pods.
+  service:
+    type: ClusterIP
+    port: 80
+  ingress: *ingress
+  route: {}
+  nginxConfig:
+    httpSnippet: ""
+    serverSnippet: ""
   basicAuth:
     enabled: false
     username: ""
@@ -231,8 +320,22 @@ objectStore:
     requests: {cpu: 100m, memory: 256Mi}
     limits: {memory: 2Gi}
   persistence:
+    enabled: true
     size: 50Gi
     storageClass: ""
+  podSecurityContext:
+    runAsNonRoot: true
+    runAsUser: 10001
+    runAsGroup: 10001
+    fsGroup: 10001
+    fsGroupChangePolicy: OnRootMismatch
+    seccompProfile: {type: RuntimeDefault}
+  containerSecurityContext: *containerSecurityContext
+  # The container that exposes the S3 port. It runs gateway.image.
+  proxy:
+    resources:
+      requests: {cpu: 10m, memory: 16Mi}
+      limits: {memory: 128Mi}
   accessKeyId: skald
   # Generated in the cluster if empty.
   secretAccessKey: ""
@@ -240,20 +343,26 @@ objectStore:
 monitoring:
   # Namespace of Prometheus and Grafana.
   namespace: monitoring
+  # The address of docs/runbooks.md. If set, each health alert gets a runbook_url annotation.
+  runbookUrl: ""
   # The sidecars of Grafana's chart discover the dashboards and the data source by these labels.
   dashboards:
     enabled: true
     labels:
       grafana_dashboard: "1"
   datasource:
-    enabled: true
+    # Default: true (*).
+    enabled: null
     labels:
       grafana_datasource: "1"
     # Query with the identity of the Grafana user instead of clientAuth. Grafana must use the provider of auth.oidc.
     oauthPassThru: false
   # PrometheusRules with LogQL alerts on the ML platform's logs, evaluated by Skald.
   rules:
-    enabled: true
+    # Default: true (*).
+    enabled: null
+    # Stores the rules through the ruler API, with a Job. The kubectl manifests use this, because they cannot rely on a CRD.
+    useApi: false
     labels: {}
   # A PrometheusRule with Skald's health alerts, evaluated by Prometheus. `labels` must match Prometheus's ruleSelector.
   alerts:
@@ -267,10 +376,52 @@ monitoring:
   # Deploys Grafana (NodePort 30504, login admin/admin) and Prometheus. Intended for test clusters.
   stack:
     enabled: false
+    grafana:
+      image:
+        registry: docker.io
+        repository: grafana/grafana
+        tag: 13.3.1
+        pullPolicy: IfNotPresent
+      resources:
+        requests: {cpu: 50m, memory: 128Mi}
+        limits: {memory: 512Mi}
+      podSecurityContext:
+        runAsNonRoot: true
+        runAsUser: 472
+        runAsGroup: 472
+        fsGroup: 472
+        fsGroupChangePolicy: OnRootMismatch
+        seccompProfile: {type: RuntimeDefault}
+      containerSecurityContext:
+        allowPrivilegeEscalation: false
+        capabilities: {drop: [ALL]}
+    prometheus:
+      image:
+        registry: docker.io
+        repository: prom/prometheus
+        tag: v3.5.0
+        pullPolicy: IfNotPresent
+      resources:
+        requests: {cpu: 50m, memory: 128Mi}
+        limits: {memory: 512Mi}
+      podSecurityContext:
+        runAsNonRoot: true
+        runAsUser: 65534
+        runAsGroup: 65534
+        fsGroup: 65534
+        fsGroupChangePolicy: OnRootMismatch
+        seccompProfile: {type: RuntimeDefault}
+      containerSecurityContext: *containerSecurityContext
 
-# The collector. It also accepts the pod settings of the components above.
+# The collector.
 promtail:
-  enabled: true
+  # Default: true (*). Disable it to use another agent (docs/agents.md).
+  enabled: null
+  podSecurityContext:
+    # Container log files are owned by root.
+    runAsUser: 0
+    seccompProfile: {type: RuntimeDefault}
+  containerSecurityContext: *containerSecurityContext
   resources:
     requests: {cpu: 25m, memory: 64Mi}
     limits: {cpu: 100m, memory: 128Mi}

@@ -14,6 +14,9 @@ kind: ServiceAccount
 metadata:
   name: grafana
   namespace: monitoring
+  labels:
+    app.kubernetes.io/instance: loki
+    app.kubernetes.io/name: skald
 ---
 # Source: skald/templates/monitoring-stack.yaml
 apiVersion: v1
@@ -21,6 +24,9 @@ kind: ServiceAccount
 metadata:
   name: prometheus
   namespace: monitoring
+  labels:
+    app.kubernetes.io/instance: loki
+    app.kubernetes.io/name: skald
 ---
 # Source: skald/templates/monitoring-stack.yaml
 apiVersion: v1
@@ -28,6 +34,9 @@ kind: Secret
 metadata:
   name: grafana-datasources
   namespace: monitoring
+  labels:
+    app.kubernetes.io/instance: loki
+    app.kubernetes.io/name: skald
 stringData:
   datasources.yaml: |
     apiVersion: 1
@@ -54,6 +63,9 @@ kind: ConfigMap
 metadata:
   name: grafana-dashboards
   namespace: monitoring
+  labels:
+    app.kubernetes.io/instance: loki
+    app.kubernetes.io/name: skald
 data:
   collector.json: |
     {
@@ -407,7 +419,7 @@ data:
           "targets": [
             {
               "refId": "A",
-              "expr": "rate(process_cpu_seconds_total{job=~\"$job\"}[$__rate_interval])",
+              "expr": "rate(process_cpu_seconds_total{job=~\"$job\"}[$__rate_interval]) and on (job, instance) promtail_build_info",
               "legendFormat": "{{instance}}"
             }
           ],
@@ -451,7 +463,7 @@ data:
           "targets": [
             {
               "refId": "A",
-              "expr": "process_resident_memory_bytes{job=~\"$job\"}",
+              "expr": "process_resident_memory_bytes{job=~\"$job\"} and on (job, instance) promtail_build_info",
               "legendFormat": "{{instance}}"
             }
           ],
@@ -1683,7 +1695,7 @@ data:
           "targets": [
             {
               "refId": "A",
-              "expr": "rate(process_cpu_seconds_total{job=~\"$job\"}[$__rate_interval])",
+              "expr": "rate(process_cpu_seconds_total{job=~\"$job\"}[$__rate_interval]) and on (job, instance) loki_build_info{product=\"skald\"}",
               "legendFormat": "{{instance}}"
             }
           ],
@@ -1727,7 +1739,7 @@ data:
           "targets": [
             {
               "refId": "A",
-              "expr": "process_resident_memory_bytes{job=~\"$job\"}",
+              "expr": "process_resident_memory_bytes{job=~\"$job\"} and on (job, instance) loki_build_info{product=\"skald\"}",
               "legendFormat": "{{instance}}"
             }
           ],
@@ -1802,205 +1814,258 @@ kind: ConfigMap
 metadata:
   name: prometheus-config
   namespace: monitoring
+  labels:
+    app.kubernetes.io/instance: loki
+    app.kubernetes.io/name: skald
 data:
   alerts.yaml: |
-    # Prometheus alerts on Skald's health. The first four correspond to Loki's standard alerts and use the same metrics.
-    # Tests: skald.test.yaml (promtool test rules).
     groups:
     - name: skald
       rules:
       - alert: SkaldRequestErrors
+        annotations:
+          runbook: docs/runbooks.md#skaldrequesterrors
+          summary: '{{ $labels.job }} {{ $labels.route }}: {{ printf "%.0f" $value }}%
+            of requests are failing'
         expr: |
           100 * sum by (namespace, job, route) (rate(loki_request_duration_seconds_count{status_code=~"5.."}[5m]))
             / sum by (namespace, job, route) (rate(loki_request_duration_seconds_count[5m])) > 10
         for: 15m
-        labels: {severity: critical}
-        annotations:
-          summary: "{{ $labels.job }} {{ $labels.route }}: {{ printf \"%.0f\" $value }}% of requests are failing"
-          runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldrequesterrors
+        labels:
+          severity: critical
       - alert: SkaldRequestLatency
+        annotations:
+          runbook: docs/runbooks.md#skaldrequestlatency
+          summary: '{{ $labels.job }} {{ $labels.route }}: p99 latency is {{ printf "%.1f"
+            $value }} s'
         expr: |
           histogram_quantile(0.99, sum by (namespace, job, route, le)
             (rate(loki_request_duration_seconds_bucket{route!~"(?i).*tail.*"}[5m]))) > 1
         for: 15m
-        labels: {severity: warning}
-        annotations:
-          summary: "{{ $labels.job }} {{ $labels.route }}: p99 latency is {{ printf \"%.1f\" $value }} s"
-          runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldrequestlatency
+        labels:
+          severity: warning
       - alert: SkaldPanics
+        annotations:
+          runbook: docs/runbooks.md#skaldpanics
+          summary: '{{ $labels.job }}: Skald panicked; search its log for panic'
         expr: sum by (namespace, job) (increase(loki_panic_total[10m])) > 0
-        labels: {severity: critical}
-        annotations:
-          summary: "{{ $labels.job }}: Skald panicked; search its log for panic"
-          runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldpanics
+        labels:
+          severity: critical
       - alert: SkaldCompactorNotRunning
-        expr: time() - max(loki_boltdb_shipper_compact_tables_operation_last_successful_run_timestamp_seconds) > 3 * 3600
-        for: 1h
-        labels: {severity: critical}
         annotations:
-          summary: Compaction has not succeeded for 3 hours; queries slow down and retention is not applied
-          runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldcompactornotrunning
+          runbook: docs/runbooks.md#skaldcompactornotrunning
+          summary: Compaction has not succeeded for 3 hours; queries slow down and retention
+            is not applied
+        expr: time() - max(loki_boltdb_shipper_compact_tables_operation_last_successful_run_timestamp_seconds)
+          > 3 * 3600
+        for: 1h
+        labels:
+          severity: critical
       - alert: SkaldEntriesRejected
+        annotations:
+          runbook: docs/runbooks.md#skaldentriesrejected
+          summary: 'tenant {{ $labels.tenant }}: entries are being rejected: {{ $labels.reason
+            }}'
         expr: sum by (tenant, reason) (rate(loki_discarded_samples_total[5m])) > 0
         for: 15m
-        labels: {severity: warning}
-        annotations:
-          summary: "tenant {{ $labels.tenant }}: entries are being rejected: {{ $labels.reason }}"
-          runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldentriesrejected
+        labels:
+          severity: warning
       - alert: SkaldMemoryRejections
-        expr: sum by (namespace, job) (rate(skald_ingester_memory_rejections_total[5m])) > 0
-        for: 10m
-        labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.job }}: pushes are being rejected because ingester.memory_budget is exhausted"
-          runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldmemoryrejections
+          runbook: docs/runbooks.md#skaldmemoryrejections
+          summary: '{{ $labels.job }}: pushes are being rejected because ingester.memory_budget
+            is exhausted'
+        expr: sum by (namespace, job) (rate(skald_ingester_memory_rejections_total[5m]))
+          > 0
+        for: 10m
+        labels:
+          severity: warning
       - alert: SkaldAlertingStalled
+        annotations:
+          runbook: docs/runbooks.md#skaldalertingstalled
+          summary: '{{ $labels.job }}: the ruler cannot query logs or read its rules,
+            so alerts on logs cannot start or end'
         expr: |
           max by (namespace, job, user) (skald_ruler_group_stalled_seconds) > 90
             or max by (namespace, job) (min_over_time(increase(skald_ruler_sync_failures_total[2m])[150s:30s])) > 0
         for: 1m
-        labels: {severity: critical}
-        annotations:
-          summary: "{{ $labels.job }}: the ruler cannot query logs or read its rules, so alerts on logs cannot start or end"
-          runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldalertingstalled
+        labels:
+          severity: critical
       - alert: SkaldRulesNotLoaded
+        annotations:
+          runbook: docs/runbooks.md#skaldrulesnotloaded
+          summary: '{{ $labels.job }}: some rules cannot be loaded, and may not be evaluated'
         expr: min by (namespace, job) (loki_ruler_config_last_reload_successful) == 0
         for: 10m
-        labels: {severity: warning}
-        annotations:
-          summary: "{{ $labels.job }}: some rules cannot be loaded, and may not be evaluated"
-          runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldrulesnotloaded
+        labels:
+          severity: warning
       - alert: SkaldRulesFail
-        expr: sum by (user, rule_group) (rate(loki_prometheus_rule_evaluation_failures_total[5m])) > 0
+        annotations:
+          runbook: docs/runbooks.md#skaldrulesfail
+          summary: '{{ $labels.rule_group }}: rule evaluations are failing; see /prometheus/api/v1/rules
+            for the error'
+        expr: sum by (user, rule_group) (rate(loki_prometheus_rule_evaluation_failures_total[5m]))
+          > 0
         for: 10m
-        labels: {severity: warning}
-        annotations:
-          summary: "{{ $labels.rule_group }}: rule evaluations are failing; see /prometheus/api/v1/rules for the error"
-          runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldrulesfail
+        labels:
+          severity: warning
       - alert: SkaldRulesMissed
-        expr: sum by (user, rule_group) (increase(loki_prometheus_rule_group_iterations_missed_total[10m])) > 0
-        labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.rule_group }}: rule evaluations were missed, so alerts may not have fired"
-          runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldrulesmissed
+          runbook: docs/runbooks.md#skaldrulesmissed
+          summary: '{{ $labels.rule_group }}: rule evaluations were missed, so alerts
+            may not have fired'
+        expr: sum by (user, rule_group) (increase(loki_prometheus_rule_group_iterations_missed_total[10m]))
+          > 0
+        labels:
+          severity: warning
       - alert: SkaldAlertDeliveryFailing
-        expr: sum by (user, alertmanager) (rate(loki_prometheus_notifications_errors_total[5m])) > 0
+        annotations:
+          runbook: docs/runbooks.md#skaldalertdeliveryfailing
+          summary: '{{ $labels.alertmanager }}: sending alerts to this Alertmanager is
+            failing'
+        expr: sum by (user, alertmanager) (rate(loki_prometheus_notifications_errors_total[5m]))
+          > 0
         for: 5m
-        labels: {severity: critical}
-        annotations:
-          summary: "{{ $labels.alertmanager }}: sending alerts to this Alertmanager is failing"
-          runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldalertdeliveryfailing
+        labels:
+          severity: critical
       - alert: SkaldCorruptObjects
-        expr: sum by (namespace, job) (increase(skald_storage_corruptions_total{kind!="day_index"}[1h])) > 0
-        labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.job }}: stored objects are missing or corrupt; run skald table check"
-          runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldcorruptobjects
+          runbook: docs/runbooks.md#skaldcorruptobjects
+          summary: '{{ $labels.job }}: stored objects are missing or corrupt; run skald
+            table check'
+        expr: sum by (namespace, job) (increase(skald_storage_corruptions_total{kind!="day_index"}[1h]))
+          > 0
+        labels:
+          severity: critical
       - alert: SkaldQuarantinedBlocks
+        annotations:
+          runbook: docs/runbooks.md#skaldquarantinedblocks
+          summary: '{{ $labels.job }}: unreferenced blocks contain entries that are missing
+            from their table; run skald table check'
         expr: max by (namespace, job) (skald_compactor_quarantined_files) > 0
-        labels: {severity: critical}
-        annotations:
-          summary: "{{ $labels.job }}: unreferenced blocks contain entries that are missing from their table; run skald table check"
-          runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldquarantinedblocks
+        labels:
+          severity: critical
       - alert: SkaldClockJumped
-        expr: max by (namespace, job) (skald_retention_clock_jump_seconds) > 0
-        labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.job }}: the clock jumped forward; retention is paused"
-          runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldclockjumped
+          runbook: docs/runbooks.md#skaldclockjumped
+          summary: '{{ $labels.job }}: the clock jumped forward; retention is paused'
+        expr: max by (namespace, job) (skald_retention_clock_jump_seconds) > 0
+        labels:
+          severity: critical
       - alert: SkaldDuplicateProcesses
+        annotations:
+          runbook: docs/runbooks.md#skaldduplicateprocesses
+          summary: '{{ $labels.job }}: two processes use the same store or ingester name;
+            stop one of them'
         expr: max by (namespace, job) (skald_duplicate_processes) > 0
         for: 3m
-        labels: {severity: critical}
-        annotations:
-          summary: "{{ $labels.job }}: two processes use the same store or ingester name; stop one of them"
-          runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldduplicateprocesses
+        labels:
+          severity: critical
       - alert: SkaldProcessDown
+        annotations:
+          runbook: docs/runbooks.md#skaldprocessdown
+          summary: '{{ $labels.job }} {{ $labels.instance }}: Skald is down'
         expr: |
           up == 0 and on (namespace, job, instance) max_over_time(loki_build_info{product="skald"}[6h])
             or max by (namespace, job) (max_over_time(loki_build_info{product="skald"}[6h])) unless on (namespace, job) up
         for: 5m
-        labels: {severity: critical}
-        annotations:
-          summary: "{{ $labels.job }} {{ $labels.instance }}: Skald is down"
-          runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldprocessdown
+        labels:
+          severity: critical
       - alert: SkaldRoleMissing
+        annotations:
+          runbook: docs/runbooks.md#skaldrolemissing
+          summary: the cluster has no {{ $labels.role }}
         expr: |
           max by (namespace, role) (skald_cluster_members) == 0
             and max by (namespace, role) (max_over_time(skald_cluster_members[6h])) > 0
             or max by (namespace, role) (skald_cluster_members{role=~"querier|compactor"}) == 0
         for: 3m
-        labels: {severity: critical}
-        annotations:
-          summary: "the cluster has no {{ $labels.role }}"
-          runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldrolemissing
+        labels:
+          severity: critical
       - alert: SkaldIngesterMissing
+        annotations:
+          runbook: docs/runbooks.md#skaldingestermissing
+          summary: '{{ $value }} ingesters with unflushed entries are missing from the
+            ring'
         expr: max by (namespace) (skald_cluster_missing_ingesters) > 0
         for: 3m
-        labels: {severity: critical}
-        annotations:
-          summary: "{{ $value }} ingesters with unflushed entries are missing from the ring"
-          runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldingestermissing
+        labels:
+          severity: critical
       - alert: SkaldDiskFilling
+        annotations:
+          runbook: docs/runbooks.md#skalddiskfilling
+          summary: '{{ $labels.instance }}: the disk is {{ printf "%.0f" $value }}% full'
         expr: 100 * loki_storage_bytes_used / loki_storage_bytes_total > 85
         for: 10m
-        labels: {severity: warning}
-        annotations:
-          summary: "{{ $labels.instance }}: the disk is {{ printf \"%.0f\" $value }}% full"
-          runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skalddiskfilling
+        labels:
+          severity: warning
       - alert: SkaldFlushesFail
-        expr: sum by (namespace, job, instance) (rate(skald_ingester_flushes_total{outcome="error"}[5m])) > 0
+        annotations:
+          runbook: docs/runbooks.md#skaldflushesfail
+          summary: '{{ $labels.instance }}: flushes are failing; pushes will be rejected
+            once the ingester''s memory budget is exhausted'
+        expr: sum by (namespace, job, instance) (rate(skald_ingester_flushes_total{outcome="error"}[5m]))
+          > 0
         for: 10m
-        labels: {severity: critical}
-        annotations:
-          summary: "{{ $labels.instance }}: flushes are failing; pushes will be rejected once the ingester's memory budget is exhausted"
-          runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldflushesfail
+        labels:
+          severity: critical
       - alert: SkaldAuditEventsDropped
-        expr: sum by (namespace, job, instance, class) (increase(skald_audit_events_dropped_total[15m])) > 0
-        labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }}: audit events of the class {{ $labels.class }} were not stored"
-          runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldauditeventsdropped
+          runbook: docs/runbooks.md#skaldauditeventsdropped
+          summary: '{{ $labels.instance }}: audit events of the class {{ $labels.class
+            }} were not stored'
+        expr: sum by (namespace, job, instance, class) (increase(skald_audit_events_dropped_total[15m]))
+          > 0
+        labels:
+          severity: critical
       - alert: SkaldUsersFileInvalid
+        annotations:
+          runbook: docs/runbooks.md#skaldusersfileinvalid
+          summary: '{{ $labels.instance }}: auth.file failed to reload, so revoked access
+            still applies'
         expr: skald_auth_file_last_reload_successful == 0
         for: 2m
-        labels: {severity: critical}
-        annotations:
-          summary: "{{ $labels.instance }}: auth.file failed to reload, so revoked access still applies"
-          runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldusersfileinvalid
+        labels:
+          severity: critical
       - alert: SkaldOverridesInvalid
-        expr: loki_runtime_config_last_reload_successful == 0 or skald_runtime_config_invalid_tenants > 0
-        for: 5m
-        labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }}: runtime_config.file is invalid, so changed limits do not apply"
-          runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldoverridesinvalid
+          runbook: docs/runbooks.md#skaldoverridesinvalid
+          summary: '{{ $labels.instance }}: runtime_config.file is invalid, so changed
+            limits do not apply'
+        expr: loki_runtime_config_last_reload_successful == 0 or skald_runtime_config_invalid_tenants
+          > 0
+        for: 5m
+        labels:
+          severity: warning
       - alert: SkaldCollectorDown
+        annotations:
+          runbook: docs/runbooks.md#skaldcollectordown
+          summary: '{{ $labels.instance }}: the collector is down'
         expr: up == 0 and on (namespace, job, instance) max_over_time(promtail_build_info{product="skald-collector"}[6h])
         for: 5m
-        labels: {severity: warning}
-        annotations:
-          summary: "{{ $labels.instance }}: the collector is down"
-          runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldcollectordown
+        labels:
+          severity: warning
       - alert: SkaldCollectorStalled
-        # Lines wait in their files, or a client sends nothing, or it keeps retrying some that it has spooled.
+        annotations:
+          runbook: docs/runbooks.md#skaldcollectorstalled
+          summary: '{{ $labels.instance }}: the collector cannot deliver entries'
         expr: |
           max without (host) (
             skald_collector_oldest_unacknowledged_seconds > 300
               or min_over_time(skald_collector_backlog_entries[5m]) > 0 unless rate(promtail_sent_entries_total[5m]) > 0
               or min_over_time(skald_collector_spool_bytes[5m]) > 0 and ignoring (tenant) rate(promtail_batch_retries_total[5m]) > 0)
         for: 5m
-        labels: {severity: warning}
-        annotations:
-          summary: "{{ $labels.instance }}: the collector cannot deliver entries"
-          runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldcollectorstalled
+        labels:
+          severity: warning
       - alert: SkaldCollectorDropsEntries
-        expr: sum by (namespace, job, instance, reason) (increase(promtail_dropped_entries_total[15m])) > 0
-        labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }}: the collector has dropped entries: {{ $labels.reason }}"
-          runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldcollectordropsentries
-    
+          runbook: docs/runbooks.md#skaldcollectordropsentries
+          summary: '{{ $labels.instance }}: the collector has dropped entries: {{ $labels.reason
+            }}'
+        expr: sum by (namespace, job, instance, reason) (increase(promtail_dropped_entries_total[15m]))
+          > 0
+        labels:
+          severity: critical
   prometheus.yaml: |
     global:
       scrape_interval: 15s
@@ -2035,6 +2100,9 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
   name: prometheus-pods
+  labels:
+    app.kubernetes.io/instance: loki
+    app.kubernetes.io/name: skald
 rules:
   - apiGroups: [""]
     resources: [pods]
@@ -2045,6 +2113,9 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding
 metadata:
   name: prometheus-pods
+  labels:
+    app.kubernetes.io/instance: loki
+    app.kubernetes.io/name: skald
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: ClusterRole
@@ -2062,6 +2133,8 @@ metadata:
   namespace: monitoring
   labels:
     app: grafana
+    app.kubernetes.io/instance: loki
+    app.kubernetes.io/name: skald
 spec:
   type: NodePort
   selector:
@@ -2080,6 +2153,8 @@ metadata:
   namespace: monitoring
   labels:
     app: prometheus
+    app.kubernetes.io/instance: loki
+    app.kubernetes.io/name: skald
 spec:
   selector:
     app: prometheus
@@ -2096,8 +2171,12 @@ metadata:
   namespace: monitoring
   labels:
     app: grafana
+    app.kubernetes.io/instance: loki
+    app.kubernetes.io/name: skald
 spec:
   replicas: 1
+  strategy:
+    type: RollingUpdate
   selector:
     matchLabels:
       app: grafana
@@ -2105,46 +2184,55 @@ spec:
     metadata:
       labels:
         app: grafana
+        app.kubernetes.io/instance: loki
+        app.kubernetes.io/name: skald
       annotations:
         checksum/config: 6f470108049eb478e8edae0020a14e52bb87b490c237dae12655dcb928b12a86
     spec:
-      serviceAccountName: grafana
       automountServiceAccountToken: false
+      enableServiceLinks: false
       securityContext:
+        fsGroup: 472
+        fsGroupChangePolicy: OnRootMismatch
+        runAsGroup: 472
         runAsNonRoot: true
         runAsUser: 472
-        runAsGroup: 472
-        fsGroup: 472
         seccompProfile:
           type: RuntimeDefault
+      serviceAccountName: grafana
       containers:
         - name: grafana
-          image: grafana/grafana:12.1.0
-          env:
-            - name: GF_ANALYTICS_REPORTING_ENABLED
-              value: "false"
-          ports:
-            - name: http
-              containerPort: 3000
+          image: docker.io/grafana/grafana:13.3.1
+          imagePullPolicy: IfNotPresent
+          livenessProbe:
+            initialDelaySeconds: 60
+            tcpSocket:
+              port: http
           readinessProbe:
             httpGet:
               path: /api/health
               port: http
             periodSeconds: 5
-          livenessProbe:
-            tcpSocket:
-              port: http
-            initialDelaySeconds: 60
           resources:
+            limits:
+              memory: 512Mi
             requests:
               cpu: 50m
               memory: 128Mi
-            limits:
-              memory: 512Mi
           securityContext:
             allowPrivilegeEscalation: false
             capabilities:
-              drop: ["ALL"]
+              drop:
+              - ALL
+          env:
+            - name: GF_ANALYTICS_REPORTING_ENABLED
+              value: "false"
+            # A failed update of the bundled Loki plugin removes the data source: https://github.com/grafana/grafana/issues/132528
+            - name: GF_PLUGINS_PREINSTALL_AUTO_UPDATE
+              value: "false"
+          ports:
+            - name: http
+              containerPort: 3000
           volumeMounts:
             - name: datasources
               mountPath: /etc/grafana/provisioning/datasources
@@ -2159,8 +2247,8 @@ spec:
         - name: dashboards
           configMap:
             name: grafana-dashboards
-        - name: data
-          emptyDir: {}
+        - emptyDir: {}
+          name: data
 ---
 # Source: skald/templates/monitoring-stack.yaml
 apiVersion: apps/v1
@@ -2170,6 +2258,8 @@ metadata:
   namespace: monitoring
   labels:
     app: prometheus
+    app.kubernetes.io/instance: loki
+    app.kubernetes.io/name: skald
 spec:
   replicas: 1
   strategy:
@@ -2181,18 +2271,48 @@ spec:
     metadata:
       labels:
         app: prometheus
+        app.kubernetes.io/instance: loki
+        app.kubernetes.io/name: skald
+      annotations:
+        {}
     spec:
-      serviceAccountName: prometheus
+      automountServiceAccountToken: true
+      enableServiceLinks: false
       securityContext:
+        fsGroup: 65534
+        fsGroupChangePolicy: OnRootMismatch
+        runAsGroup: 65534
         runAsNonRoot: true
         runAsUser: 65534
-        runAsGroup: 65534
-        fsGroup: 65534
         seccompProfile:
           type: RuntimeDefault
+      serviceAccountName: prometheus
       containers:
         - name: prometheus
-          image: prom/prometheus:v3.5.0
+          image: docker.io/prom/prometheus:v3.5.0
+          imagePullPolicy: IfNotPresent
+          livenessProbe:
+            httpGet:
+              path: /-/healthy
+              port: http
+            initialDelaySeconds: 30
+          readinessProbe:
+            httpGet:
+              path: /-/ready
+              port: http
+            periodSeconds: 5
+          resources:
+            limits:
+              memory: 512Mi
+            requests:
+              cpu: 50m
+              memory: 128Mi
+          securityContext:
+            allowPrivilegeEscalation: false
+            capabilities:
+              drop:
+              - ALL
+            readOnlyRootFilesystem: true
           args:
             - --config.file=/etc/prometheus/prometheus.yaml
             - --storage.tsdb.path=/prometheus
@@ -2200,27 +2320,6 @@ spec:
           ports:
             - name: http
               containerPort: 9090
-          readinessProbe:
-            httpGet:
-              path: /-/ready
-              port: http
-            periodSeconds: 5
-          livenessProbe:
-            httpGet:
-              path: /-/healthy
-              port: http
-            initialDelaySeconds: 30
-          resources:
-            requests:
-              cpu: 50m
-              memory: 128Mi
-            limits:
-              memory: 512Mi
-          securityContext:
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities:
-              drop: ["ALL"]
           volumeMounts:
             - name: config
               mountPath: /etc/prometheus
@@ -2230,5 +2329,5 @@ spec:
         - name: config
           configMap:
             name: prometheus-config
-        - name: data
-          emptyDir: {}
+        - emptyDir: {}
+          name: data

@@ -35,14 +35,14 @@ tests:
     - exp_labels: {severity: critical, job: skald, route: loki_api_v1_push}
       exp_annotations:
         summary: "skald loki_api_v1_push: 20% of requests are failing"
-        runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldrequesterrors
+        runbook: docs/runbooks.md#skaldrequesterrors
   - eval_time: 30m
     alertname: SkaldRequestLatency
     exp_alerts:
     - exp_labels: {severity: warning, job: skald, route: loki_api_v1_query}
       exp_annotations:
         summary: "skald loki_api_v1_query: p99 latency is 4.6 s"
-        runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldrequestlatency
+        runbook: docs/runbooks.md#skaldrequestlatency
   - {eval_time: 15m, alertname: SkaldPanics}
   - eval_time: 25m
     alertname: SkaldPanics
@@ -50,7 +50,7 @@ tests:
     - exp_labels: {severity: critical, job: skald}
       exp_annotations:
         summary: "skald: Skald panicked; search its log for panic"
-        runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldpanics
+        runbook: docs/runbooks.md#skaldpanics
   - {eval_time: 2h, alertname: SkaldCompactorNotRunning}
   - eval_time: 5h
     alertname: SkaldCompactorNotRunning
@@ -58,42 +58,42 @@ tests:
     - exp_labels: {severity: critical}
       exp_annotations:
         summary: Compaction has not succeeded for 3 hours; queries slow down and retention is not applied
-        runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldcompactornotrunning
+        runbook: docs/runbooks.md#skaldcompactornotrunning
   - eval_time: 30m
     alertname: SkaldEntriesRejected
     exp_alerts:
     - exp_labels: {severity: warning, tenant: t, reason: rate_limited}
       exp_annotations:
         summary: "tenant t: entries are being rejected: rate_limited"
-        runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldentriesrejected
+        runbook: docs/runbooks.md#skaldentriesrejected
   - eval_time: 30m
     alertname: SkaldMemoryRejections
     exp_alerts:
     - exp_labels: {severity: warning, job: skald}
       exp_annotations:
         summary: "skald: pushes are being rejected because ingester.memory_budget is exhausted"
-        runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldmemoryrejections
+        runbook: docs/runbooks.md#skaldmemoryrejections
   - eval_time: 30m
     alertname: SkaldRulesFail
     exp_alerts:
     - exp_labels: {severity: warning, user: t, rule_group: g}
       exp_annotations:
         summary: "g: rule evaluations are failing; see /prometheus/api/v1/rules for the error"
-        runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldrulesfail
+        runbook: docs/runbooks.md#skaldrulesfail
   - eval_time: 25m
     alertname: SkaldRulesMissed
     exp_alerts:
     - exp_labels: {severity: warning, user: t, rule_group: g}
       exp_annotations:
         summary: "g: rule evaluations were missed, so alerts may not have fired"
-        runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldrulesmissed
+        runbook: docs/runbooks.md#skaldrulesmissed
   - eval_time: 30m
     alertname: SkaldAlertDeliveryFailing
     exp_alerts:
     - exp_labels: {severity: critical, user: t, alertmanager: "http://a"}
       exp_annotations:
         summary: "http://a: sending alerts to this Alertmanager is failing"
-        runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldalertdeliveryfailing
+        runbook: docs/runbooks.md#skaldalertdeliveryfailing
 - interval: 1m
   input_series:
   - series: 'skald_storage_corruptions_total{job="skald"}'
@@ -111,28 +111,28 @@ tests:
     - exp_labels: {job: skald, severity: critical}
       exp_annotations:
         summary: "skald: stored objects are missing or corrupt; run skald table check"
-        runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldcorruptobjects
+        runbook: docs/runbooks.md#skaldcorruptobjects
   - eval_time: 15m
     alertname: SkaldQuarantinedBlocks
     exp_alerts:
     - exp_labels: {job: skald, severity: critical}
       exp_annotations:
         summary: "skald: unreferenced blocks contain entries that are missing from their table; run skald table check"
-        runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldquarantinedblocks
+        runbook: docs/runbooks.md#skaldquarantinedblocks
   - eval_time: 15m
     alertname: SkaldClockJumped
     exp_alerts:
     - exp_labels: {job: skald, severity: critical}
       exp_annotations:
         summary: "skald: the clock jumped forward; retention is paused"
-        runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldclockjumped
+        runbook: docs/runbooks.md#skaldclockjumped
   - eval_time: 15m
     alertname: SkaldDuplicateProcesses
     exp_alerts:
     - exp_labels: {job: skald, severity: critical}
       exp_annotations:
         summary: "skald: two processes use the same store or ingester name; stop one of them"
-        runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldduplicateprocesses
+        runbook: docs/runbooks.md#skaldduplicateprocesses
 - interval: 1m
   input_series:
   - series: 'up{job="skald", instance="a"}'
@@ -170,11 +170,11 @@ tests:
     - exp_labels: {severity: critical, job: skald, instance: a}
       exp_annotations:
         summary: "skald a: Skald is down"
-        runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldprocessdown
+        runbook: docs/runbooks.md#skaldprocessdown
     - exp_labels: {severity: critical, job: gone}
       exp_annotations:
         summary: "gone : Skald is down"
-        runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldprocessdown
+        runbook: docs/runbooks.md#skaldprocessdown
   - {eval_time: 5m, alertname: SkaldDiskFilling}
   - eval_time: 20m
     alertname: SkaldDiskFilling
@@ -182,7 +182,7 @@ tests:
     - exp_labels: {severity: warning, instance: a}
       exp_annotations:
         summary: "a: the disk is 90% full"
-        runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skalddiskfilling
+        runbook: docs/runbooks.md#skalddiskfilling
   - {eval_time: 5m, alertname: SkaldFlushesFail}
   - eval_time: 20m
     alertname: SkaldFlushesFail
@@ -190,7 +190,7 @@ tests:
     - exp_labels: {severity: critical, instance: a}
       exp_annotations:
         summary: "a: flushes are failing; pushes will be rejected once the ingester's memory budget is exhausted"
-        runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldflushesfail
+        runbook: docs/runbooks.md#skaldflushesfail
   - {eval_time: 5m, alertname: SkaldCollectorDown}
   - eval_time: 20m
     alertname: SkaldCollectorDown
@@ -198,7 +198,7 @@ tests:
     - exp_labels: {severity: warning, job: collector, instance: d}
       exp_annotations:
         summary: "d: the collector is down"
-        runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldcollectordown
+        runbook: docs/runbooks.md#skaldcollectordown
   - {eval_time: 5m, alertname: SkaldCollectorStalled}
   - eval_time: 20m
     alertname: SkaldCollectorStalled
@@ -206,7 +206,7 @@ tests:
     - exp_labels: {severity: warning, instance: d}
       exp_annotations:
         summary: "d: the collector cannot deliver entries"
-        runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldcollectorstalled
+        runbook: docs/runbooks.md#skaldcollectorstalled
   - {eval_time: 5m, alertname: SkaldCollectorDropsEntries}
   - eval_time: 20m
     alertname: SkaldCollectorDropsEntries
@@ -214,7 +214,7 @@ tests:
     - exp_labels: {severity: critical, instance: d, reason: rate_limited}
       exp_annotations:
         summary: "d: the collector has dropped entries: rate_limited"
-        runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldcollectordropsentries
+        runbook: docs/runbooks.md#skaldcollectordropsentries
 - interval: 1m
   input_series:
   - series: 'skald_audit_events_dropped_total{instance="a", class="read"}'
@@ -227,7 +227,7 @@ tests:
     - exp_labels: {severity: critical, instance: a, class: read}
       exp_annotations:
         summary: "a: audit events of the class read were not stored"
-        runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldauditeventsdropped
+        runbook: docs/runbooks.md#skaldauditeventsdropped
 - interval: 1m
   input_series:
   - series: 'skald_auth_file_last_reload_successful{instance="a"}'
@@ -240,7 +240,7 @@ tests:
     - exp_labels: {severity: critical, instance: a}
       exp_annotations:
         summary: "a: auth.file failed to reload, so revoked access still applies"
-        runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldusersfileinvalid
+        runbook: docs/runbooks.md#skaldusersfileinvalid
 - interval: 1m
   input_series:
   - {series: 'skald_ruler_group_stalled_seconds{job="skald", rule_group="g"}', values: "0+60x20"}
@@ -258,35 +258,35 @@ tests:
     - exp_labels: {severity: critical, job: skald}
       exp_annotations:
         summary: "skald: the ruler cannot query logs or read its rules, so alerts on logs cannot start or end"
-        runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldalertingstalled
+        runbook: docs/runbooks.md#skaldalertingstalled
   - eval_time: 12m
     alertname: SkaldRulesNotLoaded
     exp_alerts:
     - exp_labels: {severity: warning, job: skald}
       exp_annotations:
         summary: "skald: some rules cannot be loaded, and may not be evaluated"
-        runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldrulesnotloaded
+        runbook: docs/runbooks.md#skaldrulesnotloaded
   - eval_time: 4m
     alertname: SkaldRoleMissing
     exp_alerts:
     - exp_labels: {severity: critical, role: distributor}
       exp_annotations:
         summary: "the cluster has no distributor"
-        runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldrolemissing
+        runbook: docs/runbooks.md#skaldrolemissing
   - eval_time: 3m
     alertname: SkaldIngesterMissing
     exp_alerts:
     - exp_labels: {severity: critical}
       exp_annotations:
         summary: "2 ingesters with unflushed entries are missing from the ring"
-        runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldingestermissing
+        runbook: docs/runbooks.md#skaldingestermissing
   - eval_time: 5m
     alertname: SkaldOverridesInvalid
     exp_alerts:
     - exp_labels: {severity: warning, instance: a}
       exp_annotations:
         summary: "a: runtime_config.file is invalid, so changed limits do not apply"
-        runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldoverridesinvalid
+        runbook: docs/runbooks.md#skaldoverridesinvalid
 - interval: 1m
   input_series:
   - {series: 'skald_collector_backlog_entries{instance="stuck", host="h"}', values: "0+9x20"}
@@ -299,4 +299,4 @@ tests:
     - exp_labels: {severity: warning, instance: stuck}
       exp_annotations:
         summary: "stuck: the collector cannot deliver entries"
-        runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldcollectorstalled
+        runbook: docs/runbooks.md#skaldcollectorstalled

@@ -1,4 +1,5 @@
 # Chart test cases: input values, and the strings expected in the manifests (`renders`) or in the error (`fails_with`).
+# `omits` lists strings that must not appear.
 # `cargo xtask deploy-check` runs them and applies the same checks to the output as to the generated manifests.
 
 - name: accepts Loki's distributed values
@@ -21,6 +22,7 @@
     backend: {replicas: 0}
     bloomGateway: {replicas: 0}
     minio: {enabled: false}
+    promtail: {enabled: true}
   renders: [--target=ingester, --target=ruler, "maxUnavailable: 2", "tenant_id: fake", "bucketnames: rules", "max_concurrent: 4"]
 
 - name: renders pod settings
@@ -131,26 +133,19 @@
 
 - name: rejects unknown key
   values: {singleBinary: {replica: 2}}
-  fails_with: [singleBinary, replica]
+  fails_with: [singleBinary.replica is not supported, "replicas, resources"]
 - name: rejects unsupported deployment mode
-  values: {deploymentMode: SimpleScalable}
-  fails_with: [deploymentMode]
-- name: rejects Loki-only components
-  values: {queryScheduler: {replicas: 2}, minio: {enabled: true}}
-  fails_with: [queryScheduler is a Loki component, set objectStore.enabled]
-- name: rejects components of inactive mode
-  values: {singleBinary: {replicas: 0}, querier: {replicas: 3}}
-  fails_with: [singleBinary.replicas is 0, querier is configured]
-- name: rejects values for disabled features
-  values: {ingress: {hosts: [a]}, gateway: {basicAuth: {username: a}}, global: {dnsService: a}}
-  fails_with: [ingress.enabled is false, gateway.basicAuth.enabled is false, global.dnsService]
-- name: rejects replicas with autoscaling
-  arguments: [--values=deploy/helm/microservices.yaml]
-  values: {querier: {replicas: 5}}
-  fails_with: [querier.autoscaling.minReplicas]
-- name: rejects multiple pods without bucket
-  values: {singleBinary: {replicas: 2}, loki: {storage: {s3: {region: a}}}}
-  fails_with: [multiple pods require object storage, loki.storage.s3 has no effect]
+  values: {deploymentMode: SimpleScalable<->Distributed}
+  fails_with: [set the final mode]
+- name: rejects a mode without its component
+  values: {singleBinary: {replicas: 0}}
+  fails_with: [singleBinary.replicas is 0]
+- name: rejects protection that is disabled
+  values: {gateway: {basicAuth: {username: a}}, networkPolicy: {clients: [{podSelector: {}}]}}
+  fails_with: [gateway.basicAuth.enabled is false, networkPolicy.enabled is false]
+- name: rejects multiple pods without bucket or with one claim
+  values: {singleBinary: {replicas: 2, persistence: {existingClaim: logs}}}
+  fails_with: [multiple pods require object storage, create claims named data-loki-0]
 - name: rejects conflicting buckets
   arguments: [--values=deploy/helm/production.yaml]
   values: {loki: {storage: {type: s3, bucketNames: {chunks: own}}}}
@@ -198,7 +193,7 @@
     loki:
       storage: {type: s3, bucketNames: {chunks: logs}, s3: {endpoint: "http://minio:9000"}}
       structuredConfig: {common: {storage: {s3: {bucketnames: other}}}}
-  renders: ['skald/storage: "http://minio:9000/other"']
+  renders: ['skald/storage: http://minio:9000/other']
 - name: accepts Promtail chart's default client
   values: {promtail: {config: {clients: [{url: "http://loki-gateway/loki/api/v1/push"}]}}}
   renders: ["kind: Service\nmetadata:\n  name: loki-gateway"]
@@ -209,8 +204,8 @@
   fails_with: [has no basic_auth]
 - name: rejects overridden values
   arguments: [--values=deploy/helm/microservices.yaml]
-  values: {nameOverride: a, fullnameOverride: b, ruler: {podLabels: {app: mine}}, querier: {autoscaling: {minReplicas: 8}}}
-  fails_with: [nameOverride has no effect, "ruler.podLabels: label app is reserved", greater than maxReplicas]
+  values: {ruler: {podLabels: {app: mine}}, querier: {autoscaling: {minReplicas: 8}}}
+  fails_with: ["ruler.podLabels: label app is reserved", greater than maxReplicas]
 - name: rejects non-list extraScrapeConfigs
   values: {promtail: {config: {snippets: {extraScrapeConfigs: "job_name: a"}}}}
   fails_with: [expected a list of scrape configs]
@@ -222,9 +217,144 @@
   values:
     loki: {auth_enabled: true}
     tenants: {team-a: [training, "team-a-.*"]}
-  renders: ['{namespace=~"training|team-a-.*"}', 'skald/tenant: "team-a"', '{namespace=~".+"} |= "OOMKilled"']
+  renders: ['{namespace=~"training|team-a-.*"}', 'skald/tenant: team-a', '{namespace=~".+"} |= "OOMKilled"']
 
 - name: rejects tenants without multi-tenancy
   values:
     tenants: {team-a: [training]}
   fails_with: [tenants requires multi-tenancy]
+
+- name: renders platform settings for every workload
+  arguments: [--is-upgrade, --values=deploy/helm/production.yaml]
+  values:
+    commonLabels: {owner: platform}
+    commonAnnotations: {contact: on-call}
+    global: {imageRegistry: mirror.example.com}
+    loki:
+      image: {digest: "sha256:0123456789abcdef0123456789abcdef0123456789abcdef0123456789abcdef"}
+      podSecurityContext: {runAsUser: 1000680000, runAsGroup: null, fsGroup: null}
+      livenessProbe: {httpGet: {path: /alive, port: http-metrics}}
+    singleBinary:
+      startupProbe: {failureThreshold: 77}
+      shutdownDelay: 1m10s
+      containerSecurityContext: {readOnlyRootFilesystem: false}
+      initContainers: [{name: server-init, image: tool}]
+      resources: {requests: {memory: 5Gi}}
+      persistence: {storageClass: "-", labels: {backup: daily}}
+    gateway:
+      enabled: true
+      extraContainers:
+        - name: gateway-sidecar
+          image: tool
+          resources: {requests: {cpu: 1m, memory: 8Mi}, limits: {memory: 8Mi}}
+          readinessProbe: {tcpSocket: {port: 9000}}
+          livenessProbe: {tcpSocket: {port: 9000}}
+    objectStore:
+      podSecurityContext: {runAsUser: 2002, runAsGroup: 2002, fsGroup: 2002}
+      persistence: {existingClaim: bucket-disk}
+    promtail: {readinessProbe: {periodSeconds: 33}}
+    jobs: {podLabels: {pod: hook}}
+    monitoring:
+      runbookUrl: https://docs.example.com/runbooks
+      stack: {enabled: true, grafana: {nodeSelector: {pool: tools}}, prometheus: {persistence: {existingClaim: metrics-disk}}}
+    extraObjects:
+      - {apiVersion: v1, kind: ConfigMap, metadata: {name: "{{ .Release.Name }}-object"}}
+      - "apiVersion: v1\nkind: ConfigMap\nmetadata: {name: {{ .Release.Name }}-text}"
+  renders:
+    - "owner: platform"
+    - "contact: on-call"
+    - mirror.example.com/skald@sha256:0123
+    - "runAsUser: 1000680000"
+    - "path: /alive"
+    - "failureThreshold: 77"
+    - "seconds: 70"
+    - "terminationGracePeriodSeconds: 365"
+    - "readOnlyRootFilesystem: false"
+    - server-init
+    - 'storageClassName: ""'
+    - "backup: daily"
+    - gateway-sidecar
+    - "claimName: bucket-disk"
+    - "periodSeconds: 33"
+    - "pod: hook"
+    - "runbook_url: https://docs.example.com/runbooks#skaldpanics"
+    - "pool: tools"
+    - "claimName: metrics-disk"
+    - "name: 'loki-object'"
+    - loki-text
+  omits: [docker.io, ": 10001", http-metrics, skald/ignored-values]
+
+- name: installs within one namespace, without the collector
+  values:
+    promtail: {enabled: false}
+    rbac: {namespaced: true}
+    singleBinary: {persistence: {existingClaim: logs}, resources: {requests: {memory: 5Gi}}}
+    ruler: {directories: {fake: {rules.yaml: "groups: []"}}}
+  renders: ["claimName: logs", "mountPath: /etc/skald/rules/fake", "retention_period: 168h"]
+  omits: [DaemonSet, hostPath, ClusterRole, volumeClaimTemplates, "memory: 2Gi", runbook_url]
+
+- name: exposes the gateway
+  values:
+    gateway:
+      service: {type: LoadBalancer, port: 8000, loadBalancerSourceRanges: [192.0.2.0/24]}
+      ingress: {enabled: true, hosts: [{host: logs.example.com, paths: [{path: /loki}]}]}
+      route: {public: {enabled: true, parentRefs: [{name: edge}]}}
+    monitoring: {dashboards: {grafanaOperator: {enabled: true}}}
+  renders: [192.0.2.0/24, 'path: "/loki"', "kind: HTTPRoute", "name: loki-gateway\n      port: 8000", "kind: GrafanaDashboard"]
+
+- name: infers SimpleScalable and Loki's defaults
+  values:
+    loki: {useTestSchema: true}
+    write: {replicas: 3}
+    read: {autoscaling: {enabled: true}, resources: {requests: {cpu: 2}}}
+    minio: {enabled: true, persistence: {size: 7Gi}}
+    networkPolicy: {enabled: true}
+  renders: [--target=write, --target=read, "server loki-backend:3100", "storage: 7Gi", "auth_enabled: true", "averageUtilization: 60"]
+  omits: ["retention_period:", DaemonSet, skald/ignored-values]
+
+- name: reports values without effect
+  arguments: [--values=deploy/helm/microservices.yaml]
+  values:
+    loki: {commonConfig: {path_prefix: /var/loki}, rulerConfig: {storage: {type: local, local: {directory: /unmounted}}}}
+    chunksCache: {allocatedMemory: 512}
+    enterprise: {enabled: false}
+    ingress: {hosts: [a]}
+    read: {replicas: 4}
+    querier: {replicas: 5}
+  renders:
+    - "loki.commonConfig.path_prefix: all data"
+    - "loki.rulerConfig.storage: no volume"
+    - "chunksCache: queriers"
+    - "ingress: ingress.enabled is false"
+    - "read.replicas: read does not run"
+    - "querier.replicas: querier.autoscaling.minReplicas"
+  omits: [/var/loki, /unmounted, enterprise]
+
+- name: moves the credentials of an S3 URL to a Secret
+  values: {deploymentMode: Monolithic, loki: {storage: {type: s3, s3: {s3: "s3://id:a%2Fb@eu-north-1/logs"}}}}
+  renders: ["AWS_SECRET_ACCESS_KEY: a/b", "s3: s3://eu-north-1/logs"]
+  omits: [a%2Fb]
+- name: leaves references to variables in the configuration
+  values: {loki: {storage: {bucketNames: {chunks: logs}, s3: {accessKeyId: "${ID}", secretAccessKey: "${KEY}"}}}}
+  renders: ["secret_access_key: ${KEY}"]
+- name: reads an Azure connection string
+  values:
+    loki: {storage: {type: azure, bucketNames: {chunks: logs}, azure: {connectionString: AccountName=a;AccountKey=Yg==;EndpointSuffix=example.com}}}
+  renders: ["account_name: a", "AZURE_STORAGE_ACCOUNT_KEY: Yg==", "endpoint_suffix: blob.example.com"]
+- name: reads Thanos storage values
+  values:
+    loki: {storage: {use_thanos_objstore: true, bucketNames: {chunks: logs}, object_store: {storage_prefix: p, s3: {endpoint: "store:9000"}}}}
+  renders: ["s3forcepathstyle: true", "skald/storage: store:9000/logs/p"]
+
+- name: says what to write instead of Loki's values
+  values:
+    loki:
+      config: "auth_enabled: false"
+      image: {repository: grafana/loki}
+      tenants: [{name: a, password: b}]
+      storage: {type: gcs, bucketNames: {chunks: logs}}
+      schemaConfig: {configs: [{from: "2025-01-01", object_store: filesystem}]}
+    singleBinary: {autoscaling: {enabled: true}, affinity: "{{ include }}"}
+    limits_config: {retention_period: 1h}
+  fails_with:
+    [singleBinary.affinity, move it under, loki.structuredConfig, an image of Loki, auth.users, schemaConfig selects filesystem, each ingester owns a volume]

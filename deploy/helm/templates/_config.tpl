@@ -6,8 +6,11 @@
 {{- with get $loki $key }}{{ $config = mustMergeOverwrite $config (dict $section .) }}{{ end -}}
 {{- end -}}
 {{- $sections := pick $loki "limits_config" "compactor" "server" "distributor" "ingester" "pattern_ingester" "querier" "frontend"
-  "query_range" "storage_config" "tracing" "analytics" -}}
-{{- mustMergeOverwrite $config $sections $loki.structuredConfig | toYaml -}}
+  "ingester_client" "query_range" "storage_config" "tracing" "analytics" -}}
+{{- $text := mustMergeOverwrite $config $sections ($loki.structuredConfig | default dict) | toYaml -}}
+{{- /* Only references to the release are expanded, because settings can hold templates of their own. */ -}}
+{{- range regexFindAll `\{\{-?\s*\$?\.(Release|Values)\.[^}]*\}\}` $text -1 }}{{ $text = replace . (tpl . $) $text }}{{ end -}}
+{{- $text -}}
 {{- end -}}
 
 {{- define "skald.layoutConfig" -}}
@@ -66,66 +69,14 @@ ingester:
   wal: {flush_on_shutdown: true}
 runtime_config: {file: /etc/loki/overrides.yaml}
 ruler:
-  kubernetes: {enabled: true}
-{{- with .Values.loki.storage.bucketNames.ruler }}
+  kubernetes: {enabled: {{ not .Values.rbac.namespaced }}}
+{{- if .Values.ruler.directories }}
 ruler_storage:
-  {{- include "skald.bucket" (list $ .) | nindent 2 }}
+  local: {directory: /etc/skald/rules}
+{{- else if and .Values.loki.storage.bucketNames.ruler (not (.Values.loki.rulerConfig).storage) (not ((.Values.loki.structuredConfig).ruler).storage) }}
+ruler_storage:
+  {{- include "skald.bucket" (list . .Values.loki.storage.bucketNames.ruler) | nindent 2 }}
 {{- end }}
-{{- end -}}
-
-{{/* Renders the keys of `common.storage`. Arguments: root context, bucket name. */}}
-{{- define "skald.bucket" -}}
-{{- $root := first . -}}
-{{- $storage := $root.Values.loki.storage -}}
-{{- if $root.Values.objectStore.enabled -}}
-s3:
-  endpoint: http://{{ include "skald.name" $root }}-object-store:8333
-  bucketnames: skald
-  region: us-east-1
-  s3forcepathstyle: true
-{{- else -}}
-{{- $bucket := required "loki.storage.bucketNames.chunks is required" (last .) -}}
-{{- if eq $storage.type "s3" -}}
-{{- $s3 := dict "bucketnames" $bucket -}}
-{{- range $key, $value := omit $storage.s3 "accessKeyId" "secretAccessKey" }}{{ $_ := set $s3 (lower $key) $value }}{{ end -}}
-{{- dict "s3" $s3 | toYaml -}}
-{{- else if eq $storage.type "gcs" -}}
-gcs: {bucket_name: {{ quote $bucket }}}
-{{- else -}}
-azure:
-  container_name: {{ quote $bucket }}
-  account_name: {{ required "loki.storage.azure.accountName is required" $storage.azure.accountName | quote }}
-{{- end -}}
-{{- end -}}
-{{- end -}}
-
-{{/* Object storage credentials, as a YAML map of environment variables. */}}
-{{- define "skald.bucketCredentials" -}}
-{{- $storage := .Values.loki.storage -}}
-{{- $keys := .Values.objectStore.enabled | ternary .Values.objectStore $storage.s3 -}}
-{{- with $keys.accessKeyId -}}
-AWS_ACCESS_KEY_ID: {{ quote . }}
-{{- with $keys.secretAccessKey }}
-AWS_SECRET_ACCESS_KEY: {{ quote . }}
-{{- end }}
-{{- end -}}
-{{- with $storage.azure.accountKey -}}
-SKALD_COMMON__STORAGE__AZURE__ACCOUNT_KEY: {{ quote . }}
-{{- if $storage.bucketNames.ruler }}
-SKALD_RULER_STORAGE__AZURE__ACCOUNT_KEY: {{ quote . }}
-{{- end -}}
-{{- end -}}
-{{- end -}}
-
-{{/* The generated secret key of the bundled object store, as a YAML list of environment variables. */}}
-{{- define "skald.generatedBucketKey" -}}
-{{- if and .Values.objectStore.enabled (not .Values.objectStore.secretAccessKey) -}}
-- name: AWS_SECRET_ACCESS_KEY
-  valueFrom:
-    secretKeyRef:
-      name: {{ include "skald.name" . }}-object-store
-      key: token
-{{- end -}}
 {{- end -}}
 
 {{/* The collector's configuration: files/promtail.yaml plus the clients and snippets from promtail.config. */}}
@@ -185,4 +136,16 @@ SKALD_RULER_STORAGE__AZURE__ACCOUNT_KEY: {{ quote . }}
 {{- end -}}
 {{- end -}}
 {{- merge $source (dict "jsonData" $json "secureJsonData" $secure) | list | toYaml -}}
+{{- end -}}
+
+{{/* The rule file with the alerts on Skald's health. */}}
+{{- define "skald.healthAlerts" -}}
+{{- $file := .Files.Get "files/generated/health-alerts.yaml" | fromYaml -}}
+{{- range $file.groups -}}
+{{- range $rule := .rules -}}
+{{- with $.Values.monitoring.runbookUrl }}{{ $_ := set $rule.annotations "runbook_url" (printf "%s#%s" . (lower $rule.alert)) }}{{ end -}}
+{{- with $.Values.monitoring.alerts.additionalRuleLabels }}{{ $_ := mergeOverwrite $rule.labels . }}{{ end -}}
+{{- end -}}
+{{- end -}}
+{{- toYaml $file -}}
 {{- end -}}

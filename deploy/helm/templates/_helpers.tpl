@@ -17,7 +17,8 @@
 {{- define "skald.image" -}}
 {{- $root := first . -}}
 {{- with last . -}}
-image: {{ printf "%s:%s" (list .registry .repository | compact | join "/") (.tag | default $root.Chart.AppVersion | toString) }}
+{{- $name := list ($root.Values.global.imageRegistry | default .registry) .repository | compact | join "/" -}}
+image: {{ $name }}{{ with .digest }}@{{ . }}{{ else }}:{{ .tag | default $root.Chart.AppVersion }}{{ end }}
 imagePullPolicy: {{ .pullPolicy }}
 {{- end -}}
 {{- end -}}
@@ -39,20 +40,30 @@ app.kubernetes.io/name: skald
 app.kubernetes.io/instance: {{ .Release.Name }}
 {{- end -}}
 
-{{/* Arguments: root context, object name, optional maps of extra labels. */}}
+{{/*
+Arguments: root context, object name, and any number of maps with `labels`, `annotations`, `namespace` or `isClusterWide`.
+Earlier maps take precedence.
+*/}}
 {{- define "skald.metadata" -}}
 {{- $root := first . -}}
+{{- $fields := dict "labels" (include "skald.labels" $root | fromYaml) -}}
+{{- $common := dict "namespace" $root.Release.Namespace "labels" $root.Values.commonLabels "annotations" $root.Values.commonAnnotations -}}
+{{- range append (slice . 2) $common }}{{ $fields = pick . "labels" "annotations" "namespace" "isClusterWide" | deepCopy | merge $fields }}{{ end -}}
+{{- if $fields.isClusterWide }}{{ $_ := unset $fields "namespace" }}{{ end -}}
 metadata:
   name: {{ index . 1 }}
-  namespace: {{ $root.Release.Namespace }}
-  labels:
-    {{- $labels := include "skald.labels" $root | fromYaml }}
-    {{- range slice . 2 }}{{ $labels = merge $labels . }}{{ end }}
-    {{- toYaml $labels | nindent 4 }}
+  {{- include "skald.fields" (list 2 $fields "namespace" "labels" "annotations") }}
 {{- end -}}
 
+{{/* Renders the fields of a Service's spec that say how it is exposed. Argument: its values. */}}
+{{- define "skald.serviceFields" -}}
+{{- include "skald.fields" (list 2 . "type" "clusterIP" "loadBalancerIP" "loadBalancerClass" "loadBalancerSourceRanges"
+  "externalTrafficPolicy" "internalTrafficPolicy" "trafficDistribution" "sessionAffinity" "ipFamilyPolicy" "ipFamilies") -}}
+{{- end -}}
+
+{{/* Whether the roles run in separate workloads. */}}
 {{- define "skald.isDistributed" -}}
-{{- if ne .Values.deploymentMode "SingleBinary" }}true{{ end -}}
+{{- if ne .Values.deploymentMode "Monolithic" }}true{{ end -}}
 {{- end -}}
 
 {{- define "skald.hasGateway" -}}
@@ -85,20 +96,7 @@ oidc-ca: {{ quote . }}
 
 {{/* The values key of the component that runs the ingesters. */}}
 {{- define "skald.statefulKey" -}}
-{{- empty (include "skald.isDistributed" .) | ternary "singleBinary" "ingester" -}}
-{{- end -}}
-
-{{/* The storage location of the tables in the merged configuration. An upgrade that changes it must migrate them. */}}
-{{- define "skald.storageLocation" -}}
-{{- $config := include "skald.config" . | fromYaml -}}
-{{- $parts := empty (include "skald.hasBucket" .) | ternary (list "filesystem") (list) -}}
-{{- range $section := list $config.common.storage ($config.storage_config | default dict) -}}
-{{- range list "s3" "aws" "gcs" "azure" -}}
-{{- $store := get $section . | default dict -}}
-{{- range list "endpoint" "account_name" "bucketnames" "bucket_name" "container_name" }}{{ $parts = get $store . | append $parts }}{{ end -}}
-{{- end -}}
-{{- end -}}
-{{- dig "prefix" (empty $config.schema_config | ternary "" "skald") $config.common.storage | append $parts | compact | uniq | join "/" -}}
+{{- (include "skald.componentWithRole" (list . "ingester") | fromYaml).key -}}
 {{- end -}}
 
 {{/* Credentials for the collector and Grafana, as YAML with the keys of clientAuth. */}}
@@ -111,25 +109,53 @@ oidc-ca: {{ quote . }}
 {{- end -}}
 
 {{/*
-The server workloads, as a YAML list. The StatefulSet has the same name in both modes, so changing the mode is a rolling
+The server workloads, as a YAML list. The StatefulSet has the same name in all modes, so changing the mode is a rolling
 update in which each ingester keeps its volume and its ring tokens.
 */}}
 {{- define "skald.components" -}}
 {{- $name := include "skald.name" . -}}
-{{- if include "skald.isDistributed" . }}
-- {key: ingester, target: ingester, name: {{ $name }}, stateful: true}
-- {key: distributor, target: distributor, name: {{ $name }}-distributor, service: true}
-- {key: querier, target: querier, name: {{ $name }}-querier}
-- {key: queryFrontend, target: query-frontend, name: {{ $name }}-query-frontend, service: true}
-- {key: compactor, target: compactor, name: {{ $name }}-compactor, service: true}
-- {key: ruler, target: ruler, name: {{ $name }}-ruler, service: true}
+{{- if eq .Values.deploymentMode "Distributed" }}
+- {key: ingester, target: ingester, roles: [ingester], name: {{ $name }}, stateful: true}
+- {key: distributor, target: distributor, roles: [distributor], name: {{ $name }}-distributor, service: true}
+- {key: querier, target: querier, roles: [querier], name: {{ $name }}-querier}
+- {key: queryFrontend, target: query-frontend, roles: [query-frontend], name: {{ $name }}-query-frontend, service: true}
+- {key: compactor, target: compactor, roles: [compactor], name: {{ $name }}-compactor, service: true}
+- {key: ruler, target: ruler, roles: [ruler], name: {{ $name }}-ruler, service: true}
+{{- else if eq .Values.deploymentMode "SimpleScalable" }}
+- {key: write, target: write, roles: [distributor, ingester], name: {{ $name }}, stateful: true, service: true}
+- {key: read, target: read, roles: [query-frontend, querier], name: {{ $name }}-read, service: true}
+- {key: backend, target: backend, roles: [compactor, ruler], name: {{ $name }}-backend, service: true}
 {{- else }}
-- {key: singleBinary, target: all, name: {{ $name }}, stateful: true, service: {{ include "skald.hasGateway" . | empty | not }}}
+- key: singleBinary
+  target: all
+  roles: [distributor, ingester, query-frontend, querier, compactor, ruler]
+  name: {{ $name }}
+  stateful: true
+  service: {{ include "skald.hasGateway" . | empty | not }}
 {{- end }}
 {{- end -}}
 
-{{/* Renders the name of the Service through which the gateway reaches a target. Arguments: root context, target. */}}
+{{/* Arguments: root context, role. */}}
+{{- define "skald.componentWithRole" -}}
+{{- range include "skald.components" (first .) | fromYamlArray }}{{ if has (last $) .roles }}{{ toYaml . }}{{ end }}{{ end -}}
+{{- end -}}
+
+{{/* The values keys of the workloads that depend on deploymentMode. */}}
+{{- define "skald.workloadKeys" -}}
+[singleBinary, write, read, backend, ingester, distributor, querier, queryFrontend, compactor, ruler, gateway]
+{{- end -}}
+
+{{/* Those of skald.workloadKeys that are deployed. */}}
+{{- define "skald.activeKeys" -}}
+{{- range include "skald.components" . | fromYamlArray }}
+- {{ .key }}
+{{- end }}
+{{- if include "skald.hasGateway" . }}
+- gateway
+{{- end }}
+{{- end -}}
+
+{{/* Renders the name of the Service through which the gateway reaches a role. Arguments: root context, role. */}}
 {{- define "skald.upstream" -}}
-{{- $root := first . -}}
-{{ include "skald.name" $root }}-{{ empty (include "skald.isDistributed" $root) | ternary "all" (last .) }}
+{{ include "skald.name" (first .) }}-{{ (include "skald.componentWithRole" . | fromYaml).target }}
 {{- end -}}

@@ -1,50 +1,134 @@
 {{/* Fragments shared by the workloads. */}}
 
-{{/* Renders the scheduling fields of a pod spec. Arguments: root context, component values, component name. */}}
-{{- define "skald.scheduling" -}}
-{{- $root := index . 0 -}}
+{{/* A server workload's values as YAML, merged with those for all servers. Arguments: root context, values key. */}}
+{{- define "skald.serverValues" -}}
+{{- $all := (first .).Values -}}
+{{- $shared := pick $all.loki "annotations" "podAnnotations" "podLabels" "podSecurityContext" "containerSecurityContext"
+  "readinessProbe" "livenessProbe" "startupProbe" "dnsConfig" "enableServiceLinks" "revisionHistoryLimit" "image" -}}
+{{- $values := dict -}}
+{{- $layers := list $shared $all.defaults (get $all (last .)) -}}
+{{- range $layers }}{{ $values = deepCopy . | mustMergeOverwrite $values }}{{ end -}}
+{{- range $key := list "extraArgs" "extraEnv" "extraEnvFrom" "extraVolumes" "extraVolumeMounts" -}}
+  {{- $items := list -}}
+  {{- range prepend $layers $all.global }}{{ $items = get . $key | default list | concat $items }}{{ end -}}
+  {{- $_ := set $values $key (eq $key "extraArgs" | ternary $items (uniq $items)) -}}
+{{- end -}}
+{{- toYaml $values -}}
+{{- end -}}
+
+{{/* Renders those of the given keys that are not empty, each on a new line. Arguments: indentation, map, keys. */}}
+{{- define "skald.fields" -}}
+{{- range $key := slice . 2 -}}
+  {{- $value := get (index $ 1) $key -}}
+  {{- if not (has (toJson $value) (list "null" "{}" "[]" "\"\"")) }}{{ dict $key $value | toYaml | nindent (first $) }}{{ end -}}
+{{- end -}}
+{{- end -}}
+
+{{/* Renders a pod's labels and annotations. Arguments: root context, workload values, the chart's labels and annotations. */}}
+{{- define "skald.podMetadata" -}}
+{{- $root := first . -}}
 {{- $values := index . 1 -}}
-{{- $fields := pick $values "nodeSelector" "tolerations" "affinity" "topologySpreadConstraints" -}}
-{{- $_ := set $fields "enableServiceLinks" false -}}
-{{- with $values.priorityClassName | default $root.Values.global.priorityClassName }}{{ $_ := set $fields "priorityClassName" . }}{{ end -}}
+labels:
+  {{- merge dict (index . 2) (include "skald.labels" $root | fromYaml) ($values.podLabels | default dict) $root.Values.commonLabels | toYaml | nindent 2 }}
+annotations:
+  {{- merge dict ($values.podAnnotations | default dict) (last .) $root.Values.commonAnnotations | toYaml | nindent 2 }}
+{{- end -}}
+
+{{/*
+Renders a pod spec, except for its containers and volumes.
+Arguments: root context, workload values, the pod's `app` label, default fields.
+*/}}
+{{- define "skald.podFields" -}}
+{{- $root := first . -}}
+{{- $values := index . 1 -}}
+{{- $fields := dict "enableServiceLinks" false "automountServiceAccountToken" false "securityContext" $values.podSecurityContext -}}
+{{- with $root.Values.global.priorityClassName }}{{ $_ := set $fields "priorityClassName" . }}{{ end -}}
 {{- with $root.Values.imagePullSecrets }}{{ $_ := set $fields "imagePullSecrets" . }}{{ end -}}
-{{- if and (hasKey $values "replicas") (not $values.topologySpreadConstraints) -}}
-{{- $selector := dict "matchLabels" (dict "app" (index . 2)) -}}
-{{- $zones := dig "zoneAwareReplication" "enabled" false $values | ternary "DoNotSchedule" "ScheduleAnyway" -}}
-{{- $_ := set $fields "topologySpreadConstraints" (list
-  (dict "maxSkew" 1 "topologyKey" "kubernetes.io/hostname" "whenUnsatisfiable" "ScheduleAnyway" "labelSelector" $selector)
-  (dict "maxSkew" 1 "topologyKey" "topology.kubernetes.io/zone" "whenUnsatisfiable" $zones "labelSelector" $selector)) -}}
+{{- if hasKey $values "replicas" -}}
+  {{- $selector := dict "matchLabels" (dict "app" (index . 2)) -}}
+  {{- $zones := dig "zoneAwareReplication" "enabled" false $values | ternary "DoNotSchedule" "ScheduleAnyway" -}}
+  {{- $_ := set $fields "topologySpreadConstraints" (list
+    (dict "maxSkew" 1 "topologyKey" "kubernetes.io/hostname" "whenUnsatisfiable" "ScheduleAnyway" "labelSelector" $selector)
+    (dict "maxSkew" 1 "topologyKey" "topology.kubernetes.io/zone" "whenUnsatisfiable" $zones "labelSelector" $selector)) -}}
 {{- end -}}
-{{- toYaml $fields -}}
+{{- $own := include "skald.fields" (list 0 $values "nodeSelector" "tolerations" "affinity" "topologySpreadConstraints"
+  "priorityClassName" "runtimeClassName" "schedulerName" "dnsConfig" "dnsPolicy" "hostAliases" "enableServiceLinks"
+  "serviceAccountName" "automountServiceAccountToken" "terminationGracePeriodSeconds") | fromYaml -}}
+{{- if kindIs "bool" $values.hostUsers }}{{ $_ := set $own "hostUsers" $values.hostUsers }}{{ end -}}
+{{- mergeOverwrite $fields (last .) $own | toYaml -}}
+{{- if $values.initContainers }}
+initContainers:
+  {{- include "skald.addedContainers" (list 2 $values "initContainers") }}
 {{- end -}}
-
-{{/* Prepends the `global.extra*` lists to a component's lists in place. Arguments: root context, a copy of the component values. */}}
-{{- define "skald.addGlobalExtras" -}}
-{{- $global := (first .).Values.global -}}
-{{- $values := last . -}}
-{{- range list "extraArgs" "extraEnv" "extraEnvFrom" "extraVolumes" "extraVolumeMounts" -}}
-{{- $_ := set $values . (concat (get $global .) (get $values . | default list)) -}}
-{{- end -}}
-{{- end -}}
-
-{{/* Argument: user ID. */}}
-{{- define "skald.podSecurityContext" -}}
-securityContext:
-  runAsNonRoot: true
-  runAsUser: {{ . }}
-  runAsGroup: {{ . }}
-  fsGroup: {{ . }}
-  fsGroupChangePolicy: OnRootMismatch
-  seccompProfile:
-    type: RuntimeDefault
 {{- end -}}
 
-{{- define "skald.containerSecurityContext" -}}
-securityContext:
-  allowPrivilegeEscalation: false
-  readOnlyRootFilesystem: true
-  capabilities:
-    drop: ["ALL"]
+{{/*
+Renders the user's containers as list items. One without a security context gets what the restricted Pod Security Standard
+requires. Arguments: indentation, workload values, key of the list.
+*/}}
+{{- define "skald.addedContainers" -}}
+{{- $restricted := dict "allowPrivilegeEscalation" false "capabilities" (dict "drop" (list "ALL")) -}}
+{{- range get (index . 1) (last .) | default list -}}
+  {{- set (deepCopy .) "securityContext" (.securityContext | default $restricted) | list | toYaml | nindent (first $) -}}
+{{- end -}}
+{{- end -}}
+
+{{/*
+Renders a container's image, resources, security context, probes and lifecycle.
+Arguments: root context, workload values, key in files/probes.yaml.
+*/}}
+{{- define "skald.containerFields" -}}
+{{- $root := first . -}}
+{{- $values := index . 1 -}}
+{{- $probes := get ($root.Files.Get "files/probes.yaml" | fromYaml) (last .) | default dict -}}
+{{- $servesApi := has (last .) (list "server" "gateway") -}}
+{{- $fields := dict "resources" $values.resources "securityContext" $values.containerSecurityContext -}}
+
+{{- range $kind := list "startupProbe" "readinessProbe" "livenessProbe" -}}
+  {{- $own := get $values $kind | default dict | deepCopy -}}
+  {{- $probe := get $probes $kind | default (and $own (deepCopy $probes.readinessProbe)) -}}
+  {{- /* A probe has exactly one handler. */ -}}
+  {{- range $handler, $_ := pick $own "httpGet" "tcpSocket" "exec" "grpc" -}}
+    {{- if not (hasKey $probe $handler) }}{{ $probe = omit $probe "httpGet" "tcpSocket" "exec" }}{{ end -}}
+  {{- end -}}
+  {{- $probe = mergeOverwrite $probe (omit $own "enabled") -}}
+  {{- with $probe.httpGet | default $probe.tcpSocket -}}
+    {{- /* Loki's chart calls the port http-metrics. */ -}}
+    {{- if has .port (list "http-metrics" nil) }}{{ $_ := set . "port" "http" }}{{ end -}}
+  {{- end -}}
+  {{- if and $servesApi $probe.httpGet }}{{ $_ := merge $probe.httpGet (dict "scheme" (include "skald.scheme" $root | upper)) }}{{ end -}}
+  {{- if and $probe (dig "enabled" true $own) }}{{ $_ := set $fields $kind $probe }}{{ end -}}
+{{- end -}}
+
+{{- $lifecycle := $values.lifecycle | default dict | deepCopy -}}
+{{- if and $servesApi (not $lifecycle.preStop) -}}
+  {{- /* Keep serving until every node has removed this pod from its Service endpoints. */ -}}
+  {{- $_ := set $lifecycle "preStop" (dict "sleep" (dict "seconds" (include "skald.shutdownDelaySeconds" $values | int))) -}}
+{{- end -}}
+{{- with $lifecycle }}{{ $_ := set $fields "lifecycle" . }}{{ end -}}
+{{ include "skald.image" (list $root ($values.image | default $root.Values.loki.image)) }}
+{{ toYaml $fields }}
+{{- end -}}
+
+{{/* Argument: workload values. */}}
+{{- define "skald.shutdownDelaySeconds" -}}
+{{- toDate "2006 MST" "1970 UTC" | mustDateModify (.shutdownDelay | default "5s") | unixEpoch | max 1 -}}
+{{- end -}}
+
+{{/* Renders list items, each on a new line. Arguments: indentation, list. */}}
+{{- define "skald.items" -}}
+{{- with last . }}{{ toYaml . | nindent (first $) }}{{ end -}}
+{{- end -}}
+
+{{/* Renders the volume `data` as a list item, unless a claim template provides it. Argument: `persistence` values. */}}
+{{- define "skald.dataVolume" -}}
+{{- if .existingClaim -}}
+- name: data
+  persistentVolumeClaim:
+    claimName: {{ .existingClaim }}
+{{- else if not .enabled -}}
+{{- .dataVolumeParameters | default (dict "emptyDir" dict) | merge (dict "name" "data") | list | toYaml -}}
+{{- end -}}
 {{- end -}}
 
 {{/*
@@ -71,10 +155,12 @@ persistentVolumeClaimRetentionPolicy:
 volumeClaimTemplates:
   - metadata:
       name: data
+      {{- include "skald.fields" (list 6 . "labels" "annotations") }}
     spec:
-      accessModes: ["ReadWriteOnce"]
+      accessModes: {{ .accessModes | default (list "ReadWriteOnce") | toJson }}
+      {{- include "skald.fields" (list 6 . "selector" "volumeAttributesClassName") }}
       {{- with .storageClass }}
-      storageClassName: {{ . }}
+      storageClassName: {{ trimPrefix "-" . | quote }}
       {{- end }}
       resources:
         requests:
@@ -86,6 +172,7 @@ volumeClaimTemplates:
 {{- $root := index . 0 -}}
 {{- $values := index . 1 -}}
 {{- $name := index . 2 -}}
+{{- if dig "podDisruptionBudget" "enabled" true $values -}}
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget
@@ -95,6 +182,7 @@ spec:
   selector:
     matchLabels:
       app: {{ $name }}
+{{- end }}
 {{- if dig "autoscaling" "enabled" false $values }}
 ---
 apiVersion: autoscaling/v2
@@ -107,12 +195,30 @@ spec:
     name: {{ $name }}
   minReplicas: {{ $values.autoscaling.minReplicas }}
   maxReplicas: {{ $values.autoscaling.maxReplicas }}
+  {{- $behavior := $values.autoscaling.behavior | default dict }}
+  {{- if and $behavior (dig "enabled" true $behavior) }}
+  behavior: {{ omit $behavior "enabled" | toJson }}
+  {{- end }}
   metrics:
+    {{- range $resource, $key := dict "cpu" "targetCPUUtilizationPercentage" "memory" "targetMemoryUtilizationPercentage" }}
+    {{- with get $values.autoscaling $key }}
     - type: Resource
       resource:
-        name: cpu
+        name: {{ $resource }}
         target:
           type: Utilization
-          averageUtilization: {{ $values.autoscaling.targetCPUUtilizationPercentage }}
+          averageUtilization: {{ . }}
+    {{- end }}
+    {{- end }}
+    {{- include "skald.items" (list 4 $values.autoscaling.customMetrics) }}
 {{- end }}
+{{- end -}}
+
+{{/* The values of a pod that runs to completion, as YAML. It is placed and secured like the ingesters. */}}
+{{- define "skald.jobValues" -}}
+{{- $server := include "skald.serverValues" (list . (include "skald.statefulKey" .)) | fromYaml -}}
+{{- $values := pick $server "nodeSelector" "tolerations" "priorityClassName" "podLabels" "podSecurityContext" "containerSecurityContext" -}}
+{{- /* A sidecar would keep the pod from completing. */ -}}
+{{- $_ := set $values "podAnnotations" (dict "sidecar.istio.io/inject" "false" "linkerd.io/inject" "disabled") -}}
+{{- mergeOverwrite $values .Values.jobs | toYaml -}}
 {{- end -}}

@@ -1,3 +1,4 @@
+{{- include "skald.translate" . -}}
 {{- if .Values.promtail.enabled }}
 {{- $name := include "skald.collectorName" . }}
 {{- $role := printf "%s-%s" .Release.Namespace $name }}
@@ -8,38 +9,28 @@
 {{- with .Values.tls.existingSecret }}
 {{- $_ := set $secrets "tls" (dict "secretName" . "items" (list (dict "key" "ca.crt" "path" "ca.crt"))) }}
 {{- end }}
+{{- $labels := dict "app" $name "app.kubernetes.io/component" "collector" }}
 apiVersion: apps/v1
 kind: DaemonSet
-{{ include "skald.metadata" (list . $name (dict "app" $name "app.kubernetes.io/component" "collector")) }}
+{{ include "skald.metadata" (list . $name (dict "labels" $labels) $values) }}
 spec:
+  {{- include "skald.fields" (list 2 $values "revisionHistoryLimit" "minReadySeconds") }}
   selector:
     matchLabels:
       app: {{ $name }}
   updateStrategy:
-    rollingUpdate:
-      maxUnavailable: 10%
+    {{- $values.strategy | default (dict "rollingUpdate" (dict "maxUnavailable" "10%")) | toYaml | nindent 4 }}
   template:
     metadata:
-      labels:
-        {{- $labels := dict "app" $name "app.kubernetes.io/component" "collector" }}
-        {{- merge $labels (include "skald.labels" . | fromYaml) ($values.podLabels | default dict) | toYaml | nindent 8 }}
-      annotations:
-        {{- $checksum := print (toJson $client) (include "skald.secretsChecksum" (list . $values $client.existingSecret .Values.tls.existingSecret)) }}
-        {{- $annotations := dict "checksum/config" (include "skald.collectorConfig" . | sha256sum) "checksum/secrets" (sha256sum $checksum)
-          "prometheus.io/scrape" "true" "prometheus.io/port" "9080" }}
-        {{- mergeOverwrite $annotations ($values.podAnnotations | default dict) | toYaml | nindent 8 }}
+      {{- $checksum := print (toJson $client) (include "skald.secretsChecksum" (list . $values $client.existingSecret .Values.tls.existingSecret)) }}
+      {{- $annotations := dict "checksum/config" (include "skald.collectorConfig" . | sha256sum) "checksum/secrets" (sha256sum $checksum)
+        "prometheus.io/scrape" "true" "prometheus.io/port" "9080" }}
+      {{- include "skald.podMetadata" (list . $values $labels $annotations) | nindent 6 }}
     spec:
-      serviceAccountName: {{ $name }}
-      terminationGracePeriodSeconds: {{ $values.terminationGracePeriodSeconds | default 30 }}
-      {{- include "skald.scheduling" (list . $values $name) | nindent 6 }}
-      securityContext:
-        # Container log files are owned by root.
-        runAsUser: 0
-        seccompProfile:
-          type: RuntimeDefault
+      {{- include "skald.podFields" (list . $values $name (dict "serviceAccountName" $name "automountServiceAccountToken" true)) | nindent 6 }}
       containers:
         - name: promtail
-          {{- include "skald.image" (list . .Values.loki.image) | nindent 10 }}
+          {{- include "skald.containerFields" (list . $values "collector") | nindent 10 }}
           command: ["/usr/bin/skald-collector"]
           args:
             {{- concat (list "-config.file=/etc/promtail/promtail.yaml") ($values.extraArgs | default list) | toYaml | nindent 12 }}
@@ -49,9 +40,7 @@ spec:
               valueFrom:
                 fieldRef:
                   fieldPath: spec.nodeName
-            {{- with $values.extraEnv }}
-            {{- toYaml . | nindent 12 }}
-            {{- end }}
+            {{- include "skald.items" (list 12 $values.extraEnv) }}
           {{- with $values.extraEnvFrom }}
           envFrom:
             {{- toYaml . | nindent 12 }}
@@ -59,22 +48,6 @@ spec:
           ports:
             - name: http
               containerPort: 9080
-          readinessProbe:
-            httpGet:
-              path: /ready
-              port: http
-            periodSeconds: 5
-            timeoutSeconds: 3
-            failureThreshold: 5
-          livenessProbe:
-            tcpSocket:
-              port: http
-            initialDelaySeconds: 10
-            periodSeconds: 10
-            failureThreshold: 6
-          resources:
-            {{- toYaml .Values.promtail.resources | nindent 12 }}
-          {{- include "skald.containerSecurityContext" . | nindent 10 }}
           volumeMounts:
             - name: config
               mountPath: /etc/promtail
@@ -92,9 +65,8 @@ spec:
               mountPath: /etc/skald/{{ $volume }}
               readOnly: true
             {{- end }}
-            {{- with $values.extraVolumeMounts }}
-            {{- toYaml . | nindent 12 }}
-            {{- end }}
+            {{- include "skald.items" (list 12 $values.extraVolumeMounts) }}
+        {{- include "skald.addedContainers" (list 8 $values "extraContainers") }}
       volumes:
         - name: config
           configMap:
@@ -117,9 +89,7 @@ spec:
           secret:
             {{- toYaml $secret | nindent 12 }}
         {{- end }}
-        {{- with $values.extraVolumes }}
-        {{- toYaml . | nindent 8 }}
-        {{- end }}
+        {{- include "skald.items" (list 8 $values.extraVolumes) }}
 {{- with $client.password }}
 ---
 apiVersion: v1
@@ -135,17 +105,17 @@ kind: ConfigMap
 data:
   promtail.yaml: |
     {{- include "skald.collectorConfig" . | nindent 4 }}
+{{- if not $values.serviceAccountName }}
 ---
 apiVersion: v1
 kind: ServiceAccount
 {{ include "skald.metadata" (list . $name) }}
+{{- end }}
+{{- if .Values.rbac.create }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
-metadata:
-  name: {{ $role }}
-  labels:
-    {{- include "skald.labels" . | nindent 4 }}
+{{ include "skald.metadata" (list . $role (dict "isClusterWide" true)) }}
 rules:
   - apiGroups: [""]
     resources: [pods, events]
@@ -153,17 +123,14 @@ rules:
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding
-metadata:
-  name: {{ $role }}
-  labels:
-    {{- include "skald.labels" . | nindent 4 }}
+{{ include "skald.metadata" (list . $role (dict "isClusterWide" true)) }}
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: ClusterRole
   name: {{ $role }}
 subjects:
   - kind: ServiceAccount
-    name: {{ $name }}
+    name: {{ $values.serviceAccountName | default $name }}
     namespace: {{ .Release.Namespace }}
 ---
 # Leader election: only the collector that holds the Lease ships the cluster's events.
@@ -184,6 +151,7 @@ roleRef:
   name: {{ $name }}
 subjects:
   - kind: ServiceAccount
-    name: {{ $name }}
+    name: {{ $values.serviceAccountName | default $name }}
     namespace: {{ .Release.Namespace }}
+{{- end }}
 {{- end }}

@@ -1,12 +1,23 @@
+{{- include "skald.translate" . -}}
 {{- $name := include "skald.name" . }}
+{{- $annotations := dict }}
+{{- with include "skald.ignoredValues" . }}{{ $_ := set $annotations "skald/ignored-values" (print (trim .) "\n") }}{{ end }}
 apiVersion: v1
 kind: ConfigMap
-{{ include "skald.metadata" (list . (print $name "-config")) }}
+{{ include "skald.metadata" (list . (print $name "-config") (dict "annotations" $annotations)) }}
 data:
   loki.yaml: |
     {{- include "skald.config" . | nindent 4 }}
   overrides.yaml: |
     {{- .Values.loki.runtimeConfig | default (dict "overrides" dict) | toYaml | nindent 4 }}
+{{- range $tenant, $files := .Values.ruler.directories }}
+---
+apiVersion: v1
+kind: ConfigMap
+{{ include "skald.metadata" (list $ (printf "%s-rules-%s" $name (sha256sum $tenant | trunc 8))) }}
+data:
+  {{- toYaml $files | nindent 2 }}
+{{- end }}
 {{- with include "skald.bucketCredentials" . }}
 ---
 apiVersion: v1
@@ -36,7 +47,5 @@ automountServiceAccountToken: false
 apiVersion: v1
 kind: Secret
 type: kubernetes.io/service-account-token
-{{ include "skald.metadata" (list . (print $name "-gossip")) }}
-  annotations:
-    kubernetes.io/service-account.name: {{ $name }}-gossip
+{{ include "skald.metadata" (list . (print $name "-gossip") (dict "annotations" (dict "kubernetes.io/service-account.name" (print $name "-gossip")))) }}
 {{- end }}

@@ -1,3 +1,4 @@
+{{- include "skald.translate" . -}}
 {{- if include "skald.hasGateway" . }}
 {{- $name := printf "%s-gateway" (include "skald.name" .) }}
 {{- $values := .Values.gateway }}
@@ -5,10 +6,12 @@
 {{- $secrets := dict }}
 {{- if $values.basicAuth.enabled }}{{ $_ := set $secrets "gateway" ($values.basicAuth.existingSecret | default $name) }}{{ end }}
 {{- with .Values.tls.existingSecret }}{{ $_ := set $secrets "tls" . }}{{ end }}
+{{- $labels := dict "app" $name "app.kubernetes.io/component" "gateway" }}
 apiVersion: apps/v1
 kind: Deployment
-{{ include "skald.metadata" (list . $name (dict "app" $name "app.kubernetes.io/component" "gateway")) }}
+{{ include "skald.metadata" (list . $name (dict "labels" $labels) $values) }}
 spec:
+  {{- include "skald.fields" (list 2 $values "revisionHistoryLimit" "minReadySeconds") }}
   {{- if not $values.autoscaling.enabled }}
   replicas: {{ $values.replicas }}
   {{- end }}
@@ -16,25 +19,18 @@ spec:
     matchLabels:
       app: {{ $name }}
   strategy:
-    rollingUpdate:
-      maxUnavailable: 0
+    {{- $values.strategy | default (dict "rollingUpdate" (dict "maxUnavailable" 0)) | toYaml | nindent 4 }}
   template:
     metadata:
-      labels:
-        {{- $labels := dict "app" $name "app.kubernetes.io/component" "gateway" "skald/entrypoint" (include "skald.name" .) }}
-        {{- merge $labels (include "skald.labels" . | fromYaml) ($values.podLabels | default dict) | toYaml | nindent 8 }}
-      annotations:
-        {{- $checksum := print (toJson $values.basicAuth) (include "skald.secretsChecksum" (list . $values .Values.tls.existingSecret)) }}
-        {{- $annotations := dict "checksum/config" (sha256sum $config) "checksum/secrets" (sha256sum $checksum) }}
-        {{- merge $annotations ($values.podAnnotations | default dict) | toYaml | nindent 8 }}
+      {{- $_ := set $labels "skald/entrypoint" (include "skald.name" .) }}
+      {{- $checksum := print (toJson $values.basicAuth) (include "skald.secretsChecksum" (list . $values .Values.tls.existingSecret)) }}
+      {{- $annotations := dict "checksum/config" (sha256sum $config) "checksum/secrets" (sha256sum $checksum) }}
+      {{- include "skald.podMetadata" (list . $values $labels $annotations) | nindent 6 }}
     spec:
-      automountServiceAccountToken: false
-      terminationGracePeriodSeconds: {{ $values.terminationGracePeriodSeconds | default 60 }}
-      {{- include "skald.podSecurityContext" 101 | nindent 6 }}
-      {{- include "skald.scheduling" (list . $values $name) | nindent 6 }}
+      {{- include "skald.podFields" (list . $values $name (dict "terminationGracePeriodSeconds" (include "skald.shutdownDelaySeconds" $values | add 55))) | nindent 6 }}
       containers:
         - name: nginx
-          {{- include "skald.image" (list . $values.image) | nindent 10 }}
+          {{- include "skald.containerFields" (list . $values "gateway") | nindent 10 }}
           command: ["nginx", "-c", "/etc/skald/nginx/nginx.conf", "-g", "daemon off;"]
           {{- range $key, $field := dict "extraArgs" "args" "extraEnv" "env" "extraEnvFrom" "envFrom" }}
           {{- with get $values $key }}
@@ -47,31 +43,6 @@ spec:
               containerPort: 8080
             - name: otlp-grpc
               containerPort: 4317
-          # A new gateway waits for its upstreams. After startup, an upstream failure must not remove it from the
-          # Service.
-          startupProbe:
-            httpGet:
-              path: /ready
-              port: http
-              scheme: {{ include "skald.scheme" . | upper }}
-            periodSeconds: 2
-            timeoutSeconds: 3
-            failureThreshold: 1800
-          readinessProbe:
-            tcpSocket:
-              port: http
-            periodSeconds: 2
-          livenessProbe:
-            tcpSocket:
-              port: http
-          lifecycle:
-            # Keep serving until every node has removed this pod from its Service endpoints.
-            preStop:
-              sleep:
-                seconds: 5
-          resources:
-            {{- toYaml $values.resources | nindent 12 }}
-          {{- include "skald.containerSecurityContext" . | nindent 10 }}
           volumeMounts:
             - name: config
               mountPath: /etc/skald/nginx
@@ -83,9 +54,8 @@ spec:
               mountPath: /etc/skald/{{ $volume }}
               readOnly: true
             {{- end }}
-            {{- with $values.extraVolumeMounts }}
-            {{- toYaml . | nindent 12 }}
-            {{- end }}
+            {{- include "skald.items" (list 12 $values.extraVolumeMounts) }}
+        {{- include "skald.addedContainers" (list 8 $values "extraContainers") }}
       volumes:
         - name: config
           configMap:
@@ -97,9 +67,7 @@ spec:
           secret:
             secretName: {{ $secret }}
         {{- end }}
-        {{- with $values.extraVolumes }}
-        {{- toYaml . | nindent 8 }}
-        {{- end }}
+        {{- include "skald.items" (list 8 $values.extraVolumes) }}
 ---
 apiVersion: v1
 kind: ConfigMap

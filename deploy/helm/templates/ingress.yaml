@@ -1,36 +1,56 @@
-{{- if .Values.ingress.enabled }}
+{{- include "skald.translate" . }}
+{{- $name := include "skald.name" . }}
+{{- $annotations := empty .Values.tls.existingSecret | ternary dict (dict "nginx.ingress.kubernetes.io/backend-protocol" "HTTPS") }}
+{{- if .Values.auth.oidc.client_id }}
+{{- /* Sign-in returns the ID token in cookies, which exceed the default buffer for response headers. */}}
+{{- $_ := set $annotations "nginx.ingress.kubernetes.io/proxy-buffer-size" "32k" }}
+{{- $_ := set $annotations "nginx.ingress.kubernetes.io/proxy-busy-buffers-size" "64k" }}
+{{- end }}
+{{- range $service, $values := dict $name .Values (print $name "-gateway") .Values.gateway }}
+{{- $ingress := $values.ingress }}
+{{- if ($ingress).enabled }}
+{{- $paths := list }}
+{{- range $ingress.paths }}{{ range . }}{{ $paths = append $paths (dict "path" .) }}{{ end }}{{ end }}
+---
 apiVersion: networking.k8s.io/v1
 kind: Ingress
-{{ include "skald.metadata" (list . (include "skald.name" .)) }}
-  {{- $defaults := empty .Values.tls.existingSecret | ternary dict (dict "nginx.ingress.kubernetes.io/backend-protocol" "HTTPS") }}
-  {{- if .Values.auth.oidc.client_id }}
-  {{- /* Sign-in returns the ID token in cookies, which exceed the default buffer for response headers. */}}
-  {{- $_ := set $defaults "nginx.ingress.kubernetes.io/proxy-buffer-size" "32k" }}
-  {{- $_ := set $defaults "nginx.ingress.kubernetes.io/proxy-busy-buffers-size" "64k" }}
-  {{- end }}
-  {{- with mergeOverwrite $defaults .Values.ingress.annotations }}
-  annotations:
-    {{- toYaml . | nindent 4 }}
-  {{- end }}
+{{ include "skald.metadata" (list $ $service $ingress (dict "annotations" $annotations)) }}
 spec:
-  {{- with .Values.ingress.ingressClassName }}
+  {{- with $ingress.ingressClassName }}
   ingressClassName: {{ . }}
   {{- end }}
-  {{- with .Values.ingress.tls }}
+  {{- with $ingress.tls }}
   tls:
-    {{- toYaml . | nindent 4 }}
+    {{- tpl (toYaml .) $ | nindent 4 }}
   {{- end }}
   rules:
-    {{- range .Values.ingress.hosts }}
-    - host: {{ . | quote }}
+    {{- range $ingress.hosts }}
+    {{- $rule := kindIs "string" . | ternary (dict "host" .) . }}
+    - host: {{ tpl ($rule.host | default "") $ | quote }}
       http:
         paths:
-          - path: /
-            pathType: Prefix
+          {{- range $rule.paths | default $paths | default (list dict) }}
+          - path: {{ .path | default "/" | quote }}
+            pathType: {{ .pathType | default "Prefix" }}
             backend:
               service:
-                name: {{ include "skald.name" $ }}
+                name: {{ $service }}
                 port:
                   name: http
+          {{- end }}
     {{- end }}
+{{- end }}
+{{- range $suffix, $route := $values.route }}
+{{- if $route.enabled }}
+{{- $backend := dict "name" $service "port" ($values.service.port | default 3100) }}
+---
+apiVersion: {{ $route.apiVersion | default "gateway.networking.k8s.io/v1" }}
+kind: HTTPRoute
+{{ include "skald.metadata" (list $ (printf "%s-%s" $service $suffix) $route) }}
+spec:
+  {{- $rule := set (pick $route "matches" "filters" "timeouts") "backendRefs" (list $backend) }}
+  {{- $spec := set (pick $route "parentRefs" "hostnames") "rules" (append ($route.additionalRules | default list) $rule) }}
+  {{- tpl (toYaml $spec) $ | nindent 2 }}
+{{- end }}
+{{- end }}
 {{- end }}

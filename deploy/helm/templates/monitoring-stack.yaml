@@ -1,5 +1,7 @@
+{{- include "skald.translate" . -}}
 {{- if .Values.monitoring.stack.enabled }}
 {{- $namespace := .Values.monitoring.namespace }}
+{{- $placement := dict "namespace" $namespace }}
 # Grafana (login admin/admin) and Prometheus, for test clusters that have neither.
 apiVersion: v1
 kind: Namespace
@@ -8,9 +10,7 @@ metadata:
 ---
 apiVersion: v1
 kind: Secret
-metadata:
-  name: grafana-datasources
-  namespace: {{ $namespace }}
+{{ include "skald.metadata" (list . "grafana-datasources" $placement) }}
 stringData:
   datasources.yaml: |
     apiVersion: 1
@@ -24,20 +24,16 @@ stringData:
 ---
 apiVersion: v1
 kind: ConfigMap
-metadata:
-  name: grafana-dashboards
-  namespace: {{ $namespace }}
+{{ include "skald.metadata" (list . "grafana-dashboards" $placement) }}
 data:
-  {{- (.Files.Glob "files/dashboards/*").AsConfig | nindent 2 }}
+  {{- (.Files.Glob "files/generated/dashboards/*").AsConfig | nindent 2 }}
 ---
 apiVersion: v1
 kind: ConfigMap
-metadata:
-  name: prometheus-config
-  namespace: {{ $namespace }}
+{{ include "skald.metadata" (list . "prometheus-config" $placement) }}
 data:
   alerts.yaml: |
-    {{- .Files.Get "files/health-alerts.yaml" | nindent 4 }}
+    {{- include "skald.healthAlerts" . | nindent 4 }}
   prometheus.yaml: |
     global:
       scrape_interval: 15s
@@ -72,62 +68,38 @@ data:
           - source_labels: [__meta_kubernetes_pod_name]
             target_label: instance
 ---
+{{- $values := .Values.monitoring.stack.grafana }}
+{{- $labels := dict "app" "grafana" }}
 apiVersion: apps/v1
 kind: Deployment
-metadata:
-  name: grafana
-  namespace: {{ $namespace }}
-  labels:
-    app: grafana
+{{ include "skald.metadata" (list . "grafana" $placement (dict "labels" $labels) $values) }}
 spec:
   replicas: 1
+  {{- include "skald.fields" (list 2 $values "revisionHistoryLimit" "minReadySeconds") }}
+  strategy:
+    {{- $values.strategy | default (dict "type" "RollingUpdate") | toYaml | nindent 4 }}
   selector:
     matchLabels:
       app: grafana
   template:
     metadata:
-      labels:
-        app: grafana
-      annotations:
-        checksum/config: {{ include "skald.datasource" . | sha256sum }}
+      {{- include "skald.podMetadata" (list . $values $labels (dict "checksum/config" (include "skald.datasource" . | sha256sum))) | nindent 6 }}
     spec:
-      serviceAccountName: grafana
-      automountServiceAccountToken: false
-      securityContext:
-        runAsNonRoot: true
-        runAsUser: 472
-        runAsGroup: 472
-        fsGroup: 472
-        seccompProfile:
-          type: RuntimeDefault
+      {{- include "skald.podFields" (list . $values "grafana" (dict "serviceAccountName" "grafana")) | nindent 6 }}
       containers:
         - name: grafana
-          image: grafana/grafana:12.1.0
+          {{- include "skald.containerFields" (list . $values "grafana") | nindent 10 }}
           env:
             - name: GF_ANALYTICS_REPORTING_ENABLED
               value: "false"
+            # A failed update of the bundled Loki plugin removes the data source: https://github.com/grafana/grafana/issues/132528
+            - name: GF_PLUGINS_PREINSTALL_AUTO_UPDATE
+              value: "false"
+            {{- include "skald.items" (list 12 $values.extraEnv) }}
           ports:
             - name: http
               containerPort: 3000
-          readinessProbe:
-            httpGet:
-              path: /api/health
-              port: http
-            periodSeconds: 5
-          livenessProbe:
-            tcpSocket:
-              port: http
-            initialDelaySeconds: 60
-          resources:
-            requests:
-              cpu: 50m
-              memory: 128Mi
-            limits:
-              memory: 512Mi
-          securityContext:
-            allowPrivilegeEscalation: false
-            capabilities:
-              drop: ["ALL"]
+          {{- include "skald.fields" (list 10 (dict "args" $values.extraArgs "envFrom" $values.extraEnvFrom) "args" "envFrom") }}
           volumeMounts:
             - name: datasources
               mountPath: /etc/grafana/provisioning/datasources
@@ -135,6 +107,8 @@ spec:
               mountPath: /etc/grafana/provisioning/dashboards
             - name: data
               mountPath: /var/lib/grafana
+            {{- include "skald.items" (list 12 $values.extraVolumeMounts) }}
+        {{- include "skald.addedContainers" (list 8 $values "extraContainers") }}
       volumes:
         - name: datasources
           secret:
@@ -142,16 +116,14 @@ spec:
         - name: dashboards
           configMap:
             name: grafana-dashboards
-        - name: data
-          emptyDir: {}
+        {{- with include "skald.dataVolume" ($values.persistence | default dict) }}
+        {{- nindent 8 . }}
+        {{- end }}
+        {{- include "skald.items" (list 8 $values.extraVolumes) }}
 ---
 apiVersion: v1
 kind: Service
-metadata:
-  name: grafana
-  namespace: {{ $namespace }}
-  labels:
-    app: grafana
+{{ include "skald.metadata" (list . "grafana" $placement (dict "labels" $labels)) }}
 spec:
   type: NodePort
   selector:
@@ -164,68 +136,38 @@ spec:
 ---
 apiVersion: v1
 kind: ServiceAccount
-metadata:
-  name: grafana
-  namespace: {{ $namespace }}
+{{ include "skald.metadata" (list . "grafana" $placement) }}
 ---
+{{- $values = .Values.monitoring.stack.prometheus }}
+{{- $labels = dict "app" "prometheus" }}
 apiVersion: apps/v1
 kind: Deployment
-metadata:
-  name: prometheus
-  namespace: {{ $namespace }}
-  labels:
-    app: prometheus
+{{ include "skald.metadata" (list . "prometheus" $placement (dict "labels" $labels) $values) }}
 spec:
   replicas: 1
+  {{- include "skald.fields" (list 2 $values "revisionHistoryLimit" "minReadySeconds") }}
   strategy:
-    type: Recreate
+    {{- $values.strategy | default (dict "type" "Recreate") | toYaml | nindent 4 }}
   selector:
     matchLabels:
       app: prometheus
   template:
     metadata:
-      labels:
-        app: prometheus
+      {{- include "skald.podMetadata" (list . $values $labels dict) | nindent 6 }}
     spec:
-      serviceAccountName: prometheus
-      securityContext:
-        runAsNonRoot: true
-        runAsUser: 65534
-        runAsGroup: 65534
-        fsGroup: 65534
-        seccompProfile:
-          type: RuntimeDefault
+      {{- include "skald.podFields" (list . $values "prometheus" (dict "serviceAccountName" "prometheus" "automountServiceAccountToken" true)) | nindent 6 }}
       containers:
         - name: prometheus
-          image: prom/prometheus:v3.5.0
+          {{- include "skald.containerFields" (list . $values "prometheus") | nindent 10 }}
           args:
             - --config.file=/etc/prometheus/prometheus.yaml
             - --storage.tsdb.path=/prometheus
             - --storage.tsdb.retention.time=2d
+            {{- include "skald.items" (list 12 $values.extraArgs) }}
           ports:
             - name: http
               containerPort: 9090
-          readinessProbe:
-            httpGet:
-              path: /-/ready
-              port: http
-            periodSeconds: 5
-          livenessProbe:
-            httpGet:
-              path: /-/healthy
-              port: http
-            initialDelaySeconds: 30
-          resources:
-            requests:
-              cpu: 50m
-              memory: 128Mi
-            limits:
-              memory: 512Mi
-          securityContext:
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities:
-              drop: ["ALL"]
+          {{- include "skald.fields" (list 10 (dict "env" $values.extraEnv "envFrom" $values.extraEnvFrom) "env" "envFrom") }}
           volumeMounts:
             - name: config
               mountPath: /etc/prometheus
@@ -234,6 +176,8 @@ spec:
             {{- if .Values.auth.metricsSecret }}
             - {name: token, mountPath: /etc/skald-metrics}
             {{- end }}
+            {{- include "skald.items" (list 12 $values.extraVolumeMounts) }}
+        {{- include "skald.addedContainers" (list 8 $values "extraContainers") }}
       volumes:
         {{- with .Values.auth.metricsSecret }}
         - {name: token, secret: {secretName: {{ . }}}}
@@ -241,16 +185,14 @@ spec:
         - name: config
           configMap:
             name: prometheus-config
-        - name: data
-          emptyDir: {}
+        {{- with include "skald.dataVolume" ($values.persistence | default dict) }}
+        {{- nindent 8 . }}
+        {{- end }}
+        {{- include "skald.items" (list 8 $values.extraVolumes) }}
 ---
 apiVersion: v1
 kind: Service
-metadata:
-  name: prometheus
-  namespace: {{ $namespace }}
-  labels:
-    app: prometheus
+{{ include "skald.metadata" (list . "prometheus" $placement (dict "labels" $labels)) }}
 spec:
   selector:
     app: prometheus
@@ -261,14 +203,12 @@ spec:
 ---
 apiVersion: v1
 kind: ServiceAccount
-metadata:
-  name: prometheus
-  namespace: {{ $namespace }}
+{{ include "skald.metadata" (list . "prometheus" $placement) }}
+{{- if .Values.rbac.create }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
-metadata:
-  name: prometheus-pods
+{{ include "skald.metadata" (list . "prometheus-pods" (dict "isClusterWide" true)) }}
 rules:
   - apiGroups: [""]
     resources: [pods]
@@ -276,14 +216,14 @@ rules:
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding
-metadata:
-  name: prometheus-pods
+{{ include "skald.metadata" (list . "prometheus-pods" (dict "isClusterWide" true)) }}
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: ClusterRole
   name: prometheus-pods
 subjects:
   - kind: ServiceAccount
-    name: prometheus
+    name: {{ $values.serviceAccountName | default "prometheus" }}
     namespace: {{ $namespace }}
+{{- end }}
 {{- end }}

@@ -1,32 +1,47 @@
+{{- include "skald.translate" . -}}
 {{- $name := include "skald.name" . }}
 {{- $values := .Values.monitoring }}
 {{- if $values.dashboards.enabled }}
 ---
 apiVersion: v1
 kind: ConfigMap
-{{ include "skald.metadata" (list . (print $name "-dashboards") $values.dashboards.labels) }}
+{{ include "skald.metadata" (list . (print $name "-dashboards") $values.dashboards) }}
 data:
-  {{- (.Files.Glob "files/dashboards/*.json").AsConfig | nindent 2 }}
+  {{- (.Files.Glob "files/generated/dashboards/*.json").AsConfig | nindent 2 }}
+{{- $operator := $values.dashboards.grafanaOperator }}
+{{- if ($operator).enabled }}
+{{- range $path, $_ := .Files.Glob "files/generated/dashboards/*.json" }}
+---
+apiVersion: grafana.integreatly.org/v1beta1
+kind: GrafanaDashboard
+{{ include "skald.metadata" (list $ (printf "%s-%s" $name (base $path | trimSuffix ".json")) $operator (pick $values.dashboards "namespace")) }}
+spec:
+  allowCrossNamespaceImport: true
+  instanceSelector: {{ $operator.instanceSelector | default dict | toJson }}
+  configMapRef: {name: {{ $name }}-dashboards, key: {{ base $path }}}
+  {{- include "skald.fields" (list 2 $operator "folder" "resyncPeriod") }}
+{{- end }}
+{{- end }}
 {{- end }}
 {{- if $values.datasource.enabled }}
 {{- $isSecret := include "skald.clientAuth" . | empty | not }}
 ---
 apiVersion: v1
 kind: {{ ternary "Secret" "ConfigMap" $isSecret }}
-{{ include "skald.metadata" (list . (print $name "-datasource") $values.datasource.labels) }}
+{{ include "skald.metadata" (list . (print $name "-datasource") $values.datasource) }}
 {{ ternary "stringData" "data" $isSecret }}:
   {{ $name }}.yaml: |
     apiVersion: 1
     datasources:
       {{- include "skald.datasource" . | nindent 6 }}
 {{- end }}
-{{- if $values.rules.enabled }}
+{{- if and $values.rules.enabled (not $values.rules.useApi) }}
 {{- range $suffix, $spec := .Files.Get "files/log-alerts.yaml" | fromYaml }}
 ---
 # LogQL rules, evaluated by Skald.
 apiVersion: monitoring.coreos.com/v1
 kind: PrometheusRule
-{{ include "skald.metadata" (list $ (printf "%s-%s" $name $suffix) $values.rules.labels) }}
+{{ include "skald.metadata" (list $ (printf "%s-%s" $name $suffix) $values.rules) }}
 spec:
   {{- toYaml $spec | nindent 2 }}
 {{- range $tenant, $_ := omit $.Values.tenants $.Values.tenant }}
@@ -36,23 +51,12 @@ spec:
 ---
 apiVersion: monitoring.coreos.com/v1
 kind: PrometheusRule
-{{ include "skald.metadata" (list $ (printf "%s-%s-%s" $name $suffix $tenant) $values.rules.labels) }}
-  annotations:
-    skald/tenant: {{ quote $tenant }}
+{{ include "skald.metadata" (list $ (printf "%s-%s-%s" $name $suffix $tenant) $values.rules (dict "annotations" (dict "skald/tenant" $tenant))) }}
 spec:
   {{- /* All logs of the tenant are the team's, in whichever namespace. */}}
   {{- regexReplaceAllLiteral "namespace=\"ml-platform\"" (toYaml $copy) "namespace=~\".+\"" | nindent 2 }}
 {{- end }}
 {{- end }}
-{{- end }}
-{{- if $values.alerts.enabled }}
----
-# PromQL rules, evaluated by Prometheus.
-apiVersion: monitoring.coreos.com/v1
-kind: PrometheusRule
-{{ include "skald.metadata" (list . (print $name "-health") $values.alerts.labels) }}
-spec:
-  {{- .Files.Get "files/health-alerts.yaml" | fromYaml | toYaml | nindent 2 }}
 {{- end }}
 {{- if $values.serviceMonitor.enabled }}
 {{- $members := dict "skald/member" $name }}
@@ -63,15 +67,16 @@ spec:
 ---
 apiVersion: monitoring.coreos.com/v1
 kind: PodMonitor
-{{ include "skald.metadata" (list $ $monitor $values.serviceMonitor.labels) }}
+{{ include "skald.metadata" (list $ $monitor $values.serviceMonitor) }}
 spec:
   jobLabel: app
+  namespaceSelector: {matchNames: [{{ $.Release.Namespace }}]}
   selector:
     matchLabels:
       {{- toYaml $labels | nindent 6 }}
   podMetricsEndpoints:
     - port: http
-      interval: {{ $values.serviceMonitor.interval }}
+      {{- include "skald.fields" (list 6 $values.serviceMonitor "interval" "scrapeTimeout" "relabelings" "metricRelabelings") }}
       {{- if and $.Values.auth.metricsSecret (eq $monitor $name) }}
       authorization:
         credentials: {name: {{ $.Values.auth.metricsSecret }}, key: token}

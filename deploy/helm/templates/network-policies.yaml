@@ -1,3 +1,4 @@
+{{- include "skald.translate" . -}}
 {{- if .Values.networkPolicy.enabled }}
 {{- $name := include "skald.name" . }}
 {{- $monitoring := dict "namespaceSelector" (dict "matchLabels" (dict "kubernetes.io/metadata.name" .Values.monitoring.namespace)) }}
@@ -31,7 +32,7 @@ spec:
 {{- $exposed := dict "clients" (dict "skald/entrypoint" $name) }}
 {{- /* Grafana may use the query frontend directly, unless that would bypass the gateway's basic auth. */}}
 {{- if and (include "skald.isDistributed" .) (not .Values.gateway.basicAuth.enabled) }}
-{{- $_ := set $exposed "query-frontend" (dict "app" (print $name "-query-frontend")) }}
+{{- $_ := set $exposed "query-frontend" (dict "app" (include "skald.componentWithRole" (list . "query-frontend") | fromYaml).name) }}
 {{- end }}
 {{- range $suffix, $labels := $exposed }}
 ---

@@ -1,3 +1,4 @@
+{{- include "skald.translate" . -}}
 {{- if .Values.objectStore.enabled }}
 {{- $values := .Values.objectStore }}
 {{- $name := printf "%s-object-store" (include "skald.name" .) }}
@@ -11,9 +12,7 @@ automountServiceAccountToken: false
 apiVersion: v1
 kind: Secret
 type: kubernetes.io/service-account-token
-{{ include "skald.metadata" (list . $name) }}
-  annotations:
-    kubernetes.io/service-account.name: {{ $name }}
+{{ include "skald.metadata" (list . $name (dict "annotations" (dict "kubernetes.io/service-account.name" $name))) }}
 ---
 {{- end }}
 apiVersion: v1
@@ -22,52 +21,38 @@ kind: ConfigMap
 data:
   {{- (.Files.Glob "files/object-store/*").AsConfig | nindent 2 }}
 ---
+{{- $labels := dict "app" $name "app.kubernetes.io/component" "object-store" }}
 apiVersion: apps/v1
 kind: StatefulSet
-{{ include "skald.metadata" (list . $name) }}
+{{ include "skald.metadata" (list . $name (dict "labels" $labels) $values) }}
 spec:
+  {{- include "skald.fields" (list 2 $values "revisionHistoryLimit" "minReadySeconds") }}
   serviceName: {{ $name }}
   replicas: 1
+  updateStrategy:
+    {{- $values.strategy | default (dict "type" "RollingUpdate") | toYaml | nindent 4 }}
   selector:
     matchLabels:
       app: {{ $name }}
   template:
     metadata:
-      labels:
-        app: {{ $name }}
-        app.kubernetes.io/component: object-store
-        {{- include "skald.labels" . | nindent 8 }}
-      annotations:
-        checksum/secrets: {{ include "skald.bucketCredentials" . | sha256sum }}
-        checksum/config: {{ (.Files.Glob "files/object-store/*").AsConfig | sha256sum }}
+      {{- $annotations := dict
+        "checksum/secrets" (include "skald.bucketCredentials" . | sha256sum)
+        "checksum/config" ((.Files.Glob "files/object-store/*").AsConfig | sha256sum) }}
+      {{- include "skald.podMetadata" (list . $values $labels $annotations) | nindent 6 }}
     spec:
-      automountServiceAccountToken: false
-      {{- include "skald.podSecurityContext" 10001 | nindent 6 }}
-      {{- include "skald.scheduling" (list . $values $name) | nindent 6 }}
+      {{- include "skald.podFields" (list . $values $name dict) | nindent 6 }}
       containers:
         - name: seaweedfs
-          {{- include "skald.image" (list . $values.image) | nindent 10 }}
+          {{- include "skald.containerFields" (list . $values "object-store") | nindent 10 }}
           command: ["sh", "/etc/object-store/start.sh"]
-          {{- with include "skald.generatedBucketKey" . }}
+          args: {{ $values.extraArgs | default list | toJson }}
           env:
-            {{- nindent 12 . }}
-          {{- end }}
+            {{- concat (include "skald.generatedBucketKey" . | fromYamlArray) ($values.extraEnv | default list) | default list | toYaml | nindent 12 }}
           envFrom:
             - secretRef:
                 name: {{ include "skald.name" . }}-bucket
-          readinessProbe:
-            exec:
-              command: ["sh", "/etc/object-store/ready.sh"]
-            periodSeconds: 5
-            timeoutSeconds: 5
-          livenessProbe:
-            exec:
-              command: ["wget", "-q", "-O", "/dev/null", "http://127.0.0.1:8334/healthz"]
-            initialDelaySeconds: 120
-            timeoutSeconds: 10
-          resources:
-            {{- toYaml $values.resources | nindent 12 }}
-          {{- include "skald.containerSecurityContext" . | nindent 10 }}
+            {{- include "skald.items" (list 12 $values.extraEnvFrom) }}
           volumeMounts:
             - name: data
               mountPath: /data
@@ -77,30 +62,21 @@ spec:
             # For Unix sockets.
             - name: temporary
               mountPath: /tmp
+            {{- include "skald.items" (list 12 $values.extraVolumeMounts) }}
         - name: s3
-          {{- include "skald.image" (list . .Values.gateway.image) | nindent 10 }}
+          {{- $proxy := merge (pick .Values.gateway "image") (pick $values "containerSecurityContext") $values.proxy }}
+          {{- include "skald.containerFields" (list . $proxy "object-store-proxy") | nindent 10 }}
           command: ["nginx", "-c", "/etc/object-store/nginx.conf", "-g", "daemon off;"]
           ports:
             - name: s3
               containerPort: 8333
-          readinessProbe:
-            httpGet:
-              path: /healthz
-              port: s3
-            periodSeconds: 2
-          livenessProbe:
-            tcpSocket:
-              port: s3
-          resources:
-            requests: {cpu: 10m, memory: 16Mi}
-            limits: {memory: 128Mi}
-          {{- include "skald.containerSecurityContext" . | nindent 10 }}
           volumeMounts:
             - name: config
               mountPath: /etc/object-store
               readOnly: true
             - name: proxy-temporary
               mountPath: /tmp
+        {{- include "skald.addedContainers" (list 8 $values "extraContainers") }}
       volumes:
         - name: config
           configMap:
@@ -109,7 +85,13 @@ spec:
           emptyDir: {}
         - name: proxy-temporary
           emptyDir: {}
+        {{- with include "skald.dataVolume" ($values.persistence | default dict) }}
+        {{- nindent 8 . }}
+        {{- end }}
+        {{- include "skald.items" (list 8 $values.extraVolumes) }}
+  {{- if not (include "skald.dataVolume" $values.persistence) }}
   {{- include "skald.volumeClaim" $values.persistence | nindent 2 }}
+  {{- end }}
 ---
 apiVersion: v1
 kind: Service

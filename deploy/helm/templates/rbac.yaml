@@ -1,21 +1,18 @@
+{{- include "skald.translate" . -}}
 {{- $account := include "skald.serviceAccountName" . }}
 {{- $role := printf "%s-%s-rules" .Release.Namespace (include "skald.name" .) }}
 {{- if .Values.serviceAccount.create }}
 apiVersion: v1
 kind: ServiceAccount
-{{ include "skald.metadata" (list . $account) }}
-  {{- with .Values.serviceAccount.annotations }}
-  annotations:
-    {{- toYaml . | nindent 4 }}
-  {{- end }}
----
+{{ include "skald.metadata" (list . $account .Values.serviceAccount) }}
+automountServiceAccountToken: false
 {{- end }}
+{{- if and .Values.rbac.create (not .Values.rbac.namespaced) }}
+{{- $ruler := include "skald.componentWithRole" (list . "ruler") | fromYaml }}
+---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
-metadata:
-  name: {{ $role }}
-  labels:
-    {{- include "skald.labels" . | nindent 4 }}
+{{ include "skald.metadata" (list . $role (dict "isClusterWide" true)) }}
 rules:
   - apiGroups: [monitoring.coreos.com]
     resources: [prometheusrules]
@@ -33,15 +30,13 @@ rules:
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding
-metadata:
-  name: {{ $role }}
-  labels:
-    {{- include "skald.labels" . | nindent 4 }}
+{{ include "skald.metadata" (list . $role (dict "isClusterWide" true)) }}
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: ClusterRole
   name: {{ $role }}
 subjects:
   - kind: ServiceAccount
-    name: {{ $account }}
+    name: {{ (include "skald.serverValues" (list . $ruler.key) | fromYaml).serviceAccountName | default $account }}
     namespace: {{ .Release.Namespace }}
+{{- end }}

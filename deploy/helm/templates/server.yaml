@@ -1,19 +1,17 @@
+{{- include "skald.translate" . -}}
 {{- $name := include "skald.name" . }}
-{{- $https := include "skald.scheme" . | upper }}
 {{- $credentials := include "skald.bucketCredentials" . }}
 {{- range $component := include "skald.components" . | fromYamlArray }}
-{{- $values := get $.Values .key | deepCopy }}
-{{- include "skald.addGlobalExtras" (list $ $values) }}
+{{- $values := include "skald.serverValues" (list $ .key) | fromYaml }}
+{{- $labels := dict "app" .name "app.kubernetes.io/component" .target "skald/member" $name }}
+{{- $state := empty .stateful | ternary dict (dict "skald/storage" (include "skald.storageLocation" $) "skald/tenant" $.Values.tenant) }}
+{{- $ruleDirectories := has "ruler" .roles | ternary $.Values.ruler.directories dict }}
 ---
 apiVersion: apps/v1
 kind: {{ empty .stateful | ternary "Deployment" "StatefulSet" }}
-{{ include "skald.metadata" (list $ .name (dict "app" .name "app.kubernetes.io/component" .target "skald/member" $name)) }}
-  {{- if .stateful }}
-  annotations:
-    skald/storage: {{ include "skald.storageLocation" $ | quote }}
-    skald/tenant: {{ quote $.Values.tenant }}
-  {{- end }}
+{{ include "skald.metadata" (list $ .name (dict "labels" $labels "annotations" $state) $values) }}
 spec:
+  {{- include "skald.fields" (list 2 $values "revisionHistoryLimit" "minReadySeconds") }}
   {{- if not (dig "autoscaling" "enabled" false $values) }}
   replicas: {{ $values.replicas }}
   {{- end }}
@@ -24,37 +22,35 @@ spec:
   serviceName: {{ $name }}-headless
   # After all ingesters have failed, each waits for the others, so an ordered startup would deadlock.
   podManagementPolicy: Parallel
+  updateStrategy:
+    {{- $values.strategy | default (dict "type" "RollingUpdate") | toYaml | nindent 4 }}
+  {{- if not (include "skald.dataVolume" $values.persistence) }}
   {{- include "skald.volumeClaim" $values.persistence | nindent 2 }}
+  {{- end }}
   {{- else }}
   strategy:
-    rollingUpdate:
-      maxUnavailable: 0
+    {{- $values.strategy | default (dict "rollingUpdate" (dict "maxUnavailable" 0)) | toYaml | nindent 4 }}
   {{- end }}
   template:
     metadata:
-      labels:
-        {{- $labels := dict "app" .name "app.kubernetes.io/component" .target "skald/member" $name }}
-        {{- if not (include "skald.hasGateway" $) }}{{ $_ := set $labels "skald/entrypoint" $name }}{{ end }}
-        {{- merge $labels (include "skald.labels" $ | fromYaml) ($values.podLabels | default dict) $.Values.loki.podLabels | toYaml | nindent 8 }}
-      annotations:
-        {{- $annotations := dict
-          "checksum/config" (include "skald.config" $ | sha256sum)
-          "checksum/secrets" (print $credentials (include "skald.secretsChecksum" (list $ $values $.Values.gossip.existingSecret $.Values.auth.oidc.existingSecret $.Values.auth.oidc.existingCaSecret)) | sha256sum)
-          "prometheus.io/scrape" "true" "prometheus.io/port" "3100" "prometheus.io/scheme" (lower $https) }}
-        {{- mergeOverwrite $annotations $.Values.loki.podAnnotations ($values.podAnnotations | default dict) | toYaml | nindent 8 }}
+      {{- if not (include "skald.hasGateway" $) }}{{ $_ := set $labels "skald/entrypoint" $name }}{{ end }}
+      {{- $annotations := dict
+        "checksum/config" (include "skald.config" $ | sha256sum)
+        "checksum/secrets" (print $credentials (include "skald.secretsChecksum" (list $ $values $.Values.gossip.existingSecret $.Values.auth.oidc.existingSecret $.Values.auth.oidc.existingCaSecret)) | sha256sum)
+        "prometheus.io/scrape" "true" "prometheus.io/port" "3100" "prometheus.io/scheme" (include "skald.scheme" $) }}
+      {{- include "skald.podMetadata" (list $ $values $labels $annotations) | nindent 6 }}
     spec:
-      serviceAccountName: {{ include "skald.serviceAccountName" $ }}
-      # Only the ruler uses the Kubernetes API.
-      automountServiceAccountToken: {{ has .target (list "all" "ruler") }}
-      # Ingesters need time to flush on shutdown.
-      terminationGracePeriodSeconds: {{ $values.terminationGracePeriodSeconds | default (empty .stateful | ternary 60 300) }}
-      {{- include "skald.podSecurityContext" 10001 | nindent 6 }}
-      {{- include "skald.scheduling" (list $ $values .name) | nindent 6 }}
+      {{- /* Only the ruler uses the Kubernetes API. Ingesters need time to flush on shutdown. */}}
+      {{- $defaults := dict
+        "serviceAccountName" (include "skald.serviceAccountName" $)
+        "automountServiceAccountToken" (and (has "ruler" .roles) (not $.Values.rbac.namespaced))
+        "terminationGracePeriodSeconds" (empty .stateful | ternary 55 295 | add (include "skald.shutdownDelaySeconds" $values)) }}
+      {{- include "skald.podFields" (list $ $values .name $defaults) | nindent 6 }}
       containers:
         - name: skald
-          {{- include "skald.image" (list $ $.Values.loki.image) | nindent 10 }}
+          {{- include "skald.containerFields" (list $ $values "server") | nindent 10 }}
           args:
-            {{- concat (list "serve" "--config.file=/etc/loki/loki.yaml" (print "--target=" .target)) $values.extraArgs | toYaml | nindent 12 }}
+            {{- concat (list "serve" "--config.file=/etc/loki/loki.yaml" (print "--target=" .target)) ($values.extraArgs | default list) | toYaml | nindent 12 }}
           env:
             - name: SKALD_COMMON__INSTANCE_ADDR
               valueFrom:
@@ -81,9 +77,7 @@ spec:
             {{- with include "skald.generatedBucketKey" $ }}
             {{- nindent 12 . }}
             {{- end }}
-            {{- with $values.extraEnv }}
-            {{- toYaml . | nindent 12 }}
-            {{- end }}
+            {{- include "skald.items" (list 12 $values.extraEnv) }}
           {{- with concat (empty $credentials | ternary (list) (list (dict "secretRef" (dict "name" (print $name "-bucket"))))) $values.extraEnvFrom }}
           envFrom:
             {{- toYaml . | nindent 12 }}
@@ -91,7 +85,7 @@ spec:
           ports:
             - name: http
               containerPort: 3100
-            {{- if has .target (list "all" "distributor") }}
+            {{- if has "distributor" .roles }}
             - name: otlp-grpc
               containerPort: 4317
             {{- end }}
@@ -100,29 +94,6 @@ spec:
             - name: gossip
               containerPort: 7946
               protocol: UDP
-          readinessProbe:
-            httpGet:
-              path: /ready
-              port: http
-              scheme: {{ $https }}
-            periodSeconds: 2
-            timeoutSeconds: 3
-            failureThreshold: 6
-          # A TCP probe, because /ready fails during a long WAL replay, migration or flush.
-          livenessProbe:
-            tcpSocket:
-              port: http
-            initialDelaySeconds: 10
-            periodSeconds: 10
-            failureThreshold: 6
-          lifecycle:
-            # Keep serving until every node has removed this pod from its Service endpoints.
-            preStop:
-              sleep:
-                seconds: 5
-          resources:
-            {{- toYaml $values.resources | nindent 12 }}
-          {{- include "skald.containerSecurityContext" $ | nindent 10 }}
           {{- $secrets := dict }}
           {{- if include "skald.hasBucket" $ }}
           {{- $generated := dict "secretName" (print $name "-gossip") "items" (list (dict "key" "token" "path" "key")) }}
@@ -139,29 +110,35 @@ spec:
               readOnly: true
             - name: data
               mountPath: /loki
+            {{- range $tenant, $_ := $ruleDirectories }}
+            - name: rules-{{ sha256sum $tenant | trunc 8 }}
+              mountPath: /etc/skald/rules/{{ $tenant }}
+              readOnly: true
+            {{- end }}
             {{- range $volume, $_ := $secrets }}
             - name: {{ $volume }}
               mountPath: /etc/skald/{{ $volume }}
               readOnly: true
             {{- end }}
-            {{- with $values.extraVolumeMounts }}
-            {{- toYaml . | nindent 12 }}
-            {{- end }}
+            {{- include "skald.items" (list 12 $values.extraVolumeMounts) }}
+        {{- include "skald.addedContainers" (list 8 $values "extraContainers") }}
       volumes:
         - name: config
           configMap:
             name: {{ $name }}-config
-        {{- if not .stateful }}
-        - name: data
-          emptyDir: {}
+        {{- with include "skald.dataVolume" ($values.persistence | default dict) }}
+        {{- nindent 8 . }}
+        {{- end }}
+        {{- range $tenant, $_ := $ruleDirectories }}
+        - name: rules-{{ sha256sum $tenant | trunc 8 }}
+          configMap:
+            name: {{ $name }}-rules-{{ sha256sum $tenant | trunc 8 }}
         {{- end }}
         {{- range $volume, $secret := $secrets }}
         - name: {{ $volume }}
           secret:
             {{- toYaml $secret | nindent 12 }}
         {{- end }}
-        {{- with $values.extraVolumes }}
-        {{- toYaml . | nindent 8 }}
-        {{- end }}
+        {{- include "skald.items" (list 8 $values.extraVolumes) }}
 {{ include "skald.scaling" (list $ $values .name) }}
 {{- end }}

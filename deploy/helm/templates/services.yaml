@@ -1,23 +1,18 @@
+{{- include "skald.translate" . -}}
 {{- $name := include "skald.name" . }}
 # The client-facing Service. Its selector is the same in every layout, so old pods serve until new ones are ready.
 apiVersion: v1
 kind: Service
-{{ include "skald.metadata" (list . $name (dict "app" $name)) }}
-  {{- with .Values.service.annotations }}
-  annotations:
-    {{- toYaml . | nindent 4 }}
-  {{- end }}
+{{ include "skald.metadata" (list . $name (dict "labels" (dict "app" $name)) .Values.service) }}
 spec:
-  type: {{ .Values.service.type }}
+  {{- include "skald.serviceFields" .Values.service }}
   selector:
     skald/entrypoint: {{ $name }}
   ports:
     - name: http
       port: 3100
       targetPort: http
-      {{- with .Values.service.nodePort }}
-      nodePort: {{ . }}
-      {{- end }}
+      {{- include "skald.fields" (list 6 .Values.service "nodePort") }}
     - name: otlp-grpc
       port: 4317
       targetPort: otlp-grpc
@@ -25,14 +20,16 @@ spec:
 # For clients configured by Grafana's charts, which use http://loki-gateway.
 apiVersion: v1
 kind: Service
-{{ include "skald.metadata" (list . (print $name "-gateway")) }}
+{{ include "skald.metadata" (list . (print $name "-gateway") .Values.gateway.service) }}
 spec:
+  {{- include "skald.serviceFields" .Values.gateway.service }}
   selector:
     skald/entrypoint: {{ $name }}
   ports:
     - name: http
-      port: 80
+      port: {{ .Values.gateway.service.port }}
       targetPort: http
+      {{- include "skald.fields" (list 6 .Values.gateway.service "nodePort") }}
 ---
 # Members join the cluster through the ingesters, even before the ingesters are ready.
 apiVersion: v1
@@ -53,18 +50,21 @@ spec:
       protocol: UDP
 {{- range include "skald.components" . | fromYamlArray }}
 {{- if .service }}
+{{- $service := (get $.Values .key).service | default dict }}
 ---
 apiVersion: v1
 kind: Service
-{{ include "skald.metadata" (list $ (include "skald.upstream" (list $ .target))) }}
+{{ include "skald.metadata" (list $ (printf "%s-%s" $name .target) $service) }}
 spec:
+  {{- include "skald.serviceFields" $service }}
   selector:
     app: {{ .name }}
   ports:
     - name: http
       port: 3100
       targetPort: http
-    {{- if has .target (list "all" "distributor") }}
+      {{- include "skald.fields" (list 6 $service "nodePort") }}
+    {{- if has "distributor" .roles }}
     - name: otlp-grpc
       port: 4317
       targetPort: otlp-grpc

@@ -1,36 +1,39 @@
-{{- /* Checks beyond values.schema.json: rejects values with no effect, conflicting values, and upgrades that would hide data. */ -}}
+{{- include "skald.translate" . -}}
+{{- /* Checks beyond values.schema.json: rejects unsupported values, conflicting values, and upgrades that would hide data. */ -}}
 {{- $errors := list -}}
 {{- $values := .Values -}}
-{{- $defaults := .Files.Get "files/defaults.yaml" | fromYaml -}}
+{{- $defaults := .Files.Get "files/generated/values.yaml" | fromYaml -}}
 {{- $name := include "skald.name" . -}}
 {{- $distributed := include "skald.isDistributed" . -}}
 {{- $statefulKey := include "skald.statefulKey" . -}}
 {{- $stateful := get $values $statefulKey -}}
 
-{{- /* Inactive components. As in Loki's chart, `replicas: 0` disables a component. */ -}}
-{{- $active := empty (include "skald.hasGateway" .) | ternary (list) (list "gateway") -}}
-{{- range include "skald.components" . | fromYamlArray }}{{ $active = append $active .key }}{{ end -}}
-{{- range list "singleBinary" "ingester" "distributor" "querier" "queryFrontend" "compactor" "ruler" "gateway" -}}
+{{- range $path, $advice := $values._report.refused }}{{ $errors = printf "%s is not supported: %s" $path $advice | append $errors }}{{ end -}}
+
+{{- /* Workloads. */ -}}
+{{- range include "skald.activeKeys" . | fromYamlArray -}}
 {{- $section := get $values . -}}
-{{- $changed := ne (omit $section "enabled" | toJson) (get $defaults . | toJson) -}}
 {{- $autoscaled := dig "autoscaling" "enabled" false $section -}}
-{{- if not (has . $active) -}}
-{{- if and $changed $section.replicas -}}
-{{- $hint := eq . "gateway" | ternary "set gateway.enabled" (printf "change deploymentMode or set %s.replicas to 0" .) -}}
-{{- $errors = printf "%s is configured, but does not run in deploymentMode %s: %s" . $values.deploymentMode $hint | append $errors -}}
-{{- end -}}
-{{- else if and (not $section.replicas) (not $autoscaled) -}}
+{{- if and (not $section.replicas) (not $autoscaled) (ne . "ruler") -}}
 {{- $errors = printf "%s.replicas is 0, but deploymentMode %s requires this component" . $values.deploymentMode | append $errors -}}
-{{- else if and $autoscaled $section.replicas (ne (int $section.replicas) (int (get $defaults .).replicas)) -}}
-{{- $errors = printf "%s.replicas has no effect with autoscaling: set %s.autoscaling.minReplicas" . . | append $errors -}}
 {{- else if and $autoscaled (gt (int $section.autoscaling.minReplicas) (int $section.autoscaling.maxReplicas)) -}}
 {{- $errors = printf "%s.autoscaling.minReplicas is greater than maxReplicas" . | append $errors -}}
 {{- end -}}
 {{- end -}}
-{{- if and (include "skald.hasGateway" .) (not (dig "enabled" true $values.gateway)) -}}
-{{- $errors = append $errors "gateway.enabled is false, but Distributed mode and gateway.basicAuth require the gateway" -}}
+{{- if $values.defaults.resources -}}
+{{- $errors = append $errors "defaults.resources is not supported: set the resources of each workload, which has its own defaults" -}}
 {{- end -}}
-{{- if and $values.fullnameOverride $values.nameOverride }}{{ $errors = append $errors "nameOverride has no effect with fullnameOverride" }}{{ end -}}
+{{- $image := $values.loki.image -}}
+{{- $hasLokiTag := and (eq $image.repository $defaults.loki.image.repository) (not $image.registry) (regexMatch `^[23]\.\d+\.\d+$` (toString $image.tag)) -}}
+{{- if or (regexMatch "grafana/(loki|enterprise-logs)$" $image.repository) (and $values._report.isForLoki $hasLokiTag) -}}
+{{- $errors = append $errors "loki.image names an image of Loki: remove it, or set Skald's repository and tag" -}}
+{{- end -}}
+{{- if and $stateful.persistence.existingClaim (gt (int $stateful.replicas) 1) -}}
+{{- $errors = printf "%s.persistence.existingClaim serves one pod: for more, create claims named data-%s-0, data-%s-1 and so on" $statefulKey $name $name | append $errors -}}
+{{- end -}}
+{{- if and $values.rbac.namespaced $values.promtail.enabled -}}
+{{- $errors = append $errors "the collector needs a ClusterRole: with rbac.namespaced, set promtail.enabled to false" -}}
+{{- end -}}
 {{- range $key, $section := $values -}}
 {{- if kindIs "map" $section -}}
 {{- range $label, $_ := pick ($section.podLabels | default dict) "app" "app.kubernetes.io/name" "app.kubernetes.io/instance" "app.kubernetes.io/component" -}}
@@ -39,39 +42,18 @@
 {{- end -}}
 {{- end -}}
 
-{{- /* Features that are configured but disabled. */ -}}
-{{- range $path := list "ingress" "networkPolicy" "objectStore" "promtail" "gateway.basicAuth" "monitoring.serviceMonitor"
-  "monitoring.dashboards" "monitoring.datasource" "monitoring.rules" "monitoring.alerts"
-  "distributor.autoscaling" "querier.autoscaling" "queryFrontend.autoscaling" "gateway.autoscaling" -}}
-{{- $section := $values -}}
-{{- $default := $defaults -}}
-{{- range splitList "." $path }}{{ $section = get $section . }}{{ $default = get $default . }}{{ end -}}
-{{- if and (not $section.enabled) (ne (omit $section "enabled" | toJson) (omit $default "enabled" | toJson)) -}}
-{{- $errors = printf "%s is configured, but %s.enabled is false" $path $path | append $errors -}}
+{{- /* Protection that is configured but disabled. */ -}}
+{{- if and (not $values.gateway.basicAuth.enabled) (values $values.gateway.basicAuth | compact) -}}
+{{- $errors = append $errors "gateway.basicAuth is configured, but gateway.basicAuth.enabled is false: enable it, or remove its credentials" -}}
 {{- end -}}
+{{- if and $values.gateway.basicAuth.enabled (not (dig "enabled" true $values.gateway)) -}}
+{{- $errors = append $errors "gateway.enabled is false, but gateway.basicAuth requires the gateway" -}}
 {{- end -}}
-
-{{- /* Loki components with no equivalent in Skald. */ -}}
-{{- $reasons := dict
-  "read" "use queryFrontend and querier" "write" "use distributor and ingester" "backend" "use compactor and ruler"
-  "queryScheduler" "query frontends schedule their own tasks" "indexGateway" "indexes are stored in the blocks"
-  "bloomPlanner" "filters are stored in the blocks" "bloomBuilder" "filters are stored in the blocks"
-  "bloomCompactor" "filters are stored in the blocks" "bloomGateway" "filters are stored in the blocks"
-  "patternIngester" "queriers mine patterns at query time" "chunksCache" "queriers have a built-in cache"
-  "resultsCache" "queriers have a built-in cache" "minio" "set objectStore.enabled"
-  "lokiCanary" "see monitoring.alerts" "test" "see deploy/tests" -}}
-{{- range $key, $reason := $reasons -}}
-{{- with get $values $key -}}
-{{- if and (dig "enabled" true .) (dig "replicas" 1 .) -}}
-{{- $errors = printf "%s is a Loki component that Skald does not use (%s): remove it" $key $reason | append $errors -}}
+{{- if and (values ($values.gateway.nginxConfig | default dict) | compact) (not (include "skald.hasGateway" .)) -}}
+{{- $errors = append $errors "gateway.nginxConfig requires the gateway: set gateway.enabled" -}}
 {{- end -}}
-{{- end -}}
-{{- end -}}
-{{- /* A parent chart shares `global` with its other subcharts. */ -}}
-{{- if not (contains "/charts/" .Template.BasePath) -}}
-{{- range $key, $_ := $values.global -}}
-{{- if not (hasKey $defaults.global $key) }}{{ $errors = printf "global.%s is not supported" $key | append $errors }}{{ end -}}
-{{- end -}}
+{{- if and $values.networkPolicy.clients (not $values.networkPolicy.enabled) -}}
+{{- $errors = append $errors "networkPolicy.clients is set, but networkPolicy.enabled is false" -}}
 {{- end -}}
 
 {{- /* Storage. */ -}}
@@ -82,10 +64,21 @@
 {{- if and $values.objectStore.enabled (ne $storage.type "filesystem") -}}
 {{- $errors = append $errors "both loki.storage and objectStore specify a bucket: set objectStore.enabled to false to use your own" -}}
 {{- end -}}
-{{- range $key, $applies := dict "s3" (eq $storage.type "s3") "azure" (eq $storage.type "azure") "bucketNames" (ne $storage.type "filesystem") -}}
-{{- if and (get $storage $key) (not $applies) -}}
-{{- $errors = printf "loki.storage.%s has no effect with loki.storage.type %s" $key $storage.type | append $errors -}}
+{{- $storeType := $values.objectStore.enabled | ternary "s3" $storage.type -}}
+{{- $schemaStore := include "skald.schemaStore" . -}}
+{{- if and $schemaStore (ne $schemaStore $storeType) -}}
+{{- $errors = printf "loki.schemaConfig selects %s, but the storage is %s: change its last object_store, or loki.storage.type" $schemaStore $storeType | append $errors -}}
 {{- end -}}
+{{- $configText := include "skald.config" . -}}
+{{- $stores := pick (fromYaml $configText) "common" "storage_config" | toJson -}}
+{{- if and (include "skald.hasBucket" .) (not (regexMatch `"(bucketnames|bucket_name|container_name|s3)":"` $stores)) -}}
+{{- $errors = append $errors "no bucket is named: set loki.storage.bucketNames.chunks, or objectStore.enabled" -}}
+{{- end -}}
+{{- if and (eq $storeType "azure") (not (contains `"account_name":` $stores)) -}}
+{{- $errors = append $errors "loki.storage.azure.accountName is required" -}}
+{{- end -}}
+{{- if ne (empty $storage.s3.accessKeyId) (empty $storage.s3.secretAccessKey) -}}
+{{- $errors = append $errors "loki.storage.s3 requires both accessKeyId and secretAccessKey, or neither" -}}
 {{- end -}}
 {{- if and $values.tenants (not $values.loki.auth_enabled) (not (include "skald.hasAuthFile" .)) (not $values.auth.oidc.issuer) -}}
 {{- $errors = append $errors "tenants requires multi-tenancy: configure auth, or set loki.auth_enabled" -}}
@@ -95,7 +88,7 @@
 {{- end -}}
 
 {{- /* Settings that probes, Services and volumes rely on. */ -}}
-{{- $config := include "skald.config" . | fromYaml -}}
+{{- $config := fromYaml $configText -}}
 {{- $layout := include "skald.layoutConfig" . | fromYaml -}}
 {{- range list "server.http_listen_port" "server.otlp_grpc_listen_port" "server.grpc_listen_port" "server.http_path_prefix" "server.http_tls_config" "common.path_prefix" -}}
 {{- $path := splitList "." . -}}
@@ -112,12 +105,11 @@
 {{- if and (dig "zoneAwareReplication" "enabled" false $stateful) (semverCompare "<1.35.0-0" .Capabilities.KubeVersion.Version) -}}
 {{- $errors = append $errors "ingester.zoneAwareReplication requires Kubernetes 1.35 or later, which labels pods with their zone" -}}
 {{- end -}}
-{{- if and $values.service.nodePort (eq $values.service.type "ClusterIP") -}}
-{{- $errors = append $errors "service.nodePort requires service.type NodePort or LoadBalancer" -}}
+{{- range $prefix, $section := dict "" $values "gateway." $values.gateway -}}
+{{- if and $section.service.nodePort (eq $section.service.type "ClusterIP") -}}
+{{- $errors = printf "%sservice.nodePort requires the type NodePort or LoadBalancer" $prefix | append $errors -}}
 {{- end -}}
-{{- if and $values.ingress.enabled (not $values.ingress.hosts) }}{{ $errors = append $errors "ingress.hosts is empty" }}{{ end -}}
-{{- if and $values.serviceAccount.annotations (not $values.serviceAccount.create) -}}
-{{- $errors = append $errors "serviceAccount.annotations requires serviceAccount.create" -}}
+{{- if and ($section.ingress).enabled (not $section.ingress.hosts) }}{{ $errors = printf "%singress.hosts is empty" $prefix | append $errors }}{{ end -}}
 {{- end -}}
 
 {{- /* Credentials. The collector cannot push without them. */ -}}
@@ -128,6 +120,9 @@
 {{- $datasource := $values.monitoring.datasource -}}
 {{- $client := include "skald.clientAuth" . | fromYaml -}}
 {{- $usesDefaultClient := and $values.promtail.enabled (not $values.promtail.config.clients) -}}
+{{- if and $values.monitoring.rules.useApi (or $basicAuth.enabled $hasAuth $config.auth_enabled $values.tls.existingSecret $values.networkPolicy.clients $values.ruler.directories) -}}
+{{- $errors = append $errors "monitoring.rules.useApi requires an open, writable ruler API with one tenant: remove it to get PrometheusRule objects" -}}
+{{- end -}}
 {{- if and $basicAuth.enabled $hasAuth -}}
 {{- $errors = append $errors "gateway.basicAuth and auth both use the Authorization header: choose one" -}}
 {{- end -}}
@@ -217,13 +212,13 @@
 {{- range lookup "apps/v1" "StatefulSet" $.Release.Namespace $set | dig "spec" "volumeClaimTemplates" list -}}
 {{- $size := .spec.resources.requests.storage -}}
 {{- $class := .spec.storageClassName | default "" -}}
-{{- if or (ne $size (last $desired).size) (ne $class (last $desired).storageClass) -}}
+{{- if or (ne $size (last $desired).size) (ne $class ((last $desired).storageClass | default "" | trimPrefix "-")) (include "skald.dataVolume" (last $desired)) -}}
 {{- $errors = printf "%s.persistence differs from the volumes of %s (size %s, storageClass %q). Keep these values, or follow \"Resizing volumes\" in docs/kubernetes.md" (first $desired) $set $size $class | append $errors -}}
 {{- end -}}
 {{- else -}}
 {{- /* A new StatefulSet adopts the PersistentVolumeClaims left by an earlier one. */ -}}
 {{- $size := lookup "v1" "PersistentVolumeClaim" $.Release.Namespace (printf "data-%s-0" $set) | dig "spec" "resources" "requests" "storage" "" -}}
-{{- if and $size (ne $size (last $desired).size) -}}
+{{- if and $size (not (include "skald.dataVolume" (last $desired))) (ne $size (last $desired).size) -}}
 {{- $errors = printf "%s.persistence.size differs from the existing volume data-%s-0 (%s). Keep that size, or follow \"Resizing volumes\" in docs/kubernetes.md" (first $desired) $set $size | append $errors -}}
 {{- end -}}
 {{- end -}}

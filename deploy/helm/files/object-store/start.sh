@@ -8,4 +8,4 @@ set -eu
 
 exec weed server -dir=/data -ip=127.0.0.1 -ip.bind=127.0.0.1 \
     -master.telemetry=false -master.volumeSizeLimitMB=256 -volume.max=0 -volume.preStopSeconds=0 \
-    -filer -s3 -s3.port=8334 -s3.iam=false -s3.port.iceberg=0
+    -filer -s3 -s3.port=8334 -s3.iam=false -s3.port.iceberg=0 "$@"

@@ -1,0 +1,437 @@
+# Value names follow Grafana's Loki and Promtail charts. docs/helm-values.md lists the values that every workload accepts,
+# and says how a values file for Loki's chart is treated. A default marked (*) differs for such a file.
+# docs/kubernetes.md describes the layouts. The default is one pod with 7 days of retention on a persistent volume.
+
+# Monolithic (or SingleBinary): each pod runs all components.
+# SimpleScalable: the workloads `write`, `read` and `backend`, behind a gateway.
+# Distributed (or Microservices): one workload per component, behind a gateway.
+# If empty: SimpleScalable if there is a bucket and its workloads are configured, otherwise Monolithic.
+deploymentMode: ""
+
+# Prefix of all object names. Defaults to the release name.
+fullnameOverride: ""
+nameOverride: ""
+
+imagePullSecrets: []
+
+# Added to every object and pod.
+commonLabels: {}
+commonAnnotations: {}
+
+# `extraObjects` takes a list or map of further manifests, as objects or strings. They are rendered as templates.
+
+# Applied to all server pods, in addition to each component's values of the same name.
+global:
+  extraArgs: []
+  extraEnv: []
+  extraEnvFrom: []
+  extraVolumes: []
+  extraVolumeMounts: []
+  # Also applies to the gateway, the collector and the object store.
+  priorityClassName: ""
+  # Replaces the registry of every image.
+  imageRegistry: ""
+
+loki:
+  # deploy/image.sh builds the image and loads it into a local cluster or pushes it to your registry.
+  image:
+    registry: ""
+    repository: skald
+    # Defaults to the chart's appVersion.
+    tag: ""
+    # sha256:…, which replaces the tag. Every image accepts it.
+    digest: ""
+    pullPolicy: IfNotPresent
+  # Enables multi-tenancy: every request must set the X-Scope-OrgID header. Default: false (*).
+  auth_enabled: null
+  # `replication_factor` defaults to the number of ingesters, capped at 3.
+  commonConfig: {}
+  storage:
+    # filesystem (one pod only), s3, gcs or azure. If empty: the store of schemaConfig, or s3 if a bucket is named, or filesystem.
+    type: ""
+    # `chunks` is the bucket for log tables. `ruler` is an optional bucket for rules.
+    bucketNames: {}
+    # Keys: endpoint, region, s3ForcePathStyle, insecure, sse, http_config, accessKeyId, secretAccessKey. Instead of inline credentials,
+    # prefer a workload identity (serviceAccount.annotations), or global.extraEnvFrom with a Secret that contains
+    # AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY.
+    s3: {}
+    # Keys: accountName, accountKey, userAssignedId, endpointSuffix.
+    azure: {}
+  # Configuration sections (docs/configuration.md). Also accepted: server, distributor, ingester, pattern_ingester,
+  # ingester_client, querier, frontend, query_range, storage_config, tracing, analytics and schemaConfig.
+  limits_config:
+    # Default: 168h (*).
+    retention_period: null
+  compactor:
+    # Default: true (*).
+    retention_enabled: null
+  # For example `alertmanager_url: http://alertmanager-operated.monitoring:9093`.
+  rulerConfig: {}
+  # `enabled: true` records who read, deleted or changed what (docs/audit.md).
+  audit: {}
+  # `enabled: true` lets the X-Prom-Label-Policy header narrow a request. The `selectors` of accounts apply without it.
+  lbac: {}
+  # Merged into the configuration last, so it overrides all other values.
+  structuredConfig: {}
+  # Per-tenant limits, reloaded without a restart: `overrides: {team-a: {ingestion_rate_mb: 50}}`.
+  runtimeConfig: {}
+  podAnnotations: {}
+  podLabels: {}
+  # For all server pods. Set an ID to null to let the cluster assign it.
+  podSecurityContext:
+    runAsNonRoot: true
+    runAsUser: 10001
+    runAsGroup: 10001
+    fsGroup: 10001
+    fsGroupChangePolicy: OnRootMismatch
+    seccompProfile: {type: RuntimeDefault}
+  containerSecurityContext: &containerSecurityContext
+    allowPrivilegeEscalation: false
+    readOnlyRootFilesystem: true
+    capabilities: {drop: [ALL]}
+
+# Tenant used by the collector, the Grafana data source and PrometheusRules, and for all requests if auth_enabled is
+# false.
+tenant: fake
+# Further tenants, each with its namespaces (regular expressions), such as `team-a: [training, "team-a-.*"]`. The collector
+# sends them the logs and events of those namespaces, and each gets the alerts of monitoring.rules.
+tenants: {}
+
+# Built-in authentication (docs/access.md; docs/teams.md has an example). Set `users`, `tokens` and `groups` in the
+# format of the auth file, or name a Secret that contains that file under the key `users.yaml`.
+auth:
+  users: []
+  tokens: []
+  # Grants for the groups of the `oidc` provider.
+  groups: []
+  existingSecret: ""
+  # Closes /metrics. A Secret whose key `token` is a token with the `operate` permission, which the PodMonitor sends.
+  # monitoring.stack needs a copy of it in monitoring.namespace, and then scrapes only the release's namespace.
+  # Needed with `selectors` or loki.lbac.enabled, which also close /metrics.
+  metricsSecret: ""
+  # Single sign-on (docs/sso.md). Also accepts the other keys of Skald's `auth.oidc`, such as audiences, client_id,
+  # scopes and groups_claim.
+  oidc:
+    issuer: ""
+    # A Secret with the key `client_secret`.
+    existingSecret: ""
+    # A Secret with the key `ca.crt`, if the provider's certificate is from a private CA.
+    existingCaSecret: ""
+
+# Credentials for the collector and the Grafana data source, if `auth` or gateway.basicAuth is set. Defaults to the
+# gateway.basicAuth credentials.
+clientAuth:
+  username: ""
+  password: ""
+  # A Secret with the key `password`.
+  existingSecret: ""
+
+tls:
+  # A Secret with tls.crt, tls.key and ca.crt. Enables TLS for HTTP and mutual TLS for gRPC. The certificate must be
+  # valid for RELEASE.NAMESPACE.svc and allow both server and client authentication.
+  existingSecret: ""
+
+gossip:
+  # A Secret with the gossip signing key under the key `key`. If unset, Kubernetes generates a signing key.
+  existingSecret: ""
+
+serviceAccount:
+  create: true
+  name: ""
+  # For workload identity, such as eks.amazonaws.com/role-arn.
+  annotations: {}
+  labels: {}
+
+rbac:
+  # If false, you provide the roles and their bindings.
+  create: true
+  # Needs no cluster-wide permissions, so there is no collector and the ruler does not load PrometheusRule objects.
+  namespaced: false
+
+# The Service that clients connect to. Its name and ports (3100, and 4317 for OTLP over gRPC) are the same in every layout.
+service:
+  type: ClusterIP
+  annotations: {}
+  # nodePort: 30508
+
+ingress: &ingress
+  enabled: false
+  ingressClassName: ""
+  annotations: {}
+  hosts: []
+  tls: []
+
+# Gateway API HTTPRoutes, such as `main: {enabled: true, parentRefs: [{name: public}], hostnames: [logs.example.com]}`.
+route: {}
+
+# Restricts ingress traffic only. Egress, such as to object storage and the OIDC provider, is unrestricted.
+networkPolicy:
+  enabled: false
+  # NetworkPolicy peers allowed to reach the API, in addition to the collector and monitoring.namespace. An empty list
+  # allows all peers.
+  clients: []
+
+# Values for all server workloads, such as nodeSelector. Skald derives its memory budgets from resources.limits.memory.
+defaults: {}
+
+singleBinary:
+  replicas: 1
+  resources:
+    requests: {cpu: 100m, memory: 256Mi}
+    limits: {memory: 2Gi}
+  persistence:
+    enabled: true
+    size: 10Gi
+    storageClass: ""
+
+ingester:
+  replicas: 3
+  resources:
+    requests: {cpu: 100m, memory: 512Mi}
+    limits: {memory: 2Gi}
+  # Must match singleBinary.persistence: the ingesters reuse those volumes when deploymentMode changes.
+  persistence:
+    enabled: true
+    size: 10Gi
+    storageClass: ""
+  # Spreads the ingesters, and the replicas of each stream, across zones. Requires Kubernetes 1.35 or later.
+  zoneAwareReplication:
+    enabled: false
+
+distributor:
+  replicas: 2
+  resources:
+    requests: {cpu: 100m, memory: 256Mi}
+    limits: {memory: 1Gi}
+  # If enabled, replaces `replicas`. Requires metrics-server.
+  autoscaling: &autoscaling
+    enabled: false
+    minReplicas: 2
+    maxReplicas: 6
+    # Percentage of the CPU request. The request is small so that every layout fits on a laptop.
+    targetCPUUtilizationPercentage: 500
+
+querier:
+  replicas: 2
+  resources:
+    requests: {cpu: 100m, memory: 512Mi}
+    limits: {memory: 2Gi}
+  autoscaling: *autoscaling
+
+queryFrontend:
+  replicas: 2
+  resources:
+    requests: {cpu: 100m, memory: 256Mi}
+    limits: {memory: 1Gi}
+  autoscaling: *autoscaling
+
+compactor:
+  replicas: 1
+  resources:
+    requests: {cpu: 50m, memory: 256Mi}
+    limits: {memory: 1Gi}
+
+ruler:
+  replicas: 1
+  resources:
+    requests: {cpu: 50m, memory: 128Mi}
+    limits: {memory: 1Gi}
+  # Rule files, as `TENANT: {FILE: TEXT}`, in every mode. They make the ruler API read-only.
+  directories: {}
+
+# Distributors and ingesters. `replicas` defaults to 3.
+write:
+  resources:
+    requests: {cpu: 100m, memory: 512Mi}
+    limits: {memory: 2Gi}
+  # Must match singleBinary.persistence and ingester.persistence when deploymentMode changes.
+  persistence:
+    enabled: true
+    size: 10Gi
+    storageClass: ""
+
+# Query frontends and queriers. `replicas` defaults to 2.
+read:
+  resources:
+    requests: {cpu: 100m, memory: 512Mi}
+    limits: {memory: 2Gi}
+  autoscaling: *autoscaling
+
+# Compactors and rulers. `replicas` defaults to 2.
+backend:
+  resources:
+    requests: {cpu: 50m, memory: 256Mi}
+    limits: {memory: 2Gi}
+  autoscaling: *autoscaling
+
+# Pods that run to completion, such as the check before an upgrade.
+jobs:
+  resources:
+    requests: {cpu: 10m, memory: 32Mi}
+    limits: {memory: 256Mi}
+
+# An nginx gateway that routes each path to its component. In Monolithic mode, it runs only if `enabled` is true or
+# basicAuth is enabled.
+gateway:
+  replicas: 2
+  image:
+    registry: docker.io
+    repository: nginxinc/nginx-unprivileged
+    tag: 1.28-alpine
+    pullPolicy: IfNotPresent
+  resources:
+    requests: {cpu: 50m, memory: 64Mi}
+    limits: {memory: 256Mi}
+  autoscaling: *autoscaling
+  podSecurityContext:
+    runAsNonRoot: true
+    runAsUser: 101
+    runAsGroup: 101
+    fsGroup: 101
+    fsGroupChangePolicy: OnRootMismatch
+    seccompProfile: {type: RuntimeDefault}
+  containerSecurityContext: *containerSecurityContext
+  # The Service RELEASE-gateway exists in every mode, with or without gateway pods.
+  service:
+    type: ClusterIP
+    port: 80
+  ingress: *ingress
+  route: {}
+  nginxConfig:
+    httpSnippet: ""
+    serverSnippet: ""
+  basicAuth:
+    enabled: false
+    username: ""
+    password: ""
+    # A Secret with the key `.htpasswd`.
+    existingSecret: ""
+
+# Bundled SeaweedFS, equivalent to `minio` in Loki's chart. It is for evaluation: one pod stores the only copy of all
+# logs on one volume. For production, set loki.storage.
+objectStore:
+  enabled: false
+  image:
+    registry: docker.io
+    repository: chrislusf/seaweedfs
+    tag: "4.48"
+    pullPolicy: IfNotPresent
+  resources:
+    requests: {cpu: 100m, memory: 256Mi}
+    limits: {memory: 2Gi}
+  persistence:
+    enabled: true
+    size: 50Gi
+    storageClass: ""
+  podSecurityContext:
+    runAsNonRoot: true
+    runAsUser: 10001
+    runAsGroup: 10001
+    fsGroup: 10001
+    fsGroupChangePolicy: OnRootMismatch
+    seccompProfile: {type: RuntimeDefault}
+  containerSecurityContext: *containerSecurityContext
+  # The container that exposes the S3 port. It runs gateway.image.
+  proxy:
+    resources:
+      requests: {cpu: 10m, memory: 16Mi}
+      limits: {memory: 128Mi}
+  accessKeyId: skald
+  # Generated in the cluster if empty.
+  secretAccessKey: ""
+
+monitoring:
+  # Namespace of Prometheus and Grafana.
+  namespace: monitoring
+  # The address of docs/runbooks.md. If set, each health alert gets a runbook_url annotation.
+  runbookUrl: ""
+  # The sidecars of Grafana's chart discover the dashboards and the data source by these labels.
+  dashboards:
+    enabled: true
+    labels:
+      grafana_dashboard: "1"
+  datasource:
+    # Default: true (*).
+    enabled: null
+    labels:
+      grafana_datasource: "1"
+    # Query with the identity of the Grafana user instead of clientAuth. Grafana must use the provider of auth.oidc.
+    oauthPassThru: false
+  # PrometheusRules with LogQL alerts on the ML platform's logs, evaluated by Skald.
+  rules:
+    # Default: true (*).
+    enabled: null
+    # Stores the rules through the ruler API, with a Job. The kubectl manifests use this, because they cannot rely on a CRD.
+    useApi: false
+    labels: {}
+  # A PrometheusRule with Skald's health alerts, evaluated by Prometheus. `labels` must match Prometheus's ruleSelector.
+  alerts:
+    enabled: true
+    labels: {}
+  # A PodMonitor for the Prometheus Operator. The pods also have prometheus.io annotations.
+  serviceMonitor:
+    enabled: false
+    interval: 15s
+    labels: {}
+  # Deploys Grafana (NodePort 30504, login admin/admin) and Prometheus. Intended for test clusters.
+  stack:
+    enabled: false
+    grafana:
+      image:
+        registry: docker.io
+        repository: grafana/grafana
+        tag: 13.3.1
+        pullPolicy: IfNotPresent
+      resources:
+        requests: {cpu: 50m, memory: 128Mi}
+        limits: {memory: 512Mi}
+      podSecurityContext:
+        runAsNonRoot: true
+        runAsUser: 472
+        runAsGroup: 472
+        fsGroup: 472
+        fsGroupChangePolicy: OnRootMismatch
+        seccompProfile: {type: RuntimeDefault}
+      containerSecurityContext:
+        allowPrivilegeEscalation: false
+        capabilities: {drop: [ALL]}
+    prometheus:
+      image:
+        registry: docker.io
+        repository: prom/prometheus
+        tag: v3.5.0
+        pullPolicy: IfNotPresent
+      resources:
+        requests: {cpu: 50m, memory: 128Mi}
+        limits: {memory: 512Mi}
+      podSecurityContext:
+        runAsNonRoot: true
+        runAsUser: 65534
+        runAsGroup: 65534
+        fsGroup: 65534
+        fsGroupChangePolicy: OnRootMismatch
+        seccompProfile: {type: RuntimeDefault}
+      containerSecurityContext: *containerSecurityContext
+
+# The collector.
+promtail:
+  # Default: true (*). Disable it to use another agent (docs/agents.md).
+  enabled: null
+  podSecurityContext:
+    # Container log files are owned by root.
+    runAsUser: 0
+    seccompProfile: {type: RuntimeDefault}
+  containerSecurityContext: *containerSecurityContext
+  resources:
+    requests: {cpu: 25m, memory: 64Mi}
+    limits: {cpu: 100m, memory: 128Mi}
+  tolerations:
+    - operator: Exists
+  config:
+    # Defaults to one client that pushes to this release.
+    clients: []
+    snippets:
+      # Appended after the stages that parse the container runtime's log format and merge tracebacks.
+      pipelineStages: []
+      extraRelabelConfigs: []
+      extraScrapeConfigs: []

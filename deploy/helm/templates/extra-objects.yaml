@@ -1,0 +1,5 @@
+{{- include "skald.translate" . }}
+{{- range .Values.extraObjects }}
+---
+{{ tpl (kindIs "string" . | ternary . (toYaml .)) $ }}
+{{- end }}
