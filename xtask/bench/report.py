@@ -28,7 +28,7 @@ the cost in the peer, so Skald is cheaper below 1. For a month of logs on an obj
 ## Method
 
 All figures come from one run on {date} with seed {seed}, on {cores} cores with a local disk. CPU times vary from run to run, so compare
-only within a row. To reproduce the run, see [xtask/bench/README.md](https://github.com/skald-logs/skald/blob/main/xtask/bench/README.md).
+only within a row. To reproduce the run, see [xtask/bench/README.md](../xtask/bench/README.md).
 
 - **Skald {versions[Skald]}** has its default settings, except that the results cache is off. No column was chosen for a query.
   Day indexes count as stored bytes. Blocks are merged once here, and twice under continuous ingestion.

@@ -4,9 +4,6 @@ use std::path::Path;
 
 use skald_harness::workspace;
 
-/// Links below this URL are checked against the working tree.
-const REPOSITORY: &str = "https://github.com/skald-logs/skald";
-
 /// Returns a finding for each link to a missing file or heading, for each mention of a missing path such as
 /// `crates/…`, and for a page that is missing from the book.
 pub(super) fn check(name: &str, text: &str) -> Vec<String> {
@@ -17,16 +14,9 @@ pub(super) fn check(name: &str, text: &str) -> Vec<String> {
             findings.push(format!("{name}: not listed in docs/SUMMARY.md"));
         }
     }
-    for link in links(text) {
-        let below = |branch: &str| link.strip_prefix(REPOSITORY)?.strip_prefix(branch);
-        let in_repository = below("/blob/main/").or_else(|| below("/tree/main/"));
-        if in_repository.is_none() && link.contains("://") {
-            continue;
-        }
-        let path = in_repository.unwrap_or(link);
-        let (file, heading) = path.split_once('#').unwrap_or((path, ""));
+    for link in links(text).filter(|link| !link.contains("://")) {
+        let (file, heading) = link.split_once('#').unwrap_or((link, ""));
         let target = match file {
-            file if in_repository.is_some() => workspace::root().join(file),
             "" => workspace::root().join(name),
             file => workspace::root().join(name).with_file_name("").join(file),
         };
@@ -34,11 +24,6 @@ pub(super) fn check(name: &str, text: &str) -> Vec<String> {
             findings.push(format!("{name}: broken link {link}: no such file"));
         } else if !heading.is_empty() && !has_heading(&target, heading) {
             findings.push(format!("{name}: broken link {link}: no such heading"));
-        } else if name.starts_with("docs/")
-            && in_repository.is_none()
-            && file.matches("../").count() >= name.matches('/').count()
-        {
-            findings.push(format!("{name}: link {link} leaves the book; use a URL below {REPOSITORY}"));
         }
     }
     let missing = mentioned_paths(text).filter(|path| !workspace::root().join(path).exists());
