@@ -3,6 +3,7 @@
 //! All artifacts are written to one directory. The tarball and the package are reproducible from the same
 //! binaries. Each artifact is smoke-tested by unpacking it and running its binaries.
 
+mod build;
 mod deb;
 mod files;
 mod index;
@@ -14,6 +15,7 @@ use std::process::Command;
 use anyhow::{Context, Result, ensure};
 use skald_harness::workspace::{self, output, run as run_command};
 
+use build::Build;
 use files::{File, archive};
 use index::Release;
 
@@ -28,30 +30,18 @@ pub(crate) struct Args {
     /// Output directory. Defaults to target/dist/release.
     #[arg(long)]
     out: Option<PathBuf>,
+    /// URL of the repository, for the package's home page and the image's source label.
+    #[arg(long, value_name = "URL")]
+    source: Option<String>,
+    /// Maintainer of the Debian package, as a name and an email address in angle brackets.
+    #[arg(long, default_value = "The Skald authors")]
+    maintainer: String,
     /// Also build the image. Requires Docker and the base images of deploy/docker/Dockerfile.
     #[arg(long)]
     image: bool,
     /// A build argument for the Dockerfile, for example BASE=IMAGE. May be repeated.
     #[arg(long = "build-arg", value_name = "NAME=VALUE", requires = "image")]
     build_args: Vec<String>,
-}
-
-/// The version and architecture of the binaries.
-struct Build {
-    version: String,
-    /// Rust's name for the architecture, for example `x86_64`.
-    arch: &'static str,
-}
-
-impl Build {
-    /// Returns the architecture name used by Debian and container images.
-    fn debian_arch(&self) -> &'static str {
-        match self.arch {
-            "x86_64" => "amd64",
-            "aarch64" => "arm64",
-            other => other,
-        }
-    }
 }
 
 /// Builds and smoke-tests all artifacts. Never returns `false`, because any failure is an error.
@@ -69,18 +59,25 @@ pub(crate) fn run(args: &Args) -> Result<bool> {
         strip(&binaries.join(binary), &work.path().join(binary))?;
     }
     let skald = work.path().join("skald");
-    let build = Build { version: version(&skald)?, arch: std::env::consts::ARCH };
+    let build = Build::from_binary(&skald)?;
+    build.verify(&mut Command::new(work.path().join("skald-collector")))?;
     let generated = GeneratedFiles::generate(&skald)?;
 
     let mut artifacts = vec![];
-    let name = format!("skald-{}-linux-{}", build.version, build.debian_arch());
+    let name = format!("skald-{}-linux-{}", build.version, architecture());
     let path = out.join(format!("{name}.tar.gz"));
     std::fs::write(&path, archive(&archive_files(&name, work.path(), &generated)?)?)?;
     smoke_test::archive(&path, &name, &build)?;
     artifacts.push(path);
 
-    let path = out.join(format!("skald_{}_{}.deb", build.version, build.debian_arch()));
-    std::fs::write(&path, deb::package(&build, &package_files(&skald, &generated)?)?)?;
+    let path = out.join(format!("skald_{}_{}.deb", build.version, architecture()));
+    let control = deb::Control {
+        version: &build.version,
+        maintainer: &args.maintainer,
+        homepage: args.source.as_deref(),
+        glibc_version: deb::required_glibc(&skald)?,
+    };
+    std::fs::write(&path, deb::package(&control, &package_files(&skald, &generated)?)?)?;
     smoke_test::package(&path, &build)?;
     artifacts.push(path);
 
@@ -99,14 +96,15 @@ pub(crate) fn run(args: &Args) -> Result<bool> {
 
 /// Builds the server and the collector, and returns their directory.
 fn build_binaries() -> Result<PathBuf> {
-    let options = ["--locked", "--profile", "dist"];
-    run_command(workspace::cargo().arg("build").args(options).args(["--package", "skald"]))?;
+    let mut cargo = workspace::cargo();
+    cargo.env("RUSTC_WORKSPACE_WRAPPER", workspace::root().join("xtask/static-collector.sh"));
+    cargo.args(["build", "--locked", "--profile=dist", "--package=skald", "--package=skald-collector"]);
+    run_command(&mut cargo)?;
 
-    // The collector runs on arbitrary nodes, so it is linked statically.
-    let collector = ["--package", "skald-collector", "--bin", "skald-collector"];
-    let static_flags = ["--", "-C", "target-feature=+crt-static"];
-    run_command(workspace::cargo().arg("rustc").args(options).args(collector).args(static_flags))?;
-    Ok(workspace::target_dir().join("dist"))
+    let dir = workspace::target_dir().join("dist");
+    let headers = output(Command::new("objdump").arg("--private-headers").arg(dir.join("skald-collector")))?;
+    ensure!(!headers.contains("NEEDED"), "the collector is not statically linked");
+    Ok(dir)
 }
 
 /// Copies a binary and strips its symbols.
@@ -116,16 +114,13 @@ fn strip(from: &Path, to: &Path) -> Result<()> {
         .context("failed to run `strip`, which is part of binutils")
 }
 
-fn version(skald: &Path) -> Result<String> {
-    let text = output(Command::new(skald).arg("--version"))?;
-    parse_version(&text)
-        .map(ToOwned::to_owned)
-        .with_context(|| format!("no version in the output of `skald --version`: {text}"))
-}
-
-/// Extracts the version from output such as `skald, version 0.1.0 (branch: …)`.
-fn parse_version(text: &str) -> Option<&str> {
-    text.split_whitespace().find(|word| word.starts_with(|c: char| c.is_ascii_digit()))
+/// Returns the name that Debian and container images use for this machine's architecture.
+fn architecture() -> &'static str {
+    match std::env::consts::ARCH {
+        "x86_64" => "amd64",
+        "aarch64" => "arm64",
+        other => other,
+    }
 }
 
 /// The man pages and shell completions that the binary generates.
@@ -155,15 +150,17 @@ impl GeneratedFiles {
 
 /// Returns the files of the tarball, all under `dir`.
 fn archive_files(dir: &str, bin_dir: &Path, generated: &GeneratedFiles) -> Result<Vec<File>> {
-    let root = workspace::root();
-    let mut files = vec![];
+    let mut files = documents()?;
     for binary in BINARIES {
         files.push(File::executable(binary, std::fs::read(bin_dir.join(binary))?));
     }
     for name in ["LICENSE", "README.md", "CHANGELOG.md"] {
-        files.push(File::regular(name, std::fs::read(root.join(name))?));
+        files.push(File::regular(name, read_source(name)?));
     }
-    files.push(File::regular("skald.service", std::fs::read(root.join("deploy/debian/skald.service"))?));
+
+    let unit = String::from_utf8(read_source("deploy/debian/skald.service")?)?;
+    files.push(File::regular("skald.service", unit.replace("/usr/bin/", "/usr/local/bin/").into_bytes()));
+    files.push(File::regular("skald.yaml", read_source("deploy/debian/skald.yaml")?));
 
     files.extend(generated.man_pages.iter().map(|page| page.with_prefix("man")));
     for (shell, text) in &generated.completions {
@@ -181,6 +178,7 @@ fn package_files(skald: &Path, generated: &GeneratedFiles) -> Result<Vec<File>> 
         File::regular("usr/share/doc/skald/copyright", read_source("LICENSE")?),
         File::regular("usr/share/doc/skald/changelog.gz", files::gzip(&read_source("CHANGELOG.md")?)?),
     ];
+    files.extend(documents()?.iter().map(|document| document.with_prefix("usr/share/doc/skald")));
 
     for page in &generated.man_pages {
         let path = format!("usr/share/man/man1/{}.gz", page.path);
@@ -195,6 +193,12 @@ fn package_files(skald: &Path, generated: &GeneratedFiles) -> Result<Vec<File>> 
         files.push(File::regular(path, text.clone()));
     }
     Ok(files)
+}
+
+/// Returns the files of `docs`, so that an installation has the documentation of its own version.
+fn documents() -> Result<Vec<File>> {
+    let names = output(Command::new("git").current_dir(workspace::root()).args(["ls-files", "docs"]))?;
+    names.lines().map(|name| Ok(File::regular(name, read_source(name)?))).collect()
 }
 
 fn read_source(name: &str) -> Result<Vec<u8>> {
@@ -214,6 +218,10 @@ fn build_image(args: &Args, bin_dir: &Path, build: &Build, out: &Path) -> Result
     let mut docker = Command::new("docker");
     docker.current_dir(workspace::root());
     docker.args(["build", "--tag", &tag, "--file=deploy/docker/Dockerfile", "--build-arg=BINARIES=prebuilt"]);
+    docker.arg(format!("--build-arg=SKALD_REVISION={}", build.revision));
+    if let Some(source) = &args.source {
+        docker.arg(format!("--build-arg=SKALD_SOURCE={source}"));
+    }
     for argument in &args.build_args {
         docker.args(["--build-arg", argument]);
     }
@@ -222,18 +230,7 @@ fn build_image(args: &Args, bin_dir: &Path, build: &Build, out: &Path) -> Result
 
     let saved = scratch.path().join("image.tar");
     run_command(Command::new("docker").args(["save", "--output"]).arg(&saved).arg(&tag))?;
-    let path = out.join(format!("skald-{}-image-{}.tar.gz", build.version, build.debian_arch()));
+    let path = out.join(format!("skald-{}-image-{}.tar.gz", build.version, architecture()));
     std::fs::write(&path, files::gzip(&std::fs::read(saved)?)?)?;
     Ok(path)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn parses_version_output() {
-        assert_eq!(parse_version("skald, version 0.1.0 (branch: unknown, revision: 3)"), Some("0.1.0"));
-        assert_eq!(parse_version("skald"), None);
-    }
 }

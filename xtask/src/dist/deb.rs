@@ -1,18 +1,30 @@
 //! Builds the Debian package: an `ar` archive of the format version, control and data files (`deb(5)`).
 
-use anyhow::Result;
+use std::path::Path;
+use std::process::Command;
+
+use anyhow::{Context, Result};
 use skald_harness::workspace;
 
-use super::Build;
+use super::architecture;
 use super::files::{File, archive};
 
 /// The configuration file. It is a conffile, so upgrades preserve local changes.
 pub(super) const CONFIG_PATH: &str = "etc/skald/skald.yaml";
 
+/// The fields of the control file that depend on the build.
+pub(super) struct Control<'a> {
+    pub version: &'a str,
+    pub maintainer: &'a str,
+    pub homepage: Option<&'a str>,
+    /// The oldest glibc that can run the binary.
+    pub glibc_version: String,
+}
+
 /// Returns the bytes of a `.deb` that installs `files`.
-pub(super) fn package(build: &Build, files: &[File]) -> Result<Vec<u8>> {
+pub(super) fn package(fields: &Control<'_>, files: &[File]) -> Result<Vec<u8>> {
     let mut control = vec![
-        File::regular("control", control_file(build, files).into_bytes()),
+        File::regular("control", control_file(fields, files).into_bytes()),
         File::regular("conffiles", format!("/{CONFIG_PATH}\n").into_bytes()),
     ];
     for script in ["postinst", "prerm", "postrm"] {
@@ -38,23 +50,35 @@ pub(super) fn package(build: &Build, files: &[File]) -> Result<Vec<u8>> {
     Ok(package)
 }
 
-fn control_file(build: &Build, files: &[File]) -> String {
+/// Returns the newest version of glibc whose symbols `binary` uses.
+pub(super) fn required_glibc(binary: &Path) -> Result<String> {
+    let headers = workspace::output(Command::new("objdump").arg("--private-headers").arg(binary))?;
+    let minor = headers
+        .split_whitespace()
+        .filter_map(|word| word.strip_prefix("GLIBC_2.")?.parse::<u32>().ok())
+        .max()
+        .context("the binary is not linked with glibc")?;
+    Ok(format!("2.{minor}"))
+}
+
+fn control_file(fields: &Control<'_>, files: &[File]) -> String {
+    let Control { version, maintainer, homepage, glibc_version } = fields;
+    let homepage_line = homepage.map(|url| format!("Homepage: {url}\n")).unwrap_or_default();
     let kilobytes: usize = files.iter().map(|file| file.bytes.len().div_ceil(1024)).sum();
     format!(
         "Package: skald\n\
-         Version: {}\n\
+         Version: {version}\n\
          Architecture: {}\n\
-         Maintainer: The Skald authors <https://github.com/skald-logs/skald>\n\
+         Maintainer: {maintainer}\n\
          Installed-Size: {kilobytes}\n\
-         Depends: libc6, libgcc-s1\n\
+         Depends: adduser, libc6 (>= {glibc_version}), libgcc-s1\n\
          Recommends: ca-certificates\n\
          Section: admin\n\
          Priority: optional\n\
-         Homepage: https://github.com/skald-logs/skald\n\
+         {homepage_line}\
          Description: Loki-compatible log store\n \
          Skald replaces Grafana Loki, with the same push and query API, LogQL and\n \
          configuration files. It stores logs as open Parquet, on disk or in a bucket.\n",
-        build.version,
-        build.debian_arch()
+        architecture()
     )
 }

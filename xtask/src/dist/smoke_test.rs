@@ -25,14 +25,8 @@ pub(super) fn archive(path: &Path, name: &str, build: &Build) -> Result<()> {
     let dir = tempfile::tempdir()?;
     tar::Archive::new(flate2::read::GzDecoder::new(std::fs::File::open(path)?)).unpack(dir.path())?;
     for binary in BINARIES {
-        check_version(&dir.path().join(name).join(binary), build)?;
+        build.verify(&mut Command::new(dir.path().join(name).join(binary)))?;
     }
-    Ok(())
-}
-
-fn check_version(binary: &Path, build: &Build) -> Result<()> {
-    let stdout = output(Command::new(binary).arg("--version"))?;
-    ensure!(stdout.contains(&build.version), "{} has an unexpected version: {stdout}", binary.display());
     Ok(())
 }
 
@@ -48,7 +42,7 @@ pub(super) fn package(path: &Path, build: &Build) -> Result<()> {
     let field = output(Command::new("dpkg-deb").arg("--field").arg(path).arg("Version"))?;
     ensure!(field.trim() == build.version, "the package has an unexpected version: {field}");
     let skald = root.join("usr/bin/skald");
-    check_version(&skald, build)?;
+    build.verify(&mut Command::new(&skald))?;
     let configuration = root.join("etc/skald/skald.yaml");
     output(Command::new(&skald).args(["serve", "--verify-config", "--config.file"]).arg(configuration))?;
     for script in ["postinst", "prerm", "postrm"] {
@@ -68,9 +62,7 @@ pub(super) fn package(path: &Path, build: &Build) -> Result<()> {
 
 /// Runs the image and checks its version.
 pub(super) fn image(tag: &str, build: &Build) -> Result<()> {
-    let stdout = output(Command::new("docker").args(["run", "--rm", tag, "--version"]))?;
-    ensure!(stdout.contains(&build.version), "the image has an unexpected version: {stdout}");
-    Ok(())
+    build.verify(Command::new("docker").args(["run", "--rm", tag]))
 }
 
 /// Verifies the checksums of the files in `dir`.
