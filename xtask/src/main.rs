@@ -35,8 +35,8 @@ enum Command {
     Dist(dist::Args),
     /// Regenerate the Rust code for the files in proto/.
     Codegen,
-    /// Check project conventions: crate dependencies, file lengths, links, lints and licenses.
-    Tidy,
+    /// Check project conventions: crate dependencies, file lengths, links, lints, licenses and the version.
+    Tidy(tidy::Args),
 }
 
 fn main() -> ExitCode {
@@ -46,7 +46,7 @@ fn main() -> ExitCode {
         Command::DeployCheck(args) => deploy::run(&args),
         Command::Dist(args) => dist::run(&args),
         Command::Codegen => codegen::run().map(|()| true),
-        Command::Tidy => tidy::run(),
+        Command::Tidy(args) => tidy::run(&args),
     };
     match passed {
         Ok(true) => ExitCode::SUCCESS,

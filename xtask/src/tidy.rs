@@ -6,16 +6,26 @@ mod files;
 mod links;
 mod packages;
 mod secrets;
+mod version;
 
 use anyhow::Result;
 
+/// Options of `tidy`.
+#[derive(Default, clap::Args)]
+pub(crate) struct Args {
+    /// The Git tag of a release, which must match the version.
+    #[arg(long)]
+    tag: Option<String>,
+}
+
 /// Runs all checks and prints the findings. Returns `true` if there are none.
-pub(crate) fn run() -> Result<bool> {
+pub(crate) fn run(args: &Args) -> Result<bool> {
     let mut findings = Vec::new();
     let packages = packages::read()?;
     findings.extend(dependencies::check(&packages));
     findings.extend(packages::check(&packages)?);
     findings.extend(files::check()?);
+    findings.extend(version::check_declarations(args.tag.as_deref())?);
     for finding in &findings {
         println!("{finding}");
     }
@@ -27,6 +37,6 @@ pub(crate) fn run() -> Result<bool> {
 mod tests {
     #[test]
     fn repository_is_tidy() {
-        assert!(super::run().unwrap(), "see the findings above");
+        assert!(super::run(&super::Args::default()).unwrap(), "see the findings above");
     }
 }

@@ -22,6 +22,7 @@ pub(crate) fn check() -> Result<Vec<String>> {
         // Skip binary files and uncommitted deletions.
         let Ok(text) = std::fs::read_to_string(workspace::root().join(name)) else { continue };
         findings.extend(check_local_paths(name, &text));
+        findings.extend(super::version::check_image_tags(name, &text));
         if Path::new(name).extension().is_some_and(|extension| extension == "md") {
             findings.extend(super::links::check(name, &text));
         }
