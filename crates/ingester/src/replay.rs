@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use rustc_hash::FxHashMap;
+use skald_model::batch::DecodeError;
 use skald_model::{Batch, Error, Kind, Result, TenantId};
 use skald_runtime::memory::Reservation;
 use skald_runtime::{CancellationToken, blocking};
@@ -184,7 +185,7 @@ impl ReplayPass<'_> {
             decoding.await.map_err(|e| Error::internal(format!("WAL decoder panicked: {e}")))?;
 
         for (batch, UnflushedRecord { record, may_be_deleted }) in decoded {
-            match batch {
+            match batch? {
                 Some(batch) if !may_be_deleted => self.insert_or_defer(record, batch).await,
                 batch => {
                     quarantine_record(self.core, record, batch).await?;
@@ -413,8 +414,17 @@ fn read_chunk(mut replay: Replay) -> Chunk {
 }
 
 /// Decodes a record's batch. Returns `None` if it is malformed despite a valid checksum.
-fn decode(record: &Record) -> Option<Batch> {
-    Batch::decode(&record.batch, &decompress).ok()
+///
+/// # Errors
+/// Fails if the batch has an unknown version. Another build can replay it, so it must not be quarantined.
+fn decode(record: &Record) -> Result<Option<Batch>> {
+    match Batch::decode(&record.batch, &decompress) {
+        Err(error @ DecodeError::Unknown(_)) => Err(Error::internal(format!(
+            "write-ahead log: record {}: {error}; flush it with the build that wrote it",
+            record.lsn
+        ))),
+        decoded => Ok(decoded.ok()),
+    }
 }
 
 /// Decompresses a raw Snappy block. Returns `None` unless it decompresses to exactly `len` bytes.

@@ -12,6 +12,8 @@
 //!
 //! Recovery searches for the next valid record after a torn write or corruption, so only the affected
 //! records are lost.
+//!
+//! The file extension is the version of both the records and their payloads. The next one is `spool2`.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions, Permissions};
@@ -83,7 +85,7 @@ impl Spool {
     /// append creates `dir`.
     ///
     /// # Errors
-    /// Fails if `dir` exists and cannot be read.
+    /// Fails if `dir` exists and cannot be read, or has a segment in a later format.
     pub fn open(dir: &Path, max_bytes: u64, mut recover: impl FnMut(RecordId, &[u8])) -> io::Result<Self> {
         let existing = list_segments(dir)?;
         let mut spool = Self {
@@ -310,13 +312,20 @@ fn list_segments(dir: &Path) -> io::Result<Vec<u32>> {
 
     let mut numbers = vec![];
     for entry in entries {
-        if let Some(number) = entry?.file_name().to_str().and_then(segment_number) {
-            numbers.push(number);
+        let name = entry?.file_name().to_string_lossy().into_owned();
+        if is_later_format(&name) {
+            let message = format!("{name} has an unsupported format; send it with the build that wrote it");
+            return Err(io::Error::new(ErrorKind::Unsupported, message));
         }
+        numbers.extend(segment_number(&name));
     }
 
     numbers.sort_unstable();
     Ok(numbers)
+}
+
+fn is_later_format(file_name: &str) -> bool {
+    file_name.rsplit_once(EXTENSION).is_some_and(|(_, version)| version.parse::<u32>().is_ok())
 }
 
 fn segment_number(file_name: &str) -> Option<u32> {

@@ -1,5 +1,5 @@
 //! Persists rule group state in the object store, one object per tenant and ruler:
-//! `_skald/ruler/<tenant>/<ruler>.json`.
+//! `_skald/ruler/<tenant>/<ruler>.json`. The extension is the format version, and the next one is `json2`.
 //!
 //! The persisted state may lag. Every ruler evaluates a group at the same timestamps, so evaluations after
 //! the persisted one are repeated with the same result.
@@ -98,7 +98,7 @@ impl StateStore {
         self.deadlines.lock().drain().map(|(tenant, _)| tenant).collect()
     }
 
-    /// Saves the state of the tenant's groups that this ruler owns. On failure, schedules another save.
+    /// Replaces the state that this ruler has saved for the tenant. On failure, schedules another save.
     pub(crate) async fn save(&self, tenant: &TenantId, groups: &[StoredGroup]) -> Result<()> {
         let path = tenant_prefix(tenant).join(format!("{}.json", self.ruler_name));
         let json = serde_json::to_vec(groups).map_err(|e| Error::internal(e.to_string()))?;
@@ -143,8 +143,13 @@ impl StateStore {
         Ok(newest)
     }
 
-    /// Reads the state of one ruler. A missing or corrupt object has no groups.
+    /// Reads the state of one ruler. A missing, corrupt or unsupported object has no groups.
     async fn read_groups(&self, tenant: &TenantId, path: &Path) -> Result<Vec<StoredGroup>> {
+        if path.extension() != Some("json") {
+            tracing::error!(%tenant, %path, "ignoring ruler state in an unsupported format");
+            return Ok(vec![]);
+        }
+
         let json = read_if_exists(&self.store, path).await.map_err(|error| read_error(tenant, &error))?;
         let Some(json) = json else { return Ok(vec![]) };
 

@@ -3,6 +3,8 @@
 //! A record consists of the payload's length and CRC-32 (each a little-endian `u32`), followed by the
 //! payload, an encoded [`WriteRequest`](super::proto::WriteRequest). Opening the WAL always starts a new
 //! segment, so records are never appended after a torn write.
+//!
+//! The suffix of a segment is its format version. The next one is `.log2`.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read as _, Seek as _, SeekFrom, Write as _};
@@ -215,7 +217,7 @@ fn create_segment(directory: &Path, id: u64) -> io::Result<File> {
     Ok(file)
 }
 
-/// Returns the segments, oldest first.
+/// Returns the segments, oldest first. Fails if one has a later format, because samples must be sent in order.
 fn list_segments(directory: &Path) -> io::Result<Vec<Segment>> {
     let mut segments = vec![];
     for entry in fs::read_dir(directory)? {
@@ -223,6 +225,10 @@ fn list_segments(directory: &Path) -> io::Result<Vec<Segment>> {
         let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
         if let Some(id) = name.strip_suffix(SEGMENT_SUFFIX).and_then(|id| id.parse().ok()) {
             segments.push(Segment { id, path });
+        } else if name.rsplit_once(SEGMENT_SUFFIX).is_some_and(|(_, version)| version.parse::<u32>().is_ok())
+        {
+            let message = format!("{name} has an unsupported format; send it with the build that wrote it");
+            return Err(io::Error::new(io::ErrorKind::Unsupported, message));
         }
     }
 

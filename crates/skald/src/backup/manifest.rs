@@ -11,12 +11,29 @@ use skald_storage::store::{delete_if_exists, read_if_exists};
 use skald_storage::table::{Catalog, NO_VERSION};
 
 const MANIFEST_PATH: &str = "_skald/backup.json";
-/// The checksum functions take a file version, which they include in the checksum. The manifest has no versions.
+/// The checksum functions take a file version, which they include in the checksum. There is only one manifest.
 const UNVERSIONED: i64 = 0;
+/// The version of the manifest and of the layout of a backup.
+const FORMAT: u32 = 1;
+
+/// The part of the manifest that all formats share.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(default)]
+struct Header {
+    format: u32,
+}
+
+impl Default for Header {
+    fn default() -> Self {
+        Self { format: FORMAT }
+    }
+}
 
 /// What a backup contains.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct Manifest {
+    #[serde(flatten)]
+    header: Header,
     pub(super) state: ManifestState,
     /// The version of each tenant's table, or [`NO_VERSION`] if its first copy failed.
     pub(super) tables: BTreeMap<String, i64>,
@@ -49,6 +66,10 @@ impl Manifest {
         let Some(file) = read_if_exists(catalog.store(), &Path::from(MANIFEST_PATH)).await? else {
             return Ok(None);
         };
+        if let Ok(Header { format }) = checksum::from_json(&file, UNVERSIONED) {
+            ensure!(format == FORMAT, "unsupported backup format {format}: this build reads format {FORMAT}");
+        }
+
         checksum::from_json(&file, UNVERSIONED).map(Some).map_err(|error| {
             anyhow!("{MANIFEST_PATH} is corrupt: {error}; delete it to restore or serve the existing tables")
         })

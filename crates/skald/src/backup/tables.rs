@@ -11,10 +11,16 @@ use crate::stores;
 
 const PROGRESS_TEMPLATE: &str = "{msg} [{bar:30}] {bytes}/{total_bytes} {bytes_per_sec}, {eta} left";
 
-/// Returns the tenants that have a table in `catalog`.
+/// Returns the tenants that have a table in `catalog`. Prints the tables that this build cannot read.
 pub(super) async fn list_tenants(catalog: &Catalog) -> Result<BTreeSet<String>> {
-    let tables = stores::list_tables(catalog).await?;
-    Ok(tables.iter().map(|table| table.tenant.to_string()).collect())
+    let mut tenants = BTreeSet::new();
+    for tenant in catalog.tenants().await? {
+        match stores::TableVersion::read(catalog, &tenant).await {
+            Err(error @ table::Error::Foreign { .. }) => println!("skipped: {error}"),
+            table => tenants.extend(table?.map(|table| table.tenant.to_string())),
+        }
+    }
+    Ok(tenants)
 }
 
 /// Returns the `selected` tenants, or `all` if none are selected.

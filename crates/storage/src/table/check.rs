@@ -28,6 +28,7 @@ use super::snapshot::{NO_VERSION, Snapshot};
 use super::tenant::LogScan;
 use super::verify::{Checked, UnreadableFile, VerifyDepth, split_corruption};
 use crate::block::{self, BlockMeta, BlockSummary};
+use crate::checksum;
 use crate::rewrite::{KeepAll, Removal};
 
 /// The result of [`Catalog::check`].
@@ -154,7 +155,8 @@ impl Catalog {
     /// concurrently with servers. Returns `None` if the directory contains no table.
     ///
     /// # Errors
-    /// [`Error::Foreign`] if Skald did not create the table; [`Error::Store`] if the store fails.
+    /// [`Error::Foreign`] if Skald did not create the table, or if one of its files has a format that this build
+    /// does not read; [`Error::Store`] if the store fails.
     pub fn check<'a>(
         &'a self,
         tenant: &'a TenantId,
@@ -372,6 +374,11 @@ impl Catalog {
                 let Some(content) = self.read_list_copy(tenant, &path, generation).await? else { continue };
                 if let Some(removal) = (codec.compile)(&content, applied) {
                     return Ok(Some(IntactList { path, generation, content, removal }));
+                }
+                // The list is intact, so another build wrote it. Reverting it would bring deleted entries back.
+                if checksum::is_sealed(&content, generation as i64) {
+                    let reason = format!("{path}: unsupported format of delete requests");
+                    return Err(Error::Foreign { table: tenant.to_string(), reason });
                 }
             }
         }

@@ -16,7 +16,7 @@ use super::entry::{BlockEntry, BlockOrigin, NewBlock};
 use super::error::{Error, Result};
 use super::files::DataFile;
 use super::verify::{Checked, split_corruption};
-use crate::block::{BlockMeta, BlockSummary, StreamInfo, TAIL_SIZE_HINT};
+use crate::block::{self, BlockMeta, BlockSummary, StreamInfo, TAIL_SIZE_HINT};
 use crate::rewrite::{Removal, RowFilter};
 
 /// Rows compared per pass over the blocks. Each row takes 17 bytes of memory.
@@ -32,7 +32,8 @@ impl Catalog {
     /// Reconstructs the Delta log entry of a block from its file name and footer.
     ///
     /// # Errors
-    /// [`Error::Unreadable`] if the file is not a valid Skald block; [`Error::Store`] if the store fails.
+    /// [`Error::Unreadable`] if the file is not a valid Skald block; [`Error::Foreign`] if it has a format that
+    /// this build does not read; [`Error::Store`] if the store fails.
     pub async fn describe_file(&self, tenant: &TenantId, file: &DataFile) -> Result<BlockEntry> {
         let path = &file.path;
         let Some(origin) = BlockOrigin::from_path(path) else {
@@ -44,6 +45,9 @@ impl Catalog {
 
         let tail_offset = file.size.saturating_sub(TAIL_SIZE_HINT);
         let meta = self.read_block_meta_uncached(tenant, path, file.size, tail_offset).await?;
+        if let Err(error @ block::Error::UnsupportedVersion { .. }) = &meta {
+            return Err(Error::Foreign { table: tenant.to_string(), reason: format!("{path}: {error}") });
+        }
         let summary = meta.and_then(|meta| BlockSummary::from_footer(&meta));
         let summary = summary.map_err(|e| Error::unreadable(tenant, path, e))?;
 
