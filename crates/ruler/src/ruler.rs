@@ -10,6 +10,7 @@ use object_store::ObjectStore;
 use parking_lot::Mutex;
 use prometheus::Registry;
 use skald_cluster::Ownership;
+use skald_model::time::TimestampExt as _;
 use skald_model::{TenantId, TenantLimits, Timestamp};
 use skald_rpc::deletes::DeleteRequests;
 use skald_runtime::pool::WorkPool;
@@ -306,7 +307,7 @@ impl Ruler {
 
     async fn save_state(&self, tenants: Vec<TenantId>) {
         for tenant in tenants {
-            let mut snapshots = self.snapshot_running_groups(&tenant);
+            let mut snapshots = self.snapshot_groups(&tenant);
             self.redact_alerts(&tenant, &mut snapshots, Duration::MAX).await;
 
             let groups: Vec<_> = snapshots.into_iter().map(StoredGroup::from).collect();
@@ -316,17 +317,29 @@ impl Ruler {
         }
     }
 
-    fn snapshot_running_groups(&self, tenant: &TenantId) -> Vec<GroupSnapshot> {
-        let tenants = self.tenants.lock();
-        let Some(groups) = tenants.get(tenant) else { return vec![] };
-        groups
-            .values()
-            .filter(|loaded| loaded.is_running())
-            .map(|LoadedGroup { group, .. }| GroupSnapshot {
-                group: group.clone(),
-                state: group.state.lock().clone(),
-            })
-            .collect()
+    /// Returns the state of the running groups, and of those that were recently handed over. Their next owner may
+    /// not have read it yet, or may not even have started.
+    fn snapshot_groups(&self, tenant: &TenantId) -> Vec<GroupSnapshot> {
+        let mut snapshots = vec![];
+        for loaded in self.tenant_groups(tenant).into_values() {
+            if !loaded.is_running() {
+                if !self.was_evaluated_recently(&loaded.group) {
+                    continue;
+                }
+                // A later save redacts this state after a delete request, and finally drops it.
+                self.state_store.mark_evaluated(tenant);
+            }
+
+            let state = loaded.group.state.lock().clone();
+            snapshots.push(GroupSnapshot { group: loaded.group, state });
+        }
+        snapshots
+    }
+
+    /// Returns `true` if another ruler could still backfill from this ruler's last evaluation of `group`.
+    fn was_evaluated_recently(&self, group: &Group) -> bool {
+        let oldest = self.context.clock.now().minus(self.context.outage_tolerance).minus(group.interval);
+        group.state.lock().last_evaluation >= Some(oldest)
     }
 
     /// Returns a copy of the tenant's groups as of the last sync.

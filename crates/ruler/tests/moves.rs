@@ -12,7 +12,7 @@ use axum::Router;
 use axum::body::Bytes;
 use object_store::memory::InMemory;
 use prometheus::Registry;
-use skald_cluster::{Ownership, Role};
+use skald_cluster::{Ownership, Role, Topology, View};
 use skald_model::{LabelPolicy, Labels, Limits, Result, TenantId, TimeRange, Timestamp};
 use skald_ruler::rules::parse_group;
 use skald_ruler::store::{BucketRuleStore, RuleStore as _};
@@ -73,13 +73,30 @@ async fn start_mock_endpoint() -> (String, mpsc::UnboundedReceiver<bool>) {
     (url, requests)
 }
 
+struct TestRuler {
+    ruler: Arc<Ruler>,
+    topology: Arc<Topology>,
+    registry: Registry,
+    _wal: tempfile::TempDir,
+}
+
+impl TestRuler {
+    /// Leaves the ring, as a cluster member does before it stops, and waits until the group is given up.
+    async fn leave(&self) {
+        self.topology.publish(View::new(Vec::new(), Vec::new(), 1));
+        while self.registry.gather().iter().any(|family| family.name().ends_with("rule_group_rules")) {
+            tokio::task::yield_now().await;
+        }
+    }
+}
+
 /// Starts a ruler with its own WAL directory.
 fn start_ruler(
     name: &str,
     url: &str,
     query_client: &Arc<MockQueryClient>,
     store: &Arc<InMemory>,
-) -> (Arc<Ruler>, tempfile::TempDir) {
+) -> TestRuler {
     let directory = tempfile::tempdir().unwrap();
     let queue_config = QueueConfig { batch_send_deadline: Duration::ZERO, ..QueueConfig::default() };
     let client = WriteClientConfig { url: url.into(), queue_config, ..WriteClientConfig::default() };
@@ -87,21 +104,26 @@ fn start_ruler(
     config.wal.dir = directory.path().to_owned();
     config.remote_write.enabled = true;
     config.remote_write.clients = [("receiver".to_owned(), client)].into();
+
+    let view = View::new(Vec::new(), Vec::new(), 1).with_active(Role::Ruler, vec![name.to_owned()]);
+    let topology = Topology::new(view);
     let dependencies = Dependencies {
         deletes: None,
         name: name.to_owned(),
         clock: Arc::new(SystemClock),
         limits: Arc::new(Arc::new(Limits::default())),
-        ownership: Ownership::sole_owner(Role::Ruler),
+        ownership: Ownership::new(topology.clone(), Role::Ruler, name.to_owned()),
         query_client: query_client.clone(),
         rules: Arc::new(BucketRuleStore::new(store.clone())),
         kubernetes: None,
         state_storage: store.clone(),
     };
+
+    let registry = Registry::new();
     let tasks = Tasks::new();
-    let ruler = Ruler::new(&config, dependencies, &tasks, &Registry::new()).unwrap();
+    let ruler = Ruler::new(&config, dependencies, &tasks, &registry).unwrap();
     ruler.start(&tasks);
-    (ruler, directory)
+    TestRuler { ruler, topology, registry, _wal: directory }
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -114,15 +136,16 @@ async fn writes_stale_marker_after_handover() {
     let tenant = TenantId::new("t").unwrap();
     BucketRuleStore::new(store.clone()).set(&tenant, "ns", &parse_group(group).unwrap()).await.unwrap();
 
-    let (first, _first_wal) = start_ruler("a", &url, &query_client, &store);
+    let first = start_ruler("a", &url, &query_client, &store);
     // The second write proves that the first evaluation has completed.
     assert_eq!([requests.recv().await, requests.recv().await], [Some(false); 2]);
-    first.stop().await;
+    first.leave().await;
+    first.ruler.stop().await;
     query_client.ends_at.store(query_client.last_query_time.load(Ordering::SeqCst), Ordering::SeqCst);
-    let (second, _second_wal) = start_ruler("b", &url, &query_client, &store);
+    let second = start_ruler("b", &url, &query_client, &store);
     let wait_for_marker = async { while !requests.recv().await.unwrap() {} };
     tokio::time::timeout(Duration::from_secs(60), wait_for_marker)
         .await
         .expect("timed out waiting for stale marker");
-    second.stop().await;
+    second.ruler.stop().await;
 }

@@ -123,9 +123,9 @@ impl Ruler {
         let memory = self.memory.account("saved alerts").reservation();
         let states = if self.starts_any(tenant, &groups) {
             // Another ruler may have owned these groups until now.
-            self.load_persisted_states(tenant, &memory).await?
+            Some(self.load_persisted_states(tenant, &memory).await?)
         } else {
-            HashMap::new()
+            None
         };
 
         let stale_series = self.reconcile(tenant, groups, states);
@@ -216,11 +216,14 @@ impl Ruler {
 
     /// Replaces the tenant's loaded groups with `groups`, starting and stopping evaluation tasks as needed.
     /// Returns the series that no rule writes anymore.
+    ///
+    /// Without the persisted `states`, no group is taken over. If ownership has changed since the caller decided not
+    /// to load them, another sync follows.
     fn reconcile(
         &self,
         tenant: &TenantId,
         groups: GroupsByName<Arc<Group>>,
-        mut states: HashMap<GroupName, GroupState>,
+        mut states: Option<HashMap<GroupName, GroupState>>,
     ) -> Vec<Labels> {
         let mut tenants = self.tenants.lock();
         let mut previous = tenants.remove(tenant).unwrap_or_default();
@@ -232,7 +235,10 @@ impl Ruler {
                 Some(running) if running.is_running() => {
                     self.replace_group(running, group, &mut stale_series)
                 }
-                _ => self.load_group(group, states.remove(&name)),
+                _ => match &mut states {
+                    Some(states) => self.load_group(group, states.remove(&name)),
+                    None => LoadedGroup { group, stop: None },
+                },
             };
             next.insert(name, loaded);
         }
