@@ -1,9 +1,9 @@
 """Skald's end-to-end benchmarks. They need Linux, Python 3.11, the packages in requirements.txt, and an idle machine."""
 import argparse, os, pathlib
 
-import cluster, collector, compare, growth, report
+import cluster, collector, compare, growth, report, soak
 
-COMMANDS = {"workloads": compare, "report": report, "growth": growth, "cluster": cluster, "collector": collector}
+COMMANDS = {"workloads": compare, "report": report, "growth": growth, "soak": soak, "cluster": cluster, "collector": collector}
 RELEASE = pathlib.Path(__file__).resolve().parents[2] / "target/release"
 
 parser = argparse.ArgumentParser(prog="python3 xtask/bench", description=__doc__)

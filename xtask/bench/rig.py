@@ -1,11 +1,37 @@
 """The test rig: an S3 server that counts and delays requests, processes, and meters."""
-import bisect, collections, contextlib, email.utils, json, pathlib, re, socket, socketserver, subprocess, sys, tempfile, threading, time
+import bisect, collections, contextlib, email.utils, json, os, pathlib, re, socket, socketserver, subprocess, sys, tempfile, threading, time
 import urllib.error, urllib.parse, urllib.request
 
 S = 10**9
 NO_COMPACTION = {"compactor.compaction_interval": "8760h"}
 # Entries with old timestamps were received just now, and would otherwise wait for an hour.
 COMPACT_NOW = {"compactor.compaction_interval": "1s", "compactor.close_after": "1s"}
+
+
+class OnDisk:
+    """An object whose bytes are in `file`, in extents of (offset, length)."""
+
+    def __init__(self, file, extents):
+        self.file = file
+        self.extents = extents
+
+    def __len__(self):
+        return sum(length for _, length in self.extents)
+
+    def __add__(self, other):
+        return OnDisk(self.file, self.extents + other.extents)
+
+    def __getitem__(self, span):
+        start, stop, _ = span.indices(len(self))
+        pieces = []
+        position = 0
+        for offset, length in self.extents:
+            first = max(start - position, 0)
+            last = min(stop - position, length)
+            if first < last:
+                pieces.append(os.pread(self.file.fileno(), last - first, offset + first))
+            position += length
+        return b"".join(pieces)
 
 
 class Store(socketserver.ThreadingTCPServer):
@@ -16,11 +42,22 @@ class Store(socketserver.ThreadingTCPServer):
         super().__init__(("127.0.0.1", 0), StoreHandler)
         self.latency, self.objects, self.keys, self.parts = latency, {}, [], {}
         self.lock, self.counts, self.running, self.peak = threading.RLock(), collections.Counter(), 0, 0
+        self.file = tempfile.TemporaryFile()
+        self.file_size = 0
         threading.Thread(target=self.serve_forever, daemon=True).start()
 
     def handle_error(self, request, address):
         if not isinstance(sys.exception(), ConnectionError):
             super().handle_error(request, address)
+
+    def spill(self, data):
+        """Moves the bytes of a large upload to disk, because an hour of blocks does not fit into memory."""
+        with self.lock:
+            offset = self.file_size
+            self.file_size += len(data)
+        written = os.pwrite(self.file.fileno(), data, offset)
+        assert written == len(data), "the temporary directory is full"
+        return OnDisk(self.file, [(offset, written)])
 
     def put(self, key, data):
         with self.lock:
@@ -70,7 +107,8 @@ class Store(socketserver.ThreadingTCPServer):
             self.parts.setdefault(query["uploadId"], {})[int(query["partNumber"])] = body
             return "PUT", 200, ""
         if "uploadId" in query:
-            body = b"".join(part for _, part in sorted(self.parts.pop(query["uploadId"]).items()))
+            parts = sorted(self.parts.pop(query["uploadId"]).items())
+            body = sum((part for _, part in parts), OnDisk(self.file, []))
         is_commit = "_delta_log/0" in key and key.endswith(".json")
         if headers.get("if-none-match") == "*" and key in self.objects:
             self.counts["conflicts"] += is_commit
@@ -92,6 +130,8 @@ class StoreHandler(socketserver.StreamRequestHandler):
             body = self.rfile.read(int(headers.get("content-length", 0)))
             path, _, query = target.partition("?")
             key, query = urllib.parse.unquote(path)[1:].partition("/")[2], dict(urllib.parse.parse_qsl(query, True))
+            if method == "PUT" and ("partNumber" in query or "/date=" in key):
+                body = store.spill(body)
             with store.lock:
                 store.running += 1
                 store.peak = max(store.peak, store.running)

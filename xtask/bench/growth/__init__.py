@@ -6,12 +6,11 @@
   compaction  one tenant's backlog on one core, on two cores, and on two compactors
   replicas    blocks per GB and a cold histogram, with one replica and with three
   commits     the commits per second that one table takes, by the number of ingesters
-  steady      one process that ingests 10 MB/s in real time and compacts, while a dashboard refreshes
 
 Every result of `pushed` and `full` is checked. The object store is an S3 server in this process that counts and delays requests.
 Cells read: CPU time, requests, bytes read, wall time.
 """
-import concurrent.futures, dataclasses, pathlib, random, statistics, tempfile, time
+import concurrent.futures, contextlib, dataclasses, pathlib, random, statistics, tempfile, time
 
 from rig import COMPACT_NOW, NO_COMPACTION, Meter, Skald, Store, cluster_of, live_blocks, number, print_table, read_log, replicas, wait_for
 from . import copies, lines
@@ -292,61 +291,31 @@ def commits(o):
     print_table("Ingesters", columns)
 
 
-def refresh_dashboard(skald):
-    """Returns the seconds that the slowest panel takes."""
-    end, seconds = time.time_ns(), []
-    span = {"start": end - 3600 * S, "end": end}
-    trace = f'{ALL} |= "{random.getrandbits(128):032x}"'
-    for params in [{"query": ALL, **span}, histogram(ALL, **span, step=60), {"query": trace, **span}]:
-        started = time.time()
-        skald.get("query_range", **params)
-        seconds.append(time.time() - started)
-    return max(seconds)
-
-
-def steady(o):
-    """Slices close after a minute instead of an hour, so that a short run includes a final merge."""
-    store, columns, rows = Store(o.latency), {}, 0
-    lines.templates()
-    settings = {"compactor.close_after": "1m", "compactor.slice_duration": "15m"}
-    with Skald(o, store, settings) as skald, concurrent.futures.ThreadPoolExecutor(1) as dashboard:
-        start = time.time_ns()
-        for minute in range(0, o.minutes, 5):
-            at, refreshes = start + minute * 60 * S, []
-            with Meter(store, skald) as meter:
-                for n, push in enumerate(lines.pushes_at_rate(at, 300)):
-                    time.sleep(max(0, at / S + n / 10 - time.time()))
-                    skald.push(push)
-                    rows += push.count(b'["')
-                    if n % 300 == 0:
-                        refreshes.append(dashboard.submit(refresh_dashboard, skald))
-
-            levels = [tag["origin"]["level"] for tag in live_blocks(store)]
-            columns[f"{minute}–{minute + 5}"] = {
-                "cores": meter["cpu"] / meter["wall"], "peak RSS so far, MB": skald.megabytes("VmHWM"),
-                "flushed, gathered and final blocks": ", ".join(str(levels.count(level)) for level in range(3)),
-                "PUT and LIST requests": meter["PUT"] + meter["LIST"], "GET requests": meter["GET"],
-                "slowest panel, seconds": max(refresh.result() for refresh in refreshes),
-                "pushes behind, seconds": max(0, round(time.time() - at / S - 300))}
-        print_table("Minutes", columns)
-        assert total(skald.get("query_range", **histogram(ALL, start, start + (o.minutes + 10) * 60 * S, 60))) == rows
-
-
-EXPERIMENTS = {"pushed": pushed, "full": full, "upkeep": upkeep, "compaction": compaction, "replicas": replicated, "commits": commits,
-               "steady": steady}
+EXPERIMENTS = {"pushed": pushed, "full": full, "upkeep": upkeep, "compaction": compaction, "replicas": replicated, "commits": commits}
 
 
 def add_arguments(p):
     p.add_argument("experiments", nargs="+", metavar="EXPERIMENT", choices=EXPERIMENTS)
     p.add_argument("--days", type=lambda text: [int(n) for n in text.split(",")], default=[1, 30, 365], help="table sizes for `upkeep`")
     p.add_argument("--seconds", type=int, default=80, help="how long `replicas` pushes")
-    p.add_argument("--minutes", type=int, default=30, help="how long `steady` pushes; each takes 350 MB of memory")
+    add_table_arguments(p)
+
+
+def add_table_arguments(p):
     p.add_argument("--latency-ms", type=float, default=30)
     p.add_argument("--cache", type=pathlib.Path, help="keeps the real slice, about 6 GB, for later runs")
 
 
-def run(o):
+@contextlib.contextmanager
+def table_options(o):
+    """Resolves the options of `add_table_arguments`."""
     with tempfile.TemporaryDirectory() as scratch:
-        o.latency, o.cache = o.latency_ms / 1000, (o.cache or pathlib.Path(scratch)).resolve()
+        o.latency = o.latency_ms / 1000
+        o.cache = (o.cache or pathlib.Path(scratch)).resolve()
+        yield
+
+
+def run(o):
+    with table_options(o):
         for name in o.experiments:
             EXPERIMENTS[name](o)

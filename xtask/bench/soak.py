@@ -1,0 +1,211 @@
+"""Pushes 10 MB/s to three replicas for an hour, on top of a 30-day table, while a dashboard refreshes and rules run.
+
+The dashboard and the rules are those in deploy/. Settings are the defaults, except that slices last 15 minutes from the start and
+close after a minute instead of an hour, so that the run includes final merges and day indexes. Each minute takes 350 MB in TMPDIR.
+
+The run fails if a line is lost or counted twice, a query or rule fails, pushes fall behind, or memory or the backlog grows.
+"""
+import collections, concurrent.futures, json, pathlib, random, statistics, time
+
+import growth
+from growth import ALL, histogram, lines, total
+from growth.lines import DAY, S
+from rig import Meter, print_table, read_log, replicas
+
+DEPLOY = pathlib.Path(__file__).resolve().parents[2] / "deploy"
+SETTINGS = {"compactor.close_after": "1m", "compactor.slice_duration": "15m"}
+# Points the shipped queries at namespaces of the workload, and fills in Grafana's variables.
+SUBSTITUTIONS = {'"airflow"': '"ml-jobs"', '"ml-platform"': '"team-1"', '"mlflow"': '"feature-service-1"',
+                 "$namespace": ".+", "$app": ".+", "$search": "", "$__auto": "1m"}
+FIRING_RULE = """name: timeouts
+rules:
+- alert: Timeouts
+  expr: sum by (app) (count_over_time({namespace="team-2"} |= "Upstream Timeout" [5m])) > 0
+"""
+NODES = 10
+PERIOD_SECONDS = 300
+REFRESH_SECONDS = 30
+PERIODS_PER_SLICE = lines.SLICE // S // PERIOD_SECONDS
+# How far the last slice may exceed the second, which is the first with a final merge.
+MAX_GROWTH = 1.25
+
+RSS = "mean RSS of all three, MB"
+BACKLOG = "blocks that are not final, GB"
+LAG = "longest delay of a push, s"
+
+
+def substitute(text):
+    for old, new in SUBSTITUTIONS.items():
+        text = text.replace(old, new)
+    return text
+
+
+def install_rules(member):
+    groups = [FIRING_RULE]
+    for path in sorted(DEPLOY.glob("rules/*.yaml")):
+        # The API takes one group, which is the only item of the file's list.
+        groups.append("  " + substitute(path.read_text()).partition("groups:\n- ")[2])
+    for group in groups:
+        member.push(group.encode(), path="/loki/api/v1/rules/soak", content_type="application/yaml")
+
+
+def panel_queries():
+    dashboard = json.loads((DEPLOY / "grafana/provisioning/dashboards/platform.json").read_text())
+    return [substitute(target["expr"]) for panel in dashboard["panels"] for target in panel["targets"]]
+
+
+def sleep_until(at):
+    time.sleep(max(0, at / S - time.time()))
+
+
+def sum_metric(members, name):
+    values = [value for member in members for series, value in member.metrics().items() if series.partition("{")[0] == name]
+    assert values, f"no member exports {name}"
+    return int(sum(values))
+
+
+class Soak:
+    def __init__(self, store, month, members):
+        self.store = store
+        self.month = month
+        self.members = members
+        self.panels = panel_queries()
+        self.old_commits = set(self.commits())
+        self.start = time.time_ns() // S * S
+        self.lines_by_pod = collections.Counter()
+        self.failures = []
+
+    def commits(self):
+        return self.store.find(r"^t/_delta_log/\d+\.json")
+
+    def push(self, node, start):
+        """Sends 1 MB a second for a period, as the agent of one node. Returns the seconds until each push was acknowledged."""
+        r = random.Random(start + node)
+        pods = range(node * lines.PODS // NODES, (node + 1) * lines.PODS // NODES)
+        rows = round(lines.RATE / lines.PODS / lines.LINE_BYTES)
+        delays = []
+        for at in range(start, start + PERIOD_SECONDS * S, S):
+            due = at + node * S // NODES
+            sleep_until(due)
+            self.members[node % len(self.members)].push(lines.push(r, pods, at, S, rows))
+            delays.append(time.time() - due / S)
+            for pod in pods:
+                self.lines_by_pod[lines.pod_labels(pod, at)["pod"]] += rows
+        return delays
+
+    def time_query(self, params):
+        """Returns the seconds that a query takes on any member."""
+        started = time.time()
+        status, body = random.choice(self.members).call("/loki/api/v1/query_range", **params)
+        if status != 200:
+            self.failures.append(f"{params['query']}: {status} {body[:300]}")
+        return time.time() - started
+
+    def watch_dashboard(self, start):
+        """Refreshes the last hour of the dashboard for a period. Returns the seconds of each panel."""
+        seconds = []
+        for at in range(start, start + PERIOD_SECONDS * S, REFRESH_SECONDS * S):
+            sleep_until(at)
+            # Grafana aligns the range with the step.
+            end = (at // (60 * S) + 1) * 60 * S
+            seconds += [self.time_query({"query": query, "start": end - 3600 * S, "end": end, "step": 60}) for query in self.panels]
+        return seconds
+
+    def query_month(self, start):
+        """Returns the seconds of a histogram and of a search for a trace ID, both over the month and today."""
+        sleep_until(start + PERIOD_SECONDS * S // 2 + 15 * S)
+        span = {"start": self.month.end - 29 * DAY, "end": time.time_ns()}
+        search = {"query": f'{ALL} |= "{random.getrandbits(128):032x}"', **span}
+        return [self.time_query(histogram(ALL, **span, step=3600)), self.time_query(search)]
+
+    def sample_memory(self, start):
+        samples = []
+        for at in range(start, start + PERIOD_SECONDS * S, S):
+            sleep_until(at)
+            samples.append([member.megabytes() for member in self.members])
+        return samples
+
+    def run_period(self, start):
+        """Runs the load for one period, and returns its measurements."""
+        with Meter(self.store, *self.members) as meter, concurrent.futures.ThreadPoolExecutor(NODES + 2) as threads:
+            pushes = [threads.submit(self.push, node, start) for node in range(NODES)]
+            panels = threads.submit(self.watch_dashboard, start)
+            month = threads.submit(self.query_month, start)
+            memory = self.sample_memory(start)
+
+        delays = [delay for push in pushes for delay in push.result()]
+        _, blocks = read_log(self.store.objects[key][0] for key in self.commits() if key not in self.old_commits)
+        levels = [tag["origin"]["level"] for _, tag in blocks]
+        return {
+            "cores": meter["cpu"] / meter["wall"],
+            RSS: statistics.mean(map(sum, memory)),
+            "peak RSS of one, MB": max(map(max, memory)),
+            "WALs, MB": sum_metric(self.members, "skald_ingester_wal_disk_bytes") / 1e6,
+            "flushed, gathered and final blocks": ", ".join(str(levels.count(level)) for level in range(3)),
+            BACKLOG: sum(add["size"] for add, tag in blocks if tag["origin"]["level"] < 2) / 1e9,
+            "median delay of a push, s": statistics.median(delays),
+            LAG: max(delays),
+            "median panel, s": statistics.median(panels.result()),
+            "slowest panel, s": max(panels.result()),
+            "histogram of 30 days, s": month.result()[0],
+            "trace ID in 30 days, s": month.result()[1],
+        }
+
+    def check_lines(self):
+        seconds = (time.time_ns() - self.start) // S + 10
+        query = f"sum by (pod) (count_over_time({ALL}[{seconds + 1}s]))"
+        response = self.members[0].get("query", query=query, time=self.start + seconds * S)
+        stored = {series["metric"]["pod"]: int(series["value"][1]) for series in response["data"]["result"]}
+        print(f"{self.lines_by_pod.total():,} lines of {len(self.lines_by_pod):,} pods were sent, and {sum(stored.values()):,} are stored")
+        if stored != dict(self.lines_by_pod):
+            self.failures.append("the stored lines differ from those that were sent")
+
+        month = histogram(ALL, self.month.end - self.month.days * DAY, self.month.end, 86400)
+        if total(self.members[0].get("query_range", **month)) != self.month.rows:
+            self.failures.append("the month has changed")
+
+    def check_rules(self):
+        evaluations = sum_metric(self.members, "loki_prometheus_rule_evaluations_total")
+        failed = sum_metric(self.members, "loki_prometheus_rule_evaluation_failures_total")
+        missed = sum_metric(self.members, "loki_prometheus_rule_group_iterations_missed_total")
+        print(f"{evaluations} rule evaluations, {failed} failed, {missed} missed")
+        if failed or missed:
+            self.failures.append("rule evaluations failed or were missed")
+
+        alerts = self.members[0].get("/prometheus/api/v1/alerts")["data"]["alerts"]
+        if not any(alert["labels"]["alertname"] == "Timeouts" for alert in alerts):
+            self.failures.append("the alert Timeouts does not fire")
+
+    def check_flat(self, periods):
+        if max(period[LAG] for period in periods) > 60:
+            self.failures.append("pushes fell behind")
+        for name in (RSS, BACKLOG):
+            second = statistics.mean(period[name] for period in periods[PERIODS_PER_SLICE:2 * PERIODS_PER_SLICE])
+            last = statistics.mean(period[name] for period in periods[-PERIODS_PER_SLICE:])
+            if last > MAX_GROWTH * second:
+                self.failures.append(f"{name} grew from {second:.1f} to {last:.1f}")
+
+
+def add_arguments(p):
+    p.add_argument("--minutes", type=int, default=60, help="at least 45")
+    growth.add_table_arguments(p)
+
+
+def run(o):
+    if o.minutes < 45:
+        raise SystemExit("--minutes must be at least 45, to compare two slices after the first")
+    with growth.table_options(o):
+        store, month = growth.full_table(o, 30)
+        lines.templates()
+        with replicas(o, store, 3, SETTINGS) as members:
+            install_rules(members[0])
+            soak = Soak(store, month, members)
+            periods = {}
+            for second in range(0, o.minutes * 60, PERIOD_SECONDS):
+                periods[(second + PERIOD_SECONDS) // 60] = soak.run_period(soak.start + second * S)
+                print_table("Until minute", periods)
+
+            soak.check_lines()
+            soak.check_rules()
+            soak.check_flat(list(periods.values()))
+    assert not soak.failures, "\n".join(soak.failures)
