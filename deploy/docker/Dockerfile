@@ -20,15 +20,17 @@ RUN mkdir /tools /empty && cp /bin/busybox /tools/wget && ln -s wget /tools/df
 
 FROM ${BUILDER} AS build
 ARG PROFILE=release
-# Reported by `skald version`.
-ARG SKALD_REVISION=unknown
-ARG SKALD_BRANCH=unknown
-ARG SKALD_BUILD_DATE=unknown
+# Override what `skald version` reports, for a source tree without `.git`.
+ARG SKALD_REVISION
+ARG SKALD_BRANCH
+ARG SKALD_BUILD_DATE
 WORKDIR /source
 COPY Cargo.toml Cargo.lock ./
 COPY crates crates
 COPY xtask xtask
 COPY ui/dist ui/dist
+# The context has only the references. The wildcard makes the directory optional.
+COPY .gi[t] .git
 RUN --mount=type=cache,sharing=locked,target=/usr/local/cargo/registry \
     --mount=type=cache,sharing=locked,target=/source/target \
     cargo build --locked --package skald --package skald-collector --profile "$PROFILE" && \
@@ -47,11 +49,14 @@ USER 10001:10001
 ENTRYPOINT ["/bin/sh", "/usr/bin/generate"]
 
 FROM ${BASE}
-ARG SKALD_REVISION=unknown
+ARG SKALD_VERSION=0.1.0
+ARG SKALD_REVISION
+ARG SKALD_SOURCE
 LABEL org.opencontainers.image.title="Skald" \
       org.opencontainers.image.description="A Loki-compatible log store that stores logs as Parquet" \
-      org.opencontainers.image.source="https://github.com/skald-logs/skald" \
+      org.opencontainers.image.source="${SKALD_SOURCE}" \
       org.opencontainers.image.licenses="Apache-2.0" \
+      org.opencontainers.image.version="${SKALD_VERSION}" \
       org.opencontainers.image.revision="${SKALD_REVISION}"
 COPY --from=tools /tools /usr/bin
 COPY --from=binaries /usr/bin/skald /usr/bin/skald-collector /usr/bin/

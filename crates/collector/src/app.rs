@@ -66,7 +66,7 @@ pub fn run(arguments: impl IntoIterator<Item = String>, environment: EnvLookup) 
         return ExitCode::SUCCESS;
     }
     if arguments.version {
-        println!("skald-collector, version {}", env!("CARGO_PKG_VERSION"));
+        println!("skald-collector, {}", skald_build_info::DESCRIPTION);
         return ExitCode::SUCCESS;
     }
 

@@ -91,9 +91,10 @@ impl Metrics {
         let info = factory.gauge_vec(
             "promtail_build_info",
             "Build information; the value is always 1.",
-            &["version", "product"],
+            &["version", "revision", "product"],
         )?;
-        info.with_label_values(&[env!("CARGO_PKG_VERSION"), "skald-collector"]).set(1);
+        info.with_label_values(&[skald_build_info::VERSION, skald_build_info::REVISION, "skald-collector"])
+            .set(1);
         // Registered for compatibility with Promtail, but never incremented.
         factory.counter_vec("promtail_targets_failed_total", "Failed targets.", &["reason"])?;
 

@@ -15,7 +15,7 @@ use crate::rules::RulesCommand;
 
 /// Query, tail, push and store logs. The client commands work with Skald or any Loki-compatible server.
 #[derive(Debug, Parser)]
-#[command(name = "skald", version = crate::build_info::VERSION, about, after_help = QUICK_START)]
+#[command(name = "skald", version = skald_build_info::VERSION, about, after_help = QUICK_START)]
 #[command(arg_required_else_help = true, args_override_self = true)]
 pub(crate) struct Cli {
     #[command(subcommand)]

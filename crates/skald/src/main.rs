@@ -9,6 +9,7 @@ mod config;
 mod demo;
 mod disk;
 mod fd_limit;
+mod format_level;
 mod health;
 #[cfg(test)]
 mod inflation_tests;
@@ -78,7 +79,7 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
         }
         Command::Block(BlockCommand::Inspect { files }) => inspect::run(&files)?,
 
-        Command::Version => println!("{}", build_info::version_line()),
+        Command::Version => println!("skald, {}", skald_build_info::DESCRIPTION),
         Command::Completions { shell } => print_completions(shell)?,
         Command::Man { directory } => write_man_pages(&directory)
             .with_context(|| format!("failed to write to {}", directory.display()))?,

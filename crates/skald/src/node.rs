@@ -164,7 +164,7 @@ pub(crate) async fn run_with<T>(loaded: LoadedConfig, work: impl AsyncFnOnce(Soc
 fn log_startup(loaded: &LoadedConfig) {
     let LoadedConfig { config, ignored, warnings, file, memory_limit } = loaded;
     tracing::info!(
-        version = build_info::VERSION,
+        version = build_info::INFO.version,
         revision = build_info::INFO.revision,
         target = config.target,
         config_file = file.as_ref().map(|file| file.display().to_string()),

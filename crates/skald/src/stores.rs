@@ -12,6 +12,7 @@ use skald_storage::store::{self, StoreConfig};
 use skald_storage::table::{self, Catalog, NO_VERSION};
 
 use crate::config::{Config, Sources, Storage, env_var, environment};
+use crate::format_level;
 
 /// How a store is opened. Opening for writing creates a missing directory and runs a write probe.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -52,6 +53,7 @@ pub(crate) async fn open(config: &Config, storage: &Storage, access: Access) -> 
     }
 
     let store = store::open(&StoreConfig { read_only, ..storage.store_config() }, &registry).await?;
+    format_level::Recorded::load(&*store).await?.check(format_level::RELEASE)?;
     Ok(Catalog::new(&config.table, store, "", &registry)?)
 }
 

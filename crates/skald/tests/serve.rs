@@ -244,6 +244,22 @@ fn rejects_foreign_delta_table() {
 }
 
 #[test]
+fn refuses_store_of_newer_format_level() {
+    let dir = tempfile::tempdir().unwrap();
+    Server::start(dir.path(), &[]).kill();
+    let formats = dir.path().join("tables/_skald/formats");
+    assert_eq!(list_files(&formats).len(), 2, "the server records what it reads and writes");
+
+    std::fs::write(formats.join("writes-999"), "").unwrap();
+    let data = dir.path().to_str().unwrap();
+    let serve = expect_failure(&["serve", "--listen", "127.0.0.1:0", "--data", data]);
+    let repair = expect_failure(&["table", "repair", "--data", data]);
+    for error in [serve, repair] {
+        assert!(error.contains("a newer release has written format level 999"), "{error}");
+    }
+}
+
+#[test]
 fn explains_invalid_config() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("f.yaml");

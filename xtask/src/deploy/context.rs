@@ -46,7 +46,9 @@ pub(super) fn check(binary: &Path) -> Result<Vec<String>> {
         let workspace_sources: Vec<_> =
             sources.iter().filter_map(|file| file.strip_prefix(workspace::root()).ok()).collect();
         ensure!(!workspace_sources.is_empty(), "{name} was not built from this checkout");
-        let missing = workspace_sources.into_iter().filter(|file| !stage.path().join(file).exists());
+        // Git's files only supply the revision, and are optional.
+        let required = workspace_sources.into_iter().filter(|file| !file.starts_with(".git"));
+        let missing = required.filter(|file| !stage.path().join(file).exists());
         findings.extend(
             missing.map(|file| format!("{DOCKERFILE}: the build stage is missing {}", file.display())),
         );

@@ -5,6 +5,7 @@ use super::packages::Package;
 /// Each crate and the crates it may depend on. Services interact only through the traits in `rpc`.
 const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("allocator", &[]),
+    ("build-info", &[]),
     ("harness", &[]),
     ("testkit", &[]),
     ("cancellation", &[]),
@@ -70,6 +71,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
         "collector",
         &[
             "allocator",
+            "build-info",
             "model",
             "config",
             "formats",

@@ -28,7 +28,7 @@ use super::target::Targets;
 use super::{bootstrap, standalone};
 use crate::config::Config;
 use crate::stores::{self, Access};
-use crate::{backup, disk, last_start};
+use crate::{backup, disk, format_level, last_start};
 
 /// Maximum number of table snapshots that are loaded at startup.
 const MAX_STARTUP_TABLES: usize = 64;
@@ -223,6 +223,9 @@ async fn prepare_store(
     targets: &Targets,
     catalog: &Catalog,
 ) -> Result<()> {
+    let formats = format_level::Recorded::load(catalog.store()).await?;
+    formats.check(format_level::RELEASE)?;
+
     // Wait until the store has received the tables of a formerly standalone member, if there is one.
     Box::pin(bootstrap::run(config, catalog, process)).await?;
     // Refuse to start if a changed storage setting would hide existing data.
@@ -235,6 +238,11 @@ async fn prepare_store(
     }
     if config.common.storage.directory().is_some() {
         Box::pin(check_local_tables(catalog, &config.no_auth_tenant)).await?;
+    }
+
+    // This fails with read-only credentials or a full disk, where queries must still be served.
+    if let Err(error) = formats.update(catalog.store(), format_level::RELEASE).await {
+        tracing::warn!(%error, "failed to record the format level in the store");
     }
     Ok(())
 }

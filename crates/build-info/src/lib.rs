@@ -1,0 +1,35 @@
+//! The version and the Git revision that the binaries report.
+//!
+//! An optimized build reads the revision and the branch from its checkout. The variables `SKALD_REVISION`,
+//! `SKALD_BRANCH` and `SKALD_BUILD_DATE` override them at compile time. A value that is not found is `unknown`.
+//!
+//! Only programs depend on this crate, because every dependent is recompiled when the revision changes.
+//!
+//! # Examples
+//! ```
+//! let line = format!("skald, {}", skald_build_info::DESCRIPTION);
+//! assert!(line.contains(skald_build_info::REVISION));
+//! ```
+
+/// The semantic version of the release.
+pub const VERSION: &str = env!("CARGO_PKG_VERSION");
+
+/// The commit that was checked out. Uncommitted changes are not reflected.
+pub const REVISION: &str = env!("SKALD_REVISION");
+
+/// The branch that was checked out, or `HEAD` if there was none.
+pub const BRANCH: &str = env!("SKALD_BRANCH");
+
+/// The build date. It is not detected, so that builds are reproducible.
+pub const DATE: &str = env!("SKALD_BUILD_DATE");
+
+/// What `--version` prints after the name of the program.
+pub const DESCRIPTION: &str = concat!(
+    "version ",
+    env!("CARGO_PKG_VERSION"),
+    " (branch: ",
+    env!("SKALD_BRANCH"),
+    ", revision: ",
+    env!("SKALD_REVISION"),
+    ")"
+);
