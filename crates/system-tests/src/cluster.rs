@@ -17,6 +17,7 @@ mod expirer;
 mod pusher;
 mod table;
 mod two_replicas;
+pub(crate) mod upgrade;
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -64,6 +65,8 @@ table:
   commit_timeout: 5s
 ingester_client:
   remote_timeout: 3s
+ruler:
+  poll_interval: 2s
 limits_config:
   reject_old_samples: false
   creation_grace_period: 24h
@@ -79,10 +82,28 @@ pub(crate) struct Args {
     /// Duration of the fault injection phase.
     #[arg(long, default_value_t = 600)]
     seconds: u64,
+    #[command(flatten)]
+    options: Options,
+    #[command(flatten)]
+    faults: Faults,
+    /// Run only the two-replica outage test, which otherwise runs first.
+    #[arg(long)]
+    two_replicas: bool,
+    /// Do not inject faults into the members.
+    #[arg(long)]
+    calm: bool,
+    /// A binary to use instead of building one.
+    #[arg(long)]
+    binary: Option<PathBuf>,
+}
+
+/// The options that `cluster` and `upgrade` share.
+#[derive(clap::Args)]
+struct Options {
     /// The RNG seed. Defaults to a value derived from the clock.
     #[arg(long)]
     seed: Option<u64>,
-    /// Number of permanent ingesters. One additional ingester joins and leaves.
+    /// Number of permanent ingesters. With faults, one more joins and leaves.
     #[arg(long, default_value_t = 3)]
     ingesters: usize,
     /// Number of pusher threads.
@@ -91,27 +112,23 @@ pub(crate) struct Args {
     /// Use a SeaweedFS server (`weed` on the PATH) as the object store instead of a directory.
     #[arg(long)]
     s3: bool,
-    /// Inject object store faults: latency, errors and lost responses.
+    /// Keep the temporary directory after the run.
     #[arg(long)]
-    faults: bool,
+    keep: bool,
+}
+
+/// The faults that must be prepared before the members start.
+#[derive(clap::Args, Default)]
+struct Faults {
+    /// Inject object store faults: latency, errors and lost responses.
+    #[arg(long = "faults")]
+    store: bool,
     /// Also inject network partitions (requires Linux and root).
     #[arg(long, conflicts_with = "s3")]
     network: bool,
     /// Also fill the disks of ingesters (requires Linux and root).
     #[arg(long)]
     disks: bool,
-    /// Run only the two-replica outage test, which otherwise runs first.
-    #[arg(long)]
-    two_replicas: bool,
-    /// Do not inject faults into the members.
-    #[arg(long)]
-    calm: bool,
-    /// Keep the temporary directory after the run.
-    #[arg(long)]
-    keep: bool,
-    /// A binary to use instead of building one.
-    #[arg(long)]
-    binary: Option<PathBuf>,
 }
 
 /// State shared by all test threads.
@@ -143,8 +160,6 @@ impl Shared {
 
 /// Runs the test. Returns `true` if there are no findings.
 pub(crate) fn run(args: &Args) -> Result<bool> {
-    let seed = args.seed.unwrap_or_else(clock::seed);
-    println!("cluster-test: seed {seed}, {} ingesters, {} s", args.ingesters, args.seconds);
     let binary = workspace::release_binary(args.binary.as_deref())?;
 
     let two_replica_findings = two_replicas::run(&binary).context("two replicas")?;
@@ -155,28 +170,50 @@ pub(crate) fn run(args: &Args) -> Result<bool> {
         return Ok(two_replica_findings.is_empty());
     }
 
+    let duration = Duration::from_secs(args.seconds);
+    run_scenario(&binary, &args.options, &args.faults, duration, |members, shared| {
+        if args.calm {
+            thread::sleep(duration);
+            return Ok(());
+        }
+        chaos::run(members, shared.seed, Instant::now() + duration)
+    })
+}
+
+/// Starts a cluster, runs `scenario` under the workload, and verifies what is stored. Entries keep expiring for
+/// `expiry`. Returns `true` if there are no findings.
+fn run_scenario(
+    binary: &Path,
+    options: &Options,
+    faults: &Faults,
+    expiry: Duration,
+    scenario: impl FnOnce(&mut Members, &Shared) -> Result<()>,
+) -> Result<bool> {
+    let seed = options.seed.unwrap_or_else(clock::seed);
+    println!("cluster-test: seed {seed}, {} ingesters", options.ingesters);
+
     // Taken before the members start. Entry timestamps start here, and a delete request covers only
     // timestamps before its arrival.
     let now = clock::now();
     let directory = crate::temp_dir("skald-cluster-")?;
-    let store = if args.s3 { Some(Seaweed::start(&directory.path().join("weed"))?) } else { None };
-    let faults = args.faults.then(|| format!("seed:{seed},error:0.03,lost:0.03,slow:0.03"));
-    let archive = Archive::new(&binary, directory.path())?;
+    let store = if options.s3 { Some(Seaweed::start(&directory.path().join("weed"))?) } else { None };
+    let store_faults = faults.store.then(|| format!("seed:{seed},error:0.03,lost:0.03,slow:0.03"));
+    let archive = Archive::new(binary, directory.path())?;
     let settings = SETTINGS.replace("{archive}", &archive.path.display().to_string());
     let mut members = Members::new(&ClusterSpec {
-        binary: &binary,
+        binary,
         directory: directory.path(),
         endpoints: 2,
         queriers: 2,
         compactors: 2,
-        ingesters: args.ingesters,
+        ingesters: options.ingesters,
         transient_ingesters: 1,
         replication_factor: 3,
         settings: &format!("{settings}{}", expirer::RETENTION_RULE),
         store: store.as_ref(),
-        faults: faults.as_deref(),
-        network: args.network,
-        small_disks: args.disks,
+        faults: store_faults.as_deref(),
+        network: faults.network,
+        small_disks: faults.disks,
     })?;
     members.start_all()?;
 
@@ -185,20 +222,21 @@ pub(crate) fn run(args: &Args) -> Result<bool> {
         stop: AtomicBool::new(false),
         seed,
         start: now,
-        pushers: (0..args.pushers).map(|_| PusherProgress::default()).collect(),
+        pushers: (0..options.pushers).map(|_| PusherProgress::default()).collect(),
         delete_rounds: DeleteRounds::default(),
-        expiring: ExpiringEntries::new(now, Duration::from_secs(args.seconds)),
+        expiring: ExpiringEntries::new(now, expiry),
         queries_succeeded: AtomicU64::new(0),
         queries_failed: AtomicU64::new(0),
         findings: Mutex::default(),
     };
-    run_workload(&mut members, &shared, args)?;
-    if let Err(error) = finish(&mut members, &archive, &shared, args) {
+    if let Err(error) = run_workload(&shared, || scenario(&mut members, &shared)) {
+        shared.add_finding(format!("{error:#}"));
+    } else if let Err(error) = finish(&mut members, &archive, &shared, options) {
         shared.add_finding(format!("final verification failed: {error:#}"));
     }
 
     let findings = shared.findings.into_inner().context("a thread panicked")?;
-    if args.keep || !findings.is_empty() {
+    if options.keep || !findings.is_empty() {
         println!("test artifacts are in {}", directory.keep().display());
     }
     match findings.len() {
@@ -210,10 +248,10 @@ pub(crate) fn run(args: &Args) -> Result<bool> {
     Ok(findings.is_empty())
 }
 
-/// Runs the client threads while faults are injected.
-fn run_workload(members: &mut Members, shared: &Shared, args: &Args) -> Result<()> {
+/// Runs the client threads until `scenario` returns.
+fn run_workload(shared: &Shared, scenario: impl FnOnce() -> Result<()>) -> Result<()> {
     thread::scope(|scope| {
-        for index in 0..args.pushers {
+        for index in 0..shared.pushers.len() {
             scope.spawn(move || pusher::run(shared, index));
         }
         scope.spawn(move || deleter::run(shared));
@@ -222,13 +260,7 @@ fn run_workload(members: &mut Members, shared: &Shared, args: &Args) -> Result<(
             scope.spawn(move || checker::run(shared, index));
         }
 
-        let duration = Duration::from_secs(args.seconds);
-        let outcome = if args.calm {
-            thread::sleep(duration);
-            Ok(())
-        } else {
-            chaos::run(members, shared.seed, Instant::now() + duration)
-        };
+        let outcome = scenario();
         shared.stop.store(true, Ordering::Relaxed);
         outcome
     })
@@ -241,7 +273,7 @@ fn read_table_rows(directory: &Path) -> Result<Vec<Row>> {
 }
 
 /// Restores all members and verifies the data in memory, in the table, and through an external Delta reader.
-fn finish(members: &mut Members, archive: &Archive, shared: &Shared, args: &Args) -> Result<()> {
+fn finish(members: &mut Members, archive: &Archive, shared: &Shared, options: &Options) -> Result<()> {
     members.heal()?;
     let entries: u64 = shared.pushers.iter().map(PusherProgress::acknowledged).sum();
     let retries: u64 = shared.pushers.iter().map(|p| p.retries.load(Ordering::Relaxed)).sum();
@@ -276,7 +308,7 @@ fn finish(members: &mut Members, archive: &Archive, shared: &Shared, args: &Args
         return Ok(());
     }
     expirer::check_archive(shared, &read_table_rows(&archive.path)?);
-    if !args.s3 {
+    if !options.s3 {
         check_table_rows(shared, read_table_rows(&members.tables_dir())?, entries);
     }
     Ok(())

@@ -61,6 +61,8 @@ enum Command {
     Outages(script_tests::Args),
     /// Kill, pause, restart, add and remove cluster members while verifying query results.
     Cluster(cluster::Args),
+    /// Upgrade a cluster member by member under load, and roll it back.
+    Upgrade(cluster::upgrade::Args),
     /// Kill and pause the collector and the server during log rotation, and check that each line is stored
     /// exactly once.
     Collector(collector_test::Args),
@@ -112,6 +114,7 @@ fn main() -> ExitCode {
         Command::PowerLoss(args) => script_tests::run("power_loss.py", &args),
         Command::Outages(args) => script_tests::run("outages.py", &args),
         Command::Cluster(args) => cluster::run(&args),
+        Command::Upgrade(args) => cluster::upgrade::run(&args),
         Command::Collector(args) => collector_test::run(&args),
         Command::Table(args) => table_test::run(&args),
         Command::Clients(args) => clients::run(&args),

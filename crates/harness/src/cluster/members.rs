@@ -1,7 +1,7 @@
 //! Configures, starts and stops the members of a test cluster.
 //!
-//! A member is one Skald process. An *endpoint* is a member that runs the distributor and the query frontend,
-//! and so serves clients.
+//! A member is one Skald process. An *endpoint* is a member that runs the distributor, the query frontend
+//! and the ruler, and so serves clients.
 
 use std::path::{Path, PathBuf};
 use std::thread::sleep;
@@ -23,7 +23,8 @@ pub struct Member {
     pub name: String,
     /// The member's index in the [`Network`].
     pub index: usize,
-    setup: Setup,
+    /// How the next process of the member is started.
+    pub setup: Setup,
     process: Option<Process>,
     paused: bool,
     /// The member's tmpfs, if any. Declared after `process`, so that the unmount follows the kill.
@@ -36,7 +37,7 @@ pub struct ClusterSpec<'a> {
     pub binary: &'a Path,
     /// The parent directory of all members' files.
     pub directory: &'a Path,
-    /// Number of endpoints: processes that run both the distributor and the query frontend.
+    /// Number of endpoints: processes that run the distributor, the query frontend and the ruler.
     pub endpoints: usize,
     /// Number of queriers.
     pub queriers: usize,
@@ -89,7 +90,9 @@ impl<'a> ClusterSpec<'a> {
     fn member_targets(&self) -> Vec<(String, &'static str)> {
         let ingesters = self.ingesters + self.transient_ingesters;
         let mut names = Vec::new();
-        names.extend((1..=self.endpoints).map(|n| (format!("endpoint-{n}"), "distributor,query-frontend")));
+        names.extend(
+            (1..=self.endpoints).map(|n| (format!("endpoint-{n}"), "distributor,query-frontend,ruler")),
+        );
         names.extend((1..=self.queriers).map(|n| (format!("querier-{n}"), "querier")));
         names.extend((1..=self.compactors).map(|n| (format!("compactor-{n}"), "compactor")));
         names.extend((1..=ingesters).map(|n| (format!("ingester-{n}"), "ingester")));
@@ -111,7 +114,7 @@ impl<'a> ClusterSpec<'a> {
 /// All members of a cluster, grouped by role.
 pub struct Members {
     directory: PathBuf,
-    /// The members that run both the distributor and the query frontend.
+    /// The members that run the distributor, the query frontend and the ruler.
     pub endpoints: Vec<Member>,
     /// The ingesters, including those that are not running.
     pub ingesters: Vec<Member>,
@@ -190,7 +193,8 @@ impl Members {
         self.permanent_members().try_for_each(Member::wait_ready)
     }
 
-    fn permanent_members(&mut self) -> impl Iterator<Item = &mut Member> {
+    /// Returns all members except the transient ingesters, the endpoints first.
+    pub fn permanent_members(&mut self) -> impl Iterator<Item = &mut Member> {
         let ingesters = self.ingesters.iter_mut().take(self.permanent_ingesters);
         self.endpoints.iter_mut().chain(ingesters).chain(&mut self.queriers).chain(&mut self.compactors)
     }
