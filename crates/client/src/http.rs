@@ -82,7 +82,10 @@ impl Client {
     }
 
     /// Like [`Client::get`], but also retries if the server is unreachable.
-    pub(crate) async fn get_waiting_for_server(
+    ///
+    /// # Errors
+    /// Returns an error if the server rejects the request, or still fails after all retries.
+    pub async fn get_waiting_for_server(
         &self,
         path: &str,
         parameters: &[(&str, String)],

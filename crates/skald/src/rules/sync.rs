@@ -81,7 +81,8 @@ pub(super) async fn run(args: &Args, mode: Mode) -> Result<ExitCode> {
 }
 
 async fn fetch_groups(client: &Client) -> Result<Groups> {
-    let body = match client.get("/loki/api/v1/rules", &[]).await {
+    // A deployment may start this command together with the server.
+    let body = match client.get_waiting_for_server("/loki/api/v1/rules", &[]).await {
         Ok(body) => body,
         Err(Error::Status { status: StatusCode::NOT_FOUND, .. }) => return Ok(Groups::new()),
         Err(error) => return Err(error).context("failed to fetch rules from the server"),
