@@ -335,7 +335,9 @@
   renders: ["AWS_SECRET_ACCESS_KEY: a/b", "s3: s3://eu-north-1/logs"]
   omits: [a%2Fb]
 - name: leaves references to variables in the configuration
-  values: {loki: {storage: {bucketNames: {chunks: logs}, s3: {accessKeyId: "${ID}", secretAccessKey: "${KEY}"}}}}
+  values:
+    loki: {storage: {bucketNames: {chunks: logs}, s3: {accessKeyId: "${ID}", secretAccessKey: "${KEY}"}}}
+    global: {extraArgs: [-config.expand-env=true], extraEnv: [{name: ID, value: a}, {name: KEY, value: b}]}
   renders: ["secret_access_key: ${KEY}"]
 - name: reads an Azure connection string
   values:

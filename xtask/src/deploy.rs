@@ -1,6 +1,7 @@
 //! Validates the files in `deploy/` without starting a container:
 //!
-//! - The Helm chart renders valid objects whose references resolve, and rejects values that have no effect.
+//! - The Helm chart renders valid objects whose references resolve, and rejects unsupported values.
+//! - Its pods meet the `restricted` Pod Security Standard, and it contains no symbolic links.
 //! - The Compose files parse.
 //! - Skald and the collector accept the configuration of every container.
 //! - The Docker build context contains all source files.
@@ -10,9 +11,11 @@
 //! are reported as skipped.
 
 mod chart;
+mod chart_files;
 mod compose;
 mod context;
 mod kubernetes;
+mod pod_security;
 mod references;
 mod settings;
 
@@ -49,6 +52,7 @@ struct Report {
 /// Runs all checks. Returns `true` if they pass.
 pub(crate) fn run(args: &Args) -> Result<bool> {
     let mut report = Report::default();
+    report.findings.extend(chart_files::check(workspace::root(), args.write)?);
     chart::check(&mut report, args.write)?;
     compose::check(&mut report)?;
     match find_binary(args)? {

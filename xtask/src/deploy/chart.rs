@@ -9,9 +9,9 @@ use serde_json::Value;
 use skald_harness::workspace;
 
 use super::Report;
-use super::kubernetes::{OLDEST_VERSION, SchemaValidator, check_rendered, parse};
+use super::kubernetes::{OLDEST_VERSION, SchemaValidator, check_rendered, has_custom_resource, parse};
 
-const CHART: &str = "deploy/helm";
+pub(super) const CHART: &str = "deploy/helm";
 const CASES: &str = "deploy/tests/chart-values.yaml";
 
 const LOGGING_NAMESPACE: &str = "\
@@ -24,16 +24,34 @@ metadata:
     pod-security.kubernetes.io/enforce: privileged
 ";
 
+/// `kubectl apply` fails on a custom resource whose CRD is missing, even if the same file defines it.
+const WITHOUT_CRDS: &str = "--set=monitoring.rules.useApi=true,monitoring.alerts.enabled=false";
+/// The only generated file with a custom resource.
+const HEALTH_ALERTS: &str = "deploy/kubernetes/health-alerts.yaml";
+
 /// The generated files: path, `helm template` arguments, and objects to prepend to the chart's output.
-const GENERATED: [(&str, &[&str], &str); 4] = [
-    ("deploy/minikube/logging-stack.yaml", &["--values=deploy/helm/minikube.yaml"], LOGGING_NAMESPACE),
-    ("deploy/kubernetes/logging-stack.yaml", &["--values=deploy/helm/production.yaml"], LOGGING_NAMESPACE),
-    ("deploy/kubernetes/microservices.yaml", &["--values=deploy/helm/microservices.yaml"], LOGGING_NAMESPACE),
+const GENERATED: [(&str, &[&str], &str); 5] = [
+    (
+        "deploy/minikube/logging-stack.yaml",
+        &["--values=deploy/helm/minikube.yaml", WITHOUT_CRDS],
+        LOGGING_NAMESPACE,
+    ),
+    (
+        "deploy/kubernetes/logging-stack.yaml",
+        &["--values=deploy/helm/production.yaml", WITHOUT_CRDS],
+        LOGGING_NAMESPACE,
+    ),
+    (
+        "deploy/kubernetes/microservices.yaml",
+        &["--values=deploy/helm/microservices.yaml", WITHOUT_CRDS],
+        LOGGING_NAMESPACE,
+    ),
     (
         "deploy/minikube/monitoring.yaml",
         &["--set=monitoring.stack.enabled=true", "--show-only=templates/monitoring-stack.yaml"],
         "",
     ),
+    (HEALTH_ALERTS, &["--show-only=templates/health-alerts.yaml"], ""),
 ];
 
 /// A test case: chart values and the expected rendering or error.
@@ -46,6 +64,8 @@ struct Case {
     values: serde_json::Map<String, Value>,
     /// Strings that the manifests must contain.
     renders: Vec<String>,
+    /// Strings that the manifests must not contain.
+    omits: Vec<String>,
     /// Strings that the error must contain.
     fails_with: Vec<String>,
     /// Skips configuration verification, because the configuration refers to files in user-provided Secrets.
@@ -75,6 +95,9 @@ pub(super) fn check(report: &mut Report, write: bool) -> Result<()> {
         // Compare parsed objects, because whitespace differs between Helm versions.
         if parse(&std::fs::read_to_string(&path).unwrap_or_default())? != parse(&text)? {
             report.findings.push(format!("{file} is outdated: run `cargo xtask deploy-check --write`"));
+        }
+        if file != HEALTH_ALERTS && has_custom_resource(&text) {
+            report.findings.push(format!("{file} requires a CRD, so plain `kubectl apply` can fail"));
         }
         let processes = check_rendered(report, &mut schemas, file, &text)?;
         report.processes.extend(processes);
@@ -115,6 +138,9 @@ fn check_case(report: &mut Report, schemas: &mut SchemaValidator, case: &Case) -
     let problem = if must_render { "expected manifests containing" } else { "expected an error containing" };
     let missing = expected.iter().filter(|fragment| !text.contains(*fragment));
     report.findings.extend(missing.map(|fragment| format!("{name}: {problem} {fragment:?}")));
+
+    let unwanted = case.omits.iter().filter(|fragment| text.contains(*fragment));
+    report.findings.extend(unwanted.map(|fragment| format!("{name}: unexpected {fragment:?}")));
     Ok(())
 }
 

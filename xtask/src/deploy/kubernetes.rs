@@ -8,15 +8,16 @@ use serde_json::Value;
 use skald_config::yaml;
 use skald_harness::python;
 
-use super::Report;
 use super::references::{Manifests, Workload, elements};
 use super::settings::{Binary, Process};
+use super::{Report, pod_security};
 
 /// The oldest Kubernetes version that the manifests support. They are also validated against the newest
 /// version bundled with `kubernetes-validate`.
 pub(super) const OLDEST_VERSION: &str = "1.30";
-/// Identifies the Prometheus Operator's custom resources, for which there is no schema.
-const PROMETHEUS_OPERATOR_API: &str = "apiVersion: monitoring.coreos.com/";
+/// The API groups of the custom resources that the chart can render, for which there is no schema.
+const CUSTOM_API_GROUPS: [&str; 3] =
+    ["monitoring.coreos.com", "gateway.networking.k8s.io", "grafana.integreatly.org"];
 
 /// Checks manifests against the project's rules and queues them for schema validation. Returns the processes
 /// that they define.
@@ -29,7 +30,10 @@ pub(super) fn check_rendered(
     schemas.add(name, text)?;
     let manifests = Manifests { objects: parse(text).with_context(|| name.to_owned())? };
     println!("deploy-check: {name}: {} objects", manifests.objects.len());
-    report.findings.extend(manifests.findings().into_iter().map(|finding| format!("{name}: {finding}")));
+
+    let mut findings = manifests.findings();
+    findings.extend(manifests.objects.iter().flat_map(pod_security::check));
+    report.findings.extend(findings.into_iter().map(|finding| format!("{name}: {finding}")));
     Ok(processes(name, &manifests))
 }
 
@@ -54,8 +58,7 @@ impl SchemaValidator {
     /// Queues the objects in `text`, except for custom resources.
     fn add(&mut self, name: &str, text: &str) -> Result<()> {
         let file = self.directory.path().join(format!("{}.yaml", name.replace('/', "-")));
-        let built_in: Vec<&str> =
-            text.split("\n---").filter(|object| !object.contains(PROMETHEUS_OPERATOR_API)).collect();
+        let built_in: Vec<&str> = text.split("\n---").filter(|object| !has_custom_resource(object)).collect();
         std::fs::write(&file, built_in.join("\n---"))
             .with_context(|| format!("failed to write {}", file.display()))?;
         self.files.push(file);
@@ -83,6 +86,11 @@ impl SchemaValidator {
         }
         Ok(findings)
     }
+}
+
+/// Returns `true` if applying the manifests in `text` requires a CRD.
+pub(super) fn has_custom_resource(text: &str) -> bool {
+    CUSTOM_API_GROUPS.iter().any(|group| text.contains(&format!("apiVersion: {group}/")))
 }
 
 /// Parses the objects of a multi-document YAML stream.

@@ -1,5 +1,5 @@
-//! Manifest checks that schemas cannot express: names and label selectors resolve, and every pod has probes,
-//! resource limits and minimal privileges.
+//! Manifest checks that schemas cannot express: names and label selectors resolve, and every pod has probes
+//! and resource limits.
 
 use serde_json::{Map, Value};
 
@@ -177,19 +177,9 @@ impl<'a> Workload<'a> {
         elements(&self.pod()["volumes"])
     }
 
-    /// Returns `true` if the pod mounts a `hostPath` volume. Such a pod may run as root, which owns the
-    /// container log files.
-    fn mounts_host_path(self) -> bool {
-        self.volumes().any(|volume| !volume["hostPath"].is_null())
-    }
-
     /// Checks the project's rules for pods.
     fn check_pod_rules(self) -> Vec<String> {
         let mut findings = Vec::new();
-        if self.pod()["securityContext"]["runAsNonRoot"] != true && !self.mounts_host_path() {
-            findings.push("may run as root".to_owned());
-        }
-
         let claims = elements(&self.object["spec"]["volumeClaimTemplates"]).map(|claim| &claim["metadata"]);
         let volumes: Vec<&Value> = self.volumes().chain(claims).map(|volume| &volume["name"]).collect();
         for container in self.containers() {
@@ -214,7 +204,8 @@ pub(super) fn elements(value: &Value) -> impl Iterator<Item = &Value> {
     value.as_array().into_iter().flatten()
 }
 
-fn title(object: &Value) -> String {
+/// Returns the kind and name of an object, for use in findings.
+pub(super) fn title(object: &Value) -> String {
     let kind = object["kind"].as_str().unwrap_or("?");
     let name = object["metadata"]["name"].as_str().unwrap_or("?");
     format!("{kind} {name}")
@@ -239,7 +230,6 @@ mod tests {
         });
         let pod = json!({
             "serviceAccountName": "s",
-            "securityContext": {"runAsNonRoot": true},
             "containers": [container],
             "volumes": [{"name": "config", "configMap": {"name": "c"}}],
         });
@@ -304,16 +294,12 @@ mod tests {
     }
 
     #[test]
-    fn requires_resources_and_non_root_user() {
+    fn requires_resources() {
         let container = "/spec/template/spec/containers/0";
         assert_eq!(
             findings(3, &format!("{container}/resources"), json!({})).len(),
             3,
             "CPU request, memory request and memory limit"
-        );
-        assert_eq!(
-            findings(3, "/spec/template/spec/securityContext", json!({})),
-            ["StatefulSet i: may run as root"]
         );
     }
 }
