@@ -5,6 +5,7 @@ mod backup;
 mod corruption;
 mod day_index;
 mod erasure;
+mod golden;
 mod operations;
 
 use std::fs;

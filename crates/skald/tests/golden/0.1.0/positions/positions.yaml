@@ -1,0 +1,2 @@
+positions:
+  /tmp/.tmpqmAwn7/app.txt: "16"
