@@ -20,7 +20,8 @@ pub struct Config {
     /// Evaluation interval of rule groups that do not set one.
     #[serde(with = "skald_config::units::duration")]
     pub evaluation_interval: Duration,
-    /// How often rule storage is polled for changes. Changes made through the API apply immediately.
+    /// How often rule storage is polled for changes. Changes made through the API reach other
+    /// rulers with their next poll.
     #[serde(with = "skald_config::units::duration")]
     pub poll_interval: Duration,
     /// Maximum concurrent rule queries. A higher value evaluates many groups faster, but leaves less capacity for other
