@@ -3,12 +3,10 @@
 # Skald's collector reads no log files, but still sends events and container terminations, such as OOMKilled.
 promtail:
   enabled: true
-  config:
-    snippets:
-      extraRelabelConfigs:
-        - {action: drop, source_labels: [namespace], regex: .*}
+  podLogs: false
 
 # Only the OpenTelemetry Collector needs this. Its labels would otherwise become structured metadata.
+# Helm replaces lists: if you have your own attributes_config, add its entries here.
 loki:
   limits_config:
     otlp_config:

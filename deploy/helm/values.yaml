@@ -417,6 +417,8 @@ monitoring:
 promtail:
   # Default: true (*). Disable it to use another agent (docs/agents.md).
   enabled: null
+  # If false, it sends only events, container exits and extraScrapeConfigs, and leaves the pods' logs to another agent.
+  podLogs: true
   podSecurityContext:
     # Container log files are owned by root.
     runAsUser: 0

@@ -7,6 +7,9 @@ apiVersion: v1
 kind: Namespace
 metadata:
   name: monitoring
+  labels:
+    app.kubernetes.io/instance: loki
+    app.kubernetes.io/name: skald
 ---
 # Source: skald/templates/monitoring-stack.yaml
 apiVersion: v1

@@ -346,7 +346,7 @@
 - name: reads Thanos storage values
   values:
     loki: {storage: {use_thanos_objstore: true, bucketNames: {chunks: logs}, object_store: {storage_prefix: p, s3: {endpoint: "store:9000"}}}}
-  renders: ["s3forcepathstyle: true", "skald/storage: store:9000/logs/p"]
+  renders: ["s3forcepathstyle: true", "skald/storage: store:9000/logs/p/skald", "prefix: p/skald"]
 
 - name: says what to write instead of Loki's values
   values:
@@ -360,3 +360,87 @@
     limits_config: {retention_period: 1h}
   fails_with:
     [singleBinary.affinity, move it under, loki.structuredConfig, an image of Loki, auth.users, schemaConfig selects filesystem, each ingester owns a volume]
+
+- name: keeps tables apart from those of a Loki with the test schema
+  values: {loki: {useTestSchema: true, storage: {bucketNames: {chunks: logs}}}}
+  renders: ["prefix: skald"]
+- name: rejects a claim that would hold no data
+  values:
+    singleBinary:
+      persistence: {enabled: false}
+      extraVolumes: [{name: own, persistentVolumeClaim: {claimName: logs}}]
+      extraVolumeMounts: [{name: own, mountPath: /var/loki}]
+  fails_with: [Set singleBinary.persistence.existingClaim]
+- name: rejects unexpanded variables and a secret key in the ConfigMap
+  values: {loki: {storage: {bucketNames: {chunks: logs}, s3: {accessKeyId: "${ID}", secretAccessKey: literal}}}}
+  fails_with: ["${ID} is not expanded in singleBinary", Use variables for both keys]
+- name: rejects workloads that Kubernetes would reject
+  values:
+    defaults: {strategy: {rollingUpdate: {maxSurge: 1}}}
+    singleBinary:
+      initContainers: [{name: prepare, image: tool, volumeMounts: [{name: storage, mountPath: /var/loki}]}]
+      extraVolumeMounts: [{name: data, mountPath: /loki}]
+    promtail: {extraVolumes: [{name: logs, emptyDir: {}}]}
+  fails_with: [StatefulSet loki cannot have maxSurge, write `data`, already has a volume at /loki, promtail already has a volume named logs]
+
+- name: does not expose the API through disabled workloads
+  values:
+    deploymentMode: SimpleScalable
+    objectStore: {enabled: true}
+    singleBinary: {replicas: 0, service: {type: LoadBalancer}}
+    gateway: {enabled: false, service: {type: LoadBalancer}, ingress: {enabled: true, hosts: [a]}, route: {main: {enabled: true}}}
+  renders: ["gateway.ingress: gateway.enabled is false", "singleBinary.service: singleBinary does not run"]
+  omits: [LoadBalancer, "kind: Ingress", HTTPRoute]
+
+- name: gives the upgrade hook the server's files but not its claims
+  arguments: [--is-upgrade]
+  values:
+    singleBinary:
+      extraVolumes: [{name: auth, csi: {driver: secrets}}, {name: loki, persistentVolumeClaim: {claimName: own}}]
+      extraVolumeMounts: [{name: auth, mountPath: /auth}, {name: loki, mountPath: /own}]
+      initContainers: [{name: fetch, image: tool, volumeMounts: [{name: auth, mountPath: /auth}, {name: data, mountPath: /data}]}]
+  renders:
+    - "\n  serviceAccountName: loki\n"
+    - "\n  initContainers:"
+    - '{"csi":{"driver":"secrets"},"name":"auth"}'
+    - '{"emptyDir":{},"name":"loki"}'
+    - '{"emptyDir":{},"name":"data"}'
+  omits: ["{name: auth, secret", "{name: loki, secret"]
+
+- name: applies zeros, nulls and a mirror
+  values:
+    global: {imageRegistry: mirror.example.com}
+    commonLabels: {owner: platform}
+    loki: {image: {repository: "registry.example.com:5000/team/skald"}}
+    defaults: {podSecurityContext: {runAsGroup: null, fsGroup: null}}
+    singleBinary: {podSecurityContext: {runAsUser: null}, podDisruptionBudget: {maxUnavailable: 0}, service: {type: LoadBalancer}}
+    monitoring: {stack: {enabled: true}}
+  renders: [mirror.example.com/team/skald, "spec:\n  maxUnavailable: 0", "type: LoadBalancer", "name: monitoring\n  labels:"]
+  omits: [": 10001", "runAsUser: null"]
+
+- name: reports values without effect in Monolithic mode
+  values:
+    deploymentMode: Monolithic
+    loki: {structuredConfig: {memberlist: {join_members: [loki-memberlist]}}}
+    objectStore: {enabled: true}
+    singleBinary: {persistence: {existingClaim: logs, size: 1Ti}}
+    gateway: {basicAuth: {enabled: true, username: a, password: b}, readinessProbe: {httpGet: {path: /}}}
+    ruler: {enabled: false}
+    write: {service: {type: LoadBalancer}}
+  renders:
+    - "memberlist.join_members: the chart"
+    - "singleBinary.persistence.size: existingClaim applies"
+    - "gateway.readinessProbe.httpGet: with basicAuth"
+    - "ruler.enabled: this mode"
+    - "write.service: write does not run"
+  omits: [loki-memberlist, "path: /\n"]
+- name: reports rules without a ruler
+  arguments: [--values=deploy/helm/microservices.yaml]
+  values: {ruler: {replicas: 0, directories: {fake: {rules.yaml: "groups: []"}}}}
+  renders: ["ruler.directories: no ruler runs"]
+
+- name: leaves pod logs to an agent and keeps the tenants of events
+  arguments: [--values=deploy/agents/values.yaml]
+  values: {promtail: {config: {snippets: {extraRelabelConfigs: [{source_labels: [namespace], target_label: __tenant_id__}]}}}}
+  renders: [kubernetes-events, __tenant_id__]
+  omits: [kubernetes-pods]

@@ -15,7 +15,6 @@ renamed:
   serviceAccount.imagePullSecrets: imagePullSecrets
   loki.serviceAnnotations: service.annotations
   loki.serviceLabels: service.labels
-  singleBinary.service: service
   monitoring.rules.alerting: monitoring.alerts.enabled
   monitoring.rules.additionalRuleLabels: monitoring.alerts.additionalRuleLabels
 
@@ -44,6 +43,9 @@ directories:
   - structuredConfig.ingester.wal.dir
   - structuredConfig.ruler.wal.dir
   - structuredConfig.storage_config.filesystem
+
+# Keys of loki.structuredConfig.memberlist, which are dropped because they would separate the members or lead them to Loki.
+memberlist: [join_members, bind_addr, bind_port, advertise_addr, advertise_port, node_name]
 
 # Keys that values.schema.json does not list, as regular expressions. The first match applies. `ignore` goes to the
 # release notes. `refuse` is an error, unless the value is false or disabled.

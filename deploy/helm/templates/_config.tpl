@@ -107,6 +107,7 @@ ruler_storage:
 {{- end -}}
 {{- with $eventStages }}{{ $_ := set $events "pipeline_stages" . }}{{ end -}}
 {{- if contains "__tenant_id__" (toJson $pods.relabel_configs) }}{{ $_ := set $events "relabel_configs" $pods.relabel_configs }}{{ end -}}
+{{- if not (dig "podLogs" true .Values.promtail) }}{{ $_ := set $config "scrape_configs" (list $events) }}{{ end -}}
 {{- $extra := $values.snippets.extraScrapeConfigs -}}
 {{- if kindIs "string" $extra }}{{ $extra = fromYamlArray $extra }}{{ end -}}
 {{- range $extra }}{{ if not (kindIs "map" .) }}{{ fail (printf "invalid extraScrapeConfigs: expected a list of scrape configs, got %v" .) }}{{ end }}{{ end -}}

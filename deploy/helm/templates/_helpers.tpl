@@ -17,7 +17,15 @@
 {{- define "skald.image" -}}
 {{- $root := first . -}}
 {{- with last . -}}
-{{- $name := list ($root.Values.global.imageRegistry | default .registry) .repository | compact | join "/" -}}
+{{- /* A repository may start with its registry, which then replaces the default one. */ -}}
+{{- $host := regexFind "^([^/]*[.:][^/]*|localhost)/" .repository -}}
+{{- $name := list .registry .repository | compact | join "/" -}}
+{{- if $root.Values.global.imageRegistry -}}
+  {{- $mirror := print (trimSuffix "/" $root.Values.global.imageRegistry) "/" -}}
+  {{- $name = trimPrefix $mirror .repository | trimPrefix $host | print $mirror -}}
+{{- else if and $host (eq (toString .registry) "docker.io") -}}
+  {{- $name = .repository -}}
+{{- end -}}
 image: {{ $name }}{{ with .digest }}@{{ . }}{{ else }}:{{ .tag | default $root.Chart.AppVersion }}{{ end }}
 imagePullPolicy: {{ .pullPolicy }}
 {{- end -}}

@@ -41,7 +41,8 @@ Arguments: root context, workload values, the pod's `app` label, default fields.
 {{- define "skald.podFields" -}}
 {{- $root := first . -}}
 {{- $values := index . 1 -}}
-{{- $fields := dict "enableServiceLinks" false "automountServiceAccountToken" false "securityContext" $values.podSecurityContext -}}
+{{- $fields := dict "enableServiceLinks" false "automountServiceAccountToken" false "securityContext" (deepCopy ($values.podSecurityContext | default dict)) -}}
+{{- include "skald.removeNulls" $fields.securityContext -}}
 {{- with $root.Values.global.priorityClassName }}{{ $_ := set $fields "priorityClassName" . }}{{ end -}}
 {{- with $root.Values.imagePullSecrets }}{{ $_ := set $fields "imagePullSecrets" . }}{{ end -}}
 {{- if hasKey $values "replicas" -}}
@@ -82,7 +83,8 @@ Arguments: root context, workload values, key in files/probes.yaml.
 {{- $values := index . 1 -}}
 {{- $probes := get ($root.Files.Get "files/probes.yaml" | fromYaml) (last .) | default dict -}}
 {{- $servesApi := has (last .) (list "server" "gateway") -}}
-{{- $fields := dict "resources" $values.resources "securityContext" $values.containerSecurityContext -}}
+{{- $fields := dict "resources" $values.resources "securityContext" (deepCopy ($values.containerSecurityContext | default dict)) -}}
+{{- include "skald.removeNulls" $fields.securityContext -}}
 
 {{- range $kind := list "startupProbe" "readinessProbe" "livenessProbe" -}}
   {{- $own := get $values $kind | default dict | deepCopy -}}

@@ -33,6 +33,21 @@
   "azure.user_assigned_id" "azure.userAssignedId" "azure.connection_string" "azure.connectionString")) -}}
 {{- if $storage.s3.s3 }}{{ include "skald.translateS3Url" . }}{{ end -}}
 {{- if $storage.azure.connectionString }}{{ include "skald.translateConnectionString" . }}{{ end -}}
+{{- if and (contains "${" (toString $storage.s3.accessKeyId)) (not (contains "${" (toString $storage.s3.secretAccessKey))) -}}
+  {{- $advice := "it would be stored in a ConfigMap. Use variables for both keys, or for neither" -}}
+  {{- include "skald.refuse" (list . "a literal secretAccessKey beside a variable in accessKeyId" $advice) -}}
+{{- end -}}
+
+{{- /* Skald adds its prefix when it sees a schema, but the test schema is not in the configuration. */ -}}
+{{- if and .Values.loki.useTestSchema (ne $storage.type "filesystem") -}}
+  {{- include "skald.defaultPrefix" (list . ((.Values.loki.storage_config).object_prefix | default "")) -}}
+{{- end -}}
+{{- end -}}
+
+{{/* Keeps the tables out of Loki's tenant directories, unless a prefix is set. Arguments: root context, Loki's prefix. */}}
+{{- define "skald.defaultPrefix" -}}
+{{- $prefix := list (last . | trimAll "/") "skald" | compact | join "/" -}}
+{{- $_ := merge (first .).Values.loki (dict "structuredConfig" (dict "common" (dict "storage" (dict "prefix" $prefix)))) -}}
 {{- end -}}
 
 {{- define "skald.translateThanos" -}}
@@ -46,7 +61,7 @@
 {{- end -}}
 {{- include "skald.rename" (list $store (dict "http.tls_ca_path" "http_config.ca_file" "http.insecure_skip_verify" "http_config.insecure_skip_verify")) -}}
 {{- with $store.bucket_name | default $store.container_name }}{{ $_ := merge $storage (dict "bucketNames" (dict "chunks" .)) }}{{ end -}}
-{{- with $thanos.storage_prefix | default $thanos.prefix }}{{ include "skald.put" (list $.Values.loki "structuredConfig.common.storage.prefix" .) }}{{ end -}}
+{{- with $thanos.storage_prefix | default $thanos.prefix }}{{ include "skald.defaultPrefix" (list $ .) }}{{ end -}}
 {{- $_ := set $storage "type" $type -}}
 {{- $_ := set $storage $type (omit $store "bucket_lookup_type" "bucket_name" "container_name") -}}
 {{- $_ := unset $storage "object_store" -}}

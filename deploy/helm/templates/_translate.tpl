@@ -24,12 +24,19 @@ Every template starts with this call, because Helm does not define their order. 
   {{- end -}}
   {{- include "skald.rename" (list .Values $table.renamed) -}}
   {{- range $table.directories }}{{ include "skald.drop" (list $ (print "loki." .) "all data is on the volume at /loki") }}{{ end -}}
+  {{- range $table.memberlist -}}
+    {{- include "skald.drop" (list $ (print "loki.structuredConfig.memberlist." .) "the chart configures how members find each other") -}}
+  {{- end -}}
+  {{- if not (($loki.structuredConfig).memberlist) }}{{ include "skald.take" (list $loki "structuredConfig.memberlist" dict) }}{{ end -}}
   {{- if eq (toString .Values.namespaceOverride) .Release.Namespace }}{{ $_ := unset .Values "namespaceOverride" }}{{ end -}}
   {{- include "skald.translateStorage" . -}}
 
   {{- $context := dict "root" . "definitions" $schema.definitions "rules" $table.other -}}
   {{- include "skald.checkKeys" (list $context .Values $schema "") -}}
   {{- include "skald.translateMode" (list . $defaults) -}}
+  {{- include "skald.translateExposure" (list . $defaults) -}}
+  {{- include "skald.translateGatewayProbes" . -}}
+  {{- include "skald.reportVolumes" (list . $defaults) -}}
   {{- include "skald.translateRuler" . -}}
   {{- include "skald.reportUnused" (list . $defaults) -}}
 {{- end -}}
@@ -115,8 +122,89 @@ Every template starts with this call, because Helm does not define their order. 
 {{- end -}}
 {{- end -}}
 
+{{/* The leftover values of a disabled workload must not expose the API. Arguments: root context, default values. */}}
+{{- define "skald.translateExposure" -}}
+{{- $root := first . -}}
+{{- $values := $root.Values -}}
+{{- if include "skald.isDistributed" $root -}}
+  {{- include "skald.drop" (list $root "singleBinary.service" (print "singleBinary does not run in deploymentMode " $values.deploymentMode)) -}}
+{{- else -}}
+  {{- include "skald.rename" (list $values (dict "singleBinary.service" "service")) -}}
+{{- end -}}
+
+{{- if not (dig "enabled" true $values.gateway) -}}
+  {{- range $key, $default := pick (last .).gateway "service" "ingress" "route" -}}
+    {{- if ne (get $values.gateway $key | toJson) (toJson $default) -}}
+      {{- include "skald.ignore" (list $root (print "gateway." $key) "gateway.enabled is false") -}}
+      {{- $_ := set $values.gateway $key (deepCopy $default) -}}
+    {{- end -}}
+  {{- end -}}
+{{- end -}}
+{{- end -}}
+
+{{/* Drops the HTTP probes that basic auth would reject. */}}
+{{- define "skald.translateGatewayProbes" -}}
+{{- $gateway := .Values.gateway -}}
+{{- range $kind, $probe := pick $gateway "startupProbe" "readinessProbe" "livenessProbe" -}}
+  {{- if and $gateway.basicAuth.enabled $probe.httpGet -}}
+    {{- $path := $probe.httpGet.path | default "/" -}}
+    {{- $hasOwnLocation := toJson $gateway.nginxConfig | regexMatch (printf "location[ =]+%s *[{]" (regexQuoteMeta $path)) -}}
+    {{- $hasCredentials := toJson $probe.httpGet.httpHeaders | lower | contains "authorization" -}}
+    {{- if not (or (eq $path "/ready") $hasOwnLocation $hasCredentials) -}}
+      {{- include "skald.drop" (list $ (printf "gateway.%s.httpGet" $kind) "with basicAuth, only /ready is open, so the default check applies") -}}
+    {{- end -}}
+  {{- end -}}
+{{- end -}}
+{{- end -}}
+
+{{/* Reports the volumes and claim settings that would hold no data. Arguments: root context, default values. */}}
+{{- define "skald.reportVolumes" -}}
+{{- $root := first . -}}
+{{- $key := include "skald.statefulKey" $root -}}
+{{- range $workload := list $key "objectStore" -}}
+  {{- $persistence := (get $root.Values $workload).persistence -}}
+  {{- $unused := pick $persistence "dataVolumeParameters" -}}
+  {{- $reason := "persistence is enabled" -}}
+  {{- if $persistence.existingClaim -}}
+    {{- $unused = omit $persistence "enabled" "existingClaim" -}}
+    {{- $reason = "existingClaim applies" -}}
+  {{- else if not $persistence.enabled -}}
+    {{- $unused = omit $persistence "enabled" "dataVolumeParameters" -}}
+    {{- $reason = "persistence is disabled" -}}
+  {{- end -}}
+  {{- range $field, $value := $unused -}}
+    {{- if and $value (ne (toJson $value) (dig $workload "persistence" $field "" (last $) | toJson)) -}}
+      {{- include "skald.ignore" (list $root (printf "%s.persistence.%s" $workload $field) $reason) -}}
+    {{- end -}}
+  {{- end -}}
+{{- end -}}
+
+{{- $server := include "skald.serverValues" (list $root $key) | fromYaml -}}
+{{- $isEphemeral := include "skald.dataVolume" $server.persistence | contains "emptyDir:" -}}
+{{- $durable := list -}}
+{{- range $server.extraVolumes -}}
+  {{- if omit . "name" "emptyDir" "ephemeral" "configMap" "secret" "projected" "downwardAPI" "image" }}{{ $durable = append $durable .name }}{{ end -}}
+{{- end -}}
+{{- range $server.extraVolumeMounts -}}
+  {{- $path := printf "%s.extraVolumeMounts at %s" $key .mountPath -}}
+  {{- if and $isEphemeral (has .name $durable) (not .readOnly) (not (hasPrefix "/loki/" .mountPath)) -}}
+    {{- $advice := printf "the data would go to an emptyDir at /loki. Set %s.persistence.existingClaim or dataVolumeParameters. If this volume is not for the data, mount it readOnly" $key -}}
+    {{- include "skald.refuse" (list $root $path $advice) -}}
+  {{- else if eq (clean .mountPath) "/var/loki" -}}
+    {{- include "skald.ignore" (list $root $path "all data is on the volume at /loki. See persistence.existingClaim") -}}
+  {{- end -}}
+{{- end -}}
+{{- end -}}
+
 {{- define "skald.translateRuler" -}}
-{{- if not (dig "enabled" true .Values.ruler) }}{{ $_ := set .Values.ruler "replicas" 0 }}{{ end -}}
+{{- $isEnabled := dig "enabled" true .Values.ruler -}}
+{{- if not $isEnabled }}{{ $_ := set .Values.ruler "replicas" 0 }}{{ end -}}
+{{- if ne .Values.deploymentMode "Distributed" -}}
+  {{- if not $isEnabled }}{{ include "skald.ignore" (list . "ruler.enabled" "this mode always runs the ruler") }}{{ end -}}
+{{- else if not (or .Values.ruler.replicas (.Values.ruler.autoscaling).enabled) -}}
+  {{- range list "ruler.directories" "loki.rulerConfig" }}{{ include "skald.drop" (list $ . "no ruler runs. See ruler.enabled and ruler.replicas") }}{{ end -}}
+{{- end -}}
+
 {{- $directory := (((.Values.loki.rulerConfig).storage).local).directory -}}
 {{- if .Values.ruler.directories -}}
   {{- include "skald.drop" (list . "loki.rulerConfig.storage" "the rules come from ruler.directories") -}}
@@ -148,8 +236,11 @@ Every template starts with this call, because Helm does not define their order. 
     {{- end -}}
   {{- else if dig "replicas" 1 $section -}}
     {{- $reason := printf "%s does not run in deploymentMode %s" $key $values.deploymentMode -}}
-    {{- if eq $key "gateway" }}{{ $reason = "without gateway.enabled, the gateway's Service leads directly to Skald" }}{{ end -}}
-    {{- range $field, $value := omit $section "enabled" "service" "ingress" "route" "directories" -}}
+    {{- if eq $key "gateway" -}}
+      {{- $reason = "without gateway.enabled, the gateway's Service leads directly to Skald" -}}
+      {{- $section = omit $section "service" "ingress" "route" -}}
+    {{- end -}}
+    {{- range $field, $value := omit $section "enabled" "directories" -}}
       {{- if and $value (ne (toJson $value) (get $default $field | toJson)) -}}
         {{- include "skald.ignore" (list $root (printf "%s.%s" $key $field) $reason) -}}
       {{- end -}}

@@ -35,7 +35,7 @@
 {{- range $from, $to := last . -}}
   {{- $taken := dict -}}
   {{- include "skald.take" (list (first $) $from $taken) -}}
-  {{- if or $taken.value (kindIs "bool" $taken.value) }}{{ include "skald.put" (list (first $) $to $taken.value) }}{{ end -}}
+  {{- if or $taken.value (has (toJson $taken.value) (list "false" "0")) }}{{ include "skald.put" (list (first $) $to $taken.value) }}{{ end -}}
 {{- end -}}
 {{- end -}}
 
@@ -46,11 +46,14 @@
 {{- if $taken.value }}{{ include "skald.ignore" . }}{{ end -}}
 {{- end -}}
 
-{{/* Helm removes a null only where the chart has a default. This removes the others. Argument: map. */}}
+{{/*
+Helm removes a null only where the chart has a default. This removes the others, except within a security context, where
+a null overrides an inherited field. Argument: map.
+*/}}
 {{- define "skald.removeNulls" -}}
 {{- range $key, $value := . -}}
   {{- if kindIs "invalid" $value }}{{ $_ := unset $ $key }}{{ end -}}
-  {{- if kindIs "map" $value }}{{ include "skald.removeNulls" $value }}{{ end -}}
+  {{- if and (kindIs "map" $value) (not (hasSuffix "SecurityContext" $key)) }}{{ include "skald.removeNulls" $value }}{{ end -}}
 {{- end -}}
 {{- end -}}
 

@@ -5,8 +5,7 @@
 # Grafana (login admin/admin) and Prometheus, for test clusters that have neither.
 apiVersion: v1
 kind: Namespace
-metadata:
-  name: {{ $namespace }}
+{{ include "skald.metadata" (list . $namespace (dict "isClusterWide" true)) }}
 ---
 apiVersion: v1
 kind: Secret

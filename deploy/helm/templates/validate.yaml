@@ -80,6 +80,18 @@
 {{- if ne (empty $storage.s3.accessKeyId) (empty $storage.s3.secretAccessKey) -}}
 {{- $errors = append $errors "loki.storage.s3 requires both accessKeyId and secretAccessKey, or neither" -}}
 {{- end -}}
+{{- /* Elsewhere, a lowercase name may be a group of a regular expression. */ -}}
+{{- with regexFind `\$\{\w+` $stores | default (regexFind `\$\{[A-Z][A-Z0-9_]*\b` $configText) -}}
+{{- $unexpanded := list -}}
+{{- range include "skald.components" $ | fromYamlArray -}}
+{{- $server := include "skald.serverValues" (list $ .key) | fromYaml -}}
+{{- $runs := or $server.replicas ($server.autoscaling).enabled -}}
+{{- if and $runs (not (toJson $server.extraArgs | regexMatch `(?i)-config\.expand-env(=(true|t|1))?"`)) }}{{ $unexpanded = append $unexpanded .key }}{{ end -}}
+{{- end -}}
+{{- if $unexpanded -}}
+{{- $errors = printf "%s} is not expanded in %s: add -config.expand-env=true to global.extraArgs" . (join ", " $unexpanded) | append $errors -}}
+{{- end -}}
+{{- end -}}
 {{- if and $values.tenants (not $values.loki.auth_enabled) (not (include "skald.hasAuthFile" .)) (not $values.auth.oidc.issuer) -}}
 {{- $errors = append $errors "tenants requires multi-tenancy: configure auth, or set loki.auth_enabled" -}}
 {{- end -}}
@@ -223,5 +235,8 @@
 {{- end -}}
 {{- end -}}
 {{- end -}}
+
+{{- /* Only valid values can be rendered. */ -}}
+{{- if not $errors }}{{ $errors = include "skald.workloadErrors" . | splitList "\n" | compact }}{{ end -}}
 
 {{- if $errors }}{{ fail (printf "\n- %s" (join "\n- " $errors)) }}{{ end -}}

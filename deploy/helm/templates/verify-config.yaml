@@ -4,13 +4,18 @@
 {{- $name := printf "%s-verify" (include "skald.name" .) }}
 {{- $server := include "skald.serverValues" (list . (include "skald.statefulKey" .)) | fromYaml }}
 {{- $hook := dict "helm.sh/hook" "pre-upgrade" "helm.sh/hook-delete-policy" "before-hook-creation,hook-succeeded" }}
-{{- $pods := dict "server" (list $server (list "/usr/bin/skald" "serve" "--config.file=/etc/loki/loki.yaml" "--verify-config")) }}
+{{- /* Volumes have the names that they have in the workload, so its extraVolumes and init containers fit. */}}
+{{- $shared := dict "config" $name }}
+{{- with .Values.tls.existingSecret }}{{ $_ := set $shared "tls" . }}{{ end }}
+{{- $secrets := merge (include "skald.oidcSecrets" . | fromYaml) $shared }}
+{{- if include "skald.hasAuthFile" . }}{{ $_ := set $secrets "auth" (.Values.auth.existingSecret | default $name) }}{{ end }}
+{{- $pods := dict "server" (dict "values" $server "secrets" $secrets "account" (include "skald.serviceAccountName" .) "directory" "/etc/loki"
+  "command" (list "/usr/bin/skald" "serve" "--config.file=/etc/loki/loki.yaml" "--verify-config")) }}
 {{- if .Values.promtail.enabled }}
-{{- $_ := set $pods "collector" (list .Values.promtail (list "/usr/bin/skald-collector" "-config.file=/etc/loki/promtail.yaml" "-check-syntax")) }}
+{{- $_ := set $pods "collector" (dict "values" .Values.promtail "secrets" $shared "account" (include "skald.collectorName" .) "directory" "/etc/promtail"
+  "command" (list "/usr/bin/skald-collector" "-config.file=/etc/promtail/promtail.yaml" "-check-syntax")) }}
 {{- end }}
-{{- $secrets := dict "/etc/loki" $name "/etc/skald/auth" (.Values.auth.existingSecret | default $name) }}
-{{- with .Values.tls.existingSecret }}{{ $_ := set $secrets "/etc/skald/tls" . }}{{ end }}
-{{- range $directory, $secret := include "skald.oidcSecrets" . | fromYaml }}{{ $_ := set $secrets (print "/etc/skald/" $directory) $secret }}{{ end }}
+{{- $isLive := lookup "v1" "ConfigMap" .Release.Namespace (printf "%s-config" (include "skald.name" .)) }}
 apiVersion: v1
 kind: Secret
 {{ include "skald.metadata" (list . $name (dict "annotations" (merge (dict "helm.sh/hook-weight" "-1") $hook))) }}
@@ -20,33 +25,57 @@ stringData:
   users.yaml: {{ include "skald.authFile" . | default "{}" | quote }}
   promtail.yaml: {{ include "skald.collectorConfig" . | quote }}
 {{- range $component, $pod := $pods }}
-{{- $values := first $pod }}
+{{- $values := $pod.values }}
 {{- $job := include "skald.jobValues" $ | fromYaml }}
 {{- $annotations := merge (dict "helm.sh/hook-output-log-policy" "hook-failed") $hook $job.podAnnotations }}
+
+{{- /* An account that this upgrade creates does not exist yet. */}}
+{{- $fields := set (pick $values "automountServiceAccountToken") "restartPolicy" "Never" }}
+{{- $account := $values.serviceAccountName | default $pod.account }}
+{{- if or (not $isLive) (lookup "v1" "ServiceAccount" $.Release.Namespace $account) }}{{ $_ := set $fields "serviceAccountName" $account }}{{ end }}
+
+{{- /* A running pod may hold a claim or a disk exclusively, so an emptyDir stands in for it. */}}
+{{- $available := dict }}
+{{- range $values.extraVolumes }}
+{{- if not (omit . "name" "emptyDir" "configMap" "secret" "projected" "downwardAPI" "image" "csi" "hostPath" "nfs") }}{{ $_ := set $available .name . }}{{ end }}
+{{- end }}
+
+{{- /* Only an init container that mounts one of these can provide files for the configuration. */}}
+{{- $initContainers := list }}
+{{- range $container := $values.initContainers }}
+{{- range .volumeMounts }}{{ if hasKey $available .name }}{{ $initContainers = append $initContainers $container | uniq }}{{ end }}{{ end }}
+{{- end }}
+{{- $_ := set $job "initContainers" $initContainers }}
+{{- $mounts := $values.extraVolumeMounts | default list }}
+{{- range $initContainers }}{{ $mounts = concat $mounts .volumeMounts }}{{ end }}
+{{- $volumes := dict }}
+{{- range $mounts }}
+{{- if not (hasKey $pod.secrets .name) }}{{ $_ := get $available .name | default (dict "name" .name "emptyDir" dict) | set $volumes .name }}{{ end }}
+{{- end }}
 ---
 apiVersion: v1
 kind: Pod
 {{ include "skald.metadata" (list $ (printf "%s-%s" $name $component) (dict "labels" $job.podLabels "annotations" $annotations)) }}
 spec:
-  {{- include "skald.podFields" (list $ $job "" (dict "restartPolicy" "Never")) | nindent 2 }}
+  {{- include "skald.podFields" (list $ $job "" $fields) | nindent 2 }}
   containers:
     - name: verify
       {{- include "skald.containerFields" (list $ $job "") | nindent 6 }}
-      command: {{ concat (last $pod) ($values.extraArgs | default list) | toJson }}
+      command: {{ concat $pod.command ($values.extraArgs | default list) | toJson }}
       env: {{ $values.extraEnv | default list | toJson }}
       envFrom: {{ $values.extraEnvFrom | default list | toJson }}
       volumeMounts:
-        {{- range $path, $_ := $secrets }}
-        - {name: {{ base $path }}, mountPath: {{ $path }}, readOnly: true}
+        {{- range $volume, $_ := $pod.secrets }}
+        - {name: {{ $volume }}, mountPath: {{ eq $volume "config" | ternary $pod.directory (print "/etc/skald/" $volume) }}, readOnly: true}
         {{- end }}
         {{- range $values.extraVolumeMounts }}
         - {{ toJson . }}
         {{- end }}
   volumes:
-    {{- range $path, $secret := $secrets }}
-    - {name: {{ base $path }}, secret: {secretName: {{ $secret }}}}
+    {{- range $volume, $secret := $pod.secrets }}
+    - {name: {{ $volume }}, secret: {secretName: {{ $secret }}}}
     {{- end }}
-    {{- range $values.extraVolumes }}
+    {{- range $volumes }}
     - {{ toJson . }}
     {{- end }}
 {{- end }}
