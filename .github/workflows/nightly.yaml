@@ -77,3 +77,15 @@ jobs:
       - uses: actions/checkout@v4
       - uses: helm/kind-action@v1
       - run: deploy/tests/growth.sh ${{ matrix.tool }} "$(deploy/image.sh)"
+
+  agents:
+    strategy:
+      fail-fast: false
+      matrix:
+        agent: [alloy, fluent-bit, otel-collector, vector]
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
+    steps:
+      - uses: actions/checkout@v4
+      - uses: helm/kind-action@v1
+      - run: deploy/tests/agents.sh "$(deploy/image.sh)" ${{ matrix.agent }}

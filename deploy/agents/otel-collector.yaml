@@ -19,6 +19,8 @@ data:
         start_at: beginning
         include_file_name: false
         include_file_path: true
+        # The runtime may split a long line after a space.
+        preserve_trailing_whitespaces: true
         storage: file_storage
         # Reading pauses while memory is short.
         retry_on_failure: {enabled: true, max_elapsed_time: 0s}
