@@ -165,7 +165,7 @@ services:
       retries: 60
 
   grafana:
-    image: grafana/grafana:12.1.0
+    image: grafana/grafana:13.3.1
     restart: unless-stopped
     environment:
       SKALD_URL: http://api:3100
@@ -175,6 +175,8 @@ services:
       GF_AUTH_ANONYMOUS_ORG_ROLE: Admin
       GF_AUTH_DISABLE_LOGIN_FORM: "true"
       GF_ANALYTICS_REPORTING_ENABLED: "false"
+      # A failed update of the bundled Loki plugin removes the data source: https://github.com/grafana/grafana/issues/132528
+      GF_PLUGINS_PREINSTALL_AUTO_UPDATE: "false"
     volumes:
       - ./deploy/grafana/provisioning:/etc/grafana/provisioning:ro
     ports:
@@ -191,7 +193,7 @@ services:
   # Distributed SQL on the same bucket: docker compose exec trino trino --catalog delta --schema skald
   trino:
     profiles: [sql]
-    image: trinodb/trino:434
+    image: trinodb/trino:483
     restart: unless-stopped
     init: true
     command: ["/bin/sh", "/etc/skald/start.sh"]
