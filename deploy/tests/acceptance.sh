@@ -7,10 +7,7 @@
 set -uo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/../.." || exit
 . deploy/tests/lib.sh
-
-image=${SHELL_IMAGE:-busybox:1.37-musl}
-run=test-$(date +%s)
-start_time=$(date +%s)000000000
+. deploy/tests/platform.sh
 
 finish() {
     kubectl delete --ignore-not-found --wait=false -f "$work/applications.json" >/dev/null 2>&1
@@ -18,51 +15,11 @@ finish() {
 }
 trap finish EXIT
 
-has_results() { get /loki/api/v1/query_range --data-urlencode "query=$1" -d "start=$start_time" | jq -e '.data.result | length > 0'; }
-query() { check "$1" within 60 has_results "$1"; }
 has_label() { get /loki/api/v1/labels | jq -e --arg name "$1" '.data | index($name)'; }
-has_rule() { get /prometheus/api/v1/rules | jq -e --arg name "$1" 'any(.data.groups[].rules[]; .name == $name)'; }
 response_matches() { get "$1" "${@:3}" | grep -aE "$2"; }
 post() { curl -fsS "$url$1" -H "Content-Type: $2" --data-binary "$3"; }
 server() { kubectl exec -n logging loki-0 -- "$@"; }
 collector() { kubectl exec -n logging daemonset/promtail -- "$@"; }
-
-# Prints a Pod, or a Job with KIND=Job, that logs a few lines every two seconds.
-application() {
-    local namespace=$1 name=$2 labels=$3 script=$4 kind=${KIND:-Pod}
-    local pod
-    pod=$(jq -nc --arg image "$image" --arg script "while true; do $script; sleep 2; done" '{
-        terminationGracePeriodSeconds: 0, restartPolicy: "Never", containers: [{
-            name: "main", image: $image, imagePullPolicy: "IfNotPresent", command: ["sh", "-c", $script],
-            resources: {requests: {cpu: "5m", memory: "8Mi"}}}]}')
-    jq -nc --arg namespace "$namespace" --arg name "$name" --argjson labels "$labels" --argjson pod "$pod" \
-        --arg kind "$kind" '
-        {metadata: {namespace: $namespace, name: $name, labels: $labels}} +
-        if $kind == "Job" then {apiVersion: "batch/v1", kind: $kind, spec: {template: {metadata: {labels: $labels}, spec: $pod}}}
-        else {apiVersion: "v1", kind: $kind, spec: $pod} end'
-}
-
-applications() {
-    local now='$(date -u +%Y-%m-%dT%H:%M:%S)'
-    application airflow scheduler-$run '{"app": "airflow"}' "
-        echo \"[$now] INFO - Adopted 3 tasks\"
-        echo \"[$now] INFO - heartbeat\"
-        echo \"[$now] ERROR - Task failed with exception\"
-        echo \"[$now] ERROR - DAG ml_training failed\"
-        echo 'level=info msg=\"task done\" duration=12.5s'
-        tick=\$((tick + 1)); echo \"\$tick\""
-    application airflow ml-training-train-model-$run \
-        '{"app": "airflow", "dag_id": "ml_training", "task_id": "train_model"}' "
-        echo \"[$now] INFO - Training completed experiment_id=exp_123 accuracy=0.95\""
-    application ml-platform mlflow-$run '{"app": "mlflow"}' "
-        echo 'Starting experiment: 8c5f0d'
-        echo 'run done experiment_id=12'
-        echo 'experiment failed: out of space'
-        echo '{\"message\": \"no artifact store\", \"level\": \"error\"}'"
-    KIND=Job application ml-platform training-$run '{"app": "training"}' "
-        echo '{\"message\": \"Training started\", \"experiment_id\": \"exp_123\", \"model_type\": \"random_forest\", \"level\": \"info\"}'
-        echo '{\"timestamp\":\"$now\",\"level\":\"INFO\",\"message\":\"Training started\",\"extra\":{\"dataset_size\": 10000}}'"
-}
 
 section "deployment"
 check "all workloads are ready" await_rollouts || { kubectl get pods -n logging; exit 1; }
@@ -82,23 +39,7 @@ logs_targets() { kubectl logs -n logging daemonset/promtail --tail=-1 | grep 'Ad
 check "kubectl logs daemonset/promtail shows its targets" within 60 logs_targets
 
 section "queries"
-query '{namespace="airflow"}'
-query '{namespace="airflow"} |= "ERROR"'
-query '{namespace="ml-platform", app="mlflow"}'
-query '{namespace=~".*"} |= "ERROR"'
-query '{namespace="airflow"} |= "Task failed"'
-query '{namespace="ml-platform", app="mlflow"} |~ "experiment_id=\\d+"'
-query 'sum(count_over_time({namespace="airflow"} |= "ERROR" [1m]))'
-query 'topk(10, sum by (pod) (count_over_time({namespace=~".*"}[5m])))'
-query '{namespace="ml-platform", job=~"training-.*"}'
-query '{namespace="airflow"} [5m]'
-query '{namespace="airflow", pod=~"scheduler-.*"} |= "INFO" != "heartbeat"'
-query '{app="mlflow"} | json | level="error"'
-query '{app="airflow"} | logfmt | duration > 10s'
-query 'sum(rate({namespace="airflow"} |= "ERROR" [5m]))'
-query '{namespace="airflow", job=~".*ml_training.*"} |= "experiment_id"'
-query '{namespace="ml-platform", app="mlflow"} |= "Starting experiment"'
-query '{namespace="ml-platform", job=~"training-.*"} | json'
+check_queries
 
 section "labels"
 for label in namespace pod container app job; do
@@ -135,7 +76,7 @@ check "ruler API stores a rule" post /loki/api/v1/rules/test application/yaml \
     "{name: test, interval: 2s, rules: [{alert: api-$run, expr: 'count_over_time({run=\"$run\"}[1h]) > 0'}]}"
 check "stored rule fires" within 90 is_firing "api-$run"
 for alert in HighErrorRate MLflowExperimentFailed AirflowDAGFailure TrainingJobOOM; do
-    check "rule $alert" has_rule "$alert"
+    check "rule $alert" within 60 has_rule "$alert"
 done
 for alert in MLflowExperimentFailed AirflowDAGFailure; do
     check "alert $alert fires" within 180 is_firing "$alert"

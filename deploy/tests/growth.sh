@@ -2,10 +2,10 @@
 # Scales Skald from one pod to two pods to microservices in an empty test cluster, while a pod logs sequence numbers. In
 # each layout, acceptance.sh must pass and every number must be stored exactly once.
 #
-#   deploy/tests/growth.sh kubectl IMAGE     uses the pre-rendered manifests
+#   deploy/tests/growth.sh kubectl IMAGE     uses the pre-rendered manifests; first applies each without the PrometheusRule CRD
 #   deploy/tests/growth.sh helm IMAGE        uses the chart; also tests TLS, authentication and rollback to two pods
 #
-# IMAGE is the output of deploy/image.sh. If all checks pass, the `logging` namespace is deleted.
+# IMAGE is the output of deploy/image.sh. If all checks pass, Skald is uninstalled as docs/kubernetes.md describes.
 set -uo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/../.." || exit
 . deploy/tests/lib.sh
@@ -19,8 +19,6 @@ upgrade() {
         --set-string "loki.image.repository=${image%:*},loki.image.tag=${image##*:}" "${@:2}"
 }
 
-fails_with() { ! "${@:2}" >"$work/failure" 2>&1 && grep -F "$1" "$work/failure"; }
-
 has_counter_sequence() { has_sequence "{pod=\"$counter\"} |~ \"^[0-9]+$\"" "$1"; }
 check_sequence() {
     local last
@@ -28,14 +26,59 @@ check_sequence() {
     check "lines 1 to $last are stored exactly once" within 120 has_counter_sequence "$last"
 }
 
+# violators_are NAMES FILE: exactly these workloads fail the API server's check of the restricted Pod Security Standard.
+violators_are() {
+    local workload violators=()
+    # A Pod, unlike a template, would need its service account in the namespace `restricted`.
+    kubectl create --dry-run=client -o json -f "$2" | jq -sce '.[] | .metadata |= {name} |
+        if .kind == "Pod" then {apiVersion, kind: "PodTemplate", metadata, template: {spec}} else select(.spec.template) end
+        ' >"$work/workloads" || return
+    while read -r workload; do
+        kubectl create -n restricted --dry-run=server -f - <<<"$workload" >"$work/admission" 2>&1 || { cat "$work/admission" && return 1; }
+        if grep 'would violate PodSecurity' "$work/admission"; then
+            violators+=("$(jq -r .metadata.name <<<"$workload")")
+        fi
+    done <"$work/workloads"
+    echo "violators: ${violators[*]}"
+    [[ ${violators[*]} == "$1" ]]
+}
+
+is_uninstalled() {
+    local remaining
+    remaining=$(kubectl get all,clusterrole,clusterrolebinding -n logging -l app.kubernetes.io/instance=loki -o name) || return
+    echo "$remaining"
+    [[ -z $remaining ]]
+}
+
+# check_uninstall [FILE]: runs the documented commands for this manifest, or their alternative for Helm.
+check_uninstall() {
+    local commands edit="s|deploy/[^ ]*|${1:-}|"
+    [[ $tool == kubectl ]] || edit='s/.*# or: \([^,]*\).*/\1/'
+    commands=$(sed -n '/^## Uninstalling/,/^```$/p' docs/kubernetes.md | grep '^kubectl' | sed "$edit")
+    check "the documented uninstall" sh -exc "$commands"
+    check "no workload or cluster role remains" within 180 is_uninstalled
+}
+
+check_plain_apply() {
+    section "$1 without the Prometheus Operator"
+    sed "s|^\( *image: \)skald:.*|\1$image|" "$1" >"$work/manifest.yaml"
+    check "kubectl apply" kubectl apply -f "$work/manifest.yaml" || exit 1
+    check "all workloads are ready" await_rollouts || exit 1
+    check "the alerts on logs are loaded" within 180 has_rule AirflowDAGFailure
+    check_uninstall "$1"
+}
+
 # install LAYOUT FILE
 install() {
     section "$1"
     if [[ $tool == kubectl ]]; then
-        check "deploy/apply.sh $2" deploy/apply.sh --image "$image" "$2"
+        check "deploy/apply.sh $2" deploy/apply.sh --image "$image" "$2" || exit 1
+        cp "$2" "$work/manifest.yaml"
     else
-        check "helm upgrade --values $1.yaml" upgrade "$1"
-    fi || exit 1
+        check "helm upgrade --values $1.yaml" upgrade "$1" || exit 1
+        { helm get manifest -n logging loki && helm get hooks -n logging loki; } >"$work/manifest.yaml"
+    fi
+    check "only the collector violates the restricted standard" violators_are promtail "$work/manifest.yaml"
     deploy/tests/acceptance.sh | tee "$work/acceptance" | grep -v '^ok \|^$' | sed 's/^/    /'
     check "acceptance.sh" grep -q ' 0 failed$' "$work/acceptance"
     check_sequence
@@ -57,18 +100,20 @@ check_secured() {
     kill "$forward"
 }
 
-create_certificates() {
-    local key=(-newkey rsa:2048 -nodes -days 1 -x509)
-    openssl req "${key[@]}" -subj /CN=authority -keyout "$work/ca.key" -out "$work/ca.crt" &&
-        openssl req "${key[@]}" -subj /CN=loki -keyout "$work/tls.key" -out "$work/tls.crt" -CA "$work/ca.crt" -CAkey "$work/ca.key" \
-            -addext subjectAltName=DNS:loki.logging.svc -addext basicConstraints=CA:false &&
-        kubectl create secret generic -n logging certificates --from-file={"$work/ca.crt","$work/tls.crt","$work/tls.key"}
-}
+require_empty_cluster
+kubectl create namespace restricted
+kubectl label namespace restricted pod-security.kubernetes.io/warn=restricted
+connect_to_service
 
-! kubectl get namespace logging >/dev/null 2>&1 || { echo "namespace logging already exists" && exit 1; }
+if [[ $tool == kubectl ]]; then
+    for file in deploy/minikube/logging-stack.yaml deploy/kubernetes/{logging-stack,microservices}.yaml; do
+        check_plain_apply "$file"
+    done
+    check "Grafana and Prometheus meet the restricted standard" violators_are '' deploy/minikube/monitoring.yaml
+fi
+
 kubectl run "$counter" --image "${SHELL_IMAGE:-busybox:1.37-musl}" --grace-period=1 --restart=Never -- \
     sh -c 'while :; do echo $((n += 1)); sleep 0.05; done'
-connect_to_service
 
 install minikube deploy/minikube/logging-stack.yaml
 if [[ $tool == helm ]]; then
@@ -97,8 +142,12 @@ if [[ $tool == helm ]]; then
     check_sequence
 fi
 
+# After a failure, the installation stays for inspection.
+if ((${#failures[@]} == 0)); then
+    section "uninstall"
+    check_uninstall deploy/kubernetes/microservices.yaml
+fi
+
 summary || exit 1
 kubectl delete pod "$counter" --now
-[[ $tool == kubectl ]] || helm uninstall -n logging loki
-kubectl delete clusterrole,clusterrolebinding -l app.kubernetes.io/instance=loki
-kubectl delete namespace logging
+kubectl delete --ignore-not-found namespace/{logging,restricted} "$rule_crd"

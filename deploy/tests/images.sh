@@ -3,7 +3,8 @@
 # binaries. Run it only through sandbox.sh: the stand-ins use the real images' names, so they must not reach another
 # Docker daemon.
 #
-# TRINO_PREFIX optionally points to a conda environment with trino-server. The Grafana stand-in only sleeps.
+# TRINO_PREFIX optionally points to a conda environment with trino-server. A stand-in has the version of the local
+# binary, whatever its tag says. The Grafana stand-in only sleeps.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 [[ $(docker info --format '{{.Name}}') == sandbox ]] || { echo "run deploy/tests/sandbox.sh up instead" && exit 1; }
@@ -43,9 +44,12 @@ ENTRYPOINT ["/bin/sh", "-c", "trap exit TERM INT; while :; do sleep 3600 & wait;
 END
 done
 
+build curlimages/curl:8.16.0 <<<'FROM debian:bookworm-slim'
+
 build gcr.io/distroless/cc-debian12 <<'END'
 FROM debian:bookworm-slim AS debian
-RUN mkdir /image && cp --parents --dereference $(ldd /bin/true | grep -o '/[^ ]*') /lib/*/libm.so.6 /lib/*/libgcc_s.so.1 \
+RUN mkdir /image && mkdir -m 1777 /image/tmp && \
+    cp --parents --dereference $(ldd /bin/true | grep -o '/[^ ]*') /lib/*/libm.so.6 /lib/*/libgcc_s.so.1 \
     /etc/ssl/certs/ca-certificates.crt /etc/passwd /etc/nsswitch.conf /image
 FROM scratch
 COPY --from=debian /image /
@@ -94,7 +98,8 @@ RUN mkdir $CARGO_HOME && echo 'source = {crates-io.replace-with = "v", v.directo
 END
 fi
 
-if [[ -n ${TRINO_PREFIX:-} ]] && is_missing trinodb/trino:434; then
+trino=$(compose_image trinodb/trino)
+if [[ -n ${TRINO_PREFIX:-} ]] && is_missing "$trino"; then
     server=$TRINO_PREFIX/opt/trino-server
     mkdir -p "$work/context/trino/plugin"
     cp -rL "$server"/{bin,lib} "$work/context/trino"
@@ -112,7 +117,7 @@ while printf %s "$response" | jq -c 'if .error then error(.error.message) else .
 done
 END
     chmod +x "$work/context/cli" "$work/context/trino/bin/run-trino"
-    build trinodb/trino:434 <<'END'
+    build "$trino" <<'END'
 FROM debian:bookworm-slim
 ENV PATH=/usr/lib/jvm/bin:/usr/sbin:/usr/bin:/bin
 COPY jvm /usr/lib/jvm

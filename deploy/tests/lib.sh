@@ -32,6 +32,9 @@ within() {
     done
 }
 
+# fails_with TEXT COMMAND…
+fails_with() { ! "${@:2}" >"$work/failure" 2>&1 && grep -F "$1" "$work/failure"; }
+
 # Prints the totals. Fails if any check failed.
 summary() {
     printf '\n%d passed, %d failed\n' "$passed" "${#failures[@]}"
@@ -49,6 +52,7 @@ has_sequence() {
             END { print NR " lines"; exit bad || NR < last }'
 }
 
+has_rule() { get /prometheus/api/v1/rules | jq -e --arg name "$1" 'any(.data.groups[].rules[]; .name == $name)'; }
 is_firing() { get /prometheus/api/v1/alerts | jq -e --arg name "$1" 'any(.data.alerts[]; .labels.alertname == $name and .state == "firing")'; }
 
 # Points $url at the `loki` Service through the Kubernetes API proxy, which, unlike a port forward, survives pod
@@ -65,6 +69,24 @@ await_rollouts() {
     for workload in $(kubectl get statefulset,deployment,daemonset -n logging -o name); do
         kubectl rollout status -n logging "$workload" --timeout=600s || return
     done
+}
+
+rule_crd=customresourcedefinition/prometheusrules.monitoring.coreos.com
+
+# The tests delete these objects at the end, so they must not belong to anyone else.
+require_empty_cluster() {
+    local existing
+    existing=$(kubectl get namespace/logging "$rule_crd" --ignore-not-found -o name) || exit
+    [[ -z $existing ]] || { echo "the cluster already has $existing" && exit 1; }
+}
+
+# Creates the Secret `certificates`, and leaves its files in $work.
+create_certificates() {
+    local key=(-newkey rsa:2048 -nodes -days 1 -x509)
+    openssl req "${key[@]}" -subj /CN=authority -keyout "$work/ca.key" -out "$work/ca.crt" &&
+        openssl req "${key[@]}" -subj /CN=loki -keyout "$work/tls.key" -out "$work/tls.crt" -CA "$work/ca.crt" -CAkey "$work/ca.key" \
+            -addext subjectAltName=DNS:loki.logging.svc -addext basicConstraints=CA:false &&
+        kubectl create secret generic -n logging certificates --from-file={"$work/ca.crt","$work/tls.crt","$work/tls.key"}
 }
 
 cleanup() {

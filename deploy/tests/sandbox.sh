@@ -145,7 +145,7 @@ END
     daemon containerd --config containerd.toml
     await ctr version
     docker save sandbox/pause:1 busybox:1.37-musl chrislusf/seaweedfs:4.48 nginxinc/nginx-unprivileged:1.28-alpine \
-        prom/prometheus:v3.5.0 | ctr --namespace k8s.io images import - >/dev/null
+        prom/prometheus:v3.5.0 curlimages/curl:8.16.0 | ctr --namespace k8s.io images import - >/dev/null
     cat >kubelet.yaml <<END
 apiVersion: kubelet.config.k8s.io/v1beta1
 kind: KubeletConfiguration

@@ -2,7 +2,7 @@
 # Installs the chart with a tenant per team and without NetworkPolicies, in an empty test cluster. A team must get its
 # logs, events and alerts, and a pod without credentials must reach no log through any port of any pod.
 #
-#   deploy/tests/teams.sh IMAGE
+#   deploy/tests/teams.sh IMAGE [http | https]
 #
 # IMAGE is the output of deploy/image.sh. If all checks pass, the namespaces are deleted.
 set -uo pipefail
@@ -11,13 +11,15 @@ cd "$(dirname "${BASH_SOURCE[0]}")/../.." || exit
 trap cleanup EXIT
 
 image=${1:?missing IMAGE}
+scheme=${2:-http}
+curl_image=${CURL_IMAGE:-curlimages/curl:8.16.0}
 shell_image=${SHELL_IMAGE:-busybox:1.37-musl}
 secret=salary-$RANDOM$RANDOM
 selector='%7Bnamespace%3D%22payroll%22%7D'
 
 token_hash() { printf %s "token-of-$1" | sha256sum | cut -d ' ' -f 1; }
-intruder() { kubectl exec -n web intruder -- "$@"; }
-as() { intruder wget -qO- --header "Authorization: Bearer token-of-$1" "${@:3}" "http://loki.logging.svc.cluster.local:3100$2"; }
+request() { kubectl exec -n web intruder -- curl -fsS --insecure --max-time 60 "$@"; }
+as() { request --header "Authorization: Bearer token-of-$1" "${@:3}" "$scheme://loki.logging.svc.cluster.local:3100$2"; }
 sees() { as "$1" "$2" | grep -F "$3"; }
 sees_nothing() { as "$1" "$2" | jq -e '.data.result == []'; }
 
@@ -33,22 +35,22 @@ reveals_nothing() {
     local path
     for path in / /metrics /targets /config /skald/ '/skald?list-type=2' /buckets/skald/team-b/ \
         /skald/team-b/_delta_log/00000000000000000000.json "/loki/api/v1/query_range?query=$selector"; do
-        intruder wget -qO- -T 5 --header 'X-Scope-OrgID: team-b' "http://$1$path" >"$work/response" 2>&1
+        request --max-time 5 --header 'X-Scope-OrgID: team-b' {http,https}"://$1$path" >"$work/response" 2>&1
         ! grep -aE "$secret|_delta_log|\.parquet" "$work/response" || return 1
     done
 }
 
 rejects_grpc_call() {
-    kubectl port-forward -n logging loki-0 39095:9095 >/dev/null 2>&1 &
-    local forward=$!
-    within 30 curl -sS --noproxy '*' --http2-prior-knowledge --dump-header "$work/grpc" -H 'Content-Type: application/grpc' -d '' \
-        http://127.0.0.1:39095/skald.v1.Ingester/QueryLogs
-    kill "$forward"
-    grep 'grpc-status: 16' "$work/grpc"
+    local address rejection='grpc-status: 16'
+    [[ $scheme == http ]] || rejection='alert certificate required'
+    address=$(kubectl get pod -n logging loki-0 -o 'jsonpath={.status.podIP}')
+    request --verbose --http2-prior-knowledge -H 'Content-Type: application/grpc' -d '' \
+        "$scheme://$address:9095/skald.v1.Ingester/QueryLogs" 2>&1 | tee "$work/grpc"
+    grep "$rejection" "$work/grpc"
 }
 
 section "installation"
-! kubectl get namespace logging >/dev/null 2>&1 || { echo "namespace logging already exists" && exit 1; }
+require_empty_cluster
 hash=$(printf secret | docker run --rm --interactive "$image" auth hash | grep -o '\$argon2[^"]*')
 cat >"$work/values.yaml" <<END
 tenant: shared
@@ -61,12 +63,17 @@ auth:
     - {name: b, sha256: "$(token_hash b)", tenants: [team-b], permissions: [read, rules]}
     - {name: platform, sha256: "$(token_hash platform)", tenants: ["*"], permissions: [operate]}
 END
-check "helm install" helm install loki deploy/helm -n logging --create-namespace --values deploy/helm/production.yaml \
+kubectl create namespace logging
+if [[ $scheme == https ]]; then
+    check "create certificates" create_certificates
+    echo 'tls: {existingSecret: certificates}' >>"$work/values.yaml"
+fi
+check "helm install" helm install loki deploy/helm -n logging --values deploy/helm/production.yaml \
     --values "$work/values.yaml" --set-string "loki.image.repository=${image%:*},loki.image.tag=${image##*:}" || exit 1
 check "NetworkPolicies are removed" kubectl delete networkpolicy -n logging --all
 check "all workloads are ready" await_rollouts || exit 1
 kubectl create namespace web && kubectl create namespace payroll
-check "team A starts a pod" within 30 kubectl run -n web intruder --image "$shell_image" -- sleep 3600
+check "team A starts a pod" within 30 kubectl run -n web intruder --image "$curl_image" --command -- sleep 3600
 check "team B starts a job that runs out of memory" within 30 kubectl run -n payroll training --image "$shell_image" --restart=Never \
     --override-type=strategic --overrides '{"spec": {"containers": [{"name": "training", "resources": {"limits": {"memory": "32Mi"}}}]}}' \
     -- sh -c "echo $secret; sleep 5; exec tail /dev/zero"
@@ -76,9 +83,10 @@ check "team B reads its line" within 120 sees b "/loki/api/v1/query_range?query=
 check "team B reads its event" within 120 sees b "/loki/api/v1/query_range?query=$selector" OOMKilled
 check "team B gets its alert" within 180 sees b /prometheus/api/v1/alerts TrainingJobOOM
 check "team A reads none of it" sees_nothing a "/loki/api/v1/query_range?query=$selector"
-check "the lines are flushed to the bucket" as platform /flush --post-data ''
+check "the lines are flushed to the bucket" as platform /flush -X POST
 
 section "a pod without credentials"
+check "the API rejects it" fails_with 401 request "$scheme://loki.logging.svc.cluster.local:3100/loki/api/v1/labels"
 while read -r pod address; do
     case $pod in
         loki-object-store-*) expected=8333 ;;
@@ -91,8 +99,9 @@ while read -r pod address; do
         check "$pod:$port reveals nothing" reveals_nothing "$address:$port"
     done
 done < <(kubectl get pods -n logging --no-headers -o custom-columns=:metadata.name,:status.podIP)
-check "gRPC requires the cluster's key" rejects_grpc_call
+check "gRPC requires the cluster's key or certificate" within 30 rejects_grpc_call
 
 summary || exit 1
+kubectl delete statefulset -n logging loki --cascade=foreground
 helm uninstall -n logging loki
-kubectl delete namespace logging web payroll
+kubectl delete namespace/{logging,web,payroll} "$rule_crd"
