@@ -133,7 +133,9 @@ mod tests {
             pod.pointer_mut(pointer).unwrap()[field] = value;
             for object in [json!({"spec": pod}), json!({"spec": {"template": {"spec": pod}}})] {
                 let findings = check(&object);
-                assert!(matches!(&findings[..], [only] if only.contains(expected)), "{field}: {findings:?}");
+                // A fault in the pod's context is reported for each container.
+                assert!(!findings.is_empty(), "{field}");
+                assert!(findings.iter().all(|finding| finding.contains(expected)), "{field}: {findings:?}");
             }
         }
     }
