@@ -12,6 +12,9 @@ deploymentMode: ""
 fullnameOverride: ""
 nameOverride: ""
 
+# The chart rejects an upgrade that would hide or delete data, and prints a code. Set it here to allow exactly that change.
+confirmUpgrade: ""
+
 imagePullSecrets: []
 
 # Added to every object and pod.
@@ -300,6 +303,7 @@ gateway:
   nginxConfig:
     httpSnippet: ""
     serverSnippet: ""
+  # Without networkPolicy.enabled, other pods can bypass the gateway and its password.
   basicAuth:
     enabled: false
     username: ""

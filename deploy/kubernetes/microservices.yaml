@@ -475,6 +475,8 @@ metadata:
   labels:
     app.kubernetes.io/instance: loki
     app.kubernetes.io/name: skald
+  annotations:
+    skald/volumes: '{"loki":"data-loki-0","loki-object-store":"data-loki-object-store-0"}'
 data:
   loki.yaml: |
     auth_enabled: false
@@ -4031,7 +4033,6 @@ metadata:
     skald/member: loki
   annotations:
     skald/storage: http://loki-object-store:8333/skald
-    skald/tenant: fake
 spec:
   replicas: 3
   selector:
@@ -4202,6 +4203,7 @@ spec:
         app: loki-rules
         app.kubernetes.io/instance: loki
         app.kubernetes.io/name: skald
+        sidecar.istio.io/inject: "false"
       annotations:
         linkerd.io/inject: disabled
         sidecar.istio.io/inject: "false"

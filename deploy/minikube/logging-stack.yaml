@@ -223,6 +223,8 @@ metadata:
   labels:
     app.kubernetes.io/instance: loki
     app.kubernetes.io/name: skald
+  annotations:
+    skald/volumes: '{"loki":"data-loki-0"}'
 data:
   loki.yaml: |
     auth_enabled: false
@@ -2378,7 +2380,6 @@ metadata:
     skald/member: loki
   annotations:
     skald/storage: filesystem
-    skald/tenant: fake
 spec:
   replicas: 1
   selector:
@@ -2535,6 +2536,7 @@ spec:
         app: loki-rules
         app.kubernetes.io/instance: loki
         app.kubernetes.io/name: skald
+        sidecar.istio.io/inject: "false"
       annotations:
         linkerd.io/inject: disabled
         sidecar.istio.io/inject: "false"

@@ -444,3 +444,29 @@
   values: {promtail: {config: {snippets: {extraRelabelConfigs: [{source_labels: [namespace], target_label: __tenant_id__}]}}}}
   renders: [kubernetes-events, __tenant_id__]
   omits: [kubernetes-pods]
+
+- name: records the prefix and the volumes, and reports a claim that is left behind
+  arguments: [--values=deploy/helm/microservices.yaml]
+  values:
+    loki: {storage_config: {object_prefix: one}}
+    singleBinary: {persistence: {existingClaim: logs}}
+    objectStore: {persistence: {existingClaim: bucket}}
+  renders: [":8333/skald/one", '{"loki":"data-loki-0","loki-object-store":"bucket"}', "singleBinary.persistence: singleBinary does not run"]
+- name: renders a numeric tag and one value for each variable
+  values:
+    loki: {image: {tag: 20261229}}
+    global: {extraEnv: [{name: A, value: from-global}]}
+    singleBinary: {extraEnv: [{name: A, value: from-workload}]}
+  renders: ["skald:20261229", from-workload]
+  omits: [from-global]
+- name: keeps hooks out of Services and meshes
+  arguments: [--is-upgrade]
+  values: {commonLabels: {app: loki}, defaults: {podLabels: {sidecar.istio.io/inject: "true"}}}
+  renders: ["app: loki-verify"]
+  omits: ["\n    sidecar.istio.io/inject: \"true\""]
+- name: rejects a role for the default account, and minAvailable
+  values: {serviceAccount: {create: false}, singleBinary: {podDisruptionBudget: {minAvailable: 1}}}
+  fails_with: [set serviceAccount.name, set podDisruptionBudget.maxUnavailable]
+- name: rejects a shutdown delay beyond the grace period
+  values: {singleBinary: {shutdownDelay: 60s, terminationGracePeriodSeconds: 30}}
+  fails_with: [raise terminationGracePeriodSeconds]

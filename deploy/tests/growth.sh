@@ -19,6 +19,13 @@ upgrade() {
         --set-string "loki.image.repository=${image%:*},loki.image.tag=${image##*:}" "${@:2}"
 }
 
+dry_run() { upgrade "$1" --dry-run=server --set "$2" >/dev/null; }
+
+# needs_confirmation MESSAGE LAYOUT VALUES: the upgrade fails with MESSAGE, and passes with the code that it prints.
+needs_confirmation() {
+    fails_with "$1" dry_run "$2" "$3,confirmUpgrade=stale" && dry_run "$2" "$3,$(grep -o 'confirmUpgrade=change-[0-9a-f]*' "$work/failure")"
+}
+
 has_counter_sequence() { has_sequence "{pod=\"$counter\"} |~ \"^[0-9]+$\"" "$1"; }
 check_sequence() {
     local last
@@ -119,6 +126,7 @@ install minikube deploy/minikube/logging-stack.yaml
 if [[ $tool == helm ]]; then
     check "migration to a bucket requires a manual step" fails_with "kubectl delete statefulset" upgrade production
     kubectl delete statefulset -n logging loki
+    check "remembers the volume without the StatefulSet" needs_confirmation "Another volume" minikube singleBinary.persistence.existingClaim=other
 fi
 install production deploy/kubernetes/logging-stack.yaml
 install microservices deploy/kubernetes/microservices.yaml
@@ -126,7 +134,13 @@ install microservices deploy/kubernetes/microservices.yaml
 if [[ $tool == helm ]]; then
     check "rejects return to filesystem storage" fails_with "would hide the stored logs" upgrade minikube
     check "rejects volume size change" fails_with "Resizing volumes" upgrade microservices --set ingester.persistence.size=20Gi
-    check "rejects tenant change" fails_with "changes the only tenant" upgrade microservices --set tenant=other
+    check "rejects tenant change" fails_with "from only fake to only other" upgrade microservices --set tenant=other
+    check "accepts the same size in another unit" dry_run microservices ingester.persistence.size=10240Mi
+    check "rejects claim template change" fails_with "persistence.labels is unset" dry_run microservices ingester.persistence.labels.a=b
+    check "rejects loss of the bucket's volume" fails_with "Another volume" dry_run microservices objectStore.persistence.enabled=false
+    check "rejects prefix change" fails_with "Another bucket" dry_run microservices loki.storage_config.object_prefix=other
+    check "shorter retention needs confirmation" needs_confirmation "delete older logs" microservices loki.limits_config.retention_period=4w
+    check "other rule storage needs confirmation" needs_confirmation "hide the stored rules" microservices loki.structuredConfig.ruler_storage.s3.bucketnames=other
     check "rejects rename" fails_with "renames loki" upgrade microservices --set fullnameOverride=other
     check "rejects misspelled limit" fails_with retention_perod upgrade microservices --set loki.limits_config.retention_perod=24h
     check "rejects misspelled stage" fails_with jsno upgrade microservices --set-json 'promtail.config.snippets.pipelineStages=[{"jsno": {}}]'
@@ -136,6 +150,7 @@ if [[ $tool == helm ]]; then
     hash=$(printf secret | kubectl exec -i -n logging loki-0 -- skald auth hash | grep -o '\$argon2[^"]*')
     check_secured "TLS and built-in auth" --set tls.existingSecret=certificates,clientAuth.username=ops,clientAuth.password=secret \
         --set-json 'auth.users=[{"name": "ops", "password": "'"$hash"'", "tenants": ["fake"], "permissions": ["read", "write"]}]'
+    check "return to one tenant needs confirmation" needs_confirmation "from all to only fake" microservices loki.auth_enabled=false
     section "rollback to two pods"
     check "helm rollback" helm rollback -n logging loki 2
     check "all workloads are ready" await_rollouts

@@ -123,6 +123,8 @@ other:
     refuse: list the allowed peers in networkPolicy.clients, and set monitoring.namespace
   - keys: (singleBinary|write|ingester)\.autoscaling
     refuse: set replicas, because each ingester owns a volume
+  - keys: \w+\.podDisruptionBudget\.minAvailable
+    refuse: set podDisruptionBudget.maxUnavailable
   - keys: .*\.kedaAutoscaling
     refuse: use autoscaling
   - keys: .*\.zoneAwareReplication\.zone\w

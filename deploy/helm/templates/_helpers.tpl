@@ -26,7 +26,9 @@
 {{- else if and $host (eq (toString .registry) "docker.io") -}}
   {{- $name = .repository -}}
 {{- end -}}
-image: {{ $name }}{{ with .digest }}@{{ . }}{{ else }}:{{ .tag | default $root.Chart.AppVersion }}{{ end }}
+{{- /* Helm reads a number in a values file as a float. */ -}}
+{{- $tag := kindIs "float64" .tag | ternary (int64 .tag) .tag -}}
+image: {{ $name }}{{ with .digest }}@{{ . }}{{ else }}:{{ $tag | default $root.Chart.AppVersion }}{{ end }}
 imagePullPolicy: {{ .pullPolicy }}
 {{- end -}}
 {{- end -}}

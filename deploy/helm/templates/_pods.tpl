@@ -13,7 +13,13 @@
   {{- range prepend $layers $all.global }}{{ $items = get . $key | default list | concat $items }}{{ end -}}
   {{- $_ := set $values $key (eq $key "extraArgs" | ternary $items (uniq $items)) -}}
 {{- end -}}
-{{- toYaml $values -}}
+
+{{- /* A variable takes its last value, but keeps its first position, because later ones may refer to it. */ -}}
+{{- $byName := dict -}}
+{{- range $values.extraEnv }}{{ $_ := set $byName .name . }}{{ end -}}
+{{- $variables := list -}}
+{{- range $values.extraEnv }}{{ $variables = get $byName .name | append $variables }}{{ end -}}
+{{- set $values "extraEnv" (uniq $variables) | toYaml -}}
 {{- end -}}
 
 {{/* Renders those of the given keys that are not empty, each on a new line. Arguments: indentation, map, keys. */}}
@@ -222,5 +228,5 @@ spec:
 {{- $values := pick $server "nodeSelector" "tolerations" "priorityClassName" "podLabels" "podSecurityContext" "containerSecurityContext" -}}
 {{- /* A sidecar would keep the pod from completing. */ -}}
 {{- $_ := set $values "podAnnotations" (dict "sidecar.istio.io/inject" "false" "linkerd.io/inject" "disabled") -}}
-{{- mergeOverwrite $values .Values.jobs | toYaml -}}
+{{- mergeOverwrite $values (dict "podLabels" (dict "sidecar.istio.io/inject" "false")) .Values.jobs | toYaml -}}
 {{- end -}}

@@ -160,16 +160,29 @@ s3:
 {{- end -}}
 {{- end -}}
 
-{{/* The storage location of the tables in the merged configuration. An upgrade that changes it must migrate them. */}}
+{{/* The location of the tables. An upgrade that changes it must migrate them. Argument: Skald's configuration. */}}
 {{- define "skald.storageLocation" -}}
-{{- $config := include "skald.config" . | fromYaml -}}
-{{- $parts := empty (include "skald.hasBucket" .) | ternary (list "filesystem") (list) -}}
-{{- range $section := list $config.common.storage ($config.storage_config | default dict) -}}
-{{- range list "s3" "aws" "gcs" "azure" -}}
-{{- $store := get $section . | default dict -}}
-{{- $parts = regexReplaceAll "://.*@" (get $store "s3") "://" | append $parts -}}
-{{- range list "endpoint" "account_name" "bucketnames" "bucket_name" "container_name" }}{{ $parts = get $store . | append $parts }}{{ end -}}
+{{- $common := (.common).storage | default dict -}}
+{{- $loki := .storage_config | default dict -}}
+{{- $thanos := and $loki.use_thanos_objstore ($loki.object_store | default $common.object_store) | default dict -}}
+{{- $sections := list $common $loki $thanos -}}
+{{- $active := ((.schema_config).configs | default (list dict) | last).object_store | toString -}}
+{{- range $type, $stores := $thanos.named_stores | default $loki.named_stores }}{{ $sections = dict $type (get $stores $active) | append $sections }}{{ end -}}
+
+{{- $parent := $thanos.storage_prefix | default $loki.object_prefix | default "" | toString | trimAll "/" -}}
+{{- $prefix := list $parent (and .schema_config "skald") | compact | join "/" -}}
+{{- list (include "skald.bucketLocation" $sections | default "filesystem") (dig "prefix" $prefix $common) | compact | join "/" -}}
 {{- end -}}
+
+{{/* Renders the endpoint and name of a bucket, without credentials. Argument: list of configuration sections that hold stores. */}}
+{{- define "skald.bucketLocation" -}}
+{{- $parts := list -}}
+{{- range $section := . -}}
+  {{- range list "s3" "aws" "gcs" "azure" -}}
+    {{- $store := get $section . | default dict -}}
+    {{- $parts = regexReplaceAll "://.*@" (get $store "s3") "://" | append $parts -}}
+    {{- range list "endpoint" "account_name" "bucketnames" "bucket_name" "container_name" }}{{ $parts = get $store . | append $parts }}{{ end -}}
+  {{- end -}}
 {{- end -}}
-{{- dig "prefix" (empty $config.schema_config | ternary "" "skald") $config.common.storage | append $parts | compact | uniq | join "/" -}}
+{{- compact $parts | uniq | join "/" -}}
 {{- end -}}

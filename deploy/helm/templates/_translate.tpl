@@ -96,7 +96,8 @@ Every template starts with this call, because Helm does not define their order. 
 
 {{/* Renders a Kubernetes quantity as a number. */}}
 {{- define "skald.quantity" -}}
-{{- $factors := dict "m" 0.001 "k" 1e3 "M" 1e6 "G" 1e9 "Ki" 1024 "Mi" 1048576 "Gi" 1073741824 -}}
+{{- $factors := dict "m" 0.001 "k" 1e3 "M" 1e6 "G" 1e9 "T" 1e12 "P" 1e15
+  "Ki" 1024 "Mi" 1048576 "Gi" 1073741824 "Ti" 1099511627776 "Pi" 1125899906842624 -}}
 {{- $suffix := toString . | regexFind "[a-zA-Z]*$" -}}
 {{- mulf (toString . | trimSuffix $suffix | float64) (get $factors $suffix | default 1) -}}
 {{- end -}}
@@ -234,7 +235,9 @@ Every template starts with this call, because Helm does not define their order. 
     {{- if and ($section.autoscaling).enabled (ne (int $section.replicas) (int ($default.replicas | default 2))) -}}
       {{- include "skald.ignore" (list $root (print $key ".replicas") (printf "%s.autoscaling.minReplicas applies" $key)) -}}
     {{- end -}}
-  {{- else if dig "replicas" 1 $section -}}
+  {{- else -}}
+    {{- /* Zero replicas disable a workload on purpose, but its volume may hold logs. */ -}}
+    {{- if not (dig "replicas" 1 $section) }}{{ $section = pick $section "persistence" }}{{ end -}}
     {{- $reason := printf "%s does not run in deploymentMode %s" $key $values.deploymentMode -}}
     {{- if eq $key "gateway" -}}
       {{- $reason = "without gateway.enabled, the gateway's Service leads directly to Skald" -}}

@@ -6,6 +6,7 @@
     {{- if regexMatch "(?m)^apiVersion: apps/v1$" . -}}
       {{- $workload := fromYaml . -}}
       {{- include "skald.strategyErrors" $workload -}}
+      {{- include "skald.shutdownErrors" $workload -}}
       {{- include "skald.volumeErrors" $workload -}}
     {{- end -}}
   {{- end -}}
@@ -17,6 +18,15 @@
 {{- $patterns := dict "StatefulSet" `maxSurge|Recreate|maxUnavailable: 0` "Deployment" "partition|OnDelete" "DaemonSet" "partition|Recreate" -}}
 {{- with .spec.strategy | default .spec.updateStrategy | toYaml | regexFind (get $patterns .kind) }}
 the strategy of the {{ $.kind }} {{ $.metadata.name }} cannot have {{ . }}. Set it only for the workloads that support it, not in `defaults`
+{{- end -}}
+{{- end -}}
+
+{{/* Argument: workload. */}}
+{{- define "skald.shutdownErrors" -}}
+{{- $pod := .spec.template.spec -}}
+{{- $delay := dig "lifecycle" "preStop" "sleep" "seconds" 0 (first $pod.containers) | int -}}
+{{- if and $delay (ge $delay (dig "terminationGracePeriodSeconds" 30 $pod | int)) }}
+{{ .metadata.name }} would be killed before its shutdownDelay of {{ $delay }}s ends: shorten it, or raise terminationGracePeriodSeconds
 {{- end -}}
 {{- end -}}
 

@@ -1,6 +1,6 @@
 {{- include "skald.translate" . -}}
 {{- $name := include "skald.name" . }}
-{{- $annotations := dict }}
+{{- $annotations := dict "skald/volumes" (include "skald.volumeRecord" .) }}
 {{- with include "skald.ignoredValues" . }}{{ $_ := set $annotations "skald/ignored-values" (print (trim .) "\n") }}{{ end }}
 apiVersion: v1
 kind: ConfigMap

@@ -4,7 +4,7 @@
 {{- range $component := include "skald.components" . | fromYamlArray }}
 {{- $values := include "skald.serverValues" (list $ .key) | fromYaml }}
 {{- $labels := dict "app" .name "app.kubernetes.io/component" .target "skald/member" $name }}
-{{- $state := empty .stateful | ternary dict (dict "skald/storage" (include "skald.storageLocation" $) "skald/tenant" $.Values.tenant) }}
+{{- $state := empty .stateful | ternary dict (dict "skald/storage" (include "skald.config" $ | fromYaml | include "skald.storageLocation")) }}
 {{- $ruleDirectories := has "ruler" .roles | ternary $.Values.ruler.directories dict }}
 ---
 apiVersion: apps/v1

@@ -29,10 +29,16 @@
 {{- $errors = append $errors "loki.image names an image of Loki: remove it, or set Skald's repository and tag" -}}
 {{- end -}}
 {{- if and $stateful.persistence.existingClaim (gt (int $stateful.replicas) 1) -}}
-{{- $errors = printf "%s.persistence.existingClaim serves one pod: for more, create claims named data-%s-0, data-%s-1 and so on" $statefulKey $name $name | append $errors -}}
+{{- $errors = printf "%s.persistence.existingClaim serves one pod: for more, create claims named data-%s-0, data-%s-1 and so on. If it holds logs, follow \"Another volume\" in docs/kubernetes.md" $statefulKey $name $name | append $errors -}}
 {{- end -}}
 {{- if and $values.rbac.namespaced $values.promtail.enabled -}}
 {{- $errors = append $errors "the collector needs a ClusterRole: with rbac.namespaced, set promtail.enabled to false" -}}
+{{- end -}}
+{{- if and $values.rbac.create (not (or $values.rbac.namespaced $values.serviceAccount.create $values.serviceAccount.name)) -}}
+{{- $ruler := include "skald.componentWithRole" (list . "ruler") | fromYaml -}}
+{{- if not (include "skald.serverValues" (list . $ruler.key) | fromYaml).serviceAccountName -}}
+{{- $errors = append $errors "the ruler's ClusterRole would go to every pod with the account `default`: set serviceAccount.name or serviceAccount.create, or set rbac.create to false" -}}
+{{- end -}}
 {{- end -}}
 {{- range $key, $section := $values -}}
 {{- if kindIs "map" $section -}}
@@ -195,48 +201,7 @@
 {{- end -}}
 {{- end -}}
 
-{{- /* Changes that a rolling update cannot apply. These checks need a live cluster, so `helm template` skips them. */ -}}
-{{- $deleteCommand := printf "kubectl delete statefulset -n %s" .Release.Namespace -}}
-{{- range (lookup "apps/v1" "StatefulSet" .Release.Namespace "").items -}}
-{{- $member := dig "labels" "skald/member" "" .metadata -}}
-{{- if and $member (ne $member $name) (eq (dig "labels" "app.kubernetes.io/instance" "" .metadata) $.Release.Name) -}}
-{{- $errors = printf "this upgrade renames %s to %s, which would orphan its volumes" $member $name | append $errors -}}
-{{- end -}}
-{{- end -}}
-{{- with lookup "apps/v1" "StatefulSet" .Release.Namespace $name -}}
-{{- $tenant := dig "metadata" "annotations" "skald/tenant" $values.tenant . -}}
-{{- if and (ne $tenant $values.tenant) (not $config.auth_enabled) -}}
-{{- $errors = printf "this upgrade changes the only tenant from %s to %s, which would hide the stored logs. Set loki.auth_enabled to keep both" $tenant $values.tenant | append $errors -}}
-{{- end -}}
-{{- $old := dig "metadata" "annotations" "skald/storage" "" . -}}
-{{- $new := include "skald.storageLocation" $ -}}
-{{- if and $old (ne $old $new) -}}
-{{- if and (hasPrefix "filesystem" $old) (include "skald.hasBucket" $) -}}
-{{- $errors = printf "this upgrade moves the logs from the volume of %s-0 to a bucket, and Skald is unavailable while it copies them. To proceed, run `%s %s` (the volume is retained) and retry the upgrade" $name $deleteCommand $name | append $errors -}}
-{{- else -}}
-{{- $errors = printf "this upgrade changes the storage from %s to %s, which would hide the stored logs. Follow \"Another bucket\" in docs/kubernetes.md" $old $new | append $errors -}}
-{{- end -}}
-{{- end -}}
-{{- end -}}
-{{- $volumes := dict $name (list $statefulKey $stateful.persistence) -}}
-{{- if $values.objectStore.enabled }}{{ $_ := set $volumes (printf "%s-object-store" $name) (list "objectStore" $values.objectStore.persistence) }}{{ end -}}
-{{- range $set, $desired := $volumes -}}
-{{- range lookup "apps/v1" "StatefulSet" $.Release.Namespace $set | dig "spec" "volumeClaimTemplates" list -}}
-{{- $size := .spec.resources.requests.storage -}}
-{{- $class := .spec.storageClassName | default "" -}}
-{{- if or (ne $size (last $desired).size) (ne $class ((last $desired).storageClass | default "" | trimPrefix "-")) (include "skald.dataVolume" (last $desired)) -}}
-{{- $errors = printf "%s.persistence differs from the volumes of %s (size %s, storageClass %q). Keep these values, or follow \"Resizing volumes\" in docs/kubernetes.md" (first $desired) $set $size $class | append $errors -}}
-{{- end -}}
-{{- else -}}
-{{- /* A new StatefulSet adopts the PersistentVolumeClaims left by an earlier one. */ -}}
-{{- $size := lookup "v1" "PersistentVolumeClaim" $.Release.Namespace (printf "data-%s-0" $set) | dig "spec" "resources" "requests" "storage" "" -}}
-{{- if and $size (not (include "skald.dataVolume" (last $desired))) (ne $size (last $desired).size) -}}
-{{- $errors = printf "%s.persistence.size differs from the existing volume data-%s-0 (%s). Keep that size, or follow \"Resizing volumes\" in docs/kubernetes.md" (first $desired) $set $size | append $errors -}}
-{{- end -}}
-{{- end -}}
-{{- end -}}
-
 {{- /* Only valid values can be rendered. */ -}}
-{{- if not $errors }}{{ $errors = include "skald.workloadErrors" . | splitList "\n" | compact }}{{ end -}}
+{{- if not $errors }}{{ $errors = print (include "skald.workloadErrors" .) (include "skald.upgradeErrors" .) | splitList "\n" | compact }}{{ end -}}
 
 {{- if $errors }}{{ fail (printf "\n- %s" (join "\n- " $errors)) }}{{ end -}}

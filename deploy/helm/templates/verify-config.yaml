@@ -55,7 +55,7 @@ stringData:
 ---
 apiVersion: v1
 kind: Pod
-{{ include "skald.metadata" (list $ (printf "%s-%s" $name $component) (dict "labels" $job.podLabels "annotations" $annotations)) }}
+{{ include "skald.metadata" (list $ (printf "%s-%s" $name $component) (dict "labels" (dict "app" $name)) (dict "labels" $job.podLabels "annotations" $annotations)) }}
 spec:
   {{- include "skald.podFields" (list $ $job "" $fields) | nindent 2 }}
   containers:
