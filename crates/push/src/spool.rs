@@ -303,33 +303,10 @@ impl Spool {
 
 /// Returns the numbers of the segments in `dir`, in ascending order.
 fn list_segments(dir: &Path) -> io::Result<Vec<u32>> {
-    let entries = match fs::read_dir(dir) {
-        Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {
-            return Ok(vec![]);
-        }
-        entries => entries?,
-    };
-
-    let mut numbers = vec![];
-    for entry in entries {
-        let name = entry?.file_name().to_string_lossy().into_owned();
-        if is_later_format(&name) {
-            let message = format!("{name} has an unsupported format; send it with the build that wrote it");
-            return Err(io::Error::new(ErrorKind::Unsupported, message));
-        }
-        numbers.extend(segment_number(&name));
+    match skald_runtime::segment_numbers(dir, EXTENSION) {
+        Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => Ok(vec![]),
+        numbers => numbers,
     }
-
-    numbers.sort_unstable();
-    Ok(numbers)
-}
-
-fn is_later_format(file_name: &str) -> bool {
-    file_name.rsplit_once(EXTENSION).is_some_and(|(_, version)| version.parse::<u32>().is_ok())
-}
-
-fn segment_number(file_name: &str) -> Option<u32> {
-    file_name.strip_suffix(EXTENSION)?.strip_suffix('.')?.parse().ok()
 }
 
 fn encode_record(payload: &[u8]) -> Vec<u8> {

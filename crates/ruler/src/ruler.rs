@@ -326,7 +326,8 @@ impl Ruler {
                 if !self.was_evaluated_recently(&loaded.group) {
                     continue;
                 }
-                // A later save redacts this state after a delete request, and finally drops it.
+                // A later save redacts this state after a delete request, and finally drops it. If this ruler
+                // stops before then, the state expires like that of a ruler that crashed.
                 self.state_store.mark_evaluated(tenant);
             }
 

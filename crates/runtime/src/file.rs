@@ -1,8 +1,9 @@
-//! File operations that survive a power failure. All perform blocking I/O.
+//! File operations for durable queues and state. All perform blocking I/O.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write as _};
 use std::path::Path;
+use std::str::FromStr;
 
 /// Atomically and durably replaces the file at `path`: after a crash it has either the old or the new
 /// content.
@@ -46,4 +47,30 @@ pub fn sync_dir(dir: &Path) -> io::Result<()> {
         Err(error) if matches!(error.kind(), ErrorKind::InvalidInput | ErrorKind::Unsupported) => Ok(()),
         result => result,
     }
+}
+
+/// Returns the numbers of the files in `dir` that are named `NUMBER.extension`, in ascending order.
+///
+/// The extension is the format version of such a segment: `log` is followed by `log2`.
+///
+/// # Errors
+/// Returns any I/O error from listing, and [`ErrorKind::Unsupported`] if a segment has a later format.
+pub fn segment_numbers<N: FromStr + Ord>(dir: &Path, extension: &str) -> io::Result<Vec<N>> {
+    let suffix = format!(".{extension}");
+    let mut numbers = vec![];
+    for entry in fs::read_dir(dir)? {
+        let name = entry?.file_name().to_string_lossy().into_owned();
+        match name.rsplit_once(&suffix) {
+            Some((number, "")) => numbers.extend(number.parse::<N>()),
+            Some((_, version)) if version.parse::<u32>().is_ok() => {
+                let message =
+                    format!("{name} has an unsupported format; send it with the build that wrote it");
+                return Err(io::Error::new(ErrorKind::Unsupported, message));
+            }
+            _ => {}
+        }
+    }
+
+    numbers.sort_unstable();
+    Ok(numbers)
 }

@@ -19,7 +19,7 @@ const SEGMENT_BYTES: u64 = 4 << 20;
 const MAX_RECORD_BYTES: u32 = 64 << 20;
 /// The length and the checksum of a record.
 const HEADER_BYTES: usize = 8;
-const SEGMENT_SUFFIX: &str = ".log";
+const EXTENSION: &str = "log";
 
 /// A record boundary in the WAL. Positions are ordered by segment, then offset.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -39,7 +39,6 @@ pub(crate) struct Records {
     pub(crate) next: Position,
 }
 
-#[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Segment {
     /// The sequence number.
     id: u64,
@@ -210,30 +209,20 @@ fn read_whole_record(file: &mut File) -> io::Result<Option<Vec<u8>>> {
     Ok((crc32fast::hash(&payload) == checksum).then_some(payload))
 }
 
+fn segment_path(directory: &Path, id: u64) -> PathBuf {
+    directory.join(format!("{id:012}.{EXTENSION}"))
+}
+
 fn create_segment(directory: &Path, id: u64) -> io::Result<File> {
-    let path = directory.join(format!("{id:012}{SEGMENT_SUFFIX}"));
-    let file = OpenOptions::new().write(true).create_new(true).open(path)?;
+    let file = OpenOptions::new().write(true).create_new(true).open(segment_path(directory, id))?;
     skald_runtime::sync_dir(directory)?;
     Ok(file)
 }
 
 /// Returns the segments, oldest first. Fails if one has a later format, because samples must be sent in order.
 fn list_segments(directory: &Path) -> io::Result<Vec<Segment>> {
-    let mut segments = vec![];
-    for entry in fs::read_dir(directory)? {
-        let path = entry?.path();
-        let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
-        if let Some(id) = name.strip_suffix(SEGMENT_SUFFIX).and_then(|id| id.parse().ok()) {
-            segments.push(Segment { id, path });
-        } else if name.rsplit_once(SEGMENT_SUFFIX).is_some_and(|(_, version)| version.parse::<u32>().is_ok())
-        {
-            let message = format!("{name} has an unsupported format; send it with the build that wrote it");
-            return Err(io::Error::new(io::ErrorKind::Unsupported, message));
-        }
-    }
-
-    segments.sort();
-    Ok(segments)
+    let ids = skald_runtime::segment_numbers(directory, EXTENSION)?;
+    Ok(ids.into_iter().map(|id| Segment { id, path: segment_path(directory, id) }).collect())
 }
 
 #[cfg(test)]
