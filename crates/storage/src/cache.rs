@@ -5,6 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use moka::future::{Cache, CacheBuilder};
+use moka::policy::EvictionPolicy;
 use prometheus::{IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Registry};
 use skald_runtime::MetricFactory;
 use tokio::task::{JoinError, JoinSet};
@@ -85,10 +87,10 @@ pub struct Lookup<V, E> {
     pub is_hit: bool,
 }
 
-/// A cache bounded by total size in bytes, with TinyLFU admission and LRU eviction. Clones share the entries.
+/// A cache bounded by total size in bytes. Clones share the entries.
 #[derive(Clone, Debug)]
 pub struct ByteCache<K: Hash + Eq + Send + Sync + 'static, V: Weigh + Clone + Send + Sync + 'static> {
-    cache: moka::future::Cache<K, V>,
+    cache: Cache<K, V>,
     instruments: CacheInstruments,
 }
 
@@ -97,19 +99,27 @@ where
     K: Hash + Eq + Send + Sync + 'static,
     V: Weigh + Clone + Send + Sync + 'static,
 {
-    /// Creates a cache labeled `name` in the metrics. If `max_bytes` is 0, nothing is cached, but concurrent
+    /// Creates an LRU cache labeled `name` in the metrics. If `max_bytes` is 0, nothing is cached, but concurrent
     /// loads of one key are still coalesced.
     pub fn new(name: &str, max_bytes: u64, metrics: &CacheMetrics) -> Self {
-        Self::with_max_idle(name, max_bytes, Duration::ZERO, metrics)
+        // TinyLFU admits an entry only if it was read more often than all that it displaces together. The many
+        // small entries of blocks that have been merged would keep the large ones of their replacement out.
+        let cache = Self::builder(max_bytes).eviction_policy(EvictionPolicy::lru());
+        Self { cache: cache.build(), instruments: metrics.instruments(name) }
     }
 
-    /// Like [`new`](Self::new), but entries expire after `max_idle` without a read. Zero disables expiry.
+    /// Like [`new`](Self::new), but with TinyLFU admission, so that a scan does not evict popular entries. They
+    /// expire after `max_idle` without a read instead. Zero disables expiry.
     pub fn with_max_idle(name: &str, max_bytes: u64, max_idle: Duration, metrics: &CacheMetrics) -> Self {
-        let cache = moka::future::Cache::builder().max_capacity(max_bytes).weigher(|_, value: &V| {
-            u32::try_from(size_of::<K>() + ENTRY_OVERHEAD_BYTES + value.weight()).unwrap_or(u32::MAX)
-        });
+        let cache = Self::builder(max_bytes);
         let cache = if max_idle.is_zero() { cache } else { cache.time_to_idle(max_idle) };
         Self { cache: cache.build(), instruments: metrics.instruments(name) }
+    }
+
+    fn builder(max_bytes: u64) -> CacheBuilder<K, V, Cache<K, V>> {
+        Cache::builder().max_capacity(max_bytes).weigher(|_, value: &V| {
+            u32::try_from(size_of::<K>() + ENTRY_OVERHEAD_BYTES + value.weight()).unwrap_or(u32::MAX)
+        })
     }
 
     /// Returns the cached value for `key`, if any.
@@ -218,6 +228,18 @@ mod tests {
         }
         let size = cache.bytes().await;
         assert!(size <= 100_000 && size > 50_000, "{size}");
+    }
+
+    #[tokio::test]
+    async fn large_entry_displaces_formerly_popular_ones() {
+        let cache = cache(100_000);
+        for key in (0..100).cycle().take(500) {
+            cache.get_or_load(key, async { Ok::<_, String>(Bytes::from(vec![0; 1000])) }).await.unwrap();
+        }
+
+        cache.insert(100, Bytes::from(vec![0; 20_000])).await;
+        assert!(cache.bytes().await <= 100_000);
+        assert!(cache.get(&100).await.is_some());
     }
 
     #[tokio::test]
