@@ -60,6 +60,9 @@ impl DeliveryFlags {
     fn choose_spool_dir(&self, medium: Medium) -> Result<Option<PathBuf>> {
         if let Some(dir) = &self.resume {
             ensure!(Spool::exists(dir), "{} contains no spooled entries", dir.display());
+            // A sender goes on without a spool that it cannot read, which would look like success here.
+            Spool::open(dir, self.spool_size, |_, _| {})
+                .with_context(|| format!("failed to read the spool in {}", dir.display()))?;
             return Ok(Some(dir.clone()));
         }
         if medium == Medium::File {
