@@ -267,7 +267,7 @@ impl Compactor {
         let catalog = &self.deps.catalog;
         let table = match catalog.view(tenant).await {
             Ok(table) if table.version != NO_VERSION => table,
-            // The table does not exist, or this version of Skald did not write it (`Foreign`).
+            // The table does not exist, or another application wrote it.
             Ok(_) | Err(table::Error::Foreign { .. }) => return Ok(None),
             Err(error) => return Err(error.into()),
         };

@@ -366,7 +366,7 @@ async fn is_redundant(
         catalog.is_redundant(tenant, &orphan, &table.day(orphan.date).await?, removal).await
     };
     match proof.await {
-        Err(table::Error::Unreadable { .. } | table::Error::Foreign { .. }) => Ok(false),
+        Err(table::Error::Unreadable { .. } | table::Error::UnsupportedFormat { .. }) => Ok(false),
         proven => Ok(proven?),
     }
 }

@@ -5,14 +5,18 @@
 //! in the store, and every process checks those before it touches a table or joins a cluster.
 //! `docs/compatibility.md` states the policy.
 
-use futures::TryStreamExt as _;
+use std::sync::Arc;
+use std::time::Duration;
+
 use object_store::path::Path;
 use object_store::{ObjectStore, ObjectStoreExt as _, PutPayload};
+use skald_storage::store::delete_if_exists;
 
 /// The levels of this release. `writes` must not exceed the `reads` of the previous release.
 pub(crate) const RELEASE: Levels = Levels { reads: 1, writes: 1 };
 
 const DIRECTORY: &str = "_skald/formats";
+const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The format levels of a release.
 #[derive(Clone, Copy, Debug)]
@@ -47,8 +51,9 @@ pub(crate) struct Recorded {
 impl Recorded {
     pub(crate) async fn load(store: &dyn ObjectStore) -> object_store::Result<Self> {
         let mut recorded = Self::default();
-        let mut markers = store.list(Some(&Path::from(DIRECTORY)));
-        while let Some(marker) = markers.try_next().await? {
+        // Unlike a streamed listing, this request is retried.
+        let markers = store.list_with_delimiter(Some(&Path::from(DIRECTORY))).await?;
+        for marker in markers.objects {
             match marker.location.filename().and_then(|name| name.split_once('-')) {
                 Some(("reads", level)) => recorded.reads.extend(level.parse::<u32>()),
                 Some(("writes", level)) => recorded.writes.extend(level.parse::<u32>()),
@@ -85,12 +90,19 @@ impl Recorded {
 
         // After a rollback, higher levels are no longer readable. What was written stays written.
         for level in self.reads.iter().filter(|level| **level > release.reads) {
-            match store.delete(&marker("reads", *level)).await {
-                Err(object_store::Error::NotFound { .. }) => {}
-                result => result?,
-            }
+            delete_if_exists(store, &marker("reads", *level)).await?;
         }
         Ok(())
+    }
+
+    /// Repeats a failed [`Self::update`] until it succeeds.
+    pub(crate) async fn retry_update(self, store: Arc<dyn ObjectStore>, release: Levels) {
+        loop {
+            tokio::time::sleep(RETRY_INTERVAL).await;
+            if self.update(&store, release).await.is_ok() {
+                return;
+            }
+        }
     }
 }
 
@@ -101,6 +113,7 @@ fn marker(kind: &str, level: u32) -> Path {
 #[cfg(test)]
 mod tests {
     use object_store::memory::InMemory;
+    use skald_storage::store::fault::{Fault, FaultConfig, FaultStore, Request};
 
     use super::*;
 
@@ -129,6 +142,16 @@ mod tests {
         let refusal = Err(Incompatible::TooNew { writes: 2, readable: 1 });
         assert_eq!(start_in_turn(&[FIRST, THIRD]).await, refusal);
         assert_eq!(start_in_turn(&[FIRST, SECOND, FIRST, THIRD]).await, refusal);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn records_levels_once_store_accepts_writes() {
+        let store = Arc::new(FaultStore::new(InMemory::new(), FaultConfig::default()));
+        store.handle().arm(Request::Put, "writes-2", Fault::Error);
+        Recorded::default().retry_update(store.clone(), THIRD).await;
+
+        assert_eq!(store.handle().counts().error, 1);
+        assert_eq!(Recorded::load(&*store).await.unwrap().writes, [2]);
     }
 
     #[tokio::test]

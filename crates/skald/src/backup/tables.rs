@@ -11,7 +11,7 @@ use crate::stores;
 
 const PROGRESS_TEMPLATE: &str = "{msg} [{bar:30}] {bytes}/{total_bytes} {bytes_per_sec}, {eta} left";
 
-/// Returns the tenants that have a table in `catalog`. Prints the tables that this build cannot read.
+/// Returns the tenants that have a table in `catalog`. Prints the tables of other applications.
 pub(super) async fn list_tenants(catalog: &Catalog) -> Result<BTreeSet<String>> {
     let mut tenants = BTreeSet::new();
     for tenant in catalog.tenants().await? {

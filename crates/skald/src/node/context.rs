@@ -81,7 +81,7 @@ impl NodeContext {
         let clock: Arc<dyn Clock> = Arc::new(SystemClock);
         let caches = CacheMetrics::new(&registry)?;
         let catalog = open_catalog(config, process, &targets, &caches, &registry).await?;
-        prepare_store(config, process, &targets, &catalog).await?;
+        prepare_store(config, process, &targets, &catalog, &tasks).await?;
         if targets.has(Role::QueryFrontend) && !config.common.storage.store_config().is_directory() {
             tasks.spawn_cancellable("snapshot-prefetch", prefetch_snapshots(catalog.clone()));
         }
@@ -222,6 +222,7 @@ async fn prepare_store(
     process: &ProcessStatus,
     targets: &Targets,
     catalog: &Catalog,
+    tasks: &Tasks,
 ) -> Result<()> {
     let formats = format_level::Recorded::load(catalog.store()).await?;
     formats.check(format_level::RELEASE)?;
@@ -240,9 +241,11 @@ async fn prepare_store(
         Box::pin(check_local_tables(catalog, &config.no_auth_tenant)).await?;
     }
 
-    // This fails with read-only credentials or a full disk, where queries must still be served.
+    // This fails on a full disk, where queries must still be served.
     if let Err(error) = formats.update(catalog.store(), format_level::RELEASE).await {
-        tracing::warn!(%error, "failed to record the format level in the store");
+        tracing::warn!(%error, "failed to record the format level in the store, will retry");
+        let retries = formats.retry_update(catalog.store().clone(), format_level::RELEASE);
+        tasks.spawn_cancellable("format-level", retries);
     }
     Ok(())
 }
@@ -259,7 +262,7 @@ async fn open_archive(config: &Config, targets: &Targets) -> Result<Option<Arc<C
 }
 
 /// Loads the local tables and logs the unusable ones. Fails if the only table belongs to the default tenant
-/// and was written by another application.
+/// and was written by another application or a later release.
 ///
 /// Tables in a bucket are checked on first use, because loading them here would slow down every startup.
 async fn check_local_tables(catalog: &Catalog, default_tenant: &str) -> Result<()> {
@@ -269,7 +272,7 @@ async fn check_local_tables(catalog: &Catalog, default_tenant: &str) -> Result<(
 
     for (tenant, result) in tenants.iter().zip(results) {
         match result {
-            Err(error @ table::Error::Foreign { .. })
+            Err(error @ (table::Error::Foreign { .. } | table::Error::UnsupportedFormat { .. }))
                 if tenants.len() == 1 && tenant.as_str() == default_tenant =>
             {
                 return Err(error.into());

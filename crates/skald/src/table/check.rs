@@ -47,7 +47,7 @@ pub(super) async fn run(args: &TableArgs, depth: &DepthArgs, mode: Mode) -> Resu
     for tenant in &tenants {
         match Box::pin(process_table(&config, &catalog, tenant, depth, mode)).await {
             Ok(None) => continue,
-            // Skip a table that another application or release wrote, unless the user asked for it by name.
+            // Skip a table that another application wrote, unless the user asked for it by name.
             Err(error @ table::Error::Foreign { .. }) if args.tenant.is_none() => {
                 println!("skipped: {error}");
                 continue;

@@ -155,8 +155,8 @@ impl Catalog {
     /// concurrently with servers. Returns `None` if the directory contains no table.
     ///
     /// # Errors
-    /// [`Error::Foreign`] if Skald did not create the table, or if one of its files has a format that this build
-    /// does not read; [`Error::Store`] if the store fails.
+    /// [`Error::Foreign`] if Skald did not create the table; [`Error::UnsupportedFormat`] if a later release wrote
+    /// one of its files; [`Error::Store`] if the store fails.
     pub fn check<'a>(
         &'a self,
         tenant: &'a TenantId,
@@ -378,7 +378,7 @@ impl Catalog {
                 // The list is intact, so another build wrote it. Reverting it would bring deleted entries back.
                 if checksum::is_sealed(&content, generation as i64) {
                     let reason = format!("{path}: unsupported format of delete requests");
-                    return Err(Error::Foreign { table: tenant.to_string(), reason });
+                    return Err(Error::UnsupportedFormat { table: tenant.to_string(), reason });
                 }
             }
         }

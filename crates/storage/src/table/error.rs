@@ -12,8 +12,7 @@ pub type Result<T> = std::result::Result<T, Error>;
 /// A table operation error. Cheap to clone, so that one failure can be returned to all waiting callers.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum Error {
-    /// The directory contains a table that was created by another Delta writer or a later Skald version.
-    /// Nothing was changed.
+    /// The directory contains a table that was created by another Delta writer. Nothing was changed.
     #[error(
         "the table at {table} was not written by this version of Skald: {reason}; nothing was changed, \
          move it away or choose another directory"
@@ -22,6 +21,17 @@ pub enum Error {
         /// The location of the table.
         table: String,
         /// The incompatibility.
+        reason: String,
+    },
+
+    /// A Skald table, or one of its files, has a format that this build does not read. Nothing was changed.
+    #[error(
+        "cannot read the table at {table}: {reason}; nothing was changed, use the release of Skald that wrote it"
+    )]
+    UnsupportedFormat {
+        /// The location of the table.
+        table: String,
+        /// The file or property, and its format.
         reason: String,
     },
 
@@ -166,6 +176,7 @@ impl Error {
     pub fn kind(&self) -> Kind {
         match self {
             Error::Foreign { .. }
+            | Error::UnsupportedFormat { .. }
             | Error::Corrupt { .. }
             | Error::Modified { .. }
             | Error::Diverged { .. }
@@ -196,6 +207,8 @@ impl From<Error> for skald_model::Error {
 pub(super) enum LogError {
     /// Well formed, but not compatible with Skald.
     Foreign(String),
+    /// Written by a later release of Skald.
+    UnsupportedFormat(String),
     /// A well formed change to Skald's table by another writer.
     Modified(String),
     /// Malformed or missing.
@@ -208,6 +221,7 @@ impl LogError {
         let table = table.to_string();
         match self {
             Self::Foreign(reason) => Error::Foreign { table, reason },
+            Self::UnsupportedFormat(reason) => Error::UnsupportedFormat { table, reason },
             Self::Modified(reason) => Error::Modified { table, reason },
             Self::Corrupt(reason) => Error::Corrupt { table, reason },
         }

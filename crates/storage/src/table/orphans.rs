@@ -32,8 +32,8 @@ impl Catalog {
     /// Reconstructs the Delta log entry of a block from its file name and footer.
     ///
     /// # Errors
-    /// [`Error::Unreadable`] if the file is not a valid Skald block; [`Error::Foreign`] if it has a format that
-    /// this build does not read; [`Error::Store`] if the store fails.
+    /// [`Error::Unreadable`] if the file is not a valid Skald block; [`Error::UnsupportedFormat`] if a later
+    /// release wrote it; [`Error::Store`] if the store fails.
     pub async fn describe_file(&self, tenant: &TenantId, file: &DataFile) -> Result<BlockEntry> {
         let path = &file.path;
         let Some(origin) = BlockOrigin::from_path(path) else {
@@ -46,7 +46,10 @@ impl Catalog {
         let tail_offset = file.size.saturating_sub(TAIL_SIZE_HINT);
         let meta = self.read_block_meta_uncached(tenant, path, file.size, tail_offset).await?;
         if let Err(error @ block::Error::UnsupportedVersion { .. }) = &meta {
-            return Err(Error::Foreign { table: tenant.to_string(), reason: format!("{path}: {error}") });
+            return Err(Error::UnsupportedFormat {
+                table: tenant.to_string(),
+                reason: format!("{path}: {error}"),
+            });
         }
         let summary = meta.and_then(|meta| BlockSummary::from_footer(&meta));
         let summary = summary.map_err(|e| Error::unreadable(tenant, path, e))?;

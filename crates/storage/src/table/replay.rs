@@ -1,8 +1,6 @@
 //! Log replay: converts the actions of a commit or checkpoint into changes to a snapshot.
 //!
-//! Replay distinguishes three errors. `Corrupt` means that a log file is malformed. `Foreign` means that the
-//! table belongs to another Delta writer or to a later version of Skald. `Modified` means that the table is
-//! Skald's, but that an external writer, such as Spark, has changed it.
+//! A [`LogError`] tells a malformed file from one that another Delta writer or a later release wrote.
 
 use std::sync::Arc;
 
@@ -39,7 +37,9 @@ impl Replay {
         let mut replay = Self::new(version);
         for action in actions {
             match replay.apply(action) {
-                Err(LogError::Foreign(reason)) if may_be_external => return Err(modified(version, &reason)),
+                Err(LogError::Foreign(reason) | LogError::UnsupportedFormat(reason)) if may_be_external => {
+                    return Err(modified(version, &reason));
+                }
                 applied => applied?,
             }
         }

@@ -64,7 +64,10 @@ pub(super) enum Incompatibility {
 
 impl From<Incompatibility> for LogError {
     fn from(incompatibility: Incompatibility) -> Self {
-        Self::Foreign(incompatibility.to_string())
+        match incompatibility {
+            Incompatibility::Format(_) => Self::UnsupportedFormat(incompatibility.to_string()),
+            _ => Self::Foreign(incompatibility.to_string()),
+        }
     }
 }
 

@@ -86,14 +86,15 @@ fn refuses_table() {
     assert_repair_refuses(data.path(), message);
     assert_fails(data.path(), &SERVE, message);
     let backup = tempfile::tempdir().unwrap();
-    assert_contains(&run_command(data.path(), &["backup", "--to", path_str(backup.path())]).1, &[message]);
+    assert_fails(data.path(), &["backup", "--to", path_str(backup.path())], message);
 }
 
 fn assert_repair_refuses(data: &Path, message: &str) {
     let table = data.join("tables/fake");
     let before = checksums(&table);
     assert_fails(data, &REPAIR, message);
-    assert_fails(data, &["table", "check"], message);
+    // A skipped table would fail the command only if there were no other.
+    assert_fails(data, &["table", "check"], "failed to process 1 of 1 tables");
     assert_eq!(checksums(&table), before);
 }
 
@@ -137,6 +138,7 @@ fn reports_and_keeps_spool() {
     let spool = CLIENT_SPOOL.copy(THIS_RELEASE);
     let segment = rename_to_later_version(&find_file(spool.path(), ".spool"));
     let output = run(&["push", &format!("--addr=http://{UNREACHABLE}"), "--resume", path_str(spool.path())]);
+    assert!(!output.status.success());
     assert_contains(&String::from_utf8(output.stderr).unwrap(), &["spool99 has an unsupported format"]);
     assert!(segment.exists());
 }

@@ -55,7 +55,7 @@ pub(in crate::table) fn read(file: Bytes, replay: &mut Replay) -> Result<(), Log
     // `foreign` holds the first incompatibility with Skald. Skald's own checkpoints have a checksum, so if
     // the table is Skald's and this checkpoint has none, another Delta writer has changed the table. That is
     // reported as `Modified`, which a repair can revert. Otherwise the table itself is `Foreign`: it belongs
-    // to another writer or to a later version of Skald.
+    // to another writer.
     match foreign {
         None => Ok(()),
         Some(reason) if is_skald_table && verification == Verification::NoChecksum => {
