@@ -37,6 +37,10 @@ pub(super) fn run(builds: &[&Path]) -> Result<()> {
         server.kill()?;
     }
 
+    let server = setup.start()?;
+    check_lines(&setup.client(), &pushed)?;
+    server.kill()?;
+
     setup.check_table()?;
     check_log(&setup)?;
     println!("upgrade-test: one process kept its entries and alerts");
