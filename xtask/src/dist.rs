@@ -5,6 +5,7 @@
 
 mod build;
 mod deb;
+mod documents;
 mod files;
 mod index;
 mod smoke_test;
@@ -25,6 +26,7 @@ const BINARIES: [&str; 2] = ["skald", "skald-collector"];
 #[derive(clap::Args)]
 pub(crate) struct Args {
     /// Directory with prebuilt binaries. By default they are built with the `dist` profile, which is slow.
+    /// A prebuilt collector is packaged even if it is dynamically linked.
     #[arg(long)]
     binaries: Option<PathBuf>,
     /// Output directory. Defaults to target/dist/release.
@@ -102,9 +104,14 @@ fn build_binaries() -> Result<PathBuf> {
     run_command(&mut cargo)?;
 
     let dir = workspace::target_dir().join("dist");
-    let headers = output(Command::new("objdump").arg("--private-headers").arg(dir.join("skald-collector")))?;
+    let headers = elf_headers(&dir.join("skald-collector"))?;
     ensure!(!headers.contains("NEEDED"), "the collector is not statically linked");
     Ok(dir)
+}
+
+/// Returns a binary's headers as text, including the shared libraries and symbol versions that it needs.
+fn elf_headers(binary: &Path) -> Result<String> {
+    output(Command::new("objdump").arg("--private-headers").arg(binary))
 }
 
 /// Copies a binary and strips its symbols.
@@ -150,12 +157,9 @@ impl GeneratedFiles {
 
 /// Returns the files of the tarball, all under `dir`.
 fn archive_files(dir: &str, bin_dir: &Path, generated: &GeneratedFiles) -> Result<Vec<File>> {
-    let mut files = documents()?;
+    let mut files = documents::collect()?;
     for binary in BINARIES {
         files.push(File::executable(binary, std::fs::read(bin_dir.join(binary))?));
-    }
-    for name in ["LICENSE", "README.md", "CHANGELOG.md"] {
-        files.push(File::regular(name, read_source(name)?));
     }
 
     let unit = String::from_utf8(read_source("deploy/debian/skald.service")?)?;
@@ -178,7 +182,7 @@ fn package_files(skald: &Path, generated: &GeneratedFiles) -> Result<Vec<File>> 
         File::regular("usr/share/doc/skald/copyright", read_source("LICENSE")?),
         File::regular("usr/share/doc/skald/changelog.gz", files::gzip(&read_source("CHANGELOG.md")?)?),
     ];
-    files.extend(documents()?.iter().map(|document| document.with_prefix("usr/share/doc/skald")));
+    files.extend(documents::collect()?.iter().map(|document| document.with_prefix("usr/share/doc/skald")));
 
     for page in &generated.man_pages {
         let path = format!("usr/share/man/man1/{}.gz", page.path);
@@ -193,12 +197,6 @@ fn package_files(skald: &Path, generated: &GeneratedFiles) -> Result<Vec<File>> 
         files.push(File::regular(path, text.clone()));
     }
     Ok(files)
-}
-
-/// Returns the files of `docs`, so that an installation has the documentation of its own version.
-fn documents() -> Result<Vec<File>> {
-    let names = output(Command::new("git").current_dir(workspace::root()).args(["ls-files", "docs"]))?;
-    names.lines().map(|name| Ok(File::regular(name, read_source(name)?))).collect()
 }
 
 fn read_source(name: &str) -> Result<Vec<u8>> {

@@ -3,7 +3,7 @@
 mod density;
 mod dependencies;
 mod files;
-mod links;
+pub(crate) mod links;
 mod packages;
 mod secrets;
 mod version;

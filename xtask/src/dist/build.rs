@@ -28,7 +28,7 @@ impl Build {
         Ok(())
     }
 
-    /// Parses `skald, version 1.2.3 (branch: main, revision: 5e1025f6, …)`.
+    /// Parses `skald, version 1.2.3 (branch: main, revision: 5e1025f6…)`.
     fn parse(text: &str) -> Result<Self> {
         let version = word_after(text, ", version ").context("it reports no version")?;
         let revision = word_after(text, "revision: ").context("it reports no revision")?;
@@ -38,7 +38,7 @@ impl Build {
 }
 
 fn word_after<'a>(text: &'a str, prefix: &str) -> Option<&'a str> {
-    text.split_once(prefix)?.1.split([' ', ',', ')', '\n']).next()
+    text.split_once(prefix)?.1.split([' ', ')', '\n']).next()
 }
 
 #[cfg(test)]
@@ -47,8 +47,11 @@ mod tests {
 
     #[test]
     fn parses_version_and_revision() {
-        let build = Build::parse("skald, version 1.2.3 (branch: unknown, revision: 5e10, built: x)").unwrap();
-        assert_eq!(build, Build { version: "1.2.3".into(), revision: "5e10".into() });
+        let line =
+            "skald, version 0.1.0 (branch: main, revision: 2713c0500a128aaca01277e1a346c1c2c51b20c4)\n";
+        let build = Build::parse(line).unwrap();
+        assert_eq!(build.version, "0.1.0");
+        assert_eq!(build.revision, "2713c0500a128aaca01277e1a346c1c2c51b20c4");
     }
 
     #[test]

@@ -1,13 +1,12 @@
 //! Builds the Debian package: an `ar` archive of the format version, control and data files (`deb(5)`).
 
 use std::path::Path;
-use std::process::Command;
 
 use anyhow::{Context, Result};
 use skald_harness::workspace;
 
-use super::architecture;
 use super::files::{File, archive};
+use super::{architecture, elf_headers};
 
 /// The configuration file. It is a conffile, so upgrades preserve local changes.
 pub(super) const CONFIG_PATH: &str = "etc/skald/skald.yaml";
@@ -52,7 +51,7 @@ pub(super) fn package(fields: &Control<'_>, files: &[File]) -> Result<Vec<u8>> {
 
 /// Returns the newest version of glibc whose symbols `binary` uses.
 pub(super) fn required_glibc(binary: &Path) -> Result<String> {
-    let headers = workspace::output(Command::new("objdump").arg("--private-headers").arg(binary))?;
+    let headers = elf_headers(binary)?;
     let minor = headers
         .split_whitespace()
         .filter_map(|word| word.strip_prefix("GLIBC_2.")?.parse::<u32>().ok())

@@ -14,7 +14,7 @@ pub(super) fn check(name: &str, text: &str) -> Vec<String> {
             findings.push(format!("{name}: not listed in docs/SUMMARY.md"));
         }
     }
-    for link in links(text).filter(|link| !link.contains("://")) {
+    for link in relative_links(text) {
         let (file, heading) = link.split_once('#').unwrap_or((link, ""));
         let target = match file {
             "" => workspace::root().join(name),
@@ -29,6 +29,11 @@ pub(super) fn check(name: &str, text: &str) -> Vec<String> {
     let missing = mentioned_paths(text).filter(|path| !workspace::root().join(path).exists());
     findings.extend(missing.map(|path| format!("{name}: broken path {path}: no such file")));
     findings
+}
+
+/// Returns the link targets that are not URLs.
+pub(crate) fn relative_links(text: &str) -> impl Iterator<Item = &str> {
+    links(text).filter(|link| !link.contains("://"))
 }
 
 /// Returns the targets of all `[text](target)` links outside fenced code blocks.
