@@ -23,6 +23,8 @@ rules:
   expr: sum by (app) (count_over_time({namespace="team-2"} |= "Upstream Timeout" [5m])) > 0
 """
 NODES = 10
+MEMORY_CACHES = [f'skald_cache_bytes{{name="{name}"}}' for name in ("block", "page", "results")]
+SLOW_SECONDS = 3
 PERIOD_SECONDS = 300
 REFRESH_SECONDS = 30
 PERIODS_PER_SLICE = lines.SLICE // S // PERIOD_SECONDS
@@ -59,7 +61,8 @@ def sleep_until(at):
 
 
 def sum_metric(members, name):
-    values = [value for member in members for series, value in member.metrics().items() if series.partition("{")[0] == name]
+    """Sums a metric, or one of its series, over the members."""
+    values = [value for member in members for series, value in member.metrics().items() if name in (series, series.partition("{")[0])]
     assert values, f"no member exports {name}"
     return int(sum(values))
 
@@ -99,7 +102,11 @@ class Soak:
         status, body = random.choice(self.members).call("/loki/api/v1/query_range", **params)
         if status != 200:
             self.failures.append(f"{params['query']}: {status} {body[:300]}")
-        return time.time() - started
+
+        seconds = time.time() - started
+        if seconds > SLOW_SECONDS:
+            print(f"{seconds:.1f} s: {params['query']}")
+        return seconds
 
     def watch_dashboard(self, start):
         """Refreshes the last hour of the dashboard for a period. Returns the seconds of each panel."""
@@ -140,6 +147,8 @@ class Soak:
             "cores": meter["cpu"] / meter["wall"],
             RSS: statistics.mean(map(sum, memory)),
             "peak RSS of one, MB": max(map(max, memory)),
+            "caches of the queriers, MB": sum(sum_metric(self.members, cache) for cache in MEMORY_CACHES) / 1e6,
+            "read from the store, GB": meter["read"] / 1e9,
             "WALs, MB": sum_metric(self.members, "skald_ingester_wal_disk_bytes") / 1e6,
             "flushed, gathered and final blocks": ", ".join(str(levels.count(level)) for level in range(3)),
             BACKLOG: sum(add["size"] for add, tag in blocks if tag["origin"]["level"] < 2) / 1e9,
