@@ -20,9 +20,11 @@
   {{- if not .Values.objectStore.enabled }}{{ $inferred = include "skald.schemaStore" . | default $inferred }}{{ end -}}
   {{- $_ := set $storage "type" $inferred -}}
 {{- end -}}
+{{- $reason := print "loki.storage.type is " $storage.type -}}
+{{- if .Values.objectStore.enabled }}{{ $reason = "objectStore.enabled selects the bundled store" }}{{ end -}}
 {{- range $key := list "s3" "gcs" "azure" "bucketNames" -}}
   {{- if or (eq $storage.type "filesystem") (not (has $key (list $storage.type "bucketNames"))) -}}
-    {{- include "skald.drop" (list $ (print "loki.storage." $key) (print "loki.storage.type is " $storage.type)) -}}
+    {{- include "skald.drop" (list $ (print "loki.storage." $key) $reason) -}}
   {{- end -}}
   {{- $_ := set $storage $key (get $storage $key | default dict) -}}
 {{- end -}}

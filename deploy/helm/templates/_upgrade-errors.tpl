@@ -78,7 +78,7 @@ this upgrade renames {{ $member }} to {{ $name }}, which would orphan its volume
 {{- if hasPrefix "retention" .setting -}}
   {{- $old := include "skald.seconds" .old | int64 -}}
   {{- if not (or (eq .new "unlimited") (and $old (ge (include "skald.seconds" .new | int64) $old))) -}}
-    delete older logs. To keep them, set retention_period to {{ replace "unlimited" "0s" .old }} in loki.{{ eq .setting "retention" | ternary "limits_config" "runtimeConfig" }}
+    delete older logs. To keep them, set retention_period to {{ replace "unlimited" "0s" .old }} in loki.{{ eq .setting "retention" | ternary "limits_config, or in loki.structuredConfig if that overrides it" "runtimeConfig" }}
   {{- end -}}
 {{- else if eq .setting "readable tenants" -}}
   {{- if ne .new "all" }}hide the logs of other tenants. To keep them readable, set loki.auth_enabled to true{{ end -}}
