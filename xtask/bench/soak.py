@@ -3,7 +3,8 @@
 The dashboard and the rules are those in deploy/. Settings are the defaults, except that slices last 15 minutes from the start and
 close after a minute instead of an hour, so that the run includes final merges and day indexes. Each minute takes 350 MB in TMPDIR.
 
-The run fails if a line is lost or counted twice, a query or rule fails, pushes fall behind, or memory or the backlog grows.
+The run fails if a line is lost or counted twice, a query or rule fails, pushes fall behind, memory grows, or a slice still
+awaits its final merge when the next one ends.
 """
 import collections, concurrent.futures, json, pathlib, random, statistics, time
 
@@ -28,11 +29,11 @@ SLOW_SECONDS = 3
 PERIOD_SECONDS = 300
 REFRESH_SECONDS = 30
 PERIODS_PER_SLICE = lines.SLICE // S // PERIOD_SECONDS
-# How far the last slice may exceed the second, which is the first with a final merge.
+FINAL_LEVEL = 2
+# How far the memory of the last slice may exceed that of the second, which is the first with a final merge.
 MAX_GROWTH = 1.25
 
 RSS = "mean RSS of all three, MB"
-BACKLOG = "blocks that are not final, GB"
 LAG = "longest delay of a push, s"
 
 
@@ -80,6 +81,10 @@ class Soak:
 
     def commits(self):
         return self.store.find(r"^t/_delta_log/\d+\.json")
+
+    def new_blocks(self):
+        """Returns the live blocks that this run has written, as (add action, tag) pairs."""
+        return read_log(self.store.objects[key][0] for key in self.commits() if key not in self.old_commits)[1]
 
     def push(self, node, start):
         """Sends 1 MB a second for a period, as the agent of one node. Returns the seconds until each push was acknowledged."""
@@ -141,7 +146,7 @@ class Soak:
             memory = self.sample_memory(start)
 
         delays = [delay for push in pushes for delay in push.result()]
-        _, blocks = read_log(self.store.objects[key][0] for key in self.commits() if key not in self.old_commits)
+        blocks = self.new_blocks()
         levels = [tag["origin"]["level"] for _, tag in blocks]
         return {
             "cores": meter["cpu"] / meter["wall"],
@@ -151,7 +156,7 @@ class Soak:
             "read from the store, GB": meter["read"] / 1e9,
             "WALs, MB": sum_metric(self.members, "skald_ingester_wal_disk_bytes") / 1e6,
             "flushed, gathered and final blocks": ", ".join(str(levels.count(level)) for level in range(3)),
-            BACKLOG: sum(add["size"] for add, tag in blocks if tag["origin"]["level"] < 2) / 1e9,
+            "blocks that are not final, GB": sum(add["size"] for add, tag in blocks if tag["origin"]["level"] < FINAL_LEVEL) / 1e9,
             "median delay of a push, s": statistics.median(delays),
             LAG: max(delays),
             "median panel, s": statistics.median(panels.result()),
@@ -188,11 +193,29 @@ class Soak:
     def check_flat(self, periods):
         if max(period[LAG] for period in periods) > 60:
             self.failures.append("pushes fell behind")
-        for name in (RSS, BACKLOG):
-            second = statistics.mean(period[name] for period in periods[PERIODS_PER_SLICE:2 * PERIODS_PER_SLICE])
-            last = statistics.mean(period[name] for period in periods[-PERIODS_PER_SLICE:])
-            if last > MAX_GROWTH * second:
-                self.failures.append(f"{name} grew from {second:.1f} to {last:.1f}")
+
+        second = statistics.mean(period[RSS] for period in periods[PERIODS_PER_SLICE:2 * PERIODS_PER_SLICE])
+        last = statistics.mean(period[RSS] for period in periods[-PERIODS_PER_SLICE:])
+        if last > MAX_GROWTH * second:
+            self.failures.append(f"{RSS} grew from {second:.1f} to {last:.1f}")
+
+    def check_backlog(self):
+        """Checks that no slice carries over into the next.
+
+        The size of the backlog is a poor test. It is a sawtooth, whose teeth shift by up to `compaction_interval` against the samples.
+        """
+        now = time.time_ns()
+        waits = collections.Counter()
+        for add, tag in self.new_blocks():
+            slice_end = (tag["summary"]["min_ts"] // lines.SLICE + 1) * lines.SLICE
+            is_final = tag["origin"]["level"] == FINAL_LEVEL
+            waited_until = add["modificationTime"] * S // 1000 if is_final else now
+            waits[slice_end] = max(waits[slice_end], waited_until - slice_end)
+
+        minutes = [f"{wait / S / 60:.1f}" for slice_end, wait in sorted(waits.items()) if slice_end + lines.SLICE < now]
+        print("Minutes from the end of each slice to the end of its final merge:", ", ".join(minutes))
+        if max(waits.values()) > lines.SLICE:
+            self.failures.append("compaction fell behind")
 
 
 def add_arguments(p):
@@ -216,5 +239,6 @@ def run(o):
 
             soak.check_lines()
             soak.check_rules()
+            soak.check_backlog()
             soak.check_flat(list(periods.values()))
     assert not soak.failures, "\n".join(soak.failures)
