@@ -3,6 +3,7 @@ import bisect, collections, contextlib, email.utils, json, os, pathlib, re, sock
 import urllib.error, urllib.parse, urllib.request
 
 S = 10**9
+FINAL_LEVEL = 2
 NO_COMPACTION = {"compactor.compaction_interval": "8760h"}
 # Entries with old timestamps were received just now, and would otherwise wait for an hour.
 COMPACT_NOW = {"compactor.compaction_interval": "1s", "compactor.close_after": "1s"}

@@ -11,7 +11,7 @@ import collections, concurrent.futures, json, pathlib, random, statistics, time
 import growth
 from growth import ALL, histogram, lines, total
 from growth.lines import DAY, S
-from rig import Meter, print_table, read_log, replicas
+from rig import FINAL_LEVEL, Meter, print_table, read_log, replicas
 
 DEPLOY = pathlib.Path(__file__).resolve().parents[2] / "deploy"
 SETTINGS = {"compactor.close_after": "1m", "compactor.slice_duration": "15m"}
@@ -29,7 +29,6 @@ SLOW_SECONDS = 3
 PERIOD_SECONDS = 300
 REFRESH_SECONDS = 30
 PERIODS_PER_SLICE = lines.SLICE // S // PERIOD_SECONDS
-FINAL_LEVEL = 2
 # How far the memory of the last slice may exceed that of the second, which is the first with a final merge.
 MAX_GROWTH = 1.25
 
@@ -155,7 +154,7 @@ class Soak:
             "caches of the queriers, MB": sum(sum_metric(self.members, cache) for cache in MEMORY_CACHES) / 1e6,
             "read from the store, GB": meter["read"] / 1e9,
             "WALs, MB": sum_metric(self.members, "skald_ingester_wal_disk_bytes") / 1e6,
-            "flushed, gathered and final blocks": ", ".join(str(levels.count(level)) for level in range(3)),
+            "flushed, gathered and final blocks": ", ".join(str(levels.count(level)) for level in range(FINAL_LEVEL + 1)),
             "blocks that are not final, GB": sum(add["size"] for add, tag in blocks if tag["origin"]["level"] < FINAL_LEVEL) / 1e9,
             "median delay of a push, s": statistics.median(delays),
             LAG: max(delays),

@@ -12,7 +12,7 @@ Cells read: CPU time, requests, bytes read, wall time.
 """
 import concurrent.futures, contextlib, dataclasses, pathlib, random, statistics, tempfile, time
 
-from rig import COMPACT_NOW, NO_COMPACTION, Meter, Skald, Store, cluster_of, live_blocks, number, print_table, read_log, replicas, wait_for
+from rig import COMPACT_NOW, FINAL_LEVEL, NO_COMPACTION, Meter, Skald, Store, cluster_of, live_blocks, number, print_table, read_log, replicas, wait_for
 from . import copies, lines
 from .lines import DAY, S, SLICE
 
@@ -213,7 +213,7 @@ def is_compacted(store):
     with store.lock:
         headers = b"".join(store.objects[key][0][:copies.header_length(key)] for key in store.find("^_skald/days/t/"))
     commits = (store.objects[key][0] for key in store.find(r"^t/_delta_log/\d+\.json"))
-    return headers and all(tag["origin"]["level"] == 2 and add["path"].encode() in headers for add, tag in read_log(commits)[1])
+    return headers and all(tag["origin"]["level"] == FINAL_LEVEL and add["path"].encode() in headers for add, tag in read_log(commits)[1])
 
 
 def compaction(o):
