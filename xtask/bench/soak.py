@@ -60,6 +60,10 @@ def sleep_until(at):
     time.sleep(max(0, at / S - time.time()))
 
 
+def end_of_slice(at):
+    return (at // lines.SLICE + 1) * lines.SLICE
+
+
 def sum_metric(members, name):
     """Sums a metric, or one of its series, over the members."""
     values = [value for member in members for series, value in member.metrics().items() if name in (series, series.partition("{")[0])]
@@ -206,7 +210,7 @@ class Soak:
         now = time.time_ns()
         waits = collections.Counter()
         for add, tag in self.new_blocks():
-            slice_end = (tag["summary"]["min_ts"] // lines.SLICE + 1) * lines.SLICE
+            slice_end = end_of_slice(tag["summary"]["min_ts"])
             is_final = tag["origin"]["level"] == FINAL_LEVEL
             waited_until = add["modificationTime"] * S // 1000 if is_final else now
             waits[slice_end] = max(waits[slice_end], waited_until - slice_end)
@@ -228,6 +232,11 @@ def run(o):
     with growth.table_options(o):
         store, month = growth.full_table(o, 30)
         lines.templates()
+
+        # A short first slice may be gathered into one run, which never gets a final merge and would count as backlog.
+        print("Waiting for the next slice to begin, for up to 15 minutes", flush=True)
+        sleep_until(end_of_slice(time.time_ns()))
+
         with replicas(o, store, 3, SETTINGS) as members:
             install_rules(members[0])
             soak = Soak(store, month, members)
