@@ -13,10 +13,10 @@ use parking_lot::Mutex;
 use skald_formats::loki::DEDUPLICATE_HEADER;
 use skald_http_client::settings::parse_headers;
 use skald_http_client::{Authorization, RetryPolicy, printable_host};
-use skald_push::{
+use skald_runtime::{Backoff, Clock as _, LogThrottle, SystemClock};
+use skald_sender::{
     Destination, DropReason, Dropped, Event, Push, PushClient, PushResponse, SendSettings, Sender, Worker,
 };
-use skald_runtime::{Backoff, Clock as _, LogThrottle, SystemClock};
 use tokio::time::Instant;
 
 use crate::config::{ClientConfig, ClientConfigError};

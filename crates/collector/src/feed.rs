@@ -16,7 +16,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use rustc_hash::{FxHashMap, FxHashSet};
 use skald_model::Timestamp;
-use skald_push::Push;
+use skald_sender::Push;
 
 use crate::metrics::Metrics;
 use crate::pipeline::{

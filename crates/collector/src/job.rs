@@ -6,7 +6,7 @@
 //!
 //! A job is one `scrape_configs` element. Its [`Feed`] runs the pipeline and produces [`Delivery`]s: groups
 //! of encoded batches that are acknowledged together. A delivery is acknowledged when every client has sent
-//! it, dropped it or spooled it. [`skald_push::Sender`] decides when to spool and when to apply backpressure.
+//! it, dropped it or spooled it. [`skald_sender::Sender`] decides when to spool and when to apply backpressure.
 
 mod acknowledge;
 
@@ -15,8 +15,8 @@ use std::time::Duration;
 
 use skald_model::Timestamp;
 use skald_model::time::TimestampExt as _;
-use skald_push::Producer;
 use skald_runtime::{CancellationToken, Clock, SystemClock, blocking};
+use skald_sender::Producer;
 use tokio::sync::{Notify, mpsc};
 use tokio::time::Instant;
 
@@ -184,8 +184,8 @@ impl<S: Source> Job<S> {
 #[cfg(test)]
 mod tests {
     use skald_model::time::SECOND;
-    use skald_push::InputKind;
     use skald_runtime::clock::ManualClock;
+    use skald_sender::InputKind;
 
     use super::*;
     use crate::config::{ClientConfig, PositionsConfig};

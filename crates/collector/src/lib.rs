@@ -14,7 +14,7 @@
 //! - If all clients are down, the collector applies backpressure and stops reading files. It spools their lines
 //!   only if a file with unsent lines was rotated or deleted.
 //!
-//! The crate is not a library for pushing logs (see [`skald_push`]). Its only entry point is [`run`].
+//! The crate is not a library for pushing logs (see [`skald_sender`]). Its only entry point is [`run`].
 //!
 //! # Example
 //! ```no_run

@@ -12,10 +12,10 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use skald_push::{InputKind, Sender};
 use skald_relabel::Relabeling;
 use skald_runtime::http::ServerMetrics;
 use skald_runtime::{CancellationToken, Tasks, blocking};
+use skald_sender::{InputKind, Sender};
 use tokio::sync::Notify;
 
 use crate::clients::Clients;

@@ -44,7 +44,7 @@ Run `skald COMMAND --help` for details on a command.";
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
     #[command(flatten)]
-    Client(Box<skald_client::Command>),
+    Client(Box<skald_cli::Command>),
     /// Start the server.
     Serve(ServeArgs),
     /// Start a server that continuously generates sample logs.
@@ -114,7 +114,7 @@ pub(crate) struct HealthArgs {
     #[arg(long = "health.url", hide = true)]
     pub(crate) readiness_url: Option<SecretUrl>,
     #[command(flatten)]
-    pub(crate) tls: skald_client::TlsFlags,
+    pub(crate) tls: skald_cli::TlsFlags,
 }
 
 #[derive(Debug, Subcommand)]
@@ -252,9 +252,9 @@ pub(crate) struct BackupArgs {
     #[command(flatten)]
     pub(crate) config: ConfigArgs,
     #[command(flatten, next_help_heading = "Credentials for flushing the server")]
-    pub(crate) credentials: skald_client::CredentialFlags,
+    pub(crate) credentials: skald_cli::CredentialFlags,
     #[command(flatten)]
-    pub(crate) tls: skald_client::TlsFlags,
+    pub(crate) tls: skald_cli::TlsFlags,
 }
 
 #[derive(Debug, Args)]
@@ -438,7 +438,7 @@ fn normalize_args(arguments: impl IntoIterator<Item = impl Into<OsString>>) -> V
     let mut out: Vec<OsString> = arguments.next().into_iter().collect();
 
     let first = arguments.peek().map(|first| first.to_string_lossy().into_owned()).unwrap_or_default();
-    if skald_client::Command::has_subcommand(&first) || first == "collect" {
+    if skald_cli::Command::has_subcommand(&first) || first == "collect" {
         // Pass these through unchanged: Loki's server has no such commands, a query may start with a dash,
         // and the collector parses its own flags.
         out.extend(arguments);

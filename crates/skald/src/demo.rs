@@ -8,8 +8,8 @@ use anyhow::{Context as _, Result, bail};
 use http::HeaderMap;
 use skald_http_client::{HttpClient, HttpSettings, RetryPolicy};
 use skald_model::time::SECOND;
-use skald_push::{Batch, Entry, PUSH_PATH, PushClient, PushOutcome};
 use skald_runtime::{Backoff, Clock as _, SystemClock};
+use skald_sender::{Batch, Entry, PUSH_PATH, PushClient, PushOutcome};
 
 use crate::cli::ConfigArgs;
 use crate::config::{Config, LoadedConfig};
@@ -64,7 +64,7 @@ fn build_client(config: &Config) -> Result<PushClient> {
     let url = format!("http://{host}:{}{}{PUSH_PATH}", server.http_listen_port, server.http_path_prefix);
 
     // The closure looks up environment variables. The demo ignores them.
-    let tls = skald_client::TlsFlags::default().config(|_| None)?;
+    let tls = skald_cli::TlsFlags::default().config(|_| None)?;
     let timeout = Duration::from_secs(60);
     let settings = HttpSettings { headers: HeaderMap::new(), tls, accept_gzip: false, timeout };
 

@@ -9,7 +9,7 @@ use anyhow::{Context as _, Result, bail};
 use http::HeaderValue;
 use rustls::pki_types::ServerName;
 use rustls::{ClientConnection, StreamOwned};
-use skald_client::TlsFlags;
+use skald_cli::TlsFlags;
 use skald_secret::SecretUrl;
 
 use crate::cli::HealthArgs;

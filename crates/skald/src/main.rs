@@ -54,7 +54,7 @@ fn main() -> ExitCode {
 fn run(command: Command) -> anyhow::Result<ExitCode> {
     match command {
         // These commands have their own exit codes.
-        Command::Client(command) => return Ok(skald_client::run(&command)),
+        Command::Client(command) => return Ok(skald_cli::run(&command)),
         Command::Collect { arguments } => return Ok(skald_collector::run(arguments, config::env_var)),
         Command::Rules(command) => return rules::run(*command),
 

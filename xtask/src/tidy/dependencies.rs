@@ -65,7 +65,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "http-client",
         ],
     ),
-    ("push", &["model", "config", "runtime", "http-client"]),
+    ("sender", &["model", "config", "runtime", "http-client"]),
     ("kubernetes", &["model", "runtime", "secret"]),
     (
         "collector",
@@ -77,7 +77,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "formats",
             "logql",
             "gotext",
-            "push",
+            "sender",
             "kubernetes",
             "rpc",
             "runtime",
@@ -88,7 +88,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
         ],
     ),
     (
-        "client",
+        "cli",
         &[
             "model",
             "config",
@@ -96,7 +96,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "formats",
             "logql",
             "mcp",
-            "push",
+            "sender",
             "runtime",
             "secret",
             "http-client",

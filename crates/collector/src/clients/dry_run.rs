@@ -3,7 +3,7 @@
 use futures::future::BoxFuture;
 use http::HeaderMap;
 use skald_gotext::{Time, layout};
-use skald_push::{Destination, Event, Push, PushResponse};
+use skald_sender::{Destination, Event, Push, PushResponse};
 
 use crate::config::ClientConfig;
 use crate::sources::{SentEntry, decode_batch};

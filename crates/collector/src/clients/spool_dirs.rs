@@ -11,7 +11,7 @@ use std::cmp::Reverse;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use skald_push::Spool;
+use skald_sender::Spool;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::config::ClientConfig;

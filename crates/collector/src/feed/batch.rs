@@ -12,7 +12,7 @@ use skald_formats::utf8;
 use skald_model::Timestamp;
 use skald_model::labels::write_go_quoted;
 use skald_model::time::TimestampExt as _;
-use skald_push::{Compressor, EncodedEntries};
+use skald_sender::{Compressor, EncodedEntries};
 use smallvec::SmallVec;
 
 use super::Push;

@@ -9,8 +9,8 @@ use std::pin::pin;
 use std::time::Duration;
 
 use futures::StreamExt as _;
-use skald_push::{Producer, Receipt};
 use skald_runtime::blocking;
+use skald_sender::{Producer, Receipt};
 use tokio::sync::mpsc;
 use tokio::sync::oneshot::error::TryRecvError;
 use tokio::time::Instant;

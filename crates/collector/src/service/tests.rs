@@ -210,7 +210,7 @@ fn finds_spools_of_earlier_format() {
 
 fn has_spooled_batches(base_dir: &Path) -> bool {
     let mut dirs = fs::read_dir(base_dir.join("positions.yaml.spool/clients")).unwrap();
-    dirs.any(|dir| skald_push::Spool::exists(&dir.unwrap().path()))
+    dirs.any(|dir| skald_sender::Spool::exists(&dir.unwrap().path()))
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

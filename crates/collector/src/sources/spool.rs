@@ -20,8 +20,8 @@ use skald_config::yaml;
 use skald_formats::arrival::ArrivalClock;
 use skald_formats::ties::TieBreaker;
 use skald_model::Timestamp;
-use skald_push::{RecordId, Spool};
 use skald_runtime::{LogThrottle, blocking, create_dir_durably, replace_file};
+use skald_sender::{RecordId, Spool};
 use tokio::sync::Notify;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 

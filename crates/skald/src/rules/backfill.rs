@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result};
 use http::Method;
 use http::header::{AUTHORIZATION, CONTENT_ENCODING, CONTENT_TYPE, HeaderMap, HeaderValue};
-use skald_client::{Connection, Session, TimeFlags};
+use skald_cli::{Connection, Session, TimeFlags};
 use skald_http_client::settings::{CredentialSettings, TlsConfig};
 use skald_http_client::{Authorization, HttpClient, Request, RetryPolicy};
 use skald_model::TimeRange;

@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 
 use anyhow::Result;
-use skald_client::{Connection, Session};
+use skald_cli::{Connection, Session};
 use skald_ruler::rules::{Rule, RuleDocument};
 use skald_ruler::{lint_groups, selectors};
 

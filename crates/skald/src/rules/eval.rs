@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use anyhow::Result;
 use serde::Serialize;
-use skald_client::{Connection, Session, TimeFlags, format_time};
+use skald_cli::{Connection, Session, TimeFlags, format_time};
 use skald_model::time::nanos;
 use skald_model::{TenantId, TimeRange, Timestamp};
 use skald_ruler::rules::RuleGroup;

@@ -9,7 +9,7 @@ use http::{HeaderMap, HeaderValue, Method, StatusCode};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
-use skald_client::{Client, Session};
+use skald_cli::{Client, Session};
 use skald_http_client::Error as HttpError;
 use skald_model::time::DAY;
 use skald_model::{Error, Kind, LabelPolicy, Labels, Result, TenantId, TimeRange, Timestamp};

@@ -6,7 +6,7 @@ use std::process::ExitCode;
 use anyhow::{Context as _, Result};
 use http::{HeaderMap, Method, StatusCode};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
-use skald_client::{Client, Connection, Session};
+use skald_cli::{Client, Connection, Session};
 use skald_http_client::Error;
 use skald_ruler::rules::{RuleGroup, group_to_yaml};
 

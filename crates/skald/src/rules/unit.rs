@@ -10,13 +10,13 @@ use std::sync::Arc;
 
 use anyhow::{Context as _, Result, anyhow, ensure};
 use http::{HeaderMap, HeaderValue};
-use skald_client::{Connection, Session};
+use skald_cli::{Connection, Session};
 use skald_model::label_text::parse_label_set;
 use skald_model::time::TimestampExt as _;
 use skald_model::{LabelPolicy, TenantId, Timestamp};
-use skald_push::{Batch, Entry};
 use skald_ruler::rules::RuleGroup;
 use skald_ruler::{ActiveAlert, DryRun, DryRunOptions, QueryClient as _};
+use skald_sender::{Batch, Entry};
 
 use super::files::read_groups;
 use super::queries::HttpQueries;

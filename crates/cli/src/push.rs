@@ -1,6 +1,6 @@
 //! `skald push`: sends log lines from stdin or files to the server.
 //!
-//! A reader thread feeds a bounded channel, the main task builds batches, and a [`skald_push::Sender`] delivers
+//! A reader thread feeds a bounded channel, the main task builds batches, and a [`skald_sender::Sender`] delivers
 //! them. Every stage is bounded. A slow server applies backpressure to the reader, but an outage never blocks
 //! or breaks a pipe: its entries then go to a *spool*, a directory on disk that `--resume` can send later.
 
@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use skald_config::units::{parse_bytes, parse_duration};
-use skald_push::Batch;
+use skald_sender::Batch;
 use tokio::time::{Instant, sleep_until};
 
 use crate::Outcome;

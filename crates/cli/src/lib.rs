@@ -15,11 +15,11 @@
 //! #[derive(Parser)]
 //! struct Cli {
 //!     #[command(subcommand)]
-//!     command: skald_client::Command,
+//!     command: skald_cli::Command,
 //! }
 //!
 //! let cli = Cli::parse_from(["skald", "query", r#"{app="checkout"}"#, "--since", "15m"]);
-//! let exit_code = skald_client::run(&cli.command);
+//! let exit_code = skald_cli::run(&cli.command);
 //! ```
 
 #![cfg_attr(

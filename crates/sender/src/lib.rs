@@ -11,7 +11,7 @@
 //! # Example
 //! ```
 //! use skald_model::Labels;
-//! use skald_push::{Batch, BatchTooLarge, Entry, PushClient, PushOutcome};
+//! use skald_sender::{Batch, BatchTooLarge, Entry, PushClient, PushOutcome};
 //!
 //! async fn push_line(client: &PushClient, timestamp: i64, line: &str) -> Result<PushOutcome, BatchTooLarge> {
 //!     let mut batch = Batch::default();

@@ -10,7 +10,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result};
 use skald_model::time::{Direction, TimeRange, TimestampExt as _};
 use skald_model::{Labels, Selector, Timestamp};
-use skald_push::{Batch, PushOutcome};
+use skald_sender::{Batch, PushOutcome};
 
 use super::progress::Progress;
 use super::reader::Reader;
@@ -227,7 +227,7 @@ impl Copier {
             });
             identity::remove_unknown_level(&mut metadata);
             let metadata: Vec<_> = metadata.into_iter().collect();
-            batch.add(labels, skald_push::Entry { timestamp, line: &line, metadata: &metadata });
+            batch.add(labels, skald_sender::Entry { timestamp, line: &line, metadata: &metadata });
 
             if batch.bytes() >= PUSH_BATCH_BYTES {
                 self.send_batch(std::mem::take(&mut batch), report, progress).await?;

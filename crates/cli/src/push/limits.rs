@@ -9,7 +9,7 @@ use serde_json::Value;
 use skald_config::units::{parse_bytes, parse_duration};
 use skald_model::time::{TimeRange, TimestampExt as _};
 use skald_model::{Limits, Timestamp};
-use skald_push::PUSH_PATH;
+use skald_sender::PUSH_PATH;
 
 use crate::http::{Client, RetryMode};
 

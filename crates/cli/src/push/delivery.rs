@@ -13,11 +13,11 @@ use anyhow::{Context as _, Result, bail, ensure};
 use futures::future::BoxFuture;
 use http::HeaderMap;
 use skald_config::units::{parse_bytes, parse_duration};
-use skald_push::{
+use skald_runtime::CancellationToken;
+use skald_sender::{
     Batch, Destination, Event, InputKind, Producer, Push, PushClient, PushResponse, SendSettings, Sender,
     Spool, Unsent,
 };
-use skald_runtime::CancellationToken;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};
 

@@ -4,7 +4,7 @@
 
 use std::fmt;
 
-use skald_push::{DropReason, Dropped};
+use skald_sender::{DropReason, Dropped};
 
 use crate::reporter::{Reporter, format_quantity};
 

@@ -10,7 +10,7 @@ use skald_formats::documents::replace_lone_surrogates;
 use skald_formats::lines;
 use skald_model::label_text::{is_label_name, sanitized_name};
 use skald_model::{Labels, LabelsBuilder, Timestamp};
-use skald_push::Entry;
+use skald_sender::Entry;
 
 use crate::time;
 

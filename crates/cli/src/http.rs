@@ -7,8 +7,8 @@ use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Method, StatusCode};
 use rustls::ClientConfig;
 use skald_http_client::{Error, HttpClient, HttpSettings, Request, RetryPolicy};
-use skald_push::{EncodedBatch, PUSH_PATH, PushClient, PushOutcome};
 use skald_runtime::Backoff;
+use skald_sender::{EncodedBatch, PUSH_PATH, PushClient, PushOutcome};
 use url::Url;
 
 use crate::connection::Settings;
