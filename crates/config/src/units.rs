@@ -32,7 +32,7 @@ pub enum ParseError {
     DurationTooLong(String),
     /// The [`Period`] is malformed. The message is Go's.
     #[error("{0}")]
-    InvalidPeriod(skald_gotext::units::ParseUnitError),
+    InvalidPeriod(skald_literals::units::ParseUnitError),
     /// The [`Period`] is negative.
     #[error("invalid duration {0}: must not be negative")]
     NegativePeriod(String),

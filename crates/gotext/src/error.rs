@@ -1,7 +1,8 @@
 //! The error type of templates and their functions.
 
+use skald_literals::units::ParseUnitError;
+
 use crate::budget::BudgetExceeded;
-use crate::units::ParseUnitError;
 
 /// A failure to parse or execute a template.
 ///

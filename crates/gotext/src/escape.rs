@@ -1,8 +1,9 @@
 //! HTML, JavaScript and URL escaping, compatible with Go's `text/template` and `net/url`.
 
+use skald_literals::strings::quote;
+
 use crate::budget::{BoundedBuffer, BudgetExceeded};
 use crate::error::TemplateError;
-use crate::strings::quote;
 
 /// Escapes HTML special characters, like Go's `template.HTMLEscape`.
 pub(crate) fn html(text: &[u8], out: &mut BoundedBuffer<'_>) -> Result<(), BudgetExceeded> {

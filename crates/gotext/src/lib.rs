@@ -1,4 +1,4 @@
-//! Go-compatible text formatting: `text/template`, `fmt.Sprintf`, time layouts, durations and byte sizes.
+//! Go-compatible text formatting: `text/template`, `fmt.Sprintf` and time layouts.
 //!
 //! LogQL's `line_format`, Promtail's `template` stage and alert annotations all use Go's `text/template`,
 //! each with its own function set. [`Template::parse`] takes the caller's [`Functions`], and
@@ -8,7 +8,7 @@
 //! Every execution has a [`Budget`] of steps, nesting depth and bytes. The budget is checked before doing
 //! work and before allocating, so an untrusted template cannot overflow the stack or exhaust memory.
 //!
-//! The crate does no I/O, gets the current time from a [`Host`], and depends on no other Skald crate.
+//! The crate does no I/O, gets the current time from a [`Host`], and depends only on `skald_literals`.
 //! Template functions that need regular expressions are therefore in `skald_logql::template`.
 //!
 //! ```
@@ -39,9 +39,7 @@ pub mod functions;
 pub mod layout;
 mod number;
 mod printf;
-pub mod strings;
 mod template;
-pub mod units;
 mod value;
 
 pub use budget::{BoundedBuffer, Budget, BudgetExceeded, Meter};

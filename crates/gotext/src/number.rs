@@ -1,8 +1,9 @@
 //! Numbers in templates: literals, conversions and decimal arithmetic.
 
+use skald_literals::units;
+
 use crate::error::TemplateError;
 use crate::functions::FunctionResult;
-use crate::units;
 use crate::value::Value;
 
 /// Below this magnitude, about 2^53, a float represents every integer exactly.

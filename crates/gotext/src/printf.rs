@@ -1,8 +1,9 @@
 //! Go's `fmt.Sprintf`, for the value types that templates support.
 
+use skald_literals::strings::quote;
+use skald_literals::units::format_float_short;
+
 use crate::budget::{BoundedBuffer, BudgetExceeded};
-use crate::strings::quote;
-use crate::units::format_float_short;
 use crate::value::Value;
 
 /// The flags, width and precision between `%` and the verb.

@@ -5,10 +5,11 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::rc::Rc;
 
+use skald_literals::units::format_float_short;
+
 use crate::budget::{BoundedBuffer, BudgetExceeded};
 use crate::error::TemplateError;
 use crate::layout;
-use crate::units::format_float_short;
 
 /// A template value. Cloning is cheap, except for [`Text::Owned`].
 #[derive(Clone, Debug)]

@@ -132,7 +132,7 @@ impl LineFilter {
 /// The operand of a line filter.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LineOperand {
-    /// A string or pattern; see [`skald_gotext::strings`] for non-UTF-8 bytes. An invalid regex is also
+    /// A string or pattern; see [`skald_literals::strings`] for non-UTF-8 bytes. An invalid regex is also
     /// stored here, which defers its error until the filter is compiled.
     Text(String),
     /// A regular expression.

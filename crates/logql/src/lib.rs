@@ -49,7 +49,7 @@ pub use pipeline::{
     ColumnFilter, Pipeline, PipelineTask, PlainLabels, ProcessedEntry, Unsupported, field_readers,
 };
 pub use plan::{LogQuery, PushdownFilters};
-pub use skald_gotext::units;
+pub use skald_literals::units;
 pub use syntax::{
     ParseOptions, canonical, format_one_line, format_query, parse, parse_canonical, parse_selector,
     parse_selector_with_budget, parse_with, parse_with_budget, restrict,

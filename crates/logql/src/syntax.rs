@@ -7,7 +7,7 @@ mod lex;
 mod print;
 
 pub use print::{canonical, format_one_line, format_query};
-pub use skald_gotext::strings::quote;
+pub use skald_literals::strings::quote;
 
 use skald_model::limits::Dialect;
 use skald_model::{LabelPolicy, QueryBounds, Selector};

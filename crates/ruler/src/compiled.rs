@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use skald_gotext::TemplateError;
-use skald_gotext::strings::quote;
+use skald_literals::strings::quote;
 use skald_logql::syntax::try_for_each_range;
 use skald_logql::{Expr, ParseError, canonical, format_one_line};
 use skald_model::time::TimestampExt as _;

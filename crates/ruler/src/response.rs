@@ -221,7 +221,7 @@ fn time_or_never(time: Option<Timestamp>) -> String {
 /// Formats a number in Go's scientific notation, such as `2e+00`.
 fn format_scientific(value: f64) -> String {
     if !value.is_finite() {
-        return skald_gotext::units::format_float(value);
+        return skald_literals::units::format_float(value);
     }
 
     let text = format!("{value:e}");

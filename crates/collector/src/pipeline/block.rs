@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use skald_gotext::units;
+use skald_literals::units;
 use skald_model::time::{TimestampExt as _, duration};
 
 use super::buffer::{Buffer, ClockTime, Pending, Release};

@@ -2,7 +2,7 @@
 
 use skald_config::yaml;
 use skald_gotext::TemplateError;
-use skald_gotext::units::ParseUnitError;
+use skald_literals::units::ParseUnitError;
 use skald_model::label_text::SelectorError;
 use skald_regex::RegexError;
 

@@ -4,7 +4,7 @@ use memchr::memmem::Finder;
 use rustc_hash::FxHashMap;
 use serde::Deserialize;
 use serde_json::Value as Yaml;
-use skald_gotext::{strings, units};
+use skald_literals::{strings, units};
 use skald_model::{Timestamp, label_text};
 use skald_regex::{Mode, Regex};
 

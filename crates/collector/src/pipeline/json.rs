@@ -410,7 +410,7 @@ impl serde_json::ser::Formatter for GoFormatter {
         if number == 0.0 || (1e-6..1e21).contains(&number.abs()) {
             write!(out, "{number}")
         } else {
-            out.write_all(skald_gotext::units::format_float_short(number).as_bytes())
+            out.write_all(skald_literals::units::format_float_short(number).as_bytes())
         }
     }
 }

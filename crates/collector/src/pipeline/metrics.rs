@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use serde::Deserialize;
 use serde_json::Value as Yaml;
-use skald_gotext::units;
+use skald_literals::units;
 use skald_model::time::duration;
 
 use super::entry::{Entry, NameId, NameInterner, ValueRef, format_number};

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde::de::{Error as _, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
-use skald_gotext::units;
+use skald_literals::units;
 
 use super::ParseError;
 

@@ -1,12 +1,14 @@
 //! Template functions for Prometheus alert labels and annotations.
 
+use skald_literals::units;
+
 use super::Parameter::{Any, Text};
 use super::sprig::title;
 use super::strings::{lower, upper};
 use super::{Arguments, Call, Function, FunctionResult, VARIADIC};
 use crate::error::TemplateError;
 use crate::value::{Time, Value};
-use crate::{escape, number, printf, units};
+use crate::{escape, number, printf};
 
 /// The Prometheus template functions that need neither regular expressions nor queries.
 ///

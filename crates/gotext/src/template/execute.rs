@@ -8,6 +8,7 @@
 
 use std::fmt::{self, Display, Write as _};
 
+use skald_literals::strings::quote;
 use smallvec::SmallVec;
 
 use super::Template;
@@ -16,7 +17,6 @@ use crate::budget::Meter;
 use crate::error::TemplateError;
 use crate::functions::{Arguments, Body, Call, Function, FunctionResult, Host, time_method};
 use crate::number::Number;
-use crate::strings::quote;
 use crate::value::{Text, Value};
 
 /// The state of one template execution.

@@ -13,12 +13,13 @@
 
 use std::fmt;
 
+use skald_literals::strings::{quote, to_bytes, unquote};
+
 use super::ast::{Branch, Command, Conditional, Definitions, Node, Operand, Pipeline, Term, Tree};
 use crate::budget::{Budget, Meter};
 use crate::error::TemplateError;
 use crate::functions::Functions;
 use crate::number::Number;
-use crate::strings::{quote, to_bytes, unquote};
 
 /// Parses a template into its root nodes and named definitions. Error messages match Go's.
 pub(super) fn parse(name: &str, text: &str, functions: Functions) -> Result<Tree, TemplateError> {

@@ -5,7 +5,7 @@
 //! case, and extract no labels.
 
 use memchr::memmem::Finder;
-use skald_gotext::strings::to_bytes;
+use skald_literals::strings::to_bytes;
 use skald_model::LabelsRef;
 
 use super::StageError;

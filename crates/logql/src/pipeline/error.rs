@@ -1,7 +1,7 @@
 //! The errors of compiling a pipeline stage.
 
 use skald_gotext::TemplateError;
-use skald_gotext::strings::quote;
+use skald_literals::strings::quote;
 use skald_regex::RegexError;
 
 use super::ERROR;

@@ -9,7 +9,7 @@
 use std::sync::Arc;
 
 use regex_syntax::hir::{Class, Hir, HirKind};
-use skald_gotext::strings::to_bytes;
+use skald_literals::strings::to_bytes;
 use skald_model::LineFilter;
 use skald_model::line_filter::{CustomFilter, LineRegex, Needle};
 use skald_regex::{Mode, Regex};

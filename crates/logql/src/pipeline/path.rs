@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use skald_gotext::strings::unquote;
+use skald_literals::strings::unquote;
 use skald_model::label_text::name_char;
 
 use super::StageError;

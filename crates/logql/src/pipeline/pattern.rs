@@ -3,7 +3,7 @@
 //! The pattern `<ip> - <_> "<method> ` consists of literal text and *captures* in angle brackets. A capture takes the
 //! text up to the next literal, and `<_>` discards that text.
 
-use skald_gotext::strings::to_bytes;
+use skald_literals::strings::to_bytes;
 use skald_model::line_filter::Needle;
 
 use super::StageError;

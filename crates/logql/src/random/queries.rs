@@ -3,7 +3,7 @@
 //! Each function returns random text for the construct that it is named after. `depth` limits further nesting. In a
 //! `match rng.below(n)`, an arm's probability is its share of the `n` numbers; the weights are arbitrary.
 
-use skald_gotext::strings::quote;
+use skald_literals::strings::quote;
 
 use super::Rng;
 use crate::functions::{RANGE_FUNCTIONS, SampleSource, VECTOR_FUNCTIONS, VectorKind};

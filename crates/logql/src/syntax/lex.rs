@@ -3,7 +3,7 @@
 //! Tokens that extend past what Go's scanner consumes (durations, byte sizes, ranges and multi-character
 //! operators) report line 0. Loki does the same, and the line number appears in its error messages.
 
-use skald_gotext::strings::unquote;
+use skald_literals::strings::unquote;
 use skald_model::label_text::name_char;
 
 use super::grammar::{Grammar, Token};

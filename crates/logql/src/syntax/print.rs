@@ -7,7 +7,7 @@ use std::convert::Infallible;
 use std::fmt;
 use std::time::Duration;
 
-use skald_gotext::strings::quote;
+use skald_literals::strings::quote;
 use skald_model::time::nanos;
 
 use crate::ast::*;

@@ -101,8 +101,8 @@ mod properties {
 
     fn string_literal() -> impl Strategy<Value = String> {
         prop_oneof![
-            "[a-z .*]{0,6}".prop_map(|t| skald_gotext::strings::quote(&t)),
-            "[a-z\\\\\"\n\t\u{e9}\u{200b}\u{7f}]{0,5}".prop_map(|t| skald_gotext::strings::quote(&t)),
+            "[a-z .*]{0,6}".prop_map(|t| skald_literals::strings::quote(&t)),
+            "[a-z\\\\\"\n\t\u{e9}\u{200b}\u{7f}]{0,5}".prop_map(|t| skald_literals::strings::quote(&t)),
             Just("\"\\xff\"".to_owned()),
             Just("`raw \"text\"`".to_owned()),
         ]
@@ -116,7 +116,7 @@ mod properties {
     fn selector() -> impl Strategy<Value = String> {
         let op = prop::sample::select(vec!["=", "!=", "=~", "!~"]);
         let matcher = (name(), op, "[a-z.|]{0,4}")
-            .prop_map(|(n, op, v)| format!("{n}{op}{}", skald_gotext::strings::quote(&v)));
+            .prop_map(|(n, op, v)| format!("{n}{op}{}", skald_literals::strings::quote(&v)));
         prop::collection::vec(matcher, 0..3).prop_map(|m| format!("{{{}}}", m.join(", ")))
     }
 

@@ -114,7 +114,7 @@ pub(super) mod duration {
     use std::time::Duration;
 
     use serde::de::Error as _;
-    use skald_gotext::units::{format_prometheus_duration, parse_prometheus_duration};
+    use skald_literals::units::{format_prometheus_duration, parse_prometheus_duration};
 
     use super::{Deserialize, Deserializer, Serializer};
 

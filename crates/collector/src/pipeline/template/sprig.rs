@@ -12,7 +12,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use aws_lc_rs::digest;
 use skald_gotext::Parameter::{Any, Int, Text};
 use skald_gotext::functions::{NativeFn, VARIADIC};
-use skald_gotext::{Call, Function, FunctionResult, TemplateError, Value, layout, strings};
+use skald_gotext::{Call, Function, FunctionResult, TemplateError, Value, layout};
+use skald_literals::strings;
 
 pub(super) use collections::COLLECTIONS;
 pub(super) use text::TEXT;

@@ -2,7 +2,8 @@
 
 use skald_gotext::Parameter::{self, Any, Text};
 use skald_gotext::functions::NativeFn;
-use skald_gotext::{Call, Function, FunctionResult, TemplateError, Time, Value, layout, units};
+use skald_gotext::{Call, Function, FunctionResult, TemplateError, Time, Value, layout};
+use skald_literals::units;
 use skald_model::time::SECOND;
 
 use super::text;
