@@ -6,8 +6,9 @@ use regex_automata::{Anchored, Input};
 use skald_gotext::Parameter::{Int, Text, Time};
 use skald_gotext::{
     Arguments, Call, Function, FunctionResult, Functions, Host, Meter, Record, Template, TemplateError,
-    Value, escape, functions, layout, strings, units,
+    Value, escape, functions, layout,
 };
+use skald_literals::{strings, units};
 use skald_model::{Cancellation, Timestamp};
 use skald_regex::{Mode, Regex, RegexBudget};
 
