@@ -180,7 +180,7 @@ pub(crate) struct LoadedConfig {
 impl Config {
     /// Returns the memory usage of this process, in bytes, when all its budgets are exhausted.
     pub(crate) fn peak_memory_bytes(&self) -> u64 {
-        memory::peak_bytes(&crate::node::target_roles(&self.target), &to_tree(self))
+        memory::peak_bytes(&crate::target::roles(&self.target), &to_tree(self))
     }
 
     /// Returns the configuration as YAML, with secrets redacted.
@@ -212,7 +212,7 @@ impl Config {
     pub(crate) fn is_clustered(&self) -> bool {
         !self.memberlist.join_members.is_empty()
             || (self.memberlist != skald_cluster::MemberlistConfig::default()
-                && !crate::node::is_all(&self.target))
+                && !crate::target::is_all(&self.target))
     }
 
     /// Fills in defaults that depend on other keys: paths under `common.path_prefix`, the replication factor

@@ -20,6 +20,7 @@ mod retention;
 mod rules;
 mod stores;
 mod table;
+mod target;
 
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
@@ -132,7 +133,7 @@ fn validation_report(loaded: &LoadedConfig) -> String {
 
 fn serve(args: &ServeArgs) -> anyhow::Result<()> {
     if args.list_targets {
-        println!("{}", node::target_names().join("\n"));
+        println!("{}", target::names().join("\n"));
         return Ok(());
     }
 

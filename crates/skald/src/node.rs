@@ -18,16 +18,22 @@ mod roles;
 mod routes;
 mod safeguards;
 mod standalone;
-mod target;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
+use audit::Audit;
+use cluster::{Cluster, NetworkOptions};
+use context::NodeContext;
+use lifecycle::ShutdownHandler;
+use listeners::{ServerTask, StartupGate};
+use process::{Phase, ProcessStatus};
 use prometheus::Registry;
+use roles::Roles;
 use skald_auth::{Auth, MetricsOpen};
-use skald_cluster::PeerTokens;
+use skald_cluster::{PeerTokens, Role};
 use skald_rpc::memory::QueryMemory;
 use skald_runtime::Tasks;
 use skald_runtime::http::{Server, ServerMetrics};
@@ -41,18 +47,10 @@ use tokio::time::Instant;
 use crate::build_info;
 use crate::config::{self, Config, IgnoredSetting, IgnoredSummary, LoadedConfig, UnsupportedSetting};
 use crate::last_start::LastStart;
-use audit::Audit;
-use cluster::{Cluster, NetworkOptions};
-use context::NodeContext;
-use lifecycle::ShutdownHandler;
-use listeners::{ServerTask, StartupGate};
-use process::{Phase, ProcessStatus};
-use roles::Roles;
-use target::{Role, Targets};
+use crate::target::Targets;
 
 pub(crate) use peers::load_tokens;
 pub(crate) use safeguards::{STANDALONE_IDENTITY, presence_interval};
-pub(crate) use target::{is_all, names as target_names, roles as target_roles};
 
 /// Timeout for exporting the remaining traces at shutdown.
 const TRACE_FLUSH_TIMEOUT: Duration = Duration::from_secs(5);

@@ -10,7 +10,7 @@ use super::file::ConfigFile;
 use super::layer::{self, Layer, PREFIX_POINTER};
 use super::memory::{self, MemoryLimit};
 use super::{Config, Error, LoadedConfig, Sources, loki_file, to_tree, warnings};
-use crate::node::target_roles;
+use crate::target;
 
 impl Config {
     /// Reads, merges and validates `sources`.
@@ -106,7 +106,7 @@ impl Layers {
 
     /// Scales the memory budgets that no layer sets to `limit`, and merges them as a last layer.
     fn scale_budgets(&self, figment: Figment, config: &Config, limit: MemoryLimit) -> Result<Config, Error> {
-        let roles = target_roles(&config.target);
+        let roles = target::roles(&config.target);
         let budgets = memory::derive_budgets(limit, &roles, &to_tree(config), |key| self.sets(key));
         extract(&budgets.into_iter().fold(figment, Figment::merge))
     }

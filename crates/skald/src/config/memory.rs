@@ -190,7 +190,7 @@ mod tests {
 
     #[test]
     fn budgets_fill_limit_for_every_target() {
-        for target in crate::node::target_names() {
+        for target in crate::target::names() {
             for limit in [512 * MIB, 1024 * MIB, 3072 * MIB] {
                 let config =
                     load(None, &[("TARGET", target), ("COMMON__MEMORY_LIMIT", &limit.to_string())]).config;

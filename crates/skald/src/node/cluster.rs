@@ -40,8 +40,8 @@ use skald_runtime::{Backoff, CancellationToken, Clock, Tasks};
 use skald_storage::registry::Registration;
 use tokio::sync::watch;
 
-use super::target::Targets;
 use crate::config::Config;
+use crate::target::Targets;
 use metrics::ViewMetrics;
 use registry_watcher::RegistryWatcher;
 

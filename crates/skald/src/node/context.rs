@@ -10,6 +10,7 @@ use anyhow::{Context as _, Result};
 use futures::stream::{self, StreamExt as _};
 use prometheus::Registry;
 use skald_cluster::{Role, Topology, View};
+use skald_ingester::Instance;
 use skald_model::TenantLimits;
 use skald_removal::{ClockGuard, DELETE_LIST_CODEC, DeleteLists};
 use skald_rpc::grpc::Services;
@@ -23,11 +24,10 @@ use skald_storage::table::{self, Catalog};
 use super::audit::Audit;
 use super::cluster::{Cluster, NetworkOptions};
 use super::process::ProcessStatus;
-use super::roles::ingester;
-use super::target::Targets;
 use super::{bootstrap, standalone};
 use crate::config::Config;
 use crate::stores::{self, Access};
+use crate::target::Targets;
 use crate::{backup, disk, format_level, last_start};
 
 /// Maximum number of table snapshots that are loaded at startup.
@@ -95,7 +95,7 @@ impl NodeContext {
 
         let mut ingester_name = None;
         if targets.has(Role::Ingester) {
-            ingester_name = Some(ingester::resolve_name(&config.ingester, &config.memberlist.node_name)?);
+            ingester_name = Some(resolve_ingester_name(&config.ingester, &config.memberlist.node_name)?);
         }
 
         let mut cluster = None;
@@ -169,6 +169,16 @@ impl NodeContext {
             }
         }
     }
+}
+
+/// Returns the ingester's name, which is persisted in the WAL directory across restarts.
+fn resolve_ingester_name(config: &skald_ingester::Config, node_name: &str) -> Result<String> {
+    let configured = if config.instance_id.is_empty() { node_name } else { &config.instance_id };
+    if !config.wal.enabled {
+        return Ok(Instance::without_wal(configured).id);
+    }
+    // Opening persists the name on first use. Dropping the instance releases the directory lock.
+    Ok(Instance::open(&config.wal.dir, configured)?.id)
 }
 
 /// Returns the directory whose disk usage is monitored: the table directory, or the data directory if tables

@@ -13,8 +13,8 @@ use axum::response::{IntoResponse as _, Response};
 use skald_cluster::PeerTokens;
 use skald_rpc::grpc::TOKEN_KEY;
 
-use super::target::Targets;
 use crate::config::Config;
+use crate::target::Targets;
 
 /// A gRPC response with the status `UNAUTHENTICATED`.
 const REJECTION: [(&str, &str); 3] = [

@@ -13,13 +13,14 @@ use std::sync::Arc;
 
 use anyhow::Result;
 use async_trait::async_trait;
+use skald_cluster::Role;
 use skald_ingester::Ingester;
 use skald_rpc::grpc::Services;
 use skald_rpc::{Compaction, Rules};
 
 use super::context::NodeContext;
-use super::target::{Role, Targets};
 use crate::config::Config;
+use crate::target::Targets;
 
 /// The roles that run in this process.
 #[derive(Default)]

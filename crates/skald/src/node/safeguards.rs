@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use prometheus::IntGauge;
+use skald_cluster::Role;
 use skald_compactor::Compactor;
 use skald_ingester::Ingester;
 use skald_rpc::Ingester as _;
@@ -16,7 +17,6 @@ use skald_storage::table::Catalog;
 use tokio::time::{sleep, timeout};
 
 use super::context::NodeContext;
-use super::target::Role;
 use crate::config::{Config, Storage};
 
 /// The identity in the heartbeat of a process that is not part of a cluster.

@@ -21,16 +21,6 @@ const WAL_DISK_DIVISOR: u64 = 8;
 /// A segment file is at most a quarter of the WAL's share of the disk.
 const SEGMENT_DISK_DIVISOR: u64 = 4 * WAL_DISK_DIVISOR;
 
-/// Returns the ingester's name, which is persisted in the WAL directory across restarts.
-pub(in crate::node) fn resolve_name(config: &Config, node_name: &str) -> Result<String> {
-    let configured = if config.instance_id.is_empty() { node_name } else { &config.instance_id };
-    if !config.wal.enabled {
-        return Ok(Instance::without_wal(configured).id);
-    }
-    // Opening persists the name on first use. Dropping the instance releases the directory lock.
-    Ok(Instance::open(&config.wal.dir, configured)?.id)
-}
-
 /// Starts the ingester, which opens and replays its WAL.
 pub(super) async fn create(
     config: &Config,

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use anyhow::{Result, bail};
-pub(super) use skald_cluster::Role;
+use skald_cluster::Role;
 
 /// Each target name and the roles that it selects.
 const TARGETS: [(&str, &[Role]); 10] = [
@@ -59,11 +59,11 @@ pub(crate) fn roles(target: &str) -> Vec<Role> {
 
 /// The roles of a process.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Targets(BTreeSet<Role>);
+pub(crate) struct Targets(BTreeSet<Role>);
 
 impl Targets {
     /// Parses a comma-separated list of target names.
-    pub(super) fn parse(text: &str) -> Result<Self> {
+    pub(crate) fn parse(text: &str) -> Result<Self> {
         let mut roles = BTreeSet::new();
         for name in text.split(',').map(str::trim).filter(|name| !name.is_empty()) {
             match TARGETS.iter().find(|(target, _)| *target == name) {
@@ -82,7 +82,7 @@ impl Targets {
     }
 
     /// Fails if a role depends on one that this process does not run.
-    pub(super) fn check_standalone(&self, target: &str) -> Result<()> {
+    pub(crate) fn check_standalone(&self, target: &str) -> Result<()> {
         for (role, dependencies) in ROLE_DEPENDENCIES.iter().filter(|(role, _)| self.has(*role)) {
             if let Some(needed) = dependencies.iter().find(|dependency| !self.has(**dependency)) {
                 let role = role.name();
@@ -98,21 +98,21 @@ impl Targets {
     }
 
     /// Returns the roles in sorted order.
-    pub(super) fn roles(&self) -> Vec<Role> {
+    pub(crate) fn roles(&self) -> Vec<Role> {
         self.0.iter().copied().collect()
     }
 
-    pub(super) fn has(&self, role: Role) -> bool {
+    pub(crate) fn has(&self, role: Role) -> bool {
         self.0.contains(&role)
     }
 
     /// Returns `true` if this process runs a role that other processes can call over gRPC.
-    pub(super) fn has_services(&self) -> bool {
+    pub(crate) fn has_services(&self) -> bool {
         SERVING_ROLES.iter().any(|role| self.has(*role))
     }
 
     /// Returns `true` if this process runs all roles required to serve pushes and queries.
-    pub(super) fn is_all(&self) -> bool {
+    pub(crate) fn is_all(&self) -> bool {
         SERVING_ROLES.iter().all(|role| self.has(*role))
     }
 }
