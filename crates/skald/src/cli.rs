@@ -10,8 +10,8 @@ use clap::{Arg, ArgAction, Args, CommandFactory as _, FromArgMatches as _, Parse
 use skald_config::flags;
 use skald_secret::SecretUrl;
 
+use crate::commands::rules::RulesCommand;
 use crate::config::{Flag, Sources, is_flag};
-use crate::rules::RulesCommand;
 
 /// Query, tail, push and store logs. The client commands work with Skald or any Loki-compatible server.
 #[derive(Debug, Parser)]

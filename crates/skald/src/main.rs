@@ -5,21 +5,16 @@
 mod backup;
 mod build_info;
 mod cli;
+mod commands;
 mod config;
-mod demo;
 mod disk;
 mod fd_limit;
 mod format_level;
-mod health;
 #[cfg(test)]
 mod inflation_tests;
-mod inspect;
 mod last_start;
 mod node;
-mod retention;
-mod rules;
 mod stores;
-mod table;
 mod target;
 
 use std::io::Write as _;
@@ -30,6 +25,7 @@ use anyhow::Context as _;
 use clap::CommandFactory as _;
 
 use cli::{AuthCommand, BlockCommand, Cli, Command, ConfigArgs, ConfigCommand, RetentionCommand, ServeArgs};
+use commands::{block, build_runtime, demo, health, retention, rules, table};
 use config::{Config, IgnoredSummary, LoadedConfig, Sources};
 
 /// mimalloc is faster than the system allocator under concurrency, and returns freed memory to the OS sooner.
@@ -78,7 +74,7 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
             let config = load_config(&args)?.config;
             print!("{}", build_runtime()?.block_on(retention::describe(config, &tenants))?);
         }
-        Command::Block(BlockCommand::Inspect { files }) => inspect::run(&files)?,
+        Command::Block(BlockCommand::Inspect { files }) => block::run(&files)?,
 
         Command::Version => println!("skald, {}", skald_build_info::DESCRIPTION),
         Command::Completions { shell } => print_completions(shell)?,
@@ -156,16 +152,4 @@ fn serve(args: &ServeArgs) -> anyhow::Result<()> {
     // Do not wait for blocking tasks: they can run for a long time, and their results are no longer needed.
     runtime.shutdown_background();
     result
-}
-
-fn temp_dir(prefix: &str) -> anyhow::Result<tempfile::TempDir> {
-    tempfile::Builder::new().prefix(prefix).tempdir().context("failed to create temporary directory")
-}
-
-fn build_runtime() -> anyhow::Result<tokio::runtime::Runtime> {
-    tokio::runtime::Builder::new_multi_thread()
-        .enable_all()
-        .thread_name("skald")
-        .build()
-        .context("failed to start async runtime")
 }

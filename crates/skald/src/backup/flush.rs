@@ -146,7 +146,7 @@ fn flush_local_server(config: &Config, args: &BackupArgs, last_start: &LastStart
     let url = format!("{scheme}://{address}{}/flush", config.server.http_path_prefix);
 
     let authorization = args.credentials.header(env_var)?;
-    crate::health::request("POST", &url.into(), authorization.as_ref(), &tls, FLUSH_TIMEOUT)
+    crate::commands::health::request("POST", &url.into(), authorization.as_ref(), &tls, FLUSH_TIMEOUT)
         .context("failed to flush the server")
 }
 

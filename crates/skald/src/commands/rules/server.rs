@@ -22,7 +22,7 @@ const SETTINGS: [(&str, &str); 9] = [
 
 /// Runs `callback` with the address of a server in a temporary directory, which is deleted afterward.
 pub(super) async fn with_server<T>(callback: impl AsyncFnOnce(SocketAddr) -> Result<T>) -> Result<T> {
-    let temp_dir = crate::temp_dir("skald-rules-")?;
+    let temp_dir = crate::commands::temp_dir("skald-rules-")?;
     let data = temp_dir.path().display().to_string();
     let settings = SETTINGS.into_iter().chain([("common.path_prefix", data.as_str())]);
     let flags = settings.map(|(key, value)| Flag::for_key(key, key, value)).collect();

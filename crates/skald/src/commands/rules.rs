@@ -58,7 +58,7 @@ struct ReportArgs {
 
 /// Runs a subcommand. The exit code is 0 on success, and 1 if a check or test fails.
 pub(crate) fn run(command: RulesCommand) -> Result<ExitCode> {
-    let runtime = crate::build_runtime()?;
+    let runtime = super::build_runtime()?;
     let exit_code = runtime.block_on(async {
         match command {
             RulesCommand::Check(args) => check::run(&args).await,

@@ -11,6 +11,7 @@ use skald_model::time::SECOND;
 use skald_runtime::{Backoff, Clock as _, SystemClock};
 use skald_sender::{Batch, Entry, PUSH_PATH, PushClient, PushOutcome};
 
+use super::{build_runtime, temp_dir};
 use crate::cli::ConfigArgs;
 use crate::config::{Config, LoadedConfig};
 use crate::{load_config, node};
@@ -23,10 +24,10 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Runs the demo server. Without `--data`, it uses a temporary directory that is deleted on exit.
 pub(crate) fn run(mut args: ConfigArgs) -> Result<()> {
-    let temp_dir = crate::temp_dir("skald-demo-")?;
-    args.data.get_or_insert_with(|| temp_dir.path().to_owned());
+    let directory = temp_dir("skald-demo-")?;
+    args.data.get_or_insert_with(|| directory.path().to_owned());
     let loaded = load_config(&args)?;
-    crate::build_runtime()?.block_on(serve(loaded))
+    build_runtime()?.block_on(serve(loaded))
 }
 
 async fn serve(loaded: LoadedConfig) -> Result<()> {
