@@ -1,10 +1,9 @@
-//! `skald backup` and `skald restore`: copy tables, delete requests and rules between two stores.
+//! Backup and restore: copies tables, delete requests and rules between two stores.
 //!
 //! A backup has the layout of a live store, plus a manifest. The manifest marks the location as a backup,
 //! from which Skald may delete obsolete files, and lets a restore detect a missing table or a corrupt rule. A
 //! server that starts on a backup promotes it to a live store by deleting the manifest.
 
-mod flush;
 mod manifest;
 mod restore;
 mod rules;
@@ -20,46 +19,38 @@ use skald_storage::table::{Catalog, MirrorMode, NO_VERSION, Shrinkage};
 use self::manifest::{Manifest, ManifestState};
 use self::rules::{RuleGroups, back_up_rules, is_selected_rule, open_rule_store, read_rules};
 use self::tables::{CopyOutcome, TableCopy, list_tenants, select_tenants};
-use crate::cli::BackupArgs;
 use crate::config::{Config, Storage};
 use crate::stores::{self, Access, default_rule_store};
 
 pub(crate) use self::manifest::{is_restoring, take_over};
-pub(crate) use self::restore::{copy_store, restore};
+pub(crate) use self::restore::{RestoreOutcome, copy_store};
 pub(crate) use self::rules::{check_rules, find_missing_rule};
 
-/// Creates or updates a backup.
-pub(crate) async fn backup(args: &BackupArgs) -> Result<()> {
-    let config = crate::load_config(&args.config)?.config;
-    let storage = stores::resolve(&config, args.to.as_deref(), args.to_config.as_deref())?;
-    let source = stores::open(&config, &config.common.storage, Access::Read).await?;
+/// The scope of a backup run, and how it treats what earlier runs copied.
+pub(crate) struct Options<'a> {
+    /// The tenants to copy, or none for all.
+    pub(crate) tenants: &'a [String],
+    /// Also verifies the blocks that earlier runs copied, and replaces corrupt ones.
+    pub(crate) verify: bool,
+    /// Copies a table even if it has lost half of its rows or more since the last run.
+    pub(crate) allow_shrink: bool,
+}
 
-    // A failed flush does not stop the backup, because the new copy is still more recent than the previous one.
-    // The future is boxed because it is large.
-    let flushed = Box::pin(flush::flush_servers(&config, args, &source)).await;
-    if let Err(error) = &flushed {
-        println!("warning: the newest entries are not included: {error:#}");
-    }
-
-    let Selection { tenants, rules } = Selection::read(&config, &source, &args.tenants).await?;
-    let mut backup = Backup::begin(&config, &storage, args).await?;
-    backup.copy_tables(&source, &tenants).await;
+/// Creates or updates the backup of `source` in `storage` and prints progress. Returns the number of errors that it
+/// has printed.
+pub(crate) async fn update(
+    config: &Config,
+    source: &Catalog,
+    storage: &Storage,
+    options: &Options<'_>,
+) -> Result<usize> {
+    let Selection { tenants, rules } = Selection::read(config, source, options.tenants).await?;
+    let mut backup = Backup::begin(config, storage, options).await?;
+    backup.copy_tables(source, &tenants).await;
     if let Some(rules) = rules {
         backup.copy_rules(rules).await?;
     }
-    let failures = backup.finish().await?;
-
-    let location = storage.location();
-    ensure!(failures == 0, "the backup in {location} is incomplete because of the {failures} errors above");
-    ensure!(
-        flushed.is_ok() || args.allow_unflushed,
-        "the backup in {location} was updated, but lacks unflushed entries; remove the cause in the warning \
-         above, or pass --allow-unflushed"
-    );
-
-    let status = if flushed.is_ok() { "is complete" } else { "has all flushed entries" };
-    println!("backup in {location} {status}");
-    Ok(())
+    backup.finish().await
 }
 
 /// What a backup copies.
@@ -91,7 +82,7 @@ impl Selection {
 
 /// A backup that is being created or updated.
 struct Backup<'a> {
-    args: &'a BackupArgs,
+    options: &'a Options<'a>,
     target: Catalog,
     manifest: Manifest,
     /// The tenants whose table is missing from the source or has failed to copy. The source may have lost their
@@ -103,7 +94,7 @@ struct Backup<'a> {
 
 impl<'a> Backup<'a> {
     /// Opens `storage`, which must be a backup or unused, and marks it as a backup.
-    async fn begin(config: &Config, storage: &Storage, args: &'a BackupArgs) -> Result<Self> {
+    async fn begin(config: &Config, storage: &Storage, options: &'a Options<'a>) -> Result<Self> {
         let target = stores::open(config, storage, Access::Write).await?;
         let manifest = match Manifest::read(&target).await? {
             Some(manifest) if manifest.state != ManifestState::Restoring => manifest,
@@ -114,7 +105,7 @@ impl<'a> Backup<'a> {
         };
 
         manifest.write(&target).await?;
-        Ok(Self { args, target, manifest, frozen_tenants: Vec::new(), failures: 0 })
+        Ok(Self { options, target, manifest, frozen_tenants: Vec::new(), failures: 0 })
     }
 
     async fn copy_tables(&mut self, source: &Catalog, tenants: &BTreeSet<String>) {
@@ -122,7 +113,7 @@ impl<'a> Backup<'a> {
         self.frozen_tenants.extend(missing.cloned());
 
         for tenant in tenants {
-            if self.manifest.shrunk.contains(tenant) && !self.args.allow_shrink {
+            if self.manifest.shrunk.contains(tenant) && !self.options.allow_shrink {
                 println!(
                     "error: tenant {tenant}: an earlier run found that the table had shrunk; to replace its \
                      backup, pass --tenant {tenant} --allow-shrink"
@@ -136,8 +127,8 @@ impl<'a> Backup<'a> {
     }
 
     async fn copy_table(&mut self, source: &Catalog, tenant: &str) {
-        let mode = if self.args.verify { MirrorMode::VerifiedBackup } else { MirrorMode::Backup };
-        let shrinkage = if self.args.allow_shrink { Shrinkage::Allowed } else { Shrinkage::Refused };
+        let mode = if self.options.verify { MirrorMode::VerifiedBackup } else { MirrorMode::Backup };
+        let shrinkage = if self.options.allow_shrink { Shrinkage::Allowed } else { Shrinkage::Refused };
         let mut copy = TableCopy { source, target: &self.target, mode, shrinkage, failures: 0 };
         let outcome = copy.run(tenant).await;
         self.failures += copy.failures;
@@ -159,7 +150,7 @@ impl<'a> Backup<'a> {
     async fn copy_rules(&mut self, rules: RuleGroups) -> Result<()> {
         let should_update = |path: &str| {
             let is_frozen = !self.frozen_tenants.is_empty() && is_selected_rule(path, &self.frozen_tenants);
-            is_selected_rule(path, &self.args.tenants) && !is_frozen
+            is_selected_rule(path, self.options.tenants) && !is_frozen
         };
 
         let store = default_rule_store(&self.target);

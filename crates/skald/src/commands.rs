@@ -1,8 +1,10 @@
 //! The commands that need the server's code, each with its arguments. The client commands are in `skald_cli`.
 
+pub(crate) mod backup;
 pub(crate) mod block;
 pub(crate) mod demo;
 pub(crate) mod health;
+pub(crate) mod restore;
 pub(crate) mod retention;
 pub(crate) mod rules;
 pub(crate) mod table;

@@ -67,8 +67,8 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
         }
         Command::Health(args) => health::check(&args)?,
 
-        Command::Backup(args) => build_runtime()?.block_on(backup::backup(&args))?,
-        Command::Restore(args) => build_runtime()?.block_on(backup::restore(&args))?,
+        Command::Backup(args) => build_runtime()?.block_on(commands::backup::run(&args))?,
+        Command::Restore(args) => build_runtime()?.block_on(commands::restore::run(&args))?,
         Command::Table(command) => build_runtime()?.block_on(table::run(command))?,
         Command::Retention(RetentionCommand::Plan { tenants, args }) => {
             let config = load_config(&args)?.config;

@@ -1,4 +1,4 @@
-//! `skald restore`: copies a backup into the configured store.
+//! Copies a backup into the configured store.
 //!
 //! The target has a manifest for as long as the copy is unfinished. The manifest keeps servers from starting
 //! there, and lets a later run resume.
@@ -6,15 +6,12 @@
 use std::collections::BTreeSet;
 
 use anyhow::{Context as _, Result, bail, ensure};
-use skald_ingester::Instance;
 use skald_model::TenantId;
-use skald_storage::presence;
 use skald_storage::table::{Catalog, MirrorMode, NO_VERSION, Shrinkage};
 
 use super::manifest::{Manifest, ManifestState};
 use super::rules::{RuleGroups, discard_unverified_rules, open_rule_store, read_rules, restore_rules};
 use super::tables::{CopyOutcome, TableCopy, list_tenants, select_tenants};
-use crate::cli::RestoreArgs;
 use crate::config::{Config, Storage};
 use crate::stores::{self, Access, default_rule_store};
 
@@ -23,48 +20,6 @@ pub(crate) enum RestoreOutcome {
     Restored,
     /// The source has neither tables nor rules.
     NothingFound,
-}
-
-/// Copies a backup, or any other store, into the configured store.
-pub(crate) async fn restore(args: &RestoreArgs) -> Result<()> {
-    let config = crate::load_config(&args.config)?.config;
-    let storage = stores::resolve(&config, args.from.as_deref(), args.from_config.as_deref())?;
-
-    // These futures are boxed because they are large.
-    Box::pin(ensure_servers_stopped(&config)).await?;
-
-    match Box::pin(copy_store(&config, &storage, &args.tenants)).await? {
-        RestoreOutcome::Restored => Ok(()),
-        RestoreOutcome::NothingFound => bail!("no backup found in {}", storage.location()),
-    }
-}
-
-/// Fails if a server uses the configured store. Such a server would commit on top of the table version that it
-/// has cached, and so corrupt the Delta log of the restored table.
-async fn ensure_servers_stopped(config: &Config) -> Result<()> {
-    const REMEDY: &str = "stop all servers before a restore";
-    let storage = &config.common.storage;
-    ensure!(
-        !Instance::is_running(&config.ingester.wal.dir),
-        "a server is running on this data directory; {REMEDY}"
-    );
-
-    // The check above suffices for a standalone server whose store is in its data directory and has no server state
-    // (`_skald`). Any other store must be watched for heartbeats, even if it is empty: the heartbeats of running
-    // servers may have been deleted together with the tables.
-    if !config.is_clustered()
-        && let Some(directory) = storage.directory()
-        && directory.starts_with(&config.common.path_prefix)
-        && !directory.join("_skald").exists()
-    {
-        return Ok(());
-    }
-
-    println!("checking that no server uses {}", storage.location());
-    let target = stores::open(config, storage, Access::Write).await?;
-    let running = presence::find_running(target.store(), crate::node::presence_interval(storage)).await?;
-    ensure!(running.is_empty(), "{} servers use the store ({}); {REMEDY}", running.len(), running.join(", "));
-    Ok(())
 }
 
 /// Copies the `selected` tenants (all if empty) from `storage` into the configured store and prints progress.

@@ -1,0 +1,52 @@
+//! `skald restore`: copies a backup into the configured store, which no server may be using.
+
+use anyhow::{Result, bail, ensure};
+use skald_ingester::Instance;
+use skald_storage::presence;
+
+use crate::backup::{RestoreOutcome, copy_store};
+use crate::cli::RestoreArgs;
+use crate::config::Config;
+use crate::stores::{self, Access};
+
+/// Copies a backup, or any other store, into the configured store.
+pub(crate) async fn run(args: &RestoreArgs) -> Result<()> {
+    let config = crate::load_config(&args.config)?.config;
+    let storage = stores::resolve(&config, args.from.as_deref(), args.from_config.as_deref())?;
+
+    // These futures are boxed because they are large.
+    Box::pin(ensure_servers_stopped(&config)).await?;
+
+    match Box::pin(copy_store(&config, &storage, &args.tenants)).await? {
+        RestoreOutcome::Restored => Ok(()),
+        RestoreOutcome::NothingFound => bail!("no backup found in {}", storage.location()),
+    }
+}
+
+/// Fails if a server uses the configured store. Such a server would commit on top of the table version that it
+/// has cached, and so corrupt the Delta log of the restored table.
+async fn ensure_servers_stopped(config: &Config) -> Result<()> {
+    const REMEDY: &str = "stop all servers before a restore";
+    let storage = &config.common.storage;
+    ensure!(
+        !Instance::is_running(&config.ingester.wal.dir),
+        "a server is running on this data directory; {REMEDY}"
+    );
+
+    // The check above suffices for a standalone server whose store is in its data directory and has no server state
+    // (`_skald`). Any other store must be watched for heartbeats, even if it is empty: the heartbeats of running
+    // servers may have been deleted together with the tables.
+    if !config.is_clustered()
+        && let Some(directory) = storage.directory()
+        && directory.starts_with(&config.common.path_prefix)
+        && !directory.join("_skald").exists()
+    {
+        return Ok(());
+    }
+
+    println!("checking that no server uses {}", storage.location());
+    let target = stores::open(config, storage, Access::Write).await?;
+    let running = presence::find_running(target.store(), crate::node::presence_interval(storage)).await?;
+    ensure!(running.is_empty(), "{} servers use the store ({}); {REMEDY}", running.len(), running.join(", "));
+    Ok(())
+}
