@@ -1,12 +1,16 @@
 //! The commands that need the server's code, each with its arguments. The client commands are in `skald_cli`.
 
+pub(crate) mod auth;
 pub(crate) mod backup;
 pub(crate) mod block;
+pub(crate) mod config;
+pub(crate) mod config_args;
 pub(crate) mod demo;
 pub(crate) mod health;
 pub(crate) mod restore;
 pub(crate) mod retention;
 pub(crate) mod rules;
+pub(crate) mod serve;
 pub(crate) mod table;
 
 use anyhow::{Context as _, Result};

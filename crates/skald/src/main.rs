@@ -18,15 +18,14 @@ mod stores;
 mod target;
 
 use std::io::Write as _;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::ExitCode;
 
 use anyhow::Context as _;
 use clap::CommandFactory as _;
 
-use cli::{AuthCommand, BlockCommand, Cli, Command, ConfigArgs, ConfigCommand, RetentionCommand, ServeArgs};
-use commands::{block, build_runtime, demo, health, retention, rules, table};
-use config::{Config, IgnoredSummary, LoadedConfig, Sources};
+use cli::{Cli, Command};
+use commands::build_runtime;
 
 /// mimalloc is faster than the system allocator under concurrency, and returns freed memory to the OS sooner.
 #[cfg(not(test))]
@@ -53,28 +52,19 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
         // These commands have their own exit codes.
         Command::Client(command) => return Ok(skald_cli::run(&command)),
         Command::Collect { arguments } => return Ok(skald_collector::run(arguments, config::env_var)),
-        Command::Rules(command) => return rules::run(*command),
+        Command::Rules(command) => return commands::rules::run(*command),
 
-        Command::Serve(args) => serve(&args)?,
-        Command::Demo(args) => demo::run(args)?,
-        Command::Config(ConfigCommand::Check { file, expand_env }) => check_config(file, expand_env)?,
-        Command::Config(ConfigCommand::Show(args)) => print!("{}", load_config(&args)?.config.to_yaml()),
-        Command::Auth(AuthCommand::Hash { token: true }) => {
-            println!("sha256: \"{}\"", skald_auth::hash_token(&read_secret()?)?);
-        }
-        Command::Auth(AuthCommand::Hash { token: false }) => {
-            println!("password: \"{}\"", skald_auth::hash_password(&read_secret()?)?);
-        }
-        Command::Health(args) => health::check(&args)?,
+        Command::Serve(args) => commands::serve::run(&args)?,
+        Command::Demo(args) => commands::demo::run(args)?,
+        Command::Config(command) => commands::config::run(command)?,
+        Command::Auth(command) => commands::auth::run(&command)?,
+        Command::Health(args) => commands::health::run(&args)?,
 
         Command::Backup(args) => build_runtime()?.block_on(commands::backup::run(&args))?,
         Command::Restore(args) => build_runtime()?.block_on(commands::restore::run(&args))?,
-        Command::Table(command) => build_runtime()?.block_on(table::run(command))?,
-        Command::Retention(RetentionCommand::Plan { tenants, args }) => {
-            let config = load_config(&args)?.config;
-            print!("{}", build_runtime()?.block_on(retention::describe(config, &tenants))?);
-        }
-        Command::Block(BlockCommand::Inspect { files }) => block::run(&files)?,
+        Command::Table(command) => build_runtime()?.block_on(commands::table::run(command))?,
+        Command::Retention(command) => build_runtime()?.block_on(commands::retention::run(command))?,
+        Command::Block(command) => commands::block::run(command)?,
 
         Command::Version => println!("skald, {}", skald_build_info::DESCRIPTION),
         Command::Completions { shell } => print_completions(shell)?,
@@ -82,13 +72,6 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
             .with_context(|| format!("failed to write to {}", directory.display()))?,
     }
     Ok(ExitCode::SUCCESS)
-}
-
-fn check_config(file: PathBuf, expand_env: bool) -> anyhow::Result<()> {
-    let environment = config::environment();
-    let sources = Sources { files: vec![file], expand_env, environment, ..Sources::default() };
-    println!("{}", validation_report(&Config::load(&sources)?));
-    Ok(())
 }
 
 fn print_completions(shell: clap_complete::Shell) -> std::io::Result<()> {
@@ -105,51 +88,4 @@ fn print_completions(shell: clap_complete::Shell) -> std::io::Result<()> {
 fn write_man_pages(directory: &Path) -> std::io::Result<()> {
     std::fs::create_dir_all(directory)?;
     clap_mangen::generate_to(Cli::command(), directory)
-}
-
-/// Reads a password or token from the first line of standard input.
-fn read_secret() -> anyhow::Result<String> {
-    let mut line = String::new();
-    std::io::stdin().read_line(&mut line).context("failed to read the secret")?;
-    Ok(line.trim_end_matches(['\r', '\n']).to_owned())
-}
-
-pub(crate) fn load_config(args: &ConfigArgs) -> anyhow::Result<LoadedConfig> {
-    Ok(Config::load(&args.sources()?)?)
-}
-
-/// Formats the report for a valid configuration, which lists the keys that have no effect.
-fn validation_report(loaded: &LoadedConfig) -> String {
-    let suffix = if loaded.warnings.is_empty() { "" } else { ", but has warnings" };
-    let mut lines = vec![format!("the configuration is valid{suffix}")];
-    lines.extend(loaded.warnings.iter().map(|warning| format!("warning: {warning}")));
-    lines.extend(IgnoredSummary::new(&loaded.ignored).lines());
-    lines.join("\n")
-}
-
-fn serve(args: &ServeArgs) -> anyhow::Result<()> {
-    if args.list_targets {
-        println!("{}", target::names().join("\n"));
-        return Ok(());
-    }
-
-    let loaded = load_config(&args.config)?;
-    if args.verify_config {
-        node::verify(&loaded.config)?;
-        println!("{}", validation_report(&loaded));
-        return Ok(());
-    }
-    if args.print_config {
-        #[expect(clippy::print_stderr, reason = "requested by --print-config-stderr")]
-        {
-            eprint!("{}", loaded.config.to_yaml());
-        }
-    }
-
-    fd_limit::raise_limit();
-    let runtime = build_runtime()?;
-    let result = runtime.block_on(node::run(loaded));
-    // Do not wait for blocking tasks: they can run for a long time, and their results are no longer needed.
-    runtime.shutdown_background();
-    result
 }

@@ -6,10 +6,26 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, ensure};
 use bytes::Bytes;
+use clap::Subcommand;
 use skald_storage::block;
 
+#[derive(Debug, Subcommand)]
+pub(crate) enum BlockCommand {
+    /// Print a block's metadata: rows, streams, sizes and filters.
+    Inspect {
+        /// The Parquet files of the blocks.
+        #[arg(required = true, value_name = "FILE")]
+        files: Vec<PathBuf>,
+    },
+}
+
+pub(crate) fn run(command: BlockCommand) -> Result<()> {
+    let BlockCommand::Inspect { files } = command;
+    inspect(&files)
+}
+
 /// Prints each block, under its name if there are several. An invalid file does not stop the others.
-pub(crate) fn run(files: &[PathBuf]) -> Result<()> {
+fn inspect(files: &[PathBuf]) -> Result<()> {
     if let [file] = files {
         print!("{}", describe(file)?);
         return Ok(());

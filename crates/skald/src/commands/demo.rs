@@ -11,10 +11,10 @@ use skald_model::time::SECOND;
 use skald_runtime::{Backoff, Clock as _, SystemClock};
 use skald_sender::{Batch, Entry, PUSH_PATH, PushClient, PushOutcome};
 
+use super::config_args::ConfigArgs;
 use super::{build_runtime, temp_dir};
-use crate::cli::ConfigArgs;
 use crate::config::{Config, LoadedConfig};
-use crate::{load_config, node};
+use crate::node;
 
 /// How much history is backfilled at startup.
 const HISTORY_SECONDS: i64 = 3 * 3600;
@@ -26,7 +26,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 pub(crate) fn run(mut args: ConfigArgs) -> Result<()> {
     let directory = temp_dir("skald-demo-")?;
     args.data.get_or_insert_with(|| directory.path().to_owned());
-    let loaded = load_config(&args)?;
+    let loaded = args.load()?;
     build_runtime()?.block_on(serve(loaded))
 }
 

@@ -6,21 +6,33 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
+use clap::Args;
 use http::HeaderValue;
 use rustls::pki_types::ServerName;
 use rustls::{ClientConnection, StreamOwned};
 use skald_cli::TlsFlags;
 use skald_secret::SecretUrl;
 
-use crate::cli::HealthArgs;
 use crate::config::env_var;
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// The rest of a longer response is not read.
 const MAX_RESPONSE_BYTES: u64 = 64 << 10;
 
+#[derive(Debug, Args)]
+pub(crate) struct HealthArgs {
+    /// Server URL, including any path prefix but without /ready. SKALD_ADDR does not apply.
+    #[arg(long, value_name = "URL", default_value = "http://127.0.0.1:3100")]
+    addr: SecretUrl,
+    /// Loki's flag, which takes the URL of the readiness endpoint itself.
+    #[arg(long = "health.url", hide = true)]
+    readiness_url: Option<SecretUrl>,
+    #[command(flatten)]
+    tls: TlsFlags,
+}
+
 /// Succeeds if the server's readiness endpoint returns 200 or 204.
-pub(crate) fn check(args: &HealthArgs) -> Result<()> {
+pub(crate) fn run(args: &HealthArgs) -> Result<()> {
     let url = match &args.readiness_url {
         Some(url) => url.clone(),
         None => format!("{}/ready", args.addr.expose().trim_end_matches('/')).into(),
@@ -29,7 +41,7 @@ pub(crate) fn check(args: &HealthArgs) -> Result<()> {
 }
 
 /// Sends a request without a body. Succeeds if the response is 200 or 204 and arrives within `timeout`.
-pub(crate) fn request(
+pub(super) fn request(
     method: &str,
     url: &SecretUrl,
     authorization: Option<&HeaderValue>,

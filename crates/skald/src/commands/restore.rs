@@ -1,17 +1,40 @@
 //! `skald restore`: copies a backup into the configured store, which no server may be using.
 
+use std::path::PathBuf;
+
 use anyhow::{Result, bail, ensure};
+use clap::Args;
 use skald_ingester::Instance;
 use skald_storage::presence;
 
+use super::config_args::ConfigArgs;
 use crate::backup::{RestoreOutcome, copy_store};
-use crate::cli::RestoreArgs;
 use crate::config::Config;
 use crate::stores::{self, Access};
 
+#[derive(Debug, Args)]
+pub(crate) struct RestoreArgs {
+    /// The location of the backup: a directory, s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or az://CONTAINER/PREFIX.
+    #[arg(
+        long,
+        value_name = "LOCATION",
+        required_unless_present = "from_config",
+        conflicts_with = "from_config"
+    )]
+    from: Option<String>,
+    /// A configuration file whose common.storage is the location of the backup.
+    #[arg(long, value_name = "FILE")]
+    from_config: Option<PathBuf>,
+    /// Restrict to this tenant; may be repeated.
+    #[arg(long = "tenant", value_name = "NAME")]
+    tenants: Vec<String>,
+    #[command(flatten)]
+    config: ConfigArgs,
+}
+
 /// Copies a backup, or any other store, into the configured store.
 pub(crate) async fn run(args: &RestoreArgs) -> Result<()> {
-    let config = crate::load_config(&args.config)?.config;
+    let config = args.config.load()?.config;
     let storage = stores::resolve(&config, args.from.as_deref(), args.from_config.as_deref())?;
 
     // These futures are boxed because they are large.

@@ -3,19 +3,39 @@
 use std::fmt::Write as _;
 
 use anyhow::{Context as _, Result};
+use clap::Subcommand;
 use prometheus::Registry;
 use skald_model::{TenantId, TenantLimits as _};
 use skald_removal::plan::{RetentionPlan, plan};
 use skald_runtime::{Clock as _, SystemClock};
 
+use super::config_args::ConfigArgs;
 use crate::config::{Config, Overrides};
 use crate::stores::{self, Access};
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum RetentionCommand {
+    /// Show how much data retention would remove now, by tenant and rule. Changes nothing.
+    Plan {
+        /// Restrict to this tenant; may be repeated.
+        #[arg(long = "tenant", value_name = "NAME")]
+        tenants: Vec<String>,
+        #[command(flatten)]
+        args: ConfigArgs,
+    },
+}
+
+pub(crate) async fn run(command: RetentionCommand) -> Result<()> {
+    let RetentionCommand::Plan { tenants, args } = command;
+    print!("{}", describe(args.load()?.config, &tenants).await?);
+    Ok(())
+}
 
 /// Describes what retention under `config` would remove from the tables of `tenants` (all if empty).
 ///
 /// # Errors
 /// Fails if a table cannot be read or a tenant ID is invalid.
-pub(crate) async fn describe(config: Config, tenants: &[String]) -> Result<String> {
+async fn describe(config: Config, tenants: &[String]) -> Result<String> {
     let registry = Registry::new();
     let limits = Overrides::load(config.limits_config.clone(), &config.runtime_config, &registry)
         .context("runtime_config.file")?;

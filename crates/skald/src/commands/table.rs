@@ -3,10 +3,12 @@
 mod check;
 
 use std::collections::BTreeMap;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::{Context as _, Result, bail};
+use check::{DepthArgs, Mode};
+use clap::{Args, Subcommand};
 use prometheus::Registry;
 use skald_model::rfc3339;
 use skald_model::time::SECOND;
@@ -17,10 +19,80 @@ use skald_storage::field_usage::FieldUsageStore;
 use skald_storage::rewrite::ExportOptions;
 use skald_storage::table::{Catalog, Snapshot};
 
-use crate::cli::{TableArgs, TableCommand};
+use super::config_args::ConfigArgs;
 use crate::config::{Config, Overrides};
 use crate::stores::{self, Access};
-use check::Mode;
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum TableCommand {
+    /// Verify the Delta log, the delete requests and every block's checksum. Exits with 1 if there is a
+    /// problem.
+    Check {
+        #[command(flatten)]
+        tables: TableArgs,
+        #[command(flatten)]
+        depth: DepthArgs,
+    },
+    /// List the JSON and logfmt fields that have field columns, with their query usage and storage cost.
+    /// Queries on these fields do not need to read lines.
+    Fields(TableArgs),
+    /// List the Parquet files of the latest version, for engines that cannot read a Delta log.
+    Files(TableArgs),
+    /// Fix the problems that `check` finds. Unrecoverable blocks are quarantined, and their streams and time
+    /// ranges are reported.
+    Repair {
+        #[command(flatten)]
+        tables: TableArgs,
+        #[command(flatten)]
+        depth: DepthArgs,
+        /// Print the repair plan without applying it.
+        #[arg(long)]
+        dry_run: bool,
+    },
+    /// Roll back the compactions, retention and deletions committed after a version. Entries flushed since
+    /// then are kept. Delete requests and retention rules that are still in effect are applied again.
+    Rollback {
+        #[command(flatten)]
+        table: TableArgs,
+        /// The version to roll back to.
+        #[arg(long)]
+        version: i64,
+    },
+    /// Copy a time range to another directory or bucket, as a standalone Delta table.
+    Export {
+        #[command(flatten)]
+        table: TableArgs,
+        /// Start of the range (inclusive), as for `query`. Unbounded by default.
+        #[arg(long, value_name = "TIME")]
+        from: Option<String>,
+        /// End of the range (exclusive), as for `query`. Unbounded by default.
+        #[arg(long, value_name = "TIME")]
+        to: Option<String>,
+        /// The destination directory or bucket URL. The table is written to a subdirectory named after the
+        /// tenant.
+        #[arg(
+            long,
+            value_name = "DIR",
+            required_unless_present = "into_config",
+            conflicts_with = "into_config"
+        )]
+        into: Option<String>,
+        /// A configuration file whose common.storage is the destination.
+        #[arg(long, value_name = "FILE")]
+        into_config: Option<PathBuf>,
+    },
+}
+
+/// Flags that select tables.
+#[derive(Debug, Args)]
+pub(crate) struct TableArgs {
+    /// The tenant. Defaults to all tenants for `check` and `repair`, and to no_auth_tenant for other
+    /// commands.
+    #[arg(long, value_name = "NAME")]
+    tenant: Option<String>,
+    #[command(flatten)]
+    config: ConfigArgs,
+}
 
 /// Runs a `skald table` subcommand.
 ///
@@ -54,7 +126,7 @@ struct TableContext {
 impl TableContext {
     /// Fails if the tenant has no table, which usually indicates a typo.
     async fn open(args: &TableArgs, access: Access) -> Result<Self> {
-        let config = crate::load_config(&args.config)?.config;
+        let config = args.config.load()?.config;
         let catalog = stores::open(&config, &config.common.storage, access).await?;
 
         let tenant = args.tenant.as_deref().unwrap_or(&config.no_auth_tenant);

@@ -21,7 +21,8 @@ use skald_storage::presence;
 use skald_storage::registry::{Registration, Registry};
 use skald_storage::table::Catalog;
 
-use crate::cli::BackupArgs;
+use super::BackupArgs;
+use crate::commands::health;
 use crate::config::{CLIENT_TLS, Config, env_var};
 use crate::last_start::LastStart;
 use crate::node::{STANDALONE_IDENTITY, load_tokens};
@@ -146,7 +147,7 @@ fn flush_local_server(config: &Config, args: &BackupArgs, last_start: &LastStart
     let url = format!("{scheme}://{address}{}/flush", config.server.http_path_prefix);
 
     let authorization = args.credentials.header(env_var)?;
-    crate::commands::health::request("POST", &url.into(), authorization.as_ref(), &tls, FLUSH_TIMEOUT)
+    health::request("POST", &url.into(), authorization.as_ref(), &tls, FLUSH_TIMEOUT)
         .context("failed to flush the server")
 }
 

@@ -4,6 +4,7 @@
 //! version of that list is called a *generation* and is stored in two copies.
 
 use anyhow::{Result, ensure};
+use clap::Args;
 use skald_model::rfc3339;
 use skald_model::time::SECOND;
 use skald_model::{Labels, TenantId};
@@ -12,12 +13,23 @@ use skald_runtime::{Clock as _, SystemClock};
 use skald_storage::table::check::{CheckReport, CorruptBlock, Remedy};
 use skald_storage::table::{self, BlockEntry, Catalog, QUARANTINE_DIR, RepairOptions, VerifyDepth};
 
-use crate::cli::{DepthArgs, TableArgs};
+use super::TableArgs;
 use crate::config::Config;
 use crate::stores::{self, Access};
 
 /// How many times a repair restarts after conflicting with a concurrent commit.
 const MAX_CONFLICT_RETRIES: usize = 4;
+
+/// Flags that control how thoroughly blocks are verified.
+#[derive(Debug, Args)]
+pub(crate) struct DepthArgs {
+    /// Also decode every row and verify it against the digests and field columns.
+    #[arg(long)]
+    rows: bool,
+    /// Read only block footers. Does not detect corruption in the rest of a block.
+    #[arg(long, conflicts_with = "rows")]
+    quick: bool,
+}
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Mode {
@@ -27,7 +39,7 @@ pub(super) enum Mode {
 }
 
 pub(super) async fn run(args: &TableArgs, depth: &DepthArgs, mode: Mode) -> Result<()> {
-    let config = crate::load_config(&args.config)?.config;
+    let config = args.config.load()?.config;
     let access = if mode == Mode::Repair { Access::Write } else { Access::Read };
     let catalog = stores::open(&config, &config.common.storage, access).await?;
 

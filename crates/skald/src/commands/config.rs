@@ -1,0 +1,47 @@
+//! `skald config`: validates or prints the configuration.
+
+use std::path::PathBuf;
+
+use anyhow::Result;
+use clap::Subcommand;
+
+use super::config_args::{ArgExt as _, ConfigArgs};
+use crate::config::{self, Config, IgnoredSummary, LoadedConfig, Sources};
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum ConfigCommand {
+    /// Validate a configuration file.
+    Check {
+        /// The configuration file.
+        file: PathBuf,
+        /// Expand ${NAME} and ${NAME:-default} in the file using environment variables.
+        #[arg(long = "config.expand-env", go_bool())]
+        expand_env: bool,
+    },
+    /// Print the effective configuration as YAML, with secrets redacted.
+    Show(ConfigArgs),
+}
+
+pub(crate) fn run(command: ConfigCommand) -> Result<()> {
+    match command {
+        ConfigCommand::Check { file, expand_env } => check(file, expand_env)?,
+        ConfigCommand::Show(args) => print!("{}", args.load()?.config.to_yaml()),
+    }
+    Ok(())
+}
+
+fn check(file: PathBuf, expand_env: bool) -> Result<()> {
+    let environment = config::environment();
+    let sources = Sources { files: vec![file], expand_env, environment, ..Sources::default() };
+    println!("{}", validation_report(&Config::load(&sources)?));
+    Ok(())
+}
+
+/// Formats the report for a valid configuration, which lists the keys that have no effect.
+pub(super) fn validation_report(loaded: &LoadedConfig) -> String {
+    let suffix = if loaded.warnings.is_empty() { "" } else { ", but has warnings" };
+    let mut lines = vec![format!("the configuration is valid{suffix}")];
+    lines.extend(loaded.warnings.iter().map(|warning| format!("warning: {warning}")));
+    lines.extend(IgnoredSummary::new(&loaded.ignored).lines());
+    lines.join("\n")
+}
