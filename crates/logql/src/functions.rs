@@ -1,51 +1,55 @@
 //! Registry of LogQL's range and vector aggregation functions.
 //!
 //! The lexer, grammar, semantic checks, printer and evaluator are all driven by these tables. To add an
-//! aggregation, add a row. A range aggregation also needs a *finalizer*, the function that turns the
-//! accumulated samples of a window into its result, unless an existing one fits.
+//! aggregation, add a row. A row only names its computation, a `Finalizer` or a `Statistic`;
+//! `metric::finalize` implements them.
 
 use self::SampleSource::{Entries, EntriesOrUnwrapped, LabelHashes, LineLengths, Unwrapped};
-use crate::metric::aggregate::{Accumulator, AccumulatorKind};
-use crate::metric::finalize::{self, GroupStats, Window};
 
 /// All range aggregation functions.
 pub(crate) const RANGE_FUNCTIONS: &[RangeFunction] = &[
-    range("rate", "RATE", EntriesOrUnwrapped, AccumulatorKind::Sum, finalize::per_second)
+    range("rate", "RATE", EntriesOrUnwrapped, AccumulatorKind::Sum, Finalizer::PerSecond)
         .with_combiner(Combiner::Sum),
-    range("rate_counter", "RATE_COUNTER", Unwrapped, AccumulatorKind::Samples, finalize::counter_rate),
-    range("count_over_time", "COUNT_OVER_TIME", Entries, AccumulatorKind::Sum, finalize::identity)
+    range("rate_counter", "RATE_COUNTER", Unwrapped, AccumulatorKind::Samples, Finalizer::CounterRate),
+    range("count_over_time", "COUNT_OVER_TIME", Entries, AccumulatorKind::Sum, Finalizer::Identity)
         .with_combiner(Combiner::Sum),
-    range("bytes_rate", "BYTES_RATE", LineLengths, AccumulatorKind::Sum, finalize::per_second)
+    range("bytes_rate", "BYTES_RATE", LineLengths, AccumulatorKind::Sum, Finalizer::PerSecond)
         .with_combiner(Combiner::Sum),
-    range("bytes_over_time", "BYTES_OVER_TIME", LineLengths, AccumulatorKind::Sum, finalize::identity)
+    range("bytes_over_time", "BYTES_OVER_TIME", LineLengths, AccumulatorKind::Sum, Finalizer::Identity)
         .with_combiner(Combiner::Sum),
-    range("sum_over_time", "SUM_OVER_TIME", Unwrapped, AccumulatorKind::Sum, finalize::identity)
+    range("sum_over_time", "SUM_OVER_TIME", Unwrapped, AccumulatorKind::Sum, Finalizer::Identity)
         .with_combiner(Combiner::Sum),
-    range("avg_over_time", "AVG_OVER_TIME", Unwrapped, AccumulatorKind::Moments, finalize::mean)
+    range("avg_over_time", "AVG_OVER_TIME", Unwrapped, AccumulatorKind::Moments, Finalizer::Mean)
         .with_grouping(),
-    range("min_over_time", "MIN_OVER_TIME", Unwrapped, AccumulatorKind::Min, finalize::identity)
+    range("min_over_time", "MIN_OVER_TIME", Unwrapped, AccumulatorKind::Min, Finalizer::Identity)
         .with_grouping()
         .with_combiner(Combiner::Min),
-    range("max_over_time", "MAX_OVER_TIME", Unwrapped, AccumulatorKind::Max, finalize::identity)
+    range("max_over_time", "MAX_OVER_TIME", Unwrapped, AccumulatorKind::Max, Finalizer::Identity)
         .with_grouping()
         .with_combiner(Combiner::Max),
-    range("stdvar_over_time", "STDVAR_OVER_TIME", Unwrapped, AccumulatorKind::Moments, finalize::variance)
+    range("stdvar_over_time", "STDVAR_OVER_TIME", Unwrapped, AccumulatorKind::Moments, Finalizer::Variance)
         .with_grouping(),
-    range("stddev_over_time", "STDDEV_OVER_TIME", Unwrapped, AccumulatorKind::Moments, finalize::stddev)
+    range("stddev_over_time", "STDDEV_OVER_TIME", Unwrapped, AccumulatorKind::Moments, Finalizer::Stddev)
         .with_grouping(),
-    range("quantile_over_time", "QUANTILE_OVER_TIME", Unwrapped, AccumulatorKind::Values, finalize::quantile)
-        .with_grouping()
-        .with_parameter(),
-    range("first_over_time", "FIRST_OVER_TIME", Unwrapped, AccumulatorKind::First, finalize::identity)
+    range(
+        "quantile_over_time",
+        "QUANTILE_OVER_TIME",
+        Unwrapped,
+        AccumulatorKind::Values,
+        Finalizer::Quantile,
+    )
+    .with_grouping()
+    .with_parameter(),
+    range("first_over_time", "FIRST_OVER_TIME", Unwrapped, AccumulatorKind::First, Finalizer::Identity)
         .with_grouping(),
-    range("last_over_time", "LAST_OVER_TIME", Unwrapped, AccumulatorKind::Last, finalize::identity)
+    range("last_over_time", "LAST_OVER_TIME", Unwrapped, AccumulatorKind::Last, Finalizer::Identity)
         .with_grouping(),
     range(
         "absent_over_time",
         "ABSENT_OVER_TIME",
         EntriesOrUnwrapped,
         AccumulatorKind::Sum,
-        finalize::identity,
+        Finalizer::Identity,
     )
     .absent(),
     range(
@@ -53,24 +57,24 @@ pub(crate) const RANGE_FUNCTIONS: &[RangeFunction] = &[
         "APPROX_COUNT_DISTINCT",
         LabelHashes,
         AccumulatorKind::Distinct,
-        finalize::distinct_count,
+        Finalizer::DistinctCount,
     )
     .with_grouping(),
 ];
 
 /// The aggregation of [`crate::MetricQuery::summary`]. It has no syntax, and its result is not a number.
 pub(crate) static SUMMARY: RangeFunction =
-    range("summary", "", Entries, AccumulatorKind::Summary, finalize::identity);
+    range("summary", "", Entries, AccumulatorKind::Summary, Finalizer::Identity);
 
 /// All vector aggregation functions.
 pub(crate) const VECTOR_FUNCTIONS: &[VectorFunction] = &[
-    vector("sum", "SUM", VectorKind::Reduce(|group| group.sum)).with_combiner(Combiner::Sum),
-    vector("avg", "AVG", VectorKind::Reduce(|group| group.moments.mean)),
-    vector("max", "MAX", VectorKind::Reduce(|group| group.max)).with_combiner(Combiner::Max),
-    vector("min", "MIN", VectorKind::Reduce(|group| group.min)).with_combiner(Combiner::Min),
-    vector("count", "COUNT", VectorKind::Reduce(|group| group.moments.count)),
-    vector("stddev", "STDDEV", VectorKind::Reduce(|group| group.moments.variance().sqrt())),
-    vector("stdvar", "STDVAR", VectorKind::Reduce(|group| group.moments.variance())),
+    vector("sum", "SUM", VectorKind::Reduce(Statistic::Sum)).with_combiner(Combiner::Sum),
+    vector("avg", "AVG", VectorKind::Reduce(Statistic::Mean)),
+    vector("max", "MAX", VectorKind::Reduce(Statistic::Max)).with_combiner(Combiner::Max),
+    vector("min", "MIN", VectorKind::Reduce(Statistic::Min)).with_combiner(Combiner::Min),
+    vector("count", "COUNT", VectorKind::Reduce(Statistic::Count)),
+    vector("stddev", "STDDEV", VectorKind::Reduce(Statistic::Stddev)),
+    vector("stdvar", "STDVAR", VectorKind::Reduce(Statistic::Variance)),
     vector("bottomk", "BOTTOMK", VectorKind::TopK { order: Order::Ascending, approximate: false }),
     vector("topk", "TOPK", VectorKind::TopK { order: Order::Descending, approximate: false }),
     vector("approx_topk", "APPROX_TOPK", VectorKind::TopK { order: Order::Descending, approximate: true }),
@@ -90,8 +94,7 @@ pub struct RangeFunction {
     /// Whether a `by` or `without` clause is allowed.
     pub(crate) allows_grouping: bool,
     pub(crate) accumulator: AccumulatorKind,
-    /// Computes the result from the merged accumulator of a window.
-    pub(crate) finalize: fn(&Accumulator, &Window) -> f64,
+    pub(crate) finalizer: Finalizer,
     /// Combines the results of several series into the result over all their samples, if that is possible.
     pub(crate) combiner: Option<Combiner>,
     /// Whether this is `absent_over_time`, which returns 1 for an empty window and no sample otherwise.
@@ -123,6 +126,41 @@ impl SampleSource {
     }
 }
 
+/// What a range aggregation keeps of the samples in a bucket.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum AccumulatorKind {
+    Sum,
+    Min,
+    Max,
+    Moments,
+    First,
+    Last,
+    Values,
+    Samples,
+    Distinct,
+    Summary,
+}
+
+impl AccumulatorKind {
+    /// Returns `true` if the result depends on the order of samples with equal timestamps.
+    pub(crate) fn is_order_sensitive(self) -> bool {
+        matches!(self, Self::First | Self::Last | Self::Samples)
+    }
+}
+
+/// How the result of a range aggregation follows from the merged accumulator of a window.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Finalizer {
+    Identity,
+    PerSecond,
+    Mean,
+    Variance,
+    Stddev,
+    Quantile,
+    DistinctCount,
+    CounterRate,
+}
+
 /// The combiner of a decomposable aggregation: e.g. the maximum of partial maxima is the overall maximum.
 ///
 /// If a vector aggregation and the range aggregation inside it have the same combiner, as in `sum by (a)
@@ -149,11 +187,23 @@ pub struct VectorFunction {
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum VectorKind {
     /// Reduces each group to one series.
-    Reduce(fn(&GroupStats) -> f64),
+    Reduce(Statistic),
     /// Keeps the first `k` samples of each group. The result is always exact; `approximate` only disallows grouping.
     TopK { order: Order, approximate: bool },
     /// Sorts all series by value.
     Sort { order: Order },
+}
+
+/// The statistic of a group's values that a vector aggregation returns.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Statistic {
+    Sum,
+    Mean,
+    Max,
+    Min,
+    Count,
+    Stddev,
+    Variance,
 }
 
 /// The direction in which samples are ranked by value.
@@ -168,7 +218,7 @@ const fn range(
     token: &'static str,
     sample_source: SampleSource,
     accumulator: AccumulatorKind,
-    finalize: fn(&Accumulator, &Window) -> f64,
+    finalizer: Finalizer,
 ) -> RangeFunction {
     RangeFunction {
         name,
@@ -177,7 +227,7 @@ const fn range(
         has_parameter: false,
         allows_grouping: false,
         accumulator,
-        finalize,
+        finalizer,
         combiner: None,
         is_absent: false,
     }

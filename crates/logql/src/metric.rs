@@ -9,12 +9,12 @@
 //! final:                       PartialAggregate::merge → MetricQuery::evaluate → QueryValue
 //! ```
 
-pub(crate) mod aggregate;
+mod aggregate;
 mod alignment;
 mod distinct;
 mod encode;
 mod evaluate;
-pub(crate) mod finalize;
+mod finalize;
 mod observe;
 mod plan;
 mod sketch;

@@ -11,28 +11,7 @@ use smallvec::SmallVec;
 use super::alignment::StepAlignment;
 use super::distinct::DistinctSet;
 use super::sketch::Distribution;
-
-/// Selects the [`Accumulator`] variant that an aggregation uses.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum AccumulatorKind {
-    Sum,
-    Min,
-    Max,
-    Moments,
-    First,
-    Last,
-    Values,
-    Samples,
-    Distinct,
-    Summary,
-}
-
-impl AccumulatorKind {
-    /// Returns `true` if the result depends on the order of samples with equal timestamps.
-    pub(crate) fn is_order_sensitive(self) -> bool {
-        matches!(self, Self::First | Self::Last | Self::Samples)
-    }
-}
+use crate::functions::AccumulatorKind;
 
 /// The default [`Position::sequence`], which sorts after that of every other source.
 const LAST_SEQUENCE: u32 = u32::MAX;

@@ -26,11 +26,10 @@ use skald_model::LabelsRef;
 use skald_model::varint::{get_varint, put_varint};
 use skald_patterns::Summary;
 
-use super::aggregate::{
-    Accumulator, AccumulatorKind, Buckets, Moments, PartialAggregate, PipelineFailure, Point, Position,
-};
+use super::aggregate::{Accumulator, Buckets, Moments, PartialAggregate, PipelineFailure, Point, Position};
 use super::distinct::{DistinctSet, MAX_EXACT_HASHES, REGISTERS};
 use super::sketch::{Distribution, Sketch};
+use crate::functions::AccumulatorKind;
 
 const VERSION: u8 = 2;
 /// The size of a fixed-width number.

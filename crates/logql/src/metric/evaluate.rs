@@ -315,7 +315,7 @@ impl Evaluator<'_> {
 
             let (start, end) = windows.bounds(step);
             let window = Window { start, end, seconds, parameter: leaf.parameter };
-            values.push(Some((leaf.function.finalize)(&accumulator, &window)));
+            values.push(Some(leaf.function.finalizer.apply(&accumulator, &window)));
         }
         values
     }

@@ -7,12 +7,13 @@ use skald_model::Timestamp;
 
 use super::aggregate::{Accumulator, Moments, Point, max_ignoring_nan, min_ignoring_nan};
 use super::sketch::Distribution;
+use crate::functions::{Finalizer, Statistic};
 
 /// A gap of this many average sample intervals suggests that a series starts or ends within the window.
 const MAX_EXTRAPOLATED_INTERVALS: f64 = 1.1;
 
 /// The window `(start, end]` of a range aggregation at one step, and the aggregation's parameter.
-pub(crate) struct Window {
+pub(super) struct Window {
     pub start: Timestamp,
     pub end: Timestamp,
     /// The length of the window.
@@ -20,8 +21,24 @@ pub(crate) struct Window {
     pub parameter: f64,
 }
 
+impl Finalizer {
+    /// Computes the result from the merged accumulator of a window.
+    pub(super) fn apply(self, accumulator: &Accumulator, window: &Window) -> f64 {
+        match self {
+            Finalizer::Identity => identity(accumulator),
+            Finalizer::PerSecond => identity(accumulator) / window.seconds,
+            Finalizer::Mean => mean(accumulator),
+            Finalizer::Variance => variance(accumulator),
+            Finalizer::Stddev => variance(accumulator).sqrt(),
+            Finalizer::Quantile => quantile(accumulator, window),
+            Finalizer::DistinctCount => distinct_count(accumulator),
+            Finalizer::CounterRate => counter_rate(accumulator, window),
+        }
+    }
+}
+
 /// Returns the value of a single-valued accumulator unchanged.
-pub(crate) fn identity(accumulator: &Accumulator, _: &Window) -> f64 {
+fn identity(accumulator: &Accumulator) -> f64 {
     match accumulator {
         Accumulator::Sum(v)
         | Accumulator::Min(v)
@@ -36,24 +53,16 @@ pub(crate) fn identity(accumulator: &Accumulator, _: &Window) -> f64 {
     }
 }
 
-pub(crate) fn per_second(accumulator: &Accumulator, window: &Window) -> f64 {
-    identity(accumulator, window) / window.seconds
-}
-
-pub(crate) fn mean(accumulator: &Accumulator, _: &Window) -> f64 {
+fn mean(accumulator: &Accumulator) -> f64 {
     if let Accumulator::Moments(moments) = accumulator { moments.mean } else { f64::NAN }
 }
 
-pub(crate) fn variance(accumulator: &Accumulator, _: &Window) -> f64 {
+fn variance(accumulator: &Accumulator) -> f64 {
     if let Accumulator::Moments(moments) = accumulator { moments.variance() } else { f64::NAN }
 }
 
-pub(crate) fn stddev(accumulator: &Accumulator, window: &Window) -> f64 {
-    variance(accumulator, window).sqrt()
-}
-
 /// Returns the quantile given by the aggregation's parameter.
-pub(crate) fn quantile(accumulator: &Accumulator, window: &Window) -> f64 {
+fn quantile(accumulator: &Accumulator, window: &Window) -> f64 {
     match accumulator {
         Accumulator::Values(Distribution::Exact(values)) => {
             exact_quantile(window.parameter, &mut values.clone())
@@ -71,11 +80,11 @@ pub(crate) fn quantile(accumulator: &Accumulator, window: &Window) -> f64 {
     }
 }
 
-pub(crate) fn distinct_count(accumulator: &Accumulator, _: &Window) -> f64 {
+fn distinct_count(accumulator: &Accumulator) -> f64 {
     if let Accumulator::Distinct(set) = accumulator { set.count() } else { f64::NAN }
 }
 
-pub(crate) fn counter_rate(accumulator: &Accumulator, window: &Window) -> f64 {
+fn counter_rate(accumulator: &Accumulator, window: &Window) -> f64 {
     let Accumulator::Samples(samples) = accumulator else { return f64::NAN };
     let mut samples = samples.clone();
     samples.sort_by_key(|sample| sample.timestamp);
@@ -148,16 +157,16 @@ fn seconds_between(start: Timestamp, end: Timestamp) -> f64 {
 
 /// Summary statistics of one group's values at one step.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct GroupStats {
-    pub sum: f64,
-    pub min: f64,
-    pub max: f64,
-    pub moments: Moments,
+pub(super) struct GroupStats {
+    sum: f64,
+    min: f64,
+    max: f64,
+    moments: Moments,
 }
 
 impl GroupStats {
     /// Returns `None` if `values` is empty.
-    pub(crate) fn from_values(mut values: impl Iterator<Item = f64>) -> Option<Self> {
+    pub(super) fn from_values(mut values: impl Iterator<Item = f64>) -> Option<Self> {
         let first = values.next()?;
         let mut group = Self { sum: first, min: first, max: first, moments: Moments::new(first) };
         for value in values {
@@ -167,5 +176,17 @@ impl GroupStats {
             group.moments.add(value);
         }
         Some(group)
+    }
+
+    pub(super) fn get(&self, statistic: Statistic) -> f64 {
+        match statistic {
+            Statistic::Sum => self.sum,
+            Statistic::Mean => self.moments.mean,
+            Statistic::Max => self.max,
+            Statistic::Min => self.min,
+            Statistic::Count => self.moments.count,
+            Statistic::Stddev => self.moments.variance().sqrt(),
+            Statistic::Variance => self.moments.variance(),
+        }
     }
 }

@@ -23,11 +23,11 @@ use skald_model::{
 use skald_patterns::Shaper;
 
 use self::sorted_series::SortedSeries;
-use super::aggregate::{AccumulatorKind, PartialAggregate, PipelineFailure, SERIES_OVERHEAD_BYTES};
+use super::aggregate::{PartialAggregate, PipelineFailure, SERIES_OVERHEAD_BYTES};
 use super::plan::RangeLeaf;
 use super::window::{BucketSpan, Steps, Windows};
 use crate::ast::{Conversion, Grouping, Unwrap};
-use crate::functions::SampleSource;
+use crate::functions::{AccumulatorKind, SampleSource};
 use crate::pipeline::labels::NameInterner;
 use crate::pipeline::{ERROR, ERROR_DETAILS, EntryState, Filter, LineState, NameId, PipelineTask, pack};
 use crate::units;

@@ -16,11 +16,11 @@ use skald_model::{
     TimeRange, Timestamp,
 };
 
-use super::aggregate::{AccumulatorKind, PartialAggregate};
+use super::aggregate::PartialAggregate;
 use super::window::{Steps, Windows};
 use crate::ast::*;
 use crate::error::ParseError;
-use crate::functions::{RangeFunction, SUMMARY, SampleSource, VectorFunction};
+use crate::functions::{AccumulatorKind, RangeFunction, SUMMARY, SampleSource, VectorFunction};
 use crate::pipeline::{
     ColumnFilter, ColumnPlan, ERROR, Filter, NameId, Pipeline, RequiredLabels, Unsupported,
     unsupported_stage, unwrap_labels,

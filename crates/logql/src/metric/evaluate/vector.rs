@@ -10,7 +10,7 @@ use smallvec::SmallVec;
 
 use super::DenseSeries;
 use crate::ast::Grouping;
-use crate::functions::{Order, VectorFunction, VectorKind};
+use crate::functions::{Order, Statistic, VectorFunction, VectorKind};
 use crate::metric::finalize::GroupStats;
 
 /// The indexes of the series in a group.
@@ -30,21 +30,17 @@ pub(super) fn aggregate(
     rows: Vec<DenseSeries>,
 ) -> Vec<DenseSeries> {
     match function.kind {
-        VectorKind::Reduce(reduce) => reduce_groups(reduce, grouping, rows),
+        VectorKind::Reduce(statistic) => reduce_groups(statistic, grouping, rows),
         VectorKind::Sort { order } => sort_by_value(order, rows),
         VectorKind::TopK { order, approximate: _ } => top_k(order, parameter, grouping, rows),
     }
 }
 
-fn reduce_groups(
-    reduce: fn(&GroupStats) -> f64,
-    grouping: &Grouping,
-    mut rows: Vec<DenseSeries>,
-) -> Vec<DenseSeries> {
+fn reduce_groups(statistic: Statistic, grouping: &Grouping, mut rows: Vec<DenseSeries>) -> Vec<DenseSeries> {
     // The range aggregation has usually grouped by the same labels already, which leaves one series per group.
     if rows.iter().all(|row| is_own_group(&row.labels, grouping)) {
         for value in rows.iter_mut().flat_map(|row| &mut row.values) {
-            *value = GroupStats::from_values(value.iter().copied()).as_ref().map(reduce);
+            *value = GroupStats::from_values(value.iter().copied()).map(|stats| stats.get(statistic));
         }
         return rows;
     }
@@ -55,7 +51,7 @@ fn reduce_groups(
     for Group { labels, members } in groups {
         let values = (0..steps).map(|step| {
             let stats = GroupStats::from_values(members.iter().filter_map(|row| rows[*row].values[step]))?;
-            Some(reduce(&stats))
+            Some(stats.get(statistic))
         });
         reduced.push(DenseSeries { labels, values: values.collect() });
     }

@@ -26,7 +26,7 @@ use skald_model::labels::pack_pair_bytes;
 use skald_model::{ColumnBatch, ColumnSource, Error, PREFETCH_BATCH, Timestamp};
 
 use super::{RangeObserver, Sample, SeriesLabels, pack_grouping_labels};
-use crate::metric::aggregate::AccumulatorKind;
+use crate::functions::AccumulatorKind;
 use crate::metric::plan::RangeLeaf;
 use crate::pipeline::{Category, NameId, NeedsLine, RowClasses, SampleColumn};
 
