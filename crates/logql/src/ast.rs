@@ -397,6 +397,28 @@ pub(crate) enum SetOp {
 }
 
 impl BinaryOp {
+    /// Applies the operator to two scalars. Comparisons return 1 or 0.
+    pub(crate) fn apply(self, left: f64, right: f64) -> f64 {
+        match self {
+            BinaryOp::Add => left + right,
+            BinaryOp::Sub => left - right,
+            BinaryOp::Mul => left * right,
+            // Loki returns NaN for division by zero, unlike IEEE 754.
+            BinaryOp::Div | BinaryOp::Mod if right == 0.0 => f64::NAN,
+            BinaryOp::Div => left / right,
+            BinaryOp::Mod => left % right,
+            BinaryOp::Pow => left.powf(right),
+            BinaryOp::Equal => f64::from(left == right),
+            BinaryOp::NotEqual => f64::from(left != right),
+            BinaryOp::Greater => f64::from(left > right),
+            BinaryOp::GreaterOrEqual => f64::from(left >= right),
+            BinaryOp::Less => f64::from(left < right),
+            BinaryOp::LessOrEqual => f64::from(left <= right),
+            // The parser rejects set operators with scalar operands.
+            BinaryOp::Or | BinaryOp::And | BinaryOp::Unless => left,
+        }
+    }
+
     /// Returns the set operator, or `None` for arithmetic and comparison operators.
     pub(crate) fn as_set_op(self) -> Option<SetOp> {
         match self {

@@ -1,7 +1,5 @@
 //! Go templates for `line_format` and `label_format`, with Loki's function library.
 
-use std::collections::BTreeMap;
-
 use regex_automata::{Anchored, Input};
 use skald_gotext::Parameter::{Int, Text, Time};
 use skald_gotext::{
@@ -11,8 +9,6 @@ use skald_gotext::{
 use skald_literals::{strings, units};
 use skald_model::{Cancellation, Timestamp};
 use skald_regex::{Mode, Regex, RegexBudget};
-
-use crate::pipeline::{ERROR, ERROR_DETAILS, EntryState};
 
 /// All template functions available in LogQL. Each is declared with its name, its minimum and maximum number
 /// of arguments, and its parameter types.
@@ -27,12 +23,12 @@ pub(crate) fn parse(name: &str, text: &str) -> Result<Template, TemplateError> {
 /// Renders the template for an entry and appends the output to `out`.
 pub(crate) fn execute(
     template: &Template,
-    state: &EntryState,
+    labels: &dyn Record,
     entry: TemplateEntry<'_>,
     meter: &mut Meter,
     out: &mut Vec<u8>,
 ) -> Result<(), TemplateError> {
-    template.execute(&Value::Record(state), &entry, meter, out)
+    template.execute(&Value::Record(labels), &entry, meter, out)
 }
 
 /// The per-entry context available to template functions.
@@ -41,28 +37,6 @@ pub(crate) struct TemplateEntry<'e> {
     pub line: &'e [u8],
     pub timestamp: Timestamp,
     pub cancellation: &'e Cancellation,
-}
-
-impl Record for EntryState {
-    fn field(&self, name: &str) -> Option<Value<'_>> {
-        Some(Value::text(match name {
-            ERROR => self.error(),
-            ERROR_DETAILS => self.error_details(),
-            _ => self.get_by_name(name).unwrap_or_default(),
-        }))
-    }
-
-    fn fields(&self) -> BTreeMap<String, Value<'_>> {
-        self.template_pairs().map(|(name, value)| (name.to_owned(), Value::text(value))).collect()
-    }
-
-    fn is_empty(&self) -> bool {
-        self.template_pairs().next().is_none()
-    }
-
-    fn type_name(&self) -> &'static str {
-        "map[string]string"
-    }
 }
 
 impl Host for TemplateEntry<'_> {

@@ -8,7 +8,6 @@ use skald_model::{Labels, LabelsRef, PREFETCH_BATCH, StringInterner, Timestamp};
 use skald_patterns::Summary;
 use smallvec::SmallVec;
 
-use super::alignment::StepAlignment;
 use super::distinct::DistinctSet;
 use super::sketch::Distribution;
 use crate::functions::AccumulatorKind;
@@ -382,16 +381,6 @@ impl PartialAggregate {
             self.buckets.push(Buckets::default());
         }
         series
-    }
-
-    /// Merges a block's partial aggregate, whose buckets are numbered relative to the block so that queries
-    /// can share it through the cache. Converts the indexes to this query's, and discards the buckets outside
-    /// its range.
-    pub fn merge_aligned(&mut self, mut block: PartialAggregate, alignment: &StepAlignment) {
-        for buckets in &mut block.buckets {
-            buckets.0.retain(|(index, _)| alignment.remap_bucket(index));
-        }
-        self.merge(block);
     }
 
     /// Records the rank of the aggregate's source in arrival order. `first_over_time` and `last_over_time` use the rank

@@ -12,6 +12,7 @@
 
 use skald_model::Timestamp;
 
+use super::aggregate::PartialAggregate;
 use super::plan::RangeLeaf;
 use super::window::{BucketRange, Steps, first_step_after};
 
@@ -33,9 +34,21 @@ pub struct StepAlignment {
 
 impl StepAlignment {
     /// Converts a block's bucket index to the query's. Returns `false` if it is outside the query's range.
-    pub(super) fn remap_bucket(&self, bucket: &mut i64) -> bool {
+    fn remap_bucket(&self, bucket: &mut i64) -> bool {
         *bucket += self.bucket_offset;
         self.query_buckets.contains(*bucket)
+    }
+}
+
+impl PartialAggregate {
+    /// Merges a block's partial aggregate, whose buckets are numbered relative to the block so that queries
+    /// can share it through the cache. Converts the indexes to this query's, and discards the buckets outside
+    /// its range.
+    pub fn merge_aligned(&mut self, mut block: PartialAggregate, alignment: &StepAlignment) {
+        for buckets in &mut block.buckets {
+            buckets.0.retain(|(index, _)| alignment.remap_bucket(index));
+        }
+        self.merge(block);
     }
 }
 
@@ -110,7 +123,7 @@ mod tests {
 
     use super::*;
     use crate::ast::Expr;
-    use crate::metric::{MetricQuery, PartialAggregate, QueryLimits};
+    use crate::metric::{MetricQuery, QueryLimits};
 
     const SECOND: i64 = 1_000_000_000;
 

@@ -5,7 +5,6 @@ use skald_literals::strings::quote;
 use skald_regex::RegexError;
 
 use super::ERROR;
-use super::path::ExpressionError;
 
 /// Why a stage is invalid. Where Loki rejects the stage too, the message is Loki's.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -65,4 +64,15 @@ pub(crate) enum StageError {
     FormatsErrorLabel,
     #[error("multiple label name '{0}' not allowed in a single format operation")]
     DuplicateFormatLabel(String),
+}
+
+/// A syntax error in the expression of a `json` or `logfmt` stage. Tokens have their names in Loki's grammar.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum ExpressionError {
+    #[error("unexpected char {0}")]
+    InvalidChar(char),
+    #[error("syntax error: unexpected {0}")]
+    UnexpectedToken(&'static str),
+    #[error("syntax error: unexpected {found}, expecting {expected}")]
+    ExpectedToken { found: &'static str, expected: &'static str },
 }

@@ -5,24 +5,13 @@ use std::borrow::Cow;
 use skald_literals::strings::unquote;
 use skald_model::label_text::name_char;
 
-use super::StageError;
+use super::error::{ExpressionError, StageError};
 
 /// One step of a JSON path.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Step {
     Key(String),
     Index(usize),
-}
-
-/// A syntax error in an expression. Tokens have the names that Loki's grammar gives them.
-#[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum ExpressionError {
-    #[error("unexpected char {0}")]
-    InvalidChar(char),
-    #[error("syntax error: unexpected {0}")]
-    UnexpectedToken(&'static str),
-    #[error("syntax error: unexpected {found}, expecting {expected}")]
-    ExpectedToken { found: &'static str, expected: &'static str },
 }
 
 #[derive(Clone, Debug, PartialEq)]

@@ -4,7 +4,9 @@
 //! the raw bytes for a value that could pass a later label filter. A *probe* parses only the labels that such
 //! filters read.
 
-use skald_gotext::{Budget, BudgetExceeded, Meter, Template, TemplateError};
+use std::collections::BTreeMap;
+
+use skald_gotext::{Budget, BudgetExceeded, Meter, Record, Template, TemplateError, Value};
 use skald_model::{Cancellation, Error, QueryBounds, Timestamp};
 use skald_regex::Regex;
 use smallvec::SmallVec;
@@ -257,6 +259,29 @@ pub(super) fn template_error(bounds: &QueryBounds, exceeded: BudgetExceeded) -> 
         BudgetExceeded::Steps(_) => bounds.entry_steps_error(),
         BudgetExceeded::Bytes(_) => bounds.entry_bytes_error(),
         BudgetExceeded::Depth(_) => Error::invalid(format!("failed to execute query template: {exceeded}")),
+    }
+}
+
+/// A template sees the labels of the entry as a map.
+impl Record for EntryState {
+    fn field(&self, name: &str) -> Option<Value<'_>> {
+        Some(Value::text(match name {
+            ERROR => self.error(),
+            ERROR_DETAILS => self.error_details(),
+            _ => self.get_by_name(name).unwrap_or_default(),
+        }))
+    }
+
+    fn fields(&self) -> BTreeMap<String, Value<'_>> {
+        self.template_pairs().map(|(name, value)| (name.to_owned(), Value::text(value))).collect()
+    }
+
+    fn is_empty(&self) -> bool {
+        self.template_pairs().next().is_none()
+    }
+
+    fn type_name(&self) -> &'static str {
+        "map[string]string"
     }
 }
 

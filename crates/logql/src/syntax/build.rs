@@ -19,7 +19,6 @@ use super::lex::{Lexeme, Value};
 use crate::ast::*;
 use crate::error::ParseError;
 use crate::functions::{RangeFunction, SampleSource, VectorFunction, VectorKind};
-use crate::metric::apply_binary_op;
 use crate::units;
 
 /// A semantic value on the parser stack.
@@ -392,7 +391,7 @@ impl<'a> AstBuilder<'a> {
         let left = self.check_operand(op, left, "left");
         let right = self.check_operand(op, right, "right");
         if let (MetricExpr::Literal(left), MetricExpr::Literal(right)) = (&left, &right) {
-            return Node::Literal(apply_binary_op(op, *left, *right));
+            return Node::Literal(op.apply(*left, *right));
         }
 
         let Modifier { returns_bool, matching } = modifier.unwrap_or_default();

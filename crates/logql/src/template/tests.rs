@@ -1,8 +1,10 @@
 //! Tests of Loki's template functions and of their resource limits.
 
-use super::*;
 use skald_gotext::Budget;
 use skald_model::{Labels, LabelsRef};
+
+use super::*;
+use crate::pipeline::EntryState;
 
 const BUDGET: Budget = Budget { steps: 1_000_000, depth: Budget::MAX_DEPTH, bytes: 16 << 20 };
 

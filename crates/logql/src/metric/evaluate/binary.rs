@@ -14,7 +14,6 @@ use smallvec::smallvec;
 use super::vector::{Group, Members, group_by};
 use super::{DenseSeries, NodeValue, merge_duplicate_series};
 use crate::ast::{BinaryOp, Cardinality, SetOp, VectorMatching};
-use crate::metric::apply_binary_op;
 use crate::pipeline::pack;
 
 /// A join may produce this many series per input series, plus [`JOIN_SERIES_SLACK`]. A series on the "many" side
@@ -49,7 +48,7 @@ impl Operation<'_> {
         use NodeValue::{Scalar, Series};
 
         Ok(match (left, right) {
-            (Scalar(left), Scalar(right)) => Scalar(apply_binary_op(self.op, left, right)),
+            (Scalar(left), Scalar(right)) => Scalar(self.op.apply(left, right)),
             (Scalar(scalar), Series(rows)) => Series(self.with_scalar(rows, scalar, Side::Left)),
             (Series(rows), Scalar(scalar)) => Series(self.with_scalar(rows, scalar, Side::Right)),
             (Series(left), Series(right)) => Series(match self.op.as_set_op() {
@@ -205,7 +204,7 @@ impl Operation<'_> {
 
     /// Applies the operator to two samples. A filtering comparison returns `left` if it is true, and `None` otherwise.
     fn on_samples(&self, left: f64, right: f64) -> Option<f64> {
-        let value = apply_binary_op(self.op, left, right);
+        let value = self.op.apply(left, right);
         if self.is_filter() { (value == 1.0).then_some(left) } else { Some(value) }
     }
 
