@@ -18,13 +18,14 @@ mod overrides;
 mod rule_storage;
 mod s3_url;
 mod sections;
+mod sources;
 mod storage;
 #[cfg(test)]
 mod tests;
 mod validate;
 mod warnings;
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -40,24 +41,12 @@ pub(crate) use sections::{
     LbacSection, OtlpPort, PatternSection, QuerierSection, QueryRangeSection, RulerStorage, RuntimeConfig,
     Server, Storage, StorageSection,
 };
+pub(crate) use sources::{Flag, Sources, env_var, environment};
 
 /// Names of the TLS sections, for error messages.
 pub(crate) const HTTP_TLS: &str = "server.http_tls_config";
 pub(crate) const GRPC_TLS: &str = "server.grpc_tls_config";
 pub(crate) const CLIENT_TLS: &str = "ingester_client.grpc_client_config";
-
-/// Returns the environment variables of the process, except those that are not valid UTF-8.
-#[expect(clippy::disallowed_methods, reason = "the environment is a configuration layer")]
-pub(crate) fn environment() -> Vec<(String, String)> {
-    std::env::vars_os()
-        .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
-        .collect()
-}
-
-/// Returns the value of the environment variable `name`.
-pub(crate) fn env_var(name: &str) -> Option<String> {
-    environment().into_iter().find(|(key, _)| key == name).map(|(_, value)| value)
-}
 
 /// The root of the configuration.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -131,38 +120,6 @@ impl Default for Config {
     }
 }
 
-/// The inputs from which the configuration is loaded.
-#[derive(Debug, Default)]
-pub(crate) struct Sources {
-    /// Candidate files. Only the first one that exists is read. If empty, no file is read.
-    pub(crate) files: Vec<PathBuf>,
-    /// Expands `${NAME}` and `${NAME:-default}` in the file from the environment.
-    pub(crate) expand_env: bool,
-    /// Environment variables. Those with the prefix `SKALD_` set keys.
-    pub(crate) environment: Vec<(String, String)>,
-    /// Command-line flags, which have the highest precedence.
-    pub(crate) flags: Vec<Flag>,
-    /// The memory limit of the process's cgroup, in bytes.
-    pub(crate) cgroup_limit: Option<u64>,
-}
-
-/// A flag that sets a key.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Flag {
-    /// The flag as the user typed it, for error messages.
-    pub(crate) name: String,
-    /// The dotted key, or `None` for a Loki flag, whose key is derived from its name.
-    pub(crate) key: Option<String>,
-    pub(crate) value: String,
-}
-
-impl Flag {
-    /// Creates the flag `name`, which sets the dotted `key`.
-    pub(crate) fn for_key(name: &str, key: &str, value: &str) -> Self {
-        Self { name: name.into(), key: Some(key.into()), value: value.into() }
-    }
-}
-
 /// A loaded configuration, with details about its sources.
 #[derive(Debug)]
 pub(crate) struct LoadedConfig {
@@ -178,11 +135,6 @@ pub(crate) struct LoadedConfig {
 }
 
 impl Config {
-    /// Returns the memory usage of this process, in bytes, when all its budgets are exhausted.
-    pub(crate) fn peak_memory_bytes(&self) -> u64 {
-        memory::peak_bytes(&crate::target::roles(&self.target), &to_tree(self))
-    }
-
     /// Returns the configuration as YAML, with secrets redacted.
     pub(crate) fn to_yaml(&self) -> String {
         tree_to_yaml(&to_tree(self))
@@ -277,8 +229,4 @@ fn difference(value: &Value, base: &Value) -> Option<Value> {
         }
     }
     (!changed.is_empty()).then_some(Value::Object(changed))
-}
-
-fn read_file(path: &Path) -> Result<String, Error> {
-    std::fs::read_to_string(path).map_err(|error| Error::Read { path: path.to_owned(), error })
 }

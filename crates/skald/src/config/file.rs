@@ -8,7 +8,7 @@ use serde_json::{Map, Value};
 use skald_config::expand::{Dialect, Expanded, Reference, expand, find_references};
 use skald_config::yaml::{self, Node, Options};
 
-use super::{Error, Sources, read_file};
+use super::{Error, Sources};
 
 /// A configuration file or a file of per-tenant overrides.
 pub(super) struct ConfigFile {
@@ -127,6 +127,10 @@ impl ConfigFile {
 struct Key<'a> {
     path: Vec<&'a str>,
     line: usize,
+}
+
+pub(super) fn read_file(path: &Path) -> Result<String, Error> {
+    std::fs::read_to_string(path).map_err(|error| Error::Read { path: path.to_owned(), error })
 }
 
 fn remove_nulls(tree: &mut Value) {

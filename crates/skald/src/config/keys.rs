@@ -10,7 +10,6 @@ use std::sync::LazyLock;
 use serde_json::{Map, Value};
 
 use super::ignored::{IgnoreReason, IgnoredSetting};
-use super::storage::MovedSection;
 
 /// Loki's URL shorthand for an S3 section. It is expanded into individual keys before they are checked.
 const S3_URL: &str = "common.storage.s3.s3";
@@ -153,6 +152,13 @@ pub(super) fn is_off(value: &Value) -> bool {
         Value::Array(items) => items.is_empty(),
         Value::Object(map) => map.get("enabled").is_some_and(is_off) || map.values().all(is_off),
     }
+}
+
+/// The original and new path of a relocated section, so that messages can use the path that the user wrote.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct MovedSection {
+    pub(super) from: String,
+    pub(super) to: String,
 }
 
 /// Validates the keys of a file, then removes and returns the ignored ones. `moved` maps a relocated section

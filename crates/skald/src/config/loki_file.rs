@@ -3,10 +3,10 @@
 
 use serde_json::{Value, json};
 
-use super::keys::{ensure_object, is_off};
+use super::keys::{MovedSection, ensure_object, is_off};
 use super::rule_storage;
 use super::sections::{Common, Storage};
-use super::storage::{self, LayoutError, MovedSection};
+use super::storage::{self, LayoutError};
 
 /// Pairs of a current or legacy Loki key and the Skald key that it maps to. If a file sets several keys for
 /// one setting, the Skald key takes precedence, followed by the Loki keys in the order of this list.

@@ -11,6 +11,9 @@ use serde_json::Value;
 use skald_cluster::Role;
 use skald_config::units::{format_bytes, parse_bytes};
 
+use super::{Config, to_tree};
+use crate::target;
+
 const MIB: u64 = 1 << 20;
 /// Memory that no budget covers: the binary, connections, the buffer pool and fragmentation (docs/resources.md).
 const OVERHEAD_BYTES: u64 = 150 * MIB;
@@ -111,11 +114,16 @@ fn scale_budget(tree: &Value, key: &str, factor: f64) -> Value {
 }
 
 /// Returns the memory usage, in bytes, of a process with `roles` when all its budgets are exhausted.
-pub(super) fn peak_bytes(roles: &[Role], tree: &Value) -> u64 {
+fn peak_bytes(roles: &[Role], tree: &Value) -> u64 {
     budget_keys(roles).map(|key| budget_bytes(tree, key)).fold(OVERHEAD_BYTES, u64::saturating_add)
 }
 
-impl super::Config {
+impl Config {
+    /// Returns the memory usage of this process, in bytes, when all its budgets are exhausted.
+    pub(crate) fn peak_memory_bytes(&self) -> u64 {
+        peak_bytes(&target::roles(&self.target), &to_tree(self))
+    }
+
     /// Returns the size of the allocator's pool of freed buffers. It is smaller in a process with smaller budgets.
     pub(crate) fn buffer_pool_bytes(&self) -> usize {
         (self.peak_memory_bytes() / POOL_DIVISOR).min(MAX_POOL_BYTES) as usize
@@ -172,7 +180,7 @@ fn read_limit(file: &Path) -> Option<u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::{Config, LoadedConfig, Sources, to_tree};
+    use crate::config::{LoadedConfig, Sources};
 
     fn load(cgroup_limit: Option<u64>, variables: &[(&str, &str)]) -> LoadedConfig {
         let environment =
@@ -190,7 +198,7 @@ mod tests {
 
     #[test]
     fn budgets_fill_limit_for_every_target() {
-        for target in crate::target::names() {
+        for target in target::names() {
             for limit in [512 * MIB, 1024 * MIB, 3072 * MIB] {
                 let config =
                     load(None, &[("TARGET", target), ("COMMON__MEMORY_LIMIT", &limit.to_string())]).config;

@@ -20,9 +20,9 @@ use skald_runtime::{MetricFactory, Tasks};
 use tokio::time::Instant;
 
 use self::retention_grace::{GRACE_PERIOD, Paused, RetentionGrace, without_retention};
-use super::file::ConfigFile;
+use super::file::{ConfigFile, read_file};
 use super::limits::{RULER_SETTINGS, to_config_map};
-use super::{Config, Error, LimitsSection, RuntimeConfig, keys, read_file, to_tree, tree_to_yaml};
+use super::{Config, Error, LimitsSection, RuntimeConfig, keys, to_tree, tree_to_yaml};
 
 /// The top-level keys of a file. Only the first has an effect: Loki's other runtime settings, such as
 /// per-tenant logging in `configs`, do not apply to Skald.

@@ -15,7 +15,7 @@
 
 use serde_json::{Map, Value};
 
-use super::keys::{ensure_object, is_off};
+use super::keys::{MovedSection, ensure_object, is_off};
 use super::s3_url::{self, InvalidS3Url};
 
 /// Pairs of a Loki backend name and the corresponding subsection of `common.storage`.
@@ -88,13 +88,6 @@ struct ResolvedStore {
     /// The backend, if the file determines it.
     kind: Option<&'static str>,
     moved: Option<MovedSection>,
-}
-
-/// The original and new path of a relocated section, so that messages can use the path that the user wrote.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct MovedSection {
-    pub(super) from: String,
-    pub(super) to: String,
 }
 
 /// Moves the settings of the active store to `common.storage`. Returns the move if a whole section moved.

@@ -4,9 +4,9 @@ use std::path::Path;
 
 use serde_json::Value;
 
-use super::file::ConfigFile;
+use super::file::{ConfigFile, read_file};
 use super::keys::is_off;
-use super::{Config, read_file, to_tree};
+use super::{Config, to_tree};
 
 const RETENTION_LIMITS: [&str; 3] = ["retention_period", "retention_stream", "retention_bytes"];
 

@@ -7,7 +7,7 @@
 //! - `#! fragment`: loading fails with an error that contains the fragment.
 //! - `#$ NAME=value`: sets the variable and enables variable expansion.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use serde_json::Value;
 
