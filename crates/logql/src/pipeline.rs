@@ -24,6 +24,7 @@ mod path;
 pub(crate) mod pattern;
 mod prefilter;
 mod stages;
+mod stored_fields;
 
 use std::sync::Arc;
 

@@ -3,14 +3,10 @@
 //! Parsers pass labels to a [`LabelSink`], which knows the labels that the query *requires* and the filters that
 //! follow. The sink ends a parse early by returning a [`Stop`]: `Complete` once it has all required labels, or
 //! `Drop` once a value fails a filter. Only `Stop::Error` is a syntax error.
-//!
-//! `json` and `logfmt` can also run on *fields*: the values that they extracted when the line was stored.
 
-use skald_model::LineFormat;
 use skald_regex::Regex;
 
 use super::ParserHints;
-use super::columnar::{NeedsLine, RowFields};
 use super::extract::{Extractor, LabelSink, Stop};
 use super::json_scan::{self, Kind, RawValue, ScanError, Visit, block_end, skip_whitespace, unescape};
 use super::keys::{CachedKey, KeyCache, TOP_LEVEL};
@@ -120,38 +116,8 @@ impl Parser {
         to_outcome(result, state)
     }
 
-    /// Like [`Parser::run`], but takes the fields that were extracted from the line when it was stored.
-    pub(super) fn run_on_fields(
-        &self,
-        fields: &RowFields<'_>,
-        state: &mut EntryState,
-        hints: &ParserHints,
-    ) -> Result<Outcome, NeedsLine> {
-        use LineFormat::{Json, JsonWithPairs, Text, UnparsedText};
-
-        let mut extractor = Extractor::new(state, hints);
-        if extractor.is_complete() && !self.overwrites(hints, extractor.state) {
-            return Ok(Outcome::Done);
-        }
-
-        // The format tells which parser produced the stored fields: `json` for `Json` and `JsonWithPairs`, and `logfmt`
-        // for `Text`. `UnparsedText` is not JSON and has no stored fields.
-        match (self, fields.format) {
-            (Parser::Json, Json | JsonWithPairs) | (Parser::Logfmt { .. }, Text) => {
-                extract_named_fields(fields, &mut extractor)
-            }
-            (Parser::Json, Text | UnparsedText) => {
-                Ok(to_outcome(Err(ScanError::MalformedObject.into()), state))
-            }
-            // Unlike `JsonWithPairs`, such a line has nothing that looks like `key=value`.
-            (Parser::Logfmt { .. }, Json) => Ok(Outcome::Done),
-            (Parser::JsonPaths(paths), Json | JsonWithPairs) => extract_path_fields(fields, paths, state),
-            _ => Err(NeedsLine),
-        }
-    }
-
     /// Returns `true` if the parser may replace the line or the existing value of a required label.
-    fn overwrites(&self, hints: &ParserHints, state: &mut EntryState) -> bool {
+    pub(super) fn overwrites(&self, hints: &ParserHints, state: &mut EntryState) -> bool {
         match self {
             Parser::JsonPaths(paths) => paths.iter().any(|(id, _)| is_required(*id, hints, state)),
             Parser::LogfmtKeys { keys, .. } => keys.iter().any(|(id, _)| is_required(*id, hints, state)),
@@ -168,45 +134,8 @@ fn is_required(id: NameId, hints: &ParserHints, state: &mut EntryState) -> bool 
     hints.required.as_ref().is_none_or(|required| required.contains(&id) || required.contains(&parsed))
 }
 
-/// Runs plain `json` or `logfmt` on stored fields.
-fn extract_named_fields(fields: &RowFields<'_>, extractor: &mut Extractor<'_>) -> Result<Outcome, NeedsLine> {
-    let mut result = Ok(());
-    for (name, value) in fields.named() {
-        let name = extractor.state.names.intern(name);
-        if result.is_ok()
-            && let Some(label) = extractor.target_label(name)
-            && let Some(value) = value?
-        {
-            result = extractor.set(label, value);
-        }
-    }
-    Ok(to_outcome(result, extractor.state))
-}
-
-/// Runs `json` with parameters on stored fields.
-fn extract_path_fields(
-    fields: &RowFields<'_>,
-    paths: &[(NameId, Vec<Step>)],
-    state: &mut EntryState,
-) -> Result<Outcome, NeedsLine> {
-    for (name, path) in paths {
-        let Some(value) = fields.at_path(state.names.name(*name), path) else { continue };
-        let value = value?;
-        let label = state.parsed_name(*name);
-
-        // The column holds null both for a JSON null and for a missing key. Either normally sets the label to the
-        // empty string. If the entry already has a label of this name, however, only a JSON null sets anything, and
-        // only the line can tell the two apart.
-        if value.is_none() && (label != *name || state.get(label).is_some()) {
-            return Err(NeedsLine);
-        }
-        state.set(Category::Parsed, label, value.unwrap_or_default());
-    }
-    Ok(Outcome::Done)
-}
-
 /// Converts the result of a parse. A syntax error is recorded in `state`, and does not drop the entry.
-fn to_outcome(result: Result<(), Stop>, state: &mut EntryState) -> Outcome {
+pub(super) fn to_outcome(result: Result<(), Stop>, state: &mut EntryState) -> Outcome {
     match result {
         Ok(()) | Err(Stop::Complete) => Outcome::Done,
         Err(Stop::Drop) => Outcome::Drop,
