@@ -4,7 +4,6 @@
 //! and flags that Skald ignores are reported once, grouped by reason. Unknown keys are an error. Each crate
 //! defines its own `Config`; this module composes them.
 
-mod error;
 mod file;
 mod flags;
 mod ignored;
@@ -30,7 +29,6 @@ use std::path::PathBuf;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-pub(crate) use error::Error;
 pub(crate) use flags::is_known as is_flag;
 pub(crate) use ignored::{IgnoredSetting, IgnoredSummary, UnsupportedSetting};
 pub(crate) use limits::LimitsSection;

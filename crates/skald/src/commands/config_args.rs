@@ -53,7 +53,7 @@ impl ConfigArgs {
     /// # Errors
     /// Fails if a flag or the configuration is invalid.
     pub(super) fn load(&self) -> Result<LoadedConfig> {
-        Ok(Config::load(&self.sources()?)?)
+        Config::load(&self.sources()?)
     }
 
     /// Returns the configuration sources: files, environment and flags.

@@ -3,12 +3,13 @@
 use std::fmt::Display;
 use std::path::Path;
 
+use anyhow::{Error, Result, anyhow, ensure};
 use serde::Deserialize as _;
 use serde_json::{Map, Value};
 use skald_config::expand::{Dialect, Expanded, Reference, expand, find_references};
 use skald_config::yaml::{self, Node, Options};
 
-use super::{Error, Sources};
+use super::Sources;
 
 /// A configuration file or a file of per-tenant overrides.
 pub(super) struct ConfigFile {
@@ -22,7 +23,7 @@ pub(super) struct ConfigFile {
 
 impl ConfigFile {
     /// Reads and parses a file. Expands variables if `sources` asks for that.
-    pub(super) fn read(path: &Path, sources: &Sources) -> Result<Self, Error> {
+    pub(super) fn read(path: &Path, sources: &Sources) -> Result<Self> {
         let text = read_file(path)?;
         if !sources.expand_env {
             return Self::parse(path, &text);
@@ -32,22 +33,19 @@ impl ConfigFile {
         let expanded = expand(&text, Dialect::Server, &|name| {
             environment.iter().find(|(key, _)| key == name).map(|(_, value)| value.clone())
         });
-        let Expanded { text, warnings } =
-            expanded.map_err(|error| Error::Expand { path: path.to_owned(), error })?;
+        let Expanded { text, warnings } = expanded.map_err(|error| anyhow!("{}: {error}", path.display()))?;
         Ok(Self { is_expanded: true, warnings, ..Self::parse(path, &text)? })
     }
 
-    pub(super) fn parse(path: &Path, text: &str) -> Result<Self, Error> {
+    pub(super) fn parse(path: &Path, text: &str) -> Result<Self> {
         let name = path.display().to_string();
-        let root = yaml::parse(text, Options::default())
-            .map_err(|error| Error::Yaml { file: name.clone(), error })?;
+        let root = yaml::parse(text, Options::default()).map_err(|error| anyhow!("{name}: {error}"))?;
         Ok(Self { name, root, is_expanded: false, warnings: Vec::new() })
     }
 
     /// Returns the top-level mapping, without the keys whose value is null.
-    pub(super) fn to_tree(&self) -> Result<Value, Error> {
-        let map =
-            Map::deserialize(&self.root).map_err(|error| Error::Yaml { file: self.name.clone(), error })?;
+    pub(super) fn to_tree(&self) -> Result<Value> {
+        let map = Map::deserialize(&self.root).map_err(|error| anyhow!("{}: {error}", self.name))?;
         let mut tree = Value::Object(map);
         remove_nulls(&mut tree);
         Ok(tree)
@@ -76,7 +74,7 @@ impl ConfigFile {
                 _ => line.to_owned(),
             }
         });
-        Error::Annotated(lines.collect())
+        Error::msg(lines.collect::<Vec<_>>().join("\n"))
     }
 
     /// Returns the key of this file that `message` is about, such as `server.log_level` for
@@ -108,16 +106,11 @@ impl ConfigFile {
     }
 
     /// Fails if a value in `applied`, the part of the file that has an effect, refers to an environment variable.
-    pub(super) fn reject_references(&self, applied: &Value) -> Result<(), Error> {
+    pub(super) fn reject_references(&self, applied: &Value) -> Result<()> {
         let applied = applied.to_string();
         for Reference { name, line } in find_references(&self.root) {
-            if applied.contains(&format!("${{{name}")) {
-                return Err(Error::UnexpandedVariable {
-                    file: self.name.clone(),
-                    line,
-                    name: name.to_owned(),
-                });
-            }
+            let is_applied = applied.contains(&format!("${{{name}"));
+            ensure!(!is_applied, "{}: line {line}: unexpanded variable ${{{name}}}", self.name);
         }
         Ok(())
     }
@@ -129,8 +122,8 @@ struct Key<'a> {
     line: usize,
 }
 
-pub(super) fn read_file(path: &Path) -> Result<String, Error> {
-    std::fs::read_to_string(path).map_err(|error| Error::Read { path: path.to_owned(), error })
+pub(super) fn read_file(path: &Path) -> Result<String> {
+    std::fs::read_to_string(path).map_err(|error| anyhow!("failed to read {}: {error}", path.display()))
 }
 
 fn remove_nulls(tree: &mut Value) {

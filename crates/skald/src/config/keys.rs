@@ -7,6 +7,7 @@
 use std::net::Ipv6Addr;
 use std::sync::LazyLock;
 
+use anyhow::{Error, Result, anyhow, bail, ensure};
 use serde_json::{Map, Value};
 
 use super::ignored::{IgnoreReason, IgnoredSetting};
@@ -28,26 +29,6 @@ const MIN_VARIABLE_SIMILARITY: f64 = 0.72;
 /// !key message   rejected
 /// ```
 static LOKI_KEYS: LazyLock<LokiKeys> = LazyLock::new(|| LokiKeys::parse(include_str!("loki_keys.txt")));
-
-/// A key cannot be set.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum KeyError {
-    #[error("unknown key {0}; run `skald config show` to list all keys")]
-    Unknown(String),
-    #[error("unknown key {key}; did you mean {suggestion}?")]
-    Misspelled { key: String, suggestion: String },
-    #[error("{key}: {reason}")]
-    Rejected { key: String, reason: &'static str },
-    #[error("{0} is a section, not a key")]
-    IsSection(String),
-    #[error("{0} takes a comma-separated list without brackets, such as a,b")]
-    ListWithBrackets(String),
-}
-
-/// All keys of a file that cannot be set. Each has one line.
-#[derive(Debug, thiserror::Error)]
-#[error("{}", .0.iter().map(KeyError::to_string).collect::<Vec<_>>().join("\n"))]
-pub(super) struct KeyErrors(Vec<KeyError>);
 
 #[derive(Default)]
 struct LokiKeys {
@@ -171,14 +152,15 @@ pub(super) fn check(
     tree: &mut Value,
     defaults: &Value,
     moved: Option<&MovedSection>,
-) -> Result<Vec<IgnoredSetting>, KeyErrors> {
+) -> Result<Vec<IgnoredSetting>> {
     let mut checker = KeyChecker { root: defaults, moved, ignored: Vec::new(), errors: Vec::new() };
     if let Value::Object(map) = tree {
         checker.walk(map, defaults, "");
     }
 
     let KeyChecker { ignored, errors, .. } = checker;
-    if errors.is_empty() { Ok(ignored) } else { Err(KeyErrors(errors)) }
+    ensure!(errors.is_empty(), "{}", errors.iter().map(Error::to_string).collect::<Vec<_>>().join("\n"));
+    Ok(ignored)
 }
 
 /// The effect of a key.
@@ -194,10 +176,12 @@ pub(super) enum Effect {
 ///
 /// # Errors
 /// Fails if the key is unknown, names a section, or enables a rejected setting, or if a list has brackets.
-pub(super) fn effect(key: &str, value: &str, defaults: &Value) -> Result<Effect, KeyError> {
+pub(super) fn effect(key: &str, value: &str, defaults: &Value) -> Result<Effect> {
     match key.split('.').try_fold(defaults, |node, part| node.get(part)) {
-        Some(Value::Object(_)) => Err(KeyError::IsSection(key.to_owned())),
-        Some(Value::Array(_)) if has_list_brackets(value) => Err(KeyError::ListWithBrackets(key.to_owned())),
+        Some(Value::Object(_)) => bail!("{key} is a section, not a key"),
+        Some(Value::Array(_)) if has_list_brackets(value) => {
+            bail!("{key} takes a comma-separated list without brackets, such as a,b")
+        }
         Some(_) => Ok(Effect::Applied),
         None if key == S3_URL => Ok(Effect::Applied),
         None => check_loki_key(key, value, defaults).map(Effect::Ignored),
@@ -205,10 +189,10 @@ pub(super) fn effect(key: &str, value: &str, defaults: &Value) -> Result<Effect,
 }
 
 /// Returns why a key that Skald lacks may be ignored.
-fn check_loki_key(key: &str, value: &str, defaults: &Value) -> Result<IgnoreReason, KeyError> {
+fn check_loki_key(key: &str, value: &str, defaults: &Value) -> Result<IgnoreReason> {
     match LOKI_KEYS.rejection_reason(key) {
         Some(_) if is_off(&value.into()) => Ok(IgnoreReason::Unneeded),
-        Some(reason) => Err(KeyError::Rejected { key: key.to_owned(), reason }),
+        Some(reason) => bail!("{key}: {reason}"),
         None => LOKI_KEYS.ignore_reason(key).ok_or_else(|| unknown_key(key, defaults)),
     }
 }
@@ -284,7 +268,7 @@ struct KeyChecker<'a> {
     root: &'a Value,
     moved: Option<&'a MovedSection>,
     ignored: Vec<IgnoredSetting>,
-    errors: Vec<KeyError>,
+    errors: Vec<Error>,
 }
 
 impl KeyChecker<'_> {
@@ -294,7 +278,7 @@ impl KeyChecker<'_> {
             let path = child_path(parent, key);
             if let Some(reason) = LOKI_KEYS.rejection_reason(&path) {
                 if !is_off(value) {
-                    self.errors.push(KeyError::Rejected { key: self.original_path(&path), reason });
+                    self.errors.push(anyhow!("{}: {reason}", self.original_path(&path)));
                 }
                 return false;
             }
@@ -339,7 +323,7 @@ impl KeyChecker<'_> {
 }
 
 /// Returns the error for an unknown key, which suggests the closest known key if any is close enough.
-fn unknown_key(path: &str, defaults: &Value) -> KeyError {
+fn unknown_key(path: &str, defaults: &Value) -> Error {
     let mut known = Vec::new();
     collect_paths(defaults, "", &mut known);
     known
@@ -347,8 +331,8 @@ fn unknown_key(path: &str, defaults: &Value) -> KeyError {
     known.retain(|key| may_suggest(key, path));
 
     match most_similar(known, MIN_KEY_SIMILARITY, |key| similarity(path, key)) {
-        Some(suggestion) => KeyError::Misspelled { key: path.to_owned(), suggestion },
-        None => KeyError::Unknown(path.to_owned()),
+        Some(suggestion) => anyhow!("unknown key {path}; did you mean {suggestion}?"),
+        None => anyhow!("unknown key {path}; run `skald config show` to list all keys"),
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::collections::HashMap;
 
+use anyhow::{Result, anyhow};
 use figment::error::Kind;
 use figment::value::{Dict, Map as Profiles};
 use figment::{Metadata, Profile, Provider};
@@ -9,9 +10,8 @@ use serde_json::{Map, Value};
 
 use super::file::ConfigFile;
 use super::ignored::{IgnoreReason, IgnoredSetting};
-use super::keys::{Effect, KeyError, Variable};
-use super::s3_url::InvalidS3Url;
-use super::{Error, Flag, flags, keys, loki_file, storage};
+use super::keys::{Effect, Variable};
+use super::{Flag, flags, keys, loki_file, storage};
 
 /// A tree of keys from a single source. `Config::load` merges the layers in order of precedence.
 pub(super) struct Layer {
@@ -64,7 +64,7 @@ impl Layer {
 
     /// Converts a file from Loki's layout to Skald's. Here and below, `defaults` is the default
     /// configuration as a JSON tree, which defines the known keys and their types.
-    pub(super) fn from_file(file: &ConfigFile, defaults: &Value) -> Result<Self, Error> {
+    pub(super) fn from_file(file: &ConfigFile, defaults: &Value) -> Result<Self> {
         let mut tree = file.to_tree()?;
         let shares_loki_store = loki_file::is_loki_config(&tree) && tree.pointer(PREFIX_POINTER).is_none();
 
@@ -80,16 +80,13 @@ impl Layer {
     }
 
     /// Reads variables such as `SKALD_SERVER__HTTP_LISTEN_PORT`.
-    pub(super) fn from_environment(variables: &[(String, String)], defaults: &Value) -> Result<Self, Error> {
+    pub(super) fn from_environment(variables: &[(String, String)], defaults: &Value) -> Result<Self> {
         let overrides = variables.iter().filter(|(name, _)| !name.starts_with(DEFAULT_PREFIX));
         Self::from_variables(overrides, VARIABLE_PREFIX, defaults)
     }
 
     /// Like [`Layer::from_environment`], for variables such as `SKALD_DEFAULT_SERVER__HTTP_LISTEN_PORT`.
-    pub(super) fn from_default_environment(
-        variables: &[(String, String)],
-        defaults: &Value,
-    ) -> Result<Self, Error> {
+    pub(super) fn from_default_environment(variables: &[(String, String)], defaults: &Value) -> Result<Self> {
         Self::from_variables(variables.iter(), DEFAULT_PREFIX, defaults)
     }
 
@@ -97,7 +94,7 @@ impl Layer {
         variables: impl Iterator<Item = &'a (String, String)>,
         prefix: &'static str,
         defaults: &Value,
-    ) -> Result<Self, Error> {
+    ) -> Result<Self> {
         let mut builder = LayerBuilder::default();
         for (name, value) in variables {
             let Some(rest) = name.strip_prefix(prefix) else { continue };
@@ -109,7 +106,7 @@ impl Layer {
             match keys::resolve_variable(rest, defaults) {
                 Variable::Key(key) => builder
                     .set(name, &key, value, defaults)
-                    .map_err(|error| Error::Variable { name: name.clone(), error })?,
+                    .map_err(|error| anyhow!("environment variable {name}: {error}"))?,
                 Variable::Resembles(key) => {
                     let suggestion = key.replace('.', "__").to_ascii_uppercase();
                     builder.warnings.push(format!(
@@ -120,13 +117,11 @@ impl Layer {
             }
         }
 
-        builder
-            .finish(Origin::Environment(prefix), defaults)
-            .map_err(|error| Error::S3Url { layer: "environment", error })
+        builder.finish(Origin::Environment(prefix), defaults).map_err(|error| anyhow!("environment: {error}"))
     }
 
     /// Reads command-line flags.
-    pub(super) fn from_flags(given: &[Flag], defaults: &Value) -> Result<Self, Error> {
+    pub(super) fn from_flags(given: &[Flag], defaults: &Value) -> Result<Self> {
         let mut builder = LayerBuilder::default();
         let mut names = HashMap::new();
         for flag in given {
@@ -137,11 +132,11 @@ impl Layer {
 
             builder
                 .set(&flag.name, &key, &flag.value, defaults)
-                .map_err(|error| Error::Flag { name: flag.name.clone(), error })?;
+                .map_err(|error| anyhow!("flag {}: {error}", flag.name))?;
             names.insert(key, flag.name.clone());
         }
 
-        builder.finish(Origin::Flags(names), defaults).map_err(|error| Error::S3Url { layer: "flags", error })
+        builder.finish(Origin::Flags(names), defaults).map_err(|error| anyhow!("flags: {error}"))
     }
 }
 
@@ -160,7 +155,7 @@ impl Default for LayerBuilder {
 
 impl LayerBuilder {
     /// Sets `key` on behalf of the variable or flag `name`.
-    fn set(&mut self, name: &str, key: &str, value: &str, defaults: &Value) -> Result<(), KeyError> {
+    fn set(&mut self, name: &str, key: &str, value: &str, defaults: &Value) -> Result<()> {
         match keys::effect(key, value, defaults)? {
             Effect::Applied => insert(&mut self.tree, key, Value::String(value.to_owned())),
             Effect::Ignored(reason) => self.ignore(name, reason),
@@ -172,7 +167,7 @@ impl LayerBuilder {
         self.ignored.push(IgnoredSetting { name: name.to_owned(), reason });
     }
 
-    fn finish(self, origin: Origin, defaults: &Value) -> Result<Layer, InvalidS3Url> {
+    fn finish(self, origin: Origin, defaults: &Value) -> Result<Layer> {
         let Self { mut tree, ignored, warnings } = self;
         if let Some(Value::Object(s3)) = tree.pointer_mut("/common/storage/s3") {
             storage::normalize_keys("s3", s3)?;

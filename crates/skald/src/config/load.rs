@@ -2,27 +2,30 @@
 
 use std::path::PathBuf;
 
+use anyhow::{Error, Result, anyhow, bail};
 use figment::Figment;
 use figment::providers::Serialized;
 use serde_json::{Map, Value};
+use skald_runtime::format_error_chain;
 
 use super::file::ConfigFile;
 use super::layer::{self, Layer, PREFIX_POINTER};
 use super::memory::{self, MemoryLimit};
-use super::{Config, Error, LoadedConfig, Sources, loki_file, to_tree, warnings};
+use super::{Config, LoadedConfig, Sources, loki_file, to_tree, warnings};
 use crate::target;
 
 impl Config {
     /// Reads, merges and validates `sources`.
     ///
     /// # Errors
-    /// Fails if a file cannot be read, a key is unknown, or a value is invalid or conflicts with another.
-    pub(crate) fn load(sources: &Sources) -> Result<LoadedConfig, Error> {
+    /// Fails if a file cannot be read, a key is unknown, or a value is invalid or conflicts with another. The
+    /// message names the key and the file, variable or flag that set it.
+    pub(crate) fn load(sources: &Sources) -> Result<LoadedConfig> {
         read_and_merge(sources).map_err(|error| {
             // An unexpanded `${VARIABLE}` can cause any kind of error, so look for one in the message.
-            let quotes_reference = error.to_string().contains("${");
+            let quotes_reference = format_error_chain(error.as_ref()).contains("${");
             if quotes_reference && !sources.expand_env {
-                error.with_hint("variables in the file are only expanded with -config.expand-env=true")
+                with_hint(&error, "variables in the file are only expanded with -config.expand-env=true")
             } else {
                 error
             }
@@ -30,7 +33,7 @@ impl Config {
     }
 }
 
-fn read_and_merge(sources: &Sources) -> Result<LoadedConfig, Error> {
+fn read_and_merge(sources: &Sources) -> Result<LoadedConfig> {
     let defaults = to_tree(&Config::default());
     let path = first_existing(&sources.files)?;
     let file = path.as_ref().map(|path| ConfigFile::read(path, sources)).transpose()?;
@@ -43,13 +46,13 @@ fn read_and_merge(sources: &Sources) -> Result<LoadedConfig, Error> {
     Ok(LoadedConfig { file: path, ..loaded })
 }
 
-fn first_existing(files: &[PathBuf]) -> Result<Option<PathBuf>, Error> {
+fn first_existing(files: &[PathBuf]) -> Result<Option<PathBuf>> {
     match files.iter().find(|file| file.exists()) {
         Some(file) => Ok(Some(file.clone())),
         None if files.is_empty() => Ok(None),
         None => {
-            let candidates = files.iter().map(|file| file.display().to_string()).collect();
-            Err(Error::FileNotFound { candidates })
+            let candidates: Vec<_> = files.iter().map(|file| file.display().to_string()).collect();
+            bail!("configuration file {} does not exist", candidates.join(" or "))
         }
     }
 }
@@ -63,7 +66,7 @@ struct Layers {
 }
 
 impl Layers {
-    fn read(sources: &Sources, file: Option<&ConfigFile>, defaults: &Value) -> Result<Self, Error> {
+    fn read(sources: &Sources, file: Option<&ConfigFile>, defaults: &Value) -> Result<Self> {
         Ok(Self {
             default_environment: Layer::from_default_environment(&sources.environment, defaults)?,
             file: file.map(|file| Layer::from_file(file, defaults)).transpose()?,
@@ -72,7 +75,7 @@ impl Layers {
         })
     }
 
-    fn merge(&self, sources: &Sources, mut defaults: Value) -> Result<LoadedConfig, Error> {
+    fn merge(&self, sources: &Sources, mut defaults: Value) -> Result<LoadedConfig> {
         // `LimitsSection` fills in its own defaults, because they depend on which keys are set.
         defaults["limits_config"] = Value::Object(Map::new());
         let figment = self.iter().fold(Figment::from(Serialized::defaults(defaults)), Figment::merge);
@@ -90,7 +93,7 @@ impl Layers {
             self.separate_from_loki(&mut config, sources);
         }
         config.derive_defaults();
-        config.validate().map_err(Error::Invalid)?;
+        config.validate()?;
 
         let ignored = self.iter().flat_map(|layer| layer.ignored.clone()).collect();
         let mut warnings: Vec<_> = self.iter().flat_map(|layer| layer.warnings.clone()).collect();
@@ -105,7 +108,7 @@ impl Layers {
     }
 
     /// Scales the memory budgets that no layer sets to `limit`, and merges them as a last layer.
-    fn scale_budgets(&self, figment: Figment, config: &Config, limit: MemoryLimit) -> Result<Config, Error> {
+    fn scale_budgets(&self, figment: Figment, config: &Config, limit: MemoryLimit) -> Result<Config> {
         let roles = target::roles(&config.target);
         let budgets = memory::derive_budgets(limit, &roles, &to_tree(config), |key| self.sets(key));
         extract(&budgets.into_iter().fold(figment, Figment::merge))
@@ -134,9 +137,10 @@ impl Layers {
 
     /// Adds to `error` the lines of the keys whose values come from `file`.
     fn locate(&self, error: &Error, file: &ConfigFile) -> Error {
-        let located = file.locate(error, |key| self.environment.sets(key) || self.flags.sets(key));
+        let message = format_error_chain(error.as_ref());
+        let located = file.locate(message, |key| self.environment.sets(key) || self.flags.sets(key));
         // The file's warnings report unset environment variables, which are a likely cause of an invalid value.
-        file.warnings.iter().fold(located, Error::with_hint)
+        file.warnings.iter().fold(located, |error, warning| with_hint(&error, warning))
     }
 
     fn sets(&self, key: &str) -> bool {
@@ -152,8 +156,14 @@ impl Layers {
     }
 }
 
-fn extract(figment: &Figment) -> Result<Config, Error> {
+fn extract(figment: &Figment) -> Result<Config> {
     figment.extract().map_err(|errors| {
-        Error::WrongTypes(errors.into_iter().map(|error| layer::describe_error(&error)).collect())
+        let lines: Vec<_> = errors.into_iter().map(|error| layer::describe_error(&error)).collect();
+        Error::msg(lines.join("\n"))
     })
+}
+
+/// Appends `hint` to the message of `error`, as a line of its own.
+fn with_hint(error: &Error, hint: &str) -> Error {
+    anyhow!("{}\n{hint}", format_error_chain(error.as_ref()))
 }

@@ -1,12 +1,13 @@
 //! Compatibility with Loki configuration files: resolves legacy and aliased keys, and applies Loki's defaults
 //! for listen addresses and multi-tenancy.
 
+use anyhow::Result;
 use serde_json::{Value, json};
 
 use super::keys::{MovedSection, ensure_object, is_off};
 use super::rule_storage;
 use super::sections::{Common, Storage};
-use super::storage::{self, LayoutError};
+use super::storage;
 
 /// Pairs of a current or legacy Loki key and the Skald key that it maps to. If a file sets several keys for
 /// one setting, the Skald key takes precedence, followed by the Loki keys in the order of this list.
@@ -35,7 +36,7 @@ const OTLP_LABELS: &str = "distributor.otlp_config.default_resource_attributes_a
 ///
 /// # Errors
 /// Fails if the file selects an unsupported object store.
-pub(super) fn normalize(tree: &mut Value) -> Result<Option<MovedSection>, LayoutError> {
+pub(super) fn normalize(tree: &mut Value) -> Result<Option<MovedSection>> {
     if is_loki_config(tree) {
         apply_loki_defaults(tree);
     }

@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use anyhow::{Error, Result, anyhow};
 use parking_lot::Mutex;
 use prometheus::{IntGauge, Registry};
 use serde_json::{Map, Value};
@@ -22,7 +23,7 @@ use tokio::time::Instant;
 use self::retention_grace::{GRACE_PERIOD, Paused, RetentionGrace, without_retention};
 use super::file::{ConfigFile, read_file};
 use super::limits::{RULER_SETTINGS, to_config_map};
-use super::{Config, Error, LimitsSection, RuntimeConfig, keys, to_tree, tree_to_yaml};
+use super::{Config, LimitsSection, RuntimeConfig, keys, to_tree, tree_to_yaml};
 
 /// The top-level keys of a file. Only the first has an effect: Loki's other runtime settings, such as
 /// per-tenant logging in `configs`, do not apply to Skald.
@@ -72,7 +73,7 @@ impl Overrides {
         base: LimitsSection,
         config: &RuntimeConfig,
         registry: &Registry,
-    ) -> Result<Arc<Self>, Error> {
+    ) -> Result<Arc<Self>> {
         let metrics = MetricFactory(registry);
         let last_reload_successful = metrics.gauge(
             "loki_runtime_config_last_reload_successful",
@@ -83,7 +84,7 @@ impl Overrides {
             "Number of tenants whose overrides in runtime_config.file were invalid at startup and are ignored.",
         )?;
 
-        let audit_base = base.for_audit().map_err(Error::AuditLimits)?;
+        let audit_base = base.for_audit().map_err(|error| anyhow!("audit.retention_period: {error}"))?;
         let files = FileWatcher::load(OverrideFiles {
             base,
             audit_base,
@@ -99,7 +100,7 @@ impl Overrides {
     ///
     /// # Errors
     /// Fails if a file cannot be read, or with the first invalid limit.
-    pub(crate) fn verify(&self) -> Result<(), Error> {
+    pub(crate) fn verify(&self) -> Result<()> {
         let files = self.0.source();
         files.build(&files.read()?)?;
         Ok(())
@@ -152,17 +153,17 @@ impl FileSource for OverrideFiles {
         "runtime_config.file"
     }
 
-    fn read(&self) -> Result<Vec<String>, Error> {
+    fn read(&self) -> Result<Vec<String>> {
         self.paths.iter().map(|path| read_file(path)).collect()
     }
 
-    fn build(&self, contents: &Vec<String>) -> Result<TenantOverrides, Error> {
+    fn build(&self, contents: &Vec<String>) -> Result<TenantOverrides> {
         let tenants = self.build_overrides(contents, &mut |_, error| Err(error))?;
         self.invalid_tenants.set(0);
         Ok(tenants)
     }
 
-    fn build_initial(&self, contents: &Vec<String>) -> Result<TenantOverrides, Error> {
+    fn build_initial(&self, contents: &Vec<String>) -> Result<TenantOverrides> {
         let mut invalid = BTreeSet::new();
         let mut tenants = self.build_overrides(contents, &mut |tenant, error| {
             tracing::error!(tenant, %error, "ignoring invalid overrides and disabling retention for tenant");
@@ -207,8 +208,8 @@ impl OverrideFiles {
     fn build_overrides(
         &self,
         contents: &[String],
-        on_invalid: &mut dyn FnMut(&str, Error) -> Result<(), Error>,
-    ) -> Result<TenantOverrides, Error> {
+        on_invalid: &mut dyn FnMut(&str, Error) -> Result<()>,
+    ) -> Result<TenantOverrides> {
         let mut overrides = BTreeMap::<TenantId, LimitOverrides>::new();
         let defaults = to_tree(&Config::default());
         for (path, text) in self.paths.iter().zip(contents) {
@@ -228,7 +229,7 @@ impl OverrideFiles {
                     limits.insert(tenant.clone(), Arc::new(merged));
                 }
                 Err(error) => {
-                    on_invalid(tenant.as_str(), Error::InvalidOverrides { tenant: tenant.clone(), error })?;
+                    on_invalid(tenant.as_str(), anyhow!("overrides of tenant {tenant}: {error}"))?;
                 }
             }
         }
@@ -275,7 +276,7 @@ fn looks_truncated(text: &str) -> bool {
 }
 
 /// Returns the section of each tenant in `file`, by the tenant's name as it is written there.
-fn tenant_sections(file: &ConfigFile) -> Result<Map<String, Value>, Error> {
+fn tenant_sections(file: &ConfigFile) -> Result<Map<String, Value>> {
     let Value::Object(mut tree) = file.to_tree()? else { return Ok(Map::new()) };
     if let Some(unknown) = tree.keys().find(|key| !KNOWN_SECTIONS.contains(&key.as_str())) {
         return Err(file.error(format!("unknown key {unknown}; expected overrides")));
@@ -289,12 +290,7 @@ fn tenant_sections(file: &ConfigFile) -> Result<Map<String, Value>, Error> {
 }
 
 /// Checks the name and the keys of one tenant's `section`.
-fn parse_tenant(
-    file: &ConfigFile,
-    tenant: &str,
-    section: &Value,
-    defaults: &Value,
-) -> Result<ParsedTenant, Error> {
+fn parse_tenant(file: &ConfigFile, tenant: &str, section: &Value, defaults: &Value) -> Result<ParsedTenant> {
     let path = format!("overrides.{tenant}");
     let id = TenantId::new(tenant).map_err(|error| file.error(format!("{path}: {error}")))?;
 
@@ -322,7 +318,7 @@ mod tests {
         TenantId::new(id).unwrap()
     }
 
-    fn load_overrides(file: &std::path::Path) -> Result<Arc<Overrides>, Error> {
+    fn load_overrides(file: &std::path::Path) -> Result<Arc<Overrides>> {
         let config = RuntimeConfig { file: file.display().to_string(), ..RuntimeConfig::default() };
         Overrides::load(LimitsSection::default(), &config, &Registry::new())
     }

@@ -4,16 +4,17 @@
 //! `common.storage.filesystem.rules_directory`. As in Loki, `ruler.storage` inherits the keys that it does not
 //! set from `common.storage`.
 
+use anyhow::{Result, bail};
 use serde_json::{Map, Value};
 
 use super::keys::{ensure_object, is_off};
-use super::storage::{LayoutError, normalize_keys, take_key};
+use super::storage::{normalize_keys, take_key};
 
 /// Moves the rule storage settings to `ruler_storage`.
 ///
 /// # Errors
 /// Fails if the file selects an unsupported backend.
-pub(super) fn normalize(tree: &mut Value) -> Result<(), LayoutError> {
+pub(super) fn normalize(tree: &mut Value) -> Result<()> {
     let mut legacy = take_key(tree, "/ruler", "storage");
     let directory =
         take_key(tree, "/common/storage/filesystem", "rules_directory").filter(|path| !is_off(path));
@@ -41,7 +42,7 @@ pub(super) fn normalize(tree: &mut Value) -> Result<(), LayoutError> {
 }
 
 /// Fills the unset keys of the bucket that `section` selects from the same backend in `common`.
-fn inherit_bucket(section: &mut Map<String, Value>, common: &Value) -> Result<(), LayoutError> {
+fn inherit_bucket(section: &mut Map<String, Value>, common: &Value) -> Result<()> {
     let selected = section.get("type").and_then(Value::as_str);
     let kind = ["s3", "gcs", "azure"].into_iter().find(|kind| selected == Some(kind));
     let Some(kind) = kind else { return Ok(()) };
@@ -57,7 +58,7 @@ fn inherit_bucket(section: &mut Map<String, Value>, common: &Value) -> Result<()
 }
 
 /// Reduces `section` to the backend selected by `kind_key` and converts its keys to Skald's names.
-fn normalize_section(mut section: Map<String, Value>, kind_key: &'static str) -> Result<Value, LayoutError> {
+fn normalize_section(mut section: Map<String, Value>, kind_key: &str) -> Result<Value> {
     let kind = section.remove(kind_key).or_else(|| section.remove("type"));
     let kind = kind.as_ref().and_then(Value::as_str).unwrap_or_default();
 
@@ -70,7 +71,9 @@ fn normalize_section(mut section: Map<String, Value>, kind_key: &'static str) ->
                 normalized.insert(kind.into(), store.clone());
             }
         }
-        other => return Err(LayoutError::UnsupportedRuleStore { key: kind_key, name: other.to_owned() }),
+        other => bail!(
+            "unsupported ruler_storage.{kind_key} {other:?}: expected local, filesystem, s3, gcs or azure"
+        ),
     }
 
     if let Some(prefix) = section.remove("storage_prefix") {

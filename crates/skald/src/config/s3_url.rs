@@ -8,7 +8,7 @@ use skald_storage::store::S3Config;
 #[error(
     "invalid S3 URL in key s3: expected s3://key:secret@region/bucket or http://key:secret@host:9000/bucket"
 )]
-pub(crate) struct InvalidS3Url;
+pub(super) struct InvalidS3Url;
 
 /// The parts of the shorthand. An absent part is empty.
 struct S3Url<'a> {

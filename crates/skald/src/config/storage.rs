@@ -13,10 +13,11 @@
 //! storage_config.aws.bucketnames: logs            becomes   common.storage.s3.bucketnames: logs
 //! ```
 
+use anyhow::{Context as _, Result, bail};
 use serde_json::{Map, Value};
 
 use super::keys::{MovedSection, ensure_object, is_off};
-use super::s3_url::{self, InvalidS3Url};
+use super::s3_url;
 
 /// Pairs of a Loki backend name and the corresponding subsection of `common.storage`.
 const BACKENDS: [(&str, &str); 5] =
@@ -41,28 +42,6 @@ const AZURE_CLOUDS: [(&str, &str); 3] = [
     ("AzureGermanCloud", "blob.core.cloudapi.de"),
     ("AzureUSGovernment", "blob.core.usgovcloudapi.net"),
 ];
-
-/// The file does not select exactly one supported store.
-#[derive(Debug, thiserror::Error)]
-pub(super) enum LayoutError {
-    #[error(
-        "unsupported schema_config.configs.object_store {0:?}: expected a store in named_stores, or filesystem, \
-         s3, gcs or azure"
-    )]
-    UnsupportedStore(String),
-    #[error("unsupported ruler_storage.{key} {name:?}: expected local, filesystem, s3, gcs or azure")]
-    UnsupportedRuleStore { key: &'static str, name: String },
-    #[error("storage_config has multiple stores, and schema_config does not select one")]
-    AmbiguousStore,
-    #[error(
-        "storage_config.use_thanos_objstore is enabled, but storage_config.object_store does not define the \
-         store {}",
-        .0.as_deref().unwrap_or("to use")
-    )]
-    UndefinedObjectStore(Option<String>),
-    #[error(transparent)]
-    S3Url(#[from] InvalidS3Url),
-}
 
 /// The settings of one store in the file.
 struct StoreSection {
@@ -94,7 +73,7 @@ struct ResolvedStore {
 ///
 /// # Errors
 /// Fails if the store is unsupported or ambiguous, or if an S3 URL is invalid.
-pub(super) fn normalize(tree: &mut Value) -> Result<Option<MovedSection>, LayoutError> {
+pub(super) fn normalize(tree: &mut Value) -> Result<Option<MovedSection>> {
     let active_store = active_store_name(tree);
     let use_object_store = take_key(tree, "/storage_config", "use_thanos_objstore");
 
@@ -130,7 +109,7 @@ fn is_unused_backend(name: &str, section: &Value) -> bool {
 ///
 /// # Errors
 /// Fails if an S3 URL is invalid.
-pub(super) fn normalize_keys(kind: &str, section: &mut Map<String, Value>) -> Result<(), InvalidS3Url> {
+pub(super) fn normalize_keys(kind: &str, section: &mut Map<String, Value>) -> Result<()> {
     for (_, from, to) in KEY_ALIASES.iter().filter(|(alias_kind, ..)| *alias_kind == kind) {
         if let Some(value) = remove_path(section, from) {
             insert_if_unset(section, to, value);
@@ -189,7 +168,7 @@ fn insert_if_unset(section: &mut Map<String, Value>, key: &str, value: Value) {
 
 /// Replaces `common.storage` with the active store from `object_store`, because Loki ignores all other stores
 /// in this mode. Searches `storage_config` first, then `common.storage`.
-fn resolve_object_store(tree: &mut Value, active_store: Option<&str>) -> Result<ResolvedStore, LayoutError> {
+fn resolve_object_store(tree: &mut Value, active_store: Option<&str>) -> Result<ResolvedStore> {
     let mut parent = "storage_config";
     let mut section = take_object_store(tree, "/storage_config");
     if section.is_empty() {
@@ -199,7 +178,11 @@ fn resolve_object_store(tree: &mut Value, active_store: Option<&str>) -> Result<
 
     let prefix = section.remove("storage_prefix");
     let Some(StoreSection { kind, path, keys }) = take_active_store(&mut section, active_store)? else {
-        return Err(LayoutError::UndefinedObjectStore(active_store.map(str::to_owned)));
+        bail!(
+            "storage_config.use_thanos_objstore is enabled, but storage_config.object_store does not define the \
+             store {}",
+            active_store.unwrap_or("to use")
+        );
     };
 
     let storage = ensure_object(ensure_object(tree, "common"), "storage");
@@ -221,10 +204,7 @@ fn take_object_store(tree: &mut Value, parent: &str) -> Map<String, Value> {
 }
 
 /// Merges the active store's keys from `storage_config`, if any, into `common.storage`.
-fn resolve_storage_config(
-    tree: &mut Value,
-    active_store: Option<&str>,
-) -> Result<ResolvedStore, LayoutError> {
+fn resolve_storage_config(tree: &mut Value, active_store: Option<&str>) -> Result<ResolvedStore> {
     let mut empty = Map::new();
     let section = tree.get_mut("storage_config").and_then(Value::as_object_mut).unwrap_or(&mut empty);
     let Some(StoreSection { kind, path, mut keys }) = take_active_store(section, active_store)? else {
@@ -263,7 +243,7 @@ fn resolve_storage_config(
 fn take_active_store(
     section: &mut Map<String, Value>,
     active_store: Option<&str>,
-) -> Result<Option<StoreSection>, LayoutError> {
+) -> Result<Option<StoreSection>> {
     let named_stores = section.remove("named_stores").unwrap_or_default();
     let Some(active) = active_store else { return take_only_store(section) };
 
@@ -285,19 +265,24 @@ fn take_active_store(
     Ok(None)
 }
 
-fn take_only_store(section: &mut Map<String, Value>) -> Result<Option<StoreSection>, LayoutError> {
+fn take_only_store(section: &mut Map<String, Value>) -> Result<Option<StoreSection>> {
     let mut configured = BACKENDS.to_vec();
     configured.retain(|(name, _)| section.get(*name).is_some_and(|store| !is_off(store)));
 
     match configured[..] {
         [] => Ok(None),
         [(name, kind)] => Ok(section.remove(name).and_then(|store| StoreSection::new(kind, name, store))),
-        _ => Err(LayoutError::AmbiguousStore),
+        _ => bail!("storage_config has multiple stores, and schema_config does not select one"),
     }
 }
 
-fn supported_kind(name: &str) -> Result<&'static str, LayoutError> {
-    backend_kind(name).ok_or_else(|| LayoutError::UnsupportedStore(name.to_owned()))
+fn supported_kind(name: &str) -> Result<&'static str> {
+    backend_kind(name).with_context(|| {
+        format!(
+            "unsupported schema_config.configs.object_store {name:?}: expected a store in named_stores, or \
+             filesystem, s3, gcs or azure"
+        )
+    })
 }
 
 fn backend_kind(store_name: &str) -> Option<&'static str> {

@@ -6,11 +6,12 @@ mod loki_files;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use anyhow::Result;
 use skald_storage::reader::BucketReadConfig;
 
 use super::*;
 
-fn load_yaml(text: &str) -> Result<LoadedConfig, Error> {
+fn load_yaml(text: &str) -> Result<LoadedConfig> {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("skald.yaml");
     std::fs::write(&file, text).unwrap();
@@ -22,7 +23,7 @@ fn load_fixture(name: &str) -> LoadedConfig {
     Config::load(&Sources { files: vec![file], ..Sources::default() }).unwrap()
 }
 
-fn load_environment(variables: &[(&str, &str)]) -> Result<Config, Error> {
+fn load_environment(variables: &[(&str, &str)]) -> Result<Config> {
     let environment = variables.iter().map(|(n, v)| ((*n).to_owned(), (*v).to_owned())).collect();
     Config::load(&Sources { environment, ..Sources::default() }).map(|l| l.config)
 }
