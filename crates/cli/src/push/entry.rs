@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use anyhow::{Result, anyhow, bail, ensure};
 use clap::ValueEnum;
 use serde::Deserialize;
 use serde_json::Value;
-use skald_config::time::InvalidTime;
 use skald_formats::documents::replace_lone_surrogates;
 use skald_formats::lines;
 use skald_model::label_text::{is_label_name, sanitized_name};
@@ -68,30 +68,20 @@ struct JsonLine {
     _parsed: BTreeMap<String, Value>,
 }
 
-/// Why a JSON record is not an entry.
-#[derive(Debug, thiserror::Error)]
-pub(super) enum RecordError {
-    #[error("invalid JSON entry: expected an object with timestamp, line, labels and metadata: {0}")]
-    Malformed(#[from] serde_json::Error),
-    #[error(transparent)]
-    Timestamp(#[from] InvalidTime),
-    #[error("invalid label name \"\"")]
-    EmptyLabelName,
-    #[error("entry has no labels; add a \"labels\" object or pass --label")]
-    NoLabels,
-    #[error("invalid value of {0:?}: expected a string, number or boolean")]
-    NotScalar(String),
-}
-
 /// Parses one JSON record, adding `labels` and `metadata`. Its timestamp defaults to `now`.
 pub(super) fn parse_json(
     text: &str,
     now: Timestamp,
     labels: &Labels,
     metadata: &[(String, String)],
-) -> Result<InputEntry, RecordError> {
+) -> Result<InputEntry> {
     let json: JsonLine = serde_json::from_str(text)
-        .or_else(|_| serde_json::from_slice(&replace_lone_surrogates(text.as_bytes())))?;
+        .or_else(|_| serde_json::from_slice(&replace_lone_surrogates(text.as_bytes())))
+        .map_err(|error| {
+            anyhow!(
+                "invalid JSON entry: expected an object with timestamp, line, labels and metadata: {error}"
+            )
+        })?;
 
     let timestamp = match &json.timestamp {
         None | Some(Value::Null) => now,
@@ -104,32 +94,28 @@ pub(super) fn parse_json(
 }
 
 /// Returns `base` with the labels of a record, which take precedence.
-fn merge_labels(base: &Labels, object: BTreeMap<String, Value>) -> Result<Labels, RecordError> {
+fn merge_labels(base: &Labels, object: BTreeMap<String, Value>) -> Result<Labels> {
     let mut pairs = text_pairs(object)?;
     // Set the valid names last, so that `a_b` overwrites a sanitized `a.b`, as it does on the server.
     pairs.sort_by_key(|(name, _)| is_label_name(name));
 
     let mut builder = LabelsBuilder::from_labels(base);
     for (name, value) in &pairs {
-        if name.is_empty() {
-            return Err(RecordError::EmptyLabelName);
-        }
+        ensure!(!name.is_empty(), "invalid label name {name:?}");
         builder.set(&sanitized_name(name), value);
     }
 
     let labels = builder.build();
-    if labels.is_empty() {
-        return Err(RecordError::NoLabels);
-    }
+    ensure!(!labels.is_empty(), "entry has no labels; add a \"labels\" object or pass --label");
     Ok(labels)
 }
 
 /// Converts numbers and booleans to text.
-fn text_pairs(object: BTreeMap<String, Value>) -> Result<Vec<(String, String)>, RecordError> {
+fn text_pairs(object: BTreeMap<String, Value>) -> Result<Vec<(String, String)>> {
     let pairs = object.into_iter().map(|(name, value)| match value {
         Value::String(text) => Ok((name, text)),
         Value::Number(_) | Value::Bool(_) => Ok((name, value.to_string())),
-        _ => Err(RecordError::NotScalar(name)),
+        _ => bail!("invalid value of {name:?}: expected a string, number or boolean"),
     });
     pairs.collect()
 }
@@ -138,7 +124,7 @@ fn text_pairs(object: BTreeMap<String, Value>) -> Result<Vec<(String, String)>, 
 mod tests {
     use super::*;
 
-    fn parse_jsonl(text: &str) -> Result<InputEntry, RecordError> {
+    fn parse_jsonl(text: &str) -> Result<InputEntry> {
         let labels = Labels::from_pairs([("job", "x")]);
         parse_json(text, 7, &labels, &[])
     }
