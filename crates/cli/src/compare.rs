@@ -14,10 +14,10 @@ use skald_model::rfc3339;
 use crate::connection::Connection;
 use crate::flags::TimeFlags;
 use crate::http::RetryMode;
-use crate::metric::{Align, write_table};
 use crate::patterns::{ReportFlags, cell, continuation, format_share};
 use crate::reporter::{format_count, format_quantity};
 use crate::session::Session;
+use crate::table::{Align, write_table};
 use crate::{search, time};
 
 /// Arguments of `skald compare`.

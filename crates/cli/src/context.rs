@@ -11,8 +11,7 @@ use skald_model::time::{Direction, TimeRange, TimestampExt as _};
 use crate::flags::OutputFormat;
 use crate::http::{Client, RetryMode};
 use crate::output::{EntryRole, Printer, format_label_map};
-use crate::pagination::Pager;
-use crate::query::fetch_next_page;
+use crate::pagination::{Pager, fetch_next_page};
 use crate::response::{self, Entry, QueryResult};
 use crate::session::Session;
 

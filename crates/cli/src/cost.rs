@@ -10,10 +10,10 @@ use skald_logql::units::format_bytes;
 
 use crate::connection::Connection;
 use crate::flags::TimeFlags;
-use crate::metric::{Align, write_table};
 use crate::patterns::{ReportFlags, cell, continuation, format_share};
 use crate::reporter::format_count;
 use crate::session::Session;
+use crate::table::{Align, write_table};
 
 /// Arguments of `skald cost`.
 #[derive(Clone, Debug, clap::Args)]

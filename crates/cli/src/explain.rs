@@ -9,9 +9,9 @@ use serde::Deserialize;
 use skald_logql::units::format_bytes;
 use skald_model::{Step, StepStats};
 
-use crate::metric::Align::{Left, Right};
-use crate::metric::write_table;
 use crate::reporter::format_count;
+use crate::table::Align::{Left, Right};
+use crate::table::write_table;
 
 /// The `stats.explain` object of a response. Step names are strings rather than `Step` values, because a
 /// newer server may report steps that this client does not know.

@@ -11,6 +11,7 @@ mod identity;
 mod page_size;
 mod progress;
 mod reader;
+mod report;
 mod selectors;
 mod slices;
 mod state;

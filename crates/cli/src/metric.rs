@@ -7,6 +7,7 @@ use serde::Serialize;
 use crate::flags::OutputFormat;
 use crate::output::{format_label_map, write_csv};
 use crate::response::{LabelMap, QueryResult, Sample};
+use crate::table::{Align, write_table};
 use crate::time::{self, Zone};
 
 #[derive(Serialize)]
@@ -106,47 +107,6 @@ fn write_matrix(out: &mut impl Write, zone: Zone, series: &[Series<'_>]) -> io::
             .map(|sample| [time::format_millis(sample.timestamp(), zone), sample.value.clone()])
             .collect();
         write_table(out, ["TIME", "VALUE"], &rows, [Align::Left, Align::Right])?;
-    }
-    Ok(())
-}
-
-/// Horizontal alignment of a table column.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Align {
-    Left,
-    Right,
-}
-
-/// Writes a header and rows, padding each column to its widest cell.
-pub(crate) fn write_table<const N: usize>(
-    out: &mut impl Write,
-    header: [&str; N],
-    rows: &[[String; N]],
-    align: [Align; N],
-) -> io::Result<()> {
-    let header = header.map(str::to_owned);
-    let all_rows = std::iter::once(&header).chain(rows);
-
-    let mut widths = [0; N];
-    for row in all_rows.clone() {
-        for (width, cell) in widths.iter_mut().zip(row) {
-            *width = cell.chars().count().max(*width);
-        }
-    }
-
-    for row in all_rows {
-        let mut line = String::new();
-        for (column, cell) in row.iter().enumerate() {
-            if column > 0 {
-                line.push_str("  ");
-            }
-            let width = widths[column];
-            match align[column] {
-                Align::Left => line.push_str(&format!("{cell:<width$}")),
-                Align::Right => line.push_str(&format!("{cell:>width$}")),
-            }
-        }
-        writeln!(out, "{}", line.trim_end())?;
     }
     Ok(())
 }

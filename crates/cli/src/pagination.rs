@@ -8,6 +8,7 @@
 //! With [`Pager::enable_windows`], a request covers only a window at the front of the remaining range. A page
 //! that is not full completes its window, and the next window is adjacent to it.
 
+mod fetch;
 mod window;
 
 use std::collections::HashMap;
@@ -18,6 +19,8 @@ use skald_model::time::{Direction, TimeRange};
 
 use self::window::WindowSizer;
 use crate::response::Entry;
+
+pub(crate) use self::fetch::{FetchedPage, fetch_next_page};
 
 /// After a response of fewer bytes, a page size that had to shrink grows again.
 const SMALL_RESPONSE_BYTES: usize = 1 << 20;

@@ -11,10 +11,10 @@ use skald_logql::units::format_bytes;
 use crate::connection::Connection;
 use crate::flags::TimeFlags;
 use crate::http::RetryMode;
-use crate::metric::{Align, write_table};
 use crate::reporter::{format_count, format_quantity};
 use crate::search;
 use crate::session::Session;
+use crate::table::{Align, write_table};
 
 /// Longer patterns and lines are cut in tables.
 const MAX_CELL_CHARS: usize = 200;

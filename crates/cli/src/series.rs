@@ -8,11 +8,11 @@ use anyhow::{Context as _, Result};
 
 use crate::connection::Connection;
 use crate::flags::{OutputFormat, TimeFlags};
-use crate::metric::{Align, write_table};
 use crate::output::format_label_map;
 use crate::reporter::format_count;
 use crate::response::{LabelMap, SeriesResponse};
 use crate::session::Session;
+use crate::table::{Align, write_table};
 
 /// Arguments of `skald series`.
 #[derive(Clone, Debug, clap::Args)]

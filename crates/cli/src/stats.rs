@@ -8,11 +8,11 @@ use skald_logql::units::format_bytes;
 
 use crate::connection::Connection;
 use crate::flags::TimeFlags;
-use crate::metric::{Align, write_table};
 use crate::output::format_label_map;
 use crate::reporter::format_count;
 use crate::response::{QueryResponse, QueryResult};
 use crate::session::Session;
+use crate::table::{Align, write_table};
 
 /// Arguments of `skald stats`.
 #[derive(Clone, Debug, clap::Args)]

@@ -6,7 +6,7 @@ use anyhow::{Result, bail};
 use rustls::ClientConfig;
 use skald_runtime::tls::{Identity, Pem, Trust, client_config, system_roots};
 
-use crate::connection::{flag_or_env, prefixed_env_var};
+use crate::environment::{flag_or_env, prefixed_env_var};
 
 /// TLS flags. Each falls back to a `SKALD_…` environment variable, then to logcli's `LOKI_…`.
 #[derive(Clone, Debug, Default, clap::Args)]

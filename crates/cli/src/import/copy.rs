@@ -14,6 +14,7 @@ use skald_sender::{Batch, PushOutcome};
 
 use super::progress::Progress;
 use super::reader::Reader;
+use super::report::{CopyReport, Volumes, response_bytes};
 use super::selectors::{Group, covering_selectors, partition, split_by_weight};
 use super::{identity, verify};
 use crate::response::{Entry, LabelMap};
@@ -22,8 +23,6 @@ use crate::response::{Entry, LabelMap};
 const PLANNED_PAGE_LINES: u64 = 10_000;
 /// The number of pages from which the first slice is estimated. One page is too few, because pages start small.
 const SAMPLE_PAGES: usize = 3;
-/// The approximate size of the timestamp and the syntax of an entry in a response.
-const ENTRY_OVERHEAD_BYTES: u64 = 64;
 /// A batch is pushed when it reaches this size. Loki's default limit is 4 MB.
 const PUSH_BATCH_BYTES: usize = 3 << 20;
 /// Time range of one probe for the oldest or newest entry. Loki limits queries to 30 days and 1 hour.
@@ -42,61 +41,11 @@ pub(super) struct Copier {
     pub(super) estimates: Mutex<Volumes>,
 }
 
-type Volumes = HashMap<Arc<LabelMap>, Volume>;
-
-/// The entries of one stream in one slice.
-#[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Volume {
-    pub(super) lines: u64,
-    /// The approximate size of the entries in query responses.
-    bytes: u64,
-}
-
-impl Volume {
-    fn add(&mut self, entry: &Entry, count: u64) {
-        self.lines += count;
-        self.bytes += count * response_bytes(entry);
-    }
-}
-
-fn response_bytes(entry: &Entry) -> u64 {
-    let metadata: usize = entry.metadata.iter().map(|(name, value)| name.len() + value.len()).sum();
-    (entry.line.len() + metadata) as u64 + ENTRY_OVERHEAD_BYTES
-}
-
 /// A selector that matches about one page of lines.
 struct PlannedScan {
     selector: Selector,
     /// The expected size of an entry: the largest average among the selected streams, if all have an estimate.
     entry_bytes: Option<u64>,
-}
-
-/// The result of copying one slice.
-#[derive(Debug, Default)]
-pub(super) struct CopyReport {
-    pub(super) lines: u64,
-    pub(super) bytes: u64,
-    /// Lines that the target already had.
-    pub(super) present: u64,
-    /// Lines that verification did not find in the target, whether or not it accepted them.
-    pub(super) missing: u64,
-    /// The target's error message, if it rejected any entries.
-    pub(super) rejection: Option<String>,
-    /// One warning for each selector and timestamp whose entries could not all be read.
-    pub(super) truncated: Vec<String>,
-    pub(super) volumes: Volumes,
-}
-
-impl CopyReport {
-    fn record_read(&mut self, entry: &Entry) {
-        self.lines += 1;
-        self.bytes += entry.line.len() as u64;
-        self.volumes.entry(entry.labels.clone()).or_default().add(entry, 1);
-    }
-
-    pub(super) fn is_complete(&self) -> bool {
-        self.missing == 0 && self.rejection.is_none() && self.truncated.is_empty()
-    }
 }
 
 impl Copier {

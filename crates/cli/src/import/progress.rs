@@ -12,7 +12,7 @@ use skald_logql::units::format_bytes;
 use skald_model::time::{SECOND, TimeRange, TimestampExt as _};
 use tokio::time::Instant;
 
-use super::copy::CopyReport;
+use super::report::CopyReport;
 use crate::reporter::{Reporter, format_count};
 use crate::response::LabelMap;
 use crate::time::format_exact;

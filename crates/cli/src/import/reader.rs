@@ -16,8 +16,7 @@ use skald_model::{Selector, Timestamp};
 use super::page_size::{MAX_ENTRIES, PageSize, TargetBytes};
 use super::{bisect, identity};
 use crate::http::{Client, RetryMode};
-use crate::pagination::{PageRequest, Pager, UNLIMITED};
-use crate::query::{FetchedPage, fetch_next_page};
+use crate::pagination::{FetchedPage, PageRequest, Pager, UNLIMITED, fetch_next_page};
 use crate::response::{self, Entry, LabelMap, QueryResult, SeriesResponse};
 
 /// No further filters are added to a query beyond this size, because proxies limit the length of URLs.

@@ -16,7 +16,7 @@ use skald_model::Timestamp;
 use skald_model::time::TimeRange;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::copy::CopyReport;
+use super::report::CopyReport;
 
 /// Distinguishes a torn header from an unrelated file, which must not be overwritten.
 const HEADER_START: &str = r#"{"job":"#;

@@ -10,10 +10,10 @@ use skald_logql::Expr;
 use skald_model::time::{Direction, TimeRange, TimestampExt as _};
 use tokio::time::Instant;
 
+use super::Args;
 use super::progress::Progress;
-use super::{Args, FetchedPage, fetch_next_page};
 use crate::http::{Client, RetryMode, is_timeout};
-use crate::pagination::{PageRequest, Pager};
+use crate::pagination::{FetchedPage, PageRequest, Pager, fetch_next_page};
 use crate::response::Entry;
 
 /// How often a refused window is retried at a shorter length.

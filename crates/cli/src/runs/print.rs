@@ -6,9 +6,9 @@ use std::io::{self, Write};
 
 use skald_diagnosis::{FindingKind, Run, RunReport, Status, Worker};
 
-use crate::metric::Align::{Left, Right};
-use crate::metric::write_table;
 use crate::reporter::{format_count, format_quantity};
+use crate::table::Align::{Left, Right};
+use crate::table::write_table;
 use crate::time::{Zone, format_millis, format_minutes};
 
 /// The number of runs that are named for each cause.
