@@ -3,7 +3,6 @@
 use skald_literals::units;
 
 use crate::error::TemplateError;
-use crate::functions::FunctionResult;
 use crate::value::Value;
 
 /// Below this magnitude, about 2^53, a float represents every integer exactly.
@@ -98,7 +97,10 @@ pub(crate) enum Operator {
 
 /// Folds `operands` with `operator`. Uses decimal arithmetic, so that `0.1 + 0.2` is `0.3`, and falls back to
 /// floating point on overflow.
-pub(crate) fn decimal_operation<'a>(operator: Operator, operands: &[Value<'_>]) -> FunctionResult<'a> {
+pub(crate) fn decimal_operation<'a>(
+    operator: Operator,
+    operands: &[Value<'_>],
+) -> Result<Value<'a>, TemplateError> {
     let mut operands = operands.iter().map(to_float);
     let mut total = operands.next().unwrap_or(0.0);
     for operand in operands {
